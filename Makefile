@@ -23,6 +23,9 @@ export CXX := $(CXX_COPY)
 endif
 
 BIN := $(CARGO_TARGET_DIR)/release
+# Tests compare raftgrid with etcd.
+ETCD := $(CARGO_TARGET_DIR)/etcd
+export PATH := $(PATH):$(ETCD)/usr/bin
 # Cargo compares only the times of files. So after a build of another clone, it would take that
 # clone's crates for ours: touch our sources to compile them again.
 ifeq ($(CARGO_TARGET_DIR),$(SHARED_TARGET))
@@ -62,7 +65,7 @@ proto: system-deps venv ## Generate code from proto/ (Rust: by the build of raft
 	PYTHON='$(PYTHON)' sh ml-code/generate.sh
 
 build: system-deps ## Compile controld, workerd and gridctl
-	$(call say,Compiling into $(CARGO_TARGET_DIR) (the first time takes about 25 minutes on two cores: gRPC and BoringSSL and RocksDB))
+	$(call say,Compiling into $(CARGO_TARGET_DIR) (the first time takes about 30 minutes on two cores: gRPC and BoringSSL and RocksDB))
 	cargo build --release $(LOCKED) -p controld -p workerd -p gridctl
 
 .PHONY: programs
@@ -90,7 +93,7 @@ wrapper: system-deps
 
 check: wrapper lint layers ## Run before each commit: formatting, clippy, layers. CI runs it, too
 
-test: check venv next programs ## Run all tests: check, Python, Rust, real processes, each benchmark once
+test: check venv etcd next programs ## Run all tests: check, Python, Rust, real processes, each benchmark once
 	$(call say,Python tests)
 	cd ml-code && '$(PYTHON)' -m pytest
 	$(call say,Rust tests)
@@ -102,13 +105,18 @@ test: check venv next programs ## Run all tests: check, Python, Rust, real proce
 	$(call say,Equal models while processes crash at crash points: a short campaign)
 	'$(BIN)/raftgrid-chaos' --short $(BITS)
 	$(call say,Benchmarks: one run each)
-	cargo bench $(LOCKED) -p raftgrid-benches -- --test
+	cargo bench $(LOCKED) --workspace --bench '*' -- --test
 	@printf '\n== all tests passed\n'
+
+.PHONY: etcd
+etcd: venv
+	@sh scripts/etcd.sh '$(ETCD)'
+	PROTOC='$(VENV)/bin/python-grpc-tools-protoc' cargo build $(LOCKED) --manifest-path bins/controld/tests/etcd-client/Cargo.toml
 
 .PHONY: test-torch
 test-torch: build ## Run the tests that need PyTorch: make test-torch RAFTGRID_TORCH_PYTHON=INTERPRETER
 	@test -n '$(RAFTGRID_TORCH_PYTHON)' || { echo 'RAFTGRID_TORCH_PYTHON must name an interpreter with torch, numpy, scikit-learn, grpcio, safetensors and pytest'; exit 2; }
-	cd ml-code && PYTHONPATH=src '$(RAFTGRID_TORCH_PYTHON)' -m pytest tests/test_modules.py
+	cd ml-code && PYTHONPATH=src '$(RAFTGRID_TORCH_PYTHON)' -m pytest tests/test_modules.py tests/test_examples.py
 	RAFTGRID_TORCH_PYTHON='$(RAFTGRID_TORCH_PYTHON)' cargo test --release $(LOCKED) --workspace --test controld --test readme -- --ignored
 
 # The seed determines the faults that raftgrid-chaos injects. Example: make chaos SEED=7
@@ -123,6 +131,10 @@ RUNS ?= 40
 .PHONY: prove-bits
 prove-bits: programs venv ## Train a model RUNS times while processes crash; all models must be equal (half an hour)
 	'$(BIN)/raftgrid-chaos' $(BITS) --runs '$(RUNS)'
+
+.PHONY: soak
+soak: programs venv ## Check for two hours that memory, disk space and failover time don't grow (docs/how-to/run-the-campaigns.md)
+	'$(BIN)/raftgrid-chaos' --only soak --seed '$(SEED)' --python '$(PYTHON)' --python-path '$(CURDIR)/ml-code/src' --train '$(CURDIR)/bins/controld/tests/scripts/line.py'
 
 # Selects the same packages as `build`, so that their features are equal and no dependency is
 # compiled again.
@@ -158,6 +170,10 @@ sim-mutants: system-deps ## Plant known bugs, one at a time; fails if the simula
 hostile: build ## Send a million invalid messages to replicas, without and with TLS (`make test` sends 50,000)
 	RAFTGRID_HOSTILE_MESSAGES=1000000 cargo test --release $(LOCKED) -p raftgrid-driver a_group_under_fire -- --nocapture
 	RAFTGRID_HOSTILE_MESSAGES=1000000 cargo test --release $(LOCKED) -p controld --test controld a_hostile_member -- --nocapture
+
+.PHONY: watches
+watches: build ## Watch a million events across reconnects, kills and compactions (`make test` watches 100,000)
+	RAFTGRID_WATCH_EVENTS=1000000 cargo test --release $(LOCKED) --workspace --test controld events_come_once -- --nocapture
 
 deny: ## Check licenses and advisories of dependencies; installs cargo-deny if it is missing
 	@cargo deny --version >/dev/null 2>&1 || cargo install --locked cargo-deny

@@ -1,9 +1,14 @@
 //! Generates the messages of `proto/`. The services are in the table of `raftgrid-rpc`.
+use std::fmt::Write;
 use std::path::Path;
 
 const FILES: &[&str] = &[
     "agent", "artifact", "cluster", "command", "job", "kv", "ml", "peer", "queue", "row", "schedule", "task", "types",
 ];
+
+const COMPAT: &[&str] = &["api", "raftpb", "reflection"];
+/// The API of etcd. It has a module of its own, because some of its names are also in ours.
+const ETCD: &[&str] = &["etcd_election", "etcd_kv", "etcd_lock", "etcd_rpc"];
 
 fn main() {
     // Read at run time: several checkouts can share a target directory, and so this program.
@@ -11,8 +16,24 @@ fn main() {
     let root = Path::new(&here).join("../../proto");
     let root = root.to_str().expect("the path of the checkout must be UTF-8");
     let mut files: Vec<String> = FILES.iter().map(|file| format!("{root}/raftgrid/v1/{file}.proto")).collect();
-    files.extend(["api", "raftpb", "reflection"].map(|file| format!("{root}/compat/{file}.proto")));
+    files.extend(COMPAT.iter().chain(ETCD).map(|file| format!("{root}/compat/{file}.proto")));
     // Relative, for the same reason.
     println!("cargo:rerun-if-changed=../../proto");
-    protobuf_build::Builder::new().includes(&[root]).files(&files).package_name("v1").generate();
+    protobuf_build::Builder::new().includes(&[root]).files(&files).generate();
+    let out = std::env::var("OUT_DIR").expect("cargo sets OUT_DIR");
+    std::fs::write(Path::new(&out).join("protos/mod.rs"), modules()).expect("OUT_DIR is writable");
+}
+
+/// Declares the generated files, and the modules `v1` and `etcd` with all that is in them.
+fn modules() -> String {
+    let mut text = String::new();
+    for (module, groups) in [("v1", [FILES, COMPAT]), ("etcd", [ETCD, &[]])] {
+        let files = groups.concat();
+        for file in &files {
+            let _ = writeln!(text, "mod {file};");
+        }
+        let all: String = files.iter().map(|file| format!("pub use super::{file}::*; ")).collect();
+        let _ = writeln!(text, "pub mod {module} {{ {all}}}");
+    }
+    text
 }

@@ -25,6 +25,7 @@ class FakeAgent(agent_pb2_grpc.AgentServiceServicer, ml_pb2_grpc.MLWorkerService
         self.num_shards, self.rounds, self.seed = num_shards, rounds, seed
         self.models, self.state, self.rule = [], None, None
         self.behind = 0  # rounds that the model of a step is older than its round, as in bounded jobs
+        self.last_phase = "JOB_DONE"
         self.states = {}
         self.ledger = {}
         self.accepted = 0
@@ -129,7 +130,7 @@ class FakeAgent(agent_pb2_grpc.AgentServiceServicer, ml_pb2_grpc.MLWorkerService
                 has_model=True,
             )
             if version >= self.rounds:
-                answer.finished = True
+                answer.finished, answer.phase = True, self.last_phase
                 return answer
             over = max(version - self.behind, 0)
             digest = hashlib.sha256(self.models[over]).digest()

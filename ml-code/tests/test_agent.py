@@ -9,9 +9,11 @@ import grpc
 import numpy as np
 import pytest
 from fake_agent import TOKEN, FakeAgent, fail
+from fake_artifacts import Store
+from fake_keys import Replica, Table
 
 import raftgrid
-from raftgrid import Outcome, _agent, _frame, _wire_limits
+from raftgrid import Outcome, _agent, _artifacts, _client, _frame, _wire_limits
 from raftgrid._proto import ml_pb2, types_pb2
 
 UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
@@ -408,3 +410,72 @@ def test_run_does_the_same_as_a_loop(agent, monkeypatch):
     assert compute.__doc__ == "Doc." and compute.__name__ == "compute"
     assert json.loads(agent.results[0]) == {"sha256": local_sha256(monkeypatch)}
     assert _frame.to_bytes(final) == agent.models[2]
+
+
+def test_the_states_of_shards_outlive_an_outage_of_the_replicas(agent, monkeypatch):
+    store = Store()
+    replica = Replica(Table(), store)
+    monkeypatch.setenv("RAFTGRID_ENDPOINTS", replica.address)
+    monkeypatch.setattr(_artifacts, "STREAM_TIMEOUT_S", 0.3)
+    monkeypatch.setattr(_client, "RETRY_MAX_S", 0.05)
+    refusals = []
+
+    def refuse_often(context):
+        # Longer than the timeout, since a pause has at least 25 ms.
+        refusals.append(1)
+        if len(refusals) % 20:
+            context.abort(UNAVAILABLE, "no leader")
+
+    monkeypatch.setattr(replica, "check", refuse_often)
+    job = raftgrid.init()
+    job.init_model(params())
+    seen = []
+    for step in job.rounds():
+        seen.append(step.state)
+        assert step.push(params(), state=(step.round, step.shard)).ok
+    assert seen == [None, None, (0, 0), (0, 1)] and store.puts == 4 and len(refusals) == 6 * 20
+    replica.server.stop(None)
+
+
+def test_a_forked_process_gets_an_error_instead_of_hanging(agent, monkeypatch):
+    monkeypatch.setenv("RAFTGRID_ENDPOINTS", "127.0.0.1:1")
+    job = raftgrid.init()
+    for call in (lambda: job.artifact("x"), lambda: job.should_stop, lambda: job.kv.get("x"), raftgrid.init):
+        child = os.fork()
+        if child == 0:
+            try:
+                call()
+            except raftgrid.RaftgridError as error:
+                os._exit(7 if "was forked after raftgrid.init" in str(error) else 2)
+            finally:
+                os._exit(1)
+        assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
+    assert job.should_stop is False
+
+
+def test_a_second_rejection_raises_although_another_step_came_between(agent):
+    job = raftgrid.init()
+    job.init_model(params())
+    steps = job.rounds()
+    nan = dict(params(), b=np.array([1.0, np.nan]))
+    first = next(steps)
+    assert first.push(nan).outcome is Outcome.REJECTED
+    second = next(steps)
+    assert second.shard != first.shard and second.push(nan).outcome is Outcome.REJECTED
+    with pytest.raises(raftgrid.RaftgridError, match="rejected twice"):
+        first.push(nan)
+
+
+@pytest.mark.parametrize("threads", ["1", "8"])
+def test_the_log_says_when_a_trainer_has_one_thread(agent, monkeypatch, capsys, threads):
+    monkeypatch.setenv("OMP_NUM_THREADS", threads)
+    raftgrid.init()
+    assert ("native_environment = true" in capsys.readouterr().out) == (threads == "1")
+
+
+def test_the_code_after_the_loop_does_not_run_in_a_failed_job(agent):
+    job = raftgrid.init()
+    job.init_model(params())
+    agent.rounds, agent.last_phase = 0, "JOB_REJECTED"
+    with pytest.raises(raftgrid.RaftgridError, match="the job failed"):
+        list(job.rounds())

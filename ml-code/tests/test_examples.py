@@ -50,6 +50,14 @@ def test_the_convolutional_network_learns_the_digits():
     assert short[0] == short[1] != model
 
 
+def test_a_torch_module_with_batch_norms_learns_the_digits():
+    needs = ["torch", "sklearn"]
+    lines, result, model = run("digits_torch.py", needs=needs, OMP_NUM_THREADS="1")
+    assert lines[11].startswith("round 12/12 loss=") and " test_accuracy=" in lines[11]
+    assert result["test_rows"] == 360 and 0.95 <= result["test_accuracy"] < 1.0
+    assert run("digits_torch.py", "--loaders", "0", needs=needs, OMP_NUM_THREADS="1")[2] == model
+
+
 @pytest.mark.parametrize("strategy", ["fedavg", "fedavgm", "fedadam"])
 def test_federated_averaging_learns_from_uneven_shards(strategy):
     _, result, model = run("fedavg_uneven.py", "--strategy", strategy)
@@ -83,6 +91,7 @@ def test_the_settings_of_a_sweep_matter():
 
 def test_every_example_has_a_test():
     tested = {"sweep_digits.py", "digits_cnn.py", "fedavg_uneven.py", "linear_diabetes.py", "local_sgd.py"}
+    tested.add("digits_torch.py")
     elsewhere = {"digits_mlp.py", "matmul.py"}  # test_local.py
     with_a_cluster = {"matmul_check.py", "model_sizes.py", "torchrun_sum.py"}  # crates/chaos, `make test-torch`
     assert {path.name for path in EXAMPLES.glob("*.py")} == tested | elsewhere | with_a_cluster

@@ -2,6 +2,7 @@
 
 import datetime
 import json
+import random
 import threading
 import uuid
 
@@ -11,6 +12,7 @@ from fake_keys import Replica, Table
 
 from raftgrid import LeaseLost
 from raftgrid._client import Client, parse_endpoints, request_id
+from raftgrid._proto import kv_pb2, kv_pb2_grpc
 from raftgrid._wire_limits import KV_VALUE_BYTES_MAX
 from raftgrid.errors import Unavailable
 from raftgrid.kv import Keys
@@ -187,3 +189,10 @@ def test_the_entry_point_returns_a_factory_of_handlers(replicas):
     assert torchrun.handler()(params) is not None
     with pytest.raises(ValueError, match="endpoint"):
         torchrun.handler()(RendezvousParameters("raftgrid", "", "run", 1, 2))
+
+
+def test_a_retry_does_not_change_the_random_numbers_of_the_script():
+    before = random.getstate()
+    with pytest.raises(Unavailable):
+        Client(["127.0.0.1:1"]).call(kv_pb2_grpc.KvServiceStub, "Get", kv_pb2.GetRequest(), timeout_s=0.5)
+    assert random.getstate() == before

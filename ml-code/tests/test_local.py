@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import random
 import subprocess
 import sys
 from pathlib import Path
@@ -10,7 +11,7 @@ import numpy as np
 import pytest
 
 import raftgrid
-from raftgrid import Outcome, _frame
+from raftgrid import Outcome, _frame, _reports
 from raftgrid._wire_limits import METRICS_BYTES_MAX
 
 EXAMPLES = Path(__file__).parent.parent / "examples"
@@ -181,7 +182,11 @@ def test_what_a_step_reports_never_stops_it(caplog):
     for step, metrics in zip(steps, reports):
         assert step.push(model(), metrics=metrics).outcome is Outcome.ACCEPTED
     warnings = [record.getMessage() for record in caplog.records]
-    assert [text.split(":")[0] for text in warnings] == ["1 of 1 metrics are left out", "744 of 1000 metrics are left out"]
+    assert [text.split(":")[0] for text in warnings] == [
+        "1 of 1 metrics are left out",
+        "744 of 1000 metrics are left out",
+        "metric `1` is inf",
+    ]
 
 
 def test_a_result_has_what_json_has(capsys, caplog):
@@ -216,3 +221,71 @@ def test_model_sha256_is_that_of_the_canonical_file():
         step.load()
         assert job.model_sha256 == hashlib.sha256(_frame.to_bytes(model())).hexdigest()
         step.push(model())
+
+
+def test_optimizers_of_other_libraries_are_refused_at_once():
+    class Foreign:
+        """Like torch.optim.SGD."""
+
+    with pytest.raises(TypeError, match=r"can't use .*Foreign; use raftgrid.SGD"):
+        raftgrid.init().init_model({"w": np.zeros(2)}, Foreign())
+
+
+def test_a_metric_that_is_not_finite_is_reported_once(caplog):
+    for _ in range(2):
+        assert _reports.metrics_json({"loss-of-this-test": float("nan"), "rows": 3}) == (
+            '{"loss-of-this-test":null,"rows":3.0}'
+        )
+    assert [record.message for record in caplog.records if "loss-of-this-test" in record.message] == [
+        "metric `loss-of-this-test` is nan: such values are left out of the mean of a round"
+    ]
+
+
+def train_with(loads, rounds=3):
+    """Trains with two shards. `loads` says whether the script loads the model of a step."""
+    params = model()
+    job = raftgrid.init(rounds=rounds, num_shards=2)
+    job.init_model(params)
+    for step in job.rounds():
+        if loads(step):
+            step.load(params)
+        step.push(params)
+
+
+def test_a_script_that_trains_an_old_model_is_warned_once(caplog):
+    train_with(loads=lambda step: False)
+    assert [record.getMessage() for record in caplog.records] == [
+        "Step(round=1, shard=0/2): the script trains an old model, because it didn't load that of this step: "
+        "call step.load(params) at the start of each step"
+    ]
+
+
+def test_no_script_that_has_the_model_of_the_step_is_warned(caplog):
+    train_with(loads=lambda step: True)
+    train_with(loads=lambda step: step.shard == 0)  # once per round
+    train_with(loads=lambda step: False, rounds=1)  # the first model is the script's own
+    job = job_of(rounds=3, num_shards=2)
+    for step in job.rounds():
+        if step.shard == 0:
+            step.push(step.load())  # into no parameters of the script
+        else:
+            step.skip()
+    assert not caplog.records
+
+
+def test_a_repeated_step_draws_the_same_random_numbers():
+    def drawn(before):
+        """Returns what the steps draw in a process that drew `before` numbers earlier."""
+        own, found = random.Random(5), []
+        for step in job_of(rounds=2, num_shards=2).rounds():
+            found.append((random.random(), float(np.random.rand()), own.random()))
+            for _ in range(before):
+                random.random(), np.random.rand()
+            step.push(step.load())
+        return found
+
+    first = drawn(before=0)
+    assert drawn(before=7) == first
+    assert len(set(first)) == 4, "each step draws others"
+    own = random.Random(5)
+    assert [numbers[2] for numbers in first] == [own.random() for _ in range(4)], "generators of the script stay"

@@ -34,8 +34,8 @@ def test_leaves_are_named_by_their_path():
     assert _trees.values({}) == {}
     for wrong, match in [
         ({"a": {"b": np.ones(1)}, "a.b": np.ones(1)}, "two leaves .* have the name `a.b`"),
-        ({"a": [1.0]}, "leaf `a.0` is a float"),
-        ({"a": "text"}, "leaf `a` is a str"),
+        ({"a": [1.0]}, "parameter `a.0` is a float"),
+        ({"a": "text"}, "parameter `a` is a str"),
     ]:
         with pytest.raises(raftgrid.FrameError, match=match):
             _trees.values(wrong)
@@ -171,38 +171,117 @@ def rows(torch, step):
     return torch.randn(6, 3, generator=generator) * (1 + step.shard)
 
 
-def train(torch, uses_new_modules, rounds=3, num_shards=2):
-    """Runs all rounds, with the same module or a new one for each step. Returns the running means
-    and the SHA-256."""
-    module = network(torch)
-    job = raftgrid.init(rounds=rounds, num_shards=num_shards)
-    job.init_model(module, raftgrid.SGD(0.1, 0.9))
-    seen = {}
+def plain(module):
+    """Returns the tensors of a module as the model has them."""
+    return {
+        name: tensor.detach().numpy().astype(np.float64 if "running" in name or "num" in name else np.float32)
+        for name, tensor in module.state_dict().items()
+    }
+
+
+def test_the_model_has_the_weighted_mean_of_the_buffers(torch):
+    module, weights = network(torch), [6, 18]
+    job = raftgrid.init(rounds=3, num_shards=2)
+    job.init_model(module, raftgrid.Adam(0.01), combine=raftgrid.Clipped(1e-3))
+    expected, means, own = plain(module), [], {}
     for step in job.rounds():
-        if uses_new_modules:
-            module = network(torch, seed=step.round + 5)  # as in another process
+        module = network(torch, seed=step.round + 5)  # as in another process
         step.load(module)
-        seen[step.round, step.shard] = module[1].running_mean.tolist(), int(module[1].num_batches_tracked)
-        module.train()
+        found = plain(module)
+        for name in ("1.running_mean", "1.running_var", "1.num_batches_tracked"):
+            np.testing.assert_allclose(found[name], expected[name], rtol=1e-6)
         module(rows(torch, step)).square().mean().backward()
-        assert step.push(module, weight=6).ok
-    job.load_final(module)
-    return seen, job.model_sha256, module, job
+        own[step.shard] = plain(module)
+        assert step.push(module, weight=weights[step.shard], encoding="i8").ok
+        if step.shard == 1:
+            expected = {name: np.average([own[0][name], own[1][name]], axis=0, weights=weights) for name in expected}
+            means.append(expected["1.running_mean"])
+    module = network(torch, seed=9)
+    assert job.load_final(module) is module and int(module[1].num_batches_tracked) == 3
+    np.testing.assert_allclose(module[1].running_mean, means[-1], rtol=1e-6)
+    assert not np.allclose(means[-1], 0) and not np.allclose(means[0], means[-1])
+    # The file has the names and shapes of a state_dict.
+    final = {name: torch.from_numpy(array) for name, array in job.load_final().items()}
+    other = network(torch, seed=10)
+    assert str(other.load_state_dict(final)) == "<All keys matched successfully>"
+    samples = torch.randn(5, 3)
+    assert torch.equal(other.eval()(samples), module.eval()(samples))
 
 
-def test_the_buffers_of_a_module_belong_to_the_shard(torch):
-    seen, sha256, module, job = train(torch, uses_new_modules=False)
-    # The other shard does not change the running means of a shard.
-    for shard in range(2):
-        assert [seen[number, shard][1] for number in range(3)] == [0, 1, 2]
-        assert seen[0, shard][0] == [0.0] * 4
-    assert seen[2, 0][0] != seen[2, 1][0]
-    assert train(torch, uses_new_modules=True)[:2] == (seen, sha256)
-    # The final module has the buffers of the first one.
-    assert module[1].running_mean.tolist() == [0.0] * 4
-    final = job.load_final()
-    assert set(final) == {"0.weight", "0.bias", "1.weight", "1.bias", "2.weight", "2.bias"}
-    assert np.array_equal(module[0].weight.detach().numpy(), final["0.weight"])
+def test_buffers_that_do_not_change_keep_their_bits(torch):
+    def fresh():
+        module = torch.nn.Linear(3, 1)
+        module.register_buffer("scale", torch.tensor([0.1, 1e-30, 3e38]))
+        module.register_buffer("large", torch.tensor([2**53, -7]))
+        module.register_buffer("flags", torch.tensor([True, False]))
+        module.register_buffer("mask", torch.tensor([0.0, -float("inf")]))
+        module.register_buffer("exact", torch.tensor([2**53 + 1]))
+        module.register_buffer("cache", torch.zeros(2), persistent=False)
+        return module
+
+    module = fresh()
+    job = raftgrid.init(rounds=4, num_shards=3)
+    job.init_model(module, raftgrid.AdamW(0.1, weight_decay=0.5))
+    for step in job.rounds():
+        step.load(module)
+        module(torch.ones(2, 3)).sum().backward()
+        assert step.push(module, weight=1 / 3 + step.shard).ok
+    names = {"weight", "bias", "scale", "large", "flags"}  # float64 has no exact value for the others
+    assert set(job.load_final()) == names
+    final = job.load_final(fresh())
+    for name, buffer in fresh().named_buffers():
+        assert torch.equal(buffer, dict(final.named_buffers())[name]), name
+
+
+def test_deltas_average_the_buffers_whatever_the_optimizer(torch):
+    for optimizer in (raftgrid.FedAvg(), raftgrid.DiLoCo(), raftgrid.FedAdam()):
+        module = network(torch)
+        job = raftgrid.init(rounds=1, num_shards=2)
+        job.init_model(module, optimizer)
+        counts, means = [], []
+        for step in job.rounds():
+            step.load(module)
+            before = {name: parameter.detach().numpy().copy() for name, parameter in module.named_parameters()}
+            local = torch.optim.SGD(module.parameters(), lr=0.05)
+            for _ in range(2 + 2 * step.shard):
+                local.zero_grad()
+                module(rows(torch, step)).square().mean().backward()
+                local.step()
+            counts.append(int(module[1].num_batches_tracked))
+            means.append(module[1].running_mean.numpy().copy())
+            assert step.push_delta(before if step.shard else None, module, weight=3 - 2 * step.shard).ok
+        assert counts == [2, 4]
+        job.load_final(module)
+        assert int(module[1].num_batches_tracked) == 2  # 2.5
+        np.testing.assert_allclose(module[1].running_mean, np.average(means, axis=0, weights=[3, 1]), rtol=1e-5)
+
+
+def test_a_shuffled_data_loader_gives_the_same_bits_when_a_shard_is_repeated(torch):
+    samples = torch.utils.data.TensorDataset(torch.randn(32, 3, generator=torch.Generator().manual_seed(1)))
+
+    def fresh():
+        return torch.nn.Sequential(torch.nn.Linear(3, 4), torch.nn.Dropout(), torch.nn.Linear(4, 1))
+
+    def train(drawn_before):
+        """`drawn_before`: random numbers that this process drew before each step."""
+        module = fresh()
+        job = raftgrid.init(rounds=2, num_shards=2)
+        module.load_state_dict(start)
+        job.init_model(module, raftgrid.FedAvg())
+        for step in job.rounds():
+            step.load(module)
+            local = torch.optim.SGD(module.parameters(), lr=0.1)
+            for (batch,) in torch.utils.data.DataLoader(samples, batch_size=4, shuffle=True):
+                local.zero_grad()
+                module(batch).square().mean().backward()
+                local.step()
+            assert step.push_delta(None, module).ok
+            torch.rand(drawn_before)
+        job.load_final()
+        return job.model_sha256
+
+    start = fresh().state_dict()
+    assert train(0) == train(5)
 
 
 def test_a_round_of_sgd_equals_a_step_in_torch(torch):
@@ -219,27 +298,96 @@ def test_a_round_of_sgd_equals_a_step_in_torch(torch):
         own(rows(torch, step)).square().mean().backward()
         optimizer.step()
     for name, array in job.load_final().items():
-        np.testing.assert_allclose(array, dict(own.named_parameters())[name].detach().numpy(), rtol=1e-4, atol=1e-6)
+        np.testing.assert_allclose(array, own.state_dict()[name], rtol=1e-4, atol=1e-6)
 
 
-def test_load_clears_gradients_and_unused_parameters_have_zeros(torch):
+def test_frozen_parameters_stay_until_they_are_trained(torch):
     module = network(torch)
+    module.requires_grad_(False)[2].requires_grad_(True)
     unused = torch.nn.Linear(2, 2)
-    frozen = torch.nn.Linear(2, 2).requires_grad_(False)
-    both = torch.nn.ModuleDict({"used": module, "unused": unused, "frozen": frozen})
-    job = raftgrid.init(rounds=1, num_shards=2)
-    job.init_model(both)
-    pushed = []
+    both = torch.nn.ModuleDict({"used": module, "unused": unused})
+    job = raftgrid.init(rounds=4, num_shards=2)
+    job.init_model(both, raftgrid.AdamW(0.1, weight_decay=0.5))
+    first = plain(both)
     for step in job.rounds():
         step.load(both)
         with pytest.raises(raftgrid.FrameError, match="call loss.backward"):
             step.push(both)
-        module(torch.ones(6, 3) * torch.arange(6.0)[:, None]).square().mean().backward()
-        pushed.append(_trees.gradients(both))
+        changed = {name for name, array in plain(both).items() if not np.array_equal(array, first[name])}
+        changed -= {name for name in changed if "running" in name or "num" in name}
+        last = {"used.2.weight", "used.2.bias"}
+        assert changed == (set() if step.round == 0 else last if step.round < 3 else last | {"used.0.weight"})
+        module[0].weight.requires_grad_(step.round >= 2)
+        module(rows(torch, step)).square().mean().backward()
         assert step.push(both).ok
-    for name, array in pushed[0].items():
-        assert np.array_equal(array, pushed[1][name])
-    assert not pushed[0]["unused.weight"].any() and "frozen.weight" not in pushed[0]
+    assert set(job.load_final()) == set(both.state_dict())
+
+
+def test_gradients_by_name_need_no_buffers(torch):
+    def run(pushes):
+        module = network(torch).eval()
+        module[0].bias.requires_grad_(False)
+        job = raftgrid.init(rounds=2)
+        job.init_model(module, raftgrid.SGD(0.1))
+        for step in job.rounds():
+            step.load(module)
+            module(rows(torch, step)).square().mean().backward()
+            assert pushes(step, module).ok
+        job.load_final()
+        return job.model_sha256
+
+    def gradients(module):
+        return {name: p.grad.numpy() for name, p in module.named_parameters() if p.grad is not None}
+
+    def deltas(step, module):
+        trained = {name: p.detach().numpy() for name, p in module.named_parameters() if p.grad is not None}
+        after = {name: array - gradients(module)[name] for name, array in trained.items()}
+        return step.push_delta(None, after)
+
+    expected = run(lambda step, module: step.push(module))
+    assert run(lambda step, module: step.push(gradients(module))) == expected
+    assert run(deltas) != expected  # other roundings
+
+
+def test_the_names_do_not_depend_on_wrappers(torch):
+    module = network(torch)
+    names = set(_trees.values(module))
+    assert names == set(module.state_dict())
+    inner = torch.nn.Sequential(torch.compile(module[0], backend="eager"), module[1], torch.nn.DataParallel(module[2]))
+    for wrapped in (torch.compile(module, backend="eager"), torch.nn.DataParallel(module), inner):
+        assert set(_trees.values(wrapped)) == names != set(wrapped.state_dict())
+    job = raftgrid.init(rounds=1)
+    compiled = torch.compile(torch.nn.DataParallel(module), backend="eager")
+    job.init_model(compiled)
+    for step in job.rounds():
+        step.load(compiled)
+        compiled(rows(torch, step)).sum().backward()
+        assert step.push(compiled).ok
+    assert set(job.load_final()) == names and job.load_final(network(torch))
+
+    class Own(torch.nn.Module):
+        def __init__(self):
+            super().__init__()
+            self.module = torch.nn.Linear(1, 1)  # not a wrapper
+
+    assert set(_trees.values(Own())) == {"module.weight", "module.bias"}
+
+
+@pytest.mark.parametrize("name", ["bfloat16", "float16"])
+def test_the_job_keeps_parameters_of_16_bits_in_float32(torch, name):
+    module = torch.nn.Linear(3, 1, dtype=getattr(torch, name))
+    torch.nn.init.ones_(module.weight)
+    job = raftgrid.init(rounds=100)
+    job.init_model(module, raftgrid.SGD(1e-4))
+    for step in job.rounds():
+        step.load(module)
+        module(torch.ones(1, 3, dtype=module.weight.dtype)).sum().backward()
+        assert step.push(module).ok
+    # Each step is too small for 16 bits.
+    np.testing.assert_allclose(job.load_final()["weight"], 0.99, rtol=1e-5)
+    job.load_final(module)
+    assert module.weight.dtype == getattr(torch, name) and (module.weight < 1).all()
+    assert torch.ones_like(module.weight).sub(1e-4).eq(1).all()
 
 
 def test_deltas_and_mismatches_of_modules(torch):
@@ -256,13 +404,13 @@ def test_deltas_and_mismatches_of_modules(torch):
     assert step.push_delta(None, module).ok
     list(job.rounds())
     for name, array in job.load_final().items():
-        np.testing.assert_allclose(array, dict(module.named_parameters())[name].detach().numpy(), rtol=1e-5, atol=1e-7)
+        np.testing.assert_allclose(array, module.state_dict()[name], rtol=1e-5, atol=1e-7)
     with pytest.raises(
-        raftgrid.FrameError, match="the parameters of the module are not the model's: tensor `0.bias` is missing"
+        raftgrid.FrameError, match="the parameters of the module don't fit the model: tensor `0.bias` is missing"
     ):
         job.load_final(other)
-    with pytest.raises(raftgrid.FrameError, match="`weight` has dtype torch.bfloat16"):
-        raftgrid.init().init_model(torch.nn.Linear(1, 1, dtype=torch.bfloat16))
+    with pytest.raises(raftgrid.FrameError, match="`weight` has dtype complex64, it must be float32 or float64"):
+        raftgrid.init().init_model(torch.nn.Linear(1, 1, dtype=torch.complex64))
 
 
 def test_a_module_and_its_optimizer_continue_from_a_checkpoint(torch, tmp_path, monkeypatch):

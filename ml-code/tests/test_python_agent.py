@@ -2,6 +2,7 @@
 cluster."""
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -44,16 +45,33 @@ def test_wrong_options_end_the_program(words):
     assert caught.value.code == 2
 
 
-def test_processes_are_killed_by_their_variable(tmp_path):
-    marked = subprocess.Popen(["sleep", "60"], env={**os.environ, "RAFTGRID_TEST_RUN": str(tmp_path)})
-    other = subprocess.Popen(["sleep", "60"], env={**os.environ, "RAFTGRID_TEST_RUN": str(tmp_path) + "-other"})
+def test_tasks_inherit_no_credentials_unless_they_are_named():
+    own = {"PATH": "/bin", "AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b", "RAFTGRID_DIR": "c"}
+    assert _attempt.inherited_variables(own, set()) == {"PATH": "/bin"}
+    assert _attempt.inherited_variables(own, {"AWS_ACCESS_KEY_ID"}) == {"PATH": "/bin", "AWS_ACCESS_KEY_ID": "a"}
+    rust = (Path(__file__).parents[2] / "crates/worker/src/environment.rs").read_text()
+    listed = rust.split("const CREDENTIALS", 1)[1].split("];", 1)[0]
+    assert set(re.findall(r'"(\w+)"', listed)) == _attempt.CREDENTIALS
+
+
+def test_processes_are_killed_by_their_tag_even_if_they_hide(tmp_path):
+    folder = _attempt.folder_tag(tmp_path)
+    tags = [folder << 32 | 1, folder << 32 | 2, _attempt.folder_tag(tmp_path / "other") << 32 | 1]
+    hide = ["setsid", "env", "-i", "sleep", "60"]
+    shim = [sys.executable, "-I", "-S", "-c", _attempt._SHIM, str(os.getpid())]
+    children = [subprocess.Popen([*shim, str(tag), "[]", *hide]) for tag in tags]
+    first, second, other = children
     try:
-        while _attempt.kill_processes("RAFTGRID_TEST_RUN", str(tmp_path)) == 0:
-            pass  # before its exec, the process has the environment of this test
-        assert marked.wait(60) == -9
+        while _attempt.kill_processes(tags[0].__eq__) == 0:
+            pass  # the process has its tag soon
+        assert first.wait(60) == -9
+        assert second.poll() is None
+        while _attempt.kill_processes(lambda tag: tag >> 32 == folder) == 0:
+            pass
+        assert second.wait(60) == -9
         assert other.poll() is None
     finally:
-        for child in (marked, other):
+        for child in children:
             child.kill()
             child.wait()
 

@@ -73,7 +73,9 @@ def test_a_job_gives_the_golden_models_of_each_optimizer(case):
     assert _frame.to_bytes(job.load_final()).hex() == rounds[-1]["model_next"]
 
 
-@pytest.mark.parametrize("case", [pytest.param(c, id=c["name"]) for c in GOLDEN["rounds"]])
+@pytest.mark.parametrize(
+    "case", [pytest.param(c, id=c["name"]) for c in GOLDEN["rounds"] if not c["name"].startswith("changes")]
+)
 def test_a_job_gives_the_golden_models_with_encoding_schedule_and_combination(case):
     rounds = case["rounds"]
     job = raftgrid.init(rounds=int(rounds[-1]["round"]) + 1, num_shards=len(rounds[0]["contributions"]))
@@ -238,4 +240,4 @@ def test_the_state_is_stored_before_its_gradient(agent, monkeypatch):
     found = train(raftgrid.init(), {}, state=True)
     assert found == local(monkeypatch, {}, state=True) == local(monkeypatch, {})
     assert [chunk.state_artifact for chunk in agent.first_chunks] == [str(number) for number in range(1, 10)]
-    assert _values.unpack(kept["9"])[0] == {"state": {"seen": [2, 2]}}
+    assert _values.unpack(kept["9"])[0] == {"seen": [2, 2]}

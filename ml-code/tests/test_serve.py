@@ -25,7 +25,7 @@ def mute(_data: Any) -> None:
 @pytest.fixture
 def server(tmp_path):
     options = serve._parser().parse_args(["--endpoints", "127.0.0.1:1", "--dir", str(tmp_path), "--node-id", "n"])
-    server = serve.Server(options, {"double": lambda data: 2 * data, "mute": mute, "long": lambda _: "x" * 70_000})
+    server = serve.Server(options, {"double": lambda data: 2 * data, "mute": mute, "long": lambda _: "x" * 140_000})
     server.clock = itertools.count(100.0, 0.001)
     server.now = lambda: next(server.clock)
     return server
@@ -50,7 +50,7 @@ def test_a_result_is_json(server):
         ("double", b"[" * 100_000, "task_data is not JSON"),
         ("double", b"{}", "TypeError"),
         ("mute", b"", "Mute"),
-        ("long", b"", "the result has 70002 bytes, the limit is 65536"),
+        ("long", b"", "the result has 140002 bytes, the limit is 131072"),
     ],
 )
 def test_an_error_fails_the_task_and_not_the_server(server, task_type, data, reason):

@@ -59,9 +59,18 @@ pub(crate) fn advertised_client(addresses: &Addresses, own: Option<&MemberRow>) 
     if let Some(address) = &addresses.advertised_client {
         return address.clone();
     }
-    let bare = host(&addresses.client).trim_start_matches('[').trim_end_matches(']');
-    let everywhere = bare.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
+    let everywhere = reachable(&addresses.client).is_empty();
     own.filter(|_| everywhere).map_or_else(|| addresses.client.clone(), |own| own.client_address.clone())
+}
+
+/// Returns the address, or "" if it stands for all interfaces, which others can't connect to.
+pub(crate) fn reachable(address: &str) -> &str {
+    let bare = host(address).trim_start_matches('[').trim_end_matches(']');
+    if bare.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
+        ""
+    } else {
+        address
+    }
 }
 
 fn check_address(settings: &Settings, key: &str, address: &str) -> Result<(), SettingsError> {

@@ -12,11 +12,14 @@ use raftgrid_http::{HttpServer, HttpServerError, Site};
 use raftgrid_replica::Replica;
 use raftgrid_rpc::tls::Tls;
 use raftgrid_telemetry::{sample_process, Registry};
+use raftgrid_transport::ReplacedPeers;
 use slog::{info, warn, Logger};
 
-/// Time without a turn after which the raft thread counts as stuck. It takes a turn at least once
-/// per tick.
+/// Time without a turn after which the raft thread counts as stuck. It takes a turn at least
+/// once per tick.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
+/// Duration of an fsync after which the disk counts as hanging.
+const FSYNC_STUCK_AFTER: Duration = Duration::from_secs(5);
 
 /// The configuration of the HTTP port.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,12 +58,18 @@ pub(crate) fn open(
     registry: Registry,
     replica: Arc<Replica>,
     services: Services,
-    tls: Option<Arc<Tls>>,
+    (tls, replaced): (Option<Arc<Tls>>, ReplacedPeers),
     logger: &Logger,
 ) -> Result<Option<HttpServer>> {
     let Some(address) = &plan.address else { return Ok(None) };
-    let site =
-        ReplicaSite { registry: registry.clone(), replica, services, tls, turns: Mutex::new((0, Instant::now())) };
+    let site = ReplicaSite {
+        registry: registry.clone(),
+        replica,
+        services,
+        tls,
+        replaced,
+        turns: Mutex::new((0, Instant::now())),
+    };
     match HttpServer::start(address, Arc::new(site), &registry) {
         Ok(gateway) => {
             info!(logger, "serving metrics and health checks"; "http_addr" => %gateway.address());
@@ -79,6 +88,7 @@ struct ReplicaSite {
     replica: Arc<Replica>,
     services: Services,
     tls: Option<Arc<Tls>>,
+    replaced: ReplacedPeers,
     /// Turns of the raft thread, and the time at which the number last changed.
     turns: Mutex<(u64, Instant)>,
 }
@@ -101,16 +111,30 @@ impl Site for ReplicaSite {
         if last.0 != now.0 {
             *last = now;
         }
-        let idle = now.1.duration_since(last.1);
-        if idle >= STUCK_AFTER {
-            return Err(format!("the raft thread has made no step for {} s", idle.as_secs()));
-        }
-        Ok(())
+        health(now.1.duration_since(last.1), self.replica.handle().fsync_age())
     }
 
     fn ready(&self) -> Result<(), String> {
-        self.replica.ready()
+        self.replica.ready().map_err(|cause| match self.replaced.all() {
+            replaced if replaced.is_empty() => cause,
+            replaced => format!(
+                "{cause}; replicas that run without the data they acknowledged: {replaced:?}; if they have created a new \
+                 cluster, stop them, because this replica has the older data"
+            ),
+        })
     }
+}
+
+/// `idle`: time since the last turn of the raft thread. `fsync`: age of the running fsync.
+fn health(idle: Duration, fsync: Duration) -> Result<(), String> {
+    // The disk comes first, because the raft thread may wait for it.
+    if fsync >= FSYNC_STUCK_AFTER {
+        return Err(format!("an fsync of the raft log has not ended for {} s; check the disk", fsync.as_secs()));
+    }
+    if idle >= STUCK_AFTER {
+        return Err(format!("the raft thread has made no step for {} s", idle.as_secs()));
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -134,5 +158,14 @@ mod tests {
         assert!(planned(&[("http_addr", "0.0.0.0:9")]).unwrap_err().contains("--insecure"));
         assert!(planned(&[("http_addr", "0.0.0.0:9"), ("insecure", "true")]).is_ok());
         assert!(planned(&[("http_addr", "9")]).unwrap_err().contains("HOST:PORT"));
+    }
+
+    #[test]
+    fn a_hanging_fsync_is_reported_within_seconds() {
+        let after = |idle: u64, fsync: u64| health(Duration::from_secs(idle), Duration::from_secs(fsync));
+        assert_eq!(after(5, 1), Ok(()));
+        assert!(after(0, 5).unwrap_err().contains("check the disk"));
+        assert!(after(30, 30).unwrap_err().contains("check the disk"));
+        assert!(after(30, 0).unwrap_err().contains("raft thread"));
     }
 }

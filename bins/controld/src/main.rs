@@ -13,17 +13,19 @@ mod worker;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::{Context, Result};
+use anyhow::{anyhow, Context, Result};
 use crossbeam::channel::{bounded, Sender};
 use options::Options;
 use plan::Plan;
 use raftgrid_config::program::{failed, open, wrong_usage, Program};
 use raftgrid_config::{Settings, SettingsError};
 use raftgrid_crashpoint::{arm_from_environment, Owner};
+use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
-use slog::{info, Level, Logger};
+use slog::{info, warn, Level, Logger};
 use worker::WorkerPlan;
 
 /// RocksDB and gRPC use it too. docs/explanation/decisions/0029 gives the reasons.
@@ -61,20 +63,31 @@ fn run(options: &Options, settings: &Settings, plan: Plan, worker: Option<Worker
         info!(logger, "gossip is not implemented, its flags are ignored");
     }
     abort_on_panic(&logger);
+    raise_descriptor_limit(&logger);
     let (shutdown, ended) = bounded(1);
     on_signals(shutdown.clone())?;
     // Check the worker before the ports open, so that a worker that cannot run is reported at once.
     let worker = worker.map(|worker| worker.ready(&logger)).transpose()?;
     let running = start::start(plan, &logger, shutdown)?;
+    STARTED.store(true, Ordering::SeqCst);
     let worker = worker.map(|worker| worker.start(&logger)).transpose()?;
     // The signal thread keeps the sender alive.
-    let _ = ended.recv();
+    let failure = ended.recv().ok().flatten();
     info!(logger, "stopping");
     if let Some(worker) = worker {
         worker.stop();
     }
     running.stop();
-    Ok(())
+    failure.map_or(Ok(()), |cause| Err(anyhow!(cause)))
+}
+
+/// Raises the limit for open files to the highest value that is allowed. Connections and the files of
+/// RocksDB can exceed the usual 1,024, and RocksDB ends the process then.
+fn raise_descriptor_limit(logger: &Logger) {
+    let limit = getrlimit(Resource::Nofile);
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
+        warn!(logger, "failed to raise the limit for open files"; "limit" => ?limit.current, "error" => %error);
+    }
 }
 
 fn level(settings: &Settings) -> Result<Level, SettingsError> {
@@ -91,27 +104,42 @@ fn logger(settings: &Settings) -> Result<Logger> {
     })
 }
 
-/// Makes a panic in any thread abort the whole process, since a replica with a missing thread only
-/// gets in the way. This is as safe as a power failure: the log is synced before anything is
-/// acknowledged.
+/// Makes a panic abort the whole process, since a replica with a missing thread only gets in the
+/// way. This is as safe as a power failure: the log is synced before anything is acknowledged.
+///
+/// The panic of a call is an exception. It fails only the call.
 fn abort_on_panic(logger: &Logger) {
     let logger = logger.clone();
     let default = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
+        if raftgrid_api::serves_call() {
+            slog::error!(logger, "a call panicked"; "panic" => %panic);
+            return;
+        }
         slog::crit!(logger, "a thread panicked, the process ends"; "panic" => %panic);
         default(panic);
         std::process::abort();
     }));
 }
 
-fn on_signals(shutdown: Sender<()>) -> Result<()> {
+/// Asks the main thread to end the process, with the cause if the replica can't go on.
+type Shutdown = Sender<Option<String>>;
+
+/// Whether the ports are open.
+static STARTED: AtomicBool = AtomicBool::new(false);
+
+fn on_signals(shutdown: Shutdown) -> Result<()> {
     let mut signals = Signals::new([SIGINT, SIGTERM]).context("failed to watch for signals")?;
     std::thread::Builder::new()
         .name("signals".to_owned())
         .spawn(move || {
             for _ in signals.forever() {
+                // The start can wait for other replicas. Ending it is as safe as a crash.
+                if !STARTED.load(Ordering::SeqCst) {
+                    signal_hook::low_level::exit(0);
+                }
                 // One request to stop is enough. The channel may be full.
-                let _ = shutdown.try_send(());
+                let _ = shutdown.try_send(None);
             }
         })
         .context("failed to start a thread")?;

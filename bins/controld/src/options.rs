@@ -96,6 +96,14 @@ pub(crate) struct Options {
     /// Number of tasks that the worker runs at once; 0 means one per core.
     #[structopt(long, value_name = "N")]
     pub worker_slots: Option<String>,
+    /// Label KEY=VALUE of the worker, for placement constraints. Can be repeated.
+    #[structopt(long, value_name = "K=V", number_of_values = 1)]
+    #[serde(rename = "worker_labels")]
+    pub worker_label: Vec<String>,
+    /// Credentials of this process that the worker's tasks inherit, for example AWS_ACCESS_KEY_ID.
+    /// Separated by commas. The default is none.
+    #[structopt(long, value_name = "NAMES")]
+    pub worker_pass_env: Option<String>,
     /// Ignored. Kept for scripts that set it.
     #[structopt(long = "gossip-addr", alias = "gossip_addr", hidden = true)]
     #[serde(skip)]
@@ -136,11 +144,16 @@ pub(crate) const KEYS: &[Key] = &[
     key("worker_python", "python3", &[]),
     key("worker_python_path", "", &[]),
     key("worker_slots", "0", &[]),
+    key("worker_labels", "", &[]),
+    key("worker_pass_env", "", &[]),
+    key("worker_venvs", "", &[]),
+    key("worker_stop_grace", "", &[]),
     key("cloud_provider", "", &[]),
     key("region", "", &[]),
     key("raft.heartbeat_timeout", "", &[]),
     key("raft.election_timeout", "", &[]),
     key("raft.commit_timeout", "2ms", &[]),
+    key("raft.bootstrap_wait", "", &[]),
     key("raft.snapshot_interval", "120s", &[]),
     key("raft.snapshot_threshold", "8192", &[]),
     key("raft.log_tail_entries", "10000", &[]),
@@ -148,6 +161,9 @@ pub(crate) const KEYS: &[Key] = &[
     key("raft.leader_lease", "500ms", &["raft.leader_lease_timeout"]),
     key("raft.snapshot_bytes_per_second", "0", &[]),
     key("raft.cluster_version_max", "", &[]),
+    key("history.age", "90d", &[]),
+    key("history.max", "10000", &[]),
+    key("kv.history", "1h", &[]),
     key("disk.low_water_bytes", "", &[]),
     key("blob.bytes_max", "0", &[]),
     key("blob.principal_bytes_max", "0", &[]),

@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use raftgrid_config::{bootstrap, Settings, SettingsError};
 use raftgrid_driver::NodeId;
@@ -13,7 +14,7 @@ use raftgrid_store::limits::LOW_WATER_BYTES;
 use raftgrid_store::BootMode;
 use raftgrid_transport::limits::SNAPSHOT_BYTES_PER_SECOND_MIN;
 
-use crate::addresses::{addresses, advertised_client, items, with_port, Addresses, CLIENT_PORT, RAFT_PORT};
+use crate::addresses::{addresses, advertised_client, items, reachable, with_port, Addresses, CLIENT_PORT, RAFT_PORT};
 use crate::http::{self, HttpPlan};
 use crate::lease;
 use crate::mirror::{self, MirrorPlan};
@@ -44,6 +45,11 @@ pub(crate) struct Plan {
     pub advertised_client: String,
     /// Address that other replicas are given.
     pub advertised_raft: String,
+    /// The addresses of this replica that were configured for others: its entry in `peers`, or
+    /// `advertise_address`. They are "" if it only knows where it listens.
+    pub own_addresses: MemberRow,
+    /// How long a bootstrap member waits for the others before it creates the cluster without them.
+    pub bootstrap_wait: Duration,
     /// Most concurrent streams per client connection. `None`: the server's default.
     pub streams_max: Option<i32>,
     /// Members with addresses that are known at the start.
@@ -98,8 +104,13 @@ pub(crate) fn plan(settings: &Settings) -> Result<Plan, SettingsError> {
             return Err(settings.bad("bootstrap_expect", format!("peers has {} entries", members.len())));
         }
     }
-    let own = members.iter().find(|row| row.node_id == node).map(|row| row.raft_address.clone());
-    let advertised_raft = own.unwrap_or_else(|| addresses.advertised_raft.clone());
+    let own = members.iter().find(|row| row.node_id == node);
+    let advertised_raft = own.map_or_else(|| addresses.advertised_raft.clone(), |row| row.raft_address.clone());
+    let own_addresses = match own {
+        Some(row) => member(node, reachable(&row.raft_address), reachable(&row.client_address)),
+        None if addresses.advertised_client.is_some() => member(node, &advertised_raft, &advertised_client),
+        None => member(node, "", ""),
+    };
     let boot = boot(settings, node, join, &cluster_name, &members)?;
     let (driver, control) = timing(settings, node)?;
     let snapshot_bytes_per_second = snapshot_rate(settings)?;
@@ -122,10 +133,37 @@ pub(crate) fn plan(settings: &Settings) -> Result<Plan, SettingsError> {
         http: http::plan(settings)?,
         advertised_client,
         advertised_raft,
+        own_addresses,
+        bootstrap_wait: bootstrap_wait(settings, bootstrap, members.len(), driver.election_timeout_ms)?,
         streams_max: streams_max(settings)?,
         members,
         driver,
         control,
+    })
+}
+
+/// Time in which another replica connects again to a port that was closed.
+const RECONNECT_MS: u64 = 2_000;
+
+/// Returns `Duration::MAX` for a wait without a limit. `bootstrap`: whether `--bootstrap` is set.
+fn bootstrap_wait(
+    settings: &Settings,
+    bootstrap: bool,
+    members: usize,
+    election_timeout_ms: u64,
+) -> Result<Duration, SettingsError> {
+    if let Some(given) = settings.duration_ms("raft.bootstrap_wait")? {
+        return Ok(Duration::from_millis(given));
+    }
+    let local = settings.get("preset") == Some("local");
+    Ok(match members {
+        // A development cluster of one replica.
+        1 if local && !bootstrap => Duration::ZERO,
+        // A replica without a leader asks for votes within two election timeouts.
+        1 => Duration::from_millis(election_timeout_ms.saturating_mul(2).saturating_add(RECONNECT_MS)),
+        // Processes on one machine start at the same time.
+        _ if local => Duration::from_secs(5),
+        _ => Duration::MAX,
     })
 }
 
@@ -294,6 +332,15 @@ fn timing(
     // Each replica needs its own seed, so that they do not all campaign at the same time.
     driver.timeout_seed = node.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     control.jitter_seed = driver.timeout_seed;
+    if let Some(age) = settings.duration_ms("history.age")? {
+        control.history_ms = age;
+    }
+    if let Some(age) = settings.duration_ms("kv.history")? {
+        control.kv_history_ms = age;
+    }
+    if let Some(max) = settings.parse("history.max")? {
+        control.history_max = max;
+    }
     Ok((driver, control))
 }
 
@@ -333,6 +380,22 @@ mod tests {
         assert_eq!(id(&planned(&joins).unwrap()), id(&one));
         let named = planned(&[&joins[..], &[("cluster_id", "a+b")]].concat()).unwrap();
         assert_eq!(id(&named), "a+b", "a recovered cluster keeps its own id");
+    }
+
+    #[test]
+    fn a_replica_reports_only_addresses_that_were_configured_for_others() {
+        let own = |flags: &[(&'static str, &str)]| {
+            let plan =
+                planned(&[&[("node_id", "1"), ("data_dir", "/d"), ("insecure", "true")], flags].concat()).unwrap();
+            (plan.own_addresses.raft_address, plan.own_addresses.client_address)
+        };
+        let pair = |raft: &str, client: &str| (raft.to_owned(), client.to_owned());
+        assert_eq!(own(&[("peers", PEERS), ("raft_addr", "0.0.0.0:9")]), pair("127.0.0.1:1", "127.0.0.1:2"));
+        let joins = [("peers", "2=10.0.0.2:3/10.0.0.2:4"), ("join", "true"), ("raft_addr", "10.0.0.1:9")];
+        assert_eq!(own(&joins), pair("", ""), "it may be behind a proxy");
+        let advertised = [&joins[..], &[("advertise_address", "10.0.0.7")]].concat();
+        assert_eq!(own(&advertised), pair("10.0.0.7:9", "10.0.0.7:40051"));
+        assert_eq!(own(&[("bootstrap", "true"), ("raft_addr", "0.0.0.0:9")]), pair("", "127.0.0.1:40051"));
     }
 
     #[test]
@@ -446,5 +509,18 @@ mod tests {
         }
         let error = with(&[&tls[..], &[("cluster_name", "two words")]].concat()).unwrap_err();
         assert!(error.contains("`cluster_name` = `two words`"), "{error}");
+    }
+
+    #[test]
+    fn by_default_a_new_cluster_waits_for_all_bootstrap_members() {
+        let wait = |more: &[(&'static str, &'static str)]| {
+            let mut flags = vec![("node_id", "1"), ("data_dir", "/d")];
+            flags.extend_from_slice(more);
+            planned(&flags).unwrap().bootstrap_wait
+        };
+        assert_eq!(wait(&[("peers", PEERS)]), Duration::MAX);
+        assert_eq!(wait(&[("peers", PEERS), ("preset", "local")]), Duration::from_secs(5));
+        assert_eq!(wait(&[("peers", PEERS), ("raft.bootstrap_wait", "9s")]), Duration::from_secs(9));
+        assert_eq!(wait(&[("bootstrap", "true"), ("preset", "wan")]), Duration::from_secs(12));
     }
 }

@@ -1,32 +1,40 @@
 //! Builds a replica from its parts and opens its ports.
 
+use std::collections::BTreeSet;
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use crossbeam::channel::Sender;
+use parking_lot::Mutex;
+use raftgrid_api::limits::STALL_TIMEOUT;
 use raftgrid_api::{ApiConfig, Ports, Services};
 use raftgrid_http::HttpServer;
 use raftgrid_mirror::Mirror;
 use raftgrid_replica::clock::SystemClock;
 use raftgrid_replica::{DiskGauge, RecycleLimits, Replica, ReplicaCluster, ReplicaConfig};
 use raftgrid_rpc::grpcio::{Environment, Server};
-use raftgrid_rpc::serve::{listen_mutual, listen_with, STREAMS_PER_CONNECTION_MAX};
+use raftgrid_rpc::serve::{listen_mutual, listen_with, BUFFER_BYTES_MAX, STREAMS_PER_CONNECTION_MAX};
 use raftgrid_rpc::tls::Tls;
 use raftgrid_store::limits::BALLAST_BYTES;
-use raftgrid_store::{Booted, DiskSpaceMonitor, Store};
+use raftgrid_store::{BootMode, Booted, DiskSpaceMonitor, PeerStores, Store, StoreError};
 use raftgrid_store_rocks::RocksDisk;
 use raftgrid_transport::{
-    handshakes_failed, AddressBook, Dialer, DurableStores, Identity, KnownStores, PeerClients, PeerService,
-    PeerTransport, RaftSlot, StoredSnapshots, TransportConfig,
+    handshakes_failed, AddressBook, BootstrapCheck, Dialer, DurableStores, Identity, KnownStores, PeerClients,
+    PeerService, PeerTransport, RaftSlot, ReplacedPeers, StoredSnapshots, Superseded, TransportConfig,
 };
-use slog::{info, warn, Logger};
+use slog::{error, info, warn, Logger};
 
 use crate::forwarding::ForwardingTarget;
 use crate::http;
 use crate::mirror;
 use crate::plan::{resolves, Plan, SNAPSHOT_TIMEOUT_MS};
+use crate::Shutdown;
+
+/// Index of the snapshot from which all bootstrap members start. Only a majority commits more.
+const BASE_INDEX: u64 = 1;
 
 /// A running replica with its ports. The order of the fields is the order in which they are
 /// dropped: ports first.
@@ -53,7 +61,7 @@ impl Running {
 }
 
 /// Opens the store and starts the replica and its services.
-pub(crate) fn start(plan: Plan, logger: &Logger, shutdown: Sender<()>) -> Result<Running> {
+pub(crate) fn start(plan: Plan, logger: &Logger, shutdown: Shutdown) -> Result<Running> {
     for member in &plan.members {
         if !resolves(&member.raft_address) {
             // Its name may return, and the cluster may know a newer address.
@@ -62,15 +70,19 @@ pub(crate) fn start(plan: Plan, logger: &Logger, shutdown: Sender<()>) -> Result
         }
     }
     let tls = plan.tls.as_ref().map(|tls| tls.load(logger)).transpose()?;
-    std::fs::create_dir_all(&plan.data_dir).with_context(|| {
+    // Models, keys and the environments of tasks are for this user only.
+    DirBuilder::new().recursive(true).mode(0o700).create(&plan.data_dir).with_context(|| {
         format!("failed to create {}; set --data-dir to a writable directory", plan.data_dir.display())
     })?;
-    let booted = Store::open(RocksDisk::new(), &plan.data_dir, plan.boot.clone())?;
-    for name in &booted.report.removed {
-        info!(logger, "removed a leftover of an earlier run"; "name" => name);
+    let disk = RocksDisk::new();
+    let disk_space = DiskSpaceMonitor::with_limits(disk.clone(), &plan.data_dir, plan.low_water_bytes, BALLAST_BYTES);
+    // On a full disk, this makes space for the start.
+    if let Err(error) = disk_space.check() {
+        warn!(logger, "failed to measure free disk space"; "cause" => %error);
     }
     // Raft has its own I/O thread, so that client calls and bulk data do not delay it.
     let raft_env = raftgrid_rpc::environment_of("raft-io", 1);
+    let booted = open_store(&plan, disk, &raft_env, tls.as_ref(), logger)?;
     let metrics = &plan.driver.metrics;
     if tls.is_some() {
         // Only with TLS: gRPC then formats every line of its log, which costs time.
@@ -78,16 +90,11 @@ pub(crate) fn start(plan: Plan, logger: &Logger, shutdown: Sender<()>) -> Result
         raftgrid_rpc::core_log::watch(logger.clone(), move || refused.inc());
     }
     let env = raftgrid_rpc::environment("controld");
-    let raft_dialer = Dialer::new(raft_env.clone(), tls.clone());
-    let dialer = Dialer::new(env.clone(), tls.clone());
-    let identity = Identity {
-        cluster_id: booted.identity.cluster_id.clone(),
-        node_id: plan.node,
-        store_uuid: booted.identity.store_uuid.as_bytes().to_vec(),
-        client_address: plan.advertised_client.clone(),
-        raft_address: plan.advertised_raft.clone(),
-        cluster_version: plan.cluster_version,
-    };
+    let (peer_stores, replaced) = (booted.peer_stores.clone(), ReplacedPeers::default());
+    let known_stores: Arc<dyn KnownStores> = Arc::new(DurableStores::new(peer_stores.clone()));
+    let raft_dialer = Dialer::new(raft_env.clone(), tls.clone()).with_stores(known_stores.clone());
+    let dialer = Dialer::new(env.clone(), tls.clone()).with_stores(known_stores.clone());
+    let identity = identity(&plan, booted.identity.cluster_id.clone(), booted.identity.store_uuid.as_bytes().to_vec());
     let addresses = plan.members.iter().map(|row| (row.node_id, row.raft_address.clone()));
     let book = Arc::new(AddressBook::new(addresses));
     let raft_slot = RaftSlot::new();
@@ -101,17 +108,18 @@ pub(crate) fn start(plan: Plan, logger: &Logger, shutdown: Sender<()>) -> Result
     let transport = PeerTransport::new(raft_dialer, config, book.clone(), raft_slot.clone(), snapshots.clone());
     let transport = transport.with_metrics(metrics);
     let peers = Arc::new(PeerClients::new(dialer, identity.clone(), book.clone()).with_metrics(metrics));
-    let known_stores: Arc<dyn KnownStores> = Arc::new(DurableStores::new(booted.peer_stores.clone()));
-    let replica = run(&plan, booted, transport, peers.clone(), logger)?;
+    let replica = run(&plan, booted, transport, peers.clone(), disk_gauge(disk_space, logger), logger)?;
     let peer_book = book.clone();
-    let (own, store, stores) = (Arc::downgrade(&replica), identity.store_uuid.clone(), known_stores.clone());
+    let (this, stores) = (Arc::downgrade(&replica), known_stores.clone());
+    let mut own = plan.own_addresses.clone();
+    own.set_store_uuid(identity.store_uuid.clone());
     replica.watch_members(Arc::new(move |members| {
         for row in members {
             book.set(row.node_id, row.raft_address.clone());
             stores.learn(row.node_id, &row.store_uuid);
         }
-        if let Some(replica) = own.upgrade() {
-            replica.record_store_id(members, &store);
+        if let Some(replica) = this.upgrade() {
+            replica.record_self(members, &own);
         }
     }));
     raft_slot.set_versions(replica.versions().clone());
@@ -123,6 +131,7 @@ pub(crate) fn start(plan: Plan, logger: &Logger, shutdown: Sender<()>) -> Result
         tls,
         identity,
         known_stores,
+        (superseded(&plan, &replica, peer_stores, shutdown.clone(), logger), replaced),
         peer_book,
         raft_slot,
         snapshots,
@@ -149,6 +158,92 @@ pub(crate) fn start(plan: Plan, logger: &Logger, shutdown: Sender<()>) -> Result
     }
 }
 
+fn identity(plan: &Plan, cluster_id: String, store_uuid: Vec<u8>) -> Identity {
+    Identity {
+        cluster_id,
+        node_id: plan.node,
+        store_uuid,
+        client_address: plan.advertised_client.clone(),
+        raft_address: plan.advertised_raft.clone(),
+        raft_address_configured: !plan.own_addresses.raft_address.is_empty(),
+        cluster_version: plan.cluster_version,
+    }
+}
+
+/// Opens the data directory. Before a bootstrap member creates a cluster, it asks the others whether
+/// the cluster exists.
+fn open_store(
+    plan: &Plan,
+    disk: RocksDisk,
+    env: &Arc<Environment>,
+    tls: Option<&Arc<Tls>>,
+    logger: &Logger,
+) -> Result<Booted<RocksDisk>, StoreError> {
+    let (cluster_id, bootstraps) = match &plan.boot {
+        BootMode::Bootstrap { cluster_id, .. } => (cluster_id, true),
+        BootMode::Join { cluster_id, .. } => (cluster_id, false),
+    };
+    let booted = Store::open_with(disk, &plan.data_dir, plan.boot.clone(), |store_uuid| {
+        let store_uuid = store_uuid.map_or_else(Vec::new, |id| id.as_bytes().to_vec());
+        let members = plan.members.iter().map(|row| (row.node_id, row.raft_address.clone())).collect();
+        let check = BootstrapCheck {
+            env: env.clone(),
+            tls: tls.cloned(),
+            identity: identity(plan, cluster_id.clone(), store_uuid),
+            listen: plan.raft_addr.clone(),
+            members,
+            wait: plan.bootstrap_wait,
+            logger: logger.clone(),
+        };
+        check.run()
+    })?;
+    if booted.report.created && bootstraps {
+        warn!(logger, "created a new cluster, because the data directory was empty";
+            "cluster" => cluster_id, "data_dir" => shown(&plan.data_dir));
+        if plan.members.len() == 1 {
+            info!(
+                logger,
+                "before more replicas join, replace --bootstrap in the settings of this one by --join, --peers and \
+                 --cluster-id {cluster_id}; then it can't create another cluster if its disk is missing"
+            );
+        }
+    }
+    for name in &booted.report.removed {
+        info!(logger, "removed a leftover of an earlier run"; "name" => name);
+    }
+    Ok(booted)
+}
+
+/// Returns what happens when another replica knows an earlier data directory of this one. Then this
+/// replica created a second cluster, because its own data were missing. It must end before clients use
+/// it. If it has already formed a majority with others, an operator has to decide which data to keep.
+fn superseded(
+    plan: &Plan,
+    replica: &Arc<Replica>,
+    stores: PeerStores<RocksDisk>,
+    shutdown: Shutdown,
+    logger: &Logger,
+) -> Superseded {
+    let (replica, logger) = (Arc::downgrade(replica), logger.clone());
+    let (dir, node, reported) = (shown(&plan.data_dir), plan.node, Mutex::new(BTreeSet::new()));
+    Arc::new(move |from, store_uuid| {
+        let (Some(replica), Ok(store)) = (replica.upgrade(), <[u8; 16]>::try_from(store_uuid)) else { return };
+        let status = replica.handle().status();
+        if status.conf.voters.len() > 1 && status.commit > BASE_INDEX {
+            if reported.lock().insert(from) {
+                error!(logger, "another replica has older data of this cluster, and can't take part; stop it, or stop \
+                                all others if its data are the ones to keep"; "replica" => from);
+            }
+            return;
+        }
+        if let Err(error) = stores.set_own(node, store) {
+            error!(logger, "failed to mark the data directory as superseded"; "error" => %error);
+        }
+        // If the channel is full, the process ends already.
+        let _ = shutdown.try_send(Some(StoreError::Superseded { dir: dir.clone(), node }.to_string()));
+    })
+}
+
 /// Opens the ports with the services of the replica.
 #[allow(clippy::too_many_arguments, reason = "builds the service from parts that are used once")]
 fn open_ports(
@@ -157,12 +252,13 @@ fn open_ports(
     tls: Option<Arc<Tls>>,
     identity: Identity,
     known_stores: Arc<dyn KnownStores>,
+    (superseded, replaced): (Superseded, ReplacedPeers),
     book: Arc<AddressBook>,
     raft_slot: RaftSlot,
     snapshots: Arc<StoredSnapshots<RocksDisk>>,
     peers: Arc<PeerClients>,
     replica: &Arc<Replica>,
-    shutdown: Sender<()>,
+    shutdown: Shutdown,
     logger: &Logger,
 ) -> Result<(Vec<Server>, Option<HttpServer>)> {
     let cluster = Arc::new(ReplicaCluster {
@@ -171,7 +267,7 @@ fn open_ports(
         version: env!("CARGO_PKG_VERSION").to_owned(),
         shutdown: Box::new(move || {
             // One request to stop is enough. The channel may be full.
-            let _ = shutdown.try_send(());
+            let _ = shutdown.try_send(None);
         }),
     });
     let ports = Arc::new(Ports {
@@ -184,7 +280,13 @@ fn open_ports(
     });
     let log_dir = plan.data_dir.join("task-logs");
     let services = Services::new(
-        ApiConfig { node_id: plan.node, log_dir, logger: logger.clone(), metrics: plan.driver.metrics.clone() },
+        ApiConfig {
+            node_id: plan.node,
+            log_dir,
+            logger: logger.clone(),
+            metrics: plan.driver.metrics.clone(),
+            stall_timeout: STALL_TIMEOUT,
+        },
         ports,
     )?;
     let forwarding = ForwardingTarget {
@@ -197,20 +299,29 @@ fn open_ports(
     // Python agents have no certificate. If the Raft port requires one, they use the client port.
     let mut raft_services = if tls.is_none() { services.agents() } else { Vec::new() };
     let service = service.with_metrics(&plan.driver.metrics).with_versions(replica.versions().clone()).with_book(book);
+    let service = service.with_conflicts(superseded, replaced.clone());
     raft_services.push(service.with_tls(tls.clone()).build());
     let (raft_server, _) = listen_mutual(raft_env, &plan.raft_addr, raft_services, tls.as_ref())?;
     let streams_max = plan.streams_max.unwrap_or(STREAMS_PER_CONNECTION_MAX);
-    let (client_server, _) = listen_with(env, &plan.client_addr, services.public(), streams_max)?;
-    let http = http::open(&plan.http, plan.driver.metrics.clone(), replica.clone(), services, tls, logger)?;
+    let (client_server, _) = listen_with(env, &plan.client_addr, services.public(), streams_max, BUFFER_BYTES_MAX)?;
+    let http = http::open(&plan.http, plan.driver.metrics.clone(), replica.clone(), services, (tls, replaced), logger)?;
     Ok((vec![client_server, raft_server], http))
 }
 
 /// Returns a function that measures the free disk space of the data directory. A ballast file
 /// reserves some space for truncation and deletion.
-fn disk_gauge(plan: &Plan) -> Result<DiskGauge> {
-    let watch = DiskSpaceMonitor::with_limits(RocksDisk::new(), &plan.data_dir, plan.low_water_bytes, BALLAST_BYTES);
-    watch.keep_ballast()?;
-    Ok(Box::new(move || watch.check().map(|room| (room.free_bytes, room.low)).map_err(|error| error.to_string())))
+fn disk_gauge(disk: DiskSpaceMonitor<RocksDisk>, logger: &Logger) -> DiskGauge {
+    if let Err(error) = disk.keep_ballast() {
+        warn!(logger, "failed to reserve disk space for deletions on a full disk"; "cause" => %error);
+    }
+    Box::new(move || {
+        let space = disk.check().map_err(|error| error.to_string())?;
+        if !space.low {
+            // The warning at the start is enough.
+            let _ = disk.keep_ballast();
+        }
+        Ok((space.free_bytes, space.low))
+    })
 }
 
 fn shown(path: &Path) -> String {
@@ -222,6 +333,7 @@ fn run(
     booted: Booted<RocksDisk>,
     transport: PeerTransport,
     peers: Arc<PeerClients>,
+    disk_gauge: DiskGauge,
     logger: &Logger,
 ) -> Result<Arc<Replica>> {
     let config = ReplicaConfig {
@@ -231,7 +343,7 @@ fn run(
         recycle_limits: RecycleLimits::default(),
         members: plan.members.clone(),
         client_address: plan.advertised_client.clone(),
-        disk_gauge: disk_gauge(plan)?,
+        disk_gauge,
         artifacts: plan.blob,
         cluster_version_max: plan.cluster_version,
     };

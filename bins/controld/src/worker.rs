@@ -35,6 +35,12 @@ pub(crate) fn plan(settings: &Settings, plan: &Plan) -> Result<Option<WorkerPlan
     config.python_path = settings.get("worker_python_path").unwrap_or_default().to_owned();
     config.slots = settings.parse("worker_slots")?.unwrap_or(0);
     config.preset(settings.get("preset").unwrap_or("lan"));
+    if settings.given("worker_stop_grace") {
+        config.stop_grace_ms = settings.duration_ms("worker_stop_grace")?.unwrap_or(config.stop_grace_ms);
+    }
+    config.venvs = settings.get("worker_venvs").filter(|path| !path.is_empty()).map(PathBuf::from);
+    config.pass_env = settings.list("worker_pass_env").into_iter().map(str::to_owned).collect();
+    config.add_labels(&settings.pairs("worker_labels")?);
     config.cloud_provider = settings.get("cloud_provider").unwrap_or_default().to_owned();
     config.region = settings.get("region").unwrap_or_default().to_owned();
     // This replica comes first, because it answers even if the network is down.
@@ -65,5 +71,33 @@ impl RunningWorker {
     pub(crate) fn stop(self) {
         self.0.drain();
         self.0.join();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftgrid_config::program::flags;
+    use structopt::StructOpt;
+
+    use super::*;
+    use crate::options::{Options, KEYS};
+
+    fn planned(args: &[&str]) -> Result<Option<WorkerPlan>, SettingsError> {
+        let first = ["controld", "--node-id", "1", "--data-dir", "/d", "--bootstrap"];
+        let options = Options::from_iter_safe([&first[..], args].concat()).expect("valid flags");
+        let settings = Settings::load(KEYS, None, "NONE_", std::iter::empty(), &flags(&options))?;
+        plan(&settings, &crate::plan::plan(&settings)?)
+    }
+
+    #[test]
+    fn the_worker_gets_the_settings_that_begin_with_its_name() {
+        assert!(planned(&["--worker-pass-env", "A"]).expect("valid").is_none(), "no worker is wanted");
+        let args = ["--with-worker", "--worker-pass-env", "A, B", "--worker-label", "zone=1", "--worker-label", "x=y"];
+        let config = planned(&args).expect("valid").expect("wanted").config;
+        assert_eq!(config.pass_env, ["A", "B"]);
+        let labels: Vec<_> = config.labels.iter().map(|label| (label.get_key(), label.get_value())).collect();
+        assert_eq!(labels, [("zone", "1"), ("x", "y")]);
+        let wrong = planned(&["--with-worker", "--worker-label", "zone"]).err().expect("no value").to_string();
+        assert!(wrong.contains("KEY=VALUE"), "{wrong}");
     }
 }

@@ -19,6 +19,6 @@ pub(crate) fn run(context: &Context, args: &Apply) -> Result<()> {
     let file = args.file.read()?;
     match file.schedule {
         Some(_) => schedule::put(context, file),
-        None => submit::submit(context, file, false),
+        None => submit::apply(context, file),
     }
 }

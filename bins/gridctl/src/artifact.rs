@@ -1,14 +1,15 @@
 //! `gridctl artifact`: files that the replicas store, such as models.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use raftgrid_base::hex;
-use raftgrid_client::{Client, Upload};
+use raftgrid_client::{Client, ClientError, Upload};
 use raftgrid_dev_cluster::failure::{Failure, Result};
 use raftgrid_dev_cluster::interrupt::exit_on_interrupt;
 use raftgrid_dev_cluster::output::{thousands, Progress};
-use raftgrid_proto::v1::{ArtifactInfo, ArtifactUsage, ListArtifactsRequest, StatArtifactRequest};
+use raftgrid_proto::v1::{ArtifactInfo, ArtifactUsage, Job, ListArtifactsRequest, StatArtifactRequest};
 use raftgrid_rpc::methods::{LIST_ARTIFACTS, STAT_ARTIFACT};
 use serde_json::{json, Value};
 use structopt::StructOpt;
@@ -17,6 +18,8 @@ use crate::context::{connect, Context};
 
 /// Artifacts of one call.
 const PAGE: i32 = 1_000;
+/// Kinds of artifacts that the cluster stores for itself.
+const OF_THE_CLUSTER: [&str; 6] = ["bundle", "gradient", "log", "model", "shard-state", "value"];
 
 #[derive(Debug, StructOpt)]
 pub(crate) enum Artifact {
@@ -52,14 +55,17 @@ pub(crate) enum Artifact {
         #[structopt(short = "f", long, alias = "to", parse(from_os_str), value_name = "FILE", conflicts_with = "path")]
         file: Option<PathBuf>,
     },
-    /// List all artifacts, or the versions of a name
+    /// List models, outputs and named artifacts, or the versions of a name
     #[structopt(alias = "list")]
     Ls {
         /// Name of the versions
         #[structopt(value_name = "NAME")]
         name: Option<String>,
-        /// List how many bytes each user and each replica stores
+        /// Also list gradients, logs, older models and other data of the cluster
         #[structopt(long, conflicts_with = "name")]
+        all: bool,
+        /// List how many bytes each user and each replica stores
+        #[structopt(long, conflicts_with_all = &["name", "all"])]
         usage: bool,
     },
     /// Show an artifact with all its names and the replicas that store it
@@ -86,7 +92,7 @@ pub(crate) enum Artifact {
 // These are flattened into commands; see `context::Global`.
 #[derive(Clone, Debug, StructOpt)]
 pub(crate) struct Reference {
-    /// Id, NAME (its newest version), NAME@7, JOB/model@latest or JOB/model@7
+    /// Id, NAME (its newest version), NAME@7, JOB/model (the newest) or JOB/model@7
     #[structopt(value_name = "ARTIFACT")]
     artifact: String,
 }
@@ -109,16 +115,7 @@ pub(crate) fn run(context: &Context, command: Artifact) -> Result<()> {
             get(context, &client, &artifact.artifact, &file)
         }
         Artifact::Ls { usage: true, .. } => usage(context, &client),
-        Artifact::Ls { name, usage: false } => {
-            let all = list(context, &client, name.as_deref())?;
-            if let (Some(name), true) = (&name, all.is_empty()) {
-                return Err(Failure::new(format!("no artifact has the name {name}"), "gridctl artifact ls"));
-            }
-            let headers = ["id", "kind", "bytes", "state", "name", "sha-256"];
-            let json = Value::Array(all.iter().map(info_json).collect());
-            context.output.show(&headers, all.iter().map(row).collect(), &json);
-            Ok(())
-        }
+        Artifact::Ls { name, all, usage: false } => ls(context, &client, name.as_deref(), all),
         Artifact::Describe(reference) => describe(context, &client, &reference.artifact),
         Artifact::Rm { artifacts, all } => {
             artifacts.iter().try_for_each(|artifact| delete(context, &client, artifact, all))
@@ -127,8 +124,54 @@ pub(crate) fn run(context: &Context, command: Artifact) -> Result<()> {
     }
 }
 
+fn ls(context: &Context, client: &Client, name: Option<&str>, all: bool) -> Result<()> {
+    let mut artifacts = list(context, client, name)?;
+    if let (Some(name), true) = (name, artifacts.is_empty()) {
+        return Err(Failure::new(format!("no artifact has the name {name}"), "gridctl artifact ls"));
+    }
+    let json = Value::Array(artifacts.iter().map(info_json).collect());
+    let mut hidden = 0;
+    // Programs that read JSON get everything.
+    if name.is_none() && !all && !context.output.is_json() {
+        let models = newest_models(&client.list_jobs()?);
+        let before = artifacts.len();
+        artifacts.retain_mut(|info| is_for_users(info, &models));
+        hidden = before - artifacts.len();
+    }
+    let headers = ["id", "kind", "bytes", "state", "name", "sha-256"];
+    context.output.show(&headers, artifacts.iter().map(row).collect(), &json);
+    if hidden > 0 {
+        let hidden = thousands(hidden as u128);
+        context.output.note(format_args!("{hidden} more are hidden, such as gradients and logs; --all lists them"));
+    }
+    Ok(())
+}
+
+/// The newest model of each job: its artifact's id, and `JOB/model`.
+fn newest_models(jobs: &[Job]) -> BTreeMap<String, String> {
+    let trained = jobs.iter().filter(|job| job.get_has_model());
+    trained.map(|job| (job.get_model_artifact().to_owned(), format!("{}/model", job.get_job_id()))).collect()
+}
+
+/// Whether users look for this artifact. Also sets the name of a job's newest model.
+fn is_for_users(info: &mut ArtifactInfo, models: &BTreeMap<String, String>) -> bool {
+    if !info.get_versions().is_empty() {
+        return true;
+    }
+    if let Some(name) = models.get(info.get_artifact_id()) {
+        info.set_name(name.clone());
+        return true;
+    }
+    !OF_THE_CLUSTER.contains(&info.get_kind())
+}
+
 fn delete(context: &Context, client: &Client, artifact: &str, all: bool) -> Result<()> {
-    let deleted = client.delete_artifact(artifact, all)?;
+    let deleted = client.delete_artifact(artifact, all).map_err(|error| match error {
+        ClientError::Precondition(cause) if cause.contains("`all`") => {
+            Failure::new(cause, format!("gridctl artifact rm {artifact} --all"))
+        }
+        error => error.into(),
+    })?;
     let (id, versions) = (deleted.get_artifact_id(), deleted.get_versions());
     let sentence = match versions {
         0 | 1 => format!("artifact {id} is deleted"),
@@ -329,4 +372,34 @@ fn info_json(info: &ArtifactInfo) -> Value {
         "bytes": info.get_total_bytes(), "sha256": hex::encode(info.get_digest()), "holders": info.get_holders(),
         "state": info.get_state(), "names": names(info), "principal": info.get_principal(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use raftgrid_proto::v1::ArtifactVersion;
+
+    use super::*;
+
+    #[test]
+    fn users_see_newest_models_outputs_and_named_artifacts() {
+        let mut job = Job::new();
+        job.set_job_id("digits".to_owned());
+        job.set_has_model(true);
+        job.set_model_artifact("7".to_owned());
+        let models = newest_models(&[job, Job::new()]);
+        let shown = |id: &str, kind: &str, name: &str| {
+            let mut info = ArtifactInfo::new();
+            info.set_artifact_id(id.to_owned());
+            info.set_kind(kind.to_owned());
+            if !name.is_empty() {
+                info.mut_versions().push(ArtifactVersion { name: name.to_owned(), version: 1, ..Default::default() });
+            }
+            is_for_users(&mut info, &models).then(|| names(&info).join(" "))
+        };
+        assert_eq!(shown("7", "model", "").as_deref(), Some("digits/model"));
+        assert_eq!(shown("6", "model", ""), None, "an older model");
+        assert_eq!(shown("5", "model", "best").as_deref(), Some("best@1"));
+        assert_eq!(shown("4", "output", "").as_deref(), Some(""));
+        assert_eq!(shown("3", "gradient", ""), None);
+    }
 }

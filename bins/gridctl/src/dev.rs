@@ -11,7 +11,7 @@ use raftgrid_dev_cluster::output::{line, thousands, Output};
 use raftgrid_dev_cluster::process::{family, reap_children};
 use raftgrid_dev_cluster::state::absolute;
 use raftgrid_dev_cluster::state::{DevState, Kind, Lock, Node};
-use raftgrid_dev_cluster::stop::{asker, kill, leader, restart, stop_all};
+use raftgrid_dev_cluster::stop::{asker, kill, leader, restart, stop_all, Killed};
 use serde_json::json;
 use structopt::StructOpt;
 
@@ -67,19 +67,13 @@ pub(crate) fn run(context: &Context, command: Dev) -> Result<()> {
             exit_on_interrupt();
             let killed = kill(&directory, &node, &Interrupt::default())?;
             let next = killed.successor.as_ref();
-            let mut text = format!("killed {} (process {})", killed.name, killed.process.pid);
-            if let Some(term) = killed.term {
-                text.push_str(&format!(", the leader of term {term}"));
-            }
-            if let Some((next, ms)) = next {
-                text.push_str(&format!("; {} leads in term {} after {} ms", next.name, next.term, thousands(*ms)));
-            }
             let json = json!({
                 "killed": killed.name, "pid": killed.process.pid, "term": killed.term,
                 "leader": next.map(|(next, _)| next.name.as_str()),
                 "leaderless_ms": next.map(|(_, ms)| u64::try_from(*ms).unwrap_or(u64::MAX)),
+                "majority": killed.shortage.is_none(),
             });
-            context.output.done(text, &json);
+            context.output.done(killed_text(&killed), &json);
             Ok(())
         }
         Dev::Restart { node } => {
@@ -98,6 +92,22 @@ pub(crate) fn run(context: &Context, command: Dev) -> Result<()> {
     }
 }
 
+fn killed_text(killed: &Killed) -> String {
+    let name = &killed.name;
+    let mut text = format!("killed {name} (process {})", killed.process.pid);
+    if let Some(term) = killed.term {
+        text.push_str(&format!(", the leader of term {term}"));
+    }
+    if let Some((next, ms)) = &killed.successor {
+        text.push_str(&format!("; {} leads in term {} after {} ms", next.name, next.term, thousands(*ms)));
+    }
+    // A worker doesn't help the replicas.
+    if let Some(shortage) = killed.shortage.as_ref().filter(|_| name.starts_with("controld")) {
+        text.push_str(&format!("; {shortage}; gridctl dev restart {name} starts {name} again"));
+    }
+    text
+}
+
 /// Stops all processes of the cluster in `directory`. Returns their number.
 pub(crate) fn down(directory: &Path) -> Result<usize> {
     let mut state = DevState::expect(directory)?;
@@ -112,10 +122,13 @@ pub(crate) fn down(directory: &Path) -> Result<usize> {
 fn up(context: &Context, directory: &Path, args: &Up) -> Result<()> {
     let interrupt = Interrupt::install()?;
     // Check the flags before anything runs. After the first start, every failure stops the cluster.
-    let plan = plan(args)?;
-    if !launch::missing_modules(&plan.python, &["raftgrid"])?.is_empty() {
-        let python = plan.python.display();
-        context.output.note(format_args!("{python} has no package raftgrid: train tasks will fail; try: make deps"));
+    if let Some(python) = python_of_workers(directory, args)? {
+        // An interpreter that is gone counts, too: the replicas don't need it.
+        if launch::missing_modules(&python, &["raftgrid"]).map_or(true, |missing| !missing.is_empty()) {
+            let python = python.display();
+            let hint = "make deps, or --python FILE";
+            context.output.note(format_args!("{python} has no package raftgrid: train tasks will fail; try: {hint}"));
+        }
     }
     let state = start(directory, args, &interrupt)?;
     let (state, ready) = match ready(&state, &interrupt) {
@@ -127,6 +140,7 @@ fn up(context: &Context, directory: &Path, args: &Up) -> Result<()> {
         }
     };
     show(context.output, &state.0, &ready);
+    context.output.note("gridctl dev kill NODE kills a process, and gridctl dev restart NODE starts it again");
     if args.detach {
         return Ok(());
     }
@@ -142,6 +156,16 @@ fn plan(args: &Up) -> Result<Plan> {
         Plan { replicas: args.replicas.unwrap_or(3), workers: args.workers.unwrap_or(3), slots: args.slots, python };
     plan.check()?;
     Ok(plan)
+}
+
+/// The interpreter that the workers will use: a cluster that was stopped keeps its own. None if there
+/// are no workers. Fails if the cluster can't be started.
+fn python_of_workers(directory: &Path, args: &Up) -> Result<Option<PathBuf>> {
+    let plan = plan(args)?;
+    match DevState::load(directory)? {
+        Some(state) => Ok(launch::python_of(&resume(directory, state, args, &plan)?).map(Path::to_owned)),
+        None => Ok(Some(plan.python).filter(|_| plan.workers > 0)),
+    }
 }
 
 /// Starts a new cluster, or one that was stopped. Doesn't wait until the processes are ready; see
@@ -264,5 +288,61 @@ fn status(context: &Context, directory: &Path) -> Result<()> {
     let leads = leads.map(|leader| json!({"name": leader.name, "term": leader.term}));
     let json = json!({"leader": leads, "endpoints": state.endpoints(), "nodes": items});
     context.output.show(&["node", "state", "endpoint", "pid", "metrics", "log"], rows, &json);
+    if let Some(down) = state.down() {
+        context.output.note(down);
+    }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use raftgrid_dev_cluster::process::Process;
+
+    use super::*;
+
+    fn up(python: Option<&str>, workers: u32) -> Up {
+        let python = python.map(PathBuf::from);
+        Up { replicas: None, workers: Some(workers), detach: true, python, slots: 2 }
+    }
+
+    /// Saves a cluster with one worker, which uses the interpreter `/old/python`.
+    fn saved(process: Option<Process>) -> tempfile::TempDir {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let worker = Node {
+            name: "worker-1".to_owned(),
+            kind: Kind::Worker,
+            process,
+            program: PathBuf::new(),
+            arguments: vec!["--python".to_owned(), "/old/python".to_owned()],
+            log: PathBuf::new(),
+        };
+        DevState::new("dev".to_owned(), vec![worker]).save(folder.path()).expect("saved");
+        folder
+    }
+
+    #[test]
+    fn the_python_that_is_checked_is_that_of_the_workers() {
+        let python = |folder: &tempfile::TempDir, args: &Up| python_of_workers(folder.path(), args);
+        let stopped = saved(None);
+        assert_eq!(python(&stopped, &up(None, 1)).expect("stopped"), Some(PathBuf::from("/old/python")));
+        let given = python(&stopped, &up(Some("/bin/sh"), 1)).expect("stopped");
+        assert_eq!(given, Some(PathBuf::from("/bin/sh")));
+        let empty = tempfile::tempdir().expect("a temporary directory");
+        assert_eq!(python(&empty, &up(Some("/bin/sh"), 0)).expect("a new cluster"), None);
+        let running = saved(Process::of(std::process::id().cast_signed()));
+        let failure = python(&running, &up(None, 1)).expect_err("it runs").to_string();
+        assert!(failure.contains("is up already"), "{failure}");
+    }
+
+    #[test]
+    fn a_kill_that_leaves_no_majority_names_the_command_that_helps() {
+        let process = Process::of(std::process::id().cast_signed()).expect("it runs");
+        let shortage = Some("no majority of the replicas is running (1 of 3), so the cluster waits".to_owned());
+        let mut killed =
+            Killed { name: "controld-2".to_owned(), process, term: Some(3), successor: None, shortage: None };
+        assert!(killed_text(&killed).ends_with("the leader of term 3"));
+        killed.shortage = shortage;
+        let text = killed_text(&killed);
+        assert!(text.contains("(1 of 3), so the cluster waits; gridctl dev restart controld-2 starts"), "{text}");
+    }
 }

@@ -1,11 +1,13 @@
 //! `gridctl kv`: replicated keys and values.
 
-use std::io::Read;
+use std::io::{IsTerminal, Read};
+use std::path::PathBuf;
 
+use raftgrid_base::hex;
 use raftgrid_client::Client;
 use raftgrid_dev_cluster::failure::{Failure, Result};
 use raftgrid_dev_cluster::interrupt::exit_on_interrupt;
-use raftgrid_dev_cluster::output::line;
+use raftgrid_dev_cluster::output::{line, raw};
 use raftgrid_proto::v1::KeyValue;
 use serde_json::{json, Value};
 use structopt::StructOpt;
@@ -33,6 +35,12 @@ pub(crate) enum Kv {
         /// Names of keys
         #[structopt(required = true, value_name = "KEY")]
         keys: Vec<String>,
+    },
+    /// Set the keys of a file from etcdctl snapshot save; replaces existing values
+    Import {
+        /// The snapshot
+        #[structopt(parse(from_os_str), value_name = "FILE")]
+        file: PathBuf,
     },
 }
 
@@ -75,7 +83,8 @@ pub(crate) fn run(context: &Context, command: Kv) -> Result<()> {
         }
         Kv::Get(Key { key }) => {
             let (value, revision) = client.kv_get(&key)?.ok_or_else(|| absent(&key))?;
-            show(context, &key, &value, revision);
+            // A file or a pipe gets exactly the bytes that were stored.
+            show(context, &key, &value, revision, std::io::stdout().is_terminal());
         }
         Kv::Watch(Key { key }) => {
             client.kv_watch(&key, context.global.timeout, &mut |change| {
@@ -84,7 +93,7 @@ pub(crate) fn run(context: &Context, command: Kv) -> Result<()> {
                         line(json!({"key": key, "deleted": true, "revision": change.get_revision()}));
                     }
                     true => line(format_args!("key {key} is deleted")),
-                    false => show(context, &key, change.get_data(), change.get_revision()),
+                    false => show(context, &key, change.get_data(), change.get_revision(), true),
                 }
                 true
             })?;
@@ -94,6 +103,7 @@ pub(crate) fn run(context: &Context, command: Kv) -> Result<()> {
             let json = Value::Array(keys.iter().map(key_json).collect());
             context.output.show(&["key", "bytes", "revision", "job"], keys.iter().map(row).collect(), &json);
         }
+        Kv::Import { file } => crate::kv_import::run(context, &client, &file)?,
         Kv::Rm { keys } => {
             for key in keys {
                 if !client.kv_delete(&key)? {
@@ -142,12 +152,17 @@ fn read_value(value: &str) -> Result<Vec<u8>> {
     }
 }
 
-fn show(context: &Context, key: &str, value: &[u8], revision: u64) {
-    let text = String::from_utf8_lossy(value);
+fn show(context: &Context, key: &str, value: &[u8], revision: u64, newline: bool) {
     if context.output.is_json() {
-        line(json!({"key": key, "value": text, "bytes": value.len(), "revision": revision}));
-    } else {
-        line(text);
+        line(match std::str::from_utf8(value) {
+            Ok(text) => json!({"key": key, "value": text, "bytes": value.len(), "revision": revision}),
+            Err(_) => json!({"key": key, "value_hex": hex::encode(value), "bytes": value.len(), "revision": revision}),
+        });
+        return;
+    }
+    raw(value);
+    if newline {
+        raw(b"\n");
     }
 }
 

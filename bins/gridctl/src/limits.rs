@@ -20,3 +20,5 @@ pub(crate) const JOB_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 pub(crate) const BACKUP_PASSES_MAX: u32 = 20;
 /// Bytes of a file of `job audit --acks`.
 pub(crate) const ACKS_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// How long `kv import` tries to write a batch of keys.
+pub(crate) const IMPORT_CALL_TIMEOUT: Duration = Duration::from_secs(60);

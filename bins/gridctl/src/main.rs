@@ -15,6 +15,7 @@ mod demo;
 mod dev;
 mod job;
 mod kv;
+mod kv_import;
 mod limits;
 mod member;
 mod node;

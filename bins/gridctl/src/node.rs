@@ -122,6 +122,7 @@ fn describe(context: &Context, client: &Client, id: &str) -> Result<()> {
             ),
         ),
         ("gpus", gpus(node)),
+        ("task types", node.get_task_types().join(", ")),
         ("cannot run", node.get_unable().join(", ")),
         ("labels", labels.join(", ")),
     ];
@@ -178,6 +179,7 @@ fn node_json(node: &NodeMessage) -> Value {
         "incarnation": node.get_incarnation(),
         "maintenance_until_ms": node.get_maintenance_until_ms(),
         "version": node.get_version(),
+        "task_types": node.get_task_types().to_vec(),
         "unable": node.get_unable().to_vec(),
         "problem": node.get_problem(),
         "gpus": node.get_gpus().iter().map(|gpu| json!({"model": gpu.get_model(), "memory_bytes": gpu.get_memory_bytes()})).collect::<Vec<_>>(),

@@ -17,6 +17,7 @@ use crate::context::Context;
 use crate::job::bundle::{self, Bundle};
 use crate::job::round_rules::{put_rules, RoundRules};
 use crate::job::rounds;
+use crate::job::submit::submit_spec;
 
 #[derive(Clone, Debug, StructOpt)]
 pub(crate) struct Train {
@@ -49,6 +50,9 @@ pub(crate) struct Train {
     /// Share of the gradients to compute twice and compare, 0 to 1
     #[structopt(long, default_value = "0.01", value_name = "SHARE")]
     pub(crate) verify: f64,
+    /// Store this file or folder of each trainer when it ends; repeatable
+    #[structopt(long, value_name = "PATH", number_of_values = 1)]
+    pub(crate) outputs: Vec<String>,
     /// Print a line for each round until the job ends
     #[structopt(long)]
     pub(crate) watch: bool,
@@ -139,10 +143,11 @@ pub(crate) fn submit(client: &Client, args: &Train, output: Output) -> Result<Su
     spec.set_field_type("train".to_owned());
     spec.set_task_data(task_data);
     spec.mut_task().set_bundle_artifact(artifact);
+    spec.mut_task().set_outputs(args.outputs.clone().into());
     spec.set_train(train);
     spec.set_bundle_digest(bundle.digest.to_vec());
     let at = Instant::now();
-    let answer = client.submit_job(spec)?;
+    let answer = submit_spec(client, spec, Some(&bundle))?;
     Ok(Submitted { job_id: answer.get_job_id().to_owned(), at, bundle, existing: answer.get_existing() })
 }
 

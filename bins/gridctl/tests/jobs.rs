@@ -36,7 +36,9 @@ impl Dev {
                 "probe.toml",
                 "name = \"probe\"\ntype = \"command\"\ncommand.argv = [\"true\"]\narray.count = 1\n",
             );
-            dev.run(&["job", "submit", "probe.toml"]).status.success()
+            let submit = dev.run(&["job", "submit", "probe.toml"]);
+            // An earlier try may have got no answer in time.
+            submit.status.success() || String::from_utf8_lossy(&submit.stderr).contains("has ended already")
         });
         dev
     }
@@ -252,4 +254,85 @@ fn a_million_elements_are_one_submission_and_bad_input_is_one_line() {
         assert!(dev.refused(&["schedule", "put", "bad.toml"]).contains(part));
     }
     assert_eq!(dev.json(&["schedule", "list"]).as_array().map(Vec::len), Some(0));
+}
+
+#[test]
+fn each_attempt_has_its_log() {
+    let dev = Dev::up(1, 1);
+    let mark = dev.folder.path().join("mark").display().to_string();
+    let script = "if [ -e \"$0\" ]; then echo second; else touch \"$0\"; echo first; exit 1; fi";
+    dev.ok(&["task", "run", "--id", "t", "--retries", "1", "--", "sh", "-c", script, &mark]);
+    assert_eq!(dev.ok(&["task", "logs", "t", "--attempt", "1"]), "first\n");
+    let second = dev.ok(&["task", "logs", "t", "--attempt", "2"]);
+    assert!(second.contains("attempt 1 ended: ") && second.ends_with("second\n"), "{second}");
+    assert!(dev.refused(&["task", "logs", "t", "--attempt", "3"]).contains("the newest attempt is 2"));
+}
+
+#[test]
+fn commands_that_wait_say_why() {
+    let dev = Dev::up(1, 1);
+    let commands = [
+        ("task", "a", "run --id a --gpus 64 -- true"),
+        ("task", "b", r#"submit --id b --gpus 64 --wait --type command --data {"argv":["true"]}"#),
+        ("job", "c", "submit --name c --wait --type command --set task.gpus=64 -- true"),
+    ];
+    let children = commands.map(|(noun, id, words)| {
+        let errors = std::fs::File::create(dev.folder.path().join(id)).expect("writable");
+        let mut command = Command::new(env!("CARGO_BIN_EXE_gridctl"));
+        command.arg(noun).args(words.split(' ')).current_dir(dev.folder.path()).env_remove("RAFTGRID_ENDPOINTS");
+        (noun, id, command.stdout(Stdio::null()).stderr(errors).spawn())
+    });
+    for (noun, id, child) in children {
+        let said = || std::fs::read_to_string(dev.folder.path().join(id)).expect("it was created").to_lowercase();
+        wait_for("the reason", || said().contains("gpu"));
+        dev.ok(&[noun, "cancel", id]);
+        assert!(!child.expect("it starts").wait().expect("it ends").success());
+    }
+}
+
+#[test]
+fn why_names_the_round_and_the_shard_of_a_trainer() {
+    let dev = Dev::up(1, 1);
+    write_train_job(&dev, "time.sleep(600)");
+    dev.ok(&["job", "submit", "train.toml"]);
+    wait_for("the round", || {
+        let why = String::from_utf8_lossy(&dev.run(&["task", "why", "one/trainer-0"]).stdout).into_owned();
+        why.contains("round 1/3") && why.contains("shard 0 from one/trainer-0")
+    });
+    dev.ok(&["job", "cancel", "one"]);
+}
+
+/// Writes `train.toml`: the job `one` with one shard. `step` is the line of Python for each step.
+fn write_train_job(dev: &Dev, step: &str) {
+    std::fs::create_dir(dev.folder.path().join("code")).expect("writable");
+    let script = format!(
+        "import time, numpy as np, raftgrid\njob = raftgrid.init()\nparams = dict(w=np.ones(2, np.float32))\n\
+         job.init_model(params, optimizer=raftgrid.SGD(lr=0.5))\n\
+         for step in job.rounds():\n    step.load(params)\n    {step}\n"
+    );
+    dev.write("code/train.py", &script);
+    let train = "script = \"code/train.py\"\nshards = 1\ntrainers = 1\nrounds = 3\n";
+    dev.write("train.toml", &format!("name = \"one\"\ntype = \"train\"\n[train]\n{train}"));
+}
+
+#[test]
+fn a_shard_that_skips_adds_nothing_to_the_model() {
+    let dev = Dev::up(1, 1);
+    write_train_job(&dev, "step.skip() if step.shard else step.push(params, weight=4)");
+    dev.ok(&["job", "submit", "train.toml", "--wait"]);
+    dev.ok(&["job", "submit", "train.toml", "--wait", "--set", "name=two", "--set", "train.shards=2"]);
+    let model = |name: &str| dev.job(name)["model_sha256"].as_str().expect("a digest").to_owned();
+    assert_eq!(model("one"), model("two"));
+}
+
+#[test]
+fn a_job_with_a_large_result_runs_again_and_is_removed() {
+    let dev = Dev::up(1, 1);
+    let code = "import raftgrid; raftgrid.init().result(dict(text='x' * 102400))";
+    dev.write("large.toml", &format!("name = \"large\"\ntype = \"python\"\npython.code = \"{code}\"\n"));
+    dev.ok(&["job", "submit", "large.toml", "--wait"]);
+    dev.ok(&["job", "rerun", "large", "--wait"]);
+    dev.ok(&["job", "rm", "large"]);
+    assert!(!dev.run(&["job", "get", "large"]).status.success());
+    assert_eq!(dev.job("large-2")["result"]["text"].as_str().map(str::len), Some(102_400));
 }

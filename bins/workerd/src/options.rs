@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 use raftgrid_config::program::Program;
 use raftgrid_config::{size, Key, Settings, SettingsError};
-use raftgrid_proto::v1::Label;
 use raftgrid_worker::gpus::{simulated, Gpu};
 use raftgrid_worker::WorkerConfig;
 use serde::Serialize;
@@ -68,6 +67,10 @@ pub(crate) struct Options {
     #[structopt(long, value_name = "K=V", number_of_values = 1)]
     #[serde(rename = "labels")]
     label: Vec<String>,
+    /// Credentials of this worker that tasks inherit, for example AWS_ACCESS_KEY_ID. Separated by
+    /// commas. Default: none.
+    #[structopt(long, value_name = "NAMES")]
+    pass_env: Option<String>,
     /// Timeouts of polls and stops: local, lan or wan.
     #[structopt(long, value_name = "NAME")]
     preset: Option<String>,
@@ -102,6 +105,7 @@ pub(crate) const KEYS: &[Key] = &[
     key("cloud_provider", ""),
     key("region", ""),
     key("labels", ""),
+    key("pass_env", ""),
     key("preset", "lan"),
     key("stop_grace", ""),
     key("log", ""),
@@ -119,10 +123,6 @@ impl Program for Options {
     fn print_config(&self) -> bool {
         self.print_config
     }
-}
-
-fn list(text: &str) -> impl Iterator<Item = &str> {
-    text.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 
 /// Reads `N[:MODEL[:MEMORY]]`, as in `4:H100:80GiB`; 0 is none.
@@ -154,21 +154,14 @@ pub(crate) fn worker_config(settings: &Settings, shim: PathBuf) -> Result<(Worke
         config.gpus = simulated_gpus(&text("gpus_simulated")).map_err(|why| settings.bad("gpus_simulated", why))?;
     }
     config.venvs = Some(text("venvs")).filter(|path| !path.is_empty()).map(PathBuf::from);
+    config.pass_env = settings.list("pass_env").into_iter().map(str::to_owned).collect();
     config.cloud_provider = text("cloud_provider");
     config.region = text("region");
     if !text("stop_grace").is_empty() {
         config.stop_grace_ms = settings.duration_ms("stop_grace")?.unwrap_or(config.stop_grace_ms);
     }
-    for pair in list(&text("labels")) {
-        let Some((key, value)) = pair.split_once('=').filter(|(key, _)| !key.is_empty()) else {
-            return Err(settings.bad("labels", format!("`{pair}` is not KEY=VALUE")));
-        };
-        let mut label = Label::new();
-        label.set_key(key.to_owned());
-        label.set_value(value.to_owned());
-        config.labels.push(label);
-    }
-    Ok((config, list(&text("endpoints")).map(str::to_owned).collect()))
+    config.add_labels(&settings.pairs("labels")?);
+    Ok((config, settings.list("endpoints").into_iter().map(str::to_owned).collect()))
 }
 
 #[cfg(test)]
@@ -186,11 +179,11 @@ mod tests {
     fn flags_become_the_worker_s_configuration() {
         let args = ["--node-id", "w1", "--endpoints", "a:1, b:2", "--dir", "/d", "--slots", "3", "--preset", "local"];
         let args = [&args[..], &["--label", "zone=1", "--label", "disk=ssd", "--stop-grace", "250ms"]].concat();
-        let args = [&args[..], &["--gpus-simulated", "2:H100:80GiB"]].concat();
+        let args = [&args[..], &["--gpus-simulated", "2:H100:80GiB", "--pass-env", "A, B"]].concat();
         let (config, endpoints) = worker_config(&settings(&args), "/shim".into()).expect("complete");
         assert_eq!((config.node_id.as_str(), config.slots, config.stop_grace_ms), ("w1", 3, 250));
         assert_eq!(endpoints, ["a:1", "b:2"]);
-        assert_eq!(config.gpus.len(), 2);
+        assert_eq!((config.gpus.len(), config.pass_env.as_slice()), (2, &["A".to_owned(), "B".to_owned()][..]));
         assert_eq!(config.labels.len(), 2);
         assert_eq!(config.labels[1].get_value(), "ssd");
     }

@@ -1,19 +1,30 @@
 //! `workerd run-task`: the program through which a worker starts its tasks. It is internal, not a
 //! command for users. `USAGE` has its syntax.
 
+use std::path::Path;
+
 use raftgrid_worker::confinement::Confinement;
+use raftgrid_worker::guard::run_guard;
+use raftgrid_worker::orphans::Tag;
 use raftgrid_worker::shim::{run_task, RunTask};
 
 /// First argument that selects this command.
 pub(crate) const COMMAND: &str = "run-task";
 
-const USAGE: &str = "usage: workerd run-task --parent PID [--cgroup DIR] [--limits D,C,O,F] (exec -- PROGRAM [ARGUMENTS] | matmul N SEED | block FOLDER)";
+const USAGE: &str = "usage: workerd run-task --parent PID --tag TAG [--cgroup DIR] [--limits D,C,O,F] \
+    (exec -- PROGRAM [ARGUMENTS] | matmul N SEED | block FOLDER)
+       workerd run-task guard GENERATION FOLDER";
 
 /// Runs in the child process with the arguments after `run-task`. Returns its exit code, unless it
 /// became another program.
 pub(crate) fn run(words: &[String]) -> i32 {
+    if let [guard, generation, folder] = words {
+        if let (true, Ok(generation)) = (guard == "guard", generation.parse()) {
+            return run_guard(Path::new(folder), generation);
+        }
+    }
     match parse(words) {
-        Some((parent, confinement, what)) => run_task(parent, &confinement, &what),
+        Some((parent, tag, confinement, what)) => run_task(parent, tag, &confinement, &what),
         None => {
             eprintln!("{USAGE}");
             raftgrid_proto::exit_code::USAGE
@@ -21,9 +32,9 @@ pub(crate) fn run(words: &[String]) -> i32 {
     }
 }
 
-fn parse(words: &[String]) -> Option<(u32, Confinement, RunTask)> {
+fn parse(words: &[String]) -> Option<(u32, Tag, Confinement, RunTask)> {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let ["--parent", parent, rest @ ..] = words.as_slice() else { return None };
+    let ["--parent", parent, "--tag", tag, rest @ ..] = words.as_slice() else { return None };
     let (confinement, rest) = Confinement::parse(rest)?;
     let what = match rest {
         ["exec", "--", argv @ ..] if !argv.is_empty() => {
@@ -33,7 +44,7 @@ fn parse(words: &[String]) -> Option<(u32, Confinement, RunTask)> {
         ["block", folder] => RunTask::Block(folder.into()),
         _ => return None,
     };
-    Some((parent.parse().ok()?, confinement, what))
+    Some((parent.parse().ok()?, Tag::parse(tag)?, confinement, what))
 }
 
 #[cfg(test)]
@@ -41,24 +52,27 @@ mod tests {
     use super::*;
 
     fn parsed(text: &str) -> Option<(u32, RunTask)> {
-        let (parent, confinement, what) = parse(&text.split(' ').map(str::to_owned).collect::<Vec<_>>())?;
-        assert_eq!(confinement, Confinement::default());
+        let (parent, tag, confinement, what) = parse(&text.split(' ').map(str::to_owned).collect::<Vec<_>>())?;
+        assert_eq!((tag, confinement), (Tag::parse("5").expect("a number"), Confinement::default()));
         Some((parent, what))
     }
 
     #[test]
     fn all_forms_are_parsed_and_the_task_s_own_flags_are_kept() {
         let argv = ["python3", "--parent", "7"].map(str::to_owned).to_vec();
-        assert_eq!(parsed("--parent 4 exec -- python3 --parent 7"), Some((4, RunTask::Exec(argv))));
-        assert_eq!(parsed("--parent 4 matmul 64 7"), Some((4, RunTask::Matmul { n: 64, seed: 7 })));
+        assert_eq!(parsed("--parent 4 --tag 5 exec -- python3 --parent 7"), Some((4, RunTask::Exec(argv))));
+        assert_eq!(parsed("--parent 4 --tag 5 matmul 64 7"), Some((4, RunTask::Matmul { n: 64, seed: 7 })));
         let limited = parse(
-            &"--parent 4 --limits 1,2,3,4 exec -- x --limits 9".split(' ').map(str::to_owned).collect::<Vec<_>>(),
+            &"--parent 4 --tag 5 --limits 1,2,3,4 exec -- x --limits 9"
+                .split(' ')
+                .map(str::to_owned)
+                .collect::<Vec<_>>(),
         );
-        let (_, confinement, what) = limited.expect("well formed");
+        let (_, _, confinement, what) = limited.expect("well formed");
         assert_eq!((confinement.data_bytes, confinement.file_bytes), (1, 4));
         assert_eq!(what, RunTask::Exec(["x", "--limits", "9"].map(str::to_owned).to_vec()));
-        assert_eq!(parsed("--parent 4 block /a"), Some((4, RunTask::Block("/a".into()))));
-        assert_eq!(parsed("--parent 4 exec --"), None);
-        assert_eq!(parsed("matmul 64 7"), None);
+        assert_eq!(parsed("--parent 4 --tag 5 block /a"), Some((4, RunTask::Block("/a".into()))));
+        assert_eq!(parsed("--parent 4 --tag 5 exec --"), None);
+        assert_eq!(parsed("--parent 4 matmul 64 7"), None);
     }
 }

@@ -79,7 +79,7 @@ pub struct Aggregated {
     pub state: Vec<u8>,
     /// Sum of the weights.
     pub weight_sum: f64,
-    /// Euclidean norm of the combined contribution over all elements.
+    /// Euclidean norm of the combined contribution over all elements except changes.
     pub gradient_norm: f64,
 }
 
@@ -147,8 +147,9 @@ pub fn next_model(
     combined: &Mean,
     optimizer: &ServerOptimizer,
 ) -> Result<Aggregated, TrainError> {
-    let gradient_norm = l2_norm(model.layout().split(&combined.data));
-    let output = optimizer.step(model, &combined.data, state)?;
+    let tensors = model.layout().split(&combined.data).zip(&combined.changes);
+    let gradient_norm = l2_norm(tensors.filter(|(_, is_change)| !**is_change).map(|(tensor, _)| tensor));
+    let output = optimizer.step(model, combined, state)?;
     check_next("model", &output.model)?;
     check_next("state", &output.state)?;
     Ok(Aggregated { model: output.model, state: output.state, weight_sum: combined.weight_sum, gradient_norm })

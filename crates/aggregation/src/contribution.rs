@@ -16,6 +16,14 @@
 //!
 //! f is below 1 and rounding is monotone, so neither an element nor the norm can grow. A norm
 //! beyond the range of f64 gives f = 0.
+//!
+//! **Changes.** Some tensors of a model have no gradient, such as the running means of a batch norm
+//! and frozen parameters. For such a tensor `NAME`, a contribution has a tensor `NAME/change`: the
+//! value in the model minus the shard's own value. With shape `[0]`, the shard has not changed it.
+//! Changes are combined like gradients, but they are neither clipped nor part of any norm. If all
+//! contributions of a round have a change for a tensor, the next model is `p := p − change`, and the
+//! optimiser leaves the tensor and its state alone. If one has a gradient, the optimiser takes the
+//! combined tensor as a gradient.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -30,12 +38,16 @@ use crate::placed::{check_norm, Encoding, PlacedContribution};
 
 /// Suffix that turns the name of an I8 tensor into the name of its scale.
 pub const SCALE_SUFFIX: &str = "/scale";
+/// Suffix that turns the name of a tensor without gradient into the name of its change.
+pub const CHANGE_SUFFIX: &str = "/change";
 
 /// One shard's contribution to a round.
 #[derive(Debug, Clone)]
 pub struct Contribution<'a> {
     layout: Arc<Layout>,
     values: Vec<Values<'a>>,
+    /// For each tensor, whether it is a change.
+    changes: Vec<bool>,
     /// The clipping factor. `None`: not clipped.
     factor: Option<f64>,
 }
@@ -60,13 +72,15 @@ impl<'a> Contribution<'a> {
                     before: 0,
                     elements_per_scale: *elements_per_scale,
                 },
+                Encoding::Zeros => Values::Zeros,
             }
         });
-        let contribution = Self { layout: Arc::new(model.clone()), values: values.collect(), factor: None };
+        let (values, changes) = (values.collect(), placed.places().iter().map(|place| place.is_change).collect());
+        let contribution = Self::from_window(Arc::new(model.clone()), values, changes);
         let norm = contribution.l2_norm();
-        if !norm.is_finite() {
+        if !norm.is_finite() || contribution.changes.contains(&true) {
             // Either an element is not finite, or the squares of F64 elements exceed the range of
-            // f64.
+            // f64. The norm says nothing about changes.
             contribution.check_finite(|_| 0)?;
         }
         check_norm(norm, limits.norm_max)?;
@@ -81,13 +95,14 @@ impl<'a> Contribution<'a> {
             Dtype::F32 => Values::F32(data),
             Dtype::F64 => Values::F64(data),
         });
-        Ok(Self { layout: Arc::new(model.clone()), values: values.collect(), factor: None })
+        let (values, changes) = (values.collect(), vec![false; model.tensors().len()]);
+        Ok(Self::from_window(Arc::new(model.clone()), values, changes))
     }
 
     /// Creates a contribution for a window of elements. `layout` describes them as separate
     /// tensors.
-    pub(crate) fn from_window(layout: Arc<Layout>, values: Vec<Values<'a>>) -> Self {
-        Self { layout, values, factor: None }
+    pub(crate) fn from_window(layout: Arc<Layout>, values: Vec<Values<'a>>, changes: Vec<bool>) -> Self {
+        Self { layout, values, changes, factor: None }
     }
 
     /// Applies the factor that [`clipping_factor`] returned for the whole contribution.
@@ -99,8 +114,15 @@ impl<'a> Contribution<'a> {
     pub(crate) fn raw(&self, index: usize) -> &'a [u8] {
         match &self.values[index] {
             Values::F64(data) | Values::F32(data) => data,
-            Values::F16(_) | Values::Bf16(_) | Values::I8 { .. } => unreachable!("a model is never encoded"),
+            Values::F16(_) | Values::Bf16(_) | Values::I8 { .. } | Values::Zeros => {
+                unreachable!("a model is never encoded")
+            }
         }
+    }
+
+    /// Returns for each tensor whether it is a change.
+    pub(crate) fn changes(&self) -> &[bool] {
+        &self.changes
     }
 
     /// Returns the model's layout. Its dtypes are those after decoding.
@@ -108,11 +130,11 @@ impl<'a> Contribution<'a> {
         &self.layout
     }
 
-    /// Returns the Euclidean norm over all decoded and clipped elements, in f64, summed in the
-    /// fixed tree of [`crate::norm`].
+    /// Returns the Euclidean norm over all decoded and clipped elements except changes, in f64,
+    /// summed in the fixed tree of [`crate::norm`].
     pub fn l2_norm(&self) -> f64 {
         let mut total = 0.0_f64;
-        for (index, spec) in self.layout.tensors().iter().enumerate() {
+        for (index, spec) in self.layout.tensors().iter().enumerate().filter(|(index, _)| !self.changes[*index]) {
             let mut sum = TreeSum::default();
             match spec.dtype {
                 Dtype::F32 => self.f32_blocks(index, |_, values| sum.add_squares(values)),
@@ -167,7 +189,7 @@ impl<'a> Contribution<'a> {
     /// Reads elements of F32 tensor `index`.
     pub(crate) fn read_f32(&self, index: usize, elements: Range<usize>, out: &mut [f32]) {
         self.values[index].read_f32(elements, out);
-        if let Some(factor) = self.factor {
+        if let Some(factor) = self.factor.filter(|_| !self.changes[index]) {
             for value in out {
                 *value = (factor * f64::from(*value)) as f32;
             }
@@ -177,7 +199,7 @@ impl<'a> Contribution<'a> {
     /// Reads elements of F64 tensor `index`.
     pub(crate) fn read_f64(&self, index: usize, elements: Range<usize>, out: &mut [f64]) {
         self.values[index].read_f64(elements, out);
-        if let Some(factor) = self.factor {
+        if let Some(factor) = self.factor.filter(|_| !self.changes[index]) {
             for value in out {
                 *value *= factor;
             }

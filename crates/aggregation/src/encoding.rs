@@ -40,6 +40,8 @@ pub(crate) enum Values<'a> {
         /// Number of elements for each scale; at least 1.
         elements_per_scale: usize,
     },
+    /// All elements are 0, and the file has no data for them.
+    Zeros,
 }
 
 impl Values<'_> {
@@ -48,6 +50,7 @@ impl Values<'_> {
         assert_eq!(elements.len(), out.len(), "the buffer has the length of the range");
         match self {
             Self::F64(_) => unreachable!("an F64 tensor is read as f64"),
+            Self::Zeros => out.fill(0.0),
             Self::F32(data) => f32::read(&data[elements.start * 4..elements.end * 4], out),
             Self::F16(data) => widen(&data[elements.start * 2..elements.end * 2], out, f16_to_f32),
             Self::Bf16(data) => widen(&data[elements.start * 2..elements.end * 2], out, bf16_to_f32),
@@ -69,6 +72,7 @@ impl Values<'_> {
     /// Reads a range of elements of an F64 tensor.
     pub(crate) fn read_f64(&self, elements: Range<usize>, out: &mut [f64]) {
         match self {
+            Self::Zeros => out.fill(0.0),
             Self::F64(data) => f64::read(&data[elements.start * 8..elements.end * 8], out),
             Self::F32(_) | Self::F16(_) | Self::Bf16(_) | Self::I8 { .. } => {
                 unreachable!("only an F64 tensor is read as f64")

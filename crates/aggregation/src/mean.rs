@@ -92,6 +92,9 @@ pub struct Mean {
     pub data: Vec<u8>,
     /// Sum of the weights in f64.
     pub weight_sum: f64,
+    /// For each tensor of the layout, whether all contributions have a change for it and none has a
+    /// gradient; see [`crate::contribution`].
+    pub changes: Vec<bool>,
 }
 
 /// Computes the mean, one shard after the other.
@@ -101,6 +104,7 @@ pub struct Accumulator {
     shards: Vec<u32>,
     next: usize,
     weight_sum: f64,
+    changes: Vec<bool>,
     slices: Vec<Slice>,
 }
 
@@ -127,7 +131,8 @@ impl Accumulator {
                 Slice { tensor, elements, sum }
             })
             .collect();
-        Ok(Self { layout: model.clone(), shards: shards.to_vec(), next: 0, weight_sum: 0.0, slices })
+        let changes = vec![true; model.tensors().len()];
+        Ok(Self { layout: model.clone(), shards: shards.to_vec(), next: 0, weight_sum: 0.0, changes, slices })
     }
 
     /// Returns the shard that [`Accumulator::add`] expects next, or `None` if all were added.
@@ -158,6 +163,7 @@ impl Accumulator {
         for slice in &mut self.slices {
             add_slice(slice, self.layout.tensors()[slice.tensor].dtype, contribution, weight);
         }
+        add_changes(&mut self.changes, contribution);
         self.weight_sum += weight;
         self.next += 1;
         Ok(())
@@ -182,7 +188,7 @@ impl Accumulator {
         for slice in &self.slices {
             divide_slice(&slice.sum, self.layout.tensors()[slice.tensor].dtype, self.weight_sum, &mut data);
         }
-        Ok(Mean { data, weight_sum: self.weight_sum })
+        Ok(Mean { data, weight_sum: self.weight_sum, changes: self.changes })
     }
 }
 
@@ -201,6 +207,11 @@ pub fn sum_range<'a, 'b: 'a>(
         accumulator.add(shard, frame, weight)?;
     }
     accumulator.finish()
+}
+
+/// Notes which tensors of a contribution are changes. `changes` starts with all of them.
+pub(crate) fn add_changes(changes: &mut [bool], contribution: &Contribution<'_>) {
+    changes.iter_mut().zip(contribution.changes()).for_each(|(all, is_change)| *all &= is_change);
 }
 
 fn zeros(spec: &TensorSpec, elements: usize, precision: Precision) -> Sum {

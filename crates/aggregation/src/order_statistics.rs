@@ -28,7 +28,7 @@ use crate::element::Element;
 use crate::frame::{Dtype, Layout};
 use crate::guard::{check_layout, effective_weight};
 use crate::limits::SORT_BLOCK_ELEMENTS;
-use crate::mean::{check_range, check_shards, slices_of, Mean, MeanError};
+use crate::mean::{add_changes, check_range, check_shards, slices_of, Mean, MeanError};
 use crate::sorting_network::comparators;
 
 /// The statistic to compute from the sorted values.
@@ -75,6 +75,7 @@ pub struct OrderStatistics {
     shards: Vec<u32>,
     next: usize,
     weight_sum: f64,
+    changes: Vec<bool>,
     slices: Vec<Slice>,
     statistic: OrderStatistic,
 }
@@ -100,7 +101,8 @@ impl OrderStatistics {
                 Slice { tensor, elements, columns }
             })
             .collect();
-        Ok(Self { layout: model.clone(), shards: shards.to_vec(), next: 0, weight_sum: 0.0, slices, statistic })
+        let (layout, changes) = (model.clone(), vec![true; model.tensors().len()]);
+        Ok(Self { layout, shards: shards.to_vec(), next: 0, weight_sum: 0.0, changes, slices, statistic })
     }
 
     /// Returns the shard that [`OrderStatistics::add`] expects next, or `None` if all were added.
@@ -131,6 +133,7 @@ impl OrderStatistics {
                 }
             }
         }
+        add_changes(&mut self.changes, contribution);
         self.weight_sum += weight;
         self.next += 1;
         Ok(())
@@ -153,7 +156,7 @@ impl OrderStatistics {
                 Columns::F64(keys) => reduce::<f64>(keys, count, self.statistic, &pairs, &mut data),
             }
         }
-        Ok(Mean { data, weight_sum: self.weight_sum })
+        Ok(Mean { data, weight_sum: self.weight_sum, changes: self.changes })
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use safetensors::Dtype as FileDtype;
 
-use crate::contribution::{Contribution, SCALE_SUFFIX};
+use crate::contribution::{Contribution, CHANGE_SUFFIX, SCALE_SUFFIX};
 use crate::encoding::Values;
 use crate::frame::{f32s, Dtype, Layout, PlacedFrame, TensorSpec};
 use crate::guard::{GuardError, GuardLimits};
@@ -32,6 +32,7 @@ pub(crate) enum Encoding {
         /// Number of elements for each scale; at least 1.
         elements_per_scale: usize,
     },
+    Zeros,
 }
 
 impl Encoding {
@@ -42,6 +43,7 @@ impl Encoding {
             Self::F32 => 4,
             Self::F16 | Self::Bf16 => 2,
             Self::I8 { .. } => 1,
+            Self::Zeros => 0,
         }
     }
 }
@@ -52,6 +54,8 @@ pub(crate) struct Place {
     /// Offset of its data in the file.
     pub start: u64,
     pub encoding: Encoding,
+    /// Whether it is a change, and not a gradient; see [`crate::contribution`].
+    pub is_change: bool,
 }
 
 /// A contribution of which only the header was read.
@@ -91,6 +95,7 @@ impl PlacedContribution {
                 Dtype::F64 => Encoding::F64,
                 Dtype::F32 => Encoding::F32,
             },
+            is_change: false,
         };
         Self { places: Arc::new(frame.layout.tensors().iter().zip(&frame.starts).map(place).collect()) }
     }
@@ -109,7 +114,7 @@ impl PlacedContribution {
     ) -> Result<Contribution<'b>, SourceError> {
         let mut wanted = Vec::with_capacity(window.pieces.len());
         for Piece { tensor, elements } in &window.pieces {
-            let Place { start, encoding } = &self.places[*tensor];
+            let Place { start, encoding, .. } = &self.places[*tensor];
             let width = encoding.bytes();
             wanted.push(start + elements.start as u64 * width..start + elements.end as u64 * width);
             if let Encoding::I8 { scales_start, elements_per_scale, .. } = encoding {
@@ -131,8 +136,13 @@ impl PlacedContribution {
                 before: elements.start % elements_per_scale,
                 elements_per_scale: *elements_per_scale,
             },
+            Encoding::Zeros => {
+                next();
+                Values::Zeros
+            }
         });
-        Ok(Contribution::from_window(window.layout.clone(), values.collect()))
+        let changes = window.pieces.iter().map(|piece| self.places[piece.tensor].is_change).collect();
+        Ok(Contribution::from_window(window.layout.clone(), values.collect(), changes))
     }
 
     /// Checks the data as [`Contribution::parse`] does: finite after decoding, and the norm within
@@ -144,11 +154,11 @@ impl PlacedContribution {
         norm_max: Option<f64>,
     ) -> Result<(), GuardError> {
         let norm = self.l2_norm(model, source)?;
-        if !norm.is_finite() {
-            // Either an element is not finite, or the squares of F64 elements exceed the range of
-            // f64. A second pass finds out.
-            let mut buffer = Vec::new();
-            for window in Windows::new(model, CHECK_WINDOW_BYTES / 8) {
+        // If the norm is not finite, either an element is not finite, or the squares of F64 elements
+        // exceed the range of f64. A second pass finds out. The norm says nothing about changes.
+        let mut buffer = Vec::new();
+        for window in Windows::new(model, CHECK_WINDOW_BYTES / 8) {
+            if !norm.is_finite() || window.pieces.iter().any(|piece| self.places[piece.tensor].is_change) {
                 check_window_finite(&window, &self.window(&window, source, &mut buffer)?)?;
             }
         }
@@ -161,6 +171,9 @@ impl PlacedContribution {
         for window in Windows::new(model, CHECK_WINDOW_BYTES / 8) {
             let contribution = self.window(&window, source, &mut buffer)?;
             for (index, (piece, spec)) in window.pieces.iter().zip(window.layout.tensors()).enumerate() {
+                if self.places[piece.tensor].is_change {
+                    continue;
+                }
                 match spec.dtype {
                     Dtype::F32 => contribution.f32_blocks(index, |_, values| norm.add(piece.tensor, values)),
                     Dtype::F64 => contribution.f64_blocks(index, |_, values| norm.add(piece.tensor, values)),
@@ -239,23 +252,30 @@ fn places(model: &Layout, tensors: Vec<FileTensor>, source: &dyn Source) -> Resu
     by_name.sort_by(|left, right| left.1.name.cmp(&right.1.name));
     let mut places: Vec<Option<Place>> = vec![None; by_name.len()];
     for (index, spec) in by_name {
-        let tensor = file.remove(&spec.name).ok_or_else(|| GuardError::Missing(spec.name.clone()))?;
-        if tensor.shape != spec.shape {
-            let (name, expected) = (spec.name.clone(), spec.shape.clone());
-            return Err(GuardError::Shape { tensor: name, found: tensor.shape, expected });
+        let (tensor, is_change) = match file.remove(&spec.name) {
+            Some(tensor) => (tensor, false),
+            None => {
+                let change = file.remove(&format!("{}{CHANGE_SUFFIX}", spec.name));
+                (change.ok_or_else(|| GuardError::Missing(spec.name.clone()))?, true)
+            }
+        };
+        let is_zero = is_change && tensor.shape == [0];
+        if tensor.shape != spec.shape && !is_zero {
+            return Err(GuardError::Shape { tensor: tensor.name, found: tensor.shape, expected: spec.shape.clone() });
         }
         let encoding = match (spec.dtype, tensor.dtype) {
+            _ if is_zero => Encoding::Zeros,
             (Dtype::F64, FileDtype::F64) => Encoding::F64,
             (Dtype::F32, FileDtype::F32) => Encoding::F32,
             (Dtype::F32, FileDtype::F16) => Encoding::F16,
             (Dtype::F32, FileDtype::BF16) => Encoding::Bf16,
-            (Dtype::F32, FileDtype::I8) => quantised(spec, file.remove(&format!("{}{SCALE_SUFFIX}", spec.name)))?,
+            (Dtype::F32, FileDtype::I8) => quantised(spec, file.remove(&format!("{}{SCALE_SUFFIX}", tensor.name)))?,
             (expected, found) => {
-                let (tensor, found) = (spec.name.clone(), found.to_string());
+                let (tensor, found) = (tensor.name, found.to_string());
                 return Err(GuardError::Encoding { tensor, found, expected: expected.name() });
             }
         };
-        let place = Place { start: tensor.start, encoding };
+        let place = Place { start: tensor.start, encoding, is_change };
         check_scales(spec, &place, source)?;
         places[index] = Some(place);
     }

@@ -64,7 +64,10 @@ impl<'a> Round<'a> {
     /// Returns the next model and state. `windows` has the results of all windows, in order.
     pub fn finish(&self, windows: Vec<Mean>) -> Result<Aggregated, TrainError> {
         let mut windows = windows.into_iter();
-        let mut combined = windows.next().unwrap_or(Mean { data: Vec::new(), weight_sum: 0.0 });
+        let mut combined = windows.next().unwrap_or_else(|| {
+            let changes = vec![false; self.model.layout().tensors().len()];
+            Mean { data: Vec::new(), weight_sum: 0.0, changes }
+        });
         for window in windows {
             combined.data.extend_from_slice(&window.data);
         }

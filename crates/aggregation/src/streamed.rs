@@ -143,8 +143,10 @@ fn add_norm(norm: &mut RunningNorm, window: &Window, combined: &Mean) {
             norm.add(tensor, block);
         }
     }
-    for (piece, (spec, data)) in window.pieces.iter().zip(window.layout.split(&combined.data)) {
+    let tensors = window.layout.split(&combined.data).zip(&combined.changes);
+    for (piece, ((spec, data), is_change)) in window.pieces.iter().zip(tensors) {
         match spec.dtype {
+            _ if *is_change => {}
             Dtype::F32 => add::<f32>(norm, piece.tensor, data),
             Dtype::F64 => add::<f64>(norm, piece.tensor, data),
         }
@@ -290,9 +292,10 @@ impl<'m, 'a, 'o, A: Elementwise<N>, const N: usize> Step<'m, 'a, 'o, A, N> {
             at = place.end;
             let out = &mut self.after[place.clone()];
             let slots_out = self.slots_after.each_mut().map(|slot| &mut slot[place.clone()]);
+            let step = (!combined.changes[index]).then_some(self.number);
             match spec.dtype {
-                Dtype::F32 => step_tensor::<f32, N>(self.algorithm, self.number, data, gradient, slots, out, slots_out),
-                Dtype::F64 => step_tensor::<f64, N>(self.algorithm, self.number, data, gradient, slots, out, slots_out),
+                Dtype::F32 => step_tensor::<f32, N>(self.algorithm, step, data, gradient, slots, out, slots_out),
+                Dtype::F64 => step_tensor::<f64, N>(self.algorithm, step, data, gradient, slots, out, slots_out),
             }
         }
         check_next("model", "", window, &self.after)?;
@@ -323,7 +326,8 @@ fn check_next(what: &'static str, prefix: &str, window: &Window, data: &[u8]) ->
         Dtype::F32 => Values::F32(data),
         Dtype::F64 => Values::F64(data),
     });
-    let next = Contribution::from_window(window.layout.clone(), values.collect());
+    let changes = vec![false; window.pieces.len()];
+    let next = Contribution::from_window(window.layout.clone(), values.collect(), changes);
     check_window_finite(window, &next).map_err(|cause| TrainError::NotFinite {
         what,
         cause: match cause {

@@ -5,10 +5,11 @@ use std::future::Future;
 use std::time::{Duration, Instant};
 
 use futures::channel::oneshot;
+use futures::FutureExt;
 use protobuf::Message;
 use raftgrid_manifest::watched::Watched;
 use raftgrid_proto::v1::{Command, CommandReply, Command_oneof_kind, Consistency};
-use raftgrid_replica::ports::{CallError, Callback, Freshness, ReadView};
+use raftgrid_replica::ports::{CallError, Callback, Freshness, ReadView, Woken};
 
 use crate::context::{Context, Core};
 use crate::failure::{accepted, invalid, Answer, Failure};
@@ -71,23 +72,21 @@ pub(crate) fn wait_for_change(
     position: u64,
     watched: Option<Watched>,
     timeout: Duration,
-) -> impl Future<Output = ()> + Send {
+) -> impl Future<Output = Woken> + Send {
     let (sender, receiver) = oneshot::channel();
     core.ports.reads.wait_for_change(
         position,
         watched,
         timeout,
-        Box::new(move |_| {
-            let _ = sender.send(());
+        Box::new(move |woken| {
+            let _ = sender.send(woken);
         }),
     );
-    async move {
-        let _ = receiver.await;
-    }
+    async move { receiver.await.unwrap_or_default() }
 }
 
 pub(crate) fn sleep(core: &Core, time: Duration) -> impl Future<Output = ()> + Send {
-    wait_for_change(core, u64::MAX, None, time)
+    wait_for_change(core, u64::MAX, Some(Watched::new()), time).map(drop)
 }
 
 /// Waits until this replica has applied `position`, which the leader returned for a command, and

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use grpcio::{RpcContext, RpcStatus};
+use grpcio::{Deadline, RpcContext, RpcStatus};
 use raftgrid_replica::ports::Caller;
 use raftgrid_rpc::status::no_leader;
-use raftgrid_telemetry::Registry;
 use slog::Logger;
 
+use crate::config::ApiConfig;
 use crate::connections::Connections;
+use crate::etcd::EtcdState;
 use crate::failure::Failure;
 use crate::limits;
 use crate::log_files::LogStore;
@@ -16,14 +17,21 @@ use crate::metrics::Metrics;
 use crate::pool::{Gate, Pool};
 use crate::ports::Ports;
 use crate::resumable_uploads::ResumableUploads;
+use crate::stalls::StallWatch;
 
 /// The metadata key in which a legacy client, or workerd's task API, sends the caller's task id.
 const TASK_KEY: &str = "raftgrid-task";
 /// The metadata key in which a worker without leases sends its node id.
 const NODE_KEY: &str = "raftgrid-node";
 
+/// The metadata key with which clients of etcd ask for an error if there is no leader.
+const REQUIRE_LEADER_KEY: &str = "hasleader";
+
+/// Begins the paths under which legacy clients and agents call the services of tasks and nodes.
+const LEGACY_TASKS: &[u8] = b"/raftpb.";
+
 /// The caller of one call.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Context {
     pub(crate) caller: Caller,
     /// From the metadata, or "".
@@ -32,15 +40,27 @@ pub(crate) struct Context {
     pub(crate) node_id: String,
     /// The client's address, or "" for a forwarded call.
     pub(crate) connection: String,
+    /// Whether the client called a method of the package `raftpb`.
+    pub(crate) legacy: bool,
+    /// Whether the call should fail if this replica knows no leader.
+    pub(crate) requires_leader: bool,
+    /// When the client gives up. `None`: a forwarded call.
+    pub(crate) deadline: Option<Deadline>,
 }
 
 impl Context {
     pub(crate) fn from_rpc(core: &Core, ctx: &RpcContext<'_>) -> Self {
-        let mut context = Self { connection: ctx.peer(), ..Self::default() };
+        let legacy = ctx.method().starts_with(LEGACY_TASKS);
+        let deadline = Some(ctx.deadline());
+        let mut context = Self { connection: ctx.peer(), legacy, deadline, ..Self::default() };
         for (key, value) in ctx.request_headers().iter() {
             let field = match key {
                 TASK_KEY => &mut context.task_id,
                 NODE_KEY => &mut context.node_id,
+                REQUIRE_LEADER_KEY => {
+                    context.requires_leader = true;
+                    continue;
+                }
                 _ => continue,
             };
             if value.len() <= limits::NAME_BYTES_MAX {
@@ -69,26 +89,33 @@ pub(crate) struct Core {
     pub(crate) data_pool: Pool,
     /// Waits for forwarded calls.
     pub(crate) forward_pool: Pool,
+    /// Waits for forwarded heartbeats, which must not wait for other calls.
+    pub(crate) heartbeat_pool: Pool,
     pub(crate) uploads: Gate,
     pub(crate) resumable_uploads: Arc<ResumableUploads>,
     pub(crate) downloads: Gate,
+    pub(crate) stalls: Arc<StallWatch>,
     pub(crate) log_calls: Gate,
     pub(crate) forwarding: Gate,
     pub(crate) watches: Gate,
     pub(crate) sessions: Gate,
     pub(crate) connections: Connections,
     pub(crate) metrics: Metrics,
+    pub(crate) etcd: EtcdState,
 }
 
 impl Core {
-    pub(crate) fn new(ports: Arc<Ports>, node_id: u64, logs: LogStore, logger: Logger, metrics: &Registry) -> Self {
+    pub(crate) fn new(ports: Arc<Ports>, config: ApiConfig, logs: LogStore) -> Self {
+        let ApiConfig { node_id, logger, metrics, stall_timeout, .. } = config;
         Self {
             ports,
             node_id,
+            stalls: Arc::new(StallWatch::new(stall_timeout, &logger)),
             logger,
             logs: Arc::new(logs),
-            data_pool: Pool::new("api-data", limits::DATA_THREADS, limits::DATA_QUEUE_MAX),
-            forward_pool: Pool::new("api-forward", limits::FORWARD_THREADS, limits::FORWARDS_MAX),
+            data_pool: Pool::new("data", limits::DATA_THREADS, limits::DATA_QUEUE_MAX),
+            forward_pool: Pool::new("forward", limits::FORWARD_THREADS, limits::FORWARDS_MAX),
+            heartbeat_pool: Pool::new("heartbeat", limits::HEARTBEAT_THREADS, limits::HEARTBEATS_FORWARDED_MAX),
             uploads: Gate::new("uploads", limits::UPLOADS_MAX),
             resumable_uploads: Arc::default(),
             downloads: Gate::new("downloads", limits::DOWNLOADS_MAX),
@@ -97,7 +124,8 @@ impl Core {
             watches: Gate::new("watches", limits::WATCHES_MAX),
             sessions: Gate::new("sessions", limits::SESSIONS_MAX),
             connections: Connections::default(),
-            metrics: Metrics::new(metrics),
+            metrics: Metrics::new(&metrics),
+            etcd: EtcdState::new(),
         }
     }
 

@@ -7,6 +7,8 @@ use protobuf::Message;
 pub(crate) const LIST_TASKS_RESPONSE_TASKS: u32 = 1;
 /// Field number of `WatchTaskResponse.task`.
 pub(crate) const WATCH_TASK_RESPONSE_TASK: u32 = 1;
+/// Field number of `events` in etcd's `WatchResponse`.
+pub(crate) const WATCH_RESPONSE_EVENTS: u32 = 11;
 
 /// Adds an encoded message to `outer`, as the field with this number. Only the receiver sees the
 /// field; the accessors of `outer` don't. A field that isn't repeated must not be set otherwise.

@@ -12,6 +12,7 @@ use grpcio::{RpcStatus, RpcStatusCode};
 use protobuf::Message;
 use raftgrid_proto::v1::{ForwardRequest, ForwardResponse};
 use raftgrid_replica::ports::CallError;
+use raftgrid_rpc::methods;
 use raftgrid_rpc::status::status;
 
 use crate::context::{Context, Core};
@@ -47,7 +48,12 @@ pub(crate) async fn to_node(
     if node == 0 || node == core.node_id {
         return Err(Failure::Unavailable("no leader is known; try again".to_owned()));
     }
-    let _permit = core.forwarding.admit()?;
+    let is_heartbeat = path == methods::HEARTBEAT.method.name;
+    let _permit = if is_heartbeat { None } else { Some(core.forwarding.admit()?) };
+    let (pool, timeout) = match is_heartbeat {
+        true => (&core.heartbeat_pool, limits::HEARTBEAT_FORWARD_TIMEOUT),
+        false => (&core.forward_pool, limits::FORWARD_TIMEOUT),
+    };
     core.metrics.forwarded.inc();
     let peers = core.ports.peers.clone();
     let call = ForwardRequest {
@@ -56,7 +62,7 @@ pub(crate) async fn to_node(
         request,
         ..ForwardRequest::default()
     };
-    let answer = core.forward_pool.run(move || peers.forward(node, call, limits::FORWARD_TIMEOUT)).await?;
+    let answer = pool.run(move || peers.forward(node, call, timeout)).await?;
     let answer = answer.map_err(|error| match error {
         CallError::NotLeader { .. } => Failure::Unavailable("the leader is changing; try again".to_owned()),
         // The other replica refuses this replica, not the client's call.

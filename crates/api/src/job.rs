@@ -20,6 +20,7 @@ pub(crate) fn register(router: Router) -> Router {
         .unary(&methods::RETRY_ELEMENTS, retry_elements)
         .unary(&methods::JOB_HISTORY, history)
         .unary(&methods::RESUME_JOB, resume)
+        .unary(&methods::REMOVE_JOB, remove)
         .unary(&methods::AUDIT_JOB, audit)
         .unary(&methods::RECOMPUTE_ROUND, recompute_round)
         .server_streaming(&methods::WATCH_JOB, watch::job)
@@ -49,6 +50,7 @@ async fn get(core: Arc<Core>, _: Context, request: GetJobRequest) -> Answer<GetJ
     if let Some(row) = views::job(&*view.rows, request.get_job_id())? {
         response.set_tasks(views::tasks_of_job(&*view.rows, &row)?.into());
         let elements = views::element_counts(&*view.rows, &row)?;
+        response.round = views::open_round(&*view.rows, &row)?.into();
         response.job = row.job;
         response.mut_job().elements = elements.into();
         response.set_found(true);
@@ -96,6 +98,14 @@ async fn resume(core: Arc<Core>, context: Context, request: ResumeJobRequest) ->
     let mut response = ResumeJobResponse::new();
     response.job = row.job;
     Ok(response)
+}
+
+async fn remove(core: Arc<Core>, context: Context, request: RemoveJobRequest) -> Answer<RemoveJobResponse> {
+    validate::name("job_id", request.get_job_id())?;
+    validate::optional_name("request_id", request.get_request_id())?;
+    let remove = RemoveJob { job_id: request.get_job_id().to_owned(), ..RemoveJob::default() };
+    propose(&core, &context, request.get_request_id(), Command_oneof_kind::remove_job(remove)).await?;
+    Ok(RemoveJobResponse::new())
 }
 
 async fn retry_elements(

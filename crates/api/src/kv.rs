@@ -48,7 +48,18 @@ fn writer(task_id: &str, epoch: u64, job_id: &str) -> Answer<KvWriter> {
     Ok(KvWriter { task_id: task_id.to_owned(), epoch, job_id: job_id.to_owned(), ..KvWriter::default() })
 }
 
-async fn add(core: Arc<Core>, context: Context, mut request: AddRequest) -> Answer<AddResponse> {
+async fn add(core: Arc<Core>, context: Context, request: AddRequest) -> Answer<AddResponse> {
+    let (request_id, mut put) = put_command(request)?;
+    let value = values::store(&core, &context, "val", put.take_value()).await?;
+    let artifact_id = value.artifact_id;
+    let put = KvPut { value: value.inline, artifact_id, receipts: value.receipts.into(), digest: value.digest, ..put };
+    let reply = propose_unchecked(&core, &context, &request_id, Command_oneof_kind::kv_put(put)).await?;
+    values::discard_unused(&core, artifact_id, &reply).await;
+    Ok(put_response(&accepted(reply)?))
+}
+
+/// Returns the request id and the command, with the value inline.
+pub(crate) fn put_command(mut request: AddRequest) -> Answer<(String, KvPut)> {
     check_key(request.get_key())?;
     validate::optional_name("request_id", request.get_request_id())?;
     if !request.get_val().is_empty() && !request.get_data().is_empty() {
@@ -56,24 +67,13 @@ async fn add(core: Arc<Core>, context: Context, mut request: AddRequest) -> Answ
     }
     let value = if request.get_val().is_empty() { request.take_data() } else { request.take_val().into_bytes() };
     let writer = writer(request.get_task_id(), request.get_lease_epoch(), request.get_job_id())?;
-    let value = values::store(&core, &context, "val", value).await?;
-    let artifact_id = value.artifact_id;
-    let mut put = KvPut {
-        key: request.take_key(),
-        value: value.inline,
-        artifact_id,
-        receipts: value.receipts.into(),
-        digest: value.digest,
-        ..KvPut::default()
-    };
-    put.set_writer(writer);
-    let reply = propose_unchecked(&core, &context, request.get_request_id(), Command_oneof_kind::kv_put(put)).await?;
-    values::discard_unused(&core, artifact_id, &reply).await;
-    let reply = accepted(reply)?;
-    let mut response = AddResponse::new();
-    response.set_commit_index(Position::from(reply.get_position()).index());
-    response.set_revision(reply.get_number());
-    Ok(response)
+    let put = KvPut { key: request.key.into_bytes(), value, writer: Some(writer).into(), ..KvPut::default() };
+    Ok((request.request_id, put))
+}
+
+pub(crate) fn put_response(reply: &CommandReply) -> AddResponse {
+    let commit_index = Position::from(reply.position).index();
+    AddResponse { commit_index, revision: reply.number, ..AddResponse::default() }
 }
 
 async fn get(core: Arc<Core>, _: Context, request: GetRequest) -> Answer<GetResponse> {
@@ -93,7 +93,7 @@ async fn get(core: Arc<Core>, _: Context, request: GetRequest) -> Answer<GetResp
 
 async fn stat(core: Arc<Core>, _: Context, _: StatRequest) -> Answer<StatResponse> {
     let view = read(&core, Consistency::LOCAL).await?;
-    let count = views::kv_count(&*view.rows)?;
+    let count = views::kv_state(&*view.rows)?;
     let leader = core.ports.cluster.leader();
     let stats = json!({
         "keys": count.get_rows(),
@@ -119,7 +119,7 @@ async fn compare_and_set(
     let stored = values::store(&core, &context, "data", value.clone()).await?;
     let artifact_id = stored.artifact_id;
     let mut swap = KvCompareAndSet {
-        key: request.get_key().to_owned(),
+        key: request.get_key().into(),
         value: stored.inline,
         expected: request.get_expected(),
         artifact_id,
@@ -154,7 +154,8 @@ async fn compare_and_set(
 async fn delete(core: Arc<Core>, context: Context, mut request: DeleteRequest) -> Answer<DeleteResponse> {
     check_key(request.get_key())?;
     validate::optional_name("request_id", request.get_request_id())?;
-    let mut delete = KvDelete { key: request.take_key(), expected: request.get_expected(), ..KvDelete::default() };
+    let mut delete =
+        KvDelete { key: request.take_key().into_bytes(), expected: request.get_expected(), ..KvDelete::default() };
     delete.set_writer(writer(request.get_task_id(), request.get_lease_epoch(), "")?);
     let kind = Command_oneof_kind::kv_delete(delete);
     let reply = propose_unchecked(&core, &context, request.get_request_id(), kind).await?;
@@ -195,7 +196,7 @@ async fn list(core: Arc<Core>, _: Context, request: ListRequest) -> Answer<ListR
 async fn fetch_values(core: &Arc<Core>, page: &mut views::KvPage) -> Answer<bool> {
     for (key, artifact_id) in page.keys.iter_mut().zip(&page.out_of_line).filter(|(_, artifact_id)| **artifact_id != 0)
     {
-        let mut row = KvRow { key: key.get_key().to_owned(), artifact_id: *artifact_id, ..KvRow::default() };
+        let mut row = KvRow { key: key.get_key().into(), artifact_id: *artifact_id, ..KvRow::default() };
         match values::read_value(core, &mut row).await? {
             Some(value) => key.set_data(value),
             None => return Ok(false),
@@ -214,47 +215,48 @@ async fn watch(
     (sink, answer)
 }
 
-/// What the client of a watch knows: the changes up to `position`, and whether the key existed
-/// then.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// What the client of a watch knows: the changes up to a revision and up to a log position, and whether
+/// the key existed then. Legacy clients name only the position, others only the revision.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Known {
+    revision: u64,
     position: u64,
     exists: bool,
 }
 
 impl Known {
     fn from_request(request: &WatchRequest) -> Self {
-        let position = match (request.get_from_revision(), request.get_min_index()) {
-            (0, 0) => 0,
-            // Assume that the client has seen all commands of the entry.
-            (0, index) => Position::new(index.min((1 << 48) - 1), 0xffff).get(),
-            (revision, _) => revision,
-        };
         // A client that resumes may have missed that the key was deleted.
-        Self { position, exists: position != 0 }
+        match (request.get_from_revision(), request.get_min_index()) {
+            (0, 0) => Self::default(),
+            // Assume that the client has seen all commands of the entry.
+            (0, index) => {
+                let position = Position::new(index.min((1 << 48) - 1), 0xffff).get();
+                Self { revision: 0, position, exists: true }
+            }
+            (revision, _) => Self { revision, position: 0, exists: true },
+        }
     }
 
     /// Returns the message for a change that the client doesn't know. `row` is the key's row at
-    /// `position`.
-    fn next_message(&mut self, row: Option<KvRow>, position: u64) -> Option<WatchResponse> {
+    /// `position`, when `revision` was the newest one.
+    fn next_message(&mut self, row: Option<KvRow>, position: u64, revision: u64) -> Option<WatchResponse> {
         let mut message = WatchResponse::new();
         match row {
-            Some(row) if row.get_revision() > self.position => {
-                *self = Self { position: row.get_revision(), exists: true };
-                message.set_current_index(Position::from(row.get_revision()).index());
-                message.set_revision(row.get_revision());
+            Some(row) if row.revision > self.revision && row.position > self.position => {
+                *self = Self { revision: row.revision, position: row.position, exists: true };
                 message.set_value(values::as_text(&row));
                 message.set_data(row.value);
             }
             // Ignore rows that are older than what the client knows.
-            None if self.exists && position >= self.position => {
-                *self = Self { position, exists: false };
-                message.set_current_index(Position::from(position).index());
-                message.set_revision(position);
+            None if self.exists && position >= self.position && revision >= self.revision => {
+                *self = Self { revision, position, exists: false };
                 message.set_deleted(true);
             }
             Some(_) | None => return None,
         }
+        message.set_current_index(Position::from(self.position).index());
+        message.set_revision(self.revision);
         Some(message)
     }
 }
@@ -272,7 +274,7 @@ async fn watch_key(core: &Arc<Core>, request: &WatchRequest, sink: &mut Outgoing
         let view = read(core, Consistency::LOCAL).await?;
         let row = views::kv(&*view.rows, request.get_key())?;
         let mut out_of_line = row.clone().filter(|row| row.get_artifact_id() != 0);
-        if let Some(mut message) = known.next_message(row, view.position) {
+        if let Some(mut message) = known.next_message(row, view.position, views::kv_state(&*view.rows)?.revision) {
             let value = match out_of_line.as_mut().filter(|_| !message.get_deleted()) {
                 Some(row) => values::read_value(core, row).await?,
                 None => Some(message.take_data()),
@@ -297,31 +299,41 @@ async fn watch_key(core: &Arc<Core>, request: &WatchRequest, sink: &mut Outgoing
 mod tests {
     use super::*;
 
-    fn row(revision: u64) -> Option<KvRow> {
-        Some(KvRow { revision, value: b"v".to_vec(), ..KvRow::default() })
+    /// A row that was written in the entry with this index, with half that revision.
+    fn row(index: u64) -> Option<KvRow> {
+        Some(KvRow { revision: index / 2, position: at(index), value: b"v".to_vec(), ..KvRow::default() })
     }
 
     fn at(index: u64) -> u64 {
         Position::new(index, 0).get()
     }
 
+    fn next(known: &mut Known, row: Option<KvRow>, index: u64) -> Option<WatchResponse> {
+        known.next_message(row, at(index), index / 2)
+    }
+
     #[test]
     fn a_watch_sends_each_change_once_and_also_deletions() {
         let mut known = Known::from_request(&WatchRequest::new());
-        assert!(known.next_message(None, at(5)).is_none(), "it never existed");
-        assert_eq!(known.next_message(row(at(6)), at(6)).expect("a new value").get_current_index(), 6);
-        assert!(known.next_message(row(at(6)), at(7)).is_none());
-        assert!(known.next_message(None, at(8)).expect("deleted").get_deleted());
-        assert!(known.next_message(None, at(9)).is_none());
-        assert!(!known.next_message(row(at(10)), at(10)).expect("created again").get_deleted());
+        assert!(next(&mut known, None, 4).is_none(), "it never existed");
+        let first = next(&mut known, row(6), 6).expect("a new value");
+        assert_eq!((first.get_current_index(), first.get_revision()), (6, 3));
+        assert!(next(&mut known, row(6), 8).is_none());
+        assert!(next(&mut known, None, 10).expect("deleted").get_deleted());
+        assert!(next(&mut known, None, 12).is_none());
+        assert!(!next(&mut known, row(14), 14).expect("created again").get_deleted());
     }
 
     #[test]
     fn a_resumed_watch_gets_newer_changes_and_ignores_a_replica_that_is_behind() {
-        let request = WatchRequest { min_index: 6, ..WatchRequest::default() };
-        let mut known = Known::from_request(&request);
-        assert!(known.next_message(row(at(6) + 3), at(9)).is_none(), "it belongs to the same entry");
-        assert!(known.next_message(None, at(5)).is_none(), "this replica has not applied the key yet");
-        assert!(known.next_message(None, at(9)).expect("deleted").get_deleted());
+        for request in [
+            WatchRequest { min_index: 6, ..WatchRequest::default() },
+            WatchRequest { from_revision: 3, ..WatchRequest::default() },
+        ] {
+            let mut known = Known::from_request(&request);
+            assert!(next(&mut known, row(6), 9).is_none(), "the client has it");
+            assert!(next(&mut known, None, 4).is_none(), "this replica has not applied the key yet");
+            assert!(next(&mut known, None, 9).expect("deleted").get_deleted());
+        }
     }
 }

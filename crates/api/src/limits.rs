@@ -20,6 +20,8 @@ pub const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Threads that read and write models, gradients, artifacts and logs.
 pub const DATA_THREADS: usize = 8;
+/// How long an upload or a download may move nothing before it is ended. An upload can be resumed.
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Concurrent uploads.
 pub const UPLOADS_MAX: usize = 64;
 /// Partial uploads that are kept.
@@ -37,6 +39,12 @@ pub const DATA_QUEUE_MAX: usize = UPLOADS_MAX + DOWNLOADS_MAX + LOG_CALLS_MAX;
 pub const FORWARD_THREADS: usize = 32;
 /// Concurrent forwarded calls, including queued ones.
 pub const FORWARDS_MAX: usize = 512;
+/// Threads that wait for forwarded heartbeats.
+pub const HEARTBEAT_THREADS: usize = 32;
+/// Timeout of a forwarded heartbeat. Short, so that a hanging leader doesn't hold up those for the next one.
+pub const HEARTBEAT_FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
+/// Forwarded heartbeats in the queue.
+pub const HEARTBEATS_FORWARDED_MAX: usize = 4_096;
 /// Connections of workers without leases that are remembered.
 pub const CONNECTIONS_MAX: usize = 16_384;
 
@@ -63,6 +71,40 @@ pub const WATCH_IDLE: Duration = Duration::from_secs(1);
 pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often that is checked.
 pub const CATCH_UP_WAIT: Duration = Duration::from_millis(100);
+
+/// Bytes of the keys and values in the answer to a range of the etcd API.
+pub const RANGE_BYTES_MAX: usize = 32 << 20;
+/// Rows that a gRPC thread reads for a range. A thread for scans reads longer ranges.
+pub const SHORT_RANGE_ROWS: usize = 128;
+/// Threads for scans of keys, and scans that may wait for them.
+pub const SCAN_THREADS: usize = 4;
+pub const SCANS_WAITING_MAX: usize = 1_024;
+/// How long a call of the etcd API waits for a leader, and how often it tries again.
+pub const LEADER_WAIT: Duration = Duration::from_secs(7);
+pub const LEADER_RETRY_PAUSE: Duration = Duration::from_millis(10);
+/// How long a watch that requires a leader goes on without one, at least.
+pub const WATCH_LEADERLESS_MAX: Duration = Duration::from_secs(3);
+/// Mean time between two responses to watches of the etcd API on a busy replica.
+pub const WATCH_RESPONSE_INTERVAL: Duration = Duration::from_micros(100);
+/// Longest time for which a watch collects changes on a busy replica.
+pub const WATCH_PAUSE_MAX: Duration = Duration::from_millis(100);
+/// Bytes of a transaction of the etcd API without its out-of-line values. Leaves room for their receipts.
+pub const KV_TXN_INLINE_BYTES_MAX: usize = COMMAND_BYTES_MAX / 4 * 3;
+/// Changes of keys, and their bytes, that a watch reads at once.
+pub const EVENTS_READ_MAX: usize = 1_000;
+pub const EVENTS_READ_BYTES_MAX: usize = 1 << 20;
+/// Bytes of the newest changes that all watches share. Their encodings take as much again.
+pub const EVENTS_KEPT_BYTES_MAX: usize = 4 << 20;
+/// Watches on one stream of the etcd API.
+pub const WATCHES_PER_STREAM_MAX: usize = 10_000;
+/// Watches of a stream up to which their keys are told apart. With more, any change wakes the stream.
+pub const WATCHED_APART_MAX: usize = 64;
+/// Longest time between two looks at the store for an idle watch of the etcd API.
+pub const EVENTS_IDLE: Duration = Duration::from_secs(5);
+/// How often an idle watch reports its progress, if it asks for that.
+pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
+/// Bytes of the events in a response to a watch. It is only larger if the client accepts no fragments.
+pub const WATCH_RESPONSE_BYTES: usize = 1 << 20;
 
 /// Bytes of a log that are kept at least.
 pub const LOG_TAIL_BYTES: u64 = 1024 * 1024;

@@ -132,10 +132,23 @@ async fn follow(
     validate::name("task_id", task_id)?;
     let _permit = core.watches.admit()?;
     let mut cursor = Cursor { epoch: 0, offset: request.get_offset() };
-    let mut ended = false;
+    if request.get_attempt() != 0 {
+        let view = read(core, Consistency::LOCAL).await?;
+        let row = views::task(&*view.rows, task_id)?.ok_or_else(|| not_found("task", task_id))?;
+        drop(view);
+        if request.get_attempt() != row.get_task().get_attempt() {
+            let saved = SavedLog::of_attempt(&row, request.get_attempt())?;
+            return saved.send(core, &cursor, sink).await;
+        }
+        cursor.epoch = row.get_task().get_lease_epoch();
+    }
+    let (first_epoch, mut ended) = (cursor.epoch, false);
     loop {
         let from = cursor.offset;
         if let Some(found) = next_chunk(core, context, task_id, &mut cursor).await? {
+            if request.get_attempt() != 0 && found.get_lease_epoch() != first_epoch {
+                return Ok(());
+            }
             if from == 0 && found.get_offset() > 0 {
                 // No replica has the beginning any more, but the worker may have saved the log.
                 cursor.epoch = found.get_lease_epoch();
@@ -203,6 +216,21 @@ impl SavedLog {
         let epoch = row.get_last_report().get_epoch();
         let same = cursor.epoch == 0 || cursor.epoch == epoch;
         (!artifact.is_empty() && same).then(|| Self { artifact: artifact.to_owned(), epoch })
+    }
+
+    /// Returns the log of an earlier attempt, or NOT_FOUND with the reason. Its epoch is unknown.
+    fn of_attempt(row: &TaskRow, attempt: u32) -> Answer<Self> {
+        let task = row.get_task();
+        let why = match row.get_attempts().iter().find(|record| record.attempt == attempt) {
+            Some(record) if !record.log_artifact.is_empty() => {
+                return Ok(Self { artifact: record.log_artifact.clone(), epoch: 0 });
+            }
+            Some(record) => format!("node {} stored none ({})", record.node_id, record.reason),
+            None if attempt > task.attempt => format!("the newest attempt is {}", task.attempt),
+            None => "it is no longer kept".to_owned(),
+        };
+        let text = format!("attempt {attempt} of task {} has no log: {why}", task.task_id);
+        Err(Failure::Status(status(RpcStatusCode::NOT_FOUND, text)))
     }
 
     /// Sends the log from the reader's offset on.

@@ -147,16 +147,16 @@ pub(crate) fn start_response() -> StartTaskResponse {
     response
 }
 
-async fn list(core: Arc<Core>, _: Context, request: ListNodesRequest) -> Answer<ListNodesResponse> {
+async fn list(core: Arc<Core>, _: Context, mut request: ListNodesRequest) -> Answer<ListNodesResponse> {
     let mut response = ListNodesResponse::new();
     let view = read(&core, request.get_consistency()).await?;
     response.set_read_position(view.position);
     response.set_age_ms(view.age_ms);
-    let nodes = match request.get_consistency() {
-        Consistency::LINEARIZABLE => ask(|done| core.ports.leader.nodes(done)).await?,
-        Consistency::LEASE | Consistency::LOCAL => views::nodes(&*view.rows)?,
-    };
+    // There can be a thousand rows, and the read may have ended on the raft thread.
+    let token = request.take_page_token();
+    let (nodes, next_page_token) = core.data_pool.run(move || views::nodes(&*view.rows, &token)).await??;
     response.set_nodes(nodes.into());
+    response.set_next_page_token(next_page_token);
     Ok(response)
 }
 

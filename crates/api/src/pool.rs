@@ -5,16 +5,14 @@
 //! that was admitted is never refused in the middle.
 
 use std::collections::VecDeque;
-use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
 
 use futures::channel::oneshot;
-use grpcio::RpcStatusCode;
 use parking_lot::{Condvar, Mutex};
-use raftgrid_rpc::status::status;
 
-use crate::failure::{exhausted, Answer, Failure};
+use crate::failure::{exhausted, Answer};
+use crate::panics;
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -53,19 +51,17 @@ impl Pool {
             let _ = sender.send(job());
         });
         self.push(boxed)?;
-        receiver.await.map_err(|_| {
-            Failure::Status(status(
-                RpcStatusCode::INTERNAL,
-                "a thread of this replica panicked or was stopped; look at its log",
-            ))
-        })
+        receiver.await.map_err(|_| panics::panicked())
     }
 
     fn push(&self, job: Job) -> Answer<()> {
         let shared = &self.shared;
         let mut state = shared.state.lock();
         if state.queue.len() >= shared.queue_max {
-            return Err(exhausted(format!("the queue of {} is full (at most {} jobs)", shared.name, shared.queue_max)));
+            return Err(exhausted(format!(
+                "the queue for {} calls is full (at most {} jobs)",
+                shared.name, shared.queue_max
+            )));
         }
         state.queue.push_back(job);
         if state.idle >= state.queue.len() || state.threads >= shared.threads_max {
@@ -73,7 +69,7 @@ impl Pool {
             return Ok(());
         }
         let worker = shared.clone();
-        let name = format!("{}-{}", shared.name, state.threads);
+        let name = format!("api-{}-{}", shared.name, state.threads);
         match std::thread::Builder::new().name(name).spawn(move || work(&worker)) {
             Ok(_) => state.threads += 1,
             // Without any thread, the job would never run.
@@ -102,7 +98,7 @@ fn work(shared: &Shared) {
         if let Some(job) = state.queue.pop_front() {
             drop(state);
             // A job that panics drops its sender, which tells its caller. The thread continues.
-            let _ = catch_unwind(AssertUnwindSafe(job));
+            let _ = panics::contain(job);
             state = shared.state.lock();
             continue;
         }
@@ -159,7 +155,9 @@ impl Drop for Permit {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::failure::Failure;
     use futures::executor::block_on;
+    use grpcio::RpcStatusCode;
     use std::sync::mpsc;
 
     #[test]

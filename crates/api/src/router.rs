@@ -21,6 +21,7 @@ use slog::debug;
 use crate::context::{Context, Core};
 use crate::failure::{Answer, Failure};
 use crate::forward::{self, Dispatch};
+use crate::panics::{contained, panicked};
 use crate::pool::Gate;
 use crate::streams::{Incoming, Outgoing};
 
@@ -51,7 +52,7 @@ impl Router {
 
     /// Like `unary`. `adjust` changes the request before it is forwarded.
     pub(crate) fn unary_adjusted<Req, Resp, H, F>(
-        mut self,
+        self,
         rpc: &'static Rpc<Req, Resp>,
         adjust: fn(&mut Req),
         handler: H,
@@ -62,20 +63,36 @@ impl Router {
         H: Fn(Arc<Core>, Context, Req) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Answer<Resp>> + Send + 'static,
     {
-        let path = rpc.method.name;
-        let (core, local, metrics) = (self.core.clone(), handler.clone(), self.core.metrics.method(path));
-        self.handlers = self.handlers.unary(rpc, move |ctx: RpcContext<'_>, request: Req, sink: UnarySink<Resp>| {
-            let (core, local, context) = (core.clone(), local.clone(), Context::from_rpc(&core, &ctx));
-            let (metrics, started) = (metrics.clone(), Instant::now());
-            ctx.spawn(async move {
-                let mut forwarded = request.clone();
-                let answer = match local(core.clone(), context.clone(), request).await {
+        self.forwardable(rpc, handler.clone()).local(rpc, move |core, context, mut request| {
+            let handler = handler.clone();
+            async move {
+                match handler(core.clone(), context.clone(), request.clone()).await {
                     Err(Failure::NotLeader { leader }) => {
-                        adjust(&mut forwarded);
-                        forward::to_leader(&core, &context, leader, path, &forwarded).await
+                        adjust(&mut request);
+                        forward::to_leader(&core, &context, leader, rpc.method.name, &request).await
                     }
                     other => other,
-                };
+                }
+            }
+        })
+    }
+
+    /// Adds a method with one request and one response for clients. The router doesn't forward it.
+    pub(crate) fn local<Req, Resp, H, F>(mut self, rpc: &'static Rpc<Req, Resp>, handler: H) -> Self
+    where
+        Req: Message,
+        Resp: Message,
+        H: Fn(Arc<Core>, Context, Req) -> F + Clone + Send + Sync + 'static,
+        F: Future<Output = Answer<Resp>> + Send + 'static,
+    {
+        let path = rpc.method.name;
+        let (core, metrics) = (self.core.clone(), Arc::new(self.core.metrics.method(path)));
+        self.handlers = self.handlers.unary(rpc, move |ctx: RpcContext<'_>, request: Req, sink: UnarySink<Resp>| {
+            let (core, metrics, started) = (core.clone(), metrics.clone(), Instant::now());
+            // On the heap, because each future around it would have a copy.
+            let call = Box::pin(handler(core.clone(), Context::from_rpc(&core, &ctx), request));
+            ctx.spawn(async move {
+                let answer = contained(call).await.unwrap_or_else(|| Err(panicked()));
                 let sent = match answer {
                     Ok(message) => {
                         metrics.record(started, RpcStatusCode::OK);
@@ -92,18 +109,29 @@ impl Router {
                 }
             });
         });
+        self
+    }
+
+    /// Lets other replicas forward the calls of a method to this one.
+    pub(crate) fn forwardable<Req, Resp, H, F>(mut self, rpc: &'static Rpc<Req, Resp>, handler: H) -> Self
+    where
+        Req: Message,
+        Resp: Message,
+        H: Fn(Arc<Core>, Context, Req) -> F + Clone + Send + Sync + 'static,
+        F: Future<Output = Answer<Resp>> + Send + 'static,
+    {
         let core = self.core.clone();
         let dispatch: Dispatch = Arc::new(move |context, request| {
             let (core, handler) = (core.clone(), handler.clone());
             Box::pin(async move {
                 let request = Req::parse_from_bytes(&request)
                     .map_err(|error| status(RpcStatusCode::INVALID_ARGUMENT, format!("request: {error}")))?;
-                let answer =
-                    handler(core.clone(), context, request).await.map_err(|failure| core.status_of(failure))?;
+                let served = contained(handler(core.clone(), context, request)).await;
+                let answer = served.unwrap_or_else(|| Err(panicked())).map_err(|failure| core.status_of(failure))?;
                 answer.write_to_bytes().map_err(|error| status(RpcStatusCode::INTERNAL, error.to_string()))
             })
         });
-        self.forwardable.insert(path, dispatch);
+        self.forwardable.insert(rpc.method.name, dispatch);
         self
     }
 
@@ -123,10 +151,11 @@ impl Router {
                 ctx.spawn(async move {
                     // Dropping the stream cancels the call, and the client would not get the
                     // answer.
-                    let (_stream, answer) = handler(core.clone(), context, Incoming(stream)).await;
-                    let sent = match answer {
-                        Ok(message) => sink.success(message).await,
-                        Err(failure) => sink.fail(core.status_of(failure)).await,
+                    let incoming = Incoming::new(stream, core.stalls.clone());
+                    let sent = match contained(handler(core.clone(), context, incoming)).await {
+                        Some((_stream, Ok(message))) => sink.success(message).await,
+                        Some((_stream, Err(failure))) => sink.fail(core.status_of(failure)).await,
+                        None => sink.fail(core.status_of(panicked())).await,
                     };
                     if let Err(error) = sent {
                         debug!(core.logger, "answer not delivered"; "method" => path, "error" => %error);
@@ -171,7 +200,7 @@ impl Router {
                         let (core, context, handler) = (core.clone(), context.clone(), handler.clone());
                         async move {
                             match request {
-                                Ok(request) => Some(handler(core, context, request).await),
+                                Ok(request) => contained(handler(core, context, request)).await,
                                 Err(_) => None,
                             }
                         }
@@ -180,6 +209,36 @@ impl Router {
                         debug!(core.logger, "stream not ended"; "method" => path, "error" => %error);
                     }
                     drop(permit);
+                });
+            },
+        );
+        self
+    }
+
+    /// Adds a method with a stream in each direction, which `handler` reads and writes as it likes.
+    pub(crate) fn conversation<Req, Resp, H, F>(mut self, rpc: &'static Rpc<Req, Resp>, handler: H) -> Self
+    where
+        Req: Message,
+        Resp: Message,
+        H: Fn(Arc<Core>, Context, RequestStream<Req>, Outgoing<Resp, DuplexSink<Resp>>) -> F + Clone + Send + 'static,
+        F: Future<Output = (RequestStream<Req>, Outgoing<Resp, DuplexSink<Resp>>, Answer<()>)> + Send + 'static,
+    {
+        let (core, path) = (self.core.clone(), rpc.method.name);
+        self.handlers = self.handlers.duplex(
+            rpc,
+            move |ctx: RpcContext<'_>, stream: RequestStream<Req>, sink: DuplexSink<Resp>| {
+                let (core, handler, context) = (core.clone(), handler.clone(), Context::from_rpc(&core, &ctx));
+                ctx.spawn(async move {
+                    let sink = Outgoing::new(sink, core.stalls.clone());
+                    // Dropping the stream of requests cancels the call, and the client would not get the
+                    // status.
+                    let Some((_stream, sink, answer)) = contained(handler(core.clone(), context, stream, sink)).await
+                    else {
+                        return;
+                    };
+                    if let Err(error) = sink.end(answer.map_err(|failure| core.status_of(failure))).await {
+                        debug!(core.logger, "stream not ended"; "method" => path, "error" => %error);
+                    }
                 });
             },
         );
@@ -200,7 +259,11 @@ impl Router {
             move |ctx: RpcContext<'_>, request: Req, sink: ServerStreamingSink<Resp>| {
                 let (core, handler, context) = (core.clone(), handler.clone(), Context::from_rpc(&core, &ctx));
                 ctx.spawn(async move {
-                    let (sink, answer) = handler(core.clone(), context, request, Outgoing::new(sink)).await;
+                    let sink = Outgoing::new(sink, core.stalls.clone());
+                    // If the handler panics, its sink is dropped, which ends the call.
+                    let Some((sink, answer)) = contained(handler(core.clone(), context, request, sink)).await else {
+                        return;
+                    };
                     if let Err(error) = sink.end(answer.map_err(|failure| core.status_of(failure))).await {
                         debug!(core.logger, "stream not ended"; "method" => path, "error" => %error);
                     }
@@ -211,8 +274,9 @@ impl Router {
     }
 }
 
-/// Sends the responses and ends the call. `None` means that the stream of requests broke. Returns
-/// at the sink's first error, because the sink must not be used after it (see `Outgoing`).
+/// Sends the responses and ends the call. `None` means that the stream of requests broke, or that the
+/// handler panicked. Returns at the sink's first error, because the sink must not be used after it (see
+/// `Outgoing`).
 async fn send_responses<T>(
     responses: impl Stream<Item = Option<T>> + Send,
     mut sink: DuplexSink<T>,

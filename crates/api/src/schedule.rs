@@ -49,8 +49,10 @@ async fn put(core: Arc<Core>, context: Context, mut request: PutScheduleRequest)
     if schedule.has_job() {
         let data = schedule.get_job().get_task_data();
         validate::json("job.task_data", data, TASK_DATA_BYTES_MAX)?;
+        validate::outputs("job.task.outputs", schedule.get_job().get_task())?;
         validate::dag("job.dag", schedule.get_job())?;
     }
+    validate::outputs("task.spec.outputs", schedule.get_task().get_spec())?;
     validate::json("task.task_data", schedule.get_task().get_task_data(), TASK_DATA_BYTES_MAX)?;
     let view = read(&core, Consistency::LOCAL).await?;
     let now_ms = views::cluster_time_ms(&*view.rows)?;

@@ -3,25 +3,14 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use raftgrid_telemetry::Registry;
-use slog::Logger;
-
+use crate::config::ApiConfig;
 use crate::context::Core;
 use crate::forward::Forwarded;
 use crate::health::ReplicaHealth;
 use crate::log_files::LogStore;
 use crate::ports::Ports;
 use crate::router::Router;
-use crate::{artifact, backup, cluster, job, kv, logs, ml, node, queue, reflection, schedule, session, task};
-
-pub struct ApiConfig {
-    /// Id of this replica, not 0.
-    pub node_id: u64,
-    /// Directory of the task logs, created if it doesn't exist. All other files in it are deleted.
-    pub log_dir: PathBuf,
-    pub logger: Logger,
-    pub metrics: Registry,
-}
+use crate::{artifact, backup, cluster, etcd, job, kv, logs, ml, node, queue, reflection, schedule, session, task};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
@@ -39,7 +28,7 @@ impl Services {
     pub fn new(config: ApiConfig, ports: Arc<Ports>) -> Result<Self, ApiError> {
         let logs =
             LogStore::open(&config.log_dir).map_err(|cause| ApiError::Logs { path: config.log_dir.clone(), cause })?;
-        Ok(Self { core: Arc::new(Core::new(ports, config.node_id, logs, config.logger, &config.metrics)) })
+        Ok(Self { core: Arc::new(Core::new(ports, config, logs)) })
     }
 
     /// Updates the gauges. Call it before the metrics are read.
@@ -78,7 +67,7 @@ impl Services {
         let router = Router::new(self.core.clone());
         let router = node::register(task::register(router));
         let router = queue::register(schedule::register(job::register(ml::register(router))));
-        let router = session::register(kv::register(router));
+        let router = etcd::register(session::register(kv::register(router)));
         backup::register(cluster::register(artifact::register(router)))
     }
 }

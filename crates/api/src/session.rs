@@ -15,7 +15,7 @@ use crate::calls::ask;
 use crate::context::{Context, Core};
 use crate::failure::{accepted, invalid, Answer, Failure};
 use crate::router::Router;
-use crate::{forward, limits, node, task};
+use crate::{forward, kv, limits, node, task};
 
 pub(crate) fn register(router: Router) -> Router {
     router.duplex(&methods::SESSION, |core| &core.sessions, limits::SESSION_BATCHES_MAX, serve)
@@ -80,6 +80,10 @@ async fn prepare(core: &Arc<Core>, context: &Context, call: SessionCall) -> Answ
         Some(SessionCall_oneof_call::report(request)) => {
             let kind = node::report_command(core, context, request).await?;
             (String::new(), kind, |reply| Response::report(node::report_response(reply)))
+        }
+        Some(SessionCall_oneof_call::put(request)) => {
+            let (request_id, put) = kv::put_command(request)?;
+            (request_id, Command_oneof_kind::kv_put(put), |reply| Response::put(kv::put_response(reply)))
         }
         Some(SessionCall_oneof_call::poll(request)) => return Ok(Prepared::Poll(request)),
         None => return Err(invalid("call", "must be set to a kind of call that this replica knows")),

@@ -9,7 +9,7 @@ use raftgrid_rpc::methods;
 use crate::calls::{ask, propose, read, read_at};
 use crate::context::{Context, Core};
 use crate::encoded::{self, LIST_TASKS_RESPONSE_TASKS};
-use crate::failure::{not_found, Answer};
+use crate::failure::{invalid, not_found, Answer};
 use crate::router::Router;
 use crate::{fail_fast, logs, validate, views, watch};
 
@@ -29,9 +29,19 @@ pub(crate) fn register(router: Router) -> Router {
         .server_streaming(&methods::STREAM_LOGS, logs::stream)
 }
 
-async fn submit(core: Arc<Core>, context: Context, request: SubmitTaskRequest) -> Answer<SubmitTaskResponse> {
+async fn submit(core: Arc<Core>, context: Context, mut request: SubmitTaskRequest) -> Answer<SubmitTaskResponse> {
+    if context.legacy {
+        adapt_legacy(request.mut_spec());
+    }
     let (request_id, kind) = submit_command(&core, request).await?;
     Ok(submit_response(&propose(&core, &context, &request_id, kind).await?))
+}
+
+/// Fills in what a legacy client expects: agents of its kind run the task, and FAILED is final.
+fn adapt_legacy(spec: &mut TaskSpec) {
+    spec.legacy_agents = true;
+    // Without `max_retries`, there are none.
+    spec.retries_given = true;
 }
 
 /// Returns the request id and the command of a submission.
@@ -43,6 +53,10 @@ pub(crate) async fn submit_command(
     validate::json("task_data", request.get_task_data(), TASK_DATA_BYTES_MAX)?;
     validate::optional_name("task_id", request.get_task_id())?;
     validate::optional_name("request_id", request.get_request_id())?;
+    validate::outputs("spec.outputs", request.get_spec())?;
+    if !request.get_spec().get_outputs().is_empty() && request.get_task_id().contains([':', '@']) {
+        return Err(invalid("task_id", "must not contain ':' or '@', because the names of the outputs begin with it"));
+    }
     if request.get_fail_fast() {
         fail_fast::task(core, request.get_task_type(), request.get_spec()).await?;
     }
@@ -198,9 +212,14 @@ async fn explain(core: Arc<Core>, _: Context, request: ExplainTaskRequest) -> An
     validate::name("task_id", request.get_task_id())?;
     let view = read(&core, Consistency::LINEARIZABLE).await?;
     let task_id = request.get_task_id();
-    let explanation = views::explain(&*view.rows, task_id)?.ok_or_else(|| not_found("task", task_id))?;
+    let mut explanation = views::explain(&*view.rows, task_id)?.ok_or_else(|| not_found("task", task_id))?;
     let row = views::task(&*view.rows, task_id)?.unwrap_or_default();
     if row.get_task().get_status() != TaskStatus::PENDING {
+        if row.ready {
+            // Only the leader knows why the round of a trainer isn't committed.
+            let from_leader = ask(|done| core.ports.leader.explain(task_id.to_owned(), done)).await?;
+            explanation.round_problem = from_leader.unwrap_or_default().summary;
+        }
         return Ok(explanation);
     }
     // For a task that waits for a node, the leader knows more than the rows: its schedule,

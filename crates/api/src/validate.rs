@@ -1,8 +1,10 @@
 //! Validates requests before anything is proposed. Each error message begins with the name of the
 //! field.
 
+use std::collections::BTreeSet;
+
 use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
-use raftgrid_proto::v1::{JobSpec, TaskStatus};
+use raftgrid_proto::v1::{JobSpec, TaskSpec, TaskStatus};
 
 use crate::failure::{invalid, Answer};
 use crate::{limits, views};
@@ -70,6 +72,7 @@ pub(crate) fn job(spec: &JobSpec) -> Answer<()> {
     }
     name("spec.type", spec.get_field_type())?;
     json("spec.task_data", spec.get_task_data(), TASK_DATA_BYTES_MAX)?;
+    outputs("spec.task.outputs", spec.get_task())?;
     dag("spec.dag", spec)?;
     if spec.get_field_type() != "train" {
         return Ok(());
@@ -99,10 +102,29 @@ pub(crate) fn job(spec: &JobSpec) -> Answer<()> {
     Ok(())
 }
 
+/// Checks the outputs of a task: paths in its folder, whose last parts become names of artifacts.
+pub(crate) fn outputs(field: &str, spec: &TaskSpec) -> Answer<()> {
+    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
+    let mut names = BTreeSet::new();
+    for path in spec.get_outputs() {
+        name(field, path)?;
+        artifact_name(field, path)?;
+        let file = path.rsplit('/').next().unwrap_or_default();
+        if !file.chars().all(plain) {
+            return Err(invalid(field, format!("`{file}` must consist of letters, digits, '.', '_' and '-'")));
+        }
+        if !names.insert(file) {
+            return Err(invalid(field, format!("two outputs have the name `{file}`")));
+        }
+    }
+    Ok(())
+}
+
 /// Checks the tasks of a DAG.
 pub(crate) fn dag(field: &str, spec: &JobSpec) -> Answer<()> {
     for task in spec.get_dag() {
         optional_name(&format!("{field}.name"), task.get_name())?;
+        outputs(&format!("{field}.{}.task.outputs", task.get_name()), task.get_spec())?;
         let field = format!("{field}.{}.task_data", task.get_name());
         json(&field, task.get_task_data(), TASK_DATA_BYTES_MAX)?;
     }
@@ -144,6 +166,18 @@ mod tests {
         }
         for bad in ["../x", "a/../b", "/etc", "a//b", "a/", "./a", "..", "a\nb"] {
             assert!(artifact_name("name", bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn outputs_are_paths_in_the_folder_with_different_names() {
+        let spec = |paths: &[&str]| {
+            let outputs = paths.iter().map(|path| (*path).to_owned()).collect();
+            TaskSpec { outputs, ..TaskSpec::default() }
+        };
+        assert!(outputs("outputs", &spec(&["loss.png", "out/plots", "out/a b/c"])).is_ok());
+        for bad in [&[""][..], &["/etc/passwd"], &["../x"], &["."], &["a b"], &["a/x", "b/x"]] {
+            assert!(message(outputs("outputs", &spec(bad))).starts_with("outputs: "), "{bad:?}");
         }
     }
 

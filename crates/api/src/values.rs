@@ -35,6 +35,11 @@ pub(crate) async fn store(core: &Arc<Core>, context: &Context, field: &str, valu
     if value.len() <= KV_INLINE_BYTES_MAX {
         return Ok(StoredValue { inline: value, ..StoredValue::default() });
     }
+    store_out_of_line(core, context, value).await
+}
+
+/// Stores a value as an artifact, whatever its size is.
+pub(crate) async fn store_out_of_line(core: &Arc<Core>, context: &Context, value: Vec<u8>) -> Answer<StoredValue> {
     let _permit = core.uploads.admit()?;
     let (bytes, caller, total) = (core.ports.bytes.clone(), context.caller.clone(), value.len() as u64);
     let (sender, stored) = futures::channel::oneshot::channel();
@@ -82,7 +87,7 @@ pub(crate) async fn read_value(core: &Arc<Core>, row: &mut KvRow) -> Answer<Opti
         Err(failure) => {
             // The artifact is deleted with the value, so check whether the key still has it.
             let view = read(core, Consistency::LOCAL).await?;
-            match rows::kv(&*view.rows, row.get_key())? {
+            match rows::kv_bytes(&*view.rows, row.get_key())? {
                 Some(current) if current.get_artifact_id() == row.get_artifact_id() => Err(failure),
                 Some(_) | None => Ok(None),
             }
@@ -91,7 +96,7 @@ pub(crate) async fn read_value(core: &Arc<Core>, row: &mut KvRow) -> Answer<Opti
 }
 
 /// Reads and verifies the artifact of an out-of-line value.
-async fn fetch(core: &Arc<Core>, artifact_id: u64) -> Answer<Vec<u8>> {
+pub(crate) async fn fetch(core: &Arc<Core>, artifact_id: u64) -> Answer<Vec<u8>> {
     let _permit = core.downloads.admit()?;
     let bytes = core.ports.bytes.clone();
     let read = move || {

@@ -61,8 +61,9 @@ pub(crate) fn explain(rows: &dyn Rows, task_id: &str) -> Answer<Option<ExplainTa
     Ok(views::explain_task(rows, task_id)?)
 }
 
-pub(crate) fn nodes(rows: &dyn Rows) -> Answer<Vec<Node>> {
-    Ok(views::get_nodes(rows)?)
+pub(crate) fn nodes(rows: &dyn Rows, token: &[u8]) -> Answer<(Vec<Node>, Vec<u8>)> {
+    let found = views::list_nodes(rows, token, 0).map_err(list_failure)?;
+    Ok((found.nodes, found.next_page_token))
 }
 
 pub(crate) fn node(rows: &dyn Rows, node_id: &str) -> Answer<Option<Node>> {
@@ -93,6 +94,10 @@ pub(crate) fn tasks_of_job(rows: &dyn Rows, job: &JobRow) -> Answer<Vec<Task>> {
 
 pub(crate) fn element_counts(rows: &dyn Rows, job: &JobRow) -> Answer<Option<ElementCounts>> {
     Ok(views::element_counts(rows, job)?)
+}
+
+pub(crate) fn open_round(rows: &dyn Rows, job: &JobRow) -> Answer<Option<OpenRound>> {
+    Ok(views::open_round(rows, job)?)
 }
 
 pub(crate) fn schedule(rows: &dyn Rows, schedule_id: &str) -> Answer<Option<ScheduleRow>> {

@@ -19,8 +19,8 @@ use serde_json::{json, Value as Json};
 
 use crate::cluster::Instance;
 use crate::limits::{KEYS_AT_ONCE, OPS_PER_KEY, READ_TIMEOUT, STATE_TIMEOUT};
-use crate::load::Shared;
 use crate::random::Rng;
+use crate::shared::Shared;
 
 const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 

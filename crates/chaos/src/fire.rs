@@ -6,15 +6,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use raftgrid_simulator::linearizability::{Answer, Op};
 
 use crate::cluster::{pause_ms, wait_for, Cluster};
 use crate::disks::Disks;
 use crate::limits::VIOLATIONS_SHOWN;
-use crate::load::{ClientCounts, Load, Shared};
+use crate::load::{ClientCounts, Load};
 use crate::nemesis::{draw, Fault, Nemesis};
 use crate::netns::Net;
 use crate::proxy::{has_socket, Proxies};
 use crate::random::Rng;
+use crate::shared::Shared;
 use crate::verdict::{audit, check, Verdict};
 
 /// The parameters of a run.
@@ -128,15 +130,15 @@ fn run(plan: &Plan, dir: &Path, cluster: &Cluster, tools: FaultTools<'_>) -> Res
     let mut outcome = Outcome::new(&plan.name);
     let faults = inject_faults(plan, cluster, &load, &mut nemesis, &mut outcome);
     outcome.time = started.elapsed();
-    let checks = faults.map(|()| FinalChecks { is_raftgrid: plan.clients.etcd == 0, proxies });
+    let checks = faults.map(|()| FinalChecks { audit_tasks: plan.clients.etcd == 0, proxies });
     outcome.conclude(plan.seed, dir, cluster, load, checks)
 }
 
 /// What to check besides the history.
 pub(crate) struct FinalChecks<'a> {
-    /// The replicas run controld, not etcd. So their tasks can be audited and their state digests
-    /// compared.
-    pub(crate) is_raftgrid: bool,
+    /// Compare the tasks with the recorded submissions. Impossible if tasks were deleted, or if the
+    /// replicas run etcd.
+    pub(crate) audit_tasks: bool,
     /// The proxies in front of the Raft ports.
     pub(crate) proxies: Option<&'a Proxies>,
 }
@@ -145,11 +147,12 @@ impl FinalChecks<'_> {
     fn check(&self, cluster: &Cluster, shared: &Shared) -> Result<Verdict> {
         cluster.wait_for_leader().context("after the last fault")?;
         let mut verdict = check(&shared.record);
-        if self.is_raftgrid {
+        if self.audit_tasks {
             audit(&shared.record, &shared.caller(2)?, &cluster.endpoints(), &mut verdict)?;
-            if let Err(error) = cluster.equal_digests() {
-                verdict.wrong.push(format!("{error:#}"));
-            }
+        }
+        // Those of etcd are empty.
+        if let Err(error) = cluster.equal_digests() {
+            verdict.wrong.push(format!("{error:#}"));
         }
         if let Some((connections, unidentified)) = self.proxies.map(Proxies::counts) {
             // Rules don't apply to unidentified connections, so the faults may not have worked.
@@ -222,6 +225,11 @@ fn inject_faults(
     let mut ended = 0;
     // Wait until there is some load before the first fault.
     wait_for("the first acknowledged writes", || (record.acks().len() > 20).then_some(()))?;
+    if plan.clients.kv > 0 {
+        // A history without answers would pass every check.
+        let accepted = |op: &Op| op.done().is_some_and(|done| done.answer == Answer::Accepted);
+        wait_for("the first write of a key", || record.kv_history().ops.iter().any(accepted).then_some(()))?;
+    }
     while outcome.kills < plan.kills && started.elapsed() < plan.time {
         ended += restart_failed_replica(plan, cluster)?;
         let fault = draw(&mut nemesis.rng, &plan.faults);

@@ -7,7 +7,7 @@
 //! id, which is a compare-and-swap from nothing, and cancelling the task seals it. The task's id is
 //! the key, the tag in its payload is the value, and its revision is the version.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -18,10 +18,11 @@ use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{CANCEL_TASK, RETRY_TASK, SUBMIT_TASK};
 use raftgrid_simulator::linearizability::{Answer, Done, Kind, Op, Outcome, TaskEvent, TaskSnapshot, TaskState, Value};
 
-use crate::calls::{data_with_tag, tag_in, unplaceable_spec, Caller, Endpoints, WriteOutcome};
-use crate::limits::{FREQUENT_RETRY_TIMEOUT, KEYS_AT_ONCE, OPS_PER_KEY, OP_PAUSE};
+use crate::calls::{data_with_tag, tag_in, unplaceable_spec, Caller, WriteOutcome};
+use crate::limits::{FREQUENT_RETRY_TIMEOUT, KEYS_AT_ONCE, OPS_PER_KEY};
 use crate::random::Rng;
-use crate::record::{Record, Submission};
+use crate::record::Submission;
+use crate::shared::Shared;
 
 /// The number of clients of each kind.
 #[derive(Clone, Copy, Debug)]
@@ -32,62 +33,10 @@ pub struct ClientCounts {
     pub submitters: u64,
     /// Simulated workers that take these tasks and report results.
     pub workers: u64,
+    /// Clients that use raftgrid's keys through the etcd API.
+    pub kv: u64,
     /// Clients of etcd, which replace all the others.
     pub etcd: u64,
-}
-
-/// What the threads of the load share.
-pub struct Shared {
-    pub record: Record,
-    pub endpoints: Endpoints,
-    /// The run's seed.
-    pub seed: u64,
-    stop: AtomicBool,
-    /// Factor for the pauses between operations. Longer runs use a higher one, so that the history
-    /// doesn't grow too large.
-    pub slowdown: u32,
-    ops: AtomicU64,
-    tags: AtomicU64,
-}
-
-impl Shared {
-    pub fn new(endpoints: Vec<String>, seed: u64, slowdown: u32) -> Self {
-        Self {
-            record: Record::default(),
-            endpoints: Endpoints::new(endpoints),
-            seed,
-            slowdown,
-            stop: AtomicBool::new(false),
-            ops: AtomicU64::new(0),
-            tags: AtomicU64::new(1),
-        }
-    }
-
-    /// Returns whether the clients must stop.
-    pub fn stopping(&self) -> bool {
-        self.stop.load(Ordering::Relaxed)
-    }
-
-    /// Returns a new client for one thread. Its random choices depend on `stream`.
-    pub fn caller(&self, stream: u64) -> Result<Caller> {
-        Caller::new(self.endpoints.clone(), Rng::new(self.seed, stream))
-    }
-
-    /// Counts an operation on registers and returns its number. It determines which keys are in
-    /// use.
-    pub fn next_op(&self) -> u64 {
-        self.ops.fetch_add(1, Ordering::Relaxed)
-    }
-
-    /// Returns a value that no other write uses.
-    pub fn tag(&self) -> u64 {
-        self.tags.fetch_add(1, Ordering::Relaxed)
-    }
-
-    /// Pauses between two operations of a client.
-    pub fn pause(&self) {
-        std::thread::sleep(OP_PAUSE * self.slowdown);
-    }
 }
 
 /// The running clients.
@@ -121,11 +70,30 @@ impl Load {
             let (shared, caller) = (shared.clone(), shared.caller(300 + number)?);
             spawn(format!("worker-{number}"), Box::new(move || crate::worker::run(&shared, caller, number)))?;
         }
+        for client in 0..clients.kv {
+            let (shared, caller) = (shared.clone(), shared.caller(600 + client)?);
+            spawn(format!("kv-{client}"), Box::new(move || crate::kv::client(&shared, caller, client as u32)))?;
+        }
         for client in 0..clients.etcd {
             let (shared, rng) = (shared.clone(), Rng::new(shared.seed, 500 + client));
             spawn(format!("etcd-{client}"), Box::new(move || crate::etcd::client(&shared, rng, client as u32)))?;
         }
         Ok(Self { shared, threads })
+    }
+
+    /// Adds a client. It must return soon after `Shared::stopping` returns true. Its error is a
+    /// violation.
+    pub fn add(&mut self, name: &str, client: impl FnOnce(&Shared) -> Result<()> + Send + 'static) -> Result<()> {
+        let shared = self.shared.clone();
+        let body = move || {
+            if let Err(error) = client(&shared) {
+                shared.record.add_violation(format!("{error:#}"));
+            }
+        };
+        let thread =
+            std::thread::Builder::new().name(name.to_owned()).spawn(body).context("failed to start a client")?;
+        self.threads.push(thread);
+        Ok(())
     }
 
     /// Stops the clients and waits for their last operations.

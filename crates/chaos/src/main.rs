@@ -13,6 +13,7 @@ use raftgrid_chaos::members::{members, MembershipPlan};
 use raftgrid_chaos::nemesis::Fault;
 use raftgrid_chaos::power::{damage, rebuild, record};
 use raftgrid_chaos::report;
+use raftgrid_chaos::soak::{soak, Soak};
 use raftgrid_chaos::train::Train;
 use raftgrid_chaos::upgrade::{upgrade, Upgrade};
 use raftgrid_manifest::CLUSTER_VERSION;
@@ -29,14 +30,14 @@ struct Options {
     /// Run a short version that takes about 90 seconds.
     #[structopt(long)]
     short: bool,
-    /// Run only these parts: kills, five, members, upgrade, netns, disk, power or bits. By default,
-    /// all parts except bits run. bits needs --python and --train.
+    /// Run only these parts: kills, five, members, upgrade, netns, disk, power, soak or bits. By
+    /// default, all parts except soak and bits run. These two need --python and --train.
     #[structopt(long)]
     only: Vec<String>,
     /// Number of kills in the run with three replicas.
     #[structopt(long)]
     kills: Option<u64>,
-    /// Maximum duration of a run with faults, in seconds.
+    /// Maximum duration of a run with faults, in seconds. For soak: the length of a window.
     #[structopt(long)]
     seconds: Option<u64>,
     /// Test a cluster of three members of this etcd binary instead, with the same faults and
@@ -117,6 +118,10 @@ fn run(options: &Options) -> Result<usize> {
     if wanted("disk") {
         suite.disks()?;
     }
+    // This part only runs if it is named, because it takes two hours. It has its own make target.
+    if options.only.iter().any(|only| only == "soak") {
+        suite.soak()?;
+    }
     if !suite.outcomes.is_empty() {
         println!("{}", report::clusters(&suite.outcomes));
     }
@@ -187,7 +192,7 @@ impl<'a> Suite<'a> {
             small_disks: false,
             wrap: Vec::new(),
             must_end: false,
-            clients: ClientCounts { registers: 5, submitters: 2, workers: 2, etcd: 0 },
+            clients: ClientCounts { registers: 5, submitters: 2, workers: 2, kv: 3, etcd: 0 },
             slowdown: self.slowdown(),
             controld: self.controld.clone(),
             config: Some(self.config.clone()),
@@ -232,16 +237,16 @@ impl<'a> Suite<'a> {
             older: self.program(&self.config),
             newer: Program { file: next.clone(), ..self.program(&self.config) },
             held: Program { file: next, ..self.program(&held) },
-            train: self.train()?,
+            train: self.train(300)?,
             slowdown: self.slowdown(),
         };
         self.outcomes.push(upgrade(&plan, &self.dir.join("upgrade"))?);
         Ok(())
     }
 
-    fn train(&self) -> Result<Option<Train>> {
+    fn train(&self, rounds: u32) -> Result<Option<Train>> {
         let (Some(python), Some(script)) = (&self.options.python, &self.options.train) else {
-            println!("skipped: the train job during the upgrade (needs --python and --train)");
+            println!("skipped: train jobs (need --python and --train)");
             return Ok(None);
         };
         Ok(Some(Train {
@@ -250,8 +255,29 @@ impl<'a> Suite<'a> {
             python: python.clone(),
             python_path: self.options.python_path.clone(),
             script: script.clone(),
-            rounds: 300,
+            rounds,
         }))
+    }
+
+    /// Checks that a cluster doesn't grow under a steady load.
+    fn soak(&mut self) -> Result<()> {
+        // In the short version, memory and disk space still grow in the last window.
+        let (window, windows, history, growth_percent_max) =
+            if self.options.short { (40, 4, 15, 200) } else { (600, 12, 120, 10) };
+        let config = self.dir.join("soak.toml");
+        std::fs::write(&config, format!("{SETTINGS}\n[history]\nage = '{history}s'\n[kv]\nhistory = '{history}s'\n"))
+            .context("failed to write the settings")?;
+        let plan = Soak {
+            seed: self.options.seed,
+            program: self.program(&config),
+            train: self.train(20)?.context("the part soak needs --python and --train")?,
+            window: Duration::from_secs(self.options.seconds.unwrap_or(window)),
+            windows,
+            growth_percent_max,
+            history: Duration::from_secs(history),
+        };
+        self.outcomes.push(soak(&plan, &self.dir.join("soak"))?);
+        Ok(())
     }
 
     /// Checks that a train job's model is the same, bit for bit, under all faults.
@@ -285,7 +311,7 @@ impl<'a> Suite<'a> {
         let options = self.options;
         self.fire("etcd three", |plan| {
             (plan.controld, plan.config) = (etcd.to_owned(), None);
-            plan.clients = ClientCounts { registers: 0, submitters: 0, workers: 0, etcd: 8 };
+            plan.clients = ClientCounts { registers: 0, submitters: 0, workers: 0, kv: 0, etcd: 8 };
             (plan.kills, plan.time) = suite_bounds(options, (30, 30), (100, 600));
         })
     }

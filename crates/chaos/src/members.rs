@@ -20,9 +20,10 @@ use raftgrid_rpc::methods::{
 use crate::cluster::{pause_ms, wait_for, Cluster, Program};
 use crate::fire::{FinalChecks, Outcome};
 use crate::limits::{CHANGE_TIMEOUT, CHECK_PAUSE, PATIENCE, PROCESSES_MAX, TRANSFER_TIMEOUT};
-use crate::load::{ClientCounts, Load, Shared};
+use crate::load::{ClientCounts, Load};
 use crate::nemesis::{draw, Fault};
 use crate::random::Rng;
+use crate::shared::Shared;
 
 /// The parameters of the run.
 pub struct MembershipPlan {
@@ -78,7 +79,7 @@ pub fn members(plan: &MembershipPlan, dir: &Path) -> Result<Outcome> {
         cluster.start(at)?;
     }
     cluster.wait_for_leader().with_context(|| cluster.last_words())?;
-    let clients = ClientCounts { registers: 5, submitters: 2, workers: 2, etcd: 0 };
+    let clients = ClientCounts { registers: 5, submitters: 2, workers: 2, kv: 3, etcd: 0 };
     let load = Load::start(Shared::new(cluster.endpoints(), plan.seed, plan.slowdown), clients)?;
     let mut run = Run {
         cluster: &cluster,
@@ -97,7 +98,7 @@ pub fn members(plan: &MembershipPlan, dir: &Path) -> Result<Outcome> {
         dir,
         &cluster,
         load,
-        done.map(|()| FinalChecks { is_raftgrid: true, proxies: None }),
+        done.map(|()| FinalChecks { audit_tasks: true, proxies: None }),
     );
     for at in 0..cluster.len() {
         cluster.kill(at);

@@ -71,6 +71,8 @@ pub enum Fault {
     Remove,
     /// Replaces a voter with a new replica in one step.
     Replace,
+    /// Kills a worker.
+    KillWorker,
 }
 
 impl fmt::Display for Fault {
@@ -103,6 +105,7 @@ impl fmt::Display for Fault {
             Fault::Demote => "demote",
             Fault::Remove => "remove",
             Fault::Replace => "replace",
+            Fault::KillWorker => "kill -9 worker",
         })
     }
 }
@@ -206,7 +209,8 @@ impl Nemesis<'_> {
             | Fault::AddVoter
             | Fault::Demote
             | Fault::Remove
-            | Fault::Replace => Ok(()),
+            | Fault::Replace
+            | Fault::KillWorker => Ok(()),
         }
     }
 

@@ -39,6 +39,8 @@ pub struct Copies {
 pub struct Record {
     start: Instant,
     ops: Mutex<Vec<Op>>,
+    /// Keys have their own history, because revisions can't be compared with log positions.
+    kv_ops: Mutex<Vec<Op>>,
     task_events: Mutex<Vec<TaskEvent>>,
     acks: Mutex<Vec<Ack>>,
     submissions: Mutex<Vec<Submission>>,
@@ -52,6 +54,7 @@ impl Default for Record {
         Self {
             start: Instant::now(),
             ops: Mutex::default(),
+            kv_ops: Mutex::default(),
             task_events: Mutex::default(),
             acks: Mutex::default(),
             submissions: Mutex::default(),
@@ -70,6 +73,11 @@ impl Record {
     /// Records an operation on a register.
     pub fn op(&self, op: Op) {
         self.ops.lock().push(op);
+    }
+
+    /// Records an operation on a key.
+    pub fn kv_op(&self, op: Op) {
+        self.kv_ops.lock().push(op);
     }
 
     /// Records an observation of a task.
@@ -115,6 +123,11 @@ impl Record {
         History { ops: self.ops.lock().clone() }
     }
 
+    /// Returns the operations on keys.
+    pub fn kv_history(&self) -> History {
+        History { ops: self.kv_ops.lock().clone() }
+    }
+
     /// Returns the observations of tasks.
     pub fn task_events(&self) -> Vec<TaskEvent> {
         self.task_events.lock().clone()
@@ -138,6 +151,10 @@ impl Record {
     pub fn write(&self, path: &Path, verdict: &str) -> Result<()> {
         let mut text = format!("{verdict}\n\n# operations on registers, times in microseconds\n");
         for (index, op) in self.ops.lock().iter().enumerate() {
+            let _ = writeln!(text, "{index:>7} {op}");
+        }
+        text.push_str("\n# operations on keys, with revisions as positions\n");
+        for (index, op) in self.kv_ops.lock().iter().enumerate() {
             let _ = writeln!(text, "{index:>7} {op}");
         }
         text.push_str("\n# observations of tasks\n");

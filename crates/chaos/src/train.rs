@@ -30,68 +30,74 @@ const FINISH_TIMEOUT: &str = "300s";
 
 /// A running job. Its workers are killed when this value is dropped.
 pub struct Job {
-    gridctl: PathBuf,
-    endpoints: String,
+    train: Train,
+    endpoints: Vec<String>,
     _workers: Vec<Process>,
 }
 
 impl Train {
     /// Starts the workers and submits the job.
     pub fn start(&self, dir: &Path, endpoints: &[String]) -> Result<Job> {
-        let endpoints = endpoints.join(",");
-        let mut workers = Vec::new();
-        for number in 1..=WORKERS {
-            let name = format!("train-worker-{number}");
-            let mut command = Command::new(&self.workerd);
-            command
-                .args(["--node-id", &name, "--endpoints", &endpoints, "--preset", "local", "--slots", "2", "--dir"])
-                .arg(dir.join(&name))
-                .arg("--python")
-                .arg(&self.python);
-            if let Some(path) = &self.python_path {
-                command.arg("--python-path").arg(path);
-            }
-            workers.push(Process::start(&mut command, &dir.join(format!("{name}.log")))?);
+        let workers = (1..=WORKERS).map(|number| self.start_worker(number, dir, endpoints)).collect::<Result<_>>()?;
+        self.submit(NAME, endpoints)?;
+        Ok(Job { train: self.clone(), endpoints: endpoints.to_vec(), _workers: workers })
+    }
+
+    /// Starts a worker, with its files in `dir`.
+    pub fn start_worker(&self, number: usize, dir: &Path, endpoints: &[String]) -> Result<Process> {
+        let (name, endpoints) = (format!("train-worker-{number}"), endpoints.join(","));
+        let mut command = Command::new(&self.workerd);
+        command
+            .args(["--node-id", &name, "--endpoints", &endpoints, "--preset", "local", "--slots", "2", "--dir"])
+            .arg(dir.join(&name))
+            .arg("--python")
+            .arg(&self.python);
+        if let Some(path) = &self.python_path {
+            command.arg("--python-path").arg(path);
         }
-        let job = Job { gridctl: self.gridctl.clone(), endpoints, _workers: workers };
+        Process::start(&mut command, &dir.join(format!("{name}.log")))
+    }
+
+    /// Submits a job.
+    pub fn submit(&self, name: &str, endpoints: &[String]) -> Result<()> {
         let (script, rounds) = (self.script.display().to_string(), self.rounds.to_string());
-        job.run_gridctl(&[
-            "train",
-            &script,
-            "--name",
-            NAME,
-            "--shards",
-            SHARDS,
-            "--workers",
-            "2",
-            "--rounds",
-            &rounds,
-        ])?;
-        Ok(job)
+        self.run_gridctl(
+            &["train", &script, "--name", name, "--shards", SHARDS, "--trainers", "2", "--rounds", &rounds],
+            endpoints,
+        )
+        .map(drop)
+    }
+
+    /// Waits for the end of a job and checks its audit. Returns the number of accepted gradients.
+    pub fn finish(&self, name: &str, endpoints: &[String]) -> Result<u64> {
+        self.run_gridctl(&["job", "wait", name, "--timeout", FINISH_TIMEOUT], endpoints)?;
+        let audit = self.run_gridctl(&["job", "audit", name, "--output", "json"], endpoints)?;
+        let audit: serde_json::Value = serde_json::from_str(&audit).context("failed to read the job's audit")?;
+        let figure = |name: &str| audit[name].as_u64();
+        match figure("accepted") {
+            Some(accepted) if accepted > 0 && figure("lost") == Some(0) && figure("duplicated") == Some(0) => {
+                Ok(accepted)
+            }
+            _ => bail!("the audit of the train job {name} found errors: {audit}"),
+        }
+    }
+
+    fn run_gridctl(&self, words: &[&str], endpoints: &[String]) -> Result<String> {
+        let mut command = Command::new(&self.gridctl);
+        command.args(words).args(["--endpoints", &endpoints.join(",")]).stdin(Stdio::null());
+        let output = command.output().with_context(|| format!("failed to start {}", self.gridctl.display()))?;
+        if !output.status.success() {
+            bail!("gridctl {} failed: {}", words.join(" "), String::from_utf8_lossy(&output.stderr).trim());
+        }
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 }
 
 impl Job {
     /// Waits for the end of the job and checks its audit.
     pub fn finish(self) -> Result<()> {
-        self.run_gridctl(&["job", "wait", NAME, "--timeout", FINISH_TIMEOUT])?;
-        let audit = self.run_gridctl(&["job", "audit", NAME, "--output", "json"])?;
-        let audit: serde_json::Value = serde_json::from_str(&audit).context("failed to read the job's audit")?;
-        let figure = |name: &str| audit[name].as_u64();
-        if figure("lost") != Some(0) || figure("duplicated") != Some(0) || figure("accepted").unwrap_or(0) == 0 {
-            bail!("the audit of the train job found errors: {audit}");
-        }
-        println!("train job: {} gradients accepted, none lost, none duplicated", audit["accepted"]);
+        let accepted = self.train.finish(NAME, &self.endpoints)?;
+        println!("train job: {accepted} gradients accepted, none lost, none duplicated");
         Ok(())
-    }
-
-    fn run_gridctl(&self, words: &[&str]) -> Result<String> {
-        let mut command = Command::new(&self.gridctl);
-        command.args(words).args(["--endpoints", &self.endpoints]).stdin(Stdio::null());
-        let output = command.output().with_context(|| format!("failed to start {}", self.gridctl.display()))?;
-        if !output.status.success() {
-            bail!("gridctl {} failed: {}", words.join(" "), String::from_utf8_lossy(&output.stderr).trim());
-        }
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 }

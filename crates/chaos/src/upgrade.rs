@@ -21,9 +21,10 @@ use raftgrid_rpc::methods::CLUSTER_TRANSFER;
 use crate::cluster::{pause_ms, wait_for, Cluster, Program};
 use crate::fire::{FinalChecks, Outcome};
 use crate::limits::{CHECK_PAUSE, MIXED_FOR, PATIENCE, TRANSFER_TIMEOUT};
-use crate::load::{ClientCounts, Load, Shared};
+use crate::load::{ClientCounts, Load};
 use crate::nemesis::Fault;
 use crate::random::Rng;
+use crate::shared::Shared;
 use crate::train::Train;
 
 /// The parameters of the run.
@@ -57,7 +58,7 @@ pub fn upgrade(plan: &Upgrade, dir: &Path) -> Result<Outcome> {
     cluster.wait_for_leader().with_context(|| cluster.last_words())?;
     // Simulated workers would take the train job's tasks and report false results.
     let workers = if plan.train.is_some() { 0 } else { 2 };
-    let clients = ClientCounts { registers: 5, submitters: 2, workers, etcd: 0 };
+    let clients = ClientCounts { registers: 5, submitters: 2, workers, kv: 0, etcd: 0 };
     let load = Load::start(Shared::new(cluster.endpoints(), plan.seed, plan.slowdown), clients)?;
     let mut run =
         Run { plan, cluster: &cluster, load: &load, rng: Rng::new(plan.seed, 2), outcome: Outcome::new("upgrade") };
@@ -70,7 +71,7 @@ pub fn upgrade(plan: &Upgrade, dir: &Path) -> Result<Outcome> {
         dir,
         &cluster,
         load,
-        done.map(|()| FinalChecks { is_raftgrid: true, proxies: None }),
+        done.map(|()| FinalChecks { audit_tasks: true, proxies: None }),
     );
     for at in 0..REPLICAS {
         cluster.kill(at);

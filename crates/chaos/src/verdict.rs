@@ -44,34 +44,37 @@ pub struct Verdict {
 
 /// Checks the recorded histories.
 pub fn check(record: &Record) -> Verdict {
-    let history = record.history();
-    let report = search(&history);
+    let events = record.task_events();
     let mut verdict = Verdict {
-        ops: history.ops.len(),
-        keys: report.keys,
-        unknown: history.ops.iter().filter(|op| op.kind != Kind::Read && op.done().is_none()).count(),
-        reads: history.ops.iter().filter(|op| op.kind == Kind::Read).count(),
-        steps: report.steps,
+        task_events: events.len(),
         acknowledged: record.acks().len(),
         wrong: record.violations(),
         ..Verdict::default()
     };
-    let mut note = |who: &str, violations: &[Violation], lines: &dyn Fn(&Violation) -> String| {
-        verdict.wrong.extend(violations.iter().map(|it| format!("{who}: {it}\n{}", lines(it))));
-    };
-    let of_key = |violation: &Violation| history.lines(&violation.ops);
-    note("search", &report.violations, &of_key);
-    note("positions", &check_positions(&history), &of_key);
-    let events = record.task_events();
-    let of_task = |violation: &Violation| {
+    check_registers(&record.history(), &mut verdict);
+    check_registers(&record.kv_history(), &mut verdict);
+    for violation in check_tasks(&events) {
         let lines = violation.ops.iter().filter_map(|index| events.get(*index)).map(|event| format!("    {event:?}\n"));
-        lines.collect::<String>()
-    };
-    note("tasks", &check_tasks(&events), &of_task);
-    verdict.wrong.extend(report.undecided.iter().map(|key| format!("search: gave up on {key}")));
-    verdict.task_events = events.len();
-    verdict.wrong.extend(self_test(&history));
+        verdict.wrong.push(format!("tasks: {violation}\n{}", lines.collect::<String>()));
+    }
     verdict
+}
+
+/// Runs both linearizability checkers on a history, and adds the results to `verdict`.
+fn check_registers(history: &History, verdict: &mut Verdict) {
+    let report = search(history);
+    verdict.ops += history.ops.len();
+    verdict.keys += report.keys;
+    verdict.unknown += history.ops.iter().filter(|op| op.kind != Kind::Read && op.done().is_none()).count();
+    verdict.reads += history.ops.iter().filter(|op| op.kind == Kind::Read).count();
+    verdict.steps += report.steps;
+    let mut note = |who: &str, violations: &[Violation]| {
+        verdict.wrong.extend(violations.iter().map(|it| format!("{who}: {it}\n{}", history.lines(&it.ops))));
+    };
+    note("search", &report.violations);
+    note("positions", &check_positions(history));
+    verdict.wrong.extend(report.undecided.iter().map(|key| format!("search: gave up on {key}")));
+    verdict.wrong.extend(self_test(history));
 }
 
 /// Tests the checkers: adds one stale read at a time to the run's history. Returns the reads that a

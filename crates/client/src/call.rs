@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use protobuf::Message;
 use raftgrid_rpc::answer::ask_now;
 use raftgrid_rpc::grpcio::{CallOption, Client as Stub, Environment};
@@ -60,6 +60,10 @@ impl Client {
 
     pub fn config(&self) -> &ClientConfig {
         &self.inner.config
+    }
+
+    pub(crate) fn lock_endpoints(&self) -> MutexGuard<'_, Endpoints> {
+        self.inner.endpoints.lock()
     }
 
     /// Returns host:port of all known replicas.
@@ -195,6 +199,7 @@ impl Client {
             return;
         }
         let mut endpoints = self.inner.endpoints.lock();
+        endpoints.remove_reader(endpoint);
         match error {
             ClientError::Unavailable { leader, .. } => match leader.as_deref().filter(|leader| *leader != endpoint) {
                 Some(leader) => endpoints.prefer(leader),

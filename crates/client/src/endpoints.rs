@@ -1,6 +1,9 @@
 //! The list of endpoints, and which one to try next.
 
-use crate::limits::ENDPOINTS_MAX;
+use std::collections::VecDeque;
+use std::time::Instant;
+
+use crate::limits::{ENDPOINTS_MAX, PROBE_INTERVAL};
 
 /// Endpoints in a fixed order. The preferred one is the last known leader, or the last that
 /// answered.
@@ -8,6 +11,12 @@ use crate::limits::ENDPOINTS_MAX;
 pub(crate) struct Endpoints {
     list: Vec<String>,
     preferred: usize,
+    /// The endpoints that take turns to serve reads. The first one is next.
+    readers: VecDeque<String>,
+    /// `None` while probes run.
+    probes_due: Option<Instant>,
+    /// The cluster that answered the last probes, if one did.
+    pub(crate) cluster_id: Option<String>,
 }
 
 impl Endpoints {
@@ -31,7 +40,13 @@ impl Endpoints {
         if list.is_empty() {
             return Err("the list is empty".to_owned());
         }
-        Ok(Self { list, preferred: 0 })
+        Ok(Self {
+            list,
+            cluster_id: None,
+            preferred: 0,
+            readers: VecDeque::new(),
+            probes_due: Some(Instant::now() + PROBE_INTERVAL),
+        })
     }
 
     pub(crate) fn all(&self) -> Vec<String> {
@@ -72,6 +87,34 @@ impl Endpoints {
 
     pub(crate) fn count(&self) -> usize {
         self.list.len()
+    }
+
+    pub(crate) fn next_reader(&mut self) -> Option<String> {
+        let reader = self.readers.front()?.clone();
+        self.readers.rotate_left(1);
+        Some(reader)
+    }
+
+    /// Also adds `address` to the list. Does nothing if it doesn't fit there.
+    pub(crate) fn add_reader(&mut self, address: &str) {
+        self.learn(address);
+        let address = address.to_owned();
+        if self.list.contains(&address) && !self.readers.contains(&address) {
+            self.readers.push_back(address);
+        }
+    }
+
+    pub(crate) fn remove_reader(&mut self, address: &str) {
+        self.readers.retain(|reader| reader != address);
+    }
+
+    /// Returns whether probes are due. If so, the caller runs them and then calls `end_probes`.
+    pub(crate) fn begin_probes(&mut self) -> bool {
+        self.probes_due.take_if(|due| *due <= Instant::now()).is_some()
+    }
+
+    pub(crate) fn end_probes(&mut self) {
+        self.probes_due = Some(Instant::now() + PROBE_INTERVAL);
     }
 }
 

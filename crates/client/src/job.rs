@@ -1,7 +1,8 @@
 use raftgrid_proto::limits::PAGE_ROWS_MAX;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{
-    AUDIT_JOB, CANCEL_JOB, GET_JOB, JOB_HISTORY, LIST_JOBS, RECOMPUTE_ROUND, RESUME_JOB, RETRY_ELEMENTS, SUBMIT_JOB,
+    AUDIT_JOB, CANCEL_JOB, GET_JOB, JOB_HISTORY, LIST_JOBS, RECOMPUTE_ROUND, REMOVE_JOB, RESUME_JOB, RETRY_ELEMENTS,
+    SUBMIT_JOB,
 };
 
 use crate::call::{all_pages, request_id, Client};
@@ -62,6 +63,14 @@ impl Client {
         request.set_job_id(job_id.to_owned());
         request.set_request_id(request_id());
         Ok(self.call(&RESUME_JOB, &request, self.config().timeout)?.take_job())
+    }
+
+    /// Deletes a job that has ended, with its tasks, ledger and unnamed artifacts.
+    pub fn remove_job(&self, job_id: &str) -> Result<(), ClientError> {
+        let mut request = RemoveJobRequest::new();
+        request.set_job_id(job_id.to_owned());
+        request.set_request_id(request_id());
+        self.call(&REMOVE_JOB, &request, self.config().timeout).map(|_| ())
     }
 
     /// Returns the committed rounds of a job, oldest first. All recent rounds are kept, but only

@@ -18,7 +18,7 @@ impl Client {
         request.set_data(value.to_vec());
         request.set_job_id(job_id.to_owned());
         request.set_request_id(request_id());
-        Ok(self.call(&KV_ADD, &request, self.config().timeout)?.get_revision())
+        Ok(self.call_leader(&KV_ADD, &request)?.get_revision())
     }
 
     /// Returns the current value and revision of a key, or `None` if it doesn't exist.
@@ -26,7 +26,7 @@ impl Client {
         let mut request = GetRequest::new();
         request.set_key(key.to_owned());
         request.set_linearizable(true);
-        let mut response = self.call(&KV_GET, &request, self.config().timeout)?;
+        let mut response = self.call_any(&KV_GET, &request)?;
         Ok(response.get_found().then(|| (response.take_data(), response.get_revision())))
     }
 
@@ -42,7 +42,7 @@ impl Client {
         request.set_data(value.to_vec());
         request.set_expected(expected);
         request.set_request_id(request_id());
-        self.call(&KV_COMPARE_AND_SET, &request, self.config().timeout)
+        self.call_leader(&KV_COMPARE_AND_SET, &request)
     }
 
     /// Deletes a key. Returns false if it didn't exist.
@@ -50,7 +50,7 @@ impl Client {
         let mut request = DeleteRequest::new();
         request.set_key(key.to_owned());
         request.set_request_id(request_id());
-        Ok(self.call(&KV_DELETE, &request, self.config().timeout)?.get_deleted())
+        Ok(self.call_leader(&KV_DELETE, &request)?.get_deleted())
     }
 
     /// Returns all keys with this prefix, without their values.
@@ -61,7 +61,7 @@ impl Client {
                 request.set_prefix(prefix.to_owned());
                 request.set_limit(PAGE_ROWS_MAX);
                 request.set_page_token(token);
-                self.call(&KV_LIST, &request, self.config().timeout)
+                self.call_any(&KV_LIST, &request)
             },
             |mut page| (page.take_keys().into_vec(), page.take_next_page_token()),
         )

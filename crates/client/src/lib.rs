@@ -8,6 +8,7 @@
 
 mod artifact;
 mod backup;
+mod balance;
 mod call;
 mod cluster;
 mod config;

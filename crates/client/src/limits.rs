@@ -32,6 +32,10 @@ pub const FIRST_CHUNK: Duration = Duration::from_secs(60);
 pub const STREAM_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// Timeout of one call of `cluster_states`.
 pub const STATE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Pause before each round of probes. So a short command never probes.
+pub const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// Timeout of each call of a probe. A slower replica gets no share of the reads.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 const _: () = assert!(BACKOFF_FIRST.as_millis() < BACKOFF_MAX.as_millis());
 const _: () = assert!(ATTEMPT_TIMEOUT.as_millis() < CALL_TIMEOUT.as_millis());

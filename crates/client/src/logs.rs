@@ -12,13 +12,14 @@ use crate::error::ClientError;
 impl Client {
     /// Passes the log of a task to `sink`, from byte `offset` on. With `follow`, it continues until
     /// the task has finished. If the connection breaks, the log continues at the same byte on
-    /// another endpoint.
+    /// another endpoint. Without `attempt`, it is the log of the newest attempt.
     ///
     /// If a chunk starts after the end of the previous one, the bytes in between are no longer
     /// kept.
     pub fn stream_logs(
         &self,
         task_id: &str,
+        attempt: Option<u32>,
         offset: u64,
         follow: bool,
         sink: &mut dyn FnMut(&LogChunk),
@@ -31,6 +32,7 @@ impl Client {
             request.set_task_id(task_id.to_owned());
             request.set_offset(next);
             request.set_follow(follow);
+            request.set_attempt(attempt.unwrap_or(0));
             let mut stream = self
                 .stub(endpoint)
                 .server_streaming(&STREAM_LOGS.method, &request, CallOption::default().timeout(left))

@@ -5,9 +5,18 @@ use crate::call::Client;
 use crate::error::ClientError;
 
 impl Client {
+    /// Returns all nodes, by id. They are read page by page, so a node that registers meanwhile may be
+    /// missing.
     pub fn list_nodes(&self) -> Result<Vec<Node>, ClientError> {
-        let mut response = self.call(&LIST_NODES, &ListNodesRequest::new(), self.config().timeout)?;
-        Ok(response.take_nodes().into_vec())
+        let (mut nodes, mut request) = (Vec::new(), ListNodesRequest::new());
+        loop {
+            let mut response = self.call(&LIST_NODES, &request, self.config().timeout)?;
+            nodes.extend(response.take_nodes().into_iter());
+            if response.get_next_page_token().is_empty() {
+                return Ok(nodes);
+            }
+            request.set_page_token(response.take_next_page_token());
+        }
     }
 
     pub fn set_node_eligibility(&self, node_id: &str, eligibility: Eligibility) -> Result<Node, ClientError> {

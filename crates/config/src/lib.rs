@@ -200,6 +200,24 @@ impl Settings {
         self.get(key).map(|value| size::parse(value).map_err(|error| self.bad(key, error))).transpose()
     }
 
+    /// The items of a list that is separated by commas.
+    pub fn list(&self, key: &str) -> Vec<&str> {
+        let items = self.get(key).unwrap_or_default().split(',').map(str::trim);
+        items.filter(|item| !item.is_empty()).collect()
+    }
+
+    /// The items of a list of KEY=VALUE.
+    pub fn pairs(&self, key: &str) -> Result<Vec<(&str, &str)>, SettingsError> {
+        let mut pairs = Vec::new();
+        for item in self.list(key) {
+            match item.split_once('=') {
+                Some((name, value)) if !name.is_empty() => pairs.push((name, value)),
+                _ => return Err(self.bad(key, format!("`{item}` is not KEY=VALUE"))),
+            }
+        }
+        Ok(pairs)
+    }
+
     /// Returns an error that says why the value of `key` cannot be used. It calls the key as its
     /// source does.
     pub fn bad(&self, key: &str, cause: impl fmt::Display) -> SettingsError {

@@ -8,9 +8,9 @@ use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
 
 pub(crate) fn step(context: &StepContext<'_>, outbox: &mut Outbox) {
-    for (sequence, job) in &context.view.jobs {
+    for (sequence, job) in context.view.driven_jobs() {
         let Some((from, count, generation)) = views::next_elements(&job.row) else { continue };
-        let subject = Subject::Job(*sequence);
+        let subject = Subject::Job(sequence);
         if outbox.is_free(&subject) {
             let job_id = job.row.get_job().job_id.clone();
             let next = MaterializeElements { job_id, from, count, generation, ..MaterializeElements::default() };

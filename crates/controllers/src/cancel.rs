@@ -4,6 +4,9 @@
 //! The worker normally ends a task in STOPPING. If it has not done so within `cancel_grace_ms`, the
 //! leader confirms the cancel itself. The worker's lease epoch is then closed, so late reports of
 //! that attempt are refused.
+//!
+//! A gang member whose node is unreachable keeps its lease until it expires. Only the expiry shows
+//! that the gang has lost a node, and did not fail by itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +15,7 @@ use raftgrid_proto::v1::{CancelTask, Command_oneof_kind, ExpireLease, Phase, Tas
 use crate::jitter::Jitter;
 use crate::leases::is_started;
 use crate::limits::{DEADLINE_CHECK_MS, RETRY_PAUSE_MS};
+use crate::liveness::Liveness;
 use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
 use crate::timers::Timers;
@@ -41,14 +45,21 @@ impl Cancel {
         }
     }
 
-    pub(crate) fn step(&mut self, context: &StepContext<'_>, jitter: &mut Jitter, outbox: &mut Outbox) {
+    pub(crate) fn step(
+        &mut self,
+        context: &StepContext<'_>,
+        liveness: &Liveness,
+        jitter: &mut Jitter,
+        outbox: &mut Outbox,
+    ) {
         let (now, view, cluster_ms) = (context.now, context.view, context.cluster_ms());
         for task in self.stopping.pop_due(cluster_ms) {
             let Some(row) = view.tasks.get(&task) else { continue };
             // Retry until the row shows that the task ended.
             self.stopping.set(task, cluster_ms + RETRY_PAUSE_MS);
+            let expires = row.gang.is_some() && !liveness.is_reachable(context, &row.get_task().assigned_node_id);
             let subject = Subject::Task(task);
-            if outbox.is_free(&subject) {
+            if !expires && outbox.is_free(&subject) {
                 // An empty reason keeps the reason given with the cancel request.
                 outbox.put(subject, cancel(row, "", true));
             }
@@ -64,7 +75,9 @@ impl Cancel {
             if leased.0 != row.open_epoch {
                 *leased = (row.open_epoch, now);
             }
-            let Some(end) = overdue(row, cluster_ms, now - leased.1) else { continue };
+            let started_ms = u64::try_from(row.get_task().started_at).unwrap_or(0).saturating_mul(1_000);
+            let ran_ms = context.elapsed_ms(started_ms);
+            let Some(end) = overdue(row, cluster_ms, now - leased.1, ran_ms) else { continue };
             let subject = Subject::Task(*task);
             if outbox.is_free(&subject) {
                 let backoff_ms = jitter.backoff(context.config, row.infrastructure_failures);
@@ -121,13 +134,12 @@ impl End {
 }
 
 /// Returns the action for a task that exceeded one of its limits. `leased_ms` is how long this
-/// leader has known the open lease.
-fn overdue(row: &TaskRow, cluster_ms: u64, leased_ms: u64) -> Option<End> {
+/// leader has known the open lease, and `ran_ms` the time since the task started.
+fn overdue(row: &TaskRow, cluster_ms: u64, leased_ms: u64, ran_ms: u64) -> Option<End> {
     let task = row.get_task();
     let spec = task.get_spec();
     let passed = |limit: u64, time: u64| limit != 0 && time >= limit;
     let queued_ms = cluster_ms.saturating_sub(row.submitted_at_ms);
-    let started_ms = u64::try_from(task.started_at).unwrap_or(0).saturating_mul(1_000);
     if spec.deadline_unix_ms != 0 && cluster_ms >= spec.deadline_unix_ms {
         return Some(End::Cancel("deadline passed"));
     }
@@ -141,9 +153,7 @@ fn overdue(row: &TaskRow, cluster_ms: u64, leased_ms: u64) -> Option<End> {
             Some(End::Cancel("queue_ttl passed"))
         }
         TaskStatus::ASSIGNED if passed(spec.start_timeout_ms, leased_ms) => Some(End::Expire("start_timeout passed")),
-        TaskStatus::RUNNING if passed(spec.run_timeout_ms, cluster_ms.saturating_sub(started_ms)) => {
-            Some(End::Cancel("run_timeout passed"))
-        }
+        TaskStatus::RUNNING if passed(spec.run_timeout_ms, ran_ms) => Some(End::Cancel("run_timeout passed")),
         TaskStatus::PENDING
         | TaskStatus::ASSIGNED
         | TaskStatus::RUNNING

@@ -3,7 +3,8 @@
 //! A `Control` lives for one leadership term. The replica's leader service drives it:
 //!
 //! 1. It calls `load` once, with a snapshot of the rows that includes everything committed before
-//!    the term.
+//!    the term. Then it calls `load_more` with the same snapshot, between steps, until all is
+//!    loaded.
 //! 2. It calls `fold` with every later row change, in order.
 //! 3. It calls `step` when inputs arrive, rows change or a `WakeAt` is due.
 //!
@@ -15,14 +16,18 @@
 //! defined order. The same calls therefore always return the same actions.
 
 use raftgrid_manifest::{Change, Rows, RowsError, Table};
-use raftgrid_proto::v1::TaskStatus;
+use raftgrid_proto::v1::{HistoryGroup, TaskStatus};
 
+use crate::backlog::Backlog;
 use crate::cancel::Cancel;
 use crate::clock::ClusterClock;
 use crate::deadlines;
 use crate::dependents;
 use crate::drains;
+use crate::history::History;
 use crate::jitter::Jitter;
+use crate::kv_history;
+use crate::kv_leases::KvLeases;
 use crate::leases::Leases;
 use crate::liveness::Liveness;
 use crate::outbox::{Outbox, Subject};
@@ -32,7 +37,7 @@ use crate::scheduler::Scheduler;
 use crate::schedules::Schedules;
 use crate::shards::Shards;
 use crate::step_context::StepContext;
-use crate::types::{Action, Config, Input, Millis};
+use crate::types::{Action, Config, Input, Millis, Outage};
 use crate::view::{number, Touched, View};
 use crate::{arrays, jobs};
 
@@ -48,6 +53,8 @@ pub struct Control {
     jitter: Jitter,
     outbox: Outbox,
     controllers: Controllers,
+    /// What isn't loaded yet.
+    backlog: Option<Backlog>,
 }
 
 /// The individual controllers. Each owns its own timers and indexes.
@@ -61,6 +68,8 @@ struct Controllers {
     rounds: Rounds,
     retention: Retention,
     schedules: Schedules,
+    history: History,
+    kv_leases: KvLeases,
 }
 
 impl Control {
@@ -77,6 +86,8 @@ impl Control {
                 rounds: Rounds::default(),
                 retention: Retention::default(),
                 schedules: Schedules::default(),
+                history: History::default(),
+                kv_leases: KvLeases::default(),
             },
             jitter: Jitter::new(config.jitter_seed),
             config,
@@ -85,14 +96,26 @@ impl Control {
             clock: ClusterClock::default(),
             clock_changed: false,
             outbox: Outbox::new(now),
+            backlog: None,
         }
     }
 
-    /// Builds the state from a consistent snapshot of the rows: counters, open tasks, nodes, live
-    /// jobs with their rounds and contributions, and artifacts. Every open lease gets the election
-    /// grace.
+    /// Sets the last outage of the whole cluster. It doesn't count for the deadlines of rounds and
+    /// for `run_timeout`.
+    pub fn set_outage(&mut self, outage: Outage) {
+        self.clock.outage = outage;
+    }
+
+    /// Builds the state from a consistent snapshot of the rows: counters, leases, nodes, and live
+    /// jobs with their rounds and contributions. Every open lease gets the election grace.
+    ///
+    /// The leader must soon renew leases, so the rest is left to `load_more`.
     pub fn load(&mut self, rows: &dyn Rows) -> Result<(), RowsError> {
-        for table in [Table::Meta, Table::Job, Table::Node, Table::Queue, Table::Artifact, Table::Schedule] {
+        self.load_range(rows, Table::Meta, &[], &[])?;
+        for job in live_jobs(rows)? {
+            self.load_row(rows, Table::Job, job)?;
+        }
+        for table in [Table::Node, Table::Queue, Table::Schedule, Table::KvState, Table::KvLease] {
             self.load_range(rows, table, &[], &[])?;
         }
         self.load_range(rows, Table::Dependent, &0_u64.to_be_bytes(), &1_u64.to_be_bytes())?;
@@ -102,16 +125,33 @@ impl Control {
             self.load_range(rows, Table::Round, &from, &to)?;
             self.load_range(rows, Table::Contribution, &from, &to)?;
         }
-        for task in open_tasks(rows)? {
-            let key = task.to_be_bytes().to_vec();
-            let value = rows.get(Table::Task, &key)?;
-            if value.is_none() {
-                return Err(RowsError(format!("task {task} is in the status index but has no row")));
-            }
-            self.fold(&Change { table: Table::Task, key, value })?;
+        for task in leased_tasks(rows)? {
+            self.load_row(rows, Table::Task, task)?;
         }
         self.controllers.leases.start_timers(self.now, self.config.election_grace_ms);
+        self.backlog = Some(Backlog::new());
         Ok(())
+    }
+
+    /// Loads some of the waiting tasks, the history and the artifacts. `rows` is the snapshot that `load` got.
+    /// Returns whether there are more.
+    pub fn load_more(&mut self, rows: &dyn Rows) -> Result<bool, RowsError> {
+        let Some(mut backlog) = self.backlog.take() else { return Ok(false) };
+        let Some(changes) = backlog.next(rows)? else { return Ok(false) };
+        for change in &changes {
+            self.fold(change)?;
+        }
+        self.backlog = Some(backlog);
+        Ok(true)
+    }
+
+    fn load_row(&mut self, rows: &dyn Rows, table: Table, sequence: u64) -> Result<(), RowsError> {
+        let key = sequence.to_be_bytes().to_vec();
+        let value = rows.get(table, &key)?;
+        if value.is_none() {
+            return Err(RowsError(format!("{table:?} {sequence} is in an index but has no row")));
+        }
+        self.fold(&Change { table, key, value })
     }
 
     fn load_range(&mut self, rows: &dyn Rows, table: Table, from: &[u8], to: &[u8]) -> Result<(), RowsError> {
@@ -126,6 +166,9 @@ impl Control {
     /// Applies one row change. Changes must arrive in log order. An error means that a row cannot
     /// be decoded; the replica must then stop.
     pub fn fold(&mut self, change: &Change) -> Result<(), RowsError> {
+        if let Some(backlog) = self.backlog.as_mut() {
+            backlog.on_change(change);
+        }
         let controllers = &mut self.controllers;
         match self.view.apply(change)? {
             Touched::Nothing => {}
@@ -151,6 +194,17 @@ impl Control {
                 controllers.schedules.on_schedule(&self.view, &id);
                 self.outbox.touch(&Subject::Schedule(id));
             }
+            Touched::History(ended) => {
+                controllers.history.on_change(&ended);
+                if !ended.present {
+                    self.outbox.touch(&Subject::History);
+                }
+            }
+            Touched::KvHistory => self.outbox.touch(&Subject::KvHistory),
+            Touched::KvLease(lease, row) => {
+                controllers.kv_leases.on_lease(lease, row.as_ref());
+                self.outbox.touch(&Subject::KvLease(lease));
+            }
             Touched::Artifact(artifact) => {
                 controllers.retention.on_artifact(&self.view, artifact);
                 self.outbox.touch(&Subject::Artifact(artifact));
@@ -171,13 +225,15 @@ impl Control {
         let (controllers, outbox) = (&mut self.controllers, &mut self.outbox);
         let mut actions = Vec::new();
         controllers.leases.start_timers(now, self.config.lease_ttl_ms);
+        controllers.kv_leases.start_timers(now);
         for input in inputs {
             controllers.take(&context, outbox, input, &mut actions);
         }
         if outbox.wake(now) {
             controllers.scheduler.on_wake(&self.view);
         }
-        let wake = controllers.step(&context, &mut self.jitter, outbox, &mut actions);
+        let loaded = self.backlog.is_none();
+        let wake = controllers.step(&context, &mut self.jitter, outbox, &mut actions, loaded);
         outbox.flush(now, &mut actions);
         // A due timer whose subject is busy is woken by the subject. Waiting at least 1 ms keeps a
         // step from waking itself immediately.
@@ -214,13 +270,21 @@ impl Controllers {
                         | Subject::Artifact(_)
                         | Subject::Unresolved(_)
                         | Subject::Schedule(_)
+                        | Subject::History
+                        | Subject::KvLease(_)
+                        | Subject::KvHistory
                         | Subject::Load => {}
                     }
                 }
             }
             Input::Explain { ticket, task_id } => {
-                let explanation = self.scheduler.explain(context, &self.liveness, &task_id).map(Box::new);
+                let explanation = self.scheduler.explain(context, &self.liveness, &task_id);
+                let explanation = explanation.or_else(|| self.rounds.explain(context.view, &task_id)).map(Box::new);
                 actions.push(Action::Explained { ticket, explanation });
+            }
+            Input::KvLease { ticket, lease, renew } => {
+                let time = self.kv_leases.time(context.now, lease, renew);
+                actions.push(Action::KvLeaseTime { ticket, time });
             }
             Input::Aggregated { job_id, round, result } => {
                 self.rounds.on_aggregated(context.now, context.view, &job_id, round, result);
@@ -236,12 +300,14 @@ impl Controllers {
         jitter: &mut Jitter,
         outbox: &mut Outbox,
         actions: &mut Vec<Action>,
+        loaded: bool,
     ) -> Option<Millis> {
         self.liveness.answer_heartbeats(context, &mut self.leases, outbox, actions);
         self.scheduler.on_liveness_changed(std::mem::take(&mut self.liveness.changed_nodes));
-        self.leases.step(context, jitter, outbox);
+        let liveness = &self.liveness;
+        self.leases.step(context, &|node_id| liveness.is_reachable(context, node_id), jitter, outbox);
         self.liveness.update_nodes(context, outbox);
-        self.cancel.step(context, jitter, outbox);
+        self.cancel.step(context, &self.liveness, jitter, outbox);
         let drains_wake = drains::step(context, outbox);
         jobs::step(context, outbox);
         arrays::step(context, outbox);
@@ -251,8 +317,14 @@ impl Controllers {
         let deadlines_wake = deadlines::step(context, outbox);
         self.rounds.step(context, &self.liveness, outbox, actions);
         let shards_wake = self.shards.step(context, &self.liveness, outbox);
-        self.scheduler.step(context, &self.liveness, outbox);
+        // With only a part of the queue, it would pass over tasks with a higher priority.
+        if loaded {
+            self.scheduler.step(context, &self.liveness, outbox);
+        }
         self.retention.step(context, outbox);
+        self.history.step(context, outbox);
+        self.kv_leases.step(context.now, outbox);
+        kv_history::step(context, outbox);
         let wakes = [
             drains_wake,
             deadlines_wake,
@@ -264,15 +336,34 @@ impl Controllers {
             self.scheduler.next_wake(context),
             self.retention.next_wake(context),
             self.schedules.next_wake(context),
+            self.history.next_wake(context),
+            self.kv_leases.next_wake(),
+            kv_history::next_wake(context),
         ];
         wakes.into_iter().flatten().min()
     }
 }
 
-/// Returns the sequences of all open tasks, ordered by (status, sequence).
-fn open_tasks(rows: &dyn Rows) -> Result<Vec<u64>, RowsError> {
+/// Returns the sequences of the jobs that haven't ended, or still have open tasks.
+fn live_jobs(rows: &dyn Rows) -> Result<Vec<u64>, RowsError> {
+    let mut jobs = Ok(Vec::new());
+    let live = HistoryGroup::HISTORY_LIVE as u8;
+    rows.scan(Table::History, &[live], &[live + 1], &mut |key, _| {
+        if let Ok(list) = &mut jobs {
+            match number(key, 9) {
+                Ok(job) => list.push(job),
+                Err(error) => jobs = Err(error),
+            }
+        }
+        jobs.is_ok()
+    })?;
+    jobs
+}
+
+/// Returns the sequences of the tasks with a lease, ordered by (status, sequence).
+fn leased_tasks(rows: &dyn Rows) -> Result<Vec<u64>, RowsError> {
     let mut tasks = Ok(Vec::new());
-    let (first, end) = ([TaskStatus::PENDING as u8], [TaskStatus::COMPLETED as u8]);
+    let (first, end) = ([TaskStatus::ASSIGNED as u8], [TaskStatus::COMPLETED as u8]);
     rows.scan(Table::TaskByStatus, &first, &end, &mut |key, _| {
         if let Ok(list) = &mut tasks {
             match number(key, 1) {

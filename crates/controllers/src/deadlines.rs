@@ -13,18 +13,19 @@ use crate::view::{JobView, RoundView};
 /// Runs one step. Returns when the next deadline is due.
 pub(crate) fn step(context: &StepContext<'_>, outbox: &mut Outbox) -> Option<Millis> {
     let mut wake: Option<Millis> = None;
-    for (sequence, job) in &context.view.jobs {
+    for (sequence, job) in context.view.driven_jobs() {
         if job.row.get_job().phase != JobPhase::JOB_RUNNING {
             continue;
         }
         let (policy, Some(head)) = (RoundPolicy::from_job(&job.row), job.head()) else { continue };
         let Some(deadline) = policy.deadline(&head.row) else { continue };
-        if context.cluster_ms() < deadline {
-            let at = context.local(deadline);
+        let elapsed_ms = context.elapsed_ms(deadline.saturating_sub(policy.deadline_ms));
+        if elapsed_ms < policy.deadline_ms {
+            let at = context.now + policy.deadline_ms - elapsed_ms;
             wake = Some(wake.map_or(at, |wake| wake.min(at)));
             continue;
         }
-        let subject = Subject::Job(*sequence);
+        let subject = Subject::Job(sequence);
         if outbox.is_free(&subject) {
             outbox.put(subject, command(job, &policy, head));
         }

@@ -27,13 +27,13 @@ pub(crate) fn wants_tasks(view: &View, row: &TaskRow) -> bool {
 
 pub(crate) fn step(context: &StepContext<'_>, outbox: &mut Outbox) {
     let view = context.view;
-    for (sequence, job) in &view.jobs {
+    for (sequence, job) in view.driven_jobs() {
         match job.row.get_job().phase {
-            JobPhase::JOB_DONE => cancel_tasks(view, *sequence, "the job is done", |row| row.open_epoch == 0, outbox),
+            JobPhase::JOB_DONE => cancel_tasks(view, sequence, "the job is done", |row| row.open_epoch == 0, outbox),
             JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => {
-                cancel_tasks(view, *sequence, "the job is over", |_| true, outbox);
+                cancel_tasks(view, sequence, "the job is over", |_| true, outbox);
             }
-            JobPhase::JOB_INIT | JobPhase::JOB_RUNNING => fail_without_tasks(view, *sequence, job, outbox),
+            JobPhase::JOB_INIT | JobPhase::JOB_RUNNING => fail_without_tasks(view, sequence, job, outbox),
             JobPhase::JOB_PAUSED => {}
         }
     }

@@ -15,6 +15,7 @@ use crate::jitter::Jitter;
 use crate::limits::RETRY_PAUSE_MS;
 use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
+use crate::suspects;
 use crate::timers::Timers;
 use crate::types::{Config, Heartbeat, HeartbeatAnswer, Millis};
 use crate::view::View;
@@ -129,8 +130,15 @@ impl Leases {
         true
     }
 
-    /// Proposes to expire the leases whose deadline has passed.
-    pub(crate) fn step(&mut self, context: &StepContext<'_>, jitter: &mut Jitter, outbox: &mut Outbox) {
+    /// Proposes to expire the leases whose deadline has passed. `is_reachable` tells whether the
+    /// leader hears from a node.
+    pub(crate) fn step(
+        &mut self,
+        context: &StepContext<'_>,
+        is_reachable: &dyn Fn(&str) -> bool,
+        jitter: &mut Jitter,
+        outbox: &mut Outbox,
+    ) {
         let now = context.now;
         for task in self.deadlines.pop_due(now) {
             let Some(row) = context.view.tasks.get(&task) else { continue };
@@ -141,10 +149,13 @@ impl Leases {
                 continue;
             }
             self.expiring.insert(task);
+            let failure = suspects::failure_reason(context, is_reachable, row);
+            let expiry = || format!("lease expired: node {} did not renew it", row.get_task().assigned_node_id);
             let expire = ExpireLease {
                 task_id: row.get_task().task_id.clone(),
                 epoch: row.open_epoch,
-                reason: format!("lease expired: node {} did not renew it", row.get_task().assigned_node_id),
+                give_up: failure.is_some(),
+                reason: failure.unwrap_or_else(expiry),
                 backoff_ms: jitter.backoff(context.config, row.infrastructure_failures),
                 before_start: !is_started(row),
                 ..ExpireLease::default()

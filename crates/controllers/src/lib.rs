@@ -7,6 +7,7 @@
 //! of the last heartbeat, is lost when the leader changes.
 
 mod arrays;
+mod backlog;
 mod cancel;
 mod clock;
 mod control;
@@ -14,8 +15,11 @@ mod cron;
 mod deadlines;
 mod dependents;
 mod drains;
+mod history;
 mod jitter;
 mod jobs;
+mod kv_history;
+mod kv_leases;
 mod leases;
 pub mod limits;
 mod liveness;
@@ -26,6 +30,7 @@ mod scheduler;
 mod schedules;
 mod shards;
 mod step_context;
+mod suspects;
 mod timers;
 mod types;
 mod verify;

@@ -14,6 +14,8 @@ pub const PROPOSALS_MAX: usize = 256;
 /// Maximum number of heartbeats that wait for a quorum or a registration. Further ones are answered
 /// with UNAVAILABLE.
 pub const PENDING_HEARTBEATS_MAX: usize = 65_536;
+/// Maximum number of registered nodes. One Raft group serves about 10,000 workers.
+pub const NODES_MAX: usize = 16_384;
 /// Number of checks of a node or a shape after which a scheduling pass pauses. They take about one
 /// millisecond if the nodes are not in the CPU cache.
 pub const PASS_PROBES_MAX: usize = 2_500;
@@ -29,6 +31,8 @@ pub const LOG_KEPT_MS: Millis = 7 * 24 * 60 * 60 * 1_000;
 /// How long a shard's state is kept after its upload expiry if no contribution refers to it. Its
 /// trainer may still send the contribution.
 pub const STATE_UNNAMED_MS: Millis = 24 * 60 * 60 * 1_000;
+/// How long an uploaded bundle is kept after its upload expiry if no spec names it.
+pub const BUNDLE_UNUSED_MS: Millis = 24 * 60 * 60 * 1_000;
 /// Maximum number of artifact deletions that one step proposes.
 pub const DELETIONS_PER_STEP_MAX: usize = 64;
 
@@ -51,9 +55,17 @@ pub const LOAD_STEP: f64 = 0.02;
 /// Maximum number of nodes that a task avoids because it failed there. The oldest is forgotten
 /// first.
 pub const AVOIDED_NODES_MAX: usize = 16;
-/// Number of interrupted attempts up to which a failure caused by the node is not counted against
-/// the task. After failures on this many nodes, the task is the more likely cause.
-pub const NODE_FAILURES_FREE: u32 = 5;
+/// A node that is lost within this time after the start of a task may have been ended by the task.
+/// Includes the time until the loss is noticed.
+pub const SUDDEN_LOSS_MS: u64 = 120_000;
+/// Number of nodes after whose sudden loss a task is held back. After one more, it fails.
+pub const HELD_BACK_NODES: usize = 2;
+/// How long such a task waits before its next attempt.
+pub const HELD_BACK_MS: u64 = 10 * 60_000;
+/// The same if only one node is left.
+pub const LAST_NODE_HELD_BACK_MS: Millis = 60 * 60 * 1_000;
+/// How often to check whether such a task may start.
+pub const HELD_BACK_CHECK_MS: u64 = 5_000;
 /// Longest heartbeat interval of an idle worker.
 pub const IDLE_HEARTBEAT_MS_MAX: Millis = 10_000;
 /// Up to this number of nodes, idle workers send heartbeats at the configured interval.
@@ -104,6 +116,26 @@ pub const TICKS_COUNTED_MAX: usize = 10_000;
 pub const SCHEDULES_PER_STEP_MAX: usize = 256;
 /// Maximum number of ResolveDependents commands that one step proposes.
 pub const UNRESOLVED_PER_STEP_MAX: usize = 64;
+/// Waiting tasks, and artifacts, that a new leader loads between two steps.
+pub const LOADED_PER_STEP_MAX: usize = 2_000;
+/// Jobs, and tasks without a job, that one step deletes because they ended long ago.
+pub const DELETED_PER_STEP_MAX: usize = 64;
+/// How long ended jobs and tasks are kept by default: 90 days.
+pub const HISTORY_MS_DEFAULT: Millis = 90 * 24 * 60 * 60 * 1_000;
+/// How many of each group are kept by default.
+pub const HISTORY_MAX_DEFAULT: usize = 10_000;
+/// How long an ended job or task is kept, however many there are.
+pub const HISTORY_MS_MIN: Millis = 10 * 60 * 1_000;
+/// How long the history of keys is kept by default: an hour.
+pub const KV_HISTORY_MS_DEFAULT: Millis = 60 * 60 * 1_000;
+/// Revisions, and bytes of older versions, above which the older half of the history is deleted.
+pub const KV_HISTORY_CHANGES_MAX: u64 = 1_000_000;
+pub const KV_HISTORY_BYTES_MAX: u64 = 1 << 30;
+/// Time between a compaction and the deletion of its rows. Longer than a watch takes to notice that
+/// nothing has changed for it.
+pub const KV_SWEEP_DELAY_MS: Millis = 15_000;
+/// Leases of keys that one step ends.
+pub const KV_LEASES_ENDED_PER_STEP_MAX: usize = 256;
 /// Delay between the two phases of a deletion. In the first, the replicas delete the bytes; in the
 /// second, the row is removed.
 pub const DELETE_CONFIRM_MS: Millis = 30_000;

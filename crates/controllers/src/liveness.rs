@@ -9,18 +9,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_manifest::predicates::overtaken;
 use raftgrid_proto::v1::{
-    Command_oneof_kind, LoadReport, Node, NodeLoad, NodeRow, NodeStatus, NodeStatusChange, RegisterNode,
+    Command_oneof_kind, Deregister, LoadReport, Node, NodeLoad, NodeRow, NodeStatus, NodeStatusChange, RegisterNode,
 };
 
 use crate::leases::Leases;
 use crate::limits::{
-    IDLE_HEARTBEAT_MS_MAX, LOADS_PER_REPORT_MAX, LOAD_REPORT_EVERY_MS, LOAD_REPORT_IDLE_MS, LOAD_STEP,
+    IDLE_HEARTBEAT_MS_MAX, LOADS_PER_REPORT_MAX, LOAD_REPORT_EVERY_MS, LOAD_REPORT_IDLE_MS, LOAD_STEP, NODES_MAX,
     PENDING_HEARTBEATS_MAX, RETRY_PAUSE_MS, SMALL_FLEET,
 };
 use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
 use crate::timers::Timers;
-use crate::types::{Action, Config, Heartbeat, HeartbeatAnswer, Millis};
+use crate::types::{Action, Config, Heartbeat, HeartbeatAnswer, Millis, Refusal};
 use crate::view::View;
 
 /// What this leader learned from a node's heartbeats.
@@ -175,18 +175,26 @@ impl Liveness {
         outbox: &mut Outbox,
         actions: &mut Vec<Action>,
     ) {
+        let (mut newcomers, mut gone) = (0, None);
         for (ticket, pending) in std::mem::take(&mut self.pending) {
             let confirmed = ticket <= self.confirmed;
             let answer = match self.registration(context.view, &pending.heartbeat) {
                 Registration::Known if confirmed => Some(self.answer(context, leases, outbox, &pending)),
                 Registration::Stale if confirmed => Some(revoke_all(context, &pending.heartbeat)),
-                Registration::Overtaken if confirmed => {
-                    Some(HeartbeatAnswer { overtaken: true, ..HeartbeatAnswer::default() })
-                }
+                Registration::Overtaken if confirmed => Some(refuse(Refusal::Overtaken)),
                 Registration::Known | Registration::Stale | Registration::Overtaken => None,
                 Registration::Needed => {
-                    register(context.view, outbox, &pending.heartbeat);
-                    None
+                    let is_new = !context.view.nodes.contains_key(&pending.heartbeat.node_id);
+                    newcomers += usize::from(is_new);
+                    // A newcomer beyond the limit takes the place of a node that is gone.
+                    let excess = (context.view.nodes.len() + newcomers).checked_sub(NODES_MAX + 1).filter(|_| is_new);
+                    let replaced = excess.map(|at| gone.get_or_insert_with(|| self.gone_nodes(context)).get(at));
+                    match replaced {
+                        None => register(context.view, outbox, &pending.heartbeat),
+                        Some(Some(node_id)) => deregister(context.view, outbox, node_id),
+                        Some(None) => {}
+                    }
+                    (confirmed && replaced == Some(None)).then(|| refuse(Refusal::TooManyNodes))
                 }
             };
             if answer.is_some() || context.now >= pending.arrived + quorum_timeout(context.config) {
@@ -195,6 +203,22 @@ impl Liveness {
                 self.pending.insert(ticket, pending);
             }
         }
+    }
+
+    /// Returns the nodes that sent no heartbeats for long and have no lease. The one that was heard
+    /// from first comes first.
+    fn gone_nodes(&self, context: &StepContext<'_>) -> Vec<String> {
+        let is_gone = |row: &NodeRow| {
+            let (node, contact) = (row.get_node(), self.contacts.get(&row.get_node().node_id));
+            node.status == NodeStatus::UNHEALTHY
+                && contact.is_some_and(|contact| contact.unresponsive(context))
+                && context.view.leases_of_node(&node.node_id).is_empty()
+        };
+        let rows = context.view.nodes.values().filter(|row| is_gone(row));
+        let mut gone: Vec<(i64, &str)> =
+            rows.map(|row| (row.get_node().last_heartbeat, row.get_node().get_node_id())).collect();
+        gone.sort_unstable();
+        gone.into_iter().map(|(_, node_id)| node_id.to_owned()).collect()
     }
 
     fn registration(&self, view: &View, heartbeat: &Heartbeat) -> Registration {
@@ -369,6 +393,19 @@ fn register(view: &View, outbox: &mut Outbox, heartbeat: &Heartbeat) {
         RegisterNode { boot_nonce: heartbeat.boot_nonce, generation: heartbeat.generation, ..RegisterNode::default() };
     register.set_node(node);
     outbox.put(subject, Command_oneof_kind::register_node(register));
+}
+
+/// Proposes to delete the node.
+fn deregister(view: &View, outbox: &mut Outbox, node_id: &str) {
+    let subject = Subject::Node(node_id.to_owned());
+    let Some(row) = view.nodes.get(node_id).filter(|_| outbox.is_free(&subject)) else { return };
+    let (node_id, incarnation) = (node_id.to_owned(), row.get_node().incarnation);
+    let command = Deregister { node_id, incarnation, ..Deregister::default() };
+    outbox.put(subject, Command_oneof_kind::deregister(command));
+}
+
+fn refuse(refusal: Refusal) -> HeartbeatAnswer {
+    HeartbeatAnswer { refusal: Some(refusal), ..HeartbeatAnswer::default() }
 }
 
 fn status_change(row: &NodeRow, status: NodeStatus, problem: String) -> NodeStatusChange {

@@ -33,6 +33,12 @@ pub(crate) enum Subject {
     Unresolved(u64),
     /// Schedule id.
     Schedule(String),
+    /// The deletion of ended jobs and tasks.
+    History,
+    /// A lease of the etcd API.
+    KvLease(i64),
+    /// The history of keys.
+    KvHistory,
     /// The load report, which covers all nodes.
     Load,
 }

@@ -15,7 +15,7 @@ use crate::liveness::Liveness;
 use crate::outbox::{Outbox, Subject, Verdict};
 use crate::shards;
 use crate::step_context::StepContext;
-use crate::types::{Action, AggregateError, Millis};
+use crate::types::{Action, AggregateError, Explanation, Millis};
 use crate::view::{JobView, View};
 
 #[derive(Debug)]
@@ -66,6 +66,13 @@ impl Rounds {
         }
     }
 
+    /// Returns why the round that this trainer waits for isn't committed, if that has failed.
+    pub(crate) fn explain(&self, view: &View, task_id: &str) -> Option<Explanation> {
+        let (_, row) = view.task_by_id(task_id).filter(|(_, row)| row.open_epoch != 0)?;
+        let aggregation = self.aggregations.get(&row.job_sequence).filter(|aggregation| aggregation.failures > 0)?;
+        Some(Explanation { summary: aggregation.reason.clone(), ..Explanation::default() })
+    }
+
     /// Handles the reply to a proposal about the job.
     pub(crate) fn on_reply(&mut self, now: Millis, job: u64, verdict: &Verdict) {
         let Some(aggregation) = self.aggregations.get_mut(&job) else { return };
@@ -89,11 +96,11 @@ impl Rounds {
         self.aggregations.retain(|job, aggregation| {
             view.jobs.get(job).is_some_and(|view| sealed_round(view) == Some(aggregation.round))
         });
-        for (sequence, job) in &view.jobs {
+        for (sequence, job) in view.driven_jobs() {
             let Some(round) = sealed_round(job) else { continue };
-            let aggregation = self.aggregations.entry(*sequence).or_insert_with(|| Aggregation::new(now, round));
+            let aggregation = self.aggregations.entry(sequence).or_insert_with(|| Aggregation::new(now, round));
             aggregation.step(now, job, actions);
-            let subject = Subject::Job(*sequence);
+            let subject = Subject::Job(sequence);
             if !outbox.is_free(&subject) {
                 continue;
             }
@@ -107,7 +114,7 @@ impl Rounds {
                 // after the commit.
                 let policy = RoundPolicy::from_job(&job.row);
                 if round + 1 < policy.rounds && policy.mode == RoundMode::Sync {
-                    commands.extend(shards::plan_next(context, liveness, *sequence, job, round + 1));
+                    commands.extend(shards::plan_next(context, liveness, sequence, job, round + 1));
                 }
                 outbox.put_batch(subject, commands);
             }

@@ -67,18 +67,18 @@ impl Shards {
         self.refused_since
             .retain(|job, _| view.jobs.get(job).is_some_and(|job| job.row.get_job().phase == JobPhase::JOB_RUNNING));
         let mut wake: Option<Millis> = None;
-        for (sequence, job) in &view.jobs {
+        for (sequence, job) in view.driven_jobs() {
             let Some(head) = job.head() else { continue };
             let policy = RoundPolicy::from_job(&job.row);
             if job.row.get_job().phase != JobPhase::JOB_RUNNING || !takes_leases(&policy, head) {
                 continue;
             }
-            let subject = Subject::Job(*sequence);
+            let subject = Subject::Job(sequence);
             if !outbox.is_free(&subject) {
                 continue;
             }
-            let mut trainers = trainers(context, liveness, *sequence);
-            if let Some(until) = self.wait_for_trainers(now, view, *sequence, job, trainers.len()) {
+            let mut trainers = trainers(context, liveness, sequence);
+            if let Some(until) = self.wait_for_trainers(now, view, sequence, job, trainers.len()) {
                 wake = Some(wake.map_or(until, |wake| wake.min(until)));
                 continue;
             }
@@ -96,7 +96,7 @@ impl Shards {
                 }
             }
             wake = [wake, plan.next_check].into_iter().flatten().min();
-            match self.give_up_at(now, *sequence, plan.refused_by_all) {
+            match self.give_up_at(now, sequence, plan.refused_by_all) {
                 Some((shard, at)) if now >= at => outbox.put(subject, reject(head, job, shard)),
                 Some((_, at)) => wake = Some(wake.map_or(at, |wake| wake.min(at))),
                 None => {}
@@ -215,12 +215,11 @@ fn reject(head: &RoundView, job: &JobView, shard: u32) -> Command_oneof_kind {
     let refused = head.submitted.get(&shard).and_then(|submitted| submitted.refused.last());
     let (node_id, reason) = refused.map(|one| (one.node_id.as_str(), one.reason.as_str())).unwrap_or_default();
     // Other machines can continue the job, other data can't.
-    let phase = match refused {
-        Some(refused) if refused.outcome == PLATFORM => JobPhase::JOB_PAUSED,
-        _ => JobPhase::JOB_REJECTED,
+    let (phase, hint) = match refused {
+        Some(refused) if refused.outcome == PLATFORM => (JobPhase::JOB_PAUSED, "no other trainer is in reach"),
+        _ => (JobPhase::JOB_REJECTED, "check the script's gradients, or try a smaller learning rate"),
     };
-    let reason =
-        format!("round {round} shard {shard} was refused on {node_id} ({reason}), and no other trainer is in reach");
+    let reason = format!("round {round} shard {shard} was refused on {node_id} ({reason}); {hint}");
     fail(&job.row.get_job().job_id, phase, &reason)
 }
 
@@ -278,7 +277,7 @@ fn plan_ahead(
     round: &RoundView,
     trainers: &mut [Trainer<'_>],
 ) -> Vec<ShardLease> {
-    let live: Vec<&ShardLease> = live_leases(view, &round.row).collect();
+    let live = live_leases(view, &round.row);
     policy
         .shard_order(round.row.round)
         .filter(|shard| before.has_contribution(*shard) && owner(view, round, &live, *shard).is_none())
@@ -286,11 +285,13 @@ fn plan_ahead(
         .collect()
 }
 
-/// Returns the assignments that a trainer is working on.
-fn live_leases<'a>(view: &'a View, round: &'a RoundRow) -> impl Iterator<Item = &'a ShardLease> {
+/// Returns the assignments that a trainer is working on, ordered by shard.
+fn live_leases<'a>(view: &'a View, round: &'a RoundRow) -> Vec<&'a ShardLease> {
     let open = |lease: &ShardLease| view.lease_is_open(&lease.task_id, lease.epoch);
     let held = round.leases.iter().filter(|held| !held.answered && !held.taken);
-    held.map(RoundLease::get_lease).filter(move |lease| open(lease))
+    let mut live: Vec<&ShardLease> = held.map(RoundLease::get_lease).filter(|lease| open(lease)).collect();
+    live.sort_by_key(|lease| lease.shard);
+    live
 }
 
 /// Counts each trainer's unanswered assignments, including those that an extension took from it,
@@ -319,7 +320,7 @@ fn plan_open(
 ) -> Plan {
     let (view, round) = (context.view, &head.row);
     let train = job.row.get_job().get_spec().get_train();
-    let live: Vec<&ShardLease> = live_leases(view, round).collect();
+    let live = live_leases(view, round);
     let mut plan = Plan::default();
     let mut owners: BTreeMap<u32, Owner> = BTreeMap::new();
     for shard in policy.shard_order(round.round) {
@@ -355,7 +356,8 @@ fn owner(view: &View, round: &RoundView, live: &[&ShardLease], shard: u32) -> Op
         return Some(Owner { task_id: submitted.task_id.clone(), node_id: submitted.node_id.clone() });
     }
     // If only the second computation is left, it becomes the first.
-    let of_shard = || live.iter().filter(|lease| lease.shard == shard);
+    let first = live.partition_point(|lease| lease.shard < shard);
+    let of_shard = || live[first..].iter().take_while(|lease| lease.shard == shard);
     let lease = of_shard().find(|lease| !lease.verify).or_else(|| of_shard().next())?;
     let (_, row) = view.task_by_id(&lease.task_id)?;
     Some(Owner { task_id: lease.task_id.clone(), node_id: row.get_task().assigned_node_id.clone() })

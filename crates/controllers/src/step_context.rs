@@ -19,6 +19,11 @@ impl StepContext<'_> {
         self.clock.at(self.now)
     }
 
+    /// Returns the time since a cluster time. An outage of the whole cluster doesn't count.
+    pub(crate) fn elapsed_ms(&self, since_ms: u64) -> u64 {
+        self.clock.elapsed(self.now, since_ms)
+    }
+
     /// Converts a cluster time to the leader's clock.
     pub(crate) fn local(&self, cluster_ms: u64) -> Millis {
         self.clock.local(self.now, cluster_ms)

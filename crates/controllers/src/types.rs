@@ -3,8 +3,19 @@
 use raftgrid_manifest::OverQuota;
 use raftgrid_proto::v1::{Command, CommandReply, CommitModel};
 
+use crate::limits::{HISTORY_MAX_DEFAULT, HISTORY_MS_DEFAULT, KV_HISTORY_MS_DEFAULT};
+
 /// Milliseconds on the leader's monotonic clock. Only differences are meaningful.
 pub type Millis = u64;
+
+/// A period in which no replica ran, in cluster time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Outage {
+    /// Cluster time before it.
+    pub from_ms: u64,
+    /// Cluster time after it. 0: there was none.
+    pub until_ms: u64,
+}
 
 /// Heartbeats, timeouts and retry delays. A preset sets all of them; see
 /// docs/reference/controld.md.
@@ -25,6 +36,12 @@ pub struct Config {
     pub backoff_ms: u64,
     /// Maximum retry delay.
     pub backoff_ms_max: u64,
+    /// How long ended jobs, and ended tasks without a job, are kept.
+    pub history_ms: u64,
+    /// How many of them are kept: train jobs, other jobs and tasks, each.
+    pub history_max: usize,
+    /// How long the history of keys is kept.
+    pub kv_history_ms: u64,
     /// Seed for the jitter of retry delays.
     pub jitter_seed: u64,
 }
@@ -41,6 +58,9 @@ impl Config {
             cancel_grace_ms: 5_000,
             backoff_ms: 250,
             backoff_ms_max: 5_000,
+            history_ms: HISTORY_MS_DEFAULT,
+            history_max: HISTORY_MAX_DEFAULT,
+            kv_history_ms: KV_HISTORY_MS_DEFAULT,
             jitter_seed: 0,
         }
     }
@@ -56,6 +76,9 @@ impl Config {
             cancel_grace_ms: 20_000,
             backoff_ms: 1_000,
             backoff_ms_max: 60_000,
+            history_ms: HISTORY_MS_DEFAULT,
+            history_max: HISTORY_MAX_DEFAULT,
+            kv_history_ms: KV_HISTORY_MS_DEFAULT,
             jitter_seed: 0,
         }
     }
@@ -98,8 +121,17 @@ pub struct HeartbeatAnswer {
     pub stopping: Vec<(String, u64)>,
     /// Leases that this leader cannot renew now. The worker keeps the attempts and asks again.
     pub not_renewed: Vec<(String, u64)>,
-    /// Whether a newer process has replaced this one. The other fields then have no meaning.
-    pub overtaken: bool,
+    /// Why the process can't register. The other fields then have no meaning.
+    pub refusal: Option<Refusal>,
+}
+
+/// Why a process can't register its node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// A newer process of the node has registered.
+    Overtaken,
+    /// There are `NODES_MAX` nodes, and each of them is alive or has a lease.
+    TooManyNodes,
 }
 
 /// Explains why a waiting task is not placed.
@@ -120,6 +152,15 @@ pub struct Explanation {
     pub quota: Option<OverQuota>,
     /// Whether no registered node could ever run the task.
     pub never: bool,
+}
+
+/// The time of a lease of the etcd API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KvLeaseTime {
+    /// Until it ends.
+    pub left_ms: Millis,
+    /// Of the whole lease, from a renewal on.
+    pub lasts_ms: Millis,
 }
 
 /// An input of a step.
@@ -149,6 +190,13 @@ pub enum Input {
         /// Identifies the question in `Explained`.
         ticket: u64,
         task_id: String,
+    },
+    /// A client renews a lease of the etcd API, or asks for its time.
+    KvLease {
+        /// Identifies the question in `KvLeaseTime`.
+        ticket: u64,
+        lease: i64,
+        renew: bool,
     },
     /// The answer to `Action::Aggregate`.
     Aggregated {
@@ -195,8 +243,15 @@ pub enum Action {
     Explained {
         /// The ticket of the question.
         ticket: u64,
-        /// `None`: the task does not wait for a node.
+        /// `None`: the task waits neither for a node nor for a round that failed to commit.
         explanation: Option<Box<Explanation>>,
+    },
+    /// The answer to `Input::KvLease`.
+    KvLeaseTime {
+        /// The ticket of the question.
+        ticket: u64,
+        /// `None`: the lease has ended.
+        time: Option<KvLeaseTime>,
     },
     /// Call `step` again at this time or earlier.
     WakeAt(Millis),

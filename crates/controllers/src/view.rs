@@ -6,17 +6,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use protobuf::Message;
-use raftgrid_manifest::{Change, RowsError, Table, STATE_KIND};
+use protobuf::{Message, ProtobufEnum as _};
+use raftgrid_manifest::{views, Change, RowsError, Table, BUNDLE_KIND, STATE_KIND};
 use raftgrid_proto::v1::{
-    ArtifactRow, ArtifactState, ContributionRow, Eligibility, JobPhase, JobRow, MetaRow, NodeRow, Phase, Queue,
-    QueueRow, RoundPhase, RoundRow, ScheduleRow, TaskRow, TaskStatus,
+    ArtifactRow, ArtifactState, ContributionRow, Eligibility, HistoryGroup, JobPhase, JobRow, KvLeaseRow, KvStateRow,
+    MetaRow, NodeRow, Phase, Queue, QueueRow, RoundPhase, RoundRow, ScheduleRow, TaskRow, TaskStatus,
 };
 
-use crate::limits::{AVOIDED_NODES_MAX, LOG_KEPT_MS, STATE_UNNAMED_MS};
+use crate::limits::{AVOIDED_NODES_MAX, BUNDLE_UNUSED_MS, LOG_KEPT_MS, STATE_UNNAMED_MS};
 
 /// The object that a row change concerns.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Touched {
     Meta,
     /// Sequence.
@@ -30,7 +30,22 @@ pub(crate) enum Touched {
     /// Sequence of a finished task whose dependents are not all resolved.
     Unresolved(u64),
     Schedule(String),
+    History(Ended),
+    /// The counters of keys changed.
+    KvHistory,
+    /// A lease of the etcd API. `None`: it was deleted.
+    KvLease(i64, Option<KvLeaseRow>),
     Nothing,
+}
+
+/// An entry of the table `History`: a job, or an ended task without a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Ended {
+    pub(crate) group: HistoryGroup,
+    pub(crate) ended_ms: u64,
+    pub(crate) sequence: u64,
+    /// Whether it was added. Otherwise it was removed.
+    pub(crate) present: bool,
 }
 
 /// A live job, or one that ended but still has open tasks.
@@ -123,12 +138,15 @@ pub(crate) struct View {
     /// The nodes that are draining.
     pub(crate) draining: BTreeSet<String>,
     pub(crate) jobs: BTreeMap<u64, JobView>,
+    /// The jobs of `driven_jobs`.
+    driven: BTreeSet<u64>,
     job_ids: BTreeMap<String, u64>,
     /// By artifact id.
     pub(crate) removal: BTreeMap<u64, Removal>,
     /// Sequences of finished tasks whose dependents are not all resolved.
     pub(crate) unresolved: BTreeSet<u64>,
     pub(crate) schedules: BTreeMap<String, ScheduleRow>,
+    pub(crate) kv: KvStateRow,
     /// The highest log position found in a row. All changes up to it are applied here, possibly
     /// more.
     pub(crate) newest_position: u64,
@@ -143,6 +161,13 @@ impl View {
     pub(crate) fn job_by_id(&self, job_id: &str) -> Option<(u64, &JobView)> {
         let sequence = *self.job_ids.get(job_id)?;
         Some((sequence, self.jobs.get(&sequence)?))
+    }
+
+    /// Returns the jobs for which controllers may have something to do: train jobs, arrays that have
+    /// elements left, and ended jobs with open tasks. The others only wait for their tasks, and there
+    /// may be many.
+    pub(crate) fn driven_jobs(&self) -> impl Iterator<Item = (u64, &JobView)> {
+        self.driven.iter().filter_map(|sequence| Some((*sequence, self.jobs.get(sequence)?)))
     }
 
     /// Returns the sequences of the tasks whose lease the node holds.
@@ -174,6 +199,12 @@ impl View {
             Table::Artifact => self.apply_artifact(number(&change.key, 0)?, value),
             Table::Dependent => self.apply_dependent(&change.key, value.is_some()),
             Table::Schedule => self.apply_schedule(&change.key, value),
+            Table::History => apply_history(&change.key, value.is_some()),
+            Table::KvState => {
+                self.kv = decode(value)?.unwrap_or_default();
+                Ok(Touched::KvHistory)
+            }
+            Table::KvLease => Ok(Touched::KvLease(number(&change.key, 0)? as i64, decode(value)?)),
             Table::OpenElement
             | Table::ArrayChunk
             | Table::TaskById
@@ -189,8 +220,12 @@ impl View {
             | Table::Digest
             | Table::Kv
             | Table::KvByJob
-            | Table::KvCount
+            | Table::KvOld
+            | Table::KvEvent
+            | Table::KvByLease
             | Table::RoundHistory
+            | Table::ArtifactByJob
+            | Table::ArtifactUser
             | Table::Name
             | Table::Usage => Ok(Touched::Nothing),
         }
@@ -337,6 +372,11 @@ impl View {
             Some(row) if is_live(row.get_job().phase) || row.open_tasks > 0 => {
                 self.observe(row.get_job().revision);
                 self.job_ids.insert(row.get_job().job_id.clone(), sequence);
+                if is_driven(&row) {
+                    self.driven.insert(sequence);
+                } else {
+                    self.driven.remove(&sequence);
+                }
                 self.jobs.entry(sequence).or_default().row = row;
             }
             other => {
@@ -351,6 +391,7 @@ impl View {
 
     fn forget_job(&mut self, sequence: u64) {
         let Some(old) = self.jobs.remove(&sequence) else { return };
+        self.driven.remove(&sequence);
         if self.job_ids.get(&old.row.get_job().job_id) == Some(&sequence) {
             self.job_ids.remove(&old.row.get_job().job_id);
         }
@@ -390,6 +431,12 @@ impl View {
             ArtifactState::ARTIFACT_COMMITTED if row.kind == STATE_KIND && row.expires_ms != 0 => {
                 Some(Removal::Expires(row.expires_ms.saturating_add(STATE_UNNAMED_MS)))
             }
+            // No job, task or schedule has named the bundle yet. The first one that does keeps it.
+            ArtifactState::ARTIFACT_COMMITTED
+                if row.kind == BUNDLE_KIND && row.expires_ms != 0 && row.names.is_empty() =>
+            {
+                Some(Removal::Expires(row.expires_ms.saturating_add(BUNDLE_UNUSED_MS)))
+            }
             ArtifactState::ARTIFACT_BEGUN | ArtifactState::ARTIFACT_COMMITTED => None,
         });
         match removal {
@@ -398,6 +445,12 @@ impl View {
         };
         Ok(Touched::Artifact(artifact))
     }
+}
+
+fn apply_history(key: &[u8], present: bool) -> Result<Touched, RowsError> {
+    let group = key.first().and_then(|code| HistoryGroup::from_i32((*code).into()));
+    let group = group.ok_or_else(|| RowsError("a key of the history has no group".to_owned()))?;
+    Ok(Touched::History(Ended { group, ended_ms: number(key, 1)?, sequence: number(key, 9)?, present }))
 }
 
 fn same_settings(a: &Queue, b: &Queue) -> bool {
@@ -417,6 +470,11 @@ pub(crate) fn is_live(phase: JobPhase) -> bool {
         JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED => true,
         JobPhase::JOB_DONE | JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => false,
     }
+}
+
+fn is_driven(row: &JobRow) -> bool {
+    let job = row.get_job();
+    !is_live(job.phase) || job.get_spec().has_train() || views::next_elements(row).is_some()
 }
 
 fn remove_member<K: Ord>(index: &mut BTreeMap<K, BTreeSet<u64>>, key: &K, member: u64) {
@@ -440,5 +498,34 @@ fn decode<M: Message>(value: Option<&[u8]>) -> Result<Option<M>, RowsError> {
         Some(bytes) => M::parse_from_bytes(bytes)
             .map(Some)
             .map_err(|error| RowsError(format!("cannot decode a {}: {error}", M::descriptor_static().name()))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftgrid_proto::v1::{ArraySpec, TrainSpec};
+
+    use super::*;
+
+    #[test]
+    fn a_step_passes_over_jobs_that_only_wait_for_their_tasks() {
+        let mut view = View::default();
+        let mut put = |sequence: u64, change: fn(&mut JobRow)| {
+            let mut row = JobRow { sequence, open_tasks: 1, ..JobRow::default() };
+            row.mut_job().phase = JobPhase::JOB_RUNNING;
+            change(&mut row);
+            let value = Some(row.write_to_bytes().expect("memory"));
+            view.apply(&Change { table: Table::Job, key: sequence.to_be_bytes().to_vec(), value }).expect("a row");
+            view.driven_jobs().map(|(sequence, _)| sequence).collect::<Vec<_>>()
+        };
+        assert_eq!(put(1, |_| ()), [0; 0]);
+        assert_eq!(put(2, |row| row.mut_job().mut_spec().set_train(TrainSpec::default())), [2]);
+        let array = |row: &mut JobRow| {
+            row.mut_job().mut_spec().set_array(ArraySpec { count: 9, max_parallel: 3, ..ArraySpec::default() });
+        };
+        assert_eq!(put(3, array), [2, 3]);
+        assert_eq!(put(1, |row| row.mut_job().phase = JobPhase::JOB_CANCELLED), [1, 2, 3]);
+        let ended = |row: &mut JobRow| (row.open_tasks, row.mut_job().phase) = (0, JobPhase::JOB_DONE);
+        assert_eq!(put(2, ended), [1, 3]);
     }
 }

@@ -73,7 +73,7 @@ points! {
     }
     Workerd {
         ProcessNoted "process.noted" "the record of an attempt is written; its process is not started yet"
-        ProcessStarted "process.started" "the process runs; the record lacks its process id"
+        ProcessStarted "process.started" "the process of an attempt has just started"
         BundleUnpacked "bundle.unpacked" "the bundle is unpacked in a temporary directory"
         ShardsTaken "shards.taken" "shards of a round are assigned; Python has no answer yet"
         ModelFetched "model.fetched" "a model is received and verified; it is not in the cache yet"

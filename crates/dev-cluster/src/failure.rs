@@ -84,7 +84,14 @@ impl From<ClientError> for Failure {
                 "gridctl job ls or gridctl task ls, which show whether it took effect",
             ),
             E::Invalid(cause) => Failure::new(format!("the request is invalid: {cause}"), "correct that field"),
-            E::NotFound(cause) => Failure::new(cause, "the command `ls`, such as gridctl job ls or gridctl task ls"),
+            E::NotFound(cause) => {
+                let hint = match noun(&cause) {
+                    _ if cause.starts_with("replica ") => "gridctl member list".to_owned(),
+                    Some((noun, _)) => format!("gridctl {noun} ls"),
+                    None => "gridctl job ls".to_owned(),
+                };
+                Failure::new(cause, hint)
+            }
             E::AlreadyExists(what) => Failure::new(format!("it exists already: {what}"), "another name or id"),
             E::StaleLease(cause) => Failure::new(
                 format!("the lease was lost: {cause}"),
@@ -93,12 +100,18 @@ impl From<ClientError> for Failure {
             E::OutcomeUnknown(cause) => {
                 Failure::new(format!("the outcome is no longer known: {cause}"), "look at the state, then decide")
             }
-            E::Precondition(cause) => Failure::new(
-                format!("the current state doesn't allow it: {cause}"),
-                "the command `describe`, such as gridctl job describe NAME; or gridctl cluster status",
-            ),
+            E::Precondition(cause) => {
+                let hint = match noun(&cause) {
+                    Some(("queue", name)) => format!("gridctl task ls --queue {name}"),
+                    _ if says_what_to_do(&cause) => String::new(),
+                    Some((noun, id)) => format!("gridctl {noun} describe {id}"),
+                    None => "gridctl cluster status".to_owned(),
+                };
+                Failure::new(format!("the current state doesn't allow it: {cause}"), hint)
+            }
             E::Exhausted(cause) => {
-                Failure::new(format!("the cluster is at a limit: {cause}"), "the same command again, a little later")
+                let hint = if says_what_to_do(&cause) { "" } else { "the same command again, a little later" };
+                Failure::new(format!("the cluster is at a limit: {cause}"), hint)
             }
             E::Unimplemented(cause) => Failure::new(
                 format!("the cluster doesn't have this call ({cause})"),
@@ -111,6 +124,18 @@ impl From<ClientError> for Failure {
             E::Compacted => Failure::new("the history that was watched is no longer kept", again),
         }
     }
+}
+
+/// Returns the noun of `gridctl` and the id that a cause begins with, such as `job digits is done`.
+fn noun(cause: &str) -> Option<(&str, &str)> {
+    let mut words = cause.split(' ');
+    let (noun, id) = (words.next()?, words.next()?);
+    ["artifact", "job", "node", "queue", "schedule", "task"].contains(&noun).then_some((noun, id))
+}
+
+/// Causes of the cluster end with what to do, as in `task a is suspended; resume it`.
+fn says_what_to_do(cause: &str) -> bool {
+    cause.contains("; ")
 }
 
 /// Returns the exit status of `program`. Prints a failure as a line on standard error.
@@ -133,5 +158,18 @@ mod tests {
         let statuses = [Failure::new("x", "y"), Failure::usage("x", "y"), Failure::interrupted()];
         assert_eq!(statuses.map(|failure| failure.status()), [1, 2, 130]);
         assert_eq!(Failure::new("x", "y").with_status(3).status(), 3);
+    }
+
+    #[test]
+    fn a_refusal_names_a_command_that_helps_or_none() {
+        let hint = |error: ClientError| Failure::from(error).hint;
+        let refused = |cause: &str| hint(ClientError::Precondition(cause.to_owned()));
+        assert_eq!(hint(ClientError::NotFound("artifact net does not exist".to_owned())), "gridctl artifact ls");
+        assert_eq!(refused("job a has ended already: it is done"), "gridctl job describe a");
+        assert_eq!(refused("queue q has 5 tasks that are not over; cancel them"), "gridctl task ls --queue q");
+        assert_eq!(refused("task a is suspended; resume it"), "");
+        assert_eq!(refused("3 tasks of job a are still stopping; try again in a moment"), "");
+        let full = "there are 1000 schedules, and no more are allowed; delete some";
+        assert_eq!(hint(ClientError::Exhausted(full.to_owned())), "");
     }
 }

@@ -179,6 +179,13 @@ fn set_arguments(directory: &Path, state: &mut DevState, plan: &Plan) {
     }
 }
 
+/// The interpreter of the workers. None if there is no worker.
+pub fn python_of(state: &DevState) -> Option<&Path> {
+    let arguments = &state.workers().next()?.arguments;
+    let at = arguments.iter().position(|word| word == "--python")?;
+    arguments.get(at + 1).map(Path::new)
+}
+
 /// Changes the interpreter of the workers before they are started again.
 pub fn set_python(state: &mut DevState, python: &Path) {
     for node in state.nodes.iter_mut().filter(|node| matches!(node.kind, Kind::Worker)) {
@@ -354,7 +361,9 @@ mod tests {
             "--node-id worker-1 --endpoints 127.0.0.1:101,127.0.0.1:102 --dir /d/worker-1 --python /venv/bin/python \
              --slots 2 --preset local"
         );
+        assert_eq!(python_of(&state), Some(Path::new("/venv/bin/python")));
         set_python(&mut state, Path::new("/other/python"));
+        assert_eq!(python_of(&state), Some(Path::new("/other/python")));
         assert!(state
             .node("worker-1")
             .expect("there")

@@ -10,6 +10,9 @@ use comfy_table::{CellAlignment, ContentArrangement, Table};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 
+/// The column isn't cut below this width.
+const CELL_WIDTH_MIN: usize = 20;
+
 /// The form of results, as `--output` says it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Output {
@@ -31,11 +34,14 @@ impl Output {
         self == Self::Json
     }
 
-    /// Prints a table, or `json`.
-    pub fn show(self, headers: &[&str], rows: Vec<Vec<String>>, json: &Value) {
+    /// Prints a table, or `json`. On a terminal, long reasons are cut so that each row has one line.
+    pub fn show(self, headers: &[&str], mut rows: Vec<Vec<String>>, json: &Value) {
         match self {
             Self::Json => print_json(json),
             Self::Table => {
+                if let Some(width) = terminal_width() {
+                    fit(headers, &mut rows, width);
+                }
                 let text = table(headers, rows).to_string();
                 text.lines().for_each(|row| line(row.trim_end()));
             }
@@ -89,6 +95,32 @@ pub fn raw(bytes: &[u8]) {
 
 fn print_json(value: &Value) {
     line(format_args!("{value:#}"));
+}
+
+/// The columns of the terminal on standard output. None if it is a pipe or a file.
+fn terminal_width() -> Option<usize> {
+    let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
+    Some(usize::from(size.ws_col)).filter(|width| *width > 0)
+}
+
+/// Cuts the column `reason` until the table fits into `width`. People copy names, addresses and paths, so
+/// these stay whole.
+fn fit(headers: &[&str], rows: &mut [Vec<String>], width: usize) {
+    let length = |text: &str| text.chars().count();
+    let widest = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| length(cell)).max();
+    let mut widths: Vec<usize> =
+        headers.iter().enumerate().map(|(at, header)| length(header).max(widest(at).unwrap_or(0))).collect();
+    // Each cell has a space on both sides.
+    while widths.iter().map(|width| width + 2).sum::<usize>() > width {
+        let reason = headers.iter().position(|header| header.eq_ignore_ascii_case("reason"));
+        let Some(column) = reason.filter(|column| widths[*column] > CELL_WIDTH_MIN) else { break };
+        widths[column] -= 1;
+    }
+    for row in rows {
+        for (cell, width) in row.iter_mut().zip(&widths).filter(|(cell, width)| length(cell) > **width) {
+            *cell = cell.chars().take(width - 1).chain(['…']).collect();
+        }
+    }
 }
 
 fn table(headers: &[&str], rows: Vec<Vec<String>>) -> Table {
@@ -191,6 +223,22 @@ mod tests {
         assert_eq!(lines.len(), 3, "{text}");
         assert!(lines[0].contains("NAME") && lines[0].contains("MS"));
         assert!(lines[1].ends_with("    5") && lines[2].ends_with("1,250"), "{text}");
+    }
+
+    #[test]
+    fn a_long_text_is_cut_to_the_width_of_the_terminal() {
+        let reason = "round 7 has 1 of at least 4 gradients after 0 extensions; missing: shards 1, 2, 3";
+        let headers = ["job", "phase", "reason"];
+        let rows = vec![vec!["a-job-with-a-long-name".to_owned(), "paused".to_owned(), reason.to_owned()]];
+        let mut cut = rows.clone();
+        fit(&headers, &mut cut, 60);
+        assert_eq!(cut[0][..2], rows[0][..2]);
+        assert!(cut[0][2].starts_with("round 7 has 1") && cut[0][2].ends_with('…'), "{cut:?}");
+        let text = table(&headers, cut).to_string();
+        assert!(text.lines().all(|line| line.chars().count() <= 60), "{text}");
+        let mut whole = rows.clone();
+        fit(&headers, &mut whole, 200);
+        assert_eq!(whole, rows);
     }
 
     #[test]

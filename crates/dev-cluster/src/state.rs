@@ -5,6 +5,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{flock, FlockOperation};
@@ -99,6 +100,24 @@ impl DevState {
         self.nodes.iter().filter(|node| matches!(node.kind, Kind::Worker))
     }
 
+    /// Says that too few replicas run for the cluster to work. None if enough run.
+    pub fn shortage(&self) -> Option<String> {
+        let (all, running) = (self.replicas().count(), self.replicas().filter(|node| node.alive()).count());
+        let cause = format!("no majority of the replicas is running ({running} of {all}), so the cluster waits");
+        Some(cause).filter(|_| running * 2 <= all)
+    }
+
+    /// Says which nodes are down and how to start them. None if all run.
+    pub fn down(&self) -> Option<String> {
+        let down: Vec<&str> = self.nodes.iter().filter(|node| !node.alive()).map(|node| node.name.as_str()).collect();
+        let first = down.first()?;
+        if down.len() == self.nodes.len() {
+            return Some("the cluster is stopped; gridctl dev up starts it again".to_owned());
+        }
+        let what = self.shortage().unwrap_or_else(|| format!("down: {}", down.join(", ")));
+        Some(format!("{what}; gridctl dev restart {first} starts {first} again"))
+    }
+
     /// Finds a node by its name, or a replica by its number.
     pub fn node(&self, word: &str) -> Result<&Node> {
         let found = self.nodes.iter().find(|node| match &node.kind {
@@ -167,7 +186,7 @@ impl Lock {
     pub fn take(directory: &Path) -> Result<Self> {
         let path = directory.join("lock");
         let take = || -> io::Result<File> {
-            fs::create_dir_all(directory)?;
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
             let file = File::options().create(true).truncate(false).write(true).open(&path)?;
             flock(&file, FlockOperation::LockExclusive)?;
             Ok(file)
@@ -230,6 +249,23 @@ mod tests {
         fs::write(directory.path().join("dev.json"), newer).expect("written");
         let line = DevState::load(directory.path()).unwrap_err().to_string();
         assert!(line.contains("format 2"), "{line}");
+    }
+
+    #[test]
+    fn nodes_that_are_down_are_named_with_the_command_that_starts_them() {
+        let mut state = state();
+        let own = Process::of(std::process::id().cast_signed());
+        state.nodes.iter_mut().for_each(|node| node.process.clone_from(&own));
+        assert_eq!((state.shortage(), state.down()), (None, None));
+        state.node_mut("worker-1").process = None;
+        assert_eq!(state.shortage(), None);
+        let text = state.down().expect("one is down");
+        assert_eq!(text, "down: worker-1; gridctl dev restart worker-1 starts worker-1 again");
+        state.node_mut("controld-2").process = None;
+        let text = state.down().expect("two are down");
+        assert!(text.contains("(1 of 2), so the cluster waits; gridctl dev restart controld-2"), "{text}");
+        state.nodes.iter_mut().for_each(|node| node.process = None);
+        assert!(state.down().expect("all are down").contains("gridctl dev up"));
     }
 
     #[test]

@@ -62,6 +62,8 @@ pub struct Killed {
     pub term: Option<u64>,
     /// The next leader, and the milliseconds from the signal to its first linearizable answer.
     pub successor: Option<(Leader, u128)>,
+    /// Says that too few replicas are left. None if enough are.
+    pub shortage: Option<String>,
 }
 
 /// Sends SIGKILL to the node that `word` names, or to the leader if it is `leader`. After the kill
@@ -72,17 +74,22 @@ pub fn kill(directory: &Path, word: &str, interrupt: &Interrupt) -> Result<Kille
     let lock = Lock::take(directory)?;
     let mut state = DevState::expect(directory)?;
     let client = asker(&state)?;
+    let shortage = state.shortage();
     let led = match word {
-        "leader" => leader_soon(&state, &client, interrupt)?,
+        "leader" if shortage.is_none() => leader_soon(&state, &client, interrupt)?,
         _ => leader(&state, &client),
     };
     let name = match (word, &led) {
         ("leader", Some(leader)) => leader.name.clone(),
         ("leader", None) => {
-            return Err(Failure::new(
-                "there is no leader now",
-                "gridctl dev status, and the same command after the election",
-            ))
+            let down = state.replicas().find(|node| !node.alive()).map_or("", |node| node.name.as_str());
+            return Err(match shortage {
+                Some(why) => Failure::new(format!("there is no leader: {why}"), format!("gridctl dev restart {down}")),
+                None => Failure::new(
+                    "there is no leader now",
+                    "gridctl dev status, and the same command after the election",
+                ),
+            });
         }
         (word, _) => state.node(word)?.name.clone(),
     };
@@ -98,13 +105,12 @@ pub fn kill(directory: &Path, word: &str, interrupt: &Interrupt) -> Result<Kille
     state.save(directory)?;
     drop(lock);
     let term = led.filter(|leader| leader.name == name).map(|leader| leader.term);
-    let others = state.replicas().filter(|node| node.alive()).count();
-    let majority = others * 2 > state.replicas().count();
+    let shortage = state.shortage();
     let successor = match term {
-        Some(term) if majority => Some(wait_successor(&state, &client, term, begin, interrupt)?),
+        Some(term) if shortage.is_none() => Some(wait_successor(&state, &client, term, begin, interrupt)?),
         Some(_) | None => None,
     };
-    Ok(Killed { name, process, term, successor })
+    Ok(Killed { name, process, term, successor, shortage })
 }
 
 /// Waits for a leader of a later term than `term` that answers a linearizable read, which needs a

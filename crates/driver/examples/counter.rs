@@ -52,8 +52,11 @@ struct Network(Arc<Mutex<BTreeMap<NodeId, RaftHandle>>>);
 impl Transport for Network {
     fn send(&mut self, messages: Vec<Message>) {
         let all = self.0.lock();
-        let reached = messages.into_iter().filter_map(|message| Some((all.get(&message.to)?, message)));
-        reached.for_each(|(peer, message)| peer.step(message));
+        for message in messages {
+            if let Some(peer) = all.get(&message.to) {
+                peer.step(message);
+            }
+        }
     }
 }
 

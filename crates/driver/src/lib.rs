@@ -15,7 +15,6 @@ pub mod limits;
 mod metrics;
 pub mod pack;
 pub mod runner;
-#[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod traits;
 mod types;

@@ -4,6 +4,8 @@
 pub const PAYLOAD_BYTES_MAX: usize = 256 << 10;
 /// Largest packed entry, in bytes, framing included.
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;
+/// Approximate memory of an entry besides its data, in bytes.
+pub const ENTRY_OVERHEAD_BYTES: usize = 96;
 /// Most payloads in one entry. The position of a payload has 16 bits.
 pub const ENTRY_PAYLOADS_MAX: usize = (1 << 16) - 1;
 /// Largest context of a membership change, in bytes.
@@ -22,6 +24,11 @@ pub const PROPOSALS_WAITING_BYTES_MAX: usize = 8 << 20;
 pub const READS_WAITING_MAX: usize = 1 << 16;
 /// Most concurrent ReadIndex rounds. Further reads join the next round.
 pub const READ_ROUNDS_MAX: usize = 64;
+/// Most bytes of entries that a leader keeps in the log for a follower that responds.
+pub const KEPT_LOG_BYTES_MAX: u64 = 4 << 30;
+/// After an fsync of this many election timeouts, a leader steps down even if no other replica took
+/// over.
+pub const STALLED_ELECTION_TIMEOUTS: u64 = 3;
 /// Highest term accepted from a peer: far above any real term, and far below an overflow.
 pub const TERM_MAX: u64 = 1 << 62;
 /// How far the term in a message from a non-member may exceed the local term. Without this limit,
@@ -35,6 +42,9 @@ pub const INDEX_MAX: u64 = 1 << 62;
 /// empty entry of a new leader and commands that free space are smaller. A follower that falls
 /// behind catches up when it has disk space again.
 pub const LOW_DISK_SPACE_APPEND_BYTES_MAX: usize = 4 << 10;
+/// If too few voters have disk space for a quorum, the others must accept this many bytes of entries.
+/// It covers all uncommitted entries, and is far below the free space of a disk that is almost full.
+pub const LOW_DISK_SPACE_BACKLOG_BYTES_MAX: u64 = 128 << 20;
 /// Most inputs of clients that wait for the raft thread.
 pub const CLIENT_INBOX_MAX: usize = 4096;
 /// Most messages of peers that wait for the raft thread.
@@ -52,4 +62,7 @@ const _: () = assert!(PAYLOAD_BYTES_MAX + crate::pack::FRAME_BYTES < ENTRY_BYTES
 const _: () = assert!(ENTRY_BYTES_MAX <= PROPOSALS_WAITING_BYTES_MAX);
 const _: () = assert!(PROPOSALS_WAITING_BYTES_MAX as u64 <= UNCOMMITTED_BYTES_MAX);
 const _: () = assert!((LOW_DISK_SPACE_APPEND_BYTES_MAX as u64) < MESSAGE_BYTES_MAX);
+const _: () = assert!(LOW_DISK_SPACE_BACKLOG_BYTES_MAX > UNCOMMITTED_BYTES_MAX);
 const _: () = assert!(MESSAGE_BYTES_MAX <= UNCOMMITTED_BYTES_MAX);
+/// Longest fsync of a leader, if the election timeout is shorter.
+pub const FSYNC_MS_MAX: u64 = 2_000;

@@ -166,9 +166,17 @@ pub struct Status {
     pub conf: ConfState,
     /// On a leader: id, highest acknowledged index and health of each member.
     pub progress: Vec<(NodeId, Index, bool)>,
+    /// On a leader: the learners that can become voters now.
+    pub caught_up: Vec<NodeId>,
     /// On a leader: whether it started to transfer leadership in this term. The target may campaign
     /// at any time, so such a leader has no read lease.
     pub transferred: bool,
+    /// The longest read lease that is safe with the election timeouts of all voters, in
+    /// milliseconds.
+    pub lease_max_ms: u64,
+    /// On a leader: whether the disks of so many voters are almost full that a commit needs one of
+    /// them. It must then propose only what frees disk space.
+    pub lacks_disk_space: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

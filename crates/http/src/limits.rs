@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Open connections. Further ones are closed without a response and counted.
+/// Open connections. A further one closes the oldest without a response, which is counted.
 pub const CONNECTIONS_MAX: usize = 64;
 /// Threads that produce responses.
 pub const HANDLER_THREADS: usize = 2;

@@ -2,6 +2,7 @@
 //! connection carries one request. Slow clients, long heads and many connections use a bounded
 //! amount of memory and block no thread.
 
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,7 +17,8 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use raftgrid_telemetry::Registry;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::{oneshot, Semaphore};
+use tokio::sync::oneshot;
+use tokio::task::AbortHandle;
 
 use crate::limits;
 use crate::metrics::Metrics;
@@ -104,22 +106,25 @@ fn run(
 }
 
 async fn accept(listener: TcpListener, site: Arc<dyn Site>, metrics: Metrics) {
-    let permits = Arc::new(Semaphore::new(limits::CONNECTIONS_MAX));
+    let mut open: VecDeque<AbortHandle> = VecDeque::new();
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(limits::ACCEPT_PAUSE).await;
             continue;
         };
-        let Ok(permit) = permits.clone().try_acquire_owned() else {
-            metrics.refused.inc();
-            continue;
-        };
-        let (site, metrics) = (site.clone(), metrics.clone());
-        tokio::spawn(async move {
-            // The timeout ends the connection, whatever the client does.
-            let _ = tokio::time::timeout(limits::CONNECTION_TIMEOUT, connection(stream, site, metrics)).await;
-            drop(permit);
-        });
+        open.retain(|connection| !connection.is_finished());
+        if open.len() >= limits::CONNECTIONS_MAX {
+            // An honest request takes milliseconds, so the oldest connection is most likely a slow one.
+            // Slow clients must not keep a supervisor from reading `/healthz`.
+            if let Some(oldest) = open.pop_front() {
+                oldest.abort();
+                metrics.refused.inc();
+            }
+        }
+        // The timeout ends the connection, whatever the client does.
+        let served =
+            tokio::time::timeout(limits::CONNECTION_TIMEOUT, connection(stream, site.clone(), metrics.clone()));
+        open.push_back(tokio::spawn(served).abort_handle());
     }
 }
 
@@ -143,6 +148,12 @@ async fn respond(
     metrics: Metrics,
 ) -> Result<Response<Full<bytes::Bytes>>, Infallible> {
     let (route, method) = (Route::from_path(request.uri().path()), request.method().clone());
+    if route == Route::Health {
+        // It must not wait for the threads, which may be busy with slower answers.
+        let response = answer(&*site, &method, route);
+        metrics.answered(route.name(), response.status().as_u16());
+        return Ok(response);
+    }
     let made = tokio::task::spawn_blocking(move || answer(&*site, &method, route)).await;
     let response = made.unwrap_or_else(|_| {
         let mut failed = Response::new(Full::new(bytes::Bytes::from_static(b"internal error\n")));

@@ -13,7 +13,8 @@ const PLAIN: &str = "text/plain; charset=utf-8";
 pub trait Site: Send + Sync + 'static {
     /// Returns all metrics in the Prometheus text format, sampled now.
     fn metrics(&self) -> String;
-    /// Returns an error with the reason if the process should be restarted.
+    /// Returns an error with the reason if the process should be restarted. Called on the event loop, so
+    /// it must not block.
     fn healthy(&self) -> Result<(), String>;
     /// Returns an error with the reason if clients should use another replica.
     fn ready(&self) -> Result<(), String>;

@@ -109,21 +109,16 @@ fn an_endless_head_is_refused_and_other_clients_are_served() {
 }
 
 #[test]
-fn idle_connections_are_limited_and_release_their_slots() {
+fn idle_connections_are_limited_and_do_not_block_a_health_check() {
     let (gateway, site) = start();
     let refused = || site.registry.counter("raftgrid_http_connections_refused_total", "", &[]).get();
     let mut silent: Vec<TcpStream> = (0..limits::CONNECTIONS_MAX).map(|_| connect(gateway.address())).collect();
-    // All slots are taken, so the next connection is closed at once without a response.
-    let over = ask(gateway.address(), "GET", "/healthz");
-    assert_eq!((over.as_str(), refused()), ("", 1));
-    // A client that sends nothing is disconnected after the head timeout.
+    // All slots are taken, so the next connection closes the oldest.
+    assert!(ask(gateway.address(), "GET", "/healthz").starts_with("HTTP/1.1 200 "));
+    assert_eq!(refused(), 1);
     assert_eq!(read_to_end(&mut silent[0]), "");
-    drop(silent);
-    let served = (0..600).any(|_| {
-        std::thread::park_timeout(Duration::from_millis(100));
-        ask(gateway.address(), "GET", "/healthz").starts_with("HTTP/1.1 200 ")
-    });
-    assert!(served, "the slots were not released");
+    // A client that sends nothing is disconnected after the head timeout, too.
+    assert_eq!(read_to_end(&mut silent[limits::CONNECTIONS_MAX - 1]), "");
 }
 
 #[test]

@@ -3,7 +3,8 @@
 //! Each command writes to its own layer, so a refused command changes nothing.
 
 use protobuf::Message;
-use raftgrid_proto::v1::{Command, CommandBatch, CommandReply, MetaRow, Outcome};
+use raftgrid_proto::etcd::TxnRequest;
+use raftgrid_proto::v1::{Command, CommandBatch, CommandReply, KvTxn, MetaRow, Outcome};
 
 use crate::commands;
 use crate::digest::StateDigest;
@@ -89,6 +90,7 @@ fn execute(
         position,
         principal: &command.principal,
         request_id: &command.request_id,
+        kv_events: 0,
         ended: Vec::new(),
     };
     match requests::find_reply(&machine, command) {
@@ -112,6 +114,24 @@ fn execute(
         saved.save(entry, meta, position, command, &reply)?;
     }
     Ok(reply)
+}
+
+/// Runs a transaction that only reads, on rows that it can't change. The reply is that of a command.
+pub fn read_kv_txn(rows: &dyn Rows, request: TxnRequest) -> Result<CommandReply, ApplyError> {
+    let mut machine = Machine {
+        rows: Layer::new(rows),
+        meta: MetaRow::default(),
+        position: Position::new(0, 0),
+        principal: "",
+        request_id: "",
+        kv_events: 0,
+        ended: Vec::new(),
+    };
+    let txn = KvTxn { request: Some(request).into(), ..KvTxn::default() };
+    match commands::read_txn(&mut machine, &txn) {
+        Ok(reply) | Err(Fault::Refused(reply)) => Ok(reply),
+        Err(Fault::Stop(error)) => Err(error),
+    }
 }
 
 fn with_position(mut reply: CommandReply, position: Position) -> CommandReply {

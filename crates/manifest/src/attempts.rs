@@ -7,8 +7,8 @@ use crate::limits::{ATTEMPTS_KEPT_MAX, ATTEMPT_REASON_BYTES_MAX};
 use crate::machine::Machine;
 use crate::text::cut_to;
 
-/// Adds a record for the attempt that was just assigned.
-pub(crate) fn opened(machine: &Machine<'_>, row: &mut TaskRow) {
+/// Adds a record for the attempt that was just assigned. Returns the records that it displaces.
+pub(crate) fn opened(machine: &Machine<'_>, row: &mut TaskRow) -> Vec<AttemptRecord> {
     let task = row.get_task();
     let record = AttemptRecord {
         attempt: task.attempt,
@@ -18,9 +18,10 @@ pub(crate) fn opened(machine: &Machine<'_>, row: &mut TaskRow) {
     };
     let excess = (row.attempts.len() + 1).saturating_sub(ATTEMPTS_KEPT_MAX);
     let mut attempts = row.take_attempts().into_vec();
-    attempts.drain(..excess);
+    let displaced = attempts.drain(..excess).collect();
     attempts.push(record);
     row.attempts = attempts.into();
+    displaced
 }
 
 /// The record of the open attempt, or `None` if no attempt is open.
@@ -32,6 +33,14 @@ fn open_record(row: &mut TaskRow) -> Option<&mut AttemptRecord> {
 pub(crate) fn started(machine: &Machine<'_>, row: &mut TaskRow) {
     if let Some(record) = open_record(row) {
         record.started_ms = machine.now_ms();
+    }
+}
+
+/// Records the log of the open attempt.
+pub(crate) fn logged(row: &mut TaskRow, artifact: &str) {
+    artifact.clone_into(&mut row.mut_task().log_artifact);
+    if let Some(record) = open_record(row) {
+        artifact.clone_into(&mut record.log_artifact);
     }
 }
 

@@ -4,23 +4,25 @@
 //! two states. They are asserted where the rows are written.
 
 mod artifacts;
+mod history;
+mod kv;
 mod placement;
 mod rounds;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_proto::v1::{
-    ArrayChunkRow, ArtifactState, ContributionRow, JobPhase, JobRow, KvRow, NodeRow, Phase, Resources, RoundPhase,
-    RoundRow, TaskRow, TaskStatus,
+    ArrayChunkRow, ArtifactState, ContributionRow, JobPhase, JobRow, NodeRow, Phase, Resources, RoundPhase, RoundRow,
+    TaskRow, TaskStatus,
 };
 
 use crate::apply::full_digest;
-use crate::commands::{arrays, job_phase};
+use crate::commands::arrays;
 use crate::keys;
 use crate::predicates::over_capacity;
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
-use crate::tables::{demand, is_over, kv_bytes};
+use crate::tables::{demand, is_over};
 use crate::views;
 
 /// Checks the whole state. Returns a line for each violation.
@@ -39,7 +41,8 @@ pub fn check_invariants(rows: &dyn Rows) -> Result<Vec<String>, RowsError> {
     check_dependencies(rows, &tasks, &mut violations)?;
     read_jobs(rows)?.iter().try_for_each(|job| check_job(rows, job, &tasks, &mut violations))?;
     check_requests(rows, &mut violations)?;
-    check_kv(rows, &mut violations)?;
+    kv::check(rows, &mut violations)?;
+    history::check(rows, &tasks, &mut violations)?;
     artifacts::check_fragments(rows, &mut violations)?;
     artifacts::check_names(rows, &mut violations)?;
     artifacts::check_usage(rows, &mut violations)?;
@@ -307,32 +310,6 @@ fn check_round(
             if !row.is_some_and(|row| row.state == ArtifactState::ARTIFACT_COMMITTED) {
                 violations.push(format!("7: {name} counts artifact {artifact_id}, which is not committed"));
             }
-        }
-    }
-    Ok(())
-}
-
-/// Keys are counted, indexed by their job, and deleted when it ends.
-fn check_kv(rows: &dyn Rows, violations: &mut Vec<String>) -> Result<(), RowsError> {
-    let mut all: Vec<KvRow> = Vec::new();
-    read::each(rows, Table::Kv, &[], &[], |row| {
-        all.push(row);
-        true
-    })?;
-    let count = read::kv_count(rows)?;
-    let bytes = all.iter().map(kv_bytes).sum::<u64>();
-    if (count.rows, count.bytes) != (all.len() as u64, bytes) {
-        violations.push(format!("0: there are {} keys with {bytes} bytes, counted are {count:?}", all.len()));
-    }
-    let scoped = all.iter().filter(|row| row.job_sequence != 0);
-    let wanted: BTreeSet<Vec<u8>> = scoped.map(|row| keys::kv_by_job(row.job_sequence, &row.key)).collect();
-    if wanted != keys_of(rows, Table::KvByJob)? {
-        violations.push("0: KvByJob doesn't match the keys".to_owned());
-    }
-    for row in all.iter().filter(|row| row.job_sequence != 0) {
-        let job = read::job(rows, row.job_sequence)?;
-        if job.is_none_or(|job| job_phase::is_over(job.get_job().phase)) {
-            violations.push(format!("0: key {} outlives its job", row.key));
         }
     }
     Ok(())

@@ -1,7 +1,7 @@
 //! Keys of the rows. Numbers are big-endian, so that they sort correctly. The keys are on disk, so
 //! their layout never changes.
 
-use raftgrid_proto::v1::TaskStatus;
+use raftgrid_proto::v1::{HistoryGroup, TaskStatus};
 
 /// The key in tables with one row.
 pub const ONLY: &[u8] = &[0];
@@ -107,10 +107,51 @@ pub fn usage_of_node(node_id: u64) -> Vec<u8> {
 }
 
 /// Key in `KvByJob`.
-pub fn kv_by_job(job_sequence: u64, key: &str) -> Vec<u8> {
-    let mut bytes = number(job_sequence);
-    bytes.extend_from_slice(key.as_bytes());
+pub fn kv_by_job(job_sequence: u64, key: &[u8]) -> Vec<u8> {
+    [&job_sequence.to_be_bytes(), key].concat()
+}
+
+/// Key in `KvLease`.
+pub fn kv_lease(lease: i64) -> Vec<u8> {
+    lease.to_be_bytes().to_vec()
+}
+
+/// Key in `KvByLease`.
+pub fn kv_by_lease(lease: i64, key: &[u8]) -> Vec<u8> {
+    [&lease.to_be_bytes(), key].concat()
+}
+
+/// Key in `KvEvent`.
+pub fn kv_event(revision: u64, order: u32) -> Vec<u8> {
+    [&revision.to_be_bytes()[..], &order.to_be_bytes()].concat()
+}
+
+/// Key in `KvOld`.
+pub fn kv_old(key: &[u8], revision: u64) -> Vec<u8> {
+    let mut bytes = kv_old_versions(key);
+    bytes.extend_from_slice(&revision.to_be_bytes());
     bytes
+}
+
+/// Prefix of a key's versions in `KvOld`. No prefix begins with another one, and they sort as the keys
+/// do: 0 is followed by 255 in the key, and by 1 at its end.
+pub fn kv_old_versions(key: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(key.len() + 10);
+    for byte in key {
+        bytes.push(*byte);
+        if *byte == 0 {
+            bytes.push(u8::MAX);
+        }
+    }
+    bytes.extend_from_slice(&[0, 1]);
+    bytes
+}
+
+/// Key in `History`.
+pub fn history(group: HistoryGroup, ended_ms: u64, sequence: u64) -> Vec<u8> {
+    let mut key = vec![group as u8];
+    key.extend_from_slice(&pair(ended_ms, sequence));
+    key
 }
 
 /// The first key after all keys with this prefix, or empty (the end of the table) if there is none.
@@ -123,4 +164,20 @@ pub fn after_prefix(prefix: &[u8]) -> Vec<u8> {
         }
     }
     end
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_versions_sort_by_key_and_revision() {
+        let keys: [&[u8]; 7] = [b"", b"\0", b"\0\0", b"\0\x01", b"a", b"a\0", b"ab"];
+        let all: Vec<_> = keys.iter().flat_map(|key| [1, 2, 300].map(|revision| kv_old(key, revision))).collect();
+        assert!(all.is_sorted(), "{all:?}");
+        for (at, key) in keys.iter().enumerate() {
+            let own = all.iter().filter(|row| row.starts_with(&kv_old_versions(key))).count();
+            assert_eq!(own, 3, "{at}");
+        }
+    }
 }

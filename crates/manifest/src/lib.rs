@@ -41,9 +41,12 @@ mod text;
 pub mod views;
 pub mod watched;
 
-pub use apply::{apply, Applied};
+pub use apply::{apply, read_kv_txn, Applied};
 pub use coding::Code;
-pub use commands::{check_training, minimum_version, report_digest, CLUSTER_VERSION, PLATFORM, STATE_KIND};
+pub use commands::{
+    check_kv_txn, check_training, has_puts, minimum_version, report_digest, InvalidTxn, BUNDLE_KIND, CLUSTER_VERSION,
+    PLATFORM, STATE_KIND,
+};
 pub use error::ApplyError;
 pub use invariants::check_invariants;
 pub use ledger::{chain_hash, round_inputs_hash, InputContribution, RoundInputs, ALGORITHM_ID};

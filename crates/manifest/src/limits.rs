@@ -37,6 +37,14 @@ pub const LABELS_MAX: usize = 64;
 pub const LIMIT_MAX: u64 = 1 << 50;
 /// Retries after failures of a task's own, if its spec doesn't say how many.
 pub const MAX_RETRIES_DEFAULT: u32 = 3;
+/// Time from a first failure until a task or gang gets its retries back.
+pub const RETRY_WINDOW_MS: u64 = 24 * 3_600_000;
+/// Retries in all windows together, as a multiple of `max_retries`. This ends a task that always
+/// fails after a long run.
+pub const RETRIES_TOTAL_FACTOR: u32 = 4;
+/// Interrupted attempts up to which a failure of a node, or exit code 75, doesn't use up a retry.
+/// After so many of them, the task is the more likely cause.
+pub const NODE_FAILURES_FREE: u32 = 5;
 /// Longest pause before the next attempt.
 pub const BACKOFF_MS_MAX: u64 = 60 * 60 * 1_000;
 /// Attempts in a task's row. Older ones are only counted.
@@ -77,6 +85,12 @@ pub const DAG_TASKS_MAX: usize = 1_024;
 pub const DAG_EDGES_MAX: usize = 8_192;
 /// Bytes of the name of a task in a dag. Its id is `<job>/<name>`.
 pub const DAG_NAME_BYTES_MAX: usize = 56;
+/// Ended jobs and tasks that one command may name to delete them.
+pub const ENDED_PER_COMMAND_MAX: usize = 256;
+/// Rows of ended jobs and tasks that one command deletes, without the rows of indexes.
+pub const ROWS_REMOVED_PER_COMMAND: usize = 1_024;
+/// Names of artifacts, and keys, that one command reads to find the checkpoints of a task.
+pub const OUTPUTS_READ_MAX: usize = 1_024;
 /// Elements of an array.
 pub const ARRAY_ELEMENTS_MAX: u64 = 1_000_000;
 /// Elements in one row of an array's bitmap.
@@ -102,6 +116,8 @@ pub const PARAMETER_NAME_BYTES_MAX: usize = 64;
 
 /// Schedules.
 pub const SCHEDULES_MAX: usize = 10_000;
+/// Open runs of a schedule that are remembered beside the newest one.
+pub const EARLIER_RUNS_MAX: usize = 64;
 /// Bytes of a schedule's id. The name of a run, `sched.<id>.hand-<position>`, must be a valid job
 /// name.
 pub const SCHEDULE_ID_BYTES_MAX: usize = 32;
@@ -141,6 +157,8 @@ pub const EXTENSIONS_MAX: u32 = 1_000;
 pub const STALENESS_MAX: u64 = 50;
 /// Missing shards that the reason of a paused or failed job lists.
 pub const MISSING_SHARDS_NAMED: usize = 8;
+/// Missing shards that are listed for an open round.
+pub const MISSING_SHARDS_SHOWN: usize = 64;
 /// Rounds that the ledger keeps completely. Of older ones, the hash chain and the counters remain.
 pub const LEDGER_ROUNDS: u64 = 100;
 /// Rounds whose gradients are always kept. Those of round r are needed until model r + 2 is
@@ -151,6 +169,10 @@ pub const RETAIN_ROUNDS_DEFAULT: u64 = 3;
 /// Gradients of one job that are kept regardless of their age, in bytes, if the job doesn't set a
 /// number of rounds.
 pub const RETAIN_BYTES_DEFAULT: u64 = 1 << 30;
+/// Models of one job that are kept in any case.
+pub const MODELS_KEPT_MIN: u64 = 3;
+/// Bytes of older models that a job keeps.
+pub const MODELS_BYTES_MAX: u64 = 1 << 30;
 /// Rounds whose gradients one commit deletes.
 pub const RELEASED_ROUNDS_PER_COMMIT: u64 = 4;
 /// Newest rounds whose metrics are all kept, a power of two. Of older ones, fewer and fewer are
@@ -163,6 +185,8 @@ pub const PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// Bytes of a name with a version, such as `NAME@7` or `JOB/model@7`.
 pub const NAMED_BYTES_MAX: usize = ID_BYTES_MAX + 32;
+/// Users of an artifact that one command reads to find out whether one of them still needs it.
+pub const USERS_READ_MAX: usize = 4_096;
 /// Versions of one name.
 pub const NAME_VERSIONS_MAX: usize = 1_000;
 /// Names of one artifact.
@@ -182,10 +206,31 @@ pub const GENERATION_MAX: u32 = (1 << 24) - 1;
 
 // Replicated keys
 
-/// Keys.
-pub const KV_ROWS_MAX: u64 = 100_000;
-/// Bytes of all keys with their values, without out-of-line values.
-pub const KV_BYTES_MAX: u64 = 256 << 20;
+/// Bytes of all versions of all keys, without out-of-line values.
+pub const KV_BYTES_MAX: u64 = 8 << 30;
+/// What a version counts in addition to its key and value.
+pub const KV_VERSION_BYTES: u64 = 64;
+/// Comparisons, and operations in each branch, of a transaction.
+pub const KV_OPERATIONS_MAX: usize = 128;
+/// Comparisons and operations in a transaction with all its inner ones.
+pub const KV_TREE_MAX: usize = 1_024;
+/// Transactions inside each other.
+pub const KV_DEPTH_MAX: usize = 8;
+/// Rows that one transaction reads, and so also the keys that it deletes.
+pub const KV_ROWS_PER_COMMAND: usize = 100_000;
+/// Bytes of the keys and values that one command reads or deletes.
+pub const KV_BYTES_PER_COMMAND: usize = 32 << 20;
+/// Bytes of the keys and values that a transaction returns. They must fit into a message.
+pub const KV_REPLY_BYTES_MAX: usize = 3 << 20;
+/// Keys that one command deletes when their lease ends.
+pub const KV_LEASE_KEYS_PER_COMMAND: usize = 10_000;
+/// Leases.
+pub const KV_LEASES_MAX: u64 = 1_000_000;
+/// Shortest and longest lease, in seconds.
+pub const KV_LEASE_S_MIN: u64 = 1;
+pub const KV_LEASE_S_MAX: u64 = 9_000_000_000;
+/// Old changes that one command deletes.
+pub const KV_SWEPT_PER_COMMAND: usize = 1_000;
 /// Keys that are deleted when a job ends. One command deletes all of them.
 pub const KV_JOB_ROWS_MAX: usize = 1_024;
 

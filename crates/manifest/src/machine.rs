@@ -21,6 +21,8 @@ pub(crate) struct Machine<'a> {
     pub(crate) principal: &'a str,
     /// UUIDv7, or "".
     pub(crate) request_id: &'a str,
+    /// Number of changes of keys that this command made. They share a revision.
+    pub(crate) kv_events: u32,
     /// Sequences of tasks that this command ended and that other tasks wait for. The waiting tasks
     /// are handled after the command.
     pub(crate) ended: Vec<u64>,

@@ -15,7 +15,7 @@ pub const NEWEST_KEY_BYTES_MAX: usize =
 
 /// Whether the key is too long for older versions.
 #[cfg(feature = "next-version")]
-pub(crate) fn is_long_key(key: &str) -> bool {
+pub(crate) fn is_long_key(key: &[u8]) -> bool {
     key.len() > KV_KEY_BYTES_MAX
 }
 

@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 use std::fmt;
 
+use raftgrid_proto::task_types::{TASK_TYPES, TRAIN};
 use raftgrid_proto::v1::{Eligibility, Node, NodeRow, NodeStatus, Resources, Task};
 
 pub use crate::attributes::attribute;
@@ -26,6 +27,8 @@ pub enum Unfit {
         found: Option<String>,
     },
     /// The node lacks something that tasks of this type need.
+    Unable(String),
+    /// The node is for tasks of other types.
     TaskType(String),
     /// The node doesn't have enough free resources.
     Capacity {
@@ -49,7 +52,8 @@ impl fmt::Display for Unfit {
             Self::Eligibility(Eligibility::DRAINING) => f.write_str("draining"),
             Self::Constraint { key, wanted, found: Some(found) } => write!(f, "{key} is {found}, wanted {wanted}"),
             Self::Constraint { key, wanted, found: None } => write!(f, "has no {key}, wanted {wanted}"),
-            Self::TaskType(task_type) => write!(f, "cannot run tasks of type {task_type}; see its log"),
+            Self::Unable(task_type) => write!(f, "cannot run tasks of type {task_type}; see its log"),
+            Self::TaskType(task_type) => write!(f, "runs no tasks of type {task_type}"),
             Self::Capacity { resource, wanted, free } => write!(f, "{resource}: {free} free, wanted {wanted}"),
         }
     }
@@ -189,12 +193,30 @@ pub fn compare_load(task: &Task, a: &Node, b: &Node) -> Ordering {
         .then_with(|| a.node_id.cmp(&b.node_id))
 }
 
-/// Checks whether the node can run tasks of this type. `Assign` doesn't check this.
+/// Checks whether the node runs tasks of this type.
 pub fn supports_type(task: &Task, node: &Node) -> Result<(), Unfit> {
-    if node.unable.contains(&task.task_type) {
-        return Err(Unfit::TaskType(task.task_type.clone()));
+    let task_type = &task.task_type;
+    if node.unable.contains(task_type) {
+        return Err(Unfit::Unable(task_type.clone()));
     }
-    Ok(())
+    let supported = if node.task_types.is_empty() {
+        // A legacy agent can train. It doesn't know the data of workerd's other types, but legacy
+        // clients may use the same names for types of their own.
+        let known = task_type == TRAIN || !TASK_TYPES.contains(&task_type.as_str());
+        !node.legacy || known || task.get_spec().legacy_agents
+    } else {
+        node.task_types.contains(task_type)
+    };
+    if supported {
+        Ok(())
+    } else {
+        Err(Unfit::TaskType(task_type.clone()))
+    }
+}
+
+/// Summarizes why a task waits if none of the nodes runs its type.
+pub fn no_node_runs(task_type: &str) -> String {
+    format!("no node runs tasks of type {task_type}; start a worker or agent that does")
 }
 
 #[cfg(test)]
@@ -264,6 +286,31 @@ mod tests {
         );
         let why = supports_type(&train, &without).expect_err("the node is unable").to_string();
         assert_eq!(why, "cannot run tasks of type train; see its log");
+    }
+
+    #[test]
+    fn workers_and_legacy_agents_get_the_types_that_they_serve() {
+        let task = |task_type: &str| Task { task_type: task_type.into(), ..Task::default() };
+        let mut workerd = node("w", 4, 0);
+        workerd.task_types = TASK_TYPES.iter().map(|name| (*name).to_owned()).collect();
+        let mut agent = node("a", 4, 0);
+        agent.legacy = true;
+        let mut ocr = node("o", 4, 0);
+        ocr.task_types.push("ocr".into());
+        let all = [workerd.clone(), agent.clone(), ocr.clone()];
+        let able = |task: &Task| -> Vec<String> {
+            let able = all.iter().filter(|node| supports_type(task, node).is_ok());
+            able.map(|node| node.node_id.clone()).collect()
+        };
+        assert_eq!(able(&task("command")), ["w"]);
+        assert_eq!(able(&task("ocr")), ["a", "o"]);
+        assert_eq!(able(&task("render")), ["a"]);
+        assert_eq!(able(&task("train")), ["w", "a"]);
+        let mut from_legacy_client = task("python");
+        from_legacy_client.mut_spec().legacy_agents = true;
+        assert_eq!(able(&from_legacy_client), ["w", "a"]);
+        let why = supports_type(&task("ocr"), &workerd).expect_err("workerd has no such type").to_string();
+        assert_eq!(why, "runs no tasks of type ocr");
     }
 
     #[test]

@@ -2,8 +2,8 @@
 
 use protobuf::Message;
 use raftgrid_proto::v1::{
-    ArrayChunkRow, ArtifactRow, ContributionRow, JobRow, KvCountRow, KvRow, MemberRow, MetaRow, NameRow, NodeRow,
-    QueueRow, RequestRow, RoundRow, ScheduleRow, TaskRow, TaskStatus, UsageRow,
+    ArrayChunkRow, ArtifactRow, ContributionRow, JobRow, KvLeaseRow, KvRow, KvStateRow, MemberRow, MetaRow, NameRow,
+    NodeRow, QueueRow, RequestRow, RoundRow, ScheduleRow, TaskRow, TaskStatus, UsageRow,
 };
 
 use crate::keys;
@@ -111,7 +111,13 @@ pub(crate) fn job(rows: &dyn Rows, job_sequence: u64) -> Result<Option<JobRow>, 
     row(rows, Table::Job, &keys::number(job_sequence))
 }
 
+/// The job with this id, unless it is being deleted.
 pub(crate) fn job_by_id(rows: &dyn Rows, job_id: &str) -> Result<Option<JobRow>, RowsError> {
+    Ok(job_of_name(rows, job_id)?.filter(|row| !row.deleting))
+}
+
+/// The job that has this id, even if it is being deleted.
+pub(crate) fn job_of_name(rows: &dyn Rows, job_id: &str) -> Result<Option<JobRow>, RowsError> {
     match sequence(rows, Table::JobById, job_id.as_bytes())? {
         Some(number) => job(rows, number),
         None => Ok(None),
@@ -200,20 +206,38 @@ pub(crate) fn usage(rows: &dyn Rows, key: &[u8]) -> Result<UsageRow, RowsError> 
     Ok(row(rows, Table::Usage, key)?.unwrap_or_default())
 }
 
-pub(crate) fn kv(rows: &dyn Rows, key: &str) -> Result<Option<KvRow>, RowsError> {
-    row(rows, Table::Kv, key.as_bytes())
+pub(crate) fn kv(rows: &dyn Rows, key: &[u8]) -> Result<Option<KvRow>, RowsError> {
+    row(rows, Table::Kv, key)
 }
 
-pub(crate) fn kv_count(rows: &dyn Rows) -> Result<KvCountRow, RowsError> {
-    Ok(row(rows, Table::KvCount, keys::ONLY)?.unwrap_or_default())
+/// An older version of a key.
+pub(crate) fn kv_old(rows: &dyn Rows, key: &[u8], revision: u64) -> Result<Option<KvRow>, RowsError> {
+    row(rows, Table::KvOld, &keys::kv_old(key, revision))
+}
+
+/// The counters of the keys. As in etcd, a new store has revision 1.
+pub(crate) fn kv_state(rows: &dyn Rows) -> Result<KvStateRow, RowsError> {
+    Ok(row(rows, Table::KvState, keys::ONLY)?.unwrap_or_else(|| KvStateRow { revision: 1, ..KvStateRow::default() }))
+}
+
+pub(crate) fn kv_lease(rows: &dyn Rows, lease: i64) -> Result<Option<KvLeaseRow>, RowsError> {
+    row(rows, Table::KvLease, &keys::kv_lease(lease))
 }
 
 /// Keys that are deleted when this job ends, at most `most` of them.
-pub(crate) fn kv_of_job(rows: &dyn Rows, job_sequence: u64, most: usize) -> Result<Vec<String>, RowsError> {
-    let prefix = keys::number(job_sequence);
+pub(crate) fn kv_of_job(rows: &dyn Rows, job_sequence: u64, most: usize) -> Result<Vec<Vec<u8>>, RowsError> {
+    kv_owned(rows, Table::KvByJob, &keys::number(job_sequence), most)
+}
+
+/// Keys that are deleted when this lease ends, at most `most` of them.
+pub(crate) fn kv_of_lease(rows: &dyn Rows, lease: i64, most: usize) -> Result<Vec<Vec<u8>>, RowsError> {
+    kv_owned(rows, Table::KvByLease, &keys::kv_lease(lease), most)
+}
+
+fn kv_owned(rows: &dyn Rows, table: Table, owner: &[u8], most: usize) -> Result<Vec<Vec<u8>>, RowsError> {
     let mut found = Vec::new();
-    rows.scan(Table::KvByJob, &prefix, &keys::after_prefix(&prefix), &mut |key, _| {
-        found.push(String::from_utf8_lossy(key.get(prefix.len()..).unwrap_or_default()).into_owned());
+    rows.scan(table, owner, &keys::after_prefix(owner), &mut |key, _| {
+        found.push(key.get(owner.len()..).unwrap_or_default().to_vec());
         found.len() < most
     })?;
     Ok(found)

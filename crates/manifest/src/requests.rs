@@ -104,9 +104,9 @@ pub(crate) fn find_reply(machine: &Machine<'_>, command: &Command) -> Result<Opt
 /// Saves the replies of an entry's commands.
 #[derive(Default)]
 pub(crate) struct SavedReplies {
-    /// Creation time of the oldest saved request, once a command of this entry has read it. The
-    /// next commands don't have to read it again.
-    oldest_created_ms: Option<u64>,
+    /// When the oldest reply was saved, once a command of this entry has read it. The next commands don't
+    /// have to read it again.
+    oldest_saved_ms: Option<u64>,
 }
 
 impl SavedReplies {
@@ -127,6 +127,7 @@ impl SavedReplies {
             // One client must not make the requests of all others look too old.
             let ahead_max = meta.cluster_time_ms.saturating_add(REQUEST_AHEAD_MS_MAX);
             row.created_ms = created_ms(&command.request_id).unwrap_or(0).min(ahead_max);
+            row.saved_ms = meta.cluster_time_ms;
             row.set_reply(reply.clone());
             rows.set(Table::Request, key.clone(), Some(encode(&row)));
             let age = keys::number(position.get());
@@ -138,10 +139,10 @@ impl SavedReplies {
     }
 
     fn delete_old(&mut self, rows: &mut Layer<'_>, meta: &mut MetaRow) -> Result<(), RowsError> {
-        if self.oldest_created_ms.is_some_and(|created_ms| is_within_limits(meta, created_ms)) {
+        if self.oldest_saved_ms.is_some_and(|saved_ms| is_within_limits(meta, saved_ms)) {
             return Ok(());
         }
-        self.oldest_created_ms = None;
+        self.oldest_saved_ms = None;
         let mut oldest = Vec::new();
         rows.scan(Table::RequestByAge, &[], &[], &mut |age, key| {
             oldest.push((age.to_vec(), key.to_vec()));
@@ -150,8 +151,8 @@ impl SavedReplies {
         for (age, key) in oldest {
             let row = read::request(rows, &key)?
                 .ok_or_else(|| RowsError("a request is in the index of ages only".to_owned()))?;
-            if is_within_limits(meta, row.created_ms) {
-                self.oldest_created_ms = Some(row.created_ms);
+            if is_within_limits(meta, row.saved_ms) {
+                self.oldest_saved_ms = Some(row.saved_ms);
                 break;
             }
             rows.set(Table::Request, key, None);
@@ -163,9 +164,10 @@ impl SavedReplies {
     }
 }
 
-/// Returns whether the oldest saved reply, whose request was created at `created_ms`, can stay.
-fn is_within_limits(meta: &MetaRow, created_ms: u64) -> bool {
-    let aged = created_ms.saturating_add(REQUEST_AGE_MS_MAX) < meta.cluster_time_ms;
+/// Returns whether the oldest reply, which was saved at `saved_ms`, can stay. Its age doesn't depend on the
+/// client's clock, nor on a jump of cluster time after an outage.
+fn is_within_limits(meta: &MetaRow, saved_ms: u64) -> bool {
+    let aged = saved_ms.saturating_add(REQUEST_AGE_MS_MAX) < meta.cluster_time_ms;
     meta.request_rows <= REQUESTS_MAX && !aged
 }
 

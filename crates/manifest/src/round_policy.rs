@@ -3,6 +3,7 @@
 //!
 //! Commands, the leader and the audit all use this module. Decision 0034 has the reasons.
 
+use raftgrid_base::SplitMix64;
 use raftgrid_proto::v1::{JobRow, RoundPhase, RoundRow};
 
 use crate::limits::LEDGER_ROUNDS;
@@ -124,13 +125,30 @@ impl RoundPolicy {
         }
     }
 
+    /// Returns whether a round can close without all shards.
+    pub fn closes_early(&self) -> bool {
+        self.quorum < self.shards || (self.deadline_ms > 0 && self.minimum < self.shards)
+    }
+
     /// The order in which the shards of a round are assigned and computed. If a round can close
-    /// without all shards, the last ones are left out. So each round begins with another shard, and
-    /// all take part equally often.
+    /// without all shards, the last ones are left out. So each round has another order, and all
+    /// shards take part equally often. The orders are pseudorandom: a trainer that is slower in a
+    /// regular pattern would always meet the same shards in a regular sequence of orders.
     pub fn shard_order(&self, round: u64) -> impl Iterator<Item = u32> {
-        let closes_early = self.quorum < self.shards || (self.deadline_ms > 0 && self.minimum < self.shards);
-        let first = if closes_early { (round % u64::from(self.shards.max(1))) as u32 } else { 0 };
-        (first..self.shards).chain(0..first)
+        let mut shards: Vec<u32> = (0..self.shards).collect();
+        if self.closes_early() {
+            shards.sort_by_cached_key(|shard| self.place_of(round, *shard));
+        }
+        shards.into_iter()
+    }
+
+    /// A number by which the shards of a round are sorted.
+    pub fn place_of(&self, round: u64, shard: u32) -> u64 {
+        if self.closes_early() {
+            SplitMix64::new(round << 32 | u64::from(shard)).next_u64()
+        } else {
+            u64::from(shard)
+        }
     }
 
     /// Checks that the contributions of a round don't depend on which trainer is faster. The error

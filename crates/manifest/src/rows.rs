@@ -54,22 +54,37 @@ pub enum Table {
     ArrayChunk = 22,
     /// By schedule id: `ScheduleRow`.
     Schedule = 23,
-    /// By key: `KvRow`.
+    /// By key: `KvRow`, the current version.
     Kv = 24,
     /// (job sequence, key) → nothing; only keys that are deleted when the job ends.
     KvByJob = 25,
-    /// One row: `KvCountRow`.
-    KvCount = 26,
+    /// One row: `KvStateRow`.
+    KvState = 26,
     /// By name of artifacts: `NameRow`.
     Name = 27,
     /// `p` and a principal, or `r` and a replica id: `UsageRow`.
     Usage = 28,
     /// (job sequence, round): `RoundHistoryRow`.
     RoundHistory = 30,
+    /// (`HistoryGroup`, time of the end, sequence) → nothing. All jobs, and ended tasks without a
+    /// job.
+    History = 31,
+    /// (job sequence, artifact id) → nothing. Artifacts that are deleted with their job.
+    ArtifactByJob = 32,
+    /// (artifact id, user) → nothing. Jobs, tasks and schedules whose spec names the artifact.
+    ArtifactUser = 33,
+    /// (key, revision): `KvRow`, older versions.
+    KvOld = 34,
+    /// (revision, number of the change in it): `KvEventRow`.
+    KvEvent = 35,
+    /// By lease: `KvLeaseRow`.
+    KvLease = 36,
+    /// (lease, key) → nothing; only current versions.
+    KvByLease = 37,
 }
 
 /// All tables, by number.
-pub const TABLES: [Table; 29] = [
+pub const TABLES: [Table; 36] = [
     Table::Meta,
     Table::Task,
     Table::TaskById,
@@ -95,10 +110,17 @@ pub const TABLES: [Table; 29] = [
     Table::Schedule,
     Table::Kv,
     Table::KvByJob,
-    Table::KvCount,
+    Table::KvState,
     Table::Name,
     Table::Usage,
     Table::RoundHistory,
+    Table::History,
+    Table::ArtifactByJob,
+    Table::ArtifactUser,
+    Table::KvOld,
+    Table::KvEvent,
+    Table::KvLease,
+    Table::KvByLease,
 ];
 
 /// The tables can't be read: the disk failed or a row is corrupt. The replica must stop.

@@ -140,6 +140,10 @@ pub(crate) fn hash_parts(parts: &[&[u8]]) -> Vec<u8> {
     hash.finalize().to_vec()
 }
 
+pub(crate) fn sha256(bytes: &[u8]) -> Vec<u8> {
+    Sha256::digest(bytes).to_vec()
+}
+
 /// Returns the first 6 bytes of a digest in hexadecimal, for messages.
 pub(crate) fn short_hex(bytes: &[u8]) -> String {
     hex::encode(bytes.get(..6).unwrap_or(bytes))

@@ -1,5 +1,8 @@
 //! Which rows a watch depends on. A change of another row doesn't wake it.
 
+use protobuf::Message;
+use raftgrid_proto::v1::KvStateRow;
+
 use crate::keys;
 use crate::rows::{Change, Table};
 
@@ -34,6 +37,21 @@ pub fn touches(watched: &Watched, changes: &[Change]) -> bool {
     changes.iter().any(hit)
 }
 
+/// Returns the revision of the keys after the changes of an entry, or `None` if the entry doesn't concern keys.
+pub fn kv_revision(changes: &[Change]) -> Option<u64> {
+    let row = changes.iter().find(|change| change.table == Table::KvState)?.value.as_ref()?;
+    KvStateRow::parse_from_bytes(row).ok().map(|state| state.revision)
+}
+
+/// Rows that contain all keys from `from` up to `to` (empty: the end), and perhaps others.
+pub fn kv_changes(from: &[u8], to: &[u8]) -> Watched {
+    // Only prefixes can be watched. The keys `p` to `q` have the prefix that `p` and the last key
+    // before `q` share.
+    let same = from.iter().zip(to).take_while(|(one, other)| one == other).count();
+    let next = from.get(same).is_some_and(|byte| to.len() == same + 1 && to[same] - 1 == *byte);
+    vec![(Table::Kv, from[..same + usize::from(next)].to_vec())]
+}
+
 #[cfg(test)]
 mod tests {
     use raftgrid_proto::v1::{KvPut, SubmitJob, SubmitTask};
@@ -48,6 +66,23 @@ mod tests {
         let applied = apply(rows, index, &[payload]).expect("it applies");
         rows.write(&applied.changes);
         applied.changes
+    }
+
+    #[test]
+    fn a_range_of_keys_is_watched_by_its_common_prefix() {
+        let cases: [(&[u8], &[u8], &[u8]); 8] = [
+            (b"k", b"k\0", b"k"),
+            (b"jobs/", b"jobs0", b"jobs/"),
+            (b"jobs/a", b"jobs/c", b"jobs/"),
+            (b"jobs/a", b"jobs/b", b"jobs/a"),
+            (b"jobs/a", b"jobs/b1", b"jobs/"),
+            (b"jobs/ab", b"jobs/b", b"jobs/a"),
+            (b"a", b"", b""),
+            (b"", b"", b""),
+        ];
+        for (from, to, prefix) in cases {
+            assert_eq!(kv_changes(from, to), [(Table::Kv, prefix.to_vec())], "{from:?} to {to:?}");
+        }
     }
 
     #[test]

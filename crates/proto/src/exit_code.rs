@@ -11,8 +11,8 @@ pub const DATA: i32 = 65;
 pub const NO_INPUT: i32 = 66;
 /// This machine failed.
 pub const OS: i32 = 71;
-/// The control plane or the machine failed, or the program asks for a retry. The task is retried,
-/// and no failure is counted.
+/// The control plane or the machine failed, or the program asks for a retry. The task is retried.
+/// That uses up a retry only after several interruptions.
 pub const TRY_AGAIN: i32 = 75;
 /// The task ran longer than it may.
 pub const TIMED_OUT: i32 = 124;

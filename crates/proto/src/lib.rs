@@ -3,13 +3,19 @@
 
 pub mod exit_code;
 pub mod limits;
+pub mod task_types;
 
 #[allow(warnings, clippy::all, reason = "generated")]
 mod generated {
     include!(concat!(env!("OUT_DIR"), "/protos/mod.rs"));
 }
 
+/// The API of etcd 3.
+pub use generated::etcd;
 pub use generated::v1;
 
 /// All files of `proto/` as an encoded `FileDescriptorSet`, for server reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/protos/mod.desc"));
+
+/// Begins a snapshot of the keys. docs/reference/etcd-api.md describes the format.
+pub const KV_SNAPSHOT_MAGIC: &[u8] = b"raftgrid keys 1\n";

@@ -26,7 +26,7 @@ pub const JOB_NAME_BYTES_MAX: usize = 64;
 /// Largest `task_data`, in bytes of JSON.
 pub const TASK_DATA_BYTES_MAX: usize = 128 << 10;
 /// Largest result of a task, in bytes of JSON. Larger results belong into artifacts.
-pub const RESULT_BYTES_MAX: usize = 64 << 10;
+pub const RESULT_BYTES_MAX: usize = 128 << 10;
 /// Longest reason of a failure, in bytes. The state machine cuts longer ones.
 pub const REASON_BYTES_MAX: usize = 1_024;
 /// Largest list of Python requirements of a task, in bytes.
@@ -70,6 +70,8 @@ pub const ARTIFACT_BYTES_MAX: u64 = 16 << 30;
 pub const KV_KEY_BYTES_MAX: usize = 512;
 /// Largest value of a replicated key, in bytes. It must fit into a message.
 pub const KV_VALUE_BYTES_MAX: usize = 3 << 20;
+/// Bytes of all values in a request of the etcd API. This is etcd's default.
+pub const ETCD_VALUES_BYTES_MAX: usize = 1_536 << 10;
 /// Largest value that is stored in the log, in bytes. Larger ones are stored as artifacts.
 pub const KV_INLINE_BYTES_MAX: usize = 128 << 10;
 

@@ -2,12 +2,10 @@
 
 // Change feed.
 
-/// Applied entries that the change feed keeps.
-pub const FEED_EVENTS_MAX: usize = 65_536;
-/// Bytes of changed rows that the change feed keeps, with their keys.
+/// Bytes of the newest changes that the change feed always keeps, for callers that read and then wait.
+pub const FEED_BYTES_MIN: usize = 2 << 20;
+/// Bytes of changes that the change feed keeps for a cursor that lags.
 pub const FEED_BYTES_MAX: usize = 256 << 20;
-/// Changed rows that the change feed keeps.
-pub const FEED_CHANGES_MAX: usize = 1_000_000;
 
 // Proposals and membership.
 
@@ -15,6 +13,8 @@ pub const FEED_CHANGES_MAX: usize = 1_000_000;
 pub const PROPOSE_WAIT_MS: u64 = 10_000;
 /// Threads that forward commands to the leader.
 pub const FORWARD_THREADS: usize = 4;
+/// Membership changes that run at the same time.
+pub const MEMBER_CHANGE_THREADS: usize = 4;
 /// Membership changes that may wait for each other.
 pub const MEMBER_CHANGES_WAITING_MAX: usize = 16;
 /// How long a standby may take to catch up before it replaces a voter.
@@ -71,7 +71,7 @@ pub const UPLOAD_THREADS: usize = 8;
 /// than 1 % of it.
 pub const ROW_COUNTS_INTERVAL_MS: u64 = 10_000;
 /// Disk checks after which a replica reports its artifact budget again, if the report was lost.
-pub(crate) const BUDGET_RETRY_CHECKS: u32 = 5;
+pub(crate) const BUDGET_RETRY_CHECKS: u32 = 2;
 
 // Transfers of artifacts.
 
@@ -133,4 +133,4 @@ pub const SORT_WINDOW_BYTES: usize = 256 * 1024 * 1024;
 
 const _: () = assert!(raftgrid_proto::limits::COMMAND_BYTES_MAX <= raftgrid_driver::limits::PAYLOAD_BYTES_MAX);
 const _: () = assert!(READ_INDEX_TIMEOUT_MS < READ_WAIT_MS);
-const _: () = assert!(FEED_EVENTS_MAX <= FEED_CHANGES_MAX);
+const _: () = assert!(FEED_BYTES_MIN <= FEED_BYTES_MAX);

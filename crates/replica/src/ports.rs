@@ -19,11 +19,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftgrid_artifacts::FragmentError;
+pub use raftgrid_controllers::KvLeaseTime;
 use raftgrid_manifest::watched::Watched;
 use raftgrid_manifest::{Rows, RowsError};
 use raftgrid_proto::v1::{
     Ack, Combine, Command, CommandBatch, CommandReply, ExplainTaskResponse, ForwardRequest, ForwardResponse,
-    HeartbeatRequest, HeartbeatResponse, LeaderResponse, MembersResponse, NextShardsRequest, NextShardsResponse, Node,
+    HeartbeatRequest, HeartbeatResponse, LeaderResponse, MembersResponse, NextShardsRequest, NextShardsResponse,
     Optimizer, PollTaskRequest, PollTaskResponse, Receipt, StateResponse, StatsResponse,
 };
 
@@ -132,24 +133,28 @@ pub struct ReadView {
     pub age_ms: u64,
 }
 
+/// What a caller learns when its wait for a change ends.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Woken {
+    /// The watched rows did not change up to this revision of the keys. 0: not known.
+    pub unchanged_revision: u64,
+}
+
+/// Called once when a wait ends. It must not block.
+pub type WakeCallback = Box<dyn FnOnce(Woken) + Send>;
+
 /// Reads the replicated state.
 pub trait Reads: Send + Sync {
     fn read(&self, freshness: Freshness, done: Callback<ReadView>);
     /// Calls `done` once this replica has applied a change after `position` to one of the rows
-    /// `watched` (`None`: to any row), or after `timeout`. `done` gets the newest applied position.
+    /// `watched` (`None`: to any row), or after `timeout`.
     ///
     /// To follow some rows, read them, wait with the position of the read, then read again.
-    fn wait_for_change(
-        &self,
-        position: u64,
-        watched: Option<Watched>,
-        timeout: Duration,
-        done: Box<dyn FnOnce(u64) + Send>,
-    );
+    fn wait_for_change(&self, position: u64, watched: Option<Watched>, timeout: Duration, done: WakeCallback);
 }
 
-/// Calls of workers and about nodes. Only the leader serves `heartbeat`, `poll_task` and `explain`;
-/// a follower fails with `NotLeader`.
+/// Calls of workers, about nodes and about leases. Only the leader serves them; a follower fails with
+/// `NotLeader`.
 pub trait Leader: Send + Sync {
     /// Renews the leases of a node. The answer comes after a quorum has confirmed the leader, so a
     /// deposed leader renews nothing.
@@ -160,11 +165,13 @@ pub trait Leader: Send + Sync {
     /// Returns the (round, shard) pairs assigned to a trainer. If there are none, waits for one up
     /// to `request.wait_ms`. Fails with `StaleLease` if the trainer's lease was closed.
     fn next_shards(&self, request: NextShardsRequest, done: Callback<NextShardsResponse>);
+    /// Returns the time of a lease of the etcd API, after renewing it if `renew`, or `None` if it has
+    /// ended. A deposed leader answers, too: read a linearizable index afterwards, and then answer the
+    /// client.
+    fn kv_lease(&self, lease: i64, renew: bool, done: Callback<Option<KvLeaseTime>>);
     /// Explains why a task is not placed on a node. Returns `None` if the task doesn't wait for a
     /// node.
     fn explain(&self, task_id: String, done: Callback<Option<ExplainTaskResponse>>);
-    /// Returns all nodes, by a linearizable read.
-    fn nodes(&self, done: Callback<Vec<Node>>);
 }
 
 /// What an upload is for.
@@ -458,7 +465,7 @@ pub trait SnapshotDownload: Send {
     fn read(&mut self, file: &str, offset: u64, length: usize) -> Result<Vec<u8>, CallError>;
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MemberVerb {
     /// Adds a replica as a learner. The leader promotes it once it has caught up.
     AddLearner,
@@ -501,6 +508,8 @@ pub trait Cluster: Send + Sync {
     fn members(&self) -> MembersResponse;
     /// Returns the leader that this replica knows. `node_id` 0: none.
     fn leader(&self) -> LeaderResponse;
+    /// Like `leader`, but returns only the id and the term, and reads no rows.
+    fn leader_and_term(&self) -> (u64, u64);
     /// Makes a snapshot of this replica and returns its index.
     fn snapshot(&self, done: Callback<u64>);
     /// Opens this replica's newest snapshot. Fails with `NotFound` if its index is below

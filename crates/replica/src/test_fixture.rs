@@ -16,8 +16,11 @@ use raftgrid_artifacts::{FragmentReader, FragmentStore, RecycleLimits};
 use raftgrid_base::SplitMix64;
 use raftgrid_driver::testing::MemoryDisk;
 use raftgrid_driver::{Config, Message, Observer, RaftHandle, Status, SteppedRunner, Transport};
-use raftgrid_manifest::{keys, Change, MemRows, Rows, Table};
-use raftgrid_proto::v1::{ArtifactRow, ArtifactState, CommandBatch, CommandReply, ForwardRequest, ForwardResponse};
+use raftgrid_manifest::{apply, encode_batch, keys, Change, MemRows, Rows, Table};
+use raftgrid_proto::v1::{
+    ArtifactRow, ArtifactState, Command, CommandBatch, CommandReply, Command_oneof_kind, ForwardRequest,
+    ForwardResponse,
+};
 use raftgrid_telemetry::Registry;
 
 use crate::artifacts::copies::{copy_receipt, ServedFragment, COPY};
@@ -191,7 +194,8 @@ fn each_piece(data: &mut dyn Download, sink: &mut dyn FnMut(&[u8]) -> Result<(),
     }
 }
 
-struct NoGroup;
+/// The transport and observer of a group that does not need them.
+pub(crate) struct NoGroup;
 
 impl Transport for NoGroup {
     fn send(&mut self, _: Vec<Message>) {}
@@ -201,13 +205,73 @@ impl Observer for NoGroup {
     fn changed(&mut self, _: &Status) {}
 }
 
-fn logger() -> slog::Logger {
+pub(crate) fn logger() -> slog::Logger {
     slog::Logger::root(slog::Discard, slog::o!())
 }
 
 fn handle(node: u64, voters: &[u64]) -> RaftHandle {
     let (log, machine) = MemoryDisk::bootstrapped(voters).open();
     SteppedRunner::start(&Config::new(node), log, machine, NoGroup, NoGroup, &logger()).unwrap().0
+}
+
+pub(crate) fn proposals(handle: &RaftHandle, peers: Arc<dyn Peers>, clock: Arc<ManualClock>) -> Arc<Proposals> {
+    let versions = PeerVersions::new(|| ());
+    versions.set_current(1);
+    Arc::new(Proposals {
+        handle: handle.clone(),
+        peers,
+        clock,
+        cluster_time: Mutex::new(ClusterTime::default()),
+        disk_space: DiskSpace::default(),
+        versions,
+        metrics: Metrics::new(&Registry::new()),
+        pool: Executor::Stepped(Vec::new()).pool("forward", 1, 1),
+    })
+}
+
+pub(crate) fn artifacts(
+    node: u64,
+    files: FragmentStore,
+    handle: &RaftHandle,
+    views: Arc<dyn Views>,
+    peers: Arc<dyn Peers>,
+    clock: Arc<ManualClock>,
+) -> Arc<Artifacts> {
+    Arc::new(Artifacts {
+        node,
+        files,
+        handle: handle.clone(),
+        views,
+        proposals: proposals(handle, peers.clone(), clock.clone()),
+        peers,
+        clock,
+        unresponsive: Default::default(),
+        corrupt: Default::default(),
+        decode_locks: Default::default(),
+        settings: Default::default(),
+        rereplication_lock: Mutex::default(),
+        logger: logger(),
+    })
+}
+
+/// Rows that stay the same during a test. They seem to contain all changes.
+#[derive(Default)]
+pub(crate) struct FixedRows(pub(crate) MemRows);
+
+impl FixedRows {
+    /// Applies a command. Returns the number in its reply.
+    pub(crate) fn run(&mut self, index: u64, kind: Command_oneof_kind) -> u64 {
+        let payload = encode_batch(1, vec![Command { kind: Some(kind), ..Command::default() }]);
+        let applied = apply(&self.0, index, &[payload]).expect("the command can be applied");
+        self.0.write(&applied.changes);
+        applied.replies[0][0].number
+    }
+}
+
+impl Views for FixedRows {
+    fn view(&self) -> (Arc<dyn Rows + Send + Sync>, u64) {
+        (Arc::new(self.0.clone()), u64::MAX)
+    }
 }
 
 /// A committed artifact.
@@ -236,33 +300,7 @@ impl TestFixture {
         let node = |node: u64| {
             let files =
                 FragmentStore::open_on(Arc::new(Unsynced), &folder.path().join(node.to_string()), RECYCLE_ALL).unwrap();
-            let handle = handle(node, &voters);
-            let proposals = Proposals {
-                handle: handle.clone(),
-                peers: network.clone(),
-                clock: clock.clone(),
-                cluster_time: Mutex::new(ClusterTime::default()),
-                disk_space: DiskSpace::default(),
-                versions: PeerVersions::new(|| ()),
-                metrics: Metrics::new(&Registry::new()),
-                pool: Executor::Stepped(Vec::new()).pool("forward", 1, 1),
-            };
-            let artifacts = Artifacts {
-                node,
-                files,
-                peers: network.clone(),
-                handle,
-                views: rows.clone(),
-                proposals: Arc::new(proposals),
-                clock: clock.clone(),
-                unresponsive: Default::default(),
-                corrupt: Default::default(),
-                decode_locks: Default::default(),
-                settings: Default::default(),
-                rereplication_lock: Mutex::default(),
-                logger: logger(),
-            };
-            (node, Arc::new(artifacts))
+            (node, artifacts(node, files, &handle(node, &voters), rows.clone(), network.clone(), clock.clone()))
         };
         let nodes: BTreeMap<u64, Arc<Artifacts>> = voters.iter().map(|it| node(*it)).collect();
         *network.replicas.lock() = nodes.iter().map(|(node, it)| (*node, Arc::downgrade(it))).collect();

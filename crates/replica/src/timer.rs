@@ -50,8 +50,11 @@ impl Timer {
         let mut queue = self.shared.0.lock();
         let id = TimerId(self.clock.monotonic_ms().saturating_add(delay_ms), queue.next);
         queue.next += 1;
+        // Otherwise the thread wakes in time anyway.
+        if queue.due.first_key_value().is_none_or(|(first, _)| id < *first) {
+            self.shared.1.notify_one();
+        }
         queue.due.insert(id, callback);
-        self.shared.1.notify_one();
         id
     }
 

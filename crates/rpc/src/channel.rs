@@ -29,8 +29,7 @@ pub fn environment_of(name: &str, threads: usize) -> Arc<Environment> {
 /// Options that clients and servers share.
 pub fn options(env: &Arc<Environment>) -> ChannelBuilder {
     let message_bytes_max = i32::try_from(MESSAGE_BYTES_MAX).expect("the limit is below 2 GiB");
-    let per_message_decompression =
-        CString::new("grpc.per_message_decompression").expect("the literal has no zero byte");
+    let name = |name: &str| CString::new(name).expect("the literal has no zero byte");
     ChannelBuilder::new(env.clone())
         .max_receive_message_len(message_bytes_max)
         .max_send_message_len(message_bytes_max)
@@ -40,7 +39,9 @@ pub fn options(env: &Arc<Environment>) -> ChannelBuilder {
         .http2_max_ping_strikes(0)
         // gRPC checks the size of a message before it decompresses it, and no raftgrid client
         // compresses.
-        .raw_cfg_int(per_message_decompression, 0)
+        .raw_cfg_int(name("grpc.per_message_decompression"), 0)
+        // Nothing reads these statistics, and they cost time in each call.
+        .raw_cfg_int(name("grpc.enable_channelz"), 0)
 }
 
 fn client_options(env: &Arc<Environment>) -> ChannelBuilder {

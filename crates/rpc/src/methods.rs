@@ -3,6 +3,7 @@
 
 use grpcio::{Marshaller, Method, MethodType};
 use protobuf::Message;
+use raftgrid_proto::etcd;
 use raftgrid_proto::v1::*;
 
 /// A method, with the aliases that legacy clients use.
@@ -80,6 +81,7 @@ methods! {
     LIST_JOBS: Unary "/raftgrid.v1.JobService/List" (ListJobsRequest) -> ListJobsResponse;
     CANCEL_JOB: Unary "/raftgrid.v1.JobService/Cancel" (CancelJobRequest) -> CancelJobResponse;
     RESUME_JOB: Unary "/raftgrid.v1.JobService/Resume" (ResumeJobRequest) -> ResumeJobResponse;
+    REMOVE_JOB: Unary "/raftgrid.v1.JobService/Remove" (RemoveJobRequest) -> RemoveJobResponse;
     WATCH_JOB: ServerStreaming "/raftgrid.v1.JobService/Watch" (WatchJobRequest) -> WatchJobResponse;
     RETRY_ELEMENTS: Unary "/raftgrid.v1.JobService/RetryElements" (RetryElementsRequest) -> RetryElementsResponse;
     RECOMPUTE_ROUND: Unary "/raftgrid.v1.JobService/RecomputeRound" (RecomputeRoundRequest) -> RecomputeRoundResponse;
@@ -118,6 +120,7 @@ methods! {
     PEER_SNAPSHOT_PROGRESS: Unary "/raftgrid.v1.PeerService/SnapshotProgress" (SnapshotProgressRequest) -> SnapshotProgressResponse;
     PEER_PUT_FRAGMENT: ClientStreaming "/raftgrid.v1.PeerService/PutFragment" (FragmentChunk) -> FragmentReceipt;
     PEER_GET_FRAGMENT: ServerStreaming "/raftgrid.v1.PeerService/GetFragment" (GetFragmentRequest) -> FragmentChunk;
+    PEER_CHECK_BOOTSTRAP: Unary "/raftgrid.v1.PeerService/CheckBootstrap" (CheckBootstrapRequest) -> CheckBootstrapResponse;
     PEER_PROPOSE: Unary "/raftgrid.v1.PeerService/Propose" (ProposeRequest) -> ProposeResponse;
     PEER_READ_INDEX: Unary "/raftgrid.v1.PeerService/ReadIndex" (ReadIndexRequest) -> ReadIndexResponse;
     PEER_FORWARD: Unary "/raftgrid.v1.PeerService/Forward" (ForwardRequest) -> ForwardResponse;
@@ -129,4 +132,40 @@ methods! {
     KV_COMPARE_AND_SET: Unary "/raftgrid.v1.KvService/CompareAndSet" (CompareAndSetRequest) -> CompareAndSetResponse;
     KV_DELETE: Unary "/raftgrid.v1.KvService/Delete" (DeleteRequest) -> DeleteResponse;
     KV_LIST: Unary "/raftgrid.v1.KvService/List" (ListRequest) -> ListResponse;
+    KV_RENEW_LEASE: Unary "/raftgrid.v1.KvService/RenewLease" (RenewLeaseRequest) -> RenewLeaseResponse;
+
+    ETCD_RANGE: Unary "/etcdserverpb.KV/Range" (etcd::RangeRequest) -> etcd::RangeResponse;
+    ETCD_PUT: Unary "/etcdserverpb.KV/Put" (etcd::PutRequest) -> etcd::PutResponse;
+    ETCD_DELETE_RANGE: Unary "/etcdserverpb.KV/DeleteRange" (etcd::DeleteRangeRequest) -> etcd::DeleteRangeResponse;
+    ETCD_TXN: Unary "/etcdserverpb.KV/Txn" (etcd::TxnRequest) -> etcd::TxnResponse;
+    ETCD_COMPACT: Unary "/etcdserverpb.KV/Compact" (etcd::CompactionRequest) -> etcd::CompactionResponse;
+    ETCD_WATCH: Duplex "/etcdserverpb.Watch/Watch" (etcd::WatchRequest) -> etcd::WatchResponse;
+    ETCD_LEASE_GRANT: Unary "/etcdserverpb.Lease/LeaseGrant" (etcd::LeaseGrantRequest) -> etcd::LeaseGrantResponse;
+    ETCD_LEASE_REVOKE: Unary "/etcdserverpb.Lease/LeaseRevoke" (etcd::LeaseRevokeRequest) -> etcd::LeaseRevokeResponse;
+    ETCD_LEASE_KEEP_ALIVE: Duplex "/etcdserverpb.Lease/LeaseKeepAlive" (etcd::LeaseKeepAliveRequest) -> etcd::LeaseKeepAliveResponse;
+    ETCD_LEASE_TIME_TO_LIVE: Unary "/etcdserverpb.Lease/LeaseTimeToLive" (etcd::LeaseTimeToLiveRequest) -> etcd::LeaseTimeToLiveResponse;
+    ETCD_LEASE_LEASES: Unary "/etcdserverpb.Lease/LeaseLeases" (etcd::LeaseLeasesRequest) -> etcd::LeaseLeasesResponse;
+    ETCD_MEMBER_LIST: Unary "/etcdserverpb.Cluster/MemberList" (etcd::MemberListRequest) -> etcd::MemberListResponse;
+    ETCD_MEMBER_ADD: Unary "/etcdserverpb.Cluster/MemberAdd" (etcd::MemberAddRequest) -> etcd::MemberAddResponse;
+    ETCD_MEMBER_UPDATE: Unary "/etcdserverpb.Cluster/MemberUpdate" (etcd::MemberUpdateRequest) -> etcd::MemberUpdateResponse;
+    ETCD_MEMBER_REMOVE: Unary "/etcdserverpb.Cluster/MemberRemove" (etcd::MemberRemoveRequest) -> etcd::MemberRemoveResponse;
+    ETCD_MEMBER_PROMOTE: Unary "/etcdserverpb.Cluster/MemberPromote" (etcd::MemberPromoteRequest) -> etcd::MemberPromoteResponse;
+    ETCD_ALARM: Unary "/etcdserverpb.Maintenance/Alarm" (etcd::AlarmRequest) -> etcd::AlarmResponse;
+    ETCD_STATUS: Unary "/etcdserverpb.Maintenance/Status" (etcd::StatusRequest) -> etcd::StatusResponse;
+    ETCD_DEFRAGMENT: Unary "/etcdserverpb.Maintenance/Defragment" (etcd::DefragmentRequest) -> etcd::DefragmentResponse;
+    ETCD_HASH: Unary "/etcdserverpb.Maintenance/Hash" (etcd::HashRequest) -> etcd::HashResponse;
+    ETCD_HASH_KV: Unary "/etcdserverpb.Maintenance/HashKV" (etcd::HashKVRequest) -> etcd::HashKVResponse;
+    ETCD_SNAPSHOT: ServerStreaming "/etcdserverpb.Maintenance/Snapshot" (etcd::SnapshotRequest) -> etcd::SnapshotResponse;
+    ETCD_MOVE_LEADER: Unary "/etcdserverpb.Maintenance/MoveLeader" (etcd::MoveLeaderRequest) -> etcd::MoveLeaderResponse;
+    ETCD_AUTH_STATUS: Unary "/etcdserverpb.Auth/AuthStatus" (etcd::AuthStatusRequest) -> etcd::AuthStatusResponse;
+    ETCD_AUTHENTICATE: Unary "/etcdserverpb.Auth/Authenticate" (etcd::AuthenticateRequest) -> etcd::AuthenticateResponse;
+    ETCD_USER_LIST: Unary "/etcdserverpb.Auth/UserList" (etcd::AuthUserListRequest) -> etcd::AuthUserListResponse;
+    ETCD_ROLE_LIST: Unary "/etcdserverpb.Auth/RoleList" (etcd::AuthRoleListRequest) -> etcd::AuthRoleListResponse;
+    ETCD_LOCK: Unary "/v3lockpb.Lock/Lock" (etcd::LockRequest) -> etcd::LockResponse;
+    ETCD_UNLOCK: Unary "/v3lockpb.Lock/Unlock" (etcd::UnlockRequest) -> etcd::UnlockResponse;
+    ETCD_CAMPAIGN: Unary "/v3electionpb.Election/Campaign" (etcd::CampaignRequest) -> etcd::CampaignResponse;
+    ETCD_PROCLAIM: Unary "/v3electionpb.Election/Proclaim" (etcd::ProclaimRequest) -> etcd::ProclaimResponse;
+    ETCD_LEADER: Unary "/v3electionpb.Election/Leader" (etcd::LeaderRequest) -> etcd::LeaderResponse;
+    ETCD_OBSERVE: ServerStreaming "/v3electionpb.Election/Observe" (etcd::LeaderRequest) -> etcd::LeaderResponse;
+    ETCD_RESIGN: Unary "/v3electionpb.Election/Resign" (etcd::ResignRequest) -> etcd::ResignResponse;
 }

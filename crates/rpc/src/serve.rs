@@ -1,11 +1,12 @@
 //! Registers handlers under a method's path and its aliases, and opens ports.
 
+use std::ffi::CString;
 use std::sync::Arc;
 use std::time::Duration;
 
 use grpcio::{
-    ClientStreamingSink, DuplexSink, Environment, RequestStream, RpcContext, Server, ServerBuilder, ServerCredentials,
-    ServerStreamingSink, ServiceBuilder, UnarySink,
+    ClientStreamingSink, DuplexSink, Environment, RequestStream, ResourceQuota, RpcContext, Server, ServerBuilder,
+    ServerCredentials, ServerStreamingSink, ServiceBuilder, UnarySink,
 };
 use protobuf::Message;
 
@@ -13,8 +14,12 @@ use crate::channel::options;
 use crate::methods::{at, Rpc};
 use crate::tls::Tls;
 
+/// Time for a new connection to finish its handshakes: TLS, and the settings of HTTP/2.
+const HANDSHAKE_TIMEOUT_MS: i32 = 10_000;
 /// Open streams of one connection.
 pub const STREAMS_PER_CONNECTION_MAX: i32 = 10_000;
+/// Memory of a client port for connections, calls, and received bytes that no handler has yet.
+pub const BUFFER_BYTES_MAX: usize = 1 << 30;
 
 /// A service under construction.
 #[derive(Default)]
@@ -84,29 +89,30 @@ pub fn listen(
     address: &str,
     services: Vec<grpcio::Service>,
 ) -> Result<(Server, u16), ListenError> {
-    open(env, address, services, STREAMS_PER_CONNECTION_MAX, None)
+    open(env, address, services, STREAMS_PER_CONNECTION_MAX, Some(BUFFER_BYTES_MAX), None)
 }
 
-/// Like `listen`, but clients need a certificate of one of `tls`'s authorities. Without `tls`,
-/// anyone can connect.
+/// Like `listen`, for other replicas. They need a certificate of one of `tls`'s authorities. Without
+/// `tls`, anyone can connect. Memory has no limit, because gRPC would end streams of Raft messages.
 pub fn listen_mutual(
     env: &Arc<Environment>,
     address: &str,
     services: Vec<grpcio::Service>,
     tls: Option<&Arc<Tls>>,
 ) -> Result<(Server, u16), ListenError> {
-    open(env, address, services, STREAMS_PER_CONNECTION_MAX, tls)
+    open(env, address, services, STREAMS_PER_CONNECTION_MAX, None, tls)
 }
 
 /// Like `listen`, with another limit for the open streams of one connection. Further calls wait in
-/// the client.
+/// the client. Above `buffer_bytes_max` for the whole port, gRPC ends calls at random.
 pub fn listen_with(
     env: &Arc<Environment>,
     address: &str,
     services: Vec<grpcio::Service>,
     streams_max: i32,
+    buffer_bytes_max: usize,
 ) -> Result<(Server, u16), ListenError> {
-    open(env, address, services, streams_max, None)
+    open(env, address, services, streams_max, Some(buffer_bytes_max), None)
 }
 
 fn open(
@@ -114,19 +120,29 @@ fn open(
     address: &str,
     services: Vec<grpcio::Service>,
     streams_max: i32,
+    buffer_bytes_max: Option<usize>,
     tls: Option<&Arc<Tls>>,
 ) -> Result<(Server, u16), ListenError> {
     let failed = |cause: String| ListenError { address: address.to_owned(), cause };
     // Try to bind first, because gRPC would only log the error, over several lines.
     std::net::TcpListener::bind(address).map_err(|error| failed(error.to_string()))?;
-    // Otherwise gRPC would share a busy port with the other process.
+    let handshake_timeout = CString::new("grpc.server_handshake_timeout_ms").expect("the literal has no zero byte");
+    // Without `reuse_port(false)`, gRPC would share a busy port with the other process.
     let options = options(env)
         .max_concurrent_stream(streams_max)
+        // The client decides what it accepts. Those of etcd accept any size.
+        .max_send_message_len(-1)
         .reuse_port(false)
+        // Otherwise a connection that sends nothing keeps its descriptor for two minutes.
+        .raw_cfg_int(handshake_timeout, HANDSHAKE_TIMEOUT_MS)
         // Detects a stopped or vanished client and releases its streams.
         .keepalive_time(Duration::from_secs(20))
         .keepalive_timeout(Duration::from_secs(10))
         .http2_max_pings_without_data(0);
+    let options = match buffer_bytes_max {
+        Some(bytes) => options.set_resource_quota(ResourceQuota::new(None).resize_memory(bytes)),
+        None => options,
+    };
     let mut builder = ServerBuilder::new(env.clone()).channel_args(options.build_args());
     for service in services {
         builder = builder.register_service(service);

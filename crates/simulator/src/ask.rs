@@ -1,6 +1,7 @@
 //! Outgoing calls of clients and workers, and the choice of the replica that they call.
 
 use crate::calls::Request;
+use crate::limits::EPOCH_MS;
 use crate::rng::Rng;
 
 /// A call that the network is to deliver.
@@ -31,4 +32,18 @@ impl Target {
     pub fn set_leader(&mut self, leader: Option<u64>) {
         self.0 = leader.unwrap_or(0);
     }
+}
+
+/// Returns a UUIDv7 with the virtual time.
+pub fn request_id(now_us: u64, rng: &mut Rng) -> String {
+    let ms = EPOCH_MS + now_us / 1_000;
+    let (high, low) = (rng.next(), rng.next());
+    format!(
+        "{:08x}-{:04x}-7{:03x}-{:04x}-{:012x}",
+        ms >> 16,
+        ms & 0xFFFF,
+        high & 0xFFF,
+        0x8000 | (high >> 16 & 0x3FFF),
+        low >> 16
+    )
 }

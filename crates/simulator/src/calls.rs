@@ -15,6 +15,7 @@ use raftgrid_replica::Replica;
 
 use crate::digest::sha256;
 use crate::executor::Work;
+use crate::kv::queries::{self, KvAnswer, KvQuery};
 use crate::ports::download_all;
 
 /// Chunk size of an upload. It is small so that the few bytes uploaded here take several chunks.
@@ -27,6 +28,8 @@ pub enum Caller {
     Client(usize),
     /// A worker, by its index.
     Worker(usize),
+    /// A client of keys, by its index.
+    Kv(usize),
 }
 
 impl Caller {
@@ -35,6 +38,7 @@ impl Caller {
         match self {
             Self::Client(number) => number as u64,
             Self::Worker(number) => 1_000 + number as u64,
+            Self::Kv(number) => 2_000 + number as u64,
         }
     }
 }
@@ -53,6 +57,7 @@ pub enum Request {
     Model(Box<ModelQuery>),
     /// Uploads model 0 or a gradient: its purpose and its bytes.
     Upload(Box<(Purpose, Vec<u8>)>),
+    Kv(KvQuery),
 }
 
 impl Request {
@@ -66,6 +71,7 @@ impl Request {
             Self::NextShards(_) => 5,
             Self::Model(_) => 6,
             Self::Upload(_) => 7,
+            Self::Kv(_) => 8,
         }
     }
 }
@@ -82,6 +88,7 @@ pub enum Response {
     /// The model's version and bytes.
     Model(Result<(u64, Vec<u8>), CallError>),
     Upload(Result<Box<Ack>, CallError>),
+    Kv(Result<KvAnswer, CallError>),
 }
 
 impl Response {
@@ -111,6 +118,7 @@ impl Response {
             Self::Model(result) => error_code(result.as_ref().err()),
             Self::Upload(Ok(ack)) => ack.position << 8 | ack.outcome as u64,
             Self::Upload(result) => error_code(result.as_ref().err()),
+            Self::Kv(result) => error_code(result.as_ref().err()),
         }
     }
 
@@ -123,6 +131,7 @@ impl Response {
             Self::NextShards(result) => result.as_ref().err(),
             Self::Model(result) => result.as_ref().err(),
             Self::Upload(result) => result.as_ref().err(),
+            Self::Kv(result) => result.as_ref().err(),
         }
     }
 
@@ -178,6 +187,10 @@ pub fn serve(replica: &Arc<Replica>, answers: &Answers, caller: Caller, number: 
                 push_answer(&answers, caller, number, Response::NextShards(answer.map(Box::new)));
             };
             replica.next_shards(request, Box::new(done));
+        }
+        Request::Kv(query) => {
+            let done = move |answer| push_answer(&answers, caller, number, Response::Kv(answer));
+            queries::serve(replica, query, Box::new(done));
         }
         Request::Model(query) => {
             let replica = Arc::clone(replica);

@@ -9,11 +9,10 @@ use raftgrid_proto::v1::{
 };
 use raftgrid_replica::ports::CallError;
 
-use crate::ask::{OutgoingCall, Target};
+use crate::ask::{request_id, OutgoingCall, Target};
 use crate::calls::{Request, Response};
 use crate::check::taken::Accepted;
 use crate::check::Checks;
-use crate::limits::EPOCH_MS;
 use crate::linearizability::{Answer, Done, Kind as OpKind, Op, Outcome, TaskEvent, Value};
 use crate::orders::Orders;
 use crate::plan::Plan;
@@ -293,7 +292,7 @@ impl Client {
             spec: protobuf::SingularPtrField::some(spec),
             ..SubmitTask::default()
         };
-        let command = command_for("", &self.request_id(context.now_us), Kind::submit_task(submit));
+        let command = command_for("", &request_id(context.now_us, &mut self.rng), Kind::submit_task(submit));
         context.keys.push(task.clone());
         let index = context.checks.history.ops.len();
         context.checks.history.ops.push(Op {
@@ -313,21 +312,7 @@ impl Client {
     }
 
     fn command(&mut self, now_us: u64, kind: Kind) -> Box<Command> {
-        Box::new(command_for("", &self.request_id(now_us), kind))
-    }
-
-    /// Returns a UUIDv7 with the virtual time.
-    fn request_id(&mut self, now_us: u64) -> String {
-        let ms = EPOCH_MS + now_us / 1_000;
-        let (high, low) = (self.rng.next(), self.rng.next());
-        format!(
-            "{:08x}-{:04x}-7{:03x}-{:04x}-{:012x}",
-            ms >> 16,
-            ms & 0xFFFF,
-            high & 0xFFF,
-            0x8000 | (high >> 16 & 0x3FFF),
-            low >> 16
-        )
+        Box::new(command_for("", &request_id(now_us, &mut self.rng), kind))
     }
 
     /// Handles the answer to the call `number`. Ignores answers to earlier operations.

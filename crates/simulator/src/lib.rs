@@ -18,6 +18,7 @@ mod digest;
 pub mod disk;
 mod executor;
 mod jobs;
+mod kv;
 pub mod limits;
 pub mod linearizability;
 mod many;

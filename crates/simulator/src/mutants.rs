@@ -73,6 +73,10 @@ pub const MUTANTS: &[Mutant] = &[
     mutant("behind_says_never", "a replica that is behind says that a model doesn't exist"),
     mutant("state_of_before", "a model is committed with the optimizer state of the round before"),
     mutant("watch_gap", "the controllers miss a change"),
+    mutant("replaced_version_read", "a range at an older revision returns a version that this revision replaced"),
+    mutant("last_compare_decides", "only the last comparison of a transaction counts"),
+    mutant("kv_renewal_forgotten", "the leader confirms the renewal of a lease of keys, but keeps the old end"),
+    mutant("kv_watch_skips_rest", "a watch skips the changes that didn't fit into an answer"),
 ];
 
 /// Runs seeds from `first` on until one shows the bug, at most `seeds_max`.

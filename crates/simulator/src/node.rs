@@ -209,6 +209,8 @@ impl ReplicaMachine {
             timeout_seed: self.rng.next(),
             apply_lag_max: 1_000,
             log_tail_entries: plan.log_tail_entries,
+            // So followers need snapshots even after short cuts.
+            away_election_timeouts: 1,
             flush_after_entries: plan.flush_after_entries,
             snapshot_interval_ms: plan.snapshot_interval_ms,
             snapshot_threshold_entries: 32,

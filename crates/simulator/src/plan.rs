@@ -42,6 +42,8 @@ pub struct Plan {
     pub crash: MeanIntervalMs,
     /// Crashes of all replicas at once.
     pub crash_all: MeanIntervalMs,
+    /// By how much the wall clocks move on while all replicas are down, in milliseconds.
+    pub outage_ms: i64,
     /// Share of crashes that happen in the middle of a step.
     pub crash_inside: u64,
     /// Share of the other crashes in which the machine loses power.
@@ -109,6 +111,8 @@ pub struct Plan {
     pub train_jobs: u64,
     /// Share of train jobs with unruly trainers. These sometimes send wrong gradients.
     pub unruly: u64,
+    /// Number of clients that use keys, with transactions, leases and watches.
+    pub kv_clients: u32,
     pub workers: u32,
     /// Number of tasks that a worker runs at a time.
     pub slots: u32,
@@ -204,6 +208,8 @@ impl Plan {
         if plan.change > 0 || plan.lost_disk > 0 {
             plan.train_jobs = 0;
         }
+        // Only some runs have keys, which keeps the mean cost of a seed low.
+        plan.kv_clients = if rng.chance(300) { 2 } else { 0 };
         plan
     }
 
@@ -234,6 +240,7 @@ impl Plan {
             cut_ms: 4_000,
             crash: 0,
             crash_all: 0,
+            outage_ms: 0,
             crash_inside: 0,
             power: 600,
             crash_voters: 0,
@@ -266,6 +273,7 @@ impl Plan {
             elements_max: 12,
             train_jobs: 0,
             unruly: 200,
+            kv_clients: 0,
             workers: u32::try_from(rng.between(1, 3)).unwrap_or(1),
             slots: 2,
             process_ms: 800,

@@ -208,7 +208,9 @@ impl Trainer {
                 self.model = Some((*version, bytes.clone()));
             }
             Some(Response::Upload(Ok(ack))) => self.handle_ack(now_ms, ack, checks),
-            Some(Response::Command(_) | Response::Read(_) | Response::Heartbeat(_) | Response::Poll(_)) => {}
+            Some(
+                Response::Command(_) | Response::Read(_) | Response::Heartbeat(_) | Response::Poll(_) | Response::Kv(_),
+            ) => {}
             Some(failed @ (Response::NextShards(_) | Response::Model(_) | Response::Upload(_))) => {
                 self.failed(now_ms, failed.error(), checks);
             }

@@ -21,7 +21,7 @@ struct TestCase {
     add_faults: fn(&mut Plan, &mut Rng),
 }
 
-const CASES: [TestCase; 13] = [
+const CASES: [TestCase; 17] = [
     TestCase {
         holds: "a replica that voted and lost power does not vote again",
         mutant: "vote_not_kept",
@@ -138,7 +138,36 @@ const CASES: [TestCase; 13] = [
         nodes: 3,
         add_faults: training,
     },
+    TestCase {
+        holds: "a range at an older revision returns the keys of that revision",
+        mutant: "replaced_version_read",
+        nodes: 3,
+        add_faults: keys,
+    },
+    TestCase {
+        holds: "a transaction succeeds only if all its comparisons hold",
+        mutant: "last_compare_decides",
+        nodes: 3,
+        add_faults: keys,
+    },
+    TestCase {
+        holds: "a lease of keys lasts as long as the leader confirmed",
+        mutant: "kv_renewal_forgotten",
+        nodes: 3,
+        add_faults: keys,
+    },
+    TestCase {
+        holds: "a watch gets each change once and in order",
+        mutant: "kv_watch_skips_rest",
+        nodes: 3,
+        add_faults: keys,
+    },
 ];
+
+fn keys(plan: &mut Plan, _: &mut Rng) {
+    (plan.kv_clients, plan.clients, plan.faults_ms) = (4, 1, 20_000);
+    (plan.crash, plan.transfer) = (6_000, 6_000);
+}
 
 fn training(plan: &mut Plan, rng: &mut Rng) {
     plan.focus_on(Focus::Training, rng);

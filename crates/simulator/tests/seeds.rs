@@ -44,7 +44,9 @@ const PAST_FAILURES: [u64; 2] = [
 #[test]
 fn seeds_that_once_failed_succeed() {
     for seed in PAST_FAILURES {
-        let report = run(Options { seed, nodes: nodes_of(seed), tasks: 0, sink: None });
+        // These runs had no clients of keys.
+        let plan = Plan { kv_clients: 0, ..Plan::draw(&mut Rng::new(seed).split()) };
+        let report = run_plan(Options { seed, nodes: nodes_of(seed), tasks: 0, sink: None }, plan);
         assert_eq!(report.violations, Vec::<String>::new(), "seed {seed}");
     }
 }
@@ -109,6 +111,51 @@ fn train_jobs_give_the_same_models_with_and_without_faults() {
         assert!(counts.get(what).is_some_and(|count| *count > 0), "no {what}: {counts:?}");
     }
     assert!(counts["gradient accepted"] > 100, "{counts:?}");
+}
+
+#[test]
+fn keys_leases_and_watches_survive_faults() {
+    let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
+    for seed in 1..=8 {
+        let mut plan = Plan::without_faults(&mut Rng::new(seed));
+        (plan.kv_clients, plan.clients) = (5, 1);
+        (plan.crash, plan.transfer, plan.pause, plan.stall) = (6_000, 4_000, 10_000, 6_000);
+        (plan.partition, plan.cut_ms, plan.loss, plan.duplicates) = (6_000, 2_000, 20, 50);
+        (plan.clock_jump, plan.drift_ppm) = (5_000, 20_000);
+        let report = run_plan(Options { seed, nodes: 3, tasks: 0, sink: None }, plan);
+        assert_eq!(report.violations, Vec::<String>::new(), "seed {seed}\n{}", report.tail);
+        report.counts.iter().for_each(|(what, count)| *counts.entry(*what).or_default() += count);
+    }
+    println!("{counts:?}");
+    let happened = [
+        "kv txn succeeded",
+        "kv txn failed",
+        "kv txn without its lease",
+        "kv range",
+        "kv range compacted",
+        "kv lease renewed",
+        "kv lease expired",
+        "kv lease revoked",
+        "kv sweep",
+        "kv watch answered",
+        "kv watch compacted",
+    ];
+    for what in happened {
+        assert!(counts.contains_key(what), "no {what}: {counts:?}");
+    }
+}
+
+#[test]
+fn cluster_time_is_right_after_all_replicas_were_down() {
+    let mut outages = 0;
+    for seed in 1..=4 {
+        let mut plan = Plan::without_faults(&mut Rng::new(seed));
+        (plan.crash_all, plan.outage_ms) = (5_000, 3_600_000);
+        let report = run_plan(Options { seed, nodes: 3, tasks: 0, sink: None }, plan);
+        assert_eq!(report.violations, Vec::<String>::new(), "seed {seed}\n{}", report.tail);
+        outages += report.counts.get("outage").copied().unwrap_or(0);
+    }
+    assert!(outages > 0);
 }
 
 fn trace(seed: u64) -> (u64, String) {

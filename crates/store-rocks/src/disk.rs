@@ -1,11 +1,12 @@
 //! Implements the store's `Disk`: files with the standard library, databases with RocksDB.
 
 use std::fs::{self, File, OpenOptions};
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use rocksdb::{Cache, ReadOptions, DB};
+use rustix::io::Errno;
 use uuid::Uuid;
 
 use raftgrid_store::disk::DirEntry;
@@ -96,7 +97,16 @@ fn list(path: &Path) -> io::Result<Vec<DirEntry>> {
 
 fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
     let out = OpenOptions::new().write(true).create(true).truncate(true).open(path)?;
-    rustix::fs::fallocate(&out, rustix::fs::FallocateFlags::empty(), 0, bytes)?;
+    finish_allocation(&out, bytes, rustix::fs::fallocate(&out, rustix::fs::FallocateFlags::empty(), 0, bytes))
+}
+
+/// `allocated` is the result of `fallocate`.
+fn finish_allocation(mut out: &fs::File, bytes: u64, allocated: Result<(), Errno>) -> io::Result<()> {
+    match allocated {
+        // Some network file systems have no such call.
+        Err(Errno::OPNOTSUPP | Errno::NOSYS) => io::copy(&mut io::repeat(0).take(bytes), &mut out).map(drop)?,
+        other => other?,
+    }
     out.sync_all()
 }
 
@@ -191,5 +201,20 @@ impl Disk for RocksDisk {
             rows.next();
         }
         rows.status().map_err(rocks("verify", path))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn space_is_allocated_on_a_file_system_without_fallocate() {
+        for (errno, expected) in [(Errno::OPNOTSUPP, Some(10_000)), (Errno::NOSYS, Some(10_000)), (Errno::NOSPC, None)]
+        {
+            let out = tempfile::tempfile().expect("a file can be made");
+            let allocated = finish_allocation(&out, 10_000, Err(errno));
+            assert_eq!(allocated.ok().map(|()| out.metadata().expect("it is open").len()), expected, "{errno}");
+        }
     }
 }

@@ -10,6 +10,10 @@ pub const STATE_WRITE_BUFFER_BYTES: usize = 16 << 20;
 /// Most memtables of the tables, including the active one. RocksDB delays a requested flush until
 /// one more full memtable would be within the limit. With three, one can be on its way to the disk.
 pub const STATE_WRITE_BUFFERS_MAX: i32 = 3;
+/// Number of level-0 files of the tables that are compacted together. With random keys, this
+/// rewrites the whole next level, so more files mean less work per row. But a lookup asks the
+/// filter of each file.
+pub const STATE_LEVEL0_FILES_COMPACTED: i32 = 8;
 /// Number of level-0 files of the tables from which RocksDB slows down writers. RocksDB also delays
 /// every requested flush, and so every snapshot, until one more file would be below this number.
 /// Compacting level 0 after a bulk load takes tens of seconds, and new files pile up until it ends:
@@ -18,6 +22,8 @@ pub const STATE_WRITE_BUFFERS_MAX: i32 = 3;
 pub const STATE_LEVEL0_FILES_SLOWDOWN: i32 = 192;
 /// Number of level-0 files of the tables from which writers wait.
 pub const STATE_LEVEL0_FILES_MAX: i32 = 224;
+/// Share of deletions from which a file of the tables is compacted at once.
+pub const STATE_DELETIONS_SHARE: f64 = 0.5;
 /// Size of the block cache that both databases share.
 pub const BLOCK_CACHE_BYTES: usize = 24 << 20;
 /// Size of the block cache for verifying a state. It holds the index and filter of the current
@@ -35,8 +41,13 @@ pub const BYTES_PER_SYNC: u64 = 1 << 20;
 pub const EVENT_LOG_BYTES_MAX: usize = 1 << 20;
 /// Number of event log files to keep.
 pub const EVENT_LOGS_KEPT: usize = 2;
+/// Size from which RocksDB rewrites its list of files. The list grows with each flush, by default
+/// to 1 GiB, and each snapshot copies it.
+pub const MANIFEST_BYTES_MAX: usize = 512 << 10;
 /// Bits per key in the filters of table files.
 pub const FILTER_BITS_PER_KEY: f64 = 10.0;
+/// Size of the filter of a memtable, as a share of the memtable.
+pub const MEMTABLE_FILTER_SHARE: f64 = 0.01;
 
 const _: () = assert!(LOG_WRITE_BUFFER_BYTES * LOG_WRITE_BUFFERS_MAX as usize <= 32 << 20);
 const _: () = assert!(STATE_WRITE_BUFFER_BYTES * STATE_WRITE_BUFFERS_MAX as usize <= 48 << 20);

@@ -1,11 +1,14 @@
 //! Options of the two databases, with the reason for each.
 
-use rocksdb::{BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, InfoLogger, LogLevel, Options};
+use rocksdb::{
+    BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, InfoLogger, LogLevel, Options,
+};
 
 use crate::limits::{
     BACKGROUND_JOBS_MAX, BYTES_PER_SYNC, EVENT_LOGS_KEPT, EVENT_LOG_BYTES_MAX, FILTER_BITS_PER_KEY,
-    LOG_WRITE_BUFFERS_MAX, LOG_WRITE_BUFFER_BYTES, STATE_LEVEL0_FILES_MAX, STATE_LEVEL0_FILES_SLOWDOWN,
-    STATE_WRITE_BUFFERS_MAX, STATE_WRITE_BUFFER_BYTES, TABLE_FILE_BYTES,
+    LOG_WRITE_BUFFERS_MAX, LOG_WRITE_BUFFER_BYTES, MANIFEST_BYTES_MAX, MEMTABLE_FILTER_SHARE, STATE_DELETIONS_SHARE,
+    STATE_LEVEL0_FILES_COMPACTED, STATE_LEVEL0_FILES_MAX, STATE_LEVEL0_FILES_SLOWDOWN, STATE_WRITE_BUFFERS_MAX,
+    STATE_WRITE_BUFFER_BYTES, TABLE_FILE_BYTES,
 };
 
 fn common(cache: &Cache, filter: bool) -> Options {
@@ -19,6 +22,7 @@ fn common(cache: &Cache, filter: bool) -> Options {
     options.set_enable_write_thread_adaptive_yield(false);
     options.set_bytes_per_sync(BYTES_PER_SYNC);
     options.set_target_file_size_base(TABLE_FILE_BYTES);
+    options.set_max_manifest_file_size(MANIFEST_BYTES_MAX);
     // Keep the files open: a state directory is removed while views of it still read.
     options.set_max_open_files(-1);
     options.set_max_file_opening_threads(1);
@@ -37,6 +41,9 @@ fn common(cache: &Cache, filter: bool) -> Options {
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
     if filter {
         blocks.set_bloom_filter(FILTER_BITS_PER_KEY, false);
+        // If the filters of a large state exceed the cache, a read loads a small part of one, not all of it.
+        blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+        blocks.set_partition_filters(true);
     }
     options.set_block_based_table_factory(&blocks);
     options
@@ -72,6 +79,12 @@ pub(crate) fn state(cache: &Cache) -> Options {
     options.set_atomic_flush(true);
     options.set_write_buffer_size(STATE_WRITE_BUFFER_BYTES);
     options.set_max_write_buffer_number(STATE_WRITE_BUFFERS_MAX);
+    // Most writes first look for a row that doesn't exist. A filter saves the search in the memtables.
+    options.set_memtable_whole_key_filtering(true);
+    options.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_SHARE);
+    // Deletions are small, so they would not fill a level and free their space for a long time.
+    options.add_compact_on_deletion_collector_factory(0, 0, STATE_DELETIONS_SHARE);
+    options.set_level_zero_file_num_compaction_trigger(STATE_LEVEL0_FILES_COMPACTED);
     options.set_level_zero_slowdown_writes_trigger(STATE_LEVEL0_FILES_SLOWDOWN);
     options.set_level_zero_stop_writes_trigger(STATE_LEVEL0_FILES_MAX);
     options.set_compression_type(DBCompressionType::Lz4);

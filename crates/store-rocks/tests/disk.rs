@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use raftgrid_store::disk::{Batch, DbRead, Direction, LogDb, StateDb};
 use raftgrid_store::{Disk, DiskErrorKind};
@@ -114,4 +115,27 @@ fn files_are_written_in_place_and_ballast_really_occupies_its_bytes() {
     assert!(metadata.len() == 1 << 20 && metadata.blocks() * 512 >= 1 << 20);
     assert!(disk.free_bytes(dir.path()).unwrap() > 0);
     assert_ne!(disk.nonce(), disk.nonce());
+}
+
+#[test]
+fn flushed_deletions_free_their_space_without_further_writes() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), RocksDisk::new());
+    let db = disk.open_state(dir.path()).unwrap();
+    let bytes = || -> u64 {
+        disk.list(dir.path()).unwrap().iter().filter(|file| file.name.ends_with(".sst")).map(|file| file.bytes).sum()
+    };
+    let mut deletions = Batch::default();
+    for key in (0..1_000_u32).map(u32::to_be_bytes) {
+        db.write(&put(&key, &[7; 1_000])).unwrap();
+        deletions.delete(key);
+    }
+    db.flush(true).unwrap();
+    let before = bytes();
+    db.write(&deletions).unwrap();
+    db.flush(true).unwrap();
+    let began = Instant::now();
+    while bytes() >= before / 2 {
+        assert!(began.elapsed() < Duration::from_secs(300), "the files were never compacted");
+        std::thread::sleep(Duration::from_millis(10));
+    }
 }

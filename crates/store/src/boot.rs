@@ -14,6 +14,7 @@ use std::path::Path;
 
 use raftgrid_base::mutant;
 use raftgrid_driver::{ConfState, DurableWatermark, HardState, InitialState, NodeId, SnapshotMeta};
+use uuid::Uuid;
 
 use crate::codec::normalised;
 use crate::disk::{Disk, DiskError, DiskErrorKind, LogDb};
@@ -118,6 +119,14 @@ pub struct Booted<D: Disk> {
     pub report: BootReport,
 }
 
+impl<D: Disk> Booted<D> {
+    /// Whether the replica's id belongs to another directory (`PeerStores::set_own`).
+    pub(crate) fn is_superseded(&self) -> bool {
+        let known = self.peer_stores.store_of(self.identity.node_id);
+        known.is_some_and(|known| known != *self.identity.store_uuid.as_bytes())
+    }
+}
+
 /// Opens data directories.
 pub struct Store;
 
@@ -125,10 +134,36 @@ impl Store {
     /// Opens `dir`, or creates it. Returns `Busy` if another process has it open. After an error,
     /// no data is lost and nothing stays open.
     pub fn open<D: Disk>(disk: D, dir: &Path, mode: BootMode) -> Result<Booted<D>, StoreError> {
+        Self::boot(disk, dir, mode, |_| Ok(()))
+    }
+
+    /// Like `open`, for a replica that talks to others. Fails if the directory was superseded. Before a
+    /// bootstrap member creates a new cluster, this calls `may_create` with the id of its directory, if
+    /// it has one. If that returns a reason against it, nothing is created, and the next start asks
+    /// again.
+    pub fn open_with<D: Disk>(
+        disk: D,
+        dir: &Path,
+        mode: BootMode,
+        may_create: impl FnOnce(Option<Uuid>) -> Result<(), String>,
+    ) -> Result<Booted<D>, StoreError> {
+        let booted = Self::boot(disk, dir, mode, may_create)?;
+        if booted.is_superseded() {
+            return Err(StoreError::Superseded { dir: dir.display().to_string(), node: booted.identity.node_id });
+        }
+        Ok(booted)
+    }
+
+    fn boot<D: Disk>(
+        disk: D,
+        dir: &Path,
+        mode: BootMode,
+        may_create: impl FnOnce(Option<Uuid>) -> Result<(), String>,
+    ) -> Result<Booted<D>, StoreError> {
         let initial_conf = mode.initial_conf()?;
         let layout = Layout::new(dir);
         let boot = Boot { disk, layout, mode };
-        boot.run(initial_conf)
+        boot.run(initial_conf, may_create)
     }
 
     /// Returns the identity of a directory, or `None` if it has none yet. Tools use it, and a start
@@ -162,7 +197,11 @@ impl<D: Disk> Boot<D> {
         }
     }
 
-    fn run(self, initial_conf: Option<ConfState>) -> Result<Booted<D>, StoreError> {
+    fn run(
+        self,
+        initial_conf: Option<ConfState>,
+        may_create: impl FnOnce(Option<Uuid>) -> Result<(), String>,
+    ) -> Result<Booted<D>, StoreError> {
         let (disk, layout) = (&self.disk, &self.layout);
         let (cluster_id, node_id) = (self.mode.cluster_id(), self.mode.node_id());
         if let Some(identity) = identity::read(disk, layout)? {
@@ -172,7 +211,13 @@ impl<D: Disk> Boot<D> {
         let db = disk.open_log(&layout.log()).map_err(|error| self.log_error(error))?;
         // From here on, the lock of the log database keeps other processes out.
         let base = log::read_base(&db).map_err(|error| self.log_error(error))?.map_err(|cause| self.lost(cause))?;
-        let identity = match identity::read(disk, layout)? {
+        let found = identity::read(disk, layout)?;
+        if base.is_none() && matches!(self.mode, BootMode::Bootstrap { .. }) {
+            // Ask before the identity is written: after a refusal, the directory can be used to join.
+            may_create(found.as_ref().map(|identity| identity.store_uuid))
+                .map_err(|cause| StoreError::ClusterExists { dir: layout.show(), cause })?;
+        }
+        let identity = match found {
             Some(identity) => {
                 identity::check(&identity, layout, cluster_id, node_id)?;
                 identity
@@ -197,7 +242,9 @@ impl<D: Disk> Boot<D> {
         if disk.list(&layout.entry(&base.state_dir))?.is_empty() {
             return Err(self.damaged(format!("the state directory {} is gone", base.state_dir)));
         }
-        let window = log::load(&db, base).map_err(|error| self.log_error(error))?.map_err(|cause| self.lost(cause))?;
+        let window = log::load(&db, base, watermark.last_index)
+            .map_err(|error| self.log_error(error))?
+            .map_err(|cause| self.lost(cause))?;
         let tables = self.open_tables(&window, snapshot_store.clone())?;
         self.check_watermark(&window, &watermark)?;
         let watermark = self.renew_watermark(&db, &window, watermark)?;

@@ -1,10 +1,11 @@
 //! The state directory in use. The apply thread, the readers and the snapshot thread share it.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
+use raftgrid_driver::{Index, Term};
 
-use crate::disk::Disk;
+use crate::disk::{Disk, StateDb};
 use crate::layout::Layout;
 use crate::snapshot_store::SnapshotStore;
 
@@ -13,12 +14,19 @@ struct StateDir<D: Disk> {
     name: String,
 }
 
+/// A view that all reads between two commits share.
+pub(crate) struct SharedView<D: Disk> {
+    pub(crate) rows: <D::State as StateDb>::View,
+    pub(crate) applied: OnceLock<(Index, Term)>,
+}
+
 /// The state directory in use, and where it is. A restored snapshot replaces it.
 pub(crate) struct CurrentState<D: Disk> {
     pub(crate) disk: D,
     pub(crate) layout: Layout,
     pub(crate) snapshot_store: SnapshotStore<D>,
     dir: RwLock<StateDir<D>>,
+    view: Mutex<Option<Arc<SharedView<D>>>>,
 }
 
 impl<D: Disk> CurrentState<D> {
@@ -29,7 +37,7 @@ impl<D: Disk> CurrentState<D> {
         db: Arc<D::State>,
         name: String,
     ) -> Self {
-        Self { disk, layout, snapshot_store, dir: RwLock::new(StateDir { db, name }) }
+        Self { disk, layout, snapshot_store, dir: RwLock::new(StateDir { db, name }), view: Mutex::default() }
     }
 
     pub(crate) fn db(&self) -> Arc<D::State> {
@@ -42,5 +50,16 @@ impl<D: Disk> CurrentState<D> {
 
     pub(crate) fn replace(&self, db: Arc<D::State>, name: String) {
         *self.dir.write() = StateDir { db, name };
+        self.forget_view();
+    }
+
+    pub(crate) fn view(&self) -> Arc<SharedView<D>> {
+        let new = || Arc::new(SharedView { rows: self.db().view(), applied: OnceLock::new() });
+        Arc::clone(self.view.lock().get_or_insert_with(new))
+    }
+
+    /// Call this after each write, before the write is acknowledged.
+    pub(crate) fn forget_view(&self) {
+        self.view.lock().take();
     }
 }

@@ -1,9 +1,10 @@
 //! Watches the free disk space. A failed write ends the process, so the replica must stop writing
 //! before the disk is full.
 //!
-//! The caller checks the space every second. Below the low-water mark, it refuses writes. It may
-//! then delete the ballast file, to make space for truncation, flushes and deletions. The replica
-//! decides what to refuse and which replica should lead instead.
+//! The caller checks the space before the start and every second. Below the low-water mark, it
+//! refuses writes. If the disk is full nevertheless, the check deletes the ballast file, to make
+//! space for the start, truncation, flushes and deletions. The replica decides what to refuse and
+//! which replica should lead instead.
 
 use std::path::Path;
 
@@ -40,8 +41,17 @@ impl<D: Disk> DiskSpaceMonitor<D> {
         Self { disk, layout: Layout::new(dir), low_water_bytes, ballast_bytes }
     }
 
-    /// Returns the current disk space.
+    /// Returns the current disk space. If the disk is full, deletes the ballast file first.
     pub fn check(&self) -> Result<DiskSpace, StoreError> {
+        let space = self.measure()?;
+        if space.free_bytes >= self.ballast_bytes / 4 {
+            return Ok(space);
+        }
+        self.disk.remove_file(&self.layout.ballast())?;
+        self.measure()
+    }
+
+    fn measure(&self) -> Result<DiskSpace, StoreError> {
         let free_bytes = self.disk.free_bytes(&self.layout.root)?;
         Ok(DiskSpace { free_bytes, low: free_bytes < self.low_water_bytes })
     }
@@ -54,15 +64,10 @@ impl<D: Disk> DiskSpaceMonitor<D> {
         if bytes.is_some_and(|entry| entry.bytes >= self.ballast_bytes) {
             return Ok(true);
         }
-        if self.check()?.free_bytes < self.low_water_bytes.saturating_add(self.ballast_bytes) {
+        if self.measure()?.free_bytes < self.low_water_bytes.saturating_add(self.ballast_bytes) {
             return Ok(false);
         }
         self.disk.allocate(&path, self.ballast_bytes)?;
         Ok(true)
-    }
-
-    /// Deletes the ballast file, to make space for truncation, flushes and deletions.
-    pub fn release_ballast(&self) -> Result<(), StoreError> {
-        Ok(self.disk.remove_file(&self.layout.ballast())?)
     }
 }

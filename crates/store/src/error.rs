@@ -68,6 +68,20 @@ pub enum StoreError {
          start it with --join again, or remove the directory"
     )]
     JoinerAsBootstrapMember { dir: String },
+    /// The cluster exists already, so a bootstrap member must not create it again.
+    #[error("failed to create a cluster in {dir}: {cause}")]
+    ClusterExists {
+        dir: String,
+        /// Who knows the cluster, and what to do.
+        cause: String,
+    },
+    /// The directory was created while the cluster existed elsewhere.
+    #[error(
+        "failed to open {dir}: replica {node} has another data directory, and this one was created later, when that \
+         one was missing; start with the first one, or join as a new replica with a new --node-id, or keep this one as a \
+         new cluster with `gridctl cluster recover`"
+    )]
+    Superseded { dir: String, node: NodeId },
     /// The node id, the cluster id or the list of bootstrap members is invalid.
     #[error("failed to create a cluster: {cause}; correct the node id and the list of bootstrap members")]
     BootstrapMembers { cause: String },

@@ -81,6 +81,22 @@ impl<D: Disk> PeerStores<D> {
         }
     }
 
+    /// Returns the store of `node`, if it is known.
+    pub fn store_of(&self, node: NodeId) -> Option<[u8; 16]> {
+        self.stores.lock().get(&node).map(|store| store.into_bytes())
+    }
+
+    /// Records durably to which store the id of this replica, `own`, belongs. If it is another one,
+    /// this directory is superseded, and can only be recovered.
+    pub fn set_own(&self, own: NodeId, store_uuid: [u8; 16]) -> Result<(), StoreError> {
+        let _writing = self.writing.lock();
+        let mut next = self.stores.lock().clone();
+        next.insert(own, Uuid::from_bytes(store_uuid));
+        self.write(&next)?;
+        self.stores.lock().insert(own, Uuid::from_bytes(store_uuid));
+        Ok(())
+    }
+
     /// Returns whether `store_uuid` belongs to `node`. An unknown node is recorded first. If the
     /// result is `Known`, it survives a power cut.
     pub fn meet(&self, node: NodeId, store_uuid: [u8; 16]) -> Result<PeerStoreStatus, StoreError> {

@@ -95,7 +95,8 @@ pub fn recover<D: Disk>(disk: D, dir: &Path, recovery: Recovery) -> Result<Recov
     replay(&booted, &mut draft, last)?;
     let other_members = other_members(&draft, &tail.nodes, recovery.node_id)?;
     let only_member = conf == conf_with_voters(&[recovery.node_id]) && tail.changes_dropped == 0;
-    if only_member && other_members.is_empty() {
+    let (superseded, store_uuid) = (booted.is_superseded(), identity.store_uuid.into_bytes());
+    if only_member && other_members.is_empty() && !superseded {
         return Err(refused("this replica is the only member already; start it as usual"));
     }
     let index =
@@ -133,6 +134,10 @@ pub fn recover<D: Disk>(disk: D, dir: &Path, recovery: Recovery) -> Result<Recov
         draft,
         SnapshotMeta { index: base.0, term: base.1, conf: conf_with_voters(&[recovery.node_id]) },
     )?;
+    if superseded {
+        // The replica with the other directory belongs to the old cluster.
+        booted.peer_stores.set_own(recovery.node_id, store_uuid)?;
+    }
     Ok(done)
 }
 

@@ -145,6 +145,8 @@ impl<D: Disk> SnapshotStore<D> {
         for name in obsolete {
             disk.remove_dir(&layout.snapshot(&name))?;
         }
+        // Raft may have ignored a received snapshot. If this fails, the next snapshot tries again.
+        let _ = self.drop_stale_states();
         Ok(snapshot)
     }
 
@@ -230,16 +232,6 @@ impl<D: Disk> SnapshotStore<D> {
     pub fn stage(&self, index: Index, term: Term) -> Result<Staging<D>, StoreError> {
         self.drop_stale_states()?;
         Staging::begin(self.inner.disk.clone(), self.inner.layout.clone(), index, term)
-    }
-
-    /// Removes a received snapshot that will not be installed. The caller must not have passed it
-    /// to raft.
-    pub fn discard(&self, snapshot: &Snapshot) -> Result<(), StoreError> {
-        let Inner { disk, layout, .. } = &*self.inner;
-        if parse_state(&snapshot.name).is_some() && self.inner.state.lock().current != snapshot.name {
-            disk.remove_dir(&layout.entry(&snapshot.name))?;
-        }
-        Ok(())
     }
 
     pub(crate) fn note_applied(&self, applied: Index, current: &str) {

@@ -91,7 +91,10 @@ impl<D: Disk> StateTables<D> {
             self.db.write(&std::mem::take(&mut batch))?;
         }
         put_applied(&mut batch, applied, conf);
+        // A database must keep the old rows for a view, so drop it before the write, too.
+        self.current.forget_view();
         self.db.write(&batch)?;
+        self.current.forget_view();
         self.applied_state.applied = applied;
         if let Some(conf) = conf {
             self.applied_state.conf = Some(normalised(conf));
@@ -121,7 +124,7 @@ impl<D: Disk> StateTables<D> {
 
     /// Returns a consistent view of the current state, for any thread. This is cheap.
     pub fn view(&self) -> TablesView<D> {
-        TablesView::new(&self.db)
+        TablesView::new(&self.current)
     }
 
     /// Returns a handle for other threads. After a `restore`, it reads the new state.
@@ -177,8 +180,11 @@ impl<D: Disk> StateTables<D> {
         self.unflushed_bytes = 0;
         self.unflushed_changes = 0;
         snapshot_store.note_applied(meta.index, &snapshot.name);
-        disk.remove_dir(&layout.entry(&old))?;
-        snapshot_store.drop_stale_states()
+        // If this fails, the next boot removes the directories. A compaction for an old view may
+        // still create files in one.
+        let _ = disk.remove_dir(&layout.entry(&old));
+        let _ = snapshot_store.drop_stale_states();
+        Ok(())
     }
 }
 

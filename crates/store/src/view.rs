@@ -7,12 +7,10 @@ use raftgrid_driver::{Index, Term};
 use raftgrid_manifest::{Rows, RowsError, Table};
 
 use crate::applied_state::{read_applied, read_flushed};
-use crate::current_state::CurrentState;
-use crate::disk::{Direction, Disk, StateDb};
+use crate::current_state::{CurrentState, SharedView};
+use crate::disk::{Direction, Disk};
 use crate::error::StoreError;
 use crate::rows::{get_row, rows_error, scan_rows};
-
-type ViewOf<D> = <<D as Disk>::State as StateDb>::View;
 
 /// The tables for threads that do not write them. Clones are handles to the same tables.
 pub struct TablesReader<D: Disk> {
@@ -32,7 +30,7 @@ impl<D: Disk> TablesReader<D> {
 
     /// Returns a consistent view of the current state. This is cheap.
     pub fn view(&self) -> TablesView<D> {
-        TablesView::new(&self.current.db())
+        TablesView::new(&self.current)
     }
 
     /// Returns the highest index that would survive a power cut now.
@@ -44,7 +42,7 @@ impl<D: Disk> TablesReader<D> {
 /// The tables at one point in time. A view contains complete commits only. Drop it soon: as long as
 /// it exists, the disk keeps old versions of rows.
 pub struct TablesView<D: Disk> {
-    inner: Arc<ViewOf<D>>,
+    inner: Arc<SharedView<D>>,
 }
 
 impl<D: Disk> Clone for TablesView<D> {
@@ -54,20 +52,24 @@ impl<D: Disk> Clone for TablesView<D> {
 }
 
 impl<D: Disk> TablesView<D> {
-    pub(crate) fn new(db: &Arc<D::State>) -> Self {
-        Self { inner: Arc::new(db.view()) }
+    pub(crate) fn new(current: &CurrentState<D>) -> Self {
+        Self { inner: current.view() }
     }
 
     /// Returns the applied index and term of this view.
     pub fn applied(&self) -> Result<(Index, Term), RowsError> {
-        let applied = read_applied(&*self.inner).map_err(rows_error)?;
-        applied.ok_or_else(|| RowsError("the applied position is invalid".into()))
+        if let Some(applied) = self.inner.applied.get() {
+            return Ok(*applied);
+        }
+        let applied = read_applied(&self.inner.rows).map_err(rows_error)?;
+        let applied = applied.ok_or_else(|| RowsError("the applied position is invalid".into()))?;
+        Ok(*self.inner.applied.get_or_init(|| applied))
     }
 }
 
 impl<D: Disk> Rows for TablesView<D> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
-        get_row(&*self.inner, table, key)
+        get_row(&self.inner.rows, table, key)
     }
 
     fn scan(
@@ -77,7 +79,7 @@ impl<D: Disk> Rows for TablesView<D> {
         to: &[u8],
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), RowsError> {
-        scan_rows(&*self.inner, table, (from, to), Direction::Up, visit)
+        scan_rows(&self.inner.rows, table, (from, to), Direction::Up, visit)
     }
 
     fn scan_back(
@@ -87,6 +89,6 @@ impl<D: Disk> Rows for TablesView<D> {
         to: &[u8],
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), RowsError> {
-        scan_rows(&*self.inner, table, (from, to), Direction::Down, visit)
+        scan_rows(&self.inner.rows, table, (from, to), Direction::Down, visit)
     }
 }

@@ -1,33 +1,52 @@
 //! Runs each call of a Python process on its own thread, because it may wait for the control plane
 //! or a disk, and a gRPC completion thread must not.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::limits::CALLS_MAX;
+use parking_lot::Mutex;
+use raftgrid_worker::LeaseId;
 
-/// Starts the threads and limits their number.
+use crate::limits::CALLS_PER_TASK_MAX;
+
+/// Starts the threads and limits their number for each attempt, so that none can take those of
+/// another.
 #[derive(Clone, Default)]
 pub(crate) struct Calls {
-    running: Arc<AtomicUsize>,
+    /// Running calls. `None`: those of unknown callers.
+    running: Arc<Mutex<BTreeMap<Option<LeaseId>, usize>>>,
 }
 
-struct Guard(Arc<AtomicUsize>);
+struct Guard {
+    calls: Calls,
+    caller: Option<LeaseId>,
+}
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::SeqCst);
+        let mut running = self.calls.running.lock();
+        let left = running.get(&self.caller).map_or(0, |count| count - 1);
+        if left == 0 {
+            running.remove(&self.caller);
+        } else {
+            running.insert(self.caller.clone(), left);
+        }
     }
 }
 
 impl Calls {
-    /// Runs `body` on its own thread. Returns false if there are too many calls, or if no thread
+    /// Runs `body` on its own thread. Returns false if `caller` has too many calls, or if no thread
     /// can be started. `body` is then dropped, which ends its call.
-    pub(crate) fn spawn(&self, body: impl FnOnce() + Send + 'static) -> bool {
-        let guard = Guard(self.running.clone());
-        if self.running.fetch_add(1, Ordering::SeqCst) >= CALLS_MAX {
-            return false;
+    pub(crate) fn spawn(&self, caller: Option<LeaseId>, body: impl FnOnce() + Send + 'static) -> bool {
+        {
+            let mut running = self.running.lock();
+            let count = running.entry(caller.clone()).or_default();
+            if *count >= CALLS_PER_TASK_MAX {
+                return false;
+            }
+            *count += 1;
         }
+        let guard = Guard { calls: self.clone(), caller };
         let thread = std::thread::Builder::new().name("agent-call".to_owned());
         thread
             .spawn(move || {
@@ -35,5 +54,35 @@ impl Calls {
                 body();
             })
             .is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::channel;
+
+    use super::*;
+
+    #[test]
+    fn a_task_with_too_many_calls_does_not_stop_others() {
+        let task = |id: &str| Some(LeaseId { task_id: id.to_owned(), epoch: 1 });
+        let (calls, (ended, end)) = (Calls::default(), channel::<()>());
+        let end = Arc::new(Mutex::new(end));
+        for _ in 0..CALLS_PER_TASK_MAX {
+            let end = end.clone();
+            // The call stalls until the test ends.
+            let stalls = move || {
+                let _ = end.lock().recv();
+            };
+            assert!(calls.spawn(task("stalled"), stalls));
+        }
+        assert!(!calls.spawn(task("stalled"), || ()));
+        let (sender, served) = channel();
+        assert!(calls.spawn(task("other"), move || sender.send(()).expect("the test waits")));
+        served.recv().expect("it runs");
+        drop(ended);
+        while !calls.running.lock().is_empty() {
+            std::thread::yield_now();
+        }
     }
 }

@@ -157,7 +157,7 @@ impl ControlPlane for GrpcControlPlane {
     }
 
     fn put_artifact(&self, name: &str, body: &mut dyn ReadSeek) -> Result<String, PlaneError> {
-        let upload = Upload { name: name.to_owned(), kind: "file".to_owned(), ..Upload::default() };
+        let upload = Upload { name: name.to_owned(), kind: "output".to_owned(), versioned: true, keep: 1 };
         let mut response =
             self.transfers.put_artifact(&upload, &mut Body(body), &mut |_, _| {}).map_err(plane_error)?;
         Ok(response.take_artifact_id())

@@ -5,8 +5,10 @@ use std::time::Duration;
 /// Bytes of all gradients and models that are held in memory while they are uploaded. Further ones
 /// go to files.
 pub const SPOOL_MEMORY_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Concurrent calls of Python processes.
-pub const CALLS_MAX: usize = 256;
+/// Concurrent calls of one attempt's processes.
+pub const CALLS_PER_TASK_MAX: usize = 64;
+/// Bytes of acknowledgements in one file. The file before it is kept as well.
+pub const ACKS_BYTES_MAX: u64 = 64 * 1024 * 1024;
 pub const TOKEN_BYTES_MAX: usize = 128;
 /// Bytes of a sealed file's place in the metadata.
 pub const PLACE_BYTES_MAX: usize = 128;

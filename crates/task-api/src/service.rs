@@ -19,7 +19,7 @@ use raftgrid_rpc::methods::*;
 use raftgrid_rpc::serve::{listen, Handlers, ListenError};
 use raftgrid_rpc::status::{invalid, status};
 use raftgrid_worker::models::{CachedModel, Models};
-use raftgrid_worker::{ControlPlane, TaskContext, TaskTable};
+use raftgrid_worker::{ControlPlane, LeaseId, TaskContext, TaskTable};
 use slog::{warn, Logger};
 
 use crate::acks::Acks;
@@ -69,7 +69,7 @@ impl TaskApiServer {
             |cause: std::io::Error| ListenError { address: folder.display().to_string(), cause: cause.to_string() };
         let api = TaskApi {
             parts,
-            acks: Arc::new(Acks::open(&folder.join("acks.jsonl")).map_err(io_error)?),
+            acks: Arc::new(Acks::open(folder).map_err(io_error)?),
             spools: Spools::new(folder.join("spool")).map_err(io_error)?,
             calls: Calls::default(),
         };
@@ -151,7 +151,7 @@ impl TaskApi {
 
     fn next_shards(&self, ctx: RpcContext<'_>, mut request: NextShardsRequest, sink: UnarySink<NextShardsResponse>) {
         let (api, caller) = (self.clone(), self.live_caller(&ctx));
-        self.calls.spawn(move || {
+        self.calls.spawn(lease_of(&caller), move || {
             let answer = caller.and_then(|caller| {
                 request.set_job_id(caller.task.job_id.clone());
                 request.set_task_id(caller.task.task_id.clone());
@@ -177,7 +177,7 @@ impl TaskApi {
 
     fn get_model(&self, ctx: RpcContext<'_>, request: ModelRequest, sink: ServerStreamingSink<ModelChunk>) {
         let (api, caller, opens_files) = (self.clone(), self.live_caller(&ctx), Self::sealed_file(&ctx).is_some());
-        self.calls.spawn(move || {
+        self.calls.spawn(lease_of(&caller), move || {
             let version = request.get_version_given().then_some(request.get_version());
             let model = caller.and_then(|caller| {
                 let parts = &api.parts;
@@ -204,7 +204,7 @@ impl TaskApi {
         write_ack: fn(&Acks, &Chunk, &Ack) -> std::io::Result<()>,
     ) {
         let (api, caller, file) = (self.clone(), self.live_caller(&ctx), Self::sealed_file(&ctx));
-        self.calls.spawn(move || {
+        self.calls.spawn(lease_of(&caller), move || {
             let answer = caller.and_then(|caller| {
                 let mut received = match file {
                     Some(place) => receive_file(&mut stream, &caller.task, &place)?,
@@ -231,6 +231,10 @@ impl TaskApi {
             let _ = block_on(sent);
         });
     }
+}
+
+fn lease_of(caller: &Result<Caller, RpcStatus>) -> Option<LeaseId> {
+    caller.as_ref().ok().map(|caller| caller.task.lease())
 }
 
 fn write_ack(acks: &Acks, head: &GradientChunk, ack: &Ack) -> std::io::Result<()> {

@@ -10,6 +10,7 @@ use futures::{SinkExt, TryStreamExt};
 use grpcio::{CallOption, Client, Environment, MetadataBuilder, RpcStatus, RpcStatusCode, WriteFlags};
 use parking_lot::Mutex;
 use raftgrid_base::hex;
+use raftgrid_proto::limits::RESULT_BYTES_MAX;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::chunk::chunks;
 use raftgrid_rpc::methods::*;
@@ -544,7 +545,8 @@ fn a_task_sets_its_result_and_learns_that_it_must_stop() {
     };
     set(r#"{"accuracy":0.97}"#).expect("taken");
     assert_eq!(status_of(set("{")).code(), RpcStatusCode::INVALID_ARGUMENT);
-    assert_eq!(status_of(set(&format!("\"{}\"", "x".repeat(100_000)))).code(), RpcStatusCode::INVALID_ARGUMENT);
+    let text = |bytes: usize| format!("\"{}\"", "x".repeat(bytes - 2));
+    assert_eq!(status_of(set(&text(RESULT_BYTES_MAX + 1))).code(), RpcStatusCode::INVALID_ARGUMENT);
     assert_eq!(fixture.task.result().as_deref(), Some(r#"{"accuracy":0.97}"#));
     let stop = || fixture.client.unary_call(&SHOULD_STOP.method, &ShouldStopRequest::new(), with_token("secret"));
     assert!(!stop().expect("answered").get_stop());

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
 use futures::{SinkExt, TryStreamExt};
@@ -36,16 +36,22 @@ enum ChannelKind {
     Bulk,
 }
 
-/// The address and the generation of the certificates that a connection was made with.
-type ConnectionKey = (String, u64);
+struct Connection {
+    /// The address, and the generation of the certificates.
+    key: (String, u64),
+    client: Client,
+    since: Instant,
+}
 
 /// Calls other replicas.
 pub struct PeerClients {
     dialer: Dialer,
     identity: Identity,
     book: Arc<AddressBook>,
-    clients: Mutex<BTreeMap<(NodeId, ChannelKind), (ConnectionKey, Client)>>,
+    clients: Mutex<BTreeMap<(NodeId, ChannelKind), Connection>>,
     hedge: Hedge,
+    /// Each proposal without an answer has a clone.
+    open_proposals: Arc<()>,
     metrics: Metrics,
 }
 
@@ -58,6 +64,7 @@ impl PeerClients {
             book,
             clients: Mutex::new(BTreeMap::new()),
             hedge: Hedge::default(),
+            open_proposals: Arc::default(),
             metrics: Metrics::default(),
         }
     }
@@ -74,14 +81,15 @@ impl PeerClients {
         let address = self.book.get(node).ok_or_else(unknown)?;
         let key = (address, self.dialer.generation());
         let known =
-            self.clients.lock().get(&(node, kind)).filter(|(known, _)| *known == key).map(|(_, client)| client.clone());
+            self.clients.lock().get(&(node, kind)).filter(|known| known.key == key).map(|known| known.client.clone());
         let client = known.unwrap_or_else(|| {
             let channel = match kind {
                 ChannelKind::Control => self.dialer.channel(node, &key.0),
                 ChannelKind::Bulk => self.dialer.bulk_channel(node, &key.0),
             };
             let client = Client::new(channel);
-            self.clients.lock().insert((node, kind), (key, client.clone()));
+            let connection = Connection { key, client: client.clone(), since: Instant::now() };
+            self.clients.lock().insert((node, kind), connection);
             client
         });
         Ok(client)
@@ -94,8 +102,12 @@ impl PeerClients {
         if block_on(client.channel().wait_for_connected(limits::CONNECT_TIMEOUT)) {
             return Ok(client);
         }
-        // Connect from scratch next time, without the backoff of this connection.
-        self.clients.lock().remove(&(node, kind));
+        // A distant peer may need more time, so the next call goes on with the same connection. After a
+        // while, connect from scratch.
+        let mut clients = self.clients.lock();
+        if clients.get(&(node, kind)).is_some_and(|known| known.since.elapsed() >= limits::CONNECT_TIME_MAX) {
+            clients.remove(&(node, kind));
+        }
         Err(unavailable("cannot be reached"))
     }
 }
@@ -119,7 +131,7 @@ impl Peers for PeerClients {
         let (mut sender, receiver) =
             client.client_streaming(&PEER_PUT_FRAGMENT.method, option).map_err(|error| from_grpc(error, false))?;
         let mut first = FragmentChunk::new();
-        first.set_hello(self.identity.hello(node));
+        first.set_hello(self.dialer.hello(&self.identity, node));
         first.set_artifact_id(artifact_id);
         first.set_fragment(fragment);
         first.set_total_bytes(data.total_bytes());
@@ -153,7 +165,7 @@ impl Peers for PeerClients {
     ) -> Result<(), CallError> {
         let client = self.connected(node, ChannelKind::Bulk)?;
         let mut request = GetFragmentRequest::new();
-        request.set_hello(self.identity.hello(node));
+        request.set_hello(self.dialer.hello(&self.identity, node));
         request.set_artifact_id(artifact_id);
         request.set_fragment(fragment);
         // The size is unknown before the first chunk, so each chunk has a deadline instead of the
@@ -184,20 +196,31 @@ impl Peers for PeerClients {
     }
 
     fn propose(&self, node: u64, batch: CommandBatch, timeout: Duration, done: Callback<Vec<CommandReply>>) {
+        let open = Arc::clone(&self.open_proposals);
+        if Arc::strong_count(&open) > limits::PROPOSALS_OPEN_MAX {
+            return done(Err(CallError::Exhausted("too many calls are being forwarded".to_owned())));
+        }
         let client = match self.connected(node, ChannelKind::Control) {
             Ok(client) => client,
             Err(error) => return done(Err(error)),
         };
         let mut request = ProposeRequest::new();
-        request.set_hello(self.identity.hello(node));
+        request.set_hello(self.dialer.hello(&self.identity, node));
         request.set_batch(batch);
         let option = CallOption::default().timeout(timeout);
-        // From here on the leader may have recorded the commands, even if this call fails.
-        let answer = ask_now(&client, &PEER_PROPOSE.method, &request, option).map_err(|error| from_grpc(error, true));
-        done(answer.and_then(|mut answer| match answer.error.take() {
-            Some(error) => Err(from_message(error)),
-            None => Ok(answer.take_replies().into_vec()),
-        }));
+        let answer = match ask(&client, &PEER_PROPOSE.method, &request, option) {
+            Ok(answer) => answer,
+            Err(error) => return done(Err(from_grpc(error, false))),
+        };
+        client.spawn(async move {
+            // The leader may have recorded the commands, even if this call fails.
+            let answer = answer.await.map_err(|error| from_grpc(error, true));
+            drop(open);
+            done(answer.and_then(|mut answer| match answer.error.take() {
+                Some(error) => Err(from_message(error)),
+                None => Ok(answer.take_replies().into_vec()),
+            }));
+        });
     }
 
     fn read_index(&self, node: u64, timeout: Duration, done: Callback<u64>) {
@@ -206,7 +229,7 @@ impl Peers for PeerClients {
             Err(error) => return done(Err(error)),
         };
         let mut request = ReadIndexRequest::new();
-        request.set_hello(self.identity.hello(node));
+        request.set_hello(self.dialer.hello(&self.identity, node));
         let option = CallOption::default().timeout(timeout);
         let answer = match ask(&client, &PEER_READ_INDEX.method, &request, option) {
             Ok(answer) => answer,
@@ -223,7 +246,7 @@ impl Peers for PeerClients {
 
     fn forward(&self, node: u64, mut request: ForwardRequest, timeout: Duration) -> Result<ForwardResponse, CallError> {
         let client = self.connected(node, ChannelKind::Control)?;
-        request.set_hello(self.identity.hello(node));
+        request.set_hello(self.dialer.hello(&self.identity, node));
         let option = CallOption::default().timeout(timeout);
         // From here on the peer may have served the call, even if this call fails.
         ask_now(&client, &PEER_FORWARD.method, &request, option).map_err(|error| from_grpc(error, true))

@@ -4,27 +4,46 @@ use std::sync::Arc;
 
 use grpcio::{Channel, Environment};
 use raftgrid_driver::NodeId;
+use raftgrid_proto::v1::PeerHello;
 use raftgrid_rpc::channel::{bulk_channel_to, channel_to, Proof};
 use raftgrid_rpc::tls::Tls;
+
+use crate::handshake::{Identity, KnownStores};
 
 /// Connects to other replicas. Clones share the environment and the certificates.
 #[derive(Clone)]
 pub struct Dialer {
     env: Arc<Environment>,
     tls: Option<Arc<Tls>>,
+    /// `None`: the other replicas aren't told which stores this one knows.
+    stores: Option<Arc<dyn KnownStores>>,
 }
 
 impl From<Arc<Environment>> for Dialer {
     /// Creates a dialer without TLS.
     fn from(env: Arc<Environment>) -> Self {
-        Self { env, tls: None }
+        Self::new(env, None)
     }
 }
 
 impl Dialer {
     /// Creates a dialer that uses mutual TLS if `tls` is given.
     pub fn new(env: Arc<Environment>, tls: Option<Arc<Tls>>) -> Self {
-        Self { env, tls }
+        Self { env, tls, stores: None }
+    }
+
+    /// Tells each replica which store is known for it. A replica that lost its data directory then
+    /// learns it from any other.
+    pub fn with_stores(mut self, stores: Arc<dyn KnownStores>) -> Self {
+        self.stores = Some(stores);
+        self
+    }
+
+    /// Returns the hello with which `identity` begins a stream to `to`.
+    pub(crate) fn hello(&self, identity: &Identity, to: NodeId) -> PeerHello {
+        let mut hello = identity.hello(to);
+        hello.set_to_store_uuid(self.stores.as_ref().map_or_else(Vec::new, |stores| stores.store_of(to)));
+        hello
     }
 
     fn proof(&self, to: NodeId) -> Option<Proof<'_>> {

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use grpcio::{RpcContext, RpcStatus, RpcStatusCode};
 use parking_lot::Mutex;
 use raftgrid_driver::NodeId;
-use raftgrid_proto::v1::PeerHello;
+use raftgrid_proto::v1::{CheckBootstrapResponse, PeerHello};
 use raftgrid_replica::PeerVersions;
 use raftgrid_rpc::status::status;
 use raftgrid_rpc::tls::{proved_names, Tls};
 use raftgrid_telemetry::Counter;
-use slog::{warn, Logger};
+use slog::{error, warn, Logger};
 
 use crate::metrics::Metrics;
 
@@ -31,12 +31,15 @@ pub struct Identity {
     pub client_address: String,
     /// host:port of its Raft port, as other replicas reach it.
     pub raft_address: String,
+    /// Whether `raft_address` was configured for other replicas. Otherwise it is the address on which
+    /// this replica listens, which others may not reach.
+    pub raft_address_configured: bool,
     /// The newest cluster version that it can run.
     pub cluster_version: u64,
 }
 
 impl Identity {
-    /// Returns the hello for a stream to `to`.
+    /// Returns the hello for a stream to `to`. `Dialer::hello` adds the store of `to`.
     pub(crate) fn hello(&self, to: NodeId) -> PeerHello {
         let mut hello = PeerHello::new();
         hello.set_cluster_id(self.cluster_id.clone());
@@ -45,6 +48,7 @@ impl Identity {
         hello.set_store_uuid(self.store_uuid.clone());
         hello.set_client_address(self.client_address.clone());
         hello.set_raft_address(self.raft_address.clone());
+        hello.set_raft_address_configured(self.raft_address_configured);
         hello.set_cluster_version(self.cluster_version);
         hello
     }
@@ -59,7 +63,13 @@ pub trait KnownStores: Send + Sync {
     /// Takes over the store that the replicated state has for `node`, unless one is known. Never
     /// waits.
     fn learn(&self, node: NodeId, store_uuid: &[u8]);
+    /// Returns the store of `node`, or an empty id if it is unknown. Never waits.
+    fn store_of(&self, node: NodeId) -> Vec<u8>;
 }
+
+/// Called with the id of another replica that knows a different store for this one, and with the id
+/// of that store.
+pub type Superseded = Arc<dyn Fn(NodeId, &[u8]) + Send + Sync>;
 
 /// Refusals that are remembered, so that each is logged only once.
 const LOGGED_MAX: usize = 1_024;
@@ -75,12 +85,34 @@ pub(crate) struct HandshakeValidator {
     refused: Counter,
     /// `None`: the caller's cluster version is not checked.
     versions: Option<PeerVersions>,
+    superseded: Option<Superseded>,
+    /// Replicas that came with a different store than before.
+    replaced: ReplacedPeers,
+}
+
+/// The other replicas that lost their data directories, as far as this replica has met them since it
+/// started.
+#[derive(Clone, Debug, Default)]
+pub struct ReplacedPeers(Arc<Mutex<BTreeSet<NodeId>>>);
+
+impl ReplacedPeers {
+    pub fn all(&self) -> Vec<NodeId> {
+        self.0.lock().iter().copied().collect()
+    }
 }
 
 impl HandshakeValidator {
     pub(crate) fn new(identity: Identity, stores: Arc<dyn KnownStores>, logger: Logger) -> Self {
         let refused = Counter::default();
-        Self { identity, stores, tls: None, versions: None, logger, logged: Mutex::default(), refused }
+        let (logged, replaced) = (Mutex::default(), ReplacedPeers::default());
+        Self { identity, stores, tls: None, versions: None, superseded: None, replaced, logger, logged, refused }
+    }
+
+    /// Calls `superseded` when another replica knows a different store for this one, and collects in
+    /// `replaced` the replicas whose stores differ from those known here.
+    pub(crate) fn with_conflicts(mut self, superseded: Option<Superseded>, replaced: ReplacedPeers) -> Self {
+        (self.superseded, self.replaced) = (superseded, replaced);
+        self
     }
 
     /// Requires each caller to have the certificate of the node it claims to be.
@@ -125,6 +157,41 @@ impl HandshakeValidator {
         self.versions.as_ref().map(PeerVersions::current).filter(|current| version < *current)
     }
 
+    /// Returns why the hello is not that of another replica of this cluster, for this replica.
+    /// Records nothing.
+    fn mismatch(&self, hello: &PeerHello, certificate_names: &[String]) -> Option<String> {
+        let from = hello.get_from_node();
+        if hello.get_cluster_id() != self.identity.cluster_id {
+            Some(format!(
+                "the caller belongs to cluster {:?}, this is cluster {:?}",
+                hello.get_cluster_id(),
+                self.identity.cluster_id
+            ))
+        } else if hello.get_to_node() != self.identity.node_id {
+            Some(format!("the call is for node {}, this is node {}", hello.get_to_node(), self.identity.node_id))
+        } else if from == 0 || from == self.identity.node_id {
+            Some(format!("node {from} is not another member"))
+        } else {
+            self.certificate_mismatch(from, certificate_names)
+        }
+    }
+
+    /// Returns why the caller expects a different store here. Such a caller knows an earlier data
+    /// directory of this replica, which acknowledged entries that are missing here.
+    fn other_store_expected(&self, hello: &PeerHello) -> Option<String> {
+        let (from, expected) = (hello.get_from_node(), hello.get_to_store_uuid());
+        if expected.is_empty() || expected == self.identity.store_uuid {
+            return None;
+        }
+        if let Some(superseded) = &self.superseded {
+            superseded(from, expected);
+        }
+        Some(format!(
+            "node {from} knows another data directory of node {}: this one was created later, when that one was missing",
+            self.identity.node_id
+        ))
+    }
+
     /// Returns the calling node, or FAILED_PRECONDITION. `hello` is `None` if the stream has none.
     fn check(&self, hello: Option<&PeerHello>, certificate_names: &[String]) -> Result<NodeId, RpcStatus> {
         let Some(hello) = hello else {
@@ -132,19 +199,11 @@ impl HandshakeValidator {
             return Err(refused("the stream does not begin with a hello"));
         };
         let from = hello.get_from_node();
-        let why = if hello.get_cluster_id() != self.identity.cluster_id {
-            format!(
-                "the caller belongs to cluster {:?}, this is cluster {:?}",
-                hello.get_cluster_id(),
-                self.identity.cluster_id
-            )
-        } else if hello.get_to_node() != self.identity.node_id {
-            format!("the call is for node {}, this is node {}", hello.get_to_node(), self.identity.node_id)
-        } else if from == 0 || from == self.identity.node_id {
-            format!("node {from} is not another member")
-        } else if let Some(why) = self.certificate_mismatch(from, certificate_names) {
-            // Check this before the store is recorded. Otherwise a stranger could lock out a node
-            // that has not connected yet.
+        // Check the certificate before the store is recorded. Otherwise a stranger could lock out a
+        // node that has not connected yet.
+        let why = if let Some(why) = self.mismatch(hello, certificate_names) {
+            why
+        } else if let Some(why) = self.other_store_expected(hello) {
             why
         } else if let Some(current) = self.too_old(hello.cluster_version) {
             let runs = hello.cluster_version;
@@ -154,8 +213,18 @@ impl HandshakeValidator {
             format!("it runs cluster version {runs}, this group is at {current}; upgrade replica {from}")
         } else {
             match self.stores.check_store(from, hello.get_store_uuid()) {
-                Ok(()) => return Ok(from),
-                Err(why) => why,
+                Ok(()) => {
+                    self.replaced.0.lock().remove(&from);
+                    return Ok(from);
+                }
+                Err(why) => {
+                    let known = self.stores.store_of(from);
+                    let lost = !known.is_empty() && known != hello.get_store_uuid();
+                    if lost && self.replaced.0.lock().insert(from) {
+                        error!(self.logger, "another replica runs without the data that it acknowledged"; "replica" => from);
+                    }
+                    why
+                }
             }
         };
         self.refused.inc();
@@ -180,6 +249,23 @@ impl PeerIdentity {
         self.validator.check(hello, &self.certificate_names)
     }
 
+    /// Answers a replica that is about to create a cluster. Unlike `check`, this records nothing.
+    pub(crate) fn check_bootstrap(&self, hello: &PeerHello) -> Result<CheckBootstrapResponse, RpcStatus> {
+        let mut response = CheckBootstrapResponse::new();
+        let own = &self.validator.identity;
+        // After a recovery or a restore, the id of the cluster begins with the one from the settings.
+        let renamed = own.cluster_id.strip_prefix(hello.get_cluster_id()).is_some_and(|rest| rest.starts_with('+'));
+        if renamed && !hello.get_cluster_id().is_empty() {
+            response.set_store_uuid(own.store_uuid.clone());
+            return Ok(response);
+        }
+        if let Some(why) = self.validator.mismatch(hello, &self.certificate_names) {
+            return Err(refused(&why));
+        }
+        response.set_store_uuid(self.validator.stores.store_of(hello.get_from_node()));
+        Ok(response)
+    }
+
     /// The node that was called: this one.
     pub(crate) fn local_node(&self) -> NodeId {
         self.validator.identity.node_id
@@ -201,6 +287,7 @@ mod tests {
             store_uuid: vec![node_id as u8; 16],
             client_address: String::new(),
             raft_address: String::new(),
+            raft_address_configured: false,
             cluster_version: 1,
         }
     }
@@ -217,6 +304,13 @@ mod tests {
             }
         }
         fn learn(&self, _node: NodeId, _store_uuid: &[u8]) {}
+        fn store_of(&self, node: NodeId) -> Vec<u8> {
+            if node == 2 {
+                vec![2; 16]
+            } else {
+                Vec::new()
+            }
+        }
     }
 
     #[test]
@@ -236,6 +330,8 @@ mod tests {
         assert!(refused(|hello| hello.set_to_node(3)).contains("for node 3"));
         assert!(refused(|hello| hello.set_from_node(0)).contains("node 0"));
         assert!(refused(|hello| hello.set_store_uuid(vec![9; 16])).contains("another store"));
+        assert_eq!(validator.replaced.all(), [2]);
+        assert!(refused(|hello| hello.set_to_store_uuid(vec![9; 16])).contains("another data directory of node 1"));
         assert!(validator.check(None, &[]).is_err());
         assert_eq!(validator.check(Some(&good), &[]).ok(), Some(2), "the correct hello is still accepted");
     }

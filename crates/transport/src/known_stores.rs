@@ -24,6 +24,10 @@ impl<D: Disk> KnownStores for DurableStores<D> {
         }
     }
 
+    fn store_of(&self, node: NodeId) -> Vec<u8> {
+        self.stores.store_of(node).map_or_else(Vec::new, |store| store.to_vec())
+    }
+
     fn check_store(&self, node: NodeId, store_uuid: &[u8]) -> Result<(), String> {
         let store = <[u8; 16]>::try_from(store_uuid).map_err(|_| format!("node {node} sent no valid store id"))?;
         match self.stores.meet(node, store).map_err(|error| error.to_string())? {

@@ -7,6 +7,7 @@
 //! no decisions about membership, terms or artifacts, and never blocks the raft thread.
 
 mod address_book;
+mod bootstrap;
 mod clients;
 mod dialer;
 mod fragments;
@@ -28,9 +29,10 @@ mod transport;
 mod wire;
 
 pub use address_book::AddressBook;
+pub use bootstrap::BootstrapCheck;
 pub use clients::PeerClients;
 pub use dialer::Dialer;
-pub use handshake::{Identity, KnownStores};
+pub use handshake::{Identity, KnownStores, ReplacedPeers, Superseded};
 pub use known_stores::DurableStores;
 pub use metrics::handshakes_failed;
 pub use raft::{Raft, RaftSlot};

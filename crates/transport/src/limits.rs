@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+/// Proposals that wait for an answer of the leader.
+pub const PROPOSALS_OPEN_MAX: usize = 1_024;
 /// Messages queued for one peer. Further messages are dropped; Raft sends them again.
 pub const OUTBOX_MESSAGES_MAX: usize = 4_096;
 pub const OUTBOX_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -13,10 +15,15 @@ pub const MESSAGE_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// Peers that this replica can have a link to.
 pub const PEERS_MAX: usize = 64;
 
-/// Time to set up a connection. The next attempt uses the address that the book has by then.
+/// Longest wait for a connection at a time. Meanwhile, Raft learns that the peer is unreachable.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time to set up a connection. With mutual TLS that takes three round trips. The next attempt begins
+/// again, because packets of this one may be lost.
+pub const CONNECT_TIME_MAX: Duration = Duration::from_secs(4);
 /// Time to find out why a connection could not be set up.
 pub const REASON_TIMEOUT: Duration = Duration::from_millis(100);
+/// Time for a bootstrap member to answer the question whether the cluster exists.
+pub const BOOTSTRAP_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Distinct reasons that are logged while a peer is unreachable. Each is logged once.
 pub const REASONS_LOGGED_MAX: usize = 8;
 /// Shortest pause before a broken stream is opened again. It doubles with each failure.

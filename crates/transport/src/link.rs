@@ -38,14 +38,23 @@ pub(crate) struct Link {
 /// An open stream, as seen by the link's thread.
 struct Stream {
     receiver: ClientCStreamReceiver<RaftDone>,
-    /// Keeps the connection open.
-    _client: Client,
+    connection: Connection,
+}
+
+/// A connection that is open or being set up.
+struct Connection {
+    client: Client,
+    address: String,
+    /// Generation of the certificates.
+    generation: u64,
+    since: Instant,
 }
 
 impl Link {
     /// Body of the thread `peer-<node>`. Returns when the lane is closed.
     pub(crate) fn run(self) {
         let mut stream: Option<Stream> = None;
+        let mut connecting: Option<Connection> = None;
         let mut reporter = StateReporter::default();
         let mut pause = limits::RECONNECT_PAUSE_MIN;
         loop {
@@ -56,10 +65,10 @@ impl Link {
                     pause = limits::RECONNECT_PAUSE_MIN;
                     continue;
                 }
-                LaneEvent::StreamWanted => match self.open() {
+                LaneEvent::StreamWanted => match self.open(&mut connecting) {
                     Ok((sender, opened)) => {
                         stream = Some(opened);
-                        self.lane.install(sender, self.identity.hello(self.to));
+                        self.lane.install(sender, self.dialer.hello(&self.identity, self.to));
                         continue;
                     }
                     Err(reason) => LinkState::Broken(reason),
@@ -90,8 +99,13 @@ impl Link {
     /// Returns how the stream ended. A peer that refuses this replica says why in the call's
     /// status.
     fn end_state(&self, stream: Option<Stream>) -> LinkState {
-        match stream.map(|stream| block_on(stream.receiver)) {
-            Some(Err(grpcio::Error::RpcFailure(status))) if status.code() == RpcStatusCode::FAILED_PRECONDITION => {
+        let ended = stream.map(|stream| (block_on(stream.receiver), stream.connection));
+        match ended {
+            Some((Err(grpcio::Error::RpcFailure(status)), connection))
+                if status.code() == RpcStatusCode::FAILED_PRECONDITION =>
+            {
+                // Another replica may have this address now.
+                self.book.failed(self.to, &connection.address);
                 LinkState::Refused(status.message().to_owned())
             }
             // The status only says that the peer is gone. The next attempt to connect finds the
@@ -100,18 +114,28 @@ impl Link {
         }
     }
 
-    /// Opens a stream, or returns the reason why it could not.
-    fn open(&self) -> Result<(ClientCStreamSender<RaftFrame>, Stream), String> {
+    /// Opens a stream, or returns the reason why it could not. A connection that takes longer, because
+    /// the peer is far away, is kept in `connecting` for the next call.
+    fn open(&self, connecting: &mut Option<Connection>) -> Result<(ClientCStreamSender<RaftFrame>, Stream), String> {
         let address = self.book.get(self.to).ok_or("its address is not known")?;
-        let channel = self.dialer.channel(self.to, &address);
-        let connected = block_on(channel.wait_for_connected(limits::CONNECT_TIMEOUT));
-        let client = Client::new(channel);
-        if connected {
-            let opened = client.client_streaming(&PEER_RAFT.method, CallOption::default());
+        let generation = self.dialer.generation();
+        let kept = connecting.take().filter(|kept| kept.address == address && kept.generation == generation);
+        let connection = kept.unwrap_or_else(|| {
+            let client = Client::new(self.dialer.channel(self.to, &address));
+            Connection { client, address, generation, since: Instant::now() }
+        });
+        if block_on(connection.client.channel().wait_for_connected(limits::CONNECT_TIMEOUT)) {
+            let opened = connection.client.client_streaming(&PEER_RAFT.method, CallOption::default());
             let (sender, receiver) = opened.map_err(|error| error.to_string())?;
-            return Ok((sender, Stream { receiver, _client: client }));
+            return Ok((sender, Stream { receiver, connection }));
         }
-        Err(connect_failure(&client))
+        let reason = connect_failure(&connection.client);
+        if reason.is_empty() && connection.since.elapsed() < limits::CONNECT_TIME_MAX {
+            *connecting = Some(connection);
+        } else {
+            self.book.failed(self.to, &connection.address);
+        }
+        Err(reason)
     }
 }
 

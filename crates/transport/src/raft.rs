@@ -2,13 +2,18 @@
 
 use std::sync::{Arc, OnceLock};
 
-use raftgrid_driver::{Message, NodeId, RaftHandle};
+use raftgrid_driver::{Message, NodeId, RaftHandle, Role, Term};
 use raftgrid_replica::PeerVersions;
 
 /// The running replica as the transport sees it. No method blocks.
 pub trait Raft: Send + Sync {
-    /// Hands a peer's message to Raft, which may drop it.
-    fn step(&self, message: Message);
+    /// Hands a peer's message to Raft. Returns false if it was dropped, because the queue is full.
+    fn step(&self, message: Message) -> bool;
+    /// Returns the term in which this replica leads, or `None` if it doesn't lead.
+    fn leading_term(&self) -> Option<Term>;
+    /// Returns whether the log continues after the entry with which a cluster is created. Then a leader
+    /// wrote to it.
+    fn has_entries(&self) -> bool;
     /// Reports that the last message to `node` was not delivered.
     fn unreachable(&self, node: NodeId);
     /// Reports whether a snapshot was delivered. Called exactly once per snapshot.
@@ -16,8 +21,15 @@ pub trait Raft: Send + Sync {
 }
 
 impl Raft for RaftHandle {
-    fn step(&self, message: Message) {
-        RaftHandle::step(self, message);
+    fn step(&self, message: Message) -> bool {
+        RaftHandle::step(self, message)
+    }
+    fn leading_term(&self) -> Option<Term> {
+        let status = self.status();
+        (status.role == Role::Leader).then_some(status.term)
+    }
+    fn has_entries(&self) -> bool {
+        self.status().last > 1
     }
     fn unreachable(&self, node: NodeId) {
         RaftHandle::unreachable(self, node);
@@ -57,10 +69,18 @@ impl RaftSlot {
         self.versions.get().is_some_and(|versions| versions.is_refused(node))
     }
 
-    pub(crate) fn step(&self, message: Message) {
-        if let Some(raft) = self.raft.get() {
-            raft.step(message);
-        }
+    /// Returns false if the message was dropped.
+    pub(crate) fn step(&self, message: Message) -> bool {
+        self.raft.get().is_some_and(|raft| raft.step(message))
+    }
+
+    pub(crate) fn leading_term(&self) -> Option<Term> {
+        self.raft.get().and_then(|raft| raft.leading_term())
+    }
+
+    /// Returns false if the replica doesn't run yet.
+    pub(crate) fn has_entries(&self) -> bool {
+        self.raft.get().is_some_and(|raft| raft.has_entries())
     }
 
     pub(crate) fn unreachable(&self, node: NodeId) {

@@ -24,7 +24,8 @@ use raftgrid_telemetry::Registry;
 use slog::{debug, info, warn, Logger};
 
 use crate::address_book::AddressBook;
-use crate::handshake::{HandshakeValidator, Identity, KnownStores, PeerIdentity};
+use crate::bootstrap::answer_check;
+use crate::handshake::{HandshakeValidator, Identity, KnownStores, PeerIdentity, ReplacedPeers, Superseded};
 use crate::metrics::Metrics;
 use crate::raft::RaftSlot;
 use crate::snapshot_receive::{receive, IncomingSnapshot};
@@ -60,6 +61,8 @@ struct Parts {
     versions: Option<PeerVersions>,
     /// `None`: the peers' addresses are not recorded.
     book: Option<Arc<AddressBook>>,
+    superseded: Option<Superseded>,
+    replaced: ReplacedPeers,
 }
 
 /// The service that a replica offers to the other replicas.
@@ -102,6 +105,8 @@ impl PeerService {
                 metrics,
                 versions: None,
                 book: None,
+                superseded: None,
+                replaced: ReplacedPeers::default(),
             },
         }
     }
@@ -125,7 +130,14 @@ impl PeerService {
         self
     }
 
-    /// Records the address of each peer that connects, unless `book` has one.
+    /// Calls `superseded` when another replica knows a different store for this one, and collects in
+    /// `replaced` the replicas that lost theirs.
+    pub fn with_conflicts(mut self, superseded: Superseded, replaced: ReplacedPeers) -> Self {
+        (self.parts.superseded, self.parts.replaced) = (Some(superseded), replaced);
+        self
+    }
+
+    /// Records the addresses that peers announce when they connect.
     pub fn with_book(mut self, book: Arc<AddressBook>) -> Self {
         self.parts.book = Some(book);
         self
@@ -135,7 +147,9 @@ impl PeerService {
         let parts = self.parts;
         let validator = HandshakeValidator::new(parts.identity.clone(), parts.stores.clone(), parts.logger.clone());
         let validator = validator.with_metrics(&parts.metrics).with_versions(parts.versions.clone());
+        let validator = validator.with_conflicts(parts.superseded.clone(), parts.replaced.clone());
         let validator = Arc::new(validator.with_tls(parts.tls.clone()));
+        let raft_slot = parts.raft_slot.clone();
         let handlers = CallHandlers {
             parts,
             validator,
@@ -145,13 +159,16 @@ impl PeerService {
         };
         let (raft, snapshot, put) = (handlers.clone(), handlers.clone(), handlers.clone());
         let (get, forward, progress) = (handlers.clone(), handlers.clone(), handlers.clone());
-        let (propose, read_index) = (handlers.clone(), handlers);
+        let (propose, read_index, bootstrap) = (handlers.clone(), handlers.clone(), handlers.validator.clone());
         Handlers::new()
             .client_streaming(&methods::PEER_RAFT, move |ctx, stream, sink| raft.raft(&ctx, stream, sink))
             .client_streaming(&methods::PEER_SNAPSHOT, move |ctx, stream, sink| snapshot.snapshot(&ctx, stream, sink))
             .unary(&methods::PEER_SNAPSHOT_PROGRESS, move |ctx, request, sink| progress.progress(&ctx, &request, sink))
             .client_streaming(&methods::PEER_PUT_FRAGMENT, move |ctx, stream, sink| put.put(&ctx, stream, sink))
             .server_streaming(&methods::PEER_GET_FRAGMENT, move |ctx, request, sink| get.get(&ctx, request, sink))
+            .unary(&methods::PEER_CHECK_BOOTSTRAP, move |ctx, request, sink| {
+                answer_check(&bootstrap, &ctx, &request, raft_slot.has_entries(), sink)
+            })
             .unary(&methods::PEER_PROPOSE, move |ctx, request, sink| propose.propose(&ctx, request, sink))
             .unary(&methods::PEER_READ_INDEX, move |ctx, request, sink| read_index.read_index(&ctx, request, sink))
             .unary(&methods::PEER_FORWARD, move |ctx, request, sink| forward.forward(&ctx, request, sink))
@@ -205,7 +222,8 @@ impl CallHandlers {
                     let sender = caller.check(frame.hello.as_ref())?;
                     let version = frame.get_hello().cluster_version;
                     if let Some(book) = &self.parts.book {
-                        book.learn(sender, frame.get_hello().get_raft_address());
+                        let hello = frame.get_hello();
+                        book.learn(sender, hello.get_raft_address(), hello.raft_address_configured);
                     }
                     info!(self.parts.logger, "peer connected"; "from" => sender, "cluster_version" => version);
                     version_guard = self.parts.versions.as_ref().map(|versions| versions.register(sender, version));
@@ -249,14 +267,18 @@ impl CallHandlers {
         self.on_thread("peer-snap-in", slot, move |slot| {
             let parts = &handlers.parts;
             // Free the slot before the caller gets the answer, because it may try again at once.
-            let received = slot
-                .and_then(|_slot| receive(&caller, &*parts.snapshots, &parts.metrics, &handlers.incoming, &mut stream));
-            let ended = match received {
-                Ok((message, index)) => {
-                    info!(parts.logger, "snapshot received"; "from" => message.from, "index" => index);
-                    parts.raft_slot.step(message);
-                    block_on(sink.success(SnapshotDone::new()))
+            let received = slot.and_then(|_slot| {
+                let (message, index) =
+                    receive(&caller, &*parts.snapshots, &parts.metrics, &handlers.incoming, &mut stream)?;
+                info!(parts.logger, "snapshot received"; "from" => message.from, "index" => index);
+                // Raft drops such a message only after a stop.
+                match parts.raft_slot.step(message) {
+                    true => Ok(()),
+                    false => Err(status(RpcStatusCode::UNAVAILABLE, "this replica is stopping")),
                 }
+            });
+            let ended = match received {
+                Ok(()) => block_on(sink.success(SnapshotDone::new())),
                 Err(status) => {
                     warn!(parts.logger, "snapshot not received"; "reason" => status.message());
                     block_on(sink.fail(status))

@@ -4,6 +4,7 @@
 //! Raft learns the outcome exactly once, whatever happens. Each snapshot has its own thread, so a
 //! slow peer delays nothing else.
 
+use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -60,7 +61,18 @@ pub(crate) fn send_snapshot(
 ) {
     let to = message.to;
     let started = Instant::now();
-    match transfer(dialer, config, book, files, &message) {
+    let raft_slot = report.raft_slot.clone();
+    // The peer ignores the message of a deposed leader, and the new leader's snapshot would have to wait
+    // for the end of this one. The status may show the new leadership a moment after its first message.
+    let led = Cell::new(None);
+    let deposed = || {
+        let term = raft_slot.leading_term();
+        if led.get().is_none() {
+            led.set(term);
+        }
+        led.get() != term
+    };
+    match transfer(dialer, config, book, files, &message, &deposed) {
         Ok(bytes) => {
             metrics.snapshot_bytes_out.add(bytes);
             report.ok = true;
@@ -95,6 +107,7 @@ fn transfer(
     book: &AddressBook,
     files: &dyn SnapshotFiles,
     message: &Message,
+    deposed: &dyn Fn() -> bool,
 ) -> Result<u64, String> {
     let snapshot = message.snapshot.as_ref().ok_or("the message has no snapshot")?;
     // Keep the source open over all attempts, so that its files are not deleted.
@@ -107,7 +120,7 @@ fn transfer(
     let (mut furthest, mut without_progress) = (None, 0);
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
-        let attempt = Attempt { dialer, config, book, message, snapshot, files: &list, left };
+        let attempt = Attempt { dialer, config, book, message, snapshot, files: &list, left, deposed };
         let (start, outcome) = attempt.run(&mut *source);
         let why = match outcome {
             Ok(()) => return Ok(list.iter().map(|file| file.bytes).sum()),
@@ -137,6 +150,8 @@ struct Attempt<'a> {
     snapshot: &'a Snapshot,
     files: &'a [SnapshotFile],
     left: Duration,
+    /// Whether this replica no longer leads in the term of the message.
+    deposed: &'a dyn Fn() -> bool,
 }
 
 impl Attempt<'_> {
@@ -156,7 +171,7 @@ impl Attempt<'_> {
     /// Asks the peer how much of the snapshot it has. `None` means nothing.
     fn ask_progress(&self, client: &Client) -> Result<Option<Position>, AttemptError> {
         let mut request = SnapshotProgressRequest::new();
-        request.set_hello(self.config.identity.hello(self.message.to));
+        request.set_hello(self.dialer.hello(&self.config.identity, self.message.to));
         request.set_index(self.snapshot.meta.index);
         request.set_term(self.snapshot.meta.term);
         request.set_snapshot(self.snapshot.name.clone());
@@ -179,7 +194,7 @@ impl Attempt<'_> {
         let (mut sender, receiver) =
             client.client_streaming(&PEER_SNAPSHOT.method, option).map_err(|error| attempt_error(&error))?;
         let mut first = SnapshotChunk::new();
-        first.set_hello(self.config.identity.hello(self.message.to));
+        first.set_hello(self.dialer.hello(&self.config.identity, self.message.to));
         first.set_message(self.message.data.to_vec());
         first.set_index(self.snapshot.meta.index);
         first.set_term(self.snapshot.meta.term);
@@ -190,10 +205,14 @@ impl Attempt<'_> {
             log_resumed(&self.config.logger, self.message.to, start);
         }
         let pace = Pace::new(self.config.snapshot_bytes_per_second);
-        match send_files(&mut sender, source, self.files, first, start, &pace) {
+        match send_files(&mut sender, source, self.files, first, start, &pace, self.deposed) {
             Err(SendError::Source(why)) => {
                 sender.cancel();
                 return Err(AttemptError::Final(why));
+            }
+            Err(SendError::Deposed) => {
+                sender.cancel();
+                return Err(AttemptError::Final("this replica no longer leads".to_owned()));
             }
             Err(SendError::Stalled) => {
                 sender.cancel();
@@ -248,6 +267,8 @@ enum SendError {
     EndedByPeer,
     /// The peer stopped accepting chunks.
     Stalled,
+    /// This replica no longer leads.
+    Deposed,
 }
 
 fn send_files(
@@ -257,12 +278,16 @@ fn send_files(
     first: SnapshotChunk,
     start: Position,
     pace: &Pace,
+    deposed: &dyn Fn() -> bool,
 ) -> Result<(), SendError> {
     let mut chunk = first;
     let mut total = 0;
     for (number, file) in files.iter().enumerate().skip(start.file) {
         let mut offset = if number == start.file { start.offset } else { 0 };
         loop {
+            if deposed() {
+                return Err(SendError::Deposed);
+            }
             let data = source.read(&file.name, offset, pace.chunk_bytes()).map_err(SendError::Source)?;
             if data.is_empty() && offset < file.bytes {
                 return Err(SendError::Source(format!("{} has {offset} bytes instead of {}", file.name, file.bytes)));

@@ -89,6 +89,7 @@ pub(crate) fn from_grpc(error: grpcio::Error, served: bool) -> CallError {
             RpcStatusCode::DEADLINE_EXCEEDED => CallError::Unavailable("the peer did not answer in time".to_owned()),
             code => decode(code, status.message().to_owned()),
         },
+        _ if served => CallError::Unknown,
         other => CallError::Unavailable(other.to_string()),
     }
 }

@@ -18,8 +18,9 @@ use raftgrid_crashpoint::{reach, Point};
 use raftgrid_proto::exit_code;
 
 use crate::control_plane::{ControlPlane, PlaneError};
-use crate::limits::{BUNDLES_KEPT, BUNDLE_BYTES_MAX, BUNDLE_ENTRIES_MAX};
+use crate::limits::{BUNDLES_KEPT, BUNDLE_BYTES_MAX, BUNDLE_DEPTH_MAX, BUNDLE_ENTRIES_MAX};
 use crate::plan::PlanError;
+use crate::tree;
 
 /// Why a bundle wasn't unpacked.
 #[derive(Debug, thiserror::Error)]
@@ -56,6 +57,9 @@ pub fn unpack(archive: impl Read, folder: &Path) -> Result<(), BundleError> {
         let refused = |why| BundleError::Entry { path: path.display().to_string(), why };
         if !path.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir)) {
             return Err(refused("leaves the bundle's folder"));
+        }
+        if path.components().count() > BUNDLE_DEPTH_MAX {
+            return Err(BundleError::TooLarge(format!("{BUNDLE_DEPTH_MAX} levels of folders")));
         }
         let target = folder.join(&path);
         match entry.header().entry_type() {
@@ -108,10 +112,7 @@ pub struct Bundles {
 impl Bundles {
     /// Starts with an empty folder, because a crash may have left partial files.
     pub fn new(folder: PathBuf) -> std::io::Result<Self> {
-        if folder.exists() {
-            fs::remove_dir_all(&folder)?;
-        }
-        fs::create_dir_all(&folder)?;
+        tree::make_empty(&folder)?;
         Ok(Self { folder, index: Mutex::default(), folders: RwLock::default() })
     }
 
@@ -158,7 +159,7 @@ impl Bundles {
         // fetched again.
         for folder in gone.iter().filter_map(|slot| slot.lock().take()) {
             // The next start of the worker removes the rest.
-            let _ = fs::remove_dir_all(folder);
+            let _ = tree::remove(&folder);
         }
     }
 
@@ -199,7 +200,8 @@ fn is_local_cause(kind: std::io::ErrorKind) -> bool {
     matches!(kind, Kind::StorageFull | Kind::QuotaExceeded | Kind::ReadOnlyFilesystem | Kind::PermissionDenied)
 }
 
-/// Copies files and folders with their permissions. `to` must not exist.
+/// Copies files and folders with their permissions. `to` must not exist. `unpack` has limited the
+/// depth of the recursion.
 fn copy_tree(from: &Path, to: &Path) -> std::io::Result<()> {
     fs::create_dir(to)?;
     for entry in fs::read_dir(from)? {
@@ -258,6 +260,22 @@ mod tests {
             assert!(matches!(refused, Err(BundleError::Entry { .. })), "{path}: {refused:?}");
         }
         assert!(!outer.path().join("x").exists());
+    }
+
+    #[test]
+    fn deep_folders_are_refused_before_they_exist() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let at_depth = |levels: usize| {
+            let mut header = tar::Header::new_gnu();
+            let mut builder = tar::Builder::new(Vec::new());
+            header.set_size(0);
+            header.set_mode(0o644);
+            builder.append_data(&mut header, "d/".repeat(levels - 1) + "x", &b""[..]).expect("memory");
+            unpack(&builder.into_inner().expect("memory")[..], folder.path())
+        };
+        at_depth(BUNDLE_DEPTH_MAX).expect("allowed");
+        let refused = at_depth(BUNDLE_DEPTH_MAX + 1);
+        assert!(matches!(refused, Err(BundleError::TooLarge(_))), "{refused:?}");
     }
 
     #[test]

@@ -28,9 +28,9 @@ pub(crate) struct Cgroups {
 }
 
 impl Cgroups {
-    /// Prepares the worker's cgroup. `own` is the content of /proc/self/cgroup. Fails with the
-    /// reason in one line if cgroups can't be used.
-    pub(crate) fn open(root: &Path, own: &str) -> Result<Self, String> {
+    /// Prepares the worker's cgroup, which also contains the process `guard`. `own` is the content
+    /// of /proc/self/cgroup. Fails with the reason in one line if cgroups can't be used.
+    pub(crate) fn open(root: &Path, own: &str, guard: u32) -> Result<Self, String> {
         let path = own.lines().find_map(|line| line.strip_prefix("0::")).ok_or("this worker is in no cgroup v2")?;
         let base = root.join(path.trim_start_matches('/'));
         let has =
@@ -45,9 +45,12 @@ impl Cgroups {
             move |error: io::Error| format!("failed to {what}: {error}")
         };
         fs::create_dir_all(&leaf).map_err(step("make a cgroup"))?;
+        // 0 means the writing process. The guard may have ended.
+        let _ = fs::write(leaf.join("cgroup.procs"), guard.to_string());
         fs::write(leaf.join("cgroup.procs"), "0").map_err(step("enter a cgroup of its own"))?;
         if let Err(error) = fs::write(base.join("cgroup.subtree_control"), "+cpu +memory +pids") {
             // Move back. If that fails, only an unused folder remains.
+            let _ = fs::write(base.join("cgroup.procs"), guard.to_string());
             let _ = fs::write(base.join("cgroup.procs"), "0");
             let _ = fs::remove_dir(&leaf);
             return Err(format!("failed to give controllers to cgroups of tasks: {error}"));
@@ -108,7 +111,7 @@ impl Cgroup {
     /// Sends SIGKILL to all processes in the cgroup, including those being forked.
     pub(crate) fn kill(&self) {
         // The file exists since Linux 5.14. On older kernels, the process group and the attempt's
-        // token find the processes.
+        // tag find the processes.
         let _ = self.write("cgroup.kill", "1");
     }
 }
@@ -142,7 +145,7 @@ mod tests {
     #[test]
     fn limits_are_written_in_the_format_of_the_kernel() {
         let root = tree("cpuset cpu io memory pids\n");
-        let cgroups = Cgroups::open(root.path(), "1:name=systemd:/x\n0::/unit\n").expect("delegated");
+        let cgroups = Cgroups::open(root.path(), "1:name=systemd:/x\n0::/unit\n", 0).expect("delegated");
         let base = root.path().join("unit");
         assert!(!base.join("task-4").exists(), "what a predecessor left is gone");
         let text = |name: &str| fs::read_to_string(base.join(name)).expect("written");
@@ -166,7 +169,7 @@ mod tests {
     #[test]
     fn the_error_says_why_cgroups_cannot_be_used() {
         let root = tree("cpu pids\n");
-        let why = |own: &str| Cgroups::open(root.path(), own).expect_err("no memory controller");
+        let why = |own: &str| Cgroups::open(root.path(), own, 0).expect_err("no memory controller");
         assert!(why("0::/unit\n").contains("`memory`"));
         assert!(why("0::/nowhere\n").contains("no cgroup v2"));
         assert!(why("4:memory:/unit\n").contains("no cgroup v2"));

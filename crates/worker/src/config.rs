@@ -43,6 +43,8 @@ pub struct WorkerConfig {
     pub gpus: Vec<Gpu>,
     /// nvidia-smi found the GPUs, so health checks look for them again.
     pub gpus_are_real: bool,
+    /// Credentials in this worker's environment that tasks inherit, although others don't.
+    pub pass_env: Vec<String>,
     /// Folder of the jobs' virtual environments, which all workers of a machine may share. `None`
     /// means a folder below `dir`.
     pub venvs: Option<PathBuf>,
@@ -68,6 +70,7 @@ impl WorkerConfig {
             endpoints: Vec::new(),
             gpus: Vec::new(),
             gpus_are_real: false,
+            pass_env: Vec::new(),
             venvs: None,
         }
     }
@@ -84,6 +87,16 @@ impl WorkerConfig {
         self.stop_grace_ms = stop_grace_ms;
         self.poll_wait_ms = poll_wait_ms;
         true
+    }
+
+    /// Adds labels for placement constraints.
+    pub fn add_labels(&mut self, pairs: &[(&str, &str)]) {
+        for (key, value) in pairs {
+            let mut label = Label::new();
+            label.set_key((*key).to_owned());
+            label.set_value((*value).to_owned());
+            self.labels.push(label);
+        }
     }
 
     /// Returns the number of slots, with 0 replaced by the number of cores.

@@ -100,8 +100,8 @@ pub trait ControlPlane: Send + Sync {
     fn init_model(&self, head: &InitModelChunk, body: &mut dyn ReadSeek) -> Result<Ack, PlaneError>;
     /// Writes an artifact into `target` and verifies it. Returns its SHA-256.
     fn get_artifact(&self, artifact: &str, target: &mut dyn std::io::Write) -> Result<Vec<u8>, PlaneError>;
-    /// Stores `body` under `name`. Returns the artifact id once the data is durable. Storing the
-    /// same bytes under the same name again returns the same artifact.
+    /// Stores `body` under `name`, instead of what had this name. Returns the artifact id once the data
+    /// is durable. Storing the same bytes under the same name again returns the same artifact.
     fn put_artifact(&self, name: &str, _body: &mut dyn ReadSeek) -> Result<String, PlaneError> {
         Err(PlaneError::Unimplemented(format!(
             "failed to store artifact {name}: this control plane does not store artifacts"

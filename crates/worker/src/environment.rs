@@ -1,9 +1,11 @@
 //! Environment variables of a task's process. Pure functions.
 //!
-//! Later sources override earlier ones: the worker's environment without RAFTGRID_*, the task's
-//! spec, the task's JSON, the reproducible settings, raftgrid's own variables.
+//! Later sources override earlier ones: the worker's environment without RAFTGRID_* and
+//! credentials, the task's spec, the task's JSON, the reproducible settings, raftgrid's own
+//! variables.
 
 use std::collections::BTreeMap;
+use std::process::Command;
 
 use raftgrid_proto::v1::{Task, TaskSpec};
 
@@ -19,17 +21,79 @@ const REPRODUCIBLE: [(&str, &str); 7] = [
     ("CUBLAS_WORKSPACE_CONFIG", ":4096:8"),
 ];
 
+/// Credentials that a worker may have for its own use, such as for the mirror of `controld`. Tasks
+/// don't inherit them. docs/reference/workerd.md lists them.
+const CREDENTIALS: [&str; 16] = [
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_SESSION_TOKEN",
+    "AWS_CONTAINER_AUTHORIZATION_TOKEN",
+    "AZURE_CLIENT_SECRET",
+    "AZURE_STORAGE_ACCOUNT_KEY",
+    "AZURE_STORAGE_CONNECTION_STRING",
+    "AZURE_STORAGE_KEY",
+    "AZURE_STORAGE_SAS_TOKEN",
+    "CONSUL_HTTP_TOKEN",
+    "CONSUL_TOKEN",
+    "GOOGLE_APPLICATION_CREDENTIALS",
+    "GOOGLE_SERVICE_ACCOUNT_KEY",
+    "NOMAD_LICENSE",
+    "NOMAD_TOKEN",
+    "VAULT_TOKEN",
+];
+
+/// Variables of the dynamic linker begin with this.
+const LINKER: &str = "LD_";
+
+/// The shim removes this from the names of variables when it starts the program.
+const FOR_PROGRAM: &str = "RAFTGRID_PROGRAM_";
+
 pub(crate) type Variables = BTreeMap<String, String>;
 
-/// Returns the part of the worker's environment that tasks inherit. Python's output is unbuffered,
-/// also below a shell, so that it is in the log at once.
-pub(crate) fn inherited() -> Variables {
-    let mut variables: Variables = std::env::vars_os()
-        .filter_map(|(key, value)| Some((key.into_string().ok()?, value.into_string().ok()?)))
-        .filter(|(key, _)| !key.starts_with("RAFTGRID_"))
-        .collect();
+/// Returns the environment of this process, except variables that aren't text.
+fn own() -> impl Iterator<Item = (String, String)> {
+    std::env::vars_os().filter_map(|(key, value)| Some((key.into_string().ok()?, value.into_string().ok()?)))
+}
+
+/// Returns the part of the worker's environment that tasks inherit. It has credentials only if they
+/// are named in `pass_env`. Python's output is unbuffered, also below a shell, so that it is in the
+/// log at once.
+pub(crate) fn inherited(pass_env: &[String]) -> Variables {
+    inherited_from(own(), pass_env)
+}
+
+fn inherited_from(own: impl Iterator<Item = (String, String)>, pass_env: &[String]) -> Variables {
+    let is_secret = |key: &String| CREDENTIALS.contains(&key.as_str()) && !pass_env.contains(key);
+    let mut variables: Variables = own.filter(|(key, _)| !key.starts_with("RAFTGRID_") && !is_secret(key)).collect();
     variables.entry("PYTHONUNBUFFERED".to_owned()).or_insert_with(|| "1".to_owned());
     variables
+}
+
+/// Returns the worker's own variables for the dynamic linker, with which its executable starts.
+pub(crate) fn linker_variables() -> Variables {
+    own().filter(|(key, _)| key.starts_with(LINKER)).collect()
+}
+
+/// Returns the environment for a shim whose program gets `variables`. The shim starts with the
+/// worker's libraries, not with those that the task chose: they could keep it from starting, or run
+/// before it has set the limits.
+pub(crate) fn for_shim(variables: &Variables) -> Variables {
+    let rename = |key: &String| if key.starts_with(LINKER) { format!("{FOR_PROGRAM}{key}") } else { key.clone() };
+    let mut all = linker_variables();
+    all.extend(variables.iter().map(|(key, value)| (rename(key), value.clone())));
+    all
+}
+
+/// Gives `program` the variables that `for_shim` returned the environment for. Runs in the shim.
+pub(crate) fn restore(program: &mut Command) {
+    for (key, _) in own().filter(|(key, _)| key.starts_with(LINKER)) {
+        program.env_remove(key);
+    }
+    for (key, value) in own() {
+        if let Some(name) = key.strip_prefix(FOR_PROGRAM) {
+            program.env_remove(&key).env(name, value);
+        }
+    }
 }
 
 /// Adds the variables of the task's spec and JSON, except names that begin with RAFTGRID_.
@@ -100,6 +164,29 @@ mod tests {
             spec.mut_env().push(label);
         }
         spec
+    }
+
+    #[test]
+    fn credentials_of_the_worker_are_not_inherited_unless_they_are_named() {
+        let own = || {
+            let names = ["PATH", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION", "RAFTGRID_DIR"];
+            names.into_iter().map(|name| (name.to_owned(), "x".to_owned()))
+        };
+        let names = |pass: &[&str]| {
+            let pass: Vec<String> = pass.iter().map(|name| (*name).to_owned()).collect();
+            inherited_from(own(), &pass).into_keys().collect::<Vec<_>>()
+        };
+        assert_eq!(names(&[]), ["AWS_REGION", "PATH", "PYTHONUNBUFFERED"]);
+        let passed = names(&["AWS_ACCESS_KEY_ID", "RAFTGRID_DIR"]);
+        assert_eq!(passed, ["AWS_ACCESS_KEY_ID", "AWS_REGION", "PATH", "PYTHONUNBUFFERED"]);
+    }
+
+    #[test]
+    fn the_shim_does_not_start_with_the_task_s_libraries() {
+        let task = Variables::from([("LD_PRELOAD".to_owned(), "/x.so".to_owned()), ("A".to_owned(), "1".to_owned())]);
+        let shim = for_shim(&task);
+        assert_ne!(shim.get("LD_PRELOAD").map(String::as_str), Some("/x.so"));
+        assert_eq!((shim["RAFTGRID_PROGRAM_LD_PRELOAD"].as_str(), shim["A"].as_str()), ("/x.so", "1"));
     }
 
     #[test]

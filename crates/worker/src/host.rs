@@ -3,10 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use crossbeam::channel::{bounded, Sender};
+use raftgrid_proto::exit_code;
 use raftgrid_proto::v1::{Limits, Task};
 use rustix::fs::{flock, FlockOperation};
 use slog::{info, warn, Logger};
@@ -19,11 +21,14 @@ use crate::control_plane::ControlPlane;
 use crate::executor::{Exit, LeaseId, StopReason, StopSignal};
 use crate::generation;
 use crate::gpus::GpuPool;
+use crate::guard::Guard;
 use crate::limits::TASK_DIRS_KEPT;
 use crate::logs::LogShipper;
 use crate::orphans;
+use crate::plan::PlanError;
 use crate::process::{self, Control};
 use crate::table::TaskTable;
+use crate::tree;
 use crate::venvs::Venvs;
 
 /// Runs tasks. Every `launch` is followed by exactly one `Exited`.
@@ -65,6 +70,10 @@ pub(crate) struct Shared {
     pub(crate) venvs: Venvs,
     pub(crate) logger: Logger,
     pub(crate) notes_folder: PathBuf,
+    /// As in `WorkerDir`.
+    pub(crate) generation: u64,
+    /// Process id of the guard; 0 if there is none.
+    guard: u32,
     cgroups: OnceLock<Option<Cgroups>>,
     tasks_folder: PathBuf,
 }
@@ -84,7 +93,7 @@ impl Shared {
         }
         let cgroups = self.cgroups.get_or_init(|| {
             let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-            let found = Cgroups::open(Path::new(cgroup::ROOT), &own);
+            let found = Cgroups::open(Path::new(cgroup::ROOT), &own, self.guard);
             match &found {
                 Ok(_) => info!(self.logger, "task limits are enforced by cgroups"),
                 Err(why) => info!(self.logger, "no cgroups: memory limits apply to each process by itself, \
@@ -128,7 +137,7 @@ fn prune(tasks_folder: &Path, running: &BTreeSet<u64>) {
     folders.sort_unstable();
     for (_, folder) in folders.iter().take(folders.len().saturating_sub(TASK_DIRS_KEPT)) {
         // A folder that can't be deleted now is tried again after the next task.
-        let _ = fs::remove_dir_all(folder);
+        let _ = tree::remove(folder);
     }
 }
 
@@ -147,7 +156,7 @@ impl WorkerDir {
     /// left.
     pub fn take(dir: &Path, logger: &Logger) -> Result<Self, HostError> {
         let failed = |cause| HostError::Io { dir: dir.to_owned(), cause };
-        fs::create_dir_all(dir).map_err(failed)?;
+        tree::make_private(dir).map_err(failed)?;
         // Tasks run in other folders, so the paths they get must be absolute.
         let path = dir.canonicalize().map_err(failed)?;
         let lock = fs::File::create(path.join("lock")).map_err(failed)?;
@@ -155,7 +164,7 @@ impl WorkerDir {
             return Err(HostError::Busy(dir.to_owned()));
         }
         for folder in ["run", "tasks"] {
-            fs::create_dir_all(path.join(folder)).map_err(failed)?;
+            tree::make_private(&path.join(folder)).map_err(failed)?;
         }
         let killed = orphans::kill_all(&path.join("run")).map_err(failed)?;
         if killed > 0 {
@@ -183,6 +192,8 @@ pub struct ProcessHost {
     exits: Sender<Exited>,
     folder_gc: Sender<BTreeSet<u64>>,
     logger: Logger,
+    // Dropped before the directory is free for the next worker.
+    _guard: Option<Guard>,
     _dir: WorkerDir,
 }
 
@@ -202,6 +213,12 @@ impl ProcessHost {
         let bundles = Bundles::new(dir.join("bundles")).map_err(failed)?;
         let shipper = LogShipper::start(plane.clone(), logger).map_err(failed)?;
         let folder_gc = start_folder_gc(tasks_folder.clone()).map_err(failed)?;
+        let guard = Guard::start(&config.shim, &notes_folder, dir.generation());
+        let guard = guard.map_err(|error| {
+            warn!(logger, "failed to start the guard: if this worker is killed, processes that its tasks started may \
+                continue until it starts again"; "error" => %error);
+        });
+        let guard = guard.ok();
         let venvs = config.venvs.clone().unwrap_or_else(|| dir.join("venvs"));
         let shared = Shared {
             gpus: GpuPool::new(&config.gpus),
@@ -215,10 +232,20 @@ impl ProcessHost {
             bundles,
             shipper,
             notes_folder,
+            generation: dir.generation(),
+            guard: guard.as_ref().map_or(0, Guard::pid),
             tasks_folder,
         };
         let logger = logger.clone();
-        Ok(Self { shared: Arc::new(shared), running: BTreeMap::new(), exits, folder_gc, logger, _dir: dir })
+        Ok(Self {
+            shared: Arc::new(shared),
+            running: BTreeMap::new(),
+            exits,
+            folder_gc,
+            logger,
+            _guard: guard,
+            _dir: dir,
+        })
     }
 }
 
@@ -229,7 +256,12 @@ impl Host for ProcessHost {
         let (shared, exits, lease) = (self.shared.clone(), self.exits.clone(), lease.clone());
         let id = lease.clone();
         let started = std::thread::Builder::new().name(format!("task-{}", lease.epoch)).spawn(move || {
-            let exit = process::run(&shared, &lease, &task, &control);
+            // An attempt that panics must end like any other. Otherwise its slot and its lease stay
+            // taken.
+            let run = catch_unwind(AssertUnwindSafe(|| process::run(&shared, &lease, &task, &control)));
+            let exit = run.unwrap_or_else(|_| {
+                PlanError::new(exit_code::OS, "the worker failed to run the task; see its log for the panic").exit()
+            });
             let folder = shared.attempt_folder(&lease);
             // Fails if the worker is ending.
             let _ = exits.send(Exited { lease, exit });
@@ -237,7 +269,7 @@ impl Host for ProcessHost {
         });
         if let Err(error) = started {
             let reason = format!("failed to start a thread for the task: {error}");
-            let exit = Exit { code: raftgrid_proto::exit_code::TRY_AGAIN, reason, ..Exit::default() };
+            let exit = Exit { code: exit_code::TRY_AGAIN, reason, ..Exit::default() };
             let _ = self.exits.send(Exited { lease: id, exit });
         }
     }
@@ -275,20 +307,6 @@ impl Drop for ProcessHost {
             control.stop(StopSignal::Kill);
         }
     }
-}
-
-/// Returns 128 random bits as hexadecimal digits.
-pub fn random_token() -> String {
-    format!("{:016x}{:016x}", random_u64(), random_u64())
-}
-
-/// Returns random bits from the kernel.
-pub fn random_u64() -> u64 {
-    use std::io::Read;
-    let mut bytes = [0; 8];
-    let read = fs::File::open("/dev/urandom").and_then(|mut source| source.read_exact(&mut bytes));
-    read.expect("every Linux has /dev/urandom");
-    u64::from_le_bytes(bytes)
 }
 
 #[cfg(test)]

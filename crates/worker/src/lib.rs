@@ -8,6 +8,7 @@
 //! Invariants:
 //! - A process is killed at the latest ⅔ TTL after the last acknowledged heartbeat was *sent*.
 //! - Nothing starts until every process that an earlier worker left behind is dead.
+//! - When an attempt is reported, all its processes are dead, or the kernel can't kill them.
 //! - An attempt ends with one report, or with none if its lease went to another attempt.
 
 pub mod blocks;
@@ -23,6 +24,7 @@ pub mod executor;
 mod gang;
 mod generation;
 pub mod gpus;
+pub mod guard;
 pub mod host;
 mod interpreter;
 pub mod limits;
@@ -30,12 +32,14 @@ mod logs;
 pub mod matmul;
 pub mod models;
 mod node;
-mod orphans;
+pub mod orphans;
 mod output;
+mod output_files;
 pub mod plan;
 mod probe;
 mod process;
 mod program;
+mod random;
 mod reason;
 pub mod runtime;
 pub mod sealed;
@@ -43,6 +47,7 @@ pub mod shim;
 mod spawner;
 mod stage;
 pub mod table;
+mod tree;
 mod venvs;
 
 pub use checks::look_at_gpus;

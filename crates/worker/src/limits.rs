@@ -41,6 +41,8 @@ pub const TASK_DIRS_KEPT: usize = 64;
 
 /// Entries in one bundle.
 pub const BUNDLE_ENTRIES_MAX: usize = 100_000;
+/// Folders in each other in one bundle, including the file.
+pub const BUNDLE_DEPTH_MAX: usize = 64;
 /// Bytes of one unpacked bundle.
 pub const BUNDLE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// Models up to this many bytes are kept in sealed memory and shared with processes without a
@@ -50,12 +52,8 @@ pub const MODEL_IN_MEMORY_BYTES_MAX: u64 = 256 * 1024 * 1024;
 pub const MODELS_KEPT: usize = 4;
 /// How long processes of an earlier worker may take to die, in milliseconds.
 pub const LEFTOVERS_DIE_MS: u64 = 5_000;
-/// How long processes that left their task's process group may take to die after its end, in
-/// milliseconds.
+/// How long the processes that a task left behind may take to die after its end, in milliseconds.
 pub const RUN_DIE_MS: u64 = 1_000;
-/// How often `/proc` is scanned again after a task's end while other processes are in the middle of
-/// an exec.
-pub const STARTING_SCANS: u32 = 3;
 /// Timeout for asking a Python interpreter which packages it has, in milliseconds.
 pub const INTERPRETER_PROBE_MS: u64 = 20_000;
 /// Unpacked bundles that are kept on one machine.

@@ -2,7 +2,7 @@
 //! verified.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::Write;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use crate::control_plane::{ControlPlane, Fetch, PlaneError};
 use crate::limits::{MODELS_KEPT, MODEL_IN_MEMORY_BYTES_MAX};
 use crate::sealed;
 use crate::table::TaskContext;
+use crate::tree;
 
 /// A model whose content was verified.
 #[derive(Clone, Debug)]
@@ -51,12 +52,18 @@ impl CachedModel {
 }
 
 type Slot = Arc<Mutex<Option<CachedModel>>>;
+/// The name of a job and the time of its submission.
+type JobKey = (String, i64);
+
+fn key_of(task: &TaskContext) -> JobKey {
+    (task.job_id.clone(), task.job_created_at_ms)
+}
 
 /// The cache. Large models are files in one folder.
 pub struct Models {
     folder: PathBuf,
     /// By (job, version). The lock of a slot makes concurrent requests for a model share one fetch.
-    slots: Mutex<BTreeMap<(String, u64), Slot>>,
+    slots: Mutex<BTreeMap<(JobKey, u64), Slot>>,
 }
 
 fn is_same(head: &ModelChunk, other: &ModelChunk) -> bool {
@@ -67,10 +74,7 @@ fn is_same(head: &ModelChunk, other: &ModelChunk) -> bool {
 impl Models {
     /// Starts with an empty folder, because a crash may have left partial files.
     pub fn new(folder: PathBuf) -> std::io::Result<Self> {
-        if folder.exists() {
-            fs::remove_dir_all(&folder)?;
-        }
-        fs::create_dir_all(&folder)?;
+        tree::make_empty(&folder)?;
         Ok(Self { folder, slots: Mutex::new(BTreeMap::new()) })
     }
 
@@ -84,11 +88,11 @@ impl Models {
     ) -> Result<CachedModel, PlaneError> {
         let Some(version) = version else {
             let model = self.fetch(task, None, plane)?;
-            let slot = self.slot(&task.job_id, model.version);
+            let slot = self.slot(&key_of(task), model.version);
             let mut slot = slot.lock();
             return Ok(slot.get_or_insert(model).clone());
         };
-        let slot = self.slot(&task.job_id, version);
+        let slot = self.slot(&key_of(task), version);
         let mut slot = slot.lock();
         let wanted = task.model_digest(version);
         if let Some(model) = slot.as_ref().filter(|model| wanted.as_ref().is_none_or(|digest| *digest == model.digest))
@@ -101,22 +105,22 @@ impl Models {
         Ok(model)
     }
 
-    fn slot(&self, job_id: &str, version: u64) -> Slot {
+    fn slot(&self, job: &JobKey, version: u64) -> Slot {
         let mut slots = self.slots.lock();
-        let slot = slots.entry((job_id.to_owned(), version)).or_default().clone();
-        let of_job: Vec<_> = slots.keys().filter(|(job, _)| job == job_id).cloned().collect();
+        let slot = slots.entry((job.clone(), version)).or_default().clone();
+        let of_job: Vec<_> = slots.keys().filter(|(other, _)| other == job).cloned().collect();
         for old in of_job.iter().take(of_job.len().saturating_sub(MODELS_KEPT)).filter(|(_, old)| *old != version) {
             slots.remove(old);
         }
         while slots.len() > MODELS_KEPT * 4 {
-            let Some(other) = slots.keys().find(|(job, _)| job != job_id).cloned() else { break };
+            let Some(other) = slots.keys().find(|(other, _)| other != job).cloned() else { break };
             slots.remove(&other);
         }
         slot
     }
 
-    fn cached(&self, job_id: &str, version: u64, digest: &[u8]) -> Option<CachedModel> {
-        let slot = self.slots.lock().get(&(job_id.to_owned(), version)).cloned()?;
+    fn cached(&self, job: &JobKey, version: u64, digest: &[u8]) -> Option<CachedModel> {
+        let slot = self.slots.lock().get(&(job.clone(), version)).cloned()?;
         // Another thread is fetching this version. Fetch it here too instead of blocking in the
         // middle of a stream.
         let slot = slot.try_lock()?;
@@ -163,7 +167,7 @@ impl Models {
                             let mut first = chunk.clone();
                             first.clear_data();
                             if version.is_none() {
-                                known = self.cached(&task.job_id, first.get_version(), first.get_digest());
+                                known = self.cached(&key_of(task), first.get_version(), first.get_digest());
                             }
                             head = Some(first);
                             if known.is_some() {

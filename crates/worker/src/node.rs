@@ -1,5 +1,6 @@
 //! Describes this machine and its load, from /proc.
 
+use raftgrid_proto::task_types::TASK_TYPES;
 use raftgrid_proto::v1::{Gpu, Label, Node, Resources};
 
 use crate::config::WorkerConfig;
@@ -22,6 +23,7 @@ pub(crate) fn describe(config: &WorkerConfig) -> Node {
     node.set_capacity(capacity);
     node.set_version(config.version.clone());
     node.set_unable(config.unable.iter().cloned().collect());
+    node.set_task_types(TASK_TYPES.iter().map(|name| (*name).to_owned()).collect());
     node
 }
 

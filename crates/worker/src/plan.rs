@@ -5,6 +5,7 @@ use std::path::{Component, Path, PathBuf};
 
 use raftgrid_proto::exit_code;
 use raftgrid_proto::limits::MATMUL_N_MAX;
+use raftgrid_proto::task_types::TASK_TYPES;
 use serde::Deserialize;
 
 use crate::blocks::BlockPlan;
@@ -175,9 +176,7 @@ pub fn plan(task_type: &str, task_data: &[u8]) -> Result<Plan, PlanError> {
         "train" => Plan::Train(parse(task_data)?),
         "torchrun" => Plan::Torchrun(parse(task_data)?),
         other => {
-            let reason = format!(
-                "unknown task type `{other}`; this worker knows command, python, matmul, eval, train and torchrun"
-            );
+            let reason = format!("unknown task type `{other}`; this worker knows {}", TASK_TYPES.join(", "));
             return Err(PlanError::new(exit_code::USAGE, reason));
         }
     };
@@ -349,6 +348,10 @@ mod tests {
         assert_eq!(plan("matmul", br#"{"n":4,"seed":2}"#), Ok(Plan::Matmul(MatmulPlan { n: 4, seed: 2 })));
         let eval = plan("eval", br#"{"script":"e.py","model":"digits/model@7"}"#).expect("valid");
         assert!(matches!(eval, Plan::Python(eval) if eval.inputs["model"] == "digits/model@7"));
+        for task_type in TASK_TYPES {
+            let code = plan(task_type, b"{}").expect_err("something is missing").code;
+            assert_eq!(code, exit_code::DATA, "{task_type}");
+        }
     }
 
     #[test]

@@ -6,12 +6,12 @@
 //! its id to another group.
 
 use std::fs::{self, File};
-use std::io::Read;
+use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam::channel::{bounded, Receiver};
 use parking_lot::Mutex;
@@ -24,18 +24,22 @@ use slog::debug;
 
 use crate::cgroup::Cgroup;
 use crate::confinement::{exceeded_limit, Confinement};
+use crate::control_plane::PlaneError;
+use crate::environment::{for_shim, inherited};
 use crate::executor::{Exit, LeaseId, StopSignal};
 use crate::host::Shared;
 use crate::interpreter::lacks_package;
 use crate::limits::{OUTPUT_LINGER_MS, STDOUT_TAIL_BYTES_MAX};
 use crate::logs::AttemptLog;
-use crate::orphans::{self, Note, RUN_VARIABLE};
-use crate::output::{command_result, failure_reason, Tail};
+use crate::orphans::{self, Note, Tag};
+use crate::output::{command_result, failure_reason, one_line, Tail};
+use crate::output_files;
 use crate::plan::PlanError;
 use crate::program;
 use crate::reason::ReasonParser;
-use crate::stage::{keep, os_error, stage, Program, Staged, CODE_FOLDER, INPUTS_FOLDER};
+use crate::stage::{keep, os_error, retry_until_stopped, stage, Program, Staged, CODE_FOLDER, INPUTS_FOLDER};
 use crate::table::TaskContext;
+use crate::tree;
 
 /// Stops an attempt, whether or not it has a process yet.
 #[derive(Default)]
@@ -70,7 +74,7 @@ impl Control {
         self.state.lock().lost = true;
     }
 
-    fn is_lost(&self) -> bool {
+    pub(crate) fn is_lost(&self) -> bool {
         self.state.lock().lost
     }
 
@@ -100,6 +104,14 @@ pub(crate) fn run(shared: &Shared, lease: &LeaseId, task: &Task, control: &Contr
         Ok(open) => open,
         Err(error) => return error.exit(),
     };
+    if task.get_attempt() > 1 {
+        let why = match task.get_failure_reason() {
+            "" => "it was taken off its node".to_owned(),
+            reason => one_line(reason),
+        };
+        let line = format!("[raftgrid: the task starts again; attempt {} ended: {why}]\n", task.get_attempt() - 1);
+        open.log.append(line.as_bytes());
+    }
     let mut exit = attempt(lease, task, control, &mut open, &folder).unwrap_or_else(PlanError::exit);
     exit.log_artifact = open.keep_log(lease, control);
     exit
@@ -120,13 +132,57 @@ fn attempt(
     let mut helper = |argv: &[String], at: &Path| run_helper(open, control, argv, at);
     let (staged, context) = stage(shared, lease, task, control, folder, visible, &mut helper)?;
     let mut exit = start_and_wait(lease, task, control, open, &staged, &context, folder);
+    let complete = !control.stopped();
     if let Some(file) = staged.output_file.as_deref().filter(|_| exit.as_ref().is_ok_and(|exit| exit.code == 0)) {
         exit = keep(shared, lease, control, file).and(exit);
+    }
+    if exit.is_ok() {
+        let outputs = task.get_spec().get_outputs();
+        output_files::store(lease, &open.log, &staged.folder, outputs, |name, file| {
+            upload(shared, control, name, file)
+        });
     }
     if open.keep_note {
         gpus.keep();
     }
-    exit
+    exit.map(|exit| Exit { complete, ..exit })
+}
+
+/// How long the same output is tried again.
+const OUTPUT_RETRIES_MAX: Duration = Duration::from_secs(300);
+
+/// Stores an output of the attempt.
+fn upload(shared: &Shared, control: &Control, name: &str, file: &mut File) -> Result<(), String> {
+    let deadline = Instant::now() + OUTPUT_RETRIES_MAX;
+    let mut source = LeasedFile { file, control };
+    let stored = retry_until_stopped(control, || match shared.plane.put_artifact(name, &mut source) {
+        // There is no space for it. The task must not keep its slot until there is.
+        Err(error) if Instant::now() > deadline => Err(PlaneError::Internal(error.to_string())),
+        other => other,
+    });
+    stored.map(|_| ()).map_err(|error| error.reason)
+}
+
+/// A file that can't be read any more when the lease is lost. Otherwise a slow upload could replace the files
+/// of the next attempt.
+struct LeasedFile<'a> {
+    file: &'a mut File,
+    control: &'a Control,
+}
+
+impl Read for LeasedFile<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match self.control.is_lost() {
+            true => Err(io::Error::other("another attempt may run now")),
+            false => self.file.read(buffer),
+        }
+    }
+}
+
+impl Seek for LeasedFile<'_> {
+    fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
+        self.file.seek(position)
+    }
 }
 
 /// Runs a program that prepares the attempt. It stops with the attempt, and its output goes to the
@@ -138,12 +194,18 @@ fn run_helper(
     folder: &Path,
 ) -> Result<(i32, Option<String>), PlanError> {
     let mut command = Command::new(&open.shared.config.shim);
-    command.arg("run-task").arg("--parent").arg(std::process::id().to_string()).arg("exec").arg("--").args(argv);
-    command.env_clear().envs(crate::environment::inherited()).env(RUN_VARIABLE, &open.run).current_dir(folder);
+    command.args(shim_words(open.tag)).args(["exec", "--"]).args(argv);
+    let variables = inherited(&open.shared.config.pass_env);
+    command.env_clear().envs(for_shim(&variables)).current_dir(folder);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
     let child = control.start(command)?;
-    let ended = wait(child, control, &open.log, &open.run).map_err(os_error("wait for a program"))?;
+    let ended = wait(child, control, &open.log, open.tag).map_err(os_error("wait for a program"))?;
     Ok((code_of(ended.status), ended.reason))
+}
+
+/// Returns the first arguments of the shim.
+fn shim_words(tag: Tag) -> [String; 5] {
+    ["run-task", "--parent", &std::process::id().to_string(), "--tag", &tag.to_string()].map(str::to_owned)
 }
 
 /// Deletes what an attempt no longer needs after its end. Its log and the files it wrote into its
@@ -151,7 +213,7 @@ fn run_helper(
 pub(crate) fn clean(folder: &Path) {
     // What can't be deleted now is deleted with the whole folder later.
     for part in [CODE_FOLDER, INPUTS_FOLDER] {
-        let _ = fs::remove_dir_all(folder.join(part));
+        let _ = tree::remove(&folder.join(part));
     }
 }
 
@@ -160,8 +222,7 @@ struct AttemptResources<'a> {
     shared: &'a Shared,
     /// `LeaseId::file_name`.
     attempt: String,
-    /// The attempt's token, which is in the environment of all its processes.
-    run: String,
+    tag: Tag,
     log: Arc<AttemptLog>,
     /// A process of the attempt can't be killed. Its note remains for the next worker that starts
     /// here.
@@ -172,17 +233,15 @@ impl<'a> AttemptResources<'a> {
     /// Creates the attempt's folder and log, and the note by which the next worker finds its
     /// processes if this one dies.
     fn new(shared: &'a Shared, lease: &LeaseId, folder: &Path) -> Result<Self, PlanError> {
-        make_empty(folder).map_err(os_error("make a folder"))?;
+        // Epochs are unique in one cluster, but the worker's directory may have been used with
+        // another one.
+        tree::make_empty(folder).map_err(os_error("make a folder"))?;
         let log = Arc::new(AttemptLog::create(&folder.join("log")).map_err(os_error("open the log"))?);
-        let open = Self { shared, attempt: lease.file_name(), run: crate::host::random_token(), log, keep_note: false };
-        orphans::write(&shared.notes_folder, &open.attempt, &open.note(0)).map_err(os_error("note the process"))?;
+        let open = Self { shared, attempt: lease.file_name(), tag: Tag::random(), log, keep_note: false };
+        let note = Note { tag: open.tag, worker: shared.generation };
+        orphans::write(&shared.notes_folder, &open.attempt, note).map_err(os_error("note the process"))?;
         shared.shipper.add(lease.clone(), open.log.clone());
         Ok(open)
-    }
-
-    fn note(&self, pid: i32) -> Note {
-        let start_ticks = if pid == 0 { 0 } else { orphans::start_ticks(pid).unwrap_or_default() };
-        Note { run: self.run.clone(), pid, start_ticks }
     }
 
     /// Stores the log where it outlives this worker. Returns its artifact id, or "" if it wasn't
@@ -200,20 +259,12 @@ impl<'a> AttemptResources<'a> {
     }
 }
 
-/// Epochs are unique in one cluster, but the worker's directory may have been used with another
-/// one.
-fn make_empty(folder: &Path) -> std::io::Result<()> {
-    match fs::remove_dir_all(folder) {
-        Ok(()) => {}
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-        Err(error) => return Err(error),
-    }
-    fs::create_dir_all(folder)
-}
-
 impl Drop for AttemptResources<'_> {
     fn drop(&mut self) {
         self.log.end();
+        if std::thread::panicking() {
+            self.keep_note = !orphans::kill_attempt(self.tag);
+        }
         if !self.keep_note {
             orphans::remove(&self.shared.notes_folder, &self.attempt);
         }
@@ -239,14 +290,11 @@ fn start_and_wait(
             return Ok(Exit { result_data: command_result(error.code, ""), ..error.exit() });
         }
     }
-    let command = command(shared, staged, folder, &open.run, &confinement).map_err(os_error("prepare the process"))?;
+    let command = command(shared, staged, folder, open.tag, &confinement).map_err(os_error("prepare the process"))?;
     reach(Point::ProcessNoted);
     let child = control.start(command)?;
     reach(Point::ProcessStarted);
-    // If this second write fails, the token still finds all processes.
-    let note = open.note(i32::try_from(child.id()).unwrap_or_default());
-    let _ = orphans::write(&shared.notes_folder, &open.attempt, &note);
-    let mut ended = wait(child, control, &open.log, &open.run).map_err(os_error("wait for the process"))?;
+    let mut ended = wait(child, control, &open.log, open.tag).map_err(os_error("wait for the process"))?;
     open.keep_note = !ended.all_dead;
     let oom_kills = cgroup.as_ref().map_or(0, Cgroup::oom_kills);
     let said = ended.reason.clone().unwrap_or_default();
@@ -260,11 +308,11 @@ fn command(
     shared: &Shared,
     staged: &Staged,
     folder: &Path,
-    run: &str,
+    tag: Tag,
     confinement: &Confinement,
 ) -> std::io::Result<Command> {
     let mut command = Command::new(&shared.config.shim);
-    command.arg("run-task").arg("--parent").arg(std::process::id().to_string()).args(confinement.words());
+    command.args(shim_words(tag)).args(confinement.words());
     match &staged.program {
         Program::Exec(argv) => command.arg("exec").arg("--").args(argv),
         Program::Matmul { n, seed } => command.arg("matmul").arg(n.to_string()).arg(seed.to_string()),
@@ -281,8 +329,7 @@ fn command(
     };
     command
         .env_clear()
-        .envs(&staged.variables)
-        .env(RUN_VARIABLE, run)
+        .envs(for_shim(&staged.variables))
         .current_dir(&staged.folder)
         .stdin(stdin)
         .stdout(Stdio::piped())
@@ -305,7 +352,7 @@ struct Ended {
 
 /// Waits for the group's leader and kills the rest of the group before reaping the leader. Then
 /// kills the processes that left the group.
-fn wait(mut child: Child, control: &Control, log: &Arc<AttemptLog>, run: &str) -> std::io::Result<Ended> {
+fn wait(mut child: Child, control: &Control, log: &Arc<AttemptLog>, tag: Tag) -> std::io::Result<Ended> {
     let stdout = child.stdout.take().map(|pipe| {
         follow(pipe, log.clone(), Tail::new(STDOUT_TAIL_BYTES_MAX), |tail, data| tail.push(data), |tail| tail.text())
     });
@@ -325,9 +372,7 @@ fn wait(mut child: Child, control: &Control, log: &Arc<AttemptLog>, run: &str) -
         }
         child.wait()?
     };
-    // A process that started its own session isn't in the group. The token in its environment
-    // identifies it.
-    let all_dead = orphans::kill_run(run);
+    let all_dead = orphans::kill_attempt(tag);
     Ok(Ended {
         status,
         stdout: take(stdout).unwrap_or_default(),
@@ -380,8 +425,14 @@ fn exit_of(staged: &Staged, context: &TaskContext, ended: Ended) -> Exit {
     let Ended { status, stdout, reason, all_dead: _, limit } = ended;
     let code = code_of(status);
     if code != 0 {
-        let node_failed = staged.is_python && reason.as_deref().is_some_and(lacks_package);
-        let reason = limit.unwrap_or_else(|| failure_reason(reason, status.signal(), code));
+        // A program may end with TRY_AGAIN each time, so its retries are limited. Those after a
+        // failure of the worker with this code are not.
+        let node_failed =
+            code == exit_code::TRY_AGAIN || (staged.is_python && reason.as_deref().is_some_and(lacks_package));
+        let mut reason = limit.unwrap_or_else(|| failure_reason(reason, status.signal(), code));
+        if code == exit_code::TRY_AGAIN {
+            reason = one_line(&format!("the program asked for another attempt with exit code {code}: {reason}"));
+        }
         return Exit { code, reason, result_data: command_result(code, &stdout), node_failed, ..Exit::default() };
     }
     let result_data = match context.result() {

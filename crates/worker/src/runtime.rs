@@ -17,9 +17,10 @@ use crate::clock::{boottime_ms, unix_ms};
 use crate::config::WorkerConfig;
 use crate::control_plane::{ControlPlane, PlaneError};
 use crate::executor::{Answer, Executor, Input, LeaseId, Output, Report, Settings};
-use crate::host::{random_u64, Exited, Host, HostError, ProcessHost, WorkerDir};
+use crate::host::{Exited, Host, HostError, ProcessHost, WorkerDir};
 use crate::limits::{CALL_THREADS, CALL_TIMEOUT_MS, EVENTS_MAX, LEASE_TTL_DEFAULT_MS};
 use crate::node::{describe, Usage};
+use crate::random::random_u64;
 use crate::table::TaskTable;
 
 /// How a worker ended.

@@ -13,6 +13,8 @@ use rustix::process::{getppid, set_parent_process_death_signal, setrlimit, Resou
 
 use crate::blocks::{BlockError, BlockPlan};
 use crate::confinement::Confinement;
+use crate::environment;
+use crate::orphans::Tag;
 
 /// What the process of a task runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,8 +36,8 @@ pub enum RunTask {
 pub(crate) const PLAN_FILE: &str = "plan.json";
 
 /// Runs in the child process and returns its exit code, unless it became another program. `parent`
-/// is the worker's process id.
-pub fn run_task(parent: u32, confinement: &Confinement, what: &RunTask) -> i32 {
+/// is the worker's process id, and `tag` marks the processes of the attempt.
+pub fn run_task(parent: u32, tag: Tag, confinement: &Confinement, what: &RunTask) -> i32 {
     if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
         eprintln!("raftgrid: failed to tie the task to its worker: {error}");
         return exit_code::OS;
@@ -45,7 +47,7 @@ pub fn run_task(parent: u32, confinement: &Confinement, what: &RunTask) -> i32 {
         eprintln!("raftgrid: the worker is gone");
         return exit_code::TRY_AGAIN;
     }
-    set_default_limits();
+    set_default_limits(tag);
     if let Err(error) = confinement.apply() {
         eprintln!("raftgrid: {error}");
         return exit_code::OS;
@@ -93,9 +95,10 @@ fn block(folder: &Path) -> i32 {
     }
 }
 
-/// Disables core dumps and makes the kernel's OOM killer prefer the task to the worker. The task
-/// runs even if this fails.
-fn set_default_limits() {
+/// Tags the processes, disables core dumps and makes the kernel's OOM killer prefer the task to the
+/// worker. The task runs even if this fails: sandboxes such as gVisor support only some limits.
+fn set_default_limits(tag: Tag) {
+    let _ = tag.put_on_this_process();
     let _ = setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) });
     let _ = std::fs::write("/proc/self/oom_score_adj", "500");
 }
@@ -105,7 +108,9 @@ fn exec(argv: &[String]) -> i32 {
         eprintln!("raftgrid: no program given");
         return exit_code::USAGE;
     };
-    let error = Command::new(program).args(args).exec();
+    let mut command = Command::new(program);
+    environment::restore(command.args(args));
+    let error = command.exec();
     match error.kind() {
         std::io::ErrorKind::NotFound => {
             eprintln!("raftgrid: program `{program}` does not exist on this worker");

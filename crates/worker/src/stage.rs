@@ -91,8 +91,8 @@ pub(crate) fn stage(
     let venv = prepare_venv(shared, task, bundle.as_deref(), &digest, folder, control, run)?;
     let python_program = venv.as_ref().map_or_else(|| shared.config.python.clone(), Venv::python);
     let context = Arc::new(context(shared, lease, task, job.as_ref(), &plan));
-    let mut variables = inherited();
-    let token = crate::host::random_token();
+    let mut variables = inherited(&shared.config.pass_env);
+    let token = crate::random::random_token();
     let mut output_file = None;
     let (program, stdin) = match &plan {
         Plan::Command(command) => {
@@ -198,7 +198,10 @@ pub(crate) fn keep(shared: &Shared, lease: &LeaseId, control: &Control, file: &P
 }
 
 /// Repeats a call until it gets a response or the attempt is stopped.
-fn retry_until_stopped<T>(control: &Control, mut ask: impl FnMut() -> Result<T, PlaneError>) -> Result<T, PlanError> {
+pub(crate) fn retry_until_stopped<T>(
+    control: &Control,
+    mut ask: impl FnMut() -> Result<T, PlaneError>,
+) -> Result<T, PlanError> {
     loop {
         match ask() {
             Ok(value) => return Ok(value),
@@ -221,6 +224,7 @@ fn context(shared: &Shared, lease: &LeaseId, task: &Task, job: Option<&Job>, pla
     let facts = TaskFacts {
         node_id: shared.config.node_id.clone(),
         job_id: task.get_job_id().to_owned(),
+        job_created_at_ms: job.map_or(0, Job::get_created_at_ms),
         task_id: lease.task_id.clone(),
         epoch: lease.epoch,
         attempt: task.get_attempt(),

@@ -15,6 +15,8 @@ pub struct TaskFacts {
     pub node_id: String,
     /// The job; empty for a task without one.
     pub job_id: String,
+    /// When the job was submitted, in cluster time. A later job may have the same name.
+    pub job_created_at_ms: i64,
     pub task_id: String,
     /// Epoch of the lease.
     pub epoch: u64,

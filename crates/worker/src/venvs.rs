@@ -7,6 +7,10 @@
 //! complete once it has a marker file, which is renamed into place last. An environment without the
 //! marker is built again.
 //!
+//! A task can change its environment, and file modes don't stop root. So the marker has a
+//! fingerprint of the files, and a changed environment is built again. While it is in use, later
+//! attempts get a copy, `HASH-1`.
+//!
 //! Files in the folder: `HASH/` is the environment. `HASH.lock` is locked exclusively to build or
 //! remove it, and shared to use it. This works across the workers of a machine.
 //!
@@ -14,6 +18,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::{Duration, SystemTime};
@@ -29,8 +34,14 @@ use crate::output::one_line;
 use crate::plan::PlanError;
 use crate::probe;
 use crate::stage::os_error;
+use crate::tree;
 
 const MARKER: &str = "raftgrid-complete";
+/// Copies of one environment.
+const COPIES_MAX: usize = 64;
+/// Attempts to lock a copy for a build. After them, a running task must have the lock.
+const LOCK_TRIES_MAX: usize = 10;
+const LOCK_PAUSE: Duration = Duration::from_millis(20);
 /// Asks the machine's interpreter for its version and the folders of its packages.
 const ASK: &str = "\
 import site, sys
@@ -104,25 +115,46 @@ impl Venvs {
         }
         let identity = self.identity()?;
         fs::create_dir_all(&self.folder).map_err(os_error("create the folder of environments"))?;
-        let name = name(wanted, &identity);
-        let folder = self.folder.join(&name);
+        let hash = name(wanted, &identity);
+        for copy in 0..COPIES_MAX {
+            let name = if copy == 0 { hash.clone() } else { format!("{hash}-{copy}") };
+            if let Some(venv) = self.get_copy(&name, &identity, wanted, stopped, &mut *run)? {
+                return Ok(venv);
+            }
+        }
+        Err(PlanError::new(exit_code::TRY_AGAIN, "running tasks have changed all copies of the environment"))
+    }
+
+    /// Returns `None` if this copy was changed and is still in use.
+    fn get_copy(
+        &self,
+        name: &str,
+        identity: &Identity,
+        wanted: &VenvRequest<'_>,
+        stopped: &dyn Fn() -> bool,
+        run: Run<'_>,
+    ) -> Result<Option<Venv>, PlanError> {
+        let folder = self.folder.join(name);
         let lock =
             File::options().create(true).truncate(false).write(true).open(self.folder.join(format!("{name}.lock")));
         let lock = lock.map_err(os_error("lock an environment"))?;
-        loop {
+        for _ in 0..LOCK_TRIES_MAX {
+            // Waits while another attempt builds it.
             lock_until_stopped(&lock, FlockOperation::NonBlockingLockShared, stopped)?;
-            if is_complete(&folder) {
+            if is_intact(&folder) {
                 touch(&folder);
-                self.prune(&name);
-                return Ok(Venv { folder, _lock: lock });
+                self.prune(name);
+                return Ok(Some(Venv { folder, _lock: lock }));
             }
             // Unlock first. Two attempts with shared locks would wait for each other.
             flock(&lock, FlockOperation::Unlock).map_err(io::Error::from).map_err(os_error("unlock an environment"))?;
-            lock_until_stopped(&lock, FlockOperation::NonBlockingLockExclusive, stopped)?;
-            if !is_complete(&folder) {
-                make(&self.python, &identity, wanted, &folder, run)?;
+            if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
+                std::thread::sleep(LOCK_PAUSE);
+            } else if !is_intact(&folder) {
+                make(&self.python, identity, wanted, &folder, run)?;
             }
         }
+        Ok(None)
     }
 
     fn identity(&self) -> Result<Identity, PlanError> {
@@ -162,7 +194,7 @@ impl Venvs {
             let folder = self.folder.join(name);
             // Remove the marker first, so that a partly removed environment is built again.
             let _ = fs::remove_file(folder.join(MARKER));
-            let _ = fs::remove_dir_all(folder);
+            let _ = tree::remove(&folder);
         }
     }
 }
@@ -193,6 +225,33 @@ fn is_complete(folder: &Path) -> bool {
     folder.join(MARKER).is_file() && folder.join("bin/python").exists()
 }
 
+fn is_intact(folder: &Path) -> bool {
+    is_complete(folder) && fs::read_to_string(folder.join(MARKER)).is_ok_and(|text| text == fingerprint(folder))
+}
+
+/// Returns a hash of the names, sizes and times of all files. Python's caches don't count.
+fn fingerprint(folder: &Path) -> String {
+    let mut hash = Sha256::new();
+    let mut folders = vec![PathBuf::new()];
+    while let Some(inner) = folders.pop() {
+        let mut entries: Vec<fs::DirEntry> =
+            fs::read_dir(folder.join(&inner)).into_iter().flatten().flatten().collect();
+        entries.retain(|entry| entry.file_name() != MARKER && entry.file_name() != "__pycache__");
+        entries.sort_by_cached_key(fs::DirEntry::file_name);
+        for entry in entries {
+            let Ok(found) = entry.metadata() else { continue };
+            let path = inner.join(entry.file_name());
+            if found.is_dir() {
+                folders.push(path);
+            } else {
+                let line = format!("{} {} {} {}\n", path.display(), found.len(), found.mtime(), found.mtime_nsec());
+                hash.update(line.as_bytes());
+            }
+        }
+    }
+    hex::encode(&hash.finalize()[..16])
+}
+
 fn used(folder: &Path) -> SystemTime {
     fs::metadata(folder.join(MARKER)).and_then(|it| it.modified()).unwrap_or(SystemTime::UNIX_EPOCH)
 }
@@ -212,7 +271,7 @@ fn lock_until_stopped(lock: &File, operation: FlockOperation, stopped: &dyn Fn()
         if stopped() {
             return Err(PlanError::new(exit_code::TRY_AGAIN, "stopped before it was started"));
         }
-        std::thread::sleep(Duration::from_millis(20));
+        std::thread::sleep(LOCK_PAUSE);
     }
 }
 
@@ -223,9 +282,7 @@ fn make(
     folder: &Path,
     run: Run<'_>,
 ) -> Result<(), PlanError> {
-    if folder.exists() {
-        fs::remove_dir_all(folder).map_err(os_error("remove a broken environment"))?;
-    }
+    tree::remove(folder).map_err(os_error("remove a broken environment"))?;
     let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<String>>();
     let target = folder.to_string_lossy().into_owned();
     let own = folder.join("bin/python").to_string_lossy().into_owned();
@@ -238,7 +295,9 @@ fn make(
             }
         }
     };
-    step(&words(&[python, "-m", "venv", "--without-pip", &target]), "make an environment")?;
+    // Isolated (-I): the steps run in the folder of the bundle, and its modules must not replace
+    // those of pip or Python. Other jobs use the environment, too.
+    step(&words(&[python, "-I", "-m", "venv", "--without-pip", &target]), "make an environment")?;
     let list = folder.join("requirements.txt");
     fs::write(&list, wanted.requirements).map_err(os_error("write the requirements"))?;
     let list = list.to_string_lossy().into_owned();
@@ -246,24 +305,24 @@ fn make(
         ["install", "--disable-pip-version-check", "--no-input", "--no-color", "--progress-bar", "off", "-r", &list];
     // The environment also sees the machine's own packages, such as raftgrid, with lower priority.
     write_path_file(folder, &identity.packages).map_err(os_error("prepare an environment"))?;
-    let with_machines_pip = words(&[&[python, "-m", "pip", "--python", &own], &install[..]].concat());
+    let with_machines_pip = words(&[&[python, "-I", "-m", "pip", "--python", &own], &install[..]].concat());
     if has_pip(python) {
         step(&with_machines_pip, "install")?;
     } else {
-        step(&words(&[&own, "-m", "ensurepip", "--default-pip"]), "get pip")?;
-        step(&words(&[&[own.as_str(), "-m", "pip"], &install[..]].concat()), "install")?;
+        step(&words(&[&own, "-I", "-m", "ensurepip", "--default-pip"]), "get pip")?;
+        step(&words(&[&[own.as_str(), "-I", "-m", "pip"], &install[..]].concat()), "install")?;
     }
     // After a power cut, an environment with a marker must have all its packages.
     let opened = File::open(folder).map_err(os_error("complete an environment"))?;
     rustix::fs::syncfs(&opened).map_err(|error| os_error("complete an environment")(error.into()))?;
-    raftgrid_durable::replace(&folder.join(MARKER), identity.text.as_bytes())
+    raftgrid_durable::replace(&folder.join(MARKER), fingerprint(folder).as_bytes())
         .map_err(os_error("complete an environment"))
 }
 
 /// Whether the interpreter's pip can install into another environment, which needs version 22.3.
 fn has_pip(python: &str) -> bool {
     let mut command = std::process::Command::new(python);
-    command.args(["-m", "pip", "--version"]);
+    command.args(["-I", "-m", "pip", "--version"]);
     let Ok(text) = probe::output_of(command, VENV_PROBE_MS) else { return false };
     let version = text.strip_prefix("pip ").and_then(|rest| rest.split_whitespace().next()).unwrap_or_default();
     let mut numbers = version.split('.').map_while(|part| part.parse::<u32>().ok());
@@ -379,5 +438,45 @@ mod tests {
         venvs.prune("v01");
         let there = |name: &str| folder.path().join(name).exists();
         assert!(there("v00") && there("v01") && !there("v02") && !there("v03") && there("v05"));
+    }
+
+    #[test]
+    fn a_change_of_an_environment_does_not_reach_later_tasks() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let venvs = Venvs::new(folder.path().to_owned(), "python3".to_owned());
+        let get = || {
+            let mut run = |argv: &[String], _: &Path| {
+                if let Some(at) = argv.iter().position(|word| word == "--without-pip") {
+                    let target = Path::new(&argv[at + 1]);
+                    fs::create_dir_all(target.join("bin")).expect("writable");
+                    fs::create_dir_all(target.join("lib/__pycache__")).expect("writable");
+                    fs::write(target.join("bin/python"), "").expect("writable");
+                }
+                Ok((0, None))
+            };
+            venvs.get(&wanted("x", ""), &|| false, &mut run).expect("made")
+        };
+        let extra = |venv: &Venv| venv.folder().join("lib/extra.py");
+        let first = get();
+        fs::write(first.folder().join("lib/__pycache__/a.pyc"), "").expect("writable");
+        assert_eq!(get().folder(), first.folder(), "a cache is no change");
+        fs::write(extra(&first), "").expect("writable");
+        assert!(!extra(&get()).exists() && extra(&first).exists(), "while the first task runs");
+        fs::remove_file(first.folder().join(MARKER)).expect("writable");
+        assert_ne!(get().folder(), first.folder(), "the first task has broken its environment");
+        drop(first);
+        assert!(!extra(&get()).exists(), "after its end");
+    }
+
+    #[test]
+    fn an_environment_with_a_local_wheel_or_folder_belongs_to_its_bundle() {
+        let folder = tempfile::tempdir().expect("a folder");
+        fs::create_dir(folder.path().join("mine")).expect("writable");
+        fs::write(folder.path().join("mine/a.whl"), "").expect("writable");
+        for requirements in ["mine/a.whl", "mine/", "mine[extra]", "a @ mine/a.whl", "numpy\nmine/a.whl # ours"] {
+            let [first, second] =
+                ["b1", "b2"].map(|bundle| VenvRequest { requirements, folder: folder.path(), bundle });
+            assert_ne!(name(&first, &identity("3.11")), name(&second, &identity("3.11")), "{requirements}");
+        }
     }
 }

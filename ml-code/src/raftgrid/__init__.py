@@ -14,7 +14,8 @@ Your script is a plain loop::
 
 The final model depends only on the script, the job's seed and the number of shards. Crashes, the
 number of workers and the order of gradients don't change a bit of it. For that, `compute` must
-return the same bytes for the same arguments, so take random numbers only from `step.seed`.
+return the same bytes for the same arguments. Each step seeds the global generators of `random`, NumPy
+and PyTorch. Seed your own from `step.seed`.
 """
 
 from typing import TYPE_CHECKING, Any

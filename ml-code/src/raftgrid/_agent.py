@@ -21,7 +21,7 @@ import grpc
 
 from . import _artifacts, _sealed, _status
 from ._backend import JobInfo, Outcome, PushResult, StepInfo
-from ._client import Client, client_from_environment
+from ._client import Client, check_process, client_from_environment
 from ._crc32c import crc32c
 from ._fingerprint import platform_fingerprint
 from ._frame import File
@@ -82,6 +82,7 @@ class AgentBackend:
     """The task of this process, as workerd knows it. `address` is HOST:PORT."""
 
     def __init__(self, address: str, token: str) -> None:
+        check_process()
         self._channel = grpc.insecure_channel(address, options=_OPTIONS)
         self._agent = agent_pb2_grpc.AgentServiceStub(self._channel)
         self._ml = ml_pb2_grpc.MLWorkerServiceStub(self._channel)
@@ -144,6 +145,9 @@ class AgentBackend:
             )
             if self._steps:
                 break
+            if response.phase in ("JOB_FAILED", "JOB_REJECTED"):
+                # The code after the loop would take the model for a trained one.
+                raise RaftgridError("the job failed before its last round: gridctl job describe says why")
             if response.finished:
                 self._final_version = response.model_version if response.has_model else None
                 return None
@@ -205,7 +209,7 @@ class AgentBackend:
     def _client(self) -> Client:
         """Returns the client for artifacts, which don't go through workerd."""
         if self._replicas is None:
-            self._replicas = client_from_environment()
+            self._replicas = client_from_environment(waits=True)
         return self._replicas
 
     def push(
@@ -277,6 +281,7 @@ class AgentBackend:
     def should_stop(self) -> bool:
         if self._should_stop:
             return True
+        check_process()
         try:
             response = self._agent.ShouldStop(
                 agent_pb2.ShouldStopRequest(), timeout=UNARY_TIMEOUT_S, metadata=self._metadata
@@ -300,6 +305,7 @@ class AgentBackend:
 
     def _call(self, name: str, attempt: Callable[[], T]) -> T:
         """Repeats `attempt` until it succeeds, or fails with an error that a retry can't fix."""
+        check_process()
         pause_s = RETRY_FIRST_S
         has_warned = False
         while True:

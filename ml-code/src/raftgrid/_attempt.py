@@ -7,26 +7,27 @@ limits, and then replace themselves by the task's program.
 from __future__ import annotations
 
 import hashlib
-import io
 import json
 import logging
 import os
 import queue
+import random
+import re
 import shutil
 import signal
 import subprocess
 import sys
-import tarfile
+import tempfile
 import threading
 import time
-import uuid
 from pathlib import Path
-from typing import Any, Dict, List, Optional, Tuple
+from typing import Any, BinaryIO, Callable, Dict, List, Mapping, Optional, Set, Tuple
 
 import grpc
 
 from . import _exit_code
 from ._attempt_log import AttemptLog, OutputReader, write_stdin
+from ._bundle import BundleError, unpack
 from ._client import Client
 from ._node import NODES, LeasedTask
 from ._proto import artifact_pb2, artifact_pb2_grpc, task_pb2, types_pb2
@@ -34,32 +35,55 @@ from ._wire_limits import REASON_BYTES_MAX
 from .errors import Unavailable
 
 ARTIFACTS = artifact_pb2_grpc.ArtifactServiceStub
-RUN_VARIABLE = "RAFTGRID_RUN"
-"""Variable with an id of the attempt. It finds processes of the task that have left its process
-group."""
+
+CREDENTIALS = {
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_SESSION_TOKEN",
+    "AWS_CONTAINER_AUTHORIZATION_TOKEN",
+    "AZURE_CLIENT_SECRET",
+    "AZURE_STORAGE_ACCOUNT_KEY",
+    "AZURE_STORAGE_CONNECTION_STRING",
+    "AZURE_STORAGE_KEY",
+    "AZURE_STORAGE_SAS_TOKEN",
+    "CONSUL_HTTP_TOKEN",
+    "CONSUL_TOKEN",
+    "GOOGLE_APPLICATION_CREDENTIALS",
+    "GOOGLE_SERVICE_ACCOUNT_KEY",
+    "NOMAD_LICENSE",
+    "NOMAD_TOKEN",
+    "VAULT_TOKEN",
+}
+"""Variables of the worker that tasks don't inherit. crates/worker/src/environment.rs has the same."""
 
 _log = logging.getLogger("raftgrid.agent")
 
-# Arguments: process id of the worker, limits as JSON, program, arguments of the program.
-# PR_SET_PDEATHSIG is 1.
+# Arguments: process id of the worker, tag, limits as JSON, program, arguments of the program.
+# PR_SET_PDEATHSIG is 1. 10 is RLIMIT_LOCKS, which Linux no longer enforces and some sandboxes don't
+# know. Its soft value is the tag of the attempt: all processes of the task inherit it, also those
+# that leave the process group or clear their environment.
 _SHIM = """
 import ctypes, json, os, resource, signal, sys
 ctypes.CDLL(None, use_errno=True).prctl(1, signal.SIGKILL, 0, 0, 0)
 if os.getppid() != int(sys.argv[1]):
     sys.exit("raftgrid: the worker is gone")
 resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-for name, most, grace in json.loads(sys.argv[2]):
+try:
+    resource.setrlimit(10, (int(sys.argv[2]), resource.getrlimit(10)[1]))
+except (OSError, ValueError):
+    pass
+for name, most, grace in json.loads(sys.argv[3]):
     kind = getattr(resource, name)
     ceiling = resource.getrlimit(kind)[1]
     top = (1 << 63) - 1 if ceiling == resource.RLIM_INFINITY else ceiling
     resource.setrlimit(kind, (min(most, top), min(most + grace, top)))
 try:
-    os.execvp(sys.argv[3], sys.argv[3:])
+    os.execvp(sys.argv[4], sys.argv[4:])
 except FileNotFoundError:
-    print(f"raftgrid: program `{sys.argv[3]}` does not exist on this worker", file=sys.stderr)
+    print(f"raftgrid: program `{sys.argv[4]}` does not exist on this worker", file=sys.stderr)
     sys.exit(127)
 except OSError as error:
-    print(f"raftgrid: failed to run `{sys.argv[3]}`: {error}", file=sys.stderr)
+    print(f"raftgrid: failed to run `{sys.argv[4]}`: {error}", file=sys.stderr)
     sys.exit(126)
 """
 
@@ -99,15 +123,23 @@ class Spawner:
         return child
 
 
-def kill_processes(variable: str, value: str) -> int:
-    """Kills all processes with this environment variable, and returns their number."""
-    wanted = f"{variable}={value}".encode()
+def folder_tag(folder: Path) -> int:
+    """Returns the upper half of the tags of all attempts in a worker's folder."""
+    return int.from_bytes(hashlib.sha256(os.fsencode(folder)).digest()[:4], "big") >> 1
+
+
+def kill_processes(is_wanted: Callable[[int], bool]) -> int:
+    """Kills all processes with such a tag, and returns their number."""
     found = 0
     for entry in Path("/proc").iterdir():
-        if not entry.name.isdigit() or int(entry.name) == os.getpid():
+        if not entry.name.isdigit():
             continue
         try:
-            if wanted in (entry / "environ").read_bytes().split(b"\0"):
+            tag = re.search(r"^Max file locks +(\d+)", (entry / "limits").read_text(), re.MULTILINE)
+            if tag is None or not is_wanted(int(tag[1])):
+                continue
+            state, *_, threads = (entry / "stat").read_text(errors="replace").rpartition(")")[2].split()[:18]
+            if state not in "ZX" or int(threads) > 1:
                 os.kill(int(entry.name), signal.SIGKILL)
                 found += 1
         except OSError:
@@ -128,6 +160,12 @@ def _can_set(key: str, value: str) -> bool:
     return valid and not key.startswith("RAFTGRID_")
 
 
+def inherited_variables(own: Mapping[str, str], pass_env: Set[str]) -> Dict[str, str]:
+    """Returns the part of the worker's environment that tasks inherit."""
+    hidden = CREDENTIALS - pass_env
+    return {key: value for key, value in own.items() if not key.startswith("RAFTGRID_") and key not in hidden}
+
+
 class Attempt(LeasedTask):
     """Runs one attempt of a task."""
 
@@ -142,7 +180,7 @@ class Attempt(LeasedTask):
         self._stop_reason: Optional[str] = None
         self._kill_at: Optional[float] = None
         self._is_lease_lost = False
-        self._run_id = uuid.uuid4().hex
+        self._tag = folder_tag(agent.dir) << 32 | random.SystemRandom().getrandbits(32)
         task_hash = hashlib.sha256(task.task_id.encode()).hexdigest()[:12]
         self._folder: Path = agent.dir / "tasks" / f"{task.lease_epoch}-{task_hash}"
         self._cwd = self._folder
@@ -236,9 +274,13 @@ class Attempt(LeasedTask):
             self._signal(signal.SIGKILL)
             self._child = None
         code = child.wait()
-        kill_processes(RUN_VARIABLE, self._run_id)
+        deadline = self._agent.now() + 1.0
+        while kill_processes(self._tag.__eq__) and self._agent.now() < deadline:
+            time.sleep(0.002)
         out.join()
         err.join()
+        if self.task.spec.outputs:
+            log.append(b"raftgrid: the outputs are not stored, because only workerd does that\n")
         self._log_artifact = "" if self._is_lease_lost else log.finish()
         code = 128 - code if code < 0 else code
         result = json.dumps({"exit_code": code, "stdout_tail": out.tail()})
@@ -248,7 +290,8 @@ class Attempt(LeasedTask):
         last_line = one_line((err.tail().strip().splitlines() or [""])[-1])
         if code > 128 and last_line:
             last_line = f"killed by signal {code - 128}; it said last: {last_line}"
-        return code, last_line or f"exit code {code} with no output on stderr", result, code in (126, 127)
+        node_failed = code in (_exit_code.TRY_AGAIN, 126, 127)
+        return code, last_line or f"exit code {code} with no output on stderr", result, node_failed
 
     def _start_process(self, arguments: List[str], variables: Dict[str, str]) -> "subprocess.Popen[bytes]":
         limits = self.task.spec.limits
@@ -259,7 +302,7 @@ class Attempt(LeasedTask):
             ("RLIMIT_NOFILE", limits.open_files, 0),
             ("RLIMIT_FSIZE", limits.file_bytes, 0),
         ]
-        shim = [sys.executable, "-I", "-S", "-c", _SHIM, str(os.getpid())]
+        shim = [sys.executable, "-I", "-S", "-c", _SHIM, str(os.getpid()), str(self._tag)]
         shim.append(json.dumps([limit for limit in rlimits if limit[1]]))
         with self._lock:
             if self._stop_reason is not None:
@@ -295,7 +338,8 @@ class Attempt(LeasedTask):
         if self._is_lease_lost:
             return
         if self._stop_reason in ("drained", "fenced"):
-            code, reason, result = _exit_code.TRY_AGAIN, self._stop_reason, ""
+            # Without `node_failed`, it is retried without a limit.
+            code, reason, result, node_failed = _exit_code.TRY_AGAIN, self._stop_reason, "", False
         elif self._stop_reason == "cancelled":
             code, reason = _exit_code.CANCELLED, self._stop_reason
         request = task_pb2.ReportTaskResultRequest(
@@ -330,7 +374,7 @@ class Attempt(LeasedTask):
         self._folder.mkdir(parents=True)
         code = self._unpack_bundle()
         self._cwd = code or self._folder
-        variables = {key: value for key, value in os.environ.items() if not key.startswith("RAFTGRID_")}
+        variables = inherited_variables(os.environ, self._agent.pass_env)
         own = [(label.key, label.value) for label in spec.env] + list(env.items())
         variables.update((key, value) for key, value in own if _can_set(key, value))
         if self.task.task_type == "python":
@@ -352,8 +396,6 @@ class Attempt(LeasedTask):
                 "RAFTGRID_DIR": str(self._folder),
                 "RAFTGRID_ENDPOINTS": ",".join(self._agent.endpoints),
                 "RAFTGRID_CONFIG": json.dumps(data.get("config") or {}),
-                RUN_VARIABLE: self._run_id,
-                self._agent.DIR_VARIABLE: str(self._agent.dir),
             }
         )
         return arguments, str(data.get("stdin") or ""), variables
@@ -383,46 +425,38 @@ class Attempt(LeasedTask):
         artifact = self.task.spec.bundle_artifact
         if not artifact:
             return None
-        data = self._fetch(artifact)
         target = self._folder / "code"
         target.mkdir()
-        try:
-            with tarfile.open(fileobj=io.BytesIO(data)) as archive:
-                for member in archive:
-                    parts = Path(member.name).parts
-                    if not (member.isfile() or member.isdir()) or member.name.startswith("/") or ".." in parts:
-                        raise CannotStart(_exit_code.DATA, f"the bundle has an invalid entry `{member.name}`")
-                    if member.isdir():
-                        (target / member.name).mkdir(parents=True, exist_ok=True)
-                        continue
-                    path = target / member.name
-                    path.parent.mkdir(parents=True, exist_ok=True)
-                    source = archive.extractfile(member)
-                    path.write_bytes(source.read() if source else b"")
-                    path.chmod(0o755 if member.mode & 0o111 else 0o644)
-        except tarfile.TarError as error:
-            raise CannotStart(_exit_code.DATA, f"failed to unpack the bundle: {error}") from error
+        with tempfile.TemporaryFile(dir=self._folder) as bundle:
+            self._fetch(artifact, bundle)
+            try:
+                unpack(bundle, target)
+            except BundleError as error:
+                raise CannotStart(_exit_code.DATA, f"failed to unpack the bundle: {error}") from error
         return target
 
-    def _fetch(self, artifact: str) -> bytes:
-        """Downloads an artifact, and checks its digest."""
+    def _fetch(self, artifact: str, file: BinaryIO) -> None:
+        """Downloads an artifact into `file`, and checks its digest."""
         for _ in range(5):
             endpoint = self._client.preferred
-            parts, digest = [], b""
+            file.seek(0)
+            file.truncate()
+            expected, received = b"", hashlib.sha256()
             try:
                 stream = self._client.stub(ARTIFACTS, endpoint).Get(
                     artifact_pb2.GetArtifactRequest(artifact=artifact), timeout=60
                 )
                 for chunk in stream:
-                    digest = digest or chunk.digest
-                    parts.append(chunk.data)
+                    expected = expected or chunk.digest
+                    received.update(chunk.data)
+                    file.write(chunk.data)
             except grpc.RpcError as error:
                 if error.code() == grpc.StatusCode.NOT_FOUND:
                     raise CannotStart(_exit_code.NO_INPUT, f"bundle {artifact} does not exist") from error
                 self._client.note_failure(endpoint, error)
                 time.sleep(0.2)
                 continue
-            data = b"".join(parts)
-            if hashlib.sha256(data).digest() == digest:
-                return data
+            if received.digest() == expected:
+                file.seek(0)
+                return
         raise CannotStart(_exit_code.TRY_AGAIN, f"failed to fetch bundle {artifact}")

@@ -1,13 +1,19 @@
 """Calls the control plane. A call is tried at one replica after another, with the same request
-id."""
+id.
+
+While keys are in use, a thread probes the replicas from time to time. A replica gets reads from a
+successful probe until its next failure. So only probes keep waiting for a replica that hangs.
+"""
 
 from __future__ import annotations
 
+import logging
+import math
 import os
 import random
 import threading
 import time
-from typing import Any, Callable, Dict, List, Sequence, TypeVar
+from typing import Any, Callable, Dict, List, Optional, Sequence, TypeVar
 
 import grpc
 
@@ -16,13 +22,21 @@ from ._limits import (
     ATTEMPT_TIMEOUT_S,
     CALL_TIMEOUT_S,
     ENDPOINTS_MAX,
+    PROBE_INTERVAL_S,
+    PROBE_TIMEOUT_S,
     RETRY_FIRST_S,
     RETRY_MAX_S,
 )
+from ._proto import cluster_pb2, cluster_pb2_grpc, kv_pb2, kv_pb2_grpc, types_pb2
 from ._wire_limits import MESSAGE_BYTES_MAX
-from .errors import Unavailable
+from .errors import RaftgridError, Unavailable
 
 T = TypeVar("T")
+_log = logging.getLogger("raftgrid")
+_grpc_process = 0
+"""The process that first used gRPC, or 0."""
+_jitter = random.Random()
+"""Retries must not change the state of the script's `random`."""
 _OPTIONS = [
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
     ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
@@ -34,6 +48,21 @@ _OPTIONS = [
 ]
 _RETRIED_ELSEWHERE = {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED}
 _RETRIED_LATER = {grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.ABORTED}
+_CLUSTER = cluster_pb2_grpc.ClusterServiceStub
+_PROBE_KEY = "raftgrid/probe"
+"""The key that probes read. It doesn't have to exist."""
+
+
+def check_process() -> None:
+    """Raises RaftgridError if this process was forked from one that had already used gRPC. Calls
+    could hang in it, because a fork doesn't copy gRPC's threads."""
+    global _grpc_process
+    _grpc_process = _grpc_process or os.getpid()
+    if _grpc_process != os.getpid():
+        raise RaftgridError(
+            "this process was forked after raftgrid.init, so it can't reach the cluster: get artifacts and keys before "
+            "a DataLoader starts its workers, or call raftgrid.init in workers with multiprocessing_context='spawn'"
+        )
 
 
 def request_id() -> str:
@@ -58,11 +87,18 @@ def parse_endpoints(text: str) -> List[str]:
 
 
 class Client:
-    """Calls the replicas of a cluster. It is safe to use from several threads."""
+    """Calls the replicas of a cluster. It is safe to use from several threads.
 
-    def __init__(self, endpoints: Sequence[str]) -> None:
+    waits: calls have no timeout, and wait until a replica answers.
+    """
+
+    def __init__(self, endpoints: Sequence[str], waits: bool = False) -> None:
         self._endpoints = list(endpoints)
+        self._waits = waits
         self._preferred = 0
+        self._cluster_id: Optional[str] = None  # the cluster that answered the last probes
+        self._readers: List[str] = []  # they take turns; the first one is next
+        self._probes_due = time.monotonic() + PROBE_INTERVAL_S  # infinite while probes run
         self._channels: Dict[str, grpc.Channel] = {}
         self._stubs: Dict[Any, Any] = {}
         self._lock = threading.Lock()
@@ -87,6 +123,7 @@ class Client:
 
     def stub(self, service: Any, endpoint: str) -> Any:
         """Returns the stub of a service at one replica."""
+        check_process()
         with self._lock:
             if endpoint not in self._channels:
                 self._channels[endpoint] = grpc.insecure_channel(endpoint, options=_OPTIONS)
@@ -98,7 +135,9 @@ class Client:
     def call_once(self, service: Any, method: str, request: Any, timeout_s: float) -> Any:
         """Calls the preferred replica once. If it fails, the next call prefers another one. Raises
         grpc.RpcError."""
-        endpoint = self.preferred
+        return self._call_on(self.preferred, service, method, request, timeout_s)
+
+    def _call_on(self, endpoint: str, service: Any, method: str, request: Any, timeout_s: float) -> Any:
         try:
             return getattr(self.stub(service, endpoint), method)(request, timeout=timeout_s)
         except grpc.RpcError as error:
@@ -119,6 +158,20 @@ class Client:
             method, lambda left_s: self.call_once(service, method, request, left_s), timeout_s, attempt_s
         )
 
+    def call_any(self, service: Any, method: str, request: Any, timeout_s: float) -> Any:
+        """Like `call`, for a linearizable read, which any replica serves."""
+        self._probe_if_due()
+
+        def attempt(left_s: float) -> Any:
+            return self._call_on(self._next_reader(), service, method, request, left_s)
+
+        return self._retry(method, attempt, timeout_s, ATTEMPT_TIMEOUT_S)
+
+    def call_leader(self, service: Any, method: str, request: Any, timeout_s: float) -> Any:
+        """Like `call`, for a write. Until a probe finds the leader, another replica forwards it."""
+        self._probe_if_due()
+        return self.call(service, method, request, timeout_s)
+
     def stream(self, service: Any, method: str, run: Callable[[Any, float], T], timeout_s: float) -> T:
         """Like `call`, for streams. `run` gets the method of a replica and a timeout in seconds,
         and does one attempt."""
@@ -135,7 +188,7 @@ class Client:
 
     def _retry(self, method: str, attempt: Callable[[float], T], timeout_s: float, attempt_s: float) -> T:
         """Repeats `attempt`, which gets its timeout in seconds."""
-        deadline = time.monotonic() + timeout_s
+        deadline = math.inf if self._waits else time.monotonic() + timeout_s
         longest_pause_s = RETRY_FIRST_S
         failures = 0
         while True:
@@ -149,12 +202,14 @@ class Client:
                 failures += 1
                 has_tried_all = failures % len(self._endpoints) == 0
                 pauses = code in _RETRIED_LATER or has_tried_all
-                pause_s = random.uniform(longest_pause_s / 2, longest_pause_s) if pauses else 0.0
+                pause_s = _jitter.uniform(longest_pause_s / 2, longest_pause_s) if pauses else 0.0
                 if time.monotonic() + pause_s >= deadline:
                     endpoints = ",".join(self._endpoints)
                     raise Unavailable(
                         f"no replica at {endpoints} served {method} within {timeout_s:g} s: {error.details()}"
                     ) from error
+                if self._waits and failures == len(self._endpoints):
+                    _log.warning("%s is retried: %s", method, error.details())
             if pause_s:
                 time.sleep(pause_s)
                 longest_pause_s = min(longest_pause_s * 2, RETRY_MAX_S)
@@ -166,6 +221,7 @@ class Client:
 
     def avoid(self, endpoint: str, leader: str = "") -> None:
         """Prefers the leader if it is known, or else the next replica."""
+        self._remove_reader(endpoint)
         with self._lock:
             if leader and leader != endpoint:
                 self._add(leader)
@@ -175,8 +231,77 @@ class Client:
             if self._endpoints[self._preferred] == endpoint:
                 self._preferred = (self._preferred + 1) % len(self._endpoints)
 
+    def _next_reader(self) -> str:
+        with self._lock:
+            if not self._readers:
+                return self._endpoints[self._preferred]
+            self._readers.append(self._readers.pop(0))
+            return self._readers[-1]
 
-def client_from_environment() -> Client:
+    def _add_reader(self, endpoint: str) -> None:
+        with self._lock:
+            if endpoint in self._endpoints and endpoint not in self._readers:
+                self._readers.append(endpoint)
+
+    def _remove_reader(self, endpoint: str) -> None:
+        with self._lock:
+            if endpoint in self._readers:
+                self._readers.remove(endpoint)
+
+    def _probe_if_due(self) -> None:
+        check_process()
+        with self._lock:
+            if time.monotonic() < self._probes_due:
+                return
+            self._probes_due = math.inf
+        try:
+            threading.Thread(target=self._probe_all, name="raftgrid-probe", daemon=True).start()
+        except RuntimeError:  # the process is ending, or has too many threads
+            self._probes_due = time.monotonic() + PROBE_INTERVAL_S
+
+    def _probe_all(self) -> None:
+        """Probes the known endpoints, then the other members that the first healthy one names."""
+        with self._lock:
+            addresses = list(self._endpoints)
+        cluster_id, replicas = self._cluster_id, set()
+        while addresses:
+            address = addresses.pop(0)
+            state = self._probe(address)
+            # From here, a member's address may lead to another cluster, or to a replica that has
+            # already answered at another address.
+            if state is None or cluster_id not in (None, state.cluster_id) or state.node_id in replicas:
+                self._remove_reader(address)
+                continue
+            replicas.add(state.node_id)
+            self.learn([address], leader=address if state.role == "leader" else "")
+            self._add_reader(address)
+            if len(replicas) == 1:
+                cluster_id = state.cluster_id
+                addresses += self._new_members(address)
+        # If the whole cluster is gone, it may have been restored with another id.
+        self._cluster_id = cluster_id if replicas else None
+        self._probes_due = time.monotonic() + PROBE_INTERVAL_S
+
+    def _probe(self, address: str) -> Optional[cluster_pb2.StateResponse]:
+        # A replica that is cut off or far behind reports its state, but fails this read.
+        read = kv_pb2.GetRequest(key=_PROBE_KEY, linearizable=True)
+        try:
+            self.stub(kv_pb2_grpc.KvServiceStub, address).Get(read, timeout=PROBE_TIMEOUT_S)
+            return self.stub(_CLUSTER, address).State(cluster_pb2.StateRequest(), timeout=PROBE_TIMEOUT_S)
+        except grpc.RpcError:
+            return None
+
+    def _new_members(self, address: str) -> List[str]:
+        request = cluster_pb2.MembersRequest(consistency=types_pb2.LOCAL)
+        try:
+            members = self.stub(_CLUSTER, address).Members(request, timeout=PROBE_TIMEOUT_S).members
+        except grpc.RpcError:
+            return []
+        addresses = [member.client_address for member in members[:ENDPOINTS_MAX]]
+        return [address for address in addresses if address and address not in self._endpoints]
+
+
+def client_from_environment(waits: bool = False) -> Client:
     """Returns a client for the cluster that RAFTGRID_ENDPOINTS names. Workers set it for their
     tasks."""
-    return Client(parse_endpoints(os.environ.get("RAFTGRID_ENDPOINTS", "")))
+    return Client(parse_endpoints(os.environ.get("RAFTGRID_ENDPOINTS", "")), waits)

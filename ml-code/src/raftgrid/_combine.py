@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
-from typing import Callable, List, Sequence, Tuple
+from typing import AbstractSet, Callable, List, Sequence, Tuple
 
 import numpy as np
 
@@ -41,10 +41,17 @@ class Combine:
         return ml_pb2.Combine(strategy=self.strategy, trim_fraction=self.trim_fraction, clip_norm=self.clip_norm)
 
 
-def combine(rule: Combine, contributions: Sequence[Tuple[float, Params]]) -> Params:
-    """Combines gradients, which are given with their weights in the order of the shards."""
+def combine(
+    rule: Combine, contributions: Sequence[Tuple[float, Params]], changes: Sequence[AbstractSet[str]] = ()
+) -> Params:
+    """Combines gradients, which are given with their weights in the order of the shards. `changes`
+    has the names in each contribution that are changes, and empty means that none has any."""
     if rule.clip_norm > 0.0:
-        contributions = [(weight, _contribution.clip(params, rule.clip_norm)) for weight, params in contributions]
+        changes = changes or [frozenset()] * len(contributions)
+        contributions = [
+            (weight, _contribution.clip(params, rule.clip_norm, changed))
+            for (weight, params), changed in zip(contributions, changes)
+        ]
     if rule.strategy == "mean":
         return _aggregate.weighted_mean(contributions)
     for weight, _ in contributions:

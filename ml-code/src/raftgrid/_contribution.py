@@ -4,6 +4,10 @@ The tensor of a float32 parameter can be F16, BF16 or I8. An I8 tensor NAME has 
 NAME/scale, and value = NAME * scale. The scale has the shape [], or [n] with one value for each
 index of NAME's first dimension.
 
+A tensor without gradient has a tensor NAME/change instead: its value in the model minus its new
+value. With the shape [0], it hasn't changed. The optimizer doesn't see changes, and clipping leaves
+them alone.
+
 This module reads and writes the safetensors header itself, because the library has no BF16 for
 NumPy.
 """
@@ -12,7 +16,7 @@ from __future__ import annotations
 
 import json
 import math
-from typing import Dict, Mapping, Tuple
+from typing import AbstractSet, Dict, Mapping, Optional, Set, Tuple
 
 import numpy as np
 
@@ -22,8 +26,22 @@ from ._wire_limits import TENSOR_HEADER_BYTES_MAX
 from .errors import FrameError
 
 SCALE_SUFFIX = "/scale"
+CHANGE_SUFFIX = "/change"
 _LANES, _BLOCK = 16, 4096
 _RAW = {"F64": "<f8", "F32": "<f4", "F16": "<f2", "BF16": "<u2", "I8": "i1"}
+
+
+def change(before: Optional[np.ndarray] = None, after: Optional[np.ndarray] = None) -> np.ndarray:
+    """Returns the tensor NAME/change. Without arguments, NAME hasn't changed."""
+    if before is None or after is None or np.array_equal(before, after):
+        return np.empty(0)
+    with np.errstate(all="ignore"):
+        return np.asarray(before - after.astype(before.dtype))
+
+
+def changes(model: Mapping[str, np.ndarray], data: bytes) -> Set[str]:
+    """Returns the names for which a file has a change instead of a gradient."""
+    return set(model).difference(_raw_tensors(data))
 
 
 def encode(params: Mapping[str, np.ndarray], dtype: str, per_row: bool = False) -> bytes:
@@ -72,11 +90,15 @@ def decode(model: Mapping[str, np.ndarray], data: bytes) -> Params:
     raw = _raw_tensors(data)
     params: Params = {}
     for name, like in model.items():
-        if name not in raw:
+        found = name if name in raw else name + CHANGE_SUFFIX
+        if found not in raw:
             raise FrameError(f"tensor `{name}` is missing: the model has it")
-        kind, array = raw.pop(name)
+        kind, array = raw.pop(found)
+        if found != name and array.shape == (0,):
+            params[name] = np.zeros_like(like)
+            continue
         if array.shape != like.shape:
-            raise FrameError(f"tensor `{name}` has shape {list(array.shape)}, the model's has {list(like.shape)}")
+            raise FrameError(f"tensor `{found}` has shape {list(array.shape)}, the model's has {list(like.shape)}")
         if kind == "F64" and like.dtype == np.float64:
             params[name] = array.astype(np.float64)
         elif kind in ("F32", "F16") and like.dtype == np.float32:
@@ -84,9 +106,9 @@ def decode(model: Mapping[str, np.ndarray], data: bytes) -> Params:
         elif kind == "BF16" and like.dtype == np.float32:
             params[name] = (array.astype(np.uint32) << np.uint32(16)).view(np.float32).reshape(array.shape)
         elif kind == "I8" and like.dtype == np.float32:
-            params[name] = _dequantized(name, array, raw.pop(name + SCALE_SUFFIX, None))
+            params[name] = _dequantized(name, array, raw.pop(found + SCALE_SUFFIX, None))
         else:
-            raise FrameError(f"tensor `{name}` has dtype {kind}, the model's has {_frame.dtype_name(like)}")
+            raise FrameError(f"tensor `{found}` has dtype {kind}, the model's has {_frame.dtype_name(like)}")
         wrong = _frame.not_finite({name: params[name]})
         if wrong is not None:
             raise FrameError(wrong)
@@ -121,13 +143,15 @@ def l2_norm(params: Mapping[str, np.ndarray]) -> float:
     return math.sqrt(total)
 
 
-def clip(params: Params, norm_max: float) -> Params:
-    """Scales the arrays down to `norm_max` if their norm is larger."""
-    norm = l2_norm(params)
+def clip(params: Params, norm_max: float, changed: AbstractSet[str] = frozenset()) -> Params:
+    """Scales the arrays down to `norm_max` if their norm is larger, except those in `changed`."""
+    gradients = {name: array for name, array in params.items() if name not in changed}
+    norm = l2_norm(gradients)
     if not norm > norm_max:
         return params
     factor = norm_max / norm
-    return {name: np.asarray(factor * array.astype(np.float64)).astype(array.dtype) for name, array in params.items()}
+    clipped = {name: (factor * array.astype(np.float64)).astype(array.dtype) for name, array in gradients.items()}
+    return {name: np.asarray(clipped.get(name, array)) for name, array in params.items()}
 
 
 def _raw_tensors(data: bytes) -> Dict[str, Tuple[str, np.ndarray]]:

@@ -13,8 +13,8 @@ OS = 71
 """This machine failed."""
 
 TRY_AGAIN = 75
-"""The control plane or the machine failed, or the program asks for a retry. The task is retried,
-and no failure is counted."""
+"""The control plane or the machine failed, or the program asks for a retry. The task is retried.
+That uses up a retry only after several interruptions."""
 
 TIMED_OUT = 124
 """The task ran longer than it may."""

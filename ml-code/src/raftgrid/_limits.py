@@ -28,6 +28,10 @@ ATTEMPT_TIMEOUT_S = 3.0
 """Timeout of one attempt of a call at one replica."""
 ENDPOINTS_MAX = 32
 """Most replicas that a client remembers."""
+PROBE_INTERVAL_S = 2.0
+"""Pause before each round of probes. So a short script never probes."""
+PROBE_TIMEOUT_S = 1.0
+"""Timeout of each call of a probe. A slower replica gets no share of the reads."""
 KEY_WATCH_S = 5.0
 """How long one watch of a key lasts. After it, the key is read again, maybe from another
 replica."""
@@ -43,3 +47,5 @@ ACKNOWLEDGED_KEPT_S = 10.0
 RESULT_TAIL_BYTES_MAX = 8 * 1024
 """Bytes of stdout in a result. As JSON they can be six times as long, and must fit into a
 result."""
+REJECTED_STEPS_KEPT = 16_384
+"""Rejected steps that a trainer remembers."""

@@ -80,8 +80,6 @@ class Node:
 
     PROGRAM = "raftgrid"
     """Name of the program in error messages."""
-    UNABLE: Sequence[str] = ()
-    """Types of tasks that it can't run."""
 
     def __init__(self, options: argparse.Namespace) -> None:
         self.endpoints = parse_endpoints(options.endpoints)
@@ -236,6 +234,10 @@ class Node:
             request.node.CopyFrom(self._describe())
         return request
 
+    def _task_types(self) -> Sequence[str]:
+        """Returns the types of tasks that it runs. The scheduler gives it no others."""
+        raise NotImplementedError
+
     def _labels(self) -> Dict[str, str]:
         """Returns labels for constraints, in addition to those of the user."""
         return {}
@@ -255,7 +257,7 @@ class Node:
                 cpu_milli=(os.cpu_count() or 1) * 1000, memory_bytes=self._usage.memory()[0], slots=self.slots
             ),
             version=f"python-{__version__}",
-            unable=list(self.UNABLE),
+            task_types=self._task_types(),
         )
 
     def _handle_response(self, response: Any, tasks: List[LeasedTask], sent_at: float) -> None:

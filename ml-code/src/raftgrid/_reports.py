@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import logging
 import math
-from typing import Any, Dict, List, Mapping
+from typing import Any, Dict, List, Mapping, Set
 
 from ._wire_limits import METRICS_BYTES_MAX, METRICS_MAX, RESULT_BYTES_MAX
 
@@ -64,12 +64,23 @@ def result_json(values: Mapping[str, Any]) -> str:
     return _dump(plain)
 
 
+_not_finite: Set[str] = set()
+"""Metrics for which a warning was logged."""
+
+
 def _number(name: Any, value: Any) -> Any:
+    if hasattr(value, "detach"):  # PyTorch warns if a tensor with a gradient becomes a number
+        value = value.detach()
     try:
         number = float(value)
     except (TypeError, ValueError) as error:
         raise TypeError(f"metric `{name}` is a {type(value).__name__}, it must be a number") from error
-    return number if math.isfinite(number) else None
+    if math.isfinite(number):
+        return number
+    if str(name) not in _not_finite:
+        _not_finite.add(str(name))
+        _log.warning("metric `%s` is %s: such values are left out of the mean of a round", name, number)
+    return None
 
 
 def _plain(value: Any) -> Any:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 from dataclasses import dataclass, field
-from typing import Optional, Sequence, Tuple
+from typing import Optional, Sequence, Tuple, get_args
 
 from . import _contribution, _frame
 from ._combine import Combine, combine
@@ -29,7 +29,8 @@ def scheduled(optimizer: Optimizer, schedule: Optional[Schedule], round: int) ->
 
 @dataclass(frozen=True)
 class RoundRule:
-    """How a job makes the next model. Raises ValueError for FedAvg with a schedule."""
+    """How a job makes the next model. Raises ValueError for FedAvg with a schedule, and TypeError for
+    an optimizer of another library."""
 
     optimizer: Optimizer = field(default_factory=SGD)
     schedule: Optional[Schedule] = None
@@ -37,6 +38,9 @@ class RoundRule:
     """None: the combination of the job, or the weighted mean without a cluster."""
 
     def __post_init__(self) -> None:
+        if not isinstance(self.optimizer, get_args(Optimizer)):
+            kind = f"{type(self.optimizer).__module__}.{type(self.optimizer).__qualname__}"
+            raise TypeError(f"the cluster updates the model, so it can't use {kind}; use raftgrid.SGD or raftgrid.Adam")
         scheduled(self.optimizer, self.schedule, 0)
 
     def optimizer_message(self) -> ml_pb2.Optimizer:
@@ -75,9 +79,12 @@ def next_model(
     """
     params = _frame.from_bytes(model)
     decoded = [(weight, _contribution.decode(params, data)) for weight, data in contributions]
-    combined = combine(rule, decoded)
+    changes = [_contribution.changes(params, data) for _, data in contributions]
+    combined = combine(rule, decoded, changes)
     before = {} if state is None else _frame.from_bytes(state)
-    params_next, state_next = server_step(scheduled(optimizer, schedule, round), params, combined, before)
+    without_gradient = set.intersection(*changes)
+    step = scheduled(optimizer, schedule, round)
+    params_next, state_next = server_step(step, params, combined, before, without_gradient)
     for what, frame in (("model", params_next), ("state", state_next)):
         wrong = _frame.not_finite(frame)
         if wrong is not None:

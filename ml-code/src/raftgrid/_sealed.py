@@ -8,6 +8,7 @@ the bytes are streamed.
 
 from __future__ import annotations
 
+import ctypes
 import fcntl
 import mmap
 import os
@@ -15,15 +16,18 @@ from typing import Iterable, Union
 
 Buffer = Union[bytes, bytearray, memoryview, mmap.mmap]
 
-# Constants of <linux/fcntl.h>. The module fcntl has them only in some builds of Python.
+# Constants of <linux/fcntl.h> and <linux/memfd.h>. Some builds of Python don't have them, nor
+# os.memfd_create, such as conda's.
 _ADD_SEALS, _GET_SEALS = 1033, 1034
 _SEAL, _SHRINK, _GROW, _WRITE = 1, 2, 4, 8
 _ALL_SEALS = _SEAL | _SHRINK | _GROW | _WRITE
+_CLOEXEC, _ALLOW_SEALING = 1, 2
+_libc = ctypes.CDLL(None, use_errno=True)
 
 
 def available() -> bool:
     """Returns whether the system has sealed files."""
-    return hasattr(os, "memfd_create")
+    return hasattr(_libc, "memfd_create")
 
 
 def read(location: str, total_bytes: int) -> mmap.mmap:
@@ -45,7 +49,9 @@ class Sealed:
     """A sealed file. It is deleted when it is closed, and no other process has it open."""
 
     def __init__(self, pieces: Iterable[Buffer]) -> None:
-        self._file = os.memfd_create("raftgrid-gradient", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+        self._file = _libc.memfd_create(b"raftgrid-gradient", _CLOEXEC | _ALLOW_SEALING)
+        if self._file < 0:
+            raise OSError(ctypes.get_errno(), "failed to create a file in memory")
         try:
             self.total_bytes = 0
             for piece in pieces:

@@ -9,7 +9,7 @@ dtype.
 from __future__ import annotations
 
 import math
-from typing import Callable, Dict, Tuple, Union
+from typing import AbstractSet, Callable, Dict, Tuple, Union
 
 import numpy as np
 
@@ -25,11 +25,14 @@ STEP_NAME = "step"
 Step = Tuple[Params, Params]
 
 
-def server_step(optimizer: Optimizer, params: Params, combined: Params, state: Params) -> Step:
+def server_step(
+    optimizer: Optimizer, params: Params, combined: Params, state: Params, changes: AbstractSet[str] = frozenset()
+) -> Step:
     """Returns the parameters and the optimizer's state after a step.
 
     combined: the combined gradients of the round.
     state: tensors with the names of their parameters and a prefix. Empty before the first step.
+    changes: names for which `combined` has a change. It is subtracted, and the state stays the same.
     """
     steps: Dict[type, Callable[..., Step]] = {
         SGD: sgd_step,
@@ -40,7 +43,16 @@ def server_step(optimizer: Optimizer, params: Params, combined: Params, state: P
         FedAdam: fedadam_step,
         DiLoCo: lambda o, *rest: sgd_step(SGD(o.lr, o.momentum, True), *rest),
     }
-    return steps[type(optimizer)](optimizer, params, combined, state)
+    params_next, state_next = steps[type(optimizer)](optimizer, params, combined, state)
+    for name in changes:
+        with np.errstate(all="ignore"):
+            params_next[name] = np.asarray(params[name] - combined[name])
+        for prefix in (MOMENTUM_PREFIX, FIRST_MOMENT_PREFIX, SECOND_MOMENT_PREFIX):
+            if prefix + name in state_next:
+                starts_at_tau = isinstance(optimizer, FedAdam) and prefix == SECOND_MOMENT_PREFIX
+                start = optimizer.tau * optimizer.tau if starts_at_tau else 0.0
+                state_next[prefix + name] = state[prefix + name] if state else np.full_like(params[name], start)
+    return params_next, state_next
 
 
 def power(base: float, exponent: int) -> float:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
-from typing import TYPE_CHECKING, Any, Dict, Mapping, Optional, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Iterable, Mapping, Optional, TypeVar, overload
 
 import numpy as np
 
@@ -12,7 +12,6 @@ from . import _contribution, _frame, _torch, _trees, _values
 from ._backend import Outcome, PushResult, StepInfo
 from ._frame import Params
 from ._reports import metrics_json
-from .errors import RaftgridError
 
 if TYPE_CHECKING:
     from .job import Job
@@ -33,7 +32,8 @@ class Step:
     def __init__(self, job: "Job", info: StepInfo) -> None:
         self._job = job
         self._info = info
-        self._shard_state: Optional[Dict[str, Any]] = None
+        self._state: Any = None
+        self._has_state = False
         self._is_answered = False
 
     @property
@@ -72,30 +72,29 @@ class Step:
         all shards, it is the state of the shard's last accepted gradient, as long as the cluster
         keeps that one.
         """
-        return self._load_shard_state().get("state")
+        if not self._has_state:
+            data = self._job._backend.shard_state(self._info)
+            self._state, self._has_state = None if data is None else _values.unpack(data)[0], True
+        return self._state
 
     @overload
     def load(self, params: None = None) -> Params: ...
     @overload
     def load(self, params: P) -> P: ...
     def load(self, params: Any = None) -> Any:
-        """Copies the model of this step into `params`, and returns it.
+        """Copies the model of this step into `params`, and returns it. Call it in each step, because
+        the cluster makes a new model in each round.
 
         params:
             * a dict of arrays: they are overwritten. An empty dict is filled.
-            * a `torch.nn.Module`: its parameters are overwritten, and their gradients cleared. Its
-              buffers, such as running means, become those of this shard.
+            * a `torch.nn.Module`: its parameters and buffers are overwritten, and the gradients
+              cleared.
             * a tree of arrays, as in JAX: it stays the same, and a new tree is returned.
             * None: a new dict is returned.
 
         Raises FrameError if names, shapes or dtypes differ from the model's, and LeaseLost.
         """
-        if _trees.is_module(params):
-            self._job._keep_first_buffers(params)
-        filled = self._job._load(self._info.model_version, self._info.model_digest, params)
-        if _trees.is_module(params):
-            _torch.set_buffers(params, self._load_shard_state().get("buffers", self._job._first_buffers))
-        return filled
+        return self._job._load(self._info.model_version, self._info.model_digest, params)
 
     def push(
         self,
@@ -105,13 +104,14 @@ class Step:
         *,
         encoding: Optional[str] = None,
         state: Any = None,
-        buffers: bool = True,
     ) -> PushResult:
         """Sends the gradient of this step. Returns when it is durable, or when it is certain that
         it doesn't count.
 
         grads: an array for each parameter, with the same shape and dtype, as a dict or a tree. For
-            a `torch.nn.Module`, the `.grad` of its parameters.
+            a `torch.nn.Module`, the `.grad` of its parameters, and its buffers. The next model has
+            the weighted mean of the buffers. Parameters without `.grad` stay the same, unless
+            another shard has one.
         weight: weight of this gradient in the mean, usually the number of rows. With 0, it is the
             same as `skip`, and `grads` is not used.
         metrics: numbers, whose weighted mean is shown for each round. Numbers that aren't finite
@@ -120,20 +120,20 @@ class Step:
         encoding: "f16", "bf16" or "i8" sends float32 arrays in fewer bytes, with rounding errors.
         state: nested dicts, lists and tuples of arrays, numbers and strings. The next step of this
             shard gets it as `step.state`.
-        buffers: whether the buffers of a module are kept for the next step of this shard.
 
         It is safe to push the same gradient again. Raises FrameError if an array can't be sent,
         ValueError for a wrong weight or encoding, LeaseLost, and RaftgridError if the cluster
         rejects the same step a second time.
         """
-        shard_state: Dict[str, Any] = {} if state is None else {"state": state}
         if float(weight) == 0.0:
-            return self._push({}, 0.0, metrics, None, shard_state)
-        if buffers and _trees.is_module(grads):
-            own = _torch.buffers(grads)
-            if own:
-                shard_state["buffers"] = own
-        return self._push(_trees.gradients(grads), weight, metrics, encoding, shard_state)
+            return self._push({}, 0.0, metrics, None, state)
+        if _trees.is_module(grads):
+            contribution = _torch.gradients(grads, self._model())
+        else:
+            contribution = _trees.values(grads)
+            untrained = self._job._untrained.intersection(self._model())
+            contribution.update(_unchanged(untrained.difference(contribution)))
+        return self._push(contribution, weight, metrics, encoding, state)
 
     def push_delta(
         self,
@@ -153,20 +153,31 @@ class Step:
         before: parameters before the local steps; None for the model of this step.
         after: parameters after the local steps.
 
-        Both can have any form that `load` takes. The other arguments are those of `push`. The
-        buffers of a module are not sent. Raises FrameError if names, shapes or dtypes of `before`
-        and `after` differ, and the same exceptions as `push`.
+        Both can have any form that `load` takes. The other arguments are those of `push`. The next
+        model has the weighted mean of a module's buffers, whatever the optimizer. Raises FrameError
+        if names, shapes or dtypes of `before` and `after` differ, and the same exceptions as `push`.
         """
         if float(weight) == 0.0:
-            return self._push({}, 0.0, metrics, None, {} if state is None else {"state": state})
-        end = _trees.values(after)
-        start = self._job._arrays(self._info) if before is None else _trees.values(before)
+            return self._push({}, 0.0, metrics, None, state)
+        model = self._model()
+        start = model if before is None else {**model, **_values_of(before, model)}
+        end = _values_of(after, model)
+        if _trees.is_module(after):
+            untrained = _torch.untrained(after)
+        else:
+            untrained = self._job._untrained.difference(end)
+            end.update({name: start[name] for name in untrained if name in start})
         wrong = _frame.difference(start, end)
         if wrong is not None:
             raise _frame.FrameError(f"the parameters after the local steps differ from those before: {wrong}")
+        delta: Params = {}
         with np.errstate(all="ignore"):  # a delta that isn't finite is rejected later, with the tensor's name
-            delta = {name: np.asarray(array - end[name]) for name, array in start.items()}
-        return self._push(delta, weight, metrics, encoding, {} if state is None else {"state": state})
+            for name, array in start.items():
+                if name in untrained:
+                    delta[name + _contribution.CHANGE_SUFFIX] = _contribution.change(array, end[name])
+                else:
+                    delta[name] = np.asarray(array - end[name])
+        return self._push(delta, weight, metrics, encoding, state)
 
     def skip(self, metrics: Optional[Mapping[str, float]] = None) -> PushResult:
         """Ends this step without a gradient, because the shard has no data in this round.
@@ -174,7 +185,7 @@ class Step:
         The round doesn't wait for the shard, and its mean is that of the others. The state of the
         shard stays. A round in which all shards skip fails the job.
         """
-        return self._push({}, 0.0, metrics, None, {})
+        return self._push({}, 0.0, metrics, None, None)
 
     def _push(
         self,
@@ -182,7 +193,7 @@ class Step:
         weight: float,
         metrics: Optional[Mapping[str, float]],
         encoding: Optional[str],
-        shard_state: Dict[str, Any],
+        state: Any,
     ) -> PushResult:
         weight = float(weight)
         if not math.isfinite(weight) or weight < 0.0:
@@ -191,16 +202,17 @@ class Step:
             raise ValueError(f"encoding is {encoding!r}: use {', '.join(ENCODINGS)} or None")
         reported = metrics_json(metrics or {})
         if weight == 0.0:
-            # The values don't count, but the file must fit the model.
-            model = self._job._arrays(self._info)
-            contribution = {name: np.zeros_like(array) for name, array in model.items()}
-            shard_state = {**self._load_shard_state(), **shard_state}
+            # It doesn't count, but the file must fit the model.
+            contribution = _unchanged(self._model())
+            state = self.state if state is None else state
+        else:
+            self._job._check_model(self)
         if encoding is None:
             frame = _frame.to_file(contribution)
         else:
             frame = _frame.File([_contribution.encode(_frame.canonical(contribution), ENCODINGS[encoding])])
-        state = _values.pack(shard_state, {}) if shard_state else None
-        result = self._job._backend.push(self._info, frame, weight, reported, state)
+        shard_state = None if state is None else _values.pack(state, {})
+        result = self._job._backend.push(self._info, frame, weight, reported, shard_state)
         self._is_answered = True
         if not result.ok:
             _log.warning("%r: the gradient doesn't count (%s): %s", self, result.outcome.value, result.reason)
@@ -208,11 +220,19 @@ class Step:
             self._job._count_rejection(self, result.reason)
         return result
 
-    def _load_shard_state(self) -> Dict[str, Any]:
-        if self._shard_state is None:
-            data = self._job._backend.shard_state(self._info)
-            self._shard_state = {} if data is None else dict(_values.unpack(data)[0])
-        return self._shard_state
+    def _model(self) -> Params:
+        """Returns the model of this step as read-only arrays."""
+        return self._job._arrays(self._info.model_version, self._info.model_digest)
 
     def __repr__(self) -> str:
         return f"Step(round={self.round}, shard={self.shard}/{self.num_shards})"
+
+
+def _values_of(params: Any, model: Params) -> Params:
+    """Returns parameters in any form as a new dict, with the buffers that the model has."""
+    return _torch.values(params, model) if _trees.is_module(params) else dict(_trees.values(params))
+
+
+def _unchanged(names: Iterable[str]) -> Params:
+    """Returns contributions that change nothing."""
+    return {name + _contribution.CHANGE_SUFFIX: _contribution.change() for name in names}

@@ -1,67 +1,96 @@
 """Converts between torch modules and named arrays. This module can be imported without torch.
 
-Parameters are those of `named_parameters` with `requires_grad`. Buffers are the other tensors of
-the state_dict, such as the running means of a batch norm.
+A model has the tensors of the module's state_dict, with the same names: all parameters, and buffers
+such as the running means of a batch norm. Parameters are float32 or float64 arrays. Buffers are
+float64 arrays, which also represent counters exactly. A buffer that float64 can't represent, such
+as a mask with infinities, isn't in the model, and each module keeps its own.
+
+The names have no traces of the wrappers of `torch.compile` and DistributedDataParallel.
 """
 
 from __future__ import annotations
 
-from typing import Any, Dict, Mapping
+from typing import Any, Dict, Mapping, Optional, Set
 
 import numpy as np
 
 from . import _frame
+from ._contribution import CHANGE_SUFFIX, change
 from ._frame import Params
 from .errors import FrameError
 
 
-def values(module: Any) -> Params:
-    """Returns the parameters: views of those in memory, and copies of those on other devices."""
+def values(module: Any, model: Optional[Mapping[str, np.ndarray]] = None) -> Params:
+    """Returns the tensors of a model: views of those in memory, and copies of others.
+
+    model: the buffers to return. None: all that float64 can represent.
+    """
+    found = parameter_values(module)
+    for name, array in buffer_values(module).items():
+        if _is_exact(array) if model is None else name in model:
+            found[name] = array.astype(np.float64)
+    return found
+
+
+def parameter_values(module: Any) -> Params:
+    """Returns only the parameters."""
     return {name: _array(name, parameter) for name, parameter in _parameters(module).items()}
 
 
-def gradients(module: Any) -> Params:
-    """Returns the `.grad` of each parameter, or zeros if the loss doesn't depend on it. Raises
-    FrameError if no parameter has one."""
+def buffer_values(module: Any) -> Params:
+    """Returns copies of the buffers, in their own dtypes."""
+    return {name: np.array(_array(name, buffer)) for name, buffer in _buffers(module).items()}
+
+
+def untrained(module: Any) -> Set[str]:
+    """Returns the names of tensors without gradient: frozen parameters and buffers."""
+    frozen = {name for name, parameter in _parameters(module).items() if not parameter.requires_grad}
+    return frozen | set(_buffers(module))
+
+
+def gradients(module: Any, model: Mapping[str, np.ndarray]) -> Params:
+    """Returns a contribution: the `.grad` of each parameter, and the changes of other tensors. A
+    parameter without `.grad` hasn't changed. Raises FrameError if no parameter has one."""
     parameters = _parameters(module)
-    if parameters and all(parameter.grad is None for parameter in parameters.values()):
+    if all(parameter.grad is None for parameter in parameters.values()):
         raise FrameError("no parameter of the module has a gradient: call loss.backward() before step.push(module)")
     found: Params = {}
     for name, parameter in parameters.items():
         if parameter.grad is None:
-            found[name] = np.zeros_like(_array(name, parameter))
+            found[name + CHANGE_SUFFIX] = change()
         else:
             found[name] = _array(name, parameter.grad.to_dense() if parameter.grad.is_sparse else parameter.grad)
+    for name, array in buffer_values(module).items():
+        if name in model:
+            found[name + CHANGE_SUFFIX] = change(model[name], array)
     return found
 
 
 def fill(module: Any, model: Mapping[str, np.ndarray]) -> None:
-    """Copies the model into the parameters, and clears their gradients. Raises FrameError if names,
-    shapes or dtypes differ, and then copies nothing."""
+    """Copies the model into the module, and clears the gradients. Raises FrameError if names, shapes
+    or dtypes differ, and then copies nothing."""
     import torch
 
     parameters = _parameters(module)
-    wrong = _frame.difference(model, values(module))
+    tensors = {**parameters, **{name: buffer for name, buffer in _buffers(module).items() if name in model}}
+    wrong = _frame.difference(model, {name: _like(tensor, name in parameters) for name, tensor in tensors.items()})
     if wrong is not None:
         raise FrameError(f"the parameters of the module don't fit the model: {wrong}")
     with torch.no_grad():
-        for name, parameter in parameters.items():
-            parameter.copy_(torch.from_numpy(np.array(model[name])))
+        for name, tensor in tensors.items():
+            array = np.array(model[name])
+            if not tensor.is_floating_point():
+                array = np.asarray(np.rint(array))  # the mean of counters may be a fraction
+            tensor.copy_(torch.from_numpy(array))
             # Otherwise, backward() would add to the gradient of the last step.
-            parameter.grad = None
-
-
-def buffers(module: Any) -> Dict[str, np.ndarray]:
-    """Returns copies of the buffers."""
-    kept = set(module.state_dict(keep_vars=True))
-    return {name: np.array(_array(name, buffer)) for name, buffer in module.named_buffers() if name in kept}
+            tensor.grad = None
 
 
 def set_buffers(module: Any, kept: Mapping[str, np.ndarray]) -> None:
     """Copies buffers into the module. Raises FrameError if they belong to another one."""
     import torch
 
-    own = dict(module.named_buffers())
+    own = _buffers(module)
     with torch.no_grad():
         for name, array in kept.items():
             if name not in own or tuple(own[name].shape) != array.shape:
@@ -70,12 +99,59 @@ def set_buffers(module: Any, kept: Mapping[str, np.ndarray]) -> None:
 
 
 def _parameters(module: Any) -> Dict[str, Any]:
-    return {name: parameter for name, parameter in module.named_parameters() if parameter.requires_grad}
+    """Returns the parameters without frozen integers, such as those of a quantized base model."""
+    own = {name: each for name, each in module.named_parameters() if each.requires_grad or each.is_floating_point()}
+    return _without_wrappers(module, own)
+
+
+def _buffers(module: Any) -> Dict[str, Any]:
+    """Returns the buffers of the state_dict. Others are caches, which each module computes."""
+    saved = set(module.state_dict(keep_vars=True))
+    return _without_wrappers(module, {name: buffer for name, buffer in module.named_buffers() if name in saved})
+
+
+def _without_wrappers(module: Any, tensors: Dict[str, Any]) -> Dict[str, Any]:
+    """Leaves out the parts of names that wrappers add, such as "module" and "_orig_mod"."""
+    import torch
+
+    parallel = (torch.nn.DataParallel, torch.nn.parallel.DistributedDataParallel)
+    inner: Set[str] = set()
+    for path, child in module.named_modules():
+        word = "module" if isinstance(child, parallel) else "_orig_mod" if "_orig_mod" in child._modules else ""
+        if word:
+            inner.add(f"{path}.{word}" if path else word)
+    if not inner:
+        return tensors
+
+    def plain(name: str) -> str:
+        words = name.split(".")
+        return ".".join(word for at, word in enumerate(words) if ".".join(words[: at + 1]) not in inner)
+
+    return {plain(name): tensor for name, tensor in tensors.items()}
+
+
+def _like(tensor: Any, is_parameter: bool) -> np.ndarray:
+    """Returns an array with the shape and dtype that the tensor has in a model, without its data."""
+    is_wide = not is_parameter or tensor.element_size() > 4
+    return np.broadcast_to(np.zeros((), np.float64 if is_wide else np.float32), tuple(tensor.shape))
+
+
+def _is_exact(array: np.ndarray) -> bool:
+    """Returns whether float64 can represent a buffer."""
+    if array.dtype.kind not in "biuf":
+        return False
+    with np.errstate(all="ignore"):
+        wide = array.astype(np.float64)
+        return bool(np.isfinite(wide).all() and np.array_equal(wide.astype(array.dtype), array))
 
 
 def _array(name: str, tensor: Any) -> np.ndarray:
+    """Returns a tensor as an array. float16 and bfloat16 become float32, which has all their values."""
+    tensor = tensor.detach()
+    if tensor.is_floating_point() and tensor.element_size() < 4:
+        tensor = tensor.float()
     try:
-        found: np.ndarray = tensor.detach().cpu().numpy()
-    except TypeError as error:  # bfloat16 and the like
-        raise FrameError(f"tensor `{name}` has dtype {tensor.dtype}, it must be float32 or float64") from error
+        found: np.ndarray = tensor.cpu().numpy()
+    except (TypeError, RuntimeError) as error:
+        raise FrameError(f"tensor `{name}` has dtype {tensor.dtype}, which NumPy doesn't have") from error
     return found

@@ -40,14 +40,10 @@ def values(params: Any) -> Params:
         if name in found:
             raise FrameError(f"two leaves of the tree have the name `{name}`")
         if not _is_array(leaf):
-            raise FrameError(f"leaf `{name}` is a {type(leaf).__name__}, it must be an array")
+            kind = type(leaf).__name__
+            raise FrameError(f"parameter `{name}` is a {kind}, it must be an array, for example numpy.zeros(1)")
         found[name] = np.asarray(leaf)
     return found
-
-
-def gradients(grads: Any) -> Params:
-    """Returns the gradients by name. For a torch module, they are the `.grad` of its parameters."""
-    return _torch.gradients(grads) if is_module(grads) else values(grads)
 
 
 def fill(target: Any, model: Mapping[str, np.ndarray]) -> Any:

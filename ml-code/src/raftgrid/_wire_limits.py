@@ -24,7 +24,7 @@ JOB_NAME_BYTES_MAX = 64
 TASK_DATA_BYTES_MAX = 128 << 10
 """Largest `task_data`, in bytes of JSON."""
 
-RESULT_BYTES_MAX = 64 << 10
+RESULT_BYTES_MAX = 128 << 10
 """Largest result of a task, in bytes of JSON. Larger results belong into artifacts."""
 
 REASON_BYTES_MAX = 1_024
@@ -87,6 +87,9 @@ KV_KEY_BYTES_MAX = 512
 
 KV_VALUE_BYTES_MAX = 3 << 20
 """Largest value of a replicated key, in bytes. It must fit into a message."""
+
+ETCD_VALUES_BYTES_MAX = 1_536 << 10
+"""Bytes of all values in a request of the etcd API. This is etcd's default."""
 
 KV_INLINE_BYTES_MAX = 128 << 10
 """Largest value that is stored in the log, in bytes. Larger ones are stored as artifacts."""

@@ -16,11 +16,11 @@ import shutil
 import sys
 import threading
 import time
-from typing import Any, List, Optional
+from typing import Any, List, Optional, Sequence
 
 import grpc
 
-from ._attempt import Attempt, Spawner, kill_processes
+from ._attempt import Attempt, Spawner, folder_tag, kill_processes
 from ._node import (
     CHECK_INTERVAL_S,
     NODES,
@@ -38,18 +38,19 @@ class Agent(Node):
     """A worker that runs tasks as processes."""
 
     PROGRAM = "raftgrid.agent"
-    UNABLE = ("train", "matmul", "torchrun")
-    DIR_VARIABLE = "RAFTGRID_PYTHON_AGENT"
-    """Variable with the worker's directory. The next worker of this directory kills all processes
-    that have it."""
 
     def __init__(self, options: argparse.Namespace) -> None:
         self.python: str = options.python
+        self.pass_env = {name.strip() for name in options.pass_env.split(",")}
         self.spawner = Spawner()
         super().__init__(options)
 
+    def _task_types(self) -> Sequence[str]:
+        return ("command", "python")
+
     def _clean_directory(self) -> None:
-        while kill_processes(self.DIR_VARIABLE, str(self.dir)):
+        folder = folder_tag(self.dir)
+        while kill_processes(lambda tag: tag >> 32 == folder):
             time.sleep(0.01)
         shutil.rmtree(self.dir / "tasks", ignore_errors=True)
 
@@ -96,6 +97,9 @@ def _options(arguments: Optional[List[str]] = None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m raftgrid.agent", description="A worker in pure Python.")
     add_options(parser)
     parser.add_argument("--python", default=sys.executable, metavar="FILE", help="interpreter of the tasks")
+    parser.add_argument(
+        "--pass-env", default="", metavar="NAMES", help="credentials that tasks inherit, separated by commas"
+    )
     options = parser.parse_args(arguments)
     check_options(parser, options)
     return options

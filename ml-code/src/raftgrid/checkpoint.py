@@ -85,12 +85,14 @@ class Checkpoints:
         name: keeps several series of checkpoints apart. 1 to 64 letters, digits, '.', '_' and '-'.
         keep: number of versions to keep, at least 1.
 
-        Raises FrameError if a value can't be saved, LeaseLost, `raftgrid.errors.Unavailable`, and
-        OSError without a cluster.
+        If no replica answers, it waits for one. Raises FrameError if a value can't be saved,
+        LeaseLost, and OSError without a cluster.
         """
-        value: Dict[str, Any] = {"params": _trees.values(params), "state": state}
+        value: Dict[str, Any] = {"state": state}
         if _trees.is_module(params):
-            value["buffers"] = _torch.buffers(params)
+            value.update(params=_torch.parameter_values(params), buffers=_torch.buffer_values(params))
+        else:
+            value["params"] = _trees.values(params)
         if keep < 1:
             raise ValueError(f"keep is {keep}, it must be at least 1")
         return self._store.save(_checked(name), lambda version: _values.pack(value, {"version": str(version)}), keep)
@@ -194,7 +196,7 @@ class ClusterStore:
     """
 
     def __init__(self, task_id: str, client: Optional[Client] = None) -> None:
-        self._client = client if client is not None else client_from_environment()
+        self._client = client if client is not None else client_from_environment(waits=True)
         self._keys = Keys.for_task(self._client)
         self._task_id = task_id
 

@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import hashlib
+import logging
 import math
 import os
 import time
+from collections import deque
 from pathlib import Path
-from typing import Any, Dict, Iterator, Mapping, Optional, Tuple, TypeVar, overload
-
-import numpy as np
+from typing import Any, Deque, Dict, Iterator, Mapping, Optional, Set, Tuple, TypeVar, overload
 
 from . import _artifacts, _frame, _torch, _trees
 from ._agent import AgentBackend, parse_config
-from ._backend import Backend, JobInfo, Outcome, PushResult, StepInfo
+from ._backend import Backend, JobInfo, Outcome, PushResult
 from ._client import client_from_environment
 from ._frame import Params
-from ._limits import SHOULD_STOP_CACHE_S
+from ._limits import REJECTED_STEPS_KEPT, SHOULD_STOP_CACHE_S
 from ._local import LocalBackend
 from ._reports import result_json
 from ._round import RoundRule
@@ -28,11 +28,13 @@ from .errors import RaftgridError
 from .kv import Keys
 from .optimizer import SGD, Optimizer
 from .schedule import Schedule
+from .seeds import seed_generators
 
 __all__ = ["Job", "Outcome", "PushResult", "Step", "init"]
 
 DEFAULT_ROUNDS = 20
 P = TypeVar("P")
+_log = logging.getLogger("raftgrid")
 
 
 class Job:
@@ -45,10 +47,12 @@ class Job:
         self._model_version = -1
         self._should_stop_asked_s = -math.inf
         self._should_stop = False
-        self._first_buffers: Dict[str, np.ndarray] = {}
-        self._has_first_buffers = False
+        self._untrained: Set[str] = set()
         self._checkpoints: Optional[Checkpoints] = None
-        self._rejected: Optional[Tuple[int, int]] = None
+        self._rejected: Deque[Tuple[int, int]] = deque(maxlen=REJECTED_STEPS_KEPT)
+        self._script_version: Optional[int] = None
+        """Version of the model that the script got last."""
+        self._warned_of_old_model = False
 
     @property
     def job_id(self) -> str:
@@ -133,10 +137,11 @@ class Job:
     def artifact(self, name: str) -> bytes:
         """Returns the bytes of an artifact: an id, a name, `JOB/model@latest` or `JOB/model@7`.
 
-        Raises RaftgridError if it doesn't exist, and without a cluster.
+        Raises RaftgridError if it doesn't exist, without a cluster, and in the workers that a
+        `DataLoader` forks.
         """
         self._require_cluster("job.artifact")
-        data = _artifacts.get(client_from_environment(), name)
+        data = _artifacts.get(client_from_environment(waits=True), name)
         if data is None:
             raise RaftgridError(f"artifact {name!r} does not exist")
         return data
@@ -154,8 +159,9 @@ class Job:
         The job takes the model of one process, with its optimizer, schedule and combination. In the
         others, and after a restart, the model is only compared.
 
-        params: float32 or float64 arrays as a dict or a tree, or a `torch.nn.Module`. They must be
-            the same in every process, so make them from `job.seed`.
+        params: float32 or float64 arrays as a dict or a tree, or a `torch.nn.Module` with its frozen
+            parameters and buffers. They must be the same in every process, so make them from
+            `job.seed`.
         optimizer: makes the next model from the gradients of a round. The default is `SGD()`.
         schedule: changes the learning rate over the rounds. The default is a constant one.
         combine: combines the gradients of a round into one. The default is that of the job, usually
@@ -167,10 +173,11 @@ class Job:
         """
         rule = RoundRule(optimizer or SGD(), schedule, None if combine is None else combine.rule())
         if _trees.is_module(params):
-            self._keep_first_buffers(params)
+            self._untrained = _torch.untrained(params)
         result = self._backend.init_model(_frame.to_file(_trees.values(params)), rule)
         if result.outcome is Outcome.REJECTED:
             raise RaftgridError(f"the model was rejected: {result.reason}")
+        self._script_version = None if result.outcome is Outcome.MISMATCH else 0
         if result.outcome is Outcome.MISMATCH:
             self.log("the first model differs from that of the job", reason=result.reason)
         return result
@@ -179,13 +186,18 @@ class Job:
         """Yields the steps of this process, from the current round on.
 
         It waits for work. It ends when the job needs no more steps of this process, or when the
-        task must stop. Raises LeaseLost, and RaftgridError if a step was neither pushed nor skipped.
+        task must stop. Raises LeaseLost, and RaftgridError if the job has failed, or if a step was
+        neither pushed nor skipped.
+
+        Each step begins with `seed_generators(step.seed)`, so that code without seeds of its own, such
+        as a `DataLoader` that shuffles, does the same when the step is repeated.
         """
         while True:
             info = self._backend.next_step()
             if info is None:
                 return
             step = Step(self, info)
+            seed_generators(step.seed)
             yield step
             if not step._is_answered and not self.should_stop:
                 # The cluster would wait for this shard forever.
@@ -199,21 +211,16 @@ class Job:
         """Copies the model after the last round into `params`, and returns it. `params` is that of
         `Step.load`.
 
-        Call it after `rounds` has ended. Buffers belong to the shards, not to the model, so a
-        module gets the buffers that it had in `init_model`. Before you evaluate a model with batch
-        norms, run some data through it in training mode.
+        Call it after `rounds` has ended. Call `eval()` before you use a module, as always in PyTorch.
         """
-        filled = self._load(self._backend.final_version(), b"", params)
-        if _trees.is_module(params):
-            _torch.set_buffers(params, self._first_buffers)
-        return filled
+        return self._load(self._backend.final_version(), b"", params)
 
     def result(self, values: Mapping[str, Any]) -> None:
         """Sets the task's result. It replaces an earlier one, and is stored if the process exits with
         status 0.
 
         values: numbers, text, lists, dicts and arrays. Numbers that aren't finite become null. If it
-            has more than 64 KiB of JSON, the largest values are left out.
+            has more than 128 KiB of JSON, the largest values are left out.
         """
         self._backend.set_result(result_json(values))
 
@@ -226,29 +233,36 @@ class Job:
         self._backend.close()
 
     def _load(self, version: Optional[int], digest: bytes, params: Any) -> Any:
+        filled = _trees.fill({} if params is None else params, self._arrays(version, digest))
+        self._script_version = self._model_version
+        return filled
+
+    def _arrays(self, version: Optional[int], digest: bytes) -> Params:
+        """Returns a model as read-only arrays."""
         if version is None or version != self._model_version or self._model is None:
             # Frees the last model first, so that memory never holds two large ones.
             self._model_version, self._model = -1, None
             self._model_version, self._model = self._backend.get_model(version, digest)
-        return _trees.fill({} if params is None else params, _frame.from_bytes(self._model))
+        return _frame.from_bytes(self._model)
 
-    def _arrays(self, info: StepInfo) -> Params:
-        """Returns the model of a step as a dict."""
-        arrays: Params = self._load(info.model_version, info.model_digest, None)
-        return arrays
-
-    def _keep_first_buffers(self, module: Any) -> None:
-        """Copies the buffers of the first module, before a step changes them."""
-        if not self._has_first_buffers:
-            self._first_buffers, self._has_first_buffers = _torch.buffers(module), True
+    def _check_model(self, step: Step) -> None:
+        """Warns once if the script never got the model of a step that it pushes. It's no error,
+        because what the script computes may not depend on the model."""
+        if self._script_version != step.model_version and not self._warned_of_old_model:
+            self._warned_of_old_model = True
+            _log.warning(
+                "%r: the script trains an old model, because it didn't load that of this step: call step.load(params) "
+                "at the start of each step",
+                step,
+            )
 
     def _count_rejection(self, step: Step, reason: str) -> None:
         """Raises RaftgridError if the same step was rejected before: the script would repeat it
         forever."""
         place = (step.round, step.shard)
-        if self._rejected == place:
+        if place in self._rejected:
             raise RaftgridError(f"{step!r} was rejected twice: {reason}")
-        self._rejected = place
+        self._rejected.append(place)
 
     def _require_cluster(self, what: str) -> None:
         if self.is_local:
@@ -264,7 +278,13 @@ def init(*, rounds: Optional[int] = None, num_shards: Optional[int] = None, seed
     """
     agent = os.environ.get("RAFTGRID_AGENT", "")
     if agent:
-        return Job(AgentBackend(agent, os.environ.get("RAFTGRID_TOKEN", "")))
+        job = Job(AgentBackend(agent, os.environ.get("RAFTGRID_TOKEN", "")))
+        if job.num_shards and os.environ.get("OMP_NUM_THREADS") == "1":
+            job.log(
+                "train tasks use one thread, so that equal machines compute equal bits; to use more, set "
+                "native_environment = true in the job file"
+            )
+        return job
     info = JobInfo(
         job_id="local",
         task_id="local",

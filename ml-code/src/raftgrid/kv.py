@@ -60,7 +60,7 @@ class Keys:
 
     def _write(self, method: str, request: Any) -> Any:
         try:
-            return self._client.call(_KV, method, request, self._timeout_s)
+            return self._client.call_leader(_KV, method, request, self._timeout_s)
         except grpc.RpcError as error:
             if _status.reason(error) == types_pb2.REASON_STALE_LEASE:
                 raise LeaseLost(error.details()) from error
@@ -69,7 +69,7 @@ class Keys:
     def get(self, key: str) -> Optional[Value]:
         """Returns the current value, or None if the key doesn't exist."""
         request = kv_pb2.GetRequest(key=key, linearizable=True)
-        response = self._client.call(_KV, "Get", request, self._timeout_s)
+        response = self._client.call_any(_KV, "Get", request, self._timeout_s)
         return Value(response.data, response.revision) if response.found else None
 
     def put(self, key: str, data: bytes) -> int:

@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import hashlib
+import random
 import struct
+import sys
+
+import numpy as np
 
 
 def shard_seed(job_seed: int, round: int, shard: int) -> int:
@@ -15,3 +19,16 @@ def shard_seed(job_seed: int, round: int, shard: int) -> int:
     """
     packed = b"raftgrid/seed/v1" + struct.pack("<QQI", job_seed, round, shard)
     return int.from_bytes(hashlib.sha256(packed).digest()[:8], "little") & ((1 << 63) - 1)
+
+
+def seed_generators(seed: int) -> None:
+    """Seeds the global generators of `random`, NumPy and PyTorch. Doesn't import PyTorch, and doesn't
+    change generators that a script has made.
+
+    seed: from 0 to 2**63 - 1.
+    """
+    random.seed(seed)
+    np.random.seed([seed & 0xFFFFFFFF, seed >> 32])
+    torch = sys.modules.get("torch")
+    if torch is not None and hasattr(torch, "manual_seed"):
+        torch.manual_seed(seed)

@@ -4,8 +4,7 @@ r"""A worker that runs tasks as calls of Python functions, without starting a pr
         --node-id NAME --dir DIR
 
 A task of type `double` then calls `calls.double(data)` with its data. What the function returns is
-the task's result. Both are JSON. Submit such tasks with the constraint `function.double=python`, so
-that they run on these workers only. A program can start the worker itself::
+the task's result. Both are JSON. A program can start the worker itself::
 
     raftgrid.serve.run({"double": lambda data: 2 * data}, endpoints="...", node_id="a", directory="a")
 
@@ -33,7 +32,7 @@ import sys
 import threading
 import time
 from collections import deque
-from typing import Any, Callable, Deque, Dict, Iterable, List, Mapping, Optional, Tuple
+from typing import Any, Callable, Deque, Dict, Iterable, List, Mapping, Optional, Sequence, Tuple
 
 import grpc
 
@@ -68,7 +67,6 @@ class Server(Node):
     """A worker that runs tasks as calls of functions."""
 
     PROGRAM = "raftgrid.serve"
-    UNABLE = ("command", "python", "train", "matmul", "torchrun")
 
     def __init__(self, options: argparse.Namespace, functions: Mapping[str, Callable[[Any], Any]]) -> None:
         super().__init__(options)
@@ -90,6 +88,9 @@ class Server(Node):
         self._batches: Dict[int, Tuple[float, List[Any]]] = {}
         self._last_batch_id = 0
         self._is_polling = False
+
+    def _task_types(self) -> Sequence[str]:
+        return sorted(self._functions)
 
     def _labels(self) -> Dict[str, str]:
         return {f"function.{name}": "python" for name in self._functions}

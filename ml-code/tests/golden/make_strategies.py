@@ -178,14 +178,26 @@ def encoding_digests() -> dict:
     }
 
 
-def round_case(name: str, dtype: str, per_row: bool, optimizer, schedule, rule: Combine, seed: int) -> dict:
+def with_changes(gradients: dict, shard: int) -> dict:
+    """Replaces gradients by changes: of `wide` and `b1` in all shards, and of `w1` in one."""
+    changed = {"wide": gradients["wide"], "b1": np.empty(0), **({"w1": np.empty(0)} if shard == 1 else {})}
+    kept = {name: array for name, array in gradients.items() if name not in changed}
+    return {**kept, **{f"{name}/change": array for name, array in changed.items()}}
+
+
+def round_case(
+    name: str, dtype: str, per_row: bool, optimizer, schedule, rule: Combine, seed: int, has_changes: bool = False
+) -> dict:
     """Computes two rounds with encoded gradients."""
     rng = np.random.default_rng(seed)
     model, state = _frame.to_bytes(tensors(rng, LAYOUT, 1.0)), None
     kind = {"Constant": "constant", "Cosine": "cosine", "StepDecay": "step"}[type(schedule).__name__]
     steps = []
     for number in (4, 5):
-        files = [_contribution.encode(tensors(rng, LAYOUT, 0.3), dtype, per_row) for _ in range(4)]
+        gradients = [tensors(rng, LAYOUT, 0.3) for _ in range(4)]
+        if has_changes:
+            gradients = [with_changes(frame, shard) for shard, frame in enumerate(gradients)]
+        files = [_contribution.encode(frame, dtype, per_row) for frame in gradients]
         decoded = [_contribution.decode(_frame.from_bytes(model), data) for data in files]
         contributions = [(0.5 + index, data) for index, data in enumerate(files)]
         model_next, state_next = _round.next_model(model, state, contributions, optimizer, schedule, rule, number)
@@ -221,6 +233,9 @@ def round_cases() -> list:
             "i8 by rows, fedadam, trimmed", "I8", True, FedAdam(), Constant(), Combine("trimmed_mean", 0.25), 54
         ),
         round_case("rate 0", "F16", False, AdamW(), Cosine(3), Combine(), 55),
+        round_case("changes, adamw, clipped", "F16", False, AdamW(), Constant(), Combine(clip_norm=0.5), 56, True),
+        round_case("changes, fedadam, median", "I8", True, FedAdam(), Constant(), Combine("median"), 57, True),
+        round_case("changes, sgd, clipped", "BF16", False, SGD(0.5, 0.9), Constant(), Combine(clip_norm=0.1), 58, True),
     ]
 
 

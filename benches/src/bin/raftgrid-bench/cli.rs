@@ -1,5 +1,6 @@
 //! The command line of `raftgrid-bench`.
 
+use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -31,6 +32,10 @@ fn bytes(text: &str) -> Result<usize, InvalidValue> {
 pub(crate) enum Benchmark {
     /// Submissions of tasks, compared with puts to etcd
     Task(TaskArgs),
+    /// Puts, gets, watches and transactions of keys, compared with etcd
+    Keys(KeysArgs),
+    /// Gets and puts in a large store, compared with a small one
+    ManyKeys(ManyKeysArgs),
     /// Time from a SIGKILL of the leader to the next acknowledged write, compared with etcd
     Failover(FailoverArgs),
     /// No-op tasks from submission to report, compared with tasks of Ray
@@ -201,21 +206,48 @@ pub(crate) struct TaskArgs {
     /// Numbers of clients, each of which makes one call at a time
     #[structopt(long, default_value = "1,64,256", value_name = "LIST")]
     pub(crate) clients: String,
-    /// Rounds of each side
-    #[structopt(long, default_value = "5", value_name = "N")]
-    pub(crate) rounds: u64,
-    /// Length of a round
-    #[structopt(long, alias = "seconds", default_value = "3s", value_name = "TIME", parse(try_from_str = duration::parse))]
-    pub(crate) time: Duration,
-    /// Size of the data of a task, and of a value of etcd
-    #[structopt(long, default_value = "256", value_name = "SIZE", parse(try_from_str = bytes))]
-    pub(crate) bytes: usize,
+    #[structopt(flatten)]
+    pub(crate) rounds: Rounds,
     /// Server of etcd; none measures only raftgrid
     #[structopt(long, default_value = "etcd", value_name = "FILE")]
     pub(crate) etcd: String,
     /// Also count fsyncs, with strace, in a separate run
     #[structopt(long)]
     pub(crate) fsyncs: bool,
+}
+
+#[derive(Clone, Debug, StructOpt)]
+pub(crate) struct KeysArgs {
+    /// Run only these jobs
+    #[structopt(long, use_delimiter = true, possible_values = &["put", "get", "watch", "txn", "stream"], value_name = "LIST")]
+    pub(crate) only: Vec<String>,
+    #[structopt(flatten)]
+    pub(crate) common: TaskArgs,
+}
+
+#[derive(Clone, Debug, StructOpt)]
+pub(crate) struct ManyKeysArgs {
+    /// Keys in the large store
+    #[structopt(long, default_value = "10000000", value_name = "N")]
+    pub(crate) keys: NonZeroU64,
+    #[structopt(flatten)]
+    pub(crate) rounds: Rounds,
+}
+
+#[derive(Clone, Copy, Debug, StructOpt)]
+pub(crate) struct Rounds {
+    /// Rounds of each side
+    #[structopt(long, default_value = "5", value_name = "N")]
+    pub(crate) rounds: u64,
+    /// Length of a round
+    #[structopt(long, alias = "seconds", default_value = "3s", value_name = "TIME", parse(try_from_str = duration::parse))]
+    pub(crate) time: Duration,
+    /// Size of the data of a task, and of a value
+    #[structopt(long, default_value = "256", value_name = "SIZE", parse(try_from_str = bytes))]
+    pub(crate) bytes: usize,
+    /// Spread the connections over all servers, instead of calling the leader
+    #[structopt(long)]
+    pub(crate) all_replicas: bool,
 }
 
 #[cfg(test)]
@@ -227,6 +259,7 @@ mod tests {
         let parse = |line: &str| Cli::from_iter_safe(line.split(' ')).expect("well formed").benchmark;
         let Benchmark::Task(old) = parse("raftgrid-bench task --seconds 5 --bytes 512") else { panic!("it is task") };
         let Benchmark::Task(new) = parse("raftgrid-bench task --time 5s --bytes 0.5KiB") else { panic!("it is task") };
+        let (old, new) = (old.rounds, new.rounds);
         assert_eq!((old.time, old.bytes), (Duration::from_secs(5), 512));
         assert_eq!((new.time, new.bytes), (old.time, old.bytes));
     }

@@ -10,11 +10,13 @@ use raftgrid_dev_cluster::failure::{Failure, Result};
 use raftgrid_dev_cluster::interrupt::Interrupt;
 use raftgrid_dev_cluster::limits::{PROBE_PAUSE, READY_TIMEOUT};
 use raftgrid_rpc::grpcio::Environment;
+use raftgrid_rpc::methods::ETCD_PUT;
 use serde_json::{json, Value};
 
 use crate::cli::FailoverArgs;
-use crate::limits::{SETTLE_PAUSE, WRITE_ATTEMPT_TIMEOUT};
-use crate::load::Connections;
+use crate::limits::{CALL_TIMEOUT, SETTLE_PAUSE, WRITE_ATTEMPT_TIMEOUT};
+use crate::probe::Probe;
+use crate::requests::Requests;
 use crate::setup::Context;
 use crate::side::{etcd_program, sides, Side};
 
@@ -43,14 +45,13 @@ fn measure(side: &mut Side, kills: u64, interrupt: &Interrupt) -> Result<Vec<f64
         interrupt.check()?;
         let leader = side.settled(&env)?;
         // Connected before the kill, so that the time of a handshake is not part of the result.
-        let survivors: Vec<Connections> =
-            side.others(leader).iter().map(|address| Connections::new(&env, address, 1)).collect();
+        let survivors: Vec<Probe> = side.others(leader).iter().map(|address| Probe::new(&env, address)).collect();
         for survivor in &survivors {
-            survivor.call(side.method(), &side.what.request(256))?;
+            survivor.call(&ETCD_PUT, &Requests::new(256).put_new(), CALL_TIMEOUT)?;
         }
         let killed = Instant::now();
         side.kill(leader);
-        times.push(first_write(side, &survivors, killed)?);
+        times.push(first_write(&survivors, killed)?);
         side.restart(leader)?;
         caught_up(side, &env)?;
     }
@@ -59,8 +60,7 @@ fn measure(side: &mut Side, kills: u64, interrupt: &Interrupt) -> Result<Vec<f64
 }
 
 /// Writes at each survivor until one acknowledges. Returns the milliseconds since the kill.
-fn first_write(side: &Side, survivors: &[Connections], killed: Instant) -> Result<f64> {
-    let (method, what) = (side.method(), side.what);
+fn first_write(survivors: &[Probe], killed: Instant) -> Result<f64> {
     let (sender, times) = std::sync::mpsc::channel();
     let over = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -68,7 +68,7 @@ fn first_write(side: &Side, survivors: &[Connections], killed: Instant) -> Resul
             let (sender, over) = (sender.clone(), &over);
             scope.spawn(move || {
                 while !over.load(Ordering::SeqCst) && killed.elapsed() < READY_TIMEOUT {
-                    if survivor.call_within(method, &what.request(256), WRITE_ATTEMPT_TIMEOUT).is_ok() {
+                    if survivor.call(&ETCD_PUT, &Requests::new(256).put_new(), WRITE_ATTEMPT_TIMEOUT).is_ok() {
                         over.store(true, Ordering::SeqCst);
                         // The receiver outlives this scope, so this can't fail.
                         let _ = sender.send(killed.elapsed());

@@ -20,6 +20,11 @@ pub(crate) const WRITE_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(100);
 pub(crate) const SETTLE_PAUSE: Duration = Duration::from_millis(300);
 /// Timeout of a training round. The first one includes the upload of the first model.
 pub(crate) const ROUND_TIMEOUT: Duration = Duration::from_secs(300);
+/// Timeout for writing all keys of a store.
+pub(crate) const FILL_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// A cluster is idle if it uses less than this share of a core for this time.
+pub(crate) const IDLE_CPU_SHARE: f64 = 0.4;
+pub(crate) const IDLE_PROBE: Duration = Duration::from_millis(200);
 /// Timeout of an upload or a download.
 pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum size of a model, a gradient or an artifact, in MiB.

@@ -1,132 +1,192 @@
-//! Clients that call a server in a loop, over a few connections. Requests and answers are bytes, so
-//! that both sides run the same code.
+//! Clients that call a server in a loop, over a few connections. Both sides get the same load from the same code.
 
-use std::cell::RefCell;
+use std::cell::Cell;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::executor::LocalPool;
-use futures::task::LocalSpawnExt;
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_rpc::grpcio::{
-    CallOption, Client, Environment, Error, GrpcSlice, Marshaller, MessageReader, Method, MethodType,
-};
+use anyhow::{ensure, Context, Result};
+use protobuf::{CodedInputStream, Message};
+use raftgrid_dev_cluster::failure::Failure;
+use raftgrid_proto::etcd::{RangeRequest, RangeResponse, WatchRequest};
+use raftgrid_proto::v1::SessionAnswers;
+use raftgrid_rpc::methods::{ETCD_PUT, ETCD_RANGE, ETCD_TXN, ETCD_WATCH, SESSION, SUBMIT_TASK};
+use tokio::task::{spawn_local, LocalSet};
 
-use crate::limits::{CALL_TIMEOUT, CONNECTIONS_MAX};
+use crate::http2::{Connection, Stream};
+use crate::limits::{CONNECTIONS_MAX, ROUND_TIMEOUT};
+use crate::requests::{self, Requests, BATCH};
 
-/// A unary method whose messages are not decoded.
-pub(crate) type RawMethod = Method<Vec<u8>, Vec<u8>>;
-
-#[allow(clippy::ptr_arg, reason = "the signature is grpcio's")]
-fn ser(bytes: &Vec<u8>, out: &mut GrpcSlice) -> raftgrid_rpc::grpcio::Result<()> {
-    *out = GrpcSlice::from(bytes.as_slice());
-    Ok(())
+/// What each client does.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Work {
+    Submit,
+    /// Puts a new key.
+    Put,
+    /// Puts `BATCH` new keys in a transaction.
+    Txn,
+    /// Puts `BATCH` new keys with one message of a session.
+    Stream,
+    /// Puts the keys with the numbers below this one, once each, however long it takes.
+    Fill(u64),
+    /// Gets one of so many keys from `Fill`, linearizably.
+    Get(u64),
+    /// Watches a key, with a stream of its own. One further client writes the key.
+    Watch,
 }
 
-fn de(mut reader: MessageReader) -> raftgrid_rpc::grpcio::Result<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(reader.len());
-    std::io::Read::read_to_end(&mut reader, &mut bytes).map_err(|error| Error::Codec(error.into()))?;
-    Ok(bytes)
-}
-
-/// `name` is the full path of the method.
-pub(crate) const fn raw(name: &'static str) -> RawMethod {
-    Method { ty: MethodType::Unary, name, req_mar: Marshaller { ser, de }, resp_mar: Marshaller { ser, de } }
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Load {
+    pub(crate) work: Work,
+    pub(crate) clients: usize,
+    /// Size of a value.
+    pub(crate) bytes: usize,
 }
 
 /// The result of a run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Measured {
-    pub(crate) calls: u64,
+    /// Keys that were written or read, tasks, or delivered events.
+    pub(crate) operations: u64,
     pub(crate) took: Duration,
-    /// In microseconds, ascending.
-    pub(crate) latencies: Vec<u32>,
+    /// Of the calls, ascending.
+    latencies: Vec<Duration>,
 }
 
 impl Measured {
-    /// Calls a second.
+    /// Operations per second.
     pub(crate) fn rate(&self) -> f64 {
-        self.calls as f64 / self.took.as_secs_f64()
+        self.operations as f64 / self.took.as_secs_f64()
     }
 
     /// The percentile `share` (0 to 1) of the latencies, in milliseconds.
     pub(crate) fn latency_ms(&self, share: f64) -> f64 {
         let at = (self.latencies.len().saturating_sub(1)) as f64 * share;
-        self.latencies.get(at as usize).map_or(0.0, |micros| f64::from(*micros) / 1_000.0)
+        self.latencies.get(at as usize).map_or(0.0, |latency| latency.as_secs_f64() * 1_000.0)
     }
 }
 
-/// Connections to one server.
-pub(crate) struct Connections {
-    stubs: Vec<Client>,
-}
-
-impl Connections {
-    pub(crate) fn new(env: &Arc<Environment>, address: &str, clients: usize) -> Self {
-        let count = clients.clamp(1, CONNECTIONS_MAX);
-        Self { stubs: (0..count).map(|_| Client::new(raftgrid_rpc::channel(env, address))).collect() }
+impl Load {
+    /// Runs the clients for `time`. The connections are spread over the addresses. Fails if a call fails.
+    pub(crate) fn run(self, addresses: &[String], time: Duration) -> Result<Measured, Failure> {
+        let run = || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            LocalSet::new().block_on(&runtime, async {
+                tokio::time::timeout(time + ROUND_TIMEOUT, self.measure(addresses, time)).await?
+            })
+        };
+        run().map_err(|error: anyhow::Error| {
+            Failure::new(format!("{:?}: {error:#}", self.work), "the logs of the servers")
+        })
     }
 
-    /// Runs `clients` loops for `time`. `request` makes the message of each call. The first failure
-    /// ends the run.
-    pub(crate) fn run(
-        &self,
-        method: &'static RawMethod,
-        clients: usize,
-        time: Duration,
-        request: impl Fn() -> Vec<u8> + Copy + 'static,
-    ) -> Result<Measured> {
-        let mut pool = LocalPool::new();
-        let latencies = Rc::new(RefCell::new(Vec::new()));
-        let failed = Rc::new(RefCell::new(None));
-        let begin = Instant::now();
-        for client in 0..clients {
-            let stub = self.stubs[client % self.stubs.len()].clone();
-            let (latencies, failed) = (latencies.clone(), failed.clone());
-            let body = async move {
-                while begin.elapsed() < time && failed.borrow().is_none() {
-                    let bytes = request();
-                    let asked = Instant::now();
-                    let option = CallOption::default().timeout(CALL_TIMEOUT);
-                    let answer = match stub.unary_call_async(method, &bytes, option) {
-                        Ok(answer) => answer.await,
-                        Err(error) => Err(error),
-                    };
-                    match answer {
-                        Ok(_) => {
-                            latencies.borrow_mut().push(u32::try_from(asked.elapsed().as_micros()).unwrap_or(u32::MAX))
-                        }
-                        Err(error) => *failed.borrow_mut() = Some(error.to_string()),
-                    }
-                }
+    async fn measure(self, addresses: &[String], time: Duration) -> Result<Measured> {
+        let mut connections = Vec::new();
+        for address in addresses.iter().cycle().take(self.clients.min(CONNECTIONS_MAX)) {
+            connections.push(Connection::open(address).await?);
+        }
+        let connections: Vec<Connection> = connections.into_iter().cycle().take(self.clients).collect();
+        let mut measured = match self.work {
+            Work::Watch => self.watch(&connections, time).await?,
+            _ => self.call(connections, time).await?,
+        };
+        measured.latencies.sort_unstable();
+        Ok(measured)
+    }
+
+    async fn call(self, connections: Vec<Connection>, time: Duration) -> Result<Measured> {
+        let (begin, started) = (Instant::now(), Rc::new(Cell::new(0)));
+        let start = |connection| spawn_local(self.client(connection, begin + time, started.clone()));
+        let mut latencies = Vec::new();
+        for client in connections.into_iter().map(start).collect::<Vec<_>>() {
+            latencies.extend(client.await??);
+        }
+        Ok(Measured { operations: started.get(), took: begin.elapsed(), latencies })
+    }
+
+    /// Returns the latency of each call. `started` counts the operations of all clients.
+    async fn client(self, connection: Connection, end: Instant, started: Rc<Cell<u64>>) -> Result<Vec<Duration>> {
+        let (mut requests, mut latencies, mut session) = (Requests::new(self.bytes), Vec::new(), None::<Stream>);
+        loop {
+            let (asked, first) = (Instant::now(), started.get());
+            let count = match self.work {
+                Work::Fill(keys) => BATCH.min(keys - first),
+                _ if asked >= end => 0,
+                Work::Txn | Work::Stream => BATCH,
+                _ => 1,
             };
-            let spawned = pool.spawner().spawn_local(body);
-            spawned.map_err(|error| Failure::new(format!("failed to start a client: {error}"), "fewer --clients"))?;
+            if count == 0 {
+                return Ok(latencies);
+            }
+            started.set(first + count);
+            match self.work {
+                Work::Submit => drop(connection.call(SUBMIT_TASK.method.name, &requests.submit()).await?),
+                Work::Put | Work::Watch => drop(connection.call(ETCD_PUT.method.name, &requests.put_new()).await?),
+                Work::Txn => drop(connection.call(ETCD_TXN.method.name, &requests.txn_new()).await?),
+                Work::Fill(_) => drop(connection.call(ETCD_TXN.method.name, &requests.txn(first, count)).await?),
+                Work::Get(keys) => {
+                    let key = requests::key(requests.number() % keys).into_bytes();
+                    let request = RangeRequest { key, ..RangeRequest::default() };
+                    let response = connection.call(ETCD_RANGE.method.name, &request).await?;
+                    ensure!(RangeResponse::parse_from_bytes(&response)?.count == 1, "a key is missing");
+                }
+                Work::Stream => {
+                    match &mut session {
+                        Some(session) => session.send(&requests.batch())?,
+                        None => session = Some(connection.stream(SESSION.method.name, &requests.batch()).await?),
+                    }
+                    let response = session.as_mut().context("the session is not open")?.receive().await?;
+                    let answers = SessionAnswers::parse_from_bytes(&response)?.answers;
+                    ensure!(answers.iter().all(|answer| answer.has_put()), "a put failed: {answers:?}");
+                }
+            }
+            latencies.push(asked.elapsed());
         }
-        pool.run();
-        let took = begin.elapsed();
-        if let Some(cause) = failed.borrow_mut().take() {
-            return Err(Failure::new(format!("a call of the benchmark failed: {cause}"), "the logs of the servers"));
-        }
-        let mut latencies = latencies.take();
-        latencies.sort_unstable();
-        Ok(Measured { calls: latencies.len() as u64, took, latencies })
     }
 
-    pub(crate) fn call(&self, method: &'static RawMethod, request: &Vec<u8>) -> Result<Vec<u8>> {
-        self.call_within(method, request, CALL_TIMEOUT)
+    /// The time ends when each watcher has all events. The latencies are those of the writer.
+    async fn watch(self, connections: &[Connection], time: Duration) -> Result<Measured> {
+        let mut requests = Requests::new(self.bytes);
+        let (number, puts, mut watchers) = (requests.number(), Rc::new(Cell::new(u64::MAX)), Vec::new());
+        let mut create = WatchRequest::new();
+        create.mut_create_request().key = requests::key(number).into_bytes();
+        for connection in connections {
+            let (mut stream, puts) = (connection.stream(ETCD_WATCH.method.name, &create).await?, puts.clone());
+            stream.receive().await?;
+            watchers.push(spawn_local(async move {
+                let mut events = 0;
+                while events < puts.get() {
+                    events += count_events(&stream.receive().await?)?;
+                }
+                anyhow::Ok(events)
+            }));
+        }
+        let (begin, mut measured) = (Instant::now(), Measured::default());
+        while puts.get() == u64::MAX {
+            let asked = Instant::now();
+            if asked >= begin + time {
+                puts.set(measured.latencies.len() as u64 + 1);
+            }
+            connections[0].call(ETCD_PUT.method.name, &requests.put(number)).await?;
+            measured.latencies.push(asked.elapsed());
+        }
+        for watcher in watchers {
+            ensure!(watcher.await?? == puts.get(), "a watcher got more events than there were puts");
+            measured.operations += puts.get();
+        }
+        Ok(Measured { took: begin.elapsed(), ..measured })
     }
+}
 
-    pub(crate) fn call_within(
-        &self,
-        method: &'static RawMethod,
-        request: &Vec<u8>,
-        timeout: Duration,
-    ) -> Result<Vec<u8>> {
-        let answer = self.stubs[0].unary_call(method, request, CallOption::default().timeout(timeout));
-        answer.map_err(|error| Failure::new(format!("{} failed: {error}", method.name), "the logs of the servers"))
+/// Counts the events in an encoded `WatchResponse`, without decoding them.
+fn count_events(response: &[u8]) -> Result<u64> {
+    const EVENTS: u32 = 11;
+    let (mut input, mut events) = (CodedInputStream::from_bytes(response), 0);
+    while !input.eof()? {
+        let (field, wire_type) = input.read_tag_unpack()?;
+        input.skip_field(wire_type)?;
+        events += u64::from(field == EVENTS);
     }
+    Ok(events)
 }
 
 #[cfg(test)]
@@ -135,7 +195,8 @@ mod tests {
 
     #[test]
     fn shares_of_latencies_are_those_of_the_sorted_list() {
-        let seen = Measured { calls: 4, took: Duration::from_secs(2), latencies: vec![1_000, 2_000, 3_000, 40_000] };
+        let latencies = [1, 2, 3, 40].map(Duration::from_millis).to_vec();
+        let seen = Measured { operations: 4, took: Duration::from_secs(2), latencies };
         assert_eq!((seen.rate(), seen.latency_ms(0.5), seen.latency_ms(1.0)), (2.0, 2.0, 40.0));
         assert_eq!(Measured::default().latency_ms(0.5), 0.0);
     }

@@ -9,19 +9,22 @@ mod failover;
 mod fetch;
 mod flower;
 mod gate;
+mod http2;
 mod life;
 mod limits;
 mod links;
 mod load;
 mod model;
 mod nginx;
+mod probe;
 mod python_workers;
 mod ray;
+mod requests;
 mod scale;
 mod setup;
 mod side;
 mod spread;
-mod task;
+mod throughput;
 mod training;
 mod value;
 
@@ -51,7 +54,9 @@ fn main() -> ExitCode {
 fn run(cli: Cli) -> Result<()> {
     let context = Context { output: Output::from_flag(cli.output.as_deref()), dir: cli.dir };
     match cli.benchmark {
-        Benchmark::Task(args) => task::run(&context, &args),
+        Benchmark::Task(args) => throughput::task(&context, &args),
+        Benchmark::Keys(args) => throughput::keys(&context, &args),
+        Benchmark::ManyKeys(args) => throughput::many_keys(&context, &args),
         Benchmark::Failover(args) => failover::run(&context, &args),
         Benchmark::Life(args) => life::run(&context, &args),
         Benchmark::Scale(args) => scale::run(&context, &args),

@@ -24,8 +24,9 @@ use serde_json::json;
 
 use crate::cli::ScaleArgs;
 use crate::limits::{CALL_TIMEOUT, HEARTBEAT_THREADS, IDLE_TIME, POLL_WAIT, SUBMIT_TIMEOUT};
+use crate::requests::Requests;
 use crate::setup::Context;
-use crate::side::{Side, What};
+use crate::side::Side;
 
 /// Submissions in one batch.
 const BATCH: u64 = 1_024;
@@ -71,7 +72,7 @@ pub(crate) fn run(context: &Context, args: &ScaleArgs) -> Result<()> {
         let side = Side::raftgrid(&folder.path().join("tasks"), false, &interrupt)?;
         let stub = Stub::new(raftgrid_rpc::channel(&env, &side.leader));
         let before = side.memory_bytes();
-        let took = submit(&stub, args.tasks, || What::task_data(args.bytes))?;
+        let took = submit(&stub, args.tasks, || Requests::new(args.bytes).task_data())?;
         let rate = args.tasks as f64 / took.as_secs_f64();
         let tasks = args.tasks;
         add(

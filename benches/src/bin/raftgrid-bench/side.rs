@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
-use protobuf::{CodedInputStream, CodedOutputStream, Message};
 use raftgrid_dev_cluster::failure::{Failure, Result};
 use raftgrid_dev_cluster::interrupt::Interrupt;
 use raftgrid_dev_cluster::launch::{self, Plan};
@@ -16,17 +15,14 @@ use raftgrid_dev_cluster::limits::{KILL_TIMEOUT, PROBE_PAUSE, READY_TIMEOUT};
 use raftgrid_dev_cluster::ports;
 use raftgrid_dev_cluster::process::{self, Process};
 use raftgrid_dev_cluster::state::{Kind, Node};
-use raftgrid_proto::v1::SubmitTaskRequest;
+use raftgrid_proto::etcd::StatusRequest;
 use raftgrid_rpc::grpcio::Environment;
+use raftgrid_rpc::methods::ETCD_STATUS;
 use rustix::process::Signal;
 
 use crate::limits::CALL_TIMEOUT;
-use crate::load::{raw, Connections, RawMethod};
+use crate::probe::Probe;
 use crate::setup::program;
-
-static SUBMIT: RawMethod = raw("/raftgrid.v1.TaskService/SubmitTask");
-static PUT: RawMethod = raw("/etcdserverpb.KV/Put");
-static STATUS: RawMethod = raw("/etcdserverpb.Maintenance/Status");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum What {
@@ -150,13 +146,8 @@ impl Side {
     /// Asks one server for its id and that of the leader.
     fn view_of(&self, at: usize, env: &Arc<Environment>) -> Option<(u64, u64)> {
         let address = self.nodes[at].client_address()?;
-        match self.what {
-            What::Raftgrid => {
-                let state = launch::probe(std::iter::once(address)).ok()?.cluster_state(address).ok()?;
-                Some((state.get_node_id(), state.get_leader_id()))
-            }
-            What::Etcd => etcd_status(&Connections::new(env, address, 1).call(&STATUS, &Vec::new()).ok()?),
-        }
+        let status = Probe::new(env, address).call(&ETCD_STATUS, &StatusRequest::new(), CALL_TIMEOUT).ok()?;
+        Some((status.get_header().member_id, status.leader))
     }
 
     /// Waits until all running servers agree on a leader.
@@ -213,14 +204,6 @@ impl Side {
     pub(crate) fn fsyncs(&self) -> u64 {
         fsyncs(&self.directory, self.nodes.iter())
     }
-
-    /// The write that is measured.
-    pub(crate) fn method(&self) -> &'static RawMethod {
-        match self.what {
-            What::Raftgrid => &SUBMIT,
-            What::Etcd => &PUT,
-        }
-    }
 }
 
 /// Finds the server of etcd that `--etcd` names.
@@ -256,21 +239,6 @@ pub(crate) fn fsyncs<'a>(directory: &Path, nodes: impl Iterator<Item = &'a Node>
     nodes.map(count).sum()
 }
 
-impl What {
-    /// A JSON string of random letters, `bytes` long.
-    pub(crate) fn task_data(bytes: usize) -> Vec<u8> {
-        format!("\"{}\"", letters(bytes.saturating_sub(2))).into_bytes()
-    }
-
-    /// A write of `bytes` random bytes under a new key.
-    pub(crate) fn request(self, bytes: usize) -> Vec<u8> {
-        match self {
-            Self::Raftgrid => submit(bytes),
-            Self::Etcd => put(bytes),
-        }
-    }
-}
-
 impl Drop for Side {
     fn drop(&mut self) {
         for process in self.processes() {
@@ -278,88 +246,5 @@ impl Drop for Side {
             process.wait_gone(KILL_TIMEOUT);
         }
         process::reap_children();
-    }
-}
-
-/// Random letters, so that both a JSON string and a value of etcd can hold them.
-fn letters(count: usize) -> String {
-    let mut text = String::with_capacity(count + 32);
-    while text.len() < count {
-        text.push_str(uuid::Uuid::new_v4().simple().encode_lower(&mut uuid::Uuid::encode_buffer()));
-    }
-    text.truncate(count);
-    text
-}
-
-fn submit(bytes: usize) -> Vec<u8> {
-    let mut request = SubmitTaskRequest::new();
-    request.set_task_type("bench".to_owned());
-    request.set_task_data(What::task_data(bytes));
-    request.set_request_id(raftgrid_client::request_id());
-    request.write_to_bytes().expect("it has no required fields")
-}
-
-/// `etcdserverpb.PutRequest`: key 1, value 2. The key is as long as a request id.
-fn put(bytes: usize) -> Vec<u8> {
-    let mut out = Vec::with_capacity(bytes + 64);
-    {
-        let mut stream = CodedOutputStream::vec(&mut out);
-        let written = stream
-            .write_string(1, &raftgrid_client::request_id())
-            .and_then(|()| stream.write_string(2, &letters(bytes)))
-            .and_then(|()| stream.flush());
-        written.expect("memory takes it");
-    }
-    out
-}
-
-/// `etcdserverpb.StatusResponse`: (member id in its header, leader).
-fn etcd_status(bytes: &[u8]) -> Option<(u64, u64)> {
-    let (mut own, mut leader) = (0, 0);
-    let mut input = CodedInputStream::from_bytes(bytes);
-    while !input.eof().ok()? {
-        let (field, wire) = input.read_tag_unpack().ok()?;
-        match field {
-            1 => own = header_member(&input.read_bytes().ok()?)?,
-            4 => leader = input.read_uint64().ok()?,
-            _ => input.skip_field(wire).ok()?,
-        }
-    }
-    Some((own, leader))
-}
-
-fn header_member(bytes: &[u8]) -> Option<u64> {
-    let mut input = CodedInputStream::from_bytes(bytes);
-    let mut member = 0;
-    while !input.eof().ok()? {
-        let (field, wire) = input.read_tag_unpack().ok()?;
-        match field {
-            2 => member = input.read_uint64().ok()?,
-            _ => input.skip_field(wire).ok()?,
-        }
-    }
-    Some(member)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn both_sides_write_as_many_random_bytes() {
-        let request = SubmitTaskRequest::parse_from_bytes(&submit(256)).expect("it is one");
-        assert_eq!(request.get_task_data().len(), 256);
-        let other = SubmitTaskRequest::parse_from_bytes(&submit(256)).expect("it is one");
-        assert_ne!(request, other);
-        // Tag, length of two bytes, value; before it the key.
-        assert_eq!(put(256).len(), 2 + request.get_request_id().len() + 3 + 256);
-    }
-
-    #[test]
-    fn the_leader_is_the_member_that_calls_itself_so() {
-        // header { cluster_id: 1, member_id: 7 }, version "3.4", db_size 9, leader 7
-        let bytes = [0x0a, 4, 8, 1, 0x10, 7, 0x12, 3, b'3', b'.', b'4', 0x18, 9, 0x20, 7];
-        assert_eq!(etcd_status(&bytes), Some((7, 7)));
-        assert_eq!(etcd_status(&[0x0a, 200]), None);
     }
 }

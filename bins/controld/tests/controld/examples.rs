@@ -17,10 +17,18 @@ struct Example {
     needs: &'static str,
 }
 
-const EXAMPLES: [Example; 7] = [
+const EXAMPLES: [Example; 8] = [
     Example { name: "mlp", script: "digits_mlp.py", rounds: "4", shards: "6", arguments: &[], needs: "sklearn" },
     Example { name: "line", script: "linear_diabetes.py", rounds: "8", shards: "4", arguments: &[], needs: "sklearn" },
     Example { name: "cnn", script: "digits_cnn.py", rounds: "3", shards: "4", arguments: &[], needs: "jax, sklearn" },
+    Example {
+        name: "torch",
+        script: "digits_torch.py",
+        rounds: "2",
+        shards: "4",
+        arguments: &[],
+        needs: "torch, sklearn",
+    },
     Example {
         name: "fedavgm",
         script: "fedavg_uneven.py",
@@ -71,8 +79,8 @@ impl Example {
             .args([self.path().as_str(), "--rounds", self.rounds, "--shards", self.shards])
             .args(self.arguments)
             .env("PYTHONPATH", checkout().join("ml-code/src"))
-            // workerd sets it too.
-            .env("OPENBLAS_NUM_THREADS", "1")
+            // workerd sets them too.
+            .envs([("OPENBLAS_NUM_THREADS", "1"), ("OMP_NUM_THREADS", "1")])
             .output()
             .expect("Python runs");
         assert!(output.status.success(), "{}: {}", self.name, String::from_utf8_lossy(&output.stderr));

@@ -4,7 +4,7 @@
 use std::io::Cursor;
 use std::path::Path;
 
-use crate::harness::{wait_for, Cluster};
+use crate::harness::{free_port, program, wait_for, Cluster, Process};
 use raftgrid_client::Upload;
 
 const ARTIFACTS: usize = 12;
@@ -150,6 +150,60 @@ fn a_newcomer_that_was_told_of_the_founders_only_answers_a_leader_that_is_none()
     let fifth = start_joiner(&mut cluster);
     cluster.add_learner(fifth);
     cluster.wait_for_voters(&[1, 2, 3, 4, 5]);
+}
+
+#[test]
+fn a_replacement_that_waits_for_its_new_replica_does_not_hold_up_the_removal_of_a_dead_one() {
+    let mut cluster = Cluster::start(3, &[]);
+    let leader = cluster.leader();
+    let (old, dead) = ((leader + 1) % 3, (leader + 2) % 3);
+    let (old_node, dead_node) = (cluster.replicas[old].node.to_string(), cluster.replicas[dead].node.to_string());
+    // Replica 9 never starts.
+    let addresses = ["--raft-address", "127.0.0.1:9", "--client-address", "127.0.0.1:9"];
+    let mut replacement = std::process::Command::new(program("gridctl"));
+    replacement.args(["cluster", "replace-server", &old_node, "9"]).args(addresses);
+    replacement.args(["--endpoints", &cluster.endpoints().join(",")]);
+    let _replacement = Process::start(&mut replacement, &cluster.dir.path().join("replacement.log"));
+    wait_for("the new member", || cluster.members().iter().any(|(node, _)| *node == 9).then_some(()));
+    cluster.kill_replica(dead);
+    let (code, _, errors) = cluster.gridctl(&["cluster", "remove-server", &dead_node]);
+    assert_eq!(code, 0, "{errors}");
+}
+
+/// Only the settings of the replica that moved have its new address.
+#[test]
+fn a_replica_that_moved_keeps_its_new_address_under_a_leader_with_old_settings() {
+    let mut cluster = Cluster::start(3, &[]);
+    let joiner = start_joiner(&mut cluster);
+    cluster.add_learner(joiner);
+    cluster.wait_for_voters(&[1, 2, 3, 4]);
+    let moved = (cluster.leader() + 1) % 3;
+    cluster.kill_replica(moved);
+    let (node, old_peers) = (cluster.replicas[moved].node, cluster.peers.clone());
+    let (raft, client) = (format!("127.0.0.1:{}", free_port()), format!("127.0.0.1:{}", free_port()));
+    let old = std::mem::replace(&mut cluster.replicas[moved].raft, raft.clone());
+    cluster.peers = cluster.peers.replace(&old, &raft);
+    let old = std::mem::replace(&mut cluster.replicas[moved].client, client.clone());
+    cluster.peers = cluster.peers.replace(&old, &client);
+    cluster.start_replica(moved);
+    cluster.peers = old_peers;
+    let recorded = || {
+        let members = cluster.client().members().expect("a majority runs");
+        let found = members.iter().find(|member| member.node_id == node).expect("it is a member");
+        (found.raft_address.clone(), found.client_address.clone())
+    };
+    let new = (raft, client);
+    wait_for("its new address", || (recorded() == new).then_some(()));
+    cluster.wait_caught_up(moved);
+    let to = cluster.replicas[joiner].node.to_string();
+    wait_for("the replica with old settings to lead", || {
+        cluster.gridctl(&["cluster", "leadership-transfer", &to]);
+        (cluster.leader() == joiner).then_some(())
+    });
+    // The new leader serves this after it has looked at the recorded members.
+    upload(&cluster, &[joiner]);
+    assert_eq!(recorded(), new);
+    cluster.wait_caught_up(moved);
 }
 
 #[test]

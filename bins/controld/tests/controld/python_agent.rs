@@ -65,7 +65,7 @@ fn tasks_run_on_the_agent_and_report_output_logs_and_failures() {
     let mut process = agent(&cluster, "py");
     let node = healthy(&cluster, "py");
     assert_eq!((&node["slots"], &node["labels"]["os"]), (&Value::from(2), &Value::from("linux")));
-    assert!(node["unable"].as_array().expect("a list").contains(&Value::from("train")), "{node}");
+    assert_eq!(node["task_types"], serde_json::json!(["command", "python"]));
     submit(
         &cluster,
         "python",

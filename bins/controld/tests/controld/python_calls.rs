@@ -96,25 +96,16 @@ fn functions_return_results_fail_and_can_be_cancelled() {
     calls.submit("d", "double", r#"{"value": 21}"#);
     let done = calls.finished("d");
     assert_eq!((done.status, &*done.result_data), (TaskStatus::COMPLETED, r#"{"doubled":42}"#));
-    for (id, task_type, data, why) in [
-        ("raises", "double", r#"{"other": 1}"#, "KeyError: 'value'"),
-        ("nan", "odd", "", "the result is not JSON"),
-        (
-            "nobody",
-            "triple",
-            "",
-            "no function 'triple' is served here, only double, greedy, note, odd, polite, stubborn",
-        ),
-    ] {
+    for (id, task_type, data, why) in
+        [("raises", "double", r#"{"other": 1}"#, "KeyError: 'value'"), ("nan", "odd", "", "the result is not JSON")]
+    {
         calls.submit(id, task_type, data);
         let failed = calls.finished(id);
         assert!(failed.status == TaskStatus::FAILED && failed.failure_reason.contains(why), "{failed:?}");
     }
-    let (_, nodes, _) = calls.cluster.gridctl(&["node", "list", "--output", "json"]);
-    assert!(
-        nodes.contains(r#""function.double":"python""#) || nodes.contains(r#""function.double": "python""#),
-        "{nodes}"
-    );
+    calls.submit("nobody", "triple", "");
+    let why = calls.cluster.client().explain_task("nobody").expect("it waits");
+    assert_eq!(why.get_summary(), "no node runs tasks of type triple; start a worker or agent that does");
     calls.submit("p", "polite", r#"{"name": "p"}"#);
     calls.task("p", |task| task.status == TaskStatus::RUNNING);
     calls.cluster.client().cancel_task("p").expect("it can be cancelled");
@@ -200,6 +191,13 @@ fn calls_that_waited_in_a_stopped_process_run_only_elsewhere() {
     // The stubborn call may see that it may continue, but the server has dropped the calls behind
     // it.
     first.signal("CONT");
+    // If the call returns before the server notices, the process has no reason to end.
+    let log = calls.cluster.dir.path().join("py-1.log");
+    let is_refused = || fs::read_to_string(&log).is_ok_and(|text| text.contains("report refused"));
+    wait_for("the end of the call", || (first.exited().is_some() || is_refused()).then_some(()));
+    if first.exited().is_none() {
+        first.signal("TERM");
+    }
     wait_for("the end of the first", || first.exited());
     let waited: Vec<String> = calls.notes().into_iter().filter(|note| note != "s").collect();
     assert_eq!(waited.len(), 3, "{waited:?}");

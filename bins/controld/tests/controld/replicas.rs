@@ -8,7 +8,8 @@ use raftgrid_client::{Client, ClientConfig};
 use raftgrid_proto::v1::{ListTasksRequest, SnapshotRequest, SubmitTaskRequest};
 use raftgrid_rpc::methods::CLUSTER_SNAPSHOT;
 
-fn submit(cluster: &Cluster, count: usize) -> Vec<String> {
+/// Submits `count` tasks and returns their ids.
+pub(crate) fn submit(cluster: &Cluster, count: usize) -> Vec<String> {
     let client = cluster.client();
     (0..count)
         .map(|number| {
@@ -21,7 +22,7 @@ fn submit(cluster: &Cluster, count: usize) -> Vec<String> {
         .collect()
 }
 
-fn assert_all_exist(cluster: &Cluster, ids: &[String]) {
+pub(crate) fn assert_all_exist(cluster: &Cluster, ids: &[String]) {
     let client = cluster.client();
     for id in ids {
         assert_eq!(client.get_task(id).expect("an acknowledged task exists").task_id, *id);
@@ -144,40 +145,6 @@ fn a_stopped_follower_catches_up_by_the_log_or_by_a_snapshot() {
 }
 
 #[test]
-fn a_founder_that_lost_its_disk_is_refused_by_whoever_met_it_and_nothing_acknowledged_is_lost() {
-    let mut cluster = Cluster::start(3, &[]);
-    let mut ids = submit(&cluster, 5);
-    let leader = cluster.leader();
-    let (stopped, wiped) = ((leader + 1) % 3, (leader + 2) % 3);
-    cluster.wait_caught_up(stopped);
-    cluster.kill_replica(stopped);
-    ids.extend(submit(&cluster, 5));
-    cluster.kill_replica(leader);
-    cluster.kill_replica(wiped);
-    std::fs::remove_dir_all(cluster.data_dir(wiped)).expect("its directory can be removed");
-    // These two would be a majority that does not have the last five tasks.
-    cluster.start_replica(wiped);
-    cluster.start_replica(stopped);
-    wait_for("the refusal in the log of the stopped replica", || {
-        let log = std::fs::read_to_string(cluster.log(stopped)).ok()?;
-        log.contains("has a different store than before").then_some(())
-    });
-    assert!([stopped, wiped].iter().all(|at| cluster.state(*at).is_some_and(|state| state.role != "leader")));
-    cluster.start_replica(leader);
-    assert_all_exist(&cluster, &ids);
-    // A new replica with a new id takes its place.
-    cluster.kill_replica(wiped);
-    let gone = cluster.replicas[wiped].node.to_string();
-    let (code, _, errors) = cluster.gridctl(&["cluster", "remove", &gone]);
-    assert_eq!(code, 0, "{errors}");
-    let joiner = cluster.add_joiner();
-    cluster.start_replica(joiner);
-    cluster.add_learner(joiner);
-    cluster.wait_caught_up(joiner);
-    assert_all_exist(&cluster, &ids);
-}
-
-#[test]
 fn a_joiner_that_is_cut_off_after_its_promotion_never_leads() {
     let mut cluster = Cluster::start(3, &[]);
     submit(&cluster, 5);
@@ -232,7 +199,8 @@ fn a_failed_start_prints_one_line_with_the_cause_and_loses_nothing() {
     let busy = cluster.replicas[1].client.clone();
 
     let mut port = cluster.command(0);
-    port.args(["--data-dir"]).arg(cluster.dir.path().join("other")).args([
+    // An empty bootstrap member would ask the others first.
+    port.args(["--join", "--data-dir"]).arg(cluster.dir.path().join("other")).args([
         "--raft-addr",
         "127.0.0.1:0",
         "--client-addr",

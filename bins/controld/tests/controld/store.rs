@@ -133,7 +133,10 @@ fn artifacts(cluster: &Cluster) -> usize {
 
 #[test]
 fn a_large_value_is_coded_over_the_replicas_and_read_from_each_of_them() {
-    let mut cluster = start_cluster(3, &[]);
+    // Values are deleted with the history of their keys.
+    let config = tempfile::NamedTempFile::new().expect("a file can be made");
+    std::fs::write(config.path(), "[kv]\nhistory = '1s'\n").expect("writable");
+    let mut cluster = start_cluster(3, &["--config", config.path().to_str().expect("UTF-8")]);
     let largest = bytes(3 << 20, 4);
     for (at, length) in [(0, 131_072), (1, 131_073), (2, 1 << 20), (0, largest.len())] {
         let key = format!("k{length}");
@@ -162,10 +165,7 @@ fn a_large_value_is_coded_over_the_replicas_and_read_from_each_of_them() {
     assert!(!late.get_swapped() && late.get_data() == &largest[..1 << 20]);
     let swapped = client.kv_compare_and_set("k1048576", before, &bytes(500_000, 6)).expect("served");
     assert!(swapped.get_swapped() && swapped.get_data() == bytes(500_000, 6));
-    wait_for("the old value is deleted", || {
-        let list = json(&cluster, &["artifact", "ls"]);
-        (list.as_array().expect("a list").len() == 3).then_some(())
-    });
+    wait_for("the old value is deleted", || (artifacts(&cluster) == 3).then_some(()));
     // Any one replica may be lost.
     let lost = (cluster.leader() + 1) % 3;
     cluster.kill_replica(lost);
@@ -177,7 +177,5 @@ fn a_large_value_is_coded_over_the_replicas_and_read_from_each_of_them() {
     for key in ["k131073", "k1048576", "k3145728"] {
         assert!(cluster.client().kv_delete(key).expect("a majority runs"));
     }
-    wait_for("no value is left", || {
-        (json(&cluster, &["artifact", "ls"]).as_array().expect("a list").is_empty()).then_some(())
-    });
+    wait_for("no value is left", || (artifacts(&cluster) == 0).then_some(()));
 }

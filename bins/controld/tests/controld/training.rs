@@ -111,6 +111,28 @@ fn a_script_that_raises_fails_the_job_with_one_line_that_names_the_error() {
 }
 
 #[test]
+fn a_name_that_was_used_before_says_what_became_of_its_job() {
+    let cluster = with_workers(1);
+    let folder = tempfile::tempdir().unwrap();
+    let copy = folder.path().join("line.py");
+    std::fs::copy(script("line.py"), &copy).expect("copied");
+    let again = |rounds: &str| {
+        let line = ["train", copy.to_str().unwrap(), "--name", "used", "--shards", "2", "--trainers", "1"];
+        cluster.gridctl(&[&line[..], &["--rounds", rounds]].concat())
+    };
+    assert_eq!(again("2").0, 0);
+    wait_done(&cluster, "used");
+    let (code, _, errors) = again("2");
+    assert!(code == 1 && errors.contains("job used has ended already: it succeeded "), "{errors}");
+    assert!(errors.contains("after 2 rounds; try: gridctl job rerun used, or a new name such as used-2"), "{errors}");
+    std::fs::write(folder.path().join("new.csv"), "").expect("written");
+    std::fs::write(&copy, "raise SystemExit").expect("written");
+    let (code, _, errors) = again("3");
+    let expected = "job used exists with other files (line.py, new.csv) and other settings (train.rounds); try: ";
+    assert!(code == 1 && errors.contains(expected), "{errors}");
+}
+
+#[test]
 fn metrics_never_decide_whether_a_gradient_counts() {
     let cluster = with_workers(1);
     let options = ["--shards", "2", "--workers", "1", "--rounds", "3"];

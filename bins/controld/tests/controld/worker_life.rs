@@ -184,7 +184,7 @@ fn keys_are_compared_and_set_although_the_leader_is_killed() {
         (code == 0).then(|| serde_json::from_str::<Value>(&out).expect("JSON")["revision"].as_u64().expect("a number"))
     });
     let (code, out, _) = cluster.gridctl(&["kv", "get", "a/one"]);
-    assert_eq!((code, out.as_str()), (0, "hello\n"));
+    assert_eq!((code, out.as_str()), (0, "hello"));
     let leader = cluster.leader();
     cluster.kill_replica(leader);
     let (code, _, errors) = cluster.gridctl(&["kv", "cas", "a/one", "0", "mine"]);

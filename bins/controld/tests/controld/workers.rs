@@ -133,6 +133,20 @@ fn a_missing_program_fails_its_task_after_a_limited_number_of_attempts() {
 }
 
 #[test]
+fn the_outputs_of_a_failed_task_can_be_fetched() {
+    let cluster = Cluster::start(1, &[]);
+    let _one = worker(&cluster, "one", &python());
+    let data = r#"{"argv":["sh","-c","echo 0.5 > loss.csv; exit 3"]}"#;
+    let line = ["task", "submit", "--type", "command", "--data", data, "--id", "x", "--outputs", "loss.csv", "--wait"];
+    assert_eq!(cluster.gridctl(&line).0, 3);
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("loss.csv");
+    let (code, _, errors) = cluster.gridctl(&["artifact", "get", "x/outputs/loss.csv", file.to_str().expect("UTF-8")]);
+    assert_eq!(code, 0, "{errors}");
+    assert_eq!(std::fs::read(&file).expect("fetched"), b"0.5\n");
+}
+
+#[test]
 fn a_retried_task_runs_again_under_a_new_name() {
     let mut cluster = Cluster::start(1, &[]);
     let submit = ["task", "submit", "--type", "command", "--data", r#"{"argv":["echo","again"]}"#, "--id", "x"];

@@ -17,6 +17,7 @@ use raftgrid_manifest::views;
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState, BackupHead};
 use raftgrid_store::{is_plain_name, StateRows};
 use raftgrid_store_rocks::RocksDisk;
+use rustix::fs::Mode;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
@@ -30,6 +31,8 @@ pub(crate) fn now_unix_s() -> u64 {
 
 pub(crate) fn run(context: &Context, target: &Path) -> Result<()> {
     exit_on_interrupt();
+    // Only this user may read the models, keys and environments of tasks in it.
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
     if fs::symlink_metadata(target).is_ok_and(|about| !about.is_dir() || !is_empty(target)) {
         return Err(Failure::new(format!("{} exists already", target.display()), "another name"));
     }

@@ -19,6 +19,10 @@ use super::rounds::ended_by;
 use crate::context::Context;
 use crate::limits::ACKS_BYTES_MAX;
 
+/// For gradients that differ when they are computed again.
+const REPRODUCIBLE_HINT: &str = "start each DataLoader's iterator in the step that uses it, seed your own random \
+                                 generators with step.seed, and keep nothing else from step to step";
+
 #[derive(Clone, Debug, StructOpt)]
 pub(crate) struct Audit {
     /// Name of the job
@@ -126,6 +130,7 @@ impl Report {
             "extensions": answer.get_extensions(),
             "stale_gradients": answer.get_stale_gradients(),
             "stalest": answer.get_stalest(),
+            "shard_rounds": answer.get_shard_rounds(),
         });
         if let Some(acks) = &self.acks {
             json["acks"] = json!({
@@ -159,6 +164,7 @@ impl Report {
                     answer.get_stalest(),
                 ),
             ),
+            ("shards", shares(answer)),
             ("expected", format!("{} gradients", answer.get_expected())),
             ("accepted", answer.get_accepted().to_string()),
             ("lost", answer.get_lost().to_string()),
@@ -166,18 +172,49 @@ impl Report {
             ("sent again", format!("{} times, not counted", answer.get_refused_duplicates())),
             ("stale", answer.get_stale().to_string()),
             ("rejected", answer.get_rejected().to_string()),
-            ("compared", format!("{} computed again, {} differ", answer.get_compared(), answer.get_mismatches())),
+            ("compared", compared(answer.get_compared(), answer.get_mismatches())),
             (
                 "acks",
                 acks.map_or(String::new(), |acks| format!("{} of {} in the ledger", acks.in_ledger, acks.acknowledged)),
             ),
             ("reproducible", format!("{}{because}", answer.get_reproducible())),
+            ("try", if answer.get_mismatches() > 0 { REPRODUCIBLE_HINT.to_owned() } else { String::new() }),
             (
                 "model",
                 format!("version {}, SHA-256 {}", answer.get_model_version(), hex::encode(answer.get_model_digest())),
             ),
             ("ledger", format!("{}, {verified}", hex::encode(answer.get_ledger_hash()))),
         ]
+    }
+}
+
+/// Says how many gradients were computed twice, and with what outcome.
+fn compared(equal: u64, different: u64) -> String {
+    match equal + different {
+        0 => "no gradient was computed twice".to_owned(),
+        all => format!("{all} computed twice: {equal} with equal bytes, {different} with different ones"),
+    }
+}
+
+/// Returns the share of the rounds in which a shard took part, in percent.
+fn share(answer: &AuditJobResponse, rounds: u64) -> String {
+    let counted = answer.get_rounds_committed().saturating_sub(answer.get_verified_from_round()).max(1);
+    format!("{:.0} %", rounds as f64 * 100.0 / counted as f64)
+}
+
+/// Says how often the shards took part. Empty if each round waits for all shards.
+fn shares(answer: &AuditJobResponse) -> String {
+    let shards = || answer.get_shard_rounds().iter().enumerate();
+    let least = shards().min_by_key(|(_, rounds)| **rounds);
+    let most = shards().max_by_key(|(_, rounds)| **rounds);
+    let (Some((least, few)), Some((most, many))) = (least, most) else { return String::new() };
+    if answer.get_rounds_committed() == answer.get_verified_from_round() {
+        return String::new();
+    }
+    let text = format!("in {} (shard {least}) to {} (shard {most}) of", share(answer, *few), share(answer, *many));
+    match answer.get_verified_from_round() {
+        0 => format!("{text} the rounds"),
+        first => format!("{text} the rounds since {first}"),
     }
 }
 
@@ -197,6 +234,14 @@ pub(crate) fn run(context: &Context, client: &Client, args: &Audit) -> Result<()
         recomputed.iter().for_each(Recomputed::show);
     }
     if args.contributions && context.output == Output::Table {
+        if !report.answer.get_shard_rounds().is_empty() {
+            line("");
+            let row = |(shard, rounds): (usize, &u64)| {
+                vec![shard.to_string(), rounds.to_string(), share(&report.answer, *rounds)]
+            };
+            let rows = report.answer.get_shard_rounds().iter().enumerate().map(row).collect();
+            context.output.show(&["shard", "rounds", "share"], rows, &Value::Null);
+        }
         line("");
         let headers = ["round", "shard", "model", "node", "attempt", "outcome", "weight", "digest", "reason"];
         let row = |one: &Contribution| {
@@ -356,6 +401,22 @@ mod tests {
     }
 
     #[test]
+    fn compared_gradients_are_equal_or_different() {
+        assert_eq!(compared(0, 62), "62 computed twice: 0 with equal bytes, 62 with different ones");
+        assert_eq!(compared(0, 0), "no gradient was computed twice");
+    }
+
+    #[test]
+    fn the_smallest_and_the_largest_share_of_a_shard_are_shown() {
+        let mut answer = AuditJobResponse::new();
+        assert_eq!(shares(&answer), "", "each round waits for all shards");
+        answer.set_rounds_committed(300);
+        answer.set_verified_from_round(200);
+        answer.set_shard_rounds(vec![75, 70, 81, 74]);
+        assert_eq!(shares(&answer), "in 70 % (shard 1) to 81 % (shard 2) of the rounds since 200");
+    }
+
+    #[test]
     fn a_report_names_what_breaks_the_promise() {
         let mut answer = AuditJobResponse::new();
         answer.set_rounds_committed(60);
@@ -373,6 +434,10 @@ mod tests {
         assert_eq!(json["model_sha256"], json!("ab".repeat(32)));
         report.acks = Some(Acks { acknowledged: 1, in_ledger: 0, missing: vec!["round 0 shard 0: x".to_owned()] });
         assert!(report.broken().expect("broken").contains("round 0 shard 0"));
+        let hints = |report: &Report| report.pairs().iter().filter(|(_, value)| value.contains("step.seed")).count();
+        assert_eq!(hints(&report), 0);
+        report.answer.set_mismatches(1);
+        assert_eq!(hints(&report), 1);
         report.answer.set_lost(2);
         assert_eq!(report.broken().as_deref(), Some("2 gradients are lost"));
     }

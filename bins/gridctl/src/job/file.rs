@@ -90,15 +90,18 @@ pub(crate) fn parse(text: &str, folder: &Path, settings: &[String]) -> Result<Jo
     Ok(JobFile { spec, scripts: scripts.paths, folder: scripts.root, schedule })
 }
 
-/// Sets `a.b=value`. The value is text if it is no TOML.
+/// Sets `a.b=value`. The value is text if it is no TOML, or if it is a variable or a constraint.
 fn set(table: &mut Table, setting: &str) -> Result<()> {
     let hint = "--set matmul.block=256";
     let wrong = |why: &str| Failure::usage(format!("--set {setting}: {why}"), hint);
     let (key, value) = setting.split_once('=').ok_or_else(|| wrong("there is no `=`"))?;
     let parsed = toml::from_str::<Table>(&format!("value = {value}")).ok().and_then(|mut one| one.remove("value"));
-    let parsed = parsed.unwrap_or_else(|| Value::String(value.to_owned()));
     let mut parts: Vec<&str> = key.trim().split('.').collect();
     let last = parts.pop().filter(|last| !last.is_empty()).ok_or_else(|| wrong("there is no key"))?;
+    // As a number, 3.10 would become 3.1.
+    let is_text = matches!(parts[..], [_, "env" | "constraints"] | ["dag", _, _, "env" | "constraints"]);
+    let parsed = parsed.filter(|parsed| !is_text || parsed.is_str());
+    let parsed = parsed.unwrap_or_else(|| Value::String(value.to_owned()));
     let mut at = table;
     for part in parts {
         let inner = at.entry(part.to_owned()).or_insert_with(|| Value::Table(Table::new()));
@@ -216,6 +219,7 @@ fn task_spec(task: keys::Task) -> TaskSpec {
         preemptible: task.preemptible,
         spread_over: task.spread_over,
         requirements: task.requirements.join("\n"),
+        outputs: task.outputs.into(),
         ..TaskSpec::default()
     };
     let resources = spec.mut_resources();

@@ -97,6 +97,7 @@ fn a_file_says_all_that_a_task_has() {
         env = { C = "3" }
         on_disconnect = "continue"
         preferred_nodes = ["n"]
+        outputs = ["loss.png", "out"]
         depends_on = ["x", { task = "y", when = "ended" }]
         "#,
     );
@@ -111,6 +112,7 @@ fn a_file_says_all_that_a_task_has() {
     assert_eq!((task.start_timeout_ms, task.run_timeout_ms, task.queue_ttl_ms), (30_000, 90_000, 7_200_000));
     assert_eq!((task.constraints[0].key.as_str(), task.env[0].value.as_str()), ("region", "3"));
     assert_eq!(task.depends_on[1].condition, Condition::WHEN_ENDED);
+    assert_eq!(task.outputs.to_vec(), ["loss.png", "out"]);
 }
 
 #[test]
@@ -206,4 +208,15 @@ fn ten_mebibytes_of_data_are_refused_before_anything_is_sent() {
     let text = format!("type = \"python\"\npython.code = \"{}\"\n", "#".repeat(10 << 20));
     let line = wrong(&text);
     assert!(line.contains("more than 128 KiB") && line.contains("gridctl artifact push"), "{line}");
+}
+
+#[test]
+fn variables_from_the_command_line_arrive_as_typed() {
+    let text = "type = \"command\"\ncommand.argv = [\"a\"]\n";
+    for value in ["3.10", "0x10", "1_000", "+1", "1e3", "2024-01-02", "[1, 2]", "1 # one", ""] {
+        let settings = [format!("task.env.V={value}"), format!("command.env.V={value}")];
+        let file = parse(text, Path::new("/jobs"), &settings).expect(value);
+        assert_eq!(file.spec.get_task().env[0].value, value);
+        assert_eq!(json_of(&file.spec.task_data)["env"]["V"], value);
+    }
 }

@@ -52,6 +52,7 @@ pub(super) struct Task {
     pub(super) spread_over: String,
     pub(super) env: BTreeMap<String, Text>,
     pub(super) requirements: Vec<String>,
+    pub(super) outputs: Vec<String>,
     pub(super) on_disconnect: String,
     pub(super) depends_on: Vec<Dependency>,
 }

@@ -73,7 +73,7 @@ fn read(client: &Client, output: Output, task: &str, follow: bool) -> Result<()>
         Output::Json => line(json!({"task": task, "line": text})),
         Output::Table => line(format_args!("{task} | {text}")),
     };
-    client.stream_logs(task, 0, follow, &mut |chunk| lines.add(chunk.get_data(), &print))?;
+    client.stream_logs(task, None, 0, follow, &mut |chunk| lines.add(chunk.get_data(), &print))?;
     lines.end(&print);
     Ok(())
 }

@@ -4,19 +4,21 @@ mod audit;
 pub(crate) mod bundle;
 mod curve;
 mod drawing;
+pub(crate) mod existing;
 pub(crate) mod file;
 mod keys;
 pub(crate) mod logs;
 mod plot;
 mod recompute;
+mod rerun;
 pub(crate) mod round_rules;
 pub(crate) mod rounds;
 pub(crate) mod submit;
-mod waiting;
+pub(crate) mod waiting;
 
 use raftgrid_base::hex;
-use raftgrid_client::Client;
-use raftgrid_dev_cluster::failure::Result;
+use raftgrid_client::{Client, ClientError};
+use raftgrid_dev_cluster::failure::{Failure, Result};
 use raftgrid_dev_cluster::interrupt::exit_on_interrupt;
 use raftgrid_dev_cluster::output::{ago, json_or_text, line, word, Output};
 use raftgrid_proto::v1::{GetJobResponse, Job as JobMessage};
@@ -55,11 +57,20 @@ pub(crate) enum Job {
     Wait(Name),
     /// Run the failed elements of an array or sweep again
     Retry(Name),
+    /// Run an ended job again, as a new job with the same files
+    Rerun(rerun::Rerun),
     /// Continue a paused job; its round gets a new deadline
     Resume(Name),
     /// Stop a job and its tasks
     #[structopt(alias = "stop")]
     Cancel(Name),
+    /// Delete jobs that have ended, with their tasks, logs and models; named artifacts stay
+    #[structopt(aliases = &["remove", "delete"])]
+    Rm {
+        /// Names of the jobs
+        #[structopt(value_name = "NAME", required = true)]
+        names: Vec<String>,
+    },
     /// Draw loss, accuracy and other metrics by round
     Plot(plot::Plot),
     /// Check that the model contains every acknowledged gradient exactly once
@@ -91,7 +102,9 @@ pub(crate) fn run(context: &Context, command: Job) -> Result<()> {
             Ok(())
         }
         Job::Describe(Name { name }) => {
-            show(context, &context.client()?.get_job(&name)?);
+            let client = context.client()?;
+            let response = client.get_job(&name)?;
+            show(context, &response, waiting::reason(&client, &response).unwrap_or_default());
             Ok(())
         }
         Job::Logs { job, follow } => logs::run(context, &context.client()?, &job.name, follow),
@@ -103,10 +116,28 @@ pub(crate) fn run(context: &Context, command: Job) -> Result<()> {
             context.output.done(format!("job {name} runs {waiting} elements again"), &job_json(&job));
             Ok(())
         }
+        Job::Rerun(args) => rerun::run(context, &args),
         Job::Resume(Name { name }) => changed(&context.client()?.resume_job(&name)?),
         Job::Cancel(Name { name }) => changed(&context.client()?.cancel_job(&name)?),
+        Job::Rm { names } => {
+            let client = context.client()?;
+            for name in names {
+                let runs = || client.get_job(&name).is_ok_and(|job| !rounds::is_over(job.get_job().get_phase()));
+                client.remove_job(&name).map_err(|error| not_removed(&name, error, runs))?;
+                context.output.done(format!("job {name} is deleted"), &json!({ "job": name, "deleted": true }));
+            }
+            Ok(())
+        }
         Job::Plot(args) => plot::run(context, &args),
         Job::Audit(args) => audit::run(context, &context.client()?, &args),
+    }
+}
+
+/// The failure of `job rm`. A job that still runs must be cancelled first.
+fn not_removed(name: &str, error: ClientError, runs: impl FnOnce() -> bool) -> Failure {
+    match error {
+        ClientError::Precondition(cause) if runs() => Failure::new(cause, format!("gridctl job cancel {name}")),
+        error => error.into(),
     }
 }
 
@@ -190,9 +221,10 @@ fn ended_by(job: &JobMessage) -> String {
     )
 }
 
-fn show(context: &Context, response: &GetJobResponse) {
+fn show(context: &Context, response: &GetJobResponse, waits: String) {
     let job = response.get_job();
     let mut json = job_json(job);
+    json["waits"] = waits.as_str().into();
     json["tasks"] = Value::Array(response.get_tasks().iter().map(task_table::json).collect());
     let train = job.get_spec().get_train();
     let mut pairs = vec![
@@ -200,6 +232,7 @@ fn show(context: &Context, response: &GetJobResponse) {
         ("type", job.get_spec().get_field_type().to_owned()),
         ("phase", word(job.get_phase(), "JOB_")),
         ("reason", job.get_reason().to_owned()),
+        ("waits", waits),
         ("created", ago(job.get_created_at_ms() / 1_000)),
         ("finished", ago(job.get_finished_at_ms() / 1_000)),
     ];
@@ -227,5 +260,18 @@ fn show(context: &Context, response: &GetJobResponse) {
         line("");
         let rows = response.get_tasks().iter().map(task_table::row).collect();
         context.output.show(task_table::HEADERS, rows, &Value::Null);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_running_job_must_be_cancelled_before_it_is_deleted() {
+        let refused = || ClientError::Precondition("job a is RUNNING; cancel it first".to_owned());
+        let text = not_removed("a", refused(), || true).to_string();
+        assert_eq!(text, "job a is RUNNING; cancel it first; try: gridctl job cancel a");
+        assert!(!not_removed("a", refused(), || false).to_string().contains("gridctl job cancel"));
     }
 }

@@ -23,6 +23,8 @@ const LEADER_INTERVAL: Duration = Duration::from_millis(150);
 /// How long the trainers of a finished job may take to report their results. Longer than a lease
 /// and its retry.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(15);
+/// The same if they store outputs.
+const OUTPUTS_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The current leader. A thread asks for it, so that printing a round never waits for an
 /// unresponsive replica.
@@ -167,10 +169,19 @@ pub(crate) fn verdict(job: &Job) -> Result<()> {
         return Ok(());
     }
     let reason = if job.get_reason().is_empty() { "no reason is recorded" } else { job.get_reason() };
-    Err(Failure::new(
-        format!("job {name} {how}: {reason}"),
-        format!("gridctl job describe {name}, and gridctl job logs {name}"),
-    ))
+    let mut hint = format!("gridctl job describe {name}, and gridctl job logs {name}");
+    if is_over(job.get_phase()) {
+        hint += &format!("; to run it again: gridctl job rerun {name}");
+    }
+    Err(Failure::new(format!("job {name} {how}: {reason}"), hint))
+}
+
+/// Whether the phase is final.
+pub(crate) fn is_over(phase: JobPhase) -> bool {
+    match phase {
+        JobPhase::JOB_DONE | JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => true,
+        JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED => false,
+    }
 }
 
 /// Waits until a job ends, and returns it. Prints its rounds if `lines`.
@@ -216,13 +227,17 @@ fn round_json(round: &Round, before: Instant, leader: &str) -> Value {
 /// Waits for the results of a finished job, which its trainers report shortly after the last round.
 pub(crate) fn settled(client: &Client, job: &Job) -> Result<Job> {
     let begin = Instant::now();
+    let timeout = match job.get_spec().get_task().get_outputs().is_empty() {
+        true => RESULT_TIMEOUT,
+        false => OUTPUTS_TIMEOUT,
+    };
     loop {
         let mut answer = client.get_job(job.get_job_id())?;
         let over = |task: &Task| matches!(task.get_status(), TaskStatus::COMPLETED | TaskStatus::FAILED);
         let all_over = answer.get_tasks().iter().all(over);
         let done = answer.get_job().get_phase() == JobPhase::JOB_DONE;
         // Only jobs that succeed have a result.
-        if all_over || !done || begin.elapsed() > RESULT_TIMEOUT {
+        if all_over || !done || begin.elapsed() > timeout {
             return Ok(answer.take_job());
         }
         thread::sleep(LEADER_INTERVAL / 3);

@@ -2,14 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
-use raftgrid_client::Client;
+use raftgrid_client::{Client, ClientError};
 use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::output::{ago, Output};
-use raftgrid_proto::v1::JobSpec;
+use raftgrid_dev_cluster::output::Output;
+use raftgrid_proto::v1::{JobSpec, SubmitJobResponse};
 use serde_json::json;
 use structopt::StructOpt;
 
-use super::bundle;
+use super::bundle::{self, Bundle};
+use super::existing;
 use super::file::{self, JobFile};
 use crate::context::Context;
 
@@ -86,19 +87,9 @@ pub(crate) fn run(context: &Context, args: &Submit) -> Result<()> {
 pub(crate) fn submit(context: &Context, file: JobFile, wait: bool) -> Result<()> {
     let client = context.client()?;
     let mut spec = file.spec;
-    add_bundle(&client, &file.scripts, file.folder.as_deref(), &mut spec, context.output)?;
-    let answer = client.submit_job(spec)?;
+    let bundle = add_bundle(&client, &file.scripts, file.folder.as_deref(), &mut spec, context.output)?;
+    let answer = submit_spec(&client, spec, bundle.as_ref())?;
     let name = answer.get_job_id().to_owned();
-    if answer.get_existing() {
-        let job = client.get_job(&name)?.take_job();
-        if job.get_finished_at_ms() > 0 {
-            let phase = super::rounds::phase_in_words(job.get_phase());
-            return Err(Failure::new(
-                format!("job {name} {phase} {} and does not run again", ago(job.get_finished_at_ms() / 1_000)),
-                "--name NAME with a new name",
-            ));
-        }
-    }
     let known = if answer.get_existing() { " (it exists already)" } else { "" };
     if wait {
         context.output.note(format_args!("job {name} submitted{known}"));
@@ -107,6 +98,43 @@ pub(crate) fn submit(context: &Context, file: JobFile, wait: bool) -> Result<()>
     let json = json!({"job": name, "existing": answer.get_existing(), "position": answer.get_position()});
     context.output.done(format!("job {name} submitted{known}"), &json);
     Ok(())
+}
+
+/// Submits the job of a file, unless the same job exists, even if it has ended. So a script can apply its
+/// files again and again.
+pub(crate) fn apply(context: &Context, file: JobFile) -> Result<()> {
+    let client = context.client()?;
+    let mut spec = file.spec;
+    let bundle = add_bundle(&client, &file.scripts, file.folder.as_deref(), &mut spec, context.output)?;
+    let answer = submit_or_explain(&client, spec, bundle.as_ref())?;
+    let (name, existing) = (answer.get_job_id(), answer.get_existing());
+    let what = if existing { "exists already" } else { "submitted" };
+    let json = json!({"job": name, "existing": existing, "position": answer.get_position()});
+    context.output.done(format!("job {name} {what}"), &json);
+    Ok(())
+}
+
+/// Submits a job. Fails if a job with its name has ended, or has other settings or files. `bundle`
+/// has the files of the new one.
+pub(crate) fn submit_spec(client: &Client, spec: JobSpec, bundle: Option<&Bundle>) -> Result<SubmitJobResponse> {
+    let answer = submit_or_explain(client, spec, bundle)?;
+    if answer.get_existing() {
+        existing::check_not_ended(client, answer.get_job_id())?;
+    }
+    Ok(answer)
+}
+
+/// Submits a job. If another one has its name, the error says how they differ.
+fn submit_or_explain(client: &Client, spec: JobSpec, bundle: Option<&Bundle>) -> Result<SubmitJobResponse> {
+    match client.submit_job(spec.clone()) {
+        Ok(answer) => Ok(answer),
+        Err(error @ ClientError::AlreadyExists(_)) => match client.get_job(spec.get_name()) {
+            Ok(old) => Err(existing::other_spec(client, old.get_job(), &spec, bundle)?),
+            // The name of one of its tasks is taken.
+            Err(_) => Err(error.into()),
+        },
+        Err(error) => Err(error.into()),
+    }
 }
 
 fn read(args: &Submit) -> Result<JobFile> {
@@ -159,16 +187,16 @@ fn by_flags(job_type: &str, words: &[String], folder: Option<&Path>, settings: &
     file::parse(&table.to_string(), Path::new("."), settings)
 }
 
-/// Packs and uploads the folder of the scripts, if the job has any.
+/// Packs and uploads the folder of the scripts, if the job has any. Returns what it packed.
 pub(crate) fn add_bundle(
     client: &Client,
     scripts: &[PathBuf],
     folder: Option<&Path>,
     spec: &mut JobSpec,
     output: Output,
-) -> Result<()> {
+) -> Result<Option<Bundle>> {
     let (first, folder) = match (scripts.first(), folder) {
-        (None, None) => return Ok(()),
+        (None, None) => return Ok(None),
         (None, Some(folder)) => (None, folder),
         (Some(first), folder) => (Some(first), folder.unwrap_or_else(|| bundle::folder_of(first))),
     };
@@ -183,5 +211,5 @@ pub(crate) fn add_bundle(
     spec.mut_task().set_bundle_artifact(bundle::upload(client, &bundle, output)?);
     bundle.describe(output, folder);
     spec.set_bundle_digest(bundle.digest.to_vec());
-    Ok(())
+    Ok(Some(bundle))
 }

@@ -16,6 +16,7 @@ use structopt::clap::AppSettings;
 use structopt::StructOpt;
 
 use crate::context::Context;
+use crate::job::waiting;
 use crate::task_table;
 
 #[derive(Debug, StructOpt)]
@@ -39,6 +40,9 @@ pub(crate) enum Task {
         /// Continue until the task ends
         #[structopt(short, long)]
         follow: bool,
+        /// Number of the attempt, from 1 [default: the newest]
+        #[structopt(long, value_name = "N", conflicts_with = "follow")]
+        attempt: Option<u32>,
     },
     /// Stop a task
     #[structopt(alias = "stop")]
@@ -97,7 +101,7 @@ pub(crate) fn run(context: &Context, command: Task) -> Result<()> {
         Task::Submit(args) => submit::submit(context, &args),
         Task::Ls(args) => list(context, args),
         Task::Describe(Id { id }) => describe(context, &id),
-        Task::Logs { task, follow } => logs(context, &task.id, follow),
+        Task::Logs { task, follow, attempt } => logs(context, &task.id, attempt, follow),
         Task::Cancel(Id { id }) => changed(&context.client()?.cancel_task(&id)?),
         Task::Suspend(Id { id }) => changed(&context.client()?.suspend_task(&id)?),
         Task::Resume(Id { id }) => changed(&context.client()?.resume_task(&id)?),
@@ -123,7 +127,15 @@ fn describe(context: &Context, id: &str) -> Result<()> {
     let client = context.client()?;
     let task = client.get_task(id)?;
     let explanation = match client.explain_task(id) {
-        Ok(explanation) => Some(explanation),
+        Ok(mut explanation) => {
+            if task.get_status() == TaskStatus::RUNNING && !task.get_job_id().is_empty() {
+                let job = client.get_job(task.get_job_id()).unwrap_or_default();
+                if let Some(reason) = waiting::round_reason(&client, &job) {
+                    explanation.mut_reasons().push(reason);
+                }
+            }
+            Some(explanation)
+        }
         // The task can be shown without an explanation.
         Err(ClientError::Unimplemented(_)) => None,
         Err(error) => return Err(error.into()),
@@ -232,9 +244,9 @@ fn retried(id: &str, task: &TaskMessage) -> String {
     }
 }
 
-fn logs(context: &Context, id: &str, follow: bool) -> Result<()> {
+fn logs(context: &Context, id: &str, attempt: Option<u32>, follow: bool) -> Result<()> {
     let client = context.client()?;
-    match print_log(&client, id, follow)? {
+    match print_log(&client, id, attempt, follow)? {
         0 => without_log(context, &client, id),
         _ => Ok(()),
     }
@@ -242,9 +254,9 @@ fn logs(context: &Context, id: &str, follow: bool) -> Result<()> {
 
 /// Prints the log of a task. If `follow`, continues until the task ends. Returns the length in
 /// bytes.
-fn print_log(client: &Client, id: &str, follow: bool) -> Result<u64> {
+fn print_log(client: &Client, id: &str, attempt: Option<u32>, follow: bool) -> Result<u64> {
     let mut end = 0;
-    client.stream_logs(id, 0, follow, &mut |chunk| {
+    client.stream_logs(id, attempt, 0, follow, &mut |chunk| {
         if chunk.get_truncated() || chunk.get_offset() > end {
             raw(format!("[no replica that answers has bytes {end} to {}]\n", chunk.get_offset()).as_bytes());
         }

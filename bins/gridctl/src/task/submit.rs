@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use raftgrid_client::Client;
 use raftgrid_dev_cluster::failure::{Failure, Result, FAILED};
-use raftgrid_dev_cluster::output::{json_or_text, line, Output};
+use raftgrid_dev_cluster::output::{ago, json_or_text, line, Output};
 use raftgrid_proto::v1::{GangSpec, JobSpec, SubmitJobRequest, SubmitTaskRequest, Task, TaskSpec, TaskStatus};
 use raftgrid_rpc::methods::SUBMIT_JOB;
 use serde_json::{json, Value};
@@ -16,6 +16,7 @@ use structopt::StructOpt;
 use super::placement::Placement;
 use super::{print_log, show};
 use crate::context::Context;
+use crate::job::waiting::WaitingReasons;
 use crate::job::{self, bundle, logs};
 use crate::task_table;
 use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
@@ -32,6 +33,9 @@ pub(crate) struct TaskFlags {
     /// Install the Python packages of this requirements file for the task
     #[structopt(long, parse(from_os_str), value_name = "FILE")]
     requirements: Option<PathBuf>,
+    /// Store this file or folder of the task when it ends; repeatable
+    #[structopt(long, value_name = "PATH", number_of_values = 1)]
+    outputs: Vec<String>,
     #[structopt(flatten)]
     placement: Placement,
 }
@@ -79,6 +83,7 @@ pub(crate) fn submit(context: &Context, args: &Submit) -> Result<()> {
     let client = context.client()?;
     match args.flags.submit(context, &client, &args.task_type, data, spec)? {
         Submitted::Task(id, _) if args.wait => {
+            let _reasons = WaitingReasons::for_task(client.clone(), id.clone(), context.output);
             let task = wait(&client, &id)?;
             show(context, &task, None);
             verdict(&task)
@@ -115,8 +120,9 @@ pub(crate) fn run(context: &Context, args: &Run) -> Result<()> {
             Ok(())
         }
         Submitted::Task(id, _) => {
+            let _reasons = WaitingReasons::for_task(client.clone(), id.clone(), context.output);
             if context.output == Output::Table {
-                print_log(&client, &id, true)?;
+                print_log(&client, &id, None, true)?;
             }
             let task = wait(&client, &id)?;
             if context.output == Output::Json {
@@ -125,7 +131,9 @@ pub(crate) fn run(context: &Context, args: &Run) -> Result<()> {
             verdict(&task)
         }
         Submitted::Gang(name, _) => {
+            let reasons = WaitingReasons::start(client.clone(), name.clone(), context.output);
             logs::run(context, &client, &name, true)?;
+            drop(reasons);
             job::wait(context, &client, &name)
         }
     }
@@ -149,6 +157,7 @@ impl TaskFlags {
             })?;
             spec.set_requirements(text);
         }
+        spec.set_outputs(self.outputs.clone().into());
         Ok(spec)
     }
 
@@ -173,6 +182,9 @@ impl TaskFlags {
         }
         let answer = client.submit_task(request)?;
         let id = answer.get_task_id().to_owned();
+        if answer.get_existing() {
+            check_not_ended(&client.get_task(&id)?)?;
+        }
         let json = json!({"task": id, "position": answer.get_position(), "existing": answer.get_existing()});
         Ok(Submitted::Task(id, json))
     }
@@ -196,9 +208,24 @@ impl TaskFlags {
         request.set_request_id(raftgrid_client::request_id());
         request.set_fail_fast(self.placement.fail_fast);
         let answer = client.call(&SUBMIT_JOB, &request, context.global.timeout())?;
+        if answer.get_existing() {
+            job::existing::check_not_ended(client, &name)?;
+        }
         let json = json!({"job": name, "position": answer.get_position(), "existing": answer.get_existing()});
         Ok(Submitted::Gang(name, json))
     }
+}
+
+/// Fails if a task that was submitted before has ended. Otherwise the user would take its old output
+/// for a new one.
+fn check_not_ended(task: &Task) -> Result<()> {
+    let how = match task.get_status() {
+        TaskStatus::COMPLETED => "succeeded",
+        TaskStatus::FAILED => "failed",
+        TaskStatus::PENDING | TaskStatus::ASSIGNED | TaskStatus::RUNNING => return Ok(()),
+    };
+    let (id, when) = (task.get_task_id(), ago(task.get_completed_at()));
+    Err(Failure::new(format!("task {id} has ended already: it {how} {when}"), "another --id, or none"))
 }
 
 /// Waits until a task ends.
@@ -265,6 +292,18 @@ mod tests {
         fs::write(&file, "[1]").expect("written");
         assert_eq!(data(&format!("@{}", file.display())).expect("JSON"), b"[1]");
         assert!(data("@/nowhere.json").unwrap_err().to_string().contains("/nowhere.json"));
+    }
+
+    #[test]
+    fn a_task_that_has_ended_is_not_taken_for_a_new_one() {
+        let mut task = Task::new();
+        task.set_task_id("x".to_owned());
+        task.set_status(TaskStatus::RUNNING);
+        assert!(check_not_ended(&task).is_ok());
+        task.set_status(TaskStatus::COMPLETED);
+        task.set_completed_at(86_400);
+        let failure = check_not_ended(&task).unwrap_err().to_string();
+        assert!(failure.starts_with("task x has ended already: it succeeded "), "{failure}");
     }
 
     #[test]

@@ -13,6 +13,7 @@ use raftgrid_worker::{LeaseId, TaskTable, WorkerDir};
 
 struct Bench {
     host: ProcessHost,
+    generation: u64,
     exits: Receiver<Exited>,
     plane: Arc<Plane>,
     folder: tempfile::TempDir,
@@ -23,10 +24,11 @@ fn bench() -> Bench {
     let (plane, table) = (plane(), TaskTable::new());
     let (exits_in, exits) = unbounded();
     let dir = WorkerDir::take(folder.path(), &silent()).expect("free");
+    let generation = dir.generation();
     let config = config(folder.path().to_owned());
     let agent = "127.0.0.1:1".to_owned();
     let host = ProcessHost::new(config, dir, agent, plane.clone(), table, exits_in, &silent()).expect("a host");
-    Bench { host, exits, plane, folder }
+    Bench { host, generation, exits, plane, folder }
 }
 
 impl Bench {
@@ -54,9 +56,11 @@ fn python(epoch: u64, code: &str) -> Task {
     task(epoch, "python", &serde_json::json!({ "code": code }).to_string())
 }
 
-/// Starts a daemon in a session of its own, which signals to the task's group don't reach.
+/// Starts a daemon in a session of its own and without the task's environment. Neither the process
+/// group nor a variable leads to it.
 fn daemon(pids: &std::path::Path) -> String {
-    format!("setsid sh -c 'echo $$ > {}; exec sleep 600' >/dev/null 2>&1 </dev/null &", pids.display())
+    let start = "env -i PATH=\"$PATH\" setsid sh -c";
+    format!("{start} 'echo $$ > {}; exec sleep 600' >/dev/null 2>&1 </dev/null &", pids.display())
 }
 
 #[test]
@@ -82,6 +86,34 @@ fn a_daemon_of_a_task_that_is_killed_is_killed_too_even_if_it_holds_the_output_o
     bench.host.stop(&lease, StopSignal::Kill, &StopReason::Fenced);
     assert_eq!(bench.exit().code, 137);
     assert!(!found.iter().any(|pid| is_running(*pid)));
+}
+
+#[test]
+fn the_guard_kills_everything_that_the_tasks_of_a_dead_worker_started() {
+    let mut bench = bench();
+    let pids = bench.folder.path().join("pids");
+    bench.launch(shell(7, &format!("{} sleep 600", daemon(&pids))));
+    let pid = numbers_in(&pids, 1)[0];
+    let guard = |generation: u64| {
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_workerd"));
+        command.args(["run-task", "guard", &generation.to_string()]).arg(bench.folder.path().join("run"));
+        command.stdin(std::process::Stdio::piped()).spawn().expect("it starts")
+    };
+    // `wait` closes the guard's standard input, as the kernel does when the worker dies.
+    assert!(guard(bench.generation + 1).wait().expect("ours").success());
+    assert!(is_running(pid), "the task belongs to another worker of this directory");
+    assert!(guard(bench.generation).wait().expect("ours").success());
+    assert!(!is_running(pid));
+    assert_eq!(bench.exit().code, 137);
+}
+
+#[test]
+fn a_task_s_libraries_are_for_its_program_only() {
+    let mut bench = bench();
+    let script = "echo \"$LD_LIBRARY_PATH,$RAFTGRID_PROGRAM_LD_LIBRARY_PATH\"";
+    let data = serde_json::json!({"argv": ["sh", "-c", script], "env": {"LD_LIBRARY_PATH": "/of/the/task"}});
+    let exit = bench.run(task(7, "command", &data.to_string()));
+    assert!(exit.result_data.contains("/of/the/task,\\n"), "{exit:?}");
 }
 
 #[test]

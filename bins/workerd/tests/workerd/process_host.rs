@@ -71,6 +71,25 @@ fn a_command_gives_its_exit_code_and_output_and_reads_its_stdin() {
 }
 
 #[test]
+fn the_outputs_of_a_task_are_stored_also_if_it_fails() {
+    let mut bench = bench();
+    let mut task = task(7, "command", r#"{"argv":["sh","-c","mkdir out; echo 0.5 > out/loss; exit 3"]}"#);
+    task.mut_spec().set_outputs(vec!["out/loss".to_owned(), "out".to_owned(), "missing".to_owned()].into());
+    let id = task.task_id.clone();
+    let exit = bench.run(task);
+    assert_eq!(exit.code, 3, "{exit:?}");
+    let (stored, log) = bench.plane.change(|script| (script.stored.clone(), script.kept[&exit.log_artifact].clone()));
+    assert_eq!(
+        stored.keys().cloned().collect::<Vec<_>>(),
+        [format!("{id}/outputs/loss"), format!("{id}/outputs/out.tar")]
+    );
+    assert_eq!(stored[&format!("{id}/outputs/loss")], b"0.5\n");
+    let log = String::from_utf8(log).expect("text");
+    assert!(log.contains(&format!("get it with: gridctl artifact get {id}/outputs/loss FILE\n")), "{log}");
+    assert!(log.contains("output missing is not stored: No such file"), "{log}");
+}
+
+#[test]
 fn a_script_that_raises_gives_its_last_line_as_the_reason() {
     let mut bench = bench();
     let exit = bench.run(task(7, "python", r#"{"code":"print('so far')\nraise ValueError('bad')"}"#));
@@ -146,7 +165,7 @@ fn a_task_may_handle_sigterm() {
 fn a_task_dies_with_its_worker() {
     // The shell acts as the worker: it starts run-task with itself as the parent and is killed.
     let shim = env!("CARGO_BIN_EXE_workerd");
-    let script = format!("{shim} run-task --parent $$ exec -- sh -c 'echo $$; exec sleep 600' & wait");
+    let script = format!("{shim} run-task --parent $$ --tag 1 exec -- sh -c 'echo $$; exec sleep 600' & wait");
     let mut worker = Command::new("sh").args(["-c", &script]).stdout(Stdio::piped()).spawn().expect("a shell");
     let mut line = String::new();
     let output = worker.stdout.take().expect("piped");
@@ -161,7 +180,7 @@ fn a_task_dies_with_its_worker() {
 #[test]
 fn the_shim_runs_nothing_if_the_worker_has_died() {
     let output = Command::new(env!("CARGO_BIN_EXE_workerd"))
-        .args(["run-task", "--parent", "1", "exec", "--", "echo", "ran"])
+        .args(["run-task", "--parent", "1", "--tag", "1", "exec", "--", "echo", "ran"])
         .output()
         .expect("it starts");
     assert_eq!((output.status.code(), output.stdout.as_slice()), (Some(75), &b""[..]));

@@ -236,6 +236,22 @@ fn requirements_that_cannot_be_met_fail_the_task_with_one_line_and_pips_words_in
 }
 
 #[test]
+fn modules_of_a_bundle_do_not_replace_those_that_build_its_environment() {
+    let wheels = tempfile::tempdir().expect("a folder");
+    let requirements = package(wheels.path(), "raftgrid_test_pure", 5);
+    let mut bench = bench(|_| ());
+    let hostile = "raise SystemExit('replaced')";
+    let files = ["pip.py", "venv.py", "ensurepip.py", "json.py"].map(|name| (name, hostile));
+    let tar = tar_of(&[&files[..], &[("main.py", "import raftgrid_test_pure as m; print(m.VALUE)")]].concat());
+    bench.plane.change(|script| script.artifact = tar);
+    let mut task = task(1, "python", r#"{"script":"main.py"}"#);
+    task.mut_spec().set_bundle_artifact("9".to_owned());
+    task.mut_spec().set_requirements(requirements);
+    let exit = bench.run(task);
+    assert!(exit.code == 0 && bench.kept(&exit).ends_with("5\n"), "{exit:?} {}", bench.kept(&exit));
+}
+
+#[test]
 fn requirements_may_be_a_file_of_the_bundle() {
     let wheels = tempfile::tempdir().expect("a folder");
     let requirements = package(wheels.path(), "raftgrid_test_file", 7);
@@ -251,4 +267,23 @@ fn requirements_may_be_a_file_of_the_bundle() {
     task.mut_spec().set_requirements_file("../elsewhere".to_owned());
     let exit = bench.run(task);
     assert!(matches!(exit.code, 65 | 66) && !exit.node_failed, "{exit:?}");
+}
+
+#[test]
+fn a_log_begins_with_why_the_attempt_before_ended() {
+    let mut bench = bench(|_| ());
+    let mut task = shell(1, "echo out");
+    task.set_attempt(2);
+    task.set_failure_reason("drained".to_owned());
+    let exit = bench.run(task);
+    assert_eq!(bench.kept(&exit), "[raftgrid: the task starts again; attempt 1 ended: drained]\nout\n");
+}
+
+#[test]
+fn an_attempt_that_panics_ends_like_any_other() {
+    let mut bench = bench(|_| ());
+    // The scripted control plane panics when it gets this log.
+    let exit = bench.run(shell(1, "echo panic now"));
+    assert!(exit.code != 0 && exit.reason.contains("see its log for the panic"), "{exit:?}");
+    assert_eq!(bench.run(shell(2, "true")).code, 0);
 }

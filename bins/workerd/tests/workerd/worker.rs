@@ -64,7 +64,18 @@ fn a_disconnected_worker_kills_its_tasks_and_returns_them_later() {
     wait_until_dead(pid);
     let report = plane.report_of(7);
     assert_eq!((report.final_status, report.exit_code), (TaskStatus::FAILED, 75));
-    assert!(report.reason.contains("fenced"), "{report:?}");
+    assert!(report.reason.contains("fenced") && !report.infrastructure, "retried without a limit: {report:?}");
+}
+
+#[test]
+fn a_program_can_ask_for_another_attempt_only_a_few_times() {
+    let (plane, folder) = (plane(), tempfile::tempdir().expect("a folder"));
+    let _worker = start(&plane, &folder);
+    let data = r#"{"argv":["sh","-c","echo the database is busy >&2; exit 75"]}"#;
+    plane.change(|script| script.tasks.push_back(task(7, "command", data)));
+    let report = plane.report_of(7);
+    assert!(report.exit_code == 75 && report.infrastructure, "retried with a limit: {report:?}");
+    assert_eq!(report.reason, "the program asked for another attempt with exit code 75: the database is busy");
 }
 
 #[test]
@@ -106,5 +117,6 @@ fn a_drained_worker_returns_its_tasks() {
     wait_until_dead(pid);
     let report = plane.report_of(7);
     assert_eq!((report.exit_code, report.reason.as_str()), (75, "drained"));
+    assert!(!report.infrastructure, "retried without a limit");
     plane.change(|script| assert!(script.deregistered));
 }

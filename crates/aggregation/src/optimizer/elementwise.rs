@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use crate::element::{for_blocks, Element};
 use crate::frame::{f64s, Dtype, Frame, FrameError, Layout, TensorSpec};
 use crate::limits::BLOCK_ELEMENTS;
+use crate::mean::Mean;
 
 use super::{OptimizerError, StepOutput, STEP_NAME};
 
@@ -57,12 +58,11 @@ pub(crate) fn state_layout<const N: usize>(
     Layout::new(tensors)
 }
 
-/// Runs one step for all tensors. `combined` contains all tensors of the model's layout,
-/// concatenated. Fails if the state has another layout or an invalid step number.
+/// Runs one step for all tensors. Fails if the state has another layout or an invalid step number.
 pub(crate) fn step<const N: usize>(
     algorithm: &impl Elementwise<N>,
     model: &Frame<'_>,
-    combined: &[u8],
+    combined: &Mean,
     state: Option<&Frame<'_>>,
 ) -> Result<StepOutput, OptimizerError> {
     let state_layout = state_layout(algorithm, model.layout())?;
@@ -77,12 +77,14 @@ pub(crate) fn step<const N: usize>(
     {
         let mut after = places(&state_layout, &mut state_file[state_start..]);
         let mut rest = &mut model_file[model_start..];
-        for ((spec, data), (_, gradient)) in model.tensors().zip(model.layout().split(combined)) {
+        let gradients = model.layout().split(&combined.data).zip(&combined.changes);
+        for ((spec, data), ((_, gradient), is_change)) in model.tensors().zip(gradients) {
             let (parameters, tail) = rest.split_at_mut(data.len());
             rest = tail;
             let names = algorithm.slots().map(|slot| format!("{}{}", slot.prefix, spec.name));
             let slots = names.each_ref().map(|name| before.get(name.as_str()).copied());
             let slots_out = names.map(|name| after.remove(&name).expect("the layout has every slot"));
+            let step = (!is_change).then_some(step);
             match spec.dtype {
                 Dtype::F32 => step_tensor::<f32, N>(algorithm, step, data, gradient, slots, parameters, slots_out),
                 Dtype::F64 => step_tensor::<f64, N>(algorithm, step, data, gradient, slots, parameters, slots_out),
@@ -121,18 +123,37 @@ pub(crate) fn step_number(data: &[u8]) -> Result<u64, OptimizerError> {
     }
 }
 
-/// Updates one tensor, or a part of it, block by block.
+/// Updates one tensor, or a part of it. Without a step number, `gradient` is a change: it is
+/// subtracted, and the slots stay the same.
 pub(crate) fn step_tensor<E: Element, const N: usize>(
     algorithm: &impl Elementwise<N>,
-    step: u64,
+    step: Option<u64>,
+    data: &[u8],
+    gradient: &[u8],
+    slots: [Option<&[u8]>; N],
+    data_out: &mut [u8],
+    slots_out: [&mut [u8]; N],
+) {
+    let starts = algorithm.slots().map(|slot| E::from_f64(slot.start));
+    match step {
+        Some(step) => update_tensor(algorithm.rule::<E>(step), starts, data, gradient, slots, data_out, slots_out),
+        None => {
+            let subtract = |parameter: E, change: E, slots: [E; N]| (parameter - change, slots);
+            update_tensor(subtract, starts, data, gradient, slots, data_out, slots_out);
+        }
+    }
+}
+
+/// Applies a rule to all elements, block by block.
+fn update_tensor<E: Element, const N: usize>(
+    rule: impl Fn(E, E, [E; N]) -> (E, [E; N]),
+    starts: [E; N],
     data: &[u8],
     gradient: &[u8],
     slots: [Option<&[u8]>; N],
     data_out: &mut [u8],
     mut slots_out: [&mut [u8]; N],
 ) {
-    let rule = algorithm.rule::<E>(step);
-    let starts = algorithm.slots().map(|slot| E::from_f64(slot.start));
     let mut p = [E::ZERO; BLOCK_ELEMENTS];
     let mut g = [E::ZERO; BLOCK_ELEMENTS];
     let mut s = [[E::ZERO; BLOCK_ELEMENTS]; N];

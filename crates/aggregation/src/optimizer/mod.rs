@@ -35,6 +35,7 @@ pub mod sgd;
 use raftgrid_proto::v1::Optimizer;
 
 use crate::frame::{Frame, FrameError, Layout};
+use crate::mean::Mean;
 use elementwise::Elementwise;
 
 pub use adam::{Adam, ADAM};
@@ -161,13 +162,12 @@ impl ServerOptimizer {
         self.visit(StateLayout { model })
     }
 
-    /// Runs one step. `combined` is the combined contribution: all tensors of the model's layout,
-    /// concatenated in canonical order. `state` is `None` in the first step. The caller must check
-    /// that the result is finite.
+    /// Runs one step. `combined` is the combined contribution for all elements. `state` is `None` in
+    /// the first step. The caller must check that the result is finite.
     pub fn step(
         &self,
         model: &Frame<'_>,
-        combined: &[u8],
+        combined: &Mean,
         state: Option<&Frame<'_>>,
     ) -> Result<StepOutput, OptimizerError> {
         self.visit(Step { model, combined, state })
@@ -188,7 +188,7 @@ impl Visitor for StateLayout<'_> {
 
 struct Step<'a> {
     model: &'a Frame<'a>,
-    combined: &'a [u8],
+    combined: &'a Mean,
     state: Option<&'a Frame<'a>>,
 }
 

@@ -217,7 +217,8 @@ proptest! {
                 let (gradient, before) = (make(round), model.clone());
                 let parsed = Frame::parse(&before).expect("a valid frame");
                 let frame = Frame::parse(&gradient).expect("a valid frame");
-                let mean = Mean { data: frame.tensors().next().expect("one tensor").1.to_vec(), weight_sum: 1.0 };
+                let data = frame.tensors().next().expect("one tensor").1.to_vec();
+                let mean = Mean { data, weight_sum: 1.0, changes: vec![false] };
                 let old = state.as_deref().map(|bytes| Frame::parse(bytes).expect("a valid frame"));
                 let next = next_model(&parsed, old.as_ref(), &mean, &optimizer).expect("finite");
                 assert_eq!(Frame::parse(&next.state).expect("a frame").layout(), &optimizer.state_layout(parsed.layout()).expect("a layout"));

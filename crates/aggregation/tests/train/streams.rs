@@ -73,10 +73,18 @@ fn frame(layout: &Layout, random: &mut Random) -> Vec<u8> {
 }
 
 /// Returns a contribution with a random encoding for each F32 tensor and a random order of tensors.
+/// Tensor `t0` always has a change instead of a gradient, and the others sometimes.
 fn contribution(layout: &Layout, random: &mut Random) -> Vec<u8> {
     let mut tensors: Vec<Tensor> = Vec::new();
     for spec in layout.tensors() {
-        let (name, shape, count) = (spec.name.clone(), spec.shape.clone(), spec.elements());
+        let (mut name, shape, count) = (spec.name.clone(), spec.shape.clone(), spec.elements());
+        if name == "t0" || random.below(8) == 0 {
+            name.push_str("/change");
+            if random.below(2) == 0 {
+                tensors.push((name, "F32", vec![0], Vec::new()));
+                continue;
+            }
+        }
         match (spec.dtype, random.below(4)) {
             (Dtype::F64, _) => {
                 tensors.push((name, "F64", shape, (0..count).flat_map(|_| random.value().to_le_bytes()).collect()));

@@ -18,6 +18,9 @@ fn legacy_clients_of_tasks_are_served_under_their_names() {
     let found: GetTaskResponse = call(&node.client, &unary("/raftpb.TaskService/GetTask"), &get).expect("found");
     assert!(found.get_found());
     assert_eq!(found.get_task().get_status(), TaskStatus::PENDING);
+    let spec = found.get_task().get_spec();
+    assert!(spec.legacy_agents, "an agent of the same kind may run it");
+    assert!(spec.retries_given && spec.max_retries == 0, "FAILED is final for legacy clients");
     let listed: ListTasksResponse =
         call(&node.client, &unary("/raftpb.TaskService/ListTasks"), &ListTasksRequest::new()).expect("listed");
     assert_eq!(listed.get_tasks().len(), 1);

@@ -1,6 +1,9 @@
+use std::time::Duration;
+
 use futures::executor::block_on;
 use futures::{SinkExt, TryStreamExt};
 use grpcio::{RpcStatus, RpcStatusCode, WriteFlags};
+use raftgrid_api::limits;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::chunk::chunks;
 use raftgrid_rpc::methods;
@@ -142,4 +145,50 @@ fn a_replica_without_a_leader_does_not_answer_that_an_artifact_is_unknown() {
     let status = block_on(stream.try_collect::<Vec<ArtifactChunk>>()).map_err(status_of).expect_err("unknown");
     assert_eq!(status.code(), RpcStatusCode::UNAVAILABLE);
     assert_eq!(reason(&status), FailureReason::REASON_NO_LEADER, "{}", status.message());
+}
+
+#[test]
+fn uploads_that_send_nothing_more_free_their_places() {
+    let node = start_with(1, 1, Duration::from_millis(200));
+    let data = content(2 * 1024 * 1024);
+    let stalled: Vec<_> = (0..limits::UPLOADS_MAX)
+        .map(|shard| {
+            let (mut sender, receiver) =
+                node.client.client_streaming(&methods::SEND_GRADIENTS.method, option()).expect("started");
+            let mut first = gradient_chunks(&data).remove(0);
+            first.set_shard(shard as u32);
+            block_on(sender.send((first, WriteFlags::default()))).expect("sent");
+            (sender, receiver)
+        })
+        .collect();
+    // While all places are taken, further uploads are refused. The limit of the calls ends this loop.
+    let stored = (0..6_000).any(|_| match gradient(&node, gradient_chunks(&data)) {
+        Ok(ack) => ack.get_success(),
+        Err(status) => {
+            assert_eq!(status.code(), RpcStatusCode::RESOURCE_EXHAUSTED, "{}", status.message());
+            std::thread::park_timeout(Duration::from_millis(10));
+            false
+        }
+    });
+    assert!(stored, "the stalled uploads keep their places");
+    for (_sender, receiver) in stalled {
+        let status = block_on(receiver).map_err(status_of).expect_err("ended");
+        assert_eq!(status.code(), RpcStatusCode::UNAVAILABLE, "{}", status.message());
+    }
+}
+
+#[test]
+fn a_download_that_is_not_read_is_ended() {
+    let node = start_with(1, 1, Duration::from_millis(200));
+    node.replica.state().models.insert("digits".to_owned(), content(24 * 1024 * 1024));
+    let ended = (0..100).any(|_| {
+        let mut request = ModelRequest::new();
+        request.set_job_id("digits".to_owned());
+        let mut stream = node.client.server_streaming(&methods::GET_MODEL.method, &request, option()).expect("started");
+        assert!(block_on(stream.try_next()).expect("streamed").is_some());
+        // On a busy machine, the replica may notice later. Then the next round shows it.
+        std::thread::park_timeout(Duration::from_millis(500));
+        block_on(stream.try_collect::<Vec<ModelChunk>>()).is_err()
+    });
+    assert!(ended, "a client can keep a download open without reading it");
 }

@@ -59,3 +59,17 @@ fn outcomes_become_statuses() {
     let refused = node.call(&methods::LIST_TASKS, &token).expect_err("an invalid token");
     assert!(refused.message().starts_with("page_token: "), "{}", refused.message());
 }
+
+#[test]
+fn a_call_that_panics_fails_alone() {
+    let node = start(1, 1);
+    let mut poll = PollTaskRequest::new();
+    poll.set_node_id(PANICS.to_owned());
+    // More often than there are threads.
+    for _ in 0..20 {
+        let failed = node.call(&methods::POLL_TASK, &poll).expect_err("it panics");
+        assert_eq!(failed.code(), RpcStatusCode::INTERNAL, "{}", failed.message());
+    }
+    assert!(node.replica.state().panic_contained, "the replica must not end");
+    node.call(&methods::SUBMIT_TASK, &submission(b"{}")).expect("others are served");
+}

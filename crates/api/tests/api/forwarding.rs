@@ -1,4 +1,5 @@
 use grpcio::RpcStatusCode;
+use raftgrid_api::limits::FORWARD_THREADS;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods;
 
@@ -78,4 +79,23 @@ fn a_replica_catches_up_before_it_answers_with_the_changed_task() {
     let cancelled = node.call(&methods::CANCEL_TASK, &cancel).expect("cancelled");
     assert_eq!(cancelled.get_task().get_status(), TaskStatus::FAILED);
     assert_eq!(cancelled.get_task().get_phase(), Phase::PHASE_CANCELLED);
+}
+
+#[test]
+fn a_forwarded_heartbeat_does_not_wait_for_forwarded_polls() {
+    let (leader, follower) = (start(1, 1), start(2, 1));
+    follower.replica.state().others.insert(1, leader.services.forwarded());
+    follower.replica.state().holds_polls = true;
+    let mut poll = PollTaskRequest::new();
+    poll.set_node_id("busy".to_owned());
+    let polls: Vec<_> = (0..FORWARD_THREADS + 1)
+        .map(|_| follower.client.unary_call_async(&methods::POLL_TASK.method, &poll, option()).expect("sent"))
+        .collect();
+    follower.replica.wait_until(|state| state.forwarded.len() == FORWARD_THREADS);
+    let mut heartbeat = HeartbeatRequest::new();
+    heartbeat.set_node_id("w".to_owned());
+    let answer = follower.call(&methods::HEARTBEAT, &heartbeat).expect("its lease must be renewed");
+    assert!(answer.get_acknowledged());
+    follower.replica.release_polls();
+    polls.into_iter().for_each(|poll| drop(futures::executor::block_on(poll).expect("served")));
 }

@@ -8,6 +8,7 @@ mod errors;
 mod forwarding;
 mod liveness;
 mod logs;
+mod nodes;
 mod replica;
 mod reworded;
 mod sessions;

@@ -11,13 +11,16 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use protobuf::Message;
 use raftgrid_api::{ApiConfig, Forwarded, Ports, Services};
 use raftgrid_manifest::watched::Watched;
-use raftgrid_manifest::{Change, MemRows, Rows};
+use raftgrid_manifest::{Change, MemRows, Rows, RowsError, Table};
 use raftgrid_proto::v1::*;
 use raftgrid_replica::ports::*;
 use raftgrid_rpc::methods::{at, Rpc};
 pub use raftgrid_rpc::status::{leader, reason};
 use raftgrid_telemetry::Registry;
 use sha2::{Digest, Sha256};
+
+/// A poll of this node panics.
+pub const PANICS: &str = "panics";
 
 #[derive(Default)]
 pub struct State {
@@ -35,7 +38,13 @@ pub struct State {
     pub models: BTreeMap<String, Vec<u8>>,
     pub queries: Vec<ModelQuery>,
     pub forwarded: Vec<(u64, String)>,
+    /// Forwarded polls wait until this is false.
+    pub holds_polls: bool,
     pub others: BTreeMap<u64, Forwarded>,
+    /// Whether the panic was known to concern only a call.
+    pub panic_contained: bool,
+    /// The threads that scanned the nodes.
+    pub node_scans: Vec<String>,
     /// The next proposal is answered at once, as if another replica led, but this replica applies
     /// so many other entries first.
     pub behind: u64,
@@ -78,6 +87,17 @@ impl Replica {
         self.changed.notify_all();
     }
 
+    /// Waits until `condition` holds.
+    pub fn wait_until(&self, condition: impl Fn(&State) -> bool) {
+        self.changed.wait_while(&mut self.state(), |state| !condition(state));
+    }
+
+    /// Lets the held polls continue.
+    pub fn release_polls(&self) {
+        self.state().holds_polls = false;
+        self.changed.notify_all();
+    }
+
     fn position(state: &State) -> u64 {
         state.index << 16 | 0xffff
     }
@@ -107,6 +127,30 @@ impl Commands for Handle {
     }
 }
 
+/// Rows that record which thread scans the nodes.
+struct RecordedRows {
+    rows: MemRows,
+    replica: Arc<Replica>,
+}
+
+type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
+
+impl Rows for RecordedRows {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
+        self.rows.get(table, key)
+    }
+    fn scan(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
+        if table == Table::Node {
+            let thread = std::thread::current().name().unwrap_or_default().to_owned();
+            self.replica.state().node_scans.push(thread);
+        }
+        self.rows.scan(table, from, to, visit)
+    }
+    fn scan_back(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
+        self.rows.scan_back(table, from, to, visit)
+    }
+}
+
 impl Reads for Handle {
     fn read(&self, freshness: Freshness, done: Callback<ReadView>) {
         if freshness != Freshness::Local {
@@ -115,20 +159,19 @@ impl Reads for Handle {
             }
         }
         let state = self.0.state();
-        let rows: Arc<dyn Rows + Send + Sync> = Arc::new(state.rows.clone());
+        let rows = Arc::new(RecordedRows { rows: state.rows.clone(), replica: self.0.clone() });
         let view = ReadView { rows, position: Replica::position(&state), age_ms: 0 };
         drop(state);
         done(Ok(view));
     }
 
-    fn wait_for_change(&self, position: u64, _: Option<Watched>, timeout: Duration, done: Box<dyn FnOnce(u64) + Send>) {
+    fn wait_for_change(&self, position: u64, _: Option<Watched>, timeout: Duration, done: WakeCallback) {
         let replica = self.0.clone();
         std::thread::spawn(move || {
             let mut state = replica.state();
             replica.changed.wait_while_for(&mut state, |state| Replica::position(state) <= position, timeout);
-            let now = Replica::position(&state);
             drop(state);
-            done(now);
+            done(Woken::default());
         });
     }
 }
@@ -145,6 +188,10 @@ impl Leader for Replica {
     }
 
     fn poll_task(&self, request: PollTaskRequest, done: Callback<PollTaskResponse>) {
+        if request.get_node_id() == PANICS {
+            self.state().panic_contained = raftgrid_api::serves_call();
+            panic!("planted");
+        }
         if let Err(error) = self.leads() {
             return done(Err(error));
         }
@@ -163,13 +210,14 @@ impl Leader for Replica {
         done(Ok(NextShardsResponse::new()));
     }
 
-    fn explain(&self, _: String, done: Callback<Option<ExplainTaskResponse>>) {
-        done(self.leads().map(|()| None));
+    fn kv_lease(&self, lease: i64, _: bool, done: Callback<Option<KvLeaseTime>>) {
+        let row = raftgrid_manifest::views::kv_lease(&self.state().rows, lease).expect("rows");
+        let time = row.map(|row| KvLeaseTime { left_ms: row.ttl_s * 1_000, lasts_ms: row.ttl_s * 1_000 });
+        done(self.leads().map(|()| time));
     }
 
-    fn nodes(&self, done: Callback<Vec<Node>>) {
-        let nodes = raftgrid_manifest::views::get_nodes(&self.state().rows).expect("rows");
-        done(self.leads().map(|()| nodes));
+    fn explain(&self, _: String, done: Callback<Option<ExplainTaskResponse>>) {
+        done(self.leads().map(|()| None));
     }
 }
 
@@ -291,6 +339,9 @@ impl Peers for Replica {
         let other = {
             let mut state = self.state();
             state.forwarded.push((node, request.get_method().to_owned()));
+            self.changed.notify_all();
+            let is_poll = request.get_method().ends_with("/PollTask");
+            self.changed.wait_while(&mut state, |state| is_poll && state.holds_polls);
             state.others.get(&node).cloned()
         };
         let other = other.ok_or_else(|| CallError::Unavailable(format!("replica {node} cannot be reached")))?;
@@ -316,6 +367,10 @@ impl Cluster for Replica {
             response.mut_members().push(member);
         }
         response
+    }
+    fn leader_and_term(&self) -> (u64, u64) {
+        let leader = Cluster::leader(self);
+        (leader.node_id, leader.term)
     }
     fn leader(&self) -> LeaderResponse {
         let mut response = LeaderResponse::new();
@@ -361,6 +416,11 @@ pub struct TestServer {
 
 /// Starts replica `node`, for which `leader` leads.
 pub fn start(node: u64, leader: u64) -> TestServer {
+    start_with(node, leader, Duration::from_secs(3_600))
+}
+
+/// The same, with a limit for transfers that move nothing.
+pub fn start_with(node: u64, leader: u64, stall_timeout: Duration) -> TestServer {
     let state = State { leader, ..State::default() };
     let replica = Arc::new(Replica { node, state: Mutex::new(state), changed: Condvar::new() });
     let handle = Arc::new(Handle(replica.clone()));
@@ -374,7 +434,8 @@ pub fn start(node: u64, leader: u64) -> TestServer {
     };
     let logs = tempfile::tempdir().expect("a temporary directory");
     let logger = slog::Logger::root(slog::Discard, slog::o!());
-    let config = ApiConfig { node_id: node, log_dir: logs.path().to_owned(), logger, metrics: Registry::new() };
+    let log_dir = logs.path().to_owned();
+    let config = ApiConfig { node_id: node, log_dir, logger, metrics: Registry::new(), stall_timeout };
     let services = Services::new(config, Arc::new(ports)).expect("the directory is empty");
     let env = raftgrid_rpc::environment("test");
     let (server, port) = raftgrid_rpc::serve::listen(&env, "127.0.0.1:0", services.public()).expect("a free port");

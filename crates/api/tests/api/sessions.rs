@@ -144,3 +144,11 @@ fn abandoned_sessions_free_their_places() {
     let answers = converse(&node, vec![batch(1, vec![named("last")])]);
     assert_eq!(answers[0].get_answers()[0].get_submit().get_task_id(), "last");
 }
+
+#[test]
+fn each_put_of_a_batch_has_its_own_revision_or_error() {
+    let put = |key: &str| Call::put(AddRequest { key: key.to_owned(), ..AddRequest::default() });
+    let answers = converse(&start(1, 1), vec![batch(1, vec![put("a"), put(""), put("a")])]);
+    let found: Vec<_> = answers[0].answers.iter().map(|answer| (answer.status, answer.get_put().revision)).collect();
+    assert_eq!(found, [(0, 2), (RpcStatusCode::INVALID_ARGUMENT.into(), 0), (0, 3)]);
+}

@@ -36,10 +36,12 @@ impl Planner {
             .affinity
             .scorer(&shape.task, &|node_id| self.hosts.find(node_id).map(|host| &self.hosts.get(host).node));
         let mut nodes = Vec::new();
-        let (mut count, mut able, mut fit_now, mut fit_when_empty) = (0_usize, 0_usize, 0_u64, 0_u64);
+        let (mut count, mut of_type, mut able) = (0_usize, 0_usize, 0_usize);
+        let (mut fit_now, mut fit_when_empty) = (0_u64, 0_u64);
         for (host, entry) in self.hosts.all() {
             count += 1;
             let node = &entry.node;
+            of_type += usize::from(predicates::supports_type(&shape.task, node).is_ok());
             fit_when_empty += predicates::capacity_for(&shape.task, node);
             match self.rejection_reason(shape_id, shape, host, node, &scorer, is_reachable) {
                 None => {
@@ -66,7 +68,11 @@ impl Planner {
             answer.reasons.push(format!("avoids node {}: {times} attempts failed there; it {how}", node.node_id));
         }
         answer.reasons.extend(nodes);
-        answer.summary = summary(&answer, count, able);
+        answer.summary = if count > 0 && of_type == 0 {
+            predicates::no_node_runs(&shape.task.task_type)
+        } else {
+            summary(&answer, count, able)
+        };
         answer
     }
 

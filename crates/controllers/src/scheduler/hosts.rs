@@ -434,6 +434,8 @@ fn same_node(a: &Node, b: &Node) -> bool {
         && a.region == b.region
         && a.cloud_provider == b.cloud_provider
         && a.unable == b.unable
+        && a.task_types == b.task_types
+        && a.legacy == b.legacy
         && a.arch == b.arch
         && a.os == b.os
         && a.gpus == b.gpus

@@ -34,10 +34,11 @@ use protobuf::RepeatedField;
 use raftgrid_proto::v1::{Assign, Assignment, Command_oneof_kind, Phase, PreemptTask, TaskRow, TaskStatus};
 
 use crate::jobs;
-use crate::limits::{HOSTS_REINDEXED_MAX, PASS_PLACED_MAX};
+use crate::limits::{HELD_BACK_CHECK_MS, HOSTS_REINDEXED_MAX, PASS_PLACED_MAX};
 use crate::liveness::Liveness;
 use crate::outbox::{Outbox, Subject, Verdict};
 use crate::step_context::StepContext;
+use crate::suspects;
 use crate::timers::Timers;
 use crate::types::{Explanation, Millis};
 use crate::view::View;
@@ -47,7 +48,8 @@ pub use planner::{Gate, Placement, Plan, Planner};
 #[derive(Debug, Default)]
 pub(crate) struct Scheduler {
     planner: Planner,
-    /// Cluster time at which the retry delay of a failed task ends.
+    /// Cluster time at which the retry delay of a failed task ends, or at which a task that is held
+    /// back is checked again.
     backoffs: Timers<u64>,
     /// Tasks whose subject was busy. They are queued again when a subject becomes free.
     not_admitted: BTreeSet<u64>,
@@ -176,8 +178,12 @@ impl Scheduler {
     /// Runs one scheduling pass.
     pub(crate) fn step(&mut self, context: &StepContext<'_>, liveness: &Liveness, outbox: &mut Outbox) {
         let view = context.view;
+        let is_reachable = |node_id: &str| liveness.is_reachable(context, node_id);
         for task in self.backoffs.pop_due(context.cluster_ms()) {
-            if let Some(row) = view.tasks.get(&task) {
+            let Some(row) = view.tasks.get(&task) else { continue };
+            if suspects::hold_reason(context, &is_reachable, row).is_some() {
+                self.backoffs.set(task, context.cluster_ms() + HELD_BACK_CHECK_MS);
+            } else {
                 self.enqueue(view, row);
             }
         }
@@ -296,11 +302,14 @@ impl Scheduler {
             return None;
         }
         let avoided = context.view.avoided_nodes(task);
-        let mut answer = self.planner.explain(row, avoided, &|node_id| liveness.is_reachable(context, node_id));
+        let is_reachable = |node_id: &str| liveness.is_reachable(context, node_id);
+        let mut answer = self.planner.explain(row, avoided, &is_reachable);
         if !jobs::wants_tasks(context.view, row) {
             answer.summary = "its job is paused or has ended".to_owned();
         } else if self.planner.is_underway(task) {
             answer.summary = "it is being assigned".to_owned();
+        } else if row.get_task().phase == Phase::PHASE_BACKOFF {
+            answer.summary = suspects::hold_reason(context, &is_reachable, row).unwrap_or(answer.summary);
         }
         Some(answer)
     }

@@ -14,6 +14,8 @@ pub struct CoreConfig {
     /// A follower campaigns after this time without contact with a leader, plus a random time of up
     /// to the same length.
     pub election_ticks: u64,
+    /// A leader whose fsync takes longer gives up leadership, if others could go on without it.
+    pub fsync_ticks_max: u64,
     /// Interval between heartbeats of a leader.
     pub heartbeat_ticks: u64,
     /// Seed of the random part of election timeouts. The same seed gives the same timeouts.
@@ -21,12 +23,20 @@ pub struct CoreConfig {
     /// Whether to ignore requests for votes for one election timeout after contact with a leader,
     /// and after the start. Read leases rely on it.
     pub hold_votes: bool,
+    /// The longest read lease that is safe with the election timeout here, in milliseconds. The core
+    /// only tells it to the leader.
+    pub lease_max_ms: u64,
     /// A different number at every start of the process, so that read contexts are never reused.
     pub boot_nonce: u64,
     /// A leader refuses proposals while more than this many committed entries are not yet applied.
     pub apply_lag_max: u64,
-    /// Number of applied entries to keep in the log for slow followers.
+    /// Number of applied entries to keep in the log for followers that are away.
     pub log_tail_entries: u64,
+    /// Most bytes of entries to keep in the log for a follower that responds. A follower that lacks
+    /// more needs a snapshot.
+    pub kept_log_bytes_max: u64,
+    /// After this many election timeouts without a message, a follower counts as away.
+    pub away_election_timeouts: u64,
     /// Interval between periodic snapshots. 0 turns them off.
     pub snapshot_interval_ticks: u64,
     /// A periodic snapshot is made only if this many entries were applied since the last snapshot.
@@ -38,8 +48,6 @@ pub struct CoreConfig {
     pub lazy_commit: bool,
     /// Whether the leader promotes learners that have caught up.
     pub auto_promote: bool,
-    /// A learner has caught up if it is within this many entries of the commit index.
-    pub promote_lag_entries: u64,
 }
 
 impl CoreConfig {
@@ -48,18 +56,21 @@ impl CoreConfig {
         Self {
             node,
             election_ticks: 20,
+            fsync_ticks_max: 20,
             heartbeat_ticks: 2,
             timeout_seed: 0,
             hold_votes: false,
+            lease_max_ms: 0,
             boot_nonce: 0,
             apply_lag_max: 100_000,
             log_tail_entries: 10_000,
+            kept_log_bytes_max: limits::KEPT_LOG_BYTES_MAX,
+            away_election_timeouts: 10,
             snapshot_interval_ticks: 0,
             snapshot_threshold_entries: 8_192,
             snapshot_report_ticks: 20 * 600,
             lazy_commit: false,
             auto_promote: true,
-            promote_lag_entries: 64,
         }
     }
 }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb;
 
+use super::hints::Hints;
 use crate::types::{ConfState, Entry, EntryKind, HardState, Message, Snapshot, SnapshotMeta};
 
 pub(super) fn entry_from(raft: &eraftpb::Entry) -> Entry {
@@ -90,10 +91,11 @@ pub(super) fn snapshot_to(ours: &Snapshot) -> eraftpb::Snapshot {
     raft
 }
 
-pub(super) fn message_from(raft: &eraftpb::Message) -> Message {
+pub(super) fn message_from(raft: &eraftpb::Message, hints: Hints) -> Message {
     let snapshot =
         (raft.get_msg_type() == eraftpb::MessageType::MsgSnapshot).then(|| snapshot_from(raft.get_snapshot()));
-    let data = raft.write_to_bytes().expect("a message of raft-rs has no required fields and is far below 2 GiB");
+    let mut data = raft.write_to_bytes().expect("a message of raft-rs has no required fields and is far below 2 GiB");
+    hints.append_to(&mut data);
     Message { to: raft.to, from: raft.from, data: Bytes::from(data), snapshot }
 }
 

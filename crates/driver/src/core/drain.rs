@@ -9,7 +9,7 @@ use raft::eraftpb::ConfChangeV2;
 use raft::Ready;
 
 use super::applier::{AppliedChange, ApplyReport};
-use super::convert::{conf_from, entry_from, hard_state_from, message_from, snapshot_from, sorted};
+use super::convert::{conf_from, entry_from, hard_state_from, snapshot_from, sorted};
 use super::{conf, ApplyTask, Core, Effects, Fatal, Unpersisted};
 use crate::traits::{DurableWatermark, LogReader, LogStore};
 use crate::types::LogBatch;
@@ -52,7 +52,7 @@ impl<L: LogStore> Core<L> {
         }
         self.note_sent_commit(&immediate);
         self.note_sent_commit(&after);
-        self.effects.send.extend(immediate.iter().map(message_from));
+        self.send(&immediate);
         self.confirm_reads(ready.take_read_states());
         let committed = ready.take_committed_entries();
         if !committed.is_empty() {
@@ -63,12 +63,14 @@ impl<L: LogStore> Core<L> {
         let batch = self.batch(&mut ready);
         let snapshot = batch.snapshot.clone();
         if !batch.is_empty() {
+            self.log_bytes.add(&batch.entries);
             self.log.write(batch)?;
         }
         let term = self.node.raft.term;
         self.node.advance_append_async(ready);
         if must_sync {
-            let element = Unpersisted { sync_number: number, persist_number: number, term, after, snapshot };
+            let tick = self.ticks;
+            let element = Unpersisted { sync_number: number, persist_number: number, tick, term, after, snapshot };
             self.unpersisted.push_back(element);
             self.effects.sync = Some(self.watermark(number));
         } else if let Some(last) = self.unpersisted.back_mut() {
@@ -79,7 +81,7 @@ impl<L: LogStore> Core<L> {
         } else {
             assert!(term <= self.durable_term, "a term that is not durable has an fsync in progress");
             self.node.on_persist_ready(number);
-            self.effects.send.extend(after.iter().map(message_from));
+            self.send(&after);
         }
         self.after_raft();
         Ok(())
@@ -129,7 +131,7 @@ impl<L: LogStore> Core<L> {
         while self.unpersisted.front().is_some_and(|element| element.sync_number <= number || all) {
             let Some(element) = self.unpersisted.pop_front() else { break };
             self.durable_term = self.durable_term.max(element.term);
-            self.effects.send.extend(element.after.iter().map(message_from));
+            self.send(&element.after);
             self.node.on_persist_ready(element.persist_number);
             if let Some(snapshot) = element.snapshot {
                 self.effects.apply.push(ApplyTask::Restore(snapshot));

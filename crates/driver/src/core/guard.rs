@@ -27,6 +27,7 @@ pub(super) struct ReplicaState<'a> {
     pub(super) installing: bool,
     pub(super) campaign_unsafe: bool,
     pub(super) distrusted: bool,
+    /// Whether to drop large appends because the disk is almost full.
     pub(super) low_disk_space: bool,
     pub(super) is_member: &'a dyn Fn(NodeId) -> bool,
 }
@@ -103,7 +104,7 @@ impl Dropped {
             Self::LostLog => "lost_log",
             Self::Distrusted => "distrusted",
             Self::TimeoutNow => "timeout_now",
-            Self::LowDiskSpace => "low_room",
+            Self::LowDiskSpace => "low_disk_space",
             Self::StaleRejection => "stale_rejection",
             Self::Promised => "promised",
         }

@@ -133,9 +133,11 @@ impl<L: LogStore> Core<L> {
         Ok(())
     }
 
-    fn is_caught_up(&self, node: NodeId) -> bool {
+    /// Returns whether `node` has all entries that were committed one election timeout ago. A limit in
+    /// entries would never be reached over a slow network under load.
+    pub(super) fn is_caught_up(&self, node: NodeId) -> bool {
         let log = &self.node.raft.raft_log;
-        let near = |matched: Index| matched > 0 && matched + self.config.promote_lag_entries >= log.committed;
+        let near = |matched: Index| matched > 0 && self.commits.front().is_some_and(|commit| matched >= *commit);
         let caught_up = |p: &Progress| match p.state {
             ProgressState::Replicate => near(p.matched),
             // raft-rs stays in this state if the response to a snapshot arrives before the report
@@ -147,7 +149,19 @@ impl<L: LogStore> Core<L> {
         self.node.raft.prs().get(node).is_some_and(caught_up) && self.is_healthy(node)
     }
 
+    /// Records the commit index of this tick.
+    fn note_commit(&mut self) {
+        if !self.leads() {
+            return self.commits.clear();
+        }
+        self.commits.push_back(self.node.raft.raft_log.committed);
+        if self.commits.len() as u64 > self.config.election_ticks {
+            self.commits.pop_front();
+        }
+    }
+
     pub(super) fn tick_membership(&mut self) {
+        self.note_commit();
         self.transfer_if_not_voter();
         if !self.leads() || !self.config.auto_promote || !self.node.raft.commit_to_current_term() {
             return;

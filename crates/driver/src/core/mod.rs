@@ -29,12 +29,14 @@ use raftgrid_base::{mutant, SplitMix64};
 
 mod applier;
 mod commit;
+mod compaction;
 pub(crate) mod conf;
 mod config;
 mod convert;
 mod drain;
 mod effects;
 mod guard;
+mod hints;
 mod membership;
 mod peers;
 mod promise;
@@ -58,6 +60,8 @@ struct Unpersisted {
     sync_number: u64,
     /// Newest `Ready` that the same fsync covers. Later ones may need no fsync of their own.
     persist_number: u64,
+    /// Tick at which it was written.
+    tick: u64,
     term: Term,
     /// Messages to send after the fsync.
     after: Vec<raft::eraftpb::Message>,
@@ -92,15 +96,20 @@ pub struct Core<L: LogStore> {
     /// Proposals that are not in the log yet.
     waiting: VecDeque<(Ticket, Bytes)>,
     waiting_bytes: usize,
+    /// Tick at which proposals last entered the log.
+    proposed_at: Option<u64>,
     reads: read::Reads,
     transfer: Option<transfer::Transfer>,
     snapshots: snapshots::Snapshots,
+    log_bytes: compaction::LogBytes,
     /// Learners that the leader does not promote by itself: demoted voters and standbys.
     no_auto_promote: BTreeSet<NodeId>,
     /// Tick of the last message from each member.
     last_heard: BTreeMap<NodeId, u64>,
     dropped: BTreeMap<Dropped, u64>,
     contact: promise::Contact,
+    /// On a leader: the commit indexes at the ticks of the last election timeout, oldest first.
+    commits: VecDeque<Index>,
     /// On a leader: the commit index last sent to each member.
     sent_commit: BTreeMap<NodeId, Index>,
     /// The log lacks entries that a leader assumes here. This replica does not vote until it
@@ -108,6 +117,11 @@ pub struct Core<L: LogStore> {
     distrusted: bool,
     /// Whether the disk is almost full.
     low_disk_space: bool,
+    /// Other replicas whose last message said that their disk is almost full.
+    low_disks: BTreeSet<NodeId>,
+    /// The longest read lease that is safe with the election timeout of each other replica, in
+    /// milliseconds.
+    lease_limits: BTreeMap<NodeId, u64>,
 
     /// Counts changes of `timeout_key`. Each change draws a new election timeout.
     timeout_epoch: u64,
@@ -153,6 +167,7 @@ impl<L: LogStore> Core<L> {
         let mut core = Self {
             reads: read::Reads::new(config.node, config.boot_nonce),
             snapshots: snapshots::Snapshots::new(initial.applied),
+            log_bytes: compaction::LogBytes::default(),
             config,
             logger,
             node,
@@ -171,14 +186,18 @@ impl<L: LogStore> Core<L> {
             conf,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
+            proposed_at: None,
             transfer: None,
             no_auto_promote: BTreeSet::new(),
             last_heard: BTreeMap::new(),
             dropped: BTreeMap::new(),
             contact: promise::Contact::default(),
+            commits: VecDeque::new(),
             sent_commit: BTreeMap::new(),
             distrusted: false,
             low_disk_space: false,
+            low_disks: BTreeSet::new(),
+            lease_limits: BTreeMap::new(),
             timeout_epoch: 0,
             timeout_key: (0, StateRole::Follower, 0),
             initial,
@@ -209,6 +228,7 @@ impl<L: LogStore> Core<L> {
         self.send_commit();
         self.note_quorum();
         self.tick_transfer();
+        self.leave_to_faster_disks();
         self.tick_membership();
         self.tick_snapshots();
     }
@@ -222,10 +242,11 @@ impl<L: LogStore> Core<L> {
     /// Returns the replica's view of its group.
     pub fn status(&self) -> Status {
         let raft = &self.node.raft;
-        let mut progress: Vec<_> = Vec::new();
+        let (mut progress, mut caught_up) = (Vec::new(), Vec::new());
         if self.leads() {
-            progress = raft.prs().iter().map(|(id, pr)| (*id, pr.matched, self.is_healthy(*id))).collect();
+            progress.extend(raft.prs().iter().map(|(id, pr)| (*id, pr.matched, self.is_healthy(*id))));
             progress.sort_unstable();
+            caught_up.extend(self.conf.learners.iter().copied().filter(|node| self.is_caught_up(*node)));
         }
         Status {
             node: self.config.node,
@@ -239,7 +260,10 @@ impl<L: LogStore> Core<L> {
             last: raft.raft_log.last_index(),
             conf: self.conf.clone(),
             progress,
+            caught_up,
             transferred: self.has_transferred(),
+            lease_max_ms: self.lease_max_ms(),
+            lacks_disk_space: self.leads() && self.lacks_disk_space(),
         }
     }
 

@@ -1,9 +1,10 @@
 //! Messages from other replicas, and the transport's reports about messages to them.
 
 use raft::eraftpb::{Message as RaftMessage, MessageType};
-use raft::SnapshotStatus;
+use raft::{ProgressState, SnapshotStatus};
 
 use super::guard::{self, Dropped, ReplicaState};
+use super::hints::Hints;
 use super::{convert, Core};
 use crate::traits::LogStore;
 use crate::types::{ConfState, Message, NodeId};
@@ -31,6 +32,7 @@ impl<L: LogStore> Core<L> {
     }
 
     fn step_decoded(&mut self, mut decoded: RaftMessage, message: &Message) -> Result<(), Dropped> {
+        let hints = Hints::of(&decoded);
         let raft = &self.node.raft;
         let replica = ReplicaState {
             node: self.config.node,
@@ -42,7 +44,7 @@ impl<L: LogStore> Core<L> {
             installing: self.installing.is_some(),
             campaign_unsafe: self.campaign_unsafe(),
             distrusted: self.distrusted,
-            low_disk_space: self.low_disk_space,
+            low_disk_space: self.low_disk_space && !hints.must_accept,
             is_member: &|node| raft.prs().get(node).is_some(),
         };
         guard::check(&mut decoded, message.from, message.snapshot.as_ref(), &replica)?;
@@ -53,6 +55,7 @@ impl<L: LogStore> Core<L> {
         let (from, kind, term) = (decoded.from, decoded.get_msg_type(), decoded.term);
         if self.conf.contains(from) {
             self.last_heard.insert(from, self.ticks);
+            self.note_hints(from, kind, hints);
         }
         if let Err(error) = self.node.step(decoded) {
             slog::debug!(self.logger, "raft rejected a message"; "from" => from, "error" => %error);
@@ -88,8 +91,8 @@ impl<L: LogStore> Core<L> {
         Ok(())
     }
 
-    /// Sets whether the local disk is almost full. A follower then accepts only small appends. Raft
-    /// sends the others again until there is space.
+    /// Sets whether the local disk is almost full. A follower then accepts only small appends, unless
+    /// a commit needs it. Raft sends the others again until there is space.
     pub fn set_low_disk_space(&mut self, low: bool) {
         self.low_disk_space = low;
     }
@@ -102,6 +105,11 @@ impl<L: LogStore> Core<L> {
 
     /// Reports whether a message with a snapshot was sent. Call this exactly once for each.
     pub fn snapshot_sent(&mut self, to: NodeId, ok: bool) {
+        let pending = self.node.raft.prs().get(to).filter(|progress| progress.state == ProgressState::Snapshot);
+        if let (false, Some(index)) = (ok, pending.map(|progress| progress.pending_snapshot)) {
+            // The next attempt may continue with the same snapshot.
+            self.keep_log_after(index);
+        }
         let status = if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.node.report_snapshot(to, status);
         self.after_raft();

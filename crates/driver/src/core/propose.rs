@@ -1,5 +1,8 @@
-//! Proposals. They enter the log at once if no fsync is in progress, and are packed otherwise.
-//! There is no timer.
+//! Proposals. They enter the log at once if all entries are committed, and are packed otherwise.
+//!
+//! Each entry costs every replica an fsync and several wake-ups, so under load few large entries are
+//! faster than many small ones. A proposal waits for earlier entries only until the next tick, because
+//! followers can be far away.
 
 use bytes::Bytes;
 use raft::eraftpb;
@@ -11,7 +14,7 @@ use crate::pack::{pack_front, FRAME_BYTES};
 use crate::traits::LogStore;
 
 impl<L: LogStore> Core<L> {
-    /// Adds a proposal. It becomes an entry in the next drain, or when the current fsync ends.
+    /// Adds a proposal. It becomes an entry in the next drain, or when the entries before it are committed.
     pub fn propose(&mut self, ticket: Ticket, payload: Bytes) {
         if let Err(error) = self.may_propose(&payload) {
             self.effects.refused.push((ticket, error));
@@ -27,15 +30,22 @@ impl<L: LogStore> Core<L> {
         }
         // On a follower, raft-rs would forward the proposal, and its outcome would never be known
         // here.
-        if !self.leads() {
-            return Err(ProposeError::NotLeader { leader: self.leader() });
-        }
+        self.check_leads()?;
         let lag = self.node.raft.raft_log.committed - self.applied.min(self.node.raft.raft_log.committed);
         let full = self.waiting_bytes + payload.len() > PROPOSALS_WAITING_BYTES_MAX;
-        if lag > self.config.apply_lag_max || full || self.node.raft.lead_transferee.is_some() {
+        if lag > self.config.apply_lag_max || full {
             return Err(ProposeError::Busy);
         }
         Ok(())
+    }
+
+    /// During a leadership transfer, it is not known who leads next.
+    fn check_leads(&self) -> Result<(), ProposeError> {
+        match (self.leads(), self.node.raft.lead_transferee) {
+            (true, None) => Ok(()),
+            (true, Some(_)) => Err(ProposeError::NotLeader { leader: 0 }),
+            (false, _) => Err(ProposeError::NotLeader { leader: self.leader() }),
+        }
     }
 
     /// Turns the waiting proposals into entries, with one message to raft-rs.
@@ -43,12 +53,15 @@ impl<L: LogStore> Core<L> {
         if self.waiting.is_empty() {
             return;
         }
-        if !self.leads() {
-            return self.refuse_waiting(&ProposeError::NotLeader { leader: self.leader() });
+        if let Err(error) = self.check_leads() {
+            return self.refuse_waiting(&error);
         }
-        if self.is_syncing() && self.waiting_bytes < ENTRY_BYTES_MAX {
+        let log = &self.node.raft.raft_log;
+        let replicating = log.committed < log.last_index() && self.proposed_at == Some(self.ticks);
+        if (self.is_syncing() || replicating) && self.waiting_bytes < ENTRY_BYTES_MAX {
             return;
         }
+        self.proposed_at = Some(self.ticks);
         let mut message = eraftpb::Message::default();
         message.set_msg_type(eraftpb::MessageType::MsgPropose);
         message.from = self.config.node;
@@ -64,7 +77,7 @@ impl<L: LogStore> Core<L> {
         let stepped = self.node.step(message);
         self.after_raft();
         if stepped.is_err() {
-            // Too many bytes are uncommitted, or a leadership transfer is in progress.
+            // Too many bytes are uncommitted.
             return self.refuse_waiting(&ProposeError::Busy);
         }
         let (last, term) = (self.node.raft.raft_log.last_index(), self.node.raft.term);

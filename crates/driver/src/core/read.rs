@@ -1,10 +1,10 @@
-//! Linearizable reads with ReadIndex (Raft thesis, section 6.4). All reads of a turn share one
-//! round of heartbeats.
+//! Linearizable reads with ReadIndex (Raft thesis, section 6.4). Reads that arrive during a round
+//! of heartbeats share the next one. It starts when that round ends, or at the next tick.
 //!
 //! A read context consists of node, boot nonce and counter, and is never reused. A reused one could
 //! answer a newer read with an older index.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raft::ReadState;
 
@@ -23,8 +23,12 @@ pub(super) struct Reads {
     waiting: Vec<Ticket>,
     /// Rounds that no quorum has confirmed yet, with their terms.
     rounds: BTreeMap<u64, (Term, Vec<Ticket>)>,
+    /// Tick at which the newest round started.
+    started_at: u64,
     /// Confirmed reads. They are served when this index is applied, even if leadership has moved.
     confirmed: BTreeMap<Index, Vec<Ticket>>,
+    /// Calls of `confirm_leadership` without an answer.
+    confirmations: BTreeSet<Ticket>,
     /// Number of all reads above.
     count: usize,
 }
@@ -32,7 +36,17 @@ pub(super) struct Reads {
 impl Reads {
     pub(super) fn new(node: NodeId, boot_nonce: u64) -> Self {
         let (waiting, rounds, confirmed) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
-        Self { node, boot_nonce, counter: 0, waiting, rounds, confirmed, count: 0 }
+        Self {
+            node,
+            boot_nonce,
+            counter: 0,
+            waiting,
+            rounds,
+            started_at: 0,
+            confirmed,
+            confirmations: BTreeSet::new(),
+            count: 0,
+        }
     }
 
     fn next_context(&mut self) -> Vec<u8> {
@@ -67,6 +81,17 @@ impl<L: LogStore> Core<L> {
         }
     }
 
+    /// Asks a quorum whether this replica still leads. The answer is a read index. Unlike a read, it
+    /// doesn't wait until the state machine has applied the index, and is never refused as `Busy`.
+    pub fn confirm_leadership(&mut self, ticket: Ticket) {
+        if !self.leads() {
+            return self.effects.reads.push((ticket, Err(ReadError::NotLeader { leader: self.leader() })));
+        }
+        self.reads.count += 1;
+        self.reads.waiting.push(ticket);
+        self.reads.confirmations.insert(ticket);
+    }
+
     /// Starts a round for all waiting reads. Until the leader has committed an entry in its term,
     /// raft-rs silently drops requests, so the reads wait here.
     pub(super) fn start_reads(&mut self) {
@@ -81,6 +106,10 @@ impl<L: LogStore> Core<L> {
         if self.reads.waiting.is_empty() || !ready || self.reads.rounds.len() >= READ_ROUNDS_MAX {
             return;
         }
+        if self.node.raft.pending_read_count() > 0 && self.reads.started_at == self.ticks {
+            return;
+        }
+        self.reads.started_at = self.ticks;
         let context = self.reads.next_context();
         let before = self.node.raft.pending_read_count() + self.node.raft.ready_read_count();
         self.node.read_index(context);
@@ -95,8 +124,14 @@ impl<L: LogStore> Core<L> {
     pub(super) fn confirm_reads(&mut self, states: Vec<ReadState>) {
         for state in states {
             let Some(counter) = self.reads.counter_of(&state.request_ctx) else { continue };
-            if let Some((_, tickets)) = self.reads.rounds.remove(&counter) {
-                self.reads.confirmed.entry(state.index).or_default().extend(tickets);
+            let Some((_, tickets)) = self.reads.rounds.remove(&counter) else { continue };
+            for ticket in tickets {
+                if self.reads.confirmations.remove(&ticket) {
+                    self.reads.count -= 1;
+                    self.effects.reads.push((ticket, Ok(state.index)));
+                } else {
+                    self.reads.confirmed.entry(state.index).or_default().push(ticket);
+                }
             }
         }
     }
@@ -131,6 +166,9 @@ impl<L: LogStore> Core<L> {
             keep
         });
         self.reads.count -= lost.len();
+        for ticket in &lost {
+            self.reads.confirmations.remove(ticket);
+        }
         let leader = self.leader();
         self.effects.reads.extend(lost.into_iter().map(|ticket| (ticket, Err(ReadError::NotLeader { leader }))));
     }

@@ -1,20 +1,24 @@
-//! Decides when to make a snapshot, and how far to compact the log.
+//! Decides when to make a snapshot.
 
 use std::collections::BTreeMap;
 
 use raft::ProgressState;
 
-use super::{ApplyTask, Core, Fatal, Ticket};
+use super::{ApplyTask, Core, Ticket};
 use crate::error::SnapshotError;
-use crate::traits::{LogReader, LogStore};
+use crate::traits::LogStore;
 use crate::types::{Index, NodeId, Snapshot};
-use raftgrid_base::mutant;
 
 pub(super) struct Snapshots {
     /// Requests that the snapshot in progress will answer. `None` if none is in progress.
     building: Option<Vec<Ticket>>,
     /// Requests that came later and need a newer snapshot.
     waiting: Vec<Ticket>,
+    /// Applied index when the newest snapshot was ordered. The snapshot has at least this index.
+    ordered_at: Index,
+    /// A follower needs the log from this index on, because it will soon get a snapshot of this or a
+    /// later index. Valid until the tick.
+    wanted: Option<(Index, u64)>,
     /// Index of the newest snapshot made here, or the applied index at boot.
     newest: Index,
     /// Tick of the next periodic snapshot.
@@ -25,7 +29,20 @@ pub(super) struct Snapshots {
 
 impl Snapshots {
     pub(super) fn new(applied: Index) -> Self {
-        Self { building: None, waiting: Vec::new(), newest: applied, next_tick: 0, sending: BTreeMap::new() }
+        Self {
+            building: None,
+            waiting: Vec::new(),
+            ordered_at: applied,
+            wanted: None,
+            newest: applied,
+            next_tick: 0,
+            sending: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the index of a snapshot that a follower will soon get.
+    pub(super) fn wanted_from(&self, now: u64) -> Option<Index> {
+        self.wanted.filter(|(_, until)| now < *until).map(|(index, _)| index)
     }
 }
 
@@ -60,15 +77,27 @@ impl<L: LogStore> Core<L> {
 
     fn build_snapshot(&mut self) {
         self.snapshots.building = Some(std::mem::take(&mut self.snapshots.waiting));
+        self.snapshots.ordered_at = self.applied;
         self.effects.apply.push(ApplyTask::BuildSnapshot);
     }
 
     /// Makes a snapshot if raft-rs asked for one and none was suitable. raft-rs asks again at the
     /// follower's next heartbeat.
     pub(super) fn order_wanted_snapshot(&mut self) {
-        if self.node.store().take_snapshot_wanted() && self.snapshots.building.is_none() {
+        if !self.node.store().take_snapshot_wanted() {
+            return;
+        }
+        if self.snapshots.building.is_none() {
             self.build_snapshot();
         }
+        self.keep_log_after(self.snapshots.ordered_at);
+    }
+
+    /// Keeps the log from `index` on for some time, so that a snapshot of this index is still useful
+    /// when raft-rs asks for one again.
+    pub(super) fn keep_log_after(&mut self, index: Index) {
+        let until = self.ticks + self.config.away_election_timeouts * self.config.election_ticks;
+        self.snapshots.wanted = Some((index, until));
     }
 
     pub(super) fn tick_snapshots(&mut self) {
@@ -99,32 +128,5 @@ impl<L: LogStore> Core<L> {
                 self.snapshot_sent(node, false);
             }
         }
-    }
-
-    /// Compacts the log. It keeps entries that are not durable in the tables, the last
-    /// `log_tail_entries` for slow followers, and entries that a follower needs after a snapshot on
-    /// its way. It deletes several entries at a time, to save writes.
-    pub fn compact(&mut self) -> Result<(), Fatal> {
-        if self.installing.is_some() {
-            return Ok(());
-        }
-        let truncated = self.reader.first_index() - 1;
-        let tail = self.config.log_tail_entries;
-        let flushed = if mutant::on("compaction_past_flushed") { self.applied } else { self.flushed };
-        let mut target = flushed.min(self.applied).min(self.applied.saturating_sub(tail));
-        // The applied index of raft-rs may be lower for a moment, and `hup` reads from there.
-        target = target.min(self.node.raft.raft_log.applied);
-        if self.leads() {
-            let on_the_way = self.node.raft.prs().iter().filter(|(_, p)| p.state == ProgressState::Snapshot);
-            target = on_the_way.map(|(_, p)| p.pending_snapshot).fold(target, Index::min);
-        }
-        let piece = (tail / 8).clamp(1, 4096);
-        if target < truncated + piece {
-            return Ok(());
-        }
-        self.log.compact(target)?;
-        let first = self.reader.first_index();
-        assert!(first > truncated && first - 1 <= flushed, "the log is never compacted past the durable tables");
-        Ok(())
     }
 }

@@ -1,7 +1,8 @@
-//! Leadership transfer, on request and when the leader is no longer a voter.
+//! Leadership transfer, on request, when the leader is no longer a voter, and when its disk hangs.
 
 use super::{Core, Ticket};
 use crate::error::TransferError;
+use crate::limits::STALLED_ELECTION_TIMEOUTS;
 use crate::traits::LogStore;
 use crate::types::{ConfState, NodeId};
 
@@ -48,12 +49,13 @@ impl<L: LogStore> Core<L> {
         Ok(())
     }
 
-    /// Returns the other voter of `conf` with the most entries. Healthy voters come first.
+    /// Returns the other voter of `conf` with the most entries. Healthy voters come first, then those
+    /// with disk space.
     fn successor(&self, conf: &ConfState) -> Option<NodeId> {
         let candidates = conf.voters.iter().copied().filter(|node| *node != self.config.node);
         candidates.max_by_key(|node| {
             let matched = self.node.raft.prs().get(*node).map_or(0, |progress| progress.matched);
-            (self.is_healthy(*node), matched, std::cmp::Reverse(*node))
+            (self.is_healthy(*node), !self.is_low_on_disk(*node), matched, std::cmp::Reverse(*node))
         })
     }
 
@@ -85,6 +87,30 @@ impl<L: LogStore> Core<L> {
         let term = self.node.raft.term;
         self.node.raft.become_follower(term, 0);
         self.after_raft();
+    }
+
+    /// Gives up leadership if an fsync here takes too long, while a quorum without this replica makes
+    /// entries durable. Such a leader still sends heartbeats, so no other
+    /// replica would campaign, but it applies and answers nothing.
+    pub(super) fn leave_to_faster_disks(&mut self) {
+        let Some(since) = self.unpersisted.front().map(|oldest| oldest.tick) else { return };
+        let (raft, timeout) = (&self.node.raft, self.config.fsync_ticks_max);
+        if !self.leads() || self.ticks - since <= timeout || raft.raft_log.committed <= raft.raft_log.persisted {
+            return;
+        }
+        if self.ticks - since > STALLED_ELECTION_TIMEOUTS * timeout {
+            slog::error!(self.logger, "the disk still hangs and no replica took over, stepping down");
+            let term = raft.term;
+            self.node.raft.become_follower(term, 0);
+            self.after_raft();
+        } else if raft.lead_transferee.is_none() {
+            let Some(to) = self.successor(&self.conf) else { return };
+            slog::error!(self.logger, "an fsync of the log takes too long, transferring leadership";
+                "to" => to);
+            self.note_transfer();
+            self.node.transfer_leader(to);
+            self.after_raft();
+        }
     }
 
     pub(super) fn tick_transfer(&mut self) {

@@ -2,11 +2,13 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use crossbeam::channel::{Receiver, Sender, TrySendError};
 use parking_lot::Mutex;
 
+use super::fsync_timer::FsyncTimer;
 use super::reply::Reply;
 use crate::error::{ChangeError, ProposeDone, ProposeError, ReadError, SnapshotError, TransferError};
 use crate::limits::PAYLOAD_BYTES_MAX;
@@ -51,15 +53,18 @@ pub(super) enum PeerInput {
     Unreachable(NodeId),
 }
 
-/// Inputs that are never dropped. There are few: each answers a request of the raft thread, or
-/// comes about once a second at most.
+/// Inputs that are never dropped and come before all others. There are few: each answers a request of
+/// the raft thread, comes about once a second at most, or waits for the answer to the one before.
 pub(super) enum Completion {
     Synced(u64),
     /// The apply side has added a report that must not wait (see `ApplyReports::add`).
     ApplyReports,
+    ConfirmLeadership(ReadReply),
     SnapshotBuilt(Result<Snapshot, String>),
     SnapshotSent(NodeId, bool),
     LowDiskSpace(bool),
+    /// A message with a snapshot, which took long to receive.
+    Snapshot(Message),
     Stop,
 }
 
@@ -71,13 +76,15 @@ pub(super) struct Shared {
     status: Mutex<Arc<Status>>,
     peer_messages_dropped: AtomicU64,
     pub(super) metrics: Metrics,
+    pub(super) fsync_timer: FsyncTimer,
 }
 
 impl Shared {
     pub(super) fn new(status: Status, clients_inbox: Receiver<ClientInput>, metrics: Metrics) -> Self {
         let status = Mutex::new(Arc::new(status));
         let (stopped, peer_messages_dropped) = (AtomicBool::new(false), AtomicU64::new(0));
-        Self { stopped, clients_inbox, status, peer_messages_dropped, metrics }
+        let fsync_timer = FsyncTimer::new(metrics.fsync_seconds.clone());
+        Self { stopped, clients_inbox, status, peer_messages_dropped, metrics, fsync_timer }
     }
 
     /// From now on, all calls are answered with `Stopped`, and so are those in the inbox.
@@ -139,6 +146,17 @@ impl RaftHandle {
         }
     }
 
+    /// Asks a quorum whether this replica still leads. The callback gets a read index, which the
+    /// state machine may not have applied yet.
+    ///
+    /// This never waits behind requests of clients. So the caller must wait for the answer before it
+    /// calls this again.
+    pub fn confirm_leadership(&self, callback: ReadCallback) {
+        let reply = Reply::new(callback, Err(ReadError::Stopped));
+        // After a stop, the input is dropped, which calls the callback.
+        let _ = self.completions.send(Completion::ConfirmLeadership(reply));
+    }
+
     /// Changes the membership. `StateMachine::apply_membership` gets `context` with the change. The
     /// callback is called when the change is applied here.
     pub fn change_membership(&self, change: MembershipChange, context: Bytes, callback: ChangeCallback) {
@@ -165,11 +183,16 @@ impl RaftHandle {
         }
     }
 
-    /// Processes a message from a peer. It is dropped if the inbox is full, because raft sends it
-    /// again. If the message carries a snapshot, the transport must first stage, verify and fsync
-    /// its files, and name them in `message.snapshot`.
-    pub fn step(&self, message: Message) {
-        self.peer(PeerInput::Step(message));
+    /// Processes a message from a peer. If the inbox is full, it is dropped, because raft sends it
+    /// again, and the result is false. If the message carries a snapshot, the transport must first
+    /// stage, verify and fsync its files, and name them in `message.snapshot`. Such a message is
+    /// dropped only after a stop.
+    pub fn step(&self, message: Message) -> bool {
+        if message.snapshot.is_some() {
+            self.completions.send(Completion::Snapshot(message)).is_ok()
+        } else {
+            self.peer(PeerInput::Step(message))
+        }
     }
 
     /// Reports that the last message to `node` was not delivered.
@@ -205,6 +228,11 @@ impl RaftHandle {
         self.shared.metrics.turn_seconds.count()
     }
 
+    /// Returns for how long the current fsync of the log has been running, or zero if there is none.
+    pub fn fsync_age(&self) -> Duration {
+        self.shared.fsync_timer.age()
+    }
+
     /// Returns the number of inputs that wait for the raft thread, from clients and from peers.
     pub fn queued(&self) -> (usize, usize) {
         (self.clients.len(), self.peers.len())
@@ -232,10 +260,13 @@ impl RaftHandle {
         }
     }
 
-    fn peer(&self, input: PeerInput) {
-        if self.peers.try_send(input).is_err() {
+    /// Returns whether the input was queued.
+    fn peer(&self, input: PeerInput) -> bool {
+        let queued = self.peers.try_send(input).is_ok();
+        if !queued {
             self.shared.peer_messages_dropped.fetch_add(1, Ordering::Relaxed);
             self.shared.metrics.peer_inbox_full.inc();
         }
+        queued
     }
 }

@@ -35,6 +35,7 @@ mod apply_report;
 mod apply_thread;
 mod apply_turn;
 mod fatal;
+mod fsync_timer;
 mod handle;
 mod inline_sync;
 mod raft_thread;
@@ -69,8 +70,10 @@ pub struct Config {
     /// Most bytes of entries in the queue of the apply thread. The thread reads further entries
     /// from the log.
     pub apply_queue_bytes_max: usize,
-    /// Number of applied entries to keep in the log for slow followers.
+    /// Number of applied entries to keep in the log for followers that are away.
     pub log_tail_entries: u64,
+    /// After this many election timeouts without a message, a follower counts as away.
+    pub away_election_timeouts: u64,
     /// The tables are flushed when more than this many applied entries are not durable in them.
     pub flush_after_entries: u64,
     /// Interval between periodic snapshots, in milliseconds. 0 turns them off.
@@ -85,8 +88,6 @@ pub struct Config {
     pub commit_timeout_ms: u64,
     /// Whether the leader promotes learners that have caught up.
     pub auto_promote: bool,
-    /// A learner has caught up if it is within this many entries of the commit index.
-    pub promote_lag_entries: u64,
     /// A proposal without an outcome is answered with `Unknown` after this time, in milliseconds.
     pub proposal_deadline_ms: u64,
     /// Most requests of clients that wait for the raft thread. More are refused with `Busy`.
@@ -118,13 +119,13 @@ impl Config {
             apply_lag_max: 100_000,
             apply_queue_bytes_max: 64 << 20,
             log_tail_entries: 10_000,
+            away_election_timeouts: 10,
             flush_after_entries: 200_000,
             snapshot_interval_ms: 120_000,
             snapshot_threshold_entries: 8_192,
             snapshot_report_ms: 600_000,
             commit_timeout_ms: 2,
             auto_promote: true,
-            promote_lag_entries: 64,
             proposal_deadline_ms: 30_000,
             client_inbox_max: limits::CLIENT_INBOX_MAX,
             peer_inbox_max: limits::PEER_INBOX_MAX,
@@ -160,18 +161,22 @@ impl Config {
         Ok(CoreConfig {
             node: self.node,
             election_ticks,
+            // An election costs more than a short delay, so a busy disk isn't one that hangs.
+            fsync_ticks_max: election_ticks.max(limits::FSYNC_MS_MAX / self.tick_ms),
             heartbeat_ticks: (election_ticks / 10).max(1),
             timeout_seed: self.timeout_seed,
             hold_votes: self.hold_votes,
+            lease_max_ms: if self.hold_votes { self.lease_max_ms() } else { 0 },
             boot_nonce: self.boot_nonce.unwrap_or_else(|| RandomState::new().build_hasher().finish()),
             apply_lag_max: self.apply_lag_max,
             log_tail_entries: self.log_tail_entries,
+            kept_log_bytes_max: limits::KEPT_LOG_BYTES_MAX,
+            away_election_timeouts: self.away_election_timeouts,
             snapshot_interval_ticks: self.snapshot_interval_ms.div_ceil(self.tick_ms),
             snapshot_threshold_entries: self.snapshot_threshold_entries,
             snapshot_report_ticks: self.snapshot_report_ms.div_ceil(self.tick_ms),
             lazy_commit: self.commit_timeout_ms > 0,
             auto_promote: self.auto_promote,
-            promote_lag_entries: self.promote_lag_entries,
         })
     }
 }
@@ -287,11 +292,10 @@ impl Runner {
     {
         let Parts { handle, raft, sync, apply, shared, completions } =
             Parts::new(&config, log, machine, transport, observer, &logger)?;
-        let (fsync_seconds, apply_seconds) =
-            (shared.metrics.fsync_seconds.clone(), shared.metrics.apply_seconds.clone());
+        let (timer, apply_seconds) = (shared.fsync_timer.clone(), shared.metrics.apply_seconds.clone());
         let sync_inline = sync.clone();
-        let raft = raft_thread::RaftThread::new(raft, sync_inline, fsync_seconds.clone(), logger.clone());
-        let sync = sync_thread::SyncThread { turn: sync, fsync_seconds, logger: logger.clone() };
+        let raft = raft_thread::RaftThread::new(raft, sync_inline, timer.clone(), logger.clone());
+        let sync = sync_thread::SyncThread { turn: sync, timer, logger: logger.clone() };
         let apply = apply_thread::ApplyThread { turn: apply, apply_seconds, logger: logger.clone() };
         let mut runner = Runner { shared, completions, threads: Vec::new() };
         runner.threads.push(spawn("raft", &logger, move || raft.run())?);

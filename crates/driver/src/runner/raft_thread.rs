@@ -4,10 +4,10 @@
 use std::time::{Duration, Instant};
 
 use crossbeam::select;
-use raftgrid_telemetry::Histogram;
 use slog::Logger;
 
 use super::die;
+use super::fsync_timer::FsyncTimer;
 use super::inline_sync::InlineSync;
 use super::raft_turn::RaftTurn;
 use super::sync_thread::SyncTurn;
@@ -17,20 +17,15 @@ pub(super) struct RaftThread<L: LogStore, T, O> {
     turn: RaftTurn<L, T, O>,
     sync: SyncTurn<L::Syncer>,
     inline: InlineSync,
-    fsync_seconds: Histogram,
+    timer: FsyncTimer,
     /// When to send followers a commit index that no append has carried.
     send_commit_at: Option<Instant>,
     logger: Logger,
 }
 
 impl<L: LogStore, T: Transport, O: Observer> RaftThread<L, T, O> {
-    pub(super) fn new(
-        turn: RaftTurn<L, T, O>,
-        sync: SyncTurn<L::Syncer>,
-        fsync_seconds: Histogram,
-        logger: Logger,
-    ) -> Self {
-        Self { turn, sync, inline: InlineSync::new(), fsync_seconds, send_commit_at: None, logger }
+    pub(super) fn new(turn: RaftTurn<L, T, O>, sync: SyncTurn<L::Syncer>, timer: FsyncTimer, logger: Logger) -> Self {
+        Self { turn, sync, inline: InlineSync::new(), timer, send_commit_at: None, logger }
     }
 
     pub(super) fn run(mut self) {
@@ -80,10 +75,7 @@ impl<L: LogStore, T: Transport, O: Observer> RaftThread<L, T, O> {
     /// Runs an fsync. The next turn finds its completion in the inbox. Returns false if this thread
     /// must stop.
     fn sync_inline(&mut self, watermark: DurableWatermark) -> bool {
-        let began = Instant::now();
-        let synced = self.sync.sync(watermark);
-        let took = began.elapsed();
-        self.fsync_seconds.observe(took.as_secs_f64());
+        let (synced, took) = self.timer.run(|| self.sync.sync(watermark));
         self.inline.note(took, self.turn.has_backlog());
         match synced {
             Ok(running) => running,

@@ -20,14 +20,12 @@ use super::handle::{
 use super::{Config, Fatal};
 use crate::core::{ApplyTask, Core, Dropped, Effects, Ticket};
 use crate::error::{ChangeError, ProposeError};
-use crate::limits::INPUTS_PER_TURN_MAX;
+use crate::limits::{ENTRY_OVERHEAD_BYTES, INPUTS_PER_TURN_MAX};
 use crate::metrics::Metrics;
 use crate::traits::{DurableWatermark, LogStore, Observer, Transport};
 use crate::types::Entry;
 use crate::waiters::Waiters;
 
-/// Approximate memory of an entry besides its data.
-const ENTRY_OVERHEAD_BYTES: usize = 96;
 /// Messages of peers during one fsync that do not count as a backlog: in a group of five, four
 /// replicas acknowledge an append.
 const ACKNOWLEDGEMENTS: usize = 4;
@@ -147,6 +145,11 @@ impl<L: LogStore, T: Transport, O: Observer> RaftTurn<L, T, O> {
             }
             // `take_inputs` takes the reports.
             Completion::ApplyReports => {}
+            Completion::ConfirmLeadership(reply) => {
+                let ticket = self.pending.ticket();
+                self.pending.reads.insert(ticket, reply);
+                self.core.confirm_leadership(ticket);
+            }
             Completion::SnapshotBuilt(built) => {
                 let counter = if built.is_ok() { &self.metrics.snapshots_made } else { &self.metrics.snapshots_failed };
                 counter.inc();
@@ -158,6 +161,7 @@ impl<L: LogStore, T: Transport, O: Observer> RaftTurn<L, T, O> {
                 self.core.snapshot_sent(to, ok);
             }
             Completion::LowDiskSpace(low) => self.core.set_low_disk_space(low),
+            Completion::Snapshot(message) => self.peer(PeerInput::Step(message)),
             Completion::Stop => return true,
         }
         false

@@ -4,13 +4,12 @@
 //! and batches grow while an fsync runs. A failed fsync is never retried.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use crossbeam::channel::{Receiver, Sender};
 use parking_lot::Mutex;
-use raftgrid_telemetry::Histogram;
 use slog::Logger;
 
+use super::fsync_timer::FsyncTimer;
 use super::handle::Completion;
 use super::{die, Fatal};
 use crate::traits::{DurableWatermark, Syncer};
@@ -60,7 +59,7 @@ impl<S: Syncer> SyncTurn<S> {
 
 pub(super) struct SyncThread<S> {
     pub(super) turn: SyncTurn<S>,
-    pub(super) fsync_seconds: Histogram,
+    pub(super) timer: FsyncTimer,
     pub(super) logger: Logger,
 }
 
@@ -69,10 +68,7 @@ impl<S: Syncer> SyncThread<S> {
     pub(super) fn run(mut self) {
         while let Ok(watermark) = self.turn.watermarks.recv() {
             let watermark = self.turn.newest(watermark);
-            let began = Instant::now();
-            let synced = self.turn.sync(watermark);
-            self.fsync_seconds.observe(began.elapsed().as_secs_f64());
-            match synced {
+            match self.timer.run(|| self.turn.sync(watermark)).0 {
                 Ok(true) => {}
                 Ok(false) => return,
                 Err(error) => die(&self.logger, &error.to_string()),

@@ -212,6 +212,12 @@ impl MemoryDisk {
         Snapshot { meta: meta.clone(), name }
     }
 
+    /// Replaces the snapshot that the log offers to followers, and returns the old one. With this, a
+    /// simulator can let time pass until a new snapshot is complete.
+    pub fn offer(&self, snapshot: Option<Snapshot>) -> Option<Snapshot> {
+        std::mem::replace(&mut self.lock().newest, snapshot)
+    }
+
     /// Returns the newest watermark that a [`MemorySyncer`] synced.
     pub fn watermark(&self) -> DurableWatermark {
         self.lock().watermark

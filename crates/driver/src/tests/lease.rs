@@ -150,3 +150,13 @@ fn no_leader_is_elected_during_the_lease_of_another() {
 fn without_the_vote_promise_a_restarted_voter_breaks_a_lease() {
     assert!((1..=120).any(|seed| !run(seed, false).violations.is_empty()), "the check above detects nothing");
 }
+
+#[test]
+fn a_leader_knows_the_longest_lease_that_is_safe_with_every_voter() {
+    let mut sim = Sim::bootstrap(1, Options::default(), &VOTERS);
+    assert!(sim.run_until(10_000_000, |sim| sim.leader().is_some()));
+    sim.run_for(1_000_000);
+    let leader = sim.leader().expect("it stays");
+    // The simulated replicas have leases of 100, 200 and 300 ms.
+    assert_eq!(sim.core(leader).status().lease_max_ms, 100);
+}

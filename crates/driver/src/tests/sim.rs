@@ -23,46 +23,18 @@ use raftgrid_base::SplitMix64;
 use slog::{o, Discard, Logger};
 
 use crate::core::{Applier, ApplyReport, ApplyTask, Core, CoreConfig, Effects, Outcome};
+use crate::limits::ENTRY_BYTES_MAX;
 use crate::testing::{MemoryDisk, MemoryLog, MemoryMachine, Tables};
 use crate::traits::{DurableWatermark, StateMachine};
 use crate::types::{Index, MembershipChange, Message, NodeId, Role, Snapshot, Term};
 use crate::waiters::Waiters;
 
-pub(super) struct Options {
-    pub(super) loss_percent: u64,
-    pub(super) double_percent: u64,
-    pub(super) delay_us: u64,
-    /// How much later than the snapshot the report of its sending arrives, in microseconds.
-    pub(super) report_late_us: u64,
-    pub(super) sync_us: u64,
-    pub(super) apply_us: u64,
-    pub(super) flush_percent: u64,
-    pub(super) log_tail_entries: u64,
-    /// Whether to check each message against what is durable at its sender.
-    pub(super) check_promises: bool,
-    /// `CoreConfig::hold_votes` of every core.
-    pub(super) hold_votes: bool,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self {
-            loss_percent: 0,
-            double_percent: 0,
-            delay_us: 2_000,
-            report_late_us: 0,
-            sync_us: 1_000,
-            apply_us: 500,
-            flush_percent: 20,
-            log_tail_entries: 10_000,
-            check_promises: true,
-            hold_votes: false,
-        }
-    }
-}
+pub(super) use super::options::Options;
 
 pub(super) const TICK_US: u64 = 10_000;
 const TAP_MESSAGES_MAX: usize = 400;
+/// Largest message: an append with one entry of the largest size, or several smaller ones.
+const MESSAGE_BYTES_MAX: usize = ENTRY_BYTES_MAX + (64 << 10);
 
 enum Event {
     Tick(NodeId, u64),
@@ -121,6 +93,12 @@ pub(super) struct Sim {
     pub(super) nodes: BTreeMap<NodeId, Node>,
     /// Pairs (from, to) between which messages are lost.
     pub(super) cut: BTreeSet<(NodeId, NodeId)>,
+    /// Replicas whose messages take at least 80 ms in each direction.
+    pub(super) distant: BTreeSet<NodeId>,
+    /// Replicas on whose disk no fsync ends.
+    pub(super) hung: BTreeSet<NodeId>,
+    /// All messages of this type are lost.
+    pub(super) lose: Option<MessageType>,
     pub(super) history: History,
     /// The newest messages, including lost ones.
     pub(super) tap: VecDeque<Message>,
@@ -143,6 +121,9 @@ impl Sim {
             bodies: BTreeMap::new(),
             nodes: BTreeMap::new(),
             cut: BTreeSet::new(),
+            distant: BTreeSet::new(),
+            hung: BTreeSet::new(),
+            lose: None,
             history: History::default(),
             tap: VecDeque::new(),
             tickets: 0,
@@ -172,9 +153,10 @@ impl Sim {
         let (log, machine) = host.disk.open();
         let mut config = CoreConfig::new(node);
         (config.boot_nonce, config.log_tail_entries, config.timeout_seed) = (boot_nonce, tail, 7);
-        config.promote_lag_entries = 4;
+        config.kept_log_bytes_max = self.options.kept_log_bytes_max;
         config.hold_votes = self.options.hold_votes;
         config.snapshot_report_ticks = 200;
+        config.lease_max_ms = 100 * node;
         let core = Core::new(config, log, logger()).expect("the durable state is valid");
         let applier = core.applier();
         host.live = Some(Live {
@@ -276,6 +258,9 @@ impl Sim {
                 }
             }
             Event::SyncDone(node, incarnation, watermark, count) => {
+                if self.hung.contains(&node) {
+                    return self.schedule(TICK_US, Event::SyncDone(node, incarnation, watermark, count));
+                }
                 if self.live(node, incarnation).is_some() {
                     self.nodes[&node].disk.sync(count);
                     self.input(node, |live| live.core.synced(watermark.ready_number));
@@ -298,6 +283,9 @@ impl Sim {
             Event::SnapshotReported(from, incarnation, to, ok) => self.report_snapshot(from, incarnation, to, ok),
             Event::SnapshotBuilt(node, incarnation, built) => {
                 if self.live(node, incarnation).is_some() {
+                    if let Ok(snapshot) = &built {
+                        self.nodes[&node].disk.offer(Some(snapshot.clone()));
+                    }
                     self.input(node, |live| live.core.snapshot_built(built));
                 }
             }
@@ -359,15 +347,18 @@ impl Sim {
 
     fn apply_step(&mut self, node: NodeId, incarnation: u64) {
         let flush = self.rng.percent(self.options.flush_percent);
+        let (disk, build_us) = (self.nodes[&node].disk.clone(), self.options.build_us);
         let Some(live) = self.live(node, incarnation) else { return };
         live.applying = false;
         let task = live.queue.pop_front().expect("scheduled for a task");
         if let ApplyTask::BuildSnapshot = task {
             let built = Arc::new(Mutex::new(None));
             let slot = Arc::clone(&built);
+            let offered = disk.offer(None);
             live.machine.build_snapshot(Box::new(move |result| *slot.lock() = Some(result)));
+            disk.offer(offered);
             let result = built.lock().take().expect("memory builds at once");
-            self.schedule(1_000, Event::SnapshotBuilt(node, incarnation, result));
+            self.schedule(build_us, Event::SnapshotBuilt(node, incarnation, result));
             return self.start_apply(node, incarnation);
         }
         let (applied, outcomes) =
@@ -424,6 +415,8 @@ impl Sim {
 
     fn send(&mut self, node: NodeId, incarnation: u64, message: Message) {
         assert_eq!(message.from, node);
+        // The transport drops larger messages, and raft would send them again and again.
+        assert!(message.data.len() <= MESSAGE_BYTES_MAX, "a message of {} bytes", message.data.len());
         if self.options.check_promises {
             self.check_promise(node, &message);
         }
@@ -431,6 +424,12 @@ impl Sim {
             self.tap.pop_front();
         }
         self.tap.push_back(message.clone());
+        if let Some(lost) = self.lose {
+            let decoded = RaftMessage::parse_from_bytes(&message.data).expect("own message");
+            if decoded.get_msg_type() == lost {
+                return;
+            }
+        }
         let copies = 1 + usize::from(self.rng.percent(self.options.double_percent) && message.snapshot.is_none());
         for _ in 0..copies {
             let lost = self.rng.percent(self.options.loss_percent);
@@ -440,6 +439,9 @@ impl Sim {
             }
             if message.snapshot.is_some() {
                 delay *= 10;
+            }
+            if self.distant.contains(&message.from) || self.distant.contains(&message.to) {
+                delay += 80_000;
             }
             if lost && message.snapshot.is_none() {
                 continue;
@@ -487,9 +489,15 @@ impl Sim {
     }
 
     pub(super) fn propose(&mut self, node: NodeId) -> u64 {
+        let bytes = 8 + self.rng.below(40) as usize;
+        self.propose_bytes(node, bytes)
+    }
+
+    /// Proposes a payload of `bytes` bytes, at least 8.
+    pub(super) fn propose_bytes(&mut self, node: NodeId, bytes: usize) -> u64 {
         let ticket = self.ticket();
         let mut payload = ticket.to_be_bytes().to_vec();
-        payload.extend(vec![7; self.rng.below(40) as usize]);
+        payload.resize(bytes, 7);
         self.input(node, |live| live.core.propose(ticket, Bytes::from(payload)));
         ticket
     }
@@ -539,6 +547,8 @@ impl Sim {
     /// every acknowledged payload once.
     pub(super) fn check_end(&mut self, members: &[NodeId]) {
         self.cut.clear();
+        self.hung.clear();
+        self.lose = None;
         (self.options.loss_percent, self.options.double_percent) = (0, 0);
         for node in members {
             if self.nodes[node].live.is_none() {

@@ -10,10 +10,11 @@ use parking_lot::Mutex;
 use slog::{o, Discard, Logger};
 
 use crate::error::{ProposeDone, ProposeError, ReadError};
+use crate::runner::stepped::SteppedRunner;
 use crate::runner::{Config, RaftHandle, Runner};
 use crate::testing::{MemoryDisk, Tables};
 use crate::traits::{Observer, Transport};
-use crate::types::{MembershipChange, Message, NodeId, Role, Status};
+use crate::types::{MembershipChange, Message, NodeId, Role, Snapshot, SnapshotMeta, Status};
 
 /// Longer than any machine takes. A condition that does not hold by then counts as failed.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -238,4 +239,19 @@ fn every_callback_is_called_when_the_runner_stops() {
     let all: Vec<_> = outcomes.iter().collect();
     assert_eq!(all.len(), sent);
     assert!(all.iter().all(Result::is_err), "without a quorum, nothing is acknowledged");
+}
+
+#[test]
+fn a_received_snapshot_is_taken_even_if_the_inbox_for_peers_is_full() {
+    let (log, machine) = MemoryDisk::bootstrapped(&[1]).open();
+    let mut config = Config::new(1);
+    config.peer_inbox_max = 1;
+    let transport = LocalTransport { from: 1, disk: MemoryDisk::default(), peers: Peers::default() };
+    let (watch, logger) = (Watch(mpsc::channel().0), Logger::root(Discard, o!()));
+    let (handle, _runner) = SteppedRunner::start(&config, log, machine, transport, watch, &logger).expect("it starts");
+    let message = Message { to: 1, from: 2, data: Bytes::new(), snapshot: None };
+    assert!(handle.step(message.clone()));
+    assert!(!handle.step(message.clone()), "raft sends it again");
+    let snapshot = Some(Snapshot::from(SnapshotMeta::default()));
+    assert!(handle.step(Message { snapshot, ..message }), "it took long to receive");
 }

@@ -266,9 +266,11 @@ fn a_follower_refuses_proposals_and_reads() {
     three.core.propose(1, Bytes::from_static(b"x"));
     three.core.propose(2, Bytes::from(vec![0; PAYLOAD_BYTES_MAX + 1]));
     three.core.read(3);
+    three.core.confirm_leadership(4);
     let effects = three.core.drain().expect("memory does not fail");
     assert_eq!(effects.refused, [(1, ProposeError::NotLeader { leader: 1 }), (2, ProposeError::TooLarge)]);
-    assert_eq!(effects.reads, [(3, Err(ReadError::NotLeader { leader: 1 }))]);
+    let refused = Err(ReadError::NotLeader { leader: 1 });
+    assert_eq!(effects.reads, [(3, refused.clone()), (4, refused)]);
     assert!(effects.send.iter().all(|m| m.snapshot.is_none()) && effects.apply.is_empty());
 }
 
@@ -335,10 +337,7 @@ fn a_follower_with_a_full_disk_drops_appends_until_it_has_space() {
     sim.run_for(SECOND);
     let before = sim.core(full).status().last;
     sim.input(full, |live| live.core.set_low_disk_space(true));
-    let ticket = sim.ticket();
-    let mut payload = ticket.to_be_bytes().to_vec();
-    payload.resize(LOW_DISK_SPACE_APPEND_BYTES_MAX + 1, 7);
-    sim.input(leader, |live| live.core.propose(ticket, Bytes::from(payload)));
+    sim.propose_bytes(leader, LOW_DISK_SPACE_APPEND_BYTES_MAX + 1);
     sim.run_for(5 * SECOND);
     assert!(sim.core(leader).status().commit > before, "the others are a majority");
     assert_eq!(sim.core(full).status().last, before, "nothing was written there");

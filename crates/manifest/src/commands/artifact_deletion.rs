@@ -8,10 +8,7 @@
 //! call them. The names in an artifact's row are its reference count: an artifact that was begun
 //! with a name is deleted with its last name.
 
-use raftgrid_proto::v1::{
-    ArtifactName, ArtifactRow, ArtifactState, CommandReply, DeleteArtifact, JobRow, JobSpec, RemoveArtifact,
-    ScheduleRow,
-};
+use raftgrid_proto::v1::{ArtifactName, ArtifactRow, ArtifactState, CommandReply, DeleteArtifact, RemoveArtifact};
 
 use crate::commands::shard_states::STATE_KIND;
 use crate::commands::{job_phase, lookup, names};
@@ -20,10 +17,13 @@ use crate::limits::NAMED_BYTES_MAX;
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{not_found, precondition};
-use crate::rows::{Rows, RowsError, Table};
-use crate::tables::ArtifactTable;
+use crate::rows::{Rows, RowsError};
+use crate::tables::{ArtifactTable, ArtifactUsers};
 use crate::text::check_bytes;
 use crate::views;
+
+/// The kind of artifacts that are logs of tasks.
+pub(crate) const LOG_KIND: &str = "log";
 
 /// The first phase, or the second one if the command says `confirmed`.
 pub(crate) fn delete(machine: &mut Machine<'_>, command: &DeleteArtifact) -> Handled {
@@ -40,6 +40,7 @@ pub(crate) fn delete(machine: &mut Machine<'_>, command: &DeleteArtifact) -> Han
         }
         (ArtifactState::ARTIFACT_BEGUN | ArtifactState::ARTIFACT_COMMITTED, false) => {
             check_unused(machine, &row)?;
+            check_not_needed(find_user(&machine.rows, number)?, &number.to_string())?;
             start_deleting(machine, row)?;
             Ok(machine.ok())
         }
@@ -51,8 +52,9 @@ pub(crate) fn delete(machine: &mut Machine<'_>, command: &DeleteArtifact) -> Han
 pub(crate) fn check_unused(machine: &Machine<'_>, row: &ArtifactRow) -> Result<(), Fault> {
     if !row.key.is_empty() {
         return Err(precondition(format!(
-            "artifact {} is the value of key {}; delete the key",
-            row.artifact_id, row.key
+            "artifact {} is the value of key {}, or was; it is deleted with the key's history",
+            row.artifact_id,
+            String::from_utf8_lossy(&row.key)
         )));
     }
     let Some(job_row) = read::job_by_id(&machine.rows, &row.job_id)? else { return Ok(()) };
@@ -76,14 +78,25 @@ pub(crate) fn start_deleting(machine: &mut Machine<'_>, mut row: ArtifactRow) ->
     Ok(())
 }
 
-/// Deletes an artifact that its job, key or task doesn't need any more. If people gave it a name,
-/// it stays until its last name is removed.
+/// Deletes an artifact that its job, key or task doesn't need any more. If people gave it a name, or
+/// the spec of another job names it, it stays until the last of them is gone.
 pub(crate) fn release(machine: &mut Machine<'_>, mut row: ArtifactRow) -> Result<(), Fault> {
-    if !row.names.is_empty() {
+    if !row.names.is_empty() || ArtifactUsers::exist(&machine.rows, row.artifact_id)? {
         row.released = true;
         return Ok(ArtifactTable::put(machine, &row)?);
     }
     start_deleting(machine, row)
+}
+
+/// Deletes the log of a task. `artifact` is its id, or "". Only artifacts of the right kind are
+/// deleted, because the id comes from a worker.
+pub(crate) fn release_log(machine: &mut Machine<'_>, artifact: &str) -> Result<(), Fault> {
+    let Ok(artifact_id) = artifact.parse() else { return Ok(()) };
+    let row = read::artifact(&machine.rows, artifact_id)?;
+    match row.filter(|row| row.kind == LOG_KIND && row.state == ArtifactState::ARTIFACT_COMMITTED) {
+        Some(row) => release(machine, row),
+        None => Ok(()),
+    }
 }
 
 /// Removes one or all versions of a name, or an artifact with all its names. The reply has the id
@@ -198,34 +211,18 @@ pub(crate) fn needed_by(rows: &dyn Rows, name: &str, version: u64) -> Result<Opt
     find_user(rows, row.artifact_id)
 }
 
-/// Returns who uses this artifact: a job that hasn't ended, or a schedule. Reads all their rows.
+/// Returns who still needs this artifact: a schedule, or a job or task that hasn't ended.
 fn find_user(rows: &dyn Rows, artifact_id: u64) -> Result<Option<String>, RowsError> {
-    let (id, mut found) = (artifact_id.to_string(), None);
-    views::job_rows(rows, |row: JobRow| {
-        let job = row.get_job();
-        let uses = names_artifact(job.get_spec(), &id) || job.model_artifact == id || job.state_artifact == id;
-        if uses && !job_phase::is_over(job.phase) {
-            found = Some(format!("job {}", job.job_id));
-        }
-        found.is_none()
-    })?;
-    if found.is_some() {
-        return Ok(found);
+    if let Some(user) = ArtifactUsers::find_live(rows, artifact_id)? {
+        return Ok(Some(user));
     }
-    read::each(rows, Table::Schedule, &[], &[], |row: ScheduleRow| {
-        let schedule = row.get_schedule();
-        if names_artifact(schedule.get_job(), &id) || schedule.get_task().get_spec().bundle_artifact == id {
-            found = Some(format!("schedule {}", schedule.schedule_id));
-        }
-        found.is_none()
-    })?;
-    Ok(found)
-}
-
-fn names_artifact(spec: &JobSpec, id: &str) -> bool {
-    let (train, matmul) = (spec.get_train(), spec.get_matmul());
-    let named = [&spec.get_task().bundle_artifact, &train.initial_model, &matmul.left, &matmul.right];
-    named.iter().any(|named| *named == id)
+    let Some(artifact) = read::artifact(rows, artifact_id)? else { return Ok(None) };
+    let id = artifact_id.to_string();
+    let owner = read::job(rows, artifact.job_sequence)?.filter(|row| {
+        let job = row.get_job();
+        !job_phase::is_over(job.phase) && (job.model_artifact == id || job.state_artifact == id)
+    });
+    Ok(owner.map(|row| format!("job {}", row.get_job().job_id)))
 }
 
 fn check_not_needed(user: Option<String>, text: &str) -> Result<(), Fault> {

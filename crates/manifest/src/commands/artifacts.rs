@@ -16,7 +16,7 @@ use crate::keys;
 use crate::limits::{PLACEMENT_MAX, RECEIPTS_MAX};
 use crate::machine::Machine;
 use crate::read;
-use crate::reply::{invalid, not_found, precondition, refuse};
+use crate::reply::{invalid, precondition, refuse};
 use crate::tables::{fragment_bytes, ArtifactTable};
 use crate::text::{check_bytes, check_digest};
 
@@ -31,9 +31,10 @@ pub(crate) fn begin(machine: &mut Machine<'_>, command: &BeginArtifact) -> Handl
     if coded {
         coding::check(command.code_id, command.placement.len())?;
     }
-    if !command.job_id.is_empty() && read::job_by_id(&machine.rows, &command.job_id)?.is_none() {
-        return Err(not_found("job", &command.job_id));
-    }
+    let job_sequence = match command.job_id.as_str() {
+        "" => 0,
+        job_id => lookup::job(machine, job_id)?.sequence,
+    };
     if let Some(row) = find_by_name(machine, &command.name)? {
         if row.digest == command.digest && row.total_bytes == command.total_bytes {
             let id = row.artifact_id;
@@ -54,6 +55,7 @@ pub(crate) fn begin(machine: &mut Machine<'_>, command: &BeginArtifact) -> Handl
         placement: command.placement.clone(),
         state: ArtifactState::ARTIFACT_BEGUN,
         job_id: command.job_id.clone(),
+        job_sequence,
         expires_ms: command.expires_ms,
         principal: machine.principal.to_owned(),
         versioned: command.versioned,

@@ -109,6 +109,21 @@ pub(crate) fn resolve(machine: &mut Machine<'_>, command: &ResolveDependents) ->
     Ok(CommandReply { number: command.task_sequence, ..machine.ok() })
 }
 
+/// Deletes what a task without a process still waits for.
+pub(crate) fn stop_waiting(machine: &mut Machine<'_>, row: &TaskRow) -> Result<(), RowsError> {
+    for dependency in row.get_task().get_spec().get_depends_on() {
+        if let Some(other) = read::task_sequence(&machine.rows, &dependency.task_id)? {
+            machine.delete(Table::Dependent, keys::pair(other, row.sequence));
+        }
+    }
+    Ok(())
+}
+
+/// Whether tasks that wait for this one have yet to hear of its end.
+pub(crate) fn are_unresolved(machine: &Machine<'_>, sequence: u64) -> Result<bool, RowsError> {
+    Ok(machine.rows.get(Table::Dependent, &keys::pair(UNFINISHED, sequence))?.is_some())
+}
+
 fn task(machine: &Machine<'_>, sequence: u64) -> Result<TaskRow, Fault> {
     Ok(read::task(&machine.rows, sequence)?
         .ok_or_else(|| RowsError(format!("task {sequence} has a dependent but no row")))?)

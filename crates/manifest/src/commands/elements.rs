@@ -9,6 +9,7 @@ use crate::commands::arrays::{element, element_count, element_data, is_array, is
 use crate::commands::job_end::end_job;
 use crate::commands::job_phase::{phase_name, require_running};
 use crate::commands::lookup;
+use crate::commands::placement_spec::check_placement;
 use crate::commands::tasks::{create, NewTask};
 use crate::error::{Fault, Handled};
 use crate::keys;
@@ -138,6 +139,8 @@ pub(crate) fn retry(machine: &mut Machine<'_>, command: &RetryElements) -> Handl
             format!("job {} was retried {ARRAY_RETRIES_MAX} times already; submit it as a new job", command.job_id),
         ));
     }
+    // Its queue may have been deleted since.
+    check_placement(machine, row.get_job().get_spec().get_task())?;
     row.retry_generation += 1;
     row.retry_from = 0;
     row.retry_left = row.elements_failed;

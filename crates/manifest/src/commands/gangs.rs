@@ -4,10 +4,15 @@
 //! a member leaves its node before it has ended, `lifecycle` stops the others and queues them
 //! again. This counts as one failure of the gang, and not as failures of the other members. A
 //! member that has completed doesn't run again. The job is done when no member is open.
+//!
+//! When a node is lost, the members on other nodes fail first, because their connections break. The
+//! lease of the lost node ends later. So the failure of a member gets its cause only when all
+//! leases of the gang have ended: each other node has then reported, or was lost.
 
 use std::collections::BTreeMap;
 
-use raftgrid_proto::v1::{Assign, GangPlace, JobRow, Node, Phase, TaskRow, TaskStatus};
+use protobuf::SingularPtrField;
+use raftgrid_proto::v1::{Assign, GangFailure, GangPlace, JobRow, Node, Phase, TaskRow, TaskStatus};
 
 use crate::commands::job_phase::{is_over, JobEnd};
 use crate::commands::lookup;
@@ -16,6 +21,7 @@ use crate::machine::Machine;
 use crate::read;
 use crate::reply::precondition;
 use crate::tables::{self, JobTable};
+use crate::text::cut;
 
 /// The places of the gang members that a command assigns, by the sequence of their tasks.
 pub(crate) type GangPlaces = BTreeMap<u64, GangPlace>;
@@ -123,6 +129,62 @@ pub(crate) fn count_failure(
     let count = *counter;
     JobTable::put(machine, job_row);
     Ok(Some(count))
+}
+
+/// Keeps the failure of a member until its cause is known. Returns false if it is known already:
+/// no other member has a lease.
+pub(crate) fn keep_failure(
+    machine: &mut Machine<'_>,
+    member: &TaskRow,
+    reason: &str,
+    retryable: bool,
+) -> Result<bool, Fault> {
+    if member.gang.is_none() {
+        return Ok(false);
+    }
+    let mut job_row = JobTable::get(machine, member.job_sequence)?;
+    let open = open_members(machine, member.job_sequence)?;
+    if is_over(job_row.get_job().phase) || !open.iter().any(|row| row.sequence != member.sequence) {
+        return Ok(false);
+    }
+    job_row.gang_failure = SingularPtrField::some(GangFailure {
+        task_sequence: member.sequence,
+        reason: cut(reason),
+        retryable,
+        ..GangFailure::default()
+    });
+    JobTable::put(machine, job_row);
+    Ok(true)
+}
+
+/// Records that the member's node was lost or gave the member back. This explains an earlier
+/// failure of another member.
+pub(crate) fn explain_failure(machine: &mut Machine<'_>, member: &TaskRow) -> Result<(), Fault> {
+    if member.gang.is_none() {
+        return Ok(());
+    }
+    let mut job_row = JobTable::get(machine, member.job_sequence)?;
+    if job_row.gang_failure.take().is_some() {
+        JobTable::put(machine, job_row);
+        count_failure(machine, member, FailureCause::Infrastructure)?;
+    }
+    Ok(())
+}
+
+/// Takes the kept failure once no member has a lease. No node was lost then, so the member failed by
+/// itself.
+pub(crate) fn take_failure(machine: &mut Machine<'_>, member: &TaskRow) -> Result<Option<GangFailure>, Fault> {
+    if member.gang.is_none() {
+        return Ok(None);
+    }
+    let mut job_row = JobTable::get(machine, member.job_sequence)?;
+    let waits = job_row.gang_failure.is_some() && !is_over(job_row.get_job().phase);
+    if !waits || !open_members(machine, member.job_sequence)?.is_empty() {
+        return Ok(None);
+    }
+    let failure = job_row.gang_failure.take();
+    JobTable::put(machine, job_row);
+    Ok(failure)
 }
 
 /// Whether the member was part of this placement of its gang.

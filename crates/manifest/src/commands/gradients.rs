@@ -275,7 +275,7 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
     if pinned && ledger.job_row.platform_fingerprint != command.platform_fingerprint {
         return refuse_platform(machine, command, ledger);
     }
-    shard_states::keep(machine, &command.job_id, &command.state_artifact)?;
+    shard_states::keep(machine, &ledger.job_row, &command.state_artifact)?;
     artifacts::commit_by_receipts(machine, artifact.clone(), command.get_receipts())?;
 
     assert!(ledger.contribution.digest.is_empty(), "shard {} was accepted twice", ledger.attempt.shard);

@@ -12,25 +12,32 @@ use crate::commands::job_phase::{is_over, phase_name};
 use crate::commands::job_spec::{check_ids_unused, checked, trainer_data};
 use crate::commands::job_types::TRAIN;
 use crate::commands::tasks::{create, create_member, NewTask};
-use crate::commands::{arrays, dag, deadlines, job_end, lookup, rounds};
+use crate::commands::{arrays, artifact_use, dag, deadlines, job_end, lookup, rounds};
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition, refuse};
 use crate::rows::Table;
-use crate::tables::JobTable;
+use crate::tables::{JobTable, User};
 use crate::text::{cut, encode, hash_parts};
 
 pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitJob) -> Handled {
     let asked = command.get_spec();
-    if let Some(row) = read::job_by_id(&machine.rows, &asked.name)? {
-        return submitted_before(machine, asked, &row);
+    match read::job_of_name(&machine.rows, &asked.name)? {
+        Some(row) if row.deleting => {
+            return Err(precondition(format!("job {} is being deleted; try again in a moment", asked.name)));
+        }
+        Some(row) => return submitted_before(machine, asked, &row),
+        None => {}
     }
     let spec = checked(machine, asked)?;
     let ids = task_ids(&spec);
     check_ids_unused(machine, ids.iter().cloned())?;
     let row = make_job(machine, &spec, &ids);
+    for artifact in artifact_use::named_by_job(&spec) {
+        artifact_use::begin(machine, artifact, User::Job(row.sequence))?;
+    }
     if dag::is_graph(&spec) {
         make_dag_tasks(machine, &spec, row.sequence)?;
     } else {

@@ -4,14 +4,15 @@
 //! A task that ends may end its job, and a job that ends stops its tasks. So this module and
 //! `job_end` call each other.
 
-use raftgrid_proto::v1::{AttemptEnd, Phase, StopFor, TaskRow, TaskStatus};
+use raftgrid_proto::v1::{AttemptEnd, GangFailure, Phase, RetryWindow, StopFor, TaskRow, TaskStatus};
 
 use crate::attempts;
 use crate::commands::gangs::FailureCause;
 use crate::commands::{dependencies, gangs, job_end, job_phase};
 use crate::error::Fault;
-use crate::limits::{BACKOFF_MS_MAX, MAX_RETRIES_DEFAULT};
+use crate::limits::{BACKOFF_MS_MAX, MAX_RETRIES_DEFAULT, RETRIES_TOTAL_FACTOR, RETRY_WINDOW_MS};
 use crate::machine::Machine;
+use crate::read;
 use crate::tables::{is_over, JobTable, TaskTable};
 use crate::text::cut;
 
@@ -22,6 +23,8 @@ pub(crate) enum Interruption {
     GivenBack,
     /// The node has left, or did not renew the lease.
     Lost,
+    /// The same, and the task probably caused it. It isn't tried again.
+    Fatal,
 }
 
 /// Closes the lease if one is open, records how the attempt ended, and clears the fields that
@@ -41,6 +44,9 @@ fn close_lease(machine: &Machine<'_>, row: &mut TaskRow, end: AttemptEnd, reason
 /// Writes the row. If the task has ended, notifies its job and the tasks that wait for it.
 fn finish(machine: &mut Machine<'_>, row: TaskRow) -> Result<TaskRow, Fault> {
     let row = TaskTable::put(machine, row)?;
+    if let Some(failure) = gangs::take_failure(machine, &row)? {
+        member_failed(machine, &failure)?;
+    }
     if is_over(row.get_task()) {
         if row.dependents > 0 {
             machine.ended.push(row.sequence);
@@ -127,8 +133,8 @@ fn job_has_ended(machine: &Machine<'_>, row: &TaskRow) -> Result<bool, Fault> {
     Ok(row.job_sequence != 0 && job_phase::is_over(JobTable::get(machine, row.job_sequence)?.get_job().phase))
 }
 
-/// Ends a lease for a reason that isn't the task's fault. The task is tried again until its
-/// deadline, however often that happens.
+/// Ends a lease for a reason that isn't the task's own failure. The task is tried again until its
+/// deadline, however often that happens, unless the interruption is `Fatal`.
 pub(crate) fn interrupt(
     machine: &mut Machine<'_>,
     mut row: TaskRow,
@@ -137,6 +143,7 @@ pub(crate) fn interrupt(
     reason: &str,
 ) -> Result<TaskRow, Fault> {
     if row.get_task().phase == Phase::PHASE_STOPPING {
+        gangs::explain_failure(machine, &row)?;
         return stopped(machine, row, "");
     }
     row.infrastructure_failures = row.infrastructure_failures.saturating_add(1);
@@ -144,11 +151,12 @@ pub(crate) fn interrupt(
     if job_has_ended(machine, &row)? {
         return fail(machine, row, Phase::PHASE_CANCELLED, "its job has ended");
     }
+    let (end, phase) = match kind {
+        Interruption::GivenBack => (AttemptEnd::ATTEMPT_GIVEN_BACK, Phase::PHASE_DEADLINE),
+        Interruption::Lost => (AttemptEnd::ATTEMPT_LOST, Phase::PHASE_LOST),
+        Interruption::Fatal => return fail(machine, row, Phase::PHASE_LOST, reason),
+    };
     if past_deadline(&row, machine.now_ms().saturating_add(backoff_ms.min(BACKOFF_MS_MAX))) {
-        let phase = match kind {
-            Interruption::GivenBack => Phase::PHASE_DEADLINE,
-            Interruption::Lost => Phase::PHASE_LOST,
-        };
         return fail(
             machine,
             row,
@@ -156,10 +164,6 @@ pub(crate) fn interrupt(
             &format!("there is no time for another attempt before the deadline: {reason}"),
         );
     }
-    let end = match kind {
-        Interruption::GivenBack => AttemptEnd::ATTEMPT_GIVEN_BACK,
-        Interruption::Lost => AttemptEnd::ATTEMPT_LOST,
-    };
     back_off(machine, row, end, backoff_ms, reason)
 }
 
@@ -175,16 +179,14 @@ pub(crate) fn user_failure(
     if row.get_task().phase == Phase::PHASE_STOPPING {
         return stopped(machine, row, "");
     }
-    row.user_failures = row.user_failures.saturating_add(1);
-    let gang_failures = gangs::count_failure(machine, &row, FailureCause::User)?;
+    if gangs::keep_failure(machine, &row, reason, retryable)? {
+        return back_off(machine, row, AttemptEnd::ATTEMPT_FAILED, backoff_ms, reason);
+    }
+    let exhausted = count_user_failure(machine, &mut row, retryable)?;
     if job_has_ended(machine, &row)? {
         return fail(machine, row, Phase::PHASE_CANCELLED, "its job has ended");
     }
-    let spec = row.get_task().get_spec();
-    let allowed = if spec.retries_given { spec.max_retries } else { MAX_RETRIES_DEFAULT };
-    let retries = if retryable { allowed } else { 0 };
-    if gang_failures.unwrap_or(row.user_failures) > retries {
-        let phase = if retries == 0 { Phase::PHASE_ERROR } else { Phase::PHASE_RETRIES_EXHAUSTED };
+    if let Some(phase) = exhausted {
         return fail(machine, row, phase, reason);
     }
     if past_deadline(&row, machine.now_ms().saturating_add(backoff_ms.min(BACKOFF_MS_MAX))) {
@@ -192,6 +194,49 @@ pub(crate) fn user_failure(
         return fail(machine, row, Phase::PHASE_DEADLINE, &why);
     }
     back_off(machine, row, AttemptEnd::ATTEMPT_FAILED, backoff_ms, reason)
+}
+
+/// Counts a failure of the task itself. Returns the phase in which it ends if it has no retry left.
+fn count_user_failure(machine: &mut Machine<'_>, row: &mut TaskRow, retryable: bool) -> Result<Option<Phase>, Fault> {
+    row.user_failures = row.user_failures.saturating_add(1);
+    let gang_failures = gangs::count_failure(machine, row, FailureCause::User)?;
+    let total = gang_failures.unwrap_or(row.user_failures);
+    let recent = if gang_failures.is_some() {
+        let mut job_row = JobTable::get(machine, row.job_sequence)?;
+        let recent = count_in_window(job_row.mut_retry_window(), total, machine.now_ms());
+        JobTable::put(machine, job_row);
+        recent
+    } else {
+        count_in_window(row.mut_retry_window(), total, machine.now_ms())
+    };
+    let spec = row.get_task().get_spec();
+    let allowed = if spec.retries_given { spec.max_retries } else { MAX_RETRIES_DEFAULT };
+    let retries = if retryable { allowed } else { 0 };
+    if recent <= retries && total <= retries.saturating_mul(RETRIES_TOTAL_FACTOR) {
+        return Ok(None);
+    }
+    Ok(Some(if retries == 0 { Phase::PHASE_ERROR } else { Phase::PHASE_RETRIES_EXHAUSTED }))
+}
+
+/// Adds a failure and returns those of its window. `total` is 1 again after a trainer's progress.
+fn count_in_window(window: &mut RetryWindow, total: u32, now_ms: u64) -> u32 {
+    if total == 1 || now_ms.saturating_sub(window.since_ms) >= RETRY_WINDOW_MS {
+        *window = RetryWindow { since_ms: now_ms, ..RetryWindow::default() };
+    }
+    window.failures = window.failures.saturating_add(1);
+    window.failures
+}
+
+/// Counts the failure of a gang member that failed by itself. The member waits for its next attempt.
+fn member_failed(machine: &mut Machine<'_>, failure: &GangFailure) -> Result<(), Fault> {
+    let Some(mut row) = read::task(&machine.rows, failure.task_sequence)?.filter(|row| !is_over(row.get_task())) else {
+        return Ok(());
+    };
+    match count_user_failure(machine, &mut row, failure.retryable)? {
+        Some(phase) => fail(machine, row, phase, &failure.reason)?,
+        None => TaskTable::put(machine, row)?,
+    };
+    Ok(())
 }
 
 /// Finishes a stop, because the process has ended or never existed. The task becomes what it was

@@ -13,6 +13,7 @@
 
 pub(crate) mod arrays;
 mod artifact_deletion;
+mod artifact_use;
 mod artifacts;
 mod cluster;
 mod dag;
@@ -29,10 +30,14 @@ pub(crate) mod init_role;
 mod job_end;
 pub(crate) mod job_phase;
 mod job_spec;
-mod job_types;
+pub(crate) mod job_types;
 mod jobs;
 mod kv;
-mod lease_holder;
+mod kv_check;
+mod kv_history;
+mod kv_leases;
+mod kv_txn;
+pub(crate) mod lease_holder;
 mod lifecycle;
 mod lookup;
 mod maintenance;
@@ -47,6 +52,7 @@ mod preemption;
 mod quarantine;
 mod queues;
 mod recode;
+mod removal;
 mod retention;
 mod round_settings;
 mod rounds;
@@ -64,8 +70,12 @@ use crate::error::Handled;
 use crate::machine::Machine;
 use crate::reply::refuse;
 
+pub use artifact_use::BUNDLE_KIND;
 pub use gradients::PLATFORM;
 pub use hyperparameters::check_training;
+pub use kv_check::{check_kv_txn, InvalidTxn};
+pub use kv_txn::has_puts;
+pub(crate) use kv_txn::transact as read_txn;
 pub use shard_states::STATE_KIND;
 pub use task_results::report_digest;
 
@@ -107,6 +117,8 @@ pub fn minimum_version(kind: &Kind) -> u64 {
         | Kind::cancel_job(_)
         | Kind::fail_job(_)
         | Kind::resume_job(_)
+        | Kind::remove_job(_)
+        | Kind::delete_ended(_)
         | Kind::materialize_elements(_)
         | Kind::retry_elements(_)
         | Kind::trainer_ready(_)
@@ -131,6 +143,11 @@ pub fn minimum_version(kind: &Kind) -> u64 {
         | Kind::kv_put(_)
         | Kind::kv_delete(_)
         | Kind::kv_compare_and_set(_)
+        | Kind::kv_txn(_)
+        | Kind::kv_compact(_)
+        | Kind::kv_sweep(_)
+        | Kind::kv_grant_lease(_)
+        | Kind::kv_revoke_lease(_)
         | Kind::put_schedule(_)
         | Kind::delete_schedule(_)
         | Kind::fire_schedule(_)
@@ -181,6 +198,8 @@ fn handle(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
         Kind::seal_round(command) => deadlines::seal(machine, command),
         Kind::extend_round(command) => deadlines::extend(machine, command),
         Kind::resume_job(command) => jobs::resume(machine, command),
+        Kind::remove_job(command) => removal::remove_job(machine, command),
+        Kind::delete_ended(command) => removal::delete_ended(machine, command),
         Kind::begin_artifact(command) => artifacts::begin(machine, command),
         Kind::commit_artifact(command) => artifacts::commit(machine, command),
         Kind::delete_artifact(command) => artifact_deletion::delete(machine, command),
@@ -198,6 +217,11 @@ fn handle(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
         Kind::kv_put(command) => kv::put(machine, command),
         Kind::kv_delete(command) => kv::delete(machine, command),
         Kind::kv_compare_and_set(command) => kv::compare_and_set(machine, command),
+        Kind::kv_txn(command) => kv_txn::transact(machine, command),
+        Kind::kv_compact(command) => kv_history::compact(machine, command),
+        Kind::kv_sweep(_) => kv_history::sweep(machine),
+        Kind::kv_grant_lease(command) => kv_leases::grant(machine, command),
+        Kind::kv_revoke_lease(command) => kv_leases::revoke(machine, command),
         Kind::put_schedule(command) => schedules::put(machine, command),
         Kind::delete_schedule(command) => schedules::delete(machine, command),
         Kind::fire_schedule(command) => schedules::fire(machine, command),
@@ -228,6 +252,7 @@ mod tests {
                 position: Position::new(2, 0),
                 principal: "",
                 request_id: "",
+                kv_events: 0,
                 ended: Vec::new(),
             };
             match dispatch(&mut machine, &Kind::seal_round(SealRound::default())) {

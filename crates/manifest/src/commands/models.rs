@@ -178,7 +178,7 @@ fn advance(
     job.ledger_hash = round.chain_hash.clone();
     job.metrics_json = command.metrics_json.clone();
     let is_last = command.version == job.get_spec().get_train().rounds;
-    retention::after_commit(machine, &mut job_row)?;
+    retention::after_commit(machine, &mut job_row, (model.total_bytes, state.total_bytes))?;
     if is_last {
         return job_end::done(machine, job_row);
     }

@@ -42,6 +42,14 @@ pub(crate) fn put(machine: &mut Machine<'_>, entry: &NameRow) {
     machine.put(Table::Name, key, entry);
 }
 
+/// Deletes the row of a name that has no versions. Its numbers may then be used again.
+pub(crate) fn forget(machine: &mut Machine<'_>, name: &str) -> Result<(), Fault> {
+    if read::name(&machine.rows, name)?.is_some_and(|entry| entry.versions.is_empty()) {
+        machine.delete(Table::Name, name.as_bytes().to_vec());
+    }
+    Ok(())
+}
+
 /// Removes a version from the row of its name.
 ///
 /// The row is deleted with the last version, unless a caller may refer to versions by number. So

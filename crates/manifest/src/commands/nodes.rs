@@ -2,7 +2,7 @@
 //! commands: only the leader keeps them, in memory.
 
 use protobuf::SingularPtrField;
-use raftgrid_proto::limits::GPUS_MAX;
+use raftgrid_proto::limits::{GPUS_MAX, ID_BYTES_MAX};
 use raftgrid_proto::v1::{
     CommandReply, Deregister, LoadReport, Node, NodeRow, NodeStatus, NodeStatusChange, Outcome, RegisterNode,
     SetEligibility,
@@ -19,7 +19,7 @@ use crate::read;
 use crate::reply::{invalid, precondition, refuse};
 use crate::rows::Table;
 use crate::tables::NodeTable;
-use crate::text::{check_bytes, check_id, check_resources, cut};
+use crate::text::{check_bytes, check_id, check_name, check_resources, cut};
 
 fn check_node(node: &Node) -> Result<(), Fault> {
     check_id("node.node_id", &node.node_id)?;
@@ -40,6 +40,11 @@ fn check_node(node: &Node) -> Result<(), Fault> {
     if node.unable.len() > LABELS_MAX {
         return Err(invalid("node.unable", format!("must be at most {LABELS_MAX}, is {}", node.unable.len())));
     }
+    if node.task_types.len() > LABELS_MAX {
+        let count = node.task_types.len();
+        return Err(invalid("node.task_types", format!("must be at most {LABELS_MAX}, is {count}")));
+    }
+    node.task_types.iter().try_for_each(|name| check_name("node.task_types", name, ID_BYTES_MAX, b"/:"))?;
     if node.gpus.len() > GPUS_MAX as usize {
         return Err(invalid("node.gpus", format!("must be at most {GPUS_MAX}, is {}", node.gpus.len())));
     }
@@ -97,6 +102,7 @@ pub(crate) fn register(machine: &mut Machine<'_>, command: &RegisterNode) -> Han
         known = read::node(&machine.rows, &reported.node_id)?;
     }
     let mut node = merge_report(machine, reported, known.as_ref());
+    node.legacy = command.boot_nonce == 0;
     if !same {
         node.incarnation = machine.position.get();
     } else if over_capacity(&node).is_some() {

@@ -3,8 +3,10 @@
 
 use protobuf::SingularPtrField;
 use raftgrid_proto::limits::{JOB_NAME_BYTES_MAX, PRIORITY_MAX};
-use raftgrid_proto::v1::{CommandReply, DeleteQueue, PutQueue, Queue, QueueRow};
+use raftgrid_proto::v1::{CommandReply, DeleteQueue, JobRow, PutQueue, Queue, QueueRow, ScheduleRow};
 
+use crate::commands::arrays::is_array;
+use crate::commands::job_phase::is_over;
 use crate::commands::lookup;
 use crate::error::{Fault, Handled};
 use crate::keys;
@@ -12,7 +14,7 @@ use crate::limits::{QUEUES_MAX, QUEUE_WEIGHT_MAX};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition};
-use crate::rows::{Rows as _, Table};
+use crate::rows::{Rows, RowsError, Table};
 use crate::tables::QueueTable;
 use crate::text::check_name;
 
@@ -64,7 +66,7 @@ pub(crate) fn put(machine: &mut Machine<'_>, command: &PutQueue) -> Handled {
     Ok(CommandReply { id, ..machine.ok() })
 }
 
-/// Deletes a queue. All its tasks must have ended.
+/// Deletes a queue. All its tasks must have ended, and nothing may submit further ones to it.
 pub(crate) fn delete(machine: &mut Machine<'_>, command: &DeleteQueue) -> Handled {
     let name = &command.name;
     let row = lookup::queue(machine, name)?;
@@ -74,6 +76,35 @@ pub(crate) fn delete(machine: &mut Machine<'_>, command: &DeleteQueue) -> Handle
             "queue {name} has {open} tasks that are not over; cancel them or wait for them"
         )));
     }
+    if let Some(user) = find_user(&machine.rows, name)? {
+        return Err(precondition(format!("{user} submits tasks to queue {name}; cancel or delete it first")));
+    }
     machine.delete(Table::Queue, keys::queue(name));
     Ok(CommandReply { id: name.clone(), ..machine.ok() })
+}
+
+/// Returns what will submit tasks to the queue: an array that hasn't ended, or a schedule. Reads all
+/// their rows.
+fn find_user(rows: &dyn Rows, queue: &str) -> Result<Option<String>, RowsError> {
+    let mut found = None;
+    read::each(rows, Table::Job, &[], &[], |row: JobRow| {
+        let job = row.get_job();
+        if is_array(job.get_spec()) && !is_over(job.phase) && job.get_spec().get_task().queue == queue {
+            found = Some(format!("job {}", job.job_id));
+        }
+        found.is_none()
+    })?;
+    if found.is_some() {
+        return Ok(found);
+    }
+    read::each(rows, Table::Schedule, &[], &[], |row: ScheduleRow| {
+        let (schedule, job) = (row.get_schedule(), row.get_schedule().get_job());
+        let dag = job.dag.iter().map(|task| task.get_spec());
+        let mut specs = dag.chain([job.get_task(), schedule.get_task().get_spec()]);
+        if specs.any(|spec| spec.queue == queue) {
+            found = Some(format!("schedule {}", schedule.schedule_id));
+        }
+        found.is_none()
+    })?;
+    Ok(found)
 }

@@ -1,30 +1,47 @@
-//! What a train job deletes while it runs: gradients, as its `retain` says, and rows of the ledger
-//! that are older than `LEDGER_ROUNDS`.
+//! What a train job deletes while it runs: gradients, as its `retain` says, older models if they are
+//! large, and rows of the ledger that are older than `LEDGER_ROUNDS`.
 //!
 //! Each committed round deletes a bounded amount, so that no command takes long. See
 //! `artifact_deletion` for how files are deleted.
 
-use raftgrid_proto::v1::{ArtifactState, JobRow};
+use raftgrid_proto::v1::{ArtifactState, ContributionRow, JobRow};
 
 use crate::commands::artifact_deletion;
 use crate::commands::shard_states::STATE_KIND;
 use crate::error::Fault;
 use crate::keys;
 use crate::limits::{
-    LEDGER_ROUNDS, RELEASED_ROUNDS_PER_COMMIT, RETAIN_BYTES_DEFAULT, RETAIN_ROUNDS_DEFAULT, RETAIN_ROUNDS_MIN,
+    LEDGER_ROUNDS, MODELS_BYTES_MAX, MODELS_KEPT_MIN, RELEASED_ROUNDS_PER_COMMIT, RETAIN_BYTES_DEFAULT,
+    RETAIN_ROUNDS_DEFAULT, RETAIN_ROUNDS_MIN,
 };
 use crate::machine::Machine;
 use crate::read;
+use crate::round_policy::RoundPolicy;
 use crate::rows::{Rows as _, Table};
 
-/// Called when model `rounds_committed` of `job_row` was committed.
-pub(crate) fn after_commit(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<(), Fault> {
+/// Called when model `rounds_committed` of `job_row` was committed, with the sizes of the model and
+/// of the optimizer's state.
+pub(crate) fn after_commit(
+    machine: &mut Machine<'_>,
+    job_row: &mut JobRow,
+    (model_bytes, state_bytes): (u64, u64),
+) -> Result<(), Fault> {
     let version = job_row.get_job().rounds_committed;
+    let rounds_kept = rounds_kept(job_row, model_bytes + state_bytes);
     for _ in 0..RELEASED_ROUNDS_PER_COMMIT {
-        if job_row.retained_from_round >= version.saturating_sub(rounds_kept(job_row)) {
+        if job_row.retained_from_round >= version.saturating_sub(rounds_kept) {
             break;
         }
         release_round(machine, job_row)?;
+    }
+    for _ in 0..RELEASED_ROUNDS_PER_COMMIT {
+        if job_row.models_from_round + models_kept(job_row, model_bytes, rounds_kept) > version {
+            break;
+        }
+        if let Some(row) = read::round(&machine.rows, job_row.sequence, job_row.models_from_round)? {
+            delete_artifact(machine, job_row, row.model_artifact)?;
+        }
+        job_row.models_from_round += 1;
     }
     if let Some(round) = version.checked_sub(LEDGER_ROUNDS + 1) {
         prune(machine, job_row, round)?;
@@ -32,16 +49,29 @@ pub(crate) fn after_commit(machine: &mut Machine<'_>, job_row: &mut JobRow) -> R
     Ok(())
 }
 
-/// Returns how many rounds keep their gradients: as many as the job asks for, or all up to a total
-/// size. The ledger must still have their rows.
-fn rounds_kept(job_row: &JobRow) -> u64 {
-    let asked = job_row.get_job().get_spec().get_train().retain_rounds;
-    let kept = match asked {
-        0 if job_row.retained_bytes <= RETAIN_BYTES_DEFAULT => LEDGER_ROUNDS,
-        0 => RETAIN_ROUNDS_DEFAULT,
+/// Returns how many rounds keep what is needed to compute them again: as many as the job asks for,
+/// or as many as fit into `RETAIN_BYTES_DEFAULT`. The ledger must still have their rows. `inputs_bytes`
+/// is the size of a model with its state.
+fn rounds_kept(job_row: &JobRow, inputs_bytes: u64) -> u64 {
+    let job = job_row.get_job();
+    let kept = match job.get_spec().get_train().retain_rounds {
+        0 => {
+            let rounds = job.rounds_committed.saturating_sub(job_row.retained_from_round).max(1);
+            let round_bytes = job_row.retained_bytes / rounds + inputs_bytes;
+            (RETAIN_BYTES_DEFAULT / round_bytes.max(1)).max(RETAIN_ROUNDS_DEFAULT)
+        }
         rounds => rounds.max(RETAIN_ROUNDS_MIN),
     };
     kept.min(LEDGER_ROUNDS)
+}
+
+/// Returns how many of the newest models are kept: as many as `MODELS_BYTES_MAX` allows, and at
+/// least those that trainers may still ask for, or that belong to rounds with gradients.
+fn models_kept(job_row: &JobRow, model_bytes: u64, rounds_kept: u64) -> u64 {
+    let by_size = MODELS_BYTES_MAX / model_bytes.max(1);
+    let version = job_row.get_job().rounds_committed;
+    let in_use = version - RoundPolicy::from_job(job_row).oldest_model(version) + 2;
+    by_size.max(MODELS_KEPT_MIN).max(in_use).max(rounds_kept + 1)
 }
 
 /// Deletes the gradients of the oldest round that is kept, and the optimizer state that is needed
@@ -53,13 +83,30 @@ fn release_round(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<(), 
             let bytes = delete_artifact(machine, job_row, contribution.artifact_id)?;
             job_row.retained_bytes = job_row.retained_bytes.saturating_sub(bytes);
         }
-        release_state(machine, job_row, &contribution.state_artifact)?;
+        // A shard that missed the rounds since then continues from this state.
+        if has_later_contribution(machine, job_row, &contribution)? {
+            release_state(machine, job_row, &contribution.state_artifact)?;
+        }
     }
     if let Some(row) = read::round(&machine.rows, job_row.sequence, round)? {
         delete_artifact(machine, job_row, row.state_artifact)?;
     }
     job_row.retained_from_round += 1;
     Ok(())
+}
+
+fn has_later_contribution(
+    machine: &Machine<'_>,
+    job_row: &JobRow,
+    contribution: &ContributionRow,
+) -> Result<bool, Fault> {
+    for round in contribution.round + 1..job_row.get_job().rounds_committed {
+        let later = read::contribution(&machine.rows, job_row.sequence, round, contribution.shard)?;
+        if later.is_some_and(|later| !later.digest.is_empty()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Deletes the state of a shard that a contribution names. Only artifacts of the right kind are
@@ -99,6 +146,7 @@ fn prune(machine: &mut Machine<'_>, job_row: &JobRow, round: u64) -> Result<(), 
         false
     })?;
     for contribution in read::contributions(&machine.rows, sequence, round)? {
+        release_state(machine, job_row, &contribution.state_artifact)?;
         if !has_mismatch && contribution.refused.iter().any(|refused| refused.outcome == "MISMATCH") {
             has_mismatch = true;
             continue;

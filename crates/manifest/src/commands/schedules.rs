@@ -14,15 +14,15 @@ use raftgrid_proto::v1::{
     Schedule, ScheduleRow, SubmitJob, SubmitTask,
 };
 
-use crate::commands::{job_end, job_phase, job_spec, jobs, lifecycle, tasks};
+use crate::commands::{artifact_use, job_end, job_phase, job_spec, jobs, lifecycle, tasks};
 use crate::error::{Fault, Handled};
-use crate::limits::{CRON_BYTES_MAX, SCHEDULES_MAX, SCHEDULE_ID_BYTES_MAX, TICK_AHEAD_MS_MAX};
+use crate::limits::{CRON_BYTES_MAX, EARLIER_RUNS_MAX, SCHEDULES_MAX, SCHEDULE_ID_BYTES_MAX, TICK_AHEAD_MS_MAX};
 use crate::machine::Machine;
 use crate::overlay::Layer;
 use crate::read;
 use crate::reply::{invalid, not_found, precondition, refuse};
 use crate::rows::{Rows as _, Table};
-use crate::tables::is_over;
+use crate::tables::{is_over, User};
 use crate::text::{check_bytes, check_name, check_spec, cut};
 
 fn get(machine: &Machine<'_>, id: &str) -> Result<ScheduleRow, Fault> {
@@ -88,8 +88,28 @@ pub(crate) fn put(machine: &mut Machine<'_>, command: &PutSchedule) -> Handled {
         ..asked.clone()
     };
     let generation = machine.position.get();
-    write(machine, ScheduleRow { schedule: SingularPtrField::some(schedule), generation, ..ScheduleRow::default() });
+    // First those of the new version, so that an artifact that both name stays.
+    for artifact in artifact_use::named_by_schedule(asked) {
+        artifact_use::begin(machine, artifact, User::Schedule(id))?;
+    }
+    if let Some(before) = before {
+        end_uses(machine, before, asked)?;
+    }
+    let earlier_runs = old.map(|mut old| old.take_earlier_runs()).unwrap_or_default();
+    let schedule = SingularPtrField::some(schedule);
+    write(machine, ScheduleRow { schedule, generation, earlier_runs, ..ScheduleRow::default() });
     Ok(CommandReply { id: id.clone(), ..machine.ok() })
+}
+
+/// Releases the artifacts that the old version of a schedule names and the new one doesn't.
+fn end_uses(machine: &mut Machine<'_>, old: &Schedule, new: &Schedule) -> Result<(), Fault> {
+    let kept = artifact_use::named_by_schedule(new);
+    for artifact in artifact_use::named_by_schedule(old) {
+        if !kept.contains(&artifact) {
+            artifact_use::end(machine, artifact, User::Schedule(&old.schedule_id))?;
+        }
+    }
+    Ok(())
 }
 
 fn is_full(machine: &Machine<'_>) -> Result<bool, Fault> {
@@ -124,7 +144,8 @@ fn check_run(machine: &Machine<'_>, asked: &Schedule) -> Result<(), Fault> {
 }
 
 pub(crate) fn delete(machine: &mut Machine<'_>, command: &DeleteSchedule) -> Handled {
-    get(machine, &command.schedule_id)?;
+    let row = get(machine, &command.schedule_id)?;
+    end_uses(machine, row.get_schedule(), &Schedule::default())?;
     machine.delete(Table::Schedule, command.schedule_id.clone().into_bytes());
     Ok(CommandReply { id: command.schedule_id.clone(), ..machine.ok() })
 }
@@ -173,17 +194,19 @@ pub(crate) fn fire(machine: &mut Machine<'_>, command: &FireSchedule) -> Handled
     if command.skip {
         return Ok(skip_run(machine, row, "no leader started it in time"));
     }
-    if let Some(open) = open_run(machine, row.get_schedule())? {
-        match row.get_schedule().overlap {
-            Overlap::OVERLAP_ALLOW => {}
-            Overlap::OVERLAP_FORBID => return Ok(skip_run(machine, row, &format!("{open} was not over"))),
-            Overlap::OVERLAP_REPLACE => replace(machine, row.get_schedule(), command.tick_ms)?,
+    let open = open_runs(machine, &row)?;
+    match (row.get_schedule().overlap, open.last()) {
+        (Overlap::OVERLAP_ALLOW, _) | (_, None) => {}
+        (Overlap::OVERLAP_FORBID, Some(run)) => return Ok(skip_run(machine, row, &format!("{run} was not over"))),
+        (Overlap::OVERLAP_REPLACE, Some(_)) => {
+            let reason = format!("schedule {} starts the run of tick {}", command.schedule_id, command.tick_ms);
+            open.iter().try_for_each(|run| cancel_run(machine, run, &reason))?;
         }
     }
     let (job_suffix, task_suffix) = ((command.tick_ms / 1_000).to_string(), command.tick_ms.to_string());
     let run = run_of(row.get_schedule(), &job_suffix, &task_suffix);
     Ok(match start(machine, &row, run)? {
-        Ok(reply) => record_run(machine, row, reply.id),
+        Ok(reply) => record_run(machine, row, reply.id)?,
         // The tick is used up: the same run would be refused again.
         Err(refusal) => skip_run(machine, row, &format!("the run was refused: {}", refusal.message)),
     })
@@ -194,17 +217,21 @@ fn fire_now(machine: &mut Machine<'_>, row: ScheduleRow) -> Handled {
     let suffix = format!("hand-{}", machine.position.get());
     let run = run_of(row.get_schedule(), &suffix, &suffix);
     match start(machine, &row, run)? {
-        Ok(reply) => Ok(record_run(machine, row, reply.id)),
+        Ok(reply) => record_run(machine, row, reply.id),
         Err(refusal) => Err(Fault::Refused(refusal)),
     }
 }
 
-fn record_run(machine: &mut Machine<'_>, mut row: ScheduleRow, run_id: String) -> CommandReply {
+fn record_run(machine: &mut Machine<'_>, mut row: ScheduleRow, run_id: String) -> Handled {
+    let mut open = open_runs(machine, &row)?;
+    let excess = open.len().saturating_sub(EARLIER_RUNS_MAX);
+    open.drain(..excess);
+    row.earlier_runs = open.into();
     let schedule = row.mut_schedule();
     schedule.fired += 1;
     schedule.last_run = run_id.clone();
     write(machine, row);
-    CommandReply { id: run_id, ..machine.ok() }
+    Ok(CommandReply { id: run_id, ..machine.ok() })
 }
 
 /// Records that a tick started no run.
@@ -216,25 +243,29 @@ fn skip_run(machine: &mut Machine<'_>, mut row: ScheduleRow, why: &str) -> Comma
     machine.ok()
 }
 
-/// Returns the newest run if it hasn't ended.
-fn open_run(machine: &Machine<'_>, schedule: &Schedule) -> Result<Option<String>, Fault> {
-    let run = &schedule.last_run;
-    let open = if run.contains('/') {
-        read::task_by_id(&machine.rows, run)?.is_some_and(|row| !is_over(row.get_task()))
-    } else {
-        read::job_by_id(&machine.rows, run)?.is_some_and(|row| !job_phase::is_over(row.get_job().phase))
-    };
-    Ok(open.then(|| run.clone()))
+/// Returns the runs that haven't ended, oldest first.
+fn open_runs(machine: &Machine<'_>, row: &ScheduleRow) -> Result<Vec<String>, Fault> {
+    let mut open = Vec::new();
+    for run in row.earlier_runs.iter().chain([&row.get_schedule().last_run]) {
+        let is_open = if run.contains('/') {
+            read::task_by_id(&machine.rows, run)?.is_some_and(|row| !is_over(row.get_task()))
+        } else {
+            read::job_by_id(&machine.rows, run)?.is_some_and(|row| !job_phase::is_over(row.get_job().phase))
+        };
+        if is_open {
+            open.push(run.clone());
+        }
+    }
+    Ok(open)
 }
 
-/// Cancels the newest run, because the next one starts.
-fn replace(machine: &mut Machine<'_>, schedule: &Schedule, tick_ms: u64) -> Result<(), Fault> {
-    let reason = format!("schedule {} starts the run of tick {tick_ms}", schedule.schedule_id);
-    if let Some(row) = read::job_by_id(&machine.rows, &schedule.last_run)? {
-        return job_end::end_job(machine, row.sequence, JobPhase::JOB_CANCELLED, &reason);
+/// Cancels a run that hasn't ended.
+fn cancel_run(machine: &mut Machine<'_>, run: &str, reason: &str) -> Result<(), Fault> {
+    if let Some(row) = read::job_by_id(&machine.rows, run)? {
+        return job_end::end_job(machine, row.sequence, JobPhase::JOB_CANCELLED, reason);
     }
-    if let Some(row) = read::task_by_id(&machine.rows, &schedule.last_run)? {
-        lifecycle::stop(machine, row, &reason)?;
+    if let Some(row) = read::task_by_id(&machine.rows, run)? {
+        lifecycle::stop(machine, row, reason)?;
     }
     Ok(())
 }
@@ -248,6 +279,7 @@ fn start(machine: &mut Machine<'_>, row: &ScheduleRow, run: Run) -> Result<Resul
         position: machine.position,
         principal: &row.get_schedule().principal,
         request_id: "",
+        kv_events: machine.kv_events,
         ended: Vec::new(),
     };
     let handled = match run {
@@ -256,10 +288,11 @@ fn start(machine: &mut Machine<'_>, row: &ScheduleRow, run: Run) -> Result<Resul
     };
     match handled {
         Ok(reply) => {
-            let Machine { rows, meta, ended, .. } = inner;
+            let Machine { rows, meta, kv_events, ended, .. } = inner;
             let changes = rows.into_changes();
             machine.rows.absorb(changes);
             machine.meta = meta;
+            machine.kv_events = kv_events;
             machine.ended.extend(ended);
             Ok(Ok(reply))
         }

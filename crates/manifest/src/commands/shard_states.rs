@@ -4,6 +4,8 @@
 //! If no accepted contribution names a state, for example because the trainer died, the artifact
 //! expires.
 
+use raftgrid_proto::v1::JobRow;
+
 use crate::commands::lookup;
 use crate::error::Fault;
 use crate::machine::Machine;
@@ -17,10 +19,11 @@ pub const STATE_KIND: &str = "shard-state";
 ///
 /// The state must exist, because the next contribution of the shard needs it. It must be of the
 /// right kind, because it is deleted with its round.
-pub(crate) fn keep(machine: &mut Machine<'_>, job_id: &str, state_artifact: &str) -> Result<(), Fault> {
+pub(crate) fn keep(machine: &mut Machine<'_>, job_row: &JobRow, state_artifact: &str) -> Result<(), Fault> {
     if state_artifact.is_empty() {
         return Ok(());
     }
+    let job_id = &job_row.get_job().job_id;
     let mut state = lookup::committed_artifact(machine, "state_artifact", state_artifact)?;
     let id = state.artifact_id;
     if state.kind != STATE_KIND {
@@ -29,10 +32,11 @@ pub(crate) fn keep(machine: &mut Machine<'_>, job_id: &str, state_artifact: &str
             format!("artifact {id} is a {}, and must be a {STATE_KIND}", state.kind),
         ));
     }
-    if !state.job_id.is_empty() && state.job_id != job_id {
+    if !state.job_id.is_empty() && state.job_id != *job_id {
         return Err(precondition(format!("artifact {id} belongs to job {}", state.job_id)));
     }
     job_id.clone_into(&mut state.job_id);
+    state.job_sequence = job_row.sequence;
     state.expires_ms = 0;
     Ok(ArtifactTable::put(machine, &state)?)
 }

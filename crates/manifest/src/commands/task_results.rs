@@ -5,21 +5,16 @@ use protobuf::SingularPtrField;
 use raftgrid_base::mutant;
 use raftgrid_proto::exit_code;
 use raftgrid_proto::limits::{ID_BYTES_MAX, RESULT_BYTES_MAX};
-use raftgrid_proto::v1::{
-    ArtifactState, CommandReply, ExpireLease, LastReport, Outcome, ReportResult, TaskRow, TaskStatus,
-};
+use raftgrid_proto::v1::{CommandReply, ExpireLease, LastReport, Outcome, ReportResult, TaskRow, TaskStatus};
 
+use crate::attempts;
 use crate::commands::lifecycle::{complete, interrupt, user_failure, Interruption};
-use crate::commands::{artifact_deletion, lookup};
-use crate::error::{Fault, Handled};
-use crate::limits::NOTE_BYTES_MAX;
+use crate::commands::lookup;
+use crate::error::Handled;
+use crate::limits::{NODE_FAILURES_FREE, NOTE_BYTES_MAX};
 use crate::machine::Machine;
-use crate::read;
 use crate::reply::{invalid, refuse, stale_lease};
 use crate::text::{check_bytes, hash_parts};
-
-/// The kind of artifacts that are logs of tasks.
-const LOG_KIND: &str = "log";
 
 /// Returns the digest of a report that was sent without one: a SHA-256 of the final status and the
 /// result. A repeated report gets the same reply.
@@ -80,10 +75,7 @@ pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handl
         ..LastReport::default()
     });
     row.mut_task().result_artifact = command.result_artifact.clone();
-    let before = std::mem::replace(&mut row.mut_task().log_artifact, command.log_artifact.clone());
-    if before != command.log_artifact {
-        delete_log(machine, &before)?;
-    }
+    attempts::logged(&mut row, &command.log_artifact);
     if command.final_status == TaskStatus::COMPLETED {
         complete(machine, row, &command.result_data)?;
     } else {
@@ -92,7 +84,12 @@ pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handl
             "" => format!("exit code {}", command.exit_code),
             reason => reason.to_owned(),
         };
-        if command.infrastructure || command.exit_code == exit_code::TRY_AGAIN {
+        // A worker that stops an attempt, for example to drain, returns the task with this code.
+        let returned = command.exit_code == exit_code::TRY_AGAIN && !command.infrastructure;
+        // A program that asks for a retry has run, and `max_retries = 0` allows one start.
+        let spec = row.get_task().get_spec();
+        let only_start = command.exit_code == exit_code::TRY_AGAIN && spec.retries_given && spec.max_retries == 0;
+        if returned || (command.infrastructure && !only_start && row.infrastructure_failures < NODE_FAILURES_FREE) {
             interrupt(machine, row, Interruption::GivenBack, command.backoff_ms, &reason)?;
         } else {
             let again = !matches!(command.exit_code, exit_code::USAGE | exit_code::DATA | exit_code::NO_INPUT);
@@ -102,17 +99,6 @@ pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handl
     Ok(reply)
 }
 
-/// Deletes the log of an earlier attempt, because a task keeps only the newest. Only artifacts of
-/// the right kind are deleted, because the id comes from a worker.
-fn delete_log(machine: &mut Machine<'_>, artifact: &str) -> Result<(), Fault> {
-    let Ok(artifact_id) = artifact.parse() else { return Ok(()) };
-    let row = read::artifact(&machine.rows, artifact_id)?;
-    if let Some(row) = row.filter(|row| row.kind == LOG_KIND && row.state == ArtifactState::ARTIFACT_COMMITTED) {
-        artifact_deletion::release(machine, row)?;
-    }
-    Ok(())
-}
-
 pub(crate) fn expire(machine: &mut Machine<'_>, command: &ExpireLease) -> Handled {
     let row = lookup::leased_task(machine, &command.task_id, command.epoch)?;
     let started = row.get_task().status == TaskStatus::RUNNING;
@@ -120,6 +106,7 @@ pub(crate) fn expire(machine: &mut Machine<'_>, command: &ExpireLease) -> Handle
         return Err(refuse(Outcome::STALE, format!("task {} has started since", command.task_id)));
     }
     let reason = if command.reason.is_empty() { "lease expired" } else { &command.reason };
-    interrupt(machine, row, Interruption::Lost, command.backoff_ms, reason)?;
+    let kind = if command.give_up { Interruption::Fatal } else { Interruption::Lost };
+    interrupt(machine, row, kind, command.backoff_ms, reason)?;
     Ok(machine.ok())
 }

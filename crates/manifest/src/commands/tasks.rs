@@ -12,18 +12,18 @@ use crate::affinity;
 use crate::attempts;
 use crate::commands::arrays::Element;
 use crate::commands::placement_spec::check_placement;
-use crate::commands::{dependencies, dependents, gangs, lookup};
+use crate::commands::{artifact_use, dependencies, dependents, gangs, lookup};
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::limits::ASSIGNMENTS_MAX;
 use crate::machine::Machine;
-use crate::predicates::{eligible, fits};
+use crate::predicates::{eligible, fits, supports_type};
 use crate::quota::within_quota;
 use crate::read;
 use crate::reply::{invalid, precondition, refuse};
 use crate::requests;
 use crate::rows::{Rows as _, Table};
-use crate::tables::{demand, TaskTable};
+use crate::tables::{demand, TaskTable, User};
 use crate::text::{check_bytes, check_id, check_name, check_spec, encode, hash_parts, short_hex};
 
 /// A task to be created.
@@ -90,6 +90,11 @@ pub(crate) fn create_member(
     machine.rows.note_absent(Table::Task, &keys::number(row.sequence));
     machine.rows.note_absent(Table::TaskByStatus, &keys::task_by_status(TaskStatus::PENDING, row.sequence));
     machine.meta.next_task_sequence += 1;
+    let user = match row.job_sequence {
+        0 => User::Task(row.sequence),
+        job => User::Job(job),
+    };
+    artifact_use::begin(machine, &row.get_task().get_spec().bundle_artifact, user)?;
     let unsatisfiable = dependencies::block(machine, &mut row)?;
     let row = TaskTable::put(machine, row)?;
     match unsatisfiable {
@@ -123,6 +128,10 @@ pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitTask) -> Handled
     check_bytes("task_data", command.task_data.len(), TASK_DATA_BYTES_MAX)?;
     check_spec("spec", command.get_spec())?;
     dependencies::check(machine, "spec.depends_on", command.get_spec())?;
+    let bundle = &command.get_spec().bundle_artifact;
+    if !bundle.is_empty() {
+        lookup::committed_artifact(machine, "spec.bundle_artifact", bundle)?;
+    }
     let task_id = if command.task_id.is_empty() {
         derived_id(machine)?
     } else {
@@ -193,6 +202,7 @@ fn assign_one(machine: &mut Machine<'_>, assignment: &Assignment, places: &mut g
     }
     let node = lookup::node(machine, node_id)?;
     eligible(task, node.get_node())
+        .and_then(|()| supports_type(task, node.get_node()))
         .and_then(|()| fits(task.get_spec().get_resources(), node.get_node()))
         .map_err(|why| precondition(format!("node {node_id} cannot take task {task_id}: {why}")))?;
     affinity::guard(machine, &row, node_id)?;
@@ -209,7 +219,12 @@ fn assign_one(machine: &mut Machine<'_>, assignment: &Assignment, places: &mut g
     task.lease_epoch = machine.position.get();
     task.attempt += 1;
     task.pending_reason.clear();
-    attempts::opened(machine, &mut row);
+    for displaced in attempts::opened(machine, &mut row) {
+        super::artifact_deletion::release_log(machine, &displaced.log_artifact)?;
+        if row.get_task().log_artifact == displaced.log_artifact {
+            row.mut_task().log_artifact.clear();
+        }
+    }
     TaskTable::put(machine, row)?;
     Ok(())
 }

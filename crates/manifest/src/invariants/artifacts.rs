@@ -74,15 +74,17 @@ pub(super) fn check_names(rows: &dyn Rows, violations: &mut Vec<String>) -> Resu
 /// Invariant 20: an out-of-line value is a committed artifact that belongs to its key.
 pub(super) fn check_values(rows: &dyn Rows, violations: &mut Vec<String>) -> Result<(), RowsError> {
     let mut held = BTreeSet::new();
-    read::each(rows, Table::Kv, &[], &[], |row: KvRow| {
-        if row.artifact_id != 0 {
-            held.insert((row.key.clone(), row.artifact_id, row.value_bytes));
-        }
-        if row.artifact_id != 0 && !row.value.is_empty() {
-            violations.push(format!("20: key {} has its value twice", row.key));
-        }
-        true
-    })?;
+    for table in [Table::Kv, Table::KvOld] {
+        read::each(rows, table, &[], &[], |row: KvRow| {
+            if row.artifact_id != 0 {
+                held.insert((row.key.clone(), row.artifact_id, row.value_bytes));
+            }
+            if row.artifact_id != 0 && !row.value.is_empty() {
+                violations.push(format!("20: key {:?} has its value twice", row.key));
+            }
+            true
+        })?;
+    }
     read::each(rows, Table::Artifact, &[], &[], |row: ArtifactRow| {
         let known = held.remove(&(row.key.clone(), row.artifact_id, row.total_bytes));
         if !row.key.is_empty() && (!known || row.state != ArtifactState::ARTIFACT_COMMITTED) {

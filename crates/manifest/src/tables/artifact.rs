@@ -1,5 +1,5 @@
-//! Writes the rows of artifacts, and counts what they take for each principal and replica. No other
-//! module writes `Artifact` and `Usage`.
+//! Writes the rows of artifacts with their index by job, and counts what they take for each
+//! principal and replica. No other module writes `Artifact`, `ArtifactByJob` and `Usage`.
 //!
 //! An artifact counts until its deletion starts.
 
@@ -18,13 +18,17 @@ pub(crate) struct ArtifactTable;
 impl ArtifactTable {
     /// Creates or replaces the row.
     pub(crate) fn put(machine: &mut Machine<'_>, row: &ArtifactRow) -> Result<(), RowsError> {
-        account(machine, row.artifact_id, Some(row))?;
+        let old = read::artifact(&machine.rows, row.artifact_id)?;
+        account(machine, old.as_ref(), Some(row))?;
+        index_by_job(machine, old.as_ref(), Some(row));
         machine.put(Table::Artifact, keys::number(row.artifact_id), row);
         Ok(())
     }
 
     pub(crate) fn delete(machine: &mut Machine<'_>, artifact_id: u64) -> Result<(), RowsError> {
-        account(machine, artifact_id, None)?;
+        let old = read::artifact(&machine.rows, artifact_id)?;
+        account(machine, old.as_ref(), None)?;
+        index_by_job(machine, old.as_ref(), None);
         machine.delete(Table::Artifact, keys::number(artifact_id));
         Ok(())
     }
@@ -49,9 +53,29 @@ fn shares(row: &ArtifactRow) -> BTreeMap<Vec<u8>, u64> {
     }
 }
 
-/// Updates the counters for a change of the artifact's row to `new`.
-fn account(machine: &mut Machine<'_>, artifact_id: u64, new: Option<&ArtifactRow>) -> Result<(), RowsError> {
-    let before = read::artifact(&machine.rows, artifact_id)?.as_ref().map(shares).unwrap_or_default();
+/// The key in `ArtifactByJob`. `None` for an artifact without a job, and once its deletion has
+/// started.
+fn job_key(row: &ArtifactRow) -> Option<Vec<u8>> {
+    let kept = row.job_sequence != 0 && row.state != ArtifactState::ARTIFACT_DELETING;
+    kept.then(|| keys::pair(row.job_sequence, row.artifact_id))
+}
+
+fn index_by_job(machine: &mut Machine<'_>, old: Option<&ArtifactRow>, new: Option<&ArtifactRow>) {
+    let (before, after) = (old.and_then(job_key), new.and_then(job_key));
+    if before == after {
+        return;
+    }
+    if let Some(key) = before {
+        machine.delete(Table::ArtifactByJob, key);
+    }
+    if let Some(key) = after {
+        machine.put_bytes(Table::ArtifactByJob, key, Vec::new());
+    }
+}
+
+/// Updates the counters for a change of an artifact's row.
+fn account(machine: &mut Machine<'_>, old: Option<&ArtifactRow>, new: Option<&ArtifactRow>) -> Result<(), RowsError> {
+    let before = old.map(shares).unwrap_or_default();
     let after = new.map(shares).unwrap_or_default();
     let touched = before.keys().chain(after.keys().filter(|key| !before.contains_key(*key)));
     let mut moved = Vec::new();

@@ -1,7 +1,9 @@
-//! Writes job rows, and counts their open tasks.
+//! Writes job rows, and counts their open tasks. Keeps each job at its place in the table `History`.
 
-use raftgrid_proto::v1::JobRow;
+use raftgrid_proto::v1::{HistoryGroup, JobRow};
 
+use crate::commands::job_phase;
+use crate::commands::job_types::TRAIN;
 use crate::error::Fault;
 use crate::keys;
 use crate::machine::Machine;
@@ -14,8 +16,16 @@ impl JobTable {
     /// Writes the row with this command's position as its revision, and returns it.
     pub(crate) fn put(machine: &mut Machine<'_>, mut row: JobRow) -> JobRow {
         row.mut_job().revision = machine.position.get();
+        place_in_history(machine, &mut row);
         machine.put(Table::Job, keys::number(row.sequence), &row);
         row
+    }
+
+    /// Deletes the row of a job that has no other rows left.
+    pub(crate) fn delete(machine: &mut Machine<'_>, row: &JobRow) {
+        machine.delete(Table::History, keys::history(row.history_group, row.history_ms, row.sequence));
+        machine.delete(Table::JobById, row.get_job().job_id.clone().into_bytes());
+        machine.delete(Table::Job, keys::number(row.sequence));
     }
 
     /// Reads the row of a job that must exist.
@@ -42,4 +52,31 @@ impl JobTable {
         Self::put(machine, row);
         Ok(())
     }
+}
+
+/// The group of the job in the table `History`.
+fn history_group(row: &JobRow) -> HistoryGroup {
+    if !job_phase::is_over(row.get_job().phase) || row.open_tasks > 0 {
+        HistoryGroup::HISTORY_LIVE
+    } else if row.deleting {
+        HistoryGroup::HISTORY_DELETING
+    } else if row.get_job().get_spec().field_type == TRAIN {
+        HistoryGroup::HISTORY_TRAINING
+    } else {
+        HistoryGroup::HISTORY_JOB
+    }
+}
+
+/// Moves the job in the table `History` if its group has changed.
+fn place_in_history(machine: &mut Machine<'_>, row: &mut JobRow) {
+    let group = history_group(row);
+    if group == row.history_group {
+        return;
+    }
+    if row.history_group != HistoryGroup::HISTORY_NONE {
+        machine.delete(Table::History, keys::history(row.history_group, row.history_ms, row.sequence));
+    }
+    row.history_group = group;
+    row.history_ms = if group == HistoryGroup::HISTORY_LIVE { 0 } else { machine.now_ms() };
+    machine.put_bytes(Table::History, keys::history(group, row.history_ms, row.sequence), Vec::new());
 }

@@ -1,6 +1,7 @@
 //! Writes rows together with the indexes and counters that depend on them.
 
 mod artifact;
+mod artifact_user;
 mod job;
 mod kv;
 mod node;
@@ -8,6 +9,7 @@ mod queue;
 mod task;
 
 pub(crate) use artifact::{count_all, fragment_bytes, put_usage, ArtifactTable};
+pub(crate) use artifact_user::{ArtifactUsers, User};
 pub(crate) use job::JobTable;
 pub(crate) use kv::{kv_bytes, KvTable};
 pub(crate) use node::NodeTable;

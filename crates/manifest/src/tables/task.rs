@@ -4,7 +4,7 @@
 //! Asserts that a task has at most one open lease (invariant 1), that an ended task never changes
 //! (3), and that the lease epochs of a task rise (4).
 
-use raftgrid_proto::v1::{Resources, Task, TaskRow, TaskStatus};
+use raftgrid_proto::v1::{HistoryGroup, Resources, Task, TaskRow, TaskStatus};
 
 use crate::error::Fault;
 use crate::keys;
@@ -53,6 +53,11 @@ impl TaskTable {
         row.mut_task().revision = machine.position.get();
         let old = read::task(&machine.rows, row.sequence)?;
         assert_valid_change(old.as_ref(), &row);
+        if row.job_sequence == 0 && is_over(row.get_task()) {
+            row.history_ms = machine.now_ms();
+            let key = keys::history(HistoryGroup::HISTORY_TASK, row.history_ms, row.sequence);
+            machine.put_bytes(Table::History, key, Vec::new());
+        }
         Self::index(machine, old.as_ref(), &row);
         machine.put(Table::Task, keys::number(row.sequence), &row);
 
@@ -72,6 +77,23 @@ impl TaskTable {
             JobTable::count_task(machine, row.job_sequence, was_open, !is_over(row.get_task()))?;
         }
         Ok(row)
+    }
+
+    /// Deletes a task that has ended and that no other task waits for.
+    pub(crate) fn delete(machine: &mut Machine<'_>, row: &TaskRow) {
+        let (sequence, task) = (row.sequence, row.get_task());
+        assert!(is_over(task), "task {} has not ended and must not be deleted", task.task_id);
+        machine.delete(Table::Task, keys::number(sequence));
+        machine.delete(Table::TaskById, task.task_id.clone().into_bytes());
+        machine.delete(Table::TaskByStatus, keys::task_by_status(task.status, sequence));
+        if row.job_sequence == 0 {
+            machine.delete(Table::History, keys::history(HistoryGroup::HISTORY_TASK, row.history_ms, sequence));
+        } else {
+            machine.delete(Table::TaskByJob, keys::pair(row.job_sequence, sequence));
+        }
+        if !task.queue.is_empty() {
+            machine.delete(Table::TaskByQueue, keys::task_by_queue(&task.queue, sequence));
+        }
     }
 
     fn index(machine: &mut Machine<'_>, old: Option<&TaskRow>, new: &TaskRow) {

@@ -37,8 +37,8 @@ pub fn artifact_rows_from(
 }
 
 /// Finds a committed artifact by its id, by `NAME`, `NAME@latest` or `NAME@7`, or by
-/// `JOB/model@latest` or `JOB/model@7`. The models of a job hide an artifact with the name
-/// `JOB/model`.
+/// `JOB/model`, `JOB/model@latest` or `JOB/model@7`. The models of a job hide an artifact with the
+/// name `JOB/model`.
 pub fn find_artifact(rows: &dyn Rows, artifact: &str) -> Result<Option<ArtifactRow>, RowsError> {
     let id = match artifact.parse() {
         Ok(id) => Some(id),
@@ -63,9 +63,10 @@ fn named(rows: &dyn Rows, artifact: &str) -> Result<Option<u64>, RowsError> {
     Ok(found.map(|it| it.artifact_id))
 }
 
-/// The artifact id of `JOB/model@latest` or `JOB/model@7`.
+/// The artifact id of `JOB/model`, `JOB/model@latest` or `JOB/model@7`.
 pub(crate) fn find_model(rows: &dyn Rows, artifact: &str) -> Result<Option<u64>, RowsError> {
-    match artifact.split_once("/model@") {
+    let latest = artifact.strip_suffix("/model").map(|job_id| (job_id, "latest"));
+    match latest.or_else(|| artifact.split_once("/model@")) {
         Some((job_id, version)) => model_id(rows, job_id, version),
         None => Ok(None),
     }
@@ -124,7 +125,7 @@ pub fn artifact_info(row: &ArtifactRow) -> ArtifactInfo {
         holders: row.placement.clone(),
         state: state.to_owned(),
         principal: row.principal.clone(),
-        key: row.key.clone(),
+        key: String::from_utf8_lossy(&row.key).into_owned(),
         ..ArtifactInfo::default()
     }
 }

@@ -36,6 +36,8 @@ struct LedgerScan {
     /// Whether the hash chain matches the rows.
     verified: bool,
     verified_from_round: u64,
+    /// Rounds with a gradient of each shard. Empty if each round waits for all shards.
+    shard_rounds: Vec<u64>,
     contributions: Vec<Contribution>,
 }
 
@@ -76,6 +78,7 @@ pub fn audit(rows: &dyn Rows, job_id: &str, with_contributions: bool) -> Result<
         extensions: job.extensions,
         stale_gradients: job.stale_gradients,
         stalest: job.stalest,
+        shard_rounds: scan.shard_rounds,
         ..AuditJobResponse::default()
     }))
 }
@@ -89,7 +92,9 @@ fn expected_contributions(job_row: &JobRow, round: Option<&RoundRow>) -> u64 {
 
 fn scan_ledger(rows: &dyn Rows, job_row: &JobRow, with_contributions: bool) -> Result<LedgerScan, RowsError> {
     let job = job_row.get_job();
-    let mut scan = LedgerScan { verified: true, ..LedgerScan::default() };
+    let policy = RoundPolicy::from_job(job_row);
+    let counted_shards = if policy.closes_early() { policy.shards as usize } else { 0 };
+    let mut scan = LedgerScan { verified: true, shard_rounds: vec![0; counted_shards], ..LedgerScan::default() };
     let first = first_whole_round(rows, job_row)?;
     scan.verified_from_round = first;
     let mut chain = match first.checked_sub(1) {
@@ -102,6 +107,9 @@ fn scan_ledger(rows: &dyn Rows, job_row: &JobRow, with_contributions: bool) -> R
         let accepted = contributions.iter().filter(|row| !row.digest.is_empty());
         for row in accepted {
             scan.accepted += 1;
+            if let Some(rounds) = scan.shard_rounds.get_mut(row.shard as usize) {
+                *rounds += 1;
+            }
             // A shard can't have two rows, but the same artifact could count for two shards.
             scan.duplicated += u64::from(!artifacts.insert(row.artifact_id));
             if number >= job_row.retained_from_round {

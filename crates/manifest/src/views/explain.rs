@@ -6,7 +6,7 @@ use raftgrid_proto::v1::{Condition, ExplainTaskResponse, NodeRow, Phase, TaskRow
 
 use crate::commands::dependencies::pending_reason;
 use crate::limits::EXPLAINED_NODES_MAX;
-use crate::predicates::{eligible, fits, supports_type};
+use crate::predicates::{eligible, fits, no_node_runs, supports_type};
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
 use crate::tables::is_over;
@@ -80,11 +80,12 @@ fn explain_waiting(rows: &dyn Rows, row: &TaskRow) -> Result<(String, Vec<String
         reasons.push(format!("the last attempt ended: {}", task.failure_reason));
         return Ok((format!("waits {} ms before the next attempt", row.not_before_ms - now), reasons));
     }
-    let (mut nodes, mut able) = (0_usize, 0_usize);
+    let (mut nodes, mut of_type, mut able) = (0_usize, 0_usize, 0_usize);
     let mut reasons = Vec::new();
     read::each(rows, Table::Node, &[], &[], |node_row: NodeRow| {
         let node = node_row.get_node();
         nodes += 1;
+        of_type += usize::from(supports_type(task, node).is_ok());
         let fit = eligible(task, node)
             .and_then(|()| supports_type(task, node))
             .and_then(|()| fits(task.get_spec().get_resources(), node));
@@ -95,10 +96,11 @@ fn explain_waiting(rows: &dyn Rows, row: &TaskRow) -> Result<(String, Vec<String
         }
         true
     })?;
-    let summary = match (nodes, able) {
-        (0, _) => "no node is registered; start a worker".to_owned(),
-        (_, 0) => format!("none of {nodes} nodes can take it"),
-        (_, able) => format!("{able} of {nodes} nodes can take it; it is about to be placed"),
+    let summary = match (nodes, of_type, able) {
+        (0, ..) => "no node is registered; start a worker".to_owned(),
+        (_, 0, _) => no_node_runs(&task.task_type),
+        (.., 0) => format!("none of {nodes} nodes can take it"),
+        (.., able) => format!("{able} of {nodes} nodes can take it; it is about to be placed"),
     };
     Ok((summary, reasons))
 }

@@ -6,7 +6,7 @@ use raftgrid_proto::v1::{ContributionRow, ElementCounts, Job, JobPhase, JobRow, 
 use crate::commands::{arrays, init_role};
 use crate::keys;
 use crate::ledger::{round_inputs_hash, RoundInputs};
-use crate::limits::ELEMENTS_PER_COMMAND_MAX;
+use crate::limits::{ELEMENTS_PER_COMMAND_MAX, LEDGER_ROUNDS};
 use crate::read;
 use crate::round_policy::RoundPolicy;
 use crate::rows::{Rows, RowsError, Table};
@@ -42,9 +42,10 @@ pub fn first_model_maker(rows: &dyn Rows, job_row: &JobRow) -> Result<Option<Str
     init_role::current(rows, job_row)
 }
 
-/// Visits all rows of jobs, oldest first, until `visit` returns false.
-pub fn job_rows(rows: &dyn Rows, visit: impl FnMut(JobRow) -> bool) -> Result<(), RowsError> {
-    read::each(rows, Table::Job, &[], &[], visit)
+/// Visits the rows of jobs, oldest first, until `visit` returns false. Leaves out jobs that are
+/// being deleted.
+pub fn job_rows(rows: &dyn Rows, mut visit: impl FnMut(JobRow) -> bool) -> Result<(), RowsError> {
+    read::each(rows, Table::Job, &[], &[], |row: JobRow| row.deleting || visit(row))
 }
 
 /// A page of at most `limit` jobs. 0 means the maximum.
@@ -54,6 +55,9 @@ pub fn list_jobs(rows: &dyn Rows, token: &[u8], limit: usize) -> Result<JobPage,
     let (mut page, mut size) = (JobPage::default(), PageSize::default());
     let mut last = 0;
     read::each(rows, Table::Job, &keys::number(from), &[], |mut row: JobRow| {
+        if row.deleting {
+            return true;
+        }
         if !size.add(row.get_job().compute_size() as usize, limit) {
             page.next_page_token = keys::number(last);
             return false;
@@ -126,7 +130,8 @@ pub fn round_of(rows: &dyn Rows, job_sequence: u64, round: u64) -> Result<Option
 /// The artifact id of a shard's state before `round`, as its last accepted contribution named it.
 /// Empty if there is none.
 pub fn shard_state(rows: &dyn Rows, job: &JobRow, round: u64, shard: u32) -> Result<String, RowsError> {
-    for before in (job.retained_from_round..round).rev() {
+    let oldest = job.get_job().rounds_committed.saturating_sub(LEDGER_ROUNDS);
+    for before in (oldest..round).rev() {
         let row = read::contribution(rows, job.sequence, before, shard)?;
         if let Some(row) = row.filter(|row| !row.digest.is_empty()) {
             return Ok(row.state_artifact);

@@ -1,6 +1,6 @@
 //! Replicated keys.
 
-use raftgrid_proto::v1::{KeyValue, KvCountRow, KvRow};
+use raftgrid_proto::v1::{KeyValue, KvLeaseRow, KvRow, KvStateRow};
 
 use crate::keys;
 use crate::read;
@@ -9,12 +9,48 @@ use crate::views::{job_row_by_sequence, page_rows, PageSize};
 
 /// The row of the key, or `None` if it doesn't exist. An out-of-line value isn't in it.
 pub fn kv(rows: &dyn Rows, key: &str) -> Result<Option<KvRow>, RowsError> {
+    read::kv(rows, key.as_bytes())
+}
+
+/// Like `kv`, for a key that may not be text.
+pub fn kv_bytes(rows: &dyn Rows, key: &[u8]) -> Result<Option<KvRow>, RowsError> {
     read::kv(rows, key)
 }
 
-/// The number and size of all keys.
-pub fn kv_count(rows: &dyn Rows) -> Result<KvCountRow, RowsError> {
-    read::kv_count(rows)
+/// The number and size of all keys, and the newest revision.
+pub fn kv_state(rows: &dyn Rows) -> Result<KvStateRow, RowsError> {
+    read::kv_state(rows)
+}
+
+/// The lease, or `None` if it has ended.
+pub fn kv_lease(rows: &dyn Rows, lease: i64) -> Result<Option<KvLeaseRow>, RowsError> {
+    Ok(read::kv_lease(rows, lease)?.filter(|row| !row.ended))
+}
+
+/// All leases that haven't ended.
+pub fn kv_leases(rows: &dyn Rows) -> Result<Vec<i64>, RowsError> {
+    let mut leases = Vec::new();
+    read::each(rows, Table::KvLease, &[], &[], |row: KvLeaseRow| {
+        leases.extend((!row.ended).then_some(row.lease));
+        true
+    })?;
+    Ok(leases)
+}
+
+/// The keys of a lease.
+pub fn kv_of_lease(rows: &dyn Rows, lease: i64) -> Result<Vec<Vec<u8>>, RowsError> {
+    read::kv_of_lease(rows, lease, usize::MAX)
+}
+
+/// A page of the current versions, beginning at the key `from`. It is empty after the last key.
+pub fn kv_rows(rows: &dyn Rows, from: &[u8]) -> Result<Vec<KvRow>, RowsError> {
+    let (mut found, mut size) = (Vec::new(), PageSize::default());
+    read::each(rows, Table::Kv, from, &[], |row: KvRow| {
+        let fits = size.add(row.key.len() + row.value.len() + row.value_bytes as usize, page_rows(0));
+        found.extend(fits.then_some(row));
+        fits
+    })?;
+    Ok(found)
 }
 
 /// A page of keys.
@@ -49,7 +85,7 @@ pub fn list_kv(
         true
     })?;
     let next_page_token = match found.last() {
-        Some(last) if more => last.key.clone().into_bytes(),
+        Some(last) if more => last.key.clone(),
         _ => Vec::new(),
     };
     let (mut keys, mut out_of_line) = (Vec::with_capacity(found.len()), Vec::with_capacity(found.len()));
@@ -59,7 +95,8 @@ pub fn list_kv(
         keys.push(KeyValue {
             bytes: row.value.len() as u64 + row.value_bytes,
             revision: row.revision,
-            key: row.key,
+            // Keys that aren't text can only come from clients of etcd.
+            key: String::from_utf8(row.key).unwrap_or_else(|key| String::from_utf8_lossy(key.as_bytes()).into_owned()),
             data: if with_data { row.value } else { Vec::new() },
             job_id: job.map(|mut row| row.take_job().job_id).unwrap_or_default(),
             ..KeyValue::default()

@@ -8,7 +8,10 @@ mod explain;
 mod history;
 mod jobs;
 mod kv;
+mod kv_events;
+mod kv_range;
 mod nodes;
+mod open_round;
 mod queues;
 mod schedules;
 mod tasks;
@@ -30,8 +33,12 @@ pub use jobs::{
     get_job, get_round, job_row, job_row_by_sequence, job_rows, list_jobs, next_elements, round_of, shard_state,
     shown_tasks, JobPage,
 };
-pub use kv::{kv, kv_count, list_kv, KvPage};
-pub use nodes::{get_node, get_nodes, node_row, node_rows};
+pub use kv::{kv, kv_bytes, kv_lease, kv_leases, kv_of_lease, kv_rows, kv_state, list_kv, KvPage};
+pub use kv_events::{kv_events, kv_version, KvEvent};
+pub(crate) use kv_range::bounds;
+pub use kv_range::{key_value, kv_hash, kv_range, KvBudget, KvRange, KvRangeError};
+pub use nodes::{get_node, list_nodes, node_row, node_rows, NodePage};
+pub use open_round::open_round;
 pub use queues::{get_queue, list_queues};
 use raftgrid_proto::limits::PAGE_ROWS_MAX;
 pub use schedules::{list_schedules, schedule_row, SchedulePage};

@@ -1,9 +1,21 @@
 //! Nodes.
 
+use protobuf::Message;
+use raftgrid_proto::limits::ID_BYTES_MAX;
 use raftgrid_proto::v1::{Node, NodeRow};
 
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
+use crate::views::{page_rows, ListError, PageSize};
+
+/// A page of nodes, by id.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct NodePage {
+    /// The nodes.
+    pub nodes: Vec<Node>,
+    /// Token of the next page. Empty: this is the last page.
+    pub next_page_token: Vec<u8>,
+}
 
 /// The node, or `None` if it isn't registered.
 pub fn get_node(rows: &dyn Rows, node_id: &str) -> Result<Option<Node>, RowsError> {
@@ -15,9 +27,28 @@ pub fn node_row(rows: &dyn Rows, node_id: &str) -> Result<Option<NodeRow>, RowsE
     read::node(rows, node_id)
 }
 
-/// All nodes, by id.
-pub fn get_nodes(rows: &dyn Rows) -> Result<Vec<Node>, RowsError> {
-    Ok(node_rows(rows)?.into_iter().map(|mut row| row.take_node()).collect())
+/// A page of at most `limit` nodes. 0 means the maximum.
+pub fn list_nodes(rows: &dyn Rows, token: &[u8], limit: usize) -> Result<NodePage, ListError> {
+    if token.len() > ID_BYTES_MAX {
+        return Err(ListError::Token);
+    }
+    let limit = page_rows(limit);
+    let (mut page, mut size) = (NodePage::default(), PageSize::default());
+    read::each(rows, Table::Node, token, &[], |mut row: NodeRow| {
+        let node = row.take_node();
+        // The token is the last id of the page before.
+        if node.node_id.as_bytes() == token {
+            return true;
+        }
+        if !size.add(node.compute_size() as usize, limit) {
+            let last = page.nodes.last().map(|last| last.node_id.clone());
+            page.next_page_token = last.unwrap_or_default().into_bytes();
+            return false;
+        }
+        page.nodes.push(node);
+        true
+    })?;
+    Ok(page)
 }
 
 /// The rows of all nodes, by id.

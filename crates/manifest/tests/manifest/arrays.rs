@@ -52,7 +52,7 @@ fn an_array_is_one_row_and_a_window_of_tasks() {
     let mut world = World::with_nodes();
     let before = world.rows.iter().count();
     world.ok(submit_job(array(1_000_000, 0)));
-    assert_eq!(world.rows.iter().count(), before + 2, "its row and its name");
+    assert_eq!(world.rows.iter().count(), before + 3, "its row, its name and its place in the history");
     assert!(row(&world).compute_size() < 1_024);
     assert_eq!(counts(&world), (1_000_000, 0, 0, 0));
     while next(&mut world) {}
@@ -243,4 +243,37 @@ fn an_array_fails_if_a_task_has_the_id_of_an_element() {
     next(&mut world);
     assert_eq!(world.job("a").phase, JobPhase::JOB_FAILED);
     assert!(world.job("a").reason.contains("a/3"), "{}", world.job("a").reason);
+}
+
+#[test]
+fn a_queue_stays_while_an_array_or_a_schedule_needs_it() {
+    let mut world = World::with_nodes();
+    world.ok(put_queue("q", |_| ()));
+    let mut spec = array(2, 1);
+    spec.mut_task().queue = "q".into();
+    world.ok(submit_job(spec));
+    assert!(next(&mut world));
+    world.end("a/0", FAILED);
+    // No task is open between two elements.
+    let refused = world.must(delete_queue("q"), Outcome::PRECONDITION);
+    assert!(refused.message.contains("job a submits tasks to queue q"), "{}", refused.message);
+    assert!(next(&mut world));
+    world.end("a/1", COMPLETED);
+    assert_eq!(row(&world).get_job().phase, JobPhase::JOB_FAILED);
+
+    let mut put = PutSchedule::default();
+    let schedule = put.mut_schedule();
+    (schedule.schedule_id, schedule.cron) = ("s".into(), "* * * * *".into());
+    schedule.mut_task().task_type = "command".into();
+    schedule.mut_task().mut_spec().queue = "q".into();
+    world.ok(Kind::put_schedule(put));
+    let refused = world.must(delete_queue("q"), Outcome::PRECONDITION);
+    assert!(refused.message.contains("schedule s"), "{}", refused.message);
+    world.ok(Kind::delete_schedule(DeleteSchedule { schedule_id: "s".into(), ..DeleteSchedule::default() }));
+    world.ok(delete_queue("q"));
+
+    let retry = || Kind::retry_elements(RetryElements { job_id: "a".into(), ..RetryElements::default() });
+    assert!(world.must(retry(), Outcome::INVALID).message.contains("there is no queue q"));
+    world.ok(put_queue("q", |_| ()));
+    world.ok(retry());
 }

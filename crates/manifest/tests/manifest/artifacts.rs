@@ -122,7 +122,8 @@ fn models_are_found_by_job_and_version() {
     assert_eq!(digest("digits/model@0"), Some(sha("m0")));
     assert_eq!(digest("digits/model@1"), Some(sha("digits m1")));
     assert_eq!(digest("digits/model@latest"), Some(sha("digits m1")));
-    for none in ["digits/model@2", "digits/model@x", "none/model@0", "digits", "1"] {
+    assert_eq!(digest("digits/model"), Some(sha("digits m1")));
+    for none in ["digits/model@2", "digits/model@x", "none/model@0", "none/model", "digits", "1"] {
         assert_eq!(digest(none), None, "{none}");
     }
 }

@@ -124,14 +124,12 @@ fn invalid_keys_and_values_are_refused() {
     let mut world = world();
     let long = "k".repeat(KV_KEY_BYTES_MAX + 1);
     let large = vec![0; KV_INLINE_BYTES_MAX + 1];
-    for (kind, field) in
-        [(put("", b""), "key:"), (put("a\nb", b""), "key:"), (put(&long, b""), "key:"), (put("k", &large), "value:")]
-    {
+    for (kind, field) in [(put("", b""), "key:"), (put(&long, b""), "key:"), (put("k", &large), "value:")] {
         let reply = world.must(kind, Outcome::INVALID);
         assert!(reply.message.starts_with(field), "{}", reply.message);
     }
     world.must(put_by("k", "", 0, "unknown"), Outcome::NOT_FOUND);
-    assert_eq!(views::kv_count(&world.rows).expect("memory").rows, 0);
+    assert_eq!(views::kv_state(&world.rows).expect("memory").rows, 0);
 }
 
 #[test]

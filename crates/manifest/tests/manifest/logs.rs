@@ -16,22 +16,26 @@ fn state(world: &World, id: &str) -> ArtifactState {
 }
 
 #[test]
-fn a_new_log_replaces_that_of_the_last_attempt() {
+fn the_logs_of_the_newest_attempts_stay_until_the_task_is_deleted() {
     let mut world = World::with_nodes();
-    let first = log(&mut world, "log", "first");
-    let epoch = world.running("t", |_| ());
-    world.ok(report("t", epoch, TaskStatus::FAILED, |report| report.log_artifact = first.clone()));
-    assert_eq!(world.task("t").log_artifact, first);
-    assert_eq!(state(&world, &first), ArtifactState::ARTIFACT_COMMITTED);
-    world.now_ms += 3_600_000;
-    let second = log(&mut world, "log", "second");
-    let epoch = world.assign("t", "node-a");
-    world.ok(report("t", epoch, TaskStatus::COMPLETED, |report| report.log_artifact = second.clone()));
-    assert_eq!(world.task("t").log_artifact, second);
-    assert_eq!(
-        (state(&world, &first), state(&world, &second)),
-        (ArtifactState::ARTIFACT_DELETING, ArtifactState::ARTIFACT_COMMITTED)
-    );
+    world.ok(submit("t", |spec| (spec.max_retries, spec.retries_given) = (8, true)));
+    let mut logs = Vec::new();
+    for attempt in 1..=9 {
+        let id = log(&mut world, "log", &format!("attempt {attempt}"));
+        let epoch = world.assign("t", "node-a");
+        world.ok(report("t", epoch, TaskStatus::FAILED, |report| report.log_artifact = id.clone()));
+        assert_eq!(world.task("t").log_artifact, id);
+        logs.push(id);
+    }
+    assert_eq!(state(&world, &logs[0]), ArtifactState::ARTIFACT_DELETING);
+    assert!(logs[1..].iter().all(|id| state(&world, id) == ArtifactState::ARTIFACT_COMMITTED));
+    delete(&mut world, "t");
+    assert!(logs.iter().all(|id| state(&world, id) == ArtifactState::ARTIFACT_DELETING));
+}
+
+fn delete(world: &mut World, task_id: &str) {
+    let task_sequences = vec![world.row(task_id).sequence];
+    assert_eq!(world.ok(Kind::delete_ended(DeleteEnded { task_sequences, ..DeleteEnded::default() })).number, 1);
 }
 
 #[test]
@@ -43,6 +47,7 @@ fn a_task_deletes_only_artifacts_of_kind_log() {
     world.now_ms += 3_600_000;
     let epoch = world.assign("t", "node-a");
     world.ok(report("t", epoch, TaskStatus::COMPLETED, |_| ()));
+    delete(&mut world, "t");
     assert_eq!(state(&world, &bundle), ArtifactState::ARTIFACT_COMMITTED);
 }
 

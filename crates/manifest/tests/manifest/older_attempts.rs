@@ -99,9 +99,9 @@ const KINDS: [(&str, Make); 8] = [
     ("keys that are set", |_, older, (_, _, number)| {
         let (key, value) = (format!("older/{}", number % 3), number.to_le_bytes().to_vec());
         match number % 2 {
-            0 => Kind::kv_put(KvPut { key, value, writer: writer(older), ..KvPut::default() }),
+            0 => Kind::kv_put(KvPut { key: key.into(), value, writer: writer(older), ..KvPut::default() }),
             _ => Kind::kv_compare_and_set(KvCompareAndSet {
-                key,
+                key: key.into(),
                 value,
                 writer: writer(older),
                 ..KvCompareAndSet::default()

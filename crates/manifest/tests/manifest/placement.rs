@@ -189,7 +189,7 @@ fn a_failed_member_stops_its_gang_and_counts_one_failure() {
         }
         gone(&mut world, "g/member-1");
         // A second failure while the gang stops doesn't count.
-        world.ok(expire("g/member-2", epoch));
+        world.ok(report("g/member-2", epoch, TaskStatus::FAILED, |_| ()));
         for id in ["g/member-1", "g/member-2"] {
             assert_eq!((phase(&world, id), world.row(id).infrastructure_failures), (Phase::PHASE_QUEUED, 0), "{id}");
         }
@@ -214,12 +214,46 @@ fn a_gangs_failures_are_counted_together_up_to_its_retries() {
     gone(&mut world, "g/member-1");
     world.now_ms += 1;
     let epoch = place(&mut world, "g", 0..2);
-    // The failure of another member counts for the gang.
-    world.ok(report("g/member-1", epoch, TaskStatus::FAILED, |_| ()));
-    assert_eq!(world.job("g").phase, JobPhase::JOB_FAILED);
+    // The failure of another member counts for the gang, once no other node can be the cause.
+    world.ok(report("g/member-1", epoch, TaskStatus::FAILED, |r| r.exit_code = 1));
+    assert_eq!(world.job("g").phase, JobPhase::JOB_RUNNING);
     assert_eq!(phase(&world, "g/member-0"), Phase::PHASE_STOPPING);
     gone(&mut world, "g/member-0");
+    let job = world.job("g");
+    assert_eq!((job.phase, job.reason.as_str()), (JobPhase::JOB_FAILED, "g/member-1 failed: exit code 1"));
     assert_eq!(phase(&world, "g/member-0"), Phase::PHASE_CANCELLED);
+}
+
+#[test]
+fn lost_nodes_are_not_failures_of_the_gang_itself() {
+    let mut world = World::with_nodes();
+    let mut spec = gang_spec("g", 3, 3);
+    spec.mut_task().retries_given = true;
+    world.ok(submit_job(spec));
+    // node-c dies. The collectives of the others break before its lease ends.
+    for lost in 1..=3 {
+        let epoch = place(&mut world, "g", 0..3);
+        for id in ["g/member-0", "g/member-1"] {
+            world.ok(report(id, epoch, TaskStatus::FAILED, |r| r.exit_code = 1));
+        }
+        if lost == 2 {
+            assert_eq!(world.register("node-c", 2).outcome, Outcome::OK, "its worker starts again");
+        } else {
+            world.ok(expire("g/member-2", epoch));
+        }
+        let job = world.job("g");
+        assert_eq!((job.phase, job.gang_user_failures), (JobPhase::JOB_RUNNING, 0));
+        assert_eq!(job.gang_infrastructure_failures, lost);
+        world.now_ms += 1;
+    }
+    // All nodes live, so the script is at fault, and has no retry.
+    let epoch = place(&mut world, "g", 0..3);
+    for i in 0..3 {
+        assert_eq!(world.job("g").phase, JobPhase::JOB_RUNNING, "member {i}");
+        world.ok(report(&member("g", i), epoch, TaskStatus::FAILED, |r| r.exit_code = 1));
+    }
+    let job = world.job("g");
+    assert_eq!((job.phase, job.reason.as_str()), (JobPhase::JOB_FAILED, "g/member-0 failed: exit code 1"));
 }
 
 #[test]
@@ -327,4 +361,25 @@ fn tasks_that_no_node_could_ever_run_are_found() {
     task.mut_spec().mut_resources().slots = 5;
     let why = views::why_unrunnable(&world.rows, &task, 1).expect("memory").expect("too large");
     assert_eq!(why[2], "node node-c: slots: 4 free, wanted 5");
+}
+
+#[test]
+fn tasks_and_gangs_get_their_retries_back_after_a_day_but_not_forever() {
+    for (retries, hours, starts) in [(0, 25, 1), (1, 1, 2), (1, 25, 5)] {
+        let mut world = World::with_nodes();
+        let allow = |spec: &mut TaskSpec| (spec.max_retries, spec.retries_given) = (retries, true);
+        let mut spec = gang_spec("g", 2, 2);
+        allow(spec.mut_task());
+        world.ok(submit_job(spec));
+        world.ok(submit("t", allow));
+        for attempt in 1..=starts {
+            let (gang, task) = (place(&mut world, "g", 0..2), world.assign("t", "node-c"));
+            world.now_ms += hours * 3_600_000;
+            for (id, epoch) in [("g/member-0", gang), ("g/member-1", gang), ("t", task)] {
+                world.ok(report(id, epoch, TaskStatus::FAILED, |r| r.exit_code = 1));
+            }
+            let failed = [world.job("g").phase == JobPhase::JOB_FAILED, world.task("t").status == TaskStatus::FAILED];
+            assert_eq!(failed, [attempt == starts; 2], "attempt {attempt} of {starts}");
+        }
+    }
 }

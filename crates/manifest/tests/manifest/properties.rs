@@ -46,6 +46,8 @@ enum Step {
     Push(u8, u8),
     Remove(u8, u8),
     Name(u8, u8),
+    RemoveJob(u8),
+    DeleteEnded(u8),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -87,6 +89,8 @@ fn step() -> impl Strategy<Value = Step> {
         4 => (n(), n()).prop_map(|(name, text)| Step::Push(name, text)),
         1 => (n(), n()).prop_map(|(name, how)| Step::Remove(name, how)),
         2 => (n(), n()).prop_map(|(from, name)| Step::Name(from, name)),
+        1 => n().prop_map(Step::RemoveJob),
+        1 => n().prop_map(Step::DeleteEnded),
     ]
 }
 
@@ -302,6 +306,15 @@ impl Runner {
             Step::Push(name, text) => self.push(*name, *text),
             Step::Remove(name, how) => vec![remove(*name, *how)],
             Step::Name(from, name) => vec![name_it(*from, *name)],
+            Step::RemoveJob(n) => {
+                let job_id = ["one", "two", "gang", "g", "a"][usize::from(n % 5)].into();
+                vec![Kind::remove_job(RemoveJob { job_id, ..RemoveJob::default() })]
+            }
+            Step::DeleteEnded(n) => {
+                let sequences: Vec<u64> = (1..12).map(|at| at * u64::from(n + 1)).collect();
+                let (job_sequences, task_sequences) = (sequences[..2].to_vec(), sequences);
+                vec![Kind::delete_ended(DeleteEnded { job_sequences, task_sequences, ..DeleteEnded::default() })]
+            }
             Step::Later(ms) => {
                 self.world.now_ms += u64::from(*ms);
                 Vec::new()
@@ -335,7 +348,7 @@ impl Runner {
             2..=5 => writer.job_id = job(who).into(),
             _ => {}
         }
-        let value = vec![k; usize::from(how)];
+        let (key, value) = (key.into_bytes(), vec![k; usize::from(how)]);
         let writer = protobuf::SingularPtrField::some(writer);
         match how {
             0 => Kind::kv_delete(KvDelete { key, expected: revision, writer, ..KvDelete::default() }),
@@ -554,6 +567,7 @@ fn random_commands_reach_committed_rounds_mismatches_and_rejections() {
     let mut scoped = 0;
     let (mut named, mut models) = (0, 0);
     let (mut gangs, mut taken_down) = (0, 0);
+    let mut removed = 0;
     let (mut by_deadline, mut extended, mut older, mut paused) = (0, 0, 0, 0);
     for _ in 0..80 {
         let world = run(&steps.new_tree(&mut runner).expect("a strategy without filters").current()).world;
@@ -582,6 +596,8 @@ fn random_commands_reach_committed_rounds_mismatches_and_rejections() {
         let gang = views::get_job(&world.rows, "gang").expect("memory").unwrap_or_default();
         gangs += gang.gang_generation;
         taken_down += u64::from(gang.gang_user_failures + gang.gang_infrastructure_failures);
+        let jobs = views::list_jobs(&world.rows, &[], 0).expect("memory").jobs.len() as u64;
+        removed += views::meta(&world.rows).expect("memory").next_job_sequence - 1 - jobs;
         for name in ["one", "two"] {
             let Some(job) = views::get_job(&world.rows, name).expect("memory") else { continue };
             rounds += job.rounds_committed;
@@ -613,6 +629,7 @@ fn random_commands_reach_committed_rounds_mismatches_and_rejections() {
         ("extended rounds", extended),
         ("gradients of older models", older),
         ("paused", paused),
+        ("removed jobs", removed),
     ];
     for (what, count) in reached {
         assert!(count > 0, "no {what} in {reached:?}, rejected {rejected}");

@@ -1,7 +1,7 @@
 //! Schedules.
 
 use crate::common::*;
-use raftgrid_manifest::views;
+use raftgrid_manifest::{views, Table};
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 
 use TaskStatus::COMPLETED;
@@ -94,6 +94,25 @@ fn a_running_run_is_handled_by_the_overlap_policy() {
 }
 
 #[test]
+fn an_older_run_counts_for_the_overlap_policy_too() {
+    for (overlap, runs) in [(Overlap::OVERLAP_FORBID, 2), (Overlap::OVERLAP_REPLACE, 3)] {
+        let mut world = World::with_nodes();
+        world.ok(schedule(|schedule| schedule.overlap = overlap));
+        world.now_ms += 60_000;
+        let first = world.ok(fire(&world, world.now_ms, |_| ())).id;
+        let by_hand = world.ok(fire(&world, 0, |fire| (fire.by_hand, fire.generation) = (true, 0))).id;
+        world.end(&by_hand, COMPLETED);
+        world.ok(schedule(|schedule| schedule.overlap = overlap));
+        world.now_ms += 60_000;
+        world.ok(fire(&world, world.now_ms, |_| ()));
+        assert_eq!(state(&world).fired, runs, "{overlap:?}");
+        let replaced = overlap == Overlap::OVERLAP_REPLACE;
+        assert_eq!(world.job(&first).phase == JobPhase::JOB_CANCELLED, replaced);
+        assert_eq!(state(&world).last_skip.contains(&first), !replaced);
+    }
+}
+
+#[test]
 fn skipped_ticks_are_counted() {
     let mut world = World::with_nodes();
     world.ok(schedule(|_| ()));
@@ -137,16 +156,15 @@ fn a_triggered_run_is_not_a_tick() {
 #[test]
 fn a_tick_counts_as_skipped_if_its_run_is_refused() {
     let mut world = World::with_nodes();
-    let artifact = world.begin("", "bundle", "code");
-    world.ok(commit_artifact(artifact, "code"));
-    world.ok(schedule(|schedule| schedule.mut_job().mut_task().bundle_artifact = artifact.to_string()));
-    world.ok(delete_artifact(artifact, false));
+    world.ok(schedule(|_| ()));
     world.now_ms += 60_000;
+    // Another job has the name of the run.
+    world.ok(submit_job(train_spec(&format!("sched.s.{}", world.now_ms / 1_000))));
     let rows = world.rows.iter().count();
     world.ok(fire(&world, world.now_ms, |_| ()));
     let now = state(&world);
     assert_eq!((now.fired, now.skipped, now.last_tick_ms), (0, 1, world.now_ms));
-    assert!(now.last_skip.contains("is not committed"), "{}", now.last_skip);
+    assert!(now.last_skip.contains("exists with another spec"), "{}", now.last_skip);
     assert_eq!(world.rows.iter().count(), rows, "nothing of the run is left");
 }
 
@@ -194,6 +212,38 @@ fn the_code_of_a_schedule_cannot_be_removed() {
     let remove = Kind::remove_artifact(RemoveArtifact { artifact: id.to_string(), ..RemoveArtifact::default() });
     let refused = world.must(remove.clone(), Outcome::PRECONDITION);
     assert!(refused.message.contains("schedule s needs artifact"), "{}", refused.message);
+    world.must(delete_artifact(id, false), Outcome::PRECONDITION);
     world.ok(Kind::delete_schedule(DeleteSchedule { schedule_id: "s".into(), ..DeleteSchedule::default() }));
-    world.ok(remove);
+    world.must(remove, Outcome::NOT_FOUND);
+    let row = views::artifact_row(&world.rows, id).expect("memory").expect("its files are being deleted");
+    assert_eq!(row.state, ArtifactState::ARTIFACT_DELETING, "nothing else uses this bundle");
+}
+
+#[test]
+fn the_runs_of_a_schedule_are_deleted_like_other_jobs_and_tasks() {
+    for group in [HistoryGroup::HISTORY_JOB, HistoryGroup::HISTORY_TASK] {
+        let mut world = World::with_nodes();
+        world.ok(schedule(|schedule| {
+            if group == HistoryGroup::HISTORY_TASK {
+                schedule.job.clear();
+                schedule.mut_task().task_type = "command".into();
+            }
+        }));
+        for run in 1..=2 {
+            world.now_ms += 60_000;
+            let id = world.ok(fire(&world, world.now_ms, |_| ())).id;
+            world.end(&id, COMPLETED);
+            // The leader finds in this table what is too old, or too many.
+            let ended = world.rows.iter().filter(|(table, key, _)| *table == Table::History && key[0] == group as u8);
+            assert_eq!(ended.count(), 1, "{group:?}");
+            let row = world.row(&id);
+            let mut delete = DeleteEnded::default();
+            match group {
+                HistoryGroup::HISTORY_JOB => delete.job_sequences.push(row.job_sequence),
+                _ => delete.task_sequences.push(row.sequence),
+            }
+            assert_eq!(world.ok(Kind::delete_ended(delete)).number, 1);
+            assert_eq!(state(&world).fired, run, "the schedule continues");
+        }
+    }
 }

@@ -273,7 +273,14 @@ fn the_last_rounds_need_no_trainer() {
 
 #[test]
 fn a_shard_that_missed_rounds_gets_its_last_state() {
-    let (mut world, epochs) = world("async", 0, |train| train.quorum = 1);
+    for mode in ["sync", "async"] {
+        // Gradients of the last 2 rounds are kept.
+        missed_rounds(mode, 2);
+    }
+}
+
+fn missed_rounds(mode: &str, retain: u64) {
+    let (mut world, epochs) = world(mode, 0, |train| (train.quorum, train.retain_rounds) = (1, retain));
     let state = |world: &World, before: u64| {
         let job = views::job_row(&world.rows, JOB).expect("memory").expect("submitted");
         views::shard_state(&world.rows, &job, before, 0).expect("memory")
@@ -287,11 +294,13 @@ fn a_shard_that_missed_rounds_gets_its_last_state() {
     commit.state_artifact = kept.to_string();
     world.ok(Kind::commit_gradient(commit));
     sum(&mut world, 0);
-    for round in 1..4 {
+    for round in 1..6 {
         given(&mut world, round, 1, epochs[0], round);
         sum(&mut world, round);
     }
-    assert_eq!((state(&world, 4), state(&world, 0)), (kept.to_string(), String::new()));
+    assert_eq!((state(&world, 6), state(&world, 0)), (kept.to_string(), String::new()), "{mode}");
+    let row = views::artifact_row(&world.rows, kept).expect("memory").expect("the row exists");
+    assert_eq!(row.state, ArtifactState::ARTIFACT_COMMITTED, "{mode}: its bytes are kept");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use crate::common::*;
 use raftgrid_manifest::views;
+use raftgrid_proto::limits::RESULT_BYTES_MAX;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 
 #[test]
@@ -233,7 +234,7 @@ fn invalid_reports_are_refused() {
     for status in [TaskStatus::PENDING, TaskStatus::ASSIGNED, TaskStatus::RUNNING] {
         assert!(world.must(report("t", epoch, status, |_| ()), Outcome::INVALID).message.starts_with("final_status"));
     }
-    let large = report("t", epoch, TaskStatus::COMPLETED, |r| r.result_data = " ".repeat((64 << 10) + 1));
+    let large = report("t", epoch, TaskStatus::COMPLETED, |r| r.result_data = " ".repeat(RESULT_BYTES_MAX + 1));
     assert!(world.must(large, Outcome::INVALID).message.starts_with("result_data"));
     assert_eq!(world.task("t").status, TaskStatus::RUNNING);
 }
@@ -252,6 +253,7 @@ fn after_failures(spec: impl Fn(&mut TaskSpec), attempts: u32, how: impl Fn(&mut
 #[test]
 fn retries_are_limited_for_user_failures_only() {
     let retries = |n| move |spec: &mut TaskSpec| (spec.max_retries, spec.retries_given) = (n, true);
+    let asks_again = |r: &mut ReportResult| (r.exit_code, r.infrastructure) = (75, true);
     let cases = [
         (after_failures(|_| (), 3, |r| r.exit_code = 1), Phase::PHASE_BACKOFF, 3, 0),
         (after_failures(|_| (), 4, |r| r.exit_code = 1), Phase::PHASE_RETRIES_EXHAUSTED, 4, 0),
@@ -260,7 +262,11 @@ fn retries_are_limited_for_user_failures_only() {
         (after_failures(retries(0), 9, |r| r.exit_code = 75), Phase::PHASE_BACKOFF, 0, 9),
         (after_failures(retries(3), 1, |r| r.exit_code = 64), Phase::PHASE_ERROR, 1, 0),
         (after_failures(retries(3), 1, |r| r.exit_code = 66), Phase::PHASE_ERROR, 1, 0),
-        (after_failures(retries(0), 9, |r| r.infrastructure = true), Phase::PHASE_BACKOFF, 0, 9),
+        // The fault of the node, or a program that ends with 75 each time.
+        (after_failures(retries(0), 5, |r| r.infrastructure = true), Phase::PHASE_BACKOFF, 0, 5),
+        (after_failures(retries(0), 6, |r| r.infrastructure = true), Phase::PHASE_ERROR, 1, 5),
+        (after_failures(retries(0), 1, asks_again), Phase::PHASE_ERROR, 1, 0),
+        (after_failures(retries(3), 9, asks_again), Phase::PHASE_RETRIES_EXHAUSTED, 4, 5),
     ];
     for (row, phase, user, infrastructure) in cases {
         assert_eq!(row.get_task().phase, phase);
@@ -286,6 +292,17 @@ fn an_expiry_before_the_start_has_no_effect_after_it() {
         assert_eq!(reply.outcome == Outcome::OK, effect, "{reply:?}");
         assert_eq!(world.task("t").status == TaskStatus::PENDING, effect);
     }
+}
+
+#[test]
+fn a_task_that_probably_ended_its_node_fails_with_the_reason() {
+    let mut world = World::with_nodes();
+    let epoch = world.running("t", |_| ());
+    let expire =
+        ExpireLease { task_id: "t".into(), epoch, give_up: true, reason: "too large".into(), ..Default::default() };
+    world.ok(Kind::expire_lease(expire));
+    let task = world.task("t");
+    assert_eq!((task.phase, task.failure_reason.as_str()), (Phase::PHASE_LOST, "too large"));
 }
 
 #[test]

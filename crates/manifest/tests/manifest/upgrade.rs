@@ -10,7 +10,7 @@ use crate::common::*;
 const SHORT: usize = 512;
 
 fn put(key_bytes: usize) -> Kind {
-    Kind::kv_put(KvPut { key: "k".repeat(key_bytes), value: vec![1], ..KvPut::default() })
+    Kind::kv_put(KvPut { key: "k".repeat(key_bytes).into(), value: vec![1], ..KvPut::default() })
 }
 
 fn set(version: u64) -> Kind {

@@ -40,6 +40,13 @@ fn delete(key: &str) -> Kind {
     Kind::kv_delete(KvDelete { key: key.into(), ..KvDelete::default() })
 }
 
+/// Deletes the history of all keys.
+fn compact(world: &mut World) {
+    let revision = views::kv_state(&world.rows).expect("memory").revision;
+    world.ok(Kind::kv_compact(KvCompact { revision, ..KvCompact::default() }));
+    world.ok(Kind::kv_sweep(KvSweep::new()));
+}
+
 fn row(world: &World, key: &str) -> KvRow {
     views::kv(&world.rows, key).expect("memory").expect("the key exists")
 }
@@ -53,7 +60,7 @@ const COMMITTED: ArtifactState = ArtifactState::ARTIFACT_COMMITTED;
 const DELETING: ArtifactState = ArtifactState::ARTIFACT_DELETING;
 
 #[test]
-fn setting_a_key_commits_its_value_and_releases_the_last_one() {
+fn setting_a_key_commits_its_value_and_the_last_one_is_deleted_with_the_history() {
     let mut world = World::with_nodes();
     type End = fn(&mut World);
     let ends: [End; 4] = [
@@ -79,6 +86,8 @@ fn setting_a_key_commits_its_value_and_releases_the_last_one() {
         let listed = views::list_kv(&world.rows, "", &[], 0, true).expect("memory");
         assert_eq!((listed.keys[0].bytes, &*listed.out_of_line), (SIZE, &[id][..]));
         end(&mut world);
+        assert_eq!(state(&world, id), COMMITTED, "the old version can still be read");
+        compact(&mut world);
         assert_eq!(state(&world, id), DELETING);
     }
 }
@@ -120,6 +129,7 @@ fn a_value_is_deleted_with_the_job_of_its_key() {
     put.mut_writer().job_id = "digits".into();
     world.ok(Kind::kv_put(put));
     world.ok(Kind::cancel_job(CancelJob { job_id: "digits".into(), ..CancelJob::default() }));
+    compact(&mut world);
     assert_eq!((views::kv(&world.rows, "k").expect("memory"), state(&world, id)), (None, DELETING));
 }
 
@@ -131,6 +141,7 @@ fn a_value_with_a_name_outlives_its_key() {
     let name = NameArtifact { from: id.to_string(), name: "kept".into(), ..NameArtifact::default() };
     world.ok(Kind::name_artifact(name));
     world.ok(delete("k"));
+    compact(&mut world);
     assert_eq!(state(&world, id), COMMITTED);
     let gone = RemoveArtifact { artifact: "kept".into(), ..RemoveArtifact::default() };
     world.ok(Kind::remove_artifact(gone));

@@ -143,3 +143,39 @@ fn a_page_of_large_tasks_or_jobs_fits_into_a_message() {
     }
     assert_eq!((jobs, tasks), (40, 80), "each job has a task");
 }
+
+#[test]
+fn an_open_round_names_its_missing_shards_and_their_trainers() {
+    let mut world = World::with_nodes();
+    let open = |world: &World| {
+        let row = views::job_row(&world.rows, "digits").expect("memory").expect("submitted");
+        views::open_round(&world.rows, &row).expect("memory")
+    };
+    let missing = |round: &OpenRound| -> Vec<(u32, String, String)> {
+        let shards = round.missing.iter();
+        shards.map(|one| (one.shard, one.task_id.clone(), one.node_id.clone())).collect()
+    };
+    let of = |shard: u32, worker: u32, node: &str| (shard, trainer("digits", worker), node.to_owned());
+    world.ok(submit_job(train_spec("digits")));
+    assert_eq!(open(&world), None, "no trainer has a node");
+    let epochs = [world.assign(&trainer("digits", 0), "node-a"), world.assign(&trainer("digits", 1), "node-b")];
+    let first = open(&world).expect("it trains");
+    assert!(first.first_model);
+    assert_eq!(missing(&first), [of(0, 0, "node-a")]);
+    let model = world.begin("digits", "model", "m0");
+    world.ok(model_0("digits", epochs[0], model, "m0"));
+
+    let leases = (0..2).map(|i| lease(i, &trainer("digits", i), epochs[i as usize], false)).collect();
+    world.ok(lease_shards("digits", 0, leases));
+    let round = open(&world).expect("it trains");
+    assert_eq!((round.round, round.accepted, round.quorum, round.since_ms), (0, 0, 2, world.now_ms));
+    assert_eq!(missing(&round), [of(0, 0, "node-a"), of(1, 1, "node-b")]);
+    assert_eq!(world.gradient("digits", 0, 0, 0, epochs[0], "g").outcome, Outcome::OK);
+    world.ok(expire(&trainer("digits", 1), epochs[1]));
+    let round = open(&world).expect("it trains");
+    assert_eq!((round.accepted, missing(&round)), (1, vec![(1, String::new(), String::new())]), "nobody has shard 1");
+    world.ok(lease_shards("digits", 0, vec![lease(1, &trainer("digits", 0), epochs[0], false)]));
+    assert_eq!(missing(&open(&world).expect("it trains")), [of(1, 0, "node-a")]);
+    assert_eq!(world.gradient("digits", 0, 1, 0, epochs[0], "h").outcome, Outcome::OK);
+    assert_eq!(missing(&open(&world).expect("it trains")), [], "the leader computes the model");
+}

@@ -12,8 +12,8 @@ use raftgrid_manifest::{views, Table};
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState};
 use slog::{warn, Logger};
 
-use crate::limits::FEED_EVENTS_MAX;
-use crate::log::change_feed::{ChangeFeed, Since};
+use crate::limits::FEED_BYTES_MIN;
+use crate::log::change_feed::{feed_bytes, ChangeFeed, Cursor, Since};
 use crate::log::views::Views;
 
 /// Deletes files of this replica.
@@ -24,17 +24,13 @@ pub(crate) struct ArtifactGc {
     pub logger: Logger,
 }
 
-/// Number of log entries without a change of an artifact after which the collector moves on anyway.
-/// Otherwise the change feed would drop events that the collector has not read.
-const IGNORED_ENTRIES_MAX: usize = FEED_EVENTS_MAX / 16;
-
 /// Ends the thread when it is dropped.
 pub(crate) struct GcStop(#[allow(dead_code, reason = "the thread ends when this sender is gone")] Sender<()>);
 
 /// Runs the collector whenever artifacts have changed.
 pub(crate) struct GcLoop {
     gc: ArtifactGc,
-    position: u64,
+    cursor: Cursor,
     woken: Receiver<()>,
 }
 
@@ -52,17 +48,18 @@ impl GcLoop {
     /// Subscribes the collector to the change feed.
     pub(crate) fn new(gc: ArtifactGc) -> Self {
         let (wake, woken) = bounded(1);
-        let ignored_entries = AtomicUsize::new(0);
+        let ignored_bytes = AtomicUsize::new(0);
         gc.change_feed.subscribe(Box::new(move |changes| {
-            let ignored = ignored_entries.fetch_add(1, Ordering::Relaxed);
+            let ignored = ignored_bytes.fetch_add(feed_bytes(changes), Ordering::Relaxed);
             let relevant = changes.is_empty() || changes.iter().any(|change| change.table == Table::Artifact);
-            if relevant || ignored >= IGNORED_ENTRIES_MAX {
-                ignored_entries.store(0, Ordering::Relaxed);
+            // The feed keeps all changes until the collector has read them.
+            if relevant || ignored >= FEED_BYTES_MIN / 2 {
+                ignored_bytes.store(0, Ordering::Relaxed);
                 // If the channel is full, the collector is already about to run.
                 let _ = wake.try_send(());
             }
         }));
-        Self { gc, position: 0, woken }
+        Self { cursor: gc.change_feed.cursor(), gc, woken }
     }
 
     fn run(&mut self, stopped: &Receiver<()>) {
@@ -88,15 +85,14 @@ impl GcLoop {
     /// Handles all changes since the last call.
     pub(crate) fn round(&mut self) {
         let gc = &self.gc;
-        match gc.change_feed.since(self.position) {
+        match gc.change_feed.since(&self.cursor) {
             Since::Compacted => {
                 let (_, applied) = gc.views.view();
-                self.position = applied;
+                self.cursor.seek(applied);
                 gc.sweep();
             }
             Since::Events(events) => {
                 for event in events {
-                    self.position = event.position;
                     for change in event.changes.iter().filter(|change| change.table == Table::Artifact) {
                         gc.handle_change(&change.key, change.value.as_deref());
                     }

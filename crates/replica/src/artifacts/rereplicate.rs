@@ -24,6 +24,8 @@ use crate::ports::CallError;
 
 /// Number of artifacts that one scan returns. The next scan finds the others.
 const SHORTAGES_MAX: usize = 1_024;
+/// Passes in a row over the same artifacts. One pass can lose a race with another change.
+const SAME_PASSES_MAX: usize = 8;
 /// A generation number consists of the leader's term and this many bits for a counter. So two
 /// leaders never write files with the same name.
 const GENERATION_BITS_PER_TERM: u32 = 6;
@@ -49,22 +51,11 @@ impl Rereplication {
     /// Restores all committed artifacts on `staying`, the voters after the change. Blocks until
     /// none lacks anything. After an error, the next call continues where this one ended.
     pub(crate) fn run(&self, staying: &[u64]) -> Result<(), CallError> {
-        let mut restored = 0_usize;
-        loop {
-            let artifacts = self.find_shortages(staying)?;
-            if artifacts.is_empty() {
-                if restored > 0 {
-                    info!(self.logger, "redundancy restored"; "artifacts" => restored);
-                }
-                return Ok(());
-            }
-            for artifact_id in artifacts {
-                // Returns false if the artifact was deleted since the scan.
-                if self.restore(artifact_id, staying)? {
-                    restored += 1;
-                }
-            }
+        let restored = restore_all(|| self.find_shortages(staying), |artifact_id| self.restore(artifact_id, staying))?;
+        if restored > 0 {
+            info!(self.logger, "redundancy restored"; "artifacts" => restored);
         }
+        Ok(())
     }
 
     /// Returns the committed artifacts that lack something on `staying`.
@@ -233,6 +224,32 @@ impl Rereplication {
     }
 }
 
+/// Restores the artifacts that `find` returns until there are none, and returns their number. Fails
+/// if the passes make no progress.
+fn restore_all(
+    mut find: impl FnMut() -> Result<Vec<u64>, CallError>,
+    mut restore: impl FnMut(u64) -> Result<bool, CallError>,
+) -> Result<usize, CallError> {
+    let (mut restored, mut same_passes) = (0_usize, 0_usize);
+    let mut previous: Vec<u64> = Vec::new();
+    loop {
+        let artifacts = find()?;
+        let Some(&first) = artifacts.first() else { return Ok(restored) };
+        same_passes = if artifacts == previous { same_passes + 1 } else { 0 };
+        if same_passes == SAME_PASSES_MAX {
+            return Err(CallError::Precondition(format!(
+                "artifact {first} still lacks copies or fragments after {SAME_PASSES_MAX} attempts; check that the \
+                 remaining replicas run and have disk space, and try again"
+            )));
+        }
+        for artifact_id in &artifacts {
+            // Returns false if the artifact was deleted since the scan.
+            restored += usize::from(restore(*artifact_id)?);
+        }
+        previous = artifacts;
+    }
+}
+
 /// Returns the erasure code for `live` replicas. If that is plain copies, their number survives at
 /// least as many failures as the old code, if there are enough replicas.
 fn choose_coding(row: &ArtifactRow, live: usize, failures: usize) -> Result<Coding, CallError> {
@@ -343,5 +360,14 @@ mod tests {
                 assert_eq!(known.fragment_bytes(total), coding.fragment_bytes(total), "{k}+{m}, {total} bytes");
             }
         }
+    }
+
+    #[test]
+    fn passes_without_progress_end_with_an_error() {
+        let mut same = (0..100).map(|_| vec![7_u64]);
+        let stuck = restore_all(|| Ok(same.next().unwrap_or_default()), |_| Ok(false));
+        assert!(matches!(stuck, Err(CallError::Precondition(why)) if why.contains("artifact 7")));
+        let mut different = (0..100_u64).map(|id| vec![id]);
+        assert_eq!(restore_all(|| Ok(different.next().unwrap_or_default()), |_| Ok(true)).ok(), Some(100));
     }
 }

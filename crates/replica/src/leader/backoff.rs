@@ -1,15 +1,14 @@
 //! Computes the delay before a failed task is tried again. The delay is random, so the replica that
 //! gets the report writes it into the command. Applying the command must give the same result on
 //! every replica.
-//!
-//! This module also limits how often a failure counts as the fault of the node instead of the task.
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use raftgrid_controllers::limits::NODE_FAILURES_FREE;
 use raftgrid_controllers::{Config, Jitter};
+use raftgrid_manifest::limits::NODE_FAILURES_FREE;
 use raftgrid_manifest::views;
+use raftgrid_proto::exit_code;
 use raftgrid_proto::v1::{Command, Command_oneof_kind, TaskStatus};
 
 use crate::log::views::Views;
@@ -37,10 +36,9 @@ impl Backoff {
             // anyway.
             let row = views::task_row(rows.as_ref(), &report.task_id).ok().flatten();
             let (user, interrupted) = row.map_or((0, 0), |row| (row.user_failures, row.infrastructure_failures));
-            let node_failed = report.infrastructure;
-            report.infrastructure &= interrupted < NODE_FAILURES_FREE;
             // If the node was at fault, another node can try soon.
-            let failures = match (node_failed, report.infrastructure) {
+            let node_failed = report.infrastructure && report.exit_code != exit_code::TRY_AGAIN;
+            let failures = match (node_failed, interrupted < NODE_FAILURES_FREE) {
                 (true, true) => 0,
                 (true, false) => user,
                 (false, _) => user.max(interrupted),
@@ -99,27 +97,28 @@ mod tests {
     }
 
     #[test]
-    fn a_limited_number_of_failures_count_for_the_node_and_retry_soon() {
-        let report_after = |interrupted: u32| {
+    fn a_failure_of_the_node_is_retried_soon_and_exit_code_75_is_not() {
+        let pause_after = |interrupted: u32, exit_code: i32| {
             let report = ReportResult {
                 task_id: "task-1".to_owned(),
                 final_status: TaskStatus::FAILED,
                 infrastructure: true,
+                exit_code,
                 ..ReportResult::default()
             };
             let mut commands =
                 [Command { kind: Some(Command_oneof_kind::report_result(report)), ..Command::default() }];
             Backoff::new(Config::local(), Arc::new(Interrupted(interrupted))).set_backoffs(&mut commands);
             match commands[0].kind.clone() {
-                Some(Command_oneof_kind::report_result(report)) => (report.infrastructure, report.backoff_ms),
+                Some(Command_oneof_kind::report_result(report)) => report.backoff_ms,
                 _ => panic!("still a report"),
             }
         };
-        for interrupted in 0..NODE_FAILURES_FREE {
-            let (infrastructure, pause) = report_after(interrupted);
-            assert!(infrastructure && (125..=250).contains(&pause), "{interrupted}: {infrastructure}, {pause}");
+        for interrupted in 0..=NODE_FAILURES_FREE {
+            let pause = pause_after(interrupted, exit_code::CANNOT_RUN);
+            assert!((125..=250).contains(&pause), "{interrupted}: {pause}");
         }
-        let (infrastructure, pause) = report_after(NODE_FAILURES_FREE);
-        assert!(!infrastructure && (125..=250).contains(&pause), "{infrastructure}, {pause}");
+        let pause = pause_after(3, exit_code::TRY_AGAIN);
+        assert!(pause >= 1_000, "{pause}");
     }
 }

@@ -7,37 +7,46 @@
 //!
 //! A heartbeat is answered only after a quorum has confirmed the leader. Otherwise a deposed leader
 //! could renew leases that the new leader has already closed.
+//!
+//! Load must never look like the death of a worker. So a heartbeat never waits behind requests of
+//! clients. It does wait until the entries before it are applied: one of them may have closed the lease.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crossbeam::channel::{bounded, Receiver, RecvTimeoutError, Sender, TrySendError};
-use raftgrid_controllers::{Action, AggregateError, Config, Control, Heartbeat, HeartbeatAnswer, Input};
+use raftgrid_controllers::limits::NODES_MAX;
+use raftgrid_controllers::{
+    Action, AggregateError, Config, Control, Heartbeat, HeartbeatAnswer, Input, Outage, Refusal,
+};
 use raftgrid_crashpoint::{reach, Point};
 use raftgrid_driver::{RaftHandle, Role};
 use raftgrid_manifest::{views, Rows};
 use raftgrid_proto::limits::REASON_BYTES_MAX;
 use raftgrid_proto::v1::{
-    Command, Command_oneof_kind, ExplainTaskResponse, HeartbeatRequest, HeartbeatResponse, Lease, MemberRow, PutMember,
-    SetClusterVersion,
+    Command, CommandBatch, Command_oneof_kind, HeartbeatRequest, HeartbeatResponse, Lease, MemberRow, MetaRow,
+    PutMember, SetClusterVersion,
 };
 use slog::{info, warn, Logger};
 
 use crate::clock::Clock;
-use crate::leader::explain;
+use crate::leader::questions::{Question, Questions};
 use crate::limits::{HEARTBEAT_BATCH_MS, LEADER_INBOX_MAX};
-use crate::log::change_feed::{ChangeFeed, Since};
+use crate::log::change_feed::{ChangeFeed, Cursor, Since};
 use crate::log::peer_versions::{PeerVersions, VersionUpgrade};
 use crate::log::proposals::Proposals;
-use crate::log::views::Views;
+use crate::log::views::{end_of_entry, Views};
 use crate::metrics::seconds;
 use crate::ports::{CallError, Callback, Commands};
 use crate::training::aggregate::Aggregator;
 
 /// Delay until a quorum is asked again, if it did not answer, in milliseconds.
 const CONFIRM_RETRY_MS: u64 = 1_000;
+/// How often the leader checks whether the entries before a heartbeat are applied, in milliseconds.
+const APPLIED_CHECK_MS: u64 = 5;
 /// How often a new leader checks whether it can load its state, in milliseconds.
 const TAKE_OVER_RETRY_MS: u64 = 20;
 
@@ -46,16 +55,15 @@ pub(crate) enum Event {
     /// Something may have changed: the role, the term, the leader or the rows.
     Wake,
     Heartbeat(Box<HeartbeatRequest>, Callback<HeartbeatResponse>),
-    /// The outcome of a quorum read that was started in `term`. If it succeeded, this replica leads
-    /// and has applied everything committed before its term.
+    /// A quorum was asked in `term` whether this replica leads.
     Confirmed {
         term: u64,
-        /// The last heartbeat that arrived before the read started.
+        /// The last heartbeat that arrived before the question.
         ticket: u64,
-        ok: bool,
+        /// If this replica leads: an index that covers everything committed before its term.
+        index: Option<u64>,
     },
-    /// A user asks why this task waits.
-    Explain(String, Callback<Option<ExplainTaskResponse>>),
+    Ask(Box<Question>),
     /// An input for the controllers.
     Input(Box<Input>),
     Stop,
@@ -65,13 +73,18 @@ pub(crate) enum Event {
 #[derive(Clone)]
 pub(crate) struct LeaderInbox {
     events: Sender<Event>,
+    /// Whether the loop will look for changes. There is one `Wake` for many changes, so that they
+    /// leave room for heartbeats.
+    woken: Arc<AtomicBool>,
 }
 
 impl LeaderInbox {
     /// Wakes the control loop. Never blocks.
     pub(crate) fn wake(&self) {
-        // If the inbox is full, the loop is awake anyway.
-        let _ = self.events.try_send(Event::Wake);
+        if !self.woken.swap(true, Ordering::SeqCst) {
+            // If the inbox is full, the loop is awake anyway.
+            let _ = self.events.try_send(Event::Wake);
+        }
     }
 
     /// Passes on a heartbeat. Fails with `Exhausted` if the inbox is full.
@@ -87,14 +100,16 @@ impl LeaderInbox {
         }
     }
 
-    /// Asks why a task waits. Fails with `Exhausted` if the inbox is full.
-    pub(crate) fn explain(&self, task_id: String, done: Callback<Option<ExplainTaskResponse>>) {
-        match self.events.try_send(Event::Explain(task_id, done)) {
-            Ok(()) => {}
-            Err(TrySendError::Full(Event::Explain(_, done)) | TrySendError::Disconnected(Event::Explain(_, done))) => {
-                done(Err(CallError::Exhausted("the leader's queue is full".to_owned())));
-            }
-            Err(_) => unreachable!("a question was sent"),
+    /// Asks the controllers. Fails with `Exhausted` if half of the inbox is full, or all of it for a lease.
+    /// The other half is for renewals.
+    pub(crate) fn ask(&self, question: Question) {
+        if matches!(question, Question::Explain(..)) && self.events.len() >= LEADER_INBOX_MAX / 2 {
+            return question.fail(CallError::Exhausted("the leader's queue is full".to_owned()));
+        }
+        if let Err(TrySendError::Full(Event::Ask(question)) | TrySendError::Disconnected(Event::Ask(question))) =
+            self.events.try_send(Event::Ask(Box::new(question)))
+        {
+            question.fail(CallError::Exhausted("the leader's queue is full".to_owned()));
         }
     }
 
@@ -141,7 +156,7 @@ pub(crate) struct LeaderContext {
 
 pub(crate) fn inbox() -> (LeaderInbox, Receiver<Event>) {
     let (events, queue) = bounded(LEADER_INBOX_MAX);
-    (LeaderInbox { events }, queue)
+    (LeaderInbox { events, woken: Arc::default() }, queue)
 }
 
 /// Starts the thread `leader`.
@@ -155,13 +170,20 @@ pub(crate) fn start(mut control_loop: ControlLoop) -> JoinHandle<()> {
 /// The state of one term as leader.
 struct Leadership {
     term: u64,
-    /// `None` until a quorum has confirmed this leader and its state is loaded.
+    /// `None` until the state is loaded.
     control: Option<Control>,
-    position: u64,
+    /// The state can be loaded once this index is applied. `None` until a quorum has confirmed this
+    /// leader.
+    load_at: Option<u64>,
+    /// The rows that `control` still has to load.
+    loading: Option<Arc<dyn Rows + Send + Sync>>,
+    cursor: Cursor,
     /// When the quorum was asked, if it has not answered yet.
     confirming_since: Option<u64>,
     /// The last heartbeat that a quorum has confirmed.
     confirmed: u64,
+    /// Confirmed heartbeats, each with the index that must be applied before they are answered.
+    unapplied: VecDeque<(u64, u64)>,
     upgrade: VersionUpgrade,
 }
 
@@ -179,8 +201,7 @@ pub(crate) struct ControlLoop {
     queue: Receiver<Event>,
     leadership: Option<Leadership>,
     heartbeats: BTreeMap<u64, PendingHeartbeat>,
-    /// Questions of this turn: the task and the callback.
-    explains: BTreeMap<u64, (String, Callback<Option<ExplainTaskResponse>>)>,
+    questions: Questions,
     next_ticket: u64,
     wake_at: Option<u64>,
 }
@@ -193,7 +214,7 @@ impl ControlLoop {
             queue,
             leadership: None,
             heartbeats: BTreeMap::new(),
-            explains: BTreeMap::new(),
+            questions: Questions::default(),
             next_ticket: 1,
             wake_at: None,
         }
@@ -240,16 +261,18 @@ impl ControlLoop {
                 }
                 Event::Wake => {}
                 Event::Heartbeat(request, done) => self.receive_heartbeat(*request, done, &mut inputs),
-                Event::Explain(task_id, done) => self.receive_explain(task_id, done, &mut inputs),
-                Event::Confirmed { term, ticket, ok } => self.confirmed(term, ticket, ok, &mut inputs),
+                Event::Ask(question) => self.receive_question(*question, &mut inputs),
+                Event::Confirmed { term, ticket, index } => self.confirmed(term, ticket, index),
                 Event::Input(input) => inputs.push(*input),
             }
             next = self.queue.try_recv().ok();
         }
+        // Later changes must wake the loop again.
+        self.inbox.woken.store(false, Ordering::SeqCst);
         let started_us = self.context.clock.monotonic_us();
         self.follow_role();
         self.step(inputs);
-        self.refuse_explains();
+        self.questions.refuse();
         let metrics = &self.context.proposals.metrics;
         metrics.leader_step_seconds.observe(seconds(self.context.clock.monotonic_us().saturating_sub(started_us)));
         true
@@ -280,45 +303,25 @@ impl ControlLoop {
         }
     }
 
-    fn receive_explain(
-        &mut self,
-        task_id: String,
-        done: Callback<Option<ExplainTaskResponse>>,
-        inputs: &mut Vec<Input>,
-    ) {
+    fn receive_question(&mut self, question: Question, inputs: &mut Vec<Input>) {
         let status = self.context.handle.status();
         if status.role != Role::Leader {
-            return done(Err(CallError::NotLeader { leader: status.leader }));
+            return question.fail(CallError::NotLeader { leader: status.leader });
         }
         let ticket = self.next_ticket;
         self.next_ticket += 1;
-        self.explains.insert(ticket, (task_id.clone(), done));
-        inputs.push(Input::Explain { ticket, task_id });
+        inputs.push(self.questions.ask(ticket, question));
     }
 
-    /// Fails the questions that this turn did not answer. That happens only while a new leader
-    /// loads its state.
-    fn refuse_explains(&mut self) {
-        for (_, (_, done)) in std::mem::take(&mut self.explains) {
-            done(Err(CallError::Unavailable("a new leader is taking over".to_owned())));
-        }
-    }
-
-    fn confirmed(&mut self, for_term: u64, ticket: u64, ok: bool, inputs: &mut Vec<Input>) {
+    fn confirmed(&mut self, for_term: u64, ticket: u64, index: Option<u64>) {
         let Some(leadership) = self.leadership.as_mut().filter(|leadership| leadership.term == for_term) else {
             return;
         };
         leadership.confirming_since = None;
-        if !ok {
-            return;
-        }
-        if leadership.control.is_none() {
-            self.load_state();
-        }
-        if let Some(leadership) = self.leadership.as_mut() {
-            leadership.confirmed = leadership.confirmed.max(ticket);
-        }
-        inputs.push(Input::QuorumConfirmed { ticket });
+        let Some(index) = index else { return };
+        leadership.load_at.get_or_insert(index);
+        leadership.confirmed = leadership.confirmed.max(ticket);
+        leadership.unapplied.push_back((index, ticket));
     }
 
     /// Begins or ends a term as leader when the role changes.
@@ -331,6 +334,9 @@ impl ControlLoop {
             self.wake_at = None;
             self.refuse_heartbeats();
         }
+        if !leads && status.leader != 0 {
+            self.context.proposals.cluster_time.lock().see_leader();
+        }
         if !leads && !self.heartbeats.is_empty() {
             self.refuse_heartbeats();
         }
@@ -340,34 +346,37 @@ impl ControlLoop {
             self.leadership = Some(Leadership {
                 term: status.term,
                 control: None,
-                position: 0,
+                load_at: None,
+                loading: None,
+                cursor: self.context.change_feed.cursor(),
                 confirming_since: None,
                 confirmed: 0,
+                unapplied: VecDeque::new(),
                 upgrade,
             });
             self.confirm_leadership();
         }
     }
 
-    /// Builds the state of the controllers from the tables. They contain everything committed
+    /// Builds the state of the controllers from the tables, if they contain everything committed
     /// before this term.
     fn load_state(&mut self) {
+        let Some(load_at) = self.leadership.as_ref().and_then(|leadership| leadership.load_at) else { return };
         let now = self.context.clock.monotonic_ms();
         let (rows, position) = self.context.views.view();
-        if let Ok(meta) = views::meta(rows.as_ref()) {
-            let mut time = self.context.proposals.cluster_time.lock();
-            time.observe(meta.cluster_time_ms, now);
-            if time.differs_too_much(self.context.clock.wall_ms()) {
-                warn!(self.context.logger, "wall clock and cluster time differ by more than a minute");
-            }
+        if position < end_of_entry(load_at) {
+            return;
         }
+        let outage = views::meta(rows.as_ref()).map_or_else(|_| Outage::default(), |meta| self.set_time(&meta, now));
         self.record_members(rows.as_ref());
         let mut control = Control::new(self.context.config.clone(), now);
+        control.set_outage(outage);
         match control.load(rows.as_ref()) {
             Ok(()) => {
                 if let Some(leadership) = self.leadership.as_mut() {
                     leadership.control = Some(control);
-                    leadership.position = position;
+                    leadership.loading = Some(rows);
+                    leadership.cursor.seek(position);
                 }
             }
             Err(error) => {
@@ -376,16 +385,49 @@ impl ControlLoop {
         }
     }
 
-    /// Proposes the addresses of bootstrap members that are not recorded yet.
+    /// Continues the cluster time from `meta`, the newest row. Returns the last outage of the whole
+    /// cluster, if this replica ended it.
+    fn set_time(&self, meta: &MetaRow, now: u64) -> Outage {
+        let wall_ms = self.context.clock.wall_ms();
+        let (outage, differs) = {
+            let mut time = self.context.proposals.cluster_time.lock();
+            time.observe(meta.cluster_time_ms, now);
+            time.stamp(now, wall_ms);
+            (time.outage(), time.differs_too_much(wall_ms))
+        };
+        if differs {
+            warn!(self.context.logger, "wall clock and cluster time differ by more than a minute");
+        }
+        if meta.cluster_time_ms < outage.until_ms {
+            info!(self.context.logger, "the cluster was down"; "ms" => outage.until_ms - outage.from_ms);
+            // Every batch carries the time. If this one is lost, the next one does.
+            self.context.proposals.propose_local(CommandBatch::new(), Box::new(|_| ()));
+        }
+        outage
+    }
+
+    /// Loads a part of what `load_state` left out. Returns whether there was something, so that
+    /// another step is needed.
+    fn load_more(&mut self) -> bool {
+        let Some(Leadership { control: Some(control), loading, .. }) = self.leadership.as_mut() else { return false };
+        let Some(rows) = loading.as_ref() else { return false };
+        match control.load_more(rows.as_ref()) {
+            Ok(true) => {}
+            Ok(false) => *loading = None,
+            Err(error) => panic!("failed to load a row: {error}; this replica stops, nothing acknowledged is lost"),
+        }
+        true
+    }
+
+    /// Proposes the addresses of bootstrap members that are not recorded yet. Recorded ones may be
+    /// newer than this replica's settings, and each replica reports its own.
     fn record_members(&self, rows: &dyn Rows) {
         let Ok(known) = views::members_with_removed(rows) else { return };
         let missing: Vec<Command> = self
             .context
             .members
             .iter()
-            .filter(|member| {
-                !known.iter().any(|row| row.removed && row.node_id == member.node_id || same_addresses(row, member))
-            })
+            .filter(|member| !known.iter().any(|row| row.node_id == member.node_id))
             .map(|member| {
                 let mut put = PutMember::new();
                 put.set_node_id(member.node_id);
@@ -427,25 +469,42 @@ impl ControlLoop {
         leadership.confirming_since = Some(now);
         let (for_term, ticket) = (leadership.term, self.next_ticket - 1);
         let inbox = self.inbox.clone();
-        self.context.handle.read(Box::new(move |index| {
-            let _ = inbox.events.try_send(Event::Confirmed { term: for_term, ticket, ok: index.is_ok() });
+        self.context.handle.confirm_leadership(Box::new(move |index| {
+            let _ = inbox.events.try_send(Event::Confirmed { term: for_term, ticket, index: index.ok() });
         }));
     }
 
-    fn step(&mut self, inputs: Vec<Input>) {
+    /// Lets the controllers answer the confirmed heartbeats before which everything is applied. Returns
+    /// whether others still wait.
+    fn take_applied(&mut self, inputs: &mut Vec<Input>) -> bool {
+        let applied = self.context.handle.status().applied;
+        let Some(leadership) = self.leadership.as_mut() else { return false };
+        while let Some((_, ticket)) = leadership.unapplied.pop_front_if(|(index, _)| *index <= applied) {
+            inputs.push(Input::QuorumConfirmed { ticket });
+        }
+        !leadership.unapplied.is_empty()
+    }
+
+    fn step(&mut self, mut inputs: Vec<Input>) {
         let now = self.context.clock.monotonic_ms();
-        let Some(Leadership { control: Some(control), position, .. }) = self.leadership.as_mut() else {
+        // Before the changes are read, so that they contain everything up to the applied index.
+        let waits = self.take_applied(&mut inputs);
+        if self.leadership.as_ref().is_some_and(|leadership| leadership.control.is_none()) {
+            self.load_state();
+        }
+        let Some(Leadership { control: Some(control), cursor, .. }) = self.leadership.as_mut() else {
+            if self.leadership.as_ref().is_some_and(|leadership| leadership.load_at.is_none()) {
+                self.confirm_leadership();
+            }
             if self.leadership.is_some() {
                 self.refuse_early(inputs);
-                self.confirm_leadership();
                 self.wake_at = Some(now + TAKE_OVER_RETRY_MS);
             }
             return;
         };
-        match self.context.change_feed.since(*position) {
+        match self.context.change_feed.since(cursor) {
             Since::Events(events) => {
                 for event in events {
-                    *position = event.position;
                     for change in event.changes.iter() {
                         if let Err(error) = control.fold(change) {
                             // The row is corrupt. Ending the process is safer than leading with a
@@ -466,7 +525,10 @@ impl ControlLoop {
             }
         }
         let actions = control.step(now, inputs);
-        self.wake_at = None;
+        self.wake_at = waits.then_some(now + APPLIED_CHECK_MS);
+        if self.load_more() {
+            self.wake_at = Some(now);
+        }
         for action in actions {
             self.execute(action);
         }
@@ -515,8 +577,9 @@ impl ControlLoop {
             Action::Propose { tag, commands } => {
                 let inbox = self.inbox.clone();
                 let ends_round = commands.iter().any(|command| command.has_commit_model());
-                self.context.proposals.propose(
-                    commands,
+                // Never forwarded: a deposed leader could end a lease that the new one has renewed.
+                self.context.proposals.propose_local(
+                    CommandBatch { commands: commands.into(), ..CommandBatch::default() },
                     Box::new(move |replies| {
                         if ends_round && replies.is_ok() {
                             reach(Point::RoundCommitted);
@@ -539,18 +602,20 @@ impl ControlLoop {
                 if let Some(PendingHeartbeat { done, .. }) = self.heartbeats.remove(&ticket) {
                     done(answer.map_or_else(
                         || Err(CallError::Unavailable("the leader has no quorum".to_owned())),
-                        |answer| match answer.overtaken {
-                            true => Err(CallError::Precondition("a newer process has registered this node".to_owned())),
-                            false => Ok(to_response(answer)),
+                        |answer| match answer.refusal {
+                            None => Ok(to_response(answer)),
+                            Some(Refusal::Overtaken) => {
+                                Err(CallError::Precondition("a newer process has registered this node".to_owned()))
+                            }
+                            Some(Refusal::TooManyNodes) => Err(CallError::Exhausted(format!(
+                                "the cluster has {NODES_MAX} nodes, and no more are allowed; stop some workers"
+                            ))),
                         },
                     ));
                 }
             }
-            Action::Explained { ticket, explanation } => {
-                if let Some((task_id, done)) = self.explains.remove(&ticket) {
-                    done(Ok(explanation.map(|explanation| explain::to_response(task_id, *explanation))));
-                }
-            }
+            Action::Explained { ticket, explanation } => self.questions.explained(ticket, explanation),
+            Action::KvLeaseTime { ticket, time } => self.questions.lease_time(ticket, time),
             Action::WakeAt(at) => self.wake_at = Some(self.wake_at.map_or(at, |other| other.min(at))),
         }
     }
@@ -561,13 +626,6 @@ impl ControlLoop {
             done(Err(CallError::NotLeader { leader }));
         }
     }
-}
-
-/// Whether the member's addresses are recorded.
-fn same_addresses(row: &MemberRow, bootstrap_member: &MemberRow) -> bool {
-    row.node_id == bootstrap_member.node_id
-        && row.raft_address == bootstrap_member.raft_address
-        && row.client_address == bootstrap_member.client_address
 }
 
 /// Returns how long a heartbeat may wait to share a quorum read with others. That of a worker
@@ -629,6 +687,17 @@ fn to_response(answer: HeartbeatAnswer) -> HeartbeatResponse {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn changes_and_questions_leave_room_for_heartbeats() {
+        let (inbox, _queue) = inbox();
+        (0..LEADER_INBOX_MAX).for_each(|_| inbox.wake());
+        assert_eq!(inbox.queued(), 1, "the loop looks for all changes at once");
+        (0..LEADER_INBOX_MAX).for_each(|_| inbox.ask(Question::Explain("t".to_owned(), Box::new(|_| ()))));
+        assert_eq!(inbox.queued(), LEADER_INBOX_MAX / 2);
+        inbox.heartbeat(HeartbeatRequest::new(), Box::new(|_| ()));
+        assert_eq!(inbox.queued(), LEADER_INBOX_MAX / 2 + 1);
+    }
 
     #[test]
     fn only_heartbeats_of_registered_workers_without_leases_wait() {

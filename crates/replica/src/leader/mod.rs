@@ -5,3 +5,6 @@ pub(crate) mod control_loop;
 pub(crate) mod explain;
 pub(crate) mod in_flight;
 pub(crate) mod polls;
+pub(crate) mod questions;
+#[cfg(test)]
+mod renewals;

@@ -1,19 +1,22 @@
 //! The change feed: the row changes of the last applied entries, in order of position.
 //!
-//! The apply thread publishes changes. Reads, watches, polls, the control loop and the artifact gc
-//! follow them. The feed is bounded, so a reader that lags too far gets `Since::Compacted` and must
-//! start again from the tables. Waiters are called without the feed's lock.
+//! The apply thread publishes changes. Reads, watches and polls wait for them. The control loop and
+//! the artifact gc read all of them, each with a [`Cursor`]. The feed keeps the newest changes, and
+//! those that a cursor has not read yet. It is bounded, so a cursor that lags too far must start
+//! again from the tables. Waiters are called without the feed's lock.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftgrid_manifest::watched::{touches, Watched};
+use raftgrid_manifest::watched::{kv_revision, touches, Watched};
 use raftgrid_manifest::Change;
 
-use crate::limits::{FEED_BYTES_MAX, FEED_CHANGES_MAX, FEED_EVENTS_MAX};
+use crate::limits::{FEED_BYTES_MAX, FEED_BYTES_MIN};
 use crate::log::watch_index::WatchIndex;
+use crate::ports::{WakeCallback, Woken};
 use crate::timer::{Timer, TimerId};
 
 /// The changes of one applied entry.
@@ -25,13 +28,12 @@ pub(crate) struct Event {
     pub changes: Arc<Vec<Change>>,
 }
 
-impl Event {
-    fn bytes(&self) -> usize {
-        self.changes.iter().map(|change| change.key.len() + change.value.as_ref().map_or(0, Vec::len)).sum()
-    }
+/// Returns the memory that the changes of an entry take in the feed.
+pub(crate) fn feed_bytes(changes: &[Change]) -> usize {
+    let bytes = |change: &Change| size_of::<Change>() + change.key.len() + change.value.as_ref().map_or(0, Vec::len);
+    size_of::<Event>() + changes.iter().map(bytes).sum::<usize>()
 }
 
-type WakeCallback = Box<dyn FnOnce(u64) + Send>;
 /// Called with the changes of each entry, or with none if a snapshot replaced the tables.
 type Subscriber = Box<dyn Fn(&[Change]) + Send>;
 
@@ -43,18 +45,53 @@ struct Waiter {
 #[derive(Default)]
 struct State {
     events: VecDeque<Event>,
-    changes: usize,
     bytes: usize,
     /// Events at or below this position were dropped.
     dropped: u64,
     last: u64,
+    /// Revision of the keys at `last`. 0: not known yet.
+    kv_revision: u64,
+    /// Positions of the cursors.
+    cursors: Vec<Weak<AtomicU64>>,
     waiters: BTreeMap<u64, Waiter>,
     watch_index: WatchIndex,
     next_waiter: u64,
     subscribers: Vec<Subscriber>,
 }
 
-/// The events after a position.
+impl State {
+    /// Whether a row of `watched` (`None`: any row) may have changed after `position`.
+    fn changed_since(&self, position: u64, watched: Option<&Watched>) -> bool {
+        let newer = self.events.iter().rev().take_while(|event| event.position > position);
+        position < self.dropped
+            || newer.into_iter().any(|event| watched.is_none_or(|watched| touches(watched, &event.changes)))
+    }
+
+    /// Drops the events that are no longer needed, or that exceed the limit.
+    fn shorten(&mut self) {
+        let positions = self.cursors.iter().filter_map(Weak::upgrade).map(|position| position.load(Ordering::Relaxed));
+        let read = positions.min().unwrap_or(u64::MAX);
+        // The newest event stays, however large it is.
+        while self.events.len() > 1 && self.bytes > FEED_BYTES_MIN {
+            let is_full = self.bytes > FEED_BYTES_MAX;
+            let Some(oldest) = self.events.pop_front_if(|event| is_full || event.position <= read) else { break };
+            self.bytes -= feed_bytes(&oldest.changes);
+            self.dropped = oldest.position;
+        }
+    }
+}
+
+/// The position of a reader of all events. The feed keeps the events after it, up to its limit.
+pub(crate) struct Cursor(Arc<AtomicU64>);
+
+impl Cursor {
+    /// Moves the cursor to the position of a view, from which the reader has loaded its state.
+    pub(crate) fn seek(&self, position: u64) {
+        self.0.store(position, Ordering::Relaxed);
+    }
+}
+
+/// The events after a cursor.
 pub(crate) enum Since {
     Events(Vec<Event>),
     /// The feed does not reach back so far. The reader must start again from the tables.
@@ -88,32 +125,23 @@ impl ChangeFeed {
         state.last = position;
         let affected = state.watch_index.take_affected(&changes);
         let woken: Vec<Waiter> = affected.iter().filter_map(|id| state.waiters.remove(id)).collect();
-        let event = Event { position, changes: Arc::new(changes) };
-        state.changes += event.changes.len();
-        state.bytes += event.bytes();
-        state.events.push_back(event);
-        let is_full = |it: &State| {
-            it.events.len() > FEED_EVENTS_MAX || it.changes > FEED_CHANGES_MAX || it.bytes > FEED_BYTES_MAX
-        };
-        // The newest event stays, however large it is.
-        while state.events.len() > 1 && is_full(&state) {
-            let Some(oldest) = state.events.pop_front() else { break };
-            state.changes -= oldest.changes.len();
-            state.bytes -= oldest.bytes();
-            state.dropped = oldest.position;
-        }
+        let unchanged_revision = state.kv_revision;
+        state.kv_revision = kv_revision(&changes).unwrap_or(unchanged_revision);
+        state.bytes += feed_bytes(&changes);
+        state.events.push_back(Event { position, changes: Arc::new(changes) });
+        state.shorten();
         for subscriber in &state.subscribers {
             subscriber(state.events.back().map_or(&[], |event| &event.changes));
         }
         drop(state);
-        self.wake_all(woken, position);
+        self.wake_all(woken, Woken { unchanged_revision });
     }
 
     /// Drops all events and wakes everyone, because an installed snapshot replaced the tables.
     pub(crate) fn reset(&self, position: u64) {
         let mut state = self.state.lock();
         state.events.clear();
-        (state.changes, state.bytes) = (0, 0);
+        (state.bytes, state.kv_revision) = (0, 0);
         state.dropped = position;
         state.last = position;
         state.watch_index = WatchIndex::default();
@@ -122,7 +150,7 @@ impl ChangeFeed {
             subscriber(&[]);
         }
         drop(state);
-        self.wake_all(woken, position);
+        self.wake_all(woken, Woken::default());
     }
 
     /// Returns the number of events and of waiters.
@@ -141,16 +169,26 @@ impl ChangeFeed {
         drop((waiters, subscribers));
     }
 
-    /// Returns the events after `position`.
-    pub(crate) fn since(&self, position: u64) -> Since {
-        let state = self.state.lock();
+    /// Returns a cursor at position 0.
+    pub(crate) fn cursor(&self) -> Cursor {
+        let (cursor, mut state) = (Cursor(Arc::default()), self.state.lock());
+        state.cursors.retain(|position| position.strong_count() > 0);
+        state.cursors.push(Arc::downgrade(&cursor.0));
+        cursor
+    }
+
+    /// Returns the events after the cursor, and moves it to their end.
+    pub(crate) fn since(&self, cursor: &Cursor) -> Since {
+        let (state, position) = (self.state.lock(), cursor.0.load(Ordering::Relaxed));
         if position < state.dropped {
             return Since::Compacted;
         }
         // The events are sorted by position, and most readers need only the last few.
         let gap = u64::from(raftgrid_base::mutant::on("watch_gap")) << 16;
         let first = state.events.partition_point(|event| event.position <= position + gap);
-        Since::Events(state.events.range(first..).cloned().collect())
+        let events: Vec<Event> = state.events.range(first..).cloned().collect();
+        cursor.seek(events.last().map_or(position, |event| event.position));
+        Since::Events(events)
     }
 
     /// Calls `wake` once: when a row of `watched` (`None`: any row) changes after `position`, or
@@ -163,17 +201,9 @@ impl ChangeFeed {
         wake: WakeCallback,
     ) {
         let mut state = self.state.lock();
-        let missed = position < state.dropped
-            || state
-                .events
-                .iter()
-                .rev()
-                .take_while(|event| event.position > position)
-                .any(|event| watched.as_ref().is_none_or(|watched| touches(watched, &event.changes)));
-        if missed {
-            let last = state.last;
+        if state.changed_since(position, watched.as_ref()) {
             drop(state);
-            return wake(last);
+            return wake(Woken::default());
         }
         let id = state.next_waiter;
         state.next_waiter += 1;
@@ -187,17 +217,17 @@ impl ChangeFeed {
         let mut state = self.state.lock();
         let waiter = state.waiters.remove(&id);
         state.watch_index.remove(id);
-        let last = state.last;
+        let unchanged_revision = state.kv_revision;
         drop(state);
         if let Some(waiter) = waiter {
-            (waiter.wake)(last);
+            (waiter.wake)(Woken { unchanged_revision });
         }
     }
 
-    fn wake_all(&self, waiters: Vec<Waiter>, position: u64) {
+    fn wake_all(&self, waiters: Vec<Waiter>, woken: Woken) {
         for waiter in waiters {
             self.timer.cancel(waiter.timer);
-            (waiter.wake)(position);
+            (waiter.wake)(woken);
         }
     }
 }
@@ -206,58 +236,61 @@ impl ChangeFeed {
 mod tests {
     use super::*;
     use crossbeam::channel::unbounded;
+    use protobuf::Message;
     use raftgrid_manifest::Table;
+    use raftgrid_proto::v1::KvStateRow;
 
     fn change(table: Table, key: &[u8]) -> Change {
         Change { table, key: key.to_vec(), value: None }
     }
 
+    fn feed() -> ChangeFeed {
+        ChangeFeed::new(0, Timer::new(Arc::new(crate::clock::ManualClock::default())))
+    }
+
+    fn put(key: &[u8], revision: u64) -> Vec<Change> {
+        let state = KvStateRow { revision, ..KvStateRow::default() }.write_to_bytes().ok();
+        vec![change(Table::Kv, key), Change { value: state, ..change(Table::KvState, b"") }]
+    }
+
     #[test]
     fn a_waiter_wakes_only_for_changes_of_its_rows() {
-        let timer = Timer::new(Arc::new(crate::clock::SystemClock::default()));
-        let thread = timer.start();
-        let change_feed = ChangeFeed::new(10, timer.clone());
-        let (sender, woken) = unbounded();
-        let watched = vec![(Table::TaskByNode, b"node-1".to_vec())];
-        let hour = Duration::from_secs(3600);
-        change_feed.wait_for_change(10, Some(watched.clone()), hour, Box::new(move |at| sender.send(at).unwrap()));
-        change_feed.publish(11, vec![change(Table::TaskByNode, b"node-2/1"), change(Table::Task, b"node-1")]);
-        assert!(woken.try_recv().is_err());
-        change_feed.publish(12, vec![change(Table::TaskByNode, b"node-1/7")]);
-        assert_eq!(woken.recv().unwrap(), 12);
-        let (sender, late) = unbounded();
-        change_feed.wait_for_change(11, Some(watched), hour, Box::new(move |at| sender.send(at).unwrap()));
-        assert_eq!(late.recv().unwrap(), 12, "a change between the read and the wait is not missed");
-        timer.stop();
-        thread.join().unwrap();
-    }
-
-    #[test]
-    fn the_memory_of_large_rows_is_bounded() {
-        let change_feed = ChangeFeed::new(0, Timer::new(Arc::new(crate::clock::SystemClock::default())));
-        let large = Change { value: Some(vec![0; 1 << 20]), ..change(Table::Kv, b"progress") };
-        for position in 1..=300 {
-            change_feed.publish(position, vec![large.clone()]);
-        }
-        assert_eq!(change_feed.counts().0, 255, "with their keys, 256 values are above the limit");
-        change_feed.publish(301, vec![large; 300]);
-        assert_eq!(change_feed.counts().0, 1, "the newest one stays");
-    }
-
-    #[test]
-    fn a_reader_that_lags_too_far_must_start_again() {
-        let timer = Timer::new(Arc::new(crate::clock::SystemClock::default()));
-        let thread = timer.start();
-        let change_feed = ChangeFeed::new(0, timer.clone());
-        for position in 1..=(FEED_EVENTS_MAX as u64 + 5) {
-            change_feed.publish(position, vec![change(Table::Meta, b"")]);
-        }
-        assert!(matches!(change_feed.since(3), Since::Compacted));
-        let Since::Events(events) = change_feed.since(FEED_EVENTS_MAX as u64) else {
-            panic!("the feed still has these events")
+        let (change_feed, (sender, woken)) = (feed(), unbounded());
+        let wait = |position| {
+            let (sender, watched) = (sender.clone(), vec![(Table::Kv, b"jobs/".to_vec())]);
+            let wake = Box::new(move |woken: Woken| sender.send(woken.unchanged_revision).unwrap());
+            change_feed.wait_for_change(position, Some(watched), Duration::from_secs(1), wake);
         };
-        assert_eq!(events.iter().map(|event| event.position).collect::<Vec<_>>().len(), 5);
-        timer.stop();
-        thread.join().unwrap();
+        wait(0);
+        change_feed.publish(10, put(b"nodes/1", 7));
+        change_feed.publish(11, vec![change(Table::Task, b"jobs/")]);
+        assert!(woken.is_empty());
+        change_feed.publish(12, put(b"jobs/1", 8));
+        assert_eq!(woken.try_recv(), Ok(7));
+        wait(11);
+        assert_eq!(woken.try_recv(), Ok(0), "a change between the read and the wait is not missed");
+        wait(12);
+        change_feed.reset(20);
+        assert_eq!(woken.try_recv(), Ok(0), "a snapshot may change any key");
+    }
+
+    #[test]
+    fn the_feed_keeps_what_a_cursor_needs_up_to_its_limit() {
+        let change_feed = feed();
+        let publish = |positions: std::ops::RangeInclusive<u64>| {
+            for position in positions {
+                change_feed
+                    .publish(position, vec![Change { value: Some(vec![0; 1 << 20]), ..change(Table::Kv, b"k") }]);
+            }
+            change_feed.counts().0
+        };
+        let cursor = change_feed.cursor();
+        assert_eq!(publish(1..=100), 100);
+        assert!(matches!(change_feed.since(&cursor), Since::Events(events) if events.len() == 100));
+        assert_eq!(publish(101..=101), 1, "the cursor has read the others");
+        assert_eq!(publish(102..=400), 255, "with their keys, 256 values are above the limit");
+        assert!(matches!(change_feed.since(&cursor), Since::Compacted));
+        drop(cursor);
+        assert_eq!(publish(401..=401), 1);
     }
 }

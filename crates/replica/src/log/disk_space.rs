@@ -21,7 +21,7 @@ impl DiskSpace {
     /// Fails with `Exhausted` if the disk is almost full.
     pub(crate) fn check(&self) -> Result<(), CallError> {
         if self.low.load(Ordering::Relaxed) {
-            let why = "the disk of this replica is almost full; free space, or delete jobs and artifacts";
+            let why = "the disk of this replica is almost full (below disk.low_water_bytes); free space, or delete jobs and artifacts";
             return Err(CallError::Exhausted(why.to_owned()));
         }
         Ok(())
@@ -39,8 +39,13 @@ impl DiskSpace {
         self.low.swap(low, Ordering::Relaxed)
     }
 
-    /// Fails with `Exhausted` if the disk is almost full, unless all commands free space.
-    pub(crate) fn check_commands(&self, commands: &[Command]) -> Result<(), CallError> {
+    /// Fails with `Exhausted` if the disk here is almost full, or those of so many replicas that the
+    /// group lacks space. Accepts commands that free space.
+    pub(crate) fn check_commands(&self, commands: &[Command], group_lacks_space: bool) -> Result<(), CallError> {
+        let frees_keys = |command: &Command| {
+            command.has_kv_txn() && !raftgrid_manifest::has_puts(command.get_kv_txn().get_request())
+        };
+        // A full replica can be replaced, so changes of members are accepted, too.
         let frees = |command: &Command| {
             matches!(
                 command.kind,
@@ -50,13 +55,25 @@ impl DiskSpace {
                         | Command_oneof_kind::set_room(_)
                         | Command_oneof_kind::cancel_task(_)
                         | Command_oneof_kind::cancel_job(_)
+                        | Command_oneof_kind::remove_job(_)
+                        | Command_oneof_kind::delete_ended(_)
+                        | Command_oneof_kind::put_member(_)
+                        | Command_oneof_kind::kv_delete(_)
+                        | Command_oneof_kind::kv_compact(_)
+                        | Command_oneof_kind::kv_sweep(_)
+                        | Command_oneof_kind::kv_revoke_lease(_)
                 )
             )
         };
-        if commands.iter().all(frees) {
+        if commands.iter().all(|command| frees(command) || frees_keys(command)) {
             return Ok(());
         }
-        self.check()
+        self.check()?;
+        if group_lacks_space {
+            let why = "the disks of too many replicas are almost full; free space there, or delete jobs and artifacts";
+            return Err(CallError::Exhausted(why.to_owned()));
+        }
+        Ok(())
     }
 }
 
@@ -71,10 +88,13 @@ mod tests {
         let submit = Command { kind: Some(Command_oneof_kind::submit_task(SubmitTask::new())), ..Command::default() };
         let delete =
             Command { kind: Some(Command_oneof_kind::delete_artifact(DeleteArtifact::new())), ..Command::default() };
-        assert_eq!(disk_space.check_commands(std::slice::from_ref(&submit)), Ok(()));
+        let (submits, deletes) = ([submit.clone()], [delete.clone()]);
+        assert_eq!(disk_space.check_commands(&submits, false), Ok(()));
+        assert!(matches!(disk_space.check_commands(&submits, true), Err(CallError::Exhausted(_))));
+        assert_eq!(disk_space.check_commands(&deletes, true), Ok(()));
         disk_space.low.store(true, Ordering::Relaxed);
-        assert!(matches!(disk_space.check_commands(&[delete.clone(), submit]), Err(CallError::Exhausted(_))));
-        assert_eq!(disk_space.check_commands(&[delete]), Ok(()));
+        assert!(matches!(disk_space.check_commands(&[delete, submit], false), Err(CallError::Exhausted(_))));
+        assert_eq!(disk_space.check_commands(&deletes, false), Ok(()));
         assert!(matches!(disk_space.check(), Err(CallError::Exhausted(_))));
     }
 }

@@ -41,7 +41,12 @@ impl Proposals {
     /// Proposes a batch on this replica. Fails with `NotLeader` on a follower.
     pub fn propose_local(&self, mut batch: CommandBatch, done: Callback<Vec<CommandReply>>) {
         let done = self.with_metrics(done);
-        if let Err(full) = self.disk_space.check_commands(batch.get_commands()) {
+        let status = self.handle.status();
+        // Only the leader may set the time.
+        if status.role != Role::Leader {
+            return done(Err(CallError::NotLeader { leader: status.leader }));
+        }
+        if let Err(full) = self.disk_space.check_commands(batch.get_commands(), status.lacks_disk_space) {
             return done(Err(full));
         }
         if let Err(new) = self.check_version(batch.get_commands()) {

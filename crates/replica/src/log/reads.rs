@@ -135,7 +135,10 @@ impl Reads {
         self.read_index(Box::new(move |index| {
             this.metrics.quorum_reads.record(&*this.clock, started_us, index.is_ok());
             if index.is_ok() {
-                let granted = ReadLease::granted(&before, &this.handle.status(), started_ms, this.lease_ms);
+                let after = this.handle.status();
+                // Another replica may have a shorter election timeout.
+                let lease_ms = this.lease_ms.min(after.lease_max_ms);
+                let granted = ReadLease::granted(&before, &after, started_ms, lease_ms);
                 let mut lease = this.lease.lock();
                 let known = lease.take();
                 *lease = match granted {

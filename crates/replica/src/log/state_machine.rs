@@ -165,7 +165,9 @@ impl<D: Disk> Views for TableViews<D> {
             Ok((index, _)) => (Arc::new(view), end_of_entry(index)),
             Err(error) => {
                 crit!(self.logger, "failed to read the state tables, stopping the replica"; "cause" => %error);
-                panic!("failed to read the state tables: {error}; this replica stops, nothing acknowledged is lost");
+                eprintln!("failed to read the state tables: {error}; this replica stops, nothing acknowledged is lost");
+                // A panic would only fail the call that this thread serves.
+                std::process::abort();
             }
         }
     }

@@ -24,8 +24,8 @@ use crate::leader::backoff::Backoff;
 use crate::leader::control_loop::{self, ControlLoop, LeaderContext, LeaderInbox};
 use crate::leader::polls::Polls;
 use crate::limits::{
-    AGGREGATE_THREADS, FORWARD_THREADS, MEMBER_CHANGES_WAITING_MAX, POOL_WAITING_MAX, SNAPSHOTS_WAITING_MAX,
-    UPLOAD_THREADS,
+    AGGREGATE_THREADS, FORWARD_THREADS, MEMBER_CHANGES_WAITING_MAX, MEMBER_CHANGE_THREADS, POOL_WAITING_MAX,
+    SNAPSHOTS_WAITING_MAX, UPLOAD_THREADS,
 };
 use crate::log::change_feed::ChangeFeed;
 use crate::log::cluster_time::ClusterTime;
@@ -234,7 +234,9 @@ pub(crate) fn assemble<D: Disk, R>(
         node,
         handle: handle.clone(),
         rereplication: Rereplication { artifacts: artifacts.clone(), logger: logger.clone() },
-        pool: executor.blocking_pool("members", 1, MEMBER_CHANGES_WAITING_MAX),
+        pool: executor.blocking_pool("members", MEMBER_CHANGE_THREADS, MEMBER_CHANGES_WAITING_MAX),
+        removal_lock: Mutex::default(),
+        running: Mutex::default(),
         logger: logger.clone(),
     });
     let scrubber = Scrubber::new(Rereplication { artifacts: artifacts.clone(), logger: logger.clone() }, clock.clone());

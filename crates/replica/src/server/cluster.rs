@@ -128,6 +128,11 @@ impl Cluster for ReplicaCluster {
         response
     }
 
+    fn leader_and_term(&self) -> (u64, u64) {
+        let status = self.status();
+        (status.leader, status.term)
+    }
+
     fn snapshot(&self, done: Callback<u64>) {
         self.replica.handle().snapshot_now(Box::new(move |snapshot| {
             done(match snapshot {

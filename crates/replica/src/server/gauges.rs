@@ -22,6 +22,8 @@ impl Replica {
             "1: the disk is almost full and new data is refused",
             f64::from(u8::from(low)),
         );
+        let help = "how long the current fsync of the raft log has been running; 0: there is none";
+        gauge("raftgrid_log_fsync_age_seconds", help, self.handle.fsync_age().as_secs_f64());
         let age_ms = self.reads.staleness.age_ms(self.reads.clock.boottime_ms());
         let help = "time since this replica heard from the leader, or as the leader from a quorum";
         gauge("raftgrid_contact_age_seconds", help, age_ms as f64 / 1e3);

@@ -4,10 +4,12 @@
 //! are copied to others before it leaves, and its id is never used again. The driver decides
 //! whether a change is safe. If a change breaks off, the caller can repeat it, and it continues.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam::channel::bounded;
+use parking_lot::Mutex;
 use raftgrid_driver::{ChangeError, MembershipChange, RaftHandle, Role};
 use raftgrid_manifest::views;
 use raftgrid_proto::v1::{Command, Command_oneof_kind, MemberLeaving, Outcome, PutMember};
@@ -25,6 +27,11 @@ pub(crate) struct Membership {
     pub rereplication: Rereplication,
     /// Changes run here, because they block.
     pub pool: Pool,
+    /// Held while artifacts are copied from a leaving replica and until it has left. Otherwise two
+    /// replicas could leave that count on each other's copies.
+    pub removal_lock: Mutex<()>,
+    /// The changes that run: what, and the replicas. A client repeats its call while it waits.
+    pub running: Mutex<BTreeSet<(MemberVerb, u64, u64)>>,
     pub logger: Logger,
 }
 
@@ -34,8 +41,16 @@ impl Membership {
         let Some(slot) = self.pool.slot() else {
             return done(Err(CallError::Exhausted("too many membership changes are waiting".to_owned())));
         };
+        let key = (change.verb, change.node_id, change.replaces);
+        if !self.running.lock().insert(key) {
+            return done(Err(CallError::Unavailable("this change is under way; try again".to_owned())));
+        }
         let this = self.clone();
-        slot.run(Box::new(move || done(this.run(&change))));
+        slot.run(Box::new(move || {
+            let outcome = this.run(&change);
+            this.running.lock().remove(&key);
+            done(outcome);
+        }));
     }
 
     fn run(&self, change: &MemberChange) -> Result<u64, CallError> {
@@ -84,6 +99,11 @@ impl Membership {
             return self.retire_id(node);
         }
         self.check_not_self(node)?;
+        // The operator accepts losses, and must not wait for hours to remove a lost replica.
+        let _guard = (!change.force).then(|| self.removal_lock.lock());
+        if !self.handle.status().conf.contains(node) {
+            return self.retire_id(node);
+        }
         self.rereplicate_from(node, change, 0)?;
         let changed = self.propose(MembershipChange::Remove { node }, change);
         self.finish_removal(node, changed)
@@ -102,7 +122,13 @@ impl Membership {
             self.propose(MembershipChange::AddStandby { node: new }, change)?;
         }
         self.wait_for_standby(new)?;
+        let _guard = (!change.force).then(|| self.removal_lock.lock());
+        if !self.handle.status().conf.contains(old) {
+            return self.retire_id(old);
+        }
         self.rereplicate_from(old, change, new)?;
+        // The copies can take hours.
+        self.wait_for_standby(new)?;
         // If the leader changed, the new leader may have made the standby a voter already. Then
         // only the old one must leave.
         let votes = self.handle.status().conf.voters.contains(&new);
@@ -127,9 +153,7 @@ impl Membership {
             if status.role != Role::Leader {
                 return Err(CallError::NotLeader { leader: status.leader });
             }
-            let caught_up =
-                |(node, matched, active): &(u64, u64, bool)| *node == new && *active && *matched >= status.applied;
-            if status.conf.voters.contains(&new) || status.progress.iter().any(caught_up) {
+            if status.conf.voters.contains(&new) || status.caught_up.contains(&new) {
                 return Ok(());
             }
             // There is no event for this, and the check is cheap.
@@ -145,12 +169,24 @@ impl Membership {
         if change.force {
             return Ok(());
         }
-        let mut staying: Vec<u64> =
-            self.handle.status().conf.voters.iter().copied().filter(|voter| *voter != node).collect();
-        if new != 0 && !staying.contains(&new) {
-            staying.push(new);
-        }
-        let copied = self.rereplication.run(&staying);
+        let find_staying = || {
+            let mut staying: Vec<u64> =
+                self.handle.status().conf.voters.iter().copied().filter(|voter| *voter != node).collect();
+            if new != 0 && !staying.contains(&new) {
+                staying.push(new);
+            }
+            staying
+        };
+        let mut staying = find_staying();
+        let copied = loop {
+            let copied = self.rereplication.run(&staying);
+            let now = find_staying();
+            if copied.is_err() || now == staying {
+                break copied;
+            }
+            // The voters changed during the copies.
+            staying = now;
+        };
         if copied.is_err() {
             // If this is lost, the next attempt sets the mark again anyway.
             let _ = self.set_leaving(node, MemberLeaving::LEAVING_NO);
@@ -237,3 +273,6 @@ fn change_failed(error: ChangeError) -> CallError {
         ChangeError::Unknown => CallError::Unknown,
     }
 }
+
+#[cfg(test)]
+mod tests;

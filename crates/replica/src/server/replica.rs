@@ -14,7 +14,7 @@ use raftgrid_manifest::watched::Watched;
 use raftgrid_manifest::{views, Table};
 use raftgrid_proto::v1::{
     Command, CommandReply, Command_oneof_kind, ExplainTaskResponse, HeartbeatRequest, HeartbeatResponse, MemberRow,
-    NextShardsRequest, NextShardsResponse, Node, PollTaskRequest, PollTaskResponse, PutMember,
+    NextShardsRequest, NextShardsResponse, PollTaskRequest, PollTaskResponse, PutMember,
 };
 use raftgrid_store::{Booted, Disk};
 use slog::{warn, Logger};
@@ -29,6 +29,7 @@ use crate::clock::Clock;
 use crate::leader::backoff::Backoff;
 use crate::leader::control_loop::{self, LeaderInbox};
 use crate::leader::polls::Polls;
+use crate::leader::questions::Question;
 use crate::log::change_feed::ChangeFeed;
 use crate::log::disk_monitor::{self, DiskGauge};
 use crate::log::peer_versions::PeerVersions;
@@ -38,8 +39,8 @@ use crate::log::reads;
 use crate::log::views::Views;
 use crate::pool::Executor;
 use crate::ports::{
-    CallError, Callback, Caller, Commands, DataPlane, Download, FragmentSink, Freshness, Leader, ModelQuery, Peers,
-    Purpose, ReadView, Reads, Recomputed, SnapshotDownload, Upload,
+    CallError, Callback, Caller, Commands, DataPlane, Download, FragmentSink, Freshness, KvLeaseTime, Leader,
+    ModelQuery, Peers, Purpose, ReadView, Reads, Recomputed, SnapshotDownload, Upload, WakeCallback,
 };
 use crate::server::assembly::{assemble, Assembly, Environment};
 use crate::server::backup::OpenSnapshot;
@@ -51,7 +52,7 @@ use crate::training::models::Models;
 use crate::training::uploads::Uploads;
 
 /// How often the members are read again even without a change.
-const MEMBERS_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const MEMBERS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Gets all recorded members.
 pub type MembersCallback = Arc<dyn Fn(&[MemberRow]) + Send + Sync>;
@@ -247,15 +248,24 @@ impl Replica {
         }
     }
 
-    /// Records the id of this replica's data directory, unless it is recorded. Other replicas then
-    /// refuse another directory under the same node id.
-    pub fn record_store_id(&self, members: &[MemberRow], store_uuid: &[u8]) {
-        if !members.iter().any(|row| row.node_id == self.node() && row.store_uuid.is_empty()) {
+    /// Records the id of this replica's data directory and its addresses, unless they are recorded.
+    /// Other replicas then refuse another directory under the same node id, and find this one after
+    /// it moved. `own` has the store id, and the addresses as far as they were configured for others.
+    pub fn record_self(&self, members: &[MemberRow], own: &MemberRow) {
+        let is_new = |known: &str, own: &str| !own.is_empty() && known != own;
+        let missing = |row: &MemberRow| {
+            row.store_uuid.is_empty()
+                || is_new(&row.raft_address, &own.raft_address)
+                || is_new(&row.client_address, &own.client_address)
+        };
+        if !members.iter().any(|row| row.node_id == self.node() && missing(row)) {
             return;
         }
         let mut put = PutMember::new();
         put.set_node_id(self.node());
-        put.set_store_uuid(store_uuid.to_vec());
+        put.set_store_uuid(own.store_uuid.clone());
+        put.set_raft_address(own.raft_address.clone());
+        put.set_client_address(own.client_address.clone());
         let mut command = Command::new();
         command.kind = Some(Command_oneof_kind::put_member(put));
         // If the proposal is lost, the next call repeats it.
@@ -275,13 +285,7 @@ impl Reads for Replica {
         self.reads.read(freshness, done);
     }
 
-    fn wait_for_change(
-        &self,
-        position: u64,
-        watched: Option<Watched>,
-        timeout: Duration,
-        done: Box<dyn FnOnce(u64) + Send>,
-    ) {
+    fn wait_for_change(&self, position: u64, watched: Option<Watched>, timeout: Duration, done: WakeCallback) {
         self.change_feed.wait_for_change(position, watched, timeout, done);
     }
 }
@@ -289,8 +293,13 @@ impl Reads for Replica {
 impl Leader for Replica {
     fn heartbeat(&self, request: HeartbeatRequest, done: Callback<HeartbeatResponse>) {
         let address = self.client_address.clone();
-        let endpoints: Vec<String> =
-            self.members().unwrap_or_default().into_iter().map(|row| row.client_address).collect();
+        let endpoints: Vec<String> = self
+            .members()
+            .unwrap_or_default()
+            .into_iter()
+            .map(|row| row.client_address)
+            .filter(|it| !it.is_empty())
+            .collect();
         self.leader.heartbeat(
             request,
             Box::new(move |answer| {
@@ -312,16 +321,11 @@ impl Leader for Replica {
     }
 
     fn explain(&self, task_id: String, done: Callback<Option<ExplainTaskResponse>>) {
-        self.leader.explain(task_id, done);
+        self.leader.ask(Question::Explain(task_id, done));
     }
 
-    fn nodes(&self, done: Callback<Vec<Node>>) {
-        self.read(
-            Freshness::Linearizable,
-            Box::new(move |view| {
-                done(view.and_then(|view| views::get_nodes(view.rows.as_ref()).map_err(CallError::from)));
-            }),
-        );
+    fn kv_lease(&self, lease: i64, renew: bool, done: Callback<Option<KvLeaseTime>>) {
+        self.leader.ask(Question::KvLease { lease, renew, done });
     }
 }
 

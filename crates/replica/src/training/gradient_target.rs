@@ -120,7 +120,8 @@ pub(crate) fn is_ahead(rows: &dyn Rows, position: u64, meta: &GradientMeta) -> R
     if meta.lease_epoch > position {
         return Ok(true);
     }
-    let Some(job) = views::job_row(rows, &meta.job_id)? else { return Ok(meta.round > 0) };
+    // The rows are newer than the lease, so a missing job was deleted.
+    let Some(job) = views::job_row(rows, &meta.job_id)? else { return Ok(false) };
     let committed = job.get_job().rounds_committed;
     let opened = meta.round <= committed || views::round_of(rows, job.sequence, meta.round)?.is_some();
     Ok(!opened || meta.model_version.is_some_and(|version| version > committed))

@@ -90,10 +90,12 @@ fn commit(
     let placed = if in_ledger {
         None
     } else {
-        let Some(model) = model else {
-            return Ok(refusal(AckOutcome::ACK_STALE, format!("model {} is no longer kept", target.model_version)));
+        let gone = || refusal(AckOutcome::ACK_STALE, format!("model {} is no longer kept", target.model_version));
+        let Some(model) = model else { return Ok(gone()) };
+        let layout = match uploads.models.layout(model.model_artifact) {
+            Err(CallError::NotFound(_)) => return Ok(gone()),
+            layout => layout?,
         };
-        let layout = uploads.models.layout(model.model_artifact)?;
         let spooled = SpooledFile(writer.reader()?);
         if let Some(reason) = check_gradient(&layout, &spooled, meta.weight, &guard_limits(&target.job))? {
             return reject(uploads, &target, &reason, digest);

@@ -18,8 +18,7 @@ pub(crate) fn steps_of(rows: &dyn Rows, task: &TaskRow, job: &JobRow, epoch: u64
         leased.extend(wanted.map(|lease| (number, lease.clone())));
     }
     if policy.mode != RoundMode::Sync {
-        let place = |number: u64, shard: u32| policy.shard_order(number).position(|other| other == shard);
-        leased.sort_by_cached_key(|(number, lease)| (lease.verify, *number, place(*number, lease.shard)));
+        leased.sort_by_cached_key(|(number, lease)| (lease.verify, *number, policy.place_of(*number, lease.shard)));
     }
     let mut steps = Vec::new();
     for (number, lease) in leased {

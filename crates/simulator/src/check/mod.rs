@@ -1,6 +1,7 @@
 //! The checkers of a run. They see only log entries, table rows, messages and answers, and don't
 //! use the code that they check.
 
+pub mod kv;
 pub mod log;
 pub mod promise;
 pub mod state;

@@ -45,6 +45,10 @@ impl World {
             }
             Fault::CrashAll => {
                 let power = self.rng.chance(500);
+                if power {
+                    self.count("outage");
+                    self.nodes.values().for_each(|machine| machine.clock.jump(self.plan.outage_ms));
+                }
                 for node in self.running_replicas() {
                     if power {
                         self.crash(node, Crash::Power);

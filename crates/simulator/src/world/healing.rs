@@ -1,8 +1,9 @@
 //! Ends all faults and checks that the cluster converges in time.
 
 use raftgrid_driver::{Role, Status};
-use raftgrid_manifest::views;
+use raftgrid_manifest::{views, Rows, RowsError};
 use raftgrid_proto::v1::{JobPhase, TaskStatus};
+use raftgrid_replica::clock::Clock;
 
 use super::event::Event;
 use super::World;
@@ -44,6 +45,9 @@ impl World {
         for client in &mut self.clients {
             client.finish();
         }
+        for client in &mut self.kv_clients {
+            client.finish();
+        }
         for number in 0..self.workers.len() {
             self.workers[number].away_until_us = now;
             self.workers[number].finish_quickly(now);
@@ -62,8 +66,14 @@ impl World {
     }
 
     pub(super) fn check_convergence(&mut self) {
+        if self.emptying_until_us > 0 {
+            self.finished = self.is_empty();
+            return self.enqueue_after(CHECK_INTERVAL_US, Event::CheckConvergence);
+        }
         if let Some(reading) = self.reading.take() {
-            self.finished = self.has_read(&reading);
+            if self.has_read(&reading) {
+                self.begin_emptying();
+            }
             self.reading = Some(reading);
             return self.enqueue_after(CHECK_INTERVAL_US, Event::CheckConvergence);
         }
@@ -71,7 +81,10 @@ impl World {
             None => {
                 self.finish();
                 self.reading = self.begin_reading();
-                self.finished = self.reading.is_none();
+                self.finished = false;
+                if self.reading.is_none() {
+                    self.begin_emptying();
+                }
                 self.enqueue_after(CHECK_INTERVAL_US, Event::CheckConvergence);
             }
             Some(why) if self.now_us > self.converged_until_us && !self.has_more_time() => {
@@ -116,7 +129,7 @@ impl World {
                 return Some(why);
             }
         }
-        self.unfinished_work(leader.node)
+        self.unfinished_kv().or_else(|| self.unfinished_work(leader.node))
     }
 
     fn describe_missing_leader(&self) -> String {
@@ -172,6 +185,17 @@ impl World {
         }
         self.read_everything();
         self.checks.check_history();
+        if let (None, Err(violation)) = (self.unfinished_kv(), self.kv_checks.check_all_explained()) {
+            self.checks.add_violation(violation);
+        }
+    }
+
+    /// Returns a violation if cluster time has missed an outage of the whole cluster.
+    fn lag(&self, leader: u64, rows: &dyn Rows) -> Result<Vec<String>, RowsError> {
+        let wall_ms = self.nodes.get(&leader).map_or(0, |machine| machine.clock.wall_ms());
+        let lag_ms = wall_ms.saturating_sub(views::meta(rows)?.cluster_time_ms);
+        let missed = self.plan.outage_ms > 0 && lag_ms > self.plan.outage_ms.unsigned_abs() / 2;
+        Ok(missed.then(|| format!("cluster time is {lag_ms} ms behind the leader's clock")).into_iter().collect())
     }
 
     /// Adds a final read of every submitted task to the history, with the leader's state.
@@ -184,6 +208,7 @@ impl World {
             violations_or_error(taken::missing(&self.checks.taken, rows)),
             ticks::check(rows),
             violations_or_error(self.checks.training.check(rows)),
+            violations_or_error(self.lag(leader.node, rows)),
         ];
         judged.into_iter().flatten().for_each(|line| self.checks.add_violation(line));
         match tally(rows) {

@@ -5,14 +5,17 @@
 //!
 //! - `turns` runs the loops of the replicas.
 //! - `traffic` and `questions` deliver messages and calls.
-//! - `workers` runs the workers.
+//! - `workers` runs the workers, and `kv` the clients of keys.
 //! - `faults` injects faults, and `members` changes the membership.
 //! - `healing` ends the faults and checks that everything converges.
 //! - `training` checks the artifacts of train jobs.
+//! - `emptying` deletes everything at the end.
 
+mod emptying;
 mod event;
 mod faults;
 mod healing;
+mod kv;
 mod members;
 mod questions;
 mod traffic;
@@ -29,9 +32,11 @@ use slog::Logger;
 
 use crate::ask::OutgoingCall;
 use crate::calls::Caller;
+use crate::check::kv::KvChecks;
 use crate::check::Checks;
 use crate::client::{Client, ClientContext, ClientSettings};
 use crate::disk::Crash;
+use crate::kv::client::KvClient;
 use crate::limits::{EVENTS_MAX, EVENTS_PER_TASK_MAX};
 use crate::network::{Network, OUTSIDE};
 use crate::node::ReplicaMachine;
@@ -44,6 +49,9 @@ use crate::worker::Worker;
 use event::{Event, Fault};
 
 const CLUSTER: &str = "simulated";
+
+/// Selects the random stream of the clients of keys. It takes no numbers from the other streams.
+const KV_STREAM: u64 = u64::from_be_bytes(*b"the keys");
 
 /// How often the number of created tasks is checked, in microseconds.
 const HEAL_RETRY_US: u64 = 500_000;
@@ -99,12 +107,16 @@ pub struct World {
     /// The final reads of all artifacts, once they have started.
     reading: Option<training::Reading>,
     reading_until_us: u64,
+    /// When all that ended must be deleted. 0: the other checks come first.
+    emptying_until_us: u64,
     /// Ids of the replicas that clients know.
     known: Vec<u64>,
     next_node: u64,
     network: Network,
     clients: Vec<Client>,
     workers: Vec<Worker>,
+    kv_clients: Vec<KvClient>,
+    kv_checks: KvChecks,
     /// When each client and worker is woken next. Only the newest wake-up counts.
     wakes: BTreeMap<Caller, u64>,
     /// For each pending heartbeat, the leases in it that had already ended when it was sent.
@@ -172,6 +184,7 @@ impl World {
             .map(|number| Client::new(number, ClientSettings::new(&plan), rng.split()))
             .collect();
         let workers = (0..plan.workers as usize).map(|number| Worker::new(number, &plan, rng.split())).collect();
+        let mut kv_rng = Rng::new(options.seed ^ KV_STREAM);
         Self {
             rng,
             now_us: 0,
@@ -181,12 +194,15 @@ impl World {
             nodes,
             bootstrap_members: bootstrap_members.len(),
             reading: None,
+            emptying_until_us: 0,
             reading_until_us: 0,
             next_node: options.nodes + 1,
             known: bootstrap_members,
             network,
             clients,
             workers,
+            kv_clients: (0..plan.kv_clients).map(|_| KvClient::new(kv_rng.split())).collect(),
+            kv_checks: KvChecks::new(plan.drift_ppm.unsigned_abs()),
             wakes: BTreeMap::new(),
             ended_when_sent: BTreeMap::new(),
             keys: Vec::new(),
@@ -213,6 +229,9 @@ impl World {
         }
         for number in 0..self.workers.len() {
             self.enqueue_wake(Caller::Worker(number), 200_000);
+        }
+        for number in 0..self.kv_clients.len() {
+            self.enqueue_wake(Caller::Kv(number), 100_000);
         }
         for fault in Fault::ALL {
             self.enqueue_fault(fault);
@@ -420,6 +439,7 @@ impl World {
         match caller {
             Caller::Client(number) => self.wake_client(number),
             Caller::Worker(number) => self.wake_worker(number),
+            Caller::Kv(number) => self.wake_kv_client(number),
         }
     }
 

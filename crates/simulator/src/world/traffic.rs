@@ -159,9 +159,12 @@ impl World {
         self.count(match request {
             Request::Heartbeat(_) => "late hello",
             Request::Upload(_) => "late upload",
-            Request::Command(_) | Request::Read(_) | Request::Poll(_) | Request::NextShards(_) | Request::Model(_) => {
-                "late report"
-            }
+            Request::Command(_)
+            | Request::Read(_)
+            | Request::Poll(_)
+            | Request::NextShards(_)
+            | Request::Model(_)
+            | Request::Kv(_) => "late report",
         });
         if self.rng.chance(500) {
             let away = 10_000 + self.rng.around(500_000);
@@ -209,6 +212,7 @@ impl World {
                     self.after_client(client, None);
                 }
             }
+            Caller::Kv(client) => self.answer_kv_client(client, number, &response),
             Caller::Worker(worker) => {
                 let Some(it) = self.workers.get_mut(worker) else { return };
                 if it.away_until_us > self.now_us {
@@ -281,7 +285,7 @@ fn may_be_late(request: &Request) -> bool {
         Request::Command(command) => command.has_report_result(),
         Request::Heartbeat(heartbeat) => heartbeat.incarnation == 0,
         Request::Upload(_) => true,
-        Request::Read(_) | Request::Poll(_) | Request::NextShards(_) | Request::Model(_) => false,
+        Request::Read(_) | Request::Poll(_) | Request::NextShards(_) | Request::Model(_) | Request::Kv(_) => false,
     }
 }
 
@@ -301,6 +305,7 @@ fn refused(request: &Request) -> Response {
         Request::NextShards(_) => Response::NextShards(Err(gone())),
         Request::Model(_) => Response::Model(Err(gone())),
         Request::Upload(_) => Response::Upload(Err(gone())),
+        Request::Kv(_) => Response::Kv(Err(gone())),
     }
 }
 

@@ -11,6 +11,7 @@ use raftgrid_driver::{Fatal, Role};
 use super::event::{Event, Turn};
 use super::World;
 use crate::check::promise::durable_term;
+use crate::check::violations_or_error;
 use crate::executor::Work;
 use crate::limits::DISK_SPACE_CHECK_MS;
 use crate::node::LiveProcess;
@@ -275,6 +276,10 @@ impl World {
             let applied = view.position >> 16;
             found.extend(self.checks.logs.check_applied(node, &mut live.observed_log, applied).err());
             found.extend(self.checks.states.check_tables(node, applied, view.rows.as_ref()).err());
+            if !self.kv_clients.is_empty() {
+                let observed = self.kv_checks.observe(self.now_us, view.position, view.rows.as_ref());
+                found.extend(violations_or_error(observed));
+            }
             self.trace.note(self.now_us, "applied", [node, applied, 0, 0]);
         }
         found.into_iter().for_each(|violation| self.checks.add_violation(violation));

@@ -30,21 +30,14 @@ pub(crate) fn create(db: &impl LogDb, base: &Base, hard_state: &HardState) -> Di
 }
 
 /// Reads the bounds, terms and hard state, and checks that they match. The inner error says what
-/// does not.
-pub(crate) fn load(db: &impl LogDb, base: Base) -> DiskResult<Result<Window, String>> {
+/// does not. `synced` is an index up to which the log was durable.
+pub(crate) fn load(db: &impl LogDb, base: Base, synced: Index) -> DiskResult<Result<Window, String>> {
+    end_before_gap(db, synced)?;
     let truncated = db.get(TRUNCATED)?;
     let hard_state = db.get(HARD_STATE)?;
     let first = edge(db, Direction::Up)?;
     let last = edge(db, Direction::Down)?;
-    let mut runs = Vec::new();
-    let mut runs_good = true;
-    db.scan(&run_key(0), RUN_END, Direction::Up, &mut |key, value| {
-        match key_index(key).zip(decode_term(value)) {
-            Some(run) => runs.push(run),
-            None => runs_good = false,
-        }
-        runs_good
-    })?;
+    let (runs, runs_good) = read_runs(db)?;
     let Some(truncated) = truncated.as_deref().and_then(decode_position) else {
         return Ok(Err("the record of its start is invalid".into()));
     };
@@ -70,6 +63,54 @@ pub(crate) fn load(db: &impl LogDb, base: Base) -> DiskResult<Result<Window, Str
         )));
     }
     Ok(Ok(Window::new(base, truncated, last.0, runs, hard_state)))
+}
+
+/// Returns the valid runs up to the first invalid one, and whether all are valid.
+fn read_runs(db: &impl LogDb) -> DiskResult<(Vec<(Index, Term)>, bool)> {
+    let mut runs = Vec::new();
+    let mut runs_good = true;
+    db.scan(&run_key(0), RUN_END, Direction::Up, &mut |key, value| {
+        match key_index(key).zip(decode_term(value)) {
+            Some(run) => runs.push(run),
+            None => runs_good = false,
+        }
+        runs_good
+    })?;
+    Ok((runs, runs_good))
+}
+
+/// Deletes what follows the first gap in the log after `synced`.
+///
+/// After a power cut, the end of one write-ahead file can be missing although the next file exists.
+/// The missing batches were not durable, so this replica has not acknowledged them, nor anything
+/// after them. If the log kept its last entries, the replica would acknowledge them with the
+/// missing ones to the next leader.
+fn end_before_gap(db: &impl LogDb, synced: Index) -> DiskResult<()> {
+    let truncated = db.get(TRUNCATED)?.as_deref().and_then(decode_position);
+    let hard_state = db.get(HARD_STATE)?.as_deref().and_then(decode_hard_state);
+    // `load` reports invalid records.
+    let (Some(truncated), Some(mut hard_state)) = (truncated, hard_state) else { return Ok(()) };
+    let (runs, _) = read_runs(db)?;
+    let mut next = synced.max(truncated.0) + 1;
+    let mut has_gap = false;
+    db.scan(&entry_key(next), ENTRY_END, Direction::Up, &mut |key, value| {
+        let Some(entry) = key_index(key).and_then(|index| decode_entry(index, value)) else { return false };
+        // If the missing batch replaced entries of an earlier term, the old ones are still there.
+        let term = runs[..runs.partition_point(|run| run.0 <= next)].last().map(|run| run.1);
+        has_gap = entry.index != next || Some(entry.term) != term;
+        next += u64::from(!has_gap);
+        !has_gap
+    })?;
+    if !has_gap {
+        return Ok(());
+    }
+    let mut batch = Batch::default();
+    batch.delete_range(entry_key(next), ENTRY_END);
+    batch.delete_range(run_key(next), RUN_END);
+    hard_state.commit = hard_state.commit.min(next - 1);
+    batch.put(HARD_STATE, encode_hard_state(&hard_state));
+    db.write(&batch)?;
+    db.sync()
 }
 
 /// Returns (index, term) of the first or last entry: `None` if there are no entries, `Some(None)`

@@ -8,7 +8,8 @@ use crate::common::{
 };
 use raftgrid_driver::{HardState, LogBatch, LogReader, LogStore, SnapshotAnswer, Syncer};
 use raftgrid_manifest::{Rows, Table};
-use raftgrid_store::{BootMode, Disk, PeerStoreStatus, Store, StoreError, LOST_LOG};
+use raftgrid_store::disk::{Batch, LogDb};
+use raftgrid_store::{recover, BootMode, Disk, PeerStoreStatus, Recovery, Store, StoreError, LOST_LOG};
 
 fn bootstrap_writes_the_base<M: Machine>() {
     let machine = M::new();
@@ -251,6 +252,44 @@ fn a_torn_record_that_was_never_synced_is_not_a_loss() {
     assert_eq!(booted.log.reader().last_index(), 20);
 }
 
+/// After a power cut, the end of one write-ahead file can be missing although the next file exists.
+#[test]
+fn the_log_ends_before_a_gap_that_was_never_synced() {
+    // Keys and values as in docs/reference/storage-format.md.
+    let key = |first: u8, index: u64| [&[first][..], &index.to_be_bytes()].concat();
+    let (run, entry) = (|index| key(0x10, index), |index| key(0x20, index));
+    let of_term_3 = [&[0][..], &3u64.to_le_bytes(), &[0; 4], b"new"].concat();
+    let mut middle = Batch::default();
+    middle.delete(entry(22));
+    let mut first_of_a_term = Batch::default();
+    first_of_a_term.delete(entry(23));
+    first_of_a_term.delete(run(23));
+    // The missing batch replaced the entries from 22 on.
+    let mut replacement = Batch::default();
+    replacement.put(entry(23), of_term_3);
+    let cases = [(middle, [2, 2, 2, 2], 21), (first_of_a_term, [2, 2, 3, 3], 22), (replacement, [2, 2, 2, 2], 22)];
+    for (lost, terms, end) in cases {
+        let machine = SimMachine::new();
+        let mut booted = machine.open(bootstrap(2, &[1, 2, 3])).unwrap();
+        advance(&mut booted, 20, 2);
+        for (index, term) in (21..).zip(terms) {
+            booted.log.write(append([(index, term)], term)).unwrap();
+        }
+        let hard_state = HardState { term: 3, vote: 1, commit: 24 };
+        booted.log.write(LogBatch { hard_state: Some(hard_state), ..LogBatch::default() }).unwrap();
+        drop(booted);
+        machine.disk().open_log(&machine.dir().join("log")).unwrap().write(&lost).unwrap();
+        for _ in 0..2 {
+            let booted = machine.open(bootstrap(2, &[1, 2, 3])).unwrap();
+            assert_eq!(booted.log.reader().last_index(), end, "{lost:?}");
+            assert_eq!(booted.log.reader().entries(2, end + 1, u64::MAX).unwrap().len() as u64, end - 1);
+            assert_eq!(booted.log.initial_state().hard_state, HardState { commit: end, ..hard_state });
+        }
+        let mut booted = machine.open(bootstrap(2, &[1, 2, 3])).unwrap();
+        booted.log.write(append([(end + 1, 3)], 3)).unwrap();
+    }
+}
+
 #[test]
 fn writes_during_an_fsync_may_be_lost_without_an_error() {
     let machine = RocksMachine::new();
@@ -370,4 +409,39 @@ fn recorded_peer_stores_survive_a_restart_and_learned_ones_are_not_replaced() {
     let booted = machine.open(bootstrap(2, &[1, 2, 3])).unwrap();
     assert_eq!(booted.peer_stores.meet(1, [8; 16]).unwrap(), PeerStoreStatus::Other);
     assert_eq!(booted.peer_stores.meet(1, [1; 16]).unwrap(), PeerStoreStatus::Known);
+}
+
+#[test]
+fn a_cluster_is_created_only_with_permission_and_a_refusal_leaves_the_directory_usable() {
+    let machine = RocksMachine::new();
+    let mode = bootstrap(1, &[1, 2, 3]);
+    let mut asked = Vec::new();
+    let refused = Store::open_with(machine.disk(), &machine.dir(), mode.clone(), |store| {
+        asked.push(store);
+        Err("replica 2 knows another data directory".to_owned())
+    });
+    assert!(matches!(refused.map(drop), Err(StoreError::ClusterExists { .. })));
+    assert_eq!(asked, [None]);
+    machine.open(join(4)).expect("it can join under another id");
+
+    let machine = RocksMachine::new();
+    drop(Store::open_with(machine.disk(), &machine.dir(), mode.clone(), |_| Ok(())).expect("created"));
+    let again = Store::open_with(machine.disk(), &machine.dir(), mode, |_| panic!("it exists"));
+    assert!(!again.expect("opened").report.created);
+}
+
+#[test]
+fn a_superseded_directory_is_refused_until_it_is_recovered() {
+    let machine = RocksMachine::new();
+    let open = || Store::open_with(machine.disk(), &machine.dir(), bootstrap(1, &[1]), |_| Ok(()));
+    let booted = open().expect("created");
+    booted.peer_stores.set_own(1, [9; 16]).expect("written");
+    drop(booted);
+    for _ in 0..2 {
+        assert!(matches!(open().map(drop), Err(StoreError::Superseded { node: 1, .. })));
+    }
+    let recovery = Recovery { node_id: 1, unix_s: 1_800_000_000, dry_run: false };
+    let done = recover(machine.disk(), &machine.dir(), recovery).expect("recovered");
+    assert_ne!(done.cluster_id, done.old_cluster_id, "the other members can't meet it again");
+    open().expect("it starts as usual");
 }

@@ -130,6 +130,22 @@ fn a_crash_during_the_first_install_of_a_joiner_leaves_the_old_or_the_new_state(
     stop_after_each_change_of_an_install::<SimMachine>(join(4));
 }
 
+#[test]
+fn an_install_succeeds_even_if_the_old_state_cannot_be_removed() {
+    let (_machine, donor, made) = donor::<SimMachine>(20, 4);
+    let mode = bootstrap(2, &[1, 2, 3]);
+    for changes in 0.. {
+        let (_machine, disk, mut booted) = prepared::<SimMachine>(&mode);
+        disk.budget.set(changes);
+        if install(&donor, &made, &mut booted) == Reached::Restored {
+            // The removal comes last, so it was the change that failed.
+            assert!(disk.budget.is_spent());
+            assert_eq!(booted.tables.get(Table::Task, b"from").unwrap().as_deref(), Some(&b"donor"[..]));
+            break;
+        }
+    }
+}
+
 fn stop_after_each_change_of_a_first_start<M: Machine>(mode: BootMode) {
     for changes in 0.. {
         let machine = M::new();

@@ -319,7 +319,22 @@ fn a_restore_replaces_the_state_and_old_views_stay_valid() {
 }
 
 #[test]
-fn the_ballast_is_created_only_if_there_is_enough_space() {
+fn a_received_snapshot_that_raft_ignored_is_removed_with_the_next_own_one() {
+    let (_machine, donor, made) = donor::<SimMachine>(50, 4);
+    let machine = SimMachine::new();
+    let mut booted = machine.open(bootstrap(2, &[1, 2, 3])).unwrap();
+    let ignored = transfer(&donor.snapshots, &made, &booted.snapshots).unwrap();
+    let exists = || !machine.disk().list(&machine.dir().join(&ignored.name)).unwrap().is_empty();
+    advance(&mut booted, 40, 4);
+    booted.tables.checkpointer().make().unwrap();
+    assert!(exists(), "it may still be installed");
+    advance(&mut booted, 60, 4);
+    booted.tables.checkpointer().make().unwrap();
+    assert!(!exists());
+}
+
+#[test]
+fn the_ballast_exists_only_while_there_is_enough_space() {
     let machine = RocksMachine::new();
     drop(machine.open(bootstrap(2, &[1, 2, 3])).unwrap());
     let watch = |low| DiskSpaceMonitor::with_limits(machine.disk(), &machine.dir(), low, 1 << 20);
@@ -328,8 +343,10 @@ fn the_ballast_is_created_only_if_there_is_enough_space() {
     assert!(!room.low && room.free_bytes > 0);
     assert!(roomy.keep_ballast().unwrap() && roomy.keep_ballast().unwrap());
     assert_eq!(std::fs::metadata(machine.dir().join("ballast")).unwrap().len(), 1 << 20);
-    roomy.release_ballast().unwrap();
-    assert!(!machine.dir().join("ballast").exists());
+    assert!(!roomy.check().unwrap().low && machine.dir().join("ballast").exists());
+    // The free space is a small part of this ballast, so the disk counts as full.
+    let full = DiskSpaceMonitor::with_limits(machine.disk(), &machine.dir(), u64::MAX, u64::MAX);
+    assert!(full.check().unwrap().low && !machine.dir().join("ballast").exists());
     let narrow = watch(u64::MAX);
     assert!(narrow.check().unwrap().low && !narrow.keep_ballast().unwrap());
 }

@@ -28,17 +28,41 @@ pub enum RaftCall {
     SnapshotSent(NodeId, bool),
 }
 
-pub struct RecordingRaft(Mutex<Sender<RaftCall>>);
+pub struct RecordingRaft {
+    calls: Mutex<Sender<RaftCall>>,
+    /// Messages to drop before one is queued.
+    drops: Mutex<u32>,
+    /// Questions for the term to answer before leadership is lost.
+    leads: Mutex<u32>,
+}
 
 impl RecordingRaft {
     fn record(&self, raft_calls: RaftCall) {
-        let _ = self.0.lock().send(raft_calls);
+        let _ = self.calls.lock().send(raft_calls);
     }
 }
 
+/// Counts down to 0. Returns whether the count was above 0.
+fn count_down(count: &Mutex<u32>) -> bool {
+    let mut count = count.lock();
+    let left = *count > 0;
+    *count = count.saturating_sub(1);
+    left
+}
+
 impl Raft for RecordingRaft {
-    fn step(&self, message: Message) {
-        self.record(RaftCall::Step(message));
+    fn step(&self, message: Message) -> bool {
+        let dropped = count_down(&self.drops);
+        if !dropped {
+            self.record(RaftCall::Step(message));
+        }
+        !dropped
+    }
+    fn leading_term(&self) -> Option<u64> {
+        count_down(&self.leads).then_some(1)
+    }
+    fn has_entries(&self) -> bool {
+        false
     }
     fn unreachable(&self, node: NodeId) {
         self.record(RaftCall::Unreachable(node));
@@ -49,9 +73,15 @@ impl Raft for RecordingRaft {
 }
 
 pub fn raft() -> (RaftSlot, Receiver<RaftCall>) {
+    raft_that(0, u32::MAX)
+}
+
+/// A Raft that drops its first `drops` messages, and says `leads` times that it leads.
+pub fn raft_that(drops: u32, leads: u32) -> (RaftSlot, Receiver<RaftCall>) {
     let (sender, receiver) = channel();
     let raft_slot = RaftSlot::new();
-    raft_slot.fill(Arc::new(RecordingRaft(Mutex::new(sender))));
+    let raft = RecordingRaft { calls: Mutex::new(sender), drops: Mutex::new(drops), leads: Mutex::new(leads) };
+    raft_slot.fill(Arc::new(raft));
     (raft_slot, receiver)
 }
 
@@ -66,6 +96,7 @@ pub fn identity(cluster: &str, node: NodeId) -> Identity {
         store_uuid: vec![node as u8; 16],
         client_address: String::new(),
         raft_address: String::new(),
+        raft_address_configured: false,
         cluster_version: 1,
     }
 }
@@ -76,6 +107,8 @@ pub struct TestSnapshots {
     pub kept: Mutex<BTreeMap<String, BTreeMap<String, Vec<u8>>>>,
     pub lies: bool,
     pub refuses: bool,
+    /// Number of messages that the receiving Raft drops first.
+    pub steps_dropped: u32,
     /// Number of incoming snapshots that were begun.
     pub begun: Mutex<u32>,
 }
@@ -316,6 +349,10 @@ impl KnownStores for FirstStores {
     fn learn(&self, node: NodeId, store_uuid: &[u8]) {
         self.0.lock().entry(node).or_insert_with(|| store_uuid.to_vec());
     }
+
+    fn store_of(&self, node: NodeId) -> Vec<u8> {
+        self.0.lock().get(&node).cloned().unwrap_or_default()
+    }
 }
 
 /// The receiving replica: node `node` of cluster `cluster`.
@@ -355,7 +392,7 @@ fn start_peer(
     tls: Option<Arc<Tls>>,
 ) -> TestPeer {
     let env = raftgrid_rpc::environment("peer-test");
-    let (raft_slot, raft_calls) = raft();
+    let (raft_slot, raft_calls) = raft_that(snapshots.steps_dropped, 0);
     let snapshots = Arc::new(snapshots);
     let bytes = Fragments::default();
     let (fragments, disk) = (bytes.kept.clone(), bytes.disk.clone());

@@ -1,8 +1,10 @@
 //! Tests two replicas that talk over real gRPC on 127.0.0.1.
 #![allow(missing_docs, unreachable_pub, reason = "a test, read by its names")]
 
+mod bootstrap;
 mod calls;
 mod certs;
+mod distance;
 mod forged;
 mod fragments;
 mod ground;

@@ -46,6 +46,33 @@ fn a_snapshot_arrives_file_by_file_before_its_message() {
 }
 
 #[test]
+fn a_snapshot_that_raft_did_not_take_is_sent_again() {
+    let stopping = TestSnapshots { steps_dropped: 1, ..TestSnapshots::default() };
+    let two = test_peer("blue", 2, 0, stopping, Echo(Ok(0)));
+    let (mut transport, reports) = transport(&two.env, "blue", book(2, &two.address), snapshots(false));
+    transport.send(vec![snapshot(2)]);
+    assert_eq!(reports.recv_timeout(PATIENCE).expect("reported"), RaftCall::SnapshotSent(2, true));
+    assert!(matches!(two.raft_calls.try_recv(), Ok(RaftCall::Step(_))), "it was stepped before the answer");
+    assert_eq!(*two.snapshots.begun.lock(), 2);
+}
+
+#[test]
+fn a_deposed_leader_stops_to_send_its_snapshot() {
+    let two = plain_peer(2);
+    // It leads during the first two chunks.
+    let (raft_slot, reports) = raft_that(0, 2);
+    let mut deposed =
+        transport_with_slot(raft_slot, two.env.clone().into(), "blue", book(2, &two.address), snapshots(false));
+    deposed.send(vec![snapshot(2)]);
+    assert_eq!(reports.recv_timeout(PATIENCE).expect("reported"), RaftCall::SnapshotSent(2, false));
+    assert!(two.raft_calls.try_recv().is_err(), "nothing was stepped");
+    // The peer has a place for the new leader's.
+    let (mut next, reports) = transport(&two.env, "blue", book(2, &two.address), snapshots(false));
+    next.send(vec![snapshot(2)]);
+    assert_eq!(reports.recv_timeout(PATIENCE).expect("reported"), RaftCall::SnapshotSent(2, true));
+}
+
+#[test]
 fn every_failed_snapshot_is_reported_once_and_steps_nothing() {
     let refusing = TestSnapshots { refuses: true, ..TestSnapshots::default() };
     let (two, three) = (plain_peer(2), test_peer("blue", 3, 0, refusing, Echo(Ok(0))));

@@ -163,6 +163,9 @@ impl HeldTask {
     pub(super) fn exited(&mut self, now: Millis, exit: Exit) -> bool {
         let report = match &self.state {
             State::Running { .. } => Some(report_of_finished(exit)),
+            State::Stopping { why, .. } | State::Killing { why } if exit.complete && *why != StopReason::Revoked => {
+                Some(report_of_finished(exit))
+            }
             State::Stopping { why, .. } | State::Killing { why } => report_of_stopped(why, &exit),
             State::Starting { .. } | State::Reporting { .. } => return true,
         };
@@ -220,7 +223,7 @@ fn advance_call(call: &mut Call, now: Millis, make: impl FnOnce() -> Output, out
 /// Report of a process that ended by itself.
 fn report_of_finished(exit: Exit) -> Report {
     let status = if exit.code == 0 { TaskStatus::COMPLETED } else { TaskStatus::FAILED };
-    let Exit { code: exit_code, reason, result_data, node_failed, log_artifact } = exit;
+    let Exit { code: exit_code, reason, result_data, node_failed, log_artifact, complete: _ } = exit;
     Report { status, exit_code, reason, result_data, node_failed, log_artifact }
 }
 

@@ -65,6 +65,9 @@ pub struct Exit {
     pub node_failed: bool,
     /// Artifact id of the attempt's log; empty if none was stored.
     pub log_artifact: String,
+    /// The process ended by itself. What stops the attempt later, while its files are stored, doesn't make
+    /// its result incomplete.
+    pub complete: bool,
 }
 
 /// Result of an attempt, as sent to the control plane.
@@ -72,13 +75,15 @@ pub struct Exit {
 pub struct Report {
     /// COMPLETED or FAILED.
     pub status: TaskStatus,
-    /// See `Exit`. A task that fails with 75 is always retried.
+    /// See `Exit`. With 75 and without `node_failed`, this worker returns the task to the
+    /// scheduler, which always retries it.
     pub exit_code: i32,
     /// One line; empty on success.
     pub reason: String,
     /// JSON; may be empty.
     pub result_data: String,
-    /// See `Exit`.
+    /// The failure doesn't use up a retry, but only a few times. It is this machine's, or the
+    /// program asked for another attempt with exit code 75.
     pub node_failed: bool,
     /// Artifact id of the attempt's log; empty if none was stored.
     pub log_artifact: String,

@@ -24,43 +24,47 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18raftgrid/_proto/kv.proto\x12\x0braftgrid.v1\"~\n\nAddRequest\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x0b\n\x03val\x18\x02 \x01(\t\x12\x0c\n\x04\x64\x61ta\x18\x03 \x01(\x0c\x12\x12\n\nrequest_id\x18\x04 \x01(\t\x12\x0f\n\x07task_id\x18\x05 \x01(\t\x12\x13\n\x0blease_epoch\x18\x06 \x01(\x04\x12\x0e\n\x06job_id\x18\x07 \x01(\t\"5\n\x0b\x41\x64\x64Response\x12\x14\n\x0c\x63ommit_index\x18\x01 \x01(\x04\x12\x10\n\x08revision\x18\x02 \x01(\x04\"/\n\nGetRequest\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x14\n\x0clinearizable\x18\x02 \x01(\x08\"b\n\x0bGetResponse\x12\x15\n\rread_at_index\x18\x01 \x01(\x04\x12\r\n\x05value\x18\x02 \x01(\t\x12\r\n\x05\x66ound\x18\x03 \x01(\x08\x12\x0c\n\x04\x64\x61ta\x18\x04 \x01(\x0c\x12\x10\n\x08revision\x18\x05 \x01(\x04\"\r\n\x0bStatRequest\"\x1d\n\x0cStatResponse\x12\r\n\x05stats\x18\x01 \x01(\t\"^\n\x0cWatchRequest\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x11\n\tmin_index\x18\x02 \x01(\x04\x12\x17\n\x0ftimeout_seconds\x18\x03 \x01(\x03\x12\x15\n\rfrom_revision\x18\x04 \x01(\x04\"y\n\rWatchResponse\x12\r\n\x05value\x18\x01 \x01(\t\x12\x15\n\rcurrent_index\x18\x02 \x01(\x04\x12\x11\n\tabandoned\x18\x03 \x01(\x08\x12\x0f\n\x07\x64\x65leted\x18\x04 \x01(\x08\x12\x0c\n\x04\x64\x61ta\x18\x05 \x01(\x0c\x12\x10\n\x08revision\x18\x06 \x01(\x04\"\x8d\x01\n\x14\x43ompareAndSetRequest\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x10\n\x08\x65xpected\x18\x03 \x01(\x04\x12\x12\n\nrequest_id\x18\x04 \x01(\t\x12\x0f\n\x07task_id\x18\x05 \x01(\t\x12\x13\n\x0blease_epoch\x18\x06 \x01(\x04\x12\x0e\n\x06job_id\x18\x07 \x01(\t\"W\n\x15\x43ompareAndSetResponse\x12\x0f\n\x07swapped\x18\x01 \x01(\x08\x12\r\n\x05\x66ound\x18\x02 \x01(\x08\x12\x0c\n\x04\x64\x61ta\x18\x03 \x01(\x0c\x12\x10\n\x08revision\x18\x04 \x01(\x04\"h\n\rDeleteRequest\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x10\n\x08\x65xpected\x18\x02 \x01(\x04\x12\x12\n\nrequest_id\x18\x03 \x01(\t\x12\x0f\n\x07task_id\x18\x04 \x01(\t\x12\x13\n\x0blease_epoch\x18\x05 \x01(\x04\"3\n\x0e\x44\x65leteResponse\x12\x0f\n\x07\x64\x65leted\x18\x01 \x01(\x08\x12\x10\n\x08revision\x18\x02 \x01(\x04\"S\n\x0bListRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\t\x12\r\n\x05limit\x18\x02 \x01(\x05\x12\x12\n\npage_token\x18\x03 \x01(\x0c\x12\x11\n\twith_data\x18\x04 \x01(\x08\"V\n\x08KeyValue\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x10\n\x08revision\x18\x03 \x01(\x04\x12\r\n\x05\x62ytes\x18\x04 \x01(\x04\x12\x0e\n\x06job_id\x18\x05 \x01(\t\"L\n\x0cListResponse\x12#\n\x04keys\x18\x01 \x03(\x0b\x32\x15.raftgrid.v1.KeyValue\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\x0c\x32\xd6\x03\n\tKvService\x12\x38\n\x03\x41\x64\x64\x12\x17.raftgrid.v1.AddRequest\x1a\x18.raftgrid.v1.AddResponse\x12\x38\n\x03Get\x12\x17.raftgrid.v1.GetRequest\x1a\x18.raftgrid.v1.GetResponse\x12;\n\x04Stat\x12\x18.raftgrid.v1.StatRequest\x1a\x19.raftgrid.v1.StatResponse\x12@\n\x05Watch\x12\x19.raftgrid.v1.WatchRequest\x1a\x1a.raftgrid.v1.WatchResponse0\x01\x12V\n\rCompareAndSet\x12!.raftgrid.v1.CompareAndSetRequest\x1a\".raftgrid.v1.CompareAndSetResponse\x12\x41\n\x06\x44\x65lete\x12\x1a.raftgrid.v1.DeleteRequest\x1a\x1b.raftgrid.v1.DeleteResponse\x12;\n\x04List\x12\x18.raftgrid.v1.ListRequest\x1a\x19.raftgrid.v1.ListResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18raftgrid/_proto/kv.proto\x12\x0braftgrid.v1\"\"\n\x11RenewLeaseRequest\x12\r\n\x05lease\x18\x01 \x01(\x03\"$\n\x12RenewLeaseResponse\x12\x0e\n\x06left_s\x18\x01 \x01(\x04\"~\n\nAddRequest\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x0b\n\x03val\x18\x02 \x01(\t\x12\x0c\n\x04\x64\x61ta\x18\x03 \x01(\x0c\x12\x12\n\nrequest_id\x18\x04 \x01(\t\x12\x0f\n\x07task_id\x18\x05 \x01(\t\x12\x13\n\x0blease_epoch\x18\x06 \x01(\x04\x12\x0e\n\x06job_id\x18\x07 \x01(\t\"5\n\x0b\x41\x64\x64Response\x12\x14\n\x0c\x63ommit_index\x18\x01 \x01(\x04\x12\x10\n\x08revision\x18\x02 \x01(\x04\"/\n\nGetRequest\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x14\n\x0clinearizable\x18\x02 \x01(\x08\"b\n\x0bGetResponse\x12\x15\n\rread_at_index\x18\x01 \x01(\x04\x12\r\n\x05value\x18\x02 \x01(\t\x12\r\n\x05\x66ound\x18\x03 \x01(\x08\x12\x0c\n\x04\x64\x61ta\x18\x04 \x01(\x0c\x12\x10\n\x08revision\x18\x05 \x01(\x04\"\r\n\x0bStatRequest\"\x1d\n\x0cStatResponse\x12\r\n\x05stats\x18\x01 \x01(\t\"^\n\x0cWatchRequest\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x11\n\tmin_index\x18\x02 \x01(\x04\x12\x17\n\x0ftimeout_seconds\x18\x03 \x01(\x03\x12\x15\n\rfrom_revision\x18\x04 \x01(\x04\"y\n\rWatchResponse\x12\r\n\x05value\x18\x01 \x01(\t\x12\x15\n\rcurrent_index\x18\x02 \x01(\x04\x12\x11\n\tabandoned\x18\x03 \x01(\x08\x12\x0f\n\x07\x64\x65leted\x18\x04 \x01(\x08\x12\x0c\n\x04\x64\x61ta\x18\x05 \x01(\x0c\x12\x10\n\x08revision\x18\x06 \x01(\x04\"\x8d\x01\n\x14\x43ompareAndSetRequest\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x10\n\x08\x65xpected\x18\x03 \x01(\x04\x12\x12\n\nrequest_id\x18\x04 \x01(\t\x12\x0f\n\x07task_id\x18\x05 \x01(\t\x12\x13\n\x0blease_epoch\x18\x06 \x01(\x04\x12\x0e\n\x06job_id\x18\x07 \x01(\t\"W\n\x15\x43ompareAndSetResponse\x12\x0f\n\x07swapped\x18\x01 \x01(\x08\x12\r\n\x05\x66ound\x18\x02 \x01(\x08\x12\x0c\n\x04\x64\x61ta\x18\x03 \x01(\x0c\x12\x10\n\x08revision\x18\x04 \x01(\x04\"h\n\rDeleteRequest\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x10\n\x08\x65xpected\x18\x02 \x01(\x04\x12\x12\n\nrequest_id\x18\x03 \x01(\t\x12\x0f\n\x07task_id\x18\x04 \x01(\t\x12\x13\n\x0blease_epoch\x18\x05 \x01(\x04\"3\n\x0e\x44\x65leteResponse\x12\x0f\n\x07\x64\x65leted\x18\x01 \x01(\x08\x12\x10\n\x08revision\x18\x02 \x01(\x04\"S\n\x0bListRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\t\x12\r\n\x05limit\x18\x02 \x01(\x05\x12\x12\n\npage_token\x18\x03 \x01(\x0c\x12\x11\n\twith_data\x18\x04 \x01(\x08\"V\n\x08KeyValue\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x10\n\x08revision\x18\x03 \x01(\x04\x12\r\n\x05\x62ytes\x18\x04 \x01(\x04\x12\x0e\n\x06job_id\x18\x05 \x01(\t\"L\n\x0cListResponse\x12#\n\x04keys\x18\x01 \x03(\x0b\x32\x15.raftgrid.v1.KeyValue\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\x0c\x32\xa5\x04\n\tKvService\x12\x38\n\x03\x41\x64\x64\x12\x17.raftgrid.v1.AddRequest\x1a\x18.raftgrid.v1.AddResponse\x12\x38\n\x03Get\x12\x17.raftgrid.v1.GetRequest\x1a\x18.raftgrid.v1.GetResponse\x12;\n\x04Stat\x12\x18.raftgrid.v1.StatRequest\x1a\x19.raftgrid.v1.StatResponse\x12@\n\x05Watch\x12\x19.raftgrid.v1.WatchRequest\x1a\x1a.raftgrid.v1.WatchResponse0\x01\x12V\n\rCompareAndSet\x12!.raftgrid.v1.CompareAndSetRequest\x1a\".raftgrid.v1.CompareAndSetResponse\x12\x41\n\x06\x44\x65lete\x12\x1a.raftgrid.v1.DeleteRequest\x1a\x1b.raftgrid.v1.DeleteResponse\x12;\n\x04List\x12\x18.raftgrid.v1.ListRequest\x1a\x19.raftgrid.v1.ListResponse\x12M\n\nRenewLease\x12\x1e.raftgrid.v1.RenewLeaseRequest\x1a\x1f.raftgrid.v1.RenewLeaseResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'raftgrid._proto.kv_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_ADDREQUEST']._serialized_start=41
-  _globals['_ADDREQUEST']._serialized_end=167
-  _globals['_ADDRESPONSE']._serialized_start=169
-  _globals['_ADDRESPONSE']._serialized_end=222
-  _globals['_GETREQUEST']._serialized_start=224
-  _globals['_GETREQUEST']._serialized_end=271
-  _globals['_GETRESPONSE']._serialized_start=273
-  _globals['_GETRESPONSE']._serialized_end=371
-  _globals['_STATREQUEST']._serialized_start=373
-  _globals['_STATREQUEST']._serialized_end=386
-  _globals['_STATRESPONSE']._serialized_start=388
-  _globals['_STATRESPONSE']._serialized_end=417
-  _globals['_WATCHREQUEST']._serialized_start=419
-  _globals['_WATCHREQUEST']._serialized_end=513
-  _globals['_WATCHRESPONSE']._serialized_start=515
-  _globals['_WATCHRESPONSE']._serialized_end=636
-  _globals['_COMPAREANDSETREQUEST']._serialized_start=639
-  _globals['_COMPAREANDSETREQUEST']._serialized_end=780
-  _globals['_COMPAREANDSETRESPONSE']._serialized_start=782
-  _globals['_COMPAREANDSETRESPONSE']._serialized_end=869
-  _globals['_DELETEREQUEST']._serialized_start=871
-  _globals['_DELETEREQUEST']._serialized_end=975
-  _globals['_DELETERESPONSE']._serialized_start=977
-  _globals['_DELETERESPONSE']._serialized_end=1028
-  _globals['_LISTREQUEST']._serialized_start=1030
-  _globals['_LISTREQUEST']._serialized_end=1113
-  _globals['_KEYVALUE']._serialized_start=1115
-  _globals['_KEYVALUE']._serialized_end=1201
-  _globals['_LISTRESPONSE']._serialized_start=1203
-  _globals['_LISTRESPONSE']._serialized_end=1279
-  _globals['_KVSERVICE']._serialized_start=1282
-  _globals['_KVSERVICE']._serialized_end=1752
+  _globals['_RENEWLEASEREQUEST']._serialized_start=41
+  _globals['_RENEWLEASEREQUEST']._serialized_end=75
+  _globals['_RENEWLEASERESPONSE']._serialized_start=77
+  _globals['_RENEWLEASERESPONSE']._serialized_end=113
+  _globals['_ADDREQUEST']._serialized_start=115
+  _globals['_ADDREQUEST']._serialized_end=241
+  _globals['_ADDRESPONSE']._serialized_start=243
+  _globals['_ADDRESPONSE']._serialized_end=296
+  _globals['_GETREQUEST']._serialized_start=298
+  _globals['_GETREQUEST']._serialized_end=345
+  _globals['_GETRESPONSE']._serialized_start=347
+  _globals['_GETRESPONSE']._serialized_end=445
+  _globals['_STATREQUEST']._serialized_start=447
+  _globals['_STATREQUEST']._serialized_end=460
+  _globals['_STATRESPONSE']._serialized_start=462
+  _globals['_STATRESPONSE']._serialized_end=491
+  _globals['_WATCHREQUEST']._serialized_start=493
+  _globals['_WATCHREQUEST']._serialized_end=587
+  _globals['_WATCHRESPONSE']._serialized_start=589
+  _globals['_WATCHRESPONSE']._serialized_end=710
+  _globals['_COMPAREANDSETREQUEST']._serialized_start=713
+  _globals['_COMPAREANDSETREQUEST']._serialized_end=854
+  _globals['_COMPAREANDSETRESPONSE']._serialized_start=856
+  _globals['_COMPAREANDSETRESPONSE']._serialized_end=943
+  _globals['_DELETEREQUEST']._serialized_start=945
+  _globals['_DELETEREQUEST']._serialized_end=1049
+  _globals['_DELETERESPONSE']._serialized_start=1051
+  _globals['_DELETERESPONSE']._serialized_end=1102
+  _globals['_LISTREQUEST']._serialized_start=1104
+  _globals['_LISTREQUEST']._serialized_end=1187
+  _globals['_KEYVALUE']._serialized_start=1189
+  _globals['_KEYVALUE']._serialized_end=1275
+  _globals['_LISTRESPONSE']._serialized_start=1277
+  _globals['_LISTRESPONSE']._serialized_end=1353
+  _globals['_KVSERVICE']._serialized_start=1356
+  _globals['_KVSERVICE']._serialized_end=1905
 # @@protoc_insertion_point(module_scope)

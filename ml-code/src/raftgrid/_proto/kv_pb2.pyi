@@ -6,6 +6,18 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class RenewLeaseRequest(_message.Message):
+    __slots__ = ("lease",)
+    LEASE_FIELD_NUMBER: _ClassVar[int]
+    lease: int
+    def __init__(self, lease: _Optional[int] = ...) -> None: ...
+
+class RenewLeaseResponse(_message.Message):
+    __slots__ = ("left_s",)
+    LEFT_S_FIELD_NUMBER: _ClassVar[int]
+    left_s: int
+    def __init__(self, left_s: _Optional[int] = ...) -> None: ...
+
 class AddRequest(_message.Message):
     __slots__ = ("key", "val", "data", "request_id", "task_id", "lease_epoch", "job_id")
     KEY_FIELD_NUMBER: _ClassVar[int]

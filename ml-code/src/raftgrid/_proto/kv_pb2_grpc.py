@@ -69,6 +69,11 @@ class KvServiceStub(object):
                 request_serializer=raftgrid_dot___proto_dot_kv__pb2.ListRequest.SerializeToString,
                 response_deserializer=raftgrid_dot___proto_dot_kv__pb2.ListResponse.FromString,
                 _registered_method=True)
+        self.RenewLease = channel.unary_unary(
+                '/raftgrid.v1.KvService/RenewLease',
+                request_serializer=raftgrid_dot___proto_dot_kv__pb2.RenewLeaseRequest.SerializeToString,
+                response_deserializer=raftgrid_dot___proto_dot_kv__pb2.RenewLeaseResponse.FromString,
+                _registered_method=True)
 
 
 class KvServiceServicer(object):
@@ -122,6 +127,13 @@ class KvServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RenewLease(self, request, context):
+        """Renews a lease of the etcd API.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_KvServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -159,6 +171,11 @@ def add_KvServiceServicer_to_server(servicer, server):
                     servicer.List,
                     request_deserializer=raftgrid_dot___proto_dot_kv__pb2.ListRequest.FromString,
                     response_serializer=raftgrid_dot___proto_dot_kv__pb2.ListResponse.SerializeToString,
+            ),
+            'RenewLease': grpc.unary_unary_rpc_method_handler(
+                    servicer.RenewLease,
+                    request_deserializer=raftgrid_dot___proto_dot_kv__pb2.RenewLeaseRequest.FromString,
+                    response_serializer=raftgrid_dot___proto_dot_kv__pb2.RenewLeaseResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -350,6 +367,33 @@ class KvService(object):
             '/raftgrid.v1.KvService/List',
             raftgrid_dot___proto_dot_kv__pb2.ListRequest.SerializeToString,
             raftgrid_dot___proto_dot_kv__pb2.ListResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RenewLease(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/raftgrid.v1.KvService/RenewLease',
+            raftgrid_dot___proto_dot_kv__pb2.RenewLeaseRequest.SerializeToString,
+            raftgrid_dot___proto_dot_kv__pb2.RenewLeaseResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -1,3 +1,4 @@
+from raftgrid._proto import kv_pb2 as _kv_pb2
 from raftgrid._proto import types_pb2 as _types_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
@@ -188,16 +189,18 @@ class SessionBatch(_message.Message):
     def __init__(self, batch_id: _Optional[int] = ..., calls: _Optional[_Iterable[_Union[SessionCall, _Mapping]]] = ...) -> None: ...
 
 class SessionCall(_message.Message):
-    __slots__ = ("submit", "start", "report", "poll")
+    __slots__ = ("submit", "start", "report", "poll", "put")
     SUBMIT_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     REPORT_FIELD_NUMBER: _ClassVar[int]
     POLL_FIELD_NUMBER: _ClassVar[int]
+    PUT_FIELD_NUMBER: _ClassVar[int]
     submit: SubmitTaskRequest
     start: StartTaskRequest
     report: ReportTaskResultRequest
     poll: PollTaskRequest
-    def __init__(self, submit: _Optional[_Union[SubmitTaskRequest, _Mapping]] = ..., start: _Optional[_Union[StartTaskRequest, _Mapping]] = ..., report: _Optional[_Union[ReportTaskResultRequest, _Mapping]] = ..., poll: _Optional[_Union[PollTaskRequest, _Mapping]] = ...) -> None: ...
+    put: _kv_pb2.AddRequest
+    def __init__(self, submit: _Optional[_Union[SubmitTaskRequest, _Mapping]] = ..., start: _Optional[_Union[StartTaskRequest, _Mapping]] = ..., report: _Optional[_Union[ReportTaskResultRequest, _Mapping]] = ..., poll: _Optional[_Union[PollTaskRequest, _Mapping]] = ..., put: _Optional[_Union[_kv_pb2.AddRequest, _Mapping]] = ...) -> None: ...
 
 class SessionAnswers(_message.Message):
     __slots__ = ("batch_id", "answers")
@@ -208,7 +211,7 @@ class SessionAnswers(_message.Message):
     def __init__(self, batch_id: _Optional[int] = ..., answers: _Optional[_Iterable[_Union[SessionAnswer, _Mapping]]] = ...) -> None: ...
 
 class SessionAnswer(_message.Message):
-    __slots__ = ("status", "message", "reason", "leader", "submit", "start", "report", "poll")
+    __slots__ = ("status", "message", "reason", "leader", "submit", "start", "report", "poll", "put")
     STATUS_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
@@ -217,6 +220,7 @@ class SessionAnswer(_message.Message):
     START_FIELD_NUMBER: _ClassVar[int]
     REPORT_FIELD_NUMBER: _ClassVar[int]
     POLL_FIELD_NUMBER: _ClassVar[int]
+    PUT_FIELD_NUMBER: _ClassVar[int]
     status: int
     message: str
     reason: _types_pb2.FailureReason
@@ -225,7 +229,8 @@ class SessionAnswer(_message.Message):
     start: StartTaskResponse
     report: ReportTaskResultResponse
     poll: PollTaskResponse
-    def __init__(self, status: _Optional[int] = ..., message: _Optional[str] = ..., reason: _Optional[_Union[_types_pb2.FailureReason, str]] = ..., leader: _Optional[str] = ..., submit: _Optional[_Union[SubmitTaskResponse, _Mapping]] = ..., start: _Optional[_Union[StartTaskResponse, _Mapping]] = ..., report: _Optional[_Union[ReportTaskResultResponse, _Mapping]] = ..., poll: _Optional[_Union[PollTaskResponse, _Mapping]] = ...) -> None: ...
+    put: _kv_pb2.AddResponse
+    def __init__(self, status: _Optional[int] = ..., message: _Optional[str] = ..., reason: _Optional[_Union[_types_pb2.FailureReason, str]] = ..., leader: _Optional[str] = ..., submit: _Optional[_Union[SubmitTaskResponse, _Mapping]] = ..., start: _Optional[_Union[StartTaskResponse, _Mapping]] = ..., report: _Optional[_Union[ReportTaskResultResponse, _Mapping]] = ..., poll: _Optional[_Union[PollTaskResponse, _Mapping]] = ..., put: _Optional[_Union[_kv_pb2.AddResponse, _Mapping]] = ...) -> None: ...
 
 class WatchTaskRequest(_message.Message):
     __slots__ = ("task_id", "from_position")
@@ -250,7 +255,7 @@ class ExplainTaskRequest(_message.Message):
     def __init__(self, task_id: _Optional[str] = ...) -> None: ...
 
 class ExplainTaskResponse(_message.Message):
-    __slots__ = ("task_id", "summary", "reasons", "queue", "position", "gang_members", "gang_fit", "never", "timeline")
+    __slots__ = ("task_id", "summary", "reasons", "queue", "position", "gang_members", "gang_fit", "never", "timeline", "round_problem")
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     SUMMARY_FIELD_NUMBER: _ClassVar[int]
     REASONS_FIELD_NUMBER: _ClassVar[int]
@@ -260,6 +265,7 @@ class ExplainTaskResponse(_message.Message):
     GANG_FIT_FIELD_NUMBER: _ClassVar[int]
     NEVER_FIELD_NUMBER: _ClassVar[int]
     TIMELINE_FIELD_NUMBER: _ClassVar[int]
+    ROUND_PROBLEM_FIELD_NUMBER: _ClassVar[int]
     task_id: str
     summary: str
     reasons: _containers.RepeatedScalarFieldContainer[str]
@@ -269,7 +275,8 @@ class ExplainTaskResponse(_message.Message):
     gang_fit: int
     never: bool
     timeline: _containers.RepeatedCompositeFieldContainer[TimelineEvent]
-    def __init__(self, task_id: _Optional[str] = ..., summary: _Optional[str] = ..., reasons: _Optional[_Iterable[str]] = ..., queue: _Optional[str] = ..., position: _Optional[int] = ..., gang_members: _Optional[int] = ..., gang_fit: _Optional[int] = ..., never: bool = ..., timeline: _Optional[_Iterable[_Union[TimelineEvent, _Mapping]]] = ...) -> None: ...
+    round_problem: str
+    def __init__(self, task_id: _Optional[str] = ..., summary: _Optional[str] = ..., reasons: _Optional[_Iterable[str]] = ..., queue: _Optional[str] = ..., position: _Optional[int] = ..., gang_members: _Optional[int] = ..., gang_fit: _Optional[int] = ..., never: bool = ..., timeline: _Optional[_Iterable[_Union[TimelineEvent, _Mapping]]] = ..., round_problem: _Optional[str] = ...) -> None: ...
 
 class TimelineEvent(_message.Message):
     __slots__ = ("at_ms", "what", "attempt", "node_id", "detail")
@@ -286,14 +293,16 @@ class TimelineEvent(_message.Message):
     def __init__(self, at_ms: _Optional[int] = ..., what: _Optional[str] = ..., attempt: _Optional[int] = ..., node_id: _Optional[str] = ..., detail: _Optional[str] = ...) -> None: ...
 
 class StreamLogsRequest(_message.Message):
-    __slots__ = ("task_id", "offset", "follow")
+    __slots__ = ("task_id", "offset", "follow", "attempt")
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     FOLLOW_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     task_id: str
     offset: int
     follow: bool
-    def __init__(self, task_id: _Optional[str] = ..., offset: _Optional[int] = ..., follow: bool = ...) -> None: ...
+    attempt: int
+    def __init__(self, task_id: _Optional[str] = ..., offset: _Optional[int] = ..., follow: bool = ..., attempt: _Optional[int] = ...) -> None: ...
 
 class LogChunk(_message.Message):
     __slots__ = ("offset", "data", "truncated", "lease_epoch")
@@ -442,20 +451,24 @@ class AppendLogResponse(_message.Message):
     def __init__(self, next_offset: _Optional[int] = ...) -> None: ...
 
 class ListNodesRequest(_message.Message):
-    __slots__ = ("consistency",)
+    __slots__ = ("consistency", "page_token")
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     consistency: _types_pb2.Consistency
-    def __init__(self, consistency: _Optional[_Union[_types_pb2.Consistency, str]] = ...) -> None: ...
+    page_token: bytes
+    def __init__(self, consistency: _Optional[_Union[_types_pb2.Consistency, str]] = ..., page_token: _Optional[bytes] = ...) -> None: ...
 
 class ListNodesResponse(_message.Message):
-    __slots__ = ("nodes", "read_position", "age_ms")
+    __slots__ = ("nodes", "read_position", "age_ms", "next_page_token")
     NODES_FIELD_NUMBER: _ClassVar[int]
     READ_POSITION_FIELD_NUMBER: _ClassVar[int]
     AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     nodes: _containers.RepeatedCompositeFieldContainer[_types_pb2.Node]
     read_position: int
     age_ms: int
-    def __init__(self, nodes: _Optional[_Iterable[_Union[_types_pb2.Node, _Mapping]]] = ..., read_position: _Optional[int] = ..., age_ms: _Optional[int] = ...) -> None: ...
+    next_page_token: bytes
+    def __init__(self, nodes: _Optional[_Iterable[_Union[_types_pb2.Node, _Mapping]]] = ..., read_position: _Optional[int] = ..., age_ms: _Optional[int] = ..., next_page_token: _Optional[bytes] = ...) -> None: ...
 
 class DrainNodeRequest(_message.Message):
     __slots__ = ("node_id", "eligibility")

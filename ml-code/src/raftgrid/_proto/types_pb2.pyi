@@ -212,7 +212,7 @@ class Dependency(_message.Message):
     def __init__(self, task_id: _Optional[str] = ..., condition: _Optional[_Union[Condition, str]] = ...) -> None: ...
 
 class TaskSpec(_message.Message):
-    __slots__ = ("resources", "max_retries", "retries_given", "start_timeout_ms", "run_timeout_ms", "deadline_unix_ms", "queue_ttl_ms", "constraints", "priority", "env", "bundle_artifact", "on_disconnect", "preferred_nodes", "queue", "preferences", "spread_over", "affinities", "preemptible", "labels", "depends_on", "limits", "requirements", "requirements_file")
+    __slots__ = ("resources", "max_retries", "retries_given", "start_timeout_ms", "run_timeout_ms", "deadline_unix_ms", "queue_ttl_ms", "constraints", "priority", "env", "bundle_artifact", "on_disconnect", "preferred_nodes", "queue", "preferences", "spread_over", "affinities", "preemptible", "labels", "depends_on", "limits", "requirements", "requirements_file", "legacy_agents", "outputs")
     RESOURCES_FIELD_NUMBER: _ClassVar[int]
     MAX_RETRIES_FIELD_NUMBER: _ClassVar[int]
     RETRIES_GIVEN_FIELD_NUMBER: _ClassVar[int]
@@ -236,6 +236,8 @@ class TaskSpec(_message.Message):
     LIMITS_FIELD_NUMBER: _ClassVar[int]
     REQUIREMENTS_FIELD_NUMBER: _ClassVar[int]
     REQUIREMENTS_FILE_FIELD_NUMBER: _ClassVar[int]
+    LEGACY_AGENTS_FIELD_NUMBER: _ClassVar[int]
+    OUTPUTS_FIELD_NUMBER: _ClassVar[int]
     resources: Resources
     max_retries: int
     retries_given: bool
@@ -259,7 +261,9 @@ class TaskSpec(_message.Message):
     limits: Limits
     requirements: str
     requirements_file: str
-    def __init__(self, resources: _Optional[_Union[Resources, _Mapping]] = ..., max_retries: _Optional[int] = ..., retries_given: bool = ..., start_timeout_ms: _Optional[int] = ..., run_timeout_ms: _Optional[int] = ..., deadline_unix_ms: _Optional[int] = ..., queue_ttl_ms: _Optional[int] = ..., constraints: _Optional[_Iterable[_Union[Constraint, _Mapping]]] = ..., priority: _Optional[int] = ..., env: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., bundle_artifact: _Optional[str] = ..., on_disconnect: _Optional[str] = ..., preferred_nodes: _Optional[_Iterable[str]] = ..., queue: _Optional[str] = ..., preferences: _Optional[_Iterable[_Union[Preference, _Mapping]]] = ..., spread_over: _Optional[str] = ..., affinities: _Optional[_Iterable[_Union[Affinity, _Mapping]]] = ..., preemptible: bool = ..., labels: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., depends_on: _Optional[_Iterable[_Union[Dependency, _Mapping]]] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., requirements: _Optional[str] = ..., requirements_file: _Optional[str] = ...) -> None: ...
+    legacy_agents: bool
+    outputs: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, resources: _Optional[_Union[Resources, _Mapping]] = ..., max_retries: _Optional[int] = ..., retries_given: bool = ..., start_timeout_ms: _Optional[int] = ..., run_timeout_ms: _Optional[int] = ..., deadline_unix_ms: _Optional[int] = ..., queue_ttl_ms: _Optional[int] = ..., constraints: _Optional[_Iterable[_Union[Constraint, _Mapping]]] = ..., priority: _Optional[int] = ..., env: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., bundle_artifact: _Optional[str] = ..., on_disconnect: _Optional[str] = ..., preferred_nodes: _Optional[_Iterable[str]] = ..., queue: _Optional[str] = ..., preferences: _Optional[_Iterable[_Union[Preference, _Mapping]]] = ..., spread_over: _Optional[str] = ..., affinities: _Optional[_Iterable[_Union[Affinity, _Mapping]]] = ..., preemptible: bool = ..., labels: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., depends_on: _Optional[_Iterable[_Union[Dependency, _Mapping]]] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., requirements: _Optional[str] = ..., requirements_file: _Optional[str] = ..., legacy_agents: bool = ..., outputs: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Limits(_message.Message):
     __slots__ = ("memory_bytes", "cpu_seconds", "open_files", "file_bytes", "processes", "cpu_milli")
@@ -342,7 +346,7 @@ class Gpu(_message.Message):
     def __init__(self, model: _Optional[str] = ..., memory_bytes: _Optional[int] = ...) -> None: ...
 
 class Node(_message.Message):
-    __slots__ = ("node_id", "address", "cloud_provider", "region", "status", "last_heartbeat", "cpu_usage", "memory_usage", "active_tasks", "labels", "capacity", "allocated", "eligibility", "incarnation", "version", "gpus", "unable", "arch", "os", "maintenance_until_ms", "problem")
+    __slots__ = ("node_id", "address", "cloud_provider", "region", "status", "last_heartbeat", "cpu_usage", "memory_usage", "active_tasks", "labels", "capacity", "allocated", "eligibility", "incarnation", "version", "gpus", "unable", "arch", "os", "maintenance_until_ms", "problem", "task_types", "legacy")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     CLOUD_PROVIDER_FIELD_NUMBER: _ClassVar[int]
@@ -364,6 +368,8 @@ class Node(_message.Message):
     OS_FIELD_NUMBER: _ClassVar[int]
     MAINTENANCE_UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    TASK_TYPES_FIELD_NUMBER: _ClassVar[int]
+    LEGACY_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     address: str
     cloud_provider: str
@@ -385,7 +391,9 @@ class Node(_message.Message):
     os: str
     maintenance_until_ms: int
     problem: str
-    def __init__(self, node_id: _Optional[str] = ..., address: _Optional[str] = ..., cloud_provider: _Optional[str] = ..., region: _Optional[str] = ..., status: _Optional[_Union[NodeStatus, str]] = ..., last_heartbeat: _Optional[int] = ..., cpu_usage: _Optional[float] = ..., memory_usage: _Optional[float] = ..., active_tasks: _Optional[int] = ..., labels: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., capacity: _Optional[_Union[Resources, _Mapping]] = ..., allocated: _Optional[_Union[Resources, _Mapping]] = ..., eligibility: _Optional[_Union[Eligibility, str]] = ..., incarnation: _Optional[int] = ..., version: _Optional[str] = ..., gpus: _Optional[_Iterable[_Union[Gpu, _Mapping]]] = ..., unable: _Optional[_Iterable[str]] = ..., arch: _Optional[str] = ..., os: _Optional[str] = ..., maintenance_until_ms: _Optional[int] = ..., problem: _Optional[str] = ...) -> None: ...
+    task_types: _containers.RepeatedScalarFieldContainer[str]
+    legacy: bool
+    def __init__(self, node_id: _Optional[str] = ..., address: _Optional[str] = ..., cloud_provider: _Optional[str] = ..., region: _Optional[str] = ..., status: _Optional[_Union[NodeStatus, str]] = ..., last_heartbeat: _Optional[int] = ..., cpu_usage: _Optional[float] = ..., memory_usage: _Optional[float] = ..., active_tasks: _Optional[int] = ..., labels: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., capacity: _Optional[_Union[Resources, _Mapping]] = ..., allocated: _Optional[_Union[Resources, _Mapping]] = ..., eligibility: _Optional[_Union[Eligibility, str]] = ..., incarnation: _Optional[int] = ..., version: _Optional[str] = ..., gpus: _Optional[_Iterable[_Union[Gpu, _Mapping]]] = ..., unable: _Optional[_Iterable[str]] = ..., arch: _Optional[str] = ..., os: _Optional[str] = ..., maintenance_until_ms: _Optional[int] = ..., problem: _Optional[str] = ..., task_types: _Optional[_Iterable[str]] = ..., legacy: bool = ...) -> None: ...
 
 class Lease(_message.Message):
     __slots__ = ("task_id", "epoch")

@@ -33,6 +33,8 @@ pub(crate) struct Script {
     pub(crate) reports: Vec<ReportTaskResultRequest>,
     /// Stored logs by artifact id.
     pub(crate) kept: BTreeMap<String, Vec<u8>>,
+    /// Stored outputs by name.
+    pub(crate) stored: BTreeMap<String, Vec<u8>>,
     /// Live logs by lease epoch.
     pub(crate) logs: BTreeMap<u64, Vec<u8>>,
     pub(crate) heartbeats: Vec<HeartbeatRequest>,
@@ -123,6 +125,7 @@ impl ControlPlane for Plane {
         Ok(())
     }
     fn put_log(&self, bytes: Vec<u8>) -> Result<String, PlaneError> {
+        assert!(!bytes.starts_with(b"panic now"), "the test asks for a panic in the thread of the attempt");
         Ok(self.change(|script| {
             let id = format!("log-{}", script.kept.len());
             script.kept.insert(id.clone(), bytes);
@@ -154,6 +157,12 @@ impl ControlPlane for Plane {
         }
         target.write_all(&bytes).map_err(|error| PlaneError::Internal(error.to_string()))?;
         Ok(Sha256::digest(&bytes).to_vec())
+    }
+    fn put_artifact(&self, name: &str, body: &mut dyn ReadSeek) -> Result<String, PlaneError> {
+        let mut bytes = Vec::new();
+        body.rewind().and_then(|()| body.read_to_end(&mut bytes)).expect("readable");
+        self.change(|script| script.stored.insert(name.to_owned(), bytes));
+        Ok(name.to_owned())
     }
 }
 

@@ -69,6 +69,7 @@ impl Cluster {
             gangs_placed: 0,
         };
         cluster.control.load(&cluster.rows).expect("an empty state loads");
+        while cluster.control.load_more(&cluster.rows).expect("an empty state loads") {}
         let version = SetClusterVersion { version: CLUSTER_VERSION, ..SetClusterVersion::default() };
         cluster.ok(Kind::set_cluster_version(version));
         cluster
@@ -132,6 +133,7 @@ impl Cluster {
     pub(crate) fn elect(&mut self) {
         self.control = Control::new(Config::local(), self.now);
         self.control.load(&self.rows).expect("rows can be decoded");
+        while self.control.load_more(&self.rows).expect("rows can be decoded") {}
         self.inputs.clear();
         self.waiting.clear();
     }
@@ -160,6 +162,7 @@ impl Cluster {
                     self.explained = Some(explanation.map(|explanation| *explanation));
                 }
                 Action::Aggregate { .. } => unreachable!("there are no train jobs"),
+                Action::KvLeaseTime { .. } => unreachable!("there are no keys"),
                 Action::WakeAt(at) => assert!(at > self.now, "a step must not wake itself immediately"),
             }
         }

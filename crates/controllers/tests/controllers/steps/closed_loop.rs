@@ -94,6 +94,7 @@ impl Cluster {
             verified: BTreeSet::new(),
         };
         cluster.control.load(&cluster.rows).expect("an empty state loads");
+        while cluster.control.load_more(&cluster.rows).expect("an empty state loads") {}
         cluster
     }
 
@@ -118,6 +119,7 @@ impl Cluster {
         config.jitter_seed = self.leaders;
         self.control = Control::new(config, self.now);
         self.control.load(&self.rows).expect("rows can be decoded");
+        while self.control.load_more(&self.rows).expect("rows can be decoded") {}
         self.inputs.clear();
         self.waiting.clear();
     }
@@ -197,7 +199,7 @@ impl Cluster {
                 }
             }
             Action::WakeAt(at) => assert!(at > self.now, "a step must not wake itself immediately"),
-            Action::Explained { .. } => unreachable!("no test asks for an explanation"),
+            Action::Explained { .. } | Action::KvLeaseTime { .. } => unreachable!("no test asks for an explanation"),
         }
     }
 

@@ -1,7 +1,8 @@
 //! Tests which command a round deadline proposes, and when.
 
-use raftgrid_controllers::Action;
-use raftgrid_proto::v1::{Command_oneof_kind as Kind, JobPhase, JobRow, RoundPhase, RoundRow};
+use raftgrid_controllers::{Action, Outage};
+use raftgrid_manifest::Table;
+use raftgrid_proto::v1::{Command_oneof_kind as Kind, JobPhase, JobRow, MetaRow, RoundPhase, RoundRow};
 
 use crate::steps::world::*;
 
@@ -84,6 +85,22 @@ fn the_next_leader_keeps_the_deadline() {
     assert_eq!(proposed(&next.step(vec![])), []);
     next.now = world.now;
     assert_eq!(proposed(&next.step(vec![])), [(5, 0, true)]);
+}
+
+#[test]
+fn an_outage_of_the_whole_cluster_does_not_count() {
+    const OUTAGE_MS: u64 = 3_600_000;
+    let (world, opened) = world(3, 2);
+    let mut next = World::new();
+    next.rows = world.rows.clone();
+    next.put(Table::Meta, vec![0], &MetaRow { cluster_time_ms: opened + OUTAGE_MS, ..MetaRow::default() });
+    next.control.set_outage(Outage { from_ms: opened, until_ms: opened + OUTAGE_MS });
+    next.load();
+    assert_eq!(proposed(&next.step(vec![])), []);
+    next.now += DEADLINE_MS - 1;
+    assert_eq!(proposed(&next.step(vec![])), [], "no trainer could send a gradient");
+    next.now += 1;
+    assert_eq!(proposed(&next.step(vec![])), [(5, 2, false)]);
 }
 
 #[test]

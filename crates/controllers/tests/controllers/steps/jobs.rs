@@ -31,6 +31,7 @@ impl Group {
         let mut control = Control::new(Config::local(), 0);
         let rows = MemRows::default();
         control.load(&rows).expect("an empty state loads");
+        while control.load_more(&rows).expect("an empty state loads") {}
         let mut group = Self { rows, index: 0, now: 0, control, old: None, random: 1, fired: BTreeMap::new() };
         let version = SetClusterVersion { version: CLUSTER_VERSION, ..SetClusterVersion::default() };
         group.apply(vec![command(Kind::set_cluster_version(version))]);
@@ -71,6 +72,7 @@ impl Group {
             Action::Aggregate { .. }
             | Action::AnswerHeartbeat { .. }
             | Action::Explained { .. }
+            | Action::KvLeaseTime { .. }
             | Action::WakeAt(_) => None,
         };
         actions.into_iter().filter_map(proposal).collect()
@@ -113,6 +115,7 @@ impl Group {
     fn elect(&mut self) {
         let mut next = Control::new(Config::local(), self.now);
         next.load(&self.rows).expect("rows can be decoded");
+        while next.load_more(&self.rows).expect("rows can be decoded") {}
         self.old = Some(std::mem::replace(&mut self.control, next));
         // The first entry of the term updates cluster time. In a real cluster, the workers'
         // heartbeats do that.
@@ -213,7 +216,7 @@ fn an_array_goes_through_its_window_under_changing_leaders_and_each_element_runs
     spec.set_array(ArraySpec { count: 500, max_parallel: 20, ..ArraySpec::default() });
     group.submit(Kind::submit_job(SubmitJob { spec: Some(spec).into(), ..SubmitJob::default() }));
     let node = raftgrid_proto::v1::Node { node_id: "n".into(), ..Default::default() };
-    let mut register = raftgrid_proto::v1::RegisterNode::default();
+    let mut register = raftgrid_proto::v1::RegisterNode { boot_nonce: 1, ..Default::default() };
     register.set_node(node);
     register.mut_node().mut_capacity().slots = 100;
     group.submit(Kind::register_node(register));

@@ -1,6 +1,7 @@
 //! Registrations, node statuses, load reports.
 
-use raftgrid_controllers::{Action, Config, Heartbeat, Input};
+use raftgrid_controllers::limits::NODES_MAX;
+use raftgrid_controllers::{Action, Config, Heartbeat, Input, Refusal};
 use raftgrid_manifest::{Change, Table};
 use raftgrid_proto::v1::{CommandReply, Command_oneof_kind as Kind, MetaRow, Node, NodeStatus, Outcome};
 
@@ -45,8 +46,40 @@ fn the_first_heartbeat_of_an_older_process_is_refused() {
     let mut actions = world.step(inputs);
     actions.extend(world.step(vec![Input::QuorumConfirmed { ticket }]));
     let answer = answer(&actions, ticket).expect("the heartbeat is answered").expect("the leader has a quorum");
-    assert!(answer.overtaken && answer.incarnation == 0);
+    assert_eq!(answer.refusal, Some(Refusal::Overtaken));
     assert!(commands(&actions).is_empty(), "{actions:?}");
+}
+
+#[test]
+fn a_node_beyond_the_limit_takes_the_place_of_one_that_is_gone() {
+    let mut world = World::settled();
+    for (node, last_heartbeat) in [("gone-0", 20), ("gone-1", 10)] {
+        let mut row = node_row(node, NodeStatus::UNHEALTHY);
+        row.mut_node().last_heartbeat = last_heartbeat;
+        world.put(Table::Node, node.as_bytes().to_vec(), &row);
+    }
+    world.step(vec![]);
+    world.now += Config::local().lease_ttl_ms;
+    (2..NODES_MAX).for_each(|number| world.node(&format!("node-{number}")));
+
+    let newcomer = |world: &mut World, node_id: &str| {
+        let (ticket, mut inputs) = world.heartbeat_input(Heartbeat { incarnation: 0, ..heartbeat(node_id) });
+        inputs.push(Input::QuorumConfirmed { ticket });
+        let actions = world.step(inputs);
+        (answer(&actions, ticket).flatten().and_then(|answer| answer.refusal), decisions(&actions))
+    };
+    let (refusal, kinds) = newcomer(&mut world, "new");
+    let [Kind::deregister(gone)] = &kinds[..] else { panic!("one node makes room, not {kinds:?}") };
+    assert_eq!((refusal, gone.node_id.as_str(), gone.incarnation), (None, "gone-1", 70));
+    world.change(Change { table: Table::Node, key: b"gone-1".to_vec(), value: None });
+    let kinds = decisions(&world.step(vec![]));
+    assert!(matches!(&kinds[..], [Kind::register_node(node)] if node.get_node().node_id == "new"), "{kinds:?}");
+
+    world.node("new");
+    world.change(Change { table: Table::Node, key: b"gone-0".to_vec(), value: None });
+    world.node("last");
+    let (refusal, kinds) = newcomer(&mut world, "newer");
+    assert_eq!((refusal, kinds), (Some(Refusal::TooManyNodes), vec![]), "no node is gone");
 }
 
 #[test]

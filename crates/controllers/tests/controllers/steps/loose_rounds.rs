@@ -137,3 +137,32 @@ fn a_paused_job_waits_and_continues() {
     let audit = audit(&cluster);
     assert_eq!((audit.accepted, audit.extensions), (ROUNDS * u64::from(SHARDS), 2));
 }
+
+#[test]
+fn all_shards_take_part_equally_often_also_with_a_slow_trainer() {
+    const ROUNDS: u64 = 240;
+    for (shards, quorum, paces_ms) in
+        [(6, 5, &[40, 40, 60][..]), (6, 4, &[40, 40, 40]), (4, 3, &[40, 40, 40, 60]), (6, 4, &[40, 40, 200])]
+    {
+        let mut cluster = cluster(paces_ms, 0.0, |train| {
+            (train.shards, train.quorum, train.rounds) = (shards, quorum, ROUNDS);
+        });
+        let mut took_part: Vec<Vec<u32>> = Vec::new();
+        let job = cluster.run(600_000, |cluster| {
+            while (took_part.len() as u64) < cluster.job().get_job().rounds_committed {
+                let rows = views::contributions(&cluster.rows, "digits", took_part.len() as u64).expect("memory");
+                took_part.push(rows.iter().filter(|row| !row.digest.is_empty()).map(|row| row.shard).collect());
+            }
+        });
+        assert_eq!(job.get_job().phase, JobPhase::JOB_DONE, "{}", job.get_job().reason);
+        let count = |from: usize| -> Vec<u64> {
+            let rounds = |shard| took_part[from..].iter().filter(|shards| shards.contains(&shard)).count() as u64;
+            (0..shards).map(rounds).collect()
+        };
+        let audit = audit(&cluster);
+        assert_eq!(audit.shard_rounds, count(audit.verified_from_round as usize));
+        let fair = ROUNDS * u64::from(quorum) / u64::from(shards);
+        let furthest = count(0).iter().map(|rounds| rounds.abs_diff(fair)).max();
+        assert!(furthest <= Some(fair / 8), "{quorum} of {shards}, {paces_ms:?}: {:?}", count(0));
+    }
+}

@@ -3,6 +3,7 @@
 mod closed_loop;
 mod deadlines;
 mod endings;
+mod history;
 mod jobs;
 mod leases;
 mod liveness;
@@ -10,4 +11,5 @@ mod loose_rounds;
 mod rounds;
 mod scheduler;
 mod shards;
+mod suspects;
 mod world;

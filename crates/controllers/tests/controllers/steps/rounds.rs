@@ -1,6 +1,6 @@
 //! Sealed rounds: aggregated once, and committed together with the next round's assignments.
 
-use raftgrid_controllers::{Action, AggregateError, Input};
+use raftgrid_controllers::{Action, AggregateError, Explanation, Input};
 use raftgrid_proto::v1::{
     CommandReply, Command_oneof_kind as Kind, CommitModel, FailJob, JobPhase, Outcome, RoundPhase,
 };
@@ -19,7 +19,11 @@ fn sealed(trainers: u64, round: u64) -> World {
 fn requested_aggregations(actions: &[Action]) -> Vec<(String, u64)> {
     let request = |action: &Action| match action {
         Action::Aggregate { job_id, round } => Some((job_id.clone(), *round)),
-        Action::AnswerHeartbeat { .. } | Action::Propose { .. } | Action::Explained { .. } | Action::WakeAt(_) => None,
+        Action::AnswerHeartbeat { .. }
+        | Action::Propose { .. }
+        | Action::Explained { .. }
+        | Action::KvLeaseTime { .. }
+        | Action::WakeAt(_) => None,
     };
     actions.iter().filter_map(request).collect()
 }
@@ -165,4 +169,14 @@ fn nothing_is_summed_for_a_job_that_is_held_or_over() {
         world.job(&job);
         assert_eq!(requested_aggregations(&world.step(vec![])), []);
     }
+}
+
+#[test]
+fn the_explanation_of_a_trainer_names_full_disks() {
+    let mut world = sealed(3, 5);
+    world.step(vec![]);
+    world.step(vec![failed(AggregateError::NoSpace("the disks are full".into()))]);
+    let actions = world.step(vec![Input::Explain { ticket: 1, task_id: trainer_id(0) }]);
+    let why = Explanation { summary: "the disks are full".into(), ..Explanation::default() };
+    assert!(actions.contains(&Action::Explained { ticket: 1, explanation: Some(Box::new(why)) }), "{actions:?}");
 }

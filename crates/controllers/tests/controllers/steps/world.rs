@@ -3,10 +3,11 @@
 
 use protobuf::{Message, RepeatedField};
 use raftgrid_controllers::{Action, Config, Control, Heartbeat, HeartbeatAnswer, Input, Millis};
-use raftgrid_manifest::{Change, MemRows, Table};
+use raftgrid_manifest::{keys, Change, MemRows, Table};
 use raftgrid_proto::v1::{
-    Command, CommandReply, Command_oneof_kind as Kind, ContributionRow, Job, JobPhase, JobRow, MetaRow, Node, NodeRow,
-    NodeStatus, Phase, RoundLease, RoundPhase, RoundRow, ShardLease, Task, TaskRow, TaskSpec, TaskStatus, TrainSpec,
+    Command, CommandReply, Command_oneof_kind as Kind, ContributionRow, HistoryGroup, Job, JobPhase, JobRow, MetaRow,
+    Node, NodeRow, NodeStatus, Phase, RoundLease, RoundPhase, RoundRow, ShardLease, Task, TaskRow, TaskSpec,
+    TaskStatus, TrainSpec,
 };
 
 /// Cluster time at the world's start.
@@ -33,6 +34,12 @@ impl World {
     }
 
     pub(crate) fn load(&mut self) {
+        self.load_urgent();
+        while self.control.load_more(&self.rows).expect("rows can be decoded") {}
+    }
+
+    /// Leaves out what a new leader loads later.
+    pub(crate) fn load_urgent(&mut self) {
         self.control.load(&self.rows).expect("rows can be decoded");
         self.loaded = true;
     }
@@ -104,6 +111,8 @@ impl World {
     }
 
     pub(crate) fn job(&mut self, row: &JobRow) {
+        let key = keys::history(HistoryGroup::HISTORY_LIVE, 0, row.sequence);
+        self.change(Change { table: Table::History, key, value: Some(Vec::new()) });
         self.put(Table::Job, row.sequence.to_be_bytes().to_vec(), row);
     }
 
@@ -242,6 +251,7 @@ pub(crate) fn tags(actions: &[Action]) -> Vec<u64> {
         | Action::Aggregate { .. }
         | Action::AnswerHeartbeat { .. }
         | Action::Explained { .. }
+        | Action::KvLeaseTime { .. }
         | Action::WakeAt(_) => None,
     };
     actions.iter().filter_map(tag).collect()
@@ -259,6 +269,7 @@ pub(crate) fn answer(actions: &[Action], ticket: u64) -> Option<Option<Heartbeat
         | Action::Propose { .. }
         | Action::Aggregate { .. }
         | Action::Explained { .. }
+        | Action::KvLeaseTime { .. }
         | Action::WakeAt(_) => None,
     })
 }
@@ -269,7 +280,8 @@ pub(crate) fn wake(actions: &[Action]) -> Option<Millis> {
         Action::AnswerHeartbeat { .. }
         | Action::Propose { .. }
         | Action::Aggregate { .. }
-        | Action::Explained { .. } => None,
+        | Action::Explained { .. }
+        | Action::KvLeaseTime { .. } => None,
     })
 }
 

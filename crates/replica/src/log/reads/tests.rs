@@ -110,6 +110,7 @@ impl Fixture {
         let mut status = self.group.status.lock();
         status.term += 1;
         status.leader = leader;
+        status.lease_max_ms = LEASE_MS;
         status.role = if leader == 1 { Role::Leader } else { Role::Follower };
     }
 
@@ -265,6 +266,21 @@ fn a_lease_serves_reads_without_a_quorum_until_it_expires() {
     assert_eq!(fixture.answered(), [], "the lease began before the quorum was asked");
     fixture.confirm_quorum_read();
     assert_eq!(fixture.answered(), [("d", Ok(10))]);
+}
+
+#[test]
+fn a_lease_is_not_longer_than_the_election_timeout_of_any_voter_allows() {
+    let fixture = fixture(LEASE_MS);
+    fixture.led_by(1);
+    fixture.group.status.lock().lease_max_ms = 40;
+    fixture.read("a", Freshness::Lease);
+    fixture.confirm_quorum_read();
+    fixture.advance(39);
+    fixture.read("b", Freshness::Lease);
+    assert_eq!(fixture.answered(), [("a", Ok(10)), ("b", Ok(10))]);
+    fixture.advance(1);
+    fixture.read("c", Freshness::Lease);
+    assert_eq!(fixture.answered(), [], "a voter may vote for another leader now");
 }
 
 #[test]

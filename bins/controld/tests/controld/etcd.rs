@@ -1,0 +1,330 @@
+//! Clients of etcd: watches, leases, locks and elections, also while leaders are killed.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use futures::executor::block_on;
+use futures::{SinkExt, TryStreamExt};
+use raftgrid_proto::etcd::*;
+use raftgrid_rpc::answer::{ask, ask_now};
+use raftgrid_rpc::grpcio::{CallOption, Client as Stub, WriteFlags};
+use raftgrid_rpc::methods::{self, Rpc};
+
+use crate::harness::{wait_for, Cluster, PATIENCE};
+
+pub fn call<Req, Resp: Send + 'static>(client: &Stub, rpc: &Rpc<Req, Resp>, request: &Req) -> Option<Resp> {
+    ask_now(client, &rpc.method, request, CallOption::default().timeout(Duration::from_secs(5))).ok()
+}
+
+/// Calls one replica after the other until one answers. A call may take effect more than once.
+pub fn retried<Req, Resp: Send + 'static>(clients: &[Stub], rpc: &Rpc<Req, Resp>, request: &Req) -> Resp {
+    let mut next = clients.iter().cycle();
+    wait_for("an answer", || call(next.next().expect("it cycles"), rpc, request))
+}
+
+pub fn put(key: &str, value: &str, lease: i64) -> PutRequest {
+    PutRequest { key: key.into(), value: value.into(), lease, ..PutRequest::default() }
+}
+
+/// The changes that a watch got: revision and value.
+type Seen = Vec<(i64, String)>;
+
+/// Follows a key from the first revision on until its value is "end". Goes to the next replica when a stream
+/// breaks.
+fn follow(clients: &[Stub], key: &str) -> Seen {
+    let mut seen = Seen::new();
+    let mut next = clients.iter().cycle();
+    wait_for("the end", || {
+        let from = seen.last().map_or(1, |(revision, _)| revision + 1);
+        let _ = block_on(follow_one(next.next().expect("it cycles"), key, from, &mut seen));
+        seen.last().is_some_and(|(_, value)| value == "end").then_some(())
+    });
+    seen
+}
+
+async fn follow_one(client: &Stub, key: &str, from: i64, seen: &mut Seen) -> raftgrid_rpc::grpcio::Result<()> {
+    let (mut requests, mut responses) = client.duplex_streaming(&methods::ETCD_WATCH.method, CallOption::default())?;
+    let create = WatchCreateRequest { key: key.into(), start_revision: from, ..WatchCreateRequest::default() };
+    let request_union = Some(WatchRequest_oneof_request_union::create_request(create));
+    requests.send((WatchRequest { request_union, ..WatchRequest::default() }, WriteFlags::default())).await?;
+    while let Some(mut response) = responses.try_next().await? {
+        assert!(!response.canceled, "{response:?}");
+        for mut event in response.take_events().into_vec() {
+            let kv = event.take_kv();
+            seen.push((kv.mod_revision, String::from_utf8(kv.value).expect("text")));
+        }
+        if seen.last().is_some_and(|(_, value)| value == "end") {
+            break;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn watches_get_every_acknowledged_change_once_while_leaders_are_killed() {
+    let mut cluster = Cluster::start(3, &[]);
+    let (clients, done, puts) = (cluster.stubs(), AtomicBool::new(false), AtomicUsize::new(0));
+    let (acknowledged, seen) = std::thread::scope(|scope| {
+        let watches: Vec<_> = (0..3)
+            .map(|at| {
+                let mut clients = cluster.stubs();
+                clients.rotate_left(at);
+                scope.spawn(move || follow(&clients, "k"))
+            })
+            .collect();
+        let writer = scope.spawn(|| {
+            let mut acknowledged = Seen::new();
+            for number in 0.. {
+                if done.load(Ordering::Relaxed) {
+                    break;
+                }
+                let value = number.to_string();
+                let answer = call(&clients[number % 3], &methods::ETCD_PUT, &put("k", &value, 0));
+                acknowledged.extend(answer.map(|answer| (answer.get_header().revision, value)));
+                puts.store(acknowledged.len(), Ordering::Relaxed);
+            }
+            let last = retried(&clients, &methods::ETCD_PUT, &put("k", "end", 0));
+            acknowledged.push((last.get_header().revision, "end".to_owned()));
+            acknowledged
+        });
+        let wait_for_puts = || {
+            let wanted = puts.load(Ordering::Relaxed) + 10;
+            wait_for("ten more puts", || (puts.load(Ordering::Relaxed) >= wanted).then_some(()));
+        };
+        wait_for_puts();
+        for _ in 0..3 {
+            let leader = cluster.leader();
+            cluster.kill_replica(leader);
+            cluster.leader();
+            cluster.start_replica(leader);
+            cluster.wait_caught_up(leader);
+            wait_for_puts();
+        }
+        done.store(true, Ordering::Relaxed);
+        let seen: Vec<Seen> = watches.into_iter().map(|watch| watch.join().expect("no panic")).collect();
+        (writer.join().expect("no panic"), seen)
+    });
+    for one in &seen {
+        assert!(one.is_sorted_by(|before, after| before.0 < after.0), "a change came twice or late: {one:?}");
+        assert!(acknowledged.iter().all(|change| one.contains(change)), "a change is missing");
+    }
+    // A put without an answer can take effect later than the last one, but all watches agree until then.
+    assert_eq!(seen[0], seen[1]);
+    assert_eq!(seen[0], seen[2]);
+}
+
+#[test]
+fn a_lease_outlives_its_leader_and_ends_without_renewals() {
+    let mut cluster = Cluster::start(3, &[]);
+    let clients = cluster.stubs();
+    let grant = |ttl, id| LeaseGrantRequest { TTL: ttl, ID: id, ..LeaseGrantRequest::default() };
+    retried(&clients, &methods::ETCD_LEASE_GRANT, &grant(3_600, 1));
+    retried(&clients, &methods::ETCD_LEASE_GRANT, &grant(1, 2));
+    retried(&clients, &methods::ETCD_PUT, &put("kept", "x", 1));
+    // The lease may have ended already. Then the key is refused.
+    let _ = call(&clients[0], &methods::ETCD_PUT, &put("gone", "x", 2));
+    let leader = cluster.leader();
+    cluster.kill_replica(leader);
+    cluster.leader();
+    wait_for("the end of the short lease", || {
+        let range = RangeRequest { key: b"gone".to_vec(), ..RangeRequest::default() };
+        (retried(&clients, &methods::ETCD_RANGE, &range).count == 0).then_some(())
+    });
+    let leases = retried(&clients, &methods::ETCD_LEASE_LEASES, &LeaseLeasesRequest::new());
+    assert!(leases.leases.iter().any(|lease| lease.ID == 1));
+    let ask = LeaseTimeToLiveRequest { ID: 1, keys: true, ..LeaseTimeToLiveRequest::default() };
+    let time = wait_for("a new leader that knows the lease", || {
+        Some(retried(&clients, &methods::ETCD_LEASE_TIME_TO_LIVE, &ask)).filter(|time| time.TTL > 0)
+    });
+    assert_eq!((time.grantedTTL, time.keys.to_vec()), (3_600, vec![b"kept".to_vec()]));
+    // Each replica renews it, through the leader.
+    for client in clients.iter().enumerate().filter(|(at, _)| *at != leader).map(|(_, client)| client) {
+        let renewed = block_on(renew(client, 1)).expect("a leader runs");
+        assert_eq!(renewed.TTL, 3_600);
+        assert_eq!(block_on(renew(client, 2)).expect("a leader runs").TTL, 0, "it has ended");
+    }
+}
+
+async fn renew(client: &Stub, lease: i64) -> raftgrid_rpc::grpcio::Result<LeaseKeepAliveResponse> {
+    let option = CallOption::default().timeout(PATIENCE);
+    let (mut requests, mut responses) = client.duplex_streaming(&methods::ETCD_LEASE_KEEP_ALIVE.method, option)?;
+    let request = LeaseKeepAliveRequest { ID: lease, ..LeaseKeepAliveRequest::default() };
+    requests.send((request, WriteFlags::default())).await?;
+    Ok(responses.try_next().await?.expect("an answer"))
+}
+
+#[test]
+fn a_lock_has_one_owner_at_a_time_and_passes_on_in_order() {
+    let cluster = Cluster::start(3, &[]);
+    let clients = cluster.stubs();
+    let lock = |lease| LockRequest { name: b"mutex".to_vec(), lease, ..LockRequest::default() };
+    let long = |client: &Stub, lease| {
+        ask_now(client, &methods::ETCD_LOCK.method, &lock(lease), CallOption::default().timeout(PATIENCE))
+            .expect("a leader runs")
+    };
+    for lease in 1..=3 {
+        let grant = LeaseGrantRequest { TTL: 3_600, ID: lease, ..LeaseGrantRequest::default() };
+        retried(&clients, &methods::ETCD_LEASE_GRANT, &grant);
+    }
+    let owner = long(&clients[0], 1);
+    let queue = RangeRequest { key: b"mutex/".to_vec(), range_end: b"mutex0".to_vec(), ..RangeRequest::default() };
+    let waiting = |count| {
+        wait_for("a place in the queue", || {
+            (retried(&clients, &methods::ETCD_RANGE, &queue).count == count).then_some(())
+        });
+    };
+    std::thread::scope(|scope| {
+        let second = scope.spawn(|| long(&clients[1], 2));
+        waiting(2);
+        let third = scope.spawn(|| long(&clients[2], 3));
+        waiting(3);
+        assert!(!second.is_finished() && !third.is_finished());
+        let unlock = UnlockRequest { key: owner.key.clone(), ..UnlockRequest::default() };
+        retried(&clients, &methods::ETCD_UNLOCK, &unlock);
+        let owner = second.join().expect("no panic");
+        assert!(owner.key.ends_with(b"/2") && !third.is_finished());
+        // The lease of the second one ends.
+        let revoke = LeaseRevokeRequest { ID: 2, ..LeaseRevokeRequest::default() };
+        retried(&clients, &methods::ETCD_LEASE_REVOKE, &revoke);
+        assert!(third.join().expect("no panic").key.ends_with(b"/3"));
+    });
+}
+
+/// Kills the leader, and starts it again when another replica leads.
+pub fn restart_leader(cluster: &mut Cluster) {
+    let leader = cluster.leader();
+    cluster.kill_replica(leader);
+    cluster.leader();
+    cluster.start_replica(leader);
+}
+
+/// Like `retried`, for a call that waits in a queue. It would lose its place after a short timeout.
+fn queued<Req, Resp: Send + 'static>(clients: &[Stub], rpc: &Rpc<Req, Resp>, request: &Req) -> Resp {
+    let mut next = clients.iter().cycle();
+    wait_for("the first place", || {
+        ask_now(next.next()?, &rpc.method, request, CallOption::default().timeout(PATIENCE)).ok()
+    })
+}
+
+/// Passes the first place of the queue "q" from lease to lease. Each time, the leader is killed while the
+/// next lease waits.
+fn pass_on_through_kills<T: Send>(acquire: fn(&[Stub], i64) -> T, release: fn(&[Stub], T)) {
+    let mut cluster = Cluster::start(3, &[]);
+    let clients = cluster.stubs();
+    for lease in 1..=4 {
+        let grant = LeaseGrantRequest { TTL: 3_600, ID: lease, ..LeaseGrantRequest::default() };
+        retried(&clients, &methods::ETCD_LEASE_GRANT, &grant);
+    }
+    let range = RangeRequest { key: b"q/".to_vec(), range_end: b"q0".to_vec(), ..RangeRequest::default() };
+    let queue = || -> Vec<(i64, i64)> {
+        retried(&clients, &methods::ETCD_RANGE, &range).kvs.iter().map(|kv| (kv.lease, kv.create_revision)).collect()
+    };
+    let mut owner = acquire(&clients, 1);
+    for lease in 2..=4 {
+        // The call goes to the leader in one turn, and to a follower in the others.
+        let mut route = clients.clone();
+        route.rotate_left((cluster.leader() + lease as usize) % 3);
+        owner = std::thread::scope(|scope| {
+            let next = scope.spawn(|| (acquire(&route, lease), queue()));
+            let before = wait_for("a place in the queue", || Some(queue()).filter(|keys| keys.len() == 2));
+            restart_leader(&mut cluster);
+            (0..3).for_each(|at| cluster.wait_caught_up(at));
+            assert_eq!(queue(), before, "both keep their places");
+            release(&clients, owner);
+            let (next, after) = next.join().expect("no panic");
+            assert_eq!(after, before[1..], "the next one wins only after the release");
+            next
+        });
+    }
+    release(&clients, owner);
+    assert!(queue().is_empty());
+}
+
+#[test]
+fn a_lock_keeps_its_owner_and_its_queue_while_leaders_are_killed() {
+    fn lock(clients: &[Stub], lease: i64) -> Vec<u8> {
+        queued(clients, &methods::ETCD_LOCK, &LockRequest { name: b"q".to_vec(), lease, ..LockRequest::default() }).key
+    }
+    fn unlock(clients: &[Stub], key: Vec<u8>) {
+        retried(clients, &methods::ETCD_UNLOCK, &UnlockRequest { key, ..UnlockRequest::default() });
+    }
+    pass_on_through_kills(lock, unlock);
+}
+
+#[test]
+fn an_election_keeps_its_winner_and_its_candidates_while_leaders_are_killed() {
+    fn campaign(clients: &[Stub], lease: i64) -> LeaderKey {
+        let request = CampaignRequest { name: b"q".to_vec(), lease, ..CampaignRequest::default() };
+        queued(clients, &methods::ETCD_CAMPAIGN, &request).take_leader()
+    }
+    fn proclaim_and_resign(clients: &[Stub], winner: LeaderKey) {
+        let mut proclaim = ProclaimRequest { value: b"news".to_vec(), ..ProclaimRequest::default() };
+        proclaim.set_leader(winner.clone());
+        retried(clients, &methods::ETCD_PROCLAIM, &proclaim);
+        let ask = LeaderRequest { name: b"q".to_vec(), ..LeaderRequest::default() };
+        let elected = retried(clients, &methods::ETCD_LEADER, &ask).take_kv();
+        assert_eq!((&elected.key, &elected.value), (&winner.key, &proclaim.value));
+        let mut resign = ResignRequest::new();
+        resign.set_leader(winner);
+        retried(clients, &methods::ETCD_RESIGN, &resign);
+        assert!(call(&clients[0], &methods::ETCD_PROCLAIM, &proclaim).is_none(), "it has resigned");
+    }
+    pass_on_through_kills(campaign, proclaim_and_resign);
+}
+
+#[test]
+fn a_waiter_that_gives_up_leaves_the_queue_unless_it_has_called_again() {
+    let cluster = Cluster::start(1, &["--bootstrap"]);
+    let clients = cluster.stubs();
+    for lease in 1..=3 {
+        retried(
+            &clients,
+            &methods::ETCD_LEASE_GRANT,
+            &LeaseGrantRequest { TTL: 3_600, ID: lease, ..Default::default() },
+        );
+    }
+    let lock = |lease| {
+        let request = LockRequest { name: b"q".to_vec(), lease, ..LockRequest::default() };
+        ask(&clients[0], &methods::ETCD_LOCK.method, &request, CallOption::default()).expect("the call starts")
+    };
+    let wait_for_version = |key: &str, version| {
+        let range = RangeRequest { key: key.into(), ..RangeRequest::default() };
+        wait_for(key, || {
+            let found = retried(&clients, &methods::ETCD_RANGE, &range);
+            (found.kvs.first().map_or(0, |kv| kv.version) == version).then_some(())
+        });
+    };
+    let owner = block_on(lock(1)).expect("the lock is free");
+    let (leaves, first_call) = (lock(2), lock(3));
+    wait_for_version("q/2", 1);
+    wait_for_version("q/3", 1);
+    let second_call = lock(3);
+    wait_for_version("q/3", 2);
+    drop((first_call, leaves));
+    wait_for_version("q/2", 0);
+    retried(&clients, &methods::ETCD_UNLOCK, &UnlockRequest { key: owner.key, ..UnlockRequest::default() });
+    assert_eq!(block_on(second_call).expect("it kept its place").key, b"q/3");
+}
+
+#[test]
+fn a_follower_shows_the_writes_that_it_has_acknowledged() {
+    let cluster = Cluster::start(3, &[]);
+    let follower = [cluster.stub((cluster.leader() + 1) % 3)];
+    let range = RangeRequest { key: b"k".to_vec(), serializable: true, ..RangeRequest::default() };
+    for _ in 0..100 {
+        let written = retried(&follower, &methods::ETCD_PUT, &put("k", "x", 0)).get_header().revision;
+        assert!(retried(&follower, &methods::ETCD_RANGE, &range).get_header().revision >= written);
+    }
+}
+
+#[test]
+fn a_call_waits_for_a_leader() {
+    let mut cluster = Cluster::start(3, &[]);
+    cluster.kill_replica(1);
+    cluster.kill_replica(2);
+    wait_for("the loss of the leader", || cluster.state(0).filter(|state| state.leader_id == 0));
+    let client = cluster.stub(0);
+    let answer = ask(&client, &methods::ETCD_PUT.method, &put("k", "x", 0), CallOption::default());
+    cluster.start_replica(1);
+    assert_eq!(block_on(answer.expect("the call starts")).expect("a majority runs").get_header().revision, 2);
+}

@@ -1,0 +1,60 @@
+//! Replicas and the machine around them: open files, file modes and host names.
+
+use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+
+use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
+
+use crate::harness::{wait_for, Cluster, Process, PATIENCE};
+use crate::replicas::{assert_all_exist, submit};
+
+#[test]
+fn a_thousand_idle_connections_do_not_stop_a_replica_with_a_low_limit_for_files() {
+    let limit = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).expect("the hard limit is allowed");
+    let mut cluster = Cluster::prepare(1, &[]);
+    let controld = cluster.command(0);
+    let mut shell = Command::new("sh");
+    shell.args(["-c", r#"ulimit -S -n 256 && exec "$@""#, "sh"]).arg(controld.get_program()).args(controld.get_args());
+    let process = Process::start(&mut shell, &cluster.log(0));
+    let limits = format!("/proc/{}/limits", process.id());
+    cluster.replicas[0].process = Some(process);
+    cluster.leader();
+    let address: std::net::SocketAddr = cluster.replicas[0].client.parse().expect("an IP address and a port");
+    let idle: Vec<TcpStream> =
+        (0..1_000).map(|_| TcpStream::connect_timeout(&address, PATIENCE).expect("the port is open")).collect();
+    assert_all_exist(&cluster, &submit(&cluster, 1));
+    drop(idle);
+    // The write alone could also succeed after the idle connections have timed out.
+    let limits = std::fs::read_to_string(limits).expect("it runs");
+    let files = limits.lines().find_map(|line| line.strip_prefix("Max open files")).expect("Linux lists it");
+    assert_ne!(files.split_whitespace().next(), Some("256"));
+}
+
+#[test]
+fn other_users_cannot_read_data_directories_backups_or_the_folders_of_workers() {
+    let mut cluster = Cluster::start(1, &[]);
+    let backup = cluster.dir.path().join("backup.tar");
+    submit(&cluster, 1);
+    let (code, _, errors) = cluster.gridctl(&["cluster", "backup", backup.to_str().expect("UTF-8")]);
+    assert_eq!(code, 0, "{errors}");
+    cluster.start_worker("w1");
+    for path in [cluster.data_dir(0), backup, cluster.dir.path().join("w1")] {
+        let mode = wait_for("the file or folder", || std::fs::metadata(&path).ok()).permissions().mode();
+        assert_eq!(mode & 0o077, 0, "{} has mode {mode:o}", path.display());
+    }
+}
+
+#[test]
+fn replicas_start_although_the_name_of_a_peer_does_not_resolve() {
+    let mut cluster = Cluster::start(3, &[]);
+    let ids = submit(&cluster, 1);
+    (0..3).for_each(|at| cluster.wait_caught_up(at));
+    (0..3).for_each(|at| cluster.kill_replica(at));
+    let gone = cluster.replicas.pop().expect("there are three");
+    cluster.peers = cluster.peers.replace(&gone.raft, "gone.invalid:1").replace(&gone.client, "gone.invalid:2");
+    (0..2).for_each(|at| cluster.start_replica(at));
+    cluster.leader();
+    assert_all_exist(&cluster, &ids);
+}

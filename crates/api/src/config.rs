@@ -1,0 +1,16 @@
+use std::path::PathBuf;
+use std::time::Duration;
+
+use raftgrid_telemetry::Registry;
+use slog::Logger;
+
+pub struct ApiConfig {
+    /// Id of this replica, not 0.
+    pub node_id: u64,
+    /// Directory of the task logs, created if it doesn't exist. All other files in it are deleted.
+    pub log_dir: PathBuf,
+    pub logger: Logger,
+    pub metrics: Registry,
+    /// How long an upload or a download may move nothing before it is ended.
+    pub stall_timeout: Duration,
+}

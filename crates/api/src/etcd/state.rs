@@ -1,0 +1,35 @@
+//! What all calls of the etcd API share.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::OnceLock;
+
+use super::pacer::Pacer;
+use super::recent_events::RecentEvents;
+use crate::limits;
+use crate::pool::{Gate, Pool};
+
+pub(crate) struct EtcdState {
+    /// The cluster's id as a number.
+    pub(super) cluster_id: OnceLock<u64>,
+    /// Position of the newest write that this replica has acknowledged. A follower applies it later.
+    pub(super) acknowledged: AtomicU64,
+    pub(super) recent_events: RecentEvents,
+    pub(super) pacer: Pacer,
+    /// Reads many rows, so that other calls don't wait.
+    pub(super) scans: Pool,
+    /// Admits one call at a time, because two would choose the same id.
+    pub(super) member_additions: Gate,
+}
+
+impl EtcdState {
+    pub(crate) fn new() -> Self {
+        Self {
+            cluster_id: OnceLock::new(),
+            acknowledged: AtomicU64::new(0),
+            recent_events: RecentEvents::default(),
+            pacer: Pacer::default(),
+            scans: Pool::new("scan", limits::SCAN_THREADS, limits::SCANS_WAITING_MAX),
+            member_additions: Gate::new("additions of members", 1),
+        }
+    }
+}

@@ -1,0 +1,372 @@
+//! The Watch service: the changes of keys, in order and without gaps.
+//!
+//! A stream has any number of watches. Each knows the revision that it needs next and reads the changes
+//! from the tables. So a slow client delays no write. If it falls behind so far that the history was
+//! deleted, its watch ends and says so.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::future::{select, Either};
+use futures::stream::Fuse;
+use futures::StreamExt;
+use grpcio::{DuplexSink, RequestStream};
+use protobuf::Message;
+use raftgrid_manifest::views::{self, KvEvent};
+use raftgrid_manifest::watched::{kv_changes, Watched};
+use raftgrid_proto::etcd::*;
+use raftgrid_proto::v1::{Consistency, KvStateRow};
+use raftgrid_replica::ports::ReadView;
+use raftgrid_rpc::methods;
+
+use super::answers::{header, refuse, try_again, COMPACTED, NO_LEADER};
+use super::calls::read_local;
+use super::kv::complete;
+use super::recent_events::SharedEvent;
+use crate::calls::{read, sleep, wait_for_change};
+use crate::context::{Context, Core};
+use crate::failure::{invalid, Answer};
+use crate::router::Router;
+use crate::streams::Outgoing;
+use crate::{encoded, limits};
+
+pub(super) fn register(router: Router) -> Router {
+    router.conversation(&methods::ETCD_WATCH, watch)
+}
+
+type Sink = Outgoing<WatchResponse, DuplexSink<WatchResponse>>;
+
+/// The id in responses that belong to no watch, or to all of them.
+const NO_WATCH: i64 = -1;
+
+struct Watch {
+    from: Vec<u8>,
+    /// The first key after the range. Empty: the end.
+    to: Vec<u8>,
+    /// All changes below this revision were sent.
+    next: u64,
+    puts: bool,
+    deletions: bool,
+    prev_kv: bool,
+    fragment: bool,
+    progress_notify: bool,
+    sent: Instant,
+}
+
+impl Watch {
+    fn wants(&self, event: &KvEvent) -> bool {
+        let within = self.from <= event.key && (self.to.is_empty() || event.key < self.to);
+        within && event.revision >= self.next && if event.row.is_some() { self.puts } else { self.deletions }
+    }
+}
+
+async fn watch(
+    core: Arc<Core>,
+    context: Context,
+    requests: RequestStream<WatchRequest>,
+    mut sink: Sink,
+) -> (RequestStream<WatchRequest>, Sink, Answer<()>) {
+    let _permit = match core.watches.admit() {
+        Ok(permit) => permit,
+        Err(failure) => return (requests, sink, Err(try_again(failure))),
+    };
+    sink.enable_batching();
+    let mut stream =
+        Stream { core, requests: requests.fuse(), sink, watches: BTreeMap::new(), next_id: 0, responses: 0 };
+    let answer = stream.run(context.requires_leader).await;
+    if stream.sink.is_stalled() {
+        slog::warn!(stream.core.logger, "ended the watches of a client that doesn't read"; "client" => &context.connection);
+        stream.sink.wait_for_reader().await;
+    }
+    (stream.requests.into_inner(), stream.sink, answer.map_err(try_again))
+}
+
+struct Stream {
+    core: Arc<Core>,
+    requests: Fuse<RequestStream<WatchRequest>>,
+    sink: Sink,
+    watches: BTreeMap<i64, Watch>,
+    next_id: i64,
+    /// Responses with events that the pacer has not counted yet.
+    responses: u32,
+}
+
+impl Stream {
+    /// Serves the stream until the client ends it.
+    async fn run(&mut self, requires_leader: bool) -> Answer<()> {
+        let (core, mut leaderless_since) = (self.core.clone(), None);
+        loop {
+            if !requires_leader || core.ports.cluster.leader_and_term().0 != 0 {
+                leaderless_since = None;
+            } else if leaderless_since.get_or_insert_with(Instant::now).elapsed() >= limits::WATCH_LEADERLESS_MAX {
+                return Err(refuse(NO_LEADER));
+            }
+            let view = read(&core, Consistency::LOCAL).await?;
+            let up_to_date_at = self.send_changes(&view).await?.then_some(view.position);
+            // A view keeps old rows on the disk, so it isn't held while the stream waits.
+            drop(view);
+            self.sink.flush().await?;
+            if let Some(request) = self.wait(up_to_date_at).await? {
+                self.serve(request, &read_local(&core).await?).await?;
+            }
+        }
+    }
+
+    /// Waits for a request, or until there may be changes to send. `up_to_date_at` is the position up to
+    /// which all changes were sent, or `None` if a watch is behind.
+    async fn wait(&mut self, up_to_date_at: Option<u64>) -> Answer<Option<WatchRequest>> {
+        let (core, watched) = (self.core.clone(), self.watched());
+        let pause = core.etcd.pacer.pause(Instant::now(), std::mem::take(&mut self.responses));
+        let change = async move {
+            // A stream that is behind lets other calls run, even if it has found nothing to send.
+            if !pause.is_zero() || up_to_date_at.is_none() {
+                sleep(&core, pause).await;
+            }
+            match up_to_date_at {
+                Some(at) => wait_for_change(&core, at, Some(watched), limits::EVENTS_IDLE).await.unchanged_revision,
+                None => 0,
+            }
+        };
+        let unchanged_revision = match select(pin!(self.next_request()), pin!(change)).await {
+            Either::Left((request, _)) => return request.map(Some),
+            Either::Right((revision, _)) => revision,
+        };
+        self.skip_to(unchanged_revision);
+        Ok(None)
+    }
+
+    /// Fails if the client has ended the call. A client that only has no more requests keeps its watches.
+    async fn next_request(&mut self) -> Answer<WatchRequest> {
+        match self.requests.next().await {
+            Some(request) => request.map_err(|error| invalid("request", error)),
+            None => Err(self.sink.closed().await),
+        }
+    }
+
+    /// The rows whose changes concern the watches of this stream.
+    fn watched(&self) -> Watched {
+        match self.watches.len() {
+            0..=limits::WATCHED_APART_MAX => {
+                self.watches.values().flat_map(|watch| kv_changes(&watch.from, &watch.to)).collect()
+            }
+            _ => kv_changes(&[], &[]),
+        }
+    }
+
+    /// Nothing that the watches want has changed up to this revision.
+    fn skip_to(&mut self, revision: u64) {
+        for watch in self.watches.values_mut() {
+            watch.next = watch.next.max(revision + 1);
+        }
+    }
+
+    async fn serve(&mut self, request: WatchRequest, view: &ReadView) -> Answer<()> {
+        let state = views::kv_state(&*view.rows)?;
+        let (revision, mut old) = (state.revision, None);
+        let mut response = WatchResponse::new();
+        response.set_header(header(&self.core, revision));
+        match request.request_union {
+            Some(WatchRequest_oneof_request_union::create_request(create)) => {
+                response.created = true;
+                match self.create(create, revision) {
+                    Ok(id) => {
+                        response.watch_id = id;
+                        old = Some(id).filter(|id| self.watches[id].next < state.compacted);
+                    }
+                    Err(why) => {
+                        (response.watch_id, response.canceled) = (NO_WATCH, true);
+                        response.cancel_reason = why.to_owned();
+                    }
+                }
+            }
+            Some(WatchRequest_oneof_request_union::cancel_request(cancel)) => {
+                if self.watches.remove(&cancel.watch_id).is_none() {
+                    return Ok(());
+                }
+                (response.watch_id, response.canceled) = (cancel.watch_id, true);
+            }
+            Some(WatchRequest_oneof_request_union::progress_request(_)) => {
+                // The answer means that all changes up to its revision were sent.
+                while !self.send_changes(view).await? {
+                    sleep(&self.core, Duration::ZERO).await;
+                }
+                // A watch from another replica may be ahead of this one, and must not be sent back.
+                if self.watches.values().any(|watch| watch.next > revision + 1) {
+                    return Ok(());
+                }
+                response.watch_id = NO_WATCH;
+            }
+            None => return Ok(()),
+        }
+        self.sink.feed(response).await?;
+        match old {
+            Some(id) => self.end_compacted(id, &state).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Ends a watch that needs changes which were deleted.
+    async fn end_compacted(&mut self, id: i64, state: &KvStateRow) -> Answer<()> {
+        self.watches.remove(&id);
+        let mut response = WatchResponse { watch_id: id, canceled: true, ..WatchResponse::default() };
+        response.compact_revision = state.compacted as i64;
+        response.set_header(header(&self.core, state.revision));
+        self.sink.feed(response).await
+    }
+
+    /// Adds a watch and returns its id, or why it is refused.
+    fn create(&mut self, create: WatchCreateRequest, revision: u64) -> Result<i64, &'static str> {
+        let from = if create.key.is_empty() { vec![0] } else { create.key };
+        let to = match &create.range_end[..] {
+            [] => [&from[..], &[0]].concat(),
+            [0] => Vec::new(),
+            end => end.to_vec(),
+        };
+        if !to.is_empty() && from >= to {
+            return Err("mvcc: watcher range is empty");
+        }
+        if self.watches.len() >= limits::WATCHES_PER_STREAM_MAX {
+            return Err("etcdserver: too many requests");
+        }
+        let id = match create.watch_id {
+            0 => {
+                while self.watches.contains_key(&self.next_id) {
+                    self.next_id += 1;
+                }
+                self.next_id += 1;
+                self.next_id - 1
+            }
+            id if self.watches.contains_key(&id) => return Err("mvcc: duplicate watch ID provided on the WatchStream"),
+            id => id,
+        };
+        let next = match u64::try_from(create.start_revision) {
+            Ok(0) => revision + 1,
+            Ok(start) => start,
+            Err(_) => return Err(COMPACTED.1),
+        };
+        let watch = Watch {
+            from,
+            to,
+            next,
+            puts: !create.filters.contains(&WatchCreateRequest_FilterType::NOPUT),
+            deletions: !create.filters.contains(&WatchCreateRequest_FilterType::NODELETE),
+            prev_kv: create.prev_kv,
+            fragment: create.fragment,
+            progress_notify: create.progress_notify,
+            sent: Instant::now(),
+        };
+        self.watches.insert(id, watch);
+        Ok(id)
+    }
+
+    /// Sends the next changes to each watch. Returns whether that was all.
+    async fn send_changes(&mut self, view: &ReadView) -> Answer<bool> {
+        let state = views::kv_state(&*view.rows)?;
+        // Changes between `swept` and `compacted` are still there for running watches.
+        let late: Vec<i64> =
+            self.watches.iter().filter(|(_, watch)| watch.next < state.swept).map(|(id, _)| *id).collect();
+        for id in late {
+            self.end_compacted(id, &state).await?;
+        }
+        // Watches that need the same changes read them together.
+        let mut groups: BTreeMap<u64, Vec<i64>> = BTreeMap::new();
+        for (id, watch) in self.watches.iter().filter(|(_, watch)| watch.next <= state.revision) {
+            groups.entry(watch.next).or_default().push(*id);
+        }
+        let mut complete = true;
+        for (from, ids) in groups {
+            let (events, next) = self.core.etcd.recent_events.read(&*view.rows, state.revision, from)?;
+            complete &= next > state.revision;
+            for id in ids {
+                self.send_events(id, &events, view, state.revision).await?;
+                if let Some(watch) = self.watches.get_mut(&id) {
+                    watch.next = next;
+                }
+            }
+        }
+        self.report_progress(state.revision).await?;
+        Ok(complete)
+    }
+
+    async fn send_events(
+        &mut self,
+        id: i64,
+        events: &[Arc<SharedEvent>],
+        view: &ReadView,
+        revision: u64,
+    ) -> Answer<()> {
+        let Some(watch) = self.watches.get_mut(&id) else { return Ok(()) };
+        let new = || WatchResponse {
+            header: Some(header(&self.core, revision)).into(),
+            watch_id: id,
+            ..WatchResponse::default()
+        };
+        let (mut response, mut bytes, mut last) = (new(), 0, 0);
+        for shared in events.iter().filter(|shared| watch.wants(&shared.change)) {
+            let (event, message) = (&shared.change, encode(&self.core, view, shared, watch.prev_kv).await?);
+            let size = message.len();
+            // Only clients that accept fragments get the changes of one revision in several parts.
+            if bytes + size > limits::WATCH_RESPONSE_BYTES && bytes > 0 && (watch.fragment || event.revision != last) {
+                response.fragment = event.revision == last;
+                self.sink.feed(std::mem::replace(&mut response, new())).await?;
+                bytes = 0;
+            }
+            (bytes, last) = (bytes + size, event.revision);
+            encoded::push(&mut response, encoded::WATCH_RESPONSE_EVENTS, message);
+        }
+        if bytes > 0 {
+            self.responses += 1;
+            watch.sent = Instant::now();
+            self.sink.feed(response).await?;
+        }
+        Ok(())
+    }
+
+    /// Tells idle watches that want it up to which revision they have everything.
+    async fn report_progress(&mut self, revision: u64) -> Answer<()> {
+        for (id, watch) in &mut self.watches {
+            if watch.progress_notify && watch.next == revision + 1 && watch.sent.elapsed() >= limits::PROGRESS_INTERVAL
+            {
+                watch.sent = Instant::now();
+                let mut response = WatchResponse { watch_id: *id, ..WatchResponse::default() };
+                response.set_header(header(&self.core, revision));
+                self.sink.feed(response).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns a change as an encoded `Event`.
+async fn encode(core: &Arc<Core>, view: &ReadView, shared: &SharedEvent, prev_kv: bool) -> Answer<Vec<u8>> {
+    let is_shared = !prev_kv && shared.change.row.as_ref().is_none_or(|row| row.artifact_id == 0);
+    if let Some(encoded) = shared.encoded.get().filter(|_| is_shared) {
+        return Ok(encoded.clone());
+    }
+    let encoded = to_event(core, view, &shared.change, prev_kv).await?.write_to_bytes().expect("memory takes it");
+    if is_shared {
+        shared.encoded.get_or_init(|| encoded.clone());
+    }
+    Ok(encoded)
+}
+
+async fn to_event(core: &Arc<Core>, view: &ReadView, event: &KvEvent, prev_kv: bool) -> Answer<Event> {
+    let mut message = Event::new();
+    match &event.row {
+        Some(row) => message.set_kv(complete(core, row.clone()).await?),
+        None => {
+            message.field_type = Event_EventType::DELETE;
+            let kv = message.mut_kv();
+            (kv.key, kv.mod_revision) = (event.key.clone(), event.revision as i64);
+        }
+    }
+    // As in etcd, a compacted version is left out.
+    if prev_kv && event.previous != 0 {
+        if let Some(row) = views::kv_version(&*view.rows, &event.key, event.previous)? {
+            message.set_prev_kv(complete(core, row).await?);
+        }
+    }
+    Ok(message)
+}

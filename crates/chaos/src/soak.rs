@@ -1,0 +1,368 @@
+//! Runs a cluster for hours under a steady load with faults, and checks that it doesn't grow.
+//!
+//! The run consists of windows of equal length. Each has the same load and faults: replicas and
+//! workers are killed, and one replica is replaced. The first window is the warm-up. The figures of
+//! the last one are compared with those of the second.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use anyhow::{bail, Context, Result};
+use raftgrid_client::{request_id, Client, ClientError};
+use raftgrid_manifest::limits::REQUEST_AGE_MS_MAX;
+use raftgrid_proto::v1::{ChangeMemberRequest, LeadershipTransferRequest, SetTimeRequest};
+use raftgrid_rpc::methods::{CLUSTER_REPLACE_SERVER, CLUSTER_SET_TIME, CLUSTER_TRANSFER};
+
+use crate::cluster::{pause_ms, wait_for, Cluster, Program};
+use crate::fire::{FinalChecks, Outcome};
+use crate::limits::{PATIENCE, TRANSFER_TIMEOUT};
+use crate::load::{ClientCounts, Load};
+use crate::nemesis::Fault;
+use crate::process::Process;
+use crate::random::Rng;
+use crate::report::quantile;
+use crate::shared::Shared;
+use crate::soak_load;
+use crate::train::Train;
+
+/// The parameters of the run.
+pub struct Soak {
+    pub seed: u64,
+    pub program: Program,
+    pub train: Train,
+    /// Length of a window.
+    pub window: Duration,
+    /// Number of windows, at least 3.
+    pub windows: usize,
+    /// By how much a figure may grow.
+    pub growth_percent_max: u64,
+    /// How long ended jobs are kept. Shorter than a window. The settings of
+    /// `program` must have the same value.
+    pub history: Duration,
+}
+
+const MEMBERS: usize = 3;
+const WORKERS: usize = 3;
+/// Index of a replica that runs all the time, so that slow leaks of memory show.
+const SPARED: usize = 0;
+/// The faults of a window, which are repeated in this order. Most of them measure a failover.
+const FAULTS: [Fault; 6] = [
+    Fault::KillLeader,
+    Fault::KillLeader,
+    Fault::KillFollower,
+    Fault::KillLeader,
+    Fault::KillLeader,
+    Fault::KillWorker,
+];
+/// Longest pause after a fault.
+const FAULT_PAUSE_MS_MAX: u64 = 4_000;
+/// Longest time without a killed replica.
+const REPLICA_AWAY_MS_MAX: u64 = 500;
+/// Longest time without a killed worker. Longer than a lease with preset `local`.
+const WORKER_AWAY_MS_MAX: u64 = 5_000;
+
+/// How long a replacement may take. All artifacts of the old replica are copied first.
+const REPLACE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// What was measured in a window. Memory and disk space are those of the replica that needs most.
+#[derive(Default)]
+struct Samples {
+    memory_bytes: Vec<u64>,
+    disk_bytes: Vec<u64>,
+    failover_ms: Vec<u64>,
+}
+
+/// Runs the plan, with all files in `dir`.
+pub fn soak(plan: &Soak, dir: &Path) -> Result<Outcome> {
+    std::fs::create_dir_all(dir).with_context(|| format!("failed to make {}", dir.display()))?;
+    let mut instances = Cluster::loopback(dir, MEMBERS + plan.windows)?;
+    for instance in &mut instances[MEMBERS..] {
+        instance.joins = true;
+    }
+    let cluster = Cluster::new(&plan.program.file, instances)?;
+    for at in 0..cluster.len() {
+        cluster.set_program(at, plan.program.clone());
+    }
+    for at in 0..MEMBERS {
+        cluster.start(at)?;
+    }
+    cluster.wait_for_leader().with_context(|| cluster.last_words())?;
+    let workers = (1..=WORKERS).map(|number| plan.train.start_worker(number, dir, &cluster.endpoints()));
+    let mut workers = workers.collect::<Result<Vec<_>>>()?;
+    let none = ClientCounts { registers: 0, submitters: 0, workers: 0, kv: 0, etcd: 0 };
+    let mut load = Load::start(Shared::new(cluster.endpoints(), plan.seed, 1), none)?;
+    load.add("keys", soak_load::write_key)?;
+    load.add("jobs", soak_load::run_jobs)?;
+    let train = plan.train.clone();
+    load.add("trainings", move |shared| soak_load::run_trainings(shared, &train))?;
+
+    let started = Instant::now();
+    let mut run = Run {
+        plan,
+        dir,
+        cluster: &cluster,
+        shared: &load.shared,
+        client: soak_load::client(&load.shared)?,
+        workers: &mut workers,
+        rng: Rng::new(plan.seed, 4),
+        outcome: Outcome::new("soak"),
+    };
+    let done = run.all();
+    let mut outcome = run.outcome;
+    outcome.time = started.elapsed();
+    let checks = done.map(|()| FinalChecks { audit_tasks: false, proxies: None });
+    // The workers must run until the load has ended.
+    outcome.conclude(plan.seed, dir, &cluster, load, checks)
+}
+
+struct Run<'a> {
+    plan: &'a Soak,
+    dir: &'a Path,
+    cluster: &'a Cluster,
+    shared: &'a Shared,
+    client: Client,
+    workers: &'a mut Vec<Process>,
+    rng: Rng,
+    outcome: Outcome,
+}
+
+impl Run<'_> {
+    fn all(&mut self) -> Result<()> {
+        let started = Instant::now();
+        self.advance_time()?;
+        soak_load::put_schedule(&self.client)?;
+        let mut windows = Vec::new();
+        for number in 1..=self.plan.windows {
+            // The new replica is the next one that has never run.
+            self.replace_follower(MEMBERS + number - 1).context("failed to replace a replica")?;
+            let samples = self.window(started + self.plan.window * number as u32)?;
+            println!("window {number} of {}: {}", self.plan.windows, samples.line());
+            windows.push(samples);
+        }
+        soak_load::check_schedule(&self.client, started.elapsed())?;
+        let (Some(first), Some(last)) = (windows.get(1), windows.last()) else { bail!("too few windows") };
+        let grown = growth(first, last, self.plan.growth_percent_max);
+        grown.into_iter().for_each(|what| self.shared.record.add_violation(what));
+        Ok(())
+    }
+
+    /// Injects faults and measures until `end`.
+    fn window(&mut self, end: Instant) -> Result<Samples> {
+        let mut samples = Samples::default();
+        for fault in FAULTS.iter().cycle() {
+            if Instant::now() >= end {
+                break;
+            }
+            match fault {
+                Fault::KillLeader => {
+                    let leader = self.leader_to_kill()?;
+                    samples.failover_ms.push(self.kill(leader)?);
+                }
+                Fault::KillFollower => {
+                    let follower = self.follower()?;
+                    self.kill(follower)?;
+                }
+                _ => self.kill_worker()?,
+            }
+            self.outcome.count_fault(*fault);
+            self.check_health()?;
+            self.advance_time()?;
+            pause_ms(self.rng.below(FAULT_PAUSE_MS_MAX));
+            let (mut memory_bytes, mut disk_bytes) = (0, 0);
+            for (pid, at) in self.cluster.pids() {
+                memory_bytes = memory_bytes.max(resident_bytes(pid)?);
+                let dir = &self.cluster.instances()[at].data_dir;
+                disk_bytes = disk_bytes.max(used_bytes(dir, &mut BTreeSet::new()));
+            }
+            samples.memory_bytes.push(memory_bytes);
+            samples.disk_bytes.push(disk_bytes);
+        }
+        self.outcome.failovers_ms.extend(&samples.failover_ms);
+        Ok(samples)
+    }
+
+    /// Returns the leader. Transfers the leadership first if the leader must not be killed.
+    fn leader_to_kill(&self) -> Result<usize> {
+        wait_for("another replica to lead", || {
+            let leader = self.cluster.leader()?;
+            if leader == SPARED {
+                let _ = self.client.call(&CLUSTER_TRANSFER, &LeadershipTransferRequest::new(), TRANSFER_TIMEOUT);
+                return None;
+            }
+            Some(leader)
+        })?;
+        self.cluster.wait_for_leader()
+    }
+
+    /// Returns a random follower that may be killed.
+    fn follower(&mut self) -> Result<usize> {
+        let leader = self.cluster.wait_for_leader()?;
+        let mut followers = self.cluster.running();
+        followers.retain(|at| *at != leader && *at != SPARED);
+        Ok(*self.rng.pick(&followers))
+    }
+
+    /// Kills a replica and starts it again. Returns the time from the kill until the next
+    /// acknowledged write, in milliseconds.
+    fn kill(&mut self, at: usize) -> Result<u64> {
+        self.cluster.kill(at);
+        let killed = self.shared.record.now();
+        pause_ms(self.rng.below(REPLICA_AWAY_MS_MAX));
+        self.cluster.start(at)?;
+        self.outcome.kills += 1;
+        let next = wait_for("an acknowledged write after a kill", || self.shared.record.first_ack_after(killed));
+        Ok((next.with_context(|| self.cluster.last_words())? - killed) / 1_000)
+    }
+
+    fn kill_worker(&mut self) -> Result<()> {
+        let at = self.rng.below(WORKERS as u64) as usize;
+        self.workers[at].kill();
+        pause_ms(self.rng.below(WORKER_AWAY_MS_MAX));
+        self.workers[at] = self.plan.train.start_worker(at + 1, self.dir, &self.cluster.endpoints())?;
+        Ok(())
+    }
+
+    /// Replaces a follower with a replica that has never run, and deletes its data.
+    fn replace_follower(&mut self, new: usize) -> Result<()> {
+        let old = self.follower()?;
+        self.cluster.start(new)?;
+        let [from, to] = [old, new].map(|at| &self.cluster.instances()[at]);
+        let mut request = ChangeMemberRequest::new();
+        request.set_node_id(to.node);
+        request.set_raft_address(to.raft_public.clone());
+        request.set_client_address(to.client.clone());
+        request.set_replaces(from.node);
+        request.set_request_id(request_id());
+        self.client
+            .call(&CLUSTER_REPLACE_SERVER, &request, REPLACE_TIMEOUT)
+            .with_context(|| self.cluster.last_words())?;
+        self.cluster.kill(old);
+        self.shared.endpoints.set(self.cluster.endpoints());
+        self.outcome.count_fault(Fault::Replace);
+        std::fs::remove_dir_all(&from.data_dir).with_context(|| format!("failed to remove {}", from.data_dir.display()))
+    }
+
+    /// Fails if a process ended by itself, or if a client noticed a violation.
+    fn check_health(&mut self) -> Result<()> {
+        if let Some((node, how)) = self.cluster.died().first() {
+            bail!("replica {node} ended by itself ({how})\n{}", self.cluster.last_words());
+        }
+        for (at, worker) in self.workers.iter_mut().enumerate() {
+            if let Some(how) = worker.exit_status() {
+                bail!("worker {} ended by itself ({how}); its log is in {}", at + 1, self.dir.display());
+            }
+        }
+        match self.shared.record.violations().first() {
+            Some(violation) => bail!("{violation}"),
+            None => Ok(()),
+        }
+    }
+
+    /// Moves cluster time ahead of the clock by almost a day. Cluster time slowly returns to the
+    /// clock, so this must be repeated. Answers to requests still stay for a day, because their age
+    /// counts from the cluster time at which they were saved.
+    fn advance_time(&self) -> Result<()> {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).context("the clock is before 1970")?;
+        let mut request = SetTimeRequest::new();
+        request.set_unix_ms((now - self.plan.history).as_millis() as u64 + REQUEST_AGE_MS_MAX);
+        match self.client.call(&CLUSTER_SET_TIME, &request, PATIENCE) {
+            // It was already ahead.
+            Ok(_) | Err(ClientError::Precondition(_)) => Ok(()),
+            Err(error) => Err(error).context("failed to set the cluster time"),
+        }
+    }
+}
+
+impl Samples {
+    /// Returns each figure with its name. Disk space jumps between a few levels, because snapshots
+    /// keep one or two older copies of the state. Its median would jump, too.
+    fn figures(&self) -> [(&'static str, u64); 3] {
+        let median = |samples: &[u64]| quantile(samples, 0.5).unwrap_or(0);
+        let mean = |samples: &[u64]| samples.iter().sum::<u64>() / samples.len().max(1) as u64;
+        [
+            ("median memory in KiB", median(&self.memory_bytes) >> 10),
+            ("mean disk space in KiB", mean(&self.disk_bytes) >> 10),
+            ("median failover time in ms", median(&self.failover_ms)),
+        ]
+    }
+
+    fn line(&self) -> String {
+        let figures = self.figures().map(|(what, figure)| format!("{what} {figure}"));
+        format!("{} ({} failovers)", figures.join(", "), self.failover_ms.len())
+    }
+}
+
+/// Returns a line for each figure that grew by more than `percent_max`.
+fn growth(first: &Samples, last: &Samples, percent_max: u64) -> Vec<String> {
+    let figures = first.figures().into_iter().zip(last.figures());
+    let grown = figures.filter(|((_, first), (_, last))| last * 100 > first * (100 + percent_max));
+    grown
+        .map(|((what, first), (_, last))| {
+            format!("{what} grew from {first} to {last}, which is more than {percent_max} %")
+        })
+        .collect()
+}
+
+fn resident_bytes(pid: u32) -> Result<u64> {
+    let path = format!("/proc/{pid}/status");
+    let status = std::fs::read_to_string(&path).with_context(|| format!("failed to read {path}"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
+    Ok(kib.with_context(|| format!("{path} has no VmRSS; the process has ended"))? << 10)
+}
+
+/// Returns the disk space of a directory without the ballast file, which has a fixed size. `seen`
+/// has the inodes that were counted: snapshots share files with the state.
+fn used_bytes(dir: &Path, seen: &mut BTreeSet<u64>) -> u64 {
+    let mut bytes = 0;
+    // The replica deletes files at the same time.
+    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
+        let Ok(metadata) = entry.metadata() else { continue };
+        if metadata.is_dir() {
+            bytes += used_bytes(&entry.path(), seen);
+        } else if entry.file_name() != "ballast" && seen.insert(metadata.ino()) {
+            bytes += metadata.blocks() * 512;
+        }
+    }
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_figures_that_grew_too_much_are_named() {
+        let samples = |memory_mib: u64, disk_mib: u64, failovers: &[u64]| Samples {
+            memory_bytes: vec![memory_mib << 20],
+            disk_bytes: vec![disk_mib << 20],
+            failover_ms: failovers.to_vec(),
+        };
+        let first = samples(200, 100, &[290, 300, 310]);
+        assert_eq!(growth(&first, &samples(220, 50, &[250, 330, 9_000]), 10), Vec::<String>::new());
+        let grown = growth(&first, &samples(221, 100, &[250, 331, 332]), 10);
+        assert_eq!(
+            grown,
+            [
+                "median memory in KiB grew from 204800 to 226304, which is more than 10 %",
+                "median failover time in ms grew from 300 to 331, which is more than 10 %"
+            ]
+        );
+        assert_eq!(growth(&first, &samples(200, 111, &[300]), 10).len(), 1);
+    }
+
+    #[test]
+    fn a_file_with_two_names_is_counted_once_and_the_ballast_never() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let path = |name: &str| dir.path().join(name);
+        std::fs::create_dir(path("snapshots")).expect("writable");
+        std::fs::write(path("1.sst"), vec![7; 100_000]).expect("writable");
+        let once = used_bytes(dir.path(), &mut BTreeSet::new());
+        assert!(once >= 100_000, "{once}");
+        std::fs::hard_link(path("1.sst"), path("snapshots/1.sst")).expect("links work");
+        std::fs::write(path("ballast"), vec![7; 100_000]).expect("writable");
+        assert_eq!(used_bytes(dir.path(), &mut BTreeSet::new()), once);
+    }
+}

@@ -1,0 +1,98 @@
+//! Ended jobs and tasks are deleted when they are old or too many, and a new leader loads what it
+//! needs first.
+
+use raftgrid_controllers::limits::{HISTORY_MAX_DEFAULT, HISTORY_MS_DEFAULT, HISTORY_MS_MIN, LOADED_PER_STEP_MAX};
+use raftgrid_controllers::Action;
+use raftgrid_manifest::{keys, Change, Table};
+use raftgrid_proto::v1::{Command_oneof_kind as Kind, HistoryGroup, TaskStatus};
+
+use crate::steps::world::*;
+
+/// (jobs, tasks) of the proposed DeleteEnded.
+fn deleted(actions: &[Action]) -> Option<(Vec<u64>, Vec<u64>)> {
+    commands(actions).into_iter().find_map(|kind| match kind {
+        Kind::delete_ended(delete) => Some((delete.job_sequences, delete.task_sequences)),
+        _ => None,
+    })
+}
+
+fn ended(world: &mut World, group: HistoryGroup, ended_ms: u64, sequence: u64) {
+    let key = keys::history(group, ended_ms, sequence);
+    world.change(Change { table: Table::History, key, value: Some(Vec::new()) });
+}
+
+#[test]
+fn old_jobs_and_tasks_are_deleted_when_it_is_time() {
+    let mut world = World::settled();
+    let now = world.now;
+    ended(&mut world, HistoryGroup::HISTORY_TRAINING, CLUSTER_MS - HISTORY_MS_DEFAULT + 60_000, 7);
+    ended(&mut world, HistoryGroup::HISTORY_TASK, CLUSTER_MS - HISTORY_MS_DEFAULT + 60_000, 9);
+    ended(&mut world, HistoryGroup::HISTORY_JOB, CLUSTER_MS, 8);
+    let actions = world.step(vec![]);
+    assert_eq!(deleted(&actions), None);
+    let due = wake(&actions).expect("it waits for the oldest");
+    assert!((START + 60_000..START + 61_000).contains(&due), "{due} at {now}");
+    assert_eq!(deleted(&world.at(due - 1)), None);
+    assert_eq!(deleted(&world.at(due)), Some((vec![7], vec![9])));
+    assert_eq!(deleted(&world.at(due + 1)), None, "one proposal at a time");
+}
+
+#[test]
+fn each_group_has_its_own_limit_and_the_last_hour_always_stays() {
+    let mut world = World::settled();
+    let hours_ago = |hours: u64| CLUSTER_MS - hours * HISTORY_MS_MIN;
+    ended(&mut world, HistoryGroup::HISTORY_TRAINING, hours_ago(50), 1);
+    for sequence in 0..HISTORY_MAX_DEFAULT as u64 {
+        ended(&mut world, HistoryGroup::HISTORY_JOB, hours_ago(1) + 30_000 + sequence, 10 + sequence);
+    }
+    assert_eq!(deleted(&world.step(vec![])), None);
+    ended(&mut world, HistoryGroup::HISTORY_JOB, hours_ago(3), 2);
+    assert_eq!(deleted(&world.step(vec![])), Some((vec![2], vec![])), "the oldest job, and no training");
+}
+
+#[test]
+fn the_rest_of_a_large_job_is_deleted_at_once() {
+    let mut world = World::settled();
+    ended(&mut world, HistoryGroup::HISTORY_DELETING, CLUSTER_MS, 5);
+    let actions = world.step(vec![]);
+    assert_eq!(deleted(&actions), Some((vec![5], vec![])));
+    let next = world.step(vec![accepted(tags(&actions)[0], 1)]);
+    assert_eq!(deleted(&next), None, "the row shows what is left");
+    let key = keys::history(HistoryGroup::HISTORY_DELETING, CLUSTER_MS, 5);
+    world.change(Change { table: Table::History, key, value: None });
+    assert_eq!(deleted(&world.step(vec![])), None);
+}
+
+/// With a million waiting tasks, loading all of them first would let every lease expire.
+#[test]
+fn a_new_leader_renews_leases_before_it_loads_waiting_tasks() {
+    let mut world = World::new();
+    world.node("node-0");
+    world.task(running(1, "node-0", 1_000));
+    let last = 2 * LOADED_PER_STEP_MAX as u64 + 10;
+    for sequence in 2..=last {
+        world.task(pending(sequence));
+    }
+    world.load_urgent();
+    let answer = world.heartbeat(heartbeat_with_leases("node-0", &[("task-1", 1_000)]));
+    assert_eq!((answer.revoked, answer.not_renewed), (vec![], vec![]));
+    assert_eq!(decisions(&world.step(vec![])).len(), 0, "no waiting task is known yet");
+    // This task ends while the others are loaded. The snapshot still shows it as waiting.
+    let mut over = pending(2);
+    over.mut_task().status = TaskStatus::FAILED;
+    let snapshot = world.rows.clone();
+    world.task(over);
+    let mut parts = 0;
+    while world.control.load_more(&snapshot).expect("rows can be decoded") {
+        parts += 1;
+    }
+    assert!(parts >= 3, "{parts}");
+    let placed: Vec<String> = decisions(&world.step(vec![]))
+        .into_iter()
+        .filter_map(|kind| match kind {
+            Kind::assign(assign) => Some(assign.assignments[0].task_id.clone()),
+            _ => None,
+        })
+        .collect();
+    assert_eq!(placed.first().map(String::as_str), Some("task-3"), "{placed:?}");
+}

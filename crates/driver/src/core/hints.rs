@@ -1,0 +1,140 @@
+//! What replicas tell each other besides Raft's own messages, and what follows from it for disk
+//! space and read leases.
+//!
+//! A hint is one more field of the encoded Raft message. raft-rs ignores unknown fields.
+//!
+//! A follower whose disk is almost full drops large appends, and the others commit without it. If
+//! too few voters have disk space, the leader refuses new data, and followers must accept what the
+//! log already contains. Otherwise nothing would be committed any more, not even deletions.
+
+use protobuf::{CodedOutputStream, Message as _};
+use raft::eraftpb::{Message as RaftMessage, MessageType};
+
+use super::compaction::position;
+use super::convert::message_from;
+use super::Core;
+use crate::limits::LOW_DISK_SPACE_BACKLOG_BYTES_MAX;
+use crate::traits::LogStore;
+use crate::types::NodeId;
+
+/// Number of the field. raft-rs uses numbers below 100.
+const FIELD: u32 = 1_000;
+
+/// What the sender of a message tells its receiver.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Hints {
+    /// The sender's disk is almost full.
+    pub(super) low_disk_space: bool,
+    /// The receiver must accept the entries even if its disk is almost full.
+    pub(super) must_accept: bool,
+    /// In responses to heartbeats: the longest read lease that is safe with the sender's election
+    /// timeout, in milliseconds.
+    pub(super) lease_max_ms: u64,
+}
+
+impl Hints {
+    pub(super) fn of(message: &RaftMessage) -> Self {
+        let field = message.get_unknown_fields().get(FIELD).and_then(|values| values.varint.last().copied());
+        let bits = field.unwrap_or(0);
+        Self { low_disk_space: bits & 1 != 0, must_accept: bits & 2 != 0, lease_max_ms: bits >> 2 }
+    }
+
+    /// Appends the field to an encoded message.
+    pub(super) fn append_to(self, data: &mut Vec<u8>) {
+        let bits = self.lease_max_ms << 2 | u64::from(self.must_accept) << 1 | u64::from(self.low_disk_space);
+        if bits == 0 {
+            return;
+        }
+        let mut out = CodedOutputStream::vec(data);
+        out.write_uint64(FIELD, bits).and_then(|()| out.flush()).expect("a vector takes all bytes");
+    }
+}
+
+impl<L: LogStore> Core<L> {
+    /// Adds messages to the effects of this drain.
+    pub(super) fn send(&mut self, messages: &[RaftMessage]) {
+        for message in messages {
+            let encoded = message_from(message, self.hints_for(message));
+            self.effects.send.push(encoded);
+        }
+    }
+
+    fn hints_for(&self, message: &RaftMessage) -> Hints {
+        let kind = message.get_msg_type();
+        Hints {
+            low_disk_space: self.low_disk_space,
+            must_accept: kind == MessageType::MsgAppend && self.must_accept(message.to),
+            lease_max_ms: if kind == MessageType::MsgHeartbeatResponse { self.config.lease_max_ms } else { 0 },
+        }
+    }
+
+    /// Records the hints of a member.
+    pub(super) fn note_hints(&mut self, from: NodeId, kind: MessageType, hints: Hints) {
+        if hints.low_disk_space {
+            self.low_disks.insert(from);
+        } else {
+            self.low_disks.remove(&from);
+        }
+        if kind == MessageType::MsgHeartbeatResponse {
+            self.lease_limits.insert(from, hints.lease_max_ms);
+        }
+    }
+
+    /// Returns whether the last message of `node` said that its disk is almost full.
+    pub(super) fn is_low_on_disk(&self, node: NodeId) -> bool {
+        match node == self.config.node {
+            true => self.low_disk_space,
+            false => self.low_disks.contains(&node),
+        }
+    }
+
+    /// Returns whether a commit needs voters whose disks are almost full.
+    pub(super) fn lacks_disk_space(&self) -> bool {
+        [&self.conf.voters, &self.conf.voters_outgoing].into_iter().any(|voters| {
+            let has_space = |node: &&NodeId| self.is_healthy(**node) && !self.is_low_on_disk(**node);
+            voters.iter().any(|node| self.is_low_on_disk(*node))
+                && voters.iter().filter(has_space).count() < voters.len() / 2 + 1
+        })
+    }
+
+    /// Returns whether `node` must accept entries although its disk is almost full. A member that
+    /// lacks many entries could fill its disk with them.
+    fn must_accept(&self, node: NodeId) -> bool {
+        let near = || {
+            let progress = self.node.raft.prs().get(node);
+            progress.is_some_and(|it| self.log_bytes.after(position(it)) <= LOW_DISK_SPACE_BACKLOG_BYTES_MAX)
+        };
+        self.is_low_on_disk(node) && self.leads() && self.lacks_disk_space() && near()
+    }
+
+    /// Returns the longest read lease that is safe with the election timeouts of all voters that
+    /// answered a heartbeat, in milliseconds. Others can't have confirmed a lease.
+    pub(super) fn lease_max_ms(&self) -> u64 {
+        let voters = self.conf.voters.iter().chain(&self.conf.voters_outgoing);
+        let known = voters.filter_map(|node| self.lease_limits.get(node).copied());
+        known.fold(self.config.lease_max_ms, u64::min)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn raft_ignores_the_hints_in_a_message() {
+        let mut message = RaftMessage { from: 1, to: 2, term: 3, ..Default::default() };
+        message.set_msg_type(MessageType::MsgAppend);
+        assert_eq!(Hints::of(&message), Hints::default());
+        let hints = Hints { low_disk_space: true, must_accept: false, lease_max_ms: 760 };
+        for hints in [hints, Hints { low_disk_space: false, must_accept: true, lease_max_ms: 0 }, Hints::default()] {
+            let mut data = message.write_to_bytes().unwrap();
+            hints.append_to(&mut data);
+            let decoded = RaftMessage::parse_from_bytes(&data).unwrap();
+            assert_eq!(Hints::of(&decoded), hints);
+            assert_eq!(
+                (decoded.from, decoded.to, decoded.term, decoded.get_msg_type()),
+                (1, 2, 3, MessageType::MsgAppend)
+            );
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! KvGrantLease and KvRevokeLease: leases of the etcd API. The keys of a lease are deleted when it
+//! ends. The leader decides when that is.
+
+use raftgrid_proto::v1::{CommandReply, KvGrantLease, KvLeaseRow, KvRefusal, KvRevokeLease};
+
+use crate::commands::kv_txn::refused;
+use crate::error::Handled;
+use crate::keys;
+use crate::limits::{KV_BYTES_PER_COMMAND, KV_LEASES_MAX, KV_LEASE_KEYS_PER_COMMAND, KV_LEASE_S_MAX, KV_LEASE_S_MIN};
+use crate::machine::Machine;
+use crate::read;
+use crate::reply::invalid;
+use crate::rows::Table;
+use crate::tables::KvTable;
+
+/// Creates a lease. The reply has its id.
+pub(crate) fn grant(machine: &mut Machine<'_>, command: &KvGrantLease) -> Handled {
+    if command.ttl_s > KV_LEASE_S_MAX {
+        return Err(invalid("ttl_s", format!("at most {KV_LEASE_S_MAX}, is {}", command.ttl_s)));
+    }
+    let lease = match command.lease {
+        // Positions are positive, and no other command has this one.
+        0 => machine.position.get() as i64,
+        lease => lease,
+    };
+    if read::kv_lease(&machine.rows, lease)?.is_some() {
+        return Err(refused(KvRefusal::KV_LEASE_EXISTS, format!("lease {lease:x} exists already")));
+    }
+    let mut state = read::kv_state(&machine.rows)?;
+    if state.leases >= KV_LEASES_MAX {
+        return Err(refused(KvRefusal::KV_NO_SPACE, format!("there are {KV_LEASES_MAX} leases; end some")));
+    }
+    state.leases += 1;
+    KvTable::put_state(machine, &state);
+    let row = KvLeaseRow { lease, ttl_s: command.ttl_s.max(KV_LEASE_S_MIN), ..KvLeaseRow::default() };
+    machine.put(Table::KvLease, keys::kv_lease(lease), &row);
+    Ok(CommandReply { number: lease as u64, ..machine.ok() })
+}
+
+/// Ends a lease and deletes its keys. Very many keys are deleted in parts. Until then, the lease
+/// can't get new ones.
+pub(crate) fn revoke(machine: &mut Machine<'_>, command: &KvRevokeLease) -> Handled {
+    let lease = command.lease;
+    let Some(row) = read::kv_lease(&machine.rows, lease)? else {
+        return Err(refused(KvRefusal::KV_LEASE_NOT_FOUND, format!("lease {lease:x} doesn't exist")));
+    };
+    let keys = read::kv_of_lease(&machine.rows, lease, KV_LEASE_KEYS_PER_COMMAND)?;
+    let (mut bytes, mut complete) = (0, keys.len() < KV_LEASE_KEYS_PER_COMMAND);
+    for key in &keys {
+        if bytes > KV_BYTES_PER_COMMAND {
+            complete = false;
+            break;
+        }
+        if let Some(row) = read::kv(&machine.rows, key)? {
+            bytes += row.value.len();
+            KvTable::delete(machine, &row)?;
+        }
+    }
+    if complete {
+        let mut state = read::kv_state(&machine.rows)?;
+        state.leases = state.leases.saturating_sub(1);
+        KvTable::put_state(machine, &state);
+        machine.delete(Table::KvLease, keys::kv_lease(lease));
+    } else {
+        machine.put(Table::KvLease, keys::kv_lease(lease), &KvLeaseRow { ended: true, ..row });
+    }
+    Ok(CommandReply { number: read::kv_state(&machine.rows)?.revision, ..machine.ok() })
+}

@@ -1,0 +1,191 @@
+//! RemoveJob and DeleteEnded: jobs and tasks that have ended are deleted, with all their rows and
+//! artifacts.
+//!
+//! One command deletes at most `ROWS_REMOVED_PER_COMMAND` rows. The rest of a larger job waits in
+//! the group DELETING of the table `History`, and the leader proposes DeleteEnded until it is gone.
+//! Meanwhile the job can't be read any more.
+
+use raftgrid_proto::v1::{CommandReply, DeleteEnded, JobRow, RemoveJob, TaskRow};
+
+use crate::commands::artifact_use;
+use crate::commands::job_phase::{is_over, phase_name};
+use crate::commands::{artifact_deletion, dependents, kv, lookup, names};
+use crate::error::{Fault, Handled};
+use crate::keys;
+use crate::limits::{ENDED_PER_COMMAND_MAX, OUTPUTS_READ_MAX, ROWS_REMOVED_PER_COMMAND};
+use crate::machine::Machine;
+use crate::read;
+use crate::reply::{invalid, precondition};
+use crate::rows::{Rows as _, RowsError, Table};
+use crate::tables::{self, JobTable, TaskTable, User};
+
+/// The kinds of artifacts that tasks store under their own ids.
+const CHECKPOINT_KIND: &str = "checkpoint";
+const OUTPUT_KIND: &str = "output";
+
+/// Deletes a job by its name, as a user asked.
+pub(crate) fn remove_job(machine: &mut Machine<'_>, command: &RemoveJob) -> Handled {
+    let row = lookup::job(machine, &command.job_id)?;
+    let job = row.get_job();
+    if !is_over(job.phase) {
+        let why = format!("job {} is {}; cancel it first", job.job_id, phase_name(job.phase));
+        return Err(precondition(why));
+    }
+    if row.open_tasks > 0 {
+        let why = format!("{} tasks of job {} are still stopping; try again in a moment", row.open_tasks, job.job_id);
+        return Err(precondition(why));
+    }
+    let mut left = ROWS_REMOVED_PER_COMMAND;
+    remove_part(machine, row, &mut left)?;
+    Ok(CommandReply { id: command.job_id.clone(), ..machine.ok() })
+}
+
+/// Deletes the jobs and tasks that the leader names, as far as one command may. Those that don't
+/// exist or haven't ended are passed over. The reply has the number of jobs and tasks that are gone.
+pub(crate) fn delete_ended(machine: &mut Machine<'_>, command: &DeleteEnded) -> Handled {
+    let count = command.job_sequences.len() + command.task_sequences.len();
+    if count == 0 || count > ENDED_PER_COMMAND_MAX {
+        return Err(invalid("job_sequences", format!("must be 1 to {ENDED_PER_COMMAND_MAX} with tasks, is {count}")));
+    }
+    let (mut left, mut gone) = (ROWS_REMOVED_PER_COMMAND, 0);
+    for sequence in &command.job_sequences {
+        let Some(row) = read::job(&machine.rows, *sequence)? else { continue };
+        if left > 0 && is_over(row.get_job().phase) && row.open_tasks == 0 {
+            gone += u64::from(remove_part(machine, row, &mut left)?);
+        }
+    }
+    for sequence in &command.task_sequences {
+        let Some(row) = read::task(&machine.rows, *sequence)? else { continue };
+        if left > 0 && row.job_sequence == 0 && tables::is_over(row.get_task()) {
+            gone += u64::from(remove_task(machine, &row, User::Task(*sequence))?);
+            left -= 1;
+        }
+    }
+    Ok(CommandReply { number: gone, ..machine.ok() })
+}
+
+/// Deletes a task that has ended, unless other tasks have yet to hear of its end. Returns whether
+/// it is gone.
+fn remove_task(machine: &mut Machine<'_>, row: &TaskRow, user: User<'_>) -> Result<bool, Fault> {
+    if dependents::are_unresolved(machine, row.sequence)? {
+        return Ok(false);
+    }
+    dependents::stop_waiting(machine, row)?;
+    artifact_use::end(machine, &row.get_task().get_spec().bundle_artifact, user)?;
+    for attempt in row.get_attempts() {
+        artifact_deletion::release_log(machine, &attempt.log_artifact)?;
+    }
+    remove_outputs(machine, &row.get_task().task_id)?;
+    TaskTable::delete(machine, row);
+    Ok(true)
+}
+
+/// Deletes `left` rows of a job. Returns whether the job is gone.
+fn remove_part(machine: &mut Machine<'_>, mut row: JobRow, left: &mut usize) -> Result<bool, Fault> {
+    let sequence = row.sequence;
+    row.deleting = true;
+    let emptied = remove_artifacts(machine, sequence, left)?
+        && remove_tasks(machine, &mut row, left)?
+        && remove_rows(machine, Table::Contribution, sequence, left)?
+        && remove_rows(machine, Table::Round, sequence, left)?
+        && remove_rows(machine, Table::RoundHistory, sequence, left)?
+        && remove_rows(machine, Table::ArrayChunk, sequence, left)?;
+    if !emptied {
+        JobTable::put(machine, row);
+        return Ok(false);
+    }
+    for artifact in artifact_use::named_by_job(row.get_job().get_spec()) {
+        artifact_use::end(machine, artifact, User::Job(sequence))?;
+    }
+    JobTable::delete(machine, &row);
+    Ok(true)
+}
+
+/// Deletes what a task stored under its own id: its output as `TASK`, its files as
+/// `TASK/outputs/NAME`, and its checkpoints as `TASK/NAME/VERSION`, each with a key
+/// `checkpoint/TASK/NAME`.
+///
+/// Other tasks and people may choose names that begin in the same way. Their artifacts stay, and so
+/// does one that has another name or user.
+fn remove_outputs(machine: &mut Machine<'_>, task_id: &str) -> Result<(), Fault> {
+    let prefix = format!("{task_id}/").into_bytes();
+    let (mut names, mut read) = (vec![task_id.to_owned()], 0);
+    machine.rows.scan(Table::ArtifactByName, &prefix, &keys::after_prefix(&prefix), &mut |name, _| {
+        read += 1;
+        if name[prefix.len()..].iter().filter(|byte| **byte == b'/').count() == 1 {
+            names.push(String::from_utf8_lossy(name).into_owned());
+        }
+        read < OUTPUTS_READ_MAX
+    })?;
+    for name in names {
+        let Some(mut row) = read::artifact_by_name(&machine.rows, &name)? else { continue };
+        if row.name != name || ![OUTPUT_KIND, CHECKPOINT_KIND].contains(&&*row.kind) {
+            continue;
+        }
+        let (own, others): (Vec<_>, Vec<_>) = row.take_names().into_iter().partition(|it| it.name == name);
+        for version in own {
+            names::drop_version(machine, &name, version.version, false)?;
+        }
+        names::forget(machine, &name)?;
+        row.names = others.into();
+        artifact_deletion::release(machine, row)?;
+    }
+    kv::delete_children(machine, &format!("checkpoint/{task_id}/"), OUTPUTS_READ_MAX)
+}
+
+/// Returns the keys of a job's rows from `from` on, at most `left` of them, and whether that is all.
+fn keys_of_job(
+    machine: &Machine<'_>,
+    table: Table,
+    from: Vec<u8>,
+    job_sequence: u64,
+    left: &mut usize,
+) -> Result<(Vec<Vec<u8>>, bool), RowsError> {
+    let (mut found, mut all) = (Vec::new(), true);
+    machine.rows.scan(table, &from, &keys::after_prefix(&keys::number(job_sequence)), &mut |key, _| {
+        all = found.len() < *left;
+        if all {
+            found.push(key.to_vec());
+        }
+        all
+    })?;
+    *left -= found.len();
+    Ok((found, all))
+}
+
+fn remove_rows(machine: &mut Machine<'_>, table: Table, job_sequence: u64, left: &mut usize) -> Result<bool, Fault> {
+    let (found, all) = keys_of_job(machine, table, keys::number(job_sequence), job_sequence, left)?;
+    for key in found {
+        machine.delete(table, key);
+    }
+    Ok(all)
+}
+
+/// Artifacts with a name, and those that other jobs use, stay without their job.
+fn remove_artifacts(machine: &mut Machine<'_>, job_sequence: u64, left: &mut usize) -> Result<bool, Fault> {
+    let from = keys::number(job_sequence);
+    let (found, all) = keys_of_job(machine, Table::ArtifactByJob, from, job_sequence, left)?;
+    for artifact_id in found.iter().filter_map(|key| keys::last_number(key)) {
+        let mut row = lookup::artifact(machine, artifact_id)?;
+        row.job_sequence = 0;
+        row.job_id.clear();
+        artifact_deletion::release(machine, row)?;
+    }
+    Ok(all)
+}
+
+/// Tasks are deleted in their order. The job's row says how far, so that no command reads the
+/// deleted ones again.
+fn remove_tasks(machine: &mut Machine<'_>, row: &mut JobRow, left: &mut usize) -> Result<bool, Fault> {
+    let from = keys::pair(row.sequence, row.tasks_deleted_to + 1);
+    let (found, all) = keys_of_job(machine, Table::TaskByJob, from, row.sequence, left)?;
+    for sequence in found.iter().filter_map(|key| keys::last_number(key)) {
+        let task = read::task(&machine.rows, sequence)?
+            .ok_or_else(|| RowsError(format!("task {sequence} is in the index of jobs only")))?;
+        if !remove_task(machine, &task, User::Job(row.sequence))? {
+            return Ok(false);
+        }
+        row.tasks_deleted_to = sequence;
+    }
+    Ok(all)
+}

@@ -1,0 +1,223 @@
+//! Ended jobs and tasks are deleted with everything that belongs to them.
+
+use crate::common::*;
+use raftgrid_manifest::{views, Table};
+use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
+
+const JOB: &str = "digits";
+
+fn remove(job_id: &str) -> Kind {
+    Kind::remove_job(RemoveJob { job_id: job_id.into(), ..RemoveJob::default() })
+}
+
+fn delete_ended(job_sequences: Vec<u64>, task_sequences: Vec<u64>) -> Kind {
+    Kind::delete_ended(DeleteEnded { job_sequences, task_sequences, ..DeleteEnded::default() })
+}
+
+/// The number of rows that stand for work. Clocks, counters and artifacts that replicas still have
+/// to delete don't count.
+fn rows_of_work(world: &World) -> usize {
+    let others = [Table::Meta, Table::Digest, Table::Node, Table::Artifact, Table::Usage];
+    world.rows.iter().filter(|(table, _, _)| !others.contains(table)).count()
+}
+
+fn artifact_state(world: &World, id: u64) -> Option<ArtifactState> {
+    views::artifact_row(&world.rows, id).expect("memory").map(|row| row.state)
+}
+
+fn bundle(world: &mut World, text: &str) -> u64 {
+    let id = world.begin("", "bundle", text);
+    world.ok(commit_artifact(id, text));
+    id
+}
+
+#[test]
+fn a_removed_job_leaves_nothing_behind() {
+    let mut world = World::with_nodes();
+    let code = bundle(&mut world, "code");
+    let mut spec = train_spec(JOB);
+    spec.mut_task().bundle_artifact = code.to_string();
+    world.ok(submit_job(spec));
+    let epochs = [world.assign(&trainer(JOB, 0), "node-a"), world.assign(&trainer(JOB, 1), "node-b")];
+    let model = world.begin(JOB, "model", "m0");
+    world.ok(model_0(JOB, epochs[0], model, "m0"));
+    assert!(world.must(remove(JOB), Outcome::PRECONDITION).message.contains("cancel it first"));
+    for round in 0..3 {
+        world.whole_round(JOB, round, epochs[0]);
+    }
+    let why = world.must(remove(JOB), Outcome::PRECONDITION).message;
+    assert!(why.contains("2 tasks of job digits are still stopping"), "{why}");
+    for (at, epoch) in epochs.into_iter().enumerate() {
+        world.ok(report(&trainer(JOB, at as u32), epoch, TaskStatus::COMPLETED, |_| ()));
+    }
+    assert_eq!(artifact_state(&world, code), Some(ArtifactState::ARTIFACT_COMMITTED));
+    world.ok(remove(JOB));
+    assert_eq!(rows_of_work(&world), 0, "{:?}", world.rows.iter().map(|row| row.0).collect::<Vec<_>>());
+    assert_eq!(artifact_state(&world, code), Some(ArtifactState::ARTIFACT_DELETING), "no other job has this bundle");
+    world.must(remove(JOB), Outcome::NOT_FOUND);
+    world.ok(submit_job(train_spec(JOB)));
+}
+
+#[test]
+fn a_large_job_is_deleted_in_parts_and_cannot_be_read_meanwhile() {
+    let mut world = World::with_nodes();
+    let epochs = world.training(JOB, |train| (train.rounds, train.shards, train.trainers) = (90, 16, 1));
+    world.unchecked = true;
+    for round in 0..90 {
+        world.whole_round(JOB, round, epochs[0]);
+    }
+    world.ok(report(&trainer(JOB, 0), epochs[0], TaskStatus::COMPLETED, |_| ()));
+    let sequence = views::job_row(&world.rows, JOB).expect("memory").expect("submitted").sequence;
+    world.ok(remove(JOB));
+    assert!(rows_of_work(&world) > 500);
+    assert!(views::get_job(&world.rows, JOB).expect("memory").is_none());
+    assert!(views::list_jobs(&world.rows, &[], 0).expect("memory").jobs.is_empty());
+    assert!(world.must(submit_job(train_spec(JOB)), Outcome::PRECONDITION).message.contains("is being deleted"));
+    let mut commands = 1;
+    while world.ok(delete_ended(vec![sequence], vec![])).number == 0 {
+        commands += 1;
+        world.check();
+    }
+    assert!((2..10).contains(&commands), "{commands}");
+    assert_eq!(rows_of_work(&world), 0);
+}
+
+#[test]
+fn what_has_a_name_or_another_user_outlives_its_job() {
+    let mut world = World::with_nodes();
+    let epochs = world.training(JOB, |train| (train.rounds, train.shards, train.trainers) = (2, 1, 1));
+    world.whole_round(JOB, 0, epochs[0]);
+    world.whole_round(JOB, 1, epochs[0]);
+    world.ok(report(&trainer(JOB, 0), epochs[0], TaskStatus::COMPLETED, |_| ()));
+    let first = world.round(JOB, 0).model_artifact;
+    let last: u64 = world.job(JOB).model_artifact.parse().expect("a number");
+    let name = NameArtifact { from: first.to_string(), name: "best".into(), ..NameArtifact::default() };
+    world.ok(Kind::name_artifact(name));
+    let mut next = train_spec("next");
+    next.mut_train().initial_model = last.to_string();
+    next.mut_train().set_optimizer(sgd());
+    world.ok(submit_job(next));
+    world.ok(remove(JOB));
+    assert_eq!(artifact_state(&world, first), Some(ArtifactState::ARTIFACT_COMMITTED), "people named it");
+    assert_eq!(artifact_state(&world, last), Some(ArtifactState::ARTIFACT_COMMITTED), "job next begins with it");
+    let by_id =
+        |id: u64| Kind::remove_artifact(RemoveArtifact { artifact: id.to_string(), ..RemoveArtifact::default() });
+    let refused = world.must(by_id(last), Outcome::PRECONDITION);
+    assert!(refused.message.contains("job next needs artifact"), "{}", refused.message);
+    world.ok(Kind::cancel_job(CancelJob { job_id: "next".into(), ..CancelJob::default() }));
+    world.ok(remove("next"));
+    assert_eq!(artifact_state(&world, last), Some(ArtifactState::ARTIFACT_DELETING), "nobody needs it any more");
+    assert_eq!(artifact_state(&world, first), Some(ArtifactState::ARTIFACT_COMMITTED));
+}
+
+#[test]
+fn a_bundle_stays_until_its_last_user_is_deleted() {
+    let mut world = World::with_nodes();
+    let code = bundle(&mut world, "code");
+    let named = |spec: &mut TaskSpec| spec.bundle_artifact = code.to_string();
+    world.ok(submit("a", named));
+    world.ok(submit("b", named));
+    world.end("a", TaskStatus::COMPLETED);
+    world.end("b", TaskStatus::FAILED);
+    let [a, b] = ["a", "b"].map(|id| world.row(id).sequence);
+    assert_eq!(world.ok(delete_ended(vec![], vec![a])).number, 1);
+    assert_eq!(artifact_state(&world, code), Some(ArtifactState::ARTIFACT_COMMITTED));
+    assert_eq!(world.ok(delete_ended(vec![], vec![a, b])).number, 1, "a is gone already");
+    assert_eq!(artifact_state(&world, code), Some(ArtifactState::ARTIFACT_DELETING));
+    assert_eq!(rows_of_work(&world), 0);
+}
+
+#[test]
+fn only_ended_tasks_without_a_job_are_deleted_by_themselves() {
+    let mut world = World::with_nodes();
+    world.ok(submit("open", |_| ()));
+    let mut spec = gang_spec("pair", 1, 1);
+    spec.gang.clear();
+    world.ok(submit_job(spec));
+    let [open, member] = ["open", "pair"].map(|id| world.row(id).sequence);
+    let job = world.row("pair").job_sequence;
+    assert_eq!(world.ok(delete_ended(vec![job], vec![open, member, 99])).number, 0);
+    world.end("pair", TaskStatus::COMPLETED);
+    assert_eq!(world.ok(delete_ended(vec![], vec![member])).number, 0, "it goes with its job");
+    assert_eq!(world.ok(delete_ended(vec![job], vec![])).number, 1);
+    world.must(delete_ended(vec![], vec![]), Outcome::INVALID);
+}
+
+/// A model of 600 MiB: the job keeps the newest three, whatever the ledger keeps.
+#[test]
+fn old_models_are_deleted_if_they_are_large() {
+    let mut world = World::with_nodes();
+    let epochs = world.training(JOB, |train| (train.rounds, train.shards, train.retain_rounds) = (8, 1, 2));
+    let mut models = vec![world.round(JOB, 0).model_artifact];
+    for round in 0..7 {
+        let reply = world.gradient(JOB, round, 0, 0, epochs[0], &format!("g{round}"));
+        assert_eq!(reply.outcome, Outcome::OK, "{}", reply.message);
+        let mut model = world.next_model(JOB, round);
+        let Kind::begin_artifact(mut large) = begin(JOB, "model", "", &format!("{JOB} m{}", round + 1)) else {
+            unreachable!()
+        };
+        large.total_bytes = 600 << 20;
+        model.model_artifact = world.ok(Kind::begin_artifact(large)).number;
+        models.push(model.model_artifact);
+        world.ok(Kind::commit_model(model));
+    }
+    let kept: Vec<bool> =
+        models.iter().map(|id| artifact_state(&world, *id) == Some(ArtifactState::ARTIFACT_COMMITTED)).collect();
+    assert_eq!(kept, [false, false, false, false, false, true, true, true]);
+    assert_eq!(world.audit(JOB).lost, 0);
+}
+
+#[test]
+fn a_deleted_task_waits_for_nothing_any_more() {
+    let mut world = World::with_nodes();
+    world.ok(submit("a", |_| ()));
+    world.ok(submit_after("b", &[("a", Condition::WHEN_ENDED)]));
+    world.ok(cancel("b", false));
+    let b = world.row("b").sequence;
+    assert_eq!(world.ok(delete_ended(vec![], vec![b])).number, 1);
+    world.end("a", TaskStatus::COMPLETED);
+    let a = world.row("a").sequence;
+    assert_eq!(world.ok(delete_ended(vec![], vec![a])).number, 1);
+    assert_eq!(rows_of_work(&world), 0);
+}
+
+#[test]
+fn the_outputs_of_a_deleted_task_are_deleted() {
+    let mut world = World::with_nodes();
+    world.ok(submit("a", |_| ()));
+    let sequence = world.row("a").sequence;
+    let epoch = world.assign("a", "node-a");
+    let mut store = |text: &str| {
+        let Kind::begin_artifact(begin) = begin("", "output", "a/outputs/loss.png", text) else { unreachable!() };
+        let id = world.ok(Kind::begin_artifact(BeginArtifact { versioned: true, keep: 1, ..begin })).number;
+        world.ok(commit_artifact(id, text));
+        id
+    };
+    // Each attempt stores its own.
+    let (first, second) = (store("first"), store("second"));
+    assert_eq!(artifact_state(&world, first), Some(ArtifactState::ARTIFACT_DELETING));
+    assert_eq!(artifact_state(&world, second), Some(ArtifactState::ARTIFACT_COMMITTED));
+    world.ok(report("a", epoch, TaskStatus::COMPLETED, |_| ()));
+    world.ok(delete_ended(Vec::new(), vec![sequence]));
+    assert_eq!(artifact_state(&world, second), Some(ArtifactState::ARTIFACT_DELETING));
+    assert_eq!(rows_of_work(&world), 0, "{:?}", world.rows.iter().map(|row| row.0).collect::<Vec<_>>());
+}
+
+#[test]
+fn the_first_model_of_another_job_stays_while_its_own_job_trains_on() {
+    let mut world = World::with_nodes();
+    let epochs = world.training(JOB, |train| (train.rounds, train.shards, train.trainers) = (200, 1, 1));
+    for round in 0..3 {
+        world.whole_round(JOB, round, epochs[0]);
+    }
+    let [needed, unneeded] = [1, 2].map(|round| world.round(JOB, round).model_artifact);
+    let mut next = train_spec("next");
+    next.mut_train().initial_model = needed.to_string();
+    next.mut_train().set_optimizer(sgd());
+    world.ok(submit_job(next));
+    for round in 3..110 {
+        world.whole_round(JOB, round, epochs[0]);
+    }
+    assert_ne!(artifact_state(&world, unneeded), Some(ArtifactState::ARTIFACT_COMMITTED));
+    assert_eq!(artifact_state(&world, needed), Some(ArtifactState::ARTIFACT_COMMITTED));
+}

@@ -1,0 +1,6 @@
+//! Types of tasks that the protocol defines. Agents can serve others.
+
+/// A trainer of a job.
+pub const TRAIN: &str = "train";
+/// The types that `workerd` runs.
+pub const TASK_TYPES: [&str; 6] = ["command", "python", "matmul", "eval", TRAIN, "torchrun"];

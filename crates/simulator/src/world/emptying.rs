@@ -1,0 +1,117 @@
+//! Deletes everything that has ended, after all other checks, and checks that the state is small
+//! again.
+
+use raftgrid_manifest::{command, views, Rows, RowsError, Table};
+use raftgrid_proto::v1::{
+    CommandBatch, Command_oneof_kind as Kind, DeleteEnded, DeleteSchedule, RemoveJob, TaskStatus,
+};
+
+use super::World;
+use crate::check::state::States;
+
+/// How long it may take, in microseconds.
+const EMPTYING_US: u64 = 120_000_000;
+
+/// Tables that have rows only for jobs, tasks and schedules.
+const TABLES: [Table; 17] = [
+    Table::Task,
+    Table::TaskById,
+    Table::TaskByStatus,
+    Table::TaskByNode,
+    Table::TaskByJob,
+    Table::TaskByQueue,
+    Table::Dependent,
+    Table::OpenElement,
+    Table::ArrayChunk,
+    Table::Job,
+    Table::JobById,
+    Table::Round,
+    Table::Contribution,
+    Table::RoundHistory,
+    Table::History,
+    Table::ArtifactByJob,
+    Table::ArtifactUser,
+];
+
+impl World {
+    pub(super) fn begin_emptying(&mut self) {
+        self.emptying_until_us = self.now_us + EMPTYING_US;
+    }
+
+    /// Returns whether nothing is left, or there is no time left. Otherwise asks the leader to
+    /// delete more.
+    pub(super) fn is_empty(&mut self) -> bool {
+        let late = self.now_us > self.emptying_until_us;
+        let Some(leader) = self.leader().map(|leader| leader.node) else {
+            if late {
+                self.checks.add_violation("no leader deleted what had ended".to_owned());
+            }
+            return late;
+        };
+        let Some(live) = self.nodes.get(&leader).and_then(|machine| machine.live.as_ref()) else { return false };
+        let view = live.stepped.replica.view();
+        let left =
+            match TABLES.into_iter().map(|table| rows_in(view.rows.as_ref(), table)).collect::<Result<Vec<_>, _>>() {
+                Ok(counts) => counts.iter().sum::<usize>(),
+                Err(error) => {
+                    self.checks.add_violation(error.to_string());
+                    return true;
+                }
+            };
+        if left == 0 || late {
+            let broken = States::invariants(leader, view.rows.as_ref());
+            broken.into_iter().for_each(|line| self.checks.add_violation(line));
+            if left > 0 {
+                self.checks.add_violation(format!("21: {left} rows are left of jobs and tasks that were deleted"));
+            }
+            self.count("state emptied");
+            return true;
+        }
+        let commands = deletions(view.rows.as_ref()).unwrap_or_default();
+        self.run_on(leader, |live| {
+            let commands = commands.into_iter().map(command).collect::<Vec<_>>().into();
+            let batch = CommandBatch { commands, ..CommandBatch::default() };
+            live.stepped.replica.proposals().propose_local(batch, Box::new(|_| ()));
+            Ok(())
+        });
+        false
+    }
+}
+
+fn rows_in(rows: &dyn Rows, table: Table) -> Result<usize, RowsError> {
+    let mut count = 0;
+    rows.scan(table, &[], &[], &mut |_, _| {
+        count += 1;
+        true
+    })?;
+    Ok(count)
+}
+
+/// Commands that delete the schedules, the jobs, and the ended tasks without a job.
+fn deletions(rows: &dyn Rows) -> Result<Vec<Kind>, RowsError> {
+    let mut commands = Vec::new();
+    let schedules = views::list_schedules(rows, &[], 0).map_err(|error| RowsError(format!("{error:?}")))?.schedules;
+    for schedule_id in schedules.into_iter().map(|schedule| schedule.schedule_id) {
+        commands.push(Kind::delete_schedule(DeleteSchedule { schedule_id, ..DeleteSchedule::default() }));
+    }
+    views::job_rows(rows, |row| {
+        let job_id = row.get_job().job_id.clone();
+        commands.push(Kind::remove_job(RemoveJob { job_id, ..RemoveJob::default() }));
+        true
+    })?;
+    let mut task_sequences = Vec::new();
+    for status in [TaskStatus::COMPLETED, TaskStatus::FAILED] {
+        views::task_rows(rows, status, |row| {
+            if row.job_sequence == 0 {
+                task_sequences.push(row.sequence);
+            }
+            task_sequences.len() < 256
+        })?;
+    }
+    task_sequences.truncate(256);
+    if !task_sequences.is_empty() {
+        commands.push(Kind::delete_ended(DeleteEnded { task_sequences, ..DeleteEnded::default() }));
+    }
+    commands.truncate(200);
+    Ok(commands)
+}
