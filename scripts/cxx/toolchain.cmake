@@ -1,2 +1,2 @@
-# CMake reads this file first when grpcio-sys builds gRPC (CMAKE_TOOLCHAIN_FILE). It changes nothing but the batches.
+# CMake reads this file first when grpcio-sys builds gRPC (CMAKE_TOOLCHAIN_FILE).
 set(CMAKE_PROJECT_grpc_INCLUDE "${CMAKE_CURRENT_LIST_DIR}/grpc.cmake")
