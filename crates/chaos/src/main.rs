@@ -274,7 +274,6 @@ impl<'a> Suite<'a> {
             window: Duration::from_secs(self.options.seconds.unwrap_or(window)),
             windows,
             growth_percent_max,
-            history: Duration::from_secs(history),
         };
         self.outcomes.push(soak(&plan, &self.dir.join("soak"))?);
         Ok(())

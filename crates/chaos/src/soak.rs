@@ -7,17 +7,16 @@
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use anyhow::{bail, Context, Result};
-use raftgrid_client::{request_id, Client, ClientError};
-use raftgrid_manifest::limits::REQUEST_AGE_MS_MAX;
-use raftgrid_proto::v1::{ChangeMemberRequest, LeadershipTransferRequest, SetTimeRequest};
-use raftgrid_rpc::methods::{CLUSTER_REPLACE_SERVER, CLUSTER_SET_TIME, CLUSTER_TRANSFER};
+use raftgrid_client::{request_id, Client};
+use raftgrid_proto::v1::{ChangeMemberRequest, LeadershipTransferRequest};
+use raftgrid_rpc::methods::{CLUSTER_REPLACE_SERVER, CLUSTER_TRANSFER};
 
 use crate::cluster::{pause_ms, wait_for, Cluster, Program};
 use crate::fire::{FinalChecks, Outcome};
-use crate::limits::{PATIENCE, TRANSFER_TIMEOUT};
+use crate::limits::TRANSFER_TIMEOUT;
 use crate::load::{ClientCounts, Load};
 use crate::nemesis::Fault;
 use crate::process::Process;
@@ -38,9 +37,6 @@ pub struct Soak {
     pub windows: usize,
     /// By how much a figure may grow.
     pub growth_percent_max: u64,
-    /// How long ended jobs are kept. Shorter than a window. The settings of
-    /// `program` must have the same value.
-    pub history: Duration,
 }
 
 const MEMBERS: usize = 3;
@@ -131,7 +127,6 @@ struct Run<'a> {
 impl Run<'_> {
     fn all(&mut self) -> Result<()> {
         let started = Instant::now();
-        self.advance_time()?;
         soak_load::put_schedule(&self.client)?;
         let mut windows = Vec::new();
         for number in 1..=self.plan.windows {
@@ -168,7 +163,6 @@ impl Run<'_> {
             }
             self.outcome.count_fault(*fault);
             self.check_health()?;
-            self.advance_time()?;
             pause_ms(self.rng.below(FAULT_PAUSE_MS_MAX));
             let (mut memory_bytes, mut disk_bytes) = (0, 0);
             for (pid, at) in self.cluster.pids() {
@@ -257,20 +251,6 @@ impl Run<'_> {
         match self.shared.record.violations().first() {
             Some(violation) => bail!("{violation}"),
             None => Ok(()),
-        }
-    }
-
-    /// Moves cluster time ahead of the clock by almost a day. Cluster time slowly returns to the
-    /// clock, so this must be repeated. Answers to requests still stay for a day, because their age
-    /// counts from the cluster time at which they were saved.
-    fn advance_time(&self) -> Result<()> {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).context("the clock is before 1970")?;
-        let mut request = SetTimeRequest::new();
-        request.set_unix_ms((now - self.plan.history).as_millis() as u64 + REQUEST_AGE_MS_MAX);
-        match self.client.call(&CLUSTER_SET_TIME, &request, PATIENCE) {
-            // It was already ahead.
-            Ok(_) | Err(ClientError::Precondition(_)) => Ok(()),
-            Err(error) => Err(error).context("failed to set the cluster time"),
         }
     }
 }

@@ -53,6 +53,7 @@ pub fn apply(rows: &dyn Rows, entry_index: u64, payloads: &[impl AsRef<[u8]>]) -
         } else {
             meta.cluster_time_ms.max(batch.cluster_time_ms)
         };
+        saved.age_ms = batch.request_age_ms;
         let mut answers = Vec::with_capacity(batch.commands.len());
         for command in batch.get_commands() {
             answers.push(if ordinal < COMMANDS_PER_ENTRY_MAX {

@@ -19,7 +19,9 @@ pub const STORE_UUID_BYTES: usize = 16;
 
 /// Answers that are kept for retries.
 pub const REQUESTS_MAX: u64 = 1_000_000;
-/// How long an answer is kept, in cluster time.
+/// The shortest time for which an answer is kept, in cluster time.
+pub const REQUEST_AGE_MS_MIN: u64 = 2 * 60 * 1_000;
+/// The longest time for which an answer is kept, in cluster time.
 pub const REQUEST_AGE_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 /// How far the time in a request id can be ahead of cluster time. A later time counts as this one.
 /// Otherwise a client with a wrong clock would make the requests of all others look too old.
@@ -260,4 +262,4 @@ const _: () = assert!(RETAIN_ROUNDS_DEFAULT >= RETAIN_ROUNDS_MIN);
 const _: () = assert!(LEDGER_ROUNDS > RETAIN_ROUNDS_DEFAULT);
 const _: () = assert!(HISTORY_ROUNDS.is_power_of_two() && HISTORY_ROUNDS > LEDGER_ROUNDS);
 const _: () = assert!(LEDGER_ROUNDS > STALENESS_MAX + 1);
-const _: () = assert!(REQUEST_AHEAD_MS_MAX < REQUEST_AGE_MS_MAX);
+const _: () = assert!(REQUEST_AHEAD_MS_MAX < REQUEST_AGE_MS_MIN);

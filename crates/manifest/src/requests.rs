@@ -107,6 +107,8 @@ pub(crate) struct SavedReplies {
     /// When the oldest reply was saved, once a command of this entry has read it. The next commands don't
     /// have to read it again.
     oldest_saved_ms: Option<u64>,
+    /// How long replies are kept, from the current batch. 0: `REQUEST_AGE_MS_MAX`.
+    pub(crate) age_ms: u64,
 }
 
 impl SavedReplies {
@@ -139,36 +141,39 @@ impl SavedReplies {
     }
 
     fn delete_old(&mut self, rows: &mut Layer<'_>, meta: &mut MetaRow) -> Result<(), RowsError> {
-        if self.oldest_saved_ms.is_some_and(|saved_ms| is_within_limits(meta, saved_ms)) {
+        if self.oldest_saved_ms.is_some_and(|saved_ms| self.may_stay(meta, saved_ms)) {
             return Ok(());
         }
         self.oldest_saved_ms = None;
         let mut oldest = Vec::new();
-        rows.scan(Table::RequestByAge, &[], &[], &mut |age, key| {
+        // A scan from the start of the table would have to skip all deleted rows.
+        rows.scan(Table::RequestByAge, &keys::number(meta.requests_from), &[], &mut |age, key| {
             oldest.push((age.to_vec(), key.to_vec()));
             oldest.len() < REQUESTS_FORGOTTEN_PER_COMMAND
         })?;
         for (age, key) in oldest {
             let row = read::request(rows, &key)?
                 .ok_or_else(|| RowsError("a request is in the index of ages only".to_owned()))?;
-            if is_within_limits(meta, row.saved_ms) {
+            if self.may_stay(meta, row.saved_ms) {
                 self.oldest_saved_ms = Some(row.saved_ms);
                 break;
             }
             rows.set(Table::Request, key, None);
+            meta.requests_from = age.as_slice().try_into().map_or(0, u64::from_be_bytes);
             rows.set(Table::RequestByAge, age, None);
             meta.request_rows = meta.request_rows.saturating_sub(1);
             meta.oldest_request_ms = meta.oldest_request_ms.max(row.created_ms.saturating_add(1));
         }
         Ok(())
     }
-}
 
-/// Returns whether the oldest reply, which was saved at `saved_ms`, can stay. Its age doesn't depend on the
-/// client's clock, nor on a jump of cluster time after an outage.
-fn is_within_limits(meta: &MetaRow, saved_ms: u64) -> bool {
-    let aged = saved_ms.saturating_add(REQUEST_AGE_MS_MAX) < meta.cluster_time_ms;
-    meta.request_rows <= REQUESTS_MAX && !aged
+    /// Returns whether the oldest reply, which was saved at `saved_ms`, can stay. Its age doesn't depend on the
+    /// client's clock, nor on a jump of cluster time after an outage.
+    fn may_stay(&self, meta: &MetaRow, saved_ms: u64) -> bool {
+        let age_ms = if self.age_ms == 0 { REQUEST_AGE_MS_MAX } else { self.age_ms };
+        let aged = saved_ms.saturating_add(age_ms) < meta.cluster_time_ms;
+        meta.request_rows <= REQUESTS_MAX && !aged
+    }
 }
 
 #[cfg(test)]

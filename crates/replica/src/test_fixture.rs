@@ -222,6 +222,7 @@ pub(crate) fn proposals(handle: &RaftHandle, peers: Arc<dyn Peers>, clock: Arc<M
         peers,
         clock,
         cluster_time: Mutex::new(ClusterTime::default()),
+        request_age_ms: 0,
         disk_space: DiskSpace::default(),
         versions,
         metrics: Metrics::new(&Registry::new()),

@@ -72,3 +72,20 @@ fn a_request_is_not_executed_again_after_its_reply_was_deleted() {
     assert_eq!(views::meta(&world.rows).expect("memory").next_task_sequence, before);
     assert_eq!(views::meta(&world.rows).expect("memory").request_rows, 2);
 }
+
+#[test]
+fn the_leader_chooses_how_long_replies_are_kept() {
+    let mut world = World::new();
+    for number in 0..20 {
+        world.now_ms += 50_000;
+        let command = raftgrid_manifest::command_for("ann", &uuid(world.now_ms, number), submit("", |_| ()));
+        let batch = CommandBatch {
+            cluster_time_ms: world.now_ms,
+            commands: vec![command].into(),
+            request_age_ms: 120_000,
+            ..CommandBatch::default()
+        };
+        world.entry(vec![protobuf::Message::write_to_bytes(&batch).expect("it encodes")]);
+    }
+    assert_eq!(views::meta(&world.rows).expect("memory").request_rows, 3);
+}

@@ -29,6 +29,8 @@ pub struct Proposals {
     pub peers: Arc<dyn Peers>,
     pub clock: Arc<dyn Clock>,
     pub cluster_time: Mutex<ClusterTime>,
+    /// How long replies are kept for retries. Batches carry it, so that all replicas use the same value.
+    pub(crate) request_age_ms: u64,
     pub(crate) disk_space: DiskSpace,
     /// For the current cluster version.
     pub(crate) versions: PeerVersions,
@@ -62,6 +64,7 @@ impl Proposals {
             }
         };
         batch.set_cluster_time_ms(stamp);
+        batch.set_request_age_ms(self.request_age_ms);
         let Ok(payload) = batch.write_to_bytes() else {
             return done(Err(CallError::Invalid("the request cannot be encoded".to_owned())));
         };

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use raftgrid_artifacts::medium::Medium;
 use raftgrid_artifacts::FragmentStore;
 use raftgrid_driver::{Observer, RaftHandle, Role, Status};
+use raftgrid_manifest::limits::{REQUEST_AGE_MS_MAX, REQUEST_AGE_MS_MIN};
 use raftgrid_manifest::views;
 use raftgrid_store::{Booted, Disk, RaftLog};
 use slog::Logger;
@@ -150,6 +151,7 @@ pub(crate) fn assemble<D: Disk, R>(
         peers: peers.clone(),
         clock: clock.clone(),
         cluster_time: Mutex::new(ClusterTime::new(cluster_time_ms, clock.monotonic_ms())),
+        request_age_ms: config.control.history_ms.clamp(REQUEST_AGE_MS_MIN, REQUEST_AGE_MS_MAX),
         disk_space: disk_space.clone(),
         metrics: metrics.clone(),
         pool: executor.pool("forward", FORWARD_THREADS, POOL_WAITING_MAX),
