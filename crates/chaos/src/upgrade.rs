@@ -103,6 +103,9 @@ impl Run<'_> {
         self.check_old_version("a newer replica leads two older ones")?;
         self.replace_program(second, newer, Fault::Upgrade)?;
         self.check_old_version("one replica is older")?;
+        // An older leader proposes the long key. All replicas must save the same refusal.
+        self.transfer_leadership(last)?;
+        self.check_old_version("an older replica leads two newer ones")?;
         // The upgrade can be reverted until the cluster version rises.
         self.replace_program(second, older, Fault::Downgrade)?;
         self.check_old_version("one replica was downgraded")?;
@@ -118,7 +121,7 @@ impl Run<'_> {
             (0..REPLICAS).all(all).then_some(())
         })
         .with_context(|| self.cluster.last_words())?;
-        self.put_long_key().context("the upgraded cluster refused a long key")?;
+        Self::put_long_key(self.cluster.endpoints()).context("the upgraded cluster refused a long key")?;
         self.check_progress("the version rose")?;
         self.kill_leader()?;
         for unsupported in [older, held] {
@@ -164,8 +167,8 @@ impl Run<'_> {
     }
 
     /// Writes a key that only the newer cluster version allows.
-    fn put_long_key(&self) -> Result<(), ClientError> {
-        let config = ClientConfig { timeout: PATIENCE, ..ClientConfig::new(self.cluster.endpoints()) };
+    fn put_long_key(endpoints: Vec<String>) -> Result<(), ClientError> {
+        let config = ClientConfig { timeout: PATIENCE, ..ClientConfig::new(endpoints) };
         let key = "k".repeat(KV_KEY_BYTES_MAX + 1);
         Client::new(config)?.kv_put(&key, b"value", "").map(drop)
     }
@@ -173,9 +176,11 @@ impl Run<'_> {
     /// Checks for a while under load that all replicas stay at the older cluster version, and that
     /// the cluster refuses what only the newer one allows.
     fn check_old_version(&self, situation: &str) -> Result<()> {
-        match self.put_long_key() {
-            Err(ClientError::Invalid(_) | ClientError::Precondition(_)) => {}
-            other => bail!("a long key must be refused while {situation}, but the answer was {other:?}"),
+        for endpoint in self.cluster.endpoints() {
+            match Self::put_long_key(vec![endpoint]) {
+                Err(ClientError::Invalid(_) | ClientError::Precondition(_)) => {}
+                other => bail!("a long key must be refused while {situation}, but the answer was {other:?}"),
+            }
         }
         let until = Instant::now() + MIXED_FOR;
         while Instant::now() < until {

@@ -64,11 +64,10 @@ mod task_stops;
 mod tasks;
 mod trainers;
 
-use raftgrid_proto::v1::{Command_oneof_kind as Kind, Outcome};
+use raftgrid_proto::v1::Command_oneof_kind as Kind;
 
 use crate::error::Handled;
 use crate::machine::Machine;
-use crate::reply::refuse;
 
 pub use artifact_use::BUNDLE_KIND;
 pub use gradients::PLATFORM;
@@ -84,12 +83,15 @@ pub use task_results::report_digest;
 /// The feature `next-version` adds an artificial second one, so that tests can upgrade a cluster.
 pub const CLUSTER_VERSION: u64 = if cfg!(feature = "next-version") { 2 } else { 1 };
 
-/// Returns the cluster version that a command needs. Below it, no replica proposes or applies the
-/// command.
+/// Returns the cluster version that a command needs. Below it, this binary neither proposes nor
+/// forwards the command.
 ///
 /// A replica that doesn't know a command, or one of its fields, would get another state than the
 /// others. So a new command or field needs a new cluster version here. The leader raises the
 /// version when every replica knows it.
+///
+/// Apply must not call this. An older leader can propose what only a newer binary recognizes as new,
+/// and all replicas must then save the same reply.
 pub fn minimum_version(kind: &Kind) -> u64 {
     match kind {
         #[cfg(feature = "next-version")]
@@ -157,13 +159,6 @@ pub fn minimum_version(kind: &Kind) -> u64 {
 
 /// Runs one command, then releases the tasks that waited for a task that it ended.
 pub(crate) fn dispatch(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
-    let (needs, has) = (minimum_version(kind), machine.meta.cluster_version);
-    if has < needs {
-        return Err(refuse(
-            Outcome::PRECONDITION,
-            format!("the command needs cluster version {needs}, the cluster is at {has}; upgrade all replicas"),
-        ));
-    }
     let reply = handle(machine, kind)?;
     dependents::release_waiting(machine)?;
     Ok(reply)
@@ -229,36 +224,5 @@ fn handle(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
         Kind::materialize_elements(command) => elements::materialize(machine, command),
         Kind::resolve_dependents(command) => dependents::resolve(machine, command),
         Kind::retry_elements(command) => elements::retry(machine, command),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use raftgrid_proto::v1::{MetaRow, SealRound};
-
-    use super::*;
-    use crate::error::Fault;
-    use crate::overlay::Layer;
-    use crate::position::Position;
-    use crate::rows::MemRows;
-
-    #[test]
-    fn a_command_below_its_cluster_version_is_refused() {
-        let rows = MemRows::default();
-        for (version, outcome) in [(0, Outcome::PRECONDITION), (1, Outcome::NOT_FOUND)] {
-            let mut machine = Machine {
-                rows: Layer::new(&rows),
-                meta: MetaRow { cluster_version: version, ..MetaRow::default() },
-                position: Position::new(2, 0),
-                principal: "",
-                request_id: "",
-                kv_events: 0,
-                ended: Vec::new(),
-            };
-            match dispatch(&mut machine, &Kind::seal_round(SealRound::default())) {
-                Err(Fault::Refused(reply)) => assert_eq!(reply.outcome, outcome, "{}", reply.message),
-                _ => panic!("must be refused"),
-            }
-        }
     }
 }

@@ -22,8 +22,8 @@ fn a_new_command_is_refused_until_the_cluster_reaches_its_version() {
     assert_eq!((minimum_version(&put(1)), minimum_version(&put(SHORT + 1))), (1, CLUSTER_VERSION));
     let mut world = World::new();
     world.ok(put(SHORT));
-    let refused = world.must(put(SHORT + 1), Outcome::PRECONDITION);
-    assert!(refused.message.contains("needs cluster version 2, the cluster is at 1"), "{}", refused.message);
+    // An older leader can propose it. The reply is saved, so it must be that of the older binary.
+    world.must(put(SHORT + 1), Outcome::INVALID);
     world.ok(set(2));
     world.ok(put(NEWEST_KEY_BYTES_MAX));
     world.must(put(NEWEST_KEY_BYTES_MAX + 1), Outcome::INVALID);

@@ -104,6 +104,11 @@ impl Proposals {
 
     /// Refuses commands that need a newer cluster version. An older replica could misread them.
     fn check_version(&self, commands: &[Command]) -> Result<(), CallError> {
+        if commands.iter().any(|command| command.kind.is_none()) {
+            return Err(CallError::Precondition(
+                "the leader doesn't know this command; upgrade all replicas".to_owned(),
+            ));
+        }
         let current = self.versions.current();
         let needed = commands.iter().filter_map(|command| command.kind.as_ref()).map(minimum_version).max();
         match needed.filter(|needed| *needed > current) {
@@ -162,6 +167,10 @@ impl Commands for Proposals {
 
 impl Proposals {
     fn forward(&self, leader: u64, batch: CommandBatch, done: Callback<Vec<CommandReply>>) {
+        // An older leader can't tell that a command is too new.
+        if let Err(new) = self.check_version(batch.get_commands()) {
+            return done(Err(new));
+        }
         self.metrics.forwarded.inc();
         if leader == 0 {
             return done(Err(CallError::Unavailable("there is no leader now".to_owned())));
