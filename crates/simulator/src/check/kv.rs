@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftgrid_controllers::limits::KV_HISTORY_MS_DEFAULT;
 use raftgrid_manifest::{views, Rows, RowsError};
 use raftgrid_proto::etcd::KeyValue;
 
@@ -14,6 +15,9 @@ use crate::kv::{Change, Key, Txn, FIRST_REVISION};
 const MILLION: u64 = 1_000_000;
 /// Replicas round their clocks down to milliseconds.
 const ROUNDING_US: u64 = 1_000;
+/// Age in cluster time from which the leader may compact a revision. The leader's estimate of cluster
+/// time can be some seconds ahead of the log.
+const COMPACTION_AGE_MS: u64 = KV_HISTORY_MS_DEFAULT - 60_000;
 
 type State = BTreeMap<Key, KeyValue>;
 
@@ -31,6 +35,10 @@ pub struct KvChecks {
     drift_ppm: u64,
     /// Log position of the newest rows that were copied.
     position: u64,
+    /// Cluster time of these rows.
+    cluster_time_ms: u64,
+    /// For each revision, the cluster time of the last rows without it.
+    made_after_ms: BTreeMap<u64, u64>,
     /// The newest revision that was copied.
     revision: u64,
     /// The keys at each revision.
@@ -50,6 +58,8 @@ impl KvChecks {
         Self {
             drift_ppm,
             position: 0,
+            cluster_time_ms: 0,
+            made_after_ms: BTreeMap::new(),
             revision: FIRST_REVISION,
             states: BTreeMap::from([(FIRST_REVISION, State::new())]),
             changes: Vec::new(),
@@ -110,6 +120,7 @@ impl KvChecks {
         for revision in changes.chunk_by(|one, other| one.revision == other.revision) {
             found.extend(self.add_revision(revision, &ended).err());
         }
+        self.cluster_time_ms = views::meta(rows)?.cluster_time_ms;
         let orphans = self.states[&self.revision].values().filter(|kv| kv.lease != 0 && !open.contains(&kv.lease));
         found.extend(orphans.map(|kv| format!("a key outlives its lease: {kv:?}")));
         Ok(found.into_iter().map(|why| format!("keys: {why}")).collect())
@@ -128,6 +139,7 @@ impl KvChecks {
         }
         let ends_lease = ended.iter().any(|id| before.values().filter(|kv| kv.lease != *id).eq(after.values()));
         self.revision = revision;
+        self.made_after_ms.insert(revision, self.cluster_time_ms);
         self.states.insert(revision, after);
         self.changes.extend_from_slice(changes);
         if changes.iter().any(|change| change.new.is_some()) {
@@ -198,7 +210,9 @@ impl KvChecks {
 
     /// Checks the answer that the revision `wanted` is gone, because the history begins at `oldest`.
     pub fn check_compacted(&self, wanted: u64, oldest: u64) -> Result<(), String> {
-        require(wanted < oldest && oldest <= self.compacted, || {
+        // Runs are short, but a restarted leader can move cluster time forward by hours.
+        let is_old = self.made_after_ms.get(&oldest).is_some_and(|ms| ms + COMPACTION_AGE_MS <= self.cluster_time_ms);
+        require(wanted < oldest && (oldest <= self.compacted || is_old), || {
             format!("revision {wanted} counts as compacted at {oldest}; clients compacted up to {}", self.compacted)
         })
     }
@@ -243,5 +257,30 @@ fn require(condition: bool, violation: impl FnOnce() -> String) -> Result<(), St
         Ok(())
     } else {
         Err(violation())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftgrid_manifest::{apply, command, encode_batch, MemRows};
+    use raftgrid_proto::v1::{Command_oneof_kind, KvPut};
+
+    use super::*;
+
+    #[test]
+    fn only_old_revisions_may_be_compacted_without_a_client() {
+        let (mut rows, mut checks) = (MemRows::default(), KvChecks::new(0));
+        let hour = KV_HISTORY_MS_DEFAULT;
+        for (revision, time_ms) in [(2, hour), (3, hour), (4, hour + hour / 2), (5, 2 * hour)] {
+            assert!(checks.check_compacted(2, 3).is_err());
+            let put = KvPut { key: b"k".to_vec(), ..KvPut::default() };
+            let payload = encode_batch(time_ms, vec![command(Command_oneof_kind::kv_put(put))]);
+            let applied = apply(&rows, revision, &[payload]).expect("it applies");
+            rows.write(&applied.changes);
+            assert!(checks.observe(0, revision, &rows).expect("memory").is_empty());
+        }
+        assert_eq!(checks.check_compacted(2, 3), Ok(()));
+        assert!(checks.check_compacted(3, 3).is_err());
+        assert!(checks.check_compacted(2, 5).is_err());
     }
 }
