@@ -13,7 +13,7 @@ from fake_keys import Replica, Table
 from raftgrid import LeaseLost
 from raftgrid._client import Client, parse_endpoints, request_id
 from raftgrid._proto import kv_pb2, kv_pb2_grpc
-from raftgrid._wire_limits import KV_VALUE_BYTES_MAX
+from raftgrid._wire_limits import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX
 from raftgrid.errors import Unavailable
 from raftgrid.kv import Keys
 
@@ -177,9 +177,9 @@ def test_the_store_adds_compares_and_waits(replicas):
     assert store.delete_key("later") and not store.delete_key("later")
     with pytest.raises(LookupError):
         store.wait(["never"], datetime.timedelta(seconds=0.1))
-    store.set("x" * 2000, b"long")
-    assert store.get("x" * 2000) == b"long"
-    assert all(len(key) <= 512 for key in replicas[0].table.rows)
+    store.set("x" * KV_KEY_BYTES_MAX, b"long")
+    assert store.get("x" * KV_KEY_BYTES_MAX) == b"long"
+    assert all(len(key) <= KV_KEY_BYTES_MAX for key in replicas[0].table.rows)
 
 
 def test_the_entry_point_returns_a_factory_of_handlers(replicas):

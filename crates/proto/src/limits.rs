@@ -67,7 +67,7 @@ pub const TENSOR_NAME_BYTES_MAX: usize = 1_024;
 /// Largest artifact, in bytes.
 pub const ARTIFACT_BYTES_MAX: u64 = 16 << 30;
 /// Longest replicated key, in bytes.
-pub const KV_KEY_BYTES_MAX: usize = 512;
+pub const KV_KEY_BYTES_MAX: usize = 4 << 10;
 /// Largest value of a replicated key, in bytes. It must fit into a message.
 pub const KV_VALUE_BYTES_MAX: usize = 3 << 20;
 /// Bytes of all values in a request of the etcd API. This is etcd's default.

@@ -82,7 +82,7 @@ TENSOR_NAME_BYTES_MAX = 1_024
 ARTIFACT_BYTES_MAX = 16 << 30
 """Largest artifact, in bytes."""
 
-KV_KEY_BYTES_MAX = 512
+KV_KEY_BYTES_MAX = 4 << 10
 """Longest replicated key, in bytes."""
 
 KV_VALUE_BYTES_MAX = 3 << 20

@@ -14,7 +14,7 @@ use crate::commands::kv_txn::refused;
 use crate::commands::{artifacts, job_phase, lookup};
 use crate::error::{Fault, Handled};
 use crate::keys;
-use crate::limits::{KV_BYTES_MAX, KV_JOB_ROWS_MAX};
+use crate::limits::{KV_BYTES_MAX, KV_JOB_ROWS_MAX, KV_KEY_SHOWN_BYTES_MAX};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, not_found, precondition, refuse};
@@ -122,7 +122,8 @@ fn mismatch(key: &[u8], revision: u64, expected: u64) -> Fault {
 }
 
 fn shown(key: &[u8]) -> String {
-    String::from_utf8_lossy(key).into_owned()
+    let (start, rest) = key.split_at(key.len().min(KV_KEY_SHOWN_BYTES_MAX));
+    format!("{}{}", String::from_utf8_lossy(start), if rest.is_empty() { "" } else { "..." })
 }
 
 /// Like `read_for_write`, for a writer that may need a lease.

@@ -150,3 +150,13 @@ fn lists_have_a_prefix_and_pages() {
     let wanted: Vec<_> = ["b/1", "b/2", "b/3"].iter().map(|key| ((*key).to_owned(), key.as_bytes().to_vec())).collect();
     assert_eq!(seen, wanted);
 }
+
+#[test]
+fn a_key_may_have_4_kib_and_errors_show_only_its_start() {
+    let mut world = world();
+    let key = "k".repeat(4 << 10);
+    world.ok(put(&key, b"v"));
+    let create = KvCompareAndSet { key: key.into_bytes(), ..KvCompareAndSet::default() };
+    let reply = world.must(Kind::kv_compare_and_set(create), Outcome::MISMATCH);
+    assert!(reply.message.len() < 1 << 10, "{}", reply.message);
+}

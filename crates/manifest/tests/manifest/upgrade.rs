@@ -7,7 +7,7 @@ use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 use crate::common::*;
 
 /// The longest key in bytes at cluster version 1.
-const SHORT: usize = 512;
+const SHORT: usize = 4 << 10;
 
 fn put(key_bytes: usize) -> Kind {
     Kind::kv_put(KvPut { key: "k".repeat(key_bytes).into(), value: vec![1], ..KvPut::default() })
