@@ -92,6 +92,11 @@ impl<L: LogStore> Core<L> {
         self.reads.confirmations.insert(ticket);
     }
 
+    /// Returns whether new reads must wait for the end of the current round, or for the next tick.
+    pub fn delays_reads(&self) -> bool {
+        self.node.raft.pending_read_count() > 0 && self.reads.started_at == self.ticks
+    }
+
     /// Starts a round for all waiting reads. Until the leader has committed an entry in its term,
     /// raft-rs silently drops requests, so the reads wait here.
     pub(super) fn start_reads(&mut self) {
@@ -106,7 +111,7 @@ impl<L: LogStore> Core<L> {
         if self.reads.waiting.is_empty() || !ready || self.reads.rounds.len() >= READ_ROUNDS_MAX {
             return;
         }
-        if self.node.raft.pending_read_count() > 0 && self.reads.started_at == self.ticks {
+        if self.delays_reads() {
             return;
         }
         self.reads.started_at = self.ticks;

@@ -70,9 +70,9 @@ pub(super) enum Completion {
 
 pub(super) struct Shared {
     pub(super) stopped: AtomicBool,
-    /// The receiving end of the clients' inbox. A stop empties it, because a bounded channel keeps
+    /// The receiving ends of the clients' inboxes. A stop empties them, because a bounded channel keeps
     /// inputs that are never received, and their callbacks would not be called.
-    clients_inbox: Receiver<ClientInput>,
+    client_inboxes: [Receiver<ClientInput>; 2],
     status: Mutex<Arc<Status>>,
     peer_messages_dropped: AtomicU64,
     pub(super) metrics: Metrics,
@@ -80,11 +80,11 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(status: Status, clients_inbox: Receiver<ClientInput>, metrics: Metrics) -> Self {
+    pub(super) fn new(status: Status, client_inboxes: [Receiver<ClientInput>; 2], metrics: Metrics) -> Self {
         let status = Mutex::new(Arc::new(status));
         let (stopped, peer_messages_dropped) = (AtomicBool::new(false), AtomicU64::new(0));
         let fsync_timer = FsyncTimer::new(metrics.fsync_seconds.clone());
-        Self { stopped, clients_inbox, status, peer_messages_dropped, metrics, fsync_timer }
+        Self { stopped, client_inboxes, status, peer_messages_dropped, metrics, fsync_timer }
     }
 
     /// From now on, all calls are answered with `Stopped`, and so are those in the inbox.
@@ -95,7 +95,7 @@ impl Shared {
 
     /// After a stop: drops the inputs in the inbox, which calls their callbacks.
     pub(super) fn abandon_inbox(&self) {
-        self.clients_inbox.try_iter().for_each(drop);
+        self.client_inboxes.iter().flat_map(Receiver::try_iter).for_each(drop);
     }
 
     pub(super) fn set_status(&self, status: Status) -> Arc<Status> {
@@ -110,6 +110,7 @@ impl Shared {
 pub struct RaftHandle {
     shared: Arc<Shared>,
     clients: Sender<ClientInput>,
+    reads: Sender<ClientInput>,
     peers: Sender<PeerInput>,
     completions: Sender<Completion>,
 }
@@ -118,10 +119,11 @@ impl RaftHandle {
     pub(super) fn new(
         shared: Arc<Shared>,
         clients: Sender<ClientInput>,
+        reads: Sender<ClientInput>,
         peers: Sender<PeerInput>,
         completions: Sender<Completion>,
     ) -> Self {
-        Self { shared, clients, peers, completions }
+        Self { shared, clients, reads, peers, completions }
     }
 
     /// Proposes a payload of at most 256 KiB. The callback gets the reply of the state machine, or
@@ -235,7 +237,7 @@ impl RaftHandle {
 
     /// Returns the number of inputs that wait for the raft thread, from clients and from peers.
     pub fn queued(&self) -> (usize, usize) {
-        (self.clients.len(), self.peers.len())
+        (self.clients.len() + self.reads.len(), self.peers.len())
     }
 
     /// Returns the input if the inbox is full. After a stop, the input is dropped, which calls its
@@ -244,7 +246,8 @@ impl RaftHandle {
         if self.shared.stopped.load(Ordering::SeqCst) {
             return None;
         }
-        match self.clients.try_send(input) {
+        let inbox = if matches!(input, ClientInput::Read(_)) { &self.reads } else { &self.clients };
+        match inbox.try_send(input) {
             Ok(()) => {
                 // If the replica stops after this check, the stop finds the input in the inbox.
                 if self.shared.stopped.load(Ordering::SeqCst) {

@@ -1,7 +1,7 @@
 //! Runs the core on three threads: `raft` owns the core and the log, `raft-sync` fsyncs the log,
 //! and `apply` owns the state machine.
 //!
-//! The raft thread has two bounded inboxes, for clients and for peers, and an inbox for
+//! The raft thread has bounded inboxes for reads, for other calls and for peers, and an inbox for
 //! completions. It reads completions first; there are few by construction. No internal thread waits
 //! for space in another's queue. Only this folder uses a clock. The work between two waits is in
 //! turns (`raft_turn`, `apply_turn`), which use none, so [`stepped`] can run them without threads.
@@ -212,23 +212,30 @@ impl<L: LogStore, M: StateMachine, T: Transport, O: Observer> Parts<L, M, T, O> 
             )));
         }
         let (clients, clients_inbox) = channel::bounded(config.client_inbox_max);
+        let (reads, reads_inbox) = channel::bounded(config.client_inbox_max);
         let (peers, peers_inbox) = channel::bounded(config.peer_inbox_max);
         let (completions, completions_inbox) = channel::unbounded();
         let (watermarks, watermarks_inbox) = channel::unbounded();
         let (jobs, jobs_inbox) = channel::unbounded();
         let metrics = Metrics::new(&config.metrics);
-        let shared = Arc::new(Shared::new(core.status(), clients_inbox.clone(), metrics.clone()));
+        let shared =
+            Arc::new(Shared::new(core.status(), [clients_inbox.clone(), reads_inbox.clone()], metrics.clone()));
         let waiters = Arc::new(Mutex::new(Waiters::default()));
         let queued_bytes = Arc::new(AtomicUsize::new(0));
         let stop = Arc::new(AtomicBool::new(false));
         let reports = Arc::new(ApplyReports::default());
-        let handle = RaftHandle::new(Arc::clone(&shared), clients, peers, completions.clone());
+        let handle = RaftHandle::new(Arc::clone(&shared), clients, reads, peers, completions.clone());
         let raft = RaftTurn {
             core,
             transport,
             observer,
             shared: Arc::clone(&shared),
-            inbox: raft_turn::Inboxes { completions: completions_inbox, peers: peers_inbox, clients: clients_inbox },
+            inbox: raft_turn::Inboxes {
+                completions: completions_inbox,
+                peers: peers_inbox,
+                clients: clients_inbox,
+                reads: reads_inbox,
+            },
             watermarks,
             may_sync_inline: false,
             inline_sync_due: None,

@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use crossbeam::channel::never;
 use crossbeam::select;
 use slog::Logger;
 
@@ -97,6 +98,8 @@ impl<L: LogStore, T: Transport, O: Observer> RaftThread<L, T, O> {
     fn wait(&mut self, until: Instant) -> bool {
         let timeout = until.saturating_duration_since(Instant::now());
         let turn = &mut self.turn;
+        // The turn that ends the delay takes the reads.
+        let reads = if turn.core.delays_reads() { never() } else { turn.inbox.reads.clone() };
         select! {
             recv(turn.inbox.completions) -> message => match message {
                 Ok(completion) => return turn.completion(completion),
@@ -104,6 +107,7 @@ impl<L: LogStore, T: Transport, O: Observer> RaftThread<L, T, O> {
             },
             recv(turn.inbox.peers) -> message => if let Ok(input) = message { turn.peer(input) },
             recv(turn.inbox.clients) -> message => if let Ok(input) = message { turn.client(input) },
+            recv(reads) -> message => if let Ok(input) = message { turn.client(input) },
             default(timeout) => {}
         }
         false

@@ -34,6 +34,8 @@ pub(super) struct Inboxes {
     pub(super) completions: Receiver<Completion>,
     pub(super) peers: Receiver<PeerInput>,
     pub(super) clients: Receiver<ClientInput>,
+    /// Reads have their own inbox, so that they wake the thread only if they can start.
+    pub(super) reads: Receiver<ClientInput>,
 }
 
 /// Callers that wait for an answer of the core, by ticket.
@@ -89,12 +91,16 @@ impl<L: LogStore, T: Transport, O: Observer> RaftTurn<L, T, O> {
     }
 
     fn inboxes_are_empty(&self) -> bool {
-        self.inbox.completions.is_empty() && self.inbox.peers.is_empty() && self.inbox.clients.is_empty()
+        self.inbox.completions.is_empty() && self.inbox.peers.is_empty() && !self.has_requests()
+    }
+
+    fn has_requests(&self) -> bool {
+        !(self.inbox.clients.is_empty() && self.inbox.reads.is_empty())
     }
 
     /// Returns whether requests of clients wait, or more messages of peers than one append causes.
     pub(super) fn has_backlog(&self) -> bool {
-        !self.inbox.clients.is_empty() || self.inbox.peers.len() > ACKNOWLEDGEMENTS
+        self.has_requests() || self.inbox.peers.len() > ACKNOWLEDGEMENTS
     }
 
     /// Advances the time by one tick.
@@ -126,6 +132,11 @@ impl<L: LogStore, T: Transport, O: Observer> RaftTurn<L, T, O> {
         }
         for _ in 0..INPUTS_PER_TURN_MAX {
             let Ok(input) = self.inbox.clients.try_recv() else { break };
+            self.client(input);
+        }
+        // All of them, because they share one round.
+        for _ in 0..self.inbox.reads.len() {
+            let Ok(input) = self.inbox.reads.try_recv() else { break };
             self.client(input);
         }
         false

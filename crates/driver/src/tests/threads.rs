@@ -255,3 +255,21 @@ fn a_received_snapshot_is_taken_even_if_the_inbox_for_peers_is_full() {
     let snapshot = Some(Snapshot::from(SnapshotMeta::default()));
     assert!(handle.step(Message { snapshot, ..message }), "it took long to receive");
 }
+
+#[test]
+fn reads_that_arrive_during_a_round_are_answered_also_after_a_stop() {
+    let mut group = Group::bootstrap(&[1, 2, 3]);
+    let leader = group.leader();
+    let handle = group.handle(leader);
+    let (sender, outcomes) = mpsc::channel();
+    for stops in [false, true] {
+        for _ in 0..500 {
+            let sender = sender.clone();
+            handle.read(Box::new(move |result| drop(sender.send(result))));
+        }
+        if stops {
+            group.kill(leader);
+        }
+        assert!((0..500).all(|_| outcomes.recv_timeout(TIMEOUT).is_ok()));
+    }
+}
