@@ -18,6 +18,8 @@ struct StateDir<D: Disk> {
 pub(crate) struct SharedView<D: Disk> {
     pub(crate) rows: <D::State as StateDb>::View,
     pub(crate) applied: OnceLock<(Index, Term)>,
+    /// The row of `Table::KvState` in `rows`. Each range and each watch reads it.
+    pub(crate) kv_state: OnceLock<Option<Vec<u8>>>,
 }
 
 /// The state directory in use, and where it is. A restored snapshot replaces it.
@@ -54,7 +56,8 @@ impl<D: Disk> CurrentState<D> {
     }
 
     pub(crate) fn view(&self) -> Arc<SharedView<D>> {
-        let new = || Arc::new(SharedView { rows: self.db().view(), applied: OnceLock::new() });
+        let new =
+            || Arc::new(SharedView { rows: self.db().view(), applied: OnceLock::new(), kv_state: OnceLock::new() });
         Arc::clone(self.view.lock().get_or_insert_with(new))
     }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use raftgrid_driver::{Index, Term};
-use raftgrid_manifest::{Rows, RowsError, Table};
+use raftgrid_manifest::{keys, Rows, RowsError, Table};
 
 use crate::applied_state::{read_applied, read_flushed};
 use crate::current_state::{CurrentState, SharedView};
@@ -69,7 +69,14 @@ impl<D: Disk> TablesView<D> {
 
 impl<D: Disk> Rows for TablesView<D> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
-        get_row(&self.inner.rows, table, key)
+        if table != Table::KvState || key != keys::ONLY {
+            return get_row(&self.inner.rows, table, key);
+        }
+        if let Some(row) = self.inner.kv_state.get() {
+            return Ok(row.clone());
+        }
+        let row = get_row(&self.inner.rows, table, key)?;
+        Ok(self.inner.kv_state.get_or_init(|| row).clone())
     }
 
     fn scan(

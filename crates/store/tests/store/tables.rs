@@ -9,6 +9,7 @@ use crate::common::{
     SimMachine,
 };
 use raftgrid_driver::{HardState, LogBatch, LogReader, LogStore, Snapshot, SnapshotAnswer};
+use raftgrid_manifest::keys::ONLY;
 use raftgrid_manifest::{Change, MemRows, Rows, Table};
 use raftgrid_store::{Booted, Disk, DiskSpaceMonitor, StateTables, Store, StoreError};
 
@@ -349,4 +350,15 @@ fn the_ballast_exists_only_while_there_is_enough_space() {
     assert!(full.check().unwrap().low && !machine.dir().join("ballast").exists());
     let narrow = watch(u64::MAX);
     assert!(narrow.check().unwrap().low && !narrow.keep_ballast().unwrap());
+}
+
+#[test]
+fn each_view_has_its_own_revision_of_the_keys() {
+    let machine = RocksMachine::new();
+    let mut booted = machine.open(bootstrap(2, &[1, 2, 3])).unwrap();
+    let state = |rows: &dyn Rows| rows.get(Table::KvState, ONLY).unwrap();
+    let before = booted.tables.view();
+    assert_eq!(state(&before), None);
+    booted.tables.commit(&[put(Table::KvState, ONLY, b"new")], (2, 1), None).unwrap();
+    assert_eq!((state(&before), state(&booted.tables.view())), (None, Some(b"new".to_vec())));
 }
