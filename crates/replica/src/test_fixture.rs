@@ -225,7 +225,7 @@ pub(crate) fn proposals(handle: &RaftHandle, peers: Arc<dyn Peers>, clock: Arc<M
         request_age_ms: 0,
         disk_space: DiskSpace::default(),
         versions,
-        metrics: Metrics::new(&Registry::new()),
+        metrics: Arc::new(Metrics::new(&Registry::new())),
         pool: Executor::Stepped(Vec::new()).pool("forward", 1, 1),
     })
 }

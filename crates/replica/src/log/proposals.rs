@@ -34,7 +34,7 @@ pub struct Proposals {
     pub(crate) disk_space: DiskSpace,
     /// For the current cluster version.
     pub(crate) versions: PeerVersions,
-    pub(crate) metrics: Metrics,
+    pub(crate) metrics: Arc<Metrics>,
     /// For forwarding, which blocks.
     pub pool: Pool,
 }
