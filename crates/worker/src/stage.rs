@@ -255,7 +255,7 @@ fn prepare_venv(
         (text, _) => text.to_owned(),
     };
     let folder = bundle.unwrap_or(folder);
-    let wanted = VenvRequest { requirements: &requirements, folder, bundle: digest };
+    let wanted = VenvRequest { requirements: &requirements, folder, bundle: digest, job: task.get_job_id() };
     shared.venvs.get(&wanted, &|| control.stopped(), run).map(Some)
 }
 

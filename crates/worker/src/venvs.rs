@@ -1,7 +1,8 @@
 //! Virtual environments of jobs.
 //!
-//! There is one environment for each combination of requirements and Python on a machine. All
-//! attempts that ask for it share it. The least recently used ones are removed.
+//! There is one environment for each combination of requirements and Python on a machine. It serves
+//! one job at a time: the job's attempts share it, and other jobs get a copy, `HASH-1`. The least
+//! recently used ones are removed.
 //!
 //! The programs of an environment contain its path, so it is built in its final place. It is
 //! complete once it has a marker file, which is renamed into place last. An environment without the
@@ -9,10 +10,11 @@
 //!
 //! A task can change its environment, and file modes don't stop root. So the marker has a
 //! fingerprint of the files, and a changed environment is built again. While it is in use, later
-//! attempts get a copy, `HASH-1`.
+//! attempts get a copy, too.
 //!
 //! Files in the folder: `HASH/` is the environment. `HASH.lock` is locked exclusively to build or
-//! remove it, and shared to use it. This works across the workers of a machine.
+//! remove it, and shared to use it. `HASH.job` names a job, and that job's attempts lock it shared.
+//! This works across the workers of a machine.
 //!
 //! pip uses the machine's own settings, such as the index, certificates and folders of wheels.
 
@@ -37,8 +39,10 @@ use crate::stage::os_error;
 use crate::tree;
 
 const MARKER: &str = "raftgrid-complete";
+/// Locked while an attempt reads or changes which job has an environment.
+const CLAIMS_LOCK: &str = "claims.lock";
 /// Copies of one environment.
-const COPIES_MAX: usize = 64;
+const COPIES_MAX: usize = 256;
 /// Attempts to lock a copy for a build. After them, a running task must have the lock.
 const LOCK_TRIES_MAX: usize = 10;
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
@@ -63,6 +67,8 @@ pub(crate) struct VenvRequest<'a> {
     pub(crate) folder: &'a Path,
     /// SHA-256 of the task's bundle; may be empty. It matters only if the requirements name files.
     pub(crate) bundle: &'a str,
+    /// Id of the task's job. It is empty for tasks without a job, so they share an environment.
+    pub(crate) job: &'a str,
 }
 
 /// The virtual environments in one folder.
@@ -83,6 +89,18 @@ struct Identity {
 pub(crate) struct Venv {
     folder: PathBuf,
     _lock: File,
+    _claim: Claim,
+}
+
+/// Keeps other jobs out of an environment.
+#[derive(Debug)]
+struct Claim(File);
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        // Closing is not enough while another thread starts a process, which has the file open, too.
+        let _ = flock(&self.0, FlockOperation::Unlock);
+    }
 }
 
 impl Venv {
@@ -122,10 +140,30 @@ impl Venvs {
                 return Ok(venv);
             }
         }
-        Err(PlanError::new(exit_code::TRY_AGAIN, "running tasks have changed all copies of the environment"))
+        Err(PlanError::new(exit_code::TRY_AGAIN, "running tasks use all copies of the environment"))
     }
 
-    /// Returns `None` if this copy was changed and is still in use.
+    fn open_lock(&self, name: &str) -> io::Result<File> {
+        File::options().create(true).truncate(false).read(true).write(true).open(self.folder.join(name))
+    }
+
+    /// Reserves a copy for `job`. Returns `None` if another job uses it.
+    fn claim(&self, name: &str, job: &str, stopped: &dyn Fn() -> bool) -> Result<Option<Claim>, PlanError> {
+        let claims = self.open_lock(CLAIMS_LOCK).map_err(os_error("lock an environment"))?;
+        lock_until_stopped(&claims, FlockOperation::NonBlockingLockExclusive, stopped)?;
+        let name = format!("{name}.job");
+        let claim = Claim(self.open_lock(&name).map_err(os_error("lock an environment"))?);
+        let path = self.folder.join(name);
+        if flock(&claim.0, FlockOperation::NonBlockingLockExclusive).is_ok() {
+            fs::write(path, job).map_err(os_error("reserve an environment"))?;
+        } else if fs::read_to_string(path).map_err(os_error("reserve an environment"))? != job {
+            return Ok(None);
+        }
+        lock_until_stopped(&claim.0, FlockOperation::NonBlockingLockShared, stopped)?;
+        Ok(Some(claim))
+    }
+
+    /// Returns `None` if another job uses this copy, or if it was changed and is still in use.
     fn get_copy(
         &self,
         name: &str,
@@ -135,16 +173,15 @@ impl Venvs {
         run: Run<'_>,
     ) -> Result<Option<Venv>, PlanError> {
         let folder = self.folder.join(name);
-        let lock =
-            File::options().create(true).truncate(false).write(true).open(self.folder.join(format!("{name}.lock")));
-        let lock = lock.map_err(os_error("lock an environment"))?;
+        let Some(claim) = self.claim(name, wanted.job, stopped)? else { return Ok(None) };
+        let lock = self.open_lock(&format!("{name}.lock")).map_err(os_error("lock an environment"))?;
         for _ in 0..LOCK_TRIES_MAX {
             // Waits while another attempt builds it.
             lock_until_stopped(&lock, FlockOperation::NonBlockingLockShared, stopped)?;
             if is_intact(&folder) {
                 touch(&folder);
                 self.prune(name);
-                return Ok(Some(Venv { folder, _lock: lock }));
+                return Ok(Some(Venv { folder, _lock: lock, _claim: claim }));
             }
             // Unlock first. Two attempts with shared locks would wait for each other.
             flock(&lock, FlockOperation::Unlock).map_err(io::Error::from).map_err(os_error("unlock an environment"))?;
@@ -183,11 +220,7 @@ impl Venvs {
         found.sort();
         let excess = found.len().saturating_sub(VENVS_KEPT);
         for (_, name) in found.iter().filter(|(_, name)| name != keep).take(excess) {
-            let Ok(lock) =
-                File::options().create(true).truncate(false).write(true).open(self.folder.join(format!("{name}.lock")))
-            else {
-                continue;
-            };
+            let Ok(lock) = self.open_lock(&format!("{name}.lock")) else { continue };
             if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
                 continue;
             }
@@ -361,7 +394,7 @@ mod tests {
     use super::*;
 
     fn wanted<'a>(requirements: &'a str, bundle: &'a str) -> VenvRequest<'a> {
-        VenvRequest { requirements, folder: Path::new("/"), bundle }
+        VenvRequest { requirements, folder: Path::new("/"), bundle, job: "" }
     }
 
     fn identity(text: &str) -> Identity {
@@ -440,22 +473,41 @@ mod tests {
         assert!(there("v00") && there("v01") && !there("v02") && !there("v03") && there("v05"));
     }
 
+    fn get_for(venvs: &Venvs, job: &str) -> Venv {
+        let mut run = |argv: &[String], _: &Path| {
+            if let Some(at) = argv.iter().position(|word| word == "--without-pip") {
+                let target = Path::new(&argv[at + 1]);
+                fs::create_dir_all(target.join("bin")).expect("writable");
+                fs::create_dir_all(target.join("lib/__pycache__")).expect("writable");
+                fs::write(target.join("bin/python"), "").expect("writable");
+            }
+            Ok((0, None))
+        };
+        venvs.get(&VenvRequest { job, ..wanted("x", "") }, &|| false, &mut run).expect("made")
+    }
+
+    #[test]
+    fn an_environment_serves_one_job_at_a_time() {
+        let folder = tempfile::tempdir().expect("a folder");
+        // Two workers of one machine.
+        let worker = || Venvs::new(folder.path().to_owned(), "python3".to_owned());
+        let (one, two) = (worker(), worker());
+        let (first, second) = (get_for(&one, "a"), get_for(&two, "a"));
+        let shared = first.folder().to_owned();
+        assert_eq!(second.folder(), shared.as_path(), "tasks of one job");
+        drop(first);
+        let other = get_for(&one, "b");
+        assert_ne!(other.folder(), shared.as_path(), "a task of the first job still runs");
+        assert_eq!(get_for(&two, "b").folder(), other.folder());
+        drop(second);
+        assert_eq!(get_for(&one, "c").folder(), shared.as_path(), "the first job has ended");
+    }
+
     #[test]
     fn a_change_of_an_environment_does_not_reach_later_tasks() {
         let folder = tempfile::tempdir().expect("a folder");
         let venvs = Venvs::new(folder.path().to_owned(), "python3".to_owned());
-        let get = || {
-            let mut run = |argv: &[String], _: &Path| {
-                if let Some(at) = argv.iter().position(|word| word == "--without-pip") {
-                    let target = Path::new(&argv[at + 1]);
-                    fs::create_dir_all(target.join("bin")).expect("writable");
-                    fs::create_dir_all(target.join("lib/__pycache__")).expect("writable");
-                    fs::write(target.join("bin/python"), "").expect("writable");
-                }
-                Ok((0, None))
-            };
-            venvs.get(&wanted("x", ""), &|| false, &mut run).expect("made")
-        };
+        let get = || get_for(&venvs, "a");
         let extra = |venv: &Venv| venv.folder().join("lib/extra.py");
         let first = get();
         fs::write(first.folder().join("lib/__pycache__/a.pyc"), "").expect("writable");
@@ -475,7 +527,7 @@ mod tests {
         fs::write(folder.path().join("mine/a.whl"), "").expect("writable");
         for requirements in ["mine/a.whl", "mine/", "mine[extra]", "a @ mine/a.whl", "numpy\nmine/a.whl # ours"] {
             let [first, second] =
-                ["b1", "b2"].map(|bundle| VenvRequest { requirements, folder: folder.path(), bundle });
+                ["b1", "b2"].map(|bundle| VenvRequest { requirements, folder: folder.path(), bundle, job: "" });
             assert_ne!(name(&first, &identity("3.11")), name(&second, &identity("3.11")), "{requirements}");
         }
     }
