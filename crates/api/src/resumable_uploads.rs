@@ -7,14 +7,15 @@
 use raftgrid_proto::limits::CHUNK_BYTES_MAX;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use raftgrid_replica::ports::{Callback, Upload, Uploaded};
 use raftgrid_rpc::chunk::Sequence;
+use slog::{warn, Logger};
 
 use crate::failure::{invalid, Answer};
-use crate::limits::{RESUMABLE_UPLOADS_MAX, RESUME_TIMEOUT};
+use crate::limits::RESUMABLE_UPLOADS_MAX;
 
 /// SHA-256 over the sender and everything that the first chunk says about the upload.
 pub(crate) type Key = [u8; 32];
@@ -65,7 +66,6 @@ impl PartialUpload {
 }
 
 /// The partial uploads of this replica.
-#[derive(Default)]
 pub(crate) struct ResumableUploads {
     state: Mutex<State>,
 }
@@ -97,6 +97,21 @@ impl Drop for OpenStream {
 }
 
 impl ResumableUploads {
+    /// Starts a thread that deletes partial uploads after `timeout`. It ends when they are dropped.
+    pub(crate) fn start(timeout: Duration, logger: &Logger) -> Arc<Self> {
+        let uploads = Arc::new(Self { state: Mutex::default() });
+        let watched = Arc::downgrade(&uploads);
+        let expire = move || {
+            while let Some(pause) = watched.upgrade().map(|uploads| uploads.delete_expired(timeout)) {
+                std::thread::sleep(pause);
+            }
+        };
+        if let Err(error) = std::thread::Builder::new().name("upload-expiry".to_owned()).spawn(expire) {
+            warn!(logger, "failed to start a thread, broken uploads do not expire"; "error" => %error);
+        }
+        uploads
+    }
+
     pub(crate) fn progress(&self, key: &Key) -> Progress {
         let state = self.state.lock();
         match state.partial.get(key) {
@@ -124,7 +139,7 @@ impl ResumableUploads {
     #[must_use]
     pub(crate) fn keep(&self, key: Key, upload: PartialUpload) -> Vec<PartialUpload> {
         let mut state = self.state.lock();
-        let mut dropped = take_expired(&mut state);
+        let mut dropped = Vec::new();
         dropped.extend(state.partial.insert(key, (upload, Instant::now())).map(|(upload, _)| upload));
         while state.partial.len() > RESUMABLE_UPLOADS_MAX {
             let oldest = state.partial.iter().min_by_key(|(_, (_, since))| *since).map(|(key, _)| *key);
@@ -134,15 +149,56 @@ impl ResumableUploads {
         dropped
     }
 
-    /// Removes the uploads that were not resumed in time. Drop them on a thread that may block.
-    #[must_use]
-    pub(crate) fn take_expired(&self) -> Vec<PartialUpload> {
-        take_expired(&mut self.state.lock())
+    /// Deletes the uploads that were not resumed in time. Returns the time until another can expire.
+    fn delete_expired(&self, timeout: Duration) -> Duration {
+        let mut state = self.state.lock();
+        let (expired, kept): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            std::mem::take(&mut state.partial).into_iter().partition(|(_, (_, since))| since.elapsed() >= timeout);
+        state.partial = kept;
+        let oldest = state.partial.values().map(|(_, since)| since.elapsed()).max().unwrap_or_default();
+        // Deleting files blocks, so unlock first.
+        drop(state);
+        drop(expired);
+        timeout.saturating_sub(oldest)
     }
 }
 
-fn take_expired(state: &mut State) -> Vec<PartialUpload> {
-    let expired = state.partial.iter().filter(|(_, (_, since))| since.elapsed() >= RESUME_TIMEOUT);
-    let keys: Vec<Key> = expired.map(|(key, _)| *key).collect();
-    keys.into_iter().filter_map(|key| state.partial.remove(&key)).map(|(upload, _)| upload).collect()
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use raftgrid_replica::ports::CallError;
+    use std::sync::mpsc::{channel, Receiver, RecvTimeoutError, Sender};
+
+    struct FakeUpload {
+        _exists: Sender<()>,
+    }
+
+    impl Upload for FakeUpload {
+        fn write(&mut self, _data: &[u8]) -> Result<(), CallError> {
+            Ok(())
+        }
+        fn finish(self: Box<Self>, _digest: Option<Vec<u8>>, _done: Callback<Uploaded>) {}
+    }
+
+    /// Keeps an upload. The channel closes when the upload is deleted.
+    fn keep_one(uploads: &ResumableUploads) -> Receiver<()> {
+        let (sender, receiver) = channel();
+        let upload = PartialUpload::new(Box::new(FakeUpload { _exists: sender }), 1, true, None);
+        assert!(uploads.keep([1; 32], upload).is_empty());
+        receiver
+    }
+
+    #[test]
+    fn broken_uploads_expire_by_themselves_and_not_before_their_time() {
+        let logger = Logger::root(slog::Discard, slog::o!());
+        let uploads = ResumableUploads::start(Duration::from_millis(10), &logger);
+        for _ in 0..2 {
+            assert_eq!(keep_one(&uploads).recv_timeout(Duration::from_secs(120)), Err(RecvTimeoutError::Disconnected));
+        }
+        let day = Duration::from_secs(86_400);
+        let patient = ResumableUploads::start(day, &logger);
+        keep_one(&patient);
+        patient.delete_expired(day);
+        assert_eq!(patient.progress(&[1; 32]), Progress::Partial(0));
+    }
 }

@@ -13,7 +13,6 @@ use sha2::{Digest, Sha256};
 
 use crate::context::{Context, Core};
 use crate::failure::{invalid, Answer, Failure};
-use crate::limits;
 use crate::resumable_uploads::{Key, PartialUpload, Progress};
 use crate::streams::{Incoming, Outgoing};
 
@@ -139,15 +138,8 @@ async fn begin(core: &Core, context: &Context, head: UploadHead) -> Answer<Parti
 /// Keeps an upload whose stream broke until it is resumed or expires.
 async fn keep(core: &Arc<Core>, key: Key, upload: PartialUpload) {
     let dropped = core.resumable_uploads.keep(key, upload);
-    let uploads = Arc::downgrade(&core.resumable_uploads);
     // If the pool refuses the job, the uploads are dropped with it.
     let _ = core.data_pool.run(move || drop(dropped)).await;
-    let expire = move || {
-        std::thread::sleep(limits::RESUME_TIMEOUT);
-        drop(uploads.upgrade().map(|uploads| uploads.take_expired()));
-    };
-    // If no thread can be started, the upload expires when the next stream breaks.
-    let _ = std::thread::Builder::new().name("upload-expiry".to_owned()).spawn(expire);
 }
 
 /// Describes a download in its first chunk.
