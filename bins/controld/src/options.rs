@@ -46,7 +46,8 @@ pub(crate) struct Options {
     /// list on every replica.
     #[structopt(long, value_name = "LIST")]
     pub peers: Option<String>,
-    /// Bootstraps a cluster with this replica as its only member.
+    /// Bootstraps a cluster with this replica as its only member. First asks --peers, if given,
+    /// whether the cluster exists.
     #[structopt(long, alias = "raft_bootstrap")]
     pub bootstrap: bool,
     /// Joins a cluster: starts empty and waits to be added (gridctl member add). `peers` lists

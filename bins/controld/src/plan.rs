@@ -50,6 +50,9 @@ pub(crate) struct Plan {
     pub own_addresses: MemberRow,
     /// How long a bootstrap member waits for the others before it creates the cluster without them.
     pub bootstrap_wait: Duration,
+    /// The other entries of `peers`, with their Raft addresses. This replica asks them before it
+    /// creates a cluster, also with `--bootstrap`.
+    pub peers_to_ask: Vec<(NodeId, String)>,
     /// Most concurrent streams per client connection. `None`: the server's default.
     pub streams_max: Option<i32>,
     /// Members with addresses that are known at the start.
@@ -93,6 +96,8 @@ pub(crate) fn plan(settings: &Settings) -> Result<Plan, SettingsError> {
         });
     }
     let advertised_client = advertised_client(&addresses, members.iter().find(|row| row.node_id == node));
+    let peers_to_ask: Vec<(NodeId, String)> =
+        members.iter().filter(|row| row.node_id != node).map(|row| (row.node_id, row.raft_address.clone())).collect();
     if bootstrap {
         members = vec![member(node, &addresses.advertised_raft, &advertised_client)];
     }
@@ -134,7 +139,8 @@ pub(crate) fn plan(settings: &Settings) -> Result<Plan, SettingsError> {
         advertised_client,
         advertised_raft,
         own_addresses,
-        bootstrap_wait: bootstrap_wait(settings, bootstrap, members.len(), driver.election_timeout_ms)?,
+        bootstrap_wait: bootstrap_wait(settings, bootstrap, peers_to_ask.len(), driver.election_timeout_ms)?,
+        peers_to_ask,
         streams_max: streams_max(settings)?,
         members,
         driver,
@@ -149,18 +155,18 @@ const RECONNECT_MS: u64 = 2_000;
 fn bootstrap_wait(
     settings: &Settings,
     bootstrap: bool,
-    members: usize,
+    peers_to_ask: usize,
     election_timeout_ms: u64,
 ) -> Result<Duration, SettingsError> {
     if let Some(given) = settings.duration_ms("raft.bootstrap_wait")? {
         return Ok(Duration::from_millis(given));
     }
     let local = settings.get("preset") == Some("local");
-    Ok(match members {
+    Ok(match peers_to_ask {
         // A development cluster of one replica.
-        1 if local && !bootstrap => Duration::ZERO,
+        0 if local && !bootstrap => Duration::ZERO,
         // A replica without a leader asks for votes within two election timeouts.
-        1 => Duration::from_millis(election_timeout_ms.saturating_mul(2).saturating_add(RECONNECT_MS)),
+        0 => Duration::from_millis(election_timeout_ms.saturating_mul(2).saturating_add(RECONNECT_MS)),
         // Processes on one machine start at the same time.
         _ if local => Duration::from_secs(5),
         _ => Duration::MAX,
@@ -519,6 +525,7 @@ mod tests {
             planned(&flags).unwrap().bootstrap_wait
         };
         assert_eq!(wait(&[("peers", PEERS)]), Duration::MAX);
+        assert_eq!(wait(&[("peers", PEERS), ("bootstrap", "true")]), Duration::MAX);
         assert_eq!(wait(&[("peers", PEERS), ("preset", "local")]), Duration::from_secs(5));
         assert_eq!(wait(&[("peers", PEERS), ("raft.bootstrap_wait", "9s")]), Duration::from_secs(9));
         assert_eq!(wait(&[("bootstrap", "true"), ("preset", "wan")]), Duration::from_secs(12));

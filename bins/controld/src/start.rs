@@ -185,13 +185,12 @@ fn open_store(
     };
     let booted = Store::open_with(disk, &plan.data_dir, plan.boot.clone(), |store_uuid| {
         let store_uuid = store_uuid.map_or_else(Vec::new, |id| id.as_bytes().to_vec());
-        let members = plan.members.iter().map(|row| (row.node_id, row.raft_address.clone())).collect();
         let check = BootstrapCheck {
             env: env.clone(),
             tls: tls.cloned(),
             identity: identity(plan, cluster_id.clone(), store_uuid),
             listen: plan.raft_addr.clone(),
-            members,
+            members: plan.peers_to_ask.clone(),
             wait: plan.bootstrap_wait,
             logger: logger.clone(),
         };

@@ -7,7 +7,7 @@
 //! member that doesn't answer may be the only one that knows the earlier directory. So the wait for it
 //! ends only if it has a limit and no other member has entries of the cluster.
 //!
-//! A single bootstrap member has no others to ask. It listens for replicas that joined it earlier.
+//! A bootstrap member that has no others to ask listens for replicas that joined it earlier.
 
 use std::sync::mpsc::{channel, RecvTimeoutError};
 use std::sync::{Arc, Weak};
@@ -88,7 +88,7 @@ pub struct BootstrapCheck {
     pub identity: Identity,
     /// host:port on which the others ask the same.
     pub listen: String,
-    /// The bootstrap members with the addresses of their Raft ports.
+    /// The replicas to ask, with the addresses of their Raft ports. An entry for this one is ignored.
     pub members: Vec<(NodeId, String)>,
     /// Longest wait for members that don't answer, as long as no member has entries of the cluster.
     /// `Duration::MAX` means no limit. A single member listens for this time.

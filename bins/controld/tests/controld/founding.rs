@@ -244,3 +244,27 @@ fn a_replica_that_bootstrapped_alone_creates_nothing_while_its_cluster_runs() {
     let said = log(&cluster, 0);
     assert!(said.contains(REFUSED) && !said.contains("created a new cluster"), "{said}");
 }
+
+#[test]
+fn a_replica_that_bootstraps_alone_asks_its_peers_first() {
+    let mut cluster = Cluster::start(1, &[]);
+    let joiner = cluster.add_joiner();
+    cluster.start_replica(joiner);
+    cluster.add_learner(joiner);
+    wait_for("their first meeting", || has_met(&cluster, joiner, 0).then_some(()));
+    cluster.wait_caught_up(joiner);
+    (0..2).for_each(|at| cluster.kill_replica(at));
+    unmount(&cluster, 0);
+    std::fs::remove_file(cluster.log(0)).expect("it has logged");
+    let other = &cluster.replicas[joiner];
+    let peers = format!("{},{}={}/{}", cluster.peers, other.node, other.raft, other.client);
+    with_wait(&mut cluster, "1h");
+    cluster.replicas[0].extra.extend(["--bootstrap".to_owned(), "--peers".to_owned(), peers]);
+    cluster.replicas[joiner].extra.push("--join".to_owned());
+    cluster.start_replica(0);
+    wait_for("the question", || log(&cluster, 0).contains("asking the other bootstrap members").then_some(()));
+    cluster.start_replica(joiner);
+    wait_for_failure(&mut cluster, 0);
+    let said = log(&cluster, 0);
+    assert!(said.contains(REFUSED) && !said.contains("created a new cluster"), "{said}");
+}
