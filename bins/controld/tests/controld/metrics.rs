@@ -94,10 +94,9 @@ fn readiness_needs_a_leader_and_free_disk_space() {
     let mut command = cluster.command(0);
     command.arg("--config").arg(&config);
     cluster.replicas[0].process = Some(Process::start(&mut command, &cluster.log(0)));
-    wait_for("a refusal that names the disk", || {
-        let answer = cluster.try_http(0, "/readyz")?;
-        (answer.starts_with("HTTP/1.1 503 ") && answer.contains("disk")).then_some(())
-    });
+    // The replica measures its disk before it opens a port.
+    let first = cluster.http(0, "/readyz");
+    assert!(first.starts_with("HTTP/1.1 503 ") && first.contains("disk"), "{first}");
     assert_eq!(cluster.metrics(0).value("raftgrid_disk_low_state"), 1.0);
 }
 

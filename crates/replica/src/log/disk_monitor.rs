@@ -42,8 +42,10 @@ pub(crate) struct DiskMonitor {
     pub logger: Logger,
 }
 
-/// Starts the thread `room`. It ends when the sender is dropped.
+/// Measures the disk, so that a full one never accepts data. Then starts the thread `disk-monitor`,
+/// which ends when the sender is dropped.
 pub(crate) fn start(mut monitor: DiskMonitor) -> (Sender<()>, JoinHandle<()>) {
+    monitor.measure();
     let (stop, stopped) = bounded::<()>(0);
     let thread = std::thread::Builder::new()
         .name("disk-monitor".to_owned())
@@ -59,6 +61,11 @@ pub(crate) fn start(mut monitor: DiskMonitor) -> (Sender<()>, JoinHandle<()>) {
 impl DiskMonitor {
     /// Checks the disk once.
     pub(crate) fn check(&mut self) {
+        self.measure();
+        self.budget_reporter.check();
+    }
+
+    fn measure(&mut self) {
         let mut outcome = (self.gauge)();
         if matches!(outcome, Ok((_, true))) {
             // The cache only saves time. Without it, there may be enough space.
@@ -72,7 +79,6 @@ impl DiskMonitor {
             }
             Err(cause) => warn!(self.logger, "failed to measure free disk space"; "cause" => cause),
         }
-        self.budget_reporter.check();
     }
 
     fn record(&mut self, free_bytes: u64, low: bool) {
