@@ -33,6 +33,13 @@ pub struct Applied {
 /// Applies entry `entry_index` to the rows that the previous entry left. Each payload is an encoded
 /// `CommandBatch`. An error means that this replica can't follow the log and must stop.
 pub fn apply(rows: &dyn Rows, entry_index: u64, payloads: &[impl AsRef<[u8]>]) -> Result<Applied, ApplyError> {
+    apply_payloads(rows, entry_index, payloads).map_err(|error| match error {
+        ApplyError::Rows(cause) => ApplyError::EntryRows { index: entry_index, cause },
+        named => named,
+    })
+}
+
+fn apply_payloads(rows: &dyn Rows, entry_index: u64, payloads: &[impl AsRef<[u8]>]) -> Result<Applied, ApplyError> {
     if payloads.is_empty() {
         return Ok(Applied::default());
     }

@@ -11,6 +11,14 @@ pub enum ApplyError {
     /// The tables can't be read, or a row is corrupt.
     #[error(transparent)]
     Rows(#[from] RowsError),
+    /// Like `Rows`, while an entry is applied.
+    #[error("failed to apply entry {index}: {cause}")]
+    EntryRows {
+        /// The log index of the entry.
+        index: u64,
+        /// The error of the tables.
+        cause: RowsError,
+    },
     /// A payload is not a `CommandBatch`.
     #[error("failed to decode payload {payload} of entry {index}; this replica must stop: {cause}")]
     Payload {

@@ -1,7 +1,7 @@
 //! Commands of artifacts and of the cluster.
 
 use crate::common::*;
-use raftgrid_manifest::{apply, command, encode_batch, views, ApplyError, CLUSTER_VERSION};
+use raftgrid_manifest::{apply, command, encode_batch, keys, views, ApplyError, Change, Table, CLUSTER_VERSION};
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 
 #[test]
@@ -245,6 +245,22 @@ fn an_invalid_payload_stops_the_replica() {
     assert!(matches!(broken, Err(ApplyError::Payload { index: 2, payload: 1, .. })), "{broken:?}");
     let unknown = apply(&world.rows, 2, &[encode_batch(0, vec![Command::default()])]);
     assert!(matches!(unknown, Err(ApplyError::UnknownCommand { index: 2 })), "{unknown:?}");
+}
+
+#[test]
+fn a_failing_entry_is_named_and_changes_nothing() {
+    let world = World::new();
+    let good = || encode_batch(0, vec![command(submit("t", |_| ()))]);
+    let expected = apply(&world.rows, 77, &[good()]).expect("it is valid");
+    let mut corrupt = world.rows.clone();
+    corrupt.write(&[Change { table: Table::Digest, key: keys::ONLY.to_vec(), value: Some(vec![1]) }]);
+    let unknown = encode_batch(0, vec![Command::default()]);
+    // Each entry fails after a command that succeeded. The caller gets no changes to write.
+    for (rows, last) in [(&world.rows, vec![0xff]), (&world.rows, unknown), (&corrupt, good())] {
+        let error = apply(rows, 77, &[good(), last]).expect_err("the whole entry fails").to_string();
+        assert!(error.contains("entry 77"), "{error}");
+    }
+    assert_eq!(apply(&world.rows, 77, &[good()]).expect("it is valid"), expected);
 }
 
 #[test]
