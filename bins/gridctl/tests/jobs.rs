@@ -1,6 +1,7 @@
 //! `gridctl job` and `gridctl schedule` with the real binaries: a product by blocks under kills,
 //! graphs, arrays, schedules, and bad input.
 
+use std::os::unix::fs::{symlink, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -335,4 +336,48 @@ fn a_job_with_a_large_result_runs_again_and_is_removed() {
     dev.ok(&["job", "rm", "large"]);
     assert!(!dev.run(&["job", "get", "large"]).status.success());
     assert_eq!(dev.job("large-2")["result"]["text"].as_str().map(str::len), Some(102_400));
+}
+
+#[test]
+fn a_failed_job_is_not_submitted_again_but_can_be_rerun() {
+    let dev = Dev::up(1, 1);
+    let argv = format!("['test', '-e', '{}']", dev.folder.path().join("repaired").display());
+    dev.write("job.toml", &format!("name = 'once'\ntype = 'command'\ncommand.argv = {argv}\n"));
+    let submit = ["job", "submit", "job.toml", "--set", "task.max_retries=0", "--wait"];
+    assert!(!dev.run(&submit).status.success());
+    dev.write("repaired", "");
+    let again = dev.run(&submit[..5]);
+    let said = format!("{}{}", String::from_utf8_lossy(&again.stdout), String::from_utf8_lossy(&again.stderr));
+    assert!(!again.status.success() && !said.contains("submitted"), "{said}");
+    assert!(said.contains("it failed") && said.contains("gridctl job rerun once"), "{said}");
+    dev.ok(&["job", "rerun", "once", "--wait"]);
+}
+
+#[test]
+fn a_script_finds_its_folder_and_its_variables_as_the_user_has_them() {
+    let dev = Dev::up(1, 1);
+    let project = dev.folder.path().join("project");
+    for folder in ["src", "empty"] {
+        std::fs::create_dir_all(project.join(folder)).expect("writable");
+    }
+    for file in ["outside.csv", "project/tool", "project/huge.bin"] {
+        dev.write(file, "rows");
+    }
+    dev.write("project/.raftgridignore", "*.bin\n");
+    std::fs::set_permissions(project.join("tool"), std::fs::Permissions::from_mode(0o755)).expect("ours");
+    symlink("../outside.csv", project.join("linked.csv")).expect("writable");
+    symlink("nowhere", project.join("dangling")).expect("writable");
+    let script = "\
+import os
+assert open('linked.csv').read() == 'rows'
+assert os.listdir('empty') == []
+assert os.stat('tool').st_mode & 0o100 and not os.stat('linked.csv').st_mode & 0o100
+assert not os.path.exists('huge.bin')
+assert os.environ['V'] == '3.10'
+";
+    dev.write("project/src/check.py", script);
+    dev.write("project/job.toml", "name = 'check'\ntype = 'python'\nfolder = '.'\npython.script = 'src/check.py'\n");
+    let output = dev.run(&["job", "submit", "project/job.toml", "--set", "task.env.V=3.10", "--wait"]);
+    assert!(output.status.success(), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("dangling"), "{output:?}");
 }

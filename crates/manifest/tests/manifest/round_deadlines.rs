@@ -132,6 +132,23 @@ fn an_extension_frees_the_missing_shards() {
 }
 
 #[test]
+fn a_job_that_trouble_paused_has_the_reason_and_resumes_with_its_gradients() {
+    let (mut world, epochs) = world(|train| train.quorum = 3);
+    give(&mut world, 0, 0..3, epochs[0]);
+    let (phase, reason) = (JobPhase::JOB_PAUSED, "a fragment is missing");
+    world.ok(Kind::fail_job(FailJob { job_id: JOB.into(), phase, reason: reason.into(), ..FailJob::default() }));
+    let job = world.job(JOB);
+    assert_eq!((job.phase, job.reason.as_str()), (phase, reason));
+    assert_eq!(world.task(&t(0)).status, TaskStatus::ASSIGNED, "its trainers wait");
+    world.ok(resume_job());
+    let model = world.next_model(JOB, 0);
+    world.ok(Kind::commit_model(model));
+    let job = world.job(JOB);
+    assert_eq!((job.phase, job.reason.as_str(), job.rounds_committed), (JobPhase::JOB_RUNNING, "", 1));
+    assert_eq!((world.audit(JOB).accepted, world.audit(JOB).lost), (3, 0));
+}
+
+#[test]
 fn a_job_pauses_after_its_last_extension_and_can_be_resumed() {
     let (mut world, epochs) = world(|_| ());
     give(&mut world, 0, 0..2, epochs[0]);
