@@ -18,16 +18,6 @@ fn content() -> Vec<u8> {
     (0..ARTIFACT_BYTES).map(|at| (at * 31 + at / 70_001) as u8).collect()
 }
 
-/// Starts a cluster and waits until every replica answers.
-fn start_cluster(count: u64) -> Cluster {
-    let cluster = Cluster::start(count, &[]);
-    wait_for("every replica", || {
-        let answering = (0..count as usize).filter_map(|at| cluster.state(at)).count();
-        (answering == count as usize).then_some(())
-    });
-    cluster
-}
-
 /// Uploads the artifact through one replica.
 fn push(cluster: &Cluster, at: usize) -> String {
     let client = cluster.client();
@@ -130,7 +120,7 @@ fn replace(cluster: &mut Cluster, old: usize) -> usize {
 /// Loses `failures` replicas, reads the artifact from each remaining one, replaces the lost ones,
 /// and loses as many again.
 fn survives_repeated_failures(voters: usize, failures: usize) {
-    let mut cluster = start_cluster(voters as u64);
+    let mut cluster = Cluster::start(voters as u64, &[]);
     let leader = cluster.leader();
     let artifact = push_coded(&cluster, (leader + 1) % voters, voters);
     assert_size(&cluster, &artifact, (voters - failures) as u64, failures as u64);
@@ -174,7 +164,7 @@ fn five_replicas_survive_repeated_loss_of_two_with_five_thirds_of_the_bytes() {
 
 #[test]
 fn a_corrupt_or_missing_fragment_is_repaired_and_never_served() {
-    let mut cluster = start_cluster(3);
+    let mut cluster = Cluster::start(3, &[]);
     let at = (cluster.leader() + 1) % 3;
     let artifact = push_coded(&cluster, (at + 1) % 3, 3);
     let (_, file) = fragments(&cluster, at, &artifact).pop_first().expect("it holds one");
@@ -198,7 +188,7 @@ fn a_corrupt_or_missing_fragment_is_repaired_and_never_served() {
 
 #[test]
 fn artifacts_are_re_encoded_when_the_number_of_voters_changes() {
-    let mut cluster = start_cluster(3);
+    let mut cluster = Cluster::start(3, &[]);
     let artifact = push_coded(&cluster, 0, 3);
     assert_size(&cluster, &artifact, 2, 1);
     for _ in 0..2 {
@@ -234,7 +224,7 @@ fn artifacts_are_re_encoded_when_the_number_of_voters_changes() {
 
 #[test]
 fn an_artifact_can_be_verified_downloaded_and_deleted_by_name() {
-    let cluster = start_cluster(3);
+    let cluster = Cluster::start(3, &[]);
     let folder = tempfile::tempdir().expect("a folder");
     let (source, target) = (folder.path().join("source"), folder.path().join("target"));
     std::fs::write(&source, content()).expect("room for it");

@@ -84,13 +84,6 @@ fn restored(backup: &Path, flags: &[&str]) -> (Cluster, Value) {
     (cluster, done)
 }
 
-fn start_all(cluster: &mut Cluster) {
-    for at in 0..cluster.replicas.len() {
-        cluster.start_replica(at);
-    }
-    cluster.leader();
-}
-
 #[test]
 fn a_lost_cluster_is_restored_from_its_backup_and_continues() {
     let marks = tempfile::tempdir().expect("a directory");
@@ -116,7 +109,7 @@ fn a_lost_cluster_is_restored_from_its_backup_and_continues() {
 
     let (mut new, done) = restored(&backup, &[]);
     assert!(done["from_index"] == made["index"] && done["leases_ended"].as_u64() >= Some(1), "{done}");
-    start_all(&mut new);
+    new.start_all();
     all_readable(&new, &artifacts);
     assert_eq!(json(&new, &["job", "audit", "whole"]), audit, "the ledger is unchanged");
     let there = settled_tasks(&new);
@@ -170,7 +163,7 @@ fn a_backup_made_during_a_busy_job_is_complete_and_the_job_continues_from_it() {
     drop(old);
     let (mut new, done) = restored(&backup, &[]);
     assert!(done["artifacts"].as_u64() >= Some(1), "{done}");
-    start_all(&mut new);
+    new.start_all();
     let list = json(&new, &["artifact", "ls"]);
     let committed: Vec<&Value> =
         list.as_array().expect("a list").iter().filter(|it| it["state"] == "committed").collect();

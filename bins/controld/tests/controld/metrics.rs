@@ -133,8 +133,7 @@ fn the_manual_lists_exactly_the_metrics_that_are_served() {
     for replica in &mut cluster.replicas {
         replica.extra.extend(["--mirror".to_owned(), mirror.clone()]);
     }
-    (0..3).for_each(|at| cluster.start_replica(at));
-    cluster.leader();
+    cluster.start_all();
     submit(&cluster, 1);
     let mut served = BTreeSet::new();
     for at in 0..3 {

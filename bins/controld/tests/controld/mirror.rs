@@ -118,10 +118,7 @@ fn files(folder: &Path) -> BTreeMap<String, PathBuf> {
 fn cluster(url: &str, env: &[(&str, &str)]) -> Cluster {
     let mut cluster = Cluster::prepare(3, &["--mirror", url]);
     cluster.env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-    for at in 0..3 {
-        cluster.start_replica(at);
-    }
-    cluster.leader();
+    cluster.start_all();
     cluster
 }
 

@@ -7,16 +7,6 @@ use crate::harness::{wait_for, Cluster};
 use raftgrid_client::{Client, ClientConfig, ClientError};
 use serde_json::Value;
 
-/// Starts a cluster and waits until every replica answers.
-fn start_cluster(count: u64, flags: &[&str]) -> Cluster {
-    let cluster = Cluster::start(count, flags);
-    wait_for("every replica", || {
-        let answering = (0..count as usize).filter_map(|at| cluster.state(at)).count();
-        (answering == count as usize).then_some(())
-    });
-    cluster
-}
-
 fn bytes(length: usize, seed: usize) -> Vec<u8> {
     (0..length).map(|at| (at * 31 + at / 70_001 + seed * 7) as u8).collect()
 }
@@ -46,7 +36,7 @@ fn json(cluster: &Cluster, line: &[&str]) -> Value {
 
 #[test]
 fn names_have_versions_that_can_be_read_listed_and_deleted() {
-    let cluster = start_cluster(3, &[]);
+    let cluster = Cluster::start(3, &[]);
     let (one, two) = (file(&cluster, "one", &bytes(200_000, 1)), file(&cluster, "two", &bytes(1_000, 2)));
     assert!(ok(&cluster, &["artifact", "push", &one, "net"]).contains("net@1"));
     assert!(ok(&cluster, &["artifact", "push", &two, "net"]).contains("net@2"));
@@ -87,7 +77,7 @@ fn an_upload_beyond_a_storage_limit_is_refused_until_something_is_deleted() {
     let folder = tempfile::tempdir().expect("a folder");
     let config = folder.path().join("controld.toml");
     std::fs::write(&config, "[blob]\nbytes_max = 1000000\nprincipal_bytes_max = 4000000\n").expect("writable");
-    let cluster = start_cluster(3, &["--config", config.to_str().expect("UTF-8")]);
+    let cluster = Cluster::start(3, &["--config", config.to_str().expect("UTF-8")]);
     let usage = |owner: &str| {
         let list = json(&cluster, &["artifact", "ls", "--usage"]);
         let rows = list.as_array().expect("a list").iter();
@@ -136,7 +126,7 @@ fn a_large_value_is_coded_over_the_replicas_and_read_from_each_of_them() {
     // Values are deleted with the history of their keys.
     let config = tempfile::NamedTempFile::new().expect("a file can be made");
     std::fs::write(config.path(), "[kv]\nhistory = '1s'\n").expect("writable");
-    let mut cluster = start_cluster(3, &["--config", config.path().to_str().expect("UTF-8")]);
+    let mut cluster = Cluster::start(3, &["--config", config.path().to_str().expect("UTF-8")]);
     let largest = bytes(3 << 20, 4);
     for (at, length) in [(0, 131_072), (1, 131_073), (2, 1 << 20), (0, largest.len())] {
         let key = format!("k{length}");

@@ -17,13 +17,6 @@ use time::{Duration, OffsetDateTime};
 const HANDSHAKES: &str = "raftgrid_peer_handshakes_failed_total";
 const STREAMS: &str = "raftgrid_peer_streams_refused_total";
 
-fn start(cluster: &mut Cluster) {
-    for at in 0..cluster.replicas.len() {
-        cluster.start_replica(at);
-    }
-    cluster.leader();
-}
-
 fn submit(cluster: &Cluster) {
     let mut request = SubmitTaskRequest::new();
     request.set_task_type("command".to_owned());
@@ -42,7 +35,7 @@ fn assert_replicates(cluster: &Cluster) {
 #[test]
 fn three_replicas_with_certificates_train_and_survive_the_loss_of_their_leader() {
     let (mut cluster, dir) = prepare(3);
-    start(&mut cluster);
+    cluster.start_all();
     cluster.start_worker("worker-1");
     let script = checkout().join("bins/controld/tests/scripts/line.py").display().to_string();
     let more = ["--name", "line", "--shards", "2", "--workers", "1", "--rounds", "3"];
@@ -90,7 +83,7 @@ fn expired(dir: &Path, node: u64) -> ClientIdentity {
 #[test]
 fn connections_without_a_valid_certificate_are_refused_and_counted() {
     let (mut cluster, dir) = prepare(3);
-    start(&mut cluster);
+    cluster.start_all();
     let foreign = cluster.dir.path().join("foreign");
     create(&foreign, "1,2,3");
     let env = raftgrid_rpc::environment("test");
@@ -150,7 +143,7 @@ fn wait_for_reload() {
 #[test]
 fn the_authority_and_all_certificates_are_replaced_without_a_restart() {
     let (mut cluster, dir) = prepare(3);
-    start(&mut cluster);
+    cluster.start_all();
     let (first, second) = (cluster.dir.path().join("first"), cluster.dir.path().join("second"));
     std::fs::create_dir(&first).expect("writable");
     for node in 1..=3 {
@@ -206,7 +199,8 @@ fn the_authority_and_all_certificates_are_replaced_without_a_restart() {
 fn a_replica_without_tls_is_reported_in_the_logs_of_both_sides() {
     let (mut cluster, dir) = prepare(3);
     cluster.replicas[2].extra.clear();
-    start(&mut cluster);
+    (0..3).for_each(|at| cluster.start_replica(at));
+    cluster.leader();
     submit(&cluster);
     let wait_for_log = |at: usize, words: &str| {
         wait_for(&format!("`{words}` in the log of replica {at}"), || {

@@ -134,14 +134,21 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts `count` bootstrap members with `flags` and waits for a leader.
+    /// Starts `count` bootstrap members with `flags` and waits until all know a leader.
     pub fn start(count: u64, flags: &[&str]) -> Self {
         let mut cluster = Self::prepare(count, flags);
-        for at in 0..cluster.replicas.len() {
-            cluster.start_replica(at);
-        }
-        cluster.leader();
+        cluster.start_all();
         cluster
+    }
+
+    /// Starts all replicas and waits until each knows a leader. A majority is not enough: a late
+    /// bootstrap member can't start once a test has killed another one.
+    pub fn start_all(&mut self) {
+        (0..self.replicas.len()).for_each(|at| self.start_replica(at));
+        for at in 0..self.replicas.len() {
+            wait_for("a replica that knows a leader", || self.state(at).filter(|state| state.leader_id != 0));
+        }
+        self.leader();
     }
 
     /// Prepares ports and directories for `count` bootstrap members. Starts nothing.
@@ -302,13 +309,23 @@ impl Cluster {
         })
     }
 
-    /// Waits until the replica has applied what the leader has committed now, and compares their
-    /// digests.
-    pub fn wait_caught_up(&self, at: usize) {
-        let wanted = wait_for("the leader's state", || self.state(self.leader())).commit_index;
+    /// Waits until the replica has applied all that was acknowledged until now.
+    pub fn wait_applied(&self, at: usize) {
+        let leader_state = || wait_for("the leader's state", || self.state(self.leader()));
+        // The commit index of a new leader may be too low, so wait for its whole log.
+        let mut leader = leader_state();
         wait_for("a replica that has caught up", || {
-            self.state(at).filter(|state| state.applied_index >= wanted).map(|_| ())
+            let state = self.state(at)?;
+            if state.term > leader.term {
+                leader = leader_state();
+            }
+            (state.applied_index >= leader.last_index).then_some(())
         });
+    }
+
+    /// Like `wait_applied`, and compares the digest with the leader's. That needs a pause in the writes.
+    pub fn wait_caught_up(&self, at: usize) {
+        self.wait_applied(at);
         wait_for("equal digests at equal positions", || {
             let (one, other) = (self.state(self.leader())?, self.state(at)?);
             (one.applied_index == other.applied_index).then(|| assert_eq!(one.state_digest, other.state_digest))
