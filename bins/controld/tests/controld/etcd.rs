@@ -7,19 +7,47 @@ use futures::executor::block_on;
 use futures::{SinkExt, TryStreamExt};
 use raftgrid_proto::etcd::*;
 use raftgrid_rpc::answer::{ask, ask_now};
-use raftgrid_rpc::grpcio::{CallOption, Client as Stub, WriteFlags};
+use raftgrid_rpc::grpcio::{CallOption, Client as Stub, Error, RpcStatusCode, WriteFlags};
 use raftgrid_rpc::methods::{self, Rpc};
 
-use crate::harness::{wait_for, Cluster, PATIENCE};
+use crate::harness::{wait_for, Cluster, StopOnDrop, PATIENCE};
+
+/// Longer than a replica waits for a leader. An abandoned write could take effect after later ones.
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn call<Req, Resp: Send + 'static>(client: &Stub, rpc: &Rpc<Req, Resp>, request: &Req) -> Option<Resp> {
-    ask_now(client, &rpc.method, request, CallOption::default().timeout(Duration::from_secs(5))).ok()
+    ask_now(client, &rpc.method, request, CallOption::default().timeout(CALL_TIMEOUT)).ok()
 }
 
 /// Calls one replica after the other until one answers. A call may take effect more than once.
 pub fn retried<Req, Resp: Send + 'static>(clients: &[Stub], rpc: &Rpc<Req, Resp>, request: &Req) -> Resp {
     let mut next = clients.iter().cycle();
     wait_for("an answer", || call(next.next().expect("it cycles"), rpc, request))
+}
+
+/// Like `retried`, for a call that fails with `repeated` if an earlier attempt took effect.
+fn applied_once<Req, Resp: Send + 'static>(
+    clients: &[Stub],
+    rpc: &Rpc<Req, Resp>,
+    request: &Req,
+    repeated: RpcStatusCode,
+) {
+    let mut attempts = clients.iter().cycle().enumerate();
+    wait_for("an answer", || {
+        let (attempt, client) = attempts.next()?;
+        match ask_now(client, &rpc.method, request, CallOption::default().timeout(CALL_TIMEOUT)) {
+            Err(Error::RpcFailure(status)) if status.code() == repeated => {
+                assert!(attempt > 0, "{status:?}");
+                Some(())
+            }
+            other => other.ok().map(drop),
+        }
+    });
+}
+
+fn grant(clients: &[Stub], lease: i64, ttl_s: i64) {
+    let request = LeaseGrantRequest { TTL: ttl_s, ID: lease, ..LeaseGrantRequest::default() };
+    applied_once(clients, &methods::ETCD_LEASE_GRANT, &request, RpcStatusCode::FAILED_PRECONDITION);
 }
 
 pub fn put(key: &str, value: &str, lease: i64) -> PutRequest {
@@ -29,21 +57,28 @@ pub fn put(key: &str, value: &str, lease: i64) -> PutRequest {
 /// The changes that a watch got: revision and value.
 type Seen = Vec<(i64, String)>;
 
+fn has_ended(seen: &[(i64, String)]) -> bool {
+    seen.last().is_some_and(|(_, value)| value == "end")
+}
+
 /// Follows a key from the first revision on until its value is "end". Goes to the next replica when a stream
 /// breaks.
 fn follow(clients: &[Stub], key: &str) -> Seen {
     let mut seen = Seen::new();
     let mut next = clients.iter().cycle();
-    wait_for("the end", || {
-        let from = seen.last().map_or(1, |(revision, _)| revision + 1);
-        let _ = block_on(follow_one(next.next().expect("it cycles"), key, from, &mut seen));
-        seen.last().is_some_and(|(_, value)| value == "end").then_some(())
-    });
+    while !has_ended(&seen) {
+        let (count, from) = (seen.len(), seen.last().map_or(1, |(revision, _)| revision + 1));
+        wait_for("more changes", || {
+            let _ = block_on(follow_one(next.next().expect("it cycles"), key, from, &mut seen));
+            (seen.len() > count).then_some(())
+        });
+    }
     seen
 }
 
 async fn follow_one(client: &Stub, key: &str, from: i64, seen: &mut Seen) -> raftgrid_rpc::grpcio::Result<()> {
-    let (mut requests, mut responses) = client.duplex_streaming(&methods::ETCD_WATCH.method, CallOption::default())?;
+    let (mut requests, mut responses) =
+        client.duplex_streaming(&methods::ETCD_WATCH.method, CallOption::default().timeout(PATIENCE))?;
     let create = WatchCreateRequest { key: key.into(), start_revision: from, ..WatchCreateRequest::default() };
     let request_union = Some(WatchRequest_oneof_request_union::create_request(create));
     requests.send((WatchRequest { request_union, ..WatchRequest::default() }, WriteFlags::default())).await?;
@@ -52,9 +87,9 @@ async fn follow_one(client: &Stub, key: &str, from: i64, seen: &mut Seen) -> raf
         for mut event in response.take_events().into_vec() {
             let kv = event.take_kv();
             seen.push((kv.mod_revision, String::from_utf8(kv.value).expect("text")));
-        }
-        if seen.last().is_some_and(|(_, value)| value == "end") {
-            break;
+            if has_ended(seen) {
+                return Ok(());
+            }
         }
     }
     Ok(())
@@ -65,6 +100,7 @@ fn watches_get_every_acknowledged_change_once_while_leaders_are_killed() {
     let mut cluster = Cluster::start(3, &[]);
     let (clients, done, puts) = (cluster.stubs(), AtomicBool::new(false), AtomicUsize::new(0));
     let (acknowledged, seen) = std::thread::scope(|scope| {
+        let stop = StopOnDrop(&done);
         let watches: Vec<_> = (0..3)
             .map(|at| {
                 let mut clients = cluster.stubs();
@@ -83,8 +119,8 @@ fn watches_get_every_acknowledged_change_once_while_leaders_are_killed() {
                 acknowledged.extend(answer.map(|answer| (answer.get_header().revision, value)));
                 puts.store(acknowledged.len(), Ordering::Relaxed);
             }
-            let last = retried(&clients, &methods::ETCD_PUT, &put("k", "end", 0));
-            acknowledged.push((last.get_header().revision, "end".to_owned()));
+            // This may take effect twice. The watches end at the first time.
+            retried(&clients, &methods::ETCD_PUT, &put("k", "end", 0));
             acknowledged
         });
         let wait_for_puts = || {
@@ -97,13 +133,14 @@ fn watches_get_every_acknowledged_change_once_while_leaders_are_killed() {
             cluster.kill_replica(leader);
             cluster.leader();
             cluster.start_replica(leader);
-            cluster.wait_caught_up(leader);
+            cluster.wait_applied(leader);
             wait_for_puts();
         }
-        done.store(true, Ordering::Relaxed);
+        drop(stop);
         let seen: Vec<Seen> = watches.into_iter().map(|watch| watch.join().expect("no panic")).collect();
         (writer.join().expect("no panic"), seen)
     });
+    (0..3).for_each(|at| cluster.wait_caught_up(at));
     for one in &seen {
         assert!(one.is_sorted_by(|before, after| before.0 < after.0), "a change came twice or late: {one:?}");
         assert!(acknowledged.iter().all(|change| one.contains(change)), "a change is missing");
@@ -117,9 +154,8 @@ fn watches_get_every_acknowledged_change_once_while_leaders_are_killed() {
 fn a_lease_outlives_its_leader_and_ends_without_renewals() {
     let mut cluster = Cluster::start(3, &[]);
     let clients = cluster.stubs();
-    let grant = |ttl, id| LeaseGrantRequest { TTL: ttl, ID: id, ..LeaseGrantRequest::default() };
-    retried(&clients, &methods::ETCD_LEASE_GRANT, &grant(3_600, 1));
-    retried(&clients, &methods::ETCD_LEASE_GRANT, &grant(1, 2));
+    grant(&clients, 1, 3_600);
+    grant(&clients, 2, 1);
     retried(&clients, &methods::ETCD_PUT, &put("kept", "x", 1));
     // The lease may have ended already. Then the key is refused.
     let _ = call(&clients[0], &methods::ETCD_PUT, &put("gone", "x", 2));
@@ -130,7 +166,11 @@ fn a_lease_outlives_its_leader_and_ends_without_renewals() {
         let range = RangeRequest { key: b"gone".to_vec(), ..RangeRequest::default() };
         (retried(&clients, &methods::ETCD_RANGE, &range).count == 0).then_some(())
     });
-    let leases = retried(&clients, &methods::ETCD_LEASE_LEASES, &LeaseLeasesRequest::new());
+    // If the put failed, the missing key says nothing about the lease.
+    let leases = wait_for("a list without the short lease", || {
+        let list = retried(&clients, &methods::ETCD_LEASE_LEASES, &LeaseLeasesRequest::new());
+        list.leases.iter().all(|lease| lease.ID != 2).then_some(list)
+    });
     assert!(leases.leases.iter().any(|lease| lease.ID == 1));
     let ask = LeaseTimeToLiveRequest { ID: 1, keys: true, ..LeaseTimeToLiveRequest::default() };
     let time = wait_for("a new leader that knows the lease", || {
@@ -139,9 +179,9 @@ fn a_lease_outlives_its_leader_and_ends_without_renewals() {
     assert_eq!((time.grantedTTL, time.keys.to_vec()), (3_600, vec![b"kept".to_vec()]));
     // Each replica renews it, through the leader.
     for client in clients.iter().enumerate().filter(|(at, _)| *at != leader).map(|(_, client)| client) {
-        let renewed = block_on(renew(client, 1)).expect("a leader runs");
-        assert_eq!(renewed.TTL, 3_600);
-        assert_eq!(block_on(renew(client, 2)).expect("a leader runs").TTL, 0, "it has ended");
+        let renewed = |lease| wait_for("a renewal", || block_on(renew(client, lease)).ok());
+        assert_eq!(renewed(1).TTL, 3_600);
+        assert_eq!(renewed(2).TTL, 0, "it has ended");
     }
 }
 
@@ -158,13 +198,9 @@ fn a_lock_has_one_owner_at_a_time_and_passes_on_in_order() {
     let cluster = Cluster::start(3, &[]);
     let clients = cluster.stubs();
     let lock = |lease| LockRequest { name: b"mutex".to_vec(), lease, ..LockRequest::default() };
-    let long = |client: &Stub, lease| {
-        ask_now(client, &methods::ETCD_LOCK.method, &lock(lease), CallOption::default().timeout(PATIENCE))
-            .expect("a leader runs")
-    };
+    let long = |client: &Stub, lease| queued(std::slice::from_ref(client), &methods::ETCD_LOCK, &lock(lease));
     for lease in 1..=3 {
-        let grant = LeaseGrantRequest { TTL: 3_600, ID: lease, ..LeaseGrantRequest::default() };
-        retried(&clients, &methods::ETCD_LEASE_GRANT, &grant);
+        grant(&clients, lease, 3_600);
     }
     let owner = long(&clients[0], 1);
     let queue = RangeRequest { key: b"mutex/".to_vec(), range_end: b"mutex0".to_vec(), ..RangeRequest::default() };
@@ -185,7 +221,7 @@ fn a_lock_has_one_owner_at_a_time_and_passes_on_in_order() {
         assert!(owner.key.ends_with(b"/2") && !third.is_finished());
         // The lease of the second one ends.
         let revoke = LeaseRevokeRequest { ID: 2, ..LeaseRevokeRequest::default() };
-        retried(&clients, &methods::ETCD_LEASE_REVOKE, &revoke);
+        applied_once(&clients, &methods::ETCD_LEASE_REVOKE, &revoke, RpcStatusCode::NOT_FOUND);
         assert!(third.join().expect("no panic").key.ends_with(b"/3"));
     });
 }
@@ -212,8 +248,7 @@ fn pass_on_through_kills<T: Send>(acquire: fn(&[Stub], i64) -> T, release: fn(&[
     let mut cluster = Cluster::start(3, &[]);
     let clients = cluster.stubs();
     for lease in 1..=4 {
-        let grant = LeaseGrantRequest { TTL: 3_600, ID: lease, ..LeaseGrantRequest::default() };
-        retried(&clients, &methods::ETCD_LEASE_GRANT, &grant);
+        grant(&clients, lease, 3_600);
     }
     let range = RangeRequest { key: b"q/".to_vec(), range_end: b"q0".to_vec(), ..RangeRequest::default() };
     let queue = || -> Vec<(i64, i64)> {
@@ -277,15 +312,12 @@ fn a_waiter_that_gives_up_leaves_the_queue_unless_it_has_called_again() {
     let cluster = Cluster::start(1, &["--bootstrap"]);
     let clients = cluster.stubs();
     for lease in 1..=3 {
-        retried(
-            &clients,
-            &methods::ETCD_LEASE_GRANT,
-            &LeaseGrantRequest { TTL: 3_600, ID: lease, ..Default::default() },
-        );
+        grant(&clients, lease, 3_600);
     }
     let lock = |lease| {
         let request = LockRequest { name: b"q".to_vec(), lease, ..LockRequest::default() };
-        ask(&clients[0], &methods::ETCD_LOCK.method, &request, CallOption::default()).expect("the call starts")
+        ask(&clients[0], &methods::ETCD_LOCK.method, &request, CallOption::default().timeout(PATIENCE))
+            .expect("the call starts")
     };
     let wait_for_version = |key: &str, version| {
         let range = RangeRequest { key: key.into(), ..RangeRequest::default() };
@@ -319,12 +351,17 @@ fn a_follower_shows_the_writes_that_it_has_acknowledged() {
 
 #[test]
 fn a_call_waits_for_a_leader() {
-    let mut cluster = Cluster::start(3, &[]);
-    cluster.kill_replica(1);
-    cluster.kill_replica(2);
-    wait_for("the loss of the leader", || cluster.state(0).filter(|state| state.leader_id == 0));
-    let client = cluster.stub(0);
-    let answer = ask(&client, &methods::ETCD_PUT.method, &put("k", "x", 0), CallOption::default());
-    cluster.start_replica(1);
-    assert_eq!(block_on(answer.expect("the call starts")).expect("a majority runs").get_header().revision, 2);
+    // The wait has a limit, which a slow start can exceed. A call that doesn't wait fails every time.
+    let answer = wait_for("an answer to a call that came before the leader", || {
+        let mut cluster = Cluster::start(3, &[]);
+        cluster.kill_replica(1);
+        cluster.kill_replica(2);
+        wait_for("the loss of the leader", || cluster.state(0).filter(|state| state.leader_id == 0));
+        let client = cluster.stub(0);
+        let answer =
+            ask(&client, &methods::ETCD_PUT.method, &put("k", "x", 0), CallOption::default().timeout(PATIENCE));
+        cluster.start_replica(1);
+        block_on(answer.expect("the call starts")).ok()
+    });
+    assert_eq!(answer.get_header().revision, 2);
 }

@@ -11,7 +11,9 @@ use crate::harness::{wait_for, Cluster};
 /// Returns what etcdctl prints, as an error if it fails.
 fn etcdctl(cluster: &Cluster, at: usize, args: &[&str]) -> Result<String, String> {
     let mut command = Command::new("etcdctl");
-    command.args(["--command-timeout", "60s", "--endpoints", &cluster.replicas[at].client]).args(args);
+    command
+        .args(["--dial-timeout", "60s", "--command-timeout", "60s", "--endpoints", &cluster.replicas[at].client])
+        .args(args);
     let output = command.output().expect("etcdctl is installed");
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     match output.status.success() {
@@ -45,6 +47,8 @@ fn a_snapshot_brings_the_keys_into_another_cluster() {
     retried(&clients, &ETCD_PUT, &put("lock", "", lease));
 
     let [file, damaged] = ["keys", "damaged"].map(|name| old.dir.path().join(name).display().to_string());
+    // A snapshot is a local read.
+    old.wait_caught_up(0);
     etcdctl(&old, 0, &["snapshot", "save", &file]).expect("the replica runs");
     let mut bytes = std::fs::read(&file).expect("it was saved");
     bytes[1 << 20] ^= 1;

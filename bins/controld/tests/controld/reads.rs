@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::harness::{wait_for, Cluster};
+use crate::harness::{wait_for, Cluster, StopOnDrop};
 use raftgrid_client::{Client, ClientConfig};
 use raftgrid_proto::v1::{Consistency, GetTaskRequest, GetTaskResponse, SubmitTaskRequest};
 use raftgrid_rpc::methods::GET_TASK;
@@ -53,15 +53,6 @@ fn a_follower_answers_linearizable_reads_from_its_own_tables() {
         }
     }
     panic!("followers served no reads themselves");
-}
-
-/// Stops the threads, also if an assertion fails.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::SeqCst);
-    }
 }
 
 /// Replicas are stopped and continued. Each linearizable read must contain every write that was

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Runs etcdctl against the endpoints in ETCDCTL_ENDPOINTS. The output must be the same for etcd and for
 # raftgrid, except for ids and addresses.
-export ETCDCTL_API=3
+export ETCDCTL_API=3 ETCDCTL_DIAL_TIMEOUT=60s ETCDCTL_COMMAND_TIMEOUT=60s
 # The client's own log lines have times in them.
 step() { printf '== %s\n' "$*"; etcdctl "$@" 2>&1 | grep -v '^{"level":'; }
 

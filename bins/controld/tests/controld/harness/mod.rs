@@ -10,6 +10,7 @@ use std::fs::File;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use raftgrid_client::{Client, ClientConfig};
@@ -39,7 +40,6 @@ pub fn checkout() -> PathBuf {
 
 /// Returns a port that is free now. It is below the range from which the system assigns ports.
 pub fn free_port() -> u16 {
-    use std::sync::atomic::{AtomicU16, Ordering};
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let spread = u16::try_from(std::process::id() % 6_000).expect("below 6000") * 2;
     loop {
@@ -60,6 +60,15 @@ pub fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
         }
         assert!(start.elapsed() < PATIENCE, "timed out waiting for {what}");
         std::thread::park_timeout(Duration::from_millis(20));
+    }
+}
+
+/// Stops the threads, also if an assertion fails.
+pub struct StopOnDrop<'a>(pub &'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::SeqCst);
     }
 }
 
