@@ -67,6 +67,7 @@ fn three_with_data() -> (Cluster, Vec<String>, usize) {
     let ids = submit(&cluster, 5);
     (0..3).for_each(|at| cluster.wait_caught_up(at));
     let leader = cluster.leader();
+    wait_for("their first meetings", || (0..3).all(|of| of == leader || has_met(&cluster, leader, of)).then_some(()));
     (0..3).for_each(|at| cluster.kill_replica(at));
     (cluster, ids, leader)
 }
@@ -93,7 +94,7 @@ fn two_bootstrap_members_without_their_disks_wait_for_the_third_and_do_not_found
         cluster.start_replica(*at);
         wait_for_failure(&mut cluster, *at);
     }
-    assert!(cluster.state(kept).is_some_and(|state| state.role != "leader"));
+    assert_ne!(wait_for("its state", || cluster.state(kept)).role, "leader");
     for at in &lost {
         mount(&cluster, *at);
         cluster.start_replica(*at);
@@ -118,12 +119,13 @@ fn a_founder_that_lost_its_disk_is_refused_by_whoever_met_it_and_nothing_acknowl
     // These two would be a majority that does not have the last five tasks.
     cluster.start_replica(stopped);
     wait_for("the stopped replica", || cluster.state(stopped));
+    with_wait(&mut cluster, "1h");
     cluster.start_replica(wiped);
     let mut process = cluster.replicas[wiped].process.take().expect("it was started");
     let status = wait_for("the end of the replica without its data", || process.exited());
     let log = std::fs::read_to_string(cluster.log(wiped)).expect("it logs");
     assert!(!status.success() && log.contains(REFUSED), "{log}");
-    assert!(cluster.state(stopped).is_some_and(|state| state.role != "leader"));
+    assert_ne!(wait_for("its state", || cluster.state(stopped)).role, "leader");
     cluster.start_replica(leader);
     assert_all_exist(&cluster, &ids);
     // A new replica with a new id takes its place.
@@ -148,6 +150,8 @@ fn a_late_bootstrap_member_waits_for_everybody_who_may_have_met_it() {
     (0..2).for_each(|at| cluster.wait_caught_up(at));
     // Replica 3 could have acknowledged entries with replica 1 only, and then have lost its disk.
     cluster.kill_replica(0);
+    // The answer of replica 2 must come before the wait is over.
+    with_wait(&mut cluster, "1h");
     cluster.start_replica(2);
     wait_for("the reason to wait", || log(&cluster, 2).contains("the cluster runs already").then_some(()));
     assert!(cluster.state(2).is_none(), "it serves without data");
@@ -177,13 +181,15 @@ fn a_replica_with_data_does_not_take_part_in_a_cluster_that_was_founded_beside_i
         let answer = cluster.try_http(kept, "/readyz")?;
         (answer.starts_with("HTTP/1.1 503 ") && answer.contains("run without the data")).then_some(())
     });
-    assert!(log(&cluster, kept).contains("another replica runs without the data that it acknowledged"));
+    wait_for("the error in its log", || {
+        log(&cluster, kept).contains("another replica runs without the data that it acknowledged").then_some(())
+    });
     wait_for("the error in the log of the new cluster", || {
         lost.iter().any(|at| log(&cluster, *at).contains("has older data of this cluster")).then_some(())
     });
-    // The operator decides for the old data.
+    // The operator decides for the old data. They must not meet a replica of the new cluster.
+    lost.iter().for_each(|at| cluster.kill_replica(*at));
     for at in &lost {
-        cluster.kill_replica(*at);
         mount(&cluster, *at);
         cluster.start_replica(*at);
     }
