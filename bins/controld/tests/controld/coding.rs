@@ -120,7 +120,7 @@ fn replace(cluster: &mut Cluster, old: usize) -> usize {
 /// Loses `failures` replicas, reads the artifact from each remaining one, replaces the lost ones,
 /// and loses as many again.
 fn survives_repeated_failures(voters: usize, failures: usize) {
-    let mut cluster = Cluster::start(voters as u64, &[]);
+    let mut cluster = Cluster::start_steady(voters as u64, &[]);
     let leader = cluster.leader();
     let artifact = push_coded(&cluster, (leader + 1) % voters, voters);
     assert_size(&cluster, &artifact, (voters - failures) as u64, failures as u64);

@@ -77,7 +77,7 @@ fn all_replicas_have_one_hash_for_a_revision() {
 
 #[test]
 fn etcdctl_adds_updates_and_removes_members() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start_steady(3, &[]);
     let joiner = cluster.add_joiner();
     let add = |url: &str| etcdctl(&cluster, 0, &["member", "add", "new", "--peer-urls", url]);
     let url = |at: usize| format!("http://{}", cluster.replicas[at].raft);

@@ -63,7 +63,7 @@ fn start_joiner(cluster: &mut Cluster) -> usize {
 
 #[test]
 fn the_artifacts_of_a_removed_replica_survive_the_next_loss() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start_steady(3, &[]);
     let joiner = start_joiner(&mut cluster);
     cluster.add_learner(joiner);
     cluster.wait_for_voters(&[1, 2, 3, 4]);
@@ -89,7 +89,7 @@ fn the_artifacts_of_a_removed_replica_survive_the_next_loss() {
 
 #[test]
 fn a_replica_with_data_that_cannot_be_copied_is_removed_only_by_force() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start_steady(3, &[]);
     let joiner = start_joiner(&mut cluster);
     cluster.add_learner(joiner);
     cluster.wait_for_voters(&[1, 2, 3, 4]);
@@ -109,7 +109,7 @@ fn a_replica_with_data_that_cannot_be_copied_is_removed_only_by_force() {
 
 #[test]
 fn a_new_replica_replaces_a_voter_and_takes_over_its_data() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start_steady(3, &[]);
     let artifacts = upload(&cluster, &[0, 1, 2]);
     let leader = cluster.leader();
     let old = (leader + 1) % 3;
@@ -154,7 +154,7 @@ fn a_newcomer_that_was_told_of_the_founders_only_answers_a_leader_that_is_none()
 
 #[test]
 fn a_replacement_that_waits_for_its_new_replica_does_not_hold_up_the_removal_of_a_dead_one() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start_steady(3, &[]);
     let leader = cluster.leader();
     let (old, dead) = ((leader + 1) % 3, (leader + 2) % 3);
     let (old_node, dead_node) = (cluster.replicas[old].node.to_string(), cluster.replicas[dead].node.to_string());
@@ -208,7 +208,7 @@ fn a_replica_that_moved_keeps_its_new_address_under_a_leader_with_old_settings()
 
 #[test]
 fn a_leader_transfers_leadership_before_it_stops() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start_steady(3, &[]);
     let leader = cluster.leader();
     let process = cluster.replicas[leader].process.as_mut().expect("it runs");
     process.signal("TERM");

@@ -19,7 +19,7 @@ fn submit(cluster: &Cluster, count: usize) {
 
 #[test]
 fn the_metrics_of_three_replicas_are_correct() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start_steady(3, &[]);
     submit(&cluster, 25);
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
@@ -133,6 +133,7 @@ fn the_manual_lists_exactly_the_metrics_that_are_served() {
     for replica in &mut cluster.replicas {
         replica.extra.extend(["--mirror".to_owned(), mirror.clone()]);
     }
+    cluster.avoid_elections();
     cluster.start_all();
     submit(&cluster, 1);
     let mut served = BTreeSet::new();

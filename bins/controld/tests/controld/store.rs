@@ -77,7 +77,7 @@ fn an_upload_beyond_a_storage_limit_is_refused_until_something_is_deleted() {
     let folder = tempfile::tempdir().expect("a folder");
     let config = folder.path().join("controld.toml");
     std::fs::write(&config, "[blob]\nbytes_max = 1000000\nprincipal_bytes_max = 4000000\n").expect("writable");
-    let cluster = Cluster::start(3, &["--config", config.to_str().expect("UTF-8")]);
+    let cluster = Cluster::start_steady(3, &["--config", config.to_str().expect("UTF-8")]);
     let usage = |owner: &str| {
         let list = json(&cluster, &["artifact", "ls", "--usage"]);
         let rows = list.as_array().expect("a list").iter();

@@ -150,6 +150,20 @@ impl Cluster {
         cluster
     }
 
+    /// Like `start`, with `avoid_elections`.
+    pub fn start_steady(count: u64, flags: &[&str]) -> Self {
+        let mut cluster = Self::prepare(count, flags);
+        cluster.avoid_elections();
+        cluster.start_all();
+        cluster
+    }
+
+    /// For tests that need one leader throughout. A busy machine often pauses a replica for longer
+    /// than the election timeout of preset `local`. Call this before the replicas start.
+    pub fn avoid_elections(&mut self) {
+        self.env.push(("RAFTGRID_RAFT_ELECTION_TIMEOUT".to_owned(), "3s".to_owned()));
+    }
+
     /// Starts all replicas and waits until each knows a leader. A majority is not enough: a late
     /// bootstrap member can't start once a test has killed another one.
     pub fn start_all(&mut self) {
