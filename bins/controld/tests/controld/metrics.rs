@@ -30,8 +30,12 @@ fn the_metrics_of_three_replicas_are_correct() {
         .call_on(&endpoint, &CLUSTER_SNAPSHOT, &SnapshotRequest::new(), crate::harness::PATIENCE)
         .expect("it is made");
 
-    let seen = cluster.metrics(leader);
-    let state = cluster.state(leader).expect("it answers");
+    let seen = wait_for("the snapshot and the tasks in the metrics", || {
+        let seen = cluster.metrics(leader);
+        let made = seen.value("raftgrid_snapshots_made_total{outcome=\"ok\"}");
+        (made >= 1.0 && seen.value("raftgrid_tasks_count{state=\"pending\"}") >= 25.0).then_some(seen)
+    });
+    let state = wait_for("its state", || cluster.state(leader));
     assert_eq!(seen.value("raftgrid_role_state{role=\"leader\"}"), 1.0);
     assert_eq!(seen.value("raftgrid_term"), state.term as f64);
     assert_eq!(seen.value("raftgrid_leader_id"), cluster.replicas[leader].node as f64);

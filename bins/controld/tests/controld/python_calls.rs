@@ -104,8 +104,10 @@ fn functions_return_results_fail_and_can_be_cancelled() {
         assert!(failed.status == TaskStatus::FAILED && failed.failure_reason.contains(why), "{failed:?}");
     }
     calls.submit("nobody", "triple", "");
-    let why = calls.cluster.client().explain_task("nobody").expect("it waits");
-    assert_eq!(why.get_summary(), "no node runs tasks of type triple; start a worker or agent that does");
+    wait_for("the reason, once the scheduler has seen the task", || {
+        let why = calls.cluster.client().explain_task("nobody").expect("it waits");
+        (why.get_summary() == "no node runs tasks of type triple; start a worker or agent that does").then_some(())
+    });
     calls.submit("p", "polite", r#"{"name": "p"}"#);
     calls.task("p", |task| task.status == TaskStatus::RUNNING);
     calls.cluster.client().cancel_task("p").expect("it can be cancelled");

@@ -126,6 +126,8 @@ fn a_replica_without_a_majority_serves_only_local_reads_with_growing_age() {
     for at in [leader, stopped] {
         cluster.replicas[at].process.as_ref().expect("it runs").signal("STOP");
     }
+    // Until then, a heartbeat that is under way can lower the age.
+    wait_for("the loss of the leader", || cluster.state(remaining).filter(|state| state.leader_id == 0));
     let mut last = 0;
     // The age must grow with time, far beyond a heartbeat.
     while last < 2_000 {
@@ -138,7 +140,6 @@ fn a_replica_without_a_majority_serves_only_local_reads_with_growing_age() {
     }
     let refused = get(&cluster, &reader, remaining, "task", Consistency::LINEARIZABLE);
     assert!(refused.is_err(), "one of three replicas served a linearizable read");
-    // The replica forgets its leader by its own clock, which may be a moment later.
     wait_for("a replica that knows no leader", || {
         let not_ready = cluster.http(remaining, "/readyz");
         (not_ready.starts_with("HTTP/1.1 503 ") && not_ready.contains("no leader is known")).then_some(())

@@ -28,6 +28,11 @@ fn start_mirror(world: &Arc<World>, folder: &Path) -> (Mirror, Registry) {
     (mirror.expect("threads can be started"), registry)
 }
 
+/// The mirror updates its metrics one by one, and after the files.
+fn wait_for_value(registry: &Registry, series: &str, wanted: f64) {
+    wait_for(&format!("{series} {wanted}"), || (value(registry, series) == wanted).then_some(()));
+}
+
 /// Returns all files below `folder`, relative to it.
 fn files(folder: &Path) -> Vec<String> {
     let mut found = Vec::new();
@@ -102,7 +107,7 @@ fn committed_artifacts_arrive_once_and_others_never() {
     there(&names);
     assert_eq!(world.reads.load(Ordering::SeqCst), 2, "the same bytes are not sent again");
     assert_eq!(check_objects(folder.path()), 3);
-    assert_eq!(value(&registry, "raftgrid_mirror_artifacts_total{outcome=\"sent\"}"), 3.0);
+    wait_for_value(&registry, "raftgrid_mirror_artifacts_total{outcome=\"sent\"}", 3.0);
     wait_for("nothing that waits", || (value(&registry, "raftgrid_mirror_pending_count") == 0.0).then_some(()));
     drop(mirror);
     // Another mirror finds everything there. What was deleted from the cluster remains.
@@ -126,15 +131,15 @@ fn broken_artifacts_never_become_visible_and_do_not_block_others() {
     let (_mirror, registry) = start_mirror(&world, folder.path());
     let only_good = vec![blob(&good), "test-00ff/names/good/@4.json".to_owned()];
     wait_for("the good one", || (files(folder.path()) == only_good).then_some(()));
-    assert_eq!(value(&registry, "raftgrid_mirror_pending_count"), 3.0);
+    wait_for_value(&registry, "raftgrid_mirror_pending_count", 3.0);
     // The failed artifacts are retried and never become visible.
     let failed = "raftgrid_mirror_artifacts_total{outcome=\"failed\"}";
     wait_for("more tries", || {
         assert!(check_objects(folder.path()) <= 1, "one that failed has a pointer");
-        (value(&registry, failed) >= 6.0).then_some(())
+        let bytes = value(&registry, "raftgrid_mirror_failed_bytes_total");
+        (value(&registry, failed) >= 6.0 && bytes >= (4 * three_parts + 200) as f64).then_some(())
     });
-    assert!(value(&registry, "raftgrid_mirror_failed_bytes_total") >= (4 * three_parts + 200) as f64);
-    assert_eq!(value(&registry, "raftgrid_mirror_failing_state"), 1.0);
+    wait_for_value(&registry, "raftgrid_mirror_failing_state", 1.0);
     for artifact_id in 1..=3 {
         world.mood(artifact_id, Mood::Good);
     }
