@@ -136,5 +136,6 @@ fn unfinished_messages_cannot_fill_the_memory() {
         server_ends_a_call(port)
     };
     assert!(!ends_a_call(BUFFER_BYTES_MAX), "the messages themselves are valid");
-    assert!(ends_a_call(SMALL_BUFFER_BYTES));
+    // gRPC frees memory in the background, so the answer to the ping can come first.
+    assert!((0..20).any(|_| ends_a_call(SMALL_BUFFER_BYTES)));
 }

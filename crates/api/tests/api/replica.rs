@@ -89,7 +89,8 @@ impl Replica {
 
     /// Waits until `condition` holds.
     pub fn wait_until(&self, condition: impl Fn(&State) -> bool) {
-        self.changed.wait_while(&mut self.state(), |state| !condition(state));
+        let wait = self.changed.wait_while_for(&mut self.state(), |state| !condition(state), Duration::from_secs(60));
+        assert!(!wait.timed_out(), "the condition never held");
     }
 
     /// Lets the held polls continue.
