@@ -56,6 +56,7 @@ fn a_task_is_started_run_logged_and_reported_once() {
 #[test]
 fn a_disconnected_worker_kills_its_tasks_and_returns_them_later() {
     let (plane, folder) = (plane(), tempfile::tempdir().expect("a folder"));
+    plane.change(|script| script.lease_ttl_ms = Some(6_000));
     let _worker = start(&plane, &folder);
     let (task, pids) = stubborn(7, &folder);
     plane.change(|script| script.tasks.push_back(task));

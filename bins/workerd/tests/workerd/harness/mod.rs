@@ -38,6 +38,8 @@ pub(crate) struct Script {
     /// Live logs by lease epoch.
     pub(crate) logs: BTreeMap<u64, Vec<u8>>,
     pub(crate) heartbeats: Vec<HeartbeatRequest>,
+    /// Replaces `TTL_MS`.
+    pub(crate) lease_ttl_ms: Option<u32>,
     pub(crate) deregistered: bool,
 }
 
@@ -73,8 +75,8 @@ impl Plane {
     }
 }
 
-/// Lease TTL in these tests, in milliseconds.
-pub(crate) const TTL_MS: u32 = 1_500;
+/// So long that a pause of the machine fences no task.
+const TTL_MS: u32 = 600_000;
 
 impl ControlPlane for Plane {
     fn heartbeat(&self, request: &HeartbeatRequest, _: Duration) -> Result<HeartbeatResponse, PlaneError> {
@@ -87,7 +89,7 @@ impl ControlPlane for Plane {
             response.set_acknowledged(true);
             response.set_incarnation(3);
             response.set_next_beat_ms(50);
-            response.set_lease_ttl_ms(TTL_MS);
+            response.set_lease_ttl_ms(script.lease_ttl_ms.unwrap_or(TTL_MS));
             response.set_revoked(script.revoked.clone().into());
             response.set_stopping(script.stopping.clone().into());
             Ok(response)
