@@ -31,7 +31,15 @@ fn lease(epoch: u64) -> Lease {
 fn a_task_is_started_run_logged_and_reported_once() {
     let (plane, folder) = (plane(), tempfile::tempdir().expect("a folder"));
     let worker = start(&plane, &folder);
-    plane.change(|script| script.tasks.push_back(task(7, "command", r#"{"argv":["echo","hello"]}"#)));
+    // The task must not end between two heartbeats.
+    let go = folder.path().join("go");
+    let shell = format!("until [ -e {} ]; do sleep 0.01; done; echo hello", go.display());
+    let data = serde_json::json!({"argv": ["sh", "-c", shell]}).to_string();
+    plane.change(|script| script.tasks.push_back(task(7, "command", &data)));
+    plane.wait("a renewal", |script| {
+        script.heartbeats.iter().any(|beat| beat.held.iter().any(|held| held.epoch == 7)).then_some(())
+    });
+    std::fs::write(&go, "").expect("writable");
     let report = plane.report_of(7);
     assert_eq!((report.final_status, report.exit_code), (TaskStatus::COMPLETED, 0), "{report:?}");
     assert!(report.result_data.contains("hello"));
@@ -45,10 +53,6 @@ fn a_task_is_started_run_logged_and_reported_once() {
         assert!(
             script.heartbeats[0].node.is_some() && script.heartbeats[0].boot_nonce != 0,
             "the first heartbeat registers"
-        );
-        assert!(
-            script.heartbeats.iter().any(|beat| beat.held.iter().any(|held| held.epoch == 7)),
-            "the lease was renewed"
         );
     });
 }
