@@ -286,6 +286,24 @@ impl Cluster {
         Ok(states[0].applied_index)
     }
 
+    /// Returns the state of each replica in a few words, or its last log line if it doesn't answer.
+    pub fn overview(&self) -> String {
+        let describe = |at: usize| match self.state(at) {
+            Some(it) => format!("{}: {}, term {}, applied {}", it.node_id, it.role, it.term, it.applied_index),
+            None => format!(
+                "{}: no answer after {:?}",
+                self.instances[at].node,
+                self.log(at).lines().last().unwrap_or_default()
+            ),
+        };
+        self.running().into_iter().map(describe).collect::<Vec<_>>().join("; ")
+    }
+
+    /// Returns the output of all processes of a replica so far.
+    pub fn log(&self, at: usize) -> String {
+        std::fs::read_to_string(&self.instances[at].log).unwrap_or_default()
+    }
+
     /// Returns the last lines of all logs.
     pub fn last_words(&self) -> String {
         let mut out = String::new();

@@ -16,6 +16,7 @@ use crate::nemesis::{draw, Fault, Nemesis};
 use crate::netns::Net;
 use crate::proxy::{has_socket, Proxies};
 use crate::random::Rng;
+use crate::report::causes;
 use crate::shared::Shared;
 use crate::verdict::{audit, check, Verdict};
 
@@ -196,7 +197,12 @@ impl Outcome {
         let shared = load.stop();
         let checks = checks.and_then(|checks| checks.check(cluster, &shared));
         self.verdict = checks.unwrap_or_else(|error| Verdict {
-            wrong: vec![format!("{error:#}\n{}", cluster.last_words())],
+            wrong: vec![format!(
+                "{}\n[{}]\n--- details\n{error:#}\n{}",
+                causes(&error),
+                cluster.overview(),
+                cluster.last_words()
+            )],
             ..Verdict::default()
         });
         if !self.verdict.wrong.is_empty() {

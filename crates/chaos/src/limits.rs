@@ -35,6 +35,10 @@ pub const PROXY_POLL: Duration = Duration::from_millis(10);
 pub const LOG_LINES_SHOWN: usize = 15;
 /// Maximum number of violations that are printed.
 pub const VIOLATIONS_SHOWN: usize = 10;
+/// Number of lines that the failed parts share at the end of the output. CI shows the last 20.
+pub const SUMMARY_LINES: usize = 15;
+/// Maximum length of a violation in these lines.
+pub const SUMMARY_LINE_CHARS_MAX: usize = 600;
 /// How long each step of an upgrade lasts, while some replicas run the newer program.
 pub const MIXED_FOR: Duration = Duration::from_millis(1_500);
 /// Timeout of one attempt to transfer the leadership.

@@ -12,7 +12,7 @@ use raftgrid_chaos::load::ClientCounts;
 use raftgrid_chaos::members::{members, MembershipPlan};
 use raftgrid_chaos::nemesis::Fault;
 use raftgrid_chaos::power::{damage, rebuild, record};
-use raftgrid_chaos::report;
+use raftgrid_chaos::report::{self, PartResult};
 use raftgrid_chaos::soak::{soak, Soak};
 use raftgrid_chaos::train::Train;
 use raftgrid_chaos::upgrade::{upgrade, Upgrade};
@@ -76,9 +76,9 @@ struct Options {
 
 fn main() {
     match run(&Options::from_args()) {
-        Ok(0) => {}
-        Ok(wrong) => {
-            println!("{wrong} parts failed");
+        Ok(failed) if failed.is_empty() => {}
+        Ok(failed) => {
+            println!("{}", report::summary(&failed));
             std::process::exit(1);
         }
         Err(error) => {
@@ -88,8 +88,22 @@ fn main() {
     }
 }
 
-fn run(options: &Options) -> Result<usize> {
+/// Returns the parts that failed.
+fn run(options: &Options) -> Result<Vec<PartResult>> {
     let mut suite = Suite::prepare(options)?;
+    if let Err(error) = run_parts(options, &mut suite) {
+        println!("{error:#}");
+        suite.results.push(("the harness".to_owned(), vec![report::causes(&error)]));
+    }
+    let clusters = suite.outcomes.into_iter().map(|outcome| (outcome.name, outcome.verdict.wrong));
+    let failed: Vec<PartResult> = clusters.chain(suite.results).filter(|(_, wrong)| !wrong.is_empty()).collect();
+    if failed.is_empty() && options.keep.is_none() {
+        std::fs::remove_dir_all(&suite.dir).context("failed to remove the run's directory")?;
+    }
+    Ok(failed)
+}
+
+fn run_parts(options: &Options, suite: &mut Suite<'_>) -> Result<()> {
     if let Some(etcd) = &options.etcd {
         suite.etcd(etcd)?;
     }
@@ -107,10 +121,10 @@ fn run(options: &Options) -> Result<usize> {
         })?;
     }
     if wanted("members") {
-        suite.members()?;
+        suite.members().context("members")?;
     }
     if let Some(next) = next {
-        suite.upgrade(next)?;
+        suite.upgrade(next).context("upgrade")?;
     }
     if wanted("netns") {
         suite.namespaces()?;
@@ -125,21 +139,20 @@ fn run(options: &Options) -> Result<usize> {
     if !suite.outcomes.is_empty() {
         println!("{}", report::clusters(&suite.outcomes));
     }
-    let mut wrong = suite.outcomes.iter().filter(|outcome| outcome.kept.is_some()).count();
     // This part only runs if it is named, because it needs Python. It has its own make target.
     if options.only.iter().any(|only| only == "bits") {
-        wrong += suite.bits()?;
+        let wrong = suite.bits().context("bits")?;
+        suite.results.push(("bits".to_owned(), wrong));
     }
     if wanted("power") {
         match record::strace_works() {
             Err(error) => println!("skipped: power loss ({error:#})"),
-            Ok(()) => wrong += power_loss(options, &suite.controld, &suite.dir.join("power"))?,
+            Ok(()) => {
+                suite.results.extend(power_loss(options, &suite.controld, &suite.dir.join("power")).context("power")?)
+            }
         }
     }
-    if wrong == 0 && options.keep.is_none() {
-        std::fs::remove_dir_all(&suite.dir).context("failed to remove the run's directory")?;
-    }
-    Ok(wrong)
+    Ok(())
 }
 
 /// Returns the number of kills and the duration of a run: the short or the long ones, unless the
@@ -159,6 +172,8 @@ struct Suite<'a> {
     controld: PathBuf,
     config: PathBuf,
     outcomes: Vec<Outcome>,
+    /// The results of the parts that have no `Outcome`.
+    results: Vec<PartResult>,
 }
 
 impl<'a> Suite<'a> {
@@ -175,7 +190,7 @@ impl<'a> Suite<'a> {
         println!("seed {}, {}, in {}", options.seed, built.display(), dir.display());
         let config = dir.join("controld.toml");
         std::fs::write(&config, SETTINGS).context("failed to write the settings")?;
-        Ok(Self { options, dir, controld, config, outcomes: Vec::new() })
+        Ok(Self { options, dir, controld, config, outcomes: Vec::new(), results: Vec::new() })
     }
 
     /// Runs three replicas on loopback addresses with all faults for them. `change` can change the
@@ -198,7 +213,7 @@ impl<'a> Suite<'a> {
             config: Some(self.config.clone()),
         };
         change(&mut plan);
-        self.outcomes.push(fire(&plan, &self.dir.join(name.replace(' ', "-")))?);
+        self.outcomes.push(fire(&plan, &self.dir.join(name.replace(' ', "-"))).with_context(|| name.to_owned())?);
         Ok(())
     }
 
@@ -280,7 +295,7 @@ impl<'a> Suite<'a> {
     }
 
     /// Checks that a train job's model is the same, bit for bit, under all faults.
-    fn bits(&self) -> Result<usize> {
+    fn bits(&self) -> Result<Vec<String>> {
         let options = self.options;
         let (Some(python), Some(script)) = (&options.python, &options.train) else {
             anyhow::bail!("the part bits needs --python and --train");
@@ -353,8 +368,8 @@ impl<'a> Suite<'a> {
     }
 }
 
-/// Simulates power loss, truncated logs and flipped bits. Returns how many kinds of damage failed.
-fn power_loss(options: &Options, controld: &Path, dir: &Path) -> Result<usize> {
+/// Simulates power loss, truncated logs and flipped bits. Returns a result per kind of damage.
+fn power_loss(options: &Options, controld: &Path, dir: &Path) -> Result<Vec<PartResult>> {
     let long = |short: usize, long: usize| if options.short { short } else { long };
     let recording = record::record(controld, dir, options.seed, long(2, 3), long(240, 1_200) as u64)?;
     let events: usize = recording.runs.iter().map(Vec::len).sum();
@@ -364,5 +379,5 @@ fn power_loss(options: &Options, controld: &Path, dir: &Path) -> Result<usize> {
     boots.extend(damage::torn_tail(&recording, long(67, 1), dir)?);
     boots.extend(damage::bit_flips(&recording, long(30, 500), options.seed, dir)?);
     println!("{}", report::boots(&boots));
-    Ok(boots.iter().filter(|boots| !boots.wrong.is_empty()).count())
+    Ok(boots.into_iter().map(|boots| (boots.name, boots.wrong)).collect())
 }

@@ -58,9 +58,9 @@ pub struct Campaign {
     pub only: Option<u64>,
 }
 
-/// Runs a campaign, with all files in `dir`. Returns the number of failed runs, plus the number of
+/// Runs a campaign, with all files in `dir`. Returns a line for each failed run, and for the
 /// crash points and kinds of kills that never occurred. Only the files of failed runs are kept.
-pub fn prove(tools: &Tools, campaign: &Campaign, dir: &Path) -> Result<usize> {
+pub fn prove(tools: &Tools, campaign: &Campaign, dir: &Path) -> Result<Vec<String>> {
     let job = processes::lay_out_job(&dir.join("job"), &tools.script, tools.rounds, campaign.seed)?;
     let first = dir.join("undisturbed");
     let undisturbed = run::undisturbed(tools, &first, &job, campaign.seed).context("the run without faults")?;
@@ -83,7 +83,7 @@ pub fn prove(tools: &Tools, campaign: &Campaign, dir: &Path) -> Result<usize> {
         match &outcome {
             Ok(_) => remove_dir(&folder)?,
             Err(error) => {
-                tally.wrong += 1;
+                tally.wrong.push(format!("run {}: {}", plan.number, crate::report::causes(error)));
                 println!("WRONG run {} (files kept in {}): {error:#}\nplan: {plan:?}", plan.number, folder.display());
             }
         }
@@ -97,7 +97,7 @@ pub fn prove(tools: &Tools, campaign: &Campaign, dir: &Path) -> Result<usize> {
     }
     let missing = tally.missing();
     missing.iter().for_each(|missing| println!("WRONG {missing}"));
-    Ok(tally.wrong + missing.len())
+    Ok([tally.wrong, missing].concat())
 }
 
 fn remove_dir(dir: &Path) -> Result<()> {
@@ -107,7 +107,7 @@ fn remove_dir(dir: &Path) -> Result<()> {
 /// Totals of all runs.
 #[derive(Default)]
 struct Tally {
-    wrong: usize,
+    wrong: Vec<String>,
     kills: BTreeMap<Kind, u64>,
     armed: BTreeSet<Point>,
     hits: BTreeMap<Point, u64>,
