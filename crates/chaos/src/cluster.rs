@@ -262,13 +262,21 @@ impl Cluster {
 
     /// Waits until all running replicas agree on a leader. Returns its index.
     pub fn wait_for_leader(&self) -> Result<usize> {
+        self.wait_for_leader_with(|| Ok(()))
+    }
+
+    /// Like `wait_for_leader`, but calls `supervise` before each check. Its error ends the wait.
+    pub fn wait_for_leader_with(&self, mut supervise: impl FnMut() -> Result<()>) -> Result<usize> {
         wait_for("a leader that every running replica knows", || {
+            if let Err(error) = supervise() {
+                return Some(Err(error));
+            }
             let leader = self.leader()?;
             let node = self.state(leader)?.leader_id;
             let agrees = |at: &usize| self.state(*at).is_some_and(|state| state.leader_id == node);
-            self.running().iter().all(agrees).then_some(leader)
+            self.running().iter().all(agrees).then_some(Ok(leader))
         })
-        .with_context(|| format!("replicas that ended by themselves: {:?}", self.died()))
+        .with_context(|| format!("replicas that ended by themselves: {:?}", self.died()))?
     }
 
     /// Waits until all running replicas have applied the same index. Fails if their state digests

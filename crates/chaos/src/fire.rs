@@ -123,10 +123,11 @@ fn run(plan: &Plan, dir: &Path, cluster: &Cluster, tools: FaultTools<'_>) -> Res
     for at in 0..cluster.len() {
         cluster.start(at)?;
     }
-    cluster.wait_for_leader()?;
+    let may_end = plan.must_end.then_some((0, "failed to sync")).into_iter().collect();
+    let mut nemesis = Nemesis { cluster, proxies, net, disks, rng: Rng::new(plan.seed, 1), may_end };
+    nemesis.wait_for_leader().with_context(|| cluster.overview())?;
     let endpoints: Vec<String> = cluster.instances().iter().map(|instance| instance.client.clone()).collect();
     let load = Load::start(Shared::new(endpoints, plan.seed, plan.slowdown), plan.clients)?;
-    let mut nemesis = Nemesis { cluster, proxies, net, disks, rng: Rng::new(plan.seed, 1) };
     let started = Instant::now();
     let mut outcome = Outcome::new(&plan.name);
     let faults = inject_faults(plan, cluster, &load, &mut nemesis, &mut outcome);
@@ -228,7 +229,6 @@ fn inject_faults(
 ) -> Result<()> {
     let started = Instant::now();
     let record = &load.shared.record;
-    let mut ended = 0;
     // Wait until there is some load before the first fault.
     wait_for("the first acknowledged writes", || (record.acks().len() > 20).then_some(()))?;
     if plan.clients.kv > 0 {
@@ -237,9 +237,8 @@ fn inject_faults(
         wait_for("the first write of a key", || record.kv_history().ops.iter().any(accepted).then_some(()))?;
     }
     while outcome.kills < plan.kills && started.elapsed() < plan.time {
-        ended += restart_failed_replica(plan, cluster)?;
         let fault = draw(&mut nemesis.rng, &plan.faults);
-        let leader = cluster
+        let leader = nemesis
             .wait_for_leader()
             .with_context(|| format!("before fault {}", outcome.faults.values().sum::<u64>()))?;
         let mut killed_at = None;
@@ -256,28 +255,9 @@ fn inject_faults(
         }
         pause_ms(nemesis.rng.between(50, 600));
     }
-    if plan.must_end && ended == 0 {
-        anyhow::bail!("the replica with the failing disk did not end");
+    if plan.must_end && nemesis.may_end.contains_key(&0) {
+        // The disk fails after a number of fsyncs, which takes longer on a slow machine.
+        wait_for("the replica with the failing disk to end", || cluster.exit_status(0))?;
     }
-    Ok(())
-}
-
-/// Restarts the replica with the failing disk on a working disk, after it has ended by itself.
-/// Fails if any other replica ended by itself. Returns how many did.
-fn restart_failed_replica(plan: &Plan, cluster: &Cluster) -> Result<u64> {
-    let died = cluster.died();
-    let count = died.len() as u64;
-    for (node, status) in died {
-        let at = (node - 1) as usize;
-        if !plan.must_end || at != 0 {
-            anyhow::bail!("replica {node} ended by itself ({status})\n{}", cluster.last_words());
-        }
-        let log = std::fs::read_to_string(&cluster.instances()[at].log).unwrap_or_default();
-        let last = log.lines().rfind(|line| line.contains("failed to sync")).map(str::to_owned);
-        let last =
-            last.with_context(|| format!("replica {node} ended without logging the reason\n{}", cluster.last_words()))?;
-        println!("replica {node} ended by itself, as expected with a failing disk: {last}");
-        cluster.start_plain(at)?;
-    }
-    Ok(count)
+    nemesis.wait_for_leader().context("after the last fault").map(drop)
 }

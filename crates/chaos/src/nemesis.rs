@@ -1,8 +1,9 @@
 //! Chooses, injects and ends faults.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
-use anyhow::Result;
+use anyhow::{bail, Result};
 use rustix::process::Signal;
 
 use crate::calls::{Caller, Endpoints};
@@ -170,9 +171,33 @@ pub struct Nemesis<'a> {
     pub disks: Option<&'a Disks>,
     /// Chooses the victims and the durations.
     pub rng: Rng,
+    /// The replicas that may end once because of their disks, with the reason that they must log.
+    pub may_end: BTreeMap<usize, &'static str>,
 }
 
 impl Nemesis<'_> {
+    /// Waits until all replicas agree on a leader. A disk can end its replica at any moment, so
+    /// this restarts such replicas while it waits.
+    pub fn wait_for_leader(&mut self) -> Result<usize> {
+        let cluster = self.cluster;
+        cluster.wait_for_leader_with(|| self.restart_ended())
+    }
+
+    /// Restarts the replicas that ended because of their disks. Fails if any other one ended.
+    fn restart_ended(&mut self) -> Result<()> {
+        for (node, status) in self.cluster.died() {
+            let at = (node - 1) as usize;
+            let Some(reason) = self.may_end.remove(&at) else { bail!("replica {node} ended by itself ({status})") };
+            let log = self.cluster.log(at);
+            let Some(line) = log.lines().rfind(|line| line.contains(reason)) else {
+                bail!("replica {node} ended ({status}) without logging {reason:?}");
+            };
+            println!("replica {node} ended by itself, as expected with its disk: {line}");
+            self.cluster.start_plain(at)?;
+        }
+        Ok(())
+    }
+
     /// Injects a fault, waits and ends the fault. The cluster must have a stable `leader`. All
     /// replicas run again when this returns. Calls `killed` right after a kill.
     pub fn inject(&mut self, fault: Fault, leader: usize, mut killed: impl FnMut()) -> Result<()> {
@@ -226,6 +251,7 @@ impl Nemesis<'_> {
     fn kill(&mut self, victims: &[usize], killed: &mut impl FnMut()) -> Result<()> {
         for at in victims {
             self.cluster.kill(*at);
+            self.may_end.remove(at);
         }
         killed();
         pause_ms(self.rng.between(20, 500));
@@ -353,6 +379,9 @@ impl Nemesis<'_> {
         disks.free(at)?;
         if self.cluster.died().iter().any(|(node, _)| *node == self.cluster.instances()[at].node) {
             self.cluster.start(at)?;
+        } else {
+            // It may be ending now, or learn later that a write in the background failed.
+            self.may_end.insert(at, "No space left on device");
         }
         Ok(())
     }
