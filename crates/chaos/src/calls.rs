@@ -13,7 +13,7 @@ use raftgrid_proto::limits::PAGE_ROWS_MAX;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{Rpc, GET_TASK, LIST_TASKS};
 
-use crate::limits::{ATTEMPT_TIMEOUT, READ_TIMEOUT, WRITE_TIMEOUT};
+use crate::limits::{ATTEMPT_TIMEOUT, CHECK_PAUSE, PATIENCE, READ_TIMEOUT, WRITE_TIMEOUT};
 use crate::random::Rng;
 
 /// The outcome of a write.
@@ -127,10 +127,14 @@ impl Caller {
         let mut request = ListTasksRequest::new();
         request.set_limit(PAGE_ROWS_MAX);
         loop {
-            let mut page = self
-                .client
-                .call_on(endpoint, &LIST_TASKS, &request, Duration::from_secs(10))
-                .with_context(|| format!("failed to list the tasks at {endpoint}"))?;
+            // A busy machine can cause an election at any time, and reads fail during it.
+            let started = Instant::now();
+            let mut page = loop {
+                match self.client.call_on(endpoint, &LIST_TASKS, &request, Duration::from_secs(10)) {
+                    Err(_) if started.elapsed() < PATIENCE => std::thread::sleep(CHECK_PAUSE),
+                    answer => break answer.with_context(|| format!("failed to list the tasks at {endpoint}"))?,
+                }
+            };
             all.extend(page.take_tasks().into_vec());
             let next = page.take_next_page_token();
             if next.is_empty() {

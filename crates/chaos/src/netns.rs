@@ -106,6 +106,8 @@ impl Net {
 impl Drop for Net {
     fn drop(&mut self) {
         for at in 0..self.replicas {
+            // The kernel deletes the links of a namespace later, but the next `Net` needs their names.
+            let _ = ip(&format!("link del {}o{}", self.tag, at + 1));
             let _ = ip(&format!("netns del {}", self.namespace(at)));
         }
         let _ = ip(&format!("link del {}", self.bridge()));

@@ -234,14 +234,20 @@ impl Run<'_> {
     /// Checks that a program refuses to start on the new state and logs the reason. Then restarts
     /// the replica with the newer program.
     fn check_refusal(&mut self, at: usize, unsupported: &Program) -> Result<()> {
+        // After a kill, the replica has the older version until it has applied its log again.
+        wait_for("the replica to apply the newer cluster version", || {
+            self.cluster.state(at).filter(|state| state.cluster_version == NEWER_VERSION)
+        })?;
         self.cluster.terminate(at)?;
+        let logged_before = self.cluster.log(at).len();
         self.cluster.set_program(at, unsupported.clone());
         self.cluster.start(at)?;
         let ended = wait_for("an unsupported program to end", || self.cluster.exit_status(at))
             .with_context(|| self.cluster.last_words())?;
-        let log = std::fs::read_to_string(&self.cluster.instances()[at].log).unwrap_or_default();
+        // The reason need not be the last line, because a separate thread writes the other lines.
+        let log = self.cluster.log(at);
         let expected = format!("is at cluster version {NEWER_VERSION}, which never falls");
-        if ended.success() || !log.lines().last().is_some_and(|line| line.contains(&expected)) {
+        if ended.success() || !log.get(logged_before..).is_some_and(|new| new.contains(&expected)) {
             bail!("it ended with {ended} without logging that the state {expected}\n{}", self.cluster.last_words());
         }
         self.cluster.set_program(at, self.plan.newer.clone());
