@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use raftgrid_simulator::linearizability::{Answer, Op};
 
+use crate::clocks::Clocks;
 use crate::cluster::{pause_ms, wait_for, Cluster};
 use crate::disks::Disks;
 use crate::limits::VIOLATIONS_SHOWN;
@@ -85,7 +86,12 @@ pub fn fire(plan: &Plan, dir: &Path) -> Result<Outcome> {
     let data: Vec<PathBuf> = instances.iter().map(|instance| instance.data_dir.clone()).collect();
     let disks = plan.small_disks.then(|| Disks::mount(&data)).transpose()?;
     instances[0].wrap.extend(plan.wrap.clone());
+    let jumps = plan.faults.iter().any(|(fault, _)| *fault == Fault::JumpClocks);
+    let clocks = jumps.then(|| Clocks::new(dir, plan.replicas)).transpose()?;
     for (at, instance) in instances.iter_mut().enumerate() {
+        if let Some(clocks) = &clocks {
+            instance.wrap.extend(clocks.wrap(at));
+        }
         if let Some(proxies) = &proxies {
             instance.raft_public = proxies.addresses()[at].clone();
         }
@@ -103,8 +109,12 @@ pub fn fire(plan: &Plan, dir: &Path) -> Result<Outcome> {
             owners.pids().into_iter().find(|(pid, _)| has_socket(*pid, inode)).map(|(_, at)| at)
         }));
     }
-    let result =
-        run(plan, dir, &cluster, FaultTools { proxies: proxies.as_ref(), net: net.as_ref(), disks: disks.as_ref() });
+    let result = run(
+        plan,
+        dir,
+        &cluster,
+        FaultTools { proxies: proxies.as_ref(), net: net.as_ref(), disks: disks.as_ref(), clocks: clocks.as_ref() },
+    );
     for at in 0..cluster.len() {
         cluster.kill(at);
     }
@@ -116,15 +126,16 @@ struct FaultTools<'a> {
     proxies: Option<&'a Proxies>,
     net: Option<&'a Net>,
     disks: Option<&'a Disks>,
+    clocks: Option<&'a Clocks>,
 }
 
 fn run(plan: &Plan, dir: &Path, cluster: &Cluster, tools: FaultTools<'_>) -> Result<Outcome> {
-    let FaultTools { proxies, net, disks } = tools;
+    let FaultTools { proxies, net, disks, clocks } = tools;
     for at in 0..cluster.len() {
         cluster.start(at)?;
     }
     let may_end = plan.must_end.then_some((0, "failed to sync")).into_iter().collect();
-    let mut nemesis = Nemesis { cluster, proxies, net, disks, rng: Rng::new(plan.seed, 1), may_end };
+    let mut nemesis = Nemesis { cluster, proxies, net, disks, clocks, rng: Rng::new(plan.seed, 1), may_end };
     nemesis.wait_for_leader().with_context(|| cluster.overview())?;
     let endpoints: Vec<String> = cluster.instances().iter().map(|instance| instance.client.clone()).collect();
     let load = Load::start(Shared::new(endpoints, plan.seed, plan.slowdown), plan.clients)?;

@@ -9,6 +9,7 @@
 
 pub mod bits;
 pub mod calls;
+pub mod clocks;
 pub mod cluster;
 pub mod disks;
 pub mod etcd;

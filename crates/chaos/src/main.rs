@@ -30,8 +30,9 @@ struct Options {
     /// Run a short version that takes about 90 seconds.
     #[structopt(long)]
     short: bool,
-    /// Run only these parts: kills, five, members, upgrade, netns, disk, power, soak or bits. By
-    /// default, all parts except soak and bits run. These two need --python and --train.
+    /// Run only these parts: kills, five, members, upgrade, netns, disk, clocks, power, soak or
+    /// bits. By default, all parts except soak and bits run. These two need --python and --train.
+    /// With --short, clocks also runs only if it is named.
     #[structopt(long)]
     only: Vec<String>,
     /// Number of kills in the run with three replicas.
@@ -131,6 +132,13 @@ fn run_parts(options: &Options, suite: &mut Suite<'_>) -> Result<()> {
     }
     if wanted("disk") {
         suite.disks()?;
+    }
+    let default_short = all && options.short;
+    if wanted("clocks") && !default_short {
+        suite.fire("clocks", |plan| {
+            plan.faults = Fault::CLOCKS.to_vec();
+            (plan.kills, plan.time) = suite_bounds(options, (u64::MAX, 20), (u64::MAX, 120));
+        })?;
     }
     // This part only runs if it is named, because it takes two hours. It has its own make target.
     if options.only.iter().any(|only| only == "soak") {

@@ -7,11 +7,15 @@ use anyhow::{bail, Result};
 use rustix::process::Signal;
 
 use crate::calls::{Caller, Endpoints};
+use crate::clocks::Clocks;
 use crate::cluster::{pause_ms, wait_for, Cluster};
 use crate::disks::{Disks, LOW_WATER_BYTES};
 use crate::netns::Net;
 use crate::proxy::{Forwarding, Proxies, Rule};
 use crate::random::Rng;
+
+/// Differences between a wall clock and the real time after a jump.
+const CLOCK_OFFSETS_MINUTES: [i8; 7] = [-120, -10, -1, 0, 1, 10, 120];
 
 /// A kind of fault. The membership changes and upgrades are also counted as faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,6 +60,8 @@ pub enum Fault {
     LowAll,
     /// Fills a replica's disk completely.
     FullDisk,
+    /// Lets each replica's wall clock jump to another time, where it continues.
+    JumpClocks,
     /// Restarts a replica with a newer program.
     Upgrade,
     /// Restarts a replica with an older program.
@@ -98,6 +104,7 @@ impl fmt::Display for Fault {
             Fault::LowLeader => "low disk: leader",
             Fault::LowAll => "low disk: all",
             Fault::FullDisk => "full disk",
+            Fault::JumpClocks => "clocks jump",
             Fault::Upgrade => "upgrade",
             Fault::Downgrade => "downgrade",
             Fault::Transfer => "transfer",
@@ -142,6 +149,16 @@ impl Fault {
     pub const DISKS: [(Fault, u64); 4] =
         [(Fault::LowLeader, 3), (Fault::LowAll, 2), (Fault::FullDisk, 2), (Fault::KillLeader, 1)];
 
+    /// Clock jumps, and faults after which timers must work, with their weights.
+    pub const CLOCKS: [(Fault, u64); 6] = [
+        (Fault::JumpClocks, 8),
+        (Fault::KillLeader, 3),
+        (Fault::KillFollower, 2),
+        (Fault::KillAll, 1),
+        (Fault::CutLeader, 2),
+        (Fault::Flap, 1),
+    ];
+
     /// Faults between network namespaces, with their weights.
     pub const ROUTED: [(Fault, u64); 4] =
         [(Fault::RouteFromLeader, 3), (Fault::RouteToLeader, 3), (Fault::RouteBoth, 3), (Fault::KillLeader, 1)];
@@ -169,6 +186,8 @@ pub struct Nemesis<'a> {
     pub net: Option<&'a Net>,
     /// The small disks of the replicas, if they have any.
     pub disks: Option<&'a Disks>,
+    /// The wall clocks of the replicas, if they can jump.
+    pub clocks: Option<&'a Clocks>,
     /// Chooses the victims and the durations.
     pub rng: Rng,
     /// The replicas that may end once because of their disks, with the reason that they must log.
@@ -226,6 +245,7 @@ impl Nemesis<'_> {
                 let victim = if self.rng.one_in(2) { leader } else { other };
                 self.fill_completely(victim)
             }
+            Fault::JumpClocks => self.jump_clocks(),
             // These have their own scenarios.
             Fault::Upgrade
             | Fault::Downgrade
@@ -267,6 +287,15 @@ impl Nemesis<'_> {
         self.cluster.signal(at, Signal::STOP)?;
         pause_ms(self.rng.between(100, 1_800));
         self.cluster.signal(at, Signal::CONT)
+    }
+
+    fn jump_clocks(&mut self) -> Result<()> {
+        let Some(clocks) = self.clocks else { return Ok(()) };
+        for at in 0..self.cluster.len() {
+            clocks.set(at, *self.rng.pick(&CLOCK_OFFSETS_MINUTES))?;
+            pause_ms(self.rng.between(20, 300));
+        }
+        Ok(())
     }
 
     /// Returns all ordered pairs of replicas.
