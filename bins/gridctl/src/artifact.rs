@@ -167,8 +167,8 @@ fn is_for_users(info: &mut ArtifactInfo, models: &BTreeMap<String, String>) -> b
 
 fn delete(context: &Context, client: &Client, artifact: &str, all: bool) -> Result<()> {
     let deleted = client.delete_artifact(artifact, all).map_err(|error| match error {
-        ClientError::Precondition(cause) if cause.contains("`all`") => {
-            Failure::new(cause, format!("gridctl artifact rm {artifact} --all"))
+        ClientError::Precondition(cause) if !all => {
+            Failure::new(cause, format!("gridctl artifact rm {artifact} --all, if it has several versions or names"))
         }
         error => error.into(),
     })?;

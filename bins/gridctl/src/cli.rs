@@ -5,7 +5,7 @@
 //! docs/reference/gridctl.md. `old_words` has the old spellings that aliases can't express.
 
 use raftgrid_config::usage::{self, Parsed};
-use raftgrid_dev_cluster::failure::{Failure, Result};
+use raftgrid_dev_cluster::failure::{Failure, Refusal, Result};
 use structopt::clap::AppSettings;
 use structopt::StructOpt;
 
@@ -103,6 +103,34 @@ pub(crate) enum Command {
 
 impl Command {
     pub(crate) fn run(self, context: &Context) -> Result<()> {
+        let (list, describe) = self.hints();
+        self.dispatch(context).map_err(|failure| {
+            failure.with_hint_for(Refusal::NotFound, list).with_hint_for(Refusal::Precondition, describe)
+        })
+    }
+
+    /// Returns what to try if the command's object doesn't exist, and if it is in the wrong state.
+    fn hints(&self) -> (&'static str, &'static str) {
+        match self {
+            // These create their object. A refusal is about another one, such as a queue.
+            Self::Train(_)
+            | Self::Apply(_)
+            | Self::Job(Job::Submit { .. })
+            | Self::Schedule(Schedule::Apply { .. })
+            | Self::Task(Task::Submit { .. } | Task::Run { .. }) => ("correct that name, or create it first", ""),
+            Self::Job(_) => ("gridctl job ls", "gridctl job describe NAME"),
+            Self::Task(_) => ("gridctl task ls", "gridctl task describe ID"),
+            Self::Node(_) => ("gridctl node ls", "gridctl node describe NODE"),
+            Self::Schedule(_) => ("gridctl schedule ls", "gridctl schedule describe NAME"),
+            Self::Queue(_) => ("gridctl queue ls", "gridctl task ls --queue NAME"),
+            Self::Kv(_) => ("gridctl kv ls", "gridctl kv get KEY"),
+            Self::Artifact(_) => ("gridctl artifact ls", "gridctl artifact describe NAME"),
+            Self::Member(_) | Self::Cluster(_) | Self::Debug(_) => ("gridctl member list", "gridctl cluster status"),
+            _ => ("", ""),
+        }
+    }
+
+    fn dispatch(self, context: &Context) -> Result<()> {
         match self {
             Self::Dev(command) => dev::run(context, command),
             Self::Train(args) => train::run(context, &args),

@@ -19,6 +19,15 @@ pub struct Failure {
     cause: String,
     hint: String,
     status: u8,
+    /// Set until the command has added its hint.
+    refusal: Option<Refusal>,
+}
+
+/// The codes of the cluster for which the hint depends on the command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    NotFound,
+    Precondition,
 }
 
 pub type Result<T> = std::result::Result<T, Failure>;
@@ -27,7 +36,7 @@ impl Failure {
     /// `cause` says what failed and why. `hint` is a command or an action, and is printed after
     /// "try: ".
     pub fn new(cause: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self { cause: cause.into(), hint: hint.into(), status: FAILED }
+        Self { cause: cause.into(), hint: hint.into(), status: FAILED, refusal: None }
     }
 
     /// A mistake in the command line or in a file that it names.
@@ -42,6 +51,19 @@ impl Failure {
     /// The same failure with another exit status.
     pub fn with_status(self, status: u8) -> Self {
         Self { status, ..self }
+    }
+
+    fn refused(refusal: Refusal, cause: String) -> Self {
+        Self { refusal: Some(refusal), ..Self::new(cause, "") }
+    }
+
+    /// Adds the hint if the cluster refused with this code. The first hint stays, so that of a verb
+    /// wins over that of its noun.
+    pub fn with_hint_for(self, refusal: Refusal, hint: impl Into<String>) -> Self {
+        if self.refusal != Some(refusal) {
+            return self;
+        }
+        Self { hint: hint.into(), refusal: None, ..self }
     }
 
     /// Puts the file, or whatever the failure is about, before the cause.
@@ -84,14 +106,7 @@ impl From<ClientError> for Failure {
                 "gridctl job ls or gridctl task ls, which show whether it took effect",
             ),
             E::Invalid(cause) => Failure::new(format!("the request is invalid: {cause}"), "correct that field"),
-            E::NotFound(cause) => {
-                let hint = match noun(&cause) {
-                    _ if cause.starts_with("replica ") => "gridctl member list".to_owned(),
-                    Some((noun, _)) => format!("gridctl {noun} ls"),
-                    None => "gridctl job ls".to_owned(),
-                };
-                Failure::new(cause, hint)
-            }
+            E::NotFound(cause) => Failure::refused(Refusal::NotFound, cause),
             E::AlreadyExists(what) => Failure::new(format!("it exists already: {what}"), "another name or id"),
             E::StaleLease(cause) => Failure::new(
                 format!("the lease was lost: {cause}"),
@@ -101,18 +116,12 @@ impl From<ClientError> for Failure {
                 Failure::new(format!("the outcome is no longer known: {cause}"), "look at the state, then decide")
             }
             E::Precondition(cause) => {
-                let hint = match noun(&cause) {
-                    Some(("queue", name)) => format!("gridctl task ls --queue {name}"),
-                    _ if says_what_to_do(&cause) => String::new(),
-                    Some((noun, id)) => format!("gridctl {noun} describe {id}"),
-                    None => "gridctl cluster status".to_owned(),
-                };
-                Failure::new(format!("the current state doesn't allow it: {cause}"), hint)
+                Failure::refused(Refusal::Precondition, format!("the current state doesn't allow it: {cause}"))
             }
-            E::Exhausted(cause) => {
-                let hint = if says_what_to_do(&cause) { "" } else { "the same command again, a little later" };
-                Failure::new(format!("the cluster is at a limit: {cause}"), hint)
-            }
+            E::Exhausted(cause) => Failure::new(
+                format!("the cluster is at a limit: {cause}"),
+                "the same command when it is below the limit",
+            ),
             E::Unimplemented(cause) => Failure::new(
                 format!("the cluster doesn't have this call ({cause})"),
                 "a newer controld; gridctl cluster status shows versions",
@@ -124,18 +133,6 @@ impl From<ClientError> for Failure {
             E::Compacted => Failure::new("the history that was watched is no longer kept", again),
         }
     }
-}
-
-/// Returns the noun of `gridctl` and the id that a cause begins with, such as `job digits is done`.
-fn noun(cause: &str) -> Option<(&str, &str)> {
-    let mut words = cause.split(' ');
-    let (noun, id) = (words.next()?, words.next()?);
-    ["artifact", "job", "node", "queue", "schedule", "task"].contains(&noun).then_some((noun, id))
-}
-
-/// Causes of the cluster end with what to do, as in `task a is suspended; resume it`.
-fn says_what_to_do(cause: &str) -> bool {
-    cause.contains("; ")
 }
 
 /// Returns the exit status of `program`. Prints a failure as a line on standard error.
@@ -161,15 +158,15 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_a_command_that_helps_or_none() {
-        let hint = |error: ClientError| Failure::from(error).hint;
-        let refused = |cause: &str| hint(ClientError::Precondition(cause.to_owned()));
-        assert_eq!(hint(ClientError::NotFound("artifact net does not exist".to_owned())), "gridctl artifact ls");
-        assert_eq!(refused("job a has ended already: it is done"), "gridctl job describe a");
-        assert_eq!(refused("queue q has 5 tasks that are not over; cancel them"), "gridctl task ls --queue q");
-        assert_eq!(refused("task a is suspended; resume it"), "");
-        assert_eq!(refused("3 tasks of job a are still stopping; try again in a moment"), "");
-        let full = "there are 1000 schedules, and no more are allowed; delete some";
-        assert_eq!(hint(ClientError::Exhausted(full.to_owned())), "");
+    fn the_hint_depends_on_the_code_and_not_on_the_message() {
+        let hint = |error: ClientError| {
+            let failure = Failure::from(error).with_hint_for(Refusal::Precondition, "verb");
+            failure.with_hint_for(Refusal::NotFound, "list").with_hint_for(Refusal::Precondition, "noun").hint
+        };
+        for message in ["", "replica 4 does not exist", "task a is suspended; resume it"] {
+            assert_eq!(hint(ClientError::NotFound(message.to_owned())), "list");
+            assert_eq!(hint(ClientError::Precondition(message.to_owned())), "verb");
+            assert_eq!(hint(ClientError::Denied(message.to_owned())), "another identity");
+        }
     }
 }

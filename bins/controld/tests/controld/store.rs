@@ -56,7 +56,7 @@ fn names_have_versions_that_can_be_read_listed_and_deleted() {
     };
     assert_eq!(names("net"), ["net@1", "net@2"]);
     let errors = refused(&cluster, &["artifact", "rm", "net"]);
-    assert!(errors.contains("net has 2 versions"), "{errors}");
+    assert!(errors.contains("net has 2 versions") && errors.contains("try: gridctl artifact rm net --all"), "{errors}");
     ok(&cluster, &["artifact", "rm", "net@1"]);
     ok(&cluster, &["artifact", "get", "best", "-o", &target]);
     assert!(std::fs::read(&target).expect("readable") == bytes(200_000, 1), "its other name keeps it");
