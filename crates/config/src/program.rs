@@ -5,11 +5,12 @@ use std::fmt::Display;
 use std::path::Path;
 use std::process::ExitCode;
 
+use raftgrid_base::exit_status::WRONG_USAGE;
 use serde::Serialize;
 use serde_json::Value;
 use structopt::StructOpt;
 
-use crate::usage::{parse, Parsed, WRONG_USAGE};
+use crate::usage::{parse, Parsed};
 use crate::{plain, Key, Settings};
 
 /// Prefix of the environment variables of all keys.

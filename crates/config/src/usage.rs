@@ -6,9 +6,6 @@ use std::fmt;
 use structopt::clap::{App, ErrorKind};
 use structopt::StructOpt;
 
-/// Exit status for errors in flags or settings.
-pub const WRONG_USAGE: u8 = 2;
-
 /// The result of parsing a command line.
 pub enum Parsed<T> {
     /// Run the program with these options.

@@ -4,14 +4,8 @@ use std::fmt;
 use std::io::Write;
 use std::process::ExitCode;
 
+pub use raftgrid_base::exit_status::{FAILED, INTERRUPTED, WRONG_USAGE};
 use raftgrid_client::ClientError;
-
-/// Exit status of a command that was tried and failed.
-pub const FAILED: u8 = 1;
-/// Exit status of a wrong command line.
-pub const WRONG_USAGE: u8 = 2;
-/// Exit status after Ctrl-C.
-pub const INTERRUPTED: u8 = 130;
 
 /// Why a command ends without success.
 #[derive(Debug)]

@@ -1,0 +1,8 @@
+//! Exit statuses of raftgrid's own programs. Those of tasks are in `raftgrid_proto::exit_code`.
+
+/// The command was tried and failed.
+pub const FAILED: u8 = 1;
+/// The command line or the settings are wrong.
+pub const WRONG_USAGE: u8 = 2;
+/// The user pressed Ctrl-C.
+pub const INTERRUPTED: u8 = 130;
