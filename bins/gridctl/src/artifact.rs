@@ -294,7 +294,7 @@ fn get(context: &Context, client: &Client, artifact: &str, file: &Path) -> Resul
         }
     };
     if !is_special {
-        target.sync_all().and_then(|()| raftgrid_durable::rename(Path::new(&part), file)).map_err(failed)?;
+        raftgrid_durable::persist(&target, Path::new(&part), file).map_err(failed)?;
     }
     let digest = hex::encode(&head.digest);
     let json = json!({"artifact": head.artifact_id, "sha256": digest, "bytes": head.total_bytes, "file": file});

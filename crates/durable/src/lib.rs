@@ -13,12 +13,13 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let new = path.with_added_extension("new");
     let mut file = File::create(&new)?;
     file.write_all(content)?;
-    file.sync_all()?;
-    rename(&new, path)
+    persist(&file, &new, path)
 }
 
-/// Renames a file whose content is fsynced. After `Ok`, it has the new name, even after a power cut.
-pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
+/// Fsyncs and renames `file`, which was written at `from`. After `Ok`, it has its content and the
+/// new name, even after a power cut.
+pub fn persist(file: &File, from: &Path, to: &Path) -> io::Result<()> {
+    file.sync_all()?;
     fs::rename(from, to)?;
     let directory = to.parent().filter(|it| !it.as_os_str().is_empty());
     File::open(directory.unwrap_or(Path::new(".")))?.sync_all()

@@ -193,7 +193,7 @@ fn fetch(client: &Client, folder: &Path, row: &ArtifactRow) -> Result<Option<Kep
         }
         Err(error) => return Err(error.into()),
     }
-    target.sync_all().and_then(|()| fs::rename(&part, &path)).map_err(failed)?;
+    raftgrid_durable::persist(&target, &part, &path).map_err(failed)?;
     Ok(Some(Kept { artifact: row.artifact_id, bytes: row.total_bytes, sha256: hex::encode(&row.digest) }))
 }
 
@@ -213,9 +213,8 @@ fn pack(folder: &Path, target: &Path) -> io::Result<()> {
     for name in [STATE, ARTIFACTS] {
         tar.append_dir_all(name, folder.join(name))?;
     }
-    tar.into_inner()?.sync_all()?;
     // The folder is the only copy until the new name is durable.
-    raftgrid_durable::rename(&part, target)?;
+    raftgrid_durable::persist(&tar.into_inner()?, &part, target)?;
     fs::remove_dir_all(folder)
 }
 
