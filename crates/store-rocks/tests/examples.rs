@@ -1,7 +1,7 @@
 //! Runs the examples as tests.
 
 #[allow(dead_code, reason = "only cargo calls its main")]
-#[path = "../examples/counter.rs"]
+#[path = "../examples/durable_counter.rs"]
 mod counter;
 
 #[test]

@@ -1,7 +1,7 @@
 //! A replicated counter on RocksDB, with three replicas in one process. Each run continues with the
 //! last value.
 //!
-//! `cargo run --release -p raftgrid-store-rocks --example counter` creates the folder
+//! `cargo run --release -p raftgrid-store-rocks --example durable_counter` creates the folder
 //! `counter-data`.
 
 use std::{collections::BTreeMap, path::Path, sync::mpsc, sync::Arc};
