@@ -55,8 +55,8 @@ def test_an_entry_that_could_do_harm_is_refused(tmp_path, entry, why):
 
 
 def test_the_size_of_a_bundle_is_limited(tmp_path, monkeypatch):
-    monkeypatch.setattr(_bundle, "BYTES_MAX", 10)
-    monkeypatch.setattr(_bundle, "ENTRIES_MAX", 3)
+    monkeypatch.setattr(_bundle, "BUNDLE_UNPACKED_BYTES_MAX", 10)
+    monkeypatch.setattr(_bundle, "BUNDLE_ENTRIES_MAX", 3)
     with pytest.raises(BundleError, match="more than 10 bytes"):
         unpack(tar(("a", b"123456"), ("b", b"123456")), tmp_path)
     assert not (tmp_path / "b").exists()

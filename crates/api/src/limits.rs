@@ -8,13 +8,9 @@ pub const NAME_BYTES_MAX: usize = 256;
 /// Rows in a page if the client sets no limit.
 pub const PAGE_ROWS_DEFAULT: usize = 100;
 
-/// Longest wait of a poll, in milliseconds.
-pub const POLL_WAIT_MS_MAX: u32 = 30_000;
 /// Longest wait of a forwarded poll, in milliseconds. It is short because the poll occupies a
 /// thread.
 pub const FORWARDED_POLL_WAIT_MS_MAX: u32 = 1_000;
-/// Tasks in the answer to one poll.
-pub const POLL_TASKS_MAX: u32 = 1_024;
 /// Timeout of a forwarded call. Longer than the longest forwarded poll.
 pub const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 

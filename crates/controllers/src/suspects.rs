@@ -12,13 +12,11 @@
 //! * Trainers and gangs are never suspected. A train job must survive the loss of any number of
 //!   nodes.
 
+use raftgrid_proto::task_types::TRAIN;
 use raftgrid_proto::v1::{AttemptEnd, TaskRow};
 
 use crate::limits::{HELD_BACK_MS, HELD_BACK_NODES, LAST_NODE_HELD_BACK_MS, SUDDEN_LOSS_MS};
 use crate::step_context::StepContext;
-
-/// The type of tasks that train a job's model.
-const TRAIN: &str = "train";
 
 /// Returns the nodes that the task has probably ended, the newest first. That of an open attempt is
 /// among them if it is gone.

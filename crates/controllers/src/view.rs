@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use protobuf::{Message, ProtobufEnum as _};
-use raftgrid_manifest::{views, Change, RowsError, Table, BUNDLE_KIND, STATE_KIND};
+use raftgrid_manifest::{views, Change, RowsError, Table, BUNDLE_KIND, LOG_KIND, STATE_KIND};
 use raftgrid_proto::v1::{
     ArtifactRow, ArtifactState, ContributionRow, Eligibility, HistoryGroup, JobPhase, JobRow, KvLeaseRow, KvStateRow,
     MetaRow, NodeRow, Phase, Queue, QueueRow, RoundPhase, RoundRow, ScheduleRow, TaskRow, TaskStatus,
@@ -98,9 +98,6 @@ impl JobView {
         }
     }
 }
-
-/// Artifact kind of task logs.
-const LOG_KIND: &str = "log";
 
 /// An artifact that will be deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -45,7 +45,7 @@ pub use apply::{apply, read_kv_txn, Applied};
 pub use coding::Code;
 pub use commands::{
     check_kv_txn, check_training, has_puts, minimum_version, report_digest, InvalidTxn, BUNDLE_KIND, CLUSTER_VERSION,
-    PLATFORM, STATE_KIND,
+    LOG_KIND, PLATFORM, STATE_KIND,
 };
 pub use error::ApplyError;
 pub use invariants::check_invariants;

@@ -64,6 +64,13 @@ pub const TENSORS_MAX: usize = 65_536;
 /// Longest name of a tensor, in bytes of UTF-8.
 pub const TENSOR_NAME_BYTES_MAX: usize = 1_024;
 
+/// Most files and folders in a bundle.
+pub const BUNDLE_ENTRIES_MAX: usize = 100_000;
+/// Most parts of a path in a bundle, including the file.
+pub const BUNDLE_DEPTH_MAX: usize = 64;
+/// Most bytes that a worker unpacks from a bundle.
+pub const BUNDLE_UNPACKED_BYTES_MAX: u64 = 1 << 30;
+
 /// Largest artifact, in bytes.
 pub const ARTIFACT_BYTES_MAX: u64 = 16 << 30;
 /// Longest replicated key, in bytes.

@@ -16,9 +16,10 @@ use parking_lot::{Mutex, RwLock};
 use raftgrid_base::hex;
 use raftgrid_crashpoint::{reach, Point};
 use raftgrid_proto::exit_code;
+use raftgrid_proto::limits::{BUNDLE_DEPTH_MAX, BUNDLE_ENTRIES_MAX, BUNDLE_UNPACKED_BYTES_MAX};
 
 use crate::control_plane::{ControlPlane, PlaneError};
-use crate::limits::{BUNDLES_KEPT, BUNDLE_BYTES_MAX, BUNDLE_DEPTH_MAX, BUNDLE_ENTRIES_MAX};
+use crate::limits::BUNDLES_KEPT;
 use crate::plan::PlanError;
 use crate::tree;
 
@@ -46,7 +47,7 @@ pub enum BundleError {
 pub fn unpack(archive: impl Read, folder: &Path) -> Result<(), BundleError> {
     let mut archive = tar::Archive::new(archive);
     let mut entries = 0;
-    let mut bytes_left = BUNDLE_BYTES_MAX;
+    let mut bytes_left = BUNDLE_UNPACKED_BYTES_MAX;
     for entry in archive.entries()? {
         let mut entry = entry?;
         entries += 1;
@@ -77,7 +78,7 @@ pub fn unpack(archive: impl Read, folder: &Path) -> Result<(), BundleError> {
                 let copied = std::io::copy(&mut (&mut entry).take(bytes_left + 1), &mut file)?;
                 bytes_left = bytes_left
                     .checked_sub(copied)
-                    .ok_or_else(|| BundleError::TooLarge(format!("{BUNDLE_BYTES_MAX} bytes")))?;
+                    .ok_or_else(|| BundleError::TooLarge(format!("{BUNDLE_UNPACKED_BYTES_MAX} bytes")))?;
                 file.set_permissions(fs::Permissions::from_mode(if executable { 0o755 } else { 0o644 }))?;
             }
             tar::EntryType::XGlobalHeader => {}

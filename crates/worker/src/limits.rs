@@ -39,12 +39,6 @@ pub const OUTPUT_LINGER_MS: u64 = 1_000;
 /// Folders of finished attempts that are kept.
 pub const TASK_DIRS_KEPT: usize = 64;
 
-/// Entries in one bundle.
-pub const BUNDLE_ENTRIES_MAX: usize = 100_000;
-/// Folders in each other in one bundle, including the file.
-pub const BUNDLE_DEPTH_MAX: usize = 64;
-/// Bytes of one unpacked bundle.
-pub const BUNDLE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// Models up to this many bytes are kept in sealed memory and shared with processes without a
 /// stream. Larger ones are kept in a file.
 pub const MODEL_IN_MEMORY_BYTES_MAX: u64 = 256 * 1024 * 1024;

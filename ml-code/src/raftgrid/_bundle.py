@@ -7,12 +7,7 @@ import tarfile
 from pathlib import Path, PurePosixPath
 from typing import BinaryIO
 
-# crates/worker/src/limits.rs has the same limits.
-ENTRIES_MAX = 100_000
-DEPTH_MAX = 64
-"""Folders in each other, including the file."""
-BYTES_MAX = 1 << 30
-"""Bytes of the unpacked bundle."""
+from ._wire_limits import BUNDLE_DEPTH_MAX, BUNDLE_ENTRIES_MAX, BUNDLE_UNPACKED_BYTES_MAX
 
 
 class BundleError(Exception):
@@ -21,19 +16,19 @@ class BundleError(Exception):
 
 def unpack(bundle: BinaryIO, folder: Path) -> None:
     """Unpacks an uncompressed tar file into `folder`, which must exist and be empty."""
-    bytes_left = BYTES_MAX
+    bytes_left = BUNDLE_UNPACKED_BYTES_MAX
     try:
         with tarfile.open(fileobj=bundle, mode="r:") as archive:
             for number, member in enumerate(archive):
-                if number >= ENTRIES_MAX:
-                    raise BundleError(f"more than {ENTRIES_MAX} entries")
+                if number >= BUNDLE_ENTRIES_MAX:
+                    raise BundleError(f"more than {BUNDLE_ENTRIES_MAX} entries")
                 path = _checked_path(member)
                 if member.isdir():
                     (folder / path).mkdir(parents=True, exist_ok=True)
                     continue
                 bytes_left -= member.size
                 if bytes_left < 0:
-                    raise BundleError(f"more than {BYTES_MAX} bytes")
+                    raise BundleError(f"more than {BUNDLE_UNPACKED_BYTES_MAX} bytes")
                 _write(archive, member, folder / path)
     except tarfile.TarError as error:
         raise BundleError(str(error)) from error
@@ -43,8 +38,8 @@ def _checked_path(member: tarfile.TarInfo) -> PurePosixPath:
     path = PurePosixPath(member.name)
     if path.is_absolute() or ".." in path.parts:
         raise BundleError(f"`{member.name}` leaves the bundle's folder")
-    if len(path.parts) > DEPTH_MAX:
-        raise BundleError(f"more than {DEPTH_MAX} levels of folders")
+    if len(path.parts) > BUNDLE_DEPTH_MAX:
+        raise BundleError(f"more than {BUNDLE_DEPTH_MAX} levels of folders")
     # A sparse file can be far larger than the bundle.
     if not (member.isfile() or member.isdir()) or member.issparse():
         raise BundleError(f"`{member.name}` is neither a plain file nor a folder")

@@ -79,6 +79,15 @@ TENSORS_MAX = 65_536
 TENSOR_NAME_BYTES_MAX = 1_024
 """Longest name of a tensor, in bytes of UTF-8."""
 
+BUNDLE_ENTRIES_MAX = 100_000
+"""Most files and folders in a bundle."""
+
+BUNDLE_DEPTH_MAX = 64
+"""Most parts of a path in a bundle, including the file."""
+
+BUNDLE_UNPACKED_BYTES_MAX = 1 << 30
+"""Most bytes that a worker unpacks from a bundle."""
+
 ARTIFACT_BYTES_MAX = 16 << 30
 """Largest artifact, in bytes."""
 

@@ -23,7 +23,7 @@ use crate::text::check_bytes;
 use crate::views;
 
 /// The kind of artifacts that are logs of tasks.
-pub(crate) const LOG_KIND: &str = "log";
+pub const LOG_KIND: &str = "log";
 
 /// The first phase, or the second one if the command says `confirmed`.
 pub(crate) fn delete(machine: &mut Machine<'_>, command: &DeleteArtifact) -> Handled {

@@ -1,10 +1,10 @@
 //! Types of jobs and tasks.
 
+pub(crate) use raftgrid_proto::task_types::TRAIN;
+
 use crate::error::Fault;
 use crate::reply::invalid;
 
-/// Its tasks are trainers.
-pub(crate) const TRAIN: &str = "train";
 /// Its tasks run torchrun.
 pub(crate) const TORCHRUN: &str = "torchrun";
 /// Its tasks are listed one by one, with dependencies.

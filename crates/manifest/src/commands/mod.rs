@@ -69,6 +69,7 @@ use raftgrid_proto::v1::Command_oneof_kind as Kind;
 use crate::error::Handled;
 use crate::machine::Machine;
 
+pub use artifact_deletion::LOG_KIND;
 pub use artifact_use::BUNDLE_KIND;
 pub use gradients::PLATFORM;
 pub use hyperparameters::check_training;
