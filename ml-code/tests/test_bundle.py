@@ -69,7 +69,7 @@ def test_a_second_file_with_the_same_name_is_refused(tmp_path):
         unpack(tar(("a", b"1"), ("a", b"2")), tmp_path)
 
 
-def test_a_compressed_or_damaged_bundle_is_refused(tmp_path):
-    for damaged in (b"\x1f\x8b no tar file", tar(("a", b"1" * 5_000)).getvalue()[:2_000]):
+def test_a_compressed_or_corrupt_bundle_is_refused(tmp_path):
+    for corrupt in (b"\x1f\x8b no tar file", tar(("a", b"1" * 5_000)).getvalue()[:2_000]):
         with pytest.raises(BundleError):
-            unpack(io.BytesIO(damaged), tmp_path)
+            unpack(io.BytesIO(corrupt), tmp_path)

@@ -15,8 +15,8 @@ def test_it_rises_even_if_the_clock_was_set_back(tmp_path: Path) -> None:
     assert next_generation(path, 9_000) == 9_000
 
 
-@pytest.mark.parametrize("damaged", [b"", b"many\n", b"\xff\xfe", b"-3", b"18446744073709551616"])
-def test_a_corrupt_file_is_ignored(tmp_path: Path, damaged: bytes) -> None:
+@pytest.mark.parametrize("corrupt", [b"", b"many\n", b"\xff\xfe", b"-3", b"18446744073709551616"])
+def test_a_corrupt_file_is_ignored(tmp_path: Path, corrupt: bytes) -> None:
     path = tmp_path / "generation"
-    path.write_bytes(damaged)
+    path.write_bytes(corrupt)
     assert next_generation(path, 10_000) == 10_000

@@ -224,8 +224,8 @@ fn a_million_elements_are_one_submission_and_bad_input_is_one_line() {
             "1 to 1000000 elements",
         ),
         (
-            "name = \"b\"\ntype = \"command\"\ncommand.argv = [\"true\"]\ntask.depends_on = [\"nobody\"]\n",
-            "task nobody does not exist",
+            "name = \"b\"\ntype = \"command\"\ncommand.argv = [\"true\"]\ntask.depends_on = [\"unknown\"]\n",
+            "task unknown does not exist",
         ),
         (
             "name = \"b\"\ntype = \"dag\"\n[dag.x]\ntype = \"command\"\ncommand.argv = [\"a\"]\ndepends_on = [\"y\"]\n\

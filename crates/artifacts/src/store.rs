@@ -95,11 +95,11 @@ impl FragmentStore {
     }
 
     /// Like `open`, with the given medium and limits for recycled files.
-    pub fn open_on(medium: Arc<dyn Medium>, root: &Path, spare: RecycleLimits) -> Result<Self, FragmentError> {
+    pub fn open_on(medium: Arc<dyn Medium>, root: &Path, limits: RecycleLimits) -> Result<Self, FragmentError> {
         let incoming = root.join("incoming");
         clear(medium.as_ref(), &incoming)?;
         medium.create_dir_all(&incoming).map_err(io("create", &incoming))?;
-        let recycled = RecycledFiles::open(medium.clone(), &root.join("spare"), spare)?;
+        let recycled = RecycledFiles::open(medium.clone(), &root.join("spare"), limits)?;
         let cache = Cache::open(medium.as_ref(), &root.join("cache"), recycled.clone())?;
         let next_incoming = Arc::new(AtomicU64::new(0));
         let store = Self { medium, root: root.to_owned(), incoming, next_incoming, cache, recycled };

@@ -102,7 +102,7 @@ pub struct ReplicaMachine {
     pub paused_until_us: u64,
     /// Each thread is stalled until then.
     pub stalled_until_us: [u64; THREADS],
-    /// A fault damaged its data, so it may refuse to start.
+    /// A fault corrupted its data, so it may refuse to start.
     pub suspect: bool,
     /// It was lost or removed and never starts again.
     pub gone: bool,

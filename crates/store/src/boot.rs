@@ -184,8 +184,8 @@ impl<D: Disk> Boot<D> {
         StoreError::LostLog { dir: self.layout.show(), cause: cause.into() }
     }
 
-    fn damaged(&self, cause: impl Into<String>) -> StoreError {
-        StoreError::Damaged { dir: self.layout.show(), cause: cause.into() }
+    fn corrupt(&self, cause: impl Into<String>) -> StoreError {
+        StoreError::Corrupt { dir: self.layout.show(), cause: cause.into() }
     }
 
     /// Converts an error of the log database.
@@ -222,7 +222,7 @@ impl<D: Disk> Boot<D> {
                 identity::check(&identity, layout, cluster_id, node_id)?;
                 identity
             }
-            None if base.is_some() => return Err(self.damaged("it contains a log, but no identity")),
+            None if base.is_some() => return Err(self.corrupt("it contains a log, but no identity")),
             None => identity::create(disk, layout, cluster_id, node_id)?,
         };
         let (created, base, watermark) = match (base, durable_watermark::read(disk, layout)?) {
@@ -240,7 +240,7 @@ impl<D: Disk> Boot<D> {
         let snapshot_store = SnapshotStore::new(disk.clone(), layout.clone());
         removed.extend(snapshot_store.load()?);
         if disk.list(&layout.entry(&base.state_dir))?.is_empty() {
-            return Err(self.damaged(format!("the state directory {} is gone", base.state_dir)));
+            return Err(self.corrupt(format!("the state directory {} is gone", base.state_dir)));
         }
         let window = log::load(&db, base, watermark.last_index)
             .map_err(|error| self.log_error(error))?
@@ -315,7 +315,7 @@ impl<D: Disk> Boot<D> {
         let name = &window.base.state_dir;
         StateTables::open(self.disk.clone(), self.layout.clone(), name, snapshot_store).map_err(|error| match error {
             StoreError::Disk(error) if matches!(error.kind, DiskErrorKind::Corrupted | DiskErrorKind::Missing) => {
-                self.damaged(error.to_string())
+                self.corrupt(error.to_string())
             }
             // A view or checkpointer from an earlier open in this process still uses the tables.
             StoreError::Disk(error) if error.kind == DiskErrorKind::Locked => {
@@ -382,7 +382,7 @@ impl<D: Disk> Boot<D> {
         }
         if index < window.truncated.0 {
             let start = window.first();
-            return Err(self.damaged(format!("the state tables stand at {index}, but the log starts at {start}")));
+            return Err(self.corrupt(format!("the state tables stand at {index}, but the log starts at {start}")));
         }
         if window.term(index).ok() != Some(term) {
             return Err(self.lost(format!("entry {index} does not have term {term}, with which it was applied")));
@@ -395,7 +395,7 @@ impl<D: Disk> Boot<D> {
         };
         if !conf_matches {
             return Err(
-                self.damaged(format!("the configuration of the state tables at {index} differs from that of the log"))
+                self.corrupt(format!("the configuration of the state tables at {index} differs from that of the log"))
             );
         }
         Ok(())

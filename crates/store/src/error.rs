@@ -52,7 +52,7 @@ pub enum StoreError {
     },
     /// The log, the tables and the identity do not match.
     #[error("failed to open {dir}: {cause}; remove this replica's data directory and join as a new replica")]
-    Damaged { dir: String, cause: String },
+    Corrupt { dir: String, cause: String },
     /// A newer version wrote the directory.
     #[error("failed to open {dir}: its format {found} is newer than this program's {known}; start a newer raftgrid")]
     NewerFormat {

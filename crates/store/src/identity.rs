@@ -46,20 +46,20 @@ pub(crate) fn read<D: Disk>(disk: &D, layout: &Layout) -> Result<Option<Identity
     let Some(bytes) = disk.read(&layout.identity())? else {
         return Ok(None);
     };
-    let damaged = |cause: String| StoreError::Damaged {
+    let corrupt = |cause: String| StoreError::Corrupt {
         dir: layout.show(),
         cause: format!("the file identity cannot be read ({cause})"),
     };
-    let format = serde_json::from_slice::<serde_json::Value>(&bytes).map_err(|error| damaged(error.to_string()))?;
+    let format = serde_json::from_slice::<serde_json::Value>(&bytes).map_err(|error| corrupt(error.to_string()))?;
     match format.get("format").and_then(serde_json::Value::as_u64) {
         Some(found) if found > RENAMED => {
             return Err(StoreError::NewerFormat { dir: layout.show(), found, known: RENAMED });
         }
         Some(ORIGINAL | RENAMED) => {}
-        Some(_) | None => return Err(damaged("unknown format".into())),
+        Some(_) | None => return Err(corrupt("unknown format".into())),
     }
-    let stored: Stored = serde_json::from_slice(&bytes).map_err(|error| damaged(error.to_string()))?;
-    let store_uuid = Uuid::parse_str(&stored.store_uuid).map_err(|error| damaged(error.to_string()))?;
+    let stored: Stored = serde_json::from_slice(&bytes).map_err(|error| corrupt(error.to_string()))?;
+    let store_uuid = Uuid::parse_str(&stored.store_uuid).map_err(|error| corrupt(error.to_string()))?;
     let Stored { cluster_id, node_id, bootstrap_id, .. } = stored;
     Ok(Some(Identity { cluster_id, node_id, store_uuid, bootstrap_id }))
 }

@@ -55,17 +55,17 @@ impl<D: Disk> PeerStores<D> {
         let stores = match disk.read(&layout.peer_stores())? {
             None => BTreeMap::new(),
             Some(bytes) => {
-                let damaged = |cause: String| StoreError::Damaged {
+                let corrupt = |cause: String| StoreError::Corrupt {
                     dir: layout.show(),
                     cause: format!("the file peer-stores cannot be read ({cause})"),
                 };
-                let stored: Stored = serde_json::from_slice(&bytes).map_err(|error| damaged(error.to_string()))?;
+                let stored: Stored = serde_json::from_slice(&bytes).map_err(|error| corrupt(error.to_string()))?;
                 if stored.format != FORMAT {
-                    return Err(damaged(format!("unknown format {}", stored.format)));
+                    return Err(corrupt(format!("unknown format {}", stored.format)));
                 }
                 let parsed = |(node, text): (NodeId, String)| Ok((node, Uuid::parse_str(&text)?));
                 let parsed: Result<_, uuid::Error> = stored.stores.into_iter().map(parsed).collect();
-                parsed.map_err(|error| damaged(error.to_string()))?
+                parsed.map_err(|error| corrupt(error.to_string()))?
             }
         };
         Ok(Self { disk, layout, stores: Arc::new(Mutex::new(stores)), writing: Arc::default() })

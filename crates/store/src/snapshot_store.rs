@@ -35,7 +35,7 @@ struct State {
     /// Number of readers of a snapshot, by its name.
     readers: BTreeMap<String, usize>,
     /// Names of the snapshots that were opened for sending. If one is opened again, it may have
-    /// arrived damaged.
+    /// arrived corrupt.
     sent: BTreeSet<String>,
     /// Names of the snapshots to remove when their last reader ends.
     pending_removal: Vec<String>,

@@ -64,17 +64,17 @@ impl<D: Disk> Staging<D> {
     /// state is read.
     pub fn finish(mut self) -> Result<Snapshot, StoreError> {
         let (index, term) = self.announced;
-        let damaged = |cause: String| StoreError::Staged { cause };
+        let corrupt = |cause: String| StoreError::Staged { cause };
         // If a peer sent invalid bytes, only the transfer fails, not this replica.
         if !mutant::on("snapshot_not_verified") {
-            self.disk.verify_state(&self.path).map_err(|error| damaged(error.to_string()))?;
+            self.disk.verify_state(&self.path).map_err(|error| corrupt(error.to_string()))?;
         }
-        let applied_state = AppliedState::peek(&self.disk, &self.path).map_err(|error| damaged(error.to_string()))?;
-        let applied_state = applied_state.ok_or_else(|| damaged("its position is invalid".into()))?;
+        let applied_state = AppliedState::peek(&self.disk, &self.path).map_err(|error| corrupt(error.to_string()))?;
+        let applied_state = applied_state.ok_or_else(|| corrupt("its position is invalid".into()))?;
         if applied_state.applied != (index, term) {
-            return Err(damaged(format!("{:?} was announced, but {:?} arrived", (index, term), applied_state.applied)));
+            return Err(corrupt(format!("{:?} was announced, but {:?} arrived", (index, term), applied_state.applied)));
         }
-        let conf = applied_state.conf.ok_or_else(|| damaged("it has no configuration".into()))?;
+        let conf = applied_state.conf.ok_or_else(|| corrupt("it has no configuration".into()))?;
         if !mutant::on("snapshot_files_not_fsynced") {
             for entry in self.disk.list(&self.path)? {
                 self.disk.sync_file(&self.path.join(entry.name))?;

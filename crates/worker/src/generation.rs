@@ -35,8 +35,8 @@ mod tests {
         assert_eq!(next(5_000), 5_001, "two in a millisecond");
         assert_eq!(next(70), 5_002, "a clock that was set back");
         assert_eq!(next(9_000), 9_000);
-        for damaged in [&b""[..], b"many\n", b"\xff\xfe", b"-3"] {
-            fs::write(&path, damaged).expect("it is written");
+        for corrupt in [&b""[..], b"many\n", b"\xff\xfe", b"-3"] {
+            fs::write(&path, corrupt).expect("it is written");
             assert_eq!(next(10_000), 10_000);
         }
         fs::write(&path, u64::MAX.to_string()).expect("it is written");

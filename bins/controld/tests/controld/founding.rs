@@ -104,7 +104,7 @@ fn two_bootstrap_members_without_their_disks_wait_for_the_third_and_do_not_found
 }
 
 #[test]
-fn a_founder_that_lost_its_disk_is_refused_by_whoever_met_it_and_nothing_acknowledged_is_lost() {
+fn a_bootstrap_member_that_lost_its_disk_is_refused_by_its_peers_and_nothing_acknowledged_is_lost() {
     let mut cluster = Cluster::start(3, &[]);
     let mut ids = submit(&cluster, 5);
     let leader = cluster.leader();

@@ -321,7 +321,7 @@ fn wrong_credentials_only_cause_a_warning_and_a_metric() {
     let folder = tempfile::tempdir().expect("a directory can be made");
     let s3 = S3::start(folder.path());
     let endpoint = s3.endpoint();
-    let cluster = cluster(S3::URL, &s3.env(&endpoint, "another-secret-that-nobody-knows"));
+    let cluster = cluster(S3::URL, &s3.env(&endpoint, "another-secret-that-is-not-valid"));
     let mut pushed = Pushed::default();
     pushed.push(&cluster, "refused", content(1, 4_000));
     wait_for("a failure", || failing(&cluster).then_some(()));
@@ -339,7 +339,7 @@ fn wrong_credentials_only_cause_a_warning_and_a_metric() {
     assert_eq!(sum(&cluster, "raftgrid_mirror_sent_bytes_total"), 0.0);
     for at in 0..3 {
         let log = std::fs::read_to_string(cluster.log(at)).expect("readable");
-        assert!(!log.contains("another-secret-that-nobody-knows"), "a secret is in the log");
+        assert!(!log.contains("another-secret-that-is-not-valid"), "a secret is in the log");
     }
     let copies = s3.copied(&folder.path().join("copies"));
     assert_eq!(files(&copies), BTreeMap::new(), "the server accepted a request with a wrong signature");

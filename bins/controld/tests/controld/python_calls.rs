@@ -103,9 +103,9 @@ fn functions_return_results_fail_and_can_be_cancelled() {
         let failed = calls.finished(id);
         assert!(failed.status == TaskStatus::FAILED && failed.failure_reason.contains(why), "{failed:?}");
     }
-    calls.submit("nobody", "triple", "");
+    calls.submit("unknown", "triple", "");
     wait_for("the reason, once the scheduler has seen the task", || {
-        let why = calls.cluster.client().explain_task("nobody").expect("it waits");
+        let why = calls.cluster.client().explain_task("unknown").expect("it waits");
         (why.get_summary() == "no node runs tasks of type triple; start a worker or agent that does").then_some(())
     });
     calls.submit("p", "polite", r#"{"name": "p"}"#);

@@ -223,7 +223,7 @@ fn small_model() -> Vec<u8> {
 
 /// Submits a job that starts from `small_model`. No worker runs its trainers; the test uses the
 /// legacy client.
-fn submit_for_old_clients(client: &Client, name: &str, shards: u32, rounds: u64) {
+fn submit_for_legacy_clients(client: &Client, name: &str, shards: u32, rounds: u64) {
     submit_with(client, name, shards, rounds, |_| ());
 }
 
@@ -278,7 +278,7 @@ fn final_model(client: &Client, name: &str) -> [f32; 2] {
 fn a_client_with_the_old_protocol_completes_a_task_and_a_round() {
     let cluster = Cluster::start(3, &[]);
     let client = cluster.client();
-    submit_for_old_clients(&client, "old", 1, 2);
+    submit_for_legacy_clients(&client, "old", 1, 2);
     let text = old_client(&cluster, &["--job", "old"]);
     assert!(text.contains("sent again: True"), "{text}");
     assert!(text.contains("task COMPLETED"), "{text}");
@@ -294,7 +294,7 @@ fn a_client_with_the_old_protocol_completes_a_task_and_a_round() {
 fn a_shard_that_an_old_client_sends_again_does_not_count_as_the_next_one() {
     let cluster = Cluster::start(3, &[]);
     let client = cluster.client();
-    submit_for_old_clients(&client, "shards", 3, 1);
+    submit_for_legacy_clients(&client, "shards", 3, 1);
     let text = old_client(&cluster, &["--job", "shards", "--shards", "3", "--rounds", "1"]);
     assert_eq!(text.matches("sent again: True").count(), 3, "{text}");
     wait_done(&cluster, "shards");

@@ -44,12 +44,12 @@ def serve(port):
     signal.pthread_sigmask(signal.SIG_BLOCK, signals)
     server = ThreadedMotoServer(HOST, port, verbose=False)
     server.start()
-    iam = client("iam", port, "nobody", "nothing")
+    iam = client("iam", port, "unknown", "nothing")
     iam.create_user(UserName="mirror")
     iam.put_user_policy(UserName="mirror", PolicyName="all", PolicyDocument=json.dumps(ALL))
     made = iam.create_access_key(UserName="mirror")["AccessKey"]
     key, secret = made["AccessKeyId"], made["SecretAccessKey"]
-    client("s3", port, "nobody", "nothing").create_bucket(Bucket=BUCKET)
+    client("s3", port, "unknown", "nothing").create_bucket(Bucket=BUCKET)
     # From now on, each request needs a valid signature.
     settings.INITIAL_NO_AUTH_ACTION_COUNT = 0
     print(key, secret, flush=True)

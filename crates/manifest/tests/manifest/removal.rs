@@ -106,7 +106,7 @@ fn what_has_a_name_or_another_user_outlives_its_job() {
     assert!(refused.message.contains("job next needs artifact"), "{}", refused.message);
     world.ok(Kind::cancel_job(CancelJob { job_id: "next".into(), ..CancelJob::default() }));
     world.ok(remove("next"));
-    assert_eq!(artifact_state(&world, last), Some(ArtifactState::ARTIFACT_DELETING), "nobody needs it any more");
+    assert_eq!(artifact_state(&world, last), Some(ArtifactState::ARTIFACT_DELETING), "it is no longer needed");
     assert_eq!(artifact_state(&world, first), Some(ArtifactState::ARTIFACT_COMMITTED));
 }
 

@@ -173,7 +173,11 @@ fn an_open_round_names_its_missing_shards_and_their_trainers() {
     assert_eq!(world.gradient("digits", 0, 0, 0, epochs[0], "g").outcome, Outcome::OK);
     world.ok(expire(&trainer("digits", 1), epochs[1]));
     let round = open(&world).expect("it trains");
-    assert_eq!((round.accepted, missing(&round)), (1, vec![(1, String::new(), String::new())]), "nobody has shard 1");
+    assert_eq!(
+        (round.accepted, missing(&round)),
+        (1, vec![(1, String::new(), String::new())]),
+        "shard 1 is not assigned"
+    );
     world.ok(lease_shards("digits", 0, vec![lease(1, &trainer("digits", 0), epochs[0], false)]));
     assert_eq!(missing(&open(&world).expect("it trains")), [of(1, 0, "node-a")]);
     assert_eq!(world.gradient("digits", 0, 1, 0, epochs[0], "h").outcome, Outcome::OK);

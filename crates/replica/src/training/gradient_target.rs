@@ -25,10 +25,10 @@ pub(crate) struct GradientTarget {
 }
 
 /// The inner error is the answer to the client: the gradient was refused.
-type Found = Result<GradientTarget, Box<Ack>>;
+type TargetOrAck = Result<GradientTarget, Box<Ack>>;
 
 impl GradientTarget {
-    pub(crate) fn find(rows: &dyn Rows, meta: &GradientMeta, digest: [u8; 32]) -> Result<Found, CallError> {
+    pub(crate) fn find(rows: &dyn Rows, meta: &GradientMeta, digest: [u8; 32]) -> Result<TargetOrAck, CallError> {
         if meta.lease_epoch == 0 {
             return infer(rows, meta, digest);
         }
@@ -66,7 +66,7 @@ fn model_version(job: &JobRow, meta: &GradientMeta) -> Result<u64, CallError> {
 ///
 /// If the ledger has the same bytes from this attempt, and no model was sent since, the gradient is
 /// a retry after a lost answer. It then belongs to the shard that has the bytes.
-fn infer(rows: &dyn Rows, meta: &GradientMeta, digest: [u8; 32]) -> Result<Found, CallError> {
+fn infer(rows: &dyn Rows, meta: &GradientMeta, digest: [u8; 32]) -> Result<TargetOrAck, CallError> {
     let stale = |reason: String| Ok(Err(Box::new(refusal(AckOutcome::ACK_STALE, reason))));
     let trainers: Vec<TaskRow> = views::tasks_of_node(rows, &meta.worker_id)?
         .into_iter()

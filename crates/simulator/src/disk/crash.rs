@@ -183,7 +183,7 @@ impl Medium {
         pieces
     }
 
-    /// Closes the tables that were opened from files if these files are damaged now.
+    /// Closes the tables that were opened from files if these files are corrupt now.
     fn close_torn_tables(&mut self) {
         let torn = |ino: &Ino, body: &Inode| match body {
             Inode::Dir(Dir { db: Some(Db::State(rows)), .. }) => rows.from_files && read_rows(self, *ino).is_err(),

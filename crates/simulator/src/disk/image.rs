@@ -57,7 +57,7 @@ fn take<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
 }
 
 /// Reads all rows. `file` returns the content of the file with this name. Returns what is wrong if
-/// the files are incomplete or damaged.
+/// the files are incomplete or corrupt.
 pub(super) fn rows<'a>(file: impl Fn(&str) -> Option<&'a [u8]>) -> Result<Rows, String> {
     let body = |name: &str| {
         let bytes = file(name).ok_or_else(|| format!("{name} is missing"))?;

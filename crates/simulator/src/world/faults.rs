@@ -180,12 +180,12 @@ impl World {
         self.crash(node, Crash::Process);
         let Some(machine) = self.nodes.get_mut(&node) else { return };
         machine.suspect = true;
-        let damaged = match kind {
+        let corrupt = match kind {
             0 => machine.disk.lose_log_tail(),
             1 => machine.disk.flip_log_bit(),
             _ => false,
         };
-        if !damaged {
+        if !corrupt {
             self.lose(node);
         }
     }

@@ -86,14 +86,14 @@ fn an_empty_log_beside_tables_with_a_configuration_is_refused() {
     booted.tables.commit(&[], (0, 0), Some(&voters(&[4]))).unwrap();
     booted.tables.flush().unwrap();
     drop(booted);
-    assert!(matches!(machine.open(join(4)), Err(StoreError::Damaged { .. })));
+    assert!(matches!(machine.open(join(4)), Err(StoreError::Corrupt { .. })));
 
     let machine = SimMachine::new();
     let mut booted = machine.open(bootstrap(2, &[1, 2, 3])).unwrap();
     booted.tables.commit(&[], (1, 1), Some(&voters(&[2]))).unwrap();
     booted.tables.flush().unwrap();
     drop(booted);
-    assert!(matches!(machine.open(bootstrap(2, &[1, 2, 3])), Err(StoreError::Damaged { .. })));
+    assert!(matches!(machine.open(bootstrap(2, &[1, 2, 3])), Err(StoreError::Corrupt { .. })));
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn tables_older_than_the_start_of_the_log_are_refused() {
     // The driver compacts only after a flush.
     booted.log.compact(30).unwrap();
     drop(booted);
-    assert!(matches!(machine.open(bootstrap(2, &[1, 2, 3])), Err(StoreError::Damaged { .. })));
+    assert!(matches!(machine.open(bootstrap(2, &[1, 2, 3])), Err(StoreError::Corrupt { .. })));
 }
 
 /// Returns the newest write-ahead file of the log, which contains the entries.
@@ -347,14 +347,14 @@ fn a_log_without_an_identity_or_without_its_tables_is_refused() {
     drop(booted);
     let spoiled = machine.after_crash(crate::common::Crash::Kill);
     fs::remove_file(spoiled.dir().join("identity")).unwrap();
-    assert!(matches!(spoiled.open(bootstrap(2, &[1, 2, 3])), Err(StoreError::Damaged { .. })));
+    assert!(matches!(spoiled.open(bootstrap(2, &[1, 2, 3])), Err(StoreError::Corrupt { .. })));
     let spoiled = machine.after_crash(crate::common::Crash::Kill);
     fs::remove_dir_all(spoiled.dir().join(state)).unwrap();
-    assert!(matches!(spoiled.open(bootstrap(2, &[1, 2, 3])), Err(StoreError::Damaged { .. })));
+    assert!(matches!(spoiled.open(bootstrap(2, &[1, 2, 3])), Err(StoreError::Corrupt { .. })));
     for text in ["", "{", "{\"format\":1}", "{\"format\":2}", "[]"] {
         let spoiled = machine.after_crash(crate::common::Crash::Kill);
         fs::write(spoiled.dir().join("identity"), text).unwrap();
-        assert!(matches!(spoiled.open(bootstrap(2, &[1, 2, 3])), Err(StoreError::Damaged { .. })), "{text:?}");
+        assert!(matches!(spoiled.open(bootstrap(2, &[1, 2, 3])), Err(StoreError::Corrupt { .. })), "{text:?}");
     }
     let newer = machine.after_crash(crate::common::Crash::Kill);
     fs::write(newer.dir().join("identity"), "{\"format\":3,\"shape\":\"unknown\"}").unwrap();

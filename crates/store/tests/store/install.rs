@@ -225,7 +225,7 @@ fn a_missing_staged_state_is_never_installed() {
     assert_eq!(booted.log.reader().last_index(), 10);
 }
 
-fn damaged_transfers_are_refused<M: Machine>() {
+fn corrupt_transfers_are_refused<M: Machine>() {
     let (_donor_machine, donor, made) = donor::<M>(20, 4);
     let (machine, _disk, booted) = prepared::<M>(&bootstrap(2, &[1, 2, 3]));
     let reader = donor.snapshots.open(&made.name).unwrap();
@@ -259,9 +259,9 @@ fn damaged_transfers_are_refused<M: Machine>() {
 }
 
 #[test]
-fn a_damaged_transfer_is_refused_and_leaves_no_files() {
-    damaged_transfers_are_refused::<SimMachine>();
-    damaged_transfers_are_refused::<RocksMachine>();
+fn a_corrupt_transfer_is_refused_and_leaves_no_files() {
+    corrupt_transfers_are_refused::<SimMachine>();
+    corrupt_transfers_are_refused::<RocksMachine>();
 }
 
 #[test]

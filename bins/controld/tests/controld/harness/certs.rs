@@ -122,7 +122,7 @@ pub fn cluster_id(cluster: &Cluster) -> String {
 pub fn call_unknown_method(channel: Channel, hello: PeerHello) -> Result<(), RpcStatus> {
     let mut request = ForwardRequest::new();
     request.set_hello(hello);
-    request.set_method("/nobody/serves".to_owned());
+    request.set_method("/unknown/serves".to_owned());
     let option = CallOption::default().timeout(PATIENCE);
     match Client::new(channel).unary_call(&PEER_FORWARD.method, &request, option) {
         Ok(_) => Ok(()),

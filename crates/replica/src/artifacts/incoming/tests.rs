@@ -145,11 +145,11 @@ fn older_generation(rng: &mut SplitMix64, stored: &StoredArtifact, coding: Codin
 }
 
 /// Returns an artifact that was encoded again, so that it has an older generation.
-fn encoded_again(bed: &TestFixture, rng: &mut SplitMix64, artifact_id: u64) -> (StoredArtifact, Coding) {
+fn encoded_again(fixture: &TestFixture, rng: &mut SplitMix64, artifact_id: u64) -> (StoredArtifact, Coding) {
     let (coding, nodes) = random_coding(rng);
-    let mut stored = bed.store(artifact_id, coding, random_bytes(rng), &nodes);
+    let mut stored = fixture.store(artifact_id, coding, random_bytes(rng), &nodes);
     stored.row.set_generation(1 + rng.index(1_000) as u32);
-    let folders: BTreeMap<u64, _> = nodes.iter().map(|node| (*node, bed.nodes[node].files.clone())).collect();
+    let folders: BTreeMap<u64, _> = nodes.iter().map(|node| (*node, fixture.nodes[node].files.clone())).collect();
     for (node, files) in folders {
         let bytes = Forged::good(&stored, coding, node).bytes;
         let mut writer = files.create().unwrap();
@@ -157,26 +157,26 @@ fn encoded_again(bed: &TestFixture, rng: &mut SplitMix64, artifact_id: u64) -> (
         writer.finish(None, None).unwrap();
         files.keep(writer, artifact_id, file_of(&stored.row, node).unwrap()).unwrap();
     }
-    bed.rows.put(&stored.row);
+    fixture.rows.put(&stored.row);
     (stored, coding)
 }
 
 #[test]
 fn invalid_fragments_are_refused_with_a_reason_and_change_no_disk() {
-    let bed = TestFixture::new(5);
+    let fixture = TestFixture::new(5);
     let mut artifact_id = 0;
     for (kind, (name, words, make)) in KINDS.iter().enumerate() {
         for artifact in 0..CASES / CASES_AN_ARTIFACT {
             let mut rng = SplitMix64::new((kind as u64) << 32 | artifact);
             artifact_id += 1;
-            let (stored, coding) = encoded_again(&bed, &mut rng, artifact_id);
+            let (stored, coding) = encoded_again(&fixture, &mut rng, artifact_id);
             let all: Vec<u64> = holders(&stored.row).into_iter().collect();
-            let before = bed.files();
+            let before = fixture.files();
             for case in 0..CASES_AN_ARTIFACT {
                 let node = *rng.pick(&all);
                 let forged = make(&mut rng, &stored, coding, node);
                 // The receiver holds this fragment, another one, or none.
-                let to = &bed.nodes[&(1 + rng.index(5) as u64)];
+                let to = &fixture.nodes[&(1 + rng.index(5) as u64)];
                 let context = format!("{name}, artifact {artifact}, case {case}, {coding:?}");
                 let why = match send(to, &forged) {
                     Err(CallError::Invalid(why) | CallError::Precondition(why)) => why,
@@ -184,61 +184,62 @@ fn invalid_fragments_are_refused_with_a_reason_and_change_no_disk() {
                 };
                 assert!(words.iter().any(|word| why.contains(word)), "{context}: {why}");
             }
-            assert!(bed.files() == before, "{name}, artifact {artifact}: a disk changed");
+            assert!(fixture.files() == before, "{name}, artifact {artifact}: a disk changed");
             for node in all {
-                send(&bed.nodes[&node], &Forged::good(&stored, coding, node)).expect("a valid fragment is accepted");
+                send(&fixture.nodes[&node], &Forged::good(&stored, coding, node))
+                    .expect("a valid fragment is accepted");
             }
-            assert!(bed.files() == before, "{name}, artifact {artifact}: a valid fragment changed the disk");
-            bed.remove(&stored);
+            assert!(fixture.files() == before, "{name}, artifact {artifact}: a valid fragment changed the disk");
+            fixture.remove(&stored);
         }
     }
 }
 
 #[test]
 fn fragments_of_deleted_artifacts_are_refused_and_leave_no_files() {
-    let bed = TestFixture::new(5);
+    let fixture = TestFixture::new(5);
     for case in 0..CASES {
         let mut rng = SplitMix64::new(case);
         let (coding, nodes) = random_coding(&mut rng);
         let (size, node) = (1 + rng.index(3_000), nodes[0]);
-        let mut stored = bed.store(case + 1, coding, rng.bytes(size), &nodes);
+        let mut stored = fixture.store(case + 1, coding, rng.bytes(size), &nodes);
         let good = Forged::good(&stored, coding, node);
-        let to = &bed.nodes[&node];
+        let to = &fixture.nodes[&node];
         // The transfer starts before the deletion and ends after it.
         let mut incoming = Box::new(IncomingFragment::begin(to, good.announced).expect("the artifact still exists"));
         incoming.write(&good.bytes).expect("the disk has space");
         stored.row.set_state(ArtifactState::ARTIFACT_DELETING);
-        bed.rows.put(&stored.row);
-        bed.nodes.values().for_each(|node| node.files.remove(stored.row.artifact_id).expect("removed"));
+        fixture.rows.put(&stored.row);
+        fixture.nodes.values().for_each(|node| node.files.remove(stored.row.artifact_id).expect("removed"));
         let refused = |outcome: Result<(), CallError>, words: &str| match outcome {
             Err(CallError::Precondition(why)) => assert!(why.contains(words), "case {case}: {why}"),
             other => panic!("case {case}: {other:?}"),
         };
         refused(incoming.finish(), "is being deleted");
         refused(send(to, &good), "is being deleted");
-        bed.remove(&stored);
-        bed.rows.remove(stored.row.artifact_id + 1);
+        fixture.remove(&stored);
+        fixture.rows.remove(stored.row.artifact_id + 1);
         refused(send(to, &good), "does not exist any more");
-        assert!(bed.files().is_empty(), "case {case}: {:?}", bed.files().keys());
+        assert!(fixture.files().is_empty(), "case {case}: {:?}", fixture.files().keys());
     }
 }
 
 #[test]
 fn fragments_of_unfinished_uploads_are_checked_as_far_as_the_rows_allow() {
-    let bed = TestFixture::new(5);
+    let fixture = TestFixture::new(5);
     let coding = Coding::new(2, 1).expect("a code");
     let mut rng = SplitMix64::new(3);
-    let mut stored = bed.store(10, coding, rng.bytes(200_000), &[1, 2, 3]);
+    let mut stored = fixture.store(10, coding, rng.bytes(200_000), &[1, 2, 3]);
     let whole = stored.bytes.clone();
     let mut forged = Forged::good(&stored, coding, 1);
-    let to = &bed.nodes[&1];
+    let to = &fixture.nodes[&1];
     // The artifact is not applied yet, so any fragment is accepted.
     forged.announced.artifact_id = 11;
     assert_eq!(send(to, &forged), Ok(()));
     // The artifact was begun, so the number and the length of its fragments are known.
     stored.row.set_state(ArtifactState::ARTIFACT_BEGUN);
     stored.row.receipts.clear();
-    bed.rows.put(&stored.row);
+    fixture.rows.put(&stored.row);
     assert_eq!(send(to, &Forged::with_bytes(&stored, 1, forged.bytes.clone())), Ok(()));
     assert!(send(to, &Forged::with_bytes(&stored, 1, forged.bytes[1..].to_vec())).is_err(), "it is too short");
     assert!(send(to, &Forged::with_bytes(&stored, 3, forged.bytes.clone())).is_err(), "the code has three fragments");
@@ -248,7 +249,7 @@ fn fragments_of_unfinished_uploads_are_checked_as_far_as_the_rows_allow() {
         "the commit of generation 1 may follow"
     );
     // The artifact is being encoded again. Only the greatest possible length is known.
-    let committed = bed.store(20, coding, whole.clone(), &[1, 2, 3]);
+    let committed = fixture.store(20, coding, whole.clone(), &[1, 2, 3]);
     let longer = [&whole[..], &[0; 64]].concat();
     assert_eq!(send(to, &Forged::with_bytes(&committed, file_number(5, 0), whole)), Ok(()));
     assert!(

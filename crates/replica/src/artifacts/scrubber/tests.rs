@@ -21,13 +21,13 @@ struct Scrubbers {
 }
 
 impl Scrubbers {
-    fn new(bed: &TestFixture) -> Self {
+    fn new(fixture: &TestFixture) -> Self {
         let (stop, stopped) = bounded(0);
         let scrubber = |artifacts: &Arc<Artifacts>| {
             let rereplication = Rereplication { artifacts: artifacts.clone(), logger: artifacts.logger.clone() };
-            Scrubber::new(rereplication, bed.clock.clone())
+            Scrubber::new(rereplication, fixture.clock.clone())
         };
-        let each = bed.nodes.iter().map(|(node, artifacts)| (*node, scrubber(artifacts))).collect();
+        let each = fixture.nodes.iter().map(|(node, artifacts)| (*node, scrubber(artifacts))).collect();
         let mut scrubbers = Self { each, stopped, _stop: stop };
         scrubbers.scan();
         scrubbers
@@ -96,7 +96,7 @@ fn corrupt_file(rng: &mut SplitMix64, path: &Path, other: &[u8]) -> &'static str
 /// Corrupts the files of `count` holders.
 fn corrupt_holders(
     rng: &mut SplitMix64,
-    bed: &TestFixture,
+    fixture: &TestFixture,
     stored: &StoredArtifact,
     count: usize,
 ) -> Vec<(u64, &'static str)> {
@@ -104,7 +104,7 @@ fn corrupt_holders(
     let nodes = sample(rng, &all, count);
     let mut corrupt_one = |node: u64| {
         let other = valid_other_file(rng, stored);
-        (node, corrupt_file(rng, &bed.path(&stored.row, node), &other))
+        (node, corrupt_file(rng, &fixture.path(&stored.row, node), &other))
     };
     nodes.into_iter().map(&mut corrupt_one).collect()
 }
@@ -125,8 +125,8 @@ fn valid_other_file(rng: &mut SplitMix64, stored: &StoredArtifact) -> Vec<u8> {
     std::fs::read(folder.path().join("1/0")).unwrap()
 }
 
-fn check_files(bed: &TestFixture, stored: &StoredArtifact) -> Result<(), u64> {
-    let same = |(node, file): (&u64, &Vec<u8>)| match std::fs::read(bed.path(&stored.row, *node)) {
+fn check_files(fixture: &TestFixture, stored: &StoredArtifact) -> Result<(), u64> {
+    let same = |(node, file): (&u64, &Vec<u8>)| match std::fs::read(fixture.path(&stored.row, *node)) {
         Ok(found) if found == *file => Ok(()),
         _ => Err(*node),
     };
@@ -141,50 +141,50 @@ fn failures_survived(stored: &StoredArtifact) -> usize {
 
 #[test]
 fn up_to_f_corrupt_files_are_read_around_and_repaired() {
-    let bed = TestFixture::new(5);
-    let mut scrubbers = Scrubbers::new(&bed);
+    let fixture = TestFixture::new(5);
+    let mut scrubbers = Scrubbers::new(&fixture);
     let mut kinds = BTreeMap::new();
     for case in 0..CASES {
         let mut rng = SplitMix64::new(case);
         let (coding, nodes) = random_coding(&mut rng);
-        let stored = bed.store(case + 1, coding, random_bytes(&mut rng), &nodes);
+        let stored = fixture.store(case + 1, coding, random_bytes(&mut rng), &nodes);
         let count = 1 + rng.index(failures_survived(&stored));
-        let damage = corrupt_holders(&mut rng, &bed, &stored, count);
+        let damage = corrupt_holders(&mut rng, &fixture, &stored, count);
         damage.iter().for_each(|(_, what)| *kinds.entry(*what).or_insert(0) += 1);
         let context = format!("case {case}, {coding:?} of {} bytes on {nodes:?}, {damage:?}", stored.bytes.len());
-        assert!(check_files(&bed, &stored).is_err(), "{context}");
+        assert!(check_files(&fixture, &stored).is_err(), "{context}");
         // A read may repair the files. In half of the cases, only the scrubber can.
         if case % 2 == 0 {
             let reader = *rng.pick(&[1, 2, 3, 4, 5]);
-            let read = read_by(&bed.nodes[&reader], &stored.row);
+            let read = read_by(&fixture.nodes[&reader], &stored.row);
             assert!(read.as_ref() == Ok(&stored.bytes), "{context}: replica {reader}: {:?}", read.err());
         }
-        bed.clock.advance(SCRUB_AGAIN_MS);
+        fixture.clock.advance(SCRUB_AGAIN_MS);
         scrubbers.scan();
-        assert_eq!(check_files(&bed, &stored), Ok(()), "{context}");
+        assert_eq!(check_files(&fixture, &stored), Ok(()), "{context}");
         let reader = *rng.pick(&[1, 2, 3, 4, 5]);
         assert!(
-            read_by(&bed.nodes[&reader], &stored.row) == Ok(stored.bytes.clone()),
+            read_by(&fixture.nodes[&reader], &stored.row) == Ok(stored.bytes.clone()),
             "{context}: {reader} afterwards"
         );
-        bed.remove(&stored);
+        fixture.remove(&stored);
     }
     assert_eq!(kinds.len(), 8, "{kinds:?}");
 }
 
 #[test]
 fn with_more_than_f_corrupt_files_a_read_is_right_or_fails() {
-    let bed = TestFixture::new(5);
+    let fixture = TestFixture::new(5);
     let (mut read_count, mut refused) = (0, 0);
     for case in 0..CASES {
         let mut rng = SplitMix64::new(1 << 32 | case);
         let (coding, nodes) = random_coding(&mut rng);
-        let stored = bed.store(case + 1, coding, random_bytes(&mut rng), &nodes);
+        let stored = fixture.store(case + 1, coding, random_bytes(&mut rng), &nodes);
         let beyond = failures_survived(&stored) + 1;
         let count = beyond + rng.index(nodes.len() + 1 - beyond);
-        let damage = corrupt_holders(&mut rng, &bed, &stored, count);
+        let damage = corrupt_holders(&mut rng, &fixture, &stored, count);
         for reader in sample(&mut rng, &[1, 2, 3, 4, 5], 2) {
-            match read_by(&bed.nodes[&reader], &stored.row) {
+            match read_by(&fixture.nodes[&reader], &stored.row) {
                 Ok(read) => {
                     assert!(read == stored.bytes, "case {case}, {damage:?}: replica {reader} returned wrong bytes");
                     read_count += 1;
@@ -192,18 +192,18 @@ fn with_more_than_f_corrupt_files_a_read_is_right_or_fails() {
                 Err(_) => refused += 1,
             }
         }
-        bed.remove(&stored);
+        fixture.remove(&stored);
     }
     assert_eq!((read_count, refused), (0, 2 * CASES), "fewer than k fragments are valid");
 }
 
 #[test]
 fn wrong_fragments_from_f_peers_are_neither_used_nor_stored() {
-    let bed = TestFixture::new(5);
+    let fixture = TestFixture::new(5);
     for case in 0..CASES {
         let mut rng = SplitMix64::new(2 << 32 | case);
         let (coding, nodes) = random_coding(&mut rng);
-        let stored = bed.store(case + 1, coding, random_bytes(&mut rng), &nodes);
+        let stored = fixture.store(case + 1, coding, random_bytes(&mut rng), &nodes);
         let count = 1 + rng.index(failures_survived(&stored));
         let liars = sample(&mut rng, &nodes, count);
         let others = fragments(&rng.bytes(stored.bytes.len()), coding);
@@ -227,39 +227,39 @@ fn wrong_fragments_from_f_peers_are_neither_used_nor_stored() {
                 // All plain copies are equal.
             }
         };
-        bed.serve_wrong_bytes(liars.iter().map(|node| lie(&mut rng, *node)).collect());
+        fixture.serve_wrong_bytes(liars.iter().map(|node| lie(&mut rng, *node)).collect());
         let honest: Vec<u64> = (1..=5).filter(|node| !liars.contains(node)).collect();
         let reader = *rng.pick(&honest);
-        let read = read_by(&bed.nodes[&reader], &stored.row);
+        let read = read_by(&fixture.nodes[&reader], &stored.row);
         let context = format!("case {case}, {coding:?} on {nodes:?}, {liars:?} lie: replica {reader}");
         assert!(read.as_ref() == Ok(&stored.bytes), "{context}: {:?}", read.err());
-        for (path, file) in bed.files() {
+        for (path, file) in fixture.files() {
             assert!(stored.files.values().any(|good| *good == file), "{context} keeps {}", path.display());
         }
-        bed.serve_wrong_bytes(BTreeMap::new());
-        bed.remove(&stored);
+        fixture.serve_wrong_bytes(BTreeMap::new());
+        fixture.remove(&stored);
     }
 }
 
 #[test]
 fn a_corrupt_file_that_a_peer_has_read_is_repaired_by_the_next_scan() {
-    let bed = TestFixture::new(5);
-    let mut scrubbers = Scrubbers::new(&bed);
+    let fixture = TestFixture::new(5);
+    let mut scrubbers = Scrubbers::new(&fixture);
     let mut rng = SplitMix64::new(7);
     for case in 0..100 {
         let coding = raftgrid_artifacts::coding::Coding::new(2, 1).unwrap();
-        let stored = bed.store(case + 1, coding, rng.bytes(300_000), &[1, 2, 3]);
+        let stored = fixture.store(case + 1, coding, rng.bytes(300_000), &[1, 2, 3]);
         // The footer stays valid, so only a reader of the bytes can notice. Replica 5 reads the
         // data fragments.
-        let path = bed.path(&stored.row, 1);
+        let path = fixture.path(&stored.row, 1);
         let mut bytes = std::fs::read(&path).unwrap();
         bytes[rng.index(140_000)] ^= 1;
         std::fs::write(&path, bytes).unwrap();
         scrubbers.scan();
-        assert_eq!(check_files(&bed, &stored), Err(1), "no replica has read the bytes yet");
-        assert!(read_by(&bed.nodes[&5], &stored.row) == Ok(stored.bytes.clone()));
+        assert_eq!(check_files(&fixture, &stored), Err(1), "no replica has read the bytes yet");
+        assert!(read_by(&fixture.nodes[&5], &stored.row) == Ok(stored.bytes.clone()));
         scrubbers.scan();
-        assert_eq!(check_files(&bed, &stored), Ok(()), "case {case}");
-        bed.remove(&stored);
+        assert_eq!(check_files(&fixture, &stored), Ok(()), "case {case}");
+        fixture.remove(&stored);
     }
 }
