@@ -1,8 +1,8 @@
 //! Tests the commands in README.md and docs/.
 //!
 //! - `sh` blocks are run. The blocks of a page run in order, in one folder.
-//! - `console` blocks need other machines, root or a long build. Only their verbs and flags are
-//!   checked.
+//! - `console` blocks don't run as they are written. Their verbs and flags are checked here, and
+//!   `console.rs` runs those that one machine can run.
 //! - `python` blocks with a first line `# FILE` are written to that file before later commands run.
 
 use crate::markdown::{blocks, inline_code, pages, Block};
@@ -75,7 +75,7 @@ const NOT_RUN: &[(&str, &str)] = &[
 ];
 
 /// Returns the value of a row in a table that a command printed.
-fn row<'a>(printed: &'a str, name: &str) -> &'a str {
+pub fn row<'a>(printed: &'a str, name: &str) -> &'a str {
     let value = printed.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     value.unwrap_or_else(|| panic!("no row {name} in: {printed}")).trim()
 }

@@ -1,6 +1,7 @@
 //! The documentation, against the real programs.
 
 mod commands;
+mod console;
 mod markdown;
 mod reference;
 mod sandbox;

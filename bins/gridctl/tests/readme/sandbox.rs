@@ -51,7 +51,12 @@ impl Sandbox {
         std::fs::write(path, text).expect("writable");
     }
 
-    fn shell(&self, command: &str) -> Command {
+    /// Applies an `export` command to all later commands.
+    pub fn export(&mut self, command: &str) {
+        self.exports.push_str(&format!("{command}\n"));
+    }
+
+    pub fn shell(&self, command: &str) -> Command {
         let path = std::env::var("PATH").unwrap_or_default();
         let mut shell = Command::new("sh");
         shell
@@ -100,7 +105,7 @@ impl Sandbox {
         let mut commands = block.commands().into_iter().peekable();
         while let Some(command) = commands.next() {
             if command.starts_with("export ") {
-                self.exports.push_str(&format!("{command}\n"));
+                self.export(&command);
             } else if let Some(second) = commands.next_if(|next| next.contains(IN_ANOTHER_TERMINAL)) {
                 printed.push_str(&self.run_both(&command, &second));
             } else {

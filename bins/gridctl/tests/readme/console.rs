@@ -1,0 +1,234 @@
+//! Runs the `console` blocks of docs/ on one machine, with local addresses and paths.
+
+use std::collections::VecDeque;
+use std::process::{Child, Output};
+use std::time::{Duration, Instant};
+
+use raftgrid_dev_cluster::state::DevState;
+
+use crate::markdown::blocks;
+use crate::sandbox::{python, Sandbox};
+
+/// Longest time for a command, and for a condition to become true.
+const TIMEOUT: Duration = Duration::from_secs(180);
+/// The output of the programs that keep running.
+const LOG: &str = "background.log";
+
+/// The first words of the commands that don't run here.
+const NOT_RUN: &[&str] = &[
+    // They need root.
+    "chown ",
+    "systemctl ",
+    "useradd ",
+    // They need another machine, a bucket or GPUs.
+    "aws ",
+    "cd raftgrid",
+    "gridctl job submit resnet.toml",
+    "scp ",
+    "ssh ",
+    "torchrun ",
+    // They install packages.
+    ".venv/bin/pip ",
+    "/opt/raftgrid/bin/pip ",
+    "pip ",
+    "python3 -m venv ",
+    "venv/bin/pip ",
+    // Builds, benchmarks and campaigns take minutes.
+    "cargo ",
+    "make ",
+    "raftgrid-bench ",
+    "target/release/raftgrid-chaos ",
+];
+
+/// Prepares what a page takes for granted, and runs all of its commands.
+type Scenario = fn(&mut Session);
+
+const SCENARIOS: &[(&str, Scenario)] = &[
+    ("docs/how-to/call-python-functions.md", call_python_functions),
+    ("docs/how-to/deploy.md", deploy),
+    ("docs/how-to/mirror-artifacts.md", mirror_artifacts),
+    ("docs/how-to/upgrade.md", upgrade),
+    ("docs/reference/etcd-api.md", etcd_api),
+    ("docs/reference/job-files.md", job_files),
+];
+
+fn runnable_commands(page: &str) -> VecDeque<String> {
+    let console = blocks(page).into_iter().filter(|block| block.language == "console");
+    let is_runnable = |command: &String| !NOT_RUN.iter().any(|words| command.starts_with(*words));
+    console.flat_map(|block| block.commands()).filter(is_runnable).collect()
+}
+
+/// Follows one page from top to bottom. Its methods name the next command by its first words.
+struct Session {
+    sandbox: Sandbox,
+    commands: VecDeque<String>,
+    background: Vec<Child>,
+}
+
+impl Session {
+    /// Replaces a text in all remaining commands.
+    fn replace(&mut self, documented: &str, local: &str) {
+        for command in &mut self.commands {
+            *command = command.replace(documented, local);
+        }
+    }
+
+    /// Starts a dev cluster in place of the page's cluster.
+    fn start_cluster(&mut self, replicas: u32, workers: u32) -> DevState {
+        self.succeed(&format!("gridctl dev up --detach --replicas {replicas} --workers {workers}"));
+        let state = DevState::expect(&self.sandbox.path(".raftgrid-dev")).expect("the cluster is up");
+        let endpoints = state.endpoints();
+        self.replace("127.0.0.1:40051", &endpoints[0]);
+        self.replace("10.0.0.1:40051,10.0.0.2:40051,10.0.0.3:40051", &endpoints.join(","));
+        state
+    }
+
+    /// Writes the `python` block of a page that begins with `# FILE`.
+    fn write_script(&self, page: &str, file: &str) {
+        let script = blocks(page).into_iter().find(|block| block.first_line().strip_prefix("# ") == Some(file));
+        self.sandbox.write(file, &script.expect("the page shows the script").text);
+    }
+
+    fn take(&mut self, words: &str) -> String {
+        let command = self.commands.pop_front().unwrap_or_default();
+        assert!(command.starts_with(words), "expected `{words}`, but the page continues with `{command}`");
+        command
+    }
+
+    fn run(&mut self, words: &str) -> String {
+        let command = self.take(words);
+        self.succeed(&command)
+    }
+
+    fn export(&mut self) {
+        let command = self.take("export ");
+        self.sandbox.export(&command);
+    }
+
+    /// Starts the next command, and leaves it running.
+    fn start(&mut self, words: &str) {
+        let command = self.take(words);
+        self.spawn(&command);
+    }
+
+    fn spawn(&mut self, command: &str) {
+        self.background
+            .push(self.sandbox.shell(&format!("exec >>{LOG} 2>&1; exec {command}")).spawn().expect("sh runs"));
+    }
+
+    fn log(&self) -> String {
+        std::fs::read_to_string(self.sandbox.path(LOG)).unwrap_or_default()
+    }
+
+    fn output(&self, command: &str) -> Output {
+        let limited = format!("timeout --foreground -s KILL {} env {command}", TIMEOUT.as_secs());
+        self.sandbox.shell(&limited).output().expect("sh runs")
+    }
+
+    fn succeed(&self, command: &str) -> String {
+        let output = self.output(command);
+        assert!(output.status.success(), "{command}: {output:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
+    /// Repeats a command until it succeeds and `is_done` accepts what it printed.
+    fn repeat_until(&self, command: &str, is_done: impl Fn(&str) -> bool) {
+        let begin = Instant::now();
+        loop {
+            let output = self.output(command);
+            if output.status.success() && is_done(&String::from_utf8_lossy(&output.stdout)) {
+                return;
+            }
+            assert!(begin.elapsed() < TIMEOUT, "{command}: {output:?}");
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        for child in &mut self.background {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+        if std::thread::panicking() {
+            println!("{}", self.log());
+        }
+    }
+}
+
+#[test]
+fn the_commands_for_other_machines_run_on_this_one() {
+    for (page, scenario) in SCENARIOS {
+        let begin = Instant::now();
+        let mut session =
+            Session { sandbox: Sandbox::new(&python()), commands: runnable_commands(page), background: Vec::new() };
+        scenario(&mut session);
+        assert!(session.commands.is_empty(), "the scenario of {page} doesn't run {:?}", session.commands);
+        println!("{page}: {:?}", begin.elapsed());
+    }
+}
+
+fn call_python_functions(session: &mut Session) {
+    session.start_cluster(1, 0);
+    session.write_script("docs/how-to/call-python-functions.md", "calls.py");
+    session.replace("python -m", ".venv/bin/python -m");
+    session.start(".venv/bin/python -m raftgrid.serve");
+    session.repeat_until("gridctl node ls", |nodes| nodes.contains("calls-1"));
+    session.run("gridctl task submit");
+}
+
+fn deploy(session: &mut Session) {
+    session.start_cluster(1, 0);
+    session.export();
+    let status = session.take("gridctl cluster status");
+    // It asks each replica only once, with a short timeout.
+    session.repeat_until(&status, |_| true);
+}
+
+fn mirror_artifacts(session: &mut Session) {
+    session.start_cluster(1, 0);
+    session.sandbox.write("model.safetensors", "from the bucket");
+    session.run("gridctl artifact push");
+}
+
+fn upgrade(session: &mut Session) {
+    session.start_cluster(1, 1);
+    session.replace("/backups/", "");
+    session.replace("worker-7", "worker-1");
+    session.run("gridctl cluster backup");
+    assert!(session.sandbox.path("before-upgrade.tar").is_file());
+    session.run("gridctl node drain");
+    session.run("gridctl node uncordon");
+}
+
+fn etcd_api(session: &mut Session) {
+    session.start_cluster(1, 0);
+    session.sandbox.export("export ETCDCTL_DIAL_TIMEOUT=120s ETCDCTL_COMMAND_TIMEOUT=120s");
+    session.export();
+    session.run("etcdctl put");
+    session.start("etcdctl watch");
+    session.repeat_until("etcdctl put greeting welcome", |_| session.log().contains("welcome"));
+    session.run("ETCDCTL_ENDPOINTS=");
+    session.succeed("etcdctl del greeting");
+    session.run("gridctl kv import");
+    assert!(session.succeed("etcdctl get greeting").contains("welcome"));
+}
+
+const JOB_WITH_OUTPUTS: &str = r#"
+name = "plot"
+type = "command"
+command.argv = ["sh", "-c", "mkdir out && echo 1 > out/a && echo 2 > loss.png"]
+task.outputs = ["loss.png", "out"]
+"#;
+
+fn job_files(session: &mut Session) {
+    session.start_cluster(1, 1);
+    session.sandbox.write("job/plot.toml", JOB_WITH_OUTPUTS);
+    session.succeed("gridctl job submit job/plot.toml --wait");
+    session.replace("TASK", "plot");
+    for file in ["loss.png", "out.tar"] {
+        session.run("gridctl artifact get");
+        assert!(session.sandbox.path(file).is_file(), "{file}");
+    }
+}
