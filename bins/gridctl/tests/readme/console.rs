@@ -4,7 +4,9 @@ use std::collections::VecDeque;
 use std::process::{Child, Output};
 use std::time::{Duration, Instant};
 
+use raftgrid_dev_cluster::ports;
 use raftgrid_dev_cluster::state::DevState;
+use serde_json::Value;
 
 use crate::markdown::blocks;
 use crate::sandbox::{python, Sandbox};
@@ -50,6 +52,8 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     ("docs/how-to/upgrade.md", upgrade),
     ("docs/reference/etcd-api.md", etcd_api),
     ("docs/reference/job-files.md", job_files),
+    ("docs/how-to/recover-from-a-lost-majority.md", recover),
+    ("docs/how-to/replace-a-replica.md", replace_a_replica),
 ];
 
 fn runnable_commands(page: &str) -> VecDeque<String> {
@@ -231,4 +235,47 @@ fn job_files(session: &mut Session) {
         session.run("gridctl artifact get");
         assert!(session.sandbox.path(file).is_file(), "{file}");
     }
+}
+
+fn recover(session: &mut Session) {
+    let endpoints = session.start_cluster(3, 0).endpoints();
+    // The survivor has some data.
+    session.succeed("gridctl kv put greeting hello");
+    session.succeed(&format!("gridctl kv get greeting --endpoints {}", endpoints[2]));
+    session.succeed("gridctl dev down");
+    session.replace("/var/lib/raftgrid", ".raftgrid-dev/controld-3");
+    let dry_run = session.take("gridctl cluster recover");
+    let output = session.output(&dry_run);
+    assert!(String::from_utf8_lossy(&output.stderr).contains("nothing was changed"), "{output:?}");
+    let printed = session.run("gridctl cluster recover");
+    assert!(printed.contains("replica 3 is now the only member"), "{printed}");
+}
+
+/// Returns a Raft address and a client address.
+fn free_addresses() -> [String; 2] {
+    let free = ports::choose(2, u64::from(std::process::id())).expect("two ports are free");
+    [free[0], free[1]].map(|port| format!("127.0.0.1:{port}"))
+}
+
+fn replace_a_replica(session: &mut Session) {
+    let state = session.start_cluster(3, 0);
+    let peers = state.nodes[0].arguments.iter().skip_while(|word| *word != "--peers").nth(1).expect("it has peers");
+    let [raft, client] = free_addresses();
+    session.spawn(&format!(
+        "controld --node-id 4 --join --cluster-name {} --peers {peers} --data-dir new --preset local \
+         --raft-addr {raft} --client-addr {client} --http-addr off",
+        state.cluster_name
+    ));
+    // The machine is lost. So it can't be the leader, which the command would refuse.
+    session.succeed("gridctl dev kill controld-2");
+    session.replace("10.0.0.4:50051", &raft);
+    session.replace("10.0.0.4:40051", &client);
+    let replace = session.take("gridctl member replace");
+    // An election can interrupt it.
+    session.repeat_until(&replace, |_| true);
+    session.repeat_until("gridctl member list -o json", |printed| {
+        let members: Vec<Value> = serde_json::from_str(printed).expect("a list in JSON");
+        let is_voter = |id: u64| members.iter().any(|member| member["node_id"] == id && member["role"] == "voter");
+        is_voter(4) && !is_voter(2)
+    });
 }
