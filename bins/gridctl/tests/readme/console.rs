@@ -8,6 +8,7 @@ use raftgrid_dev_cluster::ports;
 use raftgrid_dev_cluster::state::DevState;
 use serde_json::Value;
 
+use crate::commands::row;
 use crate::markdown::blocks;
 use crate::sandbox::{python, Sandbox};
 
@@ -54,6 +55,7 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     ("docs/reference/job-files.md", job_files),
     ("docs/how-to/recover-from-a-lost-majority.md", recover),
     ("docs/how-to/replace-a-replica.md", replace_a_replica),
+    ("docs/tutorial/add-a-second-machine.md", add_a_second_machine),
 ];
 
 fn runnable_commands(page: &str) -> VecDeque<String> {
@@ -278,4 +280,25 @@ fn replace_a_replica(session: &mut Session) {
         let is_voter = |id: u64| members.iter().any(|member| member["node_id"] == id && member["role"] == "voter");
         is_voter(4) && !is_voter(2)
     });
+}
+
+fn add_a_second_machine(session: &mut Session) {
+    session.write_script("docs/tutorial/train-your-own-model.md", "my-model/train.py");
+    let [raft, client] = free_addresses();
+    session.sandbox.export(&format!("export RAFTGRID_RAFT_ADDR={raft} RAFTGRID_HTTP_ADDR=off"));
+    session.replace("10.0.0.1:40051", &client);
+    session.replace("~/", "\"$PWD\"/home/");
+    session.replace("./workerd", "workerd");
+    session.replace("/venv/", "/.venv/");
+    session.replace("--rounds 300", "--rounds 10");
+    session.start("controld");
+    session.start("workerd --node-id first");
+    session.start("workerd --node-id second");
+    session.export();
+    let list = session.take("gridctl node ls");
+    session.repeat_until(&list, |nodes| nodes.split_whitespace().filter(|word| *word == "healthy").count() == 2);
+    session.run("gridctl train");
+    session.run("gridctl job describe");
+    let audit = session.run("gridctl job audit");
+    assert_eq!((row(&audit, "accepted"), row(&audit, "lost")), ("40", "0"), "{audit}");
 }
