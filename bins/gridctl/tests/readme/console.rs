@@ -9,7 +9,7 @@ use raftgrid_dev_cluster::state::DevState;
 use serde_json::Value;
 
 use crate::commands::row;
-use crate::markdown::blocks;
+use crate::markdown::{blocks, pages};
 use crate::sandbox::{python, Sandbox};
 
 /// Longest time for a command, and for a condition to become true.
@@ -172,6 +172,15 @@ fn the_commands_for_other_machines_run_on_this_one() {
         scenario(&mut session);
         assert!(session.commands.is_empty(), "the scenario of {page} doesn't run {:?}", session.commands);
         println!("{page}: {:?}", begin.elapsed());
+    }
+}
+
+#[test]
+fn every_console_command_runs_or_has_a_reason_not_to() {
+    for page in pages() {
+        let commands = runnable_commands(&page);
+        let has_scenario = SCENARIOS.iter().any(|(path, _)| *path == page);
+        assert!(has_scenario || commands.is_empty(), "add {page} to SCENARIOS, or these to NOT_RUN: {commands:?}");
     }
 }
 
