@@ -124,6 +124,7 @@ impl Control {
             let (from, to) = (job.to_be_bytes(), (job + 1).to_be_bytes());
             self.load_range(rows, Table::Round, &from, &to)?;
             self.load_range(rows, Table::Contribution, &from, &to)?;
+            self.load_range(rows, Table::Assignment, &from, &to)?;
         }
         for task in leased_tasks(rows)? {
             self.load_row(rows, Table::Task, task)?;

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use protobuf::RepeatedField;
 use raftgrid_manifest::{RoundMode, RoundPolicy, PLATFORM};
 use raftgrid_proto::v1::{
-    Command_oneof_kind, JobPhase, LeaseShards, NodeStatus, Phase, RoundLease, RoundPhase, RoundRow, ShardLease, TaskRow,
+    Command_oneof_kind, JobPhase, LeaseShards, NodeStatus, Phase, RoundLease, RoundPhase, ShardLease, TaskRow,
 };
 
 use crate::jobs::fail;
@@ -124,7 +124,7 @@ impl Shards {
         ready: usize,
     ) -> Option<Millis> {
         let head = job.head()?;
-        if head.row.round > 0 || !head.row.leases.is_empty() || !head.submitted.is_empty() || ready == 0 {
+        if head.row.round > 0 || !head.assignments.is_empty() || !head.submitted.is_empty() || ready == 0 {
             self.waiting_since.remove(&sequence);
             return None;
         }
@@ -147,9 +147,9 @@ pub(crate) fn plan_next(
     let train = job.row.get_job().get_spec().get_train();
     // Trainers that did not finish the closed round are still working on it.
     if let Some(closed) = job.head() {
-        count_unfinished(context.view, &closed.row, &mut trainers);
+        count_unfinished(context.view, closed, &mut trainers);
     }
-    let empty = RoundRow::default();
+    let empty = RoundView::default();
     let policy = RoundPolicy::from_job(&job.row);
     let mut leases = Vec::new();
     let mut owners = Vec::new();
@@ -249,9 +249,9 @@ fn plan_rounds(
 ) -> (Plan, Vec<Command_oneof_kind>) {
     let (mut plan, mut commands) = (Plan::default(), Vec::new());
     let Some(head) = job.head() else { return (plan, commands) };
-    count_unfinished(context.view, &head.row, trainers);
+    count_unfinished(context.view, head, trainers);
     if matches!(policy.mode, RoundMode::Bounded { .. }) {
-        job.ahead().for_each(|round| count_unfinished(context.view, &round.row, trainers));
+        job.ahead().for_each(|round| count_unfinished(context.view, round, trainers));
     }
     if head.row.phase == RoundPhase::ROUND_OPEN {
         plan = plan_open(context, liveness, job, head, policy, trainers);
@@ -277,7 +277,7 @@ fn plan_ahead(
     round: &RoundView,
     trainers: &mut [Trainer<'_>],
 ) -> Vec<ShardLease> {
-    let live = live_leases(view, &round.row);
+    let live = live_leases(view, round);
     policy
         .shard_order(round.row.round)
         .filter(|shard| before.has_contribution(*shard) && owner(view, round, &live, *shard).is_none())
@@ -286,18 +286,17 @@ fn plan_ahead(
 }
 
 /// Returns the assignments that a trainer is working on, ordered by shard.
-fn live_leases<'a>(view: &'a View, round: &'a RoundRow) -> Vec<&'a ShardLease> {
+fn live_leases<'a>(view: &'a View, round: &'a RoundView) -> Vec<&'a ShardLease> {
     let open = |lease: &ShardLease| view.lease_is_open(&lease.task_id, lease.epoch);
-    let held = round.leases.iter().filter(|held| !held.answered && !held.taken);
-    let mut live: Vec<&ShardLease> = held.map(RoundLease::get_lease).filter(|lease| open(lease)).collect();
-    live.sort_by_key(|lease| lease.shard);
-    live
+    let mut held: Vec<&RoundLease> = round.assignments.values().filter(|held| !held.answered && !held.taken).collect();
+    held.sort_by_key(|held| (held.get_lease().shard, held.place));
+    held.into_iter().map(RoundLease::get_lease).filter(|lease| open(lease)).collect()
 }
 
 /// Counts each trainer's unanswered assignments, including those that an extension took from it,
 /// because the trainer may still be working on them.
-fn count_unfinished(view: &View, round: &RoundRow, trainers: &mut [Trainer<'_>]) {
-    let unanswered = round.leases.iter().filter(|held| !held.answered).map(RoundLease::get_lease);
+fn count_unfinished(view: &View, round: &RoundView, trainers: &mut [Trainer<'_>]) {
+    let unanswered = round.assignments.values().filter(|held| !held.answered).map(RoundLease::get_lease);
     for lease in unanswered.filter(|lease| view.lease_is_open(&lease.task_id, lease.epoch)) {
         if let Some(trainer) = trainers.iter_mut().find(|trainer| trainer.task_id == lease.task_id) {
             trainer.unfinished += 1;
@@ -320,7 +319,7 @@ fn plan_open(
 ) -> Plan {
     let (view, round) = (context.view, &head.row);
     let train = job.row.get_job().get_spec().get_train();
-    let live = live_leases(view, round);
+    let live = live_leases(view, head);
     let mut plan = Plan::default();
     let mut owners: BTreeMap<u32, Owner> = BTreeMap::new();
     for shard in policy.shard_order(round.round) {
@@ -342,7 +341,7 @@ fn plan_open(
         let comparable = policy.mode == RoundMode::Sync || head.has_contribution(shard);
         let verify = comparable && wants_verify(train, job, round.round, shard);
         if (lost || verify) && !has_second(head, &live, shard) {
-            plan.leases.extend(lease_elsewhere(round, trainers, shard, owner));
+            plan.leases.extend(lease_elsewhere(head, trainers, shard, owner));
         }
         let soon = lost_at.filter(|at| *at > context.now);
         plan.next_check = [plan.next_check, soon].into_iter().flatten().min();
@@ -374,7 +373,7 @@ fn lease_first(
     shard: u32,
 ) -> Option<ShardLease> {
     let refused = round.submitted.get(&shard).map(|submitted| submitted.get_refused()).unwrap_or_default();
-    let fresh = |trainer: &Trainer<'_>| !was_assigned(&round.row, trainer, shard);
+    let fresh = |trainer: &Trainer<'_>| !was_assigned(round, trainer, shard);
     let elsewhere = |trainer: &Trainer<'_>| !refused.iter().any(|one| one.node_id == trainer.node_id);
     let not_refused = |trainer: &Trainer<'_>| !refused.iter().any(|one| one.task_id == trainer.task_id);
     let comes_back = policy.deadline_ms > 0 || policy.mode != RoundMode::Sync;
@@ -384,22 +383,17 @@ fn lease_first(
 }
 
 /// Returns whether the shard was ever assigned to this attempt.
-fn was_assigned(round: &RoundRow, trainer: &Trainer<'_>, shard: u32) -> bool {
+fn was_assigned(round: &RoundView, trainer: &Trainer<'_>, shard: u32) -> bool {
     round
-        .leases
-        .iter()
+        .assignments_of(shard)
         .map(RoundLease::get_lease)
-        .any(|lease| lease.shard == shard && lease.task_id == trainer.task_id && lease.epoch == trainer.epoch)
+        .any(|lease| lease.task_id == trainer.task_id && lease.epoch == trainer.epoch)
 }
 
 /// Returns whether the shard was computed twice, or a second computation is in progress.
 fn has_second(round: &RoundView, live: &[&ShardLease], shard: u32) -> bool {
     let compared = round.submitted.get(&shard).is_some_and(|submitted| submitted.compared > 0);
-    let answered = round
-        .row
-        .leases
-        .iter()
-        .any(|lease| lease.answered && lease.get_lease().verify && lease.get_lease().shard == shard);
+    let answered = round.assignments_of(shard).any(|lease| lease.answered && lease.get_lease().verify);
     compared || answered || live.iter().any(|lease| lease.verify && lease.shard == shard)
 }
 
@@ -427,7 +421,7 @@ fn lease(
 
 /// Assigns a second computation, preferably on another node, otherwise to another trainer. Returns
 /// `None` if there is no other trainer.
-fn lease_elsewhere(round: &RoundRow, trainers: &mut [Trainer<'_>], shard: u32, owner: &Owner) -> Option<ShardLease> {
+fn lease_elsewhere(round: &RoundView, trainers: &mut [Trainer<'_>], shard: u32, owner: &Owner) -> Option<ShardLease> {
     let other = |trainer: &Trainer<'_>| trainer.task_id != owner.task_id && !was_assigned(round, trainer, shard);
     lease(trainers, shard, true, |trainer| other(trainer) && trainer.node_id != owner.node_id)
         .or_else(|| lease(trainers, shard, true, other))

@@ -10,7 +10,7 @@ use protobuf::{Message, ProtobufEnum as _};
 use raftgrid_manifest::{views, Change, RowsError, Table, BUNDLE_KIND, LOG_KIND, STATE_KIND};
 use raftgrid_proto::v1::{
     ArtifactRow, ArtifactState, ContributionRow, Eligibility, HistoryGroup, JobPhase, JobRow, KvLeaseRow, KvStateRow,
-    MetaRow, NodeRow, Phase, Queue, QueueRow, RoundPhase, RoundRow, ScheduleRow, TaskRow, TaskStatus,
+    MetaRow, NodeRow, Phase, Queue, QueueRow, RoundLease, RoundPhase, RoundRow, ScheduleRow, TaskRow, TaskStatus,
 };
 
 use crate::limits::{AVOIDED_NODES_MAX, BUNDLE_UNUSED_MS, LOG_KEPT_MS, STATE_UNNAMED_MS};
@@ -24,7 +24,7 @@ pub(crate) enum Touched {
     Node(String),
     /// Name.
     Queue(String),
-    /// Sequence. The job's row, a round or a contribution changed.
+    /// Sequence. The job's row, a round, an assignment or a contribution changed.
     Job(u64),
     Artifact(u64),
     /// Sequence of a finished task whose dependents are not all resolved.
@@ -63,9 +63,15 @@ pub(crate) struct RoundView {
     pub(crate) row: RoundRow,
     /// Contributions by shard. An empty digest means that all results so far were refused.
     pub(crate) submitted: BTreeMap<u32, ContributionRow>,
+    /// By shard and key of the row.
+    pub(crate) assignments: BTreeMap<(u32, Vec<u8>), RoundLease>,
 }
 
 impl RoundView {
+    pub(crate) fn assignments_of(&self, shard: u32) -> impl Iterator<Item = &RoundLease> {
+        self.assignments.range((shard, Vec::new())..(shard + 1, Vec::new())).map(|(_, held)| held)
+    }
+
     pub(crate) fn has_contribution(&self, shard: u32) -> bool {
         self.submitted.get(&shard).is_some_and(|submitted| !submitted.digest.is_empty())
     }
@@ -193,6 +199,7 @@ impl View {
             Table::Job => self.apply_job(number(&change.key, 0)?, value),
             Table::Round => self.apply_round(number(&change.key, 0)?, value),
             Table::Contribution => self.apply_contribution(number(&change.key, 0)?, value),
+            Table::Assignment => self.apply_assignment(&change.key, value),
             Table::Artifact => self.apply_artifact(number(&change.key, 0)?, value),
             Table::Dependent => self.apply_dependent(&change.key, value.is_some()),
             Table::Schedule => self.apply_schedule(&change.key, value),
@@ -411,6 +418,20 @@ impl View {
         // missing here, it is no longer needed.
         if let Some(round) = view.rounds.get_mut(&row.round) {
             round.submitted.insert(row.shard, row);
+        }
+        Ok(Touched::Job(job))
+    }
+
+    fn apply_assignment(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<Touched, RowsError> {
+        // The shard is in bytes 24 to 28.
+        let (job, round, shard) = (number(key, 0)?, number(key, 8)?, number(key, 20)? as u32);
+        let Some(view) = self.jobs.get_mut(&job) else { return Ok(Touched::Nothing) };
+        // As for a contribution, the round's row came first.
+        if let Some(round) = view.rounds.get_mut(&round) {
+            match decode::<RoundLease>(value)? {
+                Some(held) => round.assignments.insert((shard, key.to_vec()), held),
+                None => round.assignments.remove(&(shard, key.to_vec())),
+            };
         }
         Ok(Touched::Job(job))
     }

@@ -1,7 +1,7 @@
 //! Keys of the rows. Numbers are big-endian, so that they sort correctly. The keys are on disk, so
 //! their layout never changes.
 
-use raftgrid_proto::v1::{HistoryGroup, TaskStatus};
+use raftgrid_proto::v1::{HistoryGroup, ShardLease, TaskStatus};
 
 /// The key in tables with one row.
 pub const ONLY: &[u8] = &[0];
@@ -79,6 +79,19 @@ pub fn task_by_queue(name: &str, sequence: u64) -> Vec<u8> {
 /// Prefix of a queue's tasks in `TaskByQueue`.
 pub fn queue_tasks(name: &str) -> Vec<u8> {
     node_tasks(name)
+}
+
+/// Prefix of a round's assignments with this lease epoch in `Assignment`.
+pub fn epoch_assignments(job_sequence: u64, round: u64, epoch: u64) -> Vec<u8> {
+    [job_sequence, round, epoch].map(u64::to_be_bytes).concat()
+}
+
+/// Key in `Assignment`. It has the task id because the members of a gang share their epoch.
+pub fn assignment(job_sequence: u64, round: u64, lease: &ShardLease) -> Vec<u8> {
+    let mut key = epoch_assignments(job_sequence, round, lease.epoch);
+    key.extend_from_slice(&lease.shard.to_be_bytes());
+    key.extend_from_slice(lease.task_id.as_bytes());
+    key
 }
 
 /// Key in `Contribution`.

@@ -137,7 +137,7 @@ pub const SHARDS_MAX: u32 = 1_024;
 pub const TRAINERS_MAX: u32 = 256;
 /// Rounds of a job.
 pub const ROUNDS_MAX: u64 = 1_000_000_000;
-/// Shard leases in the row of a round.
+/// Assignments of a round.
 pub const ROUND_LEASES_MAX: usize = 4 * SHARDS_MAX as usize;
 /// Refused results in the row of a contribution. Further ones are only counted.
 pub const REFUSED_MAX: usize = 8;

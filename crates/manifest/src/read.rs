@@ -3,7 +3,7 @@
 use protobuf::Message;
 use raftgrid_proto::v1::{
     ArrayChunkRow, ArtifactRow, ContributionRow, JobRow, KvLeaseRow, KvRow, KvStateRow, MemberRow, MetaRow, NameRow,
-    NodeRow, QueueRow, RequestRow, RoundRow, ScheduleRow, TaskRow, TaskStatus, UsageRow,
+    NodeRow, QueueRow, RequestRow, RoundLease, RoundRow, ScheduleRow, ShardLease, TaskRow, TaskStatus, UsageRow,
 };
 
 use crate::keys;
@@ -139,6 +139,30 @@ pub(crate) fn schedule(rows: &dyn Rows, schedule_id: &str) -> Result<Option<Sche
 
 pub(crate) fn round(rows: &dyn Rows, job_sequence: u64, round: u64) -> Result<Option<RoundRow>, RowsError> {
     row(rows, Table::Round, &keys::pair(job_sequence, round))
+}
+
+pub(crate) fn assignment(
+    rows: &dyn Rows,
+    job_sequence: u64,
+    round: u64,
+    attempt: &ShardLease,
+) -> Result<Option<RoundLease>, RowsError> {
+    row(rows, Table::Assignment, &keys::assignment(job_sequence, round, attempt))
+}
+
+/// The assignments of a round, the oldest first.
+pub(crate) fn assignments(rows: &dyn Rows, job_sequence: u64, round: u64) -> Result<Vec<RoundLease>, RowsError> {
+    assignments_with_prefix(rows, &keys::pair(job_sequence, round))
+}
+
+pub(crate) fn assignments_with_prefix(rows: &dyn Rows, prefix: &[u8]) -> Result<Vec<RoundLease>, RowsError> {
+    let mut list: Vec<RoundLease> = Vec::new();
+    each(rows, Table::Assignment, prefix, &keys::after_prefix(prefix), |row: RoundLease| {
+        list.push(row);
+        true
+    })?;
+    list.sort_by_key(|held| held.place);
+    Ok(list)
 }
 
 pub(crate) fn contribution(

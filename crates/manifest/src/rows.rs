@@ -81,10 +81,12 @@ pub enum Table {
     KvLease = 36,
     /// (lease, key) → nothing; only current versions.
     KvByLease = 37,
+    /// (job sequence, round, lease epoch, shard, task id): `RoundLease`.
+    Assignment = 38,
 }
 
 /// All tables, by number.
-pub const TABLES: [Table; 36] = [
+pub const TABLES: [Table; 37] = [
     Table::Meta,
     Table::Task,
     Table::TaskById,
@@ -121,6 +123,7 @@ pub const TABLES: [Table; 36] = [
     Table::KvEvent,
     Table::KvLease,
     Table::KvByLease,
+    Table::Assignment,
 ];
 
 /// The tables can't be read: the disk failed or a row is corrupt. The replica must stop.

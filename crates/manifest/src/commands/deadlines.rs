@@ -6,9 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use protobuf::RepeatedField;
 use raftgrid_proto::v1::{ExtendRound, JobPhase, JobRow, Outcome, RoundPhase, RoundRow, SealRound};
 
+use crate::commands::assignments;
 use crate::commands::job_end::end_job;
 use crate::commands::job_phase::require_running;
 use crate::commands::rounds::{self, train_job};
@@ -45,7 +45,7 @@ pub(crate) fn seal(machine: &mut Machine<'_>, command: &SealRound) -> Handled {
         let why = format!("round {} has {counted} of {needed} contributions", round.round);
         return Err(precondition(why));
     }
-    rounds::seal(machine, &job_row, &mut round, BY_DEADLINE);
+    rounds::seal(machine, &job_row, &mut round, BY_DEADLINE)?;
     rounds::put(machine, job_row.sequence, &round);
     Ok(machine.ok())
 }
@@ -70,7 +70,7 @@ pub(crate) fn extend(machine: &mut Machine<'_>, command: &ExtendRound) -> Handle
     }
     let contributed = contributed_shards(machine, &job_row, &round)?;
     if policy.may_extend(&round) {
-        start_extension(machine, &mut round, &contributed);
+        start_extension(machine, job_row.sequence, &mut round, &contributed)?;
         rounds::put(machine, job_row.sequence, &round);
         return Ok(machine.ok());
     }
@@ -89,7 +89,7 @@ pub(crate) fn resumed(machine: &mut Machine<'_>, job_row: &JobRow) -> Result<(),
         return Ok(());
     }
     let contributed = contributed_shards(machine, job_row, &round)?;
-    start_extension(machine, &mut round, &contributed);
+    start_extension(machine, job_row.sequence, &mut round, &contributed)?;
     round.extensions_before = round.extensions;
     rounds::put(machine, job_row.sequence, &round);
     Ok(())
@@ -130,15 +130,21 @@ fn contributed_shards(machine: &Machine<'_>, job_row: &JobRow, round: &RoundRow)
 }
 
 /// Starts another deadline, and frees the missing shards that trainers are working on.
-fn start_extension(machine: &Machine<'_>, round: &mut RoundRow, contributed: &BTreeSet<u32>) {
+fn start_extension(
+    machine: &mut Machine<'_>,
+    job_sequence: u64,
+    round: &mut RoundRow,
+    contributed: &BTreeSet<u32>,
+) -> Result<(), Fault> {
     round.extensions += 1;
     round.deadline_from_ms = machine.now_ms();
     // Assignments that an earlier extension took away are dropped, which keeps the list short.
-    let mut leases: Vec<_> = round.take_leases().into_iter().filter(|held| held.answered || !held.taken).collect();
-    for held in &mut leases {
+    let all = assignments::take(machine, job_sequence, round)?;
+    for mut held in all.into_iter().filter(|held| held.answered || !held.taken) {
         held.taken = !held.answered && !contributed.contains(&held.get_lease().shard);
+        assignments::add(machine, job_sequence, round, held);
     }
-    round.leases = RepeatedField::from_vec(leases);
+    Ok(())
 }
 
 fn shortfall(policy: &RoundPolicy, round: &RoundRow, contributed: &BTreeSet<u32>) -> String {

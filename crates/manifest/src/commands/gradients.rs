@@ -10,9 +10,9 @@ use raftgrid_proto::v1::{
 };
 
 use crate::commands::job_end::end_job;
-use crate::commands::rounds::{record_answer, record_fingerprint, train_job};
+use crate::commands::rounds::{record_fingerprint, train_job};
 use crate::commands::trainers::{check_previous_round, trainer_of};
-use crate::commands::{artifacts, job_phase, lease_holder, lookup, quarantine, rounds, shard_states};
+use crate::commands::{artifacts, assignments, job_phase, lease_holder, lookup, quarantine, rounds, shard_states};
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::limits::{REFUSED_MAX, REJECTING_NODES_MAX};
@@ -60,10 +60,14 @@ impl Ledger {
         }
     }
 
-    /// Checks that the attempt may contribute to its shard. The error is the reason why not.
-    fn check_lease_holder(&self) -> Result<(), String> {
-        let mode = RoundPolicy::from_job(&self.job_row).mode;
-        lease_holder::check(&mode, &self.round, &self.contribution, &self.attempt)
+    /// Returns why the attempt may not contribute to its shard, or `None` if it may.
+    fn check_lease_holder(&self, machine: &Machine<'_>) -> Result<Option<String>, Fault> {
+        Ok(lease_holder::refusal(&machine.rows, &self.job_row, &self.contribution, &self.attempt)?)
+    }
+
+    /// Returns whether this is the attempt's first answer for its shard.
+    fn record_answer(&mut self, machine: &mut Machine<'_>) -> Result<bool, Fault> {
+        assignments::record_answer(machine, self.job_row.sequence, &mut self.round, &self.attempt)
     }
 
     /// Whether this result of this attempt was refused and recorded before.
@@ -172,7 +176,7 @@ pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitGradient) -> Han
         if raftgrid_base::mutant::on("retry_counted_twice") {
             let mut round = round;
             round.accepted += 1;
-            rounds::seal_at_quorum(machine, &job_row, &mut round);
+            rounds::seal_at_quorum(machine, &job_row, &mut round)?;
             rounds::put(machine, job_row.sequence, &round);
         }
         JobTable::put(machine, job_row);
@@ -182,7 +186,7 @@ pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitGradient) -> Han
     let (task_id, epoch) = (command.task_id.clone(), command.epoch);
     let attempt = ShardLease { shard: command.shard, task_id, epoch, ..ShardLease::default() };
     let ledger = Ledger { job_row, round, task_row, contribution, attempt };
-    if let Err(why) = ledger.check_lease_holder() {
+    if let Some(why) = ledger.check_lease_holder(machine)? {
         return stale(machine, ledger.job_row, why);
     }
     if accepted && comparable {
@@ -209,7 +213,7 @@ pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitGradient) -> Han
 
 /// Replies STALE, and records that the attempt has answered.
 fn late(machine: &mut Machine<'_>, mut ledger: Ledger, why: String) -> Handled {
-    record_answer(&mut ledger.round, &ledger.attempt);
+    ledger.record_answer(machine)?;
     rounds::put(machine, ledger.job_row.sequence, &ledger.round);
     stale(machine, ledger.job_row, why)
 }
@@ -301,10 +305,10 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
     ledger.job_row.retained_bytes = ledger.job_row.retained_bytes.saturating_add(artifact.total_bytes);
     quarantine::count_refusing_nodes(&mut ledger.job_row, &ledger.contribution);
     ledger.job_row.mut_job().accepted += 1;
-    record_answer(&mut ledger.round, &ledger.attempt);
+    ledger.record_answer(machine)?;
     ledger.round.accepted += 1;
     ledger.round.without_data += u32::from(f64::from_bits(command.weight_bits) == 0.0);
-    rounds::seal_at_quorum(machine, &ledger.job_row, &mut ledger.round);
+    rounds::seal_at_quorum(machine, &ledger.job_row, &mut ledger.round)?;
     if ledger.task_row.user_failures > 0 {
         // The trainer makes progress again, so it gets all its retries back.
         TaskTable::put(machine, TaskRow { user_failures: 0, ..ledger.task_row.clone() })?;
@@ -323,7 +327,7 @@ fn refuse_platform(machine: &mut Machine<'_>, command: &CommitGradient, mut ledg
     if !ledger.has_recorded(&refused) && ledger.contribution.refused.len() < REFUSED_MAX {
         ledger.contribution.refused.push(refused);
     }
-    record_answer(&mut ledger.round, &ledger.attempt);
+    ledger.record_answer(machine)?;
     ledger.job_row.mut_job().rejected += 1;
     ledger.write(machine);
     Ok(CommandReply { message: why.to_owned(), ..reply(Outcome::REJECTED, machine.position) })
@@ -349,7 +353,7 @@ fn describe(ledger: &Ledger) -> String {
 /// of the same attempt. The round may be sealed.
 fn compare(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledger) -> Handled {
     let result = describe(&ledger);
-    let first = record_answer(&mut ledger.round, &ledger.attempt);
+    let first = ledger.record_answer(machine)?;
     record_fingerprint(&mut ledger.job_row, &command.platform_fingerprint, &result);
     if ledger.contribution.digest == command.digest {
         if first {
@@ -397,7 +401,7 @@ pub(crate) fn reject(machine: &mut Machine<'_>, command: &RejectGradient) -> Han
     let (task_id, epoch) = (command.task_id.clone(), command.epoch);
     let attempt = ShardLease { shard: command.shard, task_id, epoch, ..ShardLease::default() };
     let mut ledger = Ledger { job_row, round, task_row, contribution, attempt };
-    if let Err(why) = ledger.check_lease_holder() {
+    if let Some(why) = ledger.check_lease_holder(machine)? {
         return stale(machine, ledger.job_row, why);
     }
     let refused = ledger.refused(REJECTED, &command.reason, &command.digest);
@@ -416,7 +420,7 @@ pub(crate) fn reject(machine: &mut Machine<'_>, command: &RejectGradient) -> Han
         }
         None => {}
     }
-    record_answer(&mut ledger.round, &ledger.attempt);
+    ledger.record_answer(machine)?;
     ledger.job_row.mut_job().rejected += 1;
 
     let waiting = ledger.contribution.digest.is_empty() && ledger.round.phase == RoundPhase::ROUND_OPEN;

@@ -1,40 +1,35 @@
 //! Which attempts may contribute to a shard of a round: those that hold or held its assignment.
 
-use raftgrid_proto::v1::{ContributionRow, RoundLease, RoundRow, ShardLease};
+use raftgrid_proto::v1::{ContributionRow, JobRow, RoundLease, ShardLease};
 
-use crate::round_policy::RoundMode;
+use crate::read;
+use crate::round_policy::{RoundMode, RoundPolicy};
+use crate::rows::{Rows, RowsError};
 
-/// Checks that `attempt` may contribute to its shard. The error says which attempt has the shard.
+/// Returns why `attempt` may not contribute to its shard, or `None` if it may.
 ///
 /// In an async job, the assignment may be from an earlier round that keeps none, so any trainer may
 /// contribute. A shard without an assignment is free for all.
-pub(crate) fn check(
-    mode: &RoundMode,
-    round: &RoundRow,
+pub(crate) fn refusal(
+    rows: &dyn Rows,
+    job_row: &JobRow,
     contribution: &ContributionRow,
     attempt: &ShardLease,
-) -> Result<(), String> {
-    let had = || round.leases.iter().any(|held| is_same_attempt(held.get_lease(), attempt));
-    if matches!(mode, RoundMode::Async { .. }) || had() {
-        return Ok(());
+) -> Result<Option<String>, RowsError> {
+    let (number, shard) = (contribution.round, attempt.shard);
+    let is_async = matches!(RoundPolicy::from_job(job_row).mode, RoundMode::Async { .. });
+    if is_async || read::assignment(rows, job_row.sequence, number, attempt)?.is_some() {
+        return Ok(None);
     }
-    let (number, shard) = (round.round, attempt.shard);
     if !contribution.digest.is_empty() {
         let same = contribution.task_id == attempt.task_id && contribution.epoch == attempt.epoch;
         let first = &contribution.task_id;
-        return if same {
-            Ok(())
-        } else {
-            Err(format!("round {number} shard {shard} was given by {first}, and was never assigned to you"))
-        };
+        let why = format!("round {number} shard {shard} was given by {first}, and was never assigned to you");
+        return Ok((!same).then_some(why));
     }
-    match round.leases.iter().find(|held| is_working_on(held, shard)) {
-        Some(held) => {
-            let holder = &held.get_lease().task_id;
-            Err(format!("round {number} shard {shard} is leased to {holder}, not to you"))
-        }
-        None => Ok(()),
-    }
+    let assignments = read::assignments(rows, job_row.sequence, number)?;
+    let holder = assignments.iter().find(|held| is_working_on(held, shard)).map(|held| &held.get_lease().task_id);
+    Ok(holder.map(|holder| format!("round {number} shard {shard} is leased to {holder}, not to you")))
 }
 
 /// Whether this is an open assignment of the shard, and not a second computation for comparison.

@@ -15,6 +15,7 @@ pub(crate) mod arrays;
 mod artifact_deletion;
 mod artifact_use;
 mod artifacts;
+mod assignments;
 mod cluster;
 mod dag;
 mod deadlines;

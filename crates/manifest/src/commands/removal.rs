@@ -87,6 +87,7 @@ fn remove_part(machine: &mut Machine<'_>, mut row: JobRow, left: &mut usize) -> 
     let emptied = remove_artifacts(machine, sequence, left)?
         && remove_tasks(machine, &mut row, left)?
         && remove_rows(machine, Table::Contribution, sequence, left)?
+        && remove_rows(machine, Table::Assignment, sequence, left)?
         && remove_rows(machine, Table::Round, sequence, left)?
         && remove_rows(machine, Table::RoundHistory, sequence, left)?
         && remove_rows(machine, Table::ArrayChunk, sequence, left)?;

@@ -157,6 +157,9 @@ fn prune(machine: &mut Machine<'_>, job_row: &JobRow, round: u64) -> Result<(), 
         delete_artifact(machine, job_row, row.model_artifact)?;
     }
     if let Some(before) = round.checked_sub(1) {
+        for held in read::assignments(&machine.rows, sequence, before)? {
+            machine.delete(Table::Assignment, keys::assignment(sequence, before, held.get_lease()));
+        }
         machine.delete(Table::Round, keys::pair(sequence, before));
     }
     Ok(())

@@ -2,15 +2,12 @@
 //! contributions is final, and COMMITTED when the new model is stored. `deadlines` handles rounds
 //! that take too long.
 
-use protobuf::{RepeatedField, SingularPtrField};
-use raftgrid_proto::v1::{ArtifactRow, JobPhase, JobRow, RoundLease, RoundPhase, RoundRow, ShardLease};
+use raftgrid_proto::v1::{ArtifactRow, JobPhase, JobRow, RoundLease, RoundPhase, RoundRow};
 
 use crate::commands::job_types::TRAIN;
-use crate::commands::lease_holder::is_same_attempt;
-use crate::commands::lookup;
+use crate::commands::{assignments, lookup};
 use crate::error::Fault;
 use crate::keys;
-use crate::limits::ROUND_LEASES_MAX;
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::precondition;
@@ -67,7 +64,7 @@ pub(crate) fn open(
         input_state_digest: state.map(|state| state.digest.clone()).unwrap_or_default(),
         ..collected.unwrap_or_else(|| new_round(number))
     };
-    seal_at_quorum(machine, job_row, &mut row);
+    seal_at_quorum(machine, job_row, &mut row)?;
     put(machine, job_row.sequence, &row);
     match policy.mode {
         RoundMode::Bounded { .. } => open_ahead(machine, job_row, &policy, number)?,
@@ -97,51 +94,40 @@ fn open_ahead(machine: &mut Machine<'_>, job_row: &JobRow, policy: &RoundPolicy,
 
 /// Seals a round that has its quorum. A round without a model isn't sealed, because the one before
 /// it comes first.
-pub(crate) fn seal_at_quorum(machine: &mut Machine<'_>, job_row: &JobRow, round: &mut RoundRow) {
+pub(crate) fn seal_at_quorum(machine: &mut Machine<'_>, job_row: &JobRow, round: &mut RoundRow) -> Result<(), Fault> {
     let policy = RoundPolicy::from_job(job_row);
     if round.phase == RoundPhase::ROUND_OPEN && has_model(round) && policy.counted(round) >= policy.quorum {
-        seal(machine, job_row, round, BY_QUORUM);
+        seal(machine, job_row, round, BY_QUORUM)?;
     }
+    Ok(())
 }
 
 /// Makes the round's list of contributions final.
 ///
 /// In an async job, the next round collects contributions while the leader sums this one. It takes
 /// over the assignments that are still open.
-pub(crate) fn seal(machine: &mut Machine<'_>, job_row: &JobRow, round: &mut RoundRow, how: &str) {
+pub(crate) fn seal(machine: &mut Machine<'_>, job_row: &JobRow, round: &mut RoundRow, how: &str) -> Result<(), Fault> {
     round.phase = RoundPhase::ROUND_SEALED;
     round.sealed_by = how.to_owned();
     let policy = RoundPolicy::from_job(job_row);
     let has_next = policy.last_open(round.round) > round.round;
     match policy.mode {
         RoundMode::Async { .. } if has_next => {
-            let (open_assignments, others) = round.take_leases().into_iter().partition(is_open_assignment);
-            round.leases = RepeatedField::from_vec(others);
-            let next = RoundRow { leases: RepeatedField::from_vec(open_assignments), ..new_round(round.round + 1) };
+            let mut next = new_round(round.round + 1);
+            for held in assignments::take(machine, job_row.sequence, round)? {
+                let owner = if is_open_assignment(&held) { &mut next } else { &mut *round };
+                assignments::add(machine, job_row.sequence, owner, held);
+            }
             put(machine, job_row.sequence, &next);
         }
         RoundMode::Sync | RoundMode::Bounded { .. } | RoundMode::Async { .. } => {}
     }
+    Ok(())
 }
 
 /// Whether an attempt still works on the assignment and may contribute to a later round.
 fn is_open_assignment(held: &RoundLease) -> bool {
     !held.answered && !held.taken && !held.get_lease().verify
-}
-
-/// Records that the attempt has answered for its shard. Returns whether this was its first answer.
-/// An attempt without an assignment gets one, so that its retry is recognized.
-pub(crate) fn record_answer(round: &mut RoundRow, attempt: &ShardLease) -> bool {
-    let held = round.leases.iter_mut().find(|held| is_same_attempt(held.get_lease(), attempt));
-    if let Some(held) = held {
-        return !std::mem::replace(&mut held.answered, true);
-    }
-    if round.leases.len() >= ROUND_LEASES_MAX {
-        return false;
-    }
-    let lease = SingularPtrField::some(attempt.clone());
-    round.leases.push(RoundLease { lease, answered: true, ..RoundLease::default() });
-    true
 }
 
 /// Records the platform fingerprint of a result: the first one of the job, and the first that

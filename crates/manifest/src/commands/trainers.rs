@@ -1,6 +1,6 @@
 //! TrainerReady and LeaseShards: which trainer computes which shard of a round.
 
-use protobuf::{RepeatedField, SingularPtrField};
+use protobuf::SingularPtrField;
 use raftgrid_proto::v1::{
     ContributionRow, JobRow, LeaseShards, RoundLease, RoundPhase, RoundRow, ShardLease, TaskRow, TrainerReady,
 };
@@ -8,7 +8,7 @@ use raftgrid_proto::v1::{
 use crate::commands::job_phase::require_running;
 use crate::commands::job_types::TRAIN;
 use crate::commands::lease_holder::{is_same_attempt, is_working_on};
-use crate::commands::{lookup, rounds};
+use crate::commands::{assignments, lookup, rounds};
 use crate::error::{Fault, Handled};
 use crate::limits::ROUND_LEASES_MAX;
 use crate::machine::Machine;
@@ -51,19 +51,21 @@ pub(crate) fn lease_shards(machine: &mut Machine<'_>, command: &LeaseShards) -> 
     }
     let mut round = read::round(&machine.rows, job_row.sequence, command.round)?
         .ok_or_else(|| precondition(format!("round {} of job {} is not open", command.round, command.job_id)))?;
-    let mut kept = Vec::with_capacity(round.leases.len() + command.leases.len());
-    for lease in round.take_leases() {
+    let mut kept = Vec::new();
+    for lease in assignments::take(machine, job_row.sequence, &mut round)? {
         if lease.answered || is_open(machine, lease.get_lease())? {
             kept.push(lease);
         }
     }
-    round.leases = RepeatedField::from_vec(kept);
     check_order(machine, &job_row, &round, command.get_leases())?;
     for lease in command.get_leases() {
-        lease_one(machine, &job_row, &mut round, lease)?;
+        lease_one(machine, &job_row, &round, &mut kept, lease)?;
     }
-    if round.leases.len() > ROUND_LEASES_MAX {
+    if kept.len() > ROUND_LEASES_MAX {
         return Err(invalid("leases", format!("a round has at most {ROUND_LEASES_MAX}")));
+    }
+    for held in kept {
+        assignments::add(machine, job_row.sequence, &mut round, held);
     }
     rounds::put(machine, job_row.sequence, &round);
     Ok(machine.ok())
@@ -105,14 +107,20 @@ fn is_open(machine: &Machine<'_>, lease: &ShardLease) -> Result<bool, Fault> {
     Ok(read::task_by_id(&machine.rows, &lease.task_id)?.is_some_and(|row| row.open_epoch == lease.epoch))
 }
 
-fn lease_one(machine: &Machine<'_>, job_row: &JobRow, round: &mut RoundRow, lease: &ShardLease) -> Result<(), Fault> {
+fn lease_one(
+    machine: &Machine<'_>,
+    job_row: &JobRow,
+    round: &RoundRow,
+    leases: &mut Vec<RoundLease>,
+    lease: &ShardLease,
+) -> Result<(), Fault> {
     let (shard, shards) = (lease.shard, job_row.get_job().get_spec().get_train().shards);
     if shard >= shards {
         return Err(invalid("leases.shard", format!("must be below {shards}, is {shard}")));
     }
     trainer_of(machine, job_row, &lease.task_id, lease.epoch)?;
-    let held = round.leases.iter().position(|held| is_same_attempt(held.get_lease(), lease));
-    if held.is_some_and(|at| !round.leases[at].answered && !round.leases[at].taken) {
+    let held = leases.iter().position(|held| is_same_attempt(held.get_lease(), lease));
+    if held.is_some_and(|at| !leases[at].answered && !leases[at].taken) {
         return Ok(());
     }
     let contribution = read::contribution(&machine.rows, job_row.sequence, round.round, shard)?;
@@ -123,30 +131,34 @@ fn lease_one(machine: &Machine<'_>, job_row: &JobRow, round: &mut RoundRow, leas
             lease.task_id, round.round
         )));
     } else if lease.verify {
-        check_verify(round, lease, winner.as_ref())?;
+        check_verify(round, leases, lease, winner.as_ref())?;
     } else if round.phase != RoundPhase::ROUND_OPEN {
         return Err(precondition(format!("round {} is closed", round.round)));
     } else if winner.is_some() {
         return Err(precondition(format!("round {} shard {shard} is accepted already", round.round)));
-    } else if let Some(held) = round.leases.iter().find(|held| is_working_on(held, shard)) {
+    } else if let Some(held) = leases.iter().find(|held| is_working_on(held, shard)) {
         let why = format!("round {} shard {shard} is leased to {}", round.round, held.get_lease().task_id);
         return Err(precondition(why));
     }
     if let Some(at) = held {
         // The attempt gets the shard again, after a refused answer or an extension of the round.
-        round.leases.remove(at);
+        leases.remove(at);
     }
-    round.leases.push(RoundLease { lease: SingularPtrField::some(lease.clone()), ..RoundLease::default() });
+    leases.push(RoundLease { lease: SingularPtrField::some(lease.clone()), ..RoundLease::default() });
     Ok(())
 }
 
 /// Checks that a second computation has another attempt to be compared with.
-fn check_verify(round: &RoundRow, lease: &ShardLease, winner: Option<&ContributionRow>) -> Result<(), Fault> {
+fn check_verify(
+    round: &RoundRow,
+    leases: &[RoundLease],
+    lease: &ShardLease,
+    winner: Option<&ContributionRow>,
+) -> Result<(), Fault> {
     let shard = lease.shard;
     let by_winner =
         winner.is_some_and(|row| (row.task_id.as_str(), row.epoch) != (lease.task_id.as_str(), lease.epoch));
-    let by_lease =
-        round.leases.iter().any(|held| is_working_on(held, shard) && held.get_lease().task_id != lease.task_id);
+    let by_lease = leases.iter().any(|held| is_working_on(held, shard) && held.get_lease().task_id != lease.task_id);
     if !by_winner && !by_lease {
         return Err(precondition(format!("round {} shard {shard} has no other attempt to compare with", round.round)));
     }

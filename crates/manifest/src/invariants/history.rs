@@ -28,7 +28,9 @@ pub(super) fn check(rows: &dyn Rows, tasks: &[TaskRow], violations: &mut Vec<Str
     if names != keys_of(rows, Table::JobById)? {
         violations.push("21: JobById doesn't match the jobs".to_owned());
     }
-    for table in [Table::TaskByJob, Table::Round, Table::Contribution, Table::RoundHistory, Table::ArrayChunk] {
+    for table in
+        [Table::TaskByJob, Table::Round, Table::Assignment, Table::Contribution, Table::RoundHistory, Table::ArrayChunk]
+    {
         let owners = keys_of(rows, table)?.into_iter().filter_map(|key| keys::first_number(&key));
         if let Some(job) = owners.into_iter().find(|job| !jobs.contains(job)) {
             violations.push(format!("21: {table:?} has rows of job {job}, which doesn't exist"));

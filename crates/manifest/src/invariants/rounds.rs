@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use raftgrid_proto::v1::{ContributionRow, JobRow, RoundPhase, RoundRow};
 
+use crate::keys;
 use crate::limits::LEDGER_ROUNDS;
 use crate::read;
 use crate::round_policy::{has_model, RoundMode, RoundPolicy, BY_DEADLINE};
-use crate::rows::{Rows, RowsError};
+use crate::rows::{Rows, RowsError, Table};
 
 pub(super) fn check_rules(
     rows: &dyn Rows,
@@ -34,6 +35,26 @@ pub(super) fn check_rules(
                 violations.push(format!("5: {name} counts shard {} over model {} again", row.shard, row.model_version));
             }
         }
+    }
+    Ok(())
+}
+
+/// The job has as many assignments as its rounds count, so none outlives its round.
+pub(super) fn check_assignments(
+    rows: &dyn Rows,
+    job_row: &JobRow,
+    rounds: &[RoundRow],
+    violations: &mut Vec<String>,
+) -> Result<(), RowsError> {
+    let (prefix, mut found) = (keys::number(job_row.sequence), 0_u64);
+    rows.scan(Table::Assignment, &prefix, &keys::after_prefix(&prefix), &mut |_, _| {
+        found += 1;
+        true
+    })?;
+    let counted: u64 = rounds.iter().map(|round| u64::from(round.assignments)).sum();
+    if found != counted && !job_row.deleting {
+        let id = &job_row.get_job().job_id;
+        violations.push(format!("21: job {id} has {found} assignments, but its rounds count {counted}"));
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Jobs, their rounds and their ledger.
 
 use protobuf::Message;
-use raftgrid_proto::v1::{ContributionRow, ElementCounts, Job, JobPhase, JobRow, RoundRow, Task};
+use raftgrid_proto::v1::{ContributionRow, ElementCounts, Job, JobPhase, JobRow, RoundLease, RoundRow, Task};
 
 use crate::commands::{arrays, init_role};
 use crate::keys;
@@ -125,6 +125,21 @@ pub fn get_round(rows: &dyn Rows, job_id: &str, round: u64) -> Result<Option<Rou
 /// Like `get_round`, by the job's sequence.
 pub fn round_of(rows: &dyn Rows, job_sequence: u64, round: u64) -> Result<Option<RoundRow>, RowsError> {
     read::round(rows, job_sequence, round)
+}
+
+/// The assignments of a round, the oldest first.
+pub fn assignments(rows: &dyn Rows, job_sequence: u64, round: u64) -> Result<Vec<RoundLease>, RowsError> {
+    read::assignments(rows, job_sequence, round)
+}
+
+/// Like `assignments`, but reads only those with this lease epoch.
+pub fn assignments_of_epoch(
+    rows: &dyn Rows,
+    job_sequence: u64,
+    round: u64,
+    epoch: u64,
+) -> Result<Vec<RoundLease>, RowsError> {
+    read::assignments_with_prefix(rows, &keys::epoch_assignments(job_sequence, round, epoch))
 }
 
 /// The artifact id of a shard's state before `round`, as its last accepted contribution named it.

@@ -51,8 +51,9 @@ fn missing_gradients(rows: &dyn Rows, job_row: &JobRow, round: &RoundRow) -> Res
     let contributions = read::contributions(rows, job_row.sequence, round.round)?;
     let accepted: BTreeSet<u32> =
         contributions.iter().filter(|row| !row.digest.is_empty()).map(|row| row.shard).collect();
+    let assignments = read::assignments(rows, job_row.sequence, round.round)?;
     for shard in policy.shard_order(round.round).filter(|shard| !accepted.contains(shard)).take(MISSING_SHARDS_SHOWN) {
-        let lease = round.leases.iter().rev().find(|held| lease_holder::is_working_on(held, shard));
+        let lease = assignments.iter().rev().find(|held| lease_holder::is_working_on(held, shard));
         let (task_id, epoch) =
             lease.map(|held| (held.get_lease().get_task_id(), held.get_lease().epoch)).unwrap_or_default();
         open.missing.push(computed_by(rows, shard, task_id, Some(epoch))?);

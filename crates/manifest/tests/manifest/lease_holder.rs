@@ -18,7 +18,7 @@ fn leased(mode: &str) -> (World, Vec<u64>) {
 
 fn ledger(world: &World) -> (Vec<ContributionRow>, Vec<RoundLease>, u64) {
     let rows = views::contributions(&world.rows, JOB, 0).expect("memory");
-    (rows, world.round(JOB, 0).leases.into_vec(), world.job(JOB).rejected)
+    (rows, world.assignments(JOB, 0), world.job(JOB).rejected)
 }
 
 #[test]

@@ -115,7 +115,8 @@ fn an_extension_frees_the_missing_shards() {
     world.ok(extend(0, 0));
     let round = world.round(JOB, 0);
     assert_eq!((round.extensions, round.deadline_from_ms), (1, world.now_ms));
-    let taken: Vec<u32> = round.leases.iter().filter(|held| held.taken).map(|held| held.get_lease().shard).collect();
+    let taken: Vec<u32> =
+        world.assignments(JOB, 0).iter().filter(|held| held.taken).map(|held| held.get_lease().shard).collect();
     assert_eq!(taken, [1, 2], "not the shard that is given");
     world.must(extend(0, 0), Outcome::PRECONDITION);
     assert_eq!(world.round(JOB, 0).extensions, 1, "the second proposal did no harm");
@@ -126,7 +127,7 @@ fn an_extension_frees_the_missing_shards() {
     assert_eq!(world.job(JOB).compared, 1);
     // Without another trainer, the same one gets the shard again.
     world.ok(lease_shards(JOB, 0, vec![lease(2, &t(1), epochs[1], false)]));
-    let held = world.round(JOB, 0).leases;
+    let held = world.assignments(JOB, 0);
     let of_2: Vec<bool> = held.iter().filter(|held| held.get_lease().shard == 2).map(|held| held.taken).collect();
     assert_eq!(of_2, [false], "one lease, and it is live");
 }

@@ -164,7 +164,7 @@ fn another_attempt_with_equal_bytes_is_compared_once() {
     }
     let job = world.job(JOB);
     assert_eq!((job.accepted, job.duplicates, job.compared), (1, 2, 1), "its retry is not a second comparison");
-    assert!(world.round(JOB, 0).leases.iter().all(|lease| lease.answered));
+    assert!(world.assignments(JOB, 0).iter().all(|lease| lease.answered));
     assert_eq!(world.audit(JOB).reproducible, "yes");
 }
 
@@ -255,7 +255,7 @@ fn a_verification_can_arrive_after_its_round_closed() {
     world.must(lease_shards(JOB, 0, vec![lease(0, &t(0), epochs[0], true)]), Outcome::PRECONDITION);
     world.ok(lease_shards(JOB, 0, vec![lease(0, &t(1), epochs[1], true)]));
     assert_eq!(world.gradient(JOB, 0, 0, 1, epochs[1], "other").outcome, Outcome::MISMATCH);
-    assert!(world.round(JOB, 0).leases.iter().any(|l| l.answered && l.get_lease().verify));
+    assert!(world.assignments(JOB, 0).iter().any(|l| l.answered && l.get_lease().verify));
     assert_eq!(world.audit(JOB).reproducible, "no");
 }
 
@@ -277,14 +277,14 @@ fn shards_are_free_again_when_their_trainer_ends() {
     }
     world.ok(one(0, 0, epochs[0]));
     world.ok(one(0, 0, epochs[0]));
-    assert_eq!(world.round(JOB, 0).leases.len(), 1, "the same lease again is the same lease");
+    assert_eq!(world.assignments(JOB, 0).len(), 1, "the same lease again is the same lease");
     let both = vec![lease(1, &t(1), epochs[1], false), lease(0, &t(1), epochs[1], false)];
     world.must(lease_shards(JOB, 0, both), Outcome::PRECONDITION);
-    assert_eq!(world.round(JOB, 0).leases.len(), 1, "all or nothing");
+    assert_eq!(world.assignments(JOB, 0).len(), 1, "all or nothing");
     world.ok(expire(&t(0), epochs[0]));
     world.ok(one(0, 1, epochs[1]));
-    let round = world.round(JOB, 0);
-    assert_eq!((round.leases.len(), round.leases[0].get_lease().epoch), (1, epochs[1]), "the dead lease is gone");
+    let held = world.assignments(JOB, 0);
+    assert_eq!((held.len(), held[0].get_lease().epoch), (1, epochs[1]), "the dead lease is gone");
     world.gradient(JOB, 0, 0, 1, epochs[1], "g");
     world.must(one(0, 1, epochs[1] + 1), Outcome::STALE_LEASE);
     let again = world.assign(&t(0), "node-a");
@@ -298,9 +298,9 @@ fn a_rejected_shard_can_be_leased_to_the_same_attempt_again() {
     let again = || lease_shards(JOB, 0, vec![lease(0, &t(0), epochs[0], false)]);
     world.ok(again());
     world.ok(reject(JOB, 0, 0, 0, epochs[0], "n"));
-    assert!(world.round(JOB, 0).leases[0].answered);
+    assert!(world.assignments(JOB, 0)[0].answered);
     world.ok(again());
-    let leases = world.round(JOB, 0).leases;
+    let leases = world.assignments(JOB, 0);
     assert_eq!((leases.len(), leases[0].answered), (1, false));
 }
 
@@ -427,7 +427,7 @@ fn different_platform_fingerprints_are_noted_or_refused() {
         let audit = world.audit(JOB);
         if pinned {
             assert_eq!(audit.reproducible, "unverified");
-            let lease = &world.round(JOB, 0).leases[0];
+            let lease = &world.assignments(JOB, 0)[0];
             assert!(lease.answered, "otherwise the trainer would compute the shard again, forever");
             assert_eq!(world.job(JOB).quarantined_nodes.to_vec(), ["node-b"]);
         } else {
@@ -616,4 +616,32 @@ fn a_step_gets_the_last_state_of_its_shard() {
     assert_eq!(state_of(&world, 1, 1), "", "this shard named none");
     assert_eq!(state_of(&world, 0, 0), "", "no round came before");
     assert_eq!(state_of(&world, 2, 0), first, "round 1 has none yet");
+}
+
+#[test]
+fn a_gradient_writes_as_many_bytes_with_1024_shards_as_with_8() {
+    let written = |shards: u32| -> usize {
+        let mut world = World::with_nodes();
+        let epoch = world.training(JOB, |train| train.shards = shards)[0];
+        world.ok(lease_shards(JOB, 0, (0..shards).map(|shard| lease(shard, &t(0), epoch, false)).collect()));
+        let (mut rows, index, entries) = (world.rows.clone(), world.index, world.log.len());
+        assert_eq!(world.gradient(JOB, 0, 3, 0, epoch, "g").outcome, Outcome::OK);
+        let changes = replay(&mut rows, index, &world.log[entries..]).concat();
+        changes.iter().map(|change| change.key.len() + change.value.as_ref().map_or(0, Vec::len)).sum()
+    };
+    let (few, many) = (written(8), written(1_024));
+    // The rows of the job and the round contain the number, and 1,024 takes one byte more than 8.
+    assert!(many <= few + 8, "{few} bytes with 8 shards, {many} with 1,024");
+}
+
+/// Trainers compute in this order, and rounds that don't wait for all shards rotate it.
+#[test]
+fn assignments_keep_their_order() {
+    let mut world = World::with_nodes();
+    let epoch = world.training(JOB, |train| train.shards = 3)[0];
+    for shard in [2, 0, 1] {
+        world.ok(lease_shards(JOB, 0, vec![lease(shard, &t(0), epoch, false)]));
+    }
+    let shards: Vec<u32> = world.assignments(JOB, 0).iter().map(|held| held.get_lease().shard).collect();
+    assert_eq!(shards, [2, 0, 1]);
 }

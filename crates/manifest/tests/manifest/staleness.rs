@@ -155,12 +155,12 @@ fn the_first_gradients_close_an_async_round_and_the_others_enter_the_next() {
     given(&mut world, 0, 1, e, 0);
     let (sealed, next) = (world.round(JOB, 0), world.round(JOB, 1));
     assert_eq!((sealed.phase, next.phase), (RoundPhase::ROUND_SEALED, RoundPhase::ROUND_OPEN));
-    let carried: Vec<u32> = next.leases.iter().map(|held| held.get_lease().shard).collect();
+    let carried: Vec<u32> = world.assignments(JOB, 1).iter().map(|held| held.get_lease().shard).collect();
     assert_eq!(carried, [2], "the other trainers work for the next round");
     world.must(lease_shards(JOB, 1, vec![lease(0, &t(1), epochs[1], false)]), Outcome::PRECONDITION);
     given(&mut world, 0, 2, e, 0);
     assert_eq!(rows(&world, 1)[0].model_version, 0, "over model 0, in round 1");
-    assert!(world.round(JOB, 1).leases[0].answered);
+    assert!(world.assignments(JOB, 1)[0].answered);
     sum(&mut world, 0);
     given(&mut world, 1, 0, e, 1);
     assert_eq!(world.round(JOB, 1).phase, RoundPhase::ROUND_SEALED);

@@ -235,6 +235,7 @@ fn shards_for(
     response.set_steps(steps_of(rows, task, row, request.lease_epoch)?.into());
     let ready = response.finished || !response.steps.is_empty();
     let watched = vec![
+        (Table::Assignment, keys::number(row.sequence)),
         (Table::Round, keys::number(row.sequence)),
         (Table::Job, keys::number(row.sequence)),
         (Table::Task, keys::number(task.sequence)),

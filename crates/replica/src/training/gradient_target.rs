@@ -84,13 +84,11 @@ fn infer(rows: &dyn Rows, meta: &GradientMeta, digest: [u8; 32]) -> Result<Targe
         return stale(format!("job {job_id} does not exist"));
     };
     let round = task.model_given_version;
-    let Some(row) = views::round_of(rows, job.sequence, round)? else {
+    if views::round_of(rows, job.sequence, round)?.is_none() {
         return stale(format!("round {round} is no longer kept"));
-    };
-    let own: Vec<(u32, bool)> = row
-        .leases
+    }
+    let own: Vec<(u32, bool)> = views::assignments_of_epoch(rows, job.sequence, round, task.open_epoch)?
         .iter()
-        .filter(|lease| lease.get_lease().epoch == task.open_epoch)
         .map(|lease| (lease.get_lease().shard, lease.answered))
         .collect();
     let ledger = views::contributions(rows, &job_id, round)?;
@@ -136,8 +134,8 @@ fn awaits_assignment(rows: &dyn Rows, meta: &GradientMeta) -> Result<bool, CallE
         }
         let Some(job) = views::job_row_by_sequence(rows, task.job_sequence)? else { continue };
         let round = views::round_of(rows, job.sequence, task.model_given_version)?;
-        let open = round.filter(|row| row.phase == RoundPhase::ROUND_OPEN);
-        if open.is_some_and(|row| row.leases.iter().all(|lease| lease.get_lease().epoch != task.open_epoch)) {
+        let Some(open) = round.filter(|row| row.phase == RoundPhase::ROUND_OPEN) else { continue };
+        if views::assignments_of_epoch(rows, job.sequence, open.round, task.open_epoch)?.is_empty() {
             return Ok(true);
         }
     }

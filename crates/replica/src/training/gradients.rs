@@ -51,7 +51,8 @@ impl Gradient {
             Ok(false) => {}
             Ok(true) if self.uploads.waits.now_ms() < self.deadline_ms => {
                 let (waits, deadline_ms) = (self.uploads.waits.clone(), self.deadline_ms);
-                let watched = vec![(Table::Round, Vec::new()), (Table::Task, Vec::new())];
+                let watched =
+                    vec![(Table::Round, Vec::new()), (Table::Assignment, Vec::new()), (Table::Task, Vec::new())];
                 return waits.after_change(position, watched, deadline_ms, move || self.finish());
             }
             // A client without a lease gets an answer from the rows as they are.

@@ -2,7 +2,7 @@
 //! model to compute over, a seed and the state of the shard.
 
 use raftgrid_manifest::{views, RoundMode, RoundPolicy, Rows, RowsError};
-use raftgrid_proto::v1::{ContributionRow, JobRow, RoundPhase, RoundRow, ShardLease, ShardStep, TaskRow};
+use raftgrid_proto::v1::{ContributionRow, JobRow, RoundLease, RoundPhase, ShardLease, ShardStep, TaskRow};
 
 /// Returns the steps of the trainer, oldest round first. If rounds do not wait for all shards,
 /// returns only one step, so that the next one starts from the newest model.
@@ -14,7 +14,8 @@ pub(crate) fn steps_of(rows: &dyn Rows, task: &TaskRow, job: &JobRow, epoch: u64
         let Some(round) = views::round_of(rows, job.sequence, number)? else { continue };
         // A trainer that missed a closed round gets newer work instead.
         let closed = round.phase != RoundPhase::ROUND_OPEN;
-        let wanted = open_leases(&round, task, epoch).filter(|lease| !closed || lease.verify);
+        let assignments = views::assignments_of_epoch(rows, job.sequence, number, epoch)?;
+        let wanted = open_leases(&assignments, task).filter(|lease| !closed || lease.verify);
         leased.extend(wanted.map(|lease| (number, lease.clone())));
     }
     if policy.mode != RoundMode::Sync {
@@ -30,10 +31,10 @@ pub(crate) fn steps_of(rows: &dyn Rows, task: &TaskRow, job: &JobRow, epoch: u64
     Ok(steps)
 }
 
-fn open_leases<'row>(round: &'row RoundRow, task: &'row TaskRow, epoch: u64) -> impl Iterator<Item = &'row ShardLease> {
+fn open_leases<'row>(assignments: &'row [RoundLease], task: &'row TaskRow) -> impl Iterator<Item = &'row ShardLease> {
     let task_id = &task.get_task().task_id;
-    let held = round.leases.iter().filter(|held| !held.answered && !held.taken).map(|held| held.get_lease());
-    held.filter(move |lease| lease.epoch == epoch && lease.task_id == *task_id)
+    let held = assignments.iter().filter(|held| !held.answered && !held.taken).map(|held| held.get_lease());
+    held.filter(move |lease| lease.task_id == *task_id)
 }
 
 /// Returns the step for an assignment, or `None` if there is nothing to compute yet.

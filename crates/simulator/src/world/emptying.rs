@@ -13,7 +13,7 @@ use crate::check::state::States;
 const EMPTYING_US: u64 = 120_000_000;
 
 /// Tables that have rows only for jobs, tasks and schedules.
-const TABLES: [Table; 17] = [
+const TABLES: [Table; 18] = [
     Table::Task,
     Table::TaskById,
     Table::TaskByStatus,
@@ -26,6 +26,7 @@ const TABLES: [Table; 17] = [
     Table::Job,
     Table::JobById,
     Table::Round,
+    Table::Assignment,
     Table::Contribution,
     Table::RoundHistory,
     Table::History,

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use protobuf::Message;
 use raftgrid_controllers::{Action, AggregateError, Config, Control, Heartbeat, Input};
 use raftgrid_manifest::{
-    apply, check_invariants, command, encode_batch, round_inputs_hash, MemRows, RoundInputs, RoundMode, RoundPolicy,
-    Rows, Table,
+    apply, check_invariants, command, encode_batch, round_inputs_hash, views, MemRows, RoundInputs, RoundMode,
+    RoundPolicy, Rows, Table,
 };
 use raftgrid_proto::v1::{
     BeginArtifact, Command, CommandReply, Command_oneof_kind as Kind, CommitGradient, CommitModel, ContributionRow,
@@ -335,7 +335,8 @@ impl Cluster {
         let contribution =
             |round: u64, shard: u32| contribution.iter().find(move |row| (row.round, row.shard) == (round, shard));
         let mine = |round: &RoundRow| {
-            let held = round.leases.iter().find(|held| {
+            let assignments = views::assignments(&self.rows, job.sequence, round.round).expect("memory does not fail");
+            let held = assignments.iter().find(|held| {
                 let (lease, free) = (held.get_lease(), !held.answered && !held.taken);
                 free && lease.task_id == task_id && lease.epoch == epoch && self.unanswered_shard != Some(lease.shard)
             })?;

@@ -16,13 +16,7 @@ fn job() -> JobRow {
 }
 
 fn open(accepted: u32, extensions: u32, from_ms: u64) -> RoundRow {
-    RoundRow {
-        accepted,
-        extensions,
-        opened_at_ms: from_ms,
-        model_artifact: 9,
-        ..round_row(5, RoundPhase::ROUND_OPEN, vec![])
-    }
+    RoundRow { accepted, extensions, opened_at_ms: from_ms, model_artifact: 9, ..round_row(5, RoundPhase::ROUND_OPEN) }
 }
 
 /// Returns a world in which the round has just been opened and there is no trainer.

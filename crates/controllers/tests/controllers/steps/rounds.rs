@@ -12,7 +12,7 @@ fn sealed(trainers: u64, round: u64) -> World {
     world.trainers(trainers, trainers);
     world.step(vec![]);
     world.job(&train_job(0.0));
-    world.round(1, &round_row(round, RoundPhase::ROUND_SEALED, vec![]));
+    world.round(1, &round_row(round, RoundPhase::ROUND_SEALED));
     world
 }
 
@@ -91,9 +91,9 @@ fn commit_model_is_proposed_with_the_next_rounds_assignments() {
     let [Kind::commit_model(commit), Kind::lease_shards(lease)] = kinds[..] else { panic!("unexpected {kinds:?}") };
     assert_eq!((commit.version, lease.round, lease.leases.len()), (6, 6, 6));
     // The row shows the assignments, so none is missing.
-    world.round(1, &round_row(5, RoundPhase::ROUND_COMMITTED, vec![]));
+    world.round(1, &round_row(5, RoundPhase::ROUND_COMMITTED));
     let rows = lease.get_leases().iter().map(|lease| leased(lease, false)).collect();
-    world.round(1, &round_row(6, RoundPhase::ROUND_OPEN, rows));
+    world.assigned_round(1, &round_row(6, RoundPhase::ROUND_OPEN), rows);
     let actions = world.step(vec![accepted(tags(&actions)[0], 2)]);
     assert_eq!(decisions(&actions), vec![]);
 }
@@ -156,7 +156,7 @@ fn a_late_result_of_another_round_is_ignored() {
     let mut world = sealed(3, 5);
     world.step(vec![]);
     assert_eq!(decisions(&world.step(vec![aggregated(4)])), vec![]);
-    world.round(1, &round_row(5, RoundPhase::ROUND_COMMITTED, vec![]));
+    world.round(1, &round_row(5, RoundPhase::ROUND_COMMITTED));
     assert_eq!(decisions(&world.step(vec![aggregated(5)])), vec![], "the round is already committed");
 }
 

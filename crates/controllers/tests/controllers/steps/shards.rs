@@ -17,7 +17,7 @@ fn open_round(trainers: u64, round: u64, verify: f64) -> World {
     world.trainers(trainers, trainers);
     world.step(vec![]);
     world.job(&train_job(verify));
-    world.round(1, &round_row(round, RoundPhase::ROUND_OPEN, vec![]));
+    world.round(1, &round_row(round, RoundPhase::ROUND_OPEN));
     world
 }
 
@@ -34,7 +34,7 @@ fn per_trainer(leases: &[(u64, ShardLease)]) -> BTreeMap<String, Vec<u32>> {
 fn grant(world: &mut World, round: u64, actions: &[Action], answered: impl Fn(u32) -> bool) -> Vec<Action> {
     let leases = shard_leases(actions);
     let rows = leases.iter().map(|(_, lease)| leased(lease, answered(lease.shard))).collect();
-    world.round(1, &round_row(round, RoundPhase::ROUND_OPEN, rows));
+    world.assigned_round(1, &round_row(round, RoundPhase::ROUND_OPEN), rows);
     world.step(vec![accepted(tags(actions)[0], 1)])
 }
 
@@ -152,7 +152,7 @@ fn a_verification_runs_on_another_node() {
         world.trainers(trainers, nodes);
         world.step(vec![]);
         world.job(&train_job(1.0));
-        world.round(1, &round_row(5, RoundPhase::ROUND_OPEN, vec![]));
+        world.round(1, &round_row(5, RoundPhase::ROUND_OPEN));
         let leases = shard_leases(&world.step(vec![]));
         assert_eq!(leases.len(), 12, "every pair twice");
         let node = |task_id: &str| task_id.rsplit('-').next().and_then(|n| n.parse::<u64>().ok()).map(|n| n % nodes);
@@ -176,7 +176,7 @@ fn on_one_node_another_trainer_verifies_and_a_lone_trainer_never_verifies_itself
         world.trainers(trainers, 1);
         world.step(vec![]);
         world.job(&train_job(1.0));
-        world.round(1, &round_row(5, RoundPhase::ROUND_OPEN, vec![]));
+        world.round(1, &round_row(5, RoundPhase::ROUND_OPEN));
         let leases = shard_leases(&world.step(vec![]));
         for (_, second) in leases.iter().filter(|(_, lease)| lease.verify) {
             let first = leases
@@ -222,7 +222,7 @@ fn a_shard_is_verified_later_if_the_second_trainer_was_missing() {
     world.trainers(1, 1);
     world.step(vec![]);
     world.job(&train_job(1.0));
-    world.round(1, &round_row(5, RoundPhase::ROUND_OPEN, vec![]));
+    world.round(1, &round_row(5, RoundPhase::ROUND_OPEN));
     let actions = world.step(vec![]);
     world.contribution(1, &contribution_row(5, 0, 0, "node-0"));
     grant(&mut world, 5, &actions, |shard| shard == 0);

@@ -1,9 +1,9 @@
 //! A `Control` with constructed rows. The tests describe nodes, tasks, jobs and rounds as rows, and
 //! the world passes them on as changes.
 
-use protobuf::{Message, RepeatedField};
+use protobuf::Message;
 use raftgrid_controllers::{Action, Config, Control, Heartbeat, HeartbeatAnswer, Input, Millis};
-use raftgrid_manifest::{keys, Change, MemRows, Table};
+use raftgrid_manifest::{keys, views, Change, MemRows, Table};
 use raftgrid_proto::v1::{
     Command, CommandReply, Command_oneof_kind as Kind, ContributionRow, HistoryGroup, Job, JobPhase, JobRow, MetaRow,
     Node, NodeRow, NodeStatus, Phase, RoundLease, RoundPhase, RoundRow, ShardLease, Task, TaskRow, TaskSpec,
@@ -117,8 +117,20 @@ impl World {
     }
 
     pub(crate) fn round(&mut self, job: u64, row: &RoundRow) {
-        let key = [job.to_be_bytes(), row.round.to_be_bytes()].concat();
-        self.put(Table::Round, key, row);
+        self.assigned_round(job, row, Vec::new());
+    }
+
+    /// Writes the round, and replaces its assignments.
+    pub(crate) fn assigned_round(&mut self, job: u64, row: &RoundRow, assignments: Vec<RoundLease>) {
+        self.put(Table::Round, keys::pair(job, row.round), row);
+        for old in views::assignments(&self.rows, job, row.round).expect("rows can be decoded") {
+            let key = keys::assignment(job, row.round, old.get_lease());
+            self.change(Change { table: Table::Assignment, key, value: None });
+        }
+        for (mut held, place) in assignments.into_iter().zip(0_u32..) {
+            held.place = place;
+            self.put(Table::Assignment, keys::assignment(job, row.round, held.get_lease()), &held);
+        }
     }
 
     pub(crate) fn contribution(&mut self, job: u64, row: &ContributionRow) {
@@ -211,8 +223,8 @@ pub(crate) fn train_job(verify: f64) -> JobRow {
     row
 }
 
-pub(crate) fn round_row(round: u64, phase: RoundPhase, leases: Vec<RoundLease>) -> RoundRow {
-    RoundRow { round, phase, leases: RepeatedField::from_vec(leases), ..RoundRow::default() }
+pub(crate) fn round_row(round: u64, phase: RoundPhase) -> RoundRow {
+    RoundRow { round, phase, ..RoundRow::default() }
 }
 
 pub(crate) fn leased(lease: &ShardLease, answered: bool) -> RoundLease {

@@ -109,6 +109,11 @@ impl World {
         views::get_round(&self.rows, job, round).expect("memory does not fail").unwrap_or_else(|| panic!("no round"))
     }
 
+    pub fn assignments(&self, job: &str, round: u64) -> Vec<RoundLease> {
+        let job = views::job_row(&self.rows, job).expect("memory does not fail").expect("the job exists");
+        views::assignments(&self.rows, job.sequence, round).expect("memory does not fail")
+    }
+
     pub fn audit(&self, job: &str) -> AuditJobResponse {
         views::audit(&self.rows, job, true).expect("memory does not fail").unwrap_or_else(|| panic!("no job {job}"))
     }
