@@ -120,14 +120,8 @@ pub const MODEL_WAIT_MS: u64 = 5_000;
 pub const CATCH_UP_MS: u64 = 5_000;
 /// Models with their tensor names and shapes in memory, to check gradients against.
 pub const LAYOUTS_KEPT_MAX: usize = 16;
-/// Gradients that stay open while a round is aggregated window by window. Others are opened again
-/// for each window.
-pub const SUM_FILES_HELD_MAX: usize = 128;
 /// Size of a window with 8-byte elements. About ten buffers of this size are in memory.
 pub const SUM_WINDOW_BYTES: usize = 8 * 1024 * 1024;
-/// Size of a window if there are more gradients than can stay open. With larger windows, each
-/// gradient is opened less often.
-pub const SUM_WINDOW_WIDE_BYTES: usize = 128 * 1024 * 1024;
 /// Size of all gradients together in a window of a trimmed mean or a median.
 pub const SORT_WINDOW_BYTES: usize = 256 * 1024 * 1024;
 

@@ -21,7 +21,7 @@ use slog::{warn, Logger};
 
 use crate::artifacts::sources::{call_error, ArtifactSource, FinishedFile, OutputFile};
 use crate::artifacts::store::{Artifacts, Description};
-use crate::limits::{SORT_WINDOW_BYTES, SUM_FILES_HELD_MAX, SUM_WINDOW_BYTES, SUM_WINDOW_WIDE_BYTES};
+use crate::limits::{SORT_WINDOW_BYTES, SUM_WINDOW_BYTES};
 use crate::pool::Pool;
 use crate::ports::{CallError, Recomputed};
 
@@ -43,8 +43,8 @@ struct RoundOutput {
     metrics: String,
 }
 
-/// The gradients of a round. The first ones stay open until the sum is done, even if the cache
-/// drops them.
+/// The gradients of a round, at most `SHARDS_MAX`. Each stays open until the sum is done, even if
+/// the cache drops it. Otherwise each window would download and decode it again.
 struct Contributions<'a> {
     artifacts: &'a Arc<Artifacts>,
     ledger: &'a [ContributionRow],
@@ -53,25 +53,17 @@ struct Contributions<'a> {
 
 impl<'a> Contributions<'a> {
     fn new(artifacts: &'a Arc<Artifacts>, ledger: &'a [ContributionRow]) -> Self {
-        Self { artifacts, ledger, held: vec![None; ledger.len().min(SUM_FILES_HELD_MAX)] }
+        Self { artifacts, ledger, held: vec![None; ledger.len()] }
     }
 
     fn open(&mut self, number: usize) -> Result<Rc<ArtifactSource>, SourceError> {
-        if let Some(Some(source)) = self.held.get(number) {
+        if let Some(source) = &self.held[number] {
             return Ok(source.clone());
         }
         let source = ArtifactSource::open(self.artifacts, self.ledger[number].artifact_id).map_err(SourceError::new)?;
         let source = Rc::new(source);
-        if let Some(place) = self.held.get_mut(number) {
-            *place = Some(source.clone());
-        }
+        self.held[number] = Some(source.clone());
         Ok(source)
-    }
-
-    fn window_sizes(&self) -> WindowSizes {
-        let all_held = self.held.len() == self.ledger.len();
-        let sum_bytes = if all_held { SUM_WINDOW_BYTES } else { SUM_WINDOW_WIDE_BYTES };
-        WindowSizes { sum_bytes, sorted_bytes: SORT_WINDOW_BYTES }
     }
 }
 
@@ -174,7 +166,7 @@ impl Aggregator {
         let summed = if by_arrival.is_empty() { ledger } else { &by_arrival[..] };
         let list: Vec<(u32, f64)> = summed.iter().map(|row| (row.shard, f64::from_bits(row.weight_bits))).collect();
         let mut contributions = Contributions::new(&self.artifacts, summed);
-        let sizes = contributions.window_sizes();
+        let sizes = WindowSizes { sum_bytes: SUM_WINDOW_BYTES, sorted_bytes: SORT_WINDOW_BYTES };
         let (mut next_model, mut next_state) = (self.output_file(), self.output_file());
         let inputs = Inputs {
             model: &model,
@@ -280,10 +272,12 @@ fn round_rule(job: &JobRow, round: u64) -> Result<RoundRule, TrainError> {
 
 #[cfg(test)]
 mod tests {
+    use raftgrid_artifacts::coding::Coding;
     use raftgrid_manifest::check_training;
     use raftgrid_proto::v1::{Combine, LearningRateSchedule, Optimizer};
 
     use super::*;
+    use crate::test_fixture::TestFixture;
 
     const NUMBERS: [f64; 10] = [0.0, 1e-50, 1e-8, 0.3, 0.5, 0.999_999_999_9, 1.0, 2.0, 1e39, f64::NAN];
 
@@ -344,6 +338,21 @@ mod tests {
             let strategy = self.name(&["", "mean", "trimmed_mean", "median", "mode"]);
             let trim_fraction = self.number(0.0);
             Combine { strategy, trim_fraction, clip_norm: self.number(0.0), ..Combine::default() }
+        }
+    }
+
+    #[test]
+    fn each_of_many_contributions_is_opened_once() {
+        let fixture = TestFixture::new(3);
+        fixture.store(7, Coding::copies(1), vec![5; 16], &[1, 2]);
+        // More would come close to the usual limit of 1,024 open files, which all tests share.
+        let ledger: Vec<ContributionRow> =
+            (0..200).map(|shard| ContributionRow { shard, artifact_id: 7, ..ContributionRow::default() }).collect();
+        let mut contributions = Contributions::new(&fixture.nodes[&1], &ledger);
+        let first: Vec<Rc<ArtifactSource>> =
+            (0..ledger.len()).map(|number| contributions.open(number).unwrap()).collect();
+        for (number, source) in first.iter().enumerate() {
+            assert!(Rc::ptr_eq(source, &contributions.open(number).unwrap()), "{number} was opened again");
         }
     }
 
