@@ -16,7 +16,7 @@
 //! defined order. The same calls therefore always return the same actions.
 
 use raftgrid_manifest::{Change, Rows, RowsError, Table};
-use raftgrid_proto::v1::{HistoryGroup, TaskStatus};
+use raftgrid_proto::v1::TaskStatus;
 
 use crate::backlog::Backlog;
 use crate::cancel::Cancel;
@@ -106,26 +106,16 @@ impl Control {
         self.clock.outage = outage;
     }
 
-    /// Builds the state from a consistent snapshot of the rows: counters, leases, nodes, and live
-    /// jobs with their rounds and contributions. Every open lease gets the election grace.
+    /// Builds the state from a consistent snapshot of the rows: counters, leases, nodes, queues and
+    /// schedules. Every open lease gets the election grace.
     ///
     /// The leader must soon renew leases, so the rest is left to `load_more`.
     pub fn load(&mut self, rows: &dyn Rows) -> Result<(), RowsError> {
         self.load_range(rows, Table::Meta, &[], &[])?;
-        for job in live_jobs(rows)? {
-            self.load_row(rows, Table::Job, job)?;
-        }
         for table in [Table::Node, Table::Queue, Table::Schedule, Table::KvState, Table::KvLease] {
             self.load_range(rows, table, &[], &[])?;
         }
         self.load_range(rows, Table::Dependent, &0_u64.to_be_bytes(), &1_u64.to_be_bytes())?;
-        let jobs: Vec<u64> = self.view.jobs.keys().copied().collect();
-        for job in jobs {
-            let (from, to) = (job.to_be_bytes(), (job + 1).to_be_bytes());
-            self.load_range(rows, Table::Round, &from, &to)?;
-            self.load_range(rows, Table::Contribution, &from, &to)?;
-            self.load_range(rows, Table::Assignment, &from, &to)?;
-        }
         for task in leased_tasks(rows)? {
             self.load_row(rows, Table::Task, task)?;
         }
@@ -134,8 +124,8 @@ impl Control {
         Ok(())
     }
 
-    /// Loads some of the waiting tasks, the history and the artifacts. `rows` is the snapshot that `load` got.
-    /// Returns whether there are more.
+    /// Loads some of the live jobs, the waiting tasks, the history and the artifacts. `rows` is the
+    /// snapshot that `load` got. Returns whether there are more.
     pub fn load_more(&mut self, rows: &dyn Rows) -> Result<bool, RowsError> {
         let Some(mut backlog) = self.backlog.take() else { return Ok(false) };
         let Some(changes) = backlog.next(rows)? else { return Ok(false) };
@@ -168,7 +158,9 @@ impl Control {
     /// be decoded; the replica must then stop.
     pub fn fold(&mut self, change: &Change) -> Result<(), RowsError> {
         if let Some(backlog) = self.backlog.as_mut() {
-            backlog.on_change(change);
+            if backlog.defers(change)? {
+                return Ok(());
+            }
         }
         let controllers = &mut self.controllers;
         match self.view.apply(change)? {
@@ -233,7 +225,7 @@ impl Control {
         if outbox.wake(now) {
             controllers.scheduler.on_wake(&self.view);
         }
-        let loaded = self.backlog.is_none();
+        let loaded = self.backlog.as_ref().is_none_or(Backlog::can_schedule);
         let wake = controllers.step(&context, &mut self.jitter, outbox, &mut actions, loaded);
         outbox.flush(now, &mut actions);
         // A due timer whose subject is busy is woken by the subject. Waiting at least 1 ms keeps a
@@ -343,22 +335,6 @@ impl Controllers {
         ];
         wakes.into_iter().flatten().min()
     }
-}
-
-/// Returns the sequences of the jobs that haven't ended, or still have open tasks.
-fn live_jobs(rows: &dyn Rows) -> Result<Vec<u64>, RowsError> {
-    let mut jobs = Ok(Vec::new());
-    let live = HistoryGroup::HISTORY_LIVE as u8;
-    rows.scan(Table::History, &[live], &[live + 1], &mut |key, _| {
-        if let Ok(list) = &mut jobs {
-            match number(key, 9) {
-                Ok(job) => list.push(job),
-                Err(error) => jobs = Err(error),
-            }
-        }
-        jobs.is_ok()
-    })?;
-    jobs
 }
 
 /// Returns the sequences of the tasks with a lease, ordered by (status, sequence).

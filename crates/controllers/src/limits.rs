@@ -116,7 +116,7 @@ pub const TICKS_COUNTED_MAX: usize = 10_000;
 pub const SCHEDULES_PER_STEP_MAX: usize = 256;
 /// Maximum number of ResolveDependents commands that one step proposes.
 pub const UNRESOLVED_PER_STEP_MAX: usize = 64;
-/// Waiting tasks, and artifacts, that a new leader loads between two steps.
+/// Rows that a new leader loads between two steps. It always finishes the job that it has begun.
 pub const LOADED_PER_STEP_MAX: usize = 2_000;
 /// Jobs, and tasks without a job, that one step deletes because they ended long ago.
 pub const DELETED_PER_STEP_MAX: usize = 64;

@@ -510,7 +510,7 @@ pub(crate) fn number(key: &[u8], at: usize) -> Result<u64, RowsError> {
     bytes.map(u64::from_be_bytes).ok_or_else(|| RowsError(format!("a row key of {} bytes is too short", key.len())))
 }
 
-fn decode<M: Message>(value: Option<&[u8]>) -> Result<Option<M>, RowsError> {
+pub(crate) fn decode<M: Message>(value: Option<&[u8]>) -> Result<Option<M>, RowsError> {
     match value {
         None => Ok(None),
         Some(bytes) => M::parse_from_bytes(bytes)

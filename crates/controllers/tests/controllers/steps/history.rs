@@ -4,7 +4,7 @@
 use raftgrid_controllers::limits::{HISTORY_MAX_DEFAULT, HISTORY_MS_DEFAULT, HISTORY_MS_MIN, LOADED_PER_STEP_MAX};
 use raftgrid_controllers::Action;
 use raftgrid_manifest::{keys, Change, Table};
-use raftgrid_proto::v1::{Command_oneof_kind as Kind, HistoryGroup, TaskStatus};
+use raftgrid_proto::v1::{Command_oneof_kind as Kind, HistoryGroup, RoundPhase, TaskStatus};
 
 use crate::steps::world::*;
 
@@ -95,4 +95,60 @@ fn a_new_leader_renews_leases_before_it_loads_waiting_tasks() {
         })
         .collect();
     assert_eq!(placed.first().map(String::as_str), Some("task-3"), "{placed:?}");
+}
+
+/// The (job, round) of each sum that the actions start.
+fn sums(actions: &[Action]) -> Vec<(&str, u64)> {
+    let sums = actions.iter().filter_map(|action| match action {
+        Action::Aggregate { job_id, round } => Some((job_id.as_str(), *round)),
+        _ => None,
+    });
+    sums.collect()
+}
+
+#[test]
+fn a_new_leader_loads_jobs_in_pieces_between_renewals() {
+    let mut world = World::new();
+    world.node("node-0");
+    world.task(running(1, "node-0", 1_000));
+    let last = 2 * LOADED_PER_STEP_MAX as u64 + 1;
+    for sequence in 1..=last {
+        let mut job = train_job(0.0);
+        job.sequence = sequence;
+        if sequence < last {
+            job.mut_job().job_id = format!("job-{sequence}");
+            job.mut_job().clear_spec();
+        }
+        world.job(&job);
+    }
+    world.round(last, &round_row(0, RoundPhase::ROUND_OPEN));
+    world.load_urgent();
+    // The snapshot still shows the round as open.
+    let snapshot = world.rows.clone();
+    world.round(last, &round_row(0, RoundPhase::ROUND_SEALED));
+    for piece in 0..3 {
+        assert!(sums(&world.step(vec![])).is_empty(), "the last job is loaded after {piece} pieces");
+        let answer = world.heartbeat(heartbeat_with_leases("node-0", &[("task-1", 1_000)]));
+        assert_eq!((answer.revoked, answer.not_renewed), (vec![], vec![]));
+        assert!(world.control.load_more(&snapshot).expect("rows can be decoded"));
+    }
+    assert_eq!(sums(&world.step(vec![])), [("digits", 0)]);
+}
+
+#[test]
+fn ended_jobs_do_not_delay_the_first_lease_of_a_new_leader() {
+    let mut world = World::new();
+    world.node("node-0");
+    world.task(pending(1));
+    for sequence in 1..=HISTORY_MAX_DEFAULT as u64 {
+        ended(&mut world, HistoryGroup::HISTORY_JOB, CLUSTER_MS, sequence);
+    }
+    world.load_urgent();
+    world.heartbeat(heartbeat("node-0"));
+    // One piece of live jobs, and one of waiting tasks.
+    for _ in 0..2 {
+        assert!(world.control.load_more(&world.rows).expect("rows can be decoded"));
+    }
+    let kinds = commands(&world.step(vec![]));
+    assert!(kinds.iter().any(|kind| matches!(kind, Kind::assign(_))), "{kinds:?}");
 }
