@@ -38,6 +38,8 @@ pub(crate) enum Benchmark {
     ManyKeys(ManyKeysArgs),
     /// Time from a SIGKILL of the leader to the next acknowledged write, compared with etcd
     Failover(FailoverArgs),
+    /// Failover after many jobs have run, compared with a new cluster
+    ManyJobs(ManyJobsArgs),
     /// No-op tasks from submission to report, compared with tasks of Ray
     Life(LifeArgs),
     /// Memory, CPU and lists with many tasks and many idle workers
@@ -199,6 +201,16 @@ pub(crate) struct FailoverArgs {
     /// Server of etcd; none measures only raftgrid
     #[structopt(long, default_value = "etcd", value_name = "FILE")]
     pub(crate) etcd: String,
+}
+
+#[derive(Clone, Debug, StructOpt)]
+pub(crate) struct ManyJobsArgs {
+    /// Jobs that run between the two measurements
+    #[structopt(long, default_value = "1000000", value_name = "N")]
+    pub(crate) jobs: u64,
+    /// Kills of the leader in each measurement
+    #[structopt(long, default_value = "20", value_name = "N")]
+    pub(crate) kills: u64,
 }
 
 #[derive(Clone, Debug, StructOpt)]

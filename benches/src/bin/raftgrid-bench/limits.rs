@@ -22,6 +22,14 @@ pub(crate) const SETTLE_PAUSE: Duration = Duration::from_millis(300);
 pub(crate) const ROUND_TIMEOUT: Duration = Duration::from_secs(300);
 /// Timeout for writing all keys of a store.
 pub(crate) const FILL_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// Jobs that `many-jobs` runs at once.
+pub(crate) const JOBS_AT_ONCE: u32 = 256;
+/// Timeout for running them, with all retries.
+pub(crate) const JOBS_TIMEOUT: Duration = Duration::from_secs(300);
+/// Timeout for the deletion of ended jobs.
+pub(crate) const HISTORY_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// Time between two lines of progress.
+pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// A cluster is idle if it uses less than this share of a core for this time.
 pub(crate) const IDLE_CPU_SHARE: f64 = 0.4;
 pub(crate) const IDLE_PROBE: Duration = Duration::from_millis(200);

@@ -14,6 +14,7 @@ mod life;
 mod limits;
 mod links;
 mod load;
+mod many_jobs;
 mod model;
 mod nginx;
 mod probe;
@@ -58,6 +59,7 @@ fn run(cli: Cli) -> Result<()> {
         Benchmark::Keys(args) => throughput::keys(&context, &args),
         Benchmark::ManyKeys(args) => throughput::many_keys(&context, &args),
         Benchmark::Failover(args) => failover::run(&context, &args),
+        Benchmark::ManyJobs(args) => many_jobs::run(&context, &args),
         Benchmark::Life(args) => life::run(&context, &args),
         Benchmark::Scale(args) => scale::run(&context, &args),
         Benchmark::Model(args) => model::model(&context, &args),

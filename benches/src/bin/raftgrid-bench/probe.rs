@@ -1,4 +1,4 @@
-//! Single calls of the etcd API, which both sides serve.
+//! Single calls to one server of either side.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use raftgrid_rpc::grpcio::{CallOption, Client, Environment};
 use raftgrid_rpc::methods::Rpc;
 
 /// A connection to one server.
-pub(crate) struct Probe(Client);
+pub(crate) struct Probe(pub(crate) Client);
 
 impl Probe {
     pub(crate) fn new(env: &Arc<Environment>, address: &str) -> Self {
