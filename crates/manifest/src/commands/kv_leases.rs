@@ -4,7 +4,7 @@
 use raftgrid_proto::v1::{CommandReply, KvGrantLease, KvLeaseRow, KvRefusal, KvRevokeLease};
 
 use crate::commands::kv_txn::refused;
-use crate::error::Handled;
+use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::limits::{KV_BYTES_PER_COMMAND, KV_LEASES_MAX, KV_LEASE_KEYS_PER_COMMAND, KV_LEASE_S_MAX, KV_LEASE_S_MIN};
 use crate::machine::Machine;
@@ -19,8 +19,7 @@ pub(crate) fn grant(machine: &mut Machine<'_>, command: &KvGrantLease) -> Handle
         return Err(invalid("ttl_s", format!("at most {KV_LEASE_S_MAX}, is {}", command.ttl_s)));
     }
     let lease = match command.lease {
-        // Positions are positive, and no other command has this one.
-        0 => machine.position.get() as i64,
+        0 => free_id(machine)?,
         lease => lease,
     };
     if read::kv_lease(&machine.rows, lease)?.is_some() {
@@ -35,6 +34,16 @@ pub(crate) fn grant(machine: &mut Machine<'_>, command: &KvGrantLease) -> Handle
     let row = KvLeaseRow { lease, ttl_s: command.ttl_s.max(KV_LEASE_S_MIN), ..KvLeaseRow::default() };
     machine.put(Table::KvLease, keys::kv_lease(lease), &row);
     Ok(CommandReply { number: lease as u64, ..machine.ok() })
+}
+
+/// Returns the position of the command, unless a client has chosen that as the id of its lease.
+fn free_id(machine: &Machine<'_>) -> Result<i64, Fault> {
+    let mut lease = machine.position.get() as i64;
+    // At most `KV_LEASES_MAX` steps. They are long, so that later commands don't reuse the id.
+    while read::kv_lease(&machine.rows, lease)?.is_some() {
+        lease += 1 << 42;
+    }
+    Ok(lease)
 }
 
 /// Ends a lease and deletes its keys. Very many keys are deleted in parts. Until then, the lease

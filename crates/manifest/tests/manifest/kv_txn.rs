@@ -408,3 +408,14 @@ fn the_state_says_which_revision_is_compacted_next() {
     world.ok(compact(3));
     assert_eq!((put_one(&mut world, "a", "3"), marked(&world)), (4, 4));
 }
+
+#[test]
+fn a_generated_lease_id_avoids_those_that_clients_chose() {
+    let mut world = World::new();
+    let mut grant = |lease| {
+        world.ok(Kind::kv_grant_lease(KvGrantLease { lease, ttl_s: 10, ..KvGrantLease::default() })).number as i64
+    };
+    let (first, second) = (grant(0), grant(0));
+    let taken = grant(second + 2 * (second - first));
+    assert!(grant(0) > taken);
+}
