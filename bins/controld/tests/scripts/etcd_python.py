@@ -151,12 +151,16 @@ async def bad_input(client):
         await step(kv.Range, rpc.RangeRequest(**keys))
         await step(kv.DeleteRange, rpc.DeleteRangeRequest(**keys))
         await step(kv.Txn, rpc.TxnRequest(compare=[keys]))
-    for revision in (4, 5, 9999):
+    # The operand doesn't belong to the target.
+    await step(kv.Txn, rpc.TxnRequest(compare=[dict(key=b"none", target="MOD", version=1)]))
+    newest = (await kv.Range(rpc.RangeRequest(key=b"k"))).header.revision
+    for revision in (newest + 1, 4, 5, 9999):
         await step(kv.Range, rpc.RangeRequest(**FRUIT, revision=revision))
         await step(kv.Txn, rpc.TxnRequest(success=[put(b"k"), get(b"k", revision=revision)]))
         await step(kv.Compact, rpc.CompactionRequest(revision=revision))
     for fields in [
         dict(key=b""),
+        dict(key=b"", value=b"x", ignore_value=True),
         dict(key=b"k", lease=404),
         dict(key=b"none", ignore_value=True),
         dict(key=b"none", ignore_lease=True),

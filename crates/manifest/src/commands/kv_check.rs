@@ -48,6 +48,7 @@ fn check(request: &TxnRequest, most: usize, depth: usize, all: &mut usize) -> Re
         let key = match &operation.request {
             Some(Operation::request_range(range)) => &range.key,
             Some(Operation::request_delete_range(delete)) => &delete.key,
+            Some(Operation::request_put(put)) if put.key.is_empty() => return Err(InvalidTxn::EmptyKey),
             Some(Operation::request_put(put)) => {
                 if put.ignore_value && !put.value.is_empty() {
                     return Err(InvalidTxn::ValueGiven);

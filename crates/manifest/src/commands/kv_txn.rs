@@ -155,20 +155,12 @@ fn holds(rows: &dyn Rows, compare: &Compare, budget: &mut KvBudget) -> Result<bo
 }
 
 fn holds_for(rows: &dyn Rows, compare: &Compare, row: &KvRow) -> Result<bool, Fault> {
-    let operand = match &compare.target_union {
-        Some(
-            Operand::version(number)
-            | Operand::create_revision(number)
-            | Operand::mod_revision(number)
-            | Operand::lease(number),
-        ) => *number,
-        Some(Operand::value(_)) | None => 0,
-    };
+    // As in etcd, an operand for another target counts as 0.
     let order = match compare.target {
-        Target::VERSION => (row.version as i64).cmp(&operand),
-        Target::CREATE => (row.created as i64).cmp(&operand),
-        Target::MOD => (row.revision as i64).cmp(&operand),
-        Target::LEASE => row.lease.cmp(&operand),
+        Target::VERSION => (row.version as i64).cmp(&compare.get_version()),
+        Target::CREATE => (row.created as i64).cmp(&compare.get_create_revision()),
+        Target::MOD => (row.revision as i64).cmp(&compare.get_mod_revision()),
+        Target::LEASE => row.lease.cmp(&compare.get_lease()),
         Target::VALUE => compare_value(rows, compare, row)?,
     };
     Ok(match compare.result {
@@ -276,6 +268,10 @@ impl Run<'_, '_, '_> {
     }
 
     fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Fault> {
+        // The revision of this transaction doesn't exist until it ends.
+        if request.revision > self.revision as i64 {
+            return Err(range_fault(KvRangeError::Future(self.revision)));
+        }
         let found = kv_range(&self.machine.rows, request, &mut self.budget).map_err(range_fault)?;
         let mut response = RangeResponse { more: found.more, count: found.count as i64, ..RangeResponse::default() };
         for mut row in found.rows {
