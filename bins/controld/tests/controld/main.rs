@@ -5,6 +5,7 @@ mod coding;
 mod command_line;
 mod disaster;
 mod etcd;
+mod etcd_admin;
 mod etcd_maintenance;
 mod etcd_transcripts;
 mod etcd_watches;

@@ -33,6 +33,10 @@ pub(super) const TIMED_OUT: EtcdError = (Code::UNAVAILABLE, "etcdserver: request
 pub(super) const MEMBER_NOT_FOUND: EtcdError = (Code::NOT_FOUND, "etcdserver: member not found");
 pub(super) const PEER_URL_EXISTS: EtcdError = (Code::FAILED_PRECONDITION, "etcdserver: Peer URLs already exists");
 pub(super) const INVALID_PEER_URL: EtcdError = (Code::INVALID_ARGUMENT, "etcdserver: given member URLs are invalid");
+pub(super) const NOT_LEARNER: EtcdError = (Code::FAILED_PRECONDITION, "etcdserver: can only promote a learner member");
+pub(super) const LEARNER_NOT_READY: EtcdError =
+    (Code::FAILED_PRECONDITION, "etcdserver: can only promote a learner member which is in sync with leader");
+pub(super) const BAD_TRANSFEREE: EtcdError = (Code::FAILED_PRECONDITION, "etcdserver: bad leader transferee");
 pub(super) const AUTH_NOT_ENABLED: EtcdError = (Code::FAILED_PRECONDITION, "etcdserver: authentication is not enabled");
 
 pub(super) fn refuse((code, message): EtcdError) -> Failure {

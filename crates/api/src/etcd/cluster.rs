@@ -8,7 +8,9 @@ use raftgrid_proto::v1::{Command_oneof_kind, Consistency, PutMember};
 use raftgrid_replica::ports::{MemberChange, MemberVerb};
 use raftgrid_rpc::methods;
 
-use super::answers::{header, refuse, INVALID_PEER_URL, MEMBER_NOT_FOUND, PEER_URL_EXISTS};
+use super::answers::{
+    header, refuse, INVALID_PEER_URL, LEARNER_NOT_READY, MEMBER_NOT_FOUND, NOT_LEARNER, PEER_URL_EXISTS,
+};
 use crate::calls::{ask, propose, read, read_at};
 use crate::context::{Context, Core};
 use crate::failure::{Answer, Failure};
@@ -36,6 +38,10 @@ fn members(core: &Core) -> Vec<Member> {
         ..Member::default()
     });
     members.collect()
+}
+
+pub(super) fn is_voter(core: &Core, node_id: u64) -> bool {
+    members(core).iter().any(|member| member.ID == node_id && !member.isLearner)
 }
 
 async fn list(core: Arc<Core>, _: Context, request: MemberListRequest) -> Answer<MemberListResponse> {
@@ -121,7 +127,13 @@ async fn remove(core: Arc<Core>, _: Context, request: MemberRemoveRequest) -> An
 
 async fn promote(core: Arc<Core>, _: Context, request: MemberPromoteRequest) -> Answer<MemberPromoteResponse> {
     check_member(&core, request.ID).await?;
-    change(&core, MemberVerb::AddVoter, request.ID, String::new()).await?;
+    if is_voter(&core, request.ID) {
+        return Err(refuse(NOT_LEARNER));
+    }
+    change(&core, MemberVerb::AddVoter, request.ID, String::new()).await.map_err(|failure| match failure {
+        Failure::Status(status) if status.message().contains("has not caught up") => refuse(LEARNER_NOT_READY),
+        other => other,
+    })?;
     let mut response = MemberPromoteResponse { members: members(&core).into(), ..MemberPromoteResponse::default() };
     response.set_header(header(&core, 0));
     Ok(response)

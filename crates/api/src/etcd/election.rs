@@ -22,6 +22,7 @@ use crate::streams::Outgoing;
 
 const NO_LEADER: EtcdError = (RpcStatusCode::UNKNOWN, "election: no leader");
 const NOT_LEADER: EtcdError = (RpcStatusCode::UNKNOWN, "election: not leader");
+const MISSING_LEADER: EtcdError = (RpcStatusCode::UNKNOWN, "\"leader\" field must be provided");
 
 pub(super) fn register(router: Router) -> Router {
     router
@@ -56,7 +57,8 @@ fn still_leads(leader: &LeaderKey) -> Compare {
 }
 
 async fn proclaim(core: Arc<Core>, context: Context, mut request: ProclaimRequest) -> Answer<ProclaimResponse> {
-    let (leader, value) = (request.take_leader(), request.take_value());
+    let leader = request.leader.take().ok_or_else(|| refuse(MISSING_LEADER))?;
+    let value = request.take_value();
     let put = PutRequest { key: leader.key.clone(), value, lease: leader.lease, ..PutRequest::default() };
     let operation = RequestOp_oneof_request::request_put(put);
     let (revision, leads) = run_if(&core, &context, still_leads(&leader), operation).await?;
@@ -69,7 +71,7 @@ async fn proclaim(core: Arc<Core>, context: Context, mut request: ProclaimReques
 }
 
 async fn resign(core: Arc<Core>, context: Context, mut request: ResignRequest) -> Answer<ResignResponse> {
-    let leader = request.take_leader();
+    let leader = request.leader.take().ok_or_else(|| refuse(MISSING_LEADER))?;
     let (revision, _) = run_if(&core, &context, still_leads(&leader), deletion(&leader.key)).await?;
     let mut response = ResignResponse::new();
     response.set_header(header(&core, revision));

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use raftgrid_manifest::limits::KV_BYTES_MAX;
 use raftgrid_manifest::views;
 use raftgrid_proto::etcd::*;
+use raftgrid_proto::v1::Consistency;
 use raftgrid_rpc::methods;
 
-use super::answers::{header, range_failure, NO_LEADER};
+use super::answers::{header, range_failure, refuse, BAD_TRANSFEREE, NO_LEADER};
 use super::calls::{local_revision, read_local};
-use crate::calls::ask;
+use super::cluster::is_voter;
+use crate::calls::{ask, read};
 use crate::context::{Context, Core};
 use crate::failure::{invalid, Answer};
 use crate::router::Router;
@@ -91,7 +93,13 @@ async fn defragment(core: Arc<Core>, _: Context, _: DefragmentRequest) -> Answer
 }
 
 async fn move_leader(core: Arc<Core>, _: Context, request: MoveLeaderRequest) -> Answer<MoveLeaderResponse> {
-    ask(|done| core.ports.cluster.transfer(request.targetID, done)).await?;
+    read(&core, Consistency::LINEARIZABLE).await?;
+    if !is_voter(&core, request.targetID) {
+        return Err(refuse(BAD_TRANSFEREE));
+    }
+    if core.ports.cluster.leader_and_term().0 != request.targetID {
+        ask(|done| core.ports.cluster.transfer(request.targetID, done)).await?;
+    }
     let mut response = MoveLeaderResponse::new();
     response.set_header(header(&core, 0));
     Ok(response)
