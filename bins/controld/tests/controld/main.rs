@@ -6,6 +6,7 @@ mod command_line;
 mod disaster;
 mod etcd;
 mod etcd_admin;
+mod etcd_failover;
 mod etcd_maintenance;
 mod etcd_transcripts;
 mod etcd_watches;
