@@ -1,4 +1,4 @@
-//! The etcd API, KvService, Example and `gridctl kv` are views of the same keys.
+//! The etcd API, KvService, Example, `job.kv` and `gridctl kv` are views of the same keys.
 
 use std::process::Command;
 
@@ -8,7 +8,7 @@ use raftgrid_rpc::grpcio::MethodType;
 use raftgrid_rpc::methods::{at, Rpc, ETCD_PUT, ETCD_RANGE};
 
 use crate::etcd::retried;
-use crate::harness::{program, Cluster};
+use crate::harness::{program, wait_for, Cluster};
 
 static EXAMPLE_ADD: Rpc<AddRequest, AddResponse> = Rpc { method: at(MethodType::Unary, "/Example/Add"), aliases: &[] };
 static EXAMPLE_GET: Rpc<GetRequest, GetResponse> = Rpc { method: at(MethodType::Unary, "/Example/Get"), aliases: &[] };
@@ -57,4 +57,39 @@ fn each_api_reads_the_bytes_that_another_one_wrote() {
     assert_eq!((json["value"].as_str(), json["value_hex"].as_str()), (None, Some("ff00")));
     gridctl_kv(&cluster, &["rm", "k"]);
     assert_eq!(retried(&stubs, &ETCD_RANGE, &range).count, 0);
+}
+
+/// Writes each value back in reverse, after its revision. The task stays, so that its keys do.
+const REVERSE: &str = "
+import sys, raftgrid
+job = raftgrid.init()
+for key in sys.argv[1:]:
+    value = job.kv.wait(key, 60)
+    job.kv.put(key + '/reversed', value.revision.to_bytes(8, 'big') + value.data[::-1])
+job.kv.wait('end', 60)
+";
+
+#[test]
+fn a_task_and_a_client_of_etcd_see_the_same_bytes() {
+    let mut cluster = Cluster::start(1, &["--bootstrap"]);
+    cluster.start_worker("worker");
+    let stubs = cluster.stubs();
+    let get = |key: &str| {
+        let range = RangeRequest { key: key.into(), ..RangeRequest::default() };
+        wait_for(key, || retried(&stubs, &ETCD_RANGE, &range).kvs.pop())
+    };
+    let (keys, lengths) = (["empty", "inline", "out-of-line"], [0, 256, 300_000]);
+    let values = lengths.map(|length| (0..=u8::MAX).cycle().take(length).collect::<Vec<u8>>());
+    for (key, value) in keys.into_iter().zip(values.clone()) {
+        retried(&stubs, &ETCD_PUT, &PutRequest { key: key.into(), value, ..PutRequest::default() });
+    }
+    let data = serde_json::json!({"code": REVERSE, "args": keys}).to_string();
+    let (code, _, errors) =
+        cluster.gridctl(&["task", "submit", "--type", "python", "--id", "reverse", "--data", &data]);
+    assert_eq!(code, 0, "{errors}");
+    for (key, value) in keys.into_iter().zip(values) {
+        let wanted: Vec<u8> = get(key).mod_revision.to_be_bytes().into_iter().chain(value.into_iter().rev()).collect();
+        assert!(get(&format!("{key}/reversed")).value == wanted, "{key}");
+    }
+    retried(&stubs, &ETCD_PUT, &PutRequest { key: b"end".to_vec(), ..PutRequest::default() });
 }
