@@ -4,17 +4,18 @@
 # back by an hour, gRPC's timers stop for an hour, and broken connections are not opened again.
 # Abseil 20230802 fixes this. Until grpcio has it, we compile edited copies of two files.
 function(_abseil_edit file old new)
-  get_target_property(directory absl_synchronization SOURCE_DIR)
+  get_target_property(target absl::synchronization ALIASED_TARGET)
+  get_target_property(directory ${target} SOURCE_DIR)
   file(READ "${directory}/${file}" original)
   string(REPLACE "${old}" "${new}" edited "${original}")
-  get_target_property(sources absl_synchronization SOURCES)
+  get_target_property(sources ${target} SOURCES)
   list(FILTER sources EXCLUDE REGEX "(^|/)${file}$")
   if(edited STREQUAL original)
     message(FATAL_ERROR "Abseil's ${file} has changed: update or delete monotonic.cmake")
   endif()
   set(copy "${CMAKE_BINARY_DIR}/monotonic/${file}")
   file(WRITE "${copy}" "${edited}")
-  set_property(TARGET absl_synchronization PROPERTY SOURCES ${sources} "${copy}")
+  set_property(TARGET ${target} PROPERTY SOURCES ${sources} "${copy}")
 endfunction()
 
 function(_abseil_monotonic)
