@@ -27,17 +27,17 @@ const FRAGMENT_BITS: u32 = 8;
 
 /// Returns the file number of a fragment. The generation is 0 at first and increases when an
 /// artifact is encoded again, so that no file name is ever reused for other content.
-pub fn file_number(generation: u32, fragment: u32) -> u32 {
-    generation << FRAGMENT_BITS | fragment
+pub fn file_number(generation: u64, fragment: u32) -> u64 {
+    generation << FRAGMENT_BITS | u64::from(fragment)
 }
 
 /// Returns the fragment in a file number.
-pub fn fragment_of(number: u32) -> u32 {
-    number & ((1 << FRAGMENT_BITS) - 1)
+pub fn fragment_of(number: u64) -> u32 {
+    (number & ((1 << FRAGMENT_BITS) - 1)) as u32
 }
 
 /// Returns the generation in a file number.
-pub fn generation_of(number: u32) -> u32 {
+pub fn generation_of(number: u64) -> u64 {
     number >> FRAGMENT_BITS
 }
 
@@ -54,10 +54,10 @@ pub enum FragmentError {
     },
     /// This replica doesn't have the fragment. Another one may have it.
     #[error("failed to find fragment {fragment} of artifact {artifact_id} on this replica")]
-    NotFound { artifact_id: u64, fragment: u32 },
+    NotFound { artifact_id: u64, fragment: u64 },
     /// The bytes on disk have changed. Another replica may have a good copy.
     #[error("failed to verify fragment {fragment} of artifact {artifact_id}: its bytes have changed on this disk")]
-    Corrupt { artifact_id: u64, fragment: u32 },
+    Corrupt { artifact_id: u64, fragment: u64 },
     /// The data doesn't match what was announced. It should be sent again.
     #[error("failed to store a fragment: {0}")]
     Refused(String),
@@ -163,7 +163,7 @@ impl FragmentStore {
 
     /// Moves a finished fragment to its permanent name. It is durable when this returns. Replaces
     /// an earlier file of the same fragment.
-    pub fn keep(&self, mut written: FragmentWriter, artifact_id: u64, fragment: u32) -> Result<(), FragmentError> {
+    pub fn keep(&self, mut written: FragmentWriter, artifact_id: u64, fragment: u64) -> Result<(), FragmentError> {
         let folder = self.folder(artifact_id);
         // Create the folder before the file is synced. Then one commit of the file system's journal
         // covers both.
@@ -189,13 +189,13 @@ impl FragmentStore {
     }
 
     /// Opens a fragment. Verifies its footer now and each block when it is read.
-    pub fn open_fragment(&self, artifact_id: u64, fragment: u32) -> Result<FragmentReader, FragmentError> {
+    pub fn open_fragment(&self, artifact_id: u64, fragment: u64) -> Result<FragmentReader, FragmentError> {
         let path = self.folder(artifact_id).join(fragment.to_string());
         open_file(&self.recycled, path, artifact_id, fragment)
     }
 
     /// Whether this replica has the fragment, with a valid footer.
-    pub fn has(&self, artifact_id: u64, fragment: u32) -> bool {
+    pub fn has(&self, artifact_id: u64, fragment: u64) -> bool {
         self.open_fragment(artifact_id, fragment).is_ok()
     }
 
@@ -231,20 +231,20 @@ impl FragmentStore {
 
     /// Returns the numbers of an artifact's fragments on this replica in increasing order. The
     /// files may be corrupt.
-    pub fn fragments(&self, artifact_id: u64) -> Result<Vec<u32>, FragmentError> {
+    pub fn fragments(&self, artifact_id: u64) -> Result<Vec<u64>, FragmentError> {
         let folder = self.folder(artifact_id);
         let names = match self.medium.list(&folder) {
             Ok(names) => names,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
             Err(error) => return Err(io("list", &folder)(error)),
         };
-        let mut numbers: Vec<u32> = names.iter().filter_map(|name| name.parse().ok()).collect();
+        let mut numbers: Vec<u64> = names.iter().filter_map(|name| name.parse().ok()).collect();
         numbers.sort_unstable();
         Ok(numbers)
     }
 
     /// Deletes one fragment. Succeeds if it doesn't exist.
-    pub fn remove_fragment(&self, artifact_id: u64, fragment: u32) -> Result<(), FragmentError> {
+    pub fn remove_fragment(&self, artifact_id: u64, fragment: u64) -> Result<(), FragmentError> {
         let folder = self.folder(artifact_id);
         let path = folder.join(fragment.to_string());
         match self.medium.remove_file(&path) {
@@ -272,7 +272,7 @@ pub(crate) fn open_file(
     recycled: &RecycledFiles,
     path: PathBuf,
     artifact_id: u64,
-    fragment: u32,
+    fragment: u64,
 ) -> Result<FragmentReader, FragmentError> {
     let (file, open) = match recycled.open_file(&path) {
         Ok(opened) => opened,
@@ -451,7 +451,7 @@ pub struct FragmentReader {
     path: PathBuf,
     file: Arc<dyn MediumFile>,
     artifact_id: u64,
-    fragment: u32,
+    fragment: u64,
     footer: Footer,
     /// While this exists, the file isn't recycled.
     _open: OpenToken,

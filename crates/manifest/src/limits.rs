@@ -203,8 +203,8 @@ pub const CODE_FRAGMENTS_MAX: u8 = 16;
 pub const CODE_UNIT_BYTES: u64 = 64 * 1024;
 /// The size of a fragment is a multiple of this.
 pub const CODE_SHARD_ALIGN_BYTES: u64 = 64;
-/// Highest generation of fragments. The number of a fragment's file has 24 bits for it.
-pub const GENERATION_MAX: u32 = (1 << 24) - 1;
+/// Highest generation of fragments. The number of a fragment's file has 56 bits for it.
+pub const GENERATION_MAX: u64 = (1 << 56) - 1;
 
 // Replicated keys
 

@@ -335,12 +335,12 @@ pub trait DataPlane: Send + Sync {
     fn fragment_sink(
         &self,
         artifact_id: u64,
-        fragment: u32,
+        fragment: u64,
         total_bytes: u64,
         digest: [u8; 32],
     ) -> Result<Box<dyn FragmentSink>, CallError>;
     /// Opens a fragment that this replica stores. Called by `transport`.
-    fn open_fragment(&self, artifact_id: u64, fragment: u32) -> Result<Box<dyn Download>, CallError>;
+    fn open_fragment(&self, artifact_id: u64, fragment: u64) -> Result<Box<dyn Download>, CallError>;
 }
 
 /// The result of computing a round again. The round is reproducible if the digests agree.
@@ -409,7 +409,7 @@ pub trait Peers: Send + Sync {
         &self,
         node: u64,
         artifact_id: u64,
-        fragment: u32,
+        fragment: u64,
         digest: [u8; 32],
         data: &mut dyn Download,
     ) -> Result<(), CallError>;
@@ -419,7 +419,7 @@ pub trait Peers: Send + Sync {
         &self,
         node: u64,
         artifact_id: u64,
-        fragment: u32,
+        fragment: u64,
         sink: &mut dyn FnMut(&[u8]) -> Result<(), CallError>,
     ) -> Result<(), CallError>;
     /// Runs the attempt at `nodes` in this order until it has succeeded at `wanted` of them, and

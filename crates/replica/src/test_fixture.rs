@@ -149,7 +149,7 @@ impl Peers for TestNetwork {
         &self,
         node: u64,
         artifact_id: u64,
-        number: u32,
+        number: u64,
         digest: [u8; 32],
         data: &mut dyn Download,
     ) -> Result<(), CallError> {
@@ -164,7 +164,7 @@ impl Peers for TestNetwork {
         &self,
         node: u64,
         artifact_id: u64,
-        number: u32,
+        number: u64,
         sink: &mut dyn FnMut(&[u8]) -> Result<(), CallError>,
     ) -> Result<(), CallError> {
         if let Some(answer) = self.wrong_answers.lock().get(&node) {
@@ -385,7 +385,7 @@ fn files_below(folder: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) {
 }
 
 /// Returns the number of the file that a node stores.
-pub(crate) fn file_of(row: &ArtifactRow, node: u64) -> Option<u32> {
+pub(crate) fn file_of(row: &ArtifactRow, node: u64) -> Option<u64> {
     let receipt = row.receipts.iter().find(|receipt| receipt.node_id == node)?;
     Some(ArtifactFiles::from_row(row).number(if row.code_id == 0 { COPY } else { receipt.fragment }))
 }

@@ -63,7 +63,7 @@ pub fn download_all(data: &mut dyn Download) -> Result<Vec<u8>, CallError> {
 /// returns.
 pub fn store_fragment(
     replica: &Replica,
-    (artifact_id, fragment): (u64, u32),
+    (artifact_id, fragment): (u64, u64),
     digest: [u8; 32],
     bytes: &[u8],
 ) -> Result<PeerResponse, CallError> {
@@ -73,7 +73,7 @@ pub fn store_fragment(
 }
 
 /// Reads a fragment of this replica.
-pub fn read_fragment(replica: &Replica, artifact_id: u64, fragment: u32) -> Result<PeerResponse, CallError> {
+pub fn read_fragment(replica: &Replica, artifact_id: u64, fragment: u64) -> Result<PeerResponse, CallError> {
     download_all(replica.open_fragment(artifact_id, fragment)?.as_mut()).map(PeerResponse::GetFragment)
 }
 
@@ -87,13 +87,13 @@ pub enum PeerRequest {
     /// Stores a fragment. It is durable when the answer is sent.
     PutFragment {
         artifact_id: u64,
-        fragment: u32,
+        fragment: u64,
         /// SHA-256 of `bytes`.
         digest: [u8; 32],
         bytes: Vec<u8>,
     },
     /// Reads a fragment.
-    GetFragment { artifact_id: u64, fragment: u32 },
+    GetFragment { artifact_id: u64, fragment: u64 },
 }
 
 /// The answer to a [`PeerRequest`].
@@ -154,7 +154,7 @@ impl Peers for SimPeers {
         &self,
         node: u64,
         artifact_id: u64,
-        fragment: u32,
+        fragment: u64,
         digest: [u8; 32],
         data: &mut dyn Download,
     ) -> Result<(), CallError> {
@@ -166,7 +166,7 @@ impl Peers for SimPeers {
         &self,
         node: u64,
         artifact_id: u64,
-        fragment: u32,
+        fragment: u64,
         sink: &mut dyn FnMut(&[u8]) -> Result<(), CallError>,
     ) -> Result<(), CallError> {
         match self.call(node, PeerRequest::GetFragment { artifact_id, fragment })? {

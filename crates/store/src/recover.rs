@@ -63,7 +63,7 @@ pub struct CommittedArtifact {
     /// Id of the erasure code, or 0 for plain copies.
     pub code_id: u32,
     /// Generation of the files.
-    pub generation: u32,
+    pub generation: u64,
 }
 
 /// Makes the replica in `dir` the only member of a new cluster. No process may have the directory

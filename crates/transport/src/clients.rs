@@ -122,7 +122,7 @@ impl Peers for PeerClients {
         &self,
         node: u64,
         artifact_id: u64,
-        fragment: u32,
+        fragment: u64,
         digest: [u8; 32],
         data: &mut dyn Download,
     ) -> Result<(), CallError> {
@@ -160,7 +160,7 @@ impl Peers for PeerClients {
         &self,
         node: u64,
         artifact_id: u64,
-        fragment: u32,
+        fragment: u64,
         sink: &mut dyn FnMut(&[u8]) -> Result<(), CallError>,
     ) -> Result<(), CallError> {
         let client = self.connected(node, ChannelKind::Bulk)?;

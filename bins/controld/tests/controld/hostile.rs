@@ -343,7 +343,7 @@ impl Attacker {
                 let mut chunk = FragmentChunk::new();
                 chunk.hello = hello.into();
                 (chunk.artifact_id, chunk.offset, chunk.total_bytes) = (rng.number(), rng.number(), rng.number());
-                chunk.set_fragment(rng.next_u64() as u32);
+                chunk.set_fragment(rng.next_u64());
                 chunk.set_digest(rng.short_bytes(40));
                 chunk.set_data(rng.short_bytes(999));
                 Self::stream(&self.victims[&to], &methods::PEER_PUT_FRAGMENT, chunk, tally)
@@ -352,7 +352,7 @@ impl Attacker {
                 let mut request = GetFragmentRequest::new();
                 request.hello = hello.into();
                 request.artifact_id = rng.number();
-                request.set_fragment(rng.next_u64() as u32);
+                request.set_fragment(rng.next_u64());
                 let option = CallOption::default().timeout(PATIENCE);
                 let got = self.victims[&to].server_streaming(&methods::PEER_GET_FRAGMENT.method, &request, option);
                 count_status(block_on(got.expect("started").try_collect::<Vec<_>>()).map(|_| ()), tally)

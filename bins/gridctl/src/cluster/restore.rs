@@ -22,8 +22,8 @@ use super::backup_format::{artifact, Kept, Manifest, STATE};
 use crate::context::Context;
 
 const PIECE_BYTES: usize = 1 << 20;
-/// The only fragment of a plain copy.
-const COPY: u32 = 0;
+/// The file number of a plain copy.
+const COPY: u64 = 0;
 
 #[derive(Debug, StructOpt)]
 pub(crate) struct Restore {

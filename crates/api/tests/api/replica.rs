@@ -308,17 +308,17 @@ impl DataPlane for Handle {
         Err(CallError::NotFound("this replica has no rounds".to_owned()))
     }
 
-    fn fragment_sink(&self, _: u64, _: u32, _: u64, _: [u8; 32]) -> Result<Box<dyn FragmentSink>, CallError> {
+    fn fragment_sink(&self, _: u64, _: u64, _: u64, _: [u8; 32]) -> Result<Box<dyn FragmentSink>, CallError> {
         Err(CallError::Internal("the services don't call this".to_owned()))
     }
 
-    fn open_fragment(&self, _: u64, _: u32) -> Result<Box<dyn Download>, CallError> {
+    fn open_fragment(&self, _: u64, _: u64) -> Result<Box<dyn Download>, CallError> {
         Err(CallError::Internal("the services don't call this".to_owned()))
     }
 }
 
 impl Peers for Replica {
-    fn put_fragment(&self, _: u64, _: u64, _: u32, _: [u8; 32], _: &mut dyn Download) -> Result<(), CallError> {
+    fn put_fragment(&self, _: u64, _: u64, _: u64, _: [u8; 32], _: &mut dyn Download) -> Result<(), CallError> {
         Err(CallError::Internal("the services don't call this".to_owned()))
     }
 
@@ -326,7 +326,7 @@ impl Peers for Replica {
         &self,
         _: u64,
         _: u64,
-        _: u32,
+        _: u64,
         _: &mut dyn FnMut(&[u8]) -> Result<(), CallError>,
     ) -> Result<(), CallError> {
         Err(CallError::Internal("the services don't call this".to_owned()))

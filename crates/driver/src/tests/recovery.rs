@@ -232,7 +232,6 @@ fn a_distant_standby_replaces_a_voter_under_load() {
     sim.check_end(&left);
 }
 
-/// The files of artifacts have numbers for 262,143 terms (see `GENERATION_MAX` in `manifest`).
 #[test]
 fn a_replica_whose_connection_breaks_again_and_again_does_not_raise_the_term() {
     let mut sim = Sim::bootstrap(14, Options::default(), &VOTERS);

@@ -36,7 +36,7 @@ fn add(artifact_id: u64, receipts: Vec<Receipt>) -> Kind {
     Kind::add_receipts(AddReceipts { artifact_id, receipts: receipts.into(), ..AddReceipts::default() })
 }
 
-fn recode(artifact_id: u64, code_id: u32, generation: u32, receipts: Vec<Receipt>) -> Kind {
+fn recode(artifact_id: u64, code_id: u32, generation: u64, receipts: Vec<Receipt>) -> Kind {
     let receipts = receipts.into();
     Kind::recode_artifact(RecodeArtifact { artifact_id, code_id, generation, receipts, ..RecodeArtifact::default() })
 }
@@ -152,7 +152,7 @@ fn an_artifact_is_recoded_when_all_new_fragments_are_stored() {
     world.must(recode(id, THREE_TWO, 1, thirds[..4].to_vec()), Outcome::PRECONDITION);
     world.must(recode(id, THREE_TWO, 1, halves([1, 2, 3])), Outcome::MISMATCH);
     world.must(recode(id, 0x0002_0302, 1, thirds.clone()), Outcome::INVALID);
-    world.must(recode(id, THREE_TWO, 1 << 24, thirds.clone()), Outcome::INVALID);
+    world.must(recode(id, THREE_TWO, 1 << 56, thirds.clone()), Outcome::INVALID);
     assert_eq!((row(&world, id).code_id, row(&world, id).generation), (TWO_ONE, 0), "as it was");
     world.ok(recode(id, THREE_TWO, 64, thirds.clone()));
     assert_eq!((row(&world, id).code_id, row(&world, id).generation), (THREE_TWO, 64));
@@ -161,7 +161,7 @@ fn an_artifact_is_recoded_when_all_new_fragments_are_stored() {
     let copy = |node_id| Receipt { node_id, digest: sha("x"), ..Receipt::default() };
     world.must(recode(id, 0, 65, vec![copy(1), copy(2)]), Outcome::PRECONDITION);
     world.must(recode(id, 0, 65, thirds), Outcome::MISMATCH);
-    world.ok(recode(id, 0, 65, vec![copy(1), copy(2), copy(3)]));
+    world.ok(recode(id, 0, 1 << 40, vec![copy(1), copy(2), copy(3)]));
     assert_eq!((row(&world, id).code_id, row(&world, id).placement), (0, vec![1, 2, 3]));
     world.ok(delete_artifact(id, false));
     world.must(recode(id, TWO_ONE, 66, halves([1, 2, 3])), Outcome::PRECONDITION);

@@ -31,13 +31,14 @@ impl Artifacts {
         let placement = &candidates[..copies.min(candidates.len())];
         let begun = self.begin(description, total_bytes, digest, placement, Coding::copies(copies - 1))?;
         let BeginOutcome::New(artifact_id) = begun else { return Ok(begun.placed(digest, total_bytes)) };
-        self.files.keep(written, artifact_id, COPY)?;
+        let number = ArtifactFiles { artifact_id, generation: 0 }.number(COPY);
+        self.files.keep(written, artifact_id, number)?;
         let mut holders: Vec<u64> = candidates.iter().copied().filter(|node| *node == self.node).take(copies).collect();
         let others: Vec<u64> = candidates.iter().copied().filter(|node| *node != self.node).collect();
         let (files, peers) = (self.files.clone(), self.peers.clone());
         let attempt: Attempt = Arc::new(move |node, steps| {
-            let copy = LocalFragment(files.open_fragment(artifact_id, COPY)?);
-            peers.put_fragment(node, artifact_id, COPY, digest, &mut TrackedDownload { data: copy, steps })
+            let copy = LocalFragment(files.open_fragment(artifact_id, number)?);
+            peers.put_fragment(node, artifact_id, number, digest, &mut TrackedDownload { data: copy, steps })
         });
         let mut last_error = None;
         let wanted = copies.saturating_sub(holders.len());
@@ -162,7 +163,7 @@ pub(crate) struct ServedFragment {
 }
 
 impl ServedFragment {
-    pub(crate) fn open(artifacts: &Arc<Artifacts>, artifact_id: u64, number: u32) -> Result<Self, CallError> {
+    pub(crate) fn open(artifacts: &Arc<Artifacts>, artifact_id: u64, number: u64) -> Result<Self, CallError> {
         let opened = artifacts.files.open_fragment(artifact_id, number);
         let reader = opened.map_err(|error| CallError::from(artifacts.corrupt.note_error(error)))?;
         Ok(Self { reader, artifacts: artifacts.clone() })

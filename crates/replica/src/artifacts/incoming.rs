@@ -25,7 +25,7 @@ use crate::ports::{CallError, FragmentSink};
 pub(crate) struct AnnouncedFragment {
     pub artifact_id: u64,
     /// Number in the name of the file.
-    pub number: u32,
+    pub number: u64,
     pub total_bytes: u64,
     /// SHA-256 of the fragment.
     pub digest: [u8; 32],

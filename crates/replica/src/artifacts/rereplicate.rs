@@ -283,11 +283,11 @@ pub(crate) fn shortage(row: &ArtifactRow, staying: &[u64]) -> Result<Option<Shor
 
 /// Returns a generation above `current` that no other leader uses. A leader encodes one artifact at
 /// a time. Returns `None` if this term has no number left.
-fn next_generation(current: u32, term: u64) -> Option<u32> {
-    let first = u32::try_from(term).ok()?.checked_shl(GENERATION_BITS_PER_TERM)?;
+fn next_generation(current: u64, term: u64) -> Option<u64> {
+    let first = term.checked_mul(1 << GENERATION_BITS_PER_TERM)?;
     let next = first.max(current + 1);
     // The numbers of the next term belong to the next leader.
-    let own = u64::from(next) >> GENERATION_BITS_PER_TERM == term;
+    let own = next >> GENERATION_BITS_PER_TERM == term;
     (own && next <= GENERATION_MAX).then_some(next)
 }
 
@@ -302,6 +302,7 @@ fn holders(row: &ArtifactRow, among: &[u64]) -> Vec<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use raftgrid_artifacts::{file_number, fragment_of, generation_of};
     use raftgrid_manifest::Code;
 
     fn row(code_id: u32, holders: &[(u64, u32)]) -> ArtifactRow {
@@ -346,8 +347,17 @@ mod tests {
         assert_eq!(next_generation((3 << 6) + 63, 3), None, "the next number belongs to the next leader");
         assert_eq!(next_generation((3 << 6) + 63, 4), Some(4 << 6));
         assert_eq!(next_generation(9 << 6, 3), None, "an old leader");
-        assert_eq!(next_generation(0, 1 << 40), None);
-        assert_eq!(next_generation(0, 1 << 18), None, "more bits than a file number has");
+        assert_eq!(next_generation(0, u64::MAX), None);
+        assert_eq!(next_generation(0, 1 << 50), None, "more bits than a file number has");
+    }
+
+    #[test]
+    fn generations_of_high_terms_fit_into_file_numbers() {
+        for term in [1 << 18, 1 << 32, (1 << 50) - 1] {
+            let generation = next_generation(3 << 6, term).expect("a number is left");
+            let number = file_number(generation, 255);
+            assert_eq!((generation_of(number), fragment_of(number)), (generation, 255));
+        }
     }
 
     #[test]

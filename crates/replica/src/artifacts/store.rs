@@ -35,7 +35,7 @@ pub(crate) struct ArtifactFiles {
     pub artifact_id: u64,
     /// Increases when the artifact is encoded again, so that new files never have the name of old
     /// ones.
-    pub generation: u32,
+    pub generation: u64,
 }
 
 impl ArtifactFiles {
@@ -44,7 +44,7 @@ impl ArtifactFiles {
     }
 
     /// Returns the number in the name of the fragment's file.
-    pub(crate) fn number(self, fragment: u32) -> u32 {
+    pub(crate) fn number(self, fragment: u32) -> u64 {
         file_number(self.generation, fragment)
     }
 }

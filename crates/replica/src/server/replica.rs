@@ -367,7 +367,7 @@ impl DataPlane for Replica {
     fn fragment_sink(
         &self,
         artifact_id: u64,
-        fragment: u32,
+        fragment: u64,
         total_bytes: u64,
         digest: [u8; 32],
     ) -> Result<Box<dyn FragmentSink>, CallError> {
@@ -380,7 +380,7 @@ impl DataPlane for Replica {
         Ok(Box::new(incoming?))
     }
 
-    fn open_fragment(&self, artifact_id: u64, fragment: u32) -> Result<Box<dyn Download>, CallError> {
+    fn open_fragment(&self, artifact_id: u64, fragment: u64) -> Result<Box<dyn Download>, CallError> {
         Ok(Box::new(ServedFragment::open(&self.artifacts, artifact_id, fragment)?))
     }
 }

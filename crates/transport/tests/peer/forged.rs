@@ -28,7 +28,7 @@ fn good(rng: &mut SplitMix64) -> Vec<FragmentChunk> {
     hello.set_store_uuid(vec![1; 16]);
     chunks[0].set_hello(hello);
     chunks[0].set_artifact_id(1 + rng.below(1_000));
-    chunks[0].set_fragment(rng.below(1_000) as u32);
+    chunks[0].set_fragment(rng.below(1_000));
     chunks[0].set_total_bytes(data.len() as u64);
     chunks[0].set_digest(Sha256::digest(&data).to_vec());
     chunks

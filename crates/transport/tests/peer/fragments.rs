@@ -16,7 +16,7 @@ fn content() -> Vec<u8> {
 fn a_fragment_is_stored_at_a_peer_and_fetched_again() {
     let two = plain_peer(2);
     let clients = PeerClients::new(two.env.clone(), identity("blue", 1), book(2, &two.address));
-    for (fragment, data) in [(0, content()), (1, Vec::new())] {
+    for (fragment, data) in [(0, content()), (1 << 40, Vec::new())] {
         let mut source = Kept(data.clone());
         let digest = source.digest();
         clients.put_fragment(2, 5, fragment, digest, &mut source).expect("durable there");

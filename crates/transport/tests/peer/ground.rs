@@ -198,7 +198,7 @@ impl Drop for DiskStall {
 }
 
 /// Maps (artifact id, fragment) to the fragment's bytes.
-pub type ByFragment = Arc<Mutex<BTreeMap<(u64, u32), Vec<u8>>>>;
+pub type ByFragment = Arc<Mutex<BTreeMap<(u64, u64), Vec<u8>>>>;
 
 #[derive(Default)]
 pub struct Fragments {
@@ -228,7 +228,7 @@ impl Download for Kept {
 
 struct Storing {
     kept: ByFragment,
-    key: (u64, u32),
+    key: (u64, u64),
     digest: [u8; 32],
     data: Vec<u8>,
     disk: StallingDisk,
@@ -291,7 +291,7 @@ impl DataPlane for Fragments {
     fn fragment_sink(
         &self,
         artifact: u64,
-        fragment: u32,
+        fragment: u64,
         _: u64,
         digest: [u8; 32],
     ) -> Result<Box<dyn FragmentSink>, CallError> {
@@ -304,7 +304,7 @@ impl DataPlane for Fragments {
         };
         Ok(Box::new(storing))
     }
-    fn open_fragment(&self, artifact: u64, fragment: u32) -> Result<Box<dyn Download>, CallError> {
+    fn open_fragment(&self, artifact: u64, fragment: u64) -> Result<Box<dyn Download>, CallError> {
         let kept = self.kept.lock();
         let found = kept.get(&(artifact, fragment)).cloned();
         let kept = Kept(found.ok_or_else(|| CallError::NotFound("no such fragment".to_owned()))?);

@@ -29,7 +29,7 @@ impl Forged {
     }
 
     /// A fragment with the SHA-256 of `bytes`.
-    fn with_bytes(stored: &StoredArtifact, number: u32, bytes: Vec<u8>) -> Self {
+    fn with_bytes(stored: &StoredArtifact, number: u64, bytes: Vec<u8>) -> Self {
         let digest = Sha256::digest(&bytes).into();
         let artifact_id = stored.row.artifact_id;
         Self { announced: AnnouncedFragment { artifact_id, number, total_bytes: bytes.len() as u64, digest }, bytes }
@@ -139,7 +139,7 @@ fn unknown_number(rng: &mut SplitMix64, stored: &StoredArtifact, coding: Coding,
 
 fn older_generation(rng: &mut SplitMix64, stored: &StoredArtifact, coding: Coding, node: u64) -> Forged {
     let mut forged = Forged::good(stored, coding, node);
-    let older = rng.index(stored.row.generation as usize) as u32;
+    let older = rng.index(stored.row.generation as usize) as u64;
     forged.announced.number = file_number(older, fragment_of(forged.announced.number));
     forged
 }
@@ -148,7 +148,7 @@ fn older_generation(rng: &mut SplitMix64, stored: &StoredArtifact, coding: Codin
 fn encoded_again(fixture: &TestFixture, rng: &mut SplitMix64, artifact_id: u64) -> (StoredArtifact, Coding) {
     let (coding, nodes) = random_coding(rng);
     let mut stored = fixture.store(artifact_id, coding, random_bytes(rng), &nodes);
-    stored.row.set_generation(1 + rng.index(1_000) as u32);
+    stored.row.set_generation((1 << 40) + rng.index(1_000) as u64);
     let folders: BTreeMap<u64, _> = nodes.iter().map(|node| (*node, fixture.nodes[node].files.clone())).collect();
     for (node, files) in folders {
         let bytes = Forged::good(&stored, coding, node).bytes;

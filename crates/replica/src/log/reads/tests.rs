@@ -46,14 +46,14 @@ impl Views for SteppedGroup {
 }
 
 impl Peers for SteppedGroup {
-    fn put_fragment(&self, _: u64, _: u64, _: u32, _: [u8; 32], _: &mut dyn Download) -> Result<(), CallError> {
+    fn put_fragment(&self, _: u64, _: u64, _: u64, _: [u8; 32], _: &mut dyn Download) -> Result<(), CallError> {
         unreachable!("reads move no bytes")
     }
     fn get_fragment(
         &self,
         _: u64,
         _: u64,
-        _: u32,
+        _: u64,
         _: &mut dyn FnMut(&[u8]) -> Result<(), CallError>,
     ) -> Result<(), CallError> {
         unreachable!("reads move no bytes")
