@@ -99,3 +99,25 @@ fn a_forwarded_heartbeat_does_not_wait_for_forwarded_polls() {
     follower.replica.release_polls();
     polls.into_iter().for_each(|poll| drop(futures::executor::block_on(poll).expect("served")));
 }
+
+#[test]
+fn the_leader_serves_a_forwarded_call_for_its_principal() {
+    use protobuf::Message as _;
+
+    let leader = start(1, 1);
+    let mut request = submission(b"{}");
+    request.set_request_id(raftgrid_client::request_id());
+    let submit = |principal: &str| {
+        let forwarded = ForwardRequest {
+            method: methods::SUBMIT_TASK.name.to_owned(),
+            principal: principal.to_owned(),
+            request: request.write_to_bytes().expect("it encodes"),
+            ..ForwardRequest::default()
+        };
+        let answer = futures::executor::block_on(leader.services.forwarded().call(forwarded));
+        SubmitTaskResponse::parse_from_bytes(answer.get_response()).expect("a response").task_id
+    };
+    let first = submit("ann");
+    assert_eq!(submit("ann"), first);
+    assert_ne!(submit("bob"), first, "each principal has its own request ids");
+}
