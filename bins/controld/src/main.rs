@@ -116,7 +116,7 @@ fn abort_on_panic(logger: &Logger) {
             slog::error!(logger, "a call panicked"; "panic" => %panic);
             return;
         }
-        slog::crit!(logger, "a thread panicked, the process ends"; "panic" => %panic);
+        slog::crit!(logger, "a thread panicked, the process ends"; "panic" => raftgrid_replica::describe_panic(panic));
         default(panic);
         std::process::abort();
     }));

@@ -53,6 +53,7 @@ pub use log::disk_monitor::DiskGauge;
 pub use log::peer_versions::{PeerVersions, VersionGuard};
 pub use log::proposals::Proposals;
 pub use log::quota::ArtifactSettings;
+pub use log::state_machine::describe_panic;
 pub use pool::PoolJob;
 pub use server::cluster::ReplicaCluster;
 pub use server::replica::{Replica, ReplicaConfig, StartError};

@@ -3,6 +3,7 @@
 //! The crate `manifest` computes the changes of each entry. They are written in one batch together
 //! with the entry's index and term, and then published to the change feed.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -21,6 +22,26 @@ use crate::log::peer_versions::PeerVersions;
 use crate::log::proposals::{encode_replies, Proposals};
 use crate::log::views::{end_of_entry, Views};
 use crate::pool::Pool;
+
+thread_local! {
+    static ENTRY: Cell<Option<Index>> = const { Cell::new(None) };
+}
+
+/// Describes a panic of this thread, with the entry that it applies. Call it from the panic hook:
+/// the process ends there, so no caller can add the entry later.
+pub fn describe_panic(panic: &dyn std::fmt::Display) -> String {
+    match ENTRY.get() {
+        Some(index) => format!("failed to apply entry {index}: {panic}"),
+        None => panic.to_string(),
+    }
+}
+
+fn with_entry<T>(index: Index, work: impl FnOnce() -> T) -> T {
+    ENTRY.set(Some(index));
+    let outcome = work();
+    ENTRY.set(None);
+    outcome
+}
 
 /// The `StateMachine` of the driver.
 pub(crate) struct TableStateMachine<D: Disk> {
@@ -80,7 +101,7 @@ impl<D: Disk> StateMachine for TableStateMachine<D> {
     fn apply(&mut self, entries: &[Committed]) -> Vec<Vec<Bytes>> {
         let mut replies = Vec::with_capacity(entries.len());
         for entry in entries {
-            let applied = match apply(&self.tables, entry.index, &entry.payloads) {
+            let applied = match with_entry(entry.index, || apply(&self.tables, entry.index, &entry.payloads)) {
                 Ok(applied) => applied,
                 Err(error) => self.stop_replica("apply a committed entry", &error),
             };
@@ -170,5 +191,19 @@ impl<D: Disk> Views for TableViews<D> {
                 std::process::abort();
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_panic_names_the_entry_that_its_thread_applies() {
+        let describe = || describe_panic(&"a bug");
+        assert_eq!(with_entry(77, describe), "failed to apply entry 77: a bug");
+        assert_eq!(describe(), "a bug", "after the entry");
+        let other_thread = with_entry(78, || std::thread::spawn(describe).join());
+        assert_eq!(other_thread.expect("it ends"), "a bug");
     }
 }
