@@ -9,6 +9,7 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -70,18 +71,18 @@ impl Cgroups {
         fs::create_dir_all(&folder)?;
         let cgroup = Cgroup { folder };
         if limits.get_memory_bytes() > 0 {
-            cgroup.write("memory.max", &limits.get_memory_bytes().to_string())?;
+            cgroup.set_limit("memory.max", &limits.get_memory_bytes().to_string())?;
             // A process that exceeds the limit ends the whole group. Without swap there is no
             // memory.swap.max.
-            cgroup.write("memory.oom.group", "1")?;
-            let _ = cgroup.write("memory.swap.max", "0");
+            cgroup.set_limit("memory.oom.group", "1")?;
+            let _ = cgroup.set_limit("memory.swap.max", "0");
         }
         if limits.get_processes() > 0 {
-            cgroup.write("pids.max", &limits.get_processes().to_string())?;
+            cgroup.set_limit("pids.max", &limits.get_processes().to_string())?;
         }
         if limits.get_cpu_milli() > 0 {
             let quota_us = limits.get_cpu_milli().saturating_mul(CPU_PERIOD_US / 1_000);
-            cgroup.write("cpu.max", &format!("{quota_us} {CPU_PERIOD_US}"))?;
+            cgroup.set_limit("cpu.max", &format!("{quota_us} {CPU_PERIOD_US}"))?;
         }
         Ok(cgroup)
     }
@@ -100,6 +101,15 @@ impl Cgroup {
 
     fn write(&self, name: &str, value: &str) -> io::Result<()> {
         fs::write(self.folder.join(name), value)
+    }
+
+    /// Writes a limit and makes its file read-only. This stops only accidents: the task has the
+    /// worker's user, so it can change the mode.
+    fn set_limit(&self, name: &str, value: &str) -> io::Result<()> {
+        self.write(name, value)?;
+        // The limit applies even if this fails.
+        let _ = fs::set_permissions(self.folder.join(name), fs::Permissions::from_mode(0o444));
+        Ok(())
     }
 
     /// Number of processes that the kernel killed because of the memory limit.
@@ -164,6 +174,17 @@ mod tests {
         cgroup.kill();
         assert_eq!(text("task-9/cgroup.kill"), "1");
         std::mem::forget(cgroup);
+    }
+
+    #[test]
+    fn the_files_of_limits_are_read_only() {
+        let root = tree("cpu memory pids\n");
+        let cgroups = Cgroups::open(root.path(), "0::/unit\n", 0).expect("delegated");
+        let limits = Limits { memory_bytes: 4_096, processes: 7, cpu_milli: 500, ..Limits::default() };
+        let cgroup = cgroups.make("9", &limits).expect("made");
+        for name in ["memory.max", "memory.oom.group", "memory.swap.max", "pids.max", "cpu.max"] {
+            assert!(fs::metadata(cgroup.folder().join(name)).expect("written").permissions().readonly(), "{name}");
+        }
     }
 
     #[test]
