@@ -45,6 +45,13 @@ def test_wrong_options_end_the_program(words):
     assert caught.value.code == 2
 
 
+def test_other_users_cannot_read_its_folder(tmp_path):
+    code = "import sys; from raftgrid import _node, agent; _node.Node(agent._options(sys.argv[1:]))"
+    line = [sys.executable, "-c", code, "--endpoints", "127.0.0.1:1", "--dir", str(tmp_path / "new")]
+    subprocess.run(line, check=True, timeout=120, umask=0o022, env={**os.environ, "PYTHONPATH": SRC})
+    assert (tmp_path / "new").stat().st_mode & 0o077 == 0
+
+
 def test_tasks_inherit_no_credentials_unless_they_are_named():
     own = {"PATH": "/bin", "AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b", "RAFTGRID_DIR": "c"}
     assert _attempt.inherited_variables(own, set()) == {"PATH": "/bin"}

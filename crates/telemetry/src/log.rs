@@ -4,6 +4,7 @@
 
 use std::fs::OpenOptions;
 use std::io;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -79,11 +80,12 @@ pub fn logger(level: Level, format: Format) -> Logger {
     build(level, format, PlainSyncDecorator::new(io::stderr()))
 }
 
-/// Returns a logger that appends to the file at `path`.
+/// Returns a logger that appends to the file at `path`. Only this user can read a new file.
 pub fn file_logger(level: Level, format: Format, path: &Path) -> Result<Logger, LogError> {
     let file = OpenOptions::new()
         .create(true)
         .append(true)
+        .mode(0o600)
         .open(path)
         .map_err(|error| LogError::Open(path.to_owned(), error))?;
     Ok(build(level, format, PlainSyncDecorator::new(file)))
@@ -133,6 +135,16 @@ mod tests {
         std::fs::remove_file(&path).expect("it is there");
         assert!(text.contains("replica started") && text.contains("node_id: 7"), "{text}");
         assert!(!text.contains("must not be written"), "{text}");
+    }
+
+    #[test]
+    fn other_users_cannot_read_a_new_log_file() {
+        use std::os::unix::fs::PermissionsExt;
+        let path = std::env::temp_dir().join(format!("raftgrid-telemetry-mode-{}.log", std::process::id()));
+        drop(file_logger(Level::Info, Format::Full, &path).expect("the directory exists"));
+        let mode = std::fs::metadata(&path).expect("it was created").permissions().mode();
+        std::fs::remove_file(&path).expect("it is there");
+        assert_eq!(mode & 0o077, 0, "{mode:o}");
     }
 
     #[test]

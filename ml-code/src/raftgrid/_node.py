@@ -89,7 +89,7 @@ class Node:
         self.stop_grace_s: float = options.stop_grace
         self.client = Client(self.endpoints)
         self.now = boottime
-        self.dir.mkdir(parents=True, exist_ok=True)
+        self.dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._options = options
         self._directory_lock = self._lock_directory()
         # Heartbeats have their own connections, so that nothing can delay them.

@@ -39,8 +39,13 @@ fn other_users_cannot_read_data_directories_backups_or_the_folders_of_workers() 
     submit(&cluster, 1);
     let (code, _, errors) = cluster.gridctl(&["cluster", "backup", backup.to_str().expect("UTF-8")]);
     assert_eq!(code, 0, "{errors}");
+    let restored = Cluster::prepare(1, &[]);
+    let (from, into) = (backup.display().to_string(), restored.dir.path().display().to_string());
+    let (code, _, errors) =
+        restored.gridctl(&["cluster", "restore", &from, "--into", &into, "--peers", &restored.peers]);
+    assert_eq!(code, 0, "{errors}");
     cluster.start_worker("w1");
-    for path in [cluster.data_dir(0), backup, cluster.dir.path().join("w1")] {
+    for path in [cluster.data_dir(0), restored.data_dir(0), backup, cluster.dir.path().join("w1")] {
         let mode = wait_for("the file or folder", || std::fs::metadata(&path).ok()).permissions().mode();
         assert_eq!(mode & 0o077, 0, "{} has mode {mode:o}", path.display());
     }

@@ -14,6 +14,7 @@ use raftgrid_manifest::{force_new_cluster, CLUSTER_VERSION};
 use raftgrid_proto::v1::{ArtifactRow, MemberRow};
 use raftgrid_store::{new_cluster_id, restore, Disk, Restoration, RestoreFile, Restored};
 use raftgrid_store_rocks::RocksDisk;
+use rustix::fs::Mode;
 use serde_json::json;
 use structopt::StructOpt;
 
@@ -50,6 +51,8 @@ pub(crate) fn run(context: &Context, command: &Restore) -> Result<()> {
             return Err(Failure::new(format!("{} is not empty", dir.display()), "another --into"));
         }
     }
+    // Only this user may read the models, keys and environments of tasks.
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
     fs::create_dir_all(&command.into).map_err(|error| failed(&command.into, &error.to_string()))?;
     let unpacked = unpacked(&command.backup, &command.into)?;
     let folder = unpacked.as_ref().map_or(command.backup.as_path(), tempfile::TempDir::path);
