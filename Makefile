@@ -117,7 +117,7 @@ etcd: venv
 test-torch: build ## Run the tests that need PyTorch: make test-torch RAFTGRID_TORCH_PYTHON=INTERPRETER
 	@test -n '$(RAFTGRID_TORCH_PYTHON)' || { echo 'RAFTGRID_TORCH_PYTHON must name an interpreter with torch, numpy, scikit-learn, grpcio, safetensors and pytest'; exit 2; }
 	cd ml-code && PYTHONPATH=src '$(RAFTGRID_TORCH_PYTHON)' -m pytest tests/test_modules.py tests/test_examples.py
-	RAFTGRID_TORCH_PYTHON='$(RAFTGRID_TORCH_PYTHON)' cargo test --release $(LOCKED) --workspace --test controld --test readme -- --ignored
+	RAFTGRID_TORCH_PYTHON='$(RAFTGRID_TORCH_PYTHON)' cargo test --release $(LOCKED) --workspace --test controld --test readme -- --ignored --skip many_tasks::
 
 # The seed determines the faults that raftgrid-chaos injects. Example: make chaos SEED=7
 SEED ?= 1
@@ -170,6 +170,10 @@ sim-mutants: system-deps ## Plant known bugs, one at a time; fails if the simula
 hostile: build ## Send a million invalid messages to replicas, without and with TLS (`make test` sends 50,000)
 	RAFTGRID_HOSTILE_MESSAGES=1000000 cargo test --release $(LOCKED) -p raftgrid-driver a_group_under_fire -- --nocapture
 	RAFTGRID_HOSTILE_MESSAGES=1000000 cargo test --release $(LOCKED) -p controld --test controld a_hostile_member -- --nocapture
+
+.PHONY: many-tasks
+many-tasks: build venv ## Kill leaders while a million tasks wait; a running task must survive
+	cargo test --release $(LOCKED) --workspace --test controld many_tasks:: -- --ignored --nocapture
 
 .PHONY: watches
 watches: build ## Watch a million events across reconnects, kills and compactions (`make test` watches 100,000)

@@ -16,6 +16,7 @@ mod harness;
 mod host;
 mod hostile;
 mod loose_rounds;
+mod many_tasks;
 mod membership;
 mod metrics;
 mod mirror;
