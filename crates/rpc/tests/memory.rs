@@ -10,7 +10,7 @@ use grpcio::{RpcContext, UnarySink};
 use raftgrid_proto::v1::{StateRequest, StateResponse};
 use raftgrid_rpc::environment;
 use raftgrid_rpc::methods::CLUSTER_STATE;
-use raftgrid_rpc::serve::{listen_with, Handlers, BUFFER_BYTES_MAX, STREAMS_PER_CONNECTION_MAX};
+use raftgrid_rpc::serve::{listen_mutual, listen_with, Handlers, BUFFER_BYTES_MAX, STREAMS_PER_CONNECTION_MAX};
 
 const SMALL_BUFFER_BYTES: usize = 16 << 20;
 /// What the client sends of each message, and the size that it announces.
@@ -32,6 +32,14 @@ const END_HEADERS: u8 = 4;
 struct Http2(TcpStream);
 
 impl Http2 {
+    fn connect(port: u16) -> Self {
+        let mut connection = Self(TcpStream::connect(("127.0.0.1", port)).expect("the port is open"));
+        connection.0.set_read_timeout(Some(Duration::from_secs(60))).expect("not zero");
+        connection.0.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").expect("the server reads");
+        connection.send(SETTINGS, 0, 0, &[]);
+        connection
+    }
+
     fn send(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
         let length = u32::try_from(payload.len()).expect("a frame is small").to_be_bytes();
         let head = [&length[1..], &[kind, flags], &stream.to_be_bytes()].concat();
@@ -67,10 +75,7 @@ fn headers(path: &str) -> Vec<u8> {
 /// Begins `MESSAGES` calls and sends a part of each message. Returns whether the server ended one of
 /// them before it had received all parts.
 fn server_ends_a_call(port: u16) -> bool {
-    let mut connection = Http2(TcpStream::connect(("127.0.0.1", port)).expect("the port is open"));
-    connection.0.set_read_timeout(Some(Duration::from_secs(60))).expect("not zero");
-    connection.0.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").expect("the server reads");
-    connection.send(SETTINGS, 0, 0, &[]);
+    let mut connection = Http2::connect(port);
     let streams: Vec<u32> = (0..MESSAGES).map(|number| 2 * number + 1).collect();
     let (mut window, mut stream_window) = (65_535_i64, 65_535_i64);
     let mut granted: BTreeMap<u32, i64> = BTreeMap::new();
@@ -138,4 +143,29 @@ fn unfinished_messages_cannot_fill_the_memory() {
     assert!(!ends_a_call(BUFFER_BYTES_MAX), "the messages themselves are valid");
     // gRPC frees memory in the background, so the answer to the ping can come first.
     assert!((0..20).any(|_| ends_a_call(SMALL_BUFFER_BYTES)));
+}
+
+#[test]
+fn a_replica_can_send_several_chunks_in_one_round_trip() {
+    let env = environment("windows");
+    let (_server, port) = listen_mutual(&env, "127.0.0.1:0", Vec::new(), None).expect("a port is free");
+    let mut connection = Http2::connect(port);
+    let (mut window, mut pings) = (65_535, 0);
+    // gRPC may take a window back once it is acknowledged, so look after a few round trips.
+    while pings < 3 {
+        match connection.receive() {
+            (SETTINGS, 0, _, payload) => {
+                for setting in payload.chunks(6).filter(|setting| setting[..2] == [0, 4]) {
+                    window = u32::from_be_bytes(setting[2..].try_into().expect("four bytes"));
+                }
+                connection.send(SETTINGS, ACK, 0, &[]);
+            }
+            (SETTINGS | PING, ACK, ..) => {
+                pings += 1;
+                connection.send(PING, 0, 0, &[0; 8]);
+            }
+            _ => {}
+        }
+    }
+    assert!(window > 3 << 20, "{window}");
 }
