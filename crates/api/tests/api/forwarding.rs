@@ -109,7 +109,7 @@ fn the_leader_serves_a_forwarded_call_for_its_principal() {
     request.set_request_id(raftgrid_client::request_id());
     let submit = |principal: &str| {
         let forwarded = ForwardRequest {
-            method: methods::SUBMIT_TASK.name.to_owned(),
+            method: methods::SUBMIT_TASK.method.name.to_owned(),
             principal: principal.to_owned(),
             request: request.write_to_bytes().expect("it encodes"),
             ..ForwardRequest::default()
