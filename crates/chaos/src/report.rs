@@ -110,7 +110,9 @@ fn headline(text: &str) -> String {
 
 /// Returns an error and all its causes as one line, without logs.
 pub fn causes(error: &anyhow::Error) -> String {
-    error.chain().map(|cause| headline(&cause.to_string())).collect::<Vec<_>>().join(": ")
+    // A cause can consist of logs only.
+    let causes = error.chain().map(ToString::to_string).filter(|cause| !cause.starts_with("--- "));
+    causes.map(|cause| headline(&cause)).collect::<Vec<_>>().join(": ")
 }
 
 /// Returns the last lines of a failed campaign. The first violation comes last, because it often

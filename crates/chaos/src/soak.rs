@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, Context, Result};
-use raftgrid_client::{request_id, Client};
+use raftgrid_client::{request_id, Client, ClientError};
 use raftgrid_proto::v1::{ChangeMemberRequest, LeadershipTransferRequest};
 use raftgrid_rpc::methods::{CLUSTER_REPLACE_SERVER, CLUSTER_TRANSFER};
 
@@ -61,6 +61,7 @@ const WORKER_AWAY_MS_MAX: u64 = 5_000;
 
 /// How long a replacement may take. All artifacts of the old replica are copied first.
 const REPLACE_TIMEOUT: Duration = Duration::from_secs(300);
+const REPLACE_ATTEMPTS_MAX: u32 = 5;
 
 /// What was measured in a window. Memory and disk space are those of the replica that needs most.
 #[derive(Default)]
@@ -229,9 +230,20 @@ impl Run<'_> {
         request.set_client_address(to.client.clone());
         request.set_replaces(from.node);
         request.set_request_id(request_id());
-        self.client
-            .call(&CLUSTER_REPLACE_SERVER, &request, REPLACE_TIMEOUT)
-            .with_context(|| self.cluster.last_words())?;
+        for attempt in 1.. {
+            match self.client.call(&CLUSTER_REPLACE_SERVER, &request, REPLACE_TIMEOUT) {
+                Ok(_) => break,
+                // The follower can win an election meanwhile, and a leader can't be replaced.
+                Err(ClientError::Precondition(why)) if attempt < REPLACE_ATTEMPTS_MAX => {
+                    println!("the replacement is repeated: {why}");
+                    if self.cluster.wait_for_leader()? == old {
+                        let _ =
+                            self.client.call(&CLUSTER_TRANSFER, &LeadershipTransferRequest::new(), TRANSFER_TIMEOUT);
+                    }
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
         self.cluster.kill(old);
         self.shared.endpoints.set(self.cluster.endpoints());
         self.outcome.count_fault(Fault::Replace);
