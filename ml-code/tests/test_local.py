@@ -289,3 +289,14 @@ def test_a_repeated_step_draws_the_same_random_numbers():
     assert len(set(first)) == 4, "each step draws others"
     own = random.Random(5)
     assert [numbers[2] for numbers in first] == [own.random() for _ in range(4)], "generators of the script stay"
+
+
+def test_a_dict_with_a_numpy_scalar_is_filled_in_place():
+    params = {"w": np.zeros(1), "b": np.float32(0)}
+    job = raftgrid.init(rounds=2)
+    job.init_model(params, raftgrid.SGD(lr=0.5))
+    for step in job.rounds():
+        step.load(params)
+        step.push({"w": params["w"] - 1, "b": params["b"] - np.float32(1)})
+    job.load_final(params)
+    assert params["w"] == params["b"] == 0.75

@@ -59,6 +59,10 @@ def fill(target: Any, model: Mapping[str, np.ndarray]) -> Any:
     wrong = _frame.difference(model, values(target))
     if wrong is not None:
         raise FrameError(f"the parameters don't fit the model: {wrong}")
+    if isinstance(target, dict) and _is_flat(target):
+        # NumPy scalars can't be overwritten, so arrays take their place.
+        target.update(values(target))
+        return _frame.fill(target, model)
     leaves, unflatten = _flatten(target)
     return unflatten([_leaf_like(leaf, model[".".join(path)]) for path, leaf in leaves])
 
