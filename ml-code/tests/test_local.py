@@ -300,3 +300,16 @@ def test_a_dict_with_a_numpy_scalar_is_filled_in_place():
         step.push({"w": params["w"] - 1, "b": params["b"] - np.float32(1)})
     job.load_final(params)
     assert params["w"] == params["b"] == 0.75
+
+
+def test_arguments_of_the_wrong_kind_are_explained():
+    with pytest.raises(TypeError, match=r"write SGD\(\)"):
+        raftgrid.init().init_model(model(), raftgrid.SGD)
+    with pytest.raises(raftgrid.FrameError, match="the module itself"):
+        raftgrid.init().init_model(iter(model().values()))
+    step = next(job_of(rounds=1, num_shards=1).rounds())
+    with pytest.raises(raftgrid.FrameError, match="not the loss"):
+        step.push(np.float32(0.5))
+    for loss in (0.5, 0.0, np.ones(2)):
+        with pytest.raises(TypeError, match="it must be a dict"):
+            step.push(model(), metrics=loss)

@@ -19,6 +19,8 @@ _log = logging.getLogger("raftgrid")
 def metrics_json(metrics: Mapping[str, Any]) -> str:
     """Returns metrics as JSON. Numbers that aren't finite become null. Leaves out the last metrics
     if they are too many or too large. Raises TypeError for a value that isn't a number."""
+    if not hasattr(metrics, "items"):
+        raise TypeError(f'metrics is a {type(metrics).__name__}, it must be a dict, for example {{"loss": 0.5}}')
     numbers = {str(name): _number(name, value) for name, value in metrics.items()}
     kept = _dump(numbers)
     if len(numbers) <= METRICS_MAX and len(kept) <= METRICS_BYTES_MAX:

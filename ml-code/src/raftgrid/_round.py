@@ -38,6 +38,8 @@ class RoundRule:
     """None: the combination of the job, or the weighted mean without a cluster."""
 
     def __post_init__(self) -> None:
+        if isinstance(self.optimizer, type) and self.optimizer in get_args(Optimizer):
+            raise TypeError(f"the optimizer is a class: write {self.optimizer.__name__}() with parentheses")
         if not isinstance(self.optimizer, get_args(Optimizer)):
             kind = f"{type(self.optimizer).__module__}.{type(self.optimizer).__qualname__}"
             raise TypeError(f"the cluster updates the model, so it can't use {kind}; use raftgrid.SGD or raftgrid.Adam")

@@ -129,6 +129,8 @@ class Step:
             return self._push({}, 0.0, metrics, None, state)
         if _trees.is_module(grads):
             contribution = _torch.gradients(grads, self._model())
+        elif _trees.is_single(grads):
+            raise _frame.FrameError("step.push got one value: pass a dict of gradients or the module, not the loss")
         else:
             contribution = _trees.values(grads)
             untrained = self._job._untrained.intersection(self._model())
@@ -200,7 +202,7 @@ class Step:
             raise ValueError(f"the weight is {weight}: it must be finite and at least 0")
         if encoding is not None and encoding not in ENCODINGS:
             raise ValueError(f"encoding is {encoding!r}: use {', '.join(ENCODINGS)} or None")
-        reported = metrics_json(metrics or {})
+        reported = metrics_json({} if metrics is None else metrics)
         if weight == 0.0:
             # It doesn't count, but the file must fit the model.
             contribution = _unchanged(self._model())

@@ -10,7 +10,7 @@ and jax. It uses them if the script has.
 from __future__ import annotations
 
 import sys
-from typing import Any, Callable, Dict, List, Mapping, Tuple
+from typing import Any, Callable, Dict, Iterator, List, Mapping, Tuple
 
 import numpy as np
 
@@ -32,6 +32,8 @@ def values(params: Any) -> Params:
     have the same name."""
     if is_module(params):
         return _torch.values(params)
+    if isinstance(params, Iterator):
+        raise FrameError("the parameters are an iterator: pass a dict of arrays, or with PyTorch the module itself")
     if _is_flat(params):
         return {name: np.asarray(value) for name, value in params.items()}
     found: Params = {}
@@ -65,6 +67,11 @@ def fill(target: Any, model: Mapping[str, np.ndarray]) -> Any:
         return _frame.fill(target, model)
     leaves, unflatten = _flatten(target)
     return unflatten([_leaf_like(leaf, model[".".join(path)]) for path, leaf in leaves])
+
+
+def is_single(value: Any) -> bool:
+    """Returns whether `value` is one number or array, which has no name."""
+    return isinstance(value, float) or _is_array(value)
 
 
 def _is_flat(params: Any) -> bool:
