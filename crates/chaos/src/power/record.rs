@@ -1,6 +1,7 @@
 //! Records the file system calls of a real `controld` under load. The process makes snapshots,
 //! flushes its tables, and is killed and restarted.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use parking_lot::Mutex;
 use raftgrid_client::request_id;
 use raftgrid_proto::v1::{SnapshotRequest, SubmitTaskRequest};
 use raftgrid_rpc::methods::{CLUSTER_SNAPSHOT, SUBMIT_TASK};
+use rustix::process::Signal;
 
 use crate::calls::{unplaceable_spec, Caller, Endpoints, WriteOutcome};
 use crate::cluster::{wait_for, Cluster};
@@ -81,9 +83,9 @@ pub fn record(controld: &Path, dir: &Path, seed: u64, runs: usize, tasks: u64) -
             // This fails if there is nothing new to put into a snapshot.
             let _ = { caller }.once(&CLUSTER_SNAPSHOT, &request, Duration::from_secs(10));
         }
-        // Wait until the replica is idle. If a kill interrupts a call, the trace doesn't contain
-        // its end.
+        // Give the replica time for its periodic snapshot, so that the trace contains one.
         std::thread::sleep(Duration::from_millis(1_500));
+        stop_between_calls(&cluster, &path)?;
         cluster.kill(0);
         traces.push(wait_for("strace to finish the trace", || {
             let text = std::fs::read_to_string(&path).ok()?;
@@ -104,6 +106,19 @@ pub fn record(controld: &Path, dir: &Path, seed: u64, runs: usize, tasks: u64) -
     let recording = Recording { runs: read, acks, data_dir, final_image, cluster_id };
     recording.check_model()?;
     Ok(recording)
+}
+
+/// Stops all threads of the replica with SIGSTOP, which lets them finish their file system calls. If
+/// a kill interrupts a call, the trace doesn't say whether the call took effect.
+fn stop_between_calls(cluster: &Cluster, trace: &Path) -> Result<()> {
+    let (pid, at) = cluster.pids().pop().context("the replica isn't running")?;
+    cluster.signal(at, Signal::STOP)?;
+    wait_for("all threads of the replica to stop", || {
+        let text = std::fs::read_to_string(trace).ok()?;
+        let stopped = trace::stopped_threads(&text);
+        let mut threads = std::fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten();
+        threads.all(|thread| stopped.contains(&*thread.file_name().to_string_lossy())).then_some(())
+    })
 }
 
 fn caller(cluster: &Cluster, seed: u64, stream: u64) -> Result<Caller> {
@@ -159,7 +174,7 @@ impl Recording {
         }
         let visible = files.visible();
         let differs = |path: &&String| visible.get(*path) != self.final_image.get(*path);
-        let wrong: Vec<&String> = self.final_image.keys().chain(visible.keys()).filter(differs).take(5).collect();
+        let wrong: BTreeSet<&String> = self.final_image.keys().chain(visible.keys()).filter(differs).take(5).collect();
         if !wrong.is_empty() {
             bail!("the trace does not match the data directory; these files differ: {wrong:?}");
         }

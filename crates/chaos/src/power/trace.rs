@@ -5,8 +5,11 @@
 //! resumed>". strace stops a thread at the beginning and the end of each call until it has written
 //! the line. So a call had taken effect if its last line comes before another line. It had not
 //! begun if its first line comes after that line.
+//!
+//! `close` counts at its first line. It frees the descriptor at once, so another thread can get the
+//! same number before the `close` ends.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{bail, Context, Result};
 use raftgrid_base::hex;
@@ -77,7 +80,12 @@ pub fn read(text: &str, first_line: usize) -> Result<Vec<Event>> {
         let Some((time, call_text)) = rest.split_once(' ') else { continue };
         let call_text = call_text.trim_start();
         let (began, whole) = if let Some(start) = call_text.strip_suffix("<unfinished ...>") {
-            open.insert(pid, (ended, start));
+            if !start.starts_with("close(") {
+                open.insert(pid, (ended, start));
+                continue;
+            }
+            (ended, format!("{start}) = 0"))
+        } else if call_text.starts_with("<... close resumed>") {
             continue;
         } else if let Some(resumed) = call_text.strip_prefix("<... ") {
             let (_, end) = resumed.split_once("resumed>").with_context(|| format!("incomplete line: {line:.120}"))?;
@@ -92,6 +100,12 @@ pub fn read(text: &str, first_line: usize) -> Result<Vec<Event>> {
         }
     }
     Ok(events)
+}
+
+/// Returns the threads that the trace shows as stopped by SIGSTOP.
+pub fn stopped_threads(text: &str) -> BTreeSet<&str> {
+    let stops = text.lines().filter(|line| line.ends_with("--- stopped by SIGSTOP ---"));
+    stops.filter_map(|line| line.split_whitespace().next()).collect()
 }
 
 fn micros(time: &str) -> Result<u64> {
@@ -254,6 +268,17 @@ mod tests {
         ];
         let got: Vec<(usize, usize, Call)> = events.into_iter().map(|it| (it.began, it.ended, it.call)).collect();
         assert_eq!(got, expected);
+    }
+
+    #[test]
+    fn a_close_comes_before_the_open_that_reuses_its_descriptor() {
+        let text = r#"11 100.000001 close(7 <unfinished ...>
+12 100.000002 openat(AT_FDCWD, "\x2f\x61", O_WRONLY) = 7
+11 100.000003 <... close resumed>)      = 0
+12 100.000004 pwrite64(7, "\x68", 1, 0) = 1
+"#;
+        let calls: Vec<Call> = read(text, 0).unwrap().into_iter().map(|event| event.call).collect();
+        assert!(matches!(calls[..], [Call::Close { fd: 7 }, Call::Open { .. }, Call::WriteAt { .. }]), "{calls:?}");
     }
 
     #[test]
