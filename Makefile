@@ -51,6 +51,10 @@ deps: system-deps venv ## Install what is missing: Debian packages, Python packa
 system-deps:
 	@sh scripts/system-deps.sh
 
+.PHONY: test-deps
+test-deps:
+	@sh scripts/system-deps.sh --tests
+
 venv: $(VENV)/.made
 
 $(VENV)/.made: ml-code/pyproject.toml scripts/venv.sh | system-deps
@@ -93,7 +97,7 @@ wrapper: system-deps
 
 check: wrapper lint layers ## Run before each commit: formatting, clippy, layers. CI runs it, too
 
-test: check venv etcd next programs ## Run all tests: check, Python, Rust, real processes, each benchmark once
+test: test-deps check venv etcd next programs ## Run all tests: check, Python, Rust, real processes, each benchmark once
 	$(call say,Python tests)
 	cd ml-code && '$(PYTHON)' -m pytest
 	$(call say,Rust tests)
@@ -122,7 +126,7 @@ test-torch: build ## Run the tests that need PyTorch: make test-torch RAFTGRID_T
 # The seed determines the faults that raftgrid-chaos injects. Example: make chaos SEED=7
 SEED ?= 1
 .PHONY: chaos
-chaos: next programs venv ## Inject faults into real processes for half an hour (docs/how-to/run-the-campaigns.md)
+chaos: test-deps next programs venv ## Inject faults into real processes for half an hour (docs/how-to/run-the-campaigns.md)
 	'$(BIN)/raftgrid-chaos' --seed '$(SEED)' --python '$(PYTHON)' --python-path '$(CURDIR)/ml-code/src' --train '$(CURDIR)/bins/controld/tests/scripts/line.py'
 
 # Options of raftgrid-chaos for its part `bits`: the training script and its interpreter.

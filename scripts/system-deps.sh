@@ -1,5 +1,6 @@
 #!/bin/sh
 # Installs the Debian packages that the build needs and that are missing. Safe to repeat.
+# usage: system-deps.sh [--tests]
 set -eu
 
 missing=
@@ -12,6 +13,11 @@ command -v clang >/dev/null 2>&1 || need clang
 find /usr/lib "${LIBCLANG_PATH:-/usr/lib}" \( -name 'libclang.so*' -o -name 'libclang-[0-9]*.so*' \) 2>/dev/null | grep -q . || need libclang-dev
 # Debian's python3 has no ensurepip without this package.
 python3 -c 'import ensurepip, venv' >/dev/null 2>&1 || need python3-venv
+# Without these, fault injection skips power cuts, bad disks and partitions by the kernel.
+if [ "${1:-}" = --tests ]; then
+  command -v strace >/dev/null 2>&1 || need strace
+  command -v ip >/dev/null 2>&1 || need iproute2
+fi
 
 if ! command -v cargo >/dev/null 2>&1; then
   echo 'cargo is missing; try: https://rustup.rs, then make again' >&2
