@@ -11,7 +11,7 @@
 //! over that contribution. The norm of the combined contribution continues from window to window,
 //! in its fixed tree. Everything else is computed separately for each element, so the choice of
 //! windows cannot affect the result. The bytes equal those of [`crate::aggregate`];
-//! `tests/train/streams.rs` compares the two.
+//! `tests/aggregation/streams.rs` compares the two.
 
 use std::rc::Rc;
 

@@ -1,6 +1,7 @@
 //! Tests with real processes: replicas, workers and Python on loopback.
 
 mod bad_inputs;
+mod bootstrap;
 mod coding;
 mod command_line;
 mod disaster;
@@ -11,7 +12,6 @@ mod etcd_maintenance;
 mod etcd_transcripts;
 mod etcd_watches;
 mod examples;
-mod founding;
 mod harness;
 mod host;
 mod hostile;

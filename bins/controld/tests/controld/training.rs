@@ -251,9 +251,9 @@ fn submit_with(client: &Client, name: &str, shards: u32, rounds: u64, change: im
 }
 
 /// Runs the legacy client and returns its output.
-fn old_client(cluster: &Cluster, args: &[&str]) -> String {
+fn legacy_client(cluster: &Cluster, args: &[&str]) -> String {
     let output = Command::new(python())
-        .arg(checkout().join("ml-code/tests/old_client/old_client.py"))
+        .arg(checkout().join("ml-code/tests/legacy_client/legacy_client.py"))
         .args(["--endpoint", &cluster.replicas[cluster.leader()].client])
         .args(args)
         .output()
@@ -279,7 +279,7 @@ fn a_client_with_the_old_protocol_completes_a_task_and_a_round() {
     let cluster = Cluster::start(3, &[]);
     let client = cluster.client();
     submit_for_legacy_clients(&client, "old", 1, 2);
-    let text = old_client(&cluster, &["--job", "old"]);
+    let text = legacy_client(&cluster, &["--job", "old"]);
     assert!(text.contains("sent again: True"), "{text}");
     assert!(text.contains("task COMPLETED"), "{text}");
     wait_done(&cluster, "old");
@@ -291,11 +291,11 @@ fn a_client_with_the_old_protocol_completes_a_task_and_a_round() {
 }
 
 #[test]
-fn a_shard_that_an_old_client_sends_again_does_not_count_as_the_next_one() {
+fn a_shard_that_a_legacy_client_sends_again_does_not_count_as_the_next_one() {
     let cluster = Cluster::start(3, &[]);
     let client = cluster.client();
     submit_for_legacy_clients(&client, "shards", 3, 1);
-    let text = old_client(&cluster, &["--job", "shards", "--shards", "3", "--rounds", "1"]);
+    let text = legacy_client(&cluster, &["--job", "shards", "--shards", "3", "--rounds", "1"]);
     assert_eq!(text.matches("sent again: True").count(), 3, "{text}");
     wait_done(&cluster, "shards");
     let audit = audit(&cluster, "shards");
@@ -320,7 +320,7 @@ fn clipping_and_median_give_the_same_result_on_every_replica() {
         train.mut_optimizer().mut_schedule().set_step_rounds(1);
         train.mut_optimizer().mut_schedule().set_step_factor(0.5);
     });
-    old_client(&cluster, &["--job", "robust", "--shards", "3", "--rounds", "2"]);
+    legacy_client(&cluster, &["--job", "robust", "--shards", "3", "--rounds", "2"]);
     wait_done(&cluster, "robust");
     // The gradients (1, 1), (2, 2) and (3, 3) are clipped to a norm of 2, so their median is 2/√2.
     // The second step has half the learning rate.
