@@ -1,5 +1,4 @@
 //! Benchmarks the weighted mean and the optimiser's step with gradients in memory.
-#![allow(missing_docs, reason = "criterion's macros make undocumented items")]
 
 use std::hint::black_box;
 

@@ -3,7 +3,6 @@
 //! latency of a single client, and the number of fsyncs. It does not use criterion.
 //!
 //! `cargo bench -p raftgrid-benches --bench propose [-- --seconds N --rounds N]`
-#![allow(missing_docs, reason = "a program")]
 
 use std::path::Path;
 use std::time::{Duration, Instant};

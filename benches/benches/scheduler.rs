@@ -3,7 +3,6 @@
 //! loaded node that fits, and counts the task in. When the cluster is half full, all running tasks
 //! end. Prints decisions per second, and the cost of a decision at 10⁶ tasks relative to 10⁴,
 //! measured in turns.
-#![allow(missing_docs, reason = "a benchmark")]
 
 use std::time::Duration;
 

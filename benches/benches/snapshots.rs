@@ -5,7 +5,6 @@
 //!
 //! Each number is a number of rows; the default is 100,000. 10⁷ rows need about 2 GiB of disk space
 //! below TMPDIR.
-#![allow(missing_docs, reason = "a program")]
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;

@@ -1,5 +1,4 @@
 //! Benchmarks the log's write and fsync, and applying commands to the state tables, with RocksDB.
-#![allow(missing_docs, reason = "criterion's macros make undocumented items")]
 
 use std::hint::black_box;
 

@@ -71,9 +71,9 @@ pub(crate) fn open(
         turns: Mutex::new((0, Instant::now())),
     };
     match HttpServer::start(address, Arc::new(site), &registry) {
-        Ok(gateway) => {
-            info!(logger, "serving metrics and health checks"; "http_addr" => %gateway.address());
-            Ok(Some(gateway))
+        Ok(server) => {
+            info!(logger, "serving metrics and health checks"; "http_addr" => %server.address());
+            Ok(Some(server))
         }
         Err(error @ HttpServerError::Listen { .. }) if !plan.required => {
             warn!(logger, "the default HTTP port is in use, no metrics are served; set --http-addr"; "cause" => %error);

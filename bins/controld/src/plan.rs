@@ -62,7 +62,7 @@ pub(crate) struct Plan {
     /// Newest cluster version that this replica reports as supported.
     pub cluster_version: u64,
     /// Storage and limits of artifacts.
-    pub blob: ArtifactSettings,
+    pub artifacts: ArtifactSettings,
     /// With fewer free bytes on its disk, this replica accepts no new data.
     pub low_water_bytes: u64,
     /// Where to copy committed artifacts, if anywhere.
@@ -122,10 +122,10 @@ pub(crate) fn plan(settings: &Settings) -> Result<Plan, SettingsError> {
     Ok(Plan {
         snapshot_bytes_per_second,
         cluster_version: cluster_version(settings)?,
-        blob: ArtifactSettings {
-            bytes_max: settings.bytes("blob.bytes_max")?.unwrap_or(0),
-            principal_bytes_max: settings.bytes("blob.principal_bytes_max")?.unwrap_or(0),
-            coded: settings.parse("blob.coded")?.unwrap_or(true),
+        artifacts: ArtifactSettings {
+            bytes_max: settings.bytes("artifacts.bytes_max")?.unwrap_or(0),
+            principal_bytes_max: settings.bytes("artifacts.principal_bytes_max")?.unwrap_or(0),
+            coded: settings.parse("artifacts.coded")?.unwrap_or(true),
         },
         low_water_bytes: settings.bytes("disk.low_water_bytes")?.unwrap_or(LOW_WATER_BYTES),
         mirror: mirror::plan(settings, &|name| std::env::var(name).ok())?,

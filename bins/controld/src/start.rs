@@ -343,7 +343,7 @@ fn run(
         members: plan.members.clone(),
         client_address: plan.advertised_client.clone(),
         disk_gauge,
-        artifacts: plan.blob,
+        artifacts: plan.artifacts,
         cluster_version_max: plan.cluster_version,
     };
     Ok(Replica::start(config, booted, transport, peers, Arc::new(SystemClock::default()), logger)?)

@@ -329,14 +329,14 @@ mod tests {
         assert_eq!(given, Some(PathBuf::from("/bin/sh")));
         let empty = tempfile::tempdir().expect("a temporary directory");
         assert_eq!(python(&empty, &up(Some("/bin/sh"), 0)).expect("a new cluster"), None);
-        let running = saved(Process::of(std::process::id().cast_signed()));
+        let running = saved(Process::from_pid(std::process::id().cast_signed()));
         let failure = python(&running, &up(None, 1)).expect_err("it runs").to_string();
         assert!(failure.contains("is up already"), "{failure}");
     }
 
     #[test]
     fn a_kill_that_leaves_no_majority_names_the_command_that_helps() {
-        let process = Process::of(std::process::id().cast_signed()).expect("it runs");
+        let process = Process::from_pid(std::process::id().cast_signed()).expect("it runs");
         let shortage = Some("no majority of the replicas is running (1 of 3), so the cluster waits".to_owned());
         let mut killed =
             Killed { name: "controld-2".to_owned(), process, term: Some(3), successor: None, shortage: None };

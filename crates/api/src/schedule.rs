@@ -120,7 +120,7 @@ async fn trigger(
     validate::optional_name("request_id", request.get_request_id())?;
     let kind = Command_oneof_kind::fire_schedule(FireSchedule {
         schedule_id: id.to_owned(),
-        by_hand: true,
+        manual: true,
         ..FireSchedule::default()
     });
     let reply = propose(&core, &context, request.get_request_id(), kind).await?;

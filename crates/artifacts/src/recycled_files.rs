@@ -1,4 +1,4 @@
-//! Keeps deleted files so that new files can overwrite them: `<root>/spare/`.
+//! Keeps deleted files so that new files can overwrite them: `<root>/recycled/`.
 //!
 //! A round of training deletes about as many bytes as it writes. For a new file, the file system
 //! must allocate blocks and the kernel must allocate pages, which a virtual machine may first have
@@ -165,9 +165,9 @@ impl RecycledFiles {
         }
         state.next += 1;
         let (name, medium) = (state.next, self.medium.clone());
-        let spare = self.path(name);
-        self.medium.rename(path, &spare)?;
-        Ok(Some(SetAside { medium, path: spare, name, bytes, offered: false }))
+        let recycled = self.path(name);
+        self.medium.rename(path, &recycled)?;
+        Ok(Some(SetAside { medium, path: recycled, name, bytes, offered: false }))
     }
 
     /// Recycles files after the removal of their names is durable, or if it doesn't matter after a

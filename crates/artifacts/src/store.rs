@@ -2,7 +2,7 @@
 //!
 //! - `<root>/<artifact id>/<fragment number>` is a fragment.
 //! - `<root>/incoming/` has fragments that are being written.
-//! - `<root>/cache/` and `<root>/spare/` belong to `cache` and `recycled_files`.
+//! - `<root>/cache/` and `<root>/recycled/` belong to `cache` and `recycled_files`.
 //!
 //! Invariant: every file in an artifact's folder is complete and fsynced, and so are its directory
 //! entries.
@@ -99,7 +99,7 @@ impl FragmentStore {
         let incoming = root.join("incoming");
         clear(medium.as_ref(), &incoming)?;
         medium.create_dir_all(&incoming).map_err(io("create", &incoming))?;
-        let recycled = RecycledFiles::open(medium.clone(), &root.join("spare"), limits)?;
+        let recycled = RecycledFiles::open(medium.clone(), &root.join("recycled"), limits)?;
         let cache = Cache::open(medium.as_ref(), &root.join("cache"), recycled.clone())?;
         let next_incoming = Arc::new(AtomicU64::new(0));
         let store = Self { medium, root: root.to_owned(), incoming, next_incoming, cache, recycled };

@@ -21,9 +21,9 @@ pub const NODES_MAX: usize = 16_384;
 pub const PASS_PROBES_MAX: usize = 2_500;
 /// Maximum number of tasks that one scheduling pass places.
 pub const PASS_PLACED_MAX: usize = 256;
-/// Maximum number of assignments in one LeaseShards command. With the longest task ids, they take
+/// Maximum number of assignments in one AssignShards command. With the longest task ids, they take
 /// less than 256 KiB.
-pub const LEASES_PER_COMMAND_MAX: usize = 1_024;
+pub const ASSIGNMENTS_PER_COMMAND_MAX: usize = 1_024;
 /// Maximum number of nodes in one LoadReport command.
 pub const LOADS_PER_REPORT_MAX: usize = 1_000;
 /// How long the log of an attempt is kept after its upload expiry.
@@ -141,4 +141,4 @@ pub const KV_LEASES_ENDED_PER_STEP_MAX: usize = 256;
 pub const DELETE_CONFIRM_MS: Millis = 30_000;
 
 const _: () = assert!(BATCH_BYTES_MAX < COMMAND_BYTES_MAX);
-const _: () = assert!(LEASES_PER_COMMAND_MAX * 200 < COMMAND_BYTES_MAX);
+const _: () = assert!(ASSIGNMENTS_PER_COMMAND_MAX * 200 < COMMAND_BYTES_MAX);

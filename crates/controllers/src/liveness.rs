@@ -429,7 +429,7 @@ fn revoke_all(context: &StepContext<'_>, heartbeat: &Heartbeat) -> HeartbeatAnsw
 fn base_answer(context: &StepContext<'_>, node_id: &str, interval: Millis) -> HeartbeatAnswer {
     HeartbeatAnswer {
         incarnation: context.view.nodes.get(node_id).map_or(0, |row| row.get_node().incarnation),
-        next_beat_ms: u32::try_from(interval).unwrap_or(u32::MAX),
+        next_heartbeat_ms: u32::try_from(interval).unwrap_or(u32::MAX),
         lease_ttl_ms: u32::try_from(context.config.lease_ttl_ms).unwrap_or(u32::MAX),
         ..HeartbeatAnswer::default()
     }

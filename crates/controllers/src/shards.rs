@@ -1,4 +1,4 @@
-//! Assigns the shards of each training round to trainers. `Shards::step` proposes LeaseShards for
+//! Assigns the shards of each training round to trainers. `Shards::step` proposes AssignShards for
 //! open rounds. `plan_next` computes the assignments of the next round, which `rounds` proposes
 //! together with CommitModel.
 //!
@@ -12,11 +12,11 @@ use std::collections::BTreeMap;
 use protobuf::RepeatedField;
 use raftgrid_manifest::{RoundMode, RoundPolicy, PLATFORM};
 use raftgrid_proto::v1::{
-    Command_oneof_kind, JobPhase, LeaseShards, NodeStatus, Phase, RoundLease, RoundPhase, ShardLease, TaskRow,
+    AssignShards, AssignmentRow, Command_oneof_kind, JobPhase, NodeStatus, Phase, RoundPhase, ShardAssignment, TaskRow,
 };
 
 use crate::jobs::fail;
-use crate::limits::{FIRST_ROUND_WAIT_MS, LEASES_PER_COMMAND_MAX, REFUSED_WAIT_MS};
+use crate::limits::{ASSIGNMENTS_PER_COMMAND_MAX, FIRST_ROUND_WAIT_MS, REFUSED_WAIT_MS};
 use crate::liveness::Liveness;
 use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
@@ -38,7 +38,7 @@ struct Trainer<'a> {
 /// The assignments to propose for an open round, and what prevents others.
 #[derive(Debug, Default)]
 struct Plan {
-    leases: Vec<ShardLease>,
+    assignments: Vec<ShardAssignment>,
     /// A shard whose result was refused from every reachable trainer.
     refused_by_all: Option<u32>,
     /// When the first node with an assignment counts as lost if it sends no further heartbeat.
@@ -70,7 +70,7 @@ impl Shards {
         for (sequence, job) in view.driven_jobs() {
             let Some(head) = job.head() else { continue };
             let policy = RoundPolicy::from_job(&job.row);
-            if job.row.get_job().phase != JobPhase::JOB_RUNNING || !takes_leases(&policy, head) {
+            if job.row.get_job().phase != JobPhase::JOB_RUNNING || !takes_assignments(&policy, head) {
                 continue;
             }
             let subject = Subject::Job(sequence);
@@ -151,32 +151,32 @@ pub(crate) fn plan_next(
     }
     let empty = RoundView::default();
     let policy = RoundPolicy::from_job(&job.row);
-    let mut leases = Vec::new();
+    let mut assignments = Vec::new();
     let mut owners = Vec::new();
     for shard in policy.shard_order(round) {
-        let first = lease(&mut trainers, shard, false, |_| true)?;
+        let first = assign(&mut trainers, shard, false, |_| true)?;
         owners.push(Owner { task_id: first.task_id.clone(), node_id: node_of(&trainers, &first) });
-        leases.push(first);
+        assignments.push(first);
     }
     for (shard, owner) in policy.shard_order(round).zip(&owners) {
         if wants_verify(train, job, round, shard) {
-            leases.extend(lease_elsewhere(&empty, &mut trainers, shard, owner));
+            assignments.extend(assign_elsewhere(&empty, &mut trainers, shard, owner));
         }
     }
-    command(job, round, leases)
+    command(job, round, assignments)
 }
 
-fn command(job: &JobView, round: u64, mut leases: Vec<ShardLease>) -> Option<Command_oneof_kind> {
-    if leases.is_empty() {
+fn command(job: &JobView, round: u64, mut assignments: Vec<ShardAssignment>) -> Option<Command_oneof_kind> {
+    if assignments.is_empty() {
         return None;
     }
     // Assignments beyond the limit remain missing and are proposed in the next step.
-    leases.truncate(LEASES_PER_COMMAND_MAX);
-    Some(Command_oneof_kind::lease_shards(LeaseShards {
+    assignments.truncate(ASSIGNMENTS_PER_COMMAND_MAX);
+    Some(Command_oneof_kind::assign_shards(AssignShards {
         job_id: job.row.get_job().job_id.clone(),
         round,
-        leases: RepeatedField::from_vec(leases),
-        ..LeaseShards::default()
+        assignments: RepeatedField::from_vec(assignments),
+        ..AssignShards::default()
     }))
 }
 
@@ -231,7 +231,7 @@ struct Owner {
 
 /// Returns whether shards may be assigned now. In bounded mode, shards of later rounds are also
 /// assigned while the open round is being aggregated.
-fn takes_leases(policy: &RoundPolicy, head: &RoundView) -> bool {
+fn takes_assignments(policy: &RoundPolicy, head: &RoundView) -> bool {
     match head.row.phase {
         RoundPhase::ROUND_OPEN => true,
         RoundPhase::ROUND_SEALED => matches!(policy.mode, RoundMode::Bounded { .. }),
@@ -255,13 +255,13 @@ fn plan_rounds(
     }
     if head.row.phase == RoundPhase::ROUND_OPEN {
         plan = plan_open(context, liveness, job, head, policy, trainers);
-        commands.extend(command(job, head.row.round, std::mem::take(&mut plan.leases)));
+        commands.extend(command(job, head.row.round, std::mem::take(&mut plan.assignments)));
     }
     if matches!(policy.mode, RoundMode::Bounded { .. }) {
         let mut before = head;
         for round in job.ahead() {
-            let leases = plan_ahead(context.view, policy, before, round, trainers);
-            commands.extend(command(job, round.row.round, leases));
+            let assignments = plan_ahead(context.view, policy, before, round, trainers);
+            commands.extend(command(job, round.row.round, assignments));
             before = round;
         }
     }
@@ -276,29 +276,30 @@ fn plan_ahead(
     before: &RoundView,
     round: &RoundView,
     trainers: &mut [Trainer<'_>],
-) -> Vec<ShardLease> {
-    let live = live_leases(view, round);
+) -> Vec<ShardAssignment> {
+    let live = live_assignments(view, round);
     policy
         .shard_order(round.row.round)
         .filter(|shard| before.has_contribution(*shard) && owner(view, round, &live, *shard).is_none())
-        .filter_map(|shard| lease_first(round, policy, trainers, shard))
+        .filter_map(|shard| assign_first(round, policy, trainers, shard))
         .collect()
 }
 
 /// Returns the assignments that a trainer is working on, ordered by shard.
-fn live_leases<'a>(view: &'a View, round: &'a RoundView) -> Vec<&'a ShardLease> {
-    let open = |lease: &ShardLease| view.lease_is_open(&lease.task_id, lease.epoch);
-    let mut held: Vec<&RoundLease> = round.assignments.values().filter(|held| !held.answered && !held.taken).collect();
-    held.sort_by_key(|held| (held.get_lease().shard, held.place));
-    held.into_iter().map(RoundLease::get_lease).filter(|lease| open(lease)).collect()
+fn live_assignments<'a>(view: &'a View, round: &'a RoundView) -> Vec<&'a ShardAssignment> {
+    let open = |assignment: &ShardAssignment| view.lease_is_open(&assignment.task_id, assignment.epoch);
+    let mut held: Vec<&AssignmentRow> =
+        round.assignments.values().filter(|held| !held.answered && !held.taken).collect();
+    held.sort_by_key(|held| (held.get_assignment().shard, held.place));
+    held.into_iter().map(AssignmentRow::get_assignment).filter(|assignment| open(assignment)).collect()
 }
 
 /// Counts each trainer's unanswered assignments, including those that an extension took from it,
 /// because the trainer may still be working on them.
 fn count_unfinished(view: &View, round: &RoundView, trainers: &mut [Trainer<'_>]) {
-    let unanswered = round.assignments.values().filter(|held| !held.answered).map(RoundLease::get_lease);
-    for lease in unanswered.filter(|lease| view.lease_is_open(&lease.task_id, lease.epoch)) {
-        if let Some(trainer) = trainers.iter_mut().find(|trainer| trainer.task_id == lease.task_id) {
+    let unanswered = round.assignments.values().filter(|held| !held.answered).map(AssignmentRow::get_assignment);
+    for assignment in unanswered.filter(|assignment| view.lease_is_open(&assignment.task_id, assignment.epoch)) {
+        if let Some(trainer) = trainers.iter_mut().find(|trainer| trainer.task_id == assignment.task_id) {
             trainer.unfinished += 1;
         }
     }
@@ -319,15 +320,16 @@ fn plan_open(
 ) -> Plan {
     let (view, round) = (context.view, &head.row);
     let train = job.row.get_job().get_spec().get_train();
-    let live = live_leases(view, head);
+    let live = live_assignments(view, head);
     let mut plan = Plan::default();
     let mut owners: BTreeMap<u32, Owner> = BTreeMap::new();
     for shard in policy.shard_order(round.round) {
         if let Some(owner) = owner(view, head, &live, shard) {
             owners.insert(shard, owner);
-        } else if let Some(lease) = lease_first(head, policy, trainers, shard) {
-            owners.insert(shard, Owner { task_id: lease.task_id.clone(), node_id: node_of(trainers, &lease) });
-            plan.leases.push(lease);
+        } else if let Some(assignment) = assign_first(head, policy, trainers, shard) {
+            owners
+                .insert(shard, Owner { task_id: assignment.task_id.clone(), node_id: node_of(trainers, &assignment) });
+            plan.assignments.push(assignment);
         } else if !trainers.is_empty() {
             plan.refused_by_all = Some(shard);
         }
@@ -341,7 +343,7 @@ fn plan_open(
         let comparable = policy.mode == RoundMode::Sync || head.has_contribution(shard);
         let verify = comparable && wants_verify(train, job, round.round, shard);
         if (lost || verify) && !has_second(head, &live, shard) {
-            plan.leases.extend(lease_elsewhere(head, trainers, shard, owner));
+            plan.assignments.extend(assign_elsewhere(head, trainers, shard, owner));
         }
         let soon = lost_at.filter(|at| *at > context.now);
         plan.next_check = [plan.next_check, soon].into_iter().flatten().min();
@@ -350,84 +352,90 @@ fn plan_open(
 }
 
 /// Returns the trainer that contributed the shard or is working on it.
-fn owner(view: &View, round: &RoundView, live: &[&ShardLease], shard: u32) -> Option<Owner> {
+fn owner(view: &View, round: &RoundView, live: &[&ShardAssignment], shard: u32) -> Option<Owner> {
     if let Some(submitted) = round.submitted.get(&shard).filter(|submitted| !submitted.digest.is_empty()) {
         return Some(Owner { task_id: submitted.task_id.clone(), node_id: submitted.node_id.clone() });
     }
     // If only the second computation is left, it becomes the first.
-    let first = live.partition_point(|lease| lease.shard < shard);
-    let of_shard = || live[first..].iter().take_while(|lease| lease.shard == shard);
-    let lease = of_shard().find(|lease| !lease.verify).or_else(|| of_shard().next())?;
-    let (_, row) = view.task_by_id(&lease.task_id)?;
-    Some(Owner { task_id: lease.task_id.clone(), node_id: row.get_task().assigned_node_id.clone() })
+    let first = live.partition_point(|assignment| assignment.shard < shard);
+    let of_shard = || live[first..].iter().take_while(|assignment| assignment.shard == shard);
+    let assignment = of_shard().find(|assignment| !assignment.verify).or_else(|| of_shard().next())?;
+    let (_, row) = view.task_by_id(&assignment.task_id)?;
+    Some(Owner { task_id: assignment.task_id.clone(), node_id: row.get_task().assigned_node_id.clone() })
 }
 
 /// Assigns the first computation of a shard. After a refused result, another node comes first, and
 /// the same attempt never gets the shard again. If an extension took the shard from an attempt, or
 /// the contribution used too old a model, the shard may return to that attempt if there is no
 /// other.
-fn lease_first(
+fn assign_first(
     round: &RoundView,
     policy: &RoundPolicy,
     trainers: &mut [Trainer<'_>],
     shard: u32,
-) -> Option<ShardLease> {
+) -> Option<ShardAssignment> {
     let refused = round.submitted.get(&shard).map(|submitted| submitted.get_refused()).unwrap_or_default();
     let fresh = |trainer: &Trainer<'_>| !was_assigned(round, trainer, shard);
     let elsewhere = |trainer: &Trainer<'_>| !refused.iter().any(|one| one.node_id == trainer.node_id);
     let not_refused = |trainer: &Trainer<'_>| !refused.iter().any(|one| one.task_id == trainer.task_id);
     let comes_back = policy.deadline_ms > 0 || policy.mode != RoundMode::Sync;
-    lease(trainers, shard, false, |trainer| fresh(trainer) && elsewhere(trainer))
-        .or_else(|| lease(trainers, shard, false, fresh))
-        .or_else(|| lease(trainers, shard, false, |trainer| comes_back && not_refused(trainer)))
+    assign(trainers, shard, false, |trainer| fresh(trainer) && elsewhere(trainer))
+        .or_else(|| assign(trainers, shard, false, fresh))
+        .or_else(|| assign(trainers, shard, false, |trainer| comes_back && not_refused(trainer)))
 }
 
 /// Returns whether the shard was ever assigned to this attempt.
 fn was_assigned(round: &RoundView, trainer: &Trainer<'_>, shard: u32) -> bool {
     round
         .assignments_of(shard)
-        .map(RoundLease::get_lease)
-        .any(|lease| lease.task_id == trainer.task_id && lease.epoch == trainer.epoch)
+        .map(AssignmentRow::get_assignment)
+        .any(|assignment| assignment.task_id == trainer.task_id && assignment.epoch == trainer.epoch)
 }
 
 /// Returns whether the shard was computed twice, or a second computation is in progress.
-fn has_second(round: &RoundView, live: &[&ShardLease], shard: u32) -> bool {
+fn has_second(round: &RoundView, live: &[&ShardAssignment], shard: u32) -> bool {
     let compared = round.submitted.get(&shard).is_some_and(|submitted| submitted.compared > 0);
-    let answered = round.assignments_of(shard).any(|lease| lease.answered && lease.get_lease().verify);
-    compared || answered || live.iter().any(|lease| lease.verify && lease.shard == shard)
+    let answered =
+        round.assignments_of(shard).any(|assignment| assignment.answered && assignment.get_assignment().verify);
+    compared || answered || live.iter().any(|assignment| assignment.verify && assignment.shard == shard)
 }
 
 /// Assigns the shard to the trainer with the least unfinished work among those for which `may`
 /// holds.
-fn lease(
+fn assign(
     trainers: &mut [Trainer<'_>],
     shard: u32,
     verify: bool,
     may: impl Fn(&Trainer<'_>) -> bool,
-) -> Option<ShardLease> {
+) -> Option<ShardAssignment> {
     let trainer = trainers
         .iter_mut()
         .filter(|trainer| may(trainer))
         .min_by_key(|trainer| (trainer.unfinished, trainer.sequence))?;
     trainer.unfinished += 1;
-    Some(ShardLease {
+    Some(ShardAssignment {
         shard,
         task_id: trainer.task_id.to_owned(),
         epoch: trainer.epoch,
         verify,
-        ..ShardLease::default()
+        ..ShardAssignment::default()
     })
 }
 
 /// Assigns a second computation, preferably on another node, otherwise to another trainer. Returns
 /// `None` if there is no other trainer.
-fn lease_elsewhere(round: &RoundView, trainers: &mut [Trainer<'_>], shard: u32, owner: &Owner) -> Option<ShardLease> {
+fn assign_elsewhere(
+    round: &RoundView,
+    trainers: &mut [Trainer<'_>],
+    shard: u32,
+    owner: &Owner,
+) -> Option<ShardAssignment> {
     let other = |trainer: &Trainer<'_>| trainer.task_id != owner.task_id && !was_assigned(round, trainer, shard);
-    lease(trainers, shard, true, |trainer| other(trainer) && trainer.node_id != owner.node_id)
-        .or_else(|| lease(trainers, shard, true, other))
+    assign(trainers, shard, true, |trainer| other(trainer) && trainer.node_id != owner.node_id)
+        .or_else(|| assign(trainers, shard, true, other))
 }
 
-fn node_of(trainers: &[Trainer<'_>], lease: &ShardLease) -> String {
-    let trainer = trainers.iter().find(|trainer| trainer.task_id == lease.task_id);
+fn node_of(trainers: &[Trainer<'_>], assignment: &ShardAssignment) -> String {
+    let trainer = trainers.iter().find(|trainer| trainer.task_id == assignment.task_id);
     trainer.map(|trainer| trainer.node_id.to_owned()).unwrap_or_default()
 }

@@ -113,7 +113,7 @@ pub struct Heartbeat {
 pub struct HeartbeatAnswer {
     pub incarnation: u64,
     /// Delay until the next heartbeat.
-    pub next_beat_ms: u32,
+    pub next_heartbeat_ms: u32,
     pub lease_ttl_ms: u32,
     /// Leases that are closed. The worker must kill these attempts.
     pub revoked: Vec<(String, u64)>,

@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use protobuf::{Message, ProtobufEnum as _};
 use raftgrid_manifest::{views, Change, RowsError, Table, BUNDLE_KIND, LOG_KIND, STATE_KIND};
 use raftgrid_proto::v1::{
-    ArtifactRow, ArtifactState, ContributionRow, Eligibility, HistoryGroup, JobPhase, JobRow, KvLeaseRow, KvStateRow,
-    MetaRow, NodeRow, Phase, Queue, QueueRow, RoundLease, RoundPhase, RoundRow, ScheduleRow, TaskRow, TaskStatus,
+    ArtifactRow, ArtifactState, AssignmentRow, ContributionRow, Eligibility, HistoryGroup, JobPhase, JobRow,
+    KvLeaseRow, KvStateRow, MetaRow, NodeRow, Phase, Queue, QueueRow, RoundPhase, RoundRow, ScheduleRow, TaskRow,
+    TaskStatus,
 };
 
 use crate::limits::{AVOIDED_NODES_MAX, BUNDLE_UNUSED_MS, LOG_KEPT_MS, STATE_UNNAMED_MS};
@@ -64,11 +65,11 @@ pub(crate) struct RoundView {
     /// Contributions by shard. An empty digest means that all results so far were refused.
     pub(crate) submitted: BTreeMap<u32, ContributionRow>,
     /// By shard and key of the row.
-    pub(crate) assignments: BTreeMap<(u32, Vec<u8>), RoundLease>,
+    pub(crate) assignments: BTreeMap<(u32, Vec<u8>), AssignmentRow>,
 }
 
 impl RoundView {
-    pub(crate) fn assignments_of(&self, shard: u32) -> impl Iterator<Item = &RoundLease> {
+    pub(crate) fn assignments_of(&self, shard: u32) -> impl Iterator<Item = &AssignmentRow> {
         self.assignments.range((shard, Vec::new())..(shard + 1, Vec::new())).map(|(_, held)| held)
     }
 
@@ -428,7 +429,7 @@ impl View {
         let Some(view) = self.jobs.get_mut(&job) else { return Ok(Touched::Nothing) };
         // As for a contribution, the round's row came first.
         if let Some(round) = view.rounds.get_mut(&round) {
-            match decode::<RoundLease>(value)? {
+            match decode::<AssignmentRow>(value)? {
                 Some(held) => round.assignments.insert((shard, key.to_vec()), held),
                 None => round.assignments.remove(&(shard, key.to_vec())),
             };

@@ -223,7 +223,7 @@ pub fn start(directory: &Path, node: &mut Node) -> Result<()> {
         .process_group(0)
         .spawn()
         .map_err(|error| failed(&node.program, error))?;
-    node.process = Process::of(child.id().cast_signed());
+    node.process = Process::from_pid(child.id().cast_signed());
     if node.process.is_none() {
         return Err(ended(node));
     }

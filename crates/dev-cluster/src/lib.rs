@@ -4,7 +4,6 @@
 //! `gridctl dev`, `gridctl demo` and `raftgrid-bench` use it. It also has what these programs share
 //! besides: their errors ([`failure`]), tables and JSON ([`output`]), and the handling of Ctrl-C
 //! ([`interrupt`]).
-#![allow(missing_docs, reason = "most names say it; where one doesn't, the item has a comment")]
 
 pub mod failure;
 pub mod interrupt;

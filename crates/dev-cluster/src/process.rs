@@ -64,7 +64,7 @@ fn boot_id() -> String {
 
 impl Process {
     /// The process that has this id now. None if there is none or if it is a zombie.
-    pub fn of(pid: i32) -> Option<Self> {
+    pub fn from_pid(pid: i32) -> Option<Self> {
         let stat = stat(pid).filter(|stat| !stat.zombie)?;
         Some(Self { pid, start_ticks: stat.start_ticks, boot_id: boot_id() })
     }
@@ -72,7 +72,7 @@ impl Process {
     /// Whether this process still runs; a later one with the same id doesn't count.
     pub fn alive(&self) -> bool {
         self.reap();
-        Self::of(self.pid).as_ref() == Some(self)
+        Self::from_pid(self.pid).as_ref() == Some(self)
     }
 
     /// Seconds of CPU so far, user and system; 0 if the process has ended.
@@ -112,7 +112,7 @@ impl Process {
 
     fn handle(&self) -> Option<OwnedFd> {
         let handle = pidfd_open(Pid::from_raw(self.pid)?, PidfdFlags::empty()).ok()?;
-        (Self::of(self.pid).as_ref() == Some(self)).then_some(handle)
+        (Self::from_pid(self.pid).as_ref() == Some(self)).then_some(handle)
     }
 
     /// Sends a signal. False if the process has ended or belongs to another user.
@@ -180,7 +180,7 @@ pub fn family(directory: &Path, roots: &[Process]) -> Vec<Process> {
         members.remove(&pid);
         own = table.get(&pid).map(|stat| stat.parent).filter(|parent| *parent > 0);
     }
-    members.into_iter().filter_map(Process::of).collect()
+    members.into_iter().filter_map(Process::from_pid).collect()
 }
 
 #[cfg(test)]
@@ -201,14 +201,14 @@ mod tests {
     fn the_peak_of_memory_is_read_in_bytes_and_is_at_least_what_is_there_now() {
         assert_eq!(peak_of("VmPeak:\t  99 kB\nVmHWM:\t     512 kB\nVmRSS:\t 3 kB\n"), 512 << 10);
         assert_eq!(peak_of("Name:\tx\n"), 0);
-        let own = Process::of(std::process::id().cast_signed()).expect("it runs");
+        let own = Process::from_pid(std::process::id().cast_signed()).expect("it runs");
         assert!(own.peak_bytes() >= 1 << 20, "{}", own.peak_bytes());
     }
 
     #[test]
     fn a_process_with_another_start_time_is_never_signalled() {
         let mut child = Command::new("sleep").arg("30").spawn().expect("sleep exists");
-        let process = Process::of(child.id().cast_signed()).expect("it runs");
+        let process = Process::from_pid(child.id().cast_signed()).expect("it runs");
         let earlier = Process { start_ticks: process.start_ticks - 1, ..process.clone() };
         let before_boot = Process { boot_id: "other".to_owned(), ..process.clone() };
         assert!(!earlier.signal(Signal::KILL) && !before_boot.signal(Signal::KILL));

@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn nodes_that_are_down_are_named_with_the_command_that_starts_them() {
         let mut state = state();
-        let own = Process::of(std::process::id().cast_signed());
+        let own = Process::from_pid(std::process::id().cast_signed());
         state.nodes.iter_mut().for_each(|node| node.process.clone_from(&own));
         assert_eq!((state.shortage(), state.down()), (None, None));
         state.node_mut("worker-1").process = None;

@@ -36,8 +36,8 @@ fn start() -> (HttpServer, Arc<Shown>) {
     let registry = Registry::new();
     registry.counter("raftgrid_things_total", "things", &[]).add(7);
     let site = Arc::new(Shown { registry: registry.clone(), ready: AtomicBool::new(false) });
-    let gateway = HttpServer::start("127.0.0.1:0", site.clone(), &registry).expect("a free port");
-    (gateway, site)
+    let server = HttpServer::start("127.0.0.1:0", site.clone(), &registry).expect("a free port");
+    (server, site)
 }
 
 fn connect(address: SocketAddr) -> TcpStream {
@@ -65,18 +65,18 @@ fn ask(address: SocketAddr, method: &str, path: &str) -> String {
 
 #[test]
 fn each_route_returns_its_content() {
-    let (gateway, site) = start();
-    let metrics = ask(gateway.address(), "GET", "/metrics");
+    let (server, site) = start();
+    let metrics = ask(server.address(), "GET", "/metrics");
     assert!(metrics.starts_with("HTTP/1.1 200 ") && metrics.contains("version=0.0.4"), "{metrics}");
     assert!(metrics.contains("\nraftgrid_things_total 7\n"), "{metrics}");
-    assert!(ask(gateway.address(), "GET", "/healthz").starts_with("HTTP/1.1 200 "));
-    let waiting = ask(gateway.address(), "GET", "/readyz");
+    assert!(ask(server.address(), "GET", "/healthz").starts_with("HTTP/1.1 200 "));
+    let waiting = ask(server.address(), "GET", "/readyz");
     assert!(waiting.starts_with("HTTP/1.1 503 ") && waiting.contains("no leader is known"), "{waiting}");
     site.ready.store(true, Ordering::SeqCst);
-    assert!(ask(gateway.address(), "GET", "/readyz").starts_with("HTTP/1.1 200 "));
-    assert!(ask(gateway.address(), "GET", "/").starts_with("HTTP/1.1 404 "));
-    assert!(ask(gateway.address(), "POST", "/metrics").starts_with("HTTP/1.1 405 "));
-    let head = ask(gateway.address(), "HEAD", "/metrics");
+    assert!(ask(server.address(), "GET", "/readyz").starts_with("HTTP/1.1 200 "));
+    assert!(ask(server.address(), "GET", "/").starts_with("HTTP/1.1 404 "));
+    assert!(ask(server.address(), "POST", "/metrics").starts_with("HTTP/1.1 405 "));
+    let head = ask(server.address(), "HEAD", "/metrics");
     assert!(head.starts_with("HTTP/1.1 200 ") && !head.contains("raftgrid_things_total"), "{head}");
     let text = site.registry.exposition();
     for counted in [
@@ -90,8 +90,8 @@ fn each_route_returns_its_content() {
 
 #[test]
 fn an_endless_head_is_refused_and_other_clients_are_served() {
-    let (gateway, _site) = start();
-    let mut stream = connect(gateway.address());
+    let (server, _site) = start();
+    let mut stream = connect(server.address());
     stream.write_all(b"GET /metrics HTTP/1.1\r\n").expect("it is sent");
     let line = format!("x: {}\r\n", "a".repeat(1_000));
     let mut sent = 0;
@@ -105,16 +105,16 @@ fn an_endless_head_is_refused_and_other_clients_are_served() {
         answer.is_empty() || answer.starts_with("HTTP/1.1 431 ") || answer.starts_with("HTTP/1.1 400 "),
         "{answer}"
     );
-    assert!(ask(gateway.address(), "GET", "/healthz").starts_with("HTTP/1.1 200 "));
+    assert!(ask(server.address(), "GET", "/healthz").starts_with("HTTP/1.1 200 "));
 }
 
 #[test]
 fn idle_connections_are_limited_and_do_not_block_a_health_check() {
-    let (gateway, site) = start();
+    let (server, site) = start();
     let refused = || site.registry.counter("raftgrid_http_connections_refused_total", "", &[]).get();
-    let mut silent: Vec<TcpStream> = (0..limits::CONNECTIONS_MAX).map(|_| connect(gateway.address())).collect();
+    let mut silent: Vec<TcpStream> = (0..limits::CONNECTIONS_MAX).map(|_| connect(server.address())).collect();
     // All slots are taken, so the next connection closes the oldest.
-    assert!(ask(gateway.address(), "GET", "/healthz").starts_with("HTTP/1.1 200 "));
+    assert!(ask(server.address(), "GET", "/healthz").starts_with("HTTP/1.1 200 "));
     assert_eq!(refused(), 1);
     assert_eq!(read_to_end(&mut silent[0]), "");
     // A client that sends nothing is disconnected after the head timeout, too.
@@ -122,15 +122,15 @@ fn idle_connections_are_limited_and_do_not_block_a_health_check() {
 }
 
 #[test]
-fn a_busy_port_is_reported_and_a_dropped_gateway_releases_its_port() {
-    let (gateway, site) = start();
-    let address = gateway.address().to_string();
+fn a_busy_port_is_reported_and_a_dropped_server_releases_its_port() {
+    let (server, site) = start();
+    let address = server.address().to_string();
     let busy = match HttpServer::start(&address, site.clone(), &Registry::new()) {
         Err(error @ HttpServerError::Listen { .. }) => error.to_string(),
         Err(error) => panic!("another error: {error}"),
         Ok(_) => panic!("one port, two owners"),
     };
     assert!(busy.contains(&address) && busy.contains("choose another address"), "{busy}");
-    drop(gateway);
+    drop(server);
     HttpServer::start(&address, site, &Registry::new()).expect("the port is free again");
 }

@@ -1,7 +1,7 @@
 //! Keys of the rows. Numbers are big-endian, so that they sort correctly. The keys are on disk, so
 //! their layout never changes.
 
-use raftgrid_proto::v1::{HistoryGroup, ShardLease, TaskStatus};
+use raftgrid_proto::v1::{HistoryGroup, ShardAssignment, TaskStatus};
 
 /// The key in tables with one row.
 pub const ONLY: &[u8] = &[0];
@@ -87,7 +87,7 @@ pub fn epoch_assignments(job_sequence: u64, round: u64, epoch: u64) -> Vec<u8> {
 }
 
 /// Key in `Assignment`. It has the task id because the members of a gang share their epoch.
-pub fn assignment(job_sequence: u64, round: u64, lease: &ShardLease) -> Vec<u8> {
+pub fn assignment(job_sequence: u64, round: u64, lease: &ShardAssignment) -> Vec<u8> {
     let mut key = epoch_assignments(job_sequence, round, lease.epoch);
     key.extend_from_slice(&lease.shard.to_be_bytes());
     key.extend_from_slice(lease.task_id.as_bytes());

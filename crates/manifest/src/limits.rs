@@ -138,7 +138,7 @@ pub const TRAINERS_MAX: u32 = 256;
 /// Rounds of a job.
 pub const ROUNDS_MAX: u64 = 1_000_000_000;
 /// Assignments of a round.
-pub const ROUND_LEASES_MAX: usize = 4 * SHARDS_MAX as usize;
+pub const ROUND_ASSIGNMENTS_MAX: usize = 4 * SHARDS_MAX as usize;
 /// Refused results in the row of a contribution. Further ones are only counted.
 pub const REFUSED_MAX: usize = 8;
 /// After so many rejected contributions where another node's were accepted, a node is quarantined

@@ -2,8 +2,9 @@
 
 use protobuf::Message;
 use raftgrid_proto::v1::{
-    ArrayChunkRow, ArtifactRow, ContributionRow, JobRow, KvLeaseRow, KvRow, KvStateRow, MemberRow, MetaRow, NameRow,
-    NodeRow, QueueRow, RequestRow, RoundLease, RoundRow, ScheduleRow, ShardLease, TaskRow, TaskStatus, UsageRow,
+    ArrayChunkRow, ArtifactRow, AssignmentRow, ContributionRow, JobRow, KvLeaseRow, KvRow, KvStateRow, MemberRow,
+    MetaRow, NameRow, NodeRow, QueueRow, RequestRow, RoundRow, ScheduleRow, ShardAssignment, TaskRow, TaskStatus,
+    UsageRow,
 };
 
 use crate::keys;
@@ -145,19 +146,19 @@ pub(crate) fn assignment(
     rows: &dyn Rows,
     job_sequence: u64,
     round: u64,
-    attempt: &ShardLease,
-) -> Result<Option<RoundLease>, RowsError> {
+    attempt: &ShardAssignment,
+) -> Result<Option<AssignmentRow>, RowsError> {
     row(rows, Table::Assignment, &keys::assignment(job_sequence, round, attempt))
 }
 
 /// The assignments of a round, the oldest first.
-pub(crate) fn assignments(rows: &dyn Rows, job_sequence: u64, round: u64) -> Result<Vec<RoundLease>, RowsError> {
+pub(crate) fn assignments(rows: &dyn Rows, job_sequence: u64, round: u64) -> Result<Vec<AssignmentRow>, RowsError> {
     assignments_with_prefix(rows, &keys::pair(job_sequence, round))
 }
 
-pub(crate) fn assignments_with_prefix(rows: &dyn Rows, prefix: &[u8]) -> Result<Vec<RoundLease>, RowsError> {
-    let mut list: Vec<RoundLease> = Vec::new();
-    each(rows, Table::Assignment, prefix, &keys::after_prefix(prefix), |row: RoundLease| {
+pub(crate) fn assignments_with_prefix(rows: &dyn Rows, prefix: &[u8]) -> Result<Vec<AssignmentRow>, RowsError> {
+    let mut list: Vec<AssignmentRow> = Vec::new();
+    each(rows, Table::Assignment, prefix, &keys::after_prefix(prefix), |row: AssignmentRow| {
         list.push(row);
         true
     })?;

@@ -81,7 +81,7 @@ pub enum Table {
     KvLease = 36,
     /// (lease, key) → nothing; only current versions.
     KvByLease = 37,
-    /// (job sequence, round, lease epoch, shard, task id): `RoundLease`.
+    /// (job sequence, round, lease epoch, shard, task id): `AssignmentRow`.
     Assignment = 38,
 }
 

@@ -378,7 +378,7 @@ fn files_below(folder: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) {
         let path = entry.path();
         if entry.file_type().unwrap().is_file() {
             found.insert(path.clone(), std::fs::read(path).unwrap());
-        } else if entry.file_name() != "cache" && entry.file_name() != "spare" {
+        } else if entry.file_name() != "cache" && entry.file_name() != "recycled" {
             files_below(&path, found);
         }
     }

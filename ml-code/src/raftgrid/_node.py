@@ -269,8 +269,8 @@ class Node:
         self._incarnation = response.incarnation
         if response.lease_ttl_ms:
             self._ttl_s = response.lease_ttl_ms / 1000
-        if response.next_beat_ms:
-            self._interval_s = response.next_beat_ms / 1000
+        if response.next_heartbeat_ms:
+            self._interval_s = response.next_heartbeat_ms / 1000
         for client in (self.client, self._heartbeat_client, self._poll_client):
             client.learn(response.endpoints, response.leader_address)
         revoked, not_renewed, stopping = map(_ids, (response.revoked, response.not_renewed, response.stopping))

@@ -257,13 +257,13 @@ fn show(context: &Context, version: &str, nginx: &str, found: &[Fetched]) {
                 Source::Nginx => format!("{nginx}, SHA-256 by the reader"),
                 Source::NginxAlone => format!("{nginx}, counted and discarded"),
             };
-            let speed = Spread::of(of(from).map(|round| round.gb_per_second));
-            let cpu = Spread::of(of(from).map(|round| round.cpu_seconds));
+            let speed = Spread::from_figures(of(from).map(|round| round.gb_per_second));
+            let cpu = Spread::from_figures(of(from).map(|round| round.cpu_seconds));
             let peak = of(from).map(|round| round.peak_bytes >> 20).max().unwrap_or(0);
             // The ratio of each round: what slows both sides down cancels out.
             let beside = |other: Source| {
                 let pairs = of(Source::Ours).zip(of(other));
-                Spread::of(pairs.map(|(ours, theirs)| ours.gb_per_second / theirs.gb_per_second))
+                Spread::from_figures(pairs.map(|(ours, theirs)| ours.gb_per_second / theirs.gb_per_second))
             };
             let ratio = (from != Source::Ours).then(|| beside(from));
             rows.push(vec![

@@ -139,7 +139,7 @@ impl Flower {
 
     fn processes(&self) -> Vec<Process> {
         let roots: Vec<Process> =
-            self.children.iter().filter_map(|child| Process::of(child.id().cast_signed())).collect();
+            self.children.iter().filter_map(|child| Process::from_pid(child.id().cast_signed())).collect();
         // No process has the mark of this directory: the family is the children and their
         // descendants.
         process::family(Path::new("/nowhere/flower"), &roots)

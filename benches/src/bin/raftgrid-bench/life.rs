@@ -57,8 +57,8 @@ pub(crate) fn run(context: &Context, args: &LifeArgs) -> Result<()> {
             theirs.extend(other);
         }
     }
-    let ratio = Spread::of(ours.iter().zip(&theirs).map(|(ours, theirs)| ours / theirs));
-    let (ours, cpu) = (Spread::of(ours.into_iter()), Spread::of(cpu.into_iter()));
+    let ratio = Spread::from_figures(ours.iter().zip(&theirs).map(|(ours, theirs)| ours / theirs));
+    let (ours, cpu) = (Spread::from_figures(ours.into_iter()), Spread::from_figures(cpu.into_iter()));
     let did = if python.is_some() { "call in Python, report" } else { "report" };
     let mut rows = vec![vec![
         format!("{}: submit, assign, {did}", side.version),
@@ -68,7 +68,7 @@ pub(crate) fn run(context: &Context, args: &LifeArgs) -> Result<()> {
     ]];
     let mut json = json!({ "per_second": ours.json(), "cpu_seconds_per_1000": cpu.json() });
     if let Some(ray) = &ray {
-        let theirs = Spread::of(theirs.into_iter());
+        let theirs = Spread::from_figures(theirs.into_iter());
         rows.push(vec![format!("{}: no-op tasks", ray.version), theirs.whole(), String::new(), String::new()]);
         json["ray_per_second"] = theirs.json();
         json["ratio_to_ray"] = ratio.json();

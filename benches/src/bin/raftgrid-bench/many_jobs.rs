@@ -89,7 +89,7 @@ impl Bench<'_> {
             side.restart(leader)?;
             caught_up(side, &self.env)?;
         }
-        Ok([Spread::of(writes.into_iter()), Spread::of(leases.into_iter())])
+        Ok([Spread::from_figures(writes.into_iter()), Spread::from_figures(leases.into_iter())])
     }
 
     fn fill(&self, replicas: &[Probe], jobs: u64) -> Result<()> {

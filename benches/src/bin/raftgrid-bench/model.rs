@@ -108,19 +108,19 @@ struct Shown {
 }
 
 fn seconds(rounds: &[TrainedRound]) -> Spread {
-    Spread::of(rounds.iter().map(|round| round.took.as_secs_f64()))
+    Spread::from_figures(rounds.iter().map(|round| round.took.as_secs_f64()))
 }
 
 /// The time of the slowest trainer in each round.
 fn slowest(rounds: &[TrainedRound], of: impl Fn(&crate::gate::Spent) -> f64) -> Spread {
-    Spread::of(rounds.iter().map(|round| round.spent.iter().map(&of).fold(0.0, f64::max)))
+    Spread::from_figures(rounds.iter().map(|round| round.spent.iter().map(&of).fold(0.0, f64::max)))
 }
 
 fn show_model(context: &Context, shown: &Shown, ours: &[TrainedRound], theirs: &[FlowerRound]) {
     let took = seconds(ours);
-    let cpu = Spread::of(ours.iter().map(|round| round.cpu_seconds));
+    let cpu = Spread::from_figures(ours.iter().map(|round| round.cpu_seconds));
     let times = |round: (&TrainedRound, &FlowerRound)| round.1.took.as_secs_f64() / round.0.took.as_secs_f64();
-    let ratio = Spread::of(ours.iter().zip(theirs).map(times));
+    let ratio = Spread::from_figures(ours.iter().zip(theirs).map(times));
     let (load, push) = (slowest(ours, |spent| spent.load), slowest(ours, |spent| spent.push));
     let mut rows = vec![vec![
         shown.version.clone(),
@@ -137,8 +137,8 @@ fn show_model(context: &Context, shown: &Shown, ours: &[TrainedRound], theirs: &
         "load_seconds": load.json(), "push_seconds": push.json(), "load_average": load_average(),
     });
     if let Some(version) = &shown.other {
-        let took = Spread::of(theirs.iter().map(|round| round.took.as_secs_f64()));
-        let cpu = Spread::of(theirs.iter().map(|round| round.cpu_seconds));
+        let took = Spread::from_figures(theirs.iter().map(|round| round.took.as_secs_f64()));
+        let cpu = Spread::from_figures(theirs.iter().map(|round| round.cpu_seconds));
         let memory = (shown.memory.1 >> 20).to_string();
         let words = [version.clone(), took.digits(3), String::new(), cpu.digits(2), memory, "0".to_owned()];
         rows.push(words.into_iter().chain([String::new()]).collect());
@@ -184,12 +184,12 @@ pub(crate) fn sum(context: &Context, args: &SumArgs) -> Result<()> {
         // Frees the disk for the next number.
         let _kept_until_the_end = std::fs::remove_dir_all(&directory);
         let bytes = (args.mib << 20) as f64 * count as f64;
-        let speed = Spread::of(rounds.iter().map(|round| bytes / 1e9 / round.took.as_secs_f64()));
+        let speed = Spread::from_figures(rounds.iter().map(|round| bytes / 1e9 / round.took.as_secs_f64()));
         let pushed =
-            Spread::of(rounds.iter().map(|round| {
+            Spread::from_figures(rounds.iter().map(|round| {
                 bytes / 1e9 / round.spent.iter().map(|spent| spent.push).fold(f64::MIN_POSITIVE, f64::max)
             }));
-        let cpu = Spread::of(rounds.iter().map(|round| round.cpu_seconds / (bytes / 1e9)));
+        let cpu = Spread::from_figures(rounds.iter().map(|round| round.cpu_seconds / (bytes / 1e9)));
         let shown: Vec<String> = peaks.iter().map(u64::to_string).collect();
         rows.push(vec![
             version.clone(),

@@ -93,7 +93,7 @@ impl Nginx {
     }
 
     fn processes(&self) -> Vec<Process> {
-        let root = Process::of(self.master.id().cast_signed());
+        let root = Process::from_pid(self.master.id().cast_signed());
         process::family(Path::new("/nowhere/nginx"), &root.into_iter().collect::<Vec<_>>())
     }
 
@@ -142,7 +142,7 @@ impl Drop for Nginx {
     fn drop(&mut self) {
         // SIGTERM: the master stops its workers, which would survive a SIGKILL.
         let processes = self.processes();
-        if let Some(master) = Process::of(self.master.id().cast_signed()) {
+        if let Some(master) = Process::from_pid(self.master.id().cast_signed()) {
             master.signal(Signal::TERM);
         }
         for process in processes {

@@ -208,7 +208,7 @@ impl Worker {
 
     fn take(&mut self, answer: &HeartbeatResponse) {
         self.incarnation = answer.get_incarnation();
-        self.due = Instant::now() + Duration::from_millis(u64::from(answer.get_next_beat_ms()));
+        self.due = Instant::now() + Duration::from_millis(u64::from(answer.get_next_heartbeat_ms()));
     }
 
     fn send_heartbeat(&mut self) -> Result<()> {

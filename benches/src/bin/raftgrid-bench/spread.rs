@@ -8,7 +8,7 @@ use serde_json::{json, Value};
 pub(crate) struct Spread([f64; 3]);
 
 impl Spread {
-    pub(crate) fn of(figures: impl Iterator<Item = f64>) -> Self {
+    pub(crate) fn from_figures(figures: impl Iterator<Item = f64>) -> Self {
         let mut figures: Vec<f64> = figures.collect();
         figures.sort_by(f64::total_cmp);
         let at = |share: f64| figures.get(((figures.len().max(1) - 1) as f64 * share).round() as usize).copied();
@@ -37,7 +37,7 @@ mod tests {
 
     #[test]
     fn a_spread_is_the_middle_and_its_edges() {
-        let spread = Spread::of((1..=11).map(f64::from));
+        let spread = Spread::from_figures((1..=11).map(f64::from));
         assert_eq!(spread.whole(), "6 (2–10)");
         assert_eq!(spread.digits(1), "6.0 (2.0–10.0)");
     }

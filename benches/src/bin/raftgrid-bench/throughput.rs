@@ -157,12 +157,15 @@ fn show(context: &Context, sides: &[String], jobs: &[Job], results: &[Results], 
     let (mut rows, mut json) = (Vec::new(), Vec::new());
     for (number, (job, results)) in jobs.iter().zip(results).enumerate() {
         for (at, (side, rounds)) in sides.iter().zip(results).enumerate() {
-            let rate = Spread::of(rounds.iter().map(|round| round.measured.rate()));
-            let [p50, p99] = [0.5, 0.99].map(|share| Spread::of(rounds.iter().map(|it| it.measured.latency_ms(share))));
-            let cpu = Spread::of(rounds.iter().map(|round| per_1000(round.cpu_seconds, round)));
+            let rate = Spread::from_figures(rounds.iter().map(|round| round.measured.rate()));
+            let [p50, p99] =
+                [0.5, 0.99].map(|share| Spread::from_figures(rounds.iter().map(|it| it.measured.latency_ms(share))));
+            let cpu = Spread::from_figures(rounds.iter().map(|round| per_1000(round.cpu_seconds, round)));
             // The ratio of each round: what slows both sides down cancels out.
             let ratio = results.get(at + 1).map(|others| {
-                Spread::of(rounds.iter().zip(others).map(|(one, other)| one.measured.rate() / other.measured.rate()))
+                Spread::from_figures(
+                    rounds.iter().zip(others).map(|(one, other)| one.measured.rate() / other.measured.rate()),
+                )
             });
             let fsyncs = traced.get(number).map(|traced| per_1000(traced[at][0].fsyncs as f64, &traced[at][0]));
             let clients = job.loads[at].1;

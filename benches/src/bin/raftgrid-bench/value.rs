@@ -63,7 +63,7 @@ pub(crate) fn value(context: &Context, args: &ValueArgs) -> Result<()> {
         let mut times: Vec<f64> = written.iter().filter(|(kind, _)| kind == word).map(|(_, ms)| *ms).collect();
         times.sort_by(f64::total_cmp);
         let p99 = times.get(((times.len().max(1) - 1) as f64 * 0.99).round() as usize).copied().unwrap_or(f64::NAN);
-        let spread = Spread::of(times.iter().copied());
+        let spread = Spread::from_figures(times.iter().copied());
         rows.push(vec![name.to_owned(), times.len().to_string(), spread.whole(), format!("{p99:.0}")]);
         json.push(json!({ "kind": word, "values": times.len(), "ms": spread.json(), "p99_ms": p99 }));
     }

@@ -20,7 +20,7 @@ const SENDERS: u64 = 8;
 /// Part of every name that must not become a file.
 const MARK: &str = "rg-evil";
 
-/// The sender's trainer, its own shard and a shard that is leased to another trainer.
+/// The sender's trainer, its own shard and a shard that is assigned to another trainer.
 struct Bad {
     trainer: Trainer,
     own: u32,
@@ -49,18 +49,18 @@ const KINDS: [(&str, &[&str], Make); 14] = [
     ("chunks with wrong checksums", &["crc32c of the chunk"], wrong_checksum),
     ("attempts that are not the open one", &["REASON_STALE_LEASE"], old_attempt),
     ("invalid weights and shards", &["weight", "shard: "], wrong_numbers),
-    ("shards of another trainer", &["is leased to"], foreign_shard),
+    ("shards of another trainer", &["is assigned to"], foreign_shard),
 ];
 
 fn good(rng: &mut SplitMix64, bad: &Bad) -> Case {
     let bytes = frame(&tensors(rng));
-    Case::of(bytes, &bad.trainer, bad.own)
+    Case::new(bytes, &bad.trainer, bad.own)
 }
 
 fn changed(rng: &mut SplitMix64, bad: &Bad, change: impl FnOnce(&mut SplitMix64, &mut Vec<Tensor>)) -> Case {
     let mut list = tensors(rng);
     change(rng, &mut list);
-    Case::of(frame(&list), &bad.trainer, bad.own)
+    Case::new(frame(&list), &bad.trainer, bad.own)
 }
 
 fn put(tensor: &mut Tensor, element: usize, value: f64) {
@@ -147,7 +147,7 @@ fn garbage(rng: &mut SplitMix64, bad: &Bad) -> Case {
         // There are more bytes after the last tensor than the header says.
         _ => [whole.clone(), vec![0; 1 + rng.index(64)]].concat(),
     };
-    Case::of(if bytes.is_empty() { vec![0] } else { bytes }, &bad.trainer, bad.own)
+    Case::new(if bytes.is_empty() { vec![0] } else { bytes }, &bad.trainer, bad.own)
 }
 
 fn short(rng: &mut SplitMix64, bad: &Bad) -> Case {

@@ -54,13 +54,13 @@ fn gradient(rng: &mut SplitMix64, stub: &Stub, older: &Trainer) -> Outcome {
     let shard = rng.index(SHARDS as usize) as u32;
     // Sometimes send exactly the bytes that the newest attempt will send.
     let seed = if rng.index(4) == 0 { u64::from(shard) } else { rng.next_u64() };
-    let case = Case::of(frame(&tensors(&mut SplitMix64::new(seed))), older, shard);
+    let case = Case::new(frame(&tensors(&mut SplitMix64::new(seed))), older, shard);
     send(stub, case.chunks()).map(|ack| format!("{ack:?}"))
 }
 
 fn gradient_of_another(rng: &mut SplitMix64, stub: &Stub, older: &Trainer) -> Outcome {
     let shard = rng.index(SHARDS as usize) as u32;
-    let mut case = Case::of(frame(&tensors(rng)), older, shard).in_pieces(rng);
+    let mut case = Case::new(frame(&tensors(rng)), older, shard).in_pieces(rng);
     case.head.set_worker_id(format!("worker-{}", rng.index(10)));
     case.head.set_weight(1.0 + rng.index(100) as f64);
     case.head.set_metrics_json(format!("{{\"loss\":{}}}", rng.index(100)).into_bytes());
@@ -161,7 +161,7 @@ fn run_kind(stubs: &[Stub], older: &[Trainer], kind: usize) -> Vec<String> {
 /// outcomes.
 fn send_across<T>(stub: &Stub, trainer: &Trainer, action: impl FnOnce() -> T) -> (Outcome, T) {
     let mut rng = SplitMix64::new(trainer.epoch);
-    let chunks = Case::of(frame(&tensors(&mut rng)), trainer, 0).in_pieces(&mut rng).chunks();
+    let chunks = Case::new(frame(&tensors(&mut rng)), trainer, 0).in_pieces(&mut rng).chunks();
     let (mut sink, answer) = stub.client_streaming(&SEND_GRADIENTS.method, option()).expect("a call can be made");
     let mut send = |chunk: &GradientChunk| {
         block_on(sink.send((chunk.clone(), WriteFlags::default()))).expect("the stream stays open");

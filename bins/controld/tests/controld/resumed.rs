@@ -72,7 +72,7 @@ fn a_transfer_resumes_at_the_last_complete_chunk_after_a_broken_connection() {
     wait_for("both shards", || {
         for step in nodes.ask(&trainer).into_iter().filter(|step| !given.contains(&step.shard)).collect::<Vec<_>>() {
             let up = Proxy::to(&server, &[9 * MIB, 8 * MIB], false);
-            let case = Case::of(vector(10 + step.shard), &trainer, step.shard);
+            let case = Case::new(vector(10 + step.shard), &trainer, step.shard);
             let ack = client_through(&up).send_gradients_once(&case.head, &mut Cursor::new(case.bytes.clone()), CALL);
             let ack = ack.expect("the upload is resumed");
             assert!(ack.success && ack.outcome == AckOutcome::ACK_ACCEPTED, "{ack:?}");
@@ -100,7 +100,7 @@ fn the_progress_of_an_upload_is_reported_only_for_the_same_gradient() {
     let _heartbeats = Heartbeats::start(&nodes);
     let trainer = nodes.trainer("trainer");
     let step = wait_for("a step", || nodes.ask(&trainer).into_iter().next());
-    let case = Case::of(vector(2), &trainer, step.shard);
+    let case = Case::new(vector(2), &trainer, step.shard);
     // The connection breaks for good.
     let up = Proxy::to(&server, &[9 * MIB, 1_000], true);
     let broken = client_through(&up).send_gradients_once(&case.head, &mut Cursor::new(case.bytes.clone()), CALL);

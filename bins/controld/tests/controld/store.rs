@@ -76,7 +76,7 @@ fn names_have_versions_that_can_be_read_listed_and_deleted() {
 fn an_upload_beyond_a_storage_limit_is_refused_until_something_is_deleted() {
     let folder = tempfile::tempdir().expect("a folder");
     let config = folder.path().join("controld.toml");
-    std::fs::write(&config, "[blob]\nbytes_max = 1000000\nprincipal_bytes_max = 4000000\n").expect("writable");
+    std::fs::write(&config, "[artifacts]\nbytes_max = 1000000\nprincipal_bytes_max = 4000000\n").expect("writable");
     let cluster = Cluster::start_steady(3, &["--config", config.to_str().expect("UTF-8")]);
     let usage = |owner: &str| {
         let list = json(&cluster, &["artifact", "ls", "--usage"]);
@@ -99,7 +99,7 @@ fn an_upload_beyond_a_storage_limit_is_refused_until_something_is_deleted() {
     let each = usage("1");
     assert!((900_000..905_000).contains(&each.0) && each.1 == 1, "{each:?}: half of it");
     let errors = refused(&cluster, &["artifact", "push", &push("b", 300_000), "b"]);
-    assert!(errors.contains("blob.bytes_max"), "{errors}");
+    assert!(errors.contains("artifacts.bytes_max"), "{errors}");
     let errors = refused(&cluster, &["artifact", "push", &push("c", 2_300_000), "c"]);
     assert!(errors.contains("of 4000000 bytes"), "{errors}");
     assert_eq!((usage("").0, usage("1")), (1_800_000, each), "no upload was started");

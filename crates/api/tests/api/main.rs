@@ -1,6 +1,6 @@
 //! Tests the services over real gRPC on 127.0.0.1. The replica behind them has the real state
 //! machine with rows in memory, but no Raft and no disk.
-#![allow(missing_docs, unreachable_pub, reason = "a test")]
+#![allow(unreachable_pub, reason = "a test")]
 
 mod aliases;
 mod bytes;

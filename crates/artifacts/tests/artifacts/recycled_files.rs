@@ -26,7 +26,7 @@ fn inode(root: &Path, artifact_id: u64) -> u64 {
 }
 
 fn recycled_count(root: &Path) -> usize {
-    std::fs::read_dir(root.join("spare")).unwrap().count()
+    std::fs::read_dir(root.join("recycled")).unwrap().count()
 }
 
 fn read(store: &FragmentStore, artifact_id: u64) -> Vec<u8> {

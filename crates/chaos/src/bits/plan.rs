@@ -121,7 +121,7 @@ struct Deck {
 }
 
 impl Deck {
-    fn of(owner: Owner) -> Self {
+    fn for_owner(owner: Owner) -> Self {
         let all = PLACES.iter().filter(|place| place.owner == owner).map(|place| place.point).collect();
         Self { all, left: Vec::new() }
     }
@@ -150,7 +150,7 @@ impl Deck {
 /// Returns the plans of a campaign. `rounds` is the job's number of rounds.
 pub fn campaign(seed: u64, runs: u64, rounds: u64, short: bool) -> Vec<Plan> {
     let mut rng = Rng::new(seed, 40);
-    let (mut replica_deck, mut worker_deck) = (Deck::of(Owner::Controld), Deck::of(Owner::Workerd));
+    let (mut replica_deck, mut worker_deck) = (Deck::for_owner(Owner::Controld), Deck::for_owner(Owner::Workerd));
     let mut plans = Vec::new();
     for number in 1..=runs {
         let count = if short { REPLICA_POINTS_SHORT } else { REPLICA_POINTS };

@@ -26,7 +26,6 @@ pub type At = Option<i64>;
 /// A successful call. `at` and `to_at` are the directories in which the paths start, and `fd` is
 /// the descriptor. Offsets and lengths are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the fields are named above and by the call")]
 pub enum Call {
     /// Opens or creates a file or directory.
     Open { at: At, path: String, create: bool, truncate: bool, append: bool, fd: i64 },

@@ -33,7 +33,7 @@ pub(super) struct Hints {
 }
 
 impl Hints {
-    pub(super) fn of(message: &RaftMessage) -> Self {
+    pub(super) fn from_message(message: &RaftMessage) -> Self {
         let field = message.get_unknown_fields().get(FIELD).and_then(|values| values.varint.last().copied());
         let bits = field.unwrap_or(0);
         Self { low_disk_space: bits & 1 != 0, must_accept: bits & 2 != 0, lease_max_ms: bits >> 2 }
@@ -124,13 +124,13 @@ mod tests {
     fn raft_ignores_the_hints_in_a_message() {
         let mut message = RaftMessage { from: 1, to: 2, term: 3, ..Default::default() };
         message.set_msg_type(MessageType::MsgAppend);
-        assert_eq!(Hints::of(&message), Hints::default());
+        assert_eq!(Hints::from_message(&message), Hints::default());
         let hints = Hints { low_disk_space: true, must_accept: false, lease_max_ms: 760 };
         for hints in [hints, Hints { low_disk_space: false, must_accept: true, lease_max_ms: 0 }, Hints::default()] {
             let mut data = message.write_to_bytes().unwrap();
             hints.append_to(&mut data);
             let decoded = RaftMessage::parse_from_bytes(&data).unwrap();
-            assert_eq!(Hints::of(&decoded), hints);
+            assert_eq!(Hints::from_message(&decoded), hints);
             assert_eq!(
                 (decoded.from, decoded.to, decoded.term, decoded.get_msg_type()),
                 (1, 2, 3, MessageType::MsgAppend)

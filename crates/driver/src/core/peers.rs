@@ -32,7 +32,7 @@ impl<L: LogStore> Core<L> {
     }
 
     fn step_decoded(&mut self, mut decoded: RaftMessage, message: &Message) -> Result<(), Dropped> {
-        let hints = Hints::of(&decoded);
+        let hints = Hints::from_message(&decoded);
         let raft = &self.node.raft;
         let replica = ReplicaState {
             node: self.config.node,

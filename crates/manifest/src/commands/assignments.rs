@@ -2,11 +2,11 @@
 //!
 //! The round's row counts them. The caller writes that row.
 
-use raftgrid_proto::v1::{RoundLease, RoundRow, ShardLease};
+use raftgrid_proto::v1::{AssignmentRow, RoundRow, ShardAssignment};
 
 use crate::error::Fault;
 use crate::keys;
-use crate::limits::ROUND_LEASES_MAX;
+use crate::limits::ROUND_ASSIGNMENTS_MAX;
 use crate::machine::Machine;
 use crate::read;
 use crate::rows::Table;
@@ -17,20 +17,20 @@ pub(crate) fn take(
     machine: &mut Machine<'_>,
     job_sequence: u64,
     round: &mut RoundRow,
-) -> Result<Vec<RoundLease>, Fault> {
+) -> Result<Vec<AssignmentRow>, Fault> {
     let list = read::assignments(&machine.rows, job_sequence, round.round)?;
     for held in &list {
-        machine.delete(Table::Assignment, keys::assignment(job_sequence, round.round, held.get_lease()));
+        machine.delete(Table::Assignment, keys::assignment(job_sequence, round.round, held.get_assignment()));
     }
     round.assignments = 0;
     Ok(list)
 }
 
 /// Adds an assignment that the round doesn't have, as its newest one.
-pub(crate) fn add(machine: &mut Machine<'_>, job_sequence: u64, round: &mut RoundRow, mut held: RoundLease) {
+pub(crate) fn add(machine: &mut Machine<'_>, job_sequence: u64, round: &mut RoundRow, mut held: AssignmentRow) {
     held.place = round.assignments;
     round.assignments += 1;
-    machine.put(Table::Assignment, keys::assignment(job_sequence, round.round, held.get_lease()), &held);
+    machine.put(Table::Assignment, keys::assignment(job_sequence, round.round, held.get_assignment()), &held);
 }
 
 /// Records that the attempt has answered for its shard. Returns whether this was its first answer.
@@ -39,17 +39,17 @@ pub(crate) fn record_answer(
     machine: &mut Machine<'_>,
     job_sequence: u64,
     round: &mut RoundRow,
-    attempt: &ShardLease,
+    attempt: &ShardAssignment,
 ) -> Result<bool, Fault> {
     if let Some(mut held) = read::assignment(&machine.rows, job_sequence, round.round, attempt)? {
         let first = !std::mem::replace(&mut held.answered, true);
         machine.put(Table::Assignment, keys::assignment(job_sequence, round.round, attempt), &held);
         return Ok(first);
     }
-    if round.assignments as usize >= ROUND_LEASES_MAX {
+    if round.assignments as usize >= ROUND_ASSIGNMENTS_MAX {
         return Ok(false);
     }
-    let held = RoundLease { lease: Some(attempt.clone()).into(), answered: true, ..RoundLease::default() };
+    let held = AssignmentRow { assignment: Some(attempt.clone()).into(), answered: true, ..AssignmentRow::default() };
     add(machine, job_sequence, round, held);
     Ok(true)
 }

@@ -141,7 +141,7 @@ fn start_extension(
     // Assignments that an earlier extension took away are dropped, which keeps the list short.
     let all = assignments::take(machine, job_sequence, round)?;
     for mut held in all.into_iter().filter(|held| held.answered || !held.taken) {
-        held.taken = !held.answered && !contributed.contains(&held.get_lease().shard);
+        held.taken = !held.answered && !contributed.contains(&held.get_assignment().shard);
         assignments::add(machine, job_sequence, round, held);
     }
     Ok(())

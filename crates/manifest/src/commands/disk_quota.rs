@@ -1,7 +1,7 @@
-//! SetRoom: how many bytes of artifacts a replica may hold, as it reports itself. BeginArtifact
+//! SetDiskQuota: how many bytes of artifacts a replica may hold, as it reports itself. BeginArtifact
 //! checks it, and replicas use it to choose where to put new artifacts.
 
-use raftgrid_proto::v1::SetRoom;
+use raftgrid_proto::v1::SetDiskQuota;
 
 use crate::error::Handled;
 use crate::keys;
@@ -11,7 +11,7 @@ use crate::reply::not_found;
 use crate::tables::put_usage;
 
 /// Sets the limit. It may be below what the replica holds: then the replica gets no more artifacts.
-pub(crate) fn set(machine: &mut Machine<'_>, command: &SetRoom) -> Handled {
+pub(crate) fn set(machine: &mut Machine<'_>, command: &SetDiskQuota) -> Handled {
     let members = read::members_with_removed(&machine.rows)?;
     if !members.iter().any(|member| member.node_id == command.node_id && !member.removed) {
         return Err(not_found("replica", &command.node_id.to_string()));

@@ -6,7 +6,7 @@
 use raftgrid_proto::limits::{ID_BYTES_MAX, METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX};
 use raftgrid_proto::v1::{
     ArtifactState, CommandReply, CommitGradient, ContributionRow, JobPhase, JobRow, Outcome, RefusedResult,
-    RejectGradient, RoundPhase, RoundRow, ShardLease, TaskRow,
+    RejectGradient, RoundPhase, RoundRow, ShardAssignment, TaskRow,
 };
 
 use crate::commands::job_end::end_job;
@@ -35,7 +35,7 @@ struct Ledger {
     round: Box<RoundRow>,
     task_row: TaskRow,
     contribution: Box<ContributionRow>,
-    attempt: ShardLease,
+    attempt: ShardAssignment,
 }
 
 impl Ledger {
@@ -184,7 +184,7 @@ pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitGradient) -> Han
     }
     let task_row = trainer_of(machine, &job_row, &command.task_id, command.epoch)?;
     let (task_id, epoch) = (command.task_id.clone(), command.epoch);
-    let attempt = ShardLease { shard: command.shard, task_id, epoch, ..ShardLease::default() };
+    let attempt = ShardAssignment { shard: command.shard, task_id, epoch, ..ShardAssignment::default() };
     let ledger = Ledger { job_row, round, task_row, contribution, attempt };
     if let Some(why) = ledger.check_lease_holder(machine)? {
         return stale(machine, ledger.job_row, why);
@@ -399,7 +399,7 @@ pub(crate) fn reject(machine: &mut Machine<'_>, command: &RejectGradient) -> Han
     };
     let task_row = trainer_of(machine, &job_row, &command.task_id, command.epoch)?;
     let (task_id, epoch) = (command.task_id.clone(), command.epoch);
-    let attempt = ShardLease { shard: command.shard, task_id, epoch, ..ShardLease::default() };
+    let attempt = ShardAssignment { shard: command.shard, task_id, epoch, ..ShardAssignment::default() };
     let mut ledger = Ledger { job_row, round, task_row, contribution, attempt };
     if let Some(why) = ledger.check_lease_holder(machine)? {
         return stale(machine, ledger.job_row, why);

@@ -1,6 +1,6 @@
 //! Which attempts may contribute to a shard of a round: those that hold or held its assignment.
 
-use raftgrid_proto::v1::{ContributionRow, JobRow, RoundLease, ShardLease};
+use raftgrid_proto::v1::{AssignmentRow, ContributionRow, JobRow, ShardAssignment};
 
 use crate::read;
 use crate::round_policy::{RoundMode, RoundPolicy};
@@ -14,7 +14,7 @@ pub(crate) fn refusal(
     rows: &dyn Rows,
     job_row: &JobRow,
     contribution: &ContributionRow,
-    attempt: &ShardLease,
+    attempt: &ShardAssignment,
 ) -> Result<Option<String>, RowsError> {
     let (number, shard) = (contribution.round, attempt.shard);
     let is_async = matches!(RoundPolicy::from_job(job_row).mode, RoundMode::Async { .. });
@@ -28,16 +28,16 @@ pub(crate) fn refusal(
         return Ok((!same).then_some(why));
     }
     let assignments = read::assignments(rows, job_row.sequence, number)?;
-    let holder = assignments.iter().find(|held| is_working_on(held, shard)).map(|held| &held.get_lease().task_id);
-    Ok(holder.map(|holder| format!("round {number} shard {shard} is leased to {holder}, not to you")))
+    let holder = assignments.iter().find(|held| is_working_on(held, shard)).map(|held| &held.get_assignment().task_id);
+    Ok(holder.map(|holder| format!("round {number} shard {shard} is assigned to {holder}, not to you")))
 }
 
 /// Whether this is an open assignment of the shard, and not a second computation for comparison.
-pub(crate) fn is_working_on(held: &RoundLease, shard: u32) -> bool {
-    !held.answered && !held.taken && !held.get_lease().verify && held.get_lease().shard == shard
+pub(crate) fn is_working_on(held: &AssignmentRow, shard: u32) -> bool {
+    !held.answered && !held.taken && !held.get_assignment().verify && held.get_assignment().shard == shard
 }
 
 /// Whether both assignments are of the same shard to the same attempt.
-pub(crate) fn is_same_attempt(a: &ShardLease, b: &ShardLease) -> bool {
+pub(crate) fn is_same_attempt(a: &ShardAssignment, b: &ShardAssignment) -> bool {
     (a.shard, a.epoch, &a.task_id) == (b.shard, b.epoch, &b.task_id)
 }

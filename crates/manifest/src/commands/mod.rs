@@ -126,7 +126,7 @@ pub fn minimum_version(kind: &Kind) -> u64 {
         | Kind::materialize_elements(_)
         | Kind::retry_elements(_)
         | Kind::trainer_ready(_)
-        | Kind::lease_shards(_)
+        | Kind::assign_shards(_)
         | Kind::commit_gradient(_)
         | Kind::reject_gradient(_)
         | Kind::commit_model(_)
@@ -139,7 +139,7 @@ pub fn minimum_version(kind: &Kind) -> u64 {
         | Kind::recode_artifact(_)
         | Kind::remove_artifact(_)
         | Kind::name_artifact(_)
-        | Kind::set_room(_)
+        | Kind::set_disk_quota(_)
         | Kind::set_cluster_version(_)
         | Kind::put_member(_)
         | Kind::put_queue(_)
@@ -188,7 +188,7 @@ fn handle(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
         Kind::cancel_job(command) => jobs::cancel(machine, command),
         Kind::fail_job(command) => jobs::fail(machine, command),
         Kind::trainer_ready(command) => trainers::ready(machine, command),
-        Kind::lease_shards(command) => trainers::lease_shards(machine, command),
+        Kind::assign_shards(command) => trainers::assign_shards(machine, command),
         Kind::commit_gradient(command) => gradients::commit(machine, command),
         Kind::reject_gradient(command) => gradients::reject(machine, command),
         Kind::commit_model(command) => models::commit(machine, command),
@@ -204,7 +204,7 @@ fn handle(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
         Kind::recode_artifact(command) => recode::recode(machine, command),
         Kind::remove_artifact(command) => artifact_deletion::remove(machine, command),
         Kind::name_artifact(command) => name_versions::name(machine, command),
-        Kind::set_room(command) => disk_quota::set(machine, command),
+        Kind::set_disk_quota(command) => disk_quota::set(machine, command),
         Kind::set_cluster_version(command) => cluster::set_version(machine, command),
         Kind::put_member(command) => members::put(machine, command),
         Kind::put_queue(command) => queues::put(machine, command),

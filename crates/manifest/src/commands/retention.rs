@@ -158,7 +158,7 @@ fn prune(machine: &mut Machine<'_>, job_row: &JobRow, round: u64) -> Result<(), 
     }
     if let Some(before) = round.checked_sub(1) {
         for held in read::assignments(&machine.rows, sequence, before)? {
-            machine.delete(Table::Assignment, keys::assignment(sequence, before, held.get_lease()));
+            machine.delete(Table::Assignment, keys::assignment(sequence, before, held.get_assignment()));
         }
         machine.delete(Table::Round, keys::pair(sequence, before));
     }

@@ -2,7 +2,7 @@
 //! contributions is final, and COMMITTED when the new model is stored. `deadlines` handles rounds
 //! that take too long.
 
-use raftgrid_proto::v1::{ArtifactRow, JobPhase, JobRow, RoundLease, RoundPhase, RoundRow};
+use raftgrid_proto::v1::{ArtifactRow, AssignmentRow, JobPhase, JobRow, RoundPhase, RoundRow};
 
 use crate::commands::job_types::TRAIN;
 use crate::commands::{assignments, lookup};
@@ -126,8 +126,8 @@ pub(crate) fn seal(machine: &mut Machine<'_>, job_row: &JobRow, round: &mut Roun
 }
 
 /// Whether an attempt still works on the assignment and may contribute to a later round.
-fn is_open_assignment(held: &RoundLease) -> bool {
-    !held.answered && !held.taken && !held.get_lease().verify
+fn is_open_assignment(held: &AssignmentRow) -> bool {
+    !held.answered && !held.taken && !held.get_assignment().verify
 }
 
 /// Records the platform fingerprint of a result: the first one of the job, and the first that

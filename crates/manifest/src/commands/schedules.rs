@@ -169,7 +169,7 @@ pub(crate) fn pause(machine: &mut Machine<'_>, command: &PauseSchedule) -> Handl
 
 pub(crate) fn fire(machine: &mut Machine<'_>, command: &FireSchedule) -> Handled {
     let mut row = get(machine, &command.schedule_id)?;
-    if command.by_hand {
+    if command.manual {
         return fire_now(machine, row);
     }
     let schedule = row.get_schedule();

@@ -1,8 +1,8 @@
-//! TrainerReady and LeaseShards: which trainer computes which shard of a round.
+//! TrainerReady and AssignShards: which trainer computes which shard of a round.
 
 use protobuf::SingularPtrField;
 use raftgrid_proto::v1::{
-    ContributionRow, JobRow, LeaseShards, RoundLease, RoundPhase, RoundRow, ShardLease, TaskRow, TrainerReady,
+    AssignShards, AssignmentRow, ContributionRow, JobRow, RoundPhase, RoundRow, ShardAssignment, TaskRow, TrainerReady,
 };
 
 use crate::commands::job_phase::require_running;
@@ -10,7 +10,7 @@ use crate::commands::job_types::TRAIN;
 use crate::commands::lease_holder::{is_same_attempt, is_working_on};
 use crate::commands::{assignments, lookup, rounds};
 use crate::error::{Fault, Handled};
-use crate::limits::ROUND_LEASES_MAX;
+use crate::limits::ROUND_ASSIGNMENTS_MAX;
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition, stale_lease};
@@ -43,26 +43,26 @@ pub(crate) fn ready(machine: &mut Machine<'_>, command: &TrainerReady) -> Handle
 ///
 /// A shard is free until a result is accepted, while no trainer with an open lease works on it. An
 /// assignment with `verify` is a second computation, which is compared with another attempt's.
-pub(crate) fn lease_shards(machine: &mut Machine<'_>, command: &LeaseShards) -> Handled {
+pub(crate) fn assign_shards(machine: &mut Machine<'_>, command: &AssignShards) -> Handled {
     let job_row = lookup::job(machine, &command.job_id)?;
     require_running(job_row.get_job().phase, &command.job_id)?;
-    if command.leases.is_empty() {
-        return Err(invalid("leases", "must not be empty"));
+    if command.assignments.is_empty() {
+        return Err(invalid("assignments", "must not be empty"));
     }
     let mut round = read::round(&machine.rows, job_row.sequence, command.round)?
         .ok_or_else(|| precondition(format!("round {} of job {} is not open", command.round, command.job_id)))?;
     let mut kept = Vec::new();
-    for lease in assignments::take(machine, job_row.sequence, &mut round)? {
-        if lease.answered || is_open(machine, lease.get_lease())? {
-            kept.push(lease);
+    for assignment in assignments::take(machine, job_row.sequence, &mut round)? {
+        if assignment.answered || is_open(machine, assignment.get_assignment())? {
+            kept.push(assignment);
         }
     }
-    check_order(machine, &job_row, &round, command.get_leases())?;
-    for lease in command.get_leases() {
-        lease_one(machine, &job_row, &round, &mut kept, lease)?;
+    check_order(machine, &job_row, &round, command.get_assignments())?;
+    for assignment in command.get_assignments() {
+        assign_one(machine, &job_row, &round, &mut kept, assignment)?;
     }
-    if kept.len() > ROUND_LEASES_MAX {
-        return Err(invalid("leases", format!("a round has at most {ROUND_LEASES_MAX}")));
+    if kept.len() > ROUND_ASSIGNMENTS_MAX {
+        return Err(invalid("assignments", format!("a round has at most {ROUND_ASSIGNMENTS_MAX}")));
     }
     for held in kept {
         assignments::add(machine, job_row.sequence, &mut round, held);
@@ -73,15 +73,20 @@ pub(crate) fn lease_shards(machine: &mut Machine<'_>, command: &LeaseShards) -> 
 
 /// Checks that a shard which is ahead of the job's model computes its rounds in order, because each
 /// needs the state of the one before.
-fn check_order(machine: &Machine<'_>, job_row: &JobRow, round: &RoundRow, leases: &[ShardLease]) -> Result<(), Fault> {
+fn check_order(
+    machine: &Machine<'_>,
+    job_row: &JobRow,
+    round: &RoundRow,
+    assignments: &[ShardAssignment],
+) -> Result<(), Fault> {
     if has_model(round) {
         return Ok(());
     }
     if RoundPolicy::from_job(job_row).mode_name() == ASYNC {
         return Err(precondition(format!("the model of round {} is not computed yet", round.round.saturating_sub(1))));
     }
-    for lease in leases {
-        check_previous_round(machine, job_row, round.round, lease.shard)?;
+    for assignment in assignments {
+        check_previous_round(machine, job_row, round.round, assignment.shard)?;
     }
     Ok(())
 }
@@ -103,63 +108,66 @@ pub(crate) fn check_previous_round(
     )))
 }
 
-fn is_open(machine: &Machine<'_>, lease: &ShardLease) -> Result<bool, Fault> {
-    Ok(read::task_by_id(&machine.rows, &lease.task_id)?.is_some_and(|row| row.open_epoch == lease.epoch))
+fn is_open(machine: &Machine<'_>, assignment: &ShardAssignment) -> Result<bool, Fault> {
+    Ok(read::task_by_id(&machine.rows, &assignment.task_id)?.is_some_and(|row| row.open_epoch == assignment.epoch))
 }
 
-fn lease_one(
+fn assign_one(
     machine: &Machine<'_>,
     job_row: &JobRow,
     round: &RoundRow,
-    leases: &mut Vec<RoundLease>,
-    lease: &ShardLease,
+    assignments: &mut Vec<AssignmentRow>,
+    assignment: &ShardAssignment,
 ) -> Result<(), Fault> {
-    let (shard, shards) = (lease.shard, job_row.get_job().get_spec().get_train().shards);
+    let (shard, shards) = (assignment.shard, job_row.get_job().get_spec().get_train().shards);
     if shard >= shards {
-        return Err(invalid("leases.shard", format!("must be below {shards}, is {shard}")));
+        return Err(invalid("assignments.shard", format!("must be below {shards}, is {shard}")));
     }
-    trainer_of(machine, job_row, &lease.task_id, lease.epoch)?;
-    let held = leases.iter().position(|held| is_same_attempt(held.get_lease(), lease));
-    if held.is_some_and(|at| !leases[at].answered && !leases[at].taken) {
+    trainer_of(machine, job_row, &assignment.task_id, assignment.epoch)?;
+    let held = assignments.iter().position(|held| is_same_attempt(held.get_assignment(), assignment));
+    if held.is_some_and(|at| !assignments[at].answered && !assignments[at].taken) {
         return Ok(());
     }
     let contribution = read::contribution(&machine.rows, job_row.sequence, round.round, shard)?;
     let winner = contribution.filter(|row| !row.digest.is_empty());
-    if lease.verify && held.is_some() {
+    if assignment.verify && held.is_some() {
         return Err(precondition(format!(
             "{} has answered for round {} shard {shard} already",
-            lease.task_id, round.round
+            assignment.task_id, round.round
         )));
-    } else if lease.verify {
-        check_verify(round, leases, lease, winner.as_ref())?;
+    } else if assignment.verify {
+        check_verify(round, assignments, assignment, winner.as_ref())?;
     } else if round.phase != RoundPhase::ROUND_OPEN {
         return Err(precondition(format!("round {} is closed", round.round)));
     } else if winner.is_some() {
         return Err(precondition(format!("round {} shard {shard} is accepted already", round.round)));
-    } else if let Some(held) = leases.iter().find(|held| is_working_on(held, shard)) {
-        let why = format!("round {} shard {shard} is leased to {}", round.round, held.get_lease().task_id);
+    } else if let Some(held) = assignments.iter().find(|held| is_working_on(held, shard)) {
+        let why = format!("round {} shard {shard} is assigned to {}", round.round, held.get_assignment().task_id);
         return Err(precondition(why));
     }
     if let Some(at) = held {
         // The attempt gets the shard again, after a refused answer or an extension of the round.
-        leases.remove(at);
+        assignments.remove(at);
     }
-    leases.push(RoundLease { lease: SingularPtrField::some(lease.clone()), ..RoundLease::default() });
+    assignments
+        .push(AssignmentRow { assignment: SingularPtrField::some(assignment.clone()), ..AssignmentRow::default() });
     Ok(())
 }
 
 /// Checks that a second computation has another attempt to be compared with.
 fn check_verify(
     round: &RoundRow,
-    leases: &[RoundLease],
-    lease: &ShardLease,
+    assignments: &[AssignmentRow],
+    assignment: &ShardAssignment,
     winner: Option<&ContributionRow>,
 ) -> Result<(), Fault> {
-    let shard = lease.shard;
+    let shard = assignment.shard;
     let by_winner =
-        winner.is_some_and(|row| (row.task_id.as_str(), row.epoch) != (lease.task_id.as_str(), lease.epoch));
-    let by_lease = leases.iter().any(|held| is_working_on(held, shard) && held.get_lease().task_id != lease.task_id);
-    if !by_winner && !by_lease {
+        winner.is_some_and(|row| (row.task_id.as_str(), row.epoch) != (assignment.task_id.as_str(), assignment.epoch));
+    let by_assignment = assignments
+        .iter()
+        .any(|held| is_working_on(held, shard) && held.get_assignment().task_id != assignment.task_id);
+    if !by_winner && !by_assignment {
         return Err(precondition(format!("round {} shard {shard} has no other attempt to compare with", round.round)));
     }
     Ok(())

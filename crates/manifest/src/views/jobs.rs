@@ -1,7 +1,7 @@
 //! Jobs, their rounds and their ledger.
 
 use protobuf::Message;
-use raftgrid_proto::v1::{ContributionRow, ElementCounts, Job, JobPhase, JobRow, RoundLease, RoundRow, Task};
+use raftgrid_proto::v1::{AssignmentRow, ContributionRow, ElementCounts, Job, JobPhase, JobRow, RoundRow, Task};
 
 use crate::commands::{arrays, init_role};
 use crate::keys;
@@ -128,7 +128,7 @@ pub fn round_of(rows: &dyn Rows, job_sequence: u64, round: u64) -> Result<Option
 }
 
 /// The assignments of a round, the oldest first.
-pub fn assignments(rows: &dyn Rows, job_sequence: u64, round: u64) -> Result<Vec<RoundLease>, RowsError> {
+pub fn assignments(rows: &dyn Rows, job_sequence: u64, round: u64) -> Result<Vec<AssignmentRow>, RowsError> {
     read::assignments(rows, job_sequence, round)
 }
 
@@ -138,7 +138,7 @@ pub fn assignments_of_epoch(
     job_sequence: u64,
     round: u64,
     epoch: u64,
-) -> Result<Vec<RoundLease>, RowsError> {
+) -> Result<Vec<AssignmentRow>, RowsError> {
     read::assignments_with_prefix(rows, &keys::epoch_assignments(job_sequence, round, epoch))
 }
 

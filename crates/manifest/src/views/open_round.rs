@@ -55,7 +55,7 @@ fn missing_gradients(rows: &dyn Rows, job_row: &JobRow, round: &RoundRow) -> Res
     for shard in policy.shard_order(round.round).filter(|shard| !accepted.contains(shard)).take(MISSING_SHARDS_SHOWN) {
         let lease = assignments.iter().rev().find(|held| lease_holder::is_working_on(held, shard));
         let (task_id, epoch) =
-            lease.map(|held| (held.get_lease().get_task_id(), held.get_lease().epoch)).unwrap_or_default();
+            lease.map(|held| (held.get_assignment().get_task_id(), held.get_assignment().epoch)).unwrap_or_default();
         open.missing.push(computed_by(rows, shard, task_id, Some(epoch))?);
     }
     Ok(open)

@@ -15,7 +15,7 @@ fn of_size(bytes: u64, placement: &[u64]) -> BeginArtifact {
 }
 
 fn room(node_id: u64, bytes_max: u64) -> Kind {
-    Kind::set_room(SetRoom { node_id, bytes_max, ..SetRoom::default() })
+    Kind::set_disk_quota(SetDiskQuota { node_id, bytes_max, ..SetDiskQuota::default() })
 }
 
 /// The (bytes, artifacts) that count for a replica.

@@ -1,4 +1,4 @@
-//! Gradients for a shard that is leased to another trainer.
+//! Gradients for a shard that is assigned to another trainer.
 
 use crate::common::*;
 use raftgrid_manifest::views;
@@ -12,11 +12,11 @@ fn leased(mode: &str) -> (World, Vec<u64>) {
         (train.shards, train.trainers, train.rounds) = (2, 3, 10);
         (train.mode, train.staleness) = (mode.into(), u64::from(mode == "bounded"));
     });
-    world.ok(lease_shards(JOB, 0, vec![lease(0, &trainer(JOB, 0), epochs[0], false)]));
+    world.ok(assign_shards(JOB, 0, vec![lease(0, &trainer(JOB, 0), epochs[0], false)]));
     (world, epochs)
 }
 
-fn ledger(world: &World) -> (Vec<ContributionRow>, Vec<RoundLease>, u64) {
+fn ledger(world: &World) -> (Vec<ContributionRow>, Vec<AssignmentRow>, u64) {
     let rows = views::contributions(&world.rows, JOB, 0).expect("memory");
     (rows, world.assignments(JOB, 0), world.job(JOB).rejected)
 }
@@ -29,7 +29,7 @@ fn a_gradient_for_the_shard_of_another_trainer_is_stale() {
         for attempt in 0..3 {
             let reply = world.gradient(JOB, 0, 0, 1, epochs[1], &format!("forged {attempt}"));
             assert_eq!(reply.outcome, Outcome::STALE, "{mode}: {}", reply.message);
-            assert!(reply.message.contains(&format!("leased to {}", trainer(JOB, 0))), "{}", reply.message);
+            assert!(reply.message.contains(&format!("assigned to {}", trainer(JOB, 0))), "{}", reply.message);
             let reply = world.run(reject(JOB, 0, 0, 1, epochs[1], &format!("nan {attempt}")));
             assert_eq!(reply.outcome, Outcome::STALE, "{mode}: {}", reply.message);
         }
@@ -60,7 +60,7 @@ fn rejections_for_the_shard_of_another_trainer_do_not_count() {
 #[test]
 fn a_second_computation_that_was_leased_is_compared() {
     let (mut world, epochs) = leased("sync");
-    world.ok(lease_shards(JOB, 0, vec![lease(0, &trainer(JOB, 1), epochs[1], true)]));
+    world.ok(assign_shards(JOB, 0, vec![lease(0, &trainer(JOB, 1), epochs[1], true)]));
     assert_eq!(world.gradient(JOB, 0, 0, 0, epochs[0], "good").outcome, Outcome::OK);
     assert_eq!(world.gradient(JOB, 0, 0, 1, epochs[1], "good").outcome, Outcome::DUPLICATE);
     assert_eq!(world.job(JOB).compared, 1);
@@ -73,10 +73,10 @@ fn a_gradient_still_counts_after_an_extension() {
         (train.shards, train.trainers, train.rounds) = (2, 3, 10);
         (train.round_deadline_ms, train.min_contributions, train.extensions_max) = (1_000, 2, 1);
     });
-    world.ok(lease_shards(JOB, 0, vec![lease(0, &trainer(JOB, 0), epochs[0], false)]));
+    world.ok(assign_shards(JOB, 0, vec![lease(0, &trainer(JOB, 0), epochs[0], false)]));
     world.now_ms += 1_000;
     world.ok(Kind::extend_round(ExtendRound { job_id: JOB.into(), round: 0, ..ExtendRound::default() }));
-    world.ok(lease_shards(JOB, 0, vec![lease(0, &trainer(JOB, 1), epochs[1], false)]));
+    world.ok(assign_shards(JOB, 0, vec![lease(0, &trainer(JOB, 1), epochs[1], false)]));
     assert_eq!(world.gradient(JOB, 0, 0, 0, epochs[0], "slow").outcome, Outcome::OK, "the first valid one counts");
     assert_eq!(world.gradient(JOB, 0, 0, 1, epochs[1], "slow").outcome, Outcome::DUPLICATE);
 }

@@ -84,7 +84,7 @@ const KINDS: [(&str, Make); 8] = [
         Kind::reject_gradient(refused)
     }),
     ("leases of shards", |_, (task, epoch), (_, _, number)| {
-        lease_shards(JOB, 0, vec![lease(number % 2, task, *epoch, number % 3 == 0)])
+        assign_shards(JOB, 0, vec![lease(number % 2, task, *epoch, number % 3 == 0)])
     }),
     ("starts", |_, (task, epoch), _| start(task, *epoch)),
     ("results", |_, (task, epoch), (_, _, number)| {

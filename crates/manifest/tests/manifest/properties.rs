@@ -260,7 +260,7 @@ impl Runner {
             }
             Step::Lease(t, s, e, verify) => {
                 let leases = vec![lease(u32::from(s % 2), &task(*t), self.epoch(&task(*t), *e), *verify)];
-                vec![lease_shards(job(*t), self.round(job(*t)) + u64::from(s / 6), leases)]
+                vec![assign_shards(job(*t), self.round(job(*t)) + u64::from(s / 6), leases)]
             }
             Step::Gradient(t, s, e, bytes) => self.gradient(*t, *s, *e, *bytes),
             Step::Reject(t, s, e) => {
@@ -430,7 +430,7 @@ impl Runner {
                 let tick_ms = (now + 1).saturating_sub(u64::from(at) * 200);
                 let generation = row.generation;
                 let fire = FireSchedule { schedule_id: "s".into(), generation, tick_ms, ..FireSchedule::default() };
-                let fire = FireSchedule { skip: how == 3, by_hand: how == 4, ..fire };
+                let fire = FireSchedule { skip: how == 3, manual: how == 4, ..fire };
                 vec![Kind::fire_schedule(fire.clone()), Kind::fire_schedule(fire)]
             }
         }

@@ -50,7 +50,7 @@ fn a_rejection_after_an_accepted_gradient_counts_once() {
             assert_eq!(reply.outcome, Outcome::OK, "{}", reply.message);
             assert!(quarantined(&world).is_empty());
         }
-        world.ok(lease_shards(JOB, round, vec![lease(1, &trainer(JOB, 2), epochs[2], true)]));
+        world.ok(assign_shards(JOB, round, vec![lease(1, &trainer(JOB, 2), epochs[2], true)]));
         for _ in 0..4 {
             world.run(reject(JOB, round, 1, 2, epochs[2], "nan"));
         }

@@ -107,16 +107,16 @@ fn an_extension_frees_the_missing_shards() {
     let (mut world, epochs) = world(|_| ());
     let leases =
         vec![lease(0, &t(0), epochs[0], false), lease(1, &t(1), epochs[1], false), lease(2, &t(1), epochs[1], false)];
-    world.ok(lease_shards(JOB, 0, leases));
+    world.ok(assign_shards(JOB, 0, leases));
     give(&mut world, 0, 0..1, epochs[0]);
-    let to_0 = || lease_shards(JOB, 0, vec![lease(1, &t(0), epochs[0], false)]);
+    let to_0 = || assign_shards(JOB, 0, vec![lease(1, &t(0), epochs[0], false)]);
     world.must(to_0(), Outcome::PRECONDITION);
     world.now_ms += DEADLINE_MS;
     world.ok(extend(0, 0));
     let round = world.round(JOB, 0);
     assert_eq!((round.extensions, round.deadline_from_ms), (1, world.now_ms));
     let taken: Vec<u32> =
-        world.assignments(JOB, 0).iter().filter(|held| held.taken).map(|held| held.get_lease().shard).collect();
+        world.assignments(JOB, 0).iter().filter(|held| held.taken).map(|held| held.get_assignment().shard).collect();
     assert_eq!(taken, [1, 2], "not the shard that is given");
     world.must(extend(0, 0), Outcome::PRECONDITION);
     assert_eq!(world.round(JOB, 0).extensions, 1, "the second proposal did no harm");
@@ -126,9 +126,9 @@ fn an_extension_frees_the_missing_shards() {
     assert_eq!(world.gradient(JOB, 0, 1, 0, epochs[0], "g0.1").outcome, Outcome::DUPLICATE);
     assert_eq!(world.job(JOB).compared, 1);
     // Without another trainer, the same one gets the shard again.
-    world.ok(lease_shards(JOB, 0, vec![lease(2, &t(1), epochs[1], false)]));
+    world.ok(assign_shards(JOB, 0, vec![lease(2, &t(1), epochs[1], false)]));
     let held = world.assignments(JOB, 0);
-    let of_2: Vec<bool> = held.iter().filter(|held| held.get_lease().shard == 2).map(|held| held.taken).collect();
+    let of_2: Vec<bool> = held.iter().filter(|held| held.get_assignment().shard == 2).map(|held| held.taken).collect();
     assert_eq!(of_2, [false], "one lease, and it is live");
 }
 
@@ -161,7 +161,7 @@ fn a_job_pauses_after_its_last_extension_and_can_be_resumed() {
     assert_eq!(job.phase, JobPhase::JOB_PAUSED);
     assert!(job.reason.contains("2 of at least 3") && job.reason.contains("missing: shards 2, 3"), "{}", job.reason);
     assert_eq!(world.task(&t(0)).status, TaskStatus::ASSIGNED, "its trainers wait");
-    for kind in [seal(0, 1), extend(0, 1), lease_shards(JOB, 0, vec![lease(2, &t(0), epochs[0], false)])] {
+    for kind in [seal(0, 1), extend(0, 1), assign_shards(JOB, 0, vec![lease(2, &t(0), epochs[0], false)])] {
         world.must(kind, Outcome::PRECONDITION);
     }
     // Gradients still count while the job is paused, but no model is committed.
@@ -215,7 +215,7 @@ fn deadlines_that_need_all_shards_keep_a_job_reproducible() {
     world.now_ms += DEADLINE_MS;
     world.must(seal(0, 0), Outcome::PRECONDITION);
     world.ok(extend(0, 0));
-    world.ok(lease_shards(JOB, 0, vec![lease(0, &t(1), epochs[1], true)]));
+    world.ok(assign_shards(JOB, 0, vec![lease(0, &t(1), epochs[1], true)]));
     assert_eq!(world.gradient(JOB, 0, 0, 1, epochs[1], "g0.0").outcome, Outcome::DUPLICATE);
     give(&mut world, 0, 3..4, epochs[0]);
     let model = world.next_model(JOB, 0);

@@ -17,7 +17,7 @@ fn t(i: u32) -> String {
 /// Assigns a shard of round 0 to a trainer. With `compare`, another trainer also has the shard, and
 /// the results are compared.
 fn assign_shard(world: &mut World, shard: u32, worker: u32, epoch: u64, compare: bool) {
-    world.ok(lease_shards(JOB, 0, vec![lease(shard, &t(worker), epoch, compare)]));
+    world.ok(assign_shards(JOB, 0, vec![lease(shard, &t(worker), epoch, compare)]));
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn another_attempt_with_equal_bytes_is_compared_once() {
     let mut world = World::with_nodes();
     let epochs = world.training(JOB, |_| ());
     let leases = vec![lease(0, &t(0), epochs[0], false), lease(0, &t(1), epochs[1], true)];
-    world.ok(lease_shards(JOB, 0, leases));
+    world.ok(assign_shards(JOB, 0, leases));
     assert_eq!(world.gradient(JOB, 0, 0, 0, epochs[0], "g").outcome, Outcome::OK);
     for _ in 0..2 {
         assert_eq!(world.gradient(JOB, 0, 0, 1, epochs[1], "g").outcome, Outcome::DUPLICATE);
@@ -251,11 +251,11 @@ fn a_verification_can_arrive_after_its_round_closed() {
     let mut world = World::with_nodes();
     let epochs = world.training(JOB, |_| ());
     world.whole_round(JOB, 0, epochs[0]);
-    world.must(lease_shards(JOB, 0, vec![lease(0, &t(1), epochs[1], false)]), Outcome::PRECONDITION);
-    world.must(lease_shards(JOB, 0, vec![lease(0, &t(0), epochs[0], true)]), Outcome::PRECONDITION);
-    world.ok(lease_shards(JOB, 0, vec![lease(0, &t(1), epochs[1], true)]));
+    world.must(assign_shards(JOB, 0, vec![lease(0, &t(1), epochs[1], false)]), Outcome::PRECONDITION);
+    world.must(assign_shards(JOB, 0, vec![lease(0, &t(0), epochs[0], true)]), Outcome::PRECONDITION);
+    world.ok(assign_shards(JOB, 0, vec![lease(0, &t(1), epochs[1], true)]));
     assert_eq!(world.gradient(JOB, 0, 0, 1, epochs[1], "other").outcome, Outcome::MISMATCH);
-    assert!(world.assignments(JOB, 0).iter().any(|l| l.answered && l.get_lease().verify));
+    assert!(world.assignments(JOB, 0).iter().any(|l| l.answered && l.get_assignment().verify));
     assert_eq!(world.audit(JOB).reproducible, "no");
 }
 
@@ -263,14 +263,14 @@ fn a_verification_can_arrive_after_its_round_closed() {
 fn shards_are_free_again_when_their_trainer_ends() {
     let mut world = World::with_nodes();
     let epochs = world.training(JOB, |_| ());
-    let one = |shard, i: u32, epoch| lease_shards(JOB, 0, vec![lease(shard, &t(i), epoch, false)]);
+    let one = |shard, i: u32, epoch| assign_shards(JOB, 0, vec![lease(shard, &t(i), epoch, false)]);
     let cases = [
-        (lease_shards("none", 0, vec![lease(0, &t(0), epochs[0], false)]), Outcome::NOT_FOUND),
-        (lease_shards(JOB, 0, Vec::new()), Outcome::INVALID),
-        (lease_shards(JOB, 1, vec![lease(0, &t(0), epochs[0], false)]), Outcome::PRECONDITION),
+        (assign_shards("none", 0, vec![lease(0, &t(0), epochs[0], false)]), Outcome::NOT_FOUND),
+        (assign_shards(JOB, 0, Vec::new()), Outcome::INVALID),
+        (assign_shards(JOB, 1, vec![lease(0, &t(0), epochs[0], false)]), Outcome::PRECONDITION),
         (one(2, 0, epochs[0]), Outcome::INVALID),
         (one(0, 0, epochs[0] + 1), Outcome::STALE_LEASE),
-        (lease_shards(JOB, 0, vec![lease(0, &t(1), epochs[1], true)]), Outcome::PRECONDITION),
+        (assign_shards(JOB, 0, vec![lease(0, &t(1), epochs[1], true)]), Outcome::PRECONDITION),
     ];
     for (kind, outcome) in cases {
         world.must(kind, outcome);
@@ -279,12 +279,12 @@ fn shards_are_free_again_when_their_trainer_ends() {
     world.ok(one(0, 0, epochs[0]));
     assert_eq!(world.assignments(JOB, 0).len(), 1, "the same lease again is the same lease");
     let both = vec![lease(1, &t(1), epochs[1], false), lease(0, &t(1), epochs[1], false)];
-    world.must(lease_shards(JOB, 0, both), Outcome::PRECONDITION);
+    world.must(assign_shards(JOB, 0, both), Outcome::PRECONDITION);
     assert_eq!(world.assignments(JOB, 0).len(), 1, "all or nothing");
     world.ok(expire(&t(0), epochs[0]));
     world.ok(one(0, 1, epochs[1]));
     let held = world.assignments(JOB, 0);
-    assert_eq!((held.len(), held[0].get_lease().epoch), (1, epochs[1]), "the dead lease is gone");
+    assert_eq!((held.len(), held[0].get_assignment().epoch), (1, epochs[1]), "the dead lease is gone");
     world.gradient(JOB, 0, 0, 1, epochs[1], "g");
     world.must(one(0, 1, epochs[1] + 1), Outcome::STALE_LEASE);
     let again = world.assign(&t(0), "node-a");
@@ -295,7 +295,7 @@ fn shards_are_free_again_when_their_trainer_ends() {
 fn a_rejected_shard_can_be_leased_to_the_same_attempt_again() {
     let mut world = World::with_nodes();
     let epochs = world.training(JOB, |_| ());
-    let again = || lease_shards(JOB, 0, vec![lease(0, &t(0), epochs[0], false)]);
+    let again = || assign_shards(JOB, 0, vec![lease(0, &t(0), epochs[0], false)]);
     world.ok(again());
     world.ok(reject(JOB, 0, 0, 0, epochs[0], "n"));
     assert!(world.assignments(JOB, 0)[0].answered);
@@ -623,7 +623,7 @@ fn a_gradient_writes_as_many_bytes_with_1024_shards_as_with_8() {
     let written = |shards: u32| -> usize {
         let mut world = World::with_nodes();
         let epoch = world.training(JOB, |train| train.shards = shards)[0];
-        world.ok(lease_shards(JOB, 0, (0..shards).map(|shard| lease(shard, &t(0), epoch, false)).collect()));
+        world.ok(assign_shards(JOB, 0, (0..shards).map(|shard| lease(shard, &t(0), epoch, false)).collect()));
         let (mut rows, index, entries) = (world.rows.clone(), world.index, world.log.len());
         assert_eq!(world.gradient(JOB, 0, 3, 0, epoch, "g").outcome, Outcome::OK);
         let changes = replay(&mut rows, index, &world.log[entries..]).concat();
@@ -640,8 +640,8 @@ fn assignments_keep_their_order() {
     let mut world = World::with_nodes();
     let epoch = world.training(JOB, |train| train.shards = 3)[0];
     for shard in [2, 0, 1] {
-        world.ok(lease_shards(JOB, 0, vec![lease(shard, &t(0), epoch, false)]));
+        world.ok(assign_shards(JOB, 0, vec![lease(shard, &t(0), epoch, false)]));
     }
-    let shards: Vec<u32> = world.assignments(JOB, 0).iter().map(|held| held.get_lease().shard).collect();
+    let shards: Vec<u32> = world.assignments(JOB, 0).iter().map(|held| held.get_assignment().shard).collect();
     assert_eq!(shards, [2, 0, 1]);
 }

@@ -100,8 +100,8 @@ fn an_older_run_counts_for_the_overlap_policy_too() {
         world.ok(schedule(|schedule| schedule.overlap = overlap));
         world.now_ms += 60_000;
         let first = world.ok(fire(&world, world.now_ms, |_| ())).id;
-        let by_hand = world.ok(fire(&world, 0, |fire| (fire.by_hand, fire.generation) = (true, 0))).id;
-        world.end(&by_hand, COMPLETED);
+        let manual = world.ok(fire(&world, 0, |fire| (fire.manual, fire.generation) = (true, 0))).id;
+        world.end(&manual, COMPLETED);
         world.ok(schedule(|schedule| schedule.overlap = overlap));
         world.now_ms += 60_000;
         world.ok(fire(&world, world.now_ms, |_| ()));
@@ -147,8 +147,8 @@ fn a_triggered_run_is_not_a_tick() {
     let mut world = World::with_nodes();
     world.ok(schedule(|_| ()));
     let before = state(&world).last_tick_ms;
-    let by_hand = |world: &mut World| world.ok(fire(world, 0, |fire| (fire.by_hand, fire.generation) = (true, 0))).id;
-    let (one, two) = (by_hand(&mut world), by_hand(&mut world));
+    let manual = |world: &mut World| world.ok(fire(world, 0, |fire| (fire.manual, fire.generation) = (true, 0))).id;
+    let (one, two) = (manual(&mut world), manual(&mut world));
     assert!(one.starts_with("sched.s.hand-") && one != two);
     assert_eq!((state(&world).last_tick_ms, state(&world).fired), (before, 2));
 }

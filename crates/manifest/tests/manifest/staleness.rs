@@ -53,7 +53,7 @@ fn a_shard_can_be_ahead_by_the_staleness() {
     assert_eq!(open, [RoundPhase::ROUND_OPEN; 3]);
     assert!(views::get_round(&world.rows, JOB, 3).expect("memory").is_none(), "three ahead");
     for round in 0..3 {
-        let ahead = |shard| lease_shards(JOB, round, vec![lease(shard, &t(0), e, false)]);
+        let ahead = |shard| assign_shards(JOB, round, vec![lease(shard, &t(0), e, false)]);
         if round > 0 {
             let reply = world.must(ahead(2), Outcome::PRECONDITION);
             assert!(reply.message.contains(&format!("follows round {}", round - 1)), "{}", reply.message);
@@ -118,7 +118,7 @@ fn only_gradients_of_the_same_model_are_compared() {
     given(&mut world, 1, 0, epochs[0], 0);
     given(&mut world, 0, 2, epochs[0], 0);
     sum(&mut world, 0);
-    world.ok(lease_shards(JOB, 1, vec![lease(0, &t(1), epochs[1], true)]));
+    world.ok(assign_shards(JOB, 1, vec![lease(0, &t(1), epochs[1], true)]));
     assert_eq!(give(&mut world, 1, 0, 1, epochs[1], 0, "g1.0.0").outcome, Outcome::DUPLICATE);
     let other = give(&mut world, 1, 0, 1, epochs[1], 1, "over the newer model");
     assert_eq!(other.outcome, Outcome::STALE);
@@ -150,14 +150,14 @@ fn the_first_gradients_close_an_async_round_and_the_others_enter_the_next() {
     let (mut world, epochs) = world("async", 0, |train| train.quorum = 2);
     let e = epochs[0];
     let leases = (0..3).map(|shard| lease(shard, &t(0), e, false)).collect();
-    world.ok(lease_shards(JOB, 0, leases));
+    world.ok(assign_shards(JOB, 0, leases));
     given(&mut world, 0, 0, e, 0);
     given(&mut world, 0, 1, e, 0);
     let (sealed, next) = (world.round(JOB, 0), world.round(JOB, 1));
     assert_eq!((sealed.phase, next.phase), (RoundPhase::ROUND_SEALED, RoundPhase::ROUND_OPEN));
-    let carried: Vec<u32> = world.assignments(JOB, 1).iter().map(|held| held.get_lease().shard).collect();
+    let carried: Vec<u32> = world.assignments(JOB, 1).iter().map(|held| held.get_assignment().shard).collect();
     assert_eq!(carried, [2], "the other trainers work for the next round");
-    world.must(lease_shards(JOB, 1, vec![lease(0, &t(1), epochs[1], false)]), Outcome::PRECONDITION);
+    world.must(assign_shards(JOB, 1, vec![lease(0, &t(1), epochs[1], false)]), Outcome::PRECONDITION);
     given(&mut world, 0, 2, e, 0);
     assert_eq!(rows(&world, 1)[0].model_version, 0, "over model 0, in round 1");
     assert!(world.assignments(JOB, 1)[0].answered);
@@ -196,7 +196,7 @@ fn a_verification_of_an_async_gradient_does_not_count() {
     let (mut world, epochs) = world("async", 0, |train| train.quorum = 1);
     given(&mut world, 0, 0, epochs[0], 0);
     sum(&mut world, 0);
-    world.ok(lease_shards(JOB, 0, vec![lease(0, &t(1), epochs[1], true)]));
+    world.ok(assign_shards(JOB, 0, vec![lease(0, &t(1), epochs[1], true)]));
     assert_eq!(give(&mut world, 0, 0, 1, epochs[1], 0, "g0.0.0").outcome, Outcome::DUPLICATE);
     let job = world.job(JOB);
     assert_eq!((job.accepted, job.compared, world.round(JOB, 1).accepted), (1, 1, 0));

@@ -166,7 +166,7 @@ fn an_open_round_names_its_missing_shards_and_their_trainers() {
     world.ok(model_0("digits", epochs[0], model, "m0"));
 
     let leases = (0..2).map(|i| lease(i, &trainer("digits", i), epochs[i as usize], false)).collect();
-    world.ok(lease_shards("digits", 0, leases));
+    world.ok(assign_shards("digits", 0, leases));
     let round = open(&world).expect("it trains");
     assert_eq!((round.round, round.accepted, round.quorum, round.since_ms), (0, 0, 2, world.now_ms));
     assert_eq!(missing(&round), [of(0, 0, "node-a"), of(1, 1, "node-b")]);
@@ -178,7 +178,7 @@ fn an_open_round_names_its_missing_shards_and_their_trainers() {
         (1, vec![(1, String::new(), String::new())]),
         "shard 1 is not assigned"
     );
-    world.ok(lease_shards("digits", 0, vec![lease(1, &trainer("digits", 0), epochs[0], false)]));
+    world.ok(assign_shards("digits", 0, vec![lease(1, &trainer("digits", 0), epochs[0], false)]));
     assert_eq!(missing(&open(&world).expect("it trains")), [of(1, 0, "node-a")]);
     assert_eq!(world.gradient("digits", 0, 1, 0, epochs[0], "h").outcome, Outcome::OK);
     assert_eq!(missing(&open(&world).expect("it trains")), [], "the leader computes the model");

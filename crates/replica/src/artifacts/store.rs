@@ -151,7 +151,7 @@ impl Artifacts {
                 if others < placement::copies(conf.voters.len()) {
                     let why = format!(
                         "replicas {full:?} have no space for {bytes_each} bytes, and {others} others are too few; \
-                         delete some artifacts, or raise blob.bytes_max"
+                         delete some artifacts, or raise artifacts.bytes_max"
                     );
                     return Err(CallError::Exhausted(why));
                 }

@@ -676,7 +676,7 @@ fn to_response(answer: HeartbeatAnswer) -> HeartbeatResponse {
     let mut response = HeartbeatResponse::new();
     response.set_acknowledged(true);
     response.set_incarnation(answer.incarnation);
-    response.set_next_beat_ms(answer.next_beat_ms);
+    response.set_next_heartbeat_ms(answer.next_heartbeat_ms);
     response.set_lease_ttl_ms(answer.lease_ttl_ms);
     response.set_revoked(leases(answer.revoked));
     response.set_stopping(leases(answer.stopping));

@@ -11,7 +11,7 @@ use crossbeam::channel::{bounded, RecvTimeoutError, Sender};
 use raftgrid_artifacts::Cache;
 use raftgrid_driver::{RaftHandle, Role};
 use raftgrid_manifest::views;
-use raftgrid_proto::v1::{Command, Command_oneof_kind, SetRoom};
+use raftgrid_proto::v1::{Command, Command_oneof_kind, SetDiskQuota};
 use slog::{error, info, warn, Logger};
 
 use crate::limits::BUDGET_RETRY_CHECKS;
@@ -127,8 +127,8 @@ impl BudgetReporter {
             return;
         }
         self.checks_until_retry = BUDGET_RETRY_CHECKS;
-        let set = SetRoom { node_id: self.node, bytes_max: self.bytes_max, ..SetRoom::default() };
-        let command = Command { kind: Some(Command_oneof_kind::set_room(set)), ..Command::default() };
+        let set = SetDiskQuota { node_id: self.node, bytes_max: self.bytes_max, ..SetDiskQuota::default() };
+        let command = Command { kind: Some(Command_oneof_kind::set_disk_quota(set)), ..Command::default() };
         self.proposals.propose(vec![command], Box::new(|_| ()));
     }
 }

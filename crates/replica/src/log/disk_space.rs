@@ -52,7 +52,7 @@ impl DiskSpace {
                 Some(
                     Command_oneof_kind::delete_artifact(_)
                         | Command_oneof_kind::remove_artifact(_)
-                        | Command_oneof_kind::set_room(_)
+                        | Command_oneof_kind::set_disk_quota(_)
                         | Command_oneof_kind::cancel_task(_)
                         | Command_oneof_kind::cancel_job(_)
                         | Command_oneof_kind::remove_job(_)

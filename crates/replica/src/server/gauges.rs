@@ -45,7 +45,7 @@ impl Replica {
             registry.gauge("raftgrid_queue_depth_count", help, &[("queue", queue)]).set(depth as f64);
         }
         let help = "entries in the change feed";
-        registry.gauge("raftgrid_ring_events_count", help, &[]).set(events as f64);
+        registry.gauge("raftgrid_change_feed_entries_count", help, &[]).set(events as f64);
     }
 }
 

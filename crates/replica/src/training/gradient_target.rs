@@ -89,14 +89,14 @@ fn infer(rows: &dyn Rows, meta: &GradientMeta, digest: [u8; 32]) -> Result<Targe
     }
     let own: Vec<(u32, bool)> = views::assignments_of_epoch(rows, job.sequence, round, task.open_epoch)?
         .iter()
-        .map(|lease| (lease.get_lease().shard, lease.answered))
+        .map(|held| (held.get_assignment().shard, held.answered))
         .collect();
     let ledger = views::contributions(rows, &job_id, round)?;
     let retried = ledger.into_iter().find(|row| is_retry(row, &task, digest)).map(|row| row.shard);
     // If every shard has its answer, the state machine compares other bytes with those of the last.
     let next = own.iter().find(|(_, answered)| !answered).or(own.last()).map(|(shard, _)| *shard);
     let Some(shard) = retried.or(next) else {
-        return stale(format!("no shard of round {round} is leased to {}", meta.worker_id));
+        return stale(format!("no shard of round {round} is assigned to {}", meta.worker_id));
     };
     Ok(Ok(GradientTarget { epoch: task.open_epoch, round, shard, job, task, model_version: round }))
 }

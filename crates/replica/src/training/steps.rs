@@ -2,7 +2,7 @@
 //! model to compute over, a seed and the state of the shard.
 
 use raftgrid_manifest::{views, RoundMode, RoundPolicy, Rows, RowsError};
-use raftgrid_proto::v1::{ContributionRow, JobRow, RoundLease, RoundPhase, ShardLease, ShardStep, TaskRow};
+use raftgrid_proto::v1::{AssignmentRow, ContributionRow, JobRow, RoundPhase, ShardAssignment, ShardStep, TaskRow};
 
 /// Returns the steps of the trainer, oldest round first. If rounds do not wait for all shards,
 /// returns only one step, so that the next one starts from the newest model.
@@ -31,9 +31,12 @@ pub(crate) fn steps_of(rows: &dyn Rows, task: &TaskRow, job: &JobRow, epoch: u64
     Ok(steps)
 }
 
-fn open_leases<'row>(assignments: &'row [RoundLease], task: &'row TaskRow) -> impl Iterator<Item = &'row ShardLease> {
+fn open_leases<'row>(
+    assignments: &'row [AssignmentRow],
+    task: &'row TaskRow,
+) -> impl Iterator<Item = &'row ShardAssignment> {
     let task_id = &task.get_task().task_id;
-    let held = assignments.iter().filter(|held| !held.answered && !held.taken).map(|held| held.get_lease());
+    let held = assignments.iter().filter(|held| !held.answered && !held.taken).map(|held| held.get_assignment());
     held.filter(move |lease| lease.task_id == *task_id)
 }
 
@@ -43,7 +46,7 @@ fn step(
     job: &JobRow,
     policy: &RoundPolicy,
     number: u64,
-    lease: &ShardLease,
+    lease: &ShardAssignment,
 ) -> Result<Option<ShardStep>, RowsError> {
     let (train, newest) = (job.get_job().get_spec().get_train(), job.get_job().rounds_committed);
     let accepted = match policy.mode {

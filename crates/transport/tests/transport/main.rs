@@ -1,5 +1,5 @@
 //! Tests two replicas that talk over real gRPC on 127.0.0.1.
-#![allow(missing_docs, unreachable_pub, reason = "a test, read by its names")]
+#![allow(unreachable_pub, reason = "a test, read by its names")]
 
 mod bootstrap;
 mod calls;

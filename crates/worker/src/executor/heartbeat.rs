@@ -97,8 +97,8 @@ impl HeartbeatTimer {
         if answer.get_lease_ttl_ms() != 0 {
             self.lease_ttl_ms = u64::from(answer.get_lease_ttl_ms());
         }
-        if answer.get_next_beat_ms() != 0 {
-            self.interval_ms = u64::from(answer.get_next_beat_ms()).min(HEARTBEAT_MAX_MS);
+        if answer.get_next_heartbeat_ms() != 0 {
+            self.interval_ms = u64::from(answer.get_next_heartbeat_ms()).min(HEARTBEAT_MAX_MS);
         }
         Some(sent)
     }

@@ -27,7 +27,7 @@ fn answer() -> HeartbeatResponse {
     let mut answer = HeartbeatResponse::new();
     answer.set_acknowledged(true);
     answer.set_incarnation(9);
-    answer.set_next_beat_ms(250);
+    answer.set_next_heartbeat_ms(250);
     answer.set_lease_ttl_ms(TTL as u32);
     answer
 }

@@ -341,11 +341,11 @@ class HeartbeatRequest(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., cpu_usage: _Optional[float] = ..., memory_usage: _Optional[float] = ..., active_tasks: _Optional[int] = ..., boot_nonce: _Optional[int] = ..., incarnation: _Optional[int] = ..., held: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., node: _Optional[_Union[_types_pb2.Node, _Mapping]] = ..., problem: _Optional[str] = ..., generation: _Optional[int] = ...) -> None: ...
 
 class HeartbeatResponse(_message.Message):
-    __slots__ = ("acknowledged", "leader_address", "incarnation", "next_beat_ms", "revoked", "endpoints", "not_renewed", "lease_ttl_ms", "stopping", "leader_time_ms")
+    __slots__ = ("acknowledged", "leader_address", "incarnation", "next_heartbeat_ms", "revoked", "endpoints", "not_renewed", "lease_ttl_ms", "stopping", "leader_time_ms")
     ACKNOWLEDGED_FIELD_NUMBER: _ClassVar[int]
     LEADER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
-    NEXT_BEAT_MS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_HEARTBEAT_MS_FIELD_NUMBER: _ClassVar[int]
     REVOKED_FIELD_NUMBER: _ClassVar[int]
     ENDPOINTS_FIELD_NUMBER: _ClassVar[int]
     NOT_RENEWED_FIELD_NUMBER: _ClassVar[int]
@@ -355,14 +355,14 @@ class HeartbeatResponse(_message.Message):
     acknowledged: bool
     leader_address: str
     incarnation: int
-    next_beat_ms: int
+    next_heartbeat_ms: int
     revoked: _containers.RepeatedCompositeFieldContainer[_types_pb2.Lease]
     endpoints: _containers.RepeatedScalarFieldContainer[str]
     not_renewed: _containers.RepeatedCompositeFieldContainer[_types_pb2.Lease]
     lease_ttl_ms: int
     stopping: _containers.RepeatedCompositeFieldContainer[_types_pb2.Lease]
     leader_time_ms: int
-    def __init__(self, acknowledged: bool = ..., leader_address: _Optional[str] = ..., incarnation: _Optional[int] = ..., next_beat_ms: _Optional[int] = ..., revoked: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., endpoints: _Optional[_Iterable[str]] = ..., not_renewed: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., lease_ttl_ms: _Optional[int] = ..., stopping: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., leader_time_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, acknowledged: bool = ..., leader_address: _Optional[str] = ..., incarnation: _Optional[int] = ..., next_heartbeat_ms: _Optional[int] = ..., revoked: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., endpoints: _Optional[_Iterable[str]] = ..., not_renewed: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., lease_ttl_ms: _Optional[int] = ..., stopping: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., leader_time_ms: _Optional[int] = ...) -> None: ...
 
 class PollTaskRequest(_message.Message):
     __slots__ = ("node_id", "wait_ms", "max_tasks", "incarnation")

@@ -64,7 +64,7 @@ pub struct Case {
 }
 
 impl Case {
-    pub fn of(bytes: Vec<u8>, trainer: &Trainer, shard: u32) -> Self {
+    pub fn new(bytes: Vec<u8>, trainer: &Trainer, shard: u32) -> Self {
         let mut head = GradientChunk::new();
         head.set_job_id(trainer.job.clone());
         head.set_worker_id(trainer.node.clone());

@@ -164,7 +164,7 @@ pub fn train_correctly(stubs: &[Stub], nodes: &Nodes, trainer: &Trainer, name: &
     let mut given = BTreeSet::new();
     wait_for("both shards", || {
         for step in nodes.ask(trainer) {
-            let case = Case::of(frame(&tensors(&mut SplitMix64::new(u64::from(step.shard)))), trainer, step.shard);
+            let case = Case::new(frame(&tensors(&mut SplitMix64::new(u64::from(step.shard)))), trainer, step.shard);
             given.insert(send(&stubs[0], case.chunks()).map(|_| step.shard).expect("a valid gradient is accepted"));
         }
         (given.len() == SHARDS as usize).then_some(())

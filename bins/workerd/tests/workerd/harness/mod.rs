@@ -88,7 +88,7 @@ impl ControlPlane for Plane {
             let mut response = HeartbeatResponse::new();
             response.set_acknowledged(true);
             response.set_incarnation(3);
-            response.set_next_beat_ms(50);
+            response.set_next_heartbeat_ms(50);
             response.set_lease_ttl_ms(script.lease_ttl_ms.unwrap_or(TTL_MS));
             response.set_revoked(script.revoked.clone().into());
             response.set_stopping(script.stopping.clone().into());

@@ -337,10 +337,10 @@ impl Cluster {
         let mine = |round: &RoundRow| {
             let assignments = views::assignments(&self.rows, job.sequence, round.round).expect("memory does not fail");
             let held = assignments.iter().find(|held| {
-                let (lease, free) = (held.get_lease(), !held.answered && !held.taken);
+                let (lease, free) = (held.get_assignment(), !held.answered && !held.taken);
                 free && lease.task_id == task_id && lease.epoch == epoch && self.unanswered_shard != Some(lease.shard)
             })?;
-            let (shard, verify) = (held.get_lease().shard, held.get_lease().verify);
+            let (shard, verify) = (held.get_assignment().shard, held.get_assignment().verify);
             let version = match contribution(round.round, shard).filter(|_| verify && policy.mode != RoundMode::Sync) {
                 Some(contribution) => contribution.model_version,
                 None => policy.model_for(round.round, newest),

@@ -32,7 +32,7 @@ fn an_unknown_node_is_answered_only_when_its_row_shows_the_incarnation() {
     world.node("node-0");
     let actions = world.step(vec![accepted(tags(&actions)[0], 1)]);
     let answered = answer(&actions, ticket).expect("answered").expect("registered");
-    assert_eq!((answered.incarnation, answered.next_beat_ms, answered.lease_ttl_ms), (70, 250, 3_000));
+    assert_eq!((answered.incarnation, answered.next_heartbeat_ms, answered.lease_ttl_ms), (70, 250, 3_000));
 }
 
 #[test]

@@ -88,11 +88,11 @@ fn commit_model_is_proposed_with_the_next_rounds_assignments() {
     let actions = world.step(vec![aggregated(5)]);
     let [Action::Propose { commands, .. }, ..] = &actions[..] else { panic!("one proposal, not {actions:?}") };
     let kinds: Vec<&Kind> = commands.iter().filter_map(|command| command.kind.as_ref()).collect();
-    let [Kind::commit_model(commit), Kind::lease_shards(lease)] = kinds[..] else { panic!("unexpected {kinds:?}") };
-    assert_eq!((commit.version, lease.round, lease.leases.len()), (6, 6, 6));
+    let [Kind::commit_model(commit), Kind::assign_shards(lease)] = kinds[..] else { panic!("unexpected {kinds:?}") };
+    assert_eq!((commit.version, lease.round, lease.assignments.len()), (6, 6, 6));
     // The row shows the assignments, so none is missing.
     world.round(1, &round_row(5, RoundPhase::ROUND_COMMITTED));
-    let rows = lease.get_leases().iter().map(|lease| leased(lease, false)).collect();
+    let rows = lease.get_assignments().iter().map(|lease| leased(lease, false)).collect();
     world.assigned_round(1, &round_row(6, RoundPhase::ROUND_OPEN), rows);
     let actions = world.step(vec![accepted(tags(&actions)[0], 2)]);
     assert_eq!(decisions(&actions), vec![]);
@@ -123,7 +123,7 @@ fn a_lost_commit_is_proposed_again_without_summing_again() {
     world.now += 100;
     let actions = world.step(vec![]);
     assert_eq!(requested_aggregations(&actions), []);
-    assert!(matches!(decisions(&actions)[..], [Kind::commit_model(_), Kind::lease_shards(_)]));
+    assert!(matches!(decisions(&actions)[..], [Kind::commit_model(_), Kind::assign_shards(_)]));
 }
 
 #[test]

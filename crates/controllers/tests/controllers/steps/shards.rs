@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use raftgrid_controllers::{Action, Input};
 use raftgrid_manifest::Table;
 use raftgrid_proto::v1::{
-    Command_oneof_kind as Kind, JobPhase, NodeStatus, Phase, RefusedResult, RoundPhase, ShardLease, TaskStatus,
+    Command_oneof_kind as Kind, JobPhase, NodeStatus, Phase, RefusedResult, RoundPhase, ShardAssignment, TaskStatus,
 };
 
 use crate::steps::world::*;
@@ -21,7 +21,7 @@ fn open_round(trainers: u64, round: u64, verify: f64) -> World {
     world
 }
 
-fn per_trainer(leases: &[(u64, ShardLease)]) -> BTreeMap<String, Vec<u32>> {
+fn per_trainer(leases: &[(u64, ShardAssignment)]) -> BTreeMap<String, Vec<u32>> {
     let mut map: BTreeMap<String, Vec<u32>> = BTreeMap::new();
     for (_, lease) in leases {
         map.entry(lease.task_id.clone()).or_default().push(lease.shard);
@@ -32,7 +32,7 @@ fn per_trainer(leases: &[(u64, ShardLease)]) -> BTreeMap<String, Vec<u32>> {
 /// Writes the assignments into the round's row, as the state machine does, and answers the
 /// proposal. Returns the actions of the next step.
 fn grant(world: &mut World, round: u64, actions: &[Action], answered: impl Fn(u32) -> bool) -> Vec<Action> {
-    let leases = shard_leases(actions);
+    let leases = shard_assignments(actions);
     let rows = leases.iter().map(|(_, lease)| leased(lease, answered(lease.shard))).collect();
     world.assigned_round(1, &round_row(round, RoundPhase::ROUND_OPEN), rows);
     world.step(vec![accepted(tags(actions)[0], 1)])
@@ -42,7 +42,7 @@ fn grant(world: &mut World, round: u64, actions: &[Action], answered: impl Fn(u3
 fn six_shards_are_balanced_over_any_number_of_trainers() {
     for (trainers, most, least) in [(1, 6, 6), (2, 3, 3), (3, 2, 2), (4, 2, 1), (5, 2, 1), (6, 1, 1)] {
         let mut world = open_round(trainers, 5, 0.0);
-        let leases = shard_leases(&world.step(vec![]));
+        let leases = shard_assignments(&world.step(vec![]));
         assert_eq!(
             leases.iter().map(|(round, lease)| (*round, lease.shard)).collect::<Vec<_>>(),
             (0..6).map(|s| (5, s)).collect::<Vec<_>>()
@@ -57,22 +57,22 @@ fn six_shards_are_balanced_over_any_number_of_trainers() {
 fn all_unleased_shards_go_into_one_command_and_are_leased_once() {
     let mut world = open_round(3, 5, 0.0);
     let actions = world.step(vec![]);
-    assert_eq!(commands(&actions).iter().filter(|kind| matches!(kind, Kind::lease_shards(_))).count(), 1);
-    assert_eq!(shard_leases(&world.step(vec![])), vec![], "the assignments are in flight");
+    assert_eq!(commands(&actions).iter().filter(|kind| matches!(kind, Kind::assign_shards(_))).count(), 1);
+    assert_eq!(shard_assignments(&world.step(vec![])), vec![], "the assignments are in flight");
     grant(&mut world, 5, &actions, |_| false);
     world.now += 500;
     for n in 0..3 {
         let (task, epoch) = (trainer_id(n), 1_001 + n);
         world.heartbeat(heartbeat_with_leases(&format!("node-{n}"), &[(&task, epoch)]));
     }
-    assert_eq!(shard_leases(&world.step(vec![])), vec![], "all shards are assigned");
+    assert_eq!(shard_assignments(&world.step(vec![])), vec![], "all shards are assigned");
 }
 
 #[test]
 fn shards_of_a_dead_trainer_are_reassigned() {
     let mut world = open_round(3, 5, 0.0);
     let actions = world.step(vec![]);
-    let before = per_trainer(&shard_leases(&actions));
+    let before = per_trainer(&shard_assignments(&actions));
     // Trainer 1 has sent its first shard and dies while computing the second.
     let lost = before[&trainer_id(1)].clone();
     world.contribution(1, &contribution_row(5, lost[0], 1, "node-1"));
@@ -85,7 +85,7 @@ fn shards_of_a_dead_trainer_are_reassigned() {
     row.mut_task().phase = Phase::PHASE_BACKOFF;
     row.not_before_ms = CLUSTER_MS + 1_000_000;
     world.task(row);
-    let leases = shard_leases(&world.step(vec![]));
+    let leases = shard_assignments(&world.step(vec![]));
     assert_eq!(leases.len(), 1, "{leases:?}");
     assert_eq!(leases[0].1.shard, lost[1]);
     assert_ne!(leases[0].1.task_id, trainer_id(1));
@@ -100,7 +100,7 @@ fn a_new_attempt_does_not_inherit_the_leases_of_the_old_one() {
     row.open_epoch = 2_000;
     row.mut_task().lease_epoch = 2_000;
     world.task(row);
-    let leases = shard_leases(&world.step(vec![]));
+    let leases = shard_assignments(&world.step(vec![]));
     assert_eq!(leases.len(), 6);
     assert!(leases.iter().all(|(_, lease)| lease.epoch == 2_000));
 }
@@ -116,7 +116,7 @@ fn trainers_that_are_not_ready_stopping_or_out_of_reach_get_nothing() {
     row.stop_requested_ms = CLUSTER_MS + 1_000_000;
     world.task(row);
     world.put(Table::Node, b"node-2".to_vec(), &node_row("node-2", NodeStatus::UNKNOWN));
-    let leases = shard_leases(&world.step(vec![]));
+    let leases = shard_assignments(&world.step(vec![]));
     assert_eq!(per_trainer(&leases).into_keys().collect::<Vec<_>>(), vec![trainer_id(3)]);
 }
 
@@ -126,12 +126,12 @@ fn a_quarantined_node_gets_shards_only_where_no_other_trainer_is_in_reach() {
     let mut job = train_job(0.0);
     job.mut_job().quarantined_nodes = vec!["node-0".to_owned(), "node-2".to_owned()].into();
     world.job(&job);
-    let leases = shard_leases(&world.step(vec![]));
+    let leases = shard_assignments(&world.step(vec![]));
     assert_eq!(per_trainer(&leases).into_keys().collect::<Vec<_>>(), vec![trainer_id(1)]);
 
     let mut world = open_round(1, 5, 0.0);
     world.job(&job);
-    assert_eq!(shard_leases(&world.step(vec![])).len(), 6, "a quarantined node is better than none");
+    assert_eq!(shard_assignments(&world.step(vec![])).len(), 6, "a quarantined node is better than none");
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn nothing_is_leased_while_the_job_is_not_running() {
         let mut job = train_job(0.0);
         job.mut_job().phase = phase;
         world.job(&job);
-        assert_eq!(shard_leases(&world.step(vec![])), vec![]);
+        assert_eq!(shard_assignments(&world.step(vec![])), vec![]);
     }
 }
 
@@ -153,7 +153,7 @@ fn a_verification_runs_on_another_node() {
         world.step(vec![]);
         world.job(&train_job(1.0));
         world.round(1, &round_row(5, RoundPhase::ROUND_OPEN));
-        let leases = shard_leases(&world.step(vec![]));
+        let leases = shard_assignments(&world.step(vec![]));
         assert_eq!(leases.len(), 12, "every pair twice");
         let node = |task_id: &str| task_id.rsplit('-').next().and_then(|n| n.parse::<u64>().ok()).map(|n| n % nodes);
         for shard in 0..6 {
@@ -177,7 +177,7 @@ fn on_one_node_another_trainer_verifies_and_a_lone_trainer_never_verifies_itself
         world.step(vec![]);
         world.job(&train_job(1.0));
         world.round(1, &round_row(5, RoundPhase::ROUND_OPEN));
-        let leases = shard_leases(&world.step(vec![]));
+        let leases = shard_assignments(&world.step(vec![]));
         for (_, second) in leases.iter().filter(|(_, lease)| lease.verify) {
             let first = leases
                 .iter()
@@ -198,7 +198,7 @@ fn the_first_shard_is_verified_until_one_comparison_was_made() {
         let mut job = train_job(1e-12);
         job.mut_job().compared = compared;
         world.job(&job);
-        shard_leases(&world.step(vec![]))
+        shard_assignments(&world.step(vec![]))
             .into_iter()
             .filter(|(_, lease)| lease.verify)
             .map(|(_, lease)| lease.shard)
@@ -213,7 +213,7 @@ fn the_first_shard_is_verified_until_one_comparison_was_made() {
 #[test]
 fn without_verify_nothing_is_computed_twice() {
     let mut world = open_round(3, 0, 0.0);
-    assert!(shard_leases(&world.step(vec![])).iter().all(|(_, lease)| !lease.verify));
+    assert!(shard_assignments(&world.step(vec![])).iter().all(|(_, lease)| !lease.verify));
 }
 
 #[test]
@@ -229,7 +229,7 @@ fn a_shard_is_verified_later_if_the_second_trainer_was_missing() {
     world.step(vec![]);
     world.live_node("node-1");
     world.task(trainer_row(1, "node-1"));
-    let leases = shard_leases(&world.step(vec![]));
+    let leases = shard_assignments(&world.step(vec![]));
     assert!(leases.iter().all(|(_, lease)| lease.verify && lease.task_id == trainer_id(1)), "{leases:?}");
     assert_eq!(leases.len(), 6);
 }
@@ -241,10 +241,10 @@ fn round_0_waits_a_little_for_trainers_that_have_a_node() {
     late.ready = false;
     world.task(late);
     let actions = world.step(vec![]);
-    assert_eq!(shard_leases(&actions), vec![]);
+    assert_eq!(shard_assignments(&actions), vec![]);
     world.now += 100;
     world.task(trainer_row(2, "node-2"));
-    assert_eq!(per_trainer(&shard_leases(&world.step(vec![]))).len(), 3);
+    assert_eq!(per_trainer(&shard_assignments(&world.step(vec![]))).len(), 3);
 }
 
 #[test]
@@ -254,7 +254,7 @@ fn round_0_does_not_wait_for_ever() {
     late.ready = false;
     world.task(late);
     let begun = world.now;
-    assert_eq!(shard_leases(&world.step(vec![])), vec![]);
+    assert_eq!(shard_assignments(&world.step(vec![])), vec![]);
     let mut leased_at = None;
     while leased_at.is_none() && world.now < begun + 10_000 {
         world.now += 250;
@@ -263,7 +263,7 @@ fn round_0_does_not_wait_for_ever() {
             let (task, epoch) = (trainer_id(n), 1_001 + n);
             inputs.extend(world.heartbeat_input(heartbeat_with_leases(&format!("node-{n}"), &[(&task, epoch)])).1);
         }
-        if !shard_leases(&world.step(inputs)).is_empty() {
+        if !shard_assignments(&world.step(inputs)).is_empty() {
             leased_at = Some(world.now - begun);
         }
     }
@@ -288,7 +288,7 @@ fn a_refused_shard_is_tried_on_another_node() {
     let mut world = open_round(2, 5, 0.0);
     let actions = world.step(vec![]);
     world.contribution(1, &refused_on(0, "node-0"));
-    let leases = shard_leases(&grant(&mut world, 5, &actions, |shard| shard == 0));
+    let leases = shard_assignments(&grant(&mut world, 5, &actions, |shard| shard == 0));
     assert_eq!(
         leases.iter().map(|(_, lease)| (lease.shard, lease.task_id.clone())).collect::<Vec<_>>(),
         [(0, trainer_id(1))]
@@ -308,7 +308,7 @@ fn a_refused_shard_without_another_trainer_ends_the_job() {
         let (ticket, mut inputs) = world.heartbeat_input(heartbeat_with_leases("node-0", &[(&task, epoch)]));
         inputs.push(Input::QuorumConfirmed { ticket });
         let actions = world.step(inputs);
-        assert_eq!(shard_leases(&actions), vec![], "the same attempt never gets the shard again");
+        assert_eq!(shard_assignments(&actions), vec![], "the same attempt never gets the shard again");
         rejected = decisions(&actions).into_iter().find_map(|kind| match kind {
             Kind::fail_job(fail) => Some((world.now - begun, fail.phase, fail.reason)),
             _ => None,
@@ -324,7 +324,7 @@ fn a_refused_shard_without_another_trainer_ends_the_job() {
 fn a_shard_on_an_unresponsive_node_goes_to_a_second_trainer_before_its_lease_ends() {
     let mut world = open_round(3, 5, 0.0);
     let actions = world.step(vec![]);
-    let lost = per_trainer(&shard_leases(&actions))[&trainer_id(1)].clone();
+    let lost = per_trainer(&shard_assignments(&actions))[&trainer_id(1)].clone();
     grant(&mut world, 5, &actions, |_| false);
     let mut seconds = Vec::new();
     for _ in 0..3 {
@@ -332,7 +332,7 @@ fn a_shard_on_an_unresponsive_node_goes_to_a_second_trainer_before_its_lease_end
         for n in [0, 2] {
             let (task, epoch) = (trainer_id(n), 1_001 + n);
             let (_, inputs) = world.heartbeat_input(heartbeat_with_leases(&format!("node-{n}"), &[(&task, epoch)]));
-            seconds.extend(shard_leases(&world.step(inputs)));
+            seconds.extend(shard_assignments(&world.step(inputs)));
         }
     }
     let shards: Vec<u32> = seconds.iter().map(|(_, lease)| lease.shard).collect();

@@ -5,8 +5,8 @@ use protobuf::Message;
 use raftgrid_controllers::{Action, Config, Control, Heartbeat, HeartbeatAnswer, Input, Millis};
 use raftgrid_manifest::{keys, views, Change, MemRows, Table};
 use raftgrid_proto::v1::{
-    Command, CommandReply, Command_oneof_kind as Kind, ContributionRow, HistoryGroup, Job, JobPhase, JobRow, MetaRow,
-    Node, NodeRow, NodeStatus, Phase, RoundLease, RoundPhase, RoundRow, ShardLease, Task, TaskRow, TaskSpec,
+    AssignmentRow, Command, CommandReply, Command_oneof_kind as Kind, ContributionRow, HistoryGroup, Job, JobPhase,
+    JobRow, MetaRow, Node, NodeRow, NodeStatus, Phase, RoundPhase, RoundRow, ShardAssignment, Task, TaskRow, TaskSpec,
     TaskStatus, TrainSpec,
 };
 
@@ -121,15 +121,15 @@ impl World {
     }
 
     /// Writes the round, and replaces its assignments.
-    pub(crate) fn assigned_round(&mut self, job: u64, row: &RoundRow, assignments: Vec<RoundLease>) {
+    pub(crate) fn assigned_round(&mut self, job: u64, row: &RoundRow, assignments: Vec<AssignmentRow>) {
         self.put(Table::Round, keys::pair(job, row.round), row);
         for old in views::assignments(&self.rows, job, row.round).expect("rows can be decoded") {
-            let key = keys::assignment(job, row.round, old.get_lease());
+            let key = keys::assignment(job, row.round, old.get_assignment());
             self.change(Change { table: Table::Assignment, key, value: None });
         }
         for (mut held, place) in assignments.into_iter().zip(0_u32..) {
             held.place = place;
-            self.put(Table::Assignment, keys::assignment(job, row.round, held.get_lease()), &held);
+            self.put(Table::Assignment, keys::assignment(job, row.round, held.get_assignment()), &held);
         }
     }
 
@@ -227,8 +227,8 @@ pub(crate) fn round_row(round: u64, phase: RoundPhase) -> RoundRow {
     RoundRow { round, phase, ..RoundRow::default() }
 }
 
-pub(crate) fn leased(lease: &ShardLease, answered: bool) -> RoundLease {
-    RoundLease { lease: Some(lease.clone()).into(), answered, ..RoundLease::default() }
+pub(crate) fn leased(lease: &ShardAssignment, answered: bool) -> AssignmentRow {
+    AssignmentRow { assignment: Some(lease.clone()).into(), answered, ..AssignmentRow::default() }
 }
 
 pub(crate) fn contribution_row(round: u64, shard: u32, trainer: u64, node_id: &str) -> ContributionRow {
@@ -297,12 +297,12 @@ pub(crate) fn wake(actions: &[Action]) -> Option<Millis> {
     })
 }
 
-/// Returns (round, assignment) for every proposed LeaseShards command.
-pub(crate) fn shard_leases(actions: &[Action]) -> Vec<(u64, ShardLease)> {
+/// Returns (round, assignment) for every proposed AssignShards command.
+pub(crate) fn shard_assignments(actions: &[Action]) -> Vec<(u64, ShardAssignment)> {
     let mut list = Vec::new();
     for kind in commands(actions) {
-        if let Kind::lease_shards(command) = kind {
-            list.extend(command.get_leases().iter().map(|lease| (command.round, lease.clone())));
+        if let Kind::assign_shards(command) = kind {
+            list.extend(command.get_assignments().iter().map(|lease| (command.round, lease.clone())));
         }
     }
     list

@@ -1,6 +1,6 @@
 //! A state machine in memory, and functions that create commands. The invariants are checked after
 //! each entry.
-#![allow(dead_code, unreachable_pub, missing_docs, reason = "each test file uses its part")]
+#![allow(dead_code, unreachable_pub, reason = "each test file uses its part")]
 
 use protobuf::{Message, RepeatedField};
 use raftgrid_manifest::{apply, check_invariants, command, command_for, encode_batch, views, Change, MemRows};
@@ -109,7 +109,7 @@ impl World {
         views::get_round(&self.rows, job, round).expect("memory does not fail").unwrap_or_else(|| panic!("no round"))
     }
 
-    pub fn assignments(&self, job: &str, round: u64) -> Vec<RoundLease> {
+    pub fn assignments(&self, job: &str, round: u64) -> Vec<AssignmentRow> {
         let job = views::job_row(&self.rows, job).expect("memory does not fail").expect("the job exists");
         views::assignments(&self.rows, job.sequence, round).expect("memory does not fail")
     }
@@ -372,16 +372,16 @@ pub fn reject(job: &str, round: u64, shard: u32, worker: u32, epoch: u64, text: 
     })
 }
 
-pub fn lease(shard: u32, task_id: &str, epoch: u64, verify: bool) -> ShardLease {
-    ShardLease { shard, task_id: task_id.into(), epoch, verify, ..ShardLease::default() }
+pub fn lease(shard: u32, task_id: &str, epoch: u64, verify: bool) -> ShardAssignment {
+    ShardAssignment { shard, task_id: task_id.into(), epoch, verify, ..ShardAssignment::default() }
 }
 
-pub fn lease_shards(job: &str, round: u64, leases: Vec<ShardLease>) -> Kind {
-    Kind::lease_shards(LeaseShards {
+pub fn assign_shards(job: &str, round: u64, assignments: Vec<ShardAssignment>) -> Kind {
+    Kind::assign_shards(AssignShards {
         job_id: job.into(),
         round,
-        leases: RepeatedField::from_vec(leases),
-        ..LeaseShards::default()
+        assignments: RepeatedField::from_vec(assignments),
+        ..AssignShards::default()
     })
 }
 

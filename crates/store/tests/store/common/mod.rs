@@ -1,7 +1,7 @@
 //! Machines for tests: a simulated one and a real one. Both can stop at any time, and a new process
 //! can open their disk.
 
-#![allow(dead_code, unused_imports, unreachable_pub, missing_docs, reason = "each test file uses its part")]
+#![allow(dead_code, unused_imports, unreachable_pub, reason = "each test file uses its part")]
 
 pub mod fault_disk;
 pub mod sim_disk;
