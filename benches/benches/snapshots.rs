@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use raftgrid_base::SplitMix64;
 use raftgrid_benches::{bootstrapped, entry};
 use raftgrid_driver::{DurableWatermark, HardState, LogBatch, LogStore, Syncer};
 use raftgrid_manifest::{Change, Table};
@@ -26,14 +27,8 @@ const RESTARTS: usize = 3;
 /// Returns a row that does not compress (SplitMix64 of the number). Keys are not in the order of
 /// the numbers.
 fn row(number: u64) -> Change {
-    let mut value = Vec::with_capacity(ROW_BYTES);
-    let mut state = number;
-    while value.len() < ROW_BYTES {
-        state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mixed = (state ^ (state >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        value.extend_from_slice(&(mixed ^ (mixed >> 27)).to_le_bytes());
-    }
-    let key = number.wrapping_mul(0x9E37_79B9_7F4A_7C15).to_be_bytes().to_vec();
+    let value = SplitMix64::new(number).bytes(ROW_BYTES);
+    let key = SplitMix64::new(number).next_u64().to_be_bytes().to_vec();
     Change { table: Table::Task, key, value: Some(value) }
 }
 

@@ -18,29 +18,18 @@ mod layout;
 
 use std::ops::Range;
 
+use raftgrid_proto::erasure_code::FAMILY_REED_SOLOMON;
+
 pub use decoder::{Decoder, Rebuilder};
 pub use encoder::{Encoder, Stripe};
 pub use layout::{Layout, Piece};
+pub use raftgrid_proto::erasure_code::{
+    CODE_PLAIN_COPIES, DATA_FRAGMENTS_MAX, PARITY_FRAGMENTS_MAX, SHARD_ALIGN_BYTES, UNIT_BYTES,
+};
 
-/// Bytes of each fragment in a stripe, except in the last stripe, which may have fewer. It is also
-/// the length that one CRC-32C covers, so a shard is one verified block.
-pub const UNIT_BYTES: usize = crate::limits::BLOCK_BYTES;
-/// The length of an erasure-coded shard is a multiple of this, because the code works on groups of
-/// 64 bytes.
-pub const SHARD_ALIGN_BYTES: usize = 64;
 /// Smaller artifacts are copied instead of encoded, because messages and fsyncs would cost more
 /// than the bytes saved.
 pub const CODED_BYTES_MIN: u64 = 128 * 1024;
-/// Most data fragments of a code. With more, a read would only wait for more replicas.
-pub const DATA_FRAGMENTS_MAX: usize = 16;
-pub const PARITY_FRAGMENTS_MAX: usize = 16;
-
-/// `code_id` of plain copies: every fragment is the whole artifact.
-pub const CODE_PLAIN_COPIES: u32 = 0;
-/// The family of Reed-Solomon codes: the high rate of Leopard-RS over GF(2^16), as implemented by
-/// reed-solomon-simd 3.1, in units of `UNIT_BYTES`. With m = 1, the parity is the XOR of the data.
-/// A library with other output, or another unit, needs another family.
-const FAMILY_REED_SOLOMON: u32 = 1;
 
 /// Why bytes can't be encoded or decoded. A retry with the same arguments never helps.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -167,7 +156,7 @@ impl Coding {
             return CODE_PLAIN_COPIES;
         }
         // `new` ensures that both are at most 16 if k is not 1.
-        FAMILY_REED_SOLOMON << 16 | (self.k as u32) << 8 | self.m as u32
+        u32::from_be_bytes([0, FAMILY_REED_SOLOMON, self.k as u8, self.m as u8])
     }
 
     /// Number of data fragments, and of the fragments that a read needs.
@@ -217,6 +206,3 @@ fn check_range(range: &Range<u64>, total_bytes: u64) -> Result<(), CodingError> 
         Err(CodingError::Range { start: range.start, end: range.end, total_bytes })
     }
 }
-
-const _: () = assert!(UNIT_BYTES.is_multiple_of(SHARD_ALIGN_BYTES));
-const _: () = assert!(DATA_FRAGMENTS_MAX <= 255 && PARITY_FRAGMENTS_MAX <= 255);

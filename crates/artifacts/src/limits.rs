@@ -1,7 +1,7 @@
 //! Limits of the fragment files.
 
-/// Bytes covered by one CRC-32C.
-pub const BLOCK_BYTES: usize = 64 * 1024;
+/// Bytes covered by one CRC-32C. So each shard of a stripe is one verified block.
+pub const BLOCK_BYTES: usize = raftgrid_proto::erasure_code::UNIT_BYTES;
 /// Bytes of decoded artifacts that a replica caches. A larger artifact is cached alone.
 pub const CACHE_BYTES_MAX: u64 = 4 * 1024 * 1024 * 1024;
 /// Deleted files of at least this many bytes are kept, to be overwritten by new ones.

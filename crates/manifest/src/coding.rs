@@ -5,17 +5,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftgrid_proto::erasure_code::{
+    DATA_FRAGMENTS_MAX, FAMILY_REED_SOLOMON, PARITY_FRAGMENTS_MAX, SHARD_ALIGN_BYTES, UNIT_BYTES,
+};
 use raftgrid_proto::v1::{ArtifactRow, Outcome, Receipt};
 
 use crate::error::Fault;
-use crate::limits::{CODE_FRAGMENTS_MAX, CODE_SHARD_ALIGN_BYTES, CODE_UNIT_BYTES, RECEIPTS_MAX};
+use crate::limits::RECEIPTS_MAX;
 use crate::reply::{invalid, refuse};
 use crate::text::check_digest;
-
-/// The code id of plain copies: each fragment is the whole artifact.
-pub(crate) const CODE_PLAIN_COPIES: u32 = 0;
-/// Reed-Solomon codes. The lower three bytes of a code id are family, k and m.
-const FAMILY_REED_SOLOMON: u8 = 1;
 
 /// An erasure code with k data fragments and m parity fragments. Any k of them restore the
 /// artifact.
@@ -30,7 +28,9 @@ impl Code {
     pub fn from_id(code_id: u32) -> Option<Self> {
         let [zero, family, k, m] = code_id.to_be_bytes();
         let known = zero == 0 && family == FAMILY_REED_SOLOMON;
-        let known = known && (2..=CODE_FRAGMENTS_MAX).contains(&k) && (1..=CODE_FRAGMENTS_MAX).contains(&m);
+        let known = known
+            && (2..=DATA_FRAGMENTS_MAX).contains(&usize::from(k))
+            && (1..=PARITY_FRAGMENTS_MAX).contains(&usize::from(m));
         known.then_some(Self { k: k.into(), m: m.into() })
     }
 
@@ -46,9 +46,10 @@ impl Code {
 
     /// Size of each fragment of an artifact with `total_bytes`.
     pub fn fragment_bytes(self, total_bytes: u64) -> u64 {
-        let stripe = self.k * CODE_UNIT_BYTES;
-        let last = (total_bytes % stripe).div_ceil(self.k).next_multiple_of(CODE_SHARD_ALIGN_BYTES);
-        total_bytes / stripe * CODE_UNIT_BYTES + last
+        let unit = UNIT_BYTES as u64;
+        let stripe = self.k * unit;
+        let last = (total_bytes % stripe).div_ceil(self.k).next_multiple_of(SHARD_ALIGN_BYTES as u64);
+        total_bytes / stripe * unit + last
     }
 }
 
@@ -129,7 +130,7 @@ mod tests {
     #[test]
     fn a_fragment_is_a_share_of_each_stripe_rounded_up() {
         let code = Code::from_id(0x0001_0201).expect("known");
-        let unit = CODE_UNIT_BYTES;
+        let unit = UNIT_BYTES as u64;
         for (total, expected) in [(0, 0), (1, 64), (129, 128), (2 * unit, unit), (2 * unit + 1, unit + 64)] {
             assert_eq!(code.fragment_bytes(total), expected, "{total} bytes");
         }

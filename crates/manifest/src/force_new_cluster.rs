@@ -5,12 +5,12 @@
 //! can't repeat those that the old cluster used after this state.
 
 use protobuf::RepeatedField;
+use raftgrid_proto::erasure_code::CODE_PLAIN_COPIES;
 use raftgrid_proto::v1::{
     ArtifactRow, ArtifactState, Command, Command_oneof_kind, ExpireLease, MemberRow, PutMember, Receipt, TaskStatus,
 };
 
 use crate::apply::with_digest;
-use crate::coding::CODE_PLAIN_COPIES;
 use crate::keys;
 use crate::make::{command, encode_batch};
 use crate::overlay::Layer;

@@ -1,4 +1,4 @@
-//! The hashes of the gradient ledger, for the leader, the command `CommitModel` and the audit.
+//! The hashes and outcomes of the gradient ledger, for the leader, the command `CommitModel` and the audit.
 
 use raftgrid_proto::v1::{Combine, ContributionRow, JobRow, Optimizer, RoundRow};
 use sha2::{Digest as _, Sha256};
@@ -7,6 +7,13 @@ use sha2::{Digest as _, Sha256};
 /// weights, then the optimizer. It is part of every inputs hash. A change of the arithmetic needs a
 /// new id and a new cluster version.
 pub const ALGORITHM_ID: &str = "raftgrid/weighted-mean-f32-shard-order/1";
+
+/// Outcome of a refused result that differs from the accepted one.
+pub(crate) const MISMATCH: &str = "MISMATCH";
+/// Outcome of a refused result that is invalid.
+pub(crate) const REJECTED: &str = "REJECTED";
+/// Outcome of a refused result that comes from another kind of machine than the job's.
+pub const PLATFORM: &str = "PLATFORM";
 
 /// What the hash includes of an accepted contribution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -45,11 +45,11 @@ pub use apply::{apply, read_kv_txn, Applied};
 pub use coding::Code;
 pub use commands::{
     check_kv_txn, check_training, has_puts, minimum_version, report_digest, InvalidTxn, BUNDLE_KIND, CLUSTER_VERSION,
-    LOG_KIND, PLATFORM, STATE_KIND,
+    LOG_KIND, STATE_KIND,
 };
 pub use error::ApplyError;
 pub use invariants::check_invariants;
-pub use ledger::{chain_hash, round_inputs_hash, InputContribution, RoundInputs, ALGORITHM_ID};
+pub use ledger::{chain_hash, round_inputs_hash, InputContribution, RoundInputs, ALGORITHM_ID, PLATFORM};
 pub use make::{batch, command, command_for, encode_batch};
 pub use next_version::NEWEST_KEY_BYTES_MAX;
 pub use position::Position;

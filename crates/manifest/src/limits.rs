@@ -3,7 +3,7 @@
 
 use raftgrid_proto::limits::{
     COMMAND_BYTES_MAX, ID_BYTES_MAX, JOB_NAME_BYTES_MAX, KV_INLINE_BYTES_MAX, KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX,
-    REQUIREMENTS_BYTES_MAX, SLOTS_MAX, TASK_DATA_BYTES_MAX,
+    MESSAGE_BYTES_MAX, REQUIREMENTS_BYTES_MAX, SLOTS_MAX, TASK_DATA_BYTES_MAX,
 };
 
 // Log and general fields
@@ -197,12 +197,6 @@ pub const ARTIFACT_NAMES_MAX: usize = 64;
 pub const PLACEMENT_MAX: usize = 16;
 /// Receipts in one command.
 pub const RECEIPTS_MAX: usize = 32;
-/// Data fragments of an erasure code, and parity fragments.
-pub const CODE_FRAGMENTS_MAX: u8 = 16;
-/// Bytes of a full stripe in each fragment.
-pub const CODE_UNIT_BYTES: u64 = 64 * 1024;
-/// The size of a fragment is a multiple of this.
-pub const CODE_SHARD_ALIGN_BYTES: u64 = 64;
 /// Highest generation of fragments. The number of a fragment's file has 56 bits for it.
 pub const GENERATION_MAX: u64 = (1 << 56) - 1;
 
@@ -246,8 +240,8 @@ pub const SCANNED_PER_WANTED: u64 = 4;
 /// Nodes in the explanation of a waiting task.
 pub const EXPLAINED_NODES_MAX: usize = 100;
 
-const _: () = assert!(KV_KEY_BYTES_MAX + KV_INLINE_BYTES_MAX < 256 << 10);
-const _: () = assert!(KV_KEY_BYTES_MAX + KV_VALUE_BYTES_MAX < 4 << 20);
+const _: () = assert!(KV_KEY_BYTES_MAX + KV_INLINE_BYTES_MAX < COMMAND_BYTES_MAX);
+const _: () = assert!(KV_KEY_BYTES_MAX + KV_VALUE_BYTES_MAX < MESSAGE_BYTES_MAX);
 const _: () = assert!(KV_INLINE_BYTES_MAX < KV_VALUE_BYTES_MAX);
 const _: () = assert!(REQUIREMENTS_BYTES_MAX < SPEC_BYTES_MAX);
 const _: () = assert!(JOB_NAME_BYTES_MAX + 1 + DAG_NAME_BYTES_MAX <= ID_BYTES_MAX);

@@ -1,6 +1,7 @@
 //! Messages of raftgrid: the wire contract, the replicated commands and the rows. `build.rs`
 //! generates them from `proto/`.
 
+pub mod erasure_code;
 pub mod exit_code;
 pub mod limits;
 pub mod task_types;

@@ -23,6 +23,11 @@ pub const ID_BYTES_MAX: usize = 128;
 /// Longest name of a job or queue, in bytes. The ids of a job's tasks begin with its name.
 pub const JOB_NAME_BYTES_MAX: usize = 64;
 
+/// TTL of a lease until the leader announces one, in milliseconds.
+pub const LEASE_TTL_DEFAULT_MS: u64 = 15_000;
+/// Heartbeat interval until the leader announces one, in milliseconds.
+pub const HEARTBEAT_DEFAULT_MS: u64 = 250;
+
 /// Largest `task_data`, in bytes of JSON.
 pub const TASK_DATA_BYTES_MAX: usize = 128 << 10;
 /// Largest result of a task, in bytes of JSON. Larger results belong into artifacts.

@@ -1,9 +1,7 @@
 //! Limits of the worker. `raftgrid_proto::limits` has those that other processes rely on.
 
-/// Lease TTL until the leader announces one, in milliseconds.
-pub const LEASE_TTL_DEFAULT_MS: u64 = 15_000;
-/// Heartbeat interval until the leader announces one, in milliseconds.
-pub const HEARTBEAT_DEFAULT_MS: u64 = 250;
+use raftgrid_proto::limits::{HEARTBEAT_DEFAULT_MS, RESULT_BYTES_MAX};
+
 /// Longest heartbeat interval that the worker accepts from the leader, in milliseconds.
 pub const HEARTBEAT_MAX_MS: u64 = 10_000;
 /// First pause after a failed heartbeat, in milliseconds. It doubles up to the heartbeat interval.
@@ -77,7 +75,7 @@ pub const CLOCK_SKEW_MS_MAX: u64 = 10_000;
 /// How often disk and GPUs are checked, in milliseconds.
 pub const CHECK_EVERY_MS: u64 = 10_000;
 
-const _: () = assert!(STDOUT_TAIL_BYTES_MAX < raftgrid_proto::limits::RESULT_BYTES_MAX);
+const _: () = assert!(STDOUT_TAIL_BYTES_MAX < RESULT_BYTES_MAX);
 const _: () = assert!(HEARTBEAT_RETRY_FIRST_MS < HEARTBEAT_DEFAULT_MS && HEARTBEAT_DEFAULT_MS < HEARTBEAT_MAX_MS);
 const _: () = assert!(HEARTBEAT_TIMEOUT_MS.0 < HEARTBEAT_TIMEOUT_MS.1);
 const _: () = assert!(POLL_PROMPT_MS < POLL_PAUSE_MS);

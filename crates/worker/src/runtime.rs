@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use crossbeam::channel::{bounded, select, unbounded, Receiver, Sender};
 use raftgrid_crashpoint::{reach, Point};
+use raftgrid_proto::limits::LEASE_TTL_DEFAULT_MS;
 use raftgrid_proto::v1::*;
 use slog::{debug, error, info, o, warn, Logger};
 
@@ -18,7 +19,7 @@ use crate::config::WorkerConfig;
 use crate::control_plane::{ControlPlane, PlaneError};
 use crate::executor::{Answer, Executor, Input, LeaseId, Output, Report, Settings};
 use crate::host::{Exited, Host, HostError, ProcessHost, WorkerDir};
-use crate::limits::{CALL_THREADS, CALL_TIMEOUT_MS, EVENTS_MAX, LEASE_TTL_DEFAULT_MS};
+use crate::limits::{CALL_THREADS, CALL_TIMEOUT_MS, EVENTS_MAX};
 use crate::node::{describe, Usage};
 use crate::random::random_u64;
 use crate::table::TaskTable;

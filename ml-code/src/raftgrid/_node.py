@@ -26,12 +26,9 @@ from ._client import Client, parse_endpoints
 from ._generation import next_generation
 from ._proto import task_pb2, task_pb2_grpc, types_pb2
 from ._version import __version__
+from ._wire_limits import HEARTBEAT_DEFAULT_MS, LEASE_TTL_DEFAULT_MS
 
 NODES = task_pb2_grpc.NodeServiceStub
-LEASE_TTL_S = 15.0
-"""Length of a lease until the leader announces one."""
-HEARTBEAT_INTERVAL_S = 0.25
-"""Pause between heartbeats until the leader announces one."""
 HEARTBEAT_TIMEOUT_S = 2.0
 CHECK_INTERVAL_S = 0.02
 """Pause between two checks of all tasks."""
@@ -98,8 +95,8 @@ class Node:
         self._generation = next_generation(self.dir / "generation", time.time_ns() // 1_000_000)
         self._nonce = random.SystemRandom().getrandbits(63) | 1
         self._incarnation = 0
-        self._ttl_s = LEASE_TTL_S
-        self._interval_s = HEARTBEAT_INTERVAL_S
+        self._ttl_s = LEASE_TTL_DEFAULT_MS / 1000
+        self._interval_s = HEARTBEAT_DEFAULT_MS / 1000
         self._lock = threading.Lock()
         self._tasks: Dict[Tuple[str, int], LeasedTask] = {}
         self._draining = threading.Event()

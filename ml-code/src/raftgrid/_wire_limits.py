@@ -21,6 +21,12 @@ ID_BYTES_MAX = 128
 JOB_NAME_BYTES_MAX = 64
 """Longest name of a job or queue, in bytes. The ids of a job's tasks begin with its name."""
 
+LEASE_TTL_DEFAULT_MS = 15_000
+"""TTL of a lease until the leader announces one, in milliseconds."""
+
+HEARTBEAT_DEFAULT_MS = 250
+"""Heartbeat interval until the leader announces one, in milliseconds."""
+
 TASK_DATA_BYTES_MAX = 128 << 10
 """Largest `task_data`, in bytes of JSON."""
 

@@ -4,12 +4,13 @@
 //! part of it. Its id is the position of BeginArtifact, so no two artifacts share a file.
 
 use protobuf::RepeatedField;
+use raftgrid_proto::erasure_code::CODE_PLAIN_COPIES;
 use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, ID_BYTES_MAX};
 use raftgrid_proto::v1::{
     AddReceipts, ArtifactRow, ArtifactState, BeginArtifact, CommandReply, CommitArtifact, MemberRow, Outcome, Receipt,
 };
 
-use crate::coding::{self, Code, CODE_PLAIN_COPIES};
+use crate::coding::{self, Code};
 use crate::commands::{artifact_deletion, lookup, name_versions, names};
 use crate::error::{Fault, Handled};
 use crate::keys;

@@ -15,6 +15,7 @@ use crate::commands::trainers::{check_previous_round, trainer_of};
 use crate::commands::{artifacts, assignments, job_phase, lease_holder, lookup, quarantine, rounds, shard_states};
 use crate::error::{Fault, Handled};
 use crate::keys;
+use crate::ledger::{MISMATCH, PLATFORM, REJECTED};
 use crate::limits::{REFUSED_MAX, REJECTING_NODES_MAX};
 use crate::machine::Machine;
 use crate::read;
@@ -23,11 +24,6 @@ use crate::round_policy::{RoundMode, RoundPolicy, ASYNC, BOUNDED};
 use crate::rows::Table;
 use crate::tables::{JobTable, TaskTable};
 use crate::text::{check_bytes, check_digest, cut, short_hex};
-
-const MISMATCH: &str = "MISMATCH";
-const REJECTED: &str = "REJECTED";
-/// Outcome of a refused result that comes from another kind of machine than the job's.
-pub const PLATFORM: &str = "PLATFORM";
 
 /// The rows that a result changes.
 struct Ledger {

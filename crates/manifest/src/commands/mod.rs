@@ -72,7 +72,6 @@ use crate::machine::Machine;
 
 pub use artifact_deletion::LOG_KIND;
 pub use artifact_use::BUNDLE_KIND;
-pub use gradients::PLATFORM;
 pub use hyperparameters::check_training;
 pub use kv_check::{check_kv_txn, InvalidTxn};
 pub use kv_txn::has_puts;

@@ -5,9 +5,10 @@
 //! command. So reads of the old files continue until those are deleted, and a refused command
 //! leaves the artifact as it was.
 
+use raftgrid_proto::erasure_code::CODE_PLAIN_COPIES;
 use raftgrid_proto::v1::{ArtifactState, MemberRow, RecodeArtifact};
 
-use crate::coding::{self, Code, CODE_PLAIN_COPIES};
+use crate::coding::{self, Code};
 use crate::commands::artifacts::{count_receipts, set_holders};
 use crate::commands::lookup;
 use crate::error::Handled;

@@ -10,6 +10,7 @@ use crate::commands::artifact_deletion;
 use crate::commands::shard_states::STATE_KIND;
 use crate::error::Fault;
 use crate::keys;
+use crate::ledger::MISMATCH;
 use crate::limits::{
     LEDGER_ROUNDS, MODELS_BYTES_MAX, MODELS_KEPT_MIN, RELEASED_ROUNDS_PER_COMMIT, RETAIN_BYTES_DEFAULT,
     RETAIN_ROUNDS_DEFAULT, RETAIN_ROUNDS_MIN,
@@ -147,7 +148,7 @@ fn prune(machine: &mut Machine<'_>, job_row: &JobRow, round: u64) -> Result<(), 
     })?;
     for contribution in read::contributions(&machine.rows, sequence, round)? {
         release_state(machine, job_row, &contribution.state_artifact)?;
-        if !has_mismatch && contribution.refused.iter().any(|refused| refused.outcome == "MISMATCH") {
+        if !has_mismatch && contribution.refused.iter().any(|refused| refused.outcome == MISMATCH) {
             has_mismatch = true;
             continue;
         }

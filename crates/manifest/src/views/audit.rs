@@ -11,13 +11,11 @@ use raftgrid_proto::v1::{
 };
 
 use crate::keys;
-use crate::ledger::{chain_hash, round_inputs_hash, RoundInputs};
+use crate::ledger::{chain_hash, round_inputs_hash, RoundInputs, MISMATCH};
 use crate::read;
 use crate::round_policy::{RoundMode, RoundPolicy, BY_DEADLINE};
 use crate::rows::{Rows, RowsError, Table};
 use crate::text::short_hex;
-
-const MISMATCH: &str = "MISMATCH";
 
 /// The rounds that the ledger still has.
 #[derive(Default)]

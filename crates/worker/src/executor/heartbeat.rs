@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use raftgrid_proto::limits::HEARTBEAT_DEFAULT_MS;
 use raftgrid_proto::v1::HeartbeatResponse;
 
 use super::task::HeldTask;
 use super::{LeaseId, Millis, Output};
-use crate::limits::{HEARTBEAT_DEFAULT_MS, HEARTBEAT_MAX_MS, HEARTBEAT_RETRY_FIRST_MS, HEARTBEAT_TIMEOUT_MS};
+use crate::limits::{HEARTBEAT_MAX_MS, HEARTBEAT_RETRY_FIRST_MS, HEARTBEAT_TIMEOUT_MS};
 
 /// The heartbeat in flight.
 pub(super) struct Sent {
