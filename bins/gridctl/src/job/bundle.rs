@@ -5,7 +5,7 @@
 //! a symbolic link leads to is packed in its place. Files that programs generate and those that a
 //! file `.raftgridignore` names are left out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Cursor, Read};
 use std::os::unix::fs::PermissionsExt;
@@ -17,6 +17,7 @@ use raftgrid_dev_cluster::failure::{Failure, Result};
 use raftgrid_dev_cluster::output::{Output, Progress};
 use sha2::{Digest, Sha256};
 
+use super::existing::named;
 use crate::limits::{BUNDLE_BYTES_MAX, BUNDLE_FILES_MAX};
 
 /// Folders that are never packed, because programs generate them.
@@ -38,15 +39,25 @@ pub(crate) struct Bundle {
     pub(crate) files: usize,
     /// Broken links, links in a circle, pipes and sockets, relative to the folder.
     pub(crate) left_out: Vec<PathBuf>,
+    /// Names of the files and folders that are generated or ignored, each once.
+    ignored: Vec<String>,
 }
 
 impl Bundle {
     /// Says which folder travels, and what of it doesn't.
     pub(crate) fn describe(&self, output: Output, folder: &Path) {
-        output.note(format_args!("the tasks get the folder {} ({} files)", folder.display(), self.files));
+        output.note(self.summary(folder));
         for path in &self.left_out {
             output.note(format_args!("warning: {} is left out: it is no file or folder", path.display()));
         }
+    }
+
+    fn summary(&self, folder: &Path) -> String {
+        let text = format!("the tasks get the folder {} ({} files)", folder.display(), self.files);
+        if self.ignored.is_empty() {
+            return text;
+        }
+        format!("{text}, without generated and ignored files{}", named(self.ignored.clone()))
     }
 }
 
@@ -95,7 +106,8 @@ pub(crate) fn pack_folder(folder: &Path, script: String) -> Result<Bundle> {
         Failure::new(format!("failed to pack {}: {error}", folder.display()), "make every file in that folder readable")
     })?;
     let digest = Sha256::digest(&tar).into();
-    Ok(Bundle { script, tar, digest, files: content.files.len(), left_out: content.left_out })
+    let ignored = content.ignored(folder);
+    Ok(Bundle { script, tar, digest, files: content.files.len(), left_out: content.left_out, ignored })
 }
 
 /// Uploads a bundle. Returns the id of its artifact.
@@ -168,6 +180,22 @@ impl FolderContent {
                 folder.join(IGNORE_FILE).display()
             ),
         ))
+    }
+
+    /// Returns the names of the entries that the walk has skipped, which it doesn't report itself.
+    fn ignored(&self, folder: &Path) -> Vec<String> {
+        let seen: BTreeSet<&PathBuf> = self.files.keys().chain(&self.folders).chain(&self.left_out).collect();
+        let mut names = BTreeSet::new();
+        for inside in &self.folders {
+            let Ok(entries) = fs::read_dir(folder.join(inside)) else { continue };
+            for entry in entries.flatten() {
+                let name = entry.file_name();
+                if !seen.contains(&inside.join(&name)) {
+                    names.insert(name.to_string_lossy().into_owned());
+                }
+            }
+        }
+        names.into_iter().collect()
     }
 
     /// Names the largest entries of the folder.
@@ -291,6 +319,16 @@ mod tests {
     }
 
     #[test]
+    fn generated_and_ignored_files_are_named() {
+        let folder = folder(&["train.py", ".git/HEAD", "a/.git/HEAD", "a/old.pyc", "a/huge.bin"]);
+        fs::write(folder.path().join(".raftgridignore"), "*.bin\n").expect("written");
+        assert_eq!(
+            pack(&folder.path().join("train.py")).unwrap().summary(Path::new("code")),
+            "the tasks get the folder code (2 files), without generated and ignored files (.git, huge.bin, old.pyc)"
+        );
+    }
+
+    #[test]
     fn links_and_empty_folders_travel_and_what_cannot_is_named() {
         let (folder, shared) = (folder(&["train.py"]), folder(&["helpers/words.py"]));
         let link = |to: &Path, name: &str| std::os::unix::fs::symlink(to, folder.path().join(name)).expect("linked");
@@ -300,6 +338,7 @@ mod tests {
         fs::create_dir_all(folder.path().join("out/plots")).expect("made");
         let bundle = pack(&folder.path().join("train.py")).unwrap();
         assert_eq!(names(&bundle.tar), ["out/plots", "helpers/words.py", "train.py"]);
+        assert_eq!(bundle.summary(Path::new("code")), "the tasks get the folder code (2 files)");
         let mut left_out = bundle.left_out;
         left_out.sort();
         assert_eq!(left_out, [Path::new("broken"), Path::new("circle")]);

@@ -57,7 +57,8 @@ pub(super) fn other_spec(client: &Client, old: &Job, new: &JobSpec, bundle: Opti
     Ok(Failure::new(format!("job {name} exists with other {}", what.join(" and other ")), hint))
 }
 
-fn named(mut names: Vec<String>) -> String {
+/// Returns the first names in parentheses, after a space. Empty if there are none.
+pub(super) fn named(mut names: Vec<String>) -> String {
     let more = names.len().saturating_sub(NAMED_MAX);
     names.truncate(NAMED_MAX);
     if more > 0 {
