@@ -354,6 +354,22 @@ fn a_failed_job_is_not_submitted_again_but_can_be_rerun() {
 }
 
 #[test]
+fn a_paused_job_is_not_submitted_again() {
+    let dev = Dev::up(1, 1);
+    write_train_job(&dev, "time.sleep(600)");
+    let submit = ["train", "code/train.py", "--name", "one", "--shards", "1", "--trainers", "1"];
+    let submit = [&submit[..], &["--rounds", "3", "--round-deadline", "500ms"]].concat();
+    // A new cluster refuses deadlines until it has raised its cluster version.
+    wait_for("the job", || dev.run(&submit).status.success() || dev.run(&["job", "get", "one"]).status.success());
+    wait_for("the pause", || dev.job("one")["phase"] == "paused");
+    let again = dev.run(&submit);
+    let said = format!("{}{}", String::from_utf8_lossy(&again.stdout), String::from_utf8_lossy(&again.stderr));
+    assert!(!again.status.success() && !said.contains("submitted"), "{said}");
+    assert!(said.contains("is paused: ") && said.contains("try: gridctl job resume one"), "{said}");
+    dev.ok(&["job", "cancel", "one"]);
+}
+
+#[test]
 fn a_script_finds_its_folder_and_its_variables_as_the_user_has_them() {
     let dev = Dev::up(1, 1);
     let project = dev.folder.path().join("project");

@@ -1,5 +1,5 @@
-//! Explains why a job can't be submitted under a name that exists: that job has ended, or it has
-//! other files or settings.
+//! Explains why a job can't be submitted under a name that exists: that job has ended, is paused,
+//! or has other files or settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
@@ -7,7 +7,7 @@ use std::io::{self, Read};
 use raftgrid_client::Client;
 use raftgrid_dev_cluster::failure::{Failure, Result};
 use raftgrid_dev_cluster::output::ago;
-use raftgrid_proto::v1::{Job, JobSpec};
+use raftgrid_proto::v1::{Job, JobPhase, JobSpec};
 use serde_json::{Map, Value};
 
 use super::bundle::Bundle;
@@ -17,9 +17,13 @@ use super::rounds::{is_over, phase_in_words};
 /// Differences that an error names.
 const NAMED_MAX: usize = 4;
 
-/// Fails if the job has ended. Otherwise the user would take its old rounds for new ones.
-pub(crate) fn check_not_ended(client: &Client, name: &str) -> Result<()> {
+/// Fails if the job has ended or is paused. Otherwise the user would think that it runs.
+pub(crate) fn check_runs(client: &Client, name: &str) -> Result<()> {
     let job = client.get_job(name)?.take_job();
+    if job.get_phase() == JobPhase::JOB_PAUSED {
+        let cause = format!("job {name} exists already and is paused: {}", job.get_reason());
+        return Err(Failure::new(cause, format!("gridctl job resume {name}")));
+    }
     if !is_over(job.get_phase()) {
         return Ok(());
     }
@@ -133,8 +137,6 @@ fn changed<T: PartialEq>(old: &BTreeMap<String, T>, new: &BTreeMap<String, T>) -
 #[cfg(test)]
 mod tests {
     use std::fs;
-
-    use raftgrid_proto::v1::JobPhase;
 
     use super::*;
     use crate::job::bundle::pack_folder;

@@ -114,12 +114,12 @@ pub(crate) fn apply(context: &Context, file: JobFile) -> Result<()> {
     Ok(())
 }
 
-/// Submits a job. Fails if a job with its name has ended, or has other settings or files. `bundle`
-/// has the files of the new one.
+/// Submits a job. Fails if a job with its name has ended, is paused, or has other settings or
+/// files. `bundle` has the files of the new one.
 pub(crate) fn submit_spec(client: &Client, spec: JobSpec, bundle: Option<&Bundle>) -> Result<SubmitJobResponse> {
     let answer = submit_or_explain(client, spec, bundle)?;
     if answer.get_existing() {
-        existing::check_not_ended(client, answer.get_job_id())?;
+        existing::check_runs(client, answer.get_job_id())?;
     }
     Ok(answer)
 }

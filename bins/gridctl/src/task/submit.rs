@@ -209,7 +209,7 @@ impl TaskFlags {
         request.set_fail_fast(self.placement.fail_fast);
         let answer = client.call(&SUBMIT_JOB, &request, context.global.timeout())?;
         if answer.get_existing() {
-            job::existing::check_not_ended(client, &name)?;
+            job::existing::check_runs(client, &name)?;
         }
         let json = json!({"job": name, "position": answer.get_position(), "existing": answer.get_existing()});
         Ok(Submitted::Gang(name, json))
