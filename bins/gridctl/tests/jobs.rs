@@ -300,7 +300,20 @@ fn why_names_the_round_and_the_shard_of_a_trainer() {
         let why = String::from_utf8_lossy(&dev.run(&["task", "why", "one/trainer-0"]).stdout).into_owned();
         why.contains("round 1/3") && why.contains("shard 0 from one/trainer-0")
     });
+    let names_them = |text: &str| text.contains("round 1/3") && text.contains("shard 0 from one/trainer-0");
+    wait_for("the reason in job get", || names_them(&dev.ok(&["job", "get", "one"])));
+    let errors = dev.folder.path().join("errors");
+    let mut watch = Command::new(env!("CARGO_BIN_EXE_gridctl"))
+        .args(["job", "watch", "one"])
+        .current_dir(dev.folder.path())
+        .env_remove("RAFTGRID_ENDPOINTS")
+        .stdout(Stdio::null())
+        .stderr(std::fs::File::create(&errors).expect("writable"))
+        .spawn()
+        .expect("it starts");
+    wait_for("the reason in job watch", || names_them(&std::fs::read_to_string(&errors).expect("it was created")));
     dev.ok(&["job", "cancel", "one"]);
+    assert!(!watch.wait().expect("it ends").success());
 }
 
 /// Writes `train.toml`: the job `one` with one shard. `step` is the line of Python for each step.
