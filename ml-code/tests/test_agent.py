@@ -466,6 +466,26 @@ def test_a_second_rejection_raises_although_another_step_came_between(agent):
         first.push(nan)
 
 
+def test_a_push_that_does_not_count_is_logged(agent, caplog):
+    job = raftgrid.init()
+    job.init_model(params())
+    step = next(job.rounds())
+    step.push(dict(params(), b=np.array([1.0, np.nan])))
+    assert step.push(params()).ok
+    (warning,) = [record for record in caplog.records if "doesn't count" in record.getMessage()]
+    assert warning.levelname == "WARNING"
+    assert repr(step) in warning.getMessage() and "tensor `b` is not finite" in warning.getMessage()
+
+
+def test_a_step_without_a_push_is_an_error(agent):
+    job = raftgrid.init()
+    job.init_model(params())
+    steps = job.rounds()
+    next(steps)
+    with pytest.raises(raftgrid.RaftgridError, match="was not pushed"):
+        next(steps)
+
+
 @pytest.mark.parametrize("threads", ["1", "8"])
 def test_the_log_says_when_a_trainer_has_one_thread(agent, monkeypatch, capsys, threads):
     monkeypatch.setenv("OMP_NUM_THREADS", threads)
