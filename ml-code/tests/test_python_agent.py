@@ -11,6 +11,7 @@ import pytest
 
 from raftgrid import _attempt, _attempt_log, _node, agent
 from raftgrid._crc32c import crc32c
+from raftgrid._proto import types_pb2
 from raftgrid._wire_limits import REASON_BYTES_MAX
 
 SRC = str(Path(__file__).parent.parent / "src")
@@ -108,3 +109,35 @@ def test_the_spawner_survives_a_process_that_cannot_start():
     with pytest.raises(FileNotFoundError):
         spawner.start(args=["/nowhere/program"])
     assert spawner.start(args=["true"]).wait(60) == 0
+
+
+def options_for(folder):
+    return agent._options(["--endpoints", "127.0.0.1:1", "--dir", str(folder)])
+
+
+def test_the_start_removes_deep_and_read_only_folders_and_follows_no_link(tmp_path):
+    tasks, kept = tmp_path / "tasks", tmp_path / "kept"
+    (kept / "inner").mkdir(parents=True)
+    tasks.mkdir()
+    (tasks / "link").symlink_to(kept)
+    # Deeper than Python's stack, and longer than a path may be.
+    at = os.open(tasks, os.O_RDONLY)
+    for _ in range(1_100):
+        os.mkdir("level", dir_fd=at)
+        above, at = at, os.open("level", os.O_RDONLY, dir_fd=at)
+        os.fchmod(above, 0o500)
+        os.close(above)
+    os.close(at)
+    agent.Agent(options_for(tmp_path))
+    assert not tasks.exists() and (kept / "inner").exists()
+
+
+def test_only_the_newest_folders_of_finished_attempts_stay(tmp_path, monkeypatch):
+    monkeypatch.setattr(agent, "FINISHED_FOLDERS_MAX", 2)
+    monkeypatch.setattr(_attempt.Attempt, "_call", lambda *_: True)
+    worker = agent.Agent(options_for(tmp_path))
+    (tmp_path / "tasks" / "1-running").mkdir(parents=True)
+    for epoch in (2, 3, 4, 5):
+        # Without a program, the attempt ends right after it has created its folder.
+        _attempt.Attempt(worker, types_pb2.Task(task_id="t", lease_epoch=epoch, task_type="command")).run()
+    assert sorted(folder.name[0] for folder in (tmp_path / "tasks").iterdir()) == ["1", "4", "5"]

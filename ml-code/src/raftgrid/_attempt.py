@@ -13,7 +13,6 @@ import os
 import queue
 import random
 import re
-import shutil
 import signal
 import subprocess
 import sys
@@ -25,7 +24,7 @@ from typing import Any, BinaryIO, Callable, Dict, List, Mapping, Optional, Set, 
 
 import grpc
 
-from . import _exit_code
+from . import _exit_code, _tree
 from ._attempt_log import AttemptLog, OutputReader, write_stdin
 from ._bundle import BundleError, unpack
 from ._client import Client
@@ -242,6 +241,7 @@ class Attempt(LeasedTask):
             self._report(code, reason, result, node_failed)
         finally:
             self._agent.remove(self)
+            self._agent.retire_folder(self._folder)
 
     def _call(self, method: str, request: Any) -> bool:
         """Calls until the control plane answers. Returns False if it refuses the call, or if the
@@ -370,7 +370,7 @@ class Attempt(LeasedTask):
             arguments = [str(word) for word in data.get("argv" if self.task.task_type == "command" else "args") or []]
         except (ValueError, TypeError, AttributeError) as error:
             raise CannotStart(_exit_code.DATA, f"task_data is invalid: {error}") from error
-        shutil.rmtree(self._folder, ignore_errors=True)
+        _tree.remove(self._folder)
         self._folder.mkdir(parents=True)
         code = self._unpack_bundle()
         self._cwd = code or self._folder

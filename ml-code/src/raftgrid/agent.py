@@ -12,14 +12,15 @@ from __future__ import annotations
 import argparse
 import logging
 import os
-import shutil
 import sys
 import threading
 import time
+from pathlib import Path
 from typing import Any, List, Optional, Sequence
 
 import grpc
 
+from . import _tree
 from ._attempt import Attempt, Spawner, folder_tag, kill_processes
 from ._node import (
     CHECK_INTERVAL_S,
@@ -30,6 +31,9 @@ from ._node import (
     run_until_drained,
 )
 from ._proto import task_pb2
+
+FINISHED_FOLDERS_MAX = 64
+"""Folders of finished attempts that stay, so that a user can look into them."""
 
 _log = logging.getLogger("raftgrid.agent")
 
@@ -43,6 +47,7 @@ class Agent(Node):
         self.python: str = options.python
         self.pass_env = {name.strip() for name in options.pass_env.split(",")}
         self.spawner = Spawner()
+        self._finished_folders: List[Path] = []
         super().__init__(options)
 
     def _task_types(self) -> Sequence[str]:
@@ -52,7 +57,16 @@ class Agent(Node):
         folder = folder_tag(self.dir)
         while kill_processes(lambda tag: tag >> 32 == folder):
             time.sleep(0.01)
-        shutil.rmtree(self.dir / "tasks", ignore_errors=True)
+        _tree.remove(self.dir / "tasks")
+
+    def retire_folder(self, folder: Path) -> None:
+        """Keeps the folder of a finished attempt, and removes the oldest one if there are too many."""
+        with self._lock:
+            self._finished_folders.append(folder)
+            if len(self._finished_folders) <= FINISHED_FOLDERS_MAX:
+                return
+            oldest = self._finished_folders.pop(0)
+        _tree.remove(oldest)
 
     def _poll(self) -> None:
         while not self._ended.is_set():
