@@ -141,3 +141,20 @@ def test_only_the_newest_folders_of_finished_attempts_stay(tmp_path, monkeypatch
         # Without a program, the attempt ends right after it has created its folder.
         _attempt.Attempt(worker, types_pb2.Task(task_id="t", lease_epoch=epoch, task_type="command")).run()
     assert sorted(folder.name[0] for folder in (tmp_path / "tasks").iterdir()) == ["1", "4", "5"]
+
+
+@pytest.mark.parametrize("before, after", [(0o755, 0o700), (0o1777, 0o1777)])
+def test_an_existing_folder_becomes_private_unless_all_users_share_it(tmp_path, before, after):
+    tmp_path.chmod(before)
+    _node.Node(options_for(tmp_path))
+    assert tmp_path.stat().st_mode & 0o7777 == after
+
+
+def test_it_starts_in_a_folder_of_another_user(tmp_path, monkeypatch, caplog):
+    def refuse(*_):
+        raise PermissionError("not the owner")
+
+    tmp_path.chmod(0o777)
+    monkeypatch.setattr(Path, "chmod", refuse)
+    _node.Node(options_for(tmp_path))
+    assert "failed to make the directory private" in caplog.text

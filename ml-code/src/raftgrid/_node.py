@@ -14,6 +14,7 @@ import os
 import platform
 import random
 import signal
+import stat
 import sys
 import threading
 import time
@@ -42,6 +43,22 @@ def boottime() -> float:
     """Returns the seconds since the machine booted. They include suspensions, during which leases
     continue."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+def _restrict_to_owner(folder: Path) -> None:
+    """Takes all permissions from the group and from others. A failure is only a warning, because the
+    folder may belong to another user, as a mounted volume often does."""
+    try:
+        mode = stat.S_IMODE(folder.stat().st_mode)
+        if not mode & 0o077:
+            return
+        if mode & stat.S_ISVTX:
+            raise OSError("it is shared by all users, like /tmp")
+        folder.chmod(mode & ~0o077)
+    except OSError as error:
+        _log.warning(
+            "failed to make the directory private, so other users may read its files dir=%s cause=%s", folder, error
+        )
 
 
 class LeasedTask:
@@ -87,6 +104,7 @@ class Node:
         self.client = Client(self.endpoints)
         self.now = boottime
         self.dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+        _restrict_to_owner(self.dir)
         self._options = options
         self._directory_lock = self._lock_directory()
         # Heartbeats have their own connections, so that nothing can delay them.

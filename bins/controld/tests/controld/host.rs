@@ -52,6 +52,22 @@ fn other_users_cannot_read_data_directories_backups_or_the_folders_of_workers() 
 }
 
 #[test]
+fn directories_that_exist_before_the_start_become_private() {
+    let mut cluster = Cluster::prepare(1, &[]);
+    let folders = [cluster.data_dir(0), cluster.dir.path().join("w1")];
+    for folder in &folders {
+        std::fs::create_dir(folder).expect("writable");
+        std::fs::set_permissions(folder, std::fs::Permissions::from_mode(0o755)).expect("ours");
+    }
+    cluster.start_all();
+    cluster.start_worker("w1");
+    for folder in &folders {
+        let mode = || std::fs::metadata(folder).expect("it exists").permissions().mode();
+        wait_for("a private directory", || (mode() & 0o777 == 0o700).then_some(()));
+    }
+}
+
+#[test]
 fn replicas_start_although_the_name_of_a_peer_does_not_resolve() {
     let mut cluster = Cluster::start(3, &[]);
     let ids = submit(&cluster, 1);
