@@ -108,6 +108,42 @@ fn an_upload_beyond_a_storage_limit_is_refused_until_something_is_deleted() {
     assert_eq!(usage("").0, 300_000);
 }
 
+#[test]
+fn a_training_waits_for_space_and_finishes_after_something_is_deleted() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let config = folder.path().join("controld.toml");
+    std::fs::write(&config, "[artifacts]\nbytes_max = 4000000\n").expect("writable");
+    let mut cluster = Cluster::start_steady(1, &["--config", config.to_str().expect("UTF-8")]);
+    cluster.start_worker("w1");
+    wait_for("the replica has reported its limit", || {
+        let list = json(&cluster, &["artifact", "ls", "--usage"]);
+        list.as_array().expect("a list").iter().any(|row| row["bytes_max"] == 4_000_000).then_some(())
+    });
+    // The rest holds the first model and the gradient, 400 kB each, but not the next model.
+    ok(&cluster, &["artifact", "push", &file(&cluster, "filler", &bytes(3_000_000, 1)), "filler"]);
+    let script = folder.path().join("train.py");
+    let code = "\
+import numpy as np, raftgrid
+job = raftgrid.init()
+params = dict(w=np.ones(100_000, np.float32))
+job.init_model(params, optimizer=raftgrid.SGD(lr=0.5))
+for step in job.rounds():
+    step.load(params)
+    step.push(dict(w=np.full(100_000, 3, np.float32)))
+";
+    std::fs::write(&script, code).expect("writable");
+    let script = script.to_str().expect("UTF-8");
+    let options = ["--shards", "1", "--trainers", "1", "--rounds", "1", "--verify", "0"];
+    ok(&cluster, &[&["train", script, "--name", "full"][..], &options[..]].concat());
+    wait_for("the reason", || {
+        let job = json(&cluster, &["job", "get", "full"]);
+        assert!(job["phase"] != "failed" && job["phase"] != "paused" && job["rounds_committed"] == 0, "{job}");
+        job["waits"].as_str().is_some_and(|waits| waits.contains("artifacts.bytes_max")).then_some(())
+    });
+    ok(&cluster, &["artifact", "rm", "filler"]);
+    wait_for("the end of the job", || (json(&cluster, &["job", "get", "full"])["phase"] == "done").then_some(()));
+}
+
 /// Returns a client that calls only this replica.
 fn client_of(cluster: &Cluster, at: usize) -> Client {
     let config = ClientConfig::new([cluster.replicas[at].client.clone()]);

@@ -357,6 +357,12 @@ mod tests {
     }
 
     #[test]
+    fn a_full_quota_is_not_a_failure_of_the_round() {
+        let error = aggregate_error(CallError::Exhausted("full".to_owned()));
+        assert!(matches!(error, AggregateError::NoSpace(_)), "{error}");
+    }
+
+    #[test]
     fn what_the_machine_accepts_is_what_the_step_can_do() {
         let (mut draw, mut accepted) = (Draw(7), 0);
         for _ in 0..40_000 {
