@@ -129,8 +129,9 @@ fn has_all_contributions(machine: &Machine<'_>, job_row: &JobRow) -> Result<bool
     Ok(true)
 }
 
-/// Fails the job if the trainer should have made the first model, or was the last one while
-/// contributions are missing. The others take over the shards of a trainer that used up its retries.
+/// Fails the job if the init task ended without an error and without a model, because the script
+/// makes none. Also fails it if this was the last trainer and contributions are missing. Otherwise
+/// the other trainers take over: the shards, and the first model too.
 fn trainer_ended(machine: &mut Machine<'_>, task_row: &TaskRow, mut job_row: JobRow) -> Result<Option<JobEnd>, Fault> {
     let (task, job) = (task_row.get_task(), job_row.get_job());
     let completed = task.status == TaskStatus::COMPLETED;
@@ -146,7 +147,7 @@ fn trainer_ended(machine: &mut Machine<'_>, task_row: &TaskRow, mut job_row: Job
     }
     let (id, rounds) = (&task.task_id, job.get_spec().get_train().rounds);
     let ended = if completed { "ended without error".to_owned() } else { format!("failed: {}", task.failure_reason) };
-    let reason = if !job.has_model && job_row.init_task == *id {
+    let reason = if !job.has_model && job_row.init_task == *id && (completed || job_row.open_tasks == 0) {
         format!("{id}, which was to make model 0, {ended}")
     } else if job_row.open_tasks == 0 && !has_all_contributions(machine, &job_row)? {
         format!("no trainer is left after {} of {rounds} rounds; the last, {id}, {ended}", job.rounds_committed)

@@ -170,6 +170,28 @@ fn a_job_outlives_a_trainer_that_used_up_its_retries() {
 }
 
 #[test]
+fn a_job_outlives_an_init_task_that_failed_before_the_first_model() {
+    let mut world = World::with_nodes();
+    world.ok(submit_job(train_spec("digits")));
+    world.end("digits/trainer-0", TaskStatus::FAILED);
+    assert_eq!(world.task("digits/trainer-0").phase, Phase::PHASE_ERROR);
+    assert_eq!(world.job("digits").phase, JobPhase::JOB_INIT);
+
+    let mut both_fail = world.clone();
+    both_fail.end("digits/trainer-1", TaskStatus::FAILED);
+    let job = both_fail.job("digits");
+    assert_eq!(job.phase, JobPhase::JOB_FAILED);
+    assert!(job.reason.contains("digits/trainer-1, failed: it broke"), "{}", job.reason);
+
+    let epoch = world.assign("digits/trainer-1", "node-b");
+    let model = world.begin("digits", "model", "m0");
+    let Kind::commit_model(mut commit) = model_0("digits", epoch, model, "m0") else { unreachable!() };
+    commit.task_id = trainer("digits", 1);
+    world.ok(Kind::commit_model(commit));
+    assert_eq!(world.job("digits").phase, JobPhase::JOB_RUNNING);
+}
+
+#[test]
 fn a_trainer_gets_its_retries_back_when_it_makes_progress() {
     let mut world = World::with_nodes();
     let mut epochs = world.training("digits", |train| train.rounds = 20);
