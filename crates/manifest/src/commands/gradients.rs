@@ -305,9 +305,9 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
     ledger.round.accepted += 1;
     ledger.round.without_data += u32::from(f64::from_bits(command.weight_bits) == 0.0);
     rounds::seal_at_quorum(machine, &ledger.job_row, &mut ledger.round)?;
-    if ledger.task_row.user_failures > 0 {
+    if ledger.task_row.user_failures > 0 || ledger.task_row.node_faults > 0 {
         // The trainer makes progress again, so it gets all its retries back.
-        TaskTable::put(machine, TaskRow { user_failures: 0, ..ledger.task_row.clone() })?;
+        TaskTable::put(machine, TaskRow { user_failures: 0, node_faults: 0, ..ledger.task_row.clone() })?;
     }
     ledger.write(machine);
     Ok(CommandReply { number: id, ..machine.ok() })

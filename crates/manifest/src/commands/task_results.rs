@@ -5,7 +5,7 @@ use protobuf::SingularPtrField;
 use raftgrid_base::mutant;
 use raftgrid_proto::exit_code;
 use raftgrid_proto::limits::{ID_BYTES_MAX, RESULT_BYTES_MAX};
-use raftgrid_proto::v1::{CommandReply, ExpireLease, LastReport, Outcome, ReportResult, TaskRow, TaskStatus};
+use raftgrid_proto::v1::{CommandReply, ExpireLease, LastReport, Outcome, Phase, ReportResult, TaskRow, TaskStatus};
 
 use crate::attempts;
 use crate::commands::lifecycle::{complete, interrupt, user_failure, Interruption};
@@ -89,7 +89,11 @@ pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handl
         // A program that asks for a retry has run, and `max_retries = 0` allows one start.
         let spec = row.get_task().get_spec();
         let only_start = command.exit_code == exit_code::TRY_AGAIN && spec.retries_given && spec.max_retries == 0;
-        if returned || (command.infrastructure && !only_start && row.infrastructure_failures < NODE_FAILURES_FREE) {
+        let free = command.infrastructure && !only_start && row.node_faults < NODE_FAILURES_FREE;
+        if free && row.get_task().phase != Phase::PHASE_STOPPING {
+            row.node_faults += 1;
+        }
+        if returned || free {
             interrupt(machine, row, Interruption::GivenBack, command.backoff_ms, &reason)?;
         } else {
             let again = !matches!(command.exit_code, exit_code::USAGE | exit_code::DATA | exit_code::NO_INPUT);

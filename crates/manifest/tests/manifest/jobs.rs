@@ -207,6 +207,23 @@ fn a_trainer_gets_its_retries_back_when_it_makes_progress() {
 }
 
 #[test]
+fn lost_nodes_do_not_use_up_the_free_faults_of_nodes_and_progress_restores_them() {
+    let id = "digits/trainer-0";
+    let mut world = World::with_nodes();
+    let mut epoch = world.training("digits", |_| ())[0];
+    for round in 0..2 {
+        for _ in 0..raftgrid_manifest::limits::NODE_FAILURES_FREE {
+            world.ok(expire(id, epoch));
+            epoch = world.assign(id, "node-a");
+            world.ok(report(id, epoch, TaskStatus::FAILED, |r| r.infrastructure = true));
+            assert_eq!(world.row(id).user_failures, 0, "round {round}");
+            epoch = world.assign(id, "node-a");
+        }
+        world.whole_round("digits", round, epoch);
+    }
+}
+
+#[test]
 fn trainers_can_end_when_all_gradients_have_arrived() {
     let mut world = World::with_nodes();
     let epochs = world.training("digits", |train| train.rounds = 1);

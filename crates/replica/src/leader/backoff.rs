@@ -35,10 +35,11 @@ impl Backoff {
             // An unknown task gets the shortest backoff. The state machine checks the report
             // anyway.
             let row = views::task_row(rows.as_ref(), &report.task_id).ok().flatten();
-            let (user, interrupted) = row.map_or((0, 0), |row| (row.user_failures, row.infrastructure_failures));
+            let (user, interrupted, node_faults) =
+                row.map_or((0, 0, 0), |row| (row.user_failures, row.infrastructure_failures, row.node_faults));
             // If the node was at fault, another node can try soon.
             let node_failed = report.infrastructure && report.exit_code != exit_code::TRY_AGAIN;
-            let failures = match (node_failed, interrupted < NODE_FAILURES_FREE) {
+            let failures = match (node_failed, node_faults < NODE_FAILURES_FREE) {
                 (true, true) => 0,
                 (true, false) => user,
                 (false, _) => user.max(interrupted),
