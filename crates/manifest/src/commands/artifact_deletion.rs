@@ -218,11 +218,16 @@ fn find_user(rows: &dyn Rows, artifact_id: u64) -> Result<Option<String>, RowsEr
     }
     let Some(artifact) = read::artifact(rows, artifact_id)? else { return Ok(None) };
     let id = artifact_id.to_string();
-    let owner = read::job(rows, artifact.job_sequence)?.filter(|row| {
-        let job = row.get_job();
-        !job_phase::is_over(job.phase) && (job.model_artifact == id || job.state_artifact == id)
-    });
-    Ok(owner.map(|row| format!("job {}", row.get_job().job_id)))
+    let Some(owner) = read::job(rows, artifact.job_sequence)? else { return Ok(None) };
+    let job = owner.get_job();
+    if !job_phase::is_over(job.phase) && (job.model_artifact == id || job.state_artifact == id) {
+        return Ok(Some(format!("job {}", job.job_id)));
+    }
+    if job.model_artifact != id {
+        return Ok(None);
+    }
+    // `JOB/model@latest` may have meant an older model when its user was submitted.
+    ArtifactUsers::find_live(rows, ArtifactUsers::models_of(owner.sequence))
 }
 
 fn check_not_needed(user: Option<String>, text: &str) -> Result<(), Fault> {

@@ -5,6 +5,8 @@ pub(crate) use raftgrid_proto::task_types::TRAIN;
 use crate::error::Fault;
 use crate::reply::invalid;
 
+/// Its tasks run a Python script.
+pub(crate) const PYTHON: &str = "python";
 /// Its tasks run torchrun.
 pub(crate) const TORCHRUN: &str = "torchrun";
 /// Its tasks are listed one by one, with dependencies.
@@ -14,7 +16,7 @@ pub(crate) const MATMUL: &str = "matmul";
 /// Its result becomes the metrics of the job.
 pub(crate) const EVAL: &str = "eval";
 /// Types of tasks that aren't trainers.
-pub(crate) const TASK_TYPES: [&str; 5] = ["command", "python", MATMUL, EVAL, TORCHRUN];
+pub(crate) const TASK_TYPES: [&str; 5] = ["command", PYTHON, MATMUL, EVAL, TORCHRUN];
 
 pub(crate) fn check_task_type(field: &str, task_type: &str) -> Result<(), Fault> {
     if !TASK_TYPES.contains(&task_type) {

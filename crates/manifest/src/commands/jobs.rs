@@ -34,9 +34,11 @@ pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitJob) -> Handled 
     let spec = checked(machine, asked)?;
     let ids = task_ids(&spec);
     check_ids_unused(machine, ids.iter().cloned())?;
-    let row = make_job(machine, &spec, &ids);
+    let user = User::Job(machine.meta.next_job_sequence);
+    let inputs = artifact_use::begin_inputs(machine, &artifact_use::inputs_of_job(&spec), user)?;
+    let row = make_job(machine, &spec, &ids, inputs);
     for artifact in artifact_use::named_by_job(&spec) {
-        artifact_use::begin(machine, artifact, User::Job(row.sequence))?;
+        artifact_use::begin(machine, artifact, user)?;
     }
     if dag::is_graph(&spec) {
         make_dag_tasks(machine, &spec, row.sequence)?;
@@ -90,7 +92,7 @@ fn task_ids(spec: &JobSpec) -> Vec<String> {
     }
 }
 
-fn make_job(machine: &mut Machine<'_>, spec: &JobSpec, ids: &[String]) -> JobRow {
+fn make_job(machine: &mut Machine<'_>, spec: &JobSpec, ids: &[String], inputs: Vec<u64>) -> JobRow {
     let train = spec.field_type == TRAIN;
     let sequence = machine.meta.next_job_sequence;
     machine.meta.next_job_sequence += 1;
@@ -109,7 +111,7 @@ fn make_job(machine: &mut Machine<'_>, spec: &JobSpec, ids: &[String]) -> JobRow
     };
     let init_task = if train && spec.get_train().initial_model.is_empty() { ids[0].clone() } else { String::new() };
     let job = SingularPtrField::some(job);
-    let row = JobRow { sequence, init_task, spec_digest, job, ..JobRow::default() };
+    let row = JobRow { sequence, init_task, spec_digest, job, inputs, ..JobRow::default() };
     machine.put_bytes(Table::JobById, spec.name.clone().into_bytes(), keys::number(sequence));
     JobTable::put(machine, row)
 }

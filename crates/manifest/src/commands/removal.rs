@@ -17,7 +17,7 @@ use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition};
 use crate::rows::{Rows as _, RowsError, Table};
-use crate::tables::{self, JobTable, TaskTable, User};
+use crate::tables::{self, ArtifactUsers, JobTable, TaskTable, User};
 
 /// The kinds of artifacts that tasks store under their own ids.
 const CHECKPOINT_KIND: &str = "checkpoint";
@@ -35,9 +35,21 @@ pub(crate) fn remove_job(machine: &mut Machine<'_>, command: &RemoveJob) -> Hand
         let why = format!("{} tasks of job {} are still stopping; try again in a moment", row.open_tasks, job.job_id);
         return Err(precondition(why));
     }
+    if let Some(user) = find_model_user(machine, &row)? {
+        let why = format!("{user} needs a model of job {}; cancel or delete it first", job.job_id);
+        return Err(precondition(why));
+    }
     let mut left = ROWS_REMOVED_PER_COMMAND;
     remove_part(machine, row, &mut left)?;
     Ok(CommandReply { id: command.job_id.clone(), ..machine.ok() })
+}
+
+/// Returns who still needs a model of this job under the name `JOB/model`.
+fn find_model_user(machine: &Machine<'_>, row: &JobRow) -> Result<Option<String>, RowsError> {
+    if row.deleting {
+        return Ok(None);
+    }
+    ArtifactUsers::find_live(&machine.rows, ArtifactUsers::models_of(row.sequence))
 }
 
 /// Deletes the jobs and tasks that the leader names, as far as one command may. Those that don't
@@ -51,7 +63,13 @@ pub(crate) fn delete_ended(machine: &mut Machine<'_>, command: &DeleteEnded) -> 
     for sequence in &command.job_sequences {
         let Some(row) = read::job(&machine.rows, *sequence)? else { continue };
         if left > 0 && is_over(row.get_job().phase) && row.open_tasks == 0 {
-            gone += u64::from(remove_part(machine, row, &mut left)?);
+            if find_model_user(machine, &row)?.is_some() {
+                // Otherwise the leader would propose it again at once.
+                JobTable::restart_history(machine, row);
+                left -= 1;
+            } else {
+                gone += u64::from(remove_part(machine, row, &mut left)?);
+            }
         }
     }
     for sequence in &command.task_sequences {
@@ -72,6 +90,7 @@ fn remove_task(machine: &mut Machine<'_>, row: &TaskRow, user: User<'_>) -> Resu
     }
     dependents::stop_waiting(machine, row)?;
     artifact_use::end(machine, &row.get_task().get_spec().bundle_artifact, user)?;
+    artifact_use::end_inputs(machine, &row.inputs, user)?;
     for attempt in row.get_attempts() {
         artifact_deletion::release_log(machine, &attempt.log_artifact)?;
     }
@@ -98,6 +117,7 @@ fn remove_part(machine: &mut Machine<'_>, mut row: JobRow, left: &mut usize) -> 
     for artifact in artifact_use::named_by_job(row.get_job().get_spec()) {
         artifact_use::end(machine, artifact, User::Job(sequence))?;
     }
+    artifact_use::end_inputs(machine, &row.inputs, User::Job(sequence))?;
     JobTable::delete(machine, &row);
     Ok(true)
 }

@@ -6,6 +6,8 @@
 //! releases. FireSchedule names the generation of the schedule that the leader used. If the
 //! schedule was changed since, the command is refused.
 
+use std::collections::BTreeSet;
+
 use protobuf::SingularPtrField;
 use raftgrid_base::mutant;
 use raftgrid_proto::limits::{ID_BYTES_MAX, TASK_DATA_BYTES_MAX};
@@ -92,24 +94,28 @@ pub(crate) fn put(machine: &mut Machine<'_>, command: &PutSchedule) -> Handled {
     for artifact in artifact_use::named_by_schedule(asked) {
         artifact_use::begin(machine, artifact, User::Schedule(id))?;
     }
-    if let Some(before) = before {
-        end_uses(machine, before, asked)?;
+    let mut named = artifact_use::inputs_of_job(asked.get_job());
+    named.extend(artifact_use::inputs_of_task(&asked.get_task().task_type, &asked.get_task().task_data));
+    let inputs = artifact_use::begin_inputs(machine, &named, User::Schedule(id))?;
+    if let Some(old) = &old {
+        end_uses(machine, old, &used_artifacts(asked, &inputs))?;
     }
     let earlier_runs = old.map(|mut old| old.take_earlier_runs()).unwrap_or_default();
     let schedule = SingularPtrField::some(schedule);
-    write(machine, ScheduleRow { schedule, generation, earlier_runs, ..ScheduleRow::default() });
+    write(machine, ScheduleRow { schedule, generation, earlier_runs, inputs, ..ScheduleRow::default() });
     Ok(CommandReply { id: id.clone(), ..machine.ok() })
 }
 
-/// Releases the artifacts that the old version of a schedule names and the new one doesn't.
-fn end_uses(machine: &mut Machine<'_>, old: &Schedule, new: &Schedule) -> Result<(), Fault> {
-    let kept = artifact_use::named_by_schedule(new);
-    for artifact in artifact_use::named_by_schedule(old) {
-        if !kept.contains(&artifact) {
-            artifact_use::end(machine, artifact, User::Schedule(&old.schedule_id))?;
-        }
-    }
-    Ok(())
+/// Returns the ids of everything that a schedule keeps. `inputs` are those of its row.
+fn used_artifacts(schedule: &Schedule, inputs: &[u64]) -> BTreeSet<u64> {
+    let named = artifact_use::named_by_schedule(schedule).into_iter().filter_map(|id| id.parse::<u64>().ok());
+    named.chain(inputs.iter().copied()).collect()
+}
+
+/// Releases the artifacts that the old version of a schedule uses, except those in `kept`.
+fn end_uses(machine: &mut Machine<'_>, old: &ScheduleRow, kept: &BTreeSet<u64>) -> Result<(), Fault> {
+    let unused: Vec<u64> = used_artifacts(old.get_schedule(), &old.inputs).difference(kept).copied().collect();
+    artifact_use::end_inputs(machine, &unused, User::Schedule(&old.get_schedule().schedule_id))
 }
 
 fn is_full(machine: &Machine<'_>) -> Result<bool, Fault> {
@@ -145,7 +151,7 @@ fn check_run(machine: &Machine<'_>, asked: &Schedule) -> Result<(), Fault> {
 
 pub(crate) fn delete(machine: &mut Machine<'_>, command: &DeleteSchedule) -> Handled {
     let row = get(machine, &command.schedule_id)?;
-    end_uses(machine, row.get_schedule(), &Schedule::default())?;
+    end_uses(machine, &row, &BTreeSet::new())?;
     machine.delete(Table::Schedule, command.schedule_id.clone().into_bytes());
     Ok(CommandReply { id: command.schedule_id.clone(), ..machine.ok() })
 }

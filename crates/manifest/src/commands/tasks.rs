@@ -95,6 +95,10 @@ pub(crate) fn create_member(
         job => User::Job(job),
     };
     artifact_use::begin(machine, &row.get_task().get_spec().bundle_artifact, user)?;
+    if row.job_sequence == 0 {
+        let inputs = artifact_use::inputs_of_task(&row.get_task().task_type, &row.get_task().task_data);
+        row.inputs = artifact_use::begin_inputs(machine, &inputs, user)?;
+    }
     let unsatisfiable = dependencies::block(machine, &mut row)?;
     let row = TaskTable::put(machine, row)?;
     match unsatisfiable {

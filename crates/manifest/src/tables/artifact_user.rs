@@ -38,6 +38,11 @@ impl User<'_> {
 pub(crate) struct ArtifactUsers;
 
 impl ArtifactUsers {
+    /// Returns the id that stands for the name `JOB/model` of a job. No artifact has such an id.
+    pub(crate) fn models_of(job_sequence: u64) -> u64 {
+        (1 << 63) | job_sequence
+    }
+
     pub(crate) fn add(machine: &mut Machine<'_>, artifact_id: u64, user: User<'_>) {
         machine.put_bytes(Table::ArtifactUser, user.key(artifact_id), Vec::new());
     }

@@ -21,6 +21,13 @@ impl JobTable {
         row
     }
 
+    /// Lets the age of an ended job count from now.
+    pub(crate) fn restart_history(machine: &mut Machine<'_>, mut row: JobRow) {
+        machine.delete(Table::History, keys::history(row.history_group, row.history_ms, row.sequence));
+        row.history_group = HistoryGroup::HISTORY_NONE;
+        Self::put(machine, row);
+    }
+
     /// Deletes the row of a job that has no other rows left.
     pub(crate) fn delete(machine: &mut Machine<'_>, row: &JobRow) {
         machine.delete(Table::History, keys::history(row.history_group, row.history_ms, row.sequence));

@@ -221,3 +221,91 @@ fn the_first_model_of_another_job_stays_while_its_own_job_trains_on() {
     assert_ne!(artifact_state(&world, unneeded), Some(ArtifactState::ARTIFACT_COMMITTED));
     assert_eq!(artifact_state(&world, needed), Some(ArtifactState::ARTIFACT_COMMITTED));
 }
+
+fn remove_artifact(artifact: &str) -> Kind {
+    Kind::remove_artifact(RemoveArtifact { artifact: artifact.into(), all: true, ..RemoveArtifact::default() })
+}
+
+fn assert_needed_by(world: &mut World, deletion: Kind, user: &str) {
+    let why = world.must(deletion, Outcome::PRECONDITION).message;
+    assert!(why.starts_with(&format!("{user} needs ")), "{why}");
+}
+
+fn job_of_type(name: &str, job_type: &str, task_data: &str) -> JobSpec {
+    let task_data = task_data.as_bytes().to_vec();
+    JobSpec { name: name.into(), field_type: job_type.into(), task_data, ..JobSpec::default() }
+}
+
+fn put_schedule(job: JobSpec) -> Kind {
+    let mut schedule = Schedule { schedule_id: "s".into(), cron: "* * * * *".into(), ..Schedule::default() };
+    schedule.set_job(job);
+    let mut put = PutSchedule::default();
+    put.set_schedule(schedule);
+    Kind::put_schedule(put)
+}
+
+#[test]
+fn a_job_stays_while_others_need_its_models_by_name() {
+    let mut world = World::with_nodes();
+    let epochs = world.training(JOB, |train| (train.rounds, train.shards, train.trainers) = (2, 1, 1));
+    world.whole_round(JOB, 0, epochs[0]);
+    world.ok(submit_job(job_of_type("score", "eval", r#"{"script":"e.py","model":"digits/model@0"}"#)));
+    world.ok(put_schedule(job_of_type("", "eval", r#"{"script":"e.py","model":"digits/model@latest"}"#)));
+    world.whole_round(JOB, 1, epochs[0]);
+    world.ok(report(&trainer(JOB, 0), epochs[0], TaskStatus::COMPLETED, |_| ()));
+    assert_needed_by(&mut world, remove_artifact("digits/model@0"), "job score");
+    assert_needed_by(&mut world, remove_artifact("digits/model@latest"), "schedule s");
+    assert_needed_by(&mut world, remove(JOB), "schedule s");
+    world.ok(Kind::delete_schedule(DeleteSchedule { schedule_id: "s".into(), ..DeleteSchedule::default() }));
+    assert_needed_by(&mut world, remove(JOB), "job score");
+
+    let row = |world: &World| views::job_row(&world.rows, JOB).expect("memory").expect("it stays");
+    let sequence = row(&world).sequence;
+    world.now_ms += 1_000;
+    assert_eq!(world.ok(delete_ended(vec![sequence], vec![])).number, 0);
+    assert_eq!(row(&world).history_ms, world.now_ms, "it is not due again at once");
+
+    world.end("score", TaskStatus::COMPLETED);
+    world.ok(remove(JOB));
+    world.ok(remove("score"));
+    assert_eq!(rows_of_work(&world), 0, "{:?}", world.rows.iter().map(|row| row.0).collect::<Vec<_>>());
+}
+
+#[test]
+fn the_inputs_of_jobs_tasks_and_schedules_cannot_be_removed() {
+    let data = r#"{"code":"1","inputs":{"table.csv":"table"}}"#;
+    let step = DagTask {
+        name: "step".into(),
+        field_type: "python".into(),
+        task_data: data.as_bytes().to_vec(),
+        ..DagTask::default()
+    };
+    let dag = JobSpec { dag: vec![step].into(), ..job_of_type("j", "dag", "") };
+    let task = Kind::submit_task(SubmitTask {
+        task_id: "t".into(),
+        task_type: "python".into(),
+        task_data: data.as_bytes().to_vec(),
+        ..SubmitTask::default()
+    });
+    let cancel_job = Kind::cancel_job(CancelJob { job_id: "j".into(), ..CancelJob::default() });
+    let without_inputs = put_schedule(job_of_type("", "python", r#"{"code":"1"}"#));
+    for (submission, user, end) in [
+        (submit_job(job_of_type("j", "python", data)), "job j", cancel_job.clone()),
+        (submit_job(dag), "job j", cancel_job),
+        (task, "task t", cancel("t", false)),
+        (put_schedule(job_of_type("", "python", data)), "schedule s", without_inputs),
+    ] {
+        let mut world = World::with_nodes();
+        let id = world.ok(begin("", "file", "table", "1,2")).number;
+        world.ok(commit_artifact(id, "1,2"));
+        world.ok(submission);
+        assert_needed_by(&mut world, remove_artifact("table"), user);
+        world.ok(end);
+        world.ok(remove_artifact("table"));
+        if user == "task t" {
+            // The invariants fail if a deleted task is still a user.
+            let sequence = world.row("t").sequence;
+            assert_eq!(world.ok(delete_ended(vec![], vec![sequence])).number, 1);
+        }
+    }
+}
