@@ -309,3 +309,16 @@ fn the_inputs_of_jobs_tasks_and_schedules_cannot_be_removed() {
         }
     }
 }
+
+#[test]
+fn the_bundle_of_a_waiting_task_cannot_be_removed() {
+    let mut world = World::with_nodes();
+    let [alone, in_dag] = ["alone", "in a dag"].map(|text| bundle(&mut world, text).to_string());
+    world.ok(submit("a", |spec| spec.bundle_artifact = alone.clone()));
+    assert_needed_by(&mut world, remove_artifact(&alone), "task a");
+
+    let mut step = DagTask { name: "step".into(), field_type: "command".into(), ..DagTask::default() };
+    step.mut_spec().bundle_artifact = in_dag.clone();
+    world.ok(submit_job(JobSpec { dag: vec![step].into(), ..job_of_type("d", "dag", "") }));
+    assert_needed_by(&mut world, remove_artifact(&in_dag), "job d");
+}
