@@ -405,6 +405,14 @@ mod tests {
     }
 
     #[test]
+    fn the_limits_of_the_history_reach_the_controllers() {
+        let flags =
+            [("node_id", "1"), ("data_dir", "/d"), ("peers", PEERS), ("history.age", "2h"), ("history.max", "7")];
+        let control = planned(&flags).unwrap().control;
+        assert_eq!((control.history_ms, control.history_max), (7_200_000, 7));
+    }
+
+    #[test]
     fn each_wrong_setting_is_named_with_its_value() {
         for (flags, expected) in [
             (vec![("data_dir", "/d"), ("peers", PEERS)], "`node_id` is not set"),

@@ -204,6 +204,26 @@ fn the_outputs_of_a_deleted_task_are_deleted() {
 }
 
 #[test]
+fn the_checkpoints_of_a_deleted_task_are_deleted_with_their_keys() {
+    let mut world = World::with_nodes();
+    let [deleted, kept] = ["a", "a/b"].map(|task_id| {
+        world.ok(submit(task_id, |_| ()));
+        let id = world.ok(begin("", "checkpoint", &format!("{task_id}/state/1"), task_id)).number;
+        world.ok(commit_artifact(id, task_id));
+        let key = format!("checkpoint/{task_id}/state").into_bytes();
+        world.ok(Kind::kv_put(KvPut { key, value: id.to_string().into_bytes(), ..KvPut::default() }));
+        id
+    });
+    world.end("a", TaskStatus::COMPLETED);
+    let sequence = world.row("a").sequence;
+    assert_eq!(world.ok(delete_ended(Vec::new(), vec![sequence])).number, 1);
+    assert_eq!(artifact_state(&world, deleted), Some(ArtifactState::ARTIFACT_DELETING));
+    assert_eq!(artifact_state(&world, kept), Some(ArtifactState::ARTIFACT_COMMITTED), "it belongs to task a/b");
+    let keys: Vec<Vec<u8>> = world.rows.iter().filter(|row| row.0 == Table::Kv).map(|row| row.1.to_vec()).collect();
+    assert_eq!(keys, [b"checkpoint/a/b/state".to_vec()]);
+}
+
+#[test]
 fn the_first_model_of_another_job_stays_while_its_own_job_trains_on() {
     let mut world = World::with_nodes();
     let epochs = world.training(JOB, |train| (train.rounds, train.shards, train.trainers) = (200, 1, 1));
