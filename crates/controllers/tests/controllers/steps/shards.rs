@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use raftgrid_controllers::{Action, Input};
-use raftgrid_manifest::Table;
+use raftgrid_manifest::{Table, PLATFORM};
 use raftgrid_proto::v1::{
     Command_oneof_kind as Kind, JobPhase, NodeStatus, Phase, RefusedResult, RoundPhase, ShardAssignment, TaskStatus,
 };
@@ -295,11 +295,14 @@ fn a_refused_shard_is_tried_on_another_node() {
     );
 }
 
-#[test]
-fn a_refused_shard_without_another_trainer_ends_the_job() {
+/// Shard 0 of the only trainer is refused with `outcome`. Returns after how many milliseconds the
+/// leader stops the job, with its phase and the reason.
+fn stop_after_refusal(outcome: &str) -> (u64, JobPhase, String) {
     let mut world = open_round(1, 5, 0.0);
     let actions = world.step(vec![]);
-    world.contribution(1, &refused_on(0, "node-0"));
+    let mut refused = refused_on(0, "node-0");
+    refused.refused[0].outcome = outcome.into();
+    world.contribution(1, &refused);
     grant(&mut world, 5, &actions, |shard| shard == 0);
     let begun = world.now;
     let mut rejected = None;
@@ -315,7 +318,19 @@ fn a_refused_shard_without_another_trainer_ends_the_job() {
         });
         world.now += 250;
     }
-    let (after, phase, reason) = rejected.expect("the job is rejected");
+    rejected.expect("the job is stopped")
+}
+
+#[test]
+fn a_job_pauses_if_all_its_trainers_have_another_platform() {
+    let (after, phase, reason) = stop_after_refusal(PLATFORM);
+    assert_eq!((after, phase), (20_000, JobPhase::JOB_PAUSED));
+    assert!(reason.contains("node-0") && reason.contains("no other trainer"), "{reason}");
+}
+
+#[test]
+fn a_refused_shard_without_another_trainer_ends_the_job() {
+    let (after, phase, reason) = stop_after_refusal("REJECTED");
     assert_eq!((after, phase), (20_000, JobPhase::JOB_REJECTED));
     assert!(reason.contains("shard 0") && reason.contains("node-0") && reason.contains("not finite"), "{reason}");
 }
