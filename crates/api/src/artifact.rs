@@ -88,7 +88,7 @@ async fn get(
 ) -> (Outgoing<ArtifactChunk>, Answer<()>) {
     let (artifact, offset) = (request.take_artifact(), request.get_offset());
     let answer = async {
-        validate::name("artifact", &artifact)?;
+        validate::artifact_reference("artifact", &artifact)?;
         if views::artifact(&*read(&core, Consistency::LOCAL).await?.rows, &artifact)?.is_none() {
             // This replica may not have applied the artifact yet. Unless the leader confirms that
             // the rows are up to date, the answer must not be that the artifact doesn't exist.
@@ -119,7 +119,7 @@ async fn get(
 }
 
 async fn stat(core: Arc<Core>, _: Context, request: StatArtifactRequest) -> Answer<StatArtifactResponse> {
-    validate::name("artifact", request.get_artifact())?;
+    validate::artifact_reference("artifact", request.get_artifact())?;
     let view = read(&core, Consistency::LINEARIZABLE).await?;
     let mut response = StatArtifactResponse::new();
     if let Some(info) = views::artifact(&*view.rows, request.get_artifact())? {
@@ -135,7 +135,7 @@ async fn delete(
     context: Context,
     mut request: DeleteArtifactRequest,
 ) -> Answer<DeleteArtifactResponse> {
-    validate::name("artifact", request.get_artifact())?;
+    validate::artifact_reference("artifact", request.get_artifact())?;
     validate::optional_name("request_id", request.get_request_id())?;
     let (artifact, all) = (request.take_artifact(), request.get_all());
     let kind = Command_oneof_kind::remove_artifact(RemoveArtifact { artifact, all, ..RemoveArtifact::default() });
@@ -147,7 +147,7 @@ async fn delete(
 }
 
 async fn name(core: Arc<Core>, context: Context, mut request: NameArtifactRequest) -> Answer<NameArtifactResponse> {
-    validate::name("artifact", request.get_artifact())?;
+    validate::artifact_reference("artifact", request.get_artifact())?;
     validate::name("name", request.get_name())?;
     validate::optional_name("request_id", request.get_request_id())?;
     let kind = Command_oneof_kind::name_artifact(NameArtifact {

@@ -52,11 +52,11 @@ async fn change(core: Arc<Core>, verb: MemberVerb, mut request: ChangeMemberRequ
     if request.get_node_id() == 0 {
         return Err(invalid("node_id", "must not be 0"));
     }
-    validate::optional_name("raft_address", request.get_raft_address())?;
-    validate::optional_name("client_address", request.get_client_address())?;
+    validate::line("raft_address", request.get_raft_address(), limits::ADDRESS_BYTES_MAX)?;
+    validate::line("client_address", request.get_client_address(), limits::ADDRESS_BYTES_MAX)?;
     validate::optional_name("request_id", request.get_request_id())?;
     if verb == MemberVerb::AddLearner {
-        validate::name("raft_address", request.get_raft_address())?;
+        validate::required("raft_address", request.get_raft_address())?;
     }
     if (verb == MemberVerb::Replace) != (request.get_replaces() != 0) {
         return Err(invalid("replaces", "must be the replica to replace for ReplaceServer, and 0 otherwise"));

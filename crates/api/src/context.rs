@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use grpcio::{Deadline, RpcContext, RpcStatus};
+use raftgrid_proto::limits::ID_BYTES_MAX;
 use raftgrid_replica::ports::Caller;
 use raftgrid_rpc::status::no_leader;
 use slog::Logger;
@@ -63,7 +64,7 @@ impl Context {
                 }
                 _ => continue,
             };
-            if value.len() <= limits::NAME_BYTES_MAX {
+            if value.len() <= ID_BYTES_MAX {
                 *field = String::from_utf8_lossy(value).into_owned();
             }
         }

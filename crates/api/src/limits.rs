@@ -3,8 +3,10 @@
 use raftgrid_proto::limits::{COMMAND_BYTES_MAX, LOG_APPEND_BYTES_MAX};
 use std::time::Duration;
 
-/// Bytes of a name, an id or a request id.
-pub const NAME_BYTES_MAX: usize = 256;
+/// Bytes of a replica's host:port.
+pub const ADDRESS_BYTES_MAX: usize = 256;
+/// Bytes of the path of a task's output.
+pub const OUTPUT_PATH_BYTES_MAX: usize = 256;
 /// Rows in a page if the client sets no limit.
 pub const PAGE_ROWS_DEFAULT: usize = 100;
 

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
+use raftgrid_manifest::limits::NAMED_BYTES_MAX;
+use raftgrid_proto::limits::{ID_BYTES_MAX, TASK_DATA_BYTES_MAX};
 use raftgrid_proto::v1::{JobSpec, TaskSpec, TaskStatus};
 
 use crate::failure::{invalid, Answer};
@@ -25,30 +26,50 @@ pub(crate) fn data_size(field: &str, bytes: usize, max: usize) -> Answer<()> {
     Ok(())
 }
 
-/// Checks an id or name that may be empty.
-pub(crate) fn optional_name(field: &str, name: &str) -> Answer<()> {
-    size(field, name.len(), limits::NAME_BYTES_MAX)?;
-    if name.chars().any(char::is_control) {
+/// Checks one line of text, which may be empty.
+pub(crate) fn line(field: &str, text: &str, bytes_max: usize) -> Answer<()> {
+    size(field, text.len(), bytes_max)?;
+    if text.chars().any(char::is_control) {
         return Err(invalid(field, "must not contain control characters"));
     }
     Ok(())
 }
 
-/// Checks an artifact's name, which may be empty. It must not look like a path.
-pub(crate) fn artifact_name(field: &str, name: &str) -> Answer<()> {
-    optional_name(field, name)?;
-    if !name.is_empty() && name.split('/').any(|part| matches!(part, "" | "." | "..")) {
-        return Err(invalid(field, "must not have an empty part, . or .. between slashes"));
+pub(crate) fn required(field: &str, text: &str) -> Answer<()> {
+    if text.is_empty() {
+        return Err(invalid(field, "must not be empty"));
     }
     Ok(())
 }
 
+/// Checks an id or name that may be empty.
+pub(crate) fn optional_name(field: &str, name: &str) -> Answer<()> {
+    line(field, name, ID_BYTES_MAX)
+}
+
 /// Checks an id or name that is required.
 pub(crate) fn name(field: &str, name: &str) -> Answer<()> {
-    if name.is_empty() {
-        return Err(invalid(field, "must not be empty"));
-    }
+    required(field, name)?;
     optional_name(field, name)
+}
+
+/// Checks an artifact's name, which may be empty. It must not look like a path.
+pub(crate) fn artifact_name(field: &str, name: &str) -> Answer<()> {
+    optional_name(field, name)?;
+    plain_parts(field, name)
+}
+
+/// Checks an artifact's id, or its name with or without a version.
+pub(crate) fn artifact_reference(field: &str, reference: &str) -> Answer<()> {
+    required(field, reference)?;
+    line(field, reference, NAMED_BYTES_MAX)
+}
+
+fn plain_parts(field: &str, path: &str) -> Answer<()> {
+    if !path.is_empty() && path.split('/').any(|part| matches!(part, "" | "." | "..")) {
+        return Err(invalid(field, "must not have an empty part, . or .. between slashes"));
+    }
+    Ok(())
 }
 
 /// Checks that a field is empty, or JSON of at most `max` bytes.
@@ -107,8 +128,9 @@ pub(crate) fn outputs(field: &str, spec: &TaskSpec) -> Answer<()> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     let mut names = BTreeSet::new();
     for path in spec.get_outputs() {
-        name(field, path)?;
-        artifact_name(field, path)?;
+        required(field, path)?;
+        line(field, path, limits::OUTPUT_PATH_BYTES_MAX)?;
+        plain_parts(field, path)?;
         let file = path.rsplit('/').next().unwrap_or_default();
         if !file.chars().all(plain) {
             return Err(invalid(field, format!("`{file}` must consist of letters, digits, '.', '_' and '-'")));
@@ -167,6 +189,17 @@ mod tests {
         for bad in ["../x", "a/../b", "/etc", "a//b", "a/", "./a", "..", "a\nb"] {
             assert!(artifact_name("name", bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn an_id_has_the_limit_of_the_state_machine() {
+        let longest = "x".repeat(ID_BYTES_MAX);
+        assert!(name("task_id", &longest).is_ok());
+        let refusal = message(name("task_id", &format!("{longest}x")));
+        assert!(refusal.ends_with(&format!("the limit is {ID_BYTES_MAX}")), "{refusal}");
+        assert!(artifact_reference("artifact", &format!("{longest}@latest")).is_ok());
+        let spec = TaskSpec { outputs: vec![format!("{longest}/loss.png")].into(), ..TaskSpec::default() };
+        assert!(outputs("outputs", &spec).is_ok(), "a path is not an id");
     }
 
     #[test]
