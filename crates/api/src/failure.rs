@@ -35,6 +35,11 @@ impl From<CallError> for Failure {
             CallError::StaleLease(_) => {
                 Failure::Status(failure(RpcStatusCode::FAILED_PRECONDITION, FailureReason::REASON_STALE_LEASE, message))
             }
+            CallError::NotCaughtUp(_) => Failure::Status(failure(
+                RpcStatusCode::FAILED_PRECONDITION,
+                FailureReason::REASON_NOT_CAUGHT_UP,
+                message,
+            )),
             CallError::AlreadyExists(_) => Failure::Status(status(RpcStatusCode::ALREADY_EXISTS, message)),
             CallError::NotFound(_) => Failure::Status(status(RpcStatusCode::NOT_FOUND, message)),
             CallError::Internal(_) => Failure::Status(status(RpcStatusCode::INTERNAL, message)),

@@ -64,6 +64,9 @@ pub enum ChangeError {
     /// The change is harmful or has no effect.
     #[error("failed to change the membership: {reason}")]
     Refused { reason: String },
+    /// The learner lags too far behind to become a voter. Retry later.
+    #[error("failed to change the membership: replica {node} has not caught up yet")]
+    NotCaughtUp { node: NodeId },
     /// The membership did not change: another leader's entry replaced this one in the log.
     #[error("failed to change the membership: another leader's entry replaced it; check the membership and try again")]
     Superseded,

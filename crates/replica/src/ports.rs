@@ -66,6 +66,9 @@ pub enum CallError {
     /// The caller's lease was closed. The caller must stop its work.
     #[error("{0}")]
     StaleLease(String),
+    /// A learner lags too far behind to become a voter.
+    #[error("{0}")]
+    NotCaughtUp(String),
     /// The name belongs to something else.
     #[error("{0}")]
     AlreadyExists(String),

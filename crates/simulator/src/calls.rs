@@ -101,7 +101,7 @@ impl Response {
             Some(CallError::Exhausted(_)) => 3,
             Some(CallError::Unknown) => 4,
             Some(CallError::Invalid(_)) => 5,
-            Some(CallError::Precondition(_)) => 6,
+            Some(CallError::Precondition(_) | CallError::NotCaughtUp(_)) => 6,
             Some(CallError::NotFound(_)) => 7,
             Some(CallError::Internal(_)) => 8,
             Some(CallError::StaleLease(_)) => 9,

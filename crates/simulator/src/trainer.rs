@@ -229,6 +229,7 @@ impl Trainer {
             Some(
                 error @ (CallError::Invalid(_)
                 | CallError::Precondition(_)
+                | CallError::NotCaughtUp(_)
                 | CallError::AlreadyExists(_)
                 | CallError::NotFound(_)
                 | CallError::Internal(_)),

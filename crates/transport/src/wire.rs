@@ -13,7 +13,9 @@ fn encode(error: CallError) -> (RpcStatusCode, String) {
         CallError::Exhausted(why) => (RpcStatusCode::RESOURCE_EXHAUSTED, why),
         CallError::Unknown => (RpcStatusCode::DEADLINE_EXCEEDED, String::new()),
         CallError::Invalid(why) => (RpcStatusCode::INVALID_ARGUMENT, why),
-        CallError::Precondition(why) | CallError::StaleLease(why) => (RpcStatusCode::FAILED_PRECONDITION, why),
+        CallError::Precondition(why) | CallError::StaleLease(why) | CallError::NotCaughtUp(why) => {
+            (RpcStatusCode::FAILED_PRECONDITION, why)
+        }
         CallError::AlreadyExists(why) => (RpcStatusCode::ALREADY_EXISTS, why),
         CallError::NotFound(why) => (RpcStatusCode::NOT_FOUND, why),
         CallError::Internal(why) => (RpcStatusCode::INTERNAL, why),
@@ -43,7 +45,8 @@ pub(crate) fn to_message(error: CallError) -> PeerError {
         CallError::Exhausted(why) => (Kind::EXHAUSTED, why, 0),
         CallError::Unknown => (Kind::UNKNOWN, String::new(), 0),
         CallError::Invalid(why) => (Kind::INVALID, why, 0),
-        CallError::Precondition(why) => (Kind::PRECONDITION, why, 0),
+        // Membership changes are forwarded as whole calls, and their statuses keep the reason code.
+        CallError::Precondition(why) | CallError::NotCaughtUp(why) => (Kind::PRECONDITION, why, 0),
         CallError::StaleLease(why) => (Kind::STALE_LEASE, why, 0),
         CallError::AlreadyExists(why) => (Kind::ALREADY_EXISTS, why, 0),
         CallError::NotFound(why) => (Kind::NOT_FOUND, why, 0),

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use raftgrid_manifest::views;
 use raftgrid_proto::etcd::*;
-use raftgrid_proto::v1::{Command_oneof_kind, Consistency, PutMember};
+use raftgrid_proto::v1::{Command_oneof_kind, Consistency, FailureReason, PutMember};
 use raftgrid_replica::ports::{MemberChange, MemberVerb};
 use raftgrid_rpc::methods;
+use raftgrid_rpc::status::reason;
 
 use super::answers::{
     header, refuse, INVALID_PEER_URL, LEARNER_NOT_READY, MEMBER_NOT_FOUND, NOT_LEARNER, PEER_URL_EXISTS,
@@ -131,7 +132,7 @@ async fn promote(core: Arc<Core>, _: Context, request: MemberPromoteRequest) -> 
         return Err(refuse(NOT_LEARNER));
     }
     change(&core, MemberVerb::AddVoter, request.ID, String::new()).await.map_err(|failure| match failure {
-        Failure::Status(status) if status.message().contains("has not caught up") => refuse(LEARNER_NOT_READY),
+        Failure::Status(status) if reason(&status) == FailureReason::REASON_NOT_CAUGHT_UP => refuse(LEARNER_NOT_READY),
         other => other,
     })?;
     let mut response = MemberPromoteResponse { members: members(&core).into(), ..MemberPromoteResponse::default() };

@@ -1,5 +1,6 @@
 use grpcio::RpcStatusCode;
 use raftgrid_api::limits::FORWARD_THREADS;
+use raftgrid_proto::etcd::MemberPromoteRequest;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods;
 
@@ -120,4 +121,20 @@ fn the_leader_serves_a_forwarded_call_for_its_principal() {
     let first = submit("ann");
     assert_eq!(submit("ann"), first);
     assert_ne!(submit("bob"), first, "each principal has its own request ids");
+}
+
+#[test]
+fn a_lagging_learner_is_recognized_by_a_reason_code_through_a_follower() {
+    let (leader, follower) = (start(1, 1), start(2, 1));
+    follower.replica.state().others.insert(1, leader.services.forwarded());
+    leader.replica.state().others.insert(2, follower.services.forwarded());
+    leader.replica.state().lagging_learner = 2;
+
+    let add_voter = ChangeMemberRequest { node_id: 2, ..ChangeMemberRequest::default() };
+    let refused = follower.call(&methods::CLUSTER_ADD_VOTER, &add_voter).expect_err("it lags");
+    assert_eq!((reason(&refused), refused.message()), (FailureReason::REASON_NOT_CAUGHT_UP, "x"));
+
+    let promote = MemberPromoteRequest { ID: 2, ..MemberPromoteRequest::default() };
+    let refused = follower.call(&methods::ETCD_MEMBER_PROMOTE, &promote).expect_err("it lags");
+    assert_eq!(refused.message(), "etcdserver: can only promote a learner member which is in sync with leader");
 }

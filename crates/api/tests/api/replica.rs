@@ -48,6 +48,8 @@ pub struct State {
     /// The next proposal is answered at once, as if another replica led, but this replica applies
     /// so many other entries first.
     pub behind: u64,
+    /// This member is a learner that never catches up. 0: none.
+    pub lagging_learner: u64,
 }
 
 pub struct Replica {
@@ -361,10 +363,14 @@ impl Cluster for Replica {
     }
     fn members(&self) -> MembersResponse {
         let mut response = MembersResponse::new();
+        let learner = self.state().lagging_learner;
         for node in self.state().others.keys().copied().chain([self.node]) {
             let mut member = Member::new();
             member.set_node_id(node);
             member.set_client_address(format!("127.0.0.1:{node}"));
+            if node == learner {
+                member.set_role("learner".to_owned());
+            }
             response.mut_members().push(member);
         }
         response
@@ -387,7 +393,9 @@ impl Cluster for Replica {
         done(Ok(9));
     }
     fn change_member(&self, change: MemberChange, done: Callback<u64>) {
-        done(self.leads().map(|()| change.node_id));
+        let lags = self.state().lagging_learner == change.node_id;
+        let changed = if lags { Err(CallError::NotCaughtUp("x".to_owned())) } else { Ok(change.node_id) };
+        done(self.leads().and(changed));
     }
     fn transfer(&self, _: u64, done: Callback<()>) {
         done(self.leads());

@@ -26,6 +26,11 @@ impl<L: LogStore> Core<L> {
             return Err(ChangeError::NotLeader { leader: self.leader() });
         }
         self.check_change(change).map_err(|reason| ChangeError::Refused { reason })?;
+        if let MembershipChange::Promote { node } | MembershipChange::Replace { new: node, .. } = change {
+            if !self.is_caught_up(*node) {
+                return Err(ChangeError::NotCaughtUp { node: *node });
+            }
+        }
         let steps = match change {
             MembershipChange::AddLearner { node }
             | MembershipChange::AddStandby { node }
@@ -58,11 +63,6 @@ impl<L: LogStore> Core<L> {
                 if !learners.contains(node) =>
             {
                 Err(format!("replica {node} is not a learner"))
-            }
-            MembershipChange::Promote { node } | MembershipChange::Replace { new: node, .. }
-                if !self.is_caught_up(*node) =>
-            {
-                Err(format!("replica {node} has not caught up yet"))
             }
             MembershipChange::Demote { node } | MembershipChange::Replace { old: node, .. }
                 if !voters.contains(node) =>

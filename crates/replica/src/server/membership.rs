@@ -269,6 +269,7 @@ fn change_failed(error: ChangeError) -> CallError {
         ChangeError::NotLeader { leader } => CallError::NotLeader { leader },
         ChangeError::Busy => CallError::Exhausted(error.to_string()),
         ChangeError::Refused { reason } => CallError::Precondition(reason),
+        ChangeError::NotCaughtUp { node } => CallError::NotCaughtUp(format!("replica {node} has not caught up yet")),
         ChangeError::Superseded | ChangeError::Stopped => CallError::Unavailable(error.to_string()),
         ChangeError::Unknown => CallError::Unknown,
     }

@@ -77,6 +77,7 @@ class FailureReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     REASON_UPLOAD_INCOMPLETE: _ClassVar[FailureReason]
     REASON_UPLOAD_RUNNING: _ClassVar[FailureReason]
     REASON_FILE_NOT_READABLE: _ClassVar[FailureReason]
+    REASON_NOT_CAUGHT_UP: _ClassVar[FailureReason]
 PENDING: TaskStatus
 ASSIGNED: TaskStatus
 RUNNING: TaskStatus
@@ -124,6 +125,7 @@ REASON_NO_LEADER: FailureReason
 REASON_UPLOAD_INCOMPLETE: FailureReason
 REASON_UPLOAD_RUNNING: FailureReason
 REASON_FILE_NOT_READABLE: FailureReason
+REASON_NOT_CAUGHT_UP: FailureReason
 
 class Label(_message.Message):
     __slots__ = ("key", "value")
