@@ -18,6 +18,8 @@ use crate::tls::Tls;
 const HANDSHAKE_TIMEOUT_MS: i32 = 10_000;
 /// Open streams of one connection.
 pub const STREAMS_PER_CONNECTION_MAX: i32 = 10_000;
+/// Calls that a port can accept beyond those of one connection. This is grpcio's default per thread.
+const SPARE_SLOTS: usize = 1_024;
 /// Memory of a client port for connections, calls, and received bytes that no handler has yet.
 pub const BUFFER_BYTES_MAX: usize = 1 << 30;
 
@@ -89,7 +91,7 @@ pub fn listen(
     address: &str,
     services: Vec<grpcio::Service>,
 ) -> Result<(Server, u16), ListenError> {
-    open(env, address, services, STREAMS_PER_CONNECTION_MAX, Some(BUFFER_BYTES_MAX), None)
+    open(env, address, services, STREAMS_PER_CONNECTION_MAX, SPARE_SLOTS, Some(BUFFER_BYTES_MAX), None)
 }
 
 /// Like `listen`, for other replicas. They need a certificate of one of `tls`'s authorities. Without
@@ -100,11 +102,13 @@ pub fn listen_mutual(
     services: Vec<grpcio::Service>,
     tls: Option<&Arc<Tls>>,
 ) -> Result<(Server, u16), ListenError> {
-    open(env, address, services, STREAMS_PER_CONNECTION_MAX, None, tls)
+    open(env, address, services, STREAMS_PER_CONNECTION_MAX, SPARE_SLOTS, None, tls)
 }
 
 /// Like `listen`, with another limit for the open streams of one connection. Further calls wait in
 /// the client. Above `buffer_bytes_max` for the whole port, gRPC ends calls at random.
+///
+/// The unfinished requests of one connection don't delay other calls. That costs a few MiB.
 pub fn listen_with(
     env: &Arc<Environment>,
     address: &str,
@@ -112,7 +116,11 @@ pub fn listen_with(
     streams_max: i32,
     buffer_bytes_max: usize,
 ) -> Result<(Server, u16), ListenError> {
-    open(env, address, services, streams_max, Some(buffer_bytes_max), None)
+    // A call with a single request holds a slot until that request is complete. Without a free slot,
+    // no call starts. A call takes a slot of any thread.
+    let slots = streams_max.clamp(0, STREAMS_PER_CONNECTION_MAX) as usize + SPARE_SLOTS;
+    let slots_per_thread = slots.div_ceil(env.completion_queues().len()).max(SPARE_SLOTS);
+    open(env, address, services, streams_max, slots_per_thread, Some(buffer_bytes_max), None)
 }
 
 fn open(
@@ -120,6 +128,7 @@ fn open(
     address: &str,
     services: Vec<grpcio::Service>,
     streams_max: i32,
+    slots_per_thread: usize,
     buffer_bytes_max: Option<usize>,
     tls: Option<&Arc<Tls>>,
 ) -> Result<(Server, u16), ListenError> {
@@ -144,7 +153,8 @@ fn open(
         // Only bandwidth probes enlarge the windows, which distant replicas need (decision 0047).
         None => options.http2_bdp_probe(true),
     };
-    let mut builder = ServerBuilder::new(env.clone()).channel_args(options.build_args());
+    let mut builder =
+        ServerBuilder::new(env.clone()).channel_args(options.build_args()).requests_slot_per_cq(slots_per_thread);
     for service in services {
         builder = builder.register_service(service);
     }
