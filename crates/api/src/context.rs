@@ -99,6 +99,8 @@ pub(crate) struct Core {
     pub(crate) log_calls: Gate,
     pub(crate) forwarding: Gate,
     pub(crate) watches: Gate,
+    /// Separate from `watches`, so that leases don't expire when there are too many watches.
+    pub(crate) keep_alives: Gate,
     pub(crate) sessions: Gate,
     pub(crate) connections: Connections,
     pub(crate) metrics: Metrics,
@@ -123,6 +125,7 @@ impl Core {
             log_calls: Gate::new("log calls", limits::LOG_CALLS_MAX),
             forwarding: Gate::new("forwarded calls", limits::FORWARDS_MAX),
             watches: Gate::new("watches", limits::WATCHES_MAX),
+            keep_alives: Gate::new("streams that renew leases", limits::KEEP_ALIVES_MAX),
             sessions: Gate::new("sessions", limits::SESSIONS_MAX),
             connections: Connections::default(),
             metrics: Metrics::new(&metrics),

@@ -56,6 +56,8 @@ pub const SESSION_PROPOSAL_BYTES_MAX: usize = 192 * 1024;
 
 /// Concurrent watches, including followed logs.
 pub const WATCHES_MAX: usize = 4_096;
+/// Concurrent streams that renew leases of the etcd API.
+pub const KEEP_ALIVES_MAX: usize = 4_096;
 /// Rounds that a watch reads at once.
 pub const WATCH_ROUNDS_MAX: usize = 256;
 /// How often a call reads a value again that is overwritten while it is read.

@@ -39,6 +39,7 @@ impl Services {
             ("download", core.downloads.count()),
             ("log", core.log_calls.count()),
             ("watch", core.watches.count()),
+            ("keep_alive", core.keep_alives.count()),
             ("session", core.sessions.count()),
             ("forwarded", core.forwarding.count()),
         ]);

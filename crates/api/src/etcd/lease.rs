@@ -86,7 +86,7 @@ async fn keep_alive(
     mut sink: Sink,
 ) -> (RequestStream<LeaseKeepAliveRequest>, Sink, Answer<()>) {
     let answer = async {
-        let _permit = core.watches.admit()?;
+        let _permit = core.keep_alives.admit()?;
         while let Ok(Some(request)) = requests.try_next().await {
             let mut renew_request = RenewLeaseRequest::new();
             renew_request.set_lease(request.ID);
@@ -94,7 +94,8 @@ async fn keep_alive(
             let (id, ttl) = (request.ID, renewed.get_left_s() as i64);
             let mut response = LeaseKeepAliveResponse { ID: id, TTL: ttl, ..LeaseKeepAliveResponse::default() };
             response.set_header(header(&core, local_revision(&core).await?));
-            sink.send(response).await?;
+            sink.feed(response).await?;
+            sink.flush().await?;
         }
         Ok(())
     };

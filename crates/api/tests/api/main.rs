@@ -6,6 +6,7 @@ mod aliases;
 mod bytes;
 mod errors;
 mod forwarding;
+mod keep_alives;
 mod liveness;
 mod logs;
 mod nodes;

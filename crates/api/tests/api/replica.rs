@@ -419,6 +419,7 @@ pub struct TestServer {
     pub client: Client,
     pub env: Arc<Environment>,
     pub port: u16,
+    pub metrics: Registry,
     _server: Server,
     _logs: tempfile::TempDir,
 }
@@ -444,12 +445,13 @@ pub fn start_with(node: u64, leader: u64, stall_timeout: Duration) -> TestServer
     let logs = tempfile::tempdir().expect("a temporary directory");
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     let log_dir = logs.path().to_owned();
-    let config = ApiConfig { node_id: node, log_dir, logger, metrics: Registry::new(), stall_timeout };
+    let metrics = Registry::new();
+    let config = ApiConfig { node_id: node, log_dir, logger, metrics: metrics.clone(), stall_timeout };
     let services = Services::new(config, Arc::new(ports)).expect("the directory is empty");
     let env = raftgrid_rpc::environment("test");
     let (server, port) = raftgrid_rpc::serve::listen(&env, "127.0.0.1:0", services.public()).expect("a free port");
     let client = Client::new(raftgrid_rpc::channel(&env, &format!("127.0.0.1:{port}")));
-    TestServer { replica, services, client, env, port, _server: server, _logs: logs }
+    TestServer { replica, services, client, env, port, metrics, _server: server, _logs: logs }
 }
 
 impl TestServer {
