@@ -15,6 +15,7 @@ use crate::failure::Failure;
 use crate::limits;
 use crate::log_files::LogStore;
 use crate::metrics::Metrics;
+use crate::pipeline::Budget;
 use crate::pool::{Gate, Pool};
 use crate::ports::Ports;
 use crate::resumable_uploads::ResumableUploads;
@@ -102,6 +103,7 @@ pub(crate) struct Core {
     /// Separate from `watches`, so that leases don't expire when there are too many watches.
     pub(crate) keep_alives: Gate,
     pub(crate) sessions: Gate,
+    pub(crate) session_bytes: Budget,
     pub(crate) connections: Connections,
     pub(crate) metrics: Metrics,
     pub(crate) etcd: EtcdState,
@@ -127,6 +129,7 @@ impl Core {
             watches: Gate::new("watches", limits::WATCHES_MAX),
             keep_alives: Gate::new("streams that renew leases", limits::KEEP_ALIVES_MAX),
             sessions: Gate::new("sessions", limits::SESSIONS_MAX),
+            session_bytes: Budget::new(limits::SESSIONS_BYTES_MAX),
             connections: Connections::default(),
             metrics: Metrics::new(&metrics),
             etcd: EtcdState::new(),

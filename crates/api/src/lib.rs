@@ -26,6 +26,7 @@ mod metrics;
 mod ml;
 mod node;
 mod panics;
+mod pipeline;
 mod pool;
 mod ports;
 mod queue;

@@ -19,6 +19,7 @@ pub const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Threads that read and write models, gradients, artifacts and logs.
 pub const DATA_THREADS: usize = 8;
 /// How long an upload or a download may move nothing before it is ended. An upload can be resumed.
+/// The same holds for a session or a stream of lease renewals if its client reads no answers.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Concurrent uploads.
 pub const UPLOADS_MAX: usize = 64;
@@ -50,6 +51,14 @@ pub const CONNECTIONS_MAX: usize = 16_384;
 pub const SESSIONS_MAX: usize = 1_024;
 /// Batches of one session that are served at once. Further ones wait in the client.
 pub const SESSION_BATCHES_MAX: usize = 64;
+/// Bytes of the unanswered batches of all sessions. A batch that doesn't fit ends its session.
+pub const SESSIONS_BYTES_MAX: usize = 256 << 20;
+/// A session with this many bytes of unanswered batches reads no more. Further ones wait in the client.
+pub const SESSION_BYTES_MAX: usize = 16 << 20;
+/// Bytes that each session may hold even above `SESSIONS_BYTES_MAX`, so that workers can poll and report.
+pub const SESSION_RESERVED_BYTES: usize = 64 << 10;
+/// Bytes that a call counts in addition to its encoding, for its decoded form and its answer.
+pub const SESSION_CALL_OVERHEAD_BYTES: usize = 512;
 /// Bytes of the commands in one proposal of a session. Further commands go into another proposal.
 /// Leaves room for what a proposal adds to its commands.
 pub const SESSION_PROPOSAL_BYTES_MAX: usize = 192 * 1024;

@@ -8,7 +8,6 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Instant;
 
-use futures::{SinkExt, Stream, StreamExt};
 use grpcio::{
     ClientStreamingSink, DuplexSink, RequestStream, RpcContext, RpcStatusCode, ServerStreamingSink, UnarySink,
 };
@@ -22,7 +21,6 @@ use crate::context::{Context, Core};
 use crate::failure::{Answer, Failure};
 use crate::forward::{self, Dispatch};
 use crate::panics::{contained, panicked};
-use crate::pool::Gate;
 use crate::streams::{Incoming, Outgoing};
 
 /// Handlers of a port under construction.
@@ -166,55 +164,6 @@ impl Router {
         self
     }
 
-    /// Adds a method with a stream of requests, each with its own response. At most `concurrency`
-    /// requests of a stream are served at once, and responses are sent as they are ready. `handler`
-    /// cannot fail: a response contains its own errors.
-    pub(crate) fn duplex<Req, Resp, H, F>(
-        mut self,
-        rpc: &'static Rpc<Req, Resp>,
-        gate: fn(&Core) -> &Gate,
-        concurrency: usize,
-        handler: H,
-    ) -> Self
-    where
-        Req: Message,
-        Resp: Message,
-        H: Fn(Arc<Core>, Context, Req) -> F + Clone + Send + Sync + 'static,
-        F: Future<Output = Resp> + Send + 'static,
-    {
-        let (core, path) = (self.core.clone(), rpc.method.name);
-        self.handlers = self.handlers.duplex(
-            rpc,
-            move |ctx: RpcContext<'_>, stream: RequestStream<Req>, sink: DuplexSink<Resp>| {
-                let (core, handler, context) = (core.clone(), handler.clone(), Context::from_rpc(&core, &ctx));
-                ctx.spawn(async move {
-                    let permit = match gate(&core).admit() {
-                        Ok(permit) => permit,
-                        Err(failure) => {
-                            // This fails only if the client has ended the call.
-                            let _ = sink.fail(core.status_of(failure)).await;
-                            return;
-                        }
-                    };
-                    let responses = stream.map(|request| {
-                        let (core, context, handler) = (core.clone(), context.clone(), handler.clone());
-                        async move {
-                            match request {
-                                Ok(request) => contained(handler(core, context, request)).await,
-                                Err(_) => None,
-                            }
-                        }
-                    });
-                    if let Err(error) = send_responses(responses.buffer_unordered(concurrency), sink).await {
-                        debug!(core.logger, "stream not ended"; "method" => path, "error" => %error);
-                    }
-                    drop(permit);
-                });
-            },
-        );
-        self
-    }
-
     /// Adds a method with a stream in each direction, which `handler` reads and writes as it likes.
     pub(crate) fn conversation<Req, Resp, H, F>(mut self, rpc: &'static Rpc<Req, Resp>, handler: H) -> Self
     where
@@ -272,21 +221,4 @@ impl Router {
         );
         self
     }
-}
-
-/// Sends the responses and ends the call. `None` means that the stream of requests broke, or that the
-/// handler panicked. Returns at the sink's first error, because the sink must not be used after it (see
-/// `Outgoing`).
-async fn send_responses<T>(
-    responses: impl Stream<Item = Option<T>> + Send,
-    mut sink: DuplexSink<T>,
-) -> grpcio::Result<()> {
-    let mut responses = std::pin::pin!(responses);
-    while let Some(response) = responses.next().await {
-        let Some(response) = response else {
-            return sink.fail(status(RpcStatusCode::CANCELLED, "the stream of requests broke")).await;
-        };
-        sink.send((response, grpcio::WriteFlags::default())).await?;
-    }
-    sink.close().await
 }

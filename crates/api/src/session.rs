@@ -7,6 +7,9 @@
 use raftgrid_proto::limits::{COMMAND_BYTES_MAX, SESSION_CALLS_MAX};
 use std::sync::Arc;
 
+use futures::future::poll_fn;
+use futures::FutureExt;
+use grpcio::{DuplexSink, RequestStream};
 use protobuf::Message;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods;
@@ -14,11 +17,43 @@ use raftgrid_rpc::methods;
 use crate::calls::ask;
 use crate::context::{Context, Core};
 use crate::failure::{accepted, invalid, Answer, Failure};
+use crate::pipeline::Pipeline;
 use crate::router::Router;
+use crate::streams::Outgoing;
 use crate::{forward, kv, limits, node, task};
 
 pub(crate) fn register(router: Router) -> Router {
-    router.duplex(&methods::SESSION, |core| &core.sessions, limits::SESSION_BATCHES_MAX, serve)
+    router.conversation(&methods::SESSION, session)
+}
+
+type Batches = RequestStream<SessionBatch>;
+type Sink = Outgoing<SessionAnswers, DuplexSink<SessionAnswers>>;
+
+async fn session(
+    core: Arc<Core>,
+    context: Context,
+    mut batches: Batches,
+    mut sink: Sink,
+) -> (Batches, Sink, Answer<()>) {
+    let answer = answer_batches(&core, &context, &mut batches, &mut sink).await;
+    (batches, sink, answer)
+}
+
+async fn answer_batches(core: &Arc<Core>, context: &Context, batches: &mut Batches, sink: &mut Sink) -> Answer<()> {
+    let _permit = core.sessions.admit()?;
+    let mut pipeline = Pipeline::<SessionAnswers>::new(core.session_bytes.clone());
+    let start = |batch: SessionBatch| {
+        let bytes = batch.compute_size() as usize + batch.calls.len() * limits::SESSION_CALL_OVERHEAD_BYTES;
+        (bytes, serve(core.clone(), context.clone(), batch).boxed())
+    };
+    loop {
+        // The batch counts until its answers are sent.
+        let Some((answers, _charge)) = poll_fn(|cx| pipeline.poll_answer(cx, &mut *batches, &start)).await? else {
+            return Ok(());
+        };
+        sink.feed(answers).await?;
+        sink.flush().await?;
+    }
 }
 
 type Response = SessionAnswer_oneof_answer;

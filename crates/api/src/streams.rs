@@ -166,6 +166,6 @@ fn stalled(stalls: &StallWatch, moved: &str) -> Failure {
     Failure::Status(status(RpcStatusCode::UNAVAILABLE, message))
 }
 
-fn cancelled(message: String) -> Failure {
+pub(crate) fn cancelled(message: String) -> Failure {
     Failure::Status(status(RpcStatusCode::CANCELLED, message))
 }

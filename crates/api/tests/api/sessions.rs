@@ -1,6 +1,9 @@
+use std::time::Duration;
+
 use futures::executor::block_on;
 use futures::{SinkExt, StreamExt, TryStreamExt};
 use grpcio::{RpcStatusCode, WriteFlags};
+use raftgrid_api::limits::{SESSIONS_BYTES_MAX, SESSION_CALL_OVERHEAD_BYTES};
 use raftgrid_proto::limits::SESSION_CALLS_MAX;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods;
@@ -151,4 +154,33 @@ fn each_put_of_a_batch_has_its_own_revision_or_error() {
     let answers = converse(&start(1, 1), vec![batch(1, vec![put("a"), put(""), put("a")])]);
     let found: Vec<_> = answers[0].answers.iter().map(|answer| (answer.status, answer.get_put().revision)).collect();
     assert_eq!(found, [(0, 2), (RpcStatusCode::INVALID_ARGUMENT.into(), 0), (0, 3)]);
+}
+
+fn empty_calls(count: usize) -> SessionBatch {
+    SessionBatch { calls: vec![SessionCall::default(); count].into(), ..SessionBatch::default() }
+}
+
+#[test]
+fn a_batch_above_the_budget_ends_its_session() {
+    let node = start(1, 1);
+    let (mut sink, mut stream) = node.client.duplex_streaming(&methods::SESSION.method, option()).expect("started");
+    // The message has only 1 MiB, but each call takes memory.
+    let huge = empty_calls(SESSIONS_BYTES_MAX / SESSION_CALL_OVERHEAD_BYTES);
+    // The call may end before the client learns that it was sent.
+    let _ = block_on(sink.send((huge, WriteFlags::default())));
+    let status = block_on(stream.try_next()).map(drop).map_err(status_of).expect_err("refused");
+    assert!(status.message().starts_with("too many bytes in sessions"), "{}", status.message());
+    assert_eq!(status.code(), RpcStatusCode::RESOURCE_EXHAUSTED);
+}
+
+#[test]
+fn a_session_that_reads_no_answers_is_ended() {
+    let node = start_with(1, 1, Duration::from_millis(200));
+    let (mut sink, stream) = node.client.duplex_streaming(&methods::SESSION.method, option()).expect("started");
+    // The answers are much larger than the calls. A send waits when the replica has stopped reading.
+    while block_on(sink.send((empty_calls(SESSION_CALLS_MAX), WriteFlags::default()))).is_ok() {}
+    let ended = block_on(stream.try_collect::<Vec<_>>()).map(drop).expect_err("ended");
+    let timed_out =
+        matches!(&ended, grpcio::Error::RpcFailure(status) if status.code() == RpcStatusCode::DEADLINE_EXCEEDED);
+    assert!(!timed_out, "the replica kept the session until the client's deadline");
 }

@@ -192,7 +192,10 @@ class TaskServiceServicer(object):
 
         At most 64 batches of a stream are served at once, and answered as they finish. Put a poll that
         waits into its own batch. Read answers while you send: a replica that can't send its answers
-        stops reading.
+        stops reading, and ends the stream after 30 seconds.
+
+        If the sessions of a replica hold too many bytes, it ends the stream with RESOURCE_EXHAUSTED.
+        Batches without an answer then had no effect. Send them again in a new stream.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
