@@ -47,7 +47,11 @@ fn keys(cluster: &Cluster, name: &str) -> Vec<KeyValue> {
 
 /// Counts the streams for watches and renewals on all replicas.
 fn open_streams(cluster: &Cluster) -> f64 {
-    (0..3).map(|at| cluster.metrics(at).value("raftgrid_streams_open_count{kind=\"watch\"}")).sum()
+    let of_replica = |at| {
+        let metrics = cluster.metrics(at);
+        ["watch", "keep_alive"].map(|kind| metrics.value(&format!("raftgrid_streams_open_count{{kind=\"{kind}\"}}")))
+    };
+    (0..3).flat_map(of_replica).sum()
 }
 
 /// A lock or an election with a winner and a waiter. Each prints its key when it wins.
