@@ -81,6 +81,9 @@ pub(crate) fn run(context: &Context, command: Dev) -> Result<()> {
             let (name, ms) = restart(&directory, &node, &Interrupt::default())?;
             let json = json!({"started": name, "ready_ms": u64::try_from(ms).unwrap_or(u64::MAX)});
             context.output.done(format!("started {name}, ready after {} ms", thousands(ms)), &json);
+            if let Some(down) = DevState::expect(&directory)?.down() {
+                context.output.note(down);
+            }
             Ok(())
         }
         Dev::Down => {
@@ -195,7 +198,8 @@ pub(crate) fn start(directory: &Path, args: &Up, interrupt: &Interrupt) -> Resul
 fn resume(directory: &Path, mut state: DevState, args: &Up, plan: &Plan) -> Result<DevState> {
     let here = directory.display();
     if state.nodes.iter().any(Node::alive) || !family(directory, &[]).is_empty() {
-        let cause = format!("the cluster of {here} is up already");
+        let shortage = state.shortage().map(|shortage| format!(", but {shortage}")).unwrap_or_default();
+        let cause = format!("the cluster of {here} is up already{shortage}");
         return Err(Failure::new(cause, "gridctl dev status, gridctl dev down, or another --dir"));
     }
     let (replicas, workers) = (state.replicas().count(), state.workers().count());

@@ -186,7 +186,7 @@ pub fn stop_all(directory: &Path, state: &mut DevState) -> Result<usize> {
 }
 
 /// Restarts a node. Returns its name and the milliseconds until a replica was ready or a worker was
-/// running.
+/// running. Without a majority, a replica can't become ready, so it only needs to run.
 pub fn restart(directory: &Path, word: &str, interrupt: &Interrupt) -> Result<(String, u128)> {
     DevState::expect(directory)?;
     let lock = Lock::take(directory)?;
@@ -206,12 +206,12 @@ pub fn restart(directory: &Path, word: &str, interrupt: &Interrupt) -> Result<(S
     started?;
     let node = state.node(&name)?;
     match node.kind {
-        Kind::Replica { .. } => {
+        Kind::Replica { .. } if state.shortage().is_none() => {
             let ready = launch::wait_replicas(&[node], begin, interrupt)?;
             Ok((name, ready.first().copied().unwrap_or_default()))
         }
-        Kind::Worker => {
-            // A worker that can't start (a wrong flag, a locked directory) ends within this time.
+        Kind::Replica { .. } | Kind::Worker => {
+            // A process that can't start (a wrong flag, a locked directory) ends within this time.
             std::thread::sleep(Duration::from_millis(100));
             if node.alive() {
                 Ok((name, begin.elapsed().as_millis()))
