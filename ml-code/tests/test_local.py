@@ -260,6 +260,20 @@ def test_a_script_that_trains_an_old_model_is_warned_once(caplog):
     ]
 
 
+@pytest.mark.parametrize("method, warnings", [("push", 1), ("push_delta", 0)])
+def test_a_script_that_pushes_parameters_to_fedavg_is_warned_once(caplog, method, warnings):
+    params = model()
+    job = raftgrid.init(rounds=2, num_shards=2)
+    job.init_model(params, optimizer=raftgrid.FedAvg())
+    for step in job.rounds():
+        step.load(params)
+        if method == "push":
+            step.push(params)
+        else:
+            step.push_delta(None, params)
+    assert ["step.push_delta" in record.getMessage() for record in caplog.records] == [True] * warnings
+
+
 def test_no_script_that_has_the_model_of_the_step_is_warned(caplog):
     train_with(loads=lambda step: True)
     train_with(loads=lambda step: step.shard == 0)  # once per round

@@ -127,6 +127,7 @@ class Step:
         """
         if float(weight) == 0.0:
             return self._push({}, 0.0, metrics, None, state)
+        self._job._check_gradient_is_expected(self)
         if _trees.is_module(grads):
             contribution = _torch.gradients(grads, self._model())
         elif _trees.is_single(grads):

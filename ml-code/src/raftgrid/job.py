@@ -26,7 +26,7 @@ from .checkpoint import Checkpoints, ClusterStore, FolderStore
 from .combine import Combination
 from .errors import RaftgridError
 from .kv import Keys
-from .optimizer import SGD, Optimizer
+from .optimizer import SGD, DiLoCo, FedAdam, FedAvg, FedAvgM, Optimizer
 from .schedule import Schedule
 from .seeds import seed_generators
 
@@ -53,6 +53,7 @@ class Job:
         self._script_version: Optional[int] = None
         """Version of the model that the script got last."""
         self._warned_of_old_model = False
+        self._expects_deltas = False
 
     @property
     def job_id(self) -> str:
@@ -172,6 +173,7 @@ class Job:
         finite, and ValueError for a schedule with FedAvg.
         """
         rule = RoundRule(optimizer or SGD(), schedule, None if combine is None else combine.rule())
+        self._expects_deltas = isinstance(optimizer, (FedAvg, FedAvgM, FedAdam, DiLoCo))
         if _trees.is_module(params):
             self._untrained = _torch.untrained(params)
         result = self._backend.init_model(_frame.to_file(_trees.values(params)), rule)
@@ -253,6 +255,17 @@ class Job:
             _log.warning(
                 "%r: the script trains an old model, because it didn't load that of this step: call step.load(params) "
                 "at the start of each step",
+                step,
+            )
+
+    def _check_gradient_is_expected(self, step: Step) -> None:
+        """Warns once if the optimizer takes deltas. It's no error, because the script may compute
+        them itself."""
+        if self._expects_deltas:
+            self._expects_deltas = False
+            _log.warning(
+                "%r: the optimizer subtracts what step.push sends: to send new parameters after local steps, call "
+                "step.push_delta(None, params)",
                 step,
             )
 
