@@ -250,6 +250,9 @@ fn a_failed_start_prints_one_line_with_the_cause_and_loses_nothing() {
 fn replicas_with_a_full_disk_refuse_new_work_until_there_is_space() {
     let mut cluster = Cluster::start(3, &[]);
     let ids = submit(&cluster, 3);
+    // It waits, because there is no worker.
+    let (code, _, errors) = cluster.gridctl(&["job", "submit", "--type", "command", "--name", "waits", "--", "true"]);
+    assert_eq!(code, 0, "{errors}");
     let config = cluster.dir.path().join("no-room.toml");
     // No disk has so many free bytes, so every replica is below its limit.
     std::fs::write(&config, "[disk]\nlow_water_bytes = 1125899906842624\n").unwrap();
@@ -265,6 +268,14 @@ fn replicas_with_a_full_disk_refuse_new_work_until_there_is_space() {
         let args = ["task", "submit", "--type", "command", "--data", r#"{"argv":["true"]}"#, "--timeout", "2s"];
         let (code, _, errors) = cluster.gridctl(&args);
         (code != 0 && errors.contains("disk of this replica is almost full")).then_some(())
+    });
+    wait_for("the disks in the reason of the job", || {
+        let (_, out, _) = cluster.gridctl(&["job", "describe", "waits"]);
+        out.contains("disks of the replicas are almost full").then_some(())
+    });
+    wait_for("the disks in the status of the cluster", || {
+        let (_, _, errors) = cluster.gridctl(&["cluster", "status"]);
+        errors.contains("replica 1 refuses new data").then_some(())
     });
     for at in 0..3 {
         cluster.kill_replica(at);

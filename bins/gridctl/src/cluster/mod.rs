@@ -117,6 +117,9 @@ fn status(context: &Context) -> Result<()> {
     }
     let headers = ["id", "endpoint", "role", "term", "leader", "commit", "applied", "version"];
     context.output.show(&headers, rows, &Value::Array(items));
+    for state in states.iter().filter_map(|(_, state)| state.as_ref().ok()).filter(|state| state.lacks_disk_space) {
+        context.output.note(format_args!("warning: replica {} refuses new data: disks are almost full", state.node_id));
+    }
     if answered * 2 > states.len() {
         return Ok(());
     }
@@ -147,6 +150,6 @@ fn state_json(address: &str, state: &StateResponse) -> Value {
         "state_digest": hex::encode(state.get_state_digest()), "cluster_version": state.get_cluster_version(),
         "cluster_version_since": state.get_cluster_version_since(),
         "cluster_version_since_ms": state.get_cluster_version_since_ms(),
-        "version": state.get_version(),
+        "version": state.get_version(), "lacks_disk_space": state.get_lacks_disk_space(),
     })
 }

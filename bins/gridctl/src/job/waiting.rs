@@ -129,7 +129,17 @@ fn task_reason(client: &Client, id: &str) -> Option<String> {
     let why = client.explain_task(id).ok()?;
     let reasons = why.get_reasons().iter().map(String::as_str);
     let all: Vec<&str> = std::iter::once(why.get_summary()).chain(reasons).filter(|text| !text.is_empty()).collect();
-    Some(format!("task {id}: {}", all.join("; ")))
+    Some(format!("task {id}: {}{}", all.join("; "), disk_reason(client)))
+}
+
+/// Returns a clause to append if the cluster refuses new data. Otherwise it is empty.
+fn disk_reason(client: &Client) -> &'static str {
+    match client.cluster_state(&client.preferred()) {
+        Ok(state) if state.get_lacks_disk_space() => {
+            "; disks of the replicas are almost full: free space there, or delete jobs and artifacts"
+        }
+        _ => "",
+    }
 }
 
 /// Returns what the open round waits for, or `None` if the job has none.
@@ -138,7 +148,7 @@ pub(crate) fn round_reason(client: &Client, answer: &GetJobResponse) -> Option<S
     let trainer = answer.get_tasks().iter().find(|task| task.get_status() == TaskStatus::RUNNING);
     let trainer = trainer.filter(|_| round.get_missing().is_empty());
     let why = trainer.and_then(|task| client.explain_task(task.get_task_id()).ok()).unwrap_or_default();
-    Some(round_text(answer, round, why.get_round_problem()))
+    Some(round_text(answer, round, why.get_round_problem()) + disk_reason(client))
 }
 
 /// Names the round, and the trainers with its missing shards.

@@ -51,6 +51,7 @@ impl Cluster for ReplicaCluster {
         state.set_first_index(status.first);
         state.set_flushed_index(self.replica.flushed_index());
         state.set_version(self.version.clone());
+        state.set_lacks_disk_space(status.lacks_disk_space || self.replica.proposals.disk_space.latest().0);
         if let Ok(digest) = views::digest(view.rows.as_ref()) {
             state.set_state_digest(digest.to_vec());
         }

@@ -12,7 +12,7 @@ class StateRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class StateResponse(_message.Message):
-    __slots__ = ("node_id", "cluster_id", "role", "term", "leader_id", "leader_address", "commit_index", "applied_index", "last_index", "first_index", "state_digest", "cluster_version", "flushed_index", "version", "cluster_version_since", "cluster_version_since_ms")
+    __slots__ = ("node_id", "cluster_id", "role", "term", "leader_id", "leader_address", "commit_index", "applied_index", "last_index", "first_index", "state_digest", "cluster_version", "flushed_index", "version", "cluster_version_since", "cluster_version_since_ms", "lacks_disk_space")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
@@ -29,6 +29,7 @@ class StateResponse(_message.Message):
     VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_VERSION_SINCE_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_VERSION_SINCE_MS_FIELD_NUMBER: _ClassVar[int]
+    LACKS_DISK_SPACE_FIELD_NUMBER: _ClassVar[int]
     node_id: int
     cluster_id: str
     role: str
@@ -45,7 +46,8 @@ class StateResponse(_message.Message):
     version: str
     cluster_version_since: int
     cluster_version_since_ms: int
-    def __init__(self, node_id: _Optional[int] = ..., cluster_id: _Optional[str] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., leader_address: _Optional[str] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_index: _Optional[int] = ..., first_index: _Optional[int] = ..., state_digest: _Optional[bytes] = ..., cluster_version: _Optional[int] = ..., flushed_index: _Optional[int] = ..., version: _Optional[str] = ..., cluster_version_since: _Optional[int] = ..., cluster_version_since_ms: _Optional[int] = ...) -> None: ...
+    lacks_disk_space: bool
+    def __init__(self, node_id: _Optional[int] = ..., cluster_id: _Optional[str] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., leader_address: _Optional[str] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_index: _Optional[int] = ..., first_index: _Optional[int] = ..., state_digest: _Optional[bytes] = ..., cluster_version: _Optional[int] = ..., flushed_index: _Optional[int] = ..., version: _Optional[str] = ..., cluster_version_since: _Optional[int] = ..., cluster_version_since_ms: _Optional[int] = ..., lacks_disk_space: bool = ...) -> None: ...
 
 class StatsRequest(_message.Message):
     __slots__ = ()
