@@ -121,6 +121,8 @@ pub const LOG_TAIL_BYTES: u64 = 1024 * 1024;
 pub const LOG_FILE_BYTES_MAX: u64 = 2 * LOG_TAIL_BYTES;
 /// Bytes of all logs together.
 pub const LOG_TOTAL_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// Logs on a replica. Even a log of one line takes a block of the disk and an entry in memory.
+pub const LOG_FILES_MAX: usize = 16_384;
 /// A saved log of at most this size is complete, because workers only shorten longer ones.
 pub const SAVED_LOG_COMPLETE_BYTES_MAX: u64 = 1024 * 1024;
 /// Bytes in one chunk of a log.

@@ -1,7 +1,7 @@
 //! Stores the logs of running attempts as files in one directory.
 //!
 //! Logs are a convenience without guarantees: nothing is fsynced, only the tail of each log is
-//! kept, and if all logs together are too large, the one written longest ago is deleted.
+//! kept, and if the logs are too large or too many, the one written longest ago is deleted.
 //!
 //! A log belongs to one attempt, given by its lease epoch. Offsets count within the attempt, and a
 //! newer attempt replaces the log. Appending the same bytes again has no effect. All calls block on
@@ -148,7 +148,7 @@ impl LogStore {
     }
 
     fn evict(&self, index: &mut Index, keep: &str) -> io::Result<()> {
-        while index.total > limits::LOG_TOTAL_BYTES_MAX {
+        while index.total > limits::LOG_TOTAL_BYTES_MAX || index.entries.len() > limits::LOG_FILES_MAX {
             let oldest = index.entries.iter().filter(|(stem, _)| *stem != keep).min_by_key(|(_, entry)| entry.used);
             let Some((stem, entry)) = oldest.map(|(stem, entry)| (stem.clone(), *entry)) else { break };
             fs::remove_file(self.path(&stem))?;
@@ -279,6 +279,16 @@ mod tests {
         assert!((tail.len() as u64) >= limits::LOG_TAIL_BYTES && (tail.len() as u64) <= limits::LOG_FILE_BYTES_MAX);
         assert!(!directory.path().join("stray").exists());
         assert_eq!(book.append("t", 7, 3_000_007, b"!").expect("continues"), 3_000_008);
+    }
+
+    #[test]
+    fn the_number_of_short_logs_is_limited() {
+        let (directory, book) = book();
+        for number in 0..=limits::LOG_FILES_MAX {
+            book.append(&format!("t{number}"), 1, 0, b"done").expect("append");
+        }
+        assert_eq!(fs::read_dir(directory.path()).expect("readable").count(), limits::LOG_FILES_MAX);
+        assert!(book.read("t0", 0, 1).expect("readable").is_none());
     }
 
     #[test]
