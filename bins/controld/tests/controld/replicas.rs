@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::harness::{wait_for, Cluster, Process, PATIENCE};
 use raftgrid_client::{Client, ClientConfig};
-use raftgrid_proto::v1::{ListTasksRequest, SnapshotRequest, SubmitTaskRequest};
+use raftgrid_proto::v1::{JobSpec, ListTasksRequest, SnapshotRequest, SubmitTaskRequest};
 use raftgrid_rpc::methods::CLUSTER_SNAPSHOT;
 
 /// Submits `count` tasks and returns their ids.
@@ -251,8 +251,11 @@ fn replicas_with_a_full_disk_refuse_new_work_until_there_is_space() {
     let mut cluster = Cluster::start(3, &[]);
     let ids = submit(&cluster, 3);
     // It waits, because there is no worker.
-    let (code, _, errors) = cluster.gridctl(&["job", "submit", "--type", "command", "--name", "waits", "--", "true"]);
-    assert_eq!(code, 0, "{errors}");
+    let mut job = JobSpec::new();
+    job.set_name("waits".to_owned());
+    job.set_field_type("command".to_owned());
+    job.set_task_data(br#"{"argv":["true"]}"#.to_vec());
+    cluster.client().submit_job(job).expect("a majority runs");
     let config = cluster.dir.path().join("no-room.toml");
     // No disk has so many free bytes, so every replica is below its limit.
     std::fs::write(&config, "[disk]\nlow_water_bytes = 1125899906842624\n").unwrap();
