@@ -57,6 +57,7 @@ pub struct RocksLog {
 
 impl RocksLog {
     pub(crate) fn open(options: &Options, path: &Path) -> DiskResult<Self> {
+        crate::records::check(path)?;
         let db = DB::open(options, path).map_err(rocks("open", path))?;
         Ok(Self { db, path: path.to_path_buf() })
     }
@@ -95,6 +96,7 @@ pub struct RocksState {
 
 impl RocksState {
     pub(crate) fn open(options: &Options, path: &Path) -> DiskResult<Self> {
+        crate::records::check(path)?;
         let db = DB::open(options, path).map_err(rocks("open", path))?;
         let db = Arc::new(db);
         let flusher = Flusher::start(Arc::clone(&db)).map_err(file("start a thread for", path))?;

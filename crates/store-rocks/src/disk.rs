@@ -39,6 +39,7 @@ impl RocksDisk {
 fn read_only(cache: &Cache, path: &Path) -> DiskResult<DB> {
     // RocksDB creates a missing directory, even for a reader.
     fs::metadata(path).map_err(file("open", path))?;
+    crate::records::check(path)?;
     DB::open_for_read_only(&options::read_only(cache), path, false).map_err(rocks("open", path))
 }
 

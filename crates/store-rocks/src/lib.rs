@@ -9,6 +9,7 @@ mod error;
 mod flusher;
 pub mod limits;
 mod options;
+mod records;
 
 pub use database::{RocksLog, RocksReader, RocksState, RocksView};
 pub use disk::RocksDisk;
