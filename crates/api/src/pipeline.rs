@@ -62,9 +62,10 @@ impl<T: Send + 'static> Pipeline<T> {
         Self { budget, running: FuturesUnordered::new(), bytes: 0, reads: true, refusal: None }
     }
 
-    /// Reads batches while there is room, and returns the next answer, or `None` at the end. `start`
-    /// returns the bytes of a batch and a future that serves it. That future has no effect until it is
-    /// polled.
+    /// Reads batches up to the limits. Returns the next answer, or `None` at the end.
+    ///
+    /// `start` returns the bytes of a batch and a future that serves it. That future must have no
+    /// effect until it is polled.
     pub(crate) fn poll_answer<B>(
         &mut self,
         cx: &mut Context<'_>,

@@ -1,4 +1,4 @@
-//! The hashes and outcomes of the gradient ledger, for the leader, the command `CommitModel` and the audit.
+//! The hashes and outcomes of the gradient ledger. The leader, the commands and the audit use them.
 
 use raftgrid_proto::v1::{Combine, ContributionRow, JobRow, Optimizer, RoundRow};
 use sha2::{Digest as _, Sha256};

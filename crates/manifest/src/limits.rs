@@ -44,9 +44,8 @@ pub const RETRY_WINDOW_MS: u64 = 24 * 3_600_000;
 /// Retries in all windows together, as a multiple of `max_retries`. This ends a task that always
 /// fails after a long run.
 pub const RETRIES_TOTAL_FACTOR: u32 = 4;
-/// How often a reported failure of a node, or exit code 75, doesn't use up a retry. After so many of
-/// them, the task is the more likely cause. Lost nodes and drains don't count, and a trainer's
-/// progress resets the count.
+/// Reported node failures and exits with code 75 that use up no retry. After this many, the task is
+/// the more likely cause. Lost nodes and drains don't count. An accepted gradient resets the count.
 pub const NODE_FAILURES_FREE: u32 = 5;
 /// Longest pause before the next attempt.
 pub const BACKOFF_MS_MAX: u64 = 60 * 60 * 1_000;

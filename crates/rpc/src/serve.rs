@@ -18,7 +18,8 @@ use crate::tls::Tls;
 const HANDSHAKE_TIMEOUT_MS: i32 = 10_000;
 /// Open streams of one connection.
 pub const STREAMS_PER_CONNECTION_MAX: i32 = 10_000;
-/// Calls that a port can accept beyond those of one connection. This is grpcio's default per thread.
+/// Request slots that stay free when one connection uses all of its streams. The number is grpcio's
+/// default per thread.
 const SPARE_SLOTS: usize = 1_024;
 /// Memory of a client port for connections, calls, and received bytes that no handler has yet.
 pub const BUFFER_BYTES_MAX: usize = 1 << 30;

@@ -108,8 +108,8 @@ pub fn record(controld: &Path, dir: &Path, seed: u64, runs: usize, tasks: u64) -
     Ok(recording)
 }
 
-/// Stops all threads of the replica with SIGSTOP, which lets them finish their file system calls. If
-/// a kill interrupts a call, the trace doesn't say whether the call took effect.
+/// Stops the replica with SIGSTOP, so that its threads finish their file system calls. If a kill
+/// interrupts a call, the trace doesn't say whether the call took effect.
 fn stop_between_calls(cluster: &Cluster, trace: &Path) -> Result<()> {
     let (pid, at) = cluster.pids().pop().context("the replica isn't running")?;
     cluster.signal(at, Signal::STOP)?;
