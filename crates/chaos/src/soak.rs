@@ -268,8 +268,8 @@ impl Run<'_> {
 }
 
 impl Samples {
-    /// Returns each figure with its name. Disk space jumps between a few levels, because snapshots
-    /// keep one or two older copies of the state. Its median would jump, too.
+    /// Returns each figure with its name. Disk space jumps between a few levels, because a snapshot
+    /// can keep an older copy of the state. Its median would jump, too.
     fn figures(&self) -> [(&'static str, u64); 3] {
         let median = |samples: &[u64]| quantile(samples, 0.5).unwrap_or(0);
         let mean = |samples: &[u64]| samples.iter().sum::<u64>() / samples.len().max(1) as u64;

@@ -10,8 +10,6 @@ pub const ENTRY_OVERHEAD_BYTES: u64 = 32;
 pub const UNFLUSHED_BYTES_MAX: u64 = 64 << 20;
 /// A flush is requested after this many unflushed row changes. A command causes about one.
 pub const UNFLUSHED_CHANGES_MAX: u64 = 200_000;
-/// Number of snapshots to keep for followers. Older ones are removed when no transfer reads them.
-pub const SNAPSHOTS_KEPT: usize = 3;
 /// Most files in a snapshot. A sender that names more is refused.
 pub const SNAPSHOT_FILES_MAX: usize = 65_536;
 /// Longest file name in a snapshot, in bytes.
@@ -40,4 +38,4 @@ pub const BALLAST_BYTES: u64 = 64 << 20;
 
 const _: () = assert!(BALLAST_BYTES < LOW_WATER_BYTES);
 const _: () = assert!(LOG_CACHE_BYTES_MAX < UNFLUSHED_BYTES_MAX);
-const _: () = assert!(SNAPSHOTS_KEPT > 0 && LOG_CACHE_ENTRIES_MAX > 0);
+const _: () = assert!(LOG_CACHE_ENTRIES_MAX > 0);

@@ -1,12 +1,13 @@
 //! Keeps snapshots for followers, and receives snapshots from a leader.
 //!
-//! A snapshot is a directory in `snapshots/`, which gets its name only when it is complete. The
-//! newest few are kept. A snapshot that a transfer reads stays until the transfer ends.
+//! A snapshot is a directory in `snapshots/`, which gets its name only when it is complete. Only
+//! the newest is kept, because each one holds on to files that the state has replaced since. A
+//! snapshot that a transfer reads stays until the transfer ends.
 //!
 //! A received snapshot is built in `staging-…`. It becomes `state-…` when it is complete, verified
 //! and durable. Only then may the log refer to it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use crate::codec::{Reader, Writer};
 use crate::disk::{Disk, DiskErrorKind};
 use crate::error::StoreError;
 use crate::layout::{is_plain_name, parse_state, Layout, SNAPSHOT_META};
-use crate::limits::{CHUNK_BYTES_MAX, SNAPSHOTS_KEPT};
+use crate::limits::CHUNK_BYTES_MAX;
 use crate::staging::Staging;
 
 const MAGIC: &[u8; 8] = b"RGSNAP01";
@@ -30,19 +31,35 @@ struct Inner<D: Disk> {
 
 #[derive(Default)]
 struct State {
-    /// Kept snapshots, oldest first.
-    kept: Vec<Snapshot>,
+    newest: Option<Snapshot>,
     /// Number of readers of a snapshot, by its name.
     readers: BTreeMap<String, usize>,
-    /// Names of the snapshots that were opened for sending. If one is opened again, it may have
-    /// arrived corrupt.
-    sent: BTreeSet<String>,
+    /// Whether `newest` was opened for sending. If it is opened again, it may have arrived corrupt.
+    was_sent: bool,
     /// Names of the snapshots to remove when their last reader ends.
     pending_removal: Vec<String>,
     /// Last applied index of the tables.
     applied: Index,
     /// Name of the state directory in use.
     current: String,
+}
+
+impl State {
+    fn is_newest(&self, name: &str) -> bool {
+        self.newest.as_ref().is_some_and(|snapshot| snapshot.name == name)
+    }
+
+    /// Replaces the newest snapshot. Returns the name of the old one if the caller must delete its
+    /// files. Otherwise its last reader deletes them.
+    fn replace(&mut self, newest: Option<Snapshot>) -> Option<String> {
+        self.was_sent = false;
+        let old = std::mem::replace(&mut self.newest, newest)?.name;
+        if self.readers.contains_key(&old) {
+            self.pending_removal.push(old);
+            return None;
+        }
+        Some(old)
+    }
 }
 
 /// The snapshots of a replica. Clones are handles to the same ones.
@@ -93,7 +110,7 @@ impl<D: Disk> SnapshotStore<D> {
         Self { inner: Arc::new(Inner { disk, layout, state: Mutex::default() }) }
     }
 
-    /// Finds the snapshots at boot. Removes incomplete ones and all but the newest few, and returns
+    /// Finds the snapshots at boot. Removes incomplete ones and all but the newest, and returns
     /// their names.
     pub(crate) fn load(&self) -> Result<Vec<String>, StoreError> {
         let Inner { disk, layout, .. } = &*self.inner;
@@ -111,11 +128,12 @@ impl<D: Disk> SnapshotStore<D> {
             }
         }
         kept.sort_by_key(|snapshot| snapshot.meta.index);
-        for old in kept.drain(..kept.len().saturating_sub(SNAPSHOTS_KEPT)) {
+        let newest = kept.pop();
+        for old in kept {
             disk.remove_dir(&layout.snapshot(&old.name))?;
             removed.push(old.name);
         }
-        self.inner.state.lock().kept = kept;
+        self.inner.state.lock().newest = newest;
         Ok(removed)
     }
 
@@ -128,21 +146,8 @@ impl<D: Disk> SnapshotStore<D> {
         disk.sync_dir(making)?;
         disk.rename(making, &layout.snapshot(&snapshot.name))?;
         disk.sync_dir(&layout.snapshots())?;
-        let mut obsolete = Vec::new();
-        {
-            let mut state = self.inner.state.lock();
-            state.kept.push(snapshot.clone());
-            state.kept.sort_by_key(|snapshot| snapshot.meta.index);
-            while state.kept.len() > SNAPSHOTS_KEPT {
-                let old = state.kept.remove(0).name;
-                if state.readers.contains_key(&old) {
-                    state.pending_removal.push(old);
-                } else {
-                    obsolete.push(old);
-                }
-            }
-        }
-        for name in obsolete {
+        let obsolete = self.inner.state.lock().replace(Some(snapshot.clone()));
+        if let Some(name) = obsolete {
             disk.remove_dir(&layout.snapshot(&name))?;
         }
         // Raft may have ignored a received snapshot. If this fails, the next snapshot tries again.
@@ -150,20 +155,13 @@ impl<D: Disk> SnapshotStore<D> {
         Ok(snapshot)
     }
 
-    /// Returns the kept snapshots, oldest first.
-    pub fn list(&self) -> Vec<Snapshot> {
-        self.inner.state.lock().kept.clone()
-    }
-
     pub fn newest(&self) -> Option<Snapshot> {
-        self.inner.state.lock().kept.last().cloned()
+        self.inner.state.lock().newest.clone()
     }
 
-    /// Returns the newest snapshot at or after `index` with `to` in its configuration.
+    /// Returns the newest snapshot if it is at or after `index`, and has `to` in its configuration.
     pub fn find(&self, index: Index, to: NodeId) -> Option<Snapshot> {
-        let state = self.inner.state.lock();
-        let fits = |snapshot: &&Snapshot| snapshot.meta.index >= index && snapshot.meta.conf.contains(to);
-        state.kept.iter().rev().find(fits).cloned()
+        self.newest().filter(|snapshot| snapshot.meta.index >= index && snapshot.meta.conf.contains(to))
     }
 
     /// Verifies a snapshot that was sent before, and removes it if it is corrupt. Otherwise it
@@ -171,8 +169,7 @@ impl<D: Disk> SnapshotStore<D> {
     fn verify_resent(&self, name: &str) -> Result<(), StoreError> {
         {
             let mut state = self.inner.state.lock();
-            let is_kept = state.kept.iter().any(|snapshot| snapshot.name == name);
-            if !is_kept || state.sent.insert(name.to_owned()) {
+            if !state.is_newest(name) || !std::mem::replace(&mut state.was_sent, true) {
                 return Ok(());
             }
         }
@@ -190,22 +187,12 @@ impl<D: Disk> SnapshotStore<D> {
         Err(error.into())
     }
 
-    /// Removes a snapshot from the list. Returns true if the caller must delete its files.
+    /// Stops to offer a snapshot. Returns true if the caller must delete its files.
     /// Otherwise its last reader deletes them.
     fn unlist(&self, name: &str) -> bool {
         let mut state = self.inner.state.lock();
-        let kept = state.kept.len();
-        state.kept.retain(|snapshot| snapshot.name != name);
-        state.sent.remove(name);
-        if state.kept.len() == kept {
-            // Another thread has removed it.
-            return false;
-        }
-        if state.readers.contains_key(name) {
-            state.pending_removal.push(name.to_owned());
-            return false;
-        }
-        true
+        // Another thread may have removed it.
+        state.is_newest(name) && state.replace(None).is_some()
     }
 
     /// Opens a snapshot for sending. Its files stay on disk until the reader is dropped. From the
@@ -214,7 +201,7 @@ impl<D: Disk> SnapshotStore<D> {
         self.verify_resent(name)?;
         let snapshot = {
             let mut state = self.inner.state.lock();
-            let snapshot = state.kept.iter().find(|snapshot| snapshot.name == name).cloned();
+            let snapshot = state.newest.clone().filter(|snapshot| snapshot.name == name);
             let snapshot = snapshot.ok_or_else(|| StoreError::NoSnapshot { name: name.to_owned() })?;
             *state.readers.entry(name.to_owned()).or_insert(0) += 1;
             snapshot

@@ -1,6 +1,7 @@
 //! The state tables: views, snapshots and crashes show complete commits only. Also tests which
 //! snapshots are kept and sent.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
@@ -119,7 +120,7 @@ fn snapshots_made_during_writes_are_consistent() {
             let mut made = Vec::new();
             while !done.load(Ordering::Acquire) || made.is_empty() {
                 let snapshot = checkpointer.make().unwrap();
-                // Transfer it at once, because only three are kept.
+                // Transfer it at once, because only the newest is kept.
                 let target = RocksMachine::new();
                 let mut joiner = target.open(crate::common::join(4)).unwrap();
                 let received = transfer(&snapshot_store, &snapshot, &joiner.snapshots).unwrap();
@@ -137,7 +138,9 @@ fn snapshots_made_during_writes_are_consistent() {
         });
         let mut index = 1;
         // Commit until at least three snapshots exist, however long that takes.
-        while booted.snapshots.list().len() < 3 || index < 5_000 {
+        let mut seen = BTreeSet::new();
+        while seen.len() < 3 || index < 5_000 {
+            seen.extend(booted.snapshots.newest().map(|snapshot| snapshot.name));
             index += 1;
             booted.tables.commit(&triple(index), (index, 1), None).unwrap();
         }
@@ -188,7 +191,7 @@ fn a_requested_flush_ends_in_the_background() {
 }
 
 #[test]
-fn three_snapshots_are_kept_and_one_that_is_being_sent_stays() {
+fn only_the_newest_snapshot_is_kept_and_one_that_is_being_sent_stays() {
     let machine = RocksMachine::new();
     let mut booted = machine.open(bootstrap(2, &[1, 2, 3])).unwrap();
     let checkpointer = booted.tables.checkpointer();
@@ -199,24 +202,22 @@ fn three_snapshots_are_kept_and_one_that_is_being_sent_stays() {
         advance(&mut booted, index, 1);
         checkpointer.make().unwrap();
     }
-    let kept: Vec<_> = booted.snapshots.list().iter().map(|snapshot| snapshot.meta.index).collect();
-    assert_eq!(kept, [4, 5, 6]);
+    let kept = booted.snapshots.newest().unwrap();
+    assert_eq!((kept.meta.index, &kept.meta.conf), (6, &voters(&[1, 2, 3])));
     let on_disk = || std::fs::read_dir(machine.dir().join("snapshots")).unwrap().count();
-    assert_eq!(on_disk(), 4);
+    assert_eq!(on_disk(), 2);
     let file = &sending.files()[0];
     assert_eq!(sending.read(&file.name, 0, 1 << 20).unwrap().len() as u64, file.bytes);
     assert!(sending.read("../../identity", 0, 10).is_err());
     drop(sending);
-    assert_eq!(on_disk(), 3);
+    assert_eq!(on_disk(), 1);
     assert!(matches!(booted.snapshots.open(&first.name), Err(StoreError::NoSnapshot { .. })));
     // Everything that keeps the tables open also keeps the directory locked.
     drop(booted);
     assert!(matches!(machine.open(bootstrap(2, &[1, 2, 3])), Err(StoreError::Busy { .. })));
     drop(checkpointer);
     let booted = machine.open(bootstrap(2, &[1, 2, 3])).unwrap();
-    let again: Vec<_> = booted.snapshots.list().iter().map(|snapshot| snapshot.meta.clone()).collect();
-    assert_eq!(again.iter().map(|meta| meta.index).collect::<Vec<_>>(), kept);
-    assert!(again.iter().all(|meta| meta.conf == voters(&[1, 2, 3])));
+    assert_eq!(booted.snapshots.newest(), Some(kept));
 }
 
 /// Returns a snapshot that was sent once.
@@ -241,7 +242,7 @@ fn a_corrupt_snapshot_is_removed_when_it_is_sent_again() {
     std::fs::remove_file(folder.join(&table)).unwrap();
     std::fs::write(folder.join(&table), bytes).unwrap();
     assert!(matches!(booted.snapshots.open(&made.name), Err(StoreError::Disk(_))));
-    assert!(booted.snapshots.list().is_empty(), "the corrupt snapshot is no longer listed");
+    assert!(booted.snapshots.newest().is_none(), "the corrupt snapshot is no longer offered");
     assert!(folder.exists(), "a reader still needs the files");
     assert!(matches!(booted.snapshots.open(&made.name), Err(StoreError::NoSnapshot { .. })));
     drop(sending);
