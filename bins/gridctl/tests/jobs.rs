@@ -410,3 +410,38 @@ assert os.environ['V'] == '3.10'
     assert!(output.status.success(), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("dangling"), "{output:?}");
 }
+
+/// A job file that needs the artifact `table`.
+const NEEDS_TABLE: &str = "name = 'j'\ntype = 'python'\npython = { code = '1', inputs = { t = 'table' } }\n";
+
+#[test]
+fn an_input_must_exist_unless_it_can_appear_later() {
+    let dev = Dev::up(1, 0);
+    let eval = "type = 'eval'\neval = { code = '1', model = 'table' }\n";
+    let dag = format!("name = 'j'\ntype = 'dag'\n[dag.a]\ntype = 'command'\ncommand.argv = ['true']\n[dag.b]\n{eval}");
+    let matmul =
+        "name = 'j'\ntype = 'matmul'\nmatmul = { rows = 1, inner = 1, columns = 1, block = 1, left = 'table' }";
+    let missing = "input artifact \"table\" does not exist";
+    for text in [NEEDS_TABLE, format!("name = 'j'\n{eval}").as_str(), dag.as_str(), matmul] {
+        dev.write("job.toml", text);
+        let line = dev.refused(&["job", "submit", "job.toml"]);
+        assert!(line.contains(missing), "{text}: {line}");
+    }
+    let task = ["task", "submit", "--type", "python", "--data", r#"{"code":"1","inputs":{"t":"table"}}"#];
+    assert!(dev.refused(&task).contains(missing));
+
+    dev.write("dag.toml", &format!("{dag}depends_on = ['a']\n"));
+    dev.ok(&["job", "submit", "dag.toml", "--name", "graph"]);
+    dev.write("job.toml", &format!("{NEEDS_TABLE}task.depends_on = ['graph/a']\n"));
+    dev.ok(&["job", "submit", "job.toml", "--name", "later"]);
+    dev.write("job.toml", &format!("{NEEDS_TABLE}schedule.cron = '0 0 1 1 *'\n"));
+    dev.ok(&["schedule", "apply", "job.toml"]);
+
+    dev.write("job.toml", NEEDS_TABLE);
+    dev.ok(&["artifact", "push", "job.toml", "table"]);
+    dev.ok(&["job", "submit", "job.toml"]);
+    dev.ok(&["job", "cancel", "j"]);
+    dev.ok(&["artifact", "rm", "table"]);
+    assert!(dev.ok(&["apply", "-f", "job.toml"]).contains("exists already"));
+    assert!(dev.refused(&["job", "rerun", "j"]).contains(missing));
+}

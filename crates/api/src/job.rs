@@ -9,7 +9,7 @@ use crate::calls::{propose, read, read_at};
 use crate::context::{Context, Core};
 use crate::failure::{not_found, Answer};
 use crate::router::Router;
-use crate::{fail_fast, validate, views, watch};
+use crate::{fail_fast, inputs, validate, views, watch};
 
 pub(crate) fn register(router: Router) -> Router {
     router
@@ -29,6 +29,7 @@ pub(crate) fn register(router: Router) -> Router {
 async fn submit(core: Arc<Core>, context: Context, mut request: SubmitJobRequest) -> Answer<SubmitJobResponse> {
     validate::job(request.get_spec())?;
     validate::optional_name("request_id", request.get_request_id())?;
+    inputs::check_job(&core, request.get_spec()).await?;
     if request.get_fail_fast() {
         fail_fast::job(&core, request.get_spec()).await?;
     }

@@ -17,6 +17,7 @@ mod fail_fast;
 mod failure;
 mod forward;
 mod health;
+mod inputs;
 mod job;
 mod kv;
 pub mod limits;

@@ -11,7 +11,7 @@ use crate::context::{Context, Core};
 use crate::encoded::{self, LIST_TASKS_RESPONSE_TASKS};
 use crate::failure::{invalid, not_found, Answer};
 use crate::router::Router;
-use crate::{fail_fast, logs, validate, views, watch};
+use crate::{fail_fast, inputs, logs, validate, views, watch};
 
 pub(crate) fn register(router: Router) -> Router {
     router
@@ -57,6 +57,7 @@ pub(crate) async fn submit_command(
     if !request.get_spec().get_outputs().is_empty() && request.get_task_id().contains([':', '@']) {
         return Err(invalid("task_id", "must not contain ':' or '@', because the names of the outputs begin with it"));
     }
+    inputs::check_task(core, &request).await?;
     if request.get_fail_fast() {
         fail_fast::task(core, request.get_task_type(), request.get_spec()).await?;
     }

@@ -44,8 +44,8 @@ pub mod watched;
 pub use apply::{apply, read_kv_txn, Applied};
 pub use coding::Code;
 pub use commands::{
-    check_kv_txn, check_training, has_puts, minimum_version, report_digest, InvalidTxn, BUNDLE_KIND, CLUSTER_VERSION,
-    LOG_KIND, STATE_KIND,
+    check_kv_txn, check_training, has_puts, minimum_version, report_digest, required_inputs_of_job,
+    required_inputs_of_task, InvalidTxn, BUNDLE_KIND, CLUSTER_VERSION, LOG_KIND, STATE_KIND,
 };
 pub use error::ApplyError;
 pub use invariants::check_invariants;

@@ -48,6 +48,9 @@ pub(crate) fn run(context: &Context, args: &Rerun) -> Result<()> {
             let cause = format!("job {} can't run again: {cause}", args.job);
             return Err(Failure::new(cause, "gridctl job submit, which uploads the files again"));
         }
+        Err(ClientError::NotFound(cause)) => {
+            return Err(Failure::new(format!("job {} can't run again: {cause}", args.job), "create it again"));
+        }
         Err(error) => return Err(error.into()),
     }
     if args.wait {

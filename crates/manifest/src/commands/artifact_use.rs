@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftgrid_proto::v1::{ArtifactState, JobSpec, Schedule};
+use raftgrid_proto::v1::{ArtifactState, JobSpec, Schedule, TaskSpec};
 use serde::Deserialize;
 
 use crate::commands::artifact_deletion;
@@ -60,6 +60,29 @@ pub(crate) fn inputs_of_job(spec: &JobSpec) -> Vec<String> {
     let mut inputs = inputs_of_task(&spec.field_type, &spec.task_data);
     inputs.extend(spec.dag.iter().flat_map(|task| inputs_of_task(&task.field_type, &task.task_data)));
     inputs.extend([spec.get_matmul().left.clone(), spec.get_matmul().right.clone()]);
+    inputs
+}
+
+/// Returns the inputs that must exist when a task is submitted. A task that depends on others has
+/// none, because they may create its inputs.
+pub fn required_inputs_of_task(task_type: &str, task_data: &[u8], spec: &TaskSpec) -> BTreeSet<String> {
+    if !spec.depends_on.is_empty() {
+        return BTreeSet::new();
+    }
+    inputs_of_task(task_type, task_data).into_iter().filter(|input| !input.is_empty()).collect()
+}
+
+/// Like `required_inputs_of_task`, for all tasks of a job.
+pub fn required_inputs_of_job(spec: &JobSpec) -> BTreeSet<String> {
+    if !spec.get_task().depends_on.is_empty() {
+        return BTreeSet::new();
+    }
+    let mut inputs = required_inputs_of_task(&spec.field_type, &spec.task_data, spec.get_task());
+    for task in spec.dag.iter().filter(|task| task.depends_on.is_empty()) {
+        inputs.extend(required_inputs_of_task(&task.field_type, &task.task_data, task.get_spec()));
+    }
+    let matmul = spec.get_matmul();
+    inputs.extend([&matmul.left, &matmul.right].into_iter().filter(|input| !input.is_empty()).cloned());
     inputs
 }
 

@@ -71,7 +71,7 @@ use crate::error::Handled;
 use crate::machine::Machine;
 
 pub use artifact_deletion::LOG_KIND;
-pub use artifact_use::BUNDLE_KIND;
+pub use artifact_use::{required_inputs_of_job, required_inputs_of_task, BUNDLE_KIND};
 pub use hyperparameters::check_training;
 pub use kv_check::{check_kv_txn, InvalidTxn};
 pub use kv_txn::has_puts;
