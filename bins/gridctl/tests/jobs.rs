@@ -445,3 +445,10 @@ fn an_input_must_exist_unless_it_can_appear_later() {
     assert!(dev.ok(&["apply", "-f", "job.toml"]).contains("exists already"));
     assert!(dev.refused(&["job", "rerun", "j"]).contains(missing));
 }
+
+#[test]
+fn only_training_jobs_have_an_audit() {
+    let dev = Dev::up(1, 0);
+    let line = dev.refused(&["job", "audit", "probe"]);
+    assert!(line.contains("only training jobs have an audit; try: gridctl job describe probe"), "{line}");
+}

@@ -81,6 +81,11 @@ impl Report {
     /// Asks the cluster, and compares the lines of `files` with the ledger.
     pub(crate) fn get(client: &Client, name: &str, files: &[PathBuf], contributions: bool) -> Result<Self> {
         let answer = client.audit_job(name, contributions || !files.is_empty())?;
+        // Only a training job has a mode.
+        if answer.get_mode().is_empty() {
+            let cause = format!("job {name} is not a training job, and only training jobs have an audit");
+            return Err(Failure::new(cause, format!("gridctl job describe {name}")));
+        }
         let by_model = answer.get_mode() == "async";
         let ledger = answer.get_contributions();
         let acks = if files.is_empty() { None } else { Some(check_files(files, name, ledger, by_model)?) };
