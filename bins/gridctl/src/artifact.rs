@@ -15,6 +15,7 @@ use serde_json::{json, Value};
 use structopt::StructOpt;
 
 use crate::context::{connect, Context};
+use crate::removal;
 
 /// Artifacts of one call.
 const PAGE: i32 = 1_000;
@@ -167,9 +168,10 @@ fn is_for_users(info: &mut ArtifactInfo, models: &BTreeMap<String, String>) -> b
 
 fn delete(context: &Context, client: &Client, artifact: &str, all: bool) -> Result<()> {
     let deleted = client.delete_artifact(artifact, all).map_err(|error| match error {
-        ClientError::Precondition(cause) if !all => {
-            Failure::new(cause, format!("gridctl artifact rm {artifact} --all, if it has several versions or names"))
+        ClientError::Precondition(cause) if cause.contains("set `all`") => {
+            Failure::new(cause, format!("gridctl artifact rm {artifact} --all"))
         }
+        ClientError::Precondition(cause) => Failure::new(cause.as_str(), removal::hint(&cause)),
         error => error.into(),
     })?;
     let (id, versions) = (deleted.get_artifact_id(), deleted.get_versions());

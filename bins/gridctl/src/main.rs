@@ -21,6 +21,7 @@ mod member;
 mod node;
 mod old_words;
 mod queue;
+mod removal;
 mod resources;
 mod schedule;
 mod sim;

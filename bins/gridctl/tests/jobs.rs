@@ -452,3 +452,25 @@ fn only_training_jobs_have_an_audit() {
     let line = dev.refused(&["job", "audit", "probe"]);
     assert!(line.contains("only training jobs have an audit; try: gridctl job describe probe"), "{line}");
 }
+
+#[test]
+fn a_refused_deletion_names_the_command_that_helps() {
+    let dev = Dev::up(1, 0);
+    dev.write("job.toml", NEEDS_TABLE);
+    dev.write("schedule.toml", &format!("{NEEDS_TABLE}schedule.cron = '0 0 1 1 *'\n"));
+    dev.ok(&["artifact", "push", "job.toml", "table"]);
+    let task = r#"task submit --id t --type python --data {"code":"1","inputs":{"t":"table"}}"#;
+    for (begin, end) in [
+        ("job submit job.toml", "job cancel j"),
+        (task, "task cancel t"),
+        ("schedule apply schedule.toml --name s", "schedule rm s"),
+    ] {
+        dev.ok(&begin.split(' ').collect::<Vec<_>>());
+        let line = dev.refused(&["artifact", "rm", "table"]);
+        assert!(line.contains(&format!("gridctl {end} ")) && !line.contains("--all"), "{line}");
+        dev.ok(&end.split(' ').collect::<Vec<_>>());
+    }
+    dev.ok(&["artifact", "push", "schedule.toml", "table"]);
+    assert!(dev.refused(&["artifact", "rm", "table"]).contains("try: gridctl artifact rm table --all"));
+    dev.ok(&["artifact", "rm", "table", "--all"]);
+}

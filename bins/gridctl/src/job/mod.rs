@@ -30,7 +30,7 @@ pub(crate) use audit::Acks;
 pub(crate) use audit::Report;
 
 use crate::context::Context;
-use crate::task_table;
+use crate::{removal, task_table};
 
 #[derive(Debug, StructOpt)]
 #[allow(clippy::large_enum_variant, reason = "a process has one command")]
@@ -137,6 +137,7 @@ pub(crate) fn run(context: &Context, command: Job) -> Result<()> {
 fn not_removed(name: &str, error: ClientError, runs: impl FnOnce() -> bool) -> Failure {
     match error {
         ClientError::Precondition(cause) if runs() => Failure::new(cause, format!("gridctl job cancel {name}")),
+        ClientError::Precondition(cause) => Failure::new(cause.as_str(), removal::hint(&cause)),
         error => error.into(),
     }
 }
@@ -273,5 +274,12 @@ mod tests {
         let text = not_removed("a", refused(), || true).to_string();
         assert_eq!(text, "job a is RUNNING; cancel it first; try: gridctl job cancel a");
         assert!(!not_removed("a", refused(), || false).to_string().contains("gridctl job cancel"));
+    }
+
+    #[test]
+    fn the_hint_is_about_the_job_that_needs_the_model() {
+        let refused = ClientError::Precondition("job b needs a model of job a; cancel or delete it first".to_owned());
+        let text = not_removed("a", refused, || false).to_string();
+        assert!(text.ends_with("gridctl job cancel b ends it now"), "{text}");
     }
 }
