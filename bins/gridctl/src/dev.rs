@@ -79,9 +79,13 @@ pub(crate) fn run(context: &Context, command: Dev) -> Result<()> {
         Dev::Restart { node } => {
             exit_on_interrupt();
             let (name, ms) = restart(&directory, &node, &Interrupt::default())?;
-            let json = json!({"started": name, "ready_ms": u64::try_from(ms).unwrap_or(u64::MAX)});
-            context.output.done(format!("started {name}, ready after {} ms", thousands(ms)), &json);
-            if let Some(down) = DevState::expect(&directory)?.down() {
+            let state = DevState::expect(&directory)?;
+            let (text, ready_ms) = match state.shortage() {
+                Some(_) => (format!("started {name}, but it is not ready"), None),
+                None => (format!("started {name}, ready after {} ms", thousands(ms)), u64::try_from(ms).ok()),
+            };
+            context.output.done(text, &json!({"started": name, "ready_ms": ready_ms}));
+            if let Some(down) = state.down() {
                 context.output.note(down);
             }
             Ok(())

@@ -169,3 +169,26 @@ fn data_outlives_down_and_another_size_is_refused() {
     dev.json("dev up --detach");
     assert_eq!(dev.json("task get kept")["status"], "pending");
 }
+
+#[test]
+fn kill_and_down_succeed_if_the_state_cannot_be_written() {
+    let dev = Dev::new();
+    dev.json("dev up --peers 1 --workers 1 --detach");
+    // Writing dev.json now fails, as on a full disk.
+    std::fs::create_dir(dev.directory().join("dev.json.new")).expect("writable");
+    assert_eq!(dev.json("dev kill worker-1")["killed"], "worker-1");
+    assert_eq!(dev.json("dev status")["nodes"][1]["state"], "down");
+    dev.json("dev down");
+    assert_eq!(dev.processes(), Vec::<i32>::new());
+}
+
+#[test]
+fn a_replica_without_a_majority_is_not_called_ready() {
+    let dev = Dev::new();
+    dev.json("dev up --peers 3 --workers 0 --detach");
+    dev.json("dev down");
+    let alone = dev.run("dev restart controld-1");
+    assert_eq!(String::from_utf8_lossy(&alone.stdout), "started controld-1, but it is not ready\n", "{alone:?}");
+    assert!(String::from_utf8_lossy(&alone.stderr).contains("no majority"), "{alone:?}");
+    assert!(dev.json("dev restart controld-2")["ready_ms"].is_u64());
+}

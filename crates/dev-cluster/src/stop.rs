@@ -102,7 +102,7 @@ pub fn kill(directory: &Path, word: &str, interrupt: &Interrupt) -> Result<Kille
         return Err(Failure::new(cause, "the same user who started it"));
     }
     state.node_mut(&name).process = None;
-    state.save(directory)?;
+    save_after_stop(directory, &state);
     drop(lock);
     let term = led.filter(|leader| leader.name == name).map(|leader| leader.term);
     let shortage = state.shortage();
@@ -181,8 +181,14 @@ pub fn stop_all(directory: &Path, state: &mut DevState) -> Result<usize> {
     for node in &mut state.nodes {
         node.process = None;
     }
-    state.save(directory)?;
+    save_after_stop(directory, state);
     Ok(members.len())
+}
+
+/// Records that processes have ended. This may fail on a full disk, which does no harm: every reader
+/// checks whether a recorded process still runs.
+fn save_after_stop(directory: &Path, state: &DevState) {
+    let _not_saved = state.save(directory);
 }
 
 /// Restarts a node. Returns its name and the milliseconds until a replica was ready or a worker was
