@@ -1,6 +1,6 @@
 //! Says on standard error what a job or task waits for, while a command waits for it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::thread;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use raftgrid_client::Client;
 use raftgrid_dev_cluster::output::{ago, word, Output};
-use raftgrid_proto::v1::{GetJobResponse, JobPhase, NodeStatus, OpenRound, TaskStatus};
+use raftgrid_proto::v1::{GetJobResponse, JobPhase, NodeStatus, OpenRound, StateResponse, TaskStatus};
 
 /// Time between two looks. Most jobs start earlier than the first.
 const INTERVAL: Duration = Duration::from_secs(4);
@@ -132,14 +132,31 @@ fn task_reason(client: &Client, id: &str) -> Option<String> {
     Some(format!("task {id}: {}{}", all.join("; "), disk_reason(client)))
 }
 
-/// Returns a clause to append if the cluster refuses new data. Otherwise it is empty.
-fn disk_reason(client: &Client) -> &'static str {
-    match client.cluster_state(&client.preferred()) {
-        Ok(state) if state.get_lacks_disk_space() => {
-            "; disks of the replicas are almost full: free space there, or delete jobs and artifacts"
-        }
-        _ => "",
+/// Returns a clause to append if a replica refuses new data. Otherwise it is empty.
+fn disk_reason(client: &Client) -> String {
+    let mut states: Vec<_> = client.cluster_states().into_iter().filter_map(|(_, state)| state.ok()).collect();
+    // Only the leader knows about the other disks, and the endpoints may not include it.
+    if !states.iter().any(is_leader) {
+        let address = states.iter().map(StateResponse::get_leader_address).find(|address| !address.is_empty());
+        let leader = address.and_then(|address| client.cluster_state(address).ok());
+        states.extend(leader);
     }
+    disk_text(&states)
+}
+
+fn is_leader(state: &StateResponse) -> bool {
+    state.get_role() == "leader"
+}
+
+/// The leader answers for the cluster, and any other replica for its own disk.
+fn disk_text(states: &[StateResponse]) -> String {
+    let full = || states.iter().filter(|state| state.get_lacks_disk_space());
+    if full().any(is_leader) {
+        return "; disks of the replicas are almost full: free space there, or delete jobs and artifacts".to_owned();
+    }
+    let ids: BTreeSet<u64> = full().map(StateResponse::get_node_id).collect();
+    let clauses: Vec<_> = ids.iter().map(|id| format!("; the disk of replica {id} is almost full")).collect();
+    clauses.concat()
 }
 
 /// Returns what the open round waits for, or `None` if the job has none.
@@ -148,7 +165,7 @@ pub(crate) fn round_reason(client: &Client, answer: &GetJobResponse) -> Option<S
     let trainer = answer.get_tasks().iter().find(|task| task.get_status() == TaskStatus::RUNNING);
     let trainer = trainer.filter(|_| round.get_missing().is_empty());
     let why = trainer.and_then(|task| client.explain_task(task.get_task_id()).ok()).unwrap_or_default();
-    Some(round_text(answer, round, why.get_round_problem()) + disk_reason(client))
+    Some(round_text(answer, round, why.get_round_problem()) + &disk_reason(client))
 }
 
 /// Names the round, and the trainers with its missing shards.
@@ -209,6 +226,22 @@ mod tests {
         assert_eq!(looks(round(0, 2), 1), 1);
         assert_eq!(looks(round(0, 2), 4), 1);
         assert_eq!(looks(round(1, 0), 8), 0, "its rounds are as slow as that");
+    }
+
+    #[test]
+    fn the_disks_of_all_replicas_count() {
+        let text = |full: [bool; 3]| {
+            let state = |(node_id, lacks_disk_space): (u64, bool)| StateResponse {
+                node_id,
+                role: if node_id == 3 { "leader" } else { "follower" }.to_owned(),
+                lacks_disk_space,
+                ..StateResponse::default()
+            };
+            disk_text(&(1..).zip(full).map(state).collect::<Vec<_>>())
+        };
+        assert_eq!(text([false, false, false]), "");
+        assert_eq!(text([false, true, false]), "; the disk of replica 2 is almost full");
+        assert!(text([false, true, true]).starts_with("; disks of the replicas are almost full"));
     }
 
     #[test]
