@@ -74,7 +74,7 @@ pub(crate) fn start(plan: Plan, logger: &Logger, shutdown: Shutdown) -> Result<R
     DirBuilder::new().recursive(true).mode(0o700).create(&plan.data_dir).with_context(|| {
         format!("failed to create {}; set --data-dir to a writable directory", plan.data_dir.display())
     })?;
-    raftgrid_worker::restrict_to_owner(&plan.data_dir, logger);
+    raftgrid_durable::restrict_to_owner(&plan.data_dir, logger);
     let disk = RocksDisk::new();
     let disk_space = DiskSpaceMonitor::with_limits(disk.clone(), &plan.data_dir, plan.low_water_bytes, BALLAST_BYTES);
     // On a full disk, this makes space for the start.

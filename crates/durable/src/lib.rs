@@ -1,8 +1,13 @@
-//! Replaces and renames files durably.
+//! Replaces and renames files durably, and makes their directories private.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+
+use slog::{warn, Logger};
+
+const STICKY_BIT: u32 = 0o1000;
 
 /// Replaces the file `path`, or creates it. Its directory must exist.
 ///
@@ -25,9 +30,39 @@ pub fn persist(file: &File, from: &Path, to: &Path) -> io::Result<()> {
     File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }
 
+/// Takes all permissions on an existing folder from the group and from others. A failure is only a
+/// warning, because the folder may belong to another user, as a mounted volume often does.
+pub fn restrict_to_owner(folder: &Path, logger: &Logger) {
+    let restricted = fs::metadata(folder).and_then(|found| {
+        let mode = found.permissions().mode() & 0o7777;
+        if mode & 0o077 == 0 {
+            Ok(())
+        } else if mode & STICKY_BIT != 0 {
+            Err(io::Error::other("it is shared by all users, like /tmp"))
+        } else {
+            fs::set_permissions(folder, fs::Permissions::from_mode(mode & !0o077))
+        }
+    });
+    if let Err(error) = restricted {
+        warn!(logger, "failed to make the directory private, so other users may read its files";
+            "dir" => folder.display().to_string(), "cause" => %error);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_folder_becomes_private_unless_all_users_share_it() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let logger = Logger::root(slog::Discard, slog::o!());
+        for (before, after) in [(0o755, 0o700), (0o1777, 0o1777)] {
+            fs::set_permissions(folder.path(), fs::Permissions::from_mode(before)).expect("ours");
+            restrict_to_owner(folder.path(), &logger);
+            assert_eq!(fs::metadata(folder.path()).expect("there").permissions().mode() & 0o7777, after);
+        }
+    }
 
     #[test]
     fn a_file_is_created_and_then_replaced() {

@@ -157,7 +157,7 @@ impl WorkerDir {
     pub fn take(dir: &Path, logger: &Logger) -> Result<Self, HostError> {
         let failed = |cause| HostError::Io { dir: dir.to_owned(), cause };
         tree::make_private(dir).map_err(failed)?;
-        tree::restrict_to_owner(dir, logger);
+        raftgrid_durable::restrict_to_owner(dir, logger);
         // Tasks run in other folders, so the paths they get must be absolute.
         let path = dir.canonicalize().map_err(failed)?;
         let lock = fs::File::create(path.join("lock")).map_err(failed)?;

@@ -58,4 +58,3 @@ pub use host::{HostError, WorkerDir};
 pub use interpreter::{look_at_python, Interpreter};
 pub use runtime::{Worker, WorkerEnd};
 pub use table::{TaskContext, TaskFacts, TaskTable};
-pub use tree::restrict_to_owner;

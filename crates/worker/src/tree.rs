@@ -8,10 +8,6 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
-use slog::{warn, Logger};
-
-const STICKY_BIT: u32 = 0o1000;
-
 /// Removes a folder and its contents. Succeeds if there is none.
 ///
 /// It moves the content of each subfolder up into `folder`, so no path gets long.
@@ -71,25 +67,6 @@ pub(crate) fn make_private(folder: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)
 }
 
-/// Takes all permissions on an existing folder from the group and from others. A failure is only a
-/// warning, because the folder may belong to another user, as a mounted volume often does.
-pub fn restrict_to_owner(folder: &Path, logger: &Logger) {
-    let restricted = fs::metadata(folder).and_then(|found| {
-        let mode = found.permissions().mode() & 0o7777;
-        if mode & 0o077 == 0 {
-            Ok(())
-        } else if mode & STICKY_BIT != 0 {
-            Err(io::Error::other("it is shared by all users, like /tmp"))
-        } else {
-            fs::set_permissions(folder, fs::Permissions::from_mode(mode & !0o077))
-        }
-    });
-    if let Err(error) = restricted {
-        warn!(logger, "failed to make the directory private, so other users may read its files";
-            "dir" => folder.display().to_string(), "cause" => %error);
-    }
-}
-
 /// Some tools, such as Go's, make their folders read-only.
 fn make_writable(folder: &Path) {
     // If this fails, the removal fails and says why.
@@ -118,17 +95,6 @@ mod tests {
         remove(&folder).expect("removed");
         assert!(!folder.exists());
         remove(&folder).expect("nothing to remove");
-    }
-
-    #[test]
-    fn a_folder_becomes_private_unless_all_users_share_it() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let logger = Logger::root(slog::Discard, slog::o!());
-        for (before, after) in [(0o755, 0o700), (0o1777, 0o1777)] {
-            fs::set_permissions(folder.path(), fs::Permissions::from_mode(before)).expect("ours");
-            restrict_to_owner(folder.path(), &logger);
-            assert_eq!(fs::metadata(folder.path()).expect("there").permissions().mode() & 0o7777, after);
-        }
     }
 
     #[test]
