@@ -1,4 +1,5 @@
-//! Task leases: expires each open lease that its worker does not renew. Proposes ExpireLease.
+//! Task leases: expires each open lease that its worker does not renew. Proposes ExpireLease,
+//! and FailJob to pause a job that probably ends its nodes.
 //!
 //! A quorum-confirmed heartbeat renews a lease (`liveness` calls `renew`). The new deadline counts
 //! from the arrival of the heartbeat. The start of the attempt also renews the lease, because a
@@ -9,9 +10,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftgrid_proto::v1::{Command_oneof_kind, ExpireLease, Phase, TaskRow, TaskStatus};
+use raftgrid_proto::v1::{Command_oneof_kind, ExpireLease, JobPhase, Phase, TaskRow, TaskStatus};
 
 use crate::jitter::Jitter;
+use crate::jobs;
 use crate::limits::RETRY_PAUSE_MS;
 use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
@@ -160,7 +162,14 @@ impl Leases {
                 before_start: !is_started(row),
                 ..ExpireLease::default()
             };
-            outbox.put(subject, Command_oneof_kind::expire_lease(expire));
+            let expire = Command_oneof_kind::expire_lease(expire);
+            match suspects::pause_reason(context, is_reachable, row) {
+                Some(reason) => {
+                    let pause = jobs::fail(&row.get_task().job_id, JobPhase::JOB_PAUSED, &reason);
+                    outbox.put_batch(subject, vec![expire, pause]);
+                }
+                None => outbox.put(subject, expire),
+            }
         }
     }
 

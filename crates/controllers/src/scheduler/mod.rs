@@ -102,12 +102,8 @@ impl Scheduler {
         self.planner.release(task);
         self.planner.remove(task);
         match row.get_task().phase {
-            Phase::PHASE_BACKOFF if row.get_task().status == TaskStatus::PENDING => {
-                self.backoffs.set(task, row.not_before_ms);
-                if let Some(gang) = row.gang.as_ref() {
-                    self.planner.wait_for(row.job_sequence, gang.min_members, task);
-                }
-            }
+            Phase::PHASE_BACKOFF if row.get_task().status == TaskStatus::PENDING => self.delay(row),
+            Phase::PHASE_QUEUED if suspects::is_requeued_member(row) => self.delay(row),
             Phase::PHASE_QUEUED if row.get_task().status == TaskStatus::PENDING => self.enqueue(view, row),
             Phase::PHASE_QUEUED
             | Phase::PHASE_BACKOFF
@@ -123,6 +119,14 @@ impl Scheduler {
             | Phase::PHASE_DEADLINE
             | Phase::PHASE_LOST
             | Phase::PHASE_DEPENDENCY_FAILED => {}
+        }
+    }
+
+    /// Lets `step` enqueue the task when its retry delay is over and it isn't held back.
+    fn delay(&mut self, row: &TaskRow) {
+        self.backoffs.set(row.sequence, row.not_before_ms);
+        if let Some(gang) = row.gang.as_ref() {
+            self.planner.wait_for(row.job_sequence, gang.min_members, row.sequence);
         }
     }
 
@@ -308,7 +312,7 @@ impl Scheduler {
             answer.summary = "its job is paused or has ended".to_owned();
         } else if self.planner.is_underway(task) {
             answer.summary = "it is being assigned".to_owned();
-        } else if row.get_task().phase == Phase::PHASE_BACKOFF {
+        } else if self.backoffs.get(&task).is_some() {
             answer.summary = suspects::hold_reason(context, &is_reachable, row).unwrap_or(answer.summary);
         }
         Some(answer)

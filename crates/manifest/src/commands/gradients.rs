@@ -305,9 +305,12 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
     ledger.round.accepted += 1;
     ledger.round.without_data += u32::from(f64::from_bits(command.weight_bits) == 0.0);
     rounds::seal_at_quorum(machine, &ledger.job_row, &mut ledger.round)?;
-    if ledger.task_row.user_failures > 0 || ledger.task_row.node_faults > 0 {
-        // The trainer makes progress again, so it gets all its retries back.
-        TaskTable::put(machine, TaskRow { user_failures: 0, node_faults: 0, ..ledger.task_row.clone() })?;
+    let trainer = &ledger.task_row;
+    if trainer.user_failures > 0 || trainer.node_faults > 0 || trainer.infrastructure_failures > 0 {
+        // The trainer makes progress again, so it gets all its retries back. The leader no longer
+        // suspects it of the nodes that it lost before.
+        let cleared = TaskRow { user_failures: 0, node_faults: 0, infrastructure_failures: 0, ..trainer.clone() };
+        TaskTable::put(machine, cleared)?;
     }
     ledger.write(machine);
     Ok(CommandReply { number: id, ..machine.ok() })

@@ -224,6 +224,18 @@ fn lost_nodes_do_not_use_up_the_free_faults_of_nodes_and_progress_restores_them(
 }
 
 #[test]
+fn only_the_lost_nodes_since_the_last_gradient_of_a_trainer_are_counted() {
+    let id = "digits/trainer-0";
+    let mut world = World::with_nodes();
+    let epoch = world.training("digits", |_| ())[0];
+    world.ok(expire(id, epoch));
+    let epoch = world.assign(id, "node-a");
+    assert_eq!(world.row(id).infrastructure_failures, 1);
+    world.whole_round("digits", 0, epoch);
+    assert_eq!(world.row(id).infrastructure_failures, 0);
+}
+
+#[test]
 fn trainers_can_end_when_all_gradients_have_arrived() {
     let mut world = World::with_nodes();
     let epochs = world.training("digits", |train| train.rounds = 1);
