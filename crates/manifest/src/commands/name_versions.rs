@@ -7,7 +7,7 @@ use crate::error::{Fault, Handled};
 use crate::limits::{ARTIFACT_NAMES_MAX, NAMED_BYTES_MAX, NAME_VERSIONS_MAX};
 use crate::machine::Machine;
 use crate::read;
-use crate::reply::{not_found, refuse};
+use crate::reply::refuse;
 use crate::tables::ArtifactTable;
 use crate::text::check_bytes;
 use crate::views;
@@ -17,8 +17,9 @@ use crate::views;
 pub(crate) fn name(machine: &mut Machine<'_>, command: &NameArtifact) -> Handled {
     names::check(&command.name)?;
     check_bytes("from", command.from.len(), NAMED_BYTES_MAX)?;
-    let row =
-        views::find_artifact(&machine.rows, &command.from)?.ok_or_else(|| not_found("artifact", &command.from))?;
+    let Some(row) = views::find_artifact(&machine.rows, &command.from)? else {
+        return Err(refuse(Outcome::NOT_FOUND, views::explain_missing_artifact(&machine.rows, &command.from)?));
+    };
     if let Some((version, newest)) = names::newest(&machine.rows, &command.name)? {
         if newest.digest == row.digest && newest.total_bytes == row.total_bytes {
             let id = newest.artifact_id;

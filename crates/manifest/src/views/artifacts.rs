@@ -51,6 +51,23 @@ pub fn find_artifact(rows: &dyn Rows, artifact: &str) -> Result<Option<ArtifactR
     Ok(read::artifact(rows, id)?.filter(|row| row.state == ArtifactState::ARTIFACT_COMMITTED))
 }
 
+/// Returns the error message for an artifact that `find_artifact` doesn't find.
+pub fn explain_missing_artifact(rows: &dyn Rows, artifact: &str) -> Result<String, RowsError> {
+    let missing = format!("artifact {artifact} does not exist");
+    let Some((job_id, version)) = artifact.split_once("/model@") else { return Ok(missing) };
+    let (Some(job_row), Ok(version)) = (read::job_by_id(rows, job_id)?, version.parse::<u64>()) else {
+        return Ok(missing);
+    };
+    let newest = job_row.get_job().model_version;
+    if version >= newest {
+        return Ok(missing);
+    }
+    Ok(format!(
+        "{missing} any more: job {job_id} is at model {newest}, and keeps only its newest models; to keep a model, \
+         give it a name in time with `gridctl artifact tag {job_id}/model@latest NAME`"
+    ))
+}
+
 /// The artifact id of `NAME`, `NAME@latest` or `NAME@7`.
 fn named(rows: &dyn Rows, artifact: &str) -> Result<Option<u64>, RowsError> {
     let (name, version) = artifact.rsplit_once('@').unwrap_or((artifact, "latest"));

@@ -350,9 +350,10 @@ impl DataPlane for Replica {
 
     fn open_artifact(&self, artifact: &str) -> Result<Box<dyn Download>, CallError> {
         let (rows, _) = self.views.view();
-        let found = views::find_artifact(rows.as_ref(), artifact)?;
+        let Some(row) = views::find_artifact(rows.as_ref(), artifact)? else {
+            return Err(CallError::NotFound(views::explain_missing_artifact(rows.as_ref(), artifact)?));
+        };
         drop(rows);
-        let row = found.ok_or_else(|| CallError::NotFound(format!("artifact {artifact} does not exist")))?;
         Ok(Box::new(RepairingReader::new(self.artifacts.clone(), row)?))
     }
 
