@@ -3,7 +3,7 @@
 
 use raftgrid_manifest::{command, views, Rows, RowsError, Table};
 use raftgrid_proto::v1::{
-    CommandBatch, Command_oneof_kind as Kind, DeleteEnded, DeleteSchedule, RemoveJob, TaskStatus,
+    ArtifactState, CommandBatch, Command_oneof_kind as Kind, DeleteEnded, DeleteSchedule, RemoveJob, TaskStatus,
 };
 
 use super::World;
@@ -51,14 +51,13 @@ impl World {
         };
         let Some(live) = self.nodes.get(&leader).and_then(|machine| machine.live.as_ref()) else { return false };
         let view = live.stepped.replica.view();
-        let left =
-            match TABLES.into_iter().map(|table| rows_in(view.rows.as_ref(), table)).collect::<Result<Vec<_>, _>>() {
-                Ok(counts) => counts.iter().sum::<usize>(),
-                Err(error) => {
-                    self.checks.add_violation(error.to_string());
-                    return true;
-                }
-            };
+        let left = match rows_left(view.rows.as_ref()) {
+            Ok(left) => left,
+            Err(error) => {
+                self.checks.add_violation(error.to_string());
+                return true;
+            }
+        };
         if left == 0 || late {
             let broken = States::invariants(leader, view.rows.as_ref());
             broken.into_iter().for_each(|line| self.checks.add_violation(line));
@@ -79,10 +78,18 @@ impl World {
     }
 }
 
-fn rows_in(rows: &dyn Rows, table: Table) -> Result<usize, RowsError> {
+/// Counts the rows of `TABLES`, and the artifacts that aren't being deleted. In a simulated run, each
+/// artifact belongs to a job and has no name. Keys belong to their clients, so they stay.
+fn rows_left(rows: &dyn Rows) -> Result<usize, RowsError> {
     let mut count = 0;
-    rows.scan(table, &[], &[], &mut |_, _| {
-        count += 1;
+    for table in TABLES {
+        rows.scan(table, &[], &[], &mut |_, _| {
+            count += 1;
+            true
+        })?;
+    }
+    views::artifact_rows(rows, |row| {
+        count += usize::from(row.state != ArtifactState::ARTIFACT_DELETING);
         true
     })?;
     Ok(count)
@@ -115,4 +122,24 @@ fn deletions(rows: &dyn Rows) -> Result<Vec<Kind>, RowsError> {
     }
     commands.truncate(200);
     Ok(commands)
+}
+
+#[cfg(test)]
+mod tests {
+    use protobuf::Message as _;
+    use raftgrid_manifest::{keys, Change, MemRows};
+    use raftgrid_proto::v1::ArtifactRow;
+
+    use super::*;
+
+    #[test]
+    fn an_artifact_that_outlives_its_job_is_left() {
+        for (state, left) in [(ArtifactState::ARTIFACT_COMMITTED, 1), (ArtifactState::ARTIFACT_DELETING, 0)] {
+            let row = ArtifactRow { artifact_id: 7, state, ..ArtifactRow::default() };
+            let value = Some(row.write_to_bytes().expect("rows can be encoded"));
+            let mut rows = MemRows::default();
+            rows.write(&[Change { table: Table::Artifact, key: keys::number(7), value }]);
+            assert_eq!(rows_left(&rows).expect("memory"), left);
+        }
+    }
 }
