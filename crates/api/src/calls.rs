@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use futures::channel::oneshot;
 use futures::FutureExt;
 use protobuf::Message;
+use raftgrid_manifest::minimum_version;
 use raftgrid_manifest::watched::Watched;
 use raftgrid_proto::v1::{Command, CommandReply, Command_oneof_kind, Consistency};
 use raftgrid_replica::ports::{CallError, Callback, Freshness, ReadView, Woken};
@@ -45,24 +46,57 @@ pub(crate) async fn propose_unchecked(
     let mut command = Command { kind: Some(kind), ..Command::default() };
     command.set_principal(context.caller.principal.clone());
     command.set_request_id(request_id.to_owned());
-    if command.compute_size() as usize > COMMAND_BYTES_MAX {
+    let bytes = command.compute_size() as usize;
+    if bytes > COMMAND_BYTES_MAX {
         return Err(invalid("request", format!("must have at most {} bytes", COMMAND_BYTES_MAX)));
     }
-    let replies = ask(|done| core.ports.commands.propose(vec![command], done)).await?;
+    let run = |commands| ask(|done| core.ports.commands.propose(commands, done));
+    if may_share_proposal(&command) {
+        return core.proposals.call(command, bytes + limits::COMMAND_FRAME_BYTES, || let_others_run(core), run).await;
+    }
+    let replies = run(vec![command]).await?;
     match replies.into_iter().next() {
         Some(reply) => Ok(reply),
         None => Err(Failure::from(CallError::Internal("the replica did not reply to the command".to_owned()))),
     }
 }
 
+/// Whether a command may share a proposal with those of other clients. The replica refuses a proposal as
+/// a whole, so all of them must need disk space and the first cluster version. Their replies must be
+/// small, because a follower gets them in one message.
+fn may_share_proposal(command: &Command) -> bool {
+    let Some(kind) = command.kind.as_ref().filter(|kind| minimum_version(kind) == 1) else { return false };
+    match kind {
+        Command_oneof_kind::submit_task(_) | Command_oneof_kind::kv_put(_) => true,
+        Command_oneof_kind::kv_txn(txn) => match (txn.get_request().get_success(), txn.get_request().get_failure()) {
+            ([only], []) => only.has_request_put() && !only.get_request_put().prev_kv,
+            _ => false,
+        },
+        _ => false,
+    }
+}
+
 /// Returns the replicated rows.
 pub(crate) async fn read(core: &Core, consistency: Consistency) -> Answer<ReadView> {
     let freshness = match consistency {
-        Consistency::LINEARIZABLE => Freshness::Linearizable,
+        Consistency::LINEARIZABLE => return read_linearizable(core).await,
         Consistency::LEASE => Freshness::Lease,
         Consistency::LOCAL => Freshness::Local,
     };
     ask(|done| core.ports.reads.read(freshness, done)).await
+}
+
+async fn read_linearizable(core: &Core) -> Answer<ReadView> {
+    let run = |reads: Vec<()>| async move {
+        let view = ask(|done| core.ports.reads.read(Freshness::Linearizable, done)).await?;
+        Ok(vec![view; reads.len()])
+    };
+    core.linearizable_reads.call((), 1, || let_others_run(core), run).await
+}
+
+/// Continues behind the events that gRPC has queued for this thread.
+fn let_others_run(core: &Core) -> impl Future<Output = ()> + Send {
+    sleep(core, Duration::ZERO)
 }
 
 /// Waits until this replica applies a change after `position`, or until `timeout`. With `watched`,

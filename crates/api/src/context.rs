@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use grpcio::{Deadline, RpcContext, RpcStatus};
 use raftgrid_proto::limits::ID_BYTES_MAX;
-use raftgrid_replica::ports::Caller;
+use raftgrid_proto::v1::{Command, CommandReply};
+use raftgrid_replica::ports::{Caller, ReadView};
 use raftgrid_rpc::status::no_leader;
 use slog::Logger;
 
+use crate::batcher::Batcher;
 use crate::config::ApiConfig;
 use crate::connections::Connections;
 use crate::etcd::EtcdState;
@@ -104,6 +106,8 @@ pub(crate) struct Core {
     pub(crate) keep_alives: Gate,
     pub(crate) sessions: Gate,
     pub(crate) session_bytes: Budget,
+    pub(crate) proposals: Batcher<Command, CommandReply>,
+    pub(crate) linearizable_reads: Batcher<(), ReadView>,
     pub(crate) connections: Connections,
     pub(crate) metrics: Metrics,
     pub(crate) etcd: EtcdState,
@@ -130,6 +134,8 @@ impl Core {
             keep_alives: Gate::new("streams that renew leases", limits::KEEP_ALIVES_MAX),
             sessions: Gate::new("sessions", limits::SESSIONS_MAX),
             session_bytes: Budget::new(limits::SESSIONS_BYTES_MAX),
+            proposals: Batcher::new(limits::PROPOSAL_BYTES_MAX),
+            linearizable_reads: Batcher::new(usize::MAX),
             connections: Connections::default(),
             metrics: Metrics::new(&metrics),
             etcd: EtcdState::new(),

@@ -7,7 +7,7 @@ use raftgrid_replica::ports::CallError;
 use raftgrid_rpc::chunk::ChunkError;
 use raftgrid_rpc::status::{failure, status};
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Failure {
     /// Only the leader can serve the call. The router forwards it.
     NotLeader {

@@ -6,6 +6,7 @@
 
 mod artifact;
 mod backup;
+mod batcher;
 mod calls;
 mod cluster;
 mod config;

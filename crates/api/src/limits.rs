@@ -60,9 +60,11 @@ pub const SESSION_BYTES_MAX: usize = 16 << 20;
 pub const SESSION_RESERVED_BYTES: usize = 64 << 10;
 /// Bytes that a call counts in addition to its encoding, for its decoded form and its answer.
 pub const SESSION_CALL_OVERHEAD_BYTES: usize = 512;
-/// Bytes of the commands in one proposal of a session. Further commands go into another proposal.
-/// Leaves room for what a proposal adds to its commands.
-pub const SESSION_PROPOSAL_BYTES_MAX: usize = 192 * 1024;
+/// Bytes of the commands that share a proposal. Further commands go into another proposal. Leaves
+/// room for what a proposal adds to its commands.
+pub const PROPOSAL_BYTES_MAX: usize = 192 * 1024;
+/// Bytes that a proposal adds to each command: its tag and length.
+pub const COMMAND_FRAME_BYTES: usize = 8;
 
 /// Concurrent watches, including followed logs.
 pub const WATCHES_MAX: usize = 4_096;
@@ -131,7 +133,7 @@ pub const LOG_CHUNK_BYTES_MAX: usize = 64 * 1024;
 /// Pause between two reads of a followed log.
 pub const LOG_FOLLOW_PAUSE: Duration = Duration::from_millis(300);
 
-const _: () = assert!(SESSION_PROPOSAL_BYTES_MAX < COMMAND_BYTES_MAX);
+const _: () = assert!(PROPOSAL_BYTES_MAX < COMMAND_BYTES_MAX);
 const _: () = assert!((FORWARDED_POLL_WAIT_MS_MAX as u64) < FORWARD_TIMEOUT.as_secs() * 1_000);
 const _: () = assert!(LOG_APPEND_BYTES_MAX as u64 <= LOG_TAIL_BYTES);
 const _: () = assert!(LOG_FILE_BYTES_MAX < LOG_TOTAL_BYTES_MAX);

@@ -137,10 +137,10 @@ async fn write(core: &Arc<Core>, pending: Vec<Pending>, answers: &mut [Answer<Re
     while rest.peek().is_some() {
         let (mut calls, mut commands, mut bytes) = (Vec::new(), Vec::new(), 0);
         // A command that is larger than a proposal should be gets a proposal of its own.
-        while let Some(next) =
-            rest.next_if(|next| bytes == 0 || bytes + next.command.get_cached_size() <= PROPOSAL_BYTES_MAX)
+        while let Some(next) = rest
+            .next_if(|next| bytes == 0 || bytes + next.command.get_cached_size() as usize <= limits::PROPOSAL_BYTES_MAX)
         {
-            bytes += next.command.get_cached_size() + COMMAND_FRAME_BYTES;
+            bytes += next.command.get_cached_size() as usize + limits::COMMAND_FRAME_BYTES;
             calls.push((next.index, next.to_response));
             commands.push(next.command);
         }
@@ -159,11 +159,6 @@ async fn write(core: &Arc<Core>, pending: Vec<Pending>, answers: &mut [Answer<Re
         }
     }
 }
-
-/// Bytes that a proposal adds to each command: its tag and length.
-const COMMAND_FRAME_BYTES: u32 = 8;
-
-const PROPOSAL_BYTES_MAX: u32 = limits::SESSION_PROPOSAL_BYTES_MAX as u32;
 
 async fn poll(core: &Arc<Core>, context: &Context, mut request: PollTaskRequest) -> Answer<PollTaskResponse> {
     match node::poll(core.clone(), context.clone(), request.clone()).await {
