@@ -231,7 +231,7 @@ pub(crate) struct TaskArgs {
 #[derive(Clone, Debug, StructOpt)]
 pub(crate) struct KeysArgs {
     /// Run only these jobs
-    #[structopt(long, use_delimiter = true, possible_values = &["put", "get", "watch", "txn", "stream"], value_name = "LIST")]
+    #[structopt(long, use_delimiter = true, possible_values = &["put", "get", "empty", "watch", "txn", "stream"], value_name = "LIST")]
     pub(crate) only: Vec<String>,
     #[structopt(flatten)]
     pub(crate) common: TaskArgs,

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{ensure, Context, Result};
+use protobuf::well_known_types::Empty;
 use protobuf::{CodedInputStream, Message};
 use raftgrid_dev_cluster::failure::Failure;
 use raftgrid_proto::etcd::{RangeRequest, RangeResponse, WatchRequest};
@@ -15,6 +16,8 @@ use tokio::task::{spawn_local, LocalSet};
 use crate::http2::{Connection, Stream};
 use crate::limits::{CONNECTIONS_MAX, ROUND_TIMEOUT};
 use crate::requests::{self, Requests, BATCH};
+
+const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
 
 /// What each client does.
 #[derive(Clone, Copy, Debug)]
@@ -30,6 +33,8 @@ pub(crate) enum Work {
     Fill(u64),
     /// Gets one of so many keys from `Fill`, linearizably.
     Get(u64),
+    /// Calls gRPC's health check, which does next to nothing.
+    Empty,
     /// Watches a key, with a stream of its own. One further client writes the key.
     Watch,
 }
@@ -121,6 +126,7 @@ impl Load {
             match self.work {
                 Work::Submit => drop(connection.call(SUBMIT_TASK.method.name, &requests.submit()).await?),
                 Work::Put | Work::Watch => drop(connection.call(ETCD_PUT.method.name, &requests.put_new()).await?),
+                Work::Empty => drop(connection.call(HEALTH_CHECK, &Empty::new()).await?),
                 Work::Txn => drop(connection.call(ETCD_TXN.method.name, &requests.txn_new()).await?),
                 Work::Fill(_) => drop(connection.call(ETCD_TXN.method.name, &requests.txn(first, count)).await?),
                 Work::Get(keys) => {

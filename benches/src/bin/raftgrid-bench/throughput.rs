@@ -54,6 +54,8 @@ pub(crate) fn keys(context: &Context, args: &KeysArgs) -> Result<()> {
     let mut jobs: Vec<Job> = clients.into_iter().map(|clients| Job::both("put", Work::Put, clients)).collect();
     jobs.extend([
         Job::both("get", Work::Get(FEW_KEYS), most),
+        // Shows which ratio gets can reach with grpcio.
+        Job { name: "empty", loads: [(Work::Empty, most), (Work::Get(FEW_KEYS), most)] },
         Job::both("watch", Work::Watch, 1_000),
         Job::both("txn", Work::Txn, BATCH_CLIENTS),
         Job { name: "stream", loads: [(Work::Stream, BATCH_CLIENTS), (Work::Put, most)] },
