@@ -123,6 +123,11 @@ pub trait StateMachine: Send + 'static {
     fn applied(&self) -> (Index, Term);
     /// Returns the highest index that is durable in the tables. The log is never compacted past it.
     fn flushed(&self) -> Index;
+    /// Returns whether anybody waits for entries to be applied, or soon will. If not, the apply
+    /// thread collects entries for some milliseconds, and so wakes less often. A leader must return true.
+    fn is_in_demand(&self) -> bool {
+        true
+    }
     /// Requests a flush of the tables in the background.
     fn request_flush(&mut self);
     /// Replaces the state with that of an installed snapshot, which the log already refers to.

@@ -37,6 +37,16 @@ pub fn touches(watched: &Watched, changes: &[Change]) -> bool {
     changes.iter().any(hit)
 }
 
+/// Returns whether an entry changed keys, and nothing else that a controller follows.
+pub fn changes_only_keys(changes: &[Change]) -> bool {
+    use Table::*;
+    let of_keys = |change: &Change| {
+        matches!(change.table, Kv | KvOld | KvEvent | KvByJob | KvByLease | KvState)
+            || matches!(change.table, Meta | Digest | Request | RequestByAge)
+    };
+    changes.iter().all(of_keys) && changes.iter().any(|change| change.table == Kv)
+}
+
 /// Returns the revision of the keys after the changes of an entry, or `None` if the entry doesn't concern keys.
 pub fn kv_revision(changes: &[Change]) -> Option<u64> {
     let row = changes.iter().find(|change| change.table == Table::KvState)?.value.as_ref()?;

@@ -10,7 +10,7 @@ use slog::Logger;
 
 use super::apply_turn::ApplyTurn;
 use super::die;
-use crate::limits::FLUSH_POLL_MS;
+use crate::limits::{APPLY_PAUSE_MS, FLUSH_POLL_MS};
 use crate::traits::{LogReader, StateMachine};
 
 pub(super) struct ApplyThread<M, R> {
@@ -40,6 +40,9 @@ impl<M: StateMachine, R: LogReader> ApplyThread<M, R> {
                 die(&self.logger, &error.to_string());
             }
             self.apply_seconds.observe(began.elapsed().as_secs_f64());
+            if !self.turn.has_job() && !self.turn.machine.is_in_demand() {
+                std::thread::sleep(Duration::from_millis(APPLY_PAUSE_MS));
+            }
         }
     }
 }

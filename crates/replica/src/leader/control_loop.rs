@@ -24,6 +24,7 @@ use raftgrid_controllers::{
 };
 use raftgrid_crashpoint::{reach, Point};
 use raftgrid_driver::{RaftHandle, Role};
+use raftgrid_manifest::watched::changes_only_keys;
 use raftgrid_manifest::{views, Rows};
 use raftgrid_proto::limits::REASON_BYTES_MAX;
 use raftgrid_proto::v1::{
@@ -34,13 +35,14 @@ use slog::{info, warn, Logger};
 
 use crate::clock::Clock;
 use crate::leader::questions::{Question, Questions};
-use crate::limits::{HEARTBEAT_BATCH_MS, LEADER_INBOX_MAX};
-use crate::log::change_feed::{ChangeFeed, Cursor, Since};
+use crate::limits::{HEARTBEAT_BATCH_MS, KEY_CHANGES_DELAY_MS, LEADER_INBOX_MAX};
+use crate::log::change_feed::{ChangeFeed, Cursor, Since, Subscriber};
 use crate::log::peer_versions::{PeerVersions, VersionUpgrade};
 use crate::log::proposals::Proposals;
 use crate::log::views::{end_of_entry, Views};
 use crate::metrics::seconds;
 use crate::ports::{CallError, Callback, Commands};
+use crate::timer::Timer;
 use crate::training::aggregate::Aggregator;
 
 /// Delay until a quorum is asked again, if it did not answer, in milliseconds.
@@ -85,6 +87,29 @@ impl LeaderInbox {
             // If the inbox is full, the loop is awake anyway.
             let _ = self.events.try_send(Event::Wake);
         }
+    }
+
+    /// Returns a subscriber of the change feed that wakes the control loop while this replica leads.
+    ///
+    /// Waking the thread costs as much as applying an entry. So changes of keys wake it only once in a
+    /// while: they matter only for the deletion of their history.
+    pub(crate) fn subscriber(self, leads: Arc<AtomicBool>, timer: Timer) -> Subscriber {
+        let is_scheduled = Arc::new(AtomicBool::new(false));
+        Box::new(move |changes| {
+            if !leads.load(Ordering::SeqCst) {
+                return;
+            }
+            if !changes_only_keys(changes) {
+                self.wake();
+            } else if !is_scheduled.swap(true, Ordering::SeqCst) {
+                let (inbox, is_scheduled) = (self.clone(), is_scheduled.clone());
+                let wake = move || {
+                    is_scheduled.store(false, Ordering::SeqCst);
+                    inbox.wake();
+                };
+                timer.after(Duration::from_millis(KEY_CHANGES_DELAY_MS), Box::new(wake));
+            }
+        })
     }
 
     /// Passes on a heartbeat. Fails with `Exhausted` if the inbox is full.
@@ -697,6 +722,29 @@ mod tests {
         assert_eq!(inbox.queued(), LEADER_INBOX_MAX / 2);
         inbox.heartbeat(HeartbeatRequest::new(), Box::new(|_| ()));
         assert_eq!(inbox.queued(), LEADER_INBOX_MAX / 2 + 1);
+    }
+
+    #[test]
+    fn changes_of_keys_wake_the_loop_later_and_other_changes_at_once() {
+        use raftgrid_manifest::{Change, Table};
+        let changes = |tables: [Table; 2]| tables.map(|table| Change { table, key: Vec::new(), value: None });
+        let subscribed = |timer: &Timer| {
+            let (inbox, queue) = inbox();
+            (inbox.subscriber(Arc::new(AtomicBool::new(true)), timer.clone()), queue)
+        };
+        let clock = Arc::new(crate::clock::ManualClock::default());
+        let timer = Timer::new(clock.clone());
+        let (notify, queue) = subscribed(&timer);
+        notify(&changes([Table::Kv, Table::KvState]));
+        assert!(queue.is_empty());
+        clock.advance(KEY_CHANGES_DELAY_MS);
+        timer.run_due();
+        assert_eq!(queue.len(), 1);
+        for tables in [[Table::Kv, Table::KvLease], [Table::Kv, Table::Task], [Table::Meta, Table::KvState]] {
+            let (notify, queue) = subscribed(&timer);
+            notify(&changes(tables));
+            assert_eq!(queue.len(), 1, "{tables:?}");
+        }
     }
 
     #[test]

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use raftgrid_manifest::watched::{kv_revision, touches, Watched};
 use raftgrid_manifest::Change;
 
-use crate::limits::{FEED_BYTES_MAX, FEED_BYTES_MIN};
+use crate::limits::{FEED_BYTES_MAX, FEED_BYTES_MIN, UNREAD_ENTRIES_MAX};
 use crate::log::watch_index::WatchIndex;
 use crate::ports::{WakeCallback, Woken};
 use crate::timer::{Timer, TimerId};
@@ -35,7 +35,7 @@ pub(crate) fn feed_bytes(changes: &[Change]) -> usize {
 }
 
 /// Called with the changes of each entry, or with none if a snapshot replaced the tables.
-type Subscriber = Box<dyn Fn(&[Change]) + Send>;
+pub(crate) type Subscriber = Box<dyn Fn(&[Change]) + Send>;
 
 struct Waiter {
     wake: WakeCallback,
@@ -101,6 +101,8 @@ pub(crate) enum Since {
 #[derive(Clone)]
 pub(crate) struct ChangeFeed {
     state: Arc<Mutex<State>>,
+    /// Entries since the last `note_read`.
+    unread: Arc<AtomicU64>,
     timer: Timer,
 }
 
@@ -108,7 +110,7 @@ impl ChangeFeed {
     /// Creates an empty feed. `position` is that of the tables.
     pub(crate) fn new(position: u64, timer: Timer) -> Self {
         let state = State { dropped: position, last: position, ..State::default() };
-        Self { state: Arc::new(Mutex::new(state)), timer }
+        Self { state: Arc::new(Mutex::new(state)), unread: Arc::default(), timer }
     }
 
     /// Calls `subscriber` after each entry, under the lock of the feed. It may only set a flag or
@@ -123,6 +125,7 @@ impl ChangeFeed {
         let mut state = self.state.lock();
         assert!(position >= state.last, "entries are applied in order, but {position} came after {}", state.last);
         state.last = position;
+        self.unread.fetch_add(1, Ordering::Relaxed);
         let affected = state.watch_index.take_affected(&changes);
         let woken: Vec<Waiter> = affected.iter().filter_map(|id| state.waiters.remove(id)).collect();
         let unchanged_revision = state.kv_revision;
@@ -151,6 +154,16 @@ impl ChangeFeed {
         }
         drop(state);
         self.wake_all(woken, Woken::default());
+    }
+
+    /// Records that a client reads the state, or waits for it.
+    pub(crate) fn note_read(&self) {
+        self.unread.store(0, Ordering::Relaxed);
+    }
+
+    /// Returns whether a client has lately read the state.
+    pub(crate) fn has_readers(&self) -> bool {
+        self.unread.load(Ordering::Relaxed) < UNREAD_ENTRIES_MAX
     }
 
     /// Returns the number of events and of waiters.
@@ -251,6 +264,16 @@ mod tests {
     fn put(key: &[u8], revision: u64) -> Vec<Change> {
         let state = KvStateRow { revision, ..KvStateRow::default() }.write_to_bytes().ok();
         vec![change(Table::Kv, key), Change { value: state, ..change(Table::KvState, b"") }]
+    }
+
+    #[test]
+    fn a_feed_has_readers_for_some_entries_after_a_read() {
+        let change_feed = feed();
+        (1..=UNREAD_ENTRIES_MAX).for_each(|position| change_feed.publish(position, Vec::new()));
+        assert!(!change_feed.has_readers());
+        change_feed.note_read();
+        change_feed.publish(UNREAD_ENTRIES_MAX + 1, Vec::new());
+        assert!(change_feed.has_readers());
     }
 
     #[test]

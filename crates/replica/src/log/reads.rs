@@ -78,6 +78,7 @@ struct PendingRead {
 impl Reads {
     /// Implements `ports::Reads::read`.
     pub(crate) fn read(self: &Arc<Self>, freshness: Freshness, done: Callback<ReadView>) {
+        self.change_feed.note_read();
         match freshness {
             Freshness::Local => {
                 self.metrics.local_reads.inc();

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use protobuf::Message as _;
 use raftgrid_crashpoint::{reach, Point};
-use raftgrid_driver::{Committed, ConfState, Index, Snapshot, StateMachine, Term};
+use raftgrid_driver::{Committed, ConfState, Index, Role, Snapshot, StateMachine, Term};
 use raftgrid_manifest::{apply, views, Change, Rows, Table, CLUSTER_VERSION};
 use raftgrid_proto::v1::MetaRow;
 use raftgrid_store::{Checkpointer, Disk, StateTables, TablesReader};
@@ -133,6 +133,11 @@ impl<D: Disk> StateMachine for TableStateMachine<D> {
             Ok(index) => index,
             Err(error) => self.stop_replica("read the state tables", &error),
         }
+    }
+
+    fn is_in_demand(&self) -> bool {
+        let leads = |proposals: &Arc<Proposals>| proposals.handle.status().role == Role::Leader;
+        self.proposals.lock().as_ref().is_none_or(leads) || self.change_feed.has_readers()
     }
 
     fn request_flush(&mut self) {

@@ -181,14 +181,8 @@ pub(crate) fn assemble<D: Disk, R>(
         logger: logger.clone(),
     });
     let backoff = Backoff::new(config.control.clone(), views.clone());
-    let woken_leader = leader.clone();
-    // On a follower, waking the thread for each entry would cost as much as applying the entry. A
-    // new leader is woken by `StatusObserver`.
-    change_feed.subscribe(Box::new(move |_| {
-        if leads.load(Ordering::SeqCst) {
-            woken_leader.wake();
-        }
-    }));
+    // A new leader is woken by `StatusObserver`.
+    change_feed.subscribe(leader.clone().subscriber(leads, timer.clone()));
     let control_loop = ControlLoop::new(
         LeaderContext {
             config: config.control,
