@@ -365,3 +365,41 @@ fn a_call_waits_for_a_leader() {
     });
     assert_eq!(answer.get_header().revision, 2);
 }
+
+#[test]
+fn an_observer_gets_each_proclaimed_value_and_then_the_next_leader() {
+    let cluster = Cluster::start(1, &["--bootstrap"]);
+    let (clients, option) = (cluster.stubs(), || CallOption::default().timeout(PATIENCE));
+    let campaign = |lease| {
+        grant(&clients, lease, 3_600);
+        let request = CampaignRequest { name: b"q".to_vec(), lease, ..CampaignRequest::default() };
+        queued(&clients, &methods::ETCD_CAMPAIGN, &request).take_leader()
+    };
+    let winner = campaign(1);
+    let request = LeaderRequest { name: b"q".to_vec(), ..LeaderRequest::default() };
+    let observer = cluster.stub(0);
+    let mut stream = observer.server_streaming(&methods::ETCD_OBSERVE.method, &request, option()).expect("it starts");
+    let mut next = || block_on(stream.try_next()).expect("the replica runs").expect("the stream is open").take_kv();
+    let first = next();
+    assert_eq!(first.key, winner.key);
+
+    // Concurrent writes are applied together.
+    let mut proclaim = ProclaimRequest::new();
+    proclaim.set_leader(winner.clone());
+    let start = |_| ask(&clients[0], &methods::ETCD_PROCLAIM.method, &proclaim, option()).expect("the call starts");
+    let answers = block_on(futures::future::join_all((0..100).map(start)));
+    let proclaimed = answers.iter().flatten().count() as i64;
+    let mut resign = ResignRequest::new();
+    resign.set_leader(winner.clone());
+    retried(&clients, &methods::ETCD_RESIGN, &resign);
+    let successor = campaign(2);
+
+    let (mut version, mut seen) = (first.version, next());
+    while seen.key == winner.key {
+        version += 1;
+        assert_eq!(seen.version, version);
+        seen = next();
+    }
+    assert!(proclaimed > 0 && version >= first.version + proclaimed, "{version} of {proclaimed}");
+    assert_eq!(seen.key, successor.key);
+}

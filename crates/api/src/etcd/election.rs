@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use grpcio::RpcStatusCode;
+use raftgrid_manifest::views;
 use raftgrid_manifest::watched::kv_changes;
 use raftgrid_proto::etcd::*;
 use raftgrid_proto::v1::{Consistency, KvRow};
@@ -114,16 +115,30 @@ async fn send_leaders(core: &Arc<Core>, name: &[u8], sink: &mut Outgoing<LeaderR
     let _permit = core.watches.admit()?;
     let range = members(name);
     let watched = kv_changes(&range.key, &range.range_end);
-    let mut sent = 0;
+    // The key and the revision of the last version that was sent.
+    let (mut key, mut sent) = (Vec::new(), 0);
     loop {
         let view = read_local(core).await?;
-        if let (Some(row), revision) = elected(core, &view, name).await? {
-            if row.revision != sent {
-                sent = row.revision;
-                sink.send(response(core, row, revision).await?).await?;
-            }
+        let (leader, revision) = elected(core, &view, name).await?;
+        // The leader may have proclaimed several values since then.
+        while let Some(row) = next_version(&view, &key, sent)? {
+            sent = row.revision;
+            sink.send(response(core, row, revision).await?).await?;
+        }
+        // The keys of two leaders can have the same revision.
+        if let Some(row) = leader.filter(|row| row.revision != sent || row.key != key) {
+            (key, sent) = (row.key.clone(), row.revision);
+            sink.send(response(core, row, revision).await?).await?;
         }
         wait_for_change(core, view.position, Some(watched.clone()), limits::WATCH_IDLE).await;
         sink.check_open().await?;
+    }
+}
+
+/// Returns the version that replaced this one. `None`: there is none, or its history was deleted.
+fn next_version(view: &ReadView, key: &[u8], revision: u64) -> Answer<Option<KvRow>> {
+    match views::kv_version(&*view.rows, key, revision)? {
+        Some(row) if row.replaced != 0 => Ok(views::kv_version(&*view.rows, key, row.replaced)?),
+        _ => Ok(None),
     }
 }
