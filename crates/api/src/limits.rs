@@ -86,6 +86,10 @@ pub const CATCH_UP_WAIT: Duration = Duration::from_millis(100);
 
 /// Bytes of the keys and values in the answer to a range of the etcd API.
 pub const RANGE_BYTES_MAX: usize = 32 << 20;
+/// Bytes of the responses to all ranges until they are sent. A range that doesn't fit is refused.
+pub const RANGES_BYTES_MAX: usize = 256 << 20;
+/// A response to a range of at most this size doesn't count, so small reads always work.
+pub const SMALL_RANGE_BYTES_MAX: usize = 64 << 10;
 /// Rows that a gRPC thread reads for a range. A thread for scans reads longer ranges.
 pub const SHORT_RANGE_ROWS: usize = 128;
 /// Threads for scans of keys, and scans that may wait for them.

@@ -12,30 +12,31 @@ use crate::failure::{exhausted, Answer, Failure};
 use crate::limits::{SESSION_BATCHES_MAX, SESSION_BYTES_MAX, SESSION_RESERVED_BYTES};
 use crate::streams::cancelled;
 
-/// The bytes that all sessions share.
+/// The bytes that all calls of one kind share.
 #[derive(Clone)]
 pub(crate) struct Budget {
+    what: &'static str,
     bytes_max: usize,
     used: Arc<AtomicUsize>,
 }
 
-/// The bytes of one batch. Dropping it returns them to the budget.
+/// The bytes of one batch or response. Dropping it returns them to the budget.
 pub(crate) struct Charge {
     bytes: usize,
     used: Arc<AtomicUsize>,
 }
 
 impl Budget {
-    pub(crate) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, used: Arc::default() }
+    pub(crate) fn new(what: &'static str, bytes_max: usize) -> Self {
+        Self { what, bytes_max, used: Arc::default() }
     }
 
     /// Fails with RESOURCE_EXHAUSTED if the bytes don't fit, unless they are `reserved`.
-    fn charge(&self, bytes: usize, reserved: bool) -> Answer<Charge> {
+    pub(crate) fn charge(&self, bytes: usize, reserved: bool) -> Answer<Charge> {
         let add = |used: usize| (reserved || used + bytes <= self.bytes_max).then_some(used + bytes);
         match self.used.fetch_update(Ordering::AcqRel, Ordering::Acquire, add) {
             Ok(_) => Ok(Charge { bytes, used: self.used.clone() }),
-            Err(_) => Err(exhausted(format!("too many bytes in sessions (at most {})", self.bytes_max))),
+            Err(_) => Err(exhausted(format!("too many bytes in {} (at most {})", self.what, self.bytes_max))),
         }
     }
 }
@@ -147,7 +148,7 @@ mod tests {
 
     #[test]
     fn a_session_reads_no_more_than_its_share() {
-        let budget = Budget::new(2 * SESSION_BYTES_MAX);
+        let budget = Budget::new("sessions", 2 * SESSION_BYTES_MAX);
         let mut session = Session::new(&budget, vec![MIB; 100]);
         for _ in 0..100 {
             assert_eq!(session.answered_size(), Some(MIB));
@@ -159,7 +160,7 @@ mod tests {
 
     #[test]
     fn a_full_budget_refuses_large_batches_and_serves_small_ones() {
-        let budget = Budget::new(2 * MIB);
+        let budget = Budget::new("sessions", 2 * MIB);
         let mut large = Session::new(&budget, vec![MIB; 2]);
         let unsent = large.answer().expect("it fits");
 

@@ -12,7 +12,7 @@ use grpcio::{
     ClientStreamingSink, DuplexSink, RequestStream, RpcContext, RpcStatusCode, ServerStreamingSink, UnarySink,
 };
 use protobuf::Message;
-use raftgrid_rpc::methods::Rpc;
+use raftgrid_rpc::methods::{Rpc, ETCD_RANGE};
 use raftgrid_rpc::serve::Handlers;
 use raftgrid_rpc::status::status;
 use slog::debug;
@@ -20,8 +20,16 @@ use slog::debug;
 use crate::context::{Context, Core};
 use crate::failure::{Answer, Failure};
 use crate::forward::{self, Dispatch};
+use crate::limits::SMALL_RANGE_BYTES_MAX;
 use crate::panics::{contained, panicked};
+use crate::pipeline::Charge;
 use crate::streams::{Incoming, Outgoing};
+
+/// Counts a large response to a range. Fails if too many bytes wait for their clients.
+fn charge_range(core: &Core, response: &impl Message) -> Answer<Option<Charge>> {
+    let bytes = response.compute_size() as usize;
+    (bytes > SMALL_RANGE_BYTES_MAX).then(|| core.range_bytes.charge(bytes, false)).transpose()
+}
 
 /// Handlers of a port under construction.
 pub(crate) struct Router {
@@ -84,6 +92,9 @@ impl Router {
         F: Future<Output = Answer<Resp>> + Send + 'static,
     {
         let path = rpc.method.name;
+        // Only a range has a response that exceeds `MESSAGE_BYTES_MAX`. It changes nothing, so it can
+        // still be refused after its handler.
+        let is_range = path == ETCD_RANGE.method.name;
         let (core, metrics) = (self.core.clone(), Arc::new(self.core.metrics.method(path)));
         self.handlers = self.handlers.unary(rpc, move |ctx: RpcContext<'_>, request: Req, sink: UnarySink<Resp>| {
             let (core, metrics, started) = (core.clone(), metrics.clone(), Instant::now());
@@ -91,8 +102,13 @@ impl Router {
             let call = Box::pin(handler(core.clone(), Context::from_rpc(&core, &ctx), request));
             ctx.spawn(async move {
                 let answer = contained(call).await.unwrap_or_else(|| Err(panicked()));
+                let answer = answer.and_then(|message| {
+                    let charge = if is_range { charge_range(&core, &message)? } else { None };
+                    Ok((message, charge))
+                });
                 let sent = match answer {
-                    Ok(message) => {
+                    // The bytes count until the response is sent.
+                    Ok((message, _charge)) => {
                         metrics.record(started, RpcStatusCode::OK);
                         sink.success(message).await
                     }

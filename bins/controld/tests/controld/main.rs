@@ -8,6 +8,7 @@ mod disaster;
 mod etcd;
 mod etcd_admin;
 mod etcd_failover;
+mod etcd_limits;
 mod etcd_maintenance;
 mod etcd_transcripts;
 mod etcd_watches;
