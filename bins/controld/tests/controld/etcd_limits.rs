@@ -43,3 +43,36 @@ fn unread_ranges_have_a_limit_that_spares_small_ones() {
     drop(unread);
     assert_eq!(wait_for("a large range", || call(&client, &ETCD_RANGE, &large)).kvs.len(), 256);
 }
+
+#[test]
+fn a_value_has_at_most_one_and_a_half_mib() {
+    let cluster = Cluster::start(1, &["--bootstrap"]);
+    let (clients, value) = (cluster.stubs(), "x".repeat(1_536 << 10));
+    retried(&clients, &ETCD_PUT, &put("k", &value, 0));
+    let refused = ask_now(&clients[0], &ETCD_PUT.method, &put("k", &format!("{value}x"), 0), option());
+    let Err(Error::RpcFailure(status)) = refused else { panic!("the larger value was not refused") };
+    assert_eq!(
+        (status.code(), status.message()),
+        (RpcStatusCode::INVALID_ARGUMENT, "etcdserver: request is too large")
+    );
+    let range = RangeRequest { key: b"k".to_vec(), ..RangeRequest::default() };
+    assert!(retried(&clients, &ETCD_RANGE, &range).kvs[0].value == value.as_bytes());
+}
+
+#[test]
+fn the_leader_compacts_the_history_after_the_configured_time() {
+    let mut cluster = Cluster::prepare(1, &["--bootstrap"]);
+    cluster.env.push(("RAFTGRID_KV_HISTORY".to_owned(), "1s".to_owned()));
+    cluster.start_all();
+    let clients = cluster.stubs();
+    retried(&clients, &ETCD_PUT, &put("k", "x", 0));
+    let first = RangeRequest { key: b"k".to_vec(), revision: 1, ..RangeRequest::default() };
+    let message = wait_for("a compaction", || match ask_now(&clients[0], &ETCD_RANGE.method, &first, option()) {
+        Err(Error::RpcFailure(status)) if status.code() == RpcStatusCode::OUT_OF_RANGE => {
+            Some(status.message().to_owned())
+        }
+        _ => None,
+    });
+    assert_eq!(message, "etcdserver: mvcc: required revision has been compacted");
+    assert_eq!(retried(&clients, &ETCD_RANGE, &RangeRequest { revision: 0, ..first }).count, 1);
+}

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use raftgrid_proto::etcd::*;
-use raftgrid_rpc::methods::{ETCD_HASH_KV, ETCD_LEASE_GRANT, ETCD_PUT, ETCD_RANGE, ETCD_TXN};
+use raftgrid_rpc::methods::{ETCD_HASH, ETCD_HASH_KV, ETCD_LEASE_GRANT, ETCD_PUT, ETCD_RANGE, ETCD_TXN};
 
 use crate::etcd::{put, retried};
 use crate::harness::{wait_for, Cluster};
@@ -72,6 +72,8 @@ fn all_replicas_have_one_hash_for_a_revision() {
     for at in 0..3 {
         assert_ne!(hash(at, second), wanted);
         assert_eq!(hash(at, first), wanted);
+        let newest = retried(&clients[at..=at], &ETCD_HASH, &HashRequest::new());
+        assert_eq!(newest.hash, hash(at, newest.get_header().revision));
     }
 }
 
