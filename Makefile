@@ -117,6 +117,10 @@ etcd: venv
 	@sh scripts/etcd.sh '$(ETCD)'
 	PROTOC='$(VENV)/bin/python-grpc-tools-protoc' cargo build $(LOCKED) --manifest-path bins/controld/tests/etcd-client/Cargo.toml
 
+.PHONY: etcd-e2e
+etcd-e2e: build ## Run etcd's own end-to-end tests against controld; needs Go (docs/reference/etcd-api.md)
+	sh scripts/etcd-e2e/run.sh '$(BIN)/controld' '$(CARGO_TARGET_DIR)/etcd-e2e' $(if $(TESTS),'$(TESTS)')
+
 .PHONY: test-torch
 test-torch: build ## Run the tests that need PyTorch: make test-torch RAFTGRID_TORCH_PYTHON=INTERPRETER
 	@test -n '$(RAFTGRID_TORCH_PYTHON)' || { echo 'RAFTGRID_TORCH_PYTHON must name an interpreter with torch, numpy, scikit-learn, grpcio, safetensors and pytest'; exit 2; }
