@@ -26,7 +26,7 @@ impl ReplicaHealth {
     fn serving_status(&self, service: &str) -> ServingStatus {
         if !is_known(service) {
             ServingStatus::ServiceUnknown
-        } else if self.core.ports.cluster.leader().get_node_id() == 0 {
+        } else if self.core.ports.cluster.leader_and_term().0 == 0 {
             ServingStatus::NotServing
         } else {
             ServingStatus::Serving
