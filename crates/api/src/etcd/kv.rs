@@ -78,6 +78,9 @@ async fn read_range(core: &Arc<Core>, view: &ReadView, request: &RangeRequest) -
     let found = find(core, view, request).await?;
     let mut response = RangeResponse { more: found.more, count: found.count as i64, ..RangeResponse::default() };
     response.set_header(header(core, found.revision));
+    // The router counts the response only when it is complete.
+    let fetched: usize = found.rows.iter().map(|row| row.value_bytes as usize).sum();
+    let _charge = (fetched > 0 && !request.keys_only).then(|| core.range_bytes.charge(fetched, false)).transpose()?;
     let mut kvs = Vec::with_capacity(found.rows.len());
     for mut row in found.rows {
         if request.keys_only {
