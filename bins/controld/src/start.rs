@@ -283,6 +283,7 @@ fn open_ports(
         ApiConfig {
             node_id: plan.node,
             log_dir,
+            log_age_max: Duration::from_millis(plan.control.history_ms),
             logger: logger.clone(),
             metrics: plan.driver.metrics.clone(),
             stall_timeout: STALL_TIMEOUT,

@@ -1,7 +1,8 @@
 //! Stores the logs of running attempts as files in one directory.
 //!
 //! Logs are a convenience without guarantees: nothing is fsynced, only the tail of each log is
-//! kept, and if the logs are too large or too many, the one written longest ago is deleted.
+//! kept, and if the logs are too large or too many, the one written longest ago is deleted. A new log
+//! also deletes those that nobody has written for too long.
 //!
 //! A log belongs to one attempt, given by its lease epoch. Offsets count within the attempt, and a
 //! newer attempt replaces the log. Appending the same bytes again has no effect. All calls block on
@@ -14,6 +15,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use raftgrid_base::hex;
@@ -53,6 +55,8 @@ struct Entry {
     end: u64,
     /// Value of `Index::appends` at the last append. Shows which log was written longest ago.
     used: u64,
+    /// Time of the last append.
+    written: SystemTime,
 }
 
 #[derive(Default)]
@@ -67,13 +71,15 @@ struct Index {
 /// The logs on this replica.
 pub(crate) struct LogStore {
     directory: PathBuf,
+    age_max: Duration,
     /// After a panic, it is wrong by one append at most, which is acceptable for logs.
     index: Mutex<Index>,
 }
 
 impl LogStore {
-    /// Opens the directory, and creates it if needed. Deletes files that aren't logs.
-    pub(crate) fn open(directory: &Path) -> io::Result<Self> {
+    /// Opens the directory, and creates it if needed. Deletes files that aren't logs. A log is kept
+    /// for `age_max` after its last append.
+    pub(crate) fn open(directory: &Path, age_max: Duration) -> io::Result<Self> {
         fs::create_dir_all(directory)?;
         let mut found = Vec::new();
         for file in fs::read_dir(directory)? {
@@ -86,12 +92,12 @@ impl LogStore {
         }
         found.sort();
         let mut index = Index::default();
-        for (_, stem, (epoch, first, end)) in found {
+        for (written, stem, (epoch, first, end)) in found {
             index.appends += 1;
             index.total += end - first;
-            index.entries.insert(stem, Entry { epoch, first, end, used: index.appends });
+            index.entries.insert(stem, Entry { epoch, first, end, used: index.appends, written });
         }
-        Ok(Self { directory: directory.to_owned(), index: Mutex::new(index) })
+        Ok(Self { directory: directory.to_owned(), age_max, index: Mutex::new(index) })
     }
 
     /// Appends the part of `data` that is new, and returns the offset of the next byte. If bytes
@@ -104,7 +110,7 @@ impl LogStore {
         if let Some(newer) = known.map(|entry| entry.epoch).filter(|newer| *newer > epoch) {
             return Err(LogStoreError::Stale { newer });
         }
-        let end = offset.saturating_add(data.len() as u64);
+        let (end, now) = (offset.saturating_add(data.len() as u64), SystemTime::now());
         let mut entry = match known.filter(|entry| entry.epoch == epoch && offset <= entry.end) {
             Some(entry) if end <= entry.end => return Ok(entry.end),
             Some(entry) => {
@@ -117,7 +123,7 @@ impl LogStore {
             }
             None => {
                 write_log(&path, epoch, offset, data)?;
-                Entry { epoch, first: offset, end, used: 0 }
+                Entry { epoch, first: offset, end, used: 0, written: now }
             }
         };
         if entry.end - entry.first > limits::LOG_FILE_BYTES_MAX {
@@ -127,10 +133,13 @@ impl LogStore {
             entry.first = first;
         }
         index.appends += 1;
-        entry.used = index.appends;
+        (entry.used, entry.written) = (index.appends, now);
         index.total -= known.map_or(0, |entry| entry.end - entry.first);
         index.total += entry.end - entry.first;
         index.entries.insert(stem.clone(), entry);
+        if known.is_none() {
+            self.remove_old(&mut index, now)?;
+        }
         self.evict(&mut index, &stem)?;
         Ok(entry.end)
     }
@@ -150,11 +159,22 @@ impl LogStore {
     fn evict(&self, index: &mut Index, keep: &str) -> io::Result<()> {
         while index.total > limits::LOG_TOTAL_BYTES_MAX || index.entries.len() > limits::LOG_FILES_MAX {
             let oldest = index.entries.iter().filter(|(stem, _)| *stem != keep).min_by_key(|(_, entry)| entry.used);
-            let Some((stem, entry)) = oldest.map(|(stem, entry)| (stem.clone(), *entry)) else { break };
-            fs::remove_file(self.path(&stem))?;
-            index.entries.remove(&stem);
-            index.total -= entry.end - entry.first;
+            let Some(stem) = oldest.map(|(stem, _)| stem.clone()) else { break };
+            self.remove(index, &stem)?;
         }
+        Ok(())
+    }
+
+    fn remove_old(&self, index: &mut Index, now: SystemTime) -> io::Result<()> {
+        let Some(limit) = now.checked_sub(self.age_max) else { return Ok(()) };
+        let old = index.entries.iter().filter(|(_, entry)| entry.written < limit);
+        let old: Vec<String> = old.map(|(stem, _)| stem.clone()).collect();
+        old.iter().try_for_each(|stem| self.remove(index, stem))
+    }
+
+    fn remove(&self, index: &mut Index, stem: &str) -> io::Result<()> {
+        fs::remove_file(self.path(stem))?;
+        index.total -= index.entries.remove(stem).map_or(0, |entry| entry.end - entry.first);
         Ok(())
     }
 
@@ -210,9 +230,26 @@ mod tests {
 
     use super::*;
 
+    const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+    #[test]
+    fn a_new_log_deletes_those_that_are_too_old() {
+        let (directory, book) = book();
+        for task in ["old", "young"] {
+            book.append(task, 1, 0, b"text").expect("writable");
+        }
+        let old = book.path(&stem("old"));
+        File::open(&old).and_then(|file| file.set_modified(SystemTime::now() - 2 * DAY)).expect("our file");
+        let book = LogStore::open(directory.path(), DAY).expect("our logs");
+        book.append("new", 1, 0, b"text").expect("writable");
+        let is_kept = |task| book.read(task, 0, 9).expect("readable").is_some();
+        assert_eq!(["old", "young", "new"].map(is_kept), [false, true, true]);
+        assert!(!old.exists());
+    }
+
     fn book() -> (tempfile::TempDir, LogStore) {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let book = LogStore::open(directory.path()).expect("an empty directory");
+        let book = LogStore::open(directory.path(), DAY).expect("an empty directory");
         (directory, book)
     }
 
@@ -272,7 +309,7 @@ mod tests {
         assert_eq!(book.append("t", 7, offset, b"the end").expect("append"), 3_000_007);
         drop(book);
         fs::write(directory.path().join("stray"), b"no log").expect("write");
-        let book = LogStore::open(directory.path()).expect("the same directory");
+        let book = LogStore::open(directory.path(), DAY).expect("the same directory");
         let (first, tail, truncated) = data(&book, "t", 0);
         assert!(truncated && tail.ends_with(b"the end"));
         assert_eq!(first + tail.len() as u64, 3_000_007);

@@ -26,8 +26,8 @@ pub struct Services {
 impl Services {
     /// Opens the log directory. Threads start when they are needed.
     pub fn new(config: ApiConfig, ports: Arc<Ports>) -> Result<Self, ApiError> {
-        let logs =
-            LogStore::open(&config.log_dir).map_err(|cause| ApiError::Logs { path: config.log_dir.clone(), cause })?;
+        let logs = LogStore::open(&config.log_dir, config.log_age_max)
+            .map_err(|cause| ApiError::Logs { path: config.log_dir.clone(), cause })?;
         Ok(Self { core: Arc::new(Core::new(ports, config, logs)) })
     }
 

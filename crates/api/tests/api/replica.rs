@@ -446,7 +446,14 @@ pub fn start_with(node: u64, leader: u64, stall_timeout: Duration) -> TestServer
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     let log_dir = logs.path().to_owned();
     let metrics = Registry::new();
-    let config = ApiConfig { node_id: node, log_dir, logger, metrics: metrics.clone(), stall_timeout };
+    let config = ApiConfig {
+        node_id: node,
+        log_dir,
+        log_age_max: Duration::MAX,
+        logger,
+        metrics: metrics.clone(),
+        stall_timeout,
+    };
     let services = Services::new(config, Arc::new(ports)).expect("the directory is empty");
     let env = raftgrid_rpc::environment("test");
     let (server, port) = raftgrid_rpc::serve::listen(&env, "127.0.0.1:0", services.public()).expect("a free port");
