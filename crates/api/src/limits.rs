@@ -100,8 +100,9 @@ pub const LEADER_WAIT: Duration = Duration::from_secs(7);
 pub const LEADER_RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// How long a watch that requires a leader goes on without one, at least.
 pub const WATCH_LEADERLESS_MAX: Duration = Duration::from_secs(3);
-/// Mean time between two responses to watches of the etcd API on a busy replica.
-pub const WATCH_RESPONSE_INTERVAL: Duration = Duration::from_micros(100);
+/// Mean time between two responses to watches of the etcd API on a busy replica. It must be longer
+/// than a response takes on a slow machine. Otherwise the watches there would never pause.
+pub const WATCH_RESPONSE_INTERVAL: Duration = Duration::from_micros(200);
 /// Longest time for which a watch collects changes on a busy replica.
 pub const WATCH_PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Bytes of a transaction of the etcd API without its out-of-line values. Leaves room for their receipts.
