@@ -1,6 +1,7 @@
 //! A control-plane replica.
 
 mod addresses;
+mod check;
 mod forwarding;
 mod http;
 mod lease;
@@ -19,7 +20,7 @@ use anyhow::{anyhow, Context, Result};
 use crossbeam::channel::{bounded, Sender};
 use options::Options;
 use plan::Plan;
-use raftgrid_config::program::{failed, open, wrong_usage, Program};
+use raftgrid_config::program::{checked, failed, open, wrong_usage, Program};
 use raftgrid_config::{Settings, SettingsError};
 use raftgrid_crashpoint::{arm_from_environment, Owner};
 use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
@@ -46,6 +47,9 @@ fn main() -> ExitCode {
     };
     if let Err(error) = arm_from_environment(Owner::Controld) {
         return wrong_usage(Options::NAME, error);
+    }
+    if options.check_config {
+        return checked(Options::NAME, check::check(&settings, &plan, worker));
     }
     match run(&options, &settings, plan, worker) {
         // Exit without running the destructors of the C++ libraries. A pool thread that is still

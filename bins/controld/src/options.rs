@@ -20,6 +20,10 @@ pub(crate) struct Options {
     #[structopt(long)]
     #[serde(skip)]
     pub print_config: bool,
+    /// Checks the settings and the files that they name, then exits. Changes nothing.
+    #[structopt(long, conflicts_with = "print-config")]
+    #[serde(skip)]
+    pub check_config: bool,
     /// This replica's number, from 1. It is unique in the cluster and never reused.
     #[structopt(long, alias = "raft_id", value_name = "N")]
     pub node_id: Option<String>,

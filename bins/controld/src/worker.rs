@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use raftgrid_config::{Settings, SettingsError};
-use raftgrid_task_api::{run_worker, Handle};
+use raftgrid_task_api::{check_worker, run_worker, Handle};
 use raftgrid_worker::{look_at_gpus, look_at_python, WorkerConfig};
 use slog::Logger;
 
@@ -57,6 +57,11 @@ impl WorkerPlan {
         look_at_python(&mut self.config, chosen, logger).map_err(anyhow::Error::msg)?;
         look_at_gpus(&mut self.config, logger);
         Ok(self)
+    }
+
+    /// Makes the checks of `start` that change nothing.
+    pub(crate) fn check(&self) -> Result<()> {
+        Ok(check_worker(&self.config, &self.endpoints)?)
     }
 
     pub(crate) fn start(self, logger: &Logger) -> Result<RunningWorker> {

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use raftgrid_config::program::{failed, open, wrong_usage, Program};
-use raftgrid_config::{Settings, SettingsError};
+use raftgrid_config::program::{checked, failed, open, wrong_usage, Program};
+use raftgrid_config::{paths, Settings, SettingsError};
 use raftgrid_crashpoint::{arm_from_environment, Owner};
-use raftgrid_task_api::run_worker;
+use raftgrid_task_api::{check_worker, run_worker};
 use raftgrid_worker::{look_at_gpus, look_at_python, WorkerConfig, WorkerEnd};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use slog::{info, Level, Logger};
@@ -29,7 +29,7 @@ fn main() -> ExitCode {
     if words.get(1).is_some_and(|word| word == run_task::COMMAND) {
         return ExitCode::from(u8::try_from(run_task::run(&words[2..])).unwrap_or(u8::MAX));
     }
-    let (_, settings) = match open::<Options>() {
+    let (options, settings) = match open::<Options>() {
         Ok(opened) => opened,
         Err(status) => return status,
     };
@@ -44,11 +44,27 @@ fn main() -> ExitCode {
     if let Err(error) = arm_from_environment(Owner::Workerd) {
         return wrong_usage(Options::NAME, error);
     }
+    if options.check_config {
+        return checked(Options::NAME, check(&settings, config, &endpoints));
+    }
     match run(&settings, config, &endpoints) {
         Ok(()) => ExitCode::SUCCESS,
         // One line with all causes.
         Err(error) => failed(Options::NAME, format!("{error:#}")),
     }
+}
+
+/// `--check-config`: the checks of a start that only read. They also work beside a running worker.
+fn check(settings: &Settings, mut config: WorkerConfig, endpoints: &[String]) -> Result<()> {
+    paths::check_file(settings, "log")?;
+    probe_python(settings, &mut config, &raftgrid_telemetry::silent())?;
+    check_worker(&config, endpoints)?;
+    Ok(paths::check_directory(settings, "dir")?)
+}
+
+fn probe_python(settings: &Settings, config: &mut WorkerConfig, logger: &Logger) -> Result<()> {
+    let chosen = settings.given("python").then_some("--python");
+    look_at_python(config, chosen, logger).map_err(anyhow::Error::msg)
 }
 
 fn run(settings: &Settings, mut config: WorkerConfig, endpoints: &[String]) -> Result<()> {
@@ -61,8 +77,7 @@ fn run(settings: &Settings, mut config: WorkerConfig, endpoints: &[String]) -> R
             .context("failed to watch for signals")?;
         signal_hook::flag::register(signal, asked.clone()).context("failed to watch for signals")?;
     }
-    let chosen = settings.given("python").then_some("--python");
-    look_at_python(&mut config, chosen, &logger).map_err(anyhow::Error::msg)?;
+    probe_python(settings, &mut config, &logger)?;
     look_at_gpus(&mut config, &logger);
     let drain_wait_ms = settings.duration_ms("drain_wait")?.unwrap_or(0);
     let notice = settings.get("notice_file").filter(|path| !path.is_empty()).map(PathBuf::from);

@@ -23,6 +23,10 @@ pub(crate) struct Options {
     #[structopt(long)]
     #[serde(skip)]
     print_config: bool,
+    /// Check the settings and the files that they name, then exit. Changes nothing.
+    #[structopt(long, conflicts_with = "print-config")]
+    #[serde(skip)]
+    pub check_config: bool,
     /// Name of this worker, unique in the cluster. Default: the host name.
     #[structopt(long, value_name = "NAME")]
     node_id: Option<String>,

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::endpoints::Endpoints;
+use crate::error::ClientError;
 use crate::limits::{ATTEMPT_TIMEOUT, CALL_TIMEOUT, STREAM_TIMEOUT};
 
 #[derive(Clone, Debug)]
@@ -21,6 +23,11 @@ pub struct ClientConfig {
 }
 
 impl ClientConfig {
+    /// Fails if a client would refuse the endpoints. Connects to nothing.
+    pub fn check_endpoints(&self) -> Result<(), ClientError> {
+        Endpoints::new(&self.endpoints).map(drop).map_err(ClientError::Endpoints)
+    }
+
     /// Returns the default settings for these endpoints.
     pub fn new(endpoints: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self { endpoints: endpoints.into_iter().map(Into::into).collect(), ..Self::default() }

@@ -65,6 +65,18 @@ pub fn open<P: Program>() -> Result<(P, Settings), ExitCode> {
     Ok((options, settings))
 }
 
+/// Prints the result of `--check-config` as one line, and returns the exit status.
+pub fn checked(program: &str, result: Result<(), impl Display>) -> ExitCode {
+    match result {
+        Ok(()) => {
+            println!("{program}: the settings are valid");
+            ExitCode::SUCCESS
+        }
+        // The alternate form includes the causes.
+        Err(error) => wrong_usage(program, format!("{error:#}")),
+    }
+}
+
 /// Prints an error in flags or settings. Returns the exit status for wrong usage.
 pub fn wrong_usage(program: &str, error: impl Display) -> ExitCode {
     eprintln!("{program}: {error}");

@@ -166,6 +166,17 @@ impl Store {
         boot.run(initial_conf, may_create)
     }
 
+    /// Checks `mode`, and that `dir` is new or belongs to this replica, as `open` does first. It only
+    /// reads, so another process may have the directory open.
+    pub fn check<D: Disk>(disk: &D, dir: &Path, mode: &BootMode) -> Result<(), StoreError> {
+        mode.initial_conf()?;
+        let layout = Layout::new(dir);
+        match identity::read(disk, &layout)? {
+            Some(identity) => identity::check(&identity, &layout, mode.cluster_id(), mode.node_id()),
+            None => Ok(()),
+        }
+    }
+
     /// Returns the identity of a directory, or `None` if it has none yet. Tools use it, and a start
     /// without a node id.
     pub fn identity<D: Disk>(disk: &D, dir: &Path) -> Result<Option<Identity>, StoreError> {

@@ -17,5 +17,5 @@ mod spool;
 mod upload;
 
 pub use control_plane::GrpcControlPlane;
-pub use run::{run_worker, run_worker_in, Handle, RunError};
+pub use run::{check_worker, run_worker, run_worker_in, Handle, RunError};
 pub use service::{Parts, TaskApiServer};

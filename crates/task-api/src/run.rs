@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grpcio::Environment;
-use raftgrid_client::ClientError;
+use raftgrid_client::{ClientConfig, ClientError};
 use raftgrid_rpc::serve::ListenError;
 use raftgrid_worker::models::Models;
 use raftgrid_worker::{ControlPlane, HostError, TaskTable, Worker, WorkerConfig, WorkerDir, WorkerEnd};
@@ -57,6 +57,14 @@ impl Handle {
     }
 }
 
+/// Makes the checks of a start that need neither the worker's directory nor a port.
+pub fn check_worker(config: &WorkerConfig, endpoints: &[String]) -> Result<(), RunError> {
+    if !config.shim.is_file() {
+        return Err(RunError::Shim(config.shim.clone()));
+    }
+    Ok(ClientConfig::new(endpoints.iter().cloned()).check_endpoints()?)
+}
+
 /// Starts a worker with its own gRPC environment. `config.shim` is the path of workerd.
 pub fn run_worker(config: WorkerConfig, endpoints: &[String], logger: &Logger) -> Result<Handle, RunError> {
     run_worker_in(&raftgrid_rpc::environment("worker"), config, endpoints, logger)
@@ -70,9 +78,7 @@ pub fn run_worker_in(
     logger: &Logger,
 ) -> Result<Handle, RunError> {
     config.endpoints = endpoints.to_vec();
-    if !config.shim.is_file() {
-        return Err(RunError::Shim(config.shim));
-    }
+    check_worker(&config, endpoints)?;
     let plane: Arc<dyn ControlPlane> = Arc::new(GrpcControlPlane::new(endpoints, env)?);
     let dir = WorkerDir::take(&config.dir, logger)?;
     let io_error = |cause| HostError::Io { dir: config.dir.clone(), cause };

@@ -98,6 +98,8 @@ pub(crate) fn lacks_package(reason: &str) -> bool {
 fn ask(python: &str, python_path: &str) -> Result<Vec<String>, String> {
     let mut command = Command::new(python);
     command.args(["-c", SCRIPT]).args(PACKAGES).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    // `--check-config` must not write files.
+    command.env("PYTHONDONTWRITEBYTECODE", "1");
     let inherited = std::env::var("PYTHONPATH").unwrap_or_default();
     let path: Vec<&str> = [python_path, &inherited].into_iter().filter(|part| !part.is_empty()).collect();
     if !path.is_empty() {

@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 
 use crate::harness::program;
 
-fn run(daemon: &str, folder: &std::path::Path, line: &str) -> Output {
+pub fn run(daemon: &str, folder: &std::path::Path, line: &str) -> Output {
     let mut command = Command::new(program(daemon));
     command.args(line.split(' ')).current_dir(folder);
     for name in ["RAFTGRID_PYTHON", "RAFTGRID_ENDPOINTS"] {

@@ -2,6 +2,7 @@
 
 mod bad_inputs;
 mod bootstrap;
+mod check_config;
 mod coding;
 mod command_line;
 mod disaster;
