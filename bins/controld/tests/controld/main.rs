@@ -22,6 +22,7 @@ mod many_tasks;
 mod membership;
 mod metrics;
 mod mirror;
+mod monitoring;
 mod older_attempts;
 mod one_store;
 mod python_agent;
