@@ -12,7 +12,6 @@ mod start;
 mod tls;
 mod worker;
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -20,13 +19,14 @@ use anyhow::{anyhow, Context, Result};
 use crossbeam::channel::{bounded, Sender};
 use options::Options;
 use plan::Plan;
+use raftgrid_config::logging::LogPlan;
 use raftgrid_config::program::{checked, failed, open, wrong_usage, Program};
 use raftgrid_config::{Settings, SettingsError};
 use raftgrid_crashpoint::{arm_from_environment, Owner};
 use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
-use slog::{info, warn, Level, Logger};
+use slog::{info, warn, Logger};
 use worker::WorkerPlan;
 
 /// RocksDB and gRPC use it too. docs/explanation/decisions/0029 gives the reasons.
@@ -38,10 +38,11 @@ fn main() -> ExitCode {
         Ok(opened) => opened,
         Err(status) => return status,
     };
-    let planned = level(&settings)
-        .and_then(|_| plan::plan(&settings))
-        .and_then(|plan| Ok((worker::plan(&settings, &plan)?, plan)));
-    let (worker, plan) = match planned {
+    let planned = LogPlan::from_settings(&settings).and_then(|log| {
+        let plan = plan::plan(&settings)?;
+        Ok((log, worker::plan(&settings, &plan)?, plan))
+    });
+    let (log, worker, plan) = match planned {
         Ok(planned) => planned,
         Err(error) => return wrong_usage(Options::NAME, error),
     };
@@ -51,7 +52,7 @@ fn main() -> ExitCode {
     if options.check_config {
         return checked(Options::NAME, check::check(&settings, &plan, worker));
     }
-    match run(&options, &settings, plan, worker) {
+    match run(&options, &log, plan, worker) {
         // Exit without running the destructors of the C++ libraries. A pool thread that is still
         // inside one of them would use a destroyed mutex ("pthread lock: Invalid argument",
         // SIGABRT). All durable data has been synced already.
@@ -61,8 +62,8 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(options: &Options, settings: &Settings, plan: Plan, worker: Option<WorkerPlan>) -> Result<()> {
-    let logger = logger(settings)?;
+fn run(options: &Options, log: &LogPlan, plan: Plan, worker: Option<WorkerPlan>) -> Result<()> {
+    let logger = log.open()?;
     if options.gossip_addr.is_some() || options.gossip_seeds.is_some() {
         info!(logger, "gossip is not implemented, its flags are ignored");
     }
@@ -92,20 +93,6 @@ fn raise_descriptor_limit(logger: &Logger) {
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
         warn!(logger, "failed to raise the limit for open files"; "limit" => ?limit.current, "error" => %error);
     }
-}
-
-fn level(settings: &Settings) -> Result<Level, SettingsError> {
-    raftgrid_telemetry::parse_level(settings.get("log_level").unwrap_or("info"))
-        .map_err(|_| settings.bad("log_level", "levels are trace, debug, info, warn and error"))
-}
-
-fn logger(settings: &Settings) -> Result<Logger> {
-    let level = level(settings)?;
-    let format = raftgrid_telemetry::Format::Compact;
-    Ok(match settings.get("log").filter(|path| !path.is_empty()) {
-        Some(path) => raftgrid_telemetry::file_logger(level, format, &PathBuf::from(path))?,
-        None => raftgrid_telemetry::logger(level, format),
-    })
 }
 
 /// Makes a panic abort the whole process, since a replica with a missing thread only gets in the

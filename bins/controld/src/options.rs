@@ -67,6 +67,15 @@ pub(crate) struct Options {
     /// trace, debug, info, warn or error.
     #[structopt(long, value_name = "LEVEL")]
     pub log_level: Option<String>,
+    /// Format of the log: compact, full or json.
+    #[structopt(long, value_name = "FORMAT")]
+    pub log_format: Option<String>,
+    /// Size at which the log file is rotated, for example 64MiB; 0 means never.
+    #[structopt(long, value_name = "SIZE")]
+    pub log_max_size: Option<String>,
+    /// Number of rotated log files to keep.
+    #[structopt(long, value_name = "N")]
+    pub log_keep: Option<String>,
     /// This replica's certificate for the Raft port, PEM. With certificates, replicas authenticate
     /// each other (gridctl cluster certs creates all three files).
     #[structopt(long, value_name = "FILE")]
@@ -140,6 +149,9 @@ pub(crate) const KEYS: &[Key] = &[
     key("preset", "lan", &[]),
     key("log", "", &[]),
     key("log_level", "info", &[]),
+    key("log_format", "compact", &[]),
+    key("log_max_size", "64MiB", &[]),
+    key("log_keep", "4", &[]),
     key("insecure", "false", &[]),
     key("tls.peer_cert", "", &[]),
     key("tls.peer_key", "", &[]),

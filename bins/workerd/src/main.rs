@@ -11,13 +11,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use raftgrid_config::logging::LogPlan;
 use raftgrid_config::program::{checked, failed, open, wrong_usage, Program};
-use raftgrid_config::{paths, Settings, SettingsError};
+use raftgrid_config::{paths, Settings};
 use raftgrid_crashpoint::{arm_from_environment, Owner};
 use raftgrid_task_api::{check_worker, run_worker};
 use raftgrid_worker::{look_at_gpus, look_at_python, WorkerConfig, WorkerEnd};
 use signal_hook::consts::{SIGINT, SIGTERM};
-use slog::{info, Level, Logger};
+use slog::{info, Logger};
 
 use options::{worker_config, Options};
 
@@ -34,10 +35,11 @@ fn main() -> ExitCode {
         Err(status) => return status,
     };
     let shim = std::env::current_exe().unwrap_or_else(|_| words[0].clone().into());
-    let (config, endpoints) = match level(&settings)
-        .and_then(|_| settings.duration_ms("drain_wait"))
-        .and_then(|_| worker_config(&settings, shim))
-    {
+    let planned = LogPlan::from_settings(&settings).and_then(|log| {
+        settings.duration_ms("drain_wait")?;
+        Ok((log, worker_config(&settings, shim)?))
+    });
+    let (log, (config, endpoints)) = match planned {
         Ok(parts) => parts,
         Err(error) => return wrong_usage(Options::NAME, error),
     };
@@ -47,7 +49,7 @@ fn main() -> ExitCode {
     if options.check_config {
         return checked(Options::NAME, check(&settings, config, &endpoints));
     }
-    match run(&settings, config, &endpoints) {
+    match run(&settings, &log, config, &endpoints) {
         Ok(()) => ExitCode::SUCCESS,
         // One line with all causes.
         Err(error) => failed(Options::NAME, format!("{error:#}")),
@@ -67,8 +69,8 @@ fn probe_python(settings: &Settings, config: &mut WorkerConfig, logger: &Logger)
     look_at_python(config, chosen, logger).map_err(anyhow::Error::msg)
 }
 
-fn run(settings: &Settings, mut config: WorkerConfig, endpoints: &[String]) -> Result<()> {
-    let logger = logger(settings)?;
+fn run(settings: &Settings, log: &LogPlan, mut config: WorkerConfig, endpoints: &[String]) -> Result<()> {
+    let logger = log.open()?;
     // The first signal drains the worker. The second ends this process at once, and its tasks with
     // it.
     let asked = Arc::new(AtomicBool::new(false));
@@ -102,18 +104,4 @@ fn run(settings: &Settings, mut config: WorkerConfig, endpoints: &[String]) -> R
         WorkerEnd::Drained => Ok(()),
         WorkerEnd::Failed(reason) => Err(anyhow::anyhow!(reason)),
     }
-}
-
-fn level(settings: &Settings) -> Result<Level, SettingsError> {
-    raftgrid_telemetry::parse_level(settings.get("log_level").unwrap_or("info"))
-        .map_err(|_| settings.bad("log_level", "levels are trace, debug, info, warn and error"))
-}
-
-fn logger(settings: &Settings) -> Result<Logger> {
-    let level = level(settings)?;
-    let format = raftgrid_telemetry::Format::Compact;
-    Ok(match settings.get("log").filter(|path| !path.is_empty()) {
-        Some(path) => raftgrid_telemetry::file_logger(level, format, std::path::Path::new(path))?,
-        None => raftgrid_telemetry::logger(level, format),
-    })
 }

@@ -88,6 +88,15 @@ pub(crate) struct Options {
     /// Log level: trace, debug, info, warn or error.
     #[structopt(long, value_name = "LEVEL")]
     log_level: Option<String>,
+    /// Format of the log: compact, full or json.
+    #[structopt(long, value_name = "FORMAT")]
+    log_format: Option<String>,
+    /// Size at which the log file is rotated, for example 64MiB; 0 means never.
+    #[structopt(long, value_name = "SIZE")]
+    log_max_size: Option<String>,
+    /// Number of rotated log files to keep.
+    #[structopt(long, value_name = "N")]
+    log_keep: Option<String>,
 }
 
 const fn key(name: &'static str, default: &'static str) -> Key {
@@ -114,6 +123,9 @@ pub(crate) const KEYS: &[Key] = &[
     key("stop_grace", ""),
     key("log", ""),
     key("log_level", "info"),
+    key("log_format", "compact"),
+    key("log_max_size", "64MiB"),
+    key("log_keep", "4"),
 ];
 
 impl Program for Options {

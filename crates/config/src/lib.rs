@@ -7,6 +7,7 @@
 pub mod bootstrap;
 pub mod duration;
 mod invalid_value;
+pub mod logging;
 pub mod paths;
 pub mod program;
 pub mod size;

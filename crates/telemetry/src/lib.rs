@@ -4,12 +4,15 @@
 //! other crates only use a `slog::Logger` and handles of metrics. They decide what to log and
 //! count, except for the metrics of the process itself, which are in `process`.
 
+mod json;
 mod limits;
 mod log;
+mod log_file;
 mod metrics;
 mod process;
 
 pub use log::{file_logger, logger, parse_level, silent, Format, LogError};
+pub use log_file::Rotation;
 pub use metrics::{Counter, Gauge, Histogram, Registry};
 pub use process::sample_process;
 pub use slog;

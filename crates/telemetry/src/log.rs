@@ -2,17 +2,17 @@
 //!
 //! Release builds omit all levels below debug.
 
-use std::fs::OpenOptions;
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use slog::{Drain, Level, Logger};
 use slog_async::{Async, OverflowStrategy};
-use slog_term::{CompactFormat, Decorator, FullFormat, PlainSyncDecorator};
+use slog_term::{CompactFormat, FullFormat, PlainSyncDecorator};
 
+use crate::json::JsonFormat;
 use crate::limits::LOG_QUEUE_LINES_MAX;
+use crate::log_file::{LogFile, Rotation};
 
 /// Why a logger couldn't be created.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ impl std::fmt::Display for LogError {
             Self::Level(text) => {
                 write!(out, "unknown log level `{text}`; one of critical, error, warning, info, debug, trace")
             }
-            Self::Format(text) => write!(out, "unknown log format `{text}`; one of full, compact"),
+            Self::Format(text) => write!(out, "unknown log format `{text}`; one of full, compact, json"),
         }
     }
 }
@@ -49,11 +49,13 @@ impl std::error::Error for LogError {
 /// Format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Format {
-    /// Each line has all its keys. For files and programs.
+    /// Each line has all its keys.
     #[default]
     Full,
     /// Lines with the same keys are grouped below them. For people.
     Compact,
+    /// Each line is a JSON object. For programs.
+    Json,
 }
 
 impl FromStr for Format {
@@ -63,6 +65,7 @@ impl FromStr for Format {
         match text {
             "full" => Ok(Self::Full),
             "compact" => Ok(Self::Compact),
+            "json" => Ok(Self::Json),
             other => Err(LogError::Format(other.to_owned())),
         }
     }
@@ -77,18 +80,13 @@ pub fn parse_level(text: &str) -> Result<Level, LogError> {
 
 /// Returns a logger that writes to stderr.
 pub fn logger(level: Level, format: Format) -> Logger {
-    build(level, format, PlainSyncDecorator::new(io::stderr()))
+    build(level, format, io::stderr())
 }
 
 /// Returns a logger that appends to the file at `path`. Only this user can read a new file.
-pub fn file_logger(level: Level, format: Format, path: &Path) -> Result<Logger, LogError> {
-    let file = OpenOptions::new()
-        .create(true)
-        .append(true)
-        .mode(0o600)
-        .open(path)
-        .map_err(|error| LogError::Open(path.to_owned(), error))?;
-    Ok(build(level, format, PlainSyncDecorator::new(file)))
+pub fn file_logger(level: Level, format: Format, path: &Path, rotation: Rotation) -> Result<Logger, LogError> {
+    let file = LogFile::open(path, rotation).map_err(|error| LogError::Open(path.to_owned(), error))?;
+    Ok(build(level, format, file))
 }
 
 /// Returns a logger that drops everything. For tests, and for commands that only print results.
@@ -96,13 +94,14 @@ pub fn silent() -> Logger {
     Logger::root(slog::Discard, slog::o!())
 }
 
-fn build<D>(level: Level, format: Format, decorator: D) -> Logger
-where
-    D: Decorator + Send + 'static,
-{
+/// `target` gets each record in one write.
+fn build<W: io::Write + Send + 'static>(level: Level, format: Format, target: W) -> Logger {
     match format {
-        Format::Full => queued(level, FullFormat::new(decorator).use_utc_timestamp().build()),
-        Format::Compact => queued(level, CompactFormat::new(decorator).use_utc_timestamp().build()),
+        Format::Full => queued(level, FullFormat::new(PlainSyncDecorator::new(target)).use_utc_timestamp().build()),
+        Format::Compact => {
+            queued(level, CompactFormat::new(PlainSyncDecorator::new(target)).use_utc_timestamp().build())
+        }
+        Format::Json => queued(level, JsonFormat::new(target)),
     }
 }
 
@@ -127,7 +126,7 @@ mod tests {
     #[test]
     fn a_file_logger_drops_lines_below_its_level() {
         let path = std::env::temp_dir().join(format!("raftgrid-telemetry-{}.log", std::process::id()));
-        let logger = file_logger(Level::Info, Format::Full, &path).expect("the directory exists");
+        let logger = file_logger(Level::Info, Format::Full, &path, Rotation::default()).expect("the directory exists");
         slog::info!(logger, "replica started"; "node_id" => 7);
         slog::debug!(logger, "must not be written");
         drop(logger); // the last clone waits for the writing thread
@@ -138,10 +137,29 @@ mod tests {
     }
 
     #[test]
+    fn a_json_record_is_one_line_with_typed_values_and_no_repeated_key() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("log");
+        let root = file_logger(Level::Info, Format::Json, &path, Rotation::default()).expect("the directory exists");
+        let logger = root.new(slog::o!("node_id" => 7, "part" => "outer"));
+        slog::warn!(logger, "two\n\"lines\""; "part" => "inner", "ok" => true, "none" => None::<u8>);
+        drop((logger, root));
+        let text = std::fs::read_to_string(&path).expect("it was written");
+        assert_eq!((text.lines().count(), text.matches("\"part\"").count()), (1, 1), "{text}");
+        let mut line: serde_json::Value = serde_json::from_str(&text).expect("JSON");
+        let time = line["ts"].take();
+        assert!(humantime::parse_rfc3339(time.as_str().expect("a string")).is_ok(), "{text}");
+        let expected = serde_json::json!({
+            "ts": null, "level": "warning", "msg": "two\n\"lines\"", "node_id": 7, "part": "inner", "ok": true, "none": null
+        });
+        assert_eq!(line, expected);
+    }
+
+    #[test]
     fn other_users_cannot_read_a_new_log_file() {
         use std::os::unix::fs::PermissionsExt;
         let path = std::env::temp_dir().join(format!("raftgrid-telemetry-mode-{}.log", std::process::id()));
-        drop(file_logger(Level::Info, Format::Full, &path).expect("the directory exists"));
+        drop(file_logger(Level::Info, Format::Full, &path, Rotation::default()).expect("the directory exists"));
         let mode = std::fs::metadata(&path).expect("it was created").permissions().mode();
         std::fs::remove_file(&path).expect("it is there");
         assert_eq!(mode & 0o077, 0, "{mode:o}");
@@ -153,12 +171,14 @@ mod tests {
         assert_eq!(parse_level("debug").ok(), Some(Level::Debug));
         assert!(parse_level("loud").unwrap_err().to_string().contains("loud"));
         assert_eq!("compact".parse::<Format>().ok(), Some(Format::Compact));
-        assert!("json".parse::<Format>().unwrap_err().to_string().contains("full, compact"));
+        assert!("xml".parse::<Format>().unwrap_err().to_string().contains("full, compact, json"));
     }
 
     #[test]
     fn a_file_in_a_missing_directory_is_an_error_that_names_it() {
-        let error = file_logger(Level::Info, Format::Full, Path::new("/nonexistent/raftgrid/a.log")).unwrap_err();
+        let error =
+            file_logger(Level::Info, Format::Full, Path::new("/nonexistent/raftgrid/a.log"), Rotation::default())
+                .unwrap_err();
         assert!(error.to_string().contains("/nonexistent/raftgrid/a.log"));
     }
 }

@@ -3,7 +3,7 @@
 
 use std::process::{Command, Output};
 
-use crate::harness::program;
+use crate::harness::{program, wait_for, Cluster, Process};
 
 pub fn run(daemon: &str, folder: &std::path::Path, line: &str) -> Output {
     let mut command = Command::new(program(daemon));
@@ -47,6 +47,9 @@ fn each_usage_error_is_one_line_with_exit_status_2() {
         ("workerd", "--slots 1", "give --dir"),
         ("workerd", "--dir d --slots many", "`slots` = `many`"),
         ("workerd", "--dir d --log-level loud", "levels are trace, debug"),
+        ("workerd", "--dir d --log-format xml", "one of full, compact, json"),
+        ("workerd", "--dir d --log-keep 256", "expected 0 to 255"),
+        ("controld", "--node-id 1 --data-dir d --bootstrap --log-max-size big", "`log_max_size` = `big`"),
     ] {
         let output = run(daemon, folder.path(), line);
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -62,6 +65,24 @@ fn each_usage_error_is_one_line_with_exit_status_2() {
                 "{daemon} {line}"
             );
         }
+    }
+}
+
+#[test]
+fn both_daemons_write_json_logs_and_rotate_them() {
+    let cluster = Cluster::prepare(1, &[]);
+    let folder = cluster.dir.path();
+    let mut workerd = Command::new(program("workerd"));
+    workerd.args(["--endpoints", &cluster.replicas[0].client, "--dir"]).arg(folder.join("worker"));
+    let mut running = Vec::new();
+    for (name, mut command) in [("controld", cluster.command(0)), ("workerd", workerd)] {
+        command.args(["--log-format", "json", "--log-level", "info", "--log-max-size", "1"]);
+        command.arg("--log").arg(folder.join(format!("{name}.jsonl")));
+        running.push(Process::start(&mut command, &folder.join(format!("{name}.out"))));
+        let rotated = folder.join(format!("{name}.jsonl.1"));
+        let text = wait_for("a rotated log", || std::fs::read_to_string(&rotated).ok());
+        let line: serde_json::Value = serde_json::from_str(&text).expect("one line of JSON");
+        assert!(line["msg"].is_string(), "{name}: {text}");
     }
 }
 
