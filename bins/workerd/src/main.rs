@@ -1,6 +1,7 @@
 //! workerd, a worker node. This file reads the settings, starts the worker and handles signals. The
 //! worker starts each task as `workerd run-task`.
 
+mod http;
 mod options;
 mod run_task;
 
@@ -20,6 +21,7 @@ use raftgrid_worker::{look_at_gpus, look_at_python, WorkerConfig, WorkerEnd};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use slog::{info, Logger};
 
+use http::{HttpPlan, WorkerSite};
 use options::{worker_config, Options};
 
 /// How often the main thread checks for signals, the notice file and the worker's end.
@@ -37,9 +39,9 @@ fn main() -> ExitCode {
     let shim = std::env::current_exe().unwrap_or_else(|_| words[0].clone().into());
     let planned = LogPlan::from_settings(&settings).and_then(|log| {
         settings.duration_ms("drain_wait")?;
-        Ok((log, worker_config(&settings, shim)?))
+        Ok((log, http::plan(&settings)?, worker_config(&settings, shim)?))
     });
-    let (log, (config, endpoints)) = match planned {
+    let (log, port, (config, endpoints)) = match planned {
         Ok(parts) => parts,
         Err(error) => return wrong_usage(Options::NAME, error),
     };
@@ -49,7 +51,7 @@ fn main() -> ExitCode {
     if options.check_config {
         return checked(Options::NAME, check(&settings, config, &endpoints));
     }
-    match run(&settings, &log, config, &endpoints) {
+    match run(&settings, &log, &port, config, &endpoints) {
         Ok(()) => ExitCode::SUCCESS,
         // One line with all causes.
         Err(error) => failed(Options::NAME, format!("{error:#}")),
@@ -69,7 +71,13 @@ fn probe_python(settings: &Settings, config: &mut WorkerConfig, logger: &Logger)
     look_at_python(config, chosen, logger).map_err(anyhow::Error::msg)
 }
 
-fn run(settings: &Settings, log: &LogPlan, mut config: WorkerConfig, endpoints: &[String]) -> Result<()> {
+fn run(
+    settings: &Settings,
+    log: &LogPlan,
+    port: &HttpPlan,
+    mut config: WorkerConfig,
+    endpoints: &[String],
+) -> Result<()> {
     let logger = log.open()?;
     // The first signal drains the worker. The second ends this process at once, and its tasks with
     // it.
@@ -79,11 +87,15 @@ fn run(settings: &Settings, log: &LogPlan, mut config: WorkerConfig, endpoints: 
             .context("failed to watch for signals")?;
         signal_hook::flag::register(signal, asked.clone()).context("failed to watch for signals")?;
     }
+    // The port opens first, so that a wrong address ends the process before it has taken tasks.
+    let site = Arc::new(WorkerSite::default());
+    let _server = http::open(port, &site, &logger)?;
     probe_python(settings, &mut config, &logger)?;
     look_at_gpus(&mut config, &logger);
     let drain_wait_ms = settings.duration_ms("drain_wait")?.unwrap_or(0);
     let notice = settings.get("notice_file").filter(|path| !path.is_empty()).map(PathBuf::from);
     let handle = run_worker(config, endpoints, &logger)?;
+    site.on_started(handle.monitor());
     let (mut leaving, mut draining) = (false, false);
     while !handle.is_finished() {
         let noticed = notice.as_ref().is_some_and(|path| path.exists());

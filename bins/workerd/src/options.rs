@@ -82,6 +82,10 @@ pub(crate) struct Options {
     /// Default: the preset's.
     #[structopt(long, value_name = "TIME")]
     stop_grace: Option<String>,
+    /// host:port of /metrics, /healthz and /readyz, or "off". Default: 127.0.0.1:30052, or a free
+    /// port if that one is in use.
+    #[structopt(long, value_name = "ADDR")]
+    http_addr: Option<String>,
     /// Log file. Default: stderr.
     #[structopt(long, value_name = "FILE")]
     log: Option<String>,
@@ -121,6 +125,7 @@ pub(crate) const KEYS: &[Key] = &[
     key("pass_env", ""),
     key("preset", "lan"),
     key("stop_grace", ""),
+    key("http_addr", "127.0.0.1:30052"),
     key("log", ""),
     key("log_level", "info"),
     key("log_format", "compact"),

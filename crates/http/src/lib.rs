@@ -1,6 +1,6 @@
-//! The HTTP port of a replica: `/metrics`, `/healthz` and `/readyz`.
+//! The HTTP port of a replica or worker: `/metrics`, `/healthz` and `/readyz`.
 //!
-//! This crate has the listener, its limits and the routes. `controld` implements [`Site`], which
+//! This crate has the listener, its limits and the routes. The programs implement [`Site`], which
 //! provides the content. Handlers run on threads of their own, so they never block the listener.
 
 pub mod limits;

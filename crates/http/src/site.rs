@@ -16,7 +16,7 @@ pub trait Site: Send + Sync + 'static {
     /// Returns an error with the reason if the process should be restarted. Called on the event loop, so
     /// it must not block.
     fn healthy(&self) -> Result<(), String>;
-    /// Returns an error with the reason if clients should use another replica.
+    /// Returns an error with the reason if the process can't take work now.
     fn ready(&self) -> Result<(), String>;
 }
 

@@ -8,7 +8,7 @@ use grpcio::Environment;
 use raftgrid_client::{ClientConfig, ClientError};
 use raftgrid_rpc::serve::ListenError;
 use raftgrid_worker::models::Models;
-use raftgrid_worker::{ControlPlane, HostError, TaskTable, Worker, WorkerConfig, WorkerDir, WorkerEnd};
+use raftgrid_worker::{ControlPlane, HostError, Monitor, TaskTable, Worker, WorkerConfig, WorkerDir, WorkerEnd};
 use slog::{o, Logger};
 
 use crate::control_plane::GrpcControlPlane;
@@ -45,6 +45,10 @@ impl Handle {
     /// Like `drain`, but running tasks may continue for `wait`.
     pub fn leave(&self, wait: Duration) {
         self.worker.leave(wait);
+    }
+
+    pub fn monitor(&self) -> Arc<Monitor> {
+        self.worker.monitor()
     }
 
     pub fn is_finished(&self) -> bool {

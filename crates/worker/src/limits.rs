@@ -8,6 +8,9 @@ pub const HEARTBEAT_MAX_MS: u64 = 10_000;
 pub const HEARTBEAT_RETRY_FIRST_MS: u64 = 25;
 /// Shortest and longest timeout of a heartbeat, in milliseconds. Between them it is TTL / 6.
 pub const HEARTBEAT_TIMEOUT_MS: (u64, u64) = (250, 2_000);
+/// Time without a step after which the `worker` thread counts as stuck, in milliseconds. It makes a
+/// step at least once per second.
+pub const STUCK_AFTER_MS: u64 = 30_000;
 /// Pause after a poll that failed or that returned at once without tasks, in milliseconds.
 pub const POLL_PAUSE_MS: u64 = 200;
 /// A poll without tasks that returns sooner than this came from a server that doesn't wait, in

@@ -20,6 +20,7 @@ use crate::control_plane::{ControlPlane, PlaneError};
 use crate::executor::{Answer, Executor, Input, LeaseId, Output, Report, Settings};
 use crate::host::{Exited, Host, HostError, ProcessHost, WorkerDir};
 use crate::limits::{CALL_THREADS, CALL_TIMEOUT_MS, EVENTS_MAX};
+use crate::monitor::Monitor;
 use crate::node::{describe, Usage};
 use crate::random::random_u64;
 use crate::table::TaskTable;
@@ -37,6 +38,7 @@ pub enum WorkerEnd {
 pub struct Worker {
     inputs: Sender<Input>,
     thread: Option<JoinHandle<WorkerEnd>>,
+    monitor: Arc<Monitor>,
 }
 
 /// A heartbeat to send.
@@ -101,14 +103,29 @@ impl Worker {
         let queues = start_call_threads(&plane, &inputs_in, &checks, logger).map_err(failed)?;
         let (logger, usage) = (logger.clone(), Usage::default());
         let boot_nonce = random_u64().max(1);
-        let mut main =
-            MainLoop { config: config.clone(), boot_nonce, generation, plane, host, queues, logger, usage, checks };
+        let monitor = Arc::new(Monitor::new(config.slots_or_cores() as f64, boottime_ms()));
+        let mut main = MainLoop {
+            config: config.clone(),
+            boot_nonce,
+            generation,
+            plane,
+            host,
+            queues,
+            logger,
+            usage,
+            checks,
+            monitor: monitor.clone(),
+        };
         main.usage.now();
         let thread = std::thread::Builder::new()
             .name("worker".to_owned())
             .spawn(move || main.run(&inputs, &exits))
             .map_err(failed)?;
-        Ok(Self { inputs: inputs_in, thread: Some(thread) })
+        Ok(Self { inputs: inputs_in, thread: Some(thread), monitor })
+    }
+
+    pub fn monitor(&self) -> Arc<Monitor> {
+        self.monitor.clone()
     }
 
     /// Asks the worker to finish: it accepts no new tasks and returns the running ones. Doesn't
@@ -160,6 +177,7 @@ struct MainLoop {
     logger: Logger,
     usage: Usage,
     checks: Arc<Checks>,
+    monitor: Arc<Monitor>,
 }
 
 impl MainLoop {
@@ -180,6 +198,7 @@ impl MainLoop {
             if matches!(input, Input::Drain | Input::Leave { .. }) {
                 self.checks.leave();
             }
+            self.monitor.on_input(now, &input);
             for output in executor.step(now, input) {
                 match output {
                     Output::WakeAt(at) => wake_at = Some(at),
@@ -187,6 +206,7 @@ impl MainLoop {
                     other => self.carry_out(other, executor.held_count()),
                 }
             }
+            self.monitor.set_tasks(executor.held_count());
             let wait = wake_at.map_or(1_000, |at| at.saturating_sub(boottime_ms()).min(1_000));
             input = select! {
                 recv(inputs) -> input => input.unwrap_or(Input::Tick),
@@ -223,6 +243,7 @@ impl MainLoop {
             Output::Launch { lease, task } => {
                 info!(self.logger, "starting task"; "task_id" => &lease.task_id, "epoch" => lease.epoch,
                     "type" => task.get_task_type(), "attempt" => task.get_attempt());
+                self.monitor.on_launch();
                 self.host.launch(&lease, *task);
             }
             Output::Stop { lease, signal, why } => self.host.stop(&lease, signal, &why),
@@ -253,6 +274,7 @@ impl MainLoop {
         request.set_incarnation(incarnation);
         request.set_held(held.iter().map(LeaseId::message).collect());
         request.set_problem(self.checks.problem(&self.logger));
+        self.monitor.set_problem(request.get_problem());
         if with_description {
             request.set_node(describe(&self.config));
         }

@@ -2,6 +2,7 @@
 
 mod harness;
 mod hygiene;
+mod metrics;
 mod process_host;
 mod tasks_own;
 mod worker;
