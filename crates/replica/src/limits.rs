@@ -74,6 +74,10 @@ pub const UPLOAD_THREADS: usize = 8;
 /// Minimum time between two counts of the rows, for metrics. It is longer if counting takes more
 /// than 1 % of it.
 pub const ROW_COUNTS_INTERVAL_MS: u64 = 10_000;
+/// Train jobs that have series in the metrics.
+pub const TRAIN_METRICS_JOBS_MAX: usize = 100;
+/// Reported metrics of one train job that have a series.
+pub const TRAIN_METRICS_NAMES_MAX: usize = 16;
 /// Disk checks after which a replica reports its artifact budget again, if the report was lost.
 pub(crate) const BUDGET_RETRY_CHECKS: u32 = 2;
 

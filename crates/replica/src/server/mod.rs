@@ -10,3 +10,4 @@ pub(crate) mod ready;
 pub(crate) mod replica;
 pub(crate) mod row_counts;
 pub(crate) mod stepped;
+pub(crate) mod train_metrics;

@@ -1,4 +1,4 @@
-//! Counts tasks, nodes and jobs by state, for the metrics.
+//! Counts tasks, nodes and jobs by state, for the metrics. The same pass finds the train jobs.
 //!
 //! Tasks are counted by the keys of an index, without decoding rows. The result is kept for a while
 //! that grows with the cost of counting. So counting takes at most a hundredth of the time, however
@@ -15,6 +15,7 @@ use raftgrid_telemetry::Registry;
 use crate::clock::Clock;
 use crate::limits::ROW_COUNTS_INTERVAL_MS;
 use crate::log::views::Views;
+use crate::server::train_metrics::TrainMetrics;
 
 #[derive(Debug, Default)]
 pub(crate) struct RowCounts {
@@ -38,15 +39,16 @@ impl RowCounts {
     }
 }
 
-#[derive(Debug, Default, PartialEq, Eq)]
-struct CountsByState {
+#[derive(Debug, Default)]
+pub(super) struct CountsByState {
     tasks: BTreeMap<&'static str, u64>,
     nodes: BTreeMap<&'static str, u64>,
     jobs: BTreeMap<&'static str, u64>,
+    training: TrainMetrics,
 }
 
 impl CountsByState {
-    fn from_rows(rows: &dyn Rows) -> Result<Self, RowsError> {
+    pub(super) fn from_rows(rows: &dyn Rows) -> Result<Self, RowsError> {
         let mut counts = Self::default();
         for status in TaskStatus::values() {
             counts.tasks.insert(task_state(*status), views::count_tasks(rows, *status)?);
@@ -62,12 +64,15 @@ impl CountsByState {
         }
         views::job_rows(rows, |row| {
             *counts.jobs.entry(job_phase(row.get_job().get_phase())).or_default() += 1;
+            counts.training.add(&row);
             true
         })?;
+        counts.training.read_rounds(rows)?;
         Ok(counts)
     }
 
-    fn export(&self, registry: &Registry) {
+    pub(super) fn export(&self, registry: &Registry) {
+        self.training.export(registry);
         let families = [
             ("raftgrid_tasks_count", "tasks by status", &self.tasks),
             ("raftgrid_workers_count", "registered workers by status", &self.nodes),
