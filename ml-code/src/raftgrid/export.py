@@ -1,0 +1,222 @@
+"""Sends the metrics of a train job to TensorBoard or MLflow.
+
+    python -m raftgrid.export JOB --tensorboard DIR
+    python -m raftgrid.export JOB --mlflow URI --follow
+
+It reads the job's history from the cluster. So it can start at any time, and a tracking server that
+is slow or down never delays the training.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import json
+import os
+import re
+import sys
+import time
+from typing import Any, Iterator, List, NamedTuple, Optional, Sequence
+
+import grpc
+
+from ._client import Client, parse_endpoints
+from ._proto import job_pb2, job_pb2_grpc
+from .errors import RaftgridError
+
+_POLL_INTERVAL_S = 1.0
+_PAGE_ROUNDS = 1000
+_MLFLOW_BATCH_MAX = 1000
+"""Metrics that MLflow accepts in one call."""
+_MLFLOW_NAME_MAX = 250
+_ENDED = {
+    job_pb2.JOB_DONE: "FINISHED",
+    job_pb2.JOB_FAILED: "FAILED",
+    job_pb2.JOB_REJECTED: "FAILED",
+    job_pb2.JOB_CANCELLED: "KILLED",
+}
+"""The phases of a job that has ended, with the status of its run in MLflow."""
+
+
+class _Point(NamedTuple):
+    name: str
+    value: float
+    time_ms: int
+    step: int
+    """The round, from 1, as gridctl shows it."""
+
+
+@contextlib.contextmanager
+def _needs(extra: str) -> Iterator[None]:
+    try:
+        yield
+    except ImportError as error:
+        raise RaftgridError(f"--{extra} needs another package: {error}; try: pip install 'raftgrid[{extra}]'") from None
+
+
+class _TensorBoard:
+    """Writes the run FOLDER/JOB. It replaces the points of an earlier export."""
+
+    next_round = 0
+
+    def __init__(self, folder: str, job: job_pb2.Job) -> None:
+        with _needs("tensorboard"):
+            from tensorboardX import SummaryWriter
+        self.place = os.path.join(folder, job.job_id)
+        self._writer = SummaryWriter(self.place, purge_step=0, flush_secs=1)
+
+    def write(self, points: List[_Point], next_round: int) -> None:
+        for point in points:
+            self._writer.add_scalar(point.name, point.value, point.step, walltime=point.time_ms / 1000)
+
+    def close(self, job: job_pb2.Job) -> None:
+        self._writer.close()
+
+
+class _Mlflow:
+    """Writes one run for each job. It continues the run of an earlier export."""
+
+    _NEXT_ROUND = "raftgrid.next_round"
+
+    def __init__(self, uri: str, experiment: str, job: job_pb2.Job) -> None:
+        with _needs("mlflow"):
+            from mlflow import MlflowClient, entities
+            from mlflow.exceptions import MlflowException
+        self._entities, self._error = entities, MlflowException
+        # The name of a deleted job can be used again.
+        identity = f"{job.job_id}@{job.created_at_ms}"
+        with self._calls():
+            self._client = client = MlflowClient(uri)
+            found = client.get_experiment_by_name(experiment)
+            experiment_id = found.experiment_id if found else client.create_experiment(experiment)
+            runs = client.search_runs([experiment_id], f"tags.`raftgrid.job` = '{identity}'", max_results=1)
+            tags = {"raftgrid.job": identity}
+            run = runs[0] if runs else client.create_run(experiment_id, job.created_at_ms, tags, job.job_id)
+            self._run_id = run.info.run_id
+            names = ("shards", "trainers", "rounds", "seed")
+            params = [entities.Param(name, str(getattr(job.spec.train, name))) for name in names]
+            client.log_batch(self._run_id, params=params)
+        self.next_round = int(run.data.tags.get(self._NEXT_ROUND, 0))
+        self.place = f"MLflow run {self._run_id}"
+
+    @contextlib.contextmanager
+    def _calls(self) -> Iterator[None]:
+        try:
+            yield
+        except self._error as error:
+            raise RaftgridError(f"failed to write to MLflow: {error}") from error
+
+    def write(self, points: List[_Point], next_round: int) -> None:
+        metrics = [self._entities.Metric(_mlflow_name(it.name), it.value, it.time_ms, it.step) for it in points]
+        with self._calls():
+            for start in range(0, len(metrics), _MLFLOW_BATCH_MAX):
+                self._client.log_batch(self._run_id, metrics[start : start + _MLFLOW_BATCH_MAX])
+            self._client.set_tag(self._run_id, self._NEXT_ROUND, next_round)
+        self.next_round = next_round
+
+    def close(self, job: job_pb2.Job) -> None:
+        if job.phase in _ENDED and self.next_round >= job.rounds_committed:
+            with self._calls():
+                self._client.set_terminated(self._run_id, _ENDED[job.phase], job.finished_at_ms)
+
+
+def _mlflow_name(name: str) -> str:
+    """MLflow accepts few characters, and only names that are plain relative paths."""
+    parts = re.sub(r"[^\w\-. /]", "_", name)[: _MLFLOW_NAME_MAX - 1].split("/")
+    return "/".join(re.sub(r"^\.+|^$", "_", part) for part in parts)[:_MLFLOW_NAME_MAX]
+
+
+def _get_job(client: Client, name: str) -> job_pb2.Job:
+    response = client.call(job_pb2_grpc.JobServiceStub, "Get", job_pb2.GetJobRequest(job_id=name))
+    if not response.found:
+        raise RaftgridError(f"job {name} doesn't exist; try: gridctl job ls")
+    if response.job.spec.type != "train":
+        raise RaftgridError(f"job {name} has type {response.job.spec.type}; only train jobs have rounds")
+    return response.job
+
+
+def _pages(client: Client, name: str, from_round: int) -> Iterator[Sequence[job_pb2.RoundSummary]]:
+    """Yields the committed rounds from `from_round` on. No page is empty."""
+    while True:
+        request = job_pb2.JobHistoryRequest(job_id=name, from_round=from_round, limit=_PAGE_ROUNDS)
+        page = client.call(job_pb2_grpc.JobServiceStub, "History", request)
+        if page.rounds:
+            yield page.rounds
+        if not page.next_round:
+            return
+        from_round = page.next_round
+
+
+def _points(rounds: Sequence[job_pb2.RoundSummary]) -> List[_Point]:
+    return [
+        _Point(name, float(value), summary.committed_at_ms, summary.round + 1)
+        for summary in rounds
+        for name, value in json.loads(summary.metrics_json or "{}").items()
+    ]
+
+
+def _export(client: Client, job: job_pb2.Job, target: Any, follow: bool) -> int:
+    """Returns the number of rounds that it wrote, and closes `target`."""
+    next_round, count = target.next_round, 0
+    try:
+        while True:
+            # The job is read before its history, so the history of an ended job is complete.
+            for rounds in _pages(client, job.job_id, next_round):
+                next_round, count = rounds[-1].round + 1, count + len(rounds)
+                target.write(_points(rounds), next_round)
+            if not follow or job.phase in _ENDED:
+                return count
+            time.sleep(_POLL_INTERVAL_S)
+            current = _get_job(client, job.job_id)
+            if current.created_at_ms != job.created_at_ms:
+                raise RaftgridError(f"job {job.job_id} was replaced by a new job with this name; export it again")
+            job = current
+    finally:
+        target.close(job)
+
+
+def main(argv: Optional[Sequence[str]] = None) -> int:
+    """Runs the command, and returns its exit status."""
+    parser = argparse.ArgumentParser(prog="python -m raftgrid.export", description=__doc__.splitlines()[0])
+    parser.add_argument("job", metavar="JOB", help="name of a train job")
+    targets = parser.add_mutually_exclusive_group(required=True)
+    targets.add_argument("--tensorboard", metavar="DIR", help="write the run DIR/JOB")
+    targets.add_argument("--mlflow", metavar="URI", help="tracking URI, for example http://localhost:5000")
+    parser.add_argument(
+        "--experiment",
+        metavar="NAME",
+        default=os.environ.get("MLFLOW_EXPERIMENT_NAME") or "raftgrid",
+        help="experiment in MLflow (default: MLFLOW_EXPERIMENT_NAME, else raftgrid)",
+    )
+    parser.add_argument("--follow", action="store_true", help="continue until the job has ended")
+    parser.add_argument(
+        "--endpoints",
+        metavar="LIST",
+        default=os.environ.get("RAFTGRID_ENDPOINTS") or "127.0.0.1:40051",
+        help="client addresses of the replicas (default: RAFTGRID_ENDPOINTS, else 127.0.0.1:40051)",
+    )
+    options = parser.parse_args(argv)
+    try:
+        endpoints = parse_endpoints(options.endpoints)
+    except ValueError as error:
+        parser.error(str(error))
+    try:
+        # Wrong endpoints fail here. Later, --follow waits for a cluster that is down.
+        job = _get_job(Client(endpoints), options.job)
+        if options.tensorboard is not None:
+            target: Any = _TensorBoard(options.tensorboard, job)
+        else:
+            target = _Mlflow(options.mlflow, options.experiment, job)
+        count = _export(Client(endpoints, waits=options.follow), job, target, options.follow)
+    except (RaftgridError, OSError, grpc.RpcError) as error:
+        cause = error.details() if isinstance(error, grpc.RpcError) else error
+        print(f"raftgrid.export: {cause}", file=sys.stderr)
+        return 1
+    except KeyboardInterrupt:
+        return 130
+    print(f"wrote {count} round{'' if count == 1 else 's'} of job {job.job_id} to {target.place}")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
