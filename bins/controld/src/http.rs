@@ -83,6 +83,16 @@ pub(crate) fn open(
     }
 }
 
+/// Updates the gauges of the replica and its process, for `/metrics` and `Stats`. May block.
+pub(crate) fn sample(registry: &Registry, replica: &Replica, tls: Option<&Tls>) {
+    replica.sample(registry);
+    sample_process(registry);
+    if let Some(tls) = tls {
+        let help = "until the certificate of the Raft port, or one above it, ends";
+        registry.gauge("raftgrid_peer_certificate_left_seconds", help, &[]).set(tls.left_s() as f64);
+    }
+}
+
 struct ReplicaSite {
     registry: Registry,
     replica: Arc<Replica>,
@@ -95,13 +105,8 @@ struct ReplicaSite {
 
 impl Site for ReplicaSite {
     fn metrics(&self) -> String {
-        self.replica.sample(&self.registry);
+        sample(&self.registry, &self.replica, self.tls.as_deref());
         self.services.sample();
-        sample_process(&self.registry);
-        if let Some(tls) = &self.tls {
-            let help = "until the certificate of the Raft port, or one above it, ends";
-            self.registry.gauge("raftgrid_peer_certificate_left_seconds", help, &[]).set(tls.left_s() as f64);
-        }
         self.registry.exposition()
     }
 

@@ -261,10 +261,15 @@ fn open_ports(
     shutdown: Shutdown,
     logger: &Logger,
 ) -> Result<(Vec<Server>, Option<HttpServer>)> {
+    let (registry, sampled, certificate) = (plan.driver.metrics.clone(), replica.clone(), tls.clone());
     let cluster = Arc::new(ReplicaCluster {
         replica: replica.clone(),
         cluster_id: identity.cluster_id.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
+        metrics: Box::new(move || {
+            http::sample(&registry, &sampled, certificate.as_deref());
+            registry.clone()
+        }),
         shutdown: Box::new(move || {
             // One request to stop is enough. The channel may be full.
             let _ = shutdown.try_send(None);

@@ -74,7 +74,7 @@ pub(crate) enum Command {
     /// Replicas of the control plane: list, add, promote, demote, remove, replace
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Member(Member),
-    /// The control plane as a whole: status, leader, backup, restore, …
+    /// The control plane as a whole: status, doctor, leader, backup, restore, …
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Cluster(Cluster),
     /// Tools for developers and for repairs: stats, verify-leader, barrier, set-time

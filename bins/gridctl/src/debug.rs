@@ -11,7 +11,7 @@ use crate::context::Context;
 
 #[derive(Debug, StructOpt)]
 pub(crate) enum DebugCommand {
-    /// Print the counters of one replica
+    /// Print the metrics and the clock of one replica
     Stats,
     /// Let the leader prove with a quorum that it leads
     #[structopt(alias = "verify_leader")]

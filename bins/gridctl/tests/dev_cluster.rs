@@ -192,3 +192,38 @@ fn a_replica_without_a_majority_is_not_called_ready() {
     assert!(String::from_utf8_lossy(&alone.stderr).contains("no majority"), "{alone:?}");
     assert!(dev.json("dev restart controld-2")["ready_ms"].is_u64());
 }
+
+/// Runs `cluster doctor`. Returns an object with each check under its name.
+fn doctor(dev: &Dev, flags: &str) -> Value {
+    let output = dev.run(&format!("cluster doctor --output json {flags}"));
+    let checks: Vec<Value> = serde_json::from_slice(&output.stdout).expect("it prints JSON");
+    let has_problem = checks.iter().any(|check| check["status"] == "problem");
+    assert_eq!(output.status.code(), Some(i32::from(has_problem)), "{output:?}");
+    let named = checks.into_iter().map(|check| (check["check"].as_str().expect("a name").to_owned(), check));
+    Value::Object(named.collect())
+}
+
+#[test]
+fn the_doctor_finds_a_killed_replica_and_a_lost_majority() {
+    let dev = Dev::new();
+    let up = dev.json("dev up --peers 3 --workers 1 --detach");
+    // One endpoint is enough to find the other members. The doctor needs nothing from dev.json.
+    let first = format!("--dir elsewhere --endpoints {}", up["endpoints"][0].as_str().expect("an address"));
+    wait_for("all checks pass", || {
+        // The disk of this machine may really be almost full.
+        let passes =
+            |check: &Value| check["status"] == "ok" || (check["check"] == "disks" && check["status"] == "problem");
+        doctor(&dev, &first).as_object().expect("checks").values().all(passes)
+    });
+
+    dev.json("dev kill controld-3");
+    wait_for("the doctor names the replica", || {
+        let checks = doctor(&dev, &first);
+        let finding = checks["replicas"]["finding"].as_str().expect("a text");
+        checks["quorum"]["status"] == "ok" && finding.contains("replica 3 doesn't answer")
+    });
+    assert!(dev.fails("cluster doctor").contains("replicas"));
+
+    dev.json("dev kill controld-2");
+    assert_eq!(doctor(&dev, "--timeout 1s")["quorum"]["status"], "problem");
+}

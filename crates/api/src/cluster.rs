@@ -16,7 +16,7 @@ use crate::{limits, validate};
 pub(crate) fn register(router: Router) -> Router {
     router
         .unary(&methods::CLUSTER_STATE, |core, _, _| async move { Ok(core.ports.cluster.state()) })
-        .unary(&methods::CLUSTER_STATS, |core, _, _| async move { Ok(core.ports.cluster.stats()) })
+        .unary(&methods::CLUSTER_STATS, stats)
         .unary(&methods::CLUSTER_LEADER, |core, _, _| async move { Ok(core.ports.cluster.leader()) })
         .unary(&methods::CLUSTER_MEMBERS, members)
         .unary(&methods::CLUSTER_SNAPSHOT, snapshot)
@@ -30,6 +30,12 @@ pub(crate) fn register(router: Router) -> Router {
         .unary(&methods::CLUSTER_BARRIER, barrier)
         .unary(&methods::CLUSTER_SET_TIME, set_time)
         .unary(&methods::CLUSTER_SHUTDOWN, shutdown)
+}
+
+async fn stats(core: Arc<Core>, _: Context, _: StatsRequest) -> Answer<StatsResponse> {
+    core.sample();
+    let cluster = core.ports.cluster.clone();
+    core.stats_pool.run(move || cluster.stats()).await
 }
 
 async fn members(core: Arc<Core>, _: Context, request: MembersRequest) -> Answer<MembersResponse> {

@@ -95,6 +95,8 @@ pub(crate) struct Core {
     pub(crate) forward_pool: Pool,
     /// Waits for forwarded heartbeats, which must not wait for other calls.
     pub(crate) heartbeat_pool: Pool,
+    /// Samples the metrics. A disk that hangs blocks `data_pool`, and `Stats` must report it.
+    pub(crate) stats_pool: Pool,
     pub(crate) uploads: Gate,
     pub(crate) resumable_uploads: Arc<ResumableUploads>,
     pub(crate) downloads: Gate,
@@ -127,6 +129,7 @@ impl Core {
             data_pool: Pool::new("data", limits::DATA_THREADS, limits::DATA_QUEUE_MAX),
             forward_pool: Pool::new("forward", limits::FORWARD_THREADS, limits::FORWARDS_MAX),
             heartbeat_pool: Pool::new("heartbeat", limits::HEARTBEAT_THREADS, limits::HEARTBEATS_FORWARDED_MAX),
+            stats_pool: Pool::new("stats", 1, limits::STATS_WAITING_MAX),
             uploads: Gate::new("uploads", limits::UPLOADS_MAX),
             downloads: Gate::new("downloads", limits::DOWNLOADS_MAX),
             log_calls: Gate::new("log calls", limits::LOG_CALLS_MAX),
@@ -142,6 +145,19 @@ impl Core {
             metrics: Metrics::new(&metrics),
             etcd: EtcdState::new(),
         }
+    }
+
+    /// Updates the gauges of open streams.
+    pub(crate) fn sample(&self) {
+        self.metrics.open(&[
+            ("upload", self.uploads.count()),
+            ("download", self.downloads.count()),
+            ("log", self.log_calls.count()),
+            ("watch", self.watches.count()),
+            ("keep_alive", self.keep_alives.count()),
+            ("session", self.sessions.count()),
+            ("forwarded", self.forwarding.count()),
+        ]);
     }
 
     /// Returns the status that a client gets. If the leader must serve the call, the status names

@@ -44,6 +44,8 @@ pub const HEARTBEAT_THREADS: usize = 32;
 pub const HEARTBEAT_FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Forwarded heartbeats in the queue.
 pub const HEARTBEATS_FORWARDED_MAX: usize = 4_096;
+/// Calls of `Stats` in the queue.
+pub const STATS_WAITING_MAX: usize = 16;
 /// Connections of workers without leases that are remembered.
 pub const CONNECTIONS_MAX: usize = 16_384;
 

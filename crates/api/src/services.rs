@@ -33,16 +33,7 @@ impl Services {
 
     /// Updates the gauges. Call it before the metrics are read.
     pub fn sample(&self) {
-        let core = &self.core;
-        core.metrics.open(&[
-            ("upload", core.uploads.count()),
-            ("download", core.downloads.count()),
-            ("log", core.log_calls.count()),
-            ("watch", core.watches.count()),
-            ("keep_alive", core.keep_alives.count()),
-            ("session", core.sessions.count()),
-            ("forwarded", core.forwarding.count()),
-        ]);
+        self.core.sample();
     }
 
     /// Returns the services of the client port: the public methods, also under their legacy names,

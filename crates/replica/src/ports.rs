@@ -500,12 +500,12 @@ pub struct MemberChange {
     pub force: bool,
 }
 
-/// Calls about the Raft group and this replica. No method blocks except `open_snapshot`. On a
-/// follower, the methods "of the leader" fail with `NotLeader`.
+/// Calls about the Raft group and this replica. No method blocks except `stats` and
+/// `open_snapshot`. On a follower, the methods "of the leader" fail with `NotLeader`.
 pub trait Cluster: Send + Sync {
     /// Returns the state of this replica.
     fn state(&self) -> StateResponse;
-    /// Returns the main counters of this replica.
+    /// Returns the metrics of this replica, and its wall clock.
     fn stats(&self) -> StatsResponse;
     /// Returns the members that this replica knows. Only the leader fills in `match_index`.
     fn members(&self) -> MembersResponse;

@@ -179,6 +179,27 @@ impl Registry {
         }
     }
 
+    /// Returns each series under its name in `/metrics`, with labels. Of a histogram, it returns
+    /// only the sum and the count.
+    pub fn values(&self) -> Vec<(String, f64)> {
+        let mut values = Vec::new();
+        for (name, family) in self.families.lock().iter() {
+            for (labels, series) in &family.series {
+                let mut push =
+                    |suffix: &str, value: f64| values.push((format!("{name}{suffix}{}", braces(labels, "")), value));
+                match series {
+                    Series::Counter(counter) => push("", counter.get() as f64),
+                    Series::Gauge(gauge) => push("", gauge.get()),
+                    Series::Histogram(histogram) => {
+                        push("_sum", f64::from_bits(histogram.0.sum_bits.load(Ordering::Relaxed)));
+                        push("_count", histogram.count() as f64);
+                    }
+                }
+            }
+        }
+        values
+    }
+
     /// Renders all metrics for `/metrics`, sorted by name and labels.
     pub fn exposition(&self) -> String {
         let families = self.families.lock();
@@ -271,6 +292,17 @@ mod tests {
             assert!(text.contains(expected), "{expected} is not in\n{text}");
         }
         assert_eq!(histogram.count(), 4);
+    }
+
+    #[test]
+    fn values_have_labels_and_no_buckets() {
+        let registry = Registry::new();
+        registry.counter("raftgrid_a_total", "", &[("kind", "x")]).add(3);
+        registry.gauge("raftgrid_b_bytes", "", &[]).set(1.5);
+        registry.histogram("raftgrid_c_seconds", "", &[], &[1.0]).observe(0.5);
+        let expected =
+            [("a_total{kind=\"x\"}", 3.0), ("b_bytes", 1.5), ("c_seconds_sum", 0.5), ("c_seconds_count", 1.0)];
+        assert_eq!(registry.values(), expected.map(|(name, value)| (format!("raftgrid_{name}"), value)));
     }
 
     #[test]

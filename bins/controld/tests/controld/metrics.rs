@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::net::TcpListener;
 
 use crate::harness::{wait_for, Cluster, Process};
-use raftgrid_proto::v1::{SnapshotRequest, SubmitTaskRequest};
-use raftgrid_rpc::methods::CLUSTER_SNAPSHOT;
+use raftgrid_proto::v1::{SnapshotRequest, StatsRequest, SubmitTaskRequest};
+use raftgrid_rpc::methods::{CLUSTER_SNAPSHOT, CLUSTER_STATS};
 
 fn submit(cluster: &Cluster, count: usize) {
     let client = cluster.client();
@@ -121,6 +121,30 @@ fn a_configured_http_address_must_be_free_and_the_port_can_be_turned_off() {
     cluster.replicas[0].process = Some(Process::start(&mut command, &cluster.log(0)));
     cluster.leader();
     assert!(cluster.try_http(0, "/healthz").is_none(), "the port was turned off");
+}
+
+#[test]
+fn stats_has_the_gauges_and_the_clock_without_an_http_port() {
+    let (mut cluster, _) = crate::harness::certs::prepare(1);
+    cluster.replicas[0].http = "off".to_owned();
+    cluster.start_replica(0);
+    cluster.leader();
+    let answer =
+        cluster.client().call(&CLUSTER_STATS, &StatsRequest::new(), crate::harness::PATIENCE).expect("it runs");
+    for (name, least) in [
+        ("term", 1.0),
+        ("peer_messages_dropped_total", 0.0),
+        ("streams_open_count{kind=\"watch\"}", 0.0),
+        ("disk_free_bytes", 1.0),
+        ("log_fsync_age_seconds", 0.0),
+        ("process_open_fds_count", 1.0),
+        ("process_max_fds_count", 1.0),
+        ("peer_certificate_left_seconds", 360.0 * 86_400.0),
+        ("wall_clock_ms", 1e12),
+    ] {
+        let stat = answer.get_stats().iter().find(|stat| stat.get_name().strip_prefix("raftgrid_") == Some(name));
+        assert!(stat.is_some_and(|stat| stat.get_value() >= least), "{name}: {stat:?}");
+    }
 }
 
 /// Returns the names of metrics in a text, without the suffixes of a histogram's lines.

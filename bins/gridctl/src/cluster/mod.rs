@@ -3,8 +3,11 @@
 mod backup;
 mod backup_format;
 mod certs;
+mod checks;
+mod doctor;
 mod recover;
 mod restore;
+mod survey;
 
 use std::path::PathBuf;
 
@@ -23,6 +26,8 @@ pub(crate) enum Cluster {
     /// Show role, term and log of every replica
     #[structopt(aliases = &["state", "describe"])]
     Status,
+    /// Check quorum, replicas, clocks, disks, certificates, versions, limits and workers
+    Doctor,
     /// Show which replica leads
     Leader,
     /// Hand leadership to another replica
@@ -52,6 +57,7 @@ pub(crate) enum Cluster {
 pub(crate) fn run(context: &Context, command: Cluster) -> Result<()> {
     match command {
         Cluster::Status => status(context),
+        Cluster::Doctor => doctor::run(context),
         Cluster::Leader => leader(context),
         Cluster::MoveLeader { id } => move_leader(context, id),
         Cluster::Snapshot => snapshot(context),

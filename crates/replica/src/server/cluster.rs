@@ -7,6 +7,7 @@ use crate::server::replica::Replica;
 use raftgrid_driver::{Role, SnapshotError, Status, TransferError};
 use raftgrid_manifest::views;
 use raftgrid_proto::v1::{LeaderResponse, Member, MembersResponse, Stat, StateResponse, StatsResponse};
+use raftgrid_telemetry::Registry;
 
 /// A replica, with what its process adds for calls about the cluster.
 pub struct ReplicaCluster {
@@ -14,6 +15,8 @@ pub struct ReplicaCluster {
     pub cluster_id: String,
     /// Version of the program.
     pub version: String,
+    /// Updates the gauges of the process, and returns all its metrics. May block.
+    pub metrics: Box<dyn Fn() -> Registry + Send + Sync>,
     /// Asks the process to stop. Must not block.
     pub shutdown: Box<dyn Fn() + Send + Sync>,
 }
@@ -64,24 +67,14 @@ impl Cluster for ReplicaCluster {
     }
 
     fn stats(&self) -> StatsResponse {
-        let status = self.status();
+        let mut values = (self.metrics)().values();
+        // The metrics have this counter only by reason.
         let dropped = self.replica.handle().peer_messages_dropped();
-        let figures = [
-            ("raftgrid_term", status.term),
-            ("raftgrid_commit_index", status.commit),
-            ("raftgrid_applied_index", status.applied),
-            ("raftgrid_flushed_index", self.replica.flushed_index()),
-            ("raftgrid_log_first_index", status.first),
-            ("raftgrid_log_last_index", status.last),
-            ("raftgrid_peer_messages_dropped_total", dropped),
-        ];
+        values.push(("raftgrid_peer_messages_dropped_total".to_owned(), dropped as f64));
+        values.push(("raftgrid_wall_clock_ms".to_owned(), self.replica.reads.clock.wall_ms() as f64));
         let mut stats = StatsResponse::new();
-        for (name, value) in figures {
-            let mut stat = Stat::new();
-            stat.set_name(name.to_owned());
-            // Too large counters lose only digits that no reader needs.
-            stat.set_value(value as f64);
-            stats.stats.push(stat);
+        for (name, value) in values {
+            stats.stats.push(Stat { name, value, ..Stat::default() });
         }
         stats
     }

@@ -1,0 +1,304 @@
+//! Judges a survey. This code is pure: it asks no replica and reads no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use indicatif::HumanBytes;
+use raftgrid_proto::v1::{Eligibility, Node, NodeStatus, StateResponse};
+use serde::Serialize;
+
+use super::survey::{Metrics, Replica, Survey};
+
+/// Committed entries that a replica may have left to apply.
+const LAG_ENTRIES_MAX: u64 = 10_000;
+/// Half of the difference at which a worker becomes unhealthy, because two clocks may be wrong in
+/// opposite directions.
+const CLOCK_OFFSET_MS_MAX: f64 = 5_000.0;
+/// Twice the default of `disk.low_water_bytes`.
+const DISK_FREE_BYTES_MIN: f64 = 1024.0 * 1024.0 * 1024.0;
+/// The limit of `/healthz`.
+const FSYNC_SECONDS_MAX: f64 = 5.0;
+const CERTIFICATE_DAYS_MIN: f64 = 30.0;
+const OPEN_FILES_SHARE_MAX: f64 = 0.8;
+/// Findings that one line names.
+const FINDINGS_MAX: usize = 5;
+
+const REPAIR_REPLICAS: &str = "repair the replicas first";
+
+/// Ordered from good to bad.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Status {
+    Ok,
+    /// Data for the check are missing.
+    Unknown,
+    Problem,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Check {
+    pub(super) check: &'static str,
+    pub(super) status: Status,
+    pub(super) finding: String,
+    /// Empty if the status is `Ok`.
+    pub(super) advice: String,
+}
+
+struct Finding {
+    status: Status,
+    text: String,
+    advice: &'static str,
+}
+
+fn ok(text: impl Into<String>) -> Finding {
+    Finding { status: Status::Ok, text: text.into(), advice: "" }
+}
+
+fn unknown(text: impl Into<String>, advice: &'static str) -> Finding {
+    Finding { status: Status::Unknown, text: text.into(), advice }
+}
+
+fn problem(text: impl Into<String>, advice: &'static str) -> Finding {
+    Finding { status: Status::Problem, text: text.into(), advice }
+}
+
+/// Returns all checks. Causes come before their effects.
+pub(super) fn judge(survey: &Survey) -> Vec<Check> {
+    vec![
+        summarize("quorum", vec![quorum(survey)]),
+        summarize("replicas", replicas(survey)),
+        summarize("lag", lag(survey)),
+        summarize("state", state(survey)),
+        summarize("versions", versions(survey)),
+        summarize("clocks", from_metrics(survey, clock)),
+        summarize("disks", disks(survey)),
+        summarize("certificates", from_metrics(survey, certificate)),
+        summarize("limits", from_metrics(survey, open_files)),
+        summarize("workers", workers(survey)),
+    ]
+}
+
+/// Keeps the findings with the worst status. A check without findings had no replica to look at.
+fn summarize(check: &'static str, mut findings: Vec<Finding>) -> Check {
+    if findings.is_empty() {
+        findings.push(unknown("no replica answers", REPAIR_REPLICAS));
+    }
+    let status = findings.iter().map(|finding| finding.status).fold(Status::Ok, Status::max);
+    findings.retain(|finding| finding.status == status);
+    let mut texts: Vec<String> = findings.iter().take(FINDINGS_MAX).map(|finding| finding.text.clone()).collect();
+    if findings.len() > FINDINGS_MAX {
+        texts.push(format!("and {} more", findings.len() - FINDINGS_MAX));
+    }
+    let advice: BTreeSet<&str> = findings.iter().map(|finding| finding.advice).collect();
+    // Some texts come from other machines.
+    let finding = texts.join(", ").replace(char::is_control, " ");
+    Check { check, status, finding, advice: Vec::from_iter(advice).join("; ") }
+}
+
+fn name(replica: &Replica) -> String {
+    replica.id.map_or_else(|| replica.endpoint.clone(), |id| format!("replica {id}"))
+}
+
+fn states(survey: &Survey) -> Vec<&StateResponse> {
+    survey.replicas.iter().filter_map(|replica| replica.state.as_ref().ok()).collect()
+}
+
+fn quorum(survey: &Survey) -> Finding {
+    match &survey.quorum {
+        Ok(()) => ok("a majority follows the leader"),
+        Err(cause) => problem(
+            format!("no leader has a majority ({cause})"),
+            "start the stopped replicas and check their network; if they are lost for good, gridctl cluster recover",
+        ),
+    }
+}
+
+fn replicas(survey: &Survey) -> Vec<Finding> {
+    let members = survey.members.as_deref().unwrap_or_default();
+    let is_stranger = |id: u64| survey.members.is_ok() && members.iter().all(|member| member.node_id != id);
+    let mut findings = Vec::new();
+    for replica in &survey.replicas {
+        let name = name(replica);
+        findings.push(match &replica.state {
+            Err(cause) => problem(
+                format!("{name} doesn't answer ({cause})"),
+                "start it and read its log; if it is lost for good, gridctl member replace",
+            ),
+            Ok(state) if is_stranger(state.node_id) => {
+                problem(format!("{name} is not a member"), "gridctl member add, or remove it from the endpoints")
+            }
+            Ok(state) if state.leader_id == 0 => {
+                problem(format!("{name} knows no leader"), "check that the replicas reach each other's Raft ports")
+            }
+            Ok(state) => ok(format!("{name} is {}", state.get_role())),
+        });
+    }
+    for member in members.iter().filter(|member| survey.replicas.iter().all(|it| it.id != Some(member.node_id))) {
+        let text = format!("replica {} is not at any known address", member.node_id);
+        findings.push(problem(text, "start it, and add its address to --endpoints"));
+    }
+    if let Err(cause) = &survey.members {
+        findings.push(unknown(format!("failed to list the members ({cause})"), "the same command again"));
+    }
+    findings
+}
+
+fn lag(survey: &Survey) -> Vec<Finding> {
+    let states = states(survey);
+    let committed = states.iter().map(|state| state.commit_index).max().unwrap_or(0);
+    let mut findings = Vec::new();
+    for state in states {
+        let behind = committed.saturating_sub(state.applied_index);
+        let text = format!("replica {} is {behind} entries behind", state.node_id);
+        findings.push(if behind > LAG_ENTRIES_MAX {
+            problem(text, "wait if it has just started; otherwise check its disk and network")
+        } else {
+            ok(text)
+        });
+    }
+    findings
+}
+
+fn state(survey: &Survey) -> Vec<Finding> {
+    let states = states(survey);
+    let mut findings = Vec::new();
+    for (at, one) in states.iter().enumerate() {
+        for other in &states[at + 1..] {
+            let both = format!("replicas {} and {}", one.node_id, other.node_id);
+            let digests = [one.get_state_digest(), other.get_state_digest()];
+            // A replica that fails to read its digest sends none.
+            let comparable = one.applied_index == other.applied_index && digests.iter().all(|it| !it.is_empty());
+            if one.get_cluster_id() != other.get_cluster_id() {
+                let text = format!("{both} belong to different clusters");
+                findings.push(problem(text, "check the endpoints, and the data directory of each replica"));
+            } else if comparable && digests[0] != digests[1] {
+                let text = format!("{both} have different states at index {}", one.applied_index);
+                findings.push(problem(text, "keep all data directories, and report this as a bug"));
+            }
+        }
+    }
+    if !states.is_empty() {
+        findings.push(ok("no replica contradicts another"));
+    }
+    findings
+}
+
+fn versions(survey: &Survey) -> Vec<Finding> {
+    let mut releases: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
+    for state in states(survey) {
+        releases.entry(state.get_version()).or_default().0 += 1;
+    }
+    // Legacy agents have no version.
+    let counts = |node: &&Node| node.get_status() == NodeStatus::HEALTHY && !node.get_version().is_empty();
+    for node in survey.nodes.iter().flat_map(|nodes| &nodes.rows).filter(counts) {
+        releases.entry(node.get_version()).or_default().1 += 1;
+    }
+    let mut findings = Vec::new();
+    for (release, (replicas, workers)) in &releases {
+        let text = format!("{release} (replicas: {replicas}, workers: {workers})");
+        findings.push(if releases.len() > 1 {
+            problem(text, "finish the upgrade; gridctl cluster status and gridctl node ls -o json show the versions")
+        } else {
+            ok(text)
+        });
+    }
+    findings
+}
+
+/// Applies `judge` to the name and the metrics of each replica. It returns None if a value is
+/// missing.
+fn from_metrics(survey: &Survey, judge: fn(&str, &Metrics) -> Option<Finding>) -> Vec<Finding> {
+    let finding = |replica: &Replica| {
+        let name = name(replica);
+        match &replica.metrics {
+            Ok(metrics) => judge(&name, metrics)
+                .unwrap_or_else(|| unknown(format!("{name} doesn't report it"), "check it on that machine")),
+            Err(_) if replica.state.is_err() => unknown(format!("{name} doesn't answer"), REPAIR_REPLICAS),
+            Err(cause) => unknown(format!("no metrics of {name} ({cause})"), "read its log, or upgrade it"),
+        }
+    };
+    survey.replicas.iter().map(finding).collect()
+}
+
+/// Reports only a difference that a slow answer can't explain.
+fn clock(name: &str, metrics: &Metrics) -> Option<Finding> {
+    let (ahead, behind) = (*metrics.clock_offset_ms.start(), -*metrics.clock_offset_ms.end());
+    let advice = "synchronize the clocks of the replicas and of this machine, for example with chrony";
+    Some(if ahead > CLOCK_OFFSET_MS_MAX {
+        problem(format!("{name} is at least {:.0} s ahead of this machine", (ahead / 1e3).floor()), advice)
+    } else if behind > CLOCK_OFFSET_MS_MAX {
+        problem(format!("{name} is at least {:.0} s behind this machine", (behind / 1e3).floor()), advice)
+    } else {
+        ok(format!("{name} agrees with this machine"))
+    })
+}
+
+const FREE_DISK: &str = "enlarge the disk, or delete data with gridctl job rm and gridctl artifact rm";
+
+fn disks(survey: &Survey) -> Vec<Finding> {
+    let mut findings = from_metrics(survey, disk);
+    for state in states(survey).into_iter().filter(|state| state.lacks_disk_space) {
+        findings.push(problem(format!("replica {} refuses new data", state.node_id), FREE_DISK));
+    }
+    findings
+}
+
+fn disk(name: &str, metrics: &Metrics) -> Option<Finding> {
+    let free = metrics.value("raftgrid_disk_free_bytes")?;
+    let fsync = metrics.value("raftgrid_log_fsync_age_seconds")?;
+    let text = format!("{name} has {} free", HumanBytes(free as u64));
+    Some(if fsync > FSYNC_SECONDS_MAX {
+        problem(format!("an fsync of {name} has hung for {fsync:.0} s"), "check the disk and the kernel's log")
+    } else if free < DISK_FREE_BYTES_MIN {
+        problem(text, FREE_DISK)
+    } else {
+        ok(text)
+    })
+}
+
+fn certificate(name: &str, metrics: &Metrics) -> Option<Finding> {
+    let advice = "renew it with gridctl cluster certs";
+    Some(match metrics.value("raftgrid_peer_certificate_left_seconds").map(|seconds| seconds / 86_400.0) {
+        None => ok(format!("{name} doesn't use TLS")),
+        Some(days) if days <= 0.0 => problem(format!("the certificate of {name} has expired"), advice),
+        Some(days) if days < CERTIFICATE_DAYS_MIN => {
+            problem(format!("the certificate of {name} expires in {days:.1} days"), advice)
+        }
+        Some(days) => ok(format!("{name} has {days:.0} days left")),
+    })
+}
+
+fn open_files(name: &str, metrics: &Metrics) -> Option<Finding> {
+    let open = metrics.value("raftgrid_process_open_fds_count")?;
+    let limit = metrics.value("raftgrid_process_max_fds_count")?;
+    let text = format!("{name} has {open} of {limit} files open");
+    Some(if open > limit * OPEN_FILES_SHARE_MAX {
+        problem(text, "raise LimitNOFILE in its systemd unit, and restart it")
+    } else {
+        ok(text)
+    })
+}
+
+fn workers(survey: &Survey) -> Vec<Finding> {
+    let nodes = match (&survey.quorum, &survey.nodes) {
+        (Err(_), _) => return vec![unknown("only a leader knows the health of workers", REPAIR_REPLICAS)],
+        (_, Err(cause)) => return vec![unknown(format!("failed to list the workers ({cause})"), "gridctl node ls")],
+        (_, Ok(nodes)) => nodes,
+    };
+    let healthy = nodes.rows.iter().filter(|node| node.get_status() == NodeStatus::HEALTHY).count();
+    let mut findings = vec![ok(format!("{healthy} of {} are healthy", nodes.rows.len()))];
+    if nodes.truncated {
+        findings.push(unknown(format!("only the first {} workers were checked", nodes.rows.len()), "gridctl node ls"));
+    }
+    // An operator has already taken a cordoned or drained worker out of service.
+    let in_service = nodes.rows.iter().filter(|node| node.get_eligibility() == Eligibility::ELIGIBLE);
+    for node in in_service.filter(|node| node.get_status() == NodeStatus::UNHEALTHY) {
+        let cause = if node.get_problem().is_empty() { "it sends no heartbeats" } else { node.get_problem() };
+        let text = format!("{} is unhealthy ({cause})", node.get_node_id());
+        findings.push(problem(text, "repair or start the worker, or gridctl node cordon NODE"));
+    }
+    findings
+}
+
+#[cfg(test)]
+#[path = "checks_tests.rs"]
+mod tests;
