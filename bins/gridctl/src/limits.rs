@@ -22,7 +22,7 @@ pub(crate) const BACKUP_PASSES_MAX: u32 = 20;
 pub(crate) const ACKS_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// How long `kv import` tries to write a batch of keys.
 pub(crate) const IMPORT_CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long `cluster doctor` waits for one answer. It doesn't retry.
+/// How long `cluster doctor` and `cluster debug` wait for one answer. They don't retry.
 pub(crate) const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pages that it reads of one list.
+/// Pages that they read of one list.
 pub(crate) const SURVEY_PAGES_MAX: usize = 10;

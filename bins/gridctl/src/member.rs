@@ -121,7 +121,7 @@ fn row(member: &MemberMessage) -> Vec<String> {
     ]
 }
 
-fn member_json(member: &MemberMessage) -> Value {
+pub(crate) fn member_json(member: &MemberMessage) -> Value {
     json!({
         "node_id": member.get_node_id(), "role": member.get_role(), "leader": member.get_leader(),
         "client_address": member.get_client_address(), "raft_address": member.get_raft_address(),

@@ -227,3 +227,46 @@ fn the_doctor_finds_a_killed_replica_and_a_lost_majority() {
     dev.json("dev kill controld-2");
     assert_eq!(doctor(&dev, "--timeout 1s")["quorum"]["status"], "problem");
 }
+
+#[test]
+fn the_debug_archive_has_no_secrets_and_is_made_while_replicas_are_down() {
+    let dev = Dev::new();
+    dev.json("dev up --peers 3 --workers 1 --detach");
+    let job = "name = \"planted\"\ntype = \"command\"\ncommand.argv = [\"sleep\", \"1000\", \"0.31415926\"]\n\
+               task.env.TOKEN = \"hunter2-environment\"\n";
+    std::fs::write(dev.folder.path().join("job.toml"), job).expect("writable");
+    // The cluster may refuse commands right after its start.
+    wait_for("the cluster to accept the job", || dev.run("job submit job.toml").status.success());
+    dev.json("kv put password hunter2-value");
+    // The reason of this failure quotes the command.
+    assert!(dev.run("task run --detach --id broken -- /hunter2-program").status.success());
+    dev.json("task submit --type own --data {\"token\":\"hunter2-data\"} --id waiting");
+    wait_for("a reason", || dev.json("task get broken")["failure_reason"].to_string().contains("hunter2"));
+
+    // A tar file has its files as plain text.
+    let archive = |name: &str| {
+        dev.json(&format!("cluster debug {name} --timeout 2s"));
+        let path = dev.folder.path().join(name);
+        let text = String::from_utf8_lossy(&std::fs::read(&path).expect("it exists")).into_owned();
+        std::fs::remove_file(path).expect("writable");
+        assert!(!text.contains("hunter2") && !text.contains("0.31415926"), "{text}");
+        text
+    };
+    let is_complete = |text: String| {
+        ["\"planted\"", "\"broken\"", "\"waiting\"", "\"worker-1\"", "raftgrid_term"]
+            .iter()
+            .all(|it| text.contains(*it))
+    };
+    wait_for("an archive with everything", || is_complete(archive("all.tar")));
+
+    // Only the leader is sure to have applied everything.
+    let leader = dev.json("cluster leader")["node_id"].as_u64().expect("an id");
+    for id in (1..=3).filter(|id| *id != leader) {
+        dev.json(&format!("dev kill {id}"));
+    }
+    wait_for("an archive from one replica", || is_complete(archive("one.tar")));
+
+    dev.json("dev down");
+    assert!(archive("none.tar").contains("jobs.json (no replica answers)"));
+    assert!(dev.fails("cluster debug job.toml").contains("exists"));
+}

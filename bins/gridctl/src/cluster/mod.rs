@@ -4,6 +4,7 @@ mod backup;
 mod backup_format;
 mod certs;
 mod checks;
+mod debug;
 mod doctor;
 mod recover;
 mod restore;
@@ -28,6 +29,12 @@ pub(crate) enum Cluster {
     Status,
     /// Check quorum, replicas, clocks, disks, certificates, versions, limits and workers
     Doctor,
+    /// Write an archive for a bug report, without secrets
+    Debug {
+        /// Tar file to create
+        #[structopt(parse(from_os_str), value_name = "FILE")]
+        target: PathBuf,
+    },
     /// Show which replica leads
     Leader,
     /// Hand leadership to another replica
@@ -58,6 +65,7 @@ pub(crate) fn run(context: &Context, command: Cluster) -> Result<()> {
     match command {
         Cluster::Status => status(context),
         Cluster::Doctor => doctor::run(context),
+        Cluster::Debug { target } => debug::run(context, &target),
         Cluster::Leader => leader(context),
         Cluster::MoveLeader { id } => move_leader(context, id),
         Cluster::Snapshot => snapshot(context),

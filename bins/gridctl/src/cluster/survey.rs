@@ -72,7 +72,7 @@ pub(super) struct List<T> {
 pub(super) struct Reader {
     client: Client,
     /// None if no replica answers.
-    endpoint: Option<String>,
+    pub(super) endpoint: Option<String>,
     timeout: Duration,
 }
 

@@ -55,6 +55,11 @@ const PAGES: &[Page] = &[
             }
         },
     },
+    Page {
+        path: "docs/how-to/diagnose.md",
+        needs_cluster: true,
+        check: |_, printed| assert!(printed.contains("raftgrid-debug/doctor.json"), "{printed}"),
+    },
     Page { path: "docs/how-to/secure-replicas.md", needs_cluster: false, check: |_, _| () },
     Page { path: "docs/how-to/run-the-campaigns.md", needs_cluster: false, check: |_, _| () },
 ];
