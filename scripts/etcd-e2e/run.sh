@@ -4,9 +4,8 @@
 set -eu
 version=v3.6.17
 tests=${3:-'^Test(KV|Lease|Txn|Watch|Compact)'}
-CONTROLD=$(realpath "$1")
-export CONTROLD
 mkdir -p "$2"
+ln -sf "$(realpath "$1")" "$2/controld"
 cp "$(dirname "$0")/etcd" "$2"
 cd "$2"
 
