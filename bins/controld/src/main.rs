@@ -21,7 +21,6 @@ use options::Options;
 use plan::Plan;
 use raftgrid_config::logging::LogPlan;
 use raftgrid_config::program::{checked, failed, open, wrong_usage, Program};
-use raftgrid_config::{Settings, SettingsError};
 use raftgrid_crashpoint::{arm_from_environment, Owner};
 use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
 use signal_hook::consts::{SIGINT, SIGTERM};
