@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftgrid_proto::v1::{CancelTask, Command_oneof_kind, ExpireLease, Phase, TaskRow, TaskStatus};
+use raftgrid_proto::v1::{Command_oneof_kind, ExpireLease, Phase, TaskRow, TaskStatus};
 
 use crate::jitter::Jitter;
 use crate::leases::is_started;
@@ -18,6 +18,7 @@ use crate::limits::{DEADLINE_CHECK_MS, RETRY_PAUSE_MS};
 use crate::liveness::Liveness;
 use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
+use crate::stop_commands::cancel;
 use crate::timers::Timers;
 use crate::types::{Config, Millis};
 use crate::view::View;
@@ -91,16 +92,6 @@ impl Cancel {
         let check = (!self.timed.is_empty()).then_some(self.next_check);
         [stopping, check].into_iter().flatten().min()
     }
-}
-
-/// Builds a CancelTask. `confirmed` ends the task at once, without waiting for its worker.
-pub(crate) fn cancel(row: &TaskRow, reason: &str, confirmed: bool) -> Command_oneof_kind {
-    Command_oneof_kind::cancel_task(CancelTask {
-        task_id: row.get_task().task_id.clone(),
-        reason: reason.to_owned(),
-        confirmed,
-        ..CancelTask::default()
-    })
 }
 
 fn is_timed(row: &TaskRow) -> bool {

@@ -5,11 +5,11 @@
 //! trainers of a completed job finish by themselves: a script may evaluate the model for hours.
 //! This controller cancels tasks that the command missed.
 
-use raftgrid_proto::v1::{Command_oneof_kind, FailJob, JobPhase, Phase, RoundPhase, TaskRow};
+use raftgrid_proto::v1::{JobPhase, Phase, RoundPhase, TaskRow};
 
-use crate::cancel::cancel;
 use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
+use crate::stop_commands::{cancel, fail};
 use crate::view::{JobView, View};
 
 /// Returns whether the task may be placed: its job must be neither over nor paused.
@@ -65,13 +65,4 @@ fn fail_without_tasks(view: &View, sequence: u64, job: &JobView, outbox: &mut Ou
         let reason = "no trainer is left: all tasks of the job are over";
         outbox.put(subject, fail(row.get_job().get_job_id(), JobPhase::JOB_FAILED, reason));
     }
-}
-
-pub(crate) fn fail(job_id: &str, phase: JobPhase, reason: &str) -> Command_oneof_kind {
-    Command_oneof_kind::fail_job(FailJob {
-        job_id: job_id.to_owned(),
-        phase,
-        reason: reason.to_owned(),
-        ..FailJob::default()
-    })
 }

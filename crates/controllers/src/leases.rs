@@ -13,10 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftgrid_proto::v1::{Command_oneof_kind, ExpireLease, JobPhase, Phase, TaskRow, TaskStatus};
 
 use crate::jitter::Jitter;
-use crate::jobs;
 use crate::limits::RETRY_PAUSE_MS;
 use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
+use crate::stop_commands::fail;
 use crate::suspects;
 use crate::timers::Timers;
 use crate::types::{Config, Heartbeat, HeartbeatAnswer, Millis};
@@ -165,7 +165,7 @@ impl Leases {
             let expire = Command_oneof_kind::expire_lease(expire);
             match suspects::pause_reason(context, is_reachable, row) {
                 Some(reason) => {
-                    let pause = jobs::fail(&row.get_task().job_id, JobPhase::JOB_PAUSED, &reason);
+                    let pause = fail(&row.get_task().job_id, JobPhase::JOB_PAUSED, &reason);
                     outbox.put_batch(subject, vec![expire, pause]);
                 }
                 None => outbox.put(subject, expire),

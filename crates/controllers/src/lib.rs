@@ -30,6 +30,7 @@ mod scheduler;
 mod schedules;
 mod shards;
 mod step_context;
+mod stop_commands;
 mod suspects;
 mod timers;
 mod types;

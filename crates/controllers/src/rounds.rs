@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use raftgrid_manifest::{RoundMode, RoundPolicy};
 use raftgrid_proto::v1::{Command_oneof_kind, CommitModel, JobPhase, RoundPhase};
 
-use crate::jobs::fail;
 use crate::limits::{
     AGGREGATE_ANSWER_MS, AGGREGATE_DATA_ERRORS_MAX, AGGREGATE_FAILURES_MAX, AGGREGATE_PAUSE_MS, AGGREGATE_PAUSE_MS_MAX,
 };
@@ -15,6 +14,7 @@ use crate::liveness::Liveness;
 use crate::outbox::{Outbox, Subject, Verdict};
 use crate::shards;
 use crate::step_context::StepContext;
+use crate::stop_commands::fail;
 use crate::types::{Action, AggregateError, Explanation, Millis};
 use crate::view::{JobView, View};
 

@@ -15,11 +15,11 @@ use raftgrid_proto::v1::{
     AssignShards, AssignmentRow, Command_oneof_kind, JobPhase, NodeStatus, Phase, RoundPhase, ShardAssignment, TaskRow,
 };
 
-use crate::jobs::fail;
 use crate::limits::{ASSIGNMENTS_PER_COMMAND_MAX, FIRST_ROUND_WAIT_MS, REFUSED_WAIT_MS};
 use crate::liveness::Liveness;
 use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
+use crate::stop_commands::fail;
 use crate::types::Millis;
 use crate::verify::wants_verify;
 use crate::view::{JobView, RoundView, View};
