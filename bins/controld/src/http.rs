@@ -62,14 +62,7 @@ pub(crate) fn open(
     logger: &Logger,
 ) -> Result<Option<HttpServer>> {
     let Some(address) = &plan.address else { return Ok(None) };
-    let site = ReplicaSite {
-        registry: registry.clone(),
-        replica,
-        services,
-        tls,
-        replaced,
-        turns: Mutex::new((0, Instant::now())),
-    };
+    let site = ReplicaSite { registry: registry.clone(), replica, services, tls, replaced, health: Health::new() };
     match HttpServer::start(address, Arc::new(site), &registry) {
         Ok(server) => {
             info!(logger, "serving metrics and health checks"; "http_addr" => %server.address());
@@ -99,8 +92,7 @@ struct ReplicaSite {
     services: Services,
     tls: Option<Arc<Tls>>,
     replaced: ReplacedPeers,
-    /// Turns of the raft thread, and the time at which the number last changed.
-    turns: Mutex<(u64, Instant)>,
+    health: Health,
 }
 
 impl Site for ReplicaSite {
@@ -111,12 +103,7 @@ impl Site for ReplicaSite {
     }
 
     fn healthy(&self) -> Result<(), String> {
-        let now = (self.replica.handle().turns(), Instant::now());
-        let mut last = self.turns.lock();
-        if last.0 != now.0 {
-            *last = now;
-        }
-        health(now.1.duration_since(last.1), self.replica.handle().fsync_age())
+        self.health.check(&self.replica)
     }
 
     fn ready(&self) -> Result<(), String> {
@@ -127,6 +114,27 @@ impl Site for ReplicaSite {
                  cluster, stop them, because this replica has the older data"
             ),
         })
+    }
+}
+
+/// Notices a replica that hangs, for `/healthz` and the watchdog of systemd.
+pub(crate) struct Health {
+    /// Turns of the raft thread, and the time at which the number last changed.
+    turns: Mutex<(u64, Instant)>,
+}
+
+impl Health {
+    pub(crate) fn new() -> Self {
+        Self { turns: Mutex::new((0, Instant::now())) }
+    }
+
+    pub(crate) fn check(&self, replica: &Replica) -> Result<(), String> {
+        let now = (replica.handle().turns(), Instant::now());
+        let mut last = self.turns.lock();
+        if last.0 != now.0 {
+            *last = now;
+        }
+        health(now.1.duration_since(last.1), replica.handle().fsync_age())
     }
 }
 

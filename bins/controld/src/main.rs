@@ -16,12 +16,13 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{anyhow, Context, Result};
-use crossbeam::channel::{bounded, Sender};
+use crossbeam::channel::{bounded, RecvTimeoutError, Sender};
 use options::Options;
 use plan::Plan;
 use raftgrid_config::logging::LogPlan;
 use raftgrid_config::program::{checked, failed, open, wrong_usage, Program};
 use raftgrid_crashpoint::{arm_from_environment, Owner};
+use raftgrid_http::Systemd;
 use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -68,6 +69,7 @@ fn run(options: &Options, log: &LogPlan, plan: Plan, worker: Option<WorkerPlan>)
     }
     abort_on_panic(&logger);
     raise_descriptor_limit(&logger);
+    let mut systemd = Systemd::from_environment().context("failed to use NOTIFY_SOCKET")?;
     let (shutdown, ended) = bounded(1);
     on_signals(shutdown.clone())?;
     // Check the worker before the ports open, so that a worker that cannot run is reported at once.
@@ -76,7 +78,13 @@ fn run(options: &Options, log: &LogPlan, plan: Plan, worker: Option<WorkerPlan>)
     STARTED.store(true, Ordering::SeqCst);
     let worker = worker.map(|worker| worker.start(&logger)).transpose()?;
     // The signal thread keeps the sender alive.
-    let failure = ended.recv().ok().flatten();
+    let failure = loop {
+        systemd.report(running.healthy());
+        match ended.recv_timeout(Systemd::INTERVAL) {
+            Err(RecvTimeoutError::Timeout) => {}
+            received => break received.ok().flatten(),
+        }
+    };
     info!(logger, "stopping");
     if let Some(worker) = worker {
         worker.stop();

@@ -43,10 +43,16 @@ pub(crate) struct Running {
     servers: Vec<Server>,
     mirror: Option<Mirror>,
     replica: Arc<Replica>,
+    health: http::Health,
     logger: Logger,
 }
 
 impl Running {
+    /// Returns the answer of `/healthz`, also if the HTTP port is off.
+    pub(crate) fn healthy(&self) -> Result<(), String> {
+        self.health.check(&self.replica)
+    }
+
     /// Transfers leadership, closes the ports and stops the replica.
     pub(crate) fn stop(mut self) {
         self.replica.transfer_leadership(&self.logger);
@@ -149,7 +155,7 @@ pub(crate) fn start(plan: Plan, logger: &Logger, shutdown: Shutdown) -> Result<R
         Ok((servers, http, mirror)) => {
             info!(logger, "replica ready"; "node" => plan.node, "client_addr" => &plan.client_addr,
                 "raft_addr" => &plan.raft_addr, "cluster" => &cluster_id, "data_dir" => shown(&plan.data_dir));
-            Ok(Running { http, servers, mirror, replica, logger: logger.clone() })
+            Ok(Running { http, servers, mirror, replica, health: http::Health::new(), logger: logger.clone() })
         }
         Err(error) => {
             // Stop the replica's threads before the process ends, because they use the databases.

@@ -16,6 +16,7 @@ use raftgrid_config::logging::LogPlan;
 use raftgrid_config::program::{checked, failed, open, wrong_usage, Program};
 use raftgrid_config::{paths, Settings};
 use raftgrid_crashpoint::{arm_from_environment, Owner};
+use raftgrid_http::{Site, Systemd};
 use raftgrid_task_api::{check_worker, run_worker};
 use raftgrid_worker::{look_at_gpus, look_at_python, WorkerConfig, WorkerEnd};
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -87,6 +88,7 @@ fn run(
             .context("failed to watch for signals")?;
         signal_hook::flag::register(signal, asked.clone()).context("failed to watch for signals")?;
     }
+    let mut systemd = Systemd::from_environment().context("failed to use NOTIFY_SOCKET")?;
     // The port opens first, so that a wrong address ends the process before it has taken tasks.
     let site = Arc::new(WorkerSite::default());
     let _server = http::open(port, &site, &logger)?;
@@ -98,6 +100,7 @@ fn run(
     site.on_started(handle.monitor());
     let (mut leaving, mut draining) = (false, false);
     while !handle.is_finished() {
+        systemd.report(site.healthy());
         let noticed = notice.as_ref().is_some_and(|path| path.exists());
         if noticed && !draining {
             // The machine is about to disappear, so don't wait for tasks.

@@ -42,6 +42,9 @@ const CREDENTIALS: [&str; 16] = [
     "VAULT_TOKEN",
 ];
 
+/// With these, a task could report to systemd in the name of the worker.
+const SYSTEMD: [&str; 3] = ["NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC"];
+
 /// Variables of the dynamic linker begin with this.
 const LINKER: &str = "LD_";
 
@@ -64,7 +67,8 @@ pub(crate) fn inherited(pass_env: &[String]) -> Variables {
 
 fn inherited_from(own: impl Iterator<Item = (String, String)>, pass_env: &[String]) -> Variables {
     let is_secret = |key: &String| CREDENTIALS.contains(&key.as_str()) && !pass_env.contains(key);
-    let mut variables: Variables = own.filter(|(key, _)| !key.starts_with("RAFTGRID_") && !is_secret(key)).collect();
+    let is_private = |key: &String| key.starts_with("RAFTGRID_") || SYSTEMD.contains(&key.as_str());
+    let mut variables: Variables = own.filter(|(key, _)| !is_private(key) && !is_secret(key)).collect();
     variables.entry("PYTHONUNBUFFERED".to_owned()).or_insert_with(|| "1".to_owned());
     variables
 }
@@ -179,6 +183,12 @@ mod tests {
         assert_eq!(names(&[]), ["AWS_REGION", "PATH", "PYTHONUNBUFFERED"]);
         let passed = names(&["AWS_ACCESS_KEY_ID", "RAFTGRID_DIR"]);
         assert_eq!(passed, ["AWS_ACCESS_KEY_ID", "AWS_REGION", "PATH", "PYTHONUNBUFFERED"]);
+    }
+
+    #[test]
+    fn tasks_do_not_inherit_the_socket_of_systemd() {
+        let own = ["NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC"].map(|name| (name.to_owned(), "1".to_owned()));
+        assert_eq!(inherited_from(own.into_iter(), &[]).into_keys().collect::<Vec<_>>(), ["PYTHONUNBUFFERED"]);
     }
 
     #[test]

@@ -32,6 +32,7 @@ mod replicas;
 mod resumed;
 mod store;
 mod streams;
+mod systemd;
 mod tls;
 mod torchrun;
 mod training;
