@@ -62,7 +62,9 @@ pub fn python(given: Option<&Path>) -> Result<PathBuf> {
         }
     }
     let environment = std::env::var_os("VIRTUAL_ENV").map(PathBuf::from);
-    let candidates = environment.into_iter().chain([PathBuf::from(".venv")]).map(|path| path.join("bin/python"));
+    let own = std::env::current_exe().ok().and_then(|program| environment_of(&program));
+    let environments = environment.into_iter().chain([PathBuf::from(".venv")]).chain(own);
+    let candidates = environments.map(|path| path.join("bin/python"));
     let name = given.unwrap_or(Path::new("python3"));
     let in_path = std::env::var_os("PATH").unwrap_or_default();
     let in_path: Vec<PathBuf> = std::env::split_paths(&in_path).map(|folder| folder.join(name)).collect();
@@ -73,6 +75,12 @@ pub fn python(given: Option<&Path>) -> Result<PathBuf> {
         Some(path) => absolute(&path),
         None => Err(Failure::new(format!("{} is not in PATH", name.display()), "--python FILE, or make deps")),
     }
+}
+
+/// The virtual environment into which pip has installed `program`, if any. It need not be active.
+fn environment_of(program: &Path) -> Option<PathBuf> {
+    let folder = program.parent()?.parent()?;
+    folder.join("pyvenv.cfg").is_file().then(|| folder.to_owned())
 }
 
 /// The modules that the interpreter can't find.
@@ -379,6 +387,15 @@ mod tests {
             assert_eq!(wrong.check().unwrap_err().status(), 2, "{wrong:?}");
         }
         assert!(plan(1, 0, 1).check().is_ok());
+    }
+
+    #[test]
+    fn a_program_from_a_wheel_finds_its_environment() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let program = folder.path().join("bin/gridctl");
+        assert_eq!(environment_of(&program), None);
+        fs::write(folder.path().join("pyvenv.cfg"), "").expect("writable");
+        assert_eq!(environment_of(&program).as_deref(), Some(folder.path()));
     }
 
     #[test]
