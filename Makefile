@@ -159,6 +159,16 @@ demo: build venv ## Train a model three times while replicas and workers are kil
 run: build venv ## Run three replicas and three workers in the foreground; Ctrl-C stops them
 	@'$(BIN)/gridctl' dev up --python '$(PYTHON)'
 
+DIST ?= $(CURDIR)/target/dist
+.PHONY: package package-test
+package: build ## Build Debian packages, a Python wheel and a container image into target/dist
+	@sh scripts/system-deps.sh --package
+	sh scripts/package/build.sh '$(BIN)' '$(DIST)'
+
+package-test: package ## Install each package in a clean Debian system and train a model there; needs root or sudo
+	@sh scripts/system-deps.sh --package-test
+	sh scripts/package/test.sh '$(DIST)'
+
 bench: system-deps ## Run the benchmarks (docs/reference/benchmarks.md)
 	cargo bench $(LOCKED) -p raftgrid-benches
 

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs the Debian packages that the build needs and that are missing. Safe to repeat.
-# usage: system-deps.sh [--tests]
+# usage: system-deps.sh [--tests | --package | --package-test]
 set -eu
 
 missing=
@@ -18,6 +18,15 @@ if [ "${1:-}" = --tests ]; then
   command -v strace >/dev/null 2>&1 || need strace
   command -v ip >/dev/null 2>&1 || need iproute2
 fi
+need_packages() {
+  for package; do
+    [ "$(dpkg-query -W -f '${db:Status-Status}' "$package" 2>/dev/null)" = installed ] || need "$package"
+  done
+}
+case ${1:-} in
+--package) need_packages build-essential debhelper mmdebstrap python3-venv uidmap umoci ;;
+--package-test) need_packages iproute2 lintian mmdebstrap python3-venv umoci ;;
+esac
 
 if ! command -v cargo >/dev/null 2>&1; then
   echo 'cargo is missing; try: https://rustup.rs, then make again' >&2

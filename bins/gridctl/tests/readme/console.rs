@@ -20,9 +20,10 @@ const LOG: &str = "background.log";
 /// The first words of the commands that don't run here.
 const NOT_RUN: &[&str] = &[
     // They need root.
+    "apt-get ",
+    "chmod ",
     "chown ",
     "systemctl ",
-    "useradd ",
     // They need another machine, a bucket or GPUs.
     "aws ",
     "cd raftgrid",

@@ -1,0 +1,77 @@
+#!/bin/sh
+# The steps of test.sh that run in a clean system. /test has the packages and a training script.
+set -eu
+
+fail() { echo "$1" >&2; exit 1; }
+
+train() {
+  gridctl train /test/script/fedavg_uneven.py --name fedavg --shards 4 --trainers 1 --rounds 3 --watch
+  gridctl job audit fedavg
+  gridctl artifact get fedavg/model@latest model.safetensors
+  test -s model.safetensors
+}
+
+# Prints a setting of an installed unit.
+setting() { sed -n "s/^$2=//p" "/lib/systemd/system/$1.service"; }
+
+# Runs a command line of a unit as its user. systemd itself doesn't run in a chroot.
+run_unit() {
+  user=$(setting "$1" User)
+  install -d -o "$user" -g "$user" -m "$(setting "$1" StateDirectoryMode)" "/var/lib/$(setting "$1" StateDirectory)"
+  # shellcheck disable=SC2046
+  setpriv --reuid="$user" --regid="$user" --init-groups --reset-env $(setting "$1" "$2")
+}
+
+case $1 in
+install)
+  apt-get update -qq
+  DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends /test/*.deb systemd >/dev/null
+  ;;
+debs)
+  # It only warns about unknown settings.
+  warnings=$(systemd-analyze verify controld.service workerd.service 2>&1) || fail "$warnings"
+  [ -z "$warnings" ] || fail "$warnings"
+  for unit in controld workerd; do
+    [ "$(systemctl is-enabled $unit)" = disabled ] || fail "the installation enabled $unit"
+  done
+  if run_unit controld ExecStartPre; then fail 'a replica without settings passes the check'; fi
+
+  python3 -m venv /opt/raftgrid
+  /opt/raftgrid/bin/pip install --quiet --no-index --find-links /test/wheels /usr/share/raftgrid/*.whl
+  printf 'node_id = 1\nbootstrap = true\npreset = "local"\n' >>/etc/raftgrid/controld.toml
+  printf 'python = "/opt/raftgrid/bin/python"\npreset = "local"\n' >>/etc/raftgrid/workerd.toml
+  for unit in controld workerd; do
+    run_unit $unit ExecStartPre
+    run_unit $unit ExecStart &
+  done
+  export RAFTGRID_ENDPOINTS=127.0.0.1:40051
+  cd /root
+  train
+  if setpriv --reuid=raftgrid-worker --regid=raftgrid-worker --init-groups ls /var/lib/raftgrid 2>/dev/null; then
+    fail "tasks can read the replica's data"
+  fi
+
+  dpkg --purge raftgrid-controld raftgrid-workerd raftgrid-gridctl >/dev/null
+  [ ! -e /etc/raftgrid ] || fail 'the purge left /etc/raftgrid'
+  [ -f /var/lib/raftgrid/identity ] || fail "the purge deleted the replica's data"
+  ;;
+wheel)
+  useradd --create-home user
+  setpriv --reuid=user --regid=user --init-groups --reset-env sh -euc '
+    cd
+    python3 -m venv venv
+    . venv/bin/activate
+    pip install --quiet --no-index --find-links /test/wheels /test/*.whl
+    sh /test/test-inside.sh dev'
+  ;;
+image)
+  eval "$2 sh /test/test-inside.sh dev"
+  ;;
+dev)
+  [ "$(id -u)" != 0 ] || fail 'it runs as root'
+  gridctl dev up --detach --workers 1
+  train
+  gridctl dev down
+  ;;
+*) fail "unknown step $1" ;;
+esac
