@@ -22,11 +22,13 @@ pub(crate) struct LogFile {
     path: PathBuf,
     rotation: Rotation,
     file: File,
+    /// The part of the last line that `file` didn't take, for example on a full disk.
+    unwritten: Vec<u8>,
 }
 
 impl LogFile {
     pub(crate) fn open(path: &Path, rotation: Rotation) -> io::Result<Self> {
-        Ok(Self { path: path.to_owned(), rotation, file: append_to(path)? })
+        Ok(Self { path: path.to_owned(), rotation, file: append_to(path)?, unwritten: Vec::new() })
     }
 
     fn is_full(&self, line_bytes: u64) -> bool {
@@ -71,15 +73,38 @@ impl Write for LogFile {
         if self.has_moved() {
             if let Ok(file) = append_to(&self.path) {
                 self.file = file;
+                self.unwritten.clear();
             }
         }
-        self.file.write_all(line)?;
+        write_line(&mut self.file, &mut self.unwritten, line)?;
         Ok(line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+/// Completes the line before, so that two lines never run together. Drops `line` if that fails.
+fn write_line(file: &mut impl Write, unwritten: &mut Vec<u8>, line: &[u8]) -> io::Result<()> {
+    write_and_remove(file, unwritten)?;
+    unwritten.extend_from_slice(line);
+    write_and_remove(file, unwritten)
+}
+
+/// After an error, `bytes` holds what wasn't written.
+fn write_and_remove(file: &mut impl Write, bytes: &mut Vec<u8>) -> io::Result<()> {
+    while !bytes.is_empty() {
+        match file.write(bytes) {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(count) => {
+                bytes.drain(..count);
+            }
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 fn append_to(path: &Path) -> io::Result<File> {
@@ -136,6 +161,17 @@ mod tests {
         fs::rename(&path, folder.path().join("moved")).expect("writable");
         file.write_all(b"b\n").expect("writable");
         assert_eq!(files(folder.path()), ["log=b\n", "moved=a\n"]);
+    }
+
+    #[test]
+    fn a_line_that_a_full_disk_cut_is_completed_before_the_next() {
+        let (mut start, mut end, mut unwritten) = ([0_u8; 3], Vec::<u8>::new(), Vec::new());
+        let mut full = &mut start[..];
+        assert!(write_line(&mut full, &mut unwritten, b"first\n").is_err());
+        assert!(write_line(&mut full, &mut unwritten, b"lost\n").is_err());
+        write_line(&mut end, &mut unwritten, b"next\n").expect("there is space");
+        assert_eq!(&start, b"fir");
+        assert_eq!(end, b"st\nnext\n");
     }
 
     #[test]
