@@ -1,5 +1,7 @@
 //! `--check-config`: the checks of a start that only read. They also work beside a running replica.
 
+use std::collections::HashSet;
+
 use anyhow::{ensure, Result};
 use raftgrid_config::{paths, Settings};
 use raftgrid_store::Store;
@@ -22,6 +24,15 @@ pub(crate) fn check(settings: &Settings, plan: &Plan, worker: Option<WorkerPlan>
     Store::check(&RocksDisk::new(), &plan.data_dir, &plan.boot)?;
     for address in [&plan.raft_addr, &plan.client_addr].into_iter().chain(&plan.http.address) {
         ensure!(resolves(address), "can't listen on {address}, because the name of the host can't be resolved");
+    }
+    // Without its default HTTP port a replica still starts. Port 0 is a free port each time.
+    let http = plan.http.address.as_ref().filter(|_| plan.http.required);
+    let mut used = HashSet::new();
+    for address in [&plan.raft_addr, &plan.client_addr].into_iter().chain(http) {
+        ensure!(
+            address.ends_with(":0") || used.insert(address),
+            "can't listen twice on {address}; give --client-addr, --raft-addr and --http-addr different ports"
+        );
     }
     Ok(())
 }

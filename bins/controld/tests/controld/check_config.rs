@@ -25,9 +25,9 @@ fn check(daemon: &str, folder: &Path, line: &str) -> (Option<i32>, String) {
 fn valid_settings_pass_without_a_file_or_a_port() {
     let folder = tempfile::tempdir().expect("a folder");
     certs::create(&folder.path().join("certs"), "1");
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let taken = listener.local_addr().expect("it is bound");
-    let ports = format!("--client-addr {taken} --raft-addr {taken} --http-addr {taken}");
+    let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
+    let [taken, raft, http] = [0, 1, 2].map(|index: usize| listeners[index].local_addr().expect("it is bound"));
+    let ports = format!("--client-addr {taken} --raft-addr {raft} --http-addr {http}");
     for (daemon, line) in [
         ("controld", format!("{REPLICA} {TLS} {ports} --log new.log --with-worker")),
         ("workerd", format!("--dir new/worker --log new.log --endpoints {taken}")),
@@ -66,6 +66,16 @@ fn settings_that_end_a_start_fail_the_check_with_exit_status_2() {
     // A start notices this only after it has opened its ports.
     let (status, text) = check("controld", folder.path(), &format!("{REPLICA} --with-worker --worker-shim none"));
     assert!(status == Some(2) && text.contains("--worker-shim"), "{text}");
+}
+
+#[test]
+fn two_ports_with_one_address_fail_the_check() {
+    let folder = tempfile::tempdir().expect("a folder");
+    for flag in ["--raft-addr", "--http-addr"] {
+        let line = format!("{REPLICA} --client-addr 127.0.0.1:7 {flag} 127.0.0.1:7");
+        let (status, text) = check("controld", folder.path(), &line);
+        assert!(status == Some(2) && text.contains("can't listen twice"), "{flag}: {text}");
+    }
 }
 
 #[test]
