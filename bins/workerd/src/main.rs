@@ -89,10 +89,10 @@ fn run(
         signal_hook::flag::register(signal, asked.clone()).context("failed to watch for signals")?;
     }
     let mut systemd = Systemd::from_environment().context("failed to use NOTIFY_SOCKET")?;
-    // The port opens first, so that a wrong address ends the process before it has taken tasks.
+    probe_python(settings, &mut config, &logger)?;
+    // A wrong address must end the process before it has taken tasks.
     let site = Arc::new(WorkerSite::default());
     let _server = http::open(port, &site, &logger)?;
-    probe_python(settings, &mut config, &logger)?;
     look_at_gpus(&mut config, &logger);
     let drain_wait_ms = settings.duration_ms("drain_wait")?.unwrap_or(0);
     let notice = settings.get("notice_file").filter(|path| !path.is_empty()).map(PathBuf::from);
