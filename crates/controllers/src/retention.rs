@@ -4,10 +4,8 @@
 //! The state machine decides which gradients of old rounds are no longer needed (crate `manifest`,
 //! `commands/retention.rs`). They arrive here as DELETING, like artifacts that a user deleted. The
 //! replicas delete the bytes of a DELETING artifact when they see its row. The row is removed after
-//! `DELETE_CONFIRM_MS`. A replica that was offline during that time finds fragments without a row
-//! when it scrubs, and deletes them.
-
-use std::collections::BTreeSet;
+//! `DELETE_CONFIRM_MS`. That time counts from the row, so that elections don't prolong it. A replica
+//! that was offline meanwhile finds fragments without a row when it scrubs, and deletes them.
 
 use raftgrid_proto::v1::{Command_oneof_kind, DeleteArtifact};
 
@@ -22,49 +20,34 @@ use crate::view::{Removal, View};
 pub(crate) struct Retention {
     /// Cluster time at which an artifact expires.
     expiries: Timers<u64>,
-    /// Time on the leader's clock at which the second phase of a deletion is due.
+    /// Cluster time at which the second phase of a deletion is due.
     confirms: Timers<u64>,
-    /// Artifacts seen in DELETING since the last step. Their delay starts with the next step.
-    fresh: BTreeSet<u64>,
 }
 
 impl Retention {
     pub(crate) fn on_artifact(&mut self, view: &View, artifact: u64) {
+        self.expiries.clear(&artifact);
+        self.confirms.clear(&artifact);
         match view.removal.get(&artifact) {
             Some(Removal::Expires(at)) => self.expiries.set(artifact, *at),
-            Some(Removal::Deleting) => {
-                self.expiries.clear(&artifact);
-                self.fresh.insert(artifact);
-            }
-            None => {
-                self.expiries.clear(&artifact);
-                self.confirms.clear(&artifact);
-                self.fresh.remove(&artifact);
-            }
+            Some(Removal::Deleting(since)) => self.confirms.set(artifact, since.saturating_add(DELETE_CONFIRM_MS)),
+            None => {}
         }
     }
 
     pub(crate) fn step(&mut self, context: &StepContext<'_>, outbox: &mut Outbox) {
-        let (now, cluster_ms) = (context.now, context.cluster_ms());
-        for artifact in std::mem::take(&mut self.fresh) {
-            if self.confirms.get(&artifact).is_none() {
-                self.confirms.set(artifact, now + DELETE_CONFIRM_MS);
+        let now = context.cluster_ms();
+        for (timers, confirmed) in [(&mut self.expiries, false), (&mut self.confirms, true)] {
+            for (at, artifact) in timers.pop_due(now).into_iter().enumerate() {
+                // Retry until the row has changed.
+                timers.set(artifact, now + RETRY_PAUSE_MS);
+                delete(outbox, at, artifact, confirmed);
             }
-        }
-        for (at, artifact) in self.expiries.pop_due(cluster_ms).into_iter().enumerate() {
-            // Retry until the row is gone.
-            self.expiries.set(artifact, cluster_ms + RETRY_PAUSE_MS);
-            delete(outbox, at, artifact, false);
-        }
-        for (at, artifact) in self.confirms.pop_due(now).into_iter().enumerate() {
-            self.confirms.set(artifact, now + RETRY_PAUSE_MS);
-            delete(outbox, at, artifact, true);
         }
     }
 
     pub(crate) fn next_wake(&self, context: &StepContext<'_>) -> Option<Millis> {
-        let expiry = self.expiries.next().map(|at| context.local(at));
-        [expiry, self.confirms.next()].into_iter().flatten().min()
+        [self.expiries.next(), self.confirms.next()].into_iter().flatten().min().map(|at| context.local(at))
     }
 }
 

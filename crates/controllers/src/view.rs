@@ -112,8 +112,8 @@ pub(crate) enum Removal {
     /// Cluster time of the deletion. Applies to uploads that are not committed by then, and to logs
     /// and shard states at the end of their retention.
     Expires(u64),
-    /// The first phase of the deletion is done.
-    Deleting,
+    /// The first phase of the deletion was done at this cluster time.
+    Deleting(u64),
 }
 
 /// A node on which attempts of a pending task failed. The leader keeps this in memory, not in the
@@ -441,7 +441,7 @@ impl View {
         self.observe(artifact);
         let removal = decode::<ArtifactRow>(value)?.and_then(|row| match row.state {
             ArtifactState::ARTIFACT_BEGUN if row.expires_ms != 0 => Some(Removal::Expires(row.expires_ms)),
-            ArtifactState::ARTIFACT_DELETING => Some(Removal::Deleting),
+            ArtifactState::ARTIFACT_DELETING => Some(Removal::Deleting(row.expires_ms)),
             ArtifactState::ARTIFACT_COMMITTED if row.kind == LOG_KIND && row.expires_ms != 0 => {
                 Some(Removal::Expires(row.expires_ms.saturating_add(LOG_KEPT_MS)))
             }

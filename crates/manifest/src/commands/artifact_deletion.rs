@@ -70,10 +70,10 @@ pub(crate) fn check_unused(machine: &Machine<'_>, row: &ArtifactRow) -> Result<(
     Ok(())
 }
 
-/// The first phase of a deletion.
+/// The first phase of a deletion. It records its time in `expires_ms`.
 pub(crate) fn start_deleting(machine: &mut Machine<'_>, mut row: ArtifactRow) -> Result<(), Fault> {
     names::drop_all(machine, &mut row)?;
-    row.state = ArtifactState::ARTIFACT_DELETING;
+    (row.state, row.expires_ms) = (ArtifactState::ARTIFACT_DELETING, machine.now_ms());
     ArtifactTable::put(machine, &row)?;
     Ok(())
 }

@@ -189,11 +189,23 @@ fn a_state_that_no_contribution_named_is_deleted_after_a_day_and_one_of_a_job_ne
 #[test]
 fn the_second_phase_of_a_deletion_follows_the_first() {
     let mut world = World::settled();
-    artifact(&mut world, 1, ArtifactState::ARTIFACT_DELETING, 0);
+    let since = cluster(&world);
+    artifact(&mut world, 1, ArtifactState::ARTIFACT_DELETING, since);
     let begun = world.now;
     world.step(vec![]);
     assert_eq!(deletions(&world.at(begun + 29_999)), vec![]);
     let gone = deletions(&world.at(begun + 30_000));
+    assert_eq!(gone.iter().map(|delete| (delete.artifact_id, delete.confirmed)).collect::<Vec<_>>(), [(1, true)]);
+}
+
+/// Otherwise the rows would pile up while each leader lasts less than the delay.
+#[test]
+fn a_new_leader_does_not_begin_the_delay_of_a_deletion_again() {
+    let mut world = World::settled();
+    world.at(world.now + 30_000);
+    let since = cluster(&world) - 30_000;
+    artifact(&mut world, 1, ArtifactState::ARTIFACT_DELETING, since);
+    let gone = deletions(&world.step(vec![]));
     assert_eq!(gone.iter().map(|delete| (delete.artifact_id, delete.confirmed)).collect::<Vec<_>>(), [(1, true)]);
 }
 
