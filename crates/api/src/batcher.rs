@@ -16,6 +16,8 @@ use crate::failure::{Answer, Failure};
 pub(crate) struct Batcher<I, O> {
     /// Limit for the sum of the sizes in a batch.
     size_max: usize,
+    /// The outcome of the other items if the first caller of their batch is dropped.
+    abandoned: CallError,
     state: Mutex<State<I, O>>,
 }
 
@@ -62,14 +64,12 @@ impl<I, O> Drop for Running<'_, I, O> {
 }
 
 impl<I, O> Batcher<I, O> {
-    pub(crate) fn new(size_max: usize) -> Self {
-        Self { size_max, state: Mutex::new(State { running: 0, open: None }) }
+    pub(crate) fn new(size_max: usize, abandoned: CallError) -> Self {
+        Self { size_max, abandoned, state: Mutex::new(State { running: 0, open: None }) }
     }
 
     /// Returns the outcome of `item`. Only the first caller of a batch uses its functions: other items
     /// can join until `pause` ends, and then `run` returns one outcome for each item, in order.
-    ///
-    /// If the first caller is dropped, the outcomes of the others are unknown.
     pub(crate) async fn call<P: Future<Output = ()>, R: Future<Output = Answer<Vec<O>>>>(
         &self,
         item: I,
@@ -78,7 +78,7 @@ impl<I, O> Batcher<I, O> {
         run: impl FnOnce(Vec<I>) -> R,
     ) -> Answer<O> {
         let (_running, items, others) = match self.add(item, size) {
-            Role::Joins(outcome) => return outcome.await.unwrap_or_else(|_| Err(CallError::Unknown.into())),
+            Role::Joins(outcome) => return outcome.await.unwrap_or_else(|_| Err(self.abandoned.clone().into())),
             Role::Alone(running, item) => (running, vec![item], Vec::new()),
             Role::Opens(mut running) => {
                 pause().await;
@@ -142,7 +142,12 @@ mod tests {
     impl Fixture {
         fn new() -> Self {
             let (paused, answers) = (Cell::new(true), Cell::new(false));
-            Self { batcher: Batcher::new(10), paused, answers, batches: RefCell::default() }
+            Self {
+                batcher: Batcher::new(10, CallError::Unavailable(String::new())),
+                paused,
+                answers,
+                batches: RefCell::default(),
+            }
         }
 
         /// Starts a call. The size of an item is its value.
@@ -207,6 +212,6 @@ mod tests {
         drop(second);
         let fourth = fixture.start(4);
         let outcomes = fixture.finish(vec![first, third, fourth]);
-        assert_eq!(outcomes.into_iter().map(Result::ok).collect::<Vec<_>>(), [Some(10), None, Some(40)]);
+        assert!(matches!(outcomes[..], [Ok(10), Err(Failure::Unavailable(_)), Ok(40)]), "{outcomes:?}");
     }
 }

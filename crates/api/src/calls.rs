@@ -61,9 +61,10 @@ pub(crate) async fn propose_unchecked(
     }
 }
 
-/// Whether a command may share a proposal with those of other clients. The replica refuses a proposal as
-/// a whole, so all of them must need disk space and the first cluster version. Their replies must be
-/// small, because a follower gets them in one message.
+/// Whether a command may share a proposal with those of other clients.
+///
+/// The replica refuses a proposal as a whole. So a full disk or an old cluster version must affect all
+/// its commands alike. Their replies must be small, because a follower gets them in one message.
 fn may_share_proposal(command: &Command) -> bool {
     let Some(kind) = command.kind.as_ref().filter(|kind| minimum_version(kind) == 1) else { return false };
     match kind {
@@ -94,7 +95,7 @@ async fn read_linearizable(core: &Core) -> Answer<ReadView> {
     core.linearizable_reads.call((), 1, || let_others_run(core), run).await
 }
 
-/// Continues behind the events that gRPC has queued for this thread.
+/// Pauses until gRPC has handled the events that wait for this thread.
 fn let_others_run(core: &Core) -> impl Future<Output = ()> + Send {
     sleep(core, Duration::ZERO)
 }

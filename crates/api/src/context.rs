@@ -5,7 +5,7 @@ use std::sync::Arc;
 use grpcio::{Deadline, RpcContext, RpcStatus};
 use raftgrid_proto::limits::ID_BYTES_MAX;
 use raftgrid_proto::v1::{Command, CommandReply};
-use raftgrid_replica::ports::{Caller, ReadView};
+use raftgrid_replica::ports::{CallError, Caller, ReadView};
 use raftgrid_rpc::status::no_leader;
 use slog::Logger;
 
@@ -137,8 +137,9 @@ impl Core {
             watches: Gate::new("watches", limits::WATCHES_MAX),
             keep_alives: Gate::new("streams that renew leases", limits::KEEP_ALIVES_MAX),
             sessions: Gate::new("sessions", limits::SESSIONS_MAX),
-            proposals: Batcher::new(limits::PROPOSAL_BYTES_MAX),
-            linearizable_reads: Batcher::new(usize::MAX),
+            proposals: Batcher::new(limits::PROPOSAL_BYTES_MAX, CallError::Unknown),
+            // A read has no effect, so clients may repeat it.
+            linearizable_reads: Batcher::new(usize::MAX, CallError::Unavailable("the read was interrupted".to_owned())),
             session_bytes: Budget::new("sessions", limits::SESSIONS_BYTES_MAX),
             range_bytes: Budget::new("responses to ranges", limits::RANGES_BYTES_MAX),
             connections: Connections::default(),

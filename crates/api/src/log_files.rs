@@ -1,8 +1,8 @@
 //! Stores the logs of running attempts as files in one directory.
 //!
 //! Logs are a convenience without guarantees: nothing is fsynced, only the tail of each log is
-//! kept, and if the logs are too large or too many, the one written longest ago is deleted. A new log
-//! also deletes those that nobody has written for too long.
+//! kept, and if the logs are too large or too many, the one written longest ago is deleted. Logs
+//! also expire some time after their last append.
 //!
 //! A log belongs to one attempt, given by its lease epoch. Offsets count within the attempt, and a
 //! newer attempt replaces the log. Appending the same bytes again has no effect. All calls block on
@@ -53,8 +53,6 @@ struct Entry {
     first: u64,
     /// Offset after the last byte.
     end: u64,
-    /// Value of `Index::appends` at the last append. Shows which log was written longest ago.
-    used: u64,
     /// Time of the last append.
     written: SystemTime,
 }
@@ -65,7 +63,6 @@ struct Index {
     entries: BTreeMap<String, Entry>,
     /// Bytes of all logs.
     total: u64,
-    appends: u64,
 }
 
 /// The logs on this replica.
@@ -90,12 +87,10 @@ impl LogStore {
                 _ => fs::remove_file(&path)?,
             }
         }
-        found.sort();
         let mut index = Index::default();
         for (written, stem, (epoch, first, end)) in found {
-            index.appends += 1;
             index.total += end - first;
-            index.entries.insert(stem, Entry { epoch, first, end, used: index.appends, written });
+            index.entries.insert(stem, Entry { epoch, first, end, written });
         }
         Ok(Self { directory: directory.to_owned(), age_max, index: Mutex::new(index) })
     }
@@ -123,7 +118,7 @@ impl LogStore {
             }
             None => {
                 write_log(&path, epoch, offset, data)?;
-                Entry { epoch, first: offset, end, used: 0, written: now }
+                Entry { epoch, first: offset, end, written: now }
             }
         };
         if entry.end - entry.first > limits::LOG_FILE_BYTES_MAX {
@@ -132,8 +127,7 @@ impl LogStore {
             write_log(&path, epoch, first, &tail)?;
             entry.first = first;
         }
-        index.appends += 1;
-        (entry.used, entry.written) = (index.appends, now);
+        entry.written = now;
         index.total -= known.map_or(0, |entry| entry.end - entry.first);
         index.total += entry.end - entry.first;
         index.entries.insert(stem.clone(), entry);
@@ -158,7 +152,7 @@ impl LogStore {
 
     fn evict(&self, index: &mut Index, keep: &str) -> io::Result<()> {
         while index.total > limits::LOG_TOTAL_BYTES_MAX || index.entries.len() > limits::LOG_FILES_MAX {
-            let oldest = index.entries.iter().filter(|(stem, _)| *stem != keep).min_by_key(|(_, entry)| entry.used);
+            let oldest = index.entries.iter().filter(|(stem, _)| *stem != keep).min_by_key(|(_, entry)| entry.written);
             let Some(stem) = oldest.map(|(stem, _)| stem.clone()) else { break };
             self.remove(index, &stem)?;
         }
