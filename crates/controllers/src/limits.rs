@@ -58,8 +58,8 @@ pub const AVOIDED_NODES_MAX: usize = 16;
 /// A node that is lost within this time after the start of a task may have been ended by the task.
 /// Includes the time until the loss is noticed.
 pub const SUDDEN_LOSS_MS: u64 = 120_000;
-/// Number of nodes after whose sudden loss a task is held back. After one more, it fails, or
-/// its job pauses.
+/// A task is held back when it has suddenly lost this many nodes. After one more loss, the task fails
+/// or its job pauses.
 pub const HELD_BACK_NODES: usize = 2;
 /// How long such a task waits before its next attempt.
 pub const HELD_BACK_MS: u64 = 10 * 60_000;

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 pub struct Rotation {
     /// The file is rotated before a line makes it larger. 0: never.
     pub bytes_max: u64,
-    /// Number of old files. `FILE.1` is the newest.
+    /// How many rotated files are kept. The newest one is named `FILE.1`.
     pub keep: u8,
 }
 

@@ -404,7 +404,7 @@ fn invalid_input_returns_a_specific_error() {
     assert_eq!(layout.locate(0..200_001).err(), Some(beyond.clone()));
     assert_eq!(layout.stripes_of(0..200_001), Err(beyond.clone()));
     assert_eq!(layout.fragment_range(0, 0..200_001), Err(beyond));
-    #[allow(clippy::reversed_empty_ranges)]
+    #[allow(clippy::reversed_empty_ranges, reason = "the test needs an invalid range")]
     let reversed = layout.stripes_of(2..1);
     assert_eq!(reversed, Err(CodingError::Range { start: 2, end: 1, total_bytes: 200_000 }));
 }
