@@ -3,7 +3,8 @@ use std::fmt::Write;
 use std::path::Path;
 
 const FILES: &[&str] = &[
-    "agent", "artifact", "cluster", "command", "job", "kv", "ml", "peer", "queue", "row", "schedule", "task", "types",
+    "agent", "artifact", "auth", "cluster", "command", "job", "kv", "ml", "peer", "queue", "row", "schedule", "task",
+    "types",
 ];
 
 const COMPAT: &[&str] = &["api", "raftpb", "reflection"];

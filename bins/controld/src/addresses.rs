@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use raftgrid_config::{Settings, SettingsError};
 use raftgrid_proto::v1::MemberRow;
+use raftgrid_rpc::channel::is_loopback;
 
 use crate::tls;
 
@@ -13,6 +14,10 @@ pub(crate) const RAFT_PORT: u16 = 50_051;
 /// The addresses of this replica. Each is host:port.
 pub(crate) struct Addresses {
     pub client: String,
+    /// Whether `client` has TLS.
+    pub client_tls: bool,
+    /// A second port for clients, without TLS.
+    pub plain: Option<String>,
     pub raft: String,
     pub advertised_raft: String,
     /// `None`: not configured.
@@ -29,28 +34,44 @@ pub(crate) fn addresses(settings: &Settings) -> Result<Addresses, SettingsError>
         client = format!("{}:{port}", host(bound));
     }
     let insecure: bool = settings.parse("insecure")?.unwrap_or(false);
-    let client_rule =
-        (insecure, "only loopback addresses are allowed without TLS and tokens; --insecure allows others");
-    let raft_rule = (
-        insecure || tls::given(settings),
-        "only loopback addresses are allowed without certificates; set tls.peer_cert, tls.peer_key and tls.peer_ca \
+    let has_certificates = tls::given(settings);
+    let client_tls = settings.parse("client_tls")?.unwrap_or(false);
+    if client_tls && !has_certificates {
+        return Err(settings.bad("client_tls", "it needs tls.cert, tls.key and tls.ca"));
+    }
+    let plain = settings.get("plain_addr").filter(|address| !address.is_empty()).map(str::to_owned);
+    let with_certificates = (
+        insecure || has_certificates,
+        "only loopback addresses are allowed without certificates; set tls.cert, tls.key and tls.ca \
          (gridctl cluster certs creates them), or give --insecure",
     );
-    for (key, address, (open, cause)) in [("client_addr", &client, client_rule), ("raft_addr", &raft, raft_rule)] {
+    let without_tls =
+        (insecure, "this port has no TLS, so only loopback addresses are allowed; --insecure allows others");
+    let ports = [("client_addr", &client, with_certificates), ("raft_addr", &raft, with_certificates)];
+    for (key, address, (open, cause)) in ports.into_iter().chain(plain.iter().map(|it| ("plain_addr", it, without_tls)))
+    {
         check_address(settings, key, address)?;
-        if !open && !is_loopback(host(address)) {
+        if !open && !is_loopback(address) {
             return Err(settings.bad(key, cause));
         }
     }
+    let client_tls = client_tls || !(insecure || is_loopback(&client));
     let Some(advertised) = settings.get("advertise_address").filter(|address| !address.is_empty()) else {
-        return Ok(Addresses { advertised_raft: raft.clone(), advertised_client: None, client, raft });
+        return Ok(Addresses {
+            advertised_raft: raft.clone(),
+            advertised_client: None,
+            client,
+            client_tls,
+            plain,
+            raft,
+        });
     };
     let (_, port) = raft.rsplit_once(':').unwrap_or_default();
     let advertised_raft = if advertised.contains(':') { advertised.to_owned() } else { format!("{advertised}:{port}") };
     check_address(settings, "advertise_address", &advertised_raft)?;
     let (_, port) = client.rsplit_once(':').unwrap_or_default();
     let advertised_client = Some(format!("{}:{port}", host(&advertised_raft)));
-    Ok(Addresses { client, raft, advertised_raft, advertised_client })
+    Ok(Addresses { client, client_tls, plain, raft, advertised_raft, advertised_client })
 }
 
 /// Returns the address for clients: the configured one, or the one in the list of peers if this
@@ -70,6 +91,14 @@ pub(crate) fn reachable(address: &str) -> &str {
         ""
     } else {
         address
+    }
+}
+
+/// Returns the address at which this machine reaches a port that listens on `address`.
+pub(crate) fn local_address(address: &str) -> String {
+    match (reachable(address), address.rsplit_once(':')) {
+        ("", Some((_, port))) => format!("127.0.0.1:{port}"),
+        _ => address.to_owned(),
     }
 }
 
@@ -100,9 +129,4 @@ fn host(address: &str) -> &str {
 /// Splits a list at its commas and drops empty items.
 pub(crate) fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|item| !item.is_empty())
-}
-
-fn is_loopback(host: &str) -> bool {
-    let bare = host.trim_start_matches('[').trim_end_matches(']');
-    host == "localhost" || bare.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }

@@ -22,13 +22,15 @@ pub(crate) fn check(settings: &Settings, plan: &Plan, worker: Option<WorkerPlan>
     }
     paths::check_directory(settings, "data_dir")?;
     Store::check(&RocksDisk::new(), &plan.data_dir, &plan.boot)?;
-    for address in [&plan.raft_addr, &plan.client_addr].into_iter().chain(&plan.http.address) {
+    for address in
+        [&plan.raft_addr, &plan.client_addr].into_iter().chain(&plan.access.plain_addr).chain(&plan.http.address)
+    {
         ensure!(resolves(address), "can't listen on {address}, because the name of the host can't be resolved");
     }
     // Without its default HTTP port a replica still starts. Port 0 is a free port each time.
     let http = plan.http.address.as_ref().filter(|_| plan.http.required);
     let mut used = HashSet::new();
-    for address in [&plan.raft_addr, &plan.client_addr].into_iter().chain(http) {
+    for address in [&plan.raft_addr, &plan.client_addr].into_iter().chain(&plan.access.plain_addr).chain(http) {
         ensure!(
             address.ends_with(":0") || used.insert(address),
             "can't listen twice on {address}; give --client-addr, --raft-addr and --http-addr different ports"

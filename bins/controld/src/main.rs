@@ -1,5 +1,6 @@
 //! A control-plane replica.
 
+mod access;
 mod addresses;
 mod check;
 mod forwarding;

@@ -76,17 +76,27 @@ pub(crate) struct Options {
     /// Number of rotated log files to keep.
     #[structopt(long, value_name = "N")]
     pub log_keep: Option<String>,
-    /// This replica's certificate for the Raft port, PEM. With certificates, replicas authenticate
-    /// each other (gridctl cluster certs creates all three files).
-    #[structopt(long, value_name = "FILE")]
-    pub tls_peer_cert: Option<String>,
+    /// This replica's certificate, PEM. Addresses other than loopback need it (gridctl cluster
+    /// certs creates all three files).
+    #[structopt(long, alias = "tls-peer-cert", value_name = "FILE")]
+    pub tls_cert: Option<String>,
     /// The certificate's private key, PEM.
-    #[structopt(long, value_name = "FILE")]
-    pub tls_peer_key: Option<String>,
-    /// The trusted certificate authorities for the Raft port, PEM.
-    #[structopt(long, value_name = "FILE")]
-    pub tls_peer_ca: Option<String>,
-    /// Allows addresses other than loopback without TLS.
+    #[structopt(long, alias = "tls-peer-key", value_name = "FILE")]
+    pub tls_key: Option<String>,
+    /// The trusted certificate authorities, PEM.
+    #[structopt(long, alias = "tls-peer-ca", value_name = "FILE")]
+    pub tls_ca: Option<String>,
+    /// Uses TLS and tokens on the client port also on loopback, or with --insecure.
+    #[structopt(long)]
+    pub client_tls: bool,
+    /// host:port of a second client port, without TLS.
+    #[structopt(long, value_name = "ADDR")]
+    pub plain_addr: Option<String>,
+    /// What a call without a token may do on a port without TLS: same-user, none, reader, submitter,
+    /// operator or admin. The default is same-user, or admin with --insecure.
+    #[structopt(long, value_name = "RULE")]
+    pub anonymous: Option<String>,
+    /// Allows addresses other than loopback without TLS and tokens.
     #[structopt(long)]
     pub insecure: bool,
     /// Where to copy committed artifacts: s3://BUCKET/PREFIX (keys and endpoint from AWS_…
@@ -153,9 +163,14 @@ pub(crate) const KEYS: &[Key] = &[
     key("log_max_size", "64MiB", &[]),
     key("log_keep", "4", &[]),
     key("insecure", "false", &[]),
-    key("tls.peer_cert", "", &[]),
-    key("tls.peer_key", "", &[]),
-    key("tls.peer_ca", "", &[]),
+    key("tls.cert", "", &["tls.peer_cert"]),
+    key("tls.key", "", &["tls.peer_key"]),
+    key("tls.ca", "", &["tls.peer_ca"]),
+    key("client_tls", "false", &[]),
+    key("plain_addr", "", &[]),
+    key("anonymous", "", &[]),
+    key("access.calls_per_second", "1000", &[]),
+    key("access.audit_all", "false", &[]),
     key("with_worker", "false", &[]),
     key("worker_shim", "", &[]),
     key("worker_python", "python3", &[]),

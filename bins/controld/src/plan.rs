@@ -14,6 +14,7 @@ use raftgrid_store::limits::LOW_WATER_BYTES;
 use raftgrid_store::BootMode;
 use raftgrid_transport::limits::SNAPSHOT_BYTES_PER_SECOND_MIN;
 
+use crate::access::{self, AccessPlan};
 use crate::addresses::{addresses, advertised_client, items, reachable, with_port, Addresses, CLIENT_PORT, RAFT_PORT};
 use crate::http::{self, HttpPlan};
 use crate::lease;
@@ -38,8 +39,9 @@ pub(crate) struct Plan {
     pub client_addr: String,
     /// Address on which to listen for replicas.
     pub raft_addr: String,
-    /// Certificates for the Raft port, or `None` for no TLS.
+    /// Certificates, or `None` for no TLS.
     pub tls: Option<TlsPlan>,
+    pub access: AccessPlan,
     pub http: HttpPlan,
     /// Address that clients are given.
     pub advertised_client: String,
@@ -120,6 +122,7 @@ pub(crate) fn plan(settings: &Settings) -> Result<Plan, SettingsError> {
     let (driver, control) = timing(settings, node)?;
     let snapshot_bytes_per_second = snapshot_rate(settings)?;
     Ok(Plan {
+        access: access::plan(settings, &addresses)?,
         snapshot_bytes_per_second,
         cluster_version: cluster_version(settings)?,
         artifacts: ArtifactSettings {
@@ -134,7 +137,7 @@ pub(crate) fn plan(settings: &Settings) -> Result<Plan, SettingsError> {
         data_dir,
         client_addr: addresses.client,
         raft_addr: addresses.raft,
-        tls: tls::plan(settings, node, &cluster_name)?,
+        tls: tls::plan(settings, node, &cluster_name, addresses.client_tls)?,
         http: http::plan(settings)?,
         advertised_client,
         advertised_raft,
@@ -506,15 +509,22 @@ mod tests {
     }
 
     #[test]
-    fn certificates_allow_other_addresses_for_raft_only_and_must_be_complete() {
-        let tls = [("tls.peer_cert", "/c"), ("tls.peer_key", "/k"), ("tls.peer_ca", "/a")];
+    fn certificates_allow_other_addresses_and_must_be_complete() {
+        let tls = [("tls.cert", "/c"), ("tls.key", "/k"), ("tls.ca", "/a")];
         let peers = [("node_id", "1"), ("data_dir", "/d"), ("peers", PEERS)];
         let with = |more: &[(&'static str, &'static str)]| planned(&[&peers[..], more].concat());
         assert!(with(&[]).unwrap().tls.is_none());
         let open = ("raft_addr", "0.0.0.0:1");
-        assert!(with(&[open]).unwrap_err().contains("tls.peer_cert, tls.peer_key and tls.peer_ca"));
+        assert!(with(&[open]).unwrap_err().contains("tls.cert, tls.key and tls.ca"));
         assert!(with(&[&tls[..], &[open]].concat()).unwrap().tls.is_some());
-        assert!(with(&[&tls[..], &[("client_addr", "0.0.0.0:1")]].concat()).unwrap_err().contains("--insecure"));
+        let client_tls = |more: &[_]| with(&[&tls[..], more].concat()).map(|plan| plan.access.client_tls);
+        let (everywhere, insecure, forced) =
+            (("client_addr", "0.0.0.0:1"), ("insecure", "true"), ("client_tls", "true"));
+        assert_eq!([client_tls(&[]), client_tls(&[everywhere, insecure])], [Ok(false), Ok(false)]);
+        assert_eq!([client_tls(&[everywhere]), client_tls(&[everywhere, insecure, forced])], [Ok(true), Ok(true)]);
+        assert!(client_tls(&[everywhere, ("plain_addr", "0.0.0.0:2")]).unwrap_err().contains("--insecure"));
+        assert!(client_tls(&[everywhere, insecure, ("anonymous", "same-user")]).unwrap_err().contains("loopback"));
+        assert!(with(&[forced]).unwrap_err().contains("it needs tls.cert"));
         for missing in 0..3 {
             let some: Vec<_> = tls.iter().enumerate().filter(|(at, _)| *at != missing).map(|(_, it)| *it).collect();
             let error = with(&some).unwrap_err();

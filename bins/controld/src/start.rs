@@ -16,6 +16,7 @@ use raftgrid_mirror::Mirror;
 use raftgrid_replica::clock::SystemClock;
 use raftgrid_replica::{DiskGauge, RecycleLimits, Replica, ReplicaCluster, ReplicaConfig};
 use raftgrid_rpc::grpcio::{Environment, Server};
+use raftgrid_rpc::local_user::SameUser;
 use raftgrid_rpc::serve::{listen_mutual, listen_with, BUFFER_BYTES_MAX, STREAMS_PER_CONNECTION_MAX};
 use raftgrid_rpc::tls::Tls;
 use raftgrid_store::limits::BALLAST_BYTES;
@@ -89,8 +90,9 @@ pub(crate) fn start(plan: Plan, logger: &Logger, shutdown: Shutdown) -> Result<R
     }
     // Raft has its own I/O thread, so that client calls and bulk data do not delay it.
     let raft_env = raftgrid_rpc::environment_of("raft-io", 1);
-    let booted = open_store(&plan, disk, &raft_env, tls.as_ref(), logger)?;
     let metrics = &plan.driver.metrics;
+    plan.access.report(metrics, logger);
+    let booted = open_store(&plan, disk, &raft_env, tls.as_ref(), logger)?;
     if tls.is_some() {
         // Only with TLS: gRPC then formats every line of its log, which costs time.
         let refused = handshakes_failed(metrics);
@@ -177,6 +179,11 @@ fn identity(plan: &Plan, cluster_id: String, store_uuid: Vec<u8>) -> Identity {
     }
 }
 
+/// Returns the rule for the users of the Raft port. With certificates, it needs none.
+fn peer_rule(plan: &Plan) -> Result<Option<SameUser>> {
+    plan.tls.as_ref().map_or_else(|| plan.access.peer_rule(&plan.raft_addr), |_| Ok(None))
+}
+
 /// Opens the data directory. Before a bootstrap member creates a cluster, it asks the others whether
 /// the cluster exists.
 fn open_store(
@@ -185,7 +192,8 @@ fn open_store(
     env: &Arc<Environment>,
     tls: Option<&Arc<Tls>>,
     logger: &Logger,
-) -> Result<Booted<RocksDisk>, StoreError> {
+) -> Result<Booted<RocksDisk>> {
+    let same_user = peer_rule(plan)?;
     let (cluster_id, bootstraps) = match &plan.boot {
         BootMode::Bootstrap { cluster_id, .. } => (cluster_id, true),
         BootMode::Join { cluster_id, .. } => (cluster_id, false),
@@ -195,6 +203,7 @@ fn open_store(
         let check = BootstrapCheck {
             env: env.clone(),
             tls: tls.cloned(),
+            same_user: same_user.clone(),
             identity: identity(plan, cluster_id.clone(), store_uuid),
             listen: plan.raft_addr.clone(),
             members: plan.peers_to_ask.clone(),
@@ -292,6 +301,7 @@ fn open_ports(
     let log_dir = plan.data_dir.join("task-logs");
     let services = Services::new(
         ApiConfig {
+            access: plan.access.open(&plan.data_dir, &plan.client_addr, tls.as_ref(), logger)?,
             node_id: plan.node,
             log_dir,
             log_age_max: Duration::from_millis(plan.control.history_ms),
@@ -309,15 +319,25 @@ fn open_ports(
     let service =
         PeerService::new(identity, known_stores, raft_slot, snapshots, replica.clone(), forwarding, logger.clone());
     // Python agents have no certificate. If the Raft port requires one, they use the client port.
-    let mut raft_services = if tls.is_none() { services.agents() } else { Vec::new() };
+    let mut raft_services =
+        if tls.is_none() { services.agents(plan.access.plain_rule(&plan.raft_addr)?) } else { Vec::new() };
     let service = service.with_metrics(&plan.driver.metrics).with_versions(replica.versions().clone()).with_book(book);
     let service = service.with_conflicts(superseded, replaced.clone());
-    raft_services.push(service.with_tls(tls.clone()).build());
+    raft_services.push(service.with_tls(tls.clone()).with_same_user(peer_rule(plan)?).build());
     let (raft_server, _) = listen_mutual(raft_env, &plan.raft_addr, raft_services, tls.as_ref())?;
     let streams_max = plan.streams_max.unwrap_or(STREAMS_PER_CONNECTION_MAX);
-    let (client_server, _) = listen_with(env, &plan.client_addr, services.public(), streams_max, BUFFER_BYTES_MAX)?;
+    let listen = |address: &str, anonymous, tls| {
+        listen_with(env, address, services.public(anonymous), streams_max, BUFFER_BYTES_MAX, tls)
+            .map(|(server, _)| server)
+    };
+    let client_tls = tls.as_ref().filter(|_| plan.access.client_tls);
+    let mut servers = vec![listen(&plan.client_addr, plan.access.client_rule(&plan.client_addr)?, client_tls)?];
+    if let Some(address) = &plan.access.plain_addr {
+        servers.push(listen(address, plan.access.plain_rule(address)?, None)?);
+    }
+    servers.push(raft_server);
     let http = http::open(&plan.http, plan.driver.metrics.clone(), replica.clone(), services, (tls, replaced), logger)?;
-    Ok((vec![client_server, raft_server], http))
+    Ok((servers, http))
 }
 
 /// Returns a function that measures the free disk space of the data directory. A ballast file

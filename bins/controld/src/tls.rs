@@ -1,4 +1,4 @@
-//! The certificates of the Raft port, as configured.
+//! The certificates of this replica, as configured.
 
 use std::sync::Arc;
 
@@ -8,9 +8,9 @@ use raftgrid_driver::NodeId;
 use raftgrid_rpc::tls::{can_be_certified, Tls, TlsFile, TlsFiles};
 use slog::{warn, Logger};
 
-const CERT: &str = "tls.peer_cert";
-const KEY: &str = "tls.peer_key";
-const CA: &str = "tls.peer_ca";
+const CERT: &str = "tls.cert";
+const KEY: &str = "tls.key";
+const CA: &str = "tls.ca";
 
 /// The configured files, which have not been read yet.
 #[derive(Debug)]
@@ -18,6 +18,8 @@ pub(crate) struct TlsPlan {
     files: TlsFiles,
     cluster_name: String,
     node: NodeId,
+    /// Whether the client port uses them, too.
+    for_clients: bool,
 }
 
 /// Whether the Raft port uses certificates.
@@ -30,7 +32,12 @@ fn path<'a>(settings: &'a Settings, key: &str) -> Option<&'a str> {
 }
 
 /// Checks the settings. All three files must be set, or none.
-pub(crate) fn plan(settings: &Settings, node: NodeId, cluster_name: &str) -> Result<Option<TlsPlan>, SettingsError> {
+pub(crate) fn plan(
+    settings: &Settings,
+    node: NodeId,
+    cluster_name: &str,
+    for_clients: bool,
+) -> Result<Option<TlsPlan>, SettingsError> {
     let keys = [CERT, KEY, CA];
     let Some(first) = keys.into_iter().find(|key| path(settings, key).is_some()) else { return Ok(None) };
     if let Some(missing) = keys.into_iter().find(|key| path(settings, key).is_none()) {
@@ -43,14 +50,15 @@ pub(crate) fn plan(settings: &Settings, node: NodeId, cluster_name: &str) -> Res
     }
     let file = |key| path(settings, key).unwrap_or_default().into();
     let files = TlsFiles { certificate: file(CERT), key: file(KEY), authorities: file(CA) };
-    Ok(Some(TlsPlan { files, cluster_name: cluster_name.to_owned(), node }))
+    Ok(Some(TlsPlan { files, cluster_name: cluster_name.to_owned(), node, for_clients }))
 }
 
 impl TlsPlan {
     /// Reads and checks the files.
     pub(crate) fn load(&self, logger: &Logger) -> Result<Arc<Tls>> {
         self.warn_if_key_is_readable(logger);
-        Tls::load(self.files.clone(), &self.cluster_name, self.node, logger.clone()).map_err(|error| {
+        let load = if self.for_clients { Tls::load_for_clients } else { Tls::load };
+        load(self.files.clone(), &self.cluster_name, self.node, logger.clone()).map_err(|error| {
             let key = match error.file {
                 TlsFile::Certificate => CERT,
                 TlsFile::Key => KEY,

@@ -43,9 +43,7 @@ pub(crate) async fn propose_unchecked(
     request_id: &str,
     kind: Command_oneof_kind,
 ) -> Answer<CommandReply> {
-    let mut command = Command { kind: Some(kind), ..Command::default() };
-    command.set_principal(context.caller.principal.clone());
-    command.set_request_id(request_id.to_owned());
+    let command = context.caller.command(request_id, kind);
     let bytes = command.compute_size() as usize;
     if bytes > COMMAND_BYTES_MAX {
         return Err(invalid("request", format!("must have at most {} bytes", COMMAND_BYTES_MAX)));

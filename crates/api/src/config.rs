@@ -4,7 +4,10 @@ use std::time::Duration;
 use raftgrid_telemetry::Registry;
 use slog::Logger;
 
+use crate::access::AccessConfig;
+
 pub struct ApiConfig {
+    pub access: AccessConfig,
     /// Id of this replica, not 0.
     pub node_id: u64,
     /// Directory of the task logs, created if it doesn't exist. All other files in it are deleted.

@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use grpcio::{Deadline, RpcContext, RpcStatus};
 use raftgrid_proto::limits::ID_BYTES_MAX;
-use raftgrid_proto::v1::{Command, CommandReply};
+use raftgrid_proto::v1::{AccessRole, CallerIdentity, Command, CommandProof, CommandReply, Lease};
 use raftgrid_replica::ports::{CallError, Caller, ReadView};
+use raftgrid_rpc::local_user::peer_address;
 use raftgrid_rpc::status::no_leader;
 use slog::Logger;
 
+use crate::access::{confining_group, Access};
 use crate::batcher::Batcher;
 use crate::config::ApiConfig;
 use crate::connections::Connections;
@@ -37,7 +39,12 @@ const LEGACY_TASKS: &[u8] = b"/raftpb.";
 /// The caller of one call.
 #[derive(Clone, Default)]
 pub(crate) struct Context {
+    /// Has no role until access control has identified the caller.
+    pub(crate) identity: Arc<CallerIdentity>,
+    /// What the commands of this call say about `identity`.
     pub(crate) caller: Caller,
+    /// Whether the client called another replica.
+    pub(crate) forwarded: bool,
     /// From the metadata, or "".
     pub(crate) task_id: String,
     /// From the metadata, or the node that used this connection before, or "".
@@ -77,14 +84,38 @@ impl Context {
         context
     }
 
-    pub(crate) fn from_follower(principal: String) -> Self {
-        Self { caller: Caller { principal }, ..Self::default() }
+    pub(crate) fn from_follower() -> Self {
+        Self { forwarded: true, ..Self::default() }
+    }
+
+    pub(crate) fn with_identity(mut self, identity: CallerIdentity) -> Self {
+        // Only an admin may claim to be any task or node.
+        if identity.role != AccessRole::ROLE_ADMIN {
+            (self.task_id, self.node_id) = (identity.task_id.clone(), identity.node_id.clone());
+        }
+        let proof = (!identity.token_id.is_empty()).then(|| {
+            let lease = Lease { task_id: identity.task_id.clone(), epoch: identity.lease_epoch, ..Lease::default() };
+            let lease = (identity.role == AccessRole::ROLE_TASK).then_some(lease).into();
+            CommandProof { token_id: identity.token_id.clone(), lease, ..CommandProof::default() }
+        });
+        Self { caller: Caller { principal: identity.principal.clone(), proof }, identity: Arc::new(identity), ..self }
+    }
+
+    /// Returns the only group that the caller sees, or `None` if it sees all.
+    pub(crate) fn group(&self) -> Option<&str> {
+        confining_group(&self.identity)
+    }
+
+    /// Returns the client's IP address, or "" for a forwarded call.
+    pub(crate) fn ip_address(&self) -> String {
+        peer_address(&self.connection).map(|address| address.ip().to_canonical().to_string()).unwrap_or_default()
     }
 }
 
 /// The state that all handlers share.
 pub(crate) struct Core {
     pub(crate) ports: Arc<Ports>,
+    pub(crate) access: Access,
     /// The id of this replica.
     pub(crate) node_id: u64,
     pub(crate) logger: Logger,
@@ -118,9 +149,10 @@ pub(crate) struct Core {
 
 impl Core {
     pub(crate) fn new(ports: Arc<Ports>, config: ApiConfig, logs: LogStore) -> Self {
-        let ApiConfig { node_id, logger, metrics, stall_timeout, .. } = config;
+        let ApiConfig { access, node_id, logger, metrics, stall_timeout, .. } = config;
         Self {
             ports,
+            access: Access::new(access, &metrics),
             node_id,
             stalls: Arc::new(StallWatch::new(stall_timeout, &logger)),
             resumable_uploads: ResumableUploads::start(limits::RESUME_TIMEOUT, &logger),

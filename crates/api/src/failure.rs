@@ -20,6 +20,15 @@ pub(crate) enum Failure {
 
 pub(crate) type Answer<T> = Result<T, Failure>;
 
+impl Failure {
+    pub(crate) fn code(&self) -> RpcStatusCode {
+        match self {
+            Self::NotLeader { .. } | Self::Unavailable(_) => RpcStatusCode::UNAVAILABLE,
+            Self::Status(status) => status.code(),
+        }
+    }
+}
+
 impl From<CallError> for Failure {
     fn from(error: CallError) -> Self {
         let message = error.to_string();
@@ -101,6 +110,8 @@ pub(crate) fn accepted(mut reply: CommandReply) -> Answer<CommandReply> {
         Outcome::OUTCOME_UNKNOWN => (Code::FAILED_PRECONDITION, Reason::REASON_OUTCOME_UNKNOWN),
         Outcome::MISMATCH => (Code::FAILED_PRECONDITION, Reason::REASON_MISMATCH),
         Outcome::STALE => (Code::FAILED_PRECONDITION, Reason::REASON_STALE),
+        Outcome::TOKEN_INVALID => (Code::UNAUTHENTICATED, Reason::REASON_UNSPECIFIED),
+        Outcome::OTHER_GROUP => (Code::PERMISSION_DENIED, Reason::REASON_UNSPECIFIED),
     };
     Err(Failure::Status(failure(code, reason, reply.take_message())))
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use grpcio::{RpcStatus, RpcStatusCode};
 use protobuf::Message;
-use raftgrid_proto::v1::{ForwardRequest, ForwardResponse};
+use raftgrid_proto::v1::{AccessRole, CallerIdentity, ForwardRequest, ForwardResponse};
 use raftgrid_replica::ports::CallError;
 use raftgrid_rpc::methods;
 use raftgrid_rpc::status::status;
@@ -21,7 +21,7 @@ use crate::limits;
 
 pub(crate) type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// A handler of encoded messages.
-pub(crate) type Dispatch = Arc<dyn Fn(Context, Vec<u8>) -> BoxFuture<Result<Vec<u8>, RpcStatus>> + Send + Sync>;
+pub(crate) type Dispatch = Arc<dyn Fn(CallerIdentity, Vec<u8>) -> BoxFuture<Result<Vec<u8>, RpcStatus>> + Send + Sync>;
 
 /// Forwards a call to `leader`.
 pub(crate) async fn to_leader<Req: Message, Resp: Message>(
@@ -58,7 +58,7 @@ pub(crate) async fn to_node(
     let peers = core.ports.peers.clone();
     let call = ForwardRequest {
         method: path.to_owned(),
-        principal: context.caller.principal.clone(),
+        identity: Some((*context.identity).clone()).into(),
         request,
         ..ForwardRequest::default()
     };
@@ -97,8 +97,9 @@ impl Forwarded {
     /// client. Never blocks the thread that polls it.
     pub fn call(&self, request: ForwardRequest) -> BoxFuture<ForwardResponse> {
         let answer = self.handlers.get(request.method.as_str()).map(|dispatch| {
-            let context = Context::from_follower(request.principal);
-            dispatch(context, request.request)
+            // A replica without access control serves every caller as an admin.
+            let admin = || CallerIdentity { role: AccessRole::ROLE_ADMIN, ..CallerIdentity::default() };
+            dispatch(request.identity.into_option().unwrap_or_else(admin), request.request)
         });
         Box::pin(async move {
             let answer = match answer {

@@ -4,7 +4,9 @@
 //! It decides nothing about tasks, jobs or rounds. Work that blocks runs on a pool, never on a gRPC
 //! thread. `controld` registers the services on its ports.
 
+mod access;
 mod artifact;
+mod auth;
 mod backup;
 mod batcher;
 mod calls;
@@ -47,6 +49,7 @@ mod values;
 mod views;
 mod watch;
 
+pub use access::{AccessConfig, Anonymous, IdentityProvider};
 pub use config::ApiConfig;
 pub use forward::Forwarded;
 pub use panics::serves_call;

@@ -49,6 +49,17 @@ pub const STATS_WAITING_MAX: usize = 16;
 /// Connections of workers without leases that are remembered.
 pub const CONNECTIONS_MAX: usize = 16_384;
 
+/// How often the permission of an open stream is checked again.
+pub const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// When a caller that has its share of the streams should try again.
+pub const SHARE_RETRY_AFTER: Duration = Duration::from_millis(100);
+/// For each IP address: refusals that the audit log records, and unknown tokens that are looked up.
+pub const REFUSALS_PER_SECOND: u32 = 10;
+pub const REFUSALS_BURST: u32 = 1_000;
+/// Objects in a record of the audit log, and the characters of each one.
+pub const AUDITED_TARGETS_MAX: usize = 8;
+pub const AUDITED_TEXT_CHARS_MAX: usize = 256;
+
 /// Concurrent sessions.
 pub const SESSIONS_MAX: usize = 1_024;
 /// Batches of one session that are served at once. Further ones wait in the client.

@@ -65,7 +65,7 @@ impl MethodMetrics {
         if code == RpcStatusCode::OK {
             self.served.inc();
         } else {
-            calls(&self.registry, &self.method, &name(code)).inc();
+            calls(&self.registry, &self.method, &code_name(code)).inc();
         }
     }
 }
@@ -76,7 +76,7 @@ fn calls(registry: &Registry, method: &str, code: &str) -> Counter {
 }
 
 /// Returns `UNAVAILABLE` for the code that is displayed as `14-UNAVAILABLE`.
-fn name(code: RpcStatusCode) -> String {
+pub(crate) fn code_name(code: RpcStatusCode) -> String {
     let text = code.to_string();
     text.split_once('-').map_or(text.clone(), |(_, name)| name.to_owned())
 }

@@ -1,5 +1,7 @@
 //! Registers the handlers of a port.
 //!
+//! Each call passes access control before its handler runs.
+//!
 //! A handler returns a message or a `Failure`, which the router turns into a gRPC answer. If only
 //! the leader can serve a unary call, the router forwards it once.
 
@@ -8,15 +10,18 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Instant;
 
+use futures::future::BoxFuture;
 use grpcio::{
     ClientStreamingSink, DuplexSink, RequestStream, RpcContext, RpcStatusCode, ServerStreamingSink, UnarySink,
 };
 use protobuf::Message;
+use raftgrid_proto::v1::CallerIdentity;
 use raftgrid_rpc::methods::{Rpc, ETCD_RANGE};
 use raftgrid_rpc::serve::Handlers;
 use raftgrid_rpc::status::status;
 use slog::debug;
 
+use crate::access::{authorize, identify, Anonymous, Credentials, Grant, Method, Targeted};
 use crate::context::{Context, Core};
 use crate::failure::{Answer, Failure};
 use crate::forward::{self, Dispatch};
@@ -31,24 +36,76 @@ fn charge_range(core: &Core, response: &impl Message) -> Answer<Option<Charge>> 
     (bytes > SMALL_RANGE_BYTES_MAX).then(|| core.range_bytes.charge(bytes, false)).transpose()
 }
 
+/// A call that has arrived at a port, before access control.
+struct Arrival {
+    core: Arc<Core>,
+    method: Method,
+    context: Context,
+    credentials: Credentials,
+}
+
+impl Arrival {
+    fn forwarded(core: Arc<Core>, method: Method, identity: CallerIdentity) -> Self {
+        Self { core, method, context: Context::from_follower(), credentials: Credentials::Forwarded(identity) }
+    }
+
+    async fn identify(self) -> Answer<Context> {
+        identify(&self.core, self.context, self.credentials, self.method).await
+    }
+
+    /// The future is on the heap, so that it doesn't enlarge that of each handler.
+    fn admit(self, request: &dyn Targeted) -> BoxFuture<'_, Answer<(Context, Grant)>> {
+        Box::pin(async move {
+            let (core, method) = (self.core.clone(), self.method);
+            let context = self.identify().await?;
+            let grant = authorize(&core, &context, method, request).await?;
+            Ok((context, grant))
+        })
+    }
+
+    /// Runs a unary handler if the caller may.
+    async fn serve<Req: Targeted, Resp, F: Future<Output = Answer<Resp>>>(
+        self,
+        request: Req,
+        handler: impl FnOnce(Arc<Core>, Context, Req) -> F,
+    ) -> Answer<Resp> {
+        let core = self.core.clone();
+        let (context, grant) = self.admit(&request).await?;
+        // On the heap, because each future around it would have a copy.
+        let answer = Box::pin(handler(core.clone(), context.clone(), request)).await;
+        grant.finish(&core, &context, answer).await
+    }
+}
+
 /// Handlers of a port under construction.
 pub(crate) struct Router {
     pub(crate) core: Arc<Core>,
+    anonymous: Anonymous,
     pub(crate) handlers: Handlers,
     /// Handlers that other replicas may call through `Forwarded`, by path.
     pub(crate) forwardable: BTreeMap<&'static str, Dispatch>,
 }
 
 impl Router {
-    pub(crate) fn new(core: Arc<Core>) -> Self {
-        Self { core, handlers: Handlers::new(), forwardable: BTreeMap::new() }
+    pub(crate) fn new(core: Arc<Core>, anonymous: Anonymous) -> Self {
+        Self { core, anonymous, handlers: Handlers::new(), forwardable: BTreeMap::new() }
+    }
+
+    /// Returns a function that reads the metadata of a method's calls.
+    fn arrivals(&self, method: Method) -> impl Fn(&RpcContext<'_>) -> Arrival + Clone + Send + 'static {
+        let (core, anonymous) = (self.core.clone(), self.anonymous.clone());
+        move |ctx: &RpcContext<'_>| {
+            let context = Context::from_rpc(&core, ctx);
+            let credentials = Credentials::from_rpc(ctx, &context.connection, &anonymous);
+            Arrival { core: core.clone(), method, context, credentials }
+        }
     }
 
     /// Adds a method with one request and one response. If only the leader can serve a call, it is
     /// forwarded.
     pub(crate) fn unary<Req, Resp, H, F>(self, rpc: &'static Rpc<Req, Resp>, handler: H) -> Self
     where
-        Req: Message + Clone,
+        Req: Message + Clone + Targeted,
         Resp: Message,
         H: Fn(Arc<Core>, Context, Req) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Answer<Resp>> + Send + 'static,
@@ -64,7 +121,7 @@ impl Router {
         handler: H,
     ) -> Self
     where
-        Req: Message + Clone,
+        Req: Message + Clone + Targeted,
         Resp: Message,
         H: Fn(Arc<Core>, Context, Req) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Answer<Resp>> + Send + 'static,
@@ -86,7 +143,7 @@ impl Router {
     /// Adds a method with one request and one response for clients. The router doesn't forward it.
     pub(crate) fn local<Req, Resp, H, F>(mut self, rpc: &'static Rpc<Req, Resp>, handler: H) -> Self
     where
-        Req: Message,
+        Req: Message + Targeted,
         Resp: Message,
         H: Fn(Arc<Core>, Context, Req) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Answer<Resp>> + Send + 'static,
@@ -95,11 +152,11 @@ impl Router {
         // Only a range has a response that exceeds `MESSAGE_BYTES_MAX`. It changes nothing, so it can
         // still be refused after its handler.
         let is_range = path == ETCD_RANGE.method.name;
-        let (core, metrics) = (self.core.clone(), Arc::new(self.core.metrics.method(path)));
+        let (arrive, metrics) = (self.arrivals(rpc.into()), Arc::new(self.core.metrics.method(path)));
         self.handlers = self.handlers.unary(rpc, move |ctx: RpcContext<'_>, request: Req, sink: UnarySink<Resp>| {
-            let (core, metrics, started) = (core.clone(), metrics.clone(), Instant::now());
-            // On the heap, because each future around it would have a copy.
-            let call = Box::pin(handler(core.clone(), Context::from_rpc(&core, &ctx), request));
+            let (started, arrival, metrics) = (Instant::now(), arrive(&ctx), metrics.clone());
+            let core = arrival.core.clone();
+            let call = Box::pin(arrival.serve(request, handler.clone()));
             ctx.spawn(async move {
                 let answer = contained(call).await.unwrap_or_else(|| Err(panicked()));
                 let answer = answer.and_then(|message| {
@@ -129,18 +186,19 @@ impl Router {
     /// Lets other replicas forward the calls of a method to this one.
     pub(crate) fn forwardable<Req, Resp, H, F>(mut self, rpc: &'static Rpc<Req, Resp>, handler: H) -> Self
     where
-        Req: Message,
+        Req: Message + Targeted,
         Resp: Message,
         H: Fn(Arc<Core>, Context, Req) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Answer<Resp>> + Send + 'static,
     {
         let core = self.core.clone();
-        let dispatch: Dispatch = Arc::new(move |context, request| {
+        let dispatch: Dispatch = Arc::new(move |identity, request| {
             let (core, handler) = (core.clone(), handler.clone());
             Box::pin(async move {
                 let request = Req::parse_from_bytes(&request)
                     .map_err(|error| status(RpcStatusCode::INVALID_ARGUMENT, format!("request: {error}")))?;
-                let served = contained(handler(core.clone(), context, request)).await;
+                let served =
+                    contained(Arrival::forwarded(core.clone(), rpc.into(), identity).serve(request, handler)).await;
                 let answer = served.unwrap_or_else(|| Err(panicked())).map_err(|failure| core.status_of(failure))?;
                 answer.write_to_bytes().map_err(|error| status(RpcStatusCode::INTERNAL, error.to_string()))
             })
@@ -152,24 +210,44 @@ impl Router {
     /// Adds a method with a stream of requests and one response. Never forwarded.
     pub(crate) fn client_streaming<Req, Resp, H, F>(mut self, rpc: &'static Rpc<Req, Resp>, handler: H) -> Self
     where
-        Req: Message,
+        Req: Message + Targeted,
         Resp: Message,
         H: Fn(Arc<Core>, Context, Incoming<Req>) -> F + Clone + Send + 'static,
         F: Future<Output = (Incoming<Req>, Answer<Resp>)> + Send + 'static,
     {
-        let (core, path) = (self.core.clone(), rpc.method.name);
+        let (arrive, method, path) = (self.arrivals(rpc.into()), Method::from(rpc), rpc.method.name);
         self.handlers = self.handlers.client_streaming(
             rpc,
             move |ctx: RpcContext<'_>, stream: RequestStream<Req>, sink: ClientStreamingSink<Resp>| {
-                let (core, handler, context) = (core.clone(), handler.clone(), Context::from_rpc(&core, &ctx));
+                let (arrival, handler) = (arrive(&ctx), handler.clone());
+                let core = arrival.core.clone();
                 ctx.spawn(async move {
                     // Dropping the stream cancels the call, and the client would not get the
                     // answer.
-                    let incoming = Incoming::new(stream, core.stalls.clone());
-                    let sent = match contained(handler(core.clone(), context, incoming)).await {
-                        Some((_stream, Ok(message))) => sink.success(message).await,
-                        Some((_stream, Err(failure))) => sink.fail(core.status_of(failure)).await,
-                        None => sink.fail(core.status_of(panicked())).await,
+                    let mut incoming = Incoming::new(stream, core.stalls.clone());
+                    let admitted = async {
+                        let context = arrival.identify().await?;
+                        // The first message describes the upload. The handler refuses a stream without one.
+                        let first = incoming.peek().await?.map_or(&() as &dyn Targeted, |first| first);
+                        let grant = authorize(&core, &context, method, first).await?;
+                        Ok((context, grant))
+                    };
+                    let (_stream, answer) = match admitted.await {
+                        Err(failure) => (Some(incoming), Err(failure)),
+                        Ok((context, grant)) => {
+                            let served = contained(handler(core.clone(), context.clone(), incoming));
+                            match grant.watch_over(&core, &context, served).await {
+                                Some(Some((stream, answer))) => {
+                                    (Some(stream), grant.finish(&core, &context, answer).await)
+                                }
+                                Some(None) => (None, Err(panicked())),
+                                None => return,
+                            }
+                        }
+                    };
+                    let sent = match answer {
+                        Ok(message) => sink.success(message).await,
+                        Err(failure) => sink.fail(core.status_of(failure)).await,
                     };
                     if let Err(error) = sent {
                         debug!(core.logger, "answer not delivered"; "method" => path, "error" => %error);
@@ -181,6 +259,7 @@ impl Router {
     }
 
     /// Adds a method with a stream in each direction, which `handler` reads and writes as it likes.
+    /// The handler must authorize each request that names an object.
     pub(crate) fn conversation<Req, Resp, H, F>(mut self, rpc: &'static Rpc<Req, Resp>, handler: H) -> Self
     where
         Req: Message,
@@ -188,18 +267,23 @@ impl Router {
         H: Fn(Arc<Core>, Context, RequestStream<Req>, Outgoing<Resp, DuplexSink<Resp>>) -> F + Clone + Send + 'static,
         F: Future<Output = (RequestStream<Req>, Outgoing<Resp, DuplexSink<Resp>>, Answer<()>)> + Send + 'static,
     {
-        let (core, path) = (self.core.clone(), rpc.method.name);
+        let (arrive, path) = (self.arrivals(rpc.into()), rpc.method.name);
         self.handlers = self.handlers.duplex(
             rpc,
             move |ctx: RpcContext<'_>, stream: RequestStream<Req>, sink: DuplexSink<Resp>| {
-                let (core, handler, context) = (core.clone(), handler.clone(), Context::from_rpc(&core, &ctx));
+                let (arrival, handler) = (arrive(&ctx), handler.clone());
+                let core = arrival.core.clone();
                 ctx.spawn(async move {
                     let sink = Outgoing::new(sink, core.stalls.clone());
                     // Dropping the stream of requests cancels the call, and the client would not get the
                     // status.
-                    let Some((_stream, sink, answer)) = contained(handler(core.clone(), context, stream, sink)).await
-                    else {
-                        return;
+                    let (_stream, sink, answer) = match arrival.admit(&()).await {
+                        Err(failure) => (stream, sink, Err(failure)),
+                        Ok((context, grant)) => {
+                            let served = contained(handler(core.clone(), context.clone(), stream, sink));
+                            let Some(Some(ended)) = grant.watch_over(&core, &context, served).await else { return };
+                            ended
+                        }
                     };
                     if let Err(error) = sink.end(answer.map_err(|failure| core.status_of(failure))).await {
                         debug!(core.logger, "stream not ended"; "method" => path, "error" => %error);
@@ -213,21 +297,30 @@ impl Router {
     /// Adds a method with one request and a stream of responses. Never forwarded.
     pub(crate) fn server_streaming<Req, Resp, H, F>(mut self, rpc: &'static Rpc<Req, Resp>, handler: H) -> Self
     where
-        Req: Message,
+        Req: Message + Targeted,
         Resp: Message,
         H: Fn(Arc<Core>, Context, Req, Outgoing<Resp>) -> F + Clone + Send + 'static,
         F: Future<Output = (Outgoing<Resp>, Answer<()>)> + Send + 'static,
     {
-        let (core, path) = (self.core.clone(), rpc.method.name);
+        let (arrive, path) = (self.arrivals(rpc.into()), rpc.method.name);
         self.handlers = self.handlers.server_streaming(
             rpc,
             move |ctx: RpcContext<'_>, request: Req, sink: ServerStreamingSink<Resp>| {
-                let (core, handler, context) = (core.clone(), handler.clone(), Context::from_rpc(&core, &ctx));
+                let (arrival, handler) = (arrive(&ctx), handler.clone());
+                let core = arrival.core.clone();
                 ctx.spawn(async move {
                     let sink = Outgoing::new(sink, core.stalls.clone());
-                    // If the handler panics, its sink is dropped, which ends the call.
-                    let Some((sink, answer)) = contained(handler(core.clone(), context, request, sink)).await else {
-                        return;
+                    let admitted = arrival.admit(&request).await;
+                    let (sink, answer) = match admitted {
+                        Err(failure) => (sink, Err(failure)),
+                        Ok((context, grant)) => {
+                            // The record comes first, because a client can end the stream at any time.
+                            grant.record(&core, &context, RpcStatusCode::OK);
+                            // If the handler panics, its sink is dropped, which ends the call.
+                            let served = contained(handler(core.clone(), context.clone(), request, sink));
+                            let Some(Some(ended)) = grant.watch_over(&core, &context, served).await else { return };
+                            ended
+                        }
                     };
                     if let Err(error) = sink.end(answer.map_err(|failure| core.status_of(failure))).await {
                         debug!(core.logger, "stream not ended"; "method" => path, "error" => %error);

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use crate::access::Anonymous;
 use crate::config::ApiConfig;
 use crate::context::Core;
 use crate::forward::Forwarded;
@@ -10,7 +11,9 @@ use crate::health::ReplicaHealth;
 use crate::log_files::LogStore;
 use crate::ports::Ports;
 use crate::router::Router;
-use crate::{artifact, backup, cluster, etcd, job, kv, logs, ml, node, queue, reflection, schedule, session, task};
+use crate::{
+    artifact, auth, backup, cluster, etcd, job, kv, logs, ml, node, queue, reflection, schedule, session, task,
+};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
@@ -38,25 +41,25 @@ impl Services {
 
     /// Returns the services of the client port: the public methods, also under their legacy names,
     /// health and reflection.
-    pub fn public(&self) -> Vec<grpcio::Service> {
+    pub fn public(&self, anonymous: Anonymous) -> Vec<grpcio::Service> {
         let health = grpcio_health::create_health(ReplicaHealth::new(self.core.clone()));
-        vec![self.router().handlers.build(), health, reflection::service()]
+        vec![self.router(anonymous).handlers.build(), health, reflection::service()]
     }
 
     /// Returns the services that legacy workers call on the Raft port: tasks and nodes.
-    pub fn agents(&self) -> Vec<grpcio::Service> {
-        let router = Router::new(self.core.clone());
+    pub fn agents(&self, anonymous: Anonymous) -> Vec<grpcio::Service> {
+        let router = Router::new(self.core.clone(), anonymous);
         let router = node::register(task::register(router));
         vec![router.handlers.build()]
     }
 
     /// Returns the handler of calls that other replicas forward to this one.
     pub fn forwarded(&self) -> Forwarded {
-        Forwarded::new(logs::register_peer_reads(self.router()).forwardable)
+        Forwarded::new(logs::register_peer_reads(self.router(Anonymous::Refused)).forwardable)
     }
 
-    fn router(&self) -> Router {
-        let router = Router::new(self.core.clone());
+    fn router(&self, anonymous: Anonymous) -> Router {
+        let router = auth::register(Router::new(self.core.clone(), anonymous));
         let router = node::register(task::register(router));
         let router = queue::register(schedule::register(job::register(ml::register(router))));
         let router = etcd::register(session::register(kv::register(router)));

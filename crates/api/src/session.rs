@@ -9,11 +9,12 @@ use std::sync::Arc;
 
 use futures::future::poll_fn;
 use futures::FutureExt;
-use grpcio::{DuplexSink, RequestStream};
+use grpcio::{DuplexSink, RequestStream, RpcStatusCode};
 use protobuf::Message;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods;
 
+use crate::access::{authorize, Grant, Method, Targeted};
 use crate::calls::ask;
 use crate::context::{Context, Core};
 use crate::failure::{accepted, invalid, Answer, Failure};
@@ -72,7 +73,7 @@ struct Pending {
 async fn serve(core: Arc<Core>, context: Context, mut batch: SessionBatch) -> SessionAnswers {
     let calls = batch.take_calls().into_vec();
     let mut answers: Vec<Answer<Response>> = Vec::with_capacity(calls.len());
-    let (mut pending, mut polls) = (Vec::new(), Vec::new());
+    let (mut pending, mut polls, mut grants) = (Vec::new(), Vec::new(), Vec::new());
     let too_many = calls.len() > SESSION_CALLS_MAX;
     for (index, call) in calls.into_iter().enumerate() {
         // This answer remains if the replica doesn't reply to the command.
@@ -80,7 +81,11 @@ async fn serve(core: Arc<Core>, context: Context, mut batch: SessionBatch) -> Se
         let prepared = if too_many {
             Err(invalid("calls", format!("must be at most {} in a batch", SESSION_CALLS_MAX)))
         } else {
-            prepare(&core, &context, call).await
+            async {
+                grants.push((index, authorize_call(&core, &context, &call).await?));
+                prepare(&core, &context, call).await
+            }
+            .await
         };
         match prepared {
             Ok(Prepared::Write(command, to_response)) => pending.push(Pending { index, command, to_response }),
@@ -92,9 +97,29 @@ async fn serve(core: Arc<Core>, context: Context, mut batch: SessionBatch) -> Se
     for (index, request) in polls {
         answers[index] = poll(&core, &context, request).await.map(Response::poll);
     }
+    for (index, grant) in grants {
+        grant.record(&core, &context, answers[index].as_ref().map_or_else(Failure::code, |_| RpcStatusCode::OK));
+    }
     let mut response = SessionAnswers { batch_id: batch.batch_id, ..SessionAnswers::default() };
     response.set_answers(answers.into_iter().map(|answer| to_session_answer(&core, answer)).collect());
     response
+}
+
+/// Applies the rule of the method that the call stands for.
+async fn authorize_call(core: &Core, context: &Context, call: &SessionCall) -> Answer<Grant> {
+    let (method, request): (Method, &dyn Targeted) = match &call.call {
+        Some(SessionCall_oneof_call::submit(request)) => ((&methods::SUBMIT_TASK).into(), request),
+        Some(SessionCall_oneof_call::start(request)) => ((&methods::START_TASK).into(), request),
+        Some(SessionCall_oneof_call::report(request)) => ((&methods::REPORT_TASK_RESULT).into(), request),
+        Some(SessionCall_oneof_call::put(request)) => ((&methods::KV_ADD).into(), request),
+        Some(SessionCall_oneof_call::poll(request)) => ((&methods::POLL_TASK).into(), request),
+        None => return Err(unknown_call()),
+    };
+    authorize(core, context, method, request).await
+}
+
+fn unknown_call() -> Failure {
+    invalid("call", "must be set to a kind of call that this replica knows")
 }
 
 #[allow(clippy::large_enum_variant, reason = "there is one at a time, for a moment")]
@@ -121,10 +146,9 @@ async fn prepare(core: &Arc<Core>, context: &Context, call: SessionCall) -> Answ
             (request_id, Command_oneof_kind::kv_put(put), |reply| Response::put(kv::put_response(reply)))
         }
         Some(SessionCall_oneof_call::poll(request)) => return Ok(Prepared::Poll(request)),
-        None => return Err(invalid("call", "must be set to a kind of call that this replica knows")),
+        None => return Err(unknown_call()),
     };
-    let mut command = Command { kind: Some(kind), request_id, ..Command::default() };
-    command.set_principal(context.caller.principal.clone());
+    let command = context.caller.command(&request_id, kind);
     if command.compute_size() as usize > COMMAND_BYTES_MAX {
         return Err(invalid("call", format!("must have at most {} bytes", COMMAND_BYTES_MAX)));
     }

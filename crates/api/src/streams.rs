@@ -16,17 +16,28 @@ use crate::stalls::StallWatch;
 /// The messages that a client sends.
 pub(crate) struct Incoming<T> {
     stream: RequestStream<T>,
+    /// What `peek` has read.
+    peeked: Option<Option<T>>,
     stalls: Arc<StallWatch>,
 }
 
 impl<T> Incoming<T> {
     pub(crate) fn new(stream: RequestStream<T>, stalls: Arc<StallWatch>) -> Self {
-        Self { stream, stalls }
+        Self { stream, peeked: None, stalls }
+    }
+
+    /// Like `next`, but `next` returns the message again.
+    pub(crate) async fn peek(&mut self) -> Answer<Option<&T>> {
+        let next = self.next().await?;
+        Ok(self.peeked.insert(next).as_ref())
     }
 
     /// Returns the next message, or `None` at the end. Fails with CANCELLED if the connection
     /// broke, and with UNAVAILABLE if the client sends nothing for too long.
     pub(crate) async fn next(&mut self) -> Answer<Option<T>> {
+        if let Some(peeked) = self.peeked.take() {
+            return Ok(peeked);
+        }
         let next = self.stalls.run(self.stream.try_next()).await;
         next.ok_or_else(|| stalled(&self.stalls, "sent"))?.map_err(|error| cancelled(error.to_string()))
     }

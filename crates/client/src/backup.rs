@@ -4,7 +4,6 @@ use futures::executor::block_on;
 use futures::TryStreamExt;
 use raftgrid_proto::v1::{BackupChunk, BackupHead, BackupRequest, BarrierRequest};
 use raftgrid_rpc::chunk::ChunkError;
-use raftgrid_rpc::grpcio::CallOption;
 use raftgrid_rpc::methods::{CLUSTER_BACKUP, CLUSTER_BARRIER};
 
 use crate::call::Client;
@@ -31,7 +30,7 @@ impl Client {
         let mut request = BackupRequest::new();
         request.set_min_index(index);
         self.retry(self.config().stream_timeout, |endpoint, left| {
-            let option = CallOption::default().timeout(left);
+            let option = self.call_option(endpoint, left);
             let mut stream = self
                 .bulk_stub(endpoint)
                 .server_streaming(&CLUSTER_BACKUP.method, &request, option)

@@ -8,8 +8,10 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 use protobuf::Message;
 use raftgrid_rpc::answer::ask_now;
-use raftgrid_rpc::grpcio::{CallOption, Client as Stub, Environment};
+use raftgrid_rpc::channel::{api_channel, bulk_api_channel, is_loopback};
+use raftgrid_rpc::grpcio::{CallOption, Client as Stub, Environment, MetadataBuilder};
 use raftgrid_rpc::methods::Rpc;
+use raftgrid_rpc::token::{Token, METADATA_KEY};
 use uuid::Uuid;
 
 use crate::config::ClientConfig;
@@ -26,6 +28,7 @@ pub fn request_id() -> String {
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<Inner>,
+    token: Option<Token>,
 }
 
 struct Inner {
@@ -48,6 +51,7 @@ impl Client {
     /// Creates a client with its own connections in an existing gRPC environment.
     pub fn with_environment(config: ClientConfig, env: Arc<Environment>) -> Result<Self, ClientError> {
         let endpoints = Endpoints::new(&config.endpoints).map_err(ClientError::Endpoints)?;
+        let token = config.token.clone();
         let inner = Inner {
             config,
             env,
@@ -55,7 +59,22 @@ impl Client {
             stubs: Mutex::new(BTreeMap::new()),
             bulk_stubs: Mutex::new(BTreeMap::new()),
         };
-        Ok(Self { inner: Arc::new(inner) })
+        Ok(Self { inner: Arc::new(inner), token })
+    }
+
+    /// Returns a client that shares the endpoints and connections, and sends another token.
+    pub fn with_token(&self, token: Token) -> Self {
+        Self { inner: self.inner.clone(), token: Some(token) }
+    }
+
+    /// Returns the options of a call to `endpoint`.
+    pub(crate) fn call_option(&self, endpoint: &str, timeout: Duration) -> CallOption {
+        let option = CallOption::default().timeout(timeout);
+        let is_private = || self.inner.config.trust.is_some() || is_loopback(endpoint);
+        let Some(token) = self.token.as_ref().filter(|_| is_private()) else { return option };
+        let mut headers = MetadataBuilder::with_capacity(1);
+        headers.add_str(METADATA_KEY, &token.to_header()).expect("a token is printable ASCII");
+        option.headers(headers.build())
     }
 
     pub fn config(&self) -> &ClientConfig {
@@ -142,7 +161,7 @@ impl Client {
         request: &Req,
         timeout: Duration,
     ) -> Result<Resp, ClientError> {
-        let option = CallOption::default().timeout(timeout);
+        let option = self.call_option(endpoint, timeout);
         ask_now(&self.stub(endpoint), &rpc.method, request, option)
             .map_err(|error| ClientError::from_rpc(endpoint, error))
     }
@@ -227,7 +246,7 @@ impl Client {
             .stubs
             .lock()
             .entry(endpoint.to_owned())
-            .or_insert_with(|| Stub::new(raftgrid_rpc::channel(&self.inner.env, endpoint)))
+            .or_insert_with(|| Stub::new(api_channel(&self.inner.env, endpoint, self.inner.config.trust.as_ref())))
             .clone()
     }
 
@@ -237,7 +256,7 @@ impl Client {
             .bulk_stubs
             .lock()
             .entry(endpoint.to_owned())
-            .or_insert_with(|| Stub::new(raftgrid_rpc::bulk_channel(&self.inner.env, endpoint)))
+            .or_insert_with(|| Stub::new(bulk_api_channel(&self.inner.env, endpoint, self.inner.config.trust.as_ref())))
             .clone()
     }
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use futures::executor::block_on;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::answer::ask;
-use raftgrid_rpc::grpcio::CallOption;
 use raftgrid_rpc::methods::{CLUSTER_MEMBERS, CLUSTER_STATE};
 
 use crate::call::Client;
@@ -22,12 +21,12 @@ impl Client {
     /// from now on.
     pub fn cluster_states(&self) -> Vec<(String, Result<StateResponse, ClientError>)> {
         let request = StateRequest::new();
-        let option = || CallOption::default().timeout(self.state_timeout());
+        let option = |endpoint: &str| self.call_option(endpoint, self.state_timeout());
         let calls: Vec<_> = self
             .endpoints()
             .into_iter()
             .map(|endpoint| {
-                let call = ask(&self.stub(&endpoint), &CLUSTER_STATE.method, &request, option());
+                let call = ask(&self.stub(&endpoint), &CLUSTER_STATE.method, &request, option(&endpoint));
                 (endpoint, call.map(Box::pin))
             })
             .collect();

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use raftgrid_rpc::tls::Trust;
+use raftgrid_rpc::token::Token;
+
 use crate::endpoints::Endpoints;
 use crate::error::ClientError;
 use crate::limits::{ATTEMPT_TIMEOUT, CALL_TIMEOUT, STREAM_TIMEOUT};
@@ -20,6 +23,10 @@ pub struct ClientConfig {
     pub transfer_timeout: Duration,
     /// Name of the completion threads, if the client has its own environment.
     pub name: String,
+    /// `None`: connections are not encrypted.
+    pub trust: Option<Trust>,
+    /// Sent with each call, but without `trust` only to loopback addresses.
+    pub token: Option<Token>,
 }
 
 impl ClientConfig {
@@ -43,6 +50,8 @@ impl Default for ClientConfig {
             stream_timeout: STREAM_TIMEOUT,
             transfer_timeout: STREAM_TIMEOUT,
             name: "client".to_owned(),
+            trust: None,
+            token: None,
         }
     }
 }

@@ -4,7 +4,6 @@ use std::time::Duration;
 use futures::executor::block_on;
 use futures::TryStreamExt;
 use raftgrid_proto::v1::*;
-use raftgrid_rpc::grpcio::CallOption;
 use raftgrid_rpc::methods::{KV_ADD, KV_COMPARE_AND_SET, KV_DELETE, KV_GET, KV_LIST, KV_WATCH};
 
 use crate::call::{all_pages, request_id, Client};
@@ -84,7 +83,7 @@ impl Client {
             request.set_from_revision(revision);
             // The server ends the stream in time, so that this isn't an error.
             request.set_timeout_seconds(i64::try_from(left.as_secs().max(1)).unwrap_or(i64::MAX));
-            let option = CallOption::default().timeout(left.saturating_add(Duration::from_secs(5)));
+            let option = self.call_option(endpoint, left.saturating_add(Duration::from_secs(5)));
             let mut stream = self
                 .stub(endpoint)
                 .server_streaming(&KV_WATCH.method, &request, option)

@@ -6,7 +6,9 @@
 //!
 //! Don't call it on a gRPC completion thread: it would block.
 
+mod access_file;
 mod artifact;
+mod auth;
 mod backup;
 mod balance;
 mod call;
@@ -26,6 +28,7 @@ mod stream;
 mod task;
 mod watch;
 
+pub use access_file::{AccessFile, AccessFileError};
 pub use artifact::{ArtifactHead, Upload};
 pub use backup::BackupTarget;
 pub use call::{request_id, Client};

@@ -3,7 +3,6 @@
 use futures::executor::block_on;
 use futures::TryStreamExt;
 use raftgrid_proto::v1::{LogChunk, StreamLogsRequest};
-use raftgrid_rpc::grpcio::CallOption;
 use raftgrid_rpc::methods::STREAM_LOGS;
 
 use crate::call::Client;
@@ -35,7 +34,7 @@ impl Client {
             request.set_attempt(attempt.unwrap_or(0));
             let mut stream = self
                 .stub(endpoint)
-                .server_streaming(&STREAM_LOGS.method, &request, CallOption::default().timeout(left))
+                .server_streaming(&STREAM_LOGS.method, &request, self.call_option(endpoint, left))
                 .map_err(|error| ClientError::from_rpc(endpoint, error))?;
             while let Some(chunk) =
                 block_on(stream.try_next()).map_err(|error| ClientError::from_rpc(endpoint, error))?

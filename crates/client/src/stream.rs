@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::executor::block_on;
 use futures::{SinkExt, TryStreamExt};
 use protobuf::Message;
-use raftgrid_rpc::grpcio::{CallOption, ClientSStreamReceiver, WriteFlags};
+use raftgrid_rpc::grpcio::{ClientSStreamReceiver, WriteFlags};
 use raftgrid_rpc::methods::Rpc;
 use raftgrid_rpc::wait::within;
 
@@ -40,7 +40,7 @@ impl Client {
         source.seek(SeekFrom::Start(from))?;
         let (mut sender, receiver) = self
             .bulk_stub(endpoint)
-            .client_streaming(&rpc.method, CallOption::default().timeout(timeout))
+            .client_streaming(&rpc.method, self.call_option(endpoint, timeout))
             .map_err(|error| ClientError::from_rpc(endpoint, error))?;
         let mut chunk = head;
         let mut offset = from;
@@ -73,7 +73,7 @@ impl Client {
         rpc: &Rpc<Chunk, Resp>,
         head: Chunk,
     ) -> Result<Resp, ClientError> {
-        let option = CallOption::default().timeout(RESUME_ASK);
+        let option = self.call_option(endpoint, RESUME_ASK);
         let stub = self.bulk_stub(endpoint);
         let (mut sender, receiver) =
             stub.client_streaming(&rpc.method, option).map_err(|error| ClientError::from_rpc(endpoint, error))?;
@@ -114,7 +114,7 @@ impl Client {
         request: &Req,
         timeout: Duration,
     ) -> Result<Download<'a, Chunk>, ClientError> {
-        let option = CallOption::default().timeout(timeout);
+        let option = self.call_option(endpoint, timeout);
         let stream = self.bulk_stub(endpoint).server_streaming(&rpc.method, request, option);
         let stream = stream.map_err(|error| ClientError::from_rpc(endpoint, error))?;
         Ok(Download { endpoint, stream, timeout: FIRST_CHUNK })

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use futures::executor::block_on;
 use futures::TryStreamExt;
 use raftgrid_proto::v1::{JobPhase, WatchJobRequest, WatchJobResponse};
-use raftgrid_rpc::grpcio::{CallOption, ClientSStreamReceiver};
+use raftgrid_rpc::grpcio::ClientSStreamReceiver;
 use raftgrid_rpc::methods::WATCH_JOB;
 
 use crate::call::{Backoff, Client};
@@ -35,7 +35,7 @@ impl JobWatch {
         request.set_job_id(self.job_id.clone());
         request.set_from_position(self.position);
         let endpoint = self.client.preferred();
-        let option = CallOption::default().timeout(self.client.config().stream_timeout);
+        let option = self.client.call_option(&endpoint, self.client.config().stream_timeout);
         let stream = self
             .client
             .stub(&endpoint)

@@ -16,8 +16,8 @@ use crate::{plain, Key, Settings};
 /// Prefix of the environment variables of all keys.
 pub const PREFIX: &str = "RAFTGRID_";
 
-/// The command line of a daemon. Each field sets the key of its name: `tls_peer_cert` sets
-/// `tls.peer_cert`. Fields that are no settings have `#[serde(skip)]`.
+/// The command line of a daemon. Each field sets the key of its name: `tls_cert` sets
+/// `tls.cert`. Fields that are no settings have `#[serde(skip)]`.
 pub trait Program: StructOpt + Serialize {
     /// The name of the installed binary.
     const NAME: &'static str;

@@ -261,6 +261,8 @@ fn verdict_from(reply: &CommandReply) -> Verdict {
         | Outcome::MISMATCH
         | Outcome::STALE
         | Outcome::EXHAUSTED
+        | Outcome::TOKEN_INVALID
+        | Outcome::OTHER_GROUP
         | Outcome::REJECTED => Verdict::Refused(format!("{:?}: {}", reply.outcome, reply.message)),
     }
 }

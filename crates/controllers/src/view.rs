@@ -211,6 +211,8 @@ impl View {
             }
             Table::KvLease => Ok(Touched::KvLease(number(&change.key, 0)? as i64, decode(value)?)),
             Table::OpenElement
+            | Table::Token
+            | Table::TokenByNode
             | Table::ArrayChunk
             | Table::TaskById
             | Table::TaskByStatus

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 use slog::{warn, Logger};
@@ -17,6 +17,16 @@ const STICKY_BIT: u32 = 0o1000;
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let new = path.with_added_extension("new");
     let mut file = File::create(&new)?;
+    file.write_all(content)?;
+    persist(&file, &new, path)
+}
+
+/// Like `replace`, but only the owner can ever read the new content.
+pub fn replace_private(path: &Path, content: &[u8]) -> io::Result<()> {
+    let new = path.with_added_extension("new");
+    // A file that is left from an earlier call may have another mode, or be open in another process.
+    let _ = fs::remove_file(&new);
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&new)?;
     file.write_all(content)?;
     persist(&file, &new, path)
 }

@@ -97,11 +97,17 @@ fn execute(
         meta: meta.clone(),
         position,
         principal: &command.principal,
+        token_id: &command.get_proof().token_id,
         request_id: &command.request_id,
         kv_events: 0,
         ended: Vec::new(),
     };
-    match requests::find_reply(&machine, command) {
+    // A saved reply comes first. The retry of a command that took effect must not get a refusal.
+    let checked = requests::find_reply(&machine, command).and_then(|saved| match (saved, command.proof.as_ref()) {
+        (None, Some(proof)) => commands::check_proof(&machine, proof).map(|()| None),
+        (saved, _) => Ok(saved),
+    });
+    match checked {
         Ok(None) => {}
         Ok(Some(reply)) => return Ok(reply),
         Err(Fault::Refused(reply)) => return Ok(with_position(reply, position)),
@@ -131,6 +137,7 @@ pub fn read_kv_txn(rows: &dyn Rows, request: TxnRequest) -> Result<CommandReply,
         meta: MetaRow::default(),
         position: Position::new(0, 0),
         principal: "",
+        token_id: "",
         request_id: "",
         kv_events: 0,
         ended: Vec::new(),

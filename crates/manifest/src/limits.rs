@@ -240,6 +240,13 @@ pub const SCANNED_PER_WANTED: u64 = 4;
 /// Nodes in the explanation of a waiting task.
 pub const EXPLAINED_NODES_MAX: usize = 100;
 
+/// Tokens of users and invitations. Those of workers don't count.
+pub const TOKENS_MAX: usize = 10_000;
+/// Workers that can join with one invitation.
+pub const INVITATION_USES_MAX: u32 = 16_384;
+/// How long a node that has joined keeps its name without a heartbeat.
+pub const JOIN_GRACE_MS: u64 = 60_000;
+
 const _: () = assert!(KV_KEY_BYTES_MAX + KV_INLINE_BYTES_MAX < COMMAND_BYTES_MAX);
 const _: () = assert!(KV_KEY_BYTES_MAX + KV_VALUE_BYTES_MAX < MESSAGE_BYTES_MAX);
 const _: () = assert!(KV_INLINE_BYTES_MAX < KV_VALUE_BYTES_MAX);

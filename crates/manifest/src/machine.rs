@@ -19,6 +19,8 @@ pub(crate) struct Machine<'a> {
     pub(crate) position: Position,
     /// Who asked for the command. "": the cluster.
     pub(crate) principal: &'a str,
+    /// The token that the command was sent with, or "".
+    pub(crate) token_id: &'a str,
     /// UUIDv7, or "".
     pub(crate) request_id: &'a str,
     /// Number of changes of keys that this command made. They share a revision.

@@ -4,7 +4,7 @@ use protobuf::Message;
 use raftgrid_proto::v1::{
     ArrayChunkRow, ArtifactRow, AssignmentRow, ContributionRow, JobRow, KvLeaseRow, KvRow, KvStateRow, MemberRow,
     MetaRow, NameRow, NodeRow, QueueRow, RequestRow, RoundRow, ScheduleRow, ShardAssignment, TaskRow, TaskStatus,
-    UsageRow,
+    TokenRow, UsageRow,
 };
 
 use crate::keys;
@@ -291,4 +291,12 @@ pub(crate) fn members(rows: &dyn Rows) -> Result<Vec<MemberRow>, RowsError> {
     let mut list = members_with_removed(rows)?;
     list.retain(|row| !row.removed);
     Ok(list)
+}
+
+pub(crate) fn token(rows: &dyn Rows, token_id: &str) -> Result<Option<TokenRow>, RowsError> {
+    row(rows, Table::Token, token_id.as_bytes())
+}
+
+pub(crate) fn token_of_node(rows: &dyn Rows, node_id: &str) -> Result<Option<TokenRow>, RowsError> {
+    rows.get(Table::TokenByNode, node_id.as_bytes())?.map_or(Ok(None), |token_id| row(rows, Table::Token, &token_id))
 }

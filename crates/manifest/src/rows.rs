@@ -83,10 +83,14 @@ pub enum Table {
     KvByLease = 37,
     /// (job sequence, round, lease epoch, shard, task id): `AssignmentRow`.
     Assignment = 38,
+    /// By token id: `TokenRow`.
+    Token = 39,
+    /// Node id → id of its token.
+    TokenByNode = 40,
 }
 
 /// All tables, by number.
-pub const TABLES: [Table; 37] = [
+pub const TABLES: [Table; 39] = [
     Table::Meta,
     Table::Task,
     Table::TaskById,
@@ -124,6 +128,8 @@ pub const TABLES: [Table; 37] = [
     Table::KvLease,
     Table::KvByLease,
     Table::Assignment,
+    Table::Token,
+    Table::TokenByNode,
 ];
 
 /// The tables can't be read: the disk failed or a row is corrupt. The replica must stop.

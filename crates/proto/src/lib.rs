@@ -3,6 +3,7 @@
 
 pub mod erasure_code;
 pub mod exit_code;
+pub mod groups;
 pub mod limits;
 pub mod task_types;
 

@@ -23,19 +23,32 @@ pub use raftgrid_controllers::KvLeaseTime;
 use raftgrid_manifest::watched::Watched;
 use raftgrid_manifest::{Rows, RowsError};
 use raftgrid_proto::v1::{
-    Ack, Combine, Command, CommandBatch, CommandReply, ExplainTaskResponse, ForwardRequest, ForwardResponse,
-    HeartbeatRequest, HeartbeatResponse, LeaderResponse, MembersResponse, NextShardsRequest, NextShardsResponse,
-    Optimizer, PollTaskRequest, PollTaskResponse, Receipt, StateResponse, StatsResponse,
+    Ack, Combine, Command, CommandBatch, CommandProof, CommandReply, Command_oneof_kind, ExplainTaskResponse,
+    ForwardRequest, ForwardResponse, HeartbeatRequest, HeartbeatResponse, LeaderResponse, MembersResponse,
+    NextShardsRequest, NextShardsResponse, Optimizer, PollTaskRequest, PollTaskResponse, Receipt, StateResponse,
+    StatsResponse,
 };
 
 /// Gets the outcome of a call. It is called exactly once and must not block.
 pub type Callback<T> = Box<dyn FnOnce(Result<T, CallError>) + Send>;
 
 /// The client that makes a call.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Caller {
-    /// The user that the client acts for. Always "" until clients can authenticate.
+    /// The user that the client acts for, or "".
     pub principal: String,
+    /// What must still be valid when a command of the client is applied.
+    pub proof: Option<CommandProof>,
+}
+
+impl Caller {
+    /// Returns a command of this client. `request_id` is a UUIDv7 or "".
+    pub fn command(&self, request_id: &str, kind: Command_oneof_kind) -> Command {
+        Command {
+            proof: self.proof.clone().into(),
+            ..raftgrid_manifest::command_for(&self.principal, request_id, kind)
+        }
+    }
 }
 
 /// Explains why a call failed. The crate `api` maps each variant to a gRPC status.

@@ -37,12 +37,12 @@ impl CertificateInfo {
 /// The file with the error, and the reason.
 pub(crate) type FileError = (TlsFile, String);
 
-/// Checks PEM data. `name` must be one of the certificate's names.
+/// Checks PEM data. The certificate must have all names in `required`.
 pub(crate) fn check(
     certificate: &[u8],
     key: &[u8],
     authorities: &[u8],
-    name: &str,
+    required: &[String],
 ) -> Result<CertificateInfo, FileError> {
     let authorities = certificates(authorities).map_err(|cause| (TlsFile::Authorities, cause))?;
     let anchors = authorities.iter().map(anchor).collect::<Result<Vec<_>, _>>();
@@ -62,7 +62,7 @@ pub(crate) fn check(
         verify(&leaf, &anchors, intermediates, now, usage).map_err(|error| certificate_error(describe(&error)))?;
     }
     let names: Vec<String> = leaf.valid_dns_names().map(str::to_owned).collect();
-    if !names.iter().any(|own| own.eq_ignore_ascii_case(name)) {
+    if let Some(name) = required.iter().find(|name| !names.iter().any(|own| own.eq_ignore_ascii_case(name))) {
         let has = if names.is_empty() { "no name".to_owned() } else { names.join(", ") };
         return Err(certificate_error(format!("this replica is {name}, and the certificate is for {has}")));
     }
@@ -70,7 +70,7 @@ pub(crate) fn check(
 }
 
 /// Returns at least one certificate.
-fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+pub(crate) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let found = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
     let found = found.map_err(|error| format!("it is not valid PEM: {error}"))?;
     if found.is_empty() {

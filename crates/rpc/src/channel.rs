@@ -8,7 +8,7 @@ use std::time::Duration;
 use grpcio::{Channel, ChannelBuilder, Environment};
 use raftgrid_proto::limits::MESSAGE_BYTES_MAX;
 
-use crate::tls::Tls;
+use crate::tls::{Tls, Trust};
 
 /// Maximum number of completion threads of an environment. More threads mostly wake each other,
 /// because one thread reads a connection while another owns its calls.
@@ -91,5 +91,33 @@ pub fn bulk_channel(env: &Arc<Environment>, address: &str) -> Channel {
 
 /// Like `bulk_channel`, with `proof` as in `channel_to`.
 pub fn bulk_channel_to(env: &Arc<Environment>, address: &str, proof: Option<Proof<'_>>) -> Channel {
-    proved(client_options(env).stream_initial_window_size(8 * 1024 * 1024), proof).connect(address)
+    proved(bulk_options(env), proof).connect(address)
+}
+
+fn bulk_options(env: &Arc<Environment>) -> ChannelBuilder {
+    client_options(env).stream_initial_window_size(8 * 1024 * 1024)
+}
+
+/// Like `channel`, to a client port. With `trust`, the other end must be a replica of that cluster.
+pub fn api_channel(env: &Arc<Environment>, address: &str, trust: Option<&Trust>) -> Channel {
+    trusted(client_options(env), trust).connect(address)
+}
+
+/// Like `bulk_channel`, with `trust` as in `api_channel`.
+pub fn bulk_api_channel(env: &Arc<Environment>, address: &str, trust: Option<&Trust>) -> Channel {
+    trusted(bulk_options(env), trust).connect(address)
+}
+
+fn trusted(options: ChannelBuilder, trust: Option<&Trust>) -> ChannelBuilder {
+    match trust {
+        Some(trust) => trust.secured(options),
+        None => options,
+    }
+}
+
+/// Whether `address` (host:port) is on this machine's loopback interface.
+pub fn is_loopback(address: &str) -> bool {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let bare = host.trim_start_matches('[').trim_end_matches(']');
+    host == "localhost" || bare.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }

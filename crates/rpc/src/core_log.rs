@@ -93,7 +93,7 @@ pub fn explained(why: &str) -> String {
         ("UNKNOWN_CA", "the other end does not trust the authority of this replica's certificate"),
         ("ALERT_CERTIFICATE_EXPIRED", "this replica's certificate has expired, as the other end sees it"),
         ("CERTIFICATE_REQUIRED", "the other end asks for a certificate"),
-        ("Socket closed", "the other end closes new connections; has one of the two tls.peer_cert, and the other not?"),
+        ("Socket closed", "the other end closes new connections; has one of the two tls.cert, and the other not?"),
         ("Peer name", "the other end's certificate is that of another replica"),
         ("Hostname Verification", "the other end's certificate is that of another replica"),
     ];

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grpcio::{
-    ClientStreamingSink, DuplexSink, Environment, RequestStream, ResourceQuota, RpcContext, Server, ServerBuilder,
-    ServerCredentials, ServerStreamingSink, ServiceBuilder, UnarySink,
+    CertificateRequestType, ClientStreamingSink, DuplexSink, Environment, RequestStream, ResourceQuota, RpcContext,
+    Server, ServerBuilder, ServerCredentials, ServerStreamingSink, ServiceBuilder, UnarySink,
 };
 use protobuf::Message;
 
@@ -103,11 +103,13 @@ pub fn listen_mutual(
     services: Vec<grpcio::Service>,
     tls: Option<&Arc<Tls>>,
 ) -> Result<(Server, u16), ListenError> {
+    let tls = tls.map(|tls| tls.server(CertificateRequestType::RequestAndRequireClientCertificateAndVerify));
     open(env, address, services, STREAMS_PER_CONNECTION_MAX, SPARE_SLOTS, None, tls)
 }
 
 /// Like `listen`, with another limit for the open streams of one connection. Further calls wait in
-/// the client. Above `buffer_bytes_max` for the whole port, gRPC ends calls at random.
+/// the client. Above `buffer_bytes_max` for the whole port, gRPC ends calls at random. With `tls`,
+/// the port proves its identity to clients.
 ///
 /// The unfinished requests of one connection don't delay other calls. That costs a few MiB.
 pub fn listen_with(
@@ -116,12 +118,14 @@ pub fn listen_with(
     services: Vec<grpcio::Service>,
     streams_max: i32,
     buffer_bytes_max: usize,
+    tls: Option<&Arc<Tls>>,
 ) -> Result<(Server, u16), ListenError> {
     // A call with a single request holds a slot until that request is complete. Without a free slot,
     // no call starts. A call takes a slot of any thread.
     let slots = streams_max.clamp(0, STREAMS_PER_CONNECTION_MAX) as usize + SPARE_SLOTS;
     let slots_per_thread = slots.div_ceil(env.completion_queues().len()).max(SPARE_SLOTS);
-    open(env, address, services, streams_max, slots_per_thread, Some(buffer_bytes_max), None)
+    let tls = tls.map(|tls| tls.server(CertificateRequestType::DontRequestClientCertificate));
+    open(env, address, services, streams_max, slots_per_thread, Some(buffer_bytes_max), tls)
 }
 
 fn open(
@@ -131,7 +135,7 @@ fn open(
     streams_max: i32,
     slots_per_thread: usize,
     buffer_bytes_max: Option<usize>,
-    tls: Option<&Arc<Tls>>,
+    tls: Option<ServerCredentials>,
 ) -> Result<(Server, u16), ListenError> {
     let failed = |cause: String| ListenError { address: address.to_owned(), cause };
     // Try to bind first, because gRPC would only log the error, over several lines.
@@ -161,7 +165,7 @@ fn open(
     }
     let mut server = builder.build().map_err(|error| failed(error.to_string()))?;
     let (credentials, or) = match tls {
-        Some(tls) => (tls.server(), ", or gRPC does not support the type of the certificate's key"),
+        Some(credentials) => (credentials, ", or gRPC does not support the type of the certificate's key"),
         None => (ServerCredentials::insecure(), ""),
     };
     let port = server

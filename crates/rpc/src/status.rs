@@ -9,6 +9,8 @@ const ERROR_INFO: &str = "type.googleapis.com/google.rpc.ErrorInfo";
 const DOMAIN: &str = "raftgrid";
 /// Metadata of `REASON_NO_LEADER`: host:port of the leader.
 const LEADER: &str = "leader";
+/// Metadata of `REASON_RATE_LIMITED`.
+const RETRY_AFTER_MS: &str = "retry_after_ms";
 const PREFIX: &str = "REASON_";
 
 /// Returns INVALID_ARGUMENT with a message that names the field.
@@ -29,6 +31,13 @@ pub fn failure(code: RpcStatusCode, reason: FailureReason, message: impl Into<St
 pub fn no_leader(leader: &str, message: impl Into<String>) -> RpcStatus {
     let leader = (!leader.is_empty()).then(|| (LEADER.to_owned(), leader.to_owned()));
     with_info(RpcStatusCode::UNAVAILABLE, FailureReason::REASON_NO_LEADER, message.into(), leader)
+}
+
+/// Returns RESOURCE_EXHAUSTED for a caller that may try again after `retry_after_ms`.
+pub fn rate_limited(why: &str, retry_after_ms: u64) -> RpcStatus {
+    let message = format!("{why}; try again in {retry_after_ms} ms");
+    let metadata = (RETRY_AFTER_MS.to_owned(), retry_after_ms.to_string());
+    with_info(RpcStatusCode::RESOURCE_EXHAUSTED, FailureReason::REASON_RATE_LIMITED, message, Some(metadata))
 }
 
 fn with_info(
@@ -72,6 +81,11 @@ pub fn reason(status: &RpcStatus) -> FailureReason {
 /// Returns the leader's address (host:port), if the status names one.
 pub fn leader(status: &RpcStatus) -> Option<String> {
     info(status).and_then(|mut info| info.metadata.remove(LEADER))
+}
+
+/// Returns how long the caller should wait, if the status says so.
+pub fn retry_after_ms(status: &RpcStatus) -> Option<u64> {
+    info(status)?.metadata.get(RETRY_AFTER_MS)?.parse().ok()
 }
 
 /// Returns the name of a reason without its prefix, as `ErrorInfo` has it.

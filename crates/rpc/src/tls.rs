@@ -1,4 +1,4 @@
-//! Mutual TLS between replicas.
+//! TLS: mutual between replicas, and with a certificate of the replica only for clients.
 //!
 //! This module defines a node's name in certificates, loads the files and reloads them when they
 //! change, and creates gRPC credentials from them. Files are checked before they are used
@@ -18,7 +18,7 @@ use grpcio::{
 use parking_lot::Mutex;
 use slog::{info, warn, Logger};
 
-use crate::certificate::{check, CertificateInfo};
+use crate::certificate::{certificates, check, CertificateInfo};
 
 /// Shortest interval between checks of the files. They are checked when a connection is made.
 pub const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -34,6 +34,47 @@ const DNS_NAME_PROPERTY: &str = "peer_dns";
 /// another id.
 pub fn node_name(cluster_name: &str, node_id: u64) -> String {
     format!("node-{node_id}.{cluster_name}")
+}
+
+/// Returns the DNS name that the certificates of all replicas have for clients. So a client needs no
+/// list of host names, and a replica can move.
+pub fn api_name(cluster_name: &str) -> String {
+    format!("api.{cluster_name}")
+}
+
+/// What a client knows about a cluster to verify its replicas.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Trust {
+    cluster_name: String,
+    authorities: String,
+}
+
+impl Trust {
+    /// `authorities` is PEM. Returns the reason if an argument can't be used.
+    pub fn new(cluster_name: &str, authorities: &str) -> Result<Self, String> {
+        if !can_be_certified(cluster_name) {
+            return Err(format!("{cluster_name:?} can't be the name of a cluster with certificates"));
+        }
+        if authorities.contains('\0') {
+            return Err("the authority contains a zero byte, so it is not PEM".to_owned());
+        }
+        certificates(authorities.as_bytes()).map_err(|cause| format!("failed to use the authority: {cause}"))?;
+        Ok(Self { cluster_name: cluster_name.to_owned(), authorities: authorities.to_owned() })
+    }
+
+    pub fn cluster_name(&self) -> &str {
+        &self.cluster_name
+    }
+
+    /// Returns PEM.
+    pub fn authorities(&self) -> &str {
+        &self.authorities
+    }
+
+    pub(crate) fn secured(&self, options: ChannelBuilder) -> ChannelBuilder {
+        let credentials = ChannelCredentialsBuilder::new().root_cert(self.authorities.clone().into_bytes()).build();
+        options.set_credentials(credentials).override_ssl_target(api_name(&self.cluster_name))
+    }
 }
 
 /// Whether a cluster's name can be part of a DNS name: 1 to 63 letters, digits, hyphens and
@@ -139,7 +180,8 @@ struct State {
 pub struct Tls {
     files: TlsFiles,
     cluster_name: String,
-    node_id: u64,
+    /// The names that the certificate must have.
+    names: Vec<String>,
     state: Mutex<State>,
     logger: Logger,
 }
@@ -154,13 +196,32 @@ impl Tls {
     /// Loads the files. The certificate must be valid now, belong to this node of this cluster and
     /// be signed by one of the authorities.
     pub fn load(files: TlsFiles, cluster_name: &str, node_id: u64, logger: Logger) -> Result<Arc<Self>, TlsError> {
+        Self::load_for(files, cluster_name, vec![node_name(cluster_name, node_id)], logger)
+    }
+
+    /// Like `load`, but the certificate must also have `api_name`, because it serves clients, too.
+    pub fn load_for_clients(
+        files: TlsFiles,
+        cluster_name: &str,
+        node_id: u64,
+        logger: Logger,
+    ) -> Result<Arc<Self>, TlsError> {
+        Self::load_for(files, cluster_name, vec![node_name(cluster_name, node_id), api_name(cluster_name)], logger)
+    }
+
+    fn load_for(
+        files: TlsFiles,
+        cluster_name: &str,
+        names: Vec<String>,
+        logger: Logger,
+    ) -> Result<Arc<Self>, TlsError> {
         let pem = Pem::read(&files)?;
-        let checked = checked(&files, &pem, &node_name(cluster_name, node_id))?;
+        let checked = checked(&files, &pem, &names)?;
         info!(logger, "certificate loaded"; "names" => checked.names.join(","), "days_left" => checked.days_left());
         warn_if_short(&logger, &checked);
         let active = Arc::new(ActiveCertificate { pem, checked, generation: 1 });
         let state = Mutex::new(State { active, checked_at: Instant::now(), refused: None });
-        Ok(Arc::new(Self { files, cluster_name: cluster_name.to_owned(), node_id, state, logger }))
+        Ok(Arc::new(Self { files, cluster_name: cluster_name.to_owned(), names, state, logger }))
     }
 
     /// Returns the name that the certificate of `node_id` must have.
@@ -188,13 +249,22 @@ impl Tls {
         options.set_credentials(credentials).override_ssl_target(self.name_of(to))
     }
 
-    /// Returns credentials for a port whose clients need a certificate of one of the authorities.
-    pub(crate) fn server(self: &Arc<Self>) -> ServerCredentials {
-        let fetcher = Fetcher { tls: self.clone(), known_generation: Mutex::new(0) };
-        ServerCredentials::with_fetcher(
-            Box::new(fetcher),
-            CertificateRequestType::RequestAndRequireClientCertificateAndVerify,
-        )
+    /// Returns what a client needs to verify this replica now.
+    pub fn trust(&self) -> Trust {
+        let authorities = String::from_utf8_lossy(&self.current().pem.authorities).into_owned();
+        Trust { cluster_name: self.cluster_name.clone(), authorities }
+    }
+
+    /// Returns the certificate chain and its private key as PEM, for a port that gRPC doesn't serve.
+    pub fn certificate_and_key(&self) -> (Vec<u8>, Vec<u8>) {
+        let pem = &self.current().pem;
+        (pem.certificate.clone(), pem.key.clone())
+    }
+
+    /// Returns credentials for a port. `kind` says whether its clients need a certificate.
+    pub(crate) fn server(self: &Arc<Self>, kind: CertificateRequestType) -> ServerCredentials {
+        let fetcher = Fetcher { tls: self.clone(), kind, known_generation: Mutex::new(0) };
+        ServerCredentials::with_fetcher(Box::new(fetcher), kind)
     }
 
     fn current(&self) -> Arc<ActiveCertificate> {
@@ -212,7 +282,7 @@ impl Tls {
             if pem == state.active.pem {
                 return Ok(None);
             }
-            let checked = checked(&self.files, &pem, &self.name_of(self.node_id))?;
+            let checked = checked(&self.files, &pem, &self.names)?;
             Ok(Some((pem, checked)))
         });
         match read {
@@ -235,8 +305,8 @@ impl Tls {
     }
 }
 
-fn checked(files: &TlsFiles, pem: &Pem, name: &str) -> Result<CertificateInfo, TlsError> {
-    check(&pem.certificate, &pem.key, &pem.authorities, name).map_err(|(file, cause)| TlsError {
+fn checked(files: &TlsFiles, pem: &Pem, names: &[String]) -> Result<CertificateInfo, TlsError> {
+    check(&pem.certificate, &pem.key, &pem.authorities, names).map_err(|(file, cause)| TlsError {
         file,
         path: files.path(file).to_owned(),
         cause,
@@ -252,6 +322,7 @@ fn warn_if_short(logger: &Logger, checked: &CertificateInfo) {
 /// gRPC asks it for credentials for every incoming connection.
 struct Fetcher {
     tls: Arc<Tls>,
+    kind: CertificateRequestType,
     /// Generation of the credentials that gRPC has.
     known_generation: Mutex<u64>,
 }
@@ -265,7 +336,7 @@ impl ServerCredentialsFetcher for Fetcher {
         }
         *known_generation = current.generation;
         let pem = current.pem.clone();
-        let kind = CertificateRequestType::RequestAndRequireClientCertificateAndVerify;
+        let kind = self.kind;
         Ok(Some(ServerCredentialsBuilder::new().root_cert(pem.authorities, kind).add_cert(pem.certificate, pem.key)))
     }
 }
@@ -273,7 +344,7 @@ impl ServerCredentialsFetcher for Fetcher {
 /// Checks PEM data in the same way as `Tls::load`. Returns the reason if they can't be used with
 /// `name`.
 pub fn verify(certificate: &str, key: &str, authorities: &str, name: &str) -> Result<(), String> {
-    let checked = check(certificate.as_bytes(), key.as_bytes(), authorities.as_bytes(), name);
+    let checked = check(certificate.as_bytes(), key.as_bytes(), authorities.as_bytes(), &[name.to_owned()]);
     checked.map(|_| ()).map_err(|(_, cause)| cause)
 }
 

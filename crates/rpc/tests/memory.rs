@@ -151,8 +151,8 @@ fn unfinished_requests_of_one_connection_do_not_delay_other_calls() {
     // More than grpcio's default for two threads.
     const STREAMS: u16 = 2_500;
     let env = environment_of("slots", 2);
-    let (_server, port) =
-        listen_with(&env, "127.0.0.1:0", vec![service()], STREAMS.into(), BUFFER_BYTES_MAX).expect("a port is free");
+    let (_server, port) = listen_with(&env, "127.0.0.1:0", vec![service()], STREAMS.into(), BUFFER_BYTES_MAX, None)
+        .expect("a port is free");
     let mut connection = Http2::connect(port);
     for number in 0..u32::from(STREAMS) {
         connection.send(HEADERS, END_HEADERS, 2 * number + 1, &headers(CLUSTER_STATE.method.name));
@@ -173,7 +173,7 @@ fn unfinished_messages_cannot_fill_the_memory() {
     let ends_a_call = |buffer_bytes_max: usize| {
         let env = environment("memory");
         let (_server, port) =
-            listen_with(&env, "127.0.0.1:0", vec![service()], STREAMS_PER_CONNECTION_MAX, buffer_bytes_max)
+            listen_with(&env, "127.0.0.1:0", vec![service()], STREAMS_PER_CONNECTION_MAX, buffer_bytes_max, None)
                 .expect("a port is free");
         server_ends_a_call(port)
     };

@@ -411,6 +411,8 @@ fn record_submission(
         | CommandOutcome::PRECONDITION
         | CommandOutcome::INVALID
         | CommandOutcome::MISMATCH
+        | CommandOutcome::TOKEN_INVALID
+        | CommandOutcome::OTHER_GROUP
         | CommandOutcome::STALE
         | CommandOutcome::EXHAUSTED
         | CommandOutcome::REJECTED => {

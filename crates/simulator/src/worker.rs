@@ -366,6 +366,8 @@ fn answer_of(response: Option<&Response>) -> Answer {
             | CommandOutcome::INVALID
             | CommandOutcome::MISMATCH
             | CommandOutcome::STALE
+            | CommandOutcome::TOKEN_INVALID
+            | CommandOutcome::OTHER_GROUP
             | CommandOutcome::REJECTED => Answer::Refused(reply.message.clone()),
         },
         Some(Response::Command(Err(CallError::Invalid(why) | CallError::Precondition(why)))) => {
@@ -384,6 +386,8 @@ fn report_event(at: u64, lease: &LeaseId, report: &Report, reply: &CommandReply)
         | CommandOutcome::PRECONDITION
         | CommandOutcome::INVALID
         | CommandOutcome::OUTCOME_UNKNOWN
+        | CommandOutcome::TOKEN_INVALID
+        | CommandOutcome::OTHER_GROUP
         | CommandOutcome::MISMATCH
         | CommandOutcome::STALE
         | CommandOutcome::EXHAUSTED

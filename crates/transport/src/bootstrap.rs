@@ -20,6 +20,7 @@ use raftgrid_driver::NodeId;
 use raftgrid_proto::v1::{CheckBootstrapRequest, CheckBootstrapResponse, RaftDone, RaftFrame};
 use raftgrid_rpc::answer::ask_now;
 use raftgrid_rpc::core_log::explained;
+use raftgrid_rpc::local_user::SameUser;
 use raftgrid_rpc::methods::{PEER_CHECK_BOOTSTRAP, PEER_RAFT};
 use raftgrid_rpc::serve::{listen_mutual, Handlers};
 use raftgrid_rpc::tls::Tls;
@@ -84,6 +85,8 @@ impl KnownStores for NoStores {
 pub struct BootstrapCheck {
     pub env: Arc<Environment>,
     pub tls: Option<Arc<Tls>>,
+    /// `None`: the user of a connection isn't checked.
+    pub same_user: Option<SameUser>,
     /// `store_uuid` is empty if the directory has no id yet.
     pub identity: Identity,
     /// host:port on which the others ask the same.
@@ -106,7 +109,7 @@ impl BootstrapCheck {
             return self.listen_alone();
         }
         let validator = HandshakeValidator::new(self.identity.clone(), Arc::new(NoStores), self.logger.clone());
-        let validator = Arc::new(validator.with_tls(self.tls.clone()));
+        let validator = Arc::new(validator.with_tls(self.tls.clone()).with_same_user(self.same_user.clone()));
         let service = Handlers::new()
             .unary(&PEER_CHECK_BOOTSTRAP, move |ctx, request, sink| {
                 answer_check(&validator, &ctx, &request, false, sink)
@@ -178,7 +181,7 @@ impl BootstrapCheck {
         });
         let validator = HandshakeValidator::new(self.identity.clone(), Arc::new(NoStores), self.logger.clone());
         let validator = validator.with_conflicts(Some(superseded), ReplacedPeers::default());
-        let validator = Arc::new(validator.with_tls(self.tls.clone()));
+        let validator = Arc::new(validator.with_tls(self.tls.clone()).with_same_user(self.same_user.clone()));
         let service = Handlers::new()
             .client_streaming(&PEER_RAFT, move |ctx, stream, sink| refuse_stream(&validator, &ctx, stream, sink))
             .build();

@@ -2,7 +2,8 @@
 //!
 //! A stream is refused if it comes from another cluster, is meant for another node, or comes from a
 //! different store than the node used before. Each refusal is logged once. With mutual TLS, the
-//! caller's certificate must be that of the node it claims to be.
+//! caller's certificate must be that of the node it claims to be. Without TLS, the caller must be
+//! the same user on the same machine, unless the port is open to all.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use parking_lot::Mutex;
 use raftgrid_driver::NodeId;
 use raftgrid_proto::v1::{CheckBootstrapResponse, PeerHello};
 use raftgrid_replica::PeerVersions;
+use raftgrid_rpc::local_user::SameUser;
 use raftgrid_rpc::status::status;
 use raftgrid_rpc::tls::{proved_names, Tls};
 use raftgrid_telemetry::Counter;
@@ -80,6 +82,8 @@ pub(crate) struct HandshakeValidator {
     stores: Arc<dyn KnownStores>,
     /// `None`: callers need no certificate.
     tls: Option<Arc<Tls>>,
+    /// `None`: the user of a connection isn't checked.
+    same_user: Option<SameUser>,
     logger: Logger,
     logged: Mutex<BTreeSet<(NodeId, String)>>,
     refused: Counter,
@@ -105,7 +109,18 @@ impl HandshakeValidator {
     pub(crate) fn new(identity: Identity, stores: Arc<dyn KnownStores>, logger: Logger) -> Self {
         let refused = Counter::default();
         let (logged, replaced) = (Mutex::default(), ReplacedPeers::default());
-        Self { identity, stores, tls: None, versions: None, superseded: None, replaced, logger, logged, refused }
+        Self {
+            identity,
+            stores,
+            tls: None,
+            same_user: None,
+            versions: None,
+            superseded: None,
+            replaced,
+            logger,
+            logged,
+            refused,
+        }
     }
 
     /// Calls `superseded` when another replica knows a different store for this one, and collects in
@@ -121,6 +136,11 @@ impl HandshakeValidator {
         self
     }
 
+    pub(crate) fn with_same_user(mut self, same_user: Option<SameUser>) -> Self {
+        self.same_user = same_user;
+        self
+    }
+
     pub(crate) fn with_metrics(mut self, metrics: &Metrics) -> Self {
         self.refused = metrics.refused.clone();
         self
@@ -129,7 +149,8 @@ impl HandshakeValidator {
     /// Returns the caller, as far as its certificate identifies it.
     pub(crate) fn caller(self: &Arc<Self>, ctx: &RpcContext<'_>) -> PeerIdentity {
         let certificate_names = if self.tls.is_some() { proved_names(ctx) } else { Vec::new() };
-        PeerIdentity { validator: self.clone(), certificate_names }
+        let stranger = self.same_user.as_ref().and_then(|rule| rule.check_peer(&ctx.peer()).err());
+        PeerIdentity { validator: self.clone(), certificate_names, stranger }
     }
 
     /// Returns why a certificate with these names does not belong to node `from`, or `None` if it
@@ -227,12 +248,16 @@ impl HandshakeValidator {
                 }
             }
         };
+        Err(self.refuse(from, why))
+    }
+
+    fn refuse(&self, from: NodeId, why: String) -> RpcStatus {
         self.refused.inc();
         let mut logged = self.logged.lock();
         if logged.len() < LOGGED_MAX && logged.insert((from, why.clone())) {
             warn!(self.logger, "peer stream refused"; "from" => from, "reason" => &why);
         }
-        Err(refused(&why))
+        refused(&why)
     }
 }
 
@@ -241,16 +266,24 @@ pub(crate) struct PeerIdentity {
     validator: Arc<HandshakeValidator>,
     /// The names in its certificate.
     certificate_names: Vec<String>,
+    /// Why its connection isn't admitted.
+    stranger: Option<String>,
 }
 
 impl PeerIdentity {
+    fn check_user(&self) -> Result<(), RpcStatus> {
+        self.stranger.clone().map_or(Ok(()), |why| Err(self.validator.refuse(0, why)))
+    }
+
     /// Returns the calling node, or FAILED_PRECONDITION. `hello` is `None` if the stream has none.
     pub(crate) fn check(&self, hello: Option<&PeerHello>) -> Result<NodeId, RpcStatus> {
+        self.check_user()?;
         self.validator.check(hello, &self.certificate_names)
     }
 
     /// Answers a replica that is about to create a cluster. Unlike `check`, this records nothing.
     pub(crate) fn check_bootstrap(&self, hello: &PeerHello) -> Result<CheckBootstrapResponse, RpcStatus> {
+        self.check_user()?;
         let mut response = CheckBootstrapResponse::new();
         let own = &self.validator.identity;
         // After a recovery or a restore, the id of the cluster begins with the one from the settings.

@@ -16,6 +16,7 @@ use raftgrid_driver::Message;
 use raftgrid_proto::v1::*;
 use raftgrid_replica::ports::{CallError, Callback, DataPlane};
 use raftgrid_replica::PeerVersions;
+use raftgrid_rpc::local_user::SameUser;
 use raftgrid_rpc::methods;
 use raftgrid_rpc::serve::Handlers;
 use raftgrid_rpc::status::status;
@@ -55,6 +56,7 @@ struct Parts {
     bytes: Arc<dyn DataPlane>,
     forwarding: Arc<dyn Forwarding>,
     tls: Option<Arc<Tls>>,
+    same_user: Option<SameUser>,
     logger: Logger,
     metrics: Metrics,
     /// `None`: the peers' cluster versions are not recorded.
@@ -101,6 +103,7 @@ impl PeerService {
                 bytes,
                 forwarding,
                 tls: None,
+                same_user: None,
                 logger,
                 metrics,
                 versions: None,
@@ -130,6 +133,12 @@ impl PeerService {
         self
     }
 
+    /// Refuses the connections of other users, for a loopback port without TLS.
+    pub fn with_same_user(mut self, same_user: Option<SameUser>) -> Self {
+        self.parts.same_user = same_user;
+        self
+    }
+
     /// Calls `superseded` when another replica knows a different store for this one, and collects in
     /// `replaced` the replicas that lost theirs.
     pub fn with_conflicts(mut self, superseded: Superseded, replaced: ReplacedPeers) -> Self {
@@ -148,7 +157,7 @@ impl PeerService {
         let validator = HandshakeValidator::new(parts.identity.clone(), parts.stores.clone(), parts.logger.clone());
         let validator = validator.with_metrics(&parts.metrics).with_versions(parts.versions.clone());
         let validator = validator.with_conflicts(parts.superseded.clone(), parts.replaced.clone());
-        let validator = Arc::new(validator.with_tls(parts.tls.clone()));
+        let validator = Arc::new(validator.with_tls(parts.tls.clone()).with_same_user(parts.same_user.clone()));
         let raft_slot = parts.raft_slot.clone();
         let handlers = CallHandlers {
             parts,

@@ -7,7 +7,7 @@ use crate::command_line::run;
 use crate::harness::{certs, Cluster};
 
 const REPLICA: &str = "--node-id 1 --cluster-name test --bootstrap --preset local --data-dir new/data";
-const TLS: &str = "--tls-peer-cert certs/node-1.pem --tls-peer-key certs/node-1-key.pem --tls-peer-ca certs/ca.pem";
+const TLS: &str = "--tls-cert certs/node-1.pem --tls-key certs/node-1-key.pem --tls-ca certs/ca.pem";
 
 /// Runs a check in `folder`, and returns its exit status and its only line. The check must not add
 /// anything to the folder.
@@ -46,8 +46,8 @@ fn settings_that_end_a_start_fail_the_check_with_exit_status_2() {
     let worker = |more: &str| ("workerd", format!("--dir new/worker {more}"));
     for ((daemon, line), words) in [
         (replica("--preset fast"), "presets are local, lan and wan"),
-        (replica(&format!("{TLS} --tls-peer-ca none.pem")), "`tls.peer_ca` = `none.pem`"),
-        (replica(&format!("{TLS} --tls-peer-key certs/node-2-key.pem")), "it is not the key"),
+        (replica(&format!("{TLS} --tls-ca none.pem")), "`tls.ca` = `none.pem`"),
+        (replica(&format!("{TLS} --tls-key certs/node-2-key.pem")), "it is not the key"),
         (replica(&format!("{TLS} --node-id 2")), "this replica is node-2.test"),
         (replica("--data-dir file/data"), "`data_dir` = `file/data`"),
         (replica("--data-dir link"), "`data_dir` = `link`"),

@@ -33,15 +33,11 @@ fn each_usage_error_is_one_line_with_exit_status_2() {
             "`worker_slots` = `many`",
         ),
         ("controld", "--node-id 1 --data-dir d --bootstrap --client-addr 10.0.0.1:4", "--insecure"),
+        ("controld", "--node-id 1 --data-dir d --bootstrap --raft-addr 10.0.0.1:4", "set tls.cert, tls.key and tls.ca"),
         (
             "controld",
-            "--node-id 1 --data-dir d --bootstrap --raft-addr 10.0.0.1:4",
-            "set tls.peer_cert, tls.peer_key and tls.peer_ca",
-        ),
-        (
-            "controld",
-            "--node-id 1 --data-dir d --bootstrap --tls-peer-key k.pem",
-            "`tls.peer_key` = `k.pem` (flag): it needs `tls.peer_cert`, too",
+            "--node-id 1 --data-dir d --bootstrap --tls-key k.pem",
+            "`tls.key` = `k.pem` (flag): it needs `tls.cert`, too",
         ),
         ("workerd", "--dri d", "workerd: unknown flag `--dri`; try: --dir (see workerd --help)"),
         ("workerd", "--slots 1", "give --dir"),
@@ -118,16 +114,16 @@ fn an_unusable_certificate_is_one_line_with_the_setting_and_the_file() {
     std::fs::write(folder.path().join("n.toml"), "[tls]\npeer_cert = 'certs/node-1.pem'\npeer_ca = 'certs/ca.pem'\n")
         .expect("writable");
     let start = |key: &str, more: &str| {
-        let line = format!("--config n.toml --cluster-name test --bootstrap --data-dir d --tls-peer-key {key} {more}");
+        let line = format!("--config n.toml --cluster-name test --bootstrap --data-dir d --tls-key {key} {more}");
         run("controld", folder.path(), &line)
     };
     for (key, more, words) in [
-        ("none.pem", "--node-id 1", "failed to use `tls.peer_key` = `none.pem`: No such file"),
-        ("certs/node-2-key.pem", "--node-id 1", "`tls.peer_key` = `certs/node-2-key.pem`: it is not the key"),
-        ("certs/node-1-key.pem", "--node-id 2", "`tls.peer_cert` = `certs/node-1.pem`: this replica is node-2.test"),
+        ("none.pem", "--node-id 1", "failed to use `tls.key` = `none.pem`: No such file"),
+        ("certs/node-2-key.pem", "--node-id 1", "`tls.key` = `certs/node-2-key.pem`: it is not the key"),
+        ("certs/node-1-key.pem", "--node-id 2", "`tls.cert` = `certs/node-1.pem`: this replica is node-2.test"),
         // Certificates allow an address other than loopback, so the error is about the missing
         // file.
-        ("none.pem", "--node-id 1 --raft-addr 10.0.0.1:4", "failed to use `tls.peer_key`"),
+        ("none.pem", "--node-id 1 --raft-addr 10.0.0.1:4", "failed to use `tls.key`"),
     ] {
         let output = start(key, more);
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -138,6 +134,6 @@ fn an_unusable_certificate_is_one_line_with_the_setting_and_the_file() {
     assert!(!folder.path().join("d").exists(), "nothing was created");
     let printed = start("certs/node-1-key.pem", "--node-id 1 --print-config");
     let printed = String::from_utf8_lossy(&printed.stdout).into_owned();
-    assert!(printed.contains("tls.peer_key = \"certs/node-1-key.pem\"  # flag"), "{printed}");
-    assert!(printed.contains("tls.peer_cert = \"certs/node-1.pem\"  # file n.toml"), "{printed}");
+    assert!(printed.contains("tls.key = \"certs/node-1-key.pem\"  # flag"), "{printed}");
+    assert!(printed.contains("tls.cert = \"certs/node-1.pem\"  # file n.toml"), "{printed}");
 }

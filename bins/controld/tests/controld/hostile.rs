@@ -369,7 +369,7 @@ impl Attacker {
                 ];
                 request.set_method(methods[rng.below(5) as usize].to_owned());
                 request.set_request(rng.short_bytes(400));
-                request.set_principal("root".to_owned());
+                request.mut_identity().set_principal("root".to_owned());
                 self.unary(to, &methods::PEER_FORWARD, &request, tally)
             }
             _ => {

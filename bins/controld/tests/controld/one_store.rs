@@ -6,12 +6,21 @@ use raftgrid_proto::etcd::{PutRequest, RangeRequest};
 use raftgrid_proto::v1::{AddRequest, AddResponse, GetRequest, GetResponse};
 use raftgrid_rpc::grpcio::MethodType;
 use raftgrid_rpc::methods::{at, Rpc, ETCD_PUT, ETCD_RANGE};
+use raftgrid_rpc::rule::{Need, Rule};
 
 use crate::etcd::retried;
 use crate::harness::{program, wait_for, Cluster};
 
-static EXAMPLE_ADD: Rpc<AddRequest, AddResponse> = Rpc { method: at(MethodType::Unary, "/Example/Add"), aliases: &[] };
-static EXAMPLE_GET: Rpc<GetRequest, GetResponse> = Rpc { method: at(MethodType::Unary, "/Example/Get"), aliases: &[] };
+static EXAMPLE_ADD: Rpc<AddRequest, AddResponse> = Rpc {
+    method: at(MethodType::Unary, "/Example/Add"),
+    aliases: &[],
+    rule: Rule { need: Need::Open, audited: false },
+};
+static EXAMPLE_GET: Rpc<GetRequest, GetResponse> = Rpc {
+    method: at(MethodType::Unary, "/Example/Get"),
+    aliases: &[],
+    rule: Rule { need: Need::Open, audited: false },
+};
 
 /// Returns the bytes that `gridctl kv` prints.
 fn gridctl_kv(cluster: &Cluster, args: &[&str]) -> Vec<u8> {

@@ -215,10 +215,7 @@ fn a_replica_without_tls_is_reported_in_the_logs_of_both_sides() {
     // TLS.
     let leader = cluster.leader();
     wait_for_log(leader, "peer is not reachable, reason: one end speaks TLS, the other does not");
-    wait_for_log(
-        2,
-        "peer is not reachable, reason: the other end closes new connections; has one of the two tls.peer_cert",
-    );
+    wait_for_log(2, "peer is not reachable, reason: the other end closes new connections; has one of the two tls.cert");
     // With its certificate, the replica can join the others.
     cluster.kill_replica(2);
     cluster.replicas[2].extra = flags(&files(&dir, 3));

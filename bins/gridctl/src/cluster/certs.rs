@@ -85,7 +85,7 @@ pub(crate) fn run(context: &Context, command: &Certs) -> Result<()> {
     }
     let first = nodes.iter().next().copied().unwrap_or_default();
     context.output.note(format!(
-        "on replica {first}: controld … --cluster-name {name} --tls-peer-cert {} --tls-peer-key {} --tls-peer-ca {}",
+        "on replica {first}: controld … --cluster-name {name} --tls-cert {} --tls-key {} --tls-ca {}",
         certificate(&dir, first).display(),
         key(&dir, first).display(),
         dir.join(CA).display()

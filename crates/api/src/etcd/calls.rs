@@ -14,6 +14,7 @@ use raftgrid_replica::ports::ReadView;
 use raftgrid_rpc::methods::Rpc;
 
 use super::answers::{as_etcd, lacks_leader};
+use crate::access::Targeted;
 use crate::calls::{propose_unchecked, read, read_at, sleep};
 use crate::context::{Context, Core};
 use crate::failure::{Answer, Failure};
@@ -24,7 +25,7 @@ impl Router {
     /// Like `unary`, but the call waits for a leader, and fails as in etcd.
     pub(super) fn etcd<Req, Resp, H, F>(self, rpc: &'static Rpc<Req, Resp>, handler: H) -> Self
     where
-        Req: Message + Clone,
+        Req: Message + Clone + Targeted,
         Resp: Message,
         H: Fn(Arc<Core>, Context, Req) -> F + Copy + Send + Sync + 'static,
         F: Future<Output = Answer<Resp>> + Send + 'static,

@@ -111,7 +111,12 @@ fn the_leader_serves_a_forwarded_call_for_its_principal() {
     let submit = |principal: &str| {
         let forwarded = ForwardRequest {
             method: methods::SUBMIT_TASK.method.name.to_owned(),
-            principal: principal.to_owned(),
+            identity: Some(CallerIdentity {
+                principal: principal.to_owned(),
+                role: AccessRole::ROLE_SUBMITTER,
+                ..CallerIdentity::default()
+            })
+            .into(),
             request: request.write_to_bytes().expect("it encodes"),
             ..ForwardRequest::default()
         };

@@ -447,6 +447,7 @@ pub fn start_with(node: u64, leader: u64, stall_timeout: Duration) -> TestServer
     let log_dir = logs.path().to_owned();
     let metrics = Registry::new();
     let config = ApiConfig {
+        access: raftgrid_api::AccessConfig::default(),
         node_id: node,
         log_dir,
         log_age_max: Duration::MAX,
@@ -456,7 +457,12 @@ pub fn start_with(node: u64, leader: u64, stall_timeout: Duration) -> TestServer
     };
     let services = Services::new(config, Arc::new(ports)).expect("the directory is empty");
     let env = raftgrid_rpc::environment("test");
-    let (server, port) = raftgrid_rpc::serve::listen(&env, "127.0.0.1:0", services.public()).expect("a free port");
+    let (server, port) = raftgrid_rpc::serve::listen(
+        &env,
+        "127.0.0.1:0",
+        services.public(raftgrid_api::Anonymous::Role(AccessRole::ROLE_ADMIN)),
+    )
+    .expect("a free port");
     let client = Client::new(raftgrid_rpc::channel(&env, &format!("127.0.0.1:{port}")));
     TestServer { replica, services, client, env, port, metrics, _server: server, _logs: logs }
 }

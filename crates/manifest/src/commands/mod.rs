@@ -63,6 +63,7 @@ mod task_holds;
 mod task_results;
 mod task_stops;
 mod tasks;
+mod tokens;
 mod trainers;
 
 use raftgrid_proto::v1::Command_oneof_kind as Kind;
@@ -78,6 +79,7 @@ pub use kv_txn::has_puts;
 pub(crate) use kv_txn::transact as read_txn;
 pub use shard_states::STATE_KIND;
 pub use task_results::report_digest;
+pub(crate) use tokens::check_proof;
 
 /// The newest cluster version that this binary knows. So far there is only one.
 ///
@@ -154,7 +156,11 @@ pub fn minimum_version(kind: &Kind) -> u64 {
         | Kind::put_schedule(_)
         | Kind::delete_schedule(_)
         | Kind::fire_schedule(_)
-        | Kind::pause_schedule(_) => 1,
+        | Kind::pause_schedule(_)
+        | Kind::create_token(_)
+        | Kind::revoke_token(_)
+        | Kind::join_node(_)
+        | Kind::set_group_quota(_) => 1,
     }
 }
 
@@ -224,6 +230,10 @@ fn handle(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
         Kind::pause_schedule(command) => schedules::pause(machine, command),
         Kind::materialize_elements(command) => elements::materialize(machine, command),
         Kind::resolve_dependents(command) => dependents::resolve(machine, command),
+        Kind::create_token(command) => tokens::create(machine, command.get_request()),
+        Kind::revoke_token(command) => tokens::revoke(machine, command),
+        Kind::join_node(command) => tokens::join(machine, command.get_request()),
+        Kind::set_group_quota(_) => Ok(machine.ok()), // TEMPORARY
         Kind::retry_elements(command) => elements::retry(machine, command),
     }
 }

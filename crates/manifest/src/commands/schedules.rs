@@ -284,6 +284,7 @@ fn start(machine: &mut Machine<'_>, row: &ScheduleRow, run: Run) -> Result<Resul
         meta: machine.meta.clone(),
         position: machine.position,
         principal: &row.get_schedule().principal,
+        token_id: "",
         request_id: "",
         kv_events: machine.kv_events,
         ended: Vec::new(),

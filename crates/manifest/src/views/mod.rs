@@ -16,6 +16,7 @@ mod queues;
 mod schedules;
 mod tasks;
 mod timeline;
+mod tokens;
 mod unrunnable;
 
 pub(crate) use artifacts::find_model;
@@ -47,6 +48,7 @@ pub use tasks::{
     count_tasks, encoded_task, get_task, list_encoded_tasks, list_tasks, task_row, task_rows, tasks_of_job,
     tasks_of_node, TaskFilter, TaskPage,
 };
+pub use tokens::{has_expired, list_tokens, token_row};
 pub use unrunnable::why_unrunnable;
 
 use crate::keys;

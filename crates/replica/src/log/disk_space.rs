@@ -58,6 +58,7 @@ impl DiskSpace {
                         | Command_oneof_kind::remove_job(_)
                         | Command_oneof_kind::delete_ended(_)
                         | Command_oneof_kind::put_member(_)
+                        | Command_oneof_kind::revoke_token(_)
                         | Command_oneof_kind::kv_delete(_)
                         | Command_oneof_kind::kv_compact(_)
                         | Command_oneof_kind::kv_sweep(_)

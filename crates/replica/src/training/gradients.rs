@@ -114,7 +114,7 @@ fn commit(
         return Ok(acknowledge_too_early(uploads, caller, command));
     }
     reach(Point::GradientPlaced);
-    let reply = uploads.propose(&caller.principal, Command_oneof_kind::commit_gradient(command))?;
+    let reply = uploads.propose(caller, Command_oneof_kind::commit_gradient(command))?;
     reach(Point::GradientCommitted);
     ack_of(reply)
 }
@@ -140,7 +140,7 @@ fn reject(uploads: &Uploads, target: &GradientTarget, reason: &str, digest: [u8;
     reject.set_epoch(target.epoch);
     reject.set_reason(reason.to_owned());
     reject.set_digest(digest.to_vec());
-    let reply = uploads.propose("", Command_oneof_kind::reject_gradient(reject))?;
+    let reply = uploads.propose(&Caller::default(), Command_oneof_kind::reject_gradient(reject))?;
     match reply.outcome {
         Outcome::STALE_LEASE => return Err(CallError::StaleLease(reply.message)),
         // The round was closed since, or the shard belongs to another attempt.

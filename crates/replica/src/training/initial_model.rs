@@ -129,7 +129,7 @@ fn commit(
     commit.combine = meta.combine.clone().into();
     commit.set_platform_fingerprint(meta.platform_fingerprint.clone());
     reach(Point::FirstModelPlaced);
-    let reply = uploads.propose(&caller.principal, Command_oneof_kind::commit_model(commit))?;
+    let reply = uploads.propose(caller, Command_oneof_kind::commit_model(commit))?;
     reach(Point::FirstModelCommitted);
     match reply.outcome {
         // Another trainer may have to provide the model now. The next attempt finds out.

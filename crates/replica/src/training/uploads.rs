@@ -9,7 +9,7 @@ use std::sync::Arc;
 use raftgrid_artifacts::FragmentWriter;
 use raftgrid_crashpoint::{reach, Point};
 use raftgrid_proto::limits::MODEL_BYTES_MAX;
-use raftgrid_proto::v1::{Command, CommandReply, Command_oneof_kind, CommitArtifact, Outcome};
+use raftgrid_proto::v1::{CommandReply, Command_oneof_kind, CommitArtifact, Outcome};
 
 use crate::artifacts::sources::FinishedFile;
 use crate::artifacts::store::{Artifacts, Description};
@@ -60,11 +60,8 @@ impl Uploads {
     }
 
     /// Proposes one command and returns its reply. Blocks.
-    pub(crate) fn propose(&self, principal: &str, kind: Command_oneof_kind) -> Result<CommandReply, CallError> {
-        let mut command = Command::new();
-        command.set_principal(principal.to_owned());
-        command.kind = Some(kind);
-        self.proposals.propose_one(command)
+    pub(crate) fn propose(&self, caller: &Caller, kind: Command_oneof_kind) -> Result<CommandReply, CallError> {
+        self.proposals.propose_one(caller.command("", kind))
     }
 
     fn finish_value(&self, principal: String, file: FinishedFile) -> Result<Uploaded, CallError> {
@@ -73,17 +70,12 @@ impl Uploads {
         Ok(Uploaded::Value { artifact_id: placed.artifact_id, receipts: placed.receipts, digest: placed.digest })
     }
 
-    fn finish_artifact(
-        &self,
-        principal: String,
-        meta: ArtifactMeta,
-        file: FinishedFile,
-    ) -> Result<Uploaded, CallError> {
+    fn finish_artifact(&self, caller: &Caller, meta: ArtifactMeta, file: FinishedFile) -> Result<Uploaded, CallError> {
         let digest = file.digest;
         let description = Description {
             name: meta.name,
             kind: meta.kind,
-            principal,
+            principal: caller.principal.clone(),
             versioned: meta.versioned,
             keep: meta.keep,
             ..Description::default()
@@ -93,14 +85,12 @@ impl Uploads {
         let mut commit = CommitArtifact::new();
         commit.set_artifact_id(begun);
         commit.set_receipts(placed.receipts.into());
-        let mut command = Command::new();
-        command.set_principal(description.principal.clone());
         if meta.versioned {
             commit.set_name(description.name.clone());
             commit.set_digest(digest.to_vec());
-            command.set_request_id(meta.request_id);
         }
-        command.kind = Some(Command_oneof_kind::commit_artifact(commit));
+        let request_id = if meta.versioned { meta.request_id.as_str() } else { "" };
+        let command = caller.command(request_id, Command_oneof_kind::commit_artifact(commit));
         let reply = self.proposals.propose_one(command)?;
         match reply.outcome {
             Outcome::OK | Outcome::EXISTING => {
@@ -157,7 +147,7 @@ impl PendingUpload {
     fn commit(self, digest: [u8; 32], done: Callback<Uploaded>) {
         let (uploads, caller, file) = (self.uploads, self.caller, FinishedFile { writer: self.writer, digest });
         match self.purpose {
-            Purpose::Artifact(meta) => done(uploads.finish_artifact(caller.principal, meta, file)),
+            Purpose::Artifact(meta) => done(uploads.finish_artifact(&caller, meta, file)),
             Purpose::Value => done(uploads.finish_value(caller.principal, file)),
             Purpose::Gradient(meta) => Gradient::new(uploads, caller, meta, file, done).finish(),
             Purpose::InitModel(meta) => InitialModel::new(uploads, caller, meta, file, done).finish(),

@@ -16,6 +16,7 @@ fn closed_port() -> u16 {
 fn check(node: NodeId, store_uuid: Vec<u8>, members: &[(NodeId, String)], wait: Duration) -> Result<(), String> {
     let own = members.iter().find(|(member, _)| *member == node);
     let check = BootstrapCheck {
+        same_user: None,
         env: raftgrid_rpc::environment("founder"),
         tls: None,
         identity: Identity { store_uuid, ..identity("blue", node) },

@@ -40,12 +40,8 @@ pub fn files(dir: &Path, node: u64) -> TlsFiles {
 /// Returns controld's flags for these files.
 pub fn flags(files: &TlsFiles) -> Vec<String> {
     let flag = |name: &str, path: &PathBuf| [name.to_owned(), path.display().to_string()];
-    [
-        flag("--tls-peer-cert", &files.certificate),
-        flag("--tls-peer-key", &files.key),
-        flag("--tls-peer-ca", &files.authorities),
-    ]
-    .concat()
+    [flag("--tls-cert", &files.certificate), flag("--tls-key", &files.key), flag("--tls-ca", &files.authorities)]
+        .concat()
 }
 
 /// Prepares a cluster of `count` bootstrap members with certificates in its folder `certs`. Starts

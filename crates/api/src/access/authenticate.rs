@@ -1,0 +1,196 @@
+//! Finds out who calls.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use grpcio::{RpcContext, RpcStatusCode};
+use raftgrid_manifest::{views, Rows};
+use raftgrid_proto::v1::{AccessRole, CallerIdentity, Consistency, ProofKind, TaskRow, TokenRow};
+use raftgrid_rpc::status::status;
+use raftgrid_rpc::token::{TaskClaim, Token, TokenKind, METADATA_KEY};
+
+use super::config::Anonymous;
+use super::refusal::{on_fresh_rows, Refusal};
+use crate::calls::read;
+use crate::context::{Context, Core};
+use crate::failure::Failure;
+
+/// The metadata key in which clients of etcd send their token.
+const ETCD_METADATA_KEY: &str = "token";
+
+/// What a call brings to prove its identity.
+pub(crate) enum Credentials {
+    Token(Token),
+    /// The port admits the call without a token.
+    Admitted(ProofKind, AccessRole),
+    /// Another replica has identified the caller.
+    Forwarded(CallerIdentity),
+    Refused(Refusal),
+}
+
+impl Credentials {
+    /// A call with a token never falls back to the rule for anonymous calls. `peer` is its connection.
+    pub(crate) fn from_rpc(ctx: &RpcContext<'_>, peer: &str, anonymous: &Anonymous) -> Self {
+        let mut headers = ctx.request_headers().iter();
+        if let Some((_, value)) = headers.find(|(key, _)| [METADATA_KEY, ETCD_METADATA_KEY].contains(key)) {
+            return Token::from_header(value).map_or_else(|why| Self::Refused(Refusal::Token(why)), Self::Token);
+        }
+        let refused = |why: &str| {
+            Self::Refused(Refusal::Anonymous(format!(
+                "{why}; get an access file from an admin and run `gridctl login`"
+            )))
+        };
+        match anonymous {
+            Anonymous::Refused => refused("the call has no token"),
+            Anonymous::Role(role) => Self::Admitted(ProofKind::PROOF_NONE, *role),
+            Anonymous::SameUser(rule) => match rule.check_peer(peer) {
+                Ok(()) => Self::Admitted(ProofKind::PROOF_LOCAL_USER, AccessRole::ROLE_ADMIN),
+                Err(why) => refused(&why),
+            },
+        }
+    }
+}
+
+pub(super) async fn authenticate(
+    core: &Core,
+    context: &Context,
+    given: Credentials,
+) -> Result<CallerIdentity, Refusal> {
+    match given {
+        Credentials::Token(token) => authenticate_token(core, context, &token).await,
+        Credentials::Admitted(proof, role) => Ok(CallerIdentity { proof, role, ..CallerIdentity::default() }),
+        Credentials::Forwarded(identity) if identity.token_id.is_empty() => Ok(identity),
+        // The other replica may not know yet that the token was revoked.
+        Credentials::Forwarded(identity) => {
+            on_fresh_rows(core, |rows| recheck(rows, &identity)).await.map(|()| identity)
+        }
+        Credentials::Refused(refusal) => Err(refusal),
+    }
+}
+
+pub(crate) async fn authenticate_token(
+    core: &Core,
+    context: &Context,
+    token: &Token,
+) -> Result<CallerIdentity, Refusal> {
+    match token.kind() {
+        None => verify_jwt(core, token),
+        Some(TokenKind::Host) => verify_host_token(core, token),
+        Some(_) => verify_stored(core, context, token).await,
+    }
+}
+
+fn verify_jwt(core: &Core, token: &Token) -> Result<CallerIdentity, Refusal> {
+    let no_provider = || "the token is not one of raftgrid, and this replica has no identity provider".to_owned();
+    let verified = core.access.provider.as_ref().ok_or_else(no_provider).and_then(|it| it.verify(token.expose()));
+    let CallerIdentity { principal, role, expires_ms, .. } = verified.map_err(Refusal::Token)?;
+    Ok(CallerIdentity { principal, role, expires_ms, proof: ProofKind::PROOF_JWT, ..CallerIdentity::default() })
+}
+
+fn verify_host_token(core: &Core, token: &Token) -> Result<CallerIdentity, Refusal> {
+    if core.access.host_token.as_ref().is_some_and(|own| token.has_sha256(&own.sha256())) {
+        let (proof, role) = (ProofKind::PROOF_HOST_TOKEN, AccessRole::ROLE_ADMIN);
+        return Ok(CallerIdentity { proof, role, ..CallerIdentity::default() });
+    }
+    // Not UNAUTHENTICATED, so that a client goes on to the replica that knows the token.
+    let why = "admin.json is valid only at the replica that wrote it, and only until that replica stops";
+    Err(Refusal::Failed(Failure::Status(status(RpcStatusCode::UNAVAILABLE, why))))
+}
+
+async fn verify_stored(core: &Core, context: &Context, token: &Token) -> Result<CallerIdentity, Refusal> {
+    let check = |rows: &dyn Rows| match token.task_claim() {
+        Some(claim) => verify_task(rows, &claim),
+        None => verify_secret(rows, token),
+    };
+    let rows = read(core, Consistency::LOCAL).await?.rows;
+    match check(&*rows) {
+        // Anybody can send such a token, and each one costs a round of Raft.
+        Err(Refusal::UnknownToken(_)) => {
+            let too_many = |wait| Refusal::Rate("too many unknown tokens from this address".to_owned(), wait);
+            core.access.unknown_tokens.take(&context.ip_address()).map_err(too_many)?;
+        }
+        Err(refusal) if refusal.may_be_lag() => {}
+        outcome => return outcome,
+    }
+    check(&*read(core, Consistency::LINEARIZABLE).await?.rows)
+}
+
+fn verify_secret(rows: &dyn Rows, token: &Token) -> Result<CallerIdentity, Refusal> {
+    let mut row = valid_row(rows, &token.id())?;
+    if !token.has_sha256(&row.sha256) {
+        return Err(Refusal::UnknownToken(token.id()));
+    }
+    let info = row.take_token();
+    Ok(CallerIdentity {
+        principal: info.principal,
+        role: info.role,
+        proof: ProofKind::PROOF_TOKEN,
+        token_id: info.token_id,
+        expires_ms: info.expires_ms,
+        node_id: info.node_id,
+        ..CallerIdentity::default()
+    })
+}
+
+fn verify_task(rows: &dyn Rows, claim: &TaskClaim<'_>) -> Result<CallerIdentity, Refusal> {
+    let forged = || Refusal::Token("the task token is not valid".to_owned());
+    // The refusal of an unknown id repeats it.
+    if claim.worker_token_id.len() != 16 || !claim.worker_token_id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Err(forged());
+    }
+    let mut row = valid_row(rows, claim.worker_token_id)?;
+    if row.get_token().role != AccessRole::ROLE_WORKER || !claim.is_signed_by(&row.sha256) {
+        return Err(forged());
+    }
+    let worker = row.take_token();
+    let mut task = leased_task(rows, claim.task_id, claim.lease_epoch, &worker.node_id)?.take_task();
+    Ok(CallerIdentity {
+        principal: task.take_principal(),
+        role: AccessRole::ROLE_TASK,
+        proof: ProofKind::PROOF_TOKEN,
+        token_id: worker.token_id,
+        node_id: worker.node_id,
+        task_id: task.take_task_id(),
+        lease_epoch: claim.lease_epoch,
+        ..CallerIdentity::default()
+    })
+}
+
+/// Checks that an identity is still valid.
+pub(super) fn recheck(rows: &dyn Rows, identity: &CallerIdentity) -> Result<(), Refusal> {
+    if identity.token_id.is_empty() {
+        return check_expiry(identity.expires_ms, unix_ms());
+    }
+    valid_row(rows, &identity.token_id)?;
+    if identity.role == AccessRole::ROLE_TASK {
+        leased_task(rows, &identity.task_id, identity.lease_epoch, &identity.node_id)?;
+    }
+    Ok(())
+}
+
+fn valid_row(rows: &dyn Rows, token_id: &str) -> Result<TokenRow, Refusal> {
+    let row = views::token_row(rows, token_id)?.ok_or_else(|| Refusal::UnknownToken(token_id.to_owned()))?;
+    let expires_ms = row.get_token().expires_ms;
+    if expires_ms != 0 {
+        // The rows have the time of the last entry, which is old in an idle cluster.
+        check_expiry(expires_ms, views::meta(rows)?.cluster_time_ms.max(unix_ms()))?;
+    }
+    Ok(row)
+}
+
+fn check_expiry(expires_ms: u64, now_ms: u64) -> Result<(), Refusal> {
+    if !views::has_expired(expires_ms, now_ms) {
+        return Ok(());
+    }
+    let ago_s = (now_ms - expires_ms) / 1_000;
+    Err(Refusal::Token(format!("the token expired {ago_s} s ago, by the clock of this replica; get a new one")))
+}
+
+fn leased_task(rows: &dyn Rows, task_id: &str, epoch: u64, node_id: &str) -> Result<TaskRow, Refusal> {
+    let row = crate::views::task(rows, task_id)?;
+    row.filter(|row| epoch != 0 && row.open_epoch == epoch && row.get_task().assigned_node_id == node_id)
+        .ok_or_else(|| Refusal::Lease("the task token has ended with the lease of its task".to_owned()))
+}
+
+fn unix_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+}

@@ -1,0 +1,246 @@
+//! Access control. docs/reference/access.md has the rules for users.
+//!
+//! The router takes each call through these steps:
+//!
+//! 1. `identify` finds out who calls (`authenticate`), and compares the role with the method's need.
+//! 2. `authorize` checks the caller's rate and the objects that the request names (`targets`,
+//!    `permissions`).
+//! 3. The handler runs. Its commands carry the caller's token id, which the state machine checks again.
+//! 4. `Grant::finish` repeats the checks of a read, and writes the audit log.
+//!
+//! A replica checks its own rows, which may lag. That is safe for reads: rows without a revocation
+//! contain no data from after it.
+
+mod audit;
+mod authenticate;
+mod config;
+mod permissions;
+mod rates;
+mod refusal;
+mod shares;
+mod targets;
+
+use std::future::Future;
+use std::pin::pin;
+
+use futures::future::{select, Either};
+use grpcio::{MethodType, RpcStatusCode};
+use raftgrid_proto::v1::{AccessRole, CallerIdentity, Consistency, ProofKind};
+use raftgrid_rpc::methods::{Rpc, GET_ARTIFACT, GET_MODEL, HEARTBEAT};
+use raftgrid_rpc::rule::{role_name, Need, Rule};
+use raftgrid_rpc::token::Token;
+use raftgrid_telemetry::{Counter, Registry};
+
+pub(crate) use authenticate::{authenticate_token, Credentials};
+pub use config::{AccessConfig, Anonymous, IdentityProvider};
+pub(crate) use permissions::confining_group;
+pub(crate) use targets::Targeted;
+
+use crate::calls::{read, sleep};
+use crate::context::{Context, Core};
+use crate::failure::Answer;
+use crate::limits;
+use audit::Audit;
+use permissions::Missing;
+use rates::Rates;
+use refusal::Refusal;
+use shares::{Share, Shares};
+use targets::Target;
+
+/// The state of access control on one replica.
+pub(crate) struct Access {
+    host_token: Option<Token>,
+    provider: Option<std::sync::Arc<dyn IdentityProvider>>,
+    /// By caller.
+    calls: Rates,
+    /// By IP address.
+    unknown_tokens: Rates,
+    shares: Shares,
+    audit: Audit,
+    anonymous_calls: Counter,
+}
+
+impl Access {
+    pub(crate) fn new(config: AccessConfig, metrics: &Registry) -> Self {
+        let help = "calls that were served without any proof of identity";
+        Self {
+            calls: Rates::new(config.calls_per_second, config.calls_per_second.saturating_mul(2)),
+            unknown_tokens: Rates::new(limits::REFUSALS_PER_SECOND, limits::REFUSALS_BURST),
+            shares: Shares::default(),
+            audit: Audit::new(&config, metrics),
+            anonymous_calls: metrics.counter("raftgrid_calls_anonymous_total", help, &[]),
+            host_token: config.host_token,
+            provider: config.provider,
+        }
+    }
+}
+
+/// What access control knows about a method.
+#[derive(Clone, Copy)]
+pub(crate) struct Method {
+    path: &'static str,
+    ty: MethodType,
+    rule: Rule,
+}
+
+impl<Req, Resp> From<&Rpc<Req, Resp>> for Method {
+    fn from(rpc: &Rpc<Req, Resp>) -> Self {
+        Self { path: rpc.method.name, ty: rpc.method.ty, rule: rpc.rule }
+    }
+}
+
+impl Method {
+    /// Whether the checks can be repeated before the client gets any data.
+    fn is_unary_read(self) -> bool {
+        self.rule.need == Need::Read && matches!(self.ty, MethodType::Unary)
+    }
+}
+
+/// Returns `context` with the caller's identity. Fails if there is none, or its role is too weak.
+pub(crate) async fn identify(core: &Core, context: Context, given: Credentials, method: Method) -> Answer<Context> {
+    if method.rule.need == Need::Open {
+        return Ok(context);
+    }
+    let context = match authenticate::authenticate(core, &context, given).await {
+        Ok(identity) => context.with_identity(identity),
+        Err(refusal) => return Err(core.access.audit.refused(&context, method, &[], refusal)),
+    };
+    match check_role(&context.identity, method.rule.need) {
+        Ok(()) => Ok(context),
+        Err(refusal) => Err(core.access.audit.refused(&context, method, &[], refusal)),
+    }
+}
+
+fn check_role(identity: &CallerIdentity, need: Need) -> Result<(), Refusal> {
+    if need.is_met_by(identity.role) {
+        return Ok(());
+    }
+    let (needed, has) = (role_name(need.weakest_role()), role_name(identity.role));
+    Err(Refusal::Role(format!("this call needs the role {needed}, and the caller has the role {has}")))
+}
+
+/// The permission for one call.
+#[must_use]
+pub(crate) struct Grant {
+    method: Method,
+    targets: Vec<Target>,
+    _share: Option<Share>,
+}
+
+/// Checks a request of an identified caller. The calls within a stream need this, too.
+pub(crate) async fn authorize(core: &Core, context: &Context, method: Method, request: &dyn Targeted) -> Answer<Grant> {
+    let mut grant = Grant { method, targets: Vec::new(), _share: None };
+    if method.rule.need == Need::Open {
+        return Ok(grant);
+    }
+    if context.identity.proof == ProofKind::PROOF_NONE && !context.forwarded {
+        core.access.anonymous_calls.inc();
+    }
+    if is_unlimited(&context.identity) && !core.access.audit.records(context, method) {
+        return Ok(grant);
+    }
+    grant.targets = request.targets();
+    match grant.check(core, context, request.stronger_need()).await {
+        Ok(()) => Ok(grant),
+        Err(refusal) => Err(core.access.audit.refused(context, method, &grant.targets, refusal)),
+    }
+}
+
+/// Whether the caller is an admin without a name, such as the owner of the replica.
+fn is_unlimited(identity: &CallerIdentity) -> bool {
+    identity.role == AccessRole::ROLE_ADMIN && identity.principal.is_empty()
+}
+
+impl Grant {
+    async fn check(&mut self, core: &Core, context: &Context, need: Option<Need>) -> Result<(), Refusal> {
+        let (identity, rule) = (&*context.identity, self.method.rule);
+        check_role(identity, need.unwrap_or(rule.need))?;
+        if is_unlimited(identity) {
+            return Ok(());
+        }
+        if !context.forwarded {
+            self.check_limits(core, identity)?;
+        }
+        // These calls can take effect without a command, so the state machine doesn't check their token.
+        if rule.audited && matches!(rule.need, Need::Operate | Need::Admin) && !identity.token_id.is_empty() {
+            authenticate::recheck(&*read(core, Consistency::LINEARIZABLE).await?.rows, identity)?;
+        }
+        let missing = if self.method.is_unary_read() { Missing::Allowed } else { Missing::Refused };
+        refusal::on_fresh_rows(core, |rows| permissions::check(rows, identity, &self.targets, missing)).await
+    }
+
+    fn check_limits(&mut self, core: &Core, identity: &CallerIdentity) -> Result<(), Refusal> {
+        // A worker must never lose its leases to a limit.
+        if self.method.path == HEARTBEAT.method.name {
+            return Ok(());
+        }
+        let owner = match identity.role {
+            AccessRole::ROLE_WORKER => format!("node {}", identity.node_id),
+            AccessRole::ROLE_INVITATION => format!("invitation {}", identity.token_id),
+            _ if identity.principal.is_empty() => "callers without a principal".to_owned(),
+            _ => identity.principal.clone(),
+        };
+        let caller = if identity.task_id.is_empty() { owner.clone() } else { format!("task {}", identity.task_id) };
+        core.access.calls.take(&caller).map_err(|wait| Refusal::Rate(format!("too many calls of {caller}"), wait))?;
+        let is_download = [GET_MODEL.method.name, GET_ARTIFACT.method.name].contains(&self.method.path);
+        let (kind, total) = match self.method.ty {
+            MethodType::Unary => return Ok(()),
+            MethodType::ClientStreaming => ("uploads", limits::UPLOADS_MAX),
+            MethodType::ServerStreaming if is_download => ("downloads", limits::DOWNLOADS_MAX),
+            MethodType::ServerStreaming => ("watches", limits::WATCHES_MAX),
+            MethodType::Duplex => ("streams", limits::SESSIONS_MAX),
+        };
+        self._share = Some(core.access.shares.take(kind, owner, total / 2)?);
+        Ok(())
+    }
+
+    /// Returns the answer of the handler. A read fails instead if the caller has lost its permission.
+    pub(crate) async fn finish<T>(self, core: &Core, context: &Context, answer: Answer<T>) -> Answer<T> {
+        if self.method.is_unary_read() {
+            self.recheck(core, context).await?;
+        }
+        self.record(core, context, answer.as_ref().map_or_else(|failure| failure.code(), |_| RpcStatusCode::OK));
+        answer
+    }
+
+    /// Writes the call to the audit log, if it belongs there.
+    pub(crate) fn record(&self, core: &Core, context: &Context, code: RpcStatusCode) {
+        core.access.audit.served(context, self.method, &self.targets, code);
+    }
+
+    async fn recheck(&self, core: &Core, context: &Context) -> Answer<()> {
+        let identity = &*context.identity;
+        if is_unlimited(identity) {
+            return Ok(());
+        }
+        let rows = read(core, Consistency::LOCAL).await?.rows;
+        authenticate::recheck(&*rows, identity)
+            .and_then(|()| permissions::check(&*rows, identity, &self.targets, Missing::Allowed))
+            .map_err(|refusal| core.access.audit.refused(context, self.method, &self.targets, refusal))
+    }
+
+    /// Runs the handler of a stream. Returns `None` if the caller loses its permission first. The
+    /// handler is then dropped, which cancels the call.
+    pub(crate) async fn watch_over<T>(
+        &self,
+        core: &Core,
+        context: &Context,
+        handler: impl Future<Output = T>,
+    ) -> Option<T> {
+        if is_unlimited(&context.identity) {
+            return Some(handler.await);
+        }
+        let revoked = async {
+            loop {
+                sleep(core, limits::RECHECK_INTERVAL).await;
+                if self.recheck(core, context).await.is_err() {
+                    return;
+                }
+            }
+        };
+        match select(pin!(handler), pin!(revoked)).await {
+            Either::Left((output, _)) => Some(output),
+            Either::Right(_) => None,
+        }
+    }
+}

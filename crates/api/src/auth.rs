@@ -1,0 +1,60 @@
+//! AuthService: identities, tokens and the quotas of groups.
+
+use std::sync::Arc;
+
+use raftgrid_manifest::views;
+use raftgrid_proto::v1::*;
+use raftgrid_rpc::methods;
+
+use crate::calls::{propose, read, read_at};
+use crate::context::{Context, Core};
+use crate::failure::{not_found, Answer};
+use crate::router::Router;
+use crate::validate;
+
+pub(crate) fn register(router: Router) -> Router {
+    router
+        .unary(&methods::WHOAMI, whoami)
+        .unary(&methods::CREATE_TOKEN, create)
+        .unary(&methods::LIST_TOKENS, list)
+        .unary(&methods::REVOKE_TOKEN, revoke)
+        .unary(&methods::JOIN, join)
+}
+
+async fn whoami(_: Arc<Core>, context: Context, _: WhoamiRequest) -> Answer<WhoamiResponse> {
+    Ok(WhoamiResponse { identity: Some((*context.identity).clone()).into(), ..WhoamiResponse::default() })
+}
+
+async fn create(core: Arc<Core>, context: Context, request: CreateTokenRequest) -> Answer<CreateTokenResponse> {
+    let kind =
+        Command_oneof_kind::create_token(CreateToken { request: Some(request).into(), ..CreateToken::default() });
+    Ok(CreateTokenResponse { token: Some(add(&core, &context, kind).await?).into(), ..CreateTokenResponse::default() })
+}
+
+async fn join(core: Arc<Core>, context: Context, request: JoinRequest) -> Answer<JoinResponse> {
+    let kind = Command_oneof_kind::join_node(JoinNode { request: Some(request).into(), ..JoinNode::default() });
+    Ok(JoinResponse { token: Some(add(&core, &context, kind).await?).into(), ..JoinResponse::default() })
+}
+
+/// Proposes a command that adds a token, and returns the token.
+async fn add(core: &Core, context: &Context, kind: Command_oneof_kind) -> Answer<TokenInfo> {
+    let reply = propose(core, context, "", kind).await?;
+    let row = views::token_row(&*read_at(core, reply.position).await?.rows, &reply.id)?;
+    Ok(row.ok_or_else(|| not_found("token", &reply.id))?.take_token())
+}
+
+async fn list(core: Arc<Core>, _: Context, request: ListTokensRequest) -> Answer<ListTokensResponse> {
+    let rows = read(&core, Consistency::LINEARIZABLE).await?.rows;
+    let (tokens, next_page_token) =
+        core.data_pool.run(move || views::list_tokens(&*rows, &request.page_token)).await??;
+    Ok(ListTokensResponse { tokens: tokens.into(), next_page_token, ..ListTokensResponse::default() })
+}
+
+async fn revoke(core: Arc<Core>, context: Context, request: RevokeTokenRequest) -> Answer<RevokeTokenResponse> {
+    // A token that is given instead of its id must not reach the log.
+    validate::size("token_id", request.token_id.len(), 16)?;
+    validate::optional_name("request_id", &request.request_id)?;
+    let kind = Command_oneof_kind::revoke_token(RevokeToken { token_id: request.token_id, ..RevokeToken::default() });
+    propose(&core, &context, &request.request_id, kind).await?;
+    Ok(RevokeTokenResponse::new())
+}

@@ -1,0 +1,122 @@
+//! Access files: all that a user, a worker or a task needs to call a cluster.
+
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use raftgrid_rpc::tls::Trust;
+use raftgrid_rpc::token::Token;
+use serde::{Deserialize, Serialize};
+
+use crate::config::ClientConfig;
+
+/// Bytes of an access file or a token file.
+const FILE_BYTES_MAX: u64 = 2 << 20;
+
+/// The content of an access file. docs/reference/access.md describes the format.
+#[derive(Clone, Debug, Default)]
+pub struct AccessFile {
+    /// host:port of replicas.
+    pub endpoints: Vec<String>,
+    /// `None`: the client ports have no TLS.
+    pub trust: Option<Trust>,
+    pub token: Option<Token>,
+    /// A file with the token, instead of `token`. Another program can keep a fresh JWT there.
+    pub token_file: Option<PathBuf>,
+}
+
+/// Never contains a token.
+#[derive(Debug, thiserror::Error)]
+#[error("failed to use the access file {name}: {cause}")]
+pub struct AccessFileError {
+    pub name: String,
+    pub cause: String,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default)]
+struct Json {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cluster: Option<String>,
+    endpoints: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ca: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token_file: Option<PathBuf>,
+}
+
+impl AccessFile {
+    /// Reads a file, or standard input if `path` is `-`.
+    pub fn read(path: &Path) -> Result<Self, AccessFileError> {
+        read_text(path)
+            .and_then(|text| Self::parse(&text))
+            .map_err(|cause| AccessFileError { name: path.display().to_string(), cause })
+    }
+
+    fn parse(text: &str) -> Result<Self, String> {
+        // The message of serde could quote the token.
+        let json: Json = serde_json::from_str(text).map_err(|error| {
+            format!("line {} is not the JSON of `gridctl user add` or `gridctl node invite`", error.line().max(1))
+        })?;
+        let trust = json.ca.map(|ca| Trust::new(json.cluster.as_deref().unwrap_or_default(), &ca)).transpose()?;
+        let token = json.token.as_deref().map(Token::parse).transpose()?;
+        ClientConfig::new(&json.endpoints).check_endpoints().map_err(|_| "`endpoints` must be a list of HOST:PORT")?;
+        Ok(Self { endpoints: json.endpoints, trust, token, token_file: json.token_file })
+    }
+
+    /// Returns the content of the file, with the token.
+    pub fn to_json(&self) -> String {
+        let json = Json {
+            cluster: self.trust.as_ref().map(|trust| trust.cluster_name().to_owned()),
+            endpoints: self.endpoints.clone(),
+            ca: self.trust.as_ref().map(|trust| trust.authorities().to_owned()),
+            token: self.token.as_ref().map(|token| token.expose().to_owned()),
+            token_file: self.token_file.as_ref().map(|path| path.to_string_lossy().into_owned().into()),
+        };
+        serde_json::to_string_pretty(&json).expect("it has only strings") + "\n"
+    }
+
+    /// Returns the default settings of a client with this access. Reads `token_file`.
+    pub fn client_config(&self) -> Result<ClientConfig, AccessFileError> {
+        let from_file = self.token_file.as_deref().map(|path| {
+            let token = read_text(path).and_then(|text| Token::parse(&text));
+            token.map_err(|cause| AccessFileError { name: format!("with the token in {}", path.display()), cause })
+        });
+        let token = from_file.transpose()?.or_else(|| self.token.clone());
+        Ok(ClientConfig { trust: self.trust.clone(), token, ..ClientConfig::new(&self.endpoints) })
+    }
+}
+
+fn read_text(path: &Path) -> Result<String, String> {
+    let source: Box<dyn Read> = match path.to_str() {
+        Some("-") => Box::new(std::io::stdin()),
+        _ => Box::new(std::fs::File::open(path).map_err(|error| error.to_string())?),
+    };
+    std::io::read_to_string(source.take(FILE_BYTES_MAX)).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use raftgrid_rpc::token::TokenKind;
+
+    use super::*;
+
+    #[test]
+    fn a_file_keeps_its_token_and_no_error_shows_it() {
+        let token = Token::generate(TokenKind::User);
+        let file =
+            AccessFile { endpoints: vec!["a:1".to_owned()], token: Some(token.clone()), ..AccessFile::default() };
+        let config = AccessFile::parse(&file.to_json()).expect("valid").client_config().expect("it has its token");
+        assert_eq!(config.token.as_ref().map(Token::expose), Some(token.expose()));
+        assert!(!format!("{config:?} {file:?}").contains("rgu_"));
+        let secret = token.expose();
+        for wrong in [
+            format!("{secret:?}"),
+            format!(r#"{{"endpoints": "{secret}"}}"#),
+            format!(r#"{{"endpoints": ["{secret}"]}}"#),
+        ] {
+            assert!(!AccessFile::parse(&wrong).expect_err("invalid").contains("rgu_"));
+        }
+    }
+}

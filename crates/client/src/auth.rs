@@ -1,0 +1,62 @@
+use raftgrid_proto::v1::*;
+use raftgrid_rpc::methods::{CREATE_TOKEN, JOIN, LIST_GROUPS, LIST_TOKENS, REVOKE_TOKEN, SET_QUOTA, WHOAMI};
+use raftgrid_rpc::token::{Token, TokenKind};
+
+use crate::call::{all_pages, request_id, Client};
+use crate::error::ClientError;
+
+impl Client {
+    pub fn whoami(&self) -> Result<CallerIdentity, ClientError> {
+        Ok(self.call(&WHOAMI, &WhoamiRequest::new(), self.config().timeout)?.take_identity())
+    }
+
+    /// Creates the token of a user. `principal` is GROUP/NAME. With `ttl_ms` 0, it never expires.
+    pub fn add_user(&self, principal: &str, role: AccessRole, ttl_ms: u64) -> Result<(Token, TokenInfo), ClientError> {
+        let request = CreateTokenRequest { principal: principal.to_owned(), role, ttl_ms, ..Default::default() };
+        self.create_token(TokenKind::User, request)
+    }
+
+    /// Creates an invitation with which `uses` workers can join.
+    pub fn invite(&self, uses: u32, ttl_ms: u64) -> Result<(Token, TokenInfo), ClientError> {
+        let request = CreateTokenRequest { role: AccessRole::ROLE_INVITATION, ttl_ms, uses, ..Default::default() };
+        self.create_token(TokenKind::Invitation, request)
+    }
+
+    fn create_token(
+        &self,
+        kind: TokenKind,
+        mut request: CreateTokenRequest,
+    ) -> Result<(Token, TokenInfo), ClientError> {
+        let token = Token::generate(kind);
+        request.set_token_sha256(token.sha256());
+        Ok((token, self.call(&CREATE_TOKEN, &request, self.config().timeout)?.take_token()))
+    }
+
+    /// Registers `token` for a node. Store it durably first, because the response can be lost.
+    pub fn join(&self, node_id: &str, token: &Token) -> Result<TokenInfo, ClientError> {
+        let request = JoinRequest { node_id: node_id.to_owned(), token_sha256: token.sha256(), ..Default::default() };
+        Ok(self.call(&JOIN, &request, self.config().timeout)?.take_token())
+    }
+
+    pub fn list_tokens(&self) -> Result<Vec<TokenInfo>, ClientError> {
+        let page = |page_token| {
+            self.call(&LIST_TOKENS, &ListTokensRequest { page_token, ..Default::default() }, self.config().timeout)
+        };
+        all_pages(page, |response| (response.tokens.into_vec(), response.next_page_token))
+    }
+
+    pub fn revoke_token(&self, token_id: &str) -> Result<(), ClientError> {
+        let request =
+            RevokeTokenRequest { token_id: token_id.to_owned(), request_id: request_id(), ..Default::default() };
+        self.call(&REVOKE_TOKEN, &request, self.config().timeout).map(drop)
+    }
+
+    pub fn set_quota(&self, group: &str, quota: GroupResources) -> Result<GroupInfo, ClientError> {
+        let request = SetQuotaRequest { group: group.to_owned(), quota: Some(quota).into(), ..Default::default() };
+        Ok(self.call(&SET_QUOTA, &request, self.config().timeout)?.take_group())
+    }
+
+    pub fn list_groups(&self) -> Result<Vec<GroupInfo>, ClientError> {
+        Ok(self.call(&LIST_GROUPS, &ListGroupsRequest::new(), self.config().timeout)?.groups.into_vec())
+    }
+}

@@ -1,0 +1,98 @@
+//! Groups of users. A group owns the tasks, jobs, schedules and artifacts of its principals, and a
+//! part of the keys.
+
+/// The group of callers without a principal. It owns all keys outside `KEYS_OF_GROUPS`.
+pub const SHARED: &str = "shared";
+/// Begins the keys of all other groups.
+pub const KEYS_OF_GROUPS: &str = "groups/";
+/// Bytes of a group's name.
+pub const GROUP_BYTES_MAX: usize = 32;
+/// Bytes of a user's name within its group.
+pub const USER_BYTES_MAX: usize = 95;
+
+/// Returns the group of a principal, which is `GROUP/NAME` or "".
+pub fn group_of(principal: &str) -> &str {
+    principal.split_once('/').map_or(SHARED, |(group, _)| group)
+}
+
+/// Returns `groups/GROUP/`, or "" for the shared group.
+pub fn key_prefix(group: &str) -> String {
+    if group == SHARED {
+        String::new()
+    } else {
+        format!("{KEYS_OF_GROUPS}{group}/")
+    }
+}
+
+/// Returns the group that owns a key. `None`: the key begins with `groups/`, but names no group.
+pub fn group_of_key(key: &[u8]) -> Option<&str> {
+    let Some(rest) = key.strip_prefix(KEYS_OF_GROUPS.as_bytes()) else { return Some(SHARED) };
+    let group = std::str::from_utf8(&rest[..rest.iter().position(|byte| *byte == b'/')?]).ok()?;
+    Some(group).filter(|group| *group != SHARED && check_group(group).is_ok())
+}
+
+/// Whether a group owns all keys in `from..to`. `None` is the end of the keys.
+pub fn owns_range(group: &str, from: &[u8], to: Option<&[u8]>) -> bool {
+    // Both prefixes end with a slash, and the next byte is the digit 0.
+    let end_of = |prefix: &str| format!("{}0", &prefix[..prefix.len() - 1]).into_bytes();
+    let ends_by = |end: &[u8]| to.is_some_and(|to| to <= end);
+    if group == SHARED {
+        return ends_by(KEYS_OF_GROUPS.as_bytes()) || from >= end_of(KEYS_OF_GROUPS).as_slice();
+    }
+    let prefix = key_prefix(group);
+    from.starts_with(prefix.as_bytes()) && ends_by(&end_of(&prefix))
+}
+
+/// Returns the reason if `group` can't be the name of a group.
+pub fn check_group(group: &str) -> Result<(), String> {
+    check_part("group", group, GROUP_BYTES_MAX, "._-")
+}
+
+/// Returns the reason if `principal` isn't `GROUP/NAME`.
+pub fn check_principal(principal: &str) -> Result<(), String> {
+    let (group, user) = principal.split_once('/').ok_or("must be GROUP/NAME")?;
+    check_group(group)?;
+    check_part("name", user, USER_BYTES_MAX, "._-@+|:")
+}
+
+fn check_part(what: &str, text: &str, bytes_max: usize, signs: &str) -> Result<(), String> {
+    let known = text.chars().all(|letter| letter.is_ascii_alphanumeric() || signs.contains(letter));
+    if known && text.len() <= bytes_max && text.starts_with(|letter: char| letter.is_ascii_alphanumeric()) {
+        return Ok(());
+    }
+    Err(format!(
+        "the {what} must begin with a letter or digit, and have at most {bytes_max} letters, digits and {signs}"
+    ))
+}
+
+const _: () = assert!(GROUP_BYTES_MAX + 1 + USER_BYTES_MAX <= crate::limits::ID_BYTES_MAX);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_owns_a_range_only_if_it_owns_each_key_in_it() {
+        let keys = ["", "a", "groups", "groups/", "groups/a", "groups/a/", "groups/a/x", "groups/a0", "groups/ab/x"];
+        let keys = [&keys[..], &["groups/shared/x", "groups0", "z"]].concat();
+        let ends = keys.iter().map(|key| Some(key.as_bytes())).chain([None]);
+        for (from, to) in ends.flat_map(|to| keys.iter().map(move |from| (from.as_bytes(), to))) {
+            let inside =
+                keys.iter().map(|key| key.as_bytes()).filter(|key| from <= *key && to.is_none_or(|to| *key < to));
+            let owners: Vec<_> = inside.map(group_of_key).collect();
+            for group in [SHARED, "a"].into_iter().filter(|_| !owners.is_empty()) {
+                let owns_all = owners.iter().all(|owner| *owner == Some(group));
+                assert_eq!(owns_range(group, from, to), owns_all, "{group} {from:?} {to:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_principal_names_one_group() {
+        assert_eq!(["vision/anna", ""].map(group_of), ["vision", SHARED]);
+        assert!(check_principal("vision/anna@example.org").is_ok());
+        for wrong in ["anna", "/anna", "a/", "a/b/c", "a b/c", "a/b\n", "../b"] {
+            assert!(check_principal(wrong).is_err(), "{wrong}");
+        }
+    }
+}
