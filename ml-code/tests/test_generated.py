@@ -38,6 +38,6 @@ def test_the_messages_are_up_to_date(tmp_path):
     committed = ROOT / "src" / "raftgrid" / "_proto"
     made = tmp_path / "raftgrid" / "_proto"
     names = sorted(path.name for path in made.iterdir())
-    assert names == sorted(path.name for path in committed.iterdir() if path.is_file()) and len(names) == 25
+    assert names == sorted(path.name for path in committed.iterdir() if path.is_file()) and len(names) == 28
     for name in names:
         assert (made / name).read_text() == (committed / name).read_text(), f"{name}: run ml-code/generate.sh"

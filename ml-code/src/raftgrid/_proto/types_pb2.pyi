@@ -78,6 +78,7 @@ class FailureReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     REASON_UPLOAD_RUNNING: _ClassVar[FailureReason]
     REASON_FILE_NOT_READABLE: _ClassVar[FailureReason]
     REASON_NOT_CAUGHT_UP: _ClassVar[FailureReason]
+    REASON_RATE_LIMITED: _ClassVar[FailureReason]
 PENDING: TaskStatus
 ASSIGNED: TaskStatus
 RUNNING: TaskStatus
@@ -126,6 +127,7 @@ REASON_UPLOAD_INCOMPLETE: FailureReason
 REASON_UPLOAD_RUNNING: FailureReason
 REASON_FILE_NOT_READABLE: FailureReason
 REASON_NOT_CAUGHT_UP: FailureReason
+REASON_RATE_LIMITED: FailureReason
 
 class Label(_message.Message):
     __slots__ = ("key", "value")
