@@ -3,7 +3,7 @@
 from raftgrid import _status
 
 
-def refuse(context, code, reason, message="", leader=""):
+def refuse(context, code, reason, message="", leader="", retry_after_ms=0):
     """Ends the call with this status and reason."""
-    context.set_trailing_metadata((("grpc-status-details-bin", _status.details(reason, leader)),))
+    context.set_trailing_metadata((("grpc-status-details-bin", _status.details(reason, leader, retry_after_ms)),))
     context.abort(code, message)

@@ -9,7 +9,8 @@ import time
 
 import torch_stand_in
 
-from raftgrid._client import Client, parse_endpoints
+from raftgrid._access import parse_endpoints
+from raftgrid._client import Client
 from raftgrid.kv import Keys
 
 with torch_stand_in.in_place():

@@ -215,7 +215,7 @@ def test_other_errors_have_the_status_and_message(agent, monkeypatch):
         raftgrid.init().init_model(params())
     assert not isinstance(caught.value, raftgrid.LeaseLost)
     monkeypatch.setenv("RAFTGRID_TOKEN", "another")
-    with pytest.raises(raftgrid.RaftgridError, match="UNAUTHENTICATED: wrong token"):
+    with pytest.raises(raftgrid.AccessDenied, match="Hello is denied: wrong token"):
         raftgrid.init()
 
 

@@ -11,7 +11,8 @@ import torch_stand_in
 from fake_keys import Replica, Table
 
 from raftgrid import LeaseLost
-from raftgrid._client import Client, parse_endpoints, request_id
+from raftgrid._access import parse_endpoints
+from raftgrid._client import Client, request_id
 from raftgrid._proto import kv_pb2, kv_pb2_grpc
 from raftgrid._wire_limits import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX
 from raftgrid.errors import Unavailable
@@ -180,6 +181,19 @@ def test_the_store_adds_compares_and_waits(replicas):
     store.set("x" * KV_KEY_BYTES_MAX, b"long")
     assert store.get("x" * KV_KEY_BYTES_MAX) == b"long"
     assert all(len(key) <= KV_KEY_BYTES_MAX for key in replicas[0].table.rows)
+
+
+def test_all_keys_get_the_prefix_of_the_group(replicas, monkeypatch):
+    monkeypatch.setenv("RAFTGRID_KEY_PREFIX", "groups/vision/")
+    keys, rows = keys_of(replicas), replicas[0].table.rows
+    keys.put("a", b"1")
+    keys.compare_and_set("b", b"2", 0)
+    assert keys.get("a").data == b"1" and keys.delete("a")
+    backend_of(replicas).set_state(b"s")
+    assert sorted(rows) == ["groups/vision/b", "groups/vision/torchrun/run/state"]
+    # This key fits only without the prefix.
+    torchrun.RaftgridStore(keys, "run").set("x" * (KV_KEY_BYTES_MAX - len("torchrun/run/store/")), b"long")
+    assert all(key.startswith("groups/vision/") and len(key) <= KV_KEY_BYTES_MAX for key in rows)
 
 
 def test_the_entry_point_returns_a_factory_of_handlers(replicas):

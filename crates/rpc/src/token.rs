@@ -166,6 +166,16 @@ mod tests {
         }
     }
 
+    /// ml-code/tests/test_access.py has the same values.
+    #[test]
+    fn a_task_token_is_the_same_as_in_python() {
+        let worker = Token(format!("rgn_{}", "0123456789abcdef".repeat(4)));
+        assert_eq!(
+            worker.for_task("job/a.b", 7).expose(),
+            "rgt_cc6e6dc7f28daf11.7.1857a0c6455ee40a5a008a52847d28e49cd9f15dd975abd04895b6888c9d7f8c.job/a.b"
+        );
+    }
+
     #[test]
     fn a_token_survives_a_header_and_never_shows_itself() {
         let token = Token::generate(TokenKind::User);

@@ -21,7 +21,7 @@ and PyTorch. Seed your own from `step.seed`.
 from typing import TYPE_CHECKING, Any
 
 from ._version import __version__
-from .errors import FrameError, LeaseLost, RaftgridError, TransferError
+from .errors import AccessDenied, FrameError, LeaseLost, RaftgridError, TransferError
 
 if TYPE_CHECKING:
     from . import schedule
@@ -72,6 +72,7 @@ def __getattr__(name: str) -> Any:
 
 
 __all__ = [
+    "AccessDenied",
     "Adam",
     "AdamW",
     "Checkpoint",

@@ -37,6 +37,7 @@ from ._limits import (
 from ._proto import agent_pb2, agent_pb2_grpc, ml_pb2, ml_pb2_grpc, types_pb2
 from ._round import RoundRule
 from ._sealed import Buffer
+from ._token import Hidden
 from ._wire_limits import CHUNK_BYTES_MAX, MESSAGE_BYTES_MAX, MODEL_BYTES_MAX
 from .errors import LeaseLost, RaftgridError, TransferError
 
@@ -86,7 +87,7 @@ class AgentBackend:
         self._channel = grpc.insecure_channel(address, options=_OPTIONS)
         self._agent = agent_pb2_grpc.AgentServiceStub(self._channel)
         self._ml = ml_pb2_grpc.MLWorkerServiceStub(self._channel)
-        self._metadata = (("raftgrid-token", token),)
+        self._metadata = (("raftgrid-token", Hidden(token)),)
         self._parent = os.getppid()
         self._jitter = random.Random()  # retries must not change the state of the script's `random`
         self._steps: Deque[StepInfo] = deque()
@@ -316,13 +317,13 @@ class AgentBackend:
                 if not has_warned:
                     _log.warning("%s is retried: %s", name, error.details())
                     has_warned = True
+                time.sleep(_status.retry_after_s(error))
             time.sleep(pause_s * (0.5 + 0.5 * self._jitter.random()))
             pause_s = min(2 * pause_s, RETRY_MAX_S)
 
     def _raise_if_final(self, name: str, error: grpc.RpcError) -> None:
         code, details = error.code(), error.details() or ""
-        if _status.reason(error) == types_pb2.REASON_STALE_LEASE:
-            raise LeaseLost(f"{name}: {details}") from error
+        _status.raise_if_refused(name, error)
         if code not in _RETRIED:
             raise RaftgridError(f"failed to call {name}: {code.name}: {details}") from error
         if os.getppid() != self._parent:

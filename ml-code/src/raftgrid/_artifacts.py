@@ -12,7 +12,7 @@ from ._crc32c import crc32c
 from ._limits import CORRUPT_ATTEMPTS_MAX, STREAM_BYTES_PER_S_MIN, STREAM_TIMEOUT_S
 from ._proto import artifact_pb2, artifact_pb2_grpc
 from ._wire_limits import CHUNK_BYTES_MAX
-from .errors import RaftgridError, TransferError, Unavailable
+from .errors import AccessDenied, RaftgridError, TransferError, Unavailable
 
 _ARTIFACTS = artifact_pb2_grpc.ArtifactServiceStub
 
@@ -52,9 +52,15 @@ def put(client: Client, name: str, data: bytes, kind: str) -> str:
     return artifact_id
 
 
-def exists(client: Client, artifact: str) -> bool:
-    """Returns whether an artifact with this name or id exists. Raises Unavailable."""
-    return bool(client.call(_ARTIFACTS, "Stat", artifact_pb2.StatArtifactRequest(artifact=artifact)).found)
+def is_taken(client: Client, name: str) -> bool:
+    """Returns whether an artifact of any group has this name. Raises Unavailable."""
+    try:
+        return bool(client.call(_ARTIFACTS, "Stat", artifact_pb2.StatArtifactRequest(artifact=name)).found)
+    except AccessDenied as denied:
+        cause = denied.__cause__
+        if isinstance(cause, grpc.RpcError) and cause.code() == grpc.StatusCode.PERMISSION_DENIED:
+            return True
+        raise
 
 
 def delete(client: Client, artifact: str) -> None:

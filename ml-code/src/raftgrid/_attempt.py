@@ -24,14 +24,16 @@ from typing import Any, BinaryIO, Callable, Dict, List, Mapping, Optional, Set, 
 
 import grpc
 
-from . import _exit_code, _tree
+from . import _exit_code, _status, _tree
+from ._access import Access
 from ._attempt_log import AttemptLog, OutputReader, write_stdin
 from ._bundle import BundleError, unpack
 from ._client import Client
+from ._groups import key_prefix
 from ._node import NODES, LeasedTask
 from ._proto import artifact_pb2, artifact_pb2_grpc, task_pb2, types_pb2
 from ._wire_limits import REASON_BYTES_MAX
-from .errors import Unavailable
+from .errors import RaftgridError, Unavailable
 
 ARTIFACTS = artifact_pb2_grpc.ArtifactServiceStub
 
@@ -174,6 +176,10 @@ class Attempt(LeasedTask):
         self.renewed_at = agent.now()
         self._agent = agent
         self._client: Client = agent.client
+        # The worker's token can't read or write artifacts. Without one, the task has none either.
+        access: Access = agent.access
+        self._token = access.token and access.token.for_task(*self.id)
+        self._task_client = self._client.with_token(self._token) if self._token else self._client
         self._lock = threading.Lock()
         self._child: Optional["subprocess.Popen[bytes]"] = None
         self._stop_reason: Optional[str] = None
@@ -252,6 +258,9 @@ class Attempt(LeasedTask):
                 return True
             except Unavailable:
                 continue
+            except RaftgridError as error:
+                _log.warning("call refused call=%s task_id=%s reason=%s", method, self.task.task_id, error)
+                return False
             except grpc.RpcError as error:
                 if error.code() in (grpc.StatusCode.INTERNAL, grpc.StatusCode.UNKNOWN):
                     time.sleep(0.2)
@@ -266,7 +275,7 @@ class Attempt(LeasedTask):
         arguments, stdin, variables = self._prepare()
         child = self._start_process(arguments, variables)
         threading.Thread(target=write_stdin, args=(child.stdin, stdin), daemon=True).start()
-        log = AttemptLog(self._client, self.task)
+        log = AttemptLog(self._client, self._task_client, self.task)
         out, err = OutputReader(child.stdout, log), OutputReader(child.stderr, log)
         timed_out = self._wait(child)
         with self._lock:
@@ -394,10 +403,15 @@ class Attempt(LeasedTask):
                 "RAFTGRID_LEASE_EPOCH": str(self.task.lease_epoch),
                 "RAFTGRID_NODE": self._agent.node_id,
                 "RAFTGRID_DIR": str(self._folder),
-                "RAFTGRID_ENDPOINTS": ",".join(self._agent.endpoints),
+                "RAFTGRID_ENDPOINTS": ",".join(self._agent.access.endpoints),
                 "RAFTGRID_CONFIG": json.dumps(data.get("config") or {}),
             }
         )
+        if self._token is not None:
+            # It stays with the folder, because its token ends with the lease.
+            access_file = self._folder / ".raftgrid-access.json"
+            self._agent.access.with_token(self._token).write(access_file)
+            variables.update(RAFTGRID_ACCESS=str(access_file), RAFTGRID_KEY_PREFIX=key_prefix(self.task.principal))
         return arguments, str(data.get("stdin") or ""), variables
 
     def _script(self, data: Dict[str, Any], code: Optional[Path]) -> Path:
@@ -438,12 +452,12 @@ class Attempt(LeasedTask):
     def _fetch(self, artifact: str, file: BinaryIO) -> None:
         """Downloads an artifact into `file`, and checks its digest."""
         for _ in range(5):
-            endpoint = self._client.preferred
+            endpoint = self._task_client.preferred
             file.seek(0)
             file.truncate()
             expected, received = b"", hashlib.sha256()
             try:
-                stream = self._client.stub(ARTIFACTS, endpoint).Get(
+                stream = self._task_client.stub(ARTIFACTS, endpoint).Get(
                     artifact_pb2.GetArtifactRequest(artifact=artifact), timeout=60
                 )
                 for chunk in stream:
@@ -453,8 +467,11 @@ class Attempt(LeasedTask):
             except grpc.RpcError as error:
                 if error.code() == grpc.StatusCode.NOT_FOUND:
                     raise CannotStart(_exit_code.NO_INPUT, f"bundle {artifact} does not exist") from error
-                self._client.note_failure(endpoint, error)
-                time.sleep(0.2)
+                if error.code() in _status.DENIED:
+                    why = f"access to bundle {artifact} is denied: {error.details()}"
+                    raise CannotStart(_exit_code.NO_INPUT, why) from error
+                self._task_client.note_failure(endpoint, error)
+                time.sleep(0.2 + _status.retry_after_s(error))
                 continue
             if received.digest() == expected:
                 file.seek(0)

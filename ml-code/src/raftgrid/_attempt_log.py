@@ -19,7 +19,7 @@ from ._wire_limits import (
     KEPT_LOG_TAIL_BYTES,
     LOG_APPEND_BYTES_MAX,
 )
-from .errors import Unavailable
+from .errors import RaftgridError
 
 _log = logging.getLogger("raftgrid.agent")
 
@@ -79,10 +79,10 @@ class OutputReader(threading.Thread):
 
 class AttemptLog:
     """Sends the log of an attempt while it runs, and stores it as an artifact at the end. Parts
-    that can't be sent are lost."""
+    that can't be sent are lost. `client` has the worker's token, and `task_client` the attempt's."""
 
-    def __init__(self, client: Client, task: Any) -> None:
-        self._client, self._task = client, task
+    def __init__(self, client: Client, task_client: Client, task: Any) -> None:
+        self._client, self._task_client, self._task = client, task_client, task
         self._head, self._tail, self._omitted_bytes = b"", b"", 0
         self._unsent, self._offset = b"", 0
         self._lock = threading.Lock()
@@ -114,7 +114,7 @@ class AttemptLog:
             self._offset += len(piece)
             try:
                 self._client.call(task_pb2_grpc.NodeServiceStub, "AppendLog", request, timeout_s=5.0)
-            except (grpc.RpcError, Unavailable) as error:
+            except (grpc.RpcError, RaftgridError) as error:
                 _log.debug("log not sent: %s", error)
 
     def finish(self) -> str:
@@ -134,11 +134,13 @@ class AttemptLog:
             kind="log", total_bytes=len(log), digest=hashlib.sha256(log).digest(), request_id=request_id()
         )
         chunks[0].MergeFrom(head)
-        endpoint = self._client.preferred
-        artifacts = self._client.stub(artifact_pb2_grpc.ArtifactServiceStub, endpoint)
         try:
-            return artifacts.Put(iter(chunks), timeout=5.0).artifact_id
-        except grpc.RpcError as error:
-            self._client.note_failure(endpoint, error)
+            return self._task_client.stream(
+                artifact_pb2_grpc.ArtifactServiceStub,
+                "Put",
+                lambda send, timeout_s: send(iter(chunks), timeout=timeout_s).artifact_id,
+                timeout_s=5.0,
+            )
+        except (grpc.RpcError, RaftgridError) as error:
             _log.debug("log not stored: %s", error)
             return ""

@@ -7,17 +7,21 @@ successful probe until its next failure. So only probes keep waiting for a repli
 
 from __future__ import annotations
 
+import copy
+import functools
 import logging
 import math
 import os
 import random
 import threading
 import time
-from typing import Any, Callable, Dict, List, Optional, Sequence, TypeVar
+from typing import Any, Callable, Dict, List, Optional, Sequence, TypeVar, Union
 
 import grpc
 
 from . import _status
+from ._access import Access, find_access
+from ._groups import prefix_of_key
 from ._limits import (
     ATTEMPT_TIMEOUT_S,
     CALL_TIMEOUT_S,
@@ -28,8 +32,9 @@ from ._limits import (
     RETRY_MAX_S,
 )
 from ._proto import cluster_pb2, cluster_pb2_grpc, kv_pb2, kv_pb2_grpc, types_pb2
+from ._token import Token
 from ._wire_limits import MESSAGE_BYTES_MAX
-from .errors import RaftgridError, Unavailable
+from .errors import AccessDenied, RaftgridError, Unavailable
 
 T = TypeVar("T")
 _log = logging.getLogger("raftgrid")
@@ -37,20 +42,20 @@ _grpc_process = 0
 """The process that first used gRPC, or 0."""
 _jitter = random.Random()
 """Retries must not change the state of the script's `random`."""
-_OPTIONS = [
-    ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
-    ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
-    ("grpc.initial_reconnect_backoff_ms", 50),
-    ("grpc.min_reconnect_backoff_ms", 50),
-    ("grpc.max_reconnect_backoff_ms", 1000),
-    ("grpc.enable_http_proxy", 0),
-    ("grpc.enable_retries", 0),  # gRPC doesn't know which calls are safe to retry
-]
+_OPTIONS = {
+    "grpc.max_receive_message_length": MESSAGE_BYTES_MAX,
+    "grpc.max_send_message_length": MESSAGE_BYTES_MAX,
+    "grpc.initial_reconnect_backoff_ms": 50,
+    "grpc.min_reconnect_backoff_ms": 50,
+    "grpc.max_reconnect_backoff_ms": 1000,
+    "grpc.enable_http_proxy": 0,
+    "grpc.enable_retries": 0,  # gRPC doesn't know which calls are safe to retry
+}
 _RETRIED_ELSEWHERE = {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED}
 _RETRIED_LATER = {grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.ABORTED}
 _CLUSTER = cluster_pb2_grpc.ClusterServiceStub
 _PROBE_KEY = "raftgrid/probe"
-"""The key that probes read. It doesn't have to exist."""
+"""The key that probes read, among those of the caller's group. It doesn't have to exist."""
 
 
 def check_process() -> None:
@@ -74,34 +79,55 @@ def request_id() -> str:
     return "-".join((text[:8], text[8:12], text[12:16], text[16:20], text[20:]))
 
 
-def parse_endpoints(text: str) -> List[str]:
-    """Splits a list of HOST:PORT, separated by commas. Raises ValueError."""
-    endpoints = [part.strip() for part in text.split(",") if part.strip()]
-    for endpoint in endpoints:
-        host, colon, port = endpoint.rpartition(":")
-        if not (host and colon and port.isdigit()):
-            raise ValueError(f"endpoint {endpoint!r} is not HOST:PORT")
-    if not endpoints:
-        raise ValueError("no endpoint is given (example: 127.0.0.1:40051)")
-    return endpoints
+def _connect(endpoint: str, access: Access) -> grpc.Channel:
+    if not access.ca:
+        return grpc.insecure_channel(endpoint, options=list(_OPTIONS.items()))
+    options = {
+        **_OPTIONS,
+        # Only the replicas of the cluster have this name, whatever their address is.
+        "grpc.ssl_target_name_override": f"api.{access.cluster}",
+        # In spite of its name, this is the time for a connection, including the handshake.
+        "grpc.min_reconnect_backoff_ms": int(ATTEMPT_TIMEOUT_S * 1000),
+    }
+    return grpc.secure_channel(endpoint, grpc.ssl_channel_credentials(access.ca.encode()), list(options.items()))
+
+
+class _StubWithToken:
+    """Sends a token with each call of a stub."""
+
+    def __init__(self, stub: Any, token: Token) -> None:
+        self._stub = stub
+        self._metadata = (("authorization", token.to_header()),)
+
+    def __getattr__(self, method: str) -> Any:
+        return functools.partial(getattr(self._stub, method), metadata=self._metadata)
 
 
 class Client:
     """Calls the replicas of a cluster. It is safe to use from several threads.
 
+    access: an access file, or only endpoints.
     waits: calls have no timeout, and wait until a replica answers.
     """
 
-    def __init__(self, endpoints: Sequence[str], waits: bool = False) -> None:
-        self._endpoints = list(endpoints)
+    def __init__(self, access: Union[Access, Sequence[str]], waits: bool = False) -> None:
+        self._access = access if isinstance(access, Access) else Access(access)
+        self._endpoints = list(self._access.endpoints)
         self._waits = waits
         self._preferred = 0
         self._cluster_id: Optional[str] = None  # the cluster that answered the last probes
         self._readers: List[str] = []  # they take turns; the first one is next
         self._probes_due = time.monotonic() + PROBE_INTERVAL_S  # infinite while probes run
+        self._probe_key = _PROBE_KEY
         self._channels: Dict[str, grpc.Channel] = {}
         self._stubs: Dict[Any, Any] = {}
         self._lock = threading.Lock()
+
+    def with_token(self, token: Token) -> Client:
+        """Returns a client that shares the endpoints and connections, and sends another token."""
+        other = copy.copy(self)
+        other._access = self._access.with_token(token)
+        return other
 
     @property
     def preferred(self) -> str:
@@ -124,13 +150,14 @@ class Client:
     def stub(self, service: Any, endpoint: str) -> Any:
         """Returns the stub of a service at one replica."""
         check_process()
+        token = self._access.token_for(endpoint)
         with self._lock:
             if endpoint not in self._channels:
-                self._channels[endpoint] = grpc.insecure_channel(endpoint, options=_OPTIONS)
+                self._channels[endpoint] = _connect(endpoint, self._access)
             key = (service, endpoint)
             if key not in self._stubs:
                 self._stubs[key] = service(self._channels[endpoint])
-            return self._stubs[key]
+            return self._stubs[key] if token is None else _StubWithToken(self._stubs[key], token)
 
     def call_once(self, service: Any, method: str, request: Any, timeout_s: float) -> Any:
         """Calls the preferred replica once. If it fails, the next call prefers another one. Raises
@@ -153,14 +180,15 @@ class Client:
         attempt_s: float = ATTEMPT_TIMEOUT_S,
     ) -> Any:
         """Calls until a replica answers. The request must be safe to send twice. Raises Unavailable
-        after the timeout, and grpc.RpcError for an error that a retry can't fix."""
+        after the timeout, AccessDenied, LeaseLost, and grpc.RpcError for another error that a retry
+        can't fix."""
         return self._retry(
             method, lambda left_s: self.call_once(service, method, request, left_s), timeout_s, attempt_s
         )
 
     def call_any(self, service: Any, method: str, request: Any, timeout_s: float) -> Any:
-        """Like `call`, for a linearizable read, which any replica serves."""
-        self._probe_if_due()
+        """Like `call`, for a linearizable read of a key, which any replica serves."""
+        self._probe_if_due(request.key)
 
         def attempt(left_s: float) -> Any:
             return self._call_on(self._next_reader(), service, method, request, left_s)
@@ -168,8 +196,9 @@ class Client:
         return self._retry(method, attempt, timeout_s, ATTEMPT_TIMEOUT_S)
 
     def call_leader(self, service: Any, method: str, request: Any, timeout_s: float) -> Any:
-        """Like `call`, for a write. Until a probe finds the leader, another replica forwards it."""
-        self._probe_if_due()
+        """Like `call`, for a write of a key. Until a probe finds the leader, another replica
+        forwards it."""
+        self._probe_if_due(request.key)
         return self.call(service, method, request, timeout_s)
 
     def stream(self, service: Any, method: str, run: Callable[[Any, float], T], timeout_s: float) -> T:
@@ -196,6 +225,7 @@ class Client:
             try:
                 return attempt(max(0.001, min(left_s, attempt_s)))
             except grpc.RpcError as error:
+                self._raise_if_refused(method, error)
                 code = error.code()
                 if code not in _RETRIED_ELSEWHERE and code not in _RETRIED_LATER:
                     raise
@@ -203,6 +233,7 @@ class Client:
                 has_tried_all = failures % len(self._endpoints) == 0
                 pauses = code in _RETRIED_LATER or has_tried_all
                 pause_s = _jitter.uniform(longest_pause_s / 2, longest_pause_s) if pauses else 0.0
+                pause_s += _status.retry_after_s(error)
                 if time.monotonic() + pause_s >= deadline:
                     endpoints = ",".join(self._endpoints)
                     raise Unavailable(
@@ -213,6 +244,13 @@ class Client:
             if pause_s:
                 time.sleep(pause_s)
                 longest_pause_s = min(longest_pause_s * 2, RETRY_MAX_S)
+
+    def _raise_if_refused(self, method: str, error: grpc.RpcError) -> None:
+        is_unknown = error.code() == grpc.StatusCode.UNAUTHENTICATED
+        if is_unknown and self._access.token is not None and self._access.token_for(self.preferred) is None:
+            why = "the access file has no `ca`, and without TLS its token goes only to loopback addresses"
+            raise AccessDenied(f"access to {method} is denied: {why}") from error
+        _status.raise_if_refused(method, error)
 
     def note_failure(self, endpoint: str, error: grpc.RpcError) -> None:
         """Prefers another replica after an error that it may not have."""
@@ -248,12 +286,13 @@ class Client:
             if endpoint in self._readers:
                 self._readers.remove(endpoint)
 
-    def _probe_if_due(self) -> None:
+    def _probe_if_due(self, key: str) -> None:
         check_process()
         with self._lock:
             if time.monotonic() < self._probes_due:
                 return
             self._probes_due = math.inf
+            self._probe_key = prefix_of_key(key) + _PROBE_KEY
         try:
             threading.Thread(target=self._probe_all, name="raftgrid-probe", daemon=True).start()
         except RuntimeError:  # the process is ending, or has too many threads
@@ -284,7 +323,7 @@ class Client:
 
     def _probe(self, address: str) -> Optional[cluster_pb2.StateResponse]:
         # A replica that is cut off or far behind reports its state, but fails this read.
-        read = kv_pb2.GetRequest(key=_PROBE_KEY, linearizable=True)
+        read = kv_pb2.GetRequest(key=self._probe_key, linearizable=True)
         try:
             self.stub(kv_pb2_grpc.KvServiceStub, address).Get(read, timeout=PROBE_TIMEOUT_S)
             return self.stub(_CLUSTER, address).State(cluster_pb2.StateRequest(), timeout=PROBE_TIMEOUT_S)
@@ -302,6 +341,6 @@ class Client:
 
 
 def client_from_environment(waits: bool = False) -> Client:
-    """Returns a client for the cluster that RAFTGRID_ENDPOINTS names. Workers set it for their
-    tasks."""
-    return Client(parse_endpoints(os.environ.get("RAFTGRID_ENDPOINTS", "")), waits)
+    """Returns a client for the cluster that RAFTGRID_ACCESS and RAFTGRID_ENDPOINTS name. Workers set
+    them for their tasks."""
+    return Client(find_access(), waits)

@@ -9,8 +9,9 @@ from __future__ import annotations
 import os
 import sys
 from pathlib import Path
-from typing import Any, List
+from typing import Any, List, Sequence
 
+from . import _identity
 from ._client import Client
 from ._node import NODES
 from ._proto import task_pb2
@@ -18,12 +19,15 @@ from ._proto import task_pb2
 CALL_TIMEOUT_S = 3.0
 
 
-def exec_reporter(endpoints: List[str], report: Any, node_id: str, incarnation: int, status: int) -> None:
+def exec_reporter(
+    endpoints: Sequence[str], folder: Path, report: Any, node_id: str, incarnation: int, status: int
+) -> None:
     """Replaces this process by one that sends the report, deregisters the worker and exits with
-    `status`. Doesn't return."""
+    `status`. It reads the worker's token from `folder`. Doesn't return."""
     package_root = str(Path(__file__).parent.parent)
     paths = [package_root] + [path for path in [os.environ.get("PYTHONPATH", "")] if path]
-    arguments = [",".join(endpoints), report.SerializeToString().hex(), node_id, str(incarnation), str(status)]
+    encoded = report.SerializeToString().hex()
+    arguments = [",".join(endpoints), str(folder), encoded, node_id, str(incarnation), str(status)]
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
     try:
         os.execve(sys.executable, [sys.executable, "-m", "raftgrid._final_report", *arguments], environment)
@@ -33,8 +37,8 @@ def exec_reporter(endpoints: List[str], report: Any, node_id: str, incarnation: 
 
 def main(arguments: List[str]) -> int:
     """Sends the report, and returns the exit status, even if the calls fail."""
-    endpoints, report, node_id, incarnation, status = arguments
-    client = Client(endpoints.split(","))
+    endpoints, folder, report, node_id, incarnation, status = arguments
+    client = Client(_identity.load(Path(folder), endpoints.split(",")))
     calls = [
         ("ReportTaskResult", task_pb2.ReportTaskResultRequest.FromString(bytes.fromhex(report))),
         ("Deregister", task_pb2.DeregisterRequest(node_id=node_id, incarnation=int(incarnation))),

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
+
+from ._files import replace_durably
 
 
 def next_generation(path: Path, now_unix_ms: int) -> int:
@@ -20,15 +21,5 @@ def next_generation(path: Path, now_unix_ms: int) -> int:
     if not 0 <= before < 2**64 - 1:
         before = 0
     number = max(now_unix_ms, before + 1)
-    new = path.with_suffix(".new")
-    with open(new, "w") as file:
-        file.write(f"{number}\n")
-        file.flush()
-        os.fsync(file.fileno())
-    os.replace(new, path)
-    folder = os.open(path.parent, os.O_RDONLY)
-    try:
-        os.fsync(folder)
-    finally:
-        os.close(folder)
+    replace_durably(path, f"{number}\n")
     return number

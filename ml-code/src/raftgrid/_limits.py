@@ -28,6 +28,12 @@ ATTEMPT_TIMEOUT_S = 3.0
 """Timeout of one attempt of a call at one replica."""
 ENDPOINTS_MAX = 32
 """Most replicas that a client remembers."""
+ACCESS_FILE_BYTES_MAX = 2 << 20
+"""Bytes of an access file or a token file."""
+TOKEN_BYTES_MAX = 7_000
+"""Bytes of a token. A JWT with many groups is long."""
+RETRY_AFTER_MAX_S = 60.0
+"""Longest pause that a replica can ask for."""
 PROBE_INTERVAL_S = 2.0
 """Pause before each round of probes. So a short script never probes."""
 PROBE_TIMEOUT_S = 1.0

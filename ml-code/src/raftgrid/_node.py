@@ -23,11 +23,14 @@ from typing import Any, Callable, Dict, List, Optional, Sequence, Tuple
 
 import grpc
 
-from ._client import Client, parse_endpoints
+from . import _identity, _status
+from ._access import DEFAULT_ENDPOINT, Access, given_endpoints
+from ._client import Client
 from ._generation import next_generation
 from ._proto import task_pb2, task_pb2_grpc, types_pb2
 from ._version import __version__
 from ._wire_limits import HEARTBEAT_DEFAULT_MS, LEASE_TTL_DEFAULT_MS
+from .errors import RaftgridError
 
 NODES = task_pb2_grpc.NodeServiceStub
 HEARTBEAT_TIMEOUT_S = 2.0
@@ -96,20 +99,20 @@ class Node:
     """Name of the program in error messages."""
 
     def __init__(self, options: argparse.Namespace) -> None:
-        self.endpoints = parse_endpoints(options.endpoints)
         self.node_id: str = options.node_id
         self.dir = Path(options.dir).resolve()
         self.slots: int = options.slots or os.cpu_count() or 1
         self.stop_grace_s: float = options.stop_grace
-        self.client = Client(self.endpoints)
         self.now = boottime
         self.dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         _restrict_to_owner(self.dir)
         self._options = options
         self._directory_lock = self._lock_directory()
+        self.access = self._load_identity()
+        self.client = Client(self.access)
         # Heartbeats have their own connections, so that nothing can delay them.
-        self._heartbeat_client = Client(self.endpoints)
-        self._poll_client = Client(self.endpoints)
+        self._heartbeat_client = Client(self.access)
+        self._poll_client = Client(self.access)
         self._generation = next_generation(self.dir / "generation", time.time_ns() // 1_000_000)
         self._nonce = random.SystemRandom().getrandbits(63) | 1
         self._incarnation = 0
@@ -132,6 +135,15 @@ class Node:
             raise SystemExit(f"{self.PROGRAM}: another worker uses {self.dir}; try another --dir") from None
         self._clean_directory()
         return lock
+
+    def _load_identity(self) -> Access:
+        endpoints = given_endpoints(self._options.endpoints)
+        try:
+            if self._options.join:
+                return _identity.join(self.dir, endpoints, self.node_id, self._options.join)
+            return _identity.load(self.dir, endpoints)
+        except (RaftgridError, OSError) as error:
+            raise SystemExit(f"{self.PROGRAM}: node {self.node_id}: {error}") from None
 
     def _clean_directory(self) -> None:
         """Removes what an earlier worker has left."""
@@ -222,6 +234,9 @@ class Node:
             except grpc.RpcError as error:
                 if error.code() == grpc.StatusCode.FAILED_PRECONDITION:
                     return self._fail(error.details() or "the control plane refused this worker")
+                if error.code() in _status.DENIED:
+                    advice = "get an invitation with `gridctl node invite`, and start with --join FILE"
+                    return self._fail(f"access is denied: {error.details()}; for a worker, {advice}")
                 failures += 1
                 pause_s = min(0.025 * 2 ** min(failures, 8), self._interval_s)
             else:
@@ -351,7 +366,12 @@ class Usage:
 
 def add_options(parser: argparse.ArgumentParser) -> None:
     """Adds the options of every worker."""
-    parser.add_argument("--endpoints", default=os.environ.get("RAFTGRID_ENDPOINTS", "127.0.0.1:40051"), metavar="LIST")
+    parser.add_argument(
+        "--endpoints",
+        metavar="LIST",
+        help=f"client addresses of the replicas (default: RAFTGRID_ENDPOINTS, the invitation, {DEFAULT_ENDPOINT})",
+    )
+    parser.add_argument("--join", metavar="FILE", help="invitation of `gridctl node invite`; -: standard input")
     parser.add_argument(
         "--node-id", default=platform.node(), metavar="NAME", help="name of the worker, unique in the cluster"
     )
@@ -376,7 +396,7 @@ def check_options(parser: argparse.ArgumentParser, options: argparse.Namespace) 
         if not pair.partition("=")[0] or "=" not in pair:
             parser.error(f"--label {pair!r} is not KEY=VALUE")
     try:
-        parse_endpoints(options.endpoints)
+        given_endpoints(options.endpoints)
     except ValueError as error:
         parser.error(str(error))
 

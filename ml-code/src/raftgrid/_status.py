@@ -7,8 +7,11 @@ from typing import Optional
 
 import grpc
 
+from ._limits import RETRY_AFTER_MAX_S
 from ._proto import types_pb2
+from .errors import AccessDenied, LeaseLost
 
+DENIED = (grpc.StatusCode.UNAUTHENTICATED, grpc.StatusCode.PERMISSION_DENIED)
 _DETAILS = "grpc-status-details-bin"
 _ERROR_INFO = "type.googleapis.com/google.rpc.ErrorInfo"
 
@@ -38,10 +41,27 @@ def leader(error: grpc.RpcError) -> str:
     return info.metadata.get("leader", "") if info is not None else ""
 
 
-def details(reason: int, leader: str = "") -> bytes:
+def retry_after_s(error: grpc.RpcError) -> float:
+    """Returns how long a caller above its rate must wait, or 0."""
+    info = _error_info(error)
+    text = info.metadata.get("retry_after_ms", "") if info is not None else ""
+    return min(int(text) / 1000, RETRY_AFTER_MAX_S) if text.isdecimal() else 0.0
+
+
+def raise_if_refused(method: str, error: grpc.RpcError) -> None:
+    """Raises LeaseLost or AccessDenied if the caller has no right to the call."""
+    if reason(error) == types_pb2.REASON_STALE_LEASE:
+        raise LeaseLost(f"{method}: {error.details()}") from error
+    if error.code() in DENIED:
+        raise AccessDenied(f"access to {method} is denied: {error.details()}") from error
+
+
+def details(reason: int, leader: str = "", retry_after_ms: int = 0) -> bytes:
     """Returns the details that a server sends with a status. For tests."""
     info = types_pb2.ErrorInfo(reason=types_pb2.FailureReason.Name(reason)[len("REASON_") :], domain="raftgrid")
     if leader:
         info.metadata["leader"] = leader
+    if retry_after_ms:
+        info.metadata["retry_after_ms"] = str(retry_after_ms)
     detail = types_pb2.CallStatusDetail(type_url=_ERROR_INFO, value=info.SerializeToString())
     return types_pb2.CallStatus(details=[detail]).SerializeToString()

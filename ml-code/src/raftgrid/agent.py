@@ -1,6 +1,7 @@
 """A worker in pure Python, for machines on which `workerd` can't be installed.
 
     python -m raftgrid.agent --endpoints HOST:PORT[,HOST:PORT...] --node-id NAME --dir DIR
+    python -m raftgrid.agent --join FILE --node-id NAME --dir DIR
 
 It runs tasks of type `command` and `python` as processes, without GPUs, virtual environments and
 cgroups. SIGTERM returns the running tasks to the queue, and ends the worker. A second one ends it
@@ -20,7 +21,7 @@ from typing import Any, List, Optional, Sequence
 
 import grpc
 
-from . import _tree
+from . import _status, _tree
 from ._attempt import Attempt, Spawner, folder_tag, kill_processes
 from ._node import (
     CHECK_INTERVAL_S,
@@ -83,7 +84,7 @@ class Agent(Node):
                 tasks = self._poll_client.call_once(NODES, "PollTask", request, wait_ms / 1000 + 3.0).tasks
             except grpc.RpcError as error:
                 _log.debug("poll failed: %s", error.details())
-                time.sleep(0.2)
+                time.sleep(0.2 + _status.retry_after_s(error))
                 continue
             new = sum(self._start(task) for task in tasks)
             if new:

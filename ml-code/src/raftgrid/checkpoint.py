@@ -244,12 +244,12 @@ class ClusterStore:
         """Stores the file as the first free version. Returns the version, the file and the
         artifact.
 
-        An attempt that lost its lease, or an earlier job with this name, may have left some
-        versions.
+        An attempt that lost its lease, or an earlier job of any group with this name, may have left
+        some versions.
         """
         stride = 1
         while True:
-            while _artifacts.exists(self._client, self._artifact(name, version)):
+            while _artifacts.is_taken(self._client, self._artifact(name, version)):
                 version, stride = version + stride, 2 * stride
             data = pack(version)
             try:

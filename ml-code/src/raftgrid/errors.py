@@ -14,6 +14,11 @@ class LeaseLost(RaftgridError):
     that this process sends from now on, so the process must end."""
 
 
+class AccessDenied(RaftgridError):
+    """The cluster doesn't accept the caller's token, or the caller may not do this. The message says
+    which. A retry doesn't help."""
+
+
 class FrameError(RaftgridError, ValueError):
     """Arrays can't be stored in a file, or a file can't be read. The message names the tensor."""
 

@@ -20,7 +20,8 @@ from typing import Any, Iterator, List, NamedTuple, Optional, Sequence
 
 import grpc
 
-from ._client import Client, parse_endpoints
+from ._access import DEFAULT_ENDPOINT, find_access
+from ._client import Client
 from ._proto import job_pb2, job_pb2_grpc
 from .errors import RaftgridError
 
@@ -192,22 +193,24 @@ def main(argv: Optional[Sequence[str]] = None) -> int:
     parser.add_argument(
         "--endpoints",
         metavar="LIST",
-        default=os.environ.get("RAFTGRID_ENDPOINTS") or "127.0.0.1:40051",
-        help="client addresses of the replicas (default: RAFTGRID_ENDPOINTS, else 127.0.0.1:40051)",
+        help=f"client addresses of the replicas (default: RAFTGRID_ENDPOINTS, the access file, {DEFAULT_ENDPOINT})",
+    )
+    parser.add_argument(
+        "--access", metavar="FILE", default="", help="access file (default: RAFTGRID_ACCESS, that of gridctl login)"
     )
     options = parser.parse_args(argv)
     try:
-        endpoints = parse_endpoints(options.endpoints)
-    except ValueError as error:
+        access = find_access(options.access, options.endpoints, DEFAULT_ENDPOINT)
+    except (ValueError, RaftgridError) as error:
         parser.error(str(error))
     try:
         # Wrong endpoints fail here. Later, --follow waits for a cluster that is down.
-        job = _get_job(Client(endpoints), options.job)
+        job = _get_job(Client(access), options.job)
         if options.tensorboard is not None:
             target: Any = _TensorBoard(options.tensorboard, job)
         else:
             target = _Mlflow(options.mlflow, options.experiment, job)
-        count = _export(Client(endpoints, waits=options.follow), job, target, options.follow)
+        count = _export(Client(access, waits=options.follow), job, target, options.follow)
     except (RaftgridError, OSError, grpc.RpcError) as error:
         cause = error.details() if isinstance(error, grpc.RpcError) else error
         print(f"raftgrid.export: {cause}", file=sys.stderr)

@@ -2,6 +2,8 @@
 
 Each write gives a key a higher revision. A write that names the expected revision fails if another
 process has written the key since.
+
+Each key gets the prefix in RAFTGRID_KEY_PREFIX, so that a script works in any group.
 """
 
 from __future__ import annotations
@@ -15,8 +17,7 @@ import grpc
 from . import _status
 from ._client import Client, client_from_environment, request_id
 from ._limits import ATTEMPT_TIMEOUT_S, CALL_TIMEOUT_S, KEY_WATCH_S
-from ._proto import kv_pb2, kv_pb2_grpc, types_pb2
-from .errors import LeaseLost
+from ._proto import kv_pb2, kv_pb2_grpc
 
 _KV = kv_pb2_grpc.KvServiceStub
 
@@ -33,7 +34,7 @@ class Keys:
 
     If it belongs to a task, only the newest attempt of that task can write (LeaseLost). Keys of a
     job are deleted when the job ends. Calls are retried for `timeout_s`, and then raise
-    `raftgrid.errors.Unavailable`.
+    `raftgrid.errors.Unavailable`. A call that isn't allowed raises AccessDenied.
     """
 
     def __init__(
@@ -48,6 +49,8 @@ class Keys:
         self._task: Dict[str, Any] = dict(task_id=task_id, lease_epoch=lease_epoch)
         self._job_id = job_id
         self._timeout_s = timeout_s
+        self.prefix = os.environ.get("RAFTGRID_KEY_PREFIX", "")
+        """What the cluster stores before each key."""
 
     @classmethod
     def for_task(cls, client: Optional[Client] = None, timeout_s: float = CALL_TIMEOUT_S) -> "Keys":
@@ -59,22 +62,19 @@ class Keys:
         return cls(client, task_id, epoch, environ.get("RAFTGRID_JOB", ""), timeout_s)
 
     def _write(self, method: str, request: Any) -> Any:
-        try:
-            return self._client.call_leader(_KV, method, request, self._timeout_s)
-        except grpc.RpcError as error:
-            if _status.reason(error) == types_pb2.REASON_STALE_LEASE:
-                raise LeaseLost(error.details()) from error
-            raise
+        return self._client.call_leader(_KV, method, request, self._timeout_s)
 
     def get(self, key: str) -> Optional[Value]:
         """Returns the current value, or None if the key doesn't exist."""
-        request = kv_pb2.GetRequest(key=key, linearizable=True)
+        request = kv_pb2.GetRequest(key=self.prefix + key, linearizable=True)
         response = self._client.call_any(_KV, "Get", request, self._timeout_s)
         return Value(response.data, response.revision) if response.found else None
 
     def put(self, key: str, data: bytes) -> int:
         """Sets the key, and returns its new revision."""
-        request = kv_pb2.AddRequest(key=key, data=data, request_id=request_id(), job_id=self._job_id, **self._task)
+        request = kv_pb2.AddRequest(
+            key=self.prefix + key, data=data, request_id=request_id(), job_id=self._job_id, **self._task
+        )
         return self._write("Add", request).revision
 
     def compare_and_set(self, key: str, data: bytes, expected: int) -> Tuple[bool, Optional[Value]]:
@@ -83,7 +83,12 @@ class Keys:
         Returns whether it was set, and the value after the call.
         """
         request = kv_pb2.CompareAndSetRequest(
-            key=key, data=data, expected=expected, request_id=request_id(), job_id=self._job_id, **self._task
+            key=self.prefix + key,
+            data=data,
+            expected=expected,
+            request_id=request_id(),
+            job_id=self._job_id,
+            **self._task,
         )
         response = self._write("CompareAndSet", request)
         return response.swapped, Value(response.data, response.revision) if response.found else None
@@ -91,7 +96,7 @@ class Keys:
     def delete(self, key: str, expected: int = 0) -> bool:
         """Deletes the key. If `expected` isn't 0, the key must have this revision. Returns whether
         the key was deleted."""
-        request = kv_pb2.DeleteRequest(key=key, expected=expected, request_id=request_id(), **self._task)
+        request = kv_pb2.DeleteRequest(key=self.prefix + key, expected=expected, request_id=request_id(), **self._task)
         return self._write("Delete", request).deleted
 
     def wait(self, key: str, timeout_s: float) -> Optional[Value]:
@@ -107,14 +112,15 @@ class Keys:
     def _watch(self, key: str, timeout_s: float) -> None:
         """Returns when the key has changed, after the timeout, or when the replica fails."""
         endpoint = self._client.preferred
-        request = kv_pb2.WatchRequest(key=key, timeout_seconds=max(1, round(timeout_s)))
+        request = kv_pb2.WatchRequest(key=self.prefix + key, timeout_seconds=max(1, round(timeout_s)))
         stream = self._client.stub(_KV, endpoint).Watch(request, timeout=timeout_s + ATTEMPT_TIMEOUT_S)
         try:
             for change in stream:
                 if not change.deleted:
                     return
         except grpc.RpcError as error:
+            _status.raise_if_refused("Watch", error)
             self._client.note_failure(endpoint, error)
-            time.sleep(0.05)
+            time.sleep(0.05 + _status.retry_after_s(error))
         finally:
             stream.cancel()

@@ -36,7 +36,7 @@ from typing import Any, Callable, Deque, Dict, Iterable, List, Mapping, Optional
 
 import grpc
 
-from . import _exit_code, _final_report
+from . import _exit_code, _final_report, _status
 from ._call import Call
 from ._limits import (
     ACKNOWLEDGED_KEPT_S,
@@ -52,6 +52,7 @@ TASKS = task_pb2_grpc.TaskServiceStub
 _RETRIED = {4, 8, 10, 13, 14}
 """Codes of gRPC after which a call is retried: DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, ABORTED,
 INTERNAL, UNAVAILABLE."""
+_DENIED = {code.value[0] for code in _status.DENIED}
 
 _log = logging.getLogger("raftgrid.serve")
 _running: Optional[Call] = None
@@ -129,7 +130,8 @@ class Server(Node):
         logging.shutdown()
         if report is not None:
             status = 0 if reason == "drained" else _exit_code.TRY_AGAIN
-            _final_report.exec_reporter(self.endpoints, report, self.node_id, self._incarnation, status)
+            endpoints = self.access.endpoints
+            _final_report.exec_reporter(endpoints, self.dir, report, self.node_id, self._incarnation, status)
         os._exit(1 if self._failure else _exit_code.TRY_AGAIN)
 
     # Runs the calls.
@@ -215,6 +217,7 @@ class Server(Node):
             except grpc.RpcError as error:
                 _log.debug("stream broke: %s", error.details())
                 self._poll_client.note_failure(endpoint, error)
+                time.sleep(_status.retry_after_s(error))
             time.sleep(0.1)
 
     def _run_session(self, endpoint: str) -> None:
@@ -264,7 +267,9 @@ class Server(Node):
         for call, answer in zip(calls, answers):
             kind = call.WhichOneof("call")
             is_retried = answer.status in _RETRIED
-            if kind == "poll":
+            if kind == "poll" and answer.status in _DENIED:
+                self._fail(f"access is denied: {answer.message}")
+            elif kind == "poll":
                 self._is_polling = False
                 self._take_tasks(answer.poll.tasks, sent_at)
             elif kind == "report" and not is_retried:
@@ -322,22 +327,28 @@ class Server(Node):
 def run(
     functions: Mapping[str, Callable[[Any], Any]],
     *,
-    endpoints: str,
     node_id: str,
     directory: str,
+    endpoints: Optional[str] = None,
+    join: Optional[str] = None,
     slots: int = 1,
     labels: Optional[Mapping[str, str]] = None,
 ) -> int:
     """Runs a worker until SIGTERM or SIGINT. Returns its exit status. Call it on the main thread.
 
     functions: a function for each type of task. It takes the task's data, and returns the result.
-    endpoints: client addresses of the replicas, HOST:PORT separated by commas.
     node_id: name of the worker, unique in the cluster.
     directory: data of this worker. Each worker needs its own.
+    endpoints: client addresses of the replicas, HOST:PORT separated by commas. The default is that
+        of `--endpoints`.
+    join: the file with an invitation of `gridctl node invite`. Only the first start needs it.
     slots: number of tasks that it holds. One of them runs.
     labels: labels for constraints of tasks.
     """
-    arguments = ["--endpoints", endpoints, "--node-id", node_id, "--dir", directory, "--slots", str(slots)]
+    arguments = ["--node-id", node_id, "--dir", directory, "--slots", str(slots)]
+    for option, given in (("--endpoints", endpoints), ("--join", join)):
+        if given is not None:
+            arguments += [option, given]
     for key, value in (labels or {}).items():
         arguments += ["--label", f"{key}={value}"]
     parser = _parser()

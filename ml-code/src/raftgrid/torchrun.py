@@ -4,7 +4,8 @@
 
 torchrun finds it if this package is installed. If the package is only in PYTHONPATH, run `python -m
 raftgrid.torchrun` with the same arguments. In a task of raftgrid, `--rdzv-endpoint` can be omitted,
-and the keys are deleted when the job ends.
+and the keys are deleted when the job ends. Elsewhere, the access file is that of RAFTGRID_ACCESS or
+of `gridctl login`, and members of a group set RAFTGRID_KEY_PREFIX to `groups/GROUP/`.
 
 `--rdzv-conf` takes the options of torch's dynamic rendezvous, and `plane_timeout`: seconds that one
 call to the cluster may take. The default is 60.
@@ -18,7 +19,6 @@ from __future__ import annotations
 import base64
 import datetime
 import hashlib
-import os
 import time
 from typing import Any, Callable, List, Optional, Tuple
 
@@ -35,7 +35,8 @@ from torch.distributed.elastic.rendezvous.dynamic_rendezvous import (
     create_handler,
 )
 
-from ._client import Client, parse_endpoints
+from ._access import find_access
+from ._client import Client
 from ._wire_limits import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX
 from .errors import RaftgridError
 from .kv import Keys
@@ -51,7 +52,7 @@ class RaftgridRendezvousBackend(RendezvousBackend):
         if not run_id:
             raise ValueError("The run id must be a non-empty string.")
         self._keys = keys
-        self._key = _key(run_id, "state")
+        self._key = _key(keys, run_id, "state")
 
     @property
     def name(self) -> str:
@@ -86,7 +87,7 @@ class RaftgridStore(Store):
         self._timeout = timeout
 
     def _name(self, key: Any) -> str:
-        return _key(self._run_id, "store/" + _text(key))
+        return _key(self._keys, self._run_id, "store/" + _text(key))
 
     def set(self, key: Any, value: Any) -> None:
         """Sets a key."""
@@ -152,11 +153,11 @@ def _bytes(value: Any) -> bytes:
     return value.encode() if isinstance(value, str) else bytes(value)
 
 
-def _key(run_id: str, name: str) -> str:
+def _key(keys: Keys, run_id: str, name: str) -> str:
     """Returns the replicated key. If it would be too long or have invalid characters, a hash
     replaces it."""
     key = f"torchrun/{run_id}/{name}"
-    if key.isprintable() and len(key.encode("utf-8", "replace")) <= KV_KEY_BYTES_MAX:
+    if key.isprintable() and len((keys.prefix + key).encode("utf-8", "replace")) <= KV_KEY_BYTES_MAX:
         return key
     digest = hashlib.sha256(key.encode("utf-8", "surrogateescape")).digest()
     return "torchrun/" + base64.urlsafe_b64encode(digest).decode().rstrip("=")
@@ -171,9 +172,9 @@ def _call(call: Callable[[], Any]) -> Any:
 
 def create(params: RendezvousParameters) -> RendezvousHandler:
     """Creates the rendezvous handler of one torchrun process."""
-    endpoints = parse_endpoints(params.endpoint or os.environ.get("RAFTGRID_ENDPOINTS", ""))
+    access = find_access(endpoints=params.endpoint or None)
     timeout_s = params.get_as_int("plane_timeout", CALL_TIMEOUT_S) or CALL_TIMEOUT_S
-    keys = Keys.for_task(Client(endpoints), float(timeout_s))
+    keys = Keys.for_task(Client(access), float(timeout_s))
     return create_handler(RaftgridStore(keys, params.run_id), RaftgridRendezvousBackend(keys, params.run_id), params)
 
 

@@ -1,0 +1,117 @@
+"""A replica with access control over gRPC. It records the token of each call."""
+
+import hashlib
+import json
+import queue
+import subprocess
+from concurrent import futures
+
+import fake_artifacts
+import fake_keys
+import grpc
+
+from raftgrid._proto import (
+    artifact_pb2_grpc,
+    auth_pb2,
+    auth_pb2_grpc,
+    kv_pb2_grpc,
+    task_pb2,
+    task_pb2_grpc,
+)
+
+
+def make_certificate(folder, name):
+    """Returns the key and the certificate, which is its own authority."""
+    key, certificate = folder / "key.pem", folder / "certificate.pem"
+    line = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 30 -subj /CN=test".split()
+    line += ["-addext", f"subjectAltName=DNS:{name}", "-keyout", key, "-out", certificate]
+    subprocess.run(line, check=True, capture_output=True)
+    return key.read_bytes(), certificate.read_bytes()
+
+
+class _Keys(fake_keys._Service):
+    def Get(self, request, context):
+        self.replica.read_keys.put(request.key)
+        return super().Get(request, context)
+
+    def Watch(self, request, context):
+        self.replica.read_keys.put(request.key)
+        return super().Watch(request, context)
+
+
+class Cluster(grpc.ServerInterceptor, auth_pb2_grpc.AuthServiceServicer, task_pb2_grpc.NodeServiceServicer):
+    """The cluster `lab`. With `tls`, a key and a certificate, its port has TLS."""
+
+    def __init__(self, tls=None):
+        self.calls = []  # (method, metadata `authorization`)
+        self.refusals = []  # functions that end the next calls
+        self.workers = {}  # node ids by the SHA-256 of their tokens
+        self.on_join = lambda request, context: None
+        self.tasks, self.reports = [], queue.Queue()
+        self.read_keys = queue.Queue()
+        self.table, self.store = fake_keys.Table(), fake_artifacts.Store()
+        self.server = grpc.server(futures.ThreadPoolExecutor(max_workers=8), interceptors=[self])
+        kv_pb2_grpc.add_KvServiceServicer_to_server(_Keys(self), self.server)
+        artifacts = fake_artifacts.Service(self, self.store)
+        artifact_pb2_grpc.add_ArtifactServiceServicer_to_server(artifacts, self.server)
+        auth_pb2_grpc.add_AuthServiceServicer_to_server(self, self.server)
+        task_pb2_grpc.add_NodeServiceServicer_to_server(self, self.server)
+        if tls:
+            self.port = self.server.add_secure_port("127.0.0.1:0", grpc.ssl_server_credentials([tls]))
+        else:
+            self.port = self.server.add_insecure_port("127.0.0.1:0")
+        self.address = f"127.0.0.1:{self.port}"
+        self.ca = tls and tls[1].decode()
+        self.server.start()
+
+    def access_file(self, path, **fields):
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(json.dumps({"cluster": "lab", "endpoints": [self.address], "ca": self.ca, **fields}))
+        return str(path)
+
+    def intercept_service(self, continuation, call):
+        self.calls.append((call.method.rpartition("/")[2], dict(call.invocation_metadata).get("authorization")))
+        return continuation(call)
+
+    def check(self, context):
+        if self.refusals:
+            self.refusals.pop(0)(context)
+
+    def lose_answer(self, context):
+        pass
+
+    def _node_id(self, context):
+        token = dict(context.invocation_metadata()).get("authorization", "").removeprefix("Bearer ")
+        node_id = self.workers.get(hashlib.sha256(token.encode()).digest())
+        return node_id or context.abort(grpc.StatusCode.UNAUTHENTICATED, "the token was revoked")
+
+    def Join(self, request, context):
+        self.check(context)
+        self.workers[request.token_sha256] = request.node_id
+        self.on_join(request, context)
+        return auth_pb2.JoinResponse()
+
+    def Whoami(self, request, context):
+        return auth_pb2.WhoamiResponse(identity={"node_id": self._node_id(context)})
+
+    def Heartbeat(self, request, context):
+        self._node_id(context)
+        return task_pb2.HeartbeatResponse(acknowledged=True, incarnation=1, lease_ttl_ms=600_000, next_heartbeat_ms=50)
+
+    def PollTask(self, request, context):
+        tasks, self.tasks = self.tasks, []
+        return task_pb2.PollTaskResponse(tasks=tasks)
+
+    def StartTask(self, request, context):
+        return task_pb2.StartTaskResponse()
+
+    def AppendLog(self, request, context):
+        return task_pb2.AppendLogResponse()
+
+    def ReportTaskResult(self, request, context):
+        self._node_id(context)
+        self.reports.put(request)
+        return task_pb2.ReportTaskResultResponse()
+
+    def Deregister(self, request, context):
+        return task_pb2.DeregisterResponse()
