@@ -8,7 +8,7 @@ use raftgrid_rpc::methods;
 
 use crate::calls::{propose, read};
 use crate::context::{Context, Core};
-use crate::failure::{invalid, Answer, Failure};
+use crate::failure::{invalid, not_found, Answer, Failure};
 use crate::router::Router;
 use crate::streams::{Incoming, Outgoing};
 use crate::transfers::{receive, send, Received, UploadChunk, UploadHead};
@@ -82,7 +82,7 @@ async fn put(
 
 async fn get(
     core: Arc<Core>,
-    _: Context,
+    context: Context,
     mut request: GetArtifactRequest,
     mut sink: Outgoing<ArtifactChunk>,
 ) -> (Outgoing<ArtifactChunk>, Answer<()>) {
@@ -98,6 +98,7 @@ async fn get(
                 }
             }
         }
+        let artifact = pin_to_group(&core, &context, artifact).await?;
         let bytes = core.ports.bytes.clone();
         let open = move || Ok((0, bytes.open_artifact(&artifact)?));
         send(&core, &mut sink, offset, open, |piece| {
@@ -116,6 +117,17 @@ async fn get(
     }
     .await;
     (sink, answer)
+}
+
+/// For a caller that sees one group, replaces a name with the id of that group's artifact. Another
+/// group could take the name before the download opens it.
+async fn pin_to_group(core: &Core, context: &Context, artifact: String) -> Answer<String> {
+    if context.group().is_none() {
+        return Ok(artifact);
+    }
+    let view = read(core, Consistency::LOCAL).await?;
+    let info = views::artifact(&*view.rows, &artifact)?.filter(|info| context.sees(&info.principal));
+    info.map(|info| info.artifact_id).ok_or_else(|| not_found("artifact", &artifact))
 }
 
 async fn stat(core: Arc<Core>, _: Context, request: StatArtifactRequest) -> Answer<StatArtifactResponse> {
@@ -164,20 +176,25 @@ async fn name(core: Arc<Core>, context: Context, mut request: NameArtifactReques
     Ok(response)
 }
 
-async fn list(core: Arc<Core>, _: Context, request: ListArtifactsRequest) -> Answer<ListArtifactsResponse> {
+async fn list(core: Arc<Core>, context: Context, request: ListArtifactsRequest) -> Answer<ListArtifactsResponse> {
     let view = read(&core, Consistency::LINEARIZABLE).await?;
     let mut response = ListArtifactsResponse::new();
     if request.get_usage() {
-        response.set_usage(views::artifact_usage(&*view.rows)?.into());
+        let mut usage = views::artifact_usage(&*view.rows)?;
+        // The row of a replica counts the artifacts of all groups.
+        usage.retain(|row| context.group().is_none() || (row.node_id == 0 && context.sees(&row.principal)));
+        response.set_usage(usage.into());
         return Ok(response);
     }
     if !request.get_name().is_empty() {
         validate::name("name", request.get_name())?;
-        response.set_artifacts(views::artifact_versions(&*view.rows, request.get_name())?.into());
+        let mut versions = views::artifact_versions(&*view.rows, request.get_name())?;
+        versions.retain(|info| context.sees(&info.principal));
+        response.set_artifacts(versions.into());
         return Ok(response);
     }
     let (artifacts, next) =
-        views::artifacts(&*view.rows, validate::page(request.get_limit()), request.get_page_token())?;
+        views::artifacts(&*view.rows, context.group(), validate::page(request.get_limit()), request.get_page_token())?;
     response.set_artifacts(artifacts.into());
     response.set_next_page_token(next);
     Ok(response)

@@ -19,6 +19,8 @@ pub(crate) fn register(router: Router) -> Router {
         .unary(&methods::LIST_TOKENS, list)
         .unary(&methods::REVOKE_TOKEN, revoke)
         .unary(&methods::JOIN, join)
+        .unary(&methods::SET_QUOTA, set_quota)
+        .unary(&methods::LIST_GROUPS, list_groups)
 }
 
 async fn whoami(_: Arc<Core>, context: Context, _: WhoamiRequest) -> Answer<WhoamiResponse> {
@@ -57,4 +59,18 @@ async fn revoke(core: Arc<Core>, context: Context, request: RevokeTokenRequest) 
     let kind = Command_oneof_kind::revoke_token(RevokeToken { token_id: request.token_id, ..RevokeToken::default() });
     propose(&core, &context, &request.request_id, kind).await?;
     Ok(RevokeTokenResponse::new())
+}
+
+async fn set_quota(core: Arc<Core>, context: Context, request: SetQuotaRequest) -> Answer<SetQuotaResponse> {
+    let set = SetGroupQuota { group: request.group, quota: request.quota, ..SetGroupQuota::default() };
+    let reply = propose(&core, &context, "", Command_oneof_kind::set_group_quota(set)).await?;
+    let view = read_at(&core, reply.position).await?;
+    let group = views::get_group(&*view.rows, &reply.id)?;
+    Ok(SetQuotaResponse { group: Some(group).into(), ..SetQuotaResponse::default() })
+}
+
+async fn list_groups(core: Arc<Core>, context: Context, _: ListGroupsRequest) -> Answer<ListGroupsResponse> {
+    let view = read(&core, Consistency::LINEARIZABLE).await?;
+    let groups = views::list_groups(&*view.rows, context.group())?;
+    Ok(ListGroupsResponse { groups: groups.into(), ..ListGroupsResponse::default() })
 }

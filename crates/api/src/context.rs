@@ -36,6 +36,9 @@ const REQUIRE_LEADER_KEY: &str = "hasleader";
 /// Begins the paths under which legacy clients and agents call the services of tasks and nodes.
 const LEGACY_TASKS: &[u8] = b"/raftpb.";
 
+/// The principal in the commands of a submitter without a token.
+const ANONYMOUS_SUBMITTER: &str = "shared/anonymous";
+
 /// The caller of one call.
 #[derive(Clone, Default)]
 pub(crate) struct Context {
@@ -98,12 +101,20 @@ impl Context {
             let lease = (identity.role == AccessRole::ROLE_TASK).then_some(lease).into();
             CommandProof { token_id: identity.token_id.clone(), lease, ..CommandProof::default() }
         });
-        Self { caller: Caller { principal: identity.principal.clone(), proof }, identity: Arc::new(identity), ..self }
+        // The state machine trusts a command that has neither a principal nor a token.
+        let is_anonymous = identity.principal.is_empty() && identity.role == AccessRole::ROLE_SUBMITTER;
+        let principal = if is_anonymous { ANONYMOUS_SUBMITTER.to_owned() } else { identity.principal.clone() };
+        Self { caller: Caller { principal, proof }, identity: Arc::new(identity), ..self }
     }
 
     /// Returns the only group that the caller sees, or `None` if it sees all.
     pub(crate) fn group(&self) -> Option<&str> {
         confining_group(&self.identity)
+    }
+
+    /// Whether the caller sees the objects of this principal.
+    pub(crate) fn sees(&self, principal: &str) -> bool {
+        raftgrid_manifest::views::is_in_group(principal, self.group())
     }
 
     /// Returns the client's IP address, or "" for a forwarded call.

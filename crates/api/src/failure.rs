@@ -51,6 +51,8 @@ impl From<CallError> for Failure {
             )),
             CallError::AlreadyExists(_) => Failure::Status(status(RpcStatusCode::ALREADY_EXISTS, message)),
             CallError::NotFound(_) => Failure::Status(status(RpcStatusCode::NOT_FOUND, message)),
+            CallError::OtherGroup(_) => Failure::Status(status(RpcStatusCode::PERMISSION_DENIED, message)),
+            CallError::TokenInvalid(_) => Failure::Status(status(RpcStatusCode::UNAUTHENTICATED, message)),
             CallError::Internal(_) => Failure::Status(status(RpcStatusCode::INTERNAL, message)),
         }
     }

@@ -61,9 +61,10 @@ async fn get(core: Arc<Core>, _: Context, request: GetJobRequest) -> Answer<GetJ
     Ok(response)
 }
 
-async fn list(core: Arc<Core>, _: Context, request: ListJobsRequest) -> Answer<ListJobsResponse> {
+async fn list(core: Arc<Core>, context: Context, request: ListJobsRequest) -> Answer<ListJobsResponse> {
     let view = read(&core, request.get_consistency()).await?;
-    let (jobs, next) = views::jobs(&*view.rows, validate::page(request.get_limit()), request.get_page_token())?;
+    let (jobs, next) =
+        views::jobs(&*view.rows, context.group(), validate::page(request.get_limit()), request.get_page_token())?;
     let mut response = ListJobsResponse::new();
     response.set_jobs(jobs.into());
     response.set_next_page_token(next);

@@ -91,13 +91,15 @@ async fn get(core: Arc<Core>, _: Context, request: GetRequest) -> Answer<GetResp
     Ok(response)
 }
 
-async fn stat(core: Arc<Core>, _: Context, _: StatRequest) -> Answer<StatResponse> {
+async fn stat(core: Arc<Core>, context: Context, _: StatRequest) -> Answer<StatResponse> {
     let view = read(&core, Consistency::LOCAL).await?;
     let count = views::kv_state(&*view.rows)?;
     let leader = core.ports.cluster.leader();
+    // The counters cover the keys of all groups.
+    let shown = |number: u64| context.group().is_none().then_some(number);
     let stats = json!({
-        "keys": count.get_rows(),
-        "bytes": count.get_bytes(),
+        "keys": shown(count.get_rows()),
+        "bytes": shown(count.get_bytes()),
         "applied_index": Position::from(view.position).index(),
         "node_id": core.node_id,
         "leader": leader.get_address(),
@@ -173,12 +175,12 @@ async fn delete(core: Arc<Core>, context: Context, mut request: DeleteRequest) -
     Ok(response)
 }
 
-async fn list(core: Arc<Core>, _: Context, request: ListRequest) -> Answer<ListResponse> {
+async fn list(core: Arc<Core>, context: Context, request: ListRequest) -> Answer<ListResponse> {
     let limit = validate::page(request.get_limit());
     for _ in 0..limits::VALUE_READS_MAX {
         let view = read(&core, Consistency::LINEARIZABLE).await?;
         let (prefix, token, with_data) = (request.get_prefix(), request.get_page_token(), request.get_with_data());
-        let mut page = views::list_kv(&*view.rows, prefix, token, limit, with_data)?;
+        let mut page = views::list_kv(&*view.rows, context.group(), prefix, token, limit, with_data)?;
         if with_data && !fetch_values(&core, &mut page).await? {
             continue;
         }

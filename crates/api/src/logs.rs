@@ -133,9 +133,7 @@ async fn follow(
     let _permit = core.watches.admit()?;
     let mut cursor = Cursor { epoch: 0, offset: request.get_offset() };
     if request.get_attempt() != 0 {
-        let view = read(core, Consistency::LOCAL).await?;
-        let row = views::task(&*view.rows, task_id)?.ok_or_else(|| not_found("task", task_id))?;
-        drop(view);
+        let row = visible_task(core, context, task_id).await?.ok_or_else(|| not_found("task", task_id))?;
         if request.get_attempt() != row.get_task().get_attempt() {
             let saved = SavedLog::of_attempt(&row, request.get_attempt())?;
             return saved.send(core, &cursor, sink).await;
@@ -145,14 +143,14 @@ async fn follow(
     let (first_epoch, mut ended) = (cursor.epoch, false);
     loop {
         let from = cursor.offset;
-        if let Some(found) = next_chunk(core, context, task_id, &mut cursor).await? {
+        if let Some(found) = next_visible_chunk(core, context, task_id, &mut cursor).await? {
             if request.get_attempt() != 0 && found.get_lease_epoch() != first_epoch {
                 return Ok(());
             }
             if from == 0 && found.get_offset() > 0 {
                 // No replica has the beginning any more, but the worker may have saved the log.
                 cursor.epoch = found.get_lease_epoch();
-                if let Some(saved) = saved_log(core, task_id, &cursor, request.get_follow()).await? {
+                if let Some(saved) = saved_log(core, context, task_id, &cursor, request.get_follow()).await? {
                     return saved.send(core, &cursor, sink).await;
                 }
             }
@@ -164,13 +162,12 @@ async fn follow(
         if ended {
             return Ok(());
         }
-        if let Some(saved) = saved_log(core, task_id, &cursor, request.get_follow()).await? {
+        if let Some(saved) = saved_log(core, context, task_id, &cursor, request.get_follow()).await? {
             // No reachable replica has more, and the log that the worker saved stays as long as its
             // artifact.
             return saved.send(core, &cursor, sink).await;
         }
-        let view = read(core, Consistency::LOCAL).await?;
-        let row = views::task(&*view.rows, task_id)?;
+        let row = visible_task(core, context, task_id).await?;
         if !request.get_follow() && cursor.epoch != 0 {
             return Ok(());
         }
@@ -188,13 +185,45 @@ async fn follow(
     }
 }
 
+/// Returns `None` also if another group has taken the id.
+async fn visible_task(core: &Core, context: &Context, task_id: &str) -> Answer<Option<TaskRow>> {
+    let view = read(core, Consistency::LOCAL).await?;
+    Ok(views::task(&*view.rows, task_id)?.filter(|row| context.sees(&row.get_task().principal)))
+}
+
+/// Like `next_chunk`. A log outlives its task, and another group can take the id. So a caller that sees
+/// one group gets only the attempts that the row of its task names.
+async fn next_visible_chunk(
+    core: &Arc<Core>,
+    context: &Context,
+    task_id: &str,
+    cursor: &mut Cursor,
+) -> Answer<Option<LogChunk>> {
+    let mut moved = *cursor;
+    let chunk = next_chunk(core, context, task_id, &mut moved).await?;
+    if context.group().is_some() {
+        let row = visible_task(core, context, task_id).await?.unwrap_or_default();
+        if moved.epoch == 0 || ![row.get_task().lease_epoch, row.get_last_report().epoch].contains(&moved.epoch) {
+            return Ok(None);
+        }
+    }
+    *cursor = moved;
+    Ok(chunk)
+}
+
 /// Returns the saved log of the attempt that the reader is at. For a reader that follows, returns
 /// `None` until the task has finished.
-async fn saved_log(core: &Arc<Core>, task_id: &str, cursor: &Cursor, follow: bool) -> Answer<Option<SavedLog>> {
-    let view = read(core, Consistency::LOCAL).await?;
-    let Some(row) = views::task(&*view.rows, task_id)? else { return Ok(None) };
+async fn saved_log(
+    core: &Arc<Core>,
+    context: &Context,
+    task_id: &str,
+    cursor: &Cursor,
+    follow: bool,
+) -> Answer<Option<SavedLog>> {
+    let Some(row) = visible_task(core, context, task_id).await? else { return Ok(None) };
     let finished = views::is_task_finished(row.get_task().get_status());
     let Some(saved) = SavedLog::find(&row, cursor).filter(|_| finished || !follow) else { return Ok(None) };
+    let view = read(core, Consistency::LOCAL).await?;
     let Some(info) = views::artifact(&*view.rows, &saved.artifact)? else { return Ok(None) };
     // If the worker shortened the log, its offsets differ from the reader's. Then it can only be
     // read from the start.

@@ -46,6 +46,7 @@ async fn get_model(
 ) -> (Outgoing<ModelChunk>, Answer<()>) {
     let offset = request.get_offset();
     let query = ModelQuery {
+        group: context.group().map(str::to_owned),
         job_id: request.take_job_id(),
         task_id: or_metadata(request.take_task_id(), &context.task_id),
         node_id: context.node_id,

@@ -80,7 +80,7 @@ impl Arrival {
 /// Handlers of a port under construction.
 pub(crate) struct Router {
     pub(crate) core: Arc<Core>,
-    anonymous: Anonymous,
+    pub(crate) anonymous: Anonymous,
     pub(crate) handlers: Handlers,
     /// Handlers that other replicas may call through `Forwarded`, by path.
     pub(crate) forwardable: BTreeMap<&'static str, Dispatch>,

@@ -78,9 +78,10 @@ async fn get(core: Arc<Core>, _: Context, request: GetScheduleRequest) -> Answer
     Ok(response)
 }
 
-async fn list(core: Arc<Core>, _: Context, request: ListSchedulesRequest) -> Answer<ListSchedulesResponse> {
+async fn list(core: Arc<Core>, context: Context, request: ListSchedulesRequest) -> Answer<ListSchedulesResponse> {
     let view = read(&core, Consistency::LINEARIZABLE).await?;
-    let (list, next) = views::schedules(&*view.rows, validate::page(request.get_limit()), request.get_page_token())?;
+    let (list, next) =
+        views::schedules(&*view.rows, context.group(), validate::page(request.get_limit()), request.get_page_token())?;
     let mut response = ListSchedulesResponse::new();
     response.set_schedules(list.into_iter().map(with_next_tick).collect());
     response.set_next_page_token(next);

@@ -95,7 +95,7 @@ async fn get(core: Arc<Core>, _: Context, request: GetTaskRequest) -> Answer<Get
     Ok(response)
 }
 
-async fn list(core: Arc<Core>, _: Context, request: ListTasksRequest) -> Answer<ListTasksResponse> {
+async fn list(core: Arc<Core>, context: Context, request: ListTasksRequest) -> Answer<ListTasksResponse> {
     validate::optional_name("job_id", request.get_job_id())?;
     let view = read(&core, request.get_consistency()).await?;
     let status = request.filter.as_ref().map(|ListTasksRequest_oneof_filter::status_filter(status)| *status);
@@ -103,6 +103,7 @@ async fn list(core: Arc<Core>, _: Context, request: ListTasksRequest) -> Answer<
         status,
         job_id: request.get_job_id(),
         queue: request.get_queue(),
+        group: context.group(),
         limit: validate::page(request.get_limit()),
         token: request.get_page_token(),
     };

@@ -13,6 +13,8 @@ pub(crate) struct TaskPage<'a> {
     pub(crate) job_id: &'a str,
     /// "" for all queues.
     pub(crate) queue: &'a str,
+    /// `None` for all groups.
+    pub(crate) group: Option<&'a str>,
     pub(crate) limit: usize,
     pub(crate) token: &'a [u8],
 }
@@ -52,7 +54,7 @@ pub(crate) fn encoded_task(rows: &dyn Rows, task_id: &str) -> Answer<Option<(u64
 pub(crate) fn tasks(rows: &dyn Rows, page: TaskPage<'_>) -> Answer<(Vec<EncodedTask>, Vec<u8>)> {
     let job_id = (!page.job_id.is_empty()).then(|| page.job_id.to_owned());
     let queue = (!page.queue.is_empty()).then(|| page.queue.to_owned());
-    let filter = TaskFilter { status: page.status, job_id, queue };
+    let filter = TaskFilter { status: page.status, job_id, queue, group: page.group.map(str::to_owned) };
     let found = views::list_encoded_tasks(rows, &filter, page.token, page.limit).map_err(list_failure)?;
     Ok((found.tasks, found.next_page_token))
 }
@@ -83,8 +85,8 @@ pub(crate) fn round_history(
     Ok(views::round_history(rows, job_id, from, limit)?)
 }
 
-pub(crate) fn jobs(rows: &dyn Rows, limit: usize, token: &[u8]) -> Answer<(Vec<Job>, Vec<u8>)> {
-    let found = views::list_jobs(rows, token, limit).map_err(list_failure)?;
+pub(crate) fn jobs(rows: &dyn Rows, group: Option<&str>, limit: usize, token: &[u8]) -> Answer<(Vec<Job>, Vec<u8>)> {
+    let found = views::list_jobs(rows, group, token, limit).map_err(list_failure)?;
     Ok((found.jobs, found.next_page_token))
 }
 
@@ -104,8 +106,13 @@ pub(crate) fn schedule(rows: &dyn Rows, schedule_id: &str) -> Answer<Option<Sche
     Ok(views::schedule_row(rows, schedule_id)?)
 }
 
-pub(crate) fn schedules(rows: &dyn Rows, limit: usize, token: &[u8]) -> Answer<(Vec<Schedule>, Vec<u8>)> {
-    let found = views::list_schedules(rows, token, limit).map_err(list_failure)?;
+pub(crate) fn schedules(
+    rows: &dyn Rows,
+    group: Option<&str>,
+    limit: usize,
+    token: &[u8],
+) -> Answer<(Vec<Schedule>, Vec<u8>)> {
+    let found = views::list_schedules(rows, group, token, limit).map_err(list_failure)?;
     Ok((found.schedules, found.next_page_token))
 }
 
@@ -132,8 +139,13 @@ pub(crate) fn artifact_usage(rows: &dyn Rows) -> Answer<Vec<ArtifactUsage>> {
     Ok(views::artifact_usage(rows)?)
 }
 
-pub(crate) fn artifacts(rows: &dyn Rows, limit: usize, token: &[u8]) -> Answer<(Vec<ArtifactInfo>, Vec<u8>)> {
-    let found = views::list_artifacts(rows, token, limit).map_err(list_failure)?;
+pub(crate) fn artifacts(
+    rows: &dyn Rows,
+    group: Option<&str>,
+    limit: usize,
+    token: &[u8],
+) -> Answer<(Vec<ArtifactInfo>, Vec<u8>)> {
+    let found = views::list_artifacts(rows, group, token, limit).map_err(list_failure)?;
     Ok((found.artifacts, found.next_page_token))
 }
 

@@ -4,6 +4,8 @@
 //! The rows are the only source, so a watch gets every round once and in order, even if it
 //! continues on another replica. Positions rise from message to message, and a client resumes with
 //! the last one.
+//!
+//! Another group can take the id of a deleted task or job. So each read checks the owner.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -23,16 +25,17 @@ use crate::{limits, validate, views};
 /// TaskService/WatchTask.
 pub(crate) async fn task(
     core: Arc<Core>,
-    _: Context,
+    context: Context,
     request: WatchTaskRequest,
     mut sink: Outgoing<WatchTaskResponse>,
 ) -> (Outgoing<WatchTaskResponse>, Answer<()>) {
-    let answer = watch_task(&core, &request, &mut sink).await;
+    let answer = watch_task(&core, &context, &request, &mut sink).await;
     (sink, answer)
 }
 
 async fn watch_task(
     core: &Arc<Core>,
+    context: &Context,
     request: &WatchTaskRequest,
     sink: &mut Outgoing<WatchTaskResponse>,
 ) -> Answer<()> {
@@ -43,7 +46,7 @@ async fn watch_task(
     let mut absent = Absence::default();
     loop {
         let view = read(core, Consistency::LOCAL).await?;
-        let found = views::encoded_task(&*view.rows, task_id)?;
+        let found = views::encoded_task(&*view.rows, task_id)?.filter(|(_, task)| context.sees(&task.principal));
         let watched = watched::task(task_id, found.as_ref().map(|(sequence, _)| *sequence));
         if let Some((_, task)) = found {
             let finished = is_task_finished(task.status);
@@ -67,15 +70,20 @@ async fn watch_task(
 /// JobService/Watch.
 pub(crate) async fn job(
     core: Arc<Core>,
-    _: Context,
+    context: Context,
     request: WatchJobRequest,
     mut sink: Outgoing<WatchJobResponse>,
 ) -> (Outgoing<WatchJobResponse>, Answer<()>) {
-    let answer = watch_job(&core, &request, &mut sink).await;
+    let answer = watch_job(&core, &context, &request, &mut sink).await;
     (sink, answer)
 }
 
-async fn watch_job(core: &Arc<Core>, request: &WatchJobRequest, sink: &mut Outgoing<WatchJobResponse>) -> Answer<()> {
+async fn watch_job(
+    core: &Arc<Core>,
+    context: &Context,
+    request: &WatchJobRequest,
+    sink: &mut Outgoing<WatchJobResponse>,
+) -> Answer<()> {
     let job_id = request.get_job_id();
     validate::name("job_id", job_id)?;
     let _permit = core.watches.admit()?;
@@ -84,7 +92,7 @@ async fn watch_job(core: &Arc<Core>, request: &WatchJobRequest, sink: &mut Outgo
     let mut absent = Absence::default();
     loop {
         let view = read(core, Consistency::LOCAL).await?;
-        let Some(row) = views::job(&*view.rows, job_id)? else {
+        let Some(row) = views::job(&*view.rows, job_id)?.filter(|row| context.sees(&row.get_job().principal)) else {
             if absent.too_long() {
                 return Err(not_found("job", job_id));
             }

@@ -112,7 +112,7 @@ impl Control {
     /// The leader must soon renew leases, so the rest is left to `load_more`.
     pub fn load(&mut self, rows: &dyn Rows) -> Result<(), RowsError> {
         self.load_range(rows, Table::Meta, &[], &[])?;
-        for table in [Table::Node, Table::Queue, Table::Schedule, Table::KvState, Table::KvLease] {
+        for table in [Table::Node, Table::Queue, Table::Schedule, Table::Group, Table::KvState, Table::KvLease] {
             self.load_range(rows, table, &[], &[])?;
         }
         self.load_range(rows, Table::Dependent, &0_u64.to_be_bytes(), &1_u64.to_be_bytes())?;

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use protobuf::{Message, ProtobufEnum as _};
 use raftgrid_manifest::{views, Change, RowsError, Table, BUNDLE_KIND, LOG_KIND, STATE_KIND};
 use raftgrid_proto::v1::{
-    ArtifactRow, ArtifactState, AssignmentRow, ContributionRow, Eligibility, HistoryGroup, JobPhase, JobRow,
+    ArtifactRow, ArtifactState, AssignmentRow, ContributionRow, Eligibility, GroupRow, HistoryGroup, JobPhase, JobRow,
     KvLeaseRow, KvStateRow, MetaRow, NodeRow, Phase, Queue, QueueRow, RoundPhase, RoundRow, ScheduleRow, TaskRow,
     TaskStatus,
 };
@@ -150,6 +150,8 @@ pub(crate) struct View {
     /// Sequences of finished tasks whose dependents are not all resolved.
     pub(crate) unresolved: BTreeSet<u64>,
     pub(crate) schedules: BTreeMap<String, ScheduleRow>,
+    /// The groups that have as many open tasks as their quota allows.
+    pub(crate) full_groups: BTreeSet<String>,
     pub(crate) kv: KvStateRow,
     /// The highest log position found in a row. All changes up to it are applied here, possibly
     /// more.
@@ -204,6 +206,7 @@ impl View {
             Table::Artifact => self.apply_artifact(number(&change.key, 0)?, value),
             Table::Dependent => self.apply_dependent(&change.key, value.is_some()),
             Table::Schedule => self.apply_schedule(&change.key, value),
+            Table::Group => self.apply_group(&change.key, value),
             Table::History => apply_history(&change.key, value.is_some()),
             Table::KvState => {
                 self.kv = decode(value)?.unwrap_or_default();
@@ -236,6 +239,18 @@ impl View {
             | Table::Name
             | Table::Usage => Ok(Touched::Nothing),
         }
+    }
+
+    fn apply_group(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<Touched, RowsError> {
+        let row = decode::<GroupRow>(value)?.unwrap_or_default();
+        let (used, quota) = (row.get_group().get_usage().open_tasks, row.get_group().get_quota().open_tasks);
+        let group = String::from_utf8_lossy(key).into_owned();
+        if quota != 0 && used >= quota {
+            self.full_groups.insert(group);
+        } else {
+            self.full_groups.remove(&group);
+        }
+        Ok(Touched::Nothing)
     }
 
     /// Only keys that begin with 0 concern the leader.

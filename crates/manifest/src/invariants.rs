@@ -4,6 +4,7 @@
 //! two states. They are asserted where the rows are written.
 
 mod artifacts;
+mod groups;
 mod history;
 mod kv;
 mod placement;
@@ -47,6 +48,9 @@ pub fn check_invariants(rows: &dyn Rows) -> Result<Vec<String>, RowsError> {
     artifacts::check_names(rows, &mut violations)?;
     artifacts::check_usage(rows, &mut violations)?;
     artifacts::check_values(rows, &mut violations)?;
+    groups::check_usage(rows, &tasks, &mut violations)?;
+    groups::check_owners(rows, &tasks, &mut violations)?;
+    groups::check_tokens(rows, &mut violations)?;
     if views::digest(rows)? != full_digest(rows)? {
         violations.push("10: the stored digest differs from that of the rows".to_owned());
     }

@@ -246,6 +246,10 @@ pub const TOKENS_MAX: usize = 10_000;
 pub const INVITATION_USES_MAX: u32 = 16_384;
 /// How long a node that has joined keeps its name without a heartbeat.
 pub const JOIN_GRACE_MS: u64 = 60_000;
+/// Groups in a list.
+pub const GROUPS_LISTED_MAX: usize = 10_000;
+/// How many times its group's quota a trainer may fill, so that it can finish its round.
+pub const TRAINER_QUOTA_FACTOR: u64 = 2;
 
 const _: () = assert!(KV_KEY_BYTES_MAX + KV_INLINE_BYTES_MAX < COMMAND_BYTES_MAX);
 const _: () = assert!(KV_KEY_BYTES_MAX + KV_VALUE_BYTES_MAX < MESSAGE_BYTES_MAX);

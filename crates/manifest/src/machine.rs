@@ -21,6 +21,8 @@ pub(crate) struct Machine<'a> {
     pub(crate) principal: &'a str,
     /// The token that the command was sent with, or "".
     pub(crate) token_id: &'a str,
+    /// The task that sent the command with its task token, or "".
+    pub(crate) task_id: &'a str,
     /// UUIDv7, or "".
     pub(crate) request_id: &'a str,
     /// Number of changes of keys that this command made. They share a revision.
@@ -39,6 +41,11 @@ impl Machine<'_> {
     /// Cluster time in seconds, for the fields that legacy clients know.
     pub(crate) fn now_s(&self) -> i64 {
         (self.meta.cluster_time_ms / 1_000) as i64
+    }
+
+    /// Whether the command comes from the cluster itself, or from the admin of a replica's machine.
+    pub(crate) fn is_trusted(&self) -> bool {
+        self.principal.is_empty() && self.token_id.is_empty()
     }
 
     pub(crate) fn ok(&self) -> CommandReply {

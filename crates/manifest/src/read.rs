@@ -2,9 +2,9 @@
 
 use protobuf::Message;
 use raftgrid_proto::v1::{
-    ArrayChunkRow, ArtifactRow, AssignmentRow, ContributionRow, JobRow, KvLeaseRow, KvRow, KvStateRow, MemberRow,
-    MetaRow, NameRow, NodeRow, QueueRow, RequestRow, RoundRow, ScheduleRow, ShardAssignment, TaskRow, TaskStatus,
-    TokenRow, UsageRow,
+    ArrayChunkRow, ArtifactRow, AssignmentRow, ContributionRow, GroupInfo, GroupRow, JobRow, KvLeaseRow, KvRow,
+    KvStateRow, MemberRow, MetaRow, NameRow, NodeRow, QueueRow, RequestRow, RoundRow, ScheduleRow, ShardAssignment,
+    TaskRow, TaskStatus, TokenRow, UsageRow,
 };
 
 use crate::keys;
@@ -299,4 +299,10 @@ pub(crate) fn token(rows: &dyn Rows, token_id: &str) -> Result<Option<TokenRow>,
 
 pub(crate) fn token_of_node(rows: &dyn Rows, node_id: &str) -> Result<Option<TokenRow>, RowsError> {
     rows.get(Table::TokenByNode, node_id.as_bytes())?.map_or(Ok(None), |token_id| row(rows, Table::Token, &token_id))
+}
+
+/// A group without a row has no quota and uses nothing.
+pub(crate) fn group(rows: &dyn Rows, group: &str) -> Result<GroupInfo, RowsError> {
+    let found: Option<GroupRow> = row(rows, Table::Group, group.as_bytes())?;
+    Ok(GroupInfo { group: group.to_owned(), ..found.unwrap_or_default().take_group() })
 }

@@ -87,10 +87,12 @@ pub enum Table {
     Token = 39,
     /// Node id → id of its token.
     TokenByNode = 40,
+    /// By name: `GroupRow`.
+    Group = 41,
 }
 
 /// All tables, by number.
-pub const TABLES: [Table; 39] = [
+pub const TABLES: [Table; 40] = [
     Table::Meta,
     Table::Task,
     Table::TaskById,
@@ -130,6 +132,7 @@ pub const TABLES: [Table; 39] = [
     Table::Assignment,
     Table::Token,
     Table::TokenByNode,
+    Table::Group,
 ];
 
 /// The tables can't be read: the disk failed or a row is corrupt. The replica must stop.

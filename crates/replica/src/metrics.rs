@@ -125,7 +125,10 @@ fn reason(error: &CallError) -> &'static str {
         CallError::Exhausted(_) => "exhausted",
         CallError::Unknown => "unknown",
         CallError::Invalid(_) => "invalid",
-        CallError::Precondition(_) | CallError::NotCaughtUp(_) => "precondition",
+        CallError::Precondition(_)
+        | CallError::NotCaughtUp(_)
+        | CallError::OtherGroup(_)
+        | CallError::TokenInvalid(_) => "precondition",
         CallError::StaleLease(_) => "stale_lease",
         CallError::AlreadyExists(_) => "already_exists",
         CallError::NotFound(_) => "not_found",

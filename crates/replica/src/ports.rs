@@ -87,6 +87,12 @@ pub enum CallError {
     AlreadyExists(String),
     #[error("{0}")]
     NotFound(String),
+    /// The call names something of another group.
+    #[error("{0}")]
+    OtherGroup(String),
+    /// The caller's token was revoked or has expired.
+    #[error("{0}")]
+    TokenInvalid(String),
     /// Data is corrupt, or the program has a bug. An operator must look.
     #[error("{0}")]
     Internal(String),
@@ -319,6 +325,8 @@ pub struct ModelQuery {
     pub lease_epoch: u64,
     /// `None`: the newest.
     pub version: Option<u64>,
+    /// The only group that the caller sees. `None`: it sees all.
+    pub group: Option<String>,
 }
 
 /// Uploads and downloads of models, gradients and artifacts, and their fragments on this replica.

@@ -30,6 +30,8 @@ pub enum Caller {
     Worker(usize),
     /// A client of keys, by its index.
     Kv(usize),
+    /// The client of tokens.
+    Token,
 }
 
 impl Caller {
@@ -39,6 +41,7 @@ impl Caller {
             Self::Client(number) => number as u64,
             Self::Worker(number) => 1_000 + number as u64,
             Self::Kv(number) => 2_000 + number as u64,
+            Self::Token => 3_000,
         }
     }
 }
@@ -106,6 +109,7 @@ impl Response {
             Some(CallError::Internal(_)) => 8,
             Some(CallError::StaleLease(_)) => 9,
             Some(CallError::AlreadyExists(_)) => 10,
+            Some(CallError::OtherGroup(_) | CallError::TokenInvalid(_)) => 11,
         };
         match self {
             Self::Command(Ok(reply)) => reply.position << 8 | reply.outcome as u64,

@@ -32,6 +32,7 @@ mod plan;
 mod ports;
 mod rng;
 mod tasks;
+mod token_client;
 mod trace;
 mod train_scenario;
 mod trainer;

@@ -77,6 +77,7 @@ pub const MUTANTS: &[Mutant] = &[
     mutant("last_compare_decides", "only the last comparison of a transaction counts"),
     mutant("kv_renewal_forgotten", "the leader confirms the renewal of a lease of keys, but keeps the old end"),
     mutant("kv_watch_skips_rest", "a watch skips the changes that didn't fit into an answer"),
+    mutant("revoked_tokens_write", "the state machine accepts a command with a revoked token"),
 ];
 
 /// Runs seeds from `first` on until one shows the bug, at most `seeds_max`.

@@ -113,6 +113,9 @@ pub struct Plan {
     pub unruly: u64,
     /// Number of clients that use keys, with transactions, leases and watches.
     pub kv_clients: u32,
+    /// Whether a client creates, uses and revokes tokens. Needs `kv_clients` 0, because the checker of
+    /// keys doesn't know its writes.
+    pub tokens: bool,
     pub workers: u32,
     /// Number of tasks that a worker runs at a time.
     pub slots: u32,
@@ -210,6 +213,7 @@ impl Plan {
         }
         // Only some runs have keys, which keeps the mean cost of a seed low.
         plan.kv_clients = if rng.chance(300) { 2 } else { 0 };
+        plan.tokens = plan.kv_clients == 0 && rng.chance(100);
         plan
     }
 
@@ -274,6 +278,7 @@ impl Plan {
             train_jobs: 0,
             unruly: 200,
             kv_clients: 0,
+            tokens: false,
             workers: u32::try_from(rng.between(1, 3)).unwrap_or(1),
             slots: 2,
             process_ms: 800,

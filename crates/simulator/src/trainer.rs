@@ -133,6 +133,7 @@ impl Trainer {
                     node_id: self.node_id.clone(),
                     lease_epoch: self.lease.epoch,
                     version: Some(step.model_version),
+                    group: None,
                 })),
             },
         };
@@ -231,6 +232,8 @@ impl Trainer {
                 | CallError::Precondition(_)
                 | CallError::NotCaughtUp(_)
                 | CallError::AlreadyExists(_)
+                | CallError::OtherGroup(_)
+                | CallError::TokenInvalid(_)
                 | CallError::NotFound(_)
                 | CallError::Internal(_)),
             ) => {

@@ -21,7 +21,7 @@ struct TestCase {
     add_faults: fn(&mut Plan, &mut Rng),
 }
 
-const CASES: [TestCase; 17] = [
+const CASES: [TestCase; 18] = [
     TestCase {
         holds: "a replica that voted and lost power does not vote again",
         mutant: "vote_not_kept",
@@ -161,6 +161,15 @@ const CASES: [TestCase; 17] = [
         mutant: "kv_watch_skips_rest",
         nodes: 3,
         add_faults: keys,
+    },
+    TestCase {
+        holds: "no write is accepted that begins after its token was revoked",
+        mutant: "revoked_tokens_write",
+        nodes: 3,
+        add_faults: |plan, _| {
+            (plan.tokens, plan.clients, plan.faults_ms) = (true, 1, 20_000);
+            (plan.crash, plan.transfer, plan.stall, plan.duplicates) = (6_000, 6_000, 6_000, 50);
+        },
     },
 ];
 

@@ -44,8 +44,8 @@ const PAST_FAILURES: [u64; 2] = [
 #[test]
 fn seeds_that_once_failed_succeed() {
     for seed in PAST_FAILURES {
-        // These runs had no clients of keys.
-        let plan = Plan { kv_clients: 0, ..Plan::draw(&mut Rng::new(seed).split()) };
+        // These runs had no clients of keys or tokens.
+        let plan = Plan { kv_clients: 0, tokens: false, ..Plan::draw(&mut Rng::new(seed).split()) };
         let report = run_plan(Options { seed, nodes: nodes_of(seed), tasks: 0, sink: None }, plan);
         assert_eq!(report.violations, Vec::<String>::new(), "seed {seed}");
     }
@@ -143,6 +143,15 @@ fn keys_leases_and_watches_survive_faults() {
     for what in happened {
         assert!(counts.contains_key(what), "no {what}: {counts:?}");
     }
+}
+
+#[test]
+fn a_revoked_token_writes_through_no_replica() {
+    let mut plan = Plan::without_faults(&mut Rng::new(1));
+    (plan.tokens, plan.faults_ms, plan.transfer) = (true, 20_000, 6_000);
+    let report = run_plan(Options { seed: 1, nodes: 3, tasks: 0, sink: None }, plan);
+    assert_eq!(report.violations, Vec::<String>::new(), "{}", report.tail);
+    assert!(report.counts.contains_key("write with a revoked token refused"), "{:?}", report.counts);
 }
 
 #[test]

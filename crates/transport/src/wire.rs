@@ -18,6 +18,8 @@ fn encode(error: CallError) -> (RpcStatusCode, String) {
         }
         CallError::AlreadyExists(why) => (RpcStatusCode::ALREADY_EXISTS, why),
         CallError::NotFound(why) => (RpcStatusCode::NOT_FOUND, why),
+        CallError::OtherGroup(why) => (RpcStatusCode::PERMISSION_DENIED, why),
+        CallError::TokenInvalid(why) => (RpcStatusCode::UNAUTHENTICATED, why),
         CallError::Internal(why) => (RpcStatusCode::INTERNAL, why),
     }
 }
@@ -47,6 +49,8 @@ pub(crate) fn to_message(error: CallError) -> PeerError {
         CallError::Invalid(why) => (Kind::INVALID, why, 0),
         // Membership changes are forwarded as whole calls, and their statuses keep the reason code.
         CallError::Precondition(why) | CallError::NotCaughtUp(why) => (Kind::PRECONDITION, why, 0),
+        // Only uploads fail in these ways, and they are never forwarded.
+        CallError::OtherGroup(why) | CallError::TokenInvalid(why) => (Kind::PRECONDITION, why, 0),
         CallError::StaleLease(why) => (Kind::STALE_LEASE, why, 0),
         CallError::AlreadyExists(why) => (Kind::ALREADY_EXISTS, why, 0),
         CallError::NotFound(why) => (Kind::NOT_FOUND, why, 0),

@@ -7,6 +7,7 @@ use raftgrid_telemetry::Registry;
 use slog::{info, o, Logger};
 
 use super::config::AccessConfig;
+use super::etcd::as_etcd;
 use super::rates::Rates;
 use super::refusal::{Refusal, REASONS};
 use super::targets::Target;
@@ -53,6 +54,7 @@ impl Audit {
 
     /// Records a refusal, and returns what the caller gets.
     pub(super) fn refused(&self, context: &Context, method: Method, targets: &[Target], refusal: Refusal) -> Failure {
+        let for_etcd = as_etcd(method, &refusal);
         let (reason, failure) = (refusal.reason(), Failure::from(refusal));
         if let (Some(reason), Failure::Status(status)) = (reason, &failure) {
             self.count(reason, 1);
@@ -61,7 +63,7 @@ impl Audit {
                     "result" => code_name(status.code()), "reason" => reason, "why" => shortened(status.message()));
             }
         }
-        failure
+        for_etcd.unwrap_or(failure)
     }
 
     fn count(&self, reason: &str, calls: u64) {

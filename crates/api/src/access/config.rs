@@ -45,6 +45,17 @@ pub enum Anonymous {
     Role(AccessRole),
 }
 
+impl Anonymous {
+    /// Whether the port serves calls without a token on this connection.
+    pub(crate) fn admits(&self, peer: &str) -> bool {
+        match self {
+            Self::Refused => false,
+            Self::SameUser(rule) => rule.check_peer(peer).is_ok(),
+            Self::Role(_) => true,
+        }
+    }
+}
+
 /// Checks the JWTs of an identity provider.
 pub trait IdentityProvider: Send + Sync {
     /// Returns the principal, role and expiry of a valid JWT, or one line with the reason. Must not

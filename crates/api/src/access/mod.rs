@@ -14,6 +14,7 @@
 mod audit;
 mod authenticate;
 mod config;
+mod etcd;
 mod permissions;
 mod rates;
 mod refusal;
@@ -90,6 +91,11 @@ impl<Req, Resp> From<&Rpc<Req, Resp>> for Method {
 }
 
 impl Method {
+    /// Returns the method for one request of an open stream, which takes no share of the caller's streams.
+    pub(crate) fn within_stream(self) -> Self {
+        Self { ty: MethodType::Unary, ..self }
+    }
+
     /// Whether the checks can be repeated before the client gets any data.
     fn is_unary_read(self) -> bool {
         self.rule.need == Need::Read && matches!(self.ty, MethodType::Unary)
@@ -109,6 +115,15 @@ pub(crate) async fn identify(core: &Core, context: Context, given: Credentials, 
         Ok(()) => Ok(context),
         Err(refusal) => Err(core.access.audit.refused(&context, method, &[], refusal)),
     }
+}
+
+/// Checks a token that a client of etcd gives as its password.
+pub(crate) async fn check_password(core: &Core, context: &Context, method: Method, password: &str) -> Answer<()> {
+    let checked = match Token::parse(password) {
+        Ok(token) => authenticate_token(core, context, &token).await.map(drop),
+        Err(why) => Err(Refusal::Token(why)),
+    };
+    checked.map_err(|refusal| core.access.audit.refused(context, method, &[], refusal))
 }
 
 fn check_role(identity: &CallerIdentity, need: Need) -> Result<(), Refusal> {

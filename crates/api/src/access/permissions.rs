@@ -60,8 +60,12 @@ fn other_keys(group: &str) -> Refusal {
     })
 }
 
-/// As in etcd, a lease belongs to those who own all of its keys.
+/// A lease belongs to the group that created it, unless an operator has added keys of other groups.
 fn check_key_lease(rows: &dyn Rows, group: &str, lease: i64) -> Result<(), Refusal> {
+    let row = raftgrid_manifest::views::kv_lease(rows, lease)?;
+    if row.is_some_and(|row| group_of(&row.principal) != group) {
+        return Err(Refusal::Object(format!("lease {lease:x} belongs to another group than {group}")));
+    }
     let keys = raftgrid_manifest::views::kv_of_lease(rows, lease)?;
     match keys.iter().all(|key| group_of_key(key) == Some(group)) {
         true => Ok(()),

@@ -89,7 +89,7 @@ targets! {
     ListTasksRequest, ListNodesRequest, ListArtifactsRequest, ListJobsRequest, ListSchedulesRequest => |_| [];
     ListQueuesRequest, ListTokensRequest, ListGroupsRequest, ListRequest, WhoamiRequest, StatRequest => |_| [];
     StateRequest, StatsRequest, MembersRequest, LeaderRequest, SnapshotRequest, VerifyLeaderRequest => |_| [];
-    BarrierRequest, SetTimeRequest, ShutdownRequest, BackupRequest, RenewLeaseRequest => |_| [];
+    BarrierRequest, SetTimeRequest, ShutdownRequest, BackupRequest => |_| [];
 
     SubmitTaskRequest => |it| [named("task", &it.task_id), named("request", &it.request_id)];
     GetTaskRequest, CancelTaskRequest, RetryTaskRequest, SuspendTaskRequest, ResumeTaskRequest, RequeueTaskRequest,
@@ -127,6 +127,7 @@ targets! {
 
     AddRequest, CompareAndSetRequest => |it| [key(it.key.as_bytes()), given(&it.job_id).map(Target::Job)];
     GetRequest, WatchRequest, DeleteRequest => |it| [key(it.key.as_bytes())];
+    RenewLeaseRequest => |it| [Target::KeyLease(it.lease)];
 
     etcd::RangeRequest, etcd::DeleteRangeRequest, etcd::WatchCreateRequest => |it| [range(&it.key, &it.range_end)];
     etcd::PutRequest, etcd::UnlockRequest => |it| [key(&it.key)];

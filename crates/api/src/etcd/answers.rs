@@ -11,7 +11,7 @@ use crate::context::Core;
 use crate::failure::{accepted, Answer, Failure};
 
 /// Errors of etcd: status code and message.
-pub(super) type EtcdError = (Code, &'static str);
+pub(crate) type EtcdError = (Code, &'static str);
 
 pub(super) const EMPTY_KEY: EtcdError = (Code::INVALID_ARGUMENT, "etcdserver: key is not provided");
 pub(super) const KEY_NOT_FOUND: EtcdError = (Code::INVALID_ARGUMENT, "etcdserver: key not found");
@@ -38,8 +38,13 @@ pub(super) const LEARNER_NOT_READY: EtcdError =
     (Code::FAILED_PRECONDITION, "etcdserver: can only promote a learner member which is in sync with leader");
 pub(super) const BAD_TRANSFEREE: EtcdError = (Code::FAILED_PRECONDITION, "etcdserver: bad leader transferee");
 pub(super) const AUTH_NOT_ENABLED: EtcdError = (Code::FAILED_PRECONDITION, "etcdserver: authentication is not enabled");
+pub(crate) const AUTH_FAILED: EtcdError =
+    (Code::INVALID_ARGUMENT, "etcdserver: authentication failed, invalid user ID or password");
+pub(crate) const USER_EMPTY: EtcdError = (Code::INVALID_ARGUMENT, "etcdserver: user name is empty");
+pub(crate) const INVALID_AUTH_TOKEN: EtcdError = (Code::UNAUTHENTICATED, "etcdserver: invalid auth token");
+pub(crate) const PERMISSION_DENIED: EtcdError = (Code::PERMISSION_DENIED, "etcdserver: permission denied");
 
-pub(super) fn refuse((code, message): EtcdError) -> Failure {
+pub(crate) fn refuse((code, message): EtcdError) -> Failure {
     Failure::Status(status(code, message))
 }
 
@@ -56,6 +61,8 @@ pub(super) fn as_etcd(failure: Failure) -> Failure {
     match failure {
         failure if lacks_leader(&failure) => refuse(NO_LEADER),
         Failure::Status(status) if status.code() == Code::DEADLINE_EXCEEDED => refuse(TIMED_OUT),
+        Failure::Status(status) if status.code() == Code::UNAUTHENTICATED => refuse(INVALID_AUTH_TOKEN),
+        Failure::Status(status) if status.code() == Code::PERMISSION_DENIED => refuse(PERMISSION_DENIED),
         other => other,
     }
 }
@@ -63,6 +70,7 @@ pub(super) fn as_etcd(failure: Failure) -> Failure {
 /// Like `as_etcd`, for a stream. Clients open it again after UNAVAILABLE, but not after other codes.
 pub(super) fn try_again(failure: Failure) -> Failure {
     match as_etcd(failure) {
+        refused if [Code::UNAUTHENTICATED, Code::PERMISSION_DENIED].contains(&refused.code()) => refused,
         Failure::Status(failed) => Failure::Status(status(Code::UNAVAILABLE, failed.message())),
         other => other,
     }

@@ -15,6 +15,7 @@ use raftgrid_rpc::methods;
 
 use super::answers::*;
 use super::calls::{local_revision, propose, serve};
+use crate::access::{authorize, Method};
 use crate::calls::{ask, read};
 use crate::context::{Context, Core};
 use crate::failure::{Answer, Failure};
@@ -90,6 +91,8 @@ async fn keep_alive(
         while let Ok(Some(request)) = requests.try_next().await {
             let mut renew_request = RenewLeaseRequest::new();
             renew_request.set_lease(request.ID);
+            let method = Method::from(&methods::ETCD_LEASE_KEEP_ALIVE).within_stream();
+            let _grant = authorize(&core, &context, method, &renew_request).await?;
             let renewed = serve(&core, &context, methods::KV_RENEW_LEASE.method.name, renew, &renew_request).await?;
             let (id, ttl) = (request.ID, renewed.get_left_s() as i64);
             let mut response = LeaseKeepAliveResponse { ID: id, TTL: ttl, ..LeaseKeepAliveResponse::default() };

@@ -3,7 +3,7 @@
 //! Its keys are those of `KvService`. A handler has the error messages of etcd, because clients
 //! compare them.
 
-mod answers;
+pub(crate) mod answers;
 mod auth;
 mod calls;
 mod cluster;

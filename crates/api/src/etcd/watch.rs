@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use futures::future::{select, Either};
 use futures::stream::Fuse;
 use futures::StreamExt;
-use grpcio::{DuplexSink, RequestStream};
+use grpcio::{DuplexSink, RequestStream, RpcStatusCode};
 use protobuf::Message;
 use raftgrid_manifest::views::{self, KvEvent};
 use raftgrid_manifest::watched::{kv_changes, Watched};
@@ -25,6 +25,7 @@ use super::answers::{header, refuse, try_again, COMPACTED, NO_LEADER};
 use super::calls::read_local;
 use super::kv::complete;
 use super::recent_events::SharedEvent;
+use crate::access::{authorize, Method};
 use crate::calls::{read, sleep, wait_for_change};
 use crate::context::{Context, Core};
 use crate::failure::{invalid, Answer};
@@ -40,6 +41,10 @@ type Sink = Outgoing<WatchResponse, DuplexSink<WatchResponse>>;
 
 /// The id in responses that belong to no watch, or to all of them.
 const NO_WATCH: i64 = -1;
+
+/// Reasons for a watch that is canceled at once, as etcd words them.
+const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
+const TOO_MANY: &str = "etcdserver: too many requests";
 
 struct Watch {
     from: Vec<u8>,
@@ -73,8 +78,15 @@ async fn watch(
         Err(failure) => return (requests, sink, Err(try_again(failure))),
     };
     sink.enable_batching();
-    let mut stream =
-        Stream { core, requests: requests.fuse(), sink, watches: BTreeMap::new(), next_id: 0, responses: 0 };
+    let mut stream = Stream {
+        core,
+        context: context.clone(),
+        requests: requests.fuse(),
+        sink,
+        watches: BTreeMap::new(),
+        next_id: 0,
+        responses: 0,
+    };
     let answer = stream.run(context.requires_leader).await;
     if stream.sink.is_stalled() {
         slog::warn!(stream.core.logger, "ended the watches of a client that doesn't read"; "client" => &context.connection);
@@ -85,6 +97,7 @@ async fn watch(
 
 struct Stream {
     core: Arc<Core>,
+    context: Context,
     requests: Fuse<RequestStream<WatchRequest>>,
     sink: Sink,
     watches: BTreeMap<i64, Watch>,
@@ -170,7 +183,8 @@ impl Stream {
         match request.request_union {
             Some(WatchRequest_oneof_request_union::create_request(create)) => {
                 response.created = true;
-                match self.create(create, revision) {
+                let allowed = may_watch(&self.core, &self.context, &create).await?;
+                match allowed.and_then(|()| self.create(create, revision)) {
                     Ok(id) => {
                         response.watch_id = id;
                         old = Some(id).filter(|id| self.watches[id].next < state.compacted);
@@ -228,7 +242,7 @@ impl Stream {
             return Err("mvcc: watcher range is empty");
         }
         if self.watches.len() >= limits::WATCHES_PER_STREAM_MAX {
-            return Err("etcdserver: too many requests");
+            return Err(TOO_MANY);
         }
         let id = match create.watch_id {
             0 => {
@@ -336,6 +350,17 @@ impl Stream {
             }
         }
         Ok(())
+    }
+}
+
+/// The inner error cancels only this watch. The outer one ends the stream.
+async fn may_watch(core: &Core, context: &Context, create: &WatchCreateRequest) -> Answer<Result<(), &'static str>> {
+    let method = Method::from(&methods::ETCD_WATCH).within_stream();
+    match authorize(core, context, method, create).await {
+        Ok(_) => Ok(Ok(())),
+        Err(failure) if failure.code() == RpcStatusCode::PERMISSION_DENIED => Ok(Err(DENIED)),
+        Err(failure) if failure.code() == RpcStatusCode::RESOURCE_EXHAUSTED => Ok(Err(TOO_MANY)),
+        Err(failure) => Err(failure),
     }
 }
 

@@ -5,7 +5,9 @@
 mod aliases;
 mod bytes;
 mod errors;
+mod etcd_auth;
 mod forwarding;
+mod groups;
 mod keep_alives;
 mod liveness;
 mod logs;
@@ -13,4 +15,5 @@ mod nodes;
 mod replica;
 mod reworded;
 mod sessions;
+mod users;
 mod watches;

@@ -5,20 +5,22 @@
 
 use protobuf::RepeatedField;
 use raftgrid_proto::erasure_code::CODE_PLAIN_COPIES;
+use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, ID_BYTES_MAX};
 use raftgrid_proto::v1::{
     AddReceipts, ArtifactRow, ArtifactState, BeginArtifact, CommandReply, CommitArtifact, MemberRow, Outcome, Receipt,
 };
 
 use crate::coding::{self, Code};
-use crate::commands::{artifact_deletion, lookup, name_versions, names};
+use crate::commands::removal::{CHECKPOINT_KIND, OUTPUT_KIND};
+use crate::commands::{artifact_deletion, group_quotas, groups, lookup, name_versions, names};
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::limits::{PLACEMENT_MAX, RECEIPTS_MAX};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition, refuse};
-use crate::tables::{fragment_bytes, ArtifactTable};
+use crate::tables::{fragment_bytes, ArtifactTable, Resource};
 use crate::text::{check_bytes, check_digest};
 
 pub(crate) fn begin(machine: &mut Machine<'_>, command: &BeginArtifact) -> Handled {
@@ -32,10 +34,8 @@ pub(crate) fn begin(machine: &mut Machine<'_>, command: &BeginArtifact) -> Handl
     if coded {
         coding::check(command.code_id, command.placement.len())?;
     }
-    let job_sequence = match command.job_id.as_str() {
-        "" => 0,
-        job_id => lookup::job(machine, job_id)?.sequence,
-    };
+    let (job_sequence, principal) = find_owner(machine, command)?;
+    groups::check_name(machine, group_of(&principal), &command.name)?;
     if let Some(row) = find_by_name(machine, &command.name)? {
         if row.digest == command.digest && row.total_bytes == command.total_bytes {
             let id = row.artifact_id;
@@ -58,14 +58,33 @@ pub(crate) fn begin(machine: &mut Machine<'_>, command: &BeginArtifact) -> Handl
         job_id: command.job_id.clone(),
         job_sequence,
         expires_ms: command.expires_ms,
-        principal: machine.principal.to_owned(),
+        principal,
         versioned: command.versioned,
         keep: command.keep,
         ..ArtifactRow::default()
     };
     check_space(machine, &row, command.principal_bytes_max)?;
+    if job_sequence == 0 {
+        group_quotas::check(machine, group_of(&row.principal), Resource::ArtifactBytes, row.total_bytes)?;
+    }
     ArtifactTable::put(machine, &row)?;
     Ok(CommandReply { id: artifact_id.to_string(), number: artifact_id, ..machine.ok() })
+}
+
+/// Returns the job sequence and the principal of a new artifact.
+fn find_owner(machine: &Machine<'_>, command: &BeginArtifact) -> Result<(u64, String), Fault> {
+    if !command.job_id.is_empty() {
+        let mut row = lookup::job(machine, &command.job_id)?;
+        groups::check_reference(machine, "job", &command.job_id, &row.get_job().principal)?;
+        return Ok((row.sequence, row.take_job().principal));
+    }
+    // A worker without a token stores the outputs of all groups.
+    if machine.is_trusted() && [OUTPUT_KIND, CHECKPOINT_KIND].contains(&command.kind.as_str()) {
+        if let Some((_, principal)) = groups::reserved_for(machine, &command.name)? {
+            return Ok((0, principal));
+        }
+    }
+    Ok((0, machine.principal.to_owned()))
 }
 
 /// Refuses an artifact that exceeds the budget of its principal, or the space of a replica that
@@ -316,10 +335,13 @@ fn add_fragments(machine: &mut Machine<'_>, mut row: ArtifactRow, code: Code, re
 pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitArtifact) -> Handled {
     let row = lookup::artifact(machine, command.artifact_id)?;
     let id = row.artifact_id;
+    groups::check_reference(machine, "artifact", &id.to_string(), &row.principal)?;
     if row.state == ArtifactState::ARTIFACT_COMMITTED {
         return commit_reply(&row, machine.existing(id));
     }
     if row.state == ArtifactState::ARTIFACT_BEGUN {
+        // Another group may have taken the name since the upload began.
+        groups::check_name(machine, group_of(&row.principal), &row.name)?;
         if let Some(other) =
             find_by_name(machine, &row.name)?.filter(|it| it.artifact_id != id && it.digest == row.digest)
         {

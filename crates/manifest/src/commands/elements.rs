@@ -3,14 +3,15 @@
 //! The leader proposes MaterializeElements while fewer elements are open than the array's window
 //! allows.
 
+use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::{CommandReply, JobPhase, JobRow, MaterializeElements, Outcome, RetryElements};
 
 use crate::commands::arrays::{element, element_count, element_data, is_array, is_marked, mark, window};
 use crate::commands::job_end::end_job;
 use crate::commands::job_phase::{phase_name, require_running};
-use crate::commands::lookup;
 use crate::commands::placement_spec::check_placement;
 use crate::commands::tasks::{create, NewTask};
+use crate::commands::{group_quotas, lookup};
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::limits::{ARRAY_CHUNK, ARRAY_RETRIES_MAX, CHUNKS_PER_COMMAND_MAX, ELEMENTS_PER_COMMAND_MAX};
@@ -36,6 +37,11 @@ pub(crate) fn materialize(machine: &mut Machine<'_>, command: &MaterializeElemen
     let most = window(row.get_job().get_spec()).saturating_sub(open).min(command.count);
     if most == 0 {
         return Err(precondition(format!("job {} has as many open tasks as its window allows", command.job_id)));
+    }
+    let group = group_of(&row.get_job().principal);
+    let most = most.min(group_quotas::tasks_left(machine, group)?);
+    if most == 0 {
+        return Err(precondition(format!("group {group} has as many open tasks as its quota allows")));
     }
     let made = if retrying { make_retries(machine, &row, most)? } else { make_next(machine, &row, most)? };
     Ok(CommandReply { id: command.job_id.clone(), number: u64::from(made), ..machine.ok() })
@@ -106,6 +112,7 @@ fn make_element(machine: &mut Machine<'_>, row: &JobRow, index: u32, task_id: St
         task_data: element_data(spec, &element),
         spec: spec.task.clone(),
         parent_task_id: String::new(),
+        principal: row.get_job().principal.clone(),
         job: (row.get_job().job_id.clone(), row.sequence),
         element: Some(element),
     };

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::commands::hyperparameters::{check_combine, check_optimizer};
 use crate::commands::job_types::{DAG, MATMUL, TASK_TYPES, TRAIN};
 use crate::commands::placement_spec::check_gang;
-use crate::commands::{arrays, dag, dependencies, lookup, matmul, round_settings};
+use crate::commands::{arrays, dag, dependencies, groups, lookup, matmul, round_settings};
 use crate::error::Fault;
 use crate::limits::{NOTE_BYTES_MAX, ROUNDS_MAX, SHARDS_MAX, TRAINERS_MAX};
 use crate::machine::Machine;
@@ -37,6 +37,7 @@ pub(crate) fn checked(machine: &Machine<'_>, spec: &JobSpec) -> Result<JobSpec, 
     check_bytes("spec.task_data", spec.task_data.len(), TASK_DATA_BYTES_MAX)?;
     check_spec("spec.task", spec.get_task())?;
     check_gang(spec)?;
+    groups::check_job_spec(machine, spec)?;
     let mut spec = spec.clone();
     fill_bundle_digest(machine, &mut spec)?;
     if spec.field_type == TRAIN {

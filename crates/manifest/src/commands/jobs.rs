@@ -2,6 +2,7 @@
 //! tasks, except for arrays.
 
 use protobuf::{RepeatedField, SingularPtrField};
+use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::{
     CancelJob, CommandReply, Condition, DagTask, Dependency, FailJob, GangMember, Job, JobPhase, JobRow, JobSpec,
     Outcome, ResumeJob, SubmitJob,
@@ -12,14 +13,14 @@ use crate::commands::job_phase::{is_over, phase_name};
 use crate::commands::job_spec::{check_ids_unused, checked, trainer_data};
 use crate::commands::job_types::TRAIN;
 use crate::commands::tasks::{create, create_member, NewTask};
-use crate::commands::{arrays, artifact_use, dag, deadlines, job_end, lookup, rounds};
+use crate::commands::{arrays, artifact_use, dag, deadlines, group_quotas, job_end, lookup, rounds};
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition, refuse};
 use crate::rows::Table;
-use crate::tables::{JobTable, User};
+use crate::tables::{JobTable, Resource, User};
 use crate::text::{cut, encode, hash_parts};
 
 pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitJob) -> Handled {
@@ -34,6 +35,9 @@ pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitJob) -> Handled 
     let spec = checked(machine, asked)?;
     let ids = task_ids(&spec);
     check_ids_unused(machine, ids.iter().cloned())?;
+    // The elements of an array wait for the quota.
+    let tasks = if dag::is_graph(&spec) { dag::tasks(&spec).len() } else { ids.len().max(1) };
+    group_quotas::check(machine, group_of(machine.principal), Resource::OpenTasks, tasks as u64)?;
     let user = User::Job(machine.meta.next_job_sequence);
     let inputs = artifact_use::begin_inputs(machine, &artifact_use::inputs_of_job(&spec), user)?;
     let row = make_job(machine, &spec, &ids, inputs);
@@ -131,6 +135,7 @@ fn make_tasks(machine: &mut Machine<'_>, spec: &JobSpec, sequence: u64, ids: Vec
             task_data: task_data.clone(),
             spec: spec.task.clone(),
             parent_task_id: String::new(),
+            principal: machine.principal.to_owned(),
             job: (spec.name.clone(), sequence),
             element: None,
         };
@@ -155,6 +160,7 @@ fn make_dag_tasks(machine: &mut Machine<'_>, spec: &JobSpec, sequence: u64) -> R
             task_data: task.task_data.clone(),
             spec: Some(own).into(),
             parent_task_id: String::new(),
+            principal: machine.principal.to_owned(),
             job: (spec.name.clone(), sequence),
             element: None,
         };

@@ -5,13 +5,14 @@
 //!
 //! Large values are stored out of line, as artifacts. They are deleted with the version of the key.
 
+use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::{KV_INLINE_BYTES_MAX, KV_VALUE_BYTES_MAX};
 use raftgrid_proto::v1::{
     ArtifactState, CommandReply, KvCompareAndSet, KvDelete, KvPut, KvRefusal, KvRow, KvWriter, Outcome, Receipt,
 };
 
 use crate::commands::kv_txn::refused;
-use crate::commands::{artifacts, job_phase, lookup};
+use crate::commands::{artifacts, groups, job_phase, lookup};
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::limits::{KV_BYTES_MAX, KV_JOB_ROWS_MAX, KV_KEY_SHOWN_BYTES_MAX};
@@ -19,7 +20,7 @@ use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, not_found, precondition, refuse};
 use crate::rows::Table;
-use crate::tables::{ArtifactTable, KvTable};
+use crate::tables::{key_group, ArtifactTable, KvTable};
 use crate::text::check_bytes;
 
 /// Sets the key, whatever its revision is.
@@ -106,6 +107,10 @@ pub(super) fn commit_value(machine: &mut Machine<'_>, key: &[u8], value: &Value<
     }
     let mut row = artifacts::commit_by_receipts(machine, row, value.receipts)?;
     row.key = key.to_vec();
+    // An operator can write the keys of all groups. Only the key's group may read the value.
+    if group_of(&row.principal) != key_group(key) {
+        row.principal = format!("{}/", key_group(key));
+    }
     ArtifactTable::put(machine, &row)?;
     Ok(row.total_bytes)
 }
@@ -129,6 +134,8 @@ fn shown(key: &[u8]) -> String {
 /// Like `read_for_write`, for a writer that may need a lease.
 fn read_as(machine: &Machine<'_>, key: &[u8], writer: &KvWriter) -> Result<Option<KvRow>, Fault> {
     let row = read_for_write(machine, key)?;
+    groups::check_job(machine, key_group(key), &writer.job_id)?;
+    groups::check_task(machine, key_group(key), &writer.task_id)?;
     if !writer.task_id.is_empty() {
         lookup::leased_task(machine, &writer.task_id, writer.epoch)?;
     }

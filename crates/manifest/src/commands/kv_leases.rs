@@ -3,6 +3,7 @@
 
 use raftgrid_proto::v1::{CommandReply, KvGrantLease, KvLeaseRow, KvRefusal, KvRevokeLease};
 
+use crate::commands::groups;
 use crate::commands::kv_txn::refused;
 use crate::error::{Fault, Handled};
 use crate::keys;
@@ -31,7 +32,8 @@ pub(crate) fn grant(machine: &mut Machine<'_>, command: &KvGrantLease) -> Handle
     }
     state.leases += 1;
     KvTable::put_state(machine, &state);
-    let row = KvLeaseRow { lease, ttl_s: command.ttl_s.max(KV_LEASE_S_MIN), ..KvLeaseRow::default() };
+    let principal = machine.principal.to_owned();
+    let row = KvLeaseRow { lease, ttl_s: command.ttl_s.max(KV_LEASE_S_MIN), principal, ..KvLeaseRow::default() };
     machine.put(Table::KvLease, keys::kv_lease(lease), &row);
     Ok(CommandReply { number: lease as u64, ..machine.ok() })
 }
@@ -53,6 +55,7 @@ pub(crate) fn revoke(machine: &mut Machine<'_>, command: &KvRevokeLease) -> Hand
     let Some(row) = read::kv_lease(&machine.rows, lease)? else {
         return Err(refused(KvRefusal::KV_LEASE_NOT_FOUND, format!("lease {lease:x} doesn't exist")));
     };
+    groups::check_reference(machine, "lease", &format!("{lease:x}"), &row.principal)?;
     let keys = read::kv_of_lease(&machine.rows, lease, KV_LEASE_KEYS_PER_COMMAND)?;
     let (mut bytes, mut complete) = (0, keys.len() < KV_LEASE_KEYS_PER_COMMAND);
     for key in &keys {

@@ -14,6 +14,7 @@ use raftgrid_proto::etcd::{
 use raftgrid_proto::limits::KV_INLINE_BYTES_MAX;
 use raftgrid_proto::v1::{CommandReply, KvRefusal, KvRow, KvStoredValue, KvTxn, KvTxnReply, KvValueRef, Outcome};
 
+use crate::commands::groups;
 use crate::commands::kv::{self, Value};
 use crate::commands::kv_check::check_kv_txn;
 use crate::error::{Fault, Handled};
@@ -298,7 +299,7 @@ impl Run<'_, '_, '_> {
             }
         }
         if row.lease != 0 && !request.ignore_lease {
-            check_lease(&self.machine.rows, row.lease)?;
+            check_lease(self.machine, row.lease)?;
         }
         match old.as_ref().filter(|_| request.ignore_value) {
             Some(old) => {
@@ -341,9 +342,9 @@ impl Run<'_, '_, '_> {
     }
 }
 
-fn check_lease(rows: &dyn Rows, lease: i64) -> Result<(), Fault> {
-    match read::kv_lease(rows, lease)?.filter(|row| !row.ended) {
-        Some(_) => Ok(()),
+fn check_lease(machine: &Machine<'_>, lease: i64) -> Result<(), Fault> {
+    match read::kv_lease(&machine.rows, lease)?.filter(|row| !row.ended) {
+        Some(row) => groups::check_reference(machine, "lease", &format!("{lease:x}"), &row.principal),
         None => Err(refused(KvRefusal::KV_LEASE_NOT_FOUND, format!("lease {lease:x} doesn't exist"))),
     }
 }

@@ -4,7 +4,8 @@
 //!
 //! The files build on each other in this order:
 //!
-//! * `lookup`, `job_phase`, `job_types` and `names` read rows and check what many commands need.
+//! * `lookup`, `job_phase`, `job_types`, `names`, `groups` and `group_quotas` read rows and check
+//!   what many commands need.
 //! * `job_spec` checks a submitted job, with `arrays`, `dag`, `placement_spec` and others for its
 //!   parts.
 //! * `lifecycle` changes the state of a task, and `job_end` ends a job. They call each other: the
@@ -25,6 +26,8 @@ mod disk_quota;
 mod elements;
 mod gangs;
 mod gradients;
+pub(crate) mod group_quotas;
+mod groups;
 mod history;
 mod hyperparameters;
 pub(crate) mod init_role;
@@ -166,6 +169,7 @@ pub fn minimum_version(kind: &Kind) -> u64 {
 
 /// Runs one command, then releases the tasks that waited for a task that it ended.
 pub(crate) fn dispatch(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
+    groups::check_target(machine, kind)?;
     let reply = handle(machine, kind)?;
     dependents::release_waiting(machine)?;
     Ok(reply)
@@ -233,7 +237,7 @@ fn handle(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
         Kind::create_token(command) => tokens::create(machine, command.get_request()),
         Kind::revoke_token(command) => tokens::revoke(machine, command),
         Kind::join_node(command) => tokens::join(machine, command.get_request()),
-        Kind::set_group_quota(_) => Ok(machine.ok()), // TEMPORARY
+        Kind::set_group_quota(command) => group_quotas::set(machine, command),
         Kind::retry_elements(command) => elements::retry(machine, command),
     }
 }

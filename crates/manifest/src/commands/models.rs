@@ -13,7 +13,7 @@ use crate::commands::hyperparameters::{check_combine, check_optimizer};
 use crate::commands::job_phase::{phase_name, require_running};
 use crate::commands::rounds::{record_fingerprint, train_job};
 use crate::commands::trainers::trainer_of;
-use crate::commands::{artifacts, history, job_end, lookup, retention, rounds};
+use crate::commands::{artifacts, group_quotas, history, job_end, lookup, retention, rounds};
 use crate::error::{Fault, Handled};
 use crate::ledger::{chain_hash, round_inputs_hash, RoundInputs};
 use crate::machine::Machine;
@@ -183,6 +183,7 @@ fn advance(
         return job_end::done(machine, job_row);
     }
     rounds::open(machine, &job_row, command.version, model, Some(state))?;
+    group_quotas::pause_if_exceeded(machine, job_row.mut_job())?;
     JobTable::put(machine, job_row);
     Ok(())
 }

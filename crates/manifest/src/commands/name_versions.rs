@@ -1,8 +1,9 @@
 //! NameArtifact, and how an artifact becomes the next version of a name.
 
+use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::{ArtifactName, ArtifactRow, CommandReply, NameArtifact, NameVersion, Outcome};
 
-use crate::commands::{artifact_deletion, names};
+use crate::commands::{artifact_deletion, groups, names};
 use crate::error::{Fault, Handled};
 use crate::limits::{ARTIFACT_NAMES_MAX, NAMED_BYTES_MAX, NAME_VERSIONS_MAX};
 use crate::machine::Machine;
@@ -17,9 +18,11 @@ use crate::views;
 pub(crate) fn name(machine: &mut Machine<'_>, command: &NameArtifact) -> Handled {
     names::check(&command.name)?;
     check_bytes("from", command.from.len(), NAMED_BYTES_MAX)?;
+    groups::check_artifact(machine, group_of(machine.principal), &command.from)?;
     let Some(row) = views::find_artifact(&machine.rows, &command.from)? else {
         return Err(refuse(Outcome::NOT_FOUND, views::explain_missing_artifact(&machine.rows, &command.from)?));
     };
+    groups::check_name(machine, group_of(&row.principal), &command.name)?;
     if let Some((version, newest)) = names::newest(&machine.rows, &command.name)? {
         if newest.digest == row.digest && newest.total_bytes == row.total_bytes {
             let id = newest.artifact_id;

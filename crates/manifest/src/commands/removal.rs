@@ -5,6 +5,7 @@
 //! the group DELETING of the table `History`, and the leader proposes DeleteEnded until it is gone.
 //! Meanwhile the job can't be read any more.
 
+use raftgrid_proto::groups::{group_of, key_prefix};
 use raftgrid_proto::v1::{CommandReply, DeleteEnded, JobRow, RemoveJob, TaskRow};
 
 use crate::commands::artifact_use;
@@ -20,8 +21,8 @@ use crate::rows::{Rows as _, RowsError, Table};
 use crate::tables::{self, ArtifactUsers, JobTable, TaskTable, User};
 
 /// The kinds of artifacts that tasks store under their own ids.
-const CHECKPOINT_KIND: &str = "checkpoint";
-const OUTPUT_KIND: &str = "output";
+pub(super) const CHECKPOINT_KIND: &str = "checkpoint";
+pub(super) const OUTPUT_KIND: &str = "output";
 
 /// Deletes a job by its name, as a user asked.
 pub(crate) fn remove_job(machine: &mut Machine<'_>, command: &RemoveJob) -> Handled {
@@ -94,7 +95,7 @@ fn remove_task(machine: &mut Machine<'_>, row: &TaskRow, user: User<'_>) -> Resu
     for attempt in row.get_attempts() {
         artifact_deletion::release_log(machine, &attempt.log_artifact)?;
     }
-    remove_outputs(machine, &row.get_task().task_id)?;
+    remove_outputs(machine, &row.get_task().task_id, group_of(&row.get_task().principal))?;
     TaskTable::delete(machine, row);
     Ok(true)
 }
@@ -124,11 +125,11 @@ fn remove_part(machine: &mut Machine<'_>, mut row: JobRow, left: &mut usize) -> 
 
 /// Deletes what a task stored under its own id: its output as `TASK`, its files as
 /// `TASK/outputs/NAME`, and its checkpoints as `TASK/NAME/VERSION`, each with a key
-/// `checkpoint/TASK/NAME`.
+/// `checkpoint/TASK/NAME` among the keys of its group.
 ///
 /// Other tasks and people may choose names that begin in the same way. Their artifacts stay, and so
 /// does one that has another name or user.
-fn remove_outputs(machine: &mut Machine<'_>, task_id: &str) -> Result<(), Fault> {
+fn remove_outputs(machine: &mut Machine<'_>, task_id: &str, group: &str) -> Result<(), Fault> {
     let prefix = format!("{task_id}/").into_bytes();
     let (mut names, mut read) = (vec![task_id.to_owned()], 0);
     machine.rows.scan(Table::ArtifactByName, &prefix, &keys::after_prefix(&prefix), &mut |name, _| {
@@ -140,7 +141,10 @@ fn remove_outputs(machine: &mut Machine<'_>, task_id: &str) -> Result<(), Fault>
     })?;
     for name in names {
         let Some(mut row) = read::artifact_by_name(&machine.rows, &name)? else { continue };
-        if row.name != name || ![OUTPUT_KIND, CHECKPOINT_KIND].contains(&&*row.kind) {
+        if row.name != name
+            || group_of(&row.principal) != group
+            || ![OUTPUT_KIND, CHECKPOINT_KIND].contains(&&*row.kind)
+        {
             continue;
         }
         let (own, others): (Vec<_>, Vec<_>) = row.take_names().into_iter().partition(|it| it.name == name);
@@ -151,7 +155,7 @@ fn remove_outputs(machine: &mut Machine<'_>, task_id: &str) -> Result<(), Fault>
         row.names = others.into();
         artifact_deletion::release(machine, row)?;
     }
-    kv::delete_children(machine, &format!("checkpoint/{task_id}/"), OUTPUTS_READ_MAX)
+    kv::delete_children(machine, &format!("{}checkpoint/{task_id}/", key_prefix(group)), OUTPUTS_READ_MAX)
 }
 
 /// Returns the keys of a job's rows from `from` on, at most `left` of them, and whether that is all.

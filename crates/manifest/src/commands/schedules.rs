@@ -10,13 +10,14 @@ use std::collections::BTreeSet;
 
 use protobuf::SingularPtrField;
 use raftgrid_base::mutant;
+use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::{ID_BYTES_MAX, TASK_DATA_BYTES_MAX};
 use raftgrid_proto::v1::{
     CommandReply, DeleteSchedule, FireSchedule, JobPhase, JobSpec, Outcome, Overlap, PauseSchedule, PutSchedule,
     Schedule, ScheduleRow, SubmitJob, SubmitTask,
 };
 
-use crate::commands::{artifact_use, job_end, job_phase, job_spec, jobs, lifecycle, tasks};
+use crate::commands::{artifact_use, groups, job_end, job_phase, job_spec, jobs, lifecycle, tasks};
 use crate::error::{Fault, Handled};
 use crate::limits::{CRON_BYTES_MAX, EARLIER_RUNS_MAX, SCHEDULES_MAX, SCHEDULE_ID_BYTES_MAX, TICK_AHEAD_MS_MAX};
 use crate::machine::Machine;
@@ -69,6 +70,7 @@ pub(crate) fn put(machine: &mut Machine<'_>, command: &PutSchedule) -> Handled {
     }
     check_bytes("cron", asked.cron.len(), CRON_BYTES_MAX)?;
     check_bytes("time_zone", asked.time_zone.len(), CRON_BYTES_MAX)?;
+    groups::check_schedule(machine, group_of(machine.principal), id)?;
     check_run(machine, asked)?;
     let old = read::schedule(&machine.rows, id)?;
     if old.is_none() && is_full(machine)? {
@@ -143,7 +145,9 @@ fn check_run(machine: &Machine<'_>, asked: &Schedule) -> Result<(), Fault> {
             if !task.get_spec().depends_on.is_empty() {
                 return Err(invalid("task.spec.depends_on", "must be empty: a run waits only for its tick"));
             }
-            check_spec("task.spec", task.get_spec())
+            check_spec("task.spec", task.get_spec())?;
+            let group = group_of(machine.principal);
+            groups::check_task_spec(machine, group, &task.task_type, &task.task_data, task.get_spec())
         }
         (Some(_), Some(_)) | (None, None) => Err(invalid("job", "either a job or a task must be given")),
     }
@@ -285,6 +289,7 @@ fn start(machine: &mut Machine<'_>, row: &ScheduleRow, run: Run) -> Result<Resul
         position: machine.position,
         principal: &row.get_schedule().principal,
         token_id: "",
+        task_id: "",
         request_id: "",
         kv_events: machine.kv_events,
         ended: Vec::new(),

@@ -4,9 +4,10 @@
 //! If no accepted contribution names a state, for example because the trainer died, the artifact
 //! expires.
 
+use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::JobRow;
 
-use crate::commands::lookup;
+use crate::commands::{groups, lookup};
 use crate::error::Fault;
 use crate::machine::Machine;
 use crate::reply::{invalid, precondition};
@@ -24,6 +25,8 @@ pub(crate) fn keep(machine: &mut Machine<'_>, job_row: &JobRow, state_artifact: 
         return Ok(());
     }
     let job_id = &job_row.get_job().job_id;
+    let principal = &job_row.get_job().principal;
+    groups::check_artifact(machine, group_of(principal), state_artifact)?;
     let mut state = lookup::committed_artifact(machine, "state_artifact", state_artifact)?;
     let id = state.artifact_id;
     if state.kind != STATE_KIND {
@@ -36,6 +39,9 @@ pub(crate) fn keep(machine: &mut Machine<'_>, job_row: &JobRow, state_artifact: 
         return Err(precondition(format!("artifact {id} belongs to job {}", state.job_id)));
     }
     job_id.clone_into(&mut state.job_id);
+    if state.names.is_empty() {
+        state.principal.clone_from(principal);
+    }
     state.job_sequence = job_row.sequence;
     state.expires_ms = 0;
     Ok(ArtifactTable::put(machine, &state)?)

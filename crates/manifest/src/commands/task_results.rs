@@ -4,17 +4,19 @@
 use protobuf::SingularPtrField;
 use raftgrid_base::mutant;
 use raftgrid_proto::exit_code;
+use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::{ID_BYTES_MAX, RESULT_BYTES_MAX};
 use raftgrid_proto::v1::{CommandReply, ExpireLease, LastReport, Outcome, Phase, ReportResult, TaskRow, TaskStatus};
 
 use crate::attempts;
 use crate::commands::lifecycle::{complete, interrupt, user_failure, Interruption};
-use crate::commands::lookup;
-use crate::error::Handled;
+use crate::commands::{groups, lookup};
+use crate::error::{Fault, Handled};
 use crate::limits::{NODE_FAILURES_FREE, NOTE_BYTES_MAX};
 use crate::machine::Machine;
 use crate::reply::{invalid, refuse, stale_lease};
 use crate::text::{check_bytes, hash_parts};
+use crate::views;
 
 /// Returns the digest of a report that was sent without one: a SHA-256 of the final status and the
 /// result. A repeated report gets the same reply.
@@ -38,6 +40,16 @@ fn previous_reply(row: &TaskRow, command: &ReportResult, digest: &[u8]) -> Optio
     let last = row.last_report.as_ref()?;
     let same_attempt = if command.epoch != 0 { last.epoch == command.epoch } else { row.open_epoch == 0 };
     (same_attempt && last.digest == digest).then(|| last.get_reply().clone())
+}
+
+/// Returns the id of an artifact of the task's group. Returns "" for one that doesn't exist, because
+/// another group could create it later.
+fn reported_artifact(machine: &Machine<'_>, task: &TaskRow, artifact: &str) -> Result<String, Fault> {
+    if machine.is_trusted() || artifact.is_empty() {
+        return Ok(artifact.to_owned());
+    }
+    groups::check_artifact(machine, group_of(&task.get_task().principal), artifact)?;
+    Ok(views::find_artifact(&machine.rows, artifact)?.map(|row| row.artifact_id.to_string()).unwrap_or_default())
 }
 
 pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handled {
@@ -74,8 +86,10 @@ pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handl
         reply: SingularPtrField::some(reply.clone()),
         ..LastReport::default()
     });
-    row.mut_task().result_artifact = command.result_artifact.clone();
-    attempts::logged(&mut row, &command.log_artifact);
+    let result_artifact = reported_artifact(machine, &row, &command.result_artifact)?;
+    let log_artifact = reported_artifact(machine, &row, &command.log_artifact)?;
+    row.mut_task().result_artifact = result_artifact;
+    attempts::logged(&mut row, &log_artifact);
     if command.final_status == TaskStatus::COMPLETED {
         complete(machine, row, &command.result_data)?;
     } else {

@@ -1,17 +1,18 @@
 //! CancelTask and RetryTask.
 
+use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::ID_BYTES_MAX;
-use raftgrid_proto::v1::{CancelTask, CommandReply, Outcome, Phase, RetryTask, StopFor, TaskStatus};
+use raftgrid_proto::v1::{CancelTask, CommandReply, Outcome, Phase, RetryTask, StopFor, TaskSpec, TaskStatus};
 
 use crate::commands::lifecycle::{stop, stopped};
-use crate::commands::lookup;
 use crate::commands::tasks::{create, NewTask};
+use crate::commands::{group_quotas, groups, lookup};
 use crate::error::Handled;
 use crate::limits::MANUAL_RETRIES_MAX;
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{precondition, refuse};
-use crate::tables::{is_over, TaskTable};
+use crate::tables::{is_over, Resource, TaskTable};
 
 /// Cancels a task. If it may have a process, it is STOPPING until a second command with `confirmed`
 /// says that the process has ended.
@@ -84,12 +85,17 @@ fn retry_failed(machine: &mut Machine<'_>, task_id: &str) -> Handled {
             // The dependencies of the failed task have ended.
             spec.depends_on.clear();
         }
+        let group = group_of(&task.principal);
+        let no_spec = TaskSpec::default();
+        groups::check_task_spec(machine, group, &task.task_type, &task.task_data, spec.as_ref().unwrap_or(&no_spec))?;
+        group_quotas::check(machine, group, Resource::OpenTasks, 1)?;
         let new = NewTask {
             task_id: copy.clone(),
             task_type: task.task_type.clone(),
             task_data: task.task_data.clone(),
             spec,
             parent_task_id: task_id.to_owned(),
+            principal: task.principal.clone(),
             job: (String::new(), 0),
             element: None,
         };

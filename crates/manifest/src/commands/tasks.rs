@@ -2,6 +2,7 @@
 
 use protobuf::{RepeatedField, SingularPtrField};
 use raftgrid_base::mutant;
+use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::{ID_BYTES_MAX, TASK_DATA_BYTES_MAX};
 use raftgrid_proto::v1::{
     Assign, Assignment, CommandReply, GangMember, GangPlace, Outcome, Phase, Start, SubmitTask, Task, TaskRow,
@@ -12,7 +13,7 @@ use crate::affinity;
 use crate::attempts;
 use crate::commands::arrays::Element;
 use crate::commands::placement_spec::check_placement;
-use crate::commands::{artifact_use, dependencies, dependents, gangs, lookup};
+use crate::commands::{artifact_use, dependencies, dependents, gangs, group_quotas, groups, lookup};
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::limits::ASSIGNMENTS_MAX;
@@ -23,7 +24,7 @@ use crate::read;
 use crate::reply::{invalid, precondition, refuse};
 use crate::requests;
 use crate::rows::{Rows as _, Table};
-use crate::tables::{demand, TaskTable, User};
+use crate::tables::{demand, Resource, TaskTable, User};
 use crate::text::{check_bytes, check_id, check_name, check_spec, encode, hash_parts, short_hex};
 
 /// A task to be created.
@@ -33,6 +34,8 @@ pub(crate) struct NewTask {
     pub(crate) task_data: Vec<u8>,
     pub(crate) spec: SingularPtrField<TaskSpec>,
     pub(crate) parent_task_id: String,
+    /// That of its job or parent, which may not be the sender of the command.
+    pub(crate) principal: String,
     /// The id and sequence of its job; empty and 0 for a task without a job.
     pub(crate) job: (String, u64),
     /// Set for elements of an array or a sweep.
@@ -68,7 +71,7 @@ pub(crate) fn create_member(
         parent_task_id: new.parent_task_id,
         job_id: new.job.0,
         created_at: machine.now_s(),
-        principal: machine.principal.to_owned(),
+        principal: new.principal,
         queue,
         status: TaskStatus::PENDING,
         phase: Phase::PHASE_QUEUED,
@@ -152,12 +155,19 @@ pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitTask) -> Handled
         }
         return Ok(CommandReply { id: task_id, ..machine.existing(row.get_task().revision) });
     }
+    let group = group_of(machine.principal);
+    if !machine.is_trusted() {
+        groups::check_not_reserved(machine, group, &task_id)?;
+    }
+    groups::check_task_spec(machine, group, &command.task_type, &command.task_data, command.get_spec())?;
+    group_quotas::check(machine, group, Resource::OpenTasks, 1)?;
     let new = NewTask {
         task_id: task_id.clone(),
         task_type: command.task_type.clone(),
         task_data: command.task_data.clone(),
         spec: command.spec.clone(),
         parent_task_id: String::new(),
+        principal: machine.principal.to_owned(),
         job: (String::new(), 0),
         element: None,
     };

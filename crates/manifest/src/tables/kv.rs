@@ -3,12 +3,14 @@
 
 use raftgrid_proto::v1::{KvEventRow, KvRow, KvStateRow};
 
+use crate::commands::group_quotas;
 use crate::error::Fault;
 use crate::keys;
 use crate::limits::KV_VERSION_BYTES;
 use crate::machine::Machine;
 use crate::read;
 use crate::rows::{Rows as _, RowsError, Table};
+use crate::tables::{key_bytes, key_group, GroupTable, Resource};
 
 const COUNTED: &str = "every version was counted";
 
@@ -21,8 +23,11 @@ pub(crate) fn kv_bytes(row: &KvRow) -> u64 {
 
 impl KvTable {
     /// Writes a new version of a key and returns it. `old` is the current one. The caller has set
-    /// the key, its value and who owns it.
+    /// the key, its value and who owns it. Refuses a version that exceeds the quota of its group.
     pub(crate) fn put(machine: &mut Machine<'_>, old: Option<&KvRow>, mut row: KvRow) -> Result<KvRow, Fault> {
+        let (group, before, after) = (key_group(&row.key), old.map_or(0, key_bytes), key_bytes(&row));
+        group_quotas::check(machine, group, Resource::KeyBytes, after.saturating_sub(before))?;
+        GroupTable::count(&mut machine.rows, group, Resource::KeyBytes, before, after)?;
         let mut state = read::kv_state(&machine.rows)?;
         row.revision = add_event(machine, &mut state, &row.key, old, false);
         row.position = machine.position.get();
@@ -45,6 +50,7 @@ impl KvTable {
 
     /// Deletes the current version of a key.
     pub(crate) fn delete(machine: &mut Machine<'_>, old: &KvRow) -> Result<(), Fault> {
+        GroupTable::count(&mut machine.rows, key_group(&old.key), Resource::KeyBytes, key_bytes(old), 0)?;
         let mut state = read::kv_state(&machine.rows)?;
         let revision = add_event(machine, &mut state, &old.key, Some(old), true);
         archive(machine, &mut state, old, revision);

@@ -2,6 +2,7 @@
 
 mod artifact;
 mod artifact_user;
+mod group;
 mod job;
 mod kv;
 mod node;
@@ -10,6 +11,7 @@ mod task;
 
 pub(crate) use artifact::{count_all, fragment_bytes, put_usage, ArtifactTable};
 pub(crate) use artifact_user::{ArtifactUsers, User};
+pub(crate) use group::{key_bytes, key_group, GroupTable, Resource};
 pub(crate) use job::JobTable;
 pub(crate) use kv::{kv_bytes, KvTable};
 pub(crate) use node::NodeTable;

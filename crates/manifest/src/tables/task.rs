@@ -1,9 +1,10 @@
-//! Writes task rows, their indexes, and the counters of their node, queue and job. No other module
-//! writes them.
+//! Writes task rows, their indexes, and the counters of their node, queue, group and job. No other
+//! module writes them.
 //!
 //! Asserts that a task has at most one open lease (invariant 1), that an ended task never changes
 //! (3), and that the lease epochs of a task rise (4).
 
+use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::{HistoryGroup, Resources, Task, TaskRow, TaskStatus};
 
 use crate::error::Fault;
@@ -11,7 +12,7 @@ use crate::keys;
 use crate::machine::Machine;
 use crate::read;
 use crate::rows::Table;
-use crate::tables::{JobTable, NodeTable, QueueTable};
+use crate::tables::{GroupTable, JobTable, NodeTable, QueueTable, Resource};
 
 /// The resources that the task reserves on its node, with at least one slot.
 pub(crate) fn demand(task: &Task) -> Resources {
@@ -72,9 +73,11 @@ impl TaskTable {
             }
         }
         QueueTable::count_task(machine, old.as_ref(), &row)?;
+        let (was_open, is_open) = (old.as_ref().is_some_and(|old| !is_over(old.get_task())), !is_over(row.get_task()));
+        let group = group_of(&row.get_task().principal);
+        GroupTable::count(&mut machine.rows, group, Resource::OpenTasks, u64::from(was_open), u64::from(is_open))?;
         if row.job_sequence != 0 {
-            let was_open = old.as_ref().is_some_and(|old| !is_over(old.get_task()));
-            JobTable::count_task(machine, row.job_sequence, was_open, !is_over(row.get_task()))?;
+            JobTable::count_task(machine, row.job_sequence, was_open, is_open)?;
         }
         Ok(row)
     }

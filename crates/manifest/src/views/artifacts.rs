@@ -6,7 +6,7 @@ use raftgrid_proto::v1::{ArtifactInfo, ArtifactRow, ArtifactState, ArtifactUsage
 use crate::keys;
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
-use crate::views::{page_rows, page_start, ListError, PageSize};
+use crate::views::{is_in_group, page_rows, page_start, ListError, PageSize};
 
 /// A page of artifacts, oldest first.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -214,12 +214,20 @@ pub fn principal_bytes(rows: &dyn Rows, principal: &str) -> Result<u64, RowsErro
 }
 
 /// A page of at most `limit` artifacts, in any state. 0 means the maximum.
-pub fn list_artifacts(rows: &dyn Rows, token: &[u8], limit: usize) -> Result<ArtifactPage, ListError> {
+pub fn list_artifacts(
+    rows: &dyn Rows,
+    group: Option<&str>,
+    token: &[u8],
+    limit: usize,
+) -> Result<ArtifactPage, ListError> {
     let from = page_start(token).ok_or(ListError::Token)?;
     let limit = page_rows(limit);
     let mut page = ArtifactPage::default();
     let (mut last, mut found, mut size) = (0, Vec::new(), PageSize::default());
     read::each(rows, Table::Artifact, &keys::number(from), &[], |row: ArtifactRow| {
+        if !is_in_group(&row.principal, group) {
+            return true;
+        }
         if !size.add(row.compute_size() as usize, limit) {
             page.next_page_token = keys::number(last);
             return false;

@@ -12,6 +12,8 @@ const TASK: u32 = 1;
 const STATUS: u32 = 3;
 /// `Task.revision`.
 const REVISION: u32 = 25;
+/// `Task.principal`.
+const PRINCIPAL: u32 = 26;
 /// `Task.queue`.
 const QUEUE: u32 = 27;
 
@@ -26,6 +28,8 @@ pub struct EncodedTask {
     pub revision: u64,
     /// `Task.queue`.
     pub queue: String,
+    /// `Task.principal`.
+    pub principal: String,
 }
 
 impl EncodedTask {
@@ -49,8 +53,13 @@ fn parse(row: &[u8]) -> ProtobufResult<EncodedTask> {
             fields.skip_field(wire_type)?;
         }
     }
-    let mut found =
-        EncodedTask { bytes: task.to_vec(), status: TaskStatus::default(), revision: 0, queue: String::new() };
+    let mut found = EncodedTask {
+        bytes: task.to_vec(),
+        status: TaskStatus::default(),
+        revision: 0,
+        queue: String::new(),
+        principal: String::new(),
+    };
     let mut fields = CodedInputStream::from_bytes(task);
     while !fields.eof()? {
         match fields.read_tag_unpack()? {
@@ -58,6 +67,7 @@ fn parse(row: &[u8]) -> ProtobufResult<EncodedTask> {
                 found.status = TaskStatus::from_i32(fields.read_int32()?).unwrap_or_default();
             }
             (REVISION, WireType::WireTypeVarint) => found.revision = fields.read_uint64()?,
+            (PRINCIPAL, WireType::WireTypeLengthDelimited) => found.principal = fields.read_string()?,
             (QUEUE, WireType::WireTypeLengthDelimited) => found.queue = fields.read_string()?,
             (_, wire_type) => fields.skip_field(wire_type)?,
         }

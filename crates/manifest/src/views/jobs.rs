@@ -10,7 +10,7 @@ use crate::limits::{ELEMENTS_PER_COMMAND_MAX, LEDGER_ROUNDS};
 use crate::read;
 use crate::round_policy::RoundPolicy;
 use crate::rows::{Rows, RowsError, Table};
-use crate::views::{page_rows, page_start, ListError, PageSize};
+use crate::views::{is_in_group, page_rows, page_start, ListError, PageSize};
 
 /// A page of jobs, oldest first.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -49,13 +49,13 @@ pub fn job_rows(rows: &dyn Rows, mut visit: impl FnMut(JobRow) -> bool) -> Resul
 }
 
 /// A page of at most `limit` jobs. 0 means the maximum.
-pub fn list_jobs(rows: &dyn Rows, token: &[u8], limit: usize) -> Result<JobPage, ListError> {
+pub fn list_jobs(rows: &dyn Rows, group: Option<&str>, token: &[u8], limit: usize) -> Result<JobPage, ListError> {
     let from = page_start(token).ok_or(ListError::Token)?;
     let limit = page_rows(limit);
     let (mut page, mut size) = (JobPage::default(), PageSize::default());
     let mut last = 0;
     read::each(rows, Table::Job, &keys::number(from), &[], |mut row: JobRow| {
-        if row.deleting {
+        if row.deleting || !is_in_group(&row.get_job().principal, group) {
             return true;
         }
         if !size.add(row.get_job().compute_size() as usize, limit) {

@@ -1,5 +1,6 @@
 //! Replicated keys.
 
+use raftgrid_proto::groups::{key_prefix, KEYS_OF_GROUPS, SHARED};
 use raftgrid_proto::v1::{KeyValue, KvLeaseRow, KvRow, KvStateRow};
 
 use crate::keys;
@@ -63,9 +64,23 @@ pub struct KvPage {
     pub next_page_token: Vec<u8>,
 }
 
+/// Returns the ranges with the keys of a group, in order. An empty end is the end of the table.
+fn ranges_of(group: Option<&str>) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let below = |prefix: &str| (prefix.as_bytes().to_vec(), keys::after_prefix(prefix.as_bytes()));
+    match group {
+        None => vec![below("")],
+        Some(SHARED) => {
+            let (start, end) = below(KEYS_OF_GROUPS);
+            vec![(Vec::new(), start), (end, Vec::new())]
+        }
+        Some(group) => vec![below(&key_prefix(group))],
+    }
+}
+
 /// A page of at most `limit` keys that begin with `prefix`. 0 means the maximum.
 pub fn list_kv(
     rows: &dyn Rows,
+    group: Option<&str>,
     prefix: &str,
     token: &[u8],
     limit: usize,
@@ -75,15 +90,22 @@ pub fn list_kv(
     let from = if token.is_empty() || after.as_slice() < prefix.as_bytes() { prefix.as_bytes() } else { &after };
     let end = keys::after_prefix(prefix.as_bytes());
     let (mut found, mut size, mut more) = (Vec::new(), PageSize::default(), false);
-    read::each(rows, Table::Kv, from, &end, |row: KvRow| {
-        let next = row.key.len() + if with_data { row.value.len() + row.value_bytes as usize } else { 0 };
-        if !size.add(next, page_rows(limit)) {
-            more = true;
-            return false;
+    for (low, high) in ranges_of(group) {
+        let start = from.max(low.as_slice());
+        let stop = if end.is_empty() || (!high.is_empty() && high < end) { high.as_slice() } else { end.as_slice() };
+        if more || (!stop.is_empty() && start >= stop) {
+            continue;
         }
-        found.push(row);
-        true
-    })?;
+        read::each(rows, Table::Kv, start, stop, |row: KvRow| {
+            let next = row.key.len() + if with_data { row.value.len() + row.value_bytes as usize } else { 0 };
+            if !size.add(next, page_rows(limit)) {
+                more = true;
+                return false;
+            }
+            found.push(row);
+            true
+        })?;
+    }
     let next_page_token = match found.last() {
         Some(last) if more => last.key.clone(),
         _ => Vec::new(),

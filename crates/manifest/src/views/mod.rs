@@ -1,10 +1,13 @@
 //! Reads the replicated state, for all other crates.
+//!
+//! A list with a `group` has only the rows of that group. `None` stands for all groups.
 
 mod artifacts;
 mod audit;
 mod cluster;
 mod encoded;
 mod explain;
+mod groups;
 mod history;
 mod jobs;
 mod kv;
@@ -29,6 +32,7 @@ pub use audit::audit;
 pub use cluster::{digest, members, members_with_removed, meta};
 pub use encoded::EncodedTask;
 pub use explain::explain_task;
+pub use groups::{get_group, is_in_group, list_groups};
 pub use history::round_history;
 pub use jobs::{
     assignments, assignments_of_epoch, contribution_from_model, contribution_of, contributions, element_counts,

@@ -6,7 +6,7 @@ use raftgrid_proto::v1::{Schedule, ScheduleRow};
 use crate::limits::SCHEDULE_ID_BYTES_MAX;
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
-use crate::views::{page_rows, ListError, PageSize};
+use crate::views::{is_in_group, page_rows, ListError, PageSize};
 
 /// A page of schedules, by id.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -23,7 +23,12 @@ pub fn schedule_row(rows: &dyn Rows, schedule_id: &str) -> Result<Option<Schedul
 }
 
 /// A page of at most `limit` schedules. 0 means the maximum.
-pub fn list_schedules(rows: &dyn Rows, token: &[u8], limit: usize) -> Result<SchedulePage, ListError> {
+pub fn list_schedules(
+    rows: &dyn Rows,
+    group: Option<&str>,
+    token: &[u8],
+    limit: usize,
+) -> Result<SchedulePage, ListError> {
     if token.len() > SCHEDULE_ID_BYTES_MAX {
         return Err(ListError::Token);
     }
@@ -32,7 +37,7 @@ pub fn list_schedules(rows: &dyn Rows, token: &[u8], limit: usize) -> Result<Sch
     read::each(rows, Table::Schedule, token, &[], |mut row: ScheduleRow| {
         let schedule = row.take_schedule();
         // The token is the last id of the page before.
-        if schedule.schedule_id.as_bytes() == token {
+        if schedule.schedule_id.as_bytes() == token || !is_in_group(&schedule.principal, group) {
             return true;
         }
         if !size.add(schedule.compute_size() as usize, limit) {

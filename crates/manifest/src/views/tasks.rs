@@ -6,7 +6,7 @@ use crate::keys;
 use crate::limits::SCANNED_PER_WANTED;
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
-use crate::views::{page_rows, page_start, EncodedTask, ListError, PageSize};
+use crate::views::{is_in_group, page_rows, page_start, EncodedTask, ListError, PageSize};
 
 /// Which tasks a list includes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,11 +17,15 @@ pub struct TaskFilter {
     pub job_id: Option<String>,
     /// Only tasks of this queue.
     pub queue: Option<String>,
+    /// Only tasks of this group.
+    pub group: Option<String>,
 }
 
 impl TaskFilter {
-    fn includes(&self, status: TaskStatus, queue: &str) -> bool {
-        self.queue.as_ref().is_none_or(|wanted| wanted == queue) && self.status.is_none_or(|wanted| wanted == status)
+    fn includes(&self, status: TaskStatus, queue: &str, principal: &str) -> bool {
+        is_in_group(principal, self.group.as_deref())
+            && self.queue.as_ref().is_none_or(|wanted| wanted == queue)
+            && self.status.is_none_or(|wanted| wanted == status)
     }
 }
 
@@ -93,11 +97,12 @@ pub fn tasks_of_job(rows: &dyn Rows, job_sequence: u64) -> Result<Vec<TaskRow>, 
 }
 
 /// A page of at most `limit` tasks. 0 means the maximum. The cost depends only on the size of the
-/// page. With several filters, it also depends on the number of tasks of the job or queue.
+/// page. With several filters, it also depends on the number of tasks of the job or queue. With
+/// a group, it also depends on the tasks of other groups.
 pub fn list_tasks(rows: &dyn Rows, filter: &TaskFilter, token: &[u8], limit: usize) -> Result<TaskPage, ListError> {
     page(rows, filter, token, limit, |row| {
         let task = read::decode::<TaskRow>(Table::Task, row)?.take_task();
-        let wanted = filter.includes(task.status, &task.queue);
+        let wanted = filter.includes(task.status, &task.queue, &task.principal);
         Ok(wanted.then_some(task))
     })
 }
@@ -111,7 +116,7 @@ pub fn list_encoded_tasks(
 ) -> Result<TaskPage<EncodedTask>, ListError> {
     page(rows, filter, token, limit, |row| {
         let task = EncodedTask::from_row(row)?;
-        let wanted = filter.includes(task.status, &task.queue);
+        let wanted = filter.includes(task.status, &task.queue, &task.principal);
         Ok(wanted.then_some(task))
     })
 }

@@ -112,7 +112,7 @@ fn keys_of_a_job_are_deleted_when_it_ends() {
         let epoch = world.assign(&task_id, "node-a");
         let status = if done { TaskStatus::COMPLETED } else { TaskStatus::FAILED };
         world.ok(report(&task_id, epoch, status, |report| report.exit_code = 64));
-        let left = views::list_kv(&world.rows, "", &[], 0, false).expect("memory").keys;
+        let left = views::list_kv(&world.rows, None, "", &[], 0, false).expect("memory").keys;
         assert_eq!(left.iter().map(|key| key.key.as_str()).collect::<Vec<_>>(), ["stays"]);
         let late = world.must(put_by("rdzv/a", "", 0, "j"), Outcome::PRECONDITION);
         assert!(late.message.contains("over"), "{}", late.message);
@@ -140,7 +140,7 @@ fn lists_have_a_prefix_and_pages() {
     }
     let (mut token, mut seen) = (Vec::new(), Vec::new());
     loop {
-        let page = views::list_kv(&world.rows, "b/", &token, 2, true).expect("memory");
+        let page = views::list_kv(&world.rows, None, "b/", &token, 2, true).expect("memory");
         seen.extend(page.keys.iter().map(|key| (key.key.clone(), key.data.clone())));
         token = page.next_page_token;
         if token.is_empty() {

@@ -8,6 +8,8 @@ mod coded_artifacts;
 mod common;
 mod dags;
 mod dependencies;
+mod group_quotas;
+mod groups;
 mod history;
 mod holds;
 mod hyperparameters;
@@ -29,6 +31,7 @@ mod schedules;
 mod staleness;
 mod tasks;
 mod timeline;
+mod tokens;
 #[cfg(feature = "next-version")]
 mod upgrade;
 mod values;

@@ -48,6 +48,27 @@ enum Step {
     Name(u8, u8),
     RemoveJob(u8),
     DeleteEnded(u8),
+    Token(u8, u8),
+    Quota(u8, u8),
+    GroupKey(u8, u8),
+    /// A step whose commands come from a user of this group.
+    As(u8, Box<Step>),
+}
+
+/// Adds tokens, groups and quotas to `step`.
+fn step_with_groups() -> impl Strategy<Value = Step> {
+    let n = || 0_u8..8;
+    prop_oneof![
+        20 => step().boxed(),
+        10 => (n(), step().boxed()).prop_map(|(group, step)| Step::As(group, Box::new(step))),
+        2 => (n(), n()).prop_map(|(secret, how)| Step::Token(secret, how)),
+        1 => (n(), n()).prop_map(|(group, size)| Step::Quota(group, size)),
+        2 => (n(), n()).prop_map(|(group, size)| Step::GroupKey(group, size)),
+    ]
+}
+
+fn group(n: u8) -> &'static str {
+    ["a", "b"][usize::from(n % 2)]
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -170,6 +191,7 @@ impl Runner {
         self.names += 1;
         let commands = kinds.into_iter().map(|kind| match step {
             Step::Submit(_, _, true) => command_for("ann", &uuid(self.world.now_ms, self.names % 3), kind),
+            Step::As(n, _) | Step::GroupKey(n, _) => command_for(&format!("{}/user", group(*n)), "", kind),
             _ => command(kind),
         });
         let payload = encode_batch(self.world.now_ms, commands.collect());
@@ -315,9 +337,33 @@ impl Runner {
                 let (job_sequences, task_sequences) = (sequences[..2].to_vec(), sequences);
                 vec![Kind::delete_ended(DeleteEnded { job_sequences, task_sequences, ..DeleteEnded::default() })]
             }
+            Step::Token(secret, how) => vec![self.token(*secret, *how)],
+            Step::Quota(n, size) => vec![set_quota(group(*n), |quota| {
+                let size = u64::from(*size);
+                (quota.open_tasks, quota.key_bytes, quota.artifact_bytes) = (size, 5 * size, 20 * size);
+            })],
+            Step::GroupKey(n, 0) => vec![delete_key(&format!("groups/{}/{}", group(*n), n / 4))],
+            Step::GroupKey(n, size) => {
+                vec![put_key(&format!("groups/{}/{}", group(*n), n / 4), &"x".repeat(usize::from(*size)))]
+            }
+            Step::As(_, step) => self.kinds(step),
             Step::Later(ms) => {
                 self.world.now_ms += u64::from(*ms);
                 Vec::new()
+            }
+        }
+    }
+
+    /// Creates or revokes a token, or lets a node join.
+    fn token(&mut self, secret: u8, how: u8) -> Kind {
+        let text = secret.to_string();
+        match how {
+            0 | 1 => create_token(&text, |request| request.ttl_ms = 500 * u64::from(how)),
+            2 | 3 => revoke_token(&sha(&text)[..8].iter().map(|byte| format!("{byte:02x}")).collect::<String>()),
+            _ => {
+                // Long enough to take the name of a node that never registered.
+                self.world.now_ms += u64::from(how / 6) * raftgrid_manifest::limits::JOIN_GRACE_MS;
+                join_node(["node-a", "new"][usize::from(secret % 2)], &text)
             }
         }
     }
@@ -329,7 +375,7 @@ impl Runner {
         (begin.versioned, begin.keep) = (text.len() != 3, u32::from(text.len() == 4) * 2);
         begin.principal_bytes_max = if text.len() == 7 { 20 } else { 0 };
         let reply = self.world.run(Kind::begin_artifact(begin));
-        if matches!(reply.outcome, Outcome::ALREADY_EXISTS | Outcome::EXHAUSTED) {
+        if matches!(reply.outcome, Outcome::ALREADY_EXISTS | Outcome::EXHAUSTED | Outcome::OTHER_GROUP) {
             return Vec::new();
         }
         vec![commit_artifact(reply.number, &text)]
@@ -524,13 +570,13 @@ proptest! {
 
     /// `World::entry` checks the invariants after each entry.
     #[test]
-    fn random_commands_keep_every_invariant(steps in prop::collection::vec(step(), 1..120)) {
+    fn random_commands_keep_every_invariant(steps in prop::collection::vec(step_with_groups(), 1..120)) {
         run(&steps);
     }
 
     #[test]
     fn a_replay_and_a_snapshot_with_the_tail_give_the_same_rows_and_digest(
-        steps in prop::collection::vec(step(), 1..80),
+        steps in prop::collection::vec(step_with_groups(), 1..80),
         cut in 0.0..1.0_f64,
     ) {
         let world = run(&steps).world;
@@ -580,7 +626,7 @@ fn random_commands_reach_committed_rounds_mismatches_and_rejections() {
             named += versions.iter().filter(|info| info.versions[0].version > 2).count();
             models += versions.iter().filter(|info| info.kind == "model").count();
         }
-        let keys = views::list_kv(&world.rows, "", &[], 0, true).expect("memory").keys;
+        let keys = views::list_kv(&world.rows, None, "", &[], 0, true).expect("memory").keys;
         scoped += keys.iter().filter(|key| !key.job_id.is_empty()).count() as u64;
         for n in 0..6 {
             let task = views::get_task(&world.rows, &format!("t{n}")).expect("memory").unwrap_or_default();
@@ -596,7 +642,7 @@ fn random_commands_reach_committed_rounds_mismatches_and_rejections() {
         let gang = views::get_job(&world.rows, "gang").expect("memory").unwrap_or_default();
         gangs += gang.gang_generation;
         taken_down += u64::from(gang.gang_user_failures + gang.gang_infrastructure_failures);
-        let jobs = views::list_jobs(&world.rows, &[], 0).expect("memory").jobs.len() as u64;
+        let jobs = views::list_jobs(&world.rows, None, &[], 0).expect("memory").jobs.len() as u64;
         removed += views::meta(&world.rows).expect("memory").next_job_sequence - 1 - jobs;
         for name in ["one", "two"] {
             let Some(job) = views::get_job(&world.rows, name).expect("memory") else { continue };

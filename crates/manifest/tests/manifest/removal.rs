@@ -71,7 +71,7 @@ fn a_large_job_is_deleted_in_parts_and_cannot_be_read_meanwhile() {
     world.ok(remove(JOB));
     assert!(rows_of_work(&world) > 500);
     assert!(views::get_job(&world.rows, JOB).expect("memory").is_none());
-    assert!(views::list_jobs(&world.rows, &[], 0).expect("memory").jobs.is_empty());
+    assert!(views::list_jobs(&world.rows, None, &[], 0).expect("memory").jobs.is_empty());
     assert!(world.must(submit_job(train_spec(JOB)), Outcome::PRECONDITION).message.contains("is being deleted"));
     let mut commands = 1;
     while world.ok(delete_ended(vec![sequence], vec![])).number == 0 {

@@ -83,7 +83,7 @@ fn setting_a_key_commits_its_value_and_the_last_one_is_deleted_with_the_history(
         let kept = row(&world, "k");
         assert_eq!((kept.artifact_id, kept.value_bytes, kept.value.len()), (id, SIZE, 0));
         assert_eq!(state(&world, id), COMMITTED);
-        let listed = views::list_kv(&world.rows, "", &[], 0, true).expect("memory");
+        let listed = views::list_kv(&world.rows, None, "", &[], 0, true).expect("memory");
         assert_eq!((listed.keys[0].bytes, &*listed.out_of_line), (SIZE, &[id][..]));
         end(&mut world);
         assert_eq!(state(&world, id), COMMITTED, "the old version can still be read");
@@ -198,7 +198,7 @@ fn a_page_of_values_fits_in_a_message() {
     let mut token = Vec::new();
     let mut pages = Vec::new();
     loop {
-        let page = views::list_kv(&world.rows, "", &token, 0, true).expect("memory");
+        let page = views::list_kv(&world.rows, None, "", &token, 0, true).expect("memory");
         pages.push(page.keys.iter().map(|key| key.key.clone()).collect::<Vec<_>>());
         token = page.next_page_token;
         if token.is_empty() {
@@ -206,5 +206,5 @@ fn a_page_of_values_fits_in_a_message() {
         }
     }
     assert_eq!(pages, [["a"], ["b"], ["c"], ["d"]]);
-    assert_eq!(views::list_kv(&world.rows, "", &[], 0, false).expect("memory").keys.len(), 4);
+    assert_eq!(views::list_kv(&world.rows, None, "", &[], 0, false).expect("memory").keys.len(), 4);
 }

@@ -26,7 +26,11 @@ fn pages_have_every_task_once_with_any_filter() {
     for id in ["t1", "t3"] {
         world.assign(id, "node-a");
     }
-    let filter = |status, job: Option<&str>| views::TaskFilter { status, job_id: job.map(str::to_owned), queue: None };
+    let filter = |status, job: Option<&str>| views::TaskFilter {
+        status,
+        job_id: job.map(str::to_owned),
+        ..views::TaskFilter::default()
+    };
     assert_eq!(
         ids(&world, &filter(None, None), 3),
         [vec!["t0", "t1", "t2"], vec!["t3", "t4", "digits/trainer-0"], vec!["digits/trainer-1", "digits/trainer-2"],]
@@ -48,13 +52,13 @@ fn jobs_and_artifacts_are_listed_in_pages() {
         world.ok(submit_job(train_spec(name)));
         world.begin(name, "model", name);
     }
-    let first = views::list_jobs(&world.rows, &[], 2).expect("a token of ours");
-    let second = views::list_jobs(&world.rows, &first.next_page_token, 2).expect("a token of ours");
+    let first = views::list_jobs(&world.rows, None, &[], 2).expect("a token of ours");
+    let second = views::list_jobs(&world.rows, None, &first.next_page_token, 2).expect("a token of ours");
     let names = |page: &views::JobPage| page.jobs.iter().map(|job| job.job_id.clone()).collect::<Vec<_>>();
     assert_eq!((names(&first), names(&second)), (vec!["a".to_owned(), "b".into()], vec!["c".to_owned()]));
     assert!(second.next_page_token.is_empty());
-    let first = views::list_artifacts(&world.rows, &[], 2).expect("a token of ours");
-    let second = views::list_artifacts(&world.rows, &first.next_page_token, 2).expect("a token of ours");
+    let first = views::list_artifacts(&world.rows, None, &[], 2).expect("a token of ours");
+    let second = views::list_artifacts(&world.rows, None, &first.next_page_token, 2).expect("a token of ours");
     assert_eq!((first.artifacts.len(), second.artifacts.len()), (2, 1));
 }
 
@@ -125,7 +129,7 @@ fn a_page_of_large_tasks_or_jobs_fits_into_a_message() {
     }
     let (mut token, mut jobs) = (Vec::new(), 0);
     loop {
-        let page = views::list_jobs(&world.rows, &token, 0).expect("a token of ours");
+        let page = views::list_jobs(&world.rows, None, &token, 0).expect("a token of ours");
         assert!(page.jobs.iter().map(|job| job.compute_size() as usize).sum::<usize>() < MESSAGE_BYTES_MAX);
         (token, jobs) = (page.next_page_token, jobs + page.jobs.len());
         if token.is_empty() {

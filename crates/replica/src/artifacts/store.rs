@@ -14,7 +14,8 @@ use raftgrid_driver::RaftHandle;
 use raftgrid_manifest::limits::PLACEMENT_MAX;
 use raftgrid_manifest::{views, Code};
 use raftgrid_proto::v1::{
-    ArtifactRow, ArtifactState, BeginArtifact, Command, Command_oneof_kind, DeleteArtifact, Outcome, Receipt,
+    ArtifactRow, ArtifactState, BeginArtifact, Command, CommandProof, Command_oneof_kind, DeleteArtifact, Outcome,
+    Receipt,
 };
 use slog::{warn, Logger};
 
@@ -98,6 +99,8 @@ pub(crate) struct Description {
     pub job_id: String,
     /// User or service that pays for the bytes.
     pub principal: String,
+    /// The sender's token, if a client chose the artifact's name and kind.
+    pub proof: Option<CommandProof>,
     /// Whether other content under the same name becomes the next version. Otherwise it is refused.
     pub versioned: bool,
     /// Number of versions to keep, or 0 for all.
@@ -249,6 +252,7 @@ impl Artifacts {
         }
         let mut command = Command::new();
         command.set_principal(description.principal.clone());
+        command.proof = description.proof.clone().into();
         command.kind = Some(Command_oneof_kind::begin_artifact(begin));
         let reply = self.proposals.propose_one(command)?;
         match reply.outcome {
@@ -256,6 +260,9 @@ impl Artifacts {
             Outcome::EXISTING if reply.number != 0 => Ok(BeginOutcome::Committed(reply.number)),
             Outcome::EXHAUSTED => Err(CallError::Exhausted(reply.message)),
             Outcome::ALREADY_EXISTS => Err(CallError::AlreadyExists(reply.message)),
+            Outcome::OTHER_GROUP => Err(CallError::OtherGroup(reply.message)),
+            Outcome::TOKEN_INVALID => Err(CallError::TokenInvalid(reply.message)),
+            Outcome::STALE_LEASE => Err(CallError::StaleLease(reply.message)),
             _ => Err(CallError::Precondition(reply.message)),
         }
     }

@@ -24,6 +24,8 @@ pub(crate) fn ack_of(reply: CommandReply) -> Result<Ack, CallError> {
         Outcome::REJECTED => (false, AckOutcome::ACK_REJECTED),
         Outcome::INVALID => return Err(CallError::Invalid(reply.message)),
         Outcome::EXHAUSTED => return Err(CallError::Exhausted(reply.message)),
+        Outcome::OTHER_GROUP => return Err(CallError::OtherGroup(reply.message)),
+        Outcome::TOKEN_INVALID => return Err(CallError::TokenInvalid(reply.message)),
         Outcome::STALE
         | Outcome::STALE_LEASE
         | Outcome::PRECONDITION
@@ -53,6 +55,8 @@ mod tests {
         let ack = |outcome| ack_of(CommandReply { outcome, message: "why".to_owned(), ..CommandReply::default() });
         assert!(matches!(ack(Outcome::INVALID), Err(CallError::Invalid(why)) if why == "why"));
         assert!(matches!(ack(Outcome::EXHAUSTED), Err(CallError::Exhausted(_))), "it may be sent again");
+        assert!(matches!(ack(Outcome::OTHER_GROUP), Err(CallError::OtherGroup(_))));
+        assert!(matches!(ack(Outcome::TOKEN_INVALID), Err(CallError::TokenInvalid(_))));
         let late = ack(Outcome::STALE).expect("an answer");
         assert_eq!((late.success, late.outcome), (false, AckOutcome::ACK_STALE));
     }

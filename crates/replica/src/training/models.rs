@@ -79,20 +79,22 @@ impl Models {
 }
 
 /// Returns the job of the query: by its id, by the caller's task, or the only running train job.
+/// Jobs of groups that the caller doesn't see are left out.
 pub(crate) fn job_of(rows: &dyn Rows, query: &ModelQuery) -> Result<JobRow, CallError> {
+    let is_visible = |row: &JobRow| views::is_in_group(&row.get_job().principal, query.group.as_deref());
     let mut job_id = query.job_id.clone();
     if job_id.is_empty() && !query.task_id.is_empty() {
         job_id = views::task_row(rows, &query.task_id)?.map_or_else(String::new, |row| row.get_task().job_id.clone());
     }
     if !job_id.is_empty() {
-        let found = views::job_row(rows, &job_id)?;
+        let found = views::job_row(rows, &job_id)?.filter(is_visible);
         return found.ok_or_else(|| CallError::NotFound(format!("job {job_id} does not exist")));
     }
     let mut running = Vec::new();
     let is_running =
         |row: &JobRow| row.get_job().get_spec().field_type == "train" && row.get_job().phase == JobPhase::JOB_RUNNING;
     views::job_rows(rows, |row| {
-        if is_running(&row) {
+        if is_running(&row) && is_visible(&row) {
             running.push(row);
         }
         true

@@ -64,8 +64,9 @@ impl Uploads {
         self.proposals.propose_one(caller.command("", kind))
     }
 
-    fn finish_value(&self, principal: String, file: FinishedFile) -> Result<Uploaded, CallError> {
-        let description = Description { kind: "value".to_owned(), principal, ..Description::default() };
+    fn finish_value(&self, caller: Caller, file: FinishedFile) -> Result<Uploaded, CallError> {
+        let Caller { principal, proof } = caller;
+        let description = Description { kind: "value".to_owned(), principal, proof, ..Description::default() };
         let placed = self.artifacts.place(&description, file.writer, file.digest)?;
         Ok(Uploaded::Value { artifact_id: placed.artifact_id, receipts: placed.receipts, digest: placed.digest })
     }
@@ -76,6 +77,7 @@ impl Uploads {
             name: meta.name,
             kind: meta.kind,
             principal: caller.principal.clone(),
+            proof: caller.proof.clone(),
             versioned: meta.versioned,
             keep: meta.keep,
             ..Description::default()
@@ -106,6 +108,9 @@ impl Uploads {
             Outcome::EXHAUSTED => Err(CallError::Exhausted(reply.message)),
             Outcome::INVALID => Err(CallError::Invalid(reply.message)),
             Outcome::ALREADY_EXISTS => Err(CallError::AlreadyExists(reply.message)),
+            Outcome::OTHER_GROUP => Err(CallError::OtherGroup(reply.message)),
+            Outcome::TOKEN_INVALID => Err(CallError::TokenInvalid(reply.message)),
+            Outcome::STALE_LEASE => Err(CallError::StaleLease(reply.message)),
             _ => Err(CallError::Precondition(reply.message)),
         }
     }
@@ -148,7 +153,7 @@ impl PendingUpload {
         let (uploads, caller, file) = (self.uploads, self.caller, FinishedFile { writer: self.writer, digest });
         match self.purpose {
             Purpose::Artifact(meta) => done(uploads.finish_artifact(&caller, meta, file)),
-            Purpose::Value => done(uploads.finish_value(caller.principal, file)),
+            Purpose::Value => done(uploads.finish_value(caller, file)),
             Purpose::Gradient(meta) => Gradient::new(uploads, caller, meta, file, done).finish(),
             Purpose::InitModel(meta) => InitialModel::new(uploads, caller, meta, file, done).finish(),
         }

@@ -43,7 +43,7 @@ pub fn fired(rows: &dyn Rows) -> Result<u64, RowsError> {
 }
 
 fn schedules(rows: &dyn Rows) -> Result<Vec<Schedule>, RowsError> {
-    match views::list_schedules(rows, &[], 0) {
+    match views::list_schedules(rows, None, &[], 0) {
         Ok(page) => Ok(page.schedules),
         Err(views::ListError::Rows(error)) => Err(error),
         Err(views::ListError::Token) => Ok(Vec::new()),

@@ -98,7 +98,8 @@ fn rows_left(rows: &dyn Rows) -> Result<usize, RowsError> {
 /// Commands that delete the schedules, the jobs, and the ended tasks without a job.
 fn deletions(rows: &dyn Rows) -> Result<Vec<Kind>, RowsError> {
     let mut commands = Vec::new();
-    let schedules = views::list_schedules(rows, &[], 0).map_err(|error| RowsError(format!("{error:?}")))?.schedules;
+    let schedules =
+        views::list_schedules(rows, None, &[], 0).map_err(|error| RowsError(format!("{error:?}")))?.schedules;
     for schedule_id in schedules.into_iter().map(|schedule| schedule.schedule_id) {
         commands.push(Kind::delete_schedule(DeleteSchedule { schedule_id, ..DeleteSchedule::default() }));
     }

@@ -5,7 +5,7 @@
 //!
 //! - `turns` runs the loops of the replicas.
 //! - `traffic` and `questions` deliver messages and calls.
-//! - `workers` runs the workers, and `kv` the clients of keys.
+//! - `workers` runs the workers, `kv` the clients of keys, and `tokens` the client of tokens.
 //! - `faults` injects faults, and `members` changes the membership.
 //! - `healing` ends the faults and checks that everything converges.
 //! - `training` checks the artifacts of train jobs.
@@ -18,6 +18,7 @@ mod healing;
 mod kv;
 mod members;
 mod questions;
+mod tokens;
 mod traffic;
 mod training;
 mod turns;
@@ -43,6 +44,7 @@ use crate::node::ReplicaMachine;
 use crate::plan::Plan;
 use crate::ports::Outbox;
 use crate::rng::Rng;
+use crate::token_client::TokenClient;
 use crate::trace::{Sink, Trace};
 use crate::worker::Worker;
 
@@ -117,6 +119,7 @@ pub struct World {
     workers: Vec<Worker>,
     kv_clients: Vec<KvClient>,
     kv_checks: KvChecks,
+    token_client: TokenClient,
     /// When each client and worker is woken next. Only the newest wake-up counts.
     wakes: BTreeMap<Caller, u64>,
     /// For each pending heartbeat, the leases in it that had already ended when it was sent.
@@ -203,6 +206,7 @@ impl World {
             workers,
             kv_clients: (0..plan.kv_clients).map(|_| KvClient::new(kv_rng.split())).collect(),
             kv_checks: KvChecks::new(plan.drift_ppm.unsigned_abs()),
+            token_client: TokenClient::new(kv_rng.split()),
             wakes: BTreeMap::new(),
             ended_when_sent: BTreeMap::new(),
             keys: Vec::new(),
@@ -232,6 +236,9 @@ impl World {
         }
         for number in 0..self.kv_clients.len() {
             self.enqueue_wake(Caller::Kv(number), 100_000);
+        }
+        if self.plan.tokens {
+            self.enqueue_wake(Caller::Token, 100_000);
         }
         for fault in Fault::ALL {
             self.enqueue_fault(fault);
@@ -440,6 +447,7 @@ impl World {
             Caller::Client(number) => self.wake_client(number),
             Caller::Worker(number) => self.wake_worker(number),
             Caller::Kv(number) => self.wake_kv_client(number),
+            Caller::Token => self.wake_token_client(),
         }
     }
 

@@ -212,6 +212,7 @@ impl World {
                     self.after_client(client, None);
                 }
             }
+            Caller::Token => self.answer_token_client(number, &response),
             Caller::Kv(client) => self.answer_kv_client(client, number, &response),
             Caller::Worker(worker) => {
                 let Some(it) = self.workers.get_mut(worker) else { return };

@@ -2,6 +2,9 @@
 //! each entry.
 #![allow(dead_code, unreachable_pub, reason = "each test file uses its part")]
 
+mod access;
+
+pub use access::*;
 use protobuf::{Message, RepeatedField};
 use raftgrid_manifest::{apply, check_invariants, command, command_for, encode_batch, views, Change, MemRows};
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
