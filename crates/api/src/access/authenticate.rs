@@ -2,17 +2,15 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use grpcio::{RpcContext, RpcStatusCode};
+use grpcio::RpcContext;
 use raftgrid_manifest::{views, Rows};
 use raftgrid_proto::v1::{AccessRole, CallerIdentity, Consistency, ProofKind, TaskRow, TokenRow};
-use raftgrid_rpc::status::status;
 use raftgrid_rpc::token::{TaskClaim, Token, TokenKind, METADATA_KEY};
 
 use super::config::Anonymous;
 use super::refusal::{on_fresh_rows, Refusal};
 use crate::calls::read;
 use crate::context::{Context, Core};
-use crate::failure::Failure;
 
 /// The metadata key in which clients of etcd send their token.
 const ETCD_METADATA_KEY: &str = "token";
@@ -91,9 +89,7 @@ fn verify_host_token(core: &Core, token: &Token) -> Result<CallerIdentity, Refus
         let (proof, role) = (ProofKind::PROOF_HOST_TOKEN, AccessRole::ROLE_ADMIN);
         return Ok(CallerIdentity { proof, role, ..CallerIdentity::default() });
     }
-    // Not UNAUTHENTICATED, so that a client goes on to the replica that knows the token.
-    let why = "admin.json is valid only at the replica that wrote it, and only until that replica stops";
-    Err(Refusal::Failed(Failure::Status(status(RpcStatusCode::UNAVAILABLE, why))))
+    Err(Refusal::OtherHost)
 }
 
 async fn verify_stored(core: &Core, context: &Context, token: &Token) -> Result<CallerIdentity, Refusal> {

@@ -27,7 +27,7 @@ use std::pin::pin;
 use futures::future::{select, Either};
 use grpcio::{MethodType, RpcStatusCode};
 use raftgrid_proto::v1::{AccessRole, CallerIdentity, Consistency, ProofKind};
-use raftgrid_rpc::methods::{Rpc, GET_ARTIFACT, GET_MODEL, HEARTBEAT};
+use raftgrid_rpc::methods::{Rpc, ETCD_CAMPAIGN, ETCD_LOCK, GET_ARTIFACT, GET_MODEL, HEARTBEAT};
 use raftgrid_rpc::rule::{role_name, Need, Rule};
 use raftgrid_rpc::token::Token;
 use raftgrid_telemetry::{Counter, Registry};
@@ -96,6 +96,12 @@ impl Method {
         Self { ty: MethodType::Unary, ..self }
     }
 
+    /// Adjusts the rule to a request. A transaction is a change only if it writes.
+    fn for_request(self, request: &dyn Targeted) -> Self {
+        let need = request.stronger_need().unwrap_or(self.rule.need);
+        Self { rule: Rule { need, audited: self.rule.audited && need != Need::Read }, ..self }
+    }
+
     /// Whether the checks can be repeated before the client gets any data.
     fn is_unary_read(self) -> bool {
         self.rule.need == Need::Read && matches!(self.ty, MethodType::Unary)
@@ -144,6 +150,7 @@ pub(crate) struct Grant {
 
 /// Checks a request of an identified caller. The calls within a stream need this, too.
 pub(crate) async fn authorize(core: &Core, context: &Context, method: Method, request: &dyn Targeted) -> Answer<Grant> {
+    let method = method.for_request(request);
     let mut grant = Grant { method, targets: Vec::new(), _share: None };
     if method.rule.need == Need::Open {
         return Ok(grant);
@@ -155,7 +162,7 @@ pub(crate) async fn authorize(core: &Core, context: &Context, method: Method, re
         return Ok(grant);
     }
     grant.targets = request.targets();
-    match grant.check(core, context, request.stronger_need()).await {
+    match grant.check(core, context).await {
         Ok(()) => Ok(grant),
         Err(refusal) => Err(core.access.audit.refused(context, method, &grant.targets, refusal)),
     }
@@ -167,9 +174,9 @@ fn is_unlimited(identity: &CallerIdentity) -> bool {
 }
 
 impl Grant {
-    async fn check(&mut self, core: &Core, context: &Context, need: Option<Need>) -> Result<(), Refusal> {
+    async fn check(&mut self, core: &Core, context: &Context) -> Result<(), Refusal> {
         let (identity, rule) = (&*context.identity, self.method.rule);
-        check_role(identity, need.unwrap_or(rule.need))?;
+        check_role(identity, rule.need)?;
         if is_unlimited(identity) {
             return Ok(());
         }
@@ -198,7 +205,9 @@ impl Grant {
         let caller = if identity.task_id.is_empty() { owner.clone() } else { format!("task {}", identity.task_id) };
         core.access.calls.take(&caller).map_err(|wait| Refusal::Rate(format!("too many calls of {caller}"), wait))?;
         let is_download = [GET_MODEL.method.name, GET_ARTIFACT.method.name].contains(&self.method.path);
+        let waits_for_turn = [ETCD_LOCK.method.name, ETCD_CAMPAIGN.method.name].contains(&self.method.path);
         let (kind, total) = match self.method.ty {
+            MethodType::Unary if waits_for_turn => ("watches", limits::WATCHES_MAX),
             MethodType::Unary => return Ok(()),
             MethodType::ClientStreaming => ("uploads", limits::UPLOADS_MAX),
             MethodType::ServerStreaming if is_download => ("downloads", limits::DOWNLOADS_MAX),

@@ -20,6 +20,8 @@ pub(crate) enum Refusal {
     Token(String),
     /// The cluster doesn't have the token with this id.
     UnknownToken(String),
+    /// The token of an admin.json that this replica didn't write.
+    OtherHost,
     Role(String),
     /// The object belongs to another group, node or task.
     Object(String),
@@ -38,7 +40,7 @@ impl Refusal {
     pub(super) fn reason(&self) -> Option<&'static str> {
         match self {
             Self::Anonymous(_) => Some("anonymous"),
-            Self::Token(_) | Self::UnknownToken(_) => Some("token"),
+            Self::Token(_) | Self::UnknownToken(_) | Self::OtherHost => Some("token"),
             Self::Role(_) => Some("role"),
             Self::Object(_) => Some("object"),
             Self::Lease(_) => Some("lease"),
@@ -88,6 +90,11 @@ impl From<Refusal> for Failure {
             Refusal::UnknownToken(id) => {
                 let why = format!("token {id} was revoked or belongs to another cluster; ask an admin for a new one");
                 status(RpcStatusCode::UNAUTHENTICATED, why)
+            }
+            // Not UNAUTHENTICATED, so that a client goes on to the replica that knows the token.
+            Refusal::OtherHost => {
+                let why = "admin.json is valid only at the replica that wrote it, and only until that replica stops";
+                status(RpcStatusCode::UNAVAILABLE, why)
             }
             Refusal::Role(why) | Refusal::Object(why) => status(RpcStatusCode::PERMISSION_DENIED, why),
             Refusal::Lease(why) => failure(RpcStatusCode::FAILED_PRECONDITION, FailureReason::REASON_STALE_LEASE, why),

@@ -122,7 +122,7 @@ targets! {
     ChangeMemberRequest => |it| [named("replica", &it.node_id.to_string())];
     LeadershipTransferRequest => |it| [named("replica", &it.to.to_string())];
     CreateTokenRequest => |it| [named("role", role_name(it.role)), named("user", &it.principal)];
-    RevokeTokenRequest => |it| [named("token", it.token_id.get(..16).unwrap_or(&it.token_id))];
+    RevokeTokenRequest => |it| [token(&it.token_id)];
     SetQuotaRequest => |it| [named("group", &it.group)];
 
     AddRequest, CompareAndSetRequest => |it| [key(it.key.as_bytes()), given(&it.job_id).map(Target::Job)];
@@ -171,6 +171,11 @@ fn given(id: &str) -> Option<String> {
 
 fn named(kind: &'static str, name: &str) -> Option<Target> {
     given(name).map(|name| Target::Named(kind, name))
+}
+
+/// Leaves out a token that was given instead of its id.
+fn token(id: &str) -> Option<Target> {
+    named("token", id).filter(|_| id.len() <= 16)
 }
 
 fn attempt(task_id: &str, epoch: u64) -> Target {
