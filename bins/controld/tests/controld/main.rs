@@ -1,5 +1,6 @@
 //! Tests with real processes: replicas, workers and Python on loopback.
 
+mod access;
 mod bad_inputs;
 mod bootstrap;
 mod check_config;

@@ -10,7 +10,9 @@ use raftgrid_rpc::grpcio::{
     CallOption, Channel, ChannelBuilder, ChannelCredentialsBuilder, Client, Environment, RpcStatus, RpcStatusCode,
 };
 use raftgrid_rpc::methods::PEER_FORWARD;
-use raftgrid_rpc::tls::{node_name, TlsFiles};
+use raftgrid_rpc::tls::{api_name, node_name, TlsFiles, Trust};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use time::{Duration, OffsetDateTime};
 
 use super::{program, Cluster, PATIENCE};
 
@@ -26,6 +28,32 @@ pub fn create(dir: &Path, nodes: &str) {
         .output()
         .expect("gridctl runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// Creates a new authority in `dir`, as a company's own would be. It signs certificates for the nodes
+/// 1 to `count` that also serve clients. Returns what these clients must trust.
+pub fn create_for_clients(dir: &Path, count: u64) -> Trust {
+    let params = |names: Vec<String>, common_name: String| {
+        let mut params = CertificateParams::new(names).expect("they are DNS names");
+        params.distinguished_name.push(DnType::CommonName, common_name);
+        let now = OffsetDateTime::now_utc();
+        (params.not_before, params.not_after) = (now - Duration::days(1), now + Duration::days(90));
+        params
+    };
+    let new_key = || KeyPair::generate().expect("the kernel has random numbers");
+    let (mut authority, key) = (params(Vec::new(), "authority".to_owned()), new_key());
+    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let authorities = authority.self_signed(&key).expect("it signs").pem();
+    let issuer = Issuer::new(authority, key);
+    std::fs::create_dir_all(dir).expect("writable");
+    for node in 1..=count {
+        let (name, key, files) = (node_name(CLUSTER, node), new_key(), files(dir, node));
+        let certificate = params(vec![name.clone(), api_name(CLUSTER)], name).signed_by(&key, &issuer);
+        std::fs::write(files.certificate, certificate.expect("it signs").pem()).expect("writable");
+        std::fs::write(files.key, key.serialize_pem()).expect("writable");
+        std::fs::write(files.authorities, &authorities).expect("writable");
+    }
+    Trust::new(CLUSTER, &authorities).expect("it is PEM")
 }
 
 /// Returns the files of one node in `dir`.

@@ -1,0 +1,73 @@
+//! One caller floods a replica, and others are still served.
+
+use std::io::{Cursor, Write};
+use std::net::TcpStream;
+
+use raftgrid_client::Upload;
+use raftgrid_proto::v1::*;
+use raftgrid_rpc::grpcio::RpcStatusCode;
+use raftgrid_rpc::methods::{HEARTBEAT, PUT_ARTIFACT, WHOAMI};
+use raftgrid_rpc::status::{reason, retry_after_ms};
+
+use super::caller::OK;
+use super::secured::Secured;
+use crate::harness::trainer::{heartbeat_request, NodeProcess};
+use crate::harness::{wait_for, Cluster};
+
+/// All uploads that a replica serves at once.
+const UPLOADS: usize = 64;
+
+fn heartbeat() -> HeartbeatRequest {
+    heartbeat_request("a", &NodeProcess { nonce: 1, ..NodeProcess::default() })
+}
+
+#[test]
+fn a_user_above_the_rate_learns_when_to_retry_and_others_are_served() {
+    let mut cluster = Cluster::prepare(1, &[]);
+    cluster.env.push(("RAFTGRID_ACCESS_CALLS_PER_SECOND".to_owned(), "1".to_owned()));
+    let secured = Secured::start(cluster);
+    let (other, worker) = (secured.submitter("a/bob"), secured.worker("a"));
+    let greedy = secured.caller(&secured.submitter("a/anna"));
+
+    let refused = wait_for("the limit", || greedy.call(&WHOAMI.method, WhoamiRequest::new()).err());
+    assert_eq!(refused.code(), RpcStatusCode::RESOURCE_EXHAUSTED);
+    assert_eq!(reason(&refused), FailureReason::REASON_RATE_LIMITED);
+    assert!(retry_after_ms(&refused).is_some_and(|wait| (1..=1_001).contains(&wait)), "{refused}");
+    assert_eq!(greedy.with(&other).whoami(), OK);
+    for _ in 0..10 {
+        assert_ne!(greedy.with(&worker).code(&HEARTBEAT, heartbeat()), RpcStatusCode::RESOURCE_EXHAUSTED);
+    }
+    wait_for("the end of the limit", || (greedy.whoami() == OK).then_some(()));
+}
+
+#[test]
+fn stalled_uploads_and_a_port_scanner_leave_room_for_others() {
+    let secured = Secured::single();
+    let (other, worker) = (secured.submitter("b/bob"), secured.worker("a"));
+    let greedy = secured.caller(&secured.submitter("a/anna"));
+    let stall = |_| {
+        let mut call = greedy.open(&PUT_ARTIFACT.method);
+        let mut chunk = message!(PutArtifactChunk { total_bytes: 1_000_u64, digest: vec![1_u8; 32], data: "a" });
+        chunk.set_crc32c(crc32c::crc32c(b"a"));
+        call.send(chunk);
+        call
+    };
+    let _uploads: Vec<_> = (0..UPLOADS).map(stall).collect();
+    wait_for("the refusal of half of the uploads", || {
+        let refusals = secured.audit("refusals.jsonl");
+        (refusals.iter().filter(|record| record["reason"] == "rate").count() >= UPLOADS / 2).then_some(())
+    });
+
+    let probes: [&[u8]; 4] = [b"", b"GET / HTTP/1.0\r\n\r\n", b"\x16\x03\x01\x3f\xff\x01", &[0xff; 999]];
+    let scan = |probe: &&[u8]| {
+        let mut stream = TcpStream::connect(&secured.cluster.replicas[0].client).expect("the replica listens");
+        let _ = stream.write_all(probe);
+        stream
+    };
+    let _connections: Vec<_> = probes.iter().cycle().take(200).map(scan).collect();
+
+    let worker = secured.caller(&worker);
+    wait_for("a heartbeat", || (worker.code(&HEARTBEAT, heartbeat()) == OK).then_some(()));
+    let stored = secured.client(&other).put_artifact(&Upload::default(), &mut Cursor::new(b"bytes"), &mut |_, _| ());
+    stored.expect("half of the places are free");
+}
