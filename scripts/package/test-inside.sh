@@ -51,6 +51,11 @@ debs)
     fail "tasks can read the replica's data"
   fi
 
+  [ -f /var/lib/raftgrid-worker/identity.json ] || fail 'the worker has not joined'
+  if setpriv --reuid=raftgrid-worker --regid=raftgrid-worker --init-groups cat /var/lib/raftgrid-worker/identity.json 2>/dev/null; then
+    fail "tasks can read the worker's token"
+  fi
+
   dpkg --purge raftgrid-controld raftgrid-workerd raftgrid-gridctl >/dev/null
   [ ! -e /etc/raftgrid ] || fail 'the purge left /etc/raftgrid'
   [ -f /var/lib/raftgrid/identity ] || fail "the purge deleted the replica's data"

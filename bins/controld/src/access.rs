@@ -87,6 +87,12 @@ impl AccessPlan {
         self.plain_rule(address)
     }
 
+    /// Whether this process is admin on its own client port without a token.
+    pub(crate) fn admits_itself(&self) -> bool {
+        !self.client_tls
+            && matches!(self.anonymous, AnonymousRule::SameUser | AnonymousRule::Role(AccessRole::ROLE_ADMIN))
+    }
+
     /// Returns the rule of a Raft port without TLS, or `None` if it is open to all. A caller on this
     /// port can do anything, so `--anonymous` doesn't open it.
     pub(crate) fn peer_rule(&self, address: &str) -> Result<Option<SameUser>> {

@@ -128,6 +128,13 @@ pub(crate) struct Options {
     /// Separated by commas. The default is none.
     #[structopt(long, value_name = "NAMES")]
     pub worker_pass_env: Option<String>,
+    /// Directory of the worker. The default is `worker` in the data directory.
+    #[structopt(long, value_name = "DIR")]
+    pub worker_dir: Option<String>,
+    /// Runs the worker's tasks as this user, a name or a number. Needs root, and a --worker-dir
+    /// outside the data directory.
+    #[structopt(long, value_name = "USER")]
+    pub worker_task_user: Option<String>,
     /// Ignored. Kept for scripts that set it.
     #[structopt(long = "gossip-addr", alias = "gossip_addr", hidden = true)]
     #[serde(skip)]
@@ -178,6 +185,8 @@ pub(crate) const KEYS: &[Key] = &[
     key("worker_slots", "0", &[]),
     key("worker_labels", "", &[]),
     key("worker_pass_env", "", &[]),
+    key("worker_dir", "", &[]),
+    key("worker_task_user", "", &[]),
     key("worker_venvs", "", &[]),
     key("worker_stop_grace", "", &[]),
     key("cloud_provider", "", &[]),

@@ -1,20 +1,23 @@
 //! The worker inside `controld --with-worker`. It works like `workerd`, but calls this replica
-//! first.
+//! first. If it needs a token, it joins with the access file of this replica's admin.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use raftgrid_client::ClientConfig;
 use raftgrid_config::{Settings, SettingsError};
-use raftgrid_task_api::{check_worker, run_worker, Handle};
-use raftgrid_worker::{look_at_gpus, look_at_python, WorkerConfig};
+use raftgrid_task_api::{check_worker, run_worker, Access, AccessOptions, Handle, IDENTITY_FILE};
+use raftgrid_worker::{look_at_gpus, look_at_python, TaskUser, WorkerConfig};
 use slog::Logger;
 
+use crate::access::ADMIN_FILE;
+use crate::addresses::local_address;
 use crate::plan::Plan;
 
 /// The worker's configuration.
 pub(crate) struct WorkerPlan {
     config: WorkerConfig,
-    endpoints: Vec<String>,
+    access: AccessOptions,
     /// The Python interpreter was configured.
     python_chosen: bool,
 }
@@ -30,7 +33,10 @@ pub(crate) fn plan(settings: &Settings, plan: &Plan) -> Result<Option<WorkerPlan
         Some(path) => PathBuf::from(path),
         None => std::env::current_exe().unwrap_or_default().with_file_name("workerd"),
     };
-    let mut config = WorkerConfig::new(format!("controld-{}", plan.node), plan.data_dir.join("worker"), shim);
+    let dir = settings.get("worker_dir").filter(|path| !path.is_empty());
+    let dir = dir.map_or_else(|| plan.data_dir.join("worker"), PathBuf::from);
+    let mut config = WorkerConfig::new(format!("controld-{}", plan.node), dir, shim);
+    config.task_user = task_user(settings, &config.dir, &plan.data_dir)?;
     config.python = settings.get("worker_python").unwrap_or_default().to_owned();
     config.python_path = settings.get("worker_python_path").unwrap_or_default().to_owned();
     config.slots = settings.parse("worker_slots")?.unwrap_or(0);
@@ -46,8 +52,24 @@ pub(crate) fn plan(settings: &Settings, plan: &Plan) -> Result<Option<WorkerPlan
     // This replica comes first, because it answers even if the network is down.
     let others =
         plan.members.iter().map(|row| row.client_address.clone()).filter(|address| *address != plan.client_addr);
-    let endpoints = std::iter::once(plan.client_addr.clone()).chain(others).collect();
-    Ok(Some(WorkerPlan { config, endpoints, python_chosen: settings.given("worker_python") }))
+    let endpoints = std::iter::once(local_address(&plan.client_addr)).chain(others).collect();
+    // A stored identity needs the file, too, because the port may have got or lost TLS since.
+    let joins = !plan.access.admits_itself() || config.task_user.is_some() || config.dir.join(IDENTITY_FILE).exists();
+    let join = joins.then(|| plan.data_dir.join(ADMIN_FILE));
+    let access = AccessOptions { endpoints, endpoints_given: true, node_id_given: true, join };
+    Ok(Some(WorkerPlan { config, access, python_chosen: settings.given("worker_python") }))
+}
+
+fn task_user(settings: &Settings, dir: &Path, data_dir: &Path) -> Result<Option<TaskUser>, SettingsError> {
+    let Some(name) = settings.get("worker_task_user").filter(|name| !name.is_empty()) else { return Ok(None) };
+    let refused = |why: String| settings.bad("worker_task_user", why);
+    let absolute = |path: &Path| std::path::absolute(path).map_err(|error| refused(error.to_string()));
+    if absolute(dir)?.starts_with(absolute(data_dir)?) {
+        return Err(refused(
+            "tasks must not enter the data directory; set --worker-dir to a folder outside it".to_owned(),
+        ));
+    }
+    TaskUser::find(name).map(Some).map_err(refused)
 }
 
 impl WorkerPlan {
@@ -61,11 +83,16 @@ impl WorkerPlan {
 
     /// Makes the checks of `start` that change nothing.
     pub(crate) fn check(&self) -> Result<()> {
-        Ok(check_worker(&self.config, &self.endpoints)?)
+        // The replica writes the join file when it starts.
+        ClientConfig::new(&self.access.endpoints).check_endpoints()?;
+        Ok(check_worker(&self.config)?)
     }
 
+    /// Call it after the replica has started. Doesn't wait for a quorum.
     pub(crate) fn start(self, logger: &Logger) -> Result<RunningWorker> {
-        let handle = run_worker(self.config, &self.endpoints, logger)
+        let access = Access::read(&self.config, &self.access, logger);
+        let handle = access
+            .and_then(|access| run_worker(self.config, access, logger))
             .context("failed to start the worker inside this replica")?;
         Ok(RunningWorker(handle))
     }
@@ -104,5 +131,14 @@ mod tests {
         assert_eq!(labels, [("zone", "1"), ("x", "y")]);
         let wrong = planned(&["--with-worker", "--worker-label", "zone"]).err().expect("no value").to_string();
         assert!(wrong.contains("KEY=VALUE"), "{wrong}");
+    }
+
+    #[test]
+    fn the_worker_joins_only_if_it_needs_a_token_and_its_tasks_stay_out_of_the_data() {
+        let join = |args: &[&str]| planned(args).expect("valid").expect("wanted").access.join;
+        assert_eq!(join(&["--with-worker"]), None);
+        assert_eq!(join(&["--with-worker", "--anonymous", "reader"]), Some(PathBuf::from("/d/admin.json")));
+        let wrong = planned(&["--with-worker", "--worker-task-user", "nobody"]).err().expect("inside").to_string();
+        assert!(wrong.contains("--worker-dir"), "{wrong}");
     }
 }

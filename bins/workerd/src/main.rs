@@ -17,7 +17,7 @@ use raftgrid_config::program::{checked, failed, open, wrong_usage, Program};
 use raftgrid_config::{paths, Settings};
 use raftgrid_crashpoint::{arm_from_environment, Owner};
 use raftgrid_http::{Site, Systemd};
-use raftgrid_task_api::{check_worker, run_worker};
+use raftgrid_task_api::{check_worker, run_worker, Access, AccessOptions};
 use raftgrid_worker::{look_at_gpus, look_at_python, WorkerConfig, WorkerEnd};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use slog::{info, Logger};
@@ -42,7 +42,7 @@ fn main() -> ExitCode {
         settings.duration_ms("drain_wait")?;
         Ok((log, http::plan(&settings)?, worker_config(&settings, shim)?))
     });
-    let (log, port, (config, endpoints)) = match planned {
+    let (log, port, (config, access)) = match planned {
         Ok(parts) => parts,
         Err(error) => return wrong_usage(Options::NAME, error),
     };
@@ -50,9 +50,9 @@ fn main() -> ExitCode {
         return wrong_usage(Options::NAME, error);
     }
     if options.check_config {
-        return checked(Options::NAME, check(&settings, config, &endpoints));
+        return checked(Options::NAME, check(&settings, config, &access));
     }
-    match run(&settings, &log, &port, config, &endpoints) {
+    match run(&settings, &log, &port, config, &access) {
         Ok(()) => ExitCode::SUCCESS,
         // One line with all causes.
         Err(error) => failed(Options::NAME, format!("{error:#}")),
@@ -60,10 +60,12 @@ fn main() -> ExitCode {
 }
 
 /// `--check-config`: the checks of a start that only read. They also work beside a running worker.
-fn check(settings: &Settings, mut config: WorkerConfig, endpoints: &[String]) -> Result<()> {
+fn check(settings: &Settings, mut config: WorkerConfig, access: &AccessOptions) -> Result<()> {
     paths::check_file(settings, "log")?;
-    probe_python(settings, &mut config, &raftgrid_telemetry::silent())?;
-    check_worker(&config, endpoints)?;
+    let logger = raftgrid_telemetry::silent();
+    Access::read(&config, access, &logger)?;
+    probe_python(settings, &mut config, &logger)?;
+    check_worker(&config)?;
     Ok(paths::check_directory(settings, "dir")?)
 }
 
@@ -77,9 +79,11 @@ fn run(
     log: &LogPlan,
     port: &HttpPlan,
     mut config: WorkerConfig,
-    endpoints: &[String],
+    access: &AccessOptions,
 ) -> Result<()> {
     let logger = log.open()?;
+    // This can wait for standard input, so it comes while a signal still ends the process.
+    let access = Access::read(&config, access, &logger)?;
     // The first signal drains the worker. The second ends this process at once, and its tasks with
     // it.
     let asked = Arc::new(AtomicBool::new(false));
@@ -96,7 +100,7 @@ fn run(
     look_at_gpus(&mut config, &logger);
     let drain_wait_ms = settings.duration_ms("drain_wait")?.unwrap_or(0);
     let notice = settings.get("notice_file").filter(|path| !path.is_empty()).map(PathBuf::from);
-    let handle = run_worker(config, endpoints, &logger)?;
+    let handle = run_worker(config, access, &logger)?;
     site.on_started(handle.monitor());
     let (mut leaving, mut draining) = (false, false);
     while !handle.is_finished() {

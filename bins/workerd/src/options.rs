@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 use raftgrid_config::program::Program;
 use raftgrid_config::{size, Key, Settings, SettingsError};
+use raftgrid_task_api::AccessOptions;
 use raftgrid_worker::gpus::{simulated, Gpu};
-use raftgrid_worker::WorkerConfig;
+use raftgrid_worker::{TaskUser, WorkerConfig};
 use serde::Serialize;
 use structopt::StructOpt;
 
@@ -27,12 +28,19 @@ pub(crate) struct Options {
     #[structopt(long, conflicts_with = "print-config")]
     #[serde(skip)]
     pub check_config: bool,
-    /// Name of this worker, unique in the cluster. Default: the host name.
+    /// Name of this worker, unique in the cluster. Default: the name with which it joined, else the
+    /// host name.
     #[structopt(long, value_name = "NAME")]
     node_id: Option<String>,
     /// Addresses of the control plane's replicas (host:port), separated by commas.
     #[structopt(long, value_name = "LIST")]
     endpoints: Option<String>,
+    /// File from `gridctl node invite`, or - for standard input. Only the first start needs it.
+    #[structopt(long, value_name = "FILE")]
+    join: Option<String>,
+    /// Run tasks as this user, a name or a number. Needs root. Default: the user of workerd.
+    #[structopt(long, value_name = "USER")]
+    task_user: Option<String>,
     /// Directory of this worker. Each worker needs its own.
     #[structopt(long, value_name = "DIR")]
     dir: Option<String>,
@@ -111,6 +119,8 @@ const fn key(name: &'static str, default: &'static str) -> Key {
 pub(crate) const KEYS: &[Key] = &[
     key("node_id", ""),
     key("endpoints", "127.0.0.1:40051"),
+    key("join", ""),
+    key("task_user", ""),
     key("dir", ""),
     key("slots", "0"),
     key("python", "python3"),
@@ -156,8 +166,11 @@ fn simulated_gpus(text: &str) -> Result<Vec<Gpu>, String> {
     simulated(count, model, memory_bytes)
 }
 
-/// What the settings mean: the worker's configuration and the endpoints.
-pub(crate) fn worker_config(settings: &Settings, shim: PathBuf) -> Result<(WorkerConfig, Vec<String>), SettingsError> {
+/// What the settings mean: the worker's configuration, and how it reaches its cluster.
+pub(crate) fn worker_config(
+    settings: &Settings,
+    shim: PathBuf,
+) -> Result<(WorkerConfig, AccessOptions), SettingsError> {
     let text = |key: &str| settings.get(key).unwrap_or_default().to_owned();
     let node_id = match text("node_id") {
         name if name.is_empty() => rustix::system::uname().nodename().to_string_lossy().into_owned(),
@@ -182,7 +195,16 @@ pub(crate) fn worker_config(settings: &Settings, shim: PathBuf) -> Result<(Worke
         config.stop_grace_ms = settings.duration_ms("stop_grace")?.unwrap_or(config.stop_grace_ms);
     }
     config.add_labels(&settings.pairs("labels")?);
-    Ok((config, settings.list("endpoints").into_iter().map(str::to_owned).collect()))
+    if !text("task_user").is_empty() {
+        config.task_user = Some(TaskUser::find(&text("task_user")).map_err(|why| settings.bad("task_user", why))?);
+    }
+    let access = AccessOptions {
+        endpoints: settings.list("endpoints").into_iter().map(str::to_owned).collect(),
+        endpoints_given: settings.given("endpoints"),
+        node_id_given: !text("node_id").is_empty(),
+        join: Some(text("join")).filter(|path| !path.is_empty()).map(PathBuf::from),
+    };
+    Ok((config, access))
 }
 
 #[cfg(test)]
@@ -201,9 +223,9 @@ mod tests {
         let args = ["--node-id", "w1", "--endpoints", "a:1, b:2", "--dir", "/d", "--slots", "3", "--preset", "local"];
         let args = [&args[..], &["--label", "zone=1", "--label", "disk=ssd", "--stop-grace", "250ms"]].concat();
         let args = [&args[..], &["--gpus-simulated", "2:H100:80GiB", "--pass-env", "A, B"]].concat();
-        let (config, endpoints) = worker_config(&settings(&args), "/shim".into()).expect("complete");
+        let (config, access) = worker_config(&settings(&args), "/shim".into()).expect("complete");
         assert_eq!((config.node_id.as_str(), config.slots, config.stop_grace_ms), ("w1", 3, 250));
-        assert_eq!(endpoints, ["a:1", "b:2"]);
+        assert_eq!(access.endpoints, ["a:1", "b:2"]);
         assert_eq!((config.gpus.len(), config.pass_env.as_slice()), (2, &["A".to_owned(), "B".to_owned()][..]));
         assert_eq!(config.labels.len(), 2);
         assert_eq!(config.labels[1].get_value(), "ssd");

@@ -11,7 +11,7 @@ use raftgrid_worker::shim::{run_task, RunTask};
 /// First argument that selects this command.
 pub(crate) const COMMAND: &str = "run-task";
 
-const USAGE: &str = "usage: workerd run-task --parent PID --tag TAG [--cgroup DIR] [--limits D,C,O,F] \
+const USAGE: &str = "usage: workerd run-task --parent PID --tag TAG [--cgroup DIR] [--limits D,C,O,F] [--user U:G] \
     (exec -- PROGRAM [ARGUMENTS] | matmul N SEED | block FOLDER)
        workerd run-task guard GENERATION FOLDER";
 

@@ -12,27 +12,38 @@ use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::*;
 use raftgrid_worker::control_plane::ModelSink;
 use raftgrid_worker::limits::LOG_UPLOAD_MS;
-use raftgrid_worker::{ControlPlane, Fetch, PlaneError, ReadSeek};
+use raftgrid_worker::{ControlPlane, Fetch, LeaseId, PlaneError, ReadSeek};
 
+use crate::enrolment::Enrolment;
 use crate::limits::{ATTEMPT_EXTRA, STREAM_ATTEMPT, STREAM_BYTES_PER_S_MIN};
 
 /// The control plane, reached through the endpoints of its replicas.
-pub struct GrpcControlPlane {
+pub(crate) struct GrpcControlPlane {
     heartbeats: Client,
     calls: Client,
     transfers: Client,
     /// For logs, whose transfers have a short timeout.
     logs: Client,
+    /// `None` if the worker has no token, and in the plane of an attempt.
+    enrolment: Option<Enrolment>,
 }
 
 impl GrpcControlPlane {
     /// Connects when the first call is made.
-    pub fn new(endpoints: &[String], env: &Arc<Environment>) -> Result<Self, ClientError> {
-        let client = || Client::with_environment(ClientConfig::new(endpoints.iter().cloned()), env.clone());
-        let mut log_config = ClientConfig::new(endpoints.iter().cloned());
-        log_config.transfer_timeout = Duration::from_millis(LOG_UPLOAD_MS);
+    pub(crate) fn new(
+        config: &ClientConfig,
+        enrolment: Option<Enrolment>,
+        env: &Arc<Environment>,
+    ) -> Result<Self, ClientError> {
+        let client = || Client::with_environment(config.clone(), env.clone());
+        let log_config = ClientConfig { transfer_timeout: Duration::from_millis(LOG_UPLOAD_MS), ..config.clone() };
         let logs = Client::with_environment(log_config, env.clone())?;
-        Ok(Self { heartbeats: client()?, calls: client()?, transfers: client()?, logs })
+        Ok(Self { heartbeats: client()?, calls: client()?, transfers: client()?, logs, enrolment })
+    }
+
+    /// Returns the client for the small calls that the worker makes in its own name.
+    fn own_calls(&self) -> Client {
+        self.enrolment.as_ref().map_or_else(|| self.calls.clone(), |it| self.calls.with_token(it.token()))
     }
 
     fn learn(&self, response: &HeartbeatResponse) {
@@ -46,6 +57,16 @@ impl GrpcControlPlane {
     }
 }
 
+/// Like `plane_error`, for a call without which the worker can't work.
+pub(crate) fn admission_error(error: ClientError) -> PlaneError {
+    match error {
+        ClientError::Denied(why) => {
+            PlaneError::Denied(format!("{why}; a worker needs --join with a file from `gridctl node invite`"))
+        }
+        other => plane_error(other),
+    }
+}
+
 fn plane_error(error: ClientError) -> PlaneError {
     let text = error.to_string();
     match error {
@@ -56,13 +77,12 @@ fn plane_error(error: ClientError) -> PlaneError {
         | ClientError::AlreadyExists(message)
         | ClientError::OutcomeUnknown(message) => PlaneError::Precondition(message),
         ClientError::NotFound(message) => PlaneError::NotFound(message),
+        ClientError::Denied(message) => PlaneError::Denied(message),
         ClientError::Invalid(message) => PlaneError::Invalid(message),
         ClientError::Unimplemented(message) => PlaneError::Unimplemented(message),
-        ClientError::Endpoints(_)
-        | ClientError::Denied(_)
-        | ClientError::Internal(_)
-        | ClientError::Io(_)
-        | ClientError::Compacted => PlaneError::Internal(text),
+        ClientError::Endpoints(_) | ClientError::Internal(_) | ClientError::Io(_) | ClientError::Compacted => {
+            PlaneError::Internal(text)
+        }
     }
 }
 
@@ -75,19 +95,34 @@ fn stream_timeout(total_bytes: u64) -> Duration {
 }
 
 impl ControlPlane for GrpcControlPlane {
+    fn for_attempt(&self, lease: &LeaseId) -> Option<Arc<dyn ControlPlane>> {
+        let token = self.enrolment.as_ref()?.task_token(lease);
+        let clients = [&self.heartbeats, &self.calls, &self.transfers, &self.logs];
+        let [heartbeats, calls, transfers, logs] = clients.map(|client| client.with_token(token.clone()));
+        Some(Arc::new(Self { heartbeats, calls, transfers, logs, enrolment: None }))
+    }
+
+    fn access_file(&self, lease: &LeaseId) -> Option<String> {
+        self.enrolment.as_ref().map(|enrolment| enrolment.access_file(lease))
+    }
+
     fn heartbeat(&self, request: &HeartbeatRequest, timeout: Duration) -> Result<HeartbeatResponse, PlaneError> {
-        let response = self.heartbeats.call_once(&HEARTBEAT, request, timeout).map_err(plane_error)?;
+        let send = |client: &Client| client.call_once(&HEARTBEAT, request, timeout);
+        let response = match &self.enrolment {
+            Some(enrolment) => enrolment.heartbeat(&self.heartbeats, send)?,
+            None => send(&self.heartbeats).map_err(admission_error)?,
+        };
         self.learn(&response);
         Ok(response)
     }
 
     fn poll(&self, request: &PollTaskRequest) -> Result<PollTaskResponse, PlaneError> {
         let timeout = Duration::from_millis(u64::from(request.get_wait_ms())) + ATTEMPT_EXTRA;
-        self.calls.call_once(&POLL_TASK, request, timeout).map_err(plane_error)
+        self.own_calls().call_once(&POLL_TASK, request, timeout).map_err(plane_error)
     }
 
     fn start_task(&self, request: &StartTaskRequest, timeout: Duration) -> Result<StartTaskResponse, PlaneError> {
-        self.calls.call_once(&START_TASK, request, timeout).map_err(plane_error)
+        self.own_calls().call_once(&START_TASK, request, timeout).map_err(plane_error)
     }
 
     fn report(
@@ -95,15 +130,15 @@ impl ControlPlane for GrpcControlPlane {
         request: &ReportTaskResultRequest,
         timeout: Duration,
     ) -> Result<ReportTaskResultResponse, PlaneError> {
-        self.calls.call_once(&REPORT_TASK_RESULT, request, timeout).map_err(plane_error)
+        self.own_calls().call_once(&REPORT_TASK_RESULT, request, timeout).map_err(plane_error)
     }
 
     fn append_log(&self, request: &AppendLogRequest) -> Result<AppendLogResponse, PlaneError> {
-        self.calls.call_once(&APPEND_LOG, request, ATTEMPT_EXTRA).map_err(plane_error)
+        self.own_calls().call_once(&APPEND_LOG, request, ATTEMPT_EXTRA).map_err(plane_error)
     }
 
     fn deregister(&self, request: &DeregisterRequest, timeout: Duration) -> Result<(), PlaneError> {
-        self.calls.call(&DEREGISTER, request, timeout).map(|_| ()).map_err(plane_error)
+        self.own_calls().call(&DEREGISTER, request, timeout).map(|_| ()).map_err(plane_error)
     }
 
     fn put_log(&self, bytes: Vec<u8>) -> Result<String, PlaneError> {

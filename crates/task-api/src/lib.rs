@@ -6,9 +6,11 @@
 //! control plane is unavailable, and passes on nothing from a task that has lost its lease. A
 //! process gets the acknowledgement of a gradient only after the worker has written it to a file.
 
+mod access;
 mod acks;
 mod calls;
 mod control_plane;
+mod enrolment;
 pub mod limits;
 mod retry;
 mod run;
@@ -16,6 +18,6 @@ mod service;
 mod spool;
 mod upload;
 
-pub use control_plane::GrpcControlPlane;
+pub use access::{Access, AccessOptions, IDENTITY_FILE};
 pub use run::{check_worker, run_worker, run_worker_in, Handle, RunError};
 pub use service::{Parts, TaskApiServer};

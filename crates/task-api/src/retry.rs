@@ -65,6 +65,7 @@ pub(crate) fn plane_status(error: &PlaneError) -> RpcStatus {
         }
         PlaneError::Precondition(message) => (RpcStatusCode::FAILED_PRECONDITION, message),
         PlaneError::NotFound(message) => (RpcStatusCode::NOT_FOUND, message),
+        PlaneError::Denied(message) => (RpcStatusCode::PERMISSION_DENIED, message),
         PlaneError::Invalid(message) => (RpcStatusCode::INVALID_ARGUMENT, message),
         PlaneError::Unimplemented(message) => (RpcStatusCode::UNIMPLEMENTED, message),
         PlaneError::Internal(message) => (RpcStatusCode::INTERNAL, message),

@@ -1,17 +1,20 @@
 //! Starts a worker with its directory, control plane, task API and executor, for workerd and
 //! `controld --with-worker`.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use grpcio::Environment;
-use raftgrid_client::{ClientConfig, ClientError};
+use raftgrid_client::{AccessFileError, ClientError};
 use raftgrid_rpc::serve::ListenError;
 use raftgrid_worker::models::Models;
 use raftgrid_worker::{ControlPlane, HostError, Monitor, TaskTable, Worker, WorkerConfig, WorkerDir, WorkerEnd};
 use slog::{o, Logger};
 
+use crate::access::{Access, IDENTITY_FILE};
 use crate::control_plane::GrpcControlPlane;
+use crate::enrolment::Enrolment;
 use crate::service::{Parts, TaskApiServer};
 
 /// Why a worker didn't start.
@@ -27,7 +30,12 @@ pub enum RunError {
     TaskApi(#[from] ListenError),
     /// The program that starts tasks doesn't exist.
     #[error("the program {0}, which starts tasks, does not exist; build workerd, or set --worker-shim")]
-    Shim(std::path::PathBuf),
+    Shim(PathBuf),
+    /// The join file or the identity file can't be used.
+    #[error(transparent)]
+    Access(#[from] AccessFileError),
+    #[error("the token in {path} belongs to node {node_id}; keep that --node-id, or give --join for the new one")]
+    Renamed { path: PathBuf, node_id: String },
 }
 
 /// A running worker. Dropping it drains the worker and waits for its end.
@@ -62,30 +70,33 @@ impl Handle {
 }
 
 /// Makes the checks of a start that need neither the worker's directory nor a port.
-pub fn check_worker(config: &WorkerConfig, endpoints: &[String]) -> Result<(), RunError> {
+pub fn check_worker(config: &WorkerConfig) -> Result<(), RunError> {
     if !config.shim.is_file() {
         return Err(RunError::Shim(config.shim.clone()));
     }
-    Ok(ClientConfig::new(endpoints.iter().cloned()).check_endpoints()?)
+    Ok(())
 }
 
-/// Starts a worker with its own gRPC environment. `config.shim` is the path of workerd.
-pub fn run_worker(config: WorkerConfig, endpoints: &[String], logger: &Logger) -> Result<Handle, RunError> {
-    run_worker_in(&raftgrid_rpc::environment("worker"), config, endpoints, logger)
+/// Starts a worker with its own gRPC environment. `config.shim` is the path of workerd. Doesn't wait
+/// for the cluster.
+pub fn run_worker(config: WorkerConfig, access: Access, logger: &Logger) -> Result<Handle, RunError> {
+    run_worker_in(&raftgrid_rpc::environment("worker"), config, access, logger)
 }
 
 /// Starts a worker in an existing gRPC environment.
 pub fn run_worker_in(
     env: &Arc<Environment>,
     mut config: WorkerConfig,
-    endpoints: &[String],
+    access: Access,
     logger: &Logger,
 ) -> Result<Handle, RunError> {
-    config.endpoints = endpoints.to_vec();
-    check_worker(&config, endpoints)?;
-    let plane: Arc<dyn ControlPlane> = Arc::new(GrpcControlPlane::new(endpoints, env)?);
+    (config.node_id, config.endpoints) = (access.node_id.clone(), access.endpoints.clone());
+    check_worker(&config)?;
     let dir = WorkerDir::take(&config.dir, logger)?;
     let io_error = |cause| HostError::Io { dir: config.dir.clone(), cause };
+    let client_config = access.client_config();
+    let enrolment = Enrolment::open(access, dir.join(IDENTITY_FILE), logger).map_err(io_error)?;
+    let plane: Arc<dyn ControlPlane> = Arc::new(GrpcControlPlane::new(&client_config, enrolment, env)?);
     let parts = Parts {
         plane: plane.clone(),
         table: TaskTable::new(),

@@ -19,7 +19,7 @@ use raftgrid_rpc::methods::*;
 use raftgrid_rpc::serve::{listen, Handlers, ListenError};
 use raftgrid_rpc::status::{invalid, status};
 use raftgrid_worker::models::{CachedModel, Models};
-use raftgrid_worker::{ControlPlane, LeaseId, TaskContext, TaskTable};
+use raftgrid_worker::{plane_of, ControlPlane, LeaseId, TaskContext, TaskTable};
 use slog::{warn, Logger};
 
 use crate::acks::Acks;
@@ -157,7 +157,8 @@ impl TaskApi {
                 request.set_task_id(caller.task.task_id.clone());
                 request.set_lease_epoch(caller.task.epoch);
                 request.set_wait_ms(request.get_wait_ms().min(SHARD_WAIT_MS_MAX));
-                let response = retry_until_fenced(&caller, &api.parts.table, || api.parts.plane.next_shards(&request))?;
+                let plane = plane_of(&api.parts.plane, &caller.task.lease());
+                let response = retry_until_fenced(&caller, &api.parts.table, || plane.next_shards(&request))?;
                 for step in response.get_steps() {
                     caller.task.remember_model(step.get_model_version(), step.get_model_digest());
                 }
@@ -180,10 +181,8 @@ impl TaskApi {
         self.calls.spawn(lease_of(&caller), move || {
             let version = request.get_version_given().then_some(request.get_version());
             let model = caller.and_then(|caller| {
-                let parts = &api.parts;
-                retry_until_fenced(&caller, &parts.table, || {
-                    parts.models.get(&caller.task, version, parts.plane.as_ref())
-                })
+                let (parts, plane) = (&api.parts, plane_of(&api.parts.plane, &caller.task.lease()));
+                retry_until_fenced(&caller, &parts.table, || parts.models.get(&caller.task, version, plane.as_ref()))
             });
             // This fails only if the caller has ended the call.
             let _ = match model {
@@ -211,8 +210,8 @@ impl TaskApi {
                     None => receive_stream(&mut stream, &caller.task, &api.spools)?,
                 };
                 let (parts, head) = (&api.parts, &received.head);
-                let ack =
-                    retry_until_fenced(&caller, &parts.table, || head.send(parts.plane.as_ref(), &mut received.body))?;
+                let plane = plane_of(&parts.plane, &caller.task.lease());
+                let ack = retry_until_fenced(&caller, &parts.table, || head.send(plane.as_ref(), &mut received.body))?;
                 write_ack(&api.acks, head, &ack).map_err(|error| {
                     warn!(parts.logger, "acknowledgement not written"; "error" => %error);
                     status(

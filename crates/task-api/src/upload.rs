@@ -4,6 +4,7 @@
 use raftgrid_proto::limits::MODEL_BYTES_MAX;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::MetadataExt;
 
 use futures::executor::block_on;
 use futures::TryStreamExt;
@@ -142,7 +143,12 @@ pub(crate) fn receive_file<Chunk: UploadChunk>(
         failure(RpcStatusCode::UNIMPLEMENTED, FailureReason::REASON_FILE_NOT_READABLE, message)
     };
     let mut file = sealed::open(place).map_err(unreadable)?;
-    let total_bytes = file.metadata().map_err(unreadable)?.len();
+    let found = file.metadata().map_err(unreadable)?;
+    // The place could name a model that the worker keeps for another group.
+    if task.uid.is_some_and(|uid| uid != found.uid()) {
+        return Err(unreadable(std::io::Error::other("it belongs to another user")));
+    }
+    let total_bytes = found.len();
     if total_bytes > MODEL_BYTES_MAX {
         return Err(chunk_status(&ChunkError::TooLong(MODEL_BYTES_MAX)));
     }

@@ -94,7 +94,7 @@ pub fn unpack(archive: impl Read, folder: &Path) -> Result<(), BundleError> {
 /// Folder of an unpacked bundle; `None` until it is unpacked.
 type Slot = Arc<Mutex<Option<PathBuf>>>;
 
-/// Bundles by artifact id. `order` lists them by last use, the newest last.
+/// Bundles by group and artifact id. `order` lists them by last use, the newest last.
 #[derive(Default)]
 struct BundleIndex {
     slots: BTreeMap<String, Slot>,
@@ -119,8 +119,16 @@ impl Bundles {
 
     /// Copies the bundle's files into the new folder `target`. Fetches and verifies the bundle
     /// first if necessary. Returns its SHA-256 in hexadecimal digits.
-    pub fn copy_to(&self, artifact: &str, plane: &dyn ControlPlane, target: &Path) -> Result<String, PlanError> {
-        let slot = self.slot(artifact);
+    ///
+    /// Each group fetches a bundle itself, so that the cluster decides whether it may have it.
+    pub fn copy_to(
+        &self,
+        group: &str,
+        artifact: &str,
+        plane: &dyn ControlPlane,
+        target: &Path,
+    ) -> Result<String, PlanError> {
+        let slot = self.slot(&format!("{group}/{artifact}"));
         let name = {
             let _folders = self.folders.read();
             let mut slot = slot.lock();
@@ -138,11 +146,11 @@ impl Bundles {
         Ok(name)
     }
 
-    fn slot(&self, artifact: &str) -> Slot {
+    fn slot(&self, key: &str) -> Slot {
         let mut index = self.index.lock();
-        index.order.retain(|known| known != artifact);
-        index.order.push(artifact.to_owned());
-        index.slots.entry(artifact.to_owned()).or_default().clone()
+        index.order.retain(|known| known != key);
+        index.order.push(key.to_owned());
+        index.slots.entry(key.to_owned()).or_default().clone()
     }
 
     /// Removes the least recently used bundles beyond `BUNDLES_KEPT`.
@@ -155,7 +163,7 @@ impl Bundles {
         let Some(_folders) = self.folders.try_write() else { return };
         let excess = index.order.len() - BUNDLES_KEPT;
         let gone: Vec<String> = index.order.drain(..excess).collect();
-        let gone: Vec<Slot> = gone.iter().filter_map(|artifact| index.slots.remove(artifact)).collect();
+        let gone: Vec<Slot> = gone.iter().filter_map(|key| index.slots.remove(key)).collect();
         // Two artifacts with the same content share a folder. If it is missing, the other one is
         // fetched again.
         for folder in gone.iter().filter_map(|slot| slot.lock().take()) {
@@ -171,6 +179,7 @@ impl Bundles {
         let mut file = tempfile::tempfile_in(&self.folder).map_err(disk_error)?;
         let digest = plane.get_artifact(artifact, &mut file).map_err(|error| match error {
             PlaneError::NotFound(_) => PlanError::new(exit_code::NO_INPUT, format!("bundle {artifact} does not exist")),
+            PlaneError::Denied(why) => PlanError::new(exit_code::NO_INPUT, format!("bundle {artifact}: {why}")),
             other => PlanError::new(exit_code::TRY_AGAIN, format!("failed to fetch bundle {artifact}: {other}")),
         })?;
         file.seek(SeekFrom::Start(0)).map_err(disk_error)?;

@@ -103,8 +103,8 @@ impl Cgroup {
         fs::write(self.folder.join(name), value)
     }
 
-    /// Writes a limit and makes its file read-only. This stops only accidents: the task has the
-    /// worker's user, so it can change the mode.
+    /// Writes a limit and makes its file read-only. This stops only accidents if the task has the
+    /// worker's user, because it can then change the mode.
     fn set_limit(&self, name: &str, value: &str) -> io::Result<()> {
         self.write(name, value)?;
         // The limit applies even if this fails.

@@ -7,6 +7,7 @@ use raftgrid_proto::limits::SLOTS_MAX;
 use raftgrid_proto::v1::Label;
 
 use crate::gpus::Gpu;
+use crate::task_user::TaskUser;
 
 #[derive(Clone, Debug)]
 pub struct WorkerConfig {
@@ -48,6 +49,8 @@ pub struct WorkerConfig {
     /// Folder of the jobs' virtual environments, which all workers of a machine may share. `None`
     /// means a folder below `dir`.
     pub venvs: Option<PathBuf>,
+    /// `None`: tasks run as the worker's user.
+    pub task_user: Option<TaskUser>,
 }
 
 impl WorkerConfig {
@@ -72,6 +75,7 @@ impl WorkerConfig {
             gpus_are_real: false,
             pass_env: Vec::new(),
             venvs: None,
+            task_user: None,
         }
     }
 

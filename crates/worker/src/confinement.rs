@@ -11,6 +11,7 @@ use raftgrid_proto::v1::Limits;
 use rustix::process::{getrlimit, setrlimit, Resource, Rlimit, Signal};
 
 use crate::output::one_line;
+use crate::task_user::{self, TaskUser};
 
 /// Seconds between the soft CPU limit (SIGXCPU, which a process may handle) and the hard one
 /// (SIGKILL).
@@ -29,6 +30,8 @@ pub struct Confinement {
     pub open_files: u64,
     /// Size of each file that a process writes.
     pub file_bytes: u64,
+    /// (user, group) of the processes, if they aren't the worker's.
+    pub user: Option<(u32, u32)>,
 }
 
 impl Confinement {
@@ -40,7 +43,12 @@ impl Confinement {
             cpu_seconds: limits.get_cpu_seconds(),
             open_files: limits.get_open_files(),
             file_bytes: limits.get_file_bytes(),
+            user: None,
         }
+    }
+
+    pub(crate) fn with_user(self, user: Option<&TaskUser>) -> Self {
+        Self { user: user.map(|user| (user.uid, user.gid)), ..self }
     }
 
     /// Returns the arguments for the shim's command line.
@@ -53,6 +61,9 @@ impl Confinement {
         if numbers.iter().any(|number| *number > 0) {
             words.push("--limits".to_owned());
             words.push(numbers.map(|number| number.to_string()).join(","));
+        }
+        if let Some((uid, gid)) = self.user {
+            words.extend(["--user".to_owned(), format!("{uid}:{gid}")]);
         }
         words
     }
@@ -70,10 +81,14 @@ impl Confinement {
             confinement = Self { data_bytes, cpu_seconds, open_files, file_bytes, ..confinement };
             words = rest;
         }
+        if let ["--user", ids, rest @ ..] = words {
+            let (uid, gid) = ids.split_once(':')?;
+            (confinement.user, words) = (Some((uid.parse().ok()?, gid.parse().ok()?)), rest);
+        }
         Some((confinement, words))
     }
 
-    /// Sets the limits of this process and its children. Errors are one line.
+    /// Sets the limits and then the user of this process and its children. Errors are one line.
     pub(crate) fn apply(&self) -> Result<(), String> {
         if let Some(cgroup) = &self.cgroup {
             // 0 means the writing process.
@@ -92,6 +107,9 @@ impl Confinement {
             let (soft, hard) = (most.min(ceiling), most.saturating_add(grace).min(ceiling));
             setrlimit(resource, Rlimit { current: Some(soft), maximum: Some(hard) })
                 .map_err(|error| format!("failed to set the limit {resource:?}: {error}"))?;
+        }
+        if let Some((uid, gid)) = self.user {
+            task_user::switch_to(uid, gid).map_err(|error| format!("failed to become user {uid}: {error}"))?;
         }
         Ok(())
     }
@@ -135,6 +153,7 @@ mod tests {
             cpu_seconds: 2,
             open_files: 3,
             file_bytes: 4,
+            user: Some((5, 6)),
         };
         for confinement in [Confinement::default(), all.clone(), Confinement { cgroup: None, ..all }] {
             let mut words = confinement.words();

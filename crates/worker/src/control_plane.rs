@@ -2,9 +2,12 @@
 //! gRPC.
 
 use std::io::{Read, Seek};
+use std::sync::Arc;
 use std::time::Duration;
 
 use raftgrid_proto::v1::*;
+
+use crate::executor::LeaseId;
 
 /// A body that can be sent again from its start.
 pub trait ReadSeek: Read + Seek {}
@@ -24,6 +27,9 @@ pub enum PlaneError {
     Precondition(String),
     #[error("failed to find it: {0}")]
     NotFound(String),
+    /// Access control refuses the call. For a heartbeat: the worker must end.
+    #[error("not allowed: {0}")]
+    Denied(String),
     /// The request is invalid. Don't retry.
     #[error("failed: {0}")]
     Invalid(String),
@@ -43,6 +49,7 @@ impl PlaneError {
             Self::StaleLease(_)
             | Self::Precondition(_)
             | Self::NotFound(_)
+            | Self::Denied(_)
             | Self::Invalid(_)
             | Self::Unimplemented(_)
             | Self::Internal(_) => false,
@@ -62,11 +69,27 @@ pub enum Fetch {
 /// Receives the chunks of a model.
 pub type ModelSink<'a> = &'a mut dyn FnMut(&ModelChunk) -> Result<Fetch, PlaneError>;
 
+/// Returns the plane for the calls of an attempt.
+pub fn plane_of(worker: &Arc<dyn ControlPlane>, lease: &LeaseId) -> Arc<dyn ControlPlane> {
+    worker.for_attempt(lease).unwrap_or_else(|| worker.clone())
+}
+
 /// The control plane as a worker sees it.
 ///
 /// Every call blocks. Heartbeats, other small calls and bulk data use separate connections, so that
 /// none delays another.
+///
+/// The worker makes the calls up to `deregister` in its own name. Those after it belong to an
+/// attempt, and need the plane that `plane_of` returns.
 pub trait ControlPlane: Send + Sync {
+    /// Returns a plane that sends the token of this attempt, or `None` if the worker has no token.
+    fn for_attempt(&self, _lease: &LeaseId) -> Option<Arc<dyn ControlPlane>> {
+        None
+    }
+    /// Returns the content of an access file with that token, for the attempt's process.
+    fn access_file(&self, _lease: &LeaseId) -> Option<String> {
+        None
+    }
     /// Makes one attempt at one replica. After a failure, the next call goes to the next replica.
     fn heartbeat(&self, request: &HeartbeatRequest, timeout: Duration) -> Result<HeartbeatResponse, PlaneError>;
     /// Makes one attempt. It waits up to `wait_ms` for a task.

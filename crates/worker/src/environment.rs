@@ -78,13 +78,20 @@ pub(crate) fn linker_variables() -> Variables {
     own().filter(|(key, _)| key.starts_with(LINKER)).collect()
 }
 
-/// Returns the environment for a shim whose program gets `variables`. The shim starts with the
-/// worker's libraries, not with those that the task chose: they could keep it from starting, or run
-/// before it has set the limits.
+/// Returns the environment for a shim whose program gets `variables`. What the task chose has no
+/// effect on the shim. Libraries could keep it from starting, or run before it has set the limits
+/// and given up root.
 pub(crate) fn for_shim(variables: &Variables) -> Variables {
-    let rename = |key: &String| if key.starts_with(LINKER) { format!("{FOR_PROGRAM}{key}") } else { key.clone() };
+    let rename = |key: &String, value: &String| {
+        let is_inherited = !key.starts_with(LINKER) && std::env::var(key).is_ok_and(|own| own == *value);
+        if is_inherited || key.starts_with("RAFTGRID_") {
+            key.clone()
+        } else {
+            format!("{FOR_PROGRAM}{key}")
+        }
+    };
     let mut all = linker_variables();
-    all.extend(variables.iter().map(|(key, value)| (rename(key), value.clone())));
+    all.extend(variables.iter().map(|(key, value)| (rename(key, value), value.clone())));
     all
 }
 
@@ -196,7 +203,7 @@ mod tests {
         let task = Variables::from([("LD_PRELOAD".to_owned(), "/x.so".to_owned()), ("A".to_owned(), "1".to_owned())]);
         let shim = for_shim(&task);
         assert_ne!(shim.get("LD_PRELOAD").map(String::as_str), Some("/x.so"));
-        assert_eq!((shim["RAFTGRID_PROGRAM_LD_PRELOAD"].as_str(), shim["A"].as_str()), ("/x.so", "1"));
+        assert_eq!((shim["RAFTGRID_PROGRAM_LD_PRELOAD"].as_str(), shim.get("A")), ("/x.so", None));
     }
 
     #[test]

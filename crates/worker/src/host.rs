@@ -18,6 +18,7 @@ use crate::cgroup::{self, Cgroup, Cgroups};
 use crate::clock::unix_ms;
 use crate::config::WorkerConfig;
 use crate::control_plane::ControlPlane;
+use crate::environment::{inherited, Variables};
 use crate::executor::{Exit, LeaseId, StopReason, StopSignal};
 use crate::generation;
 use crate::gpus::GpuPool;
@@ -28,6 +29,7 @@ use crate::orphans;
 use crate::plan::PlanError;
 use crate::process::{self, Control};
 use crate::table::TaskTable;
+use crate::task_user;
 use crate::tree;
 use crate::venvs::Venvs;
 
@@ -76,12 +78,33 @@ pub(crate) struct Shared {
     guard: u32,
     cgroups: OnceLock<Option<Cgroups>>,
     tasks_folder: PathBuf,
+    homes_folder: PathBuf,
 }
 
 impl Shared {
     /// Returns the attempt's own folder.
     pub(crate) fn attempt_folder(&self, lease: &LeaseId) -> PathBuf {
         self.tasks_folder.join(lease.file_name())
+    }
+
+    /// Returns the folder with the attempt's access file, which is also its HOME if tasks have their own
+    /// user. It is outside the attempt's folder, so that it is never part of an output.
+    pub(crate) fn home(&self, lease: &LeaseId) -> PathBuf {
+        self.homes_folder.join(lease.file_name())
+    }
+
+    /// Returns the variables that all processes of the attempt start from.
+    pub(crate) fn variables(&self, lease: &LeaseId) -> Variables {
+        let mut variables = inherited(&self.config.pass_env);
+        if let Some(user) = &self.config.task_user {
+            user.add_variables(&mut variables, &self.home(lease));
+        }
+        variables
+    }
+
+    /// Returns the user of tasks, if that isn't the worker's.
+    pub(crate) fn task_uid(&self) -> Option<u32> {
+        self.config.task_user.as_ref().map(|user| user.uid)
     }
 
     /// Creates a cgroup if `limits` need one. Returns `None` if they don't, or if this machine has
@@ -157,13 +180,14 @@ impl WorkerDir {
     pub fn take(dir: &Path, logger: &Logger) -> Result<Self, HostError> {
         let failed = |cause| HostError::Io { dir: dir.to_owned(), cause };
         tree::make_private(dir).map_err(failed)?;
-        raftgrid_durable::restrict_to_owner(dir, logger);
         // Tasks run in other folders, so the paths they get must be absolute.
         let path = dir.canonicalize().map_err(failed)?;
         let lock = fs::File::create(path.join("lock")).map_err(failed)?;
         if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
             return Err(HostError::Busy(dir.to_owned()));
         }
+        // Only with the lock, because the tasks of a running worker may need to pass through.
+        raftgrid_durable::restrict_to_owner(dir, logger);
         for folder in ["run", "tasks"] {
             tree::make_private(&path.join(folder)).map_err(failed)?;
         }
@@ -212,6 +236,23 @@ impl ProcessHost {
         let failed = |cause| HostError::Io { dir: config.dir.clone(), cause };
         let (notes_folder, tasks_folder) = (dir.join("run"), dir.join("tasks"));
         let bundles = Bundles::new(dir.join("bundles")).map_err(failed)?;
+        let (homes_folder, venvs) = (dir.join("homes"), config.venvs.clone().unwrap_or_else(|| dir.join("venvs")));
+        tree::make_empty(&homes_folder).map_err(failed)?;
+        if let Some(user) = &config.task_user {
+            for folder in [&dir.path, &tasks_folder, &homes_folder, &venvs] {
+                user.let_through(folder).and_then(|()| user.check_reaches(folder)).map_err(failed)?;
+            }
+            // A worker that was killed has left the folders of its attempts open.
+            for entry in fs::read_dir(&tasks_folder).map_err(failed)?.flatten() {
+                task_user::close(&entry.path()).map_err(failed)?;
+            }
+        } else if rustix::process::geteuid().is_root() {
+            warn!(
+                logger,
+                "tasks run as root and can do anything on this machine; \
+                set --task-user, or --worker-task-user for controld"
+            );
+        }
         let shipper = LogShipper::start(plane.clone(), logger).map_err(failed)?;
         let folder_gc = start_folder_gc(tasks_folder.clone()).map_err(failed)?;
         let guard = Guard::start(&config.shim, &notes_folder, dir.generation());
@@ -220,10 +261,9 @@ impl ProcessHost {
                 continue until it starts again"; "error" => %error);
         });
         let guard = guard.ok();
-        let venvs = config.venvs.clone().unwrap_or_else(|| dir.join("venvs"));
         let shared = Shared {
             gpus: GpuPool::new(&config.gpus),
-            venvs: Venvs::new(venvs, config.python.clone()),
+            venvs: Venvs::new(venvs, config.python.clone()).with_user(config.task_user.clone()),
             logger: logger.clone(),
             cgroups: OnceLock::new(),
             config,
@@ -236,6 +276,7 @@ impl ProcessHost {
             generation: dir.generation(),
             guard: guard.as_ref().map_or(0, Guard::pid),
             tasks_folder,
+            homes_folder,
         };
         let logger = logger.clone();
         Ok(Self {
@@ -263,10 +304,10 @@ impl Host for ProcessHost {
             let exit = run.unwrap_or_else(|_| {
                 PlanError::new(exit_code::OS, "the worker failed to run the task; see its log for the panic").exit()
             });
-            let folder = shared.attempt_folder(&lease);
+            let (folder, home) = (shared.attempt_folder(&lease), shared.home(&lease));
             // Fails if the worker is ending.
             let _ = exits.send(Exited { lease, exit });
-            process::clean(&folder);
+            process::clean(&folder, &home);
         });
         if let Err(error) = started {
             let reason = format!("failed to start a thread for the task: {error}");

@@ -11,6 +11,7 @@ use crate::clock::boottime_ms;
 use crate::config::WorkerConfig;
 use crate::limits::INTERPRETER_PROBE_MS;
 use crate::output::one_line;
+use crate::task_user;
 
 /// Modules that `train` tasks need: the package raftgrid and its dependencies.
 pub(crate) const PACKAGES: [&str; 5] = ["raftgrid", "numpy", "grpc", "google.protobuf", "safetensors"];
@@ -41,6 +42,10 @@ impl Interpreter {
     /// Checks `python` (a path, or a name to look up in PATH) with the `python_path` that tasks
     /// get.
     pub fn probe(python: &str, python_path: &str) -> Self {
+        Self::probe_with(Command::new(python), python_path)
+    }
+
+    fn probe_with(python: Command, python_path: &str) -> Self {
         match ask(python, python_path) {
             Ok(missing) if missing.is_empty() => Self::Ready,
             Ok(missing) => Self::Lacks(missing),
@@ -63,7 +68,8 @@ impl Interpreter {
 /// user chose the interpreter and it can't be used; `chosen` is the name of that flag. Without a
 /// usable default interpreter, the worker starts and accepts only tasks that don't need Python.
 pub fn look_at_python(config: &mut WorkerConfig, chosen: Option<&str>, logger: &Logger) -> Result<(), String> {
-    let found = Interpreter::probe(&config.python, &config.python_path);
+    let command = task_user::command(config.task_user.as_ref(), &config.python);
+    let found = Interpreter::probe_with(command, &config.python_path);
     config.unable = found.unable();
     let python = &config.python;
     match (found, chosen) {
@@ -95,8 +101,7 @@ pub(crate) fn lacks_package(reason: &str) -> bool {
     })
 }
 
-fn ask(python: &str, python_path: &str) -> Result<Vec<String>, String> {
-    let mut command = Command::new(python);
+fn ask(mut command: Command, python_path: &str) -> Result<Vec<String>, String> {
     command.args(["-c", SCRIPT]).args(PACKAGES).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     // `--check-config` must not write files.
     command.env("PYTHONDONTWRITEBYTECODE", "1");

@@ -69,6 +69,10 @@ pub const GPU_HISTORY_MAX: usize = 1_024;
 pub const VENVS_KEPT: usize = 8;
 /// Timeout for asking a Python interpreter for its version and paths, in milliseconds.
 pub const VENV_PROBE_MS: u64 = 20_000;
+/// Timeout for looking up the user of tasks, and for a command that tries it, in milliseconds.
+pub const USER_PROBE_MS: u64 = 20_000;
+/// Levels of folders in an output.
+pub const OUTPUT_DEPTH_MAX: usize = 64;
 /// Timeout for storing a log, in milliseconds. The report waits for it.
 pub const LOG_UPLOAD_MS: u64 = 5_000;
 /// Free bytes on the worker's disk below which the node is unhealthy.

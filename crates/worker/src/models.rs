@@ -52,11 +52,12 @@ impl CachedModel {
 }
 
 type Slot = Arc<Mutex<Option<CachedModel>>>;
-/// The name of a job and the time of its submission.
-type JobKey = (String, i64);
+/// The group and name of a job, and the time of its submission. With the group, a task only gets
+/// models that the cluster has given to its own group.
+type JobKey = (String, String, i64);
 
 fn key_of(task: &TaskContext) -> JobKey {
-    (task.job_id.clone(), task.job_created_at_ms)
+    (task.group.clone(), task.job_id.clone(), task.job_created_at_ms)
 }
 
 /// The cache. Large models are files in one folder.

@@ -20,12 +20,12 @@ use raftgrid_proto::exit_code;
 use raftgrid_proto::v1::Task;
 use rustix::io::Errno;
 use rustix::process::{kill_process_group, waitid, Pid, Signal, WaitId, WaitIdOptions};
-use slog::debug;
+use slog::{debug, warn};
 
 use crate::cgroup::Cgroup;
 use crate::confinement::{exceeded_limit, Confinement};
-use crate::control_plane::PlaneError;
-use crate::environment::{for_shim, inherited};
+use crate::control_plane::{plane_of, ControlPlane, PlaneError};
+use crate::environment::for_shim;
 use crate::executor::{Exit, LeaseId, StopSignal};
 use crate::host::Shared;
 use crate::interpreter::lacks_package;
@@ -33,12 +33,13 @@ use crate::limits::{OUTPUT_LINGER_MS, STDOUT_TAIL_BYTES_MAX};
 use crate::logs::AttemptLog;
 use crate::orphans::{self, Note, Tag};
 use crate::output::{command_result, failure_reason, one_line, Tail};
-use crate::output_files;
+use crate::output_files::{self, TaskFiles};
 use crate::plan::PlanError;
 use crate::program;
 use crate::reason::ReasonParser;
 use crate::stage::{keep, os_error, retry_until_stopped, stage, Program, Staged, CODE_FOLDER, INPUTS_FOLDER};
 use crate::table::TaskContext;
+use crate::task_user;
 use crate::tree;
 
 /// Stops an attempt, whether or not it has a process yet.
@@ -113,6 +114,12 @@ pub(crate) fn run(shared: &Shared, lease: &LeaseId, task: &Task, control: &Contr
         open.log.append(line.as_bytes());
     }
     let mut exit = attempt(lease, task, control, &mut open, &folder).unwrap_or_else(PlanError::exit);
+    if shared.config.task_user.is_some() {
+        // The folder stays for a while, and later tasks have the same user.
+        if let Err(error) = task_user::close(&folder) {
+            warn!(shared.logger, "failed to close a folder to tasks"; "folder" => %folder.display(), "error" => %error);
+        }
+    }
     exit.log_artifact = open.keep_log(lease, control);
     exit
 }
@@ -129,17 +136,18 @@ fn attempt(
     // Held until all processes of the attempt are dead, which is when this function returns.
     let mut gpus = shared.gpus.take(lease, wanted, &|| control.stopped())?;
     let visible = (!shared.gpus.is_empty()).then(|| gpus.visible());
-    let mut helper = |argv: &[String], at: &Path| run_helper(open, control, argv, at);
+    let mut helper = |argv: &[String], at: &Path| run_helper(open, lease, control, argv, at);
     let (staged, context) = stage(shared, lease, task, control, folder, visible, &mut helper)?;
     let mut exit = start_and_wait(lease, task, control, open, &staged, &context, folder);
     let complete = !control.stopped();
+    let (plane, files) = (plane_of(&shared.plane, lease), TaskFiles { folder, uid: shared.task_uid() });
     if let Some(file) = staged.output_file.as_deref().filter(|_| exit.as_ref().is_ok_and(|exit| exit.code == 0)) {
-        exit = keep(shared, lease, control, file).and(exit);
+        exit = keep(plane.as_ref(), lease, control, &files, file).and(exit);
     }
     if exit.is_ok() {
         let outputs = task.get_spec().get_outputs();
-        output_files::store(lease, &open.log, &staged.folder, outputs, |name, file| {
-            upload(shared, control, name, file)
+        output_files::store(lease, &open.log, &files, &staged.folder, outputs, |name, file| {
+            upload(plane.as_ref(), control, name, file)
         });
     }
     if open.keep_note {
@@ -152,10 +160,10 @@ fn attempt(
 const OUTPUT_RETRIES_MAX: Duration = Duration::from_secs(300);
 
 /// Stores an output of the attempt.
-fn upload(shared: &Shared, control: &Control, name: &str, file: &mut File) -> Result<(), String> {
+fn upload(plane: &dyn ControlPlane, control: &Control, name: &str, file: &mut File) -> Result<(), String> {
     let deadline = Instant::now() + OUTPUT_RETRIES_MAX;
     let mut source = LeasedFile { file, control };
-    let stored = retry_until_stopped(control, || match shared.plane.put_artifact(name, &mut source) {
+    let stored = retry_until_stopped(control, || match plane.put_artifact(name, &mut source) {
         // There is no space for it. The task must not keep its slot until there is.
         Err(error) if Instant::now() > deadline => Err(PlaneError::Internal(error.to_string())),
         other => other,
@@ -189,14 +197,15 @@ impl Seek for LeasedFile<'_> {
 /// attempt's log.
 fn run_helper(
     open: &AttemptResources<'_>,
+    lease: &LeaseId,
     control: &Control,
     argv: &[String],
     folder: &Path,
 ) -> Result<(i32, Option<String>), PlanError> {
     let mut command = Command::new(&open.shared.config.shim);
-    command.args(shim_words(open.tag)).args(["exec", "--"]).args(argv);
-    let variables = inherited(&open.shared.config.pass_env);
-    command.env_clear().envs(for_shim(&variables)).current_dir(folder);
+    let confinement = Confinement::default().with_user(open.shared.config.task_user.as_ref());
+    command.args(shim_words(open.tag)).args(confinement.words()).args(["exec", "--"]).args(argv);
+    command.env_clear().envs(for_shim(&open.shared.variables(lease))).current_dir(folder);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
     let child = control.start(command)?;
     let ended = wait(child, control, &open.log, open.tag).map_err(os_error("wait for a program"))?;
@@ -210,11 +219,13 @@ fn shim_words(tag: Tag) -> [String; 5] {
 
 /// Deletes what an attempt no longer needs after its end. Its log and the files it wrote into its
 /// own folder remain.
-pub(crate) fn clean(folder: &Path) {
+pub(crate) fn clean(folder: &Path, home: &Path) {
     // What can't be deleted now is deleted with the whole folder later.
     for part in [CODE_FOLDER, INPUTS_FOLDER] {
         let _ = tree::remove(&folder.join(part));
     }
+    // The next start of the worker deletes the rest.
+    let _ = tree::remove(home);
 }
 
 /// Resources of a running attempt besides its process. Dropping it releases them.
@@ -236,6 +247,9 @@ impl<'a> AttemptResources<'a> {
         // Epochs are unique in one cluster, but the worker's directory may have been used with
         // another one.
         tree::make_empty(folder).map_err(os_error("make a folder"))?;
+        if let Some(user) = &shared.config.task_user {
+            user.let_through(folder).map_err(os_error("make a folder"))?;
+        }
         let log = Arc::new(AttemptLog::create(&folder.join("log")).map_err(os_error("open the log"))?);
         let open = Self { shared, attempt: lease.file_name(), tag: Tag::random(), log, keep_note: false };
         let note = Note { tag: open.tag, worker: shared.generation };
@@ -251,7 +265,7 @@ impl<'a> AttemptResources<'a> {
         if kept.is_empty() || control.is_lost() {
             return String::new();
         }
-        let stored = self.shared.plane.put_log(kept);
+        let stored = plane_of(&self.shared.plane, lease).put_log(kept);
         stored.unwrap_or_else(|error| {
             debug!(self.shared.logger, "failed to store a log"; "task_id" => &lease.task_id, "error" => %error);
             String::new()
@@ -282,8 +296,8 @@ fn start_and_wait(
 ) -> Result<Exit, PlanError> {
     let shared = open.shared;
     let limits = task.get_spec().get_limits();
-    let cgroup = shared.cgroup(lease, limits);
-    let confinement = Confinement::from_limits(limits, cgroup.as_ref().map(Cgroup::folder));
+    let (cgroup, user) = (shared.cgroup(lease, limits), shared.config.task_user.as_ref());
+    let confinement = Confinement::from_limits(limits, cgroup.as_ref().map(Cgroup::folder)).with_user(user);
     if let Program::Exec(argv) = &staged.program {
         let path = staged.variables.get("PATH").map_or("/bin:/usr/bin", String::as_str);
         if let Err(error) = program::check(argv.first().map_or("", String::as_str), path, &staged.folder) {
@@ -291,6 +305,10 @@ fn start_and_wait(
         }
     }
     let command = command(shared, staged, folder, open.tag, &confinement).map_err(os_error("prepare the process"))?;
+    if let Some(user) = user {
+        // From here on, the worker writes no file by its path in this folder.
+        user.give(folder).map_err(os_error("give the task its folder"))?;
+    }
     reach(Point::ProcessNoted);
     let child = control.start(command)?;
     reach(Point::ProcessStarted);

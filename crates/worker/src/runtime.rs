@@ -17,7 +17,7 @@ use crate::checks::Checks;
 use crate::clock::{boottime_ms, unix_ms};
 use crate::config::WorkerConfig;
 use crate::control_plane::{ControlPlane, PlaneError};
-use crate::executor::{Answer, Executor, Input, LeaseId, Output, Report, Settings};
+use crate::executor::{Answer, Executor, Input, LeaseId, Output, Report, Settings, NAME_IN_USE};
 use crate::host::{Exited, Host, HostError, ProcessHost, WorkerDir};
 use crate::limits::{CALL_THREADS, CALL_TIMEOUT_MS, EVENTS_MAX};
 use crate::monitor::Monitor;
@@ -284,8 +284,7 @@ impl MainLoop {
     fn finish(&mut self, failure: Option<String>, incarnation: u64) -> WorkerEnd {
         if let Some(reason) = failure {
             error!(self.logger, "worker failed"; "reason" => &reason);
-            let next = "choose another --node-id, or stop the other worker";
-            return WorkerEnd::Failed(format!("node {}: {reason}; {next}", self.config.node_id));
+            return WorkerEnd::Failed(format!("node {}: {reason}", self.config.node_id));
         }
         let mut request = DeregisterRequest::new();
         request.set_node_id(self.config.node_id.clone());
@@ -361,26 +360,32 @@ fn send_heartbeats(
     checks: &Checks,
     logger: &Logger,
 ) {
-    let mut connected = false;
+    // `None` before the first answer.
+    let mut connected = None;
     for HeartbeatCall { number, request, timeout } in orders {
         let sent_unix_ms = unix_ms();
         let input = match plane.heartbeat(&request, timeout) {
             Ok(answer) => {
-                if !connected {
+                if connected != Some(true) {
                     info!(logger, "connected to the control plane"; "incarnation" => answer.get_incarnation(),
                         "leader" => answer.get_leader_address());
                 }
-                connected = true;
+                connected = Some(true);
                 checks.on_leader_time(sent_unix_ms, unix_ms(), answer.get_leader_time_ms());
                 Input::HeartbeatAnswered { number, answer: Box::new(answer) }
             }
             Err(error) => {
-                if connected {
+                if connected == Some(true) {
                     warn!(logger, "lost connection to the control plane"; "error" => %error);
+                } else if connected.is_none() && error.retryable() {
+                    info!(logger, "waiting for the control plane"; "error" => %error);
                 }
-                connected = false;
+                connected = Some(false);
                 let refused = match error {
-                    PlaneError::Precondition(reason) | PlaneError::StaleLease(reason) => Some(reason),
+                    PlaneError::Precondition(reason) | PlaneError::StaleLease(reason) => {
+                        Some(format!("{reason}; {NAME_IN_USE}"))
+                    }
+                    PlaneError::Denied(reason) => Some(reason),
                     PlaneError::Unavailable(_)
                     | PlaneError::NotFound(_)
                     | PlaneError::Invalid(_)
@@ -434,7 +439,8 @@ fn to_answer(result: Result<(), PlaneError>, lease: &LeaseId, what: &str, logger
     };
     debug!(logger, "call failed"; "call" => what, "task_id" => &lease.task_id, "epoch" => lease.epoch, "error" => %error);
     match error {
-        PlaneError::Unavailable(_) | PlaneError::Internal(_) => Answer::Unavailable,
+        // If the worker's token was revoked, the next heartbeat ends the worker.
+        PlaneError::Unavailable(_) | PlaneError::Internal(_) | PlaneError::Denied(_) => Answer::Unavailable,
         PlaneError::StaleLease(_) | PlaneError::NotFound(_) => Answer::Stale,
         PlaneError::Precondition(reason) | PlaneError::Invalid(reason) | PlaneError::Unimplemented(reason) => {
             warn!(logger, "call refused"; "call" => what, "task_id" => &lease.task_id, "reason" => &reason);

@@ -8,12 +8,15 @@
 //! only if the file is sealed and has that inode. The descriptor may have been reused for another
 //! file, and process ids differ between namespaces.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 use rustix::fs::{fcntl_add_seals, fcntl_get_seals, memfd_create, MemfdFlags, SealFlags};
+
+use crate::pinned::Pinned;
 
 /// No writes, no change of length, no change of seals.
 const ALL: SealFlags = SealFlags::WRITE.union(SealFlags::GROW).union(SealFlags::SHRINK).union(SealFlags::SEAL);
@@ -46,14 +49,13 @@ pub fn open(place: &str) -> io::Result<File> {
     let wrong = |why: &str| io::Error::new(io::ErrorKind::InvalidInput, format!("no sealed file at `{place}`: {why}"));
     let numbers: Option<Vec<u64>> = place.split(' ').map(|word| word.parse().ok()).collect();
     let Some([pid, descriptor, inode]) = numbers.as_deref() else { return Err(wrong("expected PID FD INODE")) };
-    let path = format!("/proc/{pid}/fd/{descriptor}");
-    // Check before opening: opening a pipe or a device has side effects.
-    let seen = fs::metadata(&path)?;
-    if !seen.is_file() || seen.ino() != *inode {
+    // The process could put a pipe at this descriptor after the check.
+    let pinned = Pinned::new(Path::new(&format!("/proc/{pid}/fd/{descriptor}")))?;
+    if pinned.metadata()?.ino() != *inode {
         return Err(wrong("it is another file"));
     }
-    let file = File::open(&path)?;
-    if file.metadata()?.ino() != *inode || !is_sealed(&file) {
+    let file = pinned.read()?;
+    if !is_sealed(&file) {
         return Err(wrong("it is not sealed"));
     }
     Ok(file)

@@ -1,8 +1,8 @@
 //! `workerd run-task`: the first code that runs in a task's process.
 //!
-//! It asks the kernel to kill it when the worker dies and sets limits. Then it becomes the program
-//! (`exec`) or computes `matmul` itself. Doing this between fork and exec would need `unsafe`, so
-//! it is a program of its own. It has one thread.
+//! It sets the limits and the user, and asks the kernel to kill it when the worker dies. Then it
+//! becomes the program (`exec`) or computes `matmul` itself. Doing this between fork and exec would
+//! need `unsafe`, so it is a program of its own. It has one thread.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -38,6 +38,12 @@ pub(crate) const PLAN_FILE: &str = "plan.json";
 /// Runs in the child process and returns its exit code, unless it became another program. `parent`
 /// is the worker's process id, and `tag` marks the processes of the attempt.
 pub fn run_task(parent: u32, tag: Tag, confinement: &Confinement, what: &RunTask) -> i32 {
+    set_default_limits(tag);
+    if let Err(error) = confinement.apply() {
+        eprintln!("raftgrid: {error}");
+        return exit_code::OS;
+    }
+    // A change of the user clears this signal, so it comes second.
     if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
         eprintln!("raftgrid: failed to tie the task to its worker: {error}");
         return exit_code::OS;
@@ -46,11 +52,6 @@ pub fn run_task(parent: u32, tag: Tag, confinement: &Confinement, what: &RunTask
     if getppid().map(|pid| pid.as_raw_nonzero().get()) != i32::try_from(parent).ok() {
         eprintln!("raftgrid: the worker is gone");
         return exit_code::TRY_AGAIN;
-    }
-    set_default_limits(tag);
-    if let Err(error) = confinement.apply() {
-        eprintln!("raftgrid: {error}");
-        return exit_code::OS;
     }
     match what {
         RunTask::Exec(argv) => exec(argv),

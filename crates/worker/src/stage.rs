@@ -5,25 +5,30 @@
 //! another attempt wrote.
 
 use std::fs;
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use raftgrid_proto::exit_code;
+use raftgrid_proto::groups::{group_of, key_prefix};
 use raftgrid_proto::v1::{GangPlace, Job, Task};
 
 use crate::blocks::OUTPUT_FILE;
 use crate::clock::boottime_ms;
-use crate::control_plane::PlaneError;
-use crate::environment::{add_element, add_python, add_reproducible, add_task_variables, inherited, Variables};
+use crate::control_plane::{plane_of, ControlPlane, PlaneError};
+use crate::environment::{add_element, add_python, add_reproducible, add_task_variables, Variables};
 use crate::executor::LeaseId;
 use crate::gang::{self, Place};
 use crate::host::Shared;
 use crate::limits::INPUT_MISSING_MS;
+use crate::output_files::TaskFiles;
 use crate::plan::{plan, script_path, Plan, PlanError, PythonPlan, MODEL_FILE};
 use crate::process::Control;
 use crate::shim::PLAN_FILE;
 use crate::table::{TaskContext, TaskFacts};
+use crate::tree;
 use crate::venvs::{self, Run, Venv, VenvRequest};
 
 /// Folder in the attempt's folder with its copy of the bundle.
@@ -32,6 +37,9 @@ pub(crate) const CODE_FOLDER: &str = "code";
 /// Folder in the attempt's folder with its input artifacts. A step of a matrix product writes its
 /// output there too.
 pub(crate) const INPUTS_FOLDER: &str = "inputs";
+
+/// File in the attempt's home with its token.
+const ACCESS_FILE: &str = "access.json";
 
 /// What the shim runs.
 pub(crate) enum Program {
@@ -62,7 +70,7 @@ pub(crate) struct Staged {
     pub(crate) output_file: Option<PathBuf>,
 }
 
-pub(crate) fn os_error(what: &str) -> impl Fn(std::io::Error) -> PlanError + '_ {
+pub(crate) fn os_error(what: &str) -> impl Fn(io::Error) -> PlanError + '_ {
     move |error| PlanError::new(exit_code::OS, format!("failed to {what} on this worker: {error}"))
 }
 
@@ -77,21 +85,27 @@ pub(crate) fn stage(
     run: Run<'_>,
 ) -> Result<(Staged, Arc<TaskContext>), PlanError> {
     let plan = plan(task.get_task_type(), task.get_task_data())?;
+    let (plane, group) = (plane_of(&shared.plane, lease), group_of(task.get_principal()));
+    let access_file = make_home(shared, lease).map_err(os_error("make a home folder"))?;
     let job = match &plan {
-        Plan::Train(_) => Some(retry_until_stopped(control, || shared.plane.job(task.get_job_id()))?),
+        Plan::Train(_) => Some(retry_until_stopped(control, || plane.job(task.get_job_id()))?),
         Plan::Command(_) | Plan::Python(_) | Plan::Matmul(_) | Plan::Block(_) | Plan::Torchrun(_) => None,
     };
     let code = folder.join(CODE_FOLDER);
     let digest = match task.get_spec().get_bundle_artifact() {
         "" => None,
-        artifact => Some(shared.bundles.copy_to(artifact, shared.plane.as_ref(), &code)?),
+        artifact => Some(shared.bundles.copy_to(group, artifact, plane.as_ref(), &code)?),
     };
     let bundle = digest.is_some().then_some(code);
     let digest = digest.unwrap_or_default();
     let venv = prepare_venv(shared, task, bundle.as_deref(), &digest, folder, control, run)?;
     let python_program = venv.as_ref().map_or_else(|| shared.config.python.clone(), Venv::python);
     let context = Arc::new(context(shared, lease, task, job.as_ref(), &plan));
-    let mut variables = inherited(&shared.config.pass_env);
+    let mut variables = shared.variables(lease);
+    if let Some(file) = access_file {
+        variables.insert("RAFTGRID_ACCESS".to_owned(), file.to_string_lossy().into_owned());
+        variables.insert("RAFTGRID_KEY_PREFIX".to_owned(), key_prefix(group));
+    }
     let token = crate::random::random_token();
     let mut output_file = None;
     let (program, stdin) = match &plan {
@@ -118,7 +132,12 @@ pub(crate) fn stage(
         Plan::Matmul(matmul) => (Program::Matmul { n: matmul.n, seed: matmul.seed }, None),
         Plan::Block(block) => {
             let inputs = folder.join(INPUTS_FOLDER);
-            fetch_inputs(shared, control, &inputs, block.inputs().iter().map(|(name, artifact)| (name, artifact)))?;
+            fetch_inputs(
+                plane.as_ref(),
+                control,
+                &inputs,
+                block.inputs().iter().map(|(name, artifact)| (name, artifact)),
+            )?;
             let plan = serde_json::to_vec(block).map_err(|error| os_error("write the plan")(error.into()))?;
             fs::write(inputs.join(PLAN_FILE), plan).map_err(os_error("write the plan"))?;
             output_file = Some(inputs.join(OUTPUT_FILE));
@@ -128,7 +147,7 @@ pub(crate) fn stage(
     if let Plan::Python(python) = &plan {
         if !python.inputs.is_empty() {
             let inputs = folder.join(INPUTS_FOLDER);
-            fetch_inputs(shared, control, &inputs, python.inputs.iter())?;
+            fetch_inputs(plane.as_ref(), control, &inputs, python.inputs.iter())?;
             variables.insert("RAFTGRID_INPUTS".to_owned(), inputs.to_string_lossy().into_owned());
             if !python.model.is_empty() {
                 let model = inputs.join(MODEL_FILE).to_string_lossy().into_owned();
@@ -160,9 +179,26 @@ pub(crate) fn stage(
     Ok((Staged { program, variables, folder, stdin, result_is_stdout, is_python, _venv: venv, output_file }, context))
 }
 
+/// Creates the attempt's home if it needs one. Returns the path of its access file, if it has a token.
+fn make_home(shared: &Shared, lease: &LeaseId) -> io::Result<Option<PathBuf>> {
+    let (home, access, user) = (shared.home(lease), shared.plane.access_file(lease), &shared.config.task_user);
+    if access.is_none() && user.is_none() {
+        return Ok(None);
+    }
+    tree::make_empty(&home)?;
+    let path = home.join(ACCESS_FILE);
+    if let Some(access) = &access {
+        fs::File::options().write(true).create_new(true).mode(0o600).open(&path)?.write_all(access.as_bytes())?;
+    }
+    if let Some(user) = user {
+        user.give(&home)?;
+    }
+    Ok(access.is_some().then_some(path))
+}
+
 /// Fetches artifacts into `folder`. Each is verified against its digest.
 fn fetch_inputs<'a>(
-    shared: &Shared,
+    plane: &dyn ControlPlane,
     control: &Control,
     folder: &Path,
     inputs: impl Iterator<Item = (&'a String, &'a String)>,
@@ -172,13 +208,16 @@ fn fetch_inputs<'a>(
         let begun_ms = boottime_ms();
         loop {
             let mut file = fs::File::create(folder.join(name)).map_err(os_error("store an input"))?;
-            match shared.plane.get_artifact(artifact, &mut file) {
+            match plane.get_artifact(artifact, &mut file) {
                 Ok(_) => break,
                 // The replica may lag behind the one that assigned the task.
                 Err(PlaneError::NotFound(_)) if boottime_ms() - begun_ms < INPUT_MISSING_MS && !control.stopped() => {}
                 Err(PlaneError::NotFound(cause)) => {
                     let reason = format!("input `{name}`: there is no artifact `{artifact}` ({cause})");
                     return Err(PlanError::new(exit_code::NO_INPUT, reason));
+                }
+                Err(PlaneError::Denied(why)) => {
+                    return Err(PlanError::new(exit_code::NO_INPUT, format!("input `{name}`: {why}")));
                 }
                 Err(error) if error.retryable() && !control.stopped() => {}
                 Err(error) => return Err(PlanError::new(exit_code::TRY_AGAIN, format!("input `{name}`: {error}"))),
@@ -191,9 +230,15 @@ fn fetch_inputs<'a>(
 
 /// Stores the output of a step under the task's id. Retries until it is durable or the attempt is
 /// stopped.
-pub(crate) fn keep(shared: &Shared, lease: &LeaseId, control: &Control, file: &Path) -> Result<(), PlanError> {
-    let mut body = fs::File::open(file).map_err(os_error("read what the task left"))?;
-    retry_until_stopped(control, || shared.plane.put_artifact(&lease.task_id, &mut body))?;
+pub(crate) fn keep(
+    plane: &dyn ControlPlane,
+    lease: &LeaseId,
+    control: &Control,
+    files: &TaskFiles<'_>,
+    file: &Path,
+) -> Result<(), PlanError> {
+    let mut body = files.pin(file).and_then(|pinned| pinned.read()).map_err(os_error("read what the task left"))?;
+    retry_until_stopped(control, || plane.put_artifact(&lease.task_id, &mut body))?;
     Ok(())
 }
 
@@ -223,6 +268,8 @@ fn context(shared: &Shared, lease: &LeaseId, task: &Task, job: Option<&Job>, pla
     let given = train.is_some_and(|train| !train.get_initial_model().is_empty());
     let facts = TaskFacts {
         node_id: shared.config.node_id.clone(),
+        group: group_of(task.get_principal()).to_owned(),
+        uid: shared.task_uid(),
         job_id: task.get_job_id().to_owned(),
         job_created_at_ms: job.map_or(0, Job::get_created_at_ms),
         task_id: lease.task_id.clone(),
@@ -254,8 +301,12 @@ fn prepare_venv(
         ("", file) => venvs::read_requirements_file(file, bundle)?,
         (text, _) => text.to_owned(),
     };
-    let folder = bundle.unwrap_or(folder);
-    let wanted = VenvRequest { requirements: &requirements, folder, bundle: digest, job: task.get_job_id() };
+    if let (Some(user), Some(bundle)) = (&shared.config.task_user, bundle) {
+        // pip writes into the folders of the packages that it builds.
+        user.give(bundle).map_err(os_error("give the task its code"))?;
+    }
+    let (folder, group) = (bundle.unwrap_or(folder), group_of(task.get_principal()));
+    let wanted = VenvRequest { requirements: &requirements, folder, bundle: digest, job: task.get_job_id(), group };
     shared.venvs.get(&wanted, &|| control.stopped(), run).map(Some)
 }
 

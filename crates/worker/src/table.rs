@@ -13,6 +13,10 @@ use crate::executor::LeaseId;
 #[derive(Clone, Debug, Default)]
 pub struct TaskFacts {
     pub node_id: String,
+    /// The group that owns the task.
+    pub group: String,
+    /// The user of its processes, if that isn't the worker's.
+    pub uid: Option<u32>,
     /// The job; empty for a task without one.
     pub job_id: String,
     /// When the job was submitted, in cluster time. A later job may have the same name.

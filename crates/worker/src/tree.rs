@@ -8,9 +8,12 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
+use crate::pinned::Pinned;
+
 /// Removes a folder and its contents. Succeeds if there is none.
 ///
-/// It moves the content of each subfolder up into `folder`, so no path gets long.
+/// It moves the content of each subfolder up into `folder`, so no path gets long. It follows no
+/// link, even if a task replaces a subfolder with one at the same time.
 pub(crate) fn remove(folder: &Path) -> io::Result<()> {
     match fs::symlink_metadata(folder) {
         Ok(found) if found.is_dir() => {}
@@ -20,24 +23,24 @@ pub(crate) fn remove(folder: &Path) -> io::Result<()> {
     }
     let prefix = crate::random::random_token();
     let mut moved = 0_u64;
-    make_writable(folder);
+    let top = pin_writable(folder)?;
     loop {
         let mut is_empty = true;
-        for entry in fs::read_dir(folder)? {
+        for entry in fs::read_dir(top.path())? {
             let entry = entry?;
             is_empty = false;
             if !entry.file_type()?.is_dir() {
                 fs::remove_file(entry.path())?;
                 continue;
             }
-            make_writable(&entry.path());
-            for inner in fs::read_dir(entry.path())? {
+            let subfolder = pin_writable(&entry.path())?;
+            for inner in fs::read_dir(subfolder.path())? {
                 let inner = inner?;
                 if inner.file_type()?.is_dir() {
                     // A folder can be moved only if it is writable.
-                    make_writable(&inner.path());
+                    pin_writable(&inner.path())?;
                     moved += 1;
-                    fs::rename(inner.path(), folder.join(format!("{prefix}-{moved}")))?;
+                    fs::rename(inner.path(), top.path().join(format!("{prefix}-{moved}")))?;
                 } else {
                     fs::remove_file(inner.path())?;
                 }
@@ -68,9 +71,11 @@ pub(crate) fn make_private(folder: &Path) -> io::Result<()> {
 }
 
 /// Some tools, such as Go's, make their folders read-only.
-fn make_writable(folder: &Path) {
+fn pin_writable(folder: &Path) -> io::Result<Pinned> {
+    let pinned = Pinned::folder(folder)?;
     // If this fails, the removal fails and says why.
-    let _ = fs::set_permissions(folder, fs::Permissions::from_mode(0o700));
+    let _ = fs::set_permissions(pinned.path(), fs::Permissions::from_mode(0o700));
+    Ok(pinned)
 }
 
 #[cfg(test)]

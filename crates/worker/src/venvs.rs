@@ -1,8 +1,8 @@
 //! Virtual environments of jobs.
 //!
-//! There is one environment for each combination of requirements and Python on a machine. It serves
-//! one job at a time: the job's attempts share it, and other jobs get a copy, `HASH-1`. The least
-//! recently used ones are removed.
+//! There is one environment for each combination of group, requirements and Python on a machine. It
+//! serves one job at a time: the job's attempts share it, and other jobs get a copy, `HASH-1`. The
+//! least recently used ones are removed.
 //!
 //! The programs of an environment contain its path, so it is built in its final place. It is
 //! complete once it has a marker file, which is renamed into place last. An environment without the
@@ -10,7 +10,8 @@
 //!
 //! A task can change its environment, and file modes don't stop root. So the marker has a
 //! fingerprint of the files, and a changed environment is built again. While it is in use, later
-//! attempts get a copy, too.
+//! attempts get a copy, too. If tasks have their own user, it builds the environment, and can only
+//! read it afterwards.
 //!
 //! Files in the folder: `HASH/` is the environment. `HASH.lock` is locked exclusively to build or
 //! remove it, and shared to use it. `HASH.job` names a job, and that job's attempts lock it shared.
@@ -20,7 +21,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::{Duration, SystemTime};
@@ -36,6 +37,7 @@ use crate::output::one_line;
 use crate::plan::PlanError;
 use crate::probe;
 use crate::stage::os_error;
+use crate::task_user::{self, TaskUser};
 use crate::tree;
 
 const MARKER: &str = "raftgrid-complete";
@@ -54,6 +56,11 @@ print(sys.prefix)
 for path in site.getsitepackages():
     print(path)
 ";
+/// Writes its argument into a `.pth` file, which adds folders after the environment's own packages.
+const ADD_PACKAGES: &str = "\
+import pathlib, sys, sysconfig
+pathlib.Path(sysconfig.get_path('purelib'), 'raftgrid-machine.pth').write_text(sys.argv[1])
+";
 
 /// Runs a program for an attempt and writes its output into the attempt's log. Returns the exit
 /// code and the reason found in stderr.
@@ -69,12 +76,15 @@ pub(crate) struct VenvRequest<'a> {
     pub(crate) bundle: &'a str,
     /// Id of the task's job. It is empty for tasks without a job, so they share an environment.
     pub(crate) job: &'a str,
+    /// The task's group. A package can run any code while it is installed, so groups share nothing.
+    pub(crate) group: &'a str,
 }
 
 /// The virtual environments in one folder.
 pub(crate) struct Venvs {
     folder: PathBuf,
     python: String,
+    user: Option<TaskUser>,
     identity: OnceLock<Identity>,
 }
 
@@ -116,7 +126,12 @@ impl Venv {
 
 impl Venvs {
     pub(crate) fn new(folder: PathBuf, python: String) -> Self {
-        Self { folder, python, identity: OnceLock::new() }
+        Self { folder, python, user: None, identity: OnceLock::new() }
+    }
+
+    /// `user` runs the programs that build an environment.
+    pub(crate) fn with_user(self, user: Option<TaskUser>) -> Self {
+        Self { user, ..self }
     }
 
     /// Returns the environment and builds it first if necessary. `stopped` ends the wait for
@@ -144,7 +159,7 @@ impl Venvs {
     }
 
     fn open_lock(&self, name: &str) -> io::Result<File> {
-        File::options().create(true).truncate(false).read(true).write(true).open(self.folder.join(name))
+        File::options().create(true).truncate(false).read(true).write(true).mode(0o600).open(self.folder.join(name))
     }
 
     /// Reserves a copy for `job`. Returns `None` if another job uses it.
@@ -188,7 +203,7 @@ impl Venvs {
             if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
                 std::thread::sleep(LOCK_PAUSE);
             } else if !is_intact(&folder) {
-                make(&self.python, identity, wanted, &folder, run)?;
+                make(&self.python, self.user.as_ref(), identity, wanted, &folder, run)?;
             }
         }
         Ok(None)
@@ -198,7 +213,7 @@ impl Venvs {
         if let Some(identity) = self.identity.get() {
             return Ok(identity.clone());
         }
-        let mut command = std::process::Command::new(&self.python);
+        let mut command = task_user::command(self.user.as_ref(), &self.python);
         command.args(["-c", ASK]);
         let text = probe::output_of(command, VENV_PROBE_MS).map_err(|error| {
             PlanError::new(exit_code::OS, format!("failed to run the interpreter {}: {error}", self.python))
@@ -236,7 +251,7 @@ impl Venvs {
 fn name(wanted: &VenvRequest<'_>, identity: &Identity) -> String {
     let mut hash = Sha256::new();
     let bundle = if names_files(wanted) { wanted.bundle } else { "" };
-    for part in [wanted.requirements, &identity.text, bundle] {
+    for part in [wanted.requirements, &identity.text, bundle, wanted.group] {
         hash.update((part.len() as u64).to_be_bytes());
         hash.update(part.as_bytes());
     }
@@ -255,7 +270,9 @@ fn names_files(wanted: &VenvRequest<'_>) -> bool {
 }
 
 fn is_complete(folder: &Path) -> bool {
-    folder.join(MARKER).is_file() && folder.join("bin/python").exists()
+    // A package could write a marker while it is installed.
+    let is_ours = |marker: fs::Metadata| marker.is_file() && marker.uid() == rustix::process::geteuid().as_raw();
+    fs::symlink_metadata(folder.join(MARKER)).is_ok_and(is_ours) && folder.join("bin/python").exists()
 }
 
 fn is_intact(folder: &Path) -> bool {
@@ -310,12 +327,20 @@ fn lock_until_stopped(lock: &File, operation: FlockOperation, stopped: &dyn Fn()
 
 fn make(
     python: &str,
+    user: Option<&TaskUser>,
     identity: &Identity,
     wanted: &VenvRequest<'_>,
     folder: &Path,
     run: Run<'_>,
 ) -> Result<(), PlanError> {
     tree::remove(folder).map_err(os_error("remove a broken environment"))?;
+    let list = folder.join("requirements.txt");
+    fs::create_dir(folder)
+        .and_then(|()| fs::write(&list, wanted.requirements))
+        .map_err(os_error("write the requirements"))?;
+    if let Some(user) = user {
+        user.give(folder).map_err(os_error("prepare an environment"))?;
+    }
     let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<String>>();
     let target = folder.to_string_lossy().into_owned();
     let own = folder.join("bin/python").to_string_lossy().into_owned();
@@ -331,46 +356,39 @@ fn make(
     // Isolated (-I): the steps run in the folder of the bundle, and its modules must not replace
     // those of pip or Python. Other jobs use the environment, too.
     step(&words(&[python, "-I", "-m", "venv", "--without-pip", &target]), "make an environment")?;
-    let list = folder.join("requirements.txt");
-    fs::write(&list, wanted.requirements).map_err(os_error("write the requirements"))?;
     let list = list.to_string_lossy().into_owned();
     let install =
         ["install", "--disable-pip-version-check", "--no-input", "--no-color", "--progress-bar", "off", "-r", &list];
     // The environment also sees the machine's own packages, such as raftgrid, with lower priority.
-    write_path_file(folder, &identity.packages).map_err(os_error("prepare an environment"))?;
+    let packages = identity.packages.join("\n") + "\n";
+    step(&words(&[own.as_str(), "-I", "-c", ADD_PACKAGES, packages.as_str()]), "prepare an environment")?;
     let with_machines_pip = words(&[&[python, "-I", "-m", "pip", "--python", &own], &install[..]].concat());
-    if has_pip(python) {
+    if has_pip(task_user::command(user, python)) {
         step(&with_machines_pip, "install")?;
     } else {
         step(&words(&[&own, "-I", "-m", "ensurepip", "--default-pip"]), "get pip")?;
         step(&words(&[&[own.as_str(), "-I", "-m", "pip"], &install[..]].concat()), "install")?;
     }
+    if let Some(user) = user {
+        // A marker that a package wrote must not become root's.
+        tree::remove(&folder.join(MARKER))
+            .and_then(|()| user.freeze(folder))
+            .map_err(os_error("complete an environment"))?;
+    }
     // After a power cut, an environment with a marker must have all its packages.
     let opened = File::open(folder).map_err(os_error("complete an environment"))?;
     rustix::fs::syncfs(&opened).map_err(|error| os_error("complete an environment")(error.into()))?;
-    raftgrid_durable::replace(&folder.join(MARKER), fingerprint(folder).as_bytes())
+    raftgrid_durable::replace_private(&folder.join(MARKER), fingerprint(folder).as_bytes())
         .map_err(os_error("complete an environment"))
 }
 
 /// Whether the interpreter's pip can install into another environment, which needs version 22.3.
-fn has_pip(python: &str) -> bool {
-    let mut command = std::process::Command::new(python);
-    command.args(["-I", "-m", "pip", "--version"]);
-    let Ok(text) = probe::output_of(command, VENV_PROBE_MS) else { return false };
+fn has_pip(mut python: std::process::Command) -> bool {
+    python.args(["-I", "-m", "pip", "--version"]);
+    let Ok(text) = probe::output_of(python, VENV_PROBE_MS) else { return false };
     let version = text.strip_prefix("pip ").and_then(|rest| rest.split_whitespace().next()).unwrap_or_default();
     let mut numbers = version.split('.').map_while(|part| part.parse::<u32>().ok());
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) >= (22, 3)
-}
-
-/// Writes a `.pth` file that adds `packages` after the environment's own packages.
-fn write_path_file(folder: &Path, packages: &[String]) -> io::Result<()> {
-    for library in fs::read_dir(folder.join("lib"))? {
-        let site = library?.path().join("site-packages");
-        if site.is_dir() {
-            fs::write(site.join("raftgrid-machine.pth"), packages.join("\n") + "\n")?;
-        }
-    }
-    Ok(())
 }
 
 /// Reads a requirements file from the bundle.
@@ -394,7 +412,7 @@ mod tests {
     use super::*;
 
     fn wanted<'a>(requirements: &'a str, bundle: &'a str) -> VenvRequest<'a> {
-        VenvRequest { requirements, folder: Path::new("/"), bundle, job: "" }
+        VenvRequest { requirements, folder: Path::new("/"), bundle, job: "", group: "a" }
     }
 
     fn identity(text: &str) -> Identity {
@@ -407,6 +425,7 @@ mod tests {
         assert_eq!(base, name(&wanted("numpy==1", "b2"), &identity("3.11")));
         assert_ne!(base, name(&wanted("numpy==2", "b1"), &identity("3.11")));
         assert_ne!(base, name(&wanted("numpy==1", "b1"), &identity("3.12")));
+        assert_ne!(base, name(&VenvRequest { group: "b", ..wanted("numpy==1", "b1") }, &identity("3.11")));
         for text in ["./wheels/a.whl", "--find-links wheels\nnumpy", "-r more.txt"] {
             assert_ne!(
                 name(&wanted(text, "b1"), &identity("3.11")),
@@ -526,8 +545,13 @@ mod tests {
         fs::create_dir(folder.path().join("mine")).expect("writable");
         fs::write(folder.path().join("mine/a.whl"), "").expect("writable");
         for requirements in ["mine/a.whl", "mine/", "mine[extra]", "a @ mine/a.whl", "numpy\nmine/a.whl # ours"] {
-            let [first, second] =
-                ["b1", "b2"].map(|bundle| VenvRequest { requirements, folder: folder.path(), bundle, job: "" });
+            let [first, second] = ["b1", "b2"].map(|bundle| VenvRequest {
+                requirements,
+                folder: folder.path(),
+                bundle,
+                job: "",
+                group: "a",
+            });
             assert_ne!(name(&first, &identity("3.11")), name(&second, &identity("3.11")), "{requirements}");
         }
     }

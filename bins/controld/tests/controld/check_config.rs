@@ -57,6 +57,8 @@ fn settings_that_end_a_start_fail_the_check_with_exit_status_2() {
         (worker("--dir file"), "`dir` = `file`"),
         (worker("--log certs"), "`log` = `certs`"),
         (worker("--python /none/python"), "failed to use the interpreter"),
+        (worker("--join none.json"), "failed to use the access file none.json"),
+        (worker("--task-user no-such-user"), "`task_user` = `no-such-user`"),
         (worker("--endpoints nowhere"), "invalid endpoints"),
     ] {
         let (status, text) = check(daemon, folder.path(), &line);

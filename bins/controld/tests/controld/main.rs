@@ -7,6 +7,7 @@ mod check_config;
 mod coding;
 mod command_line;
 mod disaster;
+mod enrolment;
 mod etcd;
 mod etcd_admin;
 mod etcd_failover;

@@ -10,7 +10,7 @@ use raftgrid_proto::v1::{GangPlace, Task};
 use raftgrid_worker::executor::{Exit, StopReason, StopSignal};
 use raftgrid_worker::gpus::simulated;
 use raftgrid_worker::host::{Exited, Host, ProcessHost};
-use raftgrid_worker::{LeaseId, TaskTable, WorkerConfig, WorkerDir};
+use raftgrid_worker::{LeaseId, TaskTable, TaskUser, WorkerConfig, WorkerDir};
 
 struct Bench {
     host: ProcessHost,
@@ -267,6 +267,41 @@ fn requirements_may_be_a_file_of_the_bundle() {
     task.mut_spec().set_requirements_file("../elsewhere".to_owned());
     let exit = bench.run(task);
     assert!(matches!(exit.code, 65 | 66) && !exit.node_failed, "{exit:?}");
+}
+
+#[test]
+fn a_cached_bundle_serves_only_the_group_that_fetched_it() {
+    let mut bench = bench(|_| ());
+    let mut run = |epoch: u64, principal: &str, artifact: Vec<u8>| {
+        bench.plane.change(|script| script.artifact = artifact);
+        let mut task = shell(epoch, "cat secret");
+        task.set_principal(principal.to_owned());
+        task.mut_spec().set_bundle_artifact("9".to_owned());
+        bench.run(task).code
+    };
+    assert_eq!(run(1, "vision/anna", tar_of(&[("secret", "x")])), 0);
+    // From now on, the control plane refuses the bundle.
+    assert_eq!((run(2, "vision/ben", Vec::new()), run(3, "speech/eve", Vec::new())), (0, 66));
+}
+
+#[test]
+fn the_task_user_builds_an_environment_and_cannot_change_it_afterwards() {
+    let python = "/usr/bin/python3";
+    let has_pip =
+        std::process::Command::new(python).args(["-m", "pip", "-V"]).output().is_ok_and(|it| it.status.success());
+    let (Ok(user), true) = (TaskUser::find("nobody"), has_pip) else {
+        eprintln!("skipped: it needs root, and {python} with pip");
+        return;
+    };
+    let wheels = tempfile::tempdir().expect("a folder");
+    let requirements = package(wheels.path(), "raftgrid_test_user", 3);
+    let mut bench = bench(|config| (config.task_user, config.python) = (Some(user), python.to_owned()));
+    let line = "python -c 'import raftgrid_test_user' && find $VIRTUAL_ENV ! -type l -writable > found && cat found && test ! -s found";
+    let mut task = shell(1, line);
+    task.mut_spec().set_requirements(requirements);
+    let exit = bench.run(task);
+    let log = bench.kept(&exit);
+    assert!(exit.code == 0 && !log.contains("as the 'root' user"), "{exit:?} {log}");
 }
 
 #[test]

@@ -46,7 +46,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     // Copies artifacts that its caller provides.
     ("mirror", &[]),
     // Forwards calls of Python programs, with the retries of `client`.
-    ("task-api", &["proto", "rpc", "client", "worker", "crashpoint"]),
+    ("task-api", &["proto", "rpc", "client", "worker", "crashpoint", "durable"]),
     (
         "simulator",
         &["driver", "store", "replica", "manifest", "controllers", "aggregation", "worker", "artifacts", "proto"],

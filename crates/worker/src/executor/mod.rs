@@ -26,6 +26,9 @@ use heartbeat::HeartbeatTimer;
 use task::{HeldTask, State};
 pub use types::{Answer, Exit, Input, LeaseId, Millis, Output, Report, Settings, StopReason, StopSignal};
 
+/// What to do if another worker has this node id.
+pub(crate) const NAME_IN_USE: &str = "choose another --node-id, or stop the other worker";
+
 /// The state machine.
 pub struct Executor {
     settings: Settings,
@@ -178,7 +181,7 @@ impl Executor {
             let other = answer.get_incarnation();
             let reason =
                 format!("another worker has registered under this node id (incarnation {other}, ours was {known})");
-            self.supersede(reason, out);
+            self.supersede(format!("{reason}; {NAME_IN_USE}"), out);
             return;
         }
         for lease in answer.get_revoked() {

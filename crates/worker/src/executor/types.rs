@@ -148,7 +148,8 @@ pub enum Input {
     /// The heartbeat with this number failed.
     HeartbeatFailed {
         number: u64,
-        /// Why the leader refused it, if it did: the node has a newer incarnation elsewhere.
+        /// Why the leader refused it, if it did: the node has a newer incarnation elsewhere, or the
+        /// worker's token is not valid.
         refused: Option<String>,
     },
     /// Response to `Output::Poll`.

@@ -1,0 +1,166 @@
+//! What a worker knows about its cluster when it starts: from its settings, its join file and the
+//! identity that an earlier start has stored.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use raftgrid_client::{AccessFile, AccessFileError, ClientConfig};
+use raftgrid_rpc::channel::is_loopback;
+use raftgrid_rpc::tls::Trust;
+use raftgrid_rpc::token::Token;
+use raftgrid_worker::WorkerConfig;
+use serde_json::Value;
+use slog::{warn, Logger};
+
+use crate::run::RunError;
+
+/// In the worker's directory: an access file with the worker's token, and its `node_id`.
+pub const IDENTITY_FILE: &str = "identity.json";
+
+/// The settings from which `Access` is made.
+#[derive(Clone, Debug, Default)]
+pub struct AccessOptions {
+    pub endpoints: Vec<String>,
+    /// If not, `endpoints` is a default, and those of a file replace it.
+    pub endpoints_given: bool,
+    /// If not, the node id is a default, and the stored one replaces it.
+    pub node_id_given: bool,
+    /// An access file with an invitation; `-` is standard input.
+    pub join: Option<PathBuf>,
+}
+
+/// What allows a worker to register a token.
+pub(crate) enum Invitation {
+    Token(Token),
+    /// The replicas are on this machine, and admit the worker's user without a token.
+    SameUser,
+}
+
+/// How a worker reaches its cluster and proves who it is.
+pub struct Access {
+    pub(crate) node_id: String,
+    pub(crate) endpoints: Vec<String>,
+    pub(crate) trust: Option<Trust>,
+    /// The worker's token from an earlier start.
+    pub(crate) stored: Option<Token>,
+    pub(crate) invitation: Option<Invitation>,
+}
+
+impl Access {
+    /// Reads the files. Writes nothing and calls no replica.
+    pub fn read(config: &WorkerConfig, options: &AccessOptions, logger: &Logger) -> Result<Self, RunError> {
+        let path = config.dir.join(IDENTITY_FILE);
+        let identity = path.exists().then(|| read_identity(&path)).transpose()?;
+        let join = match options.join.as_deref().map(read_config).transpose() {
+            Err(error) if identity.is_some() => {
+                warn!(logger, "ignoring the join file, because this worker has an identity"; "cause" => %error);
+                None
+            }
+            other => other?,
+        };
+        let file = join.as_ref().or(identity.as_ref().map(|(_, stored)| stored));
+        let endpoints =
+            file.filter(|_| !options.endpoints_given).map_or(&options.endpoints, |it| &it.endpoints).clone();
+        ClientConfig::new(&endpoints).check_endpoints()?;
+        let trust = file.and_then(|it| it.trust.clone());
+        let is_local = trust.is_none() && endpoints.iter().all(|endpoint| is_loopback(endpoint));
+        let invitation = match join.and_then(|it| it.token) {
+            Some(token) => Some(Invitation::Token(token)),
+            // Tasks of another user can't call the replicas without tokens.
+            None => (is_local && config.task_user.is_some()).then_some(Invitation::SameUser),
+        };
+        let (node_id, stored) = match identity {
+            // The token is bound to the node id, so a new host name must not change it.
+            Some((node_id, stored)) if !options.node_id_given || node_id == config.node_id => (node_id, stored.token),
+            Some((node_id, _)) if invitation.is_none() => return Err(RunError::Renamed { path, node_id }),
+            _ => (config.node_id.clone(), None),
+        };
+        Ok(Self { node_id, endpoints, trust, stored, invitation })
+    }
+
+    /// Returns the settings of a client without a token.
+    pub(crate) fn client_config(&self) -> ClientConfig {
+        ClientConfig { trust: self.trust.clone(), ..ClientConfig::new(&self.endpoints) }
+    }
+
+    /// Returns the content of an access file with this token.
+    pub(crate) fn file_with(&self, token: Token) -> String {
+        let (endpoints, trust) = (self.endpoints.clone(), self.trust.clone());
+        AccessFile { endpoints, trust, token: Some(token), ..AccessFile::default() }.to_json()
+    }
+
+    /// Replaces the identity file durably.
+    pub(crate) fn store(&self, path: &Path, token: &Token) -> io::Result<()> {
+        let mut json: Value = serde_json::from_str(&self.file_with(token.clone()))?;
+        json["node_id"] = Value::from(self.node_id.as_str());
+        raftgrid_durable::replace_private(path, format!("{json:#}\n").as_bytes())
+    }
+}
+
+fn read_config(path: &Path) -> Result<ClientConfig, AccessFileError> {
+    AccessFile::read(path)?.client_config()
+}
+
+/// Returns the node id and the rest of the file.
+fn read_identity(path: &Path) -> Result<(String, ClientConfig), AccessFileError> {
+    let config = read_config(path)?;
+    let json: Option<Value> = std::fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    match json.as_ref().and_then(|json| json["node_id"].as_str()) {
+        Some(node_id) => Ok((node_id.to_owned(), config)),
+        None => Err(AccessFileError {
+            name: path.display().to_string(),
+            cause: "it has no `node_id`; delete it, and start the worker with --join".to_owned(),
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftgrid_rpc::token::TokenKind;
+
+    use super::*;
+
+    fn read(dir: &Path, node_id: &str, options: &AccessOptions) -> Result<Access, RunError> {
+        Access::read(&WorkerConfig::new(node_id, dir, "shim"), options, &Logger::root(slog::Discard, slog::o!()))
+    }
+
+    /// Returns the options of a worker whose join file has this endpoint.
+    fn invited(dir: &Path, endpoint: &str) -> AccessOptions {
+        let (path, token) = (dir.join("join.json"), Some(Token::generate(TokenKind::Invitation)));
+        let file = AccessFile { endpoints: vec![endpoint.to_owned()], token, ..AccessFile::default() };
+        std::fs::write(&path, file.to_json()).expect("writable");
+        AccessOptions { join: Some(path), endpoints: vec!["default:1".to_owned()], ..AccessOptions::default() }
+    }
+
+    /// Returns the directory of the worker `old`, which has joined at `first:1`.
+    fn joined() -> tempfile::TempDir {
+        let dir = tempfile::tempdir().expect("a folder");
+        let access = read(dir.path(), "old", &invited(dir.path(), "first:1")).expect("valid");
+        access.store(&dir.path().join(IDENTITY_FILE), &Token::generate(TokenKind::Worker)).expect("writable");
+        dir
+    }
+
+    #[test]
+    fn endpoints_come_from_the_settings_then_the_join_file_then_the_identity() {
+        let dir = joined();
+        let endpoints = |options: &AccessOptions| read(dir.path(), "old", options).expect("valid").endpoints;
+        let options = invited(dir.path(), "second:1");
+        assert_eq!(endpoints(&AccessOptions { endpoints_given: true, ..options.clone() }), ["default:1"]);
+        assert_eq!(endpoints(&options), ["second:1"]);
+        std::fs::remove_file(dir.path().join("join.json")).expect("there");
+        assert_eq!(endpoints(&options), ["first:1"]);
+        assert!(read(&dir.path().join("new"), "new", &options).is_err(), "a new worker needs its join file");
+    }
+
+    #[test]
+    fn a_worker_keeps_its_name_unless_it_is_given_another_and_an_invitation() {
+        let dir = joined();
+        let name_and_token = |options: AccessOptions| {
+            read(dir.path(), "new", &options).map(|access| (access.node_id, access.stored.is_some())).ok()
+        };
+        assert_eq!(name_and_token(AccessOptions::default()), Some(("old".to_owned(), true)));
+        assert_eq!(name_and_token(AccessOptions { node_id_given: true, ..AccessOptions::default() }), None);
+        let renamed = AccessOptions { node_id_given: true, ..invited(dir.path(), "first:1") };
+        assert_eq!(name_and_token(renamed), Some(("new".to_owned(), false)));
+    }
+}
