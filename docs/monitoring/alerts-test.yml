@@ -416,3 +416,25 @@ tests:
         values: 1x90
     alert_rule_test:
       - {alertname: RaftgridJobPaused, eval_time: 30m}
+
+  - interval: 1m
+    input_series:
+      - series: 'raftgrid_backup_last_success_seconds{instance="a:1", folder="/b"}'
+        values: 0x90
+      - series: 'raftgrid_backup_interval_seconds{instance="a:1", folder="/b"}'
+        values: 600x90
+    alert_rule_test:
+      - {alertname: RaftgridBackupOld, eval_time: 50m}
+      - alertname: RaftgridBackupOld
+        eval_time: 51m
+        exp_alerts:
+          - exp_labels: {instance: "a:1", folder: "/b", severity: "warning"}
+            exp_annotations: {summary: "a:1 has added no backup to /b for two intervals."}
+  - interval: 1m
+    input_series:
+      - series: 'raftgrid_backup_last_success_seconds{instance="a:1", folder="/b"}'
+        values: 0+60x90
+      - series: 'raftgrid_backup_interval_seconds{instance="a:1", folder="/b"}'
+        values: 600x90
+    alert_rule_test:
+      - {alertname: RaftgridBackupOld, eval_time: 51m}

@@ -166,3 +166,12 @@ groups:
           severity: warning
         annotations:
           summary: "A job is paused until an operator resumes it."
+
+      # node_exporter serves these metrics: docs/how-to/back-up-and-restore.md.
+      - alert: RaftgridBackupOld
+        expr: time() - raftgrid_backup_last_success_seconds{} > 2 * raftgrid_backup_interval_seconds{}
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has added no backup to {{ $labels.folder }} for two intervals."

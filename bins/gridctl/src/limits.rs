@@ -18,6 +18,10 @@ pub(crate) const BUNDLE_FILES_MAX: usize = 10_000;
 pub(crate) const JOB_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Snapshots that one backup may take until all artifacts of a snapshot are still there.
 pub(crate) const BACKUP_PASSES_MAX: u32 = 20;
+/// Pause after a scheduled backup failed. It doubles with each failure, up to `--every`.
+pub(crate) const BACKUP_RETRY_FIRST: Duration = Duration::from_secs(10);
+/// How often an interrupted command tries to remove its scratch directory.
+pub(crate) const SCRATCH_REMOVALS_MAX: u32 = 10;
 /// Bytes of a file of `job audit --acks`.
 pub(crate) const ACKS_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// How long `kv import` tries to write a batch of keys.

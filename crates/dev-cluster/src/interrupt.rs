@@ -40,9 +40,15 @@ impl Interrupt {
 
 /// For commands that have nothing to clean up: Ctrl-C and SIGTERM end the process with status 130.
 pub fn exit_on_interrupt() {
+    clean_up_and_exit_on_interrupt(|| ());
+}
+
+/// Like `exit_on_interrupt`, but calls `clean_up` first. The other threads keep running during it.
+pub fn clean_up_and_exit_on_interrupt(clean_up: impl FnOnce() + Send + 'static) {
     if let Ok(mut signals) = Signals::new([SIGINT, SIGTERM]) {
         let watch = move || {
             if signals.forever().next().is_some() {
+                clean_up();
                 std::process::exit(i32::from(INTERRUPTED));
             }
         };

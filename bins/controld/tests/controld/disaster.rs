@@ -76,6 +76,13 @@ fn settled_tasks(cluster: &Cluster) -> Vec<(String, String)> {
     all
 }
 
+/// A schedule drops a backup that fails this check, so every good state must pass it.
+fn assert_backup_verifies(cluster: &Cluster) {
+    let backup = cluster.dir.path().join("verified.tar").display().to_string();
+    json(cluster, &["cluster", "backup", &backup]);
+    json(cluster, &["cluster", "verify-backup", &backup]);
+}
+
 fn restored(backup: &Path, flags: &[&str]) -> (Cluster, Value) {
     let cluster = Cluster::prepare(3, flags);
     let (backup, into) = (backup.display().to_string(), cluster.dir.path().display().to_string());
@@ -125,6 +132,7 @@ fn a_lost_cluster_is_restored_from_its_backup_and_continues() {
     for at in 0..3 {
         new.wait_caught_up(at);
     }
+    assert_backup_verifies(&new);
     // The restored artifacts survive the loss of one replica.
     let leader = new.leader();
     let lost_replica = (leader + 1) % 3;
@@ -160,6 +168,7 @@ fn a_backup_made_during_a_busy_job_is_complete_and_the_job_continues_from_it() {
     });
     json(&old, &["cluster", "backup", backup.to_str().expect("UTF-8")]);
     let after = round(&old);
+    json(&old, &["cluster", "verify-backup", backup.to_str().expect("UTF-8")]);
     drop(old);
     let (mut new, done) = restored(&backup, &[]);
     assert!(done["artifacts"].as_u64() >= Some(1), "{done}");

@@ -1,6 +1,7 @@
 //! Tests with real processes: replicas, workers and Python on loopback.
 
 mod access;
+mod backups;
 mod bad_inputs;
 mod bootstrap;
 mod check_config;

@@ -1,9 +1,11 @@
 //! The alert rules and the dashboard in docs/monitoring, against the metrics of a real replica.
 
+use std::process::Command;
+
 use raftgrid_rpc::grpcio::RpcStatusCode;
 use serde_json::Value;
 
-use crate::harness::{certs, checkout, wait_for};
+use crate::harness::{certs, checkout, program, wait_for, Cluster, Process};
 
 /// Labels that Prometheus adds to each series.
 const TARGET_LABELS: [&str; 3] = ["job", "instance", "cluster"];
@@ -61,6 +63,11 @@ fn check(query: &Query, metrics: &str) -> Result<(), String> {
         if series.is_empty() && name != "up" {
             return Err(format!("no metric {name}"));
         }
+        // node_exporter serves these, in a job with any name.
+        if name.starts_with("raftgrid_backup_") && matchers.is_empty() {
+            selected.extend(series);
+            continue;
+        }
         if !matchers.starts_with("job=\"controld\"") {
             return Err(format!("{name} is not limited to the job controld"));
         }
@@ -93,6 +100,19 @@ fn check(query: &Query, metrics: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// The file that a schedule of backups writes for node_exporter.
+fn backup_metrics(cluster: &Cluster) -> String {
+    let folder = tempfile::tempdir().expect("a directory");
+    let mut command = Command::new(program("gridctl"));
+    command.args("cluster backup backups --every 1h --keep 1 --metrics-file backup.prom".split(' '));
+    command
+        .args(["--endpoints", &cluster.endpoints().join(",")])
+        .current_dir(folder.path())
+        .env("TMPDIR", folder.path());
+    let _schedule = Process::start(&mut command, &cluster.dir.path().join("backup.log"));
+    wait_for("the metrics of backups", || std::fs::read_to_string(folder.path().join("backup.prom")).ok())
+}
+
 #[test]
 fn alerts_and_dashboard_use_only_metrics_and_labels_that_a_replica_serves() {
     // Certificates and the mirror add some metrics.
@@ -105,6 +125,7 @@ fn alerts_and_dashboard_use_only_metrics_and_labels_that_a_replica_serves() {
     let metrics = wait_for("the metrics of a leader", || {
         Some(cluster.metrics(cluster.leader()).0).filter(|text| text.contains("raftgrid_peer_lag_entries{"))
     });
+    let metrics = [metrics, backup_metrics(&cluster)].join("\n");
 
     let mut queries = Vec::new();
     collect_queries(&serde_json::from_str(&read("monitoring/dashboard.json")).expect("it is JSON"), &mut queries);

@@ -5,44 +5,105 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use age::x25519::Recipient;
 use raftgrid_base::hex;
 use raftgrid_client::{BackupTarget, Client, ClientError};
+use raftgrid_config::duration;
 use raftgrid_dev_cluster::failure::{Failure, Result};
 use raftgrid_dev_cluster::interrupt::exit_on_interrupt;
 use raftgrid_dev_cluster::output::{thousands, Progress};
-use raftgrid_manifest::views;
+use raftgrid_manifest::{views, Rows, RowsError};
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState, BackupHead};
 use raftgrid_store::{is_plain_name, StateRows};
 use raftgrid_store_rocks::RocksDisk;
 use rustix::fs::Mode;
 use serde_json::json;
 use sha2::{Digest, Sha256};
+use structopt::StructOpt;
 
 use super::backup_format::{artifact, Kept, Manifest, StateFile, ARTIFACTS, MANIFEST, STATE};
+use super::backup_schedule::Schedule;
+use super::scratch::Scratch;
+use super::{backup_archive, backup_keys};
 use crate::context::Context;
 use crate::limits::BACKUP_PASSES_MAX;
+
+#[derive(Debug, StructOpt)]
+pub(crate) struct Backup {
+    /// Directory to create, or a file that ends in .tar or .age
+    #[structopt(parse(from_os_str), value_name = "PATH")]
+    target: PathBuf,
+    /// Encrypt for this public key, age1…; can be repeated
+    #[structopt(long, number_of_values = 1, value_name = "KEY")]
+    recipient: Vec<String>,
+    /// Keep running, and add a verified backup to the directory PATH this often
+    #[structopt(long, requires = "keep", parse(try_from_str = duration::parse), value_name = "TIME")]
+    every: Option<Duration>,
+    /// With --every: delete all backups but the newest N
+    #[structopt(long, requires = "every", value_name = "N")]
+    keep: Option<usize>,
+    /// With --every: write the time of the last backup here, for Prometheus
+    #[structopt(long, requires = "every", parse(from_os_str), value_name = "FILE")]
+    metrics_file: Option<PathBuf>,
+}
 
 pub(crate) fn now_unix_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
-pub(crate) fn run(context: &Context, target: &Path) -> Result<()> {
-    exit_on_interrupt();
+pub(crate) fn run(context: &Context, command: &Backup) -> Result<()> {
     // Only this user may read the models, keys and environments of tasks in it.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
-    if fs::symlink_metadata(target).is_ok_and(|about| !about.is_dir() || !is_empty(target)) {
+    let recipients = backup_keys::recipients(&command.recipient)?;
+    let Some(every) = command.every else { return once(context, &command.target, &recipients) };
+    let Some(keep) = command.keep.and_then(NonZeroUsize::new).filter(|_| !every.is_zero()) else {
+        return Err(Failure::usage("--every and --keep must be more than 0", "--every 6h --keep 28"));
+    };
+    let metrics_file = command.metrics_file.as_deref();
+    Schedule { folder: &command.target, every, keep, recipients: &recipients, metrics_file }.run(context)
+}
+
+fn once(context: &Context, target: &Path, recipients: &[Recipient]) -> Result<()> {
+    let ends_in = |wanted: &str| target.extension().is_some_and(|ending| ending == wanted);
+    let encrypted = !recipients.is_empty();
+    if ends_in("age") != encrypted {
+        let cause = "an encrypted backup needs both --recipient and a name that ends in .age";
+        return Err(Failure::usage(cause, "gridctl cluster backup NAME.tar.age --recipient KEY"));
+    }
+    let as_file = encrypted || ends_in("tar");
+    if fs::symlink_metadata(target).is_ok_and(|about| as_file || !about.is_dir() || !is_empty(target)) {
         return Err(Failure::new(format!("{} exists already", target.display()), "another name"));
     }
-    let client = context.client()?;
-    let as_tar = target.extension().is_some_and(|ending| ending == "tar");
-    let folder = if as_tar { beside(target, ".d") } else { target.to_path_buf() };
-    let made = make(context, &client, &folder)?;
-    if as_tar {
-        pack(&folder, target).map_err(|error| write_failed(target, &error))?;
+    // The plain text of an encrypted backup stays away from the target's directory.
+    let scratch = encrypted.then(Scratch::new).transpose()?;
+    let folder = match &scratch {
+        Some(scratch) => scratch.path().join("backup"),
+        None => {
+            exit_on_interrupt();
+            if as_file {
+                beside(target, ".d")
+            } else {
+                target.to_path_buf()
+            }
+        }
+    };
+    let made = make(context, &context.client()?, &folder)?;
+    if as_file {
+        let part = beside(target, ".part");
+        let file = backup_archive::pack(&folder, &part, recipients).map_err(|error| write_failed(&part, &error))?;
+        // The folder is the only copy until the new name is durable.
+        raftgrid_durable::persist(&file, &part, target).map_err(|error| write_failed(target, &error))?;
+        fs::remove_dir_all(&folder).map_err(|error| write_failed(&folder, &error))?;
     }
+    report(context, target, &made);
+    Ok(())
+}
+
+pub(super) fn report(context: &Context, target: &Path, made: &Manifest) {
     let artifact_bytes: u64 = made.artifacts.iter().map(|kept| kept.bytes).sum();
     let state_bytes: u64 = made.state.iter().map(|file| file.bytes).sum();
     let json = json!({
@@ -59,7 +120,6 @@ pub(crate) fn run(context: &Context, target: &Path) -> Result<()> {
         thousands(u128::from(artifact_bytes))
     );
     context.output.done(sentence, &json);
-    Ok(())
 }
 
 fn is_empty(folder: &Path) -> bool {
@@ -72,7 +132,7 @@ fn beside(path: &Path, ending: &str) -> PathBuf {
     PathBuf::from(name)
 }
 
-fn write_failed(path: &Path, error: &io::Error) -> Failure {
+pub(super) fn write_failed(path: &Path, error: &io::Error) -> Failure {
     Failure::new(
         format!("failed to write {}: {error}", path.display()),
         "a path that you may write, on a disk with enough space",
@@ -82,7 +142,7 @@ fn write_failed(path: &Path, error: &io::Error) -> Failure {
 /// Copies a snapshot, then its artifacts. If the cluster deletes one of them before it is copied,
 /// as running jobs do with old gradients, a newer snapshot is taken, and only its new artifacts are
 /// copied.
-fn make(context: &Context, client: &Client, folder: &Path) -> Result<Manifest> {
+pub(super) fn make(context: &Context, client: &Client, folder: &Path) -> Result<Manifest> {
     let made_unix_s = now_unix_s();
     fs::create_dir_all(folder.join(ARTIFACTS)).map_err(|error| write_failed(folder, &error))?;
     let mut have: BTreeMap<u64, Kept> = BTreeMap::new();
@@ -130,13 +190,17 @@ fn snapshot(context: &Context, client: &Client, folder: &Path, manifest: &mut Ma
             (head.get_index(), head.get_term())
         )));
     }
-    let failed = |error: raftgrid_manifest::RowsError| unreadable(error.to_string());
+    let failed = |error: RowsError| unreadable(error.to_string());
     head.get_cluster_id().clone_into(&mut manifest.cluster_id);
     manifest.node_id = head.get_node_id();
     (manifest.index, manifest.term) = applied;
     manifest.cluster_version = views::meta(&rows).map_err(failed)?.cluster_version;
     manifest.state_digest = hex::encode(&views::digest(&rows).map_err(failed)?);
     manifest.state = target.done;
+    committed_artifacts(&rows).map_err(failed)
+}
+
+pub(super) fn committed_artifacts(rows: &dyn Rows) -> std::result::Result<Vec<ArtifactRow>, RowsError> {
     let mut committed = Vec::new();
     let visit = |row: ArtifactRow| {
         if row.state == ArtifactState::ARTIFACT_COMMITTED {
@@ -144,7 +208,7 @@ fn snapshot(context: &Context, client: &Client, folder: &Path, manifest: &mut Ma
         }
         true
     };
-    views::artifact_rows(&rows, visit).map_err(failed)?;
+    views::artifact_rows(rows, visit)?;
     Ok(committed)
 }
 
@@ -203,19 +267,6 @@ fn seal(folder: &Path, manifest: &Manifest) -> io::Result<()> {
         File::open(folder.join(name))?.sync_all()?;
     }
     raftgrid_durable::replace(&folder.join(MANIFEST), &serde_json::to_vec_pretty(manifest)?)
-}
-
-/// Turns the folder into a tar file.
-fn pack(folder: &Path, target: &Path) -> io::Result<()> {
-    let part = beside(target, ".part");
-    let mut tar = tar::Builder::new(File::create(&part)?);
-    tar.append_path_with_name(folder.join(MANIFEST), MANIFEST)?;
-    for name in [STATE, ARTIFACTS] {
-        tar.append_dir_all(name, folder.join(name))?;
-    }
-    // The folder is the only copy until the new name is durable.
-    raftgrid_durable::persist(&tar.into_inner()?, &part, target)?;
-    fs::remove_dir_all(folder)
 }
 
 /// Writes the files of a snapshot.

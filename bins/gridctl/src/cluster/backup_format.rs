@@ -1,6 +1,6 @@
 //! The files of a backup: one snapshot in `state/`, its committed artifacts as `artifacts/ID`, and
 //! `manifest.json`, which is written last and lists every file with its SHA-256. A backup is a
-//! directory or a tar file.
+//! directory or a tar file, which may be encrypted.
 
 use std::fs::File;
 use std::io::Read;

@@ -1,13 +1,18 @@
 //! `gridctl cluster`: the control plane as a whole.
 
 mod backup;
+mod backup_archive;
 mod backup_format;
+mod backup_keys;
+mod backup_schedule;
+mod backup_verify;
 mod certs;
 mod checks;
 mod debug;
 mod doctor;
 mod recover;
 mod restore;
+mod scratch;
 mod survey;
 
 use std::path::PathBuf;
@@ -48,11 +53,15 @@ pub(crate) enum Cluster {
     /// Write a snapshot of the state now
     Snapshot,
     /// Copy the state and all artifacts, while the cluster runs
-    Backup {
-        /// Directory to create, or a file that ends in .tar
-        #[structopt(parse(from_os_str), value_name = "PATH")]
-        target: PathBuf,
+    Backup(backup::Backup),
+    /// Make a key pair for encrypted backups, and print the public key (offline)
+    BackupKey {
+        /// File to create for the private key
+        #[structopt(parse(from_os_str), value_name = "FILE")]
+        identity: PathBuf,
     },
+    /// Restore a backup into a scratch directory, and check it (offline)
+    VerifyBackup(backup_archive::Source),
     /// Make data directories for a new cluster from a backup (offline)
     Restore(restore::Restore),
     /// Let one replica continue alone after the majority is lost for good (offline)
@@ -69,7 +78,9 @@ pub(crate) fn run(context: &Context, command: Cluster) -> Result<()> {
         Cluster::Leader => leader(context),
         Cluster::MoveLeader { id } => move_leader(context, id),
         Cluster::Snapshot => snapshot(context),
-        Cluster::Backup { target } => backup::run(context, &target),
+        Cluster::Backup(args) => backup::run(context, &args),
+        Cluster::BackupKey { identity } => backup_keys::generate(context, &identity),
+        Cluster::VerifyBackup(source) => backup_verify::run(context, &source),
         Cluster::Restore(args) => restore::run(context, &args),
         Cluster::Recover(args) => recover::run(context, &args),
         Cluster::Certs(args) => certs::run(context, &args),

@@ -19,6 +19,7 @@ use serde_json::json;
 use structopt::StructOpt;
 
 use super::backup::now_unix_s;
+use super::backup_archive::{self, Source};
 use super::backup_format::{artifact, Kept, Manifest, STATE};
 use crate::context::Context;
 
@@ -28,9 +29,8 @@ const COPY: u64 = 0;
 
 #[derive(Debug, StructOpt)]
 pub(crate) struct Restore {
-    /// Directory or file that gridctl cluster backup made
-    #[structopt(parse(from_os_str), value_name = "BACKUP")]
-    backup: PathBuf,
+    #[structopt(flatten)]
+    source: Source,
     /// Replicas of the new cluster: ID=RAFT_HOST:PORT/CLIENT_HOST:PORT,…
     #[structopt(long, value_name = "LIST")]
     peers: String,
@@ -54,26 +54,9 @@ pub(crate) fn run(context: &Context, command: &Restore) -> Result<()> {
     // Only this user may read the models, keys and environments of tasks.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     fs::create_dir_all(&command.into).map_err(|error| failed(&command.into, &error.to_string()))?;
-    let unpacked = unpacked(&command.backup, &command.into)?;
-    let folder = unpacked.as_ref().map_or(command.backup.as_path(), tempfile::TempDir::path);
-    let manifest = Manifest::read(folder)?;
-    if manifest.cluster_version > CLUSTER_VERSION {
-        let cause = format!(
-            "the backup has cluster version {}, and this gridctl knows versions up to {CLUSTER_VERSION}",
-            manifest.cluster_version
-        );
-        return Err(Failure::new(cause, "gridctl and controld of the release that made the backup, or newer"));
-    }
-    let progress = Progress::bytes("verifying", context.output);
-    let all: u64 =
-        manifest.state.iter().map(|file| file.bytes).chain(manifest.artifacts.iter().map(|kept| kept.bytes)).sum();
-    let mut done = 0;
-    let verified = manifest.verify(folder, &mut |bytes| {
-        done += bytes;
-        progress.set(done, all);
-    });
-    progress.finish();
-    verified?;
+    let opened = backup_archive::open(&command.source.backup, &command.source.identities()?, &command.into)?;
+    let folder = opened.folder();
+    let manifest = checked_manifest(context, folder)?;
     let disk = RocksDisk::new();
     let bootstrap_id = bootstrap::cluster_id(&command.cluster_name, &ids);
     let plan = BootstrapMembers {
@@ -97,6 +80,47 @@ pub(crate) fn run(context: &Context, command: &Restore) -> Result<()> {
     }
     say(context, command, &plan, &made);
     Ok(())
+}
+
+/// Reads the manifest of the backup in `folder`, and compares every file with it.
+pub(super) fn checked_manifest(context: &Context, folder: &Path) -> Result<Manifest> {
+    let manifest = Manifest::read(folder)?;
+    if manifest.cluster_version > CLUSTER_VERSION {
+        let cause = format!(
+            "the backup has cluster version {}, and this gridctl knows versions up to {CLUSTER_VERSION}",
+            manifest.cluster_version
+        );
+        return Err(Failure::new(cause, "gridctl and controld of the release that made the backup, or newer"));
+    }
+    let progress = Progress::bytes("verifying", context.output);
+    let all: u64 =
+        manifest.state.iter().map(|file| file.bytes).chain(manifest.artifacts.iter().map(|kept| kept.bytes)).sum();
+    let mut done = 0;
+    let verified = manifest.verify(folder, &mut |bytes| {
+        done += bytes;
+        progress.set(done, all);
+    });
+    progress.finish();
+    verified.map(|()| manifest)
+}
+
+/// Restores the backup in `folder` as a cluster of one replica that is never started.
+pub(super) fn rehearse(folder: &Path, manifest: &Manifest, into: &Path) -> Result<()> {
+    let disk = RocksDisk::new();
+    let bootstrap_id = bootstrap::cluster_id("rehearsal", &[1]);
+    let plan = BootstrapMembers {
+        cluster_id: new_cluster_id(&bootstrap_id, disk.nonce()),
+        bootstrap_id,
+        members: bootstrap_members("1=localhost:1/localhost:2")?,
+        ids: vec![1],
+        unix_s: now_unix_s(),
+        folder,
+        manifest,
+    };
+    let failed = |cause: String| {
+        Failure::new(format!("failed to restore it: {cause}"), "more space in TMPDIR, or another backup")
+    };
+    plan.make(&disk, 1, &directory(into, 1)).map(drop).map_err(failed)
 }
 
 fn failed(path: &Path, cause: &str) -> Failure {
@@ -136,21 +160,6 @@ fn bootstrap_members(list: &str) -> Result<Vec<MemberRow>> {
         true => Err(Failure::usage("--peers lists no replica", "--peers ID=RAFT_HOST:PORT/CLIENT_HOST:PORT,…")),
         false => Ok(members),
     }
-}
-
-/// Unpacks a tar file into a temporary directory below `into`. Returns None if the backup is a
-/// directory.
-fn unpacked(backup: &Path, into: &Path) -> Result<Option<tempfile::TempDir>> {
-    if backup.is_dir() {
-        return Ok(None);
-    }
-    let unreadable = |error: std::io::Error| {
-        Failure::new(format!("failed to read the backup {}: {error}", backup.display()), "the path of a backup")
-    };
-    let file = File::open(backup).map_err(unreadable)?;
-    let folder = tempfile::Builder::new().prefix(".backup-").tempdir_in(into).map_err(unreadable)?;
-    tar::Archive::new(file).unpack(folder.path()).map_err(unreadable)?;
-    Ok(Some(folder))
 }
 
 /// What all replicas of the new cluster share.
