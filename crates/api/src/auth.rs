@@ -27,20 +27,26 @@ async fn whoami(_: Arc<Core>, context: Context, _: WhoamiRequest) -> Answer<Whoa
     Ok(WhoamiResponse { identity: Some((*context.identity).clone()).into(), ..WhoamiResponse::default() })
 }
 
-async fn create(core: Arc<Core>, context: Context, request: CreateTokenRequest) -> Answer<CreateTokenResponse> {
+async fn create(core: Arc<Core>, context: Context, mut request: CreateTokenRequest) -> Answer<CreateTokenResponse> {
+    let request_id = request.take_request_id();
     let kind =
         Command_oneof_kind::create_token(CreateToken { request: Some(request).into(), ..CreateToken::default() });
-    Ok(CreateTokenResponse { token: Some(add(&core, &context, kind).await?).into(), ..CreateTokenResponse::default() })
+    Ok(CreateTokenResponse {
+        token: Some(add(&core, &context, &request_id, kind).await?).into(),
+        ..CreateTokenResponse::default()
+    })
 }
 
-async fn join(core: Arc<Core>, context: Context, request: JoinRequest) -> Answer<JoinResponse> {
+async fn join(core: Arc<Core>, context: Context, mut request: JoinRequest) -> Answer<JoinResponse> {
+    let request_id = request.take_request_id();
     let kind = Command_oneof_kind::join_node(JoinNode { request: Some(request).into(), ..JoinNode::default() });
-    Ok(JoinResponse { token: Some(add(&core, &context, kind).await?).into(), ..JoinResponse::default() })
+    Ok(JoinResponse { token: Some(add(&core, &context, &request_id, kind).await?).into(), ..JoinResponse::default() })
 }
 
 /// Proposes a command that adds a token, and returns the token.
-async fn add(core: &Core, context: &Context, kind: Command_oneof_kind) -> Answer<TokenInfo> {
-    let reply = propose(core, context, "", kind).await?;
+async fn add(core: &Core, context: &Context, request_id: &str, kind: Command_oneof_kind) -> Answer<TokenInfo> {
+    validate::optional_name("request_id", request_id)?;
+    let reply = propose(core, context, request_id, kind).await?;
     let row = views::token_row(&*read_at(core, reply.position).await?.rows, &reply.id)?;
     Ok(row.ok_or_else(|| not_found("token", &reply.id))?.take_token())
 }

@@ -104,7 +104,8 @@ impl Context {
         // The state machine trusts a command that has neither a principal nor a token.
         let is_anonymous = identity.principal.is_empty() && identity.role == AccessRole::ROLE_SUBMITTER;
         let principal = if is_anonymous { ANONYMOUS_SUBMITTER.to_owned() } else { identity.principal.clone() };
-        Self { caller: Caller { principal, proof }, identity: Arc::new(identity), ..self }
+        let confined = confining_group(&identity).is_some();
+        Self { caller: Caller { principal, proof, confined }, identity: Arc::new(identity), ..self }
     }
 
     /// Returns the only group that the caller sees, or `None` if it sees all.
@@ -148,6 +149,8 @@ pub(crate) struct Core {
     pub(crate) watches: Gate,
     /// Separate from `watches`, so that leases don't expire when there are too many watches.
     pub(crate) keep_alives: Gate,
+    /// Separate from `watches`, because these need no token.
+    pub(crate) health_watches: Gate,
     pub(crate) sessions: Gate,
     pub(crate) session_bytes: Budget,
     pub(crate) proposals: Batcher<Command, CommandReply>,
@@ -179,6 +182,7 @@ impl Core {
             forwarding: Gate::new("forwarded calls", limits::FORWARDS_MAX),
             watches: Gate::new("watches", limits::WATCHES_MAX),
             keep_alives: Gate::new("streams that renew leases", limits::KEEP_ALIVES_MAX),
+            health_watches: Gate::new("watches of the health", limits::WATCHES_MAX),
             sessions: Gate::new("sessions", limits::SESSIONS_MAX),
             proposals: Batcher::new(limits::PROPOSAL_BYTES_MAX, CallError::Unknown),
             // A read has no effect, so clients may repeat it.

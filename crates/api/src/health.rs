@@ -70,7 +70,7 @@ impl Health for ReplicaHealth {
     ) {
         let health = self.clone();
         ctx.spawn(async move {
-            let _permit = match health.core.watches.admit() {
+            let _permit = match health.core.health_watches.admit() {
                 Ok(permit) => permit,
                 Err(failure) => {
                     let _ = sink.fail(health.core.status_of(failure)).await;

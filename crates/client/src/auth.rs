@@ -29,12 +29,18 @@ impl Client {
     ) -> Result<(Token, TokenInfo), ClientError> {
         let token = Token::generate(kind);
         request.set_token_sha256(token.sha256());
+        request.set_request_id(request_id());
         Ok((token, self.call(&CREATE_TOKEN, &request, self.config().timeout)?.take_token()))
     }
 
     /// Registers `token` for a node. Store it durably first, because the response can be lost.
     pub fn join(&self, node_id: &str, token: &Token) -> Result<TokenInfo, ClientError> {
-        let request = JoinRequest { node_id: node_id.to_owned(), token_sha256: token.sha256(), ..Default::default() };
+        let request = JoinRequest {
+            node_id: node_id.to_owned(),
+            token_sha256: token.sha256(),
+            request_id: request_id(),
+            ..Default::default()
+        };
         Ok(self.call(&JOIN, &request, self.config().timeout)?.take_token())
     }
 

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use protobuf::Message;
-use raftgrid_proto::v1::{Consistency, GetRequest, MembersRequest, StateRequest, StateResponse};
-use raftgrid_rpc::methods::{Rpc, CLUSTER_MEMBERS, CLUSTER_STATE, KV_GET};
+use raftgrid_proto::v1::{Consistency, GetRequest, ListQueuesRequest, MembersRequest, StateRequest, StateResponse};
+use raftgrid_rpc::methods::{Rpc, CLUSTER_MEMBERS, CLUSTER_STATE, KV_GET, QUEUE_LIST};
 
 use crate::call::Client;
 use crate::error::ClientError;
@@ -93,8 +93,13 @@ impl Client {
 
     fn probe(&self, address: &str) -> Result<StateResponse, ClientError> {
         // A replica that is cut off or far behind reports its state, but fails this read.
-        let read = GetRequest { key: PROBE_KEY.to_owned(), linearizable: true, ..GetRequest::default() };
-        self.call_on(address, &KV_GET, &read, PROBE_TIMEOUT)?;
+        if self.has_token() {
+            // The key may belong to another group.
+            self.call_on(address, &QUEUE_LIST, &ListQueuesRequest::new(), PROBE_TIMEOUT)?;
+        } else {
+            let read = GetRequest { key: PROBE_KEY.to_owned(), linearizable: true, ..GetRequest::default() };
+            self.call_on(address, &KV_GET, &read, PROBE_TIMEOUT)?;
+        }
         self.call_on(address, &CLUSTER_STATE, &StateRequest::new(), PROBE_TIMEOUT)
     }
 

@@ -67,6 +67,10 @@ impl Client {
         Self { inner: self.inner.clone(), token: Some(token) }
     }
 
+    pub(crate) fn has_token(&self) -> bool {
+        self.token.is_some()
+    }
+
     /// Returns the options of a call to `endpoint`.
     pub(crate) fn call_option(&self, endpoint: &str, timeout: Duration) -> CallOption {
         let option = CallOption::default().timeout(timeout);

@@ -23,6 +23,8 @@ pub(crate) struct Machine<'a> {
     pub(crate) token_id: &'a str,
     /// The task that sent the command with its task token, or "".
     pub(crate) task_id: &'a str,
+    /// Whether the sender may only change objects of its own group.
+    pub(crate) confined: bool,
     /// UUIDv7, or "".
     pub(crate) request_id: &'a str,
     /// Number of changes of keys that this command made. They share a revision.

@@ -39,6 +39,8 @@ pub struct Caller {
     pub principal: String,
     /// What must still be valid when a command of the client is applied.
     pub proof: Option<CommandProof>,
+    /// Whether the client may only change objects of its own group.
+    pub confined: bool,
 }
 
 impl Caller {
@@ -46,6 +48,7 @@ impl Caller {
     pub fn command(&self, request_id: &str, kind: Command_oneof_kind) -> Command {
         Command {
             proof: self.proof.clone().into(),
+            confined: self.confined,
             ..raftgrid_manifest::command_for(&self.principal, request_id, kind)
         }
     }

@@ -39,7 +39,7 @@ def join(folder: Path, endpoints: Sequence[str], node_id: str, invitation_file: 
         identity = invitation.with_token(token)
         # First the file, because the answer can be lost after the invitation was used up.
         identity.write(folder / _FILE)
-        request = auth_pb2.JoinRequest(node_id=node_id, token_sha256=token.sha256())
+        request = auth_pb2.JoinRequest(node_id=node_id, token_sha256=token.sha256(), request_id=request_id())
         joined = Client(invitation, waits=True).call(_AUTH, "Join", request).token
     except grpc.RpcError as error:
         raise RaftgridError(f"failed to join: {error.details()}") from error

@@ -16,7 +16,7 @@ pub(super) fn as_etcd(method: Method, refusal: &Refusal) -> Option<Failure> {
         return None;
     }
     Some(refuse(match refusal {
-        Refusal::Rate(..) | Refusal::Missing(..) | Refusal::Failed(_) => return None,
+        Refusal::Rate(..) | Refusal::Missing(..) | Refusal::Failed(_) | Refusal::OtherHost => return None,
         _ if method.path == ETCD_AUTHENTICATE.method.name => AUTH_FAILED,
         Refusal::Anonymous(_) => USER_EMPTY,
         Refusal::Token(_) | Refusal::UnknownToken(_) | Refusal::Lease(_) => INVALID_AUTH_TOKEN,

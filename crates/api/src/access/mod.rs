@@ -27,7 +27,7 @@ use std::pin::pin;
 use futures::future::{select, Either};
 use grpcio::{MethodType, RpcStatusCode};
 use raftgrid_proto::v1::{AccessRole, CallerIdentity, Consistency, ProofKind};
-use raftgrid_rpc::methods::{Rpc, ETCD_CAMPAIGN, ETCD_LOCK, GET_ARTIFACT, GET_MODEL, HEARTBEAT};
+use raftgrid_rpc::methods::{Rpc, ETCD_CAMPAIGN, ETCD_LOCK, GET_ARTIFACT, GET_MODEL, HEARTBEAT, STREAM_LOGS};
 use raftgrid_rpc::rule::{role_name, Need, Rule};
 use raftgrid_rpc::token::Token;
 use raftgrid_telemetry::{Counter, Registry};
@@ -204,7 +204,8 @@ impl Grant {
         };
         let caller = if identity.task_id.is_empty() { owner.clone() } else { format!("task {}", identity.task_id) };
         core.access.calls.take(&caller).map_err(|wait| Refusal::Rate(format!("too many calls of {caller}"), wait))?;
-        let is_download = [GET_MODEL.method.name, GET_ARTIFACT.method.name].contains(&self.method.path);
+        let is_download =
+            [GET_MODEL.method.name, GET_ARTIFACT.method.name, STREAM_LOGS.method.name].contains(&self.method.path);
         let waits_for_turn = [ETCD_LOCK.method.name, ETCD_CAMPAIGN.method.name].contains(&self.method.path);
         let (kind, total) = match self.method.ty {
             MethodType::Unary if waits_for_turn => ("watches", limits::WATCHES_MAX),

@@ -7,9 +7,8 @@
 
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::{
-    AccessRole, CancelJob, CancelTask, Command_oneof_kind as Kind, DeleteSchedule, FireSchedule, JobSpec, Outcome,
-    PauseSchedule, RemoveJob, RequeueTask, ResumeJob, ResumeTask, RetryElements, RetryTask, SetPriority, SuspendTask,
-    TaskSpec,
+    CancelJob, CancelTask, Command_oneof_kind as Kind, DeleteSchedule, FireSchedule, JobSpec, Outcome, PauseSchedule,
+    RemoveJob, RequeueTask, ResumeJob, ResumeTask, RetryElements, RetryTask, SetPriority, SuspendTask, TaskSpec,
 };
 
 use crate::commands::artifact_use;
@@ -155,11 +154,7 @@ pub(crate) fn reserved_for<'a>(machine: &Machine<'_>, name: &'a str) -> Result<O
 /// Refuses a submitter or task that changes an object of another group. The API has checked that on
 /// older rows, and another group may have taken the id since.
 pub(crate) fn check_target(machine: &Machine<'_>, kind: &Kind) -> Result<(), Fault> {
-    if machine.token_id.is_empty() {
-        return Ok(());
-    }
-    let role = read::token(&machine.rows, machine.token_id)?.map(|row| row.get_token().role);
-    if role != Some(AccessRole::ROLE_SUBMITTER) && machine.task_id.is_empty() {
+    if !machine.confined {
         return Ok(());
     }
     let group = group_of(machine.principal);

@@ -290,6 +290,7 @@ fn start(machine: &mut Machine<'_>, row: &ScheduleRow, run: Run) -> Result<Resul
         principal: &row.get_schedule().principal,
         token_id: "",
         task_id: "",
+        confined: false,
         request_id: "",
         kv_events: machine.kv_events,
         ended: Vec::new(),

@@ -185,8 +185,6 @@ fn a_contribution_cannot_take_the_state_of_another_group() {
 #[test]
 fn a_submitter_cannot_change_an_object_that_another_group_has_taken() {
     let mut world = World::new();
-    let submitter = world.ok(create_token("s", |_| ())).id;
-    let operator = world.ok(create_token("o", |it| it.role = AccessRole::ROLE_OPERATOR)).id;
     world.ok_as(BEN, submit("t", |_| ()));
     world.ok_as(BEN, array_job("j", 1));
     world.ok_as(BEN, schedule(""));
@@ -194,8 +192,9 @@ fn a_submitter_cannot_change_an_object_that_another_group_has_taken() {
     let cancel_job = Kind::cancel_job(CancelJob { job_id: "j".into(), ..CancelJob::default() });
     let remove = Kind::remove_artifact(RemoveArtifact { artifact: "f".into(), ..RemoveArtifact::default() });
     for kind in [cancel("t", false), cancel_job, trigger(), remove] {
-        world.must_send(with_token(ANNA, &submitter, None, kind.clone()), OTHER_GROUP);
-        world.must_send(with_token(ANNA, &operator, None, kind), Outcome::OK);
+        let command = raftgrid_manifest::command_for(ANNA, "", kind);
+        world.must_send(Command { confined: true, ..command.clone() }, OTHER_GROUP);
+        world.must_send(command, Outcome::OK);
     }
 }
 
