@@ -19,6 +19,7 @@ use raftgrid_telemetry::{file_logger, Format, Registry, Rotation};
 use slog::{warn, Level, Logger};
 
 use crate::addresses::{local_address, Addresses};
+use crate::jwt;
 
 /// The access file of the machine's admin, in the data directory.
 pub(crate) const ADMIN_FILE: &str = "admin.json";
@@ -44,6 +45,7 @@ pub(crate) struct AccessPlan {
     anonymous: AnonymousRule,
     calls_per_second: u32,
     audit_all: bool,
+    jwt: Option<raftgrid_jwt::Config>,
 }
 
 pub(crate) fn plan(settings: &Settings, addresses: &Addresses) -> Result<AccessPlan, SettingsError> {
@@ -67,6 +69,7 @@ pub(crate) fn plan(settings: &Settings, addresses: &Addresses) -> Result<AccessP
         anonymous,
         calls_per_second: settings.parse("access.calls_per_second")?.unwrap_or(0),
         audit_all: settings.parse("access.audit_all")?.unwrap_or(false),
+        jwt: jwt::plan(settings)?,
     })
 }
 
@@ -112,12 +115,13 @@ impl AccessPlan {
         }
     }
 
-    /// Opens the audit log, and writes `ADMIN_FILE` with a new token.
+    /// Opens the audit log, writes `ADMIN_FILE` with a new token, and starts to load the keys for JWTs.
     pub(crate) fn open(
         &self,
         data_dir: &Path,
         client_addr: &str,
         tls: Option<&Arc<Tls>>,
+        metrics: &Registry,
         logger: &Logger,
     ) -> Result<AccessConfig> {
         let token = Token::generate(TokenKind::Host);
@@ -139,7 +143,7 @@ impl AccessPlan {
             |name, rotation| file_logger(Level::Info, Format::Json, &dir.join(name), rotation).with_context(failed);
         Ok(AccessConfig {
             host_token: Some(token),
-            provider: None,
+            provider: self.jwt.as_ref().map(|config| jwt::start(config, metrics, logger)).transpose()?,
             calls_per_second: self.calls_per_second,
             changes: log("changes.jsonl", CHANGES_ROTATION)?,
             refusals: log("refusals.jsonl", REFUSALS_ROTATION)?,

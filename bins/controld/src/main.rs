@@ -5,6 +5,7 @@ mod addresses;
 mod check;
 mod forwarding;
 mod http;
+mod jwt;
 mod lease;
 mod mirror;
 mod options;

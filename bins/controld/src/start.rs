@@ -301,7 +301,7 @@ fn open_ports(
     let log_dir = plan.data_dir.join("task-logs");
     let services = Services::new(
         ApiConfig {
-            access: plan.access.open(&plan.data_dir, &plan.client_addr, tls.as_ref(), logger)?,
+            access: plan.access.open(&plan.data_dir, &plan.client_addr, tls.as_ref(), &plan.driver.metrics, logger)?,
             node_id: plan.node,
             log_dir,
             log_age_max: Duration::from_millis(plan.control.history_ms),

@@ -9,7 +9,7 @@ from typing import Sequence
 import grpc
 
 from ._access import DEFAULT_ENDPOINT, Access
-from ._client import Client
+from ._client import Client, request_id
 from ._proto import auth_pb2, auth_pb2_grpc
 from ._token import Token
 from .errors import AccessDenied, RaftgridError

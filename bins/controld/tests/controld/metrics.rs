@@ -155,12 +155,13 @@ fn names(text: &str) -> BTreeSet<String> {
 
 #[test]
 fn the_manual_lists_exactly_the_metrics_that_are_served() {
-    // Certificates and the mirror add some metrics.
+    // Certificates, the mirror and an identity provider add some metrics.
     let (mut cluster, _) = crate::harness::certs::prepare(3);
     let mirror = format!("file://{}", cluster.dir.path().display());
     for replica in &mut cluster.replicas {
         replica.extra.extend(["--mirror".to_owned(), mirror.clone()]);
     }
+    crate::jwt::use_provider(&mut cluster);
     cluster.avoid_elections();
     cluster.start_all();
     submit(&cluster, 1);

@@ -45,6 +45,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("http", &[]),
     // Copies artifacts that its caller provides.
     ("mirror", &[]),
+    // Knows nothing about calls. `controld` connects it to `api`.
+    ("jwt", &["proto"]),
     // Forwards calls of Python programs, with the retries of `client`.
     ("task-api", &["proto", "rpc", "client", "worker", "crashpoint", "durable"]),
     (
@@ -71,14 +73,15 @@ const ONLY_HERE: &[(&str, &[&str])] = &[
     ("grpcio", &["rpc", "client", "transport", "api", "task-api"]),
     ("grpcio-sys", &[]),
     ("grpcio-health", &["api"]),
-    // Only one crate checks certificates.
-    ("ring", &["rpc"]),
+    // One crate checks certificates, and one checks JWTs.
+    ("ring", &["rpc", "jwt"]),
+    ("jsonwebtoken", &["jwt"]),
     ("rustls-webpki", &["rpc"]),
     ("protobuf-build", &["proto"]),
-    // Only the mirror connects to an object store.
+    // Only the mirror connects to an object store, and only `jwt` to an identity provider.
     ("object_store", &["mirror"]),
-    ("reqwest", &["mirror"]),
-    ("rustls", &["mirror"]),
+    ("reqwest", &["mirror", "jwt"]),
+    ("rustls", &["mirror", "jwt"]),
     // Only one crate encodes artifacts.
     ("reed-solomon-simd", &["artifacts"]),
 ];

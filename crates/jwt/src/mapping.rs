@@ -1,0 +1,73 @@
+//! Maps the claims of a token to a principal and a role.
+
+use raftgrid_base::hex;
+use raftgrid_proto::groups::{check_principal, SHARED};
+use raftgrid_proto::v1::AccessRole;
+use ring::digest::{digest, SHA256};
+use serde_json::Value;
+
+/// The only claim that is unique for each user of a provider.
+const SUBJECT: &str = "sub";
+/// Bytes of the subject's SHA-256 that follow a name from another claim.
+const SUBJECT_HASH_BYTES: usize = 8;
+
+/// The name of a claim can be a path, such as `realm_access.roles`.
+#[derive(Clone, Debug)]
+pub struct Mapping {
+    pub name_claim: String,
+    pub roles_claim: String,
+    pub groups_claim: String,
+    /// Values of `roles_claim` with roles of users. The strongest match wins.
+    pub roles: Vec<(String, AccessRole)>,
+    /// For tokens without a match. `None`: they are refused.
+    pub default_role: Option<AccessRole>,
+    /// Values of `groups_claim` with groups. The first match wins. Without one, the group is `shared`.
+    pub groups: Vec<(String, String)>,
+}
+
+impl Mapping {
+    pub(crate) fn role(&self, claims: &Value) -> Result<AccessRole, String> {
+        let matches = self.roles.iter().filter(|(value, _)| has_value(claims, &self.roles_claim, value));
+        matches.map(|(_, role)| *role).max_by_key(|role| *role as i32).or(self.default_role).ok_or_else(|| {
+            format!(
+                "the JWT has no value in `{}` that gives a role; ask an admin to check `jwt.roles`",
+                self.roles_claim
+            )
+        })
+    }
+
+    /// Refuses a name that doesn't fit. Shortening it, or replacing letters, could merge two users.
+    pub(crate) fn principal(&self, claims: &Value) -> Result<String, String> {
+        let found = self.groups.iter().find(|(value, _)| has_value(claims, &self.groups_claim, value));
+        let group = found.map_or(SHARED, |(_, group)| group.as_str());
+        let mut principal = format!("{group}/{}", text(claims, &self.name_claim)?);
+        if self.name_claim != SUBJECT {
+            // Two users can have the same name, and some providers let users choose their email.
+            let hash = digest(&SHA256, text(claims, SUBJECT)?.as_bytes());
+            principal = format!("{principal}:{}", hex::encode(&hash.as_ref()[..SUBJECT_HASH_BYTES]));
+        }
+        check_principal(&principal).map_err(|why| {
+            format!("the JWT's `{}` can't be a name: {why}; ask an admin to change `jwt.name_claim`", self.name_claim)
+        })?;
+        Ok(principal)
+    }
+}
+
+fn text<'a>(claims: &'a Value, claim: &str) -> Result<&'a str, String> {
+    let text = find(claims, claim).and_then(Value::as_str).filter(|text| !text.is_empty());
+    text.ok_or_else(|| format!("the JWT has no text in `{claim}`; let the identity provider add this claim"))
+}
+
+/// Whether a claim is `value`, or a list that contains it.
+fn has_value(claims: &Value, claim: &str, value: &str) -> bool {
+    match find(claims, claim) {
+        Some(Value::Array(items)) => items.iter().any(|item| item.as_str() == Some(value)),
+        other => other.and_then(Value::as_str) == Some(value),
+    }
+}
+
+/// A dot in `path` is part of a name, as in `https://example.org/roles`, or else it separates two.
+fn find<'a>(object: &'a Value, path: &str) -> Option<&'a Value> {
+    let below = |at: usize| find(object.get(&path[..at])?, &path[at + 1..]);
+    object.get(path).or_else(|| path.match_indices('.').find_map(|(at, _)| below(at)))
+}

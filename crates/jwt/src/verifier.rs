@@ -1,0 +1,165 @@
+//! Checks tokens. No error repeats text from a token.
+
+use std::sync::mpsc::{sync_channel, SyncSender};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use jsonwebtoken::errors::ErrorKind;
+use jsonwebtoken::{AlgorithmFamily, Validation};
+use parking_lot::RwLock;
+use raftgrid_proto::v1::CallerIdentity;
+use raftgrid_telemetry::Registry;
+use ring::digest::{digest, SHA256};
+use serde_json::Value;
+use slog::Logger;
+
+use crate::crypto;
+use crate::keys::Keys;
+use crate::limits::{CACHED_TOKENS_MAX, LEEWAY_MS};
+use crate::loader::{Loader, Trusted};
+use crate::mapping::Mapping;
+use crate::source::KeySource;
+
+const MALFORMED: &str =
+    "the token is neither one of raftgrid nor a well-formed, signed JWT; check that it was copied completely";
+
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The claim `iss` must equal it.
+    pub issuer: String,
+    /// The claim `aud` must equal or contain it.
+    pub audience: String,
+    pub keys: KeySource,
+    pub mapping: Mapping,
+    /// Usually [`RELOAD_INTERVAL`](crate::limits::RELOAD_INTERVAL).
+    pub reload_interval: Duration,
+    /// Usually [`RELOAD_INTERVAL_MIN`](crate::limits::RELOAD_INTERVAL_MIN).
+    pub reload_interval_min: Duration,
+}
+
+/// Dropping it ends its thread.
+pub struct Verifier {
+    config: Config,
+    current: Arc<RwLock<Arc<Trusted>>>,
+    reload: SyncSender<()>,
+}
+
+impl Verifier {
+    /// Reads a file of keys at once, but doesn't wait for a URL. Fails only if no thread can start.
+    pub fn start(config: Config, metrics: &Registry, logger: &Logger) -> std::io::Result<Self> {
+        crypto::install();
+        let mut loader = Loader::new(config.keys.clone(), metrics, logger);
+        if config.keys.is_file() {
+            loader.load();
+        }
+        let current = loader.current.clone();
+        let (reload, requests) = sync_channel(1);
+        let (interval, interval_min) = (config.reload_interval, config.reload_interval_min);
+        let thread = std::thread::Builder::new().name("jwt-keys".to_owned());
+        thread.spawn(move || loader.run(&requests, interval, interval_min))?;
+        Ok(Self { config, current, reload })
+    }
+
+    /// Returns the principal, role and expiry of a valid token, or one line with the reason. The
+    /// expiry includes the leeway for clocks. Never blocks.
+    pub fn verify(&self, token: &str) -> Result<CallerIdentity, String> {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        self.verify_at(token, now.as_millis() as u64)
+    }
+
+    pub(crate) fn verify_at(&self, token: &str, now_ms: u64) -> Result<CallerIdentity, String> {
+        let trusted = self.current.read().clone();
+        let hash = digest(&SHA256, token.as_bytes()).as_ref().to_vec();
+        let cached = trusted.tokens.lock().get(&hash).cloned();
+        if let Some(identity) = cached.filter(|identity| now_ms < identity.expires_ms) {
+            return Ok(identity);
+        }
+        let claims = self.decode(token, &trusted.keys)?;
+        let identity = CallerIdentity {
+            expires_ms: check_times(&claims, now_ms)?,
+            principal: self.config.mapping.principal(&claims)?,
+            role: self.config.mapping.role(&claims)?,
+            ..CallerIdentity::default()
+        };
+        let mut tokens = trusted.tokens.lock();
+        if tokens.len() >= CACHED_TOKENS_MAX {
+            tokens.clear();
+        }
+        tokens.insert(hash, identity.clone());
+        Ok(identity)
+    }
+
+    /// Returns the claims if the signature, the issuer and the audience are right.
+    fn decode(&self, token: &str, keys: &Keys) -> Result<Value, String> {
+        let header = jsonwebtoken::decode_header(token).map_err(|_| MALFORMED)?;
+        if header.alg.family() == AlgorithmFamily::Hmac {
+            return Err("the JWT is signed with a shared secret; let the identity provider use RS256 or ES256".into());
+        }
+        let key = keys.find(&header).ok_or_else(|| self.missing_key(keys))?;
+        let mut validation = Validation::new(header.alg);
+        validation.set_required_spec_claims(&["iss", "aud"]);
+        validation.set_issuer(&[&self.config.issuer]);
+        validation.set_audience(&[&self.config.audience]);
+        // `check_times` does this, and can say how far the clock is off.
+        validation.validate_exp = false;
+        let decoded = jsonwebtoken::decode::<Value>(token, key, &validation);
+        decoded.map(|decoded| decoded.claims).map_err(|error| self.explain(error.kind()))
+    }
+
+    fn missing_key(&self, keys: &Keys) -> String {
+        self.request_reload();
+        if keys.count() == 0 {
+            return "this replica has no keys of the identity provider; try again, or look at its log".to_owned();
+        }
+        "no key of the identity provider fits the JWT; if the key is new, try again in a few seconds".to_owned()
+    }
+
+    fn explain(&self, error: &ErrorKind) -> String {
+        let Config { issuer, audience, .. } = &self.config;
+        match error {
+            ErrorKind::InvalidSignature => {
+                // A new key can have the id of the old one, or none.
+                self.request_reload();
+                format!("the signature of the JWT is wrong; get a new one from {issuer}")
+            }
+            ErrorKind::InvalidIssuer => format!("the JWT has another issuer; get one from {issuer}"),
+            ErrorKind::InvalidAudience => format!("the JWT has another audience; get one for {audience}"),
+            ErrorKind::MissingRequiredClaim(claim) | ErrorKind::InvalidClaimFormat(claim) => invalid_claim(claim),
+            _ => MALFORMED.to_owned(),
+        }
+    }
+
+    fn request_reload(&self) {
+        // Fails if a request is already waiting.
+        let _ = self.reload.try_send(());
+    }
+}
+
+/// Returns the end of the token's validity, including the leeway.
+fn check_times(claims: &Value, now_ms: u64) -> Result<u64, String> {
+    let end_ms = time_ms(claims, "exp")?.ok_or_else(|| invalid_claim("exp"))?;
+    let start_ms = time_ms(claims, "nbf")?.unwrap_or(0);
+    let expires_ms = end_ms.saturating_add(LEEWAY_MS);
+    if expires_ms <= now_ms {
+        let ago_s = (now_ms - end_ms) / 1_000;
+        return Err(format!("the JWT expired {ago_s} s ago, by the clock of this replica; get a new one"));
+    }
+    if start_ms.saturating_sub(LEEWAY_MS) > now_ms {
+        let wait_s = (start_ms - now_ms) / 1_000;
+        return Err(format!(
+            "the JWT becomes valid in {wait_s} s; compare the clocks of this replica and the identity provider"
+        ));
+    }
+    Ok(expires_ms)
+}
+
+/// Returns `None` if the claim is missing. A claim of another type is an error.
+fn time_ms(claims: &Value, claim: &str) -> Result<Option<u64>, String> {
+    let Some(value) = claims.get(claim) else { return Ok(None) };
+    let seconds = value.as_f64().ok_or_else(|| invalid_claim(claim))?;
+    Ok(Some((seconds * 1_000.0) as u64))
+}
+
+fn invalid_claim(claim: &str) -> String {
+    format!("the JWT has no valid claim `{claim}`; check the settings of the identity provider")
+}
