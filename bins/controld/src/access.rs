@@ -9,6 +9,7 @@ use anyhow::{Context, Result};
 use raftgrid_api::{AccessConfig, Anonymous};
 use raftgrid_client::AccessFile;
 use raftgrid_config::{Settings, SettingsError};
+use raftgrid_http_api::WithoutToken;
 use raftgrid_proto::v1::AccessRole;
 use raftgrid_rpc::channel::is_loopback;
 use raftgrid_rpc::local_user::SameUser;
@@ -18,7 +19,7 @@ use raftgrid_rpc::token::{Token, TokenKind};
 use raftgrid_telemetry::{file_logger, Format, Registry, Rotation};
 use slog::{warn, Level, Logger};
 
-use crate::addresses::{local_address, Addresses};
+use crate::addresses::{is_as_reachable, local_address, Addresses};
 use crate::jwt;
 
 /// The access file of the machine's admin, in the data directory.
@@ -94,6 +95,20 @@ impl AccessPlan {
     pub(crate) fn admits_itself(&self) -> bool {
         !self.client_tls
             && matches!(self.anonymous, AnonymousRule::SameUser | AnonymousRule::Role(AccessRole::ROLE_ADMIN))
+    }
+
+    /// Returns the rule of an HTTP port without TLS. It admits callers without a token only if they can
+    /// also reach a client port that does.
+    pub(crate) fn http_rule(&self, http_addr: &str, client_addr: &str) -> WithoutToken {
+        let plain = [Some(client_addr).filter(|_| !self.client_tls), self.plain_addr.as_deref()];
+        if !plain.into_iter().flatten().any(|address| is_as_reachable(address, http_addr)) {
+            return WithoutToken::Refused;
+        }
+        match self.anonymous {
+            AnonymousRule::Nothing => WithoutToken::Refused,
+            AnonymousRule::SameUser => WithoutToken::SameUser,
+            AnonymousRule::Role(role) => WithoutToken::Role(role),
+        }
     }
 
     /// Returns the rule of a Raft port without TLS, or `None` if it is open to all. A caller on this

@@ -102,6 +102,11 @@ pub(crate) fn local_address(address: &str) -> String {
     }
 }
 
+/// Whether every client that reaches a port on `other` also reaches one on `address`.
+pub(crate) fn is_as_reachable(address: &str, other: &str) -> bool {
+    is_loopback(other) || reachable(address).is_empty() || host(address) == host(other)
+}
+
 fn check_address(settings: &Settings, key: &str, address: &str) -> Result<(), SettingsError> {
     match address.rsplit_once(':') {
         None | Some(("", _)) => Err(settings.bad(key, "expected HOST:PORT")),

@@ -1,6 +1,5 @@
-//! The HTTP port of this replica, with metrics and health checks.
+//! The HTTP port of this replica, with the HTTP API, metrics and health checks.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,11 +8,17 @@ use parking_lot::Mutex;
 use raftgrid_api::Services;
 use raftgrid_config::{Settings, SettingsError};
 use raftgrid_http::{HttpServer, HttpServerError, Site};
+use raftgrid_http_api::{Gateway, GatewayConfig};
 use raftgrid_replica::Replica;
+use raftgrid_rpc::channel::is_loopback;
+use raftgrid_rpc::grpcio::Environment;
 use raftgrid_rpc::tls::Tls;
 use raftgrid_telemetry::{sample_process, Registry};
 use raftgrid_transport::ReplacedPeers;
 use slog::{info, warn, Logger};
+
+use crate::addresses::local_address;
+use crate::plan::Plan;
 
 /// Time without a turn after which the raft thread counts as stuck. It takes a turn at least
 /// once per tick.
@@ -30,45 +35,56 @@ pub(crate) struct HttpPlan {
     /// is in use, the replica starts without an HTTP port, because several replicas may share a
     /// machine.
     pub required: bool,
+    /// Whether the port uses the replica's certificate.
+    pub https: bool,
 }
 
-/// Reads the HTTP address from the settings.
-pub(crate) fn plan(settings: &Settings) -> Result<HttpPlan, SettingsError> {
+/// Reads the HTTP address from the settings. `client_tls`: whether the client port has TLS.
+pub(crate) fn plan(settings: &Settings, client_tls: bool) -> Result<HttpPlan, SettingsError> {
     let required = settings.given("http_addr");
     let address: String = settings.need("http_addr", "http-addr")?;
     if matches!(address.as_str(), "off" | "") {
-        return Ok(HttpPlan { address: None, required });
+        return Ok(HttpPlan { address: None, required, https: false });
     }
-    let host = match address.rsplit_once(':') {
-        Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => host,
-        _ => return Err(settings.bad("http_addr", "expected HOST:PORT, or off")),
-    };
-    let bare = host.trim_start_matches('[').trim_end_matches(']');
-    let loopback = host == "localhost" || bare.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-    if !loopback && !settings.parse("insecure")?.unwrap_or(false) {
-        let cause = "only loopback addresses are allowed without TLS and tokens; --insecure allows others";
+    if !address.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) {
+        return Err(settings.bad("http_addr", "expected HOST:PORT, or off"));
+    }
+    let insecure: bool = settings.parse("insecure")?.unwrap_or(false);
+    let https = !is_loopback(&address) && (client_tls || !insecure);
+    if https && !crate::tls::given(settings) {
+        let cause = "only loopback addresses are allowed without certificates; set tls.cert, tls.key and tls.ca \
+                     (gridctl cluster certs creates them), or give --insecure";
         return Err(settings.bad("http_addr", cause));
     }
-    Ok(HttpPlan { address: Some(address), required })
+    Ok(HttpPlan { address: Some(address), required, https })
 }
 
 /// Opens the port, if one is configured.
 pub(crate) fn open(
-    plan: &HttpPlan,
-    registry: Registry,
+    plan: &Plan,
+    env: &Arc<Environment>,
     replica: Arc<Replica>,
     services: Services,
     (tls, replaced): (Option<Arc<Tls>>, ReplacedPeers),
     logger: &Logger,
 ) -> Result<Option<HttpServer>> {
-    let Some(address) = &plan.address else { return Ok(None) };
+    let Some(address) = &plan.http.address else { return Ok(None) };
+    let gateway = Gateway::new(GatewayConfig {
+        env: env.clone(),
+        client_addr: local_address(&plan.client_addr),
+        client_tls: tls.clone().filter(|_| plan.access.client_tls),
+        https: tls.clone().filter(|_| plan.http.https),
+        without_token: plan.access.http_rule(address, &plan.client_addr),
+        files: Vec::new(),
+    });
+    let registry = &plan.driver.metrics;
     let site = ReplicaSite { registry: registry.clone(), replica, services, tls, replaced, health: Health::new() };
-    match HttpServer::start(address, Arc::new(site), &registry) {
+    match HttpServer::start_with(address, Arc::new(site), Some(Arc::new(gateway)), registry) {
         Ok(server) => {
-            info!(logger, "serving metrics and health checks"; "http_addr" => %server.address());
+            info!(logger, "serving the HTTP API, metrics and health checks"; "http_addr" => %server.address(), "https" => plan.http.https);
             Ok(Some(server))
         }
-        Err(error @ HttpServerError::Listen { .. }) if !plan.required => {
+        Err(error @ HttpServerError::Listen { .. }) if !plan.http.required => {
             warn!(logger, "the default HTTP port is in use, no metrics are served; set --http-addr"; "cause" => %error);
             Ok(None)
         }
@@ -158,7 +174,7 @@ mod tests {
     fn planned(flags: &[(&'static str, &str)]) -> Result<HttpPlan, String> {
         let flags: Vec<_> = flags.iter().map(|(key, value)| (*key, Some((*value).to_owned()))).collect();
         let settings = Settings::load(KEYS, None, "NONE_", std::iter::empty(), &flags).map_err(|it| it.to_string())?;
-        plan(&settings).map_err(|error| error.to_string())
+        plan(&settings, false).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -169,7 +185,9 @@ mod tests {
         assert_eq!((moved.address.as_deref(), moved.required), (Some("[::1]:9"), true));
         assert_eq!(planned(&[("http_addr", "off")]).unwrap().address, None);
         assert!(planned(&[("http_addr", "0.0.0.0:9")]).unwrap_err().contains("--insecure"));
-        assert!(planned(&[("http_addr", "0.0.0.0:9"), ("insecure", "true")]).is_ok());
+        assert!(!planned(&[("http_addr", "0.0.0.0:9"), ("insecure", "true")]).unwrap().https);
+        assert!(planned(&[("http_addr", "0.0.0.0:9"), ("tls.cert", "a.pem")]).unwrap().https);
+        assert!(!planned(&[("tls.cert", "a.pem")]).unwrap().https);
         assert!(planned(&[("http_addr", "9")]).unwrap_err().contains("HOST:PORT"));
     }
 

@@ -43,7 +43,7 @@ pub(crate) struct Options {
     /// host:port of the Raft port.
     #[structopt(long, alias = "raft_addr", value_name = "ADDR")]
     pub raft_addr: Option<String>,
-    /// host:port of /metrics, /healthz and /readyz, or "off".
+    /// host:port of the HTTP API, /metrics, /healthz and /readyz, or "off".
     #[structopt(long, value_name = "ADDR")]
     pub http_addr: Option<String>,
     /// The bootstrap members: ID=RAFT_HOST:PORT/CLIENT_HOST:PORT, separated by commas. Use the same

@@ -138,7 +138,7 @@ pub(crate) fn plan(settings: &Settings) -> Result<Plan, SettingsError> {
         client_addr: addresses.client,
         raft_addr: addresses.raft,
         tls: tls::plan(settings, node, &cluster_name, addresses.client_tls)?,
-        http: http::plan(settings)?,
+        http: http::plan(settings, addresses.client_tls)?,
         advertised_client,
         advertised_raft,
         own_addresses,

@@ -336,7 +336,7 @@ fn open_ports(
         servers.push(listen(address, plan.access.plain_rule(address)?, None)?);
     }
     servers.push(raft_server);
-    let http = http::open(&plan.http, plan.driver.metrics.clone(), replica.clone(), services, (tls, replaced), logger)?;
+    let http = http::open(plan, env, replica.clone(), services, (tls, replaced), logger)?;
     Ok((servers, http))
 }
 

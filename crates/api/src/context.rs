@@ -7,6 +7,7 @@ use raftgrid_proto::limits::ID_BYTES_MAX;
 use raftgrid_proto::v1::{AccessRole, CallerIdentity, Command, CommandProof, CommandReply, Lease};
 use raftgrid_replica::ports::{CallError, Caller, ReadView};
 use raftgrid_rpc::local_user::peer_address;
+use raftgrid_rpc::relay::Relayed;
 use raftgrid_rpc::status::no_leader;
 use slog::Logger;
 
@@ -66,7 +67,8 @@ impl Context {
     pub(crate) fn from_rpc(core: &Core, ctx: &RpcContext<'_>) -> Self {
         let legacy = ctx.method().starts_with(LEGACY_TASKS);
         let deadline = Some(ctx.deadline());
-        let mut context = Self { connection: ctx.peer(), legacy, deadline, ..Self::default() };
+        let connection = Relayed::from_rpc(ctx).map_or_else(|| ctx.peer(), |relayed| relayed.peer);
+        let mut context = Self { connection, legacy, deadline, ..Self::default() };
         for (key, value) in ctx.request_headers().iter() {
             let field = match key {
                 TASK_KEY => &mut context.task_id,

@@ -4,6 +4,12 @@ use std::time::Duration;
 
 /// Open connections. A further one closes the oldest without a response, which is counted.
 pub const CONNECTIONS_MAX: usize = 64;
+/// Connections that an application keeps open for its calls. They don't count as open connections.
+pub const KEPT_CONNECTIONS_MAX: usize = 256;
+/// How long a TLS handshake may take.
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the port discards the rest of a request after its response.
+pub const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Threads that produce responses.
 pub const HANDLER_THREADS: usize = 2;
 /// Bytes of a request's head.
@@ -13,7 +19,7 @@ pub const HEADERS_MAX: usize = 64;
 /// How long a client may take to send its head.
 pub const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a connection may last, however slowly the client reads. Each connection serves one
-/// request.
+/// request. An application can allow more.
 pub const CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
 /// Pause after a failed accept, for example without free file descriptors, so that the loop doesn't
 /// spin.

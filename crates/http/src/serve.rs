@@ -8,18 +8,22 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use bytes::Bytes;
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Request, Response, StatusCode};
+use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use raftgrid_telemetry::Registry;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, Semaphore};
 use tokio::task::AbortHandle;
+use tokio::time::timeout;
 
+use crate::application::{Application, Body, Io};
+use crate::connection::Connection;
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::site::{answer, Route, Site};
@@ -52,6 +56,16 @@ impl HttpServer {
     /// Opens `address` (host:port; port 0 selects a free one) and serves `site`. Metrics of the
     /// port go to `registry`.
     pub fn start(address: &str, site: Arc<dyn Site>, registry: &Registry) -> Result<Self, HttpServerError> {
+        Self::start_with(address, site, None, registry)
+    }
+
+    /// Like `start`. `application` serves all other paths.
+    pub fn start_with(
+        address: &str,
+        site: Arc<dyn Site>,
+        application: Option<Arc<dyn Application>>,
+        registry: &Registry,
+    ) -> Result<Self, HttpServerError> {
         let failed = |cause| HttpServerError::Listen { address: address.to_owned(), cause };
         let listener = std::net::TcpListener::bind(address).map_err(failed)?;
         let bound = listener.local_addr().map_err(failed)?;
@@ -64,8 +78,8 @@ impl HttpServer {
             .build()
             .map_err(HttpServerError::Thread)?;
         let (stop, stopped) = oneshot::channel();
-        let metrics = Metrics::new(registry);
-        let body = move || run(&runtime, listener, site, metrics, stopped);
+        let port = Arc::new(Port { site, application, metrics: Metrics::new(registry) });
+        let body = move || run(&runtime, listener, port, stopped);
         let thread =
             std::thread::Builder::new().name("http".to_owned()).spawn(body).map_err(HttpServerError::Thread)?;
         Ok(Self { address: bound, stop: Some(stop), thread: Some(thread) })
@@ -88,78 +102,111 @@ impl Drop for HttpServer {
     }
 }
 
-fn run(
-    runtime: &Runtime,
-    listener: std::net::TcpListener,
+/// What all connections share.
+struct Port {
     site: Arc<dyn Site>,
+    application: Option<Arc<dyn Application>>,
     metrics: Metrics,
-    stopped: oneshot::Receiver<()>,
-) {
+}
+
+fn run(runtime: &Runtime, listener: std::net::TcpListener, port: Arc<Port>, stopped: oneshot::Receiver<()>) {
     runtime.block_on(async move {
         // This fails only outside an event loop.
         let Ok(listener) = TcpListener::from_std(listener) else { return };
         tokio::select! {
-            () = accept(listener, site, metrics) => {}
+            () = accept(listener, port) => {}
             _ = stopped => {}
         }
     });
 }
 
-async fn accept(listener: TcpListener, site: Arc<dyn Site>, metrics: Metrics) {
-    let mut open: VecDeque<AbortHandle> = VecDeque::new();
+async fn accept(listener: TcpListener, port: Arc<Port>) {
+    let mut open: VecDeque<(AbortHandle, Arc<Connection>)> = VecDeque::new();
+    let places = Arc::new(Semaphore::new(limits::KEPT_CONNECTIONS_MAX));
     loop {
-        let Ok((stream, _)) = listener.accept().await else {
+        let Ok((stream, peer)) = listener.accept().await else {
             tokio::time::sleep(limits::ACCEPT_PAUSE).await;
             continue;
         };
-        open.retain(|connection| !connection.is_finished());
+        let Ok(local) = stream.local_addr() else { continue };
+        open.retain(|(task, connection)| !task.is_finished() && !connection.is_kept());
         if open.len() >= limits::CONNECTIONS_MAX {
             // An honest request takes milliseconds, so the oldest connection is most likely a slow one.
             // Slow clients must not keep a supervisor from reading `/healthz`.
-            if let Some(oldest) = open.pop_front() {
+            if let Some((oldest, _)) = open.pop_front() {
                 oldest.abort();
-                metrics.refused.inc();
+                port.metrics.refused.inc();
             }
         }
-        // The timeout ends the connection, whatever the client does.
-        let served =
-            tokio::time::timeout(limits::CONNECTION_TIMEOUT, connection(stream, site.clone(), metrics.clone()));
-        open.push_back(tokio::spawn(served).abort_handle());
+        let connection = Arc::new(Connection::new(peer, local, places.clone()));
+        let task = tokio::spawn(serve_in_time(stream, connection.clone(), port.clone()));
+        open.push_back((task.abort_handle(), connection));
     }
 }
 
-async fn connection(stream: TcpStream, site: Arc<dyn Site>, metrics: Metrics) {
-    let service = service_fn(move |request: Request<Incoming>| respond(request, site.clone(), metrics.clone()));
-    let served = http1::Builder::new()
+/// The deadline ends the connection, whatever the client does.
+async fn serve_in_time(stream: TcpStream, connection: Arc<Connection>, port: Arc<Port>) {
+    tokio::select! {
+        () = serve(stream, connection.clone(), port) => {}
+        () = connection.expired() => {}
+    }
+}
+
+async fn serve(stream: TcpStream, connection: Arc<Connection>, port: Arc<Port>) {
+    // Events of a stream are small, and must not wait for each other. The option is only a hint.
+    let _ = stream.set_nodelay(true);
+    let mut stream: Box<dyn Io> = match &port.application {
+        None => Box::new(stream),
+        Some(application) => match timeout(limits::HANDSHAKE_TIMEOUT, application.handshake(stream)).await {
+            Ok(Ok(stream)) => stream,
+            _ => return,
+        },
+    };
+    let service = service_fn(move |request: Request<Incoming>| respond(request, connection.clone(), port.clone()));
+    // hyper answers invalid requests; a broken connection needs no response.
+    let answered = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(limits::HEAD_TIMEOUT)
         .max_buf_size(limits::HEAD_BYTES_MAX)
         .max_headers(limits::HEADERS_MAX)
         .keep_alive(false)
-        .serve_connection(TokioIo::new(stream), service)
-        .await;
-    // hyper has answered invalid requests; a broken connection needs no response.
-    drop(served);
+        .serve_connection(TokioIo::new(&mut stream), service)
+        .await
+        .is_ok();
+    if answered {
+        // Closing a socket with unread bytes resets it, and the client could lose the response.
+        let _ = timeout(limits::LINGER_TIMEOUT, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
+    }
 }
 
 async fn respond(
     request: Request<Incoming>,
-    site: Arc<dyn Site>,
-    metrics: Metrics,
-) -> Result<Response<Full<bytes::Bytes>>, Infallible> {
+    connection: Arc<Connection>,
+    port: Arc<Port>,
+) -> Result<Response<Body>, Infallible> {
     let (route, method) = (Route::from_path(request.uri().path()), request.method().clone());
+    let (name, response) = match (route, &port.application) {
+        (Route::Unknown, Some(application)) => ("api", application.respond(request, connection).await),
+        (Route::Metrics, Some(application)) => match application.refuse_metrics(request, connection).await {
+            Some(refusal) => (route.name(), refusal),
+            None => (route.name(), from_site(port.site.clone(), method, route).await),
+        },
+        _ => (route.name(), from_site(port.site.clone(), method, route).await),
+    };
+    port.metrics.answered(name, response.status().as_u16());
+    Ok(response)
+}
+
+async fn from_site(site: Arc<dyn Site>, method: Method, route: Route) -> Response<Body> {
     if route == Route::Health {
         // It must not wait for the threads, which may be busy with slower answers.
-        let response = answer(&*site, &method, route);
-        metrics.answered(route.name(), response.status().as_u16());
-        return Ok(response);
+        return answer(&*site, &method, route).map(Body::new);
     }
     let made = tokio::task::spawn_blocking(move || answer(&*site, &method, route)).await;
     let response = made.unwrap_or_else(|_| {
-        let mut failed = Response::new(Full::new(bytes::Bytes::from_static(b"internal error\n")));
+        let mut failed = Response::new(Full::new(Bytes::from_static(b"internal error\n")));
         *failed.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
         failed
     });
-    metrics.answered(route.name(), response.status().as_u16());
-    Ok(response)
+    response.map(Body::new)
 }

@@ -11,6 +11,7 @@ pub mod chunk;
 pub mod core_log;
 pub mod local_user;
 pub mod methods;
+pub mod relay;
 pub mod rule;
 pub mod serve;
 pub mod status;

@@ -89,7 +89,7 @@ pub fn retry_after_ms(status: &RpcStatus) -> Option<u64> {
 }
 
 /// Returns the name of a reason without its prefix, as `ErrorInfo` has it.
-fn name(reason: FailureReason) -> &'static str {
+pub fn name(reason: FailureReason) -> &'static str {
     use protobuf::ProtobufEnum;
     let name = FailureReason::enum_descriptor_static().value_by_number(reason.value()).name();
     name.strip_prefix(PREFIX).unwrap_or(name)

@@ -20,6 +20,7 @@ mod examples;
 mod harness;
 mod host;
 mod hostile;
+mod http_api;
 mod jwt;
 mod loose_rounds;
 mod many_tasks;

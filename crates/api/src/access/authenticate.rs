@@ -5,6 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use grpcio::RpcContext;
 use raftgrid_manifest::{views, Rows};
 use raftgrid_proto::v1::{AccessRole, CallerIdentity, Consistency, ProofKind, TaskRow, TokenRow};
+use raftgrid_rpc::relay::Relayed;
 use raftgrid_rpc::token::{TaskClaim, Token, TokenKind, METADATA_KEY};
 
 use super::config::Anonymous;
@@ -37,6 +38,10 @@ impl Credentials {
                 "{why}; get an access file from an admin and run `gridctl login`"
             )))
         };
+        // The connection of the HTTP API belongs to this process, so this port's rule must not apply.
+        if let Some(relayed) = Relayed::from_rpc(ctx) {
+            return relayed.admission.map_or_else(|why| refused(&why), |(proof, role)| Self::Admitted(proof, role));
+        }
         match anonymous {
             Anonymous::Refused => refused("the call has no token"),
             Anonymous::Role(role) => Self::Admitted(ProofKind::PROOF_NONE, *role),

@@ -43,6 +43,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("api", &["proto", "rpc", "replica", "manifest"]),
     // Serves data that its caller provides.
     ("http", &[]),
+    // Translates HTTP to calls of the client port, and knows no method.
+    ("http-api", &["proto", "rpc", "http"]),
     // Copies artifacts that its caller provides.
     ("mirror", &[]),
     // Knows nothing about calls. `controld` connects it to `api`.
@@ -81,7 +83,8 @@ const ONLY_HERE: &[(&str, &[&str])] = &[
     // Only the mirror connects to an object store, and only `jwt` to an identity provider.
     ("object_store", &["mirror"]),
     ("reqwest", &["mirror", "jwt"]),
-    ("rustls", &["mirror", "jwt"]),
+    // gRPC has its own TLS.
+    ("rustls", &["mirror", "jwt", "http-api"]),
     // Only one crate encodes artifacts.
     ("reed-solomon-simd", &["artifacts"]),
 ];

@@ -1,0 +1,198 @@
+//! Routes the requests of the HTTP port.
+
+use std::io;
+use std::sync::Arc;
+
+use hyper::body::{Body as _, Incoming};
+use hyper::header::{self, HeaderName, HeaderValue};
+use hyper::{HeaderMap, Method as Verb, Request, Response, StatusCode};
+use raftgrid_http::{Application, Body, Connection, Io, Pending};
+use raftgrid_rpc::grpcio::{Environment, MethodType, RpcStatusCode};
+use raftgrid_rpc::rule::{role_name, Need};
+use raftgrid_rpc::tls::Tls;
+use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
+use tokio_rustls::TlsAcceptor;
+
+use crate::body::{whole, Reader, JSON, JSON_LINES};
+use crate::caller::{credentials, WithoutToken};
+use crate::error::{Answer, ApiError};
+use crate::events::Events;
+use crate::limits::{CALL_TIMEOUT, LARGE_REQUESTS_MAX, MESSAGE_TIMEOUT, SMALL_BYTES_MAX};
+use crate::methods::{Method, METHODS};
+use crate::tls::{acceptor, PerCertificate};
+use crate::upstream::Upstream;
+use crate::{json, openapi};
+
+const OPENAPI_PATH: &str = "/v1/openapi.json";
+const CONTENT_SECURITY_POLICY: &str =
+    "default-src 'self'; img-src 'self' data:; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
+
+/// (path, content type, content).
+pub type StaticFile = (&'static str, &'static str, &'static [u8]);
+
+pub struct GatewayConfig {
+    pub env: Arc<Environment>,
+    /// host:port of the client port of this process.
+    pub client_addr: String,
+    /// The certificate of the client port, if it has TLS.
+    pub client_tls: Option<Arc<Tls>>,
+    /// The certificate of the HTTP port. With it, every call and `/metrics` need a token.
+    pub https: Option<Arc<Tls>>,
+    pub without_token: WithoutToken,
+    /// Everybody can read them.
+    pub files: Vec<StaticFile>,
+}
+
+pub struct Gateway {
+    upstream: Upstream,
+    https: Option<PerCertificate<io::Result<TlsAcceptor>>>,
+    without_token: WithoutToken,
+    files: Vec<StaticFile>,
+    large_requests: Semaphore,
+}
+
+impl Gateway {
+    pub fn new(config: GatewayConfig) -> Self {
+        Self {
+            upstream: Upstream::new(config.env, config.client_addr, config.client_tls),
+            without_token: if config.https.is_some() { WithoutToken::Refused } else { config.without_token },
+            https: config.https.map(|tls| PerCertificate::new(tls, acceptor)),
+            files: config.files,
+            large_requests: Semaphore::new(LARGE_REQUESTS_MAX),
+        }
+    }
+
+    async fn secure(&self, stream: TcpStream) -> io::Result<Box<dyn Io>> {
+        let Some(https) = &self.https else { return Ok(Box::new(stream)) };
+        let handshake = match &*https.get() {
+            Ok(acceptor) => acceptor.accept(stream),
+            Err(error) => return Err(error.kind().into()),
+        };
+        Ok(Box::new(handshake.await?))
+    }
+
+    async fn check_metrics(&self, request: Request<Incoming>, connection: Arc<Connection>) -> Answer<()> {
+        if self.https.is_none() {
+            return Ok(());
+        }
+        let caller = credentials(self.without_token, request.headers(), &connection)?;
+        let role = self.upstream.role(caller).await?;
+        if Need::Operate.is_met_by(role) {
+            return Ok(());
+        }
+        let why = format!("/metrics needs the role operator, and the caller has the role {}", role_name(role));
+        Err(ApiError::new(RpcStatusCode::PERMISSION_DENIED, why))
+    }
+
+    async fn route(&self, request: Request<Incoming>, connection: Arc<Connection>) -> Answer<Response<Body>> {
+        let method = METHODS.get(request.uri().path());
+        let (is_post, is_get) = (request.method() == Verb::POST, matches!(*request.method(), Verb::GET | Verb::HEAD));
+        match method {
+            Some(method) if is_post => self.call(method, request, connection).await,
+            Some(_) => Ok(wrong_verb("POST")),
+            None => self.file(request.uri().path()).map(|file| if is_get { file } else { wrong_verb("GET, HEAD") }),
+        }
+    }
+
+    fn file(&self, path: &str) -> Answer<Response<Body>> {
+        if path == OPENAPI_PATH {
+            return Ok(whole(JSON, openapi::description()));
+        }
+        let Some(&(_, content_type, content)) = self.files.iter().find(|file| file.0 == path) else {
+            let why = format!("{path} does not exist; {OPENAPI_PATH} lists the methods");
+            return Err(ApiError::new(RpcStatusCode::NOT_FOUND, why));
+        };
+        Ok(whole(content_type, content))
+    }
+
+    async fn call(
+        &self,
+        method: &Method,
+        request: Request<Incoming>,
+        connection: Arc<Connection>,
+    ) -> Answer<Response<Body>> {
+        check_content_type(request.headers())?;
+        let caller = credentials(self.without_token, request.headers(), &connection)?;
+        let is_upload = matches!(method.ty, MethodType::ClientStreaming);
+        let is_small = request.body().size_hint().upper().is_some_and(|bytes| bytes <= SMALL_BYTES_MAX as u64);
+        let _place = if is_upload || !is_small {
+            // A stranger gets neither memory nor time.
+            self.upstream.role(caller.clone()).await?;
+            connection.keep();
+            connection.allow(MESSAGE_TIMEOUT);
+            Some(self.large_requests.try_acquire().map_err(|_| ApiError::too_many("uploads and large requests"))?)
+        } else {
+            None
+        };
+        let mut body = Reader::new(request.into_body());
+        let response = if is_upload {
+            self.upstream.upload(method, caller, body, &connection).await?
+        } else {
+            let text = body.all().await?;
+            let message = json::to_protobuf(method.descriptor.input(), text).await?;
+            // The client port refuses a stranger at once, which ends the connection.
+            let is_kept = connection.keep();
+            if matches!(method.ty, MethodType::ServerStreaming) {
+                if !is_kept {
+                    return Err(ApiError::too_many("streams"));
+                }
+                let messages = self.upstream.stream(method, caller, message)?;
+                return Events { messages, descriptor: method.descriptor.output(), connection }.into_response().await;
+            }
+            connection.allow(CALL_TIMEOUT + MESSAGE_TIMEOUT);
+            self.upstream.unary(method, caller, message).await?
+        };
+        let text = json::from_protobuf(method.descriptor.output(), response).await?;
+        Ok(whole(JSON, text + "\n"))
+    }
+}
+
+impl Application for Gateway {
+    fn handshake(&self, stream: TcpStream) -> Pending<'_, io::Result<Box<dyn Io>>> {
+        Box::pin(self.secure(stream))
+    }
+
+    fn refuse_metrics(
+        &self,
+        request: Request<Incoming>,
+        connection: Arc<Connection>,
+    ) -> Pending<'_, Option<Response<Body>>> {
+        Box::pin(async move { self.check_metrics(request, connection).await.err().map(ApiError::into_response) })
+    }
+
+    fn respond(&self, request: Request<Incoming>, connection: Arc<Connection>) -> Pending<'_, Response<Body>> {
+        Box::pin(
+            async move { protected(self.route(request, connection).await.unwrap_or_else(ApiError::into_response)) },
+        )
+    }
+}
+
+/// A page of another site can't send these types without a permission, which this port never gives.
+fn check_content_type(headers: &HeaderMap) -> Answer<()> {
+    let value = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let name = value.split(';').next().unwrap_or_default().trim();
+    if name.eq_ignore_ascii_case(JSON) || name.eq_ignore_ascii_case(JSON_LINES) {
+        return Ok(());
+    }
+    Err(ApiError::invalid(StatusCode::UNSUPPORTED_MEDIA_TYPE, format!("send the header Content-Type: {JSON}")))
+}
+
+fn wrong_verb(allowed: &'static str) -> Response<Body> {
+    let mut response = ApiError::invalid(StatusCode::METHOD_NOT_ALLOWED, format!("use {allowed}")).into_response();
+    response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(allowed));
+    response
+}
+
+fn protected(mut response: Response<Body>) -> Response<Body> {
+    let headers: [(HeaderName, &'static str); 4] = [
+        (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::REFERRER_POLICY, "no-referrer"),
+        (header::CACHE_CONTROL, "no-store"),
+    ];
+    for (name, value) in headers {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    response
+}
