@@ -97,11 +97,13 @@ wrapper: system-deps
 
 check: wrapper lint layers ## Run before each commit: formatting, clippy, layers. CI runs it, too
 
-test: test-deps check venv etcd next programs ## Run all tests: check, Python, Rust, real processes, each benchmark once
+test: test-deps check venv etcd next programs browser ## Run all tests: check, Python, Rust, real processes, the dashboard, each benchmark once
 	$(call say,Python tests)
 	cd ml-code && '$(PYTHON)' -m pytest
 	$(call say,Rust tests)
 	cargo test --release $(LOCKED) --workspace
+	$(call say,The dashboard in Chromium)
+	$(BROWSER_TESTS)
 	$(call say,The state machine with the next cluster version)
 	cargo test --release $(LOCKED) --workspace --features raftgrid-manifest/next-version --test manifest upgrade::
 	$(call say,Fault injection into real processes: a short campaign)
@@ -111,6 +113,24 @@ test: test-deps check venv etcd next programs ## Run all tests: check, Python, R
 	$(call say,Benchmarks: one run each)
 	cargo bench $(LOCKED) --workspace --bench '*' -- --test
 	@printf '\n== all tests passed\n'
+
+# The browser's driver has an environment of its own, so that `make demo` doesn't install it.
+BROWSER_VENV := $(CURDIR)/.venv-browser
+BROWSER_TESTS = RAFTGRID_BIN='$(BIN)' RAFTGRID_PYTHON='$(PYTHON)' '$(BROWSER_VENV)/bin/python' -B -m pytest -q crates/dashboard/tests
+
+.PHONY: browser
+browser: $(BROWSER_VENV)/.made
+	@sh scripts/system-deps.sh --browser
+
+$(BROWSER_VENV)/.made: crates/dashboard/tests/requirements.txt | system-deps
+	$(call say,The driver of the browser into .venv-browser)
+	python3 -m venv --clear '$(BROWSER_VENV)'
+	'$(BROWSER_VENV)/bin/python' -m pip install --quiet --disable-pip-version-check --requirement '$<'
+	@touch '$@'
+
+.PHONY: test-browser
+test-browser: build venv browser ## Test the dashboard in Chromium; RAFTGRID_SCREENSHOTS=1 also writes docs/images
+	$(BROWSER_TESTS)
 
 .PHONY: etcd
 etcd: venv
@@ -206,7 +226,7 @@ verify: test demo ## Run test and demo, and check the dependencies if cargo-deny
 	else echo '== dependencies not checked: cargo-deny is not installed (make deny installs it)'; fi
 
 clean: ## Remove build outputs inside the clone, but not a shared target directory
-	rm -rf target .venv .demo
+	rm -rf target .venv .venv-browser .demo
 	find ml-code \( -name __pycache__ -o -name .pytest_cache \) -prune -exec rm -rf {} +
 
 help: ## Show this list

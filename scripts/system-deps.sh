@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs the Debian packages that the build needs and that are missing. Safe to repeat.
-# usage: system-deps.sh [--tests | --package | --package-test]
+# usage: system-deps.sh [--tests | --browser | --package | --package-test]
 set -eu
 
 missing=
@@ -24,6 +24,7 @@ need_packages() {
   done
 }
 case ${1:-} in
+--browser) command -v chromium >/dev/null 2>&1 || need chromium ;;
 --package) need_packages build-essential debhelper mmdebstrap python3-venv uidmap umoci ;;
 --package-test) need_packages iproute2 lintian mmdebstrap python3-venv umoci ;;
 esac

@@ -24,6 +24,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     // A crash point ends the process, so pure crates must not use it.
     ("crashpoint", &[]),
     ("durable", &[]),
+    ("dashboard", &[]),
     ("manifest", &["proto"]),
     ("aggregation", &["proto"]),
     ("controllers", &["manifest", "proto"]),
