@@ -147,6 +147,7 @@ fn up(context: &Context, directory: &Path, args: &Up) -> Result<()> {
         }
     };
     show(context.output, &state.0, &ready);
+    note_dashboard(context.output, &state.0);
     context.output.note("gridctl dev kill NODE kills a process, and gridctl dev restart NODE starts it again");
     if args.detach {
         return Ok(());
@@ -240,8 +241,14 @@ pub(crate) fn show(output: Output, state: &DevState, ready: &[u128]) {
         let ms = u64::try_from(*ms).unwrap_or(u64::MAX);
         items.push(json!({"name": node.name, "endpoint": address, "pid": pid, "ready_ms": ms}));
     }
-    let json = json!({"endpoints": state.endpoints(), "nodes": items});
+    let json = json!({"endpoints": state.endpoints(), "dashboard": state.dashboard(), "nodes": items});
     output.show(&["node", "endpoint", "pid", "ready ms"], rows, &json);
+}
+
+fn note_dashboard(output: Output, state: &DevState) {
+    if let Some(url) = state.dashboard() {
+        output.note(format_args!("dashboard: {url}"));
+    }
 }
 
 /// Waits for Ctrl-C or `dev down`. Reports each process that ends by itself, once.
@@ -294,8 +301,9 @@ fn status(context: &Context, directory: &Path) -> Result<()> {
             "log": log}));
     }
     let leads = leads.map(|leader| json!({"name": leader.name, "term": leader.term}));
-    let json = json!({"leader": leads, "endpoints": state.endpoints(), "nodes": items});
+    let json = json!({"leader": leads, "endpoints": state.endpoints(), "dashboard": state.dashboard(), "nodes": items});
     context.output.show(&["node", "state", "endpoint", "pid", "metrics", "log"], rows, &json);
+    note_dashboard(context.output, &state);
     if let Some(down) = state.down() {
         context.output.note(down);
     }

@@ -72,9 +72,13 @@ impl Node {
 
     /// URL of a replica's metrics.
     pub fn metrics(&self) -> Option<String> {
+        self.url("/metrics")
+    }
+
+    fn url(&self, path: &str) -> Option<String> {
         match &self.kind {
             Kind::Replica { http_address, .. } if !http_address.is_empty() => {
-                Some(format!("http://{http_address}/metrics"))
+                Some(format!("http://{http_address}{path}"))
             }
             Kind::Replica { .. } | Kind::Worker => None,
         }
@@ -98,6 +102,11 @@ impl DevState {
 
     pub fn workers(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(|node| matches!(node.kind, Kind::Worker))
+    }
+
+    /// URL of the dashboard on the first replica that runs.
+    pub fn dashboard(&self) -> Option<String> {
+        self.replicas().filter(|node| node.alive()).find_map(|node| node.url("/"))
     }
 
     /// Says that too few replicas run for the cluster to work. None if enough run.
@@ -249,6 +258,14 @@ mod tests {
         fs::write(directory.path().join("dev.json"), newer).expect("written");
         let line = DevState::load(directory.path()).unwrap_err().to_string();
         assert!(line.contains("format 2"), "{line}");
+    }
+
+    #[test]
+    fn the_dashboard_is_that_of_a_replica_that_runs() {
+        let mut state = state();
+        assert_eq!(state.dashboard(), None);
+        state.node_mut("controld-2").process = Process::from_pid(std::process::id().cast_signed());
+        assert_eq!(state.dashboard().as_deref(), Some("http://127.0.0.1:40002/"));
     }
 
     #[test]
