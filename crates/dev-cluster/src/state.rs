@@ -5,7 +5,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{flock, FlockOperation};
@@ -160,6 +160,12 @@ impl DevState {
                 format!("{} has format {}, and this program reads format {VERSION}", path.display(), state.version);
             return Err(Failure::new(cause, hint));
         }
+        // The file names programs to run. `save` makes it private, and a git checkout doesn't.
+        let is_private = |it: fs::Metadata| it.uid() == rustix::process::geteuid().as_raw() && it.mode() & 0o077 == 0;
+        if !fs::symlink_metadata(&path).is_ok_and(is_private) {
+            let cause = format!("{} is not your private file, so somebody else may have written it", path.display());
+            return Err(Failure::new(cause, format!("{hint}; or chmod 600 it, if you made this cluster")));
+        }
         Ok(Some(state))
     }
 
@@ -175,7 +181,7 @@ impl DevState {
     pub fn save(&self, directory: &Path) -> Result<()> {
         let path = directory.join("dev.json");
         let json = serde_json::to_vec_pretty(self).map_err(io::Error::from);
-        json.and_then(|json| raftgrid_durable::replace(&path, &json)).map_err(|error| {
+        json.and_then(|json| raftgrid_durable::replace_private(&path, &json)).map_err(|error| {
             Failure::new(
                 format!("failed to write {}: {error}", path.display()),
                 "check the space and permissions there",
