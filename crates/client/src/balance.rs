@@ -7,14 +7,15 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use protobuf::Message;
-use raftgrid_proto::v1::{Consistency, GetRequest, ListQueuesRequest, MembersRequest, StateRequest, StateResponse};
-use raftgrid_rpc::methods::{Rpc, CLUSTER_MEMBERS, CLUSTER_STATE, KV_GET, QUEUE_LIST};
+use raftgrid_proto::groups::{group_of, key_prefix};
+use raftgrid_proto::v1::{Consistency, GetRequest, MembersRequest, StateRequest, StateResponse, WhoamiRequest};
+use raftgrid_rpc::methods::{Rpc, CLUSTER_MEMBERS, CLUSTER_STATE, KV_GET, WHOAMI};
 
 use crate::call::Client;
 use crate::error::ClientError;
 use crate::limits::{ENDPOINTS_MAX, PROBE_TIMEOUT};
 
-/// The key that probes read. It doesn't have to exist.
+/// The key that probes read, after the prefix of the caller's group. It doesn't have to exist.
 const PROBE_KEY: &str = "raftgrid/probe";
 
 impl Client {
@@ -92,14 +93,14 @@ impl Client {
     }
 
     fn probe(&self, address: &str) -> Result<StateResponse, ClientError> {
-        // A replica that is cut off or far behind reports its state, but fails this read.
+        let mut key = PROBE_KEY.to_owned();
         if self.has_token() {
-            // The key may belong to another group.
-            self.call_on(address, &QUEUE_LIST, &ListQueuesRequest::new(), PROBE_TIMEOUT)?;
-        } else {
-            let read = GetRequest { key: PROBE_KEY.to_owned(), linearizable: true, ..GetRequest::default() };
-            self.call_on(address, &KV_GET, &read, PROBE_TIMEOUT)?;
+            let caller = self.call_on(address, &WHOAMI, &WhoamiRequest::new(), PROBE_TIMEOUT)?.take_identity();
+            key.insert_str(0, &key_prefix(group_of(&caller.principal)));
         }
+        // A replica that is cut off or far behind reports its state, but fails this read.
+        let read = GetRequest { key, linearizable: true, ..GetRequest::default() };
+        self.call_on(address, &KV_GET, &read, PROBE_TIMEOUT)?;
         self.call_on(address, &CLUSTER_STATE, &StateRequest::new(), PROBE_TIMEOUT)
     }
 

@@ -17,7 +17,8 @@ use uuid::Uuid;
 use crate::config::ClientConfig;
 use crate::endpoints::Endpoints;
 use crate::error::ClientError;
-use crate::limits::{BACKOFF_FIRST, BACKOFF_MAX};
+use crate::handshake::HandshakeProblem;
+use crate::limits::{BACKOFF_FIRST, BACKOFF_MAX, HANDSHAKE_PATIENCE};
 
 /// Returns a new request id. It is a UUIDv7, because the servers read its creation time.
 pub fn request_id() -> String {
@@ -190,7 +191,7 @@ impl Client {
     ) -> Result<T, ClientError> {
         let started = Instant::now();
         let mut backoff = Backoff::default();
-        let mut tried = 0;
+        let (mut tried, mut failed_handshakes) = (0_usize, 0);
         loop {
             let endpoint = self.preferred();
             let error = match attempt(&endpoint) {
@@ -202,13 +203,19 @@ impl Client {
             }
             self.note_failure(&endpoint, &error);
             tried += 1;
-            let overloaded = matches!(error, ClientError::Exhausted(_));
-            let pause = if overloaded || tried % self.inner.endpoints.lock().count() == 0 {
-                backoff.next()
+            let endpoints = self.inner.endpoints.lock().count();
+            let overloaded = matches!(error, ClientError::Exhausted(_) | ClientError::RateLimited { .. });
+            let pause = if overloaded || tried.is_multiple_of(endpoints) {
+                backoff.next().max(error.retry_after())
             } else {
                 Duration::ZERO
             };
-            if pause >= left() {
+            failed_handshakes = match error.handshake_problem() {
+                None | Some(HandshakeProblem::Closed) => 0,
+                Some(_) => failed_handshakes + 1,
+            };
+            let is_hopeless = failed_handshakes >= endpoints && started.elapsed() >= HANDSHAKE_PATIENCE;
+            if pause >= left() || is_hopeless {
                 return Err(self.timed_out(error, started.elapsed()));
             }
             std::thread::sleep(pause);
@@ -218,7 +225,8 @@ impl Client {
     /// After a failure at `endpoint`, prefers the leader that the error names, or else the next
     /// endpoint.
     pub(crate) fn note_failure(&self, endpoint: &str, error: &ClientError) {
-        if !error.retryable() {
+        // A rate limit says nothing against the endpoint.
+        if !error.retryable() || matches!(error, ClientError::RateLimited { .. }) {
             return;
         }
         let mut endpoints = self.inner.endpoints.lock();
@@ -356,6 +364,31 @@ mod tests {
             client.retry(Duration::from_millis(30), |endpoint, _| Err(unavailable(endpoint, "refused")));
         let text = got.expect_err("no endpoint answers").to_string();
         assert!(text.contains("a:1,b:2") && text.contains("refused"), "{text}");
+    }
+
+    #[test]
+    fn a_rate_limit_is_waited_for_unless_the_deadline_comes_first() {
+        let limited = |ms| {
+            let status = raftgrid_rpc::status::rate_limited("too many calls", ms);
+            ClientError::from_rpc("a:1", raftgrid_rpc::grpcio::Error::RpcFailure(status))
+        };
+        let client = client(&["a:1", "b:2"]);
+        let mut first = None;
+        let got = client.retry(Duration::from_secs(60), |endpoint, _| match first.replace(Instant::now()) {
+            None => Err(limited(100)),
+            Some(first) => Ok((endpoint.to_owned(), first.elapsed())),
+        });
+        let (endpoint, waited) = got.expect("the second attempt succeeds");
+        // A sleep is never shorter than it should be, so a slow machine can't fail this.
+        assert!(endpoint == "a:1" && waited >= Duration::from_millis(100), "{endpoint} {waited:?}");
+
+        let mut asked = 0;
+        let got: Result<(), _> = client.retry(Duration::from_secs(60), |_, _| {
+            asked += 1;
+            Err(limited(61_000))
+        });
+        let text = got.expect_err("the wait is too long").to_string();
+        assert!(asked == 1 && text.contains("gave up") && text.contains("61000 ms"), "{asked}: {text}");
     }
 
     #[test]

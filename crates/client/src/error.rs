@@ -1,5 +1,7 @@
 //! Errors of calls.
 
+use std::time::Duration;
+
 use raftgrid_proto::v1::FailureReason;
 use raftgrid_rpc::chunk::ChunkError;
 use raftgrid_rpc::grpcio::{self, RpcStatus, RpcStatusCode};
@@ -49,6 +51,9 @@ pub enum ClientError {
     /// RESOURCE_EXHAUSTED. A limit is reached, or a disk is almost full.
     #[error("the server is at a limit: {0}")]
     Exhausted(String),
+    /// `REASON_RATE_LIMITED`, and the wait doesn't fit into the time that the call has left.
+    #[error("gave up waiting for a rate limit: {cause}")]
+    RateLimited { cause: String, retry_after: Duration },
     /// UNIMPLEMENTED.
     #[error("the server doesn't have this call: {0}; it may need an upgrade")]
     Unimplemented(String),
@@ -73,7 +78,11 @@ impl ClientError {
     /// Whether the same call may succeed at another endpoint or later.
     pub fn retryable(&self) -> bool {
         match self {
-            Self::Unavailable { .. } | Self::Deadline(_) | Self::Exhausted(_) | Self::Bytes(_) => true,
+            Self::Unavailable { .. }
+            | Self::Deadline(_)
+            | Self::Exhausted(_)
+            | Self::RateLimited { .. }
+            | Self::Bytes(_) => true,
             Self::Endpoints(_)
             | Self::Invalid(_)
             | Self::NotFound(_)
@@ -86,6 +95,14 @@ impl ClientError {
             | Self::Internal(_)
             | Self::Io(_)
             | Self::Compacted => false,
+        }
+    }
+
+    /// Returns how long the server wants the client to wait. Zero if it hasn't said so.
+    pub(crate) fn retry_after(&self) -> Duration {
+        match self {
+            Self::RateLimited { retry_after, .. } => *retry_after,
+            _ => Duration::ZERO,
         }
     }
 
@@ -124,7 +141,10 @@ impl ClientError {
                 FailureReason::REASON_OUTCOME_UNKNOWN => Self::OutcomeUnknown(message),
                 _ => Self::Precondition(message),
             },
-            RpcStatusCode::RESOURCE_EXHAUSTED => Self::Exhausted(message),
+            RpcStatusCode::RESOURCE_EXHAUSTED => match status::retry_after_ms(status) {
+                Some(ms) => Self::RateLimited { cause: message, retry_after: Duration::from_millis(ms) },
+                None => Self::Exhausted(message),
+            },
             RpcStatusCode::UNIMPLEMENTED => Self::Unimplemented(message),
             RpcStatusCode::PERMISSION_DENIED | RpcStatusCode::UNAUTHENTICATED => Self::Denied(message),
             code => Self::Internal(format!("{code}: {message}")),

@@ -10,6 +10,8 @@ pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 pub const BACKOFF_FIRST: Duration = Duration::from_millis(20);
 /// Longest pause between two rounds of attempts.
 pub const BACKOFF_MAX: Duration = Duration::from_millis(500);
+/// A call ends after this time if all endpoints fail in the TLS handshake. Waiting rarely helps then.
+pub const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(1);
 /// Timeout of a call, unless the caller sets another.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// An upload or download without progress for this time continues on another endpoint.

@@ -98,10 +98,10 @@ impl Iterator for JobWatch {
                 }
                 Err(error) if error.retryable() => {
                     self.close(&error);
-                    if started.elapsed() > self.client.config().timeout {
+                    if started.elapsed().saturating_add(error.retry_after()) > self.client.config().timeout {
                         return Some(Err(error));
                     }
-                    std::thread::sleep(backoff.next().min(Duration::from_millis(200)));
+                    std::thread::sleep(backoff.next().min(Duration::from_millis(200)).max(error.retry_after()));
                 }
                 Err(error) => {
                     self.finished = true;

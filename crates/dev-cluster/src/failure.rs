@@ -5,7 +5,9 @@ use std::io::Write;
 use std::process::ExitCode;
 
 pub use raftgrid_base::exit_status::{FAILED, INTERRUPTED, WRONG_USAGE};
-use raftgrid_client::ClientError;
+use raftgrid_client::{AccessFileError, ClientError, HandshakeProblem};
+
+use crate::output::printable;
 
 /// Why a command ends without success.
 #[derive(Debug)]
@@ -74,7 +76,7 @@ impl Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let one_line = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
+        let one_line = |text: &str| printable(&text.split_whitespace().collect::<Vec<_>>().join(" "));
         write!(out, "{}", one_line(&self.cause))?;
         if self.hint.is_empty() {
             return Ok(());
@@ -87,6 +89,9 @@ impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
         use ClientError as E;
         let again = "the same command again";
+        if let (Some(problem), E::Unavailable { endpoints, .. }) = (error.handshake_problem(), &error) {
+            return Failure::new(format!("no replica at {endpoints} can be used: {problem}"), handshake_hint(problem));
+        }
         match error {
             E::Endpoints(cause) => {
                 Failure::usage(format!("invalid endpoints: {cause}"), "--endpoints HOST:PORT[,HOST:PORT…]")
@@ -116,16 +121,35 @@ impl From<ClientError> for Failure {
                 format!("the cluster is at a limit: {cause}"),
                 "the same command when it is below the limit",
             ),
+            E::RateLimited { cause, .. } => Failure::new(
+                format!("gave up waiting for a rate limit: {cause}"),
+                "fewer commands at once, or a longer --timeout",
+            ),
             E::Unimplemented(cause) => Failure::new(
                 format!("the cluster doesn't have this call ({cause})"),
                 "a newer controld; gridctl cluster status shows versions",
             ),
-            E::Denied(cause) => Failure::new(format!("not allowed: {cause}"), "another identity"),
+            E::Denied(cause) => Failure::new(format!("not allowed: {cause}"), "gridctl whoami, or gridctl login FILE"),
             E::Internal(cause) => Failure::new(format!("the server failed: {cause}"), "its log (gridctl dev status)"),
             E::Bytes(cause) => Failure::new(format!("bytes changed on their way: {cause}"), again),
             E::Io(cause) => Failure::new(format!("failed to read or write a file: {cause}"), "check its path"),
             E::Compacted => Failure::new("the history that was watched is no longer kept", again),
         }
+    }
+}
+
+fn handshake_hint(problem: HandshakeProblem) -> &'static str {
+    match problem {
+        HandshakeProblem::Authority => "a new access file of this cluster, and check this machine's clock",
+        HandshakeProblem::ClusterName => "an access file of this cluster, or new certificates (gridctl cluster certs)",
+        HandshakeProblem::PortWithoutTls => "--endpoints with the TLS port, or no access file (gridctl logout)",
+        HandshakeProblem::Closed => "--access FILE or gridctl login FILE, and check that it is the client port",
+    }
+}
+
+impl From<AccessFileError> for Failure {
+    fn from(error: AccessFileError) -> Self {
+        Failure::usage(error.to_string(), "a file from gridctl user add, or DATA_DIR/admin.json of a replica")
     }
 }
 
@@ -160,7 +184,7 @@ mod tests {
         for message in ["", "replica 4 does not exist", "task a is suspended; resume it"] {
             assert_eq!(hint(ClientError::NotFound(message.to_owned())), "list");
             assert_eq!(hint(ClientError::Precondition(message.to_owned())), "verb");
-            assert_eq!(hint(ClientError::Denied(message.to_owned())), "another identity");
+            assert_eq!(hint(ClientError::Denied(message.to_owned())), "gridctl whoami, or gridctl login FILE");
         }
     }
 }

@@ -73,24 +73,28 @@ impl Output {
     /// Prints a remark on standard error: standard output is for results.
     pub fn note(self, text: impl Display) {
         // If standard error is closed, the remark is lost, which is no failure.
-        let _closed = writeln!(io::stderr(), "{text}");
+        let _closed = writeln!(io::stderr(), "{}", printable(&text.to_string()));
     }
 }
 
 /// Prints a line. If the reader has gone (`| head`), the process ends without an error.
 pub fn line(text: impl Display) {
+    raw(format!("{text}\n").as_bytes());
+}
+
+/// Prints bytes. A pipe or a file gets them unchanged, and a terminal gets them `printable`.
+pub fn raw(bytes: &[u8]) {
     let mut out = io::stdout().lock();
-    if writeln!(out, "{text}").and_then(|()| out.flush()).is_err() {
+    let shown = out.is_terminal().then(|| printable(&String::from_utf8_lossy(bytes)));
+    if out.write_all(shown.as_ref().map_or(bytes, String::as_bytes)).and_then(|()| out.flush()).is_err() {
         std::process::exit(0);
     }
 }
 
-/// Prints bytes unchanged.
-pub fn raw(bytes: &[u8]) {
-    let mut out = io::stdout().lock();
-    if out.write_all(bytes).and_then(|()| out.flush()).is_err() {
-        std::process::exit(0);
-    }
+/// Replaces control characters, except tabs and line ends. With them, the log of another user's task
+/// could give commands to the terminal.
+pub(crate) fn printable(text: &str) -> String {
+    text.replace(|letter: char| letter.is_control() && !matches!(letter, '\t' | '\n' | '\r'), "\u{fffd}")
 }
 
 fn print_json(value: &Value) {

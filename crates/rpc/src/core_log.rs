@@ -36,6 +36,16 @@ pub fn watch(logger: Logger, handshake_failed: impl Fn() + Send + Sync + 'static
     }
 }
 
+/// Keeps gRPC's log off standard error, unless GRPC_VERBOSITY asks for it. For a program without a
+/// log, which reports the errors of its calls itself.
+pub fn silence() {
+    if std::env::var_os("GRPC_VERBOSITY").is_none() {
+        // With the level `Off`, gRPC would keep its own output. No logger is set, so the lines vanish.
+        log::set_max_level(LevelFilter::Error);
+        grpcio::redirect_log();
+    }
+}
+
 impl Watcher {
     /// Whether this line hasn't been logged before.
     fn is_new(&self, line: &str) -> bool {

@@ -71,7 +71,10 @@ fn plane_error(error: ClientError) -> PlaneError {
     let text = error.to_string();
     match error {
         ClientError::Unavailable { cause, .. } => PlaneError::Unavailable(cause),
-        ClientError::Deadline(_) | ClientError::Exhausted(_) | ClientError::Bytes(_) => PlaneError::Unavailable(text),
+        ClientError::Deadline(_)
+        | ClientError::Exhausted(_)
+        | ClientError::RateLimited { .. }
+        | ClientError::Bytes(_) => PlaneError::Unavailable(text),
         ClientError::StaleLease(message) => PlaneError::StaleLease(message),
         ClientError::Precondition(message)
         | ClientError::AlreadyExists(message)
