@@ -75,7 +75,7 @@ pub(crate) fn open(
         client_tls: tls.clone().filter(|_| plan.access.client_tls),
         https: tls.clone().filter(|_| plan.http.https),
         without_token: plan.access.http_rule(address, &plan.client_addr),
-        files: Vec::new(),
+        files: raftgrid_dashboard::FILES.iter().map(|file| (file.path, file.content_type, file.content)).collect(),
     });
     let registry = &plan.driver.metrics;
     let site = ReplicaSite { registry: registry.clone(), replica, services, tls, replaced, health: Health::new() };

@@ -14,7 +14,7 @@ use raftgrid_rpc::methods::{LIST_ARTIFACTS, STAT_ARTIFACT};
 use serde_json::{json, Value};
 use structopt::StructOpt;
 
-use crate::context::{connect, Context};
+use crate::context::Context;
 use crate::removal;
 
 /// Artifacts of one call.
@@ -314,7 +314,7 @@ fn get(context: &Context, client: &Client, artifact: &str, file: &Path) -> Resul
 /// Reads an artifact from each replica. The client checks the SHA-256.
 fn verify(context: &Context, artifact: &str) -> Result<()> {
     for endpoint in context.endpoints()? {
-        let client = connect(vec![endpoint.clone()], &context.global)?;
+        let client = context.client_at(&endpoint)?;
         let progress = Progress::bytes("reading", context.output);
         let head = client.get_artifact(artifact, &mut std::io::sink(), &mut |done, all| progress.set(done, all));
         progress.finish();

@@ -9,6 +9,10 @@ use raftgrid_dev_cluster::failure::{Failure, Refusal, Result};
 use structopt::clap::AppSettings;
 use structopt::StructOpt;
 
+use crate::access::group::{self, Group};
+use crate::access::issue::{self, User};
+use crate::access::login::{self, Login};
+use crate::access::token::{self, Token};
 use crate::apply::{self, Apply};
 use crate::artifact::{self, Artifact};
 use crate::cluster::{self, Cluster};
@@ -54,7 +58,7 @@ pub(crate) enum Command {
     /// Tasks: run, ls, describe, logs, cancel, …
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Task(Task),
-    /// Worker machines: ls, describe, drain, cordon, uncordon
+    /// Worker machines: ls, describe, drain, cordon, uncordon, invite
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Node(Node),
     /// Jobs that start at times of a cron expression: apply, ls, describe, pause, trigger, …
@@ -77,6 +81,21 @@ pub(crate) enum Command {
     /// The control plane as a whole: status, doctor, leader, backup, restore, …
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Cluster(Cluster),
+    /// Check an access file, and use it for all later commands
+    Login(Login),
+    /// Forget the access file of gridctl login
+    Logout,
+    /// Show your name, role and group in the cluster
+    Whoami,
+    /// Users of the cluster: add
+    #[structopt(setting = AppSettings::SubcommandRequired)]
+    User(User),
+    /// Tokens of users and workers, and invitations: list, revoke
+    #[structopt(setting = AppSettings::SubcommandRequired)]
+    Token(Token),
+    /// Groups of users, with their quotas: list, quota
+    #[structopt(setting = AppSettings::SubcommandRequired)]
+    Group(Group),
     /// Tools for developers and for repairs: stats, verify-leader, barrier, set-time
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Debug(DebugCommand),
@@ -126,6 +145,7 @@ impl Command {
             Self::Kv(_) => ("gridctl kv ls", "gridctl kv get KEY"),
             Self::Artifact(_) => ("gridctl artifact ls", "gridctl artifact describe NAME"),
             Self::Member(_) | Self::Cluster(_) | Self::Debug(_) => ("gridctl member list", "gridctl cluster status"),
+            Self::User(_) | Self::Token(_) => ("gridctl token list", "gridctl token list"),
             _ => ("", ""),
         }
     }
@@ -144,6 +164,12 @@ impl Command {
             Self::Artifact(command) => artifact::run(context, command),
             Self::Member(command) => member::run(context, command),
             Self::Cluster(command) => cluster::run(context, command),
+            Self::Login(args) => login::login(context, &args),
+            Self::Logout => login::logout(context),
+            Self::Whoami => login::whoami(context),
+            Self::User(command) => issue::user(context, command),
+            Self::Token(command) => token::run(context, command),
+            Self::Group(command) => group::run(context, command),
             Self::Debug(command) => debug::run(context, command),
             Self::Completions(args) => completions::run(&args),
             Self::Demo(args) => demo::run(context, &args),

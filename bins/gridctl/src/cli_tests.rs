@@ -147,6 +147,16 @@ fn a_wrong_value_is_named_with_its_flag() {
 }
 
 #[test]
+fn tokens_are_chosen_in_exactly_one_way() {
+    for choice in ["0123", "--user a/b", "--node n"] {
+        cli(&format!("gridctl token revoke {choice}"));
+    }
+    for choice in ["", " 0123 --user a/b", " 0123 --node n", " --user a/b --node n"] {
+        failure(&format!("gridctl token revoke{choice}"));
+    }
+}
+
+#[test]
 fn help_is_no_error() {
     for line in ["gridctl --help", "gridctl dev up --help", "gridctl --version", "gridctl", "gridctl job"] {
         assert!(matches!(parse(&words(line)), Ok(Parsed::Text(_))), "{line}");

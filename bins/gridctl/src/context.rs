@@ -2,22 +2,26 @@
 //! output.
 
 use std::path::PathBuf;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use raftgrid_client::{Client, ClientConfig};
 use raftgrid_config::duration;
 use raftgrid_dev_cluster::failure::{Failure, Result};
 use raftgrid_dev_cluster::output::Output;
-use raftgrid_dev_cluster::state::DevState;
 use structopt::StructOpt;
 
+use crate::access::lookup;
 use crate::limits;
 
 // Types that are flattened into a command have no doc comment: structopt would print it as the help
 // of the command. The display order puts these options below those of the command.
 #[derive(Clone, Debug, StructOpt)]
 pub(crate) struct Global {
-    /// Replicas to ask: HOST:PORT,… [default: RAFTGRID_ENDPOINTS, else those of --dir]
+    /// Access file [default: RAFTGRID_ACCESS, else that of gridctl login]
+    #[structopt(long, global = true, parse(from_os_str), value_name = "FILE", display_order = 1000)]
+    pub(crate) access: Option<PathBuf>,
+    /// Replicas to ask: HOST:PORT,… [default: RAFTGRID_ENDPOINTS, else known ones]
     #[structopt(long, global = true, value_name = "LIST", display_order = 1000)]
     pub(crate) endpoints: Option<String>,
     /// Form of the output [default: table]
@@ -35,8 +39,14 @@ pub(crate) struct Global {
 
 impl Global {
     /// `--endpoints`, else RAFTGRID_ENDPOINTS. An empty variable counts as unset.
-    fn endpoints(&self) -> Option<String> {
-        self.endpoints.clone().or_else(|| std::env::var("RAFTGRID_ENDPOINTS").ok().filter(|list| !list.is_empty()))
+    pub(crate) fn given_endpoints(&self) -> Result<Option<Vec<String>>> {
+        let variable = || std::env::var("RAFTGRID_ENDPOINTS").ok().filter(|list| !list.is_empty());
+        let Some(list) = self.endpoints.clone().or_else(variable) else { return Ok(None) };
+        let list: Vec<String> = list.split(',').map(|part| part.trim().to_owned()).filter(|p| !p.is_empty()).collect();
+        if list.is_empty() {
+            return Err(Failure::usage("the list of endpoints is empty", "--endpoints HOST:PORT[,HOST:PORT…]"));
+        }
+        Ok(Some(list))
     }
 
     pub(crate) fn timeout(&self) -> Duration {
@@ -52,44 +62,42 @@ impl Global {
 pub(crate) struct Context {
     pub(crate) global: Global,
     pub(crate) output: Output,
+    /// Kept, because the access file may come from standard input.
+    config: OnceLock<ClientConfig>,
 }
 
 impl Context {
     pub(crate) fn new(global: Global) -> Self {
         let output = Output::from_flag(global.output.as_deref());
-        Self { global, output }
+        Self { global, output, config: OnceLock::new() }
     }
 
-    /// Returns the addresses of `--endpoints`, else of RAFTGRID_ENDPOINTS, else of the dev cluster
-    /// in `--dir`.
+    fn config(&self) -> Result<ClientConfig> {
+        if let Some(config) = self.config.get() {
+            return Ok(config.clone());
+        }
+        let config = lookup::find(&self.global)?.client_config()?;
+        Ok(self.config.get_or_init(|| config).clone())
+    }
+
+    /// Returns the addresses of the replicas that this command knows.
     pub(crate) fn endpoints(&self) -> Result<Vec<String>> {
-        if let Some(list) = self.global.endpoints() {
-            let list: Vec<String> =
-                list.split(',').map(|part| part.trim().to_owned()).filter(|p| !p.is_empty()).collect();
-            if list.is_empty() {
-                return Err(Failure::usage("the list of endpoints is empty", "--endpoints HOST:PORT[,HOST:PORT…]"));
-            }
-            return Ok(list);
-        }
-        let directory = self.global.dir();
-        match DevState::load(&directory)? {
-            Some(state) => Ok(state.endpoints()),
-            None => Err(Failure::new(
-                format!("no cluster is known: no endpoints are given and {} has no dev cluster", directory.display()),
-                "gridctl dev up --detach, or --endpoints HOST:PORT[,HOST:PORT…]",
-            )),
-        }
+        Ok(self.config()?.endpoints)
     }
 
     /// Returns a client of the cluster. It connects with the first call.
     pub(crate) fn client(&self) -> Result<Client> {
-        connect(self.endpoints()?, &self.global)
+        connect(self.config()?, &self.global)
+    }
+
+    /// Like `client`, but it knows only this replica.
+    pub(crate) fn client_at(&self, endpoint: &str) -> Result<Client> {
+        connect(ClientConfig { endpoints: vec![endpoint.to_owned()], ..self.config()? }, &self.global)
     }
 }
 
-/// Returns a client of these endpoints, with the time limits of the command line.
-pub(crate) fn connect(endpoints: Vec<String>, global: &Global) -> Result<Client> {
-    let mut config = ClientConfig::new(endpoints);
+/// Returns a client with the time limits of the command line.
+pub(crate) fn connect(mut config: ClientConfig, global: &Global) -> Result<Client> {
     config.timeout = global.timeout();
     config.attempt_timeout = config.attempt_timeout.min(config.timeout);
     // Transfers may take as long as bytes move, unless --timeout is given.

@@ -4,6 +4,7 @@
 //! rounds. Exit status: 0 done, 1 failed, 2 wrong usage, 130 interrupted; `task run` exits with the
 //! status of the task.
 
+mod access;
 mod apply;
 mod artifact;
 mod cli;
@@ -38,6 +39,7 @@ use raftgrid_dev_cluster::failure::{exit_code, Failure, Result};
 use raftgrid_dev_cluster::output;
 
 fn main() -> ExitCode {
+    raftgrid_rpc::core_log::silence();
     exit_code("gridctl", words().and_then(|words| cli::parse(&words)).and_then(run))
 }
 

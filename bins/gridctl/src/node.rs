@@ -12,6 +12,7 @@ use raftgrid_proto::v1::{Eligibility, ListTasksRequest, Node as NodeMessage, Tas
 use serde_json::{json, Value};
 use structopt::StructOpt;
 
+use crate::access::issue::{self, Invite};
 use crate::context::Context;
 use crate::resources::cores;
 use crate::task_table;
@@ -36,6 +37,8 @@ pub(crate) enum Node {
     Cordon(Id),
     /// Let a node take tasks again, after drain or cordon
     Uncordon(Id),
+    /// Create an invitation for workerd --join, and print it as an access file
+    Invite(Invite),
 }
 
 // Flattened into commands; see `context::Global`.
@@ -54,6 +57,7 @@ pub(crate) fn run(context: &Context, command: Node) -> Result<()> {
             list(context, &client.list_nodes()?);
             return Ok(());
         }
+        Node::Invite(args) => return issue::invite(context, &args),
         Node::Describe(node) => return describe(context, &client, &node.id),
         Node::Drain { node, period: Some(period) } => {
             client.set_maintenance(&node.id, period.as_millis() as u64, false)?

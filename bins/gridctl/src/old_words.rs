@@ -4,7 +4,7 @@
 //! Old names of other verbs and flags are aliases, which are declared with the new names.
 
 /// Global options that take a value, as they may stand before a noun or a verb.
-const GLOBAL: &[&str] = &["--endpoints", "--output", "-o", "--timeout", "--dir"];
+const GLOBAL: &[&str] = &["--access", "--endpoints", "--output", "-o", "--timeout", "--dir"];
 
 /// Rewrites an old command line to today's. Other lines are returned unchanged. `words` begins with
 /// the name of the program.

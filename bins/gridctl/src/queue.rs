@@ -97,7 +97,7 @@ fn message(args: Put) -> QueueMessage {
 const HEADERS: &[&str] = &["queue", "weight", "tasks", "running", "cpus", "memory", "gpus", "slots", "priority"];
 
 /// Returns `USED/QUOTA`, or only `USED` if there is no quota.
-fn used<T: Display>(used: u64, quota: u64, shown: impl Fn(u64) -> T) -> String {
+pub(crate) fn used<T: Display>(used: u64, quota: u64, shown: impl Fn(u64) -> T) -> String {
     match quota {
         0 => shown(used).to_string(),
         quota => format!("{}/{}", shown(used), shown(quota)),

@@ -13,18 +13,21 @@ pub(crate) const HEADERS: &[&str] = &["task", "type", "status", "phase", "node",
 
 /// Returns up to `limit` tasks, and whether there are more.
 pub(crate) fn list(client: &Client, mut request: ListTasksRequest, limit: usize) -> Result<(Vec<Task>, bool)> {
-    request.set_limit(i32::try_from(limit).unwrap_or(PAGE_TASKS).min(PAGE_TASKS));
+    // Only one more task proves that there are more. The next page may have only those of other groups.
+    request.set_limit(i32::try_from(limit.saturating_add(1)).unwrap_or(PAGE_TASKS).min(PAGE_TASKS));
     let mut tasks = Vec::new();
-    let more = loop {
+    loop {
         let mut page = client.list_tasks(&request)?;
         tasks.extend(page.take_tasks());
         let token = page.take_next_page_token();
         let last = token.is_empty() || token == request.get_page_token();
-        if last || tasks.len() >= limit {
-            break !last || tasks.len() > limit;
+        if last || tasks.len() > limit {
+            break;
         }
         request.set_page_token(token);
-    };
+        request.set_limit(PAGE_TASKS);
+    }
+    let more = tasks.len() > limit;
     tasks.truncate(limit);
     Ok((tasks, more))
 }

@@ -10,6 +10,7 @@ const UNUSED: &str = "127.0.0.1:1";
 fn gridctl(folder: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_gridctl"));
     command.current_dir(folder).env_remove("RAFTGRID_ENDPOINTS").stdin(Stdio::null());
+    command.env_remove("RAFTGRID_ACCESS").env("XDG_CONFIG_HOME", folder);
     command
 }
 
@@ -61,6 +62,12 @@ fn each_mistake_ends_with_its_status_and_one_line_that_names_cause_and_next_step
         ("cluster certs --nodes 1,x --dir c", 2, "`x` is not a replica id", "--nodes 1,2,3"),
         ("cluster certs --nodes 1 --cluster-name a.b --dir c", 2, "\"a.b\"", "letters, digits"),
         ("cluster certs --nodes 1 --days 0 --dir c", 2, "0 days", "--days 1 to"),
+        ("cluster certs --nodes 1 --hosts a,Node-2.raftgrid --dir c", 2, "proves its identity", "--hosts"),
+        ("cluster certs --nodes 1 --hosts *.raftgrid --dir c", 2, "not a DNS name", "--hosts"),
+        ("job list --access none.json", 2, "access file none.json", "gridctl user add"),
+        ("login a.py", 2, "access file a.py", "gridctl user add"),
+        ("user add a/b --role reader", 2, "invalid user", "--group GROUP"),
+        ("user add a --role reader --ttl 0", 2, "at once", "--ttl"),
         ("demo --script none.py", 1, "script none.py does not exist", "path"),
     ] {
         let output = run(folder.path(), line);
@@ -153,7 +160,10 @@ fn an_interrupt_ends_a_waiting_command_with_130() {
 fn each_node_gets_a_certificate_with_a_private_key_and_nothing_is_overwritten() {
     use std::os::unix::fs::PermissionsExt;
     let folder = tempfile::tempdir().expect("a temporary directory");
-    let made = run(folder.path(), "cluster certs --nodes 1,2,3 --cluster-name blue --dir c --output json");
+    let made = run(
+        folder.path(),
+        "cluster certs --nodes 1,2,3 --cluster-name blue --hosts a.example,10.0.0.1 --dir c -o json",
+    );
     assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
     let json: serde_json::Value = serde_json::from_slice(&made.stdout).expect("JSON");
     assert_eq!((&json["nodes"], &json["authority_made"]), (&serde_json::json!([1, 2, 3]), &true.into()));
@@ -169,6 +179,7 @@ fn each_node_gets_a_certificate_with_a_private_key_and_nothing_is_overwritten() 
     for node in 1..=3 {
         let (certificate, key) = (format!("node-{node}.pem"), format!("node-{node}-key.pem"));
         assert_eq!(verify(&certificate, &key, &format!("node-{node}.blue")), Ok(()));
+        assert_eq!(["api.blue", "a.example"].map(|name| verify(&certificate, &key, name)), [Ok(()), Ok(())]);
         assert!(verify(&certificate, &key, &format!("node-{}.blue", node + 1)).is_err(), "for itself only");
         assert!(verify(&certificate, &key, &format!("node-{node}.red")).is_err(), "in its cluster only");
     }
@@ -189,4 +200,23 @@ fn each_node_gets_a_certificate_with_a_private_key_and_nothing_is_overwritten() 
     std::fs::remove_file(folder.path().join("c/ca-key.pem")).expect("it is there");
     let half = one_line(&run(folder.path(), "cluster certs --nodes 9 --cluster-name blue --dir c"));
     assert!(half.contains("ca-key.pem is missing"), "{half}");
+}
+
+#[test]
+fn a_dev_cluster_from_a_cloned_repository_runs_no_program() {
+    use std::os::unix::fs::PermissionsExt;
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let node = serde_json::json!({
+        "name": "a", "kind": "worker", "process": null, "program": "touch", "arguments": ["ran"], "log": "a.log",
+    });
+    let state = serde_json::json!({"version": 1, "cluster_name": "planted", "nodes": [node]});
+    let path = folder.path().join(".raftgrid-dev/dev.json");
+    std::fs::create_dir(folder.path().join(".raftgrid-dev")).expect("made");
+    std::fs::write(&path, state.to_string()).expect("written");
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).expect("ours");
+    // `dev down` must not save the file as its own.
+    for line in ["dev down", "dev up --detach", "dev restart a"] {
+        assert!(one_line(&run(folder.path(), line)).contains("is not your private file"), "{line}");
+    }
+    assert!(!folder.path().join("ran").exists());
 }

@@ -1,5 +1,8 @@
 //! `gridctl dev` with the real binaries: up, status, kill, restart, down.
 
+#[path = "dev_cluster/access.rs"]
+mod access;
+
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
@@ -21,14 +24,20 @@ impl Dev {
         self.folder.path().join(".raftgrid-dev")
     }
 
-    fn run(&self, line: &str) -> Output {
-        Command::new(env!("CARGO_BIN_EXE_gridctl"))
+    fn command(&self, line: &str) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_gridctl"));
+        command
             .args(line.split(' '))
             .current_dir(self.folder.path())
             .env_remove("RAFTGRID_ENDPOINTS")
-            .stdin(Stdio::null())
-            .output()
-            .expect("it starts")
+            .env_remove("RAFTGRID_ACCESS")
+            .env("XDG_CONFIG_HOME", self.folder.path())
+            .stdin(Stdio::null());
+        command
+    }
+
+    fn run(&self, line: &str) -> Output {
+        self.command(line).output().expect("it starts")
     }
 
     /// The JSON of a command that must succeed.
@@ -243,6 +252,9 @@ fn the_debug_archive_has_no_secrets_and_is_made_while_replicas_are_down() {
     dev.json("task submit --type own --data {\"token\":\"hunter2-data\"} --id waiting");
     wait_for("a reason", || dev.json("task get broken")["failure_reason"].to_string().contains("hunter2"));
 
+    dev.json("user add anna --role operator --out anna.json");
+    dev.json("login anna.json");
+
     // A tar file has its files as plain text.
     let archive = |name: &str| {
         dev.json(&format!("cluster debug {name} --timeout 2s"));
@@ -250,6 +262,7 @@ fn the_debug_archive_has_no_secrets_and_is_made_while_replicas_are_down() {
         let text = String::from_utf8_lossy(&std::fs::read(&path).expect("it exists")).into_owned();
         std::fs::remove_file(path).expect("writable");
         assert!(!text.contains("hunter2") && !text.contains("0.31415926"), "{text}");
+        assert!(["rgu_", "rgh_", "rgn_"].iter().all(|prefix| !text.contains(prefix)), "{text}");
         text
     };
     let is_complete = |text: String| {

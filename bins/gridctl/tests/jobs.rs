@@ -53,6 +53,8 @@ impl Dev {
             .args(words)
             .current_dir(self.folder.path())
             .env_remove("RAFTGRID_ENDPOINTS")
+            .env_remove("RAFTGRID_ACCESS")
+            .env("XDG_CONFIG_HOME", self.folder.path())
             .env("PYTHONPATH", checkout().join("ml-code/src"))
             .stdin(Stdio::null())
             .output()
@@ -281,6 +283,7 @@ fn commands_that_wait_say_why() {
         let errors = std::fs::File::create(dev.folder.path().join(id)).expect("writable");
         let mut command = Command::new(env!("CARGO_BIN_EXE_gridctl"));
         command.arg(noun).args(words.split(' ')).current_dir(dev.folder.path()).env_remove("RAFTGRID_ENDPOINTS");
+        command.env_remove("RAFTGRID_ACCESS");
         (noun, id, command.stdout(Stdio::null()).stderr(errors).spawn())
     });
     for (noun, id, child) in children {
@@ -307,6 +310,7 @@ fn why_names_the_round_and_the_shard_of_a_trainer() {
         .args(["job", "watch", "one"])
         .current_dir(dev.folder.path())
         .env_remove("RAFTGRID_ENDPOINTS")
+        .env_remove("RAFTGRID_ACCESS")
         .stdout(Stdio::null())
         .stderr(std::fs::File::create(&errors).expect("writable"))
         .spawn()

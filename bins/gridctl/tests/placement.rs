@@ -28,6 +28,8 @@ impl Dev {
             .args(line.split(' '))
             .current_dir(self.folder.path())
             .env_remove("RAFTGRID_ENDPOINTS")
+            .env_remove("RAFTGRID_ACCESS")
+            .env("XDG_CONFIG_HOME", self.folder.path())
             .stdin(Stdio::null())
             .output()
             .expect("it starts")

@@ -140,7 +140,7 @@ impl Training {
         let mut command = Command::new(launch::sibling("gridctl")?);
         command.arg("train").arg(script).args(["--name", &self.job, "--shards", &trainers, "--trainers", &trainers]);
         command.args(["--rounds", &rounds, "--seed", "1", "--verify", "0"]);
-        command.args(["--endpoints", &self.state.endpoints().join(",")]);
+        command.args(["--endpoints", &self.state.endpoints().join(",")]).env_remove("RAFTGRID_ACCESS");
         command.args(["--", &self.gate.address()?, &shape.mib.to_string(), if shape.loads { "1" } else { "0" }]);
         let output = command.stdin(Stdio::null()).output().map_err(|error| failed(error.to_string()))?;
         match output.status.success() {

@@ -1,5 +1,5 @@
 //! `gridctl cluster certs`: makes a certificate authority for one cluster and a certificate for
-//! each replica, for mutual TLS.
+//! each replica. Other replicas and clients verify it.
 //!
 //! Needs no cluster. No file is ever overwritten. If the directory has an authority already, that
 //! one signs. To renew certificates, copy the two files of the authority into a new directory. Each
@@ -8,11 +8,12 @@
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
 use std::io::Write;
+use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_rpc::tls::{can_be_certified, node_name, verify};
+use raftgrid_rpc::tls::{api_name, can_be_certified, node_name, verify};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
@@ -44,6 +45,9 @@ pub(crate) struct Certs {
     /// Days until the certificates expire
     #[structopt(long, default_value = "365", value_name = "N")]
     days: u32,
+    /// DNS names and IP addresses for browsers and etcd clients, such as a,10.0.0.1
+    #[structopt(long, value_name = "LIST")]
+    hosts: Option<String>,
 }
 
 pub(crate) fn run(context: &Context, command: &Certs) -> Result<()> {
@@ -60,6 +64,7 @@ pub(crate) fn run(context: &Context, command: &Certs) -> Result<()> {
         return Err(Failure::usage(cause, format!("--days 1 to {DAYS_MAX}")));
     }
     let nodes = nodes(&command.nodes)?;
+    let hosts = command.hosts.as_deref().map_or(Ok(Vec::new()), |list| hosts(list, name))?;
     let dir = context.global.dir.clone();
     let dir = dir.ok_or_else(|| Failure::usage("--dir is not given", "--dir DIR, the directory for the files"))?;
     let taken = nodes.iter().flat_map(|node| [certificate(&dir, *node), key(&dir, *node)]);
@@ -72,7 +77,8 @@ pub(crate) fn run(context: &Context, command: &Certs) -> Result<()> {
     }
     fs::create_dir_all(&dir).map_err(|error| failed(&dir, error))?;
     let (authority, made) = authority(&dir, name)?;
-    let signed = nodes.iter().map(|node| sign(&authority, &node_name(name, *node), command.days));
+    let shared_names = [vec![api_name(name)], hosts.clone()].concat();
+    let signed = nodes.iter().map(|node| sign(&authority, &node_name(name, *node), &shared_names, command.days));
     for (node, signed) in nodes.iter().zip(signed.collect::<Result<Vec<_>>>()?) {
         write(&key(&dir, *node), &signed.key, 0o600)?;
         write(&certificate(&dir, *node), &signed.certificate, 0o644)?;
@@ -95,6 +101,7 @@ pub(crate) fn run(context: &Context, command: &Certs) -> Result<()> {
     let sentence = format!("{what} for replicas {list} of {name} are in {}", dir.display());
     let json = json!({
         "dir": dir, "cluster_name": name, "nodes": nodes, "authority_made": made, "days": command.days,
+        "hosts": hosts,
     });
     context.output.done(sentence, &json);
     Ok(())
@@ -122,6 +129,24 @@ fn nodes(list: &str) -> Result<BTreeSet<u64>> {
         return Err(bad(&format!("there are more than {NODES_MAX} ids")));
     }
     Ok(nodes)
+}
+
+/// Every certificate gets these names. So none may match the name of a replica, or each replica could
+/// act as that one.
+fn hosts(list: &str, cluster_name: &str) -> Result<Vec<String>> {
+    let check = |host: &str| {
+        let host = host.trim().to_ascii_lowercase();
+        let id = host.strip_prefix("node-").and_then(|rest| rest.split('.').next()?.parse::<u64>().ok());
+        let why = if id.is_some_and(|id| host.eq_ignore_ascii_case(&node_name(cluster_name, id))) {
+            "is the name by which a replica proves its identity"
+        } else if host.parse::<IpAddr>().is_err() && !host.split('.').all(can_be_certified) {
+            "is not a DNS name or an IP address"
+        } else {
+            return Ok(host);
+        };
+        Err(Failure::usage(format!("--hosts: `{host}` {why}"), "--hosts grid.example.org,10.0.0.1, without ports"))
+    };
+    list.split(',').map(check).collect()
 }
 
 struct Authority {
@@ -177,10 +202,11 @@ fn named(common_name: &str) -> DistinguishedName {
     name
 }
 
-/// Makes a certificate for `name`, for both ends of a connection, and checks it as controld does.
-fn sign(authority: &Authority, name: &str, days: u32) -> Result<Signed> {
+/// Makes a certificate for both ends of a connection, and checks it as controld does.
+fn sign(authority: &Authority, name: &str, shared_names: &[String], days: u32) -> Result<Signed> {
     let key = KeyPair::generate().map_err(not_made)?;
-    let mut params = CertificateParams::new(vec![name.to_owned()]).map_err(not_made)?;
+    let names = [vec![name.to_owned()], shared_names.to_vec()].concat();
+    let mut params = CertificateParams::new(names).map_err(not_made)?;
     params.distinguished_name = named(name);
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];

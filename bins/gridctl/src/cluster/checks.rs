@@ -72,6 +72,7 @@ pub(super) fn judge(survey: &Survey) -> Vec<Check> {
         summarize("clocks", from_metrics(survey, clock)),
         summarize("disks", disks(survey)),
         summarize("certificates", from_metrics(survey, certificate)),
+        summarize("access", from_metrics(survey, access)),
         summarize("limits", from_metrics(survey, open_files)),
         summarize("workers", workers(survey)),
     ]
@@ -119,6 +120,9 @@ fn replicas(survey: &Survey) -> Vec<Finding> {
     for replica in &survey.replicas {
         let name = name(replica);
         findings.push(match &replica.state {
+            Err(cause) if survey.has_host_token => {
+                unknown(format!("{name} was not checked ({cause})"), "an access file from gridctl user add")
+            }
             Err(cause) => problem(
                 format!("{name} doesn't answer ({cause})"),
                 "start it and read its log; if it is lost for good, gridctl member replace",
@@ -264,6 +268,14 @@ fn certificate(name: &str, metrics: &Metrics) -> Option<Finding> {
             problem(format!("the certificate of {name} expires in {days:.1} days"), advice)
         }
         Some(days) => ok(format!("{name} has {days:.0} days left")),
+    })
+}
+
+fn access(name: &str, metrics: &Metrics) -> Option<Finding> {
+    Some(if metrics.value("raftgrid_insecure_state")? > 0.0 {
+        problem(format!("{name} runs with --insecure"), "give it certificates, and start it without --insecure")
+    } else {
+        ok(format!("{name} runs without --insecure"))
     })
 }
 

@@ -5,7 +5,8 @@ use raftgrid_proto::v1::{Eligibility, Member, Node, NodeStatus, StateResponse};
 use super::{judge, Status};
 use crate::cluster::survey::{List, Metrics, Replica, Survey};
 
-const METRICS: [(&str, f64); 4] = [
+const METRICS: [(&str, f64); 5] = [
+    ("insecure_state", 0.0),
     ("disk_free_bytes", 5e10),
     ("log_fsync_age_seconds", 0.0),
     ("process_open_fds_count", 80.0),
@@ -34,6 +35,7 @@ fn healthy() -> Survey {
         members: Ok((1..=3).map(|node_id| Member { node_id, ..Member::default() }).collect()),
         quorum: Ok(()),
         nodes: Ok(List { rows: vec![node], truncated: false }),
+        has_host_token: false,
     }
 }
 
@@ -94,6 +96,7 @@ fn each_fault_is_found_by_its_check_only() {
     finds("disks", "hung for 9 s", |it| set_metric(it, "log_fsync_age_seconds", 9.0));
     finds("certificates", "in 2.0 days", |it| set_metric(it, "peer_certificate_left_seconds", 172_800.0));
     finds("certificates", "has expired", |it| set_metric(it, "peer_certificate_left_seconds", 0.0));
+    finds("access", "replica 3 runs with --insecure", |it| set_metric(it, "insecure_state", 1.0));
     finds("limits", "801 of 1000", |it| set_metric(it, "process_open_fds_count", 801.0));
     finds("workers", "w is unhealthy", |it| worker(it).set_status(NodeStatus::UNHEALTHY));
 }
@@ -119,7 +122,7 @@ fn harmless_differences_are_accepted() {
 fn missing_metrics_are_unknown_and_hide_no_problem() {
     let mut survey = healthy();
     survey.replicas[0].metrics = Err("refused".to_owned());
-    assert_eq!(with_status(&survey, Status::Unknown), ["clocks", "disks", "certificates", "limits"]);
+    assert_eq!(with_status(&survey, Status::Unknown), ["clocks", "disks", "certificates", "access", "limits"]);
     finds("disks", "replica 3 refuses new data", |it| {
         it.replicas[2].metrics = Err("refused".to_owned());
         state(it).set_lacks_disk_space(true);
@@ -130,7 +133,21 @@ fn missing_metrics_are_unknown_and_hide_no_problem() {
 fn no_check_passes_if_no_replica_answers() {
     let cause = || "refused".to_owned();
     let replica = Replica { id: None, endpoint: "a:1".to_owned(), state: Err(cause()), metrics: Err(cause()) };
-    let survey = Survey { replicas: vec![replica], members: Err(cause()), quorum: Err(cause()), nodes: Err(cause()) };
+    let survey = Survey {
+        replicas: vec![replica],
+        members: Err(cause()),
+        quorum: Err(cause()),
+        nodes: Err(cause()),
+        has_host_token: false,
+    };
     assert_eq!(with_status(&survey, Status::Problem), ["quorum", "replicas"]);
     assert!(with_status(&survey, Status::Ok).is_empty());
+}
+
+#[test]
+fn a_replica_that_refuses_the_admin_file_of_another_is_no_problem() {
+    let mut survey = Survey { has_host_token: true, ..healthy() };
+    survey.replicas[2].state = Err("refused".to_owned());
+    assert_eq!(with_status(&survey, Status::Unknown), ["replicas"]);
+    assert!(with_status(&survey, Status::Problem).is_empty());
 }

@@ -2,7 +2,8 @@
 //!
 //! The archive must have no secrets, so this file names each field of a task, job or worker that it
 //! copies. Don't add text that a user or a task wrote, except names. Even the reason of a failure
-//! can quote a command or its output.
+//! can quote a command or its output. It reads no file: data directories have tokens, in admin.json
+//! and identity.json.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -28,7 +29,7 @@ const FOLDER: &str = "raftgrid-debug";
 
 pub(super) fn run(context: &Context, target: &Path) -> Result<()> {
     exit_on_interrupt();
-    let (survey, reader) = survey::collect(context, context.client()?);
+    let (survey, reader) = survey::collect(context, context.client()?)?;
     let mut archive = Archive::default();
     archive.add("doctor.json", Ok(json!(checks::judge(&survey))));
 

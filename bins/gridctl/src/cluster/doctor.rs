@@ -11,7 +11,7 @@ use crate::context::Context;
 
 pub(super) fn run(context: &Context) -> Result<()> {
     exit_on_interrupt();
-    let (survey, _) = survey::collect(context, context.client()?);
+    let (survey, _) = survey::collect(context, context.client()?)?;
     let checks = checks::judge(&survey);
     context.output.show(&["check", "status", "finding"], checks.iter().map(row).collect(), &json!(checks));
     let failed: Vec<&str> = checks.iter().filter(|it| it.status == Status::Problem).map(|it| it.check).collect();

@@ -25,6 +25,7 @@ use raftgrid_rpc::methods as rpc;
 use serde_json::{json, Value};
 use structopt::StructOpt;
 
+use crate::access::issue::{self, Destination};
 use crate::context::Context;
 
 #[derive(Debug, StructOpt)]
@@ -32,7 +33,7 @@ pub(crate) enum Cluster {
     /// Show role, term and log of every replica
     #[structopt(aliases = &["state", "describe"])]
     Status,
-    /// Check quorum, replicas, clocks, disks, certificates, versions, limits and workers
+    /// Check quorum, replicas, clocks, disks, certificates, access, versions, limits and workers
     Doctor,
     /// Write an archive for a bug report, without secrets
     Debug {
@@ -66,8 +67,10 @@ pub(crate) enum Cluster {
     Restore(restore::Restore),
     /// Let one replica continue alone after the majority is lost for good (offline)
     Recover(recover::Recover),
-    /// Make certificates for TLS between replicas, into --dir (offline)
+    /// Make certificates for the TLS ports of replicas, into --dir (offline)
     Certs(certs::Certs),
+    /// Print an access file without a token, for users with a JWT
+    Access(Destination),
 }
 
 pub(crate) fn run(context: &Context, command: Cluster) -> Result<()> {
@@ -84,6 +87,7 @@ pub(crate) fn run(context: &Context, command: Cluster) -> Result<()> {
         Cluster::Restore(args) => restore::run(context, &args),
         Cluster::Recover(args) => recover::run(context, &args),
         Cluster::Certs(args) => certs::run(context, &args),
+        Cluster::Access(destination) => issue::without_token(context, &destination),
     }
 }
 
@@ -122,8 +126,7 @@ fn snapshot(context: &Context) -> Result<()> {
 /// Asks each replica for its state. Fails if no majority answers.
 fn status(context: &Context) -> Result<()> {
     exit_on_interrupt();
-    let client = context.client()?;
-    let states = client.cluster_states();
+    let states = survey::ask_states(&context.client()?)?;
     let (mut rows, mut items, mut answered) = (Vec::new(), Vec::new(), 0);
     for (address, state) in &states {
         match state {

@@ -7,11 +7,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use protobuf::Message;
 use raftgrid_client::{Client, ClientError};
+use raftgrid_dev_cluster::failure::Failure;
 use raftgrid_proto::v1::{
-    Consistency, ListNodesRequest, Member, MembersRequest, Node, StateResponse, StatsRequest, StatsResponse,
-    VerifyLeaderRequest,
+    Consistency, ListNodesRequest, Member, MembersRequest, Node, ProofKind, StateResponse, StatsRequest, StatsResponse,
+    VerifyLeaderRequest, WhoamiRequest,
 };
 use raftgrid_rpc::methods::{self as rpc, Rpc};
+use raftgrid_rpc::rule::{role_name, Need};
 
 use crate::context::Context;
 use crate::limits::{SURVEY_PAGES_MAX, SURVEY_TIMEOUT};
@@ -26,6 +28,8 @@ pub(super) struct Survey {
     /// Whether the leader has proved that a majority follows it.
     pub(super) quorum: Answer<()>,
     pub(super) nodes: Answer<List<Node>>,
+    /// The caller uses admin.json, which only one replica accepts.
+    pub(super) has_host_token: bool,
 }
 
 pub(super) struct Replica {
@@ -116,11 +120,33 @@ fn best_endpoint(states: &[(String, Result<StateResponse, ClientError>)]) -> Opt
     best.map(|(endpoint, _)| endpoint.clone())
 }
 
-/// Surveys the cluster. The reader serves further questions.
-pub(super) fn collect(context: &Context, client: Client) -> (Survey, Reader) {
-    let timeout = context.global.timeout().min(SURVEY_TIMEOUT);
+/// The endpoint of each replica, and its answer.
+type States = Vec<(String, Result<StateResponse, ClientError>)>;
+
+/// Asks each replica for its state. Fails if none answers and the caller's access is the reason.
+pub(super) fn ask_states(client: &Client) -> Result<States, Failure> {
     let mut states = client.cluster_states();
+    let is_refusal =
+        |error: &ClientError| matches!(error, ClientError::Denied(_)) || error.handshake_problem().is_some();
+    let refused = states.iter().position(|(_, state)| state.as_ref().is_err_and(is_refusal));
+    match refused.filter(|_| states.iter().all(|(_, state)| state.is_err())) {
+        Some(at) => Err(states.swap_remove(at).1.expect_err("it has refused").into()),
+        None => Ok(states),
+    }
+}
+
+/// Surveys the cluster. The reader serves further questions. Fails only if the caller isn't allowed to.
+pub(super) fn collect(context: &Context, client: Client) -> Result<(Survey, Reader), Failure> {
+    let timeout = context.global.timeout().min(SURVEY_TIMEOUT);
+    let mut states = ask_states(&client)?;
     let mut reader = Reader { client, endpoint: best_endpoint(&states), timeout };
+
+    let caller = reader.call(&rpc::WHOAMI, &WhoamiRequest::new()).ok().map(|mut answer| answer.take_identity());
+    if let Some(caller) = caller.as_ref().filter(|caller| !Need::Operate.is_met_by(caller.role)) {
+        let cause = format!("not allowed: this needs the role operator, and yours is {}", role_name(caller.role));
+        return Err(Failure::new(cause, "gridctl cluster status"));
+    }
+    let has_host_token = caller.is_some_and(|caller| caller.proof == ProofKind::PROOF_HOST_TOKEN);
 
     let request = MembersRequest { consistency: Consistency::LOCAL, ..MembersRequest::default() };
     let members = reader.call(&rpc::CLUSTER_MEMBERS, &request).map(|mut answer| answer.take_members().into_vec());
@@ -156,7 +182,7 @@ pub(super) fn collect(context: &Context, client: Client) -> (Survey, Reader) {
         replicas.push(Replica { id, endpoint, state, metrics });
     }
     replicas.sort_by_key(|replica| replica.id);
-    (Survey { replicas, members, quorum, nodes }, reader)
+    Ok((Survey { replicas, members, quorum, nodes, has_host_token }, reader))
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use raftgrid_client::ClientConfig;
 use raftgrid_dev_cluster::failure::{Failure, Result};
 use raftgrid_dev_cluster::interrupt::Interrupt;
 use raftgrid_dev_cluster::launch;
@@ -105,7 +106,7 @@ fn act(global: &Global, args: &Demo, directory: &Path, interrupt: &Interrupt) ->
     let started = dev::start(directory, &up, interrupt)?;
     let ready = dev::ready(&started, interrupt)?;
     dev::show(Output::Table, &started.0, &ready);
-    let client = connect(started.0.endpoints(), global)?;
+    let client = connect(ClientConfig::new(started.0.endpoints()), global)?;
     let stage = Stage { directory, client: &client, interrupt };
     let mut records = Vec::new();
     for (name, workers, troubled) in

@@ -7,7 +7,7 @@ use raftgrid_dev_cluster::output::line;
 use raftgrid_proto::v1::{AuditJobResponse, RecomputeRoundResponse};
 use serde_json::{json, Value};
 
-use crate::context::{connect, Context};
+use crate::context::Context;
 
 /// The results of one replica.
 #[derive(Clone, Debug, Default)]
@@ -27,7 +27,7 @@ pub(crate) fn on_each(context: &Context, audit: &AuditJobResponse) -> Result<Vec
     let range = (audit.get_retained_from_round(), audit.get_rounds_committed());
     let mut all = Vec::new();
     for endpoint in context.endpoints()? {
-        let client = connect(vec![endpoint.clone()], &context.global)?;
+        let client = context.client_at(&endpoint)?;
         let mut found = Recomputed { endpoint, range, ..Recomputed::default() };
         for round in range.0..range.1 {
             let answer = client.recompute_round(audit.get_job_id(), round)?;

@@ -66,7 +66,8 @@ pub(crate) fn run(context: &Context, args: &Rerun) -> Result<()> {
 pub(super) fn next_name(client: &Client, old: &str) -> Result<String> {
     for name in next_names(old) {
         match client.get_job(&name) {
-            Ok(_) => {}
+            // Names are global, so another group may have this one.
+            Ok(_) | Err(ClientError::Denied(_)) => {}
             Err(ClientError::NotFound(_)) => return Ok(name),
             Err(error) => return Err(error.into()),
         }

@@ -39,7 +39,10 @@ fn the_reference_of_gridctl_has_its_verbs_and_no_unknown_flag() {
     }
     // Verbs: the rows of the table in the section on gridctl.
     let section = document.split("## ").find(|section| section.starts_with("gridctl")).expect("a section on gridctl");
-    for noun in ["dev", "job", "task", "node", "schedule", "queue", "kv", "artifact", "member", "cluster", "debug"] {
+    for noun in [
+        "dev", "job", "task", "node", "schedule", "queue", "kv", "artifact", "member", "cluster", "user", "token",
+        "group", "debug",
+    ] {
         let row = section.lines().find(|line| line.starts_with(&format!("| `{noun}` |"))).expect("a row for each noun");
         let commands = help(gridctl, &[noun.to_owned()]);
         let below = commands.split_once("SUBCOMMANDS:").expect("it has verbs").1;

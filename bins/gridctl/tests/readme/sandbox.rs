@@ -64,6 +64,8 @@ impl Sandbox {
             .current_dir(self.folder.path())
             .env("PATH", format!("{}:{path}", programs().display()))
             .env_remove("RAFTGRID_ENDPOINTS")
+            .env_remove("RAFTGRID_ACCESS")
+            .env("XDG_CONFIG_HOME", self.folder.path())
             .env_remove("VIRTUAL_ENV")
             .env("PYTHONPATH", self.path("ml-code/src"))
             // As on a worker, so that a script computes the same bits alone.

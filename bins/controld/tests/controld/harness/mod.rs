@@ -383,6 +383,7 @@ impl Cluster {
         let output = Command::new(program("gridctl"))
             .args(args)
             .args(["--endpoints", &self.endpoints().join(",")])
+            .env_remove("RAFTGRID_ACCESS")
             .stdin(Stdio::null())
             .output()
             .expect("gridctl runs");
