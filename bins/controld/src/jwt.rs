@@ -90,6 +90,10 @@ pub(crate) fn start(config: &Config, metrics: &Registry, logger: &Logger) -> Res
 struct Provider(Verifier);
 
 impl IdentityProvider for Provider {
+    fn has_keys(&self) -> bool {
+        self.0.has_keys()
+    }
+
     fn verify(&self, jwt: &str) -> Result<CallerIdentity, String> {
         self.0.verify(jwt)
     }

@@ -227,5 +227,8 @@ async fn explain(core: Arc<Core>, _: Context, request: ExplainTaskRequest) -> An
     // For a task that waits for a node, the leader knows more than the rows: its schedule,
     // reachable nodes and reservations.
     let from_leader = ask(|done| core.ports.leader.explain(task_id.to_owned(), done)).await?;
-    Ok(from_leader.unwrap_or(explanation))
+    Ok(match from_leader {
+        Some(from_leader) => ExplainTaskResponse { timeline: explanation.timeline, ..from_leader },
+        None => explanation,
+    })
 }

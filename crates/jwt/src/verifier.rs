@@ -67,6 +67,10 @@ impl Verifier {
         self.verify_at(token, now.as_millis() as u64)
     }
 
+    pub fn has_keys(&self) -> bool {
+        self.current.read().keys.count() > 0
+    }
+
     pub(crate) fn verify_at(&self, token: &str, now_ms: u64) -> Result<CallerIdentity, String> {
         let trusted = self.current.read().clone();
         let hash = digest(&SHA256, token.as_bytes()).as_ref().to_vec();

@@ -50,8 +50,10 @@ impl fmt::Display for Unfit {
             Self::Eligibility(Eligibility::ELIGIBLE) => f.write_str("eligible"),
             Self::Eligibility(Eligibility::CORDONED) => f.write_str("cordoned"),
             Self::Eligibility(Eligibility::DRAINING) => f.write_str("draining"),
-            Self::Constraint { key, wanted, found: Some(found) } => write!(f, "{key} is {found}, wanted {wanted}"),
-            Self::Constraint { key, wanted, found: None } => write!(f, "has no {key}, wanted {wanted}"),
+            Self::Constraint { key, wanted, found: Some(found) } if !found.is_empty() => {
+                write!(f, "{key} is {found}, wanted {wanted}")
+            }
+            Self::Constraint { key, wanted, .. } => write!(f, "has no {key}, wanted {wanted}"),
             Self::Unable(task_type) => write!(f, "cannot run tasks of type {task_type}; see its log"),
             Self::TaskType(task_type) => write!(f, "runs no tasks of type {task_type}"),
             Self::Capacity { resource, wanted, free } => write!(f, "{resource}: {free} free, wanted {wanted}"),
@@ -329,7 +331,7 @@ mod tests {
         let cases = [
             (constrained("disk", "hdd"), "disk is ssd, wanted hdd"),
             (constrained("zone", "1"), "has no zone, wanted 1"),
-            (constrained("cloud_provider", "aws"), "cloud_provider is , wanted aws"),
+            (constrained("cloud_provider", "aws"), "has no cloud_provider, wanted aws"),
         ];
         for (task, why) in cases {
             assert_eq!(eligible(&task, &labelled).expect_err("must be refused").to_string(), why);

@@ -34,9 +34,11 @@ pub(crate) fn login(context: &Context, args: &Login) -> Result<()> {
     exit_on_interrupt();
     let path = login_path()?;
     let mut file = lookup::read(&args.file, &context.global)?;
-    if let Some(token_file) = args.token_file.clone().or(file.token_file.take()) {
+    // Only the user may name a file to send. The access file may come from a stranger.
+    file.token_file = None;
+    if let Some(token_file) = &args.token_file {
         // Later commands run in other directories.
-        (file.token, file.token_file) = (None, Some(absolute(&token_file)?));
+        (file.token, file.token_file) = (None, Some(absolute(token_file)?));
     }
     if file.token.is_none() && file.token_file.is_none() {
         return Err(Failure::usage("the access file has no token", "--token-file PATH, with the file of your JWT"));

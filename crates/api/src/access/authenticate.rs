@@ -2,10 +2,11 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use grpcio::RpcContext;
+use grpcio::{RpcContext, RpcStatusCode};
 use raftgrid_manifest::{views, Rows};
 use raftgrid_proto::v1::{AccessRole, CallerIdentity, Consistency, ProofKind, TaskRow, TokenRow};
 use raftgrid_rpc::relay::Relayed;
+use raftgrid_rpc::status::status;
 use raftgrid_rpc::token::{TaskClaim, Token, TokenKind, METADATA_KEY};
 
 use super::config::Anonymous;
@@ -84,8 +85,12 @@ pub(crate) async fn authenticate_token(
 
 fn verify_jwt(core: &Core, token: &Token) -> Result<CallerIdentity, Refusal> {
     let no_provider = || "the token is not one of raftgrid, and this replica has no identity provider".to_owned();
-    let verified = core.access.provider.as_ref().ok_or_else(no_provider).and_then(|it| it.verify(token.expose()));
-    let CallerIdentity { principal, role, expires_ms, .. } = verified.map_err(Refusal::Token)?;
+    let provider = core.access.provider.as_ref().ok_or_else(no_provider).map_err(Refusal::Token)?;
+    let refusal = |why| match provider.has_keys() {
+        true => Refusal::Token(why),
+        false => Refusal::Failed(status(RpcStatusCode::UNAVAILABLE, why).into()),
+    };
+    let CallerIdentity { principal, role, expires_ms, .. } = provider.verify(token.expose()).map_err(refusal)?;
     Ok(CallerIdentity { principal, role, expires_ms, proof: ProofKind::PROOF_JWT, ..CallerIdentity::default() })
 }
 

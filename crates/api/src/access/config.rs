@@ -58,6 +58,8 @@ impl Anonymous {
 
 /// Checks the JWTs of an identity provider.
 pub trait IdentityProvider: Send + Sync {
+    /// Whether it has any keys. Without them, clients should try another replica.
+    fn has_keys(&self) -> bool;
     /// Returns the principal, role and expiry of a valid JWT, or one line with the reason. Must not
     /// block.
     fn verify(&self, jwt: &str) -> Result<CallerIdentity, String>;

@@ -232,7 +232,8 @@ fn reproducible(job_row: &JobRow, scan: &LedgerScan) -> (&'static str, String) {
     if job.compared == 0 {
         return ("unverified", "no (round, shard) was computed twice; see the job's `verify`".to_owned());
     }
-    ("yes", format!("{} results were computed twice, with equal bytes; none differed", job.compared))
+    let results = if job.compared == 1 { "result was" } else { "results were" };
+    ("yes", format!("{} {results} computed twice, with equal bytes; none differed", job.compared))
 }
 
 fn accepted(row: &ContributionRow, has_model_version: bool) -> Contribution {

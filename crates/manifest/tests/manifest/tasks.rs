@@ -122,7 +122,7 @@ fn assign_refuses_tasks_and_nodes_that_do_not_fit() {
         (&[("t", "node-b")], Outcome::PRECONDITION, "not heard from"),
         (&[("t", "node-c")], Outcome::PRECONDITION, "cordoned"),
         (&[("gpu", "node-a")], Outcome::PRECONDITION, "gpus: 0 free, wanted 1"),
-        (&[("far", "node-a")], Outcome::PRECONDITION, "region is , wanted mars"),
+        (&[("far", "node-a")], Outcome::PRECONDITION, "has no region, wanted mars"),
         (&[("t", "node-a"), ("t", "node-a")], Outcome::PRECONDITION, "ASSIGNED"),
     ];
     for (pairs, outcome, why) in cases {

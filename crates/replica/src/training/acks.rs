@@ -31,8 +31,6 @@ pub(crate) fn ack_of(reply: CommandReply) -> Result<Ack, CallError> {
         | Outcome::PRECONDITION
         | Outcome::NOT_FOUND
         | Outcome::ALREADY_EXISTS
-        | Outcome::TOKEN_INVALID
-        | Outcome::OTHER_GROUP
         | Outcome::OUTCOME_UNKNOWN => (false, AckOutcome::ACK_STALE),
     };
     let mut ack = Ack::new();

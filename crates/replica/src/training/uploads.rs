@@ -65,7 +65,7 @@ impl Uploads {
     }
 
     fn finish_value(&self, caller: Caller, file: FinishedFile) -> Result<Uploaded, CallError> {
-        let Caller { principal, proof } = caller;
+        let Caller { principal, proof, .. } = caller;
         let description = Description { kind: "value".to_owned(), principal, proof, ..Description::default() };
         let placed = self.artifacts.place(&description, file.writer, file.digest)?;
         Ok(Uploaded::Value { artifact_id: placed.artifact_id, receipts: placed.receipts, digest: placed.digest })

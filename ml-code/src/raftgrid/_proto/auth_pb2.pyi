@@ -90,18 +90,20 @@ class WhoamiResponse(_message.Message):
     def __init__(self, identity: _Optional[_Union[CallerIdentity, _Mapping]] = ...) -> None: ...
 
 class CreateTokenRequest(_message.Message):
-    __slots__ = ("token_sha256", "principal", "role", "ttl_ms", "uses")
+    __slots__ = ("token_sha256", "principal", "role", "ttl_ms", "uses", "request_id")
     TOKEN_SHA256_FIELD_NUMBER: _ClassVar[int]
     PRINCIPAL_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     USES_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     token_sha256: bytes
     principal: str
     role: AccessRole
     ttl_ms: int
     uses: int
-    def __init__(self, token_sha256: _Optional[bytes] = ..., principal: _Optional[str] = ..., role: _Optional[_Union[AccessRole, str]] = ..., ttl_ms: _Optional[int] = ..., uses: _Optional[int] = ...) -> None: ...
+    request_id: str
+    def __init__(self, token_sha256: _Optional[bytes] = ..., principal: _Optional[str] = ..., role: _Optional[_Union[AccessRole, str]] = ..., ttl_ms: _Optional[int] = ..., uses: _Optional[int] = ..., request_id: _Optional[str] = ...) -> None: ...
 
 class CreateTokenResponse(_message.Message):
     __slots__ = ("token",)
@@ -136,12 +138,14 @@ class RevokeTokenResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class JoinRequest(_message.Message):
-    __slots__ = ("node_id", "token_sha256")
+    __slots__ = ("node_id", "token_sha256", "request_id")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     TOKEN_SHA256_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     token_sha256: bytes
-    def __init__(self, node_id: _Optional[str] = ..., token_sha256: _Optional[bytes] = ...) -> None: ...
+    request_id: str
+    def __init__(self, node_id: _Optional[str] = ..., token_sha256: _Optional[bytes] = ..., request_id: _Optional[str] = ...) -> None: ...
 
 class JoinResponse(_message.Message):
     __slots__ = ("token",)
