@@ -38,14 +38,27 @@ debs)
 
   python3 -m venv /opt/raftgrid
   /opt/raftgrid/bin/pip install --quiet --no-index --find-links /test/wheels /usr/share/raftgrid/*.whl
-  printf 'node_id = 1\nbootstrap = true\npreset = "local"\n' >>/etc/raftgrid/controld.toml
-  printf 'python = "/opt/raftgrid/bin/python"\npreset = "local"\n' >>/etc/raftgrid/workerd.toml
-  for unit in controld workerd; do
-    run_unit $unit ExecStartPre
-    run_unit $unit ExecStart &
-  done
-  export RAFTGRID_ENDPOINTS=127.0.0.1:40051
   cd /root
+  gridctl cluster certs --nodes 1 --cluster-name test --dir certs
+  install -o raftgrid -m 600 certs/ca.pem certs/node-1.pem certs/node-1-key.pem /etc/raftgrid
+  cat >>/etc/raftgrid/controld.toml <<END
+node_id = 1
+bootstrap = true
+preset = "local"
+cluster_name = "test"
+client_tls = true
+tls = { cert = "/etc/raftgrid/node-1.pem", key = "/etc/raftgrid/node-1-key.pem", ca = "/etc/raftgrid/ca.pem" }
+END
+  run_unit controld ExecStartPre
+  run_unit controld ExecStart &
+  timeout 120 sh -c 'until [ -f /var/lib/raftgrid/admin.json ]; do sleep 1; done'
+  gridctl node invite --out /etc/raftgrid/join.json --access /var/lib/raftgrid/admin.json
+  gridctl user add anna --role submitter --group vision --out anna.json --access /var/lib/raftgrid/admin.json
+  printf 'python = "/opt/raftgrid/bin/python"\npreset = "local"\njoin = "/etc/raftgrid/join.json"\n' >>/etc/raftgrid/workerd.toml
+  run_unit workerd ExecStartPre
+  run_unit workerd ExecStart &
+  if gridctl job ls --endpoints 127.0.0.1:40051 --timeout 2s 2>/dev/null; then fail 'a client without TLS is served'; fi
+  export RAFTGRID_ACCESS=/root/anna.json
   train
   if setpriv --reuid=raftgrid-worker --regid=raftgrid-worker --init-groups ls /var/lib/raftgrid 2>/dev/null; then
     fail "tasks can read the replica's data"
@@ -56,6 +69,7 @@ debs)
     fail "tasks can read the worker's token"
   fi
 
+  rm /etc/raftgrid/*.pem /etc/raftgrid/join.json
   dpkg --purge raftgrid-controld raftgrid-workerd raftgrid-gridctl >/dev/null
   [ ! -e /etc/raftgrid ] || fail 'the purge left /etc/raftgrid'
   [ -f /var/lib/raftgrid/identity ] || fail "the purge deleted the replica's data"

@@ -194,12 +194,43 @@ fn call_python_functions(session: &mut Session) {
     session.run("gridctl task submit");
 }
 
+/// Runs one replica with the page's settings, and one worker.
 fn deploy(session: &mut Session) {
-    session.start_cluster(1, 0);
-    session.export();
+    let page = "docs/how-to/deploy.md";
+    let certs = blocks(page).into_iter().find(|block| block.language == "sh").expect("it makes certificates");
+    session.succeed(&certs.commands()[0]);
+    let [raft, client] = free_addresses();
+    let local =
+        [("/etc/raftgrid/join", "join"), ("/etc/raftgrid/", "certs/"), ("/var/lib/", ""), ("/opt/raftgrid", "./.venv")];
+    let mut settings = blocks(page).into_iter().filter(|block| block.language == "toml");
+    for file in ["controld.toml", "workerd.toml"] {
+        let text = settings.next().expect("the page shows the file").text;
+        session
+            .sandbox
+            .write(file, &local.iter().fold(text, |text, (documented, local)| text.replace(documented, local)));
+    }
+    session.spawn(&format!(
+        "controld --config controld.toml --client-tls --preset local --http-addr off --raft-addr {raft} \
+         --client-addr {client} --peers 1={raft}/{client}"
+    ));
+    session.write_script("docs/tutorial/train-your-own-model.md", "my-model/train.py");
+    session.replace("/var/lib/", "");
+    session.replace("--shards 10 --trainers 10 --rounds 300", "--shards 2 --trainers 1 --rounds 3");
+    log_in(session);
     let status = session.take("gridctl cluster status");
     // It asks each replica only once, with a short timeout.
     session.repeat_until(&status, |_| true);
+    session.run("gridctl user add");
+    session.run("gridctl node invite");
+    session.spawn("workerd --config workerd.toml");
+    session.run("gridctl train");
+}
+
+/// Adds the first user, as soon as the replica has written its admin's file.
+fn log_in(session: &mut Session) {
+    let add = session.take("gridctl user add");
+    session.repeat_until(&add, |_| true);
+    session.run("gridctl login");
 }
 
 fn mirror_artifacts(session: &mut Session) {
@@ -296,15 +327,17 @@ fn add_a_second_machine(session: &mut Session) {
     session.write_script("docs/tutorial/train-your-own-model.md", "my-model/train.py");
     let [raft, client] = free_addresses();
     session.sandbox.export(&format!("export RAFTGRID_RAFT_ADDR={raft} RAFTGRID_HTTP_ADDR=off"));
-    session.replace("10.0.0.1:40051", &client);
+    session.replace("10.0.0.1:40051", &format!("{client} --client-tls"));
     session.replace("~/", "\"$PWD\"/home/");
     session.replace("./workerd", "workerd");
     session.replace("/venv/", "/.venv/");
     session.replace("--rounds 300", "--rounds 10");
+    session.run("gridctl cluster certs");
     session.start("controld");
+    log_in(session);
+    session.run("gridctl node invite");
     session.start("workerd --node-id first");
     session.start("workerd --node-id second");
-    session.export();
     let list = session.take("gridctl node ls");
     session.repeat_until(&list, |nodes| nodes.split_whitespace().filter(|word| *word == "healthy").count() == 2);
     session.run("gridctl train");
