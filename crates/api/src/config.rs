@@ -4,7 +4,7 @@ use std::time::Duration;
 use raftgrid_telemetry::Registry;
 use slog::Logger;
 
-use crate::access::AccessConfig;
+use crate::access::config::AccessConfig;
 
 pub struct ApiConfig {
     pub access: AccessConfig,

@@ -11,11 +11,12 @@ use raftgrid_rpc::relay::Relayed;
 use raftgrid_rpc::status::no_leader;
 use slog::Logger;
 
-use crate::access::{confining_group, Access};
+use crate::access::permissions::confining_group;
+use crate::access::state::Access;
 use crate::batcher::Batcher;
 use crate::config::ApiConfig;
 use crate::connections::Connections;
-use crate::etcd::EtcdState;
+use crate::etcd::state::EtcdState;
 use crate::failure::Failure;
 use crate::limits;
 use crate::log_files::LogStore;

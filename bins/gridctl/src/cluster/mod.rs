@@ -2,6 +2,7 @@
 
 mod backup;
 mod backup_archive;
+mod backup_command;
 mod backup_format;
 mod backup_keys;
 mod backup_schedule;
@@ -54,7 +55,7 @@ pub(crate) enum Cluster {
     /// Write a snapshot of the state now
     Snapshot,
     /// Copy the state and all artifacts, while the cluster runs
-    Backup(backup::Backup),
+    Backup(backup_command::Backup),
     /// Make a key pair for encrypted backups, and print the public key (offline)
     BackupKey {
         /// File to create for the private key
@@ -81,7 +82,7 @@ pub(crate) fn run(context: &Context, command: Cluster) -> Result<()> {
         Cluster::Leader => leader(context),
         Cluster::MoveLeader { id } => move_leader(context, id),
         Cluster::Snapshot => snapshot(context),
-        Cluster::Backup(args) => backup::run(context, &args),
+        Cluster::Backup(args) => backup_command::run(context, &args),
         Cluster::BackupKey { identity } => backup_keys::generate(context, &identity),
         Cluster::VerifyBackup(source) => backup_verify::run(context, &source),
         Cluster::Restore(args) => restore::run(context, &args),

@@ -10,7 +10,8 @@ use raftgrid_rpc::status::status;
 use raftgrid_rpc::token::{TaskClaim, Token, TokenKind, METADATA_KEY};
 
 use super::config::Anonymous;
-use super::refusal::{on_fresh_rows, Refusal};
+use super::lag::on_fresh_rows;
+use super::refusal::Refusal;
 use crate::calls::read;
 use crate::context::{Context, Core};
 

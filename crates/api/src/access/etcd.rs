@@ -1,11 +1,18 @@
 //! Refusals as etcd words them. Its clients compare the texts, for example to get a new token.
 
+use grpcio::RpcStatusCode as Code;
 use raftgrid_rpc::methods::ETCD_AUTHENTICATE;
+use raftgrid_rpc::status::status;
 
 use super::refusal::Refusal;
 use super::Method;
-use crate::etcd::answers::{refuse, AUTH_FAILED, INVALID_AUTH_TOKEN, PERMISSION_DENIED, USER_EMPTY};
 use crate::failure::Failure;
+
+const AUTH_FAILED: (Code, &str) =
+    (Code::INVALID_ARGUMENT, "etcdserver: authentication failed, invalid user ID or password");
+const USER_EMPTY: (Code, &str) = (Code::INVALID_ARGUMENT, "etcdserver: user name is empty");
+pub(crate) const INVALID_AUTH_TOKEN: (Code, &str) = (Code::UNAUTHENTICATED, "etcdserver: invalid auth token");
+pub(crate) const PERMISSION_DENIED: (Code, &str) = (Code::PERMISSION_DENIED, "etcdserver: permission denied");
 
 /// Begin the paths of etcd's methods.
 const PACKAGES: [&str; 3] = ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."];
@@ -15,11 +22,12 @@ pub(super) fn as_etcd(method: Method, refusal: &Refusal) -> Option<Failure> {
     if !PACKAGES.iter().any(|package| method.path.starts_with(*package)) {
         return None;
     }
-    Some(refuse(match refusal {
+    let (code, message) = match refusal {
         Refusal::Rate(..) | Refusal::Missing(..) | Refusal::Failed(_) | Refusal::OtherHost => return None,
         _ if method.path == ETCD_AUTHENTICATE.method.name => AUTH_FAILED,
         Refusal::Anonymous(_) => USER_EMPTY,
         Refusal::Token(_) | Refusal::UnknownToken(_) | Refusal::Lease(_) => INVALID_AUTH_TOKEN,
         Refusal::Role(_) | Refusal::Object(_) => PERMISSION_DENIED,
-    }))
+    };
+    Some(Failure::Status(status(code, message)))
 }

@@ -13,12 +13,14 @@
 
 mod audit;
 mod authenticate;
-mod config;
-mod etcd;
-mod permissions;
+pub(crate) mod config;
+pub(crate) mod etcd;
+mod lag;
+pub(crate) mod permissions;
 mod rates;
 mod refusal;
 mod shares;
+pub(crate) mod state;
 mod targets;
 
 use std::future::Future;
@@ -30,51 +32,19 @@ use raftgrid_proto::v1::{AccessRole, CallerIdentity, Consistency, ProofKind};
 use raftgrid_rpc::methods::{Rpc, ETCD_CAMPAIGN, ETCD_LOCK, GET_ARTIFACT, GET_MODEL, HEARTBEAT, STREAM_LOGS};
 use raftgrid_rpc::rule::{role_name, Need, Rule};
 use raftgrid_rpc::token::Token;
-use raftgrid_telemetry::{Counter, Registry};
 
 pub(crate) use authenticate::{authenticate_token, Credentials};
 pub use config::{AccessConfig, Anonymous, IdentityProvider};
-pub(crate) use permissions::confining_group;
 pub(crate) use targets::Targeted;
 
 use crate::calls::{read, sleep};
 use crate::context::{Context, Core};
 use crate::failure::Answer;
 use crate::limits;
-use audit::Audit;
 use permissions::Missing;
-use rates::Rates;
 use refusal::Refusal;
-use shares::{Share, Shares};
+use shares::Share;
 use targets::Target;
-
-/// The state of access control on one replica.
-pub(crate) struct Access {
-    host_token: Option<Token>,
-    provider: Option<std::sync::Arc<dyn IdentityProvider>>,
-    /// By caller.
-    calls: Rates,
-    /// By IP address.
-    unknown_tokens: Rates,
-    shares: Shares,
-    audit: Audit,
-    anonymous_calls: Counter,
-}
-
-impl Access {
-    pub(crate) fn new(config: AccessConfig, metrics: &Registry) -> Self {
-        let help = "calls that were served without any proof of identity";
-        Self {
-            calls: Rates::new(config.calls_per_second, config.calls_per_second.saturating_mul(2)),
-            unknown_tokens: Rates::new(limits::REFUSALS_PER_SECOND, limits::REFUSALS_BURST),
-            shares: Shares::default(),
-            audit: Audit::new(&config, metrics),
-            anonymous_calls: metrics.counter("raftgrid_calls_anonymous_total", help, &[]),
-            host_token: config.host_token,
-            provider: config.provider,
-        }
-    }
-}
 
 /// What access control knows about a method.
 #[derive(Clone, Copy)]
@@ -188,7 +158,7 @@ impl Grant {
             authenticate::recheck(&*read(core, Consistency::LINEARIZABLE).await?.rows, identity)?;
         }
         let missing = if self.method.is_unary_read() { Missing::Allowed } else { Missing::Refused };
-        refusal::on_fresh_rows(core, |rows| permissions::check(rows, identity, &self.targets, missing)).await
+        lag::on_fresh_rows(core, |rows| permissions::check(rows, identity, &self.targets, missing)).await
     }
 
     fn check_limits(&mut self, core: &Core, identity: &CallerIdentity) -> Result<(), Refusal> {

@@ -3,12 +3,10 @@
 use std::time::Duration;
 
 use grpcio::RpcStatusCode;
-use raftgrid_manifest::{Rows, RowsError};
-use raftgrid_proto::v1::{Consistency, FailureReason};
+use raftgrid_manifest::RowsError;
+use raftgrid_proto::v1::FailureReason;
 use raftgrid_rpc::status::{failure, rate_limited, status};
 
-use crate::calls::read;
-use crate::context::Core;
 use crate::failure::{not_found, Failure};
 
 /// Each text is one line for the caller.
@@ -56,20 +54,6 @@ impl Refusal {
 }
 
 pub(super) const REASONS: [&str; 6] = ["anonymous", "token", "role", "object", "lease", "rate"];
-
-/// Runs `check` on this replica's rows. If their lag could cause its refusal, runs it again on rows
-/// that a quorum has confirmed.
-pub(super) async fn on_fresh_rows<T>(
-    core: &Core,
-    check: impl Fn(&dyn Rows) -> Result<T, Refusal>,
-) -> Result<T, Refusal> {
-    let rows = read(core, Consistency::LOCAL).await?.rows;
-    match check(&*rows) {
-        Err(refusal) if refusal.may_be_lag() => {}
-        outcome => return outcome,
-    }
-    check(&*read(core, Consistency::LINEARIZABLE).await?.rows)
-}
 
 impl From<Failure> for Refusal {
     fn from(failure: Failure) -> Self {

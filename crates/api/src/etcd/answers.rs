@@ -7,11 +7,12 @@ use raftgrid_proto::v1::{CommandReply, FailureReason, KvRefusal, Outcome};
 use raftgrid_rpc::status::{reason, status};
 use sha2::{Digest, Sha256};
 
+use crate::access::etcd::{INVALID_AUTH_TOKEN, PERMISSION_DENIED};
 use crate::context::Core;
 use crate::failure::{accepted, Answer, Failure};
 
 /// Errors of etcd: status code and message.
-pub(crate) type EtcdError = (Code, &'static str);
+pub(super) type EtcdError = (Code, &'static str);
 
 pub(super) const EMPTY_KEY: EtcdError = (Code::INVALID_ARGUMENT, "etcdserver: key is not provided");
 pub(super) const KEY_NOT_FOUND: EtcdError = (Code::INVALID_ARGUMENT, "etcdserver: key not found");
@@ -38,13 +39,8 @@ pub(super) const LEARNER_NOT_READY: EtcdError =
     (Code::FAILED_PRECONDITION, "etcdserver: can only promote a learner member which is in sync with leader");
 pub(super) const BAD_TRANSFEREE: EtcdError = (Code::FAILED_PRECONDITION, "etcdserver: bad leader transferee");
 pub(super) const AUTH_NOT_ENABLED: EtcdError = (Code::FAILED_PRECONDITION, "etcdserver: authentication is not enabled");
-pub(crate) const AUTH_FAILED: EtcdError =
-    (Code::INVALID_ARGUMENT, "etcdserver: authentication failed, invalid user ID or password");
-pub(crate) const USER_EMPTY: EtcdError = (Code::INVALID_ARGUMENT, "etcdserver: user name is empty");
-pub(crate) const INVALID_AUTH_TOKEN: EtcdError = (Code::UNAUTHENTICATED, "etcdserver: invalid auth token");
-pub(crate) const PERMISSION_DENIED: EtcdError = (Code::PERMISSION_DENIED, "etcdserver: permission denied");
 
-pub(crate) fn refuse((code, message): EtcdError) -> Failure {
+pub(super) fn refuse((code, message): EtcdError) -> Failure {
     Failure::Status(status(code, message))
 }
 

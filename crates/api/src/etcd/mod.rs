@@ -3,7 +3,7 @@
 //! Its keys are those of `KvService`. A handler has the error messages of etcd, because clients
 //! compare them.
 
-pub(crate) mod answers;
+mod answers;
 mod auth;
 mod calls;
 mod cluster;
@@ -15,11 +15,9 @@ mod maintenance;
 mod pacer;
 mod recent_events;
 mod snapshot;
-mod state;
+pub(crate) mod state;
 mod waiting;
 mod watch;
-
-pub(crate) use state::EtcdState;
 
 use crate::router::Router;
 

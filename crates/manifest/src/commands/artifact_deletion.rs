@@ -24,6 +24,9 @@ use crate::views;
 
 /// The kind of artifacts that are logs of tasks.
 pub const LOG_KIND: &str = "log";
+/// The kinds of artifacts that tasks store under their own ids.
+pub(super) const CHECKPOINT_KIND: &str = "checkpoint";
+pub(super) const OUTPUT_KIND: &str = "output";
 
 /// The first phase, or the second one if the command says `confirmed`.
 pub(crate) fn delete(machine: &mut Machine<'_>, command: &DeleteArtifact) -> Handled {

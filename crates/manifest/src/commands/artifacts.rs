@@ -12,7 +12,7 @@ use raftgrid_proto::v1::{
 };
 
 use crate::coding::{self, Code};
-use crate::commands::removal::{CHECKPOINT_KIND, OUTPUT_KIND};
+use crate::commands::artifact_deletion::{CHECKPOINT_KIND, OUTPUT_KIND};
 use crate::commands::{artifact_deletion, group_quotas, groups, lookup, name_versions, names};
 use crate::error::{Fault, Handled};
 use crate::keys;

@@ -8,6 +8,7 @@
 use raftgrid_proto::groups::{group_of, key_prefix};
 use raftgrid_proto::v1::{CommandReply, DeleteEnded, JobRow, RemoveJob, TaskRow};
 
+use crate::commands::artifact_deletion::{CHECKPOINT_KIND, OUTPUT_KIND};
 use crate::commands::artifact_use;
 use crate::commands::job_phase::{is_over, phase_name};
 use crate::commands::{artifact_deletion, dependents, kv, lookup, names};
@@ -19,10 +20,6 @@ use crate::read;
 use crate::reply::{invalid, precondition};
 use crate::rows::{Rows as _, RowsError, Table};
 use crate::tables::{self, ArtifactUsers, JobTable, TaskTable, User};
-
-/// The kinds of artifacts that tasks store under their own ids.
-pub(super) const CHECKPOINT_KIND: &str = "checkpoint";
-pub(super) const OUTPUT_KIND: &str = "output";
 
 /// Deletes a job by its name, as a user asked.
 pub(crate) fn remove_job(machine: &mut Machine<'_>, command: &RemoveJob) -> Handled {
