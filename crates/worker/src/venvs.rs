@@ -393,6 +393,11 @@ fn has_pip(mut python: std::process::Command) -> bool {
 
 /// Reads a requirements file from the bundle.
 pub(crate) fn read_requirements_file(name: &str, bundle: Option<&Path>) -> Result<String, PlanError> {
+    // The worker reads the file itself. So a path on its machine could name its token.
+    if bundle.is_none() {
+        let reason = format!("requirements: `{name}` needs a bundle; or give its text as `requirements`");
+        return Err(PlanError::new(exit_code::NO_INPUT, reason));
+    }
     let path = crate::plan::script_path(name, bundle)?;
     let size = fs::metadata(&path).map(|it| it.len()).unwrap_or(0);
     if size > REQUIREMENTS_BYTES_MAX as u64 {
@@ -432,6 +437,18 @@ mod tests {
                 name(&wanted(text, "b2"), &identity("3.11")),
                 "{text}"
             );
+        }
+    }
+
+    #[test]
+    fn a_requirements_file_is_only_read_from_the_bundle() {
+        let (bundle, secret) =
+            (tempfile::tempdir().expect("a folder"), tempfile::NamedTempFile::new().expect("a file"));
+        fs::write(bundle.path().join("list.txt"), "numpy").expect("writable");
+        assert_eq!(read_requirements_file("list.txt", Some(bundle.path())).expect("in the bundle"), "numpy");
+        for bundle in [None, Some(bundle.path())] {
+            let error = read_requirements_file(&secret.path().to_string_lossy(), bundle).expect_err("outside");
+            assert_eq!(error.code, exit_code::NO_INPUT);
         }
     }
 
