@@ -21,6 +21,7 @@ const HEADER_BYTES: usize = 16;
 const REQUEST_BYTES: u32 = 72;
 const STATE_AT: usize = HEADER_BYTES + 1;
 const UID_AT: usize = HEADER_BYTES + 64;
+const INODE_AT: usize = HEADER_BYTES + 68;
 
 /// Whether the kernel has found a socket before.
 static TCP_DIAG_WORKS: AtomicBool = AtomicBool::new(false);
@@ -75,8 +76,8 @@ pub fn peer_address(peer: &str) -> Option<SocketAddr> {
 
 /// Returns the user of the socket at `from` that is connected to `to`.
 ///
-/// Only an established socket counts. The kernel reports user 0 for one that is closing, and it
-/// returns a listening socket at `from` if there is no connection.
+/// Only an established socket with an inode counts. The kernel reports user 0 for one that is closing,
+/// and it returns a listening socket at `from` if there is no connection.
 fn owner(from: SocketAddr, to: SocketAddr) -> io::Result<Option<u32>> {
     match ask_netlink(from, to) {
         // Some sandboxes have no socket diagnostics.
@@ -100,9 +101,10 @@ fn ask_netlink(from: SocketAddr, to: SocketAddr) -> Result<Option<u32>, Errno> {
     })?;
     let word = |at: usize| [reply[at], reply[at + 1], reply[at + 2], reply[at + 3]];
     match u16::from_ne_bytes([reply[4], reply[5]]) {
-        SOCK_DIAG_BY_FAMILY if length >= UID_AT + 4 => {
+        SOCK_DIAG_BY_FAMILY if length >= INODE_AT + 4 => {
             TCP_DIAG_WORKS.store(true, Ordering::Relaxed);
-            Ok((reply[STATE_AT] == TCP_ESTABLISHED).then(|| u32::from_ne_bytes(word(UID_AT))))
+            let is_open = reply[STATE_AT] == TCP_ESTABLISHED && word(INODE_AT) != [0; 4];
+            Ok(is_open.then(|| u32::from_ne_bytes(word(UID_AT))))
         }
         // "Not found" is also the reply of a kernel without the module tcp_diag, for every connection.
         NLMSG_ERROR if TCP_DIAG_WORKS.load(Ordering::Relaxed) => Ok(None),
@@ -144,9 +146,9 @@ fn read_proc(from: SocketAddr, to: SocketAddr) -> io::Result<Option<u32>> {
     let tables =
         std::fs::read_to_string("/proc/net/tcp")? + &std::fs::read_to_string("/proc/net/tcp6").unwrap_or_default();
     Ok(tables.lines().find_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().take(8).collect();
-        let [_, source, destination, state, _, _, _, uid] = fields[..] else { return None };
-        let established = u8::from_str_radix(state, 16) == Ok(TCP_ESTABLISHED);
+        let fields: Vec<&str> = line.split_whitespace().take(10).collect();
+        let [_, source, destination, state, _, _, _, uid, _, inode] = fields[..] else { return None };
+        let established = u8::from_str_radix(state, 16) == Ok(TCP_ESTABLISHED) && inode != "0";
         (established && proc_address(source)? == from && proc_address(destination)? == to).then(|| uid.parse().ok())?
     }))
 }
