@@ -19,6 +19,7 @@ class Table:
         self.position = 0
         self.answers = {}
         self.stale_epochs = set()
+        self.ended_jobs = set()
         self.writers = []
 
 
@@ -32,6 +33,8 @@ class _Service(kv_pb2_grpc.KvServiceServicer):
         with table.lock:
             if request.lease_epoch in table.stale_epochs:
                 refuse(context, grpc.StatusCode.FAILED_PRECONDITION, types_pb2.REASON_STALE_LEASE, "not open")
+            if getattr(request, "job_id", "") in table.ended_jobs:
+                refuse(context, grpc.StatusCode.FAILED_PRECONDITION, types_pb2.REASON_UNSPECIFIED, "the job is over")
             table.writers.append((request.task_id, request.lease_epoch, getattr(request, "job_id", "")))
             assert request.request_id
             if request.request_id not in table.answers:

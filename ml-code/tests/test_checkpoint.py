@@ -273,6 +273,14 @@ def test_an_attempt_without_a_lease_cannot_replace_the_newest_version(cluster, m
     assert (new.load().version, new.load().state) == (3, "second")
 
 
+def test_a_trainer_saves_a_checkpoint_after_its_job_has_ended(cluster, monkeypatch):
+    cluster[0].ended_jobs.add("job")
+    checkpoints = checkpoints_of(cluster, monkeypatch)
+    checkpoints.save({"w": np.ones(2, np.float32)})
+    assert checkpoints.load() is not None
+    assert cluster[0].writers[-1] == ("job/main", 5, ""), "only the newest attempt may write it"
+
+
 def test_concurrent_saves_in_a_cluster_get_different_versions(cluster, monkeypatch):
     table, store, _ = cluster
     one = checkpoints_of(cluster, monkeypatch)

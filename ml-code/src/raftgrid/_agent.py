@@ -165,7 +165,7 @@ class AgentBackend:
                 self._call("GetModel", lambda: self._receive(download))
                 return download.finish()
             except _FileUnavailable as error:
-                _log.warning("models are streamed from now on: %s", error)
+                _log.debug("models are streamed from now on: %s", error)
                 self._opens_files = self._agent_opens_files = False
                 download = _Download(version, digest)
             except _Corrupt as error:
@@ -232,7 +232,7 @@ class AgentBackend:
             try:
                 return self._push_file(frame, first)
             except (_FileUnavailable, OSError) as error:
-                _log.warning("gradients are streamed from now on: %s", error)
+                _log.debug("gradients are streamed from now on: %s", error)
                 self._offers_files = False
 
         def send() -> ml_pb2.Ack:

@@ -34,7 +34,7 @@ from ._limits import (
 )
 from ._wire_limits import ID_BYTES_MAX
 from .errors import FrameError, RaftgridError
-from .kv import Keys
+from .kv import Keys, WriteRefused
 
 DEFAULT_NAME = "checkpoint"
 KIND = "checkpoint"
@@ -232,13 +232,20 @@ class ClusterStore:
             # The last save may have failed before it deleted these.
             self._delete(last.get("going", []))
             text = json.dumps(newest, sort_keys=True, separators=(",", ":")).encode()
-            if self._keys.compare_and_set(self._key(name), text, revision)[0]:
+            if self._set_newest(name, text, revision):
                 self._delete(newest["going"])
                 return version
             # Don't delete the artifact: if another attempt saved equal bytes, it is the same one.
         raise RaftgridError(
             f"failed to save checkpoint {name!r}: other processes changed it {CHECKPOINT_ATTEMPTS_MAX} times"
         )
+
+    def _set_newest(self, name: str, text: bytes, revision: int) -> bool:
+        try:
+            return self._keys.compare_and_set(self._key(name), text, revision)[0]
+        except WriteRefused:
+            # A trainer runs on after the last round has ended its job. This key is deleted with its task.
+            return self._keys.without_job().compare_and_set(self._key(name), text, revision)[0]
 
     def _put(self, name: str, version: int, pack: Pack) -> Tuple[int, bytes, str]:
         """Stores the file as the first free version. Returns the version, the file and the

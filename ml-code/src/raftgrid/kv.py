@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 import time
-from typing import Any, Dict, NamedTuple, Optional, Tuple
+from typing import Any, Dict, NamedTuple, Optional, Tuple, Union
 
 import grpc
 
@@ -18,8 +18,17 @@ from . import _status
 from ._client import Client, client_from_environment, request_id
 from ._limits import ATTEMPT_TIMEOUT_S, CALL_TIMEOUT_S, KEY_WATCH_S
 from ._proto import kv_pb2, kv_pb2_grpc
+from .errors import RaftgridError
 
 _KV = kv_pb2_grpc.KvServiceStub
+
+
+class WriteRefused(RaftgridError):
+    """The cluster refused a write, for example because the key's job has ended. A retry doesn't help."""
+
+
+def _as_bytes(data: Union[bytes, str]) -> bytes:
+    return data.encode() if isinstance(data, str) else data
 
 
 class Value(NamedTuple):
@@ -61,8 +70,15 @@ class Keys:
         task_id = environ.get("RAFTGRID_TASK", "") if epoch else ""
         return cls(client, task_id, epoch, environ.get("RAFTGRID_JOB", ""), timeout_s)
 
+    def without_job(self) -> "Keys":
+        """Returns the same keys. Those that it writes stay when the job ends."""
+        return Keys(self._client, timeout_s=self._timeout_s, **self._task)
+
     def _write(self, method: str, request: Any) -> Any:
-        return self._client.call_leader(_KV, method, request, self._timeout_s)
+        try:
+            return self._client.call_leader(_KV, method, request, self._timeout_s)
+        except grpc.RpcError as error:
+            raise WriteRefused(f"failed to write key {request.key!r}: {error.details()}") from error
 
     def get(self, key: str) -> Optional[Value]:
         """Returns the current value, or None if the key doesn't exist."""
@@ -70,21 +86,21 @@ class Keys:
         response = self._client.call_any(_KV, "Get", request, self._timeout_s)
         return Value(response.data, response.revision) if response.found else None
 
-    def put(self, key: str, data: bytes) -> int:
-        """Sets the key, and returns its new revision."""
+    def put(self, key: str, data: Union[bytes, str]) -> int:
+        """Sets the key, and returns its new revision. A text is stored as UTF-8."""
         request = kv_pb2.AddRequest(
-            key=self.prefix + key, data=data, request_id=request_id(), job_id=self._job_id, **self._task
+            key=self.prefix + key, data=_as_bytes(data), request_id=request_id(), job_id=self._job_id, **self._task
         )
         return self._write("Add", request).revision
 
-    def compare_and_set(self, key: str, data: bytes, expected: int) -> Tuple[bool, Optional[Value]]:
+    def compare_and_set(self, key: str, data: Union[bytes, str], expected: int) -> Tuple[bool, Optional[Value]]:
         """Sets the key if its revision is `expected`. With 0, the key must not exist.
 
         Returns whether it was set, and the value after the call.
         """
         request = kv_pb2.CompareAndSetRequest(
             key=self.prefix + key,
-            data=data,
+            data=_as_bytes(data),
             expected=expected,
             request_id=request_id(),
             job_id=self._job_id,

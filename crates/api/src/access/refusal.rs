@@ -72,7 +72,7 @@ impl From<Refusal> for Failure {
         Failure::Status(match refusal {
             Refusal::Anonymous(why) | Refusal::Token(why) => status(RpcStatusCode::UNAUTHENTICATED, why),
             Refusal::UnknownToken(id) => {
-                let why = format!("token {id} was revoked or belongs to another cluster; ask an admin for a new one");
+                let why = format!("token {id} was revoked, has expired or belongs to another cluster; get a new one");
                 status(RpcStatusCode::UNAUTHENTICATED, why)
             }
             // Not UNAUTHENTICATED, so that a client goes on to the replica that knows the token.
