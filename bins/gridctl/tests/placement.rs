@@ -117,7 +117,7 @@ fn quotas_constraints_preemption_and_maintenance_are_told_and_held() {
     assert_eq!(dev.json("task why wide")["never"], Value::Bool(true));
     dev.submit("elsewhere", 0, " --require region=mars|moon");
     let text = dev.text("task why elsewhere");
-    assert!(text.contains("node worker-1: region is") && text.contains("wanted one of mars, moon"), "{text}");
+    assert!(text.contains("node worker-1: has no region, wanted one of mars, moon"), "{text}");
 
     dev.submit("first", 1000, " --queue batch --preemptible");
     dev.submit("second", 1000, " --queue batch --preemptible");

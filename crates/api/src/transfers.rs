@@ -77,12 +77,18 @@ pub(crate) async fn receive<C: UploadChunk>(
     let open_stream = key.map(|key| core.resumable_uploads.open_stream(key));
     let resumed = key.filter(|_| chunk.0 > 0).and_then(|key| core.resumable_uploads.resume(&key, chunk.0));
     let total_bytes = head.total_bytes;
+    // A broken stream can look like a complete one. Tensors have their own size, but artifacts don't.
+    let end_is_unknown =
+        matches!(head.purpose, Purpose::Artifact(_)) && total_bytes.is_none() && head.digest.is_empty();
     let mut upload = match resumed {
         Some(upload) => upload,
         None => begin(core, context, head).await?,
     };
     loop {
         let (offset, checksum, data) = chunk;
+        if end_is_unknown && !data.is_empty() {
+            return Err(invalid("total_bytes", "the first chunk must have it, or `digest`"));
+        }
         core.metrics.uploaded_bytes.add(data.len() as u64);
         upload = core.data_pool.run(move || upload.write(offset, checksum, &data)).await??;
         match stream.next().await {

@@ -177,18 +177,25 @@ fn an_artifact_is_uploaded_and_downloaded() {
     let (cluster, curl) = start(&[]);
     let bytes: Vec<u8> = (0..900_000_u32).map(|at| (at % 251) as u8).collect();
     let file = cluster.dir.path().join("lines");
-    let upload = |name: &str, end: &str| {
+    let upload = |name: &str, total_bytes: usize, end: &str| {
         let line = |(at, data): (usize, &[u8])| {
-            json!({"name": name, "data": base64(data), "offset": at * 300_000, "crc32c": crc32c::crc32c(data)})
+            let (offset, crc32c) = (at * 300_000, crc32c::crc32c(data));
+            json!({"name": name, "totalBytes": total_bytes, "data": base64(data), "offset": offset, "crc32c": crc32c})
                 .to_string()
         };
         let lines: Vec<String> = bytes.chunks(300_000).enumerate().map(line).collect();
         std::fs::write(&file, lines.join("\n") + end).expect("the directory is writable");
         curl.post("ArtifactService/Put", &format!("@{}", file.display()))
     };
-    upload("broken", "\n{").assert_error(400, "INVALID_ARGUMENT", "PutArtifactChunk");
-    upload("long", &" ".repeat(raftgrid_http_api::limits::JSON_BYTES_MAX)).assert_error(413, "INVALID_ARGUMENT", "");
-    upload("whole", "").ok();
+    upload("broken", bytes.len() + 1, "\n{").assert_error(400, "INVALID_ARGUMENT", "PutArtifactChunk");
+    upload("long", bytes.len(), &" ".repeat(raftgrid_http_api::limits::JSON_BYTES_MAX)).assert_error(
+        413,
+        "INVALID_ARGUMENT",
+        "",
+    );
+    let without_size = json!({"name": "broken", "data": base64(b"a"), "crc32c": crc32c::crc32c(b"a")});
+    curl.post("ArtifactService/Put", &without_size.to_string()).assert_error(400, "INVALID_ARGUMENT", "total_bytes");
+    upload("whole", bytes.len(), "").ok();
     assert_eq!(curl.post("ArtifactService/Stat", r#"{"artifact": "broken"}"#).ok(), json!({}));
     let chunks = curl.post("ArtifactService/Get", r#"{"artifact": "whole"}"#).messages();
     assert!(!chunks.is_empty());

@@ -106,7 +106,10 @@ fn connections_without_a_valid_certificate_are_refused_and_counted() {
     let before = cluster.metrics(0).value(STREAMS);
     let refused = ask(pair(&files(&dir, 3)), 2).expect_err("another member's");
     assert_eq!(refused.code(), RpcStatusCode::FAILED_PRECONDITION, "{}", refused.message());
-    assert!(refused.message().contains("node 2 speaks with the certificate of \"node-3.test\""), "{refused:?}");
+    assert!(
+        refused.message().contains("node 2 speaks with the certificate of \"node-3.test, api.test\""),
+        "{refused:?}"
+    );
     assert_eq!(cluster.metrics(0).value(STREAMS), before + 1.0);
     assert_replicates(&cluster);
 
