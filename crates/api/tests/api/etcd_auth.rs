@@ -95,8 +95,11 @@ fn a_lease_serves_only_its_group() {
         let method = &methods::ETCD_LEASE_KEEP_ALIVE.method;
         let (mut sink, mut stream) = user.client.duplex_streaming(method, user.option()).expect("open");
         let request = LeaseKeepAliveRequest { ID: 7, ..LeaseKeepAliveRequest::default() };
-        block_on(sink.send((request, WriteFlags::default()))).expect("sent");
-        block_on(stream.try_next()).map_err(status_of)
+        // A refusal can arrive before the send has ended.
+        match block_on(sink.send((request, WriteFlags::default()))) {
+            Err(grpcio::Error::RpcFinished(Some(status))) => Err(status),
+            _ => block_on(stream.try_next()).map_err(status_of),
+        }
     };
     assert_eq!(keep_alive(&anna).expect("renewed").map(|response| response.TTL), Some(60));
     assert_refused(keep_alive(&ben), Code::PERMISSION_DENIED, DENIED);
