@@ -10,6 +10,7 @@ mod auth;
 mod backup;
 mod batcher;
 mod calls;
+mod clock;
 mod cluster;
 mod config;
 mod connections;

@@ -2,13 +2,13 @@
 
 use raftgrid_proto::limits::{REASON_BYTES_MAX, RESULT_BYTES_MAX};
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use raftgrid_manifest::report_digest;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods;
 
 use crate::calls::{ask, propose, read, read_at};
+use crate::clock::unix_ms;
 use crate::context::{Context, Core};
 use crate::failure::{not_found, Answer};
 use crate::router::Router;
@@ -48,12 +48,6 @@ async fn heartbeat(core: Arc<Core>, context: Context, request: HeartbeatRequest)
         response.set_endpoints(addresses.filter(|address| !address.is_empty()).collect());
     }
     Ok(response)
-}
-
-/// Returns this machine's time. The worker compares it with its own.
-fn unix_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 pub(crate) async fn poll(core: Arc<Core>, context: Context, request: PollTaskRequest) -> Answer<PollTaskResponse> {

@@ -55,7 +55,7 @@ pub const INPUTS_PER_TURN_MAX: usize = 1024;
 pub const APPLY_BATCH_BYTES_MAX: usize = 4 << 20;
 /// How often an idle apply thread checks whether the tables were flushed, in milliseconds.
 pub const FLUSH_POLL_MS: u64 = 500;
-/// The apply thread pauses this long after a job if nobody reads the state, in milliseconds.
+/// Milliseconds that the apply thread pauses after a job while the state has no readers.
 pub const APPLY_PAUSE_MS: u64 = 10;
 /// Shortest election timeout, in ticks. A shorter one leaves no range for the random part.
 pub const ELECTION_TICKS_MIN: u64 = 3;

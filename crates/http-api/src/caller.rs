@@ -1,4 +1,4 @@
-//! Tells the client port who has sent a request.
+//! Passes the identity of an HTTP client to the client port.
 
 use std::net::{IpAddr, SocketAddr};
 

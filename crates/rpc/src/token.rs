@@ -8,6 +8,7 @@
 
 use std::fmt;
 
+use raftgrid_base::hex;
 use ring::rand::{SecureRandom, SystemRandom};
 use ring::{digest, hmac};
 
@@ -58,7 +59,7 @@ impl Token {
     pub fn generate(kind: TokenKind) -> Self {
         let mut secret = [0; 32];
         SystemRandom::new().fill(&mut secret).expect("the kernel has random numbers");
-        Self(format!("{}{}", kind.prefix(), hex(&secret)))
+        Self(format!("{}{}", kind.prefix(), hex::encode(&secret)))
     }
 
     /// Ignores white space around the text. Returns the reason if it can't be a token.
@@ -98,7 +99,7 @@ impl Token {
 
     /// Returns the public name of the token.
     pub fn id(&self) -> String {
-        hex(&self.sha256()[..ID_BYTES])
+        hex::encode(&self.sha256()[..ID_BYTES])
     }
 
     /// Whether the token has this SHA-256. The time that it takes tells nothing about `sha256`,
@@ -113,14 +114,14 @@ impl Token {
     pub fn for_task(&self, task_id: &str, lease_epoch: u64) -> Self {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &self.sha256());
         let mac = hmac::sign(&key, format!("{lease_epoch}.{task_id}").as_bytes());
-        Self(format!("{}{}.{lease_epoch}.{}.{task_id}", TokenKind::Task.prefix(), self.id(), hex(mac.as_ref())))
+        Self(format!("{}{}.{lease_epoch}.{}.{task_id}", TokenKind::Task.prefix(), self.id(), hex::encode(mac.as_ref())))
     }
 
     /// Returns what a task token says, or `None` if it is another or a malformed token.
     pub fn task_claim(&self) -> Option<TaskClaim<'_>> {
         let mut parts = self.0.strip_prefix(TokenKind::Task.prefix())?.splitn(4, '.');
         let (worker_token_id, lease_epoch) = (parts.next()?, parts.next()?.parse().ok()?);
-        let (mac, task_id) = (unhex(parts.next()?)?, parts.next()?);
+        let (mac, task_id) = (hex::decode(parts.next()?)?, parts.next()?);
         Some(TaskClaim { worker_token_id, task_id, lease_epoch, mac })
     }
 }
@@ -139,14 +140,6 @@ impl TaskClaim<'_> {
         let signed = format!("{}.{}", self.lease_epoch, self.task_id);
         hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, worker_sha256), signed.as_bytes(), &self.mac).is_ok()
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn unhex(text: &str) -> Option<Vec<u8>> {
-    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok()).collect()
 }
 
 #[cfg(test)]

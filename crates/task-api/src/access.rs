@@ -124,7 +124,7 @@ mod tests {
         Access::read(&WorkerConfig::new(node_id, dir, "shim"), options, &Logger::root(slog::Discard, slog::o!()))
     }
 
-    /// Returns the options of a worker whose join file has this endpoint.
+    /// Writes a join file with this endpoint, and returns options that use it.
     fn invited(dir: &Path, endpoint: &str) -> AccessOptions {
         let (path, token) = (dir.join("join.json"), Some(Token::generate(TokenKind::Invitation)));
         let file = AccessFile { endpoints: vec![endpoint.to_owned()], token, ..AccessFile::default() };

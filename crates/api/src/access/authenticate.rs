@@ -1,7 +1,5 @@
 //! Finds out who calls.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use grpcio::{RpcContext, RpcStatusCode};
 use raftgrid_manifest::{views, Rows};
 use raftgrid_proto::v1::{AccessRole, CallerIdentity, Consistency, ProofKind, TaskRow, TokenRow};
@@ -13,6 +11,7 @@ use super::config::Anonymous;
 use super::lag::on_fresh_rows;
 use super::refusal::Refusal;
 use crate::calls::read;
+use crate::clock::unix_ms;
 use crate::context::{Context, Core};
 
 /// The metadata key in which clients of etcd send their token.
@@ -196,8 +195,4 @@ fn leased_task(rows: &dyn Rows, task_id: &str, epoch: u64, node_id: &str) -> Res
     let row = crate::views::task(rows, task_id)?;
     row.filter(|row| epoch != 0 && row.open_epoch == epoch && row.get_task().assigned_node_id == node_id)
         .ok_or_else(|| Refusal::Lease("the task token has ended with the lease of its task".to_owned()))
-}
-
-fn unix_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }

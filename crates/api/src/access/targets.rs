@@ -1,4 +1,4 @@
-//! The objects that each request names. The router only takes methods whose request is listed here.
+//! The objects that each request names. A method compiles only if its request is listed here.
 //!
 //! Lists name no object. Their handlers leave out the rows of other groups. References within a
 //! spec aren't listed either, because the state machine refuses those that lead to another group.

@@ -1,6 +1,6 @@
 //! CreateToken, RevokeToken and JoinNode, and the check of the token that a command was sent with.
 
-use raftgrid_base::mutant;
+use raftgrid_base::{hex, mutant};
 use raftgrid_proto::groups::check_principal;
 use raftgrid_proto::v1::{
     AccessRole, CommandProof, CommandReply, CreateTokenRequest, JoinRequest, NodeStatus, Outcome, RevokeToken,
@@ -16,7 +16,7 @@ use crate::rows::Table;
 use crate::text::check_id;
 use crate::views::has_expired;
 
-/// Refuses a command whose token or lease is no longer valid.
+/// Refuses a command if its token or lease is no longer valid.
 pub(crate) fn check_proof(machine: &Machine<'_>, proof: &CommandProof) -> Result<(), Fault> {
     let token = read::token(&machine.rows, &proof.token_id)?;
     let valid = token.is_some_and(|row| !has_expired(row.get_token().expires_ms, machine.now_ms()));
@@ -167,5 +167,5 @@ fn id_of(sha256: &[u8]) -> Result<String, Fault> {
     if sha256.len() != 32 {
         return Err(invalid("token_sha256", "a SHA-256 has 32 bytes"));
     }
-    Ok(sha256[..8].iter().map(|byte| format!("{byte:02x}")).collect())
+    Ok(hex::encode(&sha256[..8]))
 }

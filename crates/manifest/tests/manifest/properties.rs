@@ -51,7 +51,7 @@ enum Step {
     Token(u8, u8),
     Quota(u8, u8),
     GroupKey(u8, u8),
-    /// A step whose commands come from a user of this group.
+    /// A user of this group sends the commands of the step.
     As(u8, Box<Step>),
 }
 
@@ -359,7 +359,7 @@ impl Runner {
         let text = secret.to_string();
         match how {
             0 | 1 => create_token(&text, |request| request.ttl_ms = 500 * u64::from(how)),
-            2 | 3 => revoke_token(&sha(&text)[..8].iter().map(|byte| format!("{byte:02x}")).collect::<String>()),
+            2 | 3 => revoke_token(&raftgrid_base::hex::encode(&sha(&text)[..8])),
             _ => {
                 // Long enough to take the name of a node that never registered.
                 self.world.now_ms += u64::from(how / 6) * raftgrid_manifest::limits::JOIN_GRACE_MS;
