@@ -219,6 +219,7 @@ pub(crate) const KEYS: &[Key] = &[
     key("artifacts.bytes_max", "0", &[]),
     key("artifacts.principal_bytes_max", "0", &[]),
     key("artifacts.coded", "true", &[]),
+    key("artifacts.inline", "true", &[]),
     key("mirror.url", "", &[]),
     key("mirror.endpoint", "", &[]),
     key("mirror.region", "", &[]),

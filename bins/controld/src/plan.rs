@@ -129,6 +129,7 @@ pub(crate) fn plan(settings: &Settings) -> Result<Plan, SettingsError> {
             bytes_max: settings.bytes("artifacts.bytes_max")?.unwrap_or(0),
             principal_bytes_max: settings.bytes("artifacts.principal_bytes_max")?.unwrap_or(0),
             coded: settings.parse("artifacts.coded")?.unwrap_or(true),
+            inline: settings.parse("artifacts.inline")?.unwrap_or(true),
         },
         low_water_bytes: settings.bytes("disk.low_water_bytes")?.unwrap_or(LOW_WATER_BYTES),
         mirror: mirror::plan(settings, &|name| std::env::var(name).ok())?,

@@ -198,7 +198,7 @@ fn describe(context: &Context, client: &Client, artifact: &str) -> Result<()> {
         ("state", info.get_state().to_owned()),
         ("bytes", thousands(u128::from(info.get_total_bytes()))),
         ("sha-256", hex::encode(info.get_digest())),
-        ("replicas", info.get_holders().iter().map(u64::to_string).collect::<Vec<_>>().join(", ")),
+        ("replicas", holders(info)),
         ("uploaded by", info.get_principal().to_owned()),
         ("value of key", info.get_key().to_owned()),
     ];
@@ -374,6 +374,14 @@ fn info_json(info: &ArtifactInfo) -> Value {
         "bytes": info.get_total_bytes(), "sha256": hex::encode(info.get_digest()), "holders": info.get_holders(),
         "state": info.get_state(), "names": names(info), "principal": info.get_principal(),
     })
+}
+
+/// Names the replicas that store the artifact. An inline artifact has no holders of its own.
+fn holders(info: &ArtifactInfo) -> String {
+    match info.get_holders() {
+        [] => "all".to_owned(),
+        holders => holders.iter().map(u64::to_string).collect::<Vec<_>>().join(", "),
+    }
 }
 
 #[cfg(test)]

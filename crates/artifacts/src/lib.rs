@@ -14,6 +14,7 @@ pub mod coding;
 pub mod footer;
 pub mod limits;
 pub mod medium;
+mod memory_file;
 pub mod placement;
 mod recycled_files;
 pub mod store;

@@ -19,6 +19,7 @@ use crate::cache::Cache;
 use crate::footer::{footer_bytes, Footer, FIXED_BYTES};
 use crate::limits::{BLOCK_BYTES, HASH_PIECE_BYTES};
 use crate::medium::{Medium, MediumFile, SystemMedium};
+use crate::memory_file::MemoryFile;
 use crate::recycled_files::{OpenToken, RecycleLimits, RecycledFiles};
 use raftgrid_base::mutant;
 
@@ -136,6 +137,23 @@ impl FragmentStore {
                 Err(io("open", &path)(error))
             }
         }
+    }
+
+    /// Like `create_for`, but the file is in memory. Call `on_disk` before it is kept.
+    pub fn create_in_memory(&self, total_bytes: u64) -> FragmentWriter {
+        let file = MemoryFile::new(total_bytes.saturating_add(footer_bytes(total_bytes)));
+        self.writer(PathBuf::new(), Arc::new(file), 0)
+    }
+
+    /// Copies a finished file to the disk if it is in memory.
+    pub fn on_disk(&self, written: FragmentWriter) -> Result<FragmentWriter, FragmentError> {
+        if !written.is_in_memory() {
+            return Ok(written);
+        }
+        let mut copy = self.create_for(written.total_bytes)?;
+        copy.write(&written.reader()?.read_all()?)?;
+        copy.finish(None, None)?;
+        Ok(copy)
     }
 
     fn next_path(&self) -> PathBuf {
@@ -304,6 +322,7 @@ pub(crate) fn open_file(
 pub struct FragmentWriter {
     recycled: RecycledFiles,
     open: OpenToken,
+    /// Empty for a file in memory.
     path: PathBuf,
     file: Arc<dyn MediumFile>,
     /// Length of the recycled file that is overwritten; 0 for a new file.
@@ -326,6 +345,10 @@ impl FragmentWriter {
     /// Bytes written without a gap from the start.
     pub fn total_bytes(&self) -> u64 {
         self.total_bytes
+    }
+
+    fn is_in_memory(&self) -> bool {
+        self.path.as_os_str().is_empty()
     }
 
     /// Appends `data`.
@@ -438,7 +461,7 @@ impl FragmentWriter {
 
 impl Drop for FragmentWriter {
     fn drop(&mut self) {
-        if !self.kept {
+        if !self.kept && !self.is_in_memory() {
             // Best effort. The next start deletes what remains, so the directory needs no sync.
             self.recycled.offer(self.recycled.set_own_aside(&self.path, &self.open).ok().flatten());
         }

@@ -133,6 +133,11 @@ pub const SUM_WINDOW_BYTES: usize = 8 * 1024 * 1024;
 /// Size of all gradients together in a window of a trimmed mean or a median.
 pub const SORT_WINDOW_BYTES: usize = 256 * 1024 * 1024;
 
+/// Size of all gradients of a round, if they are inline.
+pub(crate) const INLINE_ROUND_BYTES_MAX: u64 = 128 << 10;
+/// Size of all inline artifacts. They are part of every snapshot. Further ones become files.
+pub(crate) const INLINE_TOTAL_BYTES_MAX: u64 = 1 << 30;
+
 const _: () = assert!(raftgrid_proto::limits::COMMAND_BYTES_MAX <= raftgrid_driver::limits::PAYLOAD_BYTES_MAX);
 const _: () = assert!(READ_INDEX_TIMEOUT_MS < READ_WAIT_MS);
 const _: () = assert!(FEED_BYTES_MIN <= FEED_BYTES_MAX);

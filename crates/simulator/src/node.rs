@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use raftgrid_driver::{LogStore, Message};
 use raftgrid_replica::ports::{CallError, Callback};
+use raftgrid_replica::ArtifactSettings;
 use raftgrid_replica::{RecycleLimits, ReplicaConfig, SteppedReplica};
 use raftgrid_store::{BootMode, LogReaderImpl, PeerStores, SnapshotStore, Store};
 use slog::Logger;
@@ -237,7 +238,8 @@ impl ReplicaMachine {
                     raftgrid_store::Disk::free_bytes(&disk, Path::new(DATA)).map_err(|error| error.to_string())?;
                 Ok((free, free < raftgrid_store::limits::LOW_WATER_BYTES))
             }),
-            artifacts: raftgrid_replica::ArtifactSettings::default(),
+            // All artifacts could be inline here. Most replicas use files, so that both ways are mixed.
+            artifacts: ArtifactSettings { inline: self.id == 1, ..ArtifactSettings::default() },
             // Simulated peers open no streams and so never report their version. The cluster stays
             // at its first version unless a client raises it.
             cluster_version_max: raftgrid_manifest::CLUSTER_VERSION,

@@ -28,6 +28,7 @@ from ._frame import File
 from ._limits import (
     CORRUPT_ATTEMPTS_MAX,
     NEXT_SHARDS_WAIT_MS,
+    ONE_CHUNK_BYTES_MAX,
     RETRY_FIRST_S,
     RETRY_MAX_S,
     STREAM_BYTES_PER_S_MIN,
@@ -87,10 +88,18 @@ class AgentBackend:
         self._channel = grpc.insecure_channel(address, options=_OPTIONS)
         self._agent = agent_pb2_grpc.AgentServiceStub(self._channel)
         self._ml = ml_pb2_grpc.MLWorkerServiceStub(self._channel)
+        # On the wire, a stream of one message is a unary call, which needs no thread in Python.
+        self._send_one_chunk = self._channel.unary_unary(
+            "/raftgrid.v1.MLWorkerService/SendGradients",
+            request_serializer=ml_pb2.GradientChunk.SerializeToString,
+            response_deserializer=ml_pb2.Ack.FromString,
+        )
         self._metadata = (("raftgrid-token", Hidden(token)),)
         self._parent = os.getppid()
         self._jitter = random.Random()  # retries must not change the state of the script's `random`
         self._steps: Deque[StepInfo] = deque()
+        self._small_model = b""
+        """The model that came with the last steps."""
         self._final_version: Optional[int] = None
         self._should_stop = False
         self._replicas: Optional[Client] = None
@@ -145,6 +154,7 @@ class AgentBackend:
                 for s in response.steps
             )
             if self._steps:
+                self._small_model = response.model
                 break
             if response.phase in ("JOB_FAILED", "JOB_REJECTED"):
                 # The code after the loop would take the model for a trained one.
@@ -158,6 +168,8 @@ class AgentBackend:
         return self._steps.popleft()
 
     def get_model(self, version: Optional[int], digest: bytes) -> Tuple[int, Buffer]:
+        if version is not None and self._small_model and hashlib.sha256(self._small_model).digest() == digest:
+            return version, self._small_model
         corrupt = 0
         download = _Download(version, digest)
         while True:
@@ -228,7 +240,8 @@ class AgentBackend:
         )
         if state is not None:
             first["state_artifact"] = _artifacts.put(self._client(), "", state, "shard-state")
-        if self._agent_opens_files and self._offers_files:
+        is_small = len(frame) <= ONE_CHUNK_BYTES_MAX
+        if not is_small and self._agent_opens_files and self._offers_files:
             try:
                 return self._push_file(frame, first)
             except (_FileUnavailable, OSError) as error:
@@ -237,7 +250,11 @@ class AgentBackend:
 
         def send() -> ml_pb2.Ack:
             chunks = self._chunks(ml_pb2.GradientChunk, frame, first)
-            return self._ml.SendGradients(chunks, timeout=_stream_timeout(len(frame)), metadata=self._metadata)
+            timeout = _stream_timeout(len(frame))
+            if is_small:
+                (chunk,) = chunks
+                return self._send_one_chunk(chunk, timeout=timeout, metadata=self._metadata)
+            return self._ml.SendGradients(chunks, timeout=timeout, metadata=self._metadata)
 
         return _push_result(self._call("SendGradients", send))
 
@@ -253,7 +270,7 @@ class AgentBackend:
             def send() -> ml_pb2.Ack:
                 try:
                     timeout = _stream_timeout(file.total_bytes)
-                    return self._ml.SendGradients(iter((chunk,)), timeout=timeout, metadata=metadata)
+                    return self._send_one_chunk(chunk, timeout=timeout, metadata=metadata)
                 except grpc.RpcError as error:
                     if _status.reason(error) == types_pb2.REASON_FILE_NOT_READABLE:
                         raise _FileUnavailable(error.details()) from error

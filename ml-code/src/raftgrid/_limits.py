@@ -55,3 +55,5 @@ RESULT_TAIL_BYTES_MAX = 8 * 1024
 result."""
 REJECTED_STEPS_KEPT = 16_384
 """Rejected steps that a trainer remembers."""
+ONE_CHUNK_BYTES_MAX = 64 << 10
+"""Size of a gradient that is cheaper to send in one message than as a sealed file."""

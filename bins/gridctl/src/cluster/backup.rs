@@ -120,10 +120,11 @@ fn snapshot(context: &Context, client: &Client, folder: &Path, manifest: &mut Ma
     committed_artifacts(&rows).map_err(failed)
 }
 
+/// Returns the committed artifacts that have files. Inline ones are part of the state.
 pub(super) fn committed_artifacts(rows: &dyn Rows) -> std::result::Result<Vec<ArtifactRow>, RowsError> {
     let mut committed = Vec::new();
     let visit = |row: ArtifactRow| {
-        if row.state == ArtifactState::ARTIFACT_COMMITTED {
+        if row.state == ArtifactState::ARTIFACT_COMMITTED && row.inline.is_empty() {
             committed.push(row);
         }
         true

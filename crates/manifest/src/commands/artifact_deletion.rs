@@ -73,9 +73,13 @@ pub(crate) fn check_unused(machine: &Machine<'_>, row: &ArtifactRow) -> Result<(
     Ok(())
 }
 
-/// The first phase of a deletion. It records its time in `expires_ms`.
+/// The first phase of a deletion. It records its time in `expires_ms`. An inline artifact has no
+/// files, so it needs no second phase.
 pub(crate) fn start_deleting(machine: &mut Machine<'_>, mut row: ArtifactRow) -> Result<(), Fault> {
     names::drop_all(machine, &mut row)?;
+    if !row.inline.is_empty() {
+        return Ok(ArtifactTable::delete(machine, row.artifact_id)?);
+    }
     (row.state, row.expires_ms) = (ArtifactState::ARTIFACT_DELETING, machine.now_ms());
     ArtifactTable::put(machine, &row)?;
     Ok(())

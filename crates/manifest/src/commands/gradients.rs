@@ -5,14 +5,16 @@
 
 use raftgrid_proto::limits::{ID_BYTES_MAX, METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX};
 use raftgrid_proto::v1::{
-    ArtifactState, CommandReply, CommitGradient, ContributionRow, JobPhase, JobRow, Outcome, RefusedResult,
-    RejectGradient, RoundPhase, RoundRow, ShardAssignment, TaskRow,
+    ArtifactRow, ArtifactState, CommandReply, CommitGradient, ContributionRow, JobPhase, JobRow, Outcome,
+    RefusedResult, RejectGradient, RoundPhase, RoundRow, ShardAssignment, TaskRow,
 };
 
 use crate::commands::job_end::end_job;
 use crate::commands::rounds::{record_fingerprint, train_job};
 use crate::commands::trainers::{check_previous_round, trainer_of};
-use crate::commands::{artifacts, assignments, job_phase, lease_holder, lookup, quarantine, rounds, shard_states};
+use crate::commands::{
+    artifacts, assignments, inline_artifacts, job_phase, lease_holder, lookup, quarantine, rounds, shard_states,
+};
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::ledger::{MISMATCH, PLATFORM, REJECTED};
@@ -254,8 +256,8 @@ fn duplicate(contribution: &ContributionRow) -> CommandReply {
     }
 }
 
-/// Enters the first valid result of a shard into the ledger.
-fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledger) -> Handled {
+/// Returns the artifact that was begun for the gradient.
+fn begun_artifact(machine: &Machine<'_>, command: &CommitGradient) -> Result<ArtifactRow, Fault> {
     let artifact = lookup::artifact(machine, command.artifact_id)?;
     let id = artifact.artifact_id;
     if artifact.state != ArtifactState::ARTIFACT_BEGUN {
@@ -270,13 +272,23 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
     if !artifact.job_id.is_empty() && artifact.job_id != command.job_id {
         return Err(precondition(format!("artifact {id} belongs to job {}", artifact.job_id)));
     }
+    Ok(artifact)
+}
+
+/// Enters the first valid result of a shard into the ledger.
+fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledger) -> Handled {
+    let begun = command.inline.is_empty().then(|| begun_artifact(machine, command)).transpose()?;
     let job = ledger.job_row.get_job();
     let pinned = job.get_spec().get_train().pin_platform_fingerprint && !ledger.job_row.platform_fingerprint.is_empty();
     if pinned && ledger.job_row.platform_fingerprint != command.platform_fingerprint {
         return refuse_platform(machine, command, ledger);
     }
     shard_states::keep(machine, &ledger.job_row, &command.state_artifact)?;
-    artifacts::commit_by_receipts(machine, artifact.clone(), command.get_receipts())?;
+    let artifact = match begun {
+        Some(begun) => artifacts::commit_by_receipts(machine, begun, command.get_receipts())?,
+        None => inline_artifacts::commit(machine, &ledger.job_row, "gradient", &command.inline, &command.digest)?,
+    };
+    let id = artifact.artifact_id;
 
     assert!(ledger.contribution.digest.is_empty(), "shard {} was accepted twice", ledger.attempt.shard);
     let task = ledger.task_row.get_task();

@@ -31,6 +31,7 @@ mod groups;
 mod history;
 mod hyperparameters;
 pub(crate) mod init_role;
+mod inline_artifacts;
 mod job_end;
 pub(crate) mod job_phase;
 mod job_spec;

@@ -13,7 +13,7 @@ use crate::commands::hyperparameters::{check_combine, check_optimizer};
 use crate::commands::job_phase::{phase_name, require_running};
 use crate::commands::rounds::{record_fingerprint, train_job};
 use crate::commands::trainers::trainer_of;
-use crate::commands::{artifacts, group_quotas, history, job_end, lookup, retention, rounds};
+use crate::commands::{artifacts, group_quotas, history, inline_artifacts, job_end, lookup, retention, rounds};
 use crate::error::{Fault, Handled};
 use crate::ledger::{chain_hash, round_inputs_hash, RoundInputs};
 use crate::machine::Machine;
@@ -127,13 +127,21 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, job_row: JobRow
         .ok_or_else(|| precondition(format!("round {} is not sealed", command.version - 1)))?;
     check_inputs(machine, command, &job_row, &round)?;
     check_digest("state_digest", &command.state_digest)?;
-    if command.state_artifact == command.model_artifact {
+    if command.model_inline.is_empty() && command.state_artifact == command.model_artifact {
         return Err(invalid("state_artifact", "must not be the artifact of the model"));
     }
-    let model_receipts = command.get_model_receipts();
-    let model = commit_artifact(machine, command, command.model_artifact, &command.model_digest, model_receipts)?;
-    let state_receipts = command.get_state_receipts();
-    let state = commit_artifact(machine, command, command.state_artifact, &command.state_digest, state_receipts)?;
+    let model = match command.get_model_inline() {
+        [] => {
+            commit_artifact(machine, command, command.model_artifact, &command.model_digest, &command.model_receipts)?
+        }
+        bytes => inline_artifacts::commit(machine, &job_row, "model", bytes, &command.model_digest)?,
+    };
+    let state = match command.get_state_inline() {
+        [] => {
+            commit_artifact(machine, command, command.state_artifact, &command.state_digest, &command.state_receipts)?
+        }
+        bytes => inline_artifacts::commit(machine, &job_row, "state", bytes, &command.state_digest)?,
+    };
 
     round.phase = RoundPhase::ROUND_COMMITTED;
     round.inputs_hash = command.inputs_hash.clone();

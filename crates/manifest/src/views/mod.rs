@@ -25,8 +25,8 @@ mod unrunnable;
 pub(crate) use artifacts::find_model;
 pub use artifacts::{
     artifact_info, artifact_row, artifact_rows, artifact_rows_from, artifact_usage, artifact_versions,
-    artifact_with_names, explain_missing_artifact, find_artifact, list_artifacts, model_version_of, principal_bytes,
-    replica_usage, ArtifactPage,
+    artifact_with_names, explain_missing_artifact, find_artifact, inline_bytes, list_artifacts, model_version_of,
+    principal_bytes, replica_usage, ArtifactPage,
 };
 pub use audit::audit;
 pub use cluster::{digest, members, members_with_removed, meta};

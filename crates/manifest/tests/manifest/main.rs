@@ -13,6 +13,7 @@ mod groups;
 mod history;
 mod holds;
 mod hyperparameters;
+mod inline_artifacts;
 mod jobs;
 mod kv;
 mod kv_txn;

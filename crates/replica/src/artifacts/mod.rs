@@ -6,6 +6,7 @@ pub(crate) mod decode;
 pub(crate) mod encode;
 pub(crate) mod gc;
 pub(crate) mod incoming;
+pub(crate) mod inline;
 pub(crate) mod repairing_reader;
 pub(crate) mod rereplicate;
 pub(crate) mod scrubber;

@@ -264,7 +264,7 @@ fn choose_coding(row: &ArtifactRow, live: usize, failures: usize) -> Result<Codi
 /// Returns what the artifact lacks if only `staying` are left. Returns `None` if it lacks nothing
 /// or is not committed.
 pub(crate) fn shortage(row: &ArtifactRow, staying: &[u64]) -> Result<Option<Shortage>, CallError> {
-    if row.state != ArtifactState::ARTIFACT_COMMITTED {
+    if row.state != ArtifactState::ARTIFACT_COMMITTED || !row.inline.is_empty() {
         return Ok(None);
     }
     let failures = placement::failures_survived(staying.len());

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use raftgrid_aggregation::{GuardError, Sink, Source, SourceError};
 use raftgrid_artifacts::{FragmentReader, FragmentStore, FragmentWriter};
 
+use crate::artifacts::inline::create_round_file;
 use crate::artifacts::repairing_reader::RepairingReader;
 use crate::artifacts::store::Artifacts;
 use crate::ports::{CallError, Download};
@@ -105,7 +106,8 @@ fn not_begun() -> CallError {
 
 impl Sink for OutputFile {
     fn begin(&mut self, total_bytes: u64) -> Result<(), SourceError> {
-        let begun = self.files.create_for(total_bytes).map_err(|error| SourceError::new(CallError::from(error)))?;
+        let begun =
+            create_round_file(&self.files, total_bytes).map_err(|error| SourceError::new(CallError::from(error)))?;
         self.begun = Some((begun, total_bytes));
         Ok(())
     }

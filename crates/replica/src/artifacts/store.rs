@@ -62,7 +62,7 @@ impl BeginOutcome {
     /// The artifact that the caller commits. One that is committed already needs no new receipts.
     pub(crate) fn placed(&self, digest: [u8; 32], total_bytes: u64) -> PlacedArtifact {
         let (Self::New(artifact_id) | Self::Committed(artifact_id)) = *self;
-        PlacedArtifact { artifact_id, digest, total_bytes, receipts: Vec::new() }
+        PlacedArtifact { artifact_id, digest, total_bytes, receipts: Vec::new(), inline: Vec::new() }
     }
 }
 
@@ -118,6 +118,9 @@ pub(crate) struct PlacedArtifact {
     pub total_bytes: u64,
     /// One for each fragment or copy.
     pub receipts: Vec<Receipt>,
+    /// The bytes of an inline artifact. It has no id and no receipts, and its command makes it
+    /// durable.
+    pub inline: Vec<u8>,
 }
 
 impl Artifacts {
@@ -130,6 +133,7 @@ impl Artifacts {
         written: FragmentWriter,
         digest: [u8; 32],
     ) -> Result<PlacedArtifact, CallError> {
+        let written = self.files.on_disk(written)?;
         let total_bytes = written.total_bytes();
         let conf = self.handle.status().conf.clone();
         let failures = placement::failures_survived(conf.voters.len());
@@ -178,7 +182,7 @@ impl Artifacts {
                 EncodeOutcome::Complete(receipts) => {
                     // A reader on this replica then needs no fragments of other replicas.
                     self.files.cache().keep(written, artifact_id)?;
-                    return Ok(PlacedArtifact { artifact_id, digest, total_bytes, receipts });
+                    return Ok(PlacedArtifact { artifact_id, digest, total_bytes, receipts, inline: Vec::new() });
                 }
                 EncodeOutcome::Incomplete(refused) => {
                     // The next attempt uses fewer replicas, and plain copies in the end. If the
@@ -271,6 +275,7 @@ impl Artifacts {
     pub(crate) fn open(&self, row: &ArtifactRow) -> Result<FragmentReader, CallError> {
         self.with_current_row(row, &|row| match coding_of(row)? {
             Some(coding) => self.open_decoded(row, coding),
+            None if !row.inline.is_empty() => self.open_inline(row),
             None => self.open_copy(row),
         })
     }

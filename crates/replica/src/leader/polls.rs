@@ -24,7 +24,7 @@ use crate::log::proposals::Proposals;
 use crate::log::views::Views;
 use crate::ports::{CallError, Callback, Commands, ModelQuery};
 use crate::training::models::job_of;
-use crate::training::steps::steps_of;
+use crate::training::steps::{inline_model, steps_of};
 
 pub(crate) struct Polls {
     pub views: Arc<dyn Views>,
@@ -233,6 +233,9 @@ fn shards_for(
     response.set_has_model(job.has_model);
     response.set_finished(!matches!(job.phase, JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED));
     response.set_steps(steps_of(rows, task, row, request.lease_epoch)?.into());
+    if let Some(step) = response.steps.first() {
+        response.set_model(inline_model(rows, row, step.model_version)?);
+    }
     let ready = response.finished || !response.steps.is_empty();
     let watched = vec![
         (Table::Assignment, keys::number(row.sequence)),

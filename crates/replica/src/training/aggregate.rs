@@ -209,22 +209,24 @@ impl Aggregator {
             unbudgeted: true,
             ..Description::default()
         };
-        let model = self.artifacts.place(&describe("model"), output.model.writer, output.model.digest)?;
+        let model = self.artifacts.place_in_round(&describe("model"), output.model.writer, output.model.digest, 1)?;
         reach(Point::RoundModelPlaced);
         let state = match sealed.state_artifact {
             before if before != 0 && raftgrid_base::mutant::on("state_of_before") => self.copy_artifact(before)?,
             _ => output.state,
         };
-        let state = self.artifacts.place(&describe("state"), state.writer, state.digest)?;
+        let state = self.artifacts.place_in_round(&describe("state"), state.writer, state.digest, 1)?;
         reach(Point::RoundPlaced);
         let mut commit = CommitModel::new();
         commit.set_job_id(job.get_job().job_id.clone());
         commit.set_version(sealed.round + 1);
         commit.set_model_artifact(model.artifact_id);
         commit.set_model_receipts(model.receipts.into());
+        commit.set_model_inline(model.inline);
         commit.set_model_digest(model.digest.to_vec());
         commit.set_state_artifact(state.artifact_id);
         commit.set_state_receipts(state.receipts.into());
+        commit.set_state_inline(state.inline);
         commit.set_state_digest(state.digest.to_vec());
         commit.set_metrics_json(output.metrics);
         commit.set_inputs_hash(round_inputs_hash(&RoundInputs::from_rows(job, sealed, ledger)).to_vec());

@@ -107,7 +107,8 @@ fn commit(
             principal: caller.principal.clone(),
             ..Description::default()
         };
-        Some(uploads.artifacts.place(&description, writer, digest)?)
+        let shards = target.job.get_job().get_spec().get_train().shards;
+        Some(uploads.artifacts.place_in_round(&description, writer, digest, shards)?)
     };
     let command = commit_gradient(&target, meta, placed, digest)?;
     if raftgrid_base::mutant::on("ack_before_ledger") {
@@ -198,6 +199,7 @@ fn commit_gradient(
         commit.set_artifact_id(placed.artifact_id);
         commit.set_total_bytes(placed.total_bytes);
         commit.set_receipts(placed.receipts.into());
+        commit.set_inline(placed.inline);
     }
     Ok(commit)
 }

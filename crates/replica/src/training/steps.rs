@@ -31,6 +31,12 @@ pub(crate) fn steps_of(rows: &dyn Rows, task: &TaskRow, job: &JobRow, epoch: u64
     Ok(steps)
 }
 
+/// Returns the file of a model if it is inline, and no bytes otherwise.
+pub(crate) fn inline_model(rows: &dyn Rows, job: &JobRow, version: u64) -> Result<Vec<u8>, RowsError> {
+    let Some(round) = views::round_of(rows, job.sequence, version)? else { return Ok(Vec::new()) };
+    Ok(views::artifact_row(rows, round.model_artifact)?.map(|row| row.inline).unwrap_or_default())
+}
+
 fn open_leases<'row>(
     assignments: &'row [AssignmentRow],
     task: &'row TaskRow,

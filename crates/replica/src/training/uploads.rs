@@ -11,6 +11,7 @@ use raftgrid_crashpoint::{reach, Point};
 use raftgrid_proto::limits::MODEL_BYTES_MAX;
 use raftgrid_proto::v1::{CommandReply, Command_oneof_kind, CommitArtifact, Outcome};
 
+use crate::artifacts::inline::create_round_file;
 use crate::artifacts::sources::FinishedFile;
 use crate::artifacts::store::{Artifacts, Description};
 use crate::log::proposals::Proposals;
@@ -48,7 +49,11 @@ impl Uploads {
             self.artifacts.settings.check_principal(rows.as_ref(), &caller.principal, total_bytes.unwrap_or(0))?;
         }
         let files = &self.artifacts.files;
-        let writer = total_bytes.map_or_else(|| files.create(), |total| files.create_for(total))?;
+        let writer = match total_bytes {
+            None => files.create()?,
+            Some(total) if tensors => create_round_file(files, total)?,
+            Some(total) => files.create_for(total)?,
+        };
         Ok(Box::new(PendingUpload {
             uploads: self.clone(),
             caller: caller.clone(),

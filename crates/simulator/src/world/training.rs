@@ -70,6 +70,10 @@ impl World {
     /// Checks that the artifact is durable on more replicas than may fail. The membership never
     /// changes in runs with train jobs.
     fn check_copies(&self, row: &ArtifactRow) -> Result<(), String> {
+        if !row.inline.is_empty() {
+            // It is in the log, which other checks cover.
+            return Ok(());
+        }
         let durable = self.nodes.values().filter(|machine| is_durable(&machine.disk, row)).count();
         let needed = placement::copies(self.bootstrap_members);
         if durable < needed {
