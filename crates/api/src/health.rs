@@ -3,15 +3,23 @@
 use std::sync::Arc;
 
 use futures::SinkExt;
-use grpcio::{RpcContext, RpcStatusCode, ServerStreamingSink, UnarySink, WriteFlags};
-use grpcio_health::proto::{Health, HealthCheckRequest, HealthCheckResponse};
+use grpcio::{
+    ClientStreamingSink, DuplexSink, MethodType, RequestStream, RpcContext, RpcStatusCode, ServiceBuilder, WriteFlags,
+};
+use grpcio_health::proto::{HealthCheckRequest, HealthCheckResponse};
 use grpcio_health::ServingStatus;
-use raftgrid_rpc::methods::PATHS;
+use raftgrid_rpc::methods::{at, PATHS};
 use raftgrid_rpc::status::status;
 
 use crate::calls::sleep;
-use crate::context::Core;
+use crate::context::{Context, Core};
 use crate::limits;
+use crate::single::Single;
+
+const CHECK: &str = "/grpc.health.v1.Health/Check";
+const WATCH: &str = "/grpc.health.v1.Health/Watch";
+
+type Requests = RequestStream<HealthCheckRequest>;
 
 #[derive(Clone)]
 pub(crate) struct ReplicaHealth {
@@ -32,46 +40,44 @@ impl ReplicaHealth {
             ServingStatus::Serving
         }
     }
-}
 
-/// Whether this port has the service. "" means the replica as a whole.
-fn is_known(service: &str) -> bool {
-    let has = |path: &str| path.trim_start_matches('/').split('/').next() == Some(service);
-    service.is_empty() || PATHS.iter().any(|(path, aliases)| has(path) || aliases.iter().any(|alias| has(alias)))
-}
+    pub(crate) fn into_service(self) -> grpcio::Service {
+        let method = at::<HealthCheckRequest, HealthCheckResponse>;
+        let other = self.clone();
+        ServiceBuilder::new()
+            .add_client_streaming_handler(&method(MethodType::Unary, CHECK), move |ctx, stream, sink| {
+                self.check(&ctx, stream, sink)
+            })
+            .add_duplex_streaming_handler(&method(MethodType::ServerStreaming, WATCH), move |ctx, stream, sink| {
+                other.watch(&ctx, stream, sink)
+            })
+            .build()
+    }
 
-fn response(serving: ServingStatus) -> HealthCheckResponse {
-    let mut response = HealthCheckResponse::new();
-    response.set_status(serving);
-    response
-}
-
-impl Health for ReplicaHealth {
-    fn check(&mut self, ctx: RpcContext<'_>, request: HealthCheckRequest, sink: UnarySink<HealthCheckResponse>) {
-        let serving = self.serving_status(request.get_service());
+    fn check(&self, ctx: &RpcContext<'_>, stream: Requests, sink: ClientStreamingSink<HealthCheckResponse>) {
+        let (health, context) = (self.clone(), Context::from_rpc(&self.core, ctx));
         ctx.spawn(async move {
+            let mut single = Single::new(stream);
+            let request = single.read_from_stranger(&health.core, &context).await;
             // This fails only if the client has ended the call.
-            let _ = match serving {
-                ServingStatus::ServiceUnknown => {
+            let _ = match request.map(|request| health.serving_status(request.get_service())) {
+                Err(failure) => sink.fail(health.core.status_of(failure)).await,
+                Ok(ServingStatus::ServiceUnknown) => {
                     sink.fail(status(RpcStatusCode::NOT_FOUND, "the service does not exist")).await
                 }
-                ServingStatus::Unknown | ServingStatus::Serving | ServingStatus::NotServing => {
-                    sink.success(response(serving)).await
-                }
+                Ok(serving) => sink.success(response(serving)).await,
             };
         });
     }
 
-    fn watch(
-        &mut self,
-        ctx: RpcContext<'_>,
-        request: HealthCheckRequest,
-        mut sink: ServerStreamingSink<HealthCheckResponse>,
-    ) {
-        let health = self.clone();
+    fn watch(&self, ctx: &RpcContext<'_>, stream: Requests, mut sink: DuplexSink<HealthCheckResponse>) {
+        let (health, context) = (self.clone(), Context::from_rpc(&self.core, ctx));
         ctx.spawn(async move {
-            let _permit = match health.core.health_watches.admit() {
-                Ok(permit) => permit,
+            let mut single = Single::new(stream);
+            let request = single.read_from_stranger(&health.core, &context).await;
+            let admitted = request.and_then(|request| Ok((request, health.core.health_watches.admit()?)));
+            let (request, _permit) = match admitted {
+                Ok(admitted) => admitted,
                 Err(failure) => {
                     let _ = sink.fail(health.core.status_of(failure)).await;
                     return;
@@ -93,4 +99,16 @@ impl Health for ReplicaHealth {
             }
         });
     }
+}
+
+/// Whether this port has the service. "" means the replica as a whole.
+fn is_known(service: &str) -> bool {
+    let has = |path: &str| path.trim_start_matches('/').split('/').next() == Some(service);
+    service.is_empty() || PATHS.iter().any(|(path, aliases)| has(path) || aliases.iter().any(|alias| has(alias)))
+}
+
+fn response(serving: ServingStatus) -> HealthCheckResponse {
+    let mut response = HealthCheckResponse::new();
+    response.set_status(serving);
+    response
 }

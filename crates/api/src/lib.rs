@@ -41,6 +41,7 @@ mod router;
 mod schedule;
 mod services;
 mod session;
+mod single;
 mod stalls;
 mod streams;
 mod task;

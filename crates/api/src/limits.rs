@@ -53,6 +53,8 @@ pub const CONNECTIONS_MAX: usize = 16_384;
 pub const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// When a caller that has its share of the streams should try again.
 pub const SHARE_RETRY_AFTER: Duration = Duration::from_millis(100);
+/// For each IP address: open calls of methods that need no identity.
+pub const STRANGER_CALLS_MAX: usize = 128;
 /// For each IP address: refusals that the audit log records, and unknown tokens that are looked up.
 pub const REFUSALS_PER_SECOND: u32 = 10;
 pub const REFUSALS_BURST: u32 = 1_000;

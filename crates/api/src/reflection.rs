@@ -14,10 +14,13 @@ use raftgrid_proto::v1::{
 };
 use raftgrid_rpc::methods::at;
 
+use crate::access::stranger_share;
+use crate::context::{Context, Core};
+
 const PATH: &str = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo";
 
 /// Returns the service. The descriptors are built in; if they can't be decoded, there are none.
-pub(crate) fn service() -> grpcio::Service {
+pub(crate) fn service(core: Arc<Core>) -> grpcio::Service {
     let files = FileDescriptorSet::parse_from_bytes(raftgrid_proto::DESCRIPTORS).unwrap_or_default();
     let files: Arc<Vec<FileDescriptorProto>> = Arc::new(files.file.into_vec());
     let method = at::<ServerReflectionRequest, ServerReflectionResponse>(MethodType::Duplex, PATH);
@@ -25,7 +28,15 @@ pub(crate) fn service() -> grpcio::Service {
                         mut requests: RequestStream<ServerReflectionRequest>,
                         mut sink: DuplexSink<ServerReflectionResponse>| {
         let files = files.clone();
+        let share = stranger_share(&core, &Context::from_rpc(&core, &ctx)).map_err(|failure| core.status_of(failure));
         ctx.spawn(async move {
+            let _share = match share {
+                Ok(share) => share,
+                Err(status) => {
+                    let _ = sink.fail(status).await;
+                    return;
+                }
+            };
             while let Ok(Some(request)) = requests.try_next().await {
                 if sink.send((answer(&files, request), WriteFlags::default())).await.is_err() {
                     return;

@@ -11,9 +11,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures::future::BoxFuture;
-use grpcio::{
-    ClientStreamingSink, DuplexSink, RequestStream, RpcContext, RpcStatusCode, ServerStreamingSink, UnarySink,
-};
+use grpcio::{ClientStreamingSink, DuplexSink, RequestStream, RpcContext, RpcStatusCode};
 use protobuf::Message;
 use raftgrid_proto::v1::CallerIdentity;
 use raftgrid_rpc::methods::{Rpc, ETCD_RANGE};
@@ -21,13 +19,14 @@ use raftgrid_rpc::serve::Handlers;
 use raftgrid_rpc::status::status;
 use slog::debug;
 
-use crate::access::{authorize, identify, Anonymous, Credentials, Grant, Method, Targeted};
+use crate::access::{authorize, check_still_valid, identify, Anonymous, Credentials, Grant, Method, Targeted};
 use crate::context::{Context, Core};
 use crate::failure::{Answer, Failure};
 use crate::forward::{self, Dispatch};
-use crate::limits::SMALL_RANGE_BYTES_MAX;
+use crate::limits::{RECHECK_INTERVAL, SMALL_RANGE_BYTES_MAX};
 use crate::panics::{contained, panicked};
 use crate::pipeline::Charge;
+use crate::single::Single;
 use crate::streams::{Incoming, Outgoing};
 
 /// Counts a large response to a range. Fails if too many bytes wait for their clients.
@@ -63,18 +62,36 @@ impl Arrival {
         })
     }
 
-    /// Runs a unary handler if the caller may.
-    async fn serve<Req: Targeted, Resp, F: Future<Output = Answer<Resp>>>(
-        self,
-        request: Req,
-        handler: impl FnOnce(Arc<Core>, Context, Req) -> F,
-    ) -> Answer<Resp> {
-        let core = self.core.clone();
-        let (context, grant) = self.admit(&request).await?;
-        // On the heap, because each future around it would have a copy.
-        let answer = Box::pin(handler(core.clone(), context.clone(), request)).await;
-        grant.finish(&core, &context, answer).await
+    /// Identifies the caller, and only then reads its request. So a stranger is refused at once.
+    async fn receive<Req>(self, single: &mut Single<Req>) -> Answer<(Context, Req)> {
+        let (core, method) = (self.core.clone(), self.method);
+        let context = self.identify().await?;
+        if !method.needs_identity() {
+            let request = single.read_from_stranger(&core, &context).await?;
+            return Ok((context, request));
+        }
+        let identified = Instant::now();
+        let request = single.read().await?;
+        // A caller could hold its request back until its token has ended.
+        if identified.elapsed() > RECHECK_INTERVAL {
+            check_still_valid(&core, &context, method).await?;
+        }
+        Ok((context, request))
     }
+}
+
+/// Runs a unary handler if the identified caller may.
+async fn serve<Req: Targeted, Resp, F: Future<Output = Answer<Resp>>>(
+    core: Arc<Core>,
+    context: Context,
+    method: Method,
+    request: Req,
+    handler: impl FnOnce(Arc<Core>, Context, Req) -> F,
+) -> Answer<Resp> {
+    let grant = authorize(&core, &context, method, &request).await?;
+    // On the heap, because each future around it would have a copy.
+    let answer = Box::pin(handler(core.clone(), context.clone(), request)).await;
+    grant.finish(&core, &context, answer).await
 }
 
 /// Handlers of a port under construction.
@@ -153,33 +170,40 @@ impl Router {
         // still be refused after its handler.
         let is_range = path == ETCD_RANGE.method.name;
         let (arrive, metrics) = (self.arrivals(rpc.into()), Arc::new(self.core.metrics.method(path)));
-        self.handlers = self.handlers.unary(rpc, move |ctx: RpcContext<'_>, request: Req, sink: UnarySink<Resp>| {
-            let (started, arrival, metrics) = (Instant::now(), arrive(&ctx), metrics.clone());
-            let core = arrival.core.clone();
-            let call = Box::pin(arrival.serve(request, handler.clone()));
-            ctx.spawn(async move {
-                let answer = contained(call).await.unwrap_or_else(|| Err(panicked()));
-                let answer = answer.and_then(|message| {
-                    let charge = if is_range { charge_range(&core, &message)? } else { None };
-                    Ok((message, charge))
+        self.handlers = self.handlers.client_streaming(
+            rpc,
+            move |ctx: RpcContext<'_>, stream: RequestStream<Req>, sink: ClientStreamingSink<Resp>| {
+                let (started, arrival, metrics) = (Instant::now(), arrive(&ctx), metrics.clone());
+                let (core, method, handler) = (arrival.core.clone(), arrival.method, handler.clone());
+                ctx.spawn(async move {
+                    let mut single = Single::new(stream);
+                    let call = Box::pin(async {
+                        let (context, request) = arrival.receive(&mut single).await?;
+                        serve(core.clone(), context, method, request, handler).await
+                    });
+                    let answer = contained(call).await.unwrap_or_else(|| Err(panicked()));
+                    let answer = answer.and_then(|message| {
+                        let charge = if is_range { charge_range(&core, &message)? } else { None };
+                        Ok((message, charge))
+                    });
+                    let sent = match answer {
+                        // The bytes count until the response is sent.
+                        Ok((message, _charge)) => {
+                            metrics.record(started, RpcStatusCode::OK);
+                            sink.success(message).await
+                        }
+                        Err(failure) => {
+                            let status = core.status_of(failure);
+                            metrics.record(started, status.code());
+                            sink.fail(status).await
+                        }
+                    };
+                    if let Err(error) = sent {
+                        debug!(core.logger, "answer not delivered"; "method" => path, "error" => %error);
+                    }
                 });
-                let sent = match answer {
-                    // The bytes count until the response is sent.
-                    Ok((message, _charge)) => {
-                        metrics.record(started, RpcStatusCode::OK);
-                        sink.success(message).await
-                    }
-                    Err(failure) => {
-                        let status = core.status_of(failure);
-                        metrics.record(started, status.code());
-                        sink.fail(status).await
-                    }
-                };
-                if let Err(error) = sent {
-                    debug!(core.logger, "answer not delivered"; "method" => path, "error" => %error);
-                }
-            });
-        });
+            },
+        );
         self
     }
 
@@ -197,8 +221,12 @@ impl Router {
             Box::pin(async move {
                 let request = Req::parse_from_bytes(&request)
                     .map_err(|error| status(RpcStatusCode::INVALID_ARGUMENT, format!("request: {error}")))?;
-                let served =
-                    contained(Arrival::forwarded(core.clone(), rpc.into(), identity).serve(request, handler)).await;
+                let method = Method::from(rpc);
+                let call = async {
+                    let context = Arrival::forwarded(core.clone(), method, identity).identify().await?;
+                    serve(core.clone(), context, method, request, handler).await
+                };
+                let served = contained(call).await;
                 let answer = served.unwrap_or_else(|| Err(panicked())).map_err(|failure| core.status_of(failure))?;
                 answer.write_to_bytes().map_err(|error| status(RpcStatusCode::INTERNAL, error.to_string()))
             })
@@ -303,17 +331,22 @@ impl Router {
         F: Future<Output = (Outgoing<Resp>, Answer<()>)> + Send + 'static,
     {
         let (arrive, path) = (self.arrivals(rpc.into()), rpc.method.name);
-        self.handlers = self.handlers.server_streaming(
+        self.handlers = self.handlers.duplex(
             rpc,
-            move |ctx: RpcContext<'_>, request: Req, sink: ServerStreamingSink<Resp>| {
+            move |ctx: RpcContext<'_>, stream: RequestStream<Req>, sink: DuplexSink<Resp>| {
                 let (arrival, handler) = (arrive(&ctx), handler.clone());
-                let core = arrival.core.clone();
+                let (core, method) = (arrival.core.clone(), arrival.method);
                 ctx.spawn(async move {
-                    let sink = Outgoing::new(sink, core.stalls.clone());
-                    let admitted = arrival.admit(&request).await;
+                    let (mut single, sink) = (Single::new(stream), Outgoing::new(sink, core.stalls.clone()));
+                    let admitted = Box::pin(async {
+                        let (context, request) = arrival.receive(&mut single).await?;
+                        let grant = authorize(&core, &context, method, &request).await?;
+                        Ok::<_, Failure>((context, request, grant))
+                    })
+                    .await;
                     let (sink, answer) = match admitted {
                         Err(failure) => (sink, Err(failure)),
-                        Ok((context, grant)) => {
+                        Ok((context, request, grant)) => {
                             // The record comes first, because a client can end the stream at any time.
                             grant.record(&core, &context, RpcStatusCode::OK);
                             // If the handler panics, its sink is dropped, which ends the call.

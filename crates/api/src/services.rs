@@ -42,8 +42,8 @@ impl Services {
     /// Returns the services of the client port: the public methods, also under their legacy names,
     /// health and reflection.
     pub fn public(&self, anonymous: Anonymous) -> Vec<grpcio::Service> {
-        let health = grpcio_health::create_health(ReplicaHealth::new(self.core.clone()));
-        vec![self.router(anonymous).handlers.build(), health, reflection::service()]
+        let health = ReplicaHealth::new(self.core.clone()).into_service();
+        vec![self.router(anonymous).handlers.build(), health, reflection::service(self.core.clone())]
     }
 
     /// Returns the services that legacy workers call on the Raft port: tasks and nodes.

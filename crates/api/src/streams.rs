@@ -7,7 +7,7 @@ use std::task::Poll;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, Sink, SinkExt, TryStreamExt};
-use grpcio::{DuplexSink, RequestStream, RpcStatus, RpcStatusCode, ServerStreamingSink, WriteFlags};
+use grpcio::{DuplexSink, RequestStream, RpcStatus, RpcStatusCode, WriteFlags};
 use raftgrid_rpc::status::status;
 
 use crate::failure::{Answer, Failure};
@@ -43,33 +43,27 @@ impl<T> Incoming<T> {
     }
 }
 
-/// What gRPC has for the responses of a method: one type if the client sends a single request, another
-/// if it sends a stream.
+/// What gRPC has for a stream of responses.
 pub(crate) trait ResponseSink<T>: Sink<(T, WriteFlags), Error = grpcio::Error> + Unpin + Send {
     fn enable_batching(&mut self);
     fn end_with(self, status: RpcStatus) -> BoxFuture<'static, grpcio::Result<()>>;
 }
 
-macro_rules! response_sink {
-    ($name:ident) => {
-        impl<T> ResponseSink<T> for $name<T> {
-            fn enable_batching(&mut self) {
-                self.enhance_batch(true);
-            }
-            fn end_with(self, status: RpcStatus) -> BoxFuture<'static, grpcio::Result<()>> {
-                self.fail(status).boxed()
-            }
-        }
-    };
+impl<T> ResponseSink<T> for DuplexSink<T> {
+    fn enable_batching(&mut self) {
+        self.enhance_batch(true);
+    }
+
+    fn end_with(self, status: RpcStatus) -> BoxFuture<'static, grpcio::Result<()>> {
+        self.fail(status).boxed()
+    }
 }
-response_sink!(ServerStreamingSink);
-response_sink!(DuplexSink);
 
 /// The messages that a client receives, sent no faster than it reads them.
 ///
 /// grpcio panics if a sink is used after it has reported the end of the call, and the panic ends a
 /// completion thread. So the sink isn't used after its first error.
-pub(crate) struct Outgoing<T, S = ServerStreamingSink<T>> {
+pub(crate) struct Outgoing<T, S = DuplexSink<T>> {
     sink: S,
     stalls: Arc<StallWatch>,
     failed: bool,

@@ -18,9 +18,6 @@ use crate::tls::Tls;
 const HANDSHAKE_TIMEOUT_MS: i32 = 10_000;
 /// Open streams of one connection.
 pub const STREAMS_PER_CONNECTION_MAX: i32 = 10_000;
-/// Request slots that stay free when one connection uses all of its streams. The number is grpcio's
-/// default per thread.
-const SPARE_SLOTS: usize = 1_024;
 /// Memory of a client port for connections, calls, and received bytes that no handler has yet.
 pub const BUFFER_BYTES_MAX: usize = 1 << 30;
 
@@ -92,7 +89,7 @@ pub fn listen(
     address: &str,
     services: Vec<grpcio::Service>,
 ) -> Result<(Server, u16), ListenError> {
-    open(env, address, services, STREAMS_PER_CONNECTION_MAX, SPARE_SLOTS, Some(BUFFER_BYTES_MAX), None)
+    open(env, address, services, STREAMS_PER_CONNECTION_MAX, Some(BUFFER_BYTES_MAX), None)
 }
 
 /// Like `listen`, for other replicas. They need a certificate of one of `tls`'s authorities. Without
@@ -104,14 +101,15 @@ pub fn listen_mutual(
     tls: Option<&Arc<Tls>>,
 ) -> Result<(Server, u16), ListenError> {
     let tls = tls.map(|tls| tls.server(CertificateRequestType::RequestAndRequireClientCertificateAndVerify));
-    open(env, address, services, STREAMS_PER_CONNECTION_MAX, SPARE_SLOTS, None, tls)
+    open(env, address, services, STREAMS_PER_CONNECTION_MAX, None, tls)
 }
 
 /// Like `listen`, with another limit for the open streams of one connection. Further calls wait in
 /// the client. Above `buffer_bytes_max` for the whole port, gRPC ends calls at random. With `tls`,
 /// the port proves its identity to clients.
 ///
-/// The unfinished requests of one connection don't delay other calls. That costs a few MiB.
+/// A handler for one request holds one of 1,024 slots per thread until that request is complete.
+/// Without a free slot, no call starts. So strangers may reach only handlers for streams of requests.
 pub fn listen_with(
     env: &Arc<Environment>,
     address: &str,
@@ -120,12 +118,8 @@ pub fn listen_with(
     buffer_bytes_max: usize,
     tls: Option<&Arc<Tls>>,
 ) -> Result<(Server, u16), ListenError> {
-    // A call with a single request holds a slot until that request is complete. Without a free slot,
-    // no call starts. A call takes a slot of any thread.
-    let slots = streams_max.clamp(0, STREAMS_PER_CONNECTION_MAX) as usize + SPARE_SLOTS;
-    let slots_per_thread = slots.div_ceil(env.completion_queues().len()).max(SPARE_SLOTS);
     let tls = tls.map(|tls| tls.server(CertificateRequestType::DontRequestClientCertificate));
-    open(env, address, services, streams_max, slots_per_thread, Some(buffer_bytes_max), tls)
+    open(env, address, services, streams_max, Some(buffer_bytes_max), tls)
 }
 
 fn open(
@@ -133,7 +127,6 @@ fn open(
     address: &str,
     services: Vec<grpcio::Service>,
     streams_max: i32,
-    slots_per_thread: usize,
     buffer_bytes_max: Option<usize>,
     tls: Option<ServerCredentials>,
 ) -> Result<(Server, u16), ListenError> {
@@ -158,8 +151,7 @@ fn open(
         // Only bandwidth probes enlarge the windows, which distant replicas need (decision 0047).
         None => options.http2_bdp_probe(true),
     };
-    let mut builder =
-        ServerBuilder::new(env.clone()).channel_args(options.build_args()).requests_slot_per_cq(slots_per_thread);
+    let mut builder = ServerBuilder::new(env.clone()).channel_args(options.build_args());
     for service in services {
         builder = builder.register_service(service);
     }

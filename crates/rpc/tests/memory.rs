@@ -6,11 +6,11 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use grpcio::{CallOption, Client, RpcContext, Service, UnarySink};
+use grpcio::{RpcContext, Service, UnarySink};
 use raftgrid_proto::v1::{StateRequest, StateResponse};
+use raftgrid_rpc::environment;
 use raftgrid_rpc::methods::CLUSTER_STATE;
 use raftgrid_rpc::serve::{listen_mutual, listen_with, Handlers, BUFFER_BYTES_MAX, STREAMS_PER_CONNECTION_MAX};
-use raftgrid_rpc::{channel, environment, environment_of};
 
 const SMALL_BUFFER_BYTES: usize = 16 << 20;
 /// What the client sends of each message, and the size that it announces.
@@ -53,18 +53,6 @@ impl Http2 {
         let mut payload = vec![0; number(&head[..3]) as usize];
         self.0.read_exact(&mut payload).expect("the frame is complete");
         (head[3], head[4], number(&head[5..]) & 0x7fff_ffff, payload)
-    }
-
-    /// Waits until the server has read all frames. Panics if it has ended a call.
-    fn check_calls_are_open(&mut self) {
-        self.send(PING, 0, 0, &[0; 8]);
-        loop {
-            match self.receive() {
-                (PING, ACK, ..) => return,
-                (SETTINGS, 0, ..) => self.send(SETTINGS, ACK, 0, &[]),
-                (kind, ..) => assert!(!matches!(kind, RST_STREAM | GOAWAY | HEADERS), "a frame of type {kind}"),
-            }
-        }
     }
 }
 
@@ -144,28 +132,6 @@ fn service() -> Service {
             ctx.spawn(async move { drop(sink.success(StateResponse::new()).await) });
         })
         .build()
-}
-
-#[test]
-fn unfinished_requests_of_one_connection_do_not_delay_other_calls() {
-    // More than grpcio's default for two threads.
-    const STREAMS: u16 = 2_500;
-    let env = environment_of("slots", 2);
-    let (_server, port) = listen_with(&env, "127.0.0.1:0", vec![service()], STREAMS.into(), BUFFER_BYTES_MAX, None)
-        .expect("a port is free");
-    let mut connection = Http2::connect(port);
-    for number in 0..u32::from(STREAMS) {
-        connection.send(HEADERS, END_HEADERS, 2 * number + 1, &headers(CLUSTER_STATE.method.name));
-    }
-    connection.check_calls_are_open();
-    let client = Client::new(channel(&env, &format!("127.0.0.1:{port}")));
-    // On a busy machine, the client's own keepalive can end an attempt.
-    let answered = (0..3).any(|_| {
-        let option = CallOption::default().wait_for_ready(true).timeout(Duration::from_secs(15));
-        client.unary_call(&CLUSTER_STATE.method, &StateRequest::new(), option).is_ok()
-    });
-    assert!(answered, "the server starts no call");
-    connection.check_calls_are_open();
 }
 
 #[test]

@@ -35,6 +35,7 @@ use raftgrid_rpc::token::Token;
 
 pub(crate) use authenticate::{authenticate_token, Credentials};
 pub use config::{AccessConfig, Anonymous, IdentityProvider};
+pub(crate) use shares::Share;
 pub(crate) use targets::Targeted;
 
 use crate::calls::{read, sleep};
@@ -43,7 +44,6 @@ use crate::failure::Answer;
 use crate::limits;
 use permissions::Missing;
 use refusal::Refusal;
-use shares::Share;
 use targets::Target;
 
 /// What access control knows about a method.
@@ -64,6 +64,10 @@ impl Method {
     /// Returns the method for one request of an open stream, which takes no share of the caller's streams.
     pub(crate) fn within_stream(self) -> Self {
         Self { ty: MethodType::Unary, ..self }
+    }
+
+    pub(crate) fn needs_identity(self) -> bool {
+        self.rule.need != Need::Open
     }
 
     /// Adjusts the rule to a request. A transaction is a change only if it writes.
@@ -91,6 +95,19 @@ pub(crate) async fn identify(core: &Core, context: Context, given: Credentials, 
         Ok(()) => Ok(context),
         Err(refusal) => Err(core.access.audit.refused(&context, method, &[], refusal)),
     }
+}
+
+/// Fails if the token of an identified caller has ended since.
+pub(crate) async fn check_still_valid(core: &Core, context: &Context, method: Method) -> Answer<()> {
+    let rows = read(core, Consistency::LOCAL).await?.rows;
+    authenticate::recheck(&*rows, &context.identity)
+        .map_err(|refusal| core.access.audit.refused(context, method, &[], refusal))
+}
+
+/// Counts a call that needs no identity for its IP address. Each one can fill memory with a request.
+pub(crate) fn stranger_share(core: &Core, context: &Context) -> Answer<Share> {
+    let address = format!("address {}", context.ip_address());
+    Ok(core.access.shares.take("calls without an identity", address, limits::STRANGER_CALLS_MAX)?)
 }
 
 /// Checks a token that a client of etcd gives as its password.

@@ -17,7 +17,7 @@ pub(super) struct Shares {
 }
 
 /// One open stream. Dropping it frees its place.
-pub(super) struct Share {
+pub(crate) struct Share {
     shares: Shares,
     key: Key,
 }

@@ -15,5 +15,6 @@ mod nodes;
 mod replica;
 mod reworded;
 mod sessions;
+mod unfinished;
 mod users;
 mod watches;
