@@ -15,6 +15,7 @@ use raftgrid_replica::ports::CallError;
 use raftgrid_rpc::methods;
 use raftgrid_rpc::status::status;
 
+use crate::access::forwarded_poll_share;
 use crate::context::{Context, Core};
 use crate::failure::{Answer, Failure};
 use crate::limits;
@@ -48,6 +49,7 @@ pub(crate) async fn to_node(
     if node == 0 || node == core.node_id {
         return Err(Failure::Unavailable("no leader is known; try again".to_owned()));
     }
+    let _share = if path == methods::POLL_TASK.method.name { forwarded_poll_share(core, context)? } else { None };
     let is_heartbeat = path == methods::HEARTBEAT.method.name;
     let _permit = if is_heartbeat { None } else { Some(core.forwarding.admit()?) };
     let (pool, timeout) = match is_heartbeat {

@@ -44,6 +44,10 @@ pub const HEARTBEAT_THREADS: usize = 32;
 pub const HEARTBEAT_FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Forwarded heartbeats in the queue.
 pub const HEARTBEATS_FORWARDED_MAX: usize = 4_096;
+/// Unanswered heartbeats of one worker. It sends one at a time, but may give up on it earlier.
+pub const HEARTBEATS_PER_WORKER_MAX: usize = 32;
+/// Forwarded polls of one worker. Each one occupies one of `FORWARD_THREADS`.
+pub const FORWARDED_POLLS_PER_WORKER_MAX: usize = 4;
 /// Calls of `Stats` in the queue.
 pub const STATS_WAITING_MAX: usize = 16;
 /// Connections of workers without leases that are remembered.

@@ -1,35 +1,44 @@
 //! How long a connection stays open.
 
-use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep_until, Instant};
 
 use crate::limits;
+
+/// The address of each kept connection of a port.
+pub(crate) type Places = Arc<Mutex<Vec<IpAddr>>>;
 
 /// A connection ends at its deadline. Unless it is kept, it also ends if too many newer ones arrive.
 pub struct Connection {
     pub peer: SocketAddr,
     pub local: SocketAddr,
     deadline: Mutex<Instant>,
-    places: Arc<Semaphore>,
-    place: OnceLock<OwnedSemaphorePermit>,
+    places: Places,
+    kept: AtomicBool,
 }
 
 impl Connection {
-    pub(crate) fn new(peer: SocketAddr, local: SocketAddr, places: Arc<Semaphore>) -> Self {
+    pub(crate) fn new(peer: SocketAddr, local: SocketAddr, places: Places) -> Self {
         let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
         let deadline = Mutex::new(Instant::now() + limits::CONNECTION_TIMEOUT);
-        Self { peer: canonical(peer), local: canonical(local), deadline, places, place: OnceLock::new() }
+        Self { peer: canonical(peer), local: canonical(local), deadline, places, kept: AtomicBool::new(false) }
     }
 
     /// Protects the connection from newer ones. Returns false if too many are kept. A stranger must
     /// not be able to prolong a kept connection.
     pub fn keep(&self) -> bool {
-        self.is_kept() || self.places.clone().try_acquire_owned().is_ok_and(|place| self.place.set(place).is_ok())
+        let mut places = self.places.lock();
+        let own = places.iter().filter(|address| **address == self.peer.ip()).count();
+        if !self.is_kept() && places.len() < limits::KEPT_CONNECTIONS_MAX && own < limits::KEPT_PER_ADDRESS_MAX {
+            places.push(self.peer.ip());
+            self.kept.store(true, Ordering::Relaxed);
+        }
+        self.is_kept()
     }
 
     /// Moves the deadline to `time` from now.
@@ -38,7 +47,7 @@ impl Connection {
     }
 
     pub(crate) fn is_kept(&self) -> bool {
-        self.place.get().is_some()
+        self.kept.load(Ordering::Relaxed)
     }
 
     pub(crate) async fn expired(&self) {
@@ -49,5 +58,54 @@ impl Connection {
 
     fn deadline(&self) -> Instant {
         *self.deadline.lock()
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        let mut places = self.places.lock();
+        if let Some(at) = places.iter().position(|address| self.is_kept() && *address == self.peer.ip()) {
+            places.swap_remove(at);
+        }
+    }
+}
+
+/// Returns the position of the oldest connection of the address that has the most. `peers` begins
+/// with the oldest.
+pub(crate) fn first_to_close(peers: &[IpAddr]) -> Option<usize> {
+    let count = |at: &usize| peers.iter().filter(|peer| **peer == peers[*at]).count();
+    // Of several maxima, `max_by_key` returns the last.
+    (0..peers.len()).rev().max_by_key(count)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn address(number: u8) -> IpAddr {
+        IpAddr::from([10, 0, 0, number])
+    }
+
+    #[test]
+    fn an_address_keeps_at_most_half_of_the_connections() {
+        let places = Places::default();
+        let connect = |number: u8| {
+            let peer = SocketAddr::new(address(number), 1);
+            Connection::new(peer, peer, places.clone())
+        };
+        let fill = |number: u8| -> Vec<Connection> {
+            (0..limits::KEPT_CONNECTIONS_MAX).map(|_| connect(number)).filter(Connection::keep).collect()
+        };
+        let (first, second) = (fill(1), fill(2));
+        assert_eq!([first.len(), second.len()], [limits::KEPT_PER_ADDRESS_MAX; 2]);
+        assert!(!connect(3).keep());
+        drop(first);
+        assert!(connect(3).keep());
+    }
+
+    #[test]
+    fn a_flood_from_one_address_closes_only_its_own_connections() {
+        assert_eq!(first_to_close(&[1, 2, 3, 2].map(address)), Some(1));
+        assert_eq!(first_to_close(&[1, 2, 3].map(address)), Some(0));
     }
 }

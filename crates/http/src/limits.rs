@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-/// Open connections. A further one closes the oldest without a response, which is counted.
+/// Open connections. A further one closes the oldest of the IP address that has the most. That one
+/// gets no response, which is counted.
 pub const CONNECTIONS_MAX: usize = 64;
 /// Connections that an application keeps open for its calls. They don't count as open connections.
 pub const KEPT_CONNECTIONS_MAX: usize = 256;
+/// Those of them that one IP address may have.
+pub const KEPT_PER_ADDRESS_MAX: usize = KEPT_CONNECTIONS_MAX / 2;
 /// How long a TLS handshake may take.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the port discards the rest of a request after its response.

@@ -18,12 +18,12 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use raftgrid_telemetry::Registry;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::{oneshot, Semaphore};
+use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use crate::application::{Application, Body, Io};
-use crate::connection::Connection;
+use crate::connection::{first_to_close, Connection, Places};
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::site::{answer, Route, Site};
@@ -122,7 +122,7 @@ fn run(runtime: &Runtime, listener: std::net::TcpListener, port: Arc<Port>, stop
 
 async fn accept(listener: TcpListener, port: Arc<Port>) {
     let mut open: VecDeque<(AbortHandle, Arc<Connection>)> = VecDeque::new();
-    let places = Arc::new(Semaphore::new(limits::KEPT_CONNECTIONS_MAX));
+    let places = Places::default();
     loop {
         let Ok((stream, peer)) = listener.accept().await else {
             tokio::time::sleep(limits::ACCEPT_PAUSE).await;
@@ -133,7 +133,8 @@ async fn accept(listener: TcpListener, port: Arc<Port>) {
         if open.len() >= limits::CONNECTIONS_MAX {
             // An honest request takes milliseconds, so the oldest connection is most likely a slow one.
             // Slow clients must not keep a supervisor from reading `/healthz`.
-            if let Some((oldest, _)) = open.pop_front() {
+            let peers: Vec<_> = open.iter().map(|(_, connection)| connection.peer.ip()).collect();
+            if let Some((oldest, _)) = first_to_close(&peers).and_then(|at| open.remove(at)) {
                 oldest.abort();
                 port.metrics.refused.inc();
             }

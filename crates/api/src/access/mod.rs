@@ -110,6 +110,22 @@ pub(crate) fn stranger_share(core: &Core, context: &Context) -> Answer<Share> {
     Ok(core.access.shares.take("calls without an identity", address, limits::STRANGER_CALLS_MAX)?)
 }
 
+/// Counts a poll that this replica forwards for its worker.
+pub(crate) fn forwarded_poll_share(core: &Core, context: &Context) -> Answer<Option<Share>> {
+    Ok(worker_share(core, &context.identity, "forwarded polls", limits::FORWARDED_POLLS_PER_WORKER_MAX)?)
+}
+
+/// Returns `None` for an admin, because it may call for many nodes.
+fn worker_share(
+    core: &Core,
+    identity: &CallerIdentity,
+    kind: &'static str,
+    max: usize,
+) -> Result<Option<Share>, Refusal> {
+    let is_worker = identity.role == AccessRole::ROLE_WORKER;
+    is_worker.then(|| core.access.shares.take(kind, format!("node {}", identity.node_id), max)).transpose()
+}
+
 /// Checks a token that a client of etcd gives as its password.
 pub(crate) async fn check_password(core: &Core, context: &Context, method: Method, password: &str) -> Answer<()> {
     let checked = match Token::parse(password) {
@@ -179,8 +195,9 @@ impl Grant {
     }
 
     fn check_limits(&mut self, core: &Core, identity: &CallerIdentity) -> Result<(), Refusal> {
-        // A worker must never lose its leases to a limit.
+        // Heartbeats have no rate, so that a worker's other calls can't cost it its leases.
         if self.method.path == HEARTBEAT.method.name {
+            self._share = worker_share(core, identity, "heartbeats", limits::HEARTBEATS_PER_WORKER_MAX)?;
             return Ok(());
         }
         let owner = match identity.role {

@@ -1,10 +1,11 @@
 use grpcio::RpcStatusCode;
-use raftgrid_api::limits::FORWARD_THREADS;
+use raftgrid_api::limits::{FORWARDED_POLLS_PER_WORKER_MAX, FORWARD_THREADS, HEARTBEATS_PER_WORKER_MAX};
 use raftgrid_proto::etcd::MemberPromoteRequest;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods;
 
 use crate::replica::*;
+use crate::users::User;
 
 #[test]
 fn a_follower_forwards_a_call_once() {
@@ -99,6 +100,27 @@ fn a_forwarded_heartbeat_does_not_wait_for_forwarded_polls() {
     assert!(answer.get_acknowledged());
     follower.replica.release_polls();
     polls.into_iter().for_each(|poll| drop(futures::executor::block_on(poll).expect("served")));
+}
+
+/// Asserts that a follower refuses one of `max + 1` calls of the worker `w` while the others wait.
+fn assert_limit<Req, Resp: Unpin>(rpc: &methods::Rpc<Req, Resp>, request: &Req, max: usize) {
+    let follower = start(2, 1);
+    let worker = User::worker(&follower, "w");
+    follower.replica.state().holds_polls = true;
+    follower.replica.state().holds_heartbeats_too = true;
+    let calls = (0..=max).map(|_| worker.client.unary_call_async(&rpc.method, request, worker.option()).expect("sent"));
+    let (first, ..) = futures::executor::block_on(futures::future::select_all(calls));
+    follower.replica.release_polls();
+    let Err(error) = first else { panic!("the call was not held") };
+    assert_eq!(raftgrid_rpc::status::reason(&status_of(error)), FailureReason::REASON_RATE_LIMITED);
+}
+
+#[test]
+fn a_worker_has_a_limit_for_its_open_heartbeats_and_forwarded_polls() {
+    let heartbeat = HeartbeatRequest { node_id: "w".to_owned(), ..HeartbeatRequest::default() };
+    assert_limit(&methods::HEARTBEAT, &heartbeat, HEARTBEATS_PER_WORKER_MAX);
+    let poll = PollTaskRequest { node_id: "w".to_owned(), ..PollTaskRequest::default() };
+    assert_limit(&methods::POLL_TASK, &poll, FORWARDED_POLLS_PER_WORKER_MAX);
 }
 
 #[test]

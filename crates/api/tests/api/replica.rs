@@ -40,6 +40,8 @@ pub struct State {
     pub forwarded: Vec<(u64, String)>,
     /// Forwarded polls wait until this is false.
     pub holds_polls: bool,
+    /// Forwarded heartbeats wait like polls.
+    pub holds_heartbeats_too: bool,
     pub others: BTreeMap<u64, Forwarded>,
     /// Whether the panic was known to concern only a call.
     pub panic_contained: bool,
@@ -344,7 +346,8 @@ impl Peers for Replica {
             state.forwarded.push((node, request.get_method().to_owned()));
             self.changed.notify_all();
             let is_poll = request.get_method().ends_with("/PollTask");
-            self.changed.wait_while(&mut state, |state| is_poll && state.holds_polls);
+            let waits = is_poll || (state.holds_heartbeats_too && request.get_method().ends_with("/Heartbeat"));
+            self.changed.wait_while(&mut state, |state| waits && state.holds_polls);
             state.others.get(&node).cloned()
         };
         let other = other.ok_or_else(|| CallError::Unavailable(format!("replica {node} cannot be reached")))?;

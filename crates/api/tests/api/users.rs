@@ -3,7 +3,7 @@
 use grpcio::{CallOption, Client, MetadataBuilder, RpcStatus};
 use protobuf::Message;
 use raftgrid_manifest::command_for;
-use raftgrid_proto::v1::{AccessRole, Command_oneof_kind, CreateToken, Outcome};
+use raftgrid_proto::v1::{AccessRole, Command_oneof_kind, CreateToken, JoinNode, Outcome};
 use raftgrid_rpc::methods::Rpc;
 use raftgrid_rpc::token::{Token, TokenKind, METADATA_KEY};
 
@@ -22,6 +22,15 @@ impl User {
         (request.token_sha256, request.principal) = (token.sha256(), principal.to_owned());
         request.role = AccessRole::ROLE_SUBMITTER;
         apply(node, "", Command_oneof_kind::create_token(create));
+        Self { client: node.other_client(), token }
+    }
+
+    pub fn worker(node: &TestServer, node_id: &str) -> Self {
+        let token = Token::generate(TokenKind::Worker);
+        let mut join = JoinNode::new();
+        let request = join.mut_request();
+        (request.token_sha256, request.node_id) = (token.sha256(), node_id.to_owned());
+        apply(node, "", Command_oneof_kind::join_node(join));
         Self { client: node.other_client(), token }
     }
 
