@@ -99,6 +99,10 @@ pub(crate) fn sample(registry: &Registry, replica: &Replica, tls: Option<&Tls>) 
     if let Some(tls) = tls {
         let help = "until the certificate of the Raft port, or one above it, ends";
         registry.gauge("raftgrid_peer_certificate_left_seconds", help, &[]).set(tls.left_s() as f64);
+        let help = "1 if the files of the certificate have changed and can't be used";
+        registry
+            .gauge("raftgrid_peer_certificate_refused_state", help, &[])
+            .set(f64::from(u8::from(tls.refuses_files())));
     }
 }
 

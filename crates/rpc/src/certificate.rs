@@ -3,7 +3,7 @@
 //! arguments and the time.
 
 use ring::signature::{EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair};
-use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::pem::{Error as PemError, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, TrustAnchor, UnixTime};
 use webpki::{EndEntityCert, Error, KeyUsage};
 
@@ -72,7 +72,12 @@ pub(crate) fn check(
 /// Returns at least one certificate.
 pub(crate) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let found = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
-    let found = found.map_err(|error| format!("it is not valid PEM: {error}"))?;
+    let found = found.map_err(|error| match error {
+        // The library's own texts for these have lists of bytes.
+        PemError::MissingSectionEnd { .. } => "it ends before END CERTIFICATE, so it is incomplete".to_owned(),
+        PemError::IllegalSectionStart { .. } => "a line with BEGIN is incomplete, so it is not valid PEM".to_owned(),
+        other => format!("it is not valid PEM: {other}"),
+    })?;
     if found.is_empty() {
         return Err("it has no certificate (PEM, BEGIN CERTIFICATE)".to_owned());
     }

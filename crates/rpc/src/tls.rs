@@ -240,6 +240,12 @@ impl Tls {
         self.current().checked.left_s()
     }
 
+    /// Whether the files have changed and can't be used. A restart would then fail.
+    pub fn refuses_files(&self) -> bool {
+        drop(self.current());
+        self.state.lock().refused.is_some()
+    }
+
     /// Returns `options` for a connection to the node `to`, which must prove its identity.
     pub(crate) fn secured(&self, options: ChannelBuilder, to: u64) -> ChannelBuilder {
         let current = self.current();
@@ -358,6 +364,12 @@ pub fn proved_names(ctx: &RpcContext<'_>) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn half_a_certificate_is_named_in_words() {
+        let cause = Trust::new("a", "-----BEGIN CERTIFICATE-----\nAAAA").expect_err("it has no end");
+        assert!(cause.ends_with("so it is incomplete"), "{cause}");
+    }
 
     #[test]
     fn a_cluster_s_name_must_fit_into_a_certificate() {

@@ -260,6 +260,10 @@ fn disk(name: &str, metrics: &Metrics) -> Option<Finding> {
 }
 
 fn certificate(name: &str, metrics: &Metrics) -> Option<Finding> {
+    if metrics.value("raftgrid_peer_certificate_refused_state").is_some_and(|refused| refused > 0.0) {
+        let text = format!("{name} can't use its certificate files, so it can't restart");
+        return Some(problem(text, "copy the files again; the replica's log names the file and the cause"));
+    }
     let advice = "renew it with gridctl cluster certs";
     Some(match metrics.value("raftgrid_peer_certificate_left_seconds").map(|seconds| seconds / 86_400.0) {
         None => ok(format!("{name} doesn't use TLS")),

@@ -95,6 +95,7 @@ fn each_fault_is_found_by_its_check_only() {
     finds("disks", "replica 3 has 500 B free", |it| set_metric(it, "disk_free_bytes", 500.0));
     finds("disks", "hung for 9 s", |it| set_metric(it, "log_fsync_age_seconds", 9.0));
     finds("certificates", "in 2.0 days", |it| set_metric(it, "peer_certificate_left_seconds", 172_800.0));
+    finds("certificates", "certificate files", |it| set_metric(it, "peer_certificate_refused_state", 1.0));
     finds("certificates", "has expired", |it| set_metric(it, "peer_certificate_left_seconds", 0.0));
     finds("access", "replica 3 runs with --insecure", |it| set_metric(it, "insecure_state", 1.0));
     finds("limits", "801 of 1000", |it| set_metric(it, "process_open_fds_count", 801.0));

@@ -3,16 +3,16 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
 
-use raftgrid_proto::v1::{WhoamiRequest, WhoamiResponse};
+use raftgrid_proto::v1::{StatsRequest, WhoamiRequest, WhoamiResponse};
 use raftgrid_rpc::grpcio::{RpcContext, UnarySink};
-use raftgrid_rpc::methods::WHOAMI;
+use raftgrid_rpc::methods::{CLUSTER_STATS, WHOAMI};
 use raftgrid_rpc::serve::{listen_with, Handlers, BUFFER_BYTES_MAX};
 use raftgrid_rpc::tls::{Tls, Trust};
 
 use super::caller::{Caller, OK, UNAVAILABLE};
 use super::secured::Secured;
 use crate::harness::certs::{create_for_clients, files, CLUSTER};
-use crate::harness::wait_for;
+use crate::harness::{wait_for, PATIENCE};
 
 #[test]
 fn a_client_needs_the_current_authority_and_the_name_of_the_cluster() {
@@ -32,6 +32,9 @@ fn a_client_needs_the_current_authority_and_the_name_of_the_cluster() {
         assert_eq!(whoami(Some(&secured.trust)), OK);
         log.contains("certificate not replaced").then_some(())
     });
+    let stats = secured.admin.call(&CLUSTER_STATS, &StatsRequest::new(), PATIENCE).expect("an admin may");
+    let refused = stats.get_stats().iter().find(|stat| stat.name == "raftgrid_peer_certificate_refused_state");
+    assert!(refused.is_some_and(|stat| stat.value > 0.0), "{refused:?}");
 
     for (from, to) in [(new.certificate, used.certificate), (new.key, used.key), (new.authorities, used.authorities)] {
         std::fs::copy(from, to).expect("writable");
