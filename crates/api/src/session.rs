@@ -204,6 +204,7 @@ fn to_session_answer(core: &Core, answer: Answer<Response>) -> SessionAnswer {
                 message: status.message().to_owned(),
                 reason: raftgrid_rpc::status::reason(&status),
                 leader: raftgrid_rpc::status::leader(&status).unwrap_or_default(),
+                retry_after_ms: raftgrid_rpc::status::retry_after_ms(&status).unwrap_or_default(),
                 ..SessionAnswer::default()
             }
         }

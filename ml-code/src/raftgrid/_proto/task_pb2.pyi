@@ -211,11 +211,12 @@ class SessionAnswers(_message.Message):
     def __init__(self, batch_id: _Optional[int] = ..., answers: _Optional[_Iterable[_Union[SessionAnswer, _Mapping]]] = ...) -> None: ...
 
 class SessionAnswer(_message.Message):
-    __slots__ = ("status", "message", "reason", "leader", "submit", "start", "report", "poll", "put")
+    __slots__ = ("status", "message", "reason", "leader", "retry_after_ms", "submit", "start", "report", "poll", "put")
     STATUS_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
+    RETRY_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
     SUBMIT_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     REPORT_FIELD_NUMBER: _ClassVar[int]
@@ -225,12 +226,13 @@ class SessionAnswer(_message.Message):
     message: str
     reason: _types_pb2.FailureReason
     leader: str
+    retry_after_ms: int
     submit: SubmitTaskResponse
     start: StartTaskResponse
     report: ReportTaskResultResponse
     poll: PollTaskResponse
     put: _kv_pb2.AddResponse
-    def __init__(self, status: _Optional[int] = ..., message: _Optional[str] = ..., reason: _Optional[_Union[_types_pb2.FailureReason, str]] = ..., leader: _Optional[str] = ..., submit: _Optional[_Union[SubmitTaskResponse, _Mapping]] = ..., start: _Optional[_Union[StartTaskResponse, _Mapping]] = ..., report: _Optional[_Union[ReportTaskResultResponse, _Mapping]] = ..., poll: _Optional[_Union[PollTaskResponse, _Mapping]] = ..., put: _Optional[_Union[_kv_pb2.AddResponse, _Mapping]] = ...) -> None: ...
+    def __init__(self, status: _Optional[int] = ..., message: _Optional[str] = ..., reason: _Optional[_Union[_types_pb2.FailureReason, str]] = ..., leader: _Optional[str] = ..., retry_after_ms: _Optional[int] = ..., submit: _Optional[_Union[SubmitTaskResponse, _Mapping]] = ..., start: _Optional[_Union[StartTaskResponse, _Mapping]] = ..., report: _Optional[_Union[ReportTaskResultResponse, _Mapping]] = ..., poll: _Optional[_Union[PollTaskResponse, _Mapping]] = ..., put: _Optional[_Union[_kv_pb2.AddResponse, _Mapping]] = ...) -> None: ...
 
 class WatchTaskRequest(_message.Message):
     __slots__ = ("task_id", "from_position")

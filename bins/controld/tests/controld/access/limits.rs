@@ -6,11 +6,11 @@ use std::net::TcpStream;
 use raftgrid_client::Upload;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::grpcio::RpcStatusCode;
-use raftgrid_rpc::methods::{HEARTBEAT, PUT_ARTIFACT, WHOAMI};
+use raftgrid_rpc::methods::{HEARTBEAT, PUT_ARTIFACT, SESSION, WHOAMI};
 use raftgrid_rpc::status::{reason, retry_after_ms};
 
 use super::caller::OK;
-use super::secured::Secured;
+use super::secured::{batch, put, Secured};
 use crate::harness::trainer::{heartbeat_request, NodeProcess};
 use crate::harness::{wait_for, Cluster};
 
@@ -33,6 +33,12 @@ fn a_user_above_the_rate_learns_when_to_retry_and_others_are_served() {
     assert_eq!(refused.code(), RpcStatusCode::RESOURCE_EXHAUSTED);
     assert_eq!(reason(&refused), FailureReason::REASON_RATE_LIMITED);
     assert!(retry_after_ms(&refused).is_some_and(|wait| (1..=1_001).contains(&wait)), "{refused}");
+    let in_session = wait_for("the limit in a session", || {
+        let calls = batch((0..10).map(|_| SessionCall_oneof_call::put(put("groups/a/k"))));
+        let answers = greedy.call(&SESSION.method, calls).ok()??.answers.into_vec();
+        answers.into_iter().find(|answer| answer.reason == FailureReason::REASON_RATE_LIMITED)
+    });
+    assert!((1..=1_001).contains(&in_session.retry_after_ms), "{in_session:?}");
     assert_eq!(greedy.with(&other).whoami(), OK);
     for _ in 0..10 {
         assert_ne!(greedy.with(&worker).code(&HEARTBEAT, heartbeat()), RpcStatusCode::RESOURCE_EXHAUSTED);
