@@ -44,6 +44,7 @@ fn other_users_cannot_read_data_directories_backups_or_the_folders_of_workers() 
     let (code, _, errors) =
         restored.gridctl(&["cluster", "restore", &from, "--into", &into, "--peers", &restored.peers]);
     assert_eq!(code, 0, "{errors}");
+    assert!(errors.contains("valid again") && errors.contains("gridctl token revoke"), "{errors}");
     cluster.start_worker("w1");
     for path in [cluster.data_dir(0), restored.data_dir(0), backup, cluster.dir.path().join("w1")] {
         let mode = wait_for("the file or folder", || std::fs::metadata(&path).ok()).permissions().mode();

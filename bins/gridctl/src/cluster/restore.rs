@@ -241,6 +241,10 @@ fn say(context: &Context, command: &Restore, plan: &BootstrapMembers<'_>, made: 
         command.cluster_name, command.peers
     ));
     output.note(format!("replicas that join later also need --cluster-id '{}'", plan.cluster_id));
+    output.note(
+        "tokens that were revoked after the backup are valid again; before others can reach the cluster, \
+         look at `gridctl token list` and use `gridctl token revoke ID`",
+    );
     let json = json!({
         "cluster_id": plan.cluster_id, "from_cluster_id": plan.manifest.cluster_id, "from_index": plan.manifest.index,
         "base_index": first.base.0, "base_term": first.base.1, "artifacts": plan.manifest.artifacts.len(),
