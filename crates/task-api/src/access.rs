@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use raftgrid_client::{AccessFile, AccessFileError, ClientConfig};
 use raftgrid_rpc::channel::is_loopback;
 use raftgrid_rpc::tls::Trust;
-use raftgrid_rpc::token::Token;
+use raftgrid_rpc::token::{Token, TokenKind};
 use raftgrid_worker::WorkerConfig;
 use serde_json::Value;
 use slog::{warn, Logger};
@@ -51,7 +51,7 @@ impl Access {
     pub fn read(config: &WorkerConfig, options: &AccessOptions, logger: &Logger) -> Result<Self, RunError> {
         let path = config.dir.join(IDENTITY_FILE);
         let identity = path.exists().then(|| read_identity(&path)).transpose()?;
-        let join = match options.join.as_deref().map(read_config).transpose() {
+        let join = match options.join.as_deref().map(read_join).transpose() {
             Err(error) if identity.is_some() => {
                 warn!(logger, "ignoring the join file, because this worker has an identity"; "cause" => %error);
                 None
@@ -101,6 +101,18 @@ fn read_config(path: &Path) -> Result<ClientConfig, AccessFileError> {
     AccessFile::read(path)?.client_config()
 }
 
+/// Accepts an invitation, a file without a token, and the admin.json of a replica with its own worker.
+fn read_join(path: &Path) -> Result<ClientConfig, AccessFileError> {
+    let config = read_config(path)?;
+    match config.token.as_ref().map(Token::kind) {
+        None | Some(Some(TokenKind::Invitation | TokenKind::Host)) => Ok(config),
+        Some(_) => Err(AccessFileError {
+            name: path.display().to_string(),
+            cause: "its token is not an invitation; get one with `gridctl node invite`".to_owned(),
+        }),
+    }
+}
+
 /// Returns the node id and the rest of the file.
 fn read_identity(path: &Path) -> Result<(String, ClientConfig), AccessFileError> {
     let config = read_config(path)?;
@@ -116,8 +128,6 @@ fn read_identity(path: &Path) -> Result<(String, ClientConfig), AccessFileError>
 
 #[cfg(test)]
 mod tests {
-    use raftgrid_rpc::token::TokenKind;
-
     use super::*;
 
     fn read(dir: &Path, node_id: &str, options: &AccessOptions) -> Result<Access, RunError> {
@@ -150,6 +160,16 @@ mod tests {
         std::fs::remove_file(dir.path().join("join.json")).expect("there");
         assert_eq!(endpoints(&options), ["first:1"]);
         assert!(read(&dir.path().join("new"), "new", &options).is_err(), "a new worker needs its join file");
+    }
+
+    #[test]
+    fn the_file_of_a_user_is_no_invitation() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let options = invited(dir.path(), "first:1");
+        let token = Some(Token::generate(TokenKind::User));
+        let file = AccessFile { endpoints: vec!["first:1".to_owned()], token, ..AccessFile::default() };
+        std::fs::write(dir.path().join("join.json"), file.to_json()).expect("writable");
+        assert!(read(dir.path(), "new", &options).is_err_and(|error| error.to_string().contains("not an invitation")));
     }
 
     #[test]
