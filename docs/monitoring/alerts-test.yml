@@ -295,6 +295,24 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'raftgrid_jwt_keys_failing_state{job="controld", instance="a:1"}'
+        values: 1x90
+    alert_rule_test:
+      - {alertname: RaftgridJwtKeysFailing, eval_time: 14m}
+      - alertname: RaftgridJwtKeysFailing
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {instance: "a:1", job: "controld", severity: "warning"}
+            exp_annotations: {summary: "a:1 fails to load the keys of the identity provider."}
+  - interval: 1m
+    input_series:
+      - series: 'raftgrid_jwt_keys_failing_state{job="controld", instance="a:1"}'
+        values: 0x90
+    alert_rule_test:
+      - {alertname: RaftgridJwtKeysFailing, eval_time: 15m}
+
+  - interval: 1m
+    input_series:
       - series: 'raftgrid_peer_streams_refused_total{job="controld", instance="a:1"}'
         values: 0 0 1x80
     alert_rule_test:

@@ -120,6 +120,14 @@ groups:
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires within 30 days."
 
+      - alert: RaftgridJwtKeysFailing
+        expr: raftgrid_jwt_keys_failing_state{job="controld"} == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} fails to load the keys of the identity provider."
+
       - alert: RaftgridPeersRefused
         expr: increase(raftgrid_peer_streams_refused_total{job="controld"}[10m]) > 0 or increase(raftgrid_peer_handshakes_failed_total{job="controld"}[10m]) > 0
         labels:

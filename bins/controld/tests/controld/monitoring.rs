@@ -115,12 +115,13 @@ fn backup_metrics(cluster: &Cluster) -> String {
 
 #[test]
 fn alerts_and_dashboard_use_only_metrics_and_labels_that_a_replica_serves() {
-    // Certificates and the mirror add some metrics.
+    // Certificates, the mirror and an identity provider add some metrics.
     let (mut cluster, _) = certs::prepare(2);
     let mirror = format!("file://{}", cluster.dir.path().display());
     for replica in &mut cluster.replicas {
         replica.extra.extend(["--mirror".to_owned(), mirror.clone()]);
     }
+    crate::jwt::use_provider(&mut cluster);
     cluster.start_all();
     let metrics = wait_for("the metrics of a leader", || {
         Some(cluster.metrics(cluster.leader()).0).filter(|text| text.contains("raftgrid_peer_lag_entries{"))
