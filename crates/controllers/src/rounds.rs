@@ -105,7 +105,7 @@ impl Rounds {
                 continue;
             }
             if let Some(phase) = aggregation.gives_up() {
-                let reason = format!("round {round} cannot be committed: {}", aggregation.reason);
+                let reason = format!("round {} cannot be committed: {}", round + 1, aggregation.reason);
                 outbox.put(subject, fail(&job.row.get_job().job_id, phase, &reason));
             } else if let Stage::Committing { commit, proposed } = &mut aggregation.stage {
                 *proposed = true;

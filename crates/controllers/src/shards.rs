@@ -219,7 +219,7 @@ fn reject(head: &RoundView, job: &JobView, shard: u32) -> Command_oneof_kind {
         Some(refused) if refused.outcome == PLATFORM => (JobPhase::JOB_PAUSED, "no other trainer is in reach"),
         _ => (JobPhase::JOB_REJECTED, "check the script's gradients, or try a smaller learning rate"),
     };
-    let reason = format!("round {round} shard {shard} was refused on {node_id} ({reason}); {hint}");
+    let reason = format!("round {} shard {shard} was refused on {node_id} ({reason}); {hint}", round + 1);
     fail(&job.row.get_job().job_id, phase, &reason)
 }
 

@@ -178,6 +178,7 @@ fn round_text(answer: &GetJobResponse, round: &OpenRound, problem: &str) -> Stri
             status => format!(", which is {}", word(status, "")),
         };
         let trainer = match missing.get_task_id() {
+            "" if !missing.refusal.is_empty() => format!("another trainer, after a refusal {}", missing.refusal),
             "" => "a trainer that is free".to_owned(),
             task_id => format!("{task_id} on node {}{status}", missing.get_node_id()),
         };
@@ -271,5 +272,8 @@ mod tests {
         let end = "has 1 of 4 gradients; it waits for shard 2 from a trainer that is free; \
                    shards 0, 3 from d/trainer-1 on node b, which is unknown";
         assert!(text.ends_with(end), "{text}");
+        open.missing[1].refusal = "on node b (not finite)".to_owned();
+        let text = round_text(&answer, &open, "");
+        assert!(text.contains("shard 2 from another trainer, after a refusal on node b (not finite)"), "{text}");
     }
 }

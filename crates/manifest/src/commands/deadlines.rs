@@ -153,7 +153,7 @@ fn shortfall(policy: &RoundPolicy, round: &RoundRow, contributed: &BTreeSet<u32>
     let more = if missing.len() > named.len() { ", …" } else { "" };
     format!(
         "round {} has {} of at least {} gradients after {} extensions; missing: shards {}{more}",
-        round.round,
+        round.round + 1,
         round.accepted,
         policy.minimum,
         round.extensions - round.extensions_before,

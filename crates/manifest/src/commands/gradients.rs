@@ -440,7 +440,7 @@ pub(crate) fn reject(machine: &mut Machine<'_>, command: &RejectGradient) -> Han
     let job_row = ledger.write(machine);
     if waiting && rejections.len() >= REJECTING_NODES_MAX && !job_phase::is_over(job_row.get_job().phase) {
         let each: Vec<String> = rejections.iter().map(|r| format!("on node {} ({})", r.node_id, r.reason)).collect();
-        let reason = format!("round {} shard {} was rejected {}", command.round, command.shard, each.join(" and "));
+        let reason = format!("round {} shard {} was rejected {}", command.round + 1, command.shard, each.join(" and "));
         end_job(machine, job_row.sequence, JobPhase::JOB_REJECTED, &reason)?;
     }
     Ok(machine.ok())

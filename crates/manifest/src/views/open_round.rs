@@ -56,7 +56,11 @@ fn missing_gradients(rows: &dyn Rows, job_row: &JobRow, round: &RoundRow) -> Res
         let lease = assignments.iter().rev().find(|held| lease_holder::is_working_on(held, shard));
         let (task_id, epoch) =
             lease.map(|held| (held.get_assignment().get_task_id(), held.get_assignment().epoch)).unwrap_or_default();
-        open.missing.push(computed_by(rows, shard, task_id, Some(epoch))?);
+        let mut missing = computed_by(rows, shard, task_id, Some(epoch))?;
+        if let Some(last) = contributions.iter().find(|row| row.shard == shard).and_then(|row| row.refused.last()) {
+            missing.refusal = format!("on node {} ({})", last.node_id, last.reason);
+        }
+        open.missing.push(missing);
     }
     Ok(open)
 }

@@ -202,7 +202,7 @@ fn a_job_can_fail_instead_of_pausing() {
     world.ok(extend(0, 0));
     let job = world.job(JOB);
     assert_eq!(job.phase, JobPhase::JOB_FAILED);
-    assert!(job.reason.contains("1 of at least 3 gradients after 0 extensions"), "{}", job.reason);
+    assert!(job.reason.starts_with("round 1 has 1 of at least 3 gradients after 0 extensions"), "{}", job.reason);
     world.must(resume_job(), Outcome::PRECONDITION);
     let unknown = ResumeJob { job_id: "none".into(), ..ResumeJob::default() };
     world.must(Kind::resume_job(unknown), Outcome::NOT_FOUND);

@@ -303,16 +303,18 @@ class OpenRound(_message.Message):
     def __init__(self, round: _Optional[int] = ..., since_ms: _Optional[int] = ..., first_model: bool = ..., accepted: _Optional[int] = ..., quorum: _Optional[int] = ..., missing: _Optional[_Iterable[_Union[MissingShard, _Mapping]]] = ...) -> None: ...
 
 class MissingShard(_message.Message):
-    __slots__ = ("shard", "task_id", "node_id", "node_status")
+    __slots__ = ("shard", "task_id", "node_id", "node_status", "refusal")
     SHARD_FIELD_NUMBER: _ClassVar[int]
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_STATUS_FIELD_NUMBER: _ClassVar[int]
+    REFUSAL_FIELD_NUMBER: _ClassVar[int]
     shard: int
     task_id: str
     node_id: str
     node_status: _types_pb2.NodeStatus
-    def __init__(self, shard: _Optional[int] = ..., task_id: _Optional[str] = ..., node_id: _Optional[str] = ..., node_status: _Optional[_Union[_types_pb2.NodeStatus, str]] = ...) -> None: ...
+    refusal: str
+    def __init__(self, shard: _Optional[int] = ..., task_id: _Optional[str] = ..., node_id: _Optional[str] = ..., node_status: _Optional[_Union[_types_pb2.NodeStatus, str]] = ..., refusal: _Optional[str] = ...) -> None: ...
 
 class ListJobsRequest(_message.Message):
     __slots__ = ("consistency", "limit", "page_token")

@@ -144,7 +144,7 @@ fn a_refused_commit_is_summed_again_after_a_pause() {
 fn only_errors_of_the_data_fail_the_job_and_full_disks_make_it_wait() {
     let (fail, requests) = fails_after(&AggregateError::Data("the next model is not finite".into())).expect("it fails");
     assert_eq!((fail.phase, requests), (JobPhase::JOB_FAILED, 2));
-    assert!(fail.reason.contains("round 5") && fail.reason.contains("not finite"), "{}", fail.reason);
+    assert!(fail.reason.contains("round 6") && fail.reason.contains("not finite"), "{}", fail.reason);
     let (fail, requests) = fails_after(&AggregateError::Temporary("a fragment is missing".into())).expect("it pauses");
     assert_eq!((fail.phase, requests), (JobPhase::JOB_PAUSED, 40));
     assert!(fail.reason.contains("a fragment is missing"), "{}", fail.reason);
