@@ -2,7 +2,9 @@
 
 pub mod exit_status;
 pub mod hex;
+mod loopback;
 pub mod mutant;
 mod splitmix;
 
+pub use loopback::is_loopback_host;
 pub use splitmix::{mix, SplitMix64};

@@ -3,7 +3,6 @@
 use std::error::Error;
 use std::fs::File;
 use std::io::Read;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use reqwest::redirect::Policy;
@@ -114,9 +113,7 @@ fn client(url: &Url, authorities: &[Certificate]) -> reqwest::Result<Client> {
 }
 
 fn is_loopback(url: &Url) -> bool {
-    let host = url.host_str().unwrap_or_default();
-    host == "localhost"
-        || host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    url.host_str().is_some_and(raftgrid_base::is_loopback_host)
 }
 
 /// Returns an error with its causes.

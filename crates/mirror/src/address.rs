@@ -83,9 +83,7 @@ pub fn check_endpoint(endpoint: &str, insecure: bool) -> Result<(), AddressError
     if host.is_empty() || host.contains('@') {
         return Err(AddressError::Endpoint);
     }
-    let bare = host.trim_start_matches('[').trim_end_matches(']');
-    let loopback = host == "localhost" || bare.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback());
-    if plain && !loopback && !insecure {
+    if plain && !raftgrid_base::is_loopback_host(host) && !insecure {
         return Err(AddressError::Plain);
     }
     Ok(())

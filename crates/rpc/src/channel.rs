@@ -117,7 +117,5 @@ fn trusted(options: ChannelBuilder, trust: Option<&Trust>) -> ChannelBuilder {
 
 /// Whether `address` (host:port) is on this machine's loopback interface.
 pub fn is_loopback(address: &str) -> bool {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let bare = host.trim_start_matches('[').trim_end_matches(']');
-    host == "localhost" || bare.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    raftgrid_base::is_loopback_host(address.rsplit_once(':').map_or(address, |(host, _)| host))
 }
