@@ -101,6 +101,13 @@ pub enum CallError {
     Internal(String),
 }
 
+/// Whether the message of `Exhausted` is about a disk or a budget for artifacts, and not a queue.
+/// Only the message travels between replicas.
+pub fn is_about_space(message: &str) -> bool {
+    let message = message.to_lowercase();
+    ["almost full", "no space", "artifacts"].iter().any(|words| message.contains(*words))
+}
+
 impl From<RowsError> for CallError {
     fn from(error: RowsError) -> Self {
         Self::Internal(error.to_string())

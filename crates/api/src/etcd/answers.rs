@@ -1,9 +1,10 @@
 //! Headers and errors as etcd's clients expect them.
 
-use grpcio::RpcStatusCode as Code;
+use grpcio::{RpcStatus, RpcStatusCode as Code};
 use raftgrid_manifest::views::KvRangeError;
 use raftgrid_proto::etcd::ResponseHeader;
 use raftgrid_proto::v1::{CommandReply, FailureReason, KvRefusal, Outcome};
+use raftgrid_replica::ports::is_about_space;
 use raftgrid_rpc::status::{reason, status};
 use sha2::{Digest, Sha256};
 
@@ -26,6 +27,7 @@ pub(super) const COMPACTED: EtcdError = (Code::OUT_OF_RANGE, "etcdserver: mvcc: 
 pub(super) const FUTURE_REVISION: EtcdError =
     (Code::OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision");
 pub(super) const NO_SPACE: EtcdError = (Code::RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded");
+pub(super) const TOO_MANY_REQUESTS: EtcdError = (Code::RESOURCE_EXHAUSTED, "etcdserver: too many requests");
 pub(super) const LEASE_NOT_FOUND: EtcdError = (Code::NOT_FOUND, "etcdserver: requested lease not found");
 pub(super) const LEASE_EXISTS: EtcdError = (Code::FAILED_PRECONDITION, "etcdserver: lease already exists");
 pub(super) const LEASE_TOO_LONG: EtcdError = (Code::OUT_OF_RANGE, "etcdserver: too large lease TTL");
@@ -59,13 +61,22 @@ pub(super) fn as_etcd(failure: Failure) -> Failure {
         Failure::Status(status) if status.code() == Code::DEADLINE_EXCEEDED => refuse(TIMED_OUT),
         Failure::Status(status) if status.code() == Code::UNAUTHENTICATED => refuse(INVALID_AUTH_TOKEN),
         Failure::Status(status) if status.code() == Code::PERMISSION_DENIED => refuse(PERMISSION_DENIED),
+        Failure::Status(status) if is_full(&status) && is_about_space(status.message()) => refuse(NO_SPACE),
+        Failure::Status(status) if is_full(&status) => refuse(TOO_MANY_REQUESTS),
         other => other,
     }
 }
 
+/// Whether a queue or a disk is full. A request that is too large has the same code, but no retry helps.
+fn is_full(status: &RpcStatus) -> bool {
+    status.code() == Code::RESOURCE_EXHAUSTED && status.message().ends_with("try again later")
+}
+
 /// Like `as_etcd`, for a stream. Clients open it again after UNAVAILABLE, but not after other codes.
 pub(super) fn try_again(failure: Failure) -> Failure {
-    match as_etcd(failure) {
+    // With another code, etcd's text for a full queue would mislead its clients.
+    let failure = if failure.code() == Code::RESOURCE_EXHAUSTED { failure } else { as_etcd(failure) };
+    match failure {
         refused if [Code::UNAUTHENTICATED, Code::PERMISSION_DENIED].contains(&refused.code()) => refused,
         Failure::Status(failed) => Failure::Status(status(Code::UNAVAILABLE, failed.message())),
         other => other,
@@ -110,4 +121,25 @@ pub(super) fn header(core: &Core, revision: u64) -> ResponseHeader {
 fn cluster_number(cluster_id: &str) -> u64 {
     let digest = Sha256::digest(cluster_id.as_bytes());
     digest.iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte))
+}
+
+#[cfg(test)]
+mod tests {
+    use raftgrid_replica::ports::CallError;
+
+    use super::*;
+    use crate::failure::exhausted;
+
+    #[test]
+    fn a_full_disk_and_a_full_queue_have_the_texts_of_etcd() {
+        let text = |failure: Failure| match as_etcd(failure) {
+            Failure::Status(status) if status.code() == Code::RESOURCE_EXHAUSTED => status.message().to_owned(),
+            other => panic!("{other:?}"),
+        };
+        let of_replica = |why: &str| text(CallError::Exhausted(why.to_owned()).into());
+        assert_eq!(of_replica("the disk of this replica is almost full"), "etcdserver: mvcc: database space exceeded");
+        assert_eq!(of_replica("this replica is busy"), "etcdserver: too many requests");
+        assert_eq!(text(exhausted("too many forwarded calls".to_owned())), "etcdserver: too many requests");
+        assert!(!text(range_failure(KvRangeError::TooLarge)).starts_with("etcdserver"));
+    }
 }

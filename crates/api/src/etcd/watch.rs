@@ -44,7 +44,7 @@ const NO_WATCH: i64 = -1;
 
 /// Reasons for a watch that is canceled at once, as etcd words them.
 const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
-const TOO_MANY: &str = "etcdserver: too many requests";
+const TOO_MANY: &str = super::answers::TOO_MANY_REQUESTS.1;
 
 struct Watch {
     from: Vec<u8>,

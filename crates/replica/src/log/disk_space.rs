@@ -84,6 +84,17 @@ mod tests {
     use raftgrid_proto::v1::{DeleteArtifact, SubmitTask};
 
     #[test]
+    fn the_refusals_can_be_told_from_those_of_a_full_queue() {
+        let disk_space = DiskSpace::default();
+        let submit = Command { kind: Some(Command_oneof_kind::submit_task(SubmitTask::new())), ..Command::default() };
+        let of_group = disk_space.check_commands(&[submit], true);
+        disk_space.update(0, true);
+        for refusal in [of_group, disk_space.check()] {
+            assert!(refusal.is_err_and(|error| crate::ports::is_about_space(&error.to_string())));
+        }
+    }
+
+    #[test]
     fn on_a_full_disk_only_commands_that_free_space_are_accepted() {
         let disk_space = DiskSpace::default();
         let submit = Command { kind: Some(Command_oneof_kind::submit_task(SubmitTask::new())), ..Command::default() };
