@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use parking_lot::Mutex;
-use raftgrid_api::limits::STALL_TIMEOUT;
+use raftgrid_api::limits::{PROGRESS_INTERVAL, STALL_TIMEOUT};
 use raftgrid_api::{ApiConfig, Ports, Services};
 use raftgrid_http::HttpServer;
 use raftgrid_mirror::Mirror;
@@ -308,6 +308,7 @@ fn open_ports(
             logger: logger.clone(),
             metrics: plan.driver.metrics.clone(),
             stall_timeout: STALL_TIMEOUT,
+            progress_interval: PROGRESS_INTERVAL,
         },
         ports,
     )?;

@@ -18,4 +18,6 @@ pub struct ApiConfig {
     pub metrics: Registry,
     /// How long an upload or a download may move nothing before it is ended.
     pub stall_timeout: Duration,
+    /// How often an idle watch of the etcd API reports its progress, if it asks for that.
+    pub progress_interval: Duration,
 }

@@ -166,7 +166,7 @@ pub(crate) struct Core {
 
 impl Core {
     pub(crate) fn new(ports: Arc<Ports>, config: ApiConfig, logs: LogStore) -> Self {
-        let ApiConfig { access, node_id, logger, metrics, stall_timeout, .. } = config;
+        let ApiConfig { access, node_id, logger, metrics, stall_timeout, progress_interval, .. } = config;
         Self {
             ports,
             access: Access::new(access, &metrics),
@@ -194,7 +194,7 @@ impl Core {
             range_bytes: Budget::new("responses to ranges", limits::RANGES_BYTES_MAX),
             connections: Connections::default(),
             metrics: Metrics::new(&metrics),
-            etcd: EtcdState::new(),
+            etcd: EtcdState::new(progress_interval),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Rare calls of the etcd API: users, alarms, promotions and transfers of leadership.
 
 use raftgrid_proto::etcd::*;
+use raftgrid_proto::v1::ChangeMemberRequest;
 use raftgrid_rpc::answer::ask_now;
 use raftgrid_rpc::grpcio::{CallOption, Client as Stub, Error, RpcStatusCode as Code};
 use raftgrid_rpc::methods::{self, Rpc};
@@ -60,6 +61,24 @@ fn promotions_and_transfers_are_refused_as_in_etcd() {
     }
     // The leader itself is a valid target.
     retried(&[client], &methods::ETCD_MOVE_LEADER, &transfer(1));
+}
+
+#[test]
+fn a_learner_that_has_caught_up_is_promoted() {
+    let cluster = Cluster::start(3, &[]);
+    let option = || CallOption::default().timeout(PATIENCE);
+    // The leader promotes a new learner by itself, but not a voter that it has demoted.
+    let (node_id, promoted) = wait_for("a promotion", || {
+        let leader = cluster.leader();
+        let (client, node_id) = (cluster.stub(leader), cluster.replicas[(leader + 1) % 3].node);
+        let demote = ChangeMemberRequest { node_id, ..ChangeMemberRequest::default() };
+        // It fails if an earlier attempt has demoted the replica.
+        let _ = ask_now(&client, &methods::CLUSTER_DEMOTE_VOTER.method, &demote, option());
+        let promote = MemberPromoteRequest { ID: node_id, ..MemberPromoteRequest::default() };
+        Some((node_id, ask_now(&client, &methods::ETCD_MEMBER_PROMOTE.method, &promote, option()).ok()?))
+    });
+    assert!(promoted.members.iter().any(|member| member.ID == node_id), "{promoted:?}");
+    cluster.wait_for_voters(&[1, 2, 3]);
 }
 
 #[test]

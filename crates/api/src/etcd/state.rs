@@ -2,6 +2,7 @@
 
 use std::sync::atomic::AtomicU64;
 use std::sync::OnceLock;
+use std::time::Duration;
 
 use super::pacer::Pacer;
 use super::recent_events::RecentEvents;
@@ -15,6 +16,7 @@ pub(crate) struct EtcdState {
     pub(super) acknowledged: AtomicU64,
     pub(super) recent_events: RecentEvents,
     pub(super) pacer: Pacer,
+    pub(super) progress_interval: Duration,
     /// Reads many rows, so that other calls don't wait.
     pub(super) scans: Pool,
     /// Admits one call at a time, because two would choose the same id.
@@ -22,12 +24,13 @@ pub(crate) struct EtcdState {
 }
 
 impl EtcdState {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(progress_interval: Duration) -> Self {
         Self {
             cluster_id: OnceLock::new(),
             acknowledged: AtomicU64::new(0),
             recent_events: RecentEvents::default(),
             pacer: Pacer::default(),
+            progress_interval,
             scans: Pool::new("scan", limits::SCAN_THREADS, limits::SCANS_WAITING_MAX),
             member_additions: Gate::new("additions of members", 1),
         }

@@ -340,9 +340,9 @@ impl Stream {
 
     /// Tells idle watches that want it up to which revision they have everything.
     async fn report_progress(&mut self, revision: u64) -> Answer<()> {
+        let interval = self.core.etcd.progress_interval;
         for (id, watch) in &mut self.watches {
-            if watch.progress_notify && watch.next == revision + 1 && watch.sent.elapsed() >= limits::PROGRESS_INTERVAL
-            {
+            if watch.progress_notify && watch.next == revision + 1 && watch.sent.elapsed() >= interval {
                 watch.sent = Instant::now();
                 let mut response = WatchResponse { watch_id: *id, ..WatchResponse::default() };
                 response.set_header(header(&self.core, revision));

@@ -6,6 +6,7 @@ mod aliases;
 mod bytes;
 mod errors;
 mod etcd_auth;
+mod etcd_progress;
 mod forwarding;
 mod groups;
 mod keep_alives;
