@@ -11,6 +11,7 @@ use raftgrid_rpc::answer::ask_now;
 use raftgrid_rpc::channel::{api_channel, bulk_api_channel, is_loopback};
 use raftgrid_rpc::grpcio::{CallOption, Client as Stub, Environment, MetadataBuilder};
 use raftgrid_rpc::methods::Rpc;
+use raftgrid_rpc::tls::Trust;
 use raftgrid_rpc::token::{Token, METADATA_KEY};
 use uuid::Uuid;
 
@@ -36,6 +37,8 @@ struct Inner {
     config: ClientConfig,
     env: Arc<Environment>,
     endpoints: Mutex<Endpoints>,
+    /// That of `config`, until it is replaced.
+    trust: Mutex<Option<Trust>>,
     /// Connections for small calls, by endpoint.
     stubs: Mutex<BTreeMap<String, Stub>>,
     /// Connections for uploads and downloads, by endpoint.
@@ -54,6 +57,7 @@ impl Client {
         let endpoints = Endpoints::new(&config.endpoints).map_err(ClientError::Endpoints)?;
         let token = config.token.clone();
         let inner = Inner {
+            trust: Mutex::new(config.trust.clone()),
             config,
             env,
             endpoints: Mutex::new(endpoints),
@@ -66,6 +70,13 @@ impl Client {
     /// Returns a client that shares the endpoints and connections, and sends another token.
     pub fn with_token(&self, token: Token) -> Self {
         Self { inner: self.inner.clone(), token: Some(token) }
+    }
+
+    /// Makes further calls use new connections with these authorities. Running calls continue.
+    pub fn replace_trust(&self, trust: Trust) {
+        *self.inner.trust.lock() = Some(trust);
+        self.inner.stubs.lock().clear();
+        self.inner.bulk_stubs.lock().clear();
     }
 
     pub(crate) fn has_token(&self) -> bool {
@@ -258,7 +269,7 @@ impl Client {
             .stubs
             .lock()
             .entry(endpoint.to_owned())
-            .or_insert_with(|| Stub::new(api_channel(&self.inner.env, endpoint, self.inner.config.trust.as_ref())))
+            .or_insert_with(|| Stub::new(api_channel(&self.inner.env, endpoint, self.inner.trust.lock().as_ref())))
             .clone()
     }
 
@@ -268,7 +279,7 @@ impl Client {
             .bulk_stubs
             .lock()
             .entry(endpoint.to_owned())
-            .or_insert_with(|| Stub::new(bulk_api_channel(&self.inner.env, endpoint, self.inner.config.trust.as_ref())))
+            .or_insert_with(|| Stub::new(bulk_api_channel(&self.inner.env, endpoint, self.inner.trust.lock().as_ref())))
             .clone()
     }
 }

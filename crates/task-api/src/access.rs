@@ -4,6 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use parking_lot::Mutex;
 use raftgrid_client::{AccessFile, AccessFileError, ClientConfig};
 use raftgrid_rpc::channel::is_loopback;
 use raftgrid_rpc::tls::Trust;
@@ -40,7 +41,7 @@ pub(crate) enum Invitation {
 pub struct Access {
     pub(crate) node_id: String,
     pub(crate) endpoints: Vec<String>,
-    pub(crate) trust: Option<Trust>,
+    trust: Mutex<Option<Trust>>,
     /// The worker's token from an earlier start.
     pub(crate) stored: Option<Token>,
     pub(crate) invitation: Option<Invitation>,
@@ -75,18 +76,30 @@ impl Access {
             Some((node_id, _)) if invitation.is_none() => return Err(RunError::Renamed { path, node_id }),
             _ => (config.node_id.clone(), None),
         };
-        Ok(Self { node_id, endpoints, trust, stored, invitation })
+        Ok(Self { node_id, endpoints, trust: Mutex::new(trust), stored, invitation })
     }
 
     /// Returns the settings of a client without a token.
     pub(crate) fn client_config(&self) -> ClientConfig {
-        ClientConfig { trust: self.trust.clone(), ..ClientConfig::new(&self.endpoints) }
+        ClientConfig { trust: self.trust.lock().clone(), ..ClientConfig::new(&self.endpoints) }
     }
 
     /// Returns the content of an access file with this token.
     pub(crate) fn file_with(&self, token: Token) -> String {
-        let (endpoints, trust) = (self.endpoints.clone(), self.trust.clone());
+        let (endpoints, trust) = (self.endpoints.clone(), self.trust.lock().clone());
         AccessFile { endpoints, trust, token: Some(token), ..AccessFile::default() }.to_json()
+    }
+
+    /// Takes over the authorities of the identity file, and returns them if they have changed. A
+    /// running worker never turns TLS on or off.
+    pub(crate) fn reload_trust(&self, path: &Path) -> Result<Option<Trust>, AccessFileError> {
+        let stored = AccessFile::read(path)?.trust;
+        let mut trust = self.trust.lock();
+        if trust.is_none() || stored.is_none() || *trust == stored {
+            return Ok(None);
+        }
+        trust.clone_from(&stored);
+        Ok(stored)
     }
 
     /// Replaces the identity file durably.

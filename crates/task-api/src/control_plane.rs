@@ -110,6 +110,11 @@ impl ControlPlane for GrpcControlPlane {
     }
 
     fn heartbeat(&self, request: &HeartbeatRequest, timeout: Duration) -> Result<HeartbeatResponse, PlaneError> {
+        if let Some(trust) = self.enrolment.as_ref().and_then(Enrolment::new_trust) {
+            for client in [&self.heartbeats, &self.calls, &self.transfers, &self.logs] {
+                client.replace_trust(trust.clone());
+            }
+        }
         let send = |client: &Client| client.call_once(&HEARTBEAT, request, timeout);
         let response = match &self.enrolment {
             Some(enrolment) => enrolment.heartbeat(&self.heartbeats, send)?,

@@ -5,12 +5,14 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use raftgrid_client::{Client, ClientError};
+use raftgrid_rpc::tls::{Trust, LOOK_EVERY};
 use raftgrid_rpc::token::{Token, TokenKind};
 use raftgrid_worker::{LeaseId, PlaneError};
-use slog::{info, Logger};
+use slog::{info, warn, Logger};
 
 use crate::access::{Access, Invitation};
 use crate::control_plane::admission_error;
@@ -21,6 +23,8 @@ pub(crate) struct Enrolment {
     path: PathBuf,
     token: Mutex<Token>,
     stage: Mutex<Stage>,
+    /// When the identity file was last read, and whether that failed.
+    last_look: Mutex<(Instant, bool)>,
     logger: Logger,
 }
 
@@ -44,7 +48,14 @@ impl Enrolment {
         };
         // The endpoints and the authority may be new, even if the token isn't.
         access.store(&path, &token)?;
-        Ok(Some(Self { access, path, token: Mutex::new(token), stage: Mutex::new(stage), logger: logger.clone() }))
+        Ok(Some(Self {
+            access,
+            path,
+            token: Mutex::new(token),
+            stage: Mutex::new(stage),
+            last_look: Mutex::new((Instant::now(), false)),
+            logger: logger.clone(),
+        }))
     }
 
     pub(crate) fn token(&self) -> Token {
@@ -57,6 +68,22 @@ impl Enrolment {
 
     pub(crate) fn access_file(&self, lease: &LeaseId) -> String {
         self.access.file_with(self.task_token(lease))
+    }
+
+    /// Returns the authorities in the identity file if they have changed.
+    pub(crate) fn new_trust(&self) -> Option<Trust> {
+        let (looked_at, had_failed) = *self.last_look.lock();
+        if looked_at.elapsed() < LOOK_EVERY {
+            return None;
+        }
+        let reloaded = self.access.reload_trust(&self.path);
+        *self.last_look.lock() = (Instant::now(), reloaded.is_err());
+        match &reloaded {
+            Ok(Some(_)) => info!(self.logger, "authorities replaced"),
+            Err(error) if !had_failed => warn!(self.logger, "keeping the previous authorities"; "cause" => %error),
+            Ok(None) | Err(_) => {}
+        }
+        reloaded.ok().flatten()
     }
 
     /// Calls `send` with the worker's token, and joins first if necessary. `client` has no token.

@@ -1,8 +1,10 @@
 //! TLS on the client port: wrong clients, false servers, and files that change.
 
+use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
 
+use raftgrid_client::AccessFile;
 use raftgrid_proto::v1::{StatsRequest, WhoamiRequest, WhoamiResponse};
 use raftgrid_rpc::grpcio::{RpcContext, UnarySink};
 use raftgrid_rpc::methods::{CLUSTER_STATS, WHOAMI};
@@ -12,7 +14,7 @@ use raftgrid_rpc::tls::{Tls, Trust};
 use super::caller::{Caller, OK, UNAVAILABLE};
 use super::secured::Secured;
 use crate::harness::certs::{create_for_clients, files, CLUSTER};
-use crate::harness::{wait_for, PATIENCE};
+use crate::harness::{program, wait_for, Process, PATIENCE};
 
 #[test]
 fn a_client_needs_the_current_authority_and_the_name_of_the_cluster() {
@@ -41,6 +43,26 @@ fn a_client_needs_the_current_authority_and_the_name_of_the_cluster() {
     }
     wait_for("the new certificate", || (whoami(Some(&next)) == OK).then_some(()));
     assert_eq!(whoami(Some(&secured.trust)), UNAVAILABLE);
+}
+
+#[test]
+fn a_running_worker_takes_over_a_new_authority() {
+    let secured = Secured::single();
+    let dir = secured.cluster.dir.path();
+    let (trust, token) = (Some(create_for_clients(&dir.join("other"), 1)), Some(secured.invitation(1)));
+    let join = AccessFile { endpoints: secured.cluster.endpoints(), trust, token, ..AccessFile::default() };
+    std::fs::write(dir.join("join.json"), join.to_json()).expect("writable");
+    let mut command = Command::new(program("workerd"));
+    command.args("--node-id w --dir w --preset local --http-addr off --join join.json".split(' ')).current_dir(dir);
+    let _worker = Process::start(&mut command, &dir.join("w.log"));
+
+    // With the authority of its join file, it reaches no replica.
+    let path = dir.join("w/identity.json");
+    let text = wait_for("the identity", || std::fs::read_to_string(&path).ok());
+    let mut identity: serde_json::Value = serde_json::from_str(&text).expect("it is JSON");
+    identity["ca"] = secured.trust.authorities().into();
+    std::fs::write(&path, identity.to_string()).expect("writable");
+    wait_for("the worker", || secured.admin.list_nodes().ok().filter(|nodes| !nodes.is_empty()));
 }
 
 #[test]
