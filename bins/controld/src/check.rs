@@ -4,9 +4,10 @@ use std::collections::HashSet;
 
 use anyhow::{ensure, Result};
 use raftgrid_config::{paths, Settings};
-use raftgrid_store::Store;
+use raftgrid_store::{BootMode, Store};
 use raftgrid_store_rocks::RocksDisk;
 
+use crate::gossip;
 use crate::plan::{resolves, Plan};
 use crate::worker::WorkerPlan;
 
@@ -21,7 +22,12 @@ pub(crate) fn check(settings: &Settings, plan: &Plan, worker: Option<WorkerPlan>
         tls.load(&logger)?;
     }
     paths::check_directory(settings, "data_dir")?;
-    Store::check(&RocksDisk::new(), &plan.data_dir, &plan.boot)?;
+    let stored = if plan.lacks_cluster_id { gossip::stored_cluster_id(plan)? } else { None };
+    let boot = stored.map_or_else(|| plan.boot.clone(), |cluster_id| BootMode::Join { cluster_id, node_id: plan.node });
+    Store::check(&RocksDisk::new(), &plan.data_dir, &boot)?;
+    if let Some(config) = &plan.gossip {
+        config.check()?;
+    }
     for address in
         [&plan.raft_addr, &plan.client_addr].into_iter().chain(&plan.access.plain_addr).chain(&plan.http.address)
     {

@@ -4,6 +4,7 @@ mod access;
 mod addresses;
 mod check;
 mod forwarding;
+mod gossip;
 mod http;
 mod jwt;
 mod lease;
@@ -54,7 +55,7 @@ fn main() -> ExitCode {
     if options.check_config {
         return checked(Options::NAME, check::check(&settings, &plan, worker));
     }
-    match run(&options, &log, plan, worker) {
+    match run(&log, plan, worker) {
         // Exit without running the destructors of the C++ libraries. A pool thread that is still
         // inside one of them would use a destroyed mutex ("pthread lock: Invalid argument",
         // SIGABRT). All durable data has been synced already.
@@ -64,11 +65,8 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(options: &Options, log: &LogPlan, plan: Plan, worker: Option<WorkerPlan>) -> Result<()> {
+fn run(log: &LogPlan, plan: Plan, worker: Option<WorkerPlan>) -> Result<()> {
     let logger = log.open()?;
-    if options.gossip_addr.is_some() || options.gossip_seeds.is_some() {
-        info!(logger, "gossip is not implemented, its flags are ignored");
-    }
     abort_on_panic(&logger);
     raise_descriptor_limit(&logger);
     let mut systemd = Systemd::from_environment().context("failed to use NOTIFY_SOCKET")?;

@@ -55,7 +55,7 @@ pub(crate) struct Options {
     #[structopt(long, alias = "raft_bootstrap")]
     pub bootstrap: bool,
     /// Joins a cluster: starts empty and waits to be added (gridctl member add). `peers` lists
-    /// existing members.
+    /// existing members, or gossip finds them.
     #[structopt(long)]
     pub join: bool,
     /// Timing of elections and leases: local, lan or wan.
@@ -135,14 +135,16 @@ pub(crate) struct Options {
     /// outside the data directory.
     #[structopt(long, value_name = "USER")]
     pub worker_task_user: Option<String>,
-    /// Ignored. Kept for scripts that set it.
-    #[structopt(long = "gossip-addr", alias = "gossip_addr", hidden = true)]
-    #[serde(skip)]
-    pub gossip_addr: Option<String>,
-    /// Ignored. Kept for scripts that set it.
-    #[structopt(long = "gossip-seeds", alias = "gossip_seeds", hidden = true)]
-    #[serde(skip)]
+    /// Finds other replicas by gossip. Addresses (host:port) of replicas or workers that gossip,
+    /// separated by commas.
+    #[structopt(long, alias = "gossip_seeds", value_name = "LIST")]
     pub gossip_seeds: Option<String>,
+    /// host:port of the UDP port for gossip. With --gossip-seeds, the default is --raft-addr.
+    #[structopt(long, alias = "gossip_addr", value_name = "ADDR")]
+    pub gossip_addr: Option<String>,
+    /// File with the secret of all members of the gossip. Addresses other than loopback need it.
+    #[structopt(long, value_name = "FILE")]
+    pub gossip_key_file: Option<String>,
 }
 
 const fn key(name: &'static str, default: &'static str, aliases: &'static [&'static str]) -> Key {
@@ -163,6 +165,9 @@ pub(crate) const KEYS: &[Key] = &[
     key("bootstrap", "false", &[]),
     key("bootstrap_expect", "", &[]),
     key("join", "false", &[]),
+    key("gossip_seeds", "", &[]),
+    key("gossip_addr", "", &[]),
+    key("gossip_key_file", "", &[]),
     key("preset", "lan", &[]),
     key("log", "", &[]),
     key("log_level", "info", &[]),

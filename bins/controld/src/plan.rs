@@ -10,12 +10,13 @@ use raftgrid_driver::NodeId;
 use raftgrid_manifest::CLUSTER_VERSION;
 use raftgrid_proto::v1::MemberRow;
 use raftgrid_replica::ArtifactSettings;
-use raftgrid_store::limits::LOW_WATER_BYTES;
+use raftgrid_store::limits::{LOW_WATER_BYTES, MEMBERS_MAX};
 use raftgrid_store::BootMode;
 use raftgrid_transport::limits::SNAPSHOT_BYTES_PER_SECOND_MIN;
 
 use crate::access::{self, AccessPlan};
 use crate::addresses::{addresses, advertised_client, items, reachable, with_port, Addresses, CLIENT_PORT, RAFT_PORT};
+use crate::gossip;
 use crate::http::{self, HttpPlan};
 use crate::lease;
 use crate::mirror::{self, MirrorPlan};
@@ -33,6 +34,10 @@ pub(crate) struct Plan {
     pub node: NodeId,
     /// Whether to bootstrap a cluster or to join one.
     pub boot: BootMode,
+    /// The cluster id in `boot` is not the real one. The data directory has it, or gossip finds it.
+    pub lacks_cluster_id: bool,
+    /// `None`: gossip is off.
+    pub gossip: Option<raftgrid_gossip::Config>,
     /// Directory for the replica's data.
     pub data_dir: PathBuf,
     /// Address on which to listen for clients.
@@ -48,7 +53,7 @@ pub(crate) struct Plan {
     /// Address that other replicas are given.
     pub advertised_raft: String,
     /// The addresses of this replica that were configured for others: its entry in `peers`, or
-    /// `advertise_address`. They are "" if it only knows where it listens.
+    /// `advertise_address`. Without gossip, they are "" if it only knows where it listens.
     pub own_addresses: MemberRow,
     /// How long a bootstrap member waits for the others before it creates the cluster without them.
     pub bootstrap_wait: Duration,
@@ -88,14 +93,25 @@ pub(crate) fn plan(settings: &Settings) -> Result<Plan, SettingsError> {
     if join && bootstrap {
         return Err(settings.bad("join", "a replica can bootstrap a cluster or join one, not both"));
     }
-    if join && members.is_empty() {
-        return Err(settings.bad("join", "peers must name the bootstrap members of the cluster"));
+    let gossip = gossip::plan(settings, &addresses.raft, &cluster_name);
+    if join && members.is_empty() && gossip.is_none() {
+        return Err(settings.bad("join", "peers must name the bootstrap members of the cluster, or set --gossip-seeds"));
+    }
+    let lacks_cluster_id = join && members.is_empty() && settings.get("cluster_id").is_none_or(str::is_empty);
+    if gossip.is_some() && members.is_empty() && !join && !bootstrap {
+        members = expected_members(settings)?;
     }
     if members.is_empty() && !join && !bootstrap {
         return Err(SettingsError::Missing {
             key: "peers".to_owned(),
             flag: "peers (or --bootstrap, or --join)".to_owned(),
         });
+    }
+    let listed = members.iter_mut().find(|row| row.node_id == node);
+    let gossiped =
+        gossip.as_ref().map(|_| gossiped_addresses(settings, node, &addresses, listed.as_deref())).transpose()?;
+    if let (Some(listed), Some(gossiped)) = (listed, &gossiped) {
+        listed.clone_from(gossiped);
     }
     let advertised_client = advertised_client(&addresses, members.iter().find(|row| row.node_id == node));
     let peers_to_ask: Vec<(NodeId, String)> =
@@ -111,7 +127,7 @@ pub(crate) fn plan(settings: &Settings) -> Result<Plan, SettingsError> {
             return Err(settings.bad("bootstrap_expect", format!("peers has {} entries", members.len())));
         }
     }
-    let own = members.iter().find(|row| row.node_id == node);
+    let own = gossiped.as_ref().or_else(|| members.iter().find(|row| row.node_id == node));
     let advertised_raft = own.map_or_else(|| addresses.advertised_raft.clone(), |row| row.raft_address.clone());
     let own_addresses = match own {
         Some(row) => member(node, reachable(&row.raft_address), reachable(&row.client_address)),
@@ -135,6 +151,8 @@ pub(crate) fn plan(settings: &Settings) -> Result<Plan, SettingsError> {
         mirror: mirror::plan(settings, &|name| std::env::var(name).ok())?,
         node,
         boot,
+        lacks_cluster_id,
+        gossip,
         data_dir,
         client_addr: addresses.client,
         raft_addr: addresses.raft,
@@ -150,6 +168,36 @@ pub(crate) fn plan(settings: &Settings) -> Result<Plan, SettingsError> {
         driver,
         control,
     })
+}
+
+/// Returns the replicas 1 to `bootstrap_expect`, without addresses. Gossip finds those, but it never
+/// decides who the bootstrap members are: two groups could then each create a cluster.
+fn expected_members(settings: &Settings) -> Result<Vec<MemberRow>, SettingsError> {
+    let count: usize = settings.parse("bootstrap_expect")?.unwrap_or(0);
+    if count > MEMBERS_MAX {
+        return Err(settings.bad("bootstrap_expect", format!("a cluster has at most {MEMBERS_MAX} replicas")));
+    }
+    Ok((1..=count as NodeId).map(|node| member(node, "", "")).collect())
+}
+
+/// Returns the addresses of a replica that gossips. It may have moved since `peers` was written, so
+/// its entry there counts only for a port on all interfaces.
+fn gossiped_addresses(
+    settings: &Settings,
+    node: NodeId,
+    addresses: &Addresses,
+    listed: Option<&MemberRow>,
+) -> Result<MemberRow, SettingsError> {
+    let raft = match reachable(&addresses.advertised_raft) {
+        "" => listed.map_or("", |row| row.raft_address.as_str()),
+        address => address,
+    };
+    let client = advertised_client(addresses, listed);
+    if reachable(raft).is_empty() || reachable(&client).is_empty() {
+        let key = if reachable(raft).is_empty() { "raft_addr" } else { "client_addr" };
+        return Err(settings.bad(key, "gossip needs an address that others can reach; set advertise_address"));
+    }
+    Ok(member(node, raft, &client))
 }
 
 /// Time in which another replica connects again to a port that was closed.
@@ -390,6 +438,21 @@ mod tests {
         assert_eq!(id(&planned(&joins).unwrap()), id(&one));
         let named = planned(&[&joins[..], &[("cluster_id", "a+b")]].concat()).unwrap();
         assert_eq!(id(&named), "a+b", "a recovered cluster keeps its own id");
+    }
+
+    #[test]
+    fn gossip_replaces_the_addresses_in_peers_but_not_the_bootstrap_members() {
+        let with = |flags: &[(&'static str, &str)]| {
+            planned(&[&[("node_id", "1"), ("data_dir", "/d"), ("gossip_seeds", "127.0.0.1:3")], flags].concat())
+        };
+        let (listed, counted) = (with(&[("peers", PEERS)]).unwrap(), with(&[("bootstrap_expect", "2")]).unwrap());
+        assert_eq!(listed.own_addresses, member(1, "127.0.0.1:50051", "127.0.0.1:40051"));
+        assert_eq!((&counted.boot, &counted.own_addresses), (&listed.boot, &listed.own_addresses));
+        assert_eq!(counted.peers_to_ask, [(2, String::new())]);
+        assert!(with(&[]).unwrap_err().contains("--peers"));
+        assert!(with(&[("join", "true")]).unwrap().lacks_cluster_id && !counted.lacks_cluster_id);
+        let everywhere = [("join", "true"), ("insecure", "true"), ("raft_addr", "0.0.0.0:1")];
+        assert!(with(&everywhere).unwrap_err().contains("advertise_address"));
     }
 
     #[test]

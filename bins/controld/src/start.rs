@@ -11,6 +11,7 @@ use anyhow::{Context, Result};
 use parking_lot::Mutex;
 use raftgrid_api::limits::{PROGRESS_INTERVAL, STALL_TIMEOUT};
 use raftgrid_api::{ApiConfig, Ports, Services};
+use raftgrid_gossip::Gossip;
 use raftgrid_http::HttpServer;
 use raftgrid_mirror::Mirror;
 use raftgrid_replica::clock::SystemClock;
@@ -23,12 +24,13 @@ use raftgrid_store::limits::BALLAST_BYTES;
 use raftgrid_store::{BootMode, Booted, DiskSpaceMonitor, PeerStores, Store, StoreError};
 use raftgrid_store_rocks::RocksDisk;
 use raftgrid_transport::{
-    handshakes_failed, AddressBook, BootstrapCheck, Dialer, DurableStores, Identity, KnownStores, PeerClients,
+    handshakes_failed, AddressBook, BootstrapCheck, Dialer, DurableStores, Hints, Identity, KnownStores, PeerClients,
     PeerService, PeerTransport, RaftSlot, ReplacedPeers, StoredSnapshots, Superseded, TransportConfig,
 };
 use slog::{error, info, warn, Logger};
 
 use crate::forwarding::ForwardingTarget;
+use crate::gossip;
 use crate::http;
 use crate::mirror;
 use crate::plan::{resolves, Plan, SNAPSHOT_TIMEOUT_MS};
@@ -42,6 +44,7 @@ const BASE_INDEX: u64 = 1;
 pub(crate) struct Running {
     http: Option<HttpServer>,
     servers: Vec<Server>,
+    _gossip: Option<Gossip>,
     mirror: Option<Mirror>,
     replica: Arc<Replica>,
     health: http::Health,
@@ -68,9 +71,9 @@ impl Running {
 }
 
 /// Opens the store and starts the replica and its services.
-pub(crate) fn start(plan: Plan, logger: &Logger, shutdown: Shutdown) -> Result<Running> {
+pub(crate) fn start(mut plan: Plan, logger: &Logger, shutdown: Shutdown) -> Result<Running> {
     for member in &plan.members {
-        if !resolves(&member.raft_address) {
+        if !member.raft_address.is_empty() && !resolves(&member.raft_address) {
             // Its name may return, and the cluster may know a newer address.
             warn!(logger, "the address of a replica in --peers can't be resolved";
                 "replica" => member.node_id, "address" => &member.raft_address);
@@ -90,9 +93,11 @@ pub(crate) fn start(plan: Plan, logger: &Logger, shutdown: Shutdown) -> Result<R
     }
     // Raft has its own I/O thread, so that client calls and bulk data do not delay it.
     let raft_env = raftgrid_rpc::environment_of("raft-io", 1);
+    let gossip = gossip::start(&mut plan, logger)?;
+    let hints = gossip.as_ref().map(gossip::hints);
     let metrics = &plan.driver.metrics;
     plan.access.report(metrics, logger);
-    let booted = open_store(&plan, disk, &raft_env, tls.as_ref(), logger)?;
+    let booted = open_store(&plan, disk, &raft_env, tls.as_ref(), hints.as_ref(), logger)?;
     if tls.is_some() {
         // Only with TLS: gRPC then formats every line of its log, which costs time.
         let refused = handshakes_failed(metrics);
@@ -105,7 +110,7 @@ pub(crate) fn start(plan: Plan, logger: &Logger, shutdown: Shutdown) -> Result<R
     let dialer = Dialer::new(env.clone(), tls.clone()).with_stores(known_stores.clone());
     let identity = identity(&plan, booted.identity.cluster_id.clone(), booted.identity.store_uuid.as_bytes().to_vec());
     let addresses = plan.members.iter().map(|row| (row.node_id, row.raft_address.clone()));
-    let book = Arc::new(AddressBook::new(addresses));
+    let book = Arc::new(AddressBook::new(addresses).with_hints(hints));
     let raft_slot = RaftSlot::new();
     let snapshots = Arc::new(StoredSnapshots::new(booted.snapshots.clone()));
     let config = TransportConfig {
@@ -157,7 +162,8 @@ pub(crate) fn start(plan: Plan, logger: &Logger, shutdown: Shutdown) -> Result<R
         Ok((servers, http, mirror)) => {
             info!(logger, "replica ready"; "node" => plan.node, "client_addr" => &plan.client_addr,
                 "raft_addr" => &plan.raft_addr, "cluster" => &cluster_id, "data_dir" => shown(&plan.data_dir));
-            Ok(Running { http, servers, mirror, replica, health: http::Health::new(), logger: logger.clone() })
+            let health = http::Health::new();
+            Ok(Running { http, servers, _gossip: gossip, mirror, replica, health, logger: logger.clone() })
         }
         Err(error) => {
             // Stop the replica's threads before the process ends, because they use the databases.
@@ -191,6 +197,7 @@ fn open_store(
     disk: RocksDisk,
     env: &Arc<Environment>,
     tls: Option<&Arc<Tls>>,
+    hints: Option<&Hints>,
     logger: &Logger,
 ) -> Result<Booted<RocksDisk>> {
     let same_user = peer_rule(plan)?;
@@ -207,6 +214,7 @@ fn open_store(
             identity: identity(plan, cluster_id.clone(), store_uuid),
             listen: plan.raft_addr.clone(),
             members: plan.peers_to_ask.clone(),
+            hints: hints.cloned(),
             wait: plan.bootstrap_wait,
             logger: logger.clone(),
         };

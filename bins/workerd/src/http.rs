@@ -52,8 +52,8 @@ pub(crate) fn open(
 
 #[derive(Default)]
 pub(crate) struct WorkerSite {
-    /// Metrics of the process and of the port.
-    registry: Registry,
+    /// Metrics of the process, the port and gossip.
+    pub registry: Registry,
     /// Empty while the worker starts.
     monitor: OnceLock<Arc<Monitor>>,
 }

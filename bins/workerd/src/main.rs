@@ -1,6 +1,7 @@
 //! workerd, a worker node. This file reads the settings, starts the worker and handles signals. The
 //! worker starts each task as `workerd run-task`.
 
+mod gossip;
 mod http;
 mod options;
 mod run_task;
@@ -16,6 +17,7 @@ use raftgrid_config::logging::LogPlan;
 use raftgrid_config::program::{checked, failed, open, wrong_usage, Program};
 use raftgrid_config::{paths, Settings};
 use raftgrid_crashpoint::{arm_from_environment, Owner};
+use raftgrid_gossip::{Gossip, Role};
 use raftgrid_http::{Site, Systemd};
 use raftgrid_task_api::{check_worker, run_worker, Access, AccessOptions};
 use raftgrid_worker::{look_at_gpus, look_at_python, WorkerConfig, WorkerEnd};
@@ -63,7 +65,9 @@ fn main() -> ExitCode {
 fn check(settings: &Settings, mut config: WorkerConfig, access: &AccessOptions) -> Result<()> {
     paths::check_file(settings, "log")?;
     let logger = raftgrid_telemetry::silent();
-    Access::read(&config, access, &logger)?;
+    if let Some(plan) = gossip::plan(settings, &Access::read(&config, access, &logger)?) {
+        plan.check()?;
+    }
     probe_python(settings, &mut config, &logger)?;
     check_worker(&config)?;
     Ok(paths::check_directory(settings, "dir")?)
@@ -79,11 +83,11 @@ fn run(
     log: &LogPlan,
     port: &HttpPlan,
     mut config: WorkerConfig,
-    access: &AccessOptions,
+    options: &AccessOptions,
 ) -> Result<()> {
     let logger = log.open()?;
     // This can wait for standard input, so it comes while a signal still ends the process.
-    let access = Access::read(&config, access, &logger)?;
+    let mut access = Access::read(&config, options, &logger)?;
     // The first signal drains the worker. The second ends this process at once, and its tasks with
     // it.
     let asked = Arc::new(AtomicBool::new(false));
@@ -100,6 +104,26 @@ fn run(
     look_at_gpus(&mut config, &logger);
     let drain_wait_ms = settings.duration_ms("drain_wait")?.unwrap_or(0);
     let notice = settings.get("notice_file").filter(|path| !path.is_empty()).map(PathBuf::from);
+    let gossip =
+        gossip::plan(settings, &access).map(|plan| Gossip::start(&plan, Role::Worker, &site.registry, &logger));
+    let gossip = gossip.transpose()?;
+    if let Some(hints) = gossip.as_ref().map(gossip::hints) {
+        // The default endpoint could belong to another cluster.
+        if access.has_default_endpoints() {
+            info!(logger, "waiting until gossip finds a replica");
+            let mut endpoints = hints();
+            while endpoints.is_empty() {
+                if asked.load(Ordering::SeqCst) {
+                    return Ok(());
+                }
+                systemd.report(site.healthy());
+                std::thread::sleep(POLL_INTERVAL);
+                endpoints = hints();
+            }
+            access = Access::read(&config, &AccessOptions { endpoints, ..options.clone() }, &logger)?;
+        }
+        access = access.with_hints(hints);
+    }
     let handle = run_worker(config, access, &logger)?;
     site.on_started(handle.monitor());
     let (mut leaving, mut draining) = (false, false);

@@ -38,6 +38,20 @@ pub(crate) struct Options {
     /// File from `gridctl node invite`, or - for standard input. Only the first start needs it.
     #[structopt(long, value_name = "FILE")]
     join: Option<String>,
+    /// Finds the replicas by gossip. Addresses (host:port) of replicas or workers that gossip,
+    /// separated by commas.
+    #[structopt(long, value_name = "LIST")]
+    gossip_seeds: Option<String>,
+    /// host:port of the UDP port for gossip. Default: a free port on the interface that leads to the
+    /// seeds.
+    #[structopt(long, value_name = "ADDR")]
+    gossip_addr: Option<String>,
+    /// File with the secret of all members of the gossip. Addresses other than loopback need it.
+    #[structopt(long, value_name = "FILE")]
+    gossip_key_file: Option<String>,
+    /// Name of the cluster, for gossip. Default: the name in the join file, else raftgrid.
+    #[structopt(long, value_name = "NAME")]
+    cluster_name: Option<String>,
     /// Run tasks as this user, a name or a number. Needs root. Default: the user of workerd.
     #[structopt(long, value_name = "USER")]
     task_user: Option<String>,
@@ -120,6 +134,10 @@ pub(crate) const KEYS: &[Key] = &[
     key("node_id", ""),
     key("endpoints", "127.0.0.1:40051"),
     key("join", ""),
+    key("gossip_seeds", ""),
+    key("gossip_addr", ""),
+    key("gossip_key_file", ""),
+    key("cluster_name", ""),
     key("task_user", ""),
     key("dir", ""),
     key("slots", "0"),

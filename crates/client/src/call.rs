@@ -117,6 +117,11 @@ impl Client {
         self.inner.endpoints.lock().prefer(address);
     }
 
+    /// Like `prefer`, for when all endpoints have failed. If the list is full, `address` replaces one.
+    pub fn switch_to(&self, address: &str) {
+        self.inner.endpoints.lock().switch_to(address);
+    }
+
     /// Like `prefer`, but ignores an unknown address. A server's own address may not be reachable
     /// from here.
     pub fn prefer_known(&self, address: &str) {

@@ -71,6 +71,15 @@ impl Endpoints {
         self.prefer_known(address);
     }
 
+    /// Like `prefer`. If the list is full, `address` replaces the endpoint that was preferred.
+    pub(crate) fn switch_to(&mut self, address: &str) {
+        self.prefer(address);
+        if is_address(address) && self.list[self.preferred] != address {
+            let replaced = std::mem::replace(&mut self.list[self.preferred], address.to_owned());
+            self.remove_reader(&replaced);
+        }
+    }
+
     /// Prefers `address` if it is known.
     pub(crate) fn prefer_known(&mut self, address: &str) {
         if let Some(index) = self.list.iter().position(|known| known == address) {
@@ -140,6 +149,15 @@ mod tests {
         assert_eq!(endpoints.preferred(), "b:2", "a late failure of another endpoint has no effect");
         endpoints.prefer("c:3");
         assert_eq!((endpoints.preferred().as_str(), endpoints.count()), ("c:3", 3));
+    }
+
+    #[test]
+    fn a_switch_works_also_if_the_list_is_full() {
+        let mut endpoints = Endpoints::new(&["a:1".into()]).expect("valid");
+        for port in 1..=2 * ENDPOINTS_MAX {
+            endpoints.switch_to(&format!("b:{port}"));
+            assert_eq!((endpoints.preferred(), endpoints.count()), (format!("b:{port}"), ENDPOINTS_MAX.min(port + 1)));
+        }
     }
 
     #[test]

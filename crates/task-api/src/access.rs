@@ -13,6 +13,7 @@ use raftgrid_worker::WorkerConfig;
 use serde_json::Value;
 use slog::{warn, Logger};
 
+use crate::discovery::Hints;
 use crate::run::RunError;
 
 /// In the worker's directory: an access file with the worker's token, and its `node_id`.
@@ -45,6 +46,8 @@ pub struct Access {
     /// The worker's token from an earlier start.
     pub(crate) stored: Option<Token>,
     pub(crate) invitation: Option<Invitation>,
+    pub(crate) hints: Option<Hints>,
+    has_default_endpoints: bool,
 }
 
 impl Access {
@@ -62,6 +65,7 @@ impl Access {
         let file = join.as_ref().or(identity.as_ref().map(|(_, stored)| stored));
         let endpoints =
             file.filter(|_| !options.endpoints_given).map_or(&options.endpoints, |it| &it.endpoints).clone();
+        let has_default_endpoints = file.is_none() && !options.endpoints_given;
         ClientConfig::new(&endpoints).check_endpoints()?;
         let trust = file.and_then(|it| it.trust.clone());
         let is_local = trust.is_none() && endpoints.iter().all(|endpoint| is_loopback(endpoint));
@@ -76,7 +80,23 @@ impl Access {
             Some((node_id, _)) if invitation.is_none() => return Err(RunError::Renamed { path, node_id }),
             _ => (config.node_id.clone(), None),
         };
-        Ok(Self { node_id, endpoints, trust: Mutex::new(trust), stored, invitation })
+        Ok(Self { node_id, endpoints, trust: Mutex::new(trust), stored, invitation, hints: None, has_default_endpoints })
+    }
+
+    /// Lets the worker follow replicas that move. Its tasks then get the current endpoints.
+    pub fn with_hints(mut self, hints: Hints) -> Self {
+        self.hints = Some(hints);
+        self
+    }
+
+    /// Whether neither the settings nor a file name a replica.
+    pub fn has_default_endpoints(&self) -> bool {
+        self.has_default_endpoints
+    }
+
+    /// Returns the name in the join file or the identity file. They have one only with TLS.
+    pub fn cluster_name(&self) -> Option<String> {
+        self.trust.lock().as_ref().map(|trust| trust.cluster_name().to_owned())
     }
 
     /// Returns the settings of a client without a token.
@@ -84,9 +104,9 @@ impl Access {
         ClientConfig { trust: self.trust.lock().clone(), ..ClientConfig::new(&self.endpoints) }
     }
 
-    /// Returns the content of an access file with this token.
-    pub(crate) fn file_with(&self, token: Token) -> String {
-        let (endpoints, trust) = (self.endpoints.clone(), self.trust.lock().clone());
+    /// Returns the content of an access file with this token. `current` replaces the endpoints.
+    pub(crate) fn file_with(&self, token: Token, current: Option<Vec<String>>) -> String {
+        let (endpoints, trust) = (current.unwrap_or_else(|| self.endpoints.clone()), self.trust.lock().clone());
         AccessFile { endpoints, trust, token: Some(token), ..AccessFile::default() }.to_json()
     }
 
@@ -104,7 +124,7 @@ impl Access {
 
     /// Replaces the identity file durably.
     pub(crate) fn store(&self, path: &Path, token: &Token) -> io::Result<()> {
-        let mut json: Value = serde_json::from_str(&self.file_with(token.clone()))?;
+        let mut json: Value = serde_json::from_str(&self.file_with(token.clone(), None))?;
         json["node_id"] = Value::from(self.node_id.as_str());
         raftgrid_durable::replace_private(path, format!("{json:#}\n").as_bytes())
     }

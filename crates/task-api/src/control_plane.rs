@@ -4,7 +4,7 @@
 use std::io::Write;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use grpcio::Environment;
 use raftgrid_client::{Client, ClientConfig, ClientError, Upload};
@@ -14,6 +14,7 @@ use raftgrid_worker::control_plane::ModelSink;
 use raftgrid_worker::limits::LOG_UPLOAD_MS;
 use raftgrid_worker::{ControlPlane, Fetch, LeaseId, PlaneError, ReadSeek};
 
+use crate::discovery::Discovery;
 use crate::enrolment::Enrolment;
 use crate::limits::{ATTEMPT_EXTRA, STREAM_ATTEMPT, STREAM_BYTES_PER_S_MIN};
 
@@ -26,6 +27,8 @@ pub(crate) struct GrpcControlPlane {
     logs: Client,
     /// `None` if the worker has no token, and in the plane of an attempt.
     enrolment: Option<Enrolment>,
+    /// `None` without gossip, and in the plane of an attempt.
+    discovery: Option<Discovery>,
 }
 
 impl GrpcControlPlane {
@@ -33,12 +36,13 @@ impl GrpcControlPlane {
     pub(crate) fn new(
         config: &ClientConfig,
         enrolment: Option<Enrolment>,
+        discovery: Option<Discovery>,
         env: &Arc<Environment>,
     ) -> Result<Self, ClientError> {
         let client = || Client::with_environment(config.clone(), env.clone());
         let log_config = ClientConfig { transfer_timeout: Duration::from_millis(LOG_UPLOAD_MS), ..config.clone() };
         let logs = Client::with_environment(log_config, env.clone())?;
-        Ok(Self { heartbeats: client()?, calls: client()?, transfers: client()?, logs, enrolment })
+        Ok(Self { heartbeats: client()?, calls: client()?, transfers: client()?, logs, enrolment, discovery })
     }
 
     /// Returns the client for the small calls that the worker makes in its own name.
@@ -53,6 +57,16 @@ impl GrpcControlPlane {
             // Any replica serves transfers, but only the leader certainly has the bytes of its own
             // round.
             client.prefer_known(leader);
+        }
+    }
+
+    /// Call it when a heartbeat has reached no leader after `waited`.
+    fn look_for_moved_replica(&self, waited: Duration) {
+        let Some(found) = self.discovery.as_ref().and_then(|it| it.on_failure(&self.heartbeats, waited)) else {
+            return;
+        };
+        for client in [&self.heartbeats, &self.calls, &self.transfers, &self.logs] {
+            client.switch_to(&found);
         }
     }
 }
@@ -98,15 +112,19 @@ fn stream_timeout(total_bytes: u64) -> Duration {
 }
 
 impl ControlPlane for GrpcControlPlane {
+    fn endpoints(&self) -> Option<Vec<String>> {
+        self.discovery.as_ref()?.current()
+    }
+
     fn for_attempt(&self, lease: &LeaseId) -> Option<Arc<dyn ControlPlane>> {
         let token = self.enrolment.as_ref()?.task_token(lease);
         let clients = [&self.heartbeats, &self.calls, &self.transfers, &self.logs];
         let [heartbeats, calls, transfers, logs] = clients.map(|client| client.with_token(token.clone()));
-        Some(Arc::new(Self { heartbeats, calls, transfers, logs, enrolment: None }))
+        Some(Arc::new(Self { heartbeats, calls, transfers, logs, enrolment: None, discovery: None }))
     }
 
     fn access_file(&self, lease: &LeaseId) -> Option<String> {
-        self.enrolment.as_ref().map(|enrolment| enrolment.access_file(lease))
+        self.enrolment.as_ref().map(|enrolment| enrolment.access_file(lease, self.endpoints()))
     }
 
     fn heartbeat(&self, request: &HeartbeatRequest, timeout: Duration) -> Result<HeartbeatResponse, PlaneError> {
@@ -116,10 +134,18 @@ impl ControlPlane for GrpcControlPlane {
             }
         }
         let send = |client: &Client| client.call_once(&HEARTBEAT, request, timeout);
-        let response = match &self.enrolment {
-            Some(enrolment) => enrolment.heartbeat(&self.heartbeats, send)?,
-            None => send(&self.heartbeats).map_err(admission_error)?,
+        let started = Instant::now();
+        let answer = match &self.enrolment {
+            Some(enrolment) => enrolment.heartbeat(&self.heartbeats, send),
+            None => send(&self.heartbeats).map_err(admission_error),
         };
+        if matches!(answer, Err(PlaneError::Unavailable(_))) {
+            self.look_for_moved_replica(started.elapsed());
+        }
+        let response = answer?;
+        if let Some(discovery) = &self.discovery {
+            discovery.on_answer(self.heartbeats.preferred(), response.get_endpoints());
+        }
         self.learn(&response);
         Ok(response)
     }

@@ -66,8 +66,8 @@ impl Enrolment {
         self.token().for_task(&lease.task_id, lease.epoch)
     }
 
-    pub(crate) fn access_file(&self, lease: &LeaseId) -> String {
-        self.access.file_with(self.task_token(lease))
+    pub(crate) fn access_file(&self, lease: &LeaseId, endpoints: Option<Vec<String>>) -> String {
+        self.access.file_with(self.task_token(lease), endpoints)
     }
 
     /// Returns the authorities in the identity file if they have changed.

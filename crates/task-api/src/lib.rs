@@ -10,6 +10,7 @@ mod access;
 mod acks;
 mod calls;
 mod control_plane;
+mod discovery;
 mod enrolment;
 pub mod limits;
 mod retry;
@@ -19,5 +20,6 @@ mod spool;
 mod upload;
 
 pub use access::{Access, AccessOptions, IDENTITY_FILE};
+pub use discovery::Hints;
 pub use run::{check_worker, run_worker, run_worker_in, Handle, RunError};
 pub use service::{Parts, TaskApiServer};

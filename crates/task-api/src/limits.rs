@@ -24,6 +24,8 @@ pub const ATTEMPT_EXTRA: Duration = Duration::from_secs(3);
 /// `STREAM_BYTES_PER_S_MIN` bytes. An upload of the initial model may wait that long for other
 /// trainers.
 pub const STREAM_ATTEMPT: Duration = Duration::from_secs(25);
+/// Time for a replica to answer at an address from gossip.
+pub const HINT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Slower uploads are cancelled and sent again.
 pub const STREAM_BYTES_PER_S_MIN: u64 = 1024 * 1024;
 

@@ -14,6 +14,7 @@ use slog::{o, Logger};
 
 use crate::access::{Access, IDENTITY_FILE};
 use crate::control_plane::GrpcControlPlane;
+use crate::discovery::Discovery;
 use crate::enrolment::Enrolment;
 use crate::service::{Parts, TaskApiServer};
 
@@ -95,8 +96,9 @@ pub fn run_worker_in(
     let dir = WorkerDir::take(&config.dir, logger)?;
     let io_error = |cause| HostError::Io { dir: config.dir.clone(), cause };
     let client_config = access.client_config();
+    let discovery = access.hints.clone().map(|hints| Discovery::new(hints, env.clone()));
     let enrolment = Enrolment::open(access, dir.join(IDENTITY_FILE), logger).map_err(io_error)?;
-    let plane: Arc<dyn ControlPlane> = Arc::new(GrpcControlPlane::new(&client_config, enrolment, env)?);
+    let plane: Arc<dyn ControlPlane> = Arc::new(GrpcControlPlane::new(&client_config, enrolment, discovery, env)?);
     let parts = Parts {
         plane: plane.clone(),
         table: TaskTable::new(),

@@ -3,16 +3,24 @@
 //!
 //! A replica may be known under several addresses, for example when it moved while this one was
 //! down. The newest information counts, and the others are tried when it leads nowhere.
+//! Hints from gossip come last, and never replace an address that hasn't failed.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raftgrid_driver::NodeId;
 
+use crate::limits::HINTS_MAX;
+
+/// Returns addresses that may be the Raft port of a replica, the most likely first. Never waits.
+pub type Hints = Arc<dyn Fn(NodeId) -> Vec<String> + Send + Sync>;
+
 /// Maps node ids to the host:port of their Raft ports.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct AddressBook {
     entries: Mutex<BTreeMap<NodeId, Entry>>,
+    hints: Option<Hints>,
 }
 
 /// The addresses of one replica. They are "" if unknown.
@@ -24,19 +32,29 @@ struct Entry {
     recorded: String,
     /// From the settings of this replica.
     configured: String,
-    /// Number of addresses that led nowhere since the last change.
-    failed: usize,
+    /// The address in use, if others have led nowhere since the last change.
+    fallback: String,
 }
 
 impl Entry {
+    fn known(&self) -> impl Iterator<Item = &String> {
+        [&self.announced, &self.recorded, &self.configured].into_iter().filter(|address| !address.is_empty())
+    }
+
     fn address(&self) -> Option<&String> {
-        let mut known: Vec<&String> = Vec::new();
-        for address in [&self.announced, &self.recorded, &self.configured] {
-            if !address.is_empty() && !known.contains(&address) {
-                known.push(address);
+        Some(&self.fallback).filter(|address| !address.is_empty()).or_else(|| self.known().next())
+    }
+
+    /// Moves on to the next address. After the last one comes the first.
+    fn advance(&mut self, hints: &[String]) {
+        let mut all: Vec<&String> = Vec::new();
+        for address in self.known().chain(hints.iter().take(HINTS_MAX)) {
+            if !all.contains(&address) {
+                all.push(address);
             }
         }
-        known.get(self.failed % known.len().max(1)).copied()
+        let next = all.iter().position(|address| Some(*address) == self.address()).map_or(0, |at| at + 1);
+        self.fallback = all.get(next).or(all.first()).map_or_else(String::new, |address| (*address).clone());
     }
 }
 
@@ -44,11 +62,26 @@ impl AddressBook {
     /// Creates a book with the addresses in this replica's settings.
     pub fn new(entries: impl IntoIterator<Item = (NodeId, String)>) -> Self {
         let entry = |(node, configured)| (node, Entry { configured, ..Entry::default() });
-        Self { entries: Mutex::new(entries.into_iter().map(entry).collect()) }
+        Self { entries: Mutex::new(entries.into_iter().map(entry).collect()), hints: None }
+    }
+
+    /// Also tries these addresses. The handshake decides whether the replica is really there.
+    pub fn with_hints(mut self, hints: Option<Hints>) -> Self {
+        self.hints = hints;
+        self
+    }
+
+    fn hints_for(&self, node: NodeId) -> Vec<String> {
+        self.hints.as_ref().map_or_else(Vec::new, |hints| hints(node))
     }
 
     pub fn get(&self, node: NodeId) -> Option<String> {
-        self.entries.lock().get(&node)?.address().cloned()
+        let mut entries = self.entries.lock();
+        let entry = entries.entry(node).or_default();
+        if entry.address().is_none() {
+            entry.advance(&self.hints_for(node));
+        }
+        entry.address().cloned()
     }
 
     /// Sets the recorded address of `node`. Existing connections are kept. An address that `node`
@@ -57,7 +90,7 @@ impl AddressBook {
         let mut entries = self.entries.lock();
         let entry = entries.entry(node).or_default();
         if entry.recorded != address {
-            (entry.recorded, entry.announced, entry.failed) = (address, String::new(), 0);
+            (entry.recorded, entry.announced, entry.fallback) = (address, String::new(), String::new());
         }
     }
 
@@ -68,8 +101,8 @@ impl AddressBook {
         let mut entries = self.entries.lock();
         let entry = entries.entry(node).or_default();
         // It has just called from there, so earlier failures at this address no longer count.
-        if !address.is_empty() && (configured || entry.address().is_none()) {
-            (entry.announced, entry.failed) = (address.to_owned(), 0);
+        if !address.is_empty() && (configured || entry.known().next().is_none()) {
+            (entry.announced, entry.fallback) = (address.to_owned(), String::new());
         }
     }
 
@@ -78,7 +111,7 @@ impl AddressBook {
     pub fn failed(&self, node: NodeId, address: &str) {
         if let Some(entry) = self.entries.lock().get_mut(&node) {
             if entry.address().is_some_and(|current| current == address) {
-                entry.failed += 1;
+                entry.advance(&self.hints_for(node));
             }
         }
     }
@@ -125,5 +158,22 @@ mod tests {
         assert_eq!(book.get(1).as_deref(), Some("new:1"));
         book.failed(1, "new:1");
         assert_eq!(book.get(1).as_deref(), Some("old:1"), "it takes turns");
+    }
+
+    #[test]
+    fn a_hint_is_tried_only_after_a_failure_and_is_kept_while_it_works() {
+        let gossip = Arc::new(Mutex::new(vec!["false:1".to_owned(), "new:1".to_owned()]));
+        let heard = gossip.clone();
+        let hints: Hints = Arc::new(move |_: NodeId| heard.lock().clone());
+        let book = AddressBook::new([(1, "old:1".to_owned())]).with_hints(Some(hints));
+        assert_eq!(book.get(2).as_deref(), Some("false:1"), "nothing else is known");
+        for address in ["old:1", "false:1", "new:1", "old:1", "false:1"] {
+            assert_eq!(book.get(1).as_deref(), Some(address));
+            book.failed(1, address);
+        }
+        *gossip.lock() = vec!["other:1".to_owned()];
+        assert_eq!(book.get(1).as_deref(), Some("new:1"));
+        book.failed(1, "new:1");
+        assert_eq!(book.get(1).as_deref(), Some("old:1"));
     }
 }

@@ -26,6 +26,7 @@ use raftgrid_rpc::serve::{listen_mutual, Handlers};
 use raftgrid_rpc::tls::Tls;
 use slog::{info, warn, Logger};
 
+use crate::address_book::{AddressBook, Hints};
 use crate::dialer::Dialer;
 use crate::handshake::{HandshakeValidator, Identity, KnownStores, ReplacedPeers, Superseded};
 use crate::limits;
@@ -92,7 +93,10 @@ pub struct BootstrapCheck {
     /// host:port on which the others ask the same.
     pub listen: String,
     /// The replicas to ask, with the addresses of their Raft ports. An entry for this one is ignored.
+    /// An address is "" if only `hints` can know it.
     pub members: Vec<(NodeId, String)>,
+    /// Further addresses of `members`. They never change who must answer.
+    pub hints: Option<Hints>,
     /// Longest wait for members that don't answer, as long as no member has entries of the cluster.
     /// `Duration::MAX` means no limit. A single member listens for this time.
     pub wait: Duration,
@@ -207,7 +211,8 @@ fn lost_data(own: NodeId, other: NodeId) -> String {
 /// The question to one member.
 struct Question {
     node: NodeId,
-    client: Client,
+    dialer: Dialer,
+    book: AddressBook,
     request: CheckBootstrapRequest,
     logger: Logger,
 }
@@ -215,27 +220,47 @@ struct Question {
 impl Question {
     fn new(check: &BootstrapCheck, node: NodeId, address: &str) -> Self {
         let dialer = Dialer::new(check.env.clone(), check.tls.clone());
+        let book = AddressBook::new([(node, address.to_owned())]).with_hints(check.hints.clone());
         let mut request = CheckBootstrapRequest::new();
         request.set_hello(dialer.hello(&check.identity, node));
-        Self { node, client: Client::new(dialer.channel(node, address)), request, logger: check.logger.clone() }
+        Self { node, dialer, book, request, logger: check.logger.clone() }
     }
 
     /// Asks until there is an answer. Returns `None` if it is no longer wanted.
     fn answer(&self, wanted: &Weak<()>) -> Option<CheckBootstrapResponse> {
         let mut reason = String::new();
         while wanted.strong_count() > 0 {
-            if block_on(self.client.channel().wait_for_connected(limits::BOOTSTRAP_ANSWER_TIMEOUT)) {
+            match self.book.get(self.node) {
+                Some(address) => {
+                    if let Some(answer) = self.ask_at(&address, wanted, &mut reason) {
+                        return Some(answer);
+                    }
+                }
+                None => std::thread::sleep(limits::RECONNECT_PAUSE_MIN),
+            }
+        }
+        None
+    }
+
+    /// Asks until the book has another address. `reason` is the failure that was logged last.
+    fn ask_at(&self, address: &str, wanted: &Weak<()>, reason: &mut String) -> Option<CheckBootstrapResponse> {
+        let (client, since) = (Client::new(self.dialer.channel(self.node, address)), Instant::now());
+        while wanted.strong_count() > 0 && self.book.get(self.node).as_deref() == Some(address) {
+            if block_on(client.channel().wait_for_connected(limits::BOOTSTRAP_ANSWER_TIMEOUT)) {
                 let option = CallOption::default().timeout(limits::BOOTSTRAP_ANSWER_TIMEOUT);
-                match ask_now(&self.client, &PEER_CHECK_BOOTSTRAP.method, &self.request, option) {
+                match ask_now(&client, &PEER_CHECK_BOOTSTRAP.method, &self.request, option) {
                     Ok(answer) => return Some(answer),
                     Err(error) => {
                         let new = explained(&error.to_string());
-                        if new != reason {
+                        if new != *reason {
                             info!(self.logger, "a bootstrap member does not answer"; "member" => self.node, "reason" => &new);
-                            reason = new;
+                            *reason = new;
                         }
                     }
                 }
+            }
+            if since.elapsed() >= limits::CONNECT_TIME_MAX {
+                self.book.failed(self.node, address);
             }
             std::thread::sleep(limits::RECONNECT_PAUSE_MIN);
         }

@@ -28,7 +28,7 @@ mod snapshots;
 mod transport;
 mod wire;
 
-pub use address_book::AddressBook;
+pub use address_book::{AddressBook, Hints};
 pub use bootstrap::BootstrapCheck;
 pub use clients::PeerClients;
 pub use dialer::Dialer;

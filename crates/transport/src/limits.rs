@@ -69,3 +69,6 @@ const _: () = assert!(FRAME_BYTES_MAX + MESSAGE_BYTES_MAX <= raftgrid_proto::lim
 const _: () = assert!(FRAME_BYTES_MAX < OUTBOX_BYTES_MAX);
 const _: () = assert!(FRAME_MESSAGES_MAX < OUTBOX_MESSAGES_MAX);
 const _: () = assert!(FRAGMENT_STALL.as_millis() < FRAGMENT_TIME_MIN.as_millis());
+
+/// Hints that are tried for one replica, before its known addresses are tried again.
+pub const HINTS_MAX: usize = 3;

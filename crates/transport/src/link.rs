@@ -108,6 +108,13 @@ impl Link {
                 self.book.failed(self.to, &connection.address);
                 LinkState::Refused(status.message().to_owned())
             }
+            Some((Err(grpcio::Error::RpcFailure(status)), connection))
+                if status.code() == RpcStatusCode::UNIMPLEMENTED =>
+            {
+                // The peer still starts, or this isn't a Raft port. A client port has the same certificate.
+                self.book.failed(self.to, &connection.address);
+                LinkState::Broken(String::new())
+            }
             // The status only says that the peer is gone. The next attempt to connect finds the
             // cause.
             _ => LinkState::Broken(String::new()),

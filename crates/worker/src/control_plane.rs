@@ -82,6 +82,11 @@ pub fn plane_of(worker: &Arc<dyn ControlPlane>, lease: &LeaseId) -> Arc<dyn Cont
 /// The worker makes the calls up to `deregister` in its own name. Those after it belong to an
 /// attempt, and need the plane that `plane_of` returns.
 pub trait ControlPlane: Send + Sync {
+    /// Returns the addresses of the replicas for a new task, or `None` if it gets the configured ones.
+    fn endpoints(&self) -> Option<Vec<String>> {
+        None
+    }
+
     /// Returns a plane that sends the token of this attempt, or `None` if the worker has no token.
     fn for_attempt(&self, _lease: &LeaseId) -> Option<Arc<dyn ControlPlane>> {
         None

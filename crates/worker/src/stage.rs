@@ -364,6 +364,7 @@ fn add_raftgrid_variables(
     bundle: String,
     folder: &Path,
 ) {
+    let endpoints = shared.plane.endpoints().unwrap_or_else(|| shared.config.endpoints.clone());
     let own = [
         ("RAFTGRID_AGENT", shared.agent_address.clone()),
         ("RAFTGRID_TOKEN", token.to_owned()),
@@ -378,7 +379,7 @@ fn add_raftgrid_variables(
         ("RAFTGRID_NODE", context.node_id.clone()),
         ("RAFTGRID_DIR", folder.to_string_lossy().into_owned()),
         ("RAFTGRID_LEASE_EPOCH", context.epoch.to_string()),
-        ("RAFTGRID_ENDPOINTS", shared.config.endpoints.join(",")),
+        ("RAFTGRID_ENDPOINTS", endpoints.join(",")),
     ];
     variables.extend(own.map(|(key, value)| (key.to_owned(), value)));
 }

@@ -17,6 +17,7 @@ mod etcd_maintenance;
 mod etcd_transcripts;
 mod etcd_watches;
 mod examples;
+mod gossip;
 mod harness;
 mod host;
 mod hostile;

@@ -50,6 +50,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("mirror", &[]),
     // Knows nothing about calls. `controld` connects it to `api`.
     ("jwt", &["proto"]),
+    // Its results are only hints. The programs pass them to `transport` and `task-api`.
+    ("gossip", &[]),
     // Forwards calls of Python programs, with the retries of `client`.
     ("task-api", &["proto", "rpc", "client", "worker", "crashpoint", "durable"]),
     (
@@ -76,8 +78,9 @@ const ONLY_HERE: &[(&str, &[&str])] = &[
     ("grpcio", &["rpc", "client", "transport", "api", "task-api"]),
     ("grpcio-sys", &[]),
     ("grpcio-health", &["api"]),
-    // One crate checks certificates, and one checks JWTs.
-    ("ring", &["rpc", "jwt"]),
+    // One crate checks certificates, one checks JWTs, and one checks datagrams.
+    ("ring", &["rpc", "jwt", "gossip"]),
+    ("foca", &["gossip"]),
     ("jsonwebtoken", &["jwt"]),
     ("rustls-webpki", &["rpc"]),
     ("protobuf-build", &["proto"]),

@@ -22,6 +22,7 @@ fn check(node: NodeId, store_uuid: Vec<u8>, members: &[(NodeId, String)], wait: 
         identity: Identity { store_uuid, ..identity("blue", node) },
         listen: own.expect("it is a member").1.clone(),
         members: members.to_vec(),
+        hints: None,
         wait,
         logger: logger(),
     };
