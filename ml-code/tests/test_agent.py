@@ -433,7 +433,7 @@ def test_the_states_of_shards_outlive_an_outage_of_the_replicas(agent, monkeypat
     for step in job.rounds():
         seen.append(step.state)
         assert step.push(params(), state=(step.round, step.shard)).ok
-    assert seen == [None, None, (0, 0), (0, 1)] and store.puts == 4 and len(refusals) == 6 * 20
+    assert seen == [None, None, (0, 0), (0, 1)] and store.puts == 4 and len(refusals) == 4 * 20
     replica.server.stop(None)
 
 

@@ -234,7 +234,7 @@ def test_the_state_is_stored_before_its_gradient(agent, monkeypatch):
     monkeypatch.setattr(
         _agent._artifacts,
         "put",
-        lambda _client, name, data, kind: kept.setdefault(str(len(kept) + 1), data) and str(len(kept)),
+        lambda _client, name, file, *_: kept.setdefault(str(len(kept) + 1), bytes(file)) and str(len(kept)),
     )
     monkeypatch.setattr(_agent._artifacts, "get", lambda _client, artifact: kept.get(artifact))
     found = train(raftgrid.init(), {}, state=True)

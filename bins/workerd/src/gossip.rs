@@ -19,7 +19,7 @@ pub(crate) fn plan(settings: &Settings, access: &Access) -> Option<Config> {
         listen,
         seeds,
         key_file: given("gossip_key_file").map(PathBuf::from),
-        cluster_name: given("cluster_name").or(access.cluster_name()).unwrap_or(CLUSTER_NAME).to_owned(),
+        cluster_name: given("cluster_name").or(access.cluster_name().as_deref()).unwrap_or(CLUSTER_NAME).to_owned(),
     })
 }
 

@@ -31,12 +31,14 @@ from ._limits import (
     ONE_CHUNK_BYTES_MAX,
     RETRY_FIRST_S,
     RETRY_MAX_S,
+    STATE_BYTES_PER_S_MIN,
     STREAM_BYTES_PER_S_MIN,
     STREAM_TIMEOUT_S,
     UNARY_TIMEOUT_S,
 )
 from ._proto import agent_pb2, agent_pb2_grpc, ml_pb2, ml_pb2_grpc, types_pb2
 from ._round import RoundRule
+from ._rows import RowSpan
 from ._sealed import Buffer
 from ._token import Hidden
 from ._wire_limits import CHUNK_BYTES_MAX, MESSAGE_BYTES_MAX, MODEL_BYTES_MAX
@@ -149,10 +151,7 @@ class AgentBackend:
             response = self._call(
                 "NextShards", lambda: self._ml.NextShards(request, timeout=timeout, metadata=self._metadata)
             )
-            self._steps.extend(
-                StepInfo(s.round, s.shard, s.num_shards, s.seed, s.model_version, s.model_digest, s.state_artifact)
-                for s in response.steps
-            )
+            self._steps.extend(_step_info(step) for step in response.steps)
             if self._steps:
                 self._small_model = response.model
                 break
@@ -210,14 +209,19 @@ class AgentBackend:
         finally:
             stream.cancel()
 
-    def shard_state(self, step: StepInfo) -> Optional[bytes]:
-        if not step.state_artifact:
-            return None
+    def get_state(self, step: StepInfo) -> bytes:
         state = _artifacts.get(self._client(), step.state_artifact)
         if state is None:
             where = f"round {step.round}, shard {step.shard}"
             raise RaftgridError(f"the state of {where} is missing: artifact {step.state_artifact} does not exist")
         return state
+
+    def put_state(self, file: File) -> str:
+        return _artifacts.put(self._client(), "", file, "shard-state", STATE_BYTES_PER_S_MIN)
+
+    def is_same_state(self, one: str, other: str) -> bool:
+        digest = _artifacts.digest_of(self._client(), one)
+        return bool(digest) and digest == _artifacts.digest_of(self._client(), other)
 
     def _client(self) -> Client:
         """Returns the client for artifacts, which don't go through workerd."""
@@ -226,7 +230,7 @@ class AgentBackend:
         return self._replicas
 
     def push(
-        self, step: StepInfo, frame: File, weight: float, metrics_json: str, state: Optional[bytes] = None
+        self, step: StepInfo, frame: File, weight: float, metrics_json: str, state_artifact: str, rows: Optional[RowSpan]
     ) -> PushResult:
         first: Dict[str, Any] = dict(
             round=step.round,
@@ -237,9 +241,10 @@ class AgentBackend:
             platform_fingerprint=platform_fingerprint(),
             model_version=step.model_version,
             model_version_given=True,
+            state_artifact=state_artifact,
         )
-        if state is not None:
-            first["state_artifact"] = _artifacts.put(self._client(), "", state, "shard-state")
+        if rows is not None:
+            first["rows"] = types_pb2.RowSpan(total=rows.total, first=rows.first, count=rows.length)
         is_small = len(frame) <= ONE_CHUNK_BYTES_MAX
         if not is_small and self._agent_opens_files and self._offers_files:
             try:
@@ -418,6 +423,24 @@ class _Download:
             raise _Corrupt("SHA-256 differs from the one announced")
         # Not a copy, because models can be large.
         return self.version or 0, self.data
+
+
+def _step_info(step: ml_pb2.ShardStep) -> StepInfo:
+    return StepInfo(
+        step.round,
+        step.shard,
+        step.num_shards,
+        step.seed,
+        step.model_version,
+        step.model_digest,
+        step.state_artifact,
+        _cursor(step),
+        step.previous_digest,
+    )
+
+
+def _cursor(step: ml_pb2.ShardStep) -> Optional[RowSpan]:
+    return RowSpan(step.rows.total, step.rows.first) if step.HasField("rows") else None
 
 
 def _file_location(metadata: Any) -> str:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import hashlib
-from typing import Any, Dict, Iterator, Optional, Tuple
+from typing import Any, Dict, Iterator, Optional, Tuple, Union
 
 import grpc
 
 from ._client import Client, request_id
 from ._crc32c import crc32c
+from ._frame import File
 from ._limits import CORRUPT_ATTEMPTS_MAX, STREAM_BYTES_PER_S_MIN, STREAM_TIMEOUT_S
 from ._proto import artifact_pb2, artifact_pb2_grpc
 from ._wire_limits import CHUNK_BYTES_MAX
@@ -25,25 +26,26 @@ class _Corrupt(Exception):
     """A chunk or a whole artifact isn't what was announced."""
 
 
-def put(client: Client, name: str, data: bytes, kind: str) -> str:
+def put(
+    client: Client, name: str, data: Union[bytes, File], kind: str, bytes_per_s_min: int = STREAM_BYTES_PER_S_MIN
+) -> str:
     """Stores an artifact, and returns its id when it is durable. The name can be empty.
 
     Raises NameTaken, Unavailable, and RaftgridError if a replica refuses it.
     """
+    file = data if isinstance(data, File) else File([data])
     first: Dict[str, Any] = dict(
-        name=name, kind=kind, total_bytes=len(data), digest=hashlib.sha256(data).digest(), request_id=request_id()
+        name=name, kind=kind, total_bytes=len(file), digest=file.sha256(), request_id=request_id()
     )
 
     def chunks() -> Iterator[Any]:
-        for offset in range(0, max(1, len(data)), CHUNK_BYTES_MAX):
-            part = data[offset : offset + CHUNK_BYTES_MAX]
-            more = first if offset == 0 else {}
+        for number, part in enumerate(file.chunks(CHUNK_BYTES_MAX) if len(file) else [b""]):
+            offset, more = number * CHUNK_BYTES_MAX, {} if number else first
             yield artifact_pb2.PutArtifactChunk(data=part, offset=offset, crc32c=crc32c(part), **more)
 
+    timeout_s = STREAM_TIMEOUT_S + len(file) / bytes_per_s_min
     try:
-        response = client.stream(
-            _ARTIFACTS, "Put", lambda send, timeout_s: send(chunks(), timeout=timeout_s), _timeout_s(len(data))
-        )
+        response = client.stream(_ARTIFACTS, "Put", lambda send, left_s: send(chunks(), timeout=left_s), timeout_s)
     except grpc.RpcError as error:
         if error.code() == grpc.StatusCode.ALREADY_EXISTS:
             raise NameTaken(error.details()) from error
@@ -61,6 +63,12 @@ def is_taken(client: Client, name: str) -> bool:
         if isinstance(cause, grpc.RpcError) and cause.code() == grpc.StatusCode.PERMISSION_DENIED:
             return True
         raise
+
+
+def digest_of(client: Client, artifact: str) -> bytes:
+    """Returns the SHA-256 of an artifact, or b"" if it doesn't exist. Raises Unavailable."""
+    response = client.call(_ARTIFACTS, "Stat", artifact_pb2.StatArtifactRequest(artifact=artifact))
+    return bytes(response.artifact.digest)
 
 
 def delete(client: Client, artifact: str) -> None:

@@ -8,6 +8,7 @@ from typing import Any, Dict, Optional, Protocol, Tuple
 
 from ._frame import File
 from ._round import RoundRule
+from ._rows import RowSpan
 from ._sealed import Buffer
 
 
@@ -68,6 +69,10 @@ class StepInfo:
     model_version: int
     model_digest: bytes = b""
     state_artifact: str = ""
+    rows: Optional[RowSpan] = None
+    """The cursor of the shard. None if the cluster is too old to count rows."""
+    previous_digest: bytes = b""
+    """SHA-256 of the gradient that named `state_artifact`. Empty if it isn't known."""
 
 
 class Backend(Protocol):
@@ -86,14 +91,20 @@ class Backend(Protocol):
         """Returns the version and file of a model; the newest one if `version` is None. `digest` is
         the expected SHA-256, or empty."""
 
-    def shard_state(self, step: StepInfo) -> Optional[bytes]:
-        """Returns the state that was sent with this shard's gradient of the last round, or None."""
+    def get_state(self, step: StepInfo) -> bytes:
+        """Returns the bytes of the step's `state_artifact`."""
+
+    def put_state(self, file: File) -> str:
+        """Stores the state of a shard, and returns its id. Any thread can call it."""
+
+    def is_same_state(self, one: str, other: str) -> bool:
+        """Returns whether two stored states exist and have the same bytes."""
 
     def push(
-        self, step: StepInfo, frame: File, weight: float, metrics_json: str, state: Optional[bytes] = None
+        self, step: StepInfo, frame: File, weight: float, metrics_json: str, state_artifact: str, rows: Optional[RowSpan]
     ) -> PushResult:
-        """Sends a gradient, and the state for the next step of its shard. Doesn't use `frame` after
-        it returns."""
+        """Sends a gradient, with the id of its shard's state or "", and the rows that it used. Doesn't
+        use `frame` after it returns."""
 
     def final_version(self) -> Optional[int]:
         """Returns the version of the last model, or None for the newest."""

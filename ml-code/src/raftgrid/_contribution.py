@@ -28,6 +28,8 @@ from .errors import FrameError
 SCALE_SUFFIX = "/scale"
 CHANGE_SUFFIX = "/change"
 _LANES, _BLOCK = 16, 4096
+_SCALED_ROW_MIN = 128
+"""With error feedback, rows of at least so many values have their own scale. It adds 3 % at most."""
 _RAW = {"F64": "<f8", "F32": "<f4", "F16": "<f2", "BF16": "<u2", "I8": "i1"}
 
 
@@ -52,6 +54,31 @@ def encode(params: Mapping[str, np.ndarray], dtype: str, per_row: bool = False) 
     tensor, or of each index of its first dimension with `per_row`. Raises FrameError for values
     that aren't finite, also after rounding.
     """
+    return bytes(_to_file(_rounded(params, dtype, set(params) if per_row else set())))
+
+
+def encode_with_feedback(params: Params, dtype: str, residual: Params) -> Tuple[_frame.File, Params]:
+    """Like `encode`, but first adds the rounding errors of the last time. Returns the file and the
+    new errors, and changes no argument.
+
+    Changes get no feedback, because they are relative to a model that has the error already.
+    """
+    errors: Params = {}
+    for name, array in params.items():
+        if array.dtype == np.float32 and not name.endswith(CHANGE_SUFFIX):
+            fits = name in residual and residual[name].shape == array.shape
+            with np.errstate(over="ignore"):
+                errors[name] = np.asarray(array + residual[name]) if fits else array.copy()
+    long_rows = {name for name, array in errors.items() if math.prod(array.shape[1:]) >= _SCALED_ROW_MIN}
+    raw = _rounded({**params, **errors}, dtype, long_rows)
+    for name, error in errors.items():
+        error -= _to_float32(name, *raw[name], raw.get(name + SCALE_SUFFIX))
+    return _to_file(raw), {**residual, **errors}
+
+
+def _rounded(
+    params: Mapping[str, np.ndarray], dtype: str, per_row: AbstractSet[str]
+) -> Dict[str, Tuple[str, np.ndarray]]:
     raw: Dict[str, Tuple[str, np.ndarray]] = {}
     for name, value in params.items():
         array = np.asarray(value)
@@ -72,16 +99,21 @@ def encode(params: Mapping[str, np.ndarray], dtype: str, per_row: bool = False) 
         elif dtype == "I8":
             if name + SCALE_SUFFIX in params:
                 raise FrameError(f"tensor `{name + SCALE_SUFFIX}` has the name of the scale of `{name}`")
-            raw[name], raw[name + SCALE_SUFFIX] = _quantized(array, per_row)
+            raw[name], raw[name + SCALE_SUFFIX] = _quantized(array, name in per_row)
         else:
             raise ValueError(f"dtype is {dtype!r}, it must be F16, BF16 or I8")
+    return raw
+
+
+def _to_file(raw: Mapping[str, Tuple[str, np.ndarray]]) -> _frame.File:
     header, offset = {}, 0
     for name, (kind, array) in raw.items():
         header[name] = {"dtype": kind, "shape": list(array.shape), "data_offsets": [offset, offset + array.nbytes]}
         offset += array.nbytes
     text = json.dumps(header, separators=(",", ":"), ensure_ascii=False).encode()
     text += b" " * (-len(text) % 8)
-    return len(text).to_bytes(8, "little") + text + b"".join(array.tobytes() for _, array in raw.values())
+    pieces = [np.ravel(array).view(np.uint8).data for _, array in raw.values()]
+    return _frame.File([len(text).to_bytes(8, "little") + text, *pieces])
 
 
 def decode(model: Mapping[str, np.ndarray], data: bytes) -> Params:
@@ -101,12 +133,9 @@ def decode(model: Mapping[str, np.ndarray], data: bytes) -> Params:
             raise FrameError(f"tensor `{found}` has shape {list(array.shape)}, the model's has {list(like.shape)}")
         if kind == "F64" and like.dtype == np.float64:
             params[name] = array.astype(np.float64)
-        elif kind in ("F32", "F16") and like.dtype == np.float32:
-            params[name] = array.astype(np.float32)
-        elif kind == "BF16" and like.dtype == np.float32:
-            params[name] = (array.astype(np.uint32) << np.uint32(16)).view(np.float32).reshape(array.shape)
-        elif kind == "I8" and like.dtype == np.float32:
-            params[name] = _dequantized(name, array, raw.pop(found + SCALE_SUFFIX, None))
+        elif kind != "F64" and like.dtype == np.float32:
+            scale = raw.pop(found + SCALE_SUFFIX, None) if kind == "I8" else None
+            params[name] = _to_float32(name, kind, array, scale)
         else:
             raise FrameError(f"tensor `{found}` has dtype {kind}, the model's has {_frame.dtype_name(like)}")
         wrong = _frame.not_finite({name: params[name]})
@@ -171,9 +200,17 @@ def _raw_tensors(data: bytes) -> Dict[str, Tuple[str, np.ndarray]]:
         raise FrameError(f"failed to read the frame: {error}") from error
 
 
+def _to_float32(name: str, kind: str, array: np.ndarray, scale: "Tuple[str, np.ndarray] | None") -> np.ndarray:
+    if kind == "I8":
+        return _dequantized(name, array, scale)
+    if kind == "BF16":
+        return (array.astype(np.uint32) << np.uint32(16)).view(np.float32).reshape(array.shape)
+    return array.astype(np.float32)
+
+
 def _to_bf16(array: np.ndarray) -> np.ndarray:
-    bits = np.ascontiguousarray(array, dtype=np.float32).view(np.uint32).astype(np.uint64)
-    rounded = ((bits + np.uint64(0x7FFF) + (bits >> np.uint64(16) & np.uint64(1))) >> np.uint64(16)).astype("<u2")
+    bits = np.ascontiguousarray(array, dtype=np.float32).view(np.uint32)  # finite, so the sum can't overflow
+    rounded = ((bits + np.uint32(0x7FFF) + (bits >> np.uint32(16) & np.uint32(1))) >> np.uint32(16)).astype("<u2")
     if ((rounded & np.uint16(0x7F80)) == 0x7F80).any():
         raise FrameError("a value does not fit bfloat16")
     return rounded.reshape(np.shape(array))
@@ -184,9 +221,8 @@ def _quantized(array: np.ndarray, per_row: bool) -> Tuple[Tuple[str, np.ndarray]
     rows = array.reshape(count, array.size // count if count else 0)
     largest = np.abs(rows).max(axis=1, initial=0.0)
     scale = (largest / np.float32(127.0)).astype("<f4")
-    with np.errstate(divide="ignore", invalid="ignore"):
-        steps = np.where(scale[:, None] > 0.0, np.rint(rows / scale[:, None]), 0.0)
-    quantized = np.clip(steps, -127, 127).astype(np.int8).reshape(array.shape)
+    steps = rows / np.where(scale > 0.0, scale, np.float32(np.inf))[:, None]
+    quantized = np.clip(np.rint(steps, out=steps), -127, 127, out=steps).astype(np.int8).reshape(array.shape)
     return ("I8", quantized), ("F32", scale if per_row and array.ndim else scale.reshape(()))
 
 
@@ -200,4 +236,4 @@ def _dequantized(name: str, array: np.ndarray, scale: "Tuple[str, np.ndarray] | 
         if not ((scales >= 0.0) & np.isfinite(np.float32(128.0) * scales)).all():
             raise FrameError(f"the scale of tensor `{name}` is negative or not finite, or 128 times it is not")
     shaped = scales.reshape(scales.shape + (1,) * (array.ndim - scales.ndim))
-    return np.asarray(array.astype(np.float32) * shaped.astype(np.float32))
+    return np.asarray(np.multiply(array, shaped, dtype=np.float32))

@@ -57,3 +57,9 @@ REJECTED_STEPS_KEPT = 16_384
 """Rejected steps that a trainer remembers."""
 ONE_CHUNK_BYTES_MAX = 64 << 10
 """Size of a gradient that is cheaper to send in one message than as a sealed file."""
+ROWS_MAX = 1 << 62
+"""Rows of an epoch."""
+HELD_STATES_BYTES_MAX = 4 << 30
+"""Bytes of shard states that a trainer keeps in memory. The newest state may be larger."""
+STATE_BYTES_PER_S_MIN = 128 * 1024
+"""Slowest upload of a shard's state that doesn't time out. It may share a slow link."""

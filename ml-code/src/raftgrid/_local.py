@@ -7,11 +7,13 @@ cluster. It stores nothing on disk.
 from __future__ import annotations
 
 import hashlib
+import itertools
 from typing import Dict, List, NamedTuple, Optional, Tuple
 
 from . import _aggregate, _contribution, _frame
 from ._backend import JobInfo, Outcome, PushResult, StepInfo
 from ._round import RoundRule
+from ._rows import RowSpan
 from .errors import FrameError, RaftgridError
 from .seeds import shard_seed
 
@@ -22,7 +24,6 @@ class _Accepted(NamedTuple):
     weight: float
     data: bytes
     metrics_json: str
-    state: Optional[bytes]
 
 
 class LocalBackend:
@@ -38,7 +39,11 @@ class LocalBackend:
         self._rule = RoundRule()
         self._step: Optional[StepInfo] = None
         self._accepted: Dict[int, _Accepted] = {}
-        self._shard_states: Dict[int, bytes] = {}
+        self._states: Dict[str, bytes] = {}
+        self._state_ids = itertools.count(1)
+        self._state_of_shard: Dict[int, str] = {}
+        self._row_total = 0
+        self._cursors = [0] * info.num_shards
         self._rejection = ""
 
     def init_model(self, frame: _frame.File, rule: RoundRule) -> PushResult:
@@ -70,7 +75,8 @@ class LocalBackend:
         shard = len(self._accepted)
         seed = shard_seed(self.info.seed, round_now, shard)
         digest = self._step.model_digest if shard and self._step else hashlib.sha256(self._models[-1]).digest()
-        self._step = StepInfo(round_now, shard, self.info.num_shards, seed, round_now, digest)
+        state, rows = self._state_of_shard.get(shard, ""), RowSpan(self._row_total, self._cursors[shard])
+        self._step = StepInfo(round_now, shard, self.info.num_shards, seed, round_now, digest, state, rows)
         return self._step
 
     def _commit_round(self) -> None:
@@ -81,7 +87,7 @@ class LocalBackend:
         contributions = [(accepted.weight, accepted.data) for accepted in with_data]
         model, self._state = self._rule.next_model(self._models[-1], self._state, contributions, len(self._models) - 1)
         metrics = _aggregate.mean_metrics([(accepted.weight, accepted.metrics_json) for accepted in with_data])
-        self._shard_states = {s: accepted.state for s, accepted in self._accepted.items() if accepted.state is not None}
+        self._states = {state: self._states[state] for state in self._state_of_shard.values() if state}
         self.metrics.append(metrics)
         self._models[-1] = b""  # frees the last model
         self._models.append(model)
@@ -98,11 +104,25 @@ class LocalBackend:
             )
         return wanted, self._models[wanted]
 
-    def shard_state(self, step: StepInfo) -> Optional[bytes]:
-        return self._shard_states.get(step.shard)
+    def get_state(self, step: StepInfo) -> bytes:
+        return self._states[step.state_artifact]
+
+    def put_state(self, file: _frame.File) -> str:
+        state = str(next(self._state_ids))
+        self._states[state] = bytes(file)
+        return state
+
+    def is_same_state(self, one: str, other: str) -> bool:
+        return one in self._states and self._states[one] == self._states.get(other)
 
     def push(
-        self, step: StepInfo, frame: _frame.File, weight: float, metrics_json: str, state: Optional[bytes] = None
+        self,
+        step: StepInfo,
+        frame: _frame.File,
+        weight: float,
+        metrics_json: str,
+        state_artifact: str,
+        rows: Optional[RowSpan],
     ) -> PushResult:
         data = bytes(frame)
         if step.round != len(self._models) - 1:
@@ -116,7 +136,10 @@ class LocalBackend:
         except FrameError as error:
             self._rejection = str(error)
             return PushResult(Outcome.REJECTED, self._rejection)
-        self._accepted[step.shard] = _Accepted(weight, data, metrics_json, state)
+        self._accepted[step.shard] = _Accepted(weight, data, metrics_json)
+        self._state_of_shard[step.shard] = state_artifact
+        if rows is not None:
+            self._row_total, self._cursors[step.shard] = rows.total, rows.first + rows.length
         self._rejection = ""
         return PushResult(Outcome.ACCEPTED)
 

@@ -65,3 +65,8 @@ def details(reason: int, leader: str = "", retry_after_ms: int = 0) -> bytes:
         info.metadata["retry_after_ms"] = str(retry_after_ms)
     detail = types_pb2.CallStatusDetail(type_url=_ERROR_INFO, value=info.SerializeToString())
     return types_pb2.CallStatus(details=[detail]).SerializeToString()
+
+
+def is_not_found(error: Exception) -> bool:
+    """Returns whether a call with the status NOT_FOUND caused an error."""
+    return isinstance(error.__cause__, grpc.RpcError) and error.__cause__.code() == grpc.StatusCode.NOT_FOUND

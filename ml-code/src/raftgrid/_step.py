@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import logging
 import math
-from typing import TYPE_CHECKING, Any, Iterable, Mapping, Optional, TypeVar, overload
+from concurrent.futures import Future
+from typing import TYPE_CHECKING, Any, Iterable, Mapping, NamedTuple, Optional, Tuple, TypeVar, overload
 
 import numpy as np
 
-from . import _contribution, _frame, _torch, _trees, _values
+from . import _contribution, _frame, _shard_state, _torch, _trees, _values
 from ._backend import Outcome, PushResult, StepInfo
 from ._frame import Params
 from ._reports import metrics_json
+from ._rows import RowReader, RowSpan
+from ._shard_state import Held, ShardState
+from .errors import RaftgridError
 
 if TYPE_CHECKING:
     from .job import Job
@@ -22,16 +26,36 @@ ENCODINGS = {"f16": "F16", "bf16": "BF16", "i8": "I8"}
 """Values of `encoding`, and the dtypes of the files that they produce."""
 
 
+class _Options(NamedTuple):
+    """The keyword arguments of a push."""
+
+    encoding: Optional[str] = None
+    error_feedback: bool = False
+    state: Any = None
+    defer_state: bool = False
+
+    def check(self) -> None:
+        """Raises ValueError."""
+        if self.encoding is not None and self.encoding not in ENCODINGS:
+            raise ValueError(f"encoding is {self.encoding!r}: use {', '.join(ENCODINGS)} or None")
+        if self.error_feedback and self.encoding is None:
+            raise ValueError('error_feedback needs an encoding, such as "i8"')
+
+
 class Step:
     """One shard of one round.
 
-    A gradient must depend only on the model, `round`, `shard`, `num_shards`, `seed` and `state`.
-    Then the job is reproducible.
+    A gradient must depend only on the model, `round`, `shard`, `num_shards`, `seed`, `rows` and
+    `state`. Then the job is reproducible.
     """
 
-    def __init__(self, job: "Job", info: StepInfo) -> None:
+    def __init__(self, job: "Job", info: StepInfo, before: ShardState, is_replay: bool = False) -> None:
         self._job = job
         self._info = info
+        self._before = before
+        self._is_replay = is_replay
+        self._upload: "Optional[Future[str]]" = None
+        self._rows = RowReader(job.seed, info.shard, info.num_shards, info.rows or RowSpan())
         self._state: Any = None
         self._has_state = False
         self._is_answered = False
@@ -64,6 +88,17 @@ class Step:
         return self._info.model_version
 
     @property
+    def epoch(self) -> int:
+        """The epoch of the first row that `rows` returns in this step, from 0."""
+        return self._rows.epoch()
+
+    @property
+    def is_replay(self) -> bool:
+        """True if the job has this step's gradient already. The step is repeated to get the state
+        that it pushed with `defer_state`. Compute and push it like any other step."""
+        return self._is_replay
+
+    @property
     def state(self) -> Any:
         """The `state` that was pushed with this shard's gradient of the last round, or None.
 
@@ -73,9 +108,27 @@ class Step:
         keeps that one.
         """
         if not self._has_state:
-            data = self._job._backend.shard_state(self._info)
-            self._state, self._has_state = None if data is None else _values.unpack(data)[0], True
+            self._state = _values.unpack(self._before.script)[0] if self._before.script else None
+            self._has_state = True
         return self._state
+
+    def rows(self, total: int, count: Optional[int] = None, *, shuffle: bool = True) -> np.ndarray:
+        """Returns the numbers (int64) of this shard's next rows. The shards together get each row
+        once in each epoch, and `gridctl job audit` checks it.
+
+        total: rows of the data. It can't change during the job.
+        count: how many rows to return. They continue into the next epoch. None: the rest of the
+            shard's part of the epoch.
+        shuffle: False keeps the order of the rows. It must be the same in all calls of the job.
+
+        Calls in one step continue each other. The rows are used when the step's gradient is
+        accepted. Otherwise, and after `skip`, the shard's next step gets them again. If there are
+        more shards than rows, the last shards get none. Raises ValueError for a wrong total or
+        count, and RaftgridError if the cluster is too old to count rows.
+        """
+        if self._info.rows is None:
+            raise RaftgridError("step.rows needs a cluster that counts rows: upgrade its replicas")
+        return self._rows.take(total, count, shuffle)
 
     @overload
     def load(self, params: None = None) -> Params: ...
@@ -103,7 +156,9 @@ class Step:
         metrics: Optional[Mapping[str, float]] = None,
         *,
         encoding: Optional[str] = None,
+        error_feedback: bool = False,
         state: Any = None,
+        defer_state: bool = False,
     ) -> PushResult:
         """Sends the gradient of this step. Returns when it is durable, or when it is certain that
         it doesn't count.
@@ -118,15 +173,20 @@ class Step:
             are ignored. If there are more than 256, or more than 16 KiB of JSON, the last ones are
             left out.
         encoding: "f16", "bf16" or "i8" sends float32 arrays in fewer bytes, with rounding errors.
+        error_feedback: the shard keeps the rounding errors, and adds them to its next gradient.
         state: nested dicts, lists and tuples of arrays, numbers and strings. The next step of this
             shard gets it as `step.state`.
+        defer_state: the push doesn't wait for the upload of `state`, which runs during the shard's
+            next step. If another process gets that step, it first repeats this one: see
+            `is_replay`.
 
         It is safe to push the same gradient again. Raises FrameError if an array can't be sent,
         ValueError for a wrong weight or encoding, LeaseLost, and RaftgridError if the cluster
         rejects the same step a second time.
         """
+        options = _Options(encoding, error_feedback, state, defer_state)
         if float(weight) == 0.0:
-            return self._push({}, 0.0, metrics, None, state)
+            return self._push({}, 0.0, metrics, options)
         self._job._check_gradient_is_expected(self)
         if _trees.is_module(grads):
             contribution = _torch.gradients(grads, self._model())
@@ -136,7 +196,7 @@ class Step:
             contribution = _trees.values(grads)
             untrained = self._job._untrained.intersection(self._model())
             contribution.update(_unchanged(untrained.difference(contribution)))
-        return self._push(contribution, weight, metrics, encoding, state)
+        return self._push(contribution, weight, metrics, options)
 
     def push_delta(
         self,
@@ -146,7 +206,9 @@ class Step:
         metrics: Optional[Mapping[str, float]] = None,
         *,
         encoding: Optional[str] = None,
+        error_feedback: bool = False,
         state: Any = None,
+        defer_state: bool = False,
     ) -> PushResult:
         """Sends the change of the parameters by local steps, for FedAvg, FedAvgM, FedAdam, DiLoCo
         and SGD.
@@ -160,8 +222,9 @@ class Step:
         model has the weighted mean of a module's buffers, whatever the optimizer. Raises FrameError
         if names, shapes or dtypes of `before` and `after` differ, and the same exceptions as `push`.
         """
+        options = _Options(encoding, error_feedback, state, defer_state)
         if float(weight) == 0.0:
-            return self._push({}, 0.0, metrics, None, state)
+            return self._push({}, 0.0, metrics, options)
         model = self._model()
         start = model if before is None else {**model, **_values_of(before, model)}
         end = _values_of(after, model)
@@ -180,48 +243,81 @@ class Step:
                     delta[name + _contribution.CHANGE_SUFFIX] = _contribution.change(array, end[name])
                 else:
                     delta[name] = np.asarray(array - end[name])
-        return self._push(delta, weight, metrics, encoding, state)
+        return self._push(delta, weight, metrics, options)
 
     def skip(self, metrics: Optional[Mapping[str, float]] = None) -> PushResult:
         """Ends this step without a gradient, because the shard has no data in this round.
 
         The round doesn't wait for the shard, and its mean is that of the others. The state of the
-        shard stays. A round in which all shards skip fails the job.
+        shard stays, and its rows aren't used. A round in which all shards skip fails the job.
         """
-        return self._push({}, 0.0, metrics, None, None)
+        return self._push({}, 0.0, metrics, _Options(defer_state=self._is_replay or self._upload is not None))
 
     def _push(
         self,
         contribution: Params,
         weight: float,
         metrics: Optional[Mapping[str, float]],
-        encoding: Optional[str],
-        state: Any,
+        options: _Options,
     ) -> PushResult:
         weight = float(weight)
         if not math.isfinite(weight) or weight < 0.0:
             raise ValueError(f"the weight is {weight}: it must be finite and at least 0")
-        if encoding is not None and encoding not in ENCODINGS:
-            raise ValueError(f"encoding is {encoding!r}: use {', '.join(ENCODINGS)} or None")
+        options.check()
         reported = metrics_json({} if metrics is None else metrics)
+        script = b"" if options.state is None else _values.pack(options.state, {})
         if weight == 0.0:
             # It doesn't count, but the file must fit the model.
-            contribution = _unchanged(self._model())
-            state = self.state if state is None else state
+            frame = _frame.to_file(_unchanged(self._model()))
+            after = ShardState(script or self._before.script, self._before.residual)
         else:
             self._job._check_model(self)
-        if encoding is None:
-            frame = _frame.to_file(contribution)
+            frame, residual = self._encode(contribution, options)
+            after = ShardState(script, residual)
+        if self._is_replay:
+            result = self._finish_replay(frame, after)
         else:
-            frame = _frame.File([_contribution.encode(_frame.canonical(contribution), ENCODINGS[encoding])])
-        shard_state = None if state is None else _values.pack(state, {})
-        result = self._job._backend.push(self._info, frame, weight, reported, shard_state)
+            result = self._send(frame, weight, reported, after, options.defer_state and not self._job.is_local)
         self._is_answered = True
         if not result.ok:
             _log.warning("%r: the gradient doesn't count (%s): %s", self, result.outcome.value, result.reason)
         if result.outcome is Outcome.REJECTED:
             self._job._count_rejection(self, result.reason)
         return result
+
+    def _encode(self, contribution: Params, options: _Options) -> Tuple[_frame.File, Optional[Params]]:
+        """Returns the file of a gradient, and the residual of error feedback."""
+        if options.encoding is None:
+            return _frame.to_file(contribution), None
+        arrays, dtype = _frame.canonical(contribution), ENCODINGS[options.encoding]
+        if options.error_feedback:
+            return _contribution.encode_with_feedback(arrays, dtype, self._before.residual or {})
+        return _frame.File([_contribution.encode(arrays, dtype)]), None
+
+    def _send(self, frame: _frame.File, weight: float, metrics: str, after: ShardState, defers: bool) -> PushResult:
+        backend = self._job._backend
+        if defers:
+            artifact = self._upload_state_before().result()
+        else:
+            file = _shard_state.to_file(after)
+            artifact = backend.put_state(file) if len(file) else ""
+        rows = self._rows.span if weight > 0.0 and self._rows.span.length else None
+        result = backend.push(self._info, frame, weight, metrics, artifact, rows)
+        if result.ok:
+            self._job._states.keep(self.shard, Held(after, artifact, defers))
+        return result
+
+    def _upload_state_before(self) -> "Future[str]":
+        """Starts the upload that a push with `defer_state` names, unless it was started before."""
+        if self._upload is None:
+            self._upload = _shard_state.start_upload(self._job._backend, _shard_state.to_file(self._before, self._info))
+        return self._upload
+
+    def _finish_replay(self, frame: _frame.File, after: ShardState) -> PushResult:
+        self._job._states.keep(self.shard, Held(after, self._info.state_artifact, is_deferred=True))
+        if self._info.previous_digest and self._info.previous_digest != frame.sha256():
+            return PushResult(Outcome.MISMATCH, "the replay differs from the accepted gradient, so its state may, too")
+        return PushResult(Outcome.DUPLICATE, "the step was replayed")
 
     def _model(self) -> Params:
         """Returns the model of this step as read-only arrays."""

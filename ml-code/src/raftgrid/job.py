@@ -9,11 +9,11 @@ import os
 import time
 from collections import deque
 from pathlib import Path
-from typing import Any, Deque, Dict, Iterator, Mapping, Optional, Set, Tuple, TypeVar, overload
+from typing import Any, Deque, Dict, Generator, Iterator, Mapping, Optional, Set, Tuple, TypeVar, overload
 
-from . import _artifacts, _frame, _torch, _trees
+from . import _artifacts, _frame, _shard_state, _status, _torch, _trees
 from ._agent import AgentBackend, parse_config
-from ._backend import Backend, JobInfo, Outcome, PushResult
+from ._backend import Backend, JobInfo, Outcome, PushResult, StepInfo
 from ._client import client_from_environment
 from ._frame import Params
 from ._limits import REJECTED_STEPS_KEPT, SHOULD_STOP_CACHE_S
@@ -21,6 +21,7 @@ from ._local import LocalBackend
 from ._reports import result_json
 from ._round import RoundRule
 from ._sealed import Buffer
+from ._shard_state import Held, HeldStates
 from ._step import Step
 from .checkpoint import Checkpoints, ClusterStore, FolderStore
 from .combine import Combination
@@ -54,6 +55,7 @@ class Job:
         """Version of the model that the script got last."""
         self._warned_of_old_model = False
         self._expects_deltas = False
+        self._states = HeldStates(backend)
 
     @property
     def job_id(self) -> str:
@@ -193,17 +195,46 @@ class Job:
 
         Each step begins with `seed_generators(step.seed)`, so that code without seeds of its own, such
         as a `DataLoader` that shuffles, does the same when the step is repeated.
+
+        If another process pushed a shard's last step with `defer_state`, it yields that step first.
         """
         while True:
             info = self._backend.next_step()
             if info is None:
                 return
-            step = Step(self, info)
-            seed_generators(step.seed)
-            yield step
-            if not step._is_answered and not self.should_stop:
-                # The cluster would wait for this shard forever.
-                raise RaftgridError(f"{step!r} was not pushed: call step.push, or step.skip if the shard has no data")
+            held = self._states.find(info) or (yield from self._restore_state(info))
+            if held is None:
+                return
+            step = Step(self, info, held.state)
+            if held.is_deferred:
+                step._model()  # first, so that the upload doesn't slow down the download
+                step._upload_state_before()
+            yield from self._run(step)
+
+    def _run(self, step: Step) -> Iterator[Step]:
+        seed_generators(step.seed)
+        yield step
+        if not step._is_answered and not self.should_stop:
+            # The cluster would wait for this shard forever.
+            raise RaftgridError(f"{step!r} was not pushed: call step.push, or step.skip if the shard has no data")
+
+    def _restore_state(self, info: StepInfo) -> Generator[Step, None, Optional[Held]]:
+        """Downloads the state before a step, and yields the replay that a deferred state needs.
+        Returns None if the script left the replay because the task must stop."""
+        state, previous = _shard_state.from_bytes(self._backend.get_state(info), info)
+        if previous is None:
+            return Held(state)
+        replay = Step(self, previous, state, is_replay=True)
+        try:
+            replay._model()
+        except RaftgridError as error:
+            if not _status.is_not_found(error):
+                raise
+            # The shard has missed several rounds, so the job isn't reproducible anyway.
+            _log.warning("%r can't be replayed, so its shard continues with the state before it: %s", replay, error)
+            return Held(state, is_deferred=True)
+        yield from self._run(replay)
+        return self._states.find(info)
 
     @overload
     def load_final(self, params: None = None) -> Params: ...

@@ -56,7 +56,7 @@ class ModelChunk(_message.Message):
     def __init__(self, chunk_id: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., version: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ...) -> None: ...
 
 class GradientChunk(_message.Message):
-    __slots__ = ("job_id", "worker_id", "data", "round", "shard", "task_id", "lease_epoch", "offset", "crc32c", "total_bytes", "digest", "weight", "metrics_json", "state_artifact", "platform_fingerprint", "model_version", "model_version_given", "no_data")
+    __slots__ = ("job_id", "worker_id", "data", "round", "shard", "task_id", "lease_epoch", "offset", "crc32c", "total_bytes", "digest", "weight", "metrics_json", "state_artifact", "platform_fingerprint", "model_version", "model_version_given", "no_data", "rows")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     WORKER_ID_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
@@ -75,6 +75,7 @@ class GradientChunk(_message.Message):
     MODEL_VERSION_FIELD_NUMBER: _ClassVar[int]
     MODEL_VERSION_GIVEN_FIELD_NUMBER: _ClassVar[int]
     NO_DATA_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     worker_id: str
     data: bytes
@@ -93,7 +94,8 @@ class GradientChunk(_message.Message):
     model_version: int
     model_version_given: bool
     no_data: bool
-    def __init__(self, job_id: _Optional[str] = ..., worker_id: _Optional[str] = ..., data: _Optional[bytes] = ..., round: _Optional[int] = ..., shard: _Optional[int] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., weight: _Optional[float] = ..., metrics_json: _Optional[bytes] = ..., state_artifact: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ..., model_version: _Optional[int] = ..., model_version_given: bool = ..., no_data: bool = ...) -> None: ...
+    rows: _types_pb2.RowSpan
+    def __init__(self, job_id: _Optional[str] = ..., worker_id: _Optional[str] = ..., data: _Optional[bytes] = ..., round: _Optional[int] = ..., shard: _Optional[int] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., weight: _Optional[float] = ..., metrics_json: _Optional[bytes] = ..., state_artifact: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ..., model_version: _Optional[int] = ..., model_version_given: bool = ..., no_data: bool = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ...) -> None: ...
 
 class Ack(_message.Message):
     __slots__ = ("success", "outcome", "reason", "position", "resume_offset", "failure")
@@ -186,7 +188,7 @@ class InitModelChunk(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., optimizer: _Optional[_Union[Optimizer, _Mapping]] = ..., platform_fingerprint: _Optional[bytes] = ..., combine: _Optional[_Union[Combine, _Mapping]] = ...) -> None: ...
 
 class ShardStep(_message.Message):
-    __slots__ = ("round", "shard", "num_shards", "seed", "model_version", "model_digest", "state_artifact")
+    __slots__ = ("round", "shard", "num_shards", "seed", "model_version", "model_digest", "state_artifact", "rows", "previous_digest")
     ROUND_FIELD_NUMBER: _ClassVar[int]
     SHARD_FIELD_NUMBER: _ClassVar[int]
     NUM_SHARDS_FIELD_NUMBER: _ClassVar[int]
@@ -194,6 +196,8 @@ class ShardStep(_message.Message):
     MODEL_VERSION_FIELD_NUMBER: _ClassVar[int]
     MODEL_DIGEST_FIELD_NUMBER: _ClassVar[int]
     STATE_ARTIFACT_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    PREVIOUS_DIGEST_FIELD_NUMBER: _ClassVar[int]
     round: int
     shard: int
     num_shards: int
@@ -201,7 +205,9 @@ class ShardStep(_message.Message):
     model_version: int
     model_digest: bytes
     state_artifact: str
-    def __init__(self, round: _Optional[int] = ..., shard: _Optional[int] = ..., num_shards: _Optional[int] = ..., seed: _Optional[int] = ..., model_version: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., state_artifact: _Optional[str] = ...) -> None: ...
+    rows: _types_pb2.RowSpan
+    previous_digest: bytes
+    def __init__(self, round: _Optional[int] = ..., shard: _Optional[int] = ..., num_shards: _Optional[int] = ..., seed: _Optional[int] = ..., model_version: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., state_artifact: _Optional[str] = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., previous_digest: _Optional[bytes] = ...) -> None: ...
 
 class NextShardsRequest(_message.Message):
     __slots__ = ("job_id", "task_id", "lease_epoch", "wait_ms")
