@@ -106,6 +106,7 @@ impl UploadChunk for GradientChunk {
             },
             metrics_json: self.take_metrics_json(),
             state_artifact: self.take_state_artifact(),
+            rows: self.rows.take(),
             platform_fingerprint: self.take_platform_fingerprint(),
             model_version: self.get_model_version_given().then_some(self.get_model_version()),
         };

@@ -277,6 +277,9 @@ fn check_job(rows: &dyn Rows, row: &JobRow, tasks: &[TaskRow], violations: &mut 
             violations
                 .push(format!("7: job {id} lost {} contributions and counts {} twice", audit.lost, audit.duplicated));
         }
+        if !audit.get_rows().fault.is_empty() {
+            violations.push(format!("25: job {id} does not use each row once: {}", audit.get_rows().fault));
+        }
         if !audit.ledger_hash_verified {
             violations.push(format!("6: the hash chain of job {id} doesn't match its ledger"));
         }

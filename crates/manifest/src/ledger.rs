@@ -26,6 +26,8 @@ pub struct InputContribution<'a> {
     pub weight_bits: u64,
     /// The model that it was computed from.
     pub model_version: u64,
+    /// Total, first and count of the rows that it used, if it names them.
+    pub rows: Option<[u64; 3]>,
 }
 
 /// Everything that determines the bytes of model r + 1.
@@ -63,6 +65,7 @@ impl<'a> RoundInputs<'a> {
                     digest: &row.digest,
                     weight_bits: row.weight_bits,
                     model_version: row.model_version,
+                    rows: row.rows.as_ref().map(|span| [span.total, span.first, span.count]),
                 })
                 .collect(),
             optimizer: job.get_job().get_optimizer(),
@@ -97,6 +100,10 @@ pub fn round_inputs_hash(inputs: &RoundInputs<'_>) -> [u8; 32] {
         part(contribution.digest);
         part(&contribution.weight_bits.to_be_bytes());
         part(&contribution.model_version.to_be_bytes());
+        // Each has 8 bytes and a shard has 4, so they can't be taken for the next contribution.
+        for number in contribution.rows.into_iter().flatten() {
+            part(&number.to_be_bytes());
+        }
     }
     hash.finalize().into()
 }
@@ -153,6 +160,7 @@ mod tests {
             digest: &digests[shard as usize],
             weight_bits: weight.to_bits(),
             model_version: 7,
+            rows: None,
         };
         let mut optimizer = Optimizer { algorithm: "sgd".into(), learning_rate: 0.1, ..Optimizer::default() };
         let mut combine = Combine::default();
@@ -193,6 +201,9 @@ mod tests {
             hash(|inputs, _, _| inputs.contributions[1].weight_bits = 3.0_f64.to_bits()),
             hash(|inputs, _, _| inputs.contributions[1].digest = &[9; 32]),
             hash(|inputs, _, _| inputs.contributions[0].model_version = 6),
+            hash(|inputs, _, _| inputs.contributions[0].rows = Some([9, 0, 2])),
+            hash(|inputs, _, _| inputs.contributions[0].rows = Some([9, 2, 2])),
+            hash(|inputs, _, _| inputs.contributions[1].rows = Some([9, 0, 2])),
             hash(|inputs, _, _| inputs.contributions.truncate(1)),
             hash(|_, optimizer, _| optimizer.algorithm = "adam".into()),
             hash(|_, optimizer, _| optimizer.learning_rate = 0.2),

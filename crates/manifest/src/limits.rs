@@ -137,6 +137,8 @@ pub const SHARDS_MAX: u32 = 1_024;
 pub const TRAINERS_MAX: u32 = 256;
 /// Rounds of a job.
 pub const ROUNDS_MAX: u64 = 1_000_000_000;
+/// Rows of an epoch, and rows that a shard uses in all epochs.
+pub const DATA_ROWS_MAX: u64 = 1 << 62;
 /// Assignments of a round.
 pub const ROUND_ASSIGNMENTS_MAX: usize = 4 * SHARDS_MAX as usize;
 /// Refused results in the row of a contribution. Further ones are only counted.

@@ -25,8 +25,8 @@ use raftgrid_manifest::{Rows, RowsError};
 use raftgrid_proto::v1::{
     Ack, Combine, Command, CommandBatch, CommandProof, CommandReply, Command_oneof_kind, ExplainTaskResponse,
     ForwardRequest, ForwardResponse, HeartbeatRequest, HeartbeatResponse, LeaderResponse, MembersResponse,
-    NextShardsRequest, NextShardsResponse, Optimizer, PollTaskRequest, PollTaskResponse, Receipt, StateResponse,
-    StatsResponse,
+    NextShardsRequest, NextShardsResponse, Optimizer, PollTaskRequest, PollTaskResponse, Receipt, RowSpan,
+    StateResponse, StatsResponse,
 };
 
 /// Gets the outcome of a call. It is called exactly once and must not block.
@@ -253,6 +253,8 @@ pub struct GradientMeta {
     pub metrics_json: Vec<u8>,
     /// The artifact with the state that the shard carries to its next round, or "".
     pub state_artifact: String,
+    /// The rows of the job's data that the gradient was computed from, if they are counted.
+    pub rows: Option<RowSpan>,
     /// Opaque.
     pub platform_fingerprint: Vec<u8>,
     /// The model that the gradient was computed for. `None`: the round's.

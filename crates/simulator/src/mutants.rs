@@ -69,6 +69,7 @@ pub const MUTANTS: &[Mutant] = &[
     mutant("bytes_folder_not_synced", "a receipt is given for a file whose name is not on disk"),
     mutant("receipt_of_silence", "a replica that doesn't answer counts as one that has a copy"),
     mutant("retry_counted_twice", "a gradient that is sent again counts twice"),
+    mutant("retry_skips_rows", "a gradient that is sent again advances the cursor of its shard again"),
     mutant("sum_by_arrival", "gradients are summed in the order of arrival"),
     mutant("behind_says_never", "a replica that is behind says that a model doesn't exist"),
     mutant("state_of_before", "a model is committed with the optimizer state of the round before"),

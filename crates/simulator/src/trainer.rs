@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use raftgrid_proto::v1::{Ack, AckOutcome, FailureReason, NextShardsRequest, ShardStep};
+use raftgrid_proto::v1::{Ack, AckOutcome, FailureReason, NextShardsRequest, RowSpan, ShardStep};
 use raftgrid_replica::ports::{CallError, GradientMeta, InitModelMeta, ModelQuery, Purpose};
 use raftgrid_worker::executor::LeaseId;
 
@@ -26,6 +26,15 @@ const REPEAT_SHARE: u64 = 80;
 /// Share of an unruly job's pushes that are followed by different bytes, and share of its shards
 /// for which a gradient with NaN is sent first. Both per mille.
 const UNRULY_SHARE: u64 = 200;
+
+/// Rows of an epoch. The shards' parts of it differ in length.
+const DATA_ROWS: u64 = 101;
+
+/// Returns the rows that a shard uses in a round. Every round has a gradient of every shard.
+fn rows_of(round: u64, shard: u32) -> RowSpan {
+    let count = 7 + u64::from(shard);
+    RowSpan { total: DATA_ROWS, first: round * count, count, ..RowSpan::default() }
+}
 
 /// The upload of a gradient.
 #[derive(Clone, Debug)]
@@ -165,6 +174,7 @@ impl Trainer {
             weight: push.weight,
             metrics_json: format!("{{\"loss\":{}}}", push.shard).into_bytes(),
             state_artifact: String::new(),
+            rows: Some(rows_of(push.round, push.shard)),
             platform_fingerprint: Vec::new(),
             model_version: None,
         };
@@ -172,6 +182,11 @@ impl Trainer {
     }
 
     fn compute(&mut self, step: &ShardStep, checks: &mut Checks) {
+        let cursor = step.get_rows().first;
+        if cursor != rows_of(step.round, step.shard).first {
+            let (round, shard, job) = (step.round, step.shard, &self.scenario.name);
+            checks.add_violation(format!("25: round {round} shard {shard} of {job} got the wrong cursor {cursor}"));
+        }
         let unruly = self.scenario.is_unruly && self.rng.chance(UNRULY_SHARE);
         // A job is rejected if a shard's gradient is refused on two nodes. So only one such
         // gradient is sent per job.

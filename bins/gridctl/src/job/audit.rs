@@ -14,6 +14,7 @@ use serde::Deserialize;
 use serde_json::{json, Value};
 use structopt::StructOpt;
 
+use super::epochs;
 use super::recompute::{self, Recomputed};
 use super::rounds::ended_by;
 use crate::context::Context;
@@ -92,8 +93,8 @@ impl Report {
         Ok(Self { answer, acks })
     }
 
-    /// Returns the first fault: a gradient that is lost or counted twice, or a ledger with a wrong
-    /// hash.
+    /// Returns the first fault: a gradient or a row that is lost or counted twice, or a ledger with
+    /// a wrong hash.
     pub(crate) fn broken(&self) -> Option<String> {
         let answer = &self.answer;
         let missing = self.acks.as_ref().and_then(|acks| acks.missing.first());
@@ -101,6 +102,8 @@ impl Report {
             Some(format!("{} gradients are lost", answer.get_lost()))
         } else if answer.get_duplicated() > 0 {
             Some(format!("{} gradients were counted twice", answer.get_duplicated()))
+        } else if !answer.get_rows().get_fault().is_empty() {
+            Some(format!("its rows were not each used once: {}", answer.get_rows().get_fault()))
         } else if !answer.get_ledger_hash_verified() && answer.get_rounds_committed() > 0 {
             Some("the hash chain of the ledger does not verify".to_owned())
         } else {
@@ -136,6 +139,7 @@ impl Report {
             "stale_gradients": answer.get_stale_gradients(),
             "stalest": answer.get_stalest(),
             "shard_rounds": answer.get_shard_rounds(),
+            "rows": answer.rows.as_ref().map(epochs::json),
         });
         if let Some(acks) = &self.acks {
             json["acks"] = json!({
@@ -174,6 +178,7 @@ impl Report {
             ("accepted", answer.get_accepted().to_string()),
             ("lost", answer.get_lost().to_string()),
             ("duplicated", format!("{} counted twice", answer.get_duplicated())),
+            ("rows", epochs::text(answer.get_rows())),
             ("sent again", format!("{} times, not counted", answer.get_refused_duplicates())),
             ("stale", answer.get_stale().to_string()),
             ("rejected", answer.get_rejected().to_string()),
@@ -443,6 +448,8 @@ mod tests {
         assert_eq!(hints(&report), 0);
         report.answer.set_mismatches(1);
         assert_eq!(hints(&report), 1);
+        report.answer.mut_rows().set_fault("a gap".to_owned());
+        assert!(report.broken().expect("broken").ends_with("a gap"));
         report.answer.set_lost(2);
         assert_eq!(report.broken().as_deref(), Some("2 gradients are lost"));
     }

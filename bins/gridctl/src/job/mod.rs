@@ -4,6 +4,7 @@ mod audit;
 pub(crate) mod bundle;
 mod curve;
 mod drawing;
+mod epochs;
 pub(crate) mod existing;
 pub(crate) mod file;
 mod keys;

@@ -13,7 +13,7 @@ use crate::commands::job_end::end_job;
 use crate::commands::rounds::{record_fingerprint, train_job};
 use crate::commands::trainers::{check_previous_round, trainer_of};
 use crate::commands::{
-    artifacts, assignments, inline_artifacts, job_phase, lease_holder, lookup, quarantine, rounds, shard_states,
+    artifacts, assignments, inline_artifacts, job_phase, lease_holder, lookup, quarantine, rounds, row_cursors, shard_states,
 };
 use crate::error::{Fault, Handled};
 use crate::keys;
@@ -171,6 +171,9 @@ pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitGradient) -> Han
     if by_winner && contribution.digest == command.digest {
         // A retry after a lost reply. It is valid even if the lease has ended since.
         job_row.mut_job().duplicates += 1;
+        if raftgrid_base::mutant::on("retry_skips_rows") {
+            row_cursors::advance(&mut job_row, &contribution);
+        }
         if raftgrid_base::mutant::on("retry_counted_twice") {
             let mut round = round;
             round.accepted += 1;
@@ -204,6 +207,9 @@ pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitGradient) -> Han
         return Err(precondition(format!("job {} is {}", command.job_id, job_phase::phase_name(phase))));
     }
     if let Some(why) = too_old(machine, command, &policy, &ledger)? {
+        return late(machine, ledger, why);
+    }
+    if let Some(why) = row_cursors::check(&ledger.job_row, command)? {
         return late(machine, ledger, why);
     }
     accept(machine, command, ledger)
@@ -304,6 +310,8 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
     row.state_artifact = command.state_artifact.clone();
     row.platform_fingerprint = command.platform_fingerprint.clone();
     row.position = machine.position.get();
+    row.rows = command.rows.clone();
+    row_cursors::advance(&mut ledger.job_row, &ledger.contribution);
     if RoundPolicy::from_job(&ledger.job_row).mode != RoundMode::Sync {
         record_staleness(&mut ledger, command.model_version);
     }

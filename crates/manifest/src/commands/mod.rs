@@ -61,6 +61,7 @@ mod removal;
 mod retention;
 mod round_settings;
 mod rounds;
+pub(crate) mod row_cursors;
 mod schedules;
 mod shard_states;
 mod task_holds;

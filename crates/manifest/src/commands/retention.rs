@@ -6,8 +6,8 @@
 
 use raftgrid_proto::v1::{ArtifactState, ContributionRow, JobRow};
 
-use crate::commands::artifact_deletion;
 use crate::commands::shard_states::STATE_KIND;
+use crate::commands::{artifact_deletion, row_cursors};
 use crate::error::Fault;
 use crate::keys;
 use crate::ledger::MISMATCH;
@@ -139,7 +139,7 @@ fn delete_artifact(machine: &mut Machine<'_>, job_row: &JobRow, artifact_id: u64
 /// Its row stays until the next commit, because the chain hash of the oldest complete round is
 /// verified with it. The first contribution with a mismatch stays forever, so that the audit can
 /// name it.
-fn prune(machine: &mut Machine<'_>, job_row: &JobRow, round: u64) -> Result<(), Fault> {
+fn prune(machine: &mut Machine<'_>, job_row: &mut JobRow, round: u64) -> Result<(), Fault> {
     let sequence = job_row.sequence;
     let mut has_mismatch = false;
     machine.rows.scan(Table::Contribution, &keys::pair(sequence, 0), &keys::pair(sequence, round), &mut |_, _| {
@@ -148,6 +148,7 @@ fn prune(machine: &mut Machine<'_>, job_row: &JobRow, round: u64) -> Result<(), 
     })?;
     for contribution in read::contributions(&machine.rows, sequence, round)? {
         release_state(machine, job_row, &contribution.state_artifact)?;
+        row_cursors::count_pruned(job_row, &contribution);
         if !has_mismatch && contribution.refused.iter().any(|refused| refused.outcome == MISMATCH) {
             has_mismatch = true;
             continue;

@@ -16,6 +16,7 @@ use crate::read;
 use crate::round_policy::{RoundMode, RoundPolicy, BY_DEADLINE};
 use crate::rows::{Rows, RowsError, Table};
 use crate::text::short_hex;
+use crate::views::data_rows;
 
 /// The rounds that the ledger still has.
 #[derive(Default)]
@@ -77,6 +78,7 @@ pub fn audit(rows: &dyn Rows, job_id: &str, with_contributions: bool) -> Result<
         stale_gradients: job.stale_gradients,
         stalest: job.stalest,
         shard_rounds: scan.shard_rounds,
+        rows: data_rows::audit(rows, &job_row, scan.verified_from_round)?.into(),
         ..AuditJobResponse::default()
     }))
 }

@@ -142,17 +142,22 @@ pub fn assignments_of_epoch(
     read::assignments_with_prefix(rows, &keys::epoch_assignments(job_sequence, round, epoch))
 }
 
-/// The artifact id of a shard's state before `round`, as its last accepted contribution named it.
-/// Empty if there is none.
-pub fn shard_state(rows: &dyn Rows, job: &JobRow, round: u64, shard: u32) -> Result<String, RowsError> {
+/// The last accepted contribution of a shard before `round`, which names the shard's state. Empty
+/// if there is none.
+pub fn previous_contribution(
+    rows: &dyn Rows,
+    job: &JobRow,
+    round: u64,
+    shard: u32,
+) -> Result<ContributionRow, RowsError> {
     let oldest = job.get_job().rounds_committed.saturating_sub(LEDGER_ROUNDS);
     for before in (oldest..round).rev() {
         let row = read::contribution(rows, job.sequence, before, shard)?;
         if let Some(row) = row.filter(|row| !row.digest.is_empty()) {
-            return Ok(row.state_artifact);
+            return Ok(row);
         }
     }
-    Ok(String::new())
+    Ok(ContributionRow::default())
 }
 
 /// The row of a shard in a round.

@@ -5,6 +5,7 @@
 mod artifacts;
 mod audit;
 mod cluster;
+mod data_rows;
 mod encoded;
 mod explain;
 mod groups;
@@ -30,6 +31,7 @@ pub use artifacts::{
 };
 pub use audit::audit;
 pub use cluster::{digest, members, members_with_removed, meta};
+pub use data_rows::row_cursor;
 pub use encoded::EncodedTask;
 pub use explain::explain_task;
 pub use groups::{get_group, is_in_group, list_groups};
@@ -37,7 +39,7 @@ pub use history::round_history;
 pub use jobs::{
     assignments, assignments_of_epoch, contribution_from_model, contribution_of, contributions, element_counts,
     expected_inputs_hash, first_model_maker, get_job, get_round, job_row, job_row_by_sequence, job_rows, list_jobs,
-    next_elements, round_of, shard_state, shown_tasks, JobPage,
+    next_elements, previous_contribution, round_of, shown_tasks, JobPage,
 };
 pub use kv::{kv, kv_bytes, kv_lease, kv_leases, kv_of_lease, kv_rows, kv_state, list_kv, KvPage};
 pub use kv_events::{kv_events, kv_version, KvEvent};

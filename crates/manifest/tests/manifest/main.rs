@@ -7,6 +7,7 @@ mod budgets;
 mod coded_artifacts;
 mod common;
 mod dags;
+mod data_rows;
 mod dependencies;
 mod group_quotas;
 mod groups;

@@ -590,7 +590,9 @@ fn a_step_gets_the_last_state_of_its_shard() {
     let mut world = World::with_nodes();
     let epochs = world.training(JOB, |train| (train.shards, train.rounds) = (2, 2));
     let job = views::job_row(&world.rows, JOB).expect("memory").expect("submitted");
-    let state_of = |world: &World, round, shard| views::shard_state(&world.rows, &job, round, shard).expect("memory");
+    let state_of = |world: &World, round, shard| {
+        views::previous_contribution(&world.rows, &job, round, shard).expect("memory").state_artifact
+    };
     let [first, second] = ["first", "second"].map(|text| {
         let state = world.begin(JOB, "shard-state", text);
         world.ok(commit_artifact(state, text));

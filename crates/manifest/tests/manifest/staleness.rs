@@ -283,7 +283,7 @@ fn missed_rounds(mode: &str, retain: u64) {
     let (mut world, epochs) = world(mode, 0, |train| (train.quorum, train.retain_rounds) = (1, retain));
     let state = |world: &World, before: u64| {
         let job = views::job_row(&world.rows, JOB).expect("memory").expect("submitted");
-        views::shard_state(&world.rows, &job, before, 0).expect("memory")
+        views::previous_contribution(&world.rows, &job, before, 0).expect("memory").state_artifact
     };
     let kept = world.begin(JOB, "shard-state", "state");
     world.ok(commit_artifact(kept, "state"));

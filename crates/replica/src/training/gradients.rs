@@ -191,6 +191,7 @@ fn commit_gradient(
     }
     commit.set_weight_bits(meta.weight.to_bits());
     commit.set_state_artifact(meta.state_artifact.clone());
+    commit.rows = meta.rows.clone().into();
     commit.set_platform_fingerprint(meta.platform_fingerprint.clone());
     let metrics = String::from_utf8(meta.metrics_json.clone())
         .map_err(|_| CallError::Invalid("metrics_json: not UTF-8".to_owned()))?;

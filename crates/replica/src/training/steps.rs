@@ -1,5 +1,5 @@
 //! Builds the steps that `NextShards` returns to a trainer. Each step names a round, a shard, the
-//! model to compute over, a seed and the state of the shard.
+//! model to compute over, a seed, and the state and cursor of the shard.
 
 use raftgrid_manifest::{views, RoundMode, RoundPolicy, Rows, RowsError};
 use raftgrid_proto::v1::{AssignmentRow, ContributionRow, JobRow, RoundPhase, ShardAssignment, ShardStep, TaskRow};
@@ -84,7 +84,10 @@ fn step(
     step.set_seed(raftgrid_aggregation::seed::shard_seed(train.seed, round, lease.shard));
     step.set_model_version(version);
     step.set_model_digest(model.input_model_digest);
-    step.set_state_artifact(views::shard_state(rows, job, state_round, lease.shard)?);
+    let previous = views::previous_contribution(rows, job, state_round, lease.shard)?;
+    step.set_state_artifact(previous.state_artifact);
+    step.set_previous_digest(previous.digest);
+    step.set_rows(views::row_cursor(rows, job, state_round, lease.shard)?);
     Ok(Some(step))
 }
 

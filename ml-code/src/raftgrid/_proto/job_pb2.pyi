@@ -485,7 +485,7 @@ class Contribution(_message.Message):
     def __init__(self, round: _Optional[int] = ..., shard: _Optional[int] = ..., node_id: _Optional[str] = ..., task_id: _Optional[str] = ..., attempt: _Optional[int] = ..., digest: _Optional[bytes] = ..., weight: _Optional[float] = ..., artifact: _Optional[str] = ..., outcome: _Optional[str] = ..., reason: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ..., model_version: _Optional[int] = ...) -> None: ...
 
 class AuditJobResponse(_message.Message):
-    __slots__ = ("job_id", "phase", "rounds_committed", "expected", "accepted", "lost", "duplicated", "refused_duplicates", "stale", "rejected", "mismatches", "compared", "reproducible", "reproducible_reason", "model_digest", "model_version", "ledger_hash", "ledger_hash_verified", "verified_from_round", "contributions", "retained_from_round", "mode", "rounds_by_deadline", "extensions", "stale_gradients", "stalest", "shard_rounds")
+    __slots__ = ("job_id", "phase", "rounds_committed", "expected", "accepted", "lost", "duplicated", "refused_duplicates", "stale", "rejected", "mismatches", "compared", "reproducible", "reproducible_reason", "model_digest", "model_version", "ledger_hash", "ledger_hash_verified", "verified_from_round", "contributions", "retained_from_round", "mode", "rounds_by_deadline", "extensions", "stale_gradients", "stalest", "shard_rounds", "rows")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
     ROUNDS_COMMITTED_FIELD_NUMBER: _ClassVar[int]
@@ -513,6 +513,7 @@ class AuditJobResponse(_message.Message):
     STALE_GRADIENTS_FIELD_NUMBER: _ClassVar[int]
     STALEST_FIELD_NUMBER: _ClassVar[int]
     SHARD_ROUNDS_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     phase: JobPhase
     rounds_committed: int
@@ -540,7 +541,28 @@ class AuditJobResponse(_message.Message):
     stale_gradients: int
     stalest: int
     shard_rounds: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, job_id: _Optional[str] = ..., phase: _Optional[_Union[JobPhase, str]] = ..., rounds_committed: _Optional[int] = ..., expected: _Optional[int] = ..., accepted: _Optional[int] = ..., lost: _Optional[int] = ..., duplicated: _Optional[int] = ..., refused_duplicates: _Optional[int] = ..., stale: _Optional[int] = ..., rejected: _Optional[int] = ..., mismatches: _Optional[int] = ..., compared: _Optional[int] = ..., reproducible: _Optional[str] = ..., reproducible_reason: _Optional[str] = ..., model_digest: _Optional[bytes] = ..., model_version: _Optional[int] = ..., ledger_hash: _Optional[bytes] = ..., ledger_hash_verified: bool = ..., verified_from_round: _Optional[int] = ..., contributions: _Optional[_Iterable[_Union[Contribution, _Mapping]]] = ..., retained_from_round: _Optional[int] = ..., mode: _Optional[str] = ..., rounds_by_deadline: _Optional[int] = ..., extensions: _Optional[int] = ..., stale_gradients: _Optional[int] = ..., stalest: _Optional[int] = ..., shard_rounds: _Optional[_Iterable[int]] = ...) -> None: ...
+    rows: RowAudit
+    def __init__(self, job_id: _Optional[str] = ..., phase: _Optional[_Union[JobPhase, str]] = ..., rounds_committed: _Optional[int] = ..., expected: _Optional[int] = ..., accepted: _Optional[int] = ..., lost: _Optional[int] = ..., duplicated: _Optional[int] = ..., refused_duplicates: _Optional[int] = ..., stale: _Optional[int] = ..., rejected: _Optional[int] = ..., mismatches: _Optional[int] = ..., compared: _Optional[int] = ..., reproducible: _Optional[str] = ..., reproducible_reason: _Optional[str] = ..., model_digest: _Optional[bytes] = ..., model_version: _Optional[int] = ..., ledger_hash: _Optional[bytes] = ..., ledger_hash_verified: bool = ..., verified_from_round: _Optional[int] = ..., contributions: _Optional[_Iterable[_Union[Contribution, _Mapping]]] = ..., retained_from_round: _Optional[int] = ..., mode: _Optional[str] = ..., rounds_by_deadline: _Optional[int] = ..., extensions: _Optional[int] = ..., stale_gradients: _Optional[int] = ..., stalest: _Optional[int] = ..., shard_rounds: _Optional[_Iterable[int]] = ..., rows: _Optional[_Union[RowAudit, _Mapping]] = ...) -> None: ...
+
+class RowAudit(_message.Message):
+    __slots__ = ("total", "epochs", "fault")
+    TOTAL_FIELD_NUMBER: _ClassVar[int]
+    EPOCHS_FIELD_NUMBER: _ClassVar[int]
+    FAULT_FIELD_NUMBER: _ClassVar[int]
+    total: int
+    epochs: _containers.RepeatedCompositeFieldContainer[EpochRows]
+    fault: str
+    def __init__(self, total: _Optional[int] = ..., epochs: _Optional[_Iterable[_Union[EpochRows, _Mapping]]] = ..., fault: _Optional[str] = ...) -> None: ...
+
+class EpochRows(_message.Message):
+    __slots__ = ("first", "last", "used")
+    FIRST_FIELD_NUMBER: _ClassVar[int]
+    LAST_FIELD_NUMBER: _ClassVar[int]
+    USED_FIELD_NUMBER: _ClassVar[int]
+    first: int
+    last: int
+    used: int
+    def __init__(self, first: _Optional[int] = ..., last: _Optional[int] = ..., used: _Optional[int] = ...) -> None: ...
 
 class RecomputeRoundRequest(_message.Message):
     __slots__ = ("job_id", "round")
