@@ -27,6 +27,8 @@ class FakeAgent(agent_pb2_grpc.AgentServiceServicer, ml_pb2_grpc.MLWorkerService
         self.behind = 0  # rounds that the model of a step is older than its round, as in bounded jobs
         self.last_phase = "JOB_DONE"
         self.states = {}
+        self.digests = {}
+        self.row_total, self.cursors = 0, {}
         self.ledger = {}
         self.accepted = 0
         self.results = []
@@ -145,6 +147,8 @@ class FakeAgent(agent_pb2_grpc.AgentServiceServicer, ml_pb2_grpc.MLWorkerService
                         model_version=over,
                         model_digest=digest,
                         state_artifact=self.states.get((version - 1, shard), ""),
+                        previous_digest=self.digests.get((version - 1, shard), b""),
+                        rows=types_pb2.RowSpan(total=self.row_total, first=self.cursors.get(shard, 0)),
                     )
             return answer
 
@@ -207,9 +211,13 @@ class FakeAgent(agent_pb2_grpc.AgentServiceServicer, ml_pb2_grpc.MLWorkerService
                 return ml_pb2.Ack(outcome=ml_pb2.ACK_REJECTED, reason=str(error))
             self.ledger[first.shard] = (first.weight, data)
             self.states[first.round, first.shard] = first.state_artifact
+            self.digests[first.round, first.shard] = hashlib.sha256(data).digest()
+            if first.HasField("rows"):
+                assert first.rows.first == self.cursors.get(first.shard, 0)
+                self.row_total, self.cursors[first.shard] = first.rows.total, first.rows.first + first.rows.count
             self.accepted += 1
             if len(self.ledger) == self.num_shards:
-                in_order = [self.ledger[shard] for shard in sorted(self.ledger)]
+                in_order = [self.ledger[shard] for shard in sorted(self.ledger) if self.ledger[shard][0] > 0.0]
                 model, self.state = self.rule.next_model(self.models[-1], self.state, in_order, first.round)
                 self.models.append(model)
                 self.ledger = {}

@@ -66,9 +66,10 @@ class Service(artifact_pb2_grpc.ArtifactServiceServicer):
 
     def Stat(self, request, context):
         self.replica.check(context)
-        return artifact_pb2.StatArtifactResponse(
-            found=request.artifact in self.store.names or request.artifact in self.store.by_id
-        )
+        data = self.store.by_id.get(self.store.names.get(request.artifact, request.artifact))
+        if data is None:
+            return artifact_pb2.StatArtifactResponse()
+        return artifact_pb2.StatArtifactResponse(found=True, artifact={"digest": hashlib.sha256(data).digest()})
 
     def Get(self, request, context):
         self.replica.check(context)

@@ -41,6 +41,11 @@ def test_the_regression_reaches_the_least_squares():
     assert run("linear_diabetes.py", needs=needs)[2] == model
 
 
+def test_a_regression_learns_the_digits_in_epochs():
+    lines, result, _ = run("every_row_once.py", needs=["sklearn"])
+    assert "epoch=12.0000" in lines[119] and result["train_accuracy"] > 0.95
+
+
 def test_the_convolutional_network_learns_the_digits():
     needs = ["jax", "sklearn"]
     lines, result, model = run("digits_cnn.py", needs=needs)

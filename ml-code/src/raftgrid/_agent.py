@@ -230,7 +230,13 @@ class AgentBackend:
         return self._replicas
 
     def push(
-        self, step: StepInfo, frame: File, weight: float, metrics_json: str, state_artifact: str, rows: Optional[RowSpan]
+        self,
+        step: StepInfo,
+        frame: File,
+        weight: float,
+        metrics_json: str,
+        state_artifact: str,
+        rows: Optional[RowSpan],
     ) -> PushResult:
         first: Dict[str, Any] = dict(
             round=step.round,

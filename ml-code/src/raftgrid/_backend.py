@@ -101,7 +101,13 @@ class Backend(Protocol):
         """Returns whether two stored states exist and have the same bytes."""
 
     def push(
-        self, step: StepInfo, frame: File, weight: float, metrics_json: str, state_artifact: str, rows: Optional[RowSpan]
+        self,
+        step: StepInfo,
+        frame: File,
+        weight: float,
+        metrics_json: str,
+        state_artifact: str,
+        rows: Optional[RowSpan],
     ) -> PushResult:
         """Sends a gradient, with the id of its shard's state or "", and the rows that it used. Doesn't
         use `frame` after it returns."""
