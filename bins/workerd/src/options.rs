@@ -97,7 +97,7 @@ pub(crate) struct Options {
     /// commas. Default: none.
     #[structopt(long, value_name = "NAMES")]
     pass_env: Option<String>,
-    /// Timeouts of polls and stops: local, lan or wan.
+    /// Timeouts of polls, stops and transfers: local, lan or wan.
     #[structopt(long, value_name = "NAME")]
     preset: Option<String>,
     /// Time between SIGTERM and SIGKILL when a task is cancelled or drained, for example 3s.

@@ -147,9 +147,20 @@ pub fn next_model(
     combined: &Mean,
     optimizer: &ServerOptimizer,
 ) -> Result<Aggregated, TrainError> {
+    next_rounded_model(model, state, combined, optimizer, 0)
+}
+
+/// Like [`next_model`], but the step is rounded to `update_bits` unless that is 0.
+pub(crate) fn next_rounded_model(
+    model: &Frame<'_>,
+    state: Option<&Frame<'_>>,
+    combined: &Mean,
+    optimizer: &ServerOptimizer,
+    update_bits: u32,
+) -> Result<Aggregated, TrainError> {
     let tensors = model.layout().split(&combined.data).zip(&combined.changes);
     let gradient_norm = l2_norm(tensors.filter(|(_, is_change)| !**is_change).map(|(tensor, _)| tensor));
-    let output = optimizer.step(model, combined, state)?;
+    let output = optimizer.rounded_step(update_bits, model, combined, state)?;
     check_next("model", &output.model)?;
     check_next("state", &output.state)?;
     Ok(Aggregated { model: output.model, state: output.state, weight_sum: combined.weight_sum, gradient_norm })

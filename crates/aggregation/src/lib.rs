@@ -17,8 +17,8 @@
 //! The only transcendental function is `cos`, from the `libm` crate.
 //!
 //! `ml-code/src/raftgrid` implements the same arithmetic in NumPy (`_aggregate`, `_server_step`,
-//! `_combine`, `_contribution`, `schedule`). The files in `ml-code/tests/golden` keep both
-//! implementations equal, bit for bit.
+//! `_combine`, `_contribution`, `_rounding`, `schedule`). The files in `ml-code/tests/golden` keep
+//! both implementations equal, bit for bit.
 
 pub mod aggregate;
 pub mod combine;

@@ -3,8 +3,9 @@
 
 use raftgrid_proto::limits::{MODEL_BYTES_MAX, TENSOR_HEADER_BYTES_MAX};
 
-/// Maximum number of state tensors that an optimiser keeps for each tensor of the model.
-pub const STATE_SLOTS_MAX: u64 = 2;
+/// Maximum number of state tensors that an optimiser keeps for each tensor of the model: two
+/// moments and the rounding error.
+pub const STATE_SLOTS_MAX: u64 = 3;
 /// Maximum size of any frame, in bytes: the state of the largest model.
 pub const ANY_FILE_BYTES_MAX: u64 = STATE_SLOTS_MAX * MODEL_BYTES_MAX + TENSOR_HEADER_BYTES_MAX;
 /// Maximum number of dimensions of a tensor. NumPy 2 has the same limit.
@@ -26,6 +27,8 @@ pub const HEADERS_KEPT_MAX: usize = 4;
 pub const BLOCK_ELEMENTS: usize = 512;
 /// Number of elements that are sorted at a time. With 64 shards of f32, a block has 32 KiB.
 pub const SORT_BLOCK_ELEMENTS: usize = 128;
+/// Number of elements of a tensor whose steps are rounded to the same grid. It affects the results.
+pub const ROUNDING_BLOCK_ELEMENTS: usize = 1024;
 
 const _: () = assert!(NORM_LANES.is_power_of_two());
 const _: () = assert!(NORM_BLOCK_ELEMENTS.is_multiple_of(NORM_LANES));

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use crate::aggregate::{next_model, Aggregated, TrainError};
+use crate::aggregate::{next_rounded_model, Aggregated, TrainError};
 use crate::combine::{Combiner, Strategy};
 use crate::contribution::Contribution;
 use crate::frame::Frame;
@@ -71,6 +71,6 @@ impl<'a> Round<'a> {
         for window in windows {
             combined.data.extend_from_slice(&window.data);
         }
-        next_model(&self.model, self.state.as_ref(), &combined, &self.rule.optimizer)
+        next_rounded_model(&self.model, self.state.as_ref(), &combined, &self.rule.optimizer, self.rule.update_bits)
     }
 }

@@ -5,7 +5,7 @@ use raftgrid_proto::v1::{Combine as CombineMessage, Optimizer};
 
 use crate::aggregate::TrainError;
 use crate::combine::Combine;
-use crate::optimizer::{ServerOptimizer, FEDAVG};
+use crate::optimizer::{rounding, ServerOptimizer, FEDAVG};
 use crate::schedule::Schedule;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -13,6 +13,8 @@ pub struct RoundRule {
     /// The learning rate is that of the message times the schedule's factor, in f64.
     pub optimizer: ServerOptimizer,
     pub combine: Combine,
+    /// See [`rounding`]. 0: the step is not rounded.
+    pub update_bits: u32,
 }
 
 impl RoundRule {
@@ -27,6 +29,7 @@ impl RoundRule {
             }
             server = server.with_learning_rate(server.learning_rate() * schedule.factor(round));
         }
-        Ok(Self { optimizer: server, combine: Combine::from_proto(combine)? })
+        let update_bits = rounding::update_bits(optimizer)?;
+        Ok(Self { optimizer: server, combine: Combine::from_proto(combine)?, update_bits })
     }
 }

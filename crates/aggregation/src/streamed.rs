@@ -9,9 +9,9 @@
 //!
 //! Two values depend on all elements. The norm used for clipping a contribution has a separate pass
 //! over that contribution. The norm of the combined contribution continues from window to window,
-//! in its fixed tree. Everything else is computed separately for each element, so the choice of
-//! windows cannot affect the result. The bytes equal those of [`crate::aggregate`];
-//! `tests/aggregation/streams.rs` compares the two.
+//! in its fixed tree. A window never splits a block whose step is rounded. Everything else is
+//! computed separately for each element, so the choice of windows cannot affect the result.
+//! The bytes equal those of [`crate::aggregate`]; `tests/aggregation/streams.rs` compares the two.
 
 use std::rc::Rc;
 
@@ -25,10 +25,11 @@ use crate::encoding::Values;
 use crate::frame::{Dtype, Layout, PlacedFrame, TensorSpec};
 use crate::guard::{GuardError, GuardLimits};
 use crate::header::read_header;
-use crate::limits::HEADERS_KEPT_MAX;
+use crate::limits::{HEADERS_KEPT_MAX, ROUNDING_BLOCK_ELEMENTS};
 use crate::mean::Mean;
 use crate::norm::RunningNorm;
 use crate::optimizer::elementwise::{state_layout, step_number, step_tensor, Elementwise};
+use crate::optimizer::rounding::WithRounding;
 use crate::optimizer::{OptimizerError, Visitor, STEP_NAME};
 use crate::placed::{check_size, check_window_finite, read_model, PlacedContribution};
 use crate::rule::RoundRule;
@@ -85,7 +86,8 @@ pub fn sum_streamed(
     outputs: Outputs<'_>,
 ) -> Result<AggregationStats, TrainError> {
     let model = read_model(inputs.model, &GuardLimits::default()).map_err(TrainError::Model)?;
-    rule.optimizer.visit(StreamedRound { inputs, rule, sizes, outputs, model })
+    let visitor = StreamedRound { inputs, rule, sizes, outputs, model };
+    rule.optimizer.visit(WithRounding { bits: rule.update_bits, visitor })
 }
 
 struct StreamedRound<'a, 'o> {
@@ -106,7 +108,8 @@ impl Visitor for StreamedRound<'_, '_> {
         let shards: Vec<u32> = inputs.contributions.iter().map(|(shard, _)| *shard).collect();
         let mut cache = ContributionCache::new(layout, shards.len(), rule.combine.clip_norm);
         let (mut norm, mut weight_sum, mut buffer) = (RunningNorm::default(), 0.0, Vec::new());
-        for window in Windows::new(layout, window_elements(rule.combine.strategy, shards.len(), sizes)) {
+        let windows = Windows::new(layout, window_elements(rule.combine.strategy, shards.len(), sizes));
+        for window in windows.with_whole_blocks(if rule.update_bits == 0 { 1 } else { ROUNDING_BLOCK_ELEMENTS }) {
             let elements = window.layout.elements();
             let mut combiner = Combiner::with_range(0..elements, &window.layout, &shards, rule.combine.strategy)?;
             for (number, (shard, weight)) in inputs.contributions.iter().enumerate() {

@@ -31,6 +31,7 @@ pub(crate) struct Windows<'a> {
     firsts: Vec<usize>,
     at: usize,
     elements_max: usize,
+    block_elements: usize,
 }
 
 impl<'a> Windows<'a> {
@@ -44,7 +45,20 @@ impl<'a> Windows<'a> {
             first += spec.elements();
         }
         firsts.push(first);
-        Self { model, firsts, at: 0, elements_max: elements_max.max(1) }
+        Self { model, firsts, at: 0, elements_max: elements_max.max(1), block_elements: 1 }
+    }
+
+    /// Extends each window to the end of a block. Each tensor consists of blocks of this size.
+    pub(crate) fn with_whole_blocks(self, block_elements: usize) -> Self {
+        Self { block_elements, ..self }
+    }
+
+    /// Returns the first border of a block at or after `element`.
+    fn border_from(&self, element: usize) -> usize {
+        let next = self.firsts.partition_point(|first| *first <= element);
+        let Some(end) = self.firsts.get(next).copied() else { return element };
+        let first = self.firsts[next - 1];
+        end.min(first + (element - first).next_multiple_of(self.block_elements))
     }
 
     fn window(&self, range: Range<usize>) -> Window {
@@ -73,7 +87,7 @@ impl Iterator for Windows<'_> {
         if done {
             return None;
         }
-        let end = elements.min(self.at.saturating_add(self.elements_max));
+        let end = self.border_from(elements.min(self.at.saturating_add(self.elements_max)));
         let window = self.window(self.at..end);
         self.at = if elements == 0 { 1 } else { end };
         Some(window)

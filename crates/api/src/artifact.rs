@@ -11,7 +11,7 @@ use crate::context::{Context, Core};
 use crate::failure::{invalid, not_found, Answer, Failure};
 use crate::router::Router;
 use crate::streams::{Incoming, Outgoing};
-use crate::transfers::{receive, send, Received, UploadChunk, UploadHead};
+use crate::transfers::{receive, send, Opened, Received, UploadChunk, UploadHead};
 use crate::{validate, views};
 
 pub(crate) fn register(router: Router) -> Router {
@@ -86,7 +86,7 @@ async fn get(
     mut request: GetArtifactRequest,
     mut sink: Outgoing<ArtifactChunk>,
 ) -> (Outgoing<ArtifactChunk>, Answer<()>) {
-    let (artifact, offset) = (request.take_artifact(), request.get_offset());
+    let (artifact, offset, slow_link) = (request.take_artifact(), request.get_offset(), request.get_slow_link());
     let answer = async {
         validate::artifact_reference("artifact", &artifact)?;
         if views::artifact(&*read(&core, Consistency::LOCAL).await?.rows, &artifact)?.is_none() {
@@ -100,8 +100,8 @@ async fn get(
         }
         let artifact = pin_to_group(&core, &context, artifact).await?;
         let bytes = core.ports.bytes.clone();
-        let open = move || Ok((0, bytes.open_artifact(&artifact)?));
-        send(&core, &mut sink, offset, open, |piece| {
+        let open = move || Ok(Opened { version: 0, download: bytes.open_artifact(&artifact)?, base: None });
+        send(&core, &mut sink, offset, slow_link, open, |piece| {
             let mut chunk = ArtifactChunk::new();
             chunk.set_offset(piece.offset);
             chunk.set_crc32c(piece.crc32c);

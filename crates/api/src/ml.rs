@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use protobuf::Message;
 use raftgrid_proto::v1::*;
-use raftgrid_replica::ports::{CallError, GradientMeta, InitModelMeta, ModelQuery, Purpose, Uploaded};
+use raftgrid_replica::ports::{CallError, DataPlane, GradientMeta, InitModelMeta, ModelQuery, Purpose, Uploaded};
 use raftgrid_rpc::methods;
 
 use crate::calls::ask;
@@ -14,7 +14,7 @@ use crate::failure::{invalid, Answer, Failure};
 use crate::resumable_uploads::Progress;
 use crate::router::Router;
 use crate::streams::{Incoming, Outgoing};
-use crate::transfers::{receive, send, Received, UploadChunk, UploadHead};
+use crate::transfers::{receive, send, Opened, Received, UploadChunk, UploadHead};
 use crate::{limits, validate};
 
 pub(crate) fn register(router: Router) -> Router {
@@ -44,7 +44,7 @@ async fn get_model(
     mut request: ModelRequest,
     mut sink: Outgoing<ModelChunk>,
 ) -> (Outgoing<ModelChunk>, Answer<()>) {
-    let offset = request.get_offset();
+    let (offset, slow_link) = (request.get_offset(), request.get_slow_link());
     let query = ModelQuery {
         group: context.group().map(str::to_owned),
         job_id: request.take_job_id(),
@@ -59,13 +59,15 @@ async fn get_model(
         &core,
         &mut sink,
         offset,
-        move || bytes.open_model(&query),
+        slow_link,
+        move || open_model(bytes.as_ref(), query, &request),
         |piece| {
             let mut chunk = ModelChunk::new();
             chunk.set_chunk_id(number);
             number = number.saturating_add(1);
             chunk.set_offset(piece.offset);
             chunk.set_crc32c(piece.crc32c);
+            chunk.set_patched_bytes(piece.patched_bytes);
             if let Some(head) = piece.head {
                 chunk.set_version(head.version);
                 chunk.set_total_bytes(head.total_bytes);
@@ -77,6 +79,18 @@ async fn get_model(
     )
     .await;
     (sink, answer)
+}
+
+/// Opens a model, and the caller's base model if this replica has the same one. Blocks.
+fn open_model(bytes: &dyn DataPlane, query: ModelQuery, request: &ModelRequest) -> Result<Opened, CallError> {
+    let (version, download) = bytes.open_model(&query)?;
+    // For a caller without a lease, the replica would record the base as the model that it got.
+    if request.base_digest.is_empty() || query.lease_epoch == 0 {
+        return Ok(Opened { version, download, base: None });
+    }
+    let base = bytes.open_model(&ModelQuery { version: Some(request.base_version), ..query }).ok();
+    let base = base.map(|(_, base)| base).filter(|base| request.base_digest == base.digest());
+    Ok(Opened { version, download, base })
 }
 
 impl UploadChunk for GradientChunk {
@@ -122,6 +136,7 @@ impl UploadChunk for GradientChunk {
         head.clear_data();
         head.set_offset(0);
         head.set_crc32c(0);
+        head.set_unpacked_bytes(0);
         head.write_to_bytes().ok()
     }
     fn offset(&self) -> u64 {
@@ -133,6 +148,9 @@ impl UploadChunk for GradientChunk {
     fn take(&mut self) -> Vec<u8> {
         self.take_data()
     }
+    fn unpacked_bytes(&self) -> u32 {
+        self.get_unpacked_bytes()
+    }
 }
 
 impl UploadChunk for InitModelChunk {
@@ -140,12 +158,17 @@ impl UploadChunk for InitModelChunk {
         validate::optional_name("job_id", self.get_job_id())?;
         validate::optional_name("task_id", self.get_task_id())?;
         validate::size("platform_fingerprint", self.get_platform_fingerprint().len(), PLATFORM_FINGERPRINT_BYTES_MAX)?;
+        let offered_digest = <[u8; 32]>::try_from(self.get_offered_digest()).ok();
+        if offered_digest.is_none() && !self.get_offered_digest().is_empty() {
+            return Err(invalid("offered_digest", "a SHA-256 has 32 bytes"));
+        }
         let meta = InitModelMeta {
             job_id: self.take_job_id(),
             task_id: or_metadata(self.take_task_id(), &context.task_id),
             lease_epoch: self.get_lease_epoch(),
             optimizer: self.take_optimizer(),
             combine: self.combine.take(),
+            offered_digest,
             platform_fingerprint: self.take_platform_fingerprint(),
         };
         Ok(UploadHead {

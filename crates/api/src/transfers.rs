@@ -4,9 +4,10 @@
 //! messages. A stream holds one chunk at a time. So the number of streams bounds the memory, and a
 //! slow side slows down the other.
 
-use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES_MAX};
+use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES_MAX, SLOW_CHUNK_BYTES};
 use std::sync::Arc;
 
+use raftgrid_base::codec::{packed, patch};
 use raftgrid_replica::ports::{CallError, Caller, Download, Purpose, Uploaded};
 use raftgrid_rpc::chunk::{chunk_buffer, ChunkError};
 use sha2::{Digest, Sha256};
@@ -38,6 +39,36 @@ pub(crate) trait UploadChunk: Send + 'static {
     fn checksum(&self) -> u32;
     /// Takes the data out of the chunk.
     fn take(&mut self) -> Vec<u8>;
+    /// Returns the size of the data after unpacking, or 0 if it isn't packed.
+    fn unpacked_bytes(&self) -> u32 {
+        0
+    }
+}
+
+/// What each message of an upload has.
+struct Part {
+    offset: u64,
+    checksum: u32,
+    data: Vec<u8>,
+    unpacked_bytes: usize,
+}
+
+impl Part {
+    fn take_from(chunk: &mut impl UploadChunk) -> Self {
+        let unpacked_bytes = chunk.unpacked_bytes() as usize;
+        Self { offset: chunk.offset(), checksum: chunk.checksum(), data: chunk.take(), unpacked_bytes }
+    }
+
+    /// Blocks.
+    fn write_to(self, upload: PartialUpload) -> Answer<PartialUpload> {
+        let data = match self.unpacked_bytes {
+            0 => Some(self.data),
+            1..=CHUNK_BYTES_MAX => packed::unpack(&self.data, self.unpacked_bytes),
+            _ => None,
+        };
+        let data = data.ok_or_else(|| invalid("unpacked_bytes", "is not the size of a packed chunk in `data`"))?;
+        upload.write(self.offset, self.checksum, &data)
+    }
 }
 
 /// The result of a stream of chunks.
@@ -57,7 +88,7 @@ pub(crate) async fn receive<C: UploadChunk>(
         return Err(invalid("data", "the stream has no chunks"));
     };
     let _permit = core.uploads.admit()?;
-    let mut chunk = (first.offset(), first.checksum(), first.take());
+    let mut chunk = Part::take_from(&mut first);
     let key = key_of(&context.caller, &first);
     let head = first.head(context)?;
     if head.total_bytes.is_some_and(|total| total > ARTIFACT_BYTES_MAX) {
@@ -68,14 +99,14 @@ pub(crate) async fn receive<C: UploadChunk>(
     }
     // Without size and digest, two different uploads could have the same key.
     let key = key.filter(|_| head.checked && head.total_bytes.is_some() && head.digest.len() == 32);
-    if let Some(key) = key.filter(|_| chunk.2.is_empty()) {
+    if let Some(key) = key.filter(|_| chunk.data.is_empty()) {
         match stream.next().await? {
             None => return Ok(Received::Progress(core.resumable_uploads.progress(&key))),
-            Some(mut next) => chunk = (next.offset(), next.checksum(), next.take()),
+            Some(mut next) => chunk = Part::take_from(&mut next),
         }
     }
     let open_stream = key.map(|key| core.resumable_uploads.open_stream(key));
-    let resumed = key.filter(|_| chunk.0 > 0).and_then(|key| core.resumable_uploads.resume(&key, chunk.0));
+    let resumed = key.filter(|_| chunk.offset > 0).and_then(|key| core.resumable_uploads.resume(&key, chunk.offset));
     let total_bytes = head.total_bytes;
     // A broken stream can look like a complete one. Tensors have their own size, but artifacts don't.
     let end_is_unknown =
@@ -85,14 +116,13 @@ pub(crate) async fn receive<C: UploadChunk>(
         None => begin(core, context, head).await?,
     };
     loop {
-        let (offset, checksum, data) = chunk;
-        if end_is_unknown && !data.is_empty() {
+        if end_is_unknown && !chunk.data.is_empty() {
             return Err(invalid("total_bytes", "the first chunk must have it, or `digest`"));
         }
-        core.metrics.uploaded_bytes.add(data.len() as u64);
-        upload = core.data_pool.run(move || upload.write(offset, checksum, &data)).await??;
+        core.metrics.uploaded_bytes.add(chunk.data.len() as u64);
+        upload = core.data_pool.run(move || chunk.write_to(upload)).await??;
         match stream.next().await {
-            Ok(Some(mut next)) => chunk = (next.offset(), next.checksum(), next.take()),
+            Ok(Some(mut next)) => chunk = Part::take_from(&mut next),
             Ok(None) => break,
             Err(broken) => {
                 if let Some(key) = key {
@@ -161,8 +191,18 @@ pub(crate) struct DownloadChunk {
     pub(crate) offset: u64,
     pub(crate) data: Vec<u8>,
     pub(crate) crc32c: u32,
+    /// Above 0: `data` is a patch for this many bytes.
+    pub(crate) patched_bytes: u32,
     /// In the first chunk only.
     pub(crate) head: Option<DownloadHead>,
+}
+
+/// What a download reads.
+pub(crate) struct Opened {
+    pub(crate) version: u64,
+    pub(crate) download: Box<dyn Download>,
+    /// Bytes that the client has. With them, chunks are sent as patches.
+    pub(crate) base: Option<Box<dyn Download>>,
 }
 
 /// Opens a download and streams it from `offset`. Sends at least one chunk, so that the client
@@ -171,41 +211,55 @@ pub(crate) async fn send<T>(
     core: &Arc<Core>,
     sink: &mut Outgoing<T>,
     offset: u64,
-    open: impl FnOnce() -> Result<(u64, Box<dyn Download>), CallError> + Send + 'static,
+    slow_link: bool,
+    open: impl FnOnce() -> Result<Opened, CallError> + Send + 'static,
     mut message: impl FnMut(DownloadChunk) -> T,
 ) -> Answer<()> {
     let _permit = core.downloads.admit()?;
-    let (version, mut download) = core.data_pool.run(open).await??;
-    let total_bytes = download.total_bytes();
+    let mut opened = core.data_pool.run(open).await??;
+    let total_bytes = opened.download.total_bytes();
     if offset > total_bytes {
         return Err(invalid("offset", format!("{offset} is beyond the end at {total_bytes}")));
     }
-    let (digest, artifact_id) = (download.digest(), download.artifact_id());
-    let mut head = Some(DownloadHead { version, total_bytes, digest, artifact_id });
+    let (digest, artifact_id) = (opened.download.digest(), opened.download.artifact_id());
+    let mut head = Some(DownloadHead { version: opened.version, total_bytes, digest, artifact_id });
+    let chunk_bytes = if slow_link { SLOW_CHUNK_BYTES } else { CHUNK_BYTES_MAX };
     sink.enable_batching();
     let mut at = offset;
     while at < total_bytes || head.is_some() {
-        let (back, data, crc32c) = core.data_pool.run(move || read_chunk(download, at, total_bytes)).await??;
-        download = back;
-        let length = data.len() as u64;
-        sink.feed(message(DownloadChunk { offset: at, data, crc32c, head: head.take() })).await?;
-        at += length;
+        let (back, chunk) = core.data_pool.run(move || read_chunk(opened, at, chunk_bytes)).await??;
+        opened = back;
+        let length = chunk.data.len() as u64;
+        at += if chunk.patched_bytes > 0 { u64::from(chunk.patched_bytes) } else { length };
+        sink.feed(message(DownloadChunk { head: head.take(), ..chunk })).await?;
         core.metrics.downloaded_bytes.add(length);
     }
     Ok(())
 }
 
-type ReadChunk = (Box<dyn Download>, Vec<u8>, u32);
-
-fn read_chunk(mut download: Box<dyn Download>, at: u64, total_bytes: u64) -> Answer<ReadChunk> {
-    let wanted = (total_bytes - at).min(CHUNK_BYTES_MAX as u64) as usize;
+fn read_chunk(mut opened: Opened, at: u64, chunk_bytes: usize) -> Answer<(Opened, DownloadChunk)> {
+    let total_bytes = opened.download.total_bytes();
+    let wanted = (total_bytes - at).min(chunk_bytes as u64) as usize;
     let mut data = chunk_buffer(wanted);
-    let got = download.read_at(at, &mut data)?;
+    let got = opened.download.read_at(at, &mut data)?;
     if got == 0 && wanted > 0 {
         let why = format!("the stored bytes end at {at} instead of {total_bytes}");
         return Err(Failure::from(CallError::Internal(why)));
     }
     data.truncate(got);
+    let mut patched_bytes = 0;
+    if let Some(base) = &mut opened.base {
+        let mut old = chunk_buffer(got);
+        if base.read_at(at, &mut old) == Ok(got) {
+            let patch = patch::diff(&old, &data);
+            if patch.len() < got {
+                (data, patched_bytes) = (patch, got as u32);
+            }
+        } else {
+            // The download can go on without it.
+            opened.base = None;
+        }
+    }
     let crc32c = crc32c::crc32c(&data);
-    Ok((download, data, crc32c))
+    Ok((opened, DownloadChunk { offset: at, data, crc32c, patched_bytes, head: None }))
 }

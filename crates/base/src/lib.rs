@@ -1,5 +1,6 @@
 //! Small pure parts that any crate may use.
 
+pub mod codec;
 pub mod exit_status;
 pub mod hex;
 mod loopback;

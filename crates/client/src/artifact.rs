@@ -1,7 +1,7 @@
 //! Uploads and downloads of artifacts. They are verified, and continue on another endpoint if one
 //! fails.
 
-use raftgrid_proto::limits::ARTIFACT_BYTES_MAX;
+use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES_MAX};
 use std::cell::Cell;
 use std::io::{SeekFrom, Write};
 use std::time::{Duration, Instant};
@@ -114,6 +114,7 @@ impl Client {
             // Later attempts use the id, because the name may refer to another version by then.
             request.set_artifact(head.as_ref().map_or(artifact, |head| head.artifact_id.as_str()).to_owned());
             request.set_offset(verifier.received());
+            request.set_slow_link(self.config().slow_link);
             let mut stream = self.open_download(endpoint, &GET_ARTIFACT, &request, timer.time_left())?;
             while let Some(chunk) = stream.next()? {
                 write_chunk(&chunk, &mut head, &mut verifier, target)?;
@@ -172,7 +173,7 @@ impl Client {
             last_progress: Cell::new(started),
             furthest: Cell::new(0),
             total_timeout: config.transfer_timeout,
-            idle_timeout: config.timeout,
+            idle_timeout: if config.slow_link { config.timeout + config.link().stall } else { config.timeout },
         }
     }
 }
@@ -208,7 +209,7 @@ fn measure(source: &mut dyn ReadSeek) -> Result<(u64, [u8; 32]), ClientError> {
     let mut hash = Sha256::new();
     let mut total_bytes = 0;
     loop {
-        let data = read_chunk(source)?;
+        let data = read_chunk(source, CHUNK_BYTES_MAX)?;
         if data.is_empty() {
             return Ok((total_bytes, hash.finalize().into()));
         }

@@ -7,7 +7,7 @@ use raftgrid_rpc::token::Token;
 
 use crate::endpoints::Endpoints;
 use crate::error::ClientError;
-use crate::limits::{ATTEMPT_TIMEOUT, CALL_TIMEOUT, STREAM_TIMEOUT};
+use crate::limits::{LinkLimits, ATTEMPT_TIMEOUT, CALL_TIMEOUT, FAST_LINK, SLOW_LINK, STREAM_TIMEOUT};
 
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
@@ -21,6 +21,9 @@ pub struct ClientConfig {
     pub stream_timeout: Duration,
     /// Timeout of an upload or download. It also ends if it makes no progress for `timeout`.
     pub transfer_timeout: Duration,
+    /// Transfers use small chunks and wait longer for them, gradients are packed, and a first model is
+    /// sent only if the job needs it. But it takes longer to notice a replica that hangs.
+    pub slow_link: bool,
     /// Name of the completion threads, if the client has its own environment.
     pub name: String,
     /// `None`: connections are not encrypted.
@@ -33,6 +36,14 @@ impl ClientConfig {
     /// Fails if a client would refuse the endpoints. Connects to nothing.
     pub fn check_endpoints(&self) -> Result<(), ClientError> {
         Endpoints::new(&self.endpoints).map(drop).map_err(ClientError::Endpoints)
+    }
+
+    pub(crate) fn link(&self) -> LinkLimits {
+        if self.slow_link {
+            SLOW_LINK
+        } else {
+            FAST_LINK
+        }
     }
 
     /// Returns the default settings for these endpoints.
@@ -49,6 +60,7 @@ impl Default for ClientConfig {
             attempt_timeout: ATTEMPT_TIMEOUT,
             stream_timeout: STREAM_TIMEOUT,
             transfer_timeout: STREAM_TIMEOUT,
+            slow_link: false,
             name: "client".to_owned(),
             trust: None,
             token: None,

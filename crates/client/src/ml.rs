@@ -6,19 +6,30 @@ use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use protobuf::Message;
+use raftgrid_base::codec::packed::pack;
 use raftgrid_proto::v1::{Ack, FailureReason, GradientChunk, InitModelChunk, ModelChunk, ModelRequest};
 use raftgrid_rpc::chunk::Sequence;
 use raftgrid_rpc::methods::{Rpc, GET_MODEL, INIT_MODEL, SEND_GRADIENTS};
 
 use crate::call::Client;
 use crate::error::ClientError;
-use crate::limits::{CHUNK_STALL, RESUME_BYTES_MIN, RESUME_BYTES_PER_MS, RESUME_PAUSE, RESUME_REACH};
+use crate::limits::RESUME_PAUSE;
 use crate::stream::ReadSeek;
 
 fn fill_gradient(chunk: &mut GradientChunk, offset: u64, crc32c: u32, data: Vec<u8>) {
     chunk.set_offset(offset);
     chunk.set_crc32c(crc32c);
     chunk.set_data(data);
+}
+
+fn fill_packed_gradient(chunk: &mut GradientChunk, offset: u64, crc32c: u32, data: Vec<u8>) {
+    let packed = pack(&data);
+    if packed.len() < data.len() {
+        chunk.set_unpacked_bytes(data.len() as u32);
+        fill_gradient(chunk, offset, crc32c, packed);
+    } else {
+        fill_gradient(chunk, offset, crc32c, data);
+    }
 }
 
 fn fill_model(chunk: &mut InitModelChunk, offset: u64, crc32c: u32, data: Vec<u8>) {
@@ -36,7 +47,8 @@ impl Client {
         body: &mut dyn ReadSeek,
         timeout: Duration,
     ) -> Result<Ack, ClientError> {
-        self.send_once(&SEND_GRADIENTS, head, head.get_total_bytes(), fill_gradient, body, timeout)
+        let fill = if self.config().slow_link { fill_packed_gradient } else { fill_gradient };
+        self.send_once(&SEND_GRADIENTS, head, head.get_total_bytes(), fill, body, timeout)
     }
 
     /// Sends the initial model. `head` contains everything but the data. If the stream breaks, the
@@ -47,6 +59,15 @@ impl Client {
         body: &mut dyn ReadSeek,
         timeout: Duration,
     ) -> Result<Ack, ClientError> {
+        if self.config().slow_link {
+            let mut offer = head.clone();
+            offer.offered_digest = offer.take_digest();
+            offer.clear_total_bytes();
+            let ack = self.call_preferred(|endpoint| self.send_head(endpoint, &INIT_MODEL, offer))?;
+            if ack.failure != FailureReason::REASON_UPLOAD_INCOMPLETE {
+                return Ok(ack);
+            }
+        }
         self.send_once(&INIT_MODEL, head, head.get_total_bytes(), fill_model, body, timeout)
     }
 
@@ -59,12 +80,13 @@ impl Client {
         body: &mut dyn ReadSeek,
         timeout: Duration,
     ) -> Result<Ack, ClientError> {
+        let is_resumed = total_bytes >= self.config().link().resume_bytes_min;
         self.call_preferred(|endpoint| {
             let mut offset = 0;
             loop {
                 let sent = self.send_chunks(endpoint, rpc, head.clone(), fill, body, offset, timeout, &mut |_, _| {});
                 let broken = match sent {
-                    Err(error @ ClientError::Unavailable { .. }) if total_bytes >= RESUME_BYTES_MIN => error,
+                    Err(error @ ClientError::Unavailable { .. }) if is_resumed => error,
                     other => return other,
                 };
                 match self.received_bytes(endpoint, rpc, head, total_bytes) {
@@ -85,7 +107,9 @@ impl Client {
         head: &Chunk,
         total_bytes: u64,
     ) -> Option<u64> {
-        let timeout = Duration::from_millis(total_bytes / RESUME_BYTES_PER_MS).clamp(RESUME_REACH, CHUNK_STALL);
+        let link = self.config().link();
+        let timeout =
+            Duration::from_millis(total_bytes / link.resume_bytes_per_ms).clamp(link.resume_reach, link.stall);
         let started = Instant::now();
         let mut last_answer = started;
         loop {
@@ -99,7 +123,7 @@ impl Client {
                 Err(ClientError::Unavailable { .. }) => {}
                 Err(_) => return None,
             }
-            if started.elapsed() >= timeout || last_answer.elapsed() >= RESUME_REACH {
+            if started.elapsed() >= timeout || last_answer.elapsed() >= link.resume_reach {
                 return None;
             }
             std::thread::sleep(RESUME_PAUSE);
@@ -108,18 +132,23 @@ impl Client {
 
     /// Downloads a model from `request.offset` on. Verifies each chunk and passes it to `sink`,
     /// which may end the download. `sink` must compare the digest of the whole model with that in
-    /// the first chunk.
+    /// the first chunk, and apply patches if `request` names a base model.
     pub fn get_model_once(
         &self,
         request: &ModelRequest,
         timeout: Duration,
         sink: &mut dyn FnMut(&ModelChunk) -> Result<ControlFlow<()>, ClientError>,
     ) -> Result<(), ClientError> {
+        let request = ModelRequest { slow_link: self.config().slow_link, ..request.clone() };
         self.call_preferred(|endpoint| {
-            let mut stream = self.open_download(endpoint, &GET_MODEL, request, timeout)?;
+            let mut stream = self.open_download(endpoint, &GET_MODEL, &request, timeout)?;
             let mut sequence = Sequence::rest(request.get_offset(), ARTIFACT_BYTES_MAX);
             while let Some(chunk) = stream.next()? {
                 sequence.chunk(chunk.get_offset(), chunk.get_data(), Some(chunk.get_crc32c()))?;
+                if chunk.patched_bytes > 0 {
+                    // Offsets count the bytes of the model.
+                    sequence = Sequence::rest(chunk.offset + u64::from(chunk.patched_bytes), ARTIFACT_BYTES_MAX);
+                }
                 if sink(&chunk)?.is_break() {
                     break;
                 }

@@ -1,7 +1,6 @@
 //! Uploads and downloads in chunks, one attempt at a time. The first chunk describes the whole, and
 //! each chunk has a timeout.
 
-use raftgrid_proto::limits::CHUNK_BYTES_MAX;
 use std::io::{Read, Seek, SeekFrom};
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use raftgrid_rpc::wait::within;
 
 use crate::call::Client;
 use crate::error::ClientError;
-use crate::limits::{CHUNK_STALL, FIRST_CHUNK, RESUME_ASK};
+use crate::limits::FIRST_CHUNK;
 
 /// The source of an upload. It can be read again for a retry.
 pub trait ReadSeek: Read + Seek {}
@@ -36,6 +35,7 @@ impl Client {
         timeout: Duration,
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<Resp, ClientError> {
+        let link = self.config().link();
         let total_bytes = source.seek(SeekFrom::End(0))?;
         source.seek(SeekFrom::Start(from))?;
         let (mut sender, receiver) = self
@@ -45,13 +45,13 @@ impl Client {
         let mut chunk = head;
         let mut offset = from;
         loop {
-            let data = read_chunk(source)?;
+            let data = read_chunk(source, link.chunk_bytes)?;
             let length = data.len() as u64;
             let crc32c = crc32c::crc32c(&data);
             fill(&mut chunk, offset, crc32c, data);
             let next = (std::mem::replace(&mut chunk, Chunk::new()), WriteFlags::default());
             // If this fails, dropping `sender` and `receiver` ends the call.
-            let sent = within(CHUNK_STALL, sender.send(next)).ok_or_else(|| stalled(endpoint, CHUNK_STALL))?;
+            let sent = within(link.stall, sender.send(next)).ok_or_else(|| stalled(endpoint, link.stall))?;
             offset += length;
             progress(offset, total_bytes);
             // If sending fails, the server has ended the call, and the response contains the
@@ -62,7 +62,7 @@ impl Client {
         }
         // The response also contains the reason of an error here. The call's deadline limits the
         // wait for it.
-        let _ = within(CHUNK_STALL, sender.close());
+        let _ = within(link.stall, sender.close());
         block_on(receiver).map_err(|error| ClientError::from_rpc(endpoint, error))
     }
 
@@ -73,13 +73,14 @@ impl Client {
         rpc: &Rpc<Chunk, Resp>,
         head: Chunk,
     ) -> Result<Resp, ClientError> {
-        let option = self.call_option(endpoint, RESUME_ASK);
+        let timeout = self.config().link().resume_ask;
+        let option = self.call_option(endpoint, timeout);
         let stub = self.bulk_stub(endpoint);
         let (mut sender, receiver) =
             stub.client_streaming(&rpc.method, option).map_err(|error| ClientError::from_rpc(endpoint, error))?;
         // The response contains the reason of any error here.
-        let _ = within(RESUME_ASK, sender.send((head, WriteFlags::default())));
-        let _ = within(RESUME_ASK, sender.close());
+        let _ = within(timeout, sender.send((head, WriteFlags::default())));
+        let _ = within(timeout, sender.close());
         block_on(receiver).map_err(|error| ClientError::from_rpc(endpoint, error))
     }
 }
@@ -94,6 +95,8 @@ pub(crate) struct Download<'a, Chunk> {
     stream: ClientSStreamReceiver<Chunk>,
     /// Timeout of the next chunk.
     timeout: Duration,
+    /// Timeout of each chunk after the first.
+    stall: Duration,
 }
 
 impl<Chunk: Message + Unpin> Download<'_, Chunk> {
@@ -101,7 +104,7 @@ impl<Chunk: Message + Unpin> Download<'_, Chunk> {
     /// time.
     pub(crate) fn next(&mut self) -> Result<Option<Chunk>, ClientError> {
         let next = within(self.timeout, self.stream.try_next()).ok_or_else(|| stalled(self.endpoint, self.timeout))?;
-        self.timeout = CHUNK_STALL;
+        self.timeout = self.stall;
         next.map_err(|error| ClientError::from_rpc(self.endpoint, error))
     }
 }
@@ -117,13 +120,13 @@ impl Client {
         let option = self.call_option(endpoint, timeout);
         let stream = self.bulk_stub(endpoint).server_streaming(&rpc.method, request, option);
         let stream = stream.map_err(|error| ClientError::from_rpc(endpoint, error))?;
-        Ok(Download { endpoint, stream, timeout: FIRST_CHUNK })
+        Ok(Download { endpoint, stream, timeout: FIRST_CHUNK, stall: self.config().link().stall })
     }
 }
 
 /// Reads the next chunk, which is full unless it is the last one, or empty at the end.
-pub(crate) fn read_chunk(source: &mut dyn ReadSeek) -> Result<Vec<u8>, ClientError> {
-    let mut data = Vec::with_capacity(CHUNK_BYTES_MAX);
-    source.take(CHUNK_BYTES_MAX as u64).read_to_end(&mut data)?;
+pub(crate) fn read_chunk(source: &mut dyn ReadSeek, chunk_bytes: usize) -> Result<Vec<u8>, ClientError> {
+    let mut data = Vec::with_capacity(chunk_bytes);
+    source.take(chunk_bytes as u64).read_to_end(&mut data)?;
     Ok(data)
 }

@@ -124,6 +124,11 @@ fn optimizer_parts(inputs: &RoundInputs<'_>, part: &mut impl FnMut(&[u8])) {
         part(&number.to_bits().to_be_bytes());
     }
     part(&[u8::from(optimizer.nesterov), u8::from(optimizer.has_schedule())]);
+    // Jobs without rounding keep the hashes that they had before this setting existed.
+    if optimizer.update_bits != 0 {
+        part(b"update_bits");
+        part(&optimizer.update_bits.to_be_bytes());
+    }
     if let Some(schedule) = optimizer.schedule.as_ref() {
         part(schedule.kind.as_bytes());
         for number in [inputs.round, schedule.warmup_rounds, schedule.decay_rounds, schedule.step_rounds] {
@@ -213,6 +218,8 @@ mod tests {
             hash(|_, optimizer, _| optimizer.beta1 = 0.5),
             hash(|_, optimizer, _| optimizer.beta2 = 0.5),
             hash(|_, optimizer, _| optimizer.epsilon = 0.5),
+            hash(|_, optimizer, _| optimizer.update_bits = 4),
+            hash(|_, optimizer, _| optimizer.update_bits = 8),
             scheduled(|_| ()),
             scheduled(|schedule| schedule.kind = "cosine".into()),
             scheduled(|schedule| schedule.warmup_rounds = 3),

@@ -11,6 +11,8 @@
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// Most bytes of data in one chunk of a stream.
 pub const CHUNK_BYTES_MAX: usize = 1 << 20;
+/// Bytes of data in one chunk on a slow link. At 20 kB/s it takes 13 s, and a replica waits for 30 s.
+pub const SLOW_CHUNK_BYTES: usize = 256 << 10;
 /// Largest proposal, in bytes: an encoded `CommandBatch`. Replicas refuse larger ones.
 pub const COMMAND_BYTES_MAX: usize = 256 << 10;
 /// Size of a gradient, model or optimizer state that a command may contain.
@@ -66,6 +68,10 @@ pub const TENSOR_BYTES_MAX: u64 = 4 << 30;
 pub const TENSOR_HEADER_BYTES_MAX: u64 = 16 << 20;
 /// Largest file of a model or gradient, in bytes: its length field, header and tensors.
 pub const MODEL_BYTES_MAX: u64 = 8 + TENSOR_HEADER_BYTES_MAX + TENSOR_BYTES_MAX;
+/// Fewest bits to which a job can round the steps of its optimizer.
+pub const UPDATE_BITS_MIN: u32 = 4;
+/// Most bits to which a job can round the steps of its optimizer.
+pub const UPDATE_BITS_MAX: u32 = 8;
 /// Most tensors in a model or gradient.
 pub const TENSORS_MAX: usize = 65_536;
 /// Longest name of a tensor, in bytes of UTF-8.

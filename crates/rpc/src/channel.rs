@@ -108,6 +108,13 @@ pub fn bulk_api_channel(env: &Arc<Environment>, address: &str, trust: Option<&Tr
     trusted(bulk_options(env), trust).connect(address)
 }
 
+/// Like `bulk_api_channel`, for a link on which a ping may wait long behind the data of a transfer.
+/// gRPC also closes a connection if TCP gets no acknowledgement for the timeout of a ping.
+pub fn slow_api_channel(env: &Arc<Environment>, address: &str, trust: Option<&Trust>) -> Channel {
+    let options = bulk_options(env).keepalive_time(Duration::from_secs(10)).keepalive_timeout(Duration::from_secs(50));
+    trusted(options, trust).connect(address)
+}
+
 fn trusted(options: ChannelBuilder, trust: Option<&Trust>) -> ChannelBuilder {
     match trust {
         Some(trust) => trust.secured(options),

@@ -142,9 +142,10 @@ fn open(
         .reuse_port(false)
         // Otherwise a connection that sends nothing keeps its descriptor for two minutes.
         .raw_cfg_int(handshake_timeout, HANDSHAKE_TIMEOUT_MS)
-        // Detects a stopped or vanished client and releases its streams.
+        // Detects a stopped or vanished client and releases its streams. On a slow link, the ping
+        // waits behind the data of a download.
         .keepalive_time(Duration::from_secs(20))
-        .keepalive_timeout(Duration::from_secs(10))
+        .keepalive_timeout(Duration::from_secs(30))
         .http2_max_pings_without_data(0);
     let options = match buffer_bytes_max {
         Some(bytes) => options.set_resource_quota(ResourceQuota::new(None).resize_memory(bytes)),

@@ -157,6 +157,7 @@ impl Trainer {
             lease_epoch: self.lease.epoch,
             optimizer: self.scenario.optimizer.clone(),
             combine: self.scenario.combine.clone(),
+            offered_digest: None,
             platform_fingerprint: Vec::new(),
         };
         Request::Upload(Box::new((Purpose::InitModel(meta), self.scenario.first_model())))

@@ -28,5 +28,10 @@ pub const STREAM_ATTEMPT: Duration = Duration::from_secs(25);
 pub const HINT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Slower uploads are cancelled and sent again.
 pub const STREAM_BYTES_PER_S_MIN: u64 = 1024 * 1024;
+/// The same two limits on a slow link.
+pub const SLOW_STREAM_ATTEMPT: Duration = Duration::from_secs(60);
+pub const SLOW_STREAM_BYTES_PER_S_MIN: u64 = 16 * 1024;
+/// Timeout of an artifact's transfer on a slow link. It ends much earlier if it makes no progress.
+pub const SLOW_TRANSFER: Duration = Duration::from_secs(10 * 24 * 60 * 60);
 
 const _: () = assert!(SHARD_WAIT_MS_MAX >= 1_000);

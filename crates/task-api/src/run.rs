@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grpcio::Environment;
-use raftgrid_client::{AccessFileError, ClientError};
+use raftgrid_client::{AccessFileError, ClientConfig, ClientError};
 use raftgrid_rpc::serve::ListenError;
 use raftgrid_worker::models::Models;
 use raftgrid_worker::{ControlPlane, HostError, Monitor, TaskTable, Worker, WorkerConfig, WorkerDir, WorkerEnd};
@@ -95,7 +95,7 @@ pub fn run_worker_in(
     check_worker(&config)?;
     let dir = WorkerDir::take(&config.dir, logger)?;
     let io_error = |cause| HostError::Io { dir: config.dir.clone(), cause };
-    let client_config = access.client_config();
+    let client_config = ClientConfig { slow_link: config.slow_link, ..access.client_config() };
     let discovery = access.hints.clone().map(|hints| Discovery::new(hints, env.clone()));
     let enrolment = Enrolment::open(access, dir.join(IDENTITY_FILE), logger).map_err(io_error)?;
     let plane: Arc<dyn ControlPlane> = Arc::new(GrpcControlPlane::new(&client_config, enrolment, discovery, env)?);

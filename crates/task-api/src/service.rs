@@ -3,6 +3,7 @@
 //! The token of a call identifies its task. Handlers that may block run on their own threads.
 
 use raftgrid_proto::limits::RESULT_BYTES_MAX;
+use std::io::Seek;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -27,7 +28,7 @@ use crate::calls::Calls;
 use crate::limits::{PLACE_BYTES_MAX, SHARD_WAIT_MS_MAX, TOKEN_BYTES_MAX};
 use crate::retry::{retry_until_fenced, stale, Caller};
 use crate::spool::Spools;
-use crate::upload::{receive_file, receive_stream, UploadChunk};
+use crate::upload::{receive_file, receive_stream, Body, UploadChunk};
 
 /// The metadata key of a task's token.
 const TOKEN_KEY: &str = "raftgrid-token";
@@ -126,6 +127,19 @@ impl TaskApi {
         Ok(caller)
     }
 
+    /// Returns the plane for the models and gradients of a task.
+    fn transfer_plane(&self, task: &TaskContext) -> Arc<dyn ControlPlane> {
+        let plane = plane_of(&self.parts.plane, &task.lease());
+        let slow = if task.has_rounded_updates() { plane.for_slow_link() } else { None };
+        slow.unwrap_or(plane)
+    }
+
+    fn keep_first_model(&self, task: &TaskContext, total_bytes: u64, body: &mut Body) {
+        if let Err(error) = body.rewind().and_then(|()| self.parts.models.keep_first(task, total_bytes, body)) {
+            warn!(self.parts.logger, "first model not cached; it will be downloaded"; "error" => %error);
+        }
+    }
+
     /// Returns the value of `FILE_KEY`.
     fn sealed_file(ctx: &RpcContext<'_>) -> Option<String> {
         let value = ctx.request_headers().iter().find(|(key, _)| *key == FILE_KEY).map(|(_, value)| value)?;
@@ -181,7 +195,7 @@ impl TaskApi {
         self.calls.spawn(lease_of(&caller), move || {
             let version = request.get_version_given().then_some(request.get_version());
             let model = caller.and_then(|caller| {
-                let (parts, plane) = (&api.parts, plane_of(&api.parts.plane, &caller.task.lease()));
+                let (parts, plane) = (&api.parts, api.transfer_plane(&caller.task));
                 retry_until_fenced(&caller, &parts.table, || parts.models.get(&caller.task, version, plane.as_ref()))
             });
             // This fails only if the caller has ended the call.
@@ -210,8 +224,11 @@ impl TaskApi {
                     None => receive_stream(&mut stream, &caller.task, &api.spools)?,
                 };
                 let (parts, head) = (&api.parts, &received.head);
-                let plane = plane_of(&parts.plane, &caller.task.lease());
+                let plane = api.transfer_plane(&caller.task);
                 let ack = retry_until_fenced(&caller, &parts.table, || head.send(plane.as_ref(), &mut received.body))?;
+                if Chunk::IS_MODEL && ack.success && caller.task.has_rounded_updates() {
+                    api.keep_first_model(&caller.task, head.announced().0, &mut received.body);
+                }
                 write_ack(&api.acks, head, &ack).map_err(|error| {
                     warn!(parts.logger, "acknowledgement not written"; "error" => %error);
                     status(

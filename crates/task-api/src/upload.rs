@@ -24,6 +24,7 @@ use crate::spool::{Spool, Spools};
 pub(crate) trait UploadChunk: Message {
     /// The crash point after an upload is complete.
     const RECEIVED: Option<Point>;
+    const IS_MODEL: bool;
     /// Takes (offset, crc32c, data) out of the chunk.
     fn take_parts(&mut self) -> (u64, u32, Vec<u8>);
     /// Returns the announced size and SHA-256, or 0 and "".
@@ -38,9 +39,10 @@ pub(crate) trait UploadChunk: Message {
 }
 
 macro_rules! upload_chunk {
-    ($type:ty, $send:ident, $received:expr $(, $own:expr)?) => {
+    ($type:ty, $send:ident, $received:expr, $is_model:expr, $own:expr) => {
         impl UploadChunk for $type {
             const RECEIVED: Option<Point> = $received;
+            const IS_MODEL: bool = $is_model;
             fn take_parts(&mut self) -> (u64, u32, Vec<u8>) {
                 (self.get_offset(), self.get_crc32c(), self.take_data())
             }
@@ -53,7 +55,7 @@ macro_rules! upload_chunk {
                 self.set_lease_epoch(task.epoch);
                 self.set_total_bytes(total_bytes);
                 self.set_digest(digest.to_vec());
-                $(($own)(self, task);)?
+                ($own)(self, task);
             }
             fn claimed_task(&self) -> (&str, &str) {
                 (self.get_job_id(), self.get_task_id())
@@ -69,11 +71,16 @@ upload_chunk!(
     GradientChunk,
     send_gradients,
     Some(Point::GradientReceived),
+    false,
     |chunk: &mut GradientChunk, task: &TaskContext| {
         chunk.set_worker_id(task.node_id.clone());
+        chunk.clear_unpacked_bytes();
     }
 );
-upload_chunk!(InitModelChunk, init_model, None);
+upload_chunk!(InitModelChunk, init_model, None, true, |chunk: &mut InitModelChunk, task: &TaskContext| {
+    chunk.clear_offered_digest();
+    task.note_optimizer(chunk.get_optimizer());
+});
 
 /// An upload: its first chunk without data, and its content.
 pub(crate) struct Received<Chunk> {

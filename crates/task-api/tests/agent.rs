@@ -9,6 +9,7 @@ use futures::executor::block_on;
 use futures::{SinkExt, TryStreamExt};
 use grpcio::{CallOption, Client, Environment, MetadataBuilder, RpcStatus, RpcStatusCode, WriteFlags};
 use parking_lot::Mutex;
+use raftgrid_base::codec::patch;
 use raftgrid_base::hex;
 use raftgrid_proto::limits::RESULT_BYTES_MAX;
 use raftgrid_proto::v1::*;
@@ -36,6 +37,12 @@ struct Script {
     break_model_at: VecDeque<usize>,
     model_offsets: Vec<u64>,
     cut_model_at: Option<usize>,
+    /// Version and base version of each request for a model.
+    model_bases: Vec<(u64, Option<u64>)>,
+    /// What the patches make, if that isn't `model`.
+    patched_model: Option<Vec<u8>>,
+    /// The model that patches are for.
+    base: Vec<u8>,
 }
 
 #[derive(Default)]
@@ -89,6 +96,8 @@ impl ControlPlane for Plane {
     fn fetch_model(&self, request: &ModelRequest, sink: ModelSink<'_>) -> Result<(), PlaneError> {
         let (model, cut, breaks) = self.change(|script| {
             script.model_fetches += 1;
+            let base = (!request.base_digest.is_empty()).then_some(request.base_version);
+            script.model_bases.push((request.version, base));
             script.model_offsets.push(request.get_offset());
             (script.model.clone(), script.cut_model_at.take(), script.break_model_at.pop_front())
         });
@@ -98,6 +107,14 @@ impl ControlPlane for Plane {
             chunk.set_offset(offset);
             chunk.set_crc32c(crc32c);
             chunk.set_data(data.to_vec());
+            self.change(|script| {
+                if request.get_base_digest() == Sha256::digest(&script.base).as_slice() {
+                    let part = offset as usize..offset as usize + data.len();
+                    let new = script.patched_model.as_ref().unwrap_or(&model);
+                    chunk.set_data(patch::diff(&script.base[part.clone()], &new[part]));
+                    chunk.set_patched_bytes(data.len() as u32);
+                }
+            });
             chunk.set_version(request.get_version());
             chunk.set_total_bytes(model.len() as u64);
             chunk.set_digest(Sha256::digest(&model).to_vec());
@@ -533,6 +550,58 @@ fn the_initial_model_is_sent_with_its_optimizer() {
         assert!(*sent == body && head.get_digest() == Sha256::digest(&body).as_slice());
         assert_eq!((head.get_optimizer().get_algorithm(), head.get_lease_epoch()), ("sgd", 77));
     });
+}
+
+/// Returns a task API whose process has offered the model `first` with `update_bits`.
+fn with_rounded_updates(first: &[u8]) -> Fixture {
+    let fixture = fixture();
+    let (mut sender, receiver) =
+        fixture.client.client_streaming(&INIT_MODEL.method, with_token("secret")).expect("open");
+    for (offset, data, crc32c) in chunks(first, 0) {
+        let mut chunk = InitModelChunk { offset, data: data.to_vec(), crc32c, ..InitModelChunk::default() };
+        chunk.mut_optimizer().set_update_bits(8);
+        block_on(sender.send((chunk, WriteFlags::default()))).expect("open");
+    }
+    block_on(sender.close()).expect("open");
+    assert!(block_on(receiver).expect("acknowledged").get_success());
+    fixture.plane.change(|script| script.base = first.to_vec());
+    fixture
+}
+
+/// Gets a version that must have the bytes of `model`. Returns the requests that this caused.
+fn requests_for(fixture: &Fixture, version: u64, model: &[u8]) -> Vec<(u64, Option<u64>)> {
+    let got: Vec<u8> = fixture.model(version, 0).expect("streamed").into_iter().flat_map(|it| it.data).collect();
+    assert!(got == model, "version {version} has other bytes");
+    fixture.plane.change(|script| std::mem::take(&mut script.model_bases))
+}
+
+#[test]
+fn rounded_models_come_as_patches_that_can_be_resumed_and_chained() {
+    let first = bytes(3 << 20);
+    let fixture = with_rounded_updates(&first);
+    assert_eq!(requests_for(&fixture, 0, &first), [], "the worker has kept the first model");
+    let mut next = first;
+    next[2_500_000] ^= 1;
+    fixture.plane.change(|script| {
+        script.model = next.clone();
+        script.break_model_at = VecDeque::from([1 << 20, 1 << 20]);
+    });
+    assert_eq!(requests_for(&fixture, 1, &next), [(1, Some(0)); 3]);
+    assert_eq!(fixture.plane.change(|script| script.model_offsets.clone()), [0, 1 << 20, 1 << 20]);
+    assert_eq!(requests_for(&fixture, 4, &next), [(2, Some(1)), (3, Some(2)), (4, Some(3))]);
+    assert_eq!(requests_for(&fixture, 8, &next), [(8, None)], "too far behind");
+}
+
+#[test]
+fn after_a_wrong_patch_the_whole_model_is_fetched() {
+    let first = bytes(4_000);
+    let fixture = with_rounded_updates(&first);
+    let next = vec![1; 4_000];
+    fixture.plane.change(|script| {
+        script.model = next.clone();
+        script.patched_model = Some(vec![2; 4_000]);
+    });
+    assert_eq!(requests_for(&fixture, 1, &next), [(1, Some(0)), (1, None)]);
 }
 
 #[test]

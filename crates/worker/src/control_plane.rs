@@ -91,6 +91,10 @@ pub trait ControlPlane: Send + Sync {
     fn for_attempt(&self, _lease: &LeaseId) -> Option<Arc<dyn ControlPlane>> {
         None
     }
+    /// Returns a plane whose transfers are made for a slow link, or `None` if it has no other kind.
+    fn for_slow_link(&self) -> Option<Arc<dyn ControlPlane>> {
+        None
+    }
     /// Returns the content of an access file with that token, for the attempt's process.
     fn access_file(&self, _lease: &LeaseId) -> Option<String> {
         None

@@ -45,6 +45,13 @@ pub const TASK_DIRS_KEPT: usize = 64;
 pub const MODEL_IN_MEMORY_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// Versions of a model that are cached for each job.
 pub const MODELS_KEPT: usize = 4;
+/// Patches that are applied one after the other. A worker that is further behind gets the whole model.
+pub const PATCHES_CHAINED_MAX: u64 = MODELS_KEPT as u64 - 1;
+/// Attempts in a row without progress after which the received part of a model is discarded, if its
+/// job is made for slow links.
+pub const FETCH_RETRIES_MAX: u32 = 40;
+/// Pause before each of these attempts, in milliseconds.
+pub const FETCH_RETRY_PAUSE_MS: u64 = 250;
 /// How long processes of an earlier worker may take to die, in milliseconds.
 pub const LEFTOVERS_DIE_MS: u64 = 5_000;
 /// How long the processes that a task left behind may take to die after its end, in milliseconds.

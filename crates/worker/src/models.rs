@@ -1,20 +1,24 @@
 //! Cache of models on this machine. Each model is fetched once, however many processes need it, and
-//! verified.
+//! verified. If a job has `update_bits`, a model is fetched as a patch for the one before it.
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::Write;
+use std::io::{Read, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftgrid_base::codec::patch;
 use raftgrid_crashpoint::{reach, Point};
-use raftgrid_proto::limits::MODEL_BYTES_MAX;
+use raftgrid_proto::limits::{CHUNK_BYTES_MAX, MODEL_BYTES_MAX};
 use raftgrid_proto::v1::{ModelChunk, ModelRequest};
 use sha2::{Digest, Sha256};
 
 use crate::control_plane::{ControlPlane, Fetch, PlaneError};
-use crate::limits::{MODELS_KEPT, MODEL_IN_MEMORY_BYTES_MAX};
+use crate::limits::{
+    FETCH_RETRIES_MAX, FETCH_RETRY_PAUSE_MS, MODELS_KEPT, MODEL_IN_MEMORY_BYTES_MAX, PATCHES_CHAINED_MAX,
+};
 use crate::sealed;
 use crate::table::TaskContext;
 use crate::tree;
@@ -30,6 +34,14 @@ pub struct CachedModel {
 }
 
 impl CachedModel {
+    fn new(version: u64, total_bytes: u64, digest: [u8; 32], file: File) -> Self {
+        if total_bytes <= MODEL_IN_MEMORY_BYTES_MAX {
+            // Fails for a file on disk, which is streamed instead.
+            let _is_a_file = sealed::seal(&file);
+        }
+        Self { version, total_bytes, digest: digest.to_vec(), file: Arc::new(file) }
+    }
+
     /// Returns the place at which other processes can open the sealed file, or `None` if the model
     /// has to be streamed.
     pub fn place(&self) -> Option<String> {
@@ -48,6 +60,14 @@ impl CachedModel {
             }
         }
         Ok(filled)
+    }
+
+    /// Returns the bytes that the patch in `chunk` makes from this model, or `None` if it doesn't fit.
+    fn patched(&self, chunk: &ModelChunk) -> Option<Vec<u8>> {
+        let length = Some(chunk.patched_bytes as usize).filter(|length| *length <= CHUNK_BYTES_MAX)?;
+        let mut old = vec![0; length];
+        self.read_at(chunk.offset, &mut old).ok().filter(|read| *read == length)?;
+        patch::apply(&old, chunk.get_data())
     }
 }
 
@@ -88,7 +108,7 @@ impl Models {
         plane: &dyn ControlPlane,
     ) -> Result<CachedModel, PlaneError> {
         let Some(version) = version else {
-            let model = self.fetch(task, None, plane)?;
+            let model = self.fetch(task, None, None, plane)?;
             let slot = self.slot(&key_of(task), model.version);
             let mut slot = slot.lock();
             return Ok(slot.get_or_insert(model).clone());
@@ -100,10 +120,58 @@ impl Models {
         {
             return Ok(model.clone());
         }
-        let model = self.fetch(task, Some(version), plane)?;
+        let model = match self.fetch_patched(task, version, plane) {
+            Ok(Some(model)) => model,
+            Err(error) if error.retryable() => return Err(error),
+            Ok(None) | Err(_) => self.fetch(task, Some(version), None, plane)?,
+        };
         *slot = Some(model.clone());
         reach(Point::ModelCached);
         Ok(model)
+    }
+
+    /// Keeps the first model that a process has made and the job has accepted, so that it needn't
+    /// be downloaded. Does nothing if the cache has versions of the job.
+    pub fn keep_first(&self, task: &TaskContext, total_bytes: u64, body: &mut dyn Read) -> std::io::Result<()> {
+        let job = key_of(task);
+        if self.slots.lock().keys().any(|(other, _)| *other == job) {
+            return Ok(());
+        }
+        let slot = self.slot(&job, 0);
+        let mut slot = slot.lock();
+        let (mut file, mut hash) = (self.begin(total_bytes)?, Sha256::new());
+        let (mut buffer, mut left) = (vec![0; CHUNK_BYTES_MAX], total_bytes);
+        while left > 0 {
+            let data = &mut buffer[..left.min(CHUNK_BYTES_MAX as u64) as usize];
+            body.read_exact(data)?;
+            hash.update(&*data);
+            file.write_all(data)?;
+            left -= data.len() as u64;
+        }
+        *slot = Some(CachedModel::new(0, total_bytes, hash.finalize().into(), file));
+        Ok(())
+    }
+
+    /// Fetches a version as a patch for the one before it, which may be fetched in the same way.
+    /// Returns `None` if the cache has no recent version to begin with.
+    ///
+    /// The caller holds the slot of `version`. Slots are locked from newer to older ones only.
+    fn fetch_patched(
+        &self,
+        task: &TaskContext,
+        version: u64,
+        plane: &dyn ControlPlane,
+    ) -> Result<Option<CachedModel>, PlaneError> {
+        if !task.has_rounded_updates() {
+            return Ok(None);
+        }
+        let recent = (key_of(task), version.saturating_sub(PATCHES_CHAINED_MAX))..(key_of(task), version);
+        let recent: Vec<Slot> = self.slots.lock().range(recent).map(|(_, slot)| slot.clone()).collect();
+        if !recent.iter().any(|slot| slot.lock().is_some()) {
+            return Ok(None);
+        }
+        let base = self.get(task, Some(version - 1), plane)?;
+        self.fetch(task, Some(version), Some(&base), plane).map(Some)
     }
 
     fn slot(&self, job: &JobKey, version: u64) -> Slot {
@@ -135,10 +203,13 @@ impl Models {
         in_memory.map_or_else(|| tempfile::tempfile_in(&self.folder), Ok)
     }
 
+    /// With a `base`, wrong bytes cause an error that isn't retryable, because the same patch would
+    /// be wrong again.
     fn fetch(
         &self,
         task: &TaskContext,
         version: Option<u64>,
+        base: Option<&CachedModel>,
         plane: &dyn ControlPlane,
     ) -> Result<CachedModel, PlaneError> {
         let disk_error = |error: std::io::Error| PlaneError::Internal(format!("failed to store a model: {error}"));
@@ -148,12 +219,20 @@ impl Models {
         request.set_lease_epoch(task.epoch);
         request.set_version(version.unwrap_or_default());
         request.set_version_given(version.is_some());
+        if let Some(base) = base {
+            request.set_base_version(base.version);
+            request.set_base_digest(base.digest.clone());
+        }
+        let wrong_bytes = |why: &str| match base {
+            Some(_) => PlaneError::Invalid(why.to_owned()),
+            None => PlaneError::Unavailable(why.to_owned()),
+        };
         let mut file: Option<File> = None;
         let mut hash = Sha256::new();
         let mut head: Option<ModelChunk> = None;
         let mut received = 0u64;
         let mut known = None;
-        let (mut before, mut wrong) = (0, false);
+        let (mut before, mut wrong, mut retries) = (0, false, 0);
         loop {
             let mut begins = true;
             let fetched = plane.fetch_model(&request, &mut |chunk: &ModelChunk| {
@@ -177,27 +256,41 @@ impl Models {
                         }
                     }
                 }
-                received += chunk.get_data().len() as u64;
+                let patched;
+                let data = if chunk.patched_bytes == 0 {
+                    chunk.get_data()
+                } else {
+                    patched = base.and_then(|base| base.patched(chunk));
+                    wrong = patched.is_none();
+                    patched.as_deref().ok_or_else(|| wrong_bytes("a patch doesn't fit the cached model"))?
+                };
+                received += data.len() as u64;
                 if received > MODEL_BYTES_MAX {
                     return Err(PlaneError::Invalid(format!("the model has more than {MODEL_BYTES_MAX} bytes")));
                 }
-                hash.update(chunk.get_data());
+                hash.update(data);
                 let total_bytes = head.as_ref().map_or(0, ModelChunk::get_total_bytes);
                 if received > total_bytes {
                     wrong = true;
-                    return Err(PlaneError::Unavailable("the model has more bytes than announced".to_owned()));
+                    return Err(wrong_bytes("the model has more bytes than announced"));
                 }
                 let file = match &mut file {
                     Some(file) => file,
                     None => file.insert(self.begin(total_bytes).map_err(disk_error)?),
                 };
-                file.write_all(chunk.get_data()).map_err(disk_error)?;
+                file.write_all(data).map_err(disk_error)?;
                 Ok(Fetch::Continue)
             });
+            let may_wait = task.has_rounded_updates() && received > 0 && !wrong && !task.is_fenced();
             match fetched {
                 // The stream broke. The next replica continues at the last byte received. The loop
-                // ends, because each retry needs progress.
-                Err(PlaneError::Unavailable(_)) if received > before && !wrong => before = received,
+                // ends, because retries without progress are limited.
+                Err(PlaneError::Unavailable(_)) if received > before && !wrong => (before, retries) = (received, 0),
+                // On a slow link, the received part is worth waiting for the next leader.
+                Err(PlaneError::Unavailable(_)) if may_wait && retries < FETCH_RETRIES_MAX => {
+                    retries += 1;
+                    std::thread::sleep(Duration::from_millis(FETCH_RETRY_PAUSE_MS));
+                }
                 other => {
                     other?;
                     break;
@@ -219,14 +312,10 @@ impl Models {
             && wanted.is_none_or(|wanted| wanted == digest)
             && version.is_none_or(|version| version == head.get_version());
         if !right {
-            return Err(PlaneError::Unavailable("the model doesn't match its digest, size or version".to_owned()));
+            return Err(wrong_bytes("the model doesn't match its digest, size or version"));
         }
-        if received <= MODEL_IN_MEMORY_BYTES_MAX {
-            // Fails for a file on disk, which is streamed instead.
-            let _is_a_file = sealed::seal(&file);
-        }
+        let model = CachedModel::new(head.get_version(), received, digest, file);
         reach(Point::ModelFetched);
-        let (version, digest) = (head.get_version(), digest.to_vec());
-        Ok(CachedModel { version, total_bytes: received, digest, file: Arc::new(file) })
+        Ok(model)
     }
 }

@@ -281,7 +281,11 @@ fn context(shared: &Shared, lease: &LeaseId, task: &Task, job: Option<&Job>, pla
         config_json: config.map_or_else(|| "{}".to_owned(), |config| config.to_string()),
         init_task: init || (first && !given),
     };
-    TaskContext::from(facts)
+    let context = TaskContext::from(facts);
+    if let Some(job) = job {
+        context.note_optimizer(job.get_optimizer());
+    }
+    context
 }
 
 /// Prepares the virtual environment that the task asks for. Returns `None` if it asks for none;

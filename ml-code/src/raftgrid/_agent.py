@@ -197,7 +197,8 @@ class AgentBackend:
         )
         accepts_file = self._opens_files and not download.data
         metadata = (*self._metadata, (_FILE_KEY, "1")) if accepts_file else self._metadata
-        stream = self._ml.GetModel(request, timeout=STREAM_TIMEOUT_S, metadata=metadata)
+        # workerd answers when it has the whole model, whose size isn't known here.
+        stream = self._ml.GetModel(request, timeout=_stream_timeout(MODEL_BYTES_MAX), metadata=metadata)
         try:
             for number, chunk in enumerate(stream):
                 location = _file_location(stream.initial_metadata()) if accepts_file and number == 0 else ""

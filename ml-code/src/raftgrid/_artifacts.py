@@ -1,4 +1,7 @@
-"""Reads and writes artifacts of the cluster. A broken download continues at another replica."""
+"""Reads and writes artifacts of the cluster. A broken download continues at another replica.
+
+Chunks are small, because the link may be slow and a replica waits only so long for each one.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from ._crc32c import crc32c
 from ._frame import File
 from ._limits import CORRUPT_ATTEMPTS_MAX, STREAM_BYTES_PER_S_MIN, STREAM_TIMEOUT_S
 from ._proto import artifact_pb2, artifact_pb2_grpc
-from ._wire_limits import CHUNK_BYTES_MAX
+from ._wire_limits import SLOW_CHUNK_BYTES
 from .errors import AccessDenied, RaftgridError, TransferError, Unavailable
 
 _ARTIFACTS = artifact_pb2_grpc.ArtifactServiceStub
@@ -39,8 +42,8 @@ def put(
     )
 
     def chunks() -> Iterator[Any]:
-        for number, part in enumerate(file.chunks(CHUNK_BYTES_MAX) if len(file) else [b""]):
-            offset, more = number * CHUNK_BYTES_MAX, {} if number else first
+        for number, part in enumerate(file.chunks(SLOW_CHUNK_BYTES) if len(file) else [b""]):
+            offset, more = number * SLOW_CHUNK_BYTES, {} if number else first
             yield artifact_pb2.PutArtifactChunk(data=part, offset=offset, crc32c=crc32c(part), **more)
 
     timeout_s = STREAM_TIMEOUT_S + len(file) / bytes_per_s_min
@@ -122,9 +125,8 @@ class _Download:
 
     def receive(self, get: Any, timeout_s: float) -> None:
         """Does one attempt, which starts after the last byte received."""
-        stream = get(
-            artifact_pb2.GetArtifactRequest(artifact=self._artifact, offset=len(self._data)), timeout=timeout_s
-        )
+        request = artifact_pb2.GetArtifactRequest(artifact=self._artifact, offset=len(self._data), slow_link=True)
+        stream = get(request, timeout=timeout_s)
         try:
             for chunk in stream:
                 self._take(chunk)

@@ -26,6 +26,8 @@ from ._limits import (
     ATTEMPT_TIMEOUT_S,
     CALL_TIMEOUT_S,
     ENDPOINTS_MAX,
+    PING_INTERVAL_S,
+    PING_TIMEOUT_S,
     PROBE_INTERVAL_S,
     PROBE_TIMEOUT_S,
     RETRY_FIRST_S,
@@ -50,6 +52,10 @@ _OPTIONS = {
     "grpc.max_reconnect_backoff_ms": 1000,
     "grpc.enable_http_proxy": 0,
     "grpc.enable_retries": 0,  # gRPC doesn't know which calls are safe to retry
+    # The timeout of a transfer is long, so pings must find a replica that hangs.
+    "grpc.keepalive_time_ms": int(PING_INTERVAL_S * 1000),
+    "grpc.keepalive_timeout_ms": int(PING_TIMEOUT_S * 1000),
+    "grpc.http2.max_pings_without_data": 0,
 }
 _RETRIED_ELSEWHERE = {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED}
 _RETRIED_LATER = {grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.ABORTED}

@@ -9,8 +9,12 @@ UNARY_TIMEOUT_S = 10.0
 """Timeout of a short call to workerd."""
 STREAM_TIMEOUT_S = 60.0
 """Timeout of a transfer, in addition to the time for its bytes."""
-STREAM_BYTES_PER_S_MIN = 1024 * 1024
-"""Slowest transfer that doesn't time out."""
+STREAM_BYTES_PER_S_MIN = 16 * 1024
+"""Slowest transfer that doesn't time out. Pings and workerd notice a dead replica much earlier."""
+PING_INTERVAL_S = 10.0
+"""Time without data during a call after which a replica gets a ping."""
+PING_TIMEOUT_S = 50.0
+"""How long to wait for the answer. On a slow link, a ping waits behind the data of a transfer."""
 NEXT_SHARDS_WAIT_MS = 10_000
 """How long a request for steps waits for one. workerd may answer earlier."""
 RETRY_FIRST_S = 0.05

@@ -9,7 +9,9 @@ from typing import Optional, Sequence, Tuple, get_args
 from . import _contribution, _frame
 from ._combine import Combine, combine
 from ._proto import ml_pb2
+from ._rounding import round_step
 from ._server_step import server_step
+from ._wire_limits import UPDATE_BITS_MAX, UPDATE_BITS_MIN
 from .errors import RaftgridError
 from .optimizer import SGD, FedAvg, Optimizer
 from .schedule import Schedule
@@ -29,13 +31,14 @@ def scheduled(optimizer: Optimizer, schedule: Optional[Schedule], round: int) ->
 
 @dataclass(frozen=True)
 class RoundRule:
-    """How a job makes the next model. Raises ValueError for FedAvg with a schedule, and TypeError for
-    an optimizer of another library."""
+    """How a job makes the next model. Raises ValueError for FedAvg with a schedule and for wrong
+    `update_bits`, and TypeError for an optimizer of another library."""
 
     optimizer: Optimizer = field(default_factory=SGD)
     schedule: Optional[Schedule] = None
     combine: Optional[Combine] = None
     """None: the combination of the job, or the weighted mean without a cluster."""
+    update_bits: int = 0
 
     def __post_init__(self) -> None:
         if isinstance(self.optimizer, type) and self.optimizer in get_args(Optimizer):
@@ -44,10 +47,15 @@ class RoundRule:
             kind = f"{type(self.optimizer).__module__}.{type(self.optimizer).__qualname__}"
             raise TypeError(f"the cluster updates the model, so it can't use {kind}; use raftgrid.SGD or raftgrid.Adam")
         scheduled(self.optimizer, self.schedule, 0)
+        if self.update_bits not in (0, *range(UPDATE_BITS_MIN, UPDATE_BITS_MAX + 1)):
+            allowed = f"0, or {UPDATE_BITS_MIN} to {UPDATE_BITS_MAX}"
+            raise ValueError(f"update_bits is {self.update_bits!r}, it must be {allowed}")
+        object.__setattr__(self, "update_bits", int(self.update_bits))
 
     def optimizer_message(self) -> ml_pb2.Optimizer:
         """Returns the optimizer with its schedule."""
         message = self.optimizer.to_proto()
+        message.update_bits = self.update_bits
         if self.schedule is not None:
             message.schedule.CopyFrom(self.schedule.to_proto())
         return message
@@ -60,7 +68,8 @@ class RoundRule:
         self, model: bytes, state: Optional[bytes], contributions: Sequence[Tuple[float, bytes]], round: int
     ) -> Tuple[bytes, bytes]:
         """See `next_model` below."""
-        return next_model(model, state, contributions, self.optimizer, self.schedule, self.combine or Combine(), round)
+        rule = self.combine or Combine()
+        return next_model(model, state, contributions, self.optimizer, self.schedule, rule, round, self.update_bits)
 
 
 def next_model(
@@ -71,6 +80,7 @@ def next_model(
     schedule: Optional[Schedule] = None,
     rule: Combine = Combine(),
     round: int = 0,
+    update_bits: int = 0,
 ) -> Tuple[bytes, bytes]:
     """Returns the files of the next model and optimizer state.
 
@@ -87,6 +97,9 @@ def next_model(
     without_gradient = set.intersection(*changes)
     step = scheduled(optimizer, schedule, round)
     params_next, state_next = server_step(step, params, combined, before, without_gradient)
+    if update_bits:
+        params_next, errors = round_step(update_bits, params, params_next, before, without_gradient)
+        state_next.update(errors)
     for what, frame in (("model", params_next), ("state", state_next)):
         wrong = _frame.not_finite(frame)
         if wrong is not None:

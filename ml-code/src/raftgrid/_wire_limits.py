@@ -6,6 +6,9 @@ MESSAGE_BYTES_MAX = 4 << 20
 CHUNK_BYTES_MAX = 1 << 20
 """Most bytes of data in one chunk of a stream."""
 
+SLOW_CHUNK_BYTES = 256 << 10
+"""Bytes of data in one chunk on a slow link. At 20 kB/s it takes 13 s, and a replica waits for 30 s."""
+
 COMMAND_BYTES_MAX = 256 << 10
 """Largest proposal, in bytes: an encoded `CommandBatch`. Replicas refuse larger ones."""
 
@@ -81,6 +84,12 @@ TENSOR_HEADER_BYTES_MAX = 16 << 20
 
 MODEL_BYTES_MAX = 8 + TENSOR_HEADER_BYTES_MAX + TENSOR_BYTES_MAX
 """Largest file of a model or gradient, in bytes: its length field, header and tensors."""
+
+UPDATE_BITS_MIN = 4
+"""Fewest bits to which a job can round the steps of its optimizer."""
+
+UPDATE_BITS_MAX = 8
+"""Most bits to which a job can round the steps of its optimizer."""
 
 TENSORS_MAX = 65_536
 """Most tensors in a model or gradient."""

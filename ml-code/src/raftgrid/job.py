@@ -156,6 +156,7 @@ class Job:
         *,
         schedule: Optional[Schedule] = None,
         combine: Optional[Combination] = None,
+        update_bits: int = 0,
     ) -> PushResult:
         """Offers the first model. Call it in every process, before `rounds`.
 
@@ -169,12 +170,14 @@ class Job:
         schedule: changes the learning rate over the rounds. The default is a constant one.
         combine: combines the gradients of a round into one. The default is that of the job, usually
             `Mean()`.
+        update_bits: 4 to 8, for slow links. Each step of the optimizer is rounded to this many bits,
+            and the next step makes up for the error. Workers then download only the steps.
 
         The outcome is MISMATCH if this process made another model. Training continues with the
         model of the job, but isn't reproducible. Raises RaftgridError if the model is empty or not
         finite, and ValueError for a schedule with FedAvg.
         """
-        rule = RoundRule(optimizer or SGD(), schedule, None if combine is None else combine.rule())
+        rule = RoundRule(optimizer or SGD(), schedule, None if combine is None else combine.rule(), update_bits)
         self._expects_deltas = isinstance(optimizer, (FedAvg, FedAvgM, FedAdam, DiLoCo))
         if _trees.is_module(params):
             self._untrained = _torch.untrained(params)

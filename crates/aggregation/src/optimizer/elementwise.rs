@@ -36,6 +36,9 @@ pub(crate) trait Elementwise<const N: usize> {
     /// Returns the update of one element in step `step` (initially 1). It maps (parameter, combined
     /// contribution, slots) to (parameter, slots).
     fn rule<E: Element>(&self, step: u64) -> impl Fn(E, E, [E; N]) -> (E, [E; N]);
+    /// May change the results of the rule for a tensor, or for a part that begins at a multiple of
+    /// `ROUNDING_BLOCK_ELEMENTS`.
+    fn after_rule<E: Element>(&self, _before: &[u8], _after: &mut [u8], _slots: [&mut [u8]; N]) {}
 }
 
 /// Returns the layout of the state: the slots of each tensor, and the step number if the algorithm
@@ -132,14 +135,17 @@ pub(crate) fn step_tensor<E: Element, const N: usize>(
     gradient: &[u8],
     slots: [Option<&[u8]>; N],
     data_out: &mut [u8],
-    slots_out: [&mut [u8]; N],
+    mut slots_out: [&mut [u8]; N],
 ) {
     let starts = algorithm.slots().map(|slot| E::from_f64(slot.start));
     match step {
-        Some(step) => update_tensor(algorithm.rule::<E>(step), starts, data, gradient, slots, data_out, slots_out),
+        Some(step) => {
+            update_tensor(algorithm.rule::<E>(step), starts, data, gradient, slots, data_out, &mut slots_out);
+            algorithm.after_rule::<E>(data, data_out, slots_out);
+        }
         None => {
             let subtract = |parameter: E, change: E, slots: [E; N]| (parameter - change, slots);
-            update_tensor(subtract, starts, data, gradient, slots, data_out, slots_out);
+            update_tensor(subtract, starts, data, gradient, slots, data_out, &mut slots_out);
         }
     }
 }
@@ -152,7 +158,7 @@ fn update_tensor<E: Element, const N: usize>(
     gradient: &[u8],
     slots: [Option<&[u8]>; N],
     data_out: &mut [u8],
-    mut slots_out: [&mut [u8]; N],
+    slots_out: &mut [&mut [u8]; N],
 ) {
     let mut p = [E::ZERO; BLOCK_ELEMENTS];
     let mut g = [E::ZERO; BLOCK_ELEMENTS];

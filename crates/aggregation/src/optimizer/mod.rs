@@ -29,6 +29,7 @@ pub mod diloco;
 pub mod fedadam;
 pub mod fedavg;
 pub mod fedavgm;
+pub mod rounding;
 pub mod settings;
 pub mod sgd;
 
@@ -37,6 +38,7 @@ use raftgrid_proto::v1::Optimizer;
 use crate::frame::{Frame, FrameError, Layout};
 use crate::mean::Mean;
 use elementwise::Elementwise;
+use rounding::WithRounding;
 
 pub use adam::{Adam, ADAM};
 pub use adamw::{AdamW, ADAMW};
@@ -170,7 +172,18 @@ impl ServerOptimizer {
         combined: &Mean,
         state: Option<&Frame<'_>>,
     ) -> Result<StepOutput, OptimizerError> {
-        self.visit(Step { model, combined, state })
+        self.rounded_step(0, model, combined, state)
+    }
+
+    /// Like `step`, but rounded to `bits` unless that is 0.
+    pub(crate) fn rounded_step(
+        &self,
+        bits: u32,
+        model: &Frame<'_>,
+        combined: &Mean,
+        state: Option<&Frame<'_>>,
+    ) -> Result<StepOutput, OptimizerError> {
+        self.visit(WithRounding { bits, visitor: Step { model, combined, state } })
     }
 }
 

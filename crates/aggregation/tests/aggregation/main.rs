@@ -4,6 +4,7 @@ mod common;
 mod golden;
 mod guards;
 mod properties;
+mod rounding;
 mod strategies;
 mod strategy_properties;
 mod streams;

@@ -222,7 +222,7 @@ proptest! {
         let random = &mut Random(seed);
         let layout = layout(random);
         let (mut model, mut state) = (frame(&layout, random), None::<Vec<u8>>);
-        let rule = rule(random, algorithm, strategy);
+        let rule = RoundRule { update_bits: [0, 0, 4, 8][random.below(4)], ..rule(random, algorithm, strategy) };
         // Windows of one element are slow, so the window grows with the layout.
         let window = window.max(layout.elements() / 100);
         for _ in 0..2 {

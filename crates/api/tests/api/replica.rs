@@ -299,7 +299,8 @@ impl DataPlane for Handle {
     fn open_model(&self, query: &ModelQuery) -> Result<(u64, Box<dyn Download>), CallError> {
         let mut state = self.0.state();
         state.queries.push(query.clone());
-        let model = state.models.get(&query.job_id).cloned();
+        let older = query.version.and_then(|version| state.models.get(&format!("{}@{version}", query.job_id)));
+        let model = older.or(state.models.get(&query.job_id)).cloned();
         Ok((4, Box::new(Kept(model.ok_or_else(|| CallError::NotFound("no model".to_owned()))?))))
     }
 

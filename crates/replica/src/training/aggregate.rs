@@ -317,6 +317,7 @@ mod tests {
                 beta1: self.number(usual(moments, 0.9)),
                 beta2: self.number(usual(moments, 0.99)),
                 epsilon: self.number(usual(moments, 1e-8)),
+                update_bits: if self.below(4) == 0 { self.below(10) as u32 } else { 0 },
                 algorithm,
                 ..Optimizer::default()
             };

@@ -7,7 +7,7 @@ use raftgrid_aggregation::{check_model_source, GuardLimits};
 use raftgrid_crashpoint::{reach, Point};
 use raftgrid_manifest::watched::{self, Watched};
 use raftgrid_manifest::{views, Rows};
-use raftgrid_proto::v1::{Ack, AckOutcome, Command_oneof_kind, CommitModel, JobPhase, JobRow, Outcome};
+use raftgrid_proto::v1::{Ack, AckOutcome, Command_oneof_kind, CommitModel, FailureReason, JobPhase, JobRow, Outcome};
 
 use crate::artifacts::sources::{rejection, FinishedFile, SpooledFile};
 use crate::artifacts::store::Description;
@@ -104,7 +104,12 @@ fn commit(
     let FinishedFile { writer, digest } = file;
     if job.get_job().has_model {
         let (rows, _) = uploads.artifacts.views.view();
-        return compare_with_model_0(rows.as_ref(), job, digest);
+        return compare_with_model_0(rows.as_ref(), job, meta.offered_digest.unwrap_or(digest));
+    }
+    if meta.offered_digest.is_some() {
+        let mut ack = refusal(AckOutcome::ACK_STALE, "the job needs the model itself".to_owned());
+        ack.set_failure(FailureReason::REASON_UPLOAD_INCOMPLETE);
+        return Ok(ack);
     }
     let spooled = SpooledFile(writer.reader()?);
     if let Err(error) = check_model_source(&spooled, &GuardLimits::default()) {

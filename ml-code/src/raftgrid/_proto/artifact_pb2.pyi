@@ -43,12 +43,14 @@ class PutArtifactResponse(_message.Message):
     def __init__(self, artifact_id: _Optional[str] = ..., digest: _Optional[bytes] = ..., existing: bool = ..., version: _Optional[int] = ...) -> None: ...
 
 class GetArtifactRequest(_message.Message):
-    __slots__ = ("artifact", "offset")
+    __slots__ = ("artifact", "offset", "slow_link")
     ARTIFACT_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
+    SLOW_LINK_FIELD_NUMBER: _ClassVar[int]
     artifact: str
     offset: int
-    def __init__(self, artifact: _Optional[str] = ..., offset: _Optional[int] = ...) -> None: ...
+    slow_link: bool
+    def __init__(self, artifact: _Optional[str] = ..., offset: _Optional[int] = ..., slow_link: bool = ...) -> None: ...
 
 class ArtifactChunk(_message.Message):
     __slots__ = ("data", "offset", "crc32c", "total_bytes", "digest", "artifact_id")
