@@ -221,6 +221,7 @@ pub(crate) const KEYS: &[Key] = &[
     key("history.max", "10000", &[]),
     key("kv.history", "1h", &[]),
     key("disk.low_water_bytes", "", &[]),
+    key("disk.cache_bytes", "", &[]),
     key("artifacts.bytes_max", "0", &[]),
     key("artifacts.principal_bytes_max", "0", &[]),
     key("artifacts.coded", "true", &[]),

@@ -72,6 +72,8 @@ pub(crate) struct Plan {
     pub artifacts: ArtifactSettings,
     /// With fewer free bytes on its disk, this replica accepts no new data.
     pub low_water_bytes: u64,
+    /// Size of the cache for blocks of the log and the state, if it isn't the default.
+    pub cache_bytes: Option<u64>,
     /// Where to copy committed artifacts, if anywhere.
     pub mirror: Option<MirrorPlan>,
     /// Settings of the Raft driver.
@@ -148,6 +150,7 @@ pub(crate) fn plan(settings: &Settings) -> Result<Plan, SettingsError> {
             inline: settings.parse("artifacts.inline")?.unwrap_or(true),
         },
         low_water_bytes: settings.bytes("disk.low_water_bytes")?.unwrap_or(LOW_WATER_BYTES),
+        cache_bytes: settings.bytes("disk.cache_bytes")?,
         mirror: mirror::plan(settings, &|name| std::env::var(name).ok())?,
         node,
         boot,

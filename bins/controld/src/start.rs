@@ -85,7 +85,7 @@ pub(crate) fn start(mut plan: Plan, logger: &Logger, shutdown: Shutdown) -> Resu
         format!("failed to create {}; set --data-dir to a writable directory", plan.data_dir.display())
     })?;
     raftgrid_durable::restrict_to_owner(&plan.data_dir, logger);
-    let disk = RocksDisk::new();
+    let disk = plan.cache_bytes.map_or_else(RocksDisk::new, |bytes| RocksDisk::with_cache_bytes(bytes as usize));
     let disk_space = DiskSpaceMonitor::with_limits(disk.clone(), &plan.data_dir, plan.low_water_bytes, BALLAST_BYTES);
     // On a full disk, this makes space for the start.
     if let Err(error) = disk_space.check() {

@@ -26,7 +26,12 @@ pub struct RocksDisk {
 impl RocksDisk {
     /// Creates a disk with its own block cache. One per process is enough.
     pub fn new() -> Self {
-        Self { cache: Cache::new_lru_cache(BLOCK_CACHE_BYTES) }
+        Self::with_cache_bytes(BLOCK_CACHE_BYTES)
+    }
+
+    /// Like `new`, with another size of the block cache.
+    pub fn with_cache_bytes(bytes: usize) -> Self {
+        Self { cache: Cache::new_lru_cache(bytes) }
     }
 
     /// Opens a tables' database that is not open, such as that of a backup, to read its rows.

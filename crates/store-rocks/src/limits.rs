@@ -24,7 +24,7 @@ pub const STATE_LEVEL0_FILES_SLOWDOWN: i32 = 192;
 pub const STATE_LEVEL0_FILES_MAX: i32 = 224;
 /// Share of deletions from which a file of the tables is compacted at once.
 pub const STATE_DELETIONS_SHARE: f64 = 0.5;
-/// Size of the block cache that both databases share.
+/// Default size of the block cache that both databases share.
 pub const BLOCK_CACHE_BYTES: usize = 24 << 20;
 /// Size of the block cache for verifying a state. It holds the index and filter of the current
 /// file.

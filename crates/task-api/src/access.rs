@@ -80,7 +80,15 @@ impl Access {
             Some((node_id, _)) if invitation.is_none() => return Err(RunError::Renamed { path, node_id }),
             _ => (config.node_id.clone(), None),
         };
-        Ok(Self { node_id, endpoints, trust: Mutex::new(trust), stored, invitation, hints: None, has_default_endpoints })
+        Ok(Self {
+            node_id,
+            endpoints,
+            trust: Mutex::new(trust),
+            stored,
+            invitation,
+            hints: None,
+            has_default_endpoints,
+        })
     }
 
     /// Lets the worker follow replicas that move. Its tasks then get the current endpoints.

@@ -85,7 +85,7 @@ impl GrpcControlPlane {
         let Some(found) = self.discovery.as_ref().and_then(|it| it.on_failure(&self.heartbeats, waited)) else {
             return;
         };
-        for client in [&self.heartbeats, &self.calls, &self.transfers, &self.logs] {
+        for client in self.clients() {
             client.switch_to(&found);
         }
     }
@@ -151,7 +151,7 @@ impl ControlPlane for GrpcControlPlane {
 
     fn heartbeat(&self, request: &HeartbeatRequest, timeout: Duration) -> Result<HeartbeatResponse, PlaneError> {
         if let Some(trust) = self.enrolment.as_ref().and_then(Enrolment::new_trust) {
-            for client in [&self.heartbeats, &self.calls, &self.transfers, &self.logs] {
+            for client in self.clients() {
                 client.replace_trust(trust.clone());
             }
         }

@@ -31,7 +31,6 @@ from ._limits import (
     ONE_CHUNK_BYTES_MAX,
     RETRY_FIRST_S,
     RETRY_MAX_S,
-    STATE_BYTES_PER_S_MIN,
     STREAM_BYTES_PER_S_MIN,
     STREAM_TIMEOUT_S,
     UNARY_TIMEOUT_S,
@@ -218,7 +217,7 @@ class AgentBackend:
         return state
 
     def put_state(self, file: File) -> str:
-        return _artifacts.put(self._client(), "", file, "shard-state", STATE_BYTES_PER_S_MIN)
+        return _artifacts.put(self._client(), "", file, "shard-state")
 
     def is_same_state(self, one: str, other: str) -> bool:
         digest = _artifacts.digest_of(self._client(), one)

@@ -29,9 +29,7 @@ class _Corrupt(Exception):
     """A chunk or a whole artifact isn't what was announced."""
 
 
-def put(
-    client: Client, name: str, data: Union[bytes, File], kind: str, bytes_per_s_min: int = STREAM_BYTES_PER_S_MIN
-) -> str:
+def put(client: Client, name: str, data: Union[bytes, File], kind: str) -> str:
     """Stores an artifact, and returns its id when it is durable. The name can be empty.
 
     Raises NameTaken, Unavailable, and RaftgridError if a replica refuses it.
@@ -46,7 +44,7 @@ def put(
             offset, more = number * SLOW_CHUNK_BYTES, {} if number else first
             yield artifact_pb2.PutArtifactChunk(data=part, offset=offset, crc32c=crc32c(part), **more)
 
-    timeout_s = STREAM_TIMEOUT_S + len(file) / bytes_per_s_min
+    timeout_s = _timeout_s(len(file))
     try:
         response = client.stream(_ARTIFACTS, "Put", lambda send, left_s: send(chunks(), timeout=left_s), timeout_s)
     except grpc.RpcError as error:

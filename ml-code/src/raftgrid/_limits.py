@@ -65,5 +65,3 @@ ROWS_MAX = 1 << 62
 """Rows of an epoch."""
 HELD_STATES_BYTES_MAX = 4 << 30
 """Bytes of shard states that a trainer keeps in memory. The newest state may be larger."""
-STATE_BYTES_PER_S_MIN = 128 * 1024
-"""Slowest upload of a shard's state that doesn't time out. It may share a slow link."""

@@ -13,7 +13,8 @@ use crate::commands::job_end::end_job;
 use crate::commands::rounds::{record_fingerprint, train_job};
 use crate::commands::trainers::{check_previous_round, trainer_of};
 use crate::commands::{
-    artifacts, assignments, inline_artifacts, job_phase, lease_holder, lookup, quarantine, rounds, row_cursors, shard_states,
+    artifacts, assignments, inline_artifacts, job_phase, lease_holder, lookup, quarantine, rounds, row_cursors,
+    shard_states,
 };
 use crate::error::{Fault, Handled};
 use crate::keys;
