@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftgrid_manifest::{keys, Change, Rows, RowsError, Table};
 use raftgrid_proto::v1::{HistoryGroup, JobRow, TaskStatus};
 
-use crate::limits::LOADED_PER_STEP_MAX;
+use crate::limits::{LOADED_PER_STEP_MAX, USUAL_ROUNDS};
 use crate::view::{decode, number};
 
 /// Tables with keys that begin with (job sequence, round). A round must come before its other rows.
@@ -104,7 +104,8 @@ impl Backlog {
     }
 }
 
-/// Returns the row of a job, and those of its rounds from the last committed one on.
+/// Returns the row of a job, and those of its rounds from the last committed one on. Of some
+/// rounds before that, it returns only the row with their times.
 fn job_rows(rows: &dyn Rows, job: u64) -> Result<Vec<Change>, RowsError> {
     let key = keys::number(job);
     let value = rows.get(Table::Job, &key)?;
@@ -113,8 +114,9 @@ fn job_rows(rows: &dyn Rows, job: u64) -> Result<Vec<Change>, RowsError> {
     };
     let mut found = vec![Change { table: Table::Job, key, value }];
     if row.get_job().get_spec().has_train() {
-        let from = keys::pair(job, row.get_job().rounds_committed.saturating_sub(1));
         for table in ROUND_TABLES {
+            let committed = if table == Table::Round { USUAL_ROUNDS as u64 } else { 1 };
+            let from = keys::pair(job, row.get_job().rounds_committed.saturating_sub(committed));
             rows.scan(table, &from, &keys::number(job + 1), &mut |key, value| {
                 found.push(Change { table, key: key.to_vec(), value: Some(value.to_vec()) });
                 true

@@ -24,6 +24,7 @@ mod leases;
 pub mod limits;
 mod liveness;
 mod outbox;
+mod overdue;
 mod retention;
 mod rounds;
 mod scheduler;

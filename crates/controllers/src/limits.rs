@@ -93,6 +93,11 @@ pub const AGEING_MS: u64 = 30_000;
 pub const DEADLINE_CHECK_MS: Millis = 500;
 /// How long round 0 waits for trainers that have a node but are not ready yet.
 pub const FIRST_ROUND_WAIT_MS: Millis = 3_000;
+/// Number of committed rounds from which the usual time of a job's rounds is taken. It is their
+/// median, so the rounds during one outage don't change it.
+pub const USUAL_ROUNDS: usize = 64;
+/// Maximum number of trainers that work on an overdue shard.
+pub const COMPUTATIONS_MAX: usize = 3;
 /// How long a shard waits for another trainer after the results of every reachable trainer were
 /// refused. After that, the job is REJECTED.
 pub const REFUSED_WAIT_MS: Millis = 20_000;

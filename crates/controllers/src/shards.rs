@@ -3,9 +3,11 @@
 //! together with CommitModel.
 //!
 //! A shard is unassigned if it has no accepted contribution and no unanswered assignment whose task
-//! lease is open. Candidates are trainers that are ready and run on a healthy, reachable node.
+//! lease is open. Candidates are trainers that are ready and run on a healthy node that isn't lost.
 //! Shards are assigned in order, each to the trainer with the least unfinished work. This spreads
 //! them evenly, and gives the same trainers the same shards in every round.
+//!
+//! A shard gets a further trainer if its node is lost, or if it is `overdue`.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +20,7 @@ use raftgrid_proto::v1::{
 use crate::limits::{ASSIGNMENTS_PER_COMMAND_MAX, FIRST_ROUND_WAIT_MS, REFUSED_WAIT_MS};
 use crate::liveness::Liveness;
 use crate::outbox::{Outbox, Subject};
+use crate::overdue::{has_delayed, overdue_at, Progress};
 use crate::step_context::StepContext;
 use crate::stop_commands::fail;
 use crate::types::Millis;
@@ -41,7 +44,7 @@ struct Plan {
     assignments: Vec<ShardAssignment>,
     /// A shard whose result was refused from every reachable trainer.
     refused_by_all: Option<u32>,
-    /// When the first node with an assignment counts as lost if it sends no further heartbeat.
+    /// When the first shard needs a further trainer if no heartbeat or gradient arrives.
     next_check: Option<Millis>,
 }
 
@@ -51,6 +54,7 @@ pub(crate) struct Shards {
     waiting_since: BTreeMap<u64, Millis>,
     /// By job: since when the results of every reachable trainer were refused for some shard.
     refused_since: BTreeMap<u64, Millis>,
+    progress: Progress,
 }
 
 impl Shards {
@@ -63,6 +67,7 @@ impl Shards {
     ) -> Option<Millis> {
         let (now, view) = (context.now, context.view);
         self.waiting_since.retain(|job, _| view.jobs.contains_key(job));
+        self.progress.forget_ended_jobs(view);
         // A job that is resumed waits again for other trainers.
         self.refused_since
             .retain(|job, _| view.jobs.get(job).is_some_and(|job| job.row.get_job().phase == JobPhase::JOB_RUNNING));
@@ -82,7 +87,13 @@ impl Shards {
                 wake = Some(wake.map_or(until, |wake| wake.min(until)));
                 continue;
             }
-            let (plan, mut commands) = plan_rounds(context, liveness, job, &policy, &mut trainers);
+            let stuck_at = self.progress.stuck_at(context, sequence, head);
+            let (mut plan, mut commands) = plan_rounds(context, liveness, job, &policy, &mut trainers);
+            if commands.is_empty() {
+                let overdue = plan_overdue(context, job, head, stuck_at, &mut trainers);
+                commands.extend(command(job, head.row.round, overdue.assignments));
+                plan.next_check = [plan.next_check, overdue.next_check].into_iter().flatten().min();
+            }
             match commands.pop() {
                 None => {}
                 Some(only) if commands.is_empty() => {
@@ -148,6 +159,12 @@ pub(crate) fn plan_next(
     // Trainers that did not finish the closed round are still working on it.
     if let Some(closed) = job.head() {
         count_unfinished(context.view, closed, &mut trainers);
+        // A trainer that hangs skips a round. Otherwise every round would be overdue, and that
+        // would soon be their usual time.
+        let is_timely = |trainer: &Trainer<'_>| !has_delayed(context, job, closed, trainer.task_id);
+        if trainers.iter().any(is_timely) {
+            trainers.retain(is_timely);
+        }
     }
     let empty = RoundView::default();
     let policy = RoundPolicy::from_job(&job.row);
@@ -204,10 +221,12 @@ fn trainers<'a>(context: &StepContext<'a>, liveness: &Liveness, job: u64) -> Vec
     trainers
 }
 
+/// A new leader trusts the nodes that it hasn't heard from yet. Otherwise the first node with a
+/// heartbeat would get all shards of a round.
 fn on_healthy_node(context: &StepContext<'_>, liveness: &Liveness, row: &TaskRow) -> bool {
     let node_id = row.get_task().get_assigned_node_id();
     let healthy = context.view.nodes.get(node_id).is_some_and(|node| node.get_node().status == NodeStatus::HEALTHY);
-    healthy && liveness.is_reachable(context, node_id)
+    healthy && liveness.lost_at(context, node_id).is_some_and(|at| context.now < at)
 }
 
 fn reject(head: &RoundView, job: &JobView, shard: u32) -> Command_oneof_kind {
@@ -347,6 +366,38 @@ fn plan_open(
         }
         let soon = lost_at.filter(|at| *at > context.now);
         plan.next_check = [plan.next_check, soon].into_iter().flatten().min();
+    }
+    plan
+}
+
+/// Gives overdue shards to idle trainers too, but not before `stuck_at`. The trainers' unfinished
+/// work is already counted.
+fn plan_overdue(
+    context: &StepContext<'_>,
+    job: &JobView,
+    head: &RoundView,
+    stuck_at: Millis,
+    trainers: &mut [Trainer<'_>],
+) -> Plan {
+    let mut plan = Plan::default();
+    // Most steps come while gradients arrive. They don't have to look at the shards.
+    let Some(first_at) = overdue_at(context, job, head, 1).map(|at| at.max(stuck_at)) else { return plan };
+    if context.now < first_at {
+        plan.next_check = Some(first_at);
+        return plan;
+    }
+    for computations in live_assignments(context.view, head).chunk_by(|a, b| a.shard == b.shard) {
+        let shard = computations[0].shard;
+        let overdue = overdue_at(context, job, head, computations.len());
+        let Some(at) = overdue.filter(|_| !head.has_contribution(shard)) else { continue };
+        if context.now < at {
+            plan.next_check = Some(plan.next_check.map_or(at, |next| next.min(at)));
+            continue;
+        }
+        // The state machine accepts a second computation only beside a first one.
+        let verify = computations.iter().any(|assignment| !assignment.verify);
+        let is_idle = |trainer: &Trainer<'_>| trainer.unfinished == 0 && !was_assigned(head, trainer, shard);
+        plan.assignments.extend(assign(trainers, shard, verify, is_idle));
     }
     plan
 }

@@ -14,7 +14,7 @@ use raftgrid_proto::v1::{
     TaskStatus,
 };
 
-use crate::limits::{AVOIDED_NODES_MAX, BUNDLE_UNUSED_MS, LOG_KEPT_MS, STATE_UNNAMED_MS};
+use crate::limits::{AVOIDED_NODES_MAX, BUNDLE_UNUSED_MS, LOG_KEPT_MS, STATE_UNNAMED_MS, USUAL_ROUNDS};
 
 /// The object that a row change concerns.
 #[derive(Clone, Debug, PartialEq)]
@@ -56,6 +56,10 @@ pub(crate) struct JobView {
     /// Rounds by number: the oldest uncommitted round (or the last round of the job), and later
     /// rounds that already collect contributions.
     rounds: BTreeMap<u64, RoundView>,
+    /// How long the newest committed rounds took, by number.
+    round_ms: BTreeMap<u64, u64>,
+    /// The median of these times. `None` before the first commit.
+    pub(crate) usual_round_ms: Option<u64>,
 }
 
 /// A round and its contributions.
@@ -90,10 +94,23 @@ impl JobView {
         self.rounds.values().skip(1)
     }
 
+    fn note_round_time(&mut self, row: &RoundRow) {
+        self.round_ms.insert(row.round, row.committed_at_ms.saturating_sub(row.opened_at_ms));
+        if self.round_ms.len() > USUAL_ROUNDS {
+            self.round_ms.pop_first();
+        }
+        let mut times: Vec<u64> = self.round_ms.values().copied().collect();
+        times.sort_unstable();
+        self.usual_round_ms = Some(times[(times.len() - 1) / 2]);
+    }
+
     fn put_round(&mut self, row: RoundRow) {
         let (number, oldest) = (row.round, self.rounds.keys().next().copied());
         if oldest.is_some_and(|oldest| number < oldest) {
             return;
+        }
+        if row.phase == RoundPhase::ROUND_COMMITTED && row.opened_at_ms != 0 {
+            self.note_round_time(&row);
         }
         self.rounds.entry(number).or_default().row = row;
         while self.rounds.len() > 1 {
