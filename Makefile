@@ -110,6 +110,8 @@ test: test-deps check venv etcd next programs browser ## Run all tests: check, P
 	'$(BIN)/raftgrid-chaos' --short --seed '$(SEED)'
 	$(call say,Equal models while processes crash at crash points: a short campaign)
 	'$(BIN)/raftgrid-chaos' --short $(BITS)
+	$(call say,A short storm: every shard counts while trainers and workers and leaders fail)
+	'$(BIN)/raftgrid-chaos' --short $(STORM)
 	$(call say,Benchmarks: one run each)
 	cargo bench $(LOCKED) --workspace --bench '*' -- --test
 	@printf '\n== all tests passed\n'
@@ -159,6 +161,14 @@ RUNS ?= 40
 .PHONY: prove-bits
 prove-bits: programs venv ## Train a model RUNS times while processes crash; all models must be equal (half an hour)
 	'$(BIN)/raftgrid-chaos' $(BITS) --runs '$(RUNS)'
+
+# Options of raftgrid-chaos for its part `storm`. Example: make storm STORM_FLAGS='--trainers 8'
+STORM_PYTHON ?= $(PYTHON)
+STORM_SCRIPT ?= $(CURDIR)/crates/chaos/scripts/diloco.py
+STORM = --only storm --seed '$(SEED)' --python '$(STORM_PYTHON)' --python-path '$(CURDIR)/ml-code/src' --train '$(STORM_SCRIPT)'
+.PHONY: storm
+storm: programs venv ## Kill, stall and partition 32 DiLoCo trainers for half an hour; every shard must count in every sync
+	'$(BIN)/raftgrid-chaos' $(STORM) $(STORM_FLAGS)
 
 .PHONY: soak
 soak: programs venv ## Check for two hours that memory, disk space and failover time don't grow (docs/how-to/run-the-campaigns.md)

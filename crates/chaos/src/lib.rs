@@ -29,6 +29,7 @@ pub mod report;
 pub mod shared;
 pub mod soak;
 mod soak_load;
+pub mod storm;
 pub mod train;
 pub mod upgrade;
 pub mod verdict;

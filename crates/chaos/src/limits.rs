@@ -59,3 +59,13 @@ pub const RESTART_PAUSE_MS_MAX: u64 = 400;
 pub const STOPPED_ROUNDS: u64 = 10;
 /// Number of rounds after which a crash point that wasn't reached is armed everywhere again.
 pub const REARM_ROUNDS: u64 = 5;
+/// Maximum number of trainers in a storm. Their namespaces share 253 addresses.
+pub const STORM_TRAINERS_MAX: usize = 250;
+/// Pause between the kill of a worker or leader in a storm and its restart.
+pub const STORM_RESTART_PAUSE: Duration = Duration::from_millis(500);
+/// Pause between two looks at the workers of a storm. Times are measured this exactly.
+pub const STORM_CHECK_PAUSE: Duration = Duration::from_millis(50);
+/// Pause between two looks at the job of a storm.
+pub const STORM_WATCH_PAUSE: Duration = Duration::from_millis(250);
+/// Number of rounds between two audits in a storm. The ledger has the last 100.
+pub const STORM_AUDIT_ROUNDS: u64 = 25;

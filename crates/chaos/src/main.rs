@@ -14,6 +14,7 @@ use raftgrid_chaos::nemesis::Fault;
 use raftgrid_chaos::power::{damage, rebuild, record};
 use raftgrid_chaos::report::{self, PartResult};
 use raftgrid_chaos::soak::{soak, Soak};
+use raftgrid_chaos::storm::{storm, Storm};
 use raftgrid_chaos::train::Train;
 use raftgrid_chaos::upgrade::{upgrade, Upgrade};
 use raftgrid_manifest::CLUSTER_VERSION;
@@ -30,8 +31,8 @@ struct Options {
     /// Run a short version that takes about 90 seconds.
     #[structopt(long)]
     short: bool,
-    /// Run only these parts: kills, five, members, upgrade, netns, disk, clocks, power, soak or
-    /// bits. By default, all parts except soak and bits run. These two need --python and --train.
+    /// Run only these parts: kills, five, members, upgrade, netns, disk, clocks, power, soak, bits
+    /// or storm. By default, all parts except the last three run. These need --python and --train.
     /// With --short, clocks also runs only if it is named.
     #[structopt(long)]
     only: Vec<String>,
@@ -70,6 +71,15 @@ struct Options {
     /// Run only this one of the bits runs.
     #[structopt(long)]
     run: Option<u64>,
+    /// Number of rounds of the storm. It decides how long the storm lasts.
+    #[structopt(long)]
+    rounds: Option<u64>,
+    /// Number of workers, trainers and shards in the storm.
+    #[structopt(long)]
+    trainers: Option<usize>,
+    /// Faults of trainers and workers per hour of the storm.
+    #[structopt(long)]
+    faults_per_hour: Option<u64>,
     /// Directory in which the files of failed runs are kept.
     #[structopt(long)]
     keep: Option<PathBuf>,
@@ -147,10 +157,15 @@ fn run_parts(options: &Options, suite: &mut Suite<'_>) -> Result<()> {
     if !suite.outcomes.is_empty() {
         println!("{}", report::clusters(&suite.outcomes));
     }
-    // This part only runs if it is named, because it needs Python. It has its own make target.
+    // These parts only run if they are named, because they need Python. They have their own make
+    // targets.
     if options.only.iter().any(|only| only == "bits") {
         let wrong = suite.bits().context("bits")?;
         suite.results.push(("bits".to_owned(), wrong));
+    }
+    if options.only.iter().any(|only| only == "storm") {
+        let wrong = suite.storm().context("storm")?;
+        suite.results.push(("storm".to_owned(), wrong));
     }
     if wanted("power") {
         match record::strace_works() {
@@ -305,21 +320,41 @@ impl<'a> Suite<'a> {
     /// Checks that a train job's model is the same, bit for bit, under all faults.
     fn bits(&self) -> Result<Vec<String>> {
         let options = self.options;
-        let (Some(python), Some(script)) = (&options.python, &options.train) else {
-            anyhow::bail!("the part bits needs --python and --train");
+        let tools = self.tools(if options.short { 20 } else { 40 })?;
+        let runs = options.runs.unwrap_or(if options.short { 3 } else { 40 });
+        let campaign = Campaign { seed: options.seed, runs, short: options.short, only: options.run };
+        bits::prove(&tools, &campaign, &self.dir.join("bits"))
+    }
+
+    /// Checks that every shard counts in every round while trainers, workers and leaders fail.
+    fn storm(&self) -> Result<Vec<String>> {
+        let options = self.options;
+        let tools = self.tools(options.rounds.unwrap_or(if options.short { 30 } else { 1_200 }))?;
+        let plan = Storm {
+            seed: options.seed,
+            trainers: options.trainers.unwrap_or(if options.short { 6 } else { 32 }),
+            faults_per_hour: options.faults_per_hour.unwrap_or(if options.short { 1_800 } else { 125 }),
+            shortening: if options.short { 5 } else { 1 },
+            leader_interval: Duration::from_secs(if options.short { 10 } else { 60 }),
+            step: Duration::from_millis(if options.short { 500 } else { 1_000 }),
         };
-        let tools = Tools {
+        storm(&tools, &plan, &self.dir.join("storm"))
+    }
+
+    fn tools(&self, rounds: u64) -> Result<Tools> {
+        let options = self.options;
+        let (Some(python), Some(script)) = (&options.python, &options.train) else {
+            anyhow::bail!("this part needs --python and --train");
+        };
+        Ok(Tools {
             controld: self.controld.clone(),
             workerd: self.copy_program("workerd")?,
             gridctl: self.copy_program("gridctl")?,
             python: python.clone(),
             python_path: options.python_path.clone().unwrap_or_default(),
             script: script.clone(),
-            rounds: if options.short { 20 } else { 40 },
-        };
-        let runs = options.runs.unwrap_or(if options.short { 3 } else { 40 });
-        let campaign = Campaign { seed: options.seed, runs, short: options.short, only: options.run };
-        bits::prove(&tools, &campaign, &self.dir.join("bits"))
+            rounds,
+        })
     }
 
     /// Copies a program, so that a build during the run can't replace it.

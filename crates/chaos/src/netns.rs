@@ -1,5 +1,5 @@
-//! Runs replicas in separate network namespaces that are connected by a bridge. Needs root and
-//! `ip`.
+//! Runs replicas or workers in separate network namespaces that are connected by a bridge. Needs
+//! root and `ip`.
 //!
 //! Here the kernel drops packets, not a proxy. To block the direction from A to B, the namespace of
 //! A gets a blackhole route to B's address. That also drops A's TCP acknowledgements to B.
@@ -54,8 +54,23 @@ impl Net {
         format!("10.{}.{}.{}", self.subnet.0, self.subnet.1, at + 1)
     }
 
+    /// Returns the address at which the namespaces reach processes that are in none of them.
+    pub fn host_address(&self) -> String {
+        format!("10.{}.{}.254", self.subnet.0, self.subnet.1)
+    }
+
+    /// Returns the prefix that runs a command in a namespace.
+    pub fn wrap(&self, at: usize) -> Vec<String> {
+        ["ip", "netns", "exec"].iter().map(|word| (*word).to_owned()).chain([self.namespace(at)]).collect()
+    }
+
+    /// Connects a namespace to the bridge, or disconnects it.
+    pub fn set_link(&self, at: usize, up: bool) -> Result<()> {
+        ip(&format!("link set {}o{} {}", self.tag, at + 1, if up { "up" } else { "down" }))
+    }
+
     fn lay_out(&self) -> Result<()> {
-        let (bridge, host) = (self.bridge(), format!("10.{}.{}.254/24", self.subnet.0, self.subnet.1));
+        let (bridge, host) = (self.bridge(), format!("{}/24", self.host_address()));
         ip(&format!("link add {bridge} type bridge"))?;
         ip(&format!("addr add {host} dev {bridge}"))?;
         ip(&format!("link set {bridge} up"))?;
@@ -83,7 +98,7 @@ impl Net {
             raft_public: format!("{}:{RAFT_PORT}", self.address(at)),
             data_dir: dir.join(format!("replica-{}", at + 1)),
             log: dir.join(format!("replica-{}.log", at + 1)),
-            wrap: ["ip", "netns", "exec"].iter().map(|word| (*word).to_owned()).chain([self.namespace(at)]).collect(),
+            wrap: self.wrap(at),
             flags: vec!["--insecure".to_owned()],
             joins: false,
         };

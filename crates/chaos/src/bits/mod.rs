@@ -9,9 +9,9 @@
 
 mod account;
 mod plan;
-mod processes;
-mod python;
-mod run;
+pub(crate) mod processes;
+pub(crate) mod python;
+pub(crate) mod run;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -10,7 +10,7 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 use raftgrid_crashpoint::{last_words, Point, VARIABLE};
 
-use super::python::{self, KillOrders};
+use super::python;
 use super::Tools;
 use crate::cluster::Cluster;
 use crate::process::Process;
@@ -82,6 +82,9 @@ impl ProcessState {
 struct WorkerInstance {
     name: String,
     dir: PathBuf,
+    slots: u32,
+    /// Prefix of the command line. It must keep the process id.
+    wrap: Vec<String>,
     process: Option<Process>,
 }
 
@@ -97,7 +100,7 @@ pub struct Processes<'a> {
 
 impl<'a> Processes<'a> {
     /// Prepares the processes without starting them.
-    pub fn new(tools: &'a Tools, cluster: &'a Cluster, dir: &Path, workers: usize, kill_orders: &KillOrders) -> Self {
+    pub fn new(tools: &'a Tools, cluster: &'a Cluster, dir: &Path, workers: usize, python_path: String) -> Self {
         let replicas = cluster
             .instances()
             .iter()
@@ -105,15 +108,32 @@ impl<'a> Processes<'a> {
             .collect();
         let names: Vec<String> = (1..=workers).map(|number| format!("worker-{number}")).collect();
         let state = |name: &String| ProcessState { log: dir.join(format!("{name}.log")), ..ProcessState::default() };
-        let instance = |name: &String| WorkerInstance { name: name.clone(), dir: dir.join(name), process: None };
+        let instance = |name: &String| WorkerInstance {
+            name: name.clone(),
+            dir: dir.join(name),
+            slots: 2,
+            wrap: Vec::new(),
+            process: None,
+        };
         Self {
             tools,
             cluster,
-            python_path: format!("{}:{}", kill_orders.folder().display(), tools.python_path.display()),
+            python_path,
             replicas,
             workers: names.iter().map(state).collect(),
             instances: names.iter().map(instance).collect(),
         }
+    }
+
+    /// Sets the slots of a worker and the prefix of its command line, from its next start on.
+    pub fn configure_worker(&mut self, at: usize, slots: u32, wrap: Vec<String>) {
+        self.instances[at].slots = slots;
+        self.instances[at].wrap = wrap;
+    }
+
+    /// Returns the process id of a worker that runs.
+    pub fn worker_id(&self, at: usize) -> Option<u32> {
+        self.instances[at].process.as_ref().map(Process::id)
     }
 
     pub fn all_targets(&self) -> Vec<Target> {
@@ -171,8 +191,11 @@ impl<'a> Processes<'a> {
     fn worker_command(&self, at: usize) -> Command {
         let instance = &self.instances[at];
         let endpoints: Vec<String> = self.cluster.instances().iter().map(|instance| instance.client.clone()).collect();
-        let mut command = Command::new(&self.tools.workerd);
+        let mut words = instance.wrap.clone();
+        words.push(self.tools.workerd.display().to_string());
+        let mut command = Command::new(&words[0]);
         command
+            .args(&words[1..])
             .args([
                 "--node-id",
                 &instance.name,
@@ -181,7 +204,7 @@ impl<'a> Processes<'a> {
                 "--preset",
                 "local",
                 "--slots",
-                "2",
+                &instance.slots.to_string(),
             ])
             .arg("--dir")
             .arg(&instance.dir)
@@ -234,10 +257,14 @@ impl<'a> Processes<'a> {
         pids.flat_map(python::tasks_of).collect()
     }
 
+    /// Returns the file in which a worker records its acknowledged gradients. It may not exist yet.
+    pub fn acks_file(&self, at: usize) -> PathBuf {
+        self.instances[at].dir.join("acks.jsonl")
+    }
+
     /// Returns the files in which the workers recorded their acknowledged gradients.
     pub fn acks_files(&self) -> Vec<PathBuf> {
-        let files = self.instances.iter().map(|instance| instance.dir.join("acks.jsonl"));
-        files.filter(|file| file.is_file()).collect()
+        (0..self.instances.len()).map(|at| self.acks_file(at)).filter(|file| file.is_file()).collect()
     }
 
     /// Returns the last lines of all logs.

@@ -99,7 +99,12 @@ pub fn tasks_of(worker: u32) -> Vec<i32> {
 
 /// Kills a process. Returns false if it has already ended.
 pub fn kill(pid: i32) -> bool {
-    Pid::from_raw(pid).is_some_and(|pid| kill_process(pid, Signal::KILL).is_ok())
+    signal(pid, Signal::KILL)
+}
+
+/// Sends a signal to a process. Returns false if it has already ended.
+pub fn signal(pid: i32, signal: Signal) -> bool {
+    Pid::from_raw(pid).is_some_and(|pid| kill_process(pid, signal).is_ok())
 }
 
 #[cfg(test)]

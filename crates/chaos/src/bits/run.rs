@@ -63,7 +63,8 @@ pub fn run(tools: &Tools, plan: &Plan, dir: &Path, job: &Path) -> Result<Outcome
         cluster.set_program(at, Program { file: tools.controld.clone(), flags: flags.clone() });
     }
     let kill_orders = KillOrders::new(dir.join("python"))?;
-    let processes = Processes::new(tools, &cluster, dir, plan.workers, &kill_orders);
+    let python_path = format!("{}:{}", kill_orders.folder().display(), tools.python_path.display());
+    let processes = Processes::new(tools, &cluster, dir, plan.workers, python_path);
     let mut run = Run {
         plan: plan.clone(),
         cluster: &cluster,
@@ -415,7 +416,7 @@ fn run_client(
 
 /// Submits the job. Returns false if the caller must retry. The job's name makes retries
 /// idempotent.
-fn submit(tools: &Tools, endpoints: &[String], job: &Path, workers: usize) -> Result<bool> {
+pub fn submit(tools: &Tools, endpoints: &[String], job: &Path, workers: usize) -> Result<bool> {
     let mut command = Command::new(&tools.gridctl);
     command.args(["job", "submit"]).arg(job).args(["--set", &format!("train.trainers={workers}")]);
     command.args(["--timeout", "5s", "--endpoints", &endpoints.join(",")]).stdin(Stdio::null());

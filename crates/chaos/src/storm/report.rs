@@ -1,0 +1,69 @@
+//! Formats the figures of a storm beside their targets. They don't decide the verdict.
+
+use std::time::Duration;
+
+use comfy_table::{presets::UTF8_HORIZONTAL_ONLY, Table};
+use raftgrid_proto::v1::RoundSummary;
+
+use super::faults::Tally;
+use super::run::Outcome;
+use super::schedule::Kind;
+use super::Storm;
+use crate::report::quantile;
+
+/// Returns the milliseconds between each two syncs, from round `first` on, and the later round.
+fn pauses(rounds: &[RoundSummary], first: u64) -> Vec<(u64, u64)> {
+    // The history of a long job leaves out rounds.
+    let pairs = rounds.windows(2).filter(|pair| pair[0].round >= first && pair[0].round + 1 == pair[1].round);
+    pairs.map(|pair| (pair[1].committed_at_ms.abs_diff(pair[0].committed_at_ms), pair[1].round)).collect()
+}
+
+fn seconds(ms: Option<u64>) -> String {
+    ms.map_or_else(|| "–".to_owned(), |ms| format!("{:.1} s", ms as f64 / 1_000.0))
+}
+
+pub fn table(storm: &Storm, tally: &Tally, outcome: &Outcome) -> String {
+    let (lasted, first_round) = tally.start.map_or((Duration::ZERO, 0), |(at, round)| (at.elapsed(), round));
+    let rate = |count: u64| format!("{count} ({:.0} an hour)", count as f64 * 3_600.0 / lasted.as_secs_f64().max(1.0));
+    let pauses = pauses(&outcome.rounds, first_round);
+    let times: Vec<u64> = pauses.iter().map(|(ms, _)| *ms).collect();
+    let (usual, longest) = (quantile(&times, 0.5), quantile(&times, 1.0));
+    let slowest_round = pauses.iter().max().map_or(0, |(_, round)| *round);
+    let rounds = outcome.ledger.audit.rounds_committed;
+    let fewest = (0..rounds).map(|round| outcome.ledger.shards_of(round)).min().unwrap_or(0);
+    let on_workers: u64 = tally.faults.iter().filter(|(kind, _)| **kind != Kind::KillLeader).map(|(_, n)| n).sum();
+
+    let mut table = Table::new();
+    table.load_preset(UTF8_HORIZONTAL_ONLY);
+    table.set_header(["storm", "measured", "target"]);
+    let mut row = |name: &str, measured: String, target: &str| {
+        table.add_row([name, measured.as_str(), target]);
+    };
+    row("duration", format!("{} s, {rounds} syncs", lasted.as_secs()), "");
+    row("faults of trainers and workers", rate(on_workers), &format!("{} an hour", storm.faults_per_hour));
+    for (kind, count) in &tally.faults {
+        row(&kind.to_string(), rate(*count), "");
+    }
+    row("fewest shards in a sync", fewest.to_string(), &storm.trainers.to_string());
+    row("acknowledgements", outcome.acks.len().to_string(), "");
+    row("gradients computed twice", outcome.ledger.audit.compared.to_string(), "");
+    row("kill to next accepted gradient, median", seconds(quantile(&tally.returns_ms, 0.5)), "5 s");
+    row("kill to next accepted gradient, longest", seconds(quantile(&tally.returns_ms, 1.0)), "");
+    row("killed trainers not back at the end", tally.away.len().to_string(), "");
+    row("time between syncs, median", seconds(usual), "");
+    row("time between syncs, longest", format!("{} (round {slowest_round})", seconds(longest)), "6 s");
+    row("the same beyond the median", seconds(longest.zip(usual).map(|(longest, usual)| longest - usual)), "6 s");
+    table.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_begin_with_the_storm_and_skip_gaps_in_the_history() {
+        let summary = |(round, committed_at_ms)| RoundSummary { round, committed_at_ms, ..RoundSummary::default() };
+        let rounds = [(0, 0), (1, 9_000), (2, 10_000), (4, 30_000), (5, 33_000)].map(summary);
+        assert_eq!(pauses(&rounds, 1), [(1_000, 2), (3_000, 5)]);
+    }
+}
