@@ -3,13 +3,15 @@ use std::fmt::Write;
 use std::path::Path;
 
 const FILES: &[&str] = &[
-    "agent", "artifact", "auth", "cluster", "command", "job", "kv", "ml", "peer", "queue", "row", "schedule", "task",
-    "types",
+    "agent", "artifact", "auth", "cluster", "command", "job", "kv", "ml", "peer", "queue", "quorum", "row", "schedule",
+    "task", "types",
 ];
 
 const COMPAT: &[&str] = &["api", "raftpb", "reflection"];
 /// The API of etcd. It has a module of its own, because some of its names are also in ours.
 const ETCD: &[&str] = &["etcd_election", "etcd_kv", "etcd_lock", "etcd_rpc"];
+/// The lighthouse of torchft.
+const TORCHFT: &[&str] = &["torchft_lighthouse"];
 
 fn main() {
     // Read at run time: several checkouts can share a target directory, and so this program.
@@ -17,7 +19,7 @@ fn main() {
     let root = Path::new(&here).join("../../proto");
     let root = root.to_str().expect("the path of the checkout must be UTF-8");
     let mut files: Vec<String> = FILES.iter().map(|file| format!("{root}/raftgrid/v1/{file}.proto")).collect();
-    files.extend(COMPAT.iter().chain(ETCD).map(|file| format!("{root}/compat/{file}.proto")));
+    files.extend(COMPAT.iter().chain(ETCD).chain(TORCHFT).map(|file| format!("{root}/compat/{file}.proto")));
     // Relative, for the same reason.
     println!("cargo:rerun-if-changed=../../proto");
     protobuf_build::Builder::new().includes(&[root]).files(&files).generate();
@@ -25,10 +27,10 @@ fn main() {
     std::fs::write(Path::new(&out).join("protos/mod.rs"), modules()).expect("OUT_DIR is writable");
 }
 
-/// Declares the generated files, and the modules `v1` and `etcd` with all that is in them.
+/// Declares the generated files, and the modules `v1`, `etcd` and `torchft` with all that is in them.
 fn modules() -> String {
     let mut text = String::new();
-    for (module, groups) in [("v1", [FILES, COMPAT]), ("etcd", [ETCD, &[]])] {
+    for (module, groups) in [("v1", [FILES, COMPAT]), ("etcd", [ETCD, &[]]), ("torchft", [TORCHFT, &[]])] {
         let files = groups.concat();
         for file in &files {
             let _ = writeln!(text, "mod {file};");

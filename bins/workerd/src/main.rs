@@ -3,6 +3,7 @@
 
 mod gossip;
 mod http;
+mod lighthouse;
 mod options;
 mod run_task;
 
@@ -34,6 +35,9 @@ fn main() -> ExitCode {
     let words: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
     if words.get(1).is_some_and(|word| word == run_task::COMMAND) {
         return ExitCode::from(u8::try_from(run_task::run(&words[2..])).unwrap_or(u8::MAX));
+    }
+    if words.get(1).is_some_and(|word| word == lighthouse::COMMAND) {
+        return lighthouse::run(&words[2..]);
     }
     let (options, settings) = match open::<Options>() {
         Ok(opened) => opened,

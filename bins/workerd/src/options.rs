@@ -11,7 +11,8 @@ use raftgrid_worker::{TaskUser, WorkerConfig};
 use serde::Serialize;
 use structopt::StructOpt;
 
-/// A raftgrid worker node: registers with the control plane and runs tasks.
+/// A raftgrid worker node: registers with the control plane and runs tasks. For torchft jobs, see
+/// `workerd lighthouse`.
 #[derive(Debug, Serialize, StructOpt)]
 #[structopt(name = "workerd", rename_all = "kebab-case", setting = structopt::clap::AppSettings::AllArgsOverrideSelf)]
 pub(crate) struct Options {

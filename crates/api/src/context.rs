@@ -18,6 +18,7 @@ use crate::config::ApiConfig;
 use crate::connections::Connections;
 use crate::etcd::state::EtcdState;
 use crate::failure::Failure;
+use crate::lighthouses::Lighthouses;
 use crate::limits;
 use crate::log_files::LogStore;
 use crate::metrics::Metrics;
@@ -162,6 +163,7 @@ pub(crate) struct Core {
     pub(crate) connections: Connections,
     pub(crate) metrics: Metrics,
     pub(crate) etcd: EtcdState,
+    pub(crate) lighthouses: Lighthouses,
 }
 
 impl Core {
@@ -195,6 +197,7 @@ impl Core {
             connections: Connections::default(),
             metrics: Metrics::new(&metrics),
             etcd: EtcdState::new(progress_interval),
+            lighthouses: Lighthouses::new(),
         }
     }
 

@@ -142,6 +142,16 @@ pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 /// Bytes of the events in a response to a watch. It is only larger if the client accepts no fragments.
 pub const WATCH_RESPONSE_BYTES: usize = 1 << 20;
 
+/// Lighthouses in the leader's memory, and those of one group.
+pub const LIGHTHOUSES_MAX: usize = 512;
+pub const GROUP_LIGHTHOUSES_MAX: usize = 256;
+/// The leader may forget a lighthouse that no endpoint has polled for this time. Its key stays.
+pub const LIGHTHOUSE_IDLE: Duration = Duration::from_secs(60);
+/// Concurrent polls of lighthouses.
+pub const QUORUM_POLLS_MAX: usize = 16_384;
+/// Longest wait of a poll for its quorum. The endpoint then checks that its caller still waits.
+pub const QUORUM_WAIT_MAX: Duration = Duration::from_millis(500);
+
 /// Bytes of a log that are kept at least.
 pub const LOG_TAIL_BYTES: u64 = 1024 * 1024;
 /// A log longer than this is shortened to `LOG_TAIL_BYTES`.

@@ -12,7 +12,7 @@ use crate::log_files::LogStore;
 use crate::ports::Ports;
 use crate::router::Router;
 use crate::{
-    artifact, auth, backup, cluster, etcd, job, kv, logs, ml, node, queue, reflection, schedule, session, task,
+    artifact, auth, backup, cluster, etcd, job, kv, logs, ml, node, queue, quorum, reflection, schedule, session, task,
 };
 
 #[derive(Debug, thiserror::Error)]
@@ -63,6 +63,7 @@ impl Services {
         let router = node::register(task::register(router));
         let router = queue::register(schedule::register(job::register(ml::register(router))));
         let router = etcd::register(session::register(kv::register(router)));
+        let router = quorum::register(router);
         backup::register(cluster::register(artifact::register(router)))
     }
 }

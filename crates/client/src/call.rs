@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use protobuf::Message;
-use raftgrid_rpc::answer::ask_now;
+use raftgrid_rpc::answer::{ask, ask_now};
 use raftgrid_rpc::channel::{api_channel, bulk_api_channel, is_loopback, slow_api_channel};
 use raftgrid_rpc::grpcio::{CallOption, Client as Stub, Environment, MetadataBuilder};
 use raftgrid_rpc::methods::Rpc;
@@ -172,6 +172,24 @@ impl Client {
             self.note_failure(&endpoint, error);
         }
         result
+    }
+
+    /// Like `call_once`, but doesn't block. So a gRPC thread may run it.
+    pub async fn call_once_async<Req: Message, Resp: Message + Unpin>(
+        &self,
+        rpc: &Rpc<Req, Resp>,
+        request: &Req,
+        timeout: Duration,
+    ) -> Result<Resp, ClientError> {
+        let endpoint = self.preferred();
+        let started = ask(&self.stub(&endpoint), &rpc.method, request, self.call_option(&endpoint, timeout));
+        let answer = match started {
+            Ok(call) => call.await,
+            Err(error) => Err(error),
+        };
+        answer
+            .map_err(|error| ClientError::from_rpc(&endpoint, error))
+            .inspect_err(|error| self.note_failure(&endpoint, error))
     }
 
     /// Makes one attempt, at this endpoint (host:port).

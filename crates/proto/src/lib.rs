@@ -14,6 +14,8 @@ mod generated {
 
 /// The API of etcd 3.
 pub use generated::etcd;
+/// The lighthouse protocol of torchft.
+pub use generated::torchft;
 pub use generated::v1;
 
 /// All files of `proto/` as an encoded `FileDescriptorSet`, for server reflection.

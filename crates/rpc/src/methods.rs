@@ -3,8 +3,8 @@
 
 use grpcio::{Marshaller, Method, MethodType};
 use protobuf::Message;
-use raftgrid_proto::etcd;
 use raftgrid_proto::v1::*;
+use raftgrid_proto::{etcd, torchft};
 
 use crate::rule::{Need, Rule};
 
@@ -157,6 +157,10 @@ methods! {
     KV_DELETE [Write, audited]: Unary "/raftgrid.v1.KvService/Delete" (DeleteRequest) -> DeleteResponse;
     KV_LIST [Read]: Unary "/raftgrid.v1.KvService/List" (ListRequest) -> ListResponse;
     KV_RENEW_LEASE [Write]: Unary "/raftgrid.v1.KvService/RenewLease" (RenewLeaseRequest) -> RenewLeaseResponse;
+
+    QUORUM_POLL [Write]: Unary "/raftgrid.v1.QuorumService/Poll" (PollQuorumRequest) -> PollQuorumResponse;
+    TORCHFT_QUORUM [OtherPort]: Unary "/torchft.LighthouseService/Quorum" (torchft::LighthouseQuorumRequest) -> torchft::LighthouseQuorumResponse;
+    TORCHFT_HEARTBEAT [OtherPort]: Unary "/torchft.LighthouseService/Heartbeat" (torchft::LighthouseHeartbeatRequest) -> torchft::LighthouseHeartbeatResponse;
 
     ETCD_RANGE [Read]: Unary "/etcdserverpb.KV/Range" (etcd::RangeRequest) -> etcd::RangeResponse;
     ETCD_PUT [Write, audited]: Unary "/etcdserverpb.KV/Put" (etcd::PutRequest) -> etcd::PutResponse;

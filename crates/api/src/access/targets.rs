@@ -123,6 +123,7 @@ targets! {
     LeadershipTransferRequest => |it| [named("replica", &it.to.to_string())];
     CreateTokenRequest => |it| [named("role", role_name(it.role)), named("user", &it.principal)];
     RevokeTokenRequest => |it| [token(&it.token_id)];
+    PollQuorumRequest => |it| [named("lighthouse", &it.lighthouse)];
     SetQuotaRequest => |it| [named("group", &it.group)];
 
     AddRequest, CompareAndSetRequest => |it| [key(it.key.as_bytes()), given(&it.job_id).map(Target::Job)];

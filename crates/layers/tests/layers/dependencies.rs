@@ -28,6 +28,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("manifest", &["proto"]),
     ("aggregation", &["proto"]),
     ("controllers", &["manifest", "proto"]),
+    ("quorum", &["proto"]),
     ("driver", &[]),
     ("store", &["driver", "manifest", "crashpoint"]),
     ("store-rocks", &["store"]),
@@ -41,7 +42,9 @@ const ARROWS: &[(&str, &[&str])] = &[
     // Implements traits of driver, store and replica.
     ("transport", &["proto", "rpc", "driver", "store", "replica"]),
     // Gets rows from replica's trait `Reads`, and decodes them with the views of manifest.
-    ("api", &["proto", "rpc", "replica", "manifest"]),
+    ("api", &["proto", "rpc", "replica", "manifest", "quorum"]),
+    // Forwards calls of torchft to the leader.
+    ("lighthouse", &["proto", "rpc", "client", "quorum"]),
     // Serves data that its caller provides.
     ("http", &[]),
     // Translates HTTP to calls of the client port, and knows no method.
@@ -94,7 +97,7 @@ const ONLY_HERE: &[(&str, &[&str])] = &[
 ];
 
 /// Crates without clocks, threads, sockets, files, random numbers and logging.
-const PURE: &[&str] = &["base", "proto", "manifest", "controllers", "aggregation"];
+const PURE: &[&str] = &["base", "proto", "manifest", "controllers", "aggregation", "quorum"];
 /// Libraries that pure crates may use.
 const PURE_LIBRARIES: &[&str] =
     &["protobuf", "protobuf-build", "bytes", "sha2", "thiserror", "libm", "safetensors", "serde", "serde_json"];

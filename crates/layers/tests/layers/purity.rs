@@ -12,6 +12,7 @@ const PURE_SOURCES: &[&str] = &[
     "crates/manifest/src",
     "crates/controllers/src",
     "crates/aggregation/src",
+    "crates/quorum/src",
     "crates/driver/src/core",
     "crates/driver/src/core.rs",
     "crates/artifacts/src/coding",

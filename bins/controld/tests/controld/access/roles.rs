@@ -45,6 +45,7 @@ const ALLOWED: &[(&str, &str, &str)] = &[
     ("AuthService", "admin", "CreateToken ListTokens RevokeToken"),
     ("KvService", READERS, "Get Stat Watch List"),
     ("KvService", WRITERS, "Add CompareAndSet Delete RenewLease"),
+    ("QuorumService", WRITERS, "Poll"),
     ("KV", READERS, "Range Txn"),
     ("KV", WRITERS, "Put DeleteRange"),
     ("KV", OPERATORS, "Compact"),
@@ -64,7 +65,7 @@ const ALLOWED: &[(&str, &str, &str)] = &[
     ("Election", WRITERS, "Campaign Proclaim Resign"),
 ];
 
-const OF_OTHER_PORTS: [&str; 2] = ["AgentService", "PeerService"];
+const OF_OTHER_PORTS: [&str; 3] = ["AgentService", "LighthouseService", "PeerService"];
 /// Even an empty request would disturb the cluster, so only their refusals are tested.
 const DISTURBING: [&str; 3] = ["/Shutdown", "/SetTime", "/LeadershipTransfer"];
 

@@ -1,0 +1,132 @@
+//! The lighthouses in the leader's memory. Each belongs to one term, so a new leader starts from
+//! the keys.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use futures::channel::oneshot;
+use parking_lot::Mutex;
+use raftgrid_proto::groups::key_prefix;
+use raftgrid_quorum::{Lighthouse, Membership};
+
+use crate::failure::{exhausted, Answer, Failure};
+use crate::limits::{GROUP_LIGHTHOUSES_MAX, LIGHTHOUSES_MAX, LIGHTHOUSE_IDLE, QUORUM_POLLS_MAX};
+use crate::pool::Gate;
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LighthouseId {
+    pub(crate) term: u64,
+    pub(crate) group: String,
+    pub(crate) name: String,
+}
+
+impl LighthouseId {
+    /// Returns the key with the ids of its members.
+    pub(crate) fn key(&self) -> String {
+        format!("{}lighthouses/{}", key_prefix(&self.group), self.name)
+    }
+}
+
+/// A lighthouse, and the polls that wait for its next quorum.
+pub(crate) struct Hosted {
+    pub(crate) lighthouse: Lighthouse,
+    polls: Vec<oneshot::Sender<()>>,
+    used: Instant,
+}
+
+impl Hosted {
+    /// The receiver ends after the next `take_polls`, or when the lighthouse is forgotten.
+    pub(crate) fn subscribe(&mut self) -> oneshot::Receiver<()> {
+        let (sender, receiver) = oneshot::channel();
+        self.polls.retain(|poll| !poll.is_canceled());
+        self.polls.push(sender);
+        receiver
+    }
+
+    /// Returns the subscriptions. Dropping them wakes their polls, which need the lock. So drop them
+    /// outside of `Lighthouses::with`.
+    #[must_use]
+    pub(crate) fn take_polls(&mut self) -> Vec<oneshot::Sender<()>> {
+        std::mem::take(&mut self.polls)
+    }
+}
+
+pub(crate) struct Lighthouses {
+    pub(crate) polls: Gate,
+    started: Instant,
+    hosted: Mutex<BTreeMap<LighthouseId, Hosted>>,
+}
+
+impl Lighthouses {
+    pub(crate) fn new() -> Self {
+        let polls = Gate::new("polls of lighthouses", QUORUM_POLLS_MAX);
+        Self { polls, started: Instant::now(), hosted: Mutex::default() }
+    }
+
+    pub(crate) fn contains(&self, id: &LighthouseId) -> bool {
+        self.hosted.lock().contains_key(id)
+    }
+
+    /// Does nothing if another poll has already added it.
+    pub(crate) fn add(&self, id: &LighthouseId, stored: Membership) -> Answer<()> {
+        self.forget_unused(id.term);
+        let mut hosted = self.hosted.lock();
+        if hosted.contains_key(id) {
+            return Ok(());
+        }
+        let of_group = hosted.keys().filter(|other| other.group == id.group).count();
+        if hosted.len() >= LIGHTHOUSES_MAX || of_group >= GROUP_LIGHTHOUSES_MAX {
+            let limits = format!("at most {LIGHTHOUSES_MAX}, and {GROUP_LIGHTHOUSES_MAX} of one group");
+            return Err(exhausted(format!("too many lighthouses ({limits})")));
+        }
+        let lighthouse = Lighthouse::new(self.now_us(), id.term, stored);
+        hosted.insert(id.clone(), Hosted { lighthouse, polls: Vec::new(), used: Instant::now() });
+        Ok(())
+    }
+
+    /// Forgets the idle lighthouses, and those of terms before `term`.
+    pub(crate) fn forget_unused(&self, term: u64) {
+        let is_unused =
+            |id: &LighthouseId, hosted: &mut Hosted| id.term < term || hosted.used.elapsed() > LIGHTHOUSE_IDLE;
+        let forgotten: Vec<_> = self.hosted.lock().extract_if(.., is_unused).collect();
+        // This wakes their polls, so the lock must be free.
+        drop(forgotten);
+    }
+
+    /// Calls `change` with the lighthouse and the time in microseconds.
+    pub(crate) fn with<T>(&self, id: &LighthouseId, change: impl FnOnce(&mut Hosted, u64) -> T) -> Answer<T> {
+        let mut all = self.hosted.lock();
+        let hosted = all.get_mut(id).ok_or_else(leader_changed)?;
+        hosted.used = Instant::now();
+        Ok(change(hosted, self.now_us()))
+    }
+
+    fn now_us(&self) -> u64 {
+        self.started.elapsed().as_micros() as u64
+    }
+}
+
+pub(crate) fn leader_changed() -> Failure {
+    Failure::Unavailable("the leader has changed; try again".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(term: u64, group: &str, name: usize) -> LighthouseId {
+        LighthouseId { term, group: group.to_owned(), name: name.to_string() }
+    }
+
+    #[test]
+    fn a_group_has_its_own_keys_and_a_share_of_the_lighthouses() {
+        assert_eq!([id(1, "shared", 1).key(), id(1, "a", 1).key()], ["lighthouses/1", "groups/a/lighthouses/1"]);
+        let lighthouses = Lighthouses::new();
+        let add = |id: LighthouseId| lighthouses.add(&id, Membership::default()).is_ok();
+        assert!((0..GROUP_LIGHTHOUSES_MAX).all(|name| add(id(1, "a", name))));
+        assert!(!add(id(1, "a", GROUP_LIGHTHOUSES_MAX)));
+        assert!(add(id(1, "b", 0)));
+        assert!(add(id(2, "a", GROUP_LIGHTHOUSES_MAX)), "a new term forgets the others");
+        assert!(!lighthouses.contains(&id(1, "b", 0)));
+    }
+}

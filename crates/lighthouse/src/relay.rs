@@ -1,0 +1,127 @@
+//! Passes heartbeats and requests to the leader.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures::channel::oneshot;
+use futures::executor::block_on;
+use parking_lot::{Condvar, Mutex};
+use raftgrid_client::{Client, ClientError};
+use raftgrid_proto::torchft::QuorumMember;
+use raftgrid_proto::v1::{FormedQuorum, PollQuorumRequest, QuorumRequest};
+use raftgrid_quorum::limits::MEMBERS_MAX;
+use raftgrid_quorum::Session;
+use raftgrid_rpc::methods::QUORUM_POLL;
+use slog::{info, warn, Logger};
+
+/// Pause between two polls with heartbeats. They also make the leader look at its timeouts.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
+/// Pause between two attempts to find the leader.
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
+/// Timeout of a poll with heartbeats. After it, the next replica is tried.
+const HEARTBEAT_POLL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout of a poll with a request, which the leader holds for up to half a second.
+const REQUEST_POLL_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Failed attempts in a row after which the log says so. An election takes fewer.
+const QUIET_FAILURES: u64 = 100;
+
+pub(crate) struct Relay {
+    pub(crate) logger: Logger,
+    client: Client,
+    /// Has the name and the settings.
+    template: PollQuorumRequest,
+    endpoint: u64,
+    sequence: AtomicU64,
+    session: Mutex<Session>,
+    /// The members whose heartbeats the leader doesn't have yet.
+    heard: Mutex<BTreeSet<String>>,
+    /// Calls whose last attempt has failed. They try again after the next heartbeat.
+    stalled: Mutex<Vec<oneshot::Sender<()>>>,
+    has_stalled: Condvar,
+}
+
+impl Relay {
+    pub(crate) fn new(client: Client, template: PollQuorumRequest, logger: Logger) -> Self {
+        Self {
+            logger,
+            client,
+            template,
+            endpoint: uuid::Uuid::new_v4().as_u64_pair().1,
+            sequence: AtomicU64::new(1),
+            session: Mutex::default(),
+            heard: Mutex::default(),
+            stalled: Mutex::default(),
+            has_stalled: Condvar::new(),
+        }
+    }
+
+    pub(crate) fn hear(&self, id: String) {
+        let mut heard = self.heard.lock();
+        if heard.len() < MEMBERS_MAX {
+            heard.insert(id);
+        }
+    }
+
+    /// Returns the poll for all attempts of a new call.
+    pub(crate) fn new_call(&self, member: QuorumMember) -> PollQuorumRequest {
+        let (endpoint, sequence) = (self.endpoint, self.sequence.fetch_add(1, Ordering::Relaxed));
+        let mut poll = self.template.clone();
+        poll.set_request(QuorumRequest { endpoint, sequence, member: Some(member).into(), ..QuorumRequest::default() });
+        poll
+    }
+
+    /// Makes one attempt. `None`: there is no quorum yet.
+    pub(crate) async fn poll(&self, poll: &mut PollQuorumRequest) -> Result<Option<FormedQuorum>, ClientError> {
+        let timeout = if poll.has_request() { REQUEST_POLL_TIMEOUT } else { HEARTBEAT_POLL_TIMEOUT };
+        self.session.lock().prepare(poll);
+        let response = self.client.call_once_async(&QUORUM_POLL, &*poll, timeout).await?;
+        Ok(self.session.lock().accept(poll, response))
+    }
+
+    /// Makes the thread for heartbeats look for the leader soon, and waits for its attempt.
+    pub(crate) async fn next_heartbeat(&self) {
+        let (sender, receiver) = oneshot::channel();
+        self.stalled.lock().push(sender);
+        self.has_stalled.notify_one();
+        let _ = receiver.await;
+    }
+
+    /// Never returns. Also polls without heartbeats, because a new leader needs this endpoint's quorum.
+    pub(crate) fn send_heartbeats(&self) {
+        let mut failures = 0_u64;
+        loop {
+            let ids = std::mem::take(&mut *self.heard.lock());
+            let mut poll = self.template.clone();
+            poll.heartbeats = ids.iter().cloned().collect();
+            let outcome = block_on(self.poll(&mut poll));
+            let has_leader = outcome.is_ok();
+            match outcome {
+                Ok(_) if failures >= QUIET_FAILURES => info!(self.logger, "the leader answers again"),
+                Err(error) if failures + 1 == QUIET_FAILURES => {
+                    warn!(self.logger, "failed to send heartbeats; trying again"; "cause" => %error);
+                }
+                _ => {}
+            }
+            failures = if has_leader { 0 } else { failures + 1 };
+            let stalled = std::mem::take(&mut *self.stalled.lock());
+            for call in stalled {
+                let _ = call.send(());
+            }
+            let has_arrived = has_leader && self.session.lock().is_established();
+            if !has_arrived {
+                ids.into_iter().for_each(|id| self.hear(id));
+            }
+            self.pause(has_arrived || failures > QUIET_FAILURES);
+        }
+    }
+
+    /// A long pause ends early if a call needs the leader.
+    fn pause(&self, is_long: bool) {
+        std::thread::sleep(RETRY_PAUSE);
+        let mut stalled = self.stalled.lock();
+        if is_long && stalled.is_empty() {
+            self.has_stalled.wait_for(&mut stalled, HEARTBEAT_INTERVAL - RETRY_PAUSE);
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! torchft.LighthouseService.
+
+use std::sync::{Arc, Once};
+
+use futures::future::poll_fn;
+use futures::SinkExt;
+use protobuf::Message;
+use raftgrid_client::ClientError;
+use raftgrid_proto::torchft::*;
+use raftgrid_proto::v1::FormedQuorum;
+use raftgrid_quorum::{check_id, check_member};
+use raftgrid_rpc::grpcio::{RpcContext, RpcStatus, RpcStatusCode, ServerStreamingSink, Service, UnarySink, WriteFlags};
+use raftgrid_rpc::methods::{TORCHFT_HEARTBEAT, TORCHFT_QUORUM};
+use raftgrid_rpc::serve::Handlers;
+use raftgrid_rpc::status::status;
+use slog::warn;
+
+use crate::relay::Relay;
+use crate::TESTED_TORCHFT;
+
+/// A stream with one response is the same on the wire as a unary call. But only a stream notices that
+/// its caller has died or given up, and must no longer count as a member.
+type QuorumSink = ServerStreamingSink<LighthouseQuorumResponse>;
+
+pub(crate) fn build(relay: &Arc<Relay>) -> Service {
+    let (for_quorums, for_heartbeats) = (relay.clone(), relay.clone());
+    let quorum = move |ctx: RpcContext<'_>, request: LighthouseQuorumRequest, mut sink: QuorumSink| {
+        let relay = for_quorums.clone();
+        ctx.spawn(async move {
+            let _ = match wait_for_quorum(&relay, request, &mut sink).await {
+                Ok(quorum) => match sink.send((response(quorum), WriteFlags::default())).await {
+                    Ok(()) => sink.close().await,
+                    failed => failed,
+                },
+                Err(refusal) => sink.fail(refusal).await,
+            };
+        });
+    };
+    let heartbeat = move |ctx: RpcContext<'_>,
+                          request: LighthouseHeartbeatRequest,
+                          sink: UnarySink<LighthouseHeartbeatResponse>| {
+        note_unknown_fields(&for_heartbeats, &request);
+        let sent = match check_id(&request.replica_id) {
+            Ok(()) => {
+                for_heartbeats.hear(request.replica_id);
+                sink.success(LighthouseHeartbeatResponse::new())
+            }
+            Err(why) => sink.fail(status(RpcStatusCode::INVALID_ARGUMENT, why)),
+        };
+        ctx.spawn(async move {
+            let _ = sent.await;
+        });
+    };
+    Handlers::new().server_streaming(&TORCHFT_QUORUM, quorum).unary(&TORCHFT_HEARTBEAT, heartbeat).build()
+}
+
+/// Repeats the request until there is a quorum, the cluster refuses it for good, or the call ends.
+async fn wait_for_quorum(
+    relay: &Relay,
+    mut request: LighthouseQuorumRequest,
+    sink: &mut QuorumSink,
+) -> Result<FormedQuorum, RpcStatus> {
+    note_unknown_fields(relay, &request);
+    note_unknown_fields(relay, request.get_requester());
+    let member = request.take_requester();
+    check_member(&member).map_err(|why| status(RpcStatusCode::INVALID_ARGUMENT, why))?;
+    let mut poll = relay.new_call(member);
+    // gRPC also ends a call at its deadline.
+    while poll_fn(|cx| sink.poll_ready_unpin(cx)).await.is_ok() {
+        match relay.poll(&mut poll).await {
+            Ok(Some(quorum)) => return Ok(quorum),
+            Ok(None) => {}
+            Err(error) => match refusal(&error) {
+                Some(code) => return Err(status(code, error.to_string())),
+                None => relay.next_heartbeat().await,
+            },
+        }
+    }
+    Err(status(RpcStatusCode::CANCELLED, "the call has ended"))
+}
+
+/// Returns the code for an error that no further attempt can avoid.
+fn refusal(error: &ClientError) -> Option<RpcStatusCode> {
+    match error {
+        ClientError::Denied(_) | ClientError::StaleLease(_) => Some(RpcStatusCode::PERMISSION_DENIED),
+        ClientError::Invalid(_) => Some(RpcStatusCode::INVALID_ARGUMENT),
+        ClientError::Unimplemented(_) => Some(RpcStatusCode::UNIMPLEMENTED),
+        _ => None,
+    }
+}
+
+fn response(formed: FormedQuorum) -> LighthouseQuorumResponse {
+    let (seconds, nanos) = ((formed.unix_ms / 1_000) as i64, (formed.unix_ms % 1_000) as i32 * 1_000_000);
+    let quorum = Quorum {
+        quorum_id: formed.number as i64,
+        participants: formed.requests.into_iter().map(|mut request| request.take_member()).collect(),
+        created: Some(Timestamp { seconds, nanos, ..Timestamp::default() }).into(),
+        ..Quorum::default()
+    };
+    LighthouseQuorumResponse { quorum: Some(quorum).into(), ..LighthouseQuorumResponse::default() }
+}
+
+/// Unknown fields are the only sign of another version of torchft.
+fn note_unknown_fields(relay: &Relay, message: &impl Message) {
+    static WARNING: Once = Once::new();
+    if message.get_unknown_fields().iter().next().is_some() {
+        WARNING.call_once(|| {
+            warn!(relay.logger, "torchft sends unknown fields; raftgrid is tested with torchft {}", TESTED_TORCHFT);
+        });
+    }
+}
