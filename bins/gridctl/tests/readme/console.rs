@@ -57,6 +57,7 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     ("docs/how-to/recover-from-a-lost-majority.md", recover),
     ("docs/how-to/replace-a-replica.md", replace_a_replica),
     ("docs/tutorial/add-a-second-machine.md", add_a_second_machine),
+    ("docs/tutorial/bring-your-own-code/torchft.md", torchft),
 ];
 
 fn runnable_commands(page: &str) -> VecDeque<String> {
@@ -192,6 +193,20 @@ fn call_python_functions(session: &mut Session) {
     session.start(".venv/bin/python -m raftgrid.serve");
     session.repeat_until("gridctl node ls", |nodes| nodes.contains("calls-1"));
     session.run("gridctl task submit");
+}
+
+/// Leaves out the training, which ml-code/tests/doors/test_torchft.py runs.
+fn torchft(session: &mut Session) {
+    session.run("gridctl dev up");
+    let state = DevState::expect(&session.sandbox.path(".raftgrid-dev")).expect("the cluster is up");
+    session.replace("127.0.0.1:40051,127.0.0.1:40052,127.0.0.1:40053", &state.endpoints().join(","));
+    session.replace("python ml-code/examples/torchft/train.py", "sh -c 'echo got $TORCHFT_LIGHTHOUSE' sh");
+    for _ in 0..2 {
+        assert!(session.run("workerd lighthouse").contains("got http://127.0.0.1:"));
+    }
+    session.succeed("gridctl kv put lighthouses/example group-0");
+    session.run("gridctl dev kill");
+    session.run("gridctl kv get");
 }
 
 /// Runs one replica with the page's settings, and one worker.
