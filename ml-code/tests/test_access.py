@@ -54,7 +54,7 @@ def test_a_task_token_is_the_same_as_in_rust():
 def test_each_kind_of_call_has_the_token_over_tls(user):
     keys, client = Keys(), client_from_environment()
     keys.put("k", b"v")
-    keys._watch("k", 60.0)
+    keys.watch("k", 60.0)
     assert keys.get("k").data == b"v"
     assert _artifacts.get(client, _artifacts.put(client, "a", b"data", "file")) == b"data"
     assert user.calls == [(method, f"Bearer {SECRET}") for method in ("Add", "Watch", "Get", "Put", "Get")]
@@ -110,7 +110,7 @@ def test_the_option_comes_before_the_variable_and_the_login(plain, tmp_path, mon
 @pytest.mark.parametrize("code", [grpc.StatusCode.UNAUTHENTICATED, grpc.StatusCode.PERMISSION_DENIED])
 def test_a_denied_call_is_not_retried_and_its_error_has_no_token(user, code):
     keys, client = Keys(), client_from_environment(waits=True)
-    calls = [lambda: keys.get("k"), lambda: keys.put("k", b""), lambda: keys._watch("k", 60.0)]
+    calls = [lambda: keys.get("k"), lambda: keys.put("k", b""), lambda: keys.watch("k", 60.0)]
     calls += [lambda: _artifacts.get(client, "a"), lambda: _artifacts.put(client, "a", b"", "file")]
     for call in calls:
         user.refusals = [refusal(code)]
@@ -145,7 +145,7 @@ def test_probes_and_watches_use_keys_of_the_group(user, monkeypatch):
     monkeypatch.setattr(_client, "PROBE_INTERVAL_S", 0.0)
     keys = Keys()
     keys.put("k", b"v")
-    keys._watch("k", 1.0)
+    keys.watch("k", 1.0)
     read = {user.read_keys.get(timeout=60) for _ in range(2)}
     assert read == {"groups/vision/raftgrid/probe", "groups/vision/k"}
 

@@ -21,6 +21,7 @@ use crate::context::{Context, Global};
 use crate::debug::{self, DebugCommand};
 use crate::demo::{self, Demo};
 use crate::dev::{self, Dev};
+use crate::flower::{self, Flower};
 use crate::job::{self, Job};
 use crate::kv::{self, Kv};
 use crate::member::{self, Member};
@@ -52,6 +53,9 @@ pub(crate) enum Command {
     Dev(Dev),
     /// Train a model: upload a script with its folder and run it in rounds
     Train(Train),
+    /// Flower apps, as they are: run
+    #[structopt(setting = AppSettings::SubcommandRequired)]
+    Flower(Flower),
     /// Jobs: submit, ls, describe, logs, wait, cancel, …
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Job(Job),
@@ -133,6 +137,7 @@ impl Command {
         match self {
             // These create their object. A refusal is about another one, such as a queue.
             Self::Train(_)
+            | Self::Flower(_)
             | Self::Apply(_)
             | Self::Job(Job::Submit { .. })
             | Self::Schedule(Schedule::Apply { .. })
@@ -154,6 +159,7 @@ impl Command {
         match self {
             Self::Dev(command) => dev::run(context, command),
             Self::Train(args) => train::run(context, &args),
+            Self::Flower(command) => flower::run(context, command),
             Self::Job(command) => job::run(context, command),
             Self::Task(command) => task::run(context, command),
             Self::Node(command) => node::run(context, command),

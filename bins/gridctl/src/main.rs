@@ -14,6 +14,7 @@ mod context;
 mod debug;
 mod demo;
 mod dev;
+mod flower;
 mod job;
 mod kv;
 mod kv_import;

@@ -454,7 +454,7 @@ fn an_input_must_exist_unless_it_can_appear_later() {
 fn only_training_jobs_have_an_audit() {
     let dev = Dev::up(1, 0);
     let line = dev.refused(&["job", "audit", "probe"]);
-    assert!(line.contains("only training jobs have an audit; try: gridctl job describe probe"), "{line}");
+    assert!(line.contains("only training jobs and Flower runs have one; try: gridctl job describe probe"), "{line}");
 }
 
 #[test]

@@ -6,7 +6,7 @@ Chunks are small, because the link may be slow and a replica waits only so long 
 from __future__ import annotations
 
 import hashlib
-from typing import Any, Dict, Iterator, Optional, Tuple, Union
+from typing import Any, Dict, Iterator, List, Optional, Tuple, Union
 
 import grpc
 
@@ -15,7 +15,7 @@ from ._crc32c import crc32c
 from ._frame import File
 from ._limits import CORRUPT_ATTEMPTS_MAX, STREAM_BYTES_PER_S_MIN, STREAM_TIMEOUT_S
 from ._proto import artifact_pb2, artifact_pb2_grpc
-from ._wire_limits import SLOW_CHUNK_BYTES
+from ._wire_limits import PAGE_ROWS_MAX, SLOW_CHUNK_BYTES
 from .errors import AccessDenied, RaftgridError, TransferError, Unavailable
 
 _ARTIFACTS = artifact_pb2_grpc.ArtifactServiceStub
@@ -70,6 +70,18 @@ def digest_of(client: Client, artifact: str) -> bytes:
     """Returns the SHA-256 of an artifact, or b"" if it doesn't exist. Raises Unavailable."""
     response = client.call(_ARTIFACTS, "Stat", artifact_pb2.StatArtifactRequest(artifact=artifact))
     return bytes(response.artifact.digest)
+
+
+def names(client: Client, prefix: str) -> List[str]:
+    """Returns the names that begin with `prefix`. It reads the list of all artifacts."""
+    found: List[str] = []
+    request = artifact_pb2.ListArtifactsRequest(limit=PAGE_ROWS_MAX)
+    while True:
+        page = client.call(_ARTIFACTS, "List", request)
+        found += [it.name for artifact in page.artifacts for it in artifact.versions if it.name.startswith(prefix)]
+        if not page.next_page_token:
+            return found
+        request.page_token = page.next_page_token
 
 
 def delete(client: Client, artifact: str) -> None:

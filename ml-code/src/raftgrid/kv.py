@@ -123,20 +123,22 @@ class Keys:
             left_s = deadline - time.monotonic()
             if value is not None or left_s <= 0:
                 return value
-            self._watch(key, min(left_s, KEY_WATCH_S))
+            self.watch(key, min(left_s, KEY_WATCH_S))
 
-    def _watch(self, key: str, timeout_s: float) -> None:
-        """Returns when the key has changed, after the timeout, or when the replica fails."""
+    def watch(self, key: str, timeout_s: float) -> Optional[Value]:
+        """Returns the value as soon as one replica has it, which may be an old one. Returns None
+        after the timeout, in whole seconds and at least one, or when the replica fails."""
         endpoint = self._client.preferred
         request = kv_pb2.WatchRequest(key=self.prefix + key, timeout_seconds=max(1, round(timeout_s)))
         stream = self._client.stub(_KV, endpoint).Watch(request, timeout=timeout_s + ATTEMPT_TIMEOUT_S)
         try:
             for change in stream:
                 if not change.deleted:
-                    return
+                    return Value(change.data, change.revision)
         except grpc.RpcError as error:
             _status.raise_if_refused("Watch", error)
             self._client.note_failure(endpoint, error)
             time.sleep(0.05 + _status.retry_after_s(error))
         finally:
             stream.cancel()
+        return None

@@ -84,7 +84,7 @@ impl Report {
         let answer = client.audit_job(name, contributions || !files.is_empty())?;
         // Only a training job has a mode.
         if answer.get_mode().is_empty() {
-            let cause = format!("job {name} is not a training job, and only training jobs have an audit");
+            let cause = format!("job {name} has no audit: only training jobs and Flower runs have one");
             return Err(Failure::new(cause, format!("gridctl job describe {name}")));
         }
         let by_model = answer.get_mode() == "async";
@@ -229,6 +229,9 @@ fn shares(answer: &AuditJobResponse) -> String {
 }
 
 pub(crate) fn run(context: &Context, client: &Client, args: &Audit) -> Result<()> {
+    if super::flower_audit::show(client, &args.name, context.output)? {
+        return Ok(());
+    }
     let report = Report::get(client, &args.name, &args.acks, args.contributions)?;
     let contributions = report.answer.get_contributions();
     let mut json = report.json();

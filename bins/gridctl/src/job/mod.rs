@@ -7,6 +7,7 @@ mod drawing;
 mod epochs;
 pub(crate) mod existing;
 pub(crate) mod file;
+pub(crate) mod flower_audit;
 mod keys;
 pub(crate) mod logs;
 mod plot;

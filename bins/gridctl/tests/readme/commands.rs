@@ -73,10 +73,22 @@ const PYTORCH: Page = Page {
     },
 };
 
+/// Runs only where flwr is installed.
+const FLOWER: Page = Page {
+    path: "docs/tutorial/bring-your-own-code/flower.md",
+    needs_cluster: false,
+    check: |_, printed| {
+        let digests: Vec<&str> = printed.lines().filter_map(|line| line.strip_prefix("arrays SHA-256")).collect();
+        assert!(digests.len() == 2 && digests[0] == digests[1], "{printed}");
+    },
+};
+
 /// `sh` blocks that don't run here: page and first command.
 const NOT_RUN: &[(&str, &str)] = &[
     // `make test` runs this test.
     ("README.md", "make demo"),
+    // It installs a package.
+    ("docs/tutorial/bring-your-own-code/flower.md", ".venv/bin/pip install"),
 ];
 
 /// Returns the value of a row in a table that a command printed.
@@ -121,9 +133,16 @@ fn the_commands_of_the_pytorch_tutorial_run() {
 }
 
 #[test]
+#[ignore = "needs flwr in the Python that RAFTGRID_FLOWER_PYTHON names"]
+fn the_commands_of_the_flower_tutorial_run() {
+    let python = std::env::var_os("RAFTGRID_FLOWER_PYTHON").expect("RAFTGRID_FLOWER_PYTHON names a Python with flwr");
+    run(&FLOWER, Sandbox::new(python.as_ref()));
+}
+
+#[test]
 fn every_command_is_run_or_has_known_verbs_and_flags() {
     for page in pages() {
-        let is_tested = PAGES.iter().chain([&PYTORCH]).any(|tested| tested.path == page);
+        let is_tested = PAGES.iter().chain([&PYTORCH, &FLOWER]).any(|tested| tested.path == page);
         for block in blocks(&page) {
             match block.language.as_str() {
                 "sh" if is_run(&page, &block) => {

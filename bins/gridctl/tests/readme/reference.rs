@@ -40,8 +40,8 @@ fn the_reference_of_gridctl_has_its_verbs_and_no_unknown_flag() {
     // Verbs: the rows of the table in the section on gridctl.
     let section = document.split("## ").find(|section| section.starts_with("gridctl")).expect("a section on gridctl");
     for noun in [
-        "dev", "job", "task", "node", "schedule", "queue", "kv", "artifact", "member", "cluster", "user", "token",
-        "group", "debug",
+        "dev", "flower", "job", "task", "node", "schedule", "queue", "kv", "artifact", "member", "cluster", "user",
+        "token", "group", "debug",
     ] {
         let row = section.lines().find(|line| line.starts_with(&format!("| `{noun}` |"))).expect("a row for each noun");
         let commands = help(gridctl, &[noun.to_owned()]);

@@ -1,0 +1,43 @@
+"""Ends the process from any thread.
+
+An exception can't do that: a strategy would take it for the failure of a client, and continue with
+fewer results.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from contextlib import contextmanager
+from typing import Iterator, NoReturn
+
+import grpc
+
+from .. import _exit_code
+from ..errors import LeaseLost, RaftgridError, TransferError
+
+
+def exit_now(code: int) -> NoReturn:
+    """Ends the process without waiting for its threads."""
+    try:
+        sys.stdout.flush()
+        sys.stderr.flush()
+    finally:
+        os._exit(code)
+
+
+def fail(reason: str, code: int = _exit_code.DATA) -> NoReturn:
+    """Fails the task. By default, it is not retried."""
+    print(reason.rstrip(), file=sys.stderr)
+    exit_now(code)
+
+
+@contextmanager
+def ending_on_faults() -> Iterator[None]:
+    """Ends the process if a call to the cluster fails."""
+    try:
+        yield
+    except (LeaseLost, TransferError, grpc.RpcError) as error:
+        fail(str(error), _exit_code.TRY_AGAIN)
+    except RaftgridError as error:
+        fail(str(error))

@@ -1,0 +1,165 @@
+"""The grid of the ServerApp. A restarted ServerApp gets the same answers from it as before.
+
+Most answers need no record: the node ids are fixed, and replies never change and come in the order
+of their messages. The grid records an answer only if it depends on timing.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+import time
+from collections import Counter, defaultdict
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, Dict, Iterable, List, NamedTuple, Optional
+
+from flwr.app import Error, Message, Metadata, RecordDict
+from flwr.common.constant import SUPERLINK_NODE_ID, ErrorCode
+from flwr.serverapp import Grid
+from flwr.supercore.run import Run
+
+from ._app import from_bytes
+from ._exit import ending_on_faults
+from ._limits import SENDERS_MAX
+from ._mail import Mail, reply_key
+from ._outbox import Outbox
+from ._settings import FIRST_NODE_ID
+
+_EXPIRED = {"error": [ErrorCode.MESSAGE_UNAVAILABLE, "the TTL of the message ended before its reply came"]}
+
+
+class _Open(NamedTuple):
+    """A message whose reply the ServerApp doesn't have yet."""
+
+    node: int
+    number: int
+    metadata: Metadata
+    expires: float
+    """A time of `time.monotonic`."""
+
+    @property
+    def id(self) -> str:
+        return f"{self.node}/{self.number}"
+
+
+class DurableGrid(Grid):
+    """It is safe to use from several threads."""
+
+    def __init__(self, mail: Mail, run: Run, nodes: int, attempt: int) -> None:
+        self._mail = mail
+        self._run = run
+        self._node_ids = range(FIRST_NODE_ID, FIRST_NODE_ID + nodes)
+        self._is_restarted = attempt > 1
+        self._senders = ThreadPoolExecutor(SENDERS_MAX, "raftgrid-send")
+        self._open: Dict[str, _Open] = {}
+        self._empty_answers: Counter[str] = Counter()
+        self.outbox = Outbox(mail, nodes, attempt)
+        self.depends_on_timing = False
+        """Whether an answer lacked a reply that wasn't there yet."""
+
+    def set_run(self, run: Run) -> None:
+        self._run = run
+
+    @property
+    def run(self) -> Run:
+        return self._run
+
+    def create_message(
+        self, content: RecordDict, message_type: str, dst_node_id: int, group_id: str, ttl: Optional[float] = None
+    ) -> Message:
+        return Message(content, dst_node_id, message_type, ttl=ttl, group_id=group_id)
+
+    def get_node_ids(self) -> List[int]:
+        """Returns all SuperNodes. The messages of one that is down wait for it."""
+        return list(self._node_ids)
+
+    def push_messages(self, messages: Iterable[Message]) -> List[str]:
+        messages = list(messages)
+        places = defaultdict(list)
+        for place, message in enumerate(messages):
+            if message.metadata.dst_node_id not in self._node_ids:
+                raise ValueError(f"no SuperNode has the id {message.metadata.dst_node_id}; see grid.get_node_ids()")
+            places[message.metadata.dst_node_id - FIRST_NODE_ID].append(place)
+        ids = [""] * len(messages)
+
+        @ending_on_faults()
+        def send_to(node: int) -> None:
+            for place in places[node]:
+                metadata = messages[place].metadata
+                sent = _Open(node, self.outbox.send(node, messages[place]), metadata, time.monotonic() + metadata.ttl)
+                # Flower has no setter for the id.
+                ids[place] = metadata.__dict__["_message_id"] = sent.id
+                self._open[sent.id] = sent
+
+        list(self._senders.map(send_to, places))
+        return ids
+
+    def pull_messages(self, message_ids: Iterable[str]) -> List[Message]:
+        wanted = sorted({sent.id: sent for id in message_ids if (sent := self._open.get(id))}.values())
+        return self._answer(wanted, -math.inf)
+
+    def send_and_receive(self, messages: Iterable[Message], *, timeout: Optional[float] = None) -> List[Message]:
+        wanted = [self._open[id] for id in self.push_messages(messages)]
+        return self._answer(wanted, math.inf if timeout is None else time.monotonic() + timeout)
+
+    @ending_on_faults()
+    def _answer(self, wanted: List[_Open], deadline: float) -> List[Message]:
+        """Returns the replies that exist at the deadline, or those that an earlier attempt got."""
+        if not wanted:
+            return []
+        # Each reply is given once. So after an answer with replies, the same question never comes again.
+        key = "answer/" + hashlib.sha256(" ".join(sent.id for sent in wanted).encode()).hexdigest()[:32]
+        replies = self._replay(key, wanted) if self._is_restarted else None
+        if replies is None:
+            replies = self._collect(key, wanted, deadline)
+        if replies:
+            self._empty_answers.pop(key, None)
+        else:
+            self._empty_answers[key] += 1
+        return [self._deliver(sent, replies[sent.id]) for sent in wanted if sent.id in replies]
+
+    def _collect(self, key: str, wanted: List[_Open], deadline: float) -> Dict[str, Any]:
+        replies = {}
+        for sent in wanted:
+            reply = self._mail.wait(reply_key(sent.node, sent.number), min(deadline, sent.expires))
+            if reply is not None or time.monotonic() >= sent.expires:
+                replies[sent.id] = _EXPIRED if reply is None else reply
+        expired = [id for id, reply in replies.items() if reply is _EXPIRED]
+        empty = self._empty_answers[key]
+        if empty or expired or len(replies) < len(wanted):
+            self.depends_on_timing = True
+            # One key counts the empty answers to a question, and has the answer that followed them.
+            self._mail.put(key, {"empty": empty + (not replies), "ids": list(replies), "expired": expired})
+        return replies
+
+    def _replay(self, key: str, wanted: List[_Open]) -> Optional[Dict[str, Any]]:
+        """Returns None if no answer is recorded."""
+        record = self._mail.get(key)
+        if record is None:
+            return None
+        self.depends_on_timing = True
+        if self._empty_answers[key] < record["empty"]:
+            return {}
+        replies = {
+            sent.id: _EXPIRED if sent.id in record["expired"] else self._mail.get(reply_key(sent.node, sent.number))
+            for sent in wanted
+            if sent.id in record["ids"]
+        }
+        return replies or None
+
+    def _deliver(self, sent: _Open, reply: Dict[str, Any]) -> Message:
+        self._open.pop(sent.id, None)
+        metadata = Metadata(
+            run_id=self._run.run_id,
+            message_id=f"{sent.id}/reply",
+            src_node_id=FIRST_NODE_ID + sent.node,
+            dst_node_id=SUPERLINK_NODE_ID,
+            reply_to_message_id=sent.id,
+            group_id=sent.metadata.group_id,
+            created_at=time.time(),
+            ttl=sent.metadata.ttl,
+            message_type=sent.metadata.message_type,
+        )
+        if "error" in reply:
+            return Message(error=Error(*reply["error"]), metadata=metadata)
+        return Message(content=from_bytes(self._mail.load(reply["content"])), metadata=metadata)

@@ -1,0 +1,103 @@
+"""The durable messages of a run. All keys are below flower/JOB/, and end with the job.
+
+    to/NODE/NUMBER     a message to a SuperNode; each SuperNode has its own numbers, from 0
+    from/NODE/NUMBER   the reply, and the SuperNode's state after it
+    answer/HASH        an answer of the grid that depended on timing
+    differences        where a restarted ServerApp differed
+
+Only the newest attempt of a task can write. A message or reply is written once, and never changes.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+import math
+import time
+from typing import Any, Dict, Optional
+
+from .. import _artifacts
+from .._client import client_from_environment
+from .._limits import CALL_TIMEOUT_S, KEY_WATCH_S, RETRY_FIRST_S
+from ..checkpoint import KIND
+from ..errors import RaftgridError
+from ..kv import Keys
+from ._limits import INLINE_BYTES_MAX
+
+Payload = Dict[str, str]
+"""Bytes in a value: {"base64": …} or {"artifact": NAME}."""
+
+
+def message_key(node: int, number: int) -> str:
+    return f"to/{node}/{number}"
+
+
+def reply_key(node: int, number: int) -> str:
+    return f"from/{node}/{number}"
+
+
+class Mail:
+    """Reads and writes JSON values for a task. Calls wait while the cluster is down."""
+
+    def __init__(self, job: str, task: str) -> None:
+        self.client = client_from_environment(waits=True)
+        self._keys = Keys.for_task(self.client)
+        self._prefix = f"flower/{job}/"
+        self._task = task
+
+    def put(self, key: str, value: Any) -> None:
+        self._keys.put(self._prefix + key, json.dumps(value))
+
+    def get(self, key: str) -> Any:
+        """Returns None if the key doesn't exist."""
+        found = self._keys.get(self._prefix + key)
+        return None if found is None else json.loads(found.data)
+
+    def wait(self, key: str, deadline: float = math.inf) -> Any:
+        """Waits for a key that never changes. Returns None if it doesn't exist at the deadline, a
+        time of `time.monotonic`."""
+        while (left_s := deadline - time.monotonic()) > 0:
+            found = self._keys.watch(self._prefix + key, min(left_s, KEY_WATCH_S))
+            if found is not None:
+                return json.loads(found.data)
+            # The watched replica may be cut off. This read finds another one.
+            if (value := self.get(key)) is not None:
+                return value
+        return self.get(key)
+
+    def store(self, data: bytes, purpose: str) -> Payload:
+        """Returns a payload for a value. Payloads with different purposes share no artifact."""
+        if len(data) <= INLINE_BYTES_MAX:
+            return {"base64": base64.b64encode(data).decode()}
+        digest = hashlib.sha256(purpose.encode())
+        digest.update(data)
+        name = _folder(self._task) + digest.hexdigest()[:32]
+        if not _artifacts.is_taken(self.client, name):
+            # With this kind and name, the artifact is at the latest deleted with its task.
+            _artifacts.put(self.client, name, data, KIND)
+        return {"artifact": name}
+
+    def load(self, payload: Payload) -> bytes:
+        if "base64" in payload:
+            return base64.b64decode(payload["base64"])
+        # The replica with the artifact may lag behind the one with the key.
+        deadline = time.monotonic() + CALL_TIMEOUT_S
+        while (data := _artifacts.get(self.client, payload["artifact"])) is None:
+            if time.monotonic() > deadline:
+                raise RaftgridError(f"artifact {payload['artifact']} with a message of this run was deleted")
+            time.sleep(RETRY_FIRST_S)
+        return data
+
+    def discard(self, payload: Optional[Payload]) -> None:
+        if payload is not None and "artifact" in payload:
+            _artifacts.delete(self.client, payload["artifact"])
+
+    def discard_all(self, task: str) -> None:
+        """Deletes the artifacts that a task has stored."""
+        for name in _artifacts.names(self.client, _folder(task)):
+            _artifacts.delete(self.client, name)
+
+
+def _folder(task: str) -> str:
+    return f"{task}/messages/"

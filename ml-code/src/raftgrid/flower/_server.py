@@ -1,0 +1,78 @@
+"""Runs the ServerApp, from its beginning in each attempt."""
+
+from __future__ import annotations
+
+import hashlib
+import traceback
+from pathlib import Path
+from typing import Optional
+
+import numpy as np
+import safetensors.numpy
+from flwr.app import ArrayRecord, RecordDict
+from flwr.common.config import get_metadata_from_config
+from flwr.supercore.run import Run
+
+from ..job import Job
+from ..seeds import shard_seed
+from ._app import App, fail_for_missing_module
+from ._exit import ending_on_faults, fail
+from ._grid import DurableGrid
+from ._mail import Mail
+from ._seeds import Seeder
+from ._settings import Settings
+from ._strategies import FinalArrays, order_legacy_results
+from ._tasks import fail_with_a_supernode, in_background
+
+ARRAYS_FILE = "arrays.safetensors"
+"""An output of the task."""
+
+
+def run_server(job: Job, settings: Settings) -> None:
+    """Sets the task's result, which `gridctl job audit` prints."""
+    app = App(settings)
+    arrays_file = Path(ARRAYS_FILE).absolute()
+    run = Run.create_empty(settings.run_id)
+    run.fab_id, run.fab_version = get_metadata_from_config(app.project)
+    run.override_config = app.overrides
+    with ending_on_faults():
+        mail = Mail(settings.job, settings.server_task)
+        grid = DurableGrid(mail, run, settings.nodes, job.attempt)
+    in_background(fail_with_a_supernode, mail, settings)
+    if job.attempt > 1:
+        print(f"attempt {job.attempt}: the ServerApp starts again, and gets the replies that it had before")
+    order_legacy_results()
+    final, context = FinalArrays(), app.context(RecordDict())
+    Seeder().seed(shard_seed(settings.seed, 0, 0))
+    try:
+        app.load("serverapp")(grid=grid, context=context)
+    except ModuleNotFoundError as error:
+        fail_for_missing_module(error)
+    except (Exception, SystemExit) as error:
+        if not isinstance(error, SystemExit) or error.code:
+            fail(traceback.format_exc())
+    with ending_on_faults():
+        grid.outbox.finish()
+        audit = {
+            "supernodes": settings.nodes,
+            "attempts": job.attempt,
+            "messages": grid.outbox.sent,
+            "replayed": grid.outbox.replayed,
+            "differences": grid.outbox.differences,
+            "depends_on_timing": grid.depends_on_timing,
+            "arrays_sha256": _save(final.get(context), arrays_file),
+        }
+        job.result({"flower": audit})
+
+
+def _save(arrays: Optional[ArrayRecord], path: Path) -> str:
+    """Returns the SHA-256 of the file, or "" if there is none."""
+    if not arrays:
+        return ""
+    try:
+        data = safetensors.numpy.save({name: np.asarray(array.numpy(), order="C") for name, array in arrays.items()})
+    except Exception as error:  # arrays of text, or in another format; the run has succeeded anyway
+        print(f"the final arrays don't fit into {ARRAYS_FILE}: {error}")
+        return ""
+    path.write_bytes(data)
+    return hashlib.sha256(data).hexdigest()

@@ -1,0 +1,34 @@
+"""What the tasks of a run know from their job."""
+
+from __future__ import annotations
+
+import hashlib
+from dataclasses import dataclass
+from typing import List, Optional
+
+FIRST_NODE_ID = 1000
+"""Flower's id of SuperNode 0. The id 1 means the server."""
+
+
+@dataclass(frozen=True)
+class Settings:
+    """The name of the job, and the `config` that bins/gridctl/src/flower.rs gives to a task."""
+
+    job: str
+    nodes: int
+    seed: int
+    run_config: List[str]
+    node_config: List[str]
+    node: Optional[int] = None
+    """Number of this SuperNode, from 0. None for the ServerApp."""
+
+    @property
+    def run_id(self) -> int:
+        return int.from_bytes(hashlib.sha256(self.job.encode()).digest()[:7], "big")
+
+    @property
+    def server_task(self) -> str:
+        return f"{self.job}/serverapp"
+
+    def node_task(self, node: int) -> str:
+        return f"{self.job}/supernode-{node}"

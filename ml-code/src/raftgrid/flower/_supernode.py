@@ -1,0 +1,114 @@
+"""A SuperNode: a process that stays, and gives its messages to the ClientApp in their order."""
+
+from __future__ import annotations
+
+import itertools
+import time
+import traceback
+from typing import Any, Dict, Optional, Tuple
+
+from flwr.app import Message, Metadata
+from flwr.common.constant import SUPERLINK_NODE_ID, ErrorCode
+
+from ..seeds import shard_seed
+from ._app import App, fail_for_missing_module, from_bytes, to_bytes
+from ._exit import ending_on_faults
+from ._limits import ERROR_CHARACTERS_MAX
+from ._mail import Mail, Payload, message_key, reply_key
+from ._seeds import Seeder
+from ._settings import FIRST_NODE_ID, Settings
+from ._tasks import end_after_the_server, in_background
+
+
+def run_supernode(settings: Settings, node: int) -> None:
+    """Answers messages until the ServerApp's task has ended."""
+    with ending_on_faults():
+        mail = Mail(settings.job, settings.node_task(node))
+        in_background(end_after_the_server, mail, settings)
+        client = _Client(settings, node)
+        first = _count_replies(mail, node)
+        stored: Optional[Payload] = mail.get(reply_key(node, first - 1))["state"] if first else None
+        state = b"" if stored is None else mail.load(stored)
+        for number in itertools.count(first):
+            sent = mail.wait(message_key(node, number))
+            reply, content, new_state = client.answer(number, sent, mail.load(sent["content"]), state)
+            replaced = None
+            if new_state != state:
+                replaced, stored, state = stored, mail.store(new_state, f"state {number}"), new_state
+            # One write has the reply and the state. So after a crash, the message counts once.
+            mail.put(reply_key(node, number), {**reply, "content": mail.store(content, "reply"), "state": stored})
+            mail.discard(replaced)
+
+
+def _count_replies(mail: Mail, node: int) -> int:
+    """Returns how many replies earlier attempts have written. Their numbers have no gaps."""
+    count, stride = 0, 1
+    while stride:
+        if mail.get(reply_key(node, count + stride - 1)) is None:
+            stride //= 2
+        else:
+            count, stride = count + stride, stride * 2
+    return count
+
+
+class _Client:
+    """Calls the ClientApp, and turns its exceptions into error replies."""
+
+    def __init__(self, settings: Settings, node: int) -> None:
+        self._settings = settings
+        self._node = node
+        self._app = App(settings)
+        self._seeder = Seeder()
+        self._client_app: Any = None
+        self._load_error = self._load()
+
+    def _seed(self, step: int) -> None:
+        """Step 0 is the import, and the messages follow. Shard 0 is the ServerApp."""
+        self._seeder.seed(shard_seed(self._settings.seed, step, self._node + 1))
+
+    def _load(self) -> Optional[Dict[str, Any]]:
+        self._seed(0)
+        try:
+            self._client_app = self._app.load("clientapp")
+        except ModuleNotFoundError as error:
+            fail_for_missing_module(error)
+        except (Exception, SystemExit) as error:
+            return _raised(ErrorCode.LOAD_CLIENT_APP_EXCEPTION, error)
+        return None
+
+    def answer(
+        self, number: int, sent: Dict[str, Any], content: bytes, state: bytes
+    ) -> Tuple[Dict[str, Any], bytes, bytes]:
+        """Returns the fields of the reply, its content, and the new state."""
+        self._load_error = self._load_error and self._load()
+        if self._load_error:
+            return self._load_error, b"", state
+        metadata = Metadata(
+            run_id=self._settings.run_id,
+            message_id=f"{self._node}/{number}",
+            src_node_id=SUPERLINK_NODE_ID,
+            dst_node_id=FIRST_NODE_ID + self._node,
+            reply_to_message_id="",
+            group_id=sent["group"],
+            created_at=time.time(),
+            ttl=sent["ttl"],
+            message_type=sent["type"],
+        )
+        context = self._app.context(from_bytes(state))
+        self._seed(number + 1)
+        try:
+            reply = self._client_app(message=Message(content=from_bytes(content), metadata=metadata), context=context)
+            if reply.has_error():
+                return _error(reply.error.code, reply.error.reason), b"", to_bytes(context.state)
+            return {}, to_bytes(reply.content), to_bytes(context.state)
+        except (Exception, SystemExit) as error:
+            return _raised(ErrorCode.CLIENT_APP_RAISED_EXCEPTION, error), b"", state
+
+
+def _raised(code: int, error: BaseException) -> Dict[str, Any]:
+    traceback.print_exception(error)
+    return _error(code, f"{type(error).__name__}: {error}")
+
+
+def _error(code: int, reason: Optional[str]) -> Dict[str, Any]:
+    return {"error": [code, reason and reason[:ERROR_CHARACTERS_MAX]]}

@@ -1,0 +1,49 @@
+"""Lets the tasks of a run notice each other's end. Each function is for a thread of its own."""
+
+from __future__ import annotations
+
+import threading
+import time
+from typing import Any, Callable
+
+from .._proto import job_pb2, job_pb2_grpc, task_pb2, task_pb2_grpc, types_pb2
+from ._exit import ending_on_faults, exit_now, fail
+from ._limits import START_NOTE_S, TASK_CHECK_S
+from ._mail import Mail
+from ._settings import Settings
+
+
+def in_background(function: Callable[..., None], *args: Any) -> None:
+    threading.Thread(target=ending_on_faults()(function), args=args, name="raftgrid-tasks", daemon=True).start()
+
+
+def end_after_the_server(mail: Mail, settings: Settings) -> None:
+    """Deletes the large messages and ends this SuperNode when the ServerApp's task has ended.
+
+    A last message from the ServerApp would come too early: its process can still be killed, and
+    then it needs all replies again.
+    """
+    request = task_pb2.GetTaskRequest(task_id=settings.server_task)
+    ended = (types_pb2.COMPLETED, types_pb2.FAILED)
+    while mail.client.call(task_pb2_grpc.TaskServiceStub, "GetTask", request).task.status not in ended:
+        time.sleep(TASK_CHECK_S)
+    if settings.node == 0:
+        mail.discard_all(settings.server_task)
+    mail.discard_all(settings.node_task(settings.node))
+    exit_now(0)
+
+
+def fail_with_a_supernode(mail: Mail, settings: Settings) -> None:
+    """Fails the ServerApp when a SuperNode has failed for good, because its replies will never come."""
+    request = job_pb2.GetJobRequest(job_id=settings.job)
+    note_at = time.monotonic() + START_NOTE_S
+    while True:
+        time.sleep(TASK_CHECK_S)
+        tasks = mail.client.call(job_pb2_grpc.JobServiceStub, "Get", request).tasks
+        for task in tasks:
+            if task.status == types_pb2.FAILED:
+                fail(f"task {task.task_id} failed: {task.failure_reason}")
+        waiting = [task.task_id for task in tasks if task.attempt == 0]
+        if waiting and time.monotonic() > note_at:
+            print(f"{len(waiting)} SuperNodes wait for a worker; to see why: gridctl task describe {waiting[0]}")
+            note_at = float("inf")
