@@ -87,9 +87,7 @@ impl Report {
             let cause = format!("job {name} has no audit: only training jobs and Flower runs have one");
             return Err(Failure::new(cause, format!("gridctl job describe {name}")));
         }
-        let by_model = answer.get_mode() == "async";
-        let ledger = answer.get_contributions();
-        let acks = if files.is_empty() { None } else { Some(check_files(files, name, ledger, by_model)?) };
+        let acks = if files.is_empty() { None } else { Some(check_files(files, name, &answer)?) };
         Ok(Self { answer, acks })
     }
 
@@ -290,7 +288,8 @@ fn contribution_json(one: &Contribution) -> Value {
     })
 }
 
-fn check_files(files: &[PathBuf], job: &str, ledger: &[Contribution], by_model: bool) -> Result<Acks> {
+fn check_files(files: &[PathBuf], job: &str, answer: &AuditJobResponse) -> Result<Acks> {
+    let (ledger, by_model) = (answer.get_contributions(), answer.get_mode() == "async");
     let mut total = Acks::default();
     for file in files {
         let failed = |cause: String| {
@@ -301,7 +300,7 @@ fn check_files(files: &[PathBuf], job: &str, ledger: &[Contribution], by_model: 
             return Err(failed(format!("longer than {} MiB", ACKS_BYTES_MAX >> 20)));
         }
         let text = fs::read_to_string(file).map_err(|error| failed(error.to_string()))?;
-        let found = check_acks(&text, job, ledger, by_model).map_err(failed)?;
+        let found = check_acks(&text, job, ledger, by_model, answer.get_verified_from_round()).map_err(failed)?;
         total.acknowledged += found.acknowledged;
         total.in_ledger += found.in_ledger;
         total.missing.extend(found.missing);
@@ -310,12 +309,13 @@ fn check_files(files: &[PathBuf], job: &str, ledger: &[Contribution], by_model: 
 }
 
 /// Compares the lines of a file with the ledger of `job`. If `by_model`, the rounds in the file are
-/// versions of models.
+/// versions of models. Lines of rounds before `first_round` are left out: the ledger has deleted them.
 pub(crate) fn check_acks(
     text: &str,
     job: &str,
     ledger: &[Contribution],
     by_model: bool,
+    first_round: u64,
 ) -> std::result::Result<Acks, String> {
     let round = |one: &Contribution| if by_model { one.get_model_version() } else { one.get_round() };
     let accepted: BTreeMap<(u64, u32), String> = ledger
@@ -333,7 +333,7 @@ pub(crate) fn check_acks(
             Err(_) if !whole && number + 1 == count => continue,
             Err(error) => return Err(format!("line {}: {error}", number + 1)),
         };
-        if ack.job_id != job || !ack.acknowledged() {
+        if ack.job_id != job || !ack.acknowledged() || ack.round < first_round {
             continue;
         }
         acks.acknowledged += 1;
@@ -383,7 +383,7 @@ mod tests {
             ack("other", 9, 9, "dddd", "ACCEPTED"),
         ]
         .concat();
-        let acks = check_acks(&text, "digits", &ledger, false).expect("it parses");
+        let acks = check_acks(&text, "digits", &ledger, false, 0).expect("it parses");
         assert_eq!((acks.acknowledged, acks.in_ledger), (4, 2));
         assert_eq!(acks.missing.len(), 2);
         assert!(
@@ -393,11 +393,19 @@ mod tests {
     }
 
     #[test]
+    fn rounds_that_the_ledger_has_deleted_are_not_missing() {
+        let text = [ack("digits", 4, 0, "aaaa", "ACCEPTED"), ack("digits", 5, 0, "aaaa", "ACCEPTED")].concat();
+        let acks = check_acks(&text, "digits", &[], false, 5).expect("it parses");
+        assert_eq!(acks.missing, ["round 5 shard 0: the ledger has none"]);
+    }
+
+    #[test]
     fn acknowledged_lines_of_an_async_job_name_the_model() {
         let mut late = contribution(7, 0, 0xaa, "ACCEPTED");
         late.set_model_version(5);
         let text = ack("digits", 5, 0, "aaaa", "ACCEPTED");
-        let in_ledger = |by_model| check_acks(&text, "digits", &[late.clone()], by_model).expect("it parses").in_ledger;
+        let in_ledger =
+            |by_model| check_acks(&text, "digits", &[late.clone()], by_model, 0).expect("it parses").in_ledger;
         assert_eq!((in_ledger(true), in_ledger(false)), (1, 0));
     }
 
@@ -406,10 +414,12 @@ mod tests {
         let ledger = [contribution(0, 0, 0xaa, "ACCEPTED")];
         let good = ack("digits", 0, 0, "aaaa", "ACCEPTED");
         assert_eq!(
-            check_acks(&format!("{good}{{\"job_id\":\"dig"), "digits", &ledger, false).expect("forgiven").acknowledged,
+            check_acks(&format!("{good}{{\"job_id\":\"dig"), "digits", &ledger, false, 0)
+                .expect("forgiven")
+                .acknowledged,
             1
         );
-        let error = check_acks(&format!("{{\"job_id\":\"dig\n{good}"), "digits", &ledger, false).unwrap_err();
+        let error = check_acks(&format!("{{\"job_id\":\"dig\n{good}"), "digits", &ledger, false, 0).unwrap_err();
         assert!(error.starts_with("line 1"), "{error}");
     }
 
