@@ -108,6 +108,9 @@ fn job_file(args: &Run) -> Result<JobFile> {
     };
     // Without PYTHONHASHSEED, sets of texts have another order in each process.
     let mut text = format!("type = 'dag'\n[task]\nmax_retries = {RETRIES}\nenv.PYTHONHASHSEED = '0'\n");
+    // Only a task that is spread returns to a worker where it died twice while the others are full. They
+    // may be full of this job's tasks, which wait for it.
+    text.push_str("spread_over = 'node'\n");
     text.push_str(&section(SERVER_TASK, ""));
     for node in 0..args.nodes {
         text.push_str(&section(&format!("supernode-{node}"), &format!(", node = {node}")));

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftgrid_base::splitmix::SplitMix64;
+use raftgrid_base::SplitMix64;
 use raftgrid_proto::v1::{FormedQuorum, PollQuorumRequest, PollQuorumResponse, QuorumRequest};
 
 use super::{empty_poll, request};
