@@ -97,13 +97,15 @@ wrapper: system-deps
 
 check: wrapper lint layers ## Run before each commit: formatting, clippy, layers. CI runs it, too
 
-test: test-deps check venv etcd next programs browser ## Run all tests: check, Python, Rust, real processes, the dashboard, each benchmark once
+test: test-deps check venv etcd next programs browser $(CURDIR)/.venv-doors/.made ## Run all tests: check, Python, Rust, real processes, the dashboard, each benchmark once
 	$(call say,Python tests)
-	cd ml-code && '$(PYTHON)' -m pytest
+	cd ml-code && '$(PYTHON)' -m pytest --ignore tests/doors
 	$(call say,Rust tests)
 	cargo test --release $(LOCKED) --workspace
 	$(call say,The dashboard in Chromium)
 	$(BROWSER_TESTS)
+	$(call say,Flower and torchft and PyTorch on real processes)
+	$(DOORS_TESTS)
 	$(call say,The state machine with the next cluster version)
 	cargo test --release $(LOCKED) --workspace --features raftgrid-manifest/next-version --test manifest upgrade::
 	$(call say,Fault injection into real processes: a short campaign)
@@ -133,6 +135,19 @@ $(BROWSER_VENV)/.made: crates/dashboard/tests/requirements.txt | system-deps
 .PHONY: test-browser
 test-browser: build venv browser ## Test the dashboard in Chromium; RAFTGRID_SCREENSHOTS=1 also writes docs/images
 	$(BROWSER_TESTS)
+
+# Other frameworks have an environment of their own, too.
+DOORS_VENV := $(CURDIR)/.venv-doors
+DOORS_TESTS = cd ml-code && RAFTGRID_BIN='$(BIN)' '$(DOORS_VENV)/bin/python' -m pytest -rs tests/doors
+
+$(DOORS_VENV)/.made: scripts/venv-doors.sh $(wildcard ml-code/tests/doors/requirements*.txt) | system-deps
+	$(call say,Flower and torchft and PyTorch into .venv-doors)
+	@sh scripts/venv-doors.sh '$(DOORS_VENV)'
+	@touch '$@'
+
+.PHONY: test-doors
+test-doors: build $(DOORS_VENV)/.made ## Test with Flower, torchft and PyTorch on real processes
+	$(DOORS_TESTS)
 
 .PHONY: etcd
 etcd: venv
@@ -236,7 +251,7 @@ verify: test demo ## Run test and demo, and check the dependencies if cargo-deny
 	else echo '== dependencies not checked: cargo-deny is not installed (make deny installs it)'; fi
 
 clean: ## Remove build outputs inside the clone, but not a shared target directory
-	rm -rf target .venv .venv-browser .demo
+	rm -rf target .venv .venv-browser .venv-doors .demo
 	find ml-code \( -name __pycache__ -o -name .pytest_cache \) -prune -exec rm -rf {} +
 
 help: ## Show this list

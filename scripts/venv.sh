@@ -12,6 +12,3 @@ if ! "$venv/bin/python" -c 'import pip' >/dev/null 2>&1; then
   python3 -m venv "$venv"
 fi
 "$venv/bin/python" -m pip install --quiet --disable-pip-version-check --editable "$here/ml-code[examples,dev]"
-# The tests of the lighthouse need only torchft's compiled client, not torch. They skip without it.
-"$venv/bin/python" -m pip install --quiet --disable-pip-version-check --no-deps --only-binary :all: torchft==0.2.0 ||
-  echo "failed to install torchft; its tests will be skipped" >&2

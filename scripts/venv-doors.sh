@@ -1,0 +1,30 @@
+#!/bin/sh
+# Creates an environment with Flower, torchft, PyTorch and the libraries above it, for
+# ml-code/tests/doors.
+# usage: venv-doors.sh DIRECTORY
+#
+# PyTorch from PyPI brings gigabytes for GPUs. So it comes from conda-forge if micromamba is
+# installed, and from PyPI only with RAFTGRID_TORCH=pip. Otherwise its tests are skipped.
+set -eu
+venv=$1
+code=$(cd "$(dirname "$0")/../ml-code" && pwd)
+tests=$code/tests/doors
+
+install() {
+  "$venv/bin/python" -m pip install --quiet --disable-pip-version-check "$@"
+}
+
+rm -rf "$venv"
+if [ "${RAFTGRID_TORCH:-}" = pip ]; then
+  python3 -m venv "$venv"
+elif command -v micromamba >/dev/null 2>&1; then
+  micromamba create --yes --quiet --prefix "$venv" --channel conda-forge python=3.11 pip pytorch-cpu
+else
+  echo "tests that need PyTorch will be skipped: install micromamba, or set RAFTGRID_TORCH=pip" >&2
+  python3 -m venv "$venv"
+  install --editable "$code" --requirement "$tests/requirements.txt"
+  # torchft's compiled client works without PyTorch.
+  install --no-deps --only-binary :all: torchft==0.2.0 || echo "the tests of torchft will be skipped" >&2
+  exit
+fi
+install --editable "$code" --requirement "$tests/requirements.txt" --requirement "$tests/requirements-torch.txt"
