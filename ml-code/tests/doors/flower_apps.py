@@ -63,7 +63,7 @@ def count(message, context):
 
 
 def probe(grid, context):
-    """Uses all of the grid, and writes down its answers. Then it dies, and does it again."""
+    """Uses all of the grid, and writes down its answers. It does that three times, and dies twice."""
     first, second = grid.get_node_ids()
     seen = {"config": told(grid.send_and_receive([ask(second, "config"), ask(first, "config")]))}
     steps = [ask(first, "count", then=then) for then in ("", "die", "raise", "")]
@@ -80,6 +80,7 @@ def probe(grid, context):
 
     (MARKS / f"seen {os.environ['RAFTGRID_ATTEMPT']}").write_text(json.dumps(seen))
     die_once("server died")
+    die_once("server died again")
 
 
 def erratic(grid, context):

@@ -5,6 +5,7 @@ Flower's repository, with the data of its apps.
 """
 
 import hashlib
+import importlib.util
 import json
 import os
 import random
@@ -135,7 +136,8 @@ def test_kills_do_not_change_the_final_arrays(marks, cluster, example, config):
 
 
 def test_a_restarted_server_gets_the_same_answers(marks, cluster):
-    grid = cluster()
+    # No slot is spare, so the ServerApp must return to the worker where it died.
+    grid = cluster(slots=1)
     configs = ["--run-config", "changed=2", "--node-config", 'data="part-{partition-id}"']
     grid.run("flower", "run", make_app(marks, "probe"), "--name", "probe", *configs)
 
@@ -154,7 +156,7 @@ def test_a_restarted_server_gets_the_same_answers(marks, cluster):
         "late pulls": [[{"count": 1}], []],
     }
     seen = [json.loads(path.read_text()) for path in marks.glob("seen *")]
-    assert len(seen) >= 2 and all(one == expected for one in seen), seen
+    assert len(seen) >= 3 and all(one == expected for one in seen), seen
     audit = grid.json("job", "audit", "probe")
     assert (audit["messages"], audit["differences"], audit["depends_on_timing"]) == (10, [], True)
     stored = [line for line in grid.run("artifact", "ls").stdout.splitlines() if "/messages/" in line]
@@ -222,7 +224,8 @@ def test_a_model_that_is_built_at_import_is_seeded(marks, cluster):
     ],
 )
 def test_an_end_to_end_app_of_flower_passes(cluster, app, module):
-    pytest.importorskip(module)
+    if importlib.util.find_spec(module) is None:
+        pytest.skip(f"it needs {module}")
     # The ServerApps check their own results, but tolerate clients that fail.
     log = cluster().run("flower", "run", Path(E2E) / f"e2e-{app}", "--name", app).stdout
     assert log.count("aggregate_fit: received 2 results and 0 failures") >= 3, log
