@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from .combine import Clipped, Mean, Median, TrimmedMean
     from .job import Job, Outcome, PushResult, Step, init
     from .optimizer import SGD, Adam, AdamW, DiLoCo, FedAdam, FedAvg, FedAvgM
+    from .pytorch import DataParallel as DataParallel
     from .seeds import shard_seed
 
 # Names are imported on first use, because `raftgrid.agent` and `raftgrid.torchrun` also run without
@@ -39,6 +40,7 @@ _MODULES = {
     "AdamW": "optimizer",
     "Checkpoint": "checkpoint",
     "Clipped": "combine",
+    "DataParallel": "pytorch",
     "DiLoCo": "optimizer",
     "FedAdam": "optimizer",
     "FedAvg": "optimizer",
@@ -71,6 +73,7 @@ def __getattr__(name: str) -> Any:
     return value
 
 
+# Without DataParallel, so that `import *` doesn't need PyTorch.
 __all__ = [
     "AccessDenied",
     "Adam",

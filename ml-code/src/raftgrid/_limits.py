@@ -46,6 +46,11 @@ KEY_WATCH_S = 5.0
 """How long one watch of a key lasts. After it, the key is read again, maybe from another
 replica."""
 
+BATCHES_PER_UPDATE_MAX = 4096
+"""Batches that a PyTorch loop may take without a call of `optimizer.step()`."""
+EMPTY_EPOCHS_MAX = 1_000_000
+"""Epochs that a PyTorch loop may begin after the end of its job. More mean that it never ends."""
+
 SESSION_BYTES_MAX = 1024 * 1024
 """Most bytes in one batch of a session. A batch with one call may be larger."""
 SESSION_FLUSH_S = 0.005

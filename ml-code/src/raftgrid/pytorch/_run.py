@@ -1,0 +1,239 @@
+"""The block around a training loop. Its subclasses decide what a step sends."""
+
+from __future__ import annotations
+
+import copy
+from abc import ABC, abstractmethod
+from contextlib import ExitStack
+from typing import Any, ClassVar, Dict, Iterator, List, Optional, Sequence, Tuple, TypeVar
+
+import torch
+
+from ..combine import Combination
+from ..errors import RaftgridError
+from ..job import Job, Step, init
+from ..schedule import Schedule
+from . import _checks
+from ._batches import Batches
+from ._loader_hook import LoaderHook
+
+R = TypeVar("R", bound="Run")
+
+
+class Run(ABC):
+    """What `with raftgrid.DiLoCo(...)` and `with raftgrid.DataParallel(...)` return.
+
+    An update is one call of `optimizer.step()`. A step of the job has `every` of them. After the
+    block, the module has the final model.
+
+    keep: objects with `state_dict` and `load_state_dict` that the loop changes, such as a
+        learning-rate scheduler and a GradScaler. Each shard has its own state of them.
+    schedule, combine: those of `Job.init_model`.
+    job: the default is `raftgrid.init()`.
+    """
+
+    _open: ClassVar[Optional["Run"]] = None
+
+    def __init__(
+        self,
+        model: Any,
+        optimizer: Any,
+        every: int,
+        *,
+        keep: Sequence[Any] = (),
+        schedule: Optional[Schedule] = None,
+        combine: Optional[Combination] = None,
+        job: Optional[Job] = None,
+    ) -> None:
+        if not isinstance(model, torch.nn.Module) or not isinstance(optimizer, torch.optim.Optimizer):
+            raise TypeError("the first arguments must be a torch.nn.Module and a torch.optim.Optimizer")
+        if not isinstance(every, int) or every < 1:
+            raise ValueError(f"every is {every!r}: it must be a whole number, at least 1")
+        _checks.check_parameters(model, optimizer)
+        self.model, self.optimizer, self.every = model, optimizer, every
+        self.job = job or init()
+        self.step: Optional[Step] = None
+        """The step that the current batch belongs to."""
+        self.has_ended = False
+        """True when the job has ended, or this task must stop."""
+        self._kept = list(keep)
+        self._schedule, self._combine = schedule, combine
+        self._hooks = ExitStack()
+        self._has_started = False
+        self._accumulation = _checks.Accumulation()
+        self._scaler_was_checked = False
+        self._global_step_was_read = False
+        self._batch_has_update = False
+        self._updates = 0
+        self._logged: Dict[str, Tuple[Any, int]] = {}
+        """Sum and count of each metric in this step."""
+
+    @property
+    def global_step(self) -> int:
+        """How many updates this shard had before the current batch. Use it in the place of a counter
+        of your own, which would count the updates of this process."""
+        self._global_step_was_read = True
+        if self.step is None:
+            return self.total_steps if self.has_ended else 0
+        return self.step.round * self.every + min(self._updates, self.every - 1)
+
+    @property
+    def total_steps(self) -> int:
+        """How many updates each shard has in the whole job."""
+        return self.job.num_rounds * self.every
+
+    def batches(self, loader: Any) -> Iterator[Any]:
+        """Yields the batches of all steps of this process, until the job ends. Call it once.
+
+        loader: a DataLoader over all training data. Its dataset needs `__len__` and `__getitem__`.
+
+        Raises RaftgridError if the loader or the loop wouldn't give the same result in each process,
+        and what `Job.rounds` raises.
+        """
+        if Run._open is not self:
+            raise RaftgridError("run.batches works only inside the `with` block of this run")
+        self._loader_hook.remove()
+        return self._start(loader)
+
+    def log(self, **metrics: Any) -> None:
+        """Reports numbers or tensors with one element. A round shows their means. Outside of the
+        loop over the batches, they go into the task's log."""
+        if self.step is None:
+            self.job.log("metrics", **{name: float(value) for name, value in metrics.items()})
+            return
+        for name, value in metrics.items():
+            # Tensors stay on their device, so that the loop doesn't wait for a GPU.
+            value = value.detach().float() if torch.is_tensor(value) else value
+            total, count = self._logged.get(name, (0.0, 0))
+            self._logged[name] = (total + value, count + 1)
+
+    def __enter__(self: R) -> R:
+        if Run._open is not None or self._has_started:
+            raise RaftgridError("a job has one training loop: use one `with` block, once")
+        self.job.init_model(self.model, schedule=self._schedule, combine=self._combine, **self._job_settings())
+        self._loader_hook = LoaderHook(self)
+        self._hooks.callback(self._loader_hook.remove)
+        self._hooks.enter_context(self.optimizer.register_step_pre_hook(self._before_optimizer_step))
+        Run._open = self
+        return self
+
+    def __exit__(self, error_type: Any, *_: Any) -> None:
+        self._hooks.close()
+        Run._open = None
+        if error_type is not None or self.has_ended:
+            return
+        if self._has_started:
+            raise RaftgridError(
+                "the loop ended before the job: don't use `break`, because the job's rounds decide how long it trains"
+            )
+        raise RaftgridError("the block trained nothing: loop over run.batches(loader) inside it")
+
+    def _start(self, loader: Any) -> Iterator[Any]:
+        if self._has_started:
+            raise RaftgridError(
+                "a second loop over training data began, but the first one must run through the whole job: "
+                "for other loops, use torch.no_grad() or model.eval()"
+            )
+        self._has_started = True
+        # With one update in a step, workers would only load batches that aren't used.
+        return self._all_steps(Batches(loader, self.job.num_shards, uses_workers=self.every > 1))
+
+    def _all_steps(self, batches: Batches) -> Iterator[Any]:
+        first_state = copy.deepcopy(self._state())
+        for step in self.job.rounds():
+            step.load(self.model)
+            for holder, state in zip(self._stateful(), step.state or copy.deepcopy(first_state)):
+                holder.load_state_dict(state)
+            self.step, self._updates, self._logged = step, 0, {}
+            yield from self._one_step(step, batches)
+            if not step._is_answered:
+                break
+        self.step = None
+        self.job.load_final(self.model)
+        self.has_ended = True
+
+    def _one_step(self, step: Step, batches: Batches) -> Iterator[Any]:
+        """Pushes when the loop asks for the batch after the last update. By then, it has also called
+        its scheduler, its scaler and `log`."""
+        rates, positions = _checks.learning_rates(self.optimizer), self._scheduler_positions()
+        rows = 0
+        for batch in batches.iterate(step):
+            self._batch_has_update, scale = False, self._scale()
+            yield batch
+            rows += batches.size
+            # After an overflow, a GradScaler leaves out optimizer.step() and lowers its scale.
+            overflowed = self._scale() < scale
+            self._accumulation.count_batch(self._batch_has_update or overflowed)
+            self._updates += self._batch_has_update or overflowed
+            if self._is_complete():
+                break
+            if self.job.should_stop:
+                return
+        if not overflowed:
+            self._check_learning_rate(rates, positions)
+        metrics = {name: float(total) / count for name, (total, count) in self._logged.items()}
+        state = self._state()
+        self._push(step, rows, metrics, state if any(state) else None)
+
+    def _before_optimizer_step(self, optimizer: Any, args: Any, kwargs: Any) -> Any:
+        if self.step is None:
+            if self.has_ended and all(parameter.grad is None for parameter in _checks.parameters(optimizer)):
+                return None  # it changes nothing
+            raise RaftgridError(
+                "optimizer.step() used data that raftgrid doesn't control: loop over run.batches(loader), "
+                "or over a DataLoader after model.train()"
+            )
+        if self._batch_has_update:
+            raise RaftgridError("optimizer.step() came twice for one batch: take each batch from run.batches(loader)")
+        if not self._scaler_was_checked:
+            _checks.check_scaler_is_kept(self._kept)
+            self._scaler_was_checked = True
+        self._batch_has_update = True
+        return None
+
+    def _check_learning_rate(self, rates_before: List[float], positions_before: List[Any]) -> None:
+        if any(a == b for a, b in zip(positions_before, self._scheduler_positions())):
+            raise RaftgridError(
+                "the scheduler didn't advance, because the job is one long epoch: "
+                "call scheduler.step() after each optimizer.step()"
+            )
+        if rates_before != _checks.learning_rates(self.optimizer):
+            self._check_rate_may_change()
+
+    def _scheduler_positions(self) -> List[int]:
+        return [each.last_epoch for each in self._kept if hasattr(each, "last_epoch")]
+
+    def _scale(self) -> float:
+        return sum(each.get_scale() for each in self._kept if _checks.is_scaler(each))
+
+    def _state(self) -> List[Any]:
+        return [_storable(holder.state_dict()) for holder in self._stateful()]
+
+    @abstractmethod
+    def _job_settings(self) -> Dict[str, Any]:
+        """Returns the other arguments of `Job.init_model`."""
+
+    @abstractmethod
+    def _stateful(self) -> List[Any]:
+        """Returns the objects that are in the state of a shard."""
+
+    @abstractmethod
+    def _is_complete(self) -> bool:
+        """Returns whether the step needs no more batches."""
+
+    @abstractmethod
+    def _check_rate_may_change(self) -> None:
+        """Raises RaftgridError unless the loop may change the learning rate."""
+
+    @abstractmethod
+    def _push(self, step: Step, rows: int, metrics: Dict[str, float], state: Any) -> None:
+        """Sends the result of a step."""
+
+
+def _storable(state: Any) -> Any:
+    """Widens bfloat16, which NumPy lacks. `load_state_dict` casts it back."""
+    if isinstance(state, dict):
+        return {key: _storable(value) for key, value in state.items()}
+    if isinstance(state, list):
+        return [_storable(value) for value in state]
+    return state.float() if torch.is_tensor(state) and state.dtype == torch.bfloat16 else state

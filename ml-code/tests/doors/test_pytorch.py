@@ -1,0 +1,389 @@
+"""Plain PyTorch loops, Hugging Face's Trainer and Lightning as train jobs.
+
+Each process of a cluster needs seconds to import these libraries. So only one example runs on a
+cluster, unless PYTORCH_MATRIX=1.
+"""
+
+import contextlib
+import copy
+import json
+import os
+import pickle
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+torch = pytest.importorskip("torch")
+
+import pytorch_loops as loops  # noqa: E402
+from pytorch_loops import ACCUMULATE, BATCH, EVERY, ROWS, Network, Points  # noqa: E402
+from torch.utils import data  # noqa: E402
+
+import raftgrid  # noqa: E402
+from raftgrid._local import LocalBackend  # noqa: E402
+
+EXAMPLES = Path(__file__).parents[2] / "examples" / "pytorch"
+PACKAGES = {"plain": "torch", "trainer": "transformers", "lightning_module": "lightning"}
+MATRIX = [(door, mode) for door in PACKAGES for mode in ("diloco", "gradients")]
+ON_CLUSTER = MATRIX if os.environ.get("PYTORCH_MATRIX") else MATRIX[:1]
+TASK_ENVIRONMENT = {"OMP_NUM_THREADS": "1", "MKL_NUM_THREADS": "1", "MKL_CBWR": "COMPATIBLE", "PYTHONHASHSEED": "0"}
+ROUNDS, SHARDS = 12, 4
+
+pytestmark = pytest.mark.filterwarnings("ignore")
+
+
+@pytest.fixture(autouse=True)
+def own_folder(tmp_path, monkeypatch):
+    """The frameworks write into the current folder."""
+    monkeypatch.chdir(tmp_path)
+    torch.set_num_threads(1)
+
+
+def arguments(mode):
+    return ["--mode", mode, "--every", "4"]
+
+
+def run_alone(door, mode):
+    """Returns the SHA-256 of an example's model, after it has checked that the loss fell."""
+    pytest.importorskip(PACKAGES[door])
+    job = {"RAFTGRID_ROUNDS": str(ROUNDS), "RAFTGRID_NUM_SHARDS": str(SHARDS)}
+    environ = {**os.environ, **TASK_ENVIRONMENT, **job, "PYTHONPATH": str(Path(raftgrid.__file__).parents[1])}
+    command = [sys.executable, "-B", EXAMPLES / f"{door}.py", *arguments(mode)]
+    done = subprocess.run(command, env=environ, capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+    lines = done.stdout.splitlines()
+    losses = [float(line.split("loss=")[1]) for line in lines if line.startswith("round ")]
+    assert len(losses) == ROUNDS and losses[-1] < losses[0] - 1
+    assert json.loads(lines[-1].removeprefix("result "))["test_loss"] < losses[0] - 1
+    return lines[-2].removeprefix("model sha256=")
+
+
+def submit(cluster, name, door, mode, trainers):
+    sizes = ["--rounds", ROUNDS, "--shards", SHARDS, "--trainers", trainers]
+    cluster.run("train", EXAMPLES / f"{door}.py", "--name", name, *sizes, "--verify", 0.2, "--", *arguments(mode))
+
+
+def wait_for(cluster, name, condition):
+    """Returns the job when it meets the condition. It fails the test if the job ends before."""
+    while not condition(job := cluster.json("job", "describe", name)):
+        assert not job["finished_at_ms"], cluster.run("job", "logs", name).stdout
+        time.sleep(0.05)
+    return job
+
+
+def final_sha256(cluster, name):
+    waited = cluster.run("job", "wait", name, check=False)
+    assert waited.returncode == 0, waited.stderr + cluster.run("job", "logs", name).stdout
+    audit = cluster.json("job", "audit", name)
+    assert (audit["accepted"], audit["lost"], audit["mismatches"]) == (ROUNDS * SHARDS, 0, 0)
+    return audit["model_sha256"]
+
+
+def trainers_by_node(cluster):
+    """Returns the process ids of the trainers of this cluster."""
+    found = {}
+    for process in Path("/proc").glob("[0-9]*"):
+        try:
+            pairs = (pair.split("=", 1) for pair in (process / "environ").read_text().split("\0") if "=" in pair)
+            environ, program = dict(pairs), (process / "exe").resolve()
+        except (OSError, UnicodeDecodeError):
+            continue
+        if environ.get("RAFTGRID_DIR", "").startswith(str(cluster.folder)) and program.name.startswith("python"):
+            found[environ["RAFTGRID_NODE"]] = int(process.name)
+    return found
+
+
+def kill_and_restart(cluster, node):
+    cluster.run("dev", "kill", node)
+    cluster.run("dev", "restart", node)
+
+
+@contextlib.contextmanager
+def stopped(*processes):
+    for process in processes:
+        os.kill(process, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        for process in processes:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(process, signal.SIGCONT)
+
+
+@pytest.mark.parametrize("door, mode", ON_CLUSTER)
+def test_an_example_has_the_same_bits_alone_on_one_worker_and_on_four_that_fail(cluster, door, mode):
+    alone = run_alone(door, mode)
+    running = cluster(workers=4, slots=1)
+    submit(running, "calm", door, mode, trainers=1)
+    assert final_sha256(running, "calm") == alone
+
+    submit(running, "faults", door, mode, trainers=4)
+    workers = {node["name"]: node["pid"] for node in running.json("dev", "status")["nodes"]}
+    first, second, stalled = "worker-1", "worker-2", "worker-3"
+    wait_for(running, "faults", lambda job: job["rounds_committed"] >= 1)
+    trainers = trainers_by_node(running)
+    assert trainers
+    with stopped(workers[stalled], *(pid for node, pid in trainers.items() if node == stalled)):
+        # The others wait, so that the job can't end before the kills.
+        with stopped(*(pid for node, pid in trainers.items() if node != stalled)):
+            before = running.json("job", "describe", "faults")["rounds_committed"]
+            print(f"the faults begin after round {before}")
+            kill_and_restart(running, first)
+            kill_and_restart(running, running.json("dev", "status")["leader"]["name"])
+        wait_for(running, "faults", lambda job: job["rounds_committed"] >= min(before + 2, ROUNDS))
+    kill_and_restart(running, second)
+    assert final_sha256(running, "faults") == alone
+
+
+@pytest.mark.parametrize("door", ["trainer", "lightning_module"])
+def test_the_example_of_a_framework_learns(door):
+    run_alone(door, "diloco")
+
+
+class Shift(LocalBackend):
+    """The backend of a process that gets only some steps of a job without a cluster."""
+
+    def __init__(self, backend, steps):
+        self.__dict__ = vars(backend)
+        self._steps = steps
+
+    def next_step(self):
+        self._steps -= 1
+        return super().next_step() if self._steps >= 0 else None
+
+
+def train_in_shifts(door, mode, shifts, **options):
+    """Trains 4 rounds of 3 shards. Each shift has new objects, as a new process has."""
+    backend = raftgrid.init(rounds=4, num_shards=3)._backend
+    for steps in shifts:
+        job, network = raftgrid.Job(Shift(backend, steps)), Network(dropout=0.2)
+        getattr(loops, door)(job, mode, network, Points(noise=0.1), ramp=0.1, **options)
+    assert len(backend.metrics) == 4 and all("loss" in metrics for metrics in backend.metrics)
+    assert torch.equal(network.layers[0].weight, torch.from_numpy(final_weight(job)))
+    return job.model_sha256
+
+
+def final_weight(job):
+    return next(array for name, array in job.load_final().items() if name.endswith("layers.0.weight"))
+
+
+@pytest.mark.parametrize("door, mode", MATRIX)
+def test_the_bits_do_not_depend_on_which_process_computes_a_step(door, mode):
+    # One shift gets no step at all, and the last one comes after the job's end.
+    assert train_in_shifts(door, mode, [99]) == train_in_shifts(door, mode, [1, 0, 4, 2, 99, 99])
+
+
+def test_the_workers_of_a_loader_do_not_change_the_bits():
+    assert train_in_shifts("plain", "diloco", [99]) == train_in_shifts("plain", "diloco", [5, 99], workers=2)
+
+
+def test_slow_links_change_the_bits_in_the_same_way_in_each_process():
+    slow = train_in_shifts("plain", "diloco", [99], slow_links=True)
+    assert slow != train_in_shifts("plain", "diloco", [99])
+    assert slow == train_in_shifts("plain", "diloco", [4, 99], slow_links=True)
+
+
+def rows_of_one_shard(count):
+    job = raftgrid.init(rounds=1)
+    job.init_model(Network())
+    return next(job.rounds()).rows(ROWS, count).reshape(-1, ACCUMULATE, BATCH)
+
+
+@pytest.mark.parametrize("door, mode", MATRIX)
+def test_one_shard_computes_what_pytorch_alone_computes(door, mode):
+    rounds, points = 5, Points()
+    updates, options = (rounds * EVERY, {"outer": raftgrid.FedAvg()}) if mode == "diloco" else (rounds, {})
+    expected, losses = Network(), []
+    optimizer = loops.adamw(expected)
+    scheduler = loops.cosine(optimizer, updates)
+    for update in rows_of_one_shard(updates * ACCUMULATE * BATCH):
+        for rows in update:
+            losses.append(expected(**data.default_collate([points[row] for row in rows]))["loss"])
+            (losses[-1] / ACCUMULATE).backward()
+        optimizer.step()
+        optimizer.zero_grad()
+        scheduler.step()
+
+    job, network = raftgrid.init(rounds=rounds), Network()
+    getattr(loops, door)(job, mode, network, points, ramp=0, **options)
+    torch.testing.assert_close(network.state_dict(), expected.state_dict())
+    reported = torch.tensor([metrics["loss"] for metrics in job._backend.metrics])
+    torch.testing.assert_close(reported, torch.stack(losses).view(rounds, -1).mean(1))
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda p: torch.optim.SGD(p, 0.05, momentum=0.8, nesterov=True, weight_decay=0.1, foreach=True),
+        lambda p: torch.optim.Adam(p, 0.05, betas=(0.7, 0.8), eps=0.01, weight_decay=0.1),
+        lambda p: torch.optim.AdamW(p, 0.05, eps=0.01, weight_decay=0.5, fused=True),
+    ],
+)
+def test_the_job_has_the_settings_of_the_optimizer(make):
+    network, expected = Network(), Network()
+    # The optimizers leave out the last layer, so it must not change.
+    optimizer, reference = (make(each.layers[:2].parameters()) for each in (network, expected))
+    scheduler, steps = (torch.optim.lr_scheduler.StepLR(each, 2, 0.5) for each in (optimizer, reference))
+    scaler = torch.amp.GradScaler("cpu")
+    with raftgrid.DataParallel(network, optimizer, keep=[scheduler, scaler], job=raftgrid.init(rounds=5)) as run:
+        for batch in run.batches(data.DataLoader(Points(), BATCH)):
+            scaler.scale(network(**batch)["loss"]).backward()
+            scaler.step(optimizer)
+            scaler.update()
+            scheduler.step()
+            expected.zero_grad()
+            expected(**batch)["loss"].backward()
+            reference.step()
+            steps.step()
+    torch.testing.assert_close(network.state_dict(), expected.state_dict())
+
+
+def test_the_shards_use_each_row_once_and_the_block_leaves_no_hook():
+    network, original, rows = Network().bfloat16(), data.DataLoader.__iter__, []
+    optimizer, loader = loops.adamw(network), data.DataLoader(Points(), 5, shuffle=True, collate_fn=lambda rows: rows)
+    with raftgrid.DiLoCo(network, optimizer, every=1, job=raftgrid.init(rounds=5, num_shards=2)):
+        for batch in loader:
+            rows += [point["row"] for point in batch]
+            network.layers(torch.stack([point["x"] for point in batch]).bfloat16()).sum().backward()
+            optimizer.step()
+        assert list(loader) == []
+    assert rows != sorted(rows) == list(range(ROWS))
+    assert data.DataLoader.__iter__ is original and len(list(loader)) == 10
+    optimizer.step()
+
+
+def test_diloco_without_a_model_is_the_outer_optimizer():
+    outer = raftgrid.DiLoCo(0.5, momentum=0.8)
+    assert isinstance(outer, raftgrid.DiLoCo) and (outer.lr, outer.momentum) == (0.5, 0.8)
+    assert outer == copy.deepcopy(outer) == pickle.loads(pickle.dumps(outer))
+
+
+class Loop:
+    """A plain loop in pieces, for wrong uses."""
+
+    def __init__(self):
+        self.network, self.loader = Network(), data.DataLoader(Points(), BATCH)
+        self.optimizer = loops.adamw(self.network)
+
+    def block(self, **options):
+        return raftgrid.DiLoCo(self.network, self.optimizer, every=EVERY, **options)
+
+    def train(self, batches, after=lambda: None):
+        for batch in batches:
+            self.network(**batch)["loss"].backward()
+            self.optimizer.step()
+            after()
+
+    def lower_rate(self):
+        self.optimizer.param_groups[0]["lr"] *= 0.9
+
+
+def fetch_ahead(loader):
+    batches = iter(loader)
+    current = next(batches)
+    for following in batches:
+        yield current
+        current = following
+
+
+def scale_without_keep(loop):
+    scaler = torch.amp.GradScaler("cpu")
+    for batch in loop.loader:
+        scaler.scale(loop.network(**batch)["loss"]).backward()
+        scaler.step(loop.optimizer)
+
+
+def loop_forever(loop):
+    while True:
+        loop.train(loop.loader)
+
+
+class Stream(data.IterableDataset):
+    def __iter__(self):
+        return iter(Points())
+
+
+WRONG_LOOPS = {
+    "data that raftgrid doesn't control": lambda loop: loop.train([data.default_collate([Points()[0]] * 2)]),
+    "after model.train": lambda loop: (loop.network.eval(), loop.train(loop.loader)),
+    "trained nothing": lambda loop: None,
+    "ended before the job": lambda loop: loop.train([next(iter(loop.loader))]),
+    "twice for one batch": lambda loop: loop.train([next(iter(loop.loader))] * 2),
+    "a second loop": lambda loop: (next(iter(loop.loader)), loop.train(loop.loader)),
+    "don't fetch batches ahead": lambda loop: loop.train(fetch_ahead(loop.loader)),
+    "without optimizer.step": lambda loop: list(loop.loader),
+    "the loop goes on": loop_forever,
+    "the learning rate changes": lambda loop: loop.train(loop.loader, loop.lower_rate),
+    "the scale of a GradScaler": scale_without_keep,
+    "IterableDataset": lambda loop: iter(data.DataLoader(Stream())),
+    "SubsetRandomSampler": lambda loop: iter(data.DataLoader(Points(), sampler=data.SubsetRandomSampler([1]))),
+    "no batch_sampler": lambda loop: iter(data.DataLoader(Points(), batch_sampler=[[0, 1]])),
+    "one `with` block": lambda loop: loop.block().__enter__(),
+}
+
+
+@pytest.mark.parametrize("message", WRONG_LOOPS)
+def test_a_wrong_loop_gets_an_error(message, monkeypatch):
+    monkeypatch.setattr("raftgrid.pytorch._loader_hook.EMPTY_EPOCHS_MAX", 10)
+    monkeypatch.setattr("raftgrid.pytorch._checks.BATCHES_PER_UPDATE_MAX", 10)
+    loop, original = Loop(), data.DataLoader.__iter__
+    with pytest.raises(raftgrid.RaftgridError, match=message), loop.block():
+        WRONG_LOOPS[message](loop)
+    assert data.DataLoader.__iter__ is original
+
+
+def test_a_scheduler_must_be_kept_and_must_advance_with_the_updates():
+    loop = Loop()
+    scheduler = loops.cosine(loop.optimizer, 10)
+    for block in (raftgrid.DiLoCo, raftgrid.DataParallel):
+        with pytest.raises(raftgrid.RaftgridError, match=r"keep=\[scheduler\]"):
+            block(loop.network, loop.optimizer)
+    with pytest.raises(raftgrid.RaftgridError, match="didn't advance"), loop.block(keep=[scheduler]):
+        loop.train(loop.loader)
+
+
+WRONG_OPTIMIZERS = {
+    "not RMSprop": lambda p: torch.optim.RMSprop(p),
+    "amsgrad": lambda p: torch.optim.Adam(p, amsgrad=True),
+    "dampening": lambda p: torch.optim.SGD(p, momentum=0.9, dampening=0.1),
+    "the groups have": lambda p: torch.optim.AdamW([{"params": p[:1]}, {"params": p[1:], "weight_decay": 0}]),
+    "aren't in the model": lambda p: torch.optim.SGD([*p, torch.nn.Parameter(torch.zeros(1))]),
+}
+
+
+@pytest.mark.parametrize("message", WRONG_OPTIMIZERS)
+def test_an_optimizer_that_the_job_does_not_have_is_refused(message):
+    network = Network()
+    with pytest.raises(raftgrid.RaftgridError, match=message):
+        raftgrid.DataParallel(network, WRONG_OPTIMIZERS[message](list(network.parameters())))
+
+
+def test_a_learning_rate_that_the_job_can_not_follow_is_refused():
+    loop = Loop()
+    with pytest.raises(raftgrid.RaftgridError, match="the job applies it"):
+        with raftgrid.DataParallel(loop.network, loop.optimizer):
+            loop.train(loop.loader, loop.lower_rate)
+    with pytest.raises(raftgrid.RaftgridError, match="not LinearLR"):
+        raftgrid.DataParallel(loop.network, loop.optimizer, keep=[torch.optim.lr_scheduler.LinearLR(loop.optimizer)])
+
+
+def test_wrong_uses_of_the_trainer_get_an_error():
+    class Stop(pytest.importorskip("transformers").TrainerCallback):
+        def on_step_end(self, args, state, control, **_):
+            control.should_training_stop = True
+
+    with pytest.raises(raftgrid.RaftgridError, match="stopped before the job"):
+        train_in_shifts("trainer", "diloco", [99], callbacks=[Stop()])
+    with pytest.raises(raftgrid.RaftgridError, match="lr_scheduler_type 'linear'"):
+        train_in_shifts("trainer", "gradients", [99], settings={"lr_scheduler_type": "linear"})
+
+
+def test_wrong_uses_of_lightning_get_an_error():
+    with pytest.raises(raftgrid.RaftgridError, match="stopped before the job"):
+        train_in_shifts("lightning_module", "diloco", [99], settings={"max_time": {"microseconds": 1}})
+    with pytest.raises(raftgrid.RaftgridError, match="interval"):
+        train_in_shifts("lightning_module", "diloco", [99], interval="epoch")
