@@ -44,7 +44,7 @@ macro_rules! upload_chunk {
             const RECEIVED: Option<Point> = $received;
             const IS_MODEL: bool = $is_model;
             fn take_parts(&mut self) -> (u64, u32, Vec<u8>) {
-                (self.get_offset(), self.get_crc32c(), self.take_data())
+                (std::mem::take(&mut self.offset), std::mem::take(&mut self.crc32c), self.take_data())
             }
             fn announced(&self) -> (u64, &[u8]) {
                 (self.get_total_bytes(), self.get_digest())
