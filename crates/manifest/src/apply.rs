@@ -63,17 +63,28 @@ fn apply_payloads(rows: &dyn Rows, entry_index: u64, payloads: &[impl AsRef<[u8]
         saved.age_ms = batch.request_age_ms;
         let mut answers = Vec::with_capacity(batch.commands.len());
         for command in batch.get_commands() {
-            answers.push(if ordinal < COMMANDS_PER_ENTRY_MAX {
+            let next = ordinal + positions_of(command);
+            answers.push(if next <= COMMANDS_PER_ENTRY_MAX {
                 execute(&mut entry, &mut meta, &mut saved, Position::new(entry_index, ordinal), command)?
             } else {
                 too_many_commands(entry_index)
             });
-            ordinal += 1;
+            ordinal = next;
         }
         replies.push(answers);
     }
     entry.set(Table::Meta, keys::ONLY.to_vec(), Some(encode(&meta)));
     Ok(Applied { changes: with_digest(rows, entry)?, replies })
+}
+
+/// Returns how many positions a command takes. The second one is the id of an inline state. The
+/// mirror and the controllers rely on ids being positions.
+fn positions_of(command: &Command) -> u64 {
+    if command.get_commit_model().state_inline.is_empty() {
+        1
+    } else {
+        2
+    }
 }
 
 /// Refuses a command that gets no position, because the entry has too many. Leaders never propose

@@ -11,10 +11,6 @@ use crate::reply::invalid;
 use crate::tables::ArtifactTable;
 use crate::text::check_bytes;
 
-/// An artifact's id is the position of its command. CommitModel makes two artifacts, so the id of
-/// the state also has this bit.
-const STATE_BIT: u64 = 1 << 62;
-
 /// Makes a committed artifact of the job. `kind` is "gradient", "model" or "state".
 pub(crate) fn commit(
     machine: &mut Machine<'_>,
@@ -28,7 +24,8 @@ pub(crate) fn commit(
         return Err(invalid("inline", format!("the {kind} has other bytes than its digest says")));
     }
     let row = ArtifactRow {
-        artifact_id: machine.position.get() | if kind == "state" { STATE_BIT } else { 0 },
+        // A command with an inline state has two positions. See `apply::positions_of`.
+        artifact_id: machine.position.get() + u64::from(kind == "state"),
         kind: kind.to_owned(),
         total_bytes: bytes.len() as u64,
         digest: digest.to_vec(),

@@ -56,6 +56,16 @@ fn a_round_needs_no_other_command_than_its_gradients_and_its_model() {
 }
 
 #[test]
+fn the_ids_of_a_model_and_its_state_are_positions_of_their_entry() {
+    let mut world = World::with_nodes();
+    let epoch = start_job(&mut world);
+    inline_round(&mut world, 0, epoch);
+    let (job, first) = (world.job("j"), world.index << 16);
+    assert_eq!(job.model_artifact, first.to_string());
+    assert_eq!(job.state_artifact, (first + 1).to_string());
+}
+
+#[test]
 fn a_repeated_gradient_is_stored_once() {
     let mut world = World::with_nodes();
     let epoch = start_job(&mut world);
