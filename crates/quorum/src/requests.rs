@@ -5,7 +5,9 @@ use raftgrid_proto::limits::ID_BYTES_MAX;
 use raftgrid_proto::torchft::QuorumMember;
 use raftgrid_proto::v1::{FormedQuorum, PollQuorumRequest, QuorumRequest};
 
-use crate::limits::{HEARTBEAT_TIMEOUT_MS_MIN, MEMBERS_MAX, MEMBER_BYTES_MAX, MEMBER_ID_BYTES_MAX, QUORUM_BYTES_MAX};
+use crate::limits::{
+    HEARTBEAT_TIMEOUT_MS_MIN, MEMBERS_MAX, MEMBER_BYTES_MAX, MEMBER_ID_BYTES_MAX, QUORUM_BYTES_MAX, REQUEST_BYTES_MAX,
+};
 
 pub fn check_poll(poll: &PollQuorumRequest) -> Result<(), String> {
     check_line("name", &poll.lighthouse, ID_BYTES_MAX)?;
@@ -26,7 +28,11 @@ pub fn check_poll(poll: &PollQuorumRequest) -> Result<(), String> {
         return Err(format!("delivered: must have at most {MEMBERS_MAX} members and {QUORUM_BYTES_MAX} bytes"));
     }
     poll.heartbeats.iter().try_for_each(|id| check_id(id))?;
-    poll.request.as_ref().map_or(Ok(()), |request| check_member(request.get_member()))
+    poll.request.as_ref().map_or(Ok(()), |request| check_member(request.get_member()))?;
+    if poll.get_request().compute_size().max(settings.compute_size()) as usize > REQUEST_BYTES_MAX {
+        return Err(format!("request and settings: each must have at most {REQUEST_BYTES_MAX} bytes"));
+    }
+    Ok(())
 }
 
 pub fn check_member(member: &QuorumMember) -> Result<(), String> {

@@ -156,4 +156,7 @@ fn members_and_their_sizes_have_limits() {
     assert!(check_poll(&poll).is_err());
     poll.set_request(request("two\nlines", 1));
     assert!(check_poll(&poll).is_err());
+    poll.set_request(request("padded", 1));
+    poll.mut_request().unknown_fields.add_length_delimited(99, vec![0; 2 * MEMBER_BYTES_MAX]);
+    assert!(check_poll(&poll).is_err());
 }
