@@ -120,7 +120,13 @@ impl UploadChunk for GradientChunk {
             },
             metrics_json: self.take_metrics_json(),
             state_artifact: self.take_state_artifact(),
-            rows: self.rows.take(),
+            // Without its unknown fields, which would stay in the ledger.
+            rows: self.rows.take().map(|RowSpan { total, first, count, .. }| RowSpan {
+                total,
+                first,
+                count,
+                ..RowSpan::default()
+            }),
             platform_fingerprint: self.take_platform_fingerprint(),
             model_version: self.get_model_version_given().then_some(self.get_model_version()),
         };
