@@ -186,7 +186,15 @@ def test_failures_end_the_run_with_their_reason(marks, cluster):
     assert "Traceback" in log and "in raises" in log and "ZeroDivisionError: no clients" in line
 
     _, line = failure("lacks", make_app(marks, "raises", client="not_installed:app"))
-    assert "the app needs the module 'not_installed'" in line
+    assert "the app needs the module 'not_installed'" in line and "pyproject.toml" in line
+
+    app = make_app(marks, "raises", client="imports:app")
+    (app / "imports.py").write_text("import not_installed")
+    _, line = failure("imports", app)
+    assert "the app needs the module 'not_installed'" in line and "task.requirements" in line
+
+    _, line = failure("name", make_app(marks, "raises", client="flower_apps:clinet"))
+    assert 'check clientapp = "flower_apps:clinet" in pyproject.toml' in line
 
     app = make_app(marks, "raises")
     _, line = failure("typo", app, "--run-config", "chnaged=2")

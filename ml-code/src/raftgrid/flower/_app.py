@@ -25,6 +25,10 @@ def from_bytes(data: bytes) -> RecordDict:
     return recorddict_from_proto(RecordDictProto.FromString(data))
 
 
+class _InvalidReference(Exception):
+    """A component isn't MODULE:NAME, or its module lacks the name."""
+
+
 class App:
     """The app's configuration for this task. Fails the task if it is invalid."""
 
@@ -50,8 +54,18 @@ class App:
         return Context(self._run_id, self._node_id, dict(self._node_config), state, dict(self._run_config))
 
     def load(self, component: str) -> Any:
-        """Imports "serverapp" or "clientapp". Raises what its module raises."""
-        return load_app(self.project["tool"]["flwr"]["app"]["components"][component], ImportError, self._folder)
+        """Imports "serverapp" or "clientapp". Fails the task if pyproject.toml names something that
+        doesn't exist. Raises what the module raises."""
+        reference = self.project["tool"]["flwr"]["app"]["components"][component]
+        advice = f'check {component} = "{reference}" in pyproject.toml'
+        try:
+            return load_app(reference, _InvalidReference, self._folder)
+        except _InvalidReference as error:
+            fail(f"{str(error).strip().splitlines()[0]}: {advice}")
+        except ModuleNotFoundError as error:
+            if not reference.replace(":", ".").startswith(f"{error.name}."):
+                raise
+            fail(f"the app needs the module {error.name!r}, which is neither in its folder nor installed: {advice}")
 
 
 def fail_for_missing_module(error: ModuleNotFoundError) -> NoReturn:
