@@ -52,6 +52,11 @@ class _Callback(TrainerCallback):
         # This process may compute the steps of several shards.
         state.max_steps = sys.maxsize
 
+    def on_step_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        # The Trainer divides by the length of `OneEpoch`, and would log epochs such as 3e-13.
+        assert self.run is not None
+        state.epoch = (self.run.global_step + 1) / self.run.total_steps
+
     def on_train_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         self._stream.close()
         if self.run is None or not self.run.has_ended:
@@ -72,7 +77,7 @@ class _Callback(TrainerCallback):
         keep = [*options.pop("keep", ()), *([] if scaler is None else [scaler])]
         with self._make_run(optimizer, keep, options) as self.run:
             yield from self.run.batches(loader)
-        trainer.state.max_steps = trainer.args.max_steps
+        trainer.state.max_steps, trainer.state.epoch = trainer.args.max_steps, 1.0
         trainer.control.should_training_stop = True
 
     def _training_step(self, *args: Any, **kwargs: Any) -> Any:

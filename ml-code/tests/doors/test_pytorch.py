@@ -314,6 +314,7 @@ WRONG_LOOPS = {
     "ended before the job": lambda loop: loop.train([next(iter(loop.loader))]),
     "twice for one batch": lambda loop: loop.train([next(iter(loop.loader))] * 2),
     "a second loop": lambda loop: (next(iter(loop.loader)), loop.train(loop.loader)),
+    "don't leave it with `break`": lambda loop: [loop.train([next(iter(loop.loader))]) for _ in range(2)],
     "don't fetch batches ahead": lambda loop: loop.train(fetch_ahead(loop.loader)),
     "without optimizer.step": lambda loop: list(loop.loader),
     "the loop goes on": loop_forever,
@@ -334,6 +335,15 @@ def test_a_wrong_loop_gets_an_error(message, monkeypatch):
     with pytest.raises(raftgrid.RaftgridError, match=message), loop.block():
         WRONG_LOOPS[message](loop)
     assert data.DataLoader.__iter__ is original
+
+
+def test_the_first_empty_epoch_gets_a_warning(caplog):
+    loop, warnings = Loop(), []
+    with loop.block():
+        for _ in range(3):
+            loop.train(loop.loader)
+            warnings.append(caplog.text.count("have no batches"))
+    assert warnings == [0, 1, 1]
 
 
 def test_a_scheduler_must_be_kept_and_must_advance_with_the_updates():
@@ -369,6 +379,18 @@ def test_a_learning_rate_that_the_job_can_not_follow_is_refused():
             loop.train(loop.loader, loop.lower_rate)
     with pytest.raises(raftgrid.RaftgridError, match="not LinearLR"):
         raftgrid.DataParallel(loop.network, loop.optimizer, keep=[torch.optim.lr_scheduler.LinearLR(loop.optimizer)])
+
+
+def test_the_trainer_logs_the_progress_of_the_job_as_its_epoch():
+    epochs = []
+
+    class Record(pytest.importorskip("transformers").TrainerCallback):
+        def on_log(self, args, state, control, logs, **_):
+            epochs.append(logs["epoch"])
+
+    settings = {"logging_steps": EVERY, "eval_strategy": "no"}
+    loops.trainer(raftgrid.init(rounds=2), "diloco", Network(), Points(), 0, [Record()], settings)
+    assert epochs == [0.5, 1, 1]
 
 
 def test_wrong_uses_of_the_trainer_get_an_error():

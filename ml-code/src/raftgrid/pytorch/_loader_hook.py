@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from typing import TYPE_CHECKING, Any, Iterator
 
 import torch
@@ -12,6 +13,8 @@ from ..errors import RaftgridError
 
 if TYPE_CHECKING:
     from ._run import Run
+
+_log = logging.getLogger("raftgrid")
 
 
 class LoaderHook:
@@ -41,6 +44,11 @@ class LoaderHook:
         if loader.dataset is not self._training_loader.dataset:
             return self._original(loader)
         self._empty_epochs += 1
+        if self._empty_epochs == 1:
+            _log.warning(
+                "raftgrid: the first epoch ran through the whole job, so this epoch and later ones have no batches: "
+                "remove the loop over epochs, and report means with run.log(loss=loss)"
+            )
         if self._empty_epochs > EMPTY_EPOCHS_MAX:
             raise RaftgridError("the job has ended, but the loop goes on: use `for batch in run.batches(loader)` once")
         return iter(())

@@ -132,7 +132,7 @@ class Run(ABC):
         if self._has_started:
             raise RaftgridError(
                 "a second loop over training data began, but the first one must run through the whole job: "
-                "for other loops, use torch.no_grad() or model.eval()"
+                "don't leave it with `break`, and use torch.no_grad() or model.eval() for other loops"
             )
         self._has_started = True
         # With one update in a step, workers would only load batches that aren't used.
