@@ -13,7 +13,7 @@ from fake_artifacts import Store
 from fake_keys import Replica, Table
 
 import raftgrid
-from raftgrid import Outcome, _agent, _artifacts, _client, _frame, _wire_limits
+from raftgrid import Outcome, _agent, _artifacts, _client, _frame, _limits, _wire_limits
 from raftgrid._proto import ml_pb2, types_pb2
 
 UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
@@ -24,6 +24,8 @@ STALE_LEASE = fail(grpc.StatusCode.FAILED_PRECONDITION, "epoch 5 is not open", t
 def agent(monkeypatch):
     monkeypatch.setattr(_agent, "RETRY_FIRST_S", 0.001)
     monkeypatch.setattr(_agent, "RETRY_MAX_S", 0.01)
+    # The gradients of these tests are tiny, but take the way of large ones.
+    monkeypatch.setattr(_agent, "ONE_CHUNK_BYTES_MAX", 0)
     agent = FakeAgent().start()
     monkeypatch.setenv("RAFTGRID_AGENT", f"127.0.0.1:{agent.port}")
     monkeypatch.setenv("RAFTGRID_TOKEN", TOKEN)
@@ -332,6 +334,16 @@ def test_models_and_gradients_are_sealed_files_if_the_agent_supports_them(agent,
     assert job.model_sha256 == hashlib.sha256(agent.models[2]).hexdigest() == local_sha256(monkeypatch)
     final["w"][0, 0] = 7.0  # the loaded arrays can be changed
     assert next(iter(agent.kept_files)).location
+
+
+def test_a_small_gradient_is_one_message_and_no_file(agent, monkeypatch):
+    monkeypatch.setattr(_agent, "ONE_CHUNK_BYTES_MAX", _limits.ONE_CHUNK_BYTES_MAX)
+    agent.names_files = True
+    job = raftgrid.init()
+    outcomes, _ = train(job, params())
+    assert outcomes == [Outcome.ACCEPTED] * 4
+    assert agent.streamed_bytes == 5 * len(_frame.to_bytes(params())), "model 0 and four gradients"
+    assert job.model_sha256 == local_sha256(monkeypatch)
 
 
 @pytest.mark.parametrize("wrong", ["1 2 3", "x", "{pid} 99999 {inode}", "{pid} {descriptor} 1"])

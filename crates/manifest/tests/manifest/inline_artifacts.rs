@@ -31,8 +31,9 @@ fn inline_round(world: &mut World, round: u64, epoch: u64) {
     world.ok(Kind::commit_model(model));
 }
 
+/// Returns the lease epoch of the only trainer.
 fn start_job(world: &mut World) -> u64 {
-    world.training("j", |train| (train.shards, train.rounds, train.retain_rounds) = (1, 10, 2))[0]
+    world.training("j", |train| (train.shards, train.trainers, train.rounds, train.retain_rounds) = (1, 1, 10, 2))[0]
 }
 
 fn inline_bytes(world: &World) -> u64 {
@@ -91,7 +92,7 @@ fn old_rounds_and_removed_jobs_free_their_bytes_at_once() {
     (0..10).for_each(|round| inline_round(&mut world, round, epoch));
     // The gradients of two rounds, their two states and the last one, and all models.
     assert_eq!(inline_bytes(&world), 2 * 4 + 3 * 5 + 10 * 5);
-    (0..2).for_each(|worker| world.end(&trainer("j", worker), TaskStatus::COMPLETED));
+    world.ok(report(&trainer("j", 0), epoch, TaskStatus::COMPLETED, |_| ()));
     world.ok(Kind::remove_job(RemoveJob { job_id: "j".into(), ..RemoveJob::default() }));
     assert_eq!(inline_bytes(&world), 0);
 }

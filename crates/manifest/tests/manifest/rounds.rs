@@ -393,7 +393,7 @@ fn a_job_ends_if_a_shard_is_rejected_on_two_nodes() {
     world.ok(reject(JOB, 0, 0, 1, epochs[1], "n"));
     let job = world.job(JOB);
     assert_eq!(job.phase, JobPhase::JOB_REJECTED);
-    for part in ["round 0 shard 0", "node-a (not finite)", "node-b (not finite)"] {
+    for part in ["round 1 shard 0", "node-a (not finite)", "node-b (not finite)"] {
         assert!(job.reason.contains(part), "{}", job.reason);
     }
 }
