@@ -96,7 +96,7 @@ def test_the_settings_of_a_sweep_matter():
 
 def test_every_example_has_a_test():
     tested = {"sweep_digits.py", "digits_cnn.py", "fedavg_uneven.py", "linear_diabetes.py", "local_sgd.py"}
-    tested.add("digits_torch.py")
+    tested |= {"digits_torch.py", "every_row_once.py"}
     elsewhere = {"digits_mlp.py", "matmul.py"}  # test_local.py
     with_a_cluster = {"matmul_check.py", "model_sizes.py", "torchrun_sum.py"}  # crates/chaos, `make test-torch`
     assert {path.name for path in EXAMPLES.glob("*.py")} == tested | elsewhere | with_a_cluster
