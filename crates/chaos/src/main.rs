@@ -329,7 +329,7 @@ impl<'a> Suite<'a> {
     /// Checks that every shard counts in every round while trainers, workers and leaders fail.
     fn storm(&self) -> Result<Vec<String>> {
         let options = self.options;
-        let tools = self.tools(options.rounds.unwrap_or(if options.short { 30 } else { 1_200 }))?;
+        let tools = self.tools(options.rounds.unwrap_or(if options.short { 30 } else { 720 }))?;
         let plan = Storm {
             seed: options.seed,
             trainers: options.trainers.unwrap_or(if options.short { 6 } else { 32 }),

@@ -114,3 +114,12 @@ def gated(grid, context):
 
     grid.send_and_receive = wait_and_send
     app(grid, context)
+
+
+def many(grid, context):
+    """Sends 600 messages, and dies once on the way."""
+    for number in range(300):
+        replies = grid.send_and_receive([ask(node, "config") for node in grid.get_node_ids()])
+        assert [reply["partition-id"] for reply in told(replies)] == [0, 1]
+        if number == 200:
+            die_once("server died")

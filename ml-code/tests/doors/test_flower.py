@@ -207,6 +207,13 @@ def test_failures_end_the_run_with_their_reason(marks, cluster):
     assert "has flwr 9.1.0, and raftgrid is tested with flwr 1.42" in line and "Traceback" not in log
 
 
+def test_a_run_may_have_more_messages_than_a_job_has_keys(marks, cluster):
+    grid = cluster()
+    grid.run("flower", "run", make_app(marks, "many"), "--name", "many", "--nodes", 2)
+    assert "attempt 2:" in grid.run("task", "logs", "many/serverapp").stdout
+    assert "flower/" not in grid.run("kv", "ls").stdout
+
+
 def test_a_model_that_is_built_at_import_is_seeded(marks, cluster):
     pytest.importorskip("torch")
     grid = cluster()

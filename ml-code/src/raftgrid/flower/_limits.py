@@ -12,3 +12,5 @@ TASK_CHECK_S = 1.0
 """Pause between two checks whether the other tasks have ended. Messages don't wait for it."""
 START_NOTE_S = 15.0
 """After this time, the ServerApp's log names the SuperNodes that have no worker."""
+JOB_MESSAGES_MAX = 256
+"""Messages whose keys belong to the job. Each has a second key for its reply."""

@@ -1,9 +1,13 @@
-"""The durable messages of a run. All keys are below flower/JOB/, and end with the job.
+"""The durable messages of a run. All keys are below flower/JOB/.
 
     to/NODE/NUMBER     a message to a SuperNode; each SuperNode has its own numbers, from 0
     from/NODE/NUMBER   the reply, and the SuperNode's state after it
     answer/HASH        an answer of the grid that depended on timing
     differences        where a restarted ServerApp differed
+    run                a random name, which tells this run from earlier jobs of the same name
+
+The cluster deletes the keys of a job with it, but a job may have only 1,024. So answers, and all but
+the first messages and replies, are ordinary keys below flower/JOB/RUN/. The SuperNodes delete them.
 
 Only the newest attempt of a task can write. A message or reply is written once, and never changes.
 """
@@ -15,15 +19,17 @@ import hashlib
 import json
 import math
 import time
-from typing import Any, Dict, Optional
+import uuid
+from typing import Any, Dict, Optional, Tuple
 
 from .. import _artifacts
 from .._client import client_from_environment
 from .._limits import CALL_TIMEOUT_S, KEY_WATCH_S, RETRY_FIRST_S
+from .._proto import kv_pb2, kv_pb2_grpc
 from ..checkpoint import KIND
 from ..errors import RaftgridError
 from ..kv import Keys
-from ._limits import INLINE_BYTES_MAX
+from ._limits import INLINE_BYTES_MAX, JOB_MESSAGES_MAX
 
 Payload = Dict[str, str]
 """Bytes in a value: {"base64": …} or {"artifact": NAME}."""
@@ -40,25 +46,38 @@ def reply_key(node: int, number: int) -> str:
 class Mail:
     """Reads and writes JSON values for a task. Calls wait while the cluster is down."""
 
-    def __init__(self, job: str, task: str) -> None:
+    def __init__(self, job: str, task: str, nodes: int) -> None:
         self.client = client_from_environment(waits=True)
         self._keys = Keys.for_task(self.client)
         self._prefix = f"flower/{job}/"
         self._task = task
+        self._first_messages = JOB_MESSAGES_MAX // nodes
+        _, run = self._keys.compare_and_set(self._prefix + "run", uuid.uuid4().hex, 0)
+        self._run_prefix = f"{self._prefix}{run.data.decode()}/"
+
+    def _find(self, key: str) -> Tuple[Keys, str]:
+        """Returns the keys that `key` belongs to, and its name there."""
+        kind, number = key.partition("/")[0], key.rpartition("/")[2]
+        if kind == "answer" or (kind in ("to", "from") and int(number) >= self._first_messages):
+            return self._keys.without_job(), self._run_prefix + key
+        return self._keys, self._prefix + key
 
     def put(self, key: str, value: Any) -> None:
-        self._keys.put(self._prefix + key, json.dumps(value))
+        keys, name = self._find(key)
+        keys.put(name, json.dumps(value))
 
     def get(self, key: str) -> Any:
         """Returns None if the key doesn't exist."""
-        found = self._keys.get(self._prefix + key)
+        keys, name = self._find(key)
+        found = keys.get(name)
         return None if found is None else json.loads(found.data)
 
     def wait(self, key: str, deadline: float = math.inf) -> Any:
         """Waits for a key that never changes. Returns None if it doesn't exist at the deadline, a
         time of `time.monotonic`."""
+        keys, name = self._find(key)
         while (left_s := deadline - time.monotonic()) > 0:
-            found = self._keys.watch(self._prefix + key, min(left_s, KEY_WATCH_S))
+            found = keys.watch(name, min(left_s, KEY_WATCH_S))
             if found is not None:
                 return json.loads(found.data)
             # The watched replica may be cut off. This read finds another one.
@@ -92,6 +111,13 @@ class Mail:
     def discard(self, payload: Optional[Payload]) -> None:
         if payload is not None and "artifact" in payload:
             _artifacts.delete(self.client, payload["artifact"])
+
+    def discard_keys(self, prefix: str) -> None:
+        """Deletes the keys with this prefix that don't end with the job."""
+        request = kv_pb2.ListRequest(prefix=self._keys.prefix + self._run_prefix + prefix)
+        while found := self.client.call(kv_pb2_grpc.KvServiceStub, "List", request, CALL_TIMEOUT_S).keys:
+            for each in found:
+                self._keys.delete(each.key.removeprefix(self._keys.prefix))
 
     def discard_all(self, task: str) -> None:
         """Deletes the artifacts that a task has stored."""

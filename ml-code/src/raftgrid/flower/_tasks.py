@@ -18,7 +18,7 @@ def in_background(function: Callable[..., None], *args: Any) -> None:
 
 
 def end_after_the_server(mail: Mail, settings: Settings) -> None:
-    """Deletes the large messages and ends this SuperNode when the ServerApp's task has ended.
+    """Deletes the messages and ends this SuperNode when the ServerApp's task has ended.
 
     A last message from the ServerApp would come too early: its process can still be killed, and
     then it needs all replies again.
@@ -29,6 +29,9 @@ def end_after_the_server(mail: Mail, settings: Settings) -> None:
         time.sleep(TASK_CHECK_S)
     if settings.node == 0:
         mail.discard_all(settings.server_task)
+        mail.discard_keys("answer/")
+    mail.discard_keys(f"to/{settings.node}/")
+    mail.discard_keys(f"from/{settings.node}/")
     mail.discard_all(settings.node_task(settings.node))
     exit_now(0)
 
