@@ -182,7 +182,7 @@ STORM_PYTHON ?= $(PYTHON)
 STORM_SCRIPT ?= $(CURDIR)/crates/chaos/scripts/diloco.py
 STORM = --only storm --seed '$(SEED)' --python '$(STORM_PYTHON)' --python-path '$(CURDIR)/ml-code/src' --train '$(STORM_SCRIPT)'
 .PHONY: storm
-storm: programs venv ## Kill, stall and partition 32 DiLoCo trainers for half an hour; every shard must count in every sync
+storm: programs venv ## Kill, stall and partition 32 DiLoCo trainers for half an hour; every shard must count
 	'$(BIN)/raftgrid-chaos' $(STORM) $(STORM_FLAGS)
 
 .PHONY: soak
@@ -216,6 +216,10 @@ package-test: package ## Install each package in a clean Debian system and train
 
 bench: system-deps ## Run the benchmarks (docs/reference/benchmarks.md)
 	cargo bench $(LOCKED) -p raftgrid-benches
+
+# Runs a script of benches/python. Example: make bench-links BENCH_FLAGS=--stateless
+bench-%: build $(DOORS_VENV)/.made
+	'$(DOORS_VENV)/bin/python' 'benches/python/$*.py' --bin '$(BIN)' $(BENCH_FLAGS)
 
 SEEDS ?= 5000
 FIRST ?= 1

@@ -123,7 +123,8 @@ def with_flower(folder, args):
         )
         wait_for_port(port)
         for _ in range(args.nodes):
-            stack.enter_context(running("flower-supernode", "--insecure", "--superlink", fleet, "--port", free_port()))
+            node = ["--superlink", f"127.0.0.1:{port}", "--port", free_port()]
+            stack.enter_context(running("flower-supernode", "--insecure", *node))
         return run("flwr", "run", folder / "app", "--stream")
 
 
