@@ -1,4 +1,4 @@
-"""A cluster whose workers each have a link of their own. Needs root and iproute2.
+"""A cluster with one link for each worker. Needs root and iproute2.
 
 Three replicas share a network namespace. Each worker has another one, and a point-to-point link to
 that of the replicas.

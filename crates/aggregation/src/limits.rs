@@ -27,7 +27,7 @@ pub const HEADERS_KEPT_MAX: usize = 4;
 pub const BLOCK_ELEMENTS: usize = 512;
 /// Number of elements that are sorted at a time. With 64 shards of f32, a block has 32 KiB.
 pub const SORT_BLOCK_ELEMENTS: usize = 128;
-/// Number of elements of a tensor whose steps are rounded to the same grid. It affects the results.
+/// Elements in a block. The steps of one block are rounded to one grid, so this affects the results.
 pub const ROUNDING_BLOCK_ELEMENTS: usize = 1024;
 
 const _: () = assert!(NORM_LANES.is_power_of_two());

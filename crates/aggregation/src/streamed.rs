@@ -9,7 +9,7 @@
 //!
 //! Two values depend on all elements. The norm used for clipping a contribution has a separate pass
 //! over that contribution. The norm of the combined contribution continues from window to window,
-//! in its fixed tree. A window never splits a block whose step is rounded. Everything else is
+//! in its fixed tree. A window never splits a block of rounded steps. Everything else is
 //! computed separately for each element, so the choice of windows cannot affect the result.
 //! The bytes equal those of [`crate::aggregate`]; `tests/aggregation/streams.rs` compares the two.
 

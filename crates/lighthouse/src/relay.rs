@@ -34,9 +34,9 @@ pub(crate) struct Relay {
     endpoint: u64,
     sequence: AtomicU64,
     session: Mutex<Session>,
-    /// The members whose heartbeats the leader doesn't have yet.
+    /// Members that sent a heartbeat. The leader doesn't have these heartbeats yet.
     heard: Mutex<BTreeSet<String>>,
-    /// Calls whose last attempt has failed. They try again after the next heartbeat.
+    /// Calls that failed in their last attempt. They try again after the next heartbeat.
     stalled: Mutex<Vec<oneshot::Sender<()>>>,
     has_stalled: Condvar,
 }

@@ -552,7 +552,7 @@ fn the_initial_model_is_sent_with_its_optimizer() {
     });
 }
 
-/// Returns a task API whose process has offered the model `first` with `update_bits`.
+/// Returns a task API. Its process has offered the model `first` with `update_bits`.
 fn with_rounded_updates(first: &[u8]) -> Fixture {
     let fixture = fixture();
     let (mut sender, receiver) =

@@ -91,7 +91,7 @@ pub trait ControlPlane: Send + Sync {
     fn for_attempt(&self, _lease: &LeaseId) -> Option<Arc<dyn ControlPlane>> {
         None
     }
-    /// Returns a plane whose transfers are made for a slow link, or `None` if it has no other kind.
+    /// Returns a plane for transfers over a slow link, or `None` if there is no separate one.
     fn for_slow_link(&self) -> Option<Arc<dyn ControlPlane>> {
         None
     }

@@ -1,4 +1,4 @@
-//! Inline artifacts: small gradients, models and optimizer states whose bytes are in the command and
+//! Inline artifacts: small gradients, models and optimizer states. Their bytes are in the command and
 //! then in their row. They are as durable as the log, so they need no files and no receipts.
 
 use raftgrid_proto::limits::INLINE_BYTES_MAX;

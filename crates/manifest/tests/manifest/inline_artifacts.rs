@@ -1,4 +1,4 @@
-//! Gradients and models whose bytes are in their commands.
+//! Commands that contain the bytes of a gradient or model.
 
 use raftgrid_manifest::views;
 use raftgrid_proto::limits::INLINE_BYTES_MAX;
