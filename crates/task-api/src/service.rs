@@ -226,7 +226,9 @@ impl TaskApi {
                 let (parts, head) = (&api.parts, &received.head);
                 let plane = api.transfer_plane(&caller.task);
                 let ack = retry_until_fenced(&caller, &parts.table, || head.send(plane.as_ref(), &mut received.body))?;
-                if Chunk::IS_MODEL && ack.success && caller.task.has_rounded_updates() {
+                // A success with a reason means that the model was not compared with the job's.
+                let is_model_0 = Chunk::IS_MODEL && ack.success && ack.reason.is_empty();
+                if is_model_0 && caller.task.has_rounded_updates() {
                     api.keep_first_model(&caller.task, head.announced().0, &mut received.body);
                 }
                 write_ack(&api.acks, head, &ack).map_err(|error| {

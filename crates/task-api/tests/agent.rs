@@ -554,7 +554,10 @@ fn the_initial_model_is_sent_with_its_optimizer() {
 
 /// Returns a task API. Its process has offered the model `first` with `update_bits`.
 fn with_rounded_updates(first: &[u8]) -> Fixture {
-    let fixture = fixture();
+    offer_with_rounded_updates(fixture(), first)
+}
+
+fn offer_with_rounded_updates(fixture: Fixture, first: &[u8]) -> Fixture {
     let (mut sender, receiver) =
         fixture.client.client_streaming(&INIT_MODEL.method, with_token("secret")).expect("open");
     for (offset, data, crc32c) in chunks(first, 0) {
@@ -590,6 +593,18 @@ fn rounded_models_come_as_patches_that_can_be_resumed_and_chained() {
     assert_eq!(fixture.plane.change(|script| script.model_offsets.clone()), [0, 1 << 20, 1 << 20]);
     assert_eq!(requests_for(&fixture, 4, &next), [(2, Some(1)), (3, Some(2)), (4, Some(3))]);
     assert_eq!(requests_for(&fixture, 8, &next), [(8, None)], "too far behind");
+}
+
+#[test]
+fn a_first_model_that_was_not_compared_is_not_kept() {
+    let (fixture, of_job) = (fixture(), vec![1; 4_000]);
+    let answer = Ack { reason: "not compared".to_owned(), ..ack(AckOutcome::ACK_DUPLICATE, true) };
+    fixture.plane.change(|script| {
+        script.answers.push_back(Ok(answer));
+        script.model = of_job.clone();
+    });
+    let fixture = offer_with_rounded_updates(fixture, &bytes(4_000));
+    assert_eq!(requests_for(&fixture, 0, &of_job), [(0, None)]);
 }
 
 #[test]

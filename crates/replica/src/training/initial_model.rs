@@ -144,17 +144,37 @@ fn commit(
 }
 
 fn compare_with_model_0(rows: &dyn Rows, job: &JobRow, digest: [u8; 32]) -> Result<Ack, CallError> {
+    let duplicate = |reason: &str| Ack { success: true, ..refusal(AckOutcome::ACK_DUPLICATE, reason.to_owned()) };
     let first = match views::round_of(rows, job.sequence, 0)? {
         Some(round) => round.input_model_digest,
         None if job.get_job().model_version == 0 => job.get_job().model_digest.clone(),
-        // Round 0 is no longer kept, so there is nothing to compare with.
-        None => digest.to_vec(),
+        // The trainer continues. Its worker caches the model only if the answer has no reason.
+        None => return Ok(duplicate("the model was not compared, because round 0 is no longer kept")),
     };
     if first == digest {
-        let mut ack = refusal(AckOutcome::ACK_DUPLICATE, String::new());
-        ack.set_success(true);
-        return Ok(ack);
+        return Ok(duplicate(""));
     }
     let reason = "the initial model differs from the job's; make its initial values depend only on job.seed";
     Ok(refusal(AckOutcome::ACK_MISMATCH, reason.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use raftgrid_manifest::MemRows;
+
+    use super::*;
+
+    #[test]
+    fn only_a_model_that_was_compared_succeeds_without_a_reason() {
+        let answer = |model_version: u64, digest: [u8; 32]| {
+            let mut job = JobRow::default();
+            job.mut_job().model_version = model_version;
+            job.mut_job().model_digest = vec![1; 32];
+            let ack = compare_with_model_0(&MemRows::default(), &job, digest).expect("the rows can be read");
+            (ack.success, ack.reason.is_empty())
+        };
+        assert_eq!(answer(0, [1; 32]), (true, true));
+        assert_eq!(answer(0, [2; 32]), (false, false));
+        assert_eq!(answer(200, [2; 32]), (true, false));
+    }
 }
