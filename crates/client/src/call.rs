@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::executor::block_on;
 use parking_lot::{Mutex, MutexGuard};
 use protobuf::Message;
 use raftgrid_rpc::answer::{ask, ask_now};
@@ -166,12 +167,7 @@ impl Client {
         request: &Req,
         timeout: Duration,
     ) -> Result<Resp, ClientError> {
-        let endpoint = self.preferred();
-        let result = self.call_on(&endpoint, rpc, request, timeout);
-        if let Err(error) = &result {
-            self.note_failure(&endpoint, error);
-        }
-        result
+        block_on(self.call_once_async(rpc, request, timeout))
     }
 
     /// Like `call_once`, but doesn't block. So a gRPC thread may run it.
@@ -182,7 +178,9 @@ impl Client {
         timeout: Duration,
     ) -> Result<Resp, ClientError> {
         let endpoint = self.preferred();
-        let started = ask(&self.stub(&endpoint), &rpc.method, request, self.call_option(&endpoint, timeout));
+        // The call keeps its connection, even if `replace_trust` drops the client's.
+        let stub = self.stub(&endpoint);
+        let started = ask(&stub, &rpc.method, request, self.call_option(&endpoint, timeout));
         let answer = match started {
             Ok(call) => call.await,
             Err(error) => Err(error),
