@@ -76,7 +76,9 @@ pub const HOSTS_REINDEXED_MAX: usize = 256;
 /// Maximum number of shapes kept without waiting tasks. Their search state may be useful again.
 pub const IDLE_SHAPES_MAX: usize = 256;
 /// How long the first task in line waits for room before nodes are reserved for it. Without a
-/// reservation, smaller tasks could starve it. A gang gets its reservation immediately.
+/// reservation, smaller tasks could starve it. A gang gets its reservation immediately. After
+/// the same time, a task returns to a node on which it failed twice, so that it never reserves a
+/// node that it doesn't use.
 pub const HOLD_AFTER_MS: Millis = 30_000;
 /// Maximum duration of a reservation made by a preemption. It is longer than the grace of a
 /// stopping task.

@@ -143,6 +143,10 @@ pub(crate) struct Avoided {
     pub(crate) times: u32,
 }
 
+fn has_failures(row: &TaskRow) -> bool {
+    row.user_failures > 0 || row.infrastructure_failures > 0
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct View {
     /// From the last Meta row.
@@ -312,12 +316,17 @@ impl View {
     fn apply_task(&mut self, sequence: u64, value: Option<&[u8]>) -> Result<Touched, RowsError> {
         let left = self.holder(sequence);
         let was_stopping = self.tasks.get(&sequence).is_some_and(|row| row.get_task().phase == Phase::PHASE_STOPPING);
+        let had_failures = self.tasks.get(&sequence).is_some_and(has_failures);
         self.forget_task(sequence);
         let row = decode::<TaskRow>(value)?;
         let Some(mut row) = row.inspect(|row| self.observe(row.get_task().revision)).filter(|row| !is_over(row)) else {
             self.avoided.remove(&sequence);
             return Ok(Touched::Task(sequence));
         };
+        // A gradient clears a trainer's failures, so the count starts again.
+        if had_failures && !has_failures(&row) {
+            self.avoided.remove(&sequence);
+        }
         let failed = row.open_epoch == 0 && row.get_task().phase == Phase::PHASE_BACKOFF;
         if let Some(node_id) = left.filter(|_| failed || (row.open_epoch == 0 && !was_stopping)) {
             self.avoid(sequence, node_id);

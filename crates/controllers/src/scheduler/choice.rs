@@ -8,6 +8,7 @@ use super::hosts::{Host, HostId, SearchResult};
 use super::planner::{Gate, Planner};
 use super::reservations::fits;
 use super::shapes::{Shape, ShapeId};
+use crate::limits::HOLD_AFTER_MS;
 
 impl Planner {
     /// Returns the best host for one task of the shape. There is no limit on the search, because
@@ -70,7 +71,8 @@ impl Planner {
     }
 
     /// Returns a node on which the task failed before, the oldest failure first. A node on which it
-    /// failed twice qualifies only if no other node could ever run the task.
+    /// failed twice qualifies only if no other node could run the task, or after `HOLD_AFTER_MS`. The
+    /// other nodes may never have room, for example because their tasks wait for this one.
     fn find_avoided(&self, shape: &Shape, fits: &dyn Fn(HostId, &Node) -> bool) -> Option<HostId> {
         if shape.avoided.is_empty() {
             return None;
@@ -82,10 +84,11 @@ impl Planner {
                 .ordered()
                 .any(|(_, host)| !twice(&host.node) && predicates::could_run(&shape.task, &host.node).is_ok())
         };
+        let has_waited = shape.blocked_since.is_some_and(|since| self.planned_at >= since + HOLD_AFTER_MS);
         shape.avoided.iter().find_map(|avoided| {
             let host = self.hosts.find(&avoided.node_id)?;
             let entry = self.hosts.get(host);
-            let may = entry.reachable && fits(host, &entry.node) && (avoided.times < 2 || !other_could());
+            let may = entry.reachable && fits(host, &entry.node) && (avoided.times < 2 || has_waited || !other_could());
             may.then_some(host)
         })
     }

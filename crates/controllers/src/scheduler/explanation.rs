@@ -64,7 +64,7 @@ impl Planner {
         self.explain_reservations(shape_id, &mut answer);
         for node in avoided {
             let times = node.times;
-            let how = if times > 1 { "returns only if no other node could ever run it" } else { "prefers other nodes" };
+            let how = if times > 1 { "waits up to 30 s for another node" } else { "prefers other nodes" };
             answer.reasons.push(format!("avoids node {}: {times} attempts failed there; it {how}", node.node_id));
         }
         answer.reasons.extend(nodes);

@@ -98,7 +98,9 @@ pub struct Planner {
     pub(super) stale: bool,
     sweeping: bool,
     /// Time of the last call of `plan`.
-    planned_at: Millis,
+    pub(super) planned_at: Millis,
+    /// When blocked tasks may return to nodes on which they failed twice.
+    return_times: BTreeSet<Millis>,
     pub(super) probes: usize,
 }
 
@@ -265,7 +267,8 @@ impl Planner {
         (self.stale || self.sweeping) && !self.waiting.is_empty()
     }
 
-    /// Returns when the next reservation expires, or when a blocked task may get one.
+    /// Returns when the next reservation expires, or when a blocked task may get one or may return
+    /// to a node.
     pub(crate) fn next_wake(&self) -> Option<Millis> {
         let ends = self.reserved.iter().filter_map(|hold| hold.until);
         let heads = self.queues.iter().filter_map(|(_, queue)| queue.heads.first());
@@ -274,7 +277,7 @@ impl Planner {
             self.shapes.get(*shape).blocked_since.filter(|_| !reserved).map(|since| since + HOLD_AFTER_MS)
         });
         // Times up to the last plan are ignored: that plan already considered them.
-        ends.chain(blocked).filter(|at| *at > self.planned_at).min()
+        ends.chain(blocked).chain(self.return_times.first().copied()).filter(|at| *at > self.planned_at).min()
     }
 
     /// Ends expired reservations, and starts a new sweep if a blocked task may get one.
@@ -291,6 +294,7 @@ impl Planner {
         if self.next_wake().is_some_and(|at| at <= now) {
             self.stale = true;
         }
+        self.return_times.retain(|at| *at > now);
     }
 
     /// Continues the current sweep or starts a new one. Makes at most `limit` placements and takes
@@ -470,6 +474,9 @@ impl Planner {
     /// Handles a task or gang that fits nowhere: preempts other work for it or reserves nodes.
     fn blocked(&mut self, now: Millis, shape: ShapeId, min: usize, gate: &mut dyn Gate, plan: &mut Plan) {
         let entry = self.shapes.get_mut(shape);
+        if entry.blocked_since.is_none() && entry.avoided.iter().any(|node| node.times > 1) {
+            self.return_times.insert(now + HOLD_AFTER_MS);
+        }
         let since = *entry.blocked_since.get_or_insert(now);
         let quota_is_full = {
             let entry = self.shapes.get(shape);

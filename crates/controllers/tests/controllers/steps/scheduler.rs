@@ -1,5 +1,6 @@
 //! Tests which task goes to which node, in which order, and when.
 
+use raftgrid_controllers::limits::HOLD_AFTER_MS;
 use raftgrid_controllers::{Action, Heartbeat, Input};
 use raftgrid_manifest::Table;
 use raftgrid_proto::v1::{CommandReply, Command_oneof_kind as Kind, NodeStatus, Outcome, Phase, TaskStatus};
@@ -200,6 +201,53 @@ fn without_another_node_a_task_returns_to_its_oldest_failure() {
     alone.live_node("node-0");
     fails_on(&mut alone, 1, "node-0", 11);
     assert_eq!(placed(&alone.step(vec![])), vec![pair("task-1", "node-0")]);
+}
+
+/// Returns a world in which node-0 is empty and node-1 is full.
+fn one_free_node() -> World {
+    let mut world = World::settled();
+    for node in ["node-0", "node-1"] {
+        world.live_node(node);
+    }
+    loaded(&mut world, "node-1", 8);
+    world
+}
+
+/// Sends the heartbeats of both nodes at `now`. Returns the placements.
+fn placed_at(world: &mut World, now: u64) -> Vec<(String, String)> {
+    world.now = now;
+    let inputs = ["node-0", "node-1"].into_iter().flat_map(|node| world.heartbeat_input(heartbeat(node)).1).collect();
+    placed(&world.step(inputs))
+}
+
+#[test]
+fn a_task_that_failed_twice_on_a_node_does_not_wait_for_another_one_forever() {
+    let mut world = one_free_node();
+    // This task is first in line, and fits nowhere.
+    let mut large = pending(1);
+    large.mut_task().mut_spec().mut_resources().slots = 9;
+    world.task(large);
+    world.step(vec![]);
+    let start = world.now + 100;
+    assert_eq!(placed_at(&mut world, start), vec![]);
+    fails_on(&mut world, 2, "node-0", 11);
+    fails_on(&mut world, 2, "node-0", 12);
+    for waited in (0..HOLD_AFTER_MS).step_by(100) {
+        assert_eq!(placed_at(&mut world, start + waited), vec![], "after {waited} ms");
+    }
+    assert_eq!(placed_at(&mut world, start + HOLD_AFTER_MS), vec![pair("task-2", "node-0")]);
+}
+
+#[test]
+fn a_trainer_that_made_progress_between_two_failures_returns_to_its_node_at_once() {
+    let mut world = one_free_node();
+    fails_on(&mut world, 1, "node-0", 11);
+    let mut again = running(1, "node-0", 12);
+    again.user_failures = 1;
+    world.task(again);
+    // A gradient clears the counter, and then the attempt fails.
+    fails_on(&mut world, 1, "node-0", 12);
+    assert_eq!(placed(&world.step(vec![])), vec![pair("task-1", "node-0")]);
 }
 
 #[test]
