@@ -111,6 +111,17 @@ fn a_script_that_raises_fails_the_job_with_one_line_that_names_the_error() {
 }
 
 #[test]
+fn a_script_that_raises_after_the_last_round_causes_a_warning() {
+    let cluster = with_workers(1);
+    train(&cluster, "late", "raises_late.py", &["--shards", "2", "--workers", "1", "--rounds", "2"], &[]);
+    wait_for("the warning", || {
+        let (code, out, errors) = cluster.gridctl(&["job", "wait", "late", "--timeout", "120s"]);
+        assert_eq!(code, 0, "{out}{errors}");
+        errors.contains("failed after the last round: ValueError: the report has no folder").then_some(())
+    });
+}
+
+#[test]
 fn a_name_that_was_used_before_says_what_became_of_its_job() {
     let cluster = with_workers(1);
     let folder = tempfile::tempdir().unwrap();

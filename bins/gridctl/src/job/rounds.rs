@@ -215,6 +215,10 @@ pub(crate) fn follow(context: &Context, client: &Client, name: &str, lines: bool
     if lines && !context.output.is_json() {
         drawing.end(|| line(format_args!("job {name} is {}", word(job.get_phase(), "JOB_"))));
     }
+    if job.get_phase() == JobPhase::JOB_DONE && !job.get_reason().is_empty() {
+        let reason = job.get_reason();
+        context.output.note(format_args!("warning: {reason}; the model is final; try: gridctl job logs {name}"));
+    }
     Ok(job)
 }
 

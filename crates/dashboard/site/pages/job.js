@@ -56,7 +56,8 @@ function problem(job, round) {
   if (job.reason) {
     if (job.phase === 'JOB_CANCELLED') return notice('idle', sentence(job.reason));
     if (job.phase === 'JOB_PAUSED') return notice('warn', 'Why it is paused', [job.reason]);
-    if (job.phase !== 'JOB_DONE' && hasJobEnded(job)) return notice('bad', 'Why it failed', [job.reason]);
+    if (job.phase === 'JOB_DONE') return notice('warn', 'The model is final, but a trainer failed', [job.reason]);
+    if (hasJobEnded(job)) return notice('bad', 'Why it failed', [job.reason]);
   }
   if (!round || hasJobEnded(job) || number(round.round) < number(job.roundsCommitted)) return undefined;
   if (round.firstModel) return notice('idle', 'The job waits for a trainer to send the first model');

@@ -139,6 +139,11 @@ fn trainer_ended(machine: &mut Machine<'_>, task_row: &TaskRow, mut job_row: Job
         if completed && job.result_json.is_empty() && !task.result_data.is_empty() {
             job_row.mut_job().result_json = task.result_data.clone();
             JobTable::put(machine, job_row);
+        } else if task.phase == Phase::PHASE_ERROR && job.reason.is_empty() {
+            // The model is final, so the job stays done.
+            let reason = format!("{} failed after the last round: {}", task.task_id, task.failure_reason);
+            job_row.mut_job().reason = cut(&reason);
+            JobTable::put(machine, job_row);
         }
         return Ok(None);
     }

@@ -184,7 +184,8 @@ pub(crate) fn user_failure(
     }
     let exhausted = count_user_failure(machine, &mut row, retryable)?;
     if job_has_ended(machine, &row)? {
-        return fail(machine, row, Phase::PHASE_CANCELLED, "its job has ended");
+        // A trainer runs on after the last round. Its failure is final, and keeps its reason.
+        return fail(machine, row, Phase::PHASE_ERROR, reason);
     }
     if let Some(phase) = exhausted {
         return fail(machine, row, phase, reason);

@@ -294,6 +294,23 @@ fn when_the_job_is_done_trainers_finish_by_themselves() {
 }
 
 #[test]
+fn a_failure_after_the_last_round_is_recorded_and_the_job_stays_done() {
+    let mut world = World::with_nodes();
+    let epochs = world.training("digits", |_| ());
+    for round in 0..3 {
+        world.whole_round("digits", round, epochs[0]);
+    }
+    world.ok(report("digits/trainer-0", epochs[0], TaskStatus::FAILED, |r| {
+        (r.exit_code, r.reason) = (1, "ValueError: x".into())
+    }));
+    world.ok(report("digits/trainer-1", epochs[1], TaskStatus::COMPLETED, |_| ()));
+    let (task, job) = (world.task("digits/trainer-0"), world.job("digits"));
+    assert_eq!((task.phase, task.failure_reason.as_str()), (Phase::PHASE_ERROR, "ValueError: x"));
+    assert_eq!(job.phase, JobPhase::JOB_DONE);
+    assert_eq!(job.reason, "digits/trainer-0 failed after the last round: ValueError: x");
+}
+
+#[test]
 fn cancel_and_fail_end_a_job_once() {
     let mut world = World::with_nodes();
     let epochs = world.training("digits", |_| ());

@@ -1,0 +1,5 @@
+"""Raises after the last round."""
+import line
+
+line.main()
+raise ValueError("the report has no folder")
