@@ -92,7 +92,8 @@ fn the_audit_names_the_shard_of_a_gradient_that_depends_on_the_attempt() {
         &["--shards", "3", "--workers", "2", "--rounds", "4", "--verify", "1.0"],
         &[],
     );
-    wait_done(&cluster, "attempt");
+    let (code, out, errors) = cluster.gridctl(&["job", "watch", "attempt", "--timeout", "120s"]);
+    assert_eq!((code, errors.matches("job attempt is not reproducible").count()), (0, 1), "{out}{errors}");
     let audit = audit(&cluster, "attempt");
     assert_eq!(audit["reproducible"], "no", "{audit}");
     let reason = audit["reproducible_reason"].as_str().unwrap_or_default();

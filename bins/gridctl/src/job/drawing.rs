@@ -40,6 +40,11 @@ impl Drawing {
         self.bar.set_message(text(&self.curves));
     }
 
+    /// What `print` writes is above the curves.
+    pub(crate) fn above(&self, print: impl FnOnce()) {
+        self.bar.suspend(print);
+    }
+
     /// Stops drawing. What `print` writes is below the last curves.
     pub(crate) fn end(&self, print: impl FnOnce()) {
         self.bar.abandon();

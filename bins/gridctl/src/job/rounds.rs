@@ -197,6 +197,7 @@ pub(crate) fn follow(context: &Context, client: &Client, name: &str, lines: bool
         }
     }
     let (mut rounds, mut before) = (Rounds::default(), Instant::now());
+    let mut has_warned = false;
     for change in client.watch_job(name, 0) {
         let mut change = change?;
         if let (Some(round), Some(leader)) = (rounds.next(&change), &leader) {
@@ -210,16 +211,31 @@ pub(crate) fn follow(context: &Context, client: &Client, name: &str, lines: bool
             before = round.seen;
         }
         job = change.take_job();
+        if job.get_mismatches() > 0 && !has_warned {
+            has_warned = true;
+            drawing.above(|| warn_of_mismatches(context, name));
+        }
     }
     let job = settled(client, &job)?;
     if lines && !context.output.is_json() {
         drawing.end(|| line(format_args!("job {name} is {}", word(job.get_phase(), "JOB_"))));
+    }
+    // A second computation may arrive after the last round.
+    if job.get_mismatches() > 0 && !has_warned {
+        warn_of_mismatches(context, name);
     }
     if job.get_phase() == JobPhase::JOB_DONE && !job.get_reason().is_empty() {
         let reason = job.get_reason();
         context.output.note(format_args!("warning: {reason}; the model is final; try: gridctl job logs {name}"));
     }
     Ok(job)
+}
+
+fn warn_of_mismatches(context: &Context, name: &str) {
+    context.output.note(format_args!(
+        "warning: job {name} is not reproducible: a gradient differed when it was computed again; \
+         try: gridctl job audit {name}"
+    ));
 }
 
 fn round_json(round: &Round, before: Instant, leader: &str) -> Value {
