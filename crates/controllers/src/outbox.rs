@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 
 use protobuf::Message;
+use raftgrid_manifest::frees_space;
 use raftgrid_proto::v1::{Command, CommandReply, Command_oneof_kind, Outcome};
 
 use crate::limits::{
@@ -219,7 +220,12 @@ impl Outbox {
         let mut bytes = 0;
         for (subject, command) in std::mem::take(&mut self.singles) {
             let size = command.compute_size() as usize;
-            if commands.len() == BATCH_COMMANDS_MAX || (!commands.is_empty() && bytes + size > BATCH_BYTES_MAX) {
+            // A full disk refuses a whole proposal, unless all of its commands free space.
+            let differs = commands.last().is_some_and(|last| frees_space(last) != frees_space(&command));
+            if differs
+                || commands.len() == BATCH_COMMANDS_MAX
+                || (!commands.is_empty() && bytes + size > BATCH_BYTES_MAX)
+            {
                 let (subjects, commands) = (std::mem::take(&mut subjects), std::mem::take(&mut commands));
                 self.ready.push(Proposal { subjects, commands });
                 bytes = 0;
@@ -269,7 +275,7 @@ fn verdict_from(reply: &CommandReply) -> Verdict {
 
 #[cfg(test)]
 mod tests {
-    use raftgrid_proto::v1::{ExpireLease, Start};
+    use raftgrid_proto::v1::{DeleteArtifact, ExpireLease, Start};
 
     use super::*;
 
@@ -296,6 +302,16 @@ mod tests {
             outbox.put(Subject::Task(task), Command_oneof_kind::expire_lease(ExpireLease::default()));
         }
         assert_eq!(flush(&mut outbox), vec![(1, 64), (2, 64), (3, 2)]);
+    }
+
+    #[test]
+    fn deletions_share_no_proposal_with_commands_that_a_full_disk_refuses() {
+        let mut outbox = Outbox::new(0);
+        let delete = || Command_oneof_kind::delete_artifact(DeleteArtifact::default());
+        for (task, kind) in (0..).zip([start(), delete(), delete(), start()]) {
+            outbox.put(Subject::Task(task), kind);
+        }
+        assert_eq!(flush(&mut outbox), vec![(1, 1), (2, 2), (3, 1)]);
     }
 
     #[test]

@@ -17,6 +17,7 @@ mod attributes;
 mod coding;
 mod commands;
 mod digest;
+mod disk_space;
 mod error;
 pub mod force_new_cluster;
 mod invariants;
@@ -47,6 +48,7 @@ pub use commands::{
     check_kv_txn, check_training, has_puts, minimum_version, report_digest, required_inputs_of_job,
     required_inputs_of_task, InvalidTxn, BUNDLE_KIND, CLUSTER_VERSION, LOG_KIND, STATE_KIND,
 };
+pub use disk_space::frees_space;
 pub use error::ApplyError;
 pub use invariants::check_invariants;
 pub use ledger::{chain_hash, round_inputs_hash, InputContribution, RoundInputs, ALGORITHM_ID, PLATFORM};

@@ -6,7 +6,8 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 
-use raftgrid_proto::v1::{Command, Command_oneof_kind};
+use raftgrid_manifest::frees_space;
+use raftgrid_proto::v1::Command;
 
 use crate::ports::CallError;
 
@@ -42,31 +43,7 @@ impl DiskSpace {
     /// Fails with `Exhausted` if the disk here is almost full, or those of so many replicas that the
     /// group lacks space. Accepts commands that free space.
     pub(crate) fn check_commands(&self, commands: &[Command], group_lacks_space: bool) -> Result<(), CallError> {
-        let frees_keys = |command: &Command| {
-            command.has_kv_txn() && !raftgrid_manifest::has_puts(command.get_kv_txn().get_request())
-        };
-        // A full replica can be replaced, so changes of members are accepted, too.
-        let frees = |command: &Command| {
-            matches!(
-                command.kind,
-                Some(
-                    Command_oneof_kind::delete_artifact(_)
-                        | Command_oneof_kind::remove_artifact(_)
-                        | Command_oneof_kind::set_disk_quota(_)
-                        | Command_oneof_kind::cancel_task(_)
-                        | Command_oneof_kind::cancel_job(_)
-                        | Command_oneof_kind::remove_job(_)
-                        | Command_oneof_kind::delete_ended(_)
-                        | Command_oneof_kind::put_member(_)
-                        | Command_oneof_kind::revoke_token(_)
-                        | Command_oneof_kind::kv_delete(_)
-                        | Command_oneof_kind::kv_compact(_)
-                        | Command_oneof_kind::kv_sweep(_)
-                        | Command_oneof_kind::kv_revoke_lease(_)
-                )
-            )
-        };
-        if commands.iter().all(|command| frees(command) || frees_keys(command)) {
+        if commands.iter().all(frees_space) {
             return Ok(());
         }
         self.check()?;
@@ -81,7 +58,7 @@ impl DiskSpace {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raftgrid_proto::v1::{DeleteArtifact, SubmitTask};
+    use raftgrid_proto::v1::{Command_oneof_kind, CommitGradient, CommitModel, DeleteArtifact, SubmitTask};
 
     #[test]
     fn the_refusals_can_be_told_from_those_of_a_full_queue() {
@@ -108,5 +85,14 @@ mod tests {
         assert!(matches!(disk_space.check_commands(&[delete, submit], false), Err(CallError::Exhausted(_))));
         assert_eq!(disk_space.check_commands(&deletes, false), Ok(()));
         assert!(matches!(disk_space.check(), Err(CallError::Exhausted(_))));
+    }
+
+    #[test]
+    fn inline_gradients_and_models_are_new_data() {
+        let gradient = Command_oneof_kind::commit_gradient(CommitGradient::new());
+        for kind in [gradient, Command_oneof_kind::commit_model(CommitModel::new())] {
+            let command = Command { kind: Some(kind), ..Command::default() };
+            assert!(matches!(DiskSpace::default().check_commands(&[command], true), Err(CallError::Exhausted(_))));
+        }
     }
 }

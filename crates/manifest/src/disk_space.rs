@@ -1,0 +1,30 @@
+//! Decides which commands a leader still proposes when disks are almost full.
+
+use raftgrid_proto::v1::{Command, Command_oneof_kind as Kind};
+
+use crate::commands::has_puts;
+
+/// Returns whether the command helps to free space. A full replica can be replaced, so changes of
+/// members count, too.
+pub fn frees_space(command: &Command) -> bool {
+    let frees_keys = command.has_kv_txn() && !has_puts(command.get_kv_txn().get_request());
+    frees_keys
+        || matches!(
+            command.kind,
+            Some(
+                Kind::delete_artifact(_)
+                    | Kind::remove_artifact(_)
+                    | Kind::set_disk_quota(_)
+                    | Kind::cancel_task(_)
+                    | Kind::cancel_job(_)
+                    | Kind::remove_job(_)
+                    | Kind::delete_ended(_)
+                    | Kind::put_member(_)
+                    | Kind::revoke_token(_)
+                    | Kind::kv_delete(_)
+                    | Kind::kv_compact(_)
+                    | Kind::kv_sweep(_)
+                    | Kind::kv_revoke_lease(_)
+            )
+        )
+}
