@@ -90,8 +90,13 @@ async fn watch_job(
     let mut sent = request.get_from_position();
     let mut next_round = None;
     let mut absent = Absence::default();
+    let mut last_position = None;
     loop {
         let view = read(core, Consistency::LOCAL).await?;
+        if last_position.replace(view.position) == Some(view.position) && is_full_follower(core) {
+            // The client continues on another replica.
+            return Ok(());
+        }
         let Some(row) = views::job(&*view.rows, job_id)?.filter(|row| context.sees(&row.get_job().principal)) else {
             if absent.too_long() {
                 return Err(not_found("job", job_id));
@@ -131,6 +136,13 @@ async fn watch_job(
         }
         wait(core, &view, watched::job(job_id, Some(row.sequence)), sink, false).await?;
     }
+}
+
+/// Whether this replica follows and its disk is almost full. It then applies nothing after the first
+/// large entry, such as an inline gradient.
+fn is_full_follower(core: &Core) -> bool {
+    let state = core.ports.cluster.state();
+    state.lacks_disk_space && state.leader_id != state.node_id
 }
 
 /// Builds the messages for new rounds, and one for the job's state if it changed after the last

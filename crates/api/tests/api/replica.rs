@@ -52,6 +52,7 @@ pub struct State {
     pub behind: u64,
     /// This member is a learner that never catches up. 0: none.
     pub lagging_learner: u64,
+    pub lacks_disk_space: bool,
 }
 
 pub struct Replica {
@@ -360,6 +361,7 @@ impl Cluster for Replica {
     fn state(&self) -> StateResponse {
         let mut state = StateResponse::new();
         state.set_node_id(self.node);
+        state.set_lacks_disk_space(self.state().lacks_disk_space);
         state
     }
     fn stats(&self) -> StatsResponse {

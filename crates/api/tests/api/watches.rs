@@ -57,6 +57,15 @@ fn rounds(messages: &[WatchJobResponse]) -> Vec<u64> {
 }
 
 #[test]
+fn a_follower_with_a_full_disk_ends_a_watch_when_it_applies_nothing() {
+    let node = start(1, 2);
+    commit(&node, 0, JobPhase::JOB_RUNNING);
+    node.replica.state().lacks_disk_space = true;
+    let messages = block_on(watch(&node, 0).try_collect::<Vec<_>>()).expect("it ends by itself");
+    assert_eq!(messages.last().expect("some").get_job().get_phase(), JobPhase::JOB_RUNNING);
+}
+
+#[test]
 fn a_watch_gives_each_round_once_in_order_and_ends_with_the_job() {
     let node = start(1, 1);
     commit(&node, 0, JobPhase::JOB_RUNNING);
