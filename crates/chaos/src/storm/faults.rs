@@ -26,6 +26,8 @@ pub struct Tally {
     pub away: Vec<(Ack, Instant)>,
     /// When the storm began, and in which round.
     pub start: Option<(Instant, u64)>,
+    /// How long faults were injected. The checks after the job's end don't count.
+    pub lasted: Duration,
 }
 
 /// A stall or partition of a worker.
@@ -81,6 +83,7 @@ impl<'a> Faults<'a> {
     /// Ends and begins the faults that are due. A fault that has no victim now waits for one.
     pub fn step(&mut self, cluster: &Cluster, processes: &mut Processes<'_>) -> Result<()> {
         let Some((started, _)) = self.tally.start else { return Ok(()) };
+        self.tally.lasted = started.elapsed();
         self.end_outages()?;
         let fault = self.schedule.peek();
         if fault.at <= started.elapsed() && self.inject(fault, processes)? {

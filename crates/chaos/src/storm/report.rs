@@ -1,7 +1,5 @@
 //! Formats the figures of a storm beside their targets. They don't decide the verdict.
 
-use std::time::Duration;
-
 use comfy_table::{presets::UTF8_HORIZONTAL_ONLY, Table};
 use raftgrid_proto::v1::RoundSummary;
 
@@ -23,7 +21,7 @@ fn seconds(ms: Option<u64>) -> String {
 }
 
 pub fn table(storm: &Storm, tally: &Tally, outcome: &Outcome) -> String {
-    let (lasted, first_round) = tally.start.map_or((Duration::ZERO, 0), |(at, round)| (at.elapsed(), round));
+    let (lasted, first_round) = (tally.lasted, tally.start.map_or(0, |(_, round)| round));
     let rate = |count: u64| format!("{count} ({:.0} an hour)", count as f64 * 3_600.0 / lasted.as_secs_f64().max(1.0));
     let pauses = pauses(&outcome.rounds, first_round);
     let times: Vec<u64> = pauses.iter().map(|(ms, _)| *ms).collect();

@@ -105,7 +105,8 @@ impl Schedule {
         self.planned.pop_front();
     }
 
-    /// Spreads a series over its share of the time. So the rate is exact, and there are still bursts.
+    /// Spreads a series over its share of the time. There are bursts, but no fault comes later than
+    /// it would at even intervals. So a storm of any length has at least the planned rate.
     fn plan(&mut self, kinds: Vec<Kind>) {
         let from_ms = self.planned_until_ms;
         self.planned_until_ms += self.gap_ms * kinds.len() as u64;
@@ -120,6 +121,9 @@ impl Schedule {
             self.planned.push_back(Fault { at, kind, lasts, victim: self.rng.next() });
         }
         self.planned.make_contiguous().sort_by_key(|fault| fault.at);
+        for (number, fault) in (0..).zip(&mut self.planned) {
+            fault.at = fault.at.min(Duration::from_millis(from_ms + number * self.gap_ms));
+        }
     }
 }
 
@@ -150,6 +154,16 @@ mod tests {
             assert!(count(&[Kind::KillTrainer, Kind::KillWorker]) >= 30, "seed {seed}");
             assert!(count(&[Kind::StallTrainer, Kind::StallWorker]) >= 9, "seed {seed}");
             assert!(count(&[Kind::Partition]) >= 9, "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn a_storm_of_any_length_has_the_planned_rate() {
+        for seed in 0..20 {
+            for (before, fault) in (0..).zip(first(200, seed, seed < 10)) {
+                // The rate is lowest just before a fault.
+                assert!(fault.at * 125 <= Duration::from_millis(HOUR_MS) * before, "seed {seed}: {fault:?}");
+            }
         }
     }
 
