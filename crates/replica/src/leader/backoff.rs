@@ -24,7 +24,8 @@ impl Backoff {
         Self { jitter: Mutex::new(Jitter::new(config.jitter_seed)), config, views }
     }
 
-    /// Sets the backoff of each report of a failure that has none.
+    /// Sets the backoff of each report of a failure that has none. A trainer that has asked for work
+    /// gets none for its first failure since its last gradient, because the job waits for it.
     pub(crate) fn set_backoffs(&self, commands: &mut [Command]) {
         for command in commands {
             let Some(Command_oneof_kind::report_result(report)) = &mut command.kind else { continue };
@@ -35,6 +36,9 @@ impl Backoff {
             // An unknown task gets the shortest backoff. The state machine checks the report
             // anyway.
             let row = views::task_row(rows.as_ref(), &report.task_id).ok().flatten();
+            if row.as_ref().is_some_and(|row| row.ready && row.user_failures == 0 && row.infrastructure_failures == 0) {
+                continue;
+            }
             let (user, interrupted, node_faults) =
                 row.map_or((0, 0, 0), |row| (row.user_failures, row.infrastructure_failures, row.node_faults));
             // If the node was at fault, another node can try soon.
@@ -80,13 +84,13 @@ mod tests {
         assert_eq!(commands[1..], before[1..]);
     }
 
-    /// A view with one task that was interrupted this many times by its nodes.
-    struct Interrupted(u32);
+    /// A view with this row as task-1.
+    struct OneTask(TaskRow);
 
-    impl Views for Interrupted {
+    impl Views for OneTask {
         fn view(&self) -> (Arc<dyn Rows + Send + Sync>, u64) {
             let mut rows = MemRows::default();
-            let mut row = TaskRow { sequence: 1, infrastructure_failures: self.0, ..TaskRow::default() };
+            let mut row = TaskRow { sequence: 1, ..self.0.clone() };
             row.mut_task().task_id = "task-1".to_owned();
             let value = Some(row.write_to_bytes().expect("rows encode"));
             rows.write(&[
@@ -109,7 +113,8 @@ mod tests {
             };
             let mut commands =
                 [Command { kind: Some(Command_oneof_kind::report_result(report)), ..Command::default() }];
-            Backoff::new(Config::local(), Arc::new(Interrupted(interrupted))).set_backoffs(&mut commands);
+            let row = TaskRow { infrastructure_failures: interrupted, ..TaskRow::default() };
+            Backoff::new(Config::local(), Arc::new(OneTask(row))).set_backoffs(&mut commands);
             match commands[0].kind.clone() {
                 Some(Command_oneof_kind::report_result(report)) => report.backoff_ms,
                 _ => panic!("still a report"),
@@ -121,5 +126,20 @@ mod tests {
         }
         let pause = pause_after(3, exit_code::TRY_AGAIN);
         assert!(pause >= 1_000, "{pause}");
+    }
+
+    #[test]
+    fn only_the_first_failure_of_a_working_trainer_has_no_backoff() {
+        let has_backoff = |ready: bool, user_failures: u32, infrastructure_failures: u32| {
+            let task_id = "task-1".to_owned();
+            let report = ReportResult { task_id, final_status: TaskStatus::FAILED, ..ReportResult::default() };
+            let mut commands =
+                [Command { kind: Some(Command_oneof_kind::report_result(report)), ..Command::default() }];
+            let row = TaskRow { ready, user_failures, infrastructure_failures, ..TaskRow::default() };
+            Backoff::new(Config::local(), Arc::new(OneTask(row))).set_backoffs(&mut commands);
+            commands[0].get_report_result().backoff_ms > 0
+        };
+        assert!(!has_backoff(true, 0, 0));
+        assert!(has_backoff(false, 0, 0) && has_backoff(true, 1, 0) && has_backoff(true, 0, 1));
     }
 }
