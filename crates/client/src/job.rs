@@ -115,8 +115,7 @@ impl Client {
     /// state first, and then all further changes.
     ///
     /// The watch survives lost connections and changes of the leader, and ends when the job has
-    /// finished. While no endpoint answers, it returns an error each time the client's timeout has
-    /// passed.
+    /// finished. While no endpoint answers, it returns an error within twice the client's timeout.
     pub fn watch_job(&self, job_id: &str, from_position: u64) -> JobWatch {
         JobWatch::new(self.clone(), job_id.to_owned(), from_position)
     }

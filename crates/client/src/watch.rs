@@ -11,6 +11,9 @@ use raftgrid_rpc::methods::WATCH_JOB;
 use crate::call::{Backoff, Client};
 use crate::error::ClientError;
 
+/// A replica that refuses a watch does so sooner.
+const HEALTHY_AFTER: Duration = Duration::from_secs(1);
+
 /// The changes of one job; see `Client::watch_job`.
 pub struct JobWatch {
     client: Client,
@@ -72,9 +75,10 @@ impl Iterator for JobWatch {
     type Item = Result<WatchJobResponse, ClientError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let started = Instant::now();
+        let mut started = Instant::now();
         let mut backoff = Backoff::default();
         while !self.finished {
+            let asked = Instant::now();
             match self.receive() {
                 Ok(Some(message)) if message.get_compacted() => {
                     self.stream = None;
@@ -98,6 +102,11 @@ impl Iterator for JobWatch {
                 }
                 Err(error) if error.retryable() => {
                     self.close(&error);
+                    // A round can take hours, and its time on a healthy stream doesn't count. But an
+                    // attempt to connect can take long, too.
+                    if asked.elapsed() > HEALTHY_AFTER && self.client.get_job(&self.job_id).is_ok() {
+                        started = Instant::now();
+                    }
                     if started.elapsed().saturating_add(error.retry_after()) > self.client.config().timeout {
                         return Some(Err(error));
                     }

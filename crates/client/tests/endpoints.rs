@@ -105,6 +105,10 @@ fn handlers(server: usize, received: &Received, reached: &Progress) -> grpcio::S
                 let _ = sink.success(response).await;
             });
         })
+        .unary(&GET_JOB, move |ctx, _, sink| {
+            let answer = sink.success(GetJobResponse { found: true, ..GetJobResponse::default() });
+            ctx.spawn(async move { drop(answer.await) });
+        })
         .server_streaming(&WATCH_JOB, move |_, request, mut sink| {
             note(&watches, server, request.get_from_position().to_string());
             let reached = watch_reached.clone();
@@ -133,6 +137,10 @@ fn handlers(server: usize, received: &Received, reached: &Progress) -> grpcio::S
 }
 
 fn pair() -> Pair {
+    pair_with_timeout(Duration::from_secs(60))
+}
+
+fn pair_with_timeout(timeout: Duration) -> Pair {
     let env = raftgrid_rpc::environment("test");
     let (received, reached) = (Received::default(), Progress::default());
     let mut endpoints = Vec::new();
@@ -143,7 +151,7 @@ fn pair() -> Pair {
         endpoints.push(format!("127.0.0.1:{port}"));
         servers.push(server);
     }
-    let config = ClientConfig { timeout: Duration::from_secs(60), ..ClientConfig::new(endpoints) };
+    let config = ClientConfig { timeout, ..ClientConfig::new(endpoints) };
     let client = Client::with_environment(config, env.clone()).expect("valid endpoints");
     Pair { client, received, reached, _servers: servers, _env: env }
 }
@@ -201,6 +209,21 @@ fn a_watch_returns_each_change_once_although_a_server_fails() {
     let positions: Result<Vec<u64>, ClientError> = pair.client.watch_job("digits", 0).map(position).collect();
     assert_eq!(positions.expect("no gap"), [10, 20, 30, 40]);
     assert_eq!(pair.received(), [(0, "0".to_owned()), (1, "20".to_owned())]);
+}
+
+#[test]
+fn a_watch_survives_a_failure_in_a_round_that_is_longer_than_the_timeout() {
+    let timeout = Duration::from_secs(3);
+    let pair = pair_with_timeout(timeout);
+    let mut positions = pair.client.watch_job("digits", 0).map(|message| message.expect("no error").get_position());
+    assert_eq!((positions.next(), positions.next()), (Some(10), Some(20)));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            std::thread::sleep(timeout + timeout / 10);
+            pair.reached.store(20, Ordering::SeqCst);
+        });
+        assert_eq!(positions.collect::<Vec<_>>(), [30, 40]);
+    });
 }
 
 #[test]
