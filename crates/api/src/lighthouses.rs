@@ -1,6 +1,7 @@
 //! The lighthouses in the leader's memory. Each belongs to one term, so a new leader starts from
 //! the keys.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
@@ -74,13 +75,12 @@ impl Lighthouses {
         if hosted.contains_key(id) {
             return Ok(());
         }
-        let of_group = hosted.keys().filter(|other| other.group == id.group).count();
-        if hosted.len() >= LIGHTHOUSES_MAX || of_group >= GROUP_LIGHTHOUSES_MAX {
-            let limits = format!("at most {LIGHTHOUSES_MAX}, and {GROUP_LIGHTHOUSES_MAX} of one group");
-            return Err(exhausted(format!("too many lighthouses ({limits})")));
-        }
+        let displaced = make_room(&mut hosted, &id.group)?;
         let lighthouse = Lighthouse::new(self.now_us(), id.term, stored);
         hosted.insert(id.clone(), Hosted { lighthouse, polls: Vec::new(), used: Instant::now() });
+        drop(hosted);
+        // This wakes its polls, so the lock must be free.
+        drop(displaced);
         Ok(())
     }
 
@@ -106,6 +106,29 @@ impl Lighthouses {
     }
 }
 
+/// Makes room for a lighthouse of `group`, and returns the one that had its place.
+///
+/// If all places are taken, the largest group loses its least recently used lighthouse. It must keep
+/// at least as many as `group` then has, or the two would take the place from each other in turns.
+fn make_room(hosted: &mut BTreeMap<LighthouseId, Hosted>, group: &str) -> Answer<Option<Hosted>> {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for id in hosted.keys() {
+        *counts.entry(id.group.as_str()).or_default() += 1;
+    }
+    let own = counts.get(group).copied().unwrap_or(0);
+    if own >= GROUP_LIGHTHOUSES_MAX {
+        return Err(exhausted(format!("too many lighthouses (at most {GROUP_LIGHTHOUSES_MAX} of one group)")));
+    }
+    if hosted.len() < LIGHTHOUSES_MAX {
+        return Ok(None);
+    }
+    let ranked = hosted.iter().map(|(id, it)| (counts[id.group.as_str()], Reverse(it.used), id));
+    match ranked.max().filter(|(count, ..)| *count > own + 1).map(|(.., id)| id.clone()) {
+        Some(id) => Ok(hosted.remove(&id)),
+        None => Err(exhausted(format!("too many lighthouses (at most {LIGHTHOUSES_MAX}; this group has its share)"))),
+    }
+}
+
 pub(crate) fn leader_changed() -> Failure {
     Failure::Unavailable("the leader has changed; try again".to_owned())
 }
@@ -128,5 +151,17 @@ mod tests {
         assert!(add(id(1, "b", 0)));
         assert!(add(id(2, "a", GROUP_LIGHTHOUSES_MAX)), "a new term forgets the others");
         assert!(!lighthouses.contains(&id(1, "b", 0)));
+    }
+
+    #[test]
+    fn groups_that_come_late_get_an_equal_share() {
+        let lighthouses = Lighthouses::new();
+        let (groups, names) = (["a", "b", "c", "d"], 0..GROUP_LIGHTHOUSES_MAX);
+        let add = |id: LighthouseId| lighthouses.add(&id, Membership::default()).is_ok();
+        let added = groups.map(|group| names.clone().take_while(|name| add(id(1, group, *name))).count());
+        assert_eq!(added, [256, 256, 170, 128]);
+        let kept = groups.map(|group| names.clone().filter(|name| lighthouses.contains(&id(1, group, *name))).count());
+        assert_eq!(kept, [128; 4]);
+        assert!(!add(id(1, "a", GROUP_LIGHTHOUSES_MAX)), "no group takes a place back");
     }
 }
