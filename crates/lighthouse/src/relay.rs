@@ -18,13 +18,15 @@ use slog::{info, warn, Logger};
 /// Pause between two polls with heartbeats. They also make the leader look at its timeouts.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause between two attempts to find the leader.
-const RETRY_PAUSE: Duration = Duration::from_millis(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(5);
 /// Timeout of a poll with heartbeats. After it, the next replica is tried.
 const HEARTBEAT_POLL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of a poll with a request, which the leader holds for up to half a second.
 const REQUEST_POLL_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Failed attempts in a row after which the log says so. An election takes fewer.
-const QUIET_FAILURES: u64 = 100;
+const QUIET_FAILURES: u64 = 200;
+/// Failed attempts after which the waiting calls try again.
+const FAILURES_PER_WAKE: u64 = 20;
 
 pub(crate) struct Relay {
     pub(crate) logger: Logger,
@@ -36,7 +38,7 @@ pub(crate) struct Relay {
     session: Mutex<Session>,
     /// Members that sent a heartbeat. The leader doesn't have these heartbeats yet.
     heard: Mutex<BTreeSet<String>>,
-    /// Calls that failed in their last attempt. They try again after the next heartbeat.
+    /// Calls that failed in their last attempt. They try again when a heartbeat has found the leader.
     stalled: Mutex<Vec<oneshot::Sender<()>>>,
     has_stalled: Condvar,
 }
@@ -79,7 +81,7 @@ impl Relay {
         Ok(self.session.lock().accept(poll, response))
     }
 
-    /// Makes the thread for heartbeats look for the leader soon, and waits for its attempt.
+    /// Makes the thread for heartbeats look for the leader soon, and waits until it has found one.
     pub(crate) async fn next_heartbeat(&self) {
         let (sender, receiver) = oneshot::channel();
         self.stalled.lock().push(sender);
@@ -96,6 +98,7 @@ impl Relay {
             poll.heartbeats = ids.iter().cloned().collect();
             let outcome = block_on(self.poll(&mut poll));
             let has_leader = outcome.is_ok();
+            let is_searching = matches!(outcome, Err(ClientError::Unavailable { .. }));
             match outcome {
                 Ok(_) if failures >= QUIET_FAILURES => info!(self.logger, "the leader answers again"),
                 Err(error) if failures + 1 == QUIET_FAILURES => {
@@ -104,15 +107,22 @@ impl Relay {
                 _ => {}
             }
             failures = if has_leader { 0 } else { failures + 1 };
-            let stalled = std::mem::take(&mut *self.stalled.lock());
-            for call in stalled {
-                let _ = call.send(());
+            // Calls also try again without a leader: they must learn that the cluster refuses them,
+            // or that their caller has left.
+            if !is_searching || failures.is_multiple_of(FAILURES_PER_WAKE) {
+                let stalled = std::mem::take(&mut *self.stalled.lock());
+                for call in stalled {
+                    let _ = call.send(());
+                }
             }
             let has_arrived = has_leader && self.session.lock().is_established();
             if !has_arrived {
                 ids.into_iter().for_each(|id| self.hear(id));
             }
-            self.pause(has_arrived || failures > QUIET_FAILURES);
+            // A new leader has only returned its term. It forms no quorum without these heartbeats.
+            if has_arrived || !has_leader {
+                self.pause(has_arrived || failures > QUIET_FAILURES);
+            }
         }
     }
 
