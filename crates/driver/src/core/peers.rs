@@ -1,7 +1,9 @@
 //! Messages from other replicas, and the transport's reports about messages to them.
 
+use std::cmp::Reverse;
+
 use raft::eraftpb::{Message as RaftMessage, MessageType};
-use raft::{ProgressState, SnapshotStatus};
+use raft::{ProgressState, SnapshotStatus, StateRole};
 
 use super::guard::{self, Dropped, ReplicaState};
 use super::hints::Hints;
@@ -57,6 +59,10 @@ impl<L: LogStore> Core<L> {
             self.last_heard.insert(from, self.ticks);
             self.note_hints(from, kind, hints);
         }
+        if self.is_better_rival(&decoded) {
+            let own_term = self.node.raft.term;
+            self.node.raft.become_follower(own_term, 0);
+        }
         if let Err(error) = self.node.step(decoded) {
             slog::debug!(self.logger, "raft rejected a message"; "from" => from, "error" => %error);
         }
@@ -66,6 +72,21 @@ impl<L: LogStore> Core<L> {
             self.note_restored_conf();
         }
         Ok(())
+    }
+
+    /// Returns whether this replica should end its campaign for the sender of `message`.
+    ///
+    /// In raft-rs, two replicas that ask for pre-votes at the same time grant each other's. Each then
+    /// votes for itself, and the group waits another election timeout. So the one with the older log
+    /// gives way, or else the one with the higher id.
+    fn is_better_rival(&self, message: &RaftMessage) -> bool {
+        let raft = &self.node.raft;
+        let rank = || (raft.raft_log.last_term(), raft.raft_log.last_index(), Reverse(raft.id));
+        raft.state == StateRole::PreCandidate
+            && message.get_msg_type() == MessageType::MsgRequestPreVote
+            && message.term == raft.term + 1
+            && self.conf.voters.contains(&message.from)
+            && (message.log_term, message.index, Reverse(message.from)) > rank()
     }
 
     /// Works around raft-rs #557, which 0.7.0 does not fix. Unless a follower is in state

@@ -66,6 +66,33 @@ fn a_group_grows_from_one_to_three_during_crashes() {
 }
 
 #[test]
+fn two_replicas_that_campaign_at_the_same_time_do_not_split_the_vote() {
+    for (has_longer_log, winner) in [(None, 1), (Some(1), 1), (Some(2), 2)] {
+        let mut pair = [1, 2].map(|node| {
+            let mut replica = SteppedCore::open(node, MemoryDisk::bootstrapped(&[1, 2, 3]));
+            if has_longer_log == Some(node) {
+                replica.step(&append(3, node, 1, (1, 1), 1, vec![entry(2, 1)]));
+                replica.settle();
+            }
+            while replica.status().role != Role::Candidate {
+                replica.core.tick();
+            }
+            replica.settle();
+            replica
+        });
+        // Replica 3 is dead. The messages of the others cross, and no time passes.
+        for _ in 0..4 {
+            let sent: Vec<_> = pair.iter_mut().flat_map(|replica| std::mem::take(&mut replica.sent)).collect();
+            for crossing in sent.iter().filter(|crossing| crossing.to != 3) {
+                pair[crossing.to as usize - 1].step(crossing);
+            }
+            pair.iter_mut().for_each(SteppedCore::settle);
+        }
+        assert_eq!(pair[winner - 1].status().role, Role::Leader, "longer log: {has_longer_log:?}");
+    }
+}
+
+#[test]
 fn a_single_voter_sends_no_message_of_a_term_that_is_not_durable() {
     let disk = MemoryDisk::bootstrapped(&[1]);
     let mut one = SteppedCore::open(1, disk);
