@@ -114,7 +114,7 @@ impl<T, S: ResponseSink<T>> Outgoing<T, S> {
         self.stalled = false;
     }
 
-    /// Waits until the client ends the call, or its deadline passes.
+    /// Waits until the client ends the call, for example at its deadline.
     pub(crate) async fn closed(&mut self) -> Failure {
         if !self.failed {
             let closed = |cx: &mut std::task::Context<'_>| match Pin::new(&mut self.sink).poll_ready(cx) {

@@ -65,7 +65,7 @@ async fn wait_for_quorum(
     let member = request.take_requester();
     check_member(&member).map_err(|why| status(RpcStatusCode::INVALID_ARGUMENT, why))?;
     let mut poll = relay.new_call(member);
-    // gRPC also ends a call at its deadline.
+    // The caller ends the call at its deadline.
     while poll_fn(|cx| sink.poll_ready_unpin(cx)).await.is_ok() {
         match relay.poll(&mut poll).await {
             Ok(Some(quorum)) => return Ok(quorum),

@@ -26,10 +26,13 @@ pub fn environment_of(name: &str, threads: usize) -> Arc<Environment> {
     Arc::new(grpcio::EnvBuilder::new().cq_count(threads).name_prefix(name).build())
 }
 
+pub(crate) fn option_name(name: &'static str) -> CString {
+    CString::new(name).expect("the literal has no zero byte")
+}
+
 /// Options that clients and servers share.
 pub fn options(env: &Arc<Environment>) -> ChannelBuilder {
     let message_bytes_max = i32::try_from(MESSAGE_BYTES_MAX).expect("the limit is below 2 GiB");
-    let name = |name: &str| CString::new(name).expect("the literal has no zero byte");
     ChannelBuilder::new(env.clone())
         .max_receive_message_len(message_bytes_max)
         .max_send_message_len(message_bytes_max)
@@ -39,9 +42,9 @@ pub fn options(env: &Arc<Environment>) -> ChannelBuilder {
         .http2_max_ping_strikes(0)
         // gRPC checks the size of a message before it decompresses it, and no raftgrid client
         // compresses.
-        .raw_cfg_int(name("grpc.per_message_decompression"), 0)
+        .raw_cfg_int(option_name("grpc.per_message_decompression"), 0)
         // Nothing reads these statistics, and they cost time in each call.
-        .raw_cfg_int(name("grpc.enable_channelz"), 0)
+        .raw_cfg_int(option_name("grpc.enable_channelz"), 0)
 }
 
 fn client_options(env: &Arc<Environment>) -> ChannelBuilder {

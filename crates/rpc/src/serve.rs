@@ -1,6 +1,5 @@
 //! Registers handlers under a method's path and its aliases, and opens ports.
 
-use std::ffi::CString;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use grpcio::{
 };
 use protobuf::Message;
 
-use crate::channel::options;
+use crate::channel::{option_name, options};
 use crate::methods::{at, Rpc};
 use crate::tls::Tls;
 
@@ -133,7 +132,6 @@ fn open(
     let failed = |cause: String| ListenError { address: address.to_owned(), cause };
     // Try to bind first, because gRPC would only log the error, over several lines.
     std::net::TcpListener::bind(address).map_err(|error| failed(error.to_string()))?;
-    let handshake_timeout = CString::new("grpc.server_handshake_timeout_ms").expect("the literal has no zero byte");
     // Without `reuse_port(false)`, gRPC would share a busy port with the other process.
     let options = options(env)
         .max_concurrent_stream(streams_max)
@@ -141,7 +139,10 @@ fn open(
         .max_send_message_len(-1)
         .reuse_port(false)
         // Otherwise a connection that sends nothing keeps its descriptor for two minutes.
-        .raw_cfg_int(handshake_timeout, HANDSHAKE_TIMEOUT_MS)
+        .raw_cfg_int(option_name("grpc.server_handshake_timeout_ms"), HANDSHAKE_TIMEOUT_MS)
+        // The client ends a call at its deadline. If the server does so too, it resets the stream
+        // several times, and clients that use tonic close the connection.
+        .raw_cfg_int(option_name("grpc.enable_deadline_checking"), 0)
         // Detects a stopped or vanished client and releases its streams. On a slow link, the ping
         // waits behind the data of a download.
         .keepalive_time(Duration::from_secs(20))

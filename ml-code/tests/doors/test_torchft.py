@@ -116,13 +116,14 @@ def test_managers_keep_their_number_over_a_kill_and_get_a_new_one_after_a_failed
         manager.shutdown()
 
 
-def test_a_call_without_a_quorum_times_out_and_a_wrong_one_is_refused(grid):
+def test_a_call_without_a_quorum_times_out_and_the_next_one_works(grid):
     client = torchft.LighthouseClient(grid.endpoint("job", "--min-replicas", 2), TIMEOUT)
+    for _ in range(200):
+        with pytest.raises(TimeoutError):
+            client.quorum("alone", timedelta(milliseconds=10))
+        client.heartbeat("alone", TIMEOUT)
     with pytest.raises(RuntimeError, match="send less data"):
         client.quorum("large", TIMEOUT, data={"text": "x" * 4096})
-    # This is the last call, because a timeout can close the connection (docs/reference/lighthouse.md).
-    with pytest.raises(TimeoutError):
-        client.quorum("alone", timedelta(milliseconds=200))
 
 
 def test_the_endpoint_stays_on_loopback_and_returns_the_status_of_its_command(grid):
