@@ -141,19 +141,14 @@ fn delete_artifact(machine: &mut Machine<'_>, job_row: &JobRow, artifact_id: u64
 /// name it.
 fn prune(machine: &mut Machine<'_>, job_row: &mut JobRow, round: u64) -> Result<(), Fault> {
     let sequence = job_row.sequence;
-    let mut has_mismatch = false;
-    machine.rows.scan(Table::Contribution, &keys::pair(sequence, 0), &keys::pair(sequence, round), &mut |_, _| {
-        has_mismatch = true;
-        false
-    })?;
     for contribution in read::contributions(&machine.rows, sequence, round)? {
         release_state(machine, job_row, &contribution.state_artifact)?;
         row_cursors::count_pruned(job_row, &contribution);
-        if !has_mismatch && contribution.refused.iter().any(|refused| refused.outcome == MISMATCH) {
-            has_mismatch = true;
-            continue;
+        let key = keys::contribution(sequence, round, contribution.shard);
+        let has_mismatch = contribution.refused.iter().any(|refused| refused.outcome == MISMATCH);
+        if !has_mismatch || has_contribution_before(machine, sequence, &key)? {
+            machine.delete(Table::Contribution, key);
         }
-        machine.delete(Table::Contribution, keys::contribution(sequence, round, contribution.shard));
     }
     if let Some(row) = read::round(&machine.rows, sequence, round)? {
         delete_artifact(machine, job_row, row.model_artifact)?;
@@ -165,4 +160,14 @@ fn prune(machine: &mut Machine<'_>, job_row: &mut JobRow, round: u64) -> Result<
         machine.delete(Table::Round, keys::pair(sequence, before));
     }
     Ok(())
+}
+
+/// Slow in a long job, because the database must skip all contributions that were deleted lately.
+fn has_contribution_before(machine: &Machine<'_>, job_sequence: u64, key: &[u8]) -> Result<bool, Fault> {
+    let mut found = false;
+    machine.rows.scan(Table::Contribution, &keys::pair(job_sequence, 0), key, &mut |_, _| {
+        found = true;
+        false
+    })?;
+    Ok(found)
 }
