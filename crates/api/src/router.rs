@@ -182,6 +182,7 @@ impl Router {
                         serve(core.clone(), context, method, request, handler).await
                     });
                     let answer = contained(call).await.unwrap_or_else(|| Err(panicked()));
+                    single.finish();
                     let answer = answer.and_then(|message| {
                         let charge = if is_range { charge_range(&core, &message)? } else { None };
                         Ok((message, charge))

@@ -4,7 +4,7 @@
 //! holds one of the port's few slots until then. Unfinished requests would block the port. So all
 //! methods are registered with a stream of requests, which looks the same on the wire.
 
-use futures::TryStreamExt;
+use futures::{FutureExt, TryStreamExt};
 use grpcio::{RequestStream, RpcStatusCode};
 use raftgrid_rpc::status::status;
 
@@ -16,21 +16,33 @@ use crate::streams::cancelled;
 /// Keep it until the answer is sent, because dropping it cancels the call.
 pub(crate) struct Single<T> {
     stream: RequestStream<T>,
+    has_request: bool,
     _share: Option<Share>,
 }
 
 impl<T> Single<T> {
     pub(crate) fn new(stream: RequestStream<T>) -> Self {
-        Self { stream, _share: None }
+        Self { stream, has_request: false, _share: None }
     }
 
     pub(crate) async fn read(&mut self) -> Answer<T> {
         let broken = |why: String| Err(status(RpcStatusCode::INTERNAL, why).into());
         match self.stream.try_next().await {
-            Ok(Some(request)) => Ok(request),
+            Ok(Some(request)) => {
+                self.has_request = true;
+                Ok(request)
+            }
             Ok(None) => broken("the call has no request".to_owned()),
             Err(grpcio::Error::Codec(error)) => broken(format!("failed to decode the request: {error}")),
             Err(error) => Err(cancelled(error.to_string())),
+        }
+    }
+
+    /// Takes the end of the stream, if it has arrived. Otherwise grpcio cancels the call after its
+    /// answer, which takes time.
+    pub(crate) fn finish(&mut self) {
+        if self.has_request {
+            let _ = self.stream.try_next().now_or_never();
         }
     }
 
