@@ -12,8 +12,15 @@ use raftgrid_store::DiskResult;
 use crate::error::{file, rocks};
 use crate::flusher::Flusher;
 
+/// Upper bound for what RocksDB adds to an operation, or to a batch.
+const OP_OVERHEAD_BYTES: usize = 12;
+
 fn write_batch(batch: &Batch) -> WriteBatch {
-    let mut out = WriteBatch::default();
+    let bytes = |op: &Op| match op {
+        Op::Put(one, other) | Op::DeleteRange(one, other) => one.len() + other.len() + OP_OVERHEAD_BYTES,
+        Op::Delete(key) => key.len() + OP_OVERHEAD_BYTES,
+    };
+    let mut out = WriteBatch::with_capacity_bytes(OP_OVERHEAD_BYTES + batch.ops.iter().map(bytes).sum::<usize>());
     for op in &batch.ops {
         match op {
             Op::Put(key, value) => out.put(key, value),

@@ -2,9 +2,11 @@
 
 /// Size of a memtable of the log. There are several small ones, so that the raft thread does not
 /// wait for a flush.
-pub const LOG_WRITE_BUFFER_BYTES: usize = 8 << 20;
+pub const LOG_WRITE_BUFFER_BYTES: usize = 4 << 20;
 /// Most memtables of the log, including the active one.
-pub const LOG_WRITE_BUFFERS_MAX: i32 = 4;
+pub const LOG_WRITE_BUFFERS_MAX: i32 = 8;
+/// Size from which an entry of the log is flushed to a blob file.
+pub const LOG_BLOB_BYTES_MIN: u64 = 2 << 10;
 /// Size of a memtable of the tables.
 pub const STATE_WRITE_BUFFER_BYTES: usize = 16 << 20;
 /// Most memtables of the tables, including the active one. RocksDB delays a requested flush until
@@ -25,9 +27,8 @@ pub const STATE_LEVEL0_FILES_MAX: i32 = 224;
 /// Share of deletions from which a file of the tables is compacted at once.
 pub const STATE_DELETIONS_SHARE: f64 = 0.5;
 /// Default size of the block cache that both databases share.
-pub const BLOCK_CACHE_BYTES: usize = 24 << 20;
-/// Size of the block cache for verifying a state. It holds the index and filter of the current
-/// file.
+pub const BLOCK_CACHE_BYTES: usize = 8 << 20;
+/// Size of the block cache for verifying a state.
 pub const VERIFY_CACHE_BYTES: usize = 2 << 20;
 /// Most threads for flushes and compactions in a process: one each, so that the raft thread keeps
 /// its core.

@@ -1,11 +1,9 @@
 //! Options of the two databases, with the reason for each.
 
-use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, InfoLogger, LogLevel, Options,
-};
+use rocksdb::{BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, InfoLogger, LogLevel, Options};
 
 use crate::limits::{
-    BACKGROUND_JOBS_MAX, BYTES_PER_SYNC, EVENT_LOGS_KEPT, EVENT_LOG_BYTES_MAX, FILTER_BITS_PER_KEY,
+    BACKGROUND_JOBS_MAX, BYTES_PER_SYNC, EVENT_LOGS_KEPT, EVENT_LOG_BYTES_MAX, FILTER_BITS_PER_KEY, LOG_BLOB_BYTES_MIN,
     LOG_WRITE_BUFFERS_MAX, LOG_WRITE_BUFFER_BYTES, MANIFEST_BYTES_MAX, MEMTABLE_FILTER_SHARE, STATE_DELETIONS_SHARE,
     STATE_LEVEL0_FILES_COMPACTED, STATE_LEVEL0_FILES_MAX, STATE_LEVEL0_FILES_SLOWDOWN, STATE_WRITE_BUFFERS_MAX,
     STATE_WRITE_BUFFER_BYTES, TABLE_FILE_BYTES,
@@ -35,15 +33,10 @@ fn common(cache: &Cache, filter: bool) -> Options {
     options.set_keep_log_file_num(EVENT_LOGS_KEPT);
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
-    // Indexes and filters count toward the cache, so that memory is bounded for any size of the
-    // state.
-    blocks.set_cache_index_and_filter_blocks(true);
-    blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
+    // Indexes and filters stay in memory, outside of the cache. They take about a hundredth of the
+    // state, and a lookup then reads at most one block (decision 0057).
     if filter {
         blocks.set_bloom_filter(FILTER_BITS_PER_KEY, false);
-        // If the filters of a large state exceed the cache, a read loads a small part of one, not all of it.
-        blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
-        blocks.set_partition_filters(true);
     }
     options.set_block_based_table_factory(&blocks);
     options
@@ -66,6 +59,10 @@ pub(crate) fn log(cache: &Cache) -> Options {
     options.set_manual_wal_flush(false);
     options.set_write_buffer_size(LOG_WRITE_BUFFER_BYTES);
     options.set_max_write_buffer_number(LOG_WRITE_BUFFERS_MAX);
+    // Each file overlaps all others, because it has the hard state. So each compaction rewrites the
+    // whole log. Large entries have files of their own, which compactions leave alone.
+    options.set_enable_blob_files(true);
+    options.set_min_blob_size(LOG_BLOB_BYTES_MIN);
     // Most entries are deleted before a second compaction, so compression costs more than it saves.
     options.set_compression_type(DBCompressionType::None);
     options

@@ -1,7 +1,7 @@
 //! Limits of the store, with the relations that must hold between them.
 
 /// Most bytes of decoded entries in memory. The raft thread reads these without disk access.
-pub const LOG_CACHE_BYTES_MAX: u64 = 8 << 20;
+pub const LOG_CACHE_BYTES_MAX: u64 = 4 << 20;
 /// Most decoded entries in memory.
 pub const LOG_CACHE_ENTRIES_MAX: usize = 16_384;
 /// Bytes that an entry counts besides its data when a reply is limited in size.
