@@ -4,17 +4,28 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crossbeam::channel::{bounded, Receiver, Sender, TrySendError};
 use parking_lot::Mutex;
 use raftgrid_worker::LeaseId;
 
-use crate::limits::CALLS_PER_TASK_MAX;
+use crate::limits::{CALLS_PER_TASK_MAX, CALL_THREAD_IDLE};
+
+type Job = Box<dyn FnOnce() + Send>;
 
 /// Starts the threads and limits their number for each attempt, so that none can take those of
 /// another.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct Calls {
     /// Running calls. `None`: those of unknown callers.
     running: Arc<Mutex<BTreeMap<Option<LeaseId>, usize>>>,
+    /// Has no capacity, so it takes a job only if a thread waits for one.
+    idle: (Sender<Job>, Receiver<Job>),
+}
+
+impl Default for Calls {
+    fn default() -> Self {
+        Self { running: Arc::default(), idle: bounded(0) }
+    }
 }
 
 struct Guard {
@@ -47,13 +58,21 @@ impl Calls {
             *count += 1;
         }
         let guard = Guard { calls: self.clone(), caller };
-        let thread = std::thread::Builder::new().name("agent-call".to_owned());
-        thread
-            .spawn(move || {
-                let _guard = guard;
-                body();
-            })
-            .is_ok()
+        let job: Job = Box::new(move || {
+            let _guard = guard;
+            body();
+        });
+        let Err(TrySendError::Full(first) | TrySendError::Disconnected(first)) = self.idle.0.try_send(job) else {
+            return true;
+        };
+        let jobs = self.idle.1.clone();
+        let run = move || {
+            first();
+            while let Ok(job) = jobs.recv_timeout(CALL_THREAD_IDLE) {
+                job();
+            }
+        };
+        std::thread::Builder::new().name("agent-call".to_owned()).spawn(run).is_ok()
     }
 }
 

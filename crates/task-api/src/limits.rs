@@ -35,3 +35,5 @@ pub const SLOW_STREAM_BYTES_PER_S_MIN: u64 = 16 * 1024;
 pub const SLOW_TRANSFER: Duration = Duration::from_secs(10 * 24 * 60 * 60);
 
 const _: () = assert!(SHARD_WAIT_MS_MAX >= 1_000);
+/// How long the thread of a call waits for another call before it ends.
+pub const CALL_THREAD_IDLE: Duration = Duration::from_secs(1);
