@@ -15,6 +15,7 @@ use crate::machine::Machine;
 use crate::memo::Memo;
 use crate::overlay::Layer;
 use crate::position::Position;
+use crate::prefetch::prefetch;
 use crate::read;
 use crate::reply::reply;
 use crate::requests;
@@ -61,6 +62,7 @@ fn apply_payloads(rows: &dyn Rows, entry_index: u64, payloads: &[impl AsRef<[u8]
             meta.cluster_time_ms.max(batch.cluster_time_ms)
         };
         saved.age_ms = batch.request_age_ms;
+        prefetch(rows, batch.get_commands())?;
         let mut answers = Vec::with_capacity(batch.commands.len());
         for command in batch.get_commands() {
             let next = ordinal + positions_of(command);

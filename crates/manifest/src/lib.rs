@@ -31,6 +31,7 @@ mod next_version;
 mod overlay;
 mod position;
 pub mod predicates;
+mod prefetch;
 mod quota;
 mod read;
 mod reply;

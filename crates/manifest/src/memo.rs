@@ -18,6 +18,13 @@ impl<'a> Memo<'a> {
     pub(crate) fn new(base: &'a dyn Rows) -> Self {
         Self { base, known: RefCell::default() }
     }
+
+    /// Reads these rows at once, so that later reads find them.
+    pub(crate) fn load(&self, table: Table, keys: Vec<Vec<u8>>) -> Result<(), RowsError> {
+        let values = self.base.get_many(table, &keys)?;
+        self.known.borrow_mut().entry(table).or_default().extend(keys.into_iter().zip(values));
+        Ok(())
+    }
 }
 
 impl Rows for Memo<'_> {
@@ -106,5 +113,17 @@ mod tests {
         assert_eq!(memo.get(Table::Task, b"new").expect("memory"), None);
         assert_eq!(memo.get(Table::Task, b"a").expect("memory"), Some(b"1".to_vec()), "a cached row stays");
         assert_eq!(counted.1.get(), 3);
+    }
+
+    #[test]
+    fn loaded_rows_are_not_read_again() {
+        let mut rows = MemRows::default();
+        rows.write(&[Change { table: Table::Kv, key: b"b".to_vec(), value: Some(b"1".to_vec()) }]);
+        let counted = Counted(rows, Cell::new(0));
+        let memo = Memo::new(&counted);
+        memo.load(Table::Kv, vec![b"b".to_vec(), b"a".to_vec()]).expect("memory");
+        assert_eq!(memo.get(Table::Kv, b"a").expect("memory"), None);
+        assert_eq!(memo.get(Table::Kv, b"b").expect("memory"), Some(b"1".to_vec()));
+        assert_eq!(counted.1.get(), 2);
     }
 }

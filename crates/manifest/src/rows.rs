@@ -144,6 +144,10 @@ pub struct RowsError(pub String);
 pub trait Rows {
     /// Returns the value of the row, or `None` if it doesn't exist.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError>;
+    /// Like `get` for each key. A database looks up many rows at once much faster.
+    fn get_many(&self, table: Table, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>, RowsError> {
+        keys.iter().map(|key| self.get(table, key)).collect()
+    }
     /// Calls `visit` with the rows of `from..to`, sorted by key, until it returns false. An empty
     /// `to` is the end of the table.
     fn scan(

@@ -116,6 +116,10 @@ impl DbRead for RocksState {
         self.db.get(key).map_err(rocks("read", &self.path))
     }
 
+    fn get_many(&self, keys: &[Vec<u8>]) -> DiskResult<Vec<Option<Vec<u8>>>> {
+        self.db.multi_get(keys).into_iter().collect::<Result<_, _>>().map_err(rocks("read", &self.path))
+    }
+
     fn scan(&self, from: &[u8], to: &[u8], direction: Direction, visit: Visit<'_>) -> DiskResult<()> {
         if from >= to {
             return Ok(());

@@ -102,6 +102,10 @@ pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
 pub trait DbRead: Send + Sync + 'static {
     /// Returns the value of `key`, if the row exists.
     fn get(&self, key: &[u8]) -> DiskResult<Option<Vec<u8>>>;
+    /// Like `get` for each key.
+    fn get_many(&self, keys: &[Vec<u8>]) -> DiskResult<Vec<Option<Vec<u8>>>> {
+        keys.iter().map(|key| self.get(key)).collect()
+    }
     /// Visits the rows with keys in `from..to`. Visits nothing if `from >= to`.
     fn scan(&self, from: &[u8], to: &[u8], direction: Direction, visit: Visit<'_>) -> DiskResult<()>;
 }

@@ -25,6 +25,11 @@ pub(crate) fn get_row(db: &impl DbRead, table: Table, key: &[u8]) -> Result<Opti
     db.get(&row_key(table, key)).map_err(rows_error)
 }
 
+pub(crate) fn get_rows(db: &impl DbRead, table: Table, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>, RowsError> {
+    let keys: Vec<Vec<u8>> = keys.iter().map(|key| row_key(table, key)).collect();
+    db.get_many(&keys).map_err(rows_error)
+}
+
 pub(crate) fn scan_rows(
     db: &impl DbRead,
     table: Table,

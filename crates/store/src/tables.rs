@@ -26,7 +26,7 @@ use crate::disk::{Batch, Direction, Disk, StateDb};
 use crate::error::StoreError;
 use crate::layout::{parse_state, Layout};
 use crate::limits::{UNFLUSHED_BYTES_MAX, UNFLUSHED_CHANGES_MAX};
-use crate::rows::{get_row, put_changes, scan_rows};
+use crate::rows::{get_row, get_rows, put_changes, scan_rows};
 use crate::snapshot_store::SnapshotStore;
 use crate::view::{TablesReader, TablesView};
 
@@ -191,6 +191,10 @@ impl<D: Disk> StateTables<D> {
 impl<D: Disk> Rows for StateTables<D> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
         get_row(&*self.db, table, key)
+    }
+
+    fn get_many(&self, table: Table, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>, RowsError> {
+        get_rows(&*self.db, table, keys)
     }
 
     fn scan(
