@@ -21,6 +21,7 @@ settings = TrainingArguments(
     per_device_train_batch_size=BATCH,
     learning_rate=RATE,
     lr_scheduler_type="cosine",
+    weight_decay=0.01,
     dataloader_pin_memory=torch.cuda.is_available(),
     disable_tqdm=True,
     report_to="none",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import math
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, Iterable, Mapping, NamedTuple, Optional, Tuple, TypeVar, overload
+from typing import TYPE_CHECKING, AbstractSet, Any, Iterable, Mapping, NamedTuple, Optional, Tuple, TypeVar, overload
 
 import numpy as np
 
@@ -252,6 +252,12 @@ class Step:
         shard stays, and its rows aren't used. A round in which all shards skip fails the job.
         """
         return self._push({}, 0.0, metrics, _Options(defer_state=self._is_replay or self._upload is not None))
+
+    def _push_module(
+        self, module: Any, updated: AbstractSet[Any], weight: float, metrics: Mapping[str, float], state: Any
+    ) -> PushResult:
+        """Like `push`, for a module whose optimizer has already changed the parameters in `updated`."""
+        return self._push(_torch.gradients(module, self._model(), updated), weight, metrics, _Options(state=state))
 
     def _push(
         self,

@@ -10,7 +10,7 @@ The names have no traces of the wrappers of `torch.compile` and DistributedDataP
 
 from __future__ import annotations
 
-from typing import Any, Dict, Mapping, Optional, Set
+from typing import AbstractSet, Any, Dict, Mapping, Optional, Set
 
 import numpy as np
 
@@ -48,9 +48,12 @@ def untrained(module: Any) -> Set[str]:
     return frozen | set(_buffers(module))
 
 
-def gradients(module: Any, model: Mapping[str, np.ndarray]) -> Params:
+def gradients(module: Any, model: Mapping[str, np.ndarray], updated: AbstractSet[Any] = frozenset()) -> Params:
     """Returns a contribution: the `.grad` of each parameter, and the changes of other tensors. A
-    parameter without `.grad` hasn't changed. Raises FrameError if no parameter has one."""
+    parameter without `.grad` hasn't changed. Raises FrameError if no parameter has one.
+
+    updated: parameters to which an optimizer has applied their `.grad`. They have a change instead.
+    """
     parameters = _parameters(module)
     if all(parameter.grad is None for parameter in parameters.values()):
         raise FrameError("no parameter of the module has a gradient: call loss.backward() before step.push(module)")
@@ -58,6 +61,8 @@ def gradients(module: Any, model: Mapping[str, np.ndarray]) -> Params:
     for name, parameter in parameters.items():
         if parameter.grad is None:
             found[name + CHANGE_SUFFIX] = change()
+        elif parameter in updated:
+            found[name + CHANGE_SUFFIX] = change(model[name], _array(name, parameter))
         else:
             found[name] = _array(name, parameter.grad.to_dense() if parameter.grad.is_sparse else parameter.grad)
     for name, array in buffer_values(module).items():

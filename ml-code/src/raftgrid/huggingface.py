@@ -112,24 +112,21 @@ class DiLoCoCallback(_Callback):
 
 
 class DataParallelCallback(_Callback):
-    """One gradient of each shard in a round. It takes the options of `raftgrid.DataParallel`.
-
-    Without `schedule`, `lr_scheduler_type` must be constant, constant_with_warmup or cosine.
-    """
+    """One gradient of each shard in a round. It takes the options of `raftgrid.DataParallel`."""
 
     def __init__(self, trainer: Any, *, job: Optional[Job] = None, **options: Any) -> None:
         self._has_own_scheduler = trainer.lr_scheduler is not None
         super().__init__(trainer, 1, job, options)
 
     def _make_run(self, optimizer: Any, keep: List[Any], options: Any) -> Run:
-        if self._has_own_scheduler:
-            keep.append(self._trainer.lr_scheduler)
-        elif options.get("schedule") is None:
-            options["schedule"] = _schedule(self._trainer.args)
-        return DataParallel(self._trainer.model, optimizer, keep=keep, **options)
+        trainer = self._trainer
+        known = None if self._has_own_scheduler else _schedule(trainer.args)
+        keep = [*keep, trainer.lr_scheduler]
+        return DataParallel(trainer.model, optimizer, keep=keep, _known_schedule=known, **options)
 
 
-def _schedule(args: Any) -> Schedule:
+def _schedule(args: Any) -> Optional[Schedule]:
+    """Returns None if the job has no such schedule."""
     kind, warmup = SchedulerType(args.lr_scheduler_type), args.get_warmup_steps(args.max_steps)
     if kind is SchedulerType.CONSTANT:
         return Constant()
@@ -137,7 +134,4 @@ def _schedule(args: Any) -> Schedule:
         return Constant(warmup)
     if kind is SchedulerType.COSINE and not args.lr_scheduler_kwargs:
         return Cosine(max(args.max_steps - warmup, 1), warmup_rounds=warmup)
-    raise RaftgridError(
-        f"the job can't follow lr_scheduler_type {kind.value!r}: use constant, constant_with_warmup or cosine "
-        "without lr_scheduler_kwargs, or DiLoCoCallback"
-    )
+    return None

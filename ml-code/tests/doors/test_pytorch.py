@@ -215,19 +215,37 @@ def test_one_shard_computes_what_pytorch_alone_computes(door, mode):
     torch.testing.assert_close(reported, torch.stack(losses).view(rounds, -1).mean(1))
 
 
+def in_two_groups(parameters, **settings):
+    """The first layer has most of the values."""
+    first, *others = parameters
+    return [{"params": others, **settings}, {"params": [first]}]
+
+
+@pytest.mark.parametrize("has_own_rates", [False, True])
 @pytest.mark.parametrize(
     "make",
     [
         lambda p: torch.optim.SGD(p, 0.05, momentum=0.8, nesterov=True, weight_decay=0.1, foreach=True),
         lambda p: torch.optim.Adam(p, 0.05, betas=(0.7, 0.8), eps=0.01, weight_decay=0.1),
         lambda p: torch.optim.AdamW(p, 0.05, eps=0.01, weight_decay=0.5, fused=True),
+        # These have local parameters.
+        lambda p: torch.optim.AdamW(in_two_groups(p, weight_decay=0), 0.05, eps=0.01, weight_decay=0.5, fused=True),
+        lambda p: torch.optim.SGD(in_two_groups(p, lr=0.2), 0.05, momentum=0.8),
+        lambda p: torch.optim.SGD(p, 0.05, momentum=0.9, dampening=0.1),
+        lambda p: torch.optim.Adam(p, 0.05, eps=0.01, amsgrad=True),
+        lambda p: torch.optim.RMSprop(p, eps=0.01),
     ],
 )
-def test_the_job_has_the_settings_of_the_optimizer(make):
+def test_the_job_has_the_settings_of_the_optimizer(make, has_own_rates):
+    def make_scheduler(optimizer):
+        if has_own_rates:
+            return torch.optim.lr_scheduler.LambdaLR(optimizer, lambda update: 1 / (1 + update))
+        return torch.optim.lr_scheduler.StepLR(optimizer, 2, 0.5)
+
     network, expected = Network(), Network()
     # The optimizers leave out the last layer, so it must not change.
     optimizer, reference = (make(each.layers[:2].parameters()) for each in (network, expected))
-    scheduler, steps = (torch.optim.lr_scheduler.StepLR(each, 2, 0.5) for each in (optimizer, reference))
+    scheduler, steps = map(make_scheduler, (optimizer, reference))
     scaler = torch.amp.GradScaler("cpu")
     with raftgrid.DataParallel(network, optimizer, keep=[scheduler, scaler], job=raftgrid.init(rounds=5)) as run:
         for batch in run.batches(data.DataLoader(Points(), BATCH)):
@@ -239,6 +257,36 @@ def test_the_job_has_the_settings_of_the_optimizer(make):
             expected(**batch)["loss"].backward()
             reference.step()
             steps.step()
+    torch.testing.assert_close(network.state_dict(), expected.state_dict())
+
+
+def test_the_largest_group_gets_the_mean_gradient_and_the_others_get_the_mean_update(caplog):
+    network, gradients = Network(), []
+    large, small = network.layers[0].weight, network.layers[4].weight
+    before = large.detach().clone(), small.detach().clone()
+    optimizer = torch.optim.Adam(in_two_groups([large, small], lr=0.2), lr=0.1, eps=1e-12)
+    with raftgrid.DataParallel(network, optimizer, job=raftgrid.init(rounds=1, num_shards=3)) as run:
+        for batch in run.batches(data.DataLoader(Points(), BATCH)):
+            network(**batch)["loss"].backward()
+            gradients.append((large.grad.clone(), small.grad.clone()))
+            optimizer.step()
+    of_large, of_small = map(torch.stack, zip(*gradients))
+    # Adam's first update is the sign of the gradient.
+    torch.testing.assert_close(large.detach(), before[0] - 0.1 * of_large.mean(0).sign())
+    torch.testing.assert_close(small.detach(), before[1] - 0.2 * of_small.sign().mean(0))
+    assert "for 8 of 32 values" in caplog.text
+
+
+@pytest.mark.parametrize("kind", ["linear", "inverse_sqrt"])
+def test_the_trainer_may_have_weight_decay_and_any_scheduler(kind):
+    settings = {"lr_scheduler_type": kind, "weight_decay": 0.5, "eval_strategy": "no"}
+    in_one = train_in_shifts("trainer", "gradients", [99], settings=settings)
+    assert in_one == train_in_shifts("trainer", "gradients", [1, 4, 99], settings=settings)
+
+    # With one shard, these local steps are the Trainer's own updates.
+    network, expected = Network(), Network()
+    loops.trainer(raftgrid.init(rounds=EVERY), "gradients", network, Points(), 0, settings=settings)
+    loops.trainer(raftgrid.init(rounds=1), "diloco", expected, Points(), 0, settings=settings, outer=raftgrid.FedAvg())
     torch.testing.assert_close(network.state_dict(), expected.state_dict())
 
 
@@ -356,20 +404,11 @@ def test_a_scheduler_must_be_kept_and_must_advance_with_the_updates():
         loop.train(loop.loader)
 
 
-WRONG_OPTIMIZERS = {
-    "not RMSprop": lambda p: torch.optim.RMSprop(p),
-    "amsgrad": lambda p: torch.optim.Adam(p, amsgrad=True),
-    "dampening": lambda p: torch.optim.SGD(p, momentum=0.9, dampening=0.1),
-    "the groups have": lambda p: torch.optim.AdamW([{"params": p[:1]}, {"params": p[1:], "weight_decay": 0}]),
-    "aren't in the model": lambda p: torch.optim.SGD([*p, torch.nn.Parameter(torch.zeros(1))]),
-}
-
-
-@pytest.mark.parametrize("message", WRONG_OPTIMIZERS)
-def test_an_optimizer_that_the_job_does_not_have_is_refused(message):
+def test_an_optimizer_with_parameters_outside_of_the_model_is_refused():
     network = Network()
-    with pytest.raises(raftgrid.RaftgridError, match=message):
-        raftgrid.DataParallel(network, WRONG_OPTIMIZERS[message](list(network.parameters())))
+    optimizer = torch.optim.SGD([*network.parameters(), torch.nn.Parameter(torch.zeros(1))])
+    with pytest.raises(raftgrid.RaftgridError, match="aren't in the model"):
+        raftgrid.DataParallel(network, optimizer)
 
 
 def test_a_learning_rate_that_the_job_can_not_follow_is_refused():
@@ -377,8 +416,11 @@ def test_a_learning_rate_that_the_job_can_not_follow_is_refused():
     with pytest.raises(raftgrid.RaftgridError, match="the job applies it"):
         with raftgrid.DataParallel(loop.network, loop.optimizer):
             loop.train(loop.loader, loop.lower_rate)
-    with pytest.raises(raftgrid.RaftgridError, match="not LinearLR"):
-        raftgrid.DataParallel(loop.network, loop.optimizer, keep=[torch.optim.lr_scheduler.LinearLR(loop.optimizer)])
+    optimizer = torch.optim.RMSprop(loop.network.parameters())
+    with pytest.raises(raftgrid.RaftgridError, match="schedule needs SGD, Adam or AdamW"):
+        raftgrid.DataParallel(loop.network, optimizer, schedule=raftgrid.schedule.Cosine(5))
+    with pytest.raises(raftgrid.RaftgridError, match="Clipped needs SGD, Adam or AdamW"):
+        raftgrid.DataParallel(loop.network, optimizer, combine=raftgrid.combine.Clipped(1.0))
 
 
 def test_the_trainer_logs_the_progress_of_the_job_as_its_epoch():
@@ -400,8 +442,6 @@ def test_wrong_uses_of_the_trainer_get_an_error():
 
     with pytest.raises(raftgrid.RaftgridError, match="stopped before the job"):
         train_in_shifts("trainer", "diloco", [99], callbacks=[Stop()])
-    with pytest.raises(raftgrid.RaftgridError, match="lr_scheduler_type 'linear'"):
-        train_in_shifts("trainer", "gradients", [99], settings={"lr_scheduler_type": "linear"})
 
 
 def test_wrong_uses_of_lightning_get_an_error():

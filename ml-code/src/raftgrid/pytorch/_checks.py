@@ -49,6 +49,13 @@ def check_parameters(model: Any, optimizer: Any) -> None:
         )
 
 
+def check_scheduler_is_kept(optimizer: Any, kept: Sequence[Any]) -> None:
+    """Raises RaftgridError if the optimizer has a scheduler that isn't kept."""
+    # Each scheduler of PyTorch leaves this key. It may change the rate only after many rounds.
+    if "initial_lr" in optimizer.param_groups[0] and not any(map(is_scheduler, kept)):
+        raise RaftgridError("the optimizer has a scheduler that raftgrid doesn't know: pass keep=[scheduler]")
+
+
 def check_scaler_is_kept(kept: Sequence[Any]) -> None:
     """Raises RaftgridError if the caller of `optimizer.step()` is a GradScaler that isn't kept."""
     frame = inspect.currentframe()

@@ -40,9 +40,7 @@ class LocalSteps(Run):
         **options: Any,
     ) -> None:
         super().__init__(model, optimizer, every, **options)
-        # Each scheduler of PyTorch leaves this key. It may change the rate only after many rounds.
-        if "initial_lr" in optimizer.param_groups[0] and not any(map(_checks.is_scheduler, self._kept)):
-            raise RaftgridError("the state of a scheduler must move with its shard: pass keep=[scheduler]")
+        _checks.check_scheduler_is_kept(optimizer, self._kept)
         self._outer = outer or DiLoCo()
         self._slow_links = slow_links
 

@@ -2,58 +2,52 @@
 
 from __future__ import annotations
 
-from typing import Any, Mapping, Optional, Sequence
+from typing import Any, Dict, List, Mapping, Optional, Sequence, Tuple
 
 import torch
 from torch.optim import lr_scheduler
 
-from ..errors import RaftgridError
 from ..optimizer import SGD, Adam, AdamW, Optimizer
 from ..schedule import Cosine, Schedule, StepDecay
 
-HINT = "pass schedule=raftgrid.schedule.Cosine(...) or another one, or use DiLoCo"
 _UNSUPPORTED_SETTINGS = ("amsgrad", "dampening", "maximize")
 
 
-def optimizer(original: Any) -> Optimizer:
-    """Raises RaftgridError if the job would compute something else."""
-    if type(original) not in (torch.optim.SGD, torch.optim.Adam, torch.optim.AdamW):
-        raise _refusal(f"it has SGD, Adam and AdamW, but not {type(original).__name__}")
-    if any(original.state.values()):
-        raise _refusal("it starts without state, but this optimizer has made steps")
-    groups = {_group(original, group) for group in original.param_groups if group["params"]}
-    if len(groups) > 1:
-        found = " and ".join(sorted(map(repr, groups)))
-        raise _refusal(f"it has the same settings for all parameters, but the groups have {found}")
-    return groups.pop()
+def optimizer(original: Any) -> Tuple[Optional[Optimizer], List[Any]]:
+    """Returns the job's optimizer, and the parameters for which it computes the same as `original`.
+    A job has one setting, so it takes the one with the most values."""
+    if type(original) not in (torch.optim.SGD, torch.optim.Adam, torch.optim.AdamW) or any(original.state.values()):
+        return None, []
+    found: Dict[Optimizer, List[Any]] = {}
+    for group in original.param_groups:
+        if (settings := _group(original, group)) is not None:
+            found.setdefault(settings, []).extend(group["params"])
+    return max(found.items(), key=lambda pair: count_values(pair[1]), default=(None, []))
 
 
-def schedule(original: Any, schedulers: Sequence[Any]) -> Optional[Schedule]:
-    """Returns None for a constant rate. Raises RaftgridError if the job has no such schedule."""
-    if not schedulers:
-        if "initial_lr" in original.param_groups[0]:
-            raise RaftgridError("the optimizer has a scheduler that raftgrid doesn't know: pass keep=[scheduler]")
+def schedule(schedulers: Sequence[Any]) -> Optional[Schedule]:
+    """Returns None if the job has no such schedule."""
+    if len(schedulers) != 1:
         return None
-    first = schedulers[0]
-    if len(schedulers) == 1 and type(first) is lr_scheduler.StepLR:
-        return StepDecay(first.step_size, first.gamma)
-    if len(schedulers) == 1 and type(first) is lr_scheduler.CosineAnnealingLR:
-        return Cosine(first.T_max, first.eta_min / float(first.base_lrs[0]))
-    names = " with ".join(type(each).__name__ for each in schedulers)
-    raise RaftgridError(f"the job can follow StepLR and CosineAnnealingLR, but not {names}: {HINT}")
+    own = schedulers[0]
+    if type(own) is lr_scheduler.StepLR:
+        return StepDecay(own.step_size, own.gamma)
+    # With `eta_min`, groups with different rates have different factors.
+    if type(own) is lr_scheduler.CosineAnnealingLR and (not own.eta_min or len(set(own.base_lrs)) == 1):
+        return Cosine(own.T_max, own.eta_min and own.eta_min / float(own.base_lrs[0]))
+    return None
 
 
-def _group(original: Any, group: Mapping[str, Any]) -> Optimizer:
-    for name in _UNSUPPORTED_SETTINGS:
-        if group.get(name):
-            raise _refusal(f"it doesn't have the setting {name}")
+def count_values(parameters: Sequence[Any]) -> int:
+    return sum(each.numel() for each in parameters if each.requires_grad)
+
+
+def _group(original: Any, group: Mapping[str, Any]) -> Optional[Optimizer]:
     # A warm-up has lowered `lr` already.
     lr, decay = float(group.get("initial_lr", group["lr"])), group["weight_decay"]
+    if not lr or any(group.get(name) for name in _UNSUPPORTED_SETTINGS):
+        return None
     if isinstance(original, torch.optim.SGD):
         return SGD(lr, group["momentum"], group["nesterov"], decay)
     is_decoupled = isinstance(original, torch.optim.AdamW) or group.get("decoupled_weight_decay")
     return (AdamW if is_decoupled else Adam)(lr, *group["betas"], group["eps"], decay)
-
-
-def _refusal(reason: str) -> RaftgridError:
-    return RaftgridError(f"the job can't run this optimizer: {reason}; change that, or use DiLoCo, which takes any")
