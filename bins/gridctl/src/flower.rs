@@ -7,7 +7,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use raftgrid_client::Client;
 use raftgrid_dev_cluster::failure::{Failure, Result};
 use raftgrid_dev_cluster::interrupt::exit_on_interrupt;
-use raftgrid_dev_cluster::output::{raw, word, Output};
+use raftgrid_dev_cluster::output::{raw, Output};
 use raftgrid_proto::v1::LogChunk;
 use serde_json::json;
 use structopt::StructOpt;
@@ -87,8 +87,12 @@ pub(crate) fn run(context: &Context, command: Flower) -> Result<()> {
         follow_log(&client, &task, output);
     }
     let job = rounds::follow(context, &client, name, false)?;
-    output.done(format!("job {name} is {}", word(job.get_phase(), "JOB_")), &job_json(&job));
-    rounds::verdict(&job)
+    let verdict = rounds::verdict(&job);
+    // The error says how the job ended.
+    if verdict.is_ok() || output.is_json() {
+        output.done(format!("job {name} is done"), &job_json(&job));
+    }
+    verdict
 }
 
 /// Turns the flags into a job file, so that `--set` works as for other jobs.

@@ -144,9 +144,11 @@ fn attempt(
     if let Some(file) = staged.output_file.as_deref().filter(|_| exit.as_ref().is_ok_and(|exit| exit.code == 0)) {
         exit = keep(plane.as_ref(), lease, control, &files, file).and(exit);
     }
-    if exit.is_ok() {
-        let outputs = task.get_spec().get_outputs();
-        output_files::store(lease, &open.log, &files, &staged.folder, outputs, |name, file| {
+    if let Ok(ended) = &exit {
+        let mut outputs = task.get_spec().get_outputs().to_vec();
+        // A program that failed is expected to lack outputs, and its log should end with its error.
+        outputs.retain(|output| ended.code == 0 || staged.folder.join(output).exists());
+        output_files::store(lease, &open.log, &files, &staged.folder, &outputs, |name, file| {
             upload(plane.as_ref(), control, name, file)
         });
     }

@@ -184,6 +184,7 @@ def test_failures_end_the_run_with_their_reason(marks, cluster):
 
     log, line = failure("raises", make_app(marks, "raises"))
     assert "Traceback" in log and "in raises" in log and "ZeroDivisionError: no clients" in line
+    assert log.splitlines()[-1] == "ZeroDivisionError: no clients"
 
     _, line = failure("lacks", make_app(marks, "raises", client="not_installed:app"))
     assert "the app needs the module 'not_installed'" in line and "pyproject.toml" in line

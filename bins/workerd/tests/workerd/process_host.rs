@@ -86,6 +86,17 @@ fn the_outputs_of_a_task_are_stored_also_if_it_fails() {
     assert_eq!(stored[&format!("{id}/outputs/loss")], b"0.5\n");
     let log = String::from_utf8(log).expect("text");
     assert!(log.contains(&format!("get it with: gridctl artifact get {id}/outputs/loss FILE\n")), "{log}");
+    assert!(!log.contains("is not stored"), "{log}");
+}
+
+#[test]
+fn the_log_of_a_task_that_succeeds_names_a_missing_output() {
+    let mut bench = bench();
+    let mut task = task(7, "command", r#"{"argv":["true"]}"#);
+    task.mut_spec().set_outputs(vec!["missing".to_owned()].into());
+    let exit = bench.run(task);
+    let log = bench.plane.change(|script| script.kept[&exit.log_artifact].clone());
+    let log = String::from_utf8(log).expect("text");
     assert!(log.contains("output missing is not stored: No such file"), "{log}");
 }
 
