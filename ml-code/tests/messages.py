@@ -3,7 +3,7 @@
 from raftgrid._combine import Combine
 from raftgrid._round import RoundRule
 from raftgrid.optimizer import SGD, Adam, AdamW, DiLoCo, FedAdam, FedAvg, FedAvgM
-from raftgrid.schedule import Constant, Cosine, StepDecay
+from raftgrid.schedule import Constant, Cosine, Linear, StepDecay
 
 
 def optimizer_of(m):
@@ -23,6 +23,7 @@ def schedule_of(m):
     return {
         "constant": lambda: Constant(m.warmup_rounds),
         "cosine": lambda: Cosine(m.decay_rounds, m.final_factor, m.warmup_rounds),
+        "linear": lambda: Linear(m.decay_rounds, m.final_factor, m.warmup_rounds),
         "step": lambda: StepDecay(m.step_rounds, m.step_factor, m.warmup_rounds),
     }[m.kind]()
 

@@ -15,7 +15,7 @@ from raftgrid._combine import Combine, combine
 from raftgrid._cos import cos
 from raftgrid._server_step import power, server_step
 from raftgrid.optimizer import SGD, Adam, AdamW, DiLoCo, FedAdam, FedAvg, FedAvgM
-from raftgrid.schedule import Constant, Cosine, StepDecay
+from raftgrid.schedule import Constant, Cosine, Linear, StepDecay
 
 GOLDEN = json.loads((Path(__file__).parent / "golden" / "strategies.json").read_text(encoding="utf-8"))
 
@@ -154,6 +154,7 @@ def schedule_of(message):
     return {
         "constant": lambda: Constant(warmup),
         "cosine": lambda: Cosine(int(message["decay_rounds"]), from_bits(message["final_factor"]), warmup),
+        "linear": lambda: Linear(int(message["decay_rounds"]), from_bits(message["final_factor"]), warmup),
         "step": lambda: StepDecay(int(message["step_rounds"]), from_bits(message["step_factor"]), warmup),
     }[message["kind"]]()
 
@@ -213,6 +214,8 @@ def test_schedules_give_the_golden_factors():
             elif isinstance(schedule, Cosine):
                 f, t = schedule.final_factor, min(after / schedule.decay_rounds, 1.0)
                 expected = f + (1 - f) * (1 + math.cos(math.pi * t)) / 2
+            elif isinstance(schedule, Linear):
+                expected = np.interp(after, [0, schedule.decay_rounds], [1, schedule.final_factor])
             else:
                 expected = (
                     schedule.step_factor ** (after // schedule.step_rounds) if isinstance(schedule, StepDecay) else 1.0

@@ -8,6 +8,7 @@
 //! r < w:      (r + 1) / w                                              (linear warm-up)
 //! constant:   1
 //! cosine:     t < T:  f + (1 − f)·(½·(1 + cos(π·(t / T))));  else f    (without restarts)
+//! linear:     t < T:  f + (1 − f)·(1 − t / T);  else f
 //! step:       γ to the power of ⌊t / s⌋                                (by squaring)
 //! ```
 //!
@@ -25,7 +26,7 @@ use crate::optimizer::settings::power;
 /// Why a schedule message is invalid. Retrying does not help.
 #[derive(Debug, thiserror::Error)]
 pub enum ScheduleError {
-    #[error("failed to set up the schedule: kind `{0}` is unknown; use constant, cosine or step")]
+    #[error("failed to set up the schedule: kind `{0}` is unknown; use constant, cosine, linear or step")]
     Kind(String),
     /// A parameter is out of range.
     #[error("failed to set up the schedule: {name} is {value}, it must be {range}")]
@@ -43,6 +44,7 @@ pub enum ScheduleError {
 enum Decay {
     Constant,
     Cosine { rounds: u64, final_factor: f64 },
+    Linear { rounds: u64, final_factor: f64 },
     Step { rounds: u64, factor: f64 },
 }
 
@@ -68,8 +70,8 @@ impl Schedule {
         };
         let unused = "0: its kind does not have it";
         let kind = message.get_kind();
-        let (cosine, step) = (kind == "cosine", kind == "step");
-        if !cosine {
+        let (decays, step) = (matches!(kind, "cosine" | "linear"), kind == "step");
+        if !decays {
             check("decay_rounds", decay_rounds as f64, decay_rounds == 0, unused)?;
             check("final_factor", final_factor, final_factor == 0.0, unused)?;
         }
@@ -79,10 +81,14 @@ impl Schedule {
         }
         let decay = match kind {
             "" | "constant" => Decay::Constant,
-            "cosine" => {
+            "cosine" | "linear" => {
                 check("decay_rounds", 0.0, decay_rounds > 0, "above 0")?;
                 check("final_factor", final_factor, (0.0..=1.0).contains(&final_factor), "from 0 to 1")?;
-                Decay::Cosine { rounds: decay_rounds, final_factor }
+                if kind == "cosine" {
+                    Decay::Cosine { rounds: decay_rounds, final_factor }
+                } else {
+                    Decay::Linear { rounds: decay_rounds, final_factor }
+                }
             }
             "step" => {
                 check("step_rounds", 0.0, step_rounds > 0, "above 0")?;
@@ -107,6 +113,10 @@ impl Schedule {
                 let progress = after as f64 / rounds as f64;
                 let half_wave = 0.5 * (1.0 + libm::cos(std::f64::consts::PI * progress));
                 final_factor + (1.0 - final_factor) * half_wave
+            }
+            Decay::Linear { rounds, final_factor } if after >= rounds => final_factor,
+            Decay::Linear { rounds, final_factor } => {
+                final_factor + (1.0 - final_factor) * (1.0 - after as f64 / rounds as f64)
             }
             Decay::Step { rounds, factor } => power(factor, after / rounds),
         }

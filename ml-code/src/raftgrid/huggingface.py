@@ -20,7 +20,7 @@ from .job import Job, init
 from .pytorch import DataParallel, LocalSteps, Run
 from .pytorch._batches import OneEpoch
 from .pytorch._local_steps import EVERY_DEFAULT
-from .schedule import Constant, Cosine, Schedule
+from .schedule import Constant, Cosine, Linear, Schedule
 
 __all__ = ["DataParallelCallback", "DiLoCoCallback"]
 
@@ -132,6 +132,7 @@ def _schedule(args: Any) -> Optional[Schedule]:
         return Constant()
     if kind is SchedulerType.CONSTANT_WITH_WARMUP:
         return Constant(warmup)
-    if kind is SchedulerType.COSINE and not args.lr_scheduler_kwargs:
-        return Cosine(max(args.max_steps - warmup, 1), warmup_rounds=warmup)
+    if kind in (SchedulerType.COSINE, SchedulerType.LINEAR) and not args.lr_scheduler_kwargs:
+        decay = Cosine if kind is SchedulerType.COSINE else Linear
+        return decay(max(args.max_steps - warmup, 1), warmup_rounds=warmup)
     return None

@@ -8,8 +8,9 @@ computes the same bits.
 from __future__ import annotations
 
 import math
+from abc import ABC, abstractmethod
 from dataclasses import dataclass
-from typing import Union
+from typing import ClassVar, Union
 
 from ._cos import cos
 from ._proto import ml_pb2
@@ -36,9 +37,10 @@ class Constant:
 
 
 @dataclass(frozen=True)
-class Cosine:
-    """The factor falls along half a cosine from 1 to `final_factor` (Loshchilov and Hutter 2017,
-    without restarts), and stays there."""
+class _Decay(ABC):
+    """The factor falls from 1 to `final_factor`, and stays there."""
+
+    _KIND: ClassVar[str]
 
     decay_rounds: int
     """Number of rounds from 1 to `final_factor`, after the warm-up; above 0."""
@@ -61,17 +63,39 @@ class Cosine:
         after = round - self.warmup_rounds
         if after >= self.decay_rounds:
             return float(self.final_factor)
-        half_wave = 0.5 * (1.0 + cos(math.pi * (float(after) / float(self.decay_rounds))))
-        return self.final_factor + (1.0 - self.final_factor) * half_wave
+        return self.final_factor + (1.0 - self.final_factor) * self._height(float(after) / float(self.decay_rounds))
+
+    @abstractmethod
+    def _height(self, progress: float) -> float:
+        """Falls from 1 to 0 while `progress` rises from 0 to 1."""
 
     def to_proto(self) -> ml_pb2.LearningRateSchedule:
         """Returns the setting of the job."""
         return ml_pb2.LearningRateSchedule(
-            kind="cosine",
+            kind=self._KIND,
             warmup_rounds=self.warmup_rounds,
             decay_rounds=self.decay_rounds,
             final_factor=self.final_factor,
         )
+
+
+class Cosine(_Decay):
+    """The factor falls along half a cosine from 1 to `final_factor` (Loshchilov and Hutter 2017,
+    without restarts), and stays there."""
+
+    _KIND = "cosine"
+
+    def _height(self, progress: float) -> float:
+        return 0.5 * (1.0 + cos(math.pi * progress))
+
+
+class Linear(_Decay):
+    """The factor falls along a straight line from 1 to `final_factor`, and stays there."""
+
+    _KIND = "linear"
+
+    def _height(self, progress: float) -> float:
+        return 1.0 - progress
 
 
 @dataclass(frozen=True)
@@ -108,7 +132,7 @@ class StepDecay:
         )
 
 
-Schedule = Union[Constant, Cosine, StepDecay]
+Schedule = Union[Constant, Cosine, Linear, StepDecay]
 
 
 def _check_warmup(rounds: int) -> None:

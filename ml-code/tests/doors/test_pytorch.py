@@ -290,6 +290,11 @@ def test_the_trainer_may_have_weight_decay_and_any_scheduler(kind):
     torch.testing.assert_close(network.state_dict(), expected.state_dict())
 
 
+def test_the_job_has_the_default_scheduler_of_the_trainer(caplog):
+    train_in_shifts("trainer", "gradients", [99], settings={"lr_scheduler_type": "linear", "eval_strategy": "no"})
+    assert "can't follow" not in caplog.text
+
+
 def test_the_shards_use_each_row_once_and_the_block_leaves_no_hook():
     network, original, rows = Network().bfloat16(), data.DataLoader.__iter__, []
     optimizer, loader = loops.adamw(network), data.DataLoader(Points(), 5, shuffle=True, collate_fn=lambda rows: rows)

@@ -19,7 +19,7 @@ import numpy as np
 from raftgrid import _contribution, _frame, _round
 from raftgrid._combine import Combine, combine
 from raftgrid.optimizer import SGD, Adam, AdamW, DiLoCo, FedAdam, FedAvg, FedAvgM
-from raftgrid.schedule import Constant, Cosine, StepDecay
+from raftgrid.schedule import Constant, Cosine, Linear, StepDecay
 
 F32, F64 = np.float32, np.float64
 LAYOUT = {
@@ -154,10 +154,12 @@ def schedule_cases() -> list:
         Cosine(1000003, 0.01, 10),
         StepDecay(10, 0.5),
         StepDecay(3, 0.9, 5),
+        Linear(100),
+        Linear(97, 0.1, 3),
     ]
     found = []
     for schedule in schedules:
-        kind = {"Constant": "constant", "Cosine": "cosine", "StepDecay": "step"}[type(schedule).__name__]
+        kind = schedule.to_proto().kind
         factors = [{"round": str(number), "factor": bits(schedule.factor(number))} for number in rounds]
         found.append({"schedule": {"kind": kind, **message(schedule)}, "factors": factors})
     # A digest of all factors of a cosine with 1,000 rounds.
@@ -191,7 +193,7 @@ def round_case(
     """Computes two rounds with encoded gradients."""
     rng = np.random.default_rng(seed)
     model, state = _frame.to_bytes(tensors(rng, LAYOUT, 1.0)), None
-    kind = {"Constant": "constant", "Cosine": "cosine", "StepDecay": "step"}[type(schedule).__name__]
+    kind = schedule.to_proto().kind
     steps = []
     for number in (4, 5):
         gradients = [tensors(rng, LAYOUT, 0.3) for _ in range(4)]

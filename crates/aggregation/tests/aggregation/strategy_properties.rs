@@ -322,8 +322,8 @@ fn wrong_settings_are_refused_by_name() {
     let mut schedule = LearningRateSchedule::new();
     schedule.set_kind("cosine".to_owned());
     assert!(Schedule::from_proto(&schedule).expect_err("a length is required").to_string().contains("decay_rounds"));
-    schedule.set_kind("linear".to_owned());
-    assert!(Schedule::from_proto(&schedule).expect_err("unknown").to_string().contains("`linear` is unknown"));
+    schedule.set_kind("steep".to_owned());
+    assert!(Schedule::from_proto(&schedule).expect_err("unknown").to_string().contains("`steep` is unknown"));
     let mut message = CombineMessage::new();
     message.set_trim_fraction(0.1);
     assert!(Combine::from_proto(&message)

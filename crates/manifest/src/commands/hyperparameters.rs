@@ -145,14 +145,14 @@ fn check_moments(field: &str, optimizer: &Optimizer, taken: bool) -> Result<(), 
 }
 
 fn check_schedule(field: &str, schedule: &LearningRateSchedule) -> Result<(), Fault> {
-    let (cosine, step) = (schedule.kind == "cosine", schedule.kind == "step");
-    if !cosine && !step && !matches!(schedule.kind.as_str(), "" | "constant") {
-        let why = format!("constant, cosine or step, is \"{}\"", schedule.kind);
+    let (decays, step) = (matches!(schedule.kind.as_str(), "cosine" | "linear"), schedule.kind == "step");
+    if !decays && !step && !matches!(schedule.kind.as_str(), "" | "constant") {
+        let why = format!("constant, cosine, linear or step, is \"{}\"", schedule.kind);
         return Err(invalid(&format!("{field}.kind"), why));
     }
     let (last, factor) = (schedule.final_factor, schedule.step_factor);
     let unused = "0: its kind does not have it";
-    if cosine {
+    if decays {
         check(field, "decay_rounds", schedule.decay_rounds as f64, schedule.decay_rounds > 0, "above 0")?;
         check(field, "final_factor", last, (0.0..=1.0).contains(&last), "from 0 to 1")?;
     } else {

@@ -322,12 +322,12 @@ mod tests {
                 ..Optimizer::default()
             };
             if self.below(3) == 0 {
-                let kind = self.name(&["", "constant", "cosine", "step", "steep"]);
-                let (cosine, step) = (kind == "cosine", kind == "step");
+                let kind = self.name(&["", "constant", "cosine", "linear", "step", "steep"]);
+                let (decays, step) = (kind == "cosine" || kind == "linear", kind == "step");
                 optimizer.set_schedule(LearningRateSchedule {
                     warmup_rounds: self.below(3) as u64,
-                    decay_rounds: usual(cosine ^ (self.below(8) == 0), 7.0) as u64,
-                    final_factor: self.number(usual(cosine, 0.1)),
+                    decay_rounds: usual(decays ^ (self.below(8) == 0), 7.0) as u64,
+                    final_factor: self.number(usual(decays, 0.1)),
                     step_rounds: usual(step ^ (self.below(8) == 0), 7.0) as u64,
                     step_factor: self.number(usual(step, 0.1)),
                     kind,
