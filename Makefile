@@ -146,8 +146,9 @@ $(DOORS_VENV)/.made: scripts/venv-doors.sh $(wildcard ml-code/tests/doors/requir
 	@touch '$@'
 
 .PHONY: test-doors
-test-doors: build $(DOORS_VENV)/.made ## Test with Flower, torchft and PyTorch on real processes
+test-doors: build $(DOORS_VENV)/.made ## Test with Flower, torchft and PyTorch on real processes, and run the Flower tutorial
 	$(DOORS_TESTS)
+	RAFTGRID_FLOWER_PYTHON='$(DOORS_VENV)/bin/python' cargo test --release $(LOCKED) --workspace --test readme -- --ignored flower_tutorial
 
 .PHONY: etcd
 etcd: venv
@@ -162,7 +163,7 @@ etcd-e2e: build ## Run etcd's own end-to-end tests against controld; needs Go (d
 test-torch: build ## Run the tests that need PyTorch: make test-torch RAFTGRID_TORCH_PYTHON=INTERPRETER
 	@test -n '$(RAFTGRID_TORCH_PYTHON)' || { echo 'RAFTGRID_TORCH_PYTHON must name an interpreter with torch, numpy, scikit-learn, grpcio, safetensors and pytest'; exit 2; }
 	cd ml-code && PYTHONPATH=src '$(RAFTGRID_TORCH_PYTHON)' -m pytest tests/test_modules.py tests/test_examples.py
-	RAFTGRID_TORCH_PYTHON='$(RAFTGRID_TORCH_PYTHON)' cargo test --release $(LOCKED) --workspace --test controld --test readme -- --ignored --skip many_tasks::
+	RAFTGRID_TORCH_PYTHON='$(RAFTGRID_TORCH_PYTHON)' cargo test --release $(LOCKED) --workspace --test controld --test readme -- --ignored --skip many_tasks:: --skip flower_tutorial
 
 # The seed determines the faults that raftgrid-chaos injects. Example: make chaos SEED=7
 SEED ?= 1
