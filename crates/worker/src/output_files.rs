@@ -2,6 +2,7 @@
 //!
 //! Each becomes the artifact `TASK/outputs/NAME`. The last attempt replaces the files of earlier
 //! ones. What can't be stored is a line in the task's log, and doesn't change how the task ended.
+//! But if the worker stops the attempt before an output is stored, the attempt counts as interrupted.
 
 use std::fs::{self, File};
 use std::io;

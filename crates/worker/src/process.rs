@@ -139,7 +139,7 @@ fn attempt(
     let mut helper = |argv: &[String], at: &Path| run_helper(open, lease, control, argv, at);
     let (staged, context) = stage(shared, lease, task, control, folder, visible, &mut helper)?;
     let mut exit = start_and_wait(lease, task, control, open, &staged, &context, folder);
-    let complete = !control.stopped();
+    let mut complete = !control.stopped();
     let (plane, files) = (plane_of(&shared.plane, lease), TaskFiles { folder, uid: shared.task_uid() });
     if let Some(file) = staged.output_file.as_deref().filter(|_| exit.as_ref().is_ok_and(|exit| exit.code == 0)) {
         exit = keep(plane.as_ref(), lease, control, &files, file).and(exit);
@@ -149,7 +149,10 @@ fn attempt(
         // A program that failed is expected to lack outputs, and its log should end with its error.
         outputs.retain(|output| ended.code == 0 || staged.folder.join(output).exists());
         output_files::store(lease, &open.log, &files, &staged.folder, &outputs, |name, file| {
-            upload(plane.as_ref(), control, name, file)
+            let stored = upload(plane.as_ref(), control, name, file);
+            // Otherwise the task would succeed without this output.
+            complete &= stored.is_ok() || !control.stopped();
+            stored
         });
     }
     if open.keep_note {

@@ -101,6 +101,19 @@ fn the_log_of_a_task_that_succeeds_names_a_missing_output() {
 }
 
 #[test]
+fn an_attempt_that_is_stopped_before_its_output_is_stored_is_incomplete() {
+    let mut bench = bench();
+    bench.plane.change(|script| script.failed_uploads = Some(0));
+    let mut task = task(7, "command", r#"{"argv":["touch","model"]}"#);
+    task.mut_spec().set_outputs(vec!["model".to_owned()].into());
+    let lease = bench.launch(task);
+    bench.plane.wait("an upload", |script| script.failed_uploads.filter(|count| *count > 0));
+    bench.host.stop(&lease, StopSignal::Kill, &StopReason::Fenced);
+    let exit = bench.exit();
+    assert_eq!((exit.code, exit.complete), (0, false), "{exit:?}");
+}
+
+#[test]
 fn a_script_that_raises_gives_its_last_line_as_the_reason() {
     let mut bench = bench();
     let exit = bench.run(task(7, "python", r#"{"code":"print('so far')\nraise ValueError('bad')"}"#));

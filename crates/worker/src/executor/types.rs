@@ -65,8 +65,8 @@ pub struct Exit {
     pub node_failed: bool,
     /// Artifact id of the attempt's log; empty if none was stored.
     pub log_artifact: String,
-    /// The process ended by itself. What stops the attempt later, while its files are stored, doesn't make
-    /// its result incomplete.
+    /// The process ended by itself. A later stop makes the result incomplete only if it prevents an output
+    /// from being stored.
     pub complete: bool,
 }
 

@@ -35,6 +35,8 @@ pub(crate) struct Script {
     pub(crate) kept: BTreeMap<String, Vec<u8>>,
     /// Stored outputs by name.
     pub(crate) stored: BTreeMap<String, Vec<u8>>,
+    /// While this is set, uploads of outputs fail, and it counts them.
+    pub(crate) failed_uploads: Option<usize>,
     /// Live logs by lease epoch.
     pub(crate) logs: BTreeMap<u64, Vec<u8>>,
     pub(crate) heartbeats: Vec<HeartbeatRequest>,
@@ -161,6 +163,9 @@ impl ControlPlane for Plane {
         Ok(Sha256::digest(&bytes).to_vec())
     }
     fn put_artifact(&self, name: &str, body: &mut dyn ReadSeek) -> Result<String, PlaneError> {
+        if self.change(|script| script.failed_uploads.as_mut().map(|count| *count += 1)).is_some() {
+            return Err(PlaneError::Unavailable("there is no leader".to_owned()));
+        }
         let mut bytes = Vec::new();
         body.rewind().and_then(|()| body.read_to_end(&mut bytes)).expect("readable");
         self.change(|script| script.stored.insert(name.to_owned(), bytes));
