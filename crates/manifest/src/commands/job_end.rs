@@ -129,6 +129,17 @@ fn has_all_contributions(machine: &Machine<'_>, job_row: &JobRow) -> Result<bool
     Ok(true)
 }
 
+/// Describes the end of a trainer after the last round, if its user must know about it.
+fn late_failure(row: &TaskRow) -> Option<String> {
+    let task = row.get_task();
+    if task.phase == Phase::PHASE_ERROR {
+        return Some(format!("{} failed after the last round: {}", task.task_id, task.failure_reason));
+    }
+    let was_interrupted = task.phase == Phase::PHASE_CANCELLED && row.infrastructure_failures > 0;
+    (was_interrupted && !task.get_spec().outputs.is_empty())
+        .then(|| format!("{} was interrupted at the end, so its outputs may be missing", task.task_id))
+}
+
 /// Fails the job if the init task ended without an error and without a model, because the script
 /// makes none. Also fails it if this was the last trainer and contributions are missing. Otherwise
 /// the other trainers take over: the shards, and the first model too.
@@ -139,9 +150,8 @@ fn trainer_ended(machine: &mut Machine<'_>, task_row: &TaskRow, mut job_row: Job
         if completed && job.result_json.is_empty() && !task.result_data.is_empty() {
             job_row.mut_job().result_json = task.result_data.clone();
             JobTable::put(machine, job_row);
-        } else if task.phase == Phase::PHASE_ERROR && job.reason.is_empty() {
+        } else if let Some(reason) = late_failure(task_row).filter(|_| job.reason.is_empty()) {
             // The model is final, so the job stays done.
-            let reason = format!("{} failed after the last round: {}", task.task_id, task.failure_reason);
             job_row.mut_job().reason = cut(&reason);
             JobTable::put(machine, job_row);
         }

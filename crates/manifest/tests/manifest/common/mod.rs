@@ -156,6 +156,12 @@ impl World {
     pub fn training(&mut self, name: &str, change: impl FnOnce(&mut TrainSpec)) -> Vec<u64> {
         let mut spec = train_spec(name);
         change(spec.mut_train());
+        self.training_of(spec)
+    }
+
+    /// Like `training`, with a whole spec.
+    pub fn training_of(&mut self, spec: JobSpec) -> Vec<u64> {
+        let name = &spec.name.clone();
         let workers = spec.get_train().trainers;
         self.ok(submit_job(spec));
         let epochs: Vec<u64> =
