@@ -11,7 +11,7 @@ use raftgrid_rpc::methods::WATCH_JOB;
 use crate::call::{Backoff, Client};
 use crate::error::ClientError;
 
-/// A replica that refuses a watch does so sooner.
+/// A stream that fails sooner than this was probably refused.
 const HEALTHY_AFTER: Duration = Duration::from_secs(1);
 
 /// The changes of one job; see `Client::watch_job`.
@@ -102,8 +102,8 @@ impl Iterator for JobWatch {
                 }
                 Err(error) if error.retryable() => {
                     self.close(&error);
-                    // A round can take hours, and its time on a healthy stream doesn't count. But an
-                    // attempt to connect can take long, too.
+                    // A round can take hours, so the time on a healthy stream doesn't count. A failed
+                    // connection can take long too, but then `get_job` also fails.
                     if asked.elapsed() > HEALTHY_AFTER && self.client.get_job(&self.job_id).is_ok() {
                         started = Instant::now();
                     }

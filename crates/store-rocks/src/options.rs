@@ -59,8 +59,8 @@ pub(crate) fn log(cache: &Cache) -> Options {
     options.set_manual_wal_flush(false);
     options.set_write_buffer_size(LOG_WRITE_BUFFER_BYTES);
     options.set_max_write_buffer_number(LOG_WRITE_BUFFERS_MAX);
-    // Each file overlaps all others, because it has the hard state. So each compaction rewrites the
-    // whole log. Large entries have files of their own, which compactions leave alone.
+    // Each table file has the hard state, so it overlaps all others, and a compaction rewrites them
+    // all. Large entries go to blob files, which compactions don't rewrite.
     options.set_enable_blob_files(true);
     options.set_min_blob_size(LOG_BLOB_BYTES_MIN);
     // Most entries are deleted before a second compaction, so compression costs more than it saves.

@@ -18,7 +18,7 @@ type Job = Box<dyn FnOnce() + Send>;
 pub(crate) struct Calls {
     /// Running calls. `None`: those of unknown callers.
     running: Arc<Mutex<BTreeMap<Option<LeaseId>, usize>>>,
-    /// Has no capacity, so it takes a job only if a thread waits for one.
+    /// Passes a job to an idle thread. The channel has no capacity, so a job never waits in it.
     idle: (Sender<Job>, Receiver<Job>),
 }
 

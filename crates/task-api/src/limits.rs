@@ -7,6 +7,8 @@ use std::time::Duration;
 pub const SPOOL_MEMORY_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Concurrent calls of one attempt's processes.
 pub const CALLS_PER_TASK_MAX: usize = 64;
+/// How long the thread of a call waits for another call before it ends.
+pub const CALL_THREAD_IDLE: Duration = Duration::from_secs(1);
 /// Bytes of acknowledgements in one file. The file before it is kept as well.
 pub const ACKS_BYTES_MAX: u64 = 64 * 1024 * 1024;
 pub const TOKEN_BYTES_MAX: usize = 128;
@@ -35,5 +37,3 @@ pub const SLOW_STREAM_BYTES_PER_S_MIN: u64 = 16 * 1024;
 pub const SLOW_TRANSFER: Duration = Duration::from_secs(10 * 24 * 60 * 60);
 
 const _: () = assert!(SHARD_WAIT_MS_MAX >= 1_000);
-/// How long the thread of a call waits for another call before it ends.
-pub const CALL_THREAD_IDLE: Duration = Duration::from_secs(1);

@@ -196,7 +196,7 @@ class AgentBackend:
         )
         accepts_file = self._opens_files and not download.data
         metadata = (*self._metadata, (_FILE_KEY, "1")) if accepts_file else self._metadata
-        # workerd answers when it has the whole model, whose size isn't known here.
+        # workerd answers when it has the whole model. This process doesn't know the size yet.
         stream = self._ml.GetModel(request, timeout=_stream_timeout(MODEL_BYTES_MAX), metadata=metadata)
         try:
             for number, chunk in enumerate(stream):

@@ -30,7 +30,7 @@ _DTYPES = {"F64": np.dtype("<f8"), "F32": np.dtype("<f4")}
 
 def dtype_name(array: np.ndarray) -> str:
     """Returns "F64" or "F32", or the name that NumPy has for another dtype."""
-    return _NAMES.get(array.dtype) or _NAMES.get(array.dtype.newbyteorder("=")) or array.dtype.name
+    return _NAMES.get(array.dtype.newbyteorder("=")) or array.dtype.name
 
 
 def canonical_names(params: Mapping[str, np.ndarray]) -> List[str]:

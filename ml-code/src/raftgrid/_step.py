@@ -256,7 +256,7 @@ class Step:
     def _push_module(
         self, module: Any, updated: AbstractSet[Any], weight: float, metrics: Mapping[str, float], state: Any
     ) -> PushResult:
-        """Like `push`, for a module whose optimizer has already changed the parameters in `updated`."""
+        """Like `push` for a module. An optimizer has already changed the parameters in `updated`."""
         return self._push(_torch.gradients(module, self._model(), updated), weight, metrics, _Options(state=state))
 
     def _push(

@@ -15,7 +15,7 @@ COMMAND_TIMEOUT_S = 900
 
 
 class DevCluster:
-    """Three replicas and some workers, whose tasks use the interpreter of the tests."""
+    """Three replicas and some workers. Their tasks use the interpreter of the tests."""
 
     def __init__(self, folder):
         self.folder = folder

@@ -42,7 +42,7 @@ changed = 1
 
 @pytest.fixture
 def marks(tmp_path, monkeypatch):
-    """The folder of flower_apps.MARKS. It must come before `cluster`, whose workers inherit it."""
+    """The folder of flower_apps.MARKS. It must come before `cluster`, because the workers inherit it."""
     monkeypatch.setenv("FLOWER_MARKS", str(tmp_path))
     return tmp_path
 

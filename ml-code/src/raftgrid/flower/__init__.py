@@ -1,4 +1,4 @@
-"""Runs Flower apps as they are. `gridctl flower run` submits a job whose tasks call `main`.
+"""Runs Flower apps as they are. `gridctl flower run` submits a job, and its tasks call `main`.
 
 The task JOB/serverapp runs the ServerApp, and each task JOB/supernode-N runs the ClientApp. They
 talk through replicated keys. docs/explanation/decisions/0052-flower.md has the reasons.

@@ -29,7 +29,7 @@ _EXPIRED = {"error": [ErrorCode.MESSAGE_UNAVAILABLE, "the TTL of the message end
 
 
 class _Open(NamedTuple):
-    """A message whose reply the ServerApp doesn't have yet."""
+    """A sent message. The ServerApp doesn't have its reply yet."""
 
     node: int
     number: int

@@ -13,4 +13,4 @@ TASK_CHECK_S = 1.0
 START_NOTE_S = 15.0
 """After this time, the ServerApp's log names the SuperNodes that have no worker."""
 JOB_MESSAGES_MAX = 256
-"""Messages whose keys belong to the job. Each has a second key for its reply."""
+"""The job owns the keys of this many messages. Each message has a second key for its reply."""

@@ -13,8 +13,8 @@ from flwr.serverapp.strategy import Strategy
 
 
 def order_legacy_results() -> None:
-    """The legacy server takes its results from a set of futures, whose order changes from run to
-    run. A sum of three floats depends on that order."""
+    """The legacy server takes its results from a set of futures. Their order changes from run to
+    run, and a sum of three floats depends on that order."""
 
     def by_node(outcome: Any, *_: Any) -> None:
         outcome[0].sort(key=lambda result: result[0].node_id)

@@ -1,4 +1,4 @@
-"""Finds loops whose result would depend on the process that computes a step."""
+"""Checks that a step of the loop gives the same result in every process."""
 
 from __future__ import annotations
 
