@@ -18,7 +18,7 @@ pub const NORM_BLOCK_ELEMENTS: usize = 4096;
 /// Number of lanes in a block of the fixed summation tree; a power of two.
 pub const NORM_LANES: usize = 16;
 /// Number of bytes that are checked at a time, for elements of eight bytes; half as many for four.
-pub const CHECK_WINDOW_BYTES: usize = 4 * 1024 * 1024;
+pub const CHECK_WINDOW_BYTES: usize = 1024 * 1024;
 /// Maximum number of parsed headers kept during an aggregation. Contributions of one script usually
 /// have equal headers, except for their encoding.
 pub const HEADERS_KEPT_MAX: usize = 4;

@@ -13,3 +13,7 @@ pub const RECYCLED_BYTES_MAX: u64 = 8 * 1024 * 1024 * 1024;
 pub const RECYCLED_SHARE_OF_FREE: u64 = 4;
 /// Bytes that were written out of order are read back for hashing in pieces of this size.
 pub const HASH_PIECE_BYTES: usize = 1024 * 1024;
+/// A fragment is encoded into a file in pieces of this size.
+pub const ENCODE_PIECE_BYTES: usize = 256 * 1024;
+/// A file that will be kept goes to the disk in steps of this size, while it is written.
+pub const WRITE_BACK_BYTES: u64 = 2 * 1024 * 1024;

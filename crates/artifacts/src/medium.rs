@@ -6,9 +6,12 @@
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
 use std::io::Result;
+use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
+
+use rustix::fs::{fadvise, Advice};
 
 /// A tree of files. Names and contents become durable only when they are synced, each with its own
 /// call.
@@ -40,6 +43,9 @@ pub trait MediumFile: Debug + Send + Sync {
     fn length(&self) -> Result<u64>;
     /// Makes the content durable.
     fn sync(&self) -> Result<()>;
+    /// Starts to write the bytes before `end` to the disk, and frees the memory of those that are
+    /// there already. This is only a hint: it makes nothing durable, but leaves less for `sync` to do.
+    fn write_back(&self, _end: u64) {}
 }
 
 /// The machine's file system.
@@ -103,5 +109,10 @@ impl MediumFile for File {
 
     fn sync(&self) -> Result<()> {
         self.sync_all()
+    }
+
+    fn write_back(&self, end: u64) {
+        // `sync` reports the errors of these writes.
+        let _ = fadvise(self, 0, NonZeroU64::new(end), Advice::DontNeed);
     }
 }

@@ -17,7 +17,7 @@ use sha2::{Digest, Sha256};
 
 use crate::cache::Cache;
 use crate::footer::{footer_bytes, Footer, FIXED_BYTES};
-use crate::limits::{BLOCK_BYTES, HASH_PIECE_BYTES};
+use crate::limits::{BLOCK_BYTES, HASH_PIECE_BYTES, WRITE_BACK_BYTES};
 use crate::medium::{Medium, MediumFile, SystemMedium};
 use crate::memory_file::MemoryFile;
 use crate::recycled_files::{OpenToken, RecycleLimits, RecycledFiles};
@@ -139,6 +139,15 @@ impl FragmentStore {
         }
     }
 
+    /// Like `create_for`, for a file that will be kept. Its bytes go to the disk while more are
+    /// written, so `keep` has little to wait for. They also leave the page cache, so don't use this
+    /// for a file that is read at once.
+    pub fn create_to_keep(&self, total_bytes: u64) -> Result<FragmentWriter, FragmentError> {
+        let mut writer = self.create_for(total_bytes)?;
+        writer.written_back = Some(0);
+        Ok(writer)
+    }
+
     /// Like `create_for`, but the file is in memory. Call `on_disk` before it is kept.
     pub fn create_in_memory(&self, total_bytes: u64) -> FragmentWriter {
         let file = MemoryFile::new(total_bytes.saturating_add(footer_bytes(total_bytes)));
@@ -174,6 +183,7 @@ impl FragmentStore {
             blocks: Vec::new(),
             block_crc: 0,
             block_bytes: 0,
+            written_back: None,
             footer: None,
             kept: false,
         }
@@ -336,6 +346,8 @@ pub struct FragmentWriter {
     blocks: Vec<u32>,
     block_crc: u32,
     block_bytes: usize,
+    /// Bytes that are on their way to the disk, if the file will be kept.
+    written_back: Option<u64>,
     /// Set by `finish`.
     footer: Option<Footer>,
     kept: bool,
@@ -355,6 +367,11 @@ impl FragmentWriter {
     pub fn write(&mut self, data: &[u8]) -> Result<(), FragmentError> {
         self.write_file(self.total_bytes, data)?;
         self.hash_next(data);
+        let end = self.total_bytes - self.total_bytes % WRITE_BACK_BYTES;
+        if self.written_back.is_some_and(|before| before < end) {
+            self.file.write_back(end);
+            self.written_back = Some(end);
+        }
         Ok(())
     }
 

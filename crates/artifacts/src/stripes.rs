@@ -3,9 +3,8 @@
 
 use std::sync::Arc;
 
-use sha2::{Digest, Sha256};
-
 use crate::coding::{CodingError, Decoder, Encoder, Layout, Rebuilder, Stripe};
+use crate::limits::ENCODE_PIECE_BYTES;
 use crate::store::{FragmentError, FragmentReader, FragmentWriter};
 
 /// Why a file wasn't encoded or decoded.
@@ -62,10 +61,22 @@ impl EncodedFragment {
         while done < wanted {
             let at = offset + done as u64;
             let stripe = at / crate::coding::UNIT_BYTES as u64;
-            if self.at != Some(stripe) {
-                self.load(stripe)?;
-            }
             let skip = (at % crate::coding::UNIT_BYTES as u64) as usize;
+            let range = self.layout.shard_range(stripe)?;
+            let length = (range.end - range.start) as usize;
+            if skip == 0 && length <= wanted - done {
+                // The whole shard is wanted, so it needs no copy.
+                self.encode(stripe, &mut buffer[done..done + length])?;
+                done += length;
+                continue;
+            }
+            if self.at != Some(stripe) {
+                self.at = None;
+                let mut shard = std::mem::take(&mut self.shard);
+                shard.resize(length, 0);
+                self.encode(stripe, &mut shard)?;
+                (self.shard, self.at) = (shard, Some(stripe));
+            }
             let take = (wanted - done).min(self.shard.len() - skip);
             buffer[done..done + take].copy_from_slice(&self.shard[skip..skip + take]);
             done += take;
@@ -73,43 +84,35 @@ impl EncodedFragment {
         Ok(done)
     }
 
-    fn load(&mut self, stripe: u64) -> Result<(), StripesError> {
-        let Self { whole, layout, fragment, encoder, stripe: bytes, shard, at } = self;
-        *at = None;
-        if *fragment < layout.coding().k() {
-            // A data shard is plain bytes of the artifact: read only these, without encoding.
-            read_data_shard(whole, *layout, stripe, *fragment, shard)?;
-            *at = Some(stripe);
-            return Ok(());
+    /// Appends the whole fragment to `target`. The caller must finish it.
+    pub fn write_to(&mut self, target: &mut FragmentWriter) -> Result<(), StripesError> {
+        let (mut at, mut piece) = (0, vec![0; self.total_bytes().min(ENCODE_PIECE_BYTES as u64) as usize]);
+        while at < self.total_bytes() {
+            let got = self.read_at(at, &mut piece)?;
+            target.write(&piece[..got]).map_err(StripesError::Target)?;
+            at += got as u64;
         }
+        Ok(())
+    }
+
+    /// Fills `shard`, which has the right length, with the fragment's shard of a stripe.
+    fn encode(&mut self, stripe: u64, shard: &mut [u8]) -> Result<(), StripesError> {
+        let Self { whole, layout, fragment, encoder, stripe: bytes, .. } = self;
         let start = stripe * layout.coding().stripe_bytes() as u64;
+        if *fragment < layout.coding().k() {
+            // A data shard is plain bytes of the artifact, padded with zeros after its end.
+            let start = start + (*fragment * shard.len()) as u64;
+            let (data, padding) = shard.split_at_mut(layout.data_bytes(stripe, *fragment)?);
+            padding.fill(0);
+            return read_exactly(whole, start, data).map_err(source_error);
+        }
         bytes.resize(layout.stripe_bytes(stripe)?, 0);
         read_exactly(whole, start, bytes).map_err(source_error)?;
         with_stripe(encoder, *layout, bytes, |coded| {
-            shard.clear();
-            shard.extend_from_slice(coded.shard(*fragment)?);
+            shard.copy_from_slice(coded.shard(*fragment)?);
             Ok(())
-        })?;
-        *at = Some(stripe);
-        Ok(())
+        })
     }
-}
-
-/// Reads a data shard of a stripe: bytes of the artifact, padded with zeros after its end.
-fn read_data_shard(
-    whole: &FragmentReader,
-    layout: Layout,
-    stripe: u64,
-    fragment: usize,
-    shard: &mut Vec<u8>,
-) -> Result<(), StripesError> {
-    let range = layout.shard_range(stripe)?;
-    let length = (range.end - range.start) as usize;
-    let start = stripe * layout.coding().stripe_bytes() as u64 + (fragment * length) as u64;
-    let data = layout.data_bytes(stripe, fragment)?;
-    shard.clear();
-    shard.resize(length, 0);
-    read_exactly(whole, start, &mut shard[..data]).map_err(source_error)
 }
 
 /// Encodes one stripe and passes it to `then`. Stripes can be encoded in any order.
@@ -151,36 +154,6 @@ fn read_exactly(whole: &FragmentReader, start: u64, bytes: &mut [u8]) -> Result<
 
 fn source_error(cause: FragmentError) -> StripesError {
     StripesError::Source { source_number: 0, cause }
-}
-
-/// Computes the SHA-256 of each fragment of `whole` in one pass. Also writes the fragment in
-/// `kept`, if there is one, and finishes its writer.
-pub fn digests(
-    whole: &FragmentReader,
-    layout: Layout,
-    mut kept: Option<(usize, &mut FragmentWriter)>,
-) -> Result<Vec<[u8; 32]>, StripesError> {
-    let mut hashes = vec![Sha256::new(); layout.coding().fragments()];
-    let (mut encoder, mut bytes) = (None, Vec::new());
-    for stripe in 0..layout.stripes() {
-        bytes.resize(layout.stripe_bytes(stripe)?, 0);
-        read_exactly(whole, stripe * layout.coding().stripe_bytes() as u64, &mut bytes).map_err(source_error)?;
-        with_stripe(&mut encoder, layout, &bytes, |coded| {
-            for (fragment, (shard, hash)) in coded.shards().zip(&mut hashes).enumerate() {
-                match &mut kept {
-                    // The writer computes this digest itself.
-                    Some((kept, writer)) if *kept == fragment => writer.write(shard).map_err(StripesError::Target)?,
-                    _ => hash.update(shard),
-                }
-            }
-            Ok(())
-        })?;
-    }
-    let mut digests: Vec<[u8; 32]> = hashes.into_iter().map(|hash| hash.finalize().into()).collect();
-    if let Some((fragment, writer)) = kept {
-        digests[fragment] = writer.finish(Some(layout.fragment_bytes()), None).map_err(StripesError::Target)?;
-    }
-    Ok(digests)
 }
 
 /// The files of the sources, and their shards of the current stripe.

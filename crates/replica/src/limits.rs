@@ -90,8 +90,6 @@ pub const HEDGE_AFTER_MS: u64 = 300;
 /// Bytes of a transfer for each millisecond that is added to `HEDGE_AFTER_MS`. The receiver fsyncs
 /// the bytes before it answers.
 pub const HEDGE_BYTES_PER_MS: u64 = 256 * 1024;
-/// Size of the pieces in which an artifact is read to rebuild a fragment.
-pub const DECODE_PIECE_BYTES: usize = 1024 * 1024;
 /// An upload that is not committed is deleted after this much cluster time.
 pub const UPLOAD_EXPIRES_MS: u64 = 600_000;
 /// Bytes of an upload for each millisecond that is added to `UPLOAD_EXPIRES_MS`. This is the speed
@@ -129,7 +127,7 @@ pub const CATCH_UP_MS: u64 = 5_000;
 /// Models with their tensor names and shapes in memory, to check gradients against.
 pub const LAYOUTS_KEPT_MAX: usize = 16;
 /// Size of a window with 8-byte elements. About ten buffers of this size are in memory.
-pub const SUM_WINDOW_BYTES: usize = 8 * 1024 * 1024;
+pub const SUM_WINDOW_BYTES: usize = 1024 * 1024;
 /// Size of all gradients together in a window of a trimmed mean or a median.
 pub const SORT_WINDOW_BYTES: usize = 256 * 1024 * 1024;
 

@@ -368,14 +368,14 @@ pub trait DataPlane: Send + Sync {
 
     /// Computes a committed round again from the gradients that the job kept.
     fn recompute(&self, job_id: &str, round: u64) -> Result<Recomputed, CallError>;
-    /// Receives a fragment from another replica. `digest` is the SHA-256 of the fragment. Called by
-    /// `transport`.
+    /// Receives a fragment from another replica. `digest` is its SHA-256, if the sender knows it.
+    /// Called by `transport`.
     fn fragment_sink(
         &self,
         artifact_id: u64,
         fragment: u64,
         total_bytes: u64,
-        digest: [u8; 32],
+        digest: Option<[u8; 32]>,
     ) -> Result<Box<dyn FragmentSink>, CallError>;
     /// Opens a fragment that this replica stores. Called by `transport`.
     fn open_fragment(&self, artifact_id: u64, fragment: u64) -> Result<Box<dyn Download>, CallError>;
@@ -401,8 +401,17 @@ pub struct Recomputed {
 /// Receives a fragment. Dropping it discards the file.
 pub trait FragmentSink: Send {
     fn write(&mut self, data: &[u8]) -> Result<(), CallError>;
-    /// Checks size and digest. The fragment is durable when this returns.
-    fn finish(self: Box<Self>) -> Result<(), CallError>;
+    /// Checks size and digest, and returns the SHA-256. The fragment is durable when this returns.
+    fn finish(self: Box<Self>) -> Result<[u8; 32], CallError>;
+}
+
+/// A fragment that is sent to another replica.
+pub trait FragmentSource {
+    fn total_bytes(&self) -> u64;
+    /// SHA-256 of all bytes. It is unknown for a new fragment, which is encoded while it is sent.
+    fn digest(&self) -> Option<[u8; 32]>;
+    /// Like `Download::read_at`.
+    fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize, CallError>;
 }
 
 /// Counts the steps of an attempt, which tells a slow peer from an unresponsive one.
@@ -442,15 +451,14 @@ pub type AttemptOutcome = (u64, Result<(), CallError>);
 /// methods block except `read_index`. Each fails with `Unavailable` if the replica cannot be
 /// reached.
 pub trait Peers: Send + Sync {
-    /// Sends a fragment to `node`. The fragment is durable there when this returns.
+    /// Sends a fragment to `node`, and returns its SHA-256 when it is durable there.
     fn put_fragment(
         &self,
         node: u64,
         artifact_id: u64,
         fragment: u64,
-        digest: [u8; 32],
-        data: &mut dyn Download,
-    ) -> Result<(), CallError>;
+        data: &mut dyn FragmentSource,
+    ) -> Result<[u8; 32], CallError>;
     /// Fetches a fragment from `node` and passes it to `sink` in order. Each chunk's checksum has
     /// been verified. The caller must check the SHA-256 of the whole fragment.
     fn get_fragment(

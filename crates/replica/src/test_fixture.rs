@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 use protobuf::Message as _;
 use raftgrid_artifacts::coding::{Coding, Layout};
 use raftgrid_artifacts::medium::{Medium, MediumFile, SystemMedium};
-use raftgrid_artifacts::stripes::digests;
 use raftgrid_artifacts::{FragmentReader, FragmentStore, RecycleLimits};
 use raftgrid_base::SplitMix64;
 use raftgrid_driver::testing::MemoryDisk;
@@ -22,6 +21,7 @@ use raftgrid_proto::v1::{
     ForwardResponse,
 };
 use raftgrid_telemetry::Registry;
+use sha2::{Digest, Sha256};
 
 use crate::artifacts::copies::{copy_receipt, ServedFragment, COPY};
 use crate::artifacts::encode::fragment_receipt;
@@ -35,7 +35,7 @@ use crate::log::proposals::Proposals;
 use crate::log::views::Views;
 use crate::metrics::Metrics;
 use crate::pool::Executor;
-use crate::ports::{CallError, Callback, Download, FragmentSink, Peers};
+use crate::ports::{CallError, Callback, Download, FragmentSink, FragmentSource, Peers};
 
 /// Size of the pieces in which bytes are sent. It is no multiple of a block or stripe.
 const PIECE_BYTES: usize = 70_001;
@@ -150,13 +150,13 @@ impl Peers for TestNetwork {
         node: u64,
         artifact_id: u64,
         number: u64,
-        digest: [u8; 32],
-        data: &mut dyn Download,
-    ) -> Result<(), CallError> {
-        let announced = AnnouncedFragment { artifact_id, number, total_bytes: data.total_bytes(), digest };
+        data: &mut dyn FragmentSource,
+    ) -> Result<[u8; 32], CallError> {
+        let announced =
+            AnnouncedFragment { artifact_id, number, total_bytes: data.total_bytes(), digest: data.digest() };
         let artifacts = self.artifacts_of(node)?;
         let mut incoming = Box::new(IncomingFragment::begin(&artifacts, announced)?);
-        each_piece(data, &mut |piece| incoming.write(piece))?;
+        each_piece(|at, piece| data.read_at(at, piece), &mut |piece| incoming.write(piece))?;
         incoming.finish()
     }
 
@@ -170,7 +170,8 @@ impl Peers for TestNetwork {
         if let Some(answer) = self.wrong_answers.lock().get(&node) {
             return sink(answer);
         }
-        each_piece(&mut ServedFragment::open(&self.artifacts_of(node)?, artifact_id, number)?, sink)
+        let mut served = ServedFragment::open(&self.artifacts_of(node)?, artifact_id, number)?;
+        each_piece(|at, piece| served.read_at(at, piece), sink)
     }
 
     fn propose(&self, node: u64, _: CommandBatch, _: Duration, done: Callback<Vec<CommandReply>>) {
@@ -182,10 +183,13 @@ impl Peers for TestNetwork {
     }
 }
 
-fn each_piece(data: &mut dyn Download, sink: &mut dyn FnMut(&[u8]) -> Result<(), CallError>) -> Result<(), CallError> {
+fn each_piece(
+    mut read_at: impl FnMut(u64, &mut [u8]) -> Result<usize, CallError>,
+    sink: &mut dyn FnMut(&[u8]) -> Result<(), CallError>,
+) -> Result<(), CallError> {
     let (mut at, mut piece) = (0, vec![0; PIECE_BYTES]);
     loop {
-        let got = data.read_at(at, &mut piece)?;
+        let got = read_at(at, &mut piece)?;
         if got == 0 {
             return Ok(());
         }
@@ -325,7 +329,8 @@ impl TestFixture {
         row.set_digest(whole.digest().to_vec());
         row.set_code_id(coding.code_id());
         row.set_placement(holders.to_vec());
-        let known = digests(&whole, layout, None).unwrap();
+        let fragments = fragments(&bytes, coding);
+        let known = fragments.iter().map(|fragment| Sha256::digest(fragment).into());
         for (fragment, (node, digest)) in holders.iter().zip(known).enumerate() {
             row.mut_receipts().push(match coding.is_copies() {
                 true => copy_receipt(*node, digest),
@@ -334,7 +339,6 @@ impl TestFixture {
         }
         // The fragments arrive while the artifact is committed.
         self.rows.put(&row);
-        let fragments = fragments(&bytes, coding);
         for (node, fragment) in holders.iter().zip(&fragments) {
             let files = &self.nodes[node].files;
             let mut writer = files.create().unwrap();
@@ -433,7 +437,7 @@ pub(crate) fn random_bytes(rng: &mut SplitMix64) -> Vec<u8> {
 pub(crate) fn read_by(artifacts: &Arc<Artifacts>, row: &ArtifactRow) -> Result<Vec<u8>, CallError> {
     let mut download = crate::artifacts::repairing_reader::RepairingReader::new(artifacts.clone(), row.clone())?;
     let mut read = Vec::new();
-    each_piece(&mut download, &mut |piece| {
+    each_piece(|at, piece| download.read_at(at, piece), &mut |piece| {
         read.extend_from_slice(piece);
         Ok(())
     })?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raftgrid_driver::{Message, Transport};
 use raftgrid_proto::v1::{CommandBatch, CommandReply, ForwardRequest, ForwardResponse};
-use raftgrid_replica::ports::{CallError, Callback, DataPlane, Download, Peers};
+use raftgrid_replica::ports::{CallError, Callback, DataPlane, Download, FragmentSource, Peers};
 use raftgrid_replica::Replica;
 
 use crate::executor;
@@ -50,8 +50,12 @@ impl Transport for SimTransport {
 
 /// Reads a whole download. Reading verifies the bytes.
 pub fn download_all(data: &mut dyn Download) -> Result<Vec<u8>, CallError> {
-    let mut bytes = vec![0; usize::try_from(data.total_bytes()).unwrap_or(0)];
-    let got = data.read_at(0, &mut bytes)?;
+    read_all(data.total_bytes(), |bytes| data.read_at(0, bytes))
+}
+
+fn read_all(total_bytes: u64, read: impl FnOnce(&mut [u8]) -> Result<usize, CallError>) -> Result<Vec<u8>, CallError> {
+    let mut bytes = vec![0; usize::try_from(total_bytes).unwrap_or(0)];
+    let got = read(&mut bytes)?;
     if got == bytes.len() {
         Ok(bytes)
     } else {
@@ -64,12 +68,12 @@ pub fn download_all(data: &mut dyn Download) -> Result<Vec<u8>, CallError> {
 pub fn store_fragment(
     replica: &Replica,
     (artifact_id, fragment): (u64, u64),
-    digest: [u8; 32],
+    digest: Option<[u8; 32]>,
     bytes: &[u8],
 ) -> Result<PeerResponse, CallError> {
     let mut sink = replica.fragment_sink(artifact_id, fragment, bytes.len() as u64, digest)?;
     sink.write(bytes)?;
-    sink.finish().map(|()| PeerResponse::PutFragment)
+    sink.finish().map(PeerResponse::PutFragment)
 }
 
 /// Reads a fragment of this replica.
@@ -88,8 +92,8 @@ pub enum PeerRequest {
     PutFragment {
         artifact_id: u64,
         fragment: u64,
-        /// SHA-256 of `bytes`.
-        digest: [u8; 32],
+        /// SHA-256 of `bytes`, if the sender knows it.
+        digest: Option<[u8; 32]>,
         bytes: Vec<u8>,
     },
     /// Reads a fragment.
@@ -102,8 +106,8 @@ pub enum PeerResponse {
     ReadIndex(u64),
     /// The reply to each command of a batch.
     Propose(Vec<CommandReply>),
-    /// The fragment is stored.
-    PutFragment,
+    /// The fragment is stored, and has this SHA-256.
+    PutFragment([u8; 32]),
     /// The bytes of a fragment.
     GetFragment(Vec<u8>),
 }
@@ -155,11 +159,13 @@ impl Peers for SimPeers {
         node: u64,
         artifact_id: u64,
         fragment: u64,
-        digest: [u8; 32],
-        data: &mut dyn Download,
-    ) -> Result<(), CallError> {
-        let bytes = download_all(data)?;
-        self.call(node, PeerRequest::PutFragment { artifact_id, fragment, digest, bytes }).map(drop)
+        data: &mut dyn FragmentSource,
+    ) -> Result<[u8; 32], CallError> {
+        let (digest, bytes) = (data.digest(), read_all(data.total_bytes(), |bytes| data.read_at(0, bytes))?);
+        match self.call(node, PeerRequest::PutFragment { artifact_id, fragment, digest, bytes })? {
+            PeerResponse::PutFragment(digest) => Ok(digest),
+            other => unreachable!("the answer fits the request, but is {other:?}"),
+        }
     }
 
     fn get_fragment(

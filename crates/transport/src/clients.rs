@@ -15,7 +15,7 @@ use raftgrid_proto::v1::{
     CommandBatch, CommandReply, ForwardRequest, ForwardResponse, FragmentChunk, GetFragmentRequest, ProposeRequest,
     ReadIndexRequest,
 };
-use raftgrid_replica::ports::{Attempt, AttemptOutcome, CallError, Callback, Download, Peers};
+use raftgrid_replica::ports::{Attempt, AttemptOutcome, CallError, Callback, FragmentSource, Peers};
 use raftgrid_rpc::answer::{ask, ask_now};
 use raftgrid_rpc::chunk::{chunk_buffer, Sequence};
 use raftgrid_rpc::methods::{PEER_FORWARD, PEER_GET_FRAGMENT, PEER_PROPOSE, PEER_PUT_FRAGMENT, PEER_READ_INDEX};
@@ -123,9 +123,8 @@ impl Peers for PeerClients {
         node: u64,
         artifact_id: u64,
         fragment: u64,
-        digest: [u8; 32],
-        data: &mut dyn Download,
-    ) -> Result<(), CallError> {
+        data: &mut dyn FragmentSource,
+    ) -> Result<[u8; 32], CallError> {
         let client = self.connected(node, ChannelKind::Bulk)?;
         let option = CallOption::default().timeout(fragment_time(data.total_bytes()));
         let (mut sender, receiver) =
@@ -135,7 +134,7 @@ impl Peers for PeerClients {
         first.set_artifact_id(artifact_id);
         first.set_fragment(fragment);
         first.set_total_bytes(data.total_bytes());
-        first.set_digest(digest.to_vec());
+        first.set_digest(data.digest().map(Vec::from).unwrap_or_default());
         if let Err(error) = send_fragment(&mut sender, data, first, node) {
             sender.cancel();
             return Err(error);
@@ -144,16 +143,14 @@ impl Peers for PeerClients {
         // wait for the receipt.
         let _ = within(limits::FRAGMENT_STALL, sender.close());
         let receipt = block_on(receiver).map_err(|error| from_grpc(error, false))?;
-        let receipt_matches = receipt.get_node_id() == node
-            && receipt.get_artifact_id() == artifact_id
-            && receipt.get_fragment() == fragment
-            && receipt.get_digest() == digest;
-        if receipt_matches {
-            self.metrics.fragment_bytes_out.add(data.total_bytes());
-        } else {
-            return Err(CallError::Internal(format!("replica {node} returned a wrong receipt: {receipt:?}")));
+        let is_for_this = (receipt.node_id, receipt.artifact_id, receipt.fragment) == (node, artifact_id, fragment);
+        match <[u8; 32]>::try_from(receipt.get_digest()) {
+            Ok(digest) if is_for_this && data.digest().is_none_or(|known| known == digest) => {
+                self.metrics.fragment_bytes_out.add(data.total_bytes());
+                Ok(digest)
+            }
+            _ => Err(CallError::Internal(format!("replica {node} returned a wrong receipt: {receipt:?}"))),
         }
-        Ok(())
     }
 
     fn get_fragment(
@@ -263,7 +260,7 @@ fn stalled(node: NodeId) -> grpcio::Error {
 /// status then says why.
 fn send_fragment(
     sender: &mut ClientCStreamSender<FragmentChunk>,
-    data: &mut dyn Download,
+    data: &mut dyn FragmentSource,
     first: FragmentChunk,
     node: NodeId,
 ) -> Result<(), CallError> {

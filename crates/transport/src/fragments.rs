@@ -27,7 +27,10 @@ pub(crate) fn put(
     let first = first.ok_or_else(|| refused("the stream is empty"))?;
     caller.check(first.hello.as_ref())?;
     let (artifact_id, fragment, total) = (first.get_artifact_id(), first.get_fragment(), first.get_total_bytes());
-    let digest: [u8; 32] = first.get_digest().try_into().map_err(|_| refused("the digest is not 32 bytes long"))?;
+    let digest = match first.get_digest() {
+        [] => None,
+        digest => Some(digest.try_into().map_err(|_| refused("the digest is not 32 bytes long"))?),
+    };
     if total > ARTIFACT_BYTES_MAX {
         return Err(refused(&ChunkError::TooLong(ARTIFACT_BYTES_MAX).to_string()));
     }
@@ -44,7 +47,7 @@ pub(crate) fn put(
     if received != total {
         return Err(lost(&ChunkError::Short { got: received, expected: total }));
     }
-    sink.finish().map_err(as_status)?;
+    let digest = sink.finish().map_err(as_status)?;
     let mut receipt = FragmentReceipt::new();
     receipt.set_node_id(caller.local_node());
     receipt.set_artifact_id(artifact_id);

@@ -314,7 +314,7 @@ impl DataPlane for Handle {
         Err(CallError::NotFound("this replica has no rounds".to_owned()))
     }
 
-    fn fragment_sink(&self, _: u64, _: u64, _: u64, _: [u8; 32]) -> Result<Box<dyn FragmentSink>, CallError> {
+    fn fragment_sink(&self, _: u64, _: u64, _: u64, _: Option<[u8; 32]>) -> Result<Box<dyn FragmentSink>, CallError> {
         Err(CallError::Internal("the services don't call this".to_owned()))
     }
 
@@ -324,7 +324,7 @@ impl DataPlane for Handle {
 }
 
 impl Peers for Replica {
-    fn put_fragment(&self, _: u64, _: u64, _: u64, _: [u8; 32], _: &mut dyn Download) -> Result<(), CallError> {
+    fn put_fragment(&self, _: u64, _: u64, _: u64, _: &mut dyn FragmentSource) -> Result<[u8; 32], CallError> {
         Err(CallError::Internal("the services don't call this".to_owned()))
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use raftgrid_artifacts::coding::{Coding, Layout, UNIT_BYTES};
-use raftgrid_artifacts::stripes::{decode, digests, rebuild, EncodedFragment, StripesError};
+use raftgrid_artifacts::stripes::{decode, rebuild, EncodedFragment, StripesError};
 use raftgrid_artifacts::{FragmentReader, FragmentStore, FragmentWriter};
 
 fn content(bytes: usize) -> Vec<u8> {
@@ -17,32 +17,22 @@ fn written(store: &FragmentStore, bytes: &[u8]) -> FragmentWriter {
     writer
 }
 
-/// Returns all fragments as files, each checked against its digest.
-fn fragments(store: &FragmentStore, whole: &FragmentReader, layout: Layout) -> Vec<FragmentWriter> {
-    let mut kept = store.create().unwrap();
-    let found = digests(whole, layout, Some((1, &mut kept))).unwrap();
-    assert_eq!(kept.reader().unwrap().digest(), found[1]);
-    let mut all = Vec::new();
-    for (number, digest) in found.iter().enumerate() {
+/// Returns all fragments of artifact 1 as files.
+fn fragments(store: &FragmentStore, layout: Layout) -> Vec<FragmentWriter> {
+    let encode = |number| {
         let mut fragment = EncodedFragment::new(Arc::new(store.open_fragment(1, 0).unwrap()), layout, number);
         let mut writer = store.create().unwrap();
-        // Reads in pieces that match no boundary.
-        let (mut at, mut piece) = (0, vec![0; 70_001]);
-        loop {
-            let got = fragment.read_at(at, &mut piece).unwrap();
-            if got == 0 {
-                break;
-            }
-            writer.write(&piece[..got]).unwrap();
-            at += got as u64;
+        fragment.write_to(&mut writer).unwrap();
+        writer.finish(Some(layout.fragment_bytes()), None).unwrap();
+        // Pieces that match no boundary must give the same bytes.
+        let mut in_pieces = vec![u8::MAX; layout.fragment_bytes() as usize];
+        for (at, piece) in (0..).step_by(70_001).zip(in_pieces.chunks_mut(70_001)) {
+            assert_eq!(fragment.read_at(at, piece).unwrap(), piece.len());
         }
-        writer.finish(Some(layout.fragment_bytes()), Some(digest)).unwrap();
-        if number == 1 {
-            assert!(kept.reader().unwrap().read_all().unwrap() == writer.reader().unwrap().read_all().unwrap());
-        }
-        all.push(writer);
-    }
-    all
+        assert!(in_pieces == writer.reader().unwrap().read_all().unwrap());
+        writer
+    };
+    (0..layout.coding().fragments()).map(encode).collect()
 }
 
 fn but(all: &[FragmentWriter], lost: &[usize]) -> Vec<(usize, FragmentReader)> {
@@ -59,7 +49,7 @@ fn any_k_fragments_restore_the_artifact_and_every_fragment() {
         let original = content(bytes);
         store.keep(written(&store, &original), 1, 0).unwrap();
         let whole = store.open_fragment(1, 0).unwrap();
-        let all = fragments(&store, &whole, layout);
+        let all = fragments(&store, layout);
         assert_eq!(all.len(), k + m);
         for first in 0..k + m {
             let lost: Vec<usize> = (0..m).map(|next| (first + next) % (k + m)).collect();
@@ -82,7 +72,7 @@ fn the_error_names_the_corrupt_source() {
     let store = FragmentStore::open(root.path()).unwrap();
     let layout = Layout::new(Coding::new(2, 1).unwrap(), 400_000);
     store.keep(written(&store, &content(400_000)), 1, 0).unwrap();
-    let all = fragments(&store, &store.open_fragment(1, 0).unwrap(), layout);
+    let all = fragments(&store, layout);
     let mut readers = but(&all, &[0]);
     let (mut broken, whole) = (store.create().unwrap(), readers[1].1.read_all().unwrap());
     broken.write(&whole).unwrap();

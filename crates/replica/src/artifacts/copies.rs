@@ -11,7 +11,7 @@ use slog::warn;
 use crate::artifacts::store::{
     digest_of, patience, ArtifactFiles, Artifacts, BeginOutcome, Description, PlacedArtifact,
 };
-use crate::ports::{Attempt, AttemptProgress, CallError, Download};
+use crate::ports::{Attempt, AttemptProgress, CallError, Download, FragmentSource};
 
 /// Number of the only fragment of an artifact that is stored as plain copies.
 pub(crate) const COPY: u32 = 0;
@@ -37,8 +37,8 @@ impl Artifacts {
         let others: Vec<u64> = candidates.iter().copied().filter(|node| *node != self.node).collect();
         let (files, peers) = (self.files.clone(), self.peers.clone());
         let attempt: Attempt = Arc::new(move |node, steps| {
-            let copy = LocalFragment(files.open_fragment(artifact_id, number)?);
-            peers.put_fragment(node, artifact_id, number, digest, &mut TrackedDownload { data: copy, steps })
+            let copy = LocalFragment { reader: files.open_fragment(artifact_id, number)?, digest };
+            peers.put_fragment(node, artifact_id, number, &mut TrackedFragment { data: copy, steps }).map(drop)
         });
         let mut last_error = None;
         let wanted = copies.saturating_sub(holders.len());
@@ -65,8 +65,10 @@ impl Artifacts {
         if node == self.node {
             return Ok(());
         }
-        let mut copy = LocalFragment(self.files.open_fragment(files.artifact_id, files.number(COPY))?);
-        self.peers.put_fragment(node, files.artifact_id, files.number(COPY), digest, &mut copy)
+        let reader = self.files.open_fragment(files.artifact_id, files.number(COPY))?;
+        self.peers
+            .put_fragment(node, files.artifact_id, files.number(COPY), &mut LocalFragment { reader, digest })
+            .map(drop)
     }
 
     /// Opens the copy on this disk, or downloads one. Blocks.
@@ -130,23 +132,19 @@ pub(crate) fn copy_receipt(node: u64, digest: [u8; 32]) -> Receipt {
     receipt
 }
 
-/// A download that reports each read as progress.
-pub(crate) struct TrackedDownload<'a, D> {
-    pub data: D,
+/// A fragment that reports each read as progress.
+pub(crate) struct TrackedFragment<'a, S> {
+    pub data: S,
     pub steps: &'a AttemptProgress,
 }
 
-impl<D: Download> Download for TrackedDownload<'_, D> {
+impl<S: FragmentSource> FragmentSource for TrackedFragment<'_, S> {
     fn total_bytes(&self) -> u64 {
         self.data.total_bytes()
     }
 
-    fn digest(&self) -> [u8; 32] {
+    fn digest(&self) -> Option<[u8; 32]> {
         self.data.digest()
-    }
-
-    fn artifact_id(&self) -> u64 {
-        self.data.artifact_id()
     }
 
     fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize, CallError> {
@@ -190,22 +188,22 @@ impl Download for ServedFragment {
 }
 
 /// A fragment on this disk that is sent to a peer.
-pub(crate) struct LocalFragment(pub FragmentReader);
+pub(crate) struct LocalFragment {
+    pub reader: FragmentReader,
+    /// The SHA-256 that the fragment must have.
+    pub digest: [u8; 32],
+}
 
-impl Download for LocalFragment {
+impl FragmentSource for LocalFragment {
     fn total_bytes(&self) -> u64 {
-        self.0.total_bytes()
+        self.reader.total_bytes()
     }
 
-    fn digest(&self) -> [u8; 32] {
-        self.0.digest()
-    }
-
-    fn artifact_id(&self) -> u64 {
-        self.0.artifact_id()
+    fn digest(&self) -> Option<[u8; 32]> {
+        Some(self.digest)
     }
 
     fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize, CallError> {
-        self.0.read_at(offset, buffer).map_err(CallError::from)
+        self.reader.read_at(offset, buffer).map_err(CallError::from)
     }
 }

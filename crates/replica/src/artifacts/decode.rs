@@ -17,7 +17,6 @@ use slog::{info, warn};
 
 use crate::artifacts::encode::stripes_error;
 use crate::artifacts::store::{digest_of, patience, ArtifactFiles, Artifacts};
-use crate::limits::DECODE_PIECE_BYTES;
 use crate::ports::{Attempt, CallError};
 
 /// Lets only one thread decode an artifact. The others wait, and then find it in the cache.
@@ -157,14 +156,8 @@ impl Artifacts {
         whole: &Arc<FragmentReader>,
     ) -> Result<FragmentWriter, CallError> {
         let digest = fragment_digest(row, fragment)?;
-        let mut source = EncodedFragment::new(whole.clone(), layout, fragment as usize);
-        let mut writer = self.files.create_for(source.total_bytes())?;
-        let (mut at, mut piece) = (0, vec![0; DECODE_PIECE_BYTES]);
-        while at < source.total_bytes() {
-            let got = source.read_at(at, &mut piece).map_err(stripes_error)?;
-            writer.write(&piece[..got])?;
-            at += got as u64;
-        }
+        let mut writer = self.files.create_to_keep(layout.fragment_bytes())?;
+        EncodedFragment::new(whole.clone(), layout, fragment as usize).write_to(&mut writer).map_err(stripes_error)?;
         writer.finish(Some(layout.fragment_bytes()), Some(&digest))?;
         Ok(writer)
     }

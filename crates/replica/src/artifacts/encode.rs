@@ -2,19 +2,21 @@
 //!
 //! The whole artifact is a file on this disk. Each stream encodes its own fragment from it, one
 //! stripe at a time. So memory does not grow with the artifact, and a failed stream can start again
-//! at another replica.
+//! at another replica. Only the replica that stores a fragment computes its SHA-256
+//! (docs/explanation/decisions/0058-large-rounds.md).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use raftgrid_artifacts::coding::Layout;
-use raftgrid_artifacts::stripes::{digests, EncodedFragment, StripesError};
-use raftgrid_artifacts::FragmentReader;
+use raftgrid_artifacts::stripes::{EncodedFragment, StripesError};
+use raftgrid_artifacts::{FragmentReader, FragmentStore};
 use raftgrid_proto::v1::Receipt;
 
-use crate::artifacts::copies::{copy_receipt, TrackedDownload, COPY};
+use crate::artifacts::copies::{copy_receipt, TrackedFragment, COPY};
 use crate::artifacts::store::{patience, ArtifactFiles, Artifacts};
-use crate::ports::{Attempt, CallError, Download};
+use crate::ports::{Attempt, AttemptProgress, CallError, FragmentSource, Peers};
 
 /// Result of sending the fragments.
 pub(crate) enum EncodeOutcome {
@@ -27,21 +29,16 @@ pub(crate) enum EncodeOutcome {
 /// A fragment that is encoded while a peer reads it.
 struct OutgoingFragment {
     fragment: EncodedFragment,
-    artifact_id: u64,
-    digest: [u8; 32],
+    digest: Option<[u8; 32]>,
 }
 
-impl Download for OutgoingFragment {
+impl FragmentSource for OutgoingFragment {
     fn total_bytes(&self) -> u64 {
         self.fragment.total_bytes()
     }
 
-    fn digest(&self) -> [u8; 32] {
+    fn digest(&self) -> Option<[u8; 32]> {
         self.digest
-    }
-
-    fn artifact_id(&self) -> u64 {
-        self.artifact_id
     }
 
     fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize, CallError> {
@@ -53,6 +50,44 @@ pub(crate) fn stripes_error(error: StripesError) -> CallError {
     match error {
         StripesError::Source { cause, .. } | StripesError::Target(cause) => CallError::from(cause),
         StripesError::Coding(error) => CallError::Internal(error.to_string()),
+    }
+}
+
+/// An artifact that is being encoded. Its fragments are stored in parallel.
+struct Encoding {
+    /// Id of this replica.
+    node: u64,
+    store: FragmentStore,
+    peers: Arc<dyn Peers>,
+    whole: Arc<FragmentReader>,
+    layout: Layout,
+    files: ArtifactFiles,
+    /// By fragment, for those that are durable.
+    receipts: Mutex<BTreeMap<usize, Receipt>>,
+}
+
+impl Encoding {
+    /// Makes a fragment durable on `node`, and records its receipt. Blocks.
+    fn store(&self, fragment: usize, node: u64, steps: &AttemptProgress) -> Result<(), CallError> {
+        let (is_copy, bytes) = (self.layout.coding().is_copies(), self.layout.fragment_bytes());
+        let (artifact_id, number) =
+            (self.files.artifact_id, self.files.number(if is_copy { COPY } else { fragment as u32 }));
+        let known = is_copy.then(|| self.whole.digest());
+        let mut encoded = EncodedFragment::new(self.whole.clone(), self.layout, fragment);
+        let digest = if node == self.node {
+            let mut writer = self.store.create_to_keep(bytes)?;
+            encoded.write_to(&mut writer).map_err(stripes_error)?;
+            let digest = writer.finish(Some(bytes), known.as_ref().map(|digest| &digest[..]))?;
+            self.store.keep(writer, artifact_id, number)?;
+            digest
+        } else {
+            let data = OutgoingFragment { fragment: encoded, digest: known };
+            self.peers.put_fragment(node, artifact_id, number, &mut TrackedFragment { data, steps })?
+        };
+        let receipt =
+            if is_copy { copy_receipt(node, digest) } else { fragment_receipt(node, fragment as u32, digest, bytes) };
+        self.receipts.lock().insert(fragment, receipt);
+        Ok(())
     }
 }
 
@@ -69,73 +104,50 @@ impl Artifacts {
     ) -> Result<EncodeOutcome, CallError> {
         let fragments = layout.coding().fragments();
         let (chosen, substitutes) = nodes.split_at(fragments.min(nodes.len()));
-        let own_position = chosen.iter().position(|node| *node == self.node);
-        let mut own = match own_position {
-            Some(fragment) => Some((fragment, self.files.create_for(layout.fragment_bytes())?)),
-            None => None,
-        };
-        let kept = own.as_mut().map(|(fragment, writer)| (*fragment, writer));
-        let fragment_digests = Arc::new(digests(whole, layout, kept).map_err(stripes_error)?);
-        let file_number = move |fragment: usize| match layout.coding().is_copies() {
-            true => files.number(COPY),
-            false => files.number(fragment as u32),
-        };
-        let mut holders = BTreeMap::new();
-        let assigned: Vec<(u64, usize)> =
-            chosen.iter().copied().zip(0..).filter(|(node, _)| *node != self.node).collect();
-        let mut refused = Vec::new();
-        let send = |assigned: Vec<(u64, usize)>, holders: &mut BTreeMap<usize, u64>, refused: &mut Vec<u64>| {
-            let nodes: Vec<u64> = assigned.iter().map(|(node, _)| *node).collect();
-            let by_node: BTreeMap<u64, usize> = assigned.into_iter().collect();
-            let (peers, whole, fragment_digests, fragment_of_node) =
-                (self.peers.clone(), whole.clone(), fragment_digests.clone(), by_node.clone());
-            let attempt: Attempt = Arc::new(move |node, steps| {
-                let fragment = fragment_of_node[&node];
-                let digest = fragment_digests[fragment];
-                let data = EncodedFragment::new(whole.clone(), layout, fragment);
-                let data = OutgoingFragment { fragment: data, artifact_id: files.artifact_id, digest };
-                peers.put_fragment(
-                    node,
-                    files.artifact_id,
-                    file_number(fragment),
-                    digest,
-                    &mut TrackedDownload { data, steps },
-                )
-            });
-            for (node, outcome) in
-                self.peers.run_hedged(&nodes, nodes.len(), patience(layout.fragment_bytes()), attempt)
-            {
-                match self.note_outcome(node, files.artifact_id, outcome) {
-                    Ok(()) => drop(holders.insert(by_node[&node], node)),
-                    Err(_) => refused.push(node),
-                }
-            }
-        };
-        // This replica syncs its own fragment while it sends the others.
-        std::thread::scope(|scope| -> Result<(), CallError> {
-            let keeping = own.map(|(fragment, writer)| {
-                let kept = scope.spawn(move || self.files.keep(writer, files.artifact_id, file_number(fragment)));
-                (fragment, kept)
-            });
-            send(assigned, &mut holders, &mut refused);
-            let Some((fragment, kept)) = keeping else { return Ok(()) };
-            let failed = |_| CallError::Internal("the thread that keeps a fragment panicked".to_owned());
-            kept.join().map_err(failed)??;
-            holders.insert(fragment, self.node);
-            Ok(())
-        })?;
-        let missing: Vec<usize> = (0..fragments).filter(|fragment| !holders.contains_key(fragment)).collect();
+        let encoding = Arc::new(Encoding {
+            node: self.node,
+            store: self.files.clone(),
+            peers: self.peers.clone(),
+            whole: whole.clone(),
+            layout,
+            files,
+            receipts: Mutex::default(),
+        });
+        let mut refused = self.store_fragments(&encoding, chosen, 0..fragments)?;
+        let missing: Vec<usize> =
+            (0..fragments).filter(|fragment| !encoding.receipts.lock().contains_key(fragment)).collect();
         if !missing.is_empty() && missing.len() <= substitutes.len() {
-            send(substitutes.iter().copied().zip(missing).collect(), &mut holders, &mut refused);
+            refused.extend(self.store_fragments(&encoding, &substitutes[..missing.len()], missing)?);
         }
-        if holders.len() < fragments {
+        let receipts = std::mem::take(&mut *encoding.receipts.lock());
+        if receipts.len() < fragments {
             return Ok(EncodeOutcome::Incomplete(refused));
         }
-        let receipts = holders.into_iter().map(|(fragment, node)| match layout.coding().is_copies() {
-            true => copy_receipt(node, fragment_digests[fragment]),
-            false => fragment_receipt(node, fragment as u32, fragment_digests[fragment], layout.fragment_bytes()),
-        });
-        Ok(EncodeOutcome::Complete(receipts.collect()))
+        Ok(EncodeOutcome::Complete(receipts.into_values().collect()))
+    }
+
+    /// Gives one of `fragments` to each of `nodes`. Returns the peers that did not accept theirs.
+    /// Fails if this replica can't store its own.
+    fn store_fragments(
+        &self,
+        encoding: &Arc<Encoding>,
+        nodes: &[u64],
+        fragments: impl IntoIterator<Item = usize>,
+    ) -> Result<Vec<u64>, CallError> {
+        let (fragment_of, shared): (BTreeMap<u64, usize>, _) =
+            (nodes.iter().copied().zip(fragments).collect(), encoding.clone());
+        let attempt: Attempt = Arc::new(move |node, steps| shared.store(fragment_of[&node], node, steps));
+        let mut refused = Vec::new();
+        for (node, outcome) in
+            self.peers.run_hedged(nodes, nodes.len(), patience(encoding.layout.fragment_bytes()), attempt)
+        {
+            if node == self.node {
+                outcome?;
+            } else if self.note_outcome(node, encoding.files.artifact_id, outcome).is_err() {
+                refused.push(node);
+            }
+        }
+        Ok(refused)
     }
 }
 

@@ -27,8 +27,8 @@ pub(crate) struct AnnouncedFragment {
     /// Number in the name of the file.
     pub number: u64,
     pub total_bytes: u64,
-    /// SHA-256 of the fragment.
-    pub digest: [u8; 32],
+    /// SHA-256 of the fragment, if the sender knows it.
+    pub digest: Option<[u8; 32]>,
 }
 
 /// A fragment that is being received.
@@ -45,7 +45,7 @@ impl IncomingFragment {
     pub(crate) fn begin(artifacts: &Artifacts, announced: AnnouncedFragment) -> Result<Self, CallError> {
         let (rows, position) = artifacts.views.view();
         check_row(rows.as_ref(), position, &announced)?;
-        let writer = artifacts.files.create_for(announced.total_bytes)?;
+        let writer = artifacts.files.create_to_keep(announced.total_bytes)?;
         Ok(Self { files: artifacts.files.clone(), views: artifacts.views.clone(), writer, announced })
     }
 }
@@ -55,15 +55,15 @@ impl FragmentSink for IncomingFragment {
         self.writer.write(data).map_err(CallError::from)
     }
 
-    fn finish(mut self: Box<Self>) -> Result<(), CallError> {
+    fn finish(mut self: Box<Self>) -> Result<[u8; 32], CallError> {
         let AnnouncedFragment { artifact_id, number, total_bytes, digest } = self.announced;
-        self.writer.finish(Some(total_bytes), Some(&digest))?;
-        // The row may have changed during the transfer.
+        let found = self.writer.finish(Some(total_bytes), digest.as_ref().map(|digest| &digest[..]))?;
+        // The row may have changed during the transfer, and only now is the digest certainly known.
         let (rows, position) = self.views.view();
-        check_row(rows.as_ref(), position, &self.announced)?;
+        check_row(rows.as_ref(), position, &AnnouncedFragment { digest: Some(found), ..self.announced })?;
         self.files.keep(self.writer, artifact_id, number)?;
         reach(Point::PeerFragmentKept);
-        Ok(())
+        Ok(found)
     }
 }
 
@@ -112,7 +112,7 @@ fn check_current_generation(row: &ArtifactRow, announced: &AnnouncedFragment) ->
             "fragment {fragment} of artifact {id} has {expected} bytes, not {announced}"
         )));
     }
-    if digest.is_some_and(|digest| digest != announced.digest) {
+    if digest.zip(announced.digest).is_some_and(|(known, announced)| known != announced) {
         return Err(CallError::Invalid(format!("fragment {fragment} of artifact {id} has another SHA-256")));
     }
     Ok(())

@@ -144,7 +144,10 @@ impl Rereplication {
                     self.artifacts.files.keep(writer, id, number).map_err(CallError::from)
                 } else {
                     let given = writer.reader().map_err(CallError::from).and_then(|reader| {
-                        self.artifacts.peers.put_fragment(*node, id, number, digest, &mut LocalFragment(reader))
+                        self.artifacts
+                            .peers
+                            .put_fragment(*node, id, number, &mut LocalFragment { reader, digest })
+                            .map(drop)
                     });
                     rebuilt = Some(writer);
                     given

@@ -370,7 +370,7 @@ impl DataPlane for Replica {
         artifact_id: u64,
         fragment: u64,
         total_bytes: u64,
-        digest: [u8; 32],
+        digest: Option<[u8; 32]>,
     ) -> Result<Box<dyn FragmentSink>, CallError> {
         self.proposals.disk_space.check()?;
         let announced = AnnouncedFragment { artifact_id, number: fragment, total_bytes, digest };

@@ -17,9 +17,8 @@ fn a_fragment_is_stored_at_a_peer_and_fetched_again() {
     let two = plain_peer(2);
     let clients = PeerClients::new(two.env.clone(), identity("blue", 1), book(2, &two.address));
     for (fragment, data) in [(0, content()), (1 << 40, Vec::new())] {
-        let mut source = Kept(data.clone());
-        let digest = source.digest();
-        clients.put_fragment(2, 5, fragment, digest, &mut source).expect("durable there");
+        let mut source = Sent::with_digest(data.clone());
+        clients.put_fragment(2, 5, fragment, &mut source).expect("durable there");
         assert!(two.fragments.lock()[&(5, fragment)] == data, "the same bytes");
         let mut back = Vec::new();
         let mut take = |piece: &[u8]| -> Result<(), CallError> {
@@ -34,10 +33,17 @@ fn a_fragment_is_stored_at_a_peer_and_fetched_again() {
 }
 
 #[test]
+fn the_receipt_has_the_digest_that_the_sender_did_not_know() {
+    let two = plain_peer(2);
+    let clients = PeerClients::new(two.env.clone(), identity("blue", 1), book(2, &two.address));
+    assert_eq!(clients.put_fragment(2, 5, 0, &mut Sent(Kept(content()), None)), Ok(Kept(content()).digest()));
+}
+
+#[test]
 fn a_fragment_with_a_wrong_digest_or_a_corrupt_chunk_is_not_stored() {
     let two = plain_peer(2);
     let clients = PeerClients::new(two.env.clone(), identity("blue", 1), book(2, &two.address));
-    let refused = clients.put_fragment(2, 5, 0, [7; 32], &mut Kept(content()));
+    let refused = clients.put_fragment(2, 5, 0, &mut Sent(Kept(content()), Some([7; 32])));
     assert_eq!(refused, Err(CallError::Invalid("digest: differs".to_owned())));
 
     let mut hello = PeerHello::new();
@@ -71,9 +77,8 @@ fn a_peer_that_is_down_is_unavailable_and_found_again_when_it_is_back() {
     let env = raftgrid_rpc::environment("sender");
     let clients = PeerClients::new(env, identity("blue", 1), book(2, &two.address));
     let put = || {
-        let mut source = Kept(b"abc".to_vec());
-        let digest = source.digest();
-        clients.put_fragment(2, 5, 0, digest, &mut source)
+        let mut source = Sent::with_digest(b"abc".to_vec());
+        clients.put_fragment(2, 5, 0, &mut source).map(drop)
     };
     assert_eq!(put(), Ok(()));
     drop(two.server);
@@ -87,9 +92,8 @@ fn a_peer_that_is_down_is_unavailable_and_found_again_when_it_is_back() {
 fn a_transfer_with_a_stalled_peer_times_out() {
     let two = plain_peer(2);
     let clients = PeerClients::new(two.env.clone(), identity("blue", 1), book(2, &two.address));
-    let mut source = Kept(content());
-    let digest = source.digest();
-    clients.put_fragment(2, 5, 0, digest, &mut source).expect("durable there");
+    let mut source = Sent::with_digest(content());
+    clients.put_fragment(2, 5, 0, &mut source).expect("durable there");
     let stall = two.disk.stall_at(1);
     let mut got = 0;
     let mut take = |piece: &[u8]| -> Result<(), CallError> {
@@ -100,7 +104,7 @@ fn a_transfer_with_a_stalled_peer_times_out() {
     let outcome = clients.get_fragment(2, 5, 0, &mut take);
     assert!(matches!(&outcome, Err(CallError::Unavailable(why)) if why.contains("transferred nothing")), "{outcome:?}");
     assert_eq!(got, 1024 * 1024, "the first chunk arrived");
-    let outcome = clients.put_fragment(2, 6, 0, digest, &mut source);
+    let outcome = clients.put_fragment(2, 6, 0, &mut source);
     assert!(matches!(outcome, Err(CallError::Unavailable(_))), "{outcome:?}");
     drop(stall);
     clients.get_fragment(2, 5, 0, &mut |_| Ok(())).expect("the peer works again");

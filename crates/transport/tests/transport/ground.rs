@@ -226,10 +226,32 @@ impl Download for Kept {
     }
 }
 
+/// A fragment to send, with the digest that its sender announces.
+pub struct Sent(pub Kept, pub Option<[u8; 32]>);
+
+impl Sent {
+    pub fn with_digest(data: Vec<u8>) -> Self {
+        let digest = Sha256::digest(&data).into();
+        Self(Kept(data), Some(digest))
+    }
+}
+
+impl FragmentSource for Sent {
+    fn total_bytes(&self) -> u64 {
+        self.0.total_bytes()
+    }
+    fn digest(&self) -> Option<[u8; 32]> {
+        self.1
+    }
+    fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize, CallError> {
+        self.0.read_at(offset, buffer)
+    }
+}
+
 struct Storing {
     kept: ByFragment,
     key: (u64, u64),
-    digest: [u8; 32],
+    digest: Option<[u8; 32]>,
     data: Vec<u8>,
     disk: StallingDisk,
 }
@@ -259,12 +281,13 @@ impl FragmentSink for Storing {
         self.data.extend_from_slice(data);
         Ok(())
     }
-    fn finish(self: Box<Self>) -> Result<(), CallError> {
-        if <[u8; 32]>::from(Sha256::digest(&self.data)) != self.digest {
+    fn finish(self: Box<Self>) -> Result<[u8; 32], CallError> {
+        let found = Sha256::digest(&self.data).into();
+        if self.digest.is_some_and(|announced| announced != found) {
             return Err(CallError::Invalid("digest: differs".to_owned()));
         }
         self.kept.lock().insert(self.key, self.data);
-        Ok(())
+        Ok(found)
     }
 }
 
@@ -293,7 +316,7 @@ impl DataPlane for Fragments {
         artifact: u64,
         fragment: u64,
         _: u64,
-        digest: [u8; 32],
+        digest: Option<[u8; 32]>,
     ) -> Result<Box<dyn FragmentSink>, CallError> {
         let storing = Storing {
             kept: self.kept.clone(),

@@ -10,7 +10,7 @@ use futures::{SinkExt, TryStreamExt};
 use grpcio::{CallOption, ChannelBuilder, ChannelCredentialsBuilder, Client, RpcStatusCode, WriteFlags};
 use raftgrid_driver::{NodeId, Snapshot, SnapshotMeta, Transport};
 use raftgrid_proto::v1::*;
-use raftgrid_replica::ports::{CallError, Download, Peers};
+use raftgrid_replica::ports::{CallError, Peers};
 use raftgrid_rpc::channel::{channel_to, Proof};
 use raftgrid_rpc::methods::{self, Rpc};
 use raftgrid_rpc::tls::{node_name, Tls, TlsFile, LOOK_EVERY};
@@ -39,9 +39,8 @@ fn every_kind_of_call_works_with_mutual_tls() {
     let (sender, index) = channel();
     clients.read_index(2, PATIENCE, Box::new(move |index| sender.send(index).expect("the test listens")));
     assert_eq!(index.recv_timeout(PATIENCE), Ok(Ok(0)));
-    let mut source = Kept(vec![7; 3 << 20]);
-    let digest = source.digest();
-    clients.put_fragment(2, 5, 0, digest, &mut source).expect("durable there");
+    let mut source = Sent::with_digest(vec![7; 3 << 20]);
+    clients.put_fragment(2, 5, 0, &mut source).expect("durable there");
     let mut back = 0;
     let mut take = |piece: &[u8]| -> Result<(), CallError> {
         back += piece.len();

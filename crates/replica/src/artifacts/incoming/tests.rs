@@ -30,7 +30,7 @@ impl Forged {
 
     /// A fragment with the SHA-256 of `bytes`.
     fn with_bytes(stored: &StoredArtifact, number: u64, bytes: Vec<u8>) -> Self {
-        let digest = Sha256::digest(&bytes).into();
+        let digest = Some(Sha256::digest(&bytes).into());
         let artifact_id = stored.row.artifact_id;
         Self { announced: AnnouncedFragment { artifact_id, number, total_bytes: bytes.len() as u64, digest }, bytes }
     }
@@ -39,16 +39,17 @@ impl Forged {
 fn send(to: &Artifacts, forged: &Forged) -> Result<(), CallError> {
     let mut incoming = Box::new(IncomingFragment::begin(to, forged.announced)?);
     forged.bytes.chunks(70_001).try_for_each(|piece| incoming.write(piece))?;
-    incoming.finish()
+    incoming.finish().map(drop)
 }
 
 type Forge = fn(&mut SplitMix64, &StoredArtifact, Coding, u64) -> Forged;
 
 /// Each kind with several texts. The error message must contain one of them.
-const KINDS: [(&str, &[&str], Forge); 9] = [
+const KINDS: [(&str, &[&str], Forge); 10] = [
     ("other bytes than announced", &["SHA-256 differs"], other_bytes),
     ("other lengths than announced", &["bytes instead of"], other_length),
     ("other bytes with a matching digest", &["another SHA-256"], matching_digest),
+    ("other bytes without a digest", &["another SHA-256"], no_digest),
     ("other lengths with a matching digest", &["bytes, not"], matching_length),
     ("a fragment of another artifact", &["another SHA-256", "bytes, not"], other_artifact),
     ("another fragment of the artifact", &["another SHA-256", "bytes, not"], other_index),
@@ -84,6 +85,12 @@ fn matching_digest(rng: &mut SplitMix64, stored: &StoredArtifact, coding: Coding
     let at = rng.index(bytes.len());
     bytes[at] = !fragments(&stored.bytes, coding)[fragment_of(announced.number) as usize][at];
     Forged::with_bytes(stored, announced.number, bytes)
+}
+
+fn no_digest(rng: &mut SplitMix64, stored: &StoredArtifact, coding: Coding, node: u64) -> Forged {
+    let mut forged = other_bytes(rng, stored, coding, node);
+    forged.announced.digest = None;
+    forged
 }
 
 fn matching_length(rng: &mut SplitMix64, stored: &StoredArtifact, coding: Coding, node: u64) -> Forged {
@@ -215,7 +222,7 @@ fn fragments_of_deleted_artifacts_are_refused_and_leave_no_files() {
             Err(CallError::Precondition(why)) => assert!(why.contains(words), "case {case}: {why}"),
             other => panic!("case {case}: {other:?}"),
         };
-        refused(incoming.finish(), "is being deleted");
+        refused(incoming.finish().map(drop), "is being deleted");
         refused(send(to, &good), "is being deleted");
         fixture.remove(&stored);
         fixture.rows.remove(stored.row.artifact_id + 1);

@@ -7,7 +7,7 @@ use raftgrid_proto::v1::{CommandBatch, CommandReply, ForwardRequest, ForwardResp
 use raftgrid_telemetry::Registry;
 
 use super::*;
-use crate::ports::Download;
+use crate::ports::FragmentSource;
 use crate::timer::Timer;
 
 #[derive(Default)]
@@ -46,7 +46,7 @@ impl Views for SteppedGroup {
 }
 
 impl Peers for SteppedGroup {
-    fn put_fragment(&self, _: u64, _: u64, _: u64, _: [u8; 32], _: &mut dyn Download) -> Result<(), CallError> {
+    fn put_fragment(&self, _: u64, _: u64, _: u64, _: &mut dyn FragmentSource) -> Result<[u8; 32], CallError> {
         unreachable!("reads move no bytes")
     }
     fn get_fragment(
