@@ -43,8 +43,8 @@ pub struct CoreConfig {
     pub snapshot_threshold_entries: u64,
     /// A snapshot sent to a follower counts as failed after this time without a report.
     pub snapshot_report_ticks: u64,
-    /// Whether followers learn of a commit from the next append, call of `send_commit` or tick.
-    /// Otherwise they learn of it at once.
+    /// Whether followers learn of a commit from the next append or tick, or from `send_commit` if
+    /// they have readers. Otherwise they learn of it at once.
     pub lazy_commit: bool,
     /// Whether the leader promotes learners that have caught up.
     pub auto_promote: bool,

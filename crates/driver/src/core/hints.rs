@@ -1,7 +1,7 @@
 //! What replicas tell each other besides Raft's own messages, and what follows from it for disk
 //! space and read leases.
 //!
-//! A hint is one more field of the encoded Raft message. raft-rs ignores unknown fields.
+//! Hints are further fields of the encoded Raft message. raft-rs ignores unknown fields.
 //!
 //! A follower whose disk is almost full drops large appends, and the others commit without it. If
 //! too few voters have disk space, the leader refuses new data, and followers must accept what the
@@ -17,8 +17,10 @@ use crate::limits::LOW_DISK_SPACE_BACKLOG_BYTES_MAX;
 use crate::traits::LogStore;
 use crate::types::NodeId;
 
-/// Number of the field. raft-rs uses numbers below 100.
+/// Number of the field with the hints about disk space and leases. raft-rs uses numbers below 100.
 const FIELD: u32 = 1_000;
+/// A field of its own, because older replicas take all high bits of `FIELD` for the lease.
+const NO_READERS_FIELD: u32 = 1_001;
 
 /// What the sender of a message tells its receiver.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,23 +32,27 @@ pub(super) struct Hints {
     /// In responses to heartbeats: the longest read lease that is safe with the sender's election
     /// timeout, in milliseconds.
     pub(super) lease_max_ms: u64,
+    /// No client reads the sender's state, so it doesn't need the commit index early.
+    pub(super) no_readers: bool,
 }
 
 impl Hints {
     pub(super) fn from_message(message: &RaftMessage) -> Self {
-        let field = message.get_unknown_fields().get(FIELD).and_then(|values| values.varint.last().copied());
-        let bits = field.unwrap_or(0);
-        Self { low_disk_space: bits & 1 != 0, must_accept: bits & 2 != 0, lease_max_ms: bits >> 2 }
+        let fields = message.get_unknown_fields();
+        let field = |number: u32| fields.get(number).and_then(|values| values.varint.last().copied()).unwrap_or(0);
+        let (bits, no_readers) = (field(FIELD), field(NO_READERS_FIELD) != 0);
+        Self { low_disk_space: bits & 1 != 0, must_accept: bits & 2 != 0, lease_max_ms: bits >> 2, no_readers }
     }
 
-    /// Appends the field to an encoded message.
+    /// Appends the fields to an encoded message.
     pub(super) fn append_to(self, data: &mut Vec<u8>) {
         let bits = self.lease_max_ms << 2 | u64::from(self.must_accept) << 1 | u64::from(self.low_disk_space);
-        if bits == 0 {
-            return;
+        for (field, value) in [(FIELD, bits), (NO_READERS_FIELD, u64::from(self.no_readers))] {
+            if value != 0 {
+                let mut out = CodedOutputStream::vec(data);
+                out.write_uint64(field, value).and_then(|()| out.flush()).expect("a vector takes all bytes");
+            }
         }
-        let mut out = CodedOutputStream::vec(data);
-        out.write_uint64(FIELD, bits).and_then(|()| out.flush()).expect("a vector takes all bytes");
     }
 }
 
@@ -65,6 +71,7 @@ impl<L: LogStore> Core<L> {
             low_disk_space: self.low_disk_space,
             must_accept: kind == MessageType::MsgAppend && self.must_accept(message.to),
             lease_max_ms: if kind == MessageType::MsgHeartbeatResponse { self.config.lease_max_ms } else { 0 },
+            no_readers: !self.has_readers && !self.leads(),
         }
     }
 
@@ -74,6 +81,11 @@ impl<L: LogStore> Core<L> {
             self.low_disks.insert(from);
         } else {
             self.low_disks.remove(&from);
+        }
+        if hints.no_readers {
+            self.without_readers.insert(from);
+        } else {
+            self.without_readers.remove(&from);
         }
         if kind == MessageType::MsgHeartbeatResponse {
             self.lease_limits.insert(from, hints.lease_max_ms);
@@ -125,8 +137,8 @@ mod tests {
         let mut message = RaftMessage { from: 1, to: 2, term: 3, ..Default::default() };
         message.set_msg_type(MessageType::MsgAppend);
         assert_eq!(Hints::from_message(&message), Hints::default());
-        let hints = Hints { low_disk_space: true, must_accept: false, lease_max_ms: 760 };
-        for hints in [hints, Hints { low_disk_space: false, must_accept: true, lease_max_ms: 0 }, Hints::default()] {
+        let hints = Hints { low_disk_space: true, must_accept: false, lease_max_ms: 760, no_readers: true };
+        for hints in [hints, Hints { must_accept: true, ..Hints::default() }, Hints::default()] {
             let mut data = message.write_to_bytes().unwrap();
             hints.append_to(&mut data);
             let decoded = RaftMessage::parse_from_bytes(&data).unwrap();

@@ -112,6 +112,10 @@ pub struct Core<L: LogStore> {
     commits: VecDeque<Index>,
     /// On a leader: the commit index last sent to each member.
     sent_commit: BTreeMap<NodeId, Index>,
+    /// Whether clients read the state of this replica, or wait for it.
+    has_readers: bool,
+    /// Other replicas whose last message said that they have no readers.
+    without_readers: BTreeSet<NodeId>,
     /// The log lacks entries that a leader assumes here. This replica does not vote until it
     /// restarts.
     distrusted: bool,
@@ -194,6 +198,8 @@ impl<L: LogStore> Core<L> {
             contact: promise::Contact::default(),
             commits: VecDeque::new(),
             sent_commit: BTreeMap::new(),
+            has_readers: true,
+            without_readers: BTreeSet::new(),
             distrusted: false,
             low_disk_space: false,
             low_disks: BTreeSet::new(),
@@ -225,7 +231,7 @@ impl<L: LogStore> Core<L> {
             self.node.tick();
             self.after_raft();
         }
-        self.send_commit();
+        self.send_commit_to_all();
         self.note_quorum();
         self.tick_transfer();
         self.leave_to_faster_disks();

@@ -54,7 +54,7 @@ pub(super) enum PeerInput {
 }
 
 /// Inputs that are never dropped and come before all others. There are few: each answers a request of
-/// the raft thread, comes about once a second at most, or waits for the answer to the one before.
+/// the raft thread, reports a rare change of state, or waits for the answer to the one before.
 pub(super) enum Completion {
     Synced(u64),
     /// The apply side has added a report that must not wait (see `ApplyReports::add`).
@@ -63,6 +63,7 @@ pub(super) enum Completion {
     SnapshotBuilt(Result<Snapshot, String>),
     SnapshotSent(NodeId, bool),
     LowDiskSpace(bool),
+    HasReaders(bool),
     /// A message with a snapshot, which took long to receive.
     Snapshot(Message),
     Stop,
@@ -213,6 +214,14 @@ impl RaftHandle {
     pub fn set_low_disk_space(&self, low: bool) {
         // After a stop, nothing is written.
         let _ = self.completions.send(Completion::LowDiskSpace(low));
+    }
+
+    /// Reports whether clients read the state here, or wait for it. Without readers, a follower
+    /// learns of a commit up to one tick later. Call this only when the value changes. It is true at
+    /// the start.
+    pub fn set_has_readers(&self, has_readers: bool) {
+        // After a stop, nothing is applied.
+        let _ = self.completions.send(Completion::HasReaders(has_readers));
     }
 
     /// Returns the replica's view of its group, as of the last turn of the raft thread.

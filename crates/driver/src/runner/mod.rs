@@ -83,8 +83,8 @@ pub struct Config {
     /// A snapshot sent to a follower counts as failed after this time without a report, in
     /// milliseconds.
     pub snapshot_report_ms: u64,
-    /// How long a follower that gets no append may wait for a new commit index, in milliseconds.
-    /// With 0, the leader always sends it at once.
+    /// How long a follower with readers may wait for a new commit index, in milliseconds. Others
+    /// wait for up to one tick. With 0, the leader always sends it at once.
     pub commit_timeout_ms: u64,
     /// Whether the leader promotes learners that have caught up.
     pub auto_promote: bool,

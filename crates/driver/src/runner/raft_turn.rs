@@ -172,6 +172,7 @@ impl<L: LogStore, T: Transport, O: Observer> RaftTurn<L, T, O> {
                 self.core.snapshot_sent(to, ok);
             }
             Completion::LowDiskSpace(low) => self.core.set_low_disk_space(low),
+            Completion::HasReaders(has_readers) => self.core.set_has_readers(has_readers),
             Completion::Snapshot(message) => self.peer(PeerInput::Step(message)),
             Completion::Stop => return true,
         }

@@ -1,6 +1,7 @@
 //! Tests of a single core, of a simulated group, and of the threaded runner.
 
 mod alone;
+mod commit;
 mod hostile;
 mod hostile_group;
 mod lease;
