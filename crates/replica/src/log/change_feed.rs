@@ -37,6 +37,10 @@ pub(crate) fn feed_bytes(changes: &[Change]) -> usize {
 /// Called with the changes of each entry, or with none if a snapshot replaced the tables.
 pub(crate) type Subscriber = Box<dyn Fn(&[Change]) + Send>;
 
+/// Called with false when clients no longer read the state or wait for it, and with true when they
+/// do again.
+pub(crate) type DemandCallback = Box<dyn Fn(bool) + Send>;
+
 struct Waiter {
     wake: WakeCallback,
     timer: TimerId,
@@ -57,6 +61,11 @@ struct State {
     watch_index: WatchIndex,
     next_waiter: u64,
     subscribers: Vec<Subscriber>,
+    /// Each wait of a client holds a clone.
+    client_waits: Arc<()>,
+    on_demand: Option<DemandCallback>,
+    /// Whether the last call of `on_demand` said false.
+    is_idle: bool,
 }
 
 impl State {
@@ -119,6 +128,20 @@ impl ChangeFeed {
         self.state.lock().subscribers.push(subscriber);
     }
 
+    /// Sets the callback for changes of demand. It has the restrictions of a subscriber.
+    pub(crate) fn on_demand(&self, callback: DemandCallback) {
+        self.state.lock().on_demand = Some(callback);
+    }
+
+    fn report_demand(&self, state: &mut State) {
+        let Some(callback) = &state.on_demand else { return };
+        let is_idle = !self.has_readers() && Arc::strong_count(&state.client_waits) == 1;
+        if is_idle != state.is_idle {
+            state.is_idle = is_idle;
+            callback(!is_idle);
+        }
+    }
+
     /// Adds the changes of an entry and wakes those who wait for them. Called by the apply thread,
     /// in order of position.
     pub(crate) fn publish(&self, position: u64, changes: Vec<Change>) {
@@ -126,6 +149,7 @@ impl ChangeFeed {
         assert!(position >= state.last, "entries are applied in order, but {position} came after {}", state.last);
         state.last = position;
         self.unread.fetch_add(1, Ordering::Relaxed);
+        self.report_demand(&mut state);
         let affected = state.watch_index.take_affected(&changes);
         let woken: Vec<Waiter> = affected.iter().filter_map(|id| state.waiters.remove(id)).collect();
         let unchanged_revision = state.kv_revision;
@@ -158,7 +182,9 @@ impl ChangeFeed {
 
     /// Records that a client reads the state, or waits for it.
     pub(crate) fn note_read(&self) {
-        self.unread.store(0, Ordering::Relaxed);
+        if self.unread.swap(0, Ordering::Relaxed) >= UNREAD_ENTRIES_MAX {
+            self.report_demand(&mut self.state.lock());
+        }
     }
 
     /// Returns whether a client has lately read the state.
@@ -226,6 +252,27 @@ impl ChangeFeed {
         state.waiters.insert(id, Waiter { wake, timer });
     }
 
+    /// Like `wait_for_change`, for a client. The state is in demand during the wait, unless the
+    /// client watches no rows and only sleeps.
+    pub(crate) fn wait_for_client(
+        &self,
+        position: u64,
+        watched: Option<Watched>,
+        timeout: Duration,
+        wake: WakeCallback,
+    ) {
+        if watched.as_ref().is_some_and(Vec::is_empty) {
+            return self.wait_for_change(position, watched, timeout, wake);
+        }
+        let wait = Arc::clone(&self.state.lock().client_waits);
+        self.note_read();
+        let wake = Box::new(move |woken: Woken| {
+            drop(wait);
+            wake(woken);
+        });
+        self.wait_for_change(position, watched, timeout, wake);
+    }
+
     fn expire(&self, id: u64) {
         let mut state = self.state.lock();
         let waiter = state.waiters.remove(&id);
@@ -274,6 +321,28 @@ mod tests {
         change_feed.note_read();
         change_feed.publish(UNREAD_ENTRIES_MAX + 1, Vec::new());
         assert!(change_feed.has_readers());
+    }
+
+    #[test]
+    fn the_state_is_in_demand_after_a_read_and_while_a_client_waits() {
+        let (change_feed, (sender, reports)) = (feed(), unbounded());
+        change_feed.on_demand(Box::new(move |demand| sender.send(demand).unwrap()));
+        let publish_many = || (0..UNREAD_ENTRIES_MAX).for_each(|_| change_feed.publish(1, Vec::new()));
+        let reported = || reports.try_iter().collect::<Vec<bool>>();
+        let (timeout, jobs) = (Duration::from_secs(1), vec![(Table::Job, Vec::new())]);
+        change_feed.wait_for_change(0, Some(vec![(Table::Member, Vec::new())]), timeout, Box::new(|_| {}));
+        change_feed.wait_for_client(u64::MAX, Some(Vec::new()), timeout, Box::new(|_| {}));
+        publish_many();
+        assert_eq!(reported(), [false], "the replica's own waits and sleeping clients don't count");
+        change_feed.note_read();
+        assert_eq!(reported(), [true]);
+        publish_many();
+        change_feed.wait_for_client(1, Some(jobs), timeout, Box::new(|_| {}));
+        publish_many();
+        assert_eq!(reported(), [false, true]);
+        change_feed.publish(2, vec![change(Table::Job, b"job")]);
+        change_feed.publish(3, Vec::new());
+        assert_eq!(reported(), [false]);
     }
 
     #[test]

@@ -43,8 +43,7 @@ impl Waits {
     ) {
         let Ok(slot) = self.slot() else { return };
         let left = Duration::from_millis(deadline_ms.saturating_sub(self.now_ms()));
-        self.change_feed.note_read();
-        self.change_feed.wait_for_change(position, Some(watched), left, Box::new(move |_| slot.run(Box::new(resume))));
+        self.change_feed.wait_for_client(position, Some(watched), left, Box::new(move |_| slot.run(Box::new(resume))));
     }
 }
 

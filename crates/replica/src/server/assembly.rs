@@ -145,6 +145,8 @@ pub(crate) fn assemble<D: Disk, R>(
         leads: leads.clone(),
     };
     let (handle, runner) = start(config.driver, booted.log, machine, observer)?;
+    let raft = handle.clone();
+    change_feed.on_demand(Box::new(move |has_readers| raft.set_has_readers(has_readers)));
     let proposals = Arc::new(Proposals {
         versions: versions.clone(),
         handle: handle.clone(),

@@ -286,7 +286,7 @@ impl Reads for Replica {
     }
 
     fn wait_for_change(&self, position: u64, watched: Option<Watched>, timeout: Duration, done: WakeCallback) {
-        self.change_feed.wait_for_change(position, watched, timeout, done);
+        self.change_feed.wait_for_client(position, watched, timeout, done);
     }
 }
 
