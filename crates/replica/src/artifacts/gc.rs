@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 use crossbeam::channel::{bounded, Receiver, Sender};
 use protobuf::Message;
 use raftgrid_artifacts::{generation_of, FragmentStore};
-use raftgrid_manifest::{views, Table};
+use raftgrid_manifest::{views, Change, Table};
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState};
 use slog::{warn, Logger};
 
@@ -27,7 +27,7 @@ pub(crate) struct ArtifactGc {
 /// Ends the thread when it is dropped.
 pub(crate) struct GcStop(#[allow(dead_code, reason = "the thread ends when this sender is gone")] Sender<()>);
 
-/// Runs the collector whenever artifacts have changed.
+/// Runs the collector whenever a change may have made files unnecessary.
 pub(crate) struct GcLoop {
     gc: ArtifactGc,
     cursor: Cursor,
@@ -51,7 +51,7 @@ impl GcLoop {
         let ignored_bytes = AtomicUsize::new(0);
         gc.change_feed.subscribe(Box::new(move |changes| {
             let ignored = ignored_bytes.fetch_add(feed_bytes(changes), Ordering::Relaxed);
-            let relevant = changes.is_empty() || changes.iter().any(|change| change.table == Table::Artifact);
+            let relevant = changes.is_empty() || changes.iter().any(may_free_files);
             // The feed keeps all changes until the collector has read them.
             if relevant || ignored >= FEED_BYTES_MIN / 2 {
                 ignored_bytes.store(0, Ordering::Relaxed);
@@ -100,6 +100,14 @@ impl GcLoop {
             }
         }
     }
+}
+
+/// Returns whether `handle_change` may delete a file. A new artifact frees none, and each round of a
+/// train job makes several.
+fn may_free_files(change: &Change) -> bool {
+    let frees = |row: ArtifactRow| row.state == ArtifactState::ARTIFACT_DELETING || row.generation > 0;
+    change.table == Table::Artifact
+        && change.value.as_deref().is_none_or(|row| ArtifactRow::parse_from_bytes(row).is_ok_and(frees))
 }
 
 impl ArtifactGc {
@@ -158,5 +166,24 @@ impl ArtifactGc {
         if let Err(error) = self.files.remove(artifact_id) {
             warn!(self.logger, "failed to delete an artifact"; "artifact" => artifact_id, "cause" => %error);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_deletions_and_later_generations_wake_the_collector() {
+        let put = |state: ArtifactState, generation: u64| {
+            let value = ArtifactRow { state, generation, ..ArtifactRow::default() }.write_to_bytes().ok();
+            Change { table: Table::Artifact, key: Vec::new(), value }
+        };
+        assert!(!may_free_files(&put(ArtifactState::ARTIFACT_BEGUN, 0)));
+        assert!(!may_free_files(&put(ArtifactState::ARTIFACT_COMMITTED, 0)));
+        assert!(may_free_files(&put(ArtifactState::ARTIFACT_COMMITTED, 1)));
+        assert!(may_free_files(&put(ArtifactState::ARTIFACT_DELETING, 0)));
+        assert!(may_free_files(&Change { table: Table::Artifact, key: Vec::new(), value: None }));
+        assert!(!may_free_files(&Change { table: Table::Job, key: Vec::new(), value: None }));
     }
 }
