@@ -9,20 +9,18 @@ fn error(kind: DiskErrorKind, action: &'static str, path: &Path, cause: String) 
     DiskError { kind, action, path: path.display().to_string(), cause }
 }
 
-pub(crate) fn file(action: &'static str, path: &Path) -> impl Fn(io::Error) -> DiskError {
-    let path = path.to_path_buf();
+pub(crate) fn file<'a>(action: &'static str, path: &'a Path) -> impl Fn(io::Error) -> DiskError + 'a {
     move |cause| {
         let kind = match cause.kind() {
             io::ErrorKind::NotFound => DiskErrorKind::Missing,
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => DiskErrorKind::NoSpace,
             _ => DiskErrorKind::Other,
         };
-        error(kind, action, &path, cause.to_string())
+        error(kind, action, path, cause.to_string())
     }
 }
 
-pub(crate) fn rocks(action: &'static str, path: &Path) -> impl Fn(rocksdb::Error) -> DiskError {
-    let path = path.to_path_buf();
+pub(crate) fn rocks<'a>(action: &'static str, path: &'a Path) -> impl Fn(rocksdb::Error) -> DiskError + 'a {
     move |cause| {
         let text = cause.to_string();
         // RocksDB has one kind for all errors of the file system. Only the text distinguishes them.
@@ -35,6 +33,6 @@ pub(crate) fn rocks(action: &'static str, path: &Path) -> impl Fn(rocksdb::Error
             _ if text.contains("No such file or directory") => DiskErrorKind::Missing,
             _ => DiskErrorKind::Other,
         };
-        error(kind, action, &path, text)
+        error(kind, action, path, text)
     }
 }
