@@ -327,3 +327,15 @@ def test_arguments_of_the_wrong_kind_are_explained():
     for loss in (0.5, 0.0, np.ones(2)):
         with pytest.raises(TypeError, match="it must be a dict"):
             step.push(model(), metrics=loss)
+
+
+def test_a_model_is_parsed_once_for_all_steps_of_its_round():
+    job = raftgrid.init(rounds=1, num_shards=3)
+    params = {"w": np.zeros(4, np.float32)}
+    job.init_model(params)
+    models = []
+    for step in job.rounds():
+        step.load(params)
+        models.append(step._model()["w"])
+        step.push({"w": params["w"] - 1})
+    assert models[0] is models[1] is models[2]

@@ -46,6 +46,8 @@ class Job:
         self._info = backend.info
         self._model: Optional[Buffer] = None
         self._model_version = -1
+        self._model_arrays: Optional[Params] = None
+        """Views of `_model`."""
         self._should_stop_asked_s = -math.inf
         self._should_stop = False
         self._untrained: Set[str] = set()
@@ -275,11 +277,12 @@ class Job:
 
     def _arrays(self, version: Optional[int], digest: bytes) -> Params:
         """Returns a model as read-only arrays."""
-        if version is None or version != self._model_version or self._model is None:
+        if version is None or version != self._model_version or self._model_arrays is None:
             # Frees the last model first, so that memory never holds two large ones.
-            self._model_version, self._model = -1, None
+            self._model_version, self._model, self._model_arrays = -1, None, None
             self._model_version, self._model = self._backend.get_model(version, digest)
-        return _frame.from_bytes(self._model)
+            self._model_arrays = _frame.from_bytes(self._model)
+        return dict(self._model_arrays)
 
     def _check_model(self, step: Step) -> None:
         """Warns once if the script never got the model of a step that it pushes. It's no error,
