@@ -15,7 +15,7 @@ use crate::commands::kv_txn::refused;
 use crate::commands::{artifacts, groups, job_phase, lookup};
 use crate::error::{Fault, Handled};
 use crate::keys;
-use crate::limits::{KV_BYTES_MAX, KV_JOB_ROWS_MAX, KV_KEY_SHOWN_BYTES_MAX};
+use crate::limits::{KV_BYTES_MAX, KV_JOB_ROWS_MAX, KV_KEY_SHOWN_BYTES_MAX, OUTPUTS_READ_MAX};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, not_found, precondition, refuse};
@@ -67,15 +67,21 @@ pub(crate) fn delete_keys_of_job(machine: &mut Machine<'_>, job_sequence: u64) -
     Ok(())
 }
 
-/// Deletes the keys `prefix` NAME, where NAME has no slash. Reads at most `most` keys.
-pub(crate) fn delete_children(machine: &mut Machine<'_>, prefix: &str, most: usize) -> Result<(), Fault> {
+/// Deletes the keys `prefix` NAME, where NAME has no slash, and subtracts their number from `left`.
+/// Reads at most `OUTPUTS_READ_MAX` keys. Returns false if another call may find more.
+pub(crate) fn delete_children(machine: &mut Machine<'_>, prefix: &str, left: &mut usize) -> Result<bool, Fault> {
     let mut found: Vec<KvRow> = Vec::new();
     read::each(&machine.rows, Table::Kv, prefix.as_bytes(), &keys::after_prefix(prefix.as_bytes()), |row| {
         found.push(row);
-        found.len() < most
+        found.len() < OUTPUTS_READ_MAX
     })?;
-    let children = found.iter().filter(|row| !row.key[prefix.len()..].contains(&b'/'));
-    children.into_iter().try_for_each(|row| KvTable::delete(machine, row))
+    let reached_end = found.len() < OUTPUTS_READ_MAX;
+    found.retain(|row| !row.key[prefix.len()..].contains(&b'/'));
+    for row in &found {
+        KvTable::delete(machine, row)?;
+    }
+    *left = left.saturating_sub(found.len());
+    Ok(reached_end || found.is_empty())
 }
 
 /// The kind of artifacts that are out-of-line values.

@@ -73,8 +73,8 @@ pub(crate) fn delete_ended(machine: &mut Machine<'_>, command: &DeleteEnded) -> 
     for sequence in &command.task_sequences {
         let Some(row) = read::task(&machine.rows, *sequence)? else { continue };
         if left > 0 && row.job_sequence == 0 && tables::is_over(row.get_task()) {
-            gone += u64::from(remove_task(machine, &row, User::Task(*sequence))?);
             left -= 1;
+            gone += u64::from(remove_task(machine, &row, User::Task(*sequence), &mut left)?);
         }
     }
     Ok(CommandReply { number: gone, ..machine.ok() })
@@ -82,8 +82,12 @@ pub(crate) fn delete_ended(machine: &mut Machine<'_>, command: &DeleteEnded) -> 
 
 /// Deletes a task that has ended, unless other tasks have yet to hear of its end. Returns whether
 /// it is gone.
-fn remove_task(machine: &mut Machine<'_>, row: &TaskRow, user: User<'_>) -> Result<bool, Fault> {
-    if dependents::are_unresolved(machine, row.sequence)? {
+///
+/// Its outputs may need several commands. The task stays until the last one, so no new task can take
+/// its id and lose its own outputs.
+fn remove_task(machine: &mut Machine<'_>, row: &TaskRow, user: User<'_>, left: &mut usize) -> Result<bool, Fault> {
+    let (task_id, group) = (&row.get_task().task_id, group_of(&row.get_task().principal));
+    if dependents::are_unresolved(machine, row.sequence)? || !remove_outputs(machine, task_id, group, left)? {
         return Ok(false);
     }
     dependents::stop_waiting(machine, row)?;
@@ -92,7 +96,6 @@ fn remove_task(machine: &mut Machine<'_>, row: &TaskRow, user: User<'_>) -> Resu
     for attempt in row.get_attempts() {
         artifact_deletion::release_log(machine, &attempt.log_artifact)?;
     }
-    remove_outputs(machine, &row.get_task().task_id, group_of(&row.get_task().principal))?;
     TaskTable::delete(machine, row);
     Ok(true)
 }
@@ -126,7 +129,9 @@ fn remove_part(machine: &mut Machine<'_>, mut row: JobRow, left: &mut usize) -> 
 ///
 /// Other tasks and people may choose names that begin in the same way. Their artifacts stay, and so
 /// does one that has another name or user.
-fn remove_outputs(machine: &mut Machine<'_>, task_id: &str, group: &str) -> Result<(), Fault> {
+///
+/// Subtracts the deleted rows from `left`. Returns false if another command may find more.
+fn remove_outputs(machine: &mut Machine<'_>, task_id: &str, group: &str, left: &mut usize) -> Result<bool, Fault> {
     let prefix = format!("{task_id}/").into_bytes();
     let (mut names, mut read) = (vec![task_id.to_owned()], 0);
     machine.rows.scan(Table::ArtifactByName, &prefix, &keys::after_prefix(&prefix), &mut |name, _| {
@@ -136,6 +141,7 @@ fn remove_outputs(machine: &mut Machine<'_>, task_id: &str, group: &str) -> Resu
         }
         read < OUTPUTS_READ_MAX
     })?;
+    let mut dropped = 0;
     for name in names {
         let Some(mut row) = read::artifact_by_name(&machine.rows, &name)? else { continue };
         if row.name != name
@@ -145,6 +151,7 @@ fn remove_outputs(machine: &mut Machine<'_>, task_id: &str, group: &str) -> Resu
             continue;
         }
         let (own, others): (Vec<_>, Vec<_>) = row.take_names().into_iter().partition(|it| it.name == name);
+        dropped += own.len();
         for version in own {
             names::drop_version(machine, &name, version.version, false)?;
         }
@@ -152,7 +159,11 @@ fn remove_outputs(machine: &mut Machine<'_>, task_id: &str, group: &str) -> Resu
         row.names = others.into();
         artifact_deletion::release(machine, row)?;
     }
-    kv::delete_children(machine, &format!("{}checkpoint/{task_id}/", key_prefix(group)), OUTPUTS_READ_MAX)
+    *left = left.saturating_sub(dropped);
+    if read >= OUTPUTS_READ_MAX && dropped > 0 {
+        return Ok(false);
+    }
+    kv::delete_children(machine, &format!("{}checkpoint/{task_id}/", key_prefix(group)), left)
 }
 
 /// Returns the keys of a job's rows from `from` on, at most `left` of them, and whether that is all.
@@ -204,7 +215,7 @@ fn remove_tasks(machine: &mut Machine<'_>, row: &mut JobRow, left: &mut usize) -
     for sequence in found.iter().filter_map(|key| keys::last_number(key)) {
         let task = read::task(&machine.rows, sequence)?
             .ok_or_else(|| RowsError(format!("task {sequence} is in the index of jobs only")))?;
-        if !remove_task(machine, &task, User::Job(row.sequence))? {
+        if !remove_task(machine, &task, User::Job(row.sequence), left)? {
             return Ok(false);
         }
         row.tasks_deleted_to = sequence;

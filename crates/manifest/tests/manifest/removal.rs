@@ -223,6 +223,57 @@ fn the_checkpoints_of_a_deleted_task_are_deleted_with_their_keys() {
     assert_eq!(keys, [b"checkpoint/a/b/state".to_vec()]);
 }
 
+fn count_rows(world: &World, table: Table) -> usize {
+    world.rows.iter().filter(|row| row.0 == table).count()
+}
+
+#[test]
+fn a_job_stays_until_all_checkpoints_of_its_task_are_deleted() {
+    const COUNT: usize = 1_100;
+    let mut world = World::with_nodes();
+    world.ok(submit_job(job_of_type("j", "python", r#"{"code":"1"}"#)));
+    world.unchecked = true;
+    for number in 0..COUNT {
+        let name = format!("j/state/{number}");
+        let id = world.ok(begin("", "checkpoint", &name, &name)).number;
+        world.ok(commit_artifact(id, &name));
+        world.ok(put_key(&format!("checkpoint/j/{number}"), "1"));
+    }
+    let others = ["checkpoint/j/0/state", "checkpoint/j2/state"];
+    for key in others {
+        world.ok(put_key(key, "1"));
+    }
+    world.unchecked = false;
+    world.end("j", TaskStatus::COMPLETED);
+    let sequence = world.row("j").job_sequence;
+
+    world.ok(remove("j"));
+    assert!(count_rows(&world, Table::ArtifactByName) > 0, "one command deletes only a part");
+    assert_eq!(world.ok(delete_ended(vec![sequence], vec![])).number, 0);
+    assert_eq!(count_rows(&world, Table::ArtifactByName), 0);
+    assert!(count_rows(&world, Table::Kv) > others.len());
+    world.must(submit_job(job_of_type("j", "python", r#"{"code":"1"}"#)), Outcome::PRECONDITION);
+    assert_eq!(world.ok(delete_ended(vec![sequence], vec![])).number, 1);
+    let keys: Vec<Vec<u8>> = world.rows.iter().filter(|row| row.0 == Table::Kv).map(|row| row.1.to_vec()).collect();
+    assert_eq!(keys, others.map(|key| key.as_bytes().to_vec()));
+}
+
+#[test]
+fn the_keys_of_others_do_not_keep_a_task_from_being_deleted() {
+    const COUNT: usize = 1_100;
+    let mut world = World::with_nodes();
+    world.ok(submit("a", |_| ()));
+    world.end("a", TaskStatus::COMPLETED);
+    world.unchecked = true;
+    for number in 0..COUNT {
+        world.ok(put_key(&format!("checkpoint/a/b/{number}"), "1"));
+    }
+    world.unchecked = false;
+    let sequence = world.row("a").sequence;
+    assert_eq!(world.ok(delete_ended(vec![], vec![sequence])).number, 1);
+    assert_eq!(count_rows(&world, Table::Kv), COUNT);
+}
+
 #[test]
 fn the_first_model_of_another_job_stays_while_its_own_job_trains_on() {
     let mut world = World::with_nodes();
