@@ -123,3 +123,11 @@ def many(grid, context):
         assert [reply["partition-id"] for reply in told(replies)] == [0, 1]
         if number == 200:
             die_once("server died")
+
+
+def stuck(grid, context):
+    """Sends 1,200 messages, and waits to be cancelled."""
+    for _ in range(2):
+        grid.send_and_receive([ask(node, "config") for node in grid.get_node_ids() for _ in range(300)])
+    (MARKS / "sent").touch()
+    wait_for("nothing")

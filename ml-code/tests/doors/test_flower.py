@@ -212,7 +212,20 @@ def test_a_run_may_have_more_messages_than_a_job_has_keys(marks, cluster):
     grid = cluster()
     grid.run("flower", "run", make_app(marks, "many"), "--name", "many", "--nodes", 2)
     assert "attempt 2:" in grid.run("task", "logs", "many/serverapp").stdout
-    assert "flower/" not in grid.run("kv", "ls").stdout
+    assert "many/" not in grid.run("kv", "ls").stdout
+
+
+def test_a_cancelled_run_leaves_no_keys_when_its_job_is_deleted(marks, cluster):
+    grid = cluster()
+    grid.run("flower", "run", make_app(marks, "stuck"), "--name", "stuck", "--nodes", 2, "--detach")
+    until((marks / "sent").exists)
+    grid.run("job", "cancel", "stuck")
+    grid.run("kv", "put", "flower/stuck/note", "of a user")
+    until(lambda: grid.run("job", "rm", "stuck", check=False).returncode == 0)
+    # The name is free when the leader has deleted the last part.
+    again = ["flower", "run", make_app(marks, "raises"), "--name", "stuck", "--set", "task.gpus=1", "--detach"]
+    until(lambda: grid.run(*again, check=False).returncode == 0)
+    assert [word for word in grid.run("kv", "ls").stdout.split() if "stuck/" in word] == ["flower/stuck/note"]
 
 
 def test_a_model_that_is_built_at_import_is_seeded(marks, cluster):

@@ -1,13 +1,14 @@
-"""The durable messages of a run. All keys are below flower/JOB/.
+"""The durable messages of a run. The keys of its job are below flower/JOB/.
 
     to/NODE/NUMBER     a message to a SuperNode; each SuperNode has its own numbers, from 0
     from/NODE/NUMBER   the reply, and the SuperNode's state after it
     answer/HASH        an answer of the grid that depended on timing
     differences        where a restarted ServerApp differed
-    run                a random name, which tells this run from earlier jobs of the same name
 
-The cluster deletes the keys of a job with it, but a job may have only 1,024. So answers, and all but
-the first messages and replies, are ordinary keys below flower/JOB/RUN/. The SuperNodes delete them.
+The cluster deletes the keys of a job when it ends, but a job may have only 1,024. So answers, and all
+but the first messages and replies, are named like checkpoints of the ServerApp's task, for example
+checkpoint/JOB/serverapp/flower:to:0:500. The SuperNodes delete them. If they can't, the cluster does
+when it deletes the job, before another job can take the name.
 
 Only the newest attempt of a task can write. A message or reply is written once, and never changes.
 """
@@ -19,7 +20,6 @@ import hashlib
 import json
 import math
 import time
-import uuid
 from typing import Any, Dict, Optional, Tuple
 
 from .. import _artifacts
@@ -30,6 +30,7 @@ from ..checkpoint import KIND
 from ..errors import RaftgridError
 from ..kv import Keys
 from ._limits import INLINE_BYTES_MAX, JOB_MESSAGES_MAX
+from ._settings import Settings
 
 Payload = Dict[str, str]
 """Bytes in a value: {"base64": …} or {"artifact": NAME}."""
@@ -46,20 +47,23 @@ def reply_key(node: int, number: int) -> str:
 class Mail:
     """Reads and writes JSON values for a task. Calls wait while the cluster is down."""
 
-    def __init__(self, job: str, task: str, nodes: int) -> None:
+    def __init__(self, settings: Settings, task: str) -> None:
         self.client = client_from_environment(waits=True)
         self._keys = Keys.for_task(self.client)
-        self._prefix = f"flower/{job}/"
+        self._prefix = f"flower/{settings.job}/"
         self._task = task
-        self._first_messages = JOB_MESSAGES_MAX // nodes
-        _, run = self._keys.compare_and_set(self._prefix + "run", uuid.uuid4().hex, 0)
-        self._run_prefix = f"{self._prefix}{run.data.decode()}/"
+        self._first_messages = JOB_MESSAGES_MAX // settings.nodes
+        self._server_task = settings.server_task
+
+    def _checkpoint_key(self, key: str) -> str:
+        # The cluster deletes only names without a slash. No real checkpoint has a colon.
+        return f"checkpoint/{self._server_task}/flower:{key.replace('/', ':')}"
 
     def _find(self, key: str) -> Tuple[Keys, str]:
         """Returns the keys that `key` belongs to, and its name there."""
         kind, number = key.partition("/")[0], key.rpartition("/")[2]
         if kind == "answer" or (kind in ("to", "from") and int(number) >= self._first_messages):
-            return self._keys.without_job(), self._run_prefix + key
+            return self._keys.without_job(), self._checkpoint_key(key)
         return self._keys, self._prefix + key
 
     def put(self, key: str, value: Any) -> None:
@@ -114,7 +118,7 @@ class Mail:
 
     def discard_keys(self, prefix: str) -> None:
         """Deletes the keys with this prefix that don't end with the job."""
-        request = kv_pb2.ListRequest(prefix=self._keys.prefix + self._run_prefix + prefix)
+        request = kv_pb2.ListRequest(prefix=self._keys.prefix + self._checkpoint_key(prefix))
         while found := self.client.call(kv_pb2_grpc.KvServiceStub, "List", request, CALL_TIMEOUT_S).keys:
             for each in found:
                 self._keys.delete(each.key.removeprefix(self._keys.prefix))

@@ -36,7 +36,7 @@ def run_server(job: Job, settings: Settings) -> None:
     run.fab_id, run.fab_version = get_metadata_from_config(app.project)
     run.override_config = app.overrides
     with ending_on_faults():
-        mail = Mail(settings.job, settings.server_task, settings.nodes)
+        mail = Mail(settings, settings.server_task)
         grid = DurableGrid(mail, run, settings.nodes, job.attempt)
     in_background(fail_with_a_supernode, mail, settings)
     if job.attempt > 1:

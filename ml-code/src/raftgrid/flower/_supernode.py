@@ -23,7 +23,7 @@ from ._tasks import end_after_the_server, in_background
 def run_supernode(settings: Settings, node: int) -> None:
     """Answers messages until the ServerApp's task has ended."""
     with ending_on_faults():
-        mail = Mail(settings.job, settings.node_task(node), settings.nodes)
+        mail = Mail(settings, settings.node_task(node))
         in_background(end_after_the_server, mail, settings)
         client = _Client(settings, node)
         first = _count_replies(mail, node)
