@@ -67,5 +67,10 @@ pub const STORM_RESTART_PAUSE: Duration = Duration::from_millis(500);
 pub const STORM_CHECK_PAUSE: Duration = Duration::from_millis(50);
 /// Pause between two looks at the job of a storm.
 pub const STORM_WATCH_PAUSE: Duration = Duration::from_millis(250);
+/// Number of the longest pauses that the report of a storm explains.
+pub const STORM_PAUSES_SHOWN: usize = 5;
+/// How long after its end a fault can still delay a round, in milliseconds. A killed trainer needs
+/// about this time to come back.
+pub const STORM_AFTERMATH_MS: i64 = 5_000;
 /// Number of rounds between two audits in a storm. The ledger has the last 100.
 pub const STORM_AUDIT_ROUNDS: u64 = 25;

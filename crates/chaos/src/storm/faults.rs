@@ -1,7 +1,7 @@
 //! Injects the faults of a storm, ends them, and measures when killed trainers are back.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::Result;
 use rustix::process::Signal;
@@ -15,11 +15,25 @@ use crate::cluster::Cluster;
 use crate::limits::STORM_RESTART_PAUSE;
 use crate::netns::Net;
 
+/// A fault that has hit its victim.
+#[derive(Debug)]
+pub struct Hit {
+    pub kind: Kind,
+    /// The index of the worker, or of the replica that led.
+    pub victim: usize,
+    /// Unix time. The cluster time of the rounds follows the same clock.
+    pub at_ms: i64,
+    /// Zero for a kill.
+    pub lasts_ms: i64,
+}
+
 /// What happened during a storm.
 #[derive(Debug, Default)]
 pub struct Tally {
     /// The number of faults of each planned kind.
     pub faults: BTreeMap<Kind, u64>,
+    /// All faults, the oldest first.
+    pub hits: Vec<Hit>,
     /// For each killed trainer: milliseconds until a gradient of its next attempt was accepted.
     pub returns_ms: Vec<u64>,
     /// Killed trainers that aren't back: their last acknowledgement, and the time of the kill.
@@ -88,20 +102,21 @@ impl<'a> Faults<'a> {
         let fault = self.schedule.peek();
         if fault.at <= started.elapsed() && self.inject(fault, processes)? {
             self.schedule.advance();
-            self.count(fault.kind);
         }
         if self.next_leader_kill <= started.elapsed() && cluster.running().len() == cluster.len() {
             if let Some(leader) = cluster.leader() {
                 restart(processes, Target::Replica(leader));
                 self.next_leader_kill += self.leader_interval;
-                self.count(Kind::KillLeader);
+                self.record(Kind::KillLeader, leader, Duration::ZERO);
             }
         }
         Ok(())
     }
 
-    fn count(&mut self, kind: Kind) {
+    fn record(&mut self, kind: Kind, victim: usize, lasts: Duration) {
         *self.tally.faults.entry(kind).or_default() += 1;
+        let at_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
+        self.tally.hits.push(Hit { kind, victim, at_ms, lasts_ms: lasts.as_millis() as i64 });
     }
 
     /// Returns whether it found a victim. It always spares one trainer.
@@ -131,6 +146,9 @@ impl<'a> Faults<'a> {
             self.outages.insert(at, Outage { until: now + fault.lasts, stalled });
         } else if hit {
             self.tally.away.push((last, now));
+        }
+        if hit {
+            self.record(fault.kind, at, fault.lasts);
         }
         Ok(hit)
     }

@@ -60,6 +60,7 @@ pub fn storm(tools: &Tools, storm: &Storm, dir: &Path) -> Result<Vec<String>> {
     let model = hex::encode(&outcome.ledger.audit.model_digest);
     println!("storm, {} trainers: model {model}", storm.trainers);
     println!("{}", report::table(storm, &faults.tally, &outcome));
+    report::longest_pauses(&faults.tally, &outcome.rounds).iter().for_each(|line| println!("{line}"));
 
     let mut wrong = outcome.ledger.check(tools.rounds, storm.trainers as u64, &outcome.acks);
     if model != expected {

@@ -3,10 +3,11 @@
 use comfy_table::{presets::UTF8_HORIZONTAL_ONLY, Table};
 use raftgrid_proto::v1::RoundSummary;
 
-use super::faults::Tally;
+use super::faults::{Hit, Tally};
 use super::run::Outcome;
 use super::schedule::Kind;
 use super::Storm;
+use crate::limits::{STORM_AFTERMATH_MS, STORM_PAUSES_SHOWN};
 use crate::report::quantile;
 
 /// Returns the milliseconds between each two syncs, from round `first` on, and the later round.
@@ -54,6 +55,35 @@ pub fn table(storm: &Storm, tally: &Tally, outcome: &Outcome) -> String {
     table.to_string()
 }
 
+/// Returns a line for each of the longest pauses, with the faults that can have caused it.
+pub fn longest_pauses(tally: &Tally, rounds: &[RoundSummary]) -> Vec<String> {
+    let mut pauses = pauses(rounds, tally.start.map_or(0, |(_, round)| round));
+    pauses.sort_unstable();
+    let explain = |&(ms, round): &(u64, u64)| {
+        let until_ms = rounds.iter().find(|it| it.round == round).map_or(0, |it| it.committed_at_ms);
+        let from_ms = until_ms - ms as i64;
+        let overlaps = |hit: &&Hit| hit.at_ms < until_ms && hit.at_ms + hit.lasts_ms + STORM_AFTERMATH_MS > from_ms;
+        let hits: Vec<String> = tally.hits.iter().filter(overlaps).map(|hit| describe(hit, from_ms)).collect();
+        let causes = if hits.is_empty() { "no fault".to_owned() } else { hits.join(", ") };
+        format!("round {round} took {}: {causes}", seconds(Some(ms)))
+    };
+    pauses.iter().rev().take(STORM_PAUSES_SHOWN).map(explain).collect()
+}
+
+/// The times in the text count from `from_ms`.
+fn describe(hit: &Hit, from_ms: i64) -> String {
+    let time = |ms: i64| format!("{:+.1} s", (ms - from_ms) as f64 / 1_000.0);
+    let (number, at, until) = (hit.victim + 1, time(hit.at_ms), time(hit.at_ms + hit.lasts_ms));
+    match hit.kind {
+        Kind::KillTrainer => format!("trainer of worker-{number} killed at {at}"),
+        Kind::KillWorker => format!("worker-{number} killed at {at}"),
+        Kind::StallTrainer => format!("trainer of worker-{number} stalled from {at} to {until}"),
+        Kind::StallWorker => format!("worker-{number} stalled from {at} to {until}"),
+        Kind::Partition => format!("worker-{number} partitioned from {at} to {until}"),
+        Kind::KillLeader => format!("leader replica-{number} killed at {at}"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -63,5 +93,17 @@ mod tests {
         let summary = |(round, committed_at_ms)| RoundSummary { round, committed_at_ms, ..RoundSummary::default() };
         let rounds = [(0, 0), (1, 9_000), (2, 10_000), (4, 30_000), (5, 33_000)].map(summary);
         assert_eq!(pauses(&rounds, 1), [(1_000, 2), (3_000, 5)]);
+    }
+
+    #[test]
+    fn the_longest_pauses_name_their_faults() {
+        let summary = |(round, committed_at_ms)| RoundSummary { round, committed_at_ms, ..RoundSummary::default() };
+        let rounds = [(0, 10_000), (1, 11_000), (2, 17_500)].map(summary);
+        let hit = |(kind, at_ms, lasts_ms)| Hit { kind, victim: 1, at_ms, lasts_ms };
+        let hits = [(Kind::KillWorker, 1_000, 0), (Kind::Partition, 11_500, 20_000), (Kind::KillLeader, 14_000, 0)];
+        let tally = Tally { hits: hits.into_iter().map(hit).collect(), ..Tally::default() };
+        let longest =
+            "round 2 took 6.5 s: worker-2 partitioned from +0.5 s to +20.5 s, leader replica-2 killed at +3.0 s";
+        assert_eq!(longest_pauses(&tally, &rounds), [longest, "round 1 took 1.0 s: no fault"]);
     }
 }
