@@ -3,8 +3,12 @@
 //! A worker also sends heartbeats for a trainer that hangs. So the leader compares a round with the
 //! rounds before it. After twice their usual time, `shards` gives the missing shards to idle trainers
 //! too. Only the speed of a job depends on this: a shard that is computed twice counts once.
+//!
+//! A round takes several steps if a trainer has several shards. So the usual time is too generous
+//! for a trainer that is still at its first step. The leader also compares such a trainer with the
+//! other trainers of the round.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_manifest::{RoundMode, RoundPolicy};
 
@@ -19,38 +23,91 @@ fn heartbeat_window(context: &StepContext<'_>) -> Millis {
     context.config.heartbeat_ms * context.config.unknown_after_heartbeats
 }
 
-/// Returns when a shard that `computations` trainers work on is overdue: after two usual rounds for
-/// one trainer, and after three for two.
-///
 /// Returns `None` if the job has no committed round yet, or if it has its own rule for slow trainers.
+fn usual_ms(context: &StepContext<'_>, job: &JobView) -> Option<u64> {
+    let policy = RoundPolicy::from_job(&job.row);
+    let applies = policy.mode == RoundMode::Sync && policy.deadline_ms == 0;
+    job.usual_round_ms.filter(|_| applies).map(|ms| ms.max(heartbeat_window(context)))
+}
+
+/// Returns when the round has been open for `open_ms`, or now if that time has passed.
+fn open_for(context: &StepContext<'_>, round: &RoundView, open_ms: u64) -> Millis {
+    context.now + open_ms.saturating_sub(context.elapsed_ms(round.row.opened_at_ms))
+}
+
+/// Returns when a shard that `computations` trainers work on is overdue: after two usual rounds for
+/// one trainer, and after three for two. Returns `None` if it never is.
 pub(crate) fn overdue_at(
     context: &StepContext<'_>,
     job: &JobView,
     round: &RoundView,
     computations: usize,
 ) -> Option<Millis> {
-    let policy = RoundPolicy::from_job(&job.row);
-    if policy.mode != RoundMode::Sync || policy.deadline_ms > 0 || computations >= COMPUTATIONS_MAX {
-        return None;
-    }
-    let allowed_ms = job.usual_round_ms?.max(heartbeat_window(context)) * (computations as u64 + 1);
-    Some(context.now + allowed_ms.saturating_sub(context.elapsed_ms(round.row.opened_at_ms)))
+    let usual_ms = usual_ms(context, job).filter(|_| computations < COMPUTATIONS_MAX)?;
+    Some(open_for(context, round, usual_ms * (computations as u64 + 1)))
 }
 
-/// Returns whether the round is overdue, and the trainer hasn't answered for a shard that it got
-/// first.
+/// Returns when the first step of a trainer is overdue: after twice the time in which a quarter of
+/// the gradients arrived. A trainer may always be slower than the others, so it gets at least a usual
+/// round and a quarter. The result is never later than that of `overdue_at`.
+pub(crate) fn first_step_overdue_at(
+    context: &StepContext<'_>,
+    job: &JobView,
+    round: &RoundView,
+    quarter_ms: Option<u64>,
+) -> Option<Millis> {
+    let usual_ms = usual_ms(context, job)?;
+    let allowed_ms = 2 * quarter_ms.unwrap_or(usual_ms);
+    Some(open_for(context, round, allowed_ms.clamp(usual_ms + usual_ms / 4, 2 * usual_ms)))
+}
+
+/// Returns the trainers that need more than one step in the round: they have answered already, or
+/// they began it with work from the round before.
+pub(crate) fn with_several_steps<'a>(job: &'a JobView, round: &'a RoundView) -> BTreeSet<&'a str> {
+    let answered = round.assignments.values().filter(|held| held.answered);
+    let task_ids = answered.map(|held| held.get_assignment().task_id.as_str());
+    task_ids.chain(job.behind.iter().map(String::as_str)).collect()
+}
+
+/// Returns whether the trainer hasn't answered for a shard that it got first, and either the round
+/// is overdue, or another trainer has overtaken the trainer's late first step.
 pub(crate) fn has_delayed(context: &StepContext<'_>, job: &JobView, round: &RoundView, task_id: &str) -> bool {
-    let mut unanswered = round.assignments.values().filter(|held| !held.answered).map(|held| held.get_assignment());
-    overdue_at(context, job, round, 1).is_some_and(|at| context.now >= at)
-        && unanswered.any(|assignment| !assignment.verify && assignment.task_id == task_id)
+    let has_passed = |at: Option<Millis>| at.is_some_and(|at| context.now >= at);
+    let is_overdue = has_passed(overdue_at(context, job, round, 1));
+    let is_overtaken = |shard: u32| round.has_contribution(shard) && !with_several_steps(job, round).contains(task_id);
+    let unanswered = round.assignments.values().filter(|held| !held.answered).map(|held| held.get_assignment());
+    let mut own = unanswered.filter(|assignment| !assignment.verify && assignment.task_id == task_id);
+    has_passed(first_step_overdue_at(context, job, round, Some(0)))
+        && own.any(|assignment| is_overdue || is_overtaken(assignment.shard))
 }
 
-/// When this leader last saw progress in the open round of each job. While gradients arrive, the
-/// round is only slow, and more computations would not help.
+/// Returns whether the trainer left work in the round before, and has none in this one. It looks
+/// idle, but it may hang.
+pub(crate) fn skips_round(context: &StepContext<'_>, job: &JobView, round: &RoundView, task_id: &str) -> bool {
+    job.behind.contains(task_id)
+        && usual_ms(context, job).is_some()
+        && round.assignments.values().all(|held| held.get_assignment().task_id != task_id)
+}
+
+/// How the gradients of a round have arrived.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Arrivals {
+    round: u64,
+    /// Number of gradients, up to three quarters of the shards. The last quarter doesn't count,
+    /// because second shards and replaced shards arrive late in any case.
+    counted: u32,
+    /// When the round counts as stuck, unless `counted` grows. While it grows, the round is only slow,
+    /// and more computations would not help.
+    pub(crate) stuck_at: Millis,
+    /// Time from the opening of the round until a quarter of the gradients had arrived. 0 in the
+    /// first round that this leader sees: the election has distorted that time.
+    pub(crate) quarter_ms: Option<u64>,
+}
+
+/// What this leader saw of the open round of each job.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
-    /// By job: the round with its number of gradients, and since when they are the same.
-    seen: BTreeMap<u64, ((u64, u32), Millis)>,
+    seen: BTreeMap<u64, Arrivals>,
 }
 
 impl Progress {
@@ -58,13 +115,26 @@ impl Progress {
         self.seen.retain(|job, _| view.jobs.contains_key(job));
     }
 
-    /// Notes the state of the round. Returns when it counts as stuck if no gradient arrives.
-    pub(crate) fn stuck_at(&mut self, context: &StepContext<'_>, job: u64, round: &RoundView) -> Millis {
-        let state = (round.row.round, round.row.accepted);
-        let seen = self.seen.entry(job).or_insert((state, context.now));
-        if seen.0 != state {
-            *seen = (state, context.now);
+    /// Notes the state of the job's open round, which has `shards` shards.
+    pub(crate) fn observe(&mut self, context: &StepContext<'_>, job: u64, shards: u32, head: &RoundView) -> Arrivals {
+        let (row, most) = (&head.row, shards - shards / 4);
+        let (round, counted) = (row.round, row.accepted.min(most));
+        let window_end = context.now + heartbeat_window(context);
+        let seen = self.seen.entry(job).or_insert(Arrivals {
+            round,
+            counted,
+            // An election doesn't restart the wait for the last quarter.
+            stuck_at: if counted == most { context.now } else { window_end },
+            quarter_ms: Some(0),
+        });
+        if seen.round != round {
+            *seen = Arrivals { round, counted, stuck_at: window_end, quarter_ms: None };
+        } else if seen.counted != counted {
+            *seen = Arrivals { counted, stuck_at: window_end, ..*seen };
         }
-        seen.1 + heartbeat_window(context)
+        if seen.quarter_ms.is_none() && row.accepted.saturating_sub(row.without_data) >= shards.div_ceil(4) {
+            seen.quarter_ms = Some(context.elapsed_ms(row.opened_at_ms));
+        }
+        *seen
     }
 }

@@ -20,7 +20,9 @@ use raftgrid_proto::v1::{
 use crate::limits::{ASSIGNMENTS_PER_COMMAND_MAX, FIRST_ROUND_WAIT_MS, REFUSED_WAIT_MS};
 use crate::liveness::Liveness;
 use crate::outbox::{Outbox, Subject};
-use crate::overdue::{has_delayed, overdue_at, Progress};
+use crate::overdue::{
+    first_step_overdue_at, has_delayed, overdue_at, skips_round, with_several_steps, Arrivals, Progress,
+};
 use crate::step_context::StepContext;
 use crate::stop_commands::fail;
 use crate::types::Millis;
@@ -36,6 +38,8 @@ struct Trainer<'a> {
     epoch: u64,
     /// Number of its unanswered assignments.
     unfinished: usize,
+    /// It gets a shard only if no other trainer can take it.
+    may_hang: bool,
 }
 
 /// The assignments to propose for an open round, and what prevents others.
@@ -87,10 +91,13 @@ impl Shards {
                 wake = Some(wake.map_or(until, |wake| wake.min(until)));
                 continue;
             }
-            let stuck_at = self.progress.stuck_at(context, sequence, head);
+            for trainer in &mut trainers {
+                trainer.may_hang = skips_round(context, job, head, trainer.task_id);
+            }
+            let arrivals = self.progress.observe(context, sequence, policy.shards, head);
             let (mut plan, mut commands) = plan_rounds(context, liveness, job, &policy, &mut trainers);
             if commands.is_empty() {
-                let overdue = plan_overdue(context, job, head, stuck_at, &mut trainers);
+                let overdue = plan_overdue(context, job, head, arrivals, &mut trainers);
                 commands.extend(command(job, head.row.round, overdue.assignments));
                 plan.next_check = [plan.next_check, overdue.next_check].into_iter().flatten().min();
             }
@@ -211,6 +218,7 @@ fn trainers<'a>(context: &StepContext<'a>, liveness: &Liveness, job: u64) -> Vec
             node_id: row.get_task().get_assigned_node_id(),
             epoch: row.open_epoch,
             unfinished: 0,
+            may_hang: false,
         })
         .collect();
     let quarantined = context.view.jobs.get(&job).map(|job| job.row.get_job().get_quarantined_nodes());
@@ -370,25 +378,30 @@ fn plan_open(
     plan
 }
 
-/// Gives overdue shards to idle trainers too, but not before `stuck_at`. The trainers' unfinished
-/// work is already counted.
+/// Gives overdue shards to idle trainers too, but not before the round is stuck. The trainers'
+/// unfinished work is already counted.
 fn plan_overdue(
     context: &StepContext<'_>,
     job: &JobView,
     head: &RoundView,
-    stuck_at: Millis,
+    arrivals: Arrivals,
     trainers: &mut [Trainer<'_>],
 ) -> Plan {
     let mut plan = Plan::default();
     // Most steps come while gradients arrive. They don't have to look at the shards.
-    let Some(first_at) = overdue_at(context, job, head, 1).map(|at| at.max(stuck_at)) else { return plan };
+    let first_step_at = first_step_overdue_at(context, job, head, arrivals.quarter_ms);
+    let Some(first_at) = first_step_at.map(|at| at.max(arrivals.stuck_at)) else { return plan };
     if context.now < first_at {
         plan.next_check = Some(first_at);
         return plan;
     }
+    let several_steps = with_several_steps(job, head);
     for computations in live_assignments(context.view, head).chunk_by(|a, b| a.shard == b.shard) {
         let shard = computations[0].shard;
-        let overdue = overdue_at(context, job, head, computations.len());
+        let overdue = match computations {
+            [only] if !several_steps.contains(only.task_id.as_str()) => first_step_at,
+            _ => overdue_at(context, job, head, computations.len()),
+        };
         let Some(at) = overdue.filter(|_| !head.has_contribution(shard)) else { continue };
         if context.now < at {
             plan.next_check = Some(plan.next_check.map_or(at, |next| next.min(at)));
@@ -462,7 +475,7 @@ fn assign(
     let trainer = trainers
         .iter_mut()
         .filter(|trainer| may(trainer))
-        .min_by_key(|trainer| (trainer.unfinished, trainer.sequence))?;
+        .min_by_key(|trainer| (trainer.may_hang, trainer.unfinished, trainer.sequence))?;
     trainer.unfinished += 1;
     Some(ShardAssignment {
         shard,

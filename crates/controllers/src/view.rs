@@ -60,6 +60,8 @@ pub(crate) struct JobView {
     round_ms: BTreeMap<u64, u64>,
     /// The median of these times. `None` before the first commit.
     pub(crate) usual_round_ms: Option<u64>,
+    /// The trainers that had unanswered assignments when the round before `head` was committed.
+    pub(crate) behind: BTreeSet<String>,
 }
 
 /// A round and its contributions.
@@ -118,7 +120,8 @@ impl JobView {
             if first.get().row.phase != RoundPhase::ROUND_COMMITTED {
                 break;
             }
-            first.remove();
+            let unanswered = first.remove().assignments.into_values().filter(|held| !held.answered);
+            self.behind = unanswered.map(|held| held.get_assignment().task_id.clone()).collect();
         }
     }
 }
@@ -476,6 +479,10 @@ impl View {
                 Some(held) => round.assignments.insert((shard, key.to_vec()), held),
                 None => round.assignments.remove(&(shard, key.to_vec())),
             };
+        } else if view.rounds.contains_key(&(round + 1)) {
+            // A new leader loads the rows of all rounds before their assignments.
+            let unanswered = decode::<AssignmentRow>(value)?.filter(|held| !held.answered);
+            view.behind.extend(unanswered.map(|held| held.get_assignment().task_id.clone()));
         }
         Ok(Touched::Job(job))
     }
