@@ -4,12 +4,12 @@
 //!
 //! A shard is unassigned if it has no accepted contribution and no unanswered assignment whose task
 //! lease is open. Candidates are trainers that are ready and run on a healthy node that isn't lost.
-//! Shards are assigned in order, each to the trainer with the least unfinished work. This spreads
-//! them evenly, and gives the same trainers the same shards in every round.
+//! A shard stays with its trainer of the round before, as far as an even load allows (`keep`). The
+//! other shards are assigned in order, each to the trainer with the least unfinished work.
 //!
 //! A shard gets a further trainer if its node is lost, or if it is `overdue`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use protobuf::RepeatedField;
 use raftgrid_manifest::{RoundMode, RoundPolicy, PLATFORM};
@@ -40,6 +40,15 @@ struct Trainer<'a> {
     unfinished: usize,
     /// It gets a shard only if no other trainer can take it.
     may_hang: bool,
+}
+
+impl Trainer<'_> {
+    /// Counts the shard as unfinished work, and returns its assignment.
+    fn take(&mut self, shard: u32, verify: bool) -> ShardAssignment {
+        self.unfinished += 1;
+        let (task_id, epoch) = (self.task_id.to_owned(), self.epoch);
+        ShardAssignment { shard, task_id, epoch, verify, ..ShardAssignment::default() }
+    }
 }
 
 /// The assignments to propose for an open round, and what prevents others.
@@ -175,17 +184,15 @@ pub(crate) fn plan_next(
     }
     let empty = RoundView::default();
     let policy = RoundPolicy::from_job(&job.row);
-    let mut assignments = Vec::new();
-    let mut owners = Vec::new();
-    for shard in policy.shard_order(round) {
-        let first = assign(&mut trainers, shard, false, |_| true)?;
-        owners.push(Owner { task_id: first.task_id.clone(), node_id: node_of(&trainers, &first) });
-        assignments.push(first);
+    let mut free: Vec<u32> = policy.shard_order(round).collect();
+    let mut assignments = keep(&policy, job.head().unwrap_or(&empty), &empty, &mut trainers, &mut free);
+    for shard in free {
+        assignments.push(assign(&mut trainers, shard, false, |_| true)?);
     }
-    for (shard, owner) in policy.shard_order(round).zip(&owners) {
-        if wants_verify(train, job, round, shard) {
-            assignments.extend(assign_elsewhere(&empty, &mut trainers, shard, owner));
-        }
+    let verified = assignments.iter().filter(|first| wants_verify(train, job, round, first.shard));
+    let owners: Vec<(u32, Owner)> = verified.map(|first| (first.shard, new_owner(&trainers, first))).collect();
+    for (shard, owner) in owners {
+        assignments.extend(assign_elsewhere(&empty, &mut trainers, shard, &owner));
     }
     command(job, round, assignments)
 }
@@ -305,11 +312,11 @@ fn plan_ahead(
     trainers: &mut [Trainer<'_>],
 ) -> Vec<ShardAssignment> {
     let live = live_assignments(view, round);
-    policy
-        .shard_order(round.row.round)
-        .filter(|shard| before.has_contribution(*shard) && owner(view, round, &live, *shard).is_none())
-        .filter_map(|shard| assign_first(round, policy, trainers, shard))
-        .collect()
+    let is_free = |shard: &u32| before.has_contribution(*shard) && owner(view, round, &live, *shard).is_none();
+    let mut free: Vec<u32> = policy.shard_order(round.row.round).filter(is_free).collect();
+    let mut assignments = keep(policy, before, round, trainers, &mut free);
+    assignments.extend(free.into_iter().filter_map(|shard| assign_first(round, policy, trainers, shard)));
+    assignments
 }
 
 /// Returns the assignments that a trainer is working on, ordered by shard.
@@ -348,18 +355,25 @@ fn plan_open(
     let (view, round) = (context.view, &head.row);
     let train = job.row.get_job().get_spec().get_train();
     let live = live_assignments(view, head);
-    let mut plan = Plan::default();
     let mut owners: BTreeMap<u32, Owner> = BTreeMap::new();
+    let mut free = Vec::new();
     for shard in policy.shard_order(round.round) {
         if let Some(owner) = owner(view, head, &live, shard) {
             owners.insert(shard, owner);
-        } else if let Some(assignment) = assign_first(head, policy, trainers, shard) {
-            owners
-                .insert(shard, Owner { task_id: assignment.task_id.clone(), node_id: node_of(trainers, &assignment) });
+        } else {
+            free.push(shard);
+        }
+    }
+    let mut plan = Plan { assignments: keep(policy, &job.before, head, trainers, &mut free), ..Plan::default() };
+    for shard in free {
+        if let Some(assignment) = assign_first(head, policy, trainers, shard) {
             plan.assignments.push(assignment);
         } else if !trainers.is_empty() {
             plan.refused_by_all = Some(shard);
         }
+    }
+    for first in &plan.assignments {
+        owners.insert(first.shard, new_owner(trainers, first));
     }
     for shard in 0..train.shards {
         let Some(owner) = owners.get(&shard) else { continue };
@@ -428,6 +442,61 @@ fn owner(view: &View, round: &RoundView, live: &[&ShardAssignment], shard: u32) 
     Some(Owner { task_id: assignment.task_id.clone(), node_id: row.get_task().assigned_node_id.clone() })
 }
 
+/// Assigns `free` shards of `round` to trainers that had them in the round `before`, and removes
+/// them from `free`. After the remaining shards are assigned too, the load is as even as if each
+/// shard had gone to the trainer with the least work.
+///
+/// Older assignments come first, and the result has the same order. So a shard's first trainer
+/// comes before a second one, and a trainer with too many shards loses those that it got last.
+fn keep(
+    policy: &RoundPolicy,
+    before: &RoundView,
+    round: &RoundView,
+    trainers: &mut [Trainer<'_>],
+    free: &mut Vec<u32>,
+) -> Vec<ShardAssignment> {
+    // If a round can close early, it would always leave out the shards of the slowest trainer.
+    if free.is_empty() || policy.closes_early() {
+        return Vec::new();
+    }
+    let candidates = trainers.iter_mut().filter(|trainer| !trainer.may_hang);
+    let mut by_id: BTreeMap<&str, _> = candidates.map(|trainer| (trainer.task_id, trainer)).collect();
+    let loads = by_id.values().map(|trainer| trainer.unfinished).collect();
+    let Some((level, mut extra)) = even_load(loads, free.len()) else { return Vec::new() };
+    let mut earlier: Vec<&AssignmentRow> = before.assignments.values().collect();
+    earlier.sort_by_key(|held| held.place);
+    let mut left: BTreeSet<u32> = free.iter().copied().collect();
+    let mut kept = Vec::new();
+    for assignment in earlier.into_iter().map(AssignmentRow::get_assignment) {
+        let shard = assignment.shard;
+        let Some(trainer) = by_id.get_mut(assignment.task_id.as_str()) else { continue };
+        let has_room = trainer.unfinished < level || (trainer.unfinished == level && extra > 0);
+        // `assign_first` has the rules for a shard that was refused, or taken from this trainer.
+        let is_retry = round.submitted.contains_key(&shard) || was_assigned(round, trainer, shard);
+        if has_room && !is_retry && left.remove(&shard) {
+            extra -= usize::from(trainer.unfinished == level);
+            kept.push(trainer.take(shard, false));
+        }
+    }
+    free.retain(|shard| left.contains(shard));
+    kept
+}
+
+/// Spreads `shards` evenly over trainers with these `loads`. Returns the load that all trainers
+/// reach, and how many trainers get one shard beyond it. Returns `None` without trainers.
+fn even_load(mut loads: Vec<usize>, mut shards: usize) -> Option<(usize, usize)> {
+    loads.sort_unstable();
+    let mut level = *loads.first()?;
+    loop {
+        let lowest = loads.partition_point(|load| *load <= level);
+        if shards < lowest {
+            return Some((level, shards));
+        }
+        shards -= lowest;
+        level += 1;
+    }
+}
+
 /// Assigns the first computation of a shard. After a refused result, another node comes first, and
 /// the same attempt never gets the shard again. If an extension took the shard from an attempt, or
 /// the contribution used too old a model, the shard may return to that attempt if there is no
@@ -476,14 +545,7 @@ fn assign(
         .iter_mut()
         .filter(|trainer| may(trainer))
         .min_by_key(|trainer| (trainer.may_hang, trainer.unfinished, trainer.sequence))?;
-    trainer.unfinished += 1;
-    Some(ShardAssignment {
-        shard,
-        task_id: trainer.task_id.to_owned(),
-        epoch: trainer.epoch,
-        verify,
-        ..ShardAssignment::default()
-    })
+    Some(trainer.take(shard, verify))
 }
 
 /// Assigns a second computation, preferably on another node, otherwise to another trainer. Returns
@@ -499,7 +561,8 @@ fn assign_elsewhere(
         .or_else(|| assign(trainers, shard, true, other))
 }
 
-fn node_of(trainers: &[Trainer<'_>], assignment: &ShardAssignment) -> String {
+fn new_owner(trainers: &[Trainer<'_>], assignment: &ShardAssignment) -> Owner {
     let trainer = trainers.iter().find(|trainer| trainer.task_id == assignment.task_id);
-    trainer.map(|trainer| trainer.node_id.to_owned()).unwrap_or_default()
+    let node_id = trainer.map(|trainer| trainer.node_id.to_owned()).unwrap_or_default();
+    Owner { task_id: assignment.task_id.clone(), node_id }
 }

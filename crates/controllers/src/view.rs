@@ -62,6 +62,8 @@ pub(crate) struct JobView {
     pub(crate) usual_round_ms: Option<u64>,
     /// The trainers that had unanswered assignments when the round before `head` was committed.
     pub(crate) behind: BTreeSet<String>,
+    /// The round before `head`. Only its assignments are kept up to date.
+    pub(crate) before: RoundView,
 }
 
 /// A round and its contributions.
@@ -77,6 +79,14 @@ pub(crate) struct RoundView {
 impl RoundView {
     pub(crate) fn assignments_of(&self, shard: u32) -> impl Iterator<Item = &AssignmentRow> {
         self.assignments.range((shard, Vec::new())..(shard + 1, Vec::new())).map(|(_, held)| held)
+    }
+
+    /// `None` removes the assignment.
+    fn put_assignment(&mut self, shard: u32, key: &[u8], held: Option<AssignmentRow>) {
+        match held {
+            Some(held) => self.assignments.insert((shard, key.to_vec()), held),
+            None => self.assignments.remove(&(shard, key.to_vec())),
+        };
     }
 
     pub(crate) fn has_contribution(&self, shard: u32) -> bool {
@@ -120,7 +130,8 @@ impl JobView {
             if first.get().row.phase != RoundPhase::ROUND_COMMITTED {
                 break;
             }
-            let unanswered = first.remove().assignments.into_values().filter(|held| !held.answered);
+            self.before = first.remove();
+            let unanswered = self.before.assignments.values().filter(|held| !held.answered);
             self.behind = unanswered.map(|held| held.get_assignment().task_id.clone()).collect();
         }
     }
@@ -475,14 +486,13 @@ impl View {
         let Some(view) = self.jobs.get_mut(&job) else { return Ok(Touched::Nothing) };
         // As for a contribution, the round's row came first.
         if let Some(round) = view.rounds.get_mut(&round) {
-            match decode::<AssignmentRow>(value)? {
-                Some(held) => round.assignments.insert((shard, key.to_vec()), held),
-                None => round.assignments.remove(&(shard, key.to_vec())),
-            };
+            round.put_assignment(shard, key, decode::<AssignmentRow>(value)?);
         } else if view.rounds.contains_key(&(round + 1)) {
             // A new leader loads the rows of all rounds before their assignments.
-            let unanswered = decode::<AssignmentRow>(value)?.filter(|held| !held.answered);
+            let held = decode::<AssignmentRow>(value)?;
+            let unanswered = held.as_ref().filter(|held| !held.answered);
             view.behind.extend(unanswered.map(|held| held.get_assignment().task_id.clone()));
+            view.before.put_assignment(shard, key, held);
         }
         Ok(Touched::Job(job))
     }

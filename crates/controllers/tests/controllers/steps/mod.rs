@@ -8,6 +8,7 @@ mod jobs;
 mod leases;
 mod liveness;
 mod loose_rounds;
+mod moves;
 mod overdue;
 mod rounds;
 mod scheduler;
