@@ -81,11 +81,12 @@ pub(crate) fn has_delayed(context: &StepContext<'_>, job: &JobView, round: &Roun
         && own.any(|assignment| is_overdue || is_overtaken(assignment.shard))
 }
 
-/// Returns whether the trainer left work in the round before, and has none in this one. It looks
-/// idle, but it may hang.
+/// Returns whether the trainer still has work from the round before, and has none in this one. It
+/// looks idle, but it may hang.
 pub(crate) fn skips_round(context: &StepContext<'_>, job: &JobView, round: &RoundView, task_id: &str) -> bool {
     job.behind.contains(task_id)
         && usual_ms(context, job).is_some()
+        && job.before.assignments.values().any(|held| !held.answered && held.get_assignment().task_id == task_id)
         && round.assignments.values().all(|held| held.get_assignment().task_id != task_id)
 }
 

@@ -205,6 +205,14 @@ fn a_trainer_that_skips_the_round_does_not_replace_another_one() {
 }
 
 #[test]
+fn a_trainer_that_skips_the_round_replaces_another_one_after_it_has_answered() {
+    let shards = [(1, false), (2, true), (2, true), (3, true), (4, true), (5, true)];
+    let mut world = in_next_round(vec![assignment(0, 0, true, false)], &shards);
+    world.assigned_round(1, &round_row(ROUND, RoundPhase::ROUND_COMMITTED), vec![assignment(0, 0, true, true)]);
+    assert_eq!(next_assigned(&mut world), (2_500, vec![(0, 0, true)]));
+}
+
+#[test]
 fn only_idle_trainers_get_overdue_shards() {
     let mut world = waiting_for(&job(), RoundPhase::ROUND_OPEN, 5);
     assert_eq!(assigned(&run_until_assigned(&mut world, 60_000)), vec![(0, 5, true)]);
