@@ -91,6 +91,9 @@ pub const WATCHES_MAX: usize = 4_096;
 pub const KEEP_ALIVES_MAX: usize = 4_096;
 /// Rounds that a watch reads at once.
 pub const WATCH_ROUNDS_MAX: usize = 256;
+/// Shortest time between two reads of a job's watch. Each gradient changes the rows of the job, and
+/// a watch that followed each change would slow down fast rounds.
+pub const WATCH_JOB_PAUSE: Duration = Duration::from_millis(25);
 /// How often a call reads a value again that is overwritten while it is read.
 pub const VALUE_READS_MAX: usize = 8;
 /// Longest timeout of a key's watch, in seconds.

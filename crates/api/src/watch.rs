@@ -14,7 +14,7 @@ use raftgrid_manifest::watched::{self, Watched};
 use raftgrid_proto::v1::*;
 use raftgrid_replica::ports::ReadView;
 
-use crate::calls::{read, wait_for_change};
+use crate::calls::{read, sleep, wait_for_change};
 use crate::context::{Context, Core};
 use crate::encoded::{self, WATCH_TASK_RESPONSE_TASK};
 use crate::failure::{not_found, Answer};
@@ -134,6 +134,7 @@ async fn watch_job(
         if is_job_finished(row.get_job().get_phase()) {
             return Ok(());
         }
+        sleep(core, limits::WATCH_JOB_PAUSE).await;
         wait(core, &view, watched::job(job_id, Some(row.sequence)), sink, false).await?;
     }
 }

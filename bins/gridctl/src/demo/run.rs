@@ -127,9 +127,8 @@ fn follow(
     submitted: Instant,
 ) -> Result<Progress> {
     let leader = LeaderView::start(stage.client.clone());
-    let mut rounds = Rounds::default();
+    let mut rounds = Rounds::since(submitted);
     let mut progress = Progress { job: Job::new(), all_ms: 0, first_round_ms: 0, longest_pause_ms: 0 };
-    let mut before = submitted;
     loop {
         stage.interrupt.check()?;
         if submitted.elapsed() > TRAINING_TIMEOUT {
@@ -142,14 +141,13 @@ fn follow(
             Err(RecvTimeoutError::Disconnected) => break,
         };
         if let Some(round) = rounds.next(&change) {
-            line(round_line(&round, before, &leader.name()));
-            let pause_ms = round.seen.saturating_duration_since(before).as_millis();
-            if before == submitted {
+            line(round_line(&round, &leader.name()));
+            let pause_ms = round.took.as_millis();
+            if committed.load(Ordering::SeqCst) == 0 {
                 progress.first_round_ms = pause_ms;
             } else {
                 progress.longest_pause_ms = progress.longest_pause_ms.max(pause_ms);
             }
-            before = round.seen;
             committed.store(round.number, Ordering::SeqCst);
         }
         progress.job = change.take_job();

@@ -72,19 +72,28 @@ pub(crate) struct Round {
     pub(crate) number: u64,
     pub(crate) rounds: u64,
     pub(crate) metrics_json: String,
-    pub(crate) seen: Instant,
+    /// Time since the round before, or since the watch began.
+    pub(crate) took: Duration,
     /// Such as `by deadline with 3, extended once, 2 rounds stale`. Empty if every round waits for
     /// all shards.
     pub(crate) ended: String,
 }
 
 /// Finds new rounds in the changes of a job.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Rounds {
     newest: u64,
+    /// When this process learned of the newest round.
+    seen: Instant,
+    /// Cluster time of its commit, if the watch has reported it.
+    committed_at_ms: Option<i64>,
 }
 
 impl Rounds {
+    pub(crate) fn since(start: Instant) -> Self {
+        Self { newest: 0, seen: start, committed_at_ms: None }
+    }
+
     /// Returns the round that a change reports, each round once. After a gap in the watch, only the
     /// newest round is returned.
     pub(crate) fn next(&mut self, change: &WatchJobResponse) -> Option<Round> {
@@ -93,13 +102,19 @@ impl Rounds {
         if number <= self.newest {
             return None;
         }
-        self.newest = number;
+        let (seen, committed_at_ms) = (Instant::now(), change.round.as_ref().map(|round| round.committed_at_ms));
+        // Fast rounds arrive together, so only the cluster knows how long each took.
+        let took = match self.committed_at_ms.zip(committed_at_ms) {
+            Some((before, now)) => Duration::from_millis(u64::try_from(now.saturating_sub(before)).unwrap_or(0)),
+            None => seen.saturating_duration_since(self.seen),
+        };
+        *self = Self { newest: number, seen, committed_at_ms };
         let metrics = if change.has_round() { change.get_round().get_metrics_json() } else { job.get_metrics_json() };
         Some(Round {
             number,
             rounds: job.get_spec().get_train().get_rounds(),
             metrics_json: metrics.to_owned(),
-            seen: Instant::now(),
+            took,
             ended: how_it_ended(change.get_round()),
         })
     }
@@ -141,11 +156,11 @@ pub(crate) fn metrics_text(metrics_json: &str) -> String {
     words.join("  ")
 }
 
-/// Formats the line of a round. `before` is the time of the previous round, or of the start.
-pub(crate) fn round_line(round: &Round, before: Instant, leader: &str) -> String {
+/// Formats the line of a round.
+pub(crate) fn round_line(round: &Round, leader: &str) -> String {
     let width = round.rounds.to_string().len();
     let metrics = metrics_text(&round.metrics_json);
-    let ms = thousands(round.seen.saturating_duration_since(before).as_millis());
+    let ms = thousands(round.took.as_millis());
     let ended = if round.ended.is_empty() { String::new() } else { format!("  {}", round.ended) };
     format!("round {:>width$}/{}  {metrics}  leader {leader}  +{ms} ms{ended}", round.number, round.rounds)
 }
@@ -196,19 +211,18 @@ pub(crate) fn follow(context: &Context, client: &Client, name: &str, lines: bool
             drawing.earlier(round.get_round() + 1, round.get_metrics_json());
         }
     }
-    let (mut rounds, mut before) = (Rounds::default(), Instant::now());
+    let mut rounds = Rounds::since(Instant::now());
     let mut has_warned = false;
     for change in client.watch_job(name, 0) {
         let mut change = change?;
         if let (Some(round), Some(leader)) = (rounds.next(&change), &leader) {
             let leader = leader.name();
             if context.output.is_json() {
-                line(round_json(&round, before, &leader));
+                line(round_json(&round, &leader));
             } else {
-                let text = round_line(&round, before, &leader);
+                let text = round_line(&round, &leader);
                 drawing.round(round.number, &round.metrics_json, || line(text));
             }
-            before = round.seen;
         }
         job = change.take_job();
         if job.get_mismatches() > 0 && !has_warned {
@@ -238,9 +252,9 @@ fn warn_of_mismatches(context: &Context, name: &str) {
     ));
 }
 
-fn round_json(round: &Round, before: Instant, leader: &str) -> Value {
+fn round_json(round: &Round, leader: &str) -> Value {
     let metrics = serde_json::from_str::<Value>(&round.metrics_json).unwrap_or(Value::Null);
-    let ms = u64::try_from(round.seen.saturating_duration_since(before).as_millis()).unwrap_or(u64::MAX);
+    let ms = u64::try_from(round.took.as_millis()).unwrap_or(u64::MAX);
     json!({"round": round.number, "rounds": round.rounds, "metrics": metrics, "leader": leader, "ms": ms, "ended": round.ended})
 }
 
@@ -283,7 +297,7 @@ mod tests {
 
     #[test]
     fn each_round_is_returned_once_and_after_a_gap_only_the_newest() {
-        let mut rounds = Rounds::default();
+        let mut rounds = Rounds::since(Instant::now());
         let mut number = |change| rounds.next(&change).map(|round| round.number);
         assert_eq!(number(change(0, None)), None, "the job was made, no round yet");
         assert_eq!(number(change(1, Some(0))), Some(1));
@@ -295,19 +309,25 @@ mod tests {
 
     #[test]
     fn a_line_names_round_metrics_leader_and_time() {
-        let round = Rounds::default().next(&change(1, Some(0))).expect("the first");
-        let before = round.seen - Duration::from_millis(1_250);
+        let mut rounds = Rounds::since(Instant::now());
+        let mut committed_at = |round: u64, ms| {
+            let mut change = change(round + 1, Some(round));
+            change.mut_round().set_committed_at_ms(ms);
+            rounds.next(&change).expect("it is new")
+        };
+        committed_at(0, 7_000);
+        let round = committed_at(1, 8_250);
         assert_eq!(
-            round_line(&round, before, "controld-2 (term 3)"),
-            "round  1/60  loss 1.2500  accuracy 0.5000  leader controld-2 (term 3)  +1,250 ms"
+            round_line(&round, "controld-2 (term 3)"),
+            "round  2/60  loss 1.2500  accuracy 0.5000  leader controld-2 (term 3)  +1,250 ms"
         );
         assert_eq!(metrics_text("not json"), "");
         let mut short = change(1, Some(0));
         short.mut_round().set_sealed_by("deadline".to_owned());
         short.mut_round().set_contributions(3);
         short.mut_round().set_extensions(1);
-        let round = Rounds::default().next(&short).expect("the first");
-        let line = round_line(&round, before, "controld-2 (term 3)");
+        let round = Rounds::since(Instant::now()).next(&short).expect("the first");
+        let line = round_line(&round, "controld-2 (term 3)");
         assert!(line.ends_with(" ms  by deadline with 3, extended once"), "{line}");
     }
 
