@@ -7,13 +7,14 @@ use std::time::Duration;
 use futures::executor::block_on;
 use futures::{SinkExt, TryStreamExt};
 use protobuf::Message;
+use raftgrid_rpc::answer::ask_now;
 use raftgrid_rpc::grpcio::{ClientSStreamReceiver, WriteFlags};
 use raftgrid_rpc::methods::Rpc;
 use raftgrid_rpc::wait::within;
 
 use crate::call::Client;
 use crate::error::ClientError;
-use crate::limits::FIRST_CHUNK;
+use crate::limits::{FIRST_CHUNK, UNARY_UPLOAD_BYTES_MAX};
 
 /// The source of an upload. It can be read again for a retry.
 pub trait ReadSeek: Read + Seek {}
@@ -38,6 +39,14 @@ impl Client {
         let link = self.config().link();
         let total_bytes = source.seek(SeekFrom::End(0))?;
         source.seek(SeekFrom::Start(from))?;
+        if from == 0 && total_bytes <= UNARY_UPLOAD_BYTES_MAX {
+            // On the wire, a stream of one message is a unary call, which needs only one packet.
+            let (mut chunk, data) = (head, read_chunk(source, total_bytes as usize)?);
+            fill(&mut chunk, 0, crc32c::crc32c(&data), data);
+            let answer = ask_now(&self.bulk_stub(endpoint), &rpc.method, &chunk, self.call_option(endpoint, timeout));
+            progress(total_bytes, total_bytes);
+            return answer.map_err(|error| ClientError::from_rpc(endpoint, error));
+        }
         let (mut sender, receiver) = self
             .bulk_stub(endpoint)
             .client_streaming(&rpc.method, self.call_option(endpoint, timeout))
