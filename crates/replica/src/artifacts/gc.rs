@@ -4,15 +4,16 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::Duration;
 
-use crossbeam::channel::{bounded, Receiver, Sender};
+use crossbeam::channel::{bounded, Receiver, RecvTimeoutError, Sender};
 use protobuf::Message;
 use raftgrid_artifacts::{generation_of, FragmentStore};
 use raftgrid_manifest::{views, Change, Table};
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState};
 use slog::{warn, Logger};
 
-use crate::limits::FEED_BYTES_MIN;
+use crate::limits::{FEED_BYTES_MIN, GC_PAUSE_MS};
 use crate::log::change_feed::{feed_bytes, ChangeFeed, Cursor, Since};
 use crate::log::views::Views;
 
@@ -65,6 +66,9 @@ impl GcLoop {
     fn run(&mut self, stopped: &Receiver<()>) {
         loop {
             self.round();
+            if stopped.recv_timeout(Duration::from_millis(GC_PAUSE_MS)) != Err(RecvTimeoutError::Timeout) {
+                return;
+            }
             crossbeam::channel::select! {
                 recv(self.woken) -> wake => if wake.is_err() { return },
                 recv(stopped) -> _ => return,
