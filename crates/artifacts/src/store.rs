@@ -563,3 +563,49 @@ impl FragmentReader {
         Ok(data)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use parking_lot::Mutex;
+
+    use super::*;
+
+    /// Records the calls of `write_back`, and stores nothing.
+    #[derive(Debug, Default)]
+    struct Recorder(Mutex<Vec<u64>>);
+
+    impl MediumFile for Recorder {
+        fn write_all_at(&self, _: &[u8], _: u64) -> std::io::Result<()> {
+            Ok(())
+        }
+        fn read_exact_at(&self, _: &mut [u8], _: u64) -> std::io::Result<()> {
+            unreachable!("the test only writes")
+        }
+        fn length(&self) -> std::io::Result<u64> {
+            unreachable!("the test only writes")
+        }
+        fn sync(&self) -> std::io::Result<()> {
+            unreachable!("the test only writes")
+        }
+        fn write_back(&self, end: u64) {
+            self.0.lock().push(end);
+        }
+    }
+
+    #[test]
+    fn only_a_file_that_will_be_kept_goes_to_the_disk_while_it_is_written() {
+        let root = tempfile::tempdir().unwrap();
+        let store = FragmentStore::open(root.path()).unwrap();
+        let piece = vec![0; WRITE_BACK_BYTES as usize * 3 / 4];
+        let written_back = |mut writer: FragmentWriter| {
+            let recorder = Arc::new(Recorder::default());
+            writer.file = recorder.clone();
+            (0..3).for_each(|_| writer.write(&piece).unwrap());
+            let ends = recorder.0.lock().clone();
+            ends
+        };
+        let total_bytes = 3 * piece.len() as u64;
+        assert_eq!(written_back(store.create_to_keep(total_bytes).unwrap()), [WRITE_BACK_BYTES, 2 * WRITE_BACK_BYTES]);
+        assert_eq!(written_back(store.create_for(total_bytes).unwrap()), [0_u64; 0]);
+    }
+}

@@ -293,7 +293,7 @@ pub(crate) struct TestFixture {
     pub(crate) rows: Arc<TestRows>,
     pub(crate) clock: Arc<ManualClock>,
     network: Arc<TestNetwork>,
-    folder: tempfile::TempDir,
+    pub(crate) folder: tempfile::TempDir,
 }
 
 impl TestFixture {

@@ -3,7 +3,7 @@
 //! The whole artifact is a file on this disk. Each stream encodes its own fragment from it, one
 //! stripe at a time. So memory does not grow with the artifact, and a failed stream can start again
 //! at another replica. Only the replica that stores a fragment computes its SHA-256
-//! (docs/explanation/decisions/0058-large-rounds.md).
+//! (docs/explanation/decisions/0059-large-rounds.md).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -159,4 +159,51 @@ pub(crate) fn fragment_receipt(node: u64, fragment: u32, digest: [u8; 32], bytes
     receipt.set_digest(digest.to_vec());
     receipt.set_fragment_bytes(bytes);
     receipt
+}
+
+#[cfg(test)]
+mod tests {
+    use raftgrid_artifacts::coding::Coding;
+    use raftgrid_base::SplitMix64;
+    use sha2::{Digest, Sha256};
+
+    use super::*;
+    use crate::test_fixture::{fragments, TestFixture};
+
+    const FILES: ArtifactFiles = ArtifactFiles { artifact_id: 7, generation: 0 };
+
+    /// Encodes `bytes` at replica 1 of four.
+    fn encode(fixture: &TestFixture, bytes: &[u8], coding: Coding, nodes: &[u64]) -> Result<EncodeOutcome, CallError> {
+        let mut whole = fixture.nodes[&1].files.create_in_memory(bytes.len() as u64);
+        whole.write(bytes).unwrap();
+        whole.finish(None, None).unwrap();
+        let layout = Layout::new(coding, bytes.len() as u64);
+        fixture.nodes[&1].encode(&Arc::new(whole.reader().unwrap()), layout, FILES, nodes)
+    }
+
+    #[test]
+    fn each_receipt_has_the_holder_and_the_digest_of_its_fragment() {
+        let (fixture, coding) = (TestFixture::new(4), Coding::new(2, 1).unwrap());
+        let bytes = SplitMix64::new(1).bytes(300_001);
+        // Replica 9 doesn't exist, so replica 4 takes its fragment.
+        let Ok(EncodeOutcome::Complete(receipts)) = encode(&fixture, &bytes, coding, &[2, 9, 1, 4]) else {
+            panic!("the fragments are not stored")
+        };
+        assert_eq!(receipts.iter().map(|receipt| receipt.node_id).collect::<Vec<_>>(), [2, 4, 1]);
+        for (receipt, fragment) in receipts.iter().zip(fragments(&bytes, coding)) {
+            assert_eq!(receipt.digest, Sha256::digest(&fragment).to_vec());
+            let stored = fixture.nodes[&receipt.node_id].files.open_fragment(7, FILES.number(receipt.fragment));
+            assert!(stored.unwrap().read_all().unwrap() == fragment);
+        }
+    }
+
+    #[test]
+    fn a_peer_that_refuses_is_reported_and_the_own_disk_is_an_error() {
+        let (fixture, coding) = (TestFixture::new(4), Coding::new(2, 1).unwrap());
+        let outcome = encode(&fixture, &[5; 200_000], coding, &[2, 9, 3]);
+        assert!(matches!(outcome, Ok(EncodeOutcome::Incomplete(refused)) if refused == [9]));
+        // A file is in the place of the artifact's folder.
+        std::fs::write(fixture.folder.path().join("1/7"), b"").unwrap();
+        assert!(encode(&fixture, &[5; 200_000], coding, &[1, 2, 3, 4]).is_err());
+    }
 }
