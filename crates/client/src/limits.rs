@@ -68,8 +68,7 @@ pub const SLOW_LINK: LinkLimits = LinkLimits {
     resume_bytes_min: 1024 * 1024,
 };
 
-/// Uploads up to this size are sent like a unary call. They fit into the first window of HTTP/2, so
-/// sending them can't stall.
+/// Uploads up to this size are sent like a unary call. They fit into the first window of HTTP/2.
 pub(crate) const UNARY_UPLOAD_BYTES_MAX: u64 = 32 << 10;
 
 const _: () = assert!(BACKOFF_FIRST.as_millis() < BACKOFF_MAX.as_millis());

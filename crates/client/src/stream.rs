@@ -8,7 +8,7 @@ use futures::executor::block_on;
 use futures::{SinkExt, TryStreamExt};
 use protobuf::Message;
 use raftgrid_rpc::answer::ask_now;
-use raftgrid_rpc::grpcio::{ClientSStreamReceiver, WriteFlags};
+use raftgrid_rpc::grpcio::{ClientSStreamReceiver, ConnectivityState, WriteFlags};
 use raftgrid_rpc::methods::Rpc;
 use raftgrid_rpc::wait::within;
 
@@ -39,16 +39,19 @@ impl Client {
         let link = self.config().link();
         let total_bytes = source.seek(SeekFrom::End(0))?;
         source.seek(SeekFrom::Start(from))?;
-        if from == 0 && total_bytes <= UNARY_UPLOAD_BYTES_MAX {
+        let stub = self.bulk_stub(endpoint);
+        // Only the stream below notices early that no connection comes up.
+        let is_connected = || stub.channel().check_connectivity_state(false) == ConnectivityState::GRPC_CHANNEL_READY;
+        if from == 0 && total_bytes <= UNARY_UPLOAD_BYTES_MAX && is_connected() {
             // On the wire, a stream of one message is a unary call, which needs only one packet.
             let (mut chunk, data) = (head, read_chunk(source, total_bytes as usize)?);
             fill(&mut chunk, 0, crc32c::crc32c(&data), data);
-            let answer = ask_now(&self.bulk_stub(endpoint), &rpc.method, &chunk, self.call_option(endpoint, timeout));
+            let answer = ask_now(&stub, &rpc.method, &chunk, self.call_option(endpoint, timeout));
+            let response = answer.map_err(|error| ClientError::from_rpc(endpoint, error))?;
             progress(total_bytes, total_bytes);
-            return answer.map_err(|error| ClientError::from_rpc(endpoint, error));
+            return Ok(response);
         }
-        let (mut sender, receiver) = self
-            .bulk_stub(endpoint)
+        let (mut sender, receiver) = stub
             .client_streaming(&rpc.method, self.call_option(endpoint, timeout))
             .map_err(|error| ClientError::from_rpc(endpoint, error))?;
         let mut chunk = head;
