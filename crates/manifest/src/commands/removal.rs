@@ -1,9 +1,9 @@
 //! RemoveJob and DeleteEnded: jobs and tasks that have ended are deleted, with all their rows and
 //! artifacts.
 //!
-//! One command deletes at most `ROWS_REMOVED_PER_COMMAND` rows. The rest of a larger job waits in
-//! the group DELETING of the table `History`, and the leader proposes DeleteEnded until it is gone.
-//! Meanwhile the job can't be read any more.
+//! One command deletes `ROWS_REMOVED_PER_COMMAND` rows, and at most one more part of a task's
+//! outputs. The rest of a larger job waits in the group DELETING of the table `History`, and the
+//! leader proposes DeleteEnded until it is gone. Clients can't read the job during that time.
 
 use raftgrid_proto::groups::{group_of, key_prefix};
 use raftgrid_proto::v1::{CommandReply, DeleteEnded, JobRow, RemoveJob, TaskRow};
@@ -80,7 +80,7 @@ pub(crate) fn delete_ended(machine: &mut Machine<'_>, command: &DeleteEnded) -> 
     Ok(CommandReply { number: gone, ..machine.ok() })
 }
 
-/// Deletes a task that has ended, unless other tasks have yet to hear of its end. Returns whether
+/// Deletes a task that has ended, unless it has unresolved dependents. Returns whether
 /// it is gone.
 ///
 /// Its outputs may need several commands. The task stays until the last one, so no new task can take
@@ -211,8 +211,11 @@ fn remove_artifacts(machine: &mut Machine<'_>, job_sequence: u64, left: &mut usi
 /// deleted ones again.
 fn remove_tasks(machine: &mut Machine<'_>, row: &mut JobRow, left: &mut usize) -> Result<bool, Fault> {
     let from = keys::pair(row.sequence, row.tasks_deleted_to + 1);
-    let (found, all) = keys_of_job(machine, Table::TaskByJob, from, row.sequence, left)?;
+    let (found, all) = keys_of_job(machine, Table::TaskByJob, from, row.sequence, &mut { *left })?;
     for sequence in found.iter().filter_map(|key| keys::last_number(key)) {
+        // The outputs of the tasks before this one count, too.
+        let Some(rest) = left.checked_sub(1) else { return Ok(false) };
+        *left = rest;
         let task = read::task(&machine.rows, sequence)?
             .ok_or_else(|| RowsError(format!("task {sequence} is in the index of jobs only")))?;
         if !remove_task(machine, &task, User::Job(row.sequence), left)? {

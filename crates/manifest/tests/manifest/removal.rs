@@ -259,6 +259,27 @@ fn a_job_stays_until_all_checkpoints_of_its_task_are_deleted() {
 }
 
 #[test]
+fn the_checkpoints_of_all_tasks_count_toward_the_limit_of_a_command() {
+    const TASKS: u32 = 4;
+    let mut world = World::with_nodes();
+    let epochs = world.training(JOB, |train| (train.rounds, train.shards, train.trainers) = (1, TASKS, TASKS));
+    world.whole_round(JOB, 0, epochs[0]);
+    for (task, epoch) in (0..TASKS).map(|number| trainer(JOB, number)).zip(epochs) {
+        world.ok(report(&task, epoch, TaskStatus::COMPLETED, |_| ()));
+        world.unchecked = true;
+        for number in 0..600 {
+            world.ok(put_key(&format!("checkpoint/{task}/{number}"), "1"));
+        }
+        world.unchecked = false;
+    }
+    let sequence = views::job_row(&world.rows, JOB).expect("memory").expect("submitted").sequence;
+    world.ok(remove(JOB));
+    assert_eq!(count_rows(&world, Table::Kv), 1_200, "the second task has reached the limit");
+    assert!((0..3).any(|_| world.ok(delete_ended(vec![sequence], vec![])).number == 1));
+    assert_eq!(count_rows(&world, Table::Kv), 0);
+}
+
+#[test]
 fn the_keys_of_others_do_not_keep_a_task_from_being_deleted() {
     const COUNT: usize = 1_100;
     let mut world = World::with_nodes();
