@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_manifest::{RoundMode, RoundPolicy};
+use raftgrid_proto::v1::ShardAssignment;
 
 use crate::limits::COMPUTATIONS_MAX;
 use crate::step_context::StepContext;
@@ -69,14 +70,14 @@ pub(crate) fn with_several_steps<'a>(job: &'a JobView, round: &'a RoundView) -> 
     task_ids.chain(job.behind.iter().map(String::as_str)).collect()
 }
 
-/// Returns whether the trainer hasn't answered for a shard that it got first, and either the round
-/// is overdue, or another trainer has overtaken the trainer's late first step.
+/// Returns whether the trainer has delayed the round. Its running attempt must have an unanswered
+/// shard that it got first. That counts if the round is overdue. It also counts if the shard is the
+/// trainer's first step, is late, and has the gradient of another trainer.
 pub(crate) fn has_delayed(context: &StepContext<'_>, job: &JobView, round: &RoundView, task_id: &str) -> bool {
     let has_passed = |at: Option<Millis>| at.is_some_and(|at| context.now >= at);
     let is_overdue = has_passed(overdue_at(context, job, round, 1));
     let is_overtaken = |shard: u32| round.has_contribution(shard) && !with_several_steps(job, round).contains(task_id);
-    let unanswered = round.assignments.values().filter(|held| !held.answered).map(|held| held.get_assignment());
-    let mut own = unanswered.filter(|assignment| !assignment.verify && assignment.task_id == task_id);
+    let mut own = unanswered(context, round, task_id).filter(|assignment| !assignment.verify);
     has_passed(first_step_overdue_at(context, job, round, Some(0)))
         && own.any(|assignment| is_overdue || is_overtaken(assignment.shard))
 }
@@ -86,8 +87,20 @@ pub(crate) fn has_delayed(context: &StepContext<'_>, job: &JobView, round: &Roun
 pub(crate) fn skips_round(context: &StepContext<'_>, job: &JobView, round: &RoundView, task_id: &str) -> bool {
     job.behind.contains(task_id)
         && usual_ms(context, job).is_some()
-        && job.before.assignments.values().any(|held| !held.answered && held.get_assignment().task_id == task_id)
+        && unanswered(context, &job.before, task_id).next().is_some()
         && round.assignments.values().all(|held| held.get_assignment().task_id != task_id)
+}
+
+/// Returns the unanswered assignments of the trainer's running attempt. Those of an earlier attempt
+/// say nothing about this one.
+fn unanswered<'a>(
+    context: &'a StepContext<'_>,
+    round: &'a RoundView,
+    task_id: &'a str,
+) -> impl Iterator<Item = &'a ShardAssignment> {
+    let (view, open) = (context.view, round.assignments.values().filter(|held| !held.answered));
+    open.map(|held| held.get_assignment())
+        .filter(move |it| it.task_id == task_id && view.lease_is_open(task_id, it.epoch))
 }
 
 /// How the gradients of a round have arrived.

@@ -213,6 +213,14 @@ fn a_trainer_that_skips_the_round_replaces_another_one_after_it_has_answered() {
 }
 
 #[test]
+fn a_restarted_trainer_is_not_blamed_for_its_earlier_attempt() {
+    let shards = [(1, false), (2, true), (2, true), (3, true), (4, true), (5, true)];
+    let earlier = ShardAssignment { task_id: trainer_id(0), epoch: 900, ..ShardAssignment::default() };
+    let mut world = in_next_round(vec![leased(&earlier, false)], &shards);
+    assert_eq!(next_assigned(&mut world), (2_500, vec![(0, 0, true)]));
+}
+
+#[test]
 fn only_idle_trainers_get_overdue_shards() {
     let mut world = waiting_for(&job(), RoundPhase::ROUND_OPEN, 5);
     assert_eq!(assigned(&run_until_assigned(&mut world, 60_000)), vec![(0, 5, true)]);
