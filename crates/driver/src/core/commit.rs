@@ -6,8 +6,8 @@
 //! [`Core::send_commit`]. The others get it at the next tick. Commits of membership changes are
 //! always sent at once.
 //!
-//! A follower has readers unless a hint in its last message said otherwise. So a replica of an older
-//! version always has them. A wrong or lost hint only delays the commit index.
+//! A follower has readers unless a hint in its last message reported otherwise. A wrong or lost
+//! hint only delays the commit index.
 
 use raft::eraftpb::{Message, MessageType};
 use raft::StateRole;

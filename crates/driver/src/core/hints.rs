@@ -19,7 +19,7 @@ use crate::types::NodeId;
 
 /// Number of the field with the hints about disk space and leases. raft-rs uses numbers below 100.
 const FIELD: u32 = 1_000;
-/// A field of its own, because older replicas take all high bits of `FIELD` for the lease.
+/// A field of its own, because the lease takes all high bits of `FIELD`.
 const NO_READERS_FIELD: u32 = 1_001;
 
 /// What the sender of a message tells its receiver.
