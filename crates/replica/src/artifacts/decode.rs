@@ -76,24 +76,28 @@ impl Artifacts {
     fn decode(&self, row: &ArtifactRow, layout: Layout, digest: [u8; 32]) -> Result<FragmentReader, CallError> {
         self.check_space_to_decode(row)?;
         let mut excluded: BTreeSet<usize> = BTreeSet::new();
+        // After a wrong result, each of its fragments is left out in turn.
+        let mut suspects: Option<Vec<usize>> = None;
         let (written, used) = loop {
-            let sources = self.collect_fragments(row, layout, &excluded)?;
+            let suspect = suspects.as_ref().and_then(|suspects| suspects.last().copied());
+            let sources = self.collect_fragments(row, layout, &excluded.iter().copied().chain(suspect).collect())?;
             let mut target = self.files.create_for(row.total_bytes)?;
             match decode(layout, &sources, &mut target) {
                 Ok(()) => {
                     let used: Vec<usize> = sources.iter().map(|(number, _)| *number).collect();
                     match target.finish(Some(row.total_bytes), Some(&digest)) {
                         Ok(_) => break (target, used),
-                        // The fragments of other replicas were verified against the row. So a file
-                        // on this disk has valid checksums, but the wrong content.
+                        // A fragment has valid checksums, but the wrong content. Most likely it is a
+                        // file on this disk. But a sender may have encoded any of them wrongly.
                         Err(error) => {
-                            let own: Vec<usize> =
-                                self.own_fragments(row, layout, &excluded).into_iter().map(|it| it.0).collect();
-                            if own.is_empty() {
+                            let left = suspects.get_or_insert_with(|| used.into_iter().rev().collect());
+                            if suspect.is_some() {
+                                left.pop();
+                            }
+                            if left.is_empty() {
                                 return Err(CallError::Unavailable(format!("artifact {}: {error}", row.artifact_id)));
                             }
                             self.corrupt.note(row.artifact_id);
-                            excluded.extend(own);
                         }
                     }
                 }
@@ -156,7 +160,7 @@ impl Artifacts {
         whole: &Arc<FragmentReader>,
     ) -> Result<FragmentWriter, CallError> {
         let digest = fragment_digest(row, fragment)?;
-        let mut writer = self.files.create_to_keep(layout.fragment_bytes())?;
+        let mut writer = self.files.create_for(layout.fragment_bytes())?;
         EncodedFragment::new(whole.clone(), layout, fragment as usize).write_to(&mut writer).map_err(stripes_error)?;
         writer.finish(Some(layout.fragment_bytes()), Some(&digest))?;
         Ok(writer)

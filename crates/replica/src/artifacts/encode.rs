@@ -168,7 +168,7 @@ mod tests {
     use sha2::{Digest, Sha256};
 
     use super::*;
-    use crate::test_fixture::{fragments, TestFixture};
+    use crate::test_fixture::{fragments, read_by, TestFixture};
 
     const FILES: ArtifactFiles = ArtifactFiles { artifact_id: 7, generation: 0 };
 
@@ -194,6 +194,26 @@ mod tests {
             assert_eq!(receipt.digest, Sha256::digest(&fragment).to_vec());
             let stored = fixture.nodes[&receipt.node_id].files.open_fragment(7, FILES.number(receipt.fragment));
             assert!(stored.unwrap().read_all().unwrap() == fragment);
+        }
+    }
+
+    #[test]
+    fn a_wrong_fragment_with_a_matching_receipt_does_not_keep_a_replica_from_reading() {
+        let coding = Coding::new(2, 1).unwrap();
+        for (wrong, holder) in [1, 2, 3].into_iter().enumerate() {
+            let fixture = TestFixture::new(4);
+            let mut stored = fixture.store(7, coding, SplitMix64::new(1).bytes(300_001), &[1, 2, 3]);
+            let mut bytes = fragments(&stored.bytes, coding).swap_remove(wrong);
+            bytes[100] ^= 1;
+            let files = &fixture.nodes[&holder].files;
+            let mut writer = files.create().unwrap();
+            writer.write(&bytes).unwrap();
+            stored.row.mut_receipts()[wrong].set_digest(writer.finish(None, None).unwrap().to_vec());
+            files.keep(writer, 7, FILES.number(wrong as u32)).unwrap();
+            fixture.rows.put(&stored.row);
+            for (node, artifacts) in &fixture.nodes {
+                assert!(read_by(artifacts, &stored.row).as_ref() == Ok(&stored.bytes), "fragment {wrong}, at {node}");
+            }
         }
     }
 

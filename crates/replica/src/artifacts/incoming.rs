@@ -1,9 +1,9 @@
 //! Receives fragments from peers.
 //!
 //! A peer is not trusted. The announced fragment is compared with the artifact's row before any
-//! byte is accepted, and its SHA-256 is verified after the last byte. Otherwise a wrong fragment
-//! could replace a good one under the same name. Readers would notice that, but the artifact would
-//! have one fragment less.
+//! byte is accepted. After the last byte, its SHA-256 is compared with the announcement and the
+//! row, if they have one. Otherwise a wrong fragment could replace a good one under the same name.
+//! Readers would notice that, but the artifact would have one fragment less.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -58,7 +58,7 @@ impl FragmentSink for IncomingFragment {
     fn finish(mut self: Box<Self>) -> Result<[u8; 32], CallError> {
         let AnnouncedFragment { artifact_id, number, total_bytes, digest } = self.announced;
         let found = self.writer.finish(Some(total_bytes), digest.as_ref().map(|digest| &digest[..]))?;
-        // The row may have changed during the transfer, and only now is the digest certainly known.
+        // The row may have changed during the transfer, and the digest is known now.
         let (rows, position) = self.views.view();
         check_row(rows.as_ref(), position, &AnnouncedFragment { digest: Some(found), ..self.announced })?;
         self.files.keep(self.writer, artifact_id, number)?;

@@ -80,7 +80,8 @@ const KINDS: [(&str, &[&str], Forge); 10] = [
         chunks[0].mut_digest()[at] ^= 1 << rng.index(8);
     }),
     ("digests of other lengths", &["not 32 bytes"], |rng, chunks| {
-        let length = *rng.pick(&[0, 1, 20, 31, 33, 64]);
+        // An empty digest is valid: the sender of a new fragment doesn't know it.
+        let length = *rng.pick(&[1, 20, 31, 33, 64]);
         chunks[0].mut_digest().resize(length, 7);
     }),
     ("other clusters and nodes", &["cluster", "node"], |rng, chunks| {
