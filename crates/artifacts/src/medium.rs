@@ -44,7 +44,8 @@ pub trait MediumFile: Debug + Send + Sync {
     /// Makes the content durable.
     fn sync(&self) -> Result<()>;
     /// Starts to write the bytes before `end` to the disk, and frees the memory of those that are
-    /// there already. This is only a hint: it makes nothing durable, but leaves less for `sync` to do.
+    /// there already. This is only a hint: it makes nothing durable, but leaves less for `sync` to
+    /// do.
     fn write_back(&self, _end: u64) {}
 }
 

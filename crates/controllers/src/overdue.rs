@@ -49,8 +49,8 @@ pub(crate) fn overdue_at(
 }
 
 /// Returns when the first step of a trainer is overdue: after twice the time in which a quarter of
-/// the gradients arrived. A trainer may always be slower than the others, so it gets at least a usual
-/// round and a quarter. The result is never later than that of `overdue_at`.
+/// the gradients arrived. A trainer may always be slower than the others, so it gets at least a
+/// usual round and a quarter. The result is never later than that of `overdue_at`.
 pub(crate) fn first_step_overdue_at(
     context: &StepContext<'_>,
     job: &JobView,
@@ -110,8 +110,8 @@ pub(crate) struct Arrivals {
     /// Number of gradients, up to three quarters of the shards. The last quarter doesn't count,
     /// because second shards and replaced shards arrive late in any case.
     counted: u32,
-    /// When the round counts as stuck, unless `counted` grows. While it grows, the round is only slow,
-    /// and more computations would not help.
+    /// When the round counts as stuck, unless `counted` grows. While it grows, the round is only
+    /// slow, and more computations would not help.
     pub(crate) stuck_at: Millis,
     /// Time from the opening of the round until a quarter of the gradients had arrived. 0 in the
     /// first round that this leader sees: the election has distorted that time.

@@ -17,7 +17,8 @@ use crate::traits::LogStore;
 use crate::types::NodeId;
 
 impl<L: LogStore> Core<L> {
-    /// Sets whether clients read the state of this replica, or wait for it. It is true at the start.
+    /// Sets whether clients read the state of this replica, or wait for it. It is true at the
+    /// start.
     pub fn set_has_readers(&mut self, has_readers: bool) {
         let is_new = has_readers && !self.has_readers;
         self.has_readers = has_readers;

@@ -217,8 +217,8 @@ impl RaftHandle {
     }
 
     /// Reports whether clients read the state here, or wait for it. Without readers, a follower
-    /// learns of a commit up to one tick later. Call this only when the value changes. It is true at
-    /// the start.
+    /// learns of a commit up to one tick later. Call this only when the value changes. It is true
+    /// at the start.
     pub fn set_has_readers(&self, has_readers: bool) {
         // After a stop, nothing is applied.
         let _ = self.completions.send(Completion::HasReaders(has_readers));

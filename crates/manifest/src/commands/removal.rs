@@ -83,8 +83,8 @@ pub(crate) fn delete_ended(machine: &mut Machine<'_>, command: &DeleteEnded) -> 
 /// Deletes a task that has ended, unless it has unresolved dependents. Returns whether
 /// it is gone.
 ///
-/// Its outputs may need several commands. The task stays until the last one, so no new task can take
-/// its id and lose its own outputs.
+/// Its outputs may need several commands. The task stays until the last one, so no new task can
+/// take its id and lose its own outputs.
 fn remove_task(machine: &mut Machine<'_>, row: &TaskRow, user: User<'_>, left: &mut usize) -> Result<bool, Fault> {
     let (task_id, group) = (&row.get_task().task_id, group_of(&row.get_task().principal));
     if dependents::are_unresolved(machine, row.sequence)? || !remove_outputs(machine, task_id, group, left)? {

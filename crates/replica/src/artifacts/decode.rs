@@ -87,8 +87,8 @@ impl Artifacts {
                     let used: Vec<usize> = sources.iter().map(|(number, _)| *number).collect();
                     match target.finish(Some(row.total_bytes), Some(&digest)) {
                         Ok(_) => break (target, used),
-                        // A fragment has valid checksums, but the wrong content. Most likely it is a
-                        // file on this disk. But a sender may have encoded any of them wrongly.
+                        // A fragment has valid checksums, but the wrong content. Most likely it is
+                        // a file on this disk. But a sender may have encoded any of them wrongly.
                         Err(error) => {
                             let left = suspects.get_or_insert_with(|| used.into_iter().rev().collect());
                             if suspect.is_some() {

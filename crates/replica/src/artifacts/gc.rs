@@ -106,8 +106,8 @@ impl GcLoop {
     }
 }
 
-/// Returns whether `handle_change` may delete a file. A new artifact frees none, and each round of a
-/// train job makes several.
+/// Returns whether `handle_change` may delete a file. A new artifact frees none, and each round of
+/// a train job makes several.
 fn may_free_files(change: &Change) -> bool {
     let frees = |row: ArtifactRow| row.state == ArtifactState::ARTIFACT_DELETING || row.generation > 0;
     change.table == Table::Artifact

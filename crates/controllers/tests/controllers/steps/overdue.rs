@@ -31,7 +31,8 @@ fn write_round(world: &mut World, phase: RoundPhase, missing: u64, more: Vec<Ass
     }
 }
 
-/// Writes an open round like `write_round`, with `(trainer, whether it has answered)` for each shard.
+/// Writes an open round like `write_round`, with `(trainer, whether it has answered)` for each
+/// shard.
 fn write_shards(world: &mut World, round: u64, shards: &[(u64, bool)]) {
     let accepted = shards.iter().filter(|(_, answered)| *answered).count() as u32;
     let row = RoundRow { opened_at_ms: CLUSTER_MS, accepted, ..round_row(round, RoundPhase::ROUND_OPEN) };
