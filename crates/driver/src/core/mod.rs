@@ -114,7 +114,7 @@ pub struct Core<L: LogStore> {
     sent_commit: BTreeMap<NodeId, Index>,
     /// Whether clients read the state of this replica, or wait for it.
     has_readers: bool,
-    /// Other replicas whose last message said that they have no readers.
+    /// Other replicas that have no readers, according to their last message.
     without_readers: BTreeSet<NodeId>,
     /// The log lacks entries that a leader assumes here. This replica does not vote until it
     /// restarts.

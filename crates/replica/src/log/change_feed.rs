@@ -64,7 +64,7 @@ struct State {
     /// Each wait of a client holds a clone.
     client_waits: Arc<()>,
     on_demand: Option<DemandCallback>,
-    /// Whether the last call of `on_demand` said false.
+    /// Whether `on_demand` was last called with false.
     is_idle: bool,
 }
 
