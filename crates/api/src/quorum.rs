@@ -42,7 +42,8 @@ async fn serve_poll(core: Arc<Core>, context: Context, poll: PollQuorumRequest) 
     let group = group_of(&context.identity.principal).to_owned();
     let id = LighthouseId { term, group, name: poll.lighthouse.clone() };
     if !core.lighthouses.contains(&id) {
-        let stored = read_membership(&core, &id, Consistency::LINEARIZABLE).await?;
+        let row = read_key(&core, &id, Consistency::LINEARIZABLE).await?;
+        let stored = row.map(|row| Membership::from_key(row.revision, &row.value)).unwrap_or_default();
         core.lighthouses.add(&id, stored)?;
     }
     if let Some(draft) = receive(&core, &id, &poll)? {
@@ -52,6 +53,9 @@ async fn serve_poll(core: Arc<Core>, context: Context, poll: PollQuorumRequest) 
         // The endpoint must repeat the request well before it expires.
         let wait = QUORUM_WAIT_MAX.min(Duration::from_millis(poll.get_settings().heartbeat_timeout_ms / 4));
         response.quorum = wait_for_answer(&core, &id, request, wait).await?.map(Arc::unwrap_or_clone).into();
+    } else {
+        // A step may take longer than a lease. The next quorum should still find one.
+        core.ports.cluster.keep_read_lease(term);
     }
     Ok(response)
 }
@@ -84,9 +88,12 @@ async fn form(core: &Core, context: &Context, id: &LighthouseId, draft: Draft) -
 /// Returns the draft's number, once the key has its members and this replica still leads.
 async fn confirm(core: &Core, context: &Context, id: &LighthouseId, draft: &Draft) -> Answer<u64> {
     if let Some(number) = draft.number {
-        confirm_leader(core, id.term).await?;
+        // This issues no number, so a wrong clock can't give one to two memberships.
+        if !core.ports.cluster.keep_read_lease(id.term) {
+            confirm_leader(core, id.term).await?;
+        }
         // A user or a deposed leader may have written the key. The next leader needs the real members.
-        if read_membership(core, id, Consistency::LOCAL).await?.number == number {
+        if read_key(core, id, Consistency::LOCAL).await?.is_some_and(|row| row.revision == number) {
             return Ok(number);
         }
     }
@@ -114,10 +121,9 @@ async fn wait_for_answer(
     core.lighthouses.with(id, |hosted, _| hosted.lighthouse.answer(request))
 }
 
-async fn read_membership(core: &Core, id: &LighthouseId, consistency: Consistency) -> Answer<Membership> {
+async fn read_key(core: &Core, id: &LighthouseId, consistency: Consistency) -> Answer<Option<KvRow>> {
     let view = read(core, consistency).await?;
-    let row = views::kv(&*view.rows, &id.key())?;
-    Ok(row.map(|row| Membership::from_key(row.revision, &row.value)).unwrap_or_default())
+    Ok(views::kv(&*view.rows, &id.key())?)
 }
 
 /// Returns the term in which this replica believes that it leads.

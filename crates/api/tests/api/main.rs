@@ -13,6 +13,7 @@ mod keep_alives;
 mod liveness;
 mod logs;
 mod nodes;
+mod quorums;
 mod replica;
 mod reworded;
 mod sessions;

@@ -53,6 +53,13 @@ pub struct State {
     /// This member is a learner that never catches up. 0: none.
     pub lagging_learner: u64,
     pub lacks_disk_space: bool,
+    pub has_read_lease: bool,
+    /// Calls of `keep_read_lease`.
+    pub lease_checks: usize,
+    /// Calls of `verify_leader`.
+    pub verifications: usize,
+    /// `verify_leader` fails, although this replica believes that it leads.
+    pub is_deposed: bool,
 }
 
 pub struct Replica {
@@ -407,7 +414,14 @@ impl Cluster for Replica {
         done(self.leads());
     }
     fn verify_leader(&self, done: Callback<u64>) {
-        done(self.leads().map(|()| 1));
+        self.state().verifications += 1;
+        let is_deposed = self.state().is_deposed;
+        done(if is_deposed { Err(CallError::NotLeader { leader: 0 }) } else { self.leads().map(|()| 1) });
+    }
+    fn keep_read_lease(&self, _: u64) -> bool {
+        let mut state = self.state();
+        state.lease_checks += 1;
+        state.has_read_lease
     }
     fn barrier(&self, done: Callback<u64>) {
         done(self.leads().map(|()| 1));

@@ -101,7 +101,7 @@ pub struct Config {
     /// and after the start. The read leases of all replicas rely on it, so only tests turn it off.
     pub hold_votes: bool,
     /// How long a leader may serve reads without asking a quorum, in milliseconds. The time starts
-    /// when the leader sends the last question that a quorum answers. 0 turns read leases off. The
+    /// when the leader sends the last question that a quorum answers. 0 turns lease reads off. The
     /// maximum is [`Config::lease_max_ms`].
     pub lease_ms: u64,
     /// Registry of the driver's metrics.

@@ -8,6 +8,7 @@
 //! it was sent: its index may miss what was acknowledged before a later read began.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,9 +54,11 @@ pub(crate) struct Reads {
     pub change_feed: ChangeFeed,
     pub clock: Arc<dyn Clock>,
     pub staleness: Staleness,
-    /// Duration of a read lease. 0: read leases are off.
+    /// Duration of a read lease. 0: lease reads are off, and only `keep_lease` uses a lease.
     pub lease_ms: u64,
     pub lease: Mutex<Option<ReadLease>>,
+    /// Whether `keep_lease` waits for a quorum.
+    pub is_renewing: AtomicBool,
     pub follower_reads: Mutex<FollowerReads>,
     pub metrics: Metrics,
 }
@@ -96,6 +99,22 @@ impl Reads {
         self.handle.read(Box::new(move |index| done(index.map_err(read_failed))));
     }
 
+    /// Implements `ports::Cluster::keep_read_lease`.
+    pub(crate) fn keep_lease(self: &Arc<Self>, term: u64) -> bool {
+        let before = self.handle.status();
+        if before.role != Role::Leader || before.term != term {
+            return false;
+        }
+        let started_ms = self.clock.boottime_ms();
+        let is_fresh = self.has_lease(&before, started_ms + self.granted_ms(&before) / 2);
+        let is_valid = is_fresh || self.has_lease(&before, started_ms);
+        if !is_fresh && !self.is_renewing.swap(true, Ordering::AcqRel) {
+            let this = self.clone();
+            self.renew_lease(before, started_ms, Box::new(move |_| this.is_renewing.store(false, Ordering::Release)));
+        }
+        is_valid
+    }
+
     /// Returns the number of reads that wait for the next request to the leader.
     pub(crate) fn waiting(&self) -> usize {
         self.follower_reads.lock().waiting.len()
@@ -127,19 +146,37 @@ impl Reads {
         // The status was read after this call began and before the rows. If another leader was
         // elected since then, its writes are concurrent with this read, which need not see them.
         let started_ms = self.clock.boottime_ms();
-        let is_valid = self.lease.lock().as_ref().is_some_and(|lease| lease.is_valid(&before, started_ms));
-        if is_valid {
+        if self.has_lease(&before, started_ms) {
             self.metrics.lease_reads.inc();
             return done(Ok(self.view_now(0)));
         }
         let (this, started_us) = (self.clone(), self.clock.monotonic_us());
-        self.read_index(Box::new(move |index| {
+        let serve: Callback<u64> = Box::new(move |index| {
             this.metrics.quorum_reads.record(&*this.clock, started_us, index.is_ok());
+            done(index.map(|_| this.view_now(0)));
+        });
+        self.renew_lease(before, started_ms, serve);
+    }
+
+    fn has_lease(&self, status: &Status, at_ms: u64) -> bool {
+        self.lease.lock().as_ref().is_some_and(|lease| lease.is_valid(status, at_ms))
+    }
+
+    /// Returns the duration of a new lease. Another replica may have a shorter election timeout.
+    fn granted_ms(&self, status: &Status) -> u64 {
+        match self.lease_ms {
+            0 => status.lease_max_ms,
+            wanted => wanted.min(status.lease_max_ms),
+        }
+    }
+
+    /// Like `read_index`, and keeps the lease that the quorum grants. It starts at `started_ms`.
+    fn renew_lease(self: &Arc<Self>, before: Arc<Status>, started_ms: u64, done: Callback<u64>) {
+        let this = self.clone();
+        self.read_index(Box::new(move |index| {
             if index.is_ok() {
                 let after = this.handle.status();
-                // Another replica may have a shorter election timeout.
-                let lease_ms = this.lease_ms.min(after.lease_max_ms);
-                let granted = ReadLease::granted(&before, &after, started_ms, lease_ms);
+                let granted = ReadLease::granted(&before, &after, started_ms, this.granted_ms(&after));
                 let mut lease = this.lease.lock();
                 let known = lease.take();
                 *lease = match granted {
@@ -147,7 +184,7 @@ impl Reads {
                     None => known,
                 };
             }
-            done(index.map(|_| this.view_now(0)));
+            done(index);
         }));
     }
 

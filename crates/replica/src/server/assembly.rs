@@ -264,6 +264,7 @@ pub(crate) fn assemble<D: Disk, R>(
         staleness,
         lease_ms,
         lease: Mutex::new(None),
+        is_renewing: AtomicBool::new(false),
         follower_reads: Mutex::new(FollowerReads::default()),
         metrics,
     });

@@ -172,6 +172,10 @@ impl Cluster for ReplicaCluster {
         }));
     }
 
+    fn keep_read_lease(&self, term: u64) -> bool {
+        self.replica.reads.keep_lease(term)
+    }
+
     fn barrier(&self, done: Callback<u64>) {
         self.verify_leader(done);
     }

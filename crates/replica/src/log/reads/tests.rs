@@ -97,6 +97,7 @@ fn fixture(lease_ms: u64) -> Fixture {
         staleness: Staleness::new(1_000, 0),
         lease_ms,
         lease: Mutex::new(None),
+        is_renewing: AtomicBool::new(false),
         follower_reads: Mutex::new(FollowerReads::default()),
         metrics: Metrics::new(&Registry::new()),
     });
@@ -299,6 +300,46 @@ fn a_lease_read_needs_a_leader_with_a_valid_lease() {
     fixture.group.status.lock().transferred = true;
     fixture.read("c", Freshness::Lease);
     assert_eq!(fixture.answered(), [], "leadership is being transferred, so a quorum must confirm the read");
+}
+
+#[test]
+fn a_kept_lease_is_renewed_before_it_expires_although_lease_reads_are_off() {
+    let fixture = fixture(0);
+    fixture.led_by(1);
+    let term = fixture.group.status.lock().term;
+    // Returns whether the lease is valid, and the number of open quorum reads.
+    let keep = || {
+        let is_valid = fixture.reads.keep_lease(term);
+        (is_valid, fixture.group.quorum_reads.lock().len())
+    };
+    assert_eq!([keep(), keep()], [(false, 1); 2], "one renewal runs at a time");
+    fixture.confirm_quorum_read();
+    fixture.advance(LEASE_MS / 2 - 1);
+    assert_eq!(keep(), (true, 0));
+    fixture.read("a", Freshness::Lease);
+    assert!(matches!(fixture.answered()[..], [("a", Err(CallError::Precondition(_)))]));
+    fixture.advance(1);
+    assert_eq!(keep(), (true, 1));
+    fixture.advance(LEASE_MS / 2);
+    assert_eq!(keep(), (false, 1), "it has expired, and no quorum has answered");
+    fixture.confirm_quorum_read();
+    assert_eq!(keep(), (true, 1), "the new lease began before the quorum was asked");
+}
+
+#[test]
+fn a_kept_lease_counts_only_for_its_term_and_until_a_transfer() {
+    let fixture = fixture(0);
+    fixture.led_by(1);
+    let term = fixture.group.status.lock().term;
+    assert!(!fixture.reads.keep_lease(term));
+    fixture.confirm_quorum_read();
+    assert!(fixture.reads.keep_lease(term) && !fixture.reads.keep_lease(term - 1));
+    fixture.led_by(1);
+    assert!(!fixture.reads.keep_lease(term) && !fixture.reads.keep_lease(term + 1));
+    fixture.confirm_quorum_read();
+    assert!(fixture.reads.keep_lease(term + 1));
+    fixture.group.status.lock().transferred = true;
+    assert!(!fixture.reads.keep_lease(term + 1));
 }
 
 #[test]

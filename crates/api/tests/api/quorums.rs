@@ -1,0 +1,55 @@
+use grpcio::RpcStatusCode;
+use raftgrid_proto::v1::*;
+use raftgrid_rpc::methods::QUORUM_POLL;
+
+use crate::replica::*;
+
+fn empty_poll() -> PollQuorumRequest {
+    let settings = QuorumSettings { min_members: 1, heartbeat_timeout_ms: 3_600_000, ..QuorumSettings::default() };
+    PollQuorumRequest { lighthouse: "job".to_owned(), settings: Some(settings).into(), ..PollQuorumRequest::default() }
+}
+
+/// Returns a call of the only member.
+fn request(sequence: u64) -> PollQuorumRequest {
+    let mut poll = empty_poll();
+    poll.mut_request().set_sequence(sequence);
+    poll.mut_request().mut_member().set_replica_id("a".to_owned());
+    poll
+}
+
+/// Returns the number of the quorum, and how often the replica asked a majority for it.
+fn form(node: &TestServer, poll: &PollQuorumRequest) -> (u64, usize) {
+    let response = node.call(&QUORUM_POLL, poll).expect("it leads");
+    (response.get_quorum().number, std::mem::take(&mut node.replica.state().verifications))
+}
+
+#[test]
+fn only_an_unchanged_quorum_relies_on_the_read_lease() {
+    let node = start(1, 1);
+    node.replica.state().has_read_lease = true;
+    let (first, verifications) = form(&node, &request(1));
+    assert!(first > 0 && verifications == 1, "a new membership: {first}, {verifications}");
+    assert_eq!(form(&node, &request(2)), (first, 0));
+    assert_eq!(form(&node, &PollQuorumRequest { term: 7, ..request(3) }), (0, 1), "it only returns its term");
+
+    let mut put = Command::new();
+    put.set_kv_put(KvPut { key: b"lighthouses/job".to_vec(), value: b"b".to_vec(), ..KvPut::default() });
+    node.replica.apply(put);
+    let (second, verifications) = form(&node, &request(3));
+    assert!(second > first && verifications == 1, "a changed key: {second}, {verifications}");
+
+    node.replica.state().has_read_lease = false;
+    assert_eq!(form(&node, &request(4)), (second, 1));
+    node.replica.state().is_deposed = true;
+    let refused = node.call(&QUORUM_POLL, &request(5)).expect_err("a deposed leader must not answer");
+    assert_eq!(refused.code(), RpcStatusCode::UNAVAILABLE);
+    node.replica.state().is_deposed = false;
+    assert_eq!(form(&node, &request(5)), (second, 1), "the failed draft doesn't block the next one");
+}
+
+#[test]
+fn heartbeats_keep_the_read_lease() {
+    let node = start(1, 1);
+    assert_eq!(form(&node, &empty_poll()), (0, 0));
+    assert_eq!(node.replica.state().lease_checks, 1);
+}
