@@ -8,10 +8,11 @@ use std::time::Instant;
 use futures::channel::oneshot;
 use parking_lot::Mutex;
 use raftgrid_proto::groups::key_prefix;
-use raftgrid_quorum::{Lighthouse, Membership};
+use raftgrid_quorum::{Draft, Lighthouse, Membership};
 
+use crate::clock::unix_ms;
 use crate::failure::{exhausted, Answer, Failure};
-use crate::limits::{GROUP_LIGHTHOUSES_MAX, LIGHTHOUSES_MAX, LIGHTHOUSE_IDLE, QUORUM_POLLS_MAX};
+use crate::limits::{GROUP_LIGHTHOUSES_MAX, LIGHTHOUSES_MAX, LIGHTHOUSE_IDLE, QUORUM_POLLS_MAX, QUORUM_STREAMS_MAX};
 use crate::pool::Gate;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,6 +55,8 @@ impl Hosted {
 
 pub(crate) struct Lighthouses {
     pub(crate) polls: Gate,
+    /// Separate from `polls`, so that idle streams don't block heartbeats.
+    pub(crate) streams: Gate,
     started: Instant,
     hosted: Mutex<BTreeMap<LighthouseId, Hosted>>,
 }
@@ -61,7 +64,8 @@ pub(crate) struct Lighthouses {
 impl Lighthouses {
     pub(crate) fn new() -> Self {
         let polls = Gate::new("polls of lighthouses", QUORUM_POLLS_MAX);
-        Self { polls, started: Instant::now(), hosted: Mutex::default() }
+        let streams = Gate::new("streams of lighthouses", QUORUM_STREAMS_MAX);
+        Self { polls, streams, started: Instant::now(), hosted: Mutex::default() }
     }
 
     pub(crate) fn contains(&self, id: &LighthouseId) -> bool {
@@ -106,6 +110,32 @@ impl Lighthouses {
     }
 }
 
+/// Gives up the draft of a lighthouse when it is dropped. Access control drops the handler of a
+/// stream at any point, and a draft that stays would block all further quorums.
+pub(crate) struct DraftGuard<'a> {
+    pub(crate) lighthouses: &'a Lighthouses,
+    pub(crate) id: &'a LighthouseId,
+}
+
+impl DraftGuard<'_> {
+    /// Makes the draft a quorum, and wakes the polls that wait.
+    pub(crate) fn finish(self, draft: Draft, number: u64) -> Answer<()> {
+        let (lighthouses, id) = (self.lighthouses, self.id);
+        std::mem::forget(self);
+        let _woken = lighthouses.with(id, |hosted, now_us| {
+            hosted.lighthouse.finish(now_us, unix_ms(), draft, number);
+            hosted.take_polls()
+        })?;
+        Ok(())
+    }
+}
+
+impl Drop for DraftGuard<'_> {
+    fn drop(&mut self) {
+        let _ = self.lighthouses.with(self.id, |hosted, _| hosted.lighthouse.abort());
+    }
+}
+
 /// Makes room for a lighthouse of `group`, and returns the one that had its place.
 ///
 /// If all places are taken, the largest group loses its least recently used lighthouse. It must keep
@@ -135,6 +165,8 @@ pub(crate) fn leader_changed() -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use raftgrid_proto::v1::PollQuorumRequest;
+
     use super::*;
 
     fn id(term: u64, group: &str, name: usize) -> LighthouseId {
@@ -151,6 +183,25 @@ mod tests {
         assert!(add(id(1, "b", 0)));
         assert!(add(id(2, "a", GROUP_LIGHTHOUSES_MAX)), "a new term forgets the others");
         assert!(!lighthouses.contains(&id(1, "b", 0)));
+    }
+
+    #[test]
+    fn a_dropped_handler_gives_up_its_draft() {
+        let (lighthouses, id) = (Lighthouses::new(), id(1, "a", 1));
+        lighthouses.add(&id, Membership::default()).expect("there is room");
+        let mut poll = PollQuorumRequest::new();
+        poll.mut_settings().set_heartbeat_timeout_ms(1_000);
+        poll.mut_request().mut_member().set_replica_id("a".to_owned());
+        let begins = || {
+            let draft = lighthouses.with(&id, |hosted, _| {
+                hosted.lighthouse.receive(0, &poll).expect("there is room");
+                hosted.lighthouse.begin(0)
+            });
+            draft.expect("it is hosted").is_some()
+        };
+        assert_eq!([begins(), begins()], [true, false]);
+        drop(DraftGuard { lighthouses: &lighthouses, id: &id });
+        assert!(begins());
     }
 
     #[test]

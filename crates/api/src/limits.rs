@@ -152,6 +152,8 @@ pub const GROUP_LIGHTHOUSES_MAX: usize = 256;
 pub const LIGHTHOUSE_IDLE: Duration = Duration::from_secs(60);
 /// Concurrent polls of lighthouses.
 pub const QUORUM_POLLS_MAX: usize = 16_384;
+/// Open streams of polls. An endpoint keeps one for each of its members.
+pub const QUORUM_STREAMS_MAX: usize = 16_384;
 /// Longest wait of a poll for its quorum. The endpoint then checks that its caller still waits.
 pub const QUORUM_WAIT_MAX: Duration = Duration::from_millis(500);
 

@@ -6,9 +6,11 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use futures::future::select;
+use futures::future::{select, BoxFuture};
+use futures::{FutureExt, TryStreamExt};
+use grpcio::RequestStream;
 use raftgrid_manifest::views;
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::*;
@@ -17,42 +19,99 @@ use raftgrid_quorum::{check_poll, Draft, Full, Membership};
 use raftgrid_rpc::methods;
 use raftgrid_rpc::status::status;
 
+use crate::access::{authorize, Method};
 use crate::calls::{ask, propose, read, read_at, sleep};
-use crate::clock::unix_ms;
 use crate::context::{Context, Core};
 use crate::failure::{exhausted, Answer, Failure};
-use crate::lighthouses::{leader_changed, LighthouseId};
+use crate::lighthouses::{leader_changed, DraftGuard, LighthouseId};
 use crate::limits::QUORUM_WAIT_MAX;
 use crate::router::Router;
+use crate::streams::Outgoing;
 
 /// Polls are not forwarded, because each would occupy a thread of the follower while it waits.
 pub(crate) fn register(router: Router) -> Router {
-    router.local(&methods::QUORUM_POLL, serve_poll)
+    router.local(&methods::QUORUM_POLL, serve_call).conversation(&methods::QUORUM_POLL_STREAM, serve_stream)
 }
 
-async fn serve_poll(core: Arc<Core>, context: Context, poll: PollQuorumRequest) -> Answer<PollQuorumResponse> {
-    check_poll(&poll).map_err(|why| status(grpcio::RpcStatusCode::INVALID_ARGUMENT, why))?;
+async fn serve_call(core: Arc<Core>, context: Context, poll: PollQuorumRequest) -> Answer<PollQuorumResponse> {
+    serve_poll(&core, &context, &poll, &mut Alarm::default()).await
+}
+
+type Polls = RequestStream<PollQuorumRequest>;
+type Sink = Outgoing<PollQuorumResponse>;
+
+async fn serve_stream(
+    core: Arc<Core>,
+    context: Context,
+    mut polls: Polls,
+    mut sink: Sink,
+) -> (Polls, Sink, Answer<()>) {
+    let answer = answer_polls(&core, &context, &mut polls, &mut sink).await;
+    (polls, sink, answer)
+}
+
+async fn answer_polls(core: &Core, context: &Context, polls: &mut Polls, sink: &mut Sink) -> Answer<()> {
+    let _permit = core.lighthouses.streams.admit()?;
+    let mut alarm = Alarm::default();
+    while let Ok(Some(poll)) = polls.try_next().await {
+        let grant = authorize(core, context, Method::from(&methods::QUORUM_POLL), &poll).await?;
+        let answer = serve_poll(core, context, &poll, &mut alarm).await;
+        let response = grant.finish(core, context, answer).await?;
+        sink.feed(response).await?;
+        sink.flush().await?;
+    }
+    Ok(())
+}
+
+/// The timer for all polls of a stream. A timer can't be cancelled, so one for each poll would wake
+/// the timer's thread for each poll.
+#[derive(Default)]
+struct Alarm {
+    pending: Option<(Instant, BoxFuture<'static, ()>)>,
+}
+
+impl Alarm {
+    /// If the caller stops waiting, the timer remains for the next call.
+    async fn wait(&mut self, core: &Core, time: Duration) {
+        let deadline = Instant::now() + time;
+        if let Some((_, earlier)) = self.pending.as_mut().filter(|(due, _)| *due <= deadline) {
+            earlier.await;
+        }
+        let timer = sleep(core, deadline.saturating_duration_since(Instant::now())).boxed();
+        let (_, timer) = self.pending.insert((deadline, timer));
+        timer.await;
+        self.pending = None;
+    }
+}
+
+async fn serve_poll(
+    core: &Core,
+    context: &Context,
+    poll: &PollQuorumRequest,
+    alarm: &mut Alarm,
+) -> Answer<PollQuorumResponse> {
+    check_poll(poll).map_err(|why| status(grpcio::RpcStatusCode::INVALID_ARGUMENT, why))?;
     let _permit = core.lighthouses.polls.admit()?;
-    let term = leading_term(&core)?;
+    let term = leading_term(core)?;
     let mut response = PollQuorumResponse { term, ..PollQuorumResponse::default() };
     if poll.term != term {
-        confirm_leader(&core, term).await?;
+        confirm_leader(core, term).await?;
         return Ok(response);
     }
     let group = group_of(&context.identity.principal).to_owned();
     let id = LighthouseId { term, group, name: poll.lighthouse.clone() };
     if !core.lighthouses.contains(&id) {
-        let row = read_key(&core, &id, Consistency::LINEARIZABLE).await?;
+        let row = read_key(core, &id, Consistency::LINEARIZABLE).await?;
         let stored = row.map(|row| Membership::from_key(row.revision, &row.value)).unwrap_or_default();
         core.lighthouses.add(&id, stored)?;
     }
-    if let Some(draft) = receive(&core, &id, &poll)? {
-        form(&core, &context, &id, draft).await?;
+    if let Some(draft) = receive(core, &id, poll)? {
+        form(core, context, &id, draft).await?;
     }
     if let Some(request) = poll.request.as_ref() {
         // The endpoint must repeat the request well before it expires.
         let wait = QUORUM_WAIT_MAX.min(Duration::from_millis(poll.get_settings().heartbeat_timeout_ms / 4));
-        response.quorum = wait_for_answer(&core, &id, request, wait).await?.map(Arc::unwrap_or_clone).into();
+        response.quorum = wait_for_answer(core, &id, request, alarm, wait).await?.map(Arc::unwrap_or_clone).into();
     } else {
         // A step may take longer than a lease. The next quorum should still find one.
         core.ports.cluster.keep_read_lease(term);
@@ -71,18 +130,9 @@ fn receive(core: &Core, id: &LighthouseId, poll: &PollQuorumRequest) -> Answer<O
 }
 
 async fn form(core: &Core, context: &Context, id: &LighthouseId, draft: Draft) -> Answer<()> {
-    let confirmed = confirm(core, context, id, &draft).await;
-    let (outcome, _woken) = core.lighthouses.with(id, |hosted, now_us| match confirmed {
-        Ok(number) => {
-            hosted.lighthouse.finish(now_us, unix_ms(), draft, number);
-            (Ok(()), hosted.take_polls())
-        }
-        Err(failure) => {
-            hosted.lighthouse.abort();
-            (Err(failure), Vec::new())
-        }
-    })?;
-    outcome
+    let guard = DraftGuard { lighthouses: &core.lighthouses, id };
+    let number = confirm(core, context, id, &draft).await?;
+    guard.finish(draft, number)
 }
 
 /// Returns the draft's number, once the key has its members and this replica still leads.
@@ -108,6 +158,7 @@ async fn wait_for_answer(
     core: &Core,
     id: &LighthouseId,
     request: &QuorumRequest,
+    alarm: &mut Alarm,
     wait: Duration,
 ) -> Answer<Option<Arc<FormedQuorum>>> {
     let found =
@@ -116,7 +167,7 @@ async fn wait_for_answer(
         Ok(quorum) => return Ok(Some(quorum)),
         Err(next_quorum) => next_quorum,
     };
-    let timeout = pin!(sleep(core, wait));
+    let timeout = pin!(alarm.wait(core, wait));
     let _ = select(next_quorum, timeout).await;
     core.lighthouses.with(id, |hosted, _| hosted.lighthouse.answer(request))
 }

@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::executor::block_on;
 use parking_lot::{Mutex, MutexGuard};
 use protobuf::Message;
-use raftgrid_rpc::answer::{ask, ask_now};
+use raftgrid_rpc::answer::ask_now;
 use raftgrid_rpc::channel::{api_channel, bulk_api_channel, is_loopback, slow_api_channel};
 use raftgrid_rpc::grpcio::{CallOption, Client as Stub, Environment, MetadataBuilder};
 use raftgrid_rpc::methods::Rpc;
@@ -86,7 +85,11 @@ impl Client {
 
     /// Returns the options of a call to `endpoint`.
     pub(crate) fn call_option(&self, endpoint: &str, timeout: Duration) -> CallOption {
-        let option = CallOption::default().timeout(timeout);
+        self.option_without_deadline(endpoint).timeout(timeout)
+    }
+
+    pub(crate) fn option_without_deadline(&self, endpoint: &str) -> CallOption {
+        let option = CallOption::default();
         let is_private = || self.inner.config.trust.is_some() || is_loopback(endpoint);
         let Some(token) = self.token.as_ref().filter(|_| is_private()) else { return option };
         let mut headers = MetadataBuilder::with_capacity(1);
@@ -167,27 +170,8 @@ impl Client {
         request: &Req,
         timeout: Duration,
     ) -> Result<Resp, ClientError> {
-        block_on(self.call_once_async(rpc, request, timeout))
-    }
-
-    /// Like `call_once`, but doesn't block. So a gRPC thread may run it.
-    pub async fn call_once_async<Req: Message, Resp: Message + Unpin>(
-        &self,
-        rpc: &Rpc<Req, Resp>,
-        request: &Req,
-        timeout: Duration,
-    ) -> Result<Resp, ClientError> {
         let endpoint = self.preferred();
-        // The call keeps its connection, even if `replace_trust` drops the client's.
-        let stub = self.stub(&endpoint);
-        let started = ask(&stub, &rpc.method, request, self.call_option(&endpoint, timeout));
-        let answer = match started {
-            Ok(call) => call.await,
-            Err(error) => Err(error),
-        };
-        answer
-            .map_err(|error| ClientError::from_rpc(&endpoint, error))
-            .inspect_err(|error| self.note_failure(&endpoint, error))
+        self.call_on(&endpoint, rpc, request, timeout).inspect_err(|error| self.note_failure(&endpoint, error))
     }
 
     /// Makes one attempt, at this endpoint (host:port).

@@ -4,7 +4,7 @@
 //! All attempts of a call have the same request id, so a retry is safe. No attempt starts after the
 //! deadline of its call.
 //!
-//! Don't call it on a gRPC completion thread: it would block.
+//! Don't call it on a gRPC completion thread: it would block. Only [`CallStreams`] doesn't.
 
 mod access_file;
 mod artifact;
@@ -12,6 +12,7 @@ mod auth;
 mod backup;
 mod balance;
 mod call;
+mod call_streams;
 mod cluster;
 mod config;
 mod endpoints;
@@ -33,6 +34,7 @@ pub use access_file::{AccessFile, AccessFileError};
 pub use artifact::{ArtifactHead, Upload};
 pub use backup::BackupTarget;
 pub use call::{request_id, Client};
+pub use call_streams::CallStreams;
 pub use config::ClientConfig;
 pub use error::ClientError;
 pub use handshake::HandshakeProblem;

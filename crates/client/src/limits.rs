@@ -6,6 +6,8 @@ use raftgrid_proto::limits::{CHUNK_BYTES_MAX, SLOW_CHUNK_BYTES};
 
 /// Endpoints that are remembered. Further ones are ignored.
 pub const ENDPOINTS_MAX: usize = 32;
+/// Idle streams that `CallStreams` keeps. Further ones are closed.
+pub const IDLE_STREAMS_MAX: usize = 512;
 /// Timeout of one attempt, unless the caller sets another. A stopped replica doesn't answer at all.
 pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// First pause after all endpoints were tried once.

@@ -5,24 +5,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::channel::oneshot;
-use futures::executor::block_on;
 use parking_lot::{Condvar, Mutex};
-use raftgrid_client::{Client, ClientError};
+use raftgrid_client::{CallStreams, Client, ClientError};
 use raftgrid_proto::torchft::QuorumMember;
-use raftgrid_proto::v1::{FormedQuorum, PollQuorumRequest, QuorumRequest};
+use raftgrid_proto::v1::{FormedQuorum, PollQuorumRequest, PollQuorumResponse, QuorumRequest};
 use raftgrid_quorum::limits::MEMBERS_MAX;
 use raftgrid_quorum::Session;
-use raftgrid_rpc::methods::QUORUM_POLL;
+use raftgrid_rpc::methods::{QUORUM_POLL, QUORUM_POLL_STREAM};
 use slog::{info, warn, Logger};
 
 /// Pause between two polls with heartbeats. They also make the leader look at its timeouts.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause between two attempts to find the leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
-/// Timeout of a poll with heartbeats. After it, the next replica is tried.
+/// Timeout of a poll with heartbeats. After it, all polls try the next replica.
 const HEARTBEAT_POLL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout of a poll with a request, which the leader holds for up to half a second.
-const REQUEST_POLL_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Failed attempts in a row after which the log says so. An election takes fewer.
 const QUIET_FAILURES: u64 = 200;
 /// Failed attempts after which the waiting calls try again.
@@ -31,6 +28,8 @@ const FAILURES_PER_WAKE: u64 = 20;
 pub(crate) struct Relay {
     pub(crate) logger: Logger,
     client: Client,
+    /// For the polls with a request.
+    streams: CallStreams<PollQuorumRequest, PollQuorumResponse>,
     /// Has the name and the settings.
     template: PollQuorumRequest,
     endpoint: u64,
@@ -47,6 +46,7 @@ impl Relay {
     pub(crate) fn new(client: Client, template: PollQuorumRequest, logger: Logger) -> Self {
         Self {
             logger,
+            streams: CallStreams::new(client.clone(), &QUORUM_POLL_STREAM),
             client,
             template,
             endpoint: uuid::Uuid::new_v4().as_u64_pair().1,
@@ -75,10 +75,21 @@ impl Relay {
 
     /// Makes one attempt. `None`: there is no quorum yet.
     pub(crate) async fn poll(&self, poll: &mut PollQuorumRequest) -> Result<Option<FormedQuorum>, ClientError> {
-        let timeout = if poll.has_request() { REQUEST_POLL_TIMEOUT } else { HEARTBEAT_POLL_TIMEOUT };
         self.session.lock().prepare(poll);
-        let response = self.client.call_once_async(&QUORUM_POLL, &*poll, timeout).await?;
+        let response = self.streams.call_once(poll.clone()).await?;
         Ok(self.session.lock().accept(poll, response))
+    }
+
+    /// Makes one attempt. Its timeout also protects the polls on streams, which have none.
+    fn poll_with_heartbeats(&self, ids: &BTreeSet<String>) -> Result<(), ClientError> {
+        let mut poll = self.template.clone();
+        poll.heartbeats = ids.iter().cloned().collect();
+        self.session.lock().prepare(&mut poll);
+        let response = self.client.call_once(&QUORUM_POLL, &poll, HEARTBEAT_POLL_TIMEOUT);
+        self.streams.end_others();
+        let response = response?;
+        self.session.lock().accept(&poll, response);
+        Ok(())
     }
 
     /// Makes the thread for heartbeats look for the leader soon, and waits until it has found one.
@@ -94,9 +105,7 @@ impl Relay {
         let mut failures = 0_u64;
         loop {
             let ids = std::mem::take(&mut *self.heard.lock());
-            let mut poll = self.template.clone();
-            poll.heartbeats = ids.iter().cloned().collect();
-            let outcome = block_on(self.poll(&mut poll));
+            let outcome = self.poll_with_heartbeats(&ids);
             let has_leader = outcome.is_ok();
             let is_searching = matches!(outcome, Err(ClientError::Unavailable { .. }));
             match outcome {

@@ -159,6 +159,7 @@ methods! {
     KV_RENEW_LEASE [Write]: Unary "/raftgrid.v1.KvService/RenewLease" (RenewLeaseRequest) -> RenewLeaseResponse;
 
     QUORUM_POLL [Write]: Unary "/raftgrid.v1.QuorumService/Poll" (PollQuorumRequest) -> PollQuorumResponse;
+    QUORUM_POLL_STREAM [Write]: Duplex "/raftgrid.v1.QuorumService/PollStream" (PollQuorumRequest) -> PollQuorumResponse;
     TORCHFT_QUORUM [OtherPort]: Unary "/torchft.LighthouseService/Quorum" (torchft::LighthouseQuorumRequest) -> torchft::LighthouseQuorumResponse;
     TORCHFT_HEARTBEAT [OtherPort]: Unary "/torchft.LighthouseService/Heartbeat" (torchft::LighthouseHeartbeatRequest) -> torchft::LighthouseHeartbeatResponse;
 

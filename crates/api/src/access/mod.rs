@@ -29,7 +29,9 @@ use std::pin::pin;
 use futures::future::{select, Either};
 use grpcio::{MethodType, RpcStatusCode};
 use raftgrid_proto::v1::{AccessRole, CallerIdentity, Consistency, ProofKind};
-use raftgrid_rpc::methods::{Rpc, ETCD_CAMPAIGN, ETCD_LOCK, GET_ARTIFACT, GET_MODEL, HEARTBEAT, STREAM_LOGS};
+use raftgrid_rpc::methods::{
+    Rpc, ETCD_CAMPAIGN, ETCD_LOCK, GET_ARTIFACT, GET_MODEL, HEARTBEAT, QUORUM_POLL_STREAM, STREAM_LOGS,
+};
 use raftgrid_rpc::rule::{role_name, Need, Rule};
 use raftgrid_rpc::token::Token;
 
@@ -211,12 +213,14 @@ impl Grant {
         let is_download =
             [GET_MODEL.method.name, GET_ARTIFACT.method.name, STREAM_LOGS.method.name].contains(&self.method.path);
         let waits_for_turn = [ETCD_LOCK.method.name, ETCD_CAMPAIGN.method.name].contains(&self.method.path);
+        let is_lighthouse = self.method.path == QUORUM_POLL_STREAM.method.name;
         let (kind, total) = match self.method.ty {
             MethodType::Unary if waits_for_turn => ("watches", limits::WATCHES_MAX),
             MethodType::Unary => return Ok(()),
             MethodType::ClientStreaming => ("uploads", limits::UPLOADS_MAX),
             MethodType::ServerStreaming if is_download => ("downloads", limits::DOWNLOADS_MAX),
             MethodType::ServerStreaming => ("watches", limits::WATCHES_MAX),
+            MethodType::Duplex if is_lighthouse => ("streams of lighthouses", limits::QUORUM_STREAMS_MAX),
             MethodType::Duplex => ("streams", limits::SESSIONS_MAX),
         };
         self._share = Some(core.access.shares.take(kind, owner, total / 2)?);

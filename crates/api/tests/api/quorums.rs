@@ -1,6 +1,9 @@
-use grpcio::RpcStatusCode;
+use futures::executor::block_on;
+use futures::{SinkExt, TryStreamExt};
+use grpcio::{RpcStatusCode, WriteFlags};
+use raftgrid_client::{CallStreams, ClientConfig, ClientError};
 use raftgrid_proto::v1::*;
-use raftgrid_rpc::methods::QUORUM_POLL;
+use raftgrid_rpc::methods::{QUORUM_POLL, QUORUM_POLL_STREAM};
 
 use crate::replica::*;
 
@@ -52,4 +55,32 @@ fn heartbeats_keep_the_read_lease() {
     let node = start(1, 1);
     assert_eq!(form(&node, &empty_poll()), (0, 0));
     assert_eq!(node.replica.state().lease_checks, 1);
+}
+
+#[test]
+fn each_poll_of_a_stream_gets_one_response_even_without_a_quorum() {
+    let node = start(1, 1);
+    let (mut sink, mut stream) = node.client.duplex_streaming(&QUORUM_POLL_STREAM.method, option()).expect("started");
+    let mut ask = |sequence, min_members| {
+        let mut poll = request(sequence);
+        poll.mut_settings().set_min_members(min_members);
+        block_on(sink.send((poll, WriteFlags::default()))).expect("sent");
+        let response = block_on(stream.try_next()).expect("it leads").expect("the stream stays open");
+        response.get_quorum().requests.first().map(|request| request.sequence)
+    };
+    assert_eq!([ask(1, 2), ask(1, 2), ask(1, 1), ask(2, 1)], [None, None, Some(1), Some(2)]);
+}
+
+#[test]
+fn calls_on_streams_follow_the_leader() {
+    let (old, new) = (start(1, 1), start(2, 2));
+    let address = |node: &TestServer| format!("127.0.0.1:{}", node.port);
+    let client = raftgrid_client::Client::new(ClientConfig::new([address(&old)])).expect("the endpoint is valid");
+    let streams = CallStreams::new(client, &QUORUM_POLL_STREAM);
+    let ask = |sequence| block_on(streams.call_once(request(sequence))).map(|response| response.has_quorum());
+    assert!(ask(1).expect("it leads") && ask(2).expect("it leads"));
+    old.replica.state().leader = 2;
+    old.replica.state().leader_address = Some(address(&new));
+    assert!(matches!(ask(3), Err(ClientError::Unavailable { .. })));
+    assert!(ask(3).expect("the status has named the leader"));
 }

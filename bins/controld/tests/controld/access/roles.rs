@@ -45,7 +45,7 @@ const ALLOWED: &[(&str, &str, &str)] = &[
     ("AuthService", "admin", "CreateToken ListTokens RevokeToken"),
     ("KvService", READERS, "Get Stat Watch List"),
     ("KvService", WRITERS, "Add CompareAndSet Delete RenewLease"),
-    ("QuorumService", WRITERS, "Poll"),
+    ("QuorumService", WRITERS, "Poll PollStream"),
     ("KV", READERS, "Range Txn"),
     ("KV", WRITERS, "Put DeleteRange"),
     ("KV", OPERATORS, "Compact"),
