@@ -88,17 +88,13 @@ pub fn epoch_assignments(job_sequence: u64, round: u64, epoch: u64) -> Vec<u8> {
 
 /// Key in `Assignment`. It has the task id because the members of a gang share their epoch.
 pub fn assignment(job_sequence: u64, round: u64, lease: &ShardAssignment) -> Vec<u8> {
-    let mut key = epoch_assignments(job_sequence, round, lease.epoch);
-    key.extend_from_slice(&lease.shard.to_be_bytes());
-    key.extend_from_slice(lease.task_id.as_bytes());
-    key
+    let prefix = epoch_assignments(job_sequence, round, lease.epoch);
+    [prefix.as_slice(), &lease.shard.to_be_bytes(), lease.task_id.as_bytes()].concat()
 }
 
 /// Key in `Contribution`.
 pub fn contribution(job_sequence: u64, round: u64, shard: u32) -> Vec<u8> {
-    let mut key = pair(job_sequence, round);
-    key.extend_from_slice(&shard.to_be_bytes());
-    key
+    [job_sequence.to_be_bytes().as_slice(), &round.to_be_bytes(), &shard.to_be_bytes()].concat()
 }
 
 /// Key in `Request`.
