@@ -175,7 +175,7 @@ fn with_position(mut reply: CommandReply, position: Position) -> CommandReply {
 
 /// Returns the changes of the entry, followed by the digest of the new state.
 pub(crate) fn with_digest(rows: &dyn Rows, entry: Layer<'_>) -> Result<Vec<Change>, RowsError> {
-    let mut digest = match rows.get(Table::Digest, keys::ONLY)? {
+    let mut digest = match rows.get_ref(Table::Digest, keys::ONLY)? {
         Some(bytes) => {
             StateDigest::from_bytes(&bytes).ok_or_else(|| RowsError("the digest row is not 32 bytes".to_owned()))?
         }

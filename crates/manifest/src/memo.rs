@@ -1,6 +1,7 @@
 //! A cache for the rows that the commands of one entry read. They often read the same rows, and so
 //! does the digest afterwards.
 
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
@@ -8,7 +9,8 @@ use crate::rows::{Rows, RowsError, Table};
 
 type Known = BTreeMap<Table, BTreeMap<Vec<u8>, Option<Vec<u8>>>>;
 
-/// Remembers single rows, also absent ones. Scans go to `base`.
+/// Remembers single rows, also absent ones, but not those that `base` lends from its memory. Scans
+/// go to `base`.
 pub(crate) struct Memo<'a> {
     base: &'a dyn Rows,
     known: RefCell<Known>,
@@ -29,11 +31,18 @@ impl<'a> Memo<'a> {
 
 impl Rows for Memo<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
+        Ok(self.get_ref(table, key)?.map(Cow::into_owned))
+    }
+
+    fn get_ref(&self, table: Table, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, RowsError> {
         if let Some(value) = self.known.borrow().get(&table).and_then(|rows| rows.get(key)) {
-            return Ok(value.clone());
+            return Ok(value.clone().map(Cow::Owned));
         }
-        let value = self.base.get(table, key)?;
-        self.known.borrow_mut().entry(table).or_default().insert(key.to_vec(), value.clone());
+        let value = self.base.get_ref(table, key)?;
+        if !matches!(value, Some(Cow::Borrowed(_))) {
+            let copy = value.as_deref().map(<[u8]>::to_vec);
+            self.known.borrow_mut().entry(table).or_default().insert(key.to_vec(), copy);
+        }
         Ok(value)
     }
 
@@ -67,6 +76,7 @@ mod tests {
     use std::cell::Cell;
 
     use super::*;
+    use crate::overlay::Layer;
     use crate::rows::{Change, MemRows};
 
     struct Counted(MemRows, Cell<u32>);
@@ -113,6 +123,18 @@ mod tests {
         assert_eq!(memo.get(Table::Task, b"new").expect("memory"), None);
         assert_eq!(memo.get(Table::Task, b"a").expect("memory"), Some(b"1".to_vec()), "a cached row stays");
         assert_eq!(counted.1.get(), 3);
+    }
+
+    #[test]
+    fn a_row_that_is_in_memory_is_never_copied() {
+        let rows = MemRows::default();
+        let mut in_memory = Layer::new(&rows);
+        in_memory.set(Table::Task, b"a".to_vec(), Some(b"1".to_vec()));
+        let memo = Memo::new(&in_memory);
+        let above = Layer::new(&memo);
+        for _ in 0..2 {
+            assert!(matches!(above.get_ref(Table::Task, b"a"), Ok(Some(Cow::Borrowed([b'1'])))));
+        }
     }
 
     #[test]

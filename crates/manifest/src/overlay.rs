@@ -1,6 +1,7 @@
 //! Changes on top of unchanged rows. The entry has a layer, and each of its commands has one on
 //! top, which is dropped if the command is refused.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
@@ -10,7 +11,7 @@ use crate::rows::{Change, Rows, RowsError, Table};
 pub(crate) type Changes = BTreeMap<Table, BTreeMap<Vec<u8>, Option<Vec<u8>>>>;
 
 /// A change with the row's old value.
-pub(crate) type Effect = (Change, Option<Vec<u8>>);
+pub(crate) type Effect<'a> = (Change, Option<Cow<'a, [u8]>>);
 
 /// Rows with changes on top. Reads and scans see them.
 pub(crate) struct Layer<'a> {
@@ -39,12 +40,12 @@ impl<'a> Layer<'a> {
     }
 
     /// Returns the changes that have an effect, in the order of (table, key).
-    pub(crate) fn into_effective(self) -> Result<Vec<Effect>, RowsError> {
+    pub(crate) fn into_effective(self) -> Result<Vec<Effect<'a>>, RowsError> {
         let mut list = Vec::new();
         for (table, rows) in self.changes {
             for (key, value) in rows {
-                let old = self.base.get(table, &key)?;
-                if old != value {
+                let old = self.base.get_ref(table, &key)?;
+                if old.as_deref() != value.as_deref() {
                     list.push((Change { table, key, value }, old));
                 }
             }
@@ -103,9 +104,13 @@ fn merge(
 
 impl Rows for Layer<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
+        Ok(self.get_ref(table, key)?.map(Cow::into_owned))
+    }
+
+    fn get_ref(&self, table: Table, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, RowsError> {
         match self.changes.get(&table).and_then(|rows| rows.get(key)) {
-            Some(value) => Ok(value.clone()),
-            None => self.base.get(table, key),
+            Some(value) => Ok(value.as_deref().map(Cow::Borrowed)),
+            None => self.base.get_ref(table, key),
         }
     }
 

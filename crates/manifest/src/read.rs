@@ -17,11 +17,11 @@ pub(crate) fn decode<M: Message>(table: Table, bytes: &[u8]) -> Result<M, RowsEr
 }
 
 fn row<M: Message>(rows: &dyn Rows, table: Table, key: &[u8]) -> Result<Option<M>, RowsError> {
-    rows.get(table, key)?.map(|bytes| decode(table, &bytes)).transpose()
+    rows.get_ref(table, key)?.map(|bytes| decode(table, &bytes)).transpose()
 }
 
 fn sequence(rows: &dyn Rows, table: Table, key: &[u8]) -> Result<Option<u64>, RowsError> {
-    let Some(value) = rows.get(table, key)? else { return Ok(None) };
+    let Some(value) = rows.get_ref(table, key)? else { return Ok(None) };
     match keys::last_number(&value) {
         Some(number) => Ok(Some(number)),
         None => Err(RowsError(format!("a row of {table:?} is not a number"))),

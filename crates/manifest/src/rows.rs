@@ -1,5 +1,6 @@
 //! Tables of the replicated state: rows of bytes, sorted by key. The caller stores them.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// A table of the replicated state. Its number is on disk and in the digest, so it never changes.
@@ -144,6 +145,10 @@ pub struct RowsError(pub String);
 pub trait Rows {
     /// Returns the value of the row, or `None` if it doesn't exist.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError>;
+    /// Like `get`, but doesn't copy a row that is in memory.
+    fn get_ref(&self, table: Table, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, RowsError> {
+        Ok(self.get(table, key)?.map(Cow::Owned))
+    }
     /// Like `get` for each key. A database looks up many rows at once much faster.
     fn get_many(&self, table: Table, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>, RowsError> {
         keys.iter().map(|key| self.get(table, key)).collect()
