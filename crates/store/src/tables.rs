@@ -11,6 +11,7 @@
 //! The apply thread owns [`StateTables`], which is the only writer. All other threads use
 //! [`TablesReader`].
 
+use std::borrow::Cow;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -22,18 +23,20 @@ use crate::applied_state::{put_applied, read_flushed, AppliedState};
 use crate::checkpoint::Checkpointer;
 use crate::codec::normalised;
 use crate::current_state::CurrentState;
-use crate::disk::{Batch, Direction, Disk, StateDb};
+use crate::disk::{Batch, Direction, Disk, StateDb, Visit};
 use crate::error::StoreError;
 use crate::layout::{parse_state, Layout};
 use crate::limits::{UNFLUSHED_BYTES_MAX, UNFLUSHED_CHANGES_MAX};
 use crate::rows::{get_row, get_rows, put_changes, scan_rows};
 use crate::snapshot_store::SnapshotStore;
+use crate::tails::Tails;
 use crate::view::{TablesReader, TablesView};
 
 /// The state tables for the apply thread. Reads see its last commit.
 pub struct StateTables<D: Disk> {
     current: Arc<CurrentState<D>>,
     db: Arc<D::State>,
+    tails: Tails,
     applied_state: AppliedState,
     unflushed_bytes: u64,
     unflushed_changes: u64,
@@ -52,7 +55,8 @@ impl<D: Disk> StateTables<D> {
         let applied_state = AppliedState::read(&*db, &path)?;
         snapshot_store.note_applied(applied_state.applied.0, name);
         let current = Arc::new(CurrentState::new(disk, layout, snapshot_store, Arc::clone(&db), name.to_owned()));
-        Ok(Self { current, db, applied_state, unflushed_bytes: 0, unflushed_changes: 0 })
+        let tails = Tails::load(&*db);
+        Ok(Self { current, db, tails, applied_state, unflushed_bytes: 0, unflushed_changes: 0 })
     }
 
     /// Returns the applied index and term. They are 0 on a joiner without a snapshot.
@@ -95,6 +99,7 @@ impl<D: Disk> StateTables<D> {
         self.current.forget_view();
         self.db.write(&batch)?;
         self.current.forget_view();
+        self.tails.write(changes);
         self.applied_state.applied = applied;
         if let Some(conf) = conf {
             self.applied_state.conf = Some(normalised(conf));
@@ -175,6 +180,7 @@ impl<D: Disk> StateTables<D> {
             db.write(&batch)?;
         }
         self.current.replace(Arc::clone(&db), snapshot.name.clone());
+        self.tails = Tails::load(&*db);
         self.db = db;
         self.applied_state = applied_state;
         self.unflushed_bytes = 0;
@@ -186,11 +192,32 @@ impl<D: Disk> StateTables<D> {
         let _ = snapshot_store.drop_stale_states();
         Ok(())
     }
+
+    fn scan_range(
+        &self,
+        table: Table,
+        range: (&[u8], &[u8]),
+        direction: Direction,
+        visit: Visit<'_>,
+    ) -> Result<(), RowsError> {
+        match self.tails.covering(table, range.0) {
+            Some(tail) => tail.scan(range, direction, visit),
+            None => scan_rows(&*self.db, table, range, direction, visit)?,
+        }
+        Ok(())
+    }
 }
 
 impl<D: Disk> Rows for StateTables<D> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
-        get_row(&*self.db, table, key)
+        Ok(self.get_ref(table, key)?.map(Cow::into_owned))
+    }
+
+    fn get_ref(&self, table: Table, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, RowsError> {
+        Ok(match self.tails.covering(table, key) {
+            Some(tail) => tail.get(key).map(Cow::Borrowed),
+            None => get_row(&*self.db, table, key)?.map(Cow::Owned),
+        })
     }
 
     fn get_many(&self, table: Table, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>, RowsError> {
@@ -204,7 +231,7 @@ impl<D: Disk> Rows for StateTables<D> {
         to: &[u8],
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), RowsError> {
-        scan_rows(&*self.db, table, (from, to), Direction::Up, visit)
+        self.scan_range(table, (from, to), Direction::Up, visit)
     }
 
     fn scan_back(
@@ -214,6 +241,6 @@ impl<D: Disk> Rows for StateTables<D> {
         to: &[u8],
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), RowsError> {
-        scan_rows(&*self.db, table, (from, to), Direction::Down, visit)
+        self.scan_range(table, (from, to), Direction::Down, visit)
     }
 }

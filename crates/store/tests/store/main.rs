@@ -6,3 +6,4 @@ mod force_new_cluster;
 mod install;
 mod log_oracle;
 mod tables;
+mod tails;
