@@ -271,6 +271,7 @@ impl View {
             | Table::RoundHistory
             | Table::ArtifactByJob
             | Table::ArtifactUser
+            | Table::RemovalCursor
             | Table::Name
             | Table::Usage => Ok(Touched::Nothing),
         }

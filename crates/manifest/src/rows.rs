@@ -90,10 +90,13 @@ pub enum Table {
     TokenByNode = 40,
     /// By name: `GroupRow`.
     Group = 41,
+    /// Task sequence → the number of a table, one byte, and a key in it. The deletion of the task
+    /// continues to look for its outputs there.
+    RemovalCursor = 42,
 }
 
 /// All tables, by number.
-pub const TABLES: [Table; 40] = [
+pub const TABLES: [Table; 41] = [
     Table::Meta,
     Table::Task,
     Table::TaskById,
@@ -134,6 +137,7 @@ pub const TABLES: [Table; 40] = [
     Table::Token,
     Table::TokenByNode,
     Table::Group,
+    Table::RemovalCursor,
 ];
 
 /// The tables can't be read: the disk failed or a row is corrupt. The replica must stop.

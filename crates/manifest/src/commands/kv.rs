@@ -14,12 +14,10 @@ use raftgrid_proto::v1::{
 use crate::commands::kv_txn::refused;
 use crate::commands::{artifacts, groups, job_phase, lookup};
 use crate::error::{Fault, Handled};
-use crate::keys;
-use crate::limits::{KV_BYTES_MAX, KV_JOB_ROWS_MAX, KV_KEY_SHOWN_BYTES_MAX, OUTPUTS_READ_MAX};
+use crate::limits::{KV_BYTES_MAX, KV_JOB_ROWS_MAX, KV_KEY_SHOWN_BYTES_MAX};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, not_found, precondition, refuse};
-use crate::rows::Table;
 use crate::tables::{key_group, ArtifactTable, KvTable};
 use crate::text::check_bytes;
 
@@ -60,28 +58,16 @@ pub(crate) fn delete(machine: &mut Machine<'_>, command: &KvDelete) -> Handled {
 /// Deletes the keys that belong to a job that has ended.
 pub(crate) fn delete_keys_of_job(machine: &mut Machine<'_>, job_sequence: u64) -> Result<(), Fault> {
     for key in read::kv_of_job(&machine.rows, job_sequence, KV_JOB_ROWS_MAX)? {
-        if let Some(row) = read::kv(&machine.rows, &key)? {
-            KvTable::delete(machine, &row)?;
-        }
+        delete_if_present(machine, &key)?;
     }
     Ok(())
 }
 
-/// Deletes the keys `prefix` NAME, where NAME has no slash, and subtracts their number from `left`.
-/// Reads at most `OUTPUTS_READ_MAX` keys. Returns false if another call may find more.
-pub(crate) fn delete_children(machine: &mut Machine<'_>, prefix: &str, left: &mut usize) -> Result<bool, Fault> {
-    let mut found: Vec<KvRow> = Vec::new();
-    read::each(&machine.rows, Table::Kv, prefix.as_bytes(), &keys::after_prefix(prefix.as_bytes()), |row| {
-        found.push(row);
-        found.len() < OUTPUTS_READ_MAX
-    })?;
-    let reached_end = found.len() < OUTPUTS_READ_MAX;
-    found.retain(|row| !row.key[prefix.len()..].contains(&b'/'));
-    for row in &found {
-        KvTable::delete(machine, row)?;
+pub(crate) fn delete_if_present(machine: &mut Machine<'_>, key: &[u8]) -> Result<(), Fault> {
+    match read::kv(&machine.rows, key)? {
+        Some(row) => KvTable::delete(machine, &row),
+        None => Ok(()),
     }
-    *left = left.saturating_sub(found.len());
-    Ok(reached_end || found.is_empty())
 }
 
 /// The kind of artifacts that are out-of-line values.

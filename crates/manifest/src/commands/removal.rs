@@ -86,8 +86,7 @@ pub(crate) fn delete_ended(machine: &mut Machine<'_>, command: &DeleteEnded) -> 
 /// Its outputs may need several commands. The task stays until the last one, so no new task can
 /// take its id and lose its own outputs.
 fn remove_task(machine: &mut Machine<'_>, row: &TaskRow, user: User<'_>, left: &mut usize) -> Result<bool, Fault> {
-    let (task_id, group) = (&row.get_task().task_id, group_of(&row.get_task().principal));
-    if dependents::are_unresolved(machine, row.sequence)? || !remove_outputs(machine, task_id, group, left)? {
+    if dependents::are_unresolved(machine, row.sequence)? || !remove_outputs(machine, row, left)? {
         return Ok(false);
     }
     dependents::stop_waiting(machine, row)?;
@@ -128,42 +127,65 @@ fn remove_part(machine: &mut Machine<'_>, mut row: JobRow, left: &mut usize) -> 
 /// `checkpoint/TASK/NAME` among the keys of its group.
 ///
 /// Other tasks and people may choose names that begin in the same way. Their artifacts stay, and so
-/// does one that has another name or user.
+/// does one that has another name or user. Any number of them may come before the task's own rows.
+/// So a command that stops early stores a cursor, and the next one continues there.
 ///
-/// Subtracts the deleted rows from `left`. Returns false if another command may find more.
-fn remove_outputs(machine: &mut Machine<'_>, task_id: &str, group: &str, left: &mut usize) -> Result<bool, Fault> {
-    let prefix = format!("{task_id}/").into_bytes();
-    let (mut names, mut read) = (vec![task_id.to_owned()], 0);
-    machine.rows.scan(Table::ArtifactByName, &prefix, &keys::after_prefix(&prefix), &mut |name, _| {
-        read += 1;
-        if name[prefix.len()..].iter().filter(|byte| **byte == b'/').count() == 1 {
-            names.push(String::from_utf8_lossy(name).into_owned());
+/// Subtracts the rows that it reads from `left`. Returns false if another command may find more.
+fn remove_outputs(machine: &mut Machine<'_>, row: &TaskRow, left: &mut usize) -> Result<bool, Fault> {
+    let (task_id, group) = (&row.get_task().task_id, group_of(&row.get_task().principal));
+    let cursor = machine.rows.get(Table::RemovalCursor, &keys::number(row.sequence))?.unwrap_or_default();
+    remove_output(machine, task_id, group)?;
+    // In the order of the tables' numbers.
+    let prefixes = [
+        (Table::ArtifactByName, format!("{task_id}/")),
+        (Table::Kv, format!("{}checkpoint/{task_id}/", key_prefix(group))),
+    ];
+    for (table, prefix) in prefixes {
+        let from = match cursor.split_first() {
+            Some((number, _)) if *number > table as u8 => continue,
+            Some((number, key)) if *number == table as u8 => key,
+            Some(_) | None => prefix.as_bytes(),
+        };
+        let mut found: Vec<Vec<u8>> = Vec::new();
+        machine.rows.scan(table, from, &keys::after_prefix(prefix.as_bytes()), &mut |key, _| {
+            found.push(key.to_vec());
+            found.len() <= OUTPUTS_READ_MAX
+        })?;
+        let next = if found.len() > OUTPUTS_READ_MAX { found.pop() } else { None };
+        *left = left.saturating_sub(found.len());
+        for key in found {
+            let slashes = key[prefix.len()..].iter().filter(|byte| **byte == b'/').count();
+            match (table, slashes) {
+                (Table::ArtifactByName, 1) => remove_output(machine, &String::from_utf8_lossy(&key), group)?,
+                (Table::Kv, 0) => kv::delete_if_present(machine, &key)?,
+                _ => {}
+            }
         }
-        read < OUTPUTS_READ_MAX
-    })?;
-    let mut dropped = 0;
-    for name in names {
-        let Some(mut row) = read::artifact_by_name(&machine.rows, &name)? else { continue };
-        if row.name != name
-            || group_of(&row.principal) != group
-            || ![OUTPUT_KIND, CHECKPOINT_KIND].contains(&&*row.kind)
-        {
-            continue;
+        if let Some(mut next) = next {
+            next.insert(0, table as u8);
+            machine.put_bytes(Table::RemovalCursor, keys::number(row.sequence), next);
+            return Ok(false);
         }
-        let (own, others): (Vec<_>, Vec<_>) = row.take_names().into_iter().partition(|it| it.name == name);
-        dropped += own.len();
-        for version in own {
-            names::drop_version(machine, &name, version.version, false)?;
-        }
-        names::forget(machine, &name)?;
-        row.names = others.into();
-        artifact_deletion::release(machine, row)?;
     }
-    *left = left.saturating_sub(dropped);
-    if read >= OUTPUTS_READ_MAX && dropped > 0 {
-        return Ok(false);
+    if !cursor.is_empty() {
+        machine.delete(Table::RemovalCursor, keys::number(row.sequence));
     }
-    kv::delete_children(machine, &format!("{}checkpoint/{task_id}/", key_prefix(group)), left)
+    Ok(true)
+}
+
+/// Deletes the name if a task of `group` has stored an output or a checkpoint under it.
+fn remove_output(machine: &mut Machine<'_>, name: &str, group: &str) -> Result<(), Fault> {
+    let Some(mut row) = read::artifact_by_name(&machine.rows, name)? else { return Ok(()) };
+    if row.name != name || group_of(&row.principal) != group || ![OUTPUT_KIND, CHECKPOINT_KIND].contains(&&*row.kind) {
+        return Ok(());
+    }
+    let (own, others): (Vec<_>, Vec<_>) = row.take_names().into_iter().partition(|it| it.name == name);
+    for version in own {
+        names::drop_version(machine, name, version.version, false)?;
+    }
+    names::forget(machine, name)?;
+    row.names = others.into();
+    artifact_deletion::release(machine, row)
 }
 
 /// Returns the keys of a job's rows from `from` on, at most `left` of them, and whether that is all.

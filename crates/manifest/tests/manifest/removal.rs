@@ -279,20 +279,52 @@ fn the_checkpoints_of_all_tasks_count_toward_the_limit_of_a_command() {
     assert_eq!(count_rows(&world, Table::Kv), 0);
 }
 
+/// Ends task `a`, and deletes it with two commands.
+fn delete_in_two_parts(world: &mut World) {
+    world.unchecked = false;
+    world.end("a", TaskStatus::COMPLETED);
+    let sequence = world.row("a").sequence;
+    let gone = [(); 2].map(|()| world.ok(delete_ended(vec![], vec![sequence])).number);
+    assert_eq!(gone, [0, 1], "one command reads only a part");
+    assert_eq!(count_rows(world, Table::RemovalCursor), 0);
+}
+
 #[test]
-fn the_keys_of_others_do_not_keep_a_task_from_being_deleted() {
+fn the_keys_of_others_neither_keep_a_task_nor_hide_its_keys() {
     const COUNT: usize = 1_100;
     let mut world = World::with_nodes();
     world.ok(submit("a", |_| ()));
-    world.end("a", TaskStatus::COMPLETED);
     world.unchecked = true;
     for number in 0..COUNT {
-        world.ok(put_key(&format!("checkpoint/a/b/{number}"), "1"));
+        world.ok(put_key(&format!("checkpoint/a/{number}/state"), "1"));
     }
-    world.unchecked = false;
-    let sequence = world.row("a").sequence;
-    assert_eq!(world.ok(delete_ended(vec![], vec![sequence])).number, 1);
+    world.ok(put_key("checkpoint/a/state", "1"));
+    delete_in_two_parts(&mut world);
+    assert!(world.rows.iter().all(|(table, key, _)| table != Table::Kv || key != b"checkpoint/a/state"));
     assert_eq!(count_rows(&world, Table::Kv), COUNT);
+}
+
+#[test]
+fn the_names_of_others_neither_keep_a_task_nor_hide_its_checkpoints() {
+    const COUNT: usize = 1_100;
+    // The checkpoints of other tasks, and the files of people.
+    for (kind, end) in [("checkpoint", "state/1"), ("file", "1")] {
+        let mut world = World::with_nodes();
+        world.ok(submit("a", |_| ()));
+        world.unchecked = true;
+        let mut store = |kind: &str, name: &str| {
+            let id = world.ok(begin("", kind, name, name)).number;
+            world.ok(commit_artifact(id, name));
+            id
+        };
+        for number in 0..COUNT {
+            store(kind, &format!("a/{number}/{end}"));
+        }
+        let own = store("checkpoint", "a/state/1");
+        delete_in_two_parts(&mut world);
+        assert_eq!(artifact_state(&world, own), Some(ArtifactState::ARTIFACT_DELETING));
+        assert_eq!(count_rows(&world, Table::ArtifactByName), COUNT);
+    }
 }
 
 #[test]
