@@ -193,6 +193,13 @@ fn a_trainer_that_still_verifies_the_round_before_gets_two_usual_rounds() {
 }
 
 #[test]
+fn a_trainer_keeps_its_two_usual_rounds_after_it_has_verified_the_round_before() {
+    let mut world = in_next_round(vec![assignment(3, 0, true, false)], &ONE_MISSING);
+    world.assigned_round(1, &round_row(ROUND, RoundPhase::ROUND_COMMITTED), vec![assignment(3, 0, true, true)]);
+    assert_eq!(next_assigned(&mut world), (4_000, vec![(0, 1, true)]));
+}
+
+#[test]
 fn a_new_leader_does_not_wait_again_for_an_overdue_shard() {
     let world = waiting_for(&job(), RoundPhase::ROUND_OPEN, 1);
     assert_eq!(next_assigned(&mut elect(&world, 5_000)), (250, vec![(0, 1, true)]), "in its first step");
