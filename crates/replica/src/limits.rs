@@ -9,8 +9,6 @@ pub const FEED_BYTES_MAX: usize = 256 << 20;
 /// After this many entries without a read, a follower applies entries in batches. Unless a client
 /// waits, it also learns of commits later.
 pub const UNREAD_ENTRIES_MAX: u64 = 200;
-/// Shortest time between two runs of the garbage collector. Otherwise it runs in every round.
-pub const GC_PAUSE_MS: u64 = 50;
 /// Longest time until the control loop learns of an entry that changed only keys.
 pub const KEY_CHANGES_DELAY_MS: u64 = 50;
 

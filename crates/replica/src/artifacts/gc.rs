@@ -1,19 +1,23 @@
 //! Garbage collection: deletes the files of artifacts that the rows no longer need. Each replica
 //! collects on a thread of its own, which follows the change feed.
+//!
+//! An artifact with files is DELETING before its row is deleted. An inline artifact has no files,
+//! and its row is deleted at once. Each small round deletes several such rows, so they must neither
+//! wake the collector nor make it look at the disk.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Duration;
 
-use crossbeam::channel::{bounded, Receiver, RecvTimeoutError, Sender};
+use crossbeam::channel::{bounded, Receiver, Sender};
 use protobuf::Message;
 use raftgrid_artifacts::{generation_of, FragmentStore};
 use raftgrid_manifest::{views, Change, Table};
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState};
 use slog::{warn, Logger};
 
-use crate::limits::{FEED_BYTES_MIN, GC_PAUSE_MS};
+use crate::limits::FEED_BYTES_MIN;
 use crate::log::change_feed::{feed_bytes, ChangeFeed, Cursor, Since};
 use crate::log::views::Views;
 
@@ -32,6 +36,8 @@ pub(crate) struct GcStop(#[allow(dead_code, reason = "the thread ends when this 
 pub(crate) struct GcLoop {
     gc: ArtifactGc,
     cursor: Cursor,
+    /// The artifacts that the feed has reported as DELETING, until their rows are deleted.
+    deleting: BTreeSet<u64>,
     woken: Receiver<()>,
 }
 
@@ -60,15 +66,12 @@ impl GcLoop {
                 let _ = wake.try_send(());
             }
         }));
-        Self { cursor: gc.change_feed.cursor(), gc, woken }
+        Self { cursor: gc.change_feed.cursor(), deleting: BTreeSet::new(), gc, woken }
     }
 
     fn run(&mut self, stopped: &Receiver<()>) {
         loop {
             self.round();
-            if stopped.recv_timeout(Duration::from_millis(GC_PAUSE_MS)) != Err(RecvTimeoutError::Timeout) {
-                return;
-            }
             crossbeam::channel::select! {
                 recv(self.woken) -> wake => if wake.is_err() { return },
                 recv(stopped) -> _ => return,
@@ -93,12 +96,13 @@ impl GcLoop {
             Since::Compacted => {
                 let (_, applied) = gc.views.view();
                 self.cursor.seek(applied);
+                self.deleting.clear();
                 gc.sweep();
             }
             Since::Events(events) => {
                 for event in events {
                     for change in event.changes.iter().filter(|change| change.table == Table::Artifact) {
-                        gc.handle_change(&change.key, change.value.as_deref());
+                        gc.handle_change(change, &mut self.deleting);
                     }
                 }
             }
@@ -106,24 +110,29 @@ impl GcLoop {
     }
 }
 
-/// Returns whether `handle_change` may delete a file. A new artifact frees none, and each round of
-/// a train job makes several.
+/// Returns whether the change makes files unnecessary. A new or deleted row doesn't.
 fn may_free_files(change: &Change) -> bool {
     let frees = |row: ArtifactRow| row.state == ArtifactState::ARTIFACT_DELETING || row.generation > 0;
     change.table == Table::Artifact
-        && change.value.as_deref().is_none_or(|row| ArtifactRow::parse_from_bytes(row).is_ok_and(frees))
+        && change.value.as_deref().is_some_and(|row| ArtifactRow::parse_from_bytes(row).is_ok_and(frees))
 }
 
 impl ArtifactGc {
-    fn handle_change(&self, key: &[u8], value: Option<&[u8]>) {
-        let Some(artifact_id) = key.try_into().ok().map(u64::from_be_bytes) else { return };
-        let row = match value.map(ArtifactRow::parse_from_bytes) {
-            None => return self.delete(artifact_id),
-            Some(Err(_)) => return,
-            Some(Ok(row)) => row,
+    fn handle_change(&self, change: &Change, deleting: &mut BTreeSet<u64>) {
+        let Some(artifact_id) = change.key.as_slice().try_into().ok().map(u64::from_be_bytes) else { return };
+        let Some(value) = &change.value else {
+            // A fragment that was being stored may have arrived after the first deletion.
+            if deleting.remove(&artifact_id) {
+                self.delete(artifact_id);
+            }
+            return;
         };
+        let Ok(row) = ArtifactRow::parse_from_bytes(value) else { return };
         match row.state {
-            ArtifactState::ARTIFACT_DELETING => self.delete(artifact_id),
+            ArtifactState::ARTIFACT_DELETING => {
+                deleting.insert(artifact_id);
+                self.delete(artifact_id);
+            }
             ArtifactState::ARTIFACT_COMMITTED => self.delete_older_generations(&row),
             ArtifactState::ARTIFACT_BEGUN => {}
         }
@@ -175,19 +184,71 @@ impl ArtifactGc {
 
 #[cfg(test)]
 mod tests {
+    use raftgrid_manifest::keys;
+
     use super::*;
+    use crate::clock::ManualClock;
+    use crate::test_fixture::{logger, TestRows};
+    use crate::timer::Timer;
+
+    fn collector(folder: &tempfile::TempDir) -> GcLoop {
+        GcLoop::new(ArtifactGc {
+            files: FragmentStore::open(&folder.path().join("artifacts")).unwrap(),
+            change_feed: ChangeFeed::new(0, Timer::new(Arc::new(ManualClock::default()))),
+            views: Arc::new(TestRows::default()),
+            logger: logger(),
+        })
+    }
+
+    fn store_fragment(files: &FragmentStore, artifact_id: u64) {
+        let mut writer = files.create().unwrap();
+        writer.write(b"fragment").unwrap();
+        writer.finish(None, None).unwrap();
+        files.keep(writer, artifact_id, 0).unwrap();
+    }
+
+    fn deleted(artifact_id: u64) -> Change {
+        Change { table: Table::Artifact, key: keys::number(artifact_id), value: None }
+    }
+
+    fn put(artifact_id: u64, state: ArtifactState, generation: u64) -> Change {
+        let row = ArtifactRow { artifact_id, state, generation, ..ArtifactRow::default() };
+        Change { value: row.write_to_bytes().ok(), ..deleted(artifact_id) }
+    }
 
     #[test]
     fn only_deletions_and_later_generations_wake_the_collector() {
-        let put = |state: ArtifactState, generation: u64| {
-            let value = ArtifactRow { state, generation, ..ArtifactRow::default() }.write_to_bytes().ok();
-            Change { table: Table::Artifact, key: Vec::new(), value }
-        };
-        assert!(!may_free_files(&put(ArtifactState::ARTIFACT_BEGUN, 0)));
-        assert!(!may_free_files(&put(ArtifactState::ARTIFACT_COMMITTED, 0)));
-        assert!(may_free_files(&put(ArtifactState::ARTIFACT_COMMITTED, 1)));
-        assert!(may_free_files(&put(ArtifactState::ARTIFACT_DELETING, 0)));
-        assert!(may_free_files(&Change { table: Table::Artifact, key: Vec::new(), value: None }));
-        assert!(!may_free_files(&Change { table: Table::Job, key: Vec::new(), value: None }));
+        assert!(!may_free_files(&put(1, ArtifactState::ARTIFACT_BEGUN, 0)));
+        assert!(!may_free_files(&put(1, ArtifactState::ARTIFACT_COMMITTED, 0)));
+        assert!(may_free_files(&put(1, ArtifactState::ARTIFACT_COMMITTED, 1)));
+        assert!(may_free_files(&put(1, ArtifactState::ARTIFACT_DELETING, 0)));
+        assert!(!may_free_files(&Change { table: Table::Job, ..put(1, ArtifactState::ARTIFACT_DELETING, 0) }));
+    }
+
+    #[test]
+    fn inline_artifacts_neither_wake_the_collector_nor_make_it_look_at_the_disk() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut gc_loop = collector(&folder);
+        // A real inline artifact has no file. This one shows whether the collector looks for it.
+        store_fragment(&gc_loop.gc.files, 7);
+        for id in 1..=100 {
+            gc_loop.gc.change_feed.publish(id, vec![deleted(id - 1), put(id, ArtifactState::ARTIFACT_COMMITTED, 0)]);
+        }
+        assert!(!gc_loop.is_woken());
+        gc_loop.round();
+        assert_eq!(gc_loop.gc.files.artifacts().unwrap(), [7]);
+    }
+
+    #[test]
+    fn a_fragment_that_arrives_during_the_deletion_is_deleted_too() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut gc_loop = collector(&folder);
+        for (position, change) in [(8, put(7, ArtifactState::ARTIFACT_DELETING, 0)), (9, deleted(7))] {
+            store_fragment(&gc_loop.gc.files, 7);
+            gc_loop.gc.change_feed.publish(position, vec![change]);
+            gc_loop.round();
+            assert!(gc_loop.gc.files.artifacts().unwrap().is_empty());
+        }
+        assert!(gc_loop.deleting.is_empty());
     }
 }
