@@ -291,3 +291,38 @@ fn a_slow_recomputation_is_requested_once() {
     assert_eq!(client.recompute_round("digits", 7).expect("an answer").get_round(), 7);
     assert_eq!(*received.lock(), [(0, "7".to_owned())]);
 }
+
+/// The server can't tell the two ways apart. But a stream reports its progress before the response,
+/// and a unary call only after a success.
+#[test]
+fn a_small_upload_is_a_unary_call_once_there_is_a_connection() {
+    const SMALL: usize = 32 << 10;
+    let env = raftgrid_rpc::environment("test");
+    let service = Handlers::new().client_streaming(&PUT_ARTIFACT, move |ctx, mut stream, sink| {
+        ctx.spawn(async move {
+            let chunk = stream.next().await.expect("one chunk").expect("a chunk");
+            while let Ok(Some(_)) = stream.try_next().await {}
+            if chunk.get_name() == "refused" || chunk.get_crc32c() != crc32c::crc32c(chunk.get_data()) {
+                let _ = sink.fail(status(RpcStatusCode::INVALID_ARGUMENT, "refused")).await;
+                return;
+            }
+            let mut response = PutArtifactResponse::new();
+            response.set_digest(Sha256::digest(chunk.get_data()).to_vec());
+            let _ = sink.success(response).await;
+        });
+    });
+    let (_server, port) = listen(&env, "127.0.0.1:0", vec![service.build()]).expect("a free port");
+    let client = Client::new(ClientConfig::new(vec![format!("127.0.0.1:{port}")])).expect("valid");
+    let bytes = content();
+    // Returns the digest of the bytes that the server has accepted, and the last progress.
+    let put = |name: &str, length: usize| {
+        let upload = Upload { name: name.to_owned(), ..Upload::default() };
+        let (mut source, mut sent) = (std::io::Cursor::new(&bytes[..length]), 0);
+        let stored = client.put_artifact(&upload, &mut source, &mut |done, _| sent = done as usize);
+        (stored.ok().map(|stored| stored.get_digest().to_vec()), sent)
+    };
+    assert_eq!(put("refused", SMALL), (None, SMALL), "only a stream notices early that it can't connect");
+    assert_eq!(put("refused", SMALL), (None, 0));
+    assert_eq!(put("refused", SMALL + 1), (None, SMALL + 1));
+    assert_eq!(put("code", SMALL), (Some(Sha256::digest(&bytes[..SMALL]).to_vec()), SMALL));
+}

@@ -246,3 +246,38 @@ impl ReplicaMachine {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use raftgrid_replica::limits::UNREAD_ENTRIES_MAX;
+    use raftgrid_replica::ports::{Commands, DataPlane, ModelQuery};
+
+    use super::*;
+
+    #[test]
+    fn a_download_of_a_model_counts_as_a_read() {
+        let mut rng = Rng::new(1);
+        let plan = Plan::without_faults(&mut rng);
+        let mode = BootMode::Bootstrap { cluster_id: "test".to_owned(), node_id: 1, bootstrap_members: vec![1] };
+        let mut machine = ReplicaMachine::new(1, mode, &plan, &mut rng);
+        machine.start(&plan, &Logger::root(slog::Discard, slog::o!())).expect("the disk is sound");
+        let stepped = &mut machine.live.as_mut().expect("started").stepped;
+        // The replica elects itself, and then applies an empty entry in each turn.
+        for _ in 0..3 * UNREAD_ENTRIES_MAX {
+            stepped.replica.propose(Vec::new(), Box::new(|_| {}));
+            stepped.group.tick();
+            stepped.group.turn().expect("no fault");
+            if stepped.group.begin_sync() {
+                machine.disk.begin_log_sync();
+                stepped.group.end_sync().expect("no fault");
+            }
+            while stepped.group.has_job() {
+                stepped.group.apply().expect("no fault");
+            }
+        }
+        assert!(!stepped.has_readers());
+        // A trainer that asks too early needs the next commit most of all.
+        assert!(stepped.replica.open_model(&ModelQuery::default()).is_err());
+        assert!(stepped.has_readers());
+    }
+}

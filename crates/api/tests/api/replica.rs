@@ -60,6 +60,9 @@ pub struct State {
     pub verifications: usize,
     /// `verify_leader` fails, although this replica believes that it leads.
     pub is_deposed: bool,
+    /// Waits with this timeout end only when the test calls them in `held_waits`.
+    pub held_timeout: Option<Duration>,
+    pub held_waits: Vec<WakeCallback>,
 }
 
 pub struct Replica {
@@ -180,6 +183,11 @@ impl Reads for Handle {
 
     fn wait_for_change(&self, position: u64, _: Option<Watched>, timeout: Duration, done: WakeCallback) {
         let replica = self.0.clone();
+        if replica.state().held_timeout == Some(timeout) {
+            replica.state().held_waits.push(done);
+            replica.changed.notify_all();
+            return;
+        }
         std::thread::spawn(move || {
             let mut state = replica.state();
             replica.changed.wait_while_for(&mut state, |state| Replica::position(state) <= position, timeout);

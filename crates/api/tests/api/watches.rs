@@ -2,8 +2,10 @@ use futures::executor::block_on;
 use futures::TryStreamExt;
 use grpcio::RpcStatusCode;
 use protobuf::Message;
+use raftgrid_api::limits::WATCH_JOB_PAUSE;
 use raftgrid_manifest::{keys, Change, Table};
 use raftgrid_proto::v1::*;
+use raftgrid_replica::ports::Woken;
 use raftgrid_rpc::methods;
 
 use crate::replica::*;
@@ -94,6 +96,23 @@ fn a_watch_gives_each_round_once_in_order_and_ends_with_the_job() {
             block_on(watch(&node, message.get_position()).try_collect()).expect("resumed");
         assert_eq!(rounds(&rest), rounds(&messages[at + 1..]), "resumed after message {at}");
     }
+}
+
+#[test]
+fn a_watch_pauses_after_a_read_and_then_reads_all_changes_at_once() {
+    let node = start(1, 1);
+    node.replica.state().held_timeout = Some(WATCH_JOB_PAUSE);
+    commit(&node, 0, JobPhase::JOB_RUNNING);
+    let mut stream = watch(&node, 0);
+    assert!(block_on(stream.try_next()).expect("streamed").is_some());
+    node.replica.wait_until(|state| !state.held_waits.is_empty());
+    commit(&node, 1, JobPhase::JOB_RUNNING);
+    commit(&node, 2, JobPhase::JOB_DONE);
+    let end_pause = node.replica.state().held_waits.remove(0);
+    end_pause(Woken::default());
+    let messages = block_on(stream.try_collect::<Vec<_>>()).expect("it ends by itself");
+    assert_eq!(rounds(&messages), [1, 2]);
+    assert!(messages.iter().all(|message| message.get_job().get_rounds_committed() == 3), "one read has both");
 }
 
 #[test]

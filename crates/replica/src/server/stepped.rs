@@ -145,6 +145,11 @@ impl SteppedReplica {
         }
     }
 
+    /// Whether a client has lately read the state.
+    pub fn has_readers(&self) -> bool {
+        self.replica.change_feed.has_readers()
+    }
+
     /// Checks the disk. Call this every second.
     pub fn check_disk_space(&mut self) {
         self.disk_monitor.check();
