@@ -68,6 +68,24 @@ def test_a_file_refers_to_the_arrays_without_copies():
         assert not array.flags.writeable
 
 
+def test_a_header_is_written_and_read_once_for_all_rounds(monkeypatch):
+    _frame.from_bytes(_frame.to_bytes({"w": np.zeros(3)}))
+    monkeypatch.setattr(_frame, "json", None)
+    assert _frame.from_bytes(_frame.to_bytes({"w": np.ones(3)}))["w"].tolist() == [1, 1, 1]
+
+
+def test_a_known_header_does_not_hide_a_difference():
+    data = _frame.to_bytes({"w": np.zeros((2, 3))})
+    _frame.from_bytes(data)
+    for wrong in (data[:-8], data + bytes(8)):
+        with pytest.raises(FrameError):
+            _frame.from_bytes(wrong)
+    for other in ({"v": np.zeros((2, 3))}, {"w": np.zeros((3, 2))}, {"w": np.zeros((2, 3), np.float32)}):
+        assert _frame.difference(other, _frame.from_bytes(_frame.to_bytes(other))) is None
+    with pytest.raises(FrameError, match="has dtype int64"):
+        _frame.to_bytes({"w": np.zeros((2, 3), np.int64)})
+
+
 def test_tensors_that_do_not_fill_the_file_are_refused():
     def file(*entries, size):
         text = json.dumps(

@@ -137,7 +137,7 @@ def decode(model: Mapping[str, np.ndarray], data: bytes) -> Params:
             scale = raw.pop(found + SCALE_SUFFIX, None) if kind == "I8" else None
             params[name] = _to_float32(name, kind, array, scale)
         else:
-            raise FrameError(f"tensor `{found}` has dtype {kind}, the model's has {_frame.dtype_name(like)}")
+            raise FrameError(f"tensor `{found}` has dtype {kind}, the model's has {_frame.dtype_name(like.dtype)}")
         wrong = _frame.not_finite({name: params[name]})
         if wrong is not None:
             raise FrameError(wrong)

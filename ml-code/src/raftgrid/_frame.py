@@ -9,10 +9,13 @@ from __future__ import annotations
 
 import hashlib
 import json
-from typing import Any, Dict, Iterator, List, Mapping, Optional, Tuple
+import math
+from functools import lru_cache
+from typing import Any, Dict, Iterator, List, Mapping, NamedTuple, Optional, Tuple
 
 import numpy as np
 
+from ._limits import FRAME_HEADERS_KEPT
 from ._sealed import Buffer
 from ._wire_limits import (
     TENSOR_BYTES_MAX,
@@ -28,14 +31,29 @@ _NAMES = {np.dtype(np.float64): "F64", np.dtype(np.float32): "F32"}
 _DTYPES = {"F64": np.dtype("<f8"), "F32": np.dtype("<f4")}
 
 
-def dtype_name(array: np.ndarray) -> str:
+class _Tensor(NamedTuple):
+    """An entry of a header. `start` counts the bytes after the header."""
+
+    name: str
+    dtype: np.dtype
+    shape: Tuple[int, ...]
+    start: int
+    size: int
+
+
+def dtype_name(dtype: np.dtype) -> str:
     """Returns "F64" or "F32", or the name that NumPy has for another dtype."""
-    return _NAMES.get(array.dtype.newbyteorder("=")) or array.dtype.name
+    return _NAMES.get(dtype.newbyteorder("=")) or dtype.name
 
 
 def canonical_names(params: Mapping[str, np.ndarray]) -> List[str]:
     """Returns the names in canonical order."""
-    return sorted(params, key=lambda name: (dtype_name(params[name]) != "F64", name.encode()))
+    return sorted(params, key=lambda name: _place(name, params[name].dtype))
+
+
+def _place(name: str, dtype: np.dtype) -> Tuple[bool, bytes]:
+    """Returns the key that sorts tensors into canonical order."""
+    return dtype_name(dtype) != "F64", name.encode()
 
 
 class File:
@@ -44,9 +62,10 @@ class File:
 
     def __init__(self, pieces: List[Buffer]) -> None:
         self.pieces = [memoryview(piece) for piece in pieces if len(piece)]
+        self._total_bytes = sum([piece.nbytes for piece in self.pieces])
 
     def __len__(self) -> int:
-        return sum(piece.nbytes for piece in self.pieces)
+        return self._total_bytes
 
     def __bytes__(self) -> bytes:
         return b"".join(self.pieces)
@@ -60,6 +79,9 @@ class File:
 
     def chunks(self, size: int) -> Iterator[bytes]:
         """Yields the file in chunks of `size` bytes. The last one can be shorter."""
+        if 0 < self._total_bytes <= size:
+            yield bytes(self)
+            return
         held: List[memoryview] = []
         length = 0
         for piece in self.pieces:
@@ -82,37 +104,56 @@ def to_bytes(params: Mapping[str, np.ndarray]) -> bytes:
 
 def to_file(params: Mapping[str, np.ndarray]) -> File:
     """Like `to_bytes`, but copies only arrays that are not contiguous."""
-    header: Dict[str, Any] = {}
-    pieces: List[Buffer] = []
-    offset = 0
-    for name, array in canonical(params).items():
-        kind = dtype_name(array)
-        little = np.asarray(array, dtype=_DTYPES[kind])
-        header[name] = {"dtype": kind, "shape": list(array.shape), "data_offsets": [offset, offset + array.nbytes]}
-        offset += array.nbytes
-        pieces.append(memoryview(little.reshape(-1).view(np.uint8)) if array.size else b"")
-    text = json.dumps(header, separators=(",", ":"), ensure_ascii=False).encode()
-    text += b" " * (-len(text) % 8)
-    return File([len(text).to_bytes(8, "little") + text, *pieces])
+    head, tensors, arrays = _describe(params)
+    pieces: List[Buffer] = [head]
+    for tensor in tensors:
+        if tensor.size:
+            pieces.append(np.ascontiguousarray(arrays[tensor.name], tensor.dtype).data.cast("B"))
+    return File(pieces)
 
 
 def canonical(params: Mapping[str, np.ndarray]) -> Params:
     """Returns the arrays in canonical order, contiguous and in the byte order of this machine.
     Raises FrameError."""
-    ready: Params = {}
+    _, tensors, arrays = _describe(params)
+    return {each.name: np.asarray(arrays[each.name], each.dtype.newbyteorder("="), order="C") for each in tensors}
+
+
+def _describe(params: Mapping[str, np.ndarray]) -> Tuple[bytes, Tuple[_Tensor, ...], Params]:
+    """Returns the result of `_write_header`, and the values as arrays."""
+    arrays, forms = {}, []
     for name, value in params.items():
+        arrays[name] = array = np.asarray(value)
+        forms.append((name, array.dtype, array.shape))
+    head, tensors = _write_header(tuple(forms))
+    return head, tensors, arrays
+
+
+@lru_cache(maxsize=FRAME_HEADERS_KEPT)
+def _write_header(forms: Tuple[Tuple[str, np.dtype, Tuple[int, ...]], ...]) -> Tuple[bytes, Tuple[_Tensor, ...]]:
+    """Returns the bytes of a file before its first tensor, and the tensors in canonical order.
+    Raises FrameError.
+
+    forms: name, dtype and shape of each array.
+    """
+    for name, dtype, _ in forms:
         if not isinstance(name, str) or not 0 < len(name.encode()) <= TENSOR_NAME_BYTES_MAX or name == "__metadata__":
             raise FrameError(f"tensor name {name!r}: it must be a string of 1 to {TENSOR_NAME_BYTES_MAX} bytes")
-        array = np.asarray(value)
-        if dtype_name(array) not in ("F64", "F32"):
-            raise FrameError(f"tensor `{name}` has dtype {array.dtype}, it must be float32 or float64")
-        ready[name] = np.asarray(array, dtype=array.dtype.newbyteorder("="), order="C")
-    if len(ready) > TENSORS_MAX:
-        raise FrameError(f"{len(ready)} tensors, the limit is {TENSORS_MAX}")
-    total = sum(array.nbytes for array in ready.values())
-    if total > TENSOR_BYTES_MAX:
-        raise FrameError(f"{total} bytes of tensors, the limit is {TENSOR_BYTES_MAX}")
-    return {name: ready[name] for name in canonical_names(ready)}
+        if dtype_name(dtype) not in _DTYPES:
+            raise FrameError(f"tensor `{name}` has dtype {dtype}, it must be float32 or float64")
+    if len(forms) > TENSORS_MAX:
+        raise FrameError(f"{len(forms)} tensors, the limit is {TENSORS_MAX}")
+    header, tensors, end = {}, [], 0
+    for name, dtype, shape in sorted(forms, key=lambda form: _place(form[0], form[1])):
+        kind, size = dtype_name(dtype), math.prod(shape)
+        start, end = end, end + size * dtype.itemsize
+        header[name] = {"dtype": kind, "shape": list(shape), "data_offsets": [start, end]}
+        tensors.append(_Tensor(name, _DTYPES[kind], shape, start, size))
+    if end > TENSOR_BYTES_MAX:
+        raise FrameError(f"{end} bytes of tensors, the limit is {TENSOR_BYTES_MAX}")
+    text = json.dumps(header, separators=(",", ":"), ensure_ascii=False).encode()
+    text += b" " * (-len(text) % 8)
+    return len(text).to_bytes(8, "little") + text, tuple(tensors)
 
 
 def from_bytes(data: Buffer) -> Params:
@@ -121,28 +162,36 @@ def from_bytes(data: Buffer) -> Params:
     announced = int.from_bytes(data[:8], "little")
     if len(data) < 8 or announced > min(TENSOR_HEADER_BYTES_MAX, len(data) - 8):
         raise FrameError(f"failed to read the frame: a header of {announced} bytes in a file of {len(data)}")
+    body, params = memoryview(data).toreadonly()[8 + announced :], {}
+    for name, dtype, shape, start, size in _read_header(bytes(data[8 : 8 + announced]), len(body)):
+        params[name] = np.frombuffer(body, dtype, size, start).reshape(shape)
+    return params
+
+
+@lru_cache(maxsize=FRAME_HEADERS_KEPT)
+def _read_header(text: bytes, body_bytes: int) -> Tuple[_Tensor, ...]:
+    """Returns the tensors in canonical order. Raises FrameError unless they fill the `body_bytes`
+    after the header."""
     try:
-        header = json.loads(bytes(data[8 : 8 + announced]))
+        header = json.loads(text)
         header.pop("__metadata__", None)
         entries = sorted((_entry(name, entry) for name, entry in header.items()), key=lambda entry: entry[3:])
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
         raise FrameError(f"failed to read the frame: {error!r}") from error
-    body, at, params = memoryview(data).toreadonly()[8 + announced :], 0, {}
+    at, tensors = 0, []
     for name, kind, shape, start, end in entries:
         if kind not in _DTYPES:
             raise FrameError(f"tensor `{name}` has dtype {kind}, it must be F32 or F64")
-        count = 1
-        for side in shape:
-            count *= side
-        if start != at or end - start != count * _DTYPES[kind].itemsize or end > len(body):
+        size = math.prod(shape)
+        if start != at or end - start != size * _DTYPES[kind].itemsize or end > body_bytes:
             raise FrameError(
                 f"failed to read the frame: tensor `{name}`, {kind} {shape}, can't have the bytes {start} to {end}"
             )
         at = end
-        params[name] = np.frombuffer(body[start:end], dtype=_DTYPES[kind]).reshape(shape)
-    if at != len(body):
-        raise FrameError(f"failed to read the frame: its tensors use {at} of {len(body)} bytes")
-    return {name: params[name] for name in canonical_names(params)}
+        tensors.append(_Tensor(name, _DTYPES[kind], shape, start, size))
+    if at != body_bytes:
+        raise FrameError(f"failed to read the frame: its tensors use {at} of {body_bytes} bytes")
+    return tuple(sorted(tensors, key=lambda tensor: _place(tensor.name, tensor.dtype)))
 
 
 def _entry(name: str, entry: Any) -> Tuple[str, str, Tuple[int, ...], int, int]:
@@ -162,10 +211,11 @@ def difference(model: Mapping[str, np.ndarray], other: Mapping[str, np.ndarray])
         found, expected = np.asarray(other[name]), model[name]
         if found.shape != expected.shape:
             return f"tensor `{name}` has shape {list(found.shape)}, the model's has {list(expected.shape)}"
-        if dtype_name(found) != dtype_name(expected):
-            return f"tensor `{name}` has dtype {dtype_name(found)}, the model's has {dtype_name(expected)}"
-    unknown = sorted(set(other) - set(model))
-    return f"tensor `{unknown[0]}` is unknown: the model does not have it" if unknown else None
+        if found.dtype != expected.dtype and dtype_name(found.dtype) != dtype_name(expected.dtype):
+            return f"tensor `{name}` has dtype {dtype_name(found.dtype)}, the model's has {dtype_name(expected.dtype)}"
+    if len(other) > len(model):
+        return f"tensor `{min(set(other) - set(model))}` is unknown: the model does not have it"
+    return None
 
 
 def not_finite(params: Mapping[str, np.ndarray]) -> Optional[str]:

@@ -66,6 +66,8 @@ REJECTED_STEPS_KEPT = 16_384
 """Rejected steps that a trainer remembers."""
 ONE_CHUNK_BYTES_MAX = 64 << 10
 """Size of a gradient that is cheaper to send in one message than as a sealed file."""
+FRAME_HEADERS_KEPT = 8
+"""Headers of models and gradients that a process remembers. They are the same in each round."""
 ROWS_MAX = 1 << 62
 """Rows of an epoch."""
 HELD_STATES_BYTES_MAX = 4 << 30
