@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 from dataclasses import dataclass, field
-from typing import Any, Dict, Optional, Protocol, Tuple
+from typing import Any, Dict, NamedTuple, Optional, Protocol, Tuple
 
 from ._frame import File
 from ._round import RoundRule
@@ -58,8 +58,7 @@ class JobInfo:
     config: Dict[str, Any] = field(default_factory=dict)
 
 
-@dataclass(frozen=True)
-class StepInfo:
+class StepInfo(NamedTuple):
     """One shard of one round, which this process computes."""
 
     round: int

@@ -7,7 +7,6 @@ A process that needs the state after the step replays the step.
 
 from __future__ import annotations
 
-import dataclasses
 import json
 import threading
 from concurrent.futures import Future
@@ -62,8 +61,7 @@ def from_bytes(data: bytes, step: StepInfo) -> Tuple[ShardState, Optional[StepIn
     if header["before"] is None:
         return state, None
     round, seed, version, digest, rows = header["before"]
-    return state, dataclasses.replace(
-        step,
+    return state, step._replace(
         round=round,
         seed=seed,
         model_version=version,
@@ -103,8 +101,9 @@ class HeldStates:
     def keep(self, shard: int, held: Held) -> None:
         """Replaces the state of a shard. Forgets the oldest states if they take too much memory."""
         self._held.pop(shard, None)
-        if held.artifact:
-            self._held[shard] = held
+        if not held.artifact:
+            return
+        self._held[shard] = held
         size_bytes = sum(each.state.size_bytes() for each in self._held.values())
         while size_bytes > HELD_STATES_BYTES_MAX and len(self._held) > 1:
             size_bytes -= self._held.pop(next(iter(self._held))).state.size_bytes()

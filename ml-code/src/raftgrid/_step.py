@@ -195,7 +195,8 @@ class Step:
         else:
             contribution = _trees.values(grads)
             untrained = self._job._untrained.intersection(self._model())
-            contribution.update(_unchanged(untrained.difference(contribution)))
+            if untrained:
+                contribution.update(_unchanged(untrained.difference(contribution)))
         return self._push(contribution, weight, metrics, options)
 
     def push_delta(
@@ -270,7 +271,7 @@ class Step:
         if not math.isfinite(weight) or weight < 0.0:
             raise ValueError(f"the weight is {weight}: it must be finite and at least 0")
         options.check()
-        reported = metrics_json({} if metrics is None else metrics)
+        reported = "{}" if metrics is None else metrics_json(metrics)
         script = b"" if options.state is None else _values.pack(options.state, {})
         if weight == 0.0:
             # It doesn't count, but the file must fit the model.
@@ -304,9 +305,10 @@ class Step:
         backend = self._job._backend
         if defers:
             artifact = self._upload_state_before().result()
+        elif after.script or after.residual:
+            artifact = backend.put_state(_shard_state.to_file(after))
         else:
-            file = _shard_state.to_file(after)
-            artifact = backend.put_state(file) if len(file) else ""
+            artifact = ""
         rows = self._rows.span if weight > 0.0 and self._rows.span.length else None
         result = backend.push(self._info, frame, weight, metrics, artifact, rows)
         if result.ok:

@@ -10,7 +10,8 @@ and jax. It uses them if the script has.
 from __future__ import annotations
 
 import sys
-from typing import Any, Callable, Dict, Iterator, List, Mapping, Tuple
+from collections.abc import Iterator, Mapping
+from typing import Any, Callable, Dict, List, Tuple
 
 import numpy as np
 
@@ -30,6 +31,8 @@ def is_module(value: Any) -> bool:
 def values(params: Any) -> Params:
     """Returns the parameters by name. Raises FrameError if a leaf isn't an array, or two leaves
     have the same name."""
+    if _is_dict_of_arrays(params):
+        return dict(params)
     if is_module(params):
         return _torch.values(params)
     if isinstance(params, Iterator):
@@ -53,6 +56,8 @@ def fill(target: Any, model: Mapping[str, np.ndarray]) -> Any:
 
     Raises FrameError if names, shapes or dtypes differ. Then `target` is unchanged.
     """
+    if _is_dict_of_arrays(target):
+        return _frame.fill(target, model)
     if is_module(target):
         _torch.fill(target, model)
         return target
@@ -72,6 +77,16 @@ def fill(target: Any, model: Mapping[str, np.ndarray]) -> Any:
 def is_single(value: Any) -> bool:
     """Returns whether `value` is one number or array, which has no name."""
     return isinstance(value, float) or _is_array(value)
+
+
+def _is_dict_of_arrays(params: Any) -> bool:
+    """Recognizes the most common form quickly. It needs no conversion."""
+    if type(params) is not dict:
+        return False
+    for name, value in params.items():
+        if type(name) is not str or type(value) is not np.ndarray:
+            return False
+    return True
 
 
 def _is_flat(params: Any) -> bool:
