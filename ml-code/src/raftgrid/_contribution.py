@@ -54,7 +54,12 @@ def encode(params: Mapping[str, np.ndarray], dtype: str, per_row: bool = False) 
     tensor, or of each index of its first dimension with `per_row`. Raises FrameError for values
     that aren't finite, also after rounding.
     """
-    return bytes(_to_file(_rounded(params, dtype, set(params) if per_row else set())))
+    return bytes(encode_to_file(params, dtype, per_row))
+
+
+def encode_to_file(params: Mapping[str, np.ndarray], dtype: str, per_row: bool = False) -> _frame.File:
+    """Like `encode`, but doesn't join the tensors."""
+    return _to_file(_rounded(params, dtype, set(params) if per_row else set()))
 
 
 def encode_with_feedback(params: Params, dtype: str, residual: Params) -> Tuple[_frame.File, Params]:

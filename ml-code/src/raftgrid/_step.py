@@ -299,7 +299,7 @@ class Step:
         arrays, dtype = _frame.canonical(contribution), ENCODINGS[options.encoding]
         if options.error_feedback:
             return _contribution.encode_with_feedback(arrays, dtype, self._before.residual or {})
-        return _frame.File([_contribution.encode(arrays, dtype)]), None
+        return _contribution.encode_to_file(arrays, dtype), None
 
     def _send(self, frame: _frame.File, weight: float, metrics: str, after: ShardState, defers: bool) -> PushResult:
         backend = self._job._backend
