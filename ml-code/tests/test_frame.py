@@ -229,7 +229,8 @@ def test_crc32c_of_known_vectors(data, expected):
 
 def test_crc32c_with_numpy_equals_a_loop_over_the_bytes():
     rng = random.Random(5)
-    for size in [63, 64, 65, 127, 128, 1000, 4095, 4096, 4097, 65_537, *(rng.randrange(64, 20_000) for _ in range(20))]:
+    edges = [63, 64, 65, 255, 256, 257, 258, 4095, 4096, 4097, 65_536, 65_537]
+    for size in [*edges, *(rng.randrange(64, 20_000) for _ in range(20))]:
         data = rng.randbytes(size)
         expected = _crc32c._scalar(data)
         assert _crc32c.crc32c_numpy(data) == expected, size

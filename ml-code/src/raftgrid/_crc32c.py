@@ -16,8 +16,10 @@ import numpy as np
 Buffer = Union[bytes, bytearray, memoryview]
 
 _POLYNOMIAL = 0x82F63B78
-_LANE_BYTES_MIN = 16
-_LANE_BYTES_MAX = 256
+_LOG2_LANE_BYTES = 8
+_LANE_BYTES = 1 << _LOG2_LANE_BYTES
+_SMALL_BYTES_MAX = 64 << 10
+"""Up to this size, the number of NumPy calls matters more than the work in them."""
 
 
 def _byte_table() -> np.ndarray:
@@ -72,26 +74,50 @@ def crc32c_numpy(data: Buffer) -> int:
     raw = np.frombuffer(data, dtype=np.uint8)
     if raw.size < 64:
         return _scalar(raw.tobytes())
-    lane_bytes = _LANE_BYTES_MIN
-    while lane_bytes < _LANE_BYTES_MAX and lane_bytes * lane_bytes < raw.size:
-        lane_bytes *= 2
-    lanes = 1 << max(0, (-(-raw.size // lane_bytes) - 1).bit_length())
-    padded = np.zeros(lanes * lane_bytes, dtype=np.uint8)
-    padded[padded.size - raw.size :] = raw
-    # A checksum starts with all bits set. Inverting the first four bytes has the same effect.
-    start = padded.size - raw.size
-    padded[start : start + 4] ^= np.uint8(0xFF)
-    words = np.ascontiguousarray(padded.view("<u4").reshape(lanes, lane_bytes // 4).T)
+    if raw.size <= _SMALL_BYTES_MAX:
+        return _small(raw)
+    lanes = 1 << (-(-raw.size // _LANE_BYTES) - 1).bit_length()
+    words = np.ascontiguousarray(_padded(raw, lanes).view("<u4").T)
     low, high = _word_tables()
     register = np.zeros(lanes, dtype=np.uint32)
     for column in words:
         register ^= column
         register = low[register & np.uint32(0xFFFF)] ^ high[register >> np.uint32(16)]
-    log2_bytes = lane_bytes.bit_length() - 1
+    log2_bytes = _LOG2_LANE_BYTES
     while register.size > 1:
         register = _advance(register[0::2], _shift_tables(log2_bytes)) ^ register[1::2]
         log2_bytes += 1
     return int(register[0]) ^ 0xFFFFFFFF
+
+
+def _padded(raw: np.ndarray, lanes: int) -> np.ndarray:
+    """Returns the bytes as `lanes` rows. Zeros at the start change no checksum that starts at 0."""
+    padded = np.zeros(lanes * _LANE_BYTES, dtype=np.uint8)
+    start = padded.size - raw.size
+    padded[start:] = raw
+    # A checksum starts with all bits set. Inverting the first four bytes has the same effect.
+    padded[start : start + 4] ^= np.uint8(0xFF)
+    return padded.reshape(lanes, _LANE_BYTES)
+
+
+def _small(raw: np.ndarray) -> int:
+    """Looks up all bytes at once, and combines the lanes one after the other."""
+    table, rows, (first, second, third, fourth) = _lane_tables()
+    lanes = np.bitwise_xor.reduce(table.take(_padded(raw, -(-raw.size // _LANE_BYTES)) + rows), axis=1)
+    crc = 0
+    for lane in lanes.tolist():
+        crc = first[crc & 0xFF] ^ second[crc >> 8 & 0xFF] ^ third[crc >> 16 & 0xFF] ^ fourth[crc >> 24] ^ lane
+    return crc ^ 0xFFFFFFFF
+
+
+@lru_cache(maxsize=None)
+def _lane_tables() -> tuple:
+    """Returns what each byte at each place adds to the checksum of a lane (uint32[places * 256]),
+    where the entries of each place start, and the tables that advance a checksum by one lane."""
+    rows = [_byte_table()]
+    while len(rows) < _LANE_BYTES:
+        rows.append(_advance(rows[-1], _shift_tables(0)))
+    return np.concatenate(rows[::-1]), np.arange(_LANE_BYTES) * 256, _shift_tables(_LOG2_LANE_BYTES).tolist()
 
 
 def _scalar(data: bytes) -> int:
