@@ -145,6 +145,13 @@ def sealed(data):
         return _sealed.read(file.location, file.total_bytes)
 
 
+@pytest.mark.parametrize("size", [(2 << 20) - 1, 2 << 20, (2 << 20) + 1, (5 << 20) + 3])
+def test_a_sealed_file_has_its_bytes_whatever_its_pages(size):
+    data = random.Random(size).randbytes(size)
+    with _sealed.Sealed([data[:72], data[72:]]) as file:
+        assert _sealed.read(file.location, size)[:] == data
+
+
 def test_a_sealed_file_is_read_without_a_copy():
     rng = np.random.default_rng(5)
     for case in range(200):
