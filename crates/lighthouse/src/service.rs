@@ -2,14 +2,15 @@
 
 use std::sync::{Arc, Once};
 
-use futures::future::poll_fn;
-use futures::SinkExt;
+use futures::{FutureExt, TryStreamExt};
 use protobuf::Message;
 use raftgrid_client::ClientError;
 use raftgrid_proto::torchft::*;
 use raftgrid_proto::v1::FormedQuorum;
 use raftgrid_quorum::{check_id, check_member};
-use raftgrid_rpc::grpcio::{RpcContext, RpcStatus, RpcStatusCode, ServerStreamingSink, Service, UnarySink, WriteFlags};
+use raftgrid_rpc::grpcio::{
+    ClientStreamingSink, RequestStream, RpcContext, RpcStatus, RpcStatusCode, Service, UnarySink,
+};
 use raftgrid_rpc::methods::{TORCHFT_HEARTBEAT, TORCHFT_QUORUM};
 use raftgrid_rpc::serve::Handlers;
 use raftgrid_rpc::status::status;
@@ -18,20 +19,18 @@ use slog::warn;
 use crate::relay::Relay;
 use crate::TESTED_TORCHFT;
 
-/// A stream with one response is the same on the wire as a unary call. But only a stream notices that
-/// its caller has died or given up, and must no longer count as a member.
-type QuorumSink = ServerStreamingSink<LighthouseQuorumResponse>;
+/// A stream of one request is the same on the wire as a unary call. But only a stream notices that
+/// its caller has died or given up, and must no longer count as a member. A stream of responses
+/// would notice it too, but needs a second packet for its status.
+type QuorumCall = RequestStream<LighthouseQuorumRequest>;
 
 pub(crate) fn build(relay: &Arc<Relay>) -> Service {
     let (for_quorums, for_heartbeats) = (relay.clone(), relay.clone());
-    let quorum = move |ctx: RpcContext<'_>, request: LighthouseQuorumRequest, mut sink: QuorumSink| {
+    let quorum = move |ctx: RpcContext<'_>, mut call: QuorumCall, sink: ClientStreamingSink<_>| {
         let relay = for_quorums.clone();
         ctx.spawn(async move {
-            let _ = match wait_for_quorum(&relay, request, &mut sink).await {
-                Ok(quorum) => match sink.send((response(quorum), WriteFlags::default())).await {
-                    Ok(()) => sink.close().await,
-                    failed => failed,
-                },
+            let _ = match wait_for_quorum(&relay, &mut call).await {
+                Ok(quorum) => sink.success(response(quorum)).await,
                 Err(refusal) => sink.fail(refusal).await,
             };
         });
@@ -51,22 +50,19 @@ pub(crate) fn build(relay: &Arc<Relay>) -> Service {
             let _ = sent.await;
         });
     };
-    Handlers::new().server_streaming(&TORCHFT_QUORUM, quorum).unary(&TORCHFT_HEARTBEAT, heartbeat).build()
+    Handlers::new().client_streaming(&TORCHFT_QUORUM, quorum).unary(&TORCHFT_HEARTBEAT, heartbeat).build()
 }
 
 /// Repeats the request until there is a quorum, the cluster refuses it for good, or the call ends.
-async fn wait_for_quorum(
-    relay: &Relay,
-    mut request: LighthouseQuorumRequest,
-    sink: &mut QuorumSink,
-) -> Result<FormedQuorum, RpcStatus> {
+async fn wait_for_quorum(relay: &Relay, call: &mut QuorumCall) -> Result<FormedQuorum, RpcStatus> {
+    let no_request = || status(RpcStatusCode::INVALID_ARGUMENT, "the call has no valid request");
+    let mut request = call.try_next().await.ok().flatten().ok_or_else(no_request)?;
     note_unknown_fields(relay, &request);
     note_unknown_fields(relay, request.get_requester());
     let member = request.take_requester();
     check_member(&member).map_err(|why| status(RpcStatusCode::INVALID_ARGUMENT, why))?;
     let mut poll = relay.new_call(member);
-    // The caller ends the call at its deadline.
-    while poll_fn(|cx| sink.poll_ready_unpin(cx)).await.is_ok() {
+    loop {
         match relay.poll(&mut poll).await {
             Ok(Some(quorum)) => return Ok(quorum),
             Ok(None) => {}
@@ -75,8 +71,11 @@ async fn wait_for_quorum(
                 None => relay.next_heartbeat().await,
             },
         }
+        // The caller ends the call at its deadline.
+        if let Some(Err(_)) = call.try_next().now_or_never() {
+            return Err(status(RpcStatusCode::CANCELLED, "the call has ended"));
+        }
     }
-    Err(status(RpcStatusCode::CANCELLED, "the call has ended"))
 }
 
 /// Returns the code for an error that no further attempt can avoid.

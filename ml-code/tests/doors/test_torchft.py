@@ -2,8 +2,10 @@
 
 import os
 import re
+import signal
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from pathlib import Path
@@ -124,6 +126,36 @@ def test_a_call_without_a_quorum_times_out_and_the_next_one_works(grid):
         client.heartbeat("alone", TIMEOUT)
     with pytest.raises(RuntimeError, match="send less data"):
         client.quorum("large", TIMEOUT, data={"text": "x" * 4096})
+
+
+def give_up(url):
+    client = torchft.LighthouseClient(url, TIMEOUT)
+    with pytest.raises(TimeoutError):
+        client.quorum("gone", timedelta(seconds=0.5))
+    return client
+
+
+def die(url):
+    script = (
+        "import signal, sys; from lighthouses import TIMEOUT, load_torchft;"
+        "client = load_torchft().LighthouseClient(sys.argv[1], TIMEOUT);"
+        "signal.alarm(1); client.quorum('gone', TIMEOUT)"
+    )
+    assert subprocess.run([sys.executable, "-c", script, url], cwd=Path(__file__).parent).returncode == -signal.SIGALRM
+
+
+@pytest.mark.parametrize("leave", [give_up, die])
+def test_a_caller_that_has_left_stops_counting_as_a_member(grid, leave):
+    # A quorum would end the request that is left, so each attempt has its own lighthouse.
+    for pause in [2, 4, 8, 16, 32]:
+        url = grid.endpoint(f"job-{pause}", "--min-replicas", 2, "--heartbeat-timeout", "500ms")
+        _open_connection = leave(url)
+        time.sleep(pause)
+        try:
+            torchft.LighthouseClient(url, TIMEOUT).quorum("next", timedelta(seconds=2))
+        except TimeoutError:
+            return
+    pytest.fail("the endpoint still repeats the request of the caller that has left")
 
 
 def test_the_endpoint_stays_on_loopback_and_returns_the_status_of_its_command(grid):
