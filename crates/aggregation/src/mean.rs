@@ -22,7 +22,7 @@
 use std::ops::Range;
 
 use crate::contribution::Contribution;
-use crate::element::{for_blocks, Element};
+use crate::element::{self, for_blocks, Element};
 use crate::frame::{Dtype, Frame, Layout, TensorSpec};
 use crate::guard::{check_layout, effective_weight, GuardError};
 use crate::limits::BLOCK_ELEMENTS;
@@ -216,9 +216,9 @@ pub(crate) fn add_changes(changes: &mut [bool], contribution: &Contribution<'_>)
 
 fn zeros(spec: &TensorSpec, elements: usize, precision: Precision) -> Sum {
     match (spec.dtype, precision) {
-        (Dtype::F32, Precision::Tensor) => Sum::F32(vec![0.0; elements]),
+        (Dtype::F32, Precision::Tensor) => Sum::F32(element::zeros(elements)),
         (Dtype::F32, Precision::Wide) | (Dtype::F64, Precision::Tensor | Precision::Wide) => {
-            Sum::F64(vec![0.0; elements])
+            Sum::F64(element::zeros(elements))
         }
     }
 }

@@ -24,7 +24,7 @@
 use std::ops::Range;
 
 use crate::contribution::Contribution;
-use crate::element::Element;
+use crate::element::{self, Element};
 use crate::frame::{Dtype, Layout};
 use crate::guard::{check_layout, effective_weight};
 use crate::limits::SORT_BLOCK_ELEMENTS;
@@ -122,12 +122,12 @@ impl OrderStatistics {
             let elements = slice.elements.clone();
             match &mut slice.columns {
                 Columns::F32(keys) => {
-                    let mut values = vec![0.0; elements.len()];
+                    let mut values = element::zeros(elements.len());
                     contribution.read_f32(slice.tensor, elements, &mut values);
                     keys.extend(values.iter().map(|value| f32::key(*value)));
                 }
                 Columns::F64(keys) => {
-                    let mut values = vec![0.0; elements.len()];
+                    let mut values = element::zeros(elements.len());
                     contribution.read_f64(slice.tensor, elements, &mut values);
                     keys.extend(values.iter().map(|value| f64::key(*value)));
                 }
