@@ -11,10 +11,12 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use crate::error::{io, FragmentError};
 use crate::limits::CACHE_BYTES_MAX;
-use crate::medium::Medium;
+use crate::medium::{clear, Medium};
+use crate::reader::{open_file, FragmentReader};
 use crate::recycled_files::RecycledFiles;
-use crate::store::{clear, io, open_file, FragmentError, FragmentReader, FragmentWriter};
+use crate::writer::FragmentWriter;
 
 /// The decoded artifacts of one replica. Clones share the cache.
 #[derive(Clone, Debug)]

@@ -1,11 +1,18 @@
 //! The footer of a fragment file, with the checksums and the size of its data.
 //!
-//! Layout, little-endian: data, table (u32 CRC-32C for each block of 64 KiB), size (u64), SHA-256
-//! (32 bytes), CRC-32C of table, size and SHA-256 (u32), magic (8 bytes). A file without a complete
+//! Layout, little-endian: data, table (u32 CRC-32C for each block of 64 KiB), size (u64), digest
+//! (32 bytes), CRC-32C of table, size and digest (u32), magic (8 bytes). A file without a complete
 //! footer is an unfinished upload, not a fragment.
+//!
+//! The digest of a whole artifact is the SHA-256 of its data. That of an erasure-coded fragment is a
+//! *table digest*, which needs no second pass over the data (decision 0059).
+
+use sha2::{Digest, Sha256};
 
 use crate::limits::BLOCK_BYTES;
 
+/// The first bytes of each table digest.
+const TABLE_DIGEST_TAG: [u8; 8] = *b"crc32c:1";
 const MAGIC: [u8; 8] = *b"rgfrag01";
 const TAIL_BYTES: usize = 8 + 32 + 4 + 8;
 
@@ -13,7 +20,7 @@ const TAIL_BYTES: usize = 8 + 32 + 4 + 8;
 pub struct Footer {
     /// Bytes of data.
     pub total_bytes: u64,
-    /// SHA-256 of the data.
+    /// SHA-256 of the data, or its table digest.
     pub digest: [u8; 32],
     /// CRC-32C of each block of `BLOCK_BYTES`. The last block may be shorter.
     pub blocks: Vec<u32>,
@@ -32,6 +39,20 @@ pub fn block_count(total_bytes: u64) -> u64 {
 /// Length in bytes of the footer of a fragment of this size.
 pub fn footer_bytes(total_bytes: u64) -> u64 {
     block_count(total_bytes) * 4 + TAIL_BYTES as u64
+}
+
+/// Returns the table digest of data with this size and these checksums: the SHA-256 of both, with a
+/// tag in place of its first bytes.
+pub fn table_digest(total_bytes: u64, blocks: &[u32]) -> [u8; 32] {
+    let mut hash = Sha256::new_with_prefix(total_bytes.to_le_bytes());
+    blocks.iter().for_each(|block| hash.update(block.to_le_bytes()));
+    let mut digest: [u8; 32] = hash.finalize().into();
+    digest[..TABLE_DIGEST_TAG.len()].copy_from_slice(&TABLE_DIGEST_TAG);
+    digest
+}
+
+pub(crate) fn is_table_digest(digest: &[u8; 32]) -> bool {
+    digest.starts_with(&TABLE_DIGEST_TAG)
 }
 
 impl Footer {

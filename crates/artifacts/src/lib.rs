@@ -11,17 +11,22 @@
 
 mod cache;
 pub mod coding;
+mod direct_writer;
+mod error;
 pub mod footer;
 pub mod limits;
 pub mod medium;
 mod memory_file;
 pub mod placement;
+mod reader;
 mod recycled_files;
 pub mod store;
 pub mod stripes;
+mod writer;
 
 pub use cache::Cache;
+pub use error::FragmentError;
+pub use reader::FragmentReader;
 pub use recycled_files::RecycleLimits;
-pub use store::{
-    file_number, fragment_of, generation_of, FragmentError, FragmentReader, FragmentStore, FragmentWriter,
-};
+pub use store::{file_number, fragment_of, generation_of, FragmentStore};
+pub use writer::FragmentWriter;

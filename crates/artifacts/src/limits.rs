@@ -15,5 +15,7 @@ pub const RECYCLED_SHARE_OF_FREE: u64 = 4;
 pub const HASH_PIECE_BYTES: usize = 1024 * 1024;
 /// A fragment is encoded into a file in pieces of this size.
 pub const ENCODE_PIECE_BYTES: usize = 256 * 1024;
-/// A file that will be kept goes to the disk in steps of this size, while it is written.
-pub const WRITE_BACK_BYTES: u64 = 2 * 1024 * 1024;
+/// A fragment of at least this many bytes bypasses the page cache.
+pub const DIRECT_FILE_BYTES_MIN: u64 = 4 * 1024 * 1024;
+/// It goes to the disk in pieces of this size, which is that of a huge page.
+pub const DIRECT_PIECE_BYTES: usize = 2 * 1024 * 1024;

@@ -6,12 +6,13 @@
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
 use std::io::Result;
-use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustix::fs::{fadvise, Advice};
+use rustix::fs::{Mode, OFlags};
+
+use crate::error::{io, FragmentError};
 
 /// A tree of files. Names and contents become durable only when they are synced, each with its own
 /// call.
@@ -21,6 +22,11 @@ pub trait Medium: Debug + Send + Sync {
     /// Opens a file for reading and writing without truncating it.
     fn reopen(&self, path: &Path) -> Result<Arc<dyn MediumFile>>;
     fn open(&self, path: &Path) -> Result<Arc<dyn MediumFile>>;
+    /// Opens a file for writes that bypass the page cache. Their offset, length and address must be
+    /// multiples of the disk's block size. Returns `None` if the file system can't do that.
+    fn open_direct(&self, _path: &Path) -> Option<Arc<dyn MediumFile>> {
+        None
+    }
     /// Creates a directory and its missing parents.
     fn create_dir_all(&self, path: &Path) -> Result<()>;
     /// Renames a file. Replaces the file at `to` if there is one.
@@ -43,10 +49,15 @@ pub trait MediumFile: Debug + Send + Sync {
     fn length(&self) -> Result<u64>;
     /// Makes the content durable.
     fn sync(&self) -> Result<()>;
-    /// Starts to write the bytes before `end` to the disk, and frees the memory of those that are
-    /// there already. This is only a hint: it makes nothing durable, but leaves less for `sync` to
-    /// do.
-    fn write_back(&self, _end: u64) {}
+}
+
+/// Removes a directory with its contents. Returns whether it existed.
+pub(crate) fn clear(medium: &dyn Medium, path: &Path) -> std::result::Result<bool, FragmentError> {
+    match medium.remove_dir_all(path) {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(io("clear", path)(error)),
+    }
 }
 
 /// The machine's file system.
@@ -64,6 +75,11 @@ impl Medium for SystemMedium {
 
     fn open(&self, path: &Path) -> Result<Arc<dyn MediumFile>> {
         Ok(Arc::new(File::open(path)?))
+    }
+
+    fn open_direct(&self, path: &Path) -> Option<Arc<dyn MediumFile>> {
+        let file = rustix::fs::open(path, OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty()).ok()?;
+        Some(Arc::new(File::from(file)))
     }
 
     fn create_dir_all(&self, path: &Path) -> Result<()> {
@@ -110,10 +126,5 @@ impl MediumFile for File {
 
     fn sync(&self) -> Result<()> {
         self.sync_all()
-    }
-
-    fn write_back(&self, end: u64) {
-        // `sync` reports the errors of these writes.
-        let _ = fadvise(self, 0, NonZeroU64::new(end), Advice::DontNeed);
     }
 }

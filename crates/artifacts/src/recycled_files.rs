@@ -15,9 +15,10 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::error::{io, FragmentError};
 use crate::limits::{RECYCLED_BYTES_MAX, RECYCLED_FILE_BYTES_MIN, RECYCLED_SHARE_OF_FREE};
+use crate::medium::clear;
 use crate::medium::{Medium, MediumFile};
-use crate::store::{clear, io, FragmentError};
 
 /// Number of entries in `State::open` before unused ones are removed.
 const OPEN_ENTRIES_MIN: usize = 1_024;

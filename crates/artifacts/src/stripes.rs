@@ -4,8 +4,10 @@
 use std::sync::Arc;
 
 use crate::coding::{CodingError, Decoder, Encoder, Layout, Rebuilder, Stripe};
+use crate::error::FragmentError;
 use crate::limits::ENCODE_PIECE_BYTES;
-use crate::store::{FragmentError, FragmentReader, FragmentWriter};
+use crate::reader::FragmentReader;
+use crate::writer::FragmentWriter;
 
 /// Why a file wasn't encoded or decoded.
 #[derive(Debug, thiserror::Error)]
@@ -207,7 +209,7 @@ pub fn decode(
 }
 
 /// Rebuilds fragment `lost` from k of `sources`. The caller must finish `target` with the
-/// fragment's SHA-256.
+/// fragment's digest.
 pub fn rebuild(
     layout: Layout,
     sources: &[(usize, FragmentReader)],

@@ -21,7 +21,6 @@ use raftgrid_proto::v1::{
     ForwardResponse,
 };
 use raftgrid_telemetry::Registry;
-use sha2::{Digest, Sha256};
 
 use crate::artifacts::copies::{copy_receipt, ServedFragment, COPY};
 use crate::artifacts::encode::fragment_receipt;
@@ -114,6 +113,11 @@ impl TestRows {
 
     pub(crate) fn remove(&self, artifact_id: u64) {
         self.write(artifact_id, None);
+    }
+
+    /// Writes a row of any table.
+    pub(crate) fn set(&self, table: Table, key: Vec<u8>, value: Vec<u8>) {
+        Arc::make_mut(&mut self.rows.lock()).write(&[Change { table, key, value: Some(value) }]);
     }
 
     fn write(&self, artifact_id: u64, value: Option<Vec<u8>>) {
@@ -330,21 +334,22 @@ impl TestFixture {
         row.set_code_id(coding.code_id());
         row.set_placement(holders.to_vec());
         let fragments = fragments(&bytes, coding);
-        let known = fragments.iter().map(|fragment| Sha256::digest(fragment).into());
-        for (fragment, (node, digest)) in holders.iter().zip(known).enumerate() {
+        let mut writers = Vec::new();
+        for (fragment, (node, bytes)) in (0..).zip(holders.iter().zip(&fragments)) {
+            let known = coding.is_copies().then(|| whole.digest());
+            let mut writer = self.nodes[node].files.create().unwrap().for_fragment(known.as_ref());
+            writer.write(bytes).unwrap();
+            let digest = writer.finish(None, None).unwrap();
             row.mut_receipts().push(match coding.is_copies() {
                 true => copy_receipt(*node, digest),
-                false => fragment_receipt(*node, fragment as u32, digest, layout.fragment_bytes()),
+                false => fragment_receipt(*node, fragment, digest, layout.fragment_bytes()),
             });
+            writers.push((node, writer));
         }
         // The fragments arrive while the artifact is committed.
         self.rows.put(&row);
-        for (node, fragment) in holders.iter().zip(&fragments) {
-            let files = &self.nodes[node].files;
-            let mut writer = files.create().unwrap();
-            writer.write(fragment).unwrap();
-            writer.finish(None, None).unwrap();
-            files.keep(writer, artifact_id, file_of(&row, *node).unwrap()).unwrap();
+        for (node, writer) in writers {
+            self.nodes[node].files.keep(writer, artifact_id, file_of(&row, *node).unwrap()).unwrap();
         }
         let file = |node: &u64| (*node, std::fs::read(self.path(&row, *node)).unwrap());
         StoredArtifact { files: holders.iter().map(file).collect(), row, bytes }

@@ -1,7 +1,7 @@
 //! Decodes erasure-coded artifacts.
 //!
 //! Any k fragments are enough. Those on this disk are used first; the others are downloaded in
-//! parallel. Each is verified by its SHA-256, and so is the decoded file, which goes into the
+//! parallel. Each is verified by its digest, and so is the decoded file, which goes into the
 //! cache. If this replica's own fragment is missing or corrupt, it is repaired from the decoded
 //! file.
 
@@ -44,7 +44,7 @@ impl DecodeLocks {
 /// Fragments as files, with their numbers.
 type FragmentFiles = Vec<(usize, FragmentReader)>;
 
-/// Returns the SHA-256 of each fragment, from the receipts in the row.
+/// Returns the digest of each fragment, from the receipts in the row.
 fn fragment_digests(row: &ArtifactRow) -> BTreeMap<u32, [u8; 32]> {
     let known = row.receipts.iter();
     known.filter_map(|it| Some((it.fragment, it.digest.as_slice().try_into().ok()?))).collect()
@@ -160,7 +160,7 @@ impl Artifacts {
         whole: &Arc<FragmentReader>,
     ) -> Result<FragmentWriter, CallError> {
         let digest = fragment_digest(row, fragment)?;
-        let mut writer = self.files.create_for(layout.fragment_bytes())?;
+        let mut writer = self.files.create_for(layout.fragment_bytes())?.for_fragment(Some(&digest));
         EncodedFragment::new(whole.clone(), layout, fragment as usize).write_to(&mut writer).map_err(stripes_error)?;
         writer.finish(Some(layout.fragment_bytes()), Some(&digest))?;
         Ok(writer)
@@ -185,7 +185,7 @@ impl Artifacts {
         let mut excluded = BTreeSet::from([fragment as usize]);
         loop {
             let sources = self.collect_fragments(row, layout, &excluded)?;
-            let mut target = self.files.create_for(layout.fragment_bytes())?;
+            let mut target = self.files.create_for(layout.fragment_bytes())?.for_fragment(Some(&digest));
             match rebuild(layout, &sources, fragment as usize, &mut target) {
                 Ok(()) => {
                     target.finish(Some(layout.fragment_bytes()), Some(&digest))?;
@@ -276,7 +276,7 @@ impl Artifacts {
         let attempt: Attempt = Arc::new(move |node, steps| {
             let fragment = asked[&node];
             let digest = digests.get(&fragment).ok_or_else(|| unknown_digest(from.artifact_id, fragment))?;
-            let mut writer = files.create_for(bytes)?;
+            let mut writer = files.create_for(bytes)?.for_fragment(Some(digest));
             peers.get_fragment(node, from.artifact_id, from.number(fragment), &mut |data| {
                 steps.advance()?;
                 writer.write(data).map_err(CallError::from)

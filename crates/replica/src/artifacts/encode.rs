@@ -2,7 +2,7 @@
 //!
 //! The whole artifact is a file on this disk. Each stream encodes its own fragment from it, one
 //! stripe at a time. So memory does not grow with the artifact, and a failed stream can start again
-//! at another replica. Only the replica that stores a fragment computes its SHA-256
+//! at another replica. Only the replica that stores a fragment computes its digest
 //! (docs/explanation/decisions/0059-large-rounds.md).
 
 use std::collections::BTreeMap;
@@ -75,7 +75,7 @@ impl Encoding {
         let known = is_copy.then(|| self.whole.digest());
         let mut encoded = EncodedFragment::new(self.whole.clone(), self.layout, fragment);
         let digest = if node == self.node {
-            let mut writer = self.store.create_to_keep(bytes)?;
+            let mut writer = self.store.create_to_keep(bytes)?.for_fragment(known.as_ref());
             encoded.write_to(&mut writer).map_err(stripes_error)?;
             let digest = writer.finish(Some(bytes), known.as_ref().map(|digest| &digest[..]))?;
             self.store.keep(writer, artifact_id, number)?;
@@ -191,9 +191,11 @@ mod tests {
         };
         assert_eq!(receipts.iter().map(|receipt| receipt.node_id).collect::<Vec<_>>(), [2, 4, 1]);
         for (receipt, fragment) in receipts.iter().zip(fragments(&bytes, coding)) {
-            assert_eq!(receipt.digest, Sha256::digest(&fragment).to_vec());
-            let stored = fixture.nodes[&receipt.node_id].files.open_fragment(7, FILES.number(receipt.fragment));
-            assert!(stored.unwrap().read_all().unwrap() == fragment);
+            let files = &fixture.nodes[&receipt.node_id].files;
+            let stored = files.open_fragment(7, FILES.number(receipt.fragment)).unwrap();
+            assert!(stored.read_all().unwrap() == fragment);
+            assert_eq!(receipt.digest, stored.digest());
+            assert_ne!(receipt.digest, Sha256::digest(&fragment).to_vec(), "a table digest is enough");
         }
     }
 

@@ -1,7 +1,7 @@
 //! Receives fragments from peers.
 //!
-//! A peer is not trusted. The announced fragment is compared with the artifact's row before any
-//! byte is accepted. After the last byte, its SHA-256 is compared with the announcement and the
+//! A peer may be faulty. The announced fragment is compared with the artifact's row before any
+//! byte is accepted. After the last byte, its digest is compared with the announcement and the
 //! row, if they have one. Otherwise a wrong fragment could replace a good one under the same name.
 //! Readers would notice that, but the artifact would have one fragment less.
 
@@ -27,7 +27,7 @@ pub(crate) struct AnnouncedFragment {
     /// Number in the name of the file.
     pub number: u64,
     pub total_bytes: u64,
-    /// SHA-256 of the fragment, if the sender knows it.
+    /// `None` for a new erasure-coded fragment, which gets a table digest.
     pub digest: Option<[u8; 32]>,
 }
 
@@ -45,7 +45,7 @@ impl IncomingFragment {
     pub(crate) fn begin(artifacts: &Artifacts, announced: AnnouncedFragment) -> Result<Self, CallError> {
         let (rows, position) = artifacts.views.view();
         check_row(rows.as_ref(), position, &announced)?;
-        let writer = artifacts.files.create_to_keep(announced.total_bytes)?;
+        let writer = artifacts.files.create_to_keep(announced.total_bytes)?.for_fragment(announced.digest.as_ref());
         Ok(Self { files: artifacts.files.clone(), views: artifacts.views.clone(), writer, announced })
     }
 }
@@ -92,7 +92,7 @@ fn check_row(rows: &dyn Rows, position: u64, announced: &AnnouncedFragment) -> R
     }
 }
 
-/// Compares the number, the length and, if it is known, the SHA-256 with the row.
+/// Compares the number, the length and, if it is known, the digest with the row.
 fn check_current_generation(row: &ArtifactRow, announced: &AnnouncedFragment) -> Result<(), CallError> {
     let (id, fragment) = (row.artifact_id, fragment_of(announced.number));
     let (fragments, expected, digest) = match coding_of(row)? {
@@ -113,7 +113,7 @@ fn check_current_generation(row: &ArtifactRow, announced: &AnnouncedFragment) ->
         )));
     }
     if digest.zip(announced.digest).is_some_and(|(known, announced)| known != announced) {
-        return Err(CallError::Invalid(format!("fragment {fragment} of artifact {id} has another SHA-256")));
+        return Err(CallError::Invalid(format!("fragment {fragment} of artifact {id} has another digest")));
     }
     Ok(())
 }

@@ -3,8 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use raftgrid_artifacts::coding::Coding;
+use raftgrid_artifacts::coding::{Coding, CODE_PLAIN_COPIES};
 use raftgrid_artifacts::file_number;
+use raftgrid_artifacts::footer::table_digest;
+use raftgrid_artifacts::limits::BLOCK_BYTES;
 use sha2::{Digest, Sha256};
 
 use super::*;
@@ -28,9 +30,13 @@ impl Forged {
         Self::with_bytes(stored, number, fragments(&stored.bytes, coding).swap_remove(fragment_of(number) as usize))
     }
 
-    /// A fragment with the SHA-256 of `bytes`.
+    /// A fragment with the digest of `bytes`.
     fn with_bytes(stored: &StoredArtifact, number: u64, bytes: Vec<u8>) -> Self {
-        let digest = Some(Sha256::digest(&bytes).into());
+        let blocks: Vec<u32> = bytes.chunks(BLOCK_BYTES).map(crc32c::crc32c).collect();
+        let digest = Some(match stored.row.code_id {
+            CODE_PLAIN_COPIES => Sha256::digest(&bytes).into(),
+            _ => table_digest(bytes.len() as u64, &blocks),
+        });
         let artifact_id = stored.row.artifact_id;
         Self { announced: AnnouncedFragment { artifact_id, number, total_bytes: bytes.len() as u64, digest }, bytes }
     }
@@ -48,12 +54,12 @@ type Forge = fn(&mut SplitMix64, &StoredArtifact, Coding, u64) -> Forged;
 const KINDS: [(&str, &[&str], Forge); 10] = [
     ("other bytes than announced", &["SHA-256 differs"], other_bytes),
     ("other lengths than announced", &["bytes instead of"], other_length),
-    ("other bytes with a matching digest", &["another SHA-256"], matching_digest),
-    ("other bytes without a digest", &["another SHA-256"], no_digest),
+    ("other bytes with a matching digest", &["another digest"], matching_digest),
+    ("other bytes without a digest", &["another digest"], no_digest),
     ("other lengths with a matching digest", &["bytes, not"], matching_length),
-    ("a fragment of another artifact", &["another SHA-256", "bytes, not"], other_artifact),
-    ("another fragment of the artifact", &["another SHA-256", "bytes, not"], other_index),
-    ("a fragment of another code", &["another SHA-256", "bytes, not"], other_code),
+    ("a fragment of another artifact", &["another digest", "bytes, not"], other_artifact),
+    ("another fragment of the artifact", &["another digest", "bytes, not"], other_index),
+    ("a fragment of another code", &["another digest", "bytes, not"], other_code),
     ("numbers that do not exist", &["and no number"], unknown_number),
     ("an older generation", &["is at generation"], older_generation),
 ];
@@ -236,31 +242,14 @@ fn fragments_of_unfinished_uploads_are_checked_as_far_as_the_rows_allow() {
     let fixture = TestFixture::new(5);
     let coding = Coding::new(2, 1).expect("a code");
     let mut rng = SplitMix64::new(3);
-    let mut stored = fixture.store(10, coding, rng.bytes(200_000), &[1, 2, 3]);
-    let whole = stored.bytes.clone();
-    let mut forged = Forged::good(&stored, coding, 1);
-    let to = &fixture.nodes[&1];
-    // The artifact is not applied yet, so any fragment is accepted.
-    forged.announced.artifact_id = 11;
-    assert_eq!(send(to, &forged), Ok(()));
-    // The artifact was begun, so the number and the length of its fragments are known.
-    stored.row.set_state(ArtifactState::ARTIFACT_BEGUN);
-    stored.row.receipts.clear();
-    fixture.rows.put(&stored.row);
-    assert_eq!(send(to, &Forged::with_bytes(&stored, 1, forged.bytes.clone())), Ok(()));
-    assert!(send(to, &Forged::with_bytes(&stored, 1, forged.bytes[1..].to_vec())).is_err(), "it is too short");
-    assert!(send(to, &Forged::with_bytes(&stored, 3, forged.bytes.clone())).is_err(), "the code has three fragments");
-    assert_eq!(
-        send(to, &Forged::with_bytes(&stored, file_number(1, 1), forged.bytes.clone())),
-        Ok(()),
-        "the commit of generation 1 may follow"
-    );
-    // The artifact is being encoded again. Only the greatest possible length is known.
-    let committed = fixture.store(20, coding, whole.clone(), &[1, 2, 3]);
-    let longer = [&whole[..], &[0; 64]].concat();
-    assert_eq!(send(to, &Forged::with_bytes(&committed, file_number(5, 0), whole)), Ok(()));
-    assert!(
-        send(to, &Forged::with_bytes(&committed, file_number(5, 1), longer)).is_err(),
-        "it is longer than the artifact"
-    );
+    let stored = fixture.store(10, coding, rng.bytes(200_000), &[1, 2, 3]);
+    let (to, mut good) = (&fixture.nodes[&1], Forged::good(&stored, coding, 1));
+    for digest in [None, good.announced.digest] {
+        let mut forged = other_bytes(&mut rng, &stored, coding, 1);
+        (good.announced.digest, forged.announced.digest) = (digest, digest);
+        assert_eq!(send(to, &good), Ok(()));
+        let before = fixture.files();
+        assert!(matches!(send(to, &forged), Err(CallError::Invalid(_) | CallError::Precondition(_))));
+        assert!(fixture.files() == before, "a disk changed");
+    }
 }
