@@ -2,7 +2,7 @@
 //!
 //! Each trainer connects, reports when it has a step, and continues when it gets a line. So rounds
 //! of two sides can alternate, and this process can measure a round: from that line until every
-//! trainer has its next step.
+//! trainer has its next step and its model.
 
 use std::io::{BufRead, BufReader, ErrorKind, Write};
 use std::net::{TcpListener, TcpStream};

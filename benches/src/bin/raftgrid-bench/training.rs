@@ -1,5 +1,5 @@
 //! The raftgrid side of `raftgrid-bench model` and `sum`: three replicas, workers, and a job whose
-//! trainers wait at a gate before each step.
+//! trainers wait at a gate before each push.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -35,17 +35,18 @@ job.init_model(params, optimizer=raftgrid.SGD(lr=0.01))
 gate = socket.create_connection((host, int(port)))
 gate.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 words = gate.makefile("r")
-spent = (0.0, 0.0)
+pushing = 0.0
 for step in job.rounds():
-    gate.sendall(b"%f %f\n" % spent)
+    begin = time.monotonic()
+    # Before the gate: the worker may fetch the model early, and would do so while the clock is stopped.
+    if load:
+        step.load(params)
+    gate.sendall(b"%f %f\n" % (time.monotonic() - begin, pushing))
     if not words.readline():
         break
     begin = time.monotonic()
-    if load:
-        step.load(params)
-    loaded = time.monotonic()
     step.push(params)
-    spent = (loaded - begin, time.monotonic() - loaded)
+    pushing = time.monotonic() - begin
 "#;
 
 #[derive(Clone, Copy, Debug)]
@@ -166,7 +167,7 @@ impl Training {
         self.gate.ready(self.trainers, &check)
     }
 
-    /// Runs a round: lets the trainers continue and waits until each has its next step.
+    /// Runs a round: lets the trainers continue and waits until each has the next model.
     pub(crate) fn round(&mut self, interrupt: &Interrupt) -> Result<TrainedRound> {
         let (cpu, begin) = (self.cpu_seconds(), Instant::now());
         self.gate.go()?;
