@@ -50,6 +50,11 @@ impl Timer {
         let mut queue = self.shared.0.lock();
         let id = TimerId(self.clock.monotonic_ms().saturating_add(delay_ms), queue.next);
         queue.next += 1;
+        if queue.stopped {
+            // Nothing would drop the callback, and it may own the timer.
+            drop(queue);
+            return id;
+        }
         // Otherwise the thread wakes in time anyway.
         if queue.due.first_key_value().is_none_or(|(first, _)| id < *first) {
             self.shared.1.notify_one();
@@ -153,5 +158,13 @@ mod tests {
         called.recv().unwrap();
         timer.stop();
         thread.join().unwrap();
+    }
+
+    #[test]
+    fn a_stopped_timer_keeps_no_callback() {
+        let timer = Timer::new(Arc::new(ManualClock::default()));
+        timer.stop();
+        timer.after(Duration::ZERO, Box::new(|| ()));
+        assert_eq!(timer.next_due_ms(), None);
     }
 }
