@@ -44,6 +44,7 @@ class FakeAgent(agent_pb2_grpc.AgentServiceServicer, ml_pb2_grpc.MLWorkerService
         self.kept_files = []
         self.place_of = lambda file: file.location
         self.streamed_bytes = 0
+        self.offers_steps = False  # with each acknowledgement
         self.stop = False
         self.lock = threading.Lock()
         self.server = None
@@ -123,6 +124,9 @@ class FakeAgent(agent_pb2_grpc.AgentServiceServicer, ml_pb2_grpc.MLWorkerService
 
     def NextShards(self, request, context):
         self._enter("NextShards", context)
+        return self._next_shards()
+
+    def _next_shards(self):
         with self.lock:
             version = len(self.models) - 1
             answer = ml_pb2.NextShardsResponse(
@@ -192,6 +196,8 @@ class FakeAgent(agent_pb2_grpc.AgentServiceServicer, ml_pb2_grpc.MLWorkerService
             refuse(context, grpc.StatusCode.UNIMPLEMENTED, types_pb2.REASON_FILE_NOT_READABLE, "another namespace")
         self.first_chunks.append(first)
         ack = self._accept(first, data)
+        if self.offers_steps:
+            ack.next.CopyFrom(self._next_shards())
         queue = self.faults.get("after SendGradients")
         if queue:
             queue.pop(0)(self, context)

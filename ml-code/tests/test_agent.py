@@ -75,6 +75,16 @@ def test_a_job_makes_the_same_model_as_without_a_cluster(agent, monkeypatch):
     assert agent.model_requests == [(0, 0), (1, 0), (2, 0)]
 
 
+@pytest.mark.parametrize("lifetime_s, calls", [(float("inf"), 2), (0, 3)])
+def test_steps_that_come_with_an_acknowledgement_save_a_call_unless_they_are_old(agent, monkeypatch, lifetime_s, calls):
+    monkeypatch.setattr(_agent, "OFFERED_STEPS_S", lifetime_s)
+    agent.offers_steps = True
+    job = raftgrid.init()
+    outcomes, _ = train(job, params())
+    assert outcomes == [Outcome.ACCEPTED] * 4, "no step is computed twice"
+    assert (agent.calls.count("NextShards"), job.model_sha256) == (calls, local_sha256(monkeypatch))
+
+
 def test_the_first_chunk_has_round_weight_metrics_and_fingerprint(agent):
     job = raftgrid.init()
     train(job, params())

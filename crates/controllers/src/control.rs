@@ -35,7 +35,7 @@ use crate::retention::Retention;
 use crate::rounds::Rounds;
 use crate::scheduler::Scheduler;
 use crate::schedules::Schedules;
-use crate::shards::Shards;
+use crate::shards::{self, Shards};
 use crate::step_context::StepContext;
 use crate::types::{Action, Config, Input, Millis, Outage};
 use crate::view::{number, Touched, View};
@@ -278,6 +278,13 @@ impl Controllers {
             Input::KvLease { ticket, lease, renew } => {
                 let time = self.kv_leases.time(context.now, lease, renew);
                 actions.push(Action::KvLeaseTime { ticket, time });
+            }
+            Input::PlanNext { ticket, job_id, round, contributions } => {
+                let assignments = context.view.job_by_id(&job_id).and_then(|(sequence, job)| {
+                    let closed = job.head().filter(|head| head.row.round == round)?.with(contributions);
+                    shards::plan_next(context, &self.liveness, sequence, job, &closed)
+                });
+                actions.push(Action::Planned { ticket, assignments });
             }
             Input::Aggregated { job_id, round, result } => {
                 self.rounds.on_aggregated(context.now, context.view, &job_id, round, result);

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 
-use raftgrid_manifest::{RoundMode, RoundPolicy};
 use raftgrid_proto::v1::{Command_oneof_kind, CommitModel, JobPhase, RoundPhase};
 
 use crate::limits::{
@@ -110,12 +109,8 @@ impl Rounds {
             } else if let Stage::Committing { commit, proposed } = &mut aggregation.stage {
                 *proposed = true;
                 let mut commands = vec![Command_oneof_kind::commit_model(commit.as_ref().clone())];
-                // In other modes, later rounds already have assignments. Missing ones are added
-                // after the commit.
-                let policy = RoundPolicy::from_job(&job.row);
-                if round + 1 < policy.rounds && policy.mode == RoundMode::Sync {
-                    commands.extend(shards::plan_next(context, liveness, sequence, job, round + 1));
-                }
+                let next = job.head().and_then(|closed| shards::plan_next(context, liveness, sequence, job, closed));
+                commands.extend(next.map(Command_oneof_kind::assign_shards));
                 outbox.put_batch(subject, commands);
             }
         }

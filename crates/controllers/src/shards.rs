@@ -161,31 +161,33 @@ impl Shards {
     }
 }
 
-/// Returns the assignments of `round`, to be proposed together with the CommitModel of the round
-/// before it. Nothing of `round` is assigned yet.
+/// Returns the assignments of the round after `closed`, to be proposed together with the
+/// CommitModel of `closed`.
 pub(crate) fn plan_next(
     context: &StepContext<'_>,
     liveness: &Liveness,
     sequence: u64,
     job: &JobView,
-    round: u64,
-) -> Option<Command_oneof_kind> {
+    closed: &RoundView,
+) -> Option<AssignShards> {
+    let (policy, round) = (RoundPolicy::from_job(&job.row), closed.row.round + 1);
+    // In other modes, later rounds already have assignments. Missing ones are added after the commit.
+    if round >= policy.rounds || policy.mode != RoundMode::Sync {
+        return None;
+    }
     let mut trainers = trainers(context, liveness, sequence);
     let train = job.row.get_job().get_spec().get_train();
     // Trainers that did not finish the closed round are still working on it.
-    if let Some(closed) = job.head() {
-        count_unfinished(context.view, closed, &mut trainers);
-        // A trainer that hangs skips a round. Otherwise every round would be overdue, and that
-        // would soon be their usual time.
-        let is_timely = |trainer: &Trainer<'_>| !has_delayed(context, job, closed, trainer.task_id);
-        if trainers.iter().any(is_timely) {
-            trainers.retain(is_timely);
-        }
+    count_unfinished(context.view, closed, &mut trainers);
+    // A trainer that hangs skips a round. Otherwise every round would be overdue, and that would
+    // soon be their usual time.
+    let is_timely = |trainer: &Trainer<'_>| !has_delayed(context, job, closed, trainer.task_id);
+    if trainers.iter().any(is_timely) {
+        trainers.retain(is_timely);
     }
     let empty = RoundView::default();
-    let policy = RoundPolicy::from_job(&job.row);
     let mut free: Vec<u32> = policy.shard_order(round).collect();
-    let mut assignments = keep(&policy, job.head().unwrap_or(&empty), &empty, &mut trainers, &mut free);
+    let mut assignments = keep(&policy, closed, &empty, &mut trainers, &mut free);
     for shard in free {
         assignments.push(assign(&mut trainers, shard, false, |_| true)?);
     }
@@ -194,21 +196,25 @@ pub(crate) fn plan_next(
     for (shard, owner) in owners {
         assignments.extend(assign_elsewhere(&empty, &mut trainers, shard, &owner));
     }
-    command(job, round, assignments)
+    assign_shards(job, round, assignments)
 }
 
-fn command(job: &JobView, round: u64, mut assignments: Vec<ShardAssignment>) -> Option<Command_oneof_kind> {
+fn command(job: &JobView, round: u64, assignments: Vec<ShardAssignment>) -> Option<Command_oneof_kind> {
+    assign_shards(job, round, assignments).map(Command_oneof_kind::assign_shards)
+}
+
+fn assign_shards(job: &JobView, round: u64, mut assignments: Vec<ShardAssignment>) -> Option<AssignShards> {
     if assignments.is_empty() {
         return None;
     }
     // Assignments beyond the limit remain missing and are proposed in the next step.
     assignments.truncate(ASSIGNMENTS_PER_COMMAND_MAX);
-    Some(Command_oneof_kind::assign_shards(AssignShards {
+    Some(AssignShards {
         job_id: job.row.get_job().job_id.clone(),
         round,
         assignments: RepeatedField::from_vec(assignments),
         ..AssignShards::default()
-    }))
+    })
 }
 
 /// Returns the job's trainers that can take assignments, ordered by sequence, with no work counted

@@ -1,7 +1,7 @@
 //! The inputs and actions of a step, and the settings of the leader's controllers.
 
 use raftgrid_manifest::OverQuota;
-use raftgrid_proto::v1::{Command, CommandReply, CommitModel};
+use raftgrid_proto::v1::{AssignShards, Command, CommandReply, CommitModel, ContributionRow};
 
 use crate::limits::{HISTORY_MAX_DEFAULT, HISTORY_MS_DEFAULT, KV_HISTORY_MS_DEFAULT};
 
@@ -198,6 +198,16 @@ pub enum Input {
         lease: i64,
         renew: bool,
     },
+    /// The replica wants to commit the last gradients of an open round together with its model, and
+    /// asks for the assignments of the next round.
+    PlanNext {
+        /// Identifies the question in `Planned`.
+        ticket: u64,
+        job_id: String,
+        round: u64,
+        /// The rows that the ledger will have.
+        contributions: Vec<ContributionRow>,
+    },
     /// The answer to `Action::Aggregate`.
     Aggregated {
         job_id: String,
@@ -252,6 +262,13 @@ pub enum Action {
         ticket: u64,
         /// `None`: the lease has ended.
         time: Option<KvLeaseTime>,
+    },
+    /// The answer to `Input::PlanNext`.
+    Planned {
+        /// The ticket of the question.
+        ticket: u64,
+        /// To be proposed after CommitModel. `None`: there is no next round, or no trainer for it.
+        assignments: Option<AssignShards>,
     },
     /// Call `step` again at this time or earlier.
     WakeAt(Millis),

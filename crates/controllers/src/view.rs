@@ -69,7 +69,7 @@ pub(crate) struct JobView {
 }
 
 /// A round and its contributions.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct RoundView {
     pub(crate) row: RoundRow,
     /// Contributions by shard. An empty digest means that all results so far were refused.
@@ -93,6 +93,22 @@ impl RoundView {
 
     pub(crate) fn has_contribution(&self, shard: u32) -> bool {
         self.submitted.get(&shard).is_some_and(|submitted| !submitted.digest.is_empty())
+    }
+
+    /// Returns the round as it will be when these contributions are accepted.
+    pub(crate) fn with(&self, contributions: Vec<ContributionRow>) -> Self {
+        let mut round = self.clone();
+        contributions.into_iter().for_each(|row| round.accept(row));
+        round
+    }
+
+    /// Adds a contribution, which answers the assignment of its sender.
+    fn accept(&mut self, row: ContributionRow) {
+        for (_, held) in self.assignments.range_mut((row.shard, Vec::new())..(row.shard + 1, Vec::new())) {
+            let assignment = held.get_assignment();
+            held.answered |= assignment.task_id == row.task_id && assignment.epoch == row.epoch;
+        }
+        self.submitted.insert(row.shard, row);
     }
 }
 
@@ -133,9 +149,13 @@ impl JobView {
                 break;
             }
             self.before = first.remove();
-            let unanswered = self.before.assignments.values().filter(|held| !held.answered);
-            self.behind = unanswered.map(|held| held.get_assignment().task_id.clone()).collect();
+            self.find_behind();
         }
+    }
+
+    fn find_behind(&mut self) {
+        let unanswered = self.before.assignments.values().filter(|held| !held.answered);
+        self.behind = unanswered.map(|held| held.get_assignment().task_id.clone()).collect();
     }
 }
 
@@ -475,10 +495,13 @@ impl View {
         let Some(row) = decode::<ContributionRow>(value)? else { return Ok(Touched::Job(job)) };
         self.observe(row.position);
         let Some(view) = self.jobs.get_mut(&job) else { return Ok(Touched::Nothing) };
-        // The round's row came before it, in the same entry or an earlier one. If the round is
-        // missing here, it is no longer needed.
+        // The round's row came before it, in the same entry or an earlier one.
         if let Some(round) = view.rounds.get_mut(&row.round) {
             round.submitted.insert(row.shard, row);
+        } else if view.before.row.round == row.round && !view.before.has_contribution(row.shard) {
+            // The same entry has committed the round, so the sender isn't behind.
+            view.before.accept(row);
+            view.find_behind();
         }
         Ok(Touched::Job(job))
     }

@@ -65,7 +65,7 @@ points! {
         FirstModelCommitted "first-model.committed" "CommitModel for model 0 is applied; the worker has no answer yet"
         GradientPlaced "gradient.placed" "a gradient is durable on F+1 replicas; CommitGradient is not proposed yet"
         GradientCommitted "gradient.committed" "CommitGradient is applied; the Ack is not sent yet"
-        RoundBeforeSum "round.before-sum" "a round is sealed; its sum is not started yet"
+        RoundBeforeSum "round.before-sum" "a round has all gradients; its sum is not used yet"
         RoundSummed "round.summed" "the next model and optimizer state are in unnamed files"
         RoundModelPlaced "round.model-placed" "the next model is durable; its optimizer state is not"
         RoundPlaced "round.placed" "the next model and optimizer state are durable; CommitModel is not proposed yet"

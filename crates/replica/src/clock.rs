@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use crossbeam::channel::Receiver;
+
 /// Returns true once a waiting caller can continue.
 pub type Condition = Box<dyn Fn() -> bool + Send>;
 
@@ -35,6 +37,13 @@ pub trait Clock: Send + Sync {
             std::thread::sleep(time);
         }
     }
+}
+
+/// Waits for a message, at most for `wait` by `clock`. Blocks.
+pub(crate) fn receive<T: Send + 'static>(clock: &dyn Clock, from: &Receiver<T>, wait: Duration) -> Option<T> {
+    let watched = from.clone();
+    let has_waited = clock.yield_until(Box::new(move || !watched.is_empty()), wait);
+    from.recv_timeout(if has_waited { Duration::ZERO } else { wait }).ok()
 }
 
 /// The system's clocks.

@@ -136,6 +136,16 @@ pub const SORT_WINDOW_BYTES: usize = 256 * 1024 * 1024;
 pub(crate) const INLINE_ROUND_BYTES_MAX: u64 = 128 << 10;
 /// Size of all inline artifacts. They are part of every snapshot. Further ones become files.
 pub(crate) const INLINE_TOTAL_BYTES_MAX: u64 = 1 << 30;
+/// Workers download a model of at least this size while the leader stores it.
+pub const OFFERED_MODEL_BYTES_MIN: u64 = 4 << 20;
+/// How long an inline gradient waits for the others of its round, in milliseconds.
+pub const SMALL_ROUND_WAIT_MS: u64 = 5;
+/// Most shards of a round that is committed with one log entry.
+pub const SMALL_ROUND_SHARDS_MAX: u32 = 32;
+/// How long such a round waits for the assignments of the next one, in milliseconds.
+pub const PLAN_WAIT_MS: u64 = 100;
+/// How long the result of an early sum waits for the seal of its round, in milliseconds.
+pub const EARLY_SUM_KEPT_MS: u64 = 120_000;
 
 const _: () = assert!(raftgrid_proto::limits::COMMAND_BYTES_MAX <= raftgrid_driver::limits::PAYLOAD_BYTES_MAX);
 const _: () = assert!(READ_INDEX_TIMEOUT_MS < READ_WAIT_MS);

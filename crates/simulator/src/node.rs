@@ -238,8 +238,7 @@ impl ReplicaMachine {
                     raftgrid_store::Disk::free_bytes(&disk, Path::new(DATA)).map_err(|error| error.to_string())?;
                 Ok((free, free < raftgrid_store::limits::LOW_WATER_BYTES))
             }),
-            // All artifacts could be inline here. Most replicas use files, so that both ways are mixed.
-            artifacts: ArtifactSettings { inline: self.id == 1, ..ArtifactSettings::default() },
+            artifacts: ArtifactSettings { inline: plan.all_inline || self.id == 1, ..ArtifactSettings::default() },
             // Simulated peers open no streams and so never report their version. The cluster stays
             // at its first version unless a client raises it.
             cluster_version_max: raftgrid_manifest::CLUSTER_VERSION,

@@ -116,6 +116,9 @@ pub struct Plan {
     /// Whether a client creates, uses and revokes tokens. Needs `kv_clients` 0, because the checker of
     /// keys doesn't know its writes.
     pub tokens: bool,
+    /// Whether all replicas make inline artifacts, as real ones would for such small models. Otherwise
+    /// most replicas use files.
+    pub all_inline: bool,
     pub workers: u32,
     /// Number of tasks that a worker runs at a time.
     pub slots: u32,
@@ -214,6 +217,7 @@ impl Plan {
         // Only some runs have keys, which keeps the mean cost of a seed low.
         plan.kv_clients = if rng.chance(300) { 2 } else { 0 };
         plan.tokens = plan.kv_clients == 0 && rng.chance(100);
+        plan.all_inline = rng.chance(300);
         plan
     }
 
@@ -279,6 +283,7 @@ impl Plan {
             unruly: 200,
             kv_clients: 0,
             tokens: false,
+            all_inline: false,
             workers: u32::try_from(rng.between(1, 3)).unwrap_or(1),
             slots: 2,
             process_ms: 800,

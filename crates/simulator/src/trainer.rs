@@ -284,6 +284,9 @@ impl Trainer {
     fn push_acked(&mut self, now_ms: u64, push: &Push, ack: &Ack, checks: &mut Checks) {
         checks.training.handle_ack(push, ack);
         let what = || format!("round {} shard {} of {}", push.round, push.shard, push.job);
+        if self.steps.len() == 1 {
+            self.steps.extend(ack.get_next().steps.iter().cloned());
+        }
         match (push.payload, ack.outcome) {
             (Payload::Correct, _) if ack.success => return self.after_success(push),
             (Payload::Different | Payload::NotFinite, _) if ack.success => {

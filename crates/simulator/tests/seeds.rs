@@ -44,8 +44,8 @@ const PAST_FAILURES: [u64; 2] = [
 #[test]
 fn seeds_that_once_failed_succeed() {
     for seed in PAST_FAILURES {
-        // These runs had no clients of keys or tokens.
-        let plan = Plan { kv_clients: 0, tokens: false, ..Plan::draw(&mut Rng::new(seed).split()) };
+        // These runs had no clients of keys or tokens, and stored files.
+        let plan = Plan { kv_clients: 0, tokens: false, all_inline: false, ..Plan::draw(&mut Rng::new(seed).split()) };
         let report = run_plan(Options { seed, nodes: nodes_of(seed), tasks: 0, sink: None }, plan);
         assert_eq!(report.violations, Vec::<String>::new(), "seed {seed}");
     }
@@ -111,6 +111,27 @@ fn train_jobs_give_the_same_models_with_and_without_faults() {
         assert!(counts.get(what).is_some_and(|count| *count > 0), "no {what}: {counts:?}");
     }
     assert!(counts["gradient accepted"] > 100, "{counts:?}");
+}
+
+#[test]
+fn small_rounds_in_one_log_entry_give_the_same_models() {
+    let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
+    for seed in 1..=TRAINING_SEEDS {
+        let mut rng = Rng::new(seed);
+        let mut plan = Plan::without_faults(&mut rng);
+        plan.focus_on(Focus::Training, &mut rng);
+        // With short steps, the gradients of a round arrive together.
+        (plan.all_inline, plan.workers, plan.process_ms) = (true, 3, 8);
+        // A single replica gets all gradients.
+        let nodes = if seed.is_multiple_of(2) { 3 } else { 1 };
+        let report = run_plan(Options { seed, nodes, tasks: 0, sink: None }, plan);
+        assert_eq!(report.violations, Vec::<String>::new(), "seed {seed}\n{}", report.tail);
+        report.counts.iter().for_each(|(what, count)| *counts.entry(*what).or_default() += count);
+    }
+    println!("{counts:?}");
+    for what in ["round committed with several gradients", "gradient again", "gradient refused", "crash"] {
+        assert!(counts.get(what).is_some_and(|count| *count > 0), "no {what}: {counts:?}");
+    }
 }
 
 #[test]

@@ -6,6 +6,7 @@ use raftgrid_proto::limits::RESULT_BYTES_MAX;
 use std::io::Seek;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Instant;
 
 use futures::executor::block_on;
 use futures::{FutureExt, SinkExt, TryFutureExt};
@@ -171,14 +172,8 @@ impl TaskApi {
                 request.set_task_id(caller.task.task_id.clone());
                 request.set_lease_epoch(caller.task.epoch);
                 request.set_wait_ms(request.get_wait_ms().min(SHARD_WAIT_MS_MAX));
-                let plane = plane_of(&api.parts.plane, &caller.task.lease());
-                let response = retry_until_fenced(&caller, &api.parts.table, || plane.next_shards(&request))?;
-                for step in response.get_steps() {
-                    caller.task.remember_model(step.get_model_version(), step.get_model_digest());
-                }
-                if !response.get_steps().is_empty() {
-                    reach(Point::ShardsTaken);
-                }
+                let response = api.wait_for_steps(&caller, request)?;
+                note_steps(&caller.task, &response);
                 Ok(response)
             });
             let sent = match answer {
@@ -188,6 +183,25 @@ impl TaskApi {
             // This fails only if the caller has ended the call.
             let _ = block_on(sent);
         });
+    }
+
+    /// Fetches the next model in the meantime, if the leader has it early (decision 0061). Blocks.
+    fn wait_for_steps(&self, caller: &Caller, mut request: NextShardsRequest) -> Result<NextShardsResponse, RpcStatus> {
+        let (plane, started) = (plane_of(&self.parts.plane, &caller.task.lease()), Instant::now());
+        let version = self.parts.models.next_version(&caller.task);
+        request.set_wanted_model(version.unwrap_or(0));
+        let response = retry_until_fenced(caller, &self.parts.table, || plane.next_shards(&request))?;
+        if !response.has_wanted_model || !response.steps.is_empty() {
+            return Ok(response);
+        }
+        let (api, task) = (self.clone(), caller.task.clone());
+        self.calls.spawn(Some(task.lease()), move || {
+            // If this fails, the process fetches the model when it needs it.
+            let _ = api.parts.models.get(&task, version, api.transfer_plane(&task).as_ref());
+        });
+        request.clear_wanted_model();
+        request.wait_ms -= started.elapsed().as_millis().min(request.wait_ms.into()) as u32;
+        retry_until_fenced(caller, &self.parts.table, || plane.next_shards(&request))
     }
 
     fn get_model(&self, ctx: RpcContext<'_>, request: ModelRequest, sink: ServerStreamingSink<ModelChunk>) {
@@ -238,6 +252,7 @@ impl TaskApi {
                         format!("failed to write the acknowledgement to a file: {error}"),
                     )
                 })?;
+                note_steps(&caller.task, ack.get_next());
                 Ok(ack)
             });
             let sent = match answer {
@@ -253,6 +268,16 @@ impl TaskApi {
 
 fn lease_of(caller: &Result<Caller, RpcStatus>) -> Option<LeaseId> {
     caller.as_ref().ok().map(|caller| caller.task.lease())
+}
+
+/// Call it before the process gets these steps.
+fn note_steps(task: &TaskContext, response: &NextShardsResponse) {
+    for step in response.get_steps() {
+        task.remember_model(step.get_model_version(), step.get_model_digest());
+    }
+    if !response.get_steps().is_empty() {
+        reach(Point::ShardsTaken);
+    }
 }
 
 fn write_ack(acks: &Acks, head: &GradientChunk, ack: &Ack) -> std::io::Result<()> {

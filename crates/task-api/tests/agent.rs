@@ -619,6 +619,81 @@ fn after_a_wrong_patch_the_whole_model_is_fetched() {
     assert_eq!(requests_for(&fixture, 1, &next), [(1, Some(0)), (1, None)]);
 }
 
+fn next_shards(fixture: &Fixture) -> NextShardsResponse {
+    fixture.client.unary_call(&NEXT_SHARDS.method, &NextShardsRequest::new(), with_token("secret")).expect("answered")
+}
+
+/// Returns an answer with one step, which names this model.
+fn step_with(model_version: u64, model: &[u8]) -> NextShardsResponse {
+    let step = ShardStep { model_version, model_digest: Sha256::digest(model).to_vec(), ..ShardStep::default() };
+    NextShardsResponse { steps: vec![step].into(), ..NextShardsResponse::default() }
+}
+
+fn wanted_models(fixture: &Fixture) -> Vec<u64> {
+    fixture.plane.change(|script| script.asked_shards.iter().map(|asked| asked.wanted_model).collect())
+}
+
+/// Returns a task API whose process has loaded model 3, and whose worker has begun to fetch `offered`
+/// as model 4. The plane's answer after the offer is `then`.
+fn with_offered_model(offered: &[u8], then: &NextShardsResponse) -> Fixture {
+    let fixture = fixture();
+    fixture.plane.change(|script| script.model = bytes(4_000));
+    assert_eq!(requests_for(&fixture, 3, &bytes(4_000)), [(3, None)]);
+    let offer = NextShardsResponse { has_wanted_model: true, ..NextShardsResponse::default() };
+    fixture.plane.change(|script| {
+        script.model = offered.to_vec();
+        script.shards.extend([Ok(offer), Ok(then.clone())]);
+    });
+    assert_eq!(next_shards(&fixture), *then);
+    let has_begun = (0..60_000).any(|_| {
+        std::thread::sleep(Duration::from_millis(1));
+        fixture.plane.change(|script| !script.model_bases.is_empty())
+    });
+    assert!(has_begun, "the worker fetches the model before the process asks for it");
+    fixture
+}
+
+#[test]
+fn an_offered_model_is_fetched_once_while_the_process_waits_for_its_step() {
+    let next = vec![1; 4_000];
+    let fixture = with_offered_model(&next, &step_with(4, &next));
+    assert_eq!(wanted_models(&fixture), [4, 0]);
+    assert_eq!(requests_for(&fixture, 4, &next), [(4, None)]);
+}
+
+#[test]
+fn an_offered_model_is_fetched_again_if_the_step_names_another_digest() {
+    let (offered, committed) = (vec![1; 4_000], vec![2; 4_000]);
+    let fixture = with_offered_model(&offered, &NextShardsResponse::new());
+    // This waits until the cache has the offered model.
+    assert_eq!(requests_for(&fixture, 4, &offered), [(4, None)]);
+    fixture.plane.change(|script| {
+        script.model = committed.clone();
+        script.shards.push_back(Ok(step_with(4, &committed)));
+    });
+    next_shards(&fixture);
+    assert_eq!(requests_for(&fixture, 4, &committed), [(4, None)]);
+}
+
+#[test]
+fn a_task_that_loads_no_models_or_gets_patches_wants_no_model_early() {
+    for fixture in [fixture(), with_rounded_updates(&bytes(4_000))] {
+        fixture.plane.change(|script| script.shards.push_back(Ok(step_with(1, b"next"))));
+        next_shards(&fixture);
+        next_shards(&fixture);
+        assert_eq!(wanted_models(&fixture), [0, 0]);
+    }
+}
+
+#[test]
+fn steps_in_an_ack_tell_the_worker_the_digest_of_their_model() {
+    let fixture = fixture();
+    let answer = Ack { next: Some(step_with(5, b"next")).into(), ..ack(AckOutcome::ACK_ACCEPTED, true) };
+    fixture.plane.change(|script| script.answers.push_back(Ok(answer.clone())));
+    assert_eq!(fixture.send(gradient(&bytes(1000))).expect("acknowledged"), answer);
+    assert_eq!(fixture.task.model_digest(5), Some(Sha256::digest(b"next").to_vec()));
+}
+
 #[test]
 fn a_task_sets_its_result_and_learns_that_it_must_stop() {
     let fixture = fixture();

@@ -130,6 +130,14 @@ impl Models {
         Ok(model)
     }
 
+    /// Returns the version that the task's job will need next, if it is worth fetching before a step
+    /// names it. That is so if the job's processes load models, and get them whole.
+    pub fn next_version(&self, task: &TaskContext) -> Option<u64> {
+        let of_job = (key_of(task), 0)..=(key_of(task), u64::MAX);
+        let newest = self.slots.lock().range(of_job).next_back().map(|((_, version), _)| *version);
+        newest.filter(|_| !task.has_rounded_updates())?.checked_add(1)
+    }
+
     /// Keeps the first model that a process has made and the job has accepted, so that it needn't
     /// be downloaded. Does nothing if the cache has versions of the job.
     pub fn keep_first(&self, task: &TaskContext, total_bytes: u64, body: &mut dyn Read) -> std::io::Result<()> {

@@ -28,6 +28,7 @@ from ._frame import File
 from ._limits import (
     CORRUPT_ATTEMPTS_MAX,
     NEXT_SHARDS_WAIT_MS,
+    OFFERED_STEPS_S,
     ONE_CHUNK_BYTES_MAX,
     RETRY_FIRST_S,
     RETRY_MAX_S,
@@ -101,6 +102,8 @@ class AgentBackend:
         self._steps: Deque[StepInfo] = deque()
         self._small_model = b""
         """The model that came with the last steps."""
+        self._offered: Optional[Tuple[float, ml_pb2.NextShardsResponse]] = None
+        """The steps that came with the last acknowledgement, and when they came."""
         self._final_version: Optional[int] = None
         self._should_stop = False
         self._replicas: Optional[Client] = None
@@ -142,14 +145,8 @@ class AgentBackend:
         return _push_result(self._call("InitModel", send))
 
     def next_step(self) -> Optional[StepInfo]:
-        request = ml_pb2.NextShardsRequest(
-            job_id=self.info.job_id, task_id=self.info.task_id, wait_ms=NEXT_SHARDS_WAIT_MS
-        )
-        timeout = NEXT_SHARDS_WAIT_MS / 1000 + UNARY_TIMEOUT_S
         while not self._steps:
-            response = self._call(
-                "NextShards", lambda: self._ml.NextShards(request, timeout=timeout, metadata=self._metadata)
-            )
+            response = self._next_shards()
             self._steps.extend(_step_info(step) for step in response.steps)
             if self._steps:
                 self._small_model = response.model
@@ -164,6 +161,16 @@ class AgentBackend:
                 return None
             time.sleep(RETRY_FIRST_S)  # workerd may answer without waiting
         return self._steps.popleft()
+
+    def _next_shards(self) -> ml_pb2.NextShardsResponse:
+        offered, self._offered = self._offered, None
+        if offered is not None and time.monotonic() - offered[0] < OFFERED_STEPS_S:
+            return offered[1]
+        request = ml_pb2.NextShardsRequest(
+            job_id=self.info.job_id, task_id=self.info.task_id, wait_ms=NEXT_SHARDS_WAIT_MS
+        )
+        timeout = NEXT_SHARDS_WAIT_MS / 1000 + UNARY_TIMEOUT_S
+        return self._call("NextShards", lambda: self._ml.NextShards(request, timeout=timeout, metadata=self._metadata))
 
     def get_model(self, version: Optional[int], digest: bytes) -> Tuple[int, Buffer]:
         if version is not None and self._small_model and hashlib.sha256(self._small_model).digest() == digest:
@@ -251,10 +258,16 @@ class AgentBackend:
         )
         if rows is not None:
             first["rows"] = types_pb2.RowSpan(total=rows.total, first=rows.first, count=rows.length)
+        ack = self._send_gradient(frame, first)
+        # An offer may list steps that this process has already.
+        self._offered = (time.monotonic(), ack.next) if ack.next.steps and not self._steps else None
+        return _push_result(ack)
+
+    def _send_gradient(self, frame: File, first: Dict[str, Any]) -> ml_pb2.Ack:
         is_small = len(frame) <= ONE_CHUNK_BYTES_MAX
         if not is_small and self._agent_opens_files and self._offers_files:
             try:
-                return self._push_file(frame, first)
+                return self._send_file(frame, first)
             except (_FileUnavailable, OSError) as error:
                 _log.debug("gradients are streamed from now on: %s", error)
                 self._offers_files = False
@@ -267,9 +280,9 @@ class AgentBackend:
                 return self._send_one_chunk(chunk, timeout=timeout, metadata=self._metadata)
             return self._ml.SendGradients(chunks, timeout=timeout, metadata=self._metadata)
 
-        return _push_result(self._call("SendGradients", send))
+        return self._call("SendGradients", send)
 
-    def _push_file(self, frame: File, first: Dict[str, Any]) -> PushResult:
+    def _send_file(self, frame: File, first: Dict[str, Any]) -> ml_pb2.Ack:
         """Sends a gradient as a sealed file. Raises _FileUnavailable if workerd can't open it, and
         OSError if there isn't enough memory."""
         with _sealed.Sealed(frame.pieces) as file:
@@ -281,13 +294,13 @@ class AgentBackend:
             def send() -> ml_pb2.Ack:
                 try:
                     timeout = _stream_timeout(file.total_bytes)
-                    return self._ml.SendGradients(iter((chunk,)), timeout=timeout, metadata=metadata)
+                    return self._send_one_chunk(chunk, timeout=timeout, metadata=metadata)
                 except grpc.RpcError as error:
                     if _status.reason(error) == types_pb2.REASON_FILE_NOT_READABLE:
                         raise _FileUnavailable(error.details()) from error
                     raise
 
-            return _push_result(self._call("SendGradients", send))
+            return self._call("SendGradients", send)
 
     def _chunks(self, message: Callable[..., T], frame: File, first: Dict[str, Any]) -> Iterator[T]:
         """Splits a file into messages. Only the first one has the fields `first`, the size and the

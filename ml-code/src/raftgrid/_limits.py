@@ -72,3 +72,6 @@ ROWS_MAX = 1 << 62
 """Rows of an epoch."""
 HELD_STATES_BYTES_MAX = 4 << 30
 """Bytes of shard states that a trainer keeps in memory. The newest state may be larger."""
+OFFERED_STEPS_S = 0.1
+"""How long the steps that come with an acknowledgement are used. Later, other trainers may have
+them."""

@@ -67,6 +67,25 @@ fn one_and_three_workers_produce_exactly_the_same_model() {
     assert_plot_of_the_loss(&cluster, "three");
 }
 
+/// With 10 MiB, fragments bypass the page cache, and workers fetch models before their commit.
+#[test]
+fn one_and_two_workers_produce_exactly_the_same_large_model() {
+    let cluster = with_workers(2);
+    wait_for_the_newest_version(&cluster.client());
+    let [two, one] = [("two", "2"), ("one", "1")].map(|(name, workers)| {
+        train(&cluster, name, "wide.py", &["--shards", "2", "--workers", workers, "--rounds", "4"], &["2621440"]);
+        wait_done(&cluster, name);
+        // Each replica sums the stored gradients again.
+        let (code, out, errors) = cluster.gridctl(&["job", "audit", name, "--recompute", "--output", "json"]);
+        assert_eq!(code, 0, "{name}: {errors}");
+        let audit: serde_json::Value = serde_json::from_str(&out).expect("an audit is JSON");
+        assert!(audit["accepted"] == 8 && audit["lost"] == 0 && audit["duplicated"] == 0, "{audit}");
+        assert_eq!(audit["mismatches"], 0, "{audit}");
+        audit["model_sha256"].as_str().expect("a digest").to_owned()
+    });
+    assert_eq!(two, one);
+}
+
 fn assert_plot_of_the_loss(cluster: &Cluster, name: &str) {
     let history = cluster.client().job_history(name).expect("its history");
     let rounds: Vec<u64> = history.iter().map(|round| round.round).collect();

@@ -1,9 +1,11 @@
-"""Trains a vector of 400 kB, large enough for its artifacts to be erasure-coded."""
+"""Trains a vector of 400 kB, large enough for its artifacts to be erasure-coded. An argument sets another length."""
+import sys
+
 import numpy as np
 
 import raftgrid
 
-PLACES = 100_000
+PLACES = int(sys.argv[1]) if sys.argv[1:] else 100_000
 
 
 def main() -> None:

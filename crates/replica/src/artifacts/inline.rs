@@ -18,29 +18,35 @@ pub(crate) fn create_round_file(files: &FragmentStore, total_bytes: u64) -> Resu
     files.create_for(total_bytes)
 }
 
+impl PlacedArtifact {
+    /// Stores nothing, and returns the bytes for the command.
+    pub(crate) fn inline(written: &FragmentWriter, digest: [u8; 32]) -> Result<Self, CallError> {
+        let (total_bytes, inline) = (written.total_bytes(), written.reader()?.read_all()?);
+        Ok(Self { artifact_id: 0, digest, total_bytes, receipts: Vec::new(), inline })
+    }
+}
+
 impl Artifacts {
-    /// Like `place`, for one of `per_round` similar files of a round. If they are small, it stores
-    /// nothing, and returns the bytes for the command.
-    pub(crate) fn place_in_round(
+    /// Like `place`, for the model or state of a round, which may become inline.
+    pub(crate) fn place_result(
         &self,
         description: &Description,
         written: FragmentWriter,
         digest: [u8; 32],
-        per_round: u32,
     ) -> Result<PlacedArtifact, CallError> {
-        let total_bytes = written.total_bytes();
-        let is_small =
-            total_bytes <= INLINE_BYTES_MAX as u64 && total_bytes * u64::from(per_round) <= INLINE_ROUND_BYTES_MAX;
-        if self.settings.inline && is_small && self.has_inline_space()? {
-            let inline = written.reader()?.read_all()?;
-            return Ok(PlacedArtifact { artifact_id: 0, digest, total_bytes, receipts: Vec::new(), inline });
+        if self.is_inline(written.total_bytes(), 1)? {
+            return PlacedArtifact::inline(&written, digest);
         }
         self.place(description, written, digest)
     }
 
-    fn has_inline_space(&self) -> Result<bool, CallError> {
-        let (rows, _) = self.views.view();
-        Ok(views::inline_bytes(rows.as_ref())? < INLINE_TOTAL_BYTES_MAX)
+    /// Returns whether one of `per_round` similar files of a round becomes inline.
+    pub(crate) fn is_inline(&self, total_bytes: u64, per_round: u32) -> Result<bool, CallError> {
+        let is_small =
+            total_bytes <= INLINE_BYTES_MAX as u64 && total_bytes * u64::from(per_round) <= INLINE_ROUND_BYTES_MAX;
+        Ok(self.settings.inline
+            && is_small
+            && views::inline_bytes(self.views.view().0.as_ref())? < INLINE_TOTAL_BYTES_MAX)
     }
 
     /// Opens an inline artifact, and verifies it.

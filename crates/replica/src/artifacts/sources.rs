@@ -36,7 +36,8 @@ fn check_length(read: Result<usize, CallError>, offset: u64, wanted: usize) -> R
 }
 
 /// A finished file on this disk that belongs to no artifact yet.
-pub(crate) struct SpooledFile(pub FragmentReader);
+#[derive(Clone)]
+pub(crate) struct SpooledFile(pub Arc<FragmentReader>);
 
 impl Source for SpooledFile {
     fn total_bytes(&self) -> u64 {
@@ -46,6 +47,24 @@ impl Source for SpooledFile {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<(), SourceError> {
         let wanted = buffer.len();
         check_length(self.0.read_at(offset, buffer).map_err(CallError::from), offset, wanted)
+    }
+}
+
+impl Download for SpooledFile {
+    fn total_bytes(&self) -> u64 {
+        self.0.total_bytes()
+    }
+
+    fn digest(&self) -> [u8; 32] {
+        self.0.digest()
+    }
+
+    fn artifact_id(&self) -> u64 {
+        self.0.artifact_id()
+    }
+
+    fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize, CallError> {
+        Ok(self.0.read_at(offset, buffer)?)
     }
 }
 
@@ -165,7 +184,7 @@ mod tests {
         let mut writer = store.create().unwrap();
         bytes.chunks(100_001).for_each(|part| writer.write(part).unwrap());
         writer.finish(Some(bytes.len() as u64), None).unwrap();
-        SpooledFile(writer.reader().unwrap())
+        SpooledFile(Arc::new(writer.reader().unwrap()))
     }
 
     /// The state of Adam has two slots, which are written side by side. The second round reads the
@@ -229,7 +248,7 @@ mod tests {
         let mut writer = store.create().unwrap();
         writer.write(&bytes).unwrap();
         writer.finish(None, None).unwrap();
-        let corrupt = SpooledFile(writer.reader().unwrap());
+        let corrupt = SpooledFile(Arc::new(writer.reader().unwrap()));
         let path = std::fs::read_dir(folder.path().join("incoming")).unwrap().next().unwrap().unwrap().path();
         let mut changed = std::fs::read(&path).unwrap();
         changed[300_000] ^= 1;

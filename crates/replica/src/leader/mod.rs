@@ -4,6 +4,7 @@ pub(crate) mod backoff;
 pub(crate) mod control_loop;
 pub(crate) mod explain;
 pub(crate) mod in_flight;
+pub(crate) mod inbox;
 pub(crate) mod polls;
 pub(crate) mod questions;
 #[cfg(test)]

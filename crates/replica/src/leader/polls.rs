@@ -12,8 +12,8 @@ use raftgrid_driver::{RaftHandle, Role};
 use raftgrid_manifest::watched::Watched;
 use raftgrid_manifest::{keys, views, Rows, Table};
 use raftgrid_proto::v1::{
-    Command, Command_oneof_kind, JobPhase, JobRow, NextShardsRequest, NextShardsResponse, PollTaskRequest,
-    PollTaskResponse, Task, TaskRow, TaskStatus, TrainerReady,
+    Command, Command_oneof_kind, JobRow, NextShardsRequest, NextShardsResponse, PollTaskRequest, PollTaskResponse,
+    Task, TaskRow, TaskStatus, TrainerReady,
 };
 
 use crate::clock::Clock;
@@ -23,8 +23,8 @@ use crate::log::change_feed::ChangeFeed;
 use crate::log::proposals::Proposals;
 use crate::log::views::Views;
 use crate::ports::{CallError, Callback, Commands, ModelQuery};
-use crate::training::models::job_of;
-use crate::training::steps::{inline_model, steps_of};
+use crate::training::models::{job_of, Models};
+use crate::training::steps::next_steps;
 
 pub(crate) struct Polls {
     pub views: Arc<dyn Views>,
@@ -33,6 +33,7 @@ pub(crate) struct Polls {
     /// For `TrainerReady`.
     pub proposals: Arc<Proposals>,
     pub clock: Arc<dyn Clock>,
+    pub models: Arc<Models>,
     pub in_flight: Mutex<InFlight>,
 }
 
@@ -160,7 +161,14 @@ impl Polls {
         if !task.ready {
             self.report_ready(request);
         }
-        shards_for(rows, &task, &job, request)
+        let mut found = shards_for(rows, &task, &job, request)?;
+        if request.wanted_model > job.get_job().model_version {
+            found.response.has_wanted_model = self.models.offered(&job, request.wanted_model).is_some();
+            found.ready |= found.response.has_wanted_model;
+            // The leader offers a model just before it begins its artifact.
+            found.watched.push((Table::ArtifactByJob, keys::number(job.sequence)));
+        }
+        Ok(found)
     }
 
     fn report_ready(&self, request: &NextShardsRequest) {
@@ -223,19 +231,7 @@ fn shards_for(
     row: &JobRow,
     request: &NextShardsRequest,
 ) -> Result<ShardsFound, CallError> {
-    let job = row.get_job();
-    let train = job.get_spec().get_train();
-    let mut response = NextShardsResponse::new();
-    response.set_phase(format!("{:?}", job.phase));
-    response.set_rounds(train.rounds);
-    response.set_rounds_committed(job.rounds_committed);
-    response.set_model_version(job.model_version);
-    response.set_has_model(job.has_model);
-    response.set_finished(!matches!(job.phase, JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED));
-    response.set_steps(steps_of(rows, task, row, request.lease_epoch)?.into());
-    if let Some(step) = response.steps.first() {
-        response.set_model(inline_model(rows, row, step.model_version)?);
-    }
+    let response = next_steps(rows, task, row, request.lease_epoch)?;
     let ready = response.finished || !response.steps.is_empty();
     let watched = vec![
         (Table::Assignment, keys::number(row.sequence)),

@@ -1,9 +1,10 @@
-//! Questions of clients to the controllers, which answer them in the same step.
+//! Questions to the controllers, which answer them in the same step.
 
 use std::collections::BTreeMap;
+use std::mem::take;
 
 use raftgrid_controllers::{Explanation, Input, KvLeaseTime};
-use raftgrid_proto::v1::ExplainTaskResponse;
+use raftgrid_proto::v1::{AssignShards, ContributionRow, ExplainTaskResponse};
 
 use crate::leader::explain;
 use crate::ports::{CallError, Callback};
@@ -13,6 +14,8 @@ pub(crate) enum Question {
     Explain(String, Callback<Option<ExplainTaskResponse>>),
     /// The time of a lease of the etcd API, after renewing it if `renew`.
     KvLease { lease: i64, renew: bool, done: Callback<Option<KvLeaseTime>> },
+    /// The assignments of the round after `round`, if that has these contributions.
+    PlanNext { job_id: String, round: u64, contributions: Vec<ContributionRow>, done: Callback<Option<AssignShards>> },
 }
 
 impl Question {
@@ -20,6 +23,7 @@ impl Question {
         match self {
             Self::Explain(_, done) => done(Err(error)),
             Self::KvLease { done, .. } => done(Err(error)),
+            Self::PlanNext { done, .. } => done(Err(error)),
         }
     }
 }
@@ -32,10 +36,13 @@ pub(crate) struct Questions {
 
 impl Questions {
     /// Returns the input that asks the controllers.
-    pub(crate) fn ask(&mut self, ticket: u64, question: Question) -> Input {
-        let input = match &question {
+    pub(crate) fn ask(&mut self, ticket: u64, mut question: Question) -> Input {
+        let input = match &mut question {
             Question::Explain(task_id, _) => Input::Explain { ticket, task_id: task_id.clone() },
             Question::KvLease { lease, renew, .. } => Input::KvLease { ticket, lease: *lease, renew: *renew },
+            Question::PlanNext { job_id, round, contributions, .. } => {
+                Input::PlanNext { ticket, job_id: take(job_id), round: *round, contributions: take(contributions) }
+            }
         };
         self.open.insert(ticket, question);
         input
@@ -53,10 +60,16 @@ impl Questions {
         }
     }
 
+    pub(crate) fn planned(&mut self, ticket: u64, assignments: Option<AssignShards>) {
+        if let Some(Question::PlanNext { done, .. }) = self.open.remove(&ticket) {
+            done(Ok(assignments));
+        }
+    }
+
     /// Fails the questions that this turn did not answer. That happens only while a new leader loads
     /// its state.
     pub(crate) fn refuse(&mut self) {
-        for (_, question) in std::mem::take(&mut self.open) {
+        for (_, question) in take(&mut self.open) {
             question.fail(CallError::Unavailable("a new leader is taking over".to_owned()));
         }
     }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use crossbeam::channel::bounded;
-use parking_lot::Mutex;
 use raftgrid_controllers::Config;
 use raftgrid_driver::testing::{MemoryDisk, MemoryLog, MemoryMachine};
 use raftgrid_driver::{RaftHandle, Role, SteppedRunner};
@@ -12,12 +11,14 @@ use raftgrid_proto::v1::{
     Assign, Assignment, Command_oneof_kind as Kind, HeartbeatRequest, Lease, Node, RegisterNode, SubmitTask,
 };
 
-use crate::leader::control_loop::{inbox, ControlLoop, LeaderContext, LeaderInbox};
+use crate::leader::control_loop::{ControlLoop, LeaderContext};
+use crate::leader::inbox::{inbox, LeaderInbox};
 use crate::log::change_feed::ChangeFeed;
 use crate::pool::Executor;
 use crate::test_fixture::{logger, proposals, FixedRows, NoGroup, TestFixture};
 use crate::timer::Timer;
 use crate::training::aggregate::Aggregator;
+use crate::training::models::Models;
 
 const CLIENT_INBOX: usize = 8;
 
@@ -68,6 +69,7 @@ fn control_loop(handle: &RaftHandle, rows: FixedRows) -> (LeaderInbox, ControlLo
     let (artifacts, clock) = (fixture.nodes[&1].clone(), fixture.clock.clone());
     let proposals = proposals(handle, artifacts.peers.clone(), clock.clone());
     let pool = Executor::Stepped(Vec::new()).blocking_pool("aggregate", 1, 1);
+    let models = Arc::new(Models::new(artifacts.clone()));
     let context = LeaderContext {
         config: Config::local(),
         members: Vec::new(),
@@ -76,7 +78,7 @@ fn control_loop(handle: &RaftHandle, rows: FixedRows) -> (LeaderInbox, ControlLo
         change_feed: ChangeFeed::new(0, Timer::new(clock.clone())),
         versions: proposals.versions.clone(),
         proposals,
-        aggregator: Arc::new(Aggregator { artifacts, running: Mutex::default(), pool, logger: logger() }),
+        aggregator: Arc::new(Aggregator::new(artifacts, models, pool, Timer::new(clock.clone()), logger())),
         clock,
         cluster_version_max: 1,
         logger: logger(),

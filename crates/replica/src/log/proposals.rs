@@ -13,7 +13,7 @@ use raftgrid_manifest::minimum_version;
 use raftgrid_proto::limits::COMMAND_BYTES_MAX;
 use raftgrid_proto::v1::{Command, CommandBatch, CommandReply};
 
-use crate::clock::Clock;
+use crate::clock::{receive, Clock};
 use crate::limits::PROPOSE_WAIT_MS;
 use crate::log::cluster_time::ClusterTime;
 use crate::log::disk_space::DiskSpace;
@@ -137,12 +137,7 @@ impl Proposals {
     pub fn propose_and_wait(&self, commands: Vec<Command>) -> Result<Vec<CommandReply>, CallError> {
         let (sender, outcome) = bounded(1);
         self.propose(commands, Box::new(move |it| drop(sender.send(it))));
-        let (wait, received) = (Duration::from_millis(PROPOSE_WAIT_MS), outcome.clone());
-        let waited = self.clock.yield_until(Box::new(move || !received.is_empty()), wait);
-        match outcome.recv_timeout(if waited { Duration::ZERO } else { wait }) {
-            Ok(outcome) => outcome,
-            Err(_) => Err(CallError::Unknown),
-        }
+        receive(&*self.clock, &outcome, Duration::from_millis(PROPOSE_WAIT_MS)).unwrap_or(Err(CallError::Unknown))
     }
 
     /// Proposes one command and waits for its reply. Blocks.

@@ -22,7 +22,8 @@ use crate::artifacts::store::Artifacts;
 use crate::artifacts::unresponsive::UnresponsivePeers;
 use crate::clock::Clock;
 use crate::leader::backoff::Backoff;
-use crate::leader::control_loop::{self, ControlLoop, LeaderContext, LeaderInbox};
+use crate::leader::control_loop::{ControlLoop, LeaderContext};
+use crate::leader::inbox::{inbox, LeaderInbox};
 use crate::leader::polls::Polls;
 use crate::limits::{
     AGGREGATE_THREADS, FORWARD_THREADS, MEMBER_CHANGES_WAITING_MAX, MEMBER_CHANGE_THREADS, POOL_WAITING_MAX,
@@ -48,7 +49,9 @@ use crate::server::replica::{Replica, ReplicaConfig, StartError};
 use crate::server::row_counts::RowCounts;
 use crate::timer::Timer;
 use crate::training::aggregate::Aggregator;
+use crate::training::large_rounds::LargeRounds;
 use crate::training::models::Models;
+use crate::training::small_rounds::SmallRounds;
 use crate::training::uploads::Uploads;
 
 /// What a replica needs from its surroundings.
@@ -120,7 +123,7 @@ pub(crate) fn assemble<D: Disk, R>(
         return Err(StartError::TooNew { found: cluster_version, newest: config.cluster_version_max });
     }
     let snapshots = executor.pool("snapshot", 1, SNAPSHOTS_WAITING_MAX);
-    let (leader, queue) = control_loop::inbox();
+    let (leader, queue) = inbox();
     let inbox = leader.clone();
     let versions = PeerVersions::new(move || inbox.wake());
     versions.set_current(cluster_version);
@@ -176,12 +179,9 @@ pub(crate) fn assemble<D: Disk, R>(
         logger: logger.clone(),
     });
     let models = Arc::new(Models::new(artifacts.clone()));
-    let aggregator = Arc::new(Aggregator {
-        artifacts: artifacts.clone(),
-        running: Mutex::default(),
-        pool: executor.blocking_pool("aggregate", AGGREGATE_THREADS, POOL_WAITING_MAX),
-        logger: logger.clone(),
-    });
+    let aggregate_pool = executor.blocking_pool("aggregate", AGGREGATE_THREADS, POOL_WAITING_MAX);
+    let aggregator =
+        Arc::new(Aggregator::new(artifacts.clone(), models.clone(), aggregate_pool, timer.clone(), logger.clone()));
     let backoff = Backoff::new(config.control.clone(), views.clone());
     // A new leader is woken by `StatusObserver`.
     change_feed.subscribe(leader.clone().subscriber(leads, timer.clone()));
@@ -216,17 +216,25 @@ pub(crate) fn assemble<D: Disk, R>(
         handle: handle.clone(),
         proposals: proposals.clone(),
         clock: clock.clone(),
+        models: models.clone(),
         in_flight: Mutex::default(),
     });
+    let upload_pool = executor.blocking_pool("uploads", UPLOAD_THREADS, POOL_WAITING_MAX);
+    let small_rounds = SmallRounds::new(
+        views.clone(),
+        proposals.clone(),
+        aggregator.clone(),
+        Box::new(leader.clone()),
+        timer.clone(),
+        upload_pool.clone(),
+    );
     let uploads = Uploads {
         artifacts: artifacts.clone(),
         models: models.clone(),
         proposals: proposals.clone(),
-        waits: Waits {
-            change_feed: change_feed.clone(),
-            pool: executor.blocking_pool("uploads", UPLOAD_THREADS, POOL_WAITING_MAX),
-            clock: clock.clone(),
-        },
+        small_rounds: Arc::new(small_rounds),
+        large_rounds: Arc::new(LargeRounds::new(views.clone(), aggregator.clone())),
+        waits: Waits { change_feed: change_feed.clone(), pool: upload_pool, clock: clock.clone() },
     };
     let membership = Arc::new(Membership {
         node,

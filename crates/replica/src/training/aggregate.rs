@@ -19,28 +19,35 @@ use raftgrid_manifest::{round_inputs_hash, views, RoundInputs, RoundMode, RoundP
 use raftgrid_proto::v1::{CommitModel, ContributionRow, JobRow, RoundPhase, RoundRow};
 use slog::{warn, Logger};
 
-use crate::artifacts::sources::{call_error, ArtifactSource, FinishedFile, OutputFile};
+use crate::artifacts::sources::{call_error, ArtifactSource, FinishedFile, OutputFile, SpooledFile};
 use crate::artifacts::store::{Artifacts, Description};
-use crate::limits::{SORT_WINDOW_BYTES, SUM_WINDOW_BYTES};
+use crate::limits::{OFFERED_MODEL_BYTES_MIN, SORT_WINDOW_BYTES, SUM_WINDOW_BYTES};
 use crate::pool::Pool;
 use crate::ports::{CallError, Recomputed};
+use crate::timer::Timer;
+use crate::training::early_sums::{EarlySums, InputsHash};
+use crate::training::expected_round::ExpectedRound;
+use crate::training::models::Models;
 
 /// Called once with the result of a sum.
 pub(crate) type SumCallback = Box<dyn FnOnce(Result<Box<CommitModel>, AggregateError>) + Send>;
 
 pub(crate) struct Aggregator {
-    pub artifacts: Arc<Artifacts>,
+    artifacts: Arc<Artifacts>,
+    models: Arc<Models>,
     /// Rounds that are being summed or wait for a thread, as (job, round).
-    pub running: Mutex<BTreeSet<(String, u64)>>,
+    running: Mutex<BTreeSet<(String, u64)>>,
+    early: EarlySums<RoundOutput>,
     pub pool: Pool,
-    pub logger: Logger,
+    logger: Logger,
 }
 
 /// Results of a round. Their files are not stored as artifacts yet.
 struct RoundOutput {
     model: FinishedFile,
     state: FinishedFile,
-    metrics: String,
+    /// Of the inputs that were summed. The state machine compares it with the ledger.
+    inputs_hash: InputsHash,
 }
 
 /// The gradients of a round, at most `SHARDS_MAX`. Each stays open until the sum is done, even if
@@ -48,26 +55,41 @@ struct RoundOutput {
 struct Contributions<'a> {
     artifacts: &'a Arc<Artifacts>,
     ledger: &'a [ContributionRow],
-    held: Vec<Option<Rc<ArtifactSource>>>,
+    /// Gradients that are no artifacts yet.
+    files: &'a [SpooledFile],
+    held: Vec<Option<Rc<dyn Source>>>,
 }
 
 impl<'a> Contributions<'a> {
-    fn new(artifacts: &'a Arc<Artifacts>, ledger: &'a [ContributionRow]) -> Self {
-        Self { artifacts, ledger, held: vec![None; ledger.len()] }
+    fn new(artifacts: &'a Arc<Artifacts>, ledger: &'a [ContributionRow], files: &'a [SpooledFile]) -> Self {
+        Self { artifacts, ledger, files, held: vec![None; ledger.len()] }
     }
 
-    fn open(&mut self, number: usize) -> Result<Rc<ArtifactSource>, SourceError> {
+    fn open(&mut self, number: usize) -> Result<Rc<dyn Source>, SourceError> {
         if let Some(source) = &self.held[number] {
             return Ok(source.clone());
         }
-        let source = ArtifactSource::open(self.artifacts, self.ledger[number].artifact_id).map_err(SourceError::new)?;
-        let source = Rc::new(source);
+        let row = &self.ledger[number];
+        let source: Rc<dyn Source> = match self.files.iter().find(|file| row.digest == file.0.digest()) {
+            Some(file) => Rc::new(file.clone()),
+            None => Rc::new(ArtifactSource::open(self.artifacts, row.artifact_id).map_err(SourceError::new)?),
+        };
         self.held[number] = Some(source.clone());
         Ok(source)
     }
 }
 
 impl Aggregator {
+    pub(crate) fn new(
+        artifacts: Arc<Artifacts>,
+        models: Arc<Models>,
+        pool: Pool,
+        timer: Timer,
+        logger: Logger,
+    ) -> Self {
+        Self { artifacts, models, running: Mutex::default(), early: EarlySums::new(timer), pool, logger }
+    }
+
     /// Starts summing a round on the pool and calls `done` with the command that commits it, or
     /// with the cause of the failure. Returns false, and never calls `done`, if too many rounds are
     /// waiting. A sum that is running already is not started again.
@@ -76,36 +98,76 @@ impl Aggregator {
         if !self.running.lock().insert((job_id.clone(), round)) {
             return true;
         }
-        let this = self.clone();
-        slot.run(Box::new(move || {
+        let (this, job) = (self.clone(), job_id.clone());
+        let sum = Box::new(move || {
             let result = this.sum(&job_id, round).map(Box::new).map_err(aggregate_error);
             this.running.lock().remove(&(job_id.clone(), round));
             if let Err(cause) = &result {
                 warn!(this.logger, "failed to sum a round"; "job" => &job_id, "round" => round, "cause" => %cause);
             }
             done(result);
-        }));
+        });
+        let this = self.clone();
+        slot.run(Box::new(move || this.early.after(&job, sum)));
         true
     }
 
-    fn sum(&self, job_id: &str, round: u64) -> Result<CommitModel, CallError> {
-        let (rows, _) = self.artifacts.views.view();
-        let (job, sealed, ledger) = round_rows(rows.as_ref(), job_id, round)?;
-        // Round 0 has no previous round, and old rounds are no longer kept.
-        let previous = round.checked_sub(1).and_then(|previous| round_rows(rows.as_ref(), job_id, previous).ok());
-        drop(rows);
-        if let Some((job, previous, ledger)) = previous {
-            self.drop_decoded_inputs(&job, &previous, &ledger);
+    /// Starts summing a round that isn't sealed yet. `start` then uses the result, if the round has
+    /// the expected inputs.
+    pub(crate) fn start_early(self: &Arc<Self>, expected: ExpectedRound) {
+        let Some(slot) = self.pool.slot() else { return };
+        let ExpectedRound { job, round, ledger, files } = expected;
+        let inputs = round_inputs_hash(&RoundInputs::from_rows(&job, &round, &ledger));
+        if !self.early.begin(&job.get_job().job_id, &inputs) {
+            return;
         }
+        let this = self.clone();
+        slot.run(Box::new(move || {
+            this.drop_decoded_inputs_before(&job, round.round);
+            // After a failure, `start` sums again and reports the cause.
+            let output = this.compute(&job, &round, &ledger, &files).ok();
+            drop(files);
+            this.early.finish(&job.get_job().job_id, inputs, output);
+        }));
+    }
+
+    /// Sums a small round that isn't sealed yet, and returns the command that commits it. Blocks.
+    pub(crate) fn sum_expected(&self, expected: &ExpectedRound) -> Result<CommitModel, CallError> {
+        let ExpectedRound { job, round, ledger, files } = expected;
         reach(Point::RoundBeforeSum);
-        let output = self.compute(&job, &sealed, &ledger)?;
+        let output = self.compute(job, round, ledger, files)?;
         reach(Point::RoundSummed);
+        self.commit(job, round, ledger, output)
+    }
+
+    fn sum(&self, job_id: &str, round: u64) -> Result<CommitModel, CallError> {
+        let (job, sealed, ledger) = round_rows(self.artifacts.views.view().0.as_ref(), job_id, round)?;
+        reach(Point::RoundBeforeSum);
+        let output = match self.early.take(job_id, &round_inputs_hash(&RoundInputs::from_rows(&job, &sealed, &ledger)))
+        {
+            Some(output) => output,
+            None => {
+                self.drop_decoded_inputs_before(&job, round);
+                self.compute(&job, &sealed, &ledger, &[])?
+            }
+        };
+        reach(Point::RoundSummed);
+        // No step names the last model, so a worker could not compare it with the log.
+        let is_offered = sealed.phase == RoundPhase::ROUND_SEALED
+            && output.model.writer.total_bytes() >= OFFERED_MODEL_BYTES_MIN
+            && round + 1 < RoundPolicy::from_job(&job).rounds;
+        let file = SpooledFile(Arc::new(output.model.writer.reader()?));
+        let _offer = is_offered.then(|| self.models.offer(&job, round + 1, file));
         self.commit(&job, &sealed, &ledger, output)
     }
 
-    /// Removes the decoded inputs of a committed round from the cache, so that new files can reuse
-    /// their space. A later reader decodes them again.
-    fn drop_decoded_inputs(&self, job: &JobRow, round: &RoundRow, ledger: &[ContributionRow]) {
+    /// Removes the decoded inputs of the round before `next` from the cache, so that new files can
+    /// reuse their space. A later reader decodes them again.
+    fn drop_decoded_inputs_before(&self, job: &JobRow, next: u64) {
+        // Round 0 has no previous round, and old rounds are no longer kept.
+        let Some(previous) = next.checked_sub(1) else { return };
+        let (rows, _) = self.artifacts.views.view();
+        let Ok((_, round, ledger)) = round_rows(rows.as_ref(), &job.get_job().job_id, previous) else { return };
         let cache = self.artifacts.files.cache();
         ledger.iter().for_each(|row| cache.forget(row.artifact_id));
         cache.forget(round.state_artifact);
@@ -133,7 +195,7 @@ impl Aggregator {
         // The input of the next round is the result of this one. After the last round, the job's
         // row has it.
         let ledger_state_digest = next.map_or_else(|| job.state_digest.clone(), |next| next.input_state_digest);
-        let output = self.compute(&job, &row, &ledger)?;
+        let output = self.compute(&job, &row, &ledger, &[])?;
         Ok(Recomputed {
             node_id: self.artifacts.node,
             contributions: u32::try_from(ledger.len()).unwrap_or(u32::MAX),
@@ -144,7 +206,15 @@ impl Aggregator {
         })
     }
 
-    fn compute(&self, job: &JobRow, sealed: &RoundRow, ledger: &[ContributionRow]) -> Result<RoundOutput, CallError> {
+    /// `files` has the gradients of `ledger` that are no artifacts yet.
+    fn compute(
+        &self,
+        job: &JobRow,
+        sealed: &RoundRow,
+        ledger: &[ContributionRow],
+        files: &[SpooledFile],
+    ) -> Result<RoundOutput, CallError> {
+        let inputs_hash = round_inputs_hash(&RoundInputs::from_rows(job, sealed, ledger));
         let failed = |error: TrainError| match error.source_error() {
             Some(error) => call_error(error),
             None => CallError::Invalid(error.to_string()),
@@ -155,31 +225,26 @@ impl Aggregator {
             0 => None,
             artifact_id => Some(ArtifactSource::open(&self.artifacts, artifact_id)?),
         };
-        // Shards without data have weight 0 and aren't part of the mean.
-        let weighed: Vec<ContributionRow> =
-            ledger.iter().filter(|row| f64::from_bits(row.weight_bits) > 0.0).cloned().collect();
+        let weighed: Vec<ContributionRow> = ledger.iter().filter(|row| weight(row) > 0.0).cloned().collect();
         if weighed.is_empty() {
             return Err(CallError::Invalid("no shard had data in this round".to_owned()));
         }
         let ledger = &weighed[..];
         let by_arrival = if raftgrid_base::mutant::on("sum_by_arrival") { by_arrival(ledger) } else { Vec::new() };
         let summed = if by_arrival.is_empty() { ledger } else { &by_arrival[..] };
-        let list: Vec<(u32, f64)> = summed.iter().map(|row| (row.shard, f64::from_bits(row.weight_bits))).collect();
-        let mut contributions = Contributions::new(&self.artifacts, summed);
+        let list: Vec<(u32, f64)> = summed.iter().map(|row| (row.shard, weight(row))).collect();
+        let mut contributions = Contributions::new(&self.artifacts, summed, files);
         let sizes = WindowSizes { sum_bytes: SUM_WINDOW_BYTES, sorted_bytes: SORT_WINDOW_BYTES };
         let (mut next_model, mut next_state) = (self.output_file(), self.output_file());
         let inputs = Inputs {
             model: &model,
             state: state.as_ref().map(|state| state as &dyn Source),
             contributions: &list,
-            open: &mut |number| contributions.open(number).map(|source| source as Rc<dyn Source>),
+            open: &mut |number| contributions.open(number),
         };
         let outputs = Outputs { model: &mut next_model, state: &mut next_state };
         sum_streamed(inputs, rule, sizes, outputs).map_err(failed)?;
-        let metrics: Vec<(f64, &str)> =
-            ledger.iter().map(|row| (f64::from_bits(row.weight_bits), row.metrics_json.as_str())).collect();
-        let metrics = raftgrid_aggregation::mean_metrics(&metrics);
-        Ok(RoundOutput { model: next_model.finish()?, state: next_state.finish()?, metrics })
+        Ok(RoundOutput { model: next_model.finish()?, state: next_state.finish()?, inputs_hash })
     }
 
     fn output_file(&self) -> OutputFile {
@@ -209,13 +274,13 @@ impl Aggregator {
             unbudgeted: true,
             ..Description::default()
         };
-        let model = self.artifacts.place_in_round(&describe("model"), output.model.writer, output.model.digest, 1)?;
+        let model = self.artifacts.place_result(&describe("model"), output.model.writer, output.model.digest)?;
         reach(Point::RoundModelPlaced);
         let state = match sealed.state_artifact {
             before if before != 0 && raftgrid_base::mutant::on("state_of_before") => self.copy_artifact(before)?,
             _ => output.state,
         };
-        let state = self.artifacts.place_in_round(&describe("state"), state.writer, state.digest, 1)?;
+        let state = self.artifacts.place_result(&describe("state"), state.writer, state.digest)?;
         reach(Point::RoundPlaced);
         let mut commit = CommitModel::new();
         commit.set_job_id(job.get_job().job_id.clone());
@@ -228,10 +293,17 @@ impl Aggregator {
         commit.set_state_receipts(state.receipts.into());
         commit.set_state_inline(state.inline);
         commit.set_state_digest(state.digest.to_vec());
-        commit.set_metrics_json(output.metrics);
-        commit.set_inputs_hash(round_inputs_hash(&RoundInputs::from_rows(job, sealed, ledger)).to_vec());
+        let weighed = ledger.iter().filter(|row| weight(row) > 0.0);
+        let metrics: Vec<(f64, &str)> = weighed.map(|row| (weight(row), row.metrics_json.as_str())).collect();
+        commit.set_metrics_json(raftgrid_aggregation::mean_metrics(&metrics));
+        commit.set_inputs_hash(output.inputs_hash.to_vec());
         Ok(commit)
     }
+}
+
+/// A shard without data has weight 0, and isn't part of the mean.
+fn weight(row: &ContributionRow) -> f64 {
+    f64::from_bits(row.weight_bits)
 }
 
 fn aggregate_error(error: CallError) -> AggregateError {
@@ -351,9 +423,8 @@ mod tests {
         // More would come close to the usual limit of 1,024 open files, which all tests share.
         let ledger: Vec<ContributionRow> =
             (0..200).map(|shard| ContributionRow { shard, artifact_id: 7, ..ContributionRow::default() }).collect();
-        let mut contributions = Contributions::new(&fixture.nodes[&1], &ledger);
-        let first: Vec<Rc<ArtifactSource>> =
-            (0..ledger.len()).map(|number| contributions.open(number).unwrap()).collect();
+        let mut contributions = Contributions::new(&fixture.nodes[&1], &ledger, &[]);
+        let first: Vec<Rc<dyn Source>> = (0..ledger.len()).map(|number| contributions.open(number).unwrap()).collect();
         for (number, source) in first.iter().enumerate() {
             assert!(Rc::ptr_eq(source, &contributions.open(number).unwrap()), "{number} was opened again");
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use raftgrid_aggregation::limits::NORM_LIMIT_DEFAULT;
 use raftgrid_aggregation::{check_contribution_source, effective_weight, GuardLimits, Layout};
 use raftgrid_crashpoint::{reach, Point};
+use raftgrid_driver::Role;
 use raftgrid_manifest::{views, RoundMode, RoundPolicy, Rows, RowsError, Table};
 use raftgrid_proto::v1::{
     Ack, AckOutcome, Command, Command_oneof_kind, CommitGradient, JobRow, Outcome, RejectGradient,
@@ -15,7 +16,9 @@ use crate::artifacts::store::{Description, PlacedArtifact};
 use crate::limits::CATCH_UP_MS;
 use crate::ports::{CallError, Callback, Caller, Commands, GradientMeta, Uploaded};
 use crate::training::acks::{ack_of, refusal};
+use crate::training::expected_round::Arrival;
 use crate::training::gradient_target::{is_ahead, stale_lease, GradientTarget};
+use crate::training::small_rounds::InlineGradient;
 use crate::training::uploads::Uploads;
 
 /// A call of `SendGradients`. Its bytes are on this disk.
@@ -26,6 +29,14 @@ pub(crate) struct Gradient {
     file: FinishedFile,
     deadline_ms: u64,
     done: Callback<Uploaded>,
+}
+
+/// What is left to do for a gradient.
+#[expect(clippy::large_enum_variant, reason = "it is taken apart at once")]
+enum Next {
+    Answer(Ack),
+    /// The leader commits an inline gradient together with the others of its round.
+    SmallRound(JobRow, CommitGradient, Arrival),
 }
 
 type SharedRows = Arc<dyn Rows + Send + Sync>;
@@ -62,8 +73,15 @@ impl Gradient {
                 return (self.done)(Err(CallError::Unavailable(why.to_owned())));
             }
         }
-        let outcome = commit(&self.uploads, &self.caller, &self.meta, &rows, self.file);
-        (self.done)(outcome.map(Uploaded::Ack));
+        let Self { uploads, caller, meta, file, done, .. } = self;
+        match commit(&uploads, &caller, &meta, &rows, file) {
+            Ok(Next::Answer(ack)) => done(Ok(Uploaded::Ack(ack))),
+            Ok(Next::SmallRound(job, commit, arrival)) => {
+                let command = caller.command("", Command_oneof_kind::commit_gradient(commit));
+                uploads.small_rounds.commit(rows.as_ref(), &job, InlineGradient { command, arrival, done });
+            }
+            Err(error) => done(Err(error)),
+        }
     }
 }
 
@@ -75,42 +93,70 @@ fn commit(
     meta: &GradientMeta,
     rows: &SharedRows,
     file: FinishedFile,
-) -> Result<Ack, CallError> {
+) -> Result<Next, CallError> {
     let FinishedFile { writer, digest } = file;
     let target = match GradientTarget::find(rows.as_ref(), meta, digest)? {
         Ok(target) => target,
-        Err(refused) => return Ok(*refused),
+        Err(refused) => return Ok(Next::Answer(*refused)),
     };
-    let model = views::round_of(rows.as_ref(), target.job.sequence, target.model_version)?;
     let in_ledger = is_in_ledger(rows.as_ref(), &target)?;
     if !in_ledger && target.task.open_epoch != target.epoch {
         // The rows are newer than the lease, so the lease has ended and will not open again. A
         // retry of a gradient that is in the ledger still gets its answer.
         return Err(stale_lease(meta));
     }
-    let placed = if in_ledger {
-        None
-    } else {
-        let gone = || refusal(AckOutcome::ACK_STALE, format!("model {} is no longer kept", target.model_version));
-        let Some(model) = model else { return Ok(gone()) };
-        let layout = match uploads.models.layout(model.model_artifact) {
-            Err(CallError::NotFound(_)) => return Ok(gone()),
-            layout => layout?,
-        };
-        let spooled = SpooledFile(writer.reader()?);
-        if let Some(reason) = check_gradient(&layout, &spooled, meta.weight, &guard_limits(&target.job))? {
-            return reject(uploads, &target, &reason, digest);
+    let mut command = commit_gradient(&target, meta, digest)?;
+    if in_ledger {
+        return propose(uploads, caller, command).map(Next::Answer);
+    }
+    let spooled = SpooledFile(Arc::new(writer.reader()?));
+    if let Some(refused) = check(uploads, rows.as_ref(), &target, &spooled, meta.weight)? {
+        return Ok(Next::Answer(refused));
+    }
+    let (artifacts, shards) = (&uploads.artifacts, RoundPolicy::from_job(&target.job).shards);
+    let leads = artifacts.handle.status().role == Role::Leader;
+    let arrival = Arrival::new(&command, spooled);
+    if artifacts.is_inline(writer.total_bytes(), shards)? {
+        set_artifact(&mut command, PlacedArtifact::inline(&writer, digest)?);
+        if leads && !raftgrid_base::mutant::on("ack_before_ledger") {
+            reach(Point::GradientPlaced);
+            return Ok(Next::SmallRound(target.job, command, arrival));
         }
-        let description = Description {
-            kind: "gradient".to_owned(),
-            job_id: target.job.get_job().job_id.clone(),
-            principal: caller.principal.clone(),
-            ..Description::default()
-        };
-        let shards = target.job.get_job().get_spec().get_train().shards;
-        Some(uploads.artifacts.place_in_round(&description, writer, digest, shards)?)
+        return propose(uploads, caller, command).map(Next::Answer);
+    }
+    let _storing = leads.then(|| uploads.large_rounds.add(&target.job, arrival));
+    let description = Description {
+        kind: "gradient".to_owned(),
+        job_id: target.job.get_job().job_id.clone(),
+        principal: caller.principal.clone(),
+        ..Description::default()
     };
-    let command = commit_gradient(&target, meta, placed, digest)?;
+    set_artifact(&mut command, artifacts.place(&description, writer, digest)?);
+    propose(uploads, caller, command).map(Next::Answer)
+}
+
+/// Returns the answer to a gradient that is invalid, or whose model is gone. Blocks.
+fn check(
+    uploads: &Uploads,
+    rows: &dyn Rows,
+    target: &GradientTarget,
+    gradient: &SpooledFile,
+    weight: f64,
+) -> Result<Option<Ack>, CallError> {
+    let gone = || refusal(AckOutcome::ACK_STALE, format!("model {} is no longer kept", target.model_version));
+    let Some(model) = views::round_of(rows, target.job.sequence, target.model_version)? else {
+        return Ok(Some(gone()));
+    };
+    let layout = match uploads.models.layout(model.model_artifact) {
+        Err(CallError::NotFound(_)) => return Ok(Some(gone())),
+        layout => layout?,
+    };
+    let reason = check_gradient(&layout, gradient, weight, &guard_limits(&target.job))?;
+    reason.map(|reason| reject(uploads, target, &reason, gradient.0.digest())).transpose()
+}
+
+/// Blocks.
+fn propose(uploads: &Uploads, caller: &Caller, command: CommitGradient) -> Result<Ack, CallError> {
     if raftgrid_base::mutant::on("ack_before_ledger") {
         return Ok(acknowledge_too_early(uploads, caller, command));
     }
@@ -176,7 +222,6 @@ fn check_gradient(
 fn commit_gradient(
     target: &GradientTarget,
     meta: &GradientMeta,
-    placed: Option<PlacedArtifact>,
     digest: [u8; 32],
 ) -> Result<CommitGradient, CallError> {
     let mut commit = CommitGradient::new();
@@ -196,13 +241,14 @@ fn commit_gradient(
     let metrics = String::from_utf8(meta.metrics_json.clone())
         .map_err(|_| CallError::Invalid("metrics_json: not UTF-8".to_owned()))?;
     commit.set_metrics_json(metrics);
-    if let Some(placed) = placed {
-        commit.set_artifact_id(placed.artifact_id);
-        commit.set_total_bytes(placed.total_bytes);
-        commit.set_receipts(placed.receipts.into());
-        commit.set_inline(placed.inline);
-    }
     Ok(commit)
+}
+
+fn set_artifact(commit: &mut CommitGradient, placed: PlacedArtifact) {
+    commit.set_artifact_id(placed.artifact_id);
+    commit.set_total_bytes(placed.total_bytes);
+    commit.set_receipts(placed.receipts.into());
+    commit.set_inline(placed.inline);
 }
 
 fn is_in_ledger(rows: &dyn Rows, target: &GradientTarget) -> Result<bool, RowsError> {

@@ -3,6 +3,8 @@
 //! The model of the init task is committed. The models of the other trainers are compared with it.
 //! While the init task has no lease, another trainer takes its place.
 
+use std::sync::Arc;
+
 use raftgrid_aggregation::{check_model_source, GuardLimits};
 use raftgrid_crashpoint::{reach, Point};
 use raftgrid_manifest::watched::{self, Watched};
@@ -111,7 +113,7 @@ fn commit(
         ack.set_failure(FailureReason::REASON_UPLOAD_INCOMPLETE);
         return Ok(ack);
     }
-    let spooled = SpooledFile(writer.reader()?);
+    let spooled = SpooledFile(Arc::new(writer.reader()?));
     if let Err(error) = check_model_source(&spooled, &GuardLimits::default()) {
         return Ok(refusal(AckOutcome::ACK_REJECTED, rejection(&error)?));
     }

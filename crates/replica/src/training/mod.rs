@@ -2,9 +2,15 @@
 
 pub(crate) mod acks;
 pub(crate) mod aggregate;
+pub(crate) mod early_sums;
+pub(crate) mod expected_round;
 pub(crate) mod gradient_target;
 pub(crate) mod gradients;
 pub(crate) mod initial_model;
+pub(crate) mod large_rounds;
 pub(crate) mod models;
+pub(crate) mod small_rounds;
 pub(crate) mod steps;
+#[cfg(test)]
+mod tests;
 pub(crate) mod uploads;

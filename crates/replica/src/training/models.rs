@@ -10,7 +10,7 @@ use raftgrid_manifest::{views, Rows};
 use raftgrid_proto::v1::{JobPhase, JobRow};
 
 use crate::artifacts::repairing_reader::RepairingReader;
-use crate::artifacts::sources::{rejection, ArtifactSource};
+use crate::artifacts::sources::{rejection, ArtifactSource, SpooledFile};
 use crate::artifacts::store::Artifacts;
 use crate::limits::LAYOUTS_KEPT_MAX;
 use crate::ports::{CallError, Download, ModelQuery};
@@ -19,11 +19,36 @@ pub(crate) struct Models {
     artifacts: Arc<Artifacts>,
     /// By artifact id. The highest ids are the newest models.
     layouts: Mutex<BTreeMap<u64, Arc<Layout>>>,
+    /// The models that this replica has summed and is storing, by job sequence and version.
+    offered: Mutex<BTreeMap<(u64, u64), SpooledFile>>,
+}
+
+/// Workers can download a model before its commit, as long as this exists.
+pub(crate) struct Offer<'a> {
+    models: &'a Models,
+    key: (u64, u64),
+}
+
+impl Drop for Offer<'_> {
+    fn drop(&mut self) {
+        self.models.offered.lock().remove(&self.key);
+    }
 }
 
 impl Models {
     pub(crate) fn new(artifacts: Arc<Artifacts>) -> Self {
-        Self { artifacts, layouts: Mutex::default() }
+        Self { artifacts, layouts: Mutex::default(), offered: Mutex::default() }
+    }
+
+    /// `file` must be the result of a sealed round, so that no other model can get this version.
+    pub(crate) fn offer(&self, job: &JobRow, version: u64, file: SpooledFile) -> Offer<'_> {
+        let key = (job.sequence, version);
+        self.offered.lock().insert(key, file);
+        Offer { models: self, key }
+    }
+
+    pub(crate) fn offered(&self, job: &JobRow, version: u64) -> Option<SpooledFile> {
+        self.offered.lock().get(&(job.sequence, version)).cloned()
     }
 
     /// Returns the names, types and shapes of a model's tensors. Blocks.
@@ -63,6 +88,9 @@ impl Models {
             views::round_of(rows.as_ref(), job.sequence, version)?.map_or(0, |round| round.model_artifact)
         };
         drop(rows);
+        if let Some(file) = self.offered(&job, version).filter(|_| artifact_id == 0 && query.lease_epoch != 0) {
+            return Ok((version, Box::new(file)));
+        }
         let named_by_step = query.lease_epoch != 0 && !raftgrid_base::mutant::on("behind_says_never");
         if artifact_id == 0 && version > newest && named_by_step {
             // The trainer got this version from another replica, in a step. This replica will have

@@ -2,11 +2,36 @@
 //! model to compute over, a seed, and the state and cursor of the shard.
 
 use raftgrid_manifest::{views, RoundMode, RoundPolicy, Rows, RowsError};
-use raftgrid_proto::v1::{AssignmentRow, ContributionRow, JobRow, RoundPhase, ShardAssignment, ShardStep, TaskRow};
+use raftgrid_proto::v1::{
+    AssignmentRow, ContributionRow, JobPhase, JobRow, NextShardsResponse, RoundPhase, ShardAssignment, ShardStep,
+    TaskRow,
+};
+
+/// Returns the state of the job, and the steps of the trainer with this lease epoch.
+pub(crate) fn next_steps(
+    rows: &dyn Rows,
+    task: &TaskRow,
+    row: &JobRow,
+    epoch: u64,
+) -> Result<NextShardsResponse, RowsError> {
+    let job = row.get_job();
+    let mut response = NextShardsResponse::new();
+    response.set_phase(format!("{:?}", job.phase));
+    response.set_rounds(job.get_spec().get_train().rounds);
+    response.set_rounds_committed(job.rounds_committed);
+    response.set_model_version(job.model_version);
+    response.set_has_model(job.has_model);
+    response.set_finished(!matches!(job.phase, JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED));
+    response.set_steps(steps_of(rows, task, row, epoch)?.into());
+    if let Some(step) = response.steps.first() {
+        response.set_model(inline_model(rows, row, step.model_version)?);
+    }
+    Ok(response)
+}
 
 /// Returns the steps of the trainer, oldest round first. If rounds do not wait for all shards,
 /// returns only one step, so that the next one starts from the newest model.
-pub(crate) fn steps_of(rows: &dyn Rows, task: &TaskRow, job: &JobRow, epoch: u64) -> Result<Vec<ShardStep>, RowsError> {
+fn steps_of(rows: &dyn Rows, task: &TaskRow, job: &JobRow, epoch: u64) -> Result<Vec<ShardStep>, RowsError> {
     let policy = RoundPolicy::from_job(job);
     let newest = job.get_job().rounds_committed;
     let mut leased = Vec::new();
@@ -32,7 +57,7 @@ pub(crate) fn steps_of(rows: &dyn Rows, task: &TaskRow, job: &JobRow, epoch: u64
 }
 
 /// Returns the file of a model if it is inline, and no bytes otherwise.
-pub(crate) fn inline_model(rows: &dyn Rows, job: &JobRow, version: u64) -> Result<Vec<u8>, RowsError> {
+fn inline_model(rows: &dyn Rows, job: &JobRow, version: u64) -> Result<Vec<u8>, RowsError> {
     let Some(round) = views::round_of(rows, job.sequence, version)? else { return Ok(Vec::new()) };
     Ok(views::artifact_row(rows, round.model_artifact)?.map(|row| row.inline).unwrap_or_default())
 }

@@ -19,7 +19,9 @@ use crate::log::waits::Waits;
 use crate::ports::{ArtifactMeta, CallError, Callback, Caller, Purpose, Upload, Uploaded};
 use crate::training::gradients::Gradient;
 use crate::training::initial_model::InitialModel;
+use crate::training::large_rounds::LargeRounds;
 use crate::training::models::Models;
+use crate::training::small_rounds::SmallRounds;
 
 #[derive(Clone)]
 pub(crate) struct Uploads {
@@ -27,6 +29,8 @@ pub(crate) struct Uploads {
     /// Models that gradients are checked against.
     pub models: Arc<Models>,
     pub proposals: Arc<Proposals>,
+    pub small_rounds: Arc<SmallRounds>,
+    pub large_rounds: Arc<LargeRounds>,
     pub waits: Waits,
 }
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use raftgrid_manifest::{views, Rows, RowsError};
-use raftgrid_proto::v1::{JobPhase, Phase, TaskRow, TaskStatus};
+use raftgrid_manifest::{views, Position, Rows, RowsError};
+use raftgrid_proto::v1::{JobPhase, JobRow, Phase, TaskRow, TaskStatus};
 
 use crate::check::ticks;
 
@@ -17,6 +17,7 @@ pub fn tally(rows: &dyn Rows) -> Result<BTreeMap<&'static str, u64>, RowsError> 
             true
         })?;
     }
+    let mut jobs = Vec::new();
     views::job_rows(rows, |row| {
         add("job", 1);
         add("job done", u64::from(row.get_job().phase == JobPhase::JOB_DONE));
@@ -29,12 +30,28 @@ pub fn tally(rows: &dyn Rows) -> Result<BTreeMap<&'static str, u64>, RowsError> 
             add("gradient stale", row.get_job().stale);
             add("gradient again", row.get_job().duplicates);
             add("gradient refused", row.get_job().mismatches + row.get_job().rejected);
+            jobs.push(row.clone());
         }
         add("gang placed", u64::from(row.get_job().gang_generation > 0));
         true
     })?;
+    for job in &jobs {
+        for round in 0..job.get_job().rounds_committed {
+            let in_last_entry = gradients_in_last_entry(rows, job, round)?;
+            add("round committed with a gradient", u64::from(in_last_entry > 0));
+            add("round committed with several gradients", u64::from(in_last_entry > 1));
+        }
+    }
     add("tick fired", ticks::fired(rows)?);
     Ok(counts)
+}
+
+/// Counts the gradients in the log entry that has committed the round.
+fn gradients_in_last_entry(rows: &dyn Rows, job: &JobRow, round: u64) -> Result<usize, RowsError> {
+    let entry = |position: u64| Position::from(position).index();
+    let last = views::round_of(rows, job.sequence, round)?.map(|row| entry(row.committed_position));
+    let ledger = views::contributions(rows, &job.get_job().job_id, round)?;
+    Ok(ledger.iter().filter(|row| Some(entry(row.position)) == last).count())
 }
 
 fn count_task(row: &TaskRow, add: &mut impl FnMut(&'static str, u64)) {

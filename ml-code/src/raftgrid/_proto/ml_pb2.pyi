@@ -108,20 +108,22 @@ class GradientChunk(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., worker_id: _Optional[str] = ..., data: _Optional[bytes] = ..., round: _Optional[int] = ..., shard: _Optional[int] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., weight: _Optional[float] = ..., metrics_json: _Optional[bytes] = ..., state_artifact: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ..., model_version: _Optional[int] = ..., model_version_given: bool = ..., no_data: bool = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., unpacked_bytes: _Optional[int] = ...) -> None: ...
 
 class Ack(_message.Message):
-    __slots__ = ("success", "outcome", "reason", "position", "resume_offset", "failure")
+    __slots__ = ("success", "outcome", "reason", "position", "resume_offset", "failure", "next")
     SUCCESS_FIELD_NUMBER: _ClassVar[int]
     OUTCOME_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
     RESUME_OFFSET_FIELD_NUMBER: _ClassVar[int]
     FAILURE_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
     success: bool
     outcome: AckOutcome
     reason: str
     position: int
     resume_offset: int
     failure: _types_pb2.FailureReason
-    def __init__(self, success: bool = ..., outcome: _Optional[_Union[AckOutcome, str]] = ..., reason: _Optional[str] = ..., position: _Optional[int] = ..., resume_offset: _Optional[int] = ..., failure: _Optional[_Union[_types_pb2.FailureReason, str]] = ...) -> None: ...
+    next: NextShardsResponse
+    def __init__(self, success: bool = ..., outcome: _Optional[_Union[AckOutcome, str]] = ..., reason: _Optional[str] = ..., position: _Optional[int] = ..., resume_offset: _Optional[int] = ..., failure: _Optional[_Union[_types_pb2.FailureReason, str]] = ..., next: _Optional[_Union[NextShardsResponse, _Mapping]] = ...) -> None: ...
 
 class Optimizer(_message.Message):
     __slots__ = ("algorithm", "learning_rate", "momentum", "nesterov", "weight_decay", "beta1", "beta2", "epsilon", "schedule", "update_bits")
@@ -224,19 +226,21 @@ class ShardStep(_message.Message):
     def __init__(self, round: _Optional[int] = ..., shard: _Optional[int] = ..., num_shards: _Optional[int] = ..., seed: _Optional[int] = ..., model_version: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., state_artifact: _Optional[str] = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., previous_digest: _Optional[bytes] = ...) -> None: ...
 
 class NextShardsRequest(_message.Message):
-    __slots__ = ("job_id", "task_id", "lease_epoch", "wait_ms")
+    __slots__ = ("job_id", "task_id", "lease_epoch", "wait_ms", "wanted_model")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     LEASE_EPOCH_FIELD_NUMBER: _ClassVar[int]
     WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    WANTED_MODEL_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     task_id: str
     lease_epoch: int
     wait_ms: int
-    def __init__(self, job_id: _Optional[str] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., wait_ms: _Optional[int] = ...) -> None: ...
+    wanted_model: int
+    def __init__(self, job_id: _Optional[str] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., wait_ms: _Optional[int] = ..., wanted_model: _Optional[int] = ...) -> None: ...
 
 class NextShardsResponse(_message.Message):
-    __slots__ = ("steps", "finished", "phase", "rounds", "rounds_committed", "model_version", "has_model", "model")
+    __slots__ = ("steps", "finished", "phase", "rounds", "rounds_committed", "model_version", "has_model", "model", "has_wanted_model")
     STEPS_FIELD_NUMBER: _ClassVar[int]
     FINISHED_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
@@ -245,6 +249,7 @@ class NextShardsResponse(_message.Message):
     MODEL_VERSION_FIELD_NUMBER: _ClassVar[int]
     HAS_MODEL_FIELD_NUMBER: _ClassVar[int]
     MODEL_FIELD_NUMBER: _ClassVar[int]
+    HAS_WANTED_MODEL_FIELD_NUMBER: _ClassVar[int]
     steps: _containers.RepeatedCompositeFieldContainer[ShardStep]
     finished: bool
     phase: str
@@ -253,4 +258,5 @@ class NextShardsResponse(_message.Message):
     model_version: int
     has_model: bool
     model: bytes
-    def __init__(self, steps: _Optional[_Iterable[_Union[ShardStep, _Mapping]]] = ..., finished: bool = ..., phase: _Optional[str] = ..., rounds: _Optional[int] = ..., rounds_committed: _Optional[int] = ..., model_version: _Optional[int] = ..., has_model: bool = ..., model: _Optional[bytes] = ...) -> None: ...
+    has_wanted_model: bool
+    def __init__(self, steps: _Optional[_Iterable[_Union[ShardStep, _Mapping]]] = ..., finished: bool = ..., phase: _Optional[str] = ..., rounds: _Optional[int] = ..., rounds_committed: _Optional[int] = ..., model_version: _Optional[int] = ..., has_model: bool = ..., model: _Optional[bytes] = ..., has_wanted_model: bool = ...) -> None: ...

@@ -162,7 +162,7 @@ impl Cluster {
                     self.explained = Some(explanation.map(|explanation| *explanation));
                 }
                 Action::Aggregate { .. } => unreachable!("there are no train jobs"),
-                Action::KvLeaseTime { .. } => unreachable!("there are no keys"),
+                Action::KvLeaseTime { .. } | Action::Planned { .. } => unreachable!("there are no keys"),
                 Action::WakeAt(at) => assert!(at > self.now, "a step must not wake itself immediately"),
             }
         }

@@ -199,7 +199,9 @@ impl Cluster {
                 }
             }
             Action::WakeAt(at) => assert!(at > self.now, "a step must not wake itself immediately"),
-            Action::Explained { .. } | Action::KvLeaseTime { .. } => unreachable!("no test asks for an explanation"),
+            Action::Explained { .. } | Action::KvLeaseTime { .. } | Action::Planned { .. } => {
+                unreachable!("no test asks for an explanation")
+            }
         }
     }
 

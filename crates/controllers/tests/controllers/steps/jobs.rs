@@ -73,6 +73,7 @@ impl Group {
             | Action::AnswerHeartbeat { .. }
             | Action::Explained { .. }
             | Action::KvLeaseTime { .. }
+            | Action::Planned { .. }
             | Action::WakeAt(_) => None,
         };
         actions.into_iter().filter_map(proposal).collect()

@@ -200,6 +200,35 @@ fn a_trainer_keeps_its_two_usual_rounds_after_it_has_verified_the_round_before()
 }
 
 #[test]
+fn a_trainer_is_not_behind_if_its_gradient_came_in_the_entry_with_the_model() {
+    let mut world = waiting_for(&job(), RoundPhase::ROUND_OPEN, TRAINERS);
+    let mut job = job();
+    job.mut_job().rounds_committed = ROUND + 1;
+    // The changes of an entry are sorted by table: jobs, rounds, contributions, assignments.
+    world.job(&job);
+    world.round(1, &round_row(ROUND, RoundPhase::ROUND_COMMITTED));
+    world.round(1, &round_row(ROUND + 1, RoundPhase::ROUND_OPEN));
+    (0..TRAINERS).for_each(|n| world.contribution(1, &contribution_row(ROUND, n as u32, n, &format!("node-{n}"))));
+    write_shards(&mut world, ROUND + 1, &ONE_MISSING);
+    world.step(vec![]);
+    assert_eq!(next_assigned(&mut world), (2_500, vec![(0, 1, true)]));
+}
+
+#[test]
+fn the_next_round_is_planned_as_if_the_last_gradients_were_accepted() {
+    let mut world = waiting_for(&job(), RoundPhase::ROUND_OPEN, 2);
+    let mut plan = |round: u64| {
+        let contributions = (0..2).map(|n| contribution_row(round, n as u32, n, "")).collect();
+        let actions = world.step(vec![Input::PlanNext { ticket: 7, job_id: "digits".into(), round, contributions }]);
+        let Action::Planned { ticket: 7, assignments } = &actions[0] else { panic!("no answer in {actions:?}") };
+        let next = assignments.as_ref()?;
+        Some((next.round, next.assignments.iter().map(|it| it.epoch - 1_001).collect::<Vec<_>>()))
+    };
+    assert_eq!(plan(ROUND), Some((ROUND + 1, (0..TRAINERS).collect())), "each trainer keeps its shard");
+    assert_eq!(plan(ROUND - 1), None);
+}
+
+#[test]
 fn a_new_leader_does_not_wait_again_for_an_overdue_shard() {
     let world = waiting_for(&job(), RoundPhase::ROUND_OPEN, 1);
     assert_eq!(next_assigned(&mut elect(&world, 5_000)), (250, vec![(0, 1, true)]), "in its first step");

@@ -23,6 +23,7 @@ fn requested_aggregations(actions: &[Action]) -> Vec<(String, u64)> {
         | Action::Propose { .. }
         | Action::Explained { .. }
         | Action::KvLeaseTime { .. }
+        | Action::Planned { .. }
         | Action::WakeAt(_) => None,
     };
     actions.iter().filter_map(request).collect()

@@ -264,6 +264,7 @@ pub(crate) fn tags(actions: &[Action]) -> Vec<u64> {
         | Action::AnswerHeartbeat { .. }
         | Action::Explained { .. }
         | Action::KvLeaseTime { .. }
+        | Action::Planned { .. }
         | Action::WakeAt(_) => None,
     };
     actions.iter().filter_map(tag).collect()
@@ -282,6 +283,7 @@ pub(crate) fn answer(actions: &[Action], ticket: u64) -> Option<Option<Heartbeat
         | Action::Aggregate { .. }
         | Action::Explained { .. }
         | Action::KvLeaseTime { .. }
+        | Action::Planned { .. }
         | Action::WakeAt(_) => None,
     })
 }
@@ -293,7 +295,8 @@ pub(crate) fn wake(actions: &[Action]) -> Option<Millis> {
         | Action::Propose { .. }
         | Action::Aggregate { .. }
         | Action::Explained { .. }
-        | Action::KvLeaseTime { .. } => None,
+        | Action::KvLeaseTime { .. }
+        | Action::Planned { .. } => None,
     })
 }
 
