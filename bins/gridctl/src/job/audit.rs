@@ -236,7 +236,7 @@ pub(crate) fn run(context: &Context, client: &Client, args: &Audit) -> Result<()
     if args.contributions {
         json["contributions"] = Value::Array(contributions.iter().map(contribution_json).collect());
     }
-    let recomputed = if args.recompute { recompute::on_each(context, &report.answer)? } else { Vec::new() };
+    let recomputed = if args.recompute { recompute::on_each(context, report.answer.get_job_id())? } else { Vec::new() };
     if args.recompute {
         json["recomputed"] = Value::Array(recomputed.iter().map(Recomputed::json).collect());
     }
