@@ -79,6 +79,8 @@ pub(crate) fn run(arguments: &[String]) -> ExitCode {
 fn endpoint_config(options: &Options) -> Result<EndpointConfig> {
     let default = if options.command.is_empty() { "127.0.0.1:29510" } else { "127.0.0.1:0" };
     let listen = options.listen.clone().unwrap_or_else(|| default.to_owned());
+    let has_port = listen.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    ensure!(has_port, "--listen {listen} is not HOST:PORT; try {default}");
     ensure!(
         options.insecure || is_loopback(&listen),
         "--listen {listen} is not on loopback, and the port has no access control; use 127.0.0.1, or add --insecure"
