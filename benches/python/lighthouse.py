@@ -63,6 +63,12 @@ def turn_of_raftgrid(grid, name, args):
         return in_peace(start_endpoints(grid, name, args.replicas), args.steps)
 
 
+def turn_of_one_endpoint(grid, name, args):
+    """Replicas on the same machine can share its endpoint."""
+    with grid.processes:
+        return in_peace([grid.endpoint(name, "--min-replicas", args.replicas)] * args.replicas, args.steps)
+
+
 def kill_original(replicas):
     with start_original(replicas) as original, Job([original.url] * replicas, allreduce=False) as job:
         job.advance(WARM_UP_STEPS)
@@ -89,15 +95,17 @@ def kill_leaders(grid, args):
 
 
 def measure(grid, args):
-    original, ours = [], []
+    original, ours, shared = [], [], []
     for turn in range(args.turns):
         original += turn_of_original(args)
         if grid:
             ours += turn_of_raftgrid(grid, f"peace-{turn}", args)
+            shared += turn_of_one_endpoint(grid, f"shared-{turn}", args)
     report("original, in peace", original, "calls")
     kill_original(args.replicas)
     if grid:
         report("raftgrid, in peace", ours, "calls")
+        report("raftgrid, one endpoint", shared, "calls")
     if grid and args.kills:
         kill_leaders(grid, args)
 

@@ -1,7 +1,6 @@
 """Measures durable rounds of a tiny model, with three replicas and trainers that compute nothing.
 
-A round is at least two writes in a row: the gradients, and then the model. So each turn also
-measures single writes to the same cluster.
+A round is at least one write. So each turn also measures single writes to the same cluster.
 """
 
 import argparse
