@@ -294,7 +294,7 @@ class AgentBackend:
             def send() -> ml_pb2.Ack:
                 try:
                     timeout = _stream_timeout(file.total_bytes)
-                    return self._send_one_chunk(chunk, timeout=timeout, metadata=metadata)
+                    return self._ml.SendGradients(iter((chunk,)), timeout=timeout, metadata=metadata)
                 except grpc.RpcError as error:
                     if _status.reason(error) == types_pb2.REASON_FILE_NOT_READABLE:
                         raise _FileUnavailable(error.details()) from error

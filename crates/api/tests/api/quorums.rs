@@ -46,6 +46,7 @@ fn only_an_unchanged_quorum_relies_on_the_read_lease() {
     node.replica.state().is_deposed = true;
     let refused = node.call(&QUORUM_POLL, &request(5)).expect_err("a deposed leader must not answer");
     assert_eq!(refused.code(), RpcStatusCode::UNAVAILABLE);
+    assert_eq!(std::mem::take(&mut node.replica.state().verifications), 1);
     node.replica.state().is_deposed = false;
     assert_eq!(form(&node, &request(5)), (second, 1), "the failed draft doesn't block the next one");
 }

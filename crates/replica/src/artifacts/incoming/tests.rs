@@ -164,8 +164,8 @@ fn encoded_again(fixture: &TestFixture, rng: &mut SplitMix64, artifact_id: u64) 
     stored.row.set_generation((1 << 40) + rng.index(1_000) as u64);
     let folders: BTreeMap<u64, _> = nodes.iter().map(|node| (*node, fixture.nodes[node].files.clone())).collect();
     for (node, files) in folders {
-        let bytes = Forged::good(&stored, coding, node).bytes;
-        let mut writer = files.create().unwrap();
+        let Forged { announced, bytes } = Forged::good(&stored, coding, node);
+        let mut writer = files.create().unwrap().for_fragment(announced.digest.as_ref());
         writer.write(&bytes).unwrap();
         writer.finish(None, None).unwrap();
         files.keep(writer, artifact_id, file_of(&stored.row, node).unwrap()).unwrap();
