@@ -4,7 +4,8 @@
 //! (32 bytes), CRC-32C of table, size and digest (u32), magic (8 bytes). A file without a complete
 //! footer is an unfinished upload, not a fragment.
 //!
-//! The digest of a whole artifact is the SHA-256 of its data. That of an erasure-coded fragment is a
+//! The digest of a whole artifact is the SHA-256 of its data. That of an erasure-coded fragment is
+//! a
 //! *table digest*, which needs no second pass over the data (decision 0059).
 
 use sha2::{Digest, Sha256};

@@ -63,14 +63,15 @@ impl FragmentWriter {
         }
     }
 
-    /// Makes `finish` compute the kind of digest that a fragment needs: that of its `known` digest, or
-    /// a table digest if the fragment is new. Call it before the first write.
+    /// Makes `finish` compute the kind of digest that a fragment needs: that of its `known` digest,
+    /// or a table digest if the fragment is new. Call it before the first write.
     pub fn for_fragment(mut self, known: Option<&[u8; 32]>) -> Self {
         self.hash.take_if(|_| known.is_none_or(is_table_digest));
         self
     }
 
-    /// Lets the bytes bypass the page cache, if the medium allows it. Call it before the first write.
+    /// Lets the bytes bypass the page cache, if the medium allows it. Call it before the first
+    /// write.
     pub(crate) fn bypass_page_cache(&mut self, medium: &dyn Medium) {
         self.direct = medium.open_direct(&self.path).and_then(DirectWriter::new);
     }

@@ -51,7 +51,8 @@ impl<Req: Message, Resp: Message> CallStreams<Req, Resp> {
         })
     }
 
-    /// Ends the streams to all endpoints except the preferred one. Their calls fail with `Unavailable`.
+    /// Ends the streams to all endpoints except the preferred one. Their calls fail with
+    /// `Unavailable`.
     pub fn end_others(&self) {
         let preferred = self.client.preferred();
         self.idle.lock().retain(|stream| stream.endpoint == preferred);

@@ -171,7 +171,8 @@ pub(crate) fn plan_next(
     closed: &RoundView,
 ) -> Option<AssignShards> {
     let (policy, round) = (RoundPolicy::from_job(&job.row), closed.row.round + 1);
-    // In other modes, later rounds already have assignments. Missing ones are added after the commit.
+    // In other modes, later rounds already have assignments. Missing ones are added after the
+    // commit.
     if round >= policy.rounds || policy.mode != RoundMode::Sync {
         return None;
     }

@@ -570,8 +570,8 @@ pub trait Cluster: Send + Sync {
     fn transfer(&self, to: u64, done: Callback<()>);
     /// Of the leader: confirms leadership with a quorum and returns the read index.
     fn verify_leader(&self, done: Callback<u64>);
-    /// Returns whether this replica leads in `term` with a valid read lease, even if lease reads are
-    /// off. If less than half of the lease is left, starts to renew it and doesn't wait.
+    /// Returns whether this replica leads in `term` with a valid read lease, even if lease reads
+    /// are off. If less than half of the lease is left, starts to renew it and doesn't wait.
     fn keep_read_lease(&self, term: u64) -> bool;
     /// Of the leader: waits until everything acknowledged before this call is applied here, and
     /// returns the index.

@@ -116,8 +116,8 @@ pub struct Plan {
     /// Whether a client creates, uses and revokes tokens. Needs `kv_clients` 0, because the checker of
     /// keys doesn't know its writes.
     pub tokens: bool,
-    /// Whether all replicas make inline artifacts, as real ones would for such small models. Otherwise
-    /// most replicas use files.
+    /// Whether all replicas make inline artifacts, as real ones would for such small models.
+    /// Otherwise most replicas use files.
     pub all_inline: bool,
     pub workers: u32,
     /// Number of tasks that a worker runs at a time.

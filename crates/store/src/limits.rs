@@ -12,8 +12,8 @@ pub const UNFLUSHED_BYTES_MAX: u64 = 64 << 20;
 pub const UNFLUSHED_CHANGES_MAX: u64 = 200_000;
 /// Most bytes of a table's last rows that the apply thread keeps in memory.
 pub const TAIL_BYTES_MAX: usize = 256 << 10;
-/// The same for the table of artifacts. A job reads its inline artifacts again when it deletes them,
-/// 100 rounds later.
+/// The same for the table of artifacts. A job reads its inline artifacts again when it deletes
+/// them, 100 rounds later.
 pub const ARTIFACT_TAIL_BYTES_MAX: usize = 4 << 20;
 /// Bytes that a row in memory counts besides its key and value.
 pub const TAIL_ROW_OVERHEAD_BYTES: usize = 96;

@@ -633,8 +633,8 @@ fn wanted_models(fixture: &Fixture) -> Vec<u64> {
     fixture.plane.change(|script| script.asked_shards.iter().map(|asked| asked.wanted_model).collect())
 }
 
-/// Returns a task API whose process has loaded model 3, and whose worker has begun to fetch `offered`
-/// as model 4. The plane's answer after the offer is `then`.
+/// Returns a task API whose process has loaded model 3, and whose worker has begun to fetch
+/// `offered` as model 4. The plane's answer after the offer is `then`.
 fn with_offered_model(offered: &[u8], then: &NextShardsResponse) -> Fixture {
     let fixture = fixture();
     fixture.plane.change(|script| script.model = bytes(4_000));

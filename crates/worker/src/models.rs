@@ -130,8 +130,8 @@ impl Models {
         Ok(model)
     }
 
-    /// Returns the version that the task's job will need next, if it is worth fetching before a step
-    /// names it. That is so if the job's processes load models, and get them whole.
+    /// Returns the version that the task's job will need next, if it is worth fetching before a
+    /// step names it. That is so if the job's processes load models, and get them whole.
     pub fn next_version(&self, task: &TaskContext) -> Option<u64> {
         let of_job = (key_of(task), 0)..=(key_of(task), u64::MAX);
         let newest = self.slots.lock().range(of_job).next_back().map(|((_, version), _)| *version);

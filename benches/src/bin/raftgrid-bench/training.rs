@@ -38,7 +38,7 @@ words = gate.makefile("r")
 pushing = 0.0
 for step in job.rounds():
     begin = time.monotonic()
-    # Before the gate: the worker may fetch the model early, and would do so while the clock is stopped.
+    # Before the gate. Otherwise the worker could fetch the model while the clock is stopped.
     if load:
         step.load(params)
     gate.sendall(b"%f %f\n" % (time.monotonic() - begin, pushing))

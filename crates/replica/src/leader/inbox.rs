@@ -53,10 +53,11 @@ impl LeaderInbox {
         }
     }
 
-    /// Returns a subscriber of the change feed that wakes the control loop while this replica leads.
+    /// Returns a subscriber of the change feed that wakes the control loop while this replica
+    /// leads.
     ///
-    /// Waking the thread costs as much as applying an entry. So changes of keys wake it only once in a
-    /// while: they matter only for the deletion of their history.
+    /// Waking the thread costs as much as applying an entry. So changes of keys wake it only once
+    /// in a while: they matter only for the deletion of their history.
     pub(crate) fn subscriber(self, leads: Arc<AtomicBool>, timer: Timer) -> Subscriber {
         let is_scheduled = Arc::new(AtomicBool::new(false));
         Box::new(move |changes| {
@@ -89,8 +90,8 @@ impl LeaderInbox {
         }
     }
 
-    /// Asks the controllers. Fails with `Exhausted` if half of the inbox is full, or all of it for a lease.
-    /// The other half is for renewals.
+    /// Asks the controllers. Fails with `Exhausted` if half of the inbox is full, or all of it for
+    /// a lease. The other half is for renewals.
     pub(crate) fn ask(&self, question: Question) {
         if !matches!(question, Question::KvLease { .. }) && self.events.len() >= LEADER_INBOX_MAX / 2 {
             return question.fail(CallError::Exhausted("the leader's queue is full".to_owned()));

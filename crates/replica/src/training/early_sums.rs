@@ -1,7 +1,7 @@
 //! The results of sums that began before their round was sealed (decision 0061).
 //!
-//! Storing large gradients mostly waits for disks, so the leader sums them in the meantime. A result
-//! is used only for a round with the same hash of inputs.
+//! Storing large gradients mostly waits for disks, so the leader sums them in the meantime. A
+//! result is used only for a round with the same hash of inputs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! A round as it will be sealed, if the gradients that this replica has at hand are accepted.
 //!
-//! The leader sums such a round before it is sealed (decision 0061). A wrong guess does no harm: the
-//! state machine accepts a model only with the hash of the inputs that the ledger really has.
+//! The leader sums such a round before it is sealed (decision 0061). A wrong guess does no harm:
+//! the state machine accepts a model only with the hash of the inputs that the ledger really has.
 
 use raftgrid_manifest::{views, RoundMode, RoundPolicy, Rows, RowsError};
 use raftgrid_proto::v1::{CommitGradient, ContributionRow, JobPhase, JobRow, RoundPhase, RoundRow};

@@ -123,8 +123,8 @@ impl SmallRounds {
         Batch { gradients: Vec::new(), missing, timeout }
     }
 
-    /// Proposes the gradients that wait. Until they are applied, the batch stays and awaits nothing.
-    /// Otherwise the next gradient would wait for them.
+    /// Proposes the gradients that wait. Until they are applied, the batch stays and awaits
+    /// nothing. Otherwise the next gradient would wait for them.
     fn give_up(self: Arc<Self>, key: Key) {
         let mut batches = self.batches.lock();
         let Some(batch) = batches.get_mut(&key) else { return };

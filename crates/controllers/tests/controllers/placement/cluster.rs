@@ -161,8 +161,8 @@ impl Cluster {
                 Action::Explained { explanation, .. } => {
                     self.explained = Some(explanation.map(|explanation| *explanation));
                 }
-                Action::Aggregate { .. } => unreachable!("there are no train jobs"),
-                Action::KvLeaseTime { .. } | Action::Planned { .. } => unreachable!("there are no keys"),
+                Action::Aggregate { .. } | Action::Planned { .. } => unreachable!("there are no train jobs"),
+                Action::KvLeaseTime { .. } => unreachable!("there are no keys"),
                 Action::WakeAt(at) => assert!(at > self.now, "a step must not wake itself immediately"),
             }
         }
