@@ -1,7 +1,7 @@
 //! Tests that a round doesn't wait for a trainer that hangs while its worker sends heartbeats.
 
 use raftgrid_controllers::{Action, Input};
-use raftgrid_manifest::Table;
+use raftgrid_manifest::{keys, Table};
 use raftgrid_proto::v1::{AssignmentRow, CommitModel, JobRow, MetaRow, RoundPhase, RoundRow, ShardAssignment};
 
 use crate::steps::world::*;
@@ -206,7 +206,7 @@ fn a_trainer_is_not_behind_if_its_gradient_came_in_the_entry_with_the_model() {
     job.mut_job().rounds_committed = ROUND + 1;
     // The changes of an entry are sorted by table: jobs, rounds, contributions, assignments.
     world.job(&job);
-    world.round(1, &round_row(ROUND, RoundPhase::ROUND_COMMITTED));
+    world.put(Table::Round, keys::pair(1, ROUND), &round_row(ROUND, RoundPhase::ROUND_COMMITTED));
     world.round(1, &round_row(ROUND + 1, RoundPhase::ROUND_OPEN));
     (0..TRAINERS).for_each(|n| world.contribution(1, &contribution_row(ROUND, n as u32, n, &format!("node-{n}"))));
     write_shards(&mut world, ROUND + 1, &ONE_MISSING);
@@ -217,6 +217,10 @@ fn a_trainer_is_not_behind_if_its_gradient_came_in_the_entry_with_the_model() {
 #[test]
 fn the_next_round_is_planned_as_if_the_last_gradients_were_accepted() {
     let mut world = waiting_for(&job(), RoundPhase::ROUND_OPEN, 2);
+    // The round is overdue, so a trainer without an answer would have to skip the next one.
+    while world.now < START + 4_000 {
+        run_until_assigned(&mut world, 4_000);
+    }
     let mut plan = |round: u64| {
         let contributions = (0..2).map(|n| contribution_row(round, n as u32, n, "")).collect();
         let actions = world.step(vec![Input::PlanNext { ticket: 7, job_id: "digits".into(), round, contributions }]);
