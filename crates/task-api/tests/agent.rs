@@ -633,8 +633,8 @@ fn wanted_models(fixture: &Fixture) -> Vec<u64> {
     fixture.plane.change(|script| script.asked_shards.iter().map(|asked| asked.wanted_model).collect())
 }
 
-/// Returns a task API whose process has loaded model 3, and whose worker has begun to fetch
-/// `offered` as model 4. The plane's answer after the offer is `then`.
+/// Starts a task API. Its process has loaded model 3, and its worker has begun to fetch `offered`
+/// as model 4. After the offer, the plane answers with `then`.
 fn with_offered_model(offered: &[u8], then: &NextShardsResponse) -> Fixture {
     let fixture = fixture();
     fixture.plane.change(|script| script.model = bytes(4_000));

@@ -33,8 +33,8 @@ impl Arrival {
     }
 }
 
-/// Returns the row of a round whose inputs can be foreseen: it is open, and waits for all shards of
-/// a running job.
+/// Returns the round's row if the leader can foresee its inputs. The job must be running, and the
+/// round must be open and wait for all shards.
 pub(crate) fn foreseeable(rows: &dyn Rows, job: &JobRow, round: u64) -> Result<Option<RoundRow>, RowsError> {
     let policy = RoundPolicy::from_job(job);
     if policy.mode != RoundMode::Sync || policy.quorum != policy.shards || job.get_job().phase != JobPhase::JOB_RUNNING

@@ -135,7 +135,7 @@ fn commit(
     propose(uploads, caller, command).map(Next::Answer)
 }
 
-/// Returns the answer to a gradient that is invalid, or whose model is gone. Blocks.
+/// Returns a refusal if the gradient is invalid, or if its model is gone. Blocks.
 fn check(
     uploads: &Uploads,
     rows: &dyn Rows,

@@ -43,7 +43,7 @@ pub(crate) trait Planner: Send + Sync {
     );
 }
 
-/// A valid gradient whose bytes are in its command.
+/// A valid gradient. Its command contains its bytes.
 pub(crate) struct InlineGradient {
     pub command: Command,
     pub arrival: Arrival,
@@ -66,7 +66,7 @@ pub(crate) struct SmallRounds {
     aggregator: Arc<Aggregator>,
     planner: Box<dyn Planner>,
     timer: Timer,
-    /// Proposes the batches whose time is over.
+    /// Proposes a batch after its timeout.
     pool: Pool,
     batches: Mutex<BTreeMap<Key, Batch>>,
 }
