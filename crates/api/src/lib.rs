@@ -51,6 +51,7 @@ mod transfers;
 mod validate;
 mod values;
 mod views;
+mod waiters;
 mod watch;
 
 pub use access::{AccessConfig, Anonymous, IdentityProvider};

@@ -3,9 +3,9 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::future::Future;
 use std::time::Instant;
 
-use futures::channel::oneshot;
 use parking_lot::Mutex;
 use raftgrid_proto::groups::key_prefix;
 use raftgrid_quorum::{Draft, Lighthouse, Membership};
@@ -14,6 +14,7 @@ use crate::clock::unix_ms;
 use crate::failure::{exhausted, Answer, Failure};
 use crate::limits::{GROUP_LIGHTHOUSES_MAX, LIGHTHOUSES_MAX, LIGHTHOUSE_IDLE, QUORUM_POLLS_MAX, QUORUM_STREAMS_MAX};
 use crate::pool::Gate;
+use crate::waiters::Waiters;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LighthouseId {
@@ -32,23 +33,20 @@ impl LighthouseId {
 /// A lighthouse, and the polls that wait for its next quorum.
 pub(crate) struct Hosted {
     pub(crate) lighthouse: Lighthouse,
-    polls: Vec<oneshot::Sender<()>>,
+    polls: Waiters,
     used: Instant,
 }
 
 impl Hosted {
-    /// The receiver ends after the next `take_polls`, or when the lighthouse is forgotten.
-    pub(crate) fn subscribe(&mut self) -> oneshot::Receiver<()> {
-        let (sender, receiver) = oneshot::channel();
-        self.polls.retain(|poll| !poll.is_canceled());
-        self.polls.push(sender);
-        receiver
+    /// The future ends after the next `take_polls`, or when the lighthouse is forgotten.
+    pub(crate) fn subscribe(&mut self) -> impl Future<Output = ()> + Unpin + use<> {
+        self.polls.join()
     }
 
     /// Returns the subscriptions. Dropping them wakes their polls, which need the lock. So drop them
     /// outside of `Lighthouses::with`.
     #[must_use]
-    pub(crate) fn take_polls(&mut self) -> Vec<oneshot::Sender<()>> {
+    pub(crate) fn take_polls(&mut self) -> Waiters {
         std::mem::take(&mut self.polls)
     }
 }
@@ -81,7 +79,7 @@ impl Lighthouses {
         }
         let displaced = make_room(&mut hosted, &id.group)?;
         let lighthouse = Lighthouse::new(self.now_us(), id.term, stored);
-        hosted.insert(id.clone(), Hosted { lighthouse, polls: Vec::new(), used: Instant::now() });
+        hosted.insert(id.clone(), Hosted { lighthouse, polls: Waiters::default(), used: Instant::now() });
         drop(hosted);
         // This wakes its polls, so the lock must be free.
         drop(displaced);
@@ -118,14 +116,16 @@ pub(crate) struct DraftGuard<'a> {
 }
 
 impl DraftGuard<'_> {
-    /// Makes the draft a quorum, and wakes the polls that wait.
-    pub(crate) fn finish(self, draft: Draft, number: u64) -> Answer<()> {
+    /// Makes the draft a quorum. The polls that wait for it came earlier, so they continue first.
+    pub(crate) async fn finish(self, draft: Draft, number: u64) -> Answer<()> {
         let (lighthouses, id) = (self.lighthouses, self.id);
         std::mem::forget(self);
-        let _woken = lighthouses.with(id, |hosted, now_us| {
+        let (turn, woken) = lighthouses.with(id, |hosted, now_us| {
             hosted.lighthouse.finish(now_us, unix_ms(), draft, number);
-            hosted.take_polls()
+            (hosted.subscribe(), hosted.take_polls())
         })?;
+        drop(woken);
+        turn.await;
         Ok(())
     }
 }

@@ -132,7 +132,7 @@ fn receive(core: &Core, id: &LighthouseId, poll: &PollQuorumRequest) -> Answer<O
 async fn form(core: &Core, context: &Context, id: &LighthouseId, draft: Draft) -> Answer<()> {
     let guard = DraftGuard { lighthouses: &core.lighthouses, id };
     let number = confirm(core, context, id, &draft).await?;
-    guard.finish(draft, number)
+    guard.finish(draft, number).await
 }
 
 /// Returns the draft's number, once the key has its members and this replica still leads.
