@@ -61,6 +61,7 @@ pub struct ClientSettings {
     reads: u64,
     scattered: u64,
     elements_max: u32,
+    start_timeout_ms: u64,
     workers: u64,
     raise_us: u64,
     train_jobs: u64,
@@ -76,6 +77,7 @@ impl ClientSettings {
             reads: plan.reads,
             scattered: plan.scattered_reads,
             elements_max: plan.elements_max,
+            start_timeout_ms: plan.start_timeout_ms,
             workers: u64::from(plan.workers),
             raise_us: plan.raise_ms * 1_000,
             train_jobs: plan.train_jobs,
@@ -284,6 +286,7 @@ impl Client {
         let tag = self.rng.next() >> 12;
         let mut spec = TaskSpec::new();
         spec.set_max_retries(u32::try_from(self.rng.below(4)).unwrap_or(0));
+        spec.start_timeout_ms = self.settings.start_timeout_ms;
         work::placement(tag, &mut spec);
         let submit = SubmitTask {
             task_id: task.clone(),

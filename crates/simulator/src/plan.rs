@@ -106,6 +106,8 @@ pub struct Plan {
     pub scattered_reads: u64,
     /// Largest number of elements in an array job.
     pub elements_max: u32,
+    /// The `start_timeout` of the single tasks that clients submit, in milliseconds. 0: none.
+    pub start_timeout_ms: u64,
     /// Share of client operations that submit a train job. 0 if members change or disks are lost
     /// for good, because the simulator doesn't re-replicate artifacts.
     pub train_jobs: u64,
@@ -155,6 +157,8 @@ pub enum Focus {
     Tasks,
     /// Train jobs, while replicas, their machines and trainers crash.
     Training,
+    /// Start timeouts that pass while the start is in the log, but the leader hasn't applied it.
+    Starts,
 }
 
 /// Chooses the faults of a plan at random.
@@ -218,6 +222,10 @@ impl Plan {
         plan.kv_clients = if rng.chance(300) { 2 } else { 0 };
         plan.tokens = plan.kv_clients == 0 && rng.chance(100);
         plan.all_inline = rng.chance(300);
+        // This draw comes last, so that it doesn't change the plans of the other seeds.
+        if focus.is_none() && strength > 0 && rng.chance(100) {
+            plan.focus_on(Focus::Starts, rng);
+        }
         plan
     }
 
@@ -279,6 +287,7 @@ impl Plan {
             reads: 400,
             scattered_reads: if rng.chance(500) { rng.between(0, 800) } else { 0 },
             elements_max: 12,
+            start_timeout_ms: 0,
             train_jobs: 0,
             unruly: 200,
             kv_clients: 0,
@@ -380,6 +389,17 @@ impl Plan {
                 self.worker_death = rng.between(2_000, 8_000);
                 self.think_us = rng.between(50_000, 200_000);
                 self.raise_ms = rng.below(15_000);
+            }
+            Focus::Starts => {
+                self.start_timeout_ms = rng.between(200, 500);
+                self.stall = rng.between(300, 700);
+                self.stall_threads = 1;
+                self.stall_ms = 1_000;
+                // With many short tasks and a slow network, a stall often begins during a start.
+                (self.workers, self.slots, self.process_ms) = (3, 8, 200);
+                (self.clients, self.think_us, self.reads) = (4, 50_000, 200);
+                self.delay_us = (5_000, 10_000);
+                self.faults_ms = 20_000;
             }
             Focus::Training => {
                 (self.change, self.lost_disk) = (0, 0);

@@ -21,7 +21,7 @@ struct TestCase {
     add_faults: fn(&mut Plan, &mut Rng),
 }
 
-const CASES: [TestCase; 18] = [
+const CASES: [TestCase; 19] = [
     TestCase {
         holds: "a replica that voted and lost power does not vote again",
         mutant: "vote_not_kept",
@@ -99,6 +99,12 @@ const CASES: [TestCase; 18] = [
         mutant: "stale_report_accepted",
         nodes: 3,
         add_faults: |plan, rng| plan.focus_on(Focus::Leases, rng),
+    },
+    TestCase {
+        holds: "a start timeout does not end an attempt that has started",
+        mutant: "expiry_after_start",
+        nodes: 3,
+        add_faults: |plan, rng| plan.focus_on(Focus::Starts, rng),
     },
     TestCase {
         // The simulation once removed the old replica while the cluster was still in a joint

@@ -35,6 +35,7 @@ impl States {
     pub fn invariants(node: NodeId, rows: &dyn Rows) -> Vec<String> {
         let result = check_invariants(rows).and_then(|mut broken| {
             broken.extend(ended_by_old_leases(rows)?);
+            broken.extend(timed_out_after_start(rows)?);
             Ok(broken)
         });
         match result {
@@ -55,5 +56,22 @@ fn ended_by_old_leases(rows: &dyn Rows) -> Result<Vec<String>, RowsError> {
         }
         true
     })?;
+    Ok(broken)
+}
+
+/// Returns the attempts of ended tasks that had started and were still ended by `start_timeout`.
+fn timed_out_after_start(rows: &dyn Rows) -> Result<Vec<String>, RowsError> {
+    let mut broken = Vec::new();
+    for status in [TaskStatus::COMPLETED, TaskStatus::FAILED] {
+        views::task_rows(rows, status, |row| {
+            for record in row.get_attempts() {
+                if record.started_ms != 0 && record.reason.contains("start_timeout") {
+                    let (task, attempt) = (&row.get_task().task_id, record.attempt);
+                    broken.push(format!("attempt {attempt} of {task} had started, but its start_timeout ended it"));
+                }
+            }
+            true
+        })?;
+    }
     Ok(broken)
 }
