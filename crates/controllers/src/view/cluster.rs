@@ -1,163 +1,18 @@
-//! The leader's in-memory copy of the rows it needs: open tasks, nodes, live jobs with their newest
-//! rounds, and artifacts that may have to be deleted.
-//!
-//! `apply` takes both the rows of the initial snapshot and all later changes. This module makes no
-//! decisions and has no clock.
+//! The view of the whole cluster. It applies each row change to the object that the row describes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use protobuf::{Message, ProtobufEnum as _};
+use protobuf::ProtobufEnum as _;
 use raftgrid_manifest::{views, Change, RowsError, Table, BUNDLE_KIND, LOG_KIND, STATE_KIND};
 use raftgrid_proto::v1::{
-    ArtifactRow, ArtifactState, AssignmentRow, ContributionRow, Eligibility, GroupRow, HistoryGroup, JobPhase, JobRow,
-    KvLeaseRow, KvStateRow, MetaRow, NodeRow, Phase, Queue, QueueRow, RoundPhase, RoundRow, ScheduleRow, TaskRow,
-    TaskStatus,
+    ArtifactRow, ArtifactState, ContributionRow, Eligibility, GroupRow, HistoryGroup, JobPhase, JobRow, KvStateRow,
+    MetaRow, NodeRow, Phase, Queue, QueueRow, RoundRow, ScheduleRow, TaskRow, TaskStatus,
 };
 
-use crate::limits::{AVOIDED_NODES_MAX, BUNDLE_UNUSED_MS, LOG_KEPT_MS, STATE_UNNAMED_MS, USUAL_ROUNDS};
-
-/// The object that a row change concerns.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Touched {
-    Meta,
-    /// Sequence.
-    Task(u64),
-    Node(String),
-    /// Name.
-    Queue(String),
-    /// Sequence. The job's row, a round, an assignment or a contribution changed.
-    Job(u64),
-    Artifact(u64),
-    /// Sequence of a finished task whose dependents are not all resolved.
-    Unresolved(u64),
-    Schedule(String),
-    History(Ended),
-    /// The counters of keys changed.
-    KvHistory,
-    /// A lease of the etcd API. `None`: it was deleted.
-    KvLease(i64, Option<KvLeaseRow>),
-    Nothing,
-}
-
-/// An entry of the table `History`: a job, or an ended task without a job.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Ended {
-    pub(crate) group: HistoryGroup,
-    pub(crate) ended_ms: u64,
-    pub(crate) sequence: u64,
-    /// Whether it was added. Otherwise it was removed.
-    pub(crate) present: bool,
-}
-
-/// A live job, or one that ended but still has open tasks.
-#[derive(Debug, Default)]
-pub(crate) struct JobView {
-    pub(crate) row: JobRow,
-    /// Rounds by number: the oldest uncommitted round (or the last round of the job), and later
-    /// rounds that already collect contributions.
-    rounds: BTreeMap<u64, RoundView>,
-    /// How long the newest committed rounds took, by number.
-    round_ms: BTreeMap<u64, u64>,
-    /// The median of these times. `None` before the first commit.
-    pub(crate) usual_round_ms: Option<u64>,
-    /// The trainers that had unanswered assignments when the round before `head` was committed.
-    /// `before` can't tell that later: a trainer stays here after it has answered, because it began
-    /// its work on `head` late.
-    pub(crate) behind: BTreeSet<String>,
-    /// The round before `head`. Only its assignments are kept up to date.
-    pub(crate) before: RoundView,
-}
-
-/// A round and its contributions.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct RoundView {
-    pub(crate) row: RoundRow,
-    /// Contributions by shard. An empty digest means that all results so far were refused.
-    pub(crate) submitted: BTreeMap<u32, ContributionRow>,
-    /// By shard and key of the row.
-    pub(crate) assignments: BTreeMap<(u32, Vec<u8>), AssignmentRow>,
-}
-
-impl RoundView {
-    pub(crate) fn assignments_of(&self, shard: u32) -> impl Iterator<Item = &AssignmentRow> {
-        self.assignments.range((shard, Vec::new())..(shard + 1, Vec::new())).map(|(_, held)| held)
-    }
-
-    /// `None` removes the assignment.
-    fn put_assignment(&mut self, shard: u32, key: &[u8], held: Option<AssignmentRow>) {
-        match held {
-            Some(held) => self.assignments.insert((shard, key.to_vec()), held),
-            None => self.assignments.remove(&(shard, key.to_vec())),
-        };
-    }
-
-    pub(crate) fn has_contribution(&self, shard: u32) -> bool {
-        self.submitted.get(&shard).is_some_and(|submitted| !submitted.digest.is_empty())
-    }
-
-    /// Returns the round as it will be when these contributions are accepted.
-    pub(crate) fn with(&self, contributions: Vec<ContributionRow>) -> Self {
-        let mut round = self.clone();
-        contributions.into_iter().for_each(|row| round.accept(row));
-        round
-    }
-
-    /// Adds a contribution, which answers the assignment of its sender.
-    fn accept(&mut self, row: ContributionRow) {
-        for (_, held) in self.assignments.range_mut((row.shard, Vec::new())..(row.shard + 1, Vec::new())) {
-            let assignment = held.get_assignment();
-            held.answered |= assignment.task_id == row.task_id && assignment.epoch == row.epoch;
-        }
-        self.submitted.insert(row.shard, row);
-    }
-}
-
-impl JobView {
-    /// Returns the open or sealed round, or the last round after it was committed. `None` before
-    /// model 0.
-    pub(crate) fn head(&self) -> Option<&RoundView> {
-        self.rounds.values().next()
-    }
-
-    /// Returns the later rounds that already collect contributions, in order.
-    pub(crate) fn ahead(&self) -> impl Iterator<Item = &RoundView> {
-        self.rounds.values().skip(1)
-    }
-
-    fn note_round_time(&mut self, row: &RoundRow) {
-        self.round_ms.insert(row.round, row.committed_at_ms.saturating_sub(row.opened_at_ms));
-        if self.round_ms.len() > USUAL_ROUNDS {
-            self.round_ms.pop_first();
-        }
-        let mut times: Vec<u64> = self.round_ms.values().copied().collect();
-        times.sort_unstable();
-        self.usual_round_ms = Some(times[(times.len() - 1) / 2]);
-    }
-
-    fn put_round(&mut self, row: RoundRow) {
-        let (number, oldest) = (row.round, self.rounds.keys().next().copied());
-        if oldest.is_some_and(|oldest| number < oldest) {
-            return;
-        }
-        if row.phase == RoundPhase::ROUND_COMMITTED && row.opened_at_ms != 0 {
-            self.note_round_time(&row);
-        }
-        self.rounds.entry(number).or_default().row = row;
-        while self.rounds.len() > 1 {
-            let Some(first) = self.rounds.first_entry() else { break };
-            if first.get().row.phase != RoundPhase::ROUND_COMMITTED {
-                break;
-            }
-            self.before = first.remove();
-            self.find_behind();
-        }
-    }
-
-    fn find_behind(&mut self) {
-        let unanswered = self.before.assignments.values().filter(|held| !held.answered);
-        self.behind = unanswered.map(|held| held.get_assignment().task_id.clone()).collect();
-    }
-}
+use super::job::JobView;
+use super::touched::{Ended, Touched};
+use super::{decode, number};
+use crate::limits::{AVOIDED_NODES_MAX, BUNDLE_UNUSED_MS, LOG_KEPT_MS, STATE_UNNAMED_MS};
 
 /// An artifact that will be deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -495,14 +350,7 @@ impl View {
         let Some(row) = decode::<ContributionRow>(value)? else { return Ok(Touched::Job(job)) };
         self.observe(row.position);
         let Some(view) = self.jobs.get_mut(&job) else { return Ok(Touched::Nothing) };
-        // The round's row came before it, in the same entry or an earlier one.
-        if let Some(round) = view.rounds.get_mut(&row.round) {
-            round.submitted.insert(row.shard, row);
-        } else if view.before.row.round == row.round && !view.before.has_contribution(row.shard) {
-            // The same entry has committed the round, so the sender isn't behind.
-            view.before.accept(row);
-            view.find_behind();
-        }
+        view.put_contribution(row);
         Ok(Touched::Job(job))
     }
 
@@ -510,16 +358,7 @@ impl View {
         // The shard is in bytes 24 to 28.
         let (job, round, shard) = (number(key, 0)?, number(key, 8)?, number(key, 20)? as u32);
         let Some(view) = self.jobs.get_mut(&job) else { return Ok(Touched::Nothing) };
-        // As for a contribution, the round's row came first.
-        if let Some(round) = view.rounds.get_mut(&round) {
-            round.put_assignment(shard, key, decode::<AssignmentRow>(value)?);
-        } else if view.rounds.contains_key(&(round + 1)) {
-            // A new leader loads the rows of all rounds before their assignments.
-            let held = decode::<AssignmentRow>(value)?;
-            let unanswered = held.as_ref().filter(|held| !held.answered);
-            view.behind.extend(unanswered.map(|held| held.get_assignment().task_id.clone()));
-            view.before.put_assignment(shard, key, held);
-        }
+        view.put_assignment(round, shard, key, value)?;
         Ok(Touched::Job(job))
     }
 
@@ -570,7 +409,7 @@ fn is_over(row: &TaskRow) -> bool {
 }
 
 /// Returns whether the job can still change phase.
-pub(crate) fn is_live(phase: JobPhase) -> bool {
+fn is_live(phase: JobPhase) -> bool {
     match phase {
         JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED => true,
         JobPhase::JOB_DONE | JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => false,
@@ -591,23 +430,9 @@ fn remove_member<K: Ord>(index: &mut BTreeMap<K, BTreeSet<u64>>, key: &K, member
     }
 }
 
-/// Reads the big-endian number at byte `at` of a key.
-pub(crate) fn number(key: &[u8], at: usize) -> Result<u64, RowsError> {
-    let bytes = key.get(at..at + 8).and_then(|bytes| bytes.try_into().ok());
-    bytes.map(u64::from_be_bytes).ok_or_else(|| RowsError(format!("a row key of {} bytes is too short", key.len())))
-}
-
-pub(crate) fn decode<M: Message>(value: Option<&[u8]>) -> Result<Option<M>, RowsError> {
-    match value {
-        None => Ok(None),
-        Some(bytes) => M::parse_from_bytes(bytes)
-            .map(Some)
-            .map_err(|error| RowsError(format!("cannot decode a {}: {error}", M::descriptor_static().name()))),
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use protobuf::Message as _;
     use raftgrid_proto::v1::{ArraySpec, TrainSpec};
 
     use super::*;
