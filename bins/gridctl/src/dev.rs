@@ -245,8 +245,9 @@ pub(crate) fn show(output: Output, state: &DevState, ready: &[u128]) {
     output.show(&["node", "endpoint", "pid", "ready ms"], rows, &json);
 }
 
+/// JSON output has the URL in a field.
 fn note_dashboard(output: Output, state: &DevState) {
-    if let Some(url) = state.dashboard() {
+    if let Some(url) = state.dashboard().filter(|_| !output.is_json()) {
         output.note(format_args!("dashboard: {url}"));
     }
 }

@@ -93,6 +93,8 @@ fn a_dev_cluster_survives_the_kill_of_its_leader_and_goes_down_without_a_trace()
     assert_eq!(dev.json("job list"), Value::Array(Vec::new()), "endpoints come from dev.json");
     let line = dev.fails("dev up --detach");
     assert!(line.contains("is up already") && line.contains("gridctl dev down"), "{line}");
+    let notes_dashboard = |line: &str| String::from_utf8_lossy(&dev.run(line).stderr).contains("dashboard: ");
+    assert!(notes_dashboard("dev status") && !notes_dashboard("dev status -o json"));
 
     let killed = dev.json("dev kill leader");
     let name = killed["killed"].as_str().expect("a name").to_owned();
