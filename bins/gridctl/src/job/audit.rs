@@ -16,7 +16,7 @@ use structopt::StructOpt;
 
 use super::epochs;
 use super::recompute::{self, Recomputed};
-use super::rounds::ended_by;
+use super::rounds::{ended_by, is_over};
 use crate::context::Context;
 use crate::limits::ACKS_BYTES_MAX;
 
@@ -176,7 +176,7 @@ impl Report {
             ("accepted", answer.get_accepted().to_string()),
             ("lost", answer.get_lost().to_string()),
             ("duplicated", format!("{} counted twice", answer.get_duplicated())),
-            ("rows", epochs::text(answer.get_rows())),
+            ("rows", epochs::text(answer.get_rows(), is_over(answer.get_phase()))),
             ("sent again", format!("{} times, not counted", answer.get_refused_duplicates())),
             ("stale", answer.get_stale().to_string()),
             ("rejected", answer.get_rejected().to_string()),
@@ -350,6 +350,8 @@ pub(crate) fn check_acks(
 
 #[cfg(test)]
 mod tests {
+    use raftgrid_proto::v1::{EpochRows, JobPhase};
+
     use super::*;
 
     fn contribution(round: u64, shard: u32, digest: u8, outcome: &str) -> Contribution {
@@ -437,6 +439,21 @@ mod tests {
         answer.set_verified_from_round(200);
         answer.set_shard_rounds(vec![75, 70, 81, 74]);
         assert_eq!(shares(&answer), "in 70 % (shard 1) to 81 % (shard 2) of the rounds since 200");
+    }
+
+    #[test]
+    fn only_a_job_that_can_continue_has_used_rows_so_far() {
+        let rows = |phase: JobPhase| {
+            let mut answer = AuditJobResponse::new();
+            answer.set_phase(phase);
+            answer.mut_rows().set_total(9);
+            answer.mut_rows().mut_epochs().push(EpochRows { used: 4, ..EpochRows::default() });
+            let pairs = Report { answer, acks: None }.pairs();
+            pairs.into_iter().find(|(name, _)| *name == "rows").expect("it has the line").1
+        };
+        assert_eq!(rows(JobPhase::JOB_PAUSED), "epoch 0: 4 of 9 so far");
+        assert_eq!(rows(JobPhase::JOB_DONE), "epoch 0: 4 of 9 rows used");
+        assert_eq!(rows(JobPhase::JOB_CANCELLED), "epoch 0: 4 of 9 rows used");
     }
 
     #[test]

@@ -7,17 +7,18 @@ use serde_json::{json, Value};
 const RANGES_SHOWN_MAX: usize = 4;
 
 /// Describes the epochs in one line. Empty if the job doesn't count rows.
-pub(super) fn text(rows: &RowAudit) -> String {
+pub(super) fn text(rows: &RowAudit, has_ended: bool) -> String {
     if !rows.fault.is_empty() {
         return format!("NOT each used once: {}", rows.fault);
     }
+    let suffix = if has_ended { "rows used" } else { "so far" };
     let describe = |range: &EpochRows| {
         let (first, last, used) = (range.first, range.last, range.used);
         let name = if first == last { format!("epoch {first}") } else { format!("epochs {first}-{last}") };
         if used == rows.total {
             format!("{name}: each of {used} rows used once")
         } else {
-            format!("{name}: {used} of {} so far", rows.total)
+            format!("{name}: {used} of {} {suffix}", rows.total)
         }
     };
     let mut parts: Vec<String> = rows.epochs.iter().take(RANGES_SHOWN_MAX).map(describe).collect();
@@ -43,17 +44,17 @@ mod tests {
 
     #[test]
     fn epochs_fit_into_one_line() {
-        assert_eq!(text(&RowAudit::default()), "");
+        assert_eq!(text(&RowAudit::default(), false), "");
         let range = |first: u64, last: u64, used: u64| EpochRows { first, last, used, ..EpochRows::default() };
         let mut rows = RowAudit { total: 1797, ..RowAudit::default() };
         rows.set_epochs(vec![range(0, 11, 1797), range(12, 12, 640)].into());
-        assert_eq!(text(&rows), "epochs 0-11: each of 1797 rows used once; epoch 12: 640 of 1797 so far");
+        assert_eq!(text(&rows, false), "epochs 0-11: each of 1797 rows used once; epoch 12: 640 of 1797 so far");
         for epoch in 13..20 {
             rows.epochs.push(range(epoch, epoch, 20 - epoch));
         }
-        assert!(text(&rows).ends_with("epoch 14: 6 of 1797 so far; fewer up to epoch 19"));
+        assert!(text(&rows, false).ends_with("epoch 14: 6 of 1797 so far; fewer up to epoch 19"));
         rows.set_fault("a gap".to_owned());
-        assert_eq!(text(&rows), "NOT each used once: a gap");
+        assert_eq!(text(&rows, false), "NOT each used once: a gap");
         assert_eq!(json(&rows)["verified"], false);
     }
 }
