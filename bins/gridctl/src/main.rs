@@ -7,6 +7,7 @@
 mod access;
 mod apply;
 mod artifact;
+mod brief;
 mod cli;
 mod cluster;
 mod completions;

@@ -349,6 +349,11 @@ fn a_job_with_a_large_result_runs_again_and_is_removed() {
     let code = "import raftgrid; raftgrid.init().result(dict(text='x' * 102400))";
     dev.write("large.toml", &format!("name = \"large\"\ntype = \"python\"\npython.code = \"{code}\"\n"));
     dev.ok(&["job", "submit", "large.toml", "--wait"]);
+    let task = dev.job("large")["tasks"][0]["task"].as_str().expect("an id").to_owned();
+    for words in [["job", "wait", "large"], ["job", "describe", "large"], ["task", "describe", task.as_str()]] {
+        let text = dev.ok(&words);
+        assert!(text.len() < 10_000 && text.contains("(-o json shows all)"), "{words:?}: {text}");
+    }
     dev.ok(&["job", "rerun", "large", "--wait"]);
     dev.ok(&["job", "rm", "large"]);
     assert!(!dev.run(&["job", "get", "large"]).status.success());

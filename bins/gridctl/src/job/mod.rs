@@ -31,6 +31,7 @@ use structopt::StructOpt;
 pub(crate) use audit::Acks;
 pub(crate) use audit::Report;
 
+use crate::brief::brief;
 use crate::context::Context;
 use crate::{removal, task_table};
 
@@ -147,7 +148,8 @@ fn not_removed(name: &str, error: ClientError, runs: impl FnOnce() -> bool) -> F
 /// Waits until a job ends. Fails if the job failed.
 pub(crate) fn wait(context: &Context, client: &Client, name: &str) -> Result<()> {
     let job = rounds::follow(context, client, name, false)?;
-    let result = if job.get_result_json().is_empty() { String::new() } else { format!(": {}", job.get_result_json()) };
+    let result = brief(job.get_result_json());
+    let result = if result.is_empty() { result } else { format!(": {result}") };
     context.output.done(format!("job {name} is {}{result}", word(job.get_phase(), "JOB_")), &job_json(&job));
     rounds::verdict(&job)
 }
@@ -257,7 +259,7 @@ fn show(context: &Context, response: &GetJobResponse, waits: String) {
             format!("{}: {waiting} waiting, {running} running, {done} done, {failed} failed", counts.get_count());
         pairs.push(("elements", text));
     }
-    pairs.push(("result", job.get_result_json().to_owned()));
+    pairs.push(("result", brief(job.get_result_json())));
     context.output.show_one(pairs, &json);
     if context.output == Output::Table && !response.get_tasks().is_empty() {
         line("");

@@ -15,6 +15,7 @@ use serde_json::{json, Value};
 use structopt::clap::AppSettings;
 use structopt::StructOpt;
 
+use crate::brief::brief;
 use crate::context::Context;
 use crate::job::waiting;
 use crate::task_table;
@@ -158,8 +159,8 @@ fn show(context: &Context, task: &TaskMessage, explanation: Option<&ExplainTaskR
         ("created", ago(task.get_created_at())),
         ("started", ago(task.get_started_at())),
         ("completed", ago(task.get_completed_at())),
-        ("data", String::from_utf8_lossy(task.get_task_data()).into_owned()),
-        ("result", task.get_result_data().to_owned()),
+        ("data", brief(&String::from_utf8_lossy(task.get_task_data()))),
+        ("result", brief(task.get_result_data())),
         ("failed", task.get_failure_reason().to_owned()),
         ("pending", task.get_pending_reason().to_owned()),
     ];
