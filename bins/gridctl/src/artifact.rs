@@ -105,6 +105,19 @@ pub(crate) struct Keep {
     keep: u32,
 }
 
+impl Artifact {
+    /// Returns the artifact that the command is about. None if it takes none or several.
+    pub(crate) fn object(&self) -> Option<&str> {
+        match self {
+            Self::Tag { artifact, .. } | Self::Get { artifact, .. } | Self::Describe(artifact) => {
+                Some(&artifact.artifact)
+            }
+            Self::Push { name, .. } | Self::Ls { name, .. } => name.as_deref(),
+            Self::Rm { .. } | Self::Verify { .. } => None,
+        }
+    }
+}
+
 pub(crate) fn run(context: &Context, command: Artifact) -> Result<()> {
     exit_on_interrupt();
     let client = context.client()?;

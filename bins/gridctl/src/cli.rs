@@ -133,7 +133,10 @@ impl Command {
     }
 
     /// Returns what to try if the command's object doesn't exist, and if it is in the wrong state.
-    fn hints(&self) -> (&'static str, &'static str) {
+    fn hints(&self) -> (&'static str, String) {
+        let about = |list: &'static str, describe: &str, name: Option<&str>| {
+            (list, name.map_or_else(|| list.to_owned(), |name| format!("{describe} {name}")))
+        };
         match self {
             // These create their object. A refusal is about another one, such as a queue.
             Self::Train(_)
@@ -141,17 +144,21 @@ impl Command {
             | Self::Apply(_)
             | Self::Job(Job::Submit { .. })
             | Self::Schedule(Schedule::Apply { .. })
-            | Self::Task(Task::Submit { .. } | Task::Run { .. }) => ("correct that name, or create it first", ""),
-            Self::Job(_) => ("gridctl job ls", "gridctl job describe NAME"),
-            Self::Task(_) => ("gridctl task ls", "gridctl task describe ID"),
-            Self::Node(_) => ("gridctl node ls", "gridctl node describe NODE"),
-            Self::Schedule(_) => ("gridctl schedule ls", "gridctl schedule describe NAME"),
-            Self::Queue(_) => ("gridctl queue ls", "gridctl task ls --queue NAME"),
-            Self::Kv(_) => ("gridctl kv ls", "gridctl kv get KEY"),
-            Self::Artifact(_) => ("gridctl artifact ls", "gridctl artifact describe NAME"),
-            Self::Member(_) | Self::Cluster(_) | Self::Debug(_) => ("gridctl member list", "gridctl cluster status"),
-            Self::User(_) | Self::Token(_) => ("gridctl token list", "gridctl token list"),
-            _ => ("", ""),
+            | Self::Task(Task::Submit { .. } | Task::Run { .. }) => {
+                ("correct that name, or create it first", String::new())
+            }
+            Self::Job(command) => about("gridctl job ls", "gridctl job describe", command.object()),
+            Self::Task(command) => about("gridctl task ls", "gridctl task describe", command.object()),
+            Self::Node(command) => about("gridctl node ls", "gridctl node describe", command.object()),
+            Self::Schedule(command) => about("gridctl schedule ls", "gridctl schedule describe", command.object()),
+            Self::Queue(command) => about("gridctl queue ls", "gridctl task ls --queue", command.object()),
+            Self::Kv(command) => about("gridctl kv ls", "gridctl kv get", command.object()),
+            Self::Artifact(command) => about("gridctl artifact ls", "gridctl artifact describe", command.object()),
+            Self::Member(_) | Self::Cluster(_) | Self::Debug(_) => {
+                ("gridctl member list", "gridctl cluster status".to_owned())
+            }
+            Self::User(_) | Self::Token(_) => ("gridctl token list", "gridctl token list".to_owned()),
+            _ => ("", String::new()),
         }
     }
 

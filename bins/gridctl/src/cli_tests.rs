@@ -162,3 +162,21 @@ fn help_is_no_error() {
         assert!(matches!(parse(&words(line)), Ok(Parsed::Text(_))), "{line}");
     }
 }
+
+#[test]
+fn the_hint_after_a_refusal_names_the_object() {
+    for (line, hint) in [
+        ("job resume a", "job describe a"),
+        ("job audit a", "job describe a"),
+        ("job rerun a --name b", "job describe a"),
+        ("task priority a 5", "task describe a"),
+        ("node drain a", "node describe a"),
+        ("schedule trigger a", "schedule describe a"),
+        ("queue put a", "task ls --queue a"),
+        ("kv put a b", "kv get a"),
+        ("artifact tag a b", "artifact describe a"),
+        ("schedule rm a b", "schedule ls"),
+    ] {
+        assert_eq!(cli(&format!("gridctl {line}")).command.hints().1, format!("gridctl {hint}"), "{line}");
+    }
+}

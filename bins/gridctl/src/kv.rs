@@ -68,6 +68,16 @@ pub(crate) struct Put {
     job: Option<String>,
 }
 
+impl Kv {
+    /// Returns the key that the command is about. None if it takes none or several.
+    pub(crate) fn object(&self) -> Option<&str> {
+        match self {
+            Self::Put(Put { key, .. }) | Self::Get(Key { key }) | Self::Watch(Key { key }) => Some(key),
+            Self::Ls { .. } | Self::Rm { .. } | Self::Import { .. } => None,
+        }
+    }
+}
+
 pub(crate) fn run(context: &Context, command: Kv) -> Result<()> {
     exit_on_interrupt();
     let client = context.client()?;

@@ -49,6 +49,18 @@ pub(crate) struct Id {
     id: String,
 }
 
+impl Node {
+    /// Returns the node that the command is about. None if it takes none or several.
+    pub(crate) fn object(&self) -> Option<&str> {
+        match self {
+            Self::Describe(node) | Self::Drain { node, .. } | Self::Cordon(node) | Self::Uncordon(node) => {
+                Some(&node.id)
+            }
+            Self::Ls | Self::Invite(_) => None,
+        }
+    }
+}
+
 pub(crate) fn run(context: &Context, command: Node) -> Result<()> {
     exit_on_interrupt();
     let client = context.client()?;

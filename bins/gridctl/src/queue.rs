@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use indicatif::HumanBytes;
-use raftgrid_dev_cluster::failure::{Failure, Result};
+use raftgrid_dev_cluster::failure::{Failure, Refusal, Result};
 use raftgrid_dev_cluster::interrupt::exit_on_interrupt;
 use raftgrid_proto::v1::Queue as QueueMessage;
 use serde_json::{json, Value};
@@ -53,6 +53,16 @@ pub(crate) struct Put {
     default_priority: i32,
 }
 
+impl Queue {
+    /// Returns the queue that the command is about. None if it takes none or several.
+    pub(crate) fn object(&self) -> Option<&str> {
+        match self {
+            Self::Put(Put { name, .. }) | Self::Describe { name } => Some(name),
+            Self::Ls | Self::Rm { .. } => None,
+        }
+    }
+}
+
 pub(crate) fn run(context: &Context, command: Queue) -> Result<()> {
     exit_on_interrupt();
     let client = context.client()?;
@@ -76,7 +86,10 @@ pub(crate) fn run(context: &Context, command: Queue) -> Result<()> {
         }
         Queue::Rm { names } => {
             for name in names {
-                client.delete_queue(&name)?;
+                let hint = format!("gridctl task ls --queue {name}");
+                client
+                    .delete_queue(&name)
+                    .map_err(|error| Failure::from(error).with_hint_for(Refusal::Precondition, hint))?;
                 context.output.done(format!("queue {name} is deleted"), &json!({"queue": name}));
             }
         }

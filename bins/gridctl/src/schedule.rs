@@ -45,6 +45,16 @@ pub(crate) struct Id {
     id: String,
 }
 
+impl Schedule {
+    /// Returns the schedule that the command is about. None if it takes none or several.
+    pub(crate) fn object(&self) -> Option<&str> {
+        match self {
+            Self::Describe(it) | Self::Pause(it) | Self::Resume(it) | Self::Trigger(it) => Some(&it.id),
+            Self::Apply(_) | Self::Ls | Self::Rm { .. } => None,
+        }
+    }
+}
+
 pub(crate) fn run(context: &Context, command: Schedule) -> Result<()> {
     exit_on_interrupt();
     match command {

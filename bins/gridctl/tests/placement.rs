@@ -127,7 +127,11 @@ fn quotas_constraints_preemption_and_maintenance_are_told_and_held() {
     let queues = dev.json("queue list");
     assert_eq!((queues[0]["running"].as_u64(), queues[0]["tasks"].as_u64()), (Some(1), Some(2)), "{queues}");
     assert_eq!(dev.json("task list --queue batch").as_array().map(Vec::len), Some(2));
-    assert!(dev.fails("queue rm batch").contains("2 tasks that are not over"));
+    let line = dev.fails("queue rm batch");
+    assert!(
+        line.contains("2 tasks that are not over") && line.contains("try: gridctl task ls --queue batch"),
+        "{line}"
+    );
 
     // A task with a higher priority preempts a preemptible task of the same queue.
     dev.json("queue put batch --weight 2 --max-running 2");

@@ -46,19 +46,19 @@ pub(super) struct Check {
 struct Finding {
     status: Status,
     text: String,
-    advice: &'static str,
+    advice: String,
 }
 
 fn ok(text: impl Into<String>) -> Finding {
-    Finding { status: Status::Ok, text: text.into(), advice: "" }
+    Finding { status: Status::Ok, text: text.into(), advice: String::new() }
 }
 
-fn unknown(text: impl Into<String>, advice: &'static str) -> Finding {
-    Finding { status: Status::Unknown, text: text.into(), advice }
+fn unknown(text: impl Into<String>, advice: &str) -> Finding {
+    Finding { status: Status::Unknown, text: text.into(), advice: advice.to_owned() }
 }
 
-fn problem(text: impl Into<String>, advice: &'static str) -> Finding {
-    Finding { status: Status::Problem, text: text.into(), advice }
+fn problem(text: impl Into<String>, advice: &str) -> Finding {
+    Finding { status: Status::Problem, text: text.into(), advice: advice.to_owned() }
 }
 
 /// Returns all checks. Causes come before their effects.
@@ -89,10 +89,10 @@ fn summarize(check: &'static str, mut findings: Vec<Finding>) -> Check {
     if findings.len() > FINDINGS_MAX {
         texts.push(format!("and {} more", findings.len() - FINDINGS_MAX));
     }
-    let advice: BTreeSet<&str> = findings.iter().map(|finding| finding.advice).collect();
+    let advice: BTreeSet<&str> = findings.iter().take(FINDINGS_MAX).map(|finding| finding.advice.as_str()).collect();
     // Some texts come from other machines.
     let finding = texts.join(", ").replace(char::is_control, " ");
-    Check { check, status, finding, advice: Vec::from_iter(advice).join("; ") }
+    Check { check, status, finding, advice: Vec::from_iter(advice).join("; ").replace(char::is_control, " ") }
 }
 
 fn name(replica: &Replica) -> String {
@@ -310,7 +310,7 @@ fn workers(survey: &Survey) -> Vec<Finding> {
     for node in in_service.filter(|node| node.get_status() == NodeStatus::UNHEALTHY) {
         let cause = if node.get_problem().is_empty() { "it sends no heartbeats" } else { node.get_problem() };
         let text = format!("{} is unhealthy ({cause})", node.get_node_id());
-        findings.push(problem(text, "repair or start the worker, or gridctl node cordon NODE"));
+        findings.push(problem(text, &format!("repair or start it, or gridctl node cordon {}", node.get_node_id())));
     }
     findings
 }

@@ -103,6 +103,13 @@ fn each_fault_is_found_by_its_check_only() {
 }
 
 #[test]
+fn the_advice_names_the_worker() {
+    let mut survey = healthy();
+    worker(&mut survey).set_status(NodeStatus::UNHEALTHY);
+    assert!(judge(&survey).iter().any(|check| check.advice.ends_with("gridctl node cordon w")));
+}
+
+#[test]
 fn harmless_differences_are_accepted() {
     accepts(|_| ());
     accepts(|it| {

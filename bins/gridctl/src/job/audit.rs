@@ -28,7 +28,7 @@ const REPRODUCIBLE_HINT: &str = "start each DataLoader's iterator in the step th
 pub(crate) struct Audit {
     /// Name of the job
     #[structopt(value_name = "NAME")]
-    name: String,
+    pub(super) name: String,
     /// Also list every contribution
     #[structopt(long)]
     contributions: bool,

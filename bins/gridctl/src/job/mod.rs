@@ -88,6 +88,25 @@ pub(crate) struct Name {
     name: String,
 }
 
+impl Job {
+    /// Returns the job that the command is about. None if it takes none or several.
+    pub(crate) fn object(&self) -> Option<&str> {
+        match self {
+            Self::Describe(job)
+            | Self::Logs { job, .. }
+            | Self::Watch(job)
+            | Self::Wait(job)
+            | Self::Retry(job)
+            | Self::Resume(job)
+            | Self::Cancel(job) => Some(&job.name),
+            Self::Rerun(args) => Some(&args.job),
+            Self::Plot(args) => Some(&args.name),
+            Self::Audit(args) => Some(&args.name),
+            Self::Submit(_) | Self::Ls | Self::Rm { .. } => None,
+        }
+    }
+}
+
 pub(crate) fn run(context: &Context, command: Job) -> Result<()> {
     exit_on_interrupt();
     let changed = |job: &JobMessage| {

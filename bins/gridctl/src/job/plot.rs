@@ -22,7 +22,7 @@ const FONT: &str = "DejaVu Sans";
 pub(crate) struct Plot {
     /// Name of the job
     #[structopt(value_name = "NAME")]
-    name: String,
+    pub(super) name: String,
     /// Picture to write: FILE.png or FILE.svg
     #[structopt(short = "f", long, alias = "out", parse(from_os_str), value_name = "FILE", default_value = "loss.png")]
     file: PathBuf,
@@ -83,7 +83,7 @@ impl Form {
             Some("svg") => Ok(Self::Svg),
             Some(_) | None => {
                 let cause = format!("{} is neither .png nor .svg", path.display());
-                Err(Failure::usage(cause, "gridctl job plot NAME -f loss.png"))
+                Err(Failure::usage(cause, "-f loss.png"))
             }
         }
     }
@@ -92,7 +92,7 @@ impl Form {
 fn draw(path: &Path, form: Form, title: &str, curves: &[Curve]) -> Result<()> {
     // The program brings its font: a machine without a screen may have none.
     if register_font(FONT, FontStyle::Normal, dejavu::sans::regular()).is_err() {
-        return Err(Failure::new("failed to read the font of this program", "gridctl job plot NAME -f loss.svg"));
+        return Err(Failure::new("failed to read the font of this program", "-f loss.svg"));
     }
     let size = (PANEL.0, PANEL.1 * u32::try_from(curves.len()).expect("a few panels"));
     let drawn = match form {
@@ -205,9 +205,8 @@ mod tests {
         let other = chosen("digits", &curves(), &["f1".to_owned()]).unwrap_err().to_string();
         assert!(other.contains("no metric f1") && other.contains("loss, accuracy"), "{other}");
         assert_eq!(chosen("digits", &curves(), &["accuracy".to_owned()]).unwrap().len(), 1);
-        assert!(
-            Form::from_path(Path::new("a.jpeg")).is_err()
-                && Form::from_path(Path::new("loss.png")).unwrap() == Form::Png
-        );
+        let form = Form::from_path(Path::new("a.jpeg")).unwrap_err().to_string();
+        assert!(form.ends_with("try: -f loss.png"), "{form}");
+        assert!(Form::from_path(Path::new("loss.png")).unwrap() == Form::Png);
     }
 }

@@ -16,7 +16,7 @@ const NAMES_MAX: u64 = 1_000;
 pub(crate) struct Rerun {
     /// Name of a job that has ended
     #[structopt(value_name = "NAME")]
-    job: String,
+    pub(super) job: String,
     /// Name of the new job [default: NAME-2, NAME-3, …]
     #[structopt(long, value_name = "NAME")]
     name: Option<String>,

@@ -90,6 +90,23 @@ pub(crate) struct Ls {
     limit: usize,
 }
 
+impl Task {
+    /// Returns the task that the command is about. None if it takes none or several.
+    pub(crate) fn object(&self) -> Option<&str> {
+        match self {
+            Self::Describe(task)
+            | Self::Logs { task, .. }
+            | Self::Cancel(task)
+            | Self::Retry(task)
+            | Self::Suspend(task)
+            | Self::Resume(task)
+            | Self::Requeue(task)
+            | Self::Priority { task, .. } => Some(&task.id),
+            Self::Run(_) | Self::Submit(_) | Self::Ls(_) => None,
+        }
+    }
+}
+
 pub(crate) fn run(context: &Context, command: Task) -> Result<()> {
     exit_on_interrupt();
     let changed = |task: &TaskMessage| {
