@@ -136,6 +136,7 @@ fn stats_has_the_gauges_and_the_clock_without_an_http_port() {
         ("peer_messages_dropped_total", 0.0),
         ("streams_open_count{kind=\"watch\"}", 0.0),
         ("disk_free_bytes", 1.0),
+        ("corrupt_artifacts_count", 0.0),
         ("log_fsync_age_seconds", 0.0),
         ("process_open_fds_count", 1.0),
         ("process_max_fds_count", 1.0),

@@ -1,5 +1,6 @@
 //! Remembers which artifacts have a corrupt file on this disk. A reader often cannot repair the
 //! file itself. The scrubber repairs these artifacts first, and does not wait for its daily scan.
+//! It adds the artifacts whose missing or corrupt files it failed to repair.
 
 use std::collections::BTreeSet;
 
@@ -34,6 +35,10 @@ impl CorruptFiles {
 
     pub(crate) fn list(&self) -> BTreeSet<u64> {
         self.artifacts.lock().clone()
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.artifacts.lock().len()
     }
 
     /// Called when the file is repaired or deleted.

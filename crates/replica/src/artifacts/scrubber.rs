@@ -153,8 +153,8 @@ impl Scrubber {
         self.next_rows(cursor, |row| row.receipts.iter().any(|receipt| receipt.node_id == node))
     }
 
-    /// Repairs the files that a reader found to be corrupt. If a repair fails, the others are still
-    /// tried, and the next scan tries it again.
+    /// Repairs the files that a reader found to be corrupt, or that a scan failed to repair. If a
+    /// repair fails, the others are still tried, and the next scan tries it again.
     fn repair_reported(&self, stopped: &Receiver<()>) -> Result<(), CallError> {
         let mut last = Ok(());
         for artifact_id in self.artifacts().corrupt.list() {
@@ -187,11 +187,13 @@ impl Scrubber {
             self.presence_next_ms = now + REPAIR_RETRY_MS;
         }
         self.presence = cursor;
+        // `repair_reported` has just tried these. Another failure here would stop the later scans.
+        let reported = self.artifacts().corrupt.list();
         let mut last = Ok(());
         for row in rows {
-            if !self.is_intact(&row, false)? {
+            if !reported.contains(&row.artifact_id) && !self.is_intact(&row, false)? {
                 // If a repair fails, the others are still tried.
-                last = self.repair(&row, stopped).and(last);
+                last = self.repair_or_report(&row, stopped).and(last);
             }
         }
         last
@@ -212,17 +214,18 @@ impl Scrubber {
         let rows = self.next_own_rows(&mut cursor)?;
         self.content = cursor;
         let mut bytes = 0;
+        let mut last = Ok(());
         for row in rows {
             if bytes >= SCRUB_BYTES_PER_LOOK {
                 self.content = Cursor(row.artifact_id);
-                return Ok(());
+                return last;
             }
             bytes += row.total_bytes;
             if !self.is_intact(&row, true)? {
-                self.repair(&row, stopped)?;
+                last = self.repair_or_report(&row, stopped).and(last);
             }
         }
-        Ok(())
+        last
     }
 
     /// Returns whether this replica has all its fragments and copies of the artifact. Reads every
@@ -252,6 +255,11 @@ impl Scrubber {
             }
         }
         Ok(true)
+    }
+
+    /// Like `repair`. After a failure, the metrics count the artifact, and each scan tries again.
+    fn repair_or_report(&self, row: &ArtifactRow, stopped: &Receiver<()>) -> Result<(), CallError> {
+        self.repair(row, stopped).inspect_err(|_| self.artifacts().corrupt.note(row.artifact_id))
     }
 
     /// Replaces this replica's fragment or copy of the artifact.

@@ -22,6 +22,8 @@ impl Replica {
             "1: the disk is almost full and new data is refused",
             f64::from(u8::from(low)),
         );
+        let help = "artifacts with a missing or corrupt file on this disk that is not repaired yet";
+        gauge("raftgrid_corrupt_artifacts_count", help, self.artifacts.corrupt.count() as f64);
         let help = "how long the current fsync of the raft log has been running; 0: there is none";
         gauge("raftgrid_log_fsync_age_seconds", help, self.handle.fsync_age().as_secs_f64());
         let age_ms = self.reads.staleness.age_ms(self.reads.clock.boottime_ms());

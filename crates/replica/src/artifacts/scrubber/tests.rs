@@ -263,3 +263,53 @@ fn a_corrupt_file_that_a_peer_has_read_is_repaired_by_the_next_scan() {
         fixture.remove(&stored);
     }
 }
+
+/// Stores an artifact on the replicas 1 to 3. Two of its fragments are enough to read it.
+fn store_on_three(fixture: &TestFixture, artifact_id: u64) -> StoredArtifact {
+    let coding = raftgrid_artifacts::coding::Coding::new(2, 1).unwrap();
+    fixture.store(artifact_id, coding, SplitMix64::new(artifact_id).bytes(300_000), &[1, 2, 3])
+}
+
+/// Leaves the footer valid, so only a reader of the bytes can notice.
+fn flip_a_bit(path: &Path) {
+    let mut bytes = std::fs::read(path).unwrap();
+    bytes[1_000] ^= 1;
+    std::fs::write(path, bytes).unwrap();
+}
+
+#[test]
+fn a_file_that_cannot_be_repaired_is_counted_until_it_is_repaired() {
+    let damages: [fn(&Path); 2] = [|path| std::fs::remove_file(path).unwrap(), flip_a_bit];
+    for damage in damages {
+        let fixture = TestFixture::new(5);
+        let mut scrubbers = Scrubbers::new(&fixture);
+        let stored = store_on_three(&fixture, 1);
+        damage(&fixture.path(&stored.row, 1));
+        std::fs::remove_file(fixture.path(&stored.row, 2)).unwrap();
+        fixture.clock.advance(SCRUB_AGAIN_MS);
+        let scrubber = scrubbers.each.get_mut(&1).unwrap();
+        assert!(!scrubber.scan(&scrubbers.stopped));
+        assert_eq!(fixture.nodes[&1].corrupt.count(), 1);
+
+        std::fs::write(fixture.path(&stored.row, 2), &stored.files[&2]).unwrap();
+        assert!(scrubber.scan(&scrubbers.stopped), "{}", scrubber.last_error);
+        assert_eq!(fixture.nodes[&1].corrupt.count(), 0);
+        assert_eq!(check_files(&fixture, &stored), Ok(()));
+    }
+}
+
+#[test]
+fn a_lost_artifact_does_not_stop_the_repair_of_others() {
+    let fixture = TestFixture::new(5);
+    let mut scrubbers = Scrubbers::new(&fixture);
+    let (lost, other) = (store_on_three(&fixture, 1), store_on_three(&fixture, 2));
+    for node in [1, 2] {
+        std::fs::remove_file(fixture.path(&lost.row, node)).unwrap();
+    }
+    flip_a_bit(&fixture.path(&other.row, 1));
+    for _ in 0..2 {
+        fixture.clock.advance(SCRUB_AGAIN_MS);
+        assert!(!scrubbers.each.get_mut(&1).unwrap().scan(&scrubbers.stopped));
+    }
+    assert_eq!(check_files(&fixture, &other), Ok(()));
+}
