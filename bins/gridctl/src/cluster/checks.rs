@@ -71,6 +71,7 @@ pub(super) fn judge(survey: &Survey) -> Vec<Check> {
         summarize("versions", versions(survey)),
         summarize("clocks", from_metrics(survey, clock)),
         summarize("disks", disks(survey)),
+        summarize("artifacts", from_metrics(survey, artifacts)),
         summarize("certificates", from_metrics(survey, certificate)),
         summarize("access", from_metrics(survey, access)),
         summarize("limits", from_metrics(survey, open_files)),
@@ -256,6 +257,19 @@ fn disk(name: &str, metrics: &Metrics) -> Option<Finding> {
         problem(text, FREE_DISK)
     } else {
         ok(text)
+    })
+}
+
+/// A replica repairs its file within seconds, if the others have enough good fragments.
+fn artifacts(name: &str, metrics: &Metrics) -> Option<Finding> {
+    let count = metrics.value("raftgrid_corrupt_artifacts_count")?;
+    Some(if count > 0.0 {
+        problem(
+            format!("{name} has missing or corrupt files (artifacts: {count})"),
+            "start all replicas and wait a minute; if it stays, read the replica's log: an artifact may be lost",
+        )
+    } else {
+        ok(format!("{name} knows of no corrupt file"))
     })
 }
 

@@ -5,7 +5,8 @@ use raftgrid_proto::v1::{Eligibility, Member, Node, NodeStatus, StateResponse};
 use super::{judge, Status};
 use crate::cluster::survey::{List, Metrics, Replica, Survey};
 
-const METRICS: [(&str, f64); 5] = [
+const METRICS: [(&str, f64); 6] = [
+    ("corrupt_artifacts_count", 0.0),
     ("insecure_state", 0.0),
     ("disk_free_bytes", 5e10),
     ("log_fsync_age_seconds", 0.0),
@@ -94,6 +95,7 @@ fn each_fault_is_found_by_its_check_only() {
     finds("clocks", "6 s behind", |it| metrics(it).clock_offset_ms = -8_000.0..=-6_000.0);
     finds("disks", "replica 3 has 500 B free", |it| set_metric(it, "disk_free_bytes", 500.0));
     finds("disks", "hung for 9 s", |it| set_metric(it, "log_fsync_age_seconds", 9.0));
+    finds("artifacts", "corrupt files (artifacts: 2)", |it| set_metric(it, "corrupt_artifacts_count", 2.0));
     finds("certificates", "in 2.0 days", |it| set_metric(it, "peer_certificate_left_seconds", 172_800.0));
     finds("certificates", "certificate files", |it| set_metric(it, "peer_certificate_refused_state", 1.0));
     finds("certificates", "has expired", |it| set_metric(it, "peer_certificate_left_seconds", 0.0));
@@ -130,7 +132,10 @@ fn harmless_differences_are_accepted() {
 fn missing_metrics_are_unknown_and_hide_no_problem() {
     let mut survey = healthy();
     survey.replicas[0].metrics = Err("refused".to_owned());
-    assert_eq!(with_status(&survey, Status::Unknown), ["clocks", "disks", "certificates", "access", "limits"]);
+    assert_eq!(
+        with_status(&survey, Status::Unknown),
+        ["clocks", "disks", "artifacts", "certificates", "access", "limits"]
+    );
     finds("disks", "replica 3 refuses new data", |it| {
         it.replicas[2].metrics = Err("refused".to_owned());
         state(it).set_lacks_disk_space(true);
