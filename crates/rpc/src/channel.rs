@@ -41,7 +41,7 @@ pub fn options(env: &Arc<Environment>) -> ChannelBuilder {
         .http2_min_recv_ping_interval_without_data(Duration::from_secs(1))
         .http2_max_ping_strikes(0)
         // gRPC checks the size of a message before it decompresses it, and no raftgrid client
-        // compresses.
+        // compresses. With this option, our build also omits the compression filter.
         .raw_cfg_int(option_name("grpc.per_message_decompression"), 0)
         // Nothing reads these statistics, and they cost time in each call.
         .raw_cfg_int(option_name("grpc.enable_channelz"), 0)
