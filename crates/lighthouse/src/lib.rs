@@ -3,6 +3,7 @@
 //! torchft doesn't retry, so the endpoint must hide elections. It holds each call for a quorum and
 //! repeats it at the next leader. It answers heartbeats itself, and a thread passes them on.
 
+mod heartbeats;
 mod relay;
 mod service;
 

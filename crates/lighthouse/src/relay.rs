@@ -9,10 +9,11 @@ use parking_lot::{Condvar, Mutex};
 use raftgrid_client::{CallStreams, Client, ClientError};
 use raftgrid_proto::torchft::QuorumMember;
 use raftgrid_proto::v1::{FormedQuorum, PollQuorumRequest, PollQuorumResponse, QuorumRequest};
-use raftgrid_quorum::limits::MEMBERS_MAX;
 use raftgrid_quorum::Session;
 use raftgrid_rpc::methods::{QUORUM_POLL, QUORUM_POLL_STREAM};
 use slog::{info, warn, Logger};
+
+use crate::heartbeats::Heartbeats;
 
 /// Pause between two polls with heartbeats. They also make the leader look at its timeouts.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
@@ -35,8 +36,7 @@ pub(crate) struct Relay {
     endpoint: u64,
     sequence: AtomicU64,
     session: Mutex<Session>,
-    /// Members that sent a heartbeat. The leader doesn't have these heartbeats yet.
-    heard: Mutex<BTreeSet<String>>,
+    heartbeats: Mutex<Heartbeats>,
     /// Calls that failed in their last attempt. They try again when a heartbeat has found the leader.
     stalled: Mutex<Vec<oneshot::Sender<()>>>,
     has_stalled: Condvar,
@@ -52,17 +52,14 @@ impl Relay {
             endpoint: uuid::Uuid::new_v4().as_u64_pair().1,
             sequence: AtomicU64::new(1),
             session: Mutex::default(),
-            heard: Mutex::default(),
+            heartbeats: Mutex::default(),
             stalled: Mutex::default(),
             has_stalled: Condvar::new(),
         }
     }
 
     pub(crate) fn hear(&self, id: String) {
-        let mut heard = self.heard.lock();
-        if heard.len() < MEMBERS_MAX {
-            heard.insert(id);
-        }
+        self.heartbeats.lock().hear(id);
     }
 
     /// Returns the poll for all attempts of a new call.
@@ -75,9 +72,14 @@ impl Relay {
 
     /// Makes one attempt. `None`: there is no quorum yet.
     pub(crate) async fn poll(&self, poll: &mut PollQuorumRequest) -> Result<Option<FormedQuorum>, ClientError> {
+        self.heartbeats.lock().note_request(&poll.get_request().get_member().replica_id);
         self.session.lock().prepare(poll);
         let response = self.streams.call_once(poll.clone()).await?;
-        Ok(self.session.lock().accept(poll, response))
+        let quorum = self.session.lock().accept(poll, response);
+        if quorum.is_some() {
+            self.heartbeats.lock().note_quorum();
+        }
+        Ok(quorum)
     }
 
     /// Makes one attempt. Its timeout also protects the polls on streams, which have none.
@@ -104,7 +106,12 @@ impl Relay {
     pub(crate) fn send_heartbeats(&self) {
         let mut failures = 0_u64;
         loop {
-            let ids = std::mem::take(&mut *self.heard.lock());
+            let due = self.heartbeats.lock().take_due();
+            if due.is_none() && self.stalled.lock().is_empty() {
+                self.pause(true);
+                continue;
+            }
+            let ids = due.unwrap_or_default();
             let outcome = self.poll_with_heartbeats(&ids);
             let has_leader = outcome.is_ok();
             let is_searching = matches!(outcome, Err(ClientError::Unavailable { .. }));

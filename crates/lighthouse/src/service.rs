@@ -57,6 +57,8 @@ pub(crate) fn build(relay: &Arc<Relay>) -> Service {
 async fn wait_for_quorum(relay: &Relay, call: &mut QuorumCall) -> Result<FormedQuorum, RpcStatus> {
     let no_request = || status(RpcStatusCode::INVALID_ARGUMENT, "the call has no valid request");
     let mut request = call.try_next().await.ok().flatten().ok_or_else(no_request)?;
+    // grpcio cancels a stream that isn't read to its end, and that costs more than reading.
+    let _ = call.try_next().await;
     note_unknown_fields(relay, &request);
     note_unknown_fields(relay, request.get_requester());
     let member = request.take_requester();
