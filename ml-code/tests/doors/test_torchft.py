@@ -6,12 +6,12 @@ import signal
 import subprocess
 import sys
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, as_completed
 from datetime import timedelta
 from pathlib import Path
 
 import pytest
-from lighthouses import HEARTBEAT_INTERVAL, TIMEOUT, Grid, Job, load_torchft
+from lighthouses import HEARTBEAT_INTERVAL, TIMEOUT, Grid, Job, load_torchft, wait_for
 
 KILLS = int(os.environ.get("RAFTGRID_KILLS", "5"))
 EXAMPLE = Path(__file__).parents[2] / "examples/torchft/train.py"
@@ -43,6 +43,20 @@ def test_no_call_fails_while_leaders_are_killed(grid):
     job.check()
     numbers = {call.number for call in job.calls["r0"]}
     assert len(numbers) == 1, "a new leader must not make torchft build a new process group"
+
+
+def test_no_call_fails_while_the_leader_hangs(grid):
+    urls = [grid.endpoint("job", "--min-replicas", 2) for _ in range(2)]
+    with Job(urls, allreduce=True) as job:
+        job.advance(200)
+        leader = wait_for("a leader", lambda: [it for it in grid.status()["nodes"] if it["state"] == "leader"])[0]["pid"]
+        os.kill(leader, signal.SIGSTOP)
+        try:
+            job.advance(20)
+        finally:
+            os.kill(leader, signal.SIGCONT)
+        job.advance(20)
+    job.check()
 
 
 def test_no_number_stands_for_two_memberships(grid):
@@ -151,9 +165,13 @@ def test_a_caller_that_has_left_stops_counting_as_a_member(grid, leave):
         url = grid.endpoint(f"job-{pause}", "--min-replicas", 2, "--heartbeat-timeout", "500ms")
         _open_connection = leave(url)
         time.sleep(pause)
-        try:
-            torchft.LighthouseClient(url, TIMEOUT).quorum("next", timedelta(seconds=2))
-        except TimeoutError:
+        client = torchft.LighthouseClient(url, TIMEOUT)
+        with ThreadPoolExecutor(2) as pool:
+            calls = [pool.submit(client.quorum, name, TIMEOUT) for name in ["a", "b"]]
+            members = [member.replica_id for member in next(as_completed(calls)).result().participants]
+            # If "gone" is in the quorum, one of the two calls may still wait.
+            grid.processes.close()
+        if members == ["a", "b"]:
             return
     pytest.fail("the endpoint still repeats the request of the caller that has left")
 
