@@ -6,15 +6,19 @@
 
 import argparse
 import math
+import multiprocessing
 import sys
 import tempfile
+import threading
 import time
+from concurrent.futures import ProcessPoolExecutor
+from itertools import repeat
 from pathlib import Path
 
 HARNESS = Path(__file__).resolve().parents[2] / "ml-code/tests/doors"
 sys.path.insert(0, str(HARNESS))
 
-from lighthouses import Grid, Job, load_torchft, server, wait_for  # noqa: E402
+from lighthouses import HEARTBEAT_INTERVAL, TIMEOUT, Grid, Job, load_torchft, server, wait_for  # noqa: E402
 
 WARM_UP_STEPS = 50
 SETTLE_S = 1.0
@@ -41,7 +45,7 @@ def report(name, seconds, unit):
     print(f"{name:24} p50 {p50:7.2f} ms   p99 {p99:7.2f} ms   max {longest:7.2f} ms   {len(ordered)} {unit}", flush=True)
 
 
-def in_peace(urls, steps):
+def in_threads(urls, steps):
     """Returns the duration of each call. A call includes the wait for the other replicas."""
     with Job(urls, allreduce=False) as job:
         job.advance(WARM_UP_STEPS + steps)
@@ -49,9 +53,36 @@ def in_peace(urls, steps):
     return [call.ended - call.started for calls in job.calls.values() for call in calls[WARM_UP_STEPS:]]
 
 
+def run_replica(url, rank, replicas, steps):
+    client, name = load_torchft().LighthouseClient(url, TIMEOUT), f"r{rank}"
+    has_ended, seconds = threading.Event(), []
+
+    def send_heartbeats():
+        while not has_ended.wait(HEARTBEAT_INTERVAL.total_seconds()):
+            client.heartbeat(name)
+
+    threading.Thread(target=send_heartbeats).start()
+    try:
+        for step in range(WARM_UP_STEPS + steps):
+            started = time.perf_counter()
+            quorum = client.quorum(name, TIMEOUT, step=step)
+            seconds.append(time.perf_counter() - started)
+            assert [member.step for member in quorum.participants] == [step] * replicas
+    finally:
+        has_ended.set()
+    return seconds[WARM_UP_STEPS:]
+
+
+def in_processes(urls, steps):
+    """Like `in_threads`. As in a real job, the replicas don't share Python's global lock."""
+    with ProcessPoolExecutor(len(urls), multiprocessing.get_context("spawn")) as pool:
+        replicas = pool.map(run_replica, urls, range(len(urls)), repeat(len(urls)), repeat(steps))
+        return [seconds for calls in replicas for seconds in calls]
+
+
 def turn_of_original(args):
     with start_original(args.replicas) as original:
-        return in_peace([original.url] * args.replicas, args.steps)
+        return args.in_peace([original.url] * args.replicas, args.steps)
 
 
 def start_endpoints(grid, name, replicas):
@@ -60,13 +91,13 @@ def start_endpoints(grid, name, replicas):
 
 def turn_of_raftgrid(grid, name, args):
     with grid.processes:
-        return in_peace(start_endpoints(grid, name, args.replicas), args.steps)
+        return args.in_peace(start_endpoints(grid, name, args.replicas), args.steps)
 
 
 def turn_of_one_endpoint(grid, name, args):
     """Replicas on the same machine can share its endpoint."""
     with grid.processes:
-        return in_peace([grid.endpoint(name, "--min-replicas", args.replicas)] * args.replicas, args.steps)
+        return args.in_peace([grid.endpoint(name, "--min-replicas", args.replicas)] * args.replicas, args.steps)
 
 
 def kill_original(replicas):
@@ -117,7 +148,9 @@ def main():
     parser.add_argument("--turns", type=int, default=5)
     parser.add_argument("--steps", type=int, default=1000, help="quorums in each turn")
     parser.add_argument("--kills", type=int, default=100)
+    parser.add_argument("--processes", action="store_true", help="in peace, give each replica a process, not a thread")
     args = parser.parse_args()
+    args.in_peace = in_processes if args.processes else in_threads
     if load_torchft() is None:
         parser.error("torchft is missing; try: pip install --no-deps torchft==0.2.0")
     if not args.bin:
