@@ -148,7 +148,7 @@ def main():
     parser.add_argument("--turns", type=int, default=5)
     parser.add_argument("--steps", type=int, default=1000, help="quorums in each turn")
     parser.add_argument("--kills", type=int, default=100)
-    parser.add_argument("--processes", action="store_true", help="in peace, give each replica a process, not a thread")
+    parser.add_argument("--processes", action="store_true", help="without kills, run each replica in its own process")
     args = parser.parse_args()
     args.in_peace = in_processes if args.processes else in_threads
     if load_torchft() is None:

@@ -28,8 +28,8 @@ impl Heartbeats {
         self.has_quorum = true;
     }
 
-    /// Returns the members for the next poll, or `None` if no poll is needed. A poll without members
-    /// checks that the leader answers, unless a quorum has shown that.
+    /// Returns the members for the next poll, or `None` if no poll is needed. A poll without
+    /// members checks that the leader answers. A recent quorum makes that check unnecessary.
     pub(crate) fn take_due(&mut self) -> Option<BTreeSet<String>> {
         let has_quorum = take(&mut self.has_quorum);
         Some(take(&mut self.members)).filter(|members| !members.is_empty() || !has_quorum)

@@ -1,4 +1,4 @@
-//! Our build edits gRPC's filters (scripts/cxx/compression.cmake). The limit for messages must remain.
+//! The limit for messages must remain, although scripts/cxx/compression.cmake omits a filter.
 
 use grpcio::{CallOption, ChannelBuilder, Client, Error, RpcContext, RpcStatusCode, UnarySink};
 use protobuf::Message;

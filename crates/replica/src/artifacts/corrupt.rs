@@ -1,6 +1,6 @@
 //! Remembers which artifacts have a corrupt file on this disk. A reader often cannot repair the
 //! file itself. The scrubber repairs these artifacts first, and does not wait for its daily scan.
-//! It adds the artifacts whose missing or corrupt files it failed to repair.
+//! It also adds each artifact that it failed to repair.
 
 use std::collections::BTreeSet;
 
