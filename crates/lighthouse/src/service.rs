@@ -58,7 +58,7 @@ async fn wait_for_quorum(relay: &Relay, call: &mut QuorumCall) -> Result<FormedQ
     let no_request = || status(RpcStatusCode::INVALID_ARGUMENT, "the call has no valid request");
     let mut request = call.try_next().await.ok().flatten().ok_or_else(no_request)?;
     // grpcio cancels a stream that isn't read to its end, and that costs more than reading.
-    let _ = call.try_next().await;
+    call.try_next().await.map_err(|_| call_has_ended())?;
     note_unknown_fields(relay, &request);
     note_unknown_fields(relay, request.get_requester());
     let member = request.take_requester();
@@ -75,9 +75,13 @@ async fn wait_for_quorum(relay: &Relay, call: &mut QuorumCall) -> Result<FormedQ
         }
         // The caller ends the call at its deadline.
         if let Some(Err(_)) = call.try_next().now_or_never() {
-            return Err(status(RpcStatusCode::CANCELLED, "the call has ended"));
+            return Err(call_has_ended());
         }
     }
+}
+
+fn call_has_ended() -> RpcStatus {
+    status(RpcStatusCode::CANCELLED, "the call has ended")
 }
 
 /// Returns the code for an error that no further attempt can avoid.
