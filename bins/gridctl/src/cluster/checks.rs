@@ -266,7 +266,7 @@ fn artifacts(name: &str, metrics: &Metrics) -> Option<Finding> {
     Some(if count > 0.0 {
         problem(
             format!("{name} has missing or corrupt files (artifacts: {count})"),
-            "start all replicas and wait a minute; if it stays, read the replica's log: an artifact may be lost",
+            "start all replicas; if the problem remains, an artifact may be lost: read the replica's log",
         )
     } else {
         ok(format!("{name} knows of no corrupt file"))

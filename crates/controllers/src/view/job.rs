@@ -21,8 +21,8 @@ pub(crate) struct JobView {
     /// The median of these times. `None` before the first commit.
     pub(crate) usual_round_ms: Option<u64>,
     /// The trainers that had unanswered assignments when the round before `head` was committed.
-    /// `before` can't tell that later: a trainer stays here after it has answered, because it began
-    /// its work on `head` late.
+    /// A trainer stays here after it has answered, because it began its work on `head` late. So
+    /// this set can't be derived from `before`.
     pub(crate) behind: BTreeSet<String>,
     /// The round before `head`. Only its assignments are kept up to date.
     pub(crate) before: RoundView,

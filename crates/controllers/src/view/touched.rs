@@ -6,15 +6,15 @@ use raftgrid_proto::v1::{HistoryGroup, KvLeaseRow};
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Touched {
     Meta,
-    /// Sequence.
+    /// The task with this sequence number.
     Task(u64),
     Node(String),
-    /// Name.
+    /// The queue with this name.
     Queue(String),
-    /// Sequence. The job's row, a round, an assignment or a contribution changed.
+    /// The job with this sequence number: its row, a round, an assignment or a contribution.
     Job(u64),
     Artifact(u64),
-    /// Sequence of a finished task whose dependents are not all resolved.
+    /// The finished task with this sequence number. Some of its dependents are not resolved yet.
     Unresolved(u64),
     Schedule(String),
     History(Ended),
