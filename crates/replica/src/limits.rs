@@ -101,8 +101,10 @@ pub const UPLOAD_BYTES_PER_MS: u64 = 1024;
 
 /// How often a replica looks for missing fragments.
 pub const REPAIR_SCAN_MS: u64 = 2_000;
-/// Pause after a failed repair, and after all artifacts were checked.
-pub const REPAIR_RETRY_MS: u64 = 10_000;
+/// Pause after all artifacts were checked.
+pub const REPAIR_SCAN_AGAIN_MS: u64 = 10_000;
+/// The longest delay before a failed repair is tried again. The first one is `REPAIR_SCAN_MS`.
+pub const REPAIR_RETRY_MS_MAX: u64 = 5 * 60_000;
 /// Artifacts checked at a time.
 pub const REPAIR_ROWS_MAX: usize = 1_024;
 /// Maximum speed of repairs, in bytes per millisecond, so that they don't slow down other work.
@@ -111,6 +113,8 @@ pub const REPAIR_BYTES_PER_MS: u64 = 64 * 1024;
 pub const REPAIR_PAUSE_MS_MAX: u64 = 10_000;
 /// Bytes of fragments that are verified at a time.
 pub const SCRUB_BYTES_PER_LOOK: u64 = 16 * 1024 * 1024;
+/// Time from the start of a replica until it begins to verify its fragments.
+pub const SCRUB_FIRST_MS: u64 = 10 * 60_000;
 /// How often each fragment is verified.
 pub const SCRUB_AGAIN_MS: u64 = 24 * 3_600_000;
 /// A recycled file is deleted if it wasn't reused for this long. The deletion may take up to twice

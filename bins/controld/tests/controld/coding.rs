@@ -187,6 +187,32 @@ fn a_corrupt_or_missing_fragment_is_repaired_and_never_served() {
 }
 
 #[test]
+fn the_doctor_reports_a_fragment_until_it_is_repaired() {
+    let mut cluster = Cluster::start(3, &[]);
+    let artifact = push_coded(&cluster, 0, 3);
+    let [first, second] = [0, 1].map(|at| fragments(&cluster, at, &artifact).pop_first().expect("it holds one").1);
+    let whole = std::fs::read(&second).expect("readable");
+    for (at, file) in [(0, &first), (1, &second)] {
+        cluster.kill_replica(at);
+        std::fs::remove_file(file).expect("removable");
+    }
+    for at in [0, 1] {
+        cluster.start_replica(at);
+    }
+    let wait_for_status = |status: &str| {
+        wait_for(&format!("the status {status}"), || {
+            let (_, output, _) = cluster.gridctl(&["cluster", "doctor", "--output", "json"]);
+            let checks: Vec<serde_json::Value> = serde_json::from_str(&output).ok()?;
+            checks.into_iter().find(|check| check["check"] == "artifacts" && check["status"] == status)
+        })
+    };
+    assert!(wait_for_status("problem")["finding"].to_string().contains("(artifacts: 1)"));
+    std::fs::write(&second, whole).expect("writable");
+    wait_for_status("ok");
+    wait_for("the repaired fragment", || first.exists().then_some(()));
+}
+
+#[test]
 fn artifacts_are_re_encoded_when_the_number_of_voters_changes() {
     let mut cluster = Cluster::start(3, &[]);
     let artifact = push_coded(&cluster, 0, 3);

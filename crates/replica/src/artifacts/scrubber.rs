@@ -5,31 +5,40 @@
 //! current voters allow. The scrubber has one thread, and pauses between repairs, so that it does
 //! not slow other work down.
 
+mod backoff;
+
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crossbeam::channel::{bounded, Receiver, RecvTimeoutError, Sender};
-use raftgrid_artifacts::FragmentError;
 use raftgrid_driver::Role;
 use raftgrid_manifest::views;
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState};
 use slog::{info, warn};
 
+use self::backoff::Backoff;
 use crate::artifacts::copies::COPY;
 use crate::artifacts::decode::fragment_digest;
 use crate::artifacts::rereplicate::{shortage, Rereplication};
 use crate::artifacts::store::{coding_of, digest_of, ArtifactFiles, Artifacts};
 use crate::clock::Clock;
 use crate::limits::{
-    RECYCLED_AGE_MS, REPAIR_BYTES_PER_MS, REPAIR_PAUSE_MS_MAX, REPAIR_RETRY_MS, REPAIR_ROWS_MAX, REPAIR_SCAN_MS,
-    SCRUB_AGAIN_MS, SCRUB_BYTES_PER_LOOK,
+    RECYCLED_AGE_MS, REPAIR_BYTES_PER_MS, REPAIR_PAUSE_MS_MAX, REPAIR_ROWS_MAX, REPAIR_SCAN_AGAIN_MS, REPAIR_SCAN_MS,
+    SCRUB_AGAIN_MS, SCRUB_BYTES_PER_LOOK, SCRUB_FIRST_MS,
 };
 use crate::ports::CallError;
 
 /// The artifact id at which the next scan continues. 0: it starts again.
 #[derive(Debug, Default)]
 struct Cursor(u64);
+
+/// How much of a file a check reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Depth {
+    Footer,
+    Content,
+}
 
 pub(crate) struct Scrubber {
     rereplication: Rereplication,
@@ -42,12 +51,14 @@ pub(crate) struct Scrubber {
     presence_next_ms: u64,
     /// Scan that reads every fragment on this disk.
     content: Cursor,
-    /// Start of the current or last scan that reads fragments.
-    content_started_ms: Option<u64>,
+    /// Earliest start of the next scan that reads fragments.
+    content_next_ms: u64,
+    /// For the files on this disk.
+    repairs: Backoff,
+    /// For the redundancy of artifacts.
+    restorations: Backoff,
     /// When unused recycled files are deleted next.
     recycled_next_ms: Option<u64>,
-    /// The last logged error, so that it is logged only once.
-    last_error: String,
 }
 
 /// Starts the thread. It ends when the sender is dropped.
@@ -56,9 +67,13 @@ pub(crate) fn start(mut scrubber: Scrubber) -> (Sender<()>, JoinHandle<()>) {
     let thread = std::thread::Builder::new()
         .name("scrubber".to_owned())
         .spawn(move || {
-            let mut wait_ms = REPAIR_SCAN_MS;
-            while pause(&stopped, wait_ms) {
-                wait_ms = if scrubber.scan(&stopped) { REPAIR_SCAN_MS } else { REPAIR_RETRY_MS };
+            let mut last_cause = None;
+            while pause(&stopped, REPAIR_SCAN_MS) {
+                let cause = scrubber.scan(&stopped).err().map(|error| error.to_string());
+                if let Some(new) = cause.as_ref().filter(|_| cause != last_cause) {
+                    warn!(scrubber.rereplication.logger, "failed to scan the artifacts"; "cause" => new);
+                }
+                last_cause = cause;
             }
         })
         .expect("a thread can be started while the process boots");
@@ -70,7 +85,7 @@ fn pause(stopped: &Receiver<()>, ms: u64) -> bool {
     stopped.recv_timeout(Duration::from_millis(ms)) == Err(RecvTimeoutError::Timeout)
 }
 
-/// Pauses in proportion to the repaired bytes.
+/// Pauses in proportion to the bytes that a repair has moved.
 fn throttle(stopped: &Receiver<()>, bytes: u64) {
     pause(stopped, (bytes / REPAIR_BYTES_PER_MS).min(REPAIR_PAUSE_MS_MAX));
 }
@@ -79,14 +94,15 @@ impl Scrubber {
     pub(crate) fn new(rereplication: Rereplication, clock: Arc<dyn Clock>) -> Self {
         Self {
             rereplication,
-            clock,
             redundancy: Cursor::default(),
             presence: Cursor::default(),
             presence_next_ms: 0,
             content: Cursor::default(),
-            content_started_ms: None,
+            content_next_ms: clock.monotonic_ms() + SCRUB_FIRST_MS,
+            repairs: Backoff::default(),
+            restorations: Backoff::default(),
             recycled_next_ms: None,
-            last_error: String::new(),
+            clock,
         }
     }
 
@@ -94,28 +110,18 @@ impl Scrubber {
         &self.rereplication.artifacts
     }
 
-    /// Continues each scan by one step. Returns false if something could not be repaired.
-    fn scan(&mut self, stopped: &Receiver<()>) -> bool {
+    /// Continues each scan by one step. Fails if a scan can't read the rows. A repair that fails is
+    /// only logged, and stops nothing.
+    fn scan(&mut self, stopped: &Receiver<()>) -> Result<(), CallError> {
         self.age_recycled_files();
         let reported = self.repair_reported(stopped);
-        let scanned = self
-            .repair_missing(stopped)
-            .and_then(|()| self.verify_content(stopped))
-            .and_then(|()| self.restore_redundancy(stopped));
-        match reported.and(scanned) {
-            Ok(()) => {
-                self.last_error.clear();
-                true
-            }
-            Err(error) => {
-                let error = error.to_string();
-                if self.last_error != error {
-                    warn!(self.rereplication.logger, "failed to restore redundancy"; "cause" => &error);
-                    self.last_error = error;
-                }
-                false
-            }
-        }
+        let missing = self.repair_missing(stopped);
+        let verified = self.verify_content(stopped);
+        let restored = self.restore_redundancy(stopped);
+        let now = self.clock.monotonic_ms();
+        self.repairs.expire(now);
+        self.restorations.expire(now);
+        reported.and(missing).and(verified).and(restored)
     }
 
     fn age_recycled_files(&mut self) {
@@ -153,26 +159,17 @@ impl Scrubber {
         self.next_rows(cursor, |row| row.receipts.iter().any(|receipt| receipt.node_id == node))
     }
 
-    /// Repairs the files that a reader found to be corrupt, or that a scan failed to repair. If a
-    /// repair fails, the others are still tried, and the next scan tries it again.
-    fn repair_reported(&self, stopped: &Receiver<()>) -> Result<(), CallError> {
-        let mut last = Ok(());
+    /// Repairs the files that a reader found to be corrupt, or that a scan failed to repair.
+    fn repair_reported(&mut self, stopped: &Receiver<()>) -> Result<(), CallError> {
         for artifact_id in self.artifacts().corrupt.list() {
-            let repaired = match self.artifacts().committed(artifact_id) {
-                Ok(row) => self.is_intact(&row, true).and_then(|intact| match intact {
-                    true => Ok(()),
-                    false => self.repair(&row, stopped),
-                }),
+            match self.artifacts().committed(artifact_id) {
+                Ok(row) => self.check(&row, Depth::Content, stopped),
                 // The artifact was deleted.
-                Err(CallError::NotFound(_)) => Ok(()),
-                Err(error) => Err(error),
-            };
-            if repaired.is_ok() {
-                self.artifacts().corrupt.forget(artifact_id);
+                Err(CallError::NotFound(_)) => self.artifacts().corrupt.forget(artifact_id),
+                Err(error) => return Err(error),
             }
-            last = repaired.and(last);
         }
-        last
+        Ok(())
     }
 
     /// Repairs fragments and copies whose files are missing.
@@ -184,53 +181,67 @@ impl Scrubber {
         let mut cursor = std::mem::take(&mut self.presence);
         let rows = self.next_own_rows(&mut cursor)?;
         if cursor.0 == 0 {
-            self.presence_next_ms = now + REPAIR_RETRY_MS;
+            self.presence_next_ms = now + REPAIR_SCAN_AGAIN_MS;
         }
         self.presence = cursor;
-        // `repair_reported` has just tried these. Another failure here would stop the later scans.
-        let reported = self.artifacts().corrupt.list();
-        let mut last = Ok(());
         for row in rows {
-            if !reported.contains(&row.artifact_id) && !self.is_intact(&row, false)? {
-                // If a repair fails, the others are still tried.
-                last = self.repair_or_report(&row, stopped).and(last);
-            }
+            self.check(&row, Depth::Footer, stopped);
         }
-        last
+        Ok(())
     }
 
     /// Reads the next `SCRUB_BYTES_PER_LOOK` bytes of fragments and copies, and repairs the corrupt
     /// ones.
     fn verify_content(&mut self, stopped: &Receiver<()>) -> Result<(), CallError> {
-        let now = self.clock.monotonic_ms();
-        let started = *self.content_started_ms.get_or_insert(now);
-        if self.content.0 == 0 && now < started + SCRUB_AGAIN_MS {
-            return Ok(());
-        }
         if self.content.0 == 0 {
-            self.content_started_ms = Some(now);
+            let now = self.clock.monotonic_ms();
+            if now < self.content_next_ms {
+                return Ok(());
+            }
+            self.content_next_ms = now + SCRUB_AGAIN_MS;
         }
         let mut cursor = std::mem::take(&mut self.content);
         let rows = self.next_own_rows(&mut cursor)?;
         self.content = cursor;
         let mut bytes = 0;
-        let mut last = Ok(());
         for row in rows {
             if bytes >= SCRUB_BYTES_PER_LOOK {
                 self.content = Cursor(row.artifact_id);
-                return last;
+                break;
             }
             bytes += row.total_bytes;
-            if !self.is_intact(&row, true)? {
-                last = self.repair_or_report(&row, stopped).and(last);
-            }
+            self.check(&row, Depth::Content, stopped);
         }
-        last
+        Ok(())
     }
 
-    /// Returns whether this replica has all its fragments and copies of the artifact. Reads every
-    /// byte if `read` is set, otherwise only the footers.
-    fn is_intact(&self, row: &ArtifactRow, read: bool) -> Result<bool, CallError> {
+    /// Checks this replica's files of the artifact, and repairs them if necessary. After a failure,
+    /// the metrics count the artifact, and later scans try again.
+    fn check(&mut self, row: &ArtifactRow, depth: Depth, stopped: &Receiver<()>) {
+        let id = row.artifact_id;
+        if !self.repairs.is_due(id, self.clock.monotonic_ms()) {
+            return;
+        }
+        let outcome = match self.is_intact(row, depth) {
+            // The content may still be corrupt, so a reader's report must stay.
+            Ok(true) if depth == Depth::Footer => return,
+            Ok(true) => Ok(()),
+            Ok(false) => self.repair(row, stopped),
+            Err(error) => Err(error),
+        };
+        if let Err(error) = outcome {
+            warn!(self.rereplication.logger, "failed to repair a fragment"; "artifact" => id, "cause" => %error);
+            self.artifacts().corrupt.note(id);
+            self.repairs.note_failure(id, self.clock.monotonic_ms());
+        } else {
+            self.artifacts().corrupt.forget(id);
+            self.repairs.forget(id);
+        }
+    }
+
+    /// Returns whether this replica has all its fragments and copies of the artifact. A file that
+    /// can't be read counts as lost.
+    fn is_intact(&self, row: &ArtifactRow, depth: Depth) -> Result<bool, CallError> {
         let coding = coding_of(row)?;
         let node = self.artifacts().node;
         for receipt in row.receipts.iter().filter(|receipt| receipt.node_id == node) {
@@ -239,27 +250,12 @@ impl Scrubber {
                 None => (COPY, digest_of(row)?),
             };
             let number = ArtifactFiles::from_row(row).number(fragment);
-            let intact = match self.artifacts().files.open_fragment(row.artifact_id, number) {
-                Ok(reader) if reader.digest() != digest => false,
-                Ok(reader) if read => match reader.verify() {
-                    Ok(()) => true,
-                    Err(FragmentError::Corrupt { .. } | FragmentError::Io { .. }) => false,
-                    Err(error) => return Err(CallError::from(error)),
-                },
-                Ok(_) => true,
-                Err(FragmentError::NotFound { .. } | FragmentError::Corrupt { .. }) => false,
-                Err(error) => return Err(CallError::from(error)),
-            };
-            if !intact {
+            let Ok(reader) = self.artifacts().files.open_fragment(row.artifact_id, number) else { return Ok(false) };
+            if reader.digest() != digest || (depth == Depth::Content && reader.verify().is_err()) {
                 return Ok(false);
             }
         }
         Ok(true)
-    }
-
-    /// Like `repair`. After a failure, the metrics count the artifact, and each scan tries again.
-    fn repair_or_report(&self, row: &ArtifactRow, stopped: &Receiver<()>) -> Result<(), CallError> {
-        self.repair(row, stopped).inspect_err(|_| self.artifacts().corrupt.note(row.artifact_id))
     }
 
     /// Replaces this replica's fragment or copy of the artifact.
@@ -298,17 +294,22 @@ impl Scrubber {
         let mut cursor = std::mem::take(&mut self.redundancy);
         let rows = self.next_rows(&mut cursor, |row| matches!(shortage(row, &voters), Ok(Some(_))))?;
         self.redundancy = cursor;
-        let mut last = Ok(());
         for row in rows {
             if self.stable_voters()?.as_ref() != Some(&voters) {
-                return last;
+                break;
             }
-            match self.rereplication.restore(row.artifact_id, &voters) {
-                Ok(_) => throttle(stopped, row.total_bytes),
-                Err(error) => last = Err(error),
+            let id = row.artifact_id;
+            if !self.restorations.is_due(id, self.clock.monotonic_ms()) {
+                continue;
             }
+            if let Err(error) = self.rereplication.restore(id, &voters) {
+                warn!(self.rereplication.logger, "failed to restore redundancy"; "artifact" => id, "cause" => %error);
+                self.restorations.note_failure(id, self.clock.monotonic_ms());
+            }
+            // An attempt that fails may also have read the whole artifact.
+            throttle(stopped, row.total_bytes);
         }
-        last
+        Ok(())
     }
 
     /// Returns the voters if this replica leads and no membership change is under way. A membership

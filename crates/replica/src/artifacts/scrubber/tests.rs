@@ -12,8 +12,7 @@ use raftgrid_base::SplitMix64;
 
 const CASES: u64 = 1_000;
 
-/// The scrubbers of all replicas. Their first scan has passed, so the next one that reads all files
-/// is a day away.
+/// The scrubbers of all replicas. They read no content until the test advances the clock.
 struct Scrubbers {
     each: BTreeMap<u64, Scrubber>,
     stopped: Receiver<()>,
@@ -28,15 +27,21 @@ impl Scrubbers {
             Scrubber::new(rereplication, fixture.clock.clone())
         };
         let each = fixture.nodes.iter().map(|(node, artifacts)| (*node, scrubber(artifacts))).collect();
-        let mut scrubbers = Self { each, stopped, _stop: stop };
-        scrubbers.scan();
-        scrubbers
+        Self { each, stopped, _stop: stop }
     }
 
     fn scan(&mut self) {
         for (node, scrubber) in &mut self.each {
-            assert!(scrubber.scan(&self.stopped), "replica {node}: {}", scrubber.last_error);
+            assert_eq!(scrubber.scan(&self.stopped), Ok(()), "replica {node}");
+            assert_eq!(scrubber.artifacts().corrupt.count(), 0, "replica {node}");
         }
+    }
+
+    /// Returns the number of artifacts that the replica has failed to repair.
+    fn scan_on(&mut self, node: u64) -> usize {
+        let scrubber = self.each.get_mut(&node).unwrap();
+        scrubber.scan(&self.stopped).unwrap();
+        scrubber.artifacts().corrupt.count()
     }
 }
 
@@ -287,13 +292,11 @@ fn a_file_that_cannot_be_repaired_is_counted_until_it_is_repaired() {
         damage(&fixture.path(&stored.row, 1));
         std::fs::remove_file(fixture.path(&stored.row, 2)).unwrap();
         fixture.clock.advance(SCRUB_AGAIN_MS);
-        let scrubber = scrubbers.each.get_mut(&1).unwrap();
-        assert!(!scrubber.scan(&scrubbers.stopped));
-        assert_eq!(fixture.nodes[&1].corrupt.count(), 1);
+        assert_eq!(scrubbers.scan_on(1), 1);
 
         std::fs::write(fixture.path(&stored.row, 2), &stored.files[&2]).unwrap();
-        assert!(scrubber.scan(&scrubbers.stopped), "{}", scrubber.last_error);
-        assert_eq!(fixture.nodes[&1].corrupt.count(), 0);
+        fixture.clock.advance(REPAIR_SCAN_MS);
+        assert_eq!(scrubbers.scan_on(1), 0);
         assert_eq!(check_files(&fixture, &stored), Ok(()));
     }
 }
@@ -309,7 +312,58 @@ fn a_lost_artifact_does_not_stop_the_repair_of_others() {
     flip_a_bit(&fixture.path(&other.row, 1));
     for _ in 0..2 {
         fixture.clock.advance(SCRUB_AGAIN_MS);
-        assert!(!scrubbers.each.get_mut(&1).unwrap().scan(&scrubbers.stopped));
+        assert_eq!(scrubbers.scan_on(1), 1);
     }
     assert_eq!(check_files(&fixture, &other), Ok(()));
+}
+
+#[test]
+fn a_lost_artifact_is_tried_less_and_less_often_and_delays_no_other_repair() {
+    let fixture = TestFixture::new(5);
+    let mut scrubbers = Scrubbers::new(&fixture);
+    let (lost, other) = (store_on_three(&fixture, 1), store_on_three(&fixture, 2));
+    for node in [1, 2] {
+        std::fs::remove_file(fixture.path(&lost.row, node)).unwrap();
+    }
+    let mut scan = || {
+        let unrepaired = scrubbers.scan_on(1);
+        fixture.clock.advance(REPAIR_SCAN_MS);
+        unrepaired
+    };
+    // The attempts are in the scans 0, 1, 3, 7, 15, 31, 63 and 127.
+    assert!((0..64).all(|_| scan() == 1));
+    std::fs::write(fixture.path(&lost.row, 2), &lost.files[&2]).unwrap();
+    flip_a_bit(&fixture.path(&other.row, 1));
+    assert!(read_by(&fixture.nodes[&5], &other.row) == Ok(other.bytes.clone()));
+    assert_eq!((scan(), check_files(&fixture, &other)), (1, Ok(())));
+    assert_eq!((65..200).find(|_| scan() == 0), Some(127));
+    assert_eq!(check_files(&fixture, &lost), Ok(()));
+}
+
+#[test]
+fn a_file_that_cannot_be_opened_is_replaced_and_stops_no_scan() {
+    let fixture = TestFixture::new(5);
+    let mut scrubbers = Scrubbers::new(&fixture);
+    let (unreadable, missing) = (store_on_three(&fixture, 1), store_on_three(&fixture, 2));
+    for stored in [&unreadable, &missing] {
+        std::fs::remove_file(fixture.path(&stored.row, 1)).unwrap();
+    }
+    // Even root can't open a link to itself.
+    let path = fixture.path(&unreadable.row, 1);
+    std::os::unix::fs::symlink(&path, &path).unwrap();
+    assert_eq!(scrubbers.scan_on(1), 0);
+    assert_eq!([check_files(&fixture, &unreadable), check_files(&fixture, &missing)], [Ok(()); 2]);
+}
+
+#[test]
+fn a_replica_that_restarts_each_hour_still_verifies_its_files() {
+    let fixture = TestFixture::new(5);
+    let stored = store_on_three(&fixture, 1);
+    flip_a_bit(&fixture.path(&stored.row, 1));
+    let mut scrubbers = Scrubbers::new(&fixture);
+    scrubbers.scan();
+    assert_eq!(check_files(&fixture, &stored), Err(1), "a replica that has just started has other work");
+    fixture.clock.advance(3_600_000);
+    scrubbers.scan();
+    assert_eq!(check_files(&fixture, &stored), Ok(()));
 }
