@@ -241,6 +241,24 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'raftgrid_corrupt_artifacts_count{job="controld", instance="a:1"}'
+        values: 2x90
+    alert_rule_test:
+      - {alertname: RaftgridArtifactsCorrupt, eval_time: 9m}
+      - alertname: RaftgridArtifactsCorrupt
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {instance: "a:1", job: "controld", severity: "critical"}
+            exp_annotations: {summary: "a:1 fails to repair missing or corrupt files."}
+  - interval: 1m
+    input_series:
+      - series: 'raftgrid_corrupt_artifacts_count{job="controld", instance="a:1"}'
+        values: 1x5 0x80
+    alert_rule_test:
+      - {alertname: RaftgridArtifactsCorrupt, eval_time: 10m}
+
+  - interval: 1m
+    input_series:
       - series: 'raftgrid_snapshots_made_total{job="controld", instance="a:1", outcome="failed"}'
         values: 0 0 1x80
     alert_rule_test:

@@ -98,6 +98,14 @@ groups:
         annotations:
           summary: "More than 1 % of the writes of {{ $labels.instance }} take over 500 ms."
 
+      - alert: RaftgridArtifactsCorrupt
+        expr: raftgrid_corrupt_artifacts_count{job="controld"} > 0
+        for: 10m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} fails to repair missing or corrupt files."
+
       - alert: RaftgridSnapshotsFail
         expr: increase(raftgrid_snapshots_made_total{job="controld", outcome="failed"}[30m]) > 0
         labels:
