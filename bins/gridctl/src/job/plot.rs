@@ -129,12 +129,14 @@ fn panel<B: DrawingBackend>(
     let mut chart = ChartBuilder::on(area)
         .caption(caption, (FONT, 20))
         .margin(14)
+        // Half of the last label lies beyond the axis.
+        .margin_right(40)
         .x_label_area_size(36)
         .y_label_area_size(72)
         .build_cartesian_2d(rounds, values)?;
     let mut mesh = chart.configure_mesh();
     mesh.x_desc("round").label_style((FONT, 14)).axis_desc_style((FONT, 14)).light_line_style(WHITE).draw()?;
-    let points = curve.points.iter().map(|(round, value)| (*round as f64, *value));
+    let points = curve.points.iter().copied();
     chart.draw_series(LineSeries::new(points.clone(), color.stroke_width(2)))?;
     // With few points, each gets a circle.
     if curve.points.len() <= 60 {
@@ -144,16 +146,16 @@ fn panel<B: DrawingBackend>(
 }
 
 /// Ranges of the axes, with a margin above and below. Never empty.
-fn ranges(points: &[(u64, f64)]) -> (std::ops::Range<f64>, std::ops::Range<f64>) {
-    let first = points.first().map_or(0.0, |(round, _)| *round as f64);
-    let last = points.last().map_or(1.0, |(round, _)| *round as f64);
+fn ranges(points: &[(u64, f64)]) -> (std::ops::Range<u64>, std::ops::Range<f64>) {
+    let first = points.first().map_or(0, |(round, _)| *round);
+    let last = points.last().map_or(1, |(round, _)| *round);
     let least = points.iter().map(|(_, value)| *value).fold(f64::INFINITY, f64::min).max(-1e300);
     let most = points.iter().map(|(_, value)| *value).fold(f64::NEG_INFINITY, f64::max).min(1e300);
     let room = match most - least {
         span if span > 0.0 => span * 0.05,
         _ => most.abs().max(1.0) * 0.05,
     };
-    (first..last.max(first + 1.0), least - room..most + room)
+    (first..last.max(first + 1), least - room..most + room)
 }
 
 #[cfg(test)]
@@ -177,6 +179,7 @@ mod tests {
         draw(&svg, Form::Svg, "digits", &chosen).unwrap();
         let text = std::fs::read_to_string(&svg).unwrap();
         assert!(text.contains("digits: loss") && text.contains("accuracy") && text.contains("height=\"720\""));
+        assert!(text.lines().any(|label| label == "50"), "rounds are whole numbers: {text}");
         let png = folder.path().join("a.png");
         draw(&png, Form::Png, "digits", &chosen).unwrap();
         let bytes = std::fs::read(&png).unwrap();
