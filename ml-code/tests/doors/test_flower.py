@@ -139,7 +139,8 @@ def test_a_restarted_server_gets_the_same_answers(marks, cluster):
     # No slot is spare, so the ServerApp must return to the worker where it died.
     grid = cluster(slots=1)
     configs = ["--run-config", "changed=2", "--node-config", 'data="part-{partition-id}"']
-    grid.run("flower", "run", make_app(marks, "probe"), "--name", "probe", *configs)
+    log = grid.run("flower", "run", make_app(marks, "probe"), "--name", "probe", *configs).stdout
+    assert "2 of 10 messages got an error as their reply; see gridctl job logs probe" in log
 
     def config(node):
         return {"partition-id": node, "num-partitions": 2, "data": f"part-{node}", "kept": 1, "changed": 2}

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import math
+import threading
 import time
 from collections import Counter, defaultdict
 from concurrent.futures import ThreadPoolExecutor
@@ -56,6 +57,8 @@ class DurableGrid(Grid):
         self.outbox = Outbox(mail, nodes, attempt)
         self.depends_on_timing = False
         """Whether an answer lacked a reply that wasn't there yet."""
+        self.error_replies = 0
+        self._count_lock = threading.Lock()
 
     def set_run(self, run: Run) -> None:
         self._run = run
@@ -161,5 +164,7 @@ class DurableGrid(Grid):
             message_type=sent.metadata.message_type,
         )
         if "error" in reply:
+            with self._count_lock:
+                self.error_replies += 1
             return Message(error=Error(*reply["error"]), metadata=metadata)
         return Message(content=from_bytes(self._mail.load(reply["content"])), metadata=metadata)

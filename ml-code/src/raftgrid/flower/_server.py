@@ -51,6 +51,12 @@ def run_server(job: Job, settings: Settings) -> None:
     except (Exception, SystemExit) as error:
         if not isinstance(error, SystemExit) or error.code:
             fail(traceback.format_exc())
+    if grid.error_replies:
+        # Flower's strategies continue even if all clients fail.
+        print(
+            f"warning: {grid.error_replies} of {grid.outbox.sent} messages got an error as their reply; "
+            f"see gridctl job logs {job.job_id}"
+        )
     with ending_on_faults():
         grid.outbox.finish()
         audit = {
