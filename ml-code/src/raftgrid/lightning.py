@@ -23,6 +23,9 @@ from .pytorch._local_steps import EVERY_DEFAULT
 
 __all__ = ["DataParallelCallback", "DiLoCoCallback"]
 
+_AVERAGING_CALLBACKS = {"StochasticWeightAveraging", "WeightAveraging"}
+"""Names, because older versions of Lightning lack the second class."""
+
 
 class _Callback(Callback):
     """Gives the Trainer the batches of a `Run` in the place of its loader."""
@@ -40,6 +43,11 @@ class _Callback(Callback):
             raise RaftgridError("a trainer of raftgrid is one process with one device: set devices=1")
         if not pl_module.automatic_optimization:
             raise RaftgridError("raftgrid's callback needs automatic optimization with one optimizer")
+        if trainer.fast_dev_run or trainer.overfit_batches:
+            raise RaftgridError("the job trains all its rounds on all data: unset fast_dev_run and overfit_batches")
+        for kind in map(type, trainer.callbacks):
+            if any(base.__name__ in _AVERAGING_CALLBACKS for base in kind.__mro__):
+                raise RaftgridError(f"{kind.__name__} would give each process a different final model: remove it")
         loop = trainer.fit_loop
         self._stream = self._batches(trainer, copy.copy(loop._data_source))
         loop._data_source.instance = OneEpoch(self._stream)

@@ -108,7 +108,7 @@ def trainer(job, mode, network, data, ramp, callbacks=(), settings=None, **optio
     made.train()
 
 
-def lightning_module(job, mode, network, data, ramp, interval="step", settings=None, **options):
+def lightning_module(job, mode, network, data, ramp, interval="step", callbacks=(), settings=None, **options):
     lightning = pytest.importorskip("lightning")
     from raftgrid.lightning import DataParallelCallback, DiLoCoCallback
 
@@ -135,6 +135,6 @@ def lightning_module(job, mode, network, data, ramp, interval="step", settings=N
     options["job"] = job
     callback = DiLoCoCallback(EVERY, **options) if mode == "diloco" else DataParallelCallback(**options)
     usual = dict(accelerator="cpu", max_steps=1, accumulate_grad_batches=ACCUMULATE, val_check_interval=5)
-    made = lightning.Trainer(callbacks=[callback], logger=False, **{**usual, **(settings or {})})
+    made = lightning.Trainer(callbacks=[callback, *callbacks], logger=False, **{**usual, **(settings or {})})
     made.fit(Module(), val_dataloaders=DataLoader(data, ROWS))
     assert made.callback_metrics["weight"] == network.layers[0].weight[0, 0], "it validates the final model"

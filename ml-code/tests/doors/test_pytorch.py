@@ -6,6 +6,8 @@ cluster, unless PYTORCH_MATRIX=1.
 
 import contextlib
 import copy
+import functools
+import itertools
 import json
 import os
 import pickle
@@ -25,6 +27,7 @@ from torch.utils import data  # noqa: E402
 
 import raftgrid  # noqa: E402
 from raftgrid._local import LocalBackend  # noqa: E402
+from raftgrid.pytorch import Run  # noqa: E402
 
 EXAMPLES = Path(__file__).parents[2] / "examples" / "pytorch"
 PACKAGES = {"plain": "torch", "trainer": "transformers", "lightning_module": "lightning"}
@@ -246,17 +249,19 @@ def test_the_job_has_the_settings_of_the_optimizer(make, has_own_rates):
     # The optimizers leave out the last layer, so it must not change.
     optimizer, reference = (make(each.layers[:2].parameters()) for each in (network, expected))
     scheduler, steps = map(make_scheduler, (optimizer, reference))
-    scaler = torch.amp.GradScaler("cpu")
+    scaler, batches = torch.amp.GradScaler("cpu"), []
     with raftgrid.DataParallel(network, optimizer, keep=[scheduler, scaler], job=raftgrid.init(rounds=5)) as run:
         for batch in run.batches(data.DataLoader(Points(), BATCH)):
             scaler.scale(network(**batch)["loss"]).backward()
             scaler.step(optimizer)
             scaler.update()
             scheduler.step()
-            expected.zero_grad()
-            expected(**batch)["loss"].backward()
-            reference.step()
-            steps.step()
+            batches.append(batch)
+    for batch in batches:
+        expected.zero_grad()
+        expected(**batch)["loss"].backward()
+        reference.step()
+        steps.step()
     torch.testing.assert_close(network.state_dict(), expected.state_dict())
 
 
@@ -334,6 +339,10 @@ class Loop:
     def lower_rate(self):
         self.optimizer.param_groups[0]["lr"] *= 0.9
 
+    @torch.no_grad()
+    def validate(self):
+        self.network(**next(iter(self.loader)))
+
 
 def fetch_ahead(loader):
     batches = iter(loader)
@@ -377,6 +386,12 @@ WRONG_LOOPS = {
     "SubsetRandomSampler": lambda loop: iter(data.DataLoader(Points(), sampler=data.SubsetRandomSampler([1]))),
     "no batch_sampler": lambda loop: iter(data.DataLoader(Points(), batch_sampler=[[0, 1]])),
     "one `with` block": lambda loop: loop.block().__enter__(),
+    "after the job's last round": lambda loop: loop.train(itertools.cycle(loop.loader)),
+    "a batch norm changed": lambda loop: loop.train(loop.loader, loop.validate),
+    "evaluation mode for only some": lambda loop: loop.train(loop.loader, loop.network.eval),
+    "freezes or unfreezes": lambda loop: loop.train(loop.loader, lambda: loop.network.layers[0].requires_grad_(False)),
+    "a second optimizer": lambda loop: loop.train(loop.loader, loops.adamw(loop.network).step),
+    "aren't in the model": lambda loop: loop.train(loop.loader, torch.optim.SGD(Network().parameters()).step),
 }
 
 
@@ -388,6 +403,84 @@ def test_a_wrong_loop_gets_an_error(message, monkeypatch):
     with pytest.raises(raftgrid.RaftgridError, match=message), loop.block():
         WRONG_LOOPS[message](loop)
     assert data.DataLoader.__iter__ is original
+
+
+def test_a_second_block_is_refused_unless_it_has_a_new_model_and_no_cluster(monkeypatch):
+    def train(loop, **options):
+        with loop.block(**options):
+            loop.train(loop.loader)
+
+    def refused():
+        return pytest.raises(raftgrid.RaftgridError, match="one training loop")
+
+    monkeypatch.setattr(Run, "_blocks", type(Run._blocks)())
+    first, job = Loop(), raftgrid.init(rounds=1)
+    train(first, job=job)
+    with refused():
+        train(first)
+    with refused():
+        train(Loop(), job=job)
+    monkeypatch.setattr(raftgrid.Job, "is_local", False)
+    train(Loop())
+    with refused():
+        train(Loop())
+
+
+def test_the_job_starts_from_weights_that_the_script_loads_inside_the_block():
+    loop = Loop()
+    with loop.block(job=raftgrid.init(rounds=0)):
+        torch.nn.init.constant_(loop.network.layers[0].weight, 7)
+        loop.train(loop.loader)
+    assert loop.network.layers[0].weight.eq(7).all()
+
+
+@pytest.mark.parametrize("shifts", [[99], [1, 3, 1, 2, 99]])
+@pytest.mark.parametrize("block", [functools.partial(raftgrid.DiLoCo, every=2), raftgrid.DataParallel])
+def test_each_shard_freezes_and_unfreezes_layers_at_the_same_update(block, shifts):
+    backend = raftgrid.init(rounds=4, num_shards=3)._backend
+    for steps in shifts:
+        loop = Loop()
+        weight, norm = loop.network.layers[0].weight.requires_grad_(False), loop.network.layers[1]
+        with block(loop.network, loop.optimizer, job=raftgrid.Job(Shift(backend, steps))) as run:
+            for batch in loop.loader:
+                assert (weight.requires_grad, norm.training) == (run.global_step > 1, run.global_step <= 1)
+                loop.train([batch])
+                if run.global_step == 1:
+                    weight.requires_grad_(True)
+                    norm.eval()
+    assert len(backend.metrics) == 4
+
+
+def test_other_optimizers_keep_the_bits_if_they_are_kept_or_exist_for_one_batch():
+    def train(shifts):
+        backend = raftgrid.init(rounds=3, num_shards=2)._backend
+        for steps in shifts:
+            loop, job = Loop(), raftgrid.Job(Shift(backend, steps))
+            loop.optimizer, second = loops.adamw(loop.network.layers[:2]), loops.adamw(loop.network.layers[2:])
+            with loop.block(keep=[second], job=job):
+                for batch in loop.loader:
+                    loop.network(**batch)["loss"].backward()
+                    torch.optim.Adam([batch["x"].requires_grad_()]).step()
+                    loop.train([batch])
+                    loop.network(**batch)["loss"].backward()
+                    second.step()
+        return job.model_sha256
+
+    assert train([99]) == train([1, 2, 99])
+
+
+@pytest.mark.parametrize(
+    "message, change",
+    [
+        ("sends only gradients", lambda layers: layers[0].weight.detach().clamp_(-0.1, 0.1)),
+        ("takes one optimizer", lambda layers: loops.adamw(layers[4]).step()),
+    ],
+)
+def test_data_parallel_refuses_changes_that_it_would_lose(message, change):
+    loop = Loop()
+    loop.optimizer = loops.adamw(loop.network.layers[:2])
+    with pytest.raises(raftgrid.RaftgridError, match=message), raftgrid.DataParallel(loop.network, loop.optimizer):
+        loop.train(loop.loader, lambda: change(loop.network.layers))
 
 
 def test_the_first_empty_epoch_gets_a_warning(caplog):
@@ -454,3 +547,12 @@ def test_wrong_uses_of_lightning_get_an_error():
         train_in_shifts("lightning_module", "diloco", [99], settings={"max_time": {"microseconds": 1}})
     with pytest.raises(raftgrid.RaftgridError, match="interval"):
         train_in_shifts("lightning_module", "diloco", [99], interval="epoch")
+    with pytest.raises(raftgrid.RaftgridError, match="unset fast_dev_run"):
+        train_in_shifts("lightning_module", "diloco", [99], settings={"fast_dev_run": True})
+
+
+def test_lightning_may_not_average_the_weights_of_one_process():
+    callbacks = pytest.importorskip("lightning.pytorch.callbacks")
+    for callback in (callbacks.WeightAveraging(), callbacks.StochasticWeightAveraging(0.1)):
+        with pytest.raises(raftgrid.RaftgridError, match="a different final model"):
+            train_in_shifts("lightning_module", "diloco", [99], callbacks=[callback])

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import inspect
-from typing import Any, List, Optional, Sequence
+from typing import Any, Iterable, List, Optional, Sequence
+from weakref import WeakKeyDictionary, WeakSet
 
 import torch
 
 from .._limits import BATCHES_PER_UPDATE_MAX
 from ..errors import RaftgridError
+from ..job import Job
 
 
 class Accumulation:
@@ -27,7 +29,7 @@ class Accumulation:
         if self._batches > BATCHES_PER_UPDATE_MAX:
             raise RaftgridError(
                 f"the loop took {BATCHES_PER_UPDATE_MAX} batches without optimizer.step(): "
-                "call it on the optimizer that raftgrid got"
+                "call it on the optimizer that raftgrid got, or call model.eval() first if this loop validates"
             )
         if not ends_update:
             return
@@ -37,6 +39,69 @@ class Accumulation:
                 "accumulate the same number each time, and don't fetch batches ahead"
             )
         self._usual, self._batches = self._batches, 0
+
+
+class Blocks:
+    """The blocks of this process. On a cluster, a second one would find the job ended, and train
+    nothing. Without a cluster, a new job may train a new model."""
+
+    def __init__(self) -> None:
+        self._used: "WeakSet[Any]" = WeakSet()
+        self._has_used_cluster = False
+
+    def note_end(self, model: Any, job: Job) -> None:
+        self._used.update([model, job])
+        self._has_used_cluster |= not job.is_local
+
+    def is_second(self, model: Any, job: Job) -> bool:
+        return self._has_used_cluster or model in self._used or job in self._used
+
+
+class WriteCheck:
+    """Refuses writes to some tensors between `begin` and `end`. It reads their version counters, so
+    it doesn't wait for a GPU. PyTorch doesn't count writes through `.data`."""
+
+    def __init__(self, tensors: Iterable[Any], error: str) -> None:
+        self._tensors, self._error = list(tensors), error
+        self._versions: List[int] = []
+
+    def begin(self) -> None:
+        self._versions = [tensor._version for tensor in self._tensors]
+
+    def end(self) -> None:
+        versions, self._versions = self._versions, []
+        if any(tensor._version != version for tensor, version in zip(self._tensors, versions)):
+            raise RaftgridError(self._error)
+
+
+class OtherOptimizers:
+    """Refuses a further optimizer if its state or its parameters would stay in this process."""
+
+    def __init__(self, model: Any, optimizer: Any, kept: Sequence[Any]) -> None:
+        self._model, self._optimizer, self._kept = model, optimizer, kept
+        self._first_batch: "WeakKeyDictionary[Any, int]" = WeakKeyDictionary()
+        self._batch = 0
+
+    def count_batch(self) -> None:
+        self._batch += 1
+
+    def check_step(self, other: Any) -> None:
+        # An optimizer that exists for only one batch carries nothing to the next shard.
+        if self._first_batch.setdefault(other, self._batch) == self._batch:
+            return
+        # A wrapper may share its state with the optimizer inside it.
+        if other.state and other.state is not self._optimizer.state and other not in self._kept:
+            raise RaftgridError("the state of a second optimizer must move with its shard: add the optimizer to keep")
+        modules = [each for each in self._kept if isinstance(each, torch.nn.Module)]
+        check_parameters(torch.nn.ModuleList([self._model, *modules]), other)
+
+
+def batch_norm_check(model: Any) -> WriteCheck:
+    return WriteCheck(
+        (buffer for name, buffer in model.named_buffers() if name.endswith("num_batches_tracked")),
+        "a batch norm changed its statistics after optimizer.step(): "
+        "call model.eval() before you validate, and model.train() afterwards",
+    )
 
 
 def check_parameters(model: Any, optimizer: Any) -> None:

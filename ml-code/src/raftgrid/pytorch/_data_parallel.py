@@ -79,6 +79,19 @@ class DataParallel(Run):
                 "and pass keep=[scheduler]"
             )
 
+    def _check_other_optimizer(self, other: Any) -> None:
+        own = set(_checks.parameters(self.optimizer))
+        if not (set(_checks.parameters(other)) - own).isdisjoint(self.model.parameters()):
+            raise RaftgridError("DataParallel takes one optimizer for the model: use parameter groups, or DiLoCo")
+        super()._check_other_optimizer(other)
+
+    def _checks_after_update(self) -> List[_checks.WriteCheck]:
+        in_job = _checks.WriteCheck(
+            set(self.model.parameters()) - self._local,
+            "the loop changes a parameter after optimizer.step(), but DataParallel sends only gradients: use DiLoCo",
+        )
+        return [*super()._checks_after_update(), in_job]
+
     def _before_optimizer_step(self, optimizer: Any, args: Any, kwargs: Any) -> Any:
         super()._before_optimizer_step(optimizer, args, kwargs)
         closure = args[1] if len(args) > 1 else kwargs.get("closure")

@@ -8,6 +8,7 @@ from contextlib import ExitStack
 from typing import Any, ClassVar, Dict, Iterator, List, Optional, Sequence, Tuple, TypeVar
 
 import torch
+from torch.optim.optimizer import register_optimizer_step_post_hook
 
 from ..combine import Combination
 from ..errors import RaftgridError
@@ -15,6 +16,7 @@ from ..job import Job, Step, init
 from ..schedule import Schedule
 from . import _checks
 from ._batches import Batches
+from ._flags import Flags
 from ._loader_hook import LoaderHook
 
 R = TypeVar("R", bound="Run")
@@ -33,6 +35,7 @@ class Run(ABC):
     """
 
     _open: ClassVar[Optional["Run"]] = None
+    _blocks: ClassVar[_checks.Blocks] = _checks.Blocks()
 
     def __init__(
         self,
@@ -61,6 +64,7 @@ class Run(ABC):
         self._hooks = ExitStack()
         self._has_started = False
         self._accumulation = _checks.Accumulation()
+        self._other_optimizers = _checks.OtherOptimizers(model, optimizer, self._kept)
         self._scaler_was_checked = False
         self._global_step_was_read = False
         self._batch_has_update = False
@@ -108,12 +112,15 @@ class Run(ABC):
             self._logged[name] = (total + value, count + 1)
 
     def __enter__(self: R) -> R:
-        if Run._open is not None or self._has_started:
-            raise RaftgridError("a job has one training loop: use one `with` block, once")
-        self.job.init_model(self.model, schedule=self._schedule, combine=self._combine, **self._job_settings())
+        if Run._open is not None or self._has_started or Run._blocks.is_second(self.model, self.job):
+            raise RaftgridError(
+                "a job has one training loop: put one `with` block around all epochs, "
+                "and submit another job for a second phase"
+            )
         self._loader_hook = LoaderHook(self)
         self._hooks.callback(self._loader_hook.remove)
         self._hooks.enter_context(self.optimizer.register_step_pre_hook(self._before_optimizer_step))
+        self._hooks.enter_context(register_optimizer_step_post_hook(self._after_any_optimizer_step))
         Run._open = self
         return self
 
@@ -139,10 +146,14 @@ class Run(ABC):
         return self._all_steps(Batches(loader, self.job.num_shards, uses_workers=self.every > 1))
 
     def _all_steps(self, batches: Batches) -> Iterator[Any]:
+        # Until the first batch, the script may still load weights or move the model to a device.
+        self.job.init_model(self.model, schedule=self._schedule, combine=self._combine, **self._job_settings())
+        self._flags, self._write_checks = Flags(self.model), self._checks_after_update()
+        self._holders = [*self._stateful(), self._flags]
         first_state = copy.deepcopy(self._state())
         for step in self.job.rounds():
             step.load(self.model)
-            for holder, state in zip(self._stateful(), step.state or copy.deepcopy(first_state)):
+            for holder, state in zip(self._holders, step.state or copy.deepcopy(first_state)):
                 holder.load_state_dict(state)
             self.step, self._updates, self._logged = step, 0, {}
             yield from self._one_step(step, batches)
@@ -151,6 +162,7 @@ class Run(ABC):
         self.step = None
         self.job.load_final(self.model)
         self.has_ended = True
+        Run._blocks.note_end(self.model, self.job)
 
     def _one_step(self, step: Step, batches: Batches) -> Iterator[Any]:
         """Pushes when the loop asks for the batch after the last update. By then, it has also called
@@ -160,6 +172,9 @@ class Run(ABC):
         for batch in batches.iterate(step):
             self._batch_has_update, scale = False, self._scale()
             yield batch
+            for check in self._write_checks:
+                check.end()
+            self._other_optimizers.count_batch()
             rows += batches.size
             # After an overflow, a GradScaler leaves out optimizer.step() and lowers its scale.
             overflowed = self._scale() < scale
@@ -176,9 +191,14 @@ class Run(ABC):
         self._push(step, rows, metrics, state if any(state) else None)
 
     def _before_optimizer_step(self, optimizer: Any, args: Any, kwargs: Any) -> Any:
-        if self.step is None:
-            if self.has_ended and all(parameter.grad is None for parameter in _checks.parameters(optimizer)):
+        if self.has_ended:
+            if all(parameter.grad is None for parameter in _checks.parameters(optimizer)):
                 return None  # it changes nothing
+            raise RaftgridError(
+                "optimizer.step() came after the job's last round: train on one DataLoader, without cycle or chain, "
+                "and join datasets with torch.utils.data.ConcatDataset"
+            )
+        if self.step is None:
             raise RaftgridError(
                 "optimizer.step() used data that raftgrid doesn't control: loop over run.batches(loader), "
                 "or over a DataLoader after model.train()"
@@ -190,6 +210,24 @@ class Run(ABC):
             self._scaler_was_checked = True
         self._batch_has_update = True
         return None
+
+    def _after_any_optimizer_step(self, optimizer: Any, *_: Any) -> None:
+        if self.step is None:
+            return
+        if optimizer is self.optimizer:
+            self._flags.check_update(may_change=self._global_step_was_read)
+        else:
+            self._check_other_optimizer(optimizer)
+        if self._batch_has_update:
+            for check in self._write_checks:
+                check.begin()
+
+    def _check_other_optimizer(self, other: Any) -> None:
+        self._other_optimizers.check_step(other)
+
+    def _checks_after_update(self) -> List[_checks.WriteCheck]:
+        """Returns the checks for the time between an update and the next batch."""
+        return [_checks.batch_norm_check(self.model)]
 
     def _check_learning_rate(self, rates_before: List[float], positions_before: List[Any]) -> None:
         if any(a == b for a, b in zip(positions_before, self._scheduler_positions())):
@@ -207,7 +245,7 @@ class Run(ABC):
         return sum(each.get_scale() for each in self._kept if _checks.is_scaler(each))
 
     def _state(self) -> List[Any]:
-        return [_storable(holder.state_dict()) for holder in self._stateful()]
+        return [_storable(holder.state_dict()) for holder in self._holders]
 
     @abstractmethod
     def _job_settings(self) -> Dict[str, Any]:
