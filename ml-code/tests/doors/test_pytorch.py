@@ -387,11 +387,10 @@ WRONG_LOOPS = {
     "no batch_sampler": lambda loop: iter(data.DataLoader(Points(), batch_sampler=[[0, 1]])),
     "one `with` block": lambda loop: loop.block().__enter__(),
     "after the job's last round": lambda loop: loop.train(itertools.cycle(loop.loader)),
-    "a batch norm changed": lambda loop: loop.train(loop.loader, loop.validate),
     "evaluation mode for only some": lambda loop: loop.train(loop.loader, loop.network.eval),
     "freezes or unfreezes": lambda loop: loop.train(loop.loader, lambda: loop.network.layers[0].requires_grad_(False)),
     "a second optimizer": lambda loop: loop.train(loop.loader, loops.adamw(loop.network).step),
-    "aren't in the model": lambda loop: loop.train(loop.loader, torch.optim.SGD(Network().parameters()).step),
+    "parameter group": lambda loop: loop.train(loop.loader, lambda: loop.optimizer.add_param_group({"params": []})),
 }
 
 
@@ -469,18 +468,64 @@ def test_other_optimizers_keep_the_bits_if_they_are_kept_or_exist_for_one_batch(
     assert train([99]) == train([1, 2, 99])
 
 
+def test_a_layer_that_only_one_shard_freezes_is_refused():
+    loop, job = Loop(), raftgrid.init(num_shards=2)
+    with pytest.raises(raftgrid.RaftgridError, match="same update in all shards"), loop.block(job=job) as run:
+        for number, batch in enumerate(loop.loader):
+            if number == 0:
+                loop.network.layers[0].requires_grad_(False)
+            loop.train([batch], lambda: run.log(step=run.global_step))
+
+
+def test_a_kept_module_has_the_flags_of_its_shard():
+    loop, teacher = Loop(), Network()
+    with loop.block(keep=[teacher], job=raftgrid.init(rounds=2, num_shards=2)) as run:
+        for batch in loop.loader:
+            assert teacher.training == (run.global_step == 0)
+            loop.train([batch], teacher.eval)
+
+
+def test_torchscript_does_not_change_the_bits():
+    def train(convert):
+        loop, job = Loop(), raftgrid.init(rounds=3)
+        loop.network.layers = convert(loop.network.layers)
+        loop.network.unused = torch.jit.freeze(torch.jit.script(torch.nn.Tanh().eval()))
+        with loop.block(job=job):
+            loop.train(loop.loader)
+        return job.model_sha256
+
+    assert train(torch.jit.script) == train(lambda layers: layers)
+
+
+def test_a_second_optimizer_needs_its_module_and_its_scheduler_and_diloco():
+    def train(block, make_parameters, has_scheduler=False):
+        loop = Loop()
+        loop.optimizer, second = loops.adamw(loop.network.layers[:2]), torch.optim.SGD(make_parameters(loop.network))
+        if has_scheduler:
+            loops.cosine(second, 10)
+        with block(loop.network, loop.optimizer, keep=[second], job=raftgrid.init(rounds=1)):
+            loop.train(loop.loader, second.step)
+
+    with pytest.raises(raftgrid.RaftgridError, match="aren't in the model"):
+        train(raftgrid.DiLoCo, lambda _: Network().parameters())
+    with pytest.raises(raftgrid.RaftgridError, match="has a scheduler"):
+        train(raftgrid.DiLoCo, Network.parameters, has_scheduler=True)
+    with pytest.raises(raftgrid.RaftgridError, match="takes one optimizer"):
+        train(raftgrid.DataParallel, Network.parameters)
+
+
 @pytest.mark.parametrize(
-    "message, change",
+    "message, write",
     [
-        ("sends only gradients", lambda layers: layers[0].weight.detach().clamp_(-0.1, 0.1)),
-        ("takes one optimizer", lambda layers: loops.adamw(layers[4]).step()),
+        ("sends only gradients", lambda loop: loop.network.layers[0].weight.detach().clamp_(-0.1, 0.1)),
+        ("a batch norm changed", Loop.validate),
     ],
 )
-def test_data_parallel_refuses_changes_that_it_would_lose(message, change):
+def test_a_write_after_the_update_gets_one_warning(message, write, caplog):
     loop = Loop()
-    loop.optimizer = loops.adamw(loop.network.layers[:2])
-    with pytest.raises(raftgrid.RaftgridError, match=message), raftgrid.DataParallel(loop.network, loop.optimizer):
-        loop.train(loop.loader, lambda: change(loop.network.layers))
+    with raftgrid.DataParallel(loop.network, loop.optimizer):
+        loop.train(loop.loader, lambda: write(loop))
+    assert [message in warning for warning in caplog.messages] == [True]
 
 
 def test_the_first_empty_epoch_gets_a_warning(caplog):

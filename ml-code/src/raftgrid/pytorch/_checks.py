@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import logging
 from typing import Any, Iterable, List, Optional, Sequence
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -11,6 +12,8 @@ import torch
 from .._limits import BATCHES_PER_UPDATE_MAX
 from ..errors import RaftgridError
 from ..job import Job
+
+_log = logging.getLogger("raftgrid")
 
 
 class Accumulation:
@@ -58,11 +61,14 @@ class Blocks:
 
 
 class WriteCheck:
-    """Refuses writes to some tensors between `begin` and `end`. It reads their version counters, so
-    it doesn't wait for a GPU. PyTorch doesn't count writes through `.data`."""
+    """Warns once about writes to some tensors between `begin` and `end`. They are no error, because
+    the loop may have restored the old values.
 
-    def __init__(self, tensors: Iterable[Any], error: str) -> None:
-        self._tensors, self._error = list(tensors), error
+    It reads version counters, so it doesn't wait for a GPU. These miss writes through `.data`.
+    """
+
+    def __init__(self, tensors: Iterable[Any], warning: str) -> None:
+        self._tensors, self._warning = list(tensors), warning
         self._versions: List[int] = []
 
     def begin(self) -> None:
@@ -71,7 +77,8 @@ class WriteCheck:
     def end(self) -> None:
         versions, self._versions = self._versions, []
         if any(tensor._version != version for tensor, version in zip(self._tensors, versions)):
-            raise RaftgridError(self._error)
+            _log.warning("raftgrid: %s", self._warning)
+            self._tensors = []
 
 
 class OtherOptimizers:
@@ -90,17 +97,22 @@ class OtherOptimizers:
         if self._first_batch.setdefault(other, self._batch) == self._batch:
             return
         # A wrapper may share its state with the optimizer inside it.
-        if other.state and other.state is not self._optimizer.state and other not in self._kept:
-            raise RaftgridError("the state of a second optimizer must move with its shard: add the optimizer to keep")
-        modules = [each for each in self._kept if isinstance(each, torch.nn.Module)]
-        check_parameters(torch.nn.ModuleList([self._model, *modules]), other)
+        if other.state is self._optimizer.state:
+            return
+        if other not in self._kept:
+            raise RaftgridError(
+                "the state of a second optimizer must move with its shard: add the optimizer to keep, "
+                "and also its module if that isn't a part of the model"
+            )
+        check_scheduler_is_kept(other, [each for each in self._kept if getattr(each, "optimizer", None) is other])
+        check_parameters(torch.nn.ModuleList([self._model, *modules(self._kept)]), other)
 
 
 def batch_norm_check(model: Any) -> WriteCheck:
     return WriteCheck(
         (buffer for name, buffer in model.named_buffers() if name.endswith("num_batches_tracked")),
-        "a batch norm changed its statistics after optimizer.step(): "
-        "call model.eval() before you validate, and model.train() afterwards",
+        "a batch norm changed its statistics after optimizer.step(), so the model may differ between runs: "
+        "if the loop validates, call model.eval() before that, and model.train() afterwards",
     )
 
 
@@ -138,6 +150,10 @@ def is_scaler(value: Any) -> bool:
 def is_scheduler(value: Any) -> bool:
     """Schedulers of other libraries have no common base class."""
     return hasattr(value, "optimizer") and hasattr(value, "step")
+
+
+def modules(kept: Sequence[Any]) -> List[Any]:
+    return [each for each in kept if isinstance(each, torch.nn.Module)]
 
 
 def parameters(optimizer: Any) -> List[Any]:

@@ -88,7 +88,8 @@ class DataParallel(Run):
     def _checks_after_update(self) -> List[_checks.WriteCheck]:
         in_job = _checks.WriteCheck(
             set(self.model.parameters()) - self._local,
-            "the loop changes a parameter after optimizer.step(), but DataParallel sends only gradients: use DiLoCo",
+            "the loop changes a parameter after optimizer.step(), but DataParallel sends only gradients: "
+            "to keep the change, use DiLoCo",
         )
         return [*super()._checks_after_update(), in_job]
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Dict, List, Optional
+from typing import Any, Dict, List, Optional, Sequence
 
 from ..errors import RaftgridError
 
@@ -11,11 +11,19 @@ class Flags:
     """Makes the flags a part of the shard's state. Otherwise a layer that the loop unfreezes in one
     shard would train too early in the next shard of the same process."""
 
-    def __init__(self, model: Any) -> None:
+    def __init__(self, model: Any, kept_modules: Sequence[Any]) -> None:
         self._model = model
-        self._owners = {"requires_grad": list(model.parameters()), "training": list(model.modules())}
+        roots = [model, *kept_modules]
+        self._owners = {
+            "requires_grad": [each for root in roots for each in root.parameters()],
+            # A module of `torch.jit.freeze` has no mode.
+            "training": [each for root in roots for each in root.modules() if hasattr(each, "training")],
+        }
         self._initial = self._read()
         self._at_last_update: Optional[Dict[str, List[bool]]] = None
+        self._round = -1
+        self._of_first_shard: Dict[int, bytes] = {}
+        """The flags at each update of the first step that this process computed in `_round`."""
 
     def state_dict(self) -> Dict[str, List[bool]]:
         """Omits unchanged flags, because a step without state saves an upload."""
@@ -30,9 +38,12 @@ class Flags:
             for owner, value in zip(self._owners[name], values):
                 setattr(owner, name, value)
 
-    def check_update(self, may_change: bool) -> None:
-        """Raises RaftgridError if the flags differ from those of the last update. With `may_change`,
-        only the mode of the whole model must be the same."""
+    def check_update(self, round: int, update: int, may_change: bool) -> None:
+        """Raises RaftgridError if the flags seem to follow a counter of this process.
+
+        update: its number within the step.
+        may_change: whether the flags of layers may differ from those of the last update.
+        """
         now = self._read()
         before, self._at_last_update = self._at_last_update or now, now
         if now["training"][0] != before["training"][0]:
@@ -40,10 +51,14 @@ class Flags:
                 "the model is in evaluation mode for only some updates: "
                 "call model.train() before the loop and after each validation"
             )
-        if now != before and not may_change:
+        if round != self._round:
+            self._round, self._of_first_shard = round, {}
+        packed = b"".join(map(bytes, now.values()))
+        shards_differ = self._of_first_shard.setdefault(update, packed) != packed
+        if shards_differ or (now != before and not may_change):
             raise RaftgridError(
-                "the loop freezes or unfreezes a layer, and processes would do so at different updates: "
-                "choose the update with run.global_step"
+                "the loop freezes or unfreezes a layer, but not at the same update in all shards: do it before "
+                "the loop, or under `if run.global_step == N`; note that model.train() unfreezes batch norms"
             )
 
     def _read(self) -> Dict[str, List[bool]]:

@@ -68,6 +68,7 @@ class Run(ABC):
         self._scaler_was_checked = False
         self._global_step_was_read = False
         self._batch_has_update = False
+        self._is_updating = False
         self._updates = 0
         self._logged: Dict[str, Tuple[Any, int]] = {}
         """Sum and count of each metric in this step."""
@@ -121,6 +122,8 @@ class Run(ABC):
         self._hooks.callback(self._loader_hook.remove)
         self._hooks.enter_context(self.optimizer.register_step_pre_hook(self._before_optimizer_step))
         self._hooks.enter_context(register_optimizer_step_post_hook(self._after_any_optimizer_step))
+        # TorchScript optimizes a function after its first calls in a process, which changes the bits.
+        self._hooks.enter_context(torch.jit.optimized_execution(False))
         Run._open = self
         return self
 
@@ -148,7 +151,8 @@ class Run(ABC):
     def _all_steps(self, batches: Batches) -> Iterator[Any]:
         # Until the first batch, the script may still load weights or move the model to a device.
         self.job.init_model(self.model, schedule=self._schedule, combine=self._combine, **self._job_settings())
-        self._flags, self._write_checks = Flags(self.model), self._checks_after_update()
+        self._flags = Flags(self.model, _checks.modules(self._kept))
+        self._write_checks = self._checks_after_update()
         self._holders = [*self._stateful(), self._flags]
         first_state = copy.deepcopy(self._state())
         for step in self.job.rounds():
@@ -184,6 +188,10 @@ class Run(ABC):
                 break
             if self.job.should_stop:
                 return
+        if len(self.optimizer.param_groups) != len(rates):
+            raise RaftgridError(
+                "the loop adds a parameter group: give the optimizer all parameters at the start, also frozen ones"
+            )
         if not overflowed:
             self._check_learning_rate(rates, positions)
         metrics = {name: float(total) / count for name, (total, count) in self._logged.items()}
@@ -195,8 +203,8 @@ class Run(ABC):
             if all(parameter.grad is None for parameter in _checks.parameters(optimizer)):
                 return None  # it changes nothing
             raise RaftgridError(
-                "optimizer.step() came after the job's last round: train on one DataLoader, without cycle or chain, "
-                "and join datasets with torch.utils.data.ConcatDataset"
+                "optimizer.step() came after the job's last round: train on one DataLoader, without itertools.cycle "
+                "or itertools.chain, and join datasets with torch.utils.data.ConcatDataset"
             )
         if self.step is None:
             raise RaftgridError(
@@ -208,15 +216,16 @@ class Run(ABC):
         if not self._scaler_was_checked:
             _checks.check_scaler_is_kept(self._kept)
             self._scaler_was_checked = True
-        self._batch_has_update = True
+        self._batch_has_update = self._is_updating = True
         return None
 
     def _after_any_optimizer_step(self, optimizer: Any, *_: Any) -> None:
         if self.step is None:
             return
         if optimizer is self.optimizer:
-            self._flags.check_update(may_change=self._global_step_was_read)
-        else:
+            self._is_updating = False
+            self._flags.check_update(self.step.round, self._updates, may_change=self._global_step_was_read)
+        elif not self._is_updating:  # the script's optimizer may wrap another one
             self._check_other_optimizer(optimizer)
         if self._batch_has_update:
             for check in self._write_checks:
