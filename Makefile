@@ -196,6 +196,7 @@ soak: programs venv ## Check for two hours that memory, disk space and failover 
 next: system-deps ## Compile controld-next: controld with a synthetic cluster version, for tests of upgrades
 	$(call say,controld with the next cluster version)
 	cargo build --release $(LOCKED) --bin controld --features controld/next-version
+	rm -f '$(BIN)/controld-next'
 	mv '$(BIN)/controld' '$(BIN)/controld-next'
 	cargo build --release $(LOCKED) --bin controld
 
