@@ -477,6 +477,29 @@ def test_a_layer_that_only_one_shard_freezes_is_refused():
             loop.train([batch], lambda: run.log(step=run.global_step))
 
 
+def test_a_process_may_validate_a_kept_module_at_any_batch():
+    loop, average = Loop(), Network()
+    with loop.block(keep=[average], job=raftgrid.init(rounds=2, num_shards=2)) as run:
+        for number, batch in enumerate(loop.loader):
+            loop.train([batch])
+            if number == 1:
+                average.eval()
+    assert run.has_ended
+
+
+def test_a_step_that_ends_in_evaluation_mode_keeps_the_modes_of_its_last_update():
+    loop = Loop()
+    norm = loop.network.layers[1]
+    with loop.block(job=raftgrid.init(rounds=2)) as run:
+        for batch in loop.loader:
+            if run.global_step == 0:
+                norm.eval()
+            assert loop.network.training and not norm.training
+            loop.train([batch])
+            if run.global_step == EVERY - 1:
+                loop.network.eval()
+
+
 def test_a_kept_module_has_the_flags_of_its_shard():
     loop, teacher = Loop(), Network()
     with loop.block(keep=[teacher], job=raftgrid.init(rounds=2, num_shards=2)) as run:

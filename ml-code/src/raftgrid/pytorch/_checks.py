@@ -61,7 +61,7 @@ class Blocks:
 
 
 class WriteCheck:
-    """Warns once about writes to some tensors between `begin` and `end`. They are no error, because
+    """Warns once about writes to some tensors between `begin` and `end`. It doesn't raise, because
     the loop may have restored the old values.
 
     It reads version counters, so it doesn't wait for a GPU. These miss writes through `.data`.
@@ -82,7 +82,7 @@ class WriteCheck:
 
 
 class OtherOptimizers:
-    """Refuses a further optimizer if its state or its parameters would stay in this process."""
+    """Refuses a second optimizer if its state or its parameters would stay in this process."""
 
     def __init__(self, model: Any, optimizer: Any, kept: Sequence[Any]) -> None:
         self._model, self._optimizer, self._kept = model, optimizer, kept

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Dict, List, Optional, Sequence
+from typing import Any, Dict, List, Optional
 
 from ..errors import RaftgridError
 
@@ -11,13 +11,12 @@ class Flags:
     """Makes the flags a part of the shard's state. Otherwise a layer that the loop unfreezes in one
     shard would train too early in the next shard of the same process."""
 
-    def __init__(self, model: Any, kept_modules: Sequence[Any]) -> None:
+    def __init__(self, model: Any) -> None:
         self._model = model
-        roots = [model, *kept_modules]
         self._owners = {
-            "requires_grad": [each for root in roots for each in root.parameters()],
+            "requires_grad": list(model.parameters()),
             # A module of `torch.jit.freeze` has no mode.
-            "training": [each for root in roots for each in root.modules() if hasattr(each, "training")],
+            "training": [each for each in model.modules() if hasattr(each, "training")],
         }
         self._initial = self._read()
         self._at_last_update: Optional[Dict[str, List[bool]]] = None
@@ -27,11 +26,11 @@ class Flags:
 
     def state_dict(self) -> Dict[str, List[bool]]:
         """Omits unchanged flags, because a step without state saves an upload."""
-        changed = {name: values for name, values in self._read().items() if values != self._initial[name]}
-        if not self._model.training:
+        now = self._read()
+        if self._at_last_update and not self._model.training:
             # An evaluation has set these flags, and it may not run in every process.
-            changed.pop("training", None)
-        return changed
+            now["training"] = self._at_last_update["training"]
+        return {name: values for name, values in now.items() if values != self._initial[name]}
 
     def load_state_dict(self, state: Dict[str, List[bool]]) -> None:
         for name, values in {**self._initial, **state}.items():

@@ -151,9 +151,9 @@ class Run(ABC):
     def _all_steps(self, batches: Batches) -> Iterator[Any]:
         # Until the first batch, the script may still load weights or move the model to a device.
         self.job.init_model(self.model, schedule=self._schedule, combine=self._combine, **self._job_settings())
-        self._flags = Flags(self.model, _checks.modules(self._kept))
+        self._flags = Flags(self.model)
         self._write_checks = self._checks_after_update()
-        self._holders = [*self._stateful(), self._flags]
+        self._holders = [*self._stateful(), self._flags, *map(Flags, _checks.modules(self._kept))]
         first_state = copy.deepcopy(self._state())
         for step in self.job.rounds():
             step.load(self.model)
