@@ -1,10 +1,8 @@
 //! Runs the replicas of a cluster as processes: starts, signals and kills them, and reads their
 //! state.
 
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, Context, Result};
@@ -58,23 +56,9 @@ pub struct Cluster {
     state_client: Client,
 }
 
-/// Returns free loopback ports below the range for outgoing connections. Never returns the same
-/// port twice in one process.
+/// Returns free loopback ports that no other cluster gets.
 pub fn free_ports(count: usize) -> Result<Vec<u16>> {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let spread = (std::process::id() % 4_000) as u16 * 4;
-    let mut ports = Vec::new();
-    for _ in 0..18_000u16 {
-        if ports.len() == count {
-            return Ok(ports);
-        }
-        let step = NEXT.fetch_add(1, Ordering::Relaxed) % 18_000;
-        let port = 12_000 + (spread + step) % 18_000;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            ports.push(port);
-        }
-    }
-    bail!("failed to find {count} free ports on 127.0.0.1; `ss -ltn` shows the ports in use")
+    raftgrid_dev_cluster::ports::choose(count).map_err(|failure| anyhow::anyhow!("{failure}"))
 }
 
 /// Returns the path of a built program. It is next to this program or one directory above, since

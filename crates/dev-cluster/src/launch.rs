@@ -121,7 +121,7 @@ pub fn lay_out(directory: &Path, plan: &Plan) -> Result<DevState> {
     plan.check()?;
     let (controld, workerd) = (sibling("controld")?, sibling("workerd")?);
     let nonce = uuid::Uuid::new_v4().as_u64_pair().0;
-    let ports = ports::choose(plan.replicas as usize * 3, nonce)?;
+    let ports = ports::choose(plan.replicas as usize * 3)?;
     let node = |name: String, kind: Kind, program: &Path| Node {
         log: directory.join(format!("{name}.log")),
         name,

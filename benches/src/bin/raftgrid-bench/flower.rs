@@ -94,7 +94,7 @@ fn spawn(python: &Path, script: &str, words: &[String], log: &Path, orders: Stdi
 impl Flower {
     /// Starts a server and `clients` clients.
     pub(crate) fn start(python: &Path, folder: &Path, mib: u64, rounds: u64, clients: usize) -> Result<Self> {
-        let port = ports::choose(1, u64::from(std::process::id()) * 13)?[0];
+        let port = ports::choose(1)?[0];
         let address = format!("127.0.0.1:{port}");
         let words = [address.clone(), mib.to_string(), rounds.to_string(), clients.to_string()];
         let log = folder.join("flower-server.log");

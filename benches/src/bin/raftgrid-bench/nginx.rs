@@ -52,7 +52,7 @@ impl Nginx {
         let version = String::from_utf8_lossy(&version.stderr).trim().to_owned();
         let version = version.rsplit("version: ").next().unwrap_or_default().to_owned();
         fs::create_dir_all(folder).map_err(failed)?;
-        let port = ports::choose(1, u64::from(std::process::id()) * 11)?[0];
+        let port = ports::choose(1)?[0];
         let file = folder.join("nginx.conf");
         let text = configuration(folder, root, port, rustix::process::getuid().is_root());
         fs::write(&file, text).map_err(failed)?;

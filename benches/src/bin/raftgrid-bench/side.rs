@@ -76,7 +76,7 @@ impl Side {
         let version =
             version.map_err(|error| Failure::new(format!("{}: {error}", program.display()), "--etcd FILE"))?;
         let version = String::from_utf8_lossy(&version.stdout).lines().next().unwrap_or_default().to_owned();
-        let ports = ports::choose(6, u64::from(std::process::id()) * 7)?;
+        let ports = ports::choose(6)?;
         let members: Vec<(String, u16, u16)> =
             ports.chunks(2).zip(1..).map(|(pair, at)| (format!("etcd-{at}"), pair[0], pair[1])).collect();
         let list: Vec<String> =

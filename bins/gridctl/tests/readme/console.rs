@@ -311,7 +311,7 @@ fn recover(session: &mut Session) {
 
 /// Returns a Raft address and a client address.
 fn free_addresses() -> [String; 2] {
-    let free = ports::choose(2, u64::from(std::process::id())).expect("two ports are free");
+    let free = ports::choose(2).expect("two ports are free");
     [free[0], free[1]].map(|port| format!("127.0.0.1:{port}"))
 }
 

@@ -63,7 +63,21 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     // Starts compiled programs, calls them as a client, opens their files after a power loss, and
     // uses the checkers of the simulator.
-    ("chaos", &["proto", "rpc", "client", "simulator", "driver", "manifest", "store", "store-rocks", "crashpoint"]),
+    (
+        "chaos",
+        &[
+            "proto",
+            "rpc",
+            "client",
+            "simulator",
+            "driver",
+            "manifest",
+            "store",
+            "store-rocks",
+            "crashpoint",
+            "dev-cluster",
+        ],
+    ),
 ];
 
 /// Programs. They may use every crate of the workspace, but none of the libraries in [`ONLY_HERE`].

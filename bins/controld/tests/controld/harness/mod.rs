@@ -7,10 +7,9 @@ pub mod gradient;
 pub mod trainer;
 
 use std::fs::File;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use raftgrid_client::{Client, ClientConfig};
@@ -25,10 +24,9 @@ const LOG_LINES_SHOWN: usize = 40;
 
 /// Finds a built program of the workspace.
 pub fn program(name: &str) -> PathBuf {
-    let test = std::env::current_exe().expect("a test knows its own path");
-    let folder = test.ancestors().find(|folder| folder.join(name).is_file());
-    let folder = folder.unwrap_or_else(|| panic!("{name} is not built; run `cargo build --release --bins` first"));
-    folder.join(name)
+    let program = Path::new(env!("CARGO_BIN_EXE_controld")).with_file_name(name);
+    assert!(program.is_file(), "{name} is not built; try: make test-rust");
+    program
 }
 
 /// Returns the root of the checkout.
@@ -38,17 +36,9 @@ pub fn checkout() -> PathBuf {
     Path::new(&std::env::var("CARGO_MANIFEST_DIR").expect("cargo runs the tests")).join("../..")
 }
 
-/// Returns a port that is free now. It is below the range from which the system assigns ports.
+/// Returns a port that is free now, and that no other test gets.
 pub fn free_port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let spread = u16::try_from(std::process::id() % 6_000).expect("below 6000") * 2;
-    loop {
-        let step = NEXT.fetch_add(1, Ordering::Relaxed);
-        let port = 12_000 + (spread + step) % 18_000;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
-    }
+    raftgrid_dev_cluster::ports::choose(1).expect("a port is free")[0]
 }
 
 /// Polls `look` until it returns a value.
