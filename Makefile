@@ -6,7 +6,7 @@ SHELL := /bin/sh
 export PATH := $(PATH):$(HOME)/.cargo/bin
 export CARGO_TERM_COLOR ?= auto
 
-# All targets use the release profile and one target directory, so the C++ of gRPC and RocksDB is
+# All targets use the release profile and one build directory, so the C++ of gRPC and RocksDB is
 # compiled only once. If SHARED_TARGET exists, several clones share it.
 SHARED_TARGET := $(HOME)/.cache/raftgrid/target
 ifndef CARGO_TARGET_DIR
@@ -23,9 +23,17 @@ export CXX := $(CXX_COPY)
 endif
 
 BIN := $(CARGO_TARGET_DIR)/release
+# Tests compile our own crates with fewer optimizations (.cargo/tests.toml). Their programs go into a
+# folder of their own, so that users and benchmarks never get them.
+TEST_TARGET := $(CARGO_TARGET_DIR)/tests
+TEST_BIN := $(TEST_TARGET)/release
+TEST_CARGO := CARGO_BUILD_BUILD_DIR='$(CARGO_TARGET_DIR)' CARGO_TARGET_DIR='$(TEST_TARGET)' cargo
+# Another choice of packages would have other features, and compile crates again.
+TEST_FLAGS = --config .cargo/tests.toml --release $(LOCKED) --workspace
 # Tests compare raftgrid with etcd.
 ETCD := $(CARGO_TARGET_DIR)/etcd
-export PATH := $(PATH):$(ETCD)/usr/bin
+NEXTEST := $(CARGO_TARGET_DIR)/nextest
+export PATH := $(PATH):$(ETCD)/usr/bin:$(NEXTEST)/bin
 # Cargo compares only the times of files. So after a build of another clone, it would take that
 # clone's crates for ours: touch our sources to compile them again.
 ifeq ($(CARGO_TARGET_DIR),$(SHARED_TARGET))
@@ -36,12 +44,16 @@ endif
 
 VENV := $(CURDIR)/.venv
 PYTHON := $(VENV)/bin/python
+# The browser's driver and other frameworks have environments of their own, so that `make demo`
+# doesn't install them.
+BROWSER_VENV := $(CURDIR)/.venv-browser
+DOORS_VENV := $(CURDIR)/.venv-doors
 # CI never changes Cargo.lock.
 LOCKED := $(if $(CI),--locked,)
 
 say = @printf '\n== %s\n' '$(1)'
 
-.PHONY: sim-long sim-tasks sim-mutants all proto build test check run fmt lint layers deps venv verify demo bench clean help deny
+.PHONY: sim-long sim-tasks sim-mutants all proto build run fmt deps venv verify demo bench clean help deny
 
 all: build ## The same as build
 
@@ -77,54 +89,104 @@ programs: build
 	$(call say,Compiling the programs of campaigns and benchmarks)
 	cargo build --release $(LOCKED) --bins
 
-fmt: ## Format the Rust code
+fmt: venv ## Format the Rust and Python code
 	cargo fmt --all
+	'$(VENV)/bin/ruff' format
 
-lint: system-deps ## Formatting and clippy, warnings are errors
-	$(call say,Formatting)
-	cargo fmt --all -- --check
-	$(call say,Clippy)
-	cargo clippy --release $(LOCKED) --workspace --all-targets -- -D warnings
+# Three tiers of tests: quick, test and campaigns (docs/explanation/tests.md).
 
-layers: system-deps ## Check that crates depend only on crates that docs/explanation/architecture.md allows
-	$(call say,Layers)
-	cargo test --release $(LOCKED) -p raftgrid-layers
+# Runs targets at the same time, and prints the output of each in one piece.
+together = @$(MAKE) --no-print-directory --jobs --keep-going --output-sync=target $(1)
+REPORTS := $(CURDIR)/target/reports
+PYTEST = -m pytest -q -rs --timeout 600 --junit-xml '$(REPORTS)/$@.xml'
+# Tests with processes often wait, so more of them run than there are processors.
+TEST_THREADS ?= $(shell echo $$((2 * $$(nproc))))
 
-.PHONY: wrapper
-wrapper: system-deps
-	$(call say,The compiler wrapper)
-	@sh scripts/cxx/test.sh
+.PHONY: quick test lint lint-rust lint-python layers nextest compile-tests
+quick: system-deps venv nextest ## Before each commit: formatting, lints, layers, and the tests that start no process
+	$(call together,lint-rust quick-python)
+	$(call say,Rust tests that start no process)
+	RAFTGRID_SEEDS_PERCENT=15 $(TEST_CARGO) nextest run $(TEST_FLAGS) --profile quick
+	@printf '\n== the quick tests passed\n'
 
-check: wrapper lint layers ## Run before each commit: formatting, clippy, layers. CI runs it, too
-
-test: test-deps check venv etcd next programs browser $(CURDIR)/.venv-doors/.made ## Run all tests: check, Python, Rust, real processes, the dashboard, each benchmark once
-	$(call say,Python tests)
-	cd ml-code && '$(PYTHON)' -m pytest --ignore tests/doors
-	$(call say,Rust tests)
-	cargo test --release $(LOCKED) --workspace
-	$(call say,The dashboard in Chromium)
-	$(BROWSER_TESTS)
-	$(call say,Flower and torchft and PyTorch on real processes)
-	$(DOORS_TESTS)
-	$(call say,The state machine with the next cluster version)
-	cargo test --release $(LOCKED) --workspace --features raftgrid-manifest/next-version --test manifest upgrade::
-	$(call say,Fault injection into real processes: a short campaign)
-	'$(BIN)/raftgrid-chaos' --short --seed '$(SEED)'
-	$(call say,Equal models while processes crash at crash points: a short campaign)
-	'$(BIN)/raftgrid-chaos' --short $(BITS)
-	$(call say,A short storm: every shard counts while trainers and workers and leaders fail)
-	'$(BIN)/raftgrid-chaos' --short $(STORM)
-	$(call say,Benchmarks: one run each)
-	cargo bench $(LOCKED) --workspace --bench '*' -- --test
+test: test-deps nextest ## What CI runs: quick, real processes, the browser, other frameworks, short campaigns
+	@rm -rf '$(REPORTS)'
+	$(call together,compile-tests lint-python $(BROWSER_VENV)/.made $(DOORS_VENV)/.made)
+	$(call together,test-rust test-others)
+	@'$(PYTHON)' scripts/slowest.py '$(REPORTS)'/*.xml target/nextest/default/junit.xml
 	@printf '\n== all tests passed\n'
 
-# The browser's driver has an environment of its own, so that `make demo` doesn't install it.
-BROWSER_VENV := $(CURDIR)/.venv-browser
-BROWSER_TESTS = RAFTGRID_BIN='$(BIN)' RAFTGRID_PYTHON='$(PYTHON)' '$(BROWSER_VENV)/bin/python' -B -m pytest -q crates/dashboard/tests
+# The shortest come first. Example: make campaigns PARTS='chaos storm'
+PARTS ?= hostile sim-tasks watches many-tasks sim-long sim-mutants upgrade test-torch frameworks chaos prove-bits storm soak
+.PHONY: campaigns
+campaigns: ## Run all long tests, or continue them; writes docs/reference/campaigns.md (five hours)
+	@MAKE='$(MAKE)' python3 scripts/campaigns.py docs/reference/campaigns.md target/campaigns $(PARTS)
 
-.PHONY: browser
-browser: $(BROWSER_VENV)/.made
-	@sh scripts/system-deps.sh --browser
+lint: lint-rust lint-python ## Formatting, clippy, ruff and mypy; warnings are errors
+
+lint-rust: system-deps
+	$(call say,rustfmt and clippy)
+	cargo fmt --all -- --check
+	$(TEST_CARGO) clippy $(TEST_FLAGS) --all-targets -- -D warnings
+
+lint-python: venv
+	$(call say,ruff and mypy)
+	'$(VENV)/bin/ruff' format --check
+	'$(VENV)/bin/ruff' check
+	cd ml-code && '$(VENV)/bin/mypy'
+
+layers: system-deps ## Check the rules of docs/explanation/architecture.md
+	$(TEST_CARGO) test $(TEST_FLAGS) --test layers
+
+nextest: system-deps
+	@sh scripts/nextest.sh '$(NEXTEST)'
+
+compile-tests: lint-rust etcd
+	@$(MAKE) --no-print-directory test-programs
+
+.PHONY: etcd
+etcd: venv
+	@sh scripts/etcd.sh '$(ETCD)'
+	PROTOC='$(VENV)/bin/python-grpc-tools-protoc' $(TEST_CARGO) build $(LOCKED) --quiet --manifest-path bins/controld/tests/etcd-client/Cargo.toml
+
+.PHONY: test-programs
+# `cargo build` would choose other features than the tests do, and compile crates again.
+test-programs: system-deps venv
+	$(TEST_CARGO) test $(TEST_FLAGS) --no-run --tests --bench '*' --quiet
+	@# Tests start hundreds of interpreters, and tasks don't write bytecode.
+	@'$(PYTHON)' -m compileall -q ml-code/src
+
+.PHONY: test-rust test-others quick-python test-python test-browser test-doors test-benches
+test-rust: test-deps nextest etcd ## Run Rust tests. Example: make test-rust ONLY=etcd_watches
+	$(call say,Rust tests)
+	$(TEST_CARGO) nextest run $(TEST_FLAGS) --test-threads $(TEST_THREADS) $(ONLY)
+
+# One after another, beside the Rust tests.
+test-others:
+	@$(MAKE) --no-print-directory --jobs=1 --keep-going test-doors test-browser test-python test-benches
+
+quick-python: lint-python
+	$(call say,Python tests that start no process)
+	cd ml-code && '$(PYTHON)' $(PYTEST) --ignore tests/doors -m 'not processes'
+
+test-python: venv ## Test the Python package, and the scripts
+	$(call say,Python tests)
+	cd ml-code && '$(PYTHON)' $(PYTEST) --ignore tests/doors
+	'$(PYTHON)' -B -m pytest -q --timeout 600 -p no:cacheprovider scripts
+	@sh scripts/cxx/test.sh
+
+test-browser: test-programs test-deps venv $(BROWSER_VENV)/.made ## Test the dashboard in Chromium; RAFTGRID_SCREENSHOTS=1 also writes docs/images
+	$(call say,The dashboard in Chromium)
+	RAFTGRID_BIN='$(TEST_BIN)' RAFTGRID_PYTHON='$(PYTHON)' '$(BROWSER_VENV)/bin/python' -B $(PYTEST) crates/dashboard/tests
+
+test-doors: test-programs $(DOORS_VENV)/.made ## Test with Flower, torchft and PyTorch on real processes
+	$(call say,Flower and torchft and PyTorch)
+	cd ml-code && RAFTGRID_BIN='$(TEST_BIN)' '$(DOORS_VENV)/bin/python' $(PYTEST) tests/doors
+
+test-benches: system-deps
+	$(call say,Each benchmark once, and the examples in doc comments)
+	$(TEST_CARGO) test $(TEST_FLAGS) --quiet --bench '*' -- --test
+	$(TEST_CARGO) test $(TEST_FLAGS) --quiet --doc
 
 $(BROWSER_VENV)/.made: crates/dashboard/tests/requirements.txt | system-deps
 	$(call say,The driver of the browser into .venv-browser)
@@ -132,44 +194,33 @@ $(BROWSER_VENV)/.made: crates/dashboard/tests/requirements.txt | system-deps
 	'$(BROWSER_VENV)/bin/python' -m pip install --quiet --disable-pip-version-check --requirement '$<'
 	@touch '$@'
 
-.PHONY: test-browser
-test-browser: build venv browser ## Test the dashboard in Chromium; RAFTGRID_SCREENSHOTS=1 also writes docs/images
-	$(BROWSER_TESTS)
-
-# Other frameworks have an environment of their own, too.
-DOORS_VENV := $(CURDIR)/.venv-doors
-DOORS_TESTS = cd ml-code && RAFTGRID_BIN='$(BIN)' '$(DOORS_VENV)/bin/python' -m pytest -rs tests/doors
-
 $(DOORS_VENV)/.made: scripts/venv-doors.sh $(wildcard ml-code/tests/doors/requirements*.txt) | system-deps
 	$(call say,Flower and torchft and PyTorch into .venv-doors)
 	@sh scripts/venv-doors.sh '$(DOORS_VENV)'
 	@touch '$@'
 
-.PHONY: test-doors
-test-doors: build $(DOORS_VENV)/.made ## Test with Flower, torchft and PyTorch on real processes, and run the Flower tutorial
-	$(DOORS_TESTS)
-	RAFTGRID_FLOWER_PYTHON='$(DOORS_VENV)/bin/python' cargo test --release $(LOCKED) --workspace --test readme -- --ignored flower_tutorial
-
-.PHONY: etcd
-etcd: venv
-	@sh scripts/etcd.sh '$(ETCD)'
-	PROTOC='$(VENV)/bin/python-grpc-tools-protoc' cargo build $(LOCKED) --manifest-path bins/controld/tests/etcd-client/Cargo.toml
+.PHONY: frameworks
+frameworks: build $(DOORS_VENV)/.made ## Run the long forms of the tests with Flower, torchft and PyTorch
+	cd ml-code && RAFTGRID_KILLS=100 RAFTGRID_FLOWER_KILLS=20 PYTORCH_MATRIX=1 RAFTGRID_BIN='$(BIN)' '$(DOORS_VENV)/bin/python' -m pytest -rs --timeout 3600 tests/doors
+	RAFTGRID_FLOWER_PYTHON='$(DOORS_VENV)/bin/python' $(TEST_CARGO) test $(TEST_FLAGS) --test readme -- --ignored flower_tutorial
 
 .PHONY: etcd-e2e
 etcd-e2e: build ## Run etcd's own end-to-end tests against controld; needs Go (docs/reference/etcd-api.md)
 	sh scripts/etcd-e2e/run.sh '$(BIN)/controld' '$(CARGO_TARGET_DIR)/etcd-e2e' $(if $(TESTS),'$(TESTS)')
 
+RAFTGRID_TORCH_PYTHON ?= $(DOORS_VENV)/bin/python
 .PHONY: test-torch
-test-torch: build ## Run the tests that need PyTorch: make test-torch RAFTGRID_TORCH_PYTHON=INTERPRETER
-	@test -n '$(RAFTGRID_TORCH_PYTHON)' || { echo 'RAFTGRID_TORCH_PYTHON must name an interpreter with torch, numpy, scikit-learn, grpcio, safetensors and pytest'; exit 2; }
-	cd ml-code && PYTHONPATH=src '$(RAFTGRID_TORCH_PYTHON)' -m pytest tests/test_modules.py tests/test_examples.py
-	RAFTGRID_TORCH_PYTHON='$(RAFTGRID_TORCH_PYTHON)' cargo test --release $(LOCKED) --workspace --test controld --test readme -- --ignored --skip many_tasks:: --skip flower_tutorial
+test-torch: test-programs venv $(DOORS_VENV)/.made ## Run torchrun, the PyTorch tutorial and the examples that need PyTorch
+	cd ml-code && PYTHONPATH=src '$(RAFTGRID_TORCH_PYTHON)' -m pytest -rs tests/test_modules.py tests/test_examples.py
+	RAFTGRID_TORCH_PYTHON='$(RAFTGRID_TORCH_PYTHON)' $(TEST_CARGO) test $(TEST_FLAGS) --test controld --test readme -- --ignored torchrun:: pytorch_tutorial
 
 # The seed determines the faults that raftgrid-chaos injects. Example: make chaos SEED=7
 SEED ?= 1
+# Options of raftgrid-chaos for a small train job.
+LINE = --python '$(PYTHON)' --python-path '$(CURDIR)/ml-code/src' --train '$(CURDIR)/bins/controld/tests/scripts/line.py'
 .PHONY: chaos
 chaos: test-deps next programs venv ## Inject faults into real processes for half an hour (docs/how-to/run-the-campaigns.md)
-	'$(BIN)/raftgrid-chaos' --seed '$(SEED)' --python '$(PYTHON)' --python-path '$(CURDIR)/ml-code/src' --train '$(CURDIR)/bins/controld/tests/scripts/line.py'
+	'$(BIN)/raftgrid-chaos' --seed '$(SEED)' $(LINE)
 
 # Options of raftgrid-chaos for its part `bits`: the training script and its interpreter.
 BITS = --only bits --seed '$(SEED)' --python '$(PYTHON)' --python-path '$(CURDIR)/ml-code/src' --train '$(CURDIR)/ml-code/examples/digits_mlp.py'
@@ -188,7 +239,7 @@ storm: programs venv ## Kill, stall and partition 32 DiLoCo trainers for half an
 
 .PHONY: soak
 soak: programs venv ## Check for two hours that memory, disk space and failover time don't grow (docs/how-to/run-the-campaigns.md)
-	'$(BIN)/raftgrid-chaos' --only soak --seed '$(SEED)' --python '$(PYTHON)' --python-path '$(CURDIR)/ml-code/src' --train '$(CURDIR)/bins/controld/tests/scripts/line.py'
+	'$(BIN)/raftgrid-chaos' --only soak --seed '$(SEED)' $(LINE)
 
 # Selects the same packages as `build`, so that their features are equal and no dependency is
 # compiled again.
@@ -199,6 +250,11 @@ next: system-deps ## Compile controld-next: controld with a synthetic cluster ve
 	rm -f '$(BIN)/controld-next'
 	mv '$(BIN)/controld' '$(BIN)/controld-next'
 	cargo build --release $(LOCKED) --bin controld
+
+.PHONY: upgrade
+upgrade: next programs venv ## Upgrade a cluster to a synthetic next version while it trains
+	$(TEST_CARGO) test $(TEST_FLAGS) --features raftgrid-manifest/next-version --test manifest upgrade::
+	'$(BIN)/raftgrid-chaos' --only upgrade --seed '$(SEED)' $(LINE)
 
 demo: build venv ## Train a model three times while replicas and workers are killed; the results must be equal
 	@'$(BIN)/gridctl' demo --python '$(PYTHON)'
@@ -236,9 +292,8 @@ sim-mutants: system-deps ## Plant known bugs, one at a time; fails if the simula
 	cargo run --release $(LOCKED) -p raftgrid-simulator --features mutants --example mutants
 
 .PHONY: hostile
-hostile: build ## Send a million invalid messages to replicas, without and with TLS (`make test` sends 50,000)
-	RAFTGRID_HOSTILE_MESSAGES=1000000 cargo test --release $(LOCKED) -p raftgrid-driver a_group_under_fire -- --nocapture
-	RAFTGRID_HOSTILE_MESSAGES=1000000 cargo test --release $(LOCKED) -p controld --test controld a_hostile_member -- --nocapture
+hostile: test-programs ## Send a million invalid messages to replicas, without and with TLS (`make test` sends 50,000)
+	RAFTGRID_HOSTILE_MESSAGES=1000000 $(TEST_CARGO) test $(TEST_FLAGS) --tests --quiet -- --nocapture a_group_under_fire a_hostile_member
 
 .PHONY: many-tasks
 many-tasks: build venv ## Kill leaders while a million tasks wait; a running task must survive
@@ -261,4 +316,4 @@ clean: ## Remove build outputs inside the clone, but not a shared target directo
 	find ml-code \( -name __pycache__ -o -name .pytest_cache \) -prune -exec rm -rf {} +
 
 help: ## Show this list
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-10s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-12s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs the Debian packages that the build needs and that are missing. Safe to repeat.
-# usage: system-deps.sh [--tests | --browser | --package | --package-test]
+# usage: system-deps.sh [--tests | --package | --package-test]
 set -eu
 
 missing=
@@ -14,9 +14,11 @@ find /usr/lib "${LIBCLANG_PATH:-/usr/lib}" \( -name 'libclang.so*' -o -name 'lib
 # Debian's python3 has no ensurepip without this package.
 python3 -c 'import ensurepip, venv' >/dev/null 2>&1 || need python3-venv
 # Without these, fault injection skips power cuts, bad disks and partitions by the kernel.
+# Chromium shows the dashboard.
 if [ "${1:-}" = --tests ]; then
   command -v strace >/dev/null 2>&1 || need strace
   command -v ip >/dev/null 2>&1 || need iproute2
+  command -v chromium >/dev/null 2>&1 || need chromium
 fi
 need_packages() {
   for package; do
@@ -24,7 +26,6 @@ need_packages() {
   done
 }
 case ${1:-} in
---browser) command -v chromium >/dev/null 2>&1 || need chromium ;;
 --package) need_packages build-essential debhelper mmdebstrap python3-venv uidmap umoci ;;
 --package-test) need_packages iproute2 lintian mmdebstrap python3-venv umoci ;;
 esac

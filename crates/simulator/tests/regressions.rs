@@ -4,6 +4,8 @@
 //! the feature `mutants`, each plan must detect its planted bug: `cargo test --features mutants
 //! --test regressions`.
 
+mod common;
+
 use raftgrid_simulator::{run_plan, Focus, Options, Plan, Report, Rng};
 
 /// Number of seeds for each plan.
@@ -209,7 +211,7 @@ fn run(case: &TestCase, seed: u64) -> Report {
 #[test]
 fn all_cases_hold_without_planted_bugs() {
     for case in &CASES {
-        for seed in 1..=SEEDS {
+        for seed in 1..=common::scaled(SEEDS) {
             let report = run(case, seed);
             let what = format!("{} (as {} would break it), seed {seed}", case.holds, case.mutant);
             assert_eq!(report.violations, Vec::<String>::new(), "{what}\n{}", report.tail);
@@ -223,7 +225,7 @@ fn all_cases_hold_without_planted_bugs() {
 fn each_case_detects_its_planted_bug() {
     for case in &CASES {
         raftgrid_base::mutant::set(case.mutant);
-        let shown = (1..=SEEDS).find(|seed| !run(case, *seed).violations.is_empty());
+        let shown = (1..=common::scaled(SEEDS)).find(|seed| !run(case, *seed).violations.is_empty());
         println!("{}: seed {shown:?}", case.mutant);
         assert!(shown.is_some(), "{} is not shown where {}", case.mutant, case.holds);
     }

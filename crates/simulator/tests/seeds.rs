@@ -1,25 +1,26 @@
 //! Simulates whole clusters with many seeds. Also repeats seeds that once found a bug, and checks
 //! that equal seeds give equal runs.
 
+mod common;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use raftgrid_simulator::{nodes_of, run, run_many, run_plan, Focus, Many, Options, Plan, Report, Rng};
 
-/// Number of seeds in `make test`. The environment variable `RAFTGRID_SEEDS` overrides it.
-const SEEDS: u64 = 500;
+use crate::common::scaled;
 
-fn seeds() -> u64 {
-    std::env::var("RAFTGRID_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(SEEDS)
-}
+/// Number of seeds in `make test`. `make sim-long` runs 5,000.
+const SEEDS: u64 = 100;
 
 #[test]
 fn no_seed_loses_acknowledged_data_and_all_clusters_converge() {
     let on_failure = |report: &raftgrid_simulator::Report| {
         eprintln!("seed {}: {}", report.seed, report.violations.join("; "));
     };
-    let summary = run_many(Many { first: 1, count: seeds(), nodes: None, tasks: 0, failures_max: 5 }, &on_failure);
+    let summary =
+        run_many(Many { first: 1, count: scaled(SEEDS), nodes: None, tasks: 0, failures_max: 5 }, &on_failure);
     println!("{} runs, {} s of virtual time, {:?}", summary.runs, summary.virtual_us / 1_000_000, summary.counts);
     let failed: Vec<String> = summary
         .failed
@@ -56,7 +57,7 @@ const TASKS: u64 = 4_000;
 
 #[test]
 fn thousands_of_tasks_each_end_once_under_constant_faults() {
-    for seed in [1, 2] {
+    for seed in 1..=scaled(2) {
         let report = run(Options { seed, nodes: 3, tasks: TASKS, sink: None });
         assert_eq!(
             report.violations,

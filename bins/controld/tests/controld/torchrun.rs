@@ -61,7 +61,7 @@ fn a_rendezvous_loses_no_change_when_two_leaders_are_killed() {
     assert_eq!(found.len(), names.len() * ENTRIES);
 }
 
-/// Needs torch. Run it with `make test-torch RAFTGRID_TORCH_PYTHON=FILE`.
+/// Needs torch. Run it with `make test-torch`.
 #[test]
 #[ignore = "needs an interpreter with torch, named by RAFTGRID_TORCH_PYTHON"]
 fn torchrun_completes_although_the_leader_is_killed() {

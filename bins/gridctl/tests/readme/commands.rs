@@ -137,7 +137,7 @@ fn the_commands_of_the_pytorch_tutorial_run() {
 }
 
 #[test]
-#[ignore = "needs flwr and takes a minute; `make test-doors` runs it"]
+#[ignore = "needs flwr and takes a minute; `make frameworks` runs it"]
 fn the_commands_of_the_flower_tutorial_run() {
     let python = std::env::var_os("RAFTGRID_FLOWER_PYTHON").expect("RAFTGRID_FLOWER_PYTHON names a Python with flwr");
     run(&FLOWER, Sandbox::new(python.as_ref()));

@@ -40,12 +40,15 @@ fn a_page_is_bounded_in_bytes() {
     let mut world = World::with_nodes();
     let epochs = world.training(JOB, |train| (train.shards, train.trainers, train.rounds) = (1, 1, 600));
     let long = format!("{{\"loss\":1{}}}", " ".repeat(4_000));
+    // A check after each entry would read all rounds again.
+    world.unchecked = true;
     for round in 0..400 {
         assert_eq!(world.gradient(JOB, round, 0, 0, epochs[0], &format!("g{round}")).outcome, Outcome::OK);
         let mut model = world.next_model(JOB, round);
         model.metrics_json = long.clone();
         world.ok(Kind::commit_model(model));
     }
+    world.check();
     let (first, next) = rounds(&world, 0, 0);
     assert!(first.len() > 200 && first.len() < 300 && next == first.len() as u64, "{} rounds", first.len());
     assert_eq!(rounds(&world, next, 0), ((next..400).collect(), 0));
