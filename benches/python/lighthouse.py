@@ -1,7 +1,7 @@
 """Measures raftgrid's lighthouse beside that of torchft, in turns and with torchft's real client.
 
-    pip install --no-deps torchft==0.2.0
-    python benches/python/lighthouse.py --bin target/release --kills 100 2>lighthouse.log
+pip install --no-deps torchft==0.2.0
+python benches/python/lighthouse.py --bin target/release --kills 100 2>lighthouse.log
 """
 
 import argparse
@@ -42,7 +42,9 @@ def start_original(replicas):
 def report(name, seconds, unit):
     ordered = sorted(seconds)
     p50, p99, longest = (1000 * ordered[math.ceil(share * len(ordered)) - 1] for share in (0.5, 0.99, 1))
-    print(f"{name:24} p50 {p50:7.2f} ms   p99 {p99:7.2f} ms   max {longest:7.2f} ms   {len(ordered)} {unit}", flush=True)
+    print(
+        f"{name:24} p50 {p50:7.2f} ms   p99 {p99:7.2f} ms   max {longest:7.2f} ms   {len(ordered)} {unit}", flush=True
+    )
 
 
 def in_threads(urls, steps):

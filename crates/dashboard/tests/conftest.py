@@ -1,4 +1,5 @@
 """A dev cluster and Debian's Chromium. `make test-browser` sets the variables."""
+
 import json
 import os
 import shutil

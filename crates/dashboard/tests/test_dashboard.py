@@ -1,4 +1,5 @@
 """Drives the dashboard of a real cluster in a real browser."""
+
 import json
 import os
 import re

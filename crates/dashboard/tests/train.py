@@ -1,4 +1,5 @@
 """Learns to separate two clouds of points. Waits before round N while the file GATES/N exists."""
+
 import pathlib
 import sys
 import time

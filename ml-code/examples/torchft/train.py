@@ -1,7 +1,7 @@
 """One replica group of a torchft job, on the CPU. Nothing in it knows raftgrid.
 
-    workerd lighthouse --name example --min-replicas 2 -- python train.py --group 0
-    workerd lighthouse --name example --min-replicas 2 -- python train.py --group 1
+workerd lighthouse --name example --min-replicas 2 -- python train.py --group 0
+workerd lighthouse --name example --min-replicas 2 -- python train.py --group 1
 """
 
 import argparse

@@ -130,13 +130,17 @@ class Call(LeasedTask):
 
     def unknown_function(self, known: List[str]) -> Any:
         """Returns the report of a task whose type has no function."""
-        return self._failed(_exit_code.DATA, f"no function {self.task.task_type!r} is served here, only {', '.join(known)}")
+        return self._failed(
+            _exit_code.DATA, f"no function {self.task.task_type!r} is served here, only {', '.join(known)}"
+        )
 
     def _stopped(self) -> Any:
         if self._stop_reason == "cancelled":
             return self._failed(_exit_code.CANCELLED, "cancelled")
         if self._stop_reason == "timed out":
-            return self._failed(_exit_code.TIMED_OUT, f"ran longer than run_timeout_ms = {self.task.spec.run_timeout_ms}")
+            return self._failed(
+                _exit_code.TIMED_OUT, f"ran longer than run_timeout_ms = {self.task.spec.run_timeout_ms}"
+            )
         return self._failed(_exit_code.TRY_AGAIN, self._stop_reason or "stopped")
 
     def _failed(self, code: int, reason: str) -> Any:

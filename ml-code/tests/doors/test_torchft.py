@@ -49,7 +49,8 @@ def test_no_call_fails_while_the_leader_hangs(grid):
     urls = [grid.endpoint("job", "--min-replicas", 2) for _ in range(2)]
     with Job(urls, allreduce=True) as job:
         job.advance(200)
-        leader = wait_for("a leader", lambda: [it for it in grid.status()["nodes"] if it["state"] == "leader"])[0]["pid"]
+        leaders = wait_for("a leader", lambda: [it for it in grid.status()["nodes"] if it["state"] == "leader"])
+        leader = leaders[0]["pid"]
         os.kill(leader, signal.SIGSTOP)
         try:
             job.advance(20)

@@ -1,4 +1,5 @@
 """Like line.py, but the gradient of shard 1 depends on the process. The audit must detect this."""
+
 import os
 
 import numpy as np

@@ -1,4 +1,5 @@
 """Fits y = 2x + 1 on seeded points. Each gradient depends only on the model, shard and seed."""
+
 import numpy as np
 
 import raftgrid

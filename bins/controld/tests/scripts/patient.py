@@ -1,4 +1,5 @@
 """Like line.py, but no trainer pushes a gradient for one shard until a file exists."""
+
 import pathlib
 import sys
 import time

@@ -1,4 +1,5 @@
 """Raises an error after loading the first model."""
+
 import numpy as np
 
 import raftgrid

@@ -1,4 +1,5 @@
 """Raises after the last round."""
+
 import line
 
 line.main()

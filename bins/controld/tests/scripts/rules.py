@@ -2,6 +2,7 @@
 
 The model must be the same alone and on a cluster.
 """
+
 import sys
 
 import numpy as np

@@ -1,4 +1,5 @@
 """Like line.py, but slow enough to stop the worker in the middle of a shard."""
+
 import pathlib
 import sys
 import time

@@ -1,4 +1,5 @@
 """Like line.py, with one slow shard. Each step must load the model version that it names."""
+
 import sys
 import time
 

@@ -1,4 +1,5 @@
 """Trains a vector of 400 kB, large enough for its artifacts to be erasure-coded. An argument sets another length."""
+
 import sys
 
 import numpy as np
