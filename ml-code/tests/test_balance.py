@@ -81,7 +81,7 @@ def test_reads_go_to_all_members_and_also_to_a_new_one(replicas, keys):
 def test_writes_follow_the_leader(replicas, keys):
     for leader in (3, 2):
         replicas[leader].state.role = "leader"
-        wait_until(lambda: keys.put("k", b"v") == leader)
+        wait_until(lambda leader=leader: keys.put("k", b"v") == leader)
         replicas[leader].state.role = "follower"
 
 

@@ -282,7 +282,6 @@ def test_a_trainer_saves_a_checkpoint_after_its_job_has_ended(cluster, monkeypat
 
 
 def test_concurrent_saves_in_a_cluster_get_different_versions(cluster, monkeypatch):
-    table, store, _ = cluster
     one = checkpoints_of(cluster, monkeypatch)
     two = checkpoints_of(cluster, monkeypatch)
     put = _artifacts.put
@@ -299,7 +298,7 @@ def test_concurrent_saves_in_a_cluster_get_different_versions(cluster, monkeypat
 
 
 def test_a_lost_answer_does_not_save_a_version_twice(cluster, monkeypatch):
-    table, store, replicas = cluster
+    _, store, replicas = cluster
     checkpoints = checkpoints_of(cluster, monkeypatch)
     replicas[0].lost_answers = 1
     assert checkpoints.save({}, 1) == 1 and set(store.names) == {"job/main/checkpoint/1"}

@@ -22,7 +22,7 @@ class RendezvousStateError(RendezvousError):
     pass
 
 
-class RendezvousHandler(ABC):
+class RendezvousHandler:
     pass
 
 

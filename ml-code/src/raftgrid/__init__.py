@@ -75,6 +75,7 @@ def __getattr__(name: str) -> Any:
 
 # Without DataParallel, so that `import *` doesn't need PyTorch.
 __all__ = [
+    "SGD",
     "AccessDenied",
     "Adam",
     "AdamW",
@@ -92,7 +93,6 @@ __all__ = [
     "Outcome",
     "PushResult",
     "RaftgridError",
-    "SGD",
     "Step",
     "TransferError",
     "TrimmedMean",

@@ -15,6 +15,7 @@ import os
 import random
 import time
 from collections import deque
+from functools import partial
 from typing import Any, Callable, Deque, Dict, Iterator, Optional, Tuple, TypeVar
 
 import grpc
@@ -179,7 +180,7 @@ class AgentBackend:
         download = _Download(version, digest)
         while True:
             try:
-                self._call("GetModel", lambda: self._receive(download))
+                self._call("GetModel", partial(self._receive, download))
                 return download.finish()
             except _FileUnavailable as error:
                 _log.debug("models are streamed from now on: %s", error)

@@ -79,7 +79,7 @@ def _sorted(rows: np.ndarray) -> np.ndarray:
     """Sorts each column by the totalOrder of IEEE 754, which has -0 before +0."""
     integer, shift = (np.int32, 31) if rows.dtype == np.float32 else (np.int64, 63)
     mask = np.iinfo(integer).max
-    bits = np.ascontiguousarray(rows).view(integer)
+    bits: np.ndarray = np.ascontiguousarray(rows).view(integer)
     keys = np.sort(bits ^ (bits >> shift & mask), axis=0)
     return (keys ^ (keys >> shift & mask)).view(rows.dtype)
 

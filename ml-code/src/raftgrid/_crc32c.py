@@ -9,7 +9,7 @@ left one is advanced by as many zero bytes as the right lane has, and the two ar
 from __future__ import annotations
 
 from functools import lru_cache
-from typing import Callable, Union
+from typing import Any, Callable, Union
 
 import numpy as np
 
@@ -30,7 +30,7 @@ def _byte_table() -> np.ndarray:
 
 
 @lru_cache(maxsize=None)
-def _byte_list() -> list:
+def _byte_list() -> list[int]:
     return _byte_table().tolist()
 
 
@@ -59,7 +59,7 @@ def _advance(register: np.ndarray, tables: np.ndarray) -> np.ndarray:
 
 
 @lru_cache(maxsize=None)
-def _word_tables() -> tuple:
+def _word_tables() -> tuple[Any, ...]:
     """Returns two tables (uint32[65536]) that advance a checksum by four zero bytes: one for its
     low half, and one for its high half."""
     four = _shift_tables(2)
@@ -111,7 +111,7 @@ def _small(raw: np.ndarray) -> int:
 
 
 @lru_cache(maxsize=None)
-def _lane_tables() -> tuple:
+def _lane_tables() -> tuple[Any, ...]:
     """Returns what each byte at each place adds to the checksum of a lane (uint32[places * 256]),
     where the entries of each place start, and the tables that advance a checksum by one lane."""
     rows = [_byte_table()]

@@ -40,7 +40,7 @@ def platform_fingerprint() -> bytes:
 def _config() -> Dict[str, Any]:
     """Returns how NumPy was built, in the format of version 1.25."""
     try:
-        return dict(np.__config__.show(mode="dicts"))  # type: ignore[attr-defined]
+        return dict(np.__config__.show(mode="dicts"))
     except TypeError:  # older versions only print it
         kept = vars(np.__config__)
         libraries = [
@@ -58,7 +58,7 @@ def _blas(config: Dict[str, Any]) -> Dict[str, str]:
         "core": str(built.get("openblas configuration", "")),
     }
     try:
-        import threadpoolctl  # type: ignore[import-untyped,import-not-found,unused-ignore]
+        import threadpoolctl
     except ImportError:
         return blas
     for library in threadpoolctl.threadpool_info():

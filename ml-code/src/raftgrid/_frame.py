@@ -28,7 +28,7 @@ from .errors import FrameError
 Params = Dict[str, np.ndarray]
 
 _NAMES = {np.dtype(np.float64): "F64", np.dtype(np.float32): "F32"}
-_DTYPES = {"F64": np.dtype("<f8"), "F32": np.dtype("<f4")}
+_DTYPES: Dict[str, np.dtype] = {"F64": np.dtype("<f8"), "F32": np.dtype("<f4")}
 
 
 class _Tensor(NamedTuple):

@@ -73,8 +73,11 @@ class LeasedTask:
     """When the last acknowledged heartbeat was sent, by the worker's clock."""
     is_confirmed: bool = False
     """Whether a heartbeat has renewed the lease. Before that, its age is unknown."""
-    is_over: bool = False
-    """Whether no part of the task runs or will run. The report may still be sent."""
+
+    @property
+    def is_over(self) -> bool:
+        """Whether no part of the task runs or will run. The report may still be sent."""
+        return False
 
     def stop(self, reason: str, grace_s: float) -> None:
         """Asks the task to end, and kills it after the grace period."""

@@ -49,8 +49,9 @@ def server_step(
             params_next[name] = np.asarray(params[name] - combined[name])
         for prefix in (MOMENTUM_PREFIX, FIRST_MOMENT_PREFIX, SECOND_MOMENT_PREFIX):
             if prefix + name in state_next:
-                starts_at_tau = isinstance(optimizer, FedAdam) and prefix == SECOND_MOMENT_PREFIX
-                start = optimizer.tau * optimizer.tau if starts_at_tau else 0.0
+                start = 0.0
+                if isinstance(optimizer, FedAdam) and prefix == SECOND_MOMENT_PREFIX:
+                    start = optimizer.tau * optimizer.tau
                 state_next[prefix + name] = state[prefix + name] if state else np.full_like(params[name], start)
     return params_next, state_next
 

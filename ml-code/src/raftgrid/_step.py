@@ -15,7 +15,7 @@ from ._frame import Params
 from ._reports import metrics_json
 from ._rows import RowReader, RowSpan
 from ._shard_state import Held, ShardState
-from .errors import RaftgridError
+from .errors import FrameError, RaftgridError
 
 if TYPE_CHECKING:
     from .job import Job
@@ -191,7 +191,7 @@ class Step:
         if _trees.is_module(grads):
             contribution = _torch.gradients(grads, self._model())
         elif _trees.is_single(grads):
-            raise _frame.FrameError("step.push got one value: pass a dict of gradients or the module, not the loss")
+            raise FrameError("step.push got one value: pass a dict of gradients or the module, not the loss")
         else:
             contribution = _trees.values(grads)
             untrained = self._job._untrained.intersection(self._model())
@@ -236,7 +236,7 @@ class Step:
             end.update({name: start[name] for name in untrained if name in start})
         wrong = _frame.difference(start, end)
         if wrong is not None:
-            raise _frame.FrameError(f"the parameters after the local steps differ from those before: {wrong}")
+            raise FrameError(f"the parameters after the local steps differ from those before: {wrong}")
         delta: Params = {}
         with np.errstate(all="ignore"):  # a delta that isn't finite is rejected later, with the tensor's name
             for name, array in start.items():

@@ -61,7 +61,8 @@ def pack(value: Any, metadata: Mapping[str, str]) -> bytes:
     head = json.dumps(header, separators=(",", ":")).encode()
     if len(head) > TENSOR_HEADER_BYTES_MAX - 8:
         raise FrameError(
-            f"{len(head)} bytes without the arrays, the limit is {TENSOR_HEADER_BYTES_MAX - 8}; put large data into arrays"
+            f"{len(head)} bytes without the arrays, the limit is {TENSOR_HEADER_BYTES_MAX - 8}; "
+            "put large data into arrays"
         )
     head += b" " * (-len(head) % 8)
     return b"".join(

@@ -73,7 +73,7 @@ class _Callback(TrainerCallback):
         trainer = self._trainer
         optimizer = trainer.optimizer.optimizer  # without the wrapper of Accelerate
         scaler = trainer.accelerator.scaler
-        options = dict(self._options, job=self.job)
+        options = {**self._options, "job": self.job}
         keep = [*options.pop("keep", ()), *([] if scaler is None else [scaler])]
         with self._make_run(optimizer, keep, options) as self.run:
             yield from self.run.batches(loader)

@@ -81,7 +81,7 @@ class _Callback(Callback):
 
     def _batches(self, trainer: Any, source: Any) -> Any:
         scaler = getattr(trainer.precision_plugin, "scaler", None)
-        options = dict(self._options, job=self.job)
+        options = {**self._options, "job": self.job}
         options["keep"] = [
             *options.get("keep", ()),
             *(config.scheduler for config in trainer.lr_scheduler_configs),

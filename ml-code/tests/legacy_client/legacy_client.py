@@ -24,7 +24,7 @@ NODE = "old-1"
 PATIENCE_S = 60.0
 
 
-def wait_for(what: str, look):  # noqa: ANN001, ANN201 - whatever `look` gives
+def wait_for(what: str, look):
     end = time.monotonic() + PATIENCE_S
     while time.monotonic() < end:
         found = look()
@@ -53,7 +53,7 @@ def main() -> None:
 
     threading.Thread(target=send_heartbeats, daemon=True).start()
 
-    def poll(task_type: str):  # noqa: ANN202
+    def poll(task_type: str):
         answer = nodes.PollTask(old.PollTaskRequest(node_id=NODE), timeout=10)
         return answer.task if answer.has_task and answer.task.task_type == task_type else None
 
@@ -63,7 +63,7 @@ def main() -> None:
     def get_model() -> bytes:
         return b"".join(chunk.data for chunk in models.GetModel(api.ModelRequest(), timeout=30))
 
-    def next_model(seen: bytes | None):  # noqa: ANN202
+    def next_model(seen: bytes | None):
         model = get_model()
         return model if model != seen else None
 
@@ -77,7 +77,7 @@ def main() -> None:
 
     model = None
     for number in range(given.rounds):
-        model = wait_for("the next model", lambda: next_model(model))
+        model = wait_for("the next model", lambda seen=model: next_model(seen))
         for shard in range(given.shards):
             if shard > 0:
                 # It loads the model before each shard. The control plane recognizes a retry by

@@ -32,7 +32,7 @@ async def step(method, request):
         outcome = f"revision {response.header.revision} {plain(response)}"
     except rpc.AioRpcError as error:
         outcome = f"{error.code().name} {error.details()}"
-    print(f"{type(request).__name__} {str(plain(request)):.300} -> {outcome}")
+    print(f"{type(request).__name__} {plain(request)!s:.300} -> {outcome}")
 
 
 def put(key, value=b"x", **options):

@@ -34,5 +34,5 @@ class Seeder:
             execute(module)
             module.manual_seed(self._seed)
 
-        spec.loader.exec_module = execute_and_seed
+        spec.loader.exec_module = execute_and_seed  # type: ignore[method-assign]
         return spec

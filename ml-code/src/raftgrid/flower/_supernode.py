@@ -24,7 +24,7 @@ def run_supernode(settings: Settings, node: int) -> None:
     """Answers messages until the ServerApp's task has ended."""
     with ending_on_faults():
         mail = Mail(settings, settings.node_task(node))
-        in_background(end_after_the_server, mail, settings)
+        in_background(end_after_the_server, mail, settings, node)
         client = _Client(settings, node)
         first = _count_replies(mail, node)
         stored: Optional[Payload] = mail.get(reply_key(node, first - 1))["state"] if first else None

@@ -50,4 +50,5 @@ def _group(original: Any, group: Mapping[str, Any]) -> Optional[Optimizer]:
     if isinstance(original, torch.optim.SGD):
         return SGD(lr, group["momentum"], group["nesterov"], decay)
     is_decoupled = isinstance(original, torch.optim.AdamW) or group.get("decoupled_weight_decay")
-    return (AdamW if is_decoupled else Adam)(lr, *group["betas"], group["eps"], decay)
+    beta1, beta2 = group["betas"]
+    return (AdamW if is_decoupled else Adam)(lr, beta1, beta2, group["eps"], decay)
