@@ -1,13 +1,13 @@
 //! KvService: replicated keys. Legacy clients know the service as `Example`, with Add, Get, Stat
 //! and Watch.
 //!
-//! A watch reads the key, sends the value if it is new, waits for a change and reads again. So it
-//! always sends the newest value, but may skip values that are overwritten quickly.
+//! A watch sends the key's value, and then each change in order. It skips only changes that were
+//! deleted from the history before the client read them.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use raftgrid_manifest::{views, watched, Position};
+use raftgrid_manifest::{views, watched, Position, Rows, RowsError};
 use raftgrid_proto::v1::*;
 use raftgrid_replica::ports::CallError;
 use raftgrid_rpc::methods;
@@ -240,27 +240,49 @@ impl Known {
         }
     }
 
-    /// Returns the message for a change that the client doesn't know. `row` is the key's row at
-    /// `position`, when `revision` was the newest one.
-    fn next_message(&mut self, row: Option<KvRow>, position: u64, revision: u64) -> Option<WatchResponse> {
-        let mut message = WatchResponse::new();
-        match row {
-            Some(row) if row.revision > self.revision && row.position > self.position => {
-                *self = Self { revision: row.revision, position: row.position, exists: true };
-                message.set_value(values::as_text(&row));
-                message.set_data(row.value);
-            }
-            // Ignore rows that are older than what the client knows.
-            None if self.exists && position >= self.position && revision >= self.revision => {
-                *self = Self { revision, position, exists: false };
-                message.set_deleted(true);
-            }
-            Some(_) | None => return None,
+    /// Advances to the next change that the client doesn't know, and returns the key's new version
+    /// (`None`: it was deleted). `rows` are those at `position`.
+    fn advance(&mut self, rows: &dyn Rows, position: u64, key: &[u8]) -> Result<Option<Option<KvRow>>, RowsError> {
+        let state = views::kv_state(rows)?;
+        if position < self.position || state.revision < self.revision {
+            // This replica is behind the client.
+            return Ok(None);
         }
-        message.set_current_index(Position::from(self.position).index());
-        message.set_revision(self.revision);
-        Some(message)
+        let newest = views::kv_bytes(rows, key)?;
+        let exists = newest.is_some();
+        let change = match newest {
+            _ if self.revision >= state.swept.max(1) => views::kv_change_after(rows, key, self.revision)?,
+            Some(row) if row.revision > self.revision && row.position > self.position => {
+                Some((row.revision, Some(row)))
+            }
+            None if self.exists => Some((state.revision, None)),
+            Some(_) | None => None,
+        };
+        let Some((revision, row)) = change else {
+            (self.revision, self.exists) = (state.revision, exists);
+            return Ok(None);
+        };
+        let position = match &row {
+            Some(row) => row.position,
+            // A deletion has no position. It must not get one after the key's next version.
+            None if views::kv_change_after(rows, key, revision)?.is_some() => self.position,
+            None => position,
+        };
+        *self = Self { revision, position, exists: row.is_some() };
+        Ok(Some(row))
     }
+}
+
+/// Returns the message for the change that led to `known`. `None`: its value is gone.
+async fn change_message(core: &Arc<Core>, known: Known, row: Option<KvRow>) -> Answer<Option<WatchResponse>> {
+    let mut message = WatchResponse { revision: known.revision, deleted: row.is_none(), ..WatchResponse::default() };
+    message.set_current_index(Position::from(known.position).index());
+    if let Some(mut row) = row {
+        message.set_value(values::as_text(&row));
+        let Some(value) = values::read_value(core, &mut row).await? else { return Ok(None) };
+        message.set_data(value);
+    }
+    Ok(Some(message))
 }
 
 async fn watch_key(core: &Arc<Core>, request: &WatchRequest, sink: &mut Outgoing<WatchResponse>) -> Answer<()> {
@@ -274,16 +296,8 @@ async fn watch_key(core: &Arc<Core>, request: &WatchRequest, sink: &mut Outgoing
     let mut known = Known::from_request(request);
     loop {
         let view = read(core, Consistency::LOCAL).await?;
-        let row = views::kv(&*view.rows, request.get_key())?;
-        let mut out_of_line = row.clone().filter(|row| row.get_artifact_id() != 0);
-        if let Some(mut message) = known.next_message(row, view.position, views::kv_state(&*view.rows)?.revision) {
-            let value = match out_of_line.as_mut().filter(|_| !message.get_deleted()) {
-                Some(row) => values::read_value(core, row).await?,
-                None => Some(message.take_data()),
-            };
-            // Skip a value that is gone: the key has a newer one.
-            if let Some(value) = value {
-                message.set_data(value);
+        while let Some(row) = known.advance(&*view.rows, view.position, request.get_key().as_bytes())? {
+            if let Some(message) = change_message(core, known, row).await? {
                 sink.send(message).await?;
             }
         }
@@ -299,43 +313,78 @@ async fn watch_key(core: &Arc<Core>, request: &WatchRequest, sink: &mut Outgoing
 
 #[cfg(test)]
 mod tests {
+    use raftgrid_manifest::{apply, command, encode_batch, MemRows};
+
     use super::*;
 
-    /// A row that was written in the entry with this index, with half that revision.
-    fn row(index: u64) -> Option<KvRow> {
-        Some(KvRow { revision: index / 2, position: at(index), value: b"v".to_vec(), ..KvRow::default() })
+    #[derive(Clone, Default)]
+    struct Store {
+        rows: MemRows,
+        index: u64,
     }
 
-    fn at(index: u64) -> u64 {
-        Position::new(index, 0).get()
-    }
+    impl Store {
+        fn run(&mut self, kinds: impl IntoIterator<Item = Command_oneof_kind>) {
+            self.index += 1;
+            let payload = encode_batch(1, kinds.into_iter().map(command).collect());
+            let applied = apply(&self.rows, self.index, &[payload]).expect("it applies");
+            self.rows.write(&applied.changes);
+        }
 
-    fn next(known: &mut Known, row: Option<KvRow>, index: u64) -> Option<WatchResponse> {
-        known.next_message(row, at(index), index / 2)
+        /// Applies one entry. Each letter is a new value of the key, and `-` is its deletion.
+        fn entry(&mut self, changes: &str) {
+            self.run(changes.bytes().map(|change| match change {
+                b'-' => Command_oneof_kind::kv_delete(KvDelete { key: "k".into(), ..KvDelete::default() }),
+                _ => Command_oneof_kind::kv_put(KvPut { key: "k".into(), value: vec![change], ..KvPut::default() }),
+            }));
+        }
+
+        /// Returns what a watch sends, in the notation of `entry`.
+        fn changes(&self, known: &mut Known) -> String {
+            let next = || known.advance(&self.rows, Position::new(self.index, 0xffff).get(), b"k").expect("memory");
+            std::iter::from_fn(next).map(|row| row.map_or('-', |row| row.value[0].into())).collect()
+        }
     }
 
     #[test]
-    fn a_watch_sends_each_change_once_and_also_deletions() {
-        let mut known = Known::from_request(&WatchRequest::new());
-        assert!(next(&mut known, None, 4).is_none(), "it never existed");
-        let first = next(&mut known, row(6), 6).expect("a new value");
-        assert_eq!((first.get_current_index(), first.get_revision()), (6, 3));
-        assert!(next(&mut known, row(6), 8).is_none());
-        assert!(next(&mut known, None, 10).expect("deleted").get_deleted());
-        assert!(next(&mut known, None, 12).is_none());
-        assert!(!next(&mut known, row(14), 14).expect("created again").get_deleted());
+    fn a_watch_sends_the_value_and_then_each_change_once() {
+        let (mut store, mut first) = (Store::default(), Known::default());
+        assert_eq!(store.changes(&mut first), "", "it never existed");
+        store.entry("a-");
+        store.entry("bc");
+        let mut second = Known::default();
+        assert_eq!((store.changes(&mut first), store.changes(&mut second)), ("a-bc".into(), "c".into()));
+        store.entry("-d-");
+        assert_eq!((store.changes(&mut first), store.changes(&mut second)), ("-d-".into(), "-d-".into()));
+        assert_eq!(store.changes(&mut first), "");
     }
 
     #[test]
     fn a_resumed_watch_gets_newer_changes_and_ignores_a_replica_that_is_behind() {
+        let (behind, mut store) = (Store::default(), Store::default());
+        store.entry("a");
         for request in [
-            WatchRequest { min_index: 6, ..WatchRequest::default() },
-            WatchRequest { from_revision: 3, ..WatchRequest::default() },
+            WatchRequest { min_index: 1, ..WatchRequest::default() },
+            WatchRequest { from_revision: 2, ..WatchRequest::default() },
         ] {
-            let mut known = Known::from_request(&request);
-            assert!(next(&mut known, row(6), 9).is_none(), "the client has it");
-            assert!(next(&mut known, None, 4).is_none(), "this replica has not applied the key yet");
-            assert!(next(&mut known, None, 9).expect("deleted").get_deleted());
+            let (mut known, mut store) = (Known::from_request(&request), store.clone());
+            assert_eq!(behind.changes(&mut known), "", "this replica has not applied the key yet");
+            assert_eq!(store.changes(&mut known), "", "the client has it");
+            store.entry("b-");
+            assert_eq!(store.changes(&mut known), "b-");
+        }
+    }
+
+    #[test]
+    fn a_watch_that_needs_deleted_history_gets_the_newest_state() {
+        for (later, newest) in [("bc", "c"), ("b-", "-")] {
+            let (mut store, mut known) = (Store::default(), Known::default());
+            store.entry("a");
+            assert_eq!(store.changes(&mut known), "a");
+            store.entry(later);
+            let compact = KvCompact { revision: 4, ..KvCompact::default() };
+            store.run([Command_oneof_kind::kv_compact(compact), Command_oneof_kind::kv_sweep(KvSweep::new())]);
+            assert_eq!(store.changes(&mut known), newest);
         }
     }
 }

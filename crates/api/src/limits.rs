@@ -129,15 +129,8 @@ pub const WATCH_RESPONSE_INTERVAL: Duration = Duration::from_micros(200);
 pub const WATCH_PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Bytes of a transaction of the etcd API without its out-of-line values. Leaves room for their receipts.
 pub const KV_TXN_INLINE_BYTES_MAX: usize = COMMAND_BYTES_MAX / 4 * 3;
-/// Changes of keys, and their bytes, that a watch reads at once.
-pub const EVENTS_READ_MAX: usize = 1_000;
-pub const EVENTS_READ_BYTES_MAX: usize = 1 << 20;
-/// Bytes of the newest changes that all watches share. Their encodings take as much again.
-pub const EVENTS_KEPT_BYTES_MAX: usize = 4 << 20;
 /// Watches on one stream of the etcd API.
 pub const WATCHES_PER_STREAM_MAX: usize = 10_000;
-/// Watches of a stream up to which their keys are told apart. With more, any change wakes the stream.
-pub const WATCHED_APART_MAX: usize = 64;
 /// Longest time between two looks at the store for an idle watch of the etcd API.
 pub const EVENTS_IDLE: Duration = Duration::from_secs(5);
 /// How often an idle watch reports its progress, if it asks for that.

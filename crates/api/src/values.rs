@@ -85,12 +85,9 @@ pub(crate) async fn read_value(core: &Arc<Core>, row: &mut KvRow) -> Answer<Opti
     match fetch(core, row.get_artifact_id()).await {
         Ok(value) => Ok(Some(value)),
         Err(failure) => {
-            // The artifact is deleted with the value, so check whether the key still has it.
+            // The artifact is deleted with the value, so check whether the history still has it.
             let view = read(core, Consistency::LOCAL).await?;
-            match rows::kv_bytes(&*view.rows, row.get_key())? {
-                Some(current) if current.get_artifact_id() == row.get_artifact_id() => Err(failure),
-                Some(_) | None => Ok(None),
-            }
+            rows::kv_version(&*view.rows, row.get_key(), row.revision)?.map_or(Ok(None), |_| Err(failure))
         }
     }
 }

@@ -66,7 +66,7 @@ impl Client {
         )
     }
 
-    /// Passes the newest value of a key to `sink`, and again after each change, until `sink`
+    /// Passes the value of a key to `sink`, and then each change in order, until `sink`
     /// returns false or `time` has passed. Without `time`, the stream timeout applies. If the
     /// connection breaks, the watch continues on another endpoint.
     pub fn kv_watch(

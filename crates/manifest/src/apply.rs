@@ -9,6 +9,7 @@ use raftgrid_proto::v1::{Command, CommandBatch, CommandReply, KvTxn, MetaRow, Ou
 use crate::commands;
 use crate::digest::StateDigest;
 use crate::error::{ApplyError, Fault};
+use crate::feed::Feed;
 use crate::keys;
 use crate::limits::COMMANDS_PER_ENTRY_MAX;
 use crate::machine::Machine;
@@ -27,6 +28,10 @@ use crate::text::encode;
 pub struct Applied {
     /// The new value of each changed row. The caller must write all of them in one batch.
     pub changes: Vec<Change>,
+    /// The changes of each command in turn, for all who follow the state. They are the same
+    /// however commands are packed into entries. The `Meta` row comes last. The digest and the
+    /// saved replies are left out.
+    pub feed: Vec<Change>,
     /// For each payload, the replies to its commands.
     pub replies: Vec<Vec<CommandReply>>,
 }
@@ -46,6 +51,7 @@ fn apply_payloads(rows: &dyn Rows, entry_index: u64, payloads: &[impl AsRef<[u8]
     }
     let rows = &Memo::new(rows);
     let mut entry = Layer::new(rows);
+    let mut feed = Feed::default();
     let mut saved = requests::SavedReplies::default();
     let mut meta = read::meta(rows)?;
     let mut replies = Vec::with_capacity(payloads.len());
@@ -67,7 +73,7 @@ fn apply_payloads(rows: &dyn Rows, entry_index: u64, payloads: &[impl AsRef<[u8]
         for command in batch.get_commands() {
             let next = ordinal + positions_of(command);
             answers.push(if next <= COMMANDS_PER_ENTRY_MAX {
-                execute(&mut entry, &mut meta, &mut saved, Position::new(entry_index, ordinal), command)?
+                execute(&mut entry, &mut feed, &mut meta, &mut saved, Position::new(entry_index, ordinal), command)?
             } else {
                 too_many_commands(entry_index)
             });
@@ -76,7 +82,8 @@ fn apply_payloads(rows: &dyn Rows, entry_index: u64, payloads: &[impl AsRef<[u8]
         replies.push(answers);
     }
     entry.set(Table::Meta, keys::ONLY.to_vec(), Some(encode(&meta)));
-    Ok(Applied { changes: with_digest(rows, entry)?, replies })
+    let changes = with_digest(rows, entry)?;
+    Ok(Applied { feed: feed.finish(&changes), changes, replies })
 }
 
 /// Returns how many positions a command takes. The second one is the id of an inline state. The
@@ -99,6 +106,7 @@ fn too_many_commands(entry_index: u64) -> CommandReply {
 
 fn execute(
     entry: &mut Layer<'_>,
+    feed: &mut Feed,
     meta: &mut MetaRow,
     saved: &mut requests::SavedReplies,
     position: Position,
@@ -133,6 +141,7 @@ fn execute(
             let Machine { rows, meta: after, .. } = machine;
             *meta = after;
             let changes = rows.into_changes();
+            feed.add(entry, &changes)?;
             entry.absorb(changes);
             reply
         }

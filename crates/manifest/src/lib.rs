@@ -19,6 +19,7 @@ mod commands;
 mod digest;
 mod disk_space;
 mod error;
+mod feed;
 pub mod force_new_cluster;
 mod invariants;
 pub mod keys;

@@ -40,16 +40,13 @@ pub fn touches(watched: &Watched, changes: &[Change]) -> bool {
 /// Returns whether an entry changed keys, and nothing else that a controller follows.
 pub fn changes_only_keys(changes: &[Change]) -> bool {
     use Table::*;
-    let of_keys = |change: &Change| {
-        matches!(change.table, Kv | KvOld | KvEvent | KvByJob | KvByLease | KvState)
-            || matches!(change.table, Meta | Digest | Request | RequestByAge)
-    };
+    let of_keys = |change: &Change| matches!(change.table, Kv | KvOld | KvEvent | KvByJob | KvByLease | KvState | Meta);
     changes.iter().all(of_keys) && changes.iter().any(|change| change.table == Kv)
 }
 
 /// Returns the revision of the keys after the changes of an entry, or `None` if the entry doesn't concern keys.
 pub fn kv_revision(changes: &[Change]) -> Option<u64> {
-    let row = changes.iter().find(|change| change.table == Table::KvState)?.value.as_ref()?;
+    let row = changes.iter().rfind(|change| change.table == Table::KvState)?.value.as_ref()?;
     KvStateRow::parse_from_bytes(row).ok().map(|state| state.revision)
 }
 
@@ -75,7 +72,7 @@ mod tests {
         let payload = encode_batch(1, vec![command(kind)]);
         let applied = apply(rows, index, &[payload]).expect("it applies");
         rows.write(&applied.changes);
-        applied.changes
+        applied.feed
     }
 
     #[test]

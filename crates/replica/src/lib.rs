@@ -14,6 +14,7 @@
 //! | how a committed entry is applied | `log/state_machine.rs` |
 //! | how a linearizable read works | `log/reads.rs` |
 //! | how the parts learn of changes | `log/change_feed.rs` |
+//! | which changes of keys a watch gets | `log/watch_set.rs` |
 //! | what the leader does | `leader/control_loop.rs` |
 //! | how bytes are stored and repaired | `artifacts/store.rs`, `artifacts/scrubber.rs` |
 //! | what happens to a gradient | `training/gradients.rs`, `training/aggregate.rs` |
@@ -53,7 +54,9 @@ pub use log::disk_monitor::DiskGauge;
 pub use log::peer_versions::{PeerVersions, VersionGuard};
 pub use log::proposals::Proposals;
 pub use log::quota::ArtifactSettings;
+pub use log::recent_events::{EventLimits, RecentEvents, SharedEvent};
 pub use log::state_machine::describe_panic;
+pub use log::watch_set::{Delivery, Pass, Watch, WatchSet};
 pub use pool::PoolJob;
 pub use server::cluster::ReplicaCluster;
 pub use server::replica::{Replica, ReplicaConfig, StartError};

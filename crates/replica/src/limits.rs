@@ -12,6 +12,16 @@ pub const UNREAD_ENTRIES_MAX: u64 = 200;
 /// Longest time until the control loop learns of an entry that changed only keys.
 pub const KEY_CHANGES_DELAY_MS: u64 = 50;
 
+// Watches of keys.
+
+/// Changes of keys, and their bytes, that a watch reads at once.
+pub const EVENTS_READ_MAX: usize = 1_000;
+pub const EVENTS_READ_BYTES_MAX: usize = 1 << 20;
+/// Bytes of the newest changes that all watches share. Their encodings take as much again.
+pub const EVENTS_KEPT_BYTES_MAX: usize = 4 << 20;
+/// Watches of a stream up to which their keys are told apart. With more, any change wakes the stream.
+pub const WATCHED_APART_MAX: usize = 64;
+
 // Proposals and membership.
 
 /// How long the replica waits for the outcome of its own proposals.

@@ -16,6 +16,7 @@ use raftgrid_replica::Replica;
 use crate::digest::sha256;
 use crate::executor::Work;
 use crate::kv::queries::{self, KvAnswer, KvQuery};
+use crate::node::LiveProcess;
 use crate::ports::download_all;
 
 /// Chunk size of an upload. It is small so that the few bytes uploaded here take several chunks.
@@ -155,10 +156,10 @@ fn push_answer(answers: &Answers, caller: Caller, number: u64, response: Respons
     answers.lock().push((caller, number, response));
 }
 
-/// Serves a call on `replica`. The answer appears in `answers` later, or never. If this returns
+/// Serves a call on a replica. The answer appears in its `answers` later, or never. If this returns
 /// work, the work blocks on other replicas, and the caller must run it as a job.
-pub fn serve(replica: &Arc<Replica>, answers: &Answers, caller: Caller, number: u64, request: Request) -> Option<Work> {
-    let answers = Arc::clone(answers);
+pub fn serve(live: &LiveProcess, caller: Caller, number: u64, request: Request) -> Option<Work> {
+    let (replica, answers) = (&live.stepped.replica, Arc::clone(&live.answers));
     match request {
         Request::Command(command) => replica.propose(
             vec![*command],
@@ -194,7 +195,7 @@ pub fn serve(replica: &Arc<Replica>, answers: &Answers, caller: Caller, number: 
         }
         Request::Kv(query) => {
             let done = move |answer| push_answer(&answers, caller, number, Response::Kv(answer));
-            queries::serve(replica, query, Box::new(done));
+            queries::serve(replica, &live.recent_events, query, Box::new(done));
         }
         Request::Model(query) => {
             let replica = Arc::clone(replica);

@@ -78,6 +78,8 @@ pub const MUTANTS: &[Mutant] = &[
     mutant("last_compare_decides", "only the last comparison of a transaction counts"),
     mutant("kv_renewal_forgotten", "the leader confirms the renewal of a lease of keys, but keeps the old end"),
     mutant("kv_watch_skips_rest", "a watch skips the changes that didn't fit into an answer"),
+    mutant("watch_sees_last_row", "watches miss a key that one entry creates and deletes"),
+    mutant("lease_timer_sees_last_row", "a lease keeps the timer of an old lease with the same id"),
     mutant("revoked_tokens_write", "the state machine accepts a command with a revoked token"),
 ];
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use raftgrid_driver::{LogStore, Message};
 use raftgrid_replica::ports::{CallError, Callback};
 use raftgrid_replica::ArtifactSettings;
-use raftgrid_replica::{RecycleLimits, ReplicaConfig, SteppedReplica};
+use raftgrid_replica::{RecentEvents, RecycleLimits, ReplicaConfig, SteppedReplica};
 use raftgrid_store::{BootMode, LogReaderImpl, PeerStores, SnapshotStore, Store};
 use slog::Logger;
 
@@ -69,6 +69,8 @@ pub struct LiveProcess {
     pub peer_replies: Outbox<PeerReply>,
     /// Answers to clients and workers that the network hasn't collected yet.
     pub answers: Answers,
+    /// Shared by its watches of keys.
+    pub recent_events: Arc<RecentEvents>,
     pub snapshot_store: SnapshotStore<SimDisk>,
     /// Which store each peer uses.
     pub peer_stores: PeerStores<SimDisk>,
@@ -191,6 +193,7 @@ impl ReplicaMachine {
             peer_calls_sent: 0,
             peer_replies: Outbox::default(),
             answers: Answers::default(),
+            recent_events: Arc::new(RecentEvents::new(crate::kv::watches::EVENT_LIMITS)),
             snapshot_store,
             peer_stores,
             store_uuid,

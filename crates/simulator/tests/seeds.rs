@@ -153,6 +153,8 @@ fn keys_leases_and_watches_survive_faults() {
         "kv txn succeeded",
         "kv txn failed",
         "kv txn without its lease",
+        "kv txns packed",
+        "kv lease id reused",
         "kv range",
         "kv range compacted",
         "kv lease renewed",

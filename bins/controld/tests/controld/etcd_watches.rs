@@ -4,13 +4,15 @@ use std::ops::Range;
 use std::time::Duration;
 
 use futures::executor::block_on;
+use futures::future::join;
 use futures::{SinkExt, TryStreamExt};
 use raftgrid_controllers::limits::KV_SWEEP_DELAY_MS;
 use raftgrid_proto::etcd::*;
+use raftgrid_rpc::answer::ask;
 use raftgrid_rpc::grpcio::{
     self, CallOption, Client as Stub, ClientDuplexReceiver, ClientDuplexSender, RpcStatusCode, WriteFlags,
 };
-use raftgrid_rpc::methods::{ETCD_COMPACT, ETCD_RANGE, ETCD_TXN, ETCD_WATCH};
+use raftgrid_rpc::methods::{ETCD_COMPACT, ETCD_DELETE_RANGE, ETCD_PUT, ETCD_RANGE, ETCD_TXN, ETCD_WATCH};
 
 use crate::etcd::{call, put, restart_leader, retried};
 use crate::harness::{wait_for, Cluster, PATIENCE};
@@ -148,6 +150,38 @@ fn events_come_once_and_in_order_across_reconnects_kills_and_compactions() {
     }
     println!("{events} events on {streams} streams");
     assert!(streams > wanted / 1_000);
+}
+
+/// Calls that arrive together share a log entry. So some entries create the key and delete it again.
+#[test]
+fn a_live_watch_gets_every_event_of_a_busy_key() {
+    let cluster = Cluster::start(1, &["--bootstrap"]);
+    let clients = cluster.stubs();
+    let mut watch = Watch::open(&clients[0], FIRST).expect("the replica runs");
+    let delete = DeleteRangeRequest { key: key(0).into_bytes(), ..DeleteRangeRequest::default() };
+    std::thread::scope(|scope| {
+        let reader = scope.spawn(|| {
+            let mut next = FIRST;
+            loop {
+                for event in watch.receive().expect("the stream is open").get_events() {
+                    assert_eq!(event.get_kv().mod_revision, next, "each revision changes the key");
+                    next += 1;
+                    if event.get_kv().value == b"last" {
+                        return;
+                    }
+                }
+            }
+        });
+        for _ in 0..200 {
+            let option = || CallOption::default().timeout(PATIENCE);
+            let put = ask(&clients[0], &ETCD_PUT.method, &put(&key(0), "", 0), option()).expect("a call");
+            let deletion = ask(&clients[0], &ETCD_DELETE_RANGE.method, &delete, option()).expect("a call");
+            let (put, deletion) = block_on(join(put, deletion));
+            assert!(put.is_ok() && deletion.is_ok(), "{put:?} {deletion:?}");
+        }
+        retried(&clients, &ETCD_PUT, &put(&key(0), "last", 0));
+        reader.join().expect("the watch got every event");
+    });
 }
 
 #[test]

@@ -13,7 +13,6 @@ mod lease;
 mod lock;
 mod maintenance;
 mod pacer;
-mod recent_events;
 mod snapshot;
 pub(crate) mod state;
 mod waiting;

@@ -4,8 +4,9 @@ use std::sync::atomic::AtomicU64;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use raftgrid_replica::RecentEvents;
+
 use super::pacer::Pacer;
-use super::recent_events::RecentEvents;
 use crate::limits;
 use crate::pool::{Gate, Pool};
 

@@ -4,7 +4,6 @@
 //! from the tables. So a slow client delays no write. If it falls behind so far that the history was
 //! deleted, its watch ends and says so.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,16 +14,15 @@ use futures::StreamExt;
 use grpcio::{DuplexSink, RequestStream, RpcStatusCode};
 use protobuf::Message;
 use raftgrid_manifest::views::{self, KvEvent};
-use raftgrid_manifest::watched::{kv_changes, Watched};
 use raftgrid_proto::etcd::*;
 use raftgrid_proto::v1::{Consistency, KvStateRow};
-use raftgrid_replica::ports::ReadView;
+use raftgrid_replica::ports::{ReadView, Woken};
+use raftgrid_replica::{Delivery, Pass, SharedEvent, Watch, WatchSet};
 use raftgrid_rpc::methods;
 
 use super::answers::{header, refuse, try_again, COMPACTED, NO_LEADER};
 use super::calls::read_local;
 use super::kv::complete;
-use super::recent_events::SharedEvent;
 use crate::access::{authorize, Method};
 use crate::calls::{read, sleep, wait_for_change};
 use crate::context::{Context, Core};
@@ -46,25 +44,12 @@ const NO_WATCH: i64 = -1;
 const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
 const TOO_MANY: &str = super::answers::TOO_MANY_REQUESTS.1;
 
-struct Watch {
-    from: Vec<u8>,
-    /// The first key after the range. Empty: the end.
-    to: Vec<u8>,
-    /// All changes below this revision were sent.
-    next: u64,
-    puts: bool,
-    deletions: bool,
+/// How the changes of a watch are sent.
+struct Format {
     prev_kv: bool,
     fragment: bool,
     progress_notify: bool,
     sent: Instant,
-}
-
-impl Watch {
-    fn wants(&self, event: &KvEvent) -> bool {
-        let within = self.from <= event.key && (self.to.is_empty() || event.key < self.to);
-        within && event.revision >= self.next && if event.row.is_some() { self.puts } else { self.deletions }
-    }
 }
 
 async fn watch(
@@ -83,7 +68,7 @@ async fn watch(
         context: context.clone(),
         requests: requests.fuse(),
         sink,
-        watches: BTreeMap::new(),
+        set: WatchSet::default(),
         next_id: 0,
         responses: 0,
     };
@@ -100,7 +85,7 @@ struct Stream {
     context: Context,
     requests: Fuse<RequestStream<WatchRequest>>,
     sink: Sink,
-    watches: BTreeMap<i64, Watch>,
+    set: WatchSet<Format>,
     next_id: i64,
     /// Responses with events that the pacer has not counted yet.
     responses: u32,
@@ -130,7 +115,7 @@ impl Stream {
     /// Waits for a request, or until there may be changes to send. `up_to_date_at` is the position up to
     /// which all changes were sent, or `None` if a watch is behind.
     async fn wait(&mut self, up_to_date_at: Option<u64>) -> Answer<Option<WatchRequest>> {
-        let (core, watched) = (self.core.clone(), self.watched());
+        let (core, watched) = (self.core.clone(), self.set.watched());
         let pause = core.etcd.pacer.pause(Instant::now(), std::mem::take(&mut self.responses));
         let change = async move {
             // A stream that is behind lets other calls run, even if it has found nothing to send.
@@ -138,15 +123,15 @@ impl Stream {
                 sleep(&core, pause).await;
             }
             match up_to_date_at {
-                Some(at) => wait_for_change(&core, at, Some(watched), limits::EVENTS_IDLE).await.unchanged_revision,
-                None => 0,
+                Some(at) => wait_for_change(&core, at, Some(watched), limits::EVENTS_IDLE).await,
+                None => Woken::default(),
             }
         };
-        let unchanged_revision = match select(pin!(self.next_request()), pin!(change)).await {
+        let woken = match select(pin!(self.next_request()), pin!(change)).await {
             Either::Left((request, _)) => return request.map(Some),
-            Either::Right((revision, _)) => revision,
+            Either::Right((woken, _)) => woken,
         };
-        self.skip_to(unchanged_revision);
+        self.set.skip_unchanged(woken);
         Ok(None)
     }
 
@@ -155,23 +140,6 @@ impl Stream {
         match self.requests.next().await {
             Some(request) => request.map_err(|error| invalid("request", error)),
             None => Err(self.sink.closed().await),
-        }
-    }
-
-    /// The rows whose changes concern the watches of this stream.
-    fn watched(&self) -> Watched {
-        match self.watches.len() {
-            0..=limits::WATCHED_APART_MAX => {
-                self.watches.values().flat_map(|watch| kv_changes(&watch.from, &watch.to)).collect()
-            }
-            _ => kv_changes(&[], &[]),
-        }
-    }
-
-    /// Nothing that the watches want has changed up to this revision.
-    fn skip_to(&mut self, revision: u64) {
-        for watch in self.watches.values_mut() {
-            watch.next = watch.next.max(revision + 1);
         }
     }
 
@@ -187,7 +155,7 @@ impl Stream {
                 match allowed.and_then(|()| self.create(create, revision)) {
                     Ok(id) => {
                         response.watch_id = id;
-                        old = Some(id).filter(|id| self.watches[id].next < state.compacted);
+                        old = Some(id).filter(|id| self.set.watches[id].begins_before_history(&state));
                     }
                     Err(why) => {
                         (response.watch_id, response.canceled) = (NO_WATCH, true);
@@ -196,7 +164,7 @@ impl Stream {
                 }
             }
             Some(WatchRequest_oneof_request_union::cancel_request(cancel)) => {
-                if self.watches.remove(&cancel.watch_id).is_none() {
+                if self.set.watches.remove(&cancel.watch_id).is_none() {
                     return Ok(());
                 }
                 (response.watch_id, response.canceled) = (cancel.watch_id, true);
@@ -207,7 +175,7 @@ impl Stream {
                     sleep(&self.core, Duration::ZERO).await;
                 }
                 // A watch from another replica may be ahead of this one, and must not be sent back.
-                if self.watches.values().any(|watch| watch.next > revision + 1) {
+                if self.set.watches.values().any(|watch| watch.next > revision + 1) {
                     return Ok(());
                 }
                 response.watch_id = NO_WATCH;
@@ -223,7 +191,7 @@ impl Stream {
 
     /// Ends a watch that needs changes which were deleted.
     async fn end_compacted(&mut self, id: i64, state: &KvStateRow) -> Answer<()> {
-        self.watches.remove(&id);
+        self.set.watches.remove(&id);
         let mut response = WatchResponse { watch_id: id, canceled: true, ..WatchResponse::default() };
         response.compact_revision = state.compacted as i64;
         response.set_header(header(&self.core, state.revision));
@@ -241,18 +209,20 @@ impl Stream {
         if !to.is_empty() && from >= to {
             return Err("mvcc: watcher range is empty");
         }
-        if self.watches.len() >= limits::WATCHES_PER_STREAM_MAX {
+        if self.set.watches.len() >= limits::WATCHES_PER_STREAM_MAX {
             return Err(TOO_MANY);
         }
         let id = match create.watch_id {
             0 => {
-                while self.watches.contains_key(&self.next_id) {
+                while self.set.watches.contains_key(&self.next_id) {
                     self.next_id += 1;
                 }
                 self.next_id += 1;
                 self.next_id - 1
             }
-            id if self.watches.contains_key(&id) => return Err("mvcc: duplicate watch ID provided on the WatchStream"),
+            id if self.set.watches.contains_key(&id) => {
+                return Err("mvcc: duplicate watch ID provided on the WatchStream")
+            }
             id => id,
         };
         let next = match u64::try_from(create.start_revision) {
@@ -266,42 +236,28 @@ impl Stream {
             next,
             puts: !create.filters.contains(&WatchCreateRequest_FilterType::NOPUT),
             deletions: !create.filters.contains(&WatchCreateRequest_FilterType::NODELETE),
-            prev_kv: create.prev_kv,
-            fragment: create.fragment,
-            progress_notify: create.progress_notify,
-            sent: Instant::now(),
+            data: Format {
+                prev_kv: create.prev_kv,
+                fragment: create.fragment,
+                progress_notify: create.progress_notify,
+                sent: Instant::now(),
+            },
         };
-        self.watches.insert(id, watch);
+        self.set.watches.insert(id, watch);
         Ok(id)
     }
 
     /// Sends the next changes to each watch. Returns whether that was all.
     async fn send_changes(&mut self, view: &ReadView) -> Answer<bool> {
-        let state = views::kv_state(&*view.rows)?;
-        // Changes between `swept` and `compacted` are still there for running watches.
-        let late: Vec<i64> =
-            self.watches.iter().filter(|(_, watch)| watch.next < state.swept).map(|(id, _)| *id).collect();
-        for id in late {
-            self.end_compacted(id, &state).await?;
-        }
-        // Watches that need the same changes read them together.
-        let mut groups: BTreeMap<u64, Vec<i64>> = BTreeMap::new();
-        for (id, watch) in self.watches.iter().filter(|(_, watch)| watch.next <= state.revision) {
-            groups.entry(watch.next).or_default().push(*id);
-        }
-        let mut complete = true;
-        for (from, ids) in groups {
-            let (events, next) = self.core.etcd.recent_events.read(&*view.rows, state.revision, from)?;
-            complete &= next > state.revision;
-            for id in ids {
-                self.send_events(id, &events, view, state.revision).await?;
-                if let Some(watch) = self.watches.get_mut(&id) {
-                    watch.next = next;
-                }
+        let mut pass = Pass::new(&self.set, &*view.rows)?;
+        while let Some((id, delivery)) = pass.advance(&mut self.set, &*view.rows, &self.core.etcd.recent_events)? {
+            match delivery {
+                Delivery::Events(events) => self.send_events(id, &events, view, pass.state.revision).await?,
+                Delivery::Compacted => self.end_compacted(id, &pass.state).await?,
             }
         }
-        self.report_progress(state.revision).await?;
-        Ok(complete)
+        self.report_progress(pass.state.revision).await?;
+        Ok(pass.is_complete())
     }
 
     async fn send_events(
@@ -311,14 +267,14 @@ impl Stream {
         view: &ReadView,
         revision: u64,
     ) -> Answer<()> {
-        let Some(watch) = self.watches.get_mut(&id) else { return Ok(()) };
+        let Some(Watch { data: watch, .. }) = self.set.watches.get_mut(&id) else { return Ok(()) };
         let new = || WatchResponse {
             header: Some(header(&self.core, revision)).into(),
             watch_id: id,
             ..WatchResponse::default()
         };
         let (mut response, mut bytes, mut last) = (new(), 0, 0);
-        for shared in events.iter().filter(|shared| watch.wants(&shared.change)) {
+        for shared in events {
             let (event, message) = (&shared.change, encode(&self.core, view, shared, watch.prev_kv).await?);
             let size = message.len();
             // Only clients that accept fragments get the changes of one revision in several parts.
@@ -341,9 +297,9 @@ impl Stream {
     /// Tells idle watches that want it up to which revision they have everything.
     async fn report_progress(&mut self, revision: u64) -> Answer<()> {
         let interval = self.core.etcd.progress_interval;
-        for (id, watch) in &mut self.watches {
-            if watch.progress_notify && watch.next == revision + 1 && watch.sent.elapsed() >= interval {
-                watch.sent = Instant::now();
+        for (id, watch) in &mut self.set.watches {
+            if watch.data.progress_notify && watch.next == revision + 1 && watch.data.sent.elapsed() >= interval {
+                watch.data.sent = Instant::now();
                 let mut response = WatchResponse { watch_id: *id, ..WatchResponse::default() };
                 response.set_header(header(&self.core, revision));
                 self.sink.feed(response).await?;

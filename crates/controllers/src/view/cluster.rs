@@ -339,7 +339,7 @@ impl View {
 
     fn apply_round(&mut self, job: u64, value: Option<&[u8]>) -> Result<Touched, RowsError> {
         let Some(row) = decode::<RoundRow>(value)? else { return Ok(Touched::Job(job)) };
-        // Changes of one log entry are ordered by (table, key), so the job's row came first. If the
+        // Changes of one command are ordered by (table, key), so the job's row came first. If the
         // job is missing here, it has ended.
         let Some(view) = self.jobs.get_mut(&job) else { return Ok(Touched::Nothing) };
         view.put_round(row);

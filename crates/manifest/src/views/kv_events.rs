@@ -72,3 +72,24 @@ pub fn kv_version(rows: &dyn Rows, key: &[u8], revision: u64) -> Result<Option<K
         _ => read::kv_old(rows, key, revision),
     }
 }
+
+/// Returns the first change of one key after `revision`, as its revision and the new version (`None`:
+/// a deletion). The history from `revision` on must not be deleted.
+pub fn kv_change_after(rows: &dyn Rows, key: &[u8], revision: u64) -> Result<Option<(u64, Option<KvRow>)>, RowsError> {
+    let after = keys::kv_old(key, revision.saturating_add(1));
+    let (mut before, mut later) = (None, None);
+    let take = |found: &mut Option<Result<KvRow, RowsError>>, value: &[u8]| {
+        *found = Some(read::decode(Table::KvOld, value));
+        false
+    };
+    rows.scan_back(Table::KvOld, &keys::kv_old(key, 0), &after, &mut |_, value| take(&mut before, value))?;
+    if let Some(known) = before.transpose()?.filter(|row| row.replaced > revision) {
+        return Ok(Some((known.replaced, kv_version(rows, key, known.replaced)?)));
+    }
+    rows.scan(Table::KvOld, &after, &keys::kv_old(key, u64::MAX), &mut |_, value| take(&mut later, value))?;
+    let next = match later {
+        Some(row) => Some(row?),
+        None => read::kv(rows, key)?.filter(|row| row.revision > revision),
+    };
+    Ok(next.map(|row| (row.revision, Some(row))))
+}

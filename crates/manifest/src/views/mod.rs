@@ -42,7 +42,7 @@ pub use jobs::{
     next_elements, previous_contribution, round_of, shown_tasks, JobPage,
 };
 pub use kv::{kv, kv_bytes, kv_lease, kv_leases, kv_of_lease, kv_rows, kv_state, list_kv, KvPage};
-pub use kv_events::{kv_events, kv_version, KvEvent};
+pub use kv_events::{kv_change_after, kv_events, kv_version, KvEvent};
 pub(crate) use kv_range::bounds;
 pub use kv_range::{key_value, kv_hash, kv_range, KvBudget, KvRange, KvRangeError};
 pub use nodes::{get_node, list_nodes, node_row, node_rows, NodePage};

@@ -9,6 +9,7 @@ mod common;
 mod dags;
 mod data_rows;
 mod dependencies;
+mod feed;
 mod group_quotas;
 mod groups;
 mod history;

@@ -574,6 +574,22 @@ proptest! {
         run(&steps);
     }
 
+    /// A reader that follows the feed has the same rows as the tables.
+    #[test]
+    fn the_feed_leads_to_the_rows_however_commands_are_packed(
+        steps in prop::collection::vec(step_with_groups(), 1..80),
+        packed in 1..6_usize,
+    ) {
+        use raftgrid_manifest::Table::{Digest, Request, RequestByAge};
+        let (mut tables, mut reader) = (MemRows::default(), MemRows::default());
+        for (index, entries) in (2..).zip(run(&steps).world.log.chunks(packed)) {
+            let applied = raftgrid_manifest::apply(&tables, index, &entries.concat()).expect("the entry applies");
+            tables.write(&applied.changes);
+            reader.write(&applied.feed);
+        }
+        prop_assert!(tables.iter().filter(|(table, ..)| ![Digest, Request, RequestByAge].contains(table)).eq(reader.iter()));
+    }
+
     #[test]
     fn a_replay_and_a_snapshot_with_the_tail_give_the_same_rows_and_digest(
         steps in prop::collection::vec(step_with_groups(), 1..80),

@@ -24,7 +24,7 @@ use crate::timer::{Timer, TimerId};
 pub(crate) struct Event {
     /// Position of the entry's last command.
     pub position: u64,
-    /// The final value of each changed row.
+    /// The changes of each command in turn. A row can appear several times.
     pub changes: Arc<Vec<Change>>,
 }
 

@@ -111,7 +111,7 @@ impl<D: Disk> StateMachine for TableStateMachine<D> {
             }
             reach(Point::StateWritten);
             self.observe_meta(&applied.changes);
-            self.change_feed.publish(end_of_entry(entry.index), applied.changes);
+            self.change_feed.publish(end_of_entry(entry.index), applied.feed);
             replies.push(applied.replies.iter().map(|it| Bytes::from(encode_replies(it))).collect());
         }
         replies

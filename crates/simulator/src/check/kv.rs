@@ -10,7 +10,7 @@ use raftgrid_controllers::limits::KV_HISTORY_MS_DEFAULT;
 use raftgrid_manifest::{views, Rows, RowsError};
 use raftgrid_proto::etcd::KeyValue;
 
-use crate::kv::{Change, Key, Txn, FIRST_REVISION};
+use crate::kv::{Change, Key, KeyRange, Txn, FIRST_REVISION};
 
 const MILLION: u64 = 1_000_000;
 /// Replicas round their clocks down to milliseconds.
@@ -28,6 +28,8 @@ struct Lease {
     /// When the first replica applied its end.
     ended_us: Option<u64>,
     revoked: bool,
+    /// Whether its client grants this id again.
+    reused: bool,
 }
 
 pub struct KvChecks {
@@ -87,6 +89,11 @@ impl KvChecks {
         self.leases.entry(lease).or_default().revoked = true;
     }
 
+    /// Records that a client begins to replace the lease by a longer one with the same id.
+    pub fn allow_reuse(&mut self, lease: i64) {
+        self.leases.entry(lease).or_default().reused = true;
+    }
+
     /// Records that a client begins a compaction.
     pub fn allow_compaction(&mut self, revision: u64) {
         self.compacted = self.compacted.max(revision);
@@ -105,7 +112,10 @@ impl KvChecks {
         self.position = position;
         let open = views::kv_leases(rows)?;
         for id in &open {
-            self.leases.entry(*id).or_default();
+            let lease = self.leases.entry(*id).or_default();
+            if lease.reused {
+                lease.ended_us = None;
+            }
         }
         let mut ended = Vec::new();
         for (id, lease) in &mut self.leases {
@@ -201,10 +211,11 @@ impl KvChecks {
         require(wanted.values().eq(keys), || format!("a range at {at} returned {keys:?} instead of {wanted:?}"))
     }
 
-    /// Checks that a watch got each change in `from..next` once and in order.
-    pub fn check_watch(&self, from: u64, next: u64, changes: &[Change]) -> Result<(), String> {
+    /// Checks that a watch got each change of its keys in `from..next` once and in order.
+    pub fn check_watch(&self, keys: KeyRange, from: u64, next: u64, changes: &[Change]) -> Result<(), String> {
         require(from <= next && next - 1 <= self.revision, || format!("a watch jumped from {from} to {next}"))?;
-        let wanted = self.changes_between(from, next);
+        let mut wanted = self.changes_between(from, next).to_vec();
+        wanted.retain(|change| keys.contains(&change.key));
         require(changes == wanted, || format!("a watch of {from}..{next} got {changes:?} instead of {wanted:?}"))
     }
 

@@ -9,12 +9,12 @@ use protobuf::Message;
 use raftgrid_manifest::command_for;
 use raftgrid_proto::etcd::{KeyValue, ResponseOp_oneof_response};
 use raftgrid_proto::v1::{
-    CommandReply, Command_oneof_kind as Kind, KvCompact, KvGrantLease, KvRefusal, KvRevokeLease, KvSweep, KvTxn,
-    KvTxnReply, Outcome,
+    Command, CommandReply, Command_oneof_kind as Kind, KvCompact, KvGrantLease, KvRefusal, KvRevokeLease, KvSweep,
+    KvTxn, KvTxnReply, Outcome,
 };
 
 use super::queries::{KvAnswer, KvQuery};
-use super::{Key, Txn, FIRST_REVISION};
+use super::{Key, KeyRange, Txn, FIRST_REVISION};
 use crate::ask::{request_id, OutgoingCall, Target};
 use crate::calls::{Request, Response};
 use crate::check::kv::KvChecks;
@@ -31,8 +31,16 @@ const RETRY_US: u64 = 100_000;
 const TTL_S_MAX: u64 = 3;
 /// How many revisions a range or a compaction goes back at most.
 const REVISIONS_BACK_MAX: u64 = 12;
-/// Changes that a watch asks for at most. It is small, so that many answers leave some out.
-const WATCH_EVENTS_MAX: u64 = 10;
+/// The time of a lease that replaces one with the same id. It outlasts the old lease.
+const REUSED_TTL_S: u64 = TTL_S_MAX + 2;
+/// Exists only in the middle of a log entry.
+const SHORT_LIVED_KEY: &[u8] = b"short-lived";
+/// What a client may watch. Only a watch of few keys sleeps through entries that change other keys.
+const WATCHED: [KeyRange; 3] = [
+    KeyRange { from: b"", to: b"" },
+    KeyRange { from: b"key-1", to: b"key-2" },
+    KeyRange { from: b"short", to: b"shoru" },
+];
 
 #[derive(Debug)]
 enum Operation {
@@ -50,6 +58,8 @@ enum Operation {
     /// The leader sweeps only after 15 seconds. Few leaders last that long here.
     Sweep,
     Query(KvQuery),
+    /// Commands in one log entry, each with its request id.
+    Packed(Vec<(Operation, String)>),
 }
 
 /// An operation without an answer.
@@ -78,6 +88,9 @@ pub struct KvClient {
     revisions: BTreeMap<Key, i64>,
     /// 0: none.
     lease: i64,
+    /// Whether a transaction has named the lease.
+    lease_is_used: bool,
+    watched: KeyRange,
     /// The replica that serves the watch.
     watch_node: u64,
     /// The first revision that the watch hasn't seen.
@@ -86,8 +99,9 @@ pub struct KvClient {
 }
 
 impl KvClient {
-    pub fn new(rng: Rng) -> Self {
+    pub fn new(mut rng: Rng) -> Self {
         Self {
+            watched: WATCHED[rng.below(WATCHED.len() as u64) as usize],
             rng,
             target: Target::default(),
             pending: None,
@@ -96,6 +110,7 @@ impl KvClient {
             wake_us: Some(0),
             revisions: BTreeMap::new(),
             lease: 0,
+            lease_is_used: false,
             watch_node: 0,
             watch_from: FIRST_REVISION + 1,
             finishing: false,
@@ -130,7 +145,7 @@ impl KvClient {
                 return None;
             }
             None => Pending {
-                operation: self.choose(checks),
+                operation: self.choose(now_us, checks),
                 request_id: request_id(now_us, &mut self.rng),
                 invoked_us: now_us,
                 floor: checks.floor(),
@@ -155,19 +170,24 @@ impl KvClient {
         Some(OutgoingCall { node, number: self.attempt, request })
     }
 
-    fn choose(&mut self, checks: &mut KvChecks) -> Operation {
-        let from = self.watch_from;
-        let watch = |events_max| Operation::Query(KvQuery::Watch { from, events_max, connects: false });
+    fn choose(&mut self, now_us: u64, checks: &mut KvChecks) -> Operation {
+        let watch = Operation::Query(KvQuery::Watch { from: self.watch_from, keys: self.watched, connects: false });
         if self.finishing {
-            return watch(usize::MAX);
+            return watch;
         }
         let older = checks.floor().saturating_sub(self.rng.between(0, REVISIONS_BACK_MAX)).max(FIRST_REVISION);
         match self.rng.below(100) {
-            0..=31 => Operation::Txn(self.choose_txn(checks.unique_number())),
+            0..=25 => Operation::Txn(self.choose_txn(checks.unique_number())),
+            26..=31 => self.pack(now_us, short_lived_key(checks)),
             32..=41 => Operation::Query(KvQuery::Range { at: 0 }),
             42..=49 => Operation::Query(KvQuery::Range { at: older }),
             50..=69 if self.lease == 0 => {
                 Operation::Grant { lease: checks.unique_number(), ttl_s: self.rng.between(1, TTL_S_MAX) }
+            }
+            50..=55 if !self.lease_is_used => {
+                let lease = self.lease;
+                checks.allow_reuse(lease);
+                self.pack(now_us, [Operation::Revoke { lease }, Operation::Grant { lease, ttl_s: REUSED_TTL_S }])
             }
             50..=67 => Operation::Query(KvQuery::Renew { lease: self.lease }),
             68..=69 => {
@@ -179,8 +199,12 @@ impl KvClient {
                 Operation::Compact { revision: older }
             }
             73..=74 => Operation::Sweep,
-            _ => watch(self.rng.between(1, WATCH_EVENTS_MAX) as usize),
+            _ => watch,
         }
+    }
+
+    fn pack(&mut self, now_us: u64, operations: [Operation; 2]) -> Operation {
+        Operation::Packed(operations.into_iter().map(|it| (it, request_id(now_us, &mut self.rng))).collect())
     }
 
     fn choose_txn(&mut self, tag: i64) -> Txn {
@@ -189,11 +213,13 @@ impl KvClient {
         let (compares, puts) = (self.rng.below(3), self.rng.between(1, 3));
         let expect = |offset: u64| (key(offset), self.revisions.get(&key(offset)).copied().unwrap_or(0));
         let expected = (0..compares).map(expect).collect();
+        let lease = if self.rng.chance(400) { self.lease } else { 0 };
+        self.lease_is_used |= lease != 0;
         Txn {
             expected,
             puts: (0..puts).map(key).collect(),
             value: tag.to_string().into_bytes(),
-            lease: if self.rng.chance(400) { self.lease } else { 0 },
+            lease,
             delete: self.rng.chance(250).then(|| key(puts)),
         }
     }
@@ -210,37 +236,62 @@ impl KvClient {
             return None;
         }
         let pending = self.pending.take()?;
-        let checked = match (&pending.operation, response) {
-            (Operation::Query(query), Response::Kv(Ok(answer))) => {
-                self.handle_answer(now_us, pending.floor, *query, answer, checks)
-            }
-            (_, Response::Command(Ok(reply))) if reply.outcome != Outcome::EXHAUSTED => {
-                self.handle_reply(&pending, reply, checks)
-            }
-            _ => {
-                self.target.set_leader(response.leader());
-                self.wake_us = Some(now_us + RETRY_US);
-                self.pending = Some(pending);
-                return None;
-            }
-        };
+        let checked =
+            match (&pending.operation, response) {
+                (Operation::Query(query), Response::Kv(Ok(answer))) => {
+                    self.handle_answer(now_us, pending.floor, query.clone(), answer, checks)
+                }
+                (_, Response::Command(Ok(reply))) if reply.outcome != Outcome::EXHAUSTED => {
+                    self.handle_reply(&pending, &pending.operation, reply, checks)
+                }
+                (Operation::Packed(parts), Response::Kv(Ok(KvAnswer::Replies(replies))))
+                    if replies.iter().all(|reply| reply.outcome != Outcome::EXHAUSTED) =>
+                {
+                    let mut answered = parts.iter().zip(replies);
+                    answered
+                        .try_for_each(|((part, _), reply)| self.handle_reply(&pending, part, reply, checks).map(drop))
+                        .map(|()| {
+                            if matches!(parts[0].0, Operation::Txn(_)) {
+                                "kv txns packed"
+                            } else {
+                                "kv lease id reused"
+                            }
+                        })
+                }
+                _ => {
+                    self.target.set_leader(response.leader());
+                    self.wake_us = Some(now_us + RETRY_US);
+                    self.pending = Some(pending);
+                    return None;
+                }
+            };
         self.wake_us = Some(now_us + self.rng.around(THINK_US));
         Some(checked.map_err(|why| format!("keys: {why}; the operation was {:?}", pending.operation)))
     }
 
-    fn handle_reply(&mut self, pending: &Pending, reply: &CommandReply, checks: &mut KvChecks) -> Checked {
+    fn handle_reply(
+        &mut self,
+        pending: &Pending,
+        operation: &Operation,
+        reply: &CommandReply,
+        checks: &mut KvChecks,
+    ) -> Checked {
         let applied = matches!(reply.outcome, Outcome::OK | Outcome::EXISTING);
         let no_lease = reply.kv_refusal == KvRefusal::KV_LEASE_NOT_FOUND;
-        match &pending.operation {
+        match operation {
             Operation::Txn(txn) if applied => self.handle_txn(pending.floor, txn, reply, checks),
             Operation::Txn(txn) if no_lease => {
                 self.lease = 0;
                 checks.check_ended(txn.lease).map(|()| "kv txn without its lease")
             }
             Operation::Grant { lease, ttl_s } if applied => {
-                self.lease = *lease;
+                (self.lease, self.lease_is_used) = (*lease, false);
                 // The reply may be that of the first attempt.
                 checks.check_confirmed(*lease, pending.invoked_us, ttl_s * 1_000).map(|()| "kv lease granted")
+            }
+            // The next command of the entry grants it again.
+            Operation::Revoke { .. } if (applied || no_lease) && matches!(pending.operation, Operation::Packed(_)) => {
+                Ok("kv lease revoked")
             }
             Operation::Revoke { lease } if applied || no_lease => {
                 self.lease = 0;
@@ -294,9 +345,9 @@ impl KvClient {
                 self.lease = 0;
                 checks.check_may_end(lease, now_us).map(|()| "kv lease expired")
             }
-            (KvQuery::Watch { from, .. }, KvAnswer::Changes { changes, next }) => {
+            (KvQuery::Watch { from, keys, .. }, KvAnswer::Changes { changes, next }) => {
                 self.watch_from = *next;
-                checks.check_watch(from, *next, changes).map(|()| "kv watch answered")
+                checks.check_watch(keys, from, *next, changes).map(|()| "kv watch answered")
             }
             (KvQuery::Watch { from, .. }, KvAnswer::Compacted(revision)) => {
                 (self.watch_from, self.watch_node) = (*revision, 0);
@@ -311,9 +362,29 @@ impl KvClient {
     }
 }
 
+/// Returns two transactions. The first creates a key, and the second deletes it.
+fn short_lived_key(checks: &mut KvChecks) -> [Operation; 2] {
+    [(SHORT_LIVED_KEY, None), (b"key-0".as_slice(), Some(SHORT_LIVED_KEY.to_vec()))].map(|(put, delete)| {
+        let value = checks.unique_number().to_string().into_bytes();
+        Operation::Txn(Txn { expected: Vec::new(), puts: vec![put.to_vec()], value, lease: 0, delete })
+    })
+}
+
 impl Pending {
     fn request(&self) -> Request {
-        let kind = match self.operation {
+        match &self.operation {
+            Operation::Query(query) => Request::Kv(query.clone()),
+            Operation::Packed(parts) => {
+                Request::Kv(KvQuery::Packed(parts.iter().map(|(part, id)| part.command(id)).collect()))
+            }
+            operation => Request::Command(Box::new(operation.command(&self.request_id))),
+        }
+    }
+}
+
+impl Operation {
+    fn command(&self, request_id: &str) -> Command {
+        let kind = match *self {
             Operation::Txn(ref txn) => Kind::kv_txn(KvTxn { request: Some(txn.request()).into(), ..KvTxn::default() }),
             Operation::Grant { lease, ttl_s } => {
                 Kind::kv_grant_lease(KvGrantLease { lease, ttl_s, ..KvGrantLease::default() })
@@ -321,8 +392,8 @@ impl Pending {
             Operation::Revoke { lease } => Kind::kv_revoke_lease(KvRevokeLease { lease, ..KvRevokeLease::default() }),
             Operation::Compact { revision } => Kind::kv_compact(KvCompact { revision, ..KvCompact::default() }),
             Operation::Sweep => Kind::kv_sweep(KvSweep::new()),
-            Operation::Query(query) => return Request::Kv(query),
+            Operation::Query(_) | Operation::Packed(_) => unreachable!("{self:?} is not one command"),
         };
-        Request::Command(Box::new(command_for("", &self.request_id, kind)))
+        command_for("", request_id, kind)
     }
 }

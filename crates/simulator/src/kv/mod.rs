@@ -1,10 +1,11 @@
 //! Clients of replicated keys: transactions, ranges, leases, compactions and watches.
 //!
-//! `client` chooses the operations, `queries` serves those that aren't commands, and `check::kv`
-//! checks the answers.
+//! `client` chooses the operations, `queries` and `watches` serve those that aren't single commands,
+//! and `check::kv` checks the answers.
 
 pub mod client;
 pub mod queries;
+pub mod watches;
 
 use raftgrid_manifest::views::{key_value, KvEvent};
 use raftgrid_proto::etcd::{
@@ -16,6 +17,20 @@ pub type Key = Vec<u8>;
 
 /// Revision of the empty store.
 pub const FIRST_REVISION: u64 = 1;
+
+/// The keys of a watch.
+#[derive(Clone, Copy, Debug)]
+pub struct KeyRange {
+    pub from: &'static [u8],
+    /// The first key after the range. Empty: the end.
+    pub to: &'static [u8],
+}
+
+impl KeyRange {
+    pub fn contains(&self, key: &[u8]) -> bool {
+        self.from <= key && (self.to.is_empty() || key < self.to)
+    }
+}
 
 /// A change of a key, as a watch reports it.
 #[derive(Clone, Debug, PartialEq)]

@@ -1,15 +1,16 @@
-//! Serves ranges, renewals and watches in the same steps as the `api` crate.
+//! Serves ranges and renewals in the same steps as the `api` crate.
 
 use std::sync::Arc;
 
 use raftgrid_manifest::views::{self, KvBudget, KvRangeError};
 use raftgrid_proto::etcd::KeyValue;
-use raftgrid_replica::ports::{CallError, Callback, Freshness, KvLeaseTime, Leader, ReadView, Reads};
-use raftgrid_replica::Replica;
+use raftgrid_proto::v1::{Command, CommandReply};
+use raftgrid_replica::ports::{CallError, Callback, Commands, Freshness, KvLeaseTime, Leader, ReadView, Reads};
+use raftgrid_replica::{RecentEvents, Replica};
 
-use super::{all_keys, Change};
+use super::{all_keys, watches, Change, KeyRange};
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub enum KvQuery {
     /// A linearizable read of all keys at a revision. 0: the newest.
     Range {
@@ -21,9 +22,11 @@ pub enum KvQuery {
     /// The next changes that this replica has applied. `connects`: the watch is new on it.
     Watch {
         from: u64,
-        events_max: usize,
+        keys: KeyRange,
         connects: bool,
     },
+    /// Commands that share a log entry, as those of concurrent clients do.
+    Packed(Vec<Command>),
 }
 
 #[derive(Clone, Debug)]
@@ -38,16 +41,21 @@ pub enum KvAnswer {
     Compacted(u64),
     /// The range is newer than this revision, which is the newest.
     Future(u64),
+    /// The reply to each packed command.
+    Replies(Vec<CommandReply>),
 }
 
-pub fn serve(replica: &Arc<Replica>, query: KvQuery, done: Callback<KvAnswer>) {
+pub fn serve(replica: &Arc<Replica>, recent: &Arc<RecentEvents>, query: KvQuery, done: Callback<KvAnswer>) {
     match query {
         KvQuery::Range { at } => {
             let answer = move |view: Result<ReadView, CallError>| done(view.and_then(|view| range(&view, at)));
             replica.read(Freshness::Linearizable, Box::new(answer));
         }
         KvQuery::Renew { lease } => renew(replica, lease, done),
-        KvQuery::Watch { from, events_max, connects } => done(watch(&replica.view(), from, events_max, connects)),
+        KvQuery::Watch { from, keys, connects } => watches::serve(replica, recent, keys, from, connects, done),
+        KvQuery::Packed(commands) => {
+            replica.propose(commands, Box::new(move |replies| done(replies.map(KvAnswer::Replies))));
+        }
     }
 }
 
@@ -62,17 +70,6 @@ fn range(view: &ReadView, at: u64) -> Result<KvAnswer, CallError> {
         Err(KvRangeError::Future(revision)) => Ok(KvAnswer::Future(revision)),
         Err(error) => Err(CallError::Internal(error.to_string())),
     }
-}
-
-fn watch(view: &ReadView, from: u64, events_max: usize, connects: bool) -> Result<KvAnswer, CallError> {
-    let state = views::kv_state(view.rows.as_ref())?;
-    // A running watch can read compacted changes until they are deleted.
-    let oldest = if connects { state.compacted } else { state.swept };
-    if from < oldest {
-        return Ok(KvAnswer::Compacted(state.compacted));
-    }
-    let (events, next) = views::kv_events(view.rows.as_ref(), from, events_max, usize::MAX)?;
-    Ok(KvAnswer::Changes { changes: events.into_iter().map(Change::from).collect(), next })
 }
 
 /// Renews a lease, and then confirms that this replica led all the time.

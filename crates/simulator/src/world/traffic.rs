@@ -181,7 +181,7 @@ impl World {
             return self.enqueue_after(REFUSED_US, Event::Answer { caller, number, response });
         }
         self.run_on(node, |live| {
-            if let Some(work) = serve(&live.stepped.replica, &live.answers, caller, number, request) {
+            if let Some(work) = serve(live, caller, number, request) {
                 begin_job(live, work);
             }
             Ok(())

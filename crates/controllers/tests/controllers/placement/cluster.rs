@@ -81,7 +81,7 @@ impl Cluster {
         let applied = apply(&self.rows, self.index, std::slice::from_ref(&payload)).expect("the entry applies");
         self.log.push(payload);
         self.rows.write(&applied.changes);
-        for change in &applied.changes {
+        for change in &applied.feed {
             self.control.fold(change).expect("rows can be decoded");
         }
         let broken = check_invariants(&self.rows).expect("rows in memory can be read");

@@ -103,7 +103,7 @@ impl Cluster {
         let payload = encode_batch(CLUSTER_MS + self.now, commands);
         let applied = apply(&self.rows, self.index, &[payload]).expect("the entry applies");
         self.rows.write(&applied.changes);
-        for change in &applied.changes {
+        for change in &applied.feed {
             self.control.fold(change).expect("changes can be decoded");
         }
         applied.replies.into_iter().next().unwrap_or_default()

@@ -49,7 +49,7 @@ impl Group {
         let payload = encode_batch(BEGIN_MS + self.now, commands);
         let applied = apply(&self.rows, self.index, &[payload]).expect("the entry applies");
         self.rows.write(&applied.changes);
-        for change in &applied.changes {
+        for change in &applied.feed {
             self.control.fold(change).expect("rows can be decoded");
             if let Some(old) = &mut self.old {
                 old.fold(change).expect("rows can be decoded");

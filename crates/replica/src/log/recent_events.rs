@@ -9,10 +9,25 @@ use raftgrid_manifest::{Rows, RowsError};
 
 use crate::limits::{EVENTS_KEPT_BYTES_MAX, EVENTS_READ_BYTES_MAX, EVENTS_READ_MAX};
 
-pub(super) struct SharedEvent {
-    pub(super) change: KvEvent,
+/// A change that all watches share.
+pub struct SharedEvent {
+    pub change: KvEvent,
     /// The change as etcd's `Event`, without the version before. Never set for an out-of-line value.
-    pub(super) encoded: OnceLock<Vec<u8>>,
+    pub encoded: OnceLock<Vec<u8>>,
+}
+
+/// How much is read at once, and kept. The simulator makes these small, so that it reaches them.
+#[derive(Clone, Copy, Debug)]
+pub struct EventLimits {
+    pub read_events: usize,
+    pub read_bytes: usize,
+    pub kept_bytes: usize,
+}
+
+impl Default for EventLimits {
+    fn default() -> Self {
+        Self { read_events: EVENTS_READ_MAX, read_bytes: EVENTS_READ_BYTES_MAX, kept_bytes: EVENTS_KEPT_BYTES_MAX }
+    }
 }
 
 fn share(change: KvEvent) -> Arc<SharedEvent> {
@@ -20,7 +35,8 @@ fn share(change: KvEvent) -> Arc<SharedEvent> {
 }
 
 #[derive(Default)]
-pub(super) struct RecentEvents {
+pub struct RecentEvents {
+    limits: EventLimits,
     recent: Mutex<Recent>,
 }
 
@@ -38,51 +54,54 @@ fn bytes(event: &KvEvent) -> usize {
 }
 
 impl RecentEvents {
+    pub fn new(limits: EventLimits) -> Self {
+        Self { limits, recent: Mutex::default() }
+    }
+
     /// Returns changes from a revision on, and the revision where the next ones begin. `newest` is the
     /// newest revision in `rows`, and not before `from`.
-    pub(super) fn read(
+    pub(crate) fn read(
         &self,
         rows: &dyn Rows,
         newest: u64,
         from: u64,
     ) -> Result<(Vec<Arc<SharedEvent>>, u64), RowsError> {
+        let EventLimits { read_events, read_bytes, kept_bytes } = self.limits;
         let mut recent = self.recent.lock();
         if from < recent.first {
             // A watch that is far behind. It must not push out what the others need.
             drop(recent);
-            let (events, next) = kv_events(rows, from, EVENTS_READ_MAX, EVENTS_READ_BYTES_MAX)?;
+            let (events, next) = kv_events(rows, from, read_events, read_bytes)?;
             return Ok((events.into_iter().map(share).collect(), next));
         }
         if from > recent.next {
             *recent = Recent { first: from, next: from, ..Recent::default() };
         }
         // Only as far as this caller needs it: reading on would push out the changes that it needs next.
-        if recent.next <= newest && recent.between(from, newest).len() < EVENTS_READ_MAX {
-            let (events, next) = kv_events(rows, recent.next, EVENTS_READ_MAX, EVENTS_READ_BYTES_MAX)?;
+        if recent.next <= newest && recent.between(from, newest, read_events).len() < read_events {
+            let (events, next) = kv_events(rows, recent.next, read_events, read_bytes)?;
             recent.bytes += events.iter().map(bytes).sum::<usize>();
             recent.events.extend(events.into_iter().map(share));
             recent.next = next;
         }
-        let found = recent.between(from, newest);
+        let found = recent.between(from, newest, read_events);
         let next = match found.last() {
-            Some(last) if found.len() >= EVENTS_READ_MAX => last.change.revision + 1,
+            Some(last) if found.len() >= read_events => last.change.revision + 1,
             Some(_) | None => recent.next.min(newest + 1),
         };
-        recent.shorten();
+        recent.shorten(kept_bytes);
         Ok((found, next))
     }
 }
 
 impl Recent {
-    /// Returns `EVENTS_READ_MAX` changes, and the others of the last one's revision. Another stream may have
+    /// Returns `count` changes, and the others of the last one's revision. Another stream may have
     /// read newer ones, but the caller's rows don't have what these replaced.
-    fn between(&self, from: u64, newest: u64) -> Vec<Arc<SharedEvent>> {
+    fn between(&self, from: u64, newest: u64, count: usize) -> Vec<Arc<SharedEvent>> {
         let start = self.events.partition_point(|event| event.change.revision < from);
         let mut found: Vec<Arc<SharedEvent>> = Vec::new();
         for event in self.events.range(start..).take_while(|event| event.change.revision <= newest) {
-            if found.len() >= EVENTS_READ_MAX
-                && found.last().is_some_and(|last| last.change.revision != event.change.revision)
-            {
+            if found.len() >= count && found.last().is_some_and(|last| last.change.revision != event.change.revision) {
                 break;
             }
             found.push(event.clone());
@@ -91,8 +110,8 @@ impl Recent {
     }
 
     /// Drops the oldest revisions if there are too many.
-    fn shorten(&mut self) {
-        while self.bytes > EVENTS_KEPT_BYTES_MAX {
+    fn shorten(&mut self, bytes_max: usize) {
+        while self.bytes > bytes_max {
             let Some(oldest) = self.events.front().map(|event| event.change.revision) else { break };
             while let Some(event) = self.events.pop_front_if(|event| event.change.revision == oldest) {
                 self.bytes -= bytes(&event.change);
