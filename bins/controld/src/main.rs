@@ -105,13 +105,13 @@ fn raise_descriptor_limit(logger: &Logger) {
 /// Makes a panic abort the whole process, since a replica with a missing thread only gets in the
 /// way. This is as safe as a power failure: the log is synced before anything is acknowledged.
 ///
-/// The panic of a call is an exception. It fails only the call.
+/// A panic over the bytes of a user is an exception. It fails only that call, upload or job.
 fn abort_on_panic(logger: &Logger) {
     let logger = logger.clone();
     let default = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        if raftgrid_api::serves_call() {
-            slog::error!(logger, "a call panicked"; "panic" => %panic);
+        if raftgrid_replica::panics::is_contained() {
+            slog::error!(logger, "a call, an upload or a sum panicked"; "panic" => %panic);
             return;
         }
         slog::crit!(logger, "a thread panicked, the process ends"; "panic" => raftgrid_replica::describe_panic(panic));

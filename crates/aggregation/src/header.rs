@@ -57,7 +57,7 @@ pub(crate) fn tensors_of(header: &[u8], total_bytes: u64) -> Result<Vec<FileTens
         }
     };
     let start = header.len() as u64;
-    if start + metadata.data_len() as u64 != total_bytes {
+    if start.checked_add(metadata.data_len() as u64) != Some(total_bytes) {
         return Err(FrameError::Malformed(SafeTensorError::MetadataIncompleteBuffer));
     }
     let infos = metadata.tensors();

@@ -57,6 +57,5 @@ mod watch;
 pub use access::{AccessConfig, Anonymous, IdentityProvider};
 pub use config::ApiConfig;
 pub use forward::Forwarded;
-pub use panics::serves_call;
 pub use ports::Ports;
 pub use services::{ApiError, Services};

@@ -98,7 +98,7 @@ fn work(shared: &Shared) {
         if let Some(job) = state.queue.pop_front() {
             drop(state);
             // A job that panics drops its sender, which tells its caller. The thread continues.
-            let _ = panics::contain(job);
+            let _ = raftgrid_replica::panics::contain(job);
             state = shared.state.lock();
             continue;
         }

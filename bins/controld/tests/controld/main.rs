@@ -22,6 +22,7 @@ mod harness;
 mod host;
 mod hostile;
 mod http_api;
+mod invalid_models;
 mod jwt;
 mod loose_rounds;
 mod many_tasks;

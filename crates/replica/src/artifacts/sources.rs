@@ -10,6 +10,7 @@ use raftgrid_artifacts::{FragmentReader, FragmentStore, FragmentWriter};
 use crate::artifacts::inline::create_round_file;
 use crate::artifacts::repairing_reader::RepairingReader;
 use crate::artifacts::store::Artifacts;
+use crate::panics::contain;
 use crate::ports::{CallError, Download};
 
 /// Returns the error of this crate that caused an error of the crate `aggregation`.
@@ -17,11 +18,13 @@ pub(crate) fn call_error(error: &SourceError) -> CallError {
     error.cause::<CallError>().cloned().unwrap_or_else(|| CallError::Internal(error.to_string()))
 }
 
-/// Returns why the data is invalid. Returns an error if the data could not be read.
-pub(crate) fn rejection(error: &GuardError) -> Result<String, CallError> {
-    match error.source_error() {
-        Some(error) => Err(call_error(error)),
-        None => Ok(error.to_string()),
+/// Runs a reader of a user's tensors. The inner error says why they are invalid; a panic counts as
+/// that. The outer error means that they could not be read.
+pub(crate) fn read_tensors<T>(read: impl FnOnce() -> Result<T, GuardError>) -> Result<Result<T, String>, CallError> {
+    match contain(read) {
+        Ok(Ok(found)) => Ok(Ok(found)),
+        Ok(Err(error)) => error.source_error().map_or_else(|| Ok(Err(error.to_string())), |it| Err(call_error(it))),
+        Err(panic) => Ok(Err(format!("the reader of tensors panicked: {panic}; please report this bug"))),
     }
 }
 
@@ -253,10 +256,18 @@ mod tests {
         let mut changed = std::fs::read(&path).unwrap();
         changed[300_000] ^= 1;
         std::fs::write(&path, changed).unwrap();
-        let error = raftgrid_aggregation::check_model_source(&corrupt, &Default::default()).unwrap_err();
-        assert!(matches!(rejection(&error), Err(CallError::Internal(_))), "{error}");
+        let read = read_tensors(|| raftgrid_aggregation::check_model_source(&corrupt, &Default::default()));
+        assert!(matches!(read, Err(CallError::Internal(_))), "{read:?}");
         let other = Layout::new(vec![TensorSpec { name: "w".to_owned(), dtype: Dtype::F32, shape: vec![1] }]).unwrap();
-        let error = raftgrid_aggregation::check_contribution_source(&other, &good, &Default::default()).unwrap_err();
-        assert!(rejection(&error).unwrap().contains("`w` is missing"), "{error}");
+        let read = read_tensors(|| raftgrid_aggregation::check_contribution_source(&other, &good, &Default::default()));
+        assert!(matches!(&read, Ok(Err(why)) if why.contains("`w` is missing")), "{read:?}");
+    }
+
+    #[test]
+    fn a_panic_of_a_reader_makes_the_tensors_invalid() {
+        let read =
+            read_tensors(|| -> Result<(), GuardError> { panic!("contained: {}", crate::panics::is_contained()) });
+        assert!(matches!(&read, Ok(Err(why)) if why.contains("panicked: contained: true")), "{read:?}");
+        assert!(!crate::panics::is_contained());
     }
 }

@@ -22,6 +22,7 @@ use slog::{warn, Logger};
 use crate::artifacts::sources::{call_error, ArtifactSource, FinishedFile, OutputFile, SpooledFile};
 use crate::artifacts::store::{Artifacts, Description};
 use crate::limits::{OFFERED_MODEL_BYTES_MIN, SORT_WINDOW_BYTES, SUM_WINDOW_BYTES};
+use crate::panics::contain;
 use crate::pool::Pool;
 use crate::ports::{CallError, Recomputed};
 use crate::timer::Timer;
@@ -243,7 +244,7 @@ impl Aggregator {
             open: &mut |number| contributions.open(number),
         };
         let outputs = Outputs { model: &mut next_model, state: &mut next_state };
-        sum_streamed(inputs, rule, sizes, outputs).map_err(failed)?;
+        contain(|| sum_streamed(inputs, rule, sizes, outputs)).map_err(panicked)?.map_err(failed)?;
         Ok(RoundOutput { model: next_model.finish()?, state: next_state.finish()?, inputs_hash })
     }
 
@@ -295,7 +296,7 @@ impl Aggregator {
         commit.set_state_digest(state.digest.to_vec());
         let weighed = ledger.iter().filter(|row| weight(row) > 0.0);
         let metrics: Vec<(f64, &str)> = weighed.map(|row| (weight(row), row.metrics_json.as_str())).collect();
-        commit.set_metrics_json(raftgrid_aggregation::mean_metrics(&metrics));
+        commit.set_metrics_json(contain(|| raftgrid_aggregation::mean_metrics(&metrics)).map_err(panicked)?);
         commit.set_inputs_hash(output.inputs_hash.to_vec());
         Ok(commit)
     }
@@ -304,6 +305,11 @@ impl Aggregator {
 /// A shard without data has weight 0, and isn't part of the mean.
 fn weight(row: &ContributionRow) -> f64 {
     f64::from_bits(row.weight_bits)
+}
+
+/// The same data would panic on every replica, so the round fails as with invalid data.
+fn panicked(message: String) -> CallError {
+    CallError::Invalid(format!("the sum panicked: {message}; please report this bug"))
 }
 
 fn aggregate_error(error: CallError) -> AggregateError {

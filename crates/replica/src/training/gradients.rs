@@ -8,10 +8,10 @@ use raftgrid_crashpoint::{reach, Point};
 use raftgrid_driver::Role;
 use raftgrid_manifest::{views, RoundMode, RoundPolicy, Rows, RowsError, Table};
 use raftgrid_proto::v1::{
-    Ack, AckOutcome, Command, Command_oneof_kind, CommitGradient, JobRow, Outcome, RejectGradient,
+    Ack, AckOutcome, Command, Command_oneof_kind, CommitGradient, FailJob, JobPhase, JobRow, Outcome, RejectGradient,
 };
 
-use crate::artifacts::sources::{rejection, FinishedFile, SpooledFile};
+use crate::artifacts::sources::{read_tensors, FinishedFile, SpooledFile};
 use crate::artifacts::store::{Description, PlacedArtifact};
 use crate::limits::CATCH_UP_MS;
 use crate::ports::{CallError, Callback, Caller, Commands, GradientMeta, Uploaded};
@@ -149,10 +149,20 @@ fn check(
     };
     let layout = match uploads.models.layout(model.model_artifact) {
         Err(CallError::NotFound(_)) => return Ok(Some(gone())),
+        Err(CallError::Invalid(why)) => return fail_job(uploads, target, model.model_artifact, &why).map(Some),
         layout => layout?,
     };
     let reason = check_gradient(&layout, gradient, weight, &guard_limits(&target.job))?;
     reason.map(|reason| reject(uploads, target, &reason, gradient.0.digest())).transpose()
+}
+
+/// Fails a job that was submitted with an invalid model. No gradient can ever fit it. Blocks.
+fn fail_job(uploads: &Uploads, target: &GradientTarget, model: u64, why: &str) -> Result<Ack, CallError> {
+    let reason = format!("artifact {model} is not a valid model: {why}; submit the job with a safetensors file");
+    let job_id = target.job.get_job().job_id.clone();
+    let fail = FailJob { job_id, phase: JobPhase::JOB_FAILED, reason: reason.clone(), ..FailJob::default() };
+    uploads.propose(&Caller::default(), Command_oneof_kind::fail_job(fail))?;
+    Ok(refusal(AckOutcome::ACK_REJECTED, reason))
 }
 
 /// Blocks.
@@ -212,11 +222,8 @@ fn check_gradient(
     weight: f64,
     limits: &GuardLimits,
 ) -> Result<Option<String>, CallError> {
-    let checked = check_contribution_source(model, gradient, limits);
-    match checked.and_then(|()| effective_weight(weight)) {
-        Ok(_) => Ok(None),
-        Err(error) => rejection(&error).map(Some),
-    }
+    let check = || check_contribution_source(model, gradient, limits).and_then(|()| effective_weight(weight));
+    Ok(read_tensors(check)?.err())
 }
 
 fn commit_gradient(

@@ -11,7 +11,7 @@ use raftgrid_manifest::watched::{self, Watched};
 use raftgrid_manifest::{views, Rows};
 use raftgrid_proto::v1::{Ack, AckOutcome, Command_oneof_kind, CommitModel, FailureReason, JobPhase, JobRow, Outcome};
 
-use crate::artifacts::sources::{rejection, FinishedFile, SpooledFile};
+use crate::artifacts::sources::{read_tensors, FinishedFile, SpooledFile};
 use crate::artifacts::store::Description;
 use crate::limits::MODEL_WAIT_MS;
 use crate::ports::{CallError, Callback, Caller, InitModelMeta, Uploaded};
@@ -114,8 +114,8 @@ fn commit(
         return Ok(ack);
     }
     let spooled = SpooledFile(Arc::new(writer.reader()?));
-    if let Err(error) = check_model_source(&spooled, &GuardLimits::default()) {
-        return Ok(refusal(AckOutcome::ACK_REJECTED, rejection(&error)?));
+    if let Err(reason) = read_tensors(|| check_model_source(&spooled, &GuardLimits::default()))? {
+        return Ok(refusal(AckOutcome::ACK_REJECTED, reason));
     }
     let description = Description {
         kind: "model".to_owned(),

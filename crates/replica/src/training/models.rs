@@ -10,7 +10,7 @@ use raftgrid_manifest::{views, Rows};
 use raftgrid_proto::v1::{JobPhase, JobRow};
 
 use crate::artifacts::repairing_reader::RepairingReader;
-use crate::artifacts::sources::{rejection, ArtifactSource, SpooledFile};
+use crate::artifacts::sources::{read_tensors, ArtifactSource, SpooledFile};
 use crate::artifacts::store::Artifacts;
 use crate::limits::LAYOUTS_KEPT_MAX;
 use crate::ports::{CallError, Download, ModelQuery};
@@ -51,16 +51,14 @@ impl Models {
         self.offered.lock().get(&(job.sequence, version)).cloned()
     }
 
-    /// Returns the names, types and shapes of a model's tensors. Blocks.
+    /// Returns the names, types and shapes of a model's tensors. Fails with `Invalid` if the artifact
+    /// isn't a model. Blocks.
     pub(crate) fn layout(&self, artifact_id: u64) -> Result<Arc<Layout>, CallError> {
         if let Some(found) = self.layouts.lock().get(&artifact_id) {
             return Ok(found.clone());
         }
         let model = ArtifactSource::open(&self.artifacts, artifact_id)?;
-        let layout = match model_layout(&model) {
-            Ok(layout) => Arc::new(layout),
-            Err(error) => return Err(CallError::Internal(format!("model {artifact_id}: {}", rejection(&error)?))),
-        };
+        let layout = Arc::new(read_tensors(|| model_layout(&model))?.map_err(CallError::Invalid)?);
         let mut layouts = self.layouts.lock();
         layouts.insert(artifact_id, layout.clone());
         while layouts.len() > LAYOUTS_KEPT_MAX {

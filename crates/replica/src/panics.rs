@@ -1,0 +1,31 @@
+//! Panics in code that reads the bytes of users. They fail that call, upload or job, and not the
+//! replica. Otherwise a retry would end one replica after another, and again after each restart.
+//!
+//! All other panics end the process, because the replica's own state may be wrong then.
+
+use std::cell::Cell;
+use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
+
+thread_local! {
+    static IS_CONTAINED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Returns whether this thread is inside [`contain`]. A panic hook must not end the process then.
+pub fn is_contained() -> bool {
+    IS_CONTAINED.get()
+}
+
+/// Runs `part`. Returns the message of its panic as the error.
+pub fn contain<T>(part: impl FnOnce() -> T) -> Result<T, String> {
+    let outer = IS_CONTAINED.replace(true);
+    let outcome = catch_unwind(AssertUnwindSafe(part));
+    IS_CONTAINED.set(outer);
+    outcome.map_err(|payload| match payload.downcast::<String>() {
+        Ok(message) => *message,
+        Err(payload) => match payload.downcast::<&str>() {
+            Ok(message) => (*message).to_owned(),
+            // This is no panic. The simulator unwinds the jobs of a crashed replica in this way.
+            Err(payload) => resume_unwind(payload),
+        },
+    })
+}
