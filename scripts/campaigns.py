@@ -6,7 +6,6 @@ Each part is a make target. A part that has passed on the same code is not run a
 interrupted run continues where it stopped. Documents don't count as code.
 """
 
-import datetime
 import os
 import re
 import subprocess
@@ -82,7 +81,7 @@ def main(path, logs, parts):
         if not is_current(commit):
             return f"failed to record {part}: the code changed while it ran; run campaigns in a clone of their own"
         minutes = f"{(time.monotonic() - started) / 60:.0f}"
-        record[part] = (commit, datetime.date.today().isoformat(), minutes, result)
+        record[part] = (commit, time.strftime("%Y-%m-%d", time.gmtime()), minutes, result)
         write_record(path, record)
         print(f"== {part}: {result} after {minutes} minutes")
     failed = [part for part in parts if record[part][-1] == FAILED]
