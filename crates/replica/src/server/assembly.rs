@@ -188,7 +188,7 @@ pub(crate) fn assemble<D: Disk, R>(
     let control_loop = ControlLoop::new(
         LeaderContext {
             config: config.control,
-            members: config.members,
+            members: config.members.clone(),
             handle: handle.clone(),
             views: views.clone(),
             change_feed: change_feed.clone(),
@@ -289,6 +289,7 @@ pub(crate) fn assemble<D: Disk, R>(
         models,
         aggregator,
         membership,
+        bootstrap_members: config.members,
         uploads,
         leader,
         reads,

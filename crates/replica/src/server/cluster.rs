@@ -94,7 +94,7 @@ impl Cluster for ReplicaCluster {
             member.set_node_id(node);
             member.set_role(role.to_owned());
             member.set_leader(node == status.leader);
-            if let Some(row) = recorded.iter().find(|row| row.node_id == node) {
+            if let Some(row) = recorded.iter().chain(&self.replica.bootstrap_members).find(|row| row.node_id == node) {
                 member.set_raft_address(row.raft_address.clone());
                 member.set_client_address(row.client_address.clone());
             }

@@ -106,6 +106,8 @@ pub struct Replica {
     pub(crate) models: Arc<Models>,
     pub(crate) aggregator: Arc<Aggregator>,
     pub(crate) membership: Arc<Membership>,
+    /// The members of the settings. The first leader records them.
+    pub(crate) bootstrap_members: Vec<MemberRow>,
     pub(crate) uploads: Uploads,
     pub(crate) leader: LeaderInbox,
     pub(crate) reads: Arc<reads::Reads>,
