@@ -98,7 +98,7 @@ fmt: venv ## Format the Rust and Python code
 # Runs targets at the same time, and prints the output of each in one piece.
 together = @$(MAKE) --no-print-directory --jobs --keep-going --output-sync=target $(1)
 REPORTS := $(CURDIR)/target/reports
-PYTEST = -m pytest -q -rs --timeout 600 --junit-xml '$(REPORTS)/$@.xml'
+PYTEST = -m pytest -rs --timeout 600 --junit-xml '$(REPORTS)/$@.xml'
 # Tests with processes often wait, so more of them run than there are processors.
 TEST_THREADS ?= $(shell echo $$((2 * $$(nproc))))
 

@@ -204,6 +204,7 @@ print(params["w"].tobytes().hex())
 """
 
 
+@pytest.mark.processes
 def test_a_killed_script_continues_from_its_checkpoint_with_the_same_result(tmp_path):
     def run(folder, **more):
         environ = {

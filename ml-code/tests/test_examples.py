@@ -14,6 +14,8 @@ import raftgrid
 EXAMPLES = Path(__file__).parent.parent / "examples"
 SOURCE = Path(raftgrid.__file__).parent.parent
 
+pytestmark = pytest.mark.processes
+
 
 def run(name, *args, needs=(), **environment):
     """Returns the output, the result, and the SHA-256 of the model or None."""

@@ -12,6 +12,7 @@ ROOT = Path(__file__).parent.parent
 
 
 @pytest.mark.parametrize("source, module", [("limits.rs", "_wire_limits.py"), ("exit_code.rs", "_exit_code.py")])
+@pytest.mark.processes
 def test_the_constants_are_up_to_date(source, module):
     source = ROOT.parent / "crates/proto/src" / source
     if not source.is_file():
@@ -21,6 +22,7 @@ def test_the_constants_are_up_to_date(source, module):
     assert made == (ROOT / "src/raftgrid" / module).read_text(encoding="utf-8"), "run ml-code/generate.sh"
 
 
+@pytest.mark.processes
 def test_the_messages_are_up_to_date(tmp_path):
     pytest.importorskip("grpc_tools")
     if not (ROOT.parent / "proto").is_dir():

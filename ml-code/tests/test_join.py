@@ -87,6 +87,7 @@ def bundle_with(script):
     return data.getvalue()
 
 
+@pytest.mark.processes
 def test_a_task_runs_with_its_own_token_and_a_revoked_worker_ends(secure, invitation, tmp_path):
     secure.store.by_id["1"] = bundle_with(b"from raftgrid.kv import Keys; print(Keys.for_task().put('k', b'v'))")
     task = dict(task_id="t", lease_epoch=7, task_type="python", principal="vision/anna")

@@ -36,6 +36,7 @@ def model_sha256(lines):
     return next(line for line in lines if line.startswith("model sha256="))
 
 
+@pytest.mark.processes
 def test_digits_learns_to_95_percent_reproducibly():
     pytest.importorskip("sklearn")
     lines, result = example("digits_mlp.py")
@@ -46,6 +47,7 @@ def test_digits_learns_to_95_percent_reproducibly():
     assert again == lines
 
 
+@pytest.mark.processes
 def test_digits_depends_on_seed_and_on_minibatches():
     pytest.importorskip("sklearn")
     runs = {
@@ -62,6 +64,7 @@ def test_digits_depends_on_seed_and_on_minibatches():
     assert batches[0] == batches[1] and batches[0] in runs
 
 
+@pytest.mark.processes
 def test_the_matmul_checksum_depends_on_the_arguments_only():
     results = [example("matmul.py", "--n", "64", "--blocks", "2", "--seed", seed)[1] for seed in ("1", "1", "2")]
     assert results[0]["checksum"] == results[1]["checksum"] != results[2]["checksum"]

@@ -17,6 +17,7 @@ from raftgrid._wire_limits import REASON_BYTES_MAX
 SRC = str(Path(__file__).parent.parent / "src")
 
 
+@pytest.mark.processes
 def test_it_needs_neither_numpy_nor_safetensors():
     code = (
         "import sys\n"
@@ -46,6 +47,7 @@ def test_wrong_options_end_the_program(words):
     assert caught.value.code == 2
 
 
+@pytest.mark.processes
 def test_other_users_cannot_read_its_folder(tmp_path):
     code = "import sys; from raftgrid import _node, agent; _node.Node(agent._options(sys.argv[1:]))"
     line = [sys.executable, "-c", code, "--endpoints", "127.0.0.1:1", "--dir", str(tmp_path / "new")]
@@ -62,6 +64,7 @@ def test_tasks_inherit_no_credentials_unless_they_are_named():
     assert set(re.findall(r'"(\w+)"', listed)) == _attempt.CREDENTIALS
 
 
+@pytest.mark.processes
 def test_processes_are_killed_by_their_tag_even_if_they_hide(tmp_path):
     folder = _attempt.folder_tag(tmp_path)
     tags = [folder << 32 | 1, folder << 32 | 2, _attempt.folder_tag(tmp_path / "other") << 32 | 1]
