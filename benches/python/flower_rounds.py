@@ -106,7 +106,8 @@ def with_raftgrid(folder, args):
     gridctl = [args.bin / "gridctl", "--dir", folder / "cluster"]
     run(*gridctl, "dev", "up", "--detach", "--slots", args.nodes // 3 + 1, "--python", sys.executable)
     try:
-        return run(*gridctl, "flower", "run", folder / "app", "--name", "rounds", "--nodes", args.nodes)
+        flags = ["--name", "rounds", "--nodes", args.nodes, "--reproducible"]
+        return run(*gridctl, "flower", "run", folder / "app", *flags)
     finally:
         run(*gridctl, "dev", "down")
 

@@ -26,6 +26,8 @@ const RETRIES: u32 = 100;
 const CODE: &str = "from raftgrid.flower import main; main()";
 /// The output with the final arrays.
 const ARRAYS_FILE: &str = "arrays.safetensors";
+const EXPOSED: &str = "warning: with --reproducible, the cluster knows the random numbers, state and output of the \
+                       ClientApps, so differential privacy and secure aggregation protect nothing";
 
 #[derive(Debug, StructOpt)]
 pub(crate) enum Flower {
@@ -50,9 +52,12 @@ pub(crate) struct Run {
     /// Values for the node config of each SuperNode; repeatable
     #[structopt(long, value_name = "VALUES", number_of_values = 1)]
     node_config: Vec<String>,
-    /// Seed of random, NumPy and PyTorch
-    #[structopt(long, default_value = "0", value_name = "N")]
-    seed: u32,
+    /// Same bits after a crash; exposes the clients' noise, keys, state and output
+    #[structopt(long)]
+    reproducible: bool,
+    /// Seed of random, NumPy and PyTorch; needs --reproducible [default: 0]
+    #[structopt(long, value_name = "N")]
+    seed: Option<u32>,
     /// Store this file or folder of the ServerApp; repeatable
     #[structopt(long, value_name = "PATH", number_of_values = 1)]
     outputs: Vec<String>,
@@ -76,11 +81,14 @@ pub(crate) fn run(context: &Context, command: Flower) -> Result<()> {
     let bundle = add_bundle(&client, &[], Some(args.app.as_path()), &mut spec, output)?;
     let answer = submit_spec(&client, spec, bundle.as_ref())?;
     let name = answer.get_job_id();
+    if args.reproducible {
+        output.note(EXPOSED);
+    }
     if args.detach {
         output.done(format!("job {name} submitted"), &json!({"job": name, "existing": answer.get_existing()}));
         return Ok(());
     }
-    output.note(format_args!("job {name} submitted; the output of its ClientApps: gridctl job logs {name}"));
+    output.note(format_args!("job {name} submitted; the logs of its SuperNodes: gridctl job logs {name}"));
     if output == Output::Table {
         let task = format!("{name}/{SERVER_TASK}");
         let _reasons = WaitingReasons::for_task(client.clone(), task.clone(), output);
@@ -100,10 +108,15 @@ fn job_file(args: &Run) -> Result<JobFile> {
     if !(1..=SUPERNODES_MAX).contains(&args.nodes) {
         return Err(Failure::usage(format!("--nodes must be 1 to {SUPERNODES_MAX}"), "--nodes 2"));
     }
+    if args.seed.is_some() && !args.reproducible {
+        let cause = "--seed needs --reproducible, because a private run has only secret random numbers";
+        return Err(Failure::usage(cause, "without --seed, or with --reproducible if the data need no privacy"));
+    }
+    // A run without a seed is private.
+    let seed = if args.reproducible { format!("seed = {}, ", args.seed.unwrap_or(0)) } else { String::new() };
     let config = format!(
-        "nodes = {}, seed = {}, run_config = {}, node_config = {}",
+        "nodes = {}, {seed}run_config = {}, node_config = {}",
         args.nodes,
-        args.seed,
         toml::Value::from(args.run_config.clone()),
         toml::Value::from(args.node_config.clone()),
     );
@@ -177,13 +190,26 @@ mod tests {
         assert_eq!(names, ["serverapp", "supernode-0", "supernode-1", "supernode-2"]);
 
         let data: Value = serde_json::from_slice(spec.get_dag()[3].get_task_data()).expect("JSON");
-        let config = json!({"nodes": 3, "seed": 0, "run_config": [values], "node_config": [], "node": 2});
+        let config = json!({"nodes": 3, "run_config": [values], "node_config": [], "node": 2});
         assert_eq!(data["config"], config);
 
         let server = spec.get_dag()[0].get_spec();
         assert_eq!((server.get_max_retries(), server.get_resources().get_gpus()), (RETRIES, 1));
         assert_eq!(server.get_outputs().join(" "), "arrays.safetensors model.pt");
         assert!(spec.get_task().get_outputs().is_empty() && !spec.get_dag()[1].has_spec());
+    }
+
+    #[test]
+    fn only_a_reproducible_run_has_a_seed() {
+        let seed = |flags: &[&str]| {
+            let spec = job(flags).expect("valid").spec;
+            let data: Value = serde_json::from_slice(spec.get_dag()[1].get_task_data()).expect("JSON");
+            data["config"]["seed"].as_u64()
+        };
+        assert_eq!(seed(&[]), None);
+        assert_eq!(seed(&["--reproducible"]), Some(0));
+        assert_eq!(seed(&["--reproducible", "--seed", "7"]), Some(7));
+        assert_eq!(job(&["--seed", "7"]).unwrap_err().status(), 2);
     }
 
     #[test]

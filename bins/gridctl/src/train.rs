@@ -50,6 +50,9 @@ pub(crate) struct Train {
     /// Share of the gradients to compute twice and compare, 0 to 1
     #[structopt(long, default_value = "0.01", value_name = "SHARE")]
     pub(crate) verify: f64,
+    /// Use secret random numbers, as differential privacy needs; turns --verify off
+    #[structopt(long)]
+    pub(crate) private: bool,
     /// Store this file or folder of each trainer when it ends; repeatable
     #[structopt(long, value_name = "PATH", number_of_values = 1)]
     pub(crate) outputs: Vec<String>,
@@ -137,6 +140,7 @@ pub(crate) fn submit(client: &Client, args: &Train, output: Output) -> Result<Su
     train.set_quorum(args.quorum.unwrap_or(0));
     train.set_seed(args.seed);
     train.set_verify(args.verify);
+    train.set_private(args.private);
     put_rules(&args.rules, args.quorum.unwrap_or(args.shards), &mut train)?;
     let mut spec = JobSpec::new();
     spec.set_name(args.name.clone());

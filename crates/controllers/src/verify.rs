@@ -9,7 +9,8 @@ use crate::view::JobView;
 /// of all (round, shard) pairs. Shard 0 is also selected in round 0 and until the first comparison
 /// was made, so that every job with `verify` compares at least one result.
 pub(crate) fn wants_verify(train: &TrainSpec, job: &JobView, round: u64, shard: u32) -> bool {
-    if train.verify <= 0.0 {
+    // A second gradient would differ, and reveal more of the data.
+    if train.verify <= 0.0 || train.private {
         return false;
     }
     let first = shard == 0 && (round == 0 || job.row.get_job().compared == 0);

@@ -160,6 +160,9 @@ pub(crate) fn stage(
         if !train.get_native_environment() {
             add_reproducible(&mut variables, train.get_openblas_coretype());
         }
+        if train.get_private() {
+            variables.insert("RAFTGRID_PRIVATE".to_owned(), "1".to_owned());
+        }
     }
     if let Some(venv) = &venv {
         add_venv(&mut variables, venv);

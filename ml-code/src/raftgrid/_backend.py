@@ -20,7 +20,7 @@ class Outcome(enum.Enum):
     DUPLICATE = "DUPLICATE"
     """The same bytes were already accepted for this shard, from this worker or another one."""
     STALE = "STALE"
-    """The round is closed. Continue with the next step."""
+    """The round is closed, or a private job has this shard already. Continue with the next step."""
     REJECTED = "REJECTED"
     """It isn't finite, is too large, or has other shapes or dtypes than the model."""
     MISMATCH = "MISMATCH"

@@ -31,9 +31,13 @@ class RowSpan(NamedTuple):
 
 
 class RowReader:
-    """Hands out the rows of one step. `span` is what it has handed out so far."""
+    """Hands out the rows of one step. `span` is what it has handed out so far.
 
-    def __init__(self, seed: int, shard: int, num_shards: int, start: RowSpan) -> None:
+    Without a seed, it samples instead of shuffling. The trainers can't share a permutation that the
+    cluster doesn't know.
+    """
+
+    def __init__(self, seed: Optional[int], shard: int, num_shards: int, start: RowSpan) -> None:
         self._seed, self._shard, self._num_shards = seed, shard, num_shards
         self.span = start
 
@@ -56,14 +60,17 @@ class RowReader:
             return np.empty(0, np.int64)
         cursor = self.span.first + self.span.length
         rows = np.empty(len(part) - cursor % len(part) if count is None else count, np.int64)
+        self.span = RowSpan(total, self.span.first, self.span.length + len(rows))
+        seed = self._seed if shuffle else None
+        if shuffle and seed is None:
+            return np.random.default_rng().choice(total, len(rows), replace=len(rows) > total)
         done = 0
         while done < len(rows):
             epoch, offset = divmod(cursor + done, len(part))
             piece = part[offset : offset + len(rows) - done]
             places = np.arange(piece.start, piece.stop, dtype=np.uint64)
-            rows[done : done + len(piece)] = permute(places, total, self._seed, epoch) if shuffle else places
+            rows[done : done + len(piece)] = places if seed is None else permute(places, total, seed, epoch)
             done += len(piece)
-        self.span = RowSpan(total, self.span.first, self.span.length + done)
         return rows
 
     def _part(self, total: int) -> range:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
+import secrets
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, AbstractSet, Any, Iterable, Mapping, NamedTuple, Optional, Tuple, TypeVar, overload
 
@@ -55,7 +56,10 @@ class Step:
         self._before = before
         self._is_replay = is_replay
         self._upload: "Optional[Future[str]]" = None
-        self._rows = RowReader(job.seed, info.shard, info.num_shards, info.rows or RowSpan())
+        self._seed = secrets.randbits(63) if job.is_private else info.seed
+        self._rows = RowReader(
+            None if job.is_private else job.seed, info.shard, info.num_shards, info.rows or RowSpan()
+        )
         self._state: Any = None
         self._has_state = False
         self._is_answered = False
@@ -78,8 +82,9 @@ class Step:
 
     @property
     def seed(self) -> int:
-        """Seed from 0 to 2**63 - 1. It depends on the job's seed, `round` and `shard` only."""
-        return self._info.seed
+        """Seed from 0 to 2**63 - 1. It depends on the job's seed, `round` and `shard` only. In a
+        private job, it is a secret of this process."""
+        return self._seed
 
     @property
     def model_version(self) -> int:
@@ -125,6 +130,9 @@ class Step:
         accepted. Otherwise, and after `skip`, the shard's next step gets them again. If there are
         more shards than rows, the last shards get none. Raises ValueError for a wrong total or
         count, and RaftgridError if the cluster is too old to count rows.
+
+        In a private job, each call with `shuffle` draws a secret sample of all rows instead. An
+        epoch then has some rows several times, and lacks others.
         """
         if self._info.rows is None:
             raise RaftgridError("step.rows needs a cluster that counts rows: upgrade its replicas")
@@ -175,7 +183,7 @@ class Step:
         encoding: "f16", "bf16" or "i8" sends float32 arrays in fewer bytes, with rounding errors.
         error_feedback: the shard keeps the rounding errors, and adds them to its next gradient.
         state: nested dicts, lists and tuples of arrays, numbers and strings. The next step of this
-            shard gets it as `step.state`.
+            shard gets it as `step.state`. A private job refuses it.
         defer_state: the push doesn't wait for the upload of `state`, which runs during the shard's
             next step. If another process gets that step, it first repeats this one: see
             `is_replay`.
@@ -271,6 +279,12 @@ class Step:
         if not math.isfinite(weight) or weight < 0.0:
             raise ValueError(f"the weight is {weight}: it must be finite and at least 0")
         options.check()
+        self._job._check_noise_is_secret()
+        if self._job.is_private and (options.state is not None or options.defer_state):
+            raise RaftgridError(
+                "the state of a shard goes through the cluster, and this job is private: push without state and "
+                "defer_state; a PyTorch loop needs DataParallel with SGD, Adam or AdamW, and no GradScaler"
+            )
         reported = "{}" if metrics is None else metrics_json(metrics)
         script = b"" if options.state is None else _values.pack(options.state, {})
         if weight == 0.0:

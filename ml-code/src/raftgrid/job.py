@@ -6,6 +6,7 @@ import hashlib
 import logging
 import math
 import os
+import sys
 import time
 from collections import deque
 from pathlib import Path
@@ -29,7 +30,7 @@ from .errors import RaftgridError
 from .kv import Keys
 from .optimizer import SGD, DiLoCo, FedAdam, FedAvg, FedAvgM, Optimizer
 from .schedule import Schedule
-from .seeds import seed_generators
+from .seeds import new_secret, seed_generators
 
 __all__ = ["Job", "Outcome", "PushResult", "Step", "init"]
 
@@ -58,6 +59,8 @@ class Job:
         self._warned_of_old_model = False
         self._expects_deltas = False
         self._states = HeldStates(backend)
+        self._is_private = os.environ.get("RAFTGRID_PRIVATE", "") not in ("", "0")
+        self._warned_of_public_noise = False
 
     @property
     def job_id(self) -> str:
@@ -91,8 +94,14 @@ class Job:
 
     @property
     def seed(self) -> int:
-        """Seed of the job. Make the first parameters from it."""
+        """Seed of the job. Make the first parameters from it. It is public, also in a private job."""
         return self._info.seed
+
+    @property
+    def is_private(self) -> bool:
+        """True if each step has secret random numbers, and `state` and `checkpoint` are refused.
+        Without a cluster, RAFTGRID_PRIVATE=1 turns it on."""
+        return self._is_private
 
     @property
     def rank(self) -> int:
@@ -126,7 +135,13 @@ class Job:
 
     @property
     def checkpoint(self) -> Checkpoints:
-        """Checkpoints of this task, for scripts with their own loop. See `raftgrid.checkpoint`."""
+        """Checkpoints of this task, for scripts with their own loop. See `raftgrid.checkpoint`. Raises
+        RaftgridError in a private job."""
+        if self.is_private:
+            raise RaftgridError(
+                "job.checkpoint stores its values in the cluster, and this job is private: remove it, because "
+                "a train job resumes by itself"
+            )
         if self._checkpoints is None:
             folder = Path(os.environ.get("RAFTGRID_CHECKPOINTS", "") or "checkpoints")
             self._checkpoints = Checkpoints(FolderStore(folder) if self.is_local else ClusterStore(self.task_id))
@@ -199,7 +214,8 @@ class Job:
         neither pushed nor skipped.
 
         Each step begins with `seed_generators(step.seed)`, so that code without seeds of its own, such
-        as a `DataLoader` that shuffles, does the same when the step is repeated.
+        as a `DataLoader` that shuffles, does the same when the step is repeated. In a private job, the
+        generators get a new secret instead.
 
         If another process pushed a shard's last step with `defer_state`, it yields that step first.
         """
@@ -217,7 +233,7 @@ class Job:
             yield from self._run(step)
 
     def _run(self, step: Step) -> Iterator[Step]:
-        seed_generators(step.seed)
+        seed_generators(new_secret() if self.is_private else step.seed)
         yield step
         if not step._is_answered and not self.should_stop:
             # The cluster would wait for this shard forever.
@@ -305,6 +321,16 @@ class Job:
                 "step.push_delta(None, params)",
                 step,
             )
+
+    def _check_noise_is_secret(self) -> None:
+        """Refuses Opacus in a job with public seeds. Without a cluster, it warns once."""
+        if self.is_private or self._warned_of_public_noise or "opacus" not in sys.modules:
+            return
+        why = "the script uses Opacus, but the job's seed gives away its noise and its batches"
+        if not self.is_local:
+            raise RaftgridError(f"{why}: submit the job with --private, or with private = true in [train]")
+        self._warned_of_public_noise = True
+        _log.warning("%s: set RAFTGRID_PRIVATE=1", why)
 
     def _count_rejection(self, step: Step, reason: str) -> None:
         """Raises RaftgridError if the same step was rejected before: the script would repeat it

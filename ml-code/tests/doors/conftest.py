@@ -39,6 +39,18 @@ class DevCluster:
 
 
 @pytest.fixture
+def marks(tmp_path, monkeypatch):
+    """The folder of flower_apps.MARKS. Its folder `site` has the files of private SuperNodes.
+
+    It must come before `cluster`, because the workers inherit it.
+    """
+    (tmp_path / "site").mkdir()
+    monkeypatch.setenv("TMPDIR", str(tmp_path / "site"))
+    monkeypatch.setenv("FLOWER_MARKS", str(tmp_path))
+    return tmp_path
+
+
+@pytest.fixture
 def cluster(tmp_path):
     """Returns a function that starts a cluster. It is stopped after the test."""
     if not BIN:

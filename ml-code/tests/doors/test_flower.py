@@ -40,13 +40,6 @@ changed = 1
 """
 
 
-@pytest.fixture
-def marks(tmp_path, monkeypatch):
-    """The folder of flower_apps.MARKS. It must come before `cluster`, because the workers inherit it."""
-    monkeypatch.setenv("FLOWER_MARKS", str(tmp_path))
-    return tmp_path
-
-
 def make_app(folder, server, client="flower_apps:client"):
     app = folder / "app"
     app.mkdir(exist_ok=True)
@@ -101,7 +94,7 @@ def test_kills_do_not_change_the_final_arrays(marks, cluster, example, config):
     grid = cluster()
     # A round is at least two calls. The arrays of `legacy` are artifacts.
     rounds = (KILLS + 1) * CALLS_PER_KILL // (2 if example == "digits" else 6) + 1
-    flags = ["--nodes", 3, "--run-config", f"rounds={rounds} {config}"]
+    flags = ["--reproducible", "--nodes", 3, "--run-config", f"rounds={rounds} {config}"]
     grid.run("flower", "run", EXAMPLES / example, "--name", "calm", *flags)
 
     app = shutil.copytree(EXAMPLES / example, marks / "app")
@@ -238,7 +231,7 @@ def test_a_model_that_is_built_at_import_is_seeded(marks, cluster):
         "def main(grid, context):\n    context.state['parameters'] = ArrayRecord(model.state_dict())\n"
     )
     for name, seed in (("a", 1), ("b", 1), ("c", 2)):
-        grid.run("flower", "run", app, "--name", name, "--nodes", 1, "--seed", seed)
+        grid.run("flower", "run", app, "--name", name, "--nodes", 1, "--reproducible", "--seed", seed)
     assert final_arrays(grid, "a") == final_arrays(grid, "b") != final_arrays(grid, "c")
 
 

@@ -139,6 +139,7 @@ fn training(args: &Demo, name: &str, workers: u32) -> Train {
         rules: RoundRules::default(),
         seed: 0,
         verify: 0.01,
+        private: false,
         outputs: Vec::new(),
         watch: true,
         args: Vec::new(),

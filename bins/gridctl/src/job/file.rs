@@ -258,6 +258,7 @@ fn train(train: keys::Train) -> TrainSpec {
         pin_platform_fingerprint: train.pin_platform_fingerprint,
         openblas_coretype: train.openblas_coretype,
         native_environment: train.native_environment,
+        private: train.private,
         ..TrainSpec::default()
     }
 }

@@ -29,6 +29,7 @@ pub(super) fn show(client: &Client, name: &str, output: Output) -> Result<bool> 
     pairs.extend(["supernodes", "attempts", "messages", "replayed"].map(|key| (key, text(&audit[key]))));
     pairs.push(("reproducible", format!("{reproducible} ({reason})")));
     pairs.extend(audit["differences"].as_array().into_iter().flatten().map(|one| ("differed", text(one))));
+    pairs.extend(audit["losses"].as_array().into_iter().flatten().map(|one| ("lost", text(one))));
     pairs.push(("arrays SHA-256", text(&audit["arrays_sha256"])));
     output.show_one(pairs, &audit);
     Ok(true)
@@ -38,6 +39,8 @@ pub(super) fn show(client: &Client, name: &str, output: Output) -> Result<bool> 
 fn verdict(audit: &Value) -> (&'static str, &'static str) {
     if audit["differences"].as_array().is_some_and(|all| !all.is_empty()) {
         ("no", "the ServerApp sent other messages after a restart")
+    } else if audit["private"].as_bool() == Some(true) {
+        ("no", "the run is private, so its random numbers are secret")
     } else if audit["depends_on_timing"].as_bool() == Some(true) {
         ("no", "the ServerApp continued without replies that were late")
     } else if audit["replayed"].as_u64().is_some_and(|replayed| replayed > 0) {
@@ -59,6 +62,7 @@ mod tests {
         assert_eq!(said(json!({"replayed": 0, "differences": []})), "unverified");
         assert_eq!(said(json!({"replayed": 4, "differences": []})), "yes");
         assert_eq!(said(json!({"replayed": 4, "differences": ["message 2"]})), "no");
+        assert_eq!(said(json!({"replayed": 4, "differences": [], "private": true})), "no");
         assert_eq!(said(json!({"replayed": 4, "differences": [], "depends_on_timing": true})), "no");
     }
 }

@@ -157,6 +157,8 @@ pub(super) struct Train {
     pub(super) openblas_coretype: String,
     #[serde(default)]
     pub(super) native_environment: bool,
+    #[serde(default)]
+    pub(super) private: bool,
 }
 
 #[derive(Debug, Deserialize)]

@@ -191,7 +191,11 @@ pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitGradient) -> Han
     if let Some(why) = ledger.check_lease_holder(machine)? {
         return stale(machine, ledger.job_row, why);
     }
-    if accepted && comparable {
+    if accepted && ledger.job_row.get_job().get_spec().get_train().private {
+        // Each computation has its own secret random numbers, so a difference is no fault.
+        let why = format!("round {} has this shard already", ledger.round.round);
+        return late(machine, ledger, why);
+    } else if accepted && comparable {
         return compare(machine, command, ledger);
     } else if accepted {
         let (number, theirs) = (ledger.round.round, ledger.contribution.model_version);

@@ -50,6 +50,9 @@ pub fn audit(rows: &dyn Rows, job_id: &str, with_contributions: bool) -> Result<
     let (expected, accepted) = (scan.expected + pruned, scan.accepted + pruned);
     let (reproducible, reason) = reproducible(&job_row, &scan);
     let mode = if job.get_spec().has_train() { RoundPolicy::from_job(&job_row).mode_name() } else { "" };
+    // A private job draws its rows at random, so the cursors don't say which rows it used.
+    let is_private = job.get_spec().get_train().private;
+    let used_rows = if is_private { None } else { data_rows::audit(rows, &job_row, scan.verified_from_round)? };
     Ok(Some(AuditJobResponse {
         job_id: job_id.to_owned(),
         phase: job.phase,
@@ -78,7 +81,7 @@ pub fn audit(rows: &dyn Rows, job_id: &str, with_contributions: bool) -> Result<
         stale_gradients: job.stale_gradients,
         stalest: job.stalest,
         shard_rounds: scan.shard_rounds,
-        rows: data_rows::audit(rows, &job_row, scan.verified_from_round)?.into(),
+        rows: used_rows.into(),
         ..AuditJobResponse::default()
     }))
 }
@@ -214,6 +217,9 @@ fn reproducible(job_row: &JobRow, scan: &LedgerScan) -> (&'static str, String) {
     let job = job_row.get_job();
     if job.get_spec().train.is_none() {
         return ("unverified", "not a train job".to_owned());
+    }
+    if job.get_spec().get_train().private {
+        return ("no", "the job is private, so its random numbers are secret".to_owned());
     }
     if let Some(mismatch) = &scan.mismatch {
         return ("no", mismatch.clone());

@@ -77,6 +77,14 @@ fn only_an_accepted_gradient_advances_the_cursor() {
 }
 
 #[test]
+fn the_audit_of_a_private_job_claims_no_epochs() {
+    let mut job = Training::new(|train| train.private = true);
+    job.send(0, 0, [10, 0, 3], Outcome::OK);
+    assert_eq!(job.cursor(1, 0), 3);
+    assert!(!job.world.audit(JOB).has_rows());
+}
+
+#[test]
 fn impossible_rows_are_refused() {
     let mut job = Training::new(|_| ());
     for span in [[0, 0, 1], [2, 0, 0], [u64::MAX, 0, 1], [2, 0, u64::MAX]] {

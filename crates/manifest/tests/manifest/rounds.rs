@@ -205,6 +205,20 @@ fn different_bytes_are_recorded_as_a_mismatch() {
 }
 
 #[test]
+fn a_second_gradient_of_a_private_job_is_stale_and_no_mismatch() {
+    let mut world = World::with_nodes();
+    let epochs = world.training(JOB, |train| train.private = true);
+    assign_shard(&mut world, 1, 0, epochs[0], false);
+    assign_shard(&mut world, 1, 1, epochs[1], true);
+    world.gradient(JOB, 0, 1, 0, epochs[0], "g");
+    assert_eq!(world.gradient(JOB, 0, 1, 0, epochs[0], "g").outcome, Outcome::DUPLICATE);
+    assert_eq!(world.gradient(JOB, 0, 1, 1, epochs[1], "other").outcome, Outcome::STALE);
+    let audit = world.audit(JOB);
+    assert_eq!((audit.stale, audit.mismatches, audit.reproducible.as_str()), (1, 0, "no"));
+    assert!(audit.reproducible_reason.contains("private"), "{}", audit.reproducible_reason);
+}
+
+#[test]
 fn two_different_gradients_of_one_attempt_are_a_mismatch() {
     let mut world = World::with_nodes();
     let epochs = world.training(JOB, |_| ());

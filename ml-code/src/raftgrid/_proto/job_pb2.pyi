@@ -27,7 +27,7 @@ JOB_PAUSED: JobPhase
 JOB_REJECTED: JobPhase
 
 class TrainSpec(_message.Message):
-    __slots__ = ("shards", "trainers", "rounds", "quorum", "seed", "verify", "pin_platform_fingerprint", "openblas_coretype", "native_environment", "retain_rounds", "initial_model", "optimizer", "combine", "norm_limit", "min_contributions", "round_deadline_ms", "extensions_max", "on_shortfall", "mode", "staleness")
+    __slots__ = ("shards", "trainers", "rounds", "quorum", "seed", "verify", "pin_platform_fingerprint", "openblas_coretype", "native_environment", "retain_rounds", "initial_model", "optimizer", "combine", "norm_limit", "private", "min_contributions", "round_deadline_ms", "extensions_max", "on_shortfall", "mode", "staleness")
     SHARDS_FIELD_NUMBER: _ClassVar[int]
     TRAINERS_FIELD_NUMBER: _ClassVar[int]
     ROUNDS_FIELD_NUMBER: _ClassVar[int]
@@ -42,6 +42,7 @@ class TrainSpec(_message.Message):
     OPTIMIZER_FIELD_NUMBER: _ClassVar[int]
     COMBINE_FIELD_NUMBER: _ClassVar[int]
     NORM_LIMIT_FIELD_NUMBER: _ClassVar[int]
+    PRIVATE_FIELD_NUMBER: _ClassVar[int]
     MIN_CONTRIBUTIONS_FIELD_NUMBER: _ClassVar[int]
     ROUND_DEADLINE_MS_FIELD_NUMBER: _ClassVar[int]
     EXTENSIONS_MAX_FIELD_NUMBER: _ClassVar[int]
@@ -62,13 +63,14 @@ class TrainSpec(_message.Message):
     optimizer: _ml_pb2.Optimizer
     combine: _ml_pb2.Combine
     norm_limit: float
+    private: bool
     min_contributions: int
     round_deadline_ms: int
     extensions_max: int
     on_shortfall: str
     mode: str
     staleness: int
-    def __init__(self, shards: _Optional[int] = ..., trainers: _Optional[int] = ..., rounds: _Optional[int] = ..., quorum: _Optional[int] = ..., seed: _Optional[int] = ..., verify: _Optional[float] = ..., pin_platform_fingerprint: bool = ..., openblas_coretype: _Optional[str] = ..., native_environment: bool = ..., retain_rounds: _Optional[int] = ..., initial_model: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., norm_limit: _Optional[float] = ..., min_contributions: _Optional[int] = ..., round_deadline_ms: _Optional[int] = ..., extensions_max: _Optional[int] = ..., on_shortfall: _Optional[str] = ..., mode: _Optional[str] = ..., staleness: _Optional[int] = ...) -> None: ...
+    def __init__(self, shards: _Optional[int] = ..., trainers: _Optional[int] = ..., rounds: _Optional[int] = ..., quorum: _Optional[int] = ..., seed: _Optional[int] = ..., verify: _Optional[float] = ..., pin_platform_fingerprint: bool = ..., openblas_coretype: _Optional[str] = ..., native_environment: bool = ..., retain_rounds: _Optional[int] = ..., initial_model: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., norm_limit: _Optional[float] = ..., private: bool = ..., min_contributions: _Optional[int] = ..., round_deadline_ms: _Optional[int] = ..., extensions_max: _Optional[int] = ..., on_shortfall: _Optional[str] = ..., mode: _Optional[str] = ..., staleness: _Optional[int] = ...) -> None: ...
 
 class JobSpec(_message.Message):
     __slots__ = ("name", "type", "task_data", "task", "train", "bundle_digest", "gang", "dag", "array", "sweep", "matmul")

@@ -16,6 +16,9 @@ import grpc
 from .. import _exit_code
 from ..errors import LeaseLost, RaftgridError, TransferError
 
+_TASK_LOG = os.dup(2)
+"""The standard error of the task, also while the output of a ClientApp stays at its site."""
+
 
 def exit_now(code: int) -> NoReturn:
     """Ends the process without waiting for its threads."""
@@ -28,7 +31,8 @@ def exit_now(code: int) -> NoReturn:
 
 def fail(reason: str, code: int = _exit_code.DATA) -> NoReturn:
     """Fails the task. By default, it is not retried."""
-    print(reason.rstrip(), file=sys.stderr)
+    with open(_TASK_LOG, "w", errors="backslashreplace", closefd=False) as log:
+        print(reason.rstrip(), file=log)
     exit_now(code)
 
 

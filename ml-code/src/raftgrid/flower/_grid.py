@@ -21,7 +21,7 @@ from flwr.supercore.run import Run
 
 from ._app import from_bytes
 from ._exit import ending_on_faults
-from ._limits import SENDERS_MAX
+from ._limits import LOSSES_MAX, SENDERS_MAX
 from ._mail import Mail, reply_key
 from ._outbox import Outbox
 from ._settings import FIRST_NODE_ID
@@ -58,6 +58,8 @@ class DurableGrid(Grid):
         self.depends_on_timing = False
         """Whether an answer lacked a reply that wasn't there yet."""
         self.error_replies = 0
+        self.losses: List[str] = []
+        """The first states and replies that private SuperNodes have lost."""
         self._count_lock = threading.Lock()
 
     def set_run(self, run: Run) -> None:
@@ -104,6 +106,20 @@ class DurableGrid(Grid):
     def send_and_receive(self, messages: Iterable[Message], *, timeout: Optional[float] = None) -> List[Message]:
         wanted = [self._open[id] for id in self.push_messages(messages)]
         return self._answer(wanted, math.inf if timeout is None else time.monotonic() + timeout)
+
+    def finish(self) -> None:
+        """Completes `losses` and the differences of `outbox`, after the ServerApp has returned."""
+        self.outbox.finish()
+        for sent in list(self._open.values()):
+            self._note_loss(sent, self._mail.get(reply_key(sent.node, sent.number)) or {})
+
+    def _note_loss(self, sent: _Open, reply: Dict[str, Any]) -> None:
+        if reply.get("is_loss"):
+            loss = f"message {sent.number + 1} to supernode-{sent.node}: {reply['error'][1]}"
+            print(f"warning: {loss}")
+            with self._count_lock:
+                if len(self.losses) < LOSSES_MAX:
+                    self.losses.append(loss)
 
     @ending_on_faults()
     def _answer(self, wanted: List[_Open], deadline: float) -> List[Message]:
@@ -152,6 +168,7 @@ class DurableGrid(Grid):
 
     def _deliver(self, sent: _Open, reply: Dict[str, Any]) -> Message:
         self._open.pop(sent.id, None)
+        self._note_loss(sent, reply)
         metadata = Metadata(
             run_id=self._run.run_id,
             message_id=f"{sent.id}/reply",

@@ -8,6 +8,12 @@ SENDERS_MAX = 16
 """Messages that the ServerApp writes at the same time."""
 DIFFERENCES_MAX = 20
 """Differences of a restarted ServerApp that the audit lists."""
+LOSSES_MAX = 20
+"""Lost states and replies that the audit lists. The ServerApp's log has all."""
+SITE_LOG_BYTES_MAX = 16 << 20
+"""A larger file with the output of a ClientApp is emptied before the next message."""
+SITE_FILES_KEPT_S = 30 * 24 * 3600
+"""A SuperNode that starts deletes the files of its user's runs that haven't changed for this time."""
 TASK_CHECK_S = 1.0
 """Pause between two checks whether the other tasks have ended. Messages don't wait for it."""
 START_NOTE_S = 15.0

@@ -1,14 +1,16 @@
 """The durable messages of a run. The keys of its job are below flower/JOB/.
 
     to/NODE/NUMBER     a message to a SuperNode; each SuperNode has its own numbers, from 0
-    from/NODE/NUMBER   the reply, and the SuperNode's state after it
+    from/NODE/NUMBER   the reply; in a reproducible run also the SuperNode's state after it
+    released/NODE/last the last reply that a private SuperNode began to send, and the id of its state
+    secret             the seed of a private ServerApp
     answer/HASH        an answer of the grid that depended on timing
     differences        where a restarted ServerApp differed
 
-The cluster deletes the keys of a job when it ends, but a job may have only 1,024. So answers, and all
-but the first messages and replies, are named like checkpoints of the ServerApp's task, for example
-checkpoint/JOB/serverapp/flower:to:0:500. The SuperNodes delete them. If they can't, the cluster does
-when it deletes the job, before another job can take the name.
+The cluster deletes the keys of a job when it ends, but a job may have only 1,024. So answers,
+releases, and all but the first messages and replies, are named like checkpoints of the ServerApp's
+task, for example checkpoint/JOB/serverapp/flower:to:0:500. The SuperNodes delete them. If they can't,
+the cluster does when it deletes the job, before another job can take the name.
 
 Only the newest attempt of a task can write. A message or reply is written once, and never changes.
 """
@@ -44,6 +46,10 @@ def reply_key(node: int, number: int) -> str:
     return f"from/{node}/{number}"
 
 
+def release_key(node: int) -> str:
+    return f"released/{node}/last"
+
+
 class Mail:
     """Reads and writes JSON values for a task. Calls wait while the cluster is down."""
 
@@ -62,7 +68,7 @@ class Mail:
     def _find(self, key: str) -> Tuple[Keys, str]:
         """Returns the keys that `key` belongs to, and its name there."""
         kind, number = key.partition("/")[0], key.rpartition("/")[2]
-        if kind == "answer" or (kind in ("to", "from") and int(number) >= self._first_messages):
+        if kind in ("answer", "released") or (kind in ("to", "from") and int(number) >= self._first_messages):
             return self._keys.without_job(), self._checkpoint_key(key)
         return self._keys, self._prefix + key
 

@@ -10,17 +10,17 @@ import sys
 from importlib.machinery import PathFinder
 from typing import Any
 
-from ..seeds import seed_generators
+from ..seeds import Seed, new_secret, seed_generators, seed_torch
 
 
 class Seeder:
     """Also a finder for `sys.meta_path`."""
 
     def __init__(self) -> None:
-        self._seed = 0
+        self._seed: Seed = new_secret()
         sys.meta_path.insert(0, self)
 
-    def seed(self, seed: int) -> None:
+    def seed(self, seed: Seed) -> None:
         self._seed = seed
         seed_generators(seed)
 
@@ -32,7 +32,7 @@ class Seeder:
 
         def execute_and_seed(module: Any) -> None:
             execute(module)
-            module.manual_seed(self._seed)
+            seed_torch(module, self._seed)
 
         spec.loader.exec_module = execute_and_seed  # type: ignore[method-assign]
         return spec

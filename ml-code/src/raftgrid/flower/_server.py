@@ -14,7 +14,7 @@ from flwr.common.config import get_metadata_from_config
 from flwr.supercore.run import Run
 
 from ..job import Job
-from ..seeds import shard_seed
+from ..seeds import Seed, new_secret, shard_seed
 from ._app import App, fail_for_missing_module
 from ._exit import ending_on_faults, fail
 from ._grid import DurableGrid
@@ -38,12 +38,13 @@ def run_server(job: Job, settings: Settings) -> None:
     with ending_on_faults():
         mail = Mail(settings, settings.server_task)
         grid = DurableGrid(mail, run, settings.nodes, job.attempt)
+        seed = _seed(mail, settings)
     in_background(fail_with_a_supernode, mail, settings)
     if job.attempt > 1:
         print(f"attempt {job.attempt}: the ServerApp starts again, and gets the replies that it had before")
     order_legacy_results()
     final, context = FinalArrays(), app.context(RecordDict())
-    Seeder().seed(shard_seed(settings.seed, 0, 0))
+    Seeder().seed(seed)
     try:
         app.load("serverapp")(grid=grid, context=context)
     except ModuleNotFoundError as error:
@@ -58,17 +59,34 @@ def run_server(job: Job, settings: Settings) -> None:
             f"see gridctl job logs {job.job_id}"
         )
     with ending_on_faults():
-        grid.outbox.finish()
+        grid.finish()
         audit = {
+            "private": settings.seed is None,
             "supernodes": settings.nodes,
             "attempts": job.attempt,
             "messages": grid.outbox.sent,
             "replayed": grid.outbox.replayed,
             "differences": grid.outbox.differences,
+            "losses": grid.losses,
             "depends_on_timing": grid.depends_on_timing,
             "arrays_sha256": _save(final.get(context), arrays_file),
         }
         job.result({"flower": audit})
+
+
+def _seed(mail: Mail, settings: Settings) -> Seed:
+    """Returns the same seed in each attempt, because the stored replies fit only the same messages.
+
+    The seed of a private run lies beside the replies. The ServerApp's noise can't hide these from
+    their readers anyway. It hides them from those who get only the model.
+    """
+    if settings.seed is not None:
+        return shard_seed(settings.seed, 0, 0)
+    secret = mail.get("secret")
+    if secret is None:
+        secret = new_secret().hex()
+        mail.put("secret", secret)
+    return bytes.fromhex(secret)
 
 
 def _save(arrays: Optional[ArrayRecord], path: Path) -> str:

@@ -16,9 +16,10 @@ class Settings:
 
     job: str
     nodes: int
-    seed: int
     run_config: List[str]
     node_config: List[str]
+    seed: Optional[int] = None
+    """None if the run is private."""
     node: Optional[int] = None
     """Number of this SuperNode, from 0. None for the ServerApp."""
 

@@ -10,34 +10,73 @@ from typing import Any, Dict, Optional, Tuple
 from flwr.app import Message, Metadata
 from flwr.common.constant import SUPERLINK_NODE_ID, ErrorCode
 
-from ..seeds import shard_seed
+from ..seeds import new_secret, shard_seed
 from ._app import App, fail_for_missing_module, from_bytes, to_bytes
 from ._exit import ending_on_faults
 from ._limits import ERROR_CHARACTERS_MAX
-from ._mail import Mail, Payload, message_key, reply_key
+from ._mail import Mail, Payload, message_key, release_key, reply_key
 from ._seeds import Seeder
 from ._settings import FIRST_NODE_ID, Settings
+from ._site import Site
 from ._tasks import end_after_the_server, in_background
+
+_STATE_LOST = "the SuperNode restarted on a machine without its context.state, and continues with an empty one"
+_REPLY_LOST = "the SuperNode stopped while it sent its reply, and a second one would reveal more of its data"
 
 
 def run_supernode(settings: Settings, node: int) -> None:
     """Answers messages until the ServerApp's task has ended."""
     with ending_on_faults():
         mail = Mail(settings, settings.node_task(node))
-        in_background(end_after_the_server, mail, settings, node)
-        client = _Client(settings, node)
-        first = _count_replies(mail, node)
-        stored: Optional[Payload] = mail.get(reply_key(node, first - 1))["state"] if first else None
-        state = b"" if stored is None else mail.load(stored)
-        for number in itertools.count(first):
-            sent = mail.wait(message_key(node, number))
-            reply, content, new_state = client.answer(number, sent, mail.load(sent["content"]), state)
-            replaced = None
-            if new_state != state:
-                replaced, stored, state = stored, mail.store(new_state, f"state {number}"), new_state
-            # One write has the reply and the state. So after a crash, the message counts once.
-            mail.put(reply_key(node, number), {**reply, "content": mail.store(content, "reply"), "state": stored})
-            mail.discard(replaced)
+        if settings.seed is not None:
+            in_background(end_after_the_server, mail, settings, node, lambda: None)
+            _answer_reproducibly(mail, _Client(settings, node), node)
+        else:
+            site = Site(settings.job, node)
+            print(f"the run is private, so the output of the ClientApp stays on this machine, in {site.log}")
+            # First, so that `clean_up` knows the state.
+            released = mail.get(release_key(node)) or {"number": None, "state": None}
+            state = site.load(released["state"])
+            in_background(end_after_the_server, mail, settings, node, site.clean_up)
+            with site.keeping_output():
+                _answer_privately(mail, _Client(settings, node), node, site, state, released["number"])
+
+
+def _answer_reproducibly(mail: Mail, client: _Client, node: int) -> None:
+    first = _count_replies(mail, node)
+    stored: Optional[Payload] = mail.get(reply_key(node, first - 1))["state"] if first else None
+    state = b"" if stored is None else mail.load(stored)
+    for number in itertools.count(first):
+        sent = mail.wait(message_key(node, number))
+        reply, content, new_state = client.answer(number, sent, mail.load(sent["content"]), state)
+        replaced = None
+        if new_state != state:
+            replaced, stored, state = stored, mail.store(new_state, f"state {number}"), new_state
+        # One write has the reply and the state. So after a crash, the message counts once.
+        mail.put(reply_key(node, number), {**reply, "content": mail.store(content, "reply"), "state": stored})
+        mail.discard(replaced)
+
+
+def _answer_privately(
+    mail: Mail, client: _Client, node: int, site: Site, state: Optional[bytes], released: Optional[int]
+) -> None:
+    """state: None if it is lost. released: the last message whose reply an earlier attempt began to send."""
+    for number in itertools.count(_count_replies(mail, node)):
+        sent = mail.wait(message_key(node, number))
+        if state is None or number == released:
+            reason = _STATE_LOST if state is None else _REPLY_LOST
+            mail.put(reply_key(node, number), {**_error(ErrorCode.NODE_UNAVAILABLE, reason), "is_loss": True})
+            state = state or b""
+            continue
+        site.limit_log()
+        reply, content, new_state = client.answer(number, sent, mail.load(sent["content"]), state)
+        replaced = site.store(new_state) if new_state != state else None
+        state = new_state
+        # Two replies with different noise reveal more than one. So this write comes before the first
+        # byte of the reply, and keeps later attempts from computing it again.
+        mail.put(release_key(node), {"number": number, "state": site.state_id})
+        site.discard(replaced)
+        mail.put(reply_key(node, number), {**reply, "content": mail.store(content, "reply")})
 
 
 def _count_replies(mail: Mail, node: int) -> int:
@@ -64,7 +103,8 @@ class _Client:
 
     def _seed(self, step: int) -> None:
         """Step 0 is the import, and the messages follow. Shard 0 is the ServerApp."""
-        self._seeder.seed(shard_seed(self._settings.seed, step, self._node + 1))
+        public = self._settings.seed
+        self._seeder.seed(new_secret() if public is None else shard_seed(public, step, self._node + 1))
 
     def _load(self) -> Optional[Dict[str, Any]]:
         self._seed(0)

@@ -17,8 +17,8 @@ def in_background(function: Callable[..., None], *args: Any) -> None:
     threading.Thread(target=ending_on_faults()(function), args=args, name="raftgrid-tasks", daemon=True).start()
 
 
-def end_after_the_server(mail: Mail, settings: Settings, node: int) -> None:
-    """Deletes the messages and ends this SuperNode when the ServerApp's task has ended.
+def end_after_the_server(mail: Mail, settings: Settings, node: int, clean_up: Callable[[], None]) -> None:
+    """Calls `clean_up`, deletes the messages and ends this SuperNode when the ServerApp's task has ended.
 
     A last message from the ServerApp would come too early: its process can still be killed, and
     then it needs all replies again.
@@ -27,11 +27,13 @@ def end_after_the_server(mail: Mail, settings: Settings, node: int) -> None:
     ended = (types_pb2.COMPLETED, types_pb2.FAILED)
     while mail.client.call(task_pb2_grpc.TaskServiceStub, "GetTask", request).task.status not in ended:
         time.sleep(TASK_CHECK_S)
+    clean_up()
     if node == 0:
         mail.discard_all(settings.server_task)
         mail.discard_keys("answer/")
     mail.discard_keys(f"to/{node}/")
     mail.discard_keys(f"from/{node}/")
+    mail.discard_keys(f"released/{node}/")
     mail.discard_all(settings.node_task(node))
     exit_now(0)
 

@@ -10,12 +10,12 @@ from torch.utils import data
 
 from .._step import Step
 from ..errors import RaftgridError
-from ..seeds import seed_generators, shard_seed
+from ..seeds import Seed, new_secret, seed_generators, shard_seed
 
 _LOADING, _COMPUTING = 0, 1
 """Each batch has two seeds: one for the dataset's transforms, and one for the loop."""
 
-_Order = Tuple[List[int], int]
+_Order = Tuple[List[int], Seed]
 """The rows of a batch, and the seed for loading them."""
 
 
@@ -39,14 +39,14 @@ class Batches:
             batch = next(loaded)
             step.rows(self._total, self.size, shuffle=self._shuffles)
             # An evaluation between two batches draws random numbers, too, and not in every process.
-            seed_generators(shard_seed(step.seed, number, _COMPUTING))
+            seed_generators(_seed(step, number, _COMPUTING))
             yield batch
 
     def _orders(self, step: Step) -> Iterator[_Order]:
         # Workers load ahead, so they read from a copy of the step's cursor.
         ahead = copy.copy(step._rows)
         for number in itertools.count():
-            yield ahead.take(self._total, self.size, self._shuffles).tolist(), shard_seed(step.seed, number, _LOADING)
+            yield ahead.take(self._total, self.size, self._shuffles).tolist(), _seed(step, number, _LOADING)
 
     def _load(self, orders: Iterator[_Order]) -> Iterator[Any]:
         loader = self._loader
@@ -99,6 +99,10 @@ class _UnhookedLoader(data.DataLoader):
     """Keeps PyTorch's own `__iter__` while `LoaderHook` replaces it."""
 
     __iter__ = data.DataLoader.__iter__
+
+
+def _seed(step: Step, number: int, purpose: int) -> Seed:
+    return new_secret() if step._job.is_private else shard_seed(step.seed, number, purpose)
 
 
 def _unchanged(batch: Any) -> Any:
