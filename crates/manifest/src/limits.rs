@@ -218,8 +218,13 @@ pub const KV_TREE_MAX: usize = 1_024;
 pub const KV_DEPTH_MAX: usize = 8;
 /// Rows that one transaction reads, and so also the keys that it deletes.
 pub const KV_ROWS_PER_COMMAND: usize = 100_000;
-/// Bytes of the keys and values that one command reads or deletes.
+/// Bytes that the ranges of one transaction hold, and that one part of the end of a lease deletes.
 pub const KV_BYTES_PER_COMMAND: usize = 32 << 20;
+/// Bytes of the keys and inline values that one transaction deletes. They move to the history, so
+/// each replica holds them in memory several times.
+pub const KV_DELETED_BYTES_MAX: usize = 256 << 20;
+/// Memory of a row in a range, in addition to its key and value.
+pub const KV_ROW_MEMORY_BYTES: usize = 128;
 /// Bytes of the keys and values that a transaction returns. They must fit into a message.
 pub const KV_REPLY_BYTES_MAX: usize = 3 << 20;
 /// Keys that one command deletes when their lease ends.

@@ -18,14 +18,16 @@ use crate::commands::groups;
 use crate::commands::kv::{self, Value};
 use crate::commands::kv_check::check_kv_txn;
 use crate::error::{Fault, Handled};
-use crate::limits::{KV_BYTES_MAX, KV_BYTES_PER_COMMAND, KV_REPLY_BYTES_MAX, KV_ROWS_PER_COMMAND};
+use crate::limits::{
+    KV_BYTES_MAX, KV_BYTES_PER_COMMAND, KV_DELETED_BYTES_MAX, KV_REPLY_BYTES_MAX, KV_ROWS_PER_COMMAND,
+};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, refuse};
 use crate::rows::Rows;
 use crate::tables::KvTable;
 use crate::text::{check_bytes, encode, sha256};
-use crate::views::{key_value, kv_range, KvBudget, KvRangeError};
+use crate::views::{key_value, kv_each, kv_range, KvBudget, KvRangeError};
 
 /// Runs the transaction. The reply has its revision, and the response if it says more than that.
 pub(crate) fn transact(machine: &mut Machine<'_>, command: &KvTxn) -> Handled {
@@ -46,6 +48,7 @@ pub(crate) fn transact(machine: &mut Machine<'_>, command: &KvTxn) -> Handled {
         refs: Vec::new(),
         next_kv: 0,
         bytes: 0,
+        deleted_bytes: 0,
         budget,
         revision: state.revision,
     };
@@ -141,18 +144,14 @@ fn operations(request: &TxnRequest, succeeded: bool) -> &[RequestOp] {
 /// Whether the comparison holds for all keys of its range. A key that doesn't exist has version 0, but no
 /// value.
 fn holds(rows: &dyn Rows, compare: &Compare, budget: &mut KvBudget) -> Result<bool, Fault> {
-    let range =
-        RangeRequest { key: compare.key.clone(), range_end: compare.range_end.clone(), ..RangeRequest::default() };
-    let found = kv_range(rows, &range, budget).map_err(range_fault)?.rows;
-    if found.is_empty() {
-        return Ok(compare.target != Target::VALUE && holds_for(rows, compare, &KvRow::default())?);
+    let mut verdict = None;
+    kv_each::<Fault>(rows, (&compare.key, &compare.range_end), budget, |row| {
+        Ok(*verdict.insert(holds_for(rows, compare, &row)?))
+    })?;
+    match verdict {
+        Some(verdict) => Ok(verdict),
+        None => Ok(compare.target != Target::VALUE && holds_for(rows, compare, &KvRow::default())?),
     }
-    for row in &found {
-        if !holds_for(rows, compare, row)? {
-            return Ok(false);
-        }
-    }
-    Ok(true)
 }
 
 fn holds_for(rows: &dyn Rows, compare: &Compare, row: &KvRow) -> Result<bool, Fault> {
@@ -192,14 +191,16 @@ fn compare_value(rows: &dyn Rows, compare: &Compare, row: &KvRow) -> Result<Orde
     })
 }
 
-fn range_fault(error: KvRangeError) -> Fault {
-    let refusal = match &error {
-        KvRangeError::Compacted(_) => KvRefusal::KV_COMPACTED,
-        KvRangeError::Future(_) => KvRefusal::KV_FUTURE_REVISION,
-        KvRangeError::TooLarge => KvRefusal::KV_TOO_LARGE,
-        KvRangeError::Rows(error) => return error.clone().into(),
-    };
-    refused(refusal, error.to_string())
+impl From<KvRangeError> for Fault {
+    fn from(error: KvRangeError) -> Self {
+        let refusal = match &error {
+            KvRangeError::Compacted(_) => KvRefusal::KV_COMPACTED,
+            KvRangeError::Future(_) => KvRefusal::KV_FUTURE_REVISION,
+            KvRangeError::TooLarge => KvRefusal::KV_TOO_LARGE,
+            KvRangeError::Rows(error) => return error.clone().into(),
+        };
+        refused(refusal, error.to_string())
+    }
 }
 
 /// A running transaction.
@@ -212,6 +213,7 @@ struct Run<'a, 'm, 'r> {
     next_kv: u32,
     /// Bytes of the keys in the response.
     bytes: usize,
+    deleted_bytes: usize,
     budget: KvBudget,
     /// Revision of the store before the transaction.
     revision: u64,
@@ -271,9 +273,9 @@ impl Run<'_, '_, '_> {
     fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Fault> {
         // The revision of this transaction doesn't exist until it ends.
         if request.revision > self.revision as i64 {
-            return Err(range_fault(KvRangeError::Future(self.revision)));
+            return Err(KvRangeError::Future(self.revision).into());
         }
-        let found = kv_range(&self.machine.rows, request, &mut self.budget).map_err(range_fault)?;
+        let found = kv_range(&self.machine.rows, request, &mut self.budget)?;
         let mut response = RangeResponse { more: found.more, count: found.count as i64, ..RangeResponse::default() };
         for mut row in found.rows {
             if request.keys_only {
@@ -326,11 +328,19 @@ impl Run<'_, '_, '_> {
     }
 
     fn delete(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, Fault> {
-        let (key, range_end) = (request.key.clone(), request.range_end.clone());
-        let range = RangeRequest { key, range_end, ..RangeRequest::default() };
-        let found = kv_range(&self.machine.rows, &range, &mut self.budget).map_err(range_fault)?;
-        let mut response = DeleteRangeResponse { deleted: found.rows.len() as i64, ..DeleteRangeResponse::default() };
-        for row in found.rows {
+        let mut found = Vec::new();
+        kv_each::<Fault>(&self.machine.rows, (&request.key, &request.range_end), &mut self.budget, |row| {
+            self.deleted_bytes += row.key.len() + row.value.len();
+            if self.deleted_bytes > KV_DELETED_BYTES_MAX {
+                let why =
+                    format!("the request deletes more than {KV_DELETED_BYTES_MAX} bytes; delete the keys in parts");
+                return Err(refused(KvRefusal::KV_TOO_LARGE, why));
+            }
+            found.push(row);
+            Ok(true)
+        })?;
+        let mut response = DeleteRangeResponse { deleted: found.len() as i64, ..DeleteRangeResponse::default() };
+        for row in found {
             KvTable::delete(self.machine, &row)?;
             if request.prev_kv {
                 let kv = self.returned(row)?;

@@ -8,6 +8,7 @@ use raftgrid_proto::etcd::{
 use raftgrid_proto::v1::{KvRow, KvStateRow};
 
 use crate::keys;
+use crate::limits::KV_ROW_MEMORY_BYTES;
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
 use crate::text::{encode, sha256};
@@ -22,6 +23,37 @@ pub struct KvRange {
     pub count: u64,
     /// Whether the limit left some out.
     pub more: bool,
+}
+
+impl KvRange {
+    /// Returns the memory that the rows take, with their out-of-line values.
+    pub fn bytes(&self) -> usize {
+        self.rows.iter().map(returned_bytes).sum()
+    }
+}
+
+/// How many keys a range has from a key on, at one revision. That never changes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KvCount {
+    pub revision: u64,
+    pub key: Vec<u8>,
+    pub range_end: Vec<u8>,
+    pub count: u64,
+}
+
+impl KvCount {
+    /// Whether the request asks for a page of the counted keys.
+    pub fn covers(&self, request: &RangeRequest) -> bool {
+        let (from, to) = bounds(&request.key, &request.range_end);
+        let same_range = request.range_end == self.range_end && !self.range_end.is_empty();
+        let within = !self.key.is_empty() && self.key <= from && (to.is_empty() || from < to);
+        let is_page = request.limit > 0 && is_in_order(request) && !request.count_only;
+        same_range && within && is_page && u64::try_from(request.revision) == Ok(self.revision)
+    }
+}
+
+fn is_in_order(request: &RangeRequest) -> bool {
+    request.sort_target == Target::KEY && request.sort_order != Order::DESCEND
 }
 
 #[derive(Debug, Clone, thiserror::Error)]
@@ -52,7 +84,7 @@ pub(crate) fn bounds(key: &[u8], range_end: &[u8]) -> (Vec<u8>, Vec<u8>) {
 pub struct KvBudget {
     /// Rows that are visited.
     pub rows: usize,
-    /// Bytes of the keys and values that are returned.
+    /// Memory for the rows that are returned.
     pub bytes: usize,
 }
 
@@ -74,12 +106,62 @@ fn was_current(row: &KvRow, at: u64) -> bool {
 
 /// Reads the range that the request describes. With a limit, the memory doesn't depend on the size of the range.
 pub fn kv_range(rows: &dyn Rows, request: &RangeRequest, budget: &mut KvBudget) -> Result<KvRange, KvRangeError> {
+    read_range(rows, request, budget, true)
+}
+
+/// Like `kv_range`, for a request that `known` covers. It reads no key after the page.
+pub fn kv_page(
+    rows: &dyn Rows,
+    request: &RangeRequest,
+    known: &KvCount,
+    budget: &mut KvBudget,
+) -> Result<KvRange, KvRangeError> {
+    assert!(known.covers(request), "the count belongs to another range");
+    let mut passed = 0;
+    if known.key < request.key {
+        let (key, range_end) = (known.key.clone(), request.key.clone());
+        let before = RangeRequest { key, range_end, count_only: true, ..request.clone() };
+        passed = kv_range(rows, &before, budget)?.count;
+    }
+    Ok(KvRange { count: known.count - passed, ..read_range(rows, request, budget, false)? })
+}
+
+/// Calls `visit` with the current version of each key of a range, until it returns false. Keeps none.
+pub(crate) fn kv_each<E: From<KvRangeError>>(
+    rows: &dyn Rows,
+    (key, range_end): (&[u8], &[u8]),
+    budget: &mut KvBudget,
+    mut visit: impl FnMut(KvRow) -> Result<bool, E>,
+) -> Result<(), E> {
+    let mut take = |value: &[u8]| {
+        budget.rows = budget.rows.checked_sub(1).ok_or(KvRangeError::TooLarge)?;
+        visit(read::decode(Table::Kv, value).map_err(KvRangeError::from)?)
+    };
+    let ((from, to), mut outcome) = (bounds(key, range_end), Ok(true));
+    if range_end.is_empty() {
+        outcome = rows.get(Table::Kv, key).map_err(KvRangeError::from)?.map_or(outcome, |value| take(&value));
+    } else if to.is_empty() || from < to {
+        let scanned = rows.scan(Table::Kv, &from, &to, &mut |_, value| {
+            outcome = take(value);
+            matches!(outcome, Ok(true))
+        });
+        scanned.map_err(KvRangeError::from)?;
+    }
+    outcome.map(drop)
+}
+
+fn read_range(
+    rows: &dyn Rows,
+    request: &RangeRequest,
+    budget: &mut KvBudget,
+    counts_all: bool,
+) -> Result<KvRange, KvRangeError> {
     let state = read::kv_state(rows)?;
     let at = readable_revision(&state, request.revision)?;
     let limit = usize::try_from(request.limit).ok().filter(|limit| *limit != 0).unwrap_or(usize::MAX);
     let range = KvRange { revision: state.revision, ..KvRange::default() };
-    let mut reader = Reader { request, at, limit, budget, range };
-    let (from, to) = bounds(&request.key, &request.range_end);
+    let mut reader = Reader { request, at, limit, counts_all, taken: 0, budget, range };
+    let (from, mut to) = bounds(&request.key, &request.range_end);
     if request.range_end.is_empty() {
         rows.get(Table::Kv, &from)?.map_or(Ok(()), |value| reader.visit(&value))?;
     } else if to.is_empty() || from < to {
@@ -88,6 +170,9 @@ pub fn kv_range(rows: &dyn Rows, request: &RangeRequest, budget: &mut KvBudget) 
         return Ok(reader.range);
     }
     if at < state.revision {
+        if let Some(last) = reader.range.rows.last().filter(|_| !counts_all && reader.has_page()) {
+            to = [last.get_key(), &[0]].concat();
+        }
         let end = if to.is_empty() { Vec::new() } else { keys::kv_old_versions(&to) };
         reader.scan(rows, Table::KvOld, &keys::kv_old_versions(&from), &end)?;
     }
@@ -110,11 +195,15 @@ pub fn kv_hash(rows: &dyn Rows, revision: i64) -> Result<(u64, u32), KvRangeErro
     Ok((at, hash))
 }
 
-/// Collects the keys of a range, and counts all.
+/// Collects the keys of a range, and counts them.
 struct Reader<'a> {
     request: &'a RangeRequest,
     at: u64,
     limit: usize,
+    /// Whether it reads on when the page is full.
+    counts_all: bool,
+    /// Rows that were taken from the table that is read now.
+    taken: usize,
     budget: &'a mut KvBudget,
     range: KvRange,
 }
@@ -122,9 +211,10 @@ struct Reader<'a> {
 impl Reader<'_> {
     fn scan(&mut self, rows: &dyn Rows, table: Table, from: &[u8], to: &[u8]) -> Result<(), KvRangeError> {
         let mut outcome = Ok(());
+        self.taken = 0;
         rows.scan(table, from, to, &mut |_, value| {
             outcome = self.visit(value);
-            outcome.is_ok()
+            outcome.is_ok() && (self.counts_all || !self.has_page())
         })?;
         outcome
     }
@@ -133,8 +223,7 @@ impl Reader<'_> {
     fn visit(&mut self, value: &[u8]) -> Result<(), KvRangeError> {
         let request = self.request;
         self.budget.rows = self.budget.rows.checked_sub(1).ok_or(KvRangeError::TooLarge)?;
-        let in_order = request.sort_target == Target::KEY && request.sort_order != Order::DESCEND;
-        let is_complete = request.count_only || (in_order && self.range.rows.len() > self.limit);
+        let is_complete = request.count_only || (self.has_page());
         if is_complete && self.at == self.range.revision {
             self.range.count += 1;
             return Ok(());
@@ -144,7 +233,7 @@ impl Reader<'_> {
             return Ok(());
         }
         self.range.count += 1;
-        if request.count_only || !passes(request, &row) {
+        if is_complete || !passes(request, &row) {
             return Ok(());
         }
         if request.keys_only && request.sort_target != Target::VALUE {
@@ -155,7 +244,14 @@ impl Reader<'_> {
         }
         self.budget.bytes = self.budget.bytes.checked_sub(returned_bytes(&row)).ok_or(KvRangeError::TooLarge)?;
         self.range.rows.push(row);
+        self.taken += 1;
         Ok(())
+    }
+
+    /// Whether later rows of this table can't be part of the response. One more row than the limit shows
+    /// that there are more.
+    fn has_page(&self) -> bool {
+        is_in_order(self.request) && self.taken > self.limit
     }
 
     fn sort_and_limit(&mut self) {
@@ -173,7 +269,7 @@ impl Reader<'_> {
 }
 
 fn returned_bytes(row: &KvRow) -> usize {
-    row.key.len() + row.value.len() + row.value_bytes as usize
+    KV_ROW_MEMORY_BYTES + row.key.len() + row.value.len() + row.value_bytes as usize
 }
 
 fn passes(request: &RangeRequest, row: &KvRow) -> bool {

@@ -44,7 +44,8 @@ pub use jobs::{
 pub use kv::{kv, kv_bytes, kv_lease, kv_leases, kv_of_lease, kv_rows, kv_state, list_kv, KvPage};
 pub use kv_events::{kv_change_after, kv_events, kv_version, KvEvent};
 pub(crate) use kv_range::bounds;
-pub use kv_range::{key_value, kv_hash, kv_range, KvBudget, KvRange, KvRangeError};
+pub(crate) use kv_range::kv_each;
+pub use kv_range::{key_value, kv_hash, kv_page, kv_range, KvBudget, KvCount, KvRange, KvRangeError};
 pub use nodes::{get_node, list_nodes, node_row, node_rows, NodePage};
 pub use open_round::open_round;
 pub use queues::{get_queue, list_queues};

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use crate::common::*;
 use protobuf::{Message, SingularPtrField};
-use raftgrid_manifest::views::{self, KvBudget, KvRangeError};
+use raftgrid_manifest::limits::KV_DELETED_BYTES_MAX;
+use raftgrid_manifest::views::{self, KvBudget, KvCount, KvRangeError};
 use raftgrid_proto::etcd::{
     Compare, Compare_CompareResult as Result_, Compare_CompareTarget as Target, Compare_oneof_target_union as Operand,
     DeleteRangeRequest, PutRequest, RangeRequest, RangeRequest_SortOrder as Order, RangeRequest_SortTarget as Sort,
@@ -362,18 +363,52 @@ fn a_transaction_has_limits_for_all_that_is_in_it() {
     let wide: Vec<RequestOp> =
         (0..11).map(|_| op(Op::request_txn(txn(Vec::new(), reads.clone(), Vec::new())))).collect();
     world.must(command(txn(Vec::new(), wide, Vec::new())), Outcome::INVALID);
-    // Together, the values are too large for one command.
-    for n in 0..300 {
-        put_one(&mut world, &format!("large/{n}"), &"x".repeat(120_000));
+}
+
+#[test]
+fn a_comparison_has_no_limit_of_bytes_and_a_deletion_has_a_large_one() {
+    let (mut world, value) = (World { unchecked: true, ..World::new() }, "x".repeat(128 << 10));
+    for n in 0..KV_DELETED_BYTES_MAX / value.len() {
+        put_one(&mut world, &format!("large/{n:04}"), &value);
     }
-    let all = vec![op(Op::request_delete_range(delete("large/", "large0")))];
-    assert_eq!(
-        world.must(command(txn(Vec::new(), all, Vec::new())), Outcome::PRECONDITION).kv_refusal,
-        KvRefusal::KV_TOO_LARGE
-    );
-    let part = vec![op(Op::request_delete_range(delete("large/", "large/2")))];
-    world.ok(command(txn(Vec::new(), part, Vec::new())));
-    world.check();
+    let mut holds = |result, revision| {
+        let one = compare("large/", Target::MOD, result, Operand::mod_revision(revision));
+        let all = Compare { range_end: b"large0".to_vec(), ..one };
+        response(&world.ok(command(txn(vec![all], Vec::new(), Vec::new())))).succeeded
+    };
+    assert_eq!([holds(Result_::GREATER, 1), holds(Result_::LESS, 2_000)], [true, false]);
+
+    let up_to = |end| command(txn(Vec::new(), vec![op(Op::request_delete_range(delete("large/", end)))], Vec::new()));
+    assert_eq!(world.must(up_to("large0"), Outcome::PRECONDITION).kv_refusal, KvRefusal::KV_TOO_LARGE);
+    assert_eq!(response(&world.ok(up_to("large/0300"))).responses[0].get_response_delete_range().deleted, 300);
+}
+
+#[test]
+fn a_page_with_a_known_count_equals_a_counted_one_and_reads_no_further() {
+    let mut world = World { unchecked: true, ..World::new() };
+    let key = |n: usize| format!("k{n:03}");
+    let revision = (0..300).map(|n| put_one(&mut world, &key(n), "old")).last().expect("there are some");
+    // Later changes leave runs of old versions between the current ones.
+    for n in (0..300).filter(|n| n % 3 == 0 || (100..115).contains(n)) {
+        put_one(&mut world, &key(n), "new");
+        put_one(&mut world, &format!("{}-later", key(n)), "new");
+    }
+    world.ok(command(txn(Vec::new(), vec![op(Op::request_delete_range(delete("k200", "k210")))], Vec::new())));
+
+    for (limit, step) in [(1, 1), (7, 7), (7, 21)] {
+        let mut known = KvCount { revision, key: b"k".to_vec(), range_end: b"l".to_vec(), count: 300 };
+        for first in (0..300).step_by(step) {
+            let request = RangeRequest { limit: limit as i64, revision: revision as i64, ..range(&key(first), "l") };
+            let page = views::kv_page(&world.rows, &request, &known, &mut KvBudget { rows: 150, ..ALL });
+            let counted = views::kv_range(&world.rows, &request, &mut ALL.clone());
+            for found in [page.expect("it reads few rows"), counted.expect("it can be read")] {
+                assert_eq!((found.count, found.more), (300 - first as u64, first + limit < 300));
+                let wanted = (first..300).take(limit).map(|n| (key(n).into_bytes(), b"old".to_vec()));
+                assert!(found.rows.into_iter().map(|row| (row.key, row.value)).eq(wanted), "{request:?}");
+            }
+            known = KvCount { key: request.key, count: 300 - first as u64, ..known };
+        }
+    }
 }
 
 #[test]
