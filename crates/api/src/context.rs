@@ -159,7 +159,6 @@ pub(crate) struct Core {
     pub(crate) session_bytes: Budget,
     pub(crate) proposals: Batcher<Command, CommandReply>,
     pub(crate) linearizable_reads: Batcher<(), ReadView>,
-    pub(crate) range_bytes: Budget,
     pub(crate) connections: Connections,
     pub(crate) metrics: Metrics,
     pub(crate) etcd: EtcdState,
@@ -193,7 +192,6 @@ impl Core {
             // A read has no effect, so clients may repeat it.
             linearizable_reads: Batcher::new(usize::MAX, CallError::Unavailable("the read was interrupted".to_owned())),
             session_bytes: Budget::new("sessions", limits::SESSIONS_BYTES_MAX),
-            range_bytes: Budget::new("responses to ranges", limits::RANGES_BYTES_MAX),
             connections: Connections::default(),
             metrics: Metrics::new(&metrics),
             etcd: EtcdState::new(progress_interval),

@@ -106,10 +106,18 @@ pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often that is checked.
 pub const CATCH_UP_WAIT: Duration = Duration::from_millis(100);
 
-/// Bytes of the keys and values in the answer to a range of the etcd API.
+/// Bytes of an ordinary response to a range of the etcd API.
 pub const RANGE_BYTES_MAX: usize = 32 << 20;
-/// Bytes of the responses to all ranges until they are sent. A range that doesn't fit is refused.
+/// Bytes of all such responses until they are sent. A range that doesn't fit waits.
 pub const RANGES_BYTES_MAX: usize = 256 << 20;
+/// Bytes of a larger response. There is one at a time. Its encoding takes as much memory again.
+pub const HUGE_RANGE_BYTES_MAX: usize = 1 << 30;
+/// A client has `STALL_TIMEOUT` to read a response, and as long again for each part of this size.
+pub const RESPONSE_BYTES_PER_TIMEOUT: usize = 32 << 20;
+/// Out-of-line values that one range reads at once.
+pub const RANGE_FETCHES_MAX: usize = 4;
+/// Pages whose counts are remembered.
+pub const PAGE_COUNTS_MAX: usize = 256;
 /// A response to a range of at most this size doesn't count, so small reads always work.
 pub const SMALL_RANGE_BYTES_MAX: usize = 64 << 10;
 /// Rows that a gRPC thread reads for a range. A thread for scans reads longer ranges.
@@ -120,8 +128,19 @@ pub const SCANS_WAITING_MAX: usize = 1_024;
 /// How long a call of the etcd API waits for a leader, and how often it tries again.
 pub const LEADER_WAIT: Duration = Duration::from_secs(7);
 pub const LEADER_RETRY_PAUSE: Duration = Duration::from_millis(10);
-/// How long a watch that requires a leader goes on without one, at least.
-pub const WATCH_LEADERLESS_MAX: Duration = Duration::from_secs(3);
+/// How long a stream that requires a leader goes on without one, and how often it looks.
+pub const STREAM_LEADERLESS_MAX: Duration = Duration::from_secs(3);
+pub const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a call of the etcd API waits for a full queue or budget, and its pauses between attempts.
+pub const BUSY_WAIT: Duration = Duration::from_secs(60);
+pub const BUSY_PAUSE_MIN: Duration = Duration::from_millis(10);
+pub const BUSY_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// Bytes of all calls that wait in this way. Further ones are refused.
+pub const WAITING_BYTES_MAX: usize = 256 << 20;
+/// What a waiting call counts in addition to its request.
+pub const WAITING_CALL_BYTES: usize = 16 << 10;
+/// Longest delay of a call of the etcd API that exceeds its caller's rate. Later ones are refused.
+pub const RATE_DELAY_MAX: Duration = Duration::from_secs(5);
 /// Mean time between two responses to watches of the etcd API on a busy replica. It must be longer
 /// than a response takes on a slow machine. Otherwise the watches there would never pause.
 pub const WATCH_RESPONSE_INTERVAL: Duration = Duration::from_micros(200);

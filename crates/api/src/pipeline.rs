@@ -41,6 +41,20 @@ impl Budget {
     }
 }
 
+impl Charge {
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the bytes above this number to the budget.
+    pub(crate) fn reduced_to(mut self, bytes: usize) -> Self {
+        let freed = self.bytes.saturating_sub(bytes);
+        self.used.fetch_sub(freed, Ordering::AcqRel);
+        self.bytes -= freed;
+        self
+    }
+}
+
 impl Drop for Charge {
     fn drop(&mut self) {
         self.used.fetch_sub(self.bytes, Ordering::AcqRel);

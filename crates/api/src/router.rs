@@ -11,10 +11,11 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures::future::BoxFuture;
+use futures::TryFutureExt;
 use grpcio::{ClientStreamingSink, DuplexSink, RequestStream, RpcContext, RpcStatusCode};
 use protobuf::Message;
 use raftgrid_proto::v1::CallerIdentity;
-use raftgrid_rpc::methods::{Rpc, ETCD_RANGE};
+use raftgrid_rpc::methods::Rpc;
 use raftgrid_rpc::serve::Handlers;
 use raftgrid_rpc::status::status;
 use slog::debug;
@@ -23,16 +24,21 @@ use crate::access::{authorize, check_still_valid, identify, Anonymous, Credentia
 use crate::context::{Context, Core};
 use crate::failure::{Answer, Failure};
 use crate::forward::{self, Dispatch};
-use crate::limits::{RECHECK_INTERVAL, SMALL_RANGE_BYTES_MAX};
+use crate::limits::{RECHECK_INTERVAL, RESPONSE_BYTES_PER_TIMEOUT};
 use crate::panics::{contained, panicked};
 use crate::pipeline::Charge;
 use crate::single::Single;
 use crate::streams::{Incoming, Outgoing};
 
-/// Counts a large response to a range. Fails if too many bytes wait for their clients.
-fn charge_range(core: &Core, response: &impl Message) -> Answer<Option<Charge>> {
-    let bytes = response.compute_size() as usize;
-    (bytes > SMALL_RANGE_BYTES_MAX).then(|| core.range_bytes.charge(bytes, false)).transpose()
+/// Sends a response that counts against a budget. Gives up on a client that doesn't read, because others
+/// wait for the bytes.
+async fn send_charged(
+    core: &Core,
+    sending: impl Future<Output = grpcio::Result<()>> + Unpin,
+    charge: &Charge,
+) -> grpcio::Result<()> {
+    let timeout = core.stalls.limit() * (1 + charge.bytes() / RESPONSE_BYTES_PER_TIMEOUT) as u32;
+    core.stalls.run_for(timeout, sending).await.unwrap_or(Err(grpcio::Error::RemoteStopped))
 }
 
 /// A call that has arrived at a port, before access control.
@@ -158,17 +164,25 @@ impl Router {
     }
 
     /// Adds a method with one request and one response for clients. The router doesn't forward it.
-    pub(crate) fn local<Req, Resp, H, F>(mut self, rpc: &'static Rpc<Req, Resp>, handler: H) -> Self
+    pub(crate) fn local<Req, Resp, H, F>(self, rpc: &'static Rpc<Req, Resp>, handler: H) -> Self
     where
         Req: Message + Targeted,
         Resp: Message,
         H: Fn(Arc<Core>, Context, Req) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Answer<Resp>> + Send + 'static,
     {
+        self.local_charged(rpc, move |core, context, request| handler(core, context, request).map_ok(|it| (it, None)))
+    }
+
+    /// Like `local`. The handler may add a charge for its response, which lasts until that is sent.
+    pub(crate) fn local_charged<Req, Resp, H, F>(mut self, rpc: &'static Rpc<Req, Resp>, handler: H) -> Self
+    where
+        Req: Message + Targeted,
+        Resp: Message,
+        H: Fn(Arc<Core>, Context, Req) -> F + Clone + Send + Sync + 'static,
+        F: Future<Output = Answer<(Resp, Option<Charge>)>> + Send + 'static,
+    {
         let path = rpc.method.name;
-        // Only a range has a response that exceeds `MESSAGE_BYTES_MAX`. It changes nothing, so it can
-        // still be refused after its handler.
-        let is_range = path == ETCD_RANGE.method.name;
         let (arrive, metrics) = (self.arrivals(rpc.into()), Arc::new(self.core.metrics.method(path)));
         self.handlers = self.handlers.client_streaming(
             rpc,
@@ -182,16 +196,17 @@ impl Router {
                         serve(core.clone(), context, method, request, handler).await
                     });
                     let answer = contained(call).await.unwrap_or_else(|| Err(panicked()));
-                    single.finish();
-                    let answer = answer.and_then(|message| {
-                        let charge = if is_range { charge_range(&core, &message)? } else { None };
-                        Ok((message, charge))
-                    });
+                    if !matches!(answer, Ok((_, Some(_)))) {
+                        single.finish();
+                    }
                     let sent = match answer {
-                        // The bytes count until the response is sent.
-                        Ok((message, _charge)) => {
+                        Ok((message, charge)) => {
                             metrics.record(started, RpcStatusCode::OK);
-                            sink.success(message).await
+                            match charge {
+                                // Dropping the unfinished `single` cancels the call, which frees the response.
+                                Some(charge) => send_charged(&core, sink.success(message), &charge).await,
+                                None => sink.success(message).await,
+                            }
                         }
                         Err(failure) => {
                             let status = core.status_of(failure);

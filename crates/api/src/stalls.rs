@@ -45,8 +45,13 @@ impl StallWatch {
     }
 
     /// Returns the output of `step`, or `None` if the client moves nothing for too long.
-    pub(crate) async fn run<F: Future + Unpin>(&self, mut step: F) -> Option<F::Output> {
-        let deadline = Instant::now() + self.limit;
+    pub(crate) async fn run<F: Future + Unpin>(&self, step: F) -> Option<F::Output> {
+        self.run_for(self.limit, step).await
+    }
+
+    /// Like `run`, for a step that may take longer.
+    pub(crate) async fn run_for<F: Future + Unpin>(&self, limit: Duration, mut step: F) -> Option<F::Output> {
+        let deadline = Instant::now() + limit;
         let mut place = Place { waiting: &self.waiting, key: None };
         poll_fn(|cx| {
             if let Poll::Ready(output) = Pin::new(&mut step).poll(cx) {

@@ -93,6 +93,8 @@ pub(crate) fn from_grpc(error: grpcio::Error, served: bool) -> CallError {
             RpcStatusCode::UNAVAILABLE | RpcStatusCode::CANCELLED | RpcStatusCode::DEADLINE_EXCEEDED if served => {
                 CallError::Unknown
             }
+            // gRPC also gives this code to a response that is too large.
+            RpcStatusCode::RESOURCE_EXHAUSTED if served => CallError::Unknown,
             RpcStatusCode::DEADLINE_EXCEEDED => CallError::Unavailable("the peer did not answer in time".to_owned()),
             code => decode(code, status.message().to_owned()),
         },
@@ -104,6 +106,12 @@ pub(crate) fn from_grpc(error: grpcio::Error, served: bool) -> CallError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_response_that_is_too_large_leaves_the_outcome_open() {
+        let error = grpcio::Error::RpcFailure(status(RpcStatusCode::RESOURCE_EXHAUSTED, "larger than max"));
+        assert_eq!(from_grpc(error, true), CallError::Unknown);
+    }
 
     #[test]
     fn every_error_is_decoded_as_it_was_encoded() {

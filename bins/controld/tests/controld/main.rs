@@ -12,6 +12,7 @@ mod enrolment;
 mod etcd;
 mod etcd_admin;
 mod etcd_failover;
+mod etcd_leaderless;
 mod etcd_limits;
 mod etcd_maintenance;
 mod etcd_transcripts;

@@ -1,6 +1,6 @@
 //! Refusals as etcd words them. Its clients compare the texts, for example to get a new token.
 
-use grpcio::RpcStatusCode as Code;
+use grpcio::{MethodType, RpcStatusCode as Code};
 use raftgrid_rpc::methods::ETCD_AUTHENTICATE;
 use raftgrid_rpc::status::status;
 
@@ -17,12 +17,20 @@ pub(crate) const PERMISSION_DENIED: (Code, &str) = (Code::PERMISSION_DENIED, "et
 /// Begin the paths of etcd's methods.
 const PACKAGES: [&str; 3] = ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."];
 
+pub(super) fn is_etcd(method: Method) -> bool {
+    PACKAGES.iter().any(|package| method.path.starts_with(*package))
+}
+
 /// Returns `None` if the method isn't one of etcd, or if etcd has no such refusal.
 pub(super) fn as_etcd(method: Method, refusal: &Refusal) -> Option<Failure> {
-    if !PACKAGES.iter().any(|package| method.path.starts_with(*package)) {
+    if !is_etcd(method) {
         return None;
     }
+    // Clients open a stream again only after UNAVAILABLE.
+    let is_stream = matches!(method.ty, MethodType::Duplex);
     let (code, message) = match refusal {
+        Refusal::Rate(why, _) if is_stream => (Code::UNAVAILABLE, why.as_str()),
+        Refusal::Failed(_) if is_stream => (Code::UNAVAILABLE, "failed to check the caller; try again"),
         Refusal::Rate(..) | Refusal::Missing(..) | Refusal::Failed(_) | Refusal::OtherHost => return None,
         _ if method.path == ETCD_AUTHENTICATE.method.name => AUTH_FAILED,
         Refusal::Anonymous(_) => USER_EMPTY,

@@ -25,6 +25,7 @@ mod targets;
 
 use std::future::Future;
 use std::pin::pin;
+use std::time::Duration;
 
 use futures::future::{select, Either};
 use grpcio::{MethodType, RpcStatusCode};
@@ -186,7 +187,7 @@ impl Grant {
             return Ok(());
         }
         if !context.forwarded {
-            self.check_limits(core, identity)?;
+            self.check_limits(core, identity).await?;
         }
         // These calls can take effect without a command, so the state machine doesn't check their token.
         if rule.audited && matches!(rule.need, Need::Operate | Need::Admin) && !identity.token_id.is_empty() {
@@ -196,7 +197,7 @@ impl Grant {
         lag::on_fresh_rows(core, |rows| permissions::check(rows, identity, &self.targets, missing)).await
     }
 
-    fn check_limits(&mut self, core: &Core, identity: &CallerIdentity) -> Result<(), Refusal> {
+    async fn check_limits(&mut self, core: &Core, identity: &CallerIdentity) -> Result<(), Refusal> {
         // Heartbeats have no rate, so that a worker's other calls can't cost it its leases.
         if self.method.path == HEARTBEAT.method.name {
             self._share = worker_share(core, identity, "heartbeats", limits::HEARTBEATS_PER_WORKER_MAX)?;
@@ -209,7 +210,13 @@ impl Grant {
             _ => identity.principal.clone(),
         };
         let caller = if identity.task_id.is_empty() { owner.clone() } else { format!("task {}", identity.task_id) };
-        core.access.calls.take(&caller).map_err(|wait| Refusal::Rate(format!("too many calls of {caller}"), wait))?;
+        // Clients of etcd don't try again, and a watch that is refused has ended for good.
+        let delay_max = if etcd::is_etcd(self.method) { limits::RATE_DELAY_MAX } else { Duration::ZERO };
+        let delay = core.access.calls.reserve(&caller, delay_max);
+        let delay = delay.map_err(|wait| Refusal::Rate(format!("too many calls of {caller}"), wait))?;
+        if !delay.is_zero() {
+            sleep(core, delay).await;
+        }
         let is_download =
             [GET_MODEL.method.name, GET_ARTIFACT.method.name, STREAM_LOGS.method.name].contains(&self.method.path);
         let waits_for_turn = [ETCD_LOCK.method.name, ETCD_CAMPAIGN.method.name].contains(&self.method.path);

@@ -32,30 +32,49 @@ impl Rates {
 
     /// Counts an event, or returns how long the caller must wait.
     pub(super) fn take(&self, caller: &str) -> Result<(), Duration> {
-        self.take_at(caller, Instant::now())
+        self.reserve(caller, Duration::ZERO).map(drop)
     }
 
-    fn take_at(&self, caller: &str, now: Instant) -> Result<(), Duration> {
+    /// Like `take`, for an event that may be delayed. Returns its delay.
+    pub(super) fn reserve(&self, caller: &str, delay_max: Duration) -> Result<Duration, Duration> {
+        self.reserve_at(caller, delay_max, Instant::now())
+    }
+
+    fn reserve_at(&self, caller: &str, delay_max: Duration, now: Instant) -> Result<Duration, Duration> {
         if self.interval.is_zero() {
-            return Ok(());
+            return Ok(Duration::ZERO);
         }
         let mut state = self.state.lock();
         let due = state.due.get(caller).map_or(now, |due| now.max(*due)) + self.interval;
-        if due > now + self.burst {
-            return Err(due - (now + self.burst));
+        let delay = due.saturating_duration_since(now + self.burst);
+        if delay > delay_max {
+            return Err(delay);
         }
         state.due.insert(caller.to_owned(), due);
         if state.due.len() > state.forget_above {
             state.due.retain(|_, due| *due > now);
             state.forget_above = REMEMBERED_MIN.max(2 * state.due.len());
         }
-        Ok(())
+        Ok(delay)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl Rates {
+        fn take_at(&self, caller: &str, now: Instant) -> Result<(), Duration> {
+            self.reserve_at(caller, Duration::ZERO, now).map(drop)
+        }
+    }
+
+    #[test]
+    fn delayed_events_keep_the_rate() {
+        let (rates, start, ms) = (Rates::new(10, 1), Instant::now(), Duration::from_millis);
+        let outcomes = [(); 4].map(|()| rates.reserve_at("a", ms(200), start));
+        assert_eq!(outcomes, [Ok(ms(0)), Ok(ms(100)), Ok(ms(200)), Err(ms(300))]);
+    }
 
     #[test]
     fn a_caller_gets_its_burst_and_then_learns_how_long_to_wait() {

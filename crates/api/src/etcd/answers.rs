@@ -31,6 +31,7 @@ pub(super) const TOO_MANY_REQUESTS: EtcdError = (Code::RESOURCE_EXHAUSTED, "etcd
 pub(super) const LEASE_NOT_FOUND: EtcdError = (Code::NOT_FOUND, "etcdserver: requested lease not found");
 pub(super) const LEASE_EXISTS: EtcdError = (Code::FAILED_PRECONDITION, "etcdserver: lease already exists");
 pub(super) const LEASE_TOO_LONG: EtcdError = (Code::OUT_OF_RANGE, "etcdserver: too large lease TTL");
+/// Only for a call that requires a leader.
 pub(super) const NO_LEADER: EtcdError = (Code::UNAVAILABLE, "etcdserver: no leader");
 pub(super) const TIMED_OUT: EtcdError = (Code::UNAVAILABLE, "etcdserver: request timed out");
 pub(super) const MEMBER_NOT_FOUND: EtcdError = (Code::NOT_FOUND, "etcdserver: member not found");
@@ -57,7 +58,7 @@ pub(super) fn lacks_leader(failure: &Failure) -> bool {
 /// Turns a failure of this replica into the one that etcd would report.
 pub(super) fn as_etcd(failure: Failure) -> Failure {
     match failure {
-        failure if lacks_leader(&failure) => refuse(NO_LEADER),
+        failure if lacks_leader(&failure) => refuse(TIMED_OUT),
         Failure::Status(status) if status.code() == Code::DEADLINE_EXCEEDED => refuse(TIMED_OUT),
         Failure::Status(status) if status.code() == Code::UNAUTHENTICATED => refuse(INVALID_AUTH_TOKEN),
         Failure::Status(status) if status.code() == Code::PERMISSION_DENIED => refuse(PERMISSION_DENIED),
@@ -65,6 +66,11 @@ pub(super) fn as_etcd(failure: Failure) -> Failure {
         Failure::Status(status) if is_full(&status) => refuse(TOO_MANY_REQUESTS),
         other => other,
     }
+}
+
+/// Whether a call had no effect, because a queue or a budget of memory is full.
+pub(super) fn is_busy(failure: &Failure) -> bool {
+    matches!(failure, Failure::Status(status) if is_full(status) && !is_about_space(status.message()))
 }
 
 /// Whether a queue or a disk is full. A request that is too large has the same code, but no retry helps.
@@ -141,5 +147,15 @@ mod tests {
         assert_eq!(of_replica("this replica is busy"), "etcdserver: too many requests");
         assert_eq!(text(exhausted("too many forwarded calls".to_owned())), "etcdserver: too many requests");
         assert!(!text(range_failure(KvRangeError::TooLarge)).starts_with("etcdserver"));
+    }
+
+    #[test]
+    fn no_failure_of_a_stream_is_final_for_its_client() {
+        let why = || "why".to_owned();
+        let errors = [CallError::NotLeader { leader: 0 }, CallError::Unavailable(why()), CallError::Unknown];
+        for error in errors.into_iter().chain([CallError::Exhausted(why()), CallError::NotFound(why())]) {
+            let Failure::Status(status) = try_again(error.into()) else { panic!("it has no status") };
+            assert!(status.code() == Code::UNAVAILABLE && status.message() != NO_LEADER.1, "{status:?}");
+        }
     }
 }

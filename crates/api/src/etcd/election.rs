@@ -10,9 +10,10 @@ use raftgrid_proto::v1::{Consistency, KvRow};
 use raftgrid_replica::ports::ReadView;
 use raftgrid_rpc::methods;
 
-use super::answers::{header, refuse, try_again, EtcdError};
-use super::calls::read_local;
-use super::kv::{complete, find};
+use super::answers::{header, refuse, EtcdError};
+use super::calls::{read_local, serve_stream};
+use super::kv::complete;
+use super::range::find_first;
 use super::waiting::{deletion, members, run_if, wait_for_turn};
 use crate::calls::{read, wait_for_change};
 use crate::context::{Context, Core};
@@ -82,8 +83,7 @@ async fn resign(core: Arc<Core>, context: Context, mut request: ResignRequest) -
 /// Returns the oldest key of the election, and the store's revision.
 async fn elected(core: &Core, view: &ReadView, name: &[u8]) -> Answer<(Option<KvRow>, u64)> {
     let oldest = RangeRequest { sort_target: RangeRequest_SortTarget::CREATE, limit: 1, ..members(name) };
-    let mut found = find(core, view, &oldest).await?;
-    Ok((found.rows.pop(), found.revision))
+    find_first(core, view, &oldest).await
 }
 
 async fn response(core: &Arc<Core>, row: KvRow, revision: u64) -> Answer<LeaderResponse> {
@@ -103,12 +103,12 @@ async fn leader(core: Arc<Core>, _: Context, request: LeaderRequest) -> Answer<L
 
 async fn observe(
     core: Arc<Core>,
-    _: Context,
+    context: Context,
     request: LeaderRequest,
     mut sink: Outgoing<LeaderResponse>,
 ) -> (Outgoing<LeaderResponse>, Answer<()>) {
-    let answer = send_leaders(&core, &request.name, &mut sink).await;
-    (sink, answer.map_err(try_again))
+    let answer = serve_stream(&core, &context, send_leaders(&core, &request.name, &mut sink)).await;
+    (sink, answer)
 }
 
 async fn send_leaders(core: &Arc<Core>, name: &[u8], sink: &mut Outgoing<LeaderResponse>) -> Answer<()> {

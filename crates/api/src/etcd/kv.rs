@@ -1,4 +1,4 @@
-//! The KV service: ranges, puts, deletions, transactions and compactions.
+//! The KV service without its ranges: puts, deletions, transactions and compactions.
 
 use std::sync::Arc;
 
@@ -8,15 +8,14 @@ use raftgrid_manifest::{check_kv_txn, views, InvalidTxn};
 use raftgrid_proto::etcd::*;
 use raftgrid_proto::limits::{ETCD_VALUES_BYTES_MAX, KV_INLINE_BYTES_MAX};
 use raftgrid_proto::v1::{
-    CommandReply, Command_oneof_kind, Consistency, KvCompact, KvRow, KvStoredValue, KvTxn, KvTxnReply, KvValueRef,
+    CommandReply, Command_oneof_kind, KvCompact, KvRow, KvStoredValue, KvTxn, KvTxnReply, KvValueRef,
 };
-use raftgrid_replica::ports::ReadView;
 use raftgrid_rpc::methods;
 use raftgrid_rpc::status::status;
 
 use super::answers::*;
-use super::calls::{local_revision, propose, read_local};
-use crate::calls::{read, read_at};
+use super::calls::{local_revision, propose, view, when_free, Waiting};
+use crate::calls::read_at;
 use crate::context::{Context, Core};
 use crate::failure::{Answer, Failure};
 use crate::router::Router;
@@ -24,7 +23,6 @@ use crate::{limits, values};
 
 pub(super) fn register(router: Router) -> Router {
     router
-        .etcd(&methods::ETCD_RANGE, range)
         .etcd(&methods::ETCD_PUT, put)
         .etcd(&methods::ETCD_DELETE_RANGE, delete_range)
         .etcd(&methods::ETCD_TXN, txn)
@@ -40,59 +38,6 @@ fn invalid(why: InvalidTxn) -> Failure {
         InvalidTxn::TooManyOperations => TOO_MANY_OPERATIONS,
         InvalidTxn::ChangedTwice => DUPLICATE_KEY,
     })
-}
-
-async fn view(core: &Core, serializable: bool) -> Answer<ReadView> {
-    match serializable {
-        true => read_local(core).await,
-        false => read(core, Consistency::LINEARIZABLE).await,
-    }
-}
-
-async fn range(core: Arc<Core>, _: Context, request: RangeRequest) -> Answer<RangeResponse> {
-    if request.key.is_empty() {
-        return Err(refuse(EMPTY_KEY));
-    }
-    for _ in 0..limits::VALUE_READS_MAX {
-        let view = view(&core, request.serializable).await?;
-        if let Some(response) = read_range(&core, &view, &request).await? {
-            return Ok(response);
-        }
-    }
-    Err(refuse(TIMED_OUT))
-}
-
-/// Reads a short range on this thread, and a long one on a thread for scans.
-pub(super) async fn find(core: &Core, view: &ReadView, request: &RangeRequest) -> Answer<views::KvRange> {
-    let budget = |rows| views::KvBudget { rows, bytes: limits::RANGE_BYTES_MAX };
-    let mut found = views::kv_range(&*view.rows, request, &mut budget(limits::SHORT_RANGE_ROWS));
-    if matches!(found, Err(views::KvRangeError::TooLarge)) {
-        let (rows, request) = (view.rows.clone(), request.clone());
-        found = core.etcd.scans.run(move || views::kv_range(&*rows, &request, &mut budget(usize::MAX))).await?;
-    }
-    found.map_err(range_failure)
-}
-
-/// Returns `None` if an out-of-line value was deleted while it was read.
-async fn read_range(core: &Arc<Core>, view: &ReadView, request: &RangeRequest) -> Answer<Option<RangeResponse>> {
-    let found = find(core, view, request).await?;
-    let mut response = RangeResponse { more: found.more, count: found.count as i64, ..RangeResponse::default() };
-    response.set_header(header(core, found.revision));
-    // The router counts the response only when it is complete.
-    let fetched: usize = found.rows.iter().map(|row| row.value_bytes as usize).sum();
-    let _charge = (fetched > 0 && !request.keys_only).then(|| core.range_bytes.charge(fetched, false)).transpose()?;
-    let mut kvs = Vec::with_capacity(found.rows.len());
-    for mut row in found.rows {
-        if request.keys_only {
-            row.value = Vec::new();
-        } else if row.artifact_id != 0 {
-            let Some(value) = values::read_value(core, &mut row).await? else { return Ok(None) };
-            row.value = value;
-        }
-        kvs.push(views::key_value(row));
-    }
-    response.set_kvs(kvs.into());
-    Ok(Some(response))
 }
 
 pub(super) async fn put(core: Arc<Core>, context: Context, request: PutRequest) -> Answer<PutResponse> {
@@ -257,7 +202,7 @@ async fn with_values(core: &Arc<Core>, reply: &CommandReply) -> Answer<Option<Tx
         collect_kvs(&mut response, &mut kvs);
         for KvValueRef { kv, artifact_id, .. } in decoded.take_values().into_vec() {
             if let Some(kv) = kvs.get_mut(kv as usize) {
-                kv.value = values::fetch(core, artifact_id).await?;
+                kv.value = fetch(core, artifact_id).await?;
             }
         }
     }
@@ -289,7 +234,11 @@ async fn compact(core: Arc<Core>, context: Context, request: CompactionRequest) 
 /// Returns a version as etcd's clients know it, with its out-of-line value.
 pub(super) async fn complete(core: &Arc<Core>, mut row: KvRow) -> Answer<KeyValue> {
     if row.artifact_id != 0 {
-        row.value = values::fetch(core, row.artifact_id).await?;
+        row.value = fetch(core, row.artifact_id).await?;
     }
     Ok(views::key_value(row))
+}
+
+async fn fetch(core: &Arc<Core>, artifact_id: u64) -> Answer<Vec<u8>> {
+    when_free(core, Waiting::SMALL, || values::fetch(core, artifact_id)).await
 }

@@ -14,7 +14,7 @@ use raftgrid_replica::ports::KvLeaseTime;
 use raftgrid_rpc::methods;
 
 use super::answers::*;
-use super::calls::{local_revision, propose, serve};
+use super::calls::{local_revision, propose, serve, serve_stream};
 use crate::access::{authorize, Method};
 use crate::calls::{ask, read};
 use crate::context::{Context, Core};
@@ -102,8 +102,8 @@ async fn keep_alive(
         }
         Ok(())
     };
-    let answer = answer.await;
-    (requests, sink, answer.map_err(try_again))
+    let answer = serve_stream(&core, &context, answer).await;
+    (requests, sink, answer)
 }
 
 async fn time_to_live(core: Arc<Core>, _: Context, request: LeaseTimeToLiveRequest) -> Answer<LeaseTimeToLiveResponse> {

@@ -13,6 +13,7 @@ mod lease;
 mod lock;
 mod maintenance;
 mod pacer;
+mod range;
 mod snapshot;
 pub(crate) mod state;
 mod waiting;
@@ -21,7 +22,7 @@ mod watch;
 use crate::router::Router;
 
 pub(crate) fn register(router: Router) -> Router {
-    let router = watch::register(lease::register(kv::register(router)));
+    let router = watch::register(lease::register(kv::register(range::register(router))));
     let router = election::register(lock::register(router));
     auth::register(maintenance::register(snapshot::register(cluster::register(router))))
 }

@@ -1,13 +1,15 @@
 //! What all calls of the etcd API share.
 
 use std::sync::atomic::AtomicU64;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use raftgrid_replica::RecentEvents;
 
 use super::pacer::Pacer;
+use super::range::PageCounts;
 use crate::limits;
+use crate::pipeline::Budget;
 use crate::pool::{Gate, Pool};
 
 pub(crate) struct EtcdState {
@@ -20,6 +22,11 @@ pub(crate) struct EtcdState {
     pub(super) progress_interval: Duration,
     /// Reads many rows, so that other calls don't wait.
     pub(super) scans: Pool,
+    pub(super) counts: Arc<PageCounts>,
+    pub(super) range_bytes: Budget,
+    /// Separate, so that a huge range neither waits for all others nor delays them.
+    pub(super) huge_range_bytes: Budget,
+    pub(super) waiting_bytes: Budget,
     /// Admits one call at a time, because two would choose the same id.
     pub(super) member_additions: Gate,
 }
@@ -33,6 +40,10 @@ impl EtcdState {
             pacer: Pacer::default(),
             progress_interval,
             scans: Pool::new("scan", limits::SCAN_THREADS, limits::SCANS_WAITING_MAX),
+            counts: Arc::default(),
+            range_bytes: Budget::new("responses to ranges", limits::RANGES_BYTES_MAX),
+            huge_range_bytes: Budget::new("responses to huge ranges", limits::HUGE_RANGE_BYTES_MAX),
+            waiting_bytes: Budget::new("waiting calls", limits::WAITING_BYTES_MAX),
             member_additions: Gate::new("additions of members", 1),
         }
     }

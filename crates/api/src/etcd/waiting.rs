@@ -9,8 +9,9 @@ use raftgrid_proto::etcd::*;
 use raftgrid_proto::v1::{Command_oneof_kind, Consistency, KvGrantLease};
 
 use super::answers::{applied, refuse, LEASE_NOT_FOUND};
-use super::calls::{propose, with_leader};
-use super::kv::{find, put, transact};
+use super::calls::{check_leader, propose, when_free, with_leader, Waiting};
+use super::kv::{put, transact};
+use super::range::find_first;
 use crate::calls::{read, wait_for_change};
 use crate::context::{Context, Core};
 use crate::failure::Answer;
@@ -54,8 +55,10 @@ pub(super) async fn wait_for_turn<T>(
     request: CampaignRequest,
     sink: &mut Outgoing<T>,
 ) -> Answer<(LeaderKey, u64)> {
+    check_leader(core, context)?;
     let _permit = core.watches.admit()?;
-    let (member, joined) = with_leader(core, context, || join(core, context, request.clone())).await?;
+    let attempt = || when_free(core, Waiting::of(context, &request), || join(core, context, request.clone()));
+    let (member, joined) = with_leader(core, context, attempt).await?;
     let failure = match wait(core, context, &member, sink).await {
         Ok(revision) => return Ok((member, revision)),
         // Another call created the key, and may own the lock.
@@ -99,9 +102,9 @@ async fn wait<T>(core: &Arc<Core>, context: &Context, member: &LeaderKey, sink: 
         if views::kv_bytes(&*view.rows, &member.key)?.is_none_or(|row| row.created as i64 != member.rev) {
             return Err(refuse(LEASE_NOT_FOUND));
         }
-        let mut found = find(core, &view, &predecessor).await?;
-        let Some(predecessor) = found.rows.pop() else {
-            return sink.check_open().await.map(|()| found.revision);
+        let (predecessor, revision) = find_first(core, &view, &predecessor).await?;
+        let Some(predecessor) = predecessor else {
+            return sink.check_open().await.map(|()| revision);
         };
         let watched = vec![(Table::Kv, predecessor.key), (Table::Kv, member.key.clone())];
         let change = wait_for_change(core, view.position, Some(watched), limits::EVENTS_IDLE);

@@ -20,8 +20,8 @@ use raftgrid_replica::ports::{ReadView, Woken};
 use raftgrid_replica::{Delivery, Pass, SharedEvent, Watch, WatchSet};
 use raftgrid_rpc::methods;
 
-use super::answers::{header, refuse, try_again, COMPACTED, NO_LEADER};
-use super::calls::read_local;
+use super::answers::{header, try_again, COMPACTED};
+use super::calls::{read_local, serve_stream};
 use super::kv::complete;
 use crate::access::{authorize, Method};
 use crate::calls::{read, sleep, wait_for_change};
@@ -64,7 +64,7 @@ async fn watch(
     };
     sink.enable_batching();
     let mut stream = Stream {
-        core,
+        core: core.clone(),
         context: context.clone(),
         requests: requests.fuse(),
         sink,
@@ -72,12 +72,12 @@ async fn watch(
         next_id: 0,
         responses: 0,
     };
-    let answer = stream.run(context.requires_leader).await;
+    let answer = serve_stream(&core, &context, stream.run()).await;
     if stream.sink.is_stalled() {
         slog::warn!(stream.core.logger, "ended the watches of a client that doesn't read"; "client" => &context.connection);
         stream.sink.wait_for_reader().await;
     }
-    (stream.requests.into_inner(), stream.sink, answer.map_err(try_again))
+    (stream.requests.into_inner(), stream.sink, answer)
 }
 
 struct Stream {
@@ -93,14 +93,9 @@ struct Stream {
 
 impl Stream {
     /// Serves the stream until the client ends it.
-    async fn run(&mut self, requires_leader: bool) -> Answer<()> {
-        let (core, mut leaderless_since) = (self.core.clone(), None);
+    async fn run(&mut self) -> Answer<()> {
+        let core = self.core.clone();
         loop {
-            if !requires_leader || core.ports.cluster.leader_and_term().0 != 0 {
-                leaderless_since = None;
-            } else if leaderless_since.get_or_insert_with(Instant::now).elapsed() >= limits::WATCH_LEADERLESS_MAX {
-                return Err(refuse(NO_LEADER));
-            }
             let view = read(&core, Consistency::LOCAL).await?;
             let up_to_date_at = self.send_changes(&view).await?.then_some(view.position);
             // A view keeps old rows on the disk, so it isn't held while the stream waits.
@@ -315,7 +310,6 @@ async fn may_watch(core: &Core, context: &Context, create: &WatchCreateRequest) 
     match authorize(core, context, method, create).await {
         Ok(_) => Ok(Ok(())),
         Err(failure) if failure.code() == RpcStatusCode::PERMISSION_DENIED => Ok(Err(DENIED)),
-        Err(failure) if failure.code() == RpcStatusCode::RESOURCE_EXHAUSTED => Ok(Err(TOO_MANY)),
         Err(failure) => Err(failure),
     }
 }

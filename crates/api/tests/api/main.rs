@@ -7,6 +7,7 @@ mod bytes;
 mod errors;
 mod etcd_auth;
 mod etcd_progress;
+mod etcd_ranges;
 mod forwarding;
 mod groups;
 mod keep_alives;

@@ -4,9 +4,10 @@ use std::io::{Cursor, Write};
 use std::net::TcpStream;
 
 use raftgrid_client::Upload;
+use raftgrid_proto::etcd;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::grpcio::RpcStatusCode;
-use raftgrid_rpc::methods::{HEARTBEAT, PUT_ARTIFACT, SESSION, WHOAMI};
+use raftgrid_rpc::methods::{ETCD_PUT, ETCD_WATCH, HEARTBEAT, PUT_ARTIFACT, SESSION, WHOAMI};
 use raftgrid_rpc::status::{reason, retry_after_ms};
 
 use super::caller::OK;
@@ -44,6 +45,22 @@ fn a_user_above_the_rate_learns_when_to_retry_and_others_are_served() {
         assert_ne!(greedy.with(&worker).code(&HEARTBEAT, heartbeat()), RpcStatusCode::RESOURCE_EXHAUSTED);
     }
     wait_for("the end of the limit", || (greedy.whoami() == OK).then_some(()));
+}
+
+#[test]
+fn clients_of_etcd_wait_for_their_rate() {
+    let mut cluster = Cluster::prepare(1, &[]);
+    cluster.env.push(("RAFTGRID_ACCESS_CALLS_PER_SECOND".to_owned(), "20".to_owned()));
+    let secured = Secured::start(cluster);
+    let anna = secured.caller(&secured.submitter("shared/anna"));
+    let mut watches = anna.open(&ETCD_WATCH.method);
+    for _ in 0..40 {
+        assert_eq!(anna.code(&ETCD_PUT, message!(etcd::PutRequest { key: "k" })), OK);
+        let mut request = etcd::WatchRequest::new();
+        request.mut_create_request().key = b"other".to_vec();
+        watches.send(request);
+        assert!(watches.receive().expect("the stream is open").is_some_and(|response| !response.canceled));
+    }
 }
 
 #[test]

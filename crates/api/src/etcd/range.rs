@@ -1,0 +1,153 @@
+//! Ranges of keys. A response is in memory as a whole, so it counts against a budget until it is sent.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use futures::future::try_join_all;
+use grpcio::RpcStatusCode;
+use parking_lot::Mutex;
+use raftgrid_manifest::views::{self, KvBudget, KvCount, KvRange, KvRangeError};
+use raftgrid_manifest::Rows;
+use raftgrid_proto::etcd::{KeyValue, RangeRequest, RangeResponse};
+use raftgrid_proto::limits::KV_KEY_BYTES_MAX;
+use raftgrid_proto::v1::KvRow;
+use raftgrid_replica::ports::ReadView;
+use raftgrid_rpc::methods;
+use raftgrid_rpc::status::status;
+
+use super::answers::{header, range_failure, refuse, EMPTY_KEY, TIMED_OUT};
+use super::calls::{check_leader, view, when_free, with_leader, Waiting};
+use crate::context::{Context, Core};
+use crate::failure::Answer;
+use crate::pipeline::Charge;
+use crate::router::Router;
+use crate::{limits, values};
+
+/// A range is never forwarded, because a message between replicas is too small for its response.
+pub(super) fn register(router: Router) -> Router {
+    router.local_charged(&methods::ETCD_RANGE, range)
+}
+
+async fn range(core: Arc<Core>, context: Context, request: RangeRequest) -> Answer<(RangeResponse, Option<Charge>)> {
+    check_leader(&core, &context)?;
+    if request.key.is_empty() {
+        return Err(refuse(EMPTY_KEY));
+    }
+    let waiting = Waiting::of(&context, &request);
+    with_leader(&core, &context, || when_free(&core, waiting, || read(&core, waiting, &request))).await
+}
+
+async fn read(
+    core: &Arc<Core>,
+    waiting: Waiting<'_>,
+    request: &RangeRequest,
+) -> Answer<(RangeResponse, Option<Charge>)> {
+    for _ in 0..limits::VALUE_READS_MAX {
+        let (found, charge) = find(core, waiting, &view(core, request.serializable).await?, request).await?;
+        let mut response = RangeResponse { more: found.more, count: found.count as i64, ..RangeResponse::default() };
+        response.set_header(header(core, found.revision));
+        if let Some(kvs) = with_values(core, waiting, found.rows, request.keys_only).await? {
+            response.set_kvs(kvs.into());
+            return Ok((response, charge));
+        }
+    }
+    Err(refuse(TIMED_OUT))
+}
+
+/// Returns `None` if an out-of-line value was deleted while it was read.
+async fn with_values(
+    core: &Arc<Core>,
+    waiting: Waiting<'_>,
+    mut rows: Vec<KvRow>,
+    keys_only: bool,
+) -> Answer<Option<Vec<KeyValue>>> {
+    if keys_only {
+        rows.iter_mut().for_each(|row| (row.value, row.artifact_id) = (Vec::new(), 0));
+    }
+    let missing: Vec<usize> = (0..rows.len()).filter(|at| rows[*at].artifact_id != 0).collect();
+    for part in missing.chunks(limits::RANGE_FETCHES_MAX) {
+        let fetches: Vec<_> = part.iter().map(|at| fetch(core, waiting, &rows[*at])).collect();
+        for (at, value) in part.iter().zip(try_join_all(fetches).await?) {
+            let Some(value) = value else { return Ok(None) };
+            rows[*at].value = value;
+        }
+    }
+    Ok(Some(rows.into_iter().map(views::key_value).collect()))
+}
+
+async fn fetch(core: &Arc<Core>, waiting: Waiting<'_>, row: &KvRow) -> Answer<Option<Vec<u8>>> {
+    when_free(core, waiting, || async { values::read_value(core, &mut row.clone()).await }).await
+}
+
+/// Returns the only row of a range with the limit 1, and the store's revision.
+pub(super) async fn find_first(core: &Core, view: &ReadView, request: &RangeRequest) -> Answer<(Option<KvRow>, u64)> {
+    let (mut found, _) = when_free(core, Waiting::SMALL, || find(core, Waiting::SMALL, view, request)).await?;
+    Ok((found.rows.pop(), found.revision))
+}
+
+/// Reads a short range on this thread, and a long one on a thread for scans. Each thread charges what it
+/// has read before it reads more.
+async fn find(
+    core: &Core,
+    waiting: Waiting<'_>,
+    view: &ReadView,
+    request: &RangeRequest,
+) -> Answer<(KvRange, Option<Charge>)> {
+    let reading = |rows, bytes, reserved: Option<Charge>| {
+        let (tables, request) = (view.rows.clone(), request.clone());
+        let (counts, budget) = (core.etcd.counts.clone(), core.etcd.range_bytes.clone());
+        move || -> Answer<Option<(KvRange, Option<Charge>)>> {
+            let found = match counts.read(&*tables, &request, KvBudget { rows, bytes }) {
+                Err(KvRangeError::TooLarge) => return Ok(None),
+                found => found.map_err(range_failure)?,
+            };
+            let charge = match (reserved, found.bytes()) {
+                (Some(reserved), bytes) => Some(reserved.reduced_to(bytes)),
+                (None, 0..=limits::SMALL_RANGE_BYTES_MAX) => None,
+                (None, bytes) => Some(budget.charge(bytes, false)?),
+            };
+            Ok(Some((found, charge)))
+        }
+    };
+    if let Some(short) = reading(limits::SHORT_RANGE_ROWS, limits::RANGE_BYTES_MAX, None)()? {
+        return Ok(short);
+    }
+    if let Some(long) = core.etcd.scans.run(reading(usize::MAX, limits::RANGE_BYTES_MAX, None)).await?? {
+        return Ok(long);
+    }
+    let most = limits::HUGE_RANGE_BYTES_MAX;
+    let reserved = when_free(core, waiting, || async { core.etcd.huge_range_bytes.charge(most, false) }).await?;
+    core.etcd.scans.run(reading(usize::MAX, most, Some(reserved))).await??.ok_or_else(|| {
+        let why = format!("the range has more than {most} bytes; read it in pages, with a limit");
+        status(RpcStatusCode::RESOURCE_EXHAUSTED, why).into()
+    })
+}
+
+/// The counts of the newest pages. Each page tells how many keys are left, and counting them again for
+/// each one would take quadratic time.
+#[derive(Default)]
+pub(super) struct PageCounts(Mutex<VecDeque<KvCount>>);
+
+impl PageCounts {
+    fn read(&self, rows: &dyn Rows, request: &RangeRequest, mut budget: KvBudget) -> Result<KvRange, KvRangeError> {
+        let found = match self.nearest(request) {
+            Some(known) => views::kv_page(rows, request, &known, &mut budget)?,
+            None => views::kv_range(rows, request, &mut budget)?,
+        };
+        if found.more && request.key.len().max(request.range_end.len()) <= KV_KEY_BYTES_MAX {
+            let revision = if request.revision > 0 { request.revision as u64 } else { found.revision };
+            let (key, range_end) = (request.key.clone(), request.range_end.clone());
+            let mut counts = self.0.lock();
+            counts.truncate(limits::PAGE_COUNTS_MAX - 1);
+            counts.push_front(KvCount { revision, key, range_end, count: found.count });
+        }
+        Ok(found)
+    }
+
+    fn nearest(&self, request: &RangeRequest) -> Option<KvCount> {
+        if request.revision <= 0 {
+            return None;
+        }
+        self.0.lock().iter().filter(|known| known.covers(request)).min_by_key(|known| known.count).cloned()
+    }
+}
