@@ -86,6 +86,10 @@ pub(crate) struct Options {
     /// The trusted certificate authorities, PEM.
     #[structopt(long, alias = "tls-peer-ca", value_name = "FILE")]
     pub tls_ca: Option<String>,
+    /// The authorities that sign the certificates of clients, PEM. Such a certificate logs in after
+    /// gridctl user add --certificate.
+    #[structopt(long, value_name = "FILE")]
+    pub tls_client_ca: Option<String>,
     /// Uses TLS and tokens on the client port also on loopback, or with --insecure.
     #[structopt(long)]
     pub client_tls: bool,
@@ -178,6 +182,7 @@ pub(crate) const KEYS: &[Key] = &[
     key("tls.cert", "", &["tls.peer_cert"]),
     key("tls.key", "", &["tls.peer_key"]),
     key("tls.ca", "", &["tls.peer_ca"]),
+    key("tls.client_ca", "", &[]),
     key("client_tls", "false", &[]),
     key("plain_addr", "", &[]),
     key("anonymous", "", &[]),
@@ -220,6 +225,7 @@ pub(crate) const KEYS: &[Key] = &[
     key("history.age", "90d", &[]),
     key("history.max", "10000", &[]),
     key("kv.history", "1h", &[]),
+    key("kv.progress_interval", "10m", &[]),
     key("disk.low_water_bytes", "", &[]),
     key("disk.cache_bytes", "", &[]),
     key("artifacts.bytes_max", "0", &[]),

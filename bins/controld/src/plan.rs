@@ -62,6 +62,8 @@ pub(crate) struct Plan {
     pub peers_to_ask: Vec<(NodeId, String)>,
     /// Most concurrent streams per client connection. `None`: the server's default.
     pub streams_max: Option<i32>,
+    /// How often an idle watch of the etcd API reports its progress, if it asks for that.
+    pub progress_interval: Duration,
     /// Members with addresses that are known at the start.
     pub members: Vec<MemberRow>,
     /// Rate limit of each outgoing snapshot in bytes per second; 0 means no limit.
@@ -167,6 +169,7 @@ pub(crate) fn plan(settings: &Settings) -> Result<Plan, SettingsError> {
         bootstrap_wait: bootstrap_wait(settings, bootstrap, peers_to_ask.len(), driver.election_timeout_ms)?,
         peers_to_ask,
         streams_max: streams_max(settings)?,
+        progress_interval: progress_interval(settings)?,
         members,
         driver,
         control,
@@ -226,6 +229,14 @@ fn bootstrap_wait(
         _ if local => Duration::from_secs(5),
         _ => Duration::MAX,
     })
+}
+
+fn progress_interval(settings: &Settings) -> Result<Duration, SettingsError> {
+    let key = "kv.progress_interval";
+    match settings.duration_ms(key)? {
+        Some(ms @ 1_000..) => Ok(Duration::from_millis(ms)),
+        _ => Err(settings.bad(key, "must be at least 1s")),
+    }
 }
 
 fn snapshot_rate(settings: &Settings) -> Result<u64, SettingsError> {

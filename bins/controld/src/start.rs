@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use parking_lot::Mutex;
-use raftgrid_api::limits::{PROGRESS_INTERVAL, STALL_TIMEOUT};
+use raftgrid_api::limits::STALL_TIMEOUT;
 use raftgrid_api::{ApiConfig, Ports, Services};
 use raftgrid_gossip::Gossip;
 use raftgrid_http::HttpServer;
@@ -316,7 +316,9 @@ fn open_ports(
             logger: logger.clone(),
             metrics: plan.driver.metrics.clone(),
             stall_timeout: STALL_TIMEOUT,
-            progress_interval: PROGRESS_INTERVAL,
+            progress_interval: plan.progress_interval,
+            client_tls: plan.access.client_tls,
+            raft_tls: tls.is_some(),
         },
         ports,
     )?;

@@ -11,6 +11,7 @@ use slog::{warn, Logger};
 const CERT: &str = "tls.cert";
 const KEY: &str = "tls.key";
 const CA: &str = "tls.ca";
+const CLIENT_CA: &str = "tls.client_ca";
 
 /// The configured files, which have not been read yet.
 #[derive(Debug)]
@@ -39,7 +40,9 @@ pub(crate) fn plan(
     for_clients: bool,
 ) -> Result<Option<TlsPlan>, SettingsError> {
     let keys = [CERT, KEY, CA];
-    let Some(first) = keys.into_iter().find(|key| path(settings, key).is_some()) else { return Ok(None) };
+    let Some(first) = keys.into_iter().chain([CLIENT_CA]).find(|key| path(settings, key).is_some()) else {
+        return Ok(None);
+    };
     if let Some(missing) = keys.into_iter().find(|key| path(settings, key).is_none()) {
         return Err(settings
             .bad(first, format!("it needs `{missing}`, too: certificate, key and authority must be set together")));
@@ -49,7 +52,8 @@ pub(crate) fn plan(
         return Err(settings.bad("cluster_name", cause));
     }
     let file = |key| path(settings, key).unwrap_or_default().into();
-    let files = TlsFiles { certificate: file(CERT), key: file(KEY), authorities: file(CA) };
+    let client_authorities = path(settings, CLIENT_CA).map(Into::into);
+    let files = TlsFiles { certificate: file(CERT), key: file(KEY), authorities: file(CA), client_authorities };
     Ok(Some(TlsPlan { files, cluster_name: cluster_name.to_owned(), node, for_clients }))
 }
 
@@ -63,6 +67,7 @@ impl TlsPlan {
                 TlsFile::Certificate => CERT,
                 TlsFile::Key => KEY,
                 TlsFile::Authorities => CA,
+                TlsFile::ClientAuthorities => CLIENT_CA,
             };
             anyhow::anyhow!("failed to use `{key}` = `{}`: {}", error.path.display(), error.cause)
         })

@@ -20,4 +20,7 @@ pub struct ApiConfig {
     pub stall_timeout: Duration,
     /// How often an idle watch of the etcd API reports its progress, if it asks for that.
     pub progress_interval: Duration,
+    /// Whether the client port and the Raft port have TLS. The addresses in the etcd API say so.
+    pub client_tls: bool,
+    pub raft_tls: bool,
 }

@@ -167,7 +167,8 @@ pub(crate) struct Core {
 
 impl Core {
     pub(crate) fn new(ports: Arc<Ports>, config: ApiConfig, logs: LogStore) -> Self {
-        let ApiConfig { access, node_id, logger, metrics, stall_timeout, progress_interval, .. } = config;
+        let etcd = EtcdState::new(&config);
+        let ApiConfig { access, node_id, logger, metrics, stall_timeout, .. } = config;
         Self {
             ports,
             access: Access::new(access, &metrics),
@@ -194,7 +195,7 @@ impl Core {
             session_bytes: Budget::new("sessions", limits::SESSIONS_BYTES_MAX),
             connections: Connections::default(),
             metrics: Metrics::new(&metrics),
-            etcd: EtcdState::new(progress_interval),
+            etcd,
             lighthouses: Lighthouses::new(),
         }
     }

@@ -152,8 +152,6 @@ pub const KV_TXN_INLINE_BYTES_MAX: usize = COMMAND_BYTES_MAX / 4 * 3;
 pub const WATCHES_PER_STREAM_MAX: usize = 10_000;
 /// Longest time between two looks at the store for an idle watch of the etcd API.
 pub const EVENTS_IDLE: Duration = Duration::from_secs(5);
-/// How often an idle watch reports its progress, if it asks for that.
-pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 /// Bytes of the events in a response to a watch. It is only larger if the client accepts no fragments.
 pub const WATCH_RESPONSE_BYTES: usize = 1 << 20;
 

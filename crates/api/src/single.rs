@@ -33,7 +33,9 @@ impl<T> Single<T> {
                 Ok(request)
             }
             Ok(None) => broken("the call has no request".to_owned()),
-            Err(grpcio::Error::Codec(error)) => broken(format!("failed to decode the request: {error}")),
+            Err(grpcio::Error::Codec(error)) => {
+                broken(format!("failed to decode the request: {error}; if the client compresses it, turn that off"))
+            }
             Err(error) => Err(cancelled(error.to_string())),
         }
     }

@@ -1,5 +1,6 @@
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{CREATE_TOKEN, JOIN, LIST_GROUPS, LIST_TOKENS, REVOKE_TOKEN, SET_QUOTA, WHOAMI};
+use raftgrid_rpc::tls::Fingerprint;
 use raftgrid_rpc::token::{Token, TokenKind};
 
 use crate::call::{all_pages, request_id, Client};
@@ -16,21 +17,32 @@ impl Client {
         self.create_token(TokenKind::User, request)
     }
 
+    /// Like `add_user`, but a certificate takes the place of the token.
+    pub fn add_certificate(
+        &self,
+        certificate: Fingerprint,
+        principal: &str,
+        role: AccessRole,
+        ttl_ms: u64,
+    ) -> Result<TokenInfo, ClientError> {
+        let request = CreateTokenRequest { principal: principal.to_owned(), role, ttl_ms, ..Default::default() };
+        self.register(certificate.0.to_vec(), request)
+    }
+
     /// Creates an invitation with which `uses` workers can join.
     pub fn invite(&self, uses: u32, ttl_ms: u64) -> Result<(Token, TokenInfo), ClientError> {
         let request = CreateTokenRequest { role: AccessRole::ROLE_INVITATION, ttl_ms, uses, ..Default::default() };
         self.create_token(TokenKind::Invitation, request)
     }
 
-    fn create_token(
-        &self,
-        kind: TokenKind,
-        mut request: CreateTokenRequest,
-    ) -> Result<(Token, TokenInfo), ClientError> {
+    fn create_token(&self, kind: TokenKind, request: CreateTokenRequest) -> Result<(Token, TokenInfo), ClientError> {
         let token = Token::generate(kind);
-        request.set_token_sha256(token.sha256());
-        request.set_request_id(request_id());
-        Ok((token, self.call(&CREATE_TOKEN, &request, self.config().timeout)?.take_token()))
+        self.register(token.sha256(), request).map(|info| (token, info))
+    }
+
+    fn register(&self, token_sha256: Vec<u8>, request: CreateTokenRequest) -> Result<TokenInfo, ClientError> {
+        let request = CreateTokenRequest { token_sha256, request_id: request_id(), ..request };
+        Ok(self.call(&CREATE_TOKEN, &request, self.config().timeout)?.take_token())
     }
 
     /// Registers `token` for a node. Store it durably first, because the response can be lost.

@@ -9,6 +9,7 @@ use raftgrid_proto::v1::{AccessRole, ProofKind};
 use raftgrid_rpc::grpcio::{CallOption, MetadataBuilder};
 use raftgrid_rpc::local_user::SameUser;
 use raftgrid_rpc::relay::{self, Admission, Relayed};
+use raftgrid_rpc::tls::Fingerprint;
 use raftgrid_rpc::token::{self, Token};
 
 use crate::error::Answer;
@@ -27,7 +28,7 @@ pub enum WithoutToken {
 /// client port counts it and writes the audit log.
 pub(crate) fn credentials(rule: WithoutToken, headers: &HeaderMap, connection: &Connection) -> Answer<CallOption> {
     let mut metadata = MetadataBuilder::new();
-    let admission = match headers.get(AUTHORIZATION).map(|value| Token::from_header(value.as_bytes())) {
+    let admitted = match headers.get(AUTHORIZATION).map(|value| Token::from_header(value.as_bytes())) {
         None => admit(rule, headers, connection),
         Some(Err(why)) => Err(why),
         Some(Ok(token)) => {
@@ -35,17 +36,25 @@ pub(crate) fn credentials(rule: WithoutToken, headers: &HeaderMap, connection: &
             Err("only the token counts".to_owned())
         }
     };
+    let admission = admitted.unwrap_or_else(Admission::Refused);
     metadata.add_bytes(relay::METADATA_KEY, Relayed::new(connection.peer, admission).to_metadata().as_bytes())?;
     Ok(CallOption::default().headers(metadata.build()))
 }
 
-fn admit(rule: WithoutToken, headers: &HeaderMap, connection: &Connection) -> Admission {
+fn admit(rule: WithoutToken, headers: &HeaderMap, connection: &Connection) -> Result<Admission, String> {
+    if let Some(sha256) = connection.certificate.get() {
+        // A browser shows its certificate for the request of any page, and names that page.
+        return match headers.contains_key(ORIGIN) {
+            true => Err("a certificate doesn't count for a request with the header Origin".to_owned()),
+            false => Ok(Admission::Certificate(Fingerprint(*sha256))),
+        };
+    }
     let admitted = match rule {
         WithoutToken::Refused => return Err("the request has no token".to_owned()),
-        WithoutToken::Role(role) => (ProofKind::PROOF_NONE, role),
+        WithoutToken::Role(role) => Admission::Role(ProofKind::PROOF_NONE, role),
         WithoutToken::SameUser => {
             SameUser::at(&connection.local.to_string()).map_err(|error| error.to_string())?.check(connection.peer)?;
-            (ProofKind::PROOF_LOCAL_USER, AccessRole::ROLE_ADMIN)
+            Admission::Role(ProofKind::PROOF_LOCAL_USER, AccessRole::ROLE_ADMIN)
         }
     };
     check_site(headers, connection.local)?;

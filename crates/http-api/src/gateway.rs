@@ -9,7 +9,7 @@ use hyper::{HeaderMap, Method as Verb, Request, Response, StatusCode};
 use raftgrid_http::{Application, Body, Connection, Io, Pending};
 use raftgrid_rpc::grpcio::{Environment, MethodType, RpcStatusCode};
 use raftgrid_rpc::rule::{role_name, Need};
-use raftgrid_rpc::tls::Tls;
+use raftgrid_rpc::tls::{Fingerprint, Tls};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
@@ -63,13 +63,17 @@ impl Gateway {
         }
     }
 
-    async fn secure(&self, stream: TcpStream) -> io::Result<Box<dyn Io>> {
+    async fn secure(&self, stream: TcpStream, connection: Arc<Connection>) -> io::Result<Box<dyn Io>> {
         let Some(https) = &self.https else { return Ok(Box::new(stream)) };
         let handshake = match &*https.get() {
             Ok(acceptor) => acceptor.accept(stream),
             Err(error) => return Err(error.kind().into()),
         };
-        Ok(Box::new(handshake.await?))
+        let stream = handshake.await?;
+        if let Some([certificate, ..]) = stream.get_ref().1.peer_certificates() {
+            connection.certificate.get_or_init(|| Fingerprint::of_der(certificate).0);
+        }
+        Ok(Box::new(stream))
     }
 
     async fn check_metrics(&self, request: Request<Incoming>, connection: Arc<Connection>) -> Answer<()> {
@@ -149,8 +153,8 @@ impl Gateway {
 }
 
 impl Application for Gateway {
-    fn handshake(&self, stream: TcpStream) -> Pending<'_, io::Result<Box<dyn Io>>> {
-        Box::pin(self.secure(stream))
+    fn handshake(&self, stream: TcpStream, connection: Arc<Connection>) -> Pending<'_, io::Result<Box<dyn Io>>> {
+        Box::pin(self.secure(stream, connection))
     }
 
     fn refuse_metrics(

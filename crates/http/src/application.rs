@@ -25,7 +25,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 /// The methods run on the event loop that also answers `/healthz`, so they must not block.
 pub trait Application: Send + Sync + 'static {
     /// Starts TLS on a new connection, or returns it unchanged.
-    fn handshake(&self, stream: TcpStream) -> Pending<'_, std::io::Result<Box<dyn Io>>>;
+    fn handshake(&self, stream: TcpStream, connection: Arc<Connection>) -> Pending<'_, std::io::Result<Box<dyn Io>>>;
 
     /// Returns the response for a client that may not read `/metrics`.
     fn refuse_metrics(

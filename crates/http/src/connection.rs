@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -17,6 +17,8 @@ pub(crate) type Places = Arc<Mutex<Vec<IpAddr>>>;
 pub struct Connection {
     pub peer: SocketAddr,
     pub local: SocketAddr,
+    /// The SHA-256 of the certificate that the client has proved in the handshake.
+    pub certificate: OnceLock<[u8; 32]>,
     deadline: Mutex<Instant>,
     places: Places,
     kept: AtomicBool,
@@ -26,7 +28,14 @@ impl Connection {
     pub(crate) fn new(peer: SocketAddr, local: SocketAddr, places: Places) -> Self {
         let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
         let deadline = Mutex::new(Instant::now() + limits::CONNECTION_TIMEOUT);
-        Self { peer: canonical(peer), local: canonical(local), deadline, places, kept: AtomicBool::new(false) }
+        Self {
+            peer: canonical(peer),
+            local: canonical(local),
+            certificate: OnceLock::new(),
+            deadline,
+            places,
+            kept: AtomicBool::new(false),
+        }
     }
 
     /// Protects the connection from newer ones. Returns false if too many are kept. A stranger must

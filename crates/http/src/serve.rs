@@ -158,10 +158,12 @@ async fn serve(stream: TcpStream, connection: Arc<Connection>, port: Arc<Port>) 
     let _ = stream.set_nodelay(true);
     let mut stream: Box<dyn Io> = match &port.application {
         None => Box::new(stream),
-        Some(application) => match timeout(limits::HANDSHAKE_TIMEOUT, application.handshake(stream)).await {
-            Ok(Ok(stream)) => stream,
-            _ => return,
-        },
+        Some(application) => {
+            match timeout(limits::HANDSHAKE_TIMEOUT, application.handshake(stream, connection.clone())).await {
+                Ok(Ok(stream)) => stream,
+                _ => return,
+            }
+        }
     };
     let service = service_fn(move |request: Request<Incoming>| respond(request, connection.clone(), port.clone()));
     // hyper answers invalid requests; a broken connection needs no response.

@@ -21,5 +21,8 @@ pub use generated::v1;
 /// All files of `proto/` as an encoded `FileDescriptorSet`, for server reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/protos/mod.desc"));
 
+/// The release of etcd whose API this is. Clients look at it to find out what they can use.
+pub const ETCD_API_VERSION: &str = "3.6.0";
+
 /// Begins a snapshot of the keys. docs/reference/etcd-api.md describes the format.
 pub const KV_SNAPSHOT_MAGIC: &[u8] = b"raftgrid keys 1\n";

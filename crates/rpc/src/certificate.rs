@@ -44,9 +44,7 @@ pub(crate) fn check(
     authorities: &[u8],
     required: &[String],
 ) -> Result<CertificateInfo, FileError> {
-    let authorities = certificates(authorities).map_err(|cause| (TlsFile::Authorities, cause))?;
-    let anchors = authorities.iter().map(anchor).collect::<Result<Vec<_>, _>>();
-    let anchors = anchors.map_err(|error| (TlsFile::Authorities, format!("an authority cannot be used: {error}")))?;
+    let anchors = check_authorities(authorities).map_err(|cause| (TlsFile::Authorities, cause))?;
     let certificate_error = |cause| (TlsFile::Certificate, cause);
     let chain = certificates(certificate).map_err(certificate_error)?;
     let (leaf, intermediates) = chain.split_first().expect("there is at least one");
@@ -67,6 +65,11 @@ pub(crate) fn check(
         return Err(certificate_error(format!("this replica is {name}, and the certificate is for {has}")));
     }
     Ok(CertificateInfo { names, expires_unix_s: expires(&leaf, &anchors, intermediates) })
+}
+
+pub(crate) fn check_authorities(pem: &[u8]) -> Result<Vec<TrustAnchor<'static>>, String> {
+    let anchors = certificates(pem)?.iter().map(anchor).collect::<Result<Vec<_>, _>>();
+    anchors.map_err(|error| format!("an authority cannot be used: {error}"))
 }
 
 /// Returns at least one certificate.

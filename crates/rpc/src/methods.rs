@@ -179,7 +179,7 @@ methods! {
     ETCD_MEMBER_UPDATE [Admin, audited]: Unary "/etcdserverpb.Cluster/MemberUpdate" (etcd::MemberUpdateRequest) -> etcd::MemberUpdateResponse;
     ETCD_MEMBER_REMOVE [Admin, audited]: Unary "/etcdserverpb.Cluster/MemberRemove" (etcd::MemberRemoveRequest) -> etcd::MemberRemoveResponse;
     ETCD_MEMBER_PROMOTE [Admin, audited]: Unary "/etcdserverpb.Cluster/MemberPromote" (etcd::MemberPromoteRequest) -> etcd::MemberPromoteResponse;
-    ETCD_ALARM [Operate]: Unary "/etcdserverpb.Maintenance/Alarm" (etcd::AlarmRequest) -> etcd::AlarmResponse;
+    ETCD_ALARM [Status]: Unary "/etcdserverpb.Maintenance/Alarm" (etcd::AlarmRequest) -> etcd::AlarmResponse;
     ETCD_STATUS [Status]: Unary "/etcdserverpb.Maintenance/Status" (etcd::StatusRequest) -> etcd::StatusResponse;
     ETCD_DEFRAGMENT [Operate, audited]: Unary "/etcdserverpb.Maintenance/Defragment" (etcd::DefragmentRequest) -> etcd::DefragmentResponse;
     ETCD_HASH [Operate]: Unary "/etcdserverpb.Maintenance/Hash" (etcd::HashRequest) -> etcd::HashResponse;
@@ -198,3 +198,24 @@ methods! {
     ETCD_OBSERVE [Read]: ServerStreaming "/v3electionpb.Election/Observe" (etcd::LeaderRequest) -> etcd::LeaderResponse;
     ETCD_RESIGN [Write, audited]: Unary "/v3electionpb.Election/Resign" (etcd::ResignRequest) -> etcd::ResignResponse;
 }
+
+/// The methods with which etcd manages its users. They only name the commands to use instead, so `proto/` and
+/// the table above don't have them.
+pub static ETCD_MANAGE_USERS: Rpc<etcd::AuthStatusRequest, etcd::AuthStatusResponse> = Rpc {
+    method: at(MethodType::Unary, "/etcdserverpb.Auth/AuthEnable"),
+    aliases: &[
+        "/etcdserverpb.Auth/AuthDisable",
+        "/etcdserverpb.Auth/UserAdd",
+        "/etcdserverpb.Auth/UserGet",
+        "/etcdserverpb.Auth/UserDelete",
+        "/etcdserverpb.Auth/UserChangePassword",
+        "/etcdserverpb.Auth/UserGrantRole",
+        "/etcdserverpb.Auth/UserRevokeRole",
+        "/etcdserverpb.Auth/RoleAdd",
+        "/etcdserverpb.Auth/RoleGet",
+        "/etcdserverpb.Auth/RoleDelete",
+        "/etcdserverpb.Auth/RoleGrantPermission",
+        "/etcdserverpb.Auth/RoleRevokePermission",
+    ],
+    rule: rule!(Known),
+};

@@ -8,17 +8,27 @@ use std::sync::LazyLock;
 
 use grpcio::RpcContext;
 use protobuf::ProtobufEnum;
+use raftgrid_base::hex;
 use raftgrid_proto::v1::{AccessRole, ProofKind};
 
+use crate::tls::Fingerprint;
 use crate::token::{Token, TokenKind};
 
 pub const METADATA_KEY: &str = "raftgrid-relay-bin";
 const REFUSED: &str = "refused";
+const CERTIFICATE: &str = "certificate";
 
 static SECRET: LazyLock<Token> = LazyLock::new(|| Token::generate(TokenKind::Host));
 
-/// What a client is without a token, or why it is refused.
-pub type Admission = Result<(ProofKind, AccessRole), String>;
+/// What a client is without a token.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Admission {
+    Role(ProofKind, AccessRole),
+    /// The user that has this certificate, if there is one.
+    Certificate(Fingerprint),
+    /// With the reason.
+    Refused(String),
+}
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Relayed {
@@ -35,8 +45,9 @@ impl Relayed {
     /// Returns the value for `METADATA_KEY`. Never send it to another process.
     pub fn to_metadata(&self) -> String {
         let admission = match &self.admission {
-            Ok((proof, role)) => format!("{} {}", proof.value(), role.value()),
-            Err(why) => format!("{REFUSED} {why}"),
+            Admission::Role(proof, role) => format!("{} {}", proof.value(), role.value()),
+            Admission::Certificate(fingerprint) => format!("{CERTIFICATE} {}", hex::encode(&fingerprint.0)),
+            Admission::Refused(why) => format!("{REFUSED} {why}"),
         };
         format!("{} {} {admission}", SECRET.expose(), self.peer)
     }
@@ -44,7 +55,10 @@ impl Relayed {
     /// Returns `None` for a direct call. Forged metadata admits no call.
     pub fn from_rpc(ctx: &RpcContext<'_>) -> Option<Self> {
         let (_, value) = ctx.request_headers().iter().find(|(key, _)| *key == METADATA_KEY)?;
-        let forged = || Self { peer: ctx.peer(), admission: Err(format!("the metadata {METADATA_KEY} is forged")) };
+        let forged = || Self {
+            peer: ctx.peer(),
+            admission: Admission::Refused(format!("the metadata {METADATA_KEY} is forged")),
+        };
         Some(Self::parse(&String::from_utf8_lossy(value)).unwrap_or_else(forged))
     }
 
@@ -55,8 +69,11 @@ impl Relayed {
         }
         let peer = words.next()?.to_owned();
         let admission = match (words.next()?, words.next()?) {
-            (REFUSED, why) => Err(why.to_owned()),
-            (proof, role) => Ok((ProofKind::from_i32(proof.parse().ok()?)?, AccessRole::from_i32(role.parse().ok()?)?)),
+            (REFUSED, why) => Admission::Refused(why.to_owned()),
+            (CERTIFICATE, digits) => Admission::Certificate(Fingerprint(hex::decode(digits)?.try_into().ok()?)),
+            (proof, role) => {
+                Admission::Role(ProofKind::from_i32(proof.parse().ok()?)?, AccessRole::from_i32(role.parse().ok()?)?)
+            }
         };
         Some(Self { peer, admission })
     }
@@ -69,8 +86,11 @@ mod tests {
 
     #[test]
     fn only_metadata_with_the_secret_of_this_process_is_believed() {
-        let admitted = Ok((ProofKind::PROOF_NONE, AccessRole::ROLE_READER));
-        for (peer, admission) in [("10.0.0.1:7", admitted), ("[::1]:7", Err("no token at all".to_owned()))] {
+        for (peer, admission) in [
+            ("10.0.0.1:7", Admission::Role(ProofKind::PROOF_NONE, AccessRole::ROLE_READER)),
+            ("10.0.0.1:7", Admission::Certificate(Fingerprint::of_der(b"any"))),
+            ("[::1]:7", Admission::Refused("no token at all".to_owned())),
+        ] {
             let relayed = Relayed::new(peer.parse().expect("valid"), admission);
             assert_eq!(peer_address(&relayed.peer), peer.parse().ok());
             let forged = relayed.to_metadata().replace(SECRET.expose(), Token::generate(TokenKind::Host).expose());

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grpcio::{
-    CertificateRequestType, ClientStreamingSink, DuplexSink, Environment, RequestStream, ResourceQuota, RpcContext,
-    Server, ServerBuilder, ServerCredentials, ServerStreamingSink, ServiceBuilder, UnarySink,
+    ClientStreamingSink, DuplexSink, Environment, RequestStream, ResourceQuota, RpcContext, Server, ServerBuilder,
+    ServerCredentials, ServerStreamingSink, ServiceBuilder, UnarySink,
 };
 use protobuf::Message;
 
 use crate::channel::{option_name, options};
 use crate::methods::{at, Rpc};
-use crate::tls::Tls;
+use crate::tls::{Callers, Tls};
 
 /// Time for a new connection to finish its handshakes: TLS, and the settings of HTTP/2.
 const HANDSHAKE_TIMEOUT_MS: i32 = 10_000;
@@ -99,7 +99,7 @@ pub fn listen_mutual(
     services: Vec<grpcio::Service>,
     tls: Option<&Arc<Tls>>,
 ) -> Result<(Server, u16), ListenError> {
-    let tls = tls.map(|tls| tls.server(CertificateRequestType::RequestAndRequireClientCertificateAndVerify));
+    let tls = tls.map(|tls| tls.server(Callers::Replicas));
     open(env, address, services, STREAMS_PER_CONNECTION_MAX, None, tls)
 }
 
@@ -117,7 +117,7 @@ pub fn listen_with(
     buffer_bytes_max: usize,
     tls: Option<&Arc<Tls>>,
 ) -> Result<(Server, u16), ListenError> {
-    let tls = tls.map(|tls| tls.server(CertificateRequestType::DontRequestClientCertificate));
+    let tls = tls.map(|tls| tls.server(Callers::Clients));
     open(env, address, services, streams_max, Some(buffer_bytes_max), tls)
 }
 

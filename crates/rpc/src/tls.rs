@@ -1,4 +1,4 @@
-//! TLS: mutual between replicas, and with a certificate of the replica only for clients.
+//! TLS: mutual between replicas. Clients may have a certificate of another authority, or none.
 //!
 //! This module defines a node's name in certificates, loads the files and reloads them when they
 //! change, and creates gRPC credentials from them. Files are checked before they are used
@@ -16,9 +16,10 @@ use grpcio::{
     ServerCredentialsBuilder, ServerCredentialsFetcher,
 };
 use parking_lot::Mutex;
+use sha2::{Digest, Sha256};
 use slog::{info, warn, Logger};
 
-use crate::certificate::{certificates, check, CertificateInfo};
+use crate::certificate::{certificates, check, check_authorities, CertificateInfo};
 
 /// Shortest interval between checks of the files. They are checked when a connection is made.
 pub const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -28,6 +29,8 @@ pub const EXPIRY_WARNING_DAYS: u64 = 30;
 pub const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// The auth property in which gRPC returns the DNS names of a verified certificate.
 const DNS_NAME_PROPERTY: &str = "peer_dns";
+/// The auth property with that certificate itself, as PEM.
+const CERTIFICATE_PROPERTY: &str = "x509_pem_cert";
 
 /// Returns the DNS name of a replica's certificate. It contains the name of the cluster, not its
 /// id: the name exists before the cluster is bootstrapped and survives a recovery or restore under
@@ -94,6 +97,8 @@ pub enum TlsFile {
     Key,
     /// The trusted authorities.
     Authorities,
+    /// The authorities of clients.
+    ClientAuthorities,
 }
 
 /// Paths of a replica's certificate, key and authorities, all in PEM format.
@@ -104,6 +109,9 @@ pub struct TlsFiles {
     pub key: PathBuf,
     /// Trusted authorities; several while one replaces another.
     pub authorities: PathBuf,
+    /// Authorities that sign the certificates of clients. They have no say on the Raft port. `None`:
+    /// clients are not asked for a certificate.
+    pub client_authorities: Option<PathBuf>,
 }
 
 impl TlsFiles {
@@ -112,6 +120,7 @@ impl TlsFiles {
             TlsFile::Certificate => &self.certificate,
             TlsFile::Key => &self.key,
             TlsFile::Authorities => &self.authorities,
+            TlsFile::ClientAuthorities => self.client_authorities.as_deref().unwrap_or(Path::new("")),
         }
     }
 }
@@ -126,12 +135,13 @@ pub struct TlsError {
     pub cause: String,
 }
 
-/// Content of the three files.
+/// Content of the files.
 #[derive(Clone, PartialEq, Eq)]
 struct Pem {
     certificate: Vec<u8>,
     key: Vec<u8>,
     authorities: Vec<u8>,
+    client_authorities: Option<Vec<u8>>,
 }
 
 impl Pem {
@@ -144,6 +154,11 @@ impl Pem {
             certificate: read(TlsFile::Certificate)?,
             key: read(TlsFile::Key)?,
             authorities: read(TlsFile::Authorities)?,
+            client_authorities: files
+                .client_authorities
+                .as_ref()
+                .map(|_| read(TlsFile::ClientAuthorities))
+                .transpose()?,
         })
     }
 }
@@ -267,9 +282,18 @@ impl Tls {
         (pem.certificate.clone(), pem.key.clone())
     }
 
-    /// Returns credentials for a port. `kind` says whether its clients need a certificate.
-    pub(crate) fn server(self: &Arc<Self>, kind: CertificateRequestType) -> ServerCredentials {
-        let fetcher = Fetcher { tls: self.clone(), kind, known_generation: Mutex::new(0) };
+    /// Returns the authorities of clients as PEM, for a port that gRPC doesn't serve.
+    pub fn client_authorities(&self) -> Option<Vec<u8>> {
+        self.current().pem.client_authorities.clone()
+    }
+
+    pub(crate) fn server(self: &Arc<Self>, callers: Callers) -> ServerCredentials {
+        let kind = match (callers, &self.files.client_authorities) {
+            (Callers::Replicas, _) => CertificateRequestType::RequestAndRequireClientCertificateAndVerify,
+            (Callers::Clients, Some(_)) => CertificateRequestType::RequestClientCertificateAndVerify,
+            (Callers::Clients, None) => CertificateRequestType::DontRequestClientCertificate,
+        };
+        let fetcher = Fetcher { tls: self.clone(), callers, kind, known_generation: Mutex::new(0) };
         ServerCredentials::with_fetcher(Box::new(fetcher), kind)
     }
 
@@ -312,11 +336,11 @@ impl Tls {
 }
 
 fn checked(files: &TlsFiles, pem: &Pem, names: &[String]) -> Result<CertificateInfo, TlsError> {
-    check(&pem.certificate, &pem.key, &pem.authorities, names).map_err(|(file, cause)| TlsError {
-        file,
-        path: files.path(file).to_owned(),
-        cause,
-    })
+    let failed = |(file, cause)| TlsError { file, path: files.path(file).to_owned(), cause };
+    if let Some(authorities) = &pem.client_authorities {
+        check_authorities(authorities).map_err(|cause| failed((TlsFile::ClientAuthorities, cause)))?;
+    }
+    check(&pem.certificate, &pem.key, &pem.authorities, names).map_err(failed)
 }
 
 fn warn_if_short(logger: &Logger, checked: &CertificateInfo) {
@@ -325,9 +349,17 @@ fn warn_if_short(logger: &Logger, checked: &CertificateInfo) {
     }
 }
 
+/// Who connects to a port.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Callers {
+    Replicas,
+    Clients,
+}
+
 /// gRPC asks it for credentials for every incoming connection.
 struct Fetcher {
     tls: Arc<Tls>,
+    callers: Callers,
     kind: CertificateRequestType,
     /// Generation of the credentials that gRPC has.
     known_generation: Mutex<u64>,
@@ -342,8 +374,8 @@ impl ServerCredentialsFetcher for Fetcher {
         }
         *known_generation = current.generation;
         let pem = current.pem.clone();
-        let kind = self.kind;
-        Ok(Some(ServerCredentialsBuilder::new().root_cert(pem.authorities, kind).add_cert(pem.certificate, pem.key)))
+        let roots = pem.client_authorities.filter(|_| self.callers == Callers::Clients).unwrap_or(pem.authorities);
+        Ok(Some(ServerCredentialsBuilder::new().root_cert(roots, self.kind).add_cert(pem.certificate, pem.key)))
     }
 }
 
@@ -359,6 +391,34 @@ pub fn proved_names(ctx: &RpcContext<'_>) -> Vec<String> {
     let Some(context) = ctx.auth_context().filter(|context| context.peer_is_authenticated()) else { return Vec::new() };
     let names = context.into_iter().filter(|property| property.name() == DNS_NAME_PROPERTY);
     names.filter_map(|property| property.value_str().ok().map(str::to_owned)).collect()
+}
+
+/// The SHA-256 of a client's certificate. The cluster stores it like that of a token, so no authority and no
+/// name in a certificate can choose a user. A certificate is not ASCII, so nobody can send it as a token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fingerprint(pub [u8; 32]);
+
+impl Fingerprint {
+    pub fn of_der(certificate: &[u8]) -> Self {
+        Self(Sha256::digest(certificate).into())
+    }
+
+    /// Takes the first certificate of a chain. Returns the reason if there is none.
+    pub fn of_pem(chain: &[u8]) -> Result<Self, String> {
+        Ok(Self::of_der(&certificates(chain)?[0]))
+    }
+
+    /// Returns `None` unless the handshake has proved that the caller has the key of a valid certificate.
+    pub fn of_caller(ctx: &RpcContext<'_>) -> Option<Self> {
+        let context = ctx.auth_context()?;
+        let property = context.into_iter().find(|property| property.name() == CERTIFICATE_PROPERTY)?;
+        Self::of_pem(property.value()).ok()
+    }
+
+    /// Returns its id in the list of tokens.
+    pub fn token_id(&self) -> String {
+        crate::token::id_of(&self.0)
+    }
 }
 
 #[cfg(test)]

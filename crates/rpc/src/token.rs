@@ -99,7 +99,7 @@ impl Token {
 
     /// Returns the public name of the token.
     pub fn id(&self) -> String {
-        hex::encode(&self.sha256()[..ID_BYTES])
+        id_of(&self.sha256())
     }
 
     /// Whether the token has this SHA-256. The time that it takes tells nothing about `sha256`,
@@ -124,6 +124,10 @@ impl Token {
         let (mac, task_id) = (hex::decode(parts.next()?)?, parts.next()?);
         Some(TaskClaim { worker_token_id, task_id, lease_epoch, mac })
     }
+}
+
+pub(crate) fn id_of(sha256: &[u8]) -> String {
+    hex::encode(&sha256[..ID_BYTES])
 }
 
 /// The parts of a task token. They prove nothing until `is_signed_by` succeeds.

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::Write;
 use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use raftgrid_client::{AccessFile, Client};
 use raftgrid_config::duration;
@@ -15,6 +15,7 @@ use raftgrid_proto::groups::check_principal;
 use raftgrid_proto::v1::{AccessRole, TokenInfo};
 use raftgrid_rpc::channel::is_loopback;
 use raftgrid_rpc::rule::{role_name, user_role};
+use raftgrid_rpc::tls::Fingerprint;
 use raftgrid_rpc::token::Token;
 use serde_json::{json, Value};
 use structopt::StructOpt;
@@ -43,6 +44,9 @@ pub(crate) struct Add {
     /// Time until the token expires, such as 90d [default: never]
     #[structopt(long, value_name = "TIME", parse(try_from_str = duration::parse_ms))]
     ttl: Option<u64>,
+    /// Create no token, and let the user log in with this client certificate (PEM)
+    #[structopt(long, parse(from_os_str), value_name = "FILE", conflicts_with = "out")]
+    certificate: Option<PathBuf>,
     #[structopt(flatten)]
     destination: Destination,
 }
@@ -101,6 +105,13 @@ pub(crate) fn user(context: &Context, User::Add(args): User) -> Result<()> {
     if args.ttl == Some(0) {
         return Err(Failure::usage("a token can't expire at once", "--ttl 90d, or no --ttl"));
     }
+    if let Some(path) = &args.certificate {
+        let fingerprint = read_fingerprint(path)?;
+        let token = context.client()?.add_certificate(fingerprint, &principal, args.role, args.ttl.unwrap_or(0))?;
+        let sentence = format!("certificate {} logs in as the {} {principal}", token.token_id, role_name(token.role));
+        context.output.done(sentence, &token_json(&token));
+        return Ok(());
+    }
     let create = |client: &Client| Ok(client.add_user(&principal, args.role, args.ttl.unwrap_or(0))?);
     let token = issue(context, &args.destination, create)?;
     context.output.note(format_args!(
@@ -111,6 +122,13 @@ pub(crate) fn user(context: &Context, User::Add(args): User) -> Result<()> {
         args.destination.name()
     ));
     Ok(())
+}
+
+fn read_fingerprint(path: &Path) -> Result<Fingerprint> {
+    let pem = std::fs::read(path).map_err(|error| error.to_string());
+    pem.and_then(|pem| Fingerprint::of_pem(&pem)).map_err(|cause| {
+        Failure::new(format!("failed to use {}: {cause}", path.display()), "--certificate with the client's PEM file")
+    })
 }
 
 pub(crate) fn invite(context: &Context, args: &Invite) -> Result<()> {

@@ -2,9 +2,10 @@
 
 use grpcio::{RpcContext, RpcStatusCode};
 use raftgrid_manifest::{views, Rows};
-use raftgrid_proto::v1::{AccessRole, CallerIdentity, Consistency, ProofKind, TaskRow, TokenRow};
-use raftgrid_rpc::relay::Relayed;
+use raftgrid_proto::v1::{AccessRole, CallerIdentity, Consistency, ProofKind, TaskRow, TokenInfo, TokenRow};
+use raftgrid_rpc::relay::{Admission, Relayed};
 use raftgrid_rpc::status::status;
+use raftgrid_rpc::tls::Fingerprint;
 use raftgrid_rpc::token::{TaskClaim, Token, TokenKind, METADATA_KEY};
 
 use super::config::Anonymous;
@@ -20,6 +21,7 @@ const ETCD_METADATA_KEY: &str = "token";
 /// What a call brings to prove its identity.
 pub(crate) enum Credentials {
     Token(Token),
+    Certificate(Fingerprint),
     /// The port admits the call without a token.
     Admitted(ProofKind, AccessRole),
     /// Another replica has identified the caller.
@@ -28,7 +30,8 @@ pub(crate) enum Credentials {
 }
 
 impl Credentials {
-    /// A call with a token never falls back to the rule for anonymous calls. `peer` is its connection.
+    /// A call with a token never falls back to its certificate, or to the rule for anonymous calls. `peer` is
+    /// its connection.
     pub(crate) fn from_rpc(ctx: &RpcContext<'_>, peer: &str, anonymous: &Anonymous) -> Self {
         let mut headers = ctx.request_headers().iter();
         if let Some((_, value)) = headers.find(|(key, _)| [METADATA_KEY, ETCD_METADATA_KEY].contains(key)) {
@@ -41,10 +44,17 @@ impl Credentials {
         };
         // The connection of the HTTP API belongs to this process, so this port's rule must not apply.
         if let Some(relayed) = Relayed::from_rpc(ctx) {
-            return relayed.admission.map_or_else(|why| refused(&why), |(proof, role)| Self::Admitted(proof, role));
+            return match relayed.admission {
+                Admission::Role(proof, role) => Self::Admitted(proof, role),
+                Admission::Certificate(fingerprint) => Self::Certificate(fingerprint),
+                Admission::Refused(why) => refused(&why),
+            };
         }
         match anonymous {
-            Anonymous::Refused => refused("the call has no token"),
+            // Only such a port has TLS.
+            Anonymous::Refused => {
+                Fingerprint::of_caller(ctx).map_or_else(|| refused("the call has no token"), Self::Certificate)
+            }
             Anonymous::Role(role) => Self::Admitted(ProofKind::PROOF_NONE, *role),
             Anonymous::SameUser(rule) => match rule.check_peer(peer) {
                 Ok(()) => Self::Admitted(ProofKind::PROOF_LOCAL_USER, AccessRole::ROLE_ADMIN),
@@ -61,6 +71,14 @@ pub(super) async fn authenticate(
 ) -> Result<CallerIdentity, Refusal> {
     match given {
         Credentials::Token(token) => authenticate_token(core, context, &token).await,
+        Credentials::Certificate(fingerprint) => {
+            verify_stored(core, context, |rows| verify_certificate(rows, &fingerprint)).await.map_err(|refusal| {
+                match refusal {
+                    Refusal::UnknownToken(id) => Refusal::UnknownCertificate(id),
+                    other => other,
+                }
+            })
+        }
         Credentials::Admitted(proof, role) => Ok(CallerIdentity { proof, role, ..CallerIdentity::default() }),
         Credentials::Forwarded(identity) if identity.token_id.is_empty() => Ok(identity),
         // The other replica may not know yet that the token was revoked.
@@ -79,7 +97,13 @@ pub(crate) async fn authenticate_token(
     match token.kind() {
         None => verify_jwt(core, token),
         Some(TokenKind::Host) => verify_host_token(core, token),
-        Some(_) => verify_stored(core, context, token).await,
+        Some(_) => {
+            let check = |rows: &dyn Rows| match token.task_claim() {
+                Some(claim) => verify_task(rows, &claim),
+                None => verify_secret(rows, token),
+            };
+            verify_stored(core, context, check).await
+        }
     }
 }
 
@@ -102,11 +126,11 @@ fn verify_host_token(core: &Core, token: &Token) -> Result<CallerIdentity, Refus
     Err(Refusal::OtherHost)
 }
 
-async fn verify_stored(core: &Core, context: &Context, token: &Token) -> Result<CallerIdentity, Refusal> {
-    let check = |rows: &dyn Rows| match token.task_claim() {
-        Some(claim) => verify_task(rows, &claim),
-        None => verify_secret(rows, token),
-    };
+async fn verify_stored(
+    core: &Core,
+    context: &Context,
+    check: impl Fn(&dyn Rows) -> Result<CallerIdentity, Refusal>,
+) -> Result<CallerIdentity, Refusal> {
     let rows = read(core, Consistency::LOCAL).await?.rows;
     match check(&*rows) {
         // Anybody can send such a token, and each one costs a round of Raft.
@@ -125,8 +149,20 @@ fn verify_secret(rows: &dyn Rows, token: &Token) -> Result<CallerIdentity, Refus
     if !token.has_sha256(&row.sha256) {
         return Err(Refusal::UnknownToken(token.id()));
     }
-    let info = row.take_token();
-    Ok(CallerIdentity {
+    Ok(identity_of(row.take_token()))
+}
+
+/// A worker chooses the SHA-256 of its own token, so only those of users count. An admin has added them.
+fn verify_certificate(rows: &dyn Rows, fingerprint: &Fingerprint) -> Result<CallerIdentity, Refusal> {
+    let mut row = valid_row(rows, &fingerprint.token_id())?;
+    if row.get_token().principal.is_empty() || row.sha256 != fingerprint.0 {
+        return Err(Refusal::UnknownToken(fingerprint.token_id()));
+    }
+    Ok(identity_of(row.take_token()))
+}
+
+fn identity_of(info: TokenInfo) -> CallerIdentity {
+    CallerIdentity {
         principal: info.principal,
         role: info.role,
         proof: ProofKind::PROOF_TOKEN,
@@ -134,7 +170,7 @@ fn verify_secret(rows: &dyn Rows, token: &Token) -> Result<CallerIdentity, Refus
         expires_ms: info.expires_ms,
         node_id: info.node_id,
         ..CallerIdentity::default()
-    })
+    }
 }
 
 fn verify_task(rows: &dyn Rows, claim: &TaskClaim<'_>) -> Result<CallerIdentity, Refusal> {

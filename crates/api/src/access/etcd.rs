@@ -31,7 +31,8 @@ pub(super) fn as_etcd(method: Method, refusal: &Refusal) -> Option<Failure> {
     let (code, message) = match refusal {
         Refusal::Rate(why, _) if is_stream => (Code::UNAVAILABLE, why.as_str()),
         Refusal::Failed(_) if is_stream => (Code::UNAVAILABLE, "failed to check the caller; try again"),
-        Refusal::Rate(..) | Refusal::Missing(..) | Refusal::Failed(_) | Refusal::OtherHost => return None,
+        Refusal::Rate(..) | Refusal::Missing(..) | Refusal::Failed(_) => return None,
+        Refusal::OtherHost | Refusal::UnknownCertificate(_) => return None,
         _ if method.path == ETCD_AUTHENTICATE.method.name => AUTH_FAILED,
         Refusal::Anonymous(_) => USER_EMPTY,
         Refusal::Token(_) | Refusal::UnknownToken(_) | Refusal::Lease(_) => INVALID_AUTH_TOKEN,

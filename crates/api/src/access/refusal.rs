@@ -18,6 +18,8 @@ pub(crate) enum Refusal {
     Token(String),
     /// The cluster doesn't have the token with this id.
     UnknownToken(String),
+    /// No user has the certificate with this id.
+    UnknownCertificate(String),
     /// The token of an admin.json that this replica didn't write.
     OtherHost,
     Role(String),
@@ -38,7 +40,7 @@ impl Refusal {
     pub(super) fn reason(&self) -> Option<&'static str> {
         match self {
             Self::Anonymous(_) => Some("anonymous"),
-            Self::Token(_) | Self::UnknownToken(_) | Self::OtherHost => Some("token"),
+            Self::Token(_) | Self::UnknownToken(_) | Self::UnknownCertificate(_) | Self::OtherHost => Some("token"),
             Self::Role(_) => Some("role"),
             Self::Object(_) => Some("object"),
             Self::Lease(_) => Some("lease"),
@@ -73,6 +75,11 @@ impl From<Refusal> for Failure {
             Refusal::Anonymous(why) | Refusal::Token(why) => status(RpcStatusCode::UNAUTHENTICATED, why),
             Refusal::UnknownToken(id) => {
                 let why = format!("token {id} was revoked, has expired or belongs to another cluster; get a new one");
+                status(RpcStatusCode::UNAUTHENTICATED, why)
+            }
+            Refusal::UnknownCertificate(id) => {
+                let why =
+                    format!("no user has certificate {id}; an admin adds it with `gridctl user add --certificate`");
                 status(RpcStatusCode::UNAUTHENTICATED, why)
             }
             // Not UNAUTHENTICATED, so that a client goes on to the replica that knows the token.

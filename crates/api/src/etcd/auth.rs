@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use grpcio::RpcStatusCode;
 use raftgrid_manifest::{views, Rows, RowsError};
 use raftgrid_proto::etcd::*;
 use raftgrid_proto::v1::{Consistency, TokenInfo};
@@ -10,7 +11,7 @@ use raftgrid_rpc::methods;
 use raftgrid_rpc::rule::role_name;
 use raftgrid_rpc::token::Token;
 
-use super::answers::{as_etcd, header, refuse, AUTH_NOT_ENABLED};
+use super::answers::{as_etcd, header, refuse, EtcdError, AUTH_NOT_ENABLED};
 use crate::access::{check_password, Anonymous, Method};
 use crate::calls::read;
 use crate::context::{Context, Core};
@@ -19,6 +20,11 @@ use crate::router::Router;
 
 /// Begins each JWT: `{"` in Base64.
 const JWT_PREFIX: &str = "eyJ";
+
+const MANAGED_ELSEWHERE: EtcdError = (
+    RpcStatusCode::UNIMPLEMENTED,
+    "the etcd API can't manage the users of raftgrid; use `gridctl user add` and `gridctl token`",
+);
 
 pub(super) fn register(router: Router) -> Router {
     let (for_status, for_login) = (router.anonymous.clone(), router.anonymous.clone());
@@ -29,6 +35,7 @@ pub(super) fn register(router: Router) -> Router {
         })
         .unary(&methods::ETCD_USER_LIST, users)
         .unary(&methods::ETCD_ROLE_LIST, roles)
+        .local(&methods::ETCD_MANAGE_USERS, |_, _, _| async { Err(refuse(MANAGED_ELSEWHERE)) })
 }
 
 /// Authentication is enabled if this client needs a token.

@@ -27,14 +27,17 @@ pub(super) fn register(router: Router) -> Router {
 }
 
 fn members(core: &Core) -> Vec<Member> {
-    let url = |address: &str| (!address.is_empty()).then(|| format!("http://{address}")).into_iter().collect();
+    let url = |has_tls: bool, address: &str| {
+        let scheme = if has_tls { "https" } else { "http" };
+        (!address.is_empty()).then(|| format!("{scheme}://{address}")).into_iter().collect()
+    };
     let members = core.ports.cluster.members().take_members().into_iter();
     let members = members.map(|member| Member {
         ID: member.node_id,
         // Clients show a member without a name as not started.
         name: if member.client_address.is_empty() { String::new() } else { format!("controld-{}", member.node_id) },
-        peerURLs: url(&member.raft_address),
-        clientURLs: url(&member.client_address),
+        peerURLs: url(core.etcd.raft_tls, &member.raft_address),
+        clientURLs: url(core.etcd.client_tls, &member.client_address),
         isLearner: member.role == "learner",
         ..Member::default()
     });

@@ -6,6 +6,7 @@ use raftgrid_manifest::limits::KV_BYTES_MAX;
 use raftgrid_manifest::views;
 use raftgrid_proto::etcd::*;
 use raftgrid_proto::v1::Consistency;
+use raftgrid_proto::ETCD_API_VERSION;
 use raftgrid_rpc::methods;
 
 use super::answers::{header, range_failure, refuse, BAD_TRANSFEREE, NO_LEADER};
@@ -15,9 +16,6 @@ use crate::calls::{ask, read};
 use crate::context::{Context, Core};
 use crate::failure::{invalid, Answer};
 use crate::router::Router;
-
-/// The release of etcd whose API this is. Clients look at it to find out what they can use.
-const API_VERSION: &str = "3.6.0";
 
 pub(super) fn register(router: Router) -> Router {
     router
@@ -33,7 +31,9 @@ async fn status(core: Arc<Core>, _: Context, _: StatusRequest) -> Answer<StatusR
     let (view, state) = (read_local(&core).await?, core.ports.cluster.state());
     let keys = views::kv_state(&*view.rows)?;
     let mut response = StatusResponse {
-        version: API_VERSION.to_owned(),
+        version: ETCD_API_VERSION.to_owned(),
+        storageVersion: ETCD_API_VERSION.to_owned(),
+        dbSizeQuota: KV_BYTES_MAX as i64,
         dbSize: keys.bytes as i64,
         dbSizeInUse: keys.bytes as i64,
         leader: state.leader_id,

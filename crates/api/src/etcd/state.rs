@@ -8,6 +8,7 @@ use raftgrid_replica::RecentEvents;
 
 use super::pacer::Pacer;
 use super::range::PageCounts;
+use crate::config::ApiConfig;
 use crate::limits;
 use crate::pipeline::Budget;
 use crate::pool::{Gate, Pool};
@@ -20,6 +21,8 @@ pub(crate) struct EtcdState {
     pub(super) recent_events: RecentEvents,
     pub(super) pacer: Pacer,
     pub(super) progress_interval: Duration,
+    pub(super) client_tls: bool,
+    pub(super) raft_tls: bool,
     /// Reads many rows, so that other calls don't wait.
     pub(super) scans: Pool,
     pub(super) counts: Arc<PageCounts>,
@@ -32,13 +35,15 @@ pub(crate) struct EtcdState {
 }
 
 impl EtcdState {
-    pub(crate) fn new(progress_interval: Duration) -> Self {
+    pub(crate) fn new(config: &ApiConfig) -> Self {
         Self {
             cluster_id: OnceLock::new(),
             acknowledged: AtomicU64::new(0),
             recent_events: RecentEvents::default(),
             pacer: Pacer::default(),
-            progress_interval,
+            progress_interval: config.progress_interval,
+            client_tls: config.client_tls,
+            raft_tls: config.raft_tls,
             scans: Pool::new("scan", limits::SCAN_THREADS, limits::SCANS_WAITING_MAX),
             counts: Arc::default(),
             range_bytes: Budget::new("responses to ranges", limits::RANGES_BYTES_MAX),

@@ -108,3 +108,11 @@ fn a_lease_serves_only_its_group() {
     assert_eq!(ben.call(&methods::KV_RENEW_LEASE, &renew).expect_err("refused").code(), Code::PERMISSION_DENIED);
     anna.call(&methods::ETCD_PUT, &put("groups/a/k", 7)).expect("attached");
 }
+
+#[test]
+fn the_management_of_users_names_the_command_to_use() {
+    let node = start(1, 1);
+    let add = crate::replica::unary::<AuthenticateRequest, AuthStatusResponse>("/etcdserverpb.Auth/UserAdd");
+    let status = call(&node.client, &add, &login("secret")).expect_err("it is refused");
+    assert!(status.code() == Code::UNIMPLEMENTED && status.message().contains("gridctl user add"), "{status:?}");
+}

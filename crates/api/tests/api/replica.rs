@@ -483,6 +483,8 @@ pub fn start_with(node: u64, leader: u64, stall_timeout: Duration) -> TestServer
         metrics: metrics.clone(),
         stall_timeout,
         progress_interval: Duration::from_millis(50),
+        client_tls: false,
+        raft_tls: false,
     };
     let services = Services::new(config, Arc::new(ports)).expect("the directory is empty");
     let env = raftgrid_rpc::environment("test");

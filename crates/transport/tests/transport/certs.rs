@@ -58,6 +58,7 @@ pub fn put(folder: &Path, pair: &Pair, authorities: &str) -> TlsFiles {
         certificate: folder.join("node.pem"),
         key: folder.join("node-key.pem"),
         authorities: folder.join("ca.pem"),
+        client_authorities: None,
     };
     for (path, text) in
         [(&files.certificate, &*pair.certificate), (&files.key, &pair.key), (&files.authorities, authorities)]

@@ -8,11 +8,11 @@ use protobuf::Message;
 use raftgrid_proto::v1::WhoamiRequest;
 use raftgrid_rpc::channel::api_channel;
 use raftgrid_rpc::grpcio::{
-    CallOption, Client as Stub, ClientDuplexReceiver, ClientDuplexSender, Error, MetadataBuilder, Method, RpcStatus,
-    RpcStatusCode, WriteFlags,
+    CallOption, ChannelBuilder, ChannelCredentialsBuilder, Client as Stub, ClientDuplexReceiver, ClientDuplexSender,
+    Error, MetadataBuilder, Method, RpcStatus, RpcStatusCode, WriteFlags,
 };
 use raftgrid_rpc::methods::{Rpc, WHOAMI};
-use raftgrid_rpc::tls::Trust;
+use raftgrid_rpc::tls::{api_name, TlsFiles, Trust};
 use raftgrid_rpc::token::{Token, METADATA_KEY};
 
 use crate::harness::PATIENCE;
@@ -36,6 +36,18 @@ impl Caller {
     pub fn connect(address: &str, trust: Option<&Trust>) -> Self {
         let channel = api_channel(&raftgrid_rpc::environment_of("attack", 1), address, trust);
         Self { stub: Stub::new(channel), header: None, timeout: PATIENCE }
+    }
+
+    /// Returns a caller that has a certificate.
+    pub fn with_certificate(address: &str, trust: &Trust, own: &TlsFiles) -> Self {
+        let read = |path| std::fs::read(path).expect("it exists");
+        let credentials = ChannelCredentialsBuilder::new().root_cert(trust.authorities().into());
+        let channel = ChannelBuilder::new(raftgrid_rpc::environment_of("attack", 1))
+            .set_credentials(credentials.cert(read(&own.certificate), read(&own.key)).build())
+            .override_ssl_target(api_name(trust.cluster_name()))
+            .enable_http_proxy(false)
+            .use_local_subchannel_pool(true);
+        Self { stub: Stub::new(channel.connect(address)), header: None, timeout: PATIENCE }
     }
 
     pub fn with(&self, token: &Token) -> Self {

@@ -10,6 +10,7 @@ macro_rules! message {
 mod audit;
 mod caller;
 mod certificates;
+mod client_certificates;
 mod groups;
 mod limits;
 mod local_users;

@@ -56,12 +56,32 @@ pub fn create_for_clients(dir: &Path, count: u64) -> Trust {
     Trust::new(CLUSTER, &authorities).expect("it is PEM")
 }
 
+/// Creates an authority for clients in `dir`, and a certificate of it with each of these names. Returns
+/// the files of these certificates.
+pub fn create_clients<const N: usize>(dir: &Path, names: [&str; N]) -> [TlsFiles; N] {
+    let new_key = || KeyPair::generate().expect("the kernel has random numbers");
+    let (mut authority, key) = (CertificateParams::default(), new_key());
+    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    std::fs::create_dir_all(dir).expect("writable");
+    std::fs::write(files(dir, 0).authorities, authority.self_signed(&key).expect("it signs").pem()).expect("writable");
+    let issuer = Issuer::new(authority, key);
+    std::array::from_fn(|at| {
+        let (key, files) = (new_key(), files(dir, at as u64));
+        let mut params = CertificateParams::new([names[at].to_owned()]).expect("it is a DNS name");
+        params.distinguished_name.push(DnType::CommonName, names[at]);
+        std::fs::write(&files.certificate, params.signed_by(&key, &issuer).expect("it signs").pem()).expect("writable");
+        std::fs::write(&files.key, key.serialize_pem()).expect("writable");
+        files
+    })
+}
+
 /// Returns the files of one node in `dir`.
 pub fn files(dir: &Path, node: u64) -> TlsFiles {
     TlsFiles {
         certificate: dir.join(format!("node-{node}.pem")),
         key: dir.join(format!("node-{node}-key.pem")),
         authorities: dir.join("ca.pem"),
+        client_authorities: None,
     }
 }
 
