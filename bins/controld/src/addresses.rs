@@ -127,7 +127,7 @@ pub(crate) fn with_port(address: &str, port: u16) -> String {
     }
 }
 
-fn host(address: &str) -> &str {
+pub(crate) fn host(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 

@@ -1,5 +1,6 @@
 //! The HTTP port of this replica, with the HTTP API, metrics and health checks.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -8,7 +9,7 @@ use parking_lot::Mutex;
 use raftgrid_api::Services;
 use raftgrid_config::{Settings, SettingsError};
 use raftgrid_http::{HttpServer, HttpServerError, Site};
-use raftgrid_http_api::{Gateway, GatewayConfig};
+use raftgrid_http_api::{EtcdSite, Gateway, GatewayConfig};
 use raftgrid_replica::Replica;
 use raftgrid_rpc::channel::is_loopback;
 use raftgrid_rpc::grpcio::Environment;
@@ -17,7 +18,7 @@ use raftgrid_telemetry::{sample_process, Registry};
 use raftgrid_transport::ReplacedPeers;
 use slog::{info, warn, Logger};
 
-use crate::addresses::local_address;
+use crate::addresses::{host, local_address, reachable};
 use crate::plan::Plan;
 
 /// Time without a turn after which the raft thread counts as stuck. It takes a turn at least
@@ -59,6 +60,14 @@ pub(crate) fn plan(settings: &Settings, client_tls: bool) -> Result<HttpPlan, Se
     Ok(HttpPlan { address: Some(address), required, https })
 }
 
+/// Returns where clients reach the port, if that is known.
+pub(crate) fn url(plan: &Plan) -> Option<String> {
+    let address = plan.http.address.as_deref()?;
+    let (_, port) = address.rsplit_once(':').filter(|(_, port)| *port != "0")?;
+    let known = [address, &plan.advertised_client].into_iter().find(|address| !reachable(address).is_empty())?;
+    Some(format!("{}://{}:{port}", if plan.http.https { "https" } else { "http" }, host(known)))
+}
+
 /// Opens the port, if one is configured.
 pub(crate) fn open(
     plan: &Plan,
@@ -69,17 +78,26 @@ pub(crate) fn open(
     logger: &Logger,
 ) -> Result<Option<HttpServer>> {
     let Some(address) = &plan.http.address else { return Ok(None) };
+    let registry = &plan.driver.metrics;
+    let site = Arc::new(ReplicaSite {
+        registry: registry.clone(),
+        replica,
+        services,
+        tls: tls.clone(),
+        replaced,
+        health: Health::new(),
+        url: url(plan),
+    });
     let gateway = Gateway::new(GatewayConfig {
         env: env.clone(),
         client_addr: local_address(&plan.client_addr),
         client_tls: tls.clone().filter(|_| plan.access.client_tls),
-        https: tls.clone().filter(|_| plan.http.https),
+        https: tls.filter(|_| plan.http.https),
         without_token: plan.access.http_rule(address, &plan.client_addr),
         files: raftgrid_dashboard::FILES.iter().map(|file| (file.path, file.content_type, file.content)).collect(),
+        site: site.clone(),
     });
-    let registry = &plan.driver.metrics;
-    let site = ReplicaSite { registry: registry.clone(), replica, services, tls, replaced, health: Health::new() };
-    match HttpServer::start_with(address, Arc::new(site), Some(Arc::new(gateway)), registry) {
+    match HttpServer::start_with(address, site, Some(Arc::new(gateway)), registry) {
         Ok(server) => {
             info!(logger, "serving the HTTP API, metrics and health checks"; "http_addr" => %server.address(), "https" => plan.http.https);
             Ok(Some(server))
@@ -113,6 +131,19 @@ struct ReplicaSite {
     tls: Option<Arc<Tls>>,
     replaced: ReplacedPeers,
     health: Health,
+    url: Option<String>,
+}
+
+impl EtcdSite for ReplicaSite {
+    fn ready(&self) -> Result<(), String> {
+        Site::ready(self)
+    }
+
+    fn http_urls(&self) -> BTreeMap<u64, String> {
+        let recorded = self.replica.members().unwrap_or_default().into_iter().map(|row| (row.node_id, row.http_url));
+        let own = self.url.clone().map(|url| (self.replica.node(), url));
+        recorded.filter(|(_, url)| !url.is_empty()).chain(own).collect()
+    }
 }
 
 impl Site for ReplicaSite {

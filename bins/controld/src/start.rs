@@ -127,6 +127,8 @@ pub(crate) fn start(mut plan: Plan, logger: &Logger, shutdown: Shutdown) -> Resu
     let (this, stores) = (Arc::downgrade(&replica), known_stores.clone());
     let mut own = plan.own_addresses.clone();
     own.set_store_uuid(identity.store_uuid.clone());
+    // Another program may have the default port.
+    own.set_http_url(http::url(&plan).filter(|_| plan.http.required).unwrap_or_default());
     replica.watch_members(Arc::new(move |members| {
         for row in members {
             book.set(row.node_id, row.raft_address.clone());

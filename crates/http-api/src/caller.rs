@@ -14,6 +14,9 @@ use raftgrid_rpc::token::{self, Token};
 
 use crate::error::Answer;
 
+/// With this header, a client of etcd asks for an error if there is no leader.
+const REQUIRE_LEADER: &str = "grpc-metadata-hasleader";
+
 /// What the HTTP port does with a request that has no token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WithoutToken {
@@ -28,6 +31,9 @@ pub enum WithoutToken {
 /// client port counts it and writes the audit log.
 pub(crate) fn credentials(rule: WithoutToken, headers: &HeaderMap, connection: &Connection) -> Answer<CallOption> {
     let mut metadata = MetadataBuilder::new();
+    if headers.contains_key(REQUIRE_LEADER) {
+        metadata.add_str("hasleader", "true")?;
+    }
     let admitted = match headers.get(AUTHORIZATION).map(|value| Token::from_header(value.as_bytes())) {
         None => admit(rule, headers, connection),
         Some(Err(why)) => Err(why),

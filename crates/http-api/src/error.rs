@@ -64,8 +64,26 @@ impl ApiError {
         json!({"code": code, "message": self.grpc.message(), "reason": reason}).to_string()
     }
 
+    /// Clients of etcd before 3.6 read `error`, and later ones `message`.
+    pub(crate) fn to_etcd_json(&self) -> String {
+        let (code, message) = (i32::from(self.grpc.code()), self.grpc.message());
+        json!({"code": code, "message": message, "error": message}).to_string()
+    }
+
+    pub(crate) fn http_status(&self) -> StatusCode {
+        self.http
+    }
+
     pub(crate) fn into_response(self) -> Response<Body> {
-        let mut response = whole(JSON, self.to_json() + "\n");
+        self.response_with(self.to_json())
+    }
+
+    pub(crate) fn into_etcd_response(self) -> Response<Body> {
+        self.response_with(self.to_etcd_json())
+    }
+
+    fn response_with(&self, json: String) -> Response<Body> {
+        let mut response = whole(JSON, json + "\n");
         *response.status_mut() = self.http;
         if let Some(wait_ms) = retry_after_ms(&self.grpc) {
             response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(wait_ms.div_ceil(1_000)));

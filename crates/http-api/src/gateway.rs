@@ -7,19 +7,20 @@ use hyper::body::{Body as _, Incoming};
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{HeaderMap, Method as Verb, Request, Response, StatusCode};
 use raftgrid_http::{Application, Body, Connection, Io, Pending};
-use raftgrid_rpc::grpcio::{Environment, MethodType, RpcStatusCode};
+use raftgrid_rpc::grpcio::{CallOption, Environment, MethodType, RpcStatusCode};
 use raftgrid_rpc::rule::{role_name, Need};
 use raftgrid_rpc::tls::{Fingerprint, Tls};
 use tokio::net::TcpStream;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_rustls::TlsAcceptor;
 
 use crate::body::{whole, Reader, JSON, JSON_LINES};
 use crate::caller::{credentials, WithoutToken};
 use crate::error::{Answer, ApiError};
+use crate::etcd::{self, EtcdSite, Lines};
 use crate::events::Events;
 use crate::limits::{CALL_TIMEOUT, LARGE_REQUESTS_MAX, MESSAGE_TIMEOUT, SMALL_BYTES_MAX};
-use crate::methods::{Method, METHODS};
+use crate::methods::{Method, ETCD_METHODS, METHODS};
 use crate::tls::{acceptor, PerCertificate};
 use crate::upstream::Upstream;
 use crate::{json, openapi};
@@ -42,6 +43,7 @@ pub struct GatewayConfig {
     pub without_token: WithoutToken,
     /// Everybody can read them.
     pub files: Vec<StaticFile>,
+    pub site: Arc<dyn EtcdSite>,
 }
 
 pub struct Gateway {
@@ -49,6 +51,7 @@ pub struct Gateway {
     https: Option<PerCertificate<io::Result<TlsAcceptor>>>,
     without_token: WithoutToken,
     files: Vec<StaticFile>,
+    site: Arc<dyn EtcdSite>,
     large_requests: Semaphore,
 }
 
@@ -59,6 +62,7 @@ impl Gateway {
             without_token: if config.https.is_some() { WithoutToken::Refused } else { config.without_token },
             https: config.https.map(|tls| PerCertificate::new(tls, acceptor)),
             files: config.files,
+            site: config.site,
             large_requests: Semaphore::new(LARGE_REQUESTS_MAX),
         }
     }
@@ -90,12 +94,18 @@ impl Gateway {
     }
 
     async fn route(&self, request: Request<Incoming>, connection: Arc<Connection>) -> Answer<Response<Body>> {
-        let method = METHODS.get(request.uri().path());
+        let path = request.uri().path().to_owned();
+        if let Some(path) = path.strip_prefix("/v3/").or(path.strip_prefix("/v3beta/")) {
+            return Ok(self.call_etcd(path, request, connection).await.unwrap_or_else(ApiError::into_etcd_response));
+        }
+        let method = METHODS.get(&path);
         let (is_post, is_get) = (request.method() == Verb::POST, matches!(*request.method(), Verb::GET | Verb::HEAD));
         match method {
             Some(method) if is_post => self.call(method, request, connection).await,
             Some(_) => Ok(wrong_verb("POST")),
-            None => self.file(request.uri().path()).map(|file| if is_get { file } else { wrong_verb("GET, HEAD") }),
+            None if is_get && path == "/version" => Ok(etcd::version()),
+            None if is_get && path == "/health" => Ok(etcd::health(self.site.clone()).await),
+            None => self.file(&path).map(|file| if is_get { file } else { wrong_verb("GET, HEAD") }),
         }
     }
 
@@ -119,16 +129,7 @@ impl Gateway {
         check_content_type(request.headers())?;
         let caller = credentials(self.without_token, request.headers(), &connection)?;
         let is_upload = matches!(method.ty, MethodType::ClientStreaming);
-        let is_small = request.body().size_hint().upper().is_some_and(|bytes| bytes <= SMALL_BYTES_MAX as u64);
-        let _place = if is_upload || !is_small {
-            // A stranger gets neither memory nor time.
-            self.upstream.role(caller.clone()).await?;
-            connection.keep();
-            connection.allow(MESSAGE_TIMEOUT);
-            Some(self.large_requests.try_acquire().map_err(|_| ApiError::too_many("uploads and large requests"))?)
-        } else {
-            None
-        };
+        let _place = self.admit_body(is_upload || !is_small(&request), caller.clone(), &connection).await?;
         let mut body = Reader::new(request.into_body());
         let response = if is_upload {
             self.upstream.upload(method, caller, body, &connection).await?
@@ -150,6 +151,55 @@ impl Gateway {
         let text = json::from_protobuf(method.descriptor.output(), response).await?;
         Ok(whole(JSON, text + "\n"))
     }
+
+    /// Like etcd, this takes any type of content. A page of another site gains nothing by that: it has no
+    /// token, and `credentials` refuses it without one.
+    async fn call_etcd(
+        &self,
+        path: &str,
+        request: Request<Incoming>,
+        connection: Arc<Connection>,
+    ) -> Answer<Response<Body>> {
+        let method = ETCD_METHODS.get(path).ok_or_else(|| {
+            let why = format!("/v3/{path} is not served; docs/reference/etcd-api.md lists the methods");
+            ApiError::new(RpcStatusCode::NOT_FOUND, why)
+        })?;
+        if request.method() != Verb::POST {
+            return Ok(wrong_verb("POST"));
+        }
+        let caller = credentials(self.without_token, request.headers(), &connection)?;
+        let _place = self.admit_body(!is_small(&request), caller.clone(), &connection).await?;
+        let text = Reader::new(request.into_body()).all().await?;
+        let mut requests = json::from_etcd(method.descriptor.input(), text).await?;
+        let is_kept = connection.keep();
+        if !matches!(method.ty, MethodType::Unary) {
+            if !is_kept {
+                return Err(ApiError::too_many("streams"));
+            }
+            let messages = self.upstream.converse(method, caller, requests)?;
+            return Ok(Lines { messages, descriptor: method.descriptor.output(), connection }.into_response().await);
+        }
+        connection.allow(CALL_TIMEOUT + MESSAGE_TIMEOUT);
+        let response = self.upstream.unary(method, caller, requests.swap_remove(0)).await?;
+        let text = json::to_etcd(method.descriptor.output(), response).await?;
+        Ok(whole(JSON, if path.starts_with("cluster/") { etcd::with_http_urls(text, &*self.site) } else { text }))
+    }
+
+    /// Admits a long body only for a known caller. A stranger gets neither memory nor time.
+    async fn admit_body(
+        &self,
+        is_long: bool,
+        caller: CallOption,
+        connection: &Connection,
+    ) -> Answer<Option<SemaphorePermit<'_>>> {
+        if !is_long {
+            return Ok(None);
+        }
+        self.upstream.role(caller).await?;
+        connection.keep();
+        connection.allow(MESSAGE_TIMEOUT);
+        self.large_requests.try_acquire().map(Some).map_err(|_| ApiError::too_many("uploads and large requests"))
+    }
 }
 
 impl Application for Gateway {
@@ -170,6 +220,10 @@ impl Application for Gateway {
             async move { protected(self.route(request, connection).await.unwrap_or_else(ApiError::into_response)) },
         )
     }
+}
+
+fn is_small(request: &Request<Incoming>) -> bool {
+    request.body().size_hint().upper().is_some_and(|bytes| bytes <= SMALL_BYTES_MAX as u64)
 }
 
 /// A page of another site can't send these types without a permission, which this port never gives.

@@ -2,11 +2,13 @@
 //!
 //! [`Gateway`] translates each request into a call of its own replica's client port. So access
 //! control, limits and the audit log are those of gRPC. It knows the methods only from their
-//! descriptors, and a new method needs no code here.
+//! descriptors, and a new method needs no code here. The methods of etcd have the paths and the
+//! JSON of etcd.
 
 mod body;
 mod caller;
 mod error;
+mod etcd;
 mod events;
 mod gateway;
 mod json;
@@ -17,4 +19,5 @@ mod tls;
 mod upstream;
 
 pub use caller::WithoutToken;
+pub use etcd::EtcdSite;
 pub use gateway::{Gateway, GatewayConfig, StaticFile};

@@ -18,3 +18,5 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 pub const COMMIT_TIMEOUT: Duration = Duration::from_secs(600);
 /// Longest silence of a stream. Until the first one ends, an error gets its own HTTP status.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
+/// Messages in one request to a stream of etcd.
+pub const ETCD_MESSAGES_MAX: usize = 100;

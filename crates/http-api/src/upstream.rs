@@ -8,8 +8,8 @@ use raftgrid_http::Connection;
 use raftgrid_proto::v1::{AccessRole, WhoamiRequest};
 use raftgrid_rpc::channel::api_channel;
 use raftgrid_rpc::grpcio::{
-    self, CallOption, Client, ClientCStreamSender, ClientSStreamReceiver, Environment, GrpcSlice, Marshaller,
-    MessageReader, WriteFlags,
+    self, CallOption, Client, ClientCStreamSender, ClientDuplexReceiver, ClientSStreamReceiver, Environment, GrpcSlice,
+    Marshaller, MessageReader, WriteFlags,
 };
 use raftgrid_rpc::methods::WHOAMI;
 use raftgrid_rpc::tls::Tls;
@@ -62,6 +62,26 @@ impl Upstream {
         request: Encoded,
     ) -> Answer<ClientSStreamReceiver<Encoded>> {
         Ok(self.client().server_streaming(&raw(method), &request, caller)?)
+    }
+
+    /// Sends all requests, while the caller reads the responses. On the wire, any call is such a stream.
+    pub(crate) fn converse(
+        &self,
+        method: &Method,
+        caller: CallOption,
+        requests: Vec<Encoded>,
+    ) -> Answer<ClientDuplexReceiver<Encoded>> {
+        let (mut sink, responses) = self.client().duplex_streaming(&raw(method), caller)?;
+        // If the call ends, its responses have the reason.
+        tokio::spawn(async move {
+            for request in requests {
+                if sink.send((request, WriteFlags::default())).await.is_err() {
+                    return;
+                }
+            }
+            let _ = sink.close().await;
+        });
+        Ok(responses)
     }
 
     /// An invalid line or a broken connection cancels the call, so the replica stores nothing.

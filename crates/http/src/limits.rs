@@ -24,6 +24,8 @@ pub const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a connection may last, however slowly the client reads. Each connection serves one
 /// request. An application can allow more.
 pub const CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
+/// Silence after which TCP checks that the client still exists.
+pub const PROBE_AFTER: Duration = Duration::from_secs(30);
 /// Pause after a failed accept, for example without free file descriptors, so that the loop doesn't
 /// spin.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

@@ -16,6 +16,7 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use raftgrid_telemetry::Registry;
+use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
@@ -156,6 +157,8 @@ async fn serve_in_time(stream: TcpStream, connection: Arc<Connection>, port: Arc
 async fn serve(stream: TcpStream, connection: Arc<Connection>, port: Arc<Port>) {
     // Events of a stream are small, and must not wait for each other. The option is only a hint.
     let _ = stream.set_nodelay(true);
+    // An idle stream would not notice a client that has vanished.
+    let _ = set_socket_keepalive(&stream, true).and_then(|()| set_tcp_keepidle(&stream, limits::PROBE_AFTER));
     let mut stream: Box<dyn Io> = match &port.application {
         None => Box::new(stream),
         Some(application) => {

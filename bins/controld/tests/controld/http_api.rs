@@ -1,5 +1,7 @@
 //! The HTTP API of a real replica, called with curl.
 
+mod etcd;
+
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::process::CommandExt;

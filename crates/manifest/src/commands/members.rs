@@ -21,6 +21,7 @@ pub(crate) fn put(machine: &mut Machine<'_>, command: &PutMember) -> Handled {
     }
     check_bytes("raft_address", command.raft_address.len(), NOTE_BYTES_MAX)?;
     check_bytes("client_address", command.client_address.len(), NOTE_BYTES_MAX)?;
+    check_bytes("http_url", command.http_url.len(), NOTE_BYTES_MAX)?;
     if !matches!(command.store_uuid.len(), 0 | STORE_UUID_BYTES) {
         return Err(invalid(
             "store_uuid",
@@ -47,6 +48,7 @@ pub(crate) fn put(machine: &mut Machine<'_>, command: &PutMember) -> Handled {
     } else {
         set_if_given(&mut row.raft_address, &command.raft_address);
         set_if_given(&mut row.client_address, &command.client_address);
+        set_if_given(&mut row.http_url, &command.http_url);
         if row.store_uuid.is_empty() {
             row.store_uuid.clone_from(&command.store_uuid);
         }

@@ -260,6 +260,7 @@ impl Replica {
             row.store_uuid.is_empty()
                 || is_new(&row.raft_address, &own.raft_address)
                 || is_new(&row.client_address, &own.client_address)
+                || is_new(&row.http_url, &own.http_url)
         };
         if !members.iter().any(|row| row.node_id == self.node() && missing(row)) {
             return;
@@ -269,6 +270,7 @@ impl Replica {
         put.set_store_uuid(own.store_uuid.clone());
         put.set_raft_address(own.raft_address.clone());
         put.set_client_address(own.client_address.clone());
+        put.set_http_url(own.http_url.clone());
         let mut command = Command::new();
         command.kind = Some(Command_oneof_kind::put_member(put));
         // If the proposal is lost, the next call repeats it.
