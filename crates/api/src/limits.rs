@@ -154,6 +154,8 @@ pub const WATCHES_PER_STREAM_MAX: usize = 10_000;
 pub const EVENTS_IDLE: Duration = Duration::from_secs(5);
 /// Bytes of the events in a response to a watch. It is only larger if the client accepts no fragments.
 pub const WATCH_RESPONSE_BYTES: usize = 1 << 20;
+/// Above this size, each client gets fragments. The previous values of one deletion can fill the memory.
+pub const WATCH_RESPONSE_BYTES_MAX: usize = 32 << 20;
 
 /// Lighthouses in the leader's memory, and those of one group.
 pub const LIGHTHOUSES_MAX: usize = 512;

@@ -7,6 +7,7 @@
 use raftgrid_proto::limits::{KV_INLINE_BYTES_MAX, KV_VALUE_BYTES_MAX};
 use std::sync::Arc;
 
+use grpcio::RpcStatusCode;
 use raftgrid_manifest::views as rows;
 use raftgrid_proto::v1::{CommandReply, Consistency, KvRow, Outcome, Receipt};
 use raftgrid_replica::ports::{CallError, Purpose, ReadView, Uploaded};
@@ -84,6 +85,7 @@ pub(crate) async fn read_value(core: &Arc<Core>, row: &mut KvRow) -> Answer<Opti
     }
     match fetch(core, row.get_artifact_id()).await {
         Ok(value) => Ok(Some(value)),
+        Err(busy) if busy.code() == RpcStatusCode::RESOURCE_EXHAUSTED => Err(busy),
         Err(failure) => {
             // The artifact is deleted with the value, so check whether the history still has it.
             let view = read(core, Consistency::LOCAL).await?;

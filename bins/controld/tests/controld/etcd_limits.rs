@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use futures::executor::block_on;
 use futures::future::join_all;
+use futures::{SinkExt, TryStreamExt};
 use raftgrid_proto::etcd::*;
 use raftgrid_rpc::answer::{ask, ask_now};
-use raftgrid_rpc::grpcio::{CallOption, ChannelBuilder, Client as Stub, Error, RpcStatusCode};
-use raftgrid_rpc::methods::{Rpc, ETCD_DELETE_RANGE, ETCD_PUT, ETCD_RANGE, ETCD_TXN};
+use raftgrid_rpc::grpcio::{CallOption, ChannelBuilder, Client as Stub, Error, RpcStatusCode, WriteFlags};
+use raftgrid_rpc::methods::{Rpc, ETCD_DELETE_RANGE, ETCD_PUT, ETCD_RANGE, ETCD_TXN, ETCD_WATCH};
 
 use crate::etcd::{call, put, retried};
 use crate::harness::{wait_for, Cluster, PATIENCE};
@@ -95,8 +96,16 @@ fn bursts_wait_and_large_values_are_read_and_deleted_together() {
     let all = call(&client, &ETCD_RANGE, &prefix("large")).expect("a range may have 40 MB");
     assert!(all.kvs.into_iter().map(|kv| kv.value).eq((0..200).map(|at| value(at).into_bytes())));
     let RangeRequest { key, range_end, .. } = prefix("large");
+    let (mut requests, mut responses) = client.duplex_streaming(&ETCD_WATCH.method, option()).expect("it opens");
+    let (mut watch, mut next) = (WatchRequest::new(), || block_on(responses.try_next()).expect("open").expect("open"));
+    let create = watch.mut_create_request();
+    (create.key, create.range_end, create.prev_kv) = (key.clone(), range_end.clone(), true);
+    block_on(requests.send((watch, WriteFlags::default()))).expect("it is sent");
+    assert!(next().created);
     let deleted = call(&client, &ETCD_DELETE_RANGE, &DeleteRangeRequest { key, range_end, ..Default::default() });
     assert_eq!(deleted.expect("a deletion reads no large value").deleted, 200);
+    let parts = [next(), next()].map(|part| (part.fragment, part.events.len()));
+    assert_eq!(parts, [(true, 168), (false, 32)], "a response is cut after 32 MiB");
 }
 
 #[test]

@@ -272,8 +272,9 @@ impl Stream {
         for shared in events {
             let (event, message) = (&shared.change, encode(&self.core, view, shared, watch.prev_kv).await?);
             let size = message.len();
-            // Only clients that accept fragments get the changes of one revision in several parts.
-            if bytes + size > limits::WATCH_RESPONSE_BYTES && bytes > 0 && (watch.fragment || event.revision != last) {
+            // The changes of one revision stay together, unless the client accepts fragments or they are huge.
+            let may_split = watch.fragment || event.revision != last || bytes > limits::WATCH_RESPONSE_BYTES_MAX;
+            if bytes + size > limits::WATCH_RESPONSE_BYTES && bytes > 0 && may_split {
                 response.fragment = event.revision == last;
                 self.sink.feed(std::mem::replace(&mut response, new())).await?;
                 bytes = 0;
