@@ -13,6 +13,7 @@ mod lease;
 mod lock;
 mod maintenance;
 mod pacer;
+mod page_counts;
 mod range;
 mod snapshot;
 pub(crate) mod state;

@@ -1,15 +1,11 @@
 //! Ranges of keys. A response is in memory as a whole, so it counts against a budget until it is sent.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use futures::future::try_join_all;
 use grpcio::RpcStatusCode;
-use parking_lot::Mutex;
-use raftgrid_manifest::views::{self, KvBudget, KvCount, KvRange, KvRangeError};
-use raftgrid_manifest::Rows;
+use raftgrid_manifest::views::{self, KvBudget, KvRange, KvRangeError};
 use raftgrid_proto::etcd::{KeyValue, RangeRequest, RangeResponse};
-use raftgrid_proto::limits::KV_KEY_BYTES_MAX;
 use raftgrid_proto::v1::KvRow;
 use raftgrid_replica::ports::ReadView;
 use raftgrid_rpc::methods;
@@ -121,33 +117,4 @@ async fn find(
         let why = format!("the range has more than {most} bytes; read it in pages, with a limit");
         status(RpcStatusCode::RESOURCE_EXHAUSTED, why).into()
     })
-}
-
-/// The counts of the newest pages. Each page tells how many keys are left, and counting them again for
-/// each one would take quadratic time.
-#[derive(Default)]
-pub(super) struct PageCounts(Mutex<VecDeque<KvCount>>);
-
-impl PageCounts {
-    fn read(&self, rows: &dyn Rows, request: &RangeRequest, mut budget: KvBudget) -> Result<KvRange, KvRangeError> {
-        let found = match self.nearest(request) {
-            Some(known) => views::kv_page(rows, request, &known, &mut budget)?,
-            None => views::kv_range(rows, request, &mut budget)?,
-        };
-        if found.more && request.key.len().max(request.range_end.len()) <= KV_KEY_BYTES_MAX {
-            let revision = if request.revision > 0 { request.revision as u64 } else { found.revision };
-            let (key, range_end) = (request.key.clone(), request.range_end.clone());
-            let mut counts = self.0.lock();
-            counts.truncate(limits::PAGE_COUNTS_MAX - 1);
-            counts.push_front(KvCount { revision, key, range_end, count: found.count });
-        }
-        Ok(found)
-    }
-
-    fn nearest(&self, request: &RangeRequest) -> Option<KvCount> {
-        if request.revision <= 0 {
-            return None;
-        }
-        self.0.lock().iter().filter(|known| known.covers(request)).min_by_key(|known| known.count).cloned()
-    }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use raftgrid_replica::RecentEvents;
 
 use super::pacer::Pacer;
-use super::range::PageCounts;
+use super::page_counts::PageCounts;
 use crate::config::ApiConfig;
 use crate::limits;
 use crate::pipeline::Budget;
