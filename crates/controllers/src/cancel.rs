@@ -13,7 +13,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftgrid_proto::v1::{Command_oneof_kind, ExpireLease, Phase, TaskRow, TaskStatus};
 
 use crate::jitter::Jitter;
-use crate::leases::is_started;
 use crate::limits::{DEADLINE_CHECK_MS, RETRY_PAUSE_MS};
 use crate::liveness::Liveness;
 use crate::outbox::{Outbox, Subject};
@@ -117,7 +116,6 @@ impl End {
                 epoch: row.open_epoch,
                 reason: (*reason).to_owned(),
                 backoff_ms,
-                before_start: !is_started(row),
                 ..ExpireLease::default()
             }),
         }

@@ -10,7 +10,7 @@
 //!
 //! Before the service passes `Proposed`, it should fold the rows that the proposal changed. Before
 //! it passes `QuorumConfirmed`, it should fold everything up to the read index. If rows arrive
-//! late, `Control` may propose outdated commands; the guards of the state machine refuse them.
+//! late, `Control` may propose outdated commands; the state machine refuses them by their premises.
 //!
 //! `Control` does no I/O, reads no clock, draws no random numbers and iterates maps only in a
 //! defined order. The same calls therefore always return the same actions.
@@ -227,7 +227,7 @@ impl Control {
         }
         let loaded = self.backlog.as_ref().is_none_or(Backlog::can_schedule);
         let wake = controllers.step(&context, &mut self.jitter, outbox, &mut actions, loaded);
-        outbox.flush(now, &mut actions);
+        outbox.flush(now, &self.view, &mut actions);
         // A due timer whose subject is busy is woken by the subject. Waiting at least 1 ms keeps a
         // step from waking itself immediately.
         let wake = [wake, outbox.next_wake()].into_iter().flatten().min();

@@ -4,6 +4,7 @@
 //! running tasks: the worker sends SIGTERM, waits for the cancel grace, and the task returns to the
 //! queue. No failure is counted.
 
+use raftgrid_manifest::premise;
 use raftgrid_proto::v1::{Command_oneof_kind, Eligibility, Phase, SetMaintenance};
 
 use crate::limits::DRAINED_PER_STEP_MAX;
@@ -42,7 +43,8 @@ pub(crate) fn step(context: &StepContext<'_>, outbox: &mut Outbox) -> Option<Mil
                 continue;
             }
             left -= 1;
-            outbox.put(subject, preempt(row, row.open_epoch, &format!("node {node_id} is draining")));
+            let command = preempt(row, row.open_epoch, &format!("node {node_id} is draining"));
+            outbox.put_given(subject, premise::node(node_id, view.nodes.get(node_id)), command);
         }
     }
     wake

@@ -67,7 +67,8 @@ impl History {
         if jobs.is_empty() && tasks.is_empty() {
             return;
         }
-        let delete = DeleteEnded { job_sequences: jobs, task_sequences: tasks, ..DeleteEnded::default() };
+        let ended_by_ms = context.cluster_ms().saturating_sub(HISTORY_MS_MIN.min(context.config.history_ms));
+        let delete = DeleteEnded { job_sequences: jobs, task_sequences: tasks, ended_by_ms, ..DeleteEnded::default() };
         outbox.put(Subject::History, Command_oneof_kind::delete_ended(delete));
     }
 

@@ -58,7 +58,7 @@ mod tests {
         let context = StepContext { now, config: &config, view: &view, clock: &clock };
         let (mut outbox, mut actions) = (Outbox::new(now), Vec::new());
         super::step(&context, &mut outbox);
-        outbox.flush(now, &mut actions);
+        outbox.flush(now, &view, &mut actions);
         match actions.pop() {
             Some(Action::Propose { commands, .. }) => commands[0].kind.clone(),
             _ => None,

@@ -159,14 +159,13 @@ impl Leases {
                 give_up: failure.is_some(),
                 reason: failure.unwrap_or_else(expiry),
                 backoff_ms: jitter.backoff(context.config, row.infrastructure_failures),
-                before_start: !is_started(row),
                 ..ExpireLease::default()
             };
             let expire = Command_oneof_kind::expire_lease(expire);
             match suspects::pause_reason(context, is_reachable, row) {
                 Some(reason) => {
                     let pause = fail(&row.get_task().job_id, JobPhase::JOB_PAUSED, &reason);
-                    outbox.put_batch(subject, vec![expire, pause]);
+                    outbox.put_batch(subject, vec![pause, expire]);
                 }
                 None => outbox.put(subject, expire),
             }
@@ -179,6 +178,6 @@ impl Leases {
 }
 
 /// Returns whether a process of the open attempt may exist.
-pub(crate) fn is_started(row: &TaskRow) -> bool {
+fn is_started(row: &TaskRow) -> bool {
     row.get_task().status == TaskStatus::RUNNING
 }

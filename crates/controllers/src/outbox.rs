@@ -5,19 +5,21 @@
 //! was accepted and the subject's row changed. Without a row change, it becomes free `SETTLE_MS`
 //! after an accepted proposal and `RETRY_PAUSE_MS` after a refused or lost one.
 //!
-//! The guards of the state machine make duplicate proposals harmless; the outbox makes them rare.
+//! Each command gets a premise, which says what the controllers saw of its subject. The state
+//! machine refuses the command if that has changed. So late and duplicate proposals are harmless.
 
 use std::collections::BTreeMap;
 
 use protobuf::Message;
-use raftgrid_manifest::frees_space;
-use raftgrid_proto::v1::{Command, CommandReply, Command_oneof_kind, Outcome};
+use raftgrid_manifest::{frees_space, premise};
+use raftgrid_proto::v1::{Command, CommandReply, Command_oneof_kind, Outcome, Premise};
 
 use crate::limits::{
     BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, PROPOSALS_MAX, PROPOSAL_ANSWER_MS, RETRY_PAUSE_MS, SETTLE_MS,
 };
 use crate::timers::Timers;
 use crate::types::{Action, Millis};
+use crate::view::View;
 
 /// The object that a proposal is about.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -82,8 +84,8 @@ pub(crate) struct Outbox {
     proposals: BTreeMap<u64, Vec<(Subject, usize)>>,
     /// Commands of this step that are not yet part of a proposal.
     singles: Vec<(Subject, Command)>,
-    /// Complete proposals of this step.
-    ready: Vec<Proposal>,
+    /// Commands of this step that form a proposal of their own.
+    batches: Vec<(Subject, Vec<Command>)>,
     /// Whether a proposal has become possible since the last call to `wake`.
     freed: bool,
 }
@@ -98,19 +100,19 @@ impl Outbox {
             release_times: Timers::default(),
             proposals: BTreeMap::new(),
             singles: Vec::new(),
-            ready: Vec::new(),
+            batches: Vec::new(),
             freed: false,
         }
     }
 
     /// Returns whether a command may be proposed for the subject now.
     pub(crate) fn is_free(&self, subject: &Subject) -> bool {
-        !self.is_busy(subject) && self.proposals.len() + self.ready.len() < PROPOSALS_MAX
+        !self.is_busy(subject) && self.proposals.len() + self.batches.len() < PROPOSALS_MAX
     }
 
     /// Returns whether another proposal may be in flight.
     pub(crate) fn has_capacity(&self) -> bool {
-        self.proposals.len() + self.ready.len() < PROPOSALS_MAX
+        self.proposals.len() + self.batches.len() < PROPOSALS_MAX
     }
 
     /// Returns whether the subject has a proposal in flight or waits after one.
@@ -124,11 +126,17 @@ impl Outbox {
         self.singles.push((subject, command(kind)));
     }
 
-    /// Adds commands that must form one proposal of their own, in this order.
+    /// Like `put`, for a decision that also rests on another row than the subject's.
+    pub(crate) fn put_given(&mut self, subject: Subject, given: Premise, kind: Command_oneof_kind) {
+        self.take(&subject);
+        self.singles.push((subject, Command { premises: vec![given].into(), ..command(kind) }));
+    }
+
+    /// Adds commands that must form one proposal of their own, in this order. Each gets the premise
+    /// of the subject, so only the last one may change what the premise says.
     pub(crate) fn put_batch(&mut self, subject: Subject, kinds: Vec<Command_oneof_kind>) {
         self.take(&subject);
-        let commands: Vec<Command> = kinds.into_iter().map(command).collect();
-        self.ready.push(Proposal { subjects: vec![(subject, commands.len())], commands });
+        self.batches.push((subject, kinds.into_iter().map(command).collect()));
     }
 
     fn take(&mut self, subject: &Subject) {
@@ -213,12 +221,18 @@ impl Outbox {
         self.release_times.next()
     }
 
-    /// Turns the added commands into `Propose` actions.
-    pub(crate) fn flush(&mut self, now: Millis, actions: &mut Vec<Action>) {
+    /// Turns the added commands into `Propose` actions. `view` is the one that they were decided on.
+    pub(crate) fn flush(&mut self, now: Millis, view: &View, actions: &mut Vec<Action>) {
+        let mut ready = Vec::new();
+        for (subject, mut commands) in std::mem::take(&mut self.batches) {
+            commands.iter_mut().for_each(|command| add_premise(view, &subject, command));
+            ready.push(Proposal { subjects: vec![(subject, commands.len())], commands });
+        }
         let mut subjects = Vec::new();
         let mut commands: Vec<Command> = Vec::new();
         let mut bytes = 0;
-        for (subject, command) in std::mem::take(&mut self.singles) {
+        for (subject, mut command) in std::mem::take(&mut self.singles) {
+            add_premise(view, &subject, &mut command);
             let size = command.compute_size() as usize;
             // A full disk refuses a whole proposal, unless all of its commands free space.
             let differs = commands.last().is_some_and(|last| frees_space(last) != frees_space(&command));
@@ -227,7 +241,7 @@ impl Outbox {
                 || (!commands.is_empty() && bytes + size > BATCH_BYTES_MAX)
             {
                 let (subjects, commands) = (std::mem::take(&mut subjects), std::mem::take(&mut commands));
-                self.ready.push(Proposal { subjects, commands });
+                ready.push(Proposal { subjects, commands });
                 bytes = 0;
             }
             bytes += size;
@@ -235,9 +249,9 @@ impl Outbox {
             commands.push(command);
         }
         if !commands.is_empty() {
-            self.ready.push(Proposal { subjects, commands });
+            ready.push(Proposal { subjects, commands });
         }
-        for Proposal { subjects, commands } in std::mem::take(&mut self.ready) {
+        for Proposal { subjects, commands } in ready {
             self.last_tag += 1;
             for (subject, _) in &subjects {
                 if let Some(flight) = self.in_flight.get_mut(subject) {
@@ -253,6 +267,49 @@ impl Outbox {
 
 fn command(kind: Command_oneof_kind) -> Command {
     Command { kind: Some(kind), ..Command::default() }
+}
+
+fn add_premise(view: &View, subject: &Subject, command: &mut Command) {
+    if let Some(premise) = command.kind.as_ref().and_then(|kind| premise_of(view, subject, kind)) {
+        command.premises.push(premise);
+    }
+}
+
+/// Returns the premise of a command about `subject`. `None`: the command needs none, for the reason
+/// that its arm gives.
+fn premise_of(view: &View, subject: &Subject, kind: &Command_oneof_kind) -> Option<Premise> {
+    match subject {
+        Subject::Task(task) => Some(premise::task(*task, view.tasks.get(task))),
+        Subject::Node(node_id) => Some(premise::node(node_id, view.nodes.get(node_id))),
+        Subject::Job(job) => {
+            let row = view.jobs.get(job).map(|job| &job.row);
+            Some(if allows_progress(kind) { premise::job_phase(*job, row) } else { premise::job(*job, row) })
+        }
+        Subject::Artifact(id) => Some(premise::artifact(*id, view.removal.get(id).map(|(_, revision)| *revision))),
+        // FireSchedule names the generation of the schedule.
+        Subject::Schedule(_) => None,
+        // DeleteEnded passes over a job that has run again, so that one job can't hold up the others.
+        Subject::History => None,
+        // Only time ends a lease.
+        Subject::KvLease(_) => None,
+        // These commands are right in every later state.
+        Subject::Unresolved(_) | Subject::KvHistory | Subject::Load => None,
+    }
+}
+
+/// Returns whether the command stays right while its job makes progress. Such a command names its
+/// round, its leases or its elements, and its handler checks them. A busy job changes too often for
+/// a stricter premise.
+fn allows_progress(kind: &Command_oneof_kind) -> bool {
+    matches!(
+        kind,
+        Command_oneof_kind::assign(_)
+            | Command_oneof_kind::assign_shards(_)
+            | Command_oneof_kind::commit_model(_)
+            | Command_oneof_kind::seal_round(_)
+            | Command_oneof_kind::extend_round(_)
+            | Command_oneof_kind::materialize_elements(_)
+    )
 }
 
 fn verdict_from(reply: &CommandReply) -> Verdict {
@@ -285,7 +342,7 @@ mod tests {
 
     fn flush(outbox: &mut Outbox) -> Vec<(u64, usize)> {
         let mut actions = Vec::new();
-        outbox.flush(0, &mut actions);
+        outbox.flush(0, &View::default(), &mut actions);
         actions
             .iter()
             .map(|action| match action {

@@ -28,7 +28,7 @@ impl Retention {
     pub(crate) fn on_artifact(&mut self, view: &View, artifact: u64) {
         self.expiries.clear(&artifact);
         self.confirms.clear(&artifact);
-        match view.removal.get(&artifact) {
+        match view.removal.get(&artifact).map(|(removal, _)| removal) {
             Some(Removal::Expires(at)) => self.expiries.set(artifact, *at),
             Some(Removal::Deleting(since)) => self.confirms.set(artifact, since.saturating_add(DELETE_CONFIRM_MS)),
             None => {}

@@ -17,6 +17,7 @@ use crate::memo::Memo;
 use crate::overlay::Layer;
 use crate::position::Position;
 use crate::prefetch::prefetch;
+use crate::premise;
 use crate::read;
 use crate::reply::reply;
 use crate::requests;
@@ -136,7 +137,8 @@ fn execute(
         Err(Fault::Refused(reply)) => return Ok(with_position(reply, position)),
         Err(Fault::Stop(error)) => return Err(error),
     }
-    let reply = match commands::dispatch(&mut machine, kind) {
+    let handled = premise::check(&machine.rows, command).and_then(|()| commands::dispatch(&mut machine, kind));
+    let reply = match handled {
         Ok(reply) => {
             let Machine { rows, meta: after, .. } = machine;
             *meta = after;

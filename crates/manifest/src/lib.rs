@@ -33,6 +33,7 @@ mod overlay;
 mod position;
 pub mod predicates;
 mod prefetch;
+pub mod premise;
 mod quota;
 mod read;
 mod reply;

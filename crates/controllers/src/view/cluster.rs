@@ -57,8 +57,8 @@ pub(crate) struct View {
     /// The jobs of `driven_jobs`.
     driven: BTreeSet<u64>,
     job_ids: BTreeMap<String, u64>,
-    /// By artifact id.
-    pub(crate) removal: BTreeMap<u64, Removal>,
+    /// By artifact id, with the revision of its row.
+    pub(crate) removal: BTreeMap<u64, (Removal, u64)>,
     /// Sequences of finished tasks whose dependents are not all resolved.
     pub(crate) unresolved: BTreeSet<u64>,
     pub(crate) schedules: BTreeMap<String, ScheduleRow>,
@@ -364,7 +364,8 @@ impl View {
 
     fn apply_artifact(&mut self, artifact: u64, value: Option<&[u8]>) -> Result<Touched, RowsError> {
         self.observe(artifact);
-        let removal = decode::<ArtifactRow>(value)?.and_then(|row| match row.state {
+        let row = decode::<ArtifactRow>(value)?;
+        let removal = row.as_ref().and_then(|row| match row.state {
             ArtifactState::ARTIFACT_BEGUN if row.expires_ms != 0 => Some(Removal::Expires(row.expires_ms)),
             ArtifactState::ARTIFACT_DELETING => Some(Removal::Deleting(row.expires_ms)),
             ArtifactState::ARTIFACT_COMMITTED if row.kind == LOG_KIND && row.expires_ms != 0 => {
@@ -383,7 +384,7 @@ impl View {
             }
             ArtifactState::ARTIFACT_BEGUN | ArtifactState::ARTIFACT_COMMITTED => None,
         });
-        match removal {
+        match removal.zip(row.map(|row| row.revision)) {
             Some(removal) => self.removal.insert(artifact, removal),
             None => self.removal.remove(&artifact),
         };

@@ -60,7 +60,8 @@ pub(crate) fn delete_ended(machine: &mut Machine<'_>, command: &DeleteEnded) -> 
     let (mut left, mut gone) = (ROWS_REMOVED_PER_COMMAND, 0);
     for sequence in &command.job_sequences {
         let Some(row) = read::job(&machine.rows, *sequence)? else { continue };
-        if left > 0 && is_over(row.get_job().phase) && row.open_tasks == 0 {
+        let ran_again = !row.deleting && command.ended_by_ms != 0 && row.history_ms > command.ended_by_ms;
+        if left > 0 && is_over(row.get_job().phase) && row.open_tasks == 0 && !ran_again {
             if find_model_user(machine, &row)?.is_some() {
                 // Otherwise the leader would propose it again at once.
                 JobTable::restart_history(machine, row);

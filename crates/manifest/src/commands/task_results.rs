@@ -14,7 +14,7 @@ use crate::commands::{groups, lookup};
 use crate::error::{Fault, Handled};
 use crate::limits::{NODE_FAILURES_FREE, NOTE_BYTES_MAX};
 use crate::machine::Machine;
-use crate::reply::{invalid, refuse, stale_lease};
+use crate::reply::{invalid, stale_lease};
 use crate::text::{check_bytes, hash_parts};
 use crate::views;
 
@@ -119,10 +119,6 @@ pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handl
 
 pub(crate) fn expire(machine: &mut Machine<'_>, command: &ExpireLease) -> Handled {
     let row = lookup::leased_task(machine, &command.task_id, command.epoch)?;
-    let started = row.get_task().status == TaskStatus::RUNNING;
-    if command.before_start && started && !mutant::on("expiry_after_start") {
-        return Err(refuse(Outcome::STALE, format!("task {} has started since", command.task_id)));
-    }
     let reason = if command.reason.is_empty() { "lease expired" } else { &command.reason };
     let kind = if command.give_up { Interruption::Fatal } else { Interruption::Lost };
     interrupt(machine, row, kind, command.backoff_ms, reason)?;

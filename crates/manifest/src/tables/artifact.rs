@@ -18,12 +18,13 @@ use crate::tables::{GroupTable, Resource};
 pub(crate) struct ArtifactTable;
 
 impl ArtifactTable {
-    /// Creates or replaces the row.
+    /// Creates or replaces the row, with this command's position as its revision.
     pub(crate) fn put(machine: &mut Machine<'_>, row: &ArtifactRow) -> Result<(), RowsError> {
         let old = read::artifact(&machine.rows, row.artifact_id)?;
         account(machine, old.as_ref(), Some(row))?;
         index_by_job(machine, old.as_ref(), Some(row));
-        machine.put(Table::Artifact, keys::number(row.artifact_id), row);
+        let row = ArtifactRow { revision: machine.position.get(), ..row.clone() };
+        machine.put(Table::Artifact, keys::number(row.artifact_id), &row);
         Ok(())
     }
 

@@ -24,6 +24,7 @@ mod logs;
 mod nodes;
 mod older_attempts;
 mod placement;
+mod premises;
 mod properties;
 mod quarantine;
 mod removal;

@@ -276,25 +276,6 @@ fn retries_are_limited_for_user_failures_only() {
 }
 
 #[test]
-fn an_expiry_before_the_start_has_no_effect_after_it() {
-    let expiry = |epoch| {
-        let before_start = true;
-        Kind::expire_lease(ExpireLease { task_id: "t".into(), epoch, before_start, ..ExpireLease::default() })
-    };
-    for (started, effect) in [(false, true), (true, false)] {
-        let mut world = World::with_nodes();
-        world.submit("t");
-        let epoch = world.assign("t", "node-a");
-        if started {
-            world.ok(start("t", epoch));
-        }
-        let reply = world.run(expiry(epoch));
-        assert_eq!(reply.outcome == Outcome::OK, effect, "{reply:?}");
-        assert_eq!(world.task("t").status == TaskStatus::PENDING, effect);
-    }
-}
-
-#[test]
 fn a_task_that_probably_ended_its_node_fails_with_the_reason() {
     let mut world = World::with_nodes();
     let epoch = world.running("t", |_| ());

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use raftgrid_artifacts::coding::{Coding, Layout};
 use raftgrid_artifacts::placement;
 use raftgrid_manifest::limits::{GENERATION_MAX, PLACEMENT_MAX};
-use raftgrid_manifest::views;
+use raftgrid_manifest::{premise, views};
 use raftgrid_proto::v1::{
     AddReceipts, ArtifactRow, ArtifactState, Command, Command_oneof_kind, Outcome, Receipt, RecodeArtifact,
 };
@@ -121,7 +121,7 @@ impl Rereplication {
                 placement::copies(staying.len())
             )));
         }
-        self.add_receipts(id, receipts)
+        self.add_receipts(row, receipts)
     }
 
     /// Rebuilds each missing fragment and stores it on a replica that has none.
@@ -164,24 +164,26 @@ impl Rereplication {
             };
             receipts.push(fragment_receipt(free.remove(taken), *fragment, digest, bytes));
         }
-        self.add_receipts(id, receipts)
+        self.add_receipts(row, receipts)
     }
 
-    fn add_receipts(&self, artifact_id: u64, receipts: Vec<Receipt>) -> Result<bool, CallError> {
+    fn add_receipts(&self, row: &ArtifactRow, receipts: Vec<Receipt>) -> Result<bool, CallError> {
         let mut add = AddReceipts::new();
-        add.set_artifact_id(artifact_id);
+        add.set_artifact_id(row.artifact_id);
         add.set_receipts(receipts.into());
-        self.propose(Command_oneof_kind::add_receipts(add))
+        self.propose(row, Command_oneof_kind::add_receipts(add))
     }
 
-    fn propose(&self, kind: Command_oneof_kind) -> Result<bool, CallError> {
+    /// Receipts are valid only for the generation of files that `row` has.
+    fn propose(&self, row: &ArtifactRow, kind: Command_oneof_kind) -> Result<bool, CallError> {
         let mut command = Command::new();
+        command.premises.push(premise::artifact_files(row.artifact_id, Some(row.generation)));
         command.kind = Some(kind);
         let reply = self.artifacts.proposals.propose_one(command)?;
         match reply.outcome {
             Outcome::OK | Outcome::EXISTING => Ok(true),
             // The artifact was deleted, or another replica has already recorded a change.
-            Outcome::NOT_FOUND | Outcome::PRECONDITION => Ok(false),
+            Outcome::STALE | Outcome::PRECONDITION => Ok(false),
             _ => Err(CallError::Precondition(reply.message)),
         }
     }
@@ -219,7 +221,7 @@ impl Rereplication {
         recode.set_code_id(coding.code_id());
         recode.set_generation(generation);
         recode.set_receipts(receipts.into());
-        let recorded = self.propose(Command_oneof_kind::recode_artifact(recode))?;
+        let recorded = self.propose(row, Command_oneof_kind::recode_artifact(recode))?;
         if recorded {
             info!(self.logger, "artifact encoded again"; "artifact" => id, "k" => coding.k(), "m" => coding.m());
         }

@@ -12,7 +12,7 @@ use raftgrid_artifacts::coding::{Coding, Layout, CODE_PLAIN_COPIES};
 use raftgrid_artifacts::{file_number, placement, FragmentReader, FragmentStore, FragmentWriter};
 use raftgrid_driver::RaftHandle;
 use raftgrid_manifest::limits::PLACEMENT_MAX;
-use raftgrid_manifest::{views, Code};
+use raftgrid_manifest::{premise, views, Code};
 use raftgrid_proto::v1::{
     ArtifactRow, ArtifactState, BeginArtifact, Command, CommandProof, Command_oneof_kind, DeleteArtifact, Outcome,
     Receipt,
@@ -220,12 +220,13 @@ impl Artifacts {
         self.without_leaving(&self.handle.status().conf.voters)
     }
 
-    /// Deletes an artifact that was begun and is not needed. If the command is lost, the artifact
-    /// expires.
+    /// Deletes an artifact that was begun and is not needed, unless a command has committed it. If
+    /// the deletion is lost, the artifact expires.
     pub(crate) fn abandon(&self, artifact_id: u64) {
         let mut delete = DeleteArtifact::new();
         delete.set_artifact_id(artifact_id);
         let mut command = Command::new();
+        command.premises.push(premise::artifact(artifact_id, Some(artifact_id)));
         command.kind = Some(Command_oneof_kind::delete_artifact(delete));
         let _ = self.proposals.propose_one(command);
     }

@@ -23,7 +23,7 @@ use raftgrid_controllers::{
 };
 use raftgrid_crashpoint::{reach, Point};
 use raftgrid_driver::{RaftHandle, Role};
-use raftgrid_manifest::{views, Rows};
+use raftgrid_manifest::{premise, views, Rows};
 use raftgrid_proto::limits::REASON_BYTES_MAX;
 use raftgrid_proto::v1::{
     Command, CommandBatch, Command_oneof_kind, HeartbeatRequest, HeartbeatResponse, Lease, MemberRow, MetaRow,
@@ -342,6 +342,7 @@ impl ControlLoop {
                 put.set_raft_address(member.raft_address.clone());
                 put.set_client_address(member.client_address.clone());
                 let mut command = Command::new();
+                command.premises.push(premise::member(member.node_id, false));
                 command.kind = Some(Command_oneof_kind::put_member(put));
                 command
             })

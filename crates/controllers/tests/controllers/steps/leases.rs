@@ -80,17 +80,6 @@ fn the_start_of_an_attempt_renews_its_lease() {
     assert_eq!(expired(&world.at(seen + ttl() - 1)), vec![]);
     let actions = world.at(seen + ttl());
     assert_eq!(expired(&actions), vec![("task-1".to_owned(), 1_000)]);
-    assert_eq!(before_start(&actions), vec![false]);
-}
-
-#[test]
-fn an_expiry_before_the_start_is_marked_as_such() {
-    let mut world = World::settled();
-    world.live_node("node-0");
-    world.task(assigned("node-0", 1_000));
-    world.step(vec![]);
-    let actions = world.at(world.now + ttl());
-    assert_eq!(before_start(&actions), vec![true]);
 }
 
 #[test]

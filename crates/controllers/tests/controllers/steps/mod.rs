@@ -10,6 +10,7 @@ mod liveness;
 mod loose_rounds;
 mod moves;
 mod overdue;
+mod races;
 mod rounds;
 mod scheduler;
 mod shards;

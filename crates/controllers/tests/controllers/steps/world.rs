@@ -311,15 +311,6 @@ pub(crate) fn shard_assignments(actions: &[Action]) -> Vec<(u64, ShardAssignment
     list
 }
 
-/// Returns `before_start` of every proposed ExpireLease.
-pub(crate) fn before_start(actions: &[Action]) -> Vec<bool> {
-    let flag = |kind| match kind {
-        Kind::expire_lease(expire) => Some(expire.before_start),
-        _ => None,
-    };
-    commands(actions).into_iter().filter_map(flag).collect()
-}
-
 pub(crate) fn expired(actions: &[Action]) -> Vec<(String, u64)> {
     let expiry = |kind: Kind| match kind {
         Kind::expire_lease(expire) => Some((expire.task_id, expire.epoch)),
