@@ -51,6 +51,7 @@ mod training;
 #[cfg(test)]
 mod test_fixture;
 
+pub use leader::control_loop::Decision;
 pub use log::disk_monitor::DiskGauge;
 pub use log::peer_versions::{PeerVersions, VersionGuard};
 pub use log::proposals::Proposals;

@@ -18,7 +18,7 @@ use crate::orders::Orders;
 use crate::plan::Plan;
 use crate::rng::Rng;
 use crate::train_scenario::TrainScenario;
-use crate::{tasks, work};
+use crate::{tasks, uploads, work};
 
 /// How long a client retries an operation.
 const GIVE_UP_US: u64 = 30_000_000;
@@ -33,8 +33,8 @@ enum Operation {
     /// Cancels a task. Cancellations aren't in the history, because their success depends on the
     /// worker.
     Cancel(Box<Command>),
-    /// Submits a job, a schedule or a dependent task, or raises the cluster version. The invariants
-    /// and the final checks cover the result.
+    /// Submits a job, a schedule or a dependent task, begins or commits an upload, or raises the
+    /// cluster version. The invariants and the final checks cover the result.
     Work(Box<Command>),
     /// Issues an operator command. It may be refused, and the checkers verify its effect.
     Operator(Box<Command>),
@@ -66,6 +66,7 @@ pub struct ClientSettings {
     raise_us: u64,
     train_jobs: u64,
     unruly: u64,
+    uploads: u64,
 }
 
 impl ClientSettings {
@@ -82,6 +83,7 @@ impl ClientSettings {
             raise_us: plan.raise_ms * 1_000,
             train_jobs: plan.train_jobs,
             unruly: plan.unruly,
+            uploads: plan.uploads,
         }
     }
 }
@@ -96,6 +98,8 @@ pub struct Client {
     next_op_us: u64,
     made: u64,
     raised: bool,
+    /// The artifact that the next operation commits.
+    begun: Option<u64>,
     orders: Orders,
     finishing: bool,
 }
@@ -123,6 +127,7 @@ impl Client {
             next_op_us: 0,
             made: 0,
             raised: false,
+            begun: None,
             orders: Orders::new(number),
             finishing: false,
         }
@@ -226,6 +231,13 @@ impl Client {
             let newest = SetClusterVersion { version: CLUSTER_VERSION, ..SetClusterVersion::default() };
             return Operation::Work(Box::new(command(Kind::set_cluster_version(newest))));
         }
+        if let Some(artifact_id) = self.begun.take() {
+            return Operation::Work(self.command(context.now_us, uploads::commit(artifact_id)));
+        }
+        if self.settings.uploads > 0 && self.rng.chance(self.settings.uploads) {
+            let kind = uploads::begin(context.now_us, &mut self.rng);
+            return Operation::Work(self.command(context.now_us, kind));
+        }
         let old = self.some_task(context.keys);
         if let Some(task) = old.clone().filter(|_| self.rng.chance(self.settings.reads)) {
             return Operation::Read(task);
@@ -245,6 +257,7 @@ impl Client {
                 Operation::Operator(self.command(now, kind))
             }
             (Some(task), 6..=8) => {
+                context.checks.cancel_requests.insert(task.clone());
                 let cancel = CancelTask { task_id: task, reason: "simulated".to_owned(), ..CancelTask::default() };
                 Operation::Cancel(self.command(now, Kind::cancel_task(cancel)))
             }
@@ -338,6 +351,7 @@ impl Client {
             (Operation::Work(command), Response::Command(Ok(reply))) => {
                 if matches!(reply.outcome, CommandOutcome::OK | CommandOutcome::EXISTING | CommandOutcome::DUPLICATE) {
                     context.checks.taken.extend(Accepted::new(command));
+                    self.begun = command.has_begin_artifact().then_some(reply.number);
                 }
                 true
             }

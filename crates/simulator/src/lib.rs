@@ -36,6 +36,7 @@ mod token_client;
 mod trace;
 mod train_scenario;
 mod trainer;
+mod uploads;
 mod work;
 mod worker;
 mod world;

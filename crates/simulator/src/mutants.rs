@@ -60,6 +60,8 @@ pub const MUTANTS: &[Mutant] = &[
     mutant("cluster_time_from_wall_clock", "cluster time is the leader's wall clock"),
     mutant("renewal_without_quorum", "a heartbeat is answered without asking a quorum"),
     mutant("expiry_after_start", "an attempt that has started is ended because it didn't start in time"),
+    mutant("expiry_after_commit", "the expiry of an upload deletes the artifact after its commit"),
+    mutant("confirmation_after_report", "the leader's confirmation of a stop cancels a task that is queued again"),
     mutant("no_generations", "a late heartbeat of a dead worker replaces the living one"),
     mutant("gang_in_part", "a gang is placed in part"),
     mutant("dependents_not_told", "only the first of several waiting tasks is released"),

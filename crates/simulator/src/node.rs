@@ -225,8 +225,11 @@ impl ReplicaMachine {
             boot_nonce: Some(self.rng.next()),
             ..raftgrid_driver::Config::new(self.id)
         };
-        let control =
-            raftgrid_controllers::Config { jitter_seed: self.rng.next(), ..raftgrid_controllers::Config::local() };
+        let control = raftgrid_controllers::Config {
+            jitter_seed: self.rng.next(),
+            cancel_grace_ms: plan.cancel_grace_ms,
+            ..raftgrid_controllers::Config::local()
+        };
         let disk = self.disk.reopened();
         ReplicaConfig {
             driver,

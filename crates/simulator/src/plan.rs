@@ -33,6 +33,12 @@ pub struct Plan {
     pub fsync_us: u64,
     /// Share of fsyncs that take a hundred times longer.
     pub slow_fsyncs: u64,
+    /// Share of the control loop's turns after which other commands overtake its decisions.
+    pub late_decisions: u64,
+    /// How long the leader waits for a stopping task, in milliseconds.
+    pub cancel_grace_ms: u64,
+    /// Share of client operations that begin an upload which expires at about its commit.
+    pub uploads: u64,
     /// Network partitions.
     pub partition: MeanIntervalMs,
     /// Mean duration of a partition, in milliseconds. Some partitions are shorter, so that links
@@ -159,6 +165,8 @@ pub enum Focus {
     Training,
     /// Start timeouts that pass while the start is in the log, but the leader hasn't applied it.
     Starts,
+    /// Commands of clients and workers between a controller's view and its proposal.
+    Races,
 }
 
 /// Chooses the faults of a plan at random.
@@ -222,9 +230,13 @@ impl Plan {
         plan.kv_clients = if rng.chance(300) { 2 } else { 0 };
         plan.tokens = plan.kv_clients == 0 && rng.chance(100);
         plan.all_inline = rng.chance(300);
-        // This draw comes last, so that it doesn't change the plans of the other seeds.
+        // These draws come last, so that they don't change the plans of the other seeds.
         if focus.is_none() && strength > 0 && rng.chance(100) {
             plan.focus_on(Focus::Starts, rng);
+        } else if focus.is_none() && strength > 0 && rng.chance(150) {
+            plan.focus_on(Focus::Races, rng);
+        } else {
+            plan.late_decisions = Draw { rng, strength: strength / 2 }.share(300);
         }
         plan
     }
@@ -252,6 +264,9 @@ impl Plan {
             stalls: 0,
             fsync_us: rng.between(100, 8_000),
             slow_fsyncs: 0,
+            late_decisions: 0,
+            cancel_grace_ms: raftgrid_controllers::Config::local().cancel_grace_ms,
+            uploads: 0,
             partition: 0,
             cut_ms: 4_000,
             crash: 0,
@@ -400,6 +415,14 @@ impl Plan {
                 (self.clients, self.think_us, self.reads) = (4, 50_000, 200);
                 self.delay_us = (5_000, 10_000);
                 self.faults_ms = 20_000;
+            }
+            Focus::Races => {
+                (self.late_decisions, self.uploads) = (rng.between(200, 500), 100);
+                // About as long as a worker needs to learn of a stop and to report it.
+                self.cancel_grace_ms = rng.between(50, 400);
+                (self.workers, self.slots, self.process_ms) = (3, 8, 1_000);
+                (self.clients, self.think_us, self.reads) = (2, 60_000, 100);
+                self.faults_ms = 15_000;
             }
             Focus::Training => {
                 (self.change, self.lost_disk) = (0, 0);

@@ -23,7 +23,7 @@ struct TestCase {
     add_faults: fn(&mut Plan, &mut Rng),
 }
 
-const CASES: [TestCase; 19] = [
+const CASES: &[TestCase] = &[
     TestCase {
         holds: "a replica that voted and lost power does not vote again",
         mutant: "vote_not_kept",
@@ -107,6 +107,18 @@ const CASES: [TestCase; 19] = [
         mutant: "expiry_after_start",
         nodes: 3,
         add_faults: |plan, rng| plan.focus_on(Focus::Starts, rng),
+    },
+    TestCase {
+        holds: "an upload that was acknowledged does not expire",
+        mutant: "expiry_after_commit",
+        nodes: 3,
+        add_faults: |plan, rng| plan.focus_on(Focus::Races, rng),
+    },
+    TestCase {
+        holds: "a task that is stopped to run again is not cancelled",
+        mutant: "confirmation_after_report",
+        nodes: 1,
+        add_faults: |plan, rng| plan.focus_on(Focus::Races, rng),
     },
     TestCase {
         // The simulation once removed the old replica while the cluster was still in a joint
@@ -210,7 +222,7 @@ fn run(case: &TestCase, seed: u64) -> Report {
 #[cfg(not(feature = "mutants"))]
 #[test]
 fn all_cases_hold_without_planted_bugs() {
-    for case in &CASES {
+    for case in CASES {
         for seed in 1..=common::scaled(SEEDS) {
             let report = run(case, seed);
             let what = format!("{} (as {} would break it), seed {seed}", case.holds, case.mutant);
@@ -223,7 +235,7 @@ fn all_cases_hold_without_planted_bugs() {
 #[cfg(feature = "mutants")]
 #[test]
 fn each_case_detects_its_planted_bug() {
-    for case in &CASES {
+    for case in CASES {
         raftgrid_base::mutant::set(case.mutant);
         let shown = (1..=common::scaled(SEEDS)).find(|seed| !run(case, *seed).violations.is_empty());
         println!("{}: seed {shown:?}", case.mutant);

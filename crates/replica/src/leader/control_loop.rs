@@ -103,6 +103,13 @@ struct PendingHeartbeat {
     confirm_by_ms: u64,
 }
 
+/// Commands that the controllers have decided on, and that are not proposed yet.
+pub struct Decision {
+    term: u64,
+    tag: u64,
+    commands: Vec<Command>,
+}
+
 /// The control loop. `Replica::start` runs it on a thread; `SteppedReplica` runs single turns.
 pub(crate) struct ControlLoop {
     context: LeaderContext,
@@ -111,6 +118,7 @@ pub(crate) struct ControlLoop {
     leadership: Option<Leadership>,
     heartbeats: BTreeMap<u64, PendingHeartbeat>,
     questions: Questions,
+    decisions: Vec<Decision>,
     next_ticket: u64,
     wake_at: Option<u64>,
 }
@@ -124,6 +132,7 @@ impl ControlLoop {
             leadership: None,
             heartbeats: BTreeMap::new(),
             questions: Questions::default(),
+            decisions: Vec::new(),
             next_ticket: 1,
             wake_at: None,
         }
@@ -145,6 +154,7 @@ impl ControlLoop {
             if !self.turn(first) {
                 return;
             }
+            self.take_decisions().into_iter().for_each(|decision| self.propose(decision));
         }
     }
 
@@ -481,21 +491,36 @@ impl ControlLoop {
         }
     }
 
+    /// Returns what the controllers have decided since the last call. Each needs a call of `propose`.
+    pub(crate) fn take_decisions(&mut self) -> Vec<Decision> {
+        std::mem::take(&mut self.decisions)
+    }
+
+    /// Proposes a decision in its own term only, and never forwards it: a deposed leader could end a
+    /// lease that the new one has renewed.
+    pub(crate) fn propose(&self, decision: Decision) {
+        let Decision { term, tag, commands } = decision;
+        if term != self.context.handle.status().term {
+            return;
+        }
+        let inbox = self.inbox.clone();
+        let ends_round = commands.iter().any(|command| command.has_commit_model());
+        self.context.proposals.propose_local(
+            CommandBatch { commands: commands.into(), ..CommandBatch::default() },
+            Box::new(move |replies| {
+                if ends_round && replies.is_ok() {
+                    reach(Point::RoundCommitted);
+                }
+                inbox.try_input(Input::Proposed { tag, replies: replies.ok() });
+            }),
+        );
+    }
+
     fn execute(&mut self, action: Action) {
         match action {
             Action::Propose { tag, commands } => {
-                let inbox = self.inbox.clone();
-                let ends_round = commands.iter().any(|command| command.has_commit_model());
-                // Never forwarded: a deposed leader could end a lease that the new one has renewed.
-                self.context.proposals.propose_local(
-                    CommandBatch { commands: commands.into(), ..CommandBatch::default() },
-                    Box::new(move |replies| {
-                        if ends_round && replies.is_ok() {
-                            reach(Point::RoundCommitted);
-                        }
-                        inbox.try_input(Input::Proposed { tag, replies: replies.ok() });
-                    }),
-                );
+                let term = self.leadership.as_ref().map_or(0, |leadership| leadership.term);
+                self.decisions.push(Decision { term, tag, commands });
             }
             Action::Aggregate { job_id, round } => {
                 let (inbox, job) = (self.inbox.clone(), job_id.clone());

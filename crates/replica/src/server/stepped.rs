@@ -11,7 +11,7 @@ use slog::Logger;
 
 use crate::artifacts::gc::GcLoop;
 use crate::clock::Clock;
-use crate::leader::control_loop::ControlLoop;
+use crate::leader::control_loop::{ControlLoop, Decision};
 use crate::log::disk_monitor::DiskMonitor;
 use crate::pool::{Executor, PoolJob, PoolQueue};
 use crate::ports::Peers;
@@ -128,9 +128,16 @@ impl SteppedReplica {
         self.leader.wake_at_ms()
     }
 
-    /// Runs one turn of the control loop.
-    pub fn run_leader(&mut self) {
+    /// Runs one turn of the control loop. Pass each of its decisions to `propose_decision`.
+    #[must_use]
+    pub fn run_leader(&mut self) -> Vec<Decision> {
         self.leader.turn(None);
+        self.leader.take_decisions()
+    }
+
+    /// Anything may happen between a decision and this call.
+    pub fn propose_decision(&self, decision: Decision) {
+        self.leader.propose(decision);
     }
 
     /// Whether artifacts may have to be deleted.

@@ -1,6 +1,7 @@
 //! The checkers of a run. They see only log entries, table rows, messages and answers, and don't
 //! use the code that they check.
 
+pub mod cancels;
 pub mod kv;
 pub mod log;
 pub mod promise;
@@ -11,7 +12,7 @@ pub mod ticks;
 pub mod training;
 pub mod wire;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_driver::{NodeId, Role, Status, Term};
 use raftgrid_manifest::RowsError;
@@ -33,8 +34,10 @@ pub struct Checks {
     pub states: state::States,
     /// The operations of all clients.
     pub history: History,
-    /// Jobs, schedules and dependent tasks that were acknowledged.
+    /// Jobs, schedules, dependent tasks and artifacts that were acknowledged.
     pub taken: Vec<taken::Accepted>,
+    /// Ids of the tasks that a client tried to cancel.
+    pub cancel_requests: BTreeSet<String>,
     pub training: training::Training,
     /// What clients and workers learned about tasks.
     pub task_events: Vec<TaskEvent>,

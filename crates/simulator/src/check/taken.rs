@@ -1,4 +1,4 @@
-//! Checks that acknowledged jobs, schedules and dependent tasks exist at the end of a run.
+//! Checks that acknowledged jobs, schedules, dependent tasks and artifacts exist at the end of a run.
 
 use raftgrid_manifest::{views, Rows, RowsError};
 use raftgrid_proto::v1::{Command, Command_oneof_kind as Kind};
@@ -11,6 +11,8 @@ pub enum Accepted {
     /// A graph, an array or a gang.
     Job(String),
     Schedule(String),
+    /// An upload that was committed.
+    Artifact(u64),
 }
 
 impl Accepted {
@@ -20,6 +22,7 @@ impl Accepted {
             Kind::submit_task(submit) => Some(Self::Task(submit.task_id.clone())),
             Kind::submit_job(submit) => Some(Self::Job(submit.get_spec().name.clone())),
             Kind::put_schedule(put) => Some(Self::Schedule(put.get_schedule().schedule_id.clone())),
+            Kind::commit_artifact(commit) => Some(Self::Artifact(commit.artifact_id)),
             _ => None,
         }
     }
@@ -29,6 +32,7 @@ impl Accepted {
             Self::Task(id) => views::task_row(rows, id)?.is_some(),
             Self::Job(id) => views::job_row(rows, id)?.is_some(),
             Self::Schedule(id) => views::schedule_row(rows, id)?.is_some(),
+            Self::Artifact(id) => views::find_artifact(rows, &id.to_string())?.is_some(),
         })
     }
 }

@@ -3,7 +3,8 @@
 
 use raftgrid_manifest::{command, views, Rows, RowsError, Table};
 use raftgrid_proto::v1::{
-    ArtifactState, CommandBatch, Command_oneof_kind as Kind, DeleteEnded, DeleteSchedule, RemoveJob, TaskStatus,
+    ArtifactState, CommandBatch, Command_oneof_kind as Kind, DeleteEnded, DeleteSchedule, RemoveArtifact, RemoveJob,
+    TaskStatus,
 };
 
 use super::World;
@@ -78,8 +79,8 @@ impl World {
     }
 }
 
-/// Counts the rows of `TABLES`, and the artifacts that aren't being deleted. In a simulated run, each
-/// artifact belongs to a job and has no name. Keys belong to their clients, so they stay.
+/// Counts the rows of `TABLES`, and the artifacts that aren't being deleted. Keys belong to their
+/// clients, so they stay.
 fn rows_left(rows: &dyn Rows) -> Result<usize, RowsError> {
     let mut count = 0;
     for table in TABLES {
@@ -95,7 +96,7 @@ fn rows_left(rows: &dyn Rows) -> Result<usize, RowsError> {
     Ok(count)
 }
 
-/// Commands that delete the schedules, the jobs, and the ended tasks without a job.
+/// Commands that delete the schedules, the jobs, the uploads, and the ended tasks without a job.
 fn deletions(rows: &dyn Rows) -> Result<Vec<Kind>, RowsError> {
     let mut commands = Vec::new();
     let schedules =
@@ -106,6 +107,13 @@ fn deletions(rows: &dyn Rows) -> Result<Vec<Kind>, RowsError> {
     views::job_rows(rows, |row| {
         let job_id = row.get_job().job_id.clone();
         commands.push(Kind::remove_job(RemoveJob { job_id, ..RemoveJob::default() }));
+        true
+    })?;
+    views::artifact_rows(rows, |row| {
+        if row.kind == crate::uploads::KIND && row.state != ArtifactState::ARTIFACT_DELETING {
+            let artifact = row.artifact_id.to_string();
+            commands.push(Kind::remove_artifact(RemoveArtifact { artifact, ..RemoveArtifact::default() }));
+        }
         true
     })?;
     let mut task_sequences = Vec::new();

@@ -2,6 +2,7 @@
 
 use raftgrid_driver::Message;
 use raftgrid_replica::ports::CallError;
+use raftgrid_replica::Decision;
 use raftgrid_store::SnapshotReader;
 
 use crate::calls::{Caller, Request, Response};
@@ -146,6 +147,7 @@ impl Fault {
 pub(super) enum Event {
     Start { node: u64 },
     Turn { node: u64, generation: u64, turn: Turn },
+    Decision { node: u64, generation: u64, decision: Decision },
     Message { to: u64, from: u64, store: [u8; 16], message: Message },
     Snapshot(Box<Transfer>),
     SnapshotReport { node: u64, generation: u64, to: u64, ok: bool },
@@ -168,9 +170,9 @@ impl Event {
     /// replica, also returns that process's generation.
     pub(super) fn node(&self) -> Option<(u64, Option<u64>)> {
         match self {
-            Self::Turn { node, generation, .. } | Self::SnapshotReport { node, generation, .. } => {
-                Some((*node, Some(*generation)))
-            }
+            Self::Turn { node, generation, .. }
+            | Self::Decision { node, generation, .. }
+            | Self::SnapshotReport { node, generation, .. } => Some((*node, Some(*generation))),
             Self::PeerReply { to, generation, .. } => Some((*to, Some(*generation))),
             Self::Message { to, .. } | Self::PeerCall { to, .. } => Some((*to, None)),
             Self::Snapshot(transfer) => Some((transfer.to, None)),

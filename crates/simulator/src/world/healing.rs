@@ -10,7 +10,7 @@ use super::World;
 use crate::calls::Caller;
 use crate::check::state::States;
 use crate::check::tally::tally;
-use crate::check::{taken, ticks, violations_or_error};
+use crate::check::{cancels, taken, ticks, violations_or_error};
 use crate::disk::Damage;
 use crate::limits::{HEAL_MORE_MS, HEAL_MS, HEAL_PER_TASK_MS};
 use crate::linearizability::{Answer, Done, Kind, Op, Outcome, TaskEvent, Value};
@@ -206,6 +206,7 @@ impl World {
         let rows = view.rows.as_ref();
         let judged = [
             violations_or_error(taken::missing(&self.checks.taken, rows)),
+            violations_or_error(cancels::unrequested(&self.checks.cancel_requests, rows)),
             ticks::check(rows),
             violations_or_error(self.checks.training.check(rows)),
             violations_or_error(self.lag(leader.node, rows)),

@@ -3,7 +3,7 @@
 //!
 //! All random choices come from the seed. An event may enqueue further events.
 //!
-//! - `turns` runs the loops of the replicas.
+//! - `turns` runs the loops of the replicas, and `decisions` the leader's controllers.
 //! - `traffic` and `questions` deliver messages and calls.
 //! - `workers` runs the workers, `kv` the clients of keys, and `tokens` the client of tokens.
 //! - `faults` injects faults, and `members` changes the membership.
@@ -11,6 +11,7 @@
 //! - `training` checks the artifacts of train jobs.
 //! - `emptying` deletes everything at the end.
 
+mod decisions;
 mod emptying;
 mod event;
 mod faults;
@@ -308,6 +309,7 @@ impl World {
         match event {
             Event::Start { node } => self.start(node),
             Event::Turn { node, turn, .. } => self.turn(node, turn),
+            Event::Decision { node, decision, .. } => self.propose_late(node, decision),
             Event::Message { to, from, store, message } => self.deliver(to, from, store, message),
             Event::Snapshot(transfer) => self.deliver_snapshot(*transfer),
             Event::SnapshotReport { node, to, ok, .. } => self.report_snapshot(node, to, ok),

@@ -82,13 +82,13 @@ impl World {
         Ok(())
     }
 
-    /// Returns the committed artifacts according to the leader.
+    /// Returns the committed artifacts that have bytes, according to the leader.
     fn committed(&self) -> Vec<ArtifactRow> {
         let mut found = Vec::new();
         let Some(leader) = self.leader() else { return found };
         let Some(live) = self.nodes.get(&leader.node).and_then(|machine| machine.live.as_ref()) else { return found };
         let looked = views::artifact_rows(live.stepped.replica.view().rows.as_ref(), |row| {
-            if row.state == ArtifactState::ARTIFACT_COMMITTED {
+            if row.state == ArtifactState::ARTIFACT_COMMITTED && row.kind != crate::uploads::KIND {
                 found.push(row);
             }
             true

@@ -123,12 +123,13 @@ impl World {
                 live.pending.sync = false;
                 live.stepped.group.end_sync()
             }),
-            Turn::Leader => self.run_on(node, |live| {
+            Turn::Leader => self.run_leader(node, |live| {
                 live.pending.leader = false;
-                live.stepped.run_leader();
-                Ok(())
+                true
             }),
-            Turn::LeaderDue(at) => self.leader_due(node, at),
+            Turn::LeaderDue(at) => {
+                self.run_leader(node, |live| live.pending.leader_us.take_if(|due| *due == at).is_some());
+            }
             Turn::Timer(at) => self.timer(node, at),
             Turn::Pool => {
                 let first = usize::try_from(self.rng.below(8)).unwrap_or(0);
@@ -172,16 +173,6 @@ impl World {
                 });
             }
         }
-    }
-
-    fn leader_due(&mut self, node: u64, at: u64) {
-        self.run_on(node, |live| {
-            if live.pending.leader_us == Some(at) {
-                live.pending.leader_us = None;
-                live.stepped.run_leader();
-            }
-            Ok(())
-        });
     }
 
     fn timer(&mut self, node: u64, at: u64) {
