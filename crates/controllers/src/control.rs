@@ -188,10 +188,10 @@ impl Control {
                 self.outbox.touch(&Subject::Schedule(id));
             }
             Touched::History(ended) => {
-                controllers.history.on_change(&ended);
                 if !ended.present {
                     self.outbox.touch(&Subject::History);
                 }
+                controllers.history.on_change(&self.config, ended);
             }
             Touched::KvHistory => self.outbox.touch(&Subject::KvHistory),
             Touched::KvLease(lease, row) => {
@@ -259,8 +259,8 @@ impl Controllers {
                             self.scheduler.on_job_reply(context.view, job, &verdict);
                             self.rounds.on_reply(context.now, job, &verdict);
                         }
+                        Subject::Artifact(artifact) => self.retention.on_reply(context, artifact, &verdict),
                         Subject::Node(_)
-                        | Subject::Artifact(_)
                         | Subject::Unresolved(_)
                         | Subject::Schedule(_)
                         | Subject::History

@@ -1,50 +1,57 @@
 //! Deletes jobs and tasks that ended long ago, or that are too many. Proposes DeleteEnded.
 //!
-//! Each group has a limit of its own, so that thousands of short tasks never push out a training
-//! job with its model. What ended within the last `HISTORY_MS_MIN` always stays: its worker or
-//! client may still ask for it.
+//! Each group of users has its own counts, so no group pushes out the results of another. A job
+//! that made a model is deleted only by its age. What ended within the last `HISTORY_MS_MIN` always
+//! stays: its worker or client may still ask for it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_proto::v1::{Command_oneof_kind, DeleteEnded, HistoryGroup};
 
 use crate::limits::{DELETED_PER_STEP_MAX, HISTORY_MS_MIN};
 use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
-use crate::types::Millis;
+use crate::timers::Timers;
+use crate::types::{Config, Millis};
 use crate::view::Ended;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    JobsWithModel,
+    Jobs,
+    Tasks,
+}
+
+/// A kind, and a group of users.
+type ListId = (Kind, Vec<u8>);
 
 #[derive(Debug, Default)]
 pub(crate) struct History {
     /// Jobs of which a part is deleted already.
     deleting: BTreeSet<u64>,
     /// (time of the end, sequence), the oldest first.
-    trainings: BTreeSet<(u64, u64)>,
-    jobs: BTreeSet<(u64, u64)>,
-    tasks: BTreeSet<(u64, u64)>,
+    lists: BTreeMap<ListId, BTreeSet<(u64, u64)>>,
+    /// Cluster time at which the oldest of each list is deleted.
+    next: Timers<ListId>,
 }
 
 impl History {
-    pub(crate) fn on_change(&mut self, ended: &Ended) {
-        let key = (ended.ended_ms, ended.sequence);
-        let group = match ended.group {
+    pub(crate) fn on_change(&mut self, config: &Config, ended: Ended) {
+        let kind = match ended.group {
             HistoryGroup::HISTORY_NONE | HistoryGroup::HISTORY_LIVE => return,
-            HistoryGroup::HISTORY_DELETING => {
-                if ended.present {
-                    self.deleting.insert(ended.sequence);
-                } else {
-                    self.deleting.remove(&ended.sequence);
-                }
-                return;
-            }
-            HistoryGroup::HISTORY_TRAINING => &mut self.trainings,
-            HistoryGroup::HISTORY_JOB => &mut self.jobs,
-            HistoryGroup::HISTORY_TASK => &mut self.tasks,
+            HistoryGroup::HISTORY_DELETING => return set_member(&mut self.deleting, ended.sequence, ended.present),
+            HistoryGroup::HISTORY_TRAINING => Kind::JobsWithModel,
+            HistoryGroup::HISTORY_JOB => Kind::Jobs,
+            HistoryGroup::HISTORY_TASK => Kind::Tasks,
         };
-        if ended.present {
-            group.insert(key);
+        let id = (kind, ended.owner);
+        let list = self.lists.entry(id.clone()).or_default();
+        set_member(list, (ended.ended_ms, ended.sequence), ended.present);
+        if let Some((ended_ms, _)) = list.first() {
+            self.next.set(id, due_ms(config, kind, list.len(), *ended_ms));
         } else {
-            group.remove(&key);
+            self.next.clear(&id);
+            self.lists.remove(&id);
         }
     }
 
@@ -52,44 +59,45 @@ impl History {
         if !outbox.is_free(&Subject::History) {
             return;
         }
-        let due = |group: &BTreeSet<(u64, u64)>| -> Vec<u64> {
-            let due = group.iter().take(DELETED_PER_STEP_MAX).enumerate();
-            due.take_while(|(at, (ended_ms, _))| is_due(context, group.len() - at, *ended_ms))
-                .map(|(_, (_, sequence))| *sequence)
-                .collect()
-        };
+        let (config, now) = (context.config, context.cluster_ms());
+        let mut delete = DeleteEnded::default();
         // One job that is half deleted must not hold up the others.
-        let mut jobs: Vec<u64> = self.deleting.iter().take(DELETED_PER_STEP_MAX).copied().collect();
-        jobs.extend(due(&self.trainings));
-        jobs.extend(due(&self.jobs));
-        jobs.truncate(DELETED_PER_STEP_MAX);
-        let tasks = due(&self.tasks);
-        if jobs.is_empty() && tasks.is_empty() {
+        delete.job_sequences.extend(self.deleting.iter().take(DELETED_PER_STEP_MAX));
+        let due: Vec<&ListId> = self.next.due(now).take(DELETED_PER_STEP_MAX).collect();
+        for (id, list) in due.iter().filter_map(|id| self.lists.get_key_value(*id)) {
+            let sequences = if id.0 == Kind::Tasks { &mut delete.task_sequences } else { &mut delete.job_sequences };
+            // Each list gets an equal share, so a long one doesn't hold up the others.
+            let oldest = list.iter().take(DELETED_PER_STEP_MAX.div_ceil(due.len())).enumerate();
+            let is_due = |at: usize, ended_ms: u64| due_ms(config, id.0, list.len() - at, ended_ms) <= now;
+            sequences.extend(oldest.take_while(|(at, (ended_ms, _))| is_due(*at, *ended_ms)).map(|(_, it)| it.1));
+        }
+        if delete.job_sequences.is_empty() && delete.task_sequences.is_empty() {
             return;
         }
-        let ended_by_ms = context.cluster_ms().saturating_sub(HISTORY_MS_MIN.min(context.config.history_ms));
-        let delete = DeleteEnded { job_sequences: jobs, task_sequences: tasks, ended_by_ms, ..DeleteEnded::default() };
+        delete.ended_by_ms = now.saturating_sub(kept_ms_min(config));
         outbox.put(Subject::History, Command_oneof_kind::delete_ended(delete));
     }
 
     pub(crate) fn next_wake(&self, context: &StepContext<'_>) -> Option<Millis> {
-        let first =
-            |group: &BTreeSet<(u64, u64)>| group.first().map(|(ended_ms, _)| due_ms(context, group.len(), *ended_ms));
         // What is due already waits for the answer to a proposal, which wakes the leader.
-        let next = [first(&self.trainings), first(&self.jobs), first(&self.tasks)].into_iter().flatten();
-        next.filter(|at| *at > context.cluster_ms()).min().map(|at| context.local(at))
+        self.next.next().filter(|at| *at > context.cluster_ms()).map(|at| context.local(at))
     }
 }
 
-/// The cluster time at which the oldest of `count` is deleted.
-fn due_ms(context: &StepContext<'_>, count: usize, ended_ms: u64) -> u64 {
-    let kept_ms = match count > context.config.history_max {
-        true => HISTORY_MS_MIN.min(context.config.history_ms),
-        false => context.config.history_ms,
-    };
-    ended_ms.saturating_add(kept_ms)
+fn set_member<T: Ord>(set: &mut BTreeSet<T>, member: T, present: bool) {
+    if present {
+        set.insert(member);
+    } else {
+        set.remove(&member);
+    }
 }
 
-fn is_due(context: &StepContext<'_>, count: usize, ended_ms: u64) -> bool {
-    due_ms(context, count, ended_ms) <= context.cluster_ms()
+fn kept_ms_min(config: &Config) -> u64 {
+    HISTORY_MS_MIN.min(config.history_ms)
+}
+
+/// The cluster time at which the oldest of `count` is deleted.
+fn due_ms(config: &Config, kind: Kind, count: usize, ended_ms: u64) -> u64 {
+    let are_too_many = kind != Kind::JobsWithModel && count > config.history_max;
+    ended_ms.saturating_add(if are_too_many { kept_ms_min(config) } else { config.history_ms })
 }

@@ -35,6 +35,10 @@ pub const STATE_UNNAMED_MS: Millis = 24 * 60 * 60 * 1_000;
 pub const BUNDLE_UNUSED_MS: Millis = 24 * 60 * 60 * 1_000;
 /// Maximum number of artifact deletions that one step proposes.
 pub const DELETIONS_PER_STEP_MAX: usize = 64;
+/// Delay after a step that reached this number.
+pub const DELETIONS_PAUSE_MS: Millis = 10;
+/// Delay before the leader tries again to delete an expired artifact that is still needed.
+pub const REFUSED_EXPIRY_PAUSE_MS: Millis = 10 * 60 * 1_000;
 
 /// How long to wait for the answer to a proposal. After that it counts as lost, so that a dropped
 /// answer cannot block its subject forever.
@@ -126,11 +130,11 @@ pub const SCHEDULES_PER_STEP_MAX: usize = 256;
 pub const UNRESOLVED_PER_STEP_MAX: usize = 64;
 /// Rows that a new leader loads between two steps. It always finishes the job that it has begun.
 pub const LOADED_PER_STEP_MAX: usize = 2_000;
-/// Jobs, and tasks without a job, that one step deletes because they ended long ago.
+/// About so many jobs and tasks are deleted in one step because they ended long ago.
 pub const DELETED_PER_STEP_MAX: usize = 64;
 /// How long ended jobs and tasks are kept by default: 90 days.
 pub const HISTORY_MS_DEFAULT: Millis = 90 * 24 * 60 * 60 * 1_000;
-/// How many of each group are kept by default.
+/// How many jobs without a model, and how many tasks, are kept for each group by default.
 pub const HISTORY_MAX_DEFAULT: usize = 10_000;
 /// How long an ended job or task is kept, however many there are.
 pub const HISTORY_MS_MIN: Millis = 10 * 60 * 1_000;
@@ -150,3 +154,4 @@ pub const DELETE_CONFIRM_MS: Millis = 30_000;
 
 const _: () = assert!(BATCH_BYTES_MAX < COMMAND_BYTES_MAX);
 const _: () = assert!(ASSIGNMENTS_PER_COMMAND_MAX * 200 < COMMAND_BYTES_MAX);
+const _: () = assert!(3 * DELETED_PER_STEP_MAX <= raftgrid_manifest::limits::ENDED_PER_COMMAND_MAX);

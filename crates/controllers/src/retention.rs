@@ -9,8 +9,10 @@
 
 use raftgrid_proto::v1::{Command_oneof_kind, DeleteArtifact};
 
-use crate::limits::{DELETE_CONFIRM_MS, DELETIONS_PER_STEP_MAX, RETRY_PAUSE_MS};
-use crate::outbox::{Outbox, Subject};
+use crate::limits::{
+    DELETE_CONFIRM_MS, DELETIONS_PAUSE_MS, DELETIONS_PER_STEP_MAX, REFUSED_EXPIRY_PAUSE_MS, RETRY_PAUSE_MS,
+};
+use crate::outbox::{Outbox, Subject, Verdict};
 use crate::step_context::StepContext;
 use crate::timers::Timers;
 use crate::types::Millis;
@@ -22,6 +24,8 @@ pub(crate) struct Retention {
     expiries: Timers<u64>,
     /// Cluster time at which the second phase of a deletion is due.
     confirms: Timers<u64>,
+    /// Cluster time before which nothing is proposed, because the last step reached its limit.
+    paused_until: u64,
 }
 
 impl Retention {
@@ -35,28 +39,39 @@ impl Retention {
         }
     }
 
+    /// A live task may need an artifact long after its expiry. Such artifacts must neither fill the
+    /// log nor take the turns of the others.
+    pub(crate) fn on_reply(&mut self, context: &StepContext<'_>, artifact: u64, verdict: &Verdict) {
+        if let (Verdict::Refused(_), Some(at)) = (verdict, self.expiries.get(&artifact)) {
+            self.expiries.set(artifact, at.max(context.cluster_ms() + REFUSED_EXPIRY_PAUSE_MS));
+        }
+    }
+
     pub(crate) fn step(&mut self, context: &StepContext<'_>, outbox: &mut Outbox) {
         let now = context.cluster_ms();
+        if now < self.paused_until {
+            return;
+        }
         for (timers, confirmed) in [(&mut self.expiries, false), (&mut self.confirms, true)] {
-            for (at, artifact) in timers.pop_due(now).into_iter().enumerate() {
+            // The others keep their times, so they come first in the next step.
+            let due: Vec<u64> = timers.due(now).take(DELETIONS_PER_STEP_MAX).copied().collect();
+            if due.len() == DELETIONS_PER_STEP_MAX {
+                self.paused_until = now + DELETIONS_PAUSE_MS;
+            }
+            for artifact_id in due {
                 // Retry until the row has changed.
-                timers.set(artifact, now + RETRY_PAUSE_MS);
-                delete(outbox, at, artifact, confirmed);
+                timers.set(artifact_id, now + RETRY_PAUSE_MS);
+                let subject = Subject::Artifact(artifact_id);
+                if outbox.is_free(&subject) {
+                    let delete = DeleteArtifact { artifact_id, confirmed, ..DeleteArtifact::default() };
+                    outbox.put(subject, Command_oneof_kind::delete_artifact(delete));
+                }
             }
         }
     }
 
     pub(crate) fn next_wake(&self, context: &StepContext<'_>) -> Option<Millis> {
-        [self.expiries.next(), self.confirms.next()].into_iter().flatten().min().map(|at| context.local(at))
-    }
-}
-
-/// Proposes a deletion unless this step already handled `DELETIONS_PER_STEP_MAX` artifacts. `at` is
-/// the artifact's index among those handled.
-fn delete(outbox: &mut Outbox, at: usize, artifact_id: u64, confirmed: bool) {
-    let subject = Subject::Artifact(artifact_id);
-    if at < DELETIONS_PER_STEP_MAX && outbox.is_free(&subject) {
-        let delete = DeleteArtifact { artifact_id, confirmed, ..DeleteArtifact::default() };
-        outbox.put(subject, Command_oneof_kind::delete_artifact(delete));
+        let next = [self.expiries.next(), self.confirms.next()].into_iter().flatten().min();
+        next.map(|at| context.local(at.max(self.paused_until)))
     }
 }

@@ -40,6 +40,11 @@ impl<K: Ord + Clone> Timers<K> {
         self.order.first().map(|(at, _)| *at)
     }
 
+    /// Returns the keys whose deadline is at or before `now`, earliest first.
+    pub(crate) fn due(&self, now: u64) -> impl Iterator<Item = &K> {
+        self.order.iter().take_while(move |(at, _)| *at <= now).map(|(_, key)| key)
+    }
+
     /// Removes and returns every key whose deadline is at or before `now`, earliest first.
     pub(crate) fn pop_due(&mut self, now: u64) -> Vec<K> {
         let mut due = Vec::new();

@@ -38,7 +38,7 @@ pub struct Config {
     pub backoff_ms_max: u64,
     /// How long ended jobs, and ended tasks without a job, are kept.
     pub history_ms: u64,
-    /// How many of them are kept: train jobs, other jobs and tasks, each.
+    /// How many of them are kept for each group: jobs and tasks, each. Jobs with a model don't count.
     pub history_max: usize,
     /// How long the history of keys is kept.
     pub kv_history_ms: u64,

@@ -1,6 +1,7 @@
 //! Keys of the rows. Numbers are big-endian, so that they sort correctly. The keys are on disk, so
 //! their layout never changes.
 
+use raftgrid_proto::groups::{group_of, SHARED};
 use raftgrid_proto::v1::{HistoryGroup, ShardAssignment, TaskStatus};
 
 /// The key in tables with one row.
@@ -159,7 +160,14 @@ pub fn kv_old_versions(key: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Key in `History`.
+/// Key in `History` of a job or task of `principal`. It ends with the name of the principal's group,
+/// unless that is the shared one.
+pub fn history_of(principal: &str, group: HistoryGroup, ended_ms: u64, sequence: u64) -> Vec<u8> {
+    let owner = Some(group_of(principal)).filter(|owner| *owner != SHARED).unwrap_or_default();
+    [history(group, ended_ms, sequence).as_slice(), owner.as_bytes()].concat()
+}
+
+/// Start of a key in `History`.
 pub fn history(group: HistoryGroup, ended_ms: u64, sequence: u64) -> Vec<u8> {
     let mut key = vec![group as u8];
     key.extend_from_slice(&pair(ended_ms, sequence));

@@ -67,8 +67,8 @@ pub enum Table {
     Usage = 28,
     /// (job sequence, round): `RoundHistoryRow`.
     RoundHistory = 30,
-    /// (`HistoryGroup`, time of the end, sequence) → nothing. All jobs, and ended tasks without a
-    /// job.
+    /// (`HistoryGroup`, time of the end, sequence, group of users) → nothing. All jobs, and ended
+    /// tasks without a job.
     History = 31,
     /// (job sequence, artifact id) → nothing. Artifacts that are deleted with their job.
     ArtifactByJob = 32,

@@ -32,6 +32,13 @@ pub(crate) fn check_name(field: &str, name: &str, bytes_max: usize, extra: &[u8]
     Ok(())
 }
 
+/// Reads the id of an artifact, or a version. Each number has one spelling, without a sign and
+/// without leading zeros. So equal numbers are equal texts.
+pub(crate) fn parse_number(text: &str) -> Option<u64> {
+    let is_canonical = text == "0" || text.starts_with(|first: char| ('1'..='9').contains(&first));
+    text.parse().ok().filter(|_| is_canonical)
+}
+
 /// Checks the id of a task or node. It can also have `/`, `:` and `@`.
 pub(crate) fn check_id(field: &str, id: &str) -> Result<(), Fault> {
     check_name(field, id, ID_BYTES_MAX, b"/:@")

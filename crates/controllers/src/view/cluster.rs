@@ -395,7 +395,8 @@ impl View {
 fn apply_history(key: &[u8], present: bool) -> Result<Touched, RowsError> {
     let group = key.first().and_then(|code| HistoryGroup::from_i32((*code).into()));
     let group = group.ok_or_else(|| RowsError("a key of the history has no group".to_owned()))?;
-    Ok(Touched::History(Ended { group, ended_ms: number(key, 1)?, sequence: number(key, 9)?, present }))
+    let owner = key.get(17..).unwrap_or_default().to_vec();
+    Ok(Touched::History(Ended { group, owner, ended_ms: number(key, 1)?, sequence: number(key, 9)?, present }))
 }
 
 fn same_settings(a: &Queue, b: &Queue) -> bool {

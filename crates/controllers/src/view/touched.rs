@@ -26,9 +26,11 @@ pub(crate) enum Touched {
 }
 
 /// An entry of the table `History`: a job, or an ended task without a job.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Ended {
     pub(crate) group: HistoryGroup,
+    /// The group of users that it belongs to. Empty: the shared one.
+    pub(crate) owner: Vec<u8>,
     pub(crate) ended_ms: u64,
     pub(crate) sequence: u64,
     /// Whether it was added. Otherwise it was removed.

@@ -19,7 +19,7 @@ use crate::read;
 use crate::reply::{not_found, precondition};
 use crate::rows::{Rows, RowsError};
 use crate::tables::{ArtifactTable, ArtifactUsers};
-use crate::text::check_bytes;
+use crate::text::{check_bytes, parse_number};
 use crate::views;
 
 /// The kind of artifacts that are logs of tasks.
@@ -98,7 +98,7 @@ pub(crate) fn release(machine: &mut Machine<'_>, mut row: ArtifactRow) -> Result
 /// Deletes the log of a task. `artifact` is its id, or "". Only artifacts of the right kind are
 /// deleted, because the id comes from a worker.
 pub(crate) fn release_log(machine: &mut Machine<'_>, artifact: &str) -> Result<(), Fault> {
-    let Ok(artifact_id) = artifact.parse() else { return Ok(()) };
+    let Some(artifact_id) = parse_number(artifact) else { return Ok(()) };
     let row = read::artifact(&machine.rows, artifact_id)?;
     match row.filter(|row| row.kind == LOG_KIND && row.state == ArtifactState::ARTIFACT_COMMITTED) {
         Some(row) => release(machine, row),
@@ -161,7 +161,7 @@ enum Target {
 /// Understands an artifact's id, a job's model, `name`, `name@version` and `name@latest`.
 fn find_target(machine: &Machine<'_>, text: &str) -> Result<Target, Fault> {
     let missing = || not_found("artifact", text);
-    if let Ok(id) = text.parse() {
+    if let Some(id) = parse_number(text) {
         return Ok(Target::Id(id));
     }
     if let Some(model) = views::find_model(&machine.rows, text)? {
@@ -174,7 +174,7 @@ fn find_target(machine: &Machine<'_>, text: &str) -> Result<Target, Fault> {
         None => all,
         Some("latest") => all.last().copied().into_iter().collect(),
         Some(number) => {
-            let number: u64 = number.parse().map_err(|_| missing())?;
+            let number = parse_number(number).ok_or_else(missing)?;
             all.into_iter().filter(|it| *it == number).collect()
         }
     };

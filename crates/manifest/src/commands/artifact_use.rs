@@ -17,6 +17,7 @@ use crate::error::Fault;
 use crate::machine::Machine;
 use crate::read;
 use crate::tables::{ArtifactTable, ArtifactUsers, User};
+use crate::text::parse_number;
 use crate::views;
 
 /// The kind of artifacts that contain the folder of a job. An uploaded bundle expires if no spec
@@ -114,7 +115,7 @@ pub(crate) fn end_inputs(machine: &mut Machine<'_>, ids: &[u64], user: User<'_>)
 
 /// Keeps an artifact for this user. `artifact` is its id, or "".
 pub(crate) fn begin(machine: &mut Machine<'_>, artifact: &str, user: User<'_>) -> Result<(), Fault> {
-    let Ok(artifact_id) = artifact.parse() else { return Ok(()) };
+    let Some(artifact_id) = parse_number(artifact) else { return Ok(()) };
     let Some(mut row) = read::artifact(&machine.rows, artifact_id)? else { return Ok(()) };
     if row.kind == BUNDLE_KIND && row.expires_ms != 0 && row.state == ArtifactState::ARTIFACT_COMMITTED {
         row.expires_ms = 0;
@@ -126,7 +127,7 @@ pub(crate) fn begin(machine: &mut Machine<'_>, artifact: &str, user: User<'_>) -
 
 /// Deletes the artifact if this was its last user and nothing else keeps it.
 pub(crate) fn end(machine: &mut Machine<'_>, artifact: &str, user: User<'_>) -> Result<(), Fault> {
-    let Ok(artifact_id) = artifact.parse() else { return Ok(()) };
+    let Some(artifact_id) = parse_number(artifact) else { return Ok(()) };
     if !ArtifactUsers::remove(machine, artifact_id, user)? || ArtifactUsers::exist(&machine.rows, artifact_id)? {
         return Ok(());
     }

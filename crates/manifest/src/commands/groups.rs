@@ -17,6 +17,7 @@ use crate::error::Fault;
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::refuse;
+use crate::text::parse_number;
 use crate::views;
 
 /// Refuses the command unless `principal`, who owns the object, is in `group`.
@@ -66,9 +67,9 @@ pub(crate) fn check_artifact(machine: &Machine<'_>, group: &str, artifact: &str)
     // The job may have no model yet.
     let name = artifact.rsplit_once('@').map_or(artifact, |(name, _)| name);
     check_job(machine, group, name.strip_suffix("/model").unwrap_or_default())?;
-    let row = match artifact.parse::<u64>() {
-        Ok(artifact_id) => read::artifact(&machine.rows, artifact_id)?,
-        Err(_) => views::find_artifact(&machine.rows, artifact)?,
+    let row = match parse_number(artifact) {
+        Some(artifact_id) => read::artifact(&machine.rows, artifact_id)?,
+        None => views::find_artifact(&machine.rows, artifact)?,
     };
     row.map_or(Ok(()), |row| check_owner(group, "artifact", artifact, &row.principal))
 }

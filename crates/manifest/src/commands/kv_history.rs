@@ -6,8 +6,8 @@
 
 use raftgrid_proto::v1::{CommandReply, KvCompact, KvEventRow, KvRefusal, KvRow, KvStateRow};
 
+use crate::commands::artifact_deletion;
 use crate::commands::kv_txn::refused;
-use crate::commands::{artifact_deletion, lookup};
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::limits::KV_SWEPT_PER_COMMAND;
@@ -83,7 +83,8 @@ fn forget(machine: &mut Machine<'_>, change: &KvEventRow) -> Result<(), Fault> {
     if old.artifact_id == 0 || is_kept(machine, &old)? {
         return Ok(());
     }
-    let mut artifact = lookup::artifact(machine, old.artifact_id)?;
+    // A refusal would stop the sweep for all keys.
+    let Some(mut artifact) = read::artifact(&machine.rows, old.artifact_id)? else { return Ok(()) };
     artifact.key.clear();
     artifact_deletion::release(machine, artifact)
 }

@@ -7,6 +7,7 @@ use crate::error::Fault;
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, not_found, stale_lease};
+use crate::text::parse_number;
 
 pub(crate) fn task(machine: &Machine<'_>, task_id: &str) -> Result<TaskRow, Fault> {
     read::task_by_id(&machine.rows, task_id)?.ok_or_else(|| not_found("task", task_id))
@@ -41,9 +42,9 @@ pub(crate) fn artifact(machine: &Machine<'_>, artifact_id: u64) -> Result<Artifa
 
 /// Returns a committed artifact by the id in a text field.
 pub(crate) fn committed_artifact(machine: &Machine<'_>, field: &str, id: &str) -> Result<ArtifactRow, Fault> {
-    let number: u64 = id
-        .parse()
-        .map_err(|_| invalid(field, format!("must be the id of an artifact, which is a number, is \"{id}\"")))?;
+    let number = parse_number(id).ok_or_else(|| {
+        invalid(field, format!("must be the id of an artifact, which is a number without leading zeros, is \"{id}\""))
+    })?;
     let row = read::artifact(&machine.rows, number)?;
     row.filter(|row| row.state == ArtifactState::ARTIFACT_COMMITTED)
         .ok_or_else(|| invalid(field, format!("artifact {id} is not committed")))

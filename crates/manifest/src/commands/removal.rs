@@ -221,8 +221,12 @@ fn remove_rows(machine: &mut Machine<'_>, table: Table, job_sequence: u64, left:
 fn remove_artifacts(machine: &mut Machine<'_>, job_sequence: u64, left: &mut usize) -> Result<bool, Fault> {
     let from = keys::number(job_sequence);
     let (found, all) = keys_of_job(machine, Table::ArtifactByJob, from, job_sequence, left)?;
-    for artifact_id in found.iter().filter_map(|key| keys::last_number(key)) {
-        let mut row = lookup::artifact(machine, artifact_id)?;
+    for key in found {
+        let Some(mut row) = read::artifact(&machine.rows, keys::last_number(&key).unwrap_or_default())? else {
+            // A refusal would stop the deletion of all other jobs.
+            machine.delete(Table::ArtifactByJob, key);
+            continue;
+        };
         row.job_sequence = 0;
         row.job_id.clear();
         artifact_deletion::release(machine, row)?;

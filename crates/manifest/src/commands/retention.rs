@@ -19,6 +19,7 @@ use crate::machine::Machine;
 use crate::read;
 use crate::round_policy::RoundPolicy;
 use crate::rows::{Rows as _, Table};
+use crate::text::parse_number;
 
 /// Called when model `rounds_committed` of `job_row` was committed, with the sizes of the model and
 /// of the optimizer's state.
@@ -113,22 +114,20 @@ fn has_later_contribution(
 /// Deletes the state of a shard that a contribution names. Only artifacts of the right kind are
 /// deleted, because the name comes from a trainer.
 fn release_state(machine: &mut Machine<'_>, job_row: &JobRow, state_artifact: &str) -> Result<(), Fault> {
-    let Ok(artifact_id) = state_artifact.parse() else { return Ok(()) };
+    let Some(artifact_id) = parse_number(state_artifact) else { return Ok(()) };
     match read::artifact(&machine.rows, artifact_id)? {
         Some(row) if row.kind == STATE_KIND => delete_artifact(machine, job_row, artifact_id).map(|_| ()),
         Some(_) | None => Ok(()),
     }
 }
 
-/// Deletes an artifact of the job, unless the job still needs it. Returns its size.
+/// Deletes an artifact if the job made it and no longer needs it. Returns its size.
 fn delete_artifact(machine: &mut Machine<'_>, job_row: &JobRow, artifact_id: u64) -> Result<u64, Fault> {
     let Some(row) = read::artifact(&machine.rows, artifact_id)? else { return Ok(0) };
     let job = job_row.get_job();
-    let id = artifact_id.to_string();
-    let kept = [&job.model_artifact, &job.state_artifact, &job.get_spec().get_train().initial_model];
-    let of_other_job = !row.job_id.is_empty() && row.job_id != job.job_id;
+    let is_needed = [&job.model_artifact, &job.state_artifact].contains(&&artifact_id.to_string());
     let bytes = row.total_bytes;
-    if row.state == ArtifactState::ARTIFACT_COMMITTED && !of_other_job && !kept.contains(&&id) {
+    if row.state == ArtifactState::ARTIFACT_COMMITTED && row.job_sequence == job_row.sequence && !is_needed {
         artifact_deletion::release(machine, row)?;
     }
     Ok(bytes)

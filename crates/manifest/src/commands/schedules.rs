@@ -26,7 +26,7 @@ use crate::read;
 use crate::reply::{invalid, not_found, precondition, refuse};
 use crate::rows::{Rows as _, Table};
 use crate::tables::{is_over, User};
-use crate::text::{check_bytes, check_name, check_spec, cut};
+use crate::text::{check_bytes, check_name, check_spec, cut, parse_number};
 
 fn get(machine: &Machine<'_>, id: &str) -> Result<ScheduleRow, Fault> {
     read::schedule(&machine.rows, id)?.ok_or_else(|| not_found("schedule", id))
@@ -110,7 +110,7 @@ pub(crate) fn put(machine: &mut Machine<'_>, command: &PutSchedule) -> Handled {
 
 /// Returns the ids of everything that a schedule keeps. `inputs` are those of its row.
 fn used_artifacts(schedule: &Schedule, inputs: &[u64]) -> BTreeSet<u64> {
-    let named = artifact_use::named_by_schedule(schedule).into_iter().filter_map(|id| id.parse::<u64>().ok());
+    let named = artifact_use::named_by_schedule(schedule).into_iter().filter_map(parse_number);
     named.chain(inputs.iter().copied()).collect()
 }
 

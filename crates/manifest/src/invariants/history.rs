@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use raftgrid_proto::v1::{ArtifactRow, ArtifactState, HistoryGroup, JobRow, TaskRow};
+use raftgrid_proto::v1::{ArtifactRow, ArtifactState, JobRow, TaskRow};
 
 use super::keys_of;
 use crate::keys;
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
-use crate::tables::is_over;
+use crate::tables::{is_over, JobTable, TaskTable};
 
 /// Invariant 21: every row that belongs to a job, task or schedule belongs to one that exists, and
 /// the history has all jobs and all ended tasks without a job.
@@ -17,11 +17,11 @@ pub(super) fn check(rows: &dyn Rows, tasks: &[TaskRow], violations: &mut Vec<Str
     read::each(rows, Table::Job, &[], &[], |row: JobRow| {
         jobs.insert(row.sequence);
         names.insert(row.get_job().job_id.clone().into_bytes());
-        history.insert(keys::history(row.history_group, row.history_ms, row.sequence));
+        history.insert(JobTable::history_key(&row));
         true
     })?;
     let ended = tasks.iter().filter(|row| row.job_sequence == 0 && is_over(row.get_task()));
-    history.extend(ended.map(|row| keys::history(HistoryGroup::HISTORY_TASK, row.history_ms, row.sequence)));
+    history.extend(ended.map(TaskTable::history_key));
     if history != keys_of(rows, Table::History)? {
         violations.push("21: History doesn't match the jobs and tasks".to_owned());
     }

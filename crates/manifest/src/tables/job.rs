@@ -1,9 +1,8 @@
 //! Writes job rows, and counts their open tasks. Keeps each job at its place in the table `History`.
 
-use raftgrid_proto::v1::{HistoryGroup, JobRow};
+use raftgrid_proto::v1::{HistoryGroup, Job, JobRow};
 
 use crate::commands::job_phase;
-use crate::commands::job_types::TRAIN;
 use crate::error::Fault;
 use crate::keys;
 use crate::machine::Machine;
@@ -21,16 +20,20 @@ impl JobTable {
         row
     }
 
+    pub(crate) fn history_key(row: &JobRow) -> Vec<u8> {
+        keys::history_of(&row.get_job().principal, row.history_group, row.history_ms, row.sequence)
+    }
+
     /// Lets the age of an ended job count from now.
     pub(crate) fn restart_history(machine: &mut Machine<'_>, mut row: JobRow) {
-        machine.delete(Table::History, keys::history(row.history_group, row.history_ms, row.sequence));
+        machine.delete(Table::History, Self::history_key(&row));
         row.history_group = HistoryGroup::HISTORY_NONE;
         Self::put(machine, row);
     }
 
     /// Deletes the row of a job that has no other rows left.
     pub(crate) fn delete(machine: &mut Machine<'_>, row: &JobRow) {
-        machine.delete(Table::History, keys::history(row.history_group, row.history_ms, row.sequence));
+        machine.delete(Table::History, Self::history_key(row));
         machine.delete(Table::JobById, row.get_job().job_id.clone().into_bytes());
         machine.delete(Table::Job, keys::number(row.sequence));
     }
@@ -67,11 +70,16 @@ fn history_group(row: &JobRow) -> HistoryGroup {
         HistoryGroup::HISTORY_LIVE
     } else if row.deleting {
         HistoryGroup::HISTORY_DELETING
-    } else if row.get_job().get_spec().field_type == TRAIN {
+    } else if has_made_model(row.get_job()) {
         HistoryGroup::HISTORY_TRAINING
     } else {
         HistoryGroup::HISTORY_JOB
     }
+}
+
+/// An initial model belongs to its owner, and stays when the job is deleted.
+fn has_made_model(job: &Job) -> bool {
+    job.has_model && (job.rounds_committed > 0 || job.get_spec().get_train().initial_model.is_empty())
 }
 
 /// Moves the job in the table `History` if its group has changed.
@@ -81,9 +89,9 @@ fn place_in_history(machine: &mut Machine<'_>, row: &mut JobRow) {
         return;
     }
     if row.history_group != HistoryGroup::HISTORY_NONE {
-        machine.delete(Table::History, keys::history(row.history_group, row.history_ms, row.sequence));
+        machine.delete(Table::History, JobTable::history_key(row));
     }
     row.history_group = group;
     row.history_ms = if group == HistoryGroup::HISTORY_LIVE { 0 } else { machine.now_ms() };
-    machine.put_bytes(Table::History, keys::history(group, row.history_ms, row.sequence), Vec::new());
+    machine.put_bytes(Table::History, JobTable::history_key(row), Vec::new());
 }

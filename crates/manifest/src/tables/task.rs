@@ -56,8 +56,7 @@ impl TaskTable {
         assert_valid_change(old.as_ref(), &row);
         if row.job_sequence == 0 && is_over(row.get_task()) {
             row.history_ms = machine.now_ms();
-            let key = keys::history(HistoryGroup::HISTORY_TASK, row.history_ms, row.sequence);
-            machine.put_bytes(Table::History, key, Vec::new());
+            machine.put_bytes(Table::History, Self::history_key(&row), Vec::new());
         }
         Self::index(machine, old.as_ref(), &row);
         machine.put(Table::Task, keys::number(row.sequence), &row);
@@ -90,13 +89,18 @@ impl TaskTable {
         machine.delete(Table::TaskById, task.task_id.clone().into_bytes());
         machine.delete(Table::TaskByStatus, keys::task_by_status(task.status, sequence));
         if row.job_sequence == 0 {
-            machine.delete(Table::History, keys::history(HistoryGroup::HISTORY_TASK, row.history_ms, sequence));
+            machine.delete(Table::History, Self::history_key(row));
         } else {
             machine.delete(Table::TaskByJob, keys::pair(row.job_sequence, sequence));
         }
         if !task.queue.is_empty() {
             machine.delete(Table::TaskByQueue, keys::task_by_queue(&task.queue, sequence));
         }
+    }
+
+    /// For an ended task without a job.
+    pub(crate) fn history_key(row: &TaskRow) -> Vec<u8> {
+        keys::history_of(&row.get_task().principal, HistoryGroup::HISTORY_TASK, row.history_ms, row.sequence)
     }
 
     fn index(machine: &mut Machine<'_>, old: Option<&TaskRow>, new: &TaskRow) {

@@ -6,6 +6,7 @@ use raftgrid_proto::v1::{ArtifactInfo, ArtifactRow, ArtifactState, ArtifactUsage
 use crate::keys;
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
+use crate::text::parse_number;
 use crate::views::{is_in_group, page_rows, page_start, ListError, PageSize};
 
 /// A page of artifacts, oldest first.
@@ -40,9 +41,9 @@ pub fn artifact_rows_from(
 /// `JOB/model`, `JOB/model@latest` or `JOB/model@7`. The models of a job hide an artifact with the
 /// name `JOB/model`.
 pub fn find_artifact(rows: &dyn Rows, artifact: &str) -> Result<Option<ArtifactRow>, RowsError> {
-    let id = match artifact.parse() {
-        Ok(id) => Some(id),
-        Err(_) => match find_model(rows, artifact)? {
+    let id = match parse_number(artifact) {
+        Some(id) => Some(id),
+        None => match find_model(rows, artifact)? {
             Some(id) => Some(id),
             None => named(rows, artifact)?,
         },
@@ -55,7 +56,7 @@ pub fn find_artifact(rows: &dyn Rows, artifact: &str) -> Result<Option<ArtifactR
 pub fn explain_missing_artifact(rows: &dyn Rows, artifact: &str) -> Result<String, RowsError> {
     let missing = format!("artifact {artifact} does not exist");
     let Some((job_id, version)) = artifact.split_once("/model@") else { return Ok(missing) };
-    let (Some(job_row), Ok(version)) = (read::job_by_id(rows, job_id)?, version.parse::<u64>()) else {
+    let (Some(job_row), Some(version)) = (read::job_by_id(rows, job_id)?, parse_number(version)) else {
         return Ok(missing);
     };
     let newest = job_row.get_job().model_version;
@@ -72,10 +73,10 @@ pub fn explain_missing_artifact(rows: &dyn Rows, artifact: &str) -> Result<Strin
 fn named(rows: &dyn Rows, artifact: &str) -> Result<Option<u64>, RowsError> {
     let (name, version) = artifact.rsplit_once('@').unwrap_or((artifact, "latest"));
     let Some(row) = read::name(rows, name)? else { return Ok(None) };
-    let found = match (version, version.parse::<u64>()) {
+    let found = match (version, parse_number(version)) {
         ("latest", _) => row.versions.last(),
-        (_, Ok(version)) => row.versions.iter().find(|it| it.version == version),
-        (_, Err(_)) => None,
+        (_, Some(version)) => row.versions.iter().find(|it| it.version == version),
+        (_, None) => None,
     };
     Ok(found.map(|it| it.artifact_id))
 }
@@ -95,12 +96,12 @@ fn model_id(rows: &dyn Rows, job_id: &str, version: &str) -> Result<Option<u64>,
     if !job.has_model {
         return Ok(None);
     }
-    let newest = job.model_artifact.parse().ok();
-    match (version, version.parse::<u64>()) {
+    let newest = parse_number(&job.model_artifact);
+    match (version, parse_number(version)) {
         ("latest", _) => Ok(newest),
-        (_, Ok(version)) if version == job.model_version => Ok(newest),
-        (_, Ok(version)) => Ok(read::round(rows, job_row.sequence, version)?.map(|round| round.model_artifact)),
-        (_, Err(_)) => Ok(None),
+        (_, Some(version)) if version == job.model_version => Ok(newest),
+        (_, Some(version)) => Ok(read::round(rows, job_row.sequence, version)?.map(|round| round.model_artifact)),
+        (_, None) => Ok(None),
     }
 }
 

@@ -33,6 +33,7 @@ mod round_deadlines;
 mod rounds;
 mod schedules;
 mod staleness;
+mod sweeps;
 mod tasks;
 mod timeline;
 mod tokens;

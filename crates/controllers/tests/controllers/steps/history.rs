@@ -1,6 +1,8 @@
 //! Ended jobs and tasks are deleted when they are old or too many, and a new leader loads what it
 //! needs first.
 
+use std::ops::Range;
+
 use raftgrid_controllers::limits::{HISTORY_MAX_DEFAULT, HISTORY_MS_DEFAULT, HISTORY_MS_MIN, LOADED_PER_STEP_MAX};
 use raftgrid_controllers::Action;
 use raftgrid_manifest::{keys, Change, Table};
@@ -38,7 +40,7 @@ fn old_jobs_and_tasks_are_deleted_when_it_is_time() {
 }
 
 #[test]
-fn each_group_has_its_own_limit_and_the_last_hour_always_stays() {
+fn a_count_deletes_the_oldest_job_but_none_that_has_just_ended() {
     let mut world = World::settled();
     let hours_ago = |hours: u64| CLUSTER_MS - hours * HISTORY_MS_MIN;
     ended(&mut world, HistoryGroup::HISTORY_TRAINING, hours_ago(50), 1);
@@ -48,6 +50,44 @@ fn each_group_has_its_own_limit_and_the_last_hour_always_stays() {
     assert_eq!(deleted(&world.step(vec![])), None);
     ended(&mut world, HistoryGroup::HISTORY_JOB, hours_ago(3), 2);
     assert_eq!(deleted(&world.step(vec![])), Some((vec![2], vec![])), "the oldest job, and no training");
+}
+
+fn ended_in(world: &mut World, principal: &str, group: HistoryGroup, ended_ms: u64, sequences: Range<u64>) {
+    for sequence in sequences {
+        let key = keys::history_of(principal, group, ended_ms, sequence);
+        world.change(Change { table: Table::History, key, value: Some(Vec::new()) });
+    }
+}
+
+const MAX: u64 = HISTORY_MAX_DEFAULT as u64;
+const LONG_AGO_MS: u64 = CLUSTER_MS - 9 * HISTORY_MS_MIN;
+
+#[test]
+fn the_jobs_and_tasks_of_one_group_push_out_none_of_another() {
+    let mut world = World::settled();
+    for group in [HistoryGroup::HISTORY_JOB, HistoryGroup::HISTORY_TASK] {
+        ended_in(&mut world, "blue/bea", group, LONG_AGO_MS, 1..2);
+        ended_in(&mut world, "", group, LONG_AGO_MS, 2..3);
+        ended_in(&mut world, "red/rob", group, LONG_AGO_MS + 1, 10..10 + MAX);
+        ended_in(&mut world, "red/ria", group, CLUSTER_MS, 3..4);
+    }
+    assert_eq!(deleted(&world.step(vec![])), Some((vec![10], vec![10])));
+}
+
+#[test]
+fn no_count_deletes_a_model() {
+    let mut world = World::settled();
+    ended_in(&mut world, "", HistoryGroup::HISTORY_TRAINING, LONG_AGO_MS, 1..MAX + 9);
+    assert_eq!(deleted(&world.step(vec![])), None);
+}
+
+#[test]
+fn a_long_backlog_of_one_group_does_not_hold_up_another() {
+    let mut world = World::settled();
+    let old_ms = CLUSTER_MS - HISTORY_MS_DEFAULT;
+    ended_in(&mut world, "a/anna", HistoryGroup::HISTORY_JOB, old_ms - 1, 10..1_000);
+    ended_in(&mut world, "b/ben", HistoryGroup::HISTORY_JOB, old_ms, 1..2);
+    assert!(deleted(&world.step(vec![])).is_some_and(|(jobs, _)| jobs.contains(&1)));
 }
 
 #[test]

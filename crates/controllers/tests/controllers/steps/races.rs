@@ -1,7 +1,7 @@
 //! Puts a client's command between a controller's view and its proposal. These tests use the real
 //! state machine.
 
-use raftgrid_controllers::limits::{BUNDLE_UNUSED_MS, HISTORY_MS_DEFAULT};
+use raftgrid_controllers::limits::{BUNDLE_UNUSED_MS, DELETIONS_PER_STEP_MAX, HISTORY_MS_DEFAULT, LOG_KEPT_MS};
 use raftgrid_controllers::{Action, Config, Control, Heartbeat, Input};
 use raftgrid_manifest::{apply, check_invariants, command, encode_batch, views, MemRows};
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
@@ -70,6 +70,21 @@ impl Leader {
         let commands = self.step(passed_ms).into_iter().flat_map(|(_, commands)| commands);
         let [one]: [Command; 1] = commands.filter(wanted).collect::<Vec<_>>().try_into().expect("one command");
         one
+    }
+
+    /// Applies the proposals of one step, and returns them.
+    fn work(&mut self, passed_ms: u64) -> Vec<Command> {
+        let (mut proposals, mut all) = (self.step(passed_ms), Vec::new());
+        while let Some((tag, commands)) = proposals.pop() {
+            all.extend(commands.clone());
+            let replies = Some(self.run(commands));
+            for action in self.control.step(self.now, vec![Input::Proposed { tag, replies }]) {
+                if let Action::Propose { tag, commands } = action {
+                    proposals.push((tag, commands));
+                }
+            }
+        }
+        all
     }
 
     /// Checks that the decision takes effect if nothing comes between, and is refused after `rivals`.
@@ -277,4 +292,24 @@ fn an_old_job_that_has_run_again_is_not_deleted() {
     leader.ok(cancel("j/0/retry-1"));
     leader.run(vec![deletion]);
     assert!(views::get_job(&leader.rows, "j").expect("memory").is_some());
+}
+
+#[test]
+fn expired_artifacts_that_a_task_needs_neither_hold_up_other_deletions_nor_fill_the_log() {
+    let mut leader = Leader::new();
+    let ids: Vec<u64> = (0..=2 * DELETIONS_PER_STEP_MAX).map(|_| leader.begin("log")).collect();
+    for id in &ids {
+        leader.ok(commit(*id));
+    }
+    let (unused, needed) = ids.split_last().expect("there are some");
+    let inputs: Vec<String> = needed.iter().map(|id| format!("\"{id}\":\"{id}\"")).collect();
+    let task_data = format!("{{\"inputs\":{{{}}}}}", inputs.join(",")).into_bytes();
+    let submit = SubmitTask { task_id: "t".into(), task_type: "python".into(), task_data, ..SubmitTask::default() };
+    leader.ok(Kind::submit_task(submit));
+    leader.ok(suspend());
+    let mut proposed = leader.work(1_000 + LOG_KEPT_MS);
+    (0..20).for_each(|_| proposed.extend(leader.work(100)));
+    assert_eq!(leader.state(*unused), ArtifactState::ARTIFACT_DELETING);
+    assert_eq!(leader.state(needed[0]), ArtifactState::ARTIFACT_COMMITTED);
+    assert_eq!(proposed.iter().filter(|command| command.has_delete_artifact()).count(), ids.len());
 }
