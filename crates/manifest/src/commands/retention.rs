@@ -141,7 +141,7 @@ fn delete_artifact(machine: &mut Machine<'_>, job_row: &JobRow, artifact_id: u64
 fn prune(machine: &mut Machine<'_>, job_row: &mut JobRow, round: u64) -> Result<(), Fault> {
     let sequence = job_row.sequence;
     for contribution in read::contributions(&machine.rows, sequence, round)? {
-        release_state(machine, job_row, &contribution.state_artifact)?;
+        prune_state(machine, job_row, &contribution)?;
         row_cursors::count_pruned(job_row, &contribution);
         let key = keys::contribution(sequence, round, contribution.shard);
         let has_mismatch = contribution.refused.iter().any(|refused| refused.outcome == MISMATCH);
@@ -158,6 +158,28 @@ fn prune(machine: &mut Machine<'_>, job_row: &mut JobRow, round: u64) -> Result<
         }
         machine.delete(Table::Round, keys::pair(sequence, before));
     }
+    Ok(())
+}
+
+/// Deletes the state of a contribution that leaves the ledger. If its shard has contributed nothing
+/// since, the shard continues from this state, so the job's row keeps it.
+fn prune_state(machine: &mut Machine<'_>, job_row: &mut JobRow, contribution: &ContributionRow) -> Result<(), Fault> {
+    if contribution.digest.is_empty() {
+        return Ok(());
+    }
+    let ContributionRow { shard, round, digest, state_artifact, .. } = contribution;
+    if let Some(at) = job_row.idle_shards.iter().position(|idle| idle.shard == *shard) {
+        let older = job_row.idle_shards.remove(at);
+        if older.state_artifact != *state_artifact {
+            release_state(machine, job_row, &older.state_artifact)?;
+        }
+    }
+    if state_artifact.is_empty() || has_later_contribution(machine, job_row, contribution)? {
+        return release_state(machine, job_row, state_artifact);
+    }
+    let (digest, state_artifact) = (digest.clone(), state_artifact.clone());
+    let idle = ContributionRow { shard: *shard, round: *round, digest, state_artifact, ..ContributionRow::default() };
+    job_row.idle_shards.push(idle);
     Ok(())
 }
 

@@ -157,7 +157,7 @@ pub fn previous_contribution(
             return Ok(row);
         }
     }
-    Ok(ContributionRow::default())
+    Ok(job.idle_shards.iter().find(|idle| idle.shard == shard).cloned().unwrap_or_default())
 }
 
 /// The row of a shard in a round.

@@ -1,6 +1,7 @@
 //! A sweep deletes only what it may, and one bad row doesn't stop it.
 
 use crate::common::*;
+use raftgrid_manifest::limits::LEDGER_ROUNDS;
 use raftgrid_manifest::{keys, views, Change, Table};
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 
@@ -85,4 +86,33 @@ fn the_history_knows_the_group_of_a_job_and_whether_it_made_a_model() {
     let found: Vec<(u8, &[u8])> = history.map(|(_, key, _)| (key[0], &key[17..])).collect();
     let (model, job) = (HistoryGroup::HISTORY_TRAINING as u8, HistoryGroup::HISTORY_JOB as u8);
     assert_eq!(found, [(model, &b""[..]), (job, b"a"), (job, b"a")]);
+}
+
+#[test]
+fn a_shard_keeps_its_state_however_many_rounds_it_misses() {
+    let mut world = World::with_nodes();
+    let epoch = world.training("j", |train| (train.quorum, train.rounds) = (1, 1_000))[0];
+    let state = world.store_as("", "shard-state", "", "state").to_string();
+    let contribute = |world: &mut World, round: u64, shard: u32, state: &str| {
+        let artifact = world.begin("j", "gradient", "g");
+        let Kind::commit_gradient(mut commit) = gradient("j", round, shard, &trainer("j", 0), epoch, artifact, "g")
+        else {
+            unreachable!()
+        };
+        commit.state_artifact = state.to_owned();
+        world.ok(Kind::commit_gradient(commit));
+        let model = world.next_model("j", round);
+        world.ok(Kind::commit_model(model));
+    };
+    contribute(&mut world, 0, 1, &state);
+    world.unchecked = true;
+    let back = LEDGER_ROUNDS + 9;
+    (1..back).for_each(|round| contribute(&mut world, round, 0, ""));
+    let job = views::job_row(&world.rows, "j").expect("memory").expect("the job exists");
+    assert_eq!(views::previous_contribution(&world.rows, &job, back, 1).expect("memory").state_artifact, state);
+    assert!(exists(&world, &state));
+
+    (back..2 * back).for_each(|round| contribute(&mut world, round, 1, ""));
+    assert!(!exists(&world, &state), "a later contribution has replaced it");
+    world.check();
 }
