@@ -47,6 +47,7 @@ async fn get_model(
     let (offset, slow_link) = (request.get_offset(), request.get_slow_link());
     let query = ModelQuery {
         group: context.group().map(str::to_owned),
+        may_train: matches!(context.identity.role, AccessRole::ROLE_TASK | AccessRole::ROLE_ADMIN),
         job_id: request.take_job_id(),
         task_id: or_metadata(request.take_task_id(), &context.task_id),
         node_id: context.node_id,

@@ -341,6 +341,9 @@ pub struct ModelQuery {
     pub version: Option<u64>,
     /// The only group that the caller sees. `None`: it sees all.
     pub group: Option<String>,
+    /// Whether the caller may send gradients. Only then, the log records which model a caller without
+    /// a lease got.
+    pub may_train: bool,
 }
 
 /// Uploads and downloads of models, gradients and artifacts, and their fragments on this replica.

@@ -143,6 +143,7 @@ impl Trainer {
                     lease_epoch: self.lease.epoch,
                     version: Some(step.model_version),
                     group: None,
+                    may_train: true,
                 })),
             },
         };

@@ -87,6 +87,7 @@ fn a_legacy_trainer_gets_a_model_and_sends_a_gradient() {
     let stream = node.client.server_streaming(&get, &ModelRequest::new(), option().headers(metadata)).expect("started");
     let chunks: Vec<ModelChunk> = block_on(stream.try_collect()).expect("streamed");
     assert_eq!(chunks.iter().flat_map(|chunk| chunk.get_data().to_vec()).collect::<Vec<u8>>(), b"weights");
+    assert!(node.replica.state().queries[0].may_train);
     assert_eq!(node.replica.state().queries[0].task_id, "task-9");
 
     let send = at::<GradientChunk, Ack>(MethodType::ClientStreaming, "/api.MLWorkerService/SendGradients");

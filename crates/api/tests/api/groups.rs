@@ -122,4 +122,5 @@ fn a_download_of_a_model_tells_the_replica_the_callers_group() {
     let stream = anna.client.server_streaming(&methods::GET_MODEL.method, &ModelRequest::new(), anna.option());
     block_on(stream.expect("started").try_collect::<Vec<_>>()).expect_err("there is no model");
     assert_eq!(node.replica.state().queries[0].group.as_deref(), Some("a"));
+    assert!(!node.replica.state().queries[0].may_train, "a user's download must not change a trainer's round");
 }

@@ -348,7 +348,7 @@ impl DataPlane for Replica {
     fn open_model(&self, query: &ModelQuery) -> Result<(u64, Box<dyn Download>), CallError> {
         self.change_feed.note_read();
         let model = self.models.open(query)?;
-        if query.lease_epoch == 0 {
+        if query.lease_epoch == 0 && query.may_train {
             self.polls.remember_model(query, model.0)?;
         }
         Ok(model)
