@@ -25,6 +25,20 @@ fn main() {
     protobuf_build::Builder::new().includes(&[root]).files(&files).generate();
     let out = std::env::var("OUT_DIR").expect("cargo sets OUT_DIR");
     std::fs::write(Path::new(&out).join("protos/mod.rs"), modules()).expect("OUT_DIR is writable");
+    // The lighthouse warns about unknown fields of torchft, so those stay.
+    for file in [FILES, COMPAT, ETCD].concat() {
+        skip_unknown_fields(&Path::new(&out).join(format!("protos/{file}.rs")));
+    }
+}
+
+/// Makes the generated parsers skip unknown fields. Otherwise each one would take a hundred bytes
+/// of memory, and be copied into the log and the state. The generator has no option for this.
+fn skip_unknown_fields(file: &Path) {
+    const KEEP: &str =
+        "::protobuf::rt::read_unknown_or_skip_group(field_number, wire_type, is, self.mut_unknown_fields())";
+    let code = std::fs::read_to_string(file).expect("the file was generated");
+    assert_eq!(code.matches(KEEP).count(), code.matches("fn merge_from(").count(), "the generator has changed");
+    std::fs::write(file, code.replace(KEEP, "is.skip_field(wire_type)")).expect("OUT_DIR is writable");
 }
 
 /// Declares the generated files, and the modules `v1`, `etcd` and `torchft` with all that is in them.

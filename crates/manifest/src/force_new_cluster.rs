@@ -6,7 +6,6 @@
 
 use protobuf::RepeatedField;
 use raftgrid_proto::erasure_code::CODE_PLAIN_COPIES;
-use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::{
     ArtifactRow, ArtifactState, Command, Command_oneof_kind, ExpireLease, MemberRow, PutMember, Receipt, TaskStatus,
 };
@@ -17,7 +16,7 @@ use crate::make::{command, encode_batch};
 use crate::overlay::Layer;
 use crate::read;
 use crate::rows::{Change, Rows, RowsError, Table};
-use crate::tables::{count_all, GroupTable, Resource};
+use crate::tables::{count_all, GroupTable};
 use crate::text::encode;
 
 /// Commands in one payload of `end_leases`.
@@ -86,7 +85,7 @@ pub fn replace_members(
                 layer.set(Table::Artifact, key, Some(encode(&row)));
             }
             ArtifactState::ARTIFACT_BEGUN => {
-                GroupTable::count(&mut layer, group_of(&row.principal), Resource::ArtifactBytes, row.total_bytes, 0)?;
+                GroupTable::count(&mut layer, Some(&row), None)?;
                 layer.set(Table::Artifact, key, None);
             }
             ArtifactState::ARTIFACT_DELETING => layer.set(Table::Artifact, key, None),

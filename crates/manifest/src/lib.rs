@@ -42,6 +42,7 @@ mod round_policy;
 pub mod rows;
 mod tables;
 mod text;
+mod usage;
 pub mod views;
 pub mod watched;
 

@@ -255,6 +255,19 @@ pub const INVITATION_USES_MAX: u32 = 16_384;
 pub const JOIN_GRACE_MS: u64 = 60_000;
 /// Groups in a list.
 pub const GROUPS_LISTED_MAX: usize = 10_000;
+/// Default quota of a group. It is well below what the cluster can hold.
+pub const GROUP_OPEN_TASKS_DEFAULT: u64 = 100_000;
+pub const GROUP_KEY_BYTES_DEFAULT: u64 = KV_BYTES_MAX / 16;
+pub const GROUP_SPEC_BYTES_DEFAULT: u64 = 128 << 20;
+pub const GROUP_RECORD_BYTES_DEFAULT: u64 = 4 << 30;
+pub const GROUP_SCHEDULES_DEFAULT: u64 = SCHEDULES_MAX as u64 / 10;
+pub const GROUP_LEASES_DEFAULT: u64 = KV_LEASES_MAX / 10;
+/// By default, the artifacts of a group may take this part of the smallest budget of a replica.
+pub const GROUP_BUDGET_DIVISOR: u64 = 2;
+/// What a row counts towards a quota in addition to its spec and data.
+pub const ROW_BYTES: u64 = 512;
+/// What an entry of a list in a spec counts in addition to its bytes: about its size in memory.
+pub const LIST_ENTRY_BYTES: u64 = 64;
 /// How many times its group's quota a trainer may fill, so that it can finish its round.
 pub const TRAINER_QUOTA_FACTOR: u64 = 2;
 

@@ -1,5 +1,5 @@
 //! Messages of raftgrid: the wire contract, the replicated commands and the rows. `build.rs`
-//! generates them from `proto/`.
+//! generates them from `proto/`. Their parsers skip unknown fields, so none enters the log.
 
 pub mod erasure_code;
 pub mod exit_code;

@@ -11,14 +11,15 @@ use structopt::StructOpt;
 use crate::context::Context;
 use crate::queue::used;
 
-const HEADERS: &[&str] = &["group", "open tasks", "key bytes", "artifact bytes"];
+const HEADERS: &[&str] =
+    &["group", "open tasks", "key bytes", "artifact bytes", "spec bytes", "record bytes", "schedules", "leases"];
 
 #[derive(Debug, StructOpt)]
 pub(crate) enum Group {
     /// List the groups, with what they use and may use
     #[structopt(alias = "ls")]
     List,
-    /// Change limits of a group; 0 is no limit, and limits that are not given stay
+    /// Change limits of a group; 0 is the default, and limits that are not given stay
     Quota(Quota),
 }
 
@@ -36,6 +37,18 @@ pub(crate) struct Quota {
     /// Size of its artifacts, such as 100GiB
     #[structopt(long, value_name = "SIZE", parse(try_from_str = size::parse))]
     artifact_bytes: Option<u64>,
+    /// Size of its schedules, and of its tasks and jobs that haven't ended
+    #[structopt(long, value_name = "SIZE", parse(try_from_str = size::parse))]
+    spec_bytes: Option<u64>,
+    /// Size of the records of all its tasks, jobs, schedules and artifacts
+    #[structopt(long, value_name = "SIZE", parse(try_from_str = size::parse))]
+    record_bytes: Option<u64>,
+    /// Its schedules
+    #[structopt(long, value_name = "N")]
+    schedules: Option<u64>,
+    /// Its leases of keys
+    #[structopt(long, value_name = "N")]
+    leases: Option<u64>,
 }
 
 pub(crate) fn run(context: &Context, command: Group) -> Result<()> {
@@ -52,6 +65,10 @@ pub(crate) fn run(context: &Context, command: Group) -> Result<()> {
             quota.open_tasks = args.open_tasks.unwrap_or(quota.open_tasks);
             quota.key_bytes = args.key_bytes.unwrap_or(quota.key_bytes);
             quota.artifact_bytes = args.artifact_bytes.unwrap_or(quota.artifact_bytes);
+            quota.spec_bytes = args.spec_bytes.unwrap_or(quota.spec_bytes);
+            quota.record_bytes = args.record_bytes.unwrap_or(quota.record_bytes);
+            quota.schedules = args.schedules.unwrap_or(quota.schedules);
+            quota.leases = args.leases.unwrap_or(quota.leases);
             let group = client.set_quota(&args.group, quota)?;
             context.output.show(HEADERS, vec![row(&group)], &group_json(&group));
         }
@@ -60,20 +77,27 @@ pub(crate) fn run(context: &Context, command: Group) -> Result<()> {
 }
 
 fn row(group: &GroupInfo) -> Vec<String> {
-    let (usage, quota) = (group.get_usage(), group.get_quota());
+    let (usage, quota) = (group.get_usage(), group.get_limits());
     vec![
         group.group.clone(),
         used(usage.open_tasks, quota.open_tasks, |number| number),
         used(usage.key_bytes, quota.key_bytes, HumanBytes),
         used(usage.artifact_bytes, quota.artifact_bytes, HumanBytes),
+        used(usage.spec_bytes, quota.spec_bytes, HumanBytes),
+        used(usage.record_bytes, quota.record_bytes, HumanBytes),
+        used(usage.schedules, quota.schedules, |number| number),
+        used(usage.leases, quota.leases, |number| number),
     ]
 }
 
 fn group_json(group: &GroupInfo) -> Value {
     let (usage, quota) = (resources_json(group.get_usage()), resources_json(group.get_quota()));
-    json!({"group": group.group, "usage": usage, "quota": quota})
+    json!({"group": group.group, "usage": usage, "quota": quota, "limits": resources_json(group.get_limits())})
 }
 
 fn resources_json(it: &GroupResources) -> Value {
-    json!({"open_tasks": it.open_tasks, "key_bytes": it.key_bytes, "artifact_bytes": it.artifact_bytes})
+    json!({
+        "open_tasks": it.open_tasks, "key_bytes": it.key_bytes, "artifact_bytes": it.artifact_bytes,
+        "spec_bytes": it.spec_bytes, "record_bytes": it.record_bytes, "schedules": it.schedules, "leases": it.leases,
+    })
 }

@@ -150,8 +150,11 @@ fn two_groups_submit_the_same_folder_and_each_sees_its_own() {
     let refused = String::from_utf8_lossy(&submit("red", "x", "false").stderr).into_owned();
     assert!(refused.contains("--name x-3"), "the next name skips that of another group: {refused}");
 
-    dev.json("group quota red --open-tasks 9 --key-bytes 1KiB");
-    let quota = json!({"open_tasks": 9, "key_bytes": 0, "artifact_bytes": 2_048});
+    dev.json("group quota red --open-tasks 9 --key-bytes 1KiB --schedules 3");
+    let quota = json!({
+        "open_tasks": 9, "key_bytes": 0, "artifact_bytes": 2_048, "spec_bytes": 0, "record_bytes": 0, "schedules": 3,
+        "leases": 0,
+    });
     assert_eq!(dev.json("group quota red --key-bytes 0 --artifact-bytes 2KiB")["quota"], quota);
     assert_eq!(dev.json("group list --access red.json")[0]["quota"], quota);
 }

@@ -62,7 +62,7 @@ pub(crate) struct View {
     /// Sequences of finished tasks whose dependents are not all resolved.
     pub(crate) unresolved: BTreeSet<u64>,
     pub(crate) schedules: BTreeMap<String, ScheduleRow>,
-    /// The groups that have as many open tasks as their quota allows.
+    /// The groups that have as many tasks as their quota allows.
     pub(crate) full_groups: BTreeSet<String>,
     pub(crate) kv: KvStateRow,
     /// The highest log position found in a row. All changes up to it are applied here, possibly
@@ -156,9 +156,8 @@ impl View {
 
     fn apply_group(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<Touched, RowsError> {
         let row = decode::<GroupRow>(value)?.unwrap_or_default();
-        let (used, quota) = (row.get_group().get_usage().open_tasks, row.get_group().get_quota().open_tasks);
         let group = String::from_utf8_lossy(key).into_owned();
-        if quota != 0 && used >= quota {
+        if views::tasks_left(row.get_group()) == 0 {
             self.full_groups.insert(group);
         } else {
             self.full_groups.remove(&group);

@@ -13,14 +13,14 @@ use raftgrid_proto::v1::{
 
 use crate::coding::{self, Code};
 use crate::commands::artifact_deletion::{CHECKPOINT_KIND, OUTPUT_KIND};
-use crate::commands::{artifact_deletion, group_quotas, groups, lookup, name_versions, names};
+use crate::commands::{artifact_deletion, groups, lookup, name_versions, names};
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::limits::{PLACEMENT_MAX, RECEIPTS_MAX};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition, refuse};
-use crate::tables::{fragment_bytes, ArtifactTable, Resource};
+use crate::tables::{fragment_bytes, ArtifactTable};
 use crate::text::{check_bytes, check_digest};
 
 pub(crate) fn begin(machine: &mut Machine<'_>, command: &BeginArtifact) -> Handled {
@@ -64,9 +64,6 @@ pub(crate) fn begin(machine: &mut Machine<'_>, command: &BeginArtifact) -> Handl
         ..ArtifactRow::default()
     };
     check_space(machine, &row, command.principal_bytes_max)?;
-    if job_sequence == 0 {
-        group_quotas::check(machine, group_of(&row.principal), Resource::ArtifactBytes, row.total_bytes)?;
-    }
     ArtifactTable::put(machine, &row)?;
     Ok(CommandReply { id: artifact_id.to_string(), number: artifact_id, ..machine.ok() })
 }

@@ -41,7 +41,7 @@ pub(crate) fn materialize(machine: &mut Machine<'_>, command: &MaterializeElemen
     let group = group_of(&row.get_job().principal);
     let most = most.min(group_quotas::tasks_left(machine, group)?);
     if most == 0 {
-        return Err(precondition(format!("group {group} has as many open tasks as its quota allows")));
+        return Err(precondition(format!("group {group} has as many tasks as its quota allows")));
     }
     let made = if retrying { make_retries(machine, &row, most)? } else { make_next(machine, &row, most)? };
     Ok(CommandReply { id: command.job_id.clone(), number: u64::from(made), ..machine.ok() })
@@ -156,6 +156,6 @@ pub(crate) fn retry(machine: &mut Machine<'_>, command: &RetryElements) -> Handl
     job.phase = JobPhase::JOB_RUNNING;
     job.reason.clear();
     job.finished_at_ms = 0;
-    let row = JobTable::put(machine, row);
+    let row = JobTable::put_and_count(machine, row)?;
     Ok(CommandReply { id: command.job_id.clone(), number: row.retry_left, ..machine.ok() })
 }

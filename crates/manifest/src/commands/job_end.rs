@@ -29,7 +29,7 @@ pub(crate) fn end_job(
     job.reason = cut(reason);
     job.finished_at_ms = now;
     let why = format!("job {} is {}: {reason}", job.job_id, phase_name(phase));
-    JobTable::put(machine, row);
+    JobTable::put_and_count(machine, row)?;
     kv::delete_keys_of_job(machine, job_sequence)?;
     stop_tasks(machine, job_sequence, &why, true)
 }
@@ -41,7 +41,7 @@ pub(crate) fn done(machine: &mut Machine<'_>, mut row: JobRow) -> Result<(), Fau
     let now = machine.now_ms() as i64;
     row.mut_job().phase = JobPhase::JOB_DONE;
     row.mut_job().finished_at_ms = now;
-    JobTable::put(machine, row);
+    JobTable::put_and_count(machine, row)?;
     kv::delete_keys_of_job(machine, sequence)?;
     stop_tasks(machine, sequence, "the job was done before this trainer was placed", false)
 }

@@ -20,8 +20,9 @@ use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition, refuse};
 use crate::rows::Table;
-use crate::tables::{JobTable, Resource, User};
+use crate::tables::{JobTable, User};
 use crate::text::{cut, encode, hash_parts};
+use crate::usage::{row_bytes, Resource};
 
 pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitJob) -> Handled {
     let asked = command.get_spec();
@@ -35,12 +36,16 @@ pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitJob) -> Handled 
     let spec = checked(machine, asked)?;
     let ids = task_ids(&spec);
     check_ids_unused(machine, ids.iter().cloned())?;
-    // The elements of an array wait for the quota.
-    let tasks = if dag::is_graph(&spec) { dag::tasks(&spec).len() } else { ids.len().max(1) };
-    group_quotas::check(machine, group_of(machine.principal), Resource::OpenTasks, tasks as u64)?;
+    if arrays::is_array(&spec) {
+        // Its elements wait for the quota. They would wait forever if their records can't fit.
+        let group = group_of(machine.principal);
+        let each = row_bytes(spec.get_task()) + spec.task_data.len() as u64;
+        group_quotas::check(machine, group, Resource::OpenTasks, 1)?;
+        group_quotas::check(machine, group, Resource::RecordBytes, each * u64::from(arrays::element_count(&spec)))?;
+    }
     let user = User::Job(machine.meta.next_job_sequence);
     let inputs = artifact_use::begin_inputs(machine, &artifact_use::inputs_of_job(&spec), user)?;
-    let row = make_job(machine, &spec, &ids, inputs);
+    let row = make_job(machine, &spec, &ids, inputs)?;
     for artifact in artifact_use::named_by_job(&spec) {
         artifact_use::begin(machine, artifact, user)?;
     }
@@ -96,7 +101,7 @@ fn task_ids(spec: &JobSpec) -> Vec<String> {
     }
 }
 
-fn make_job(machine: &mut Machine<'_>, spec: &JobSpec, ids: &[String], inputs: Vec<u64>) -> JobRow {
+fn make_job(machine: &mut Machine<'_>, spec: &JobSpec, ids: &[String], inputs: Vec<u64>) -> Result<JobRow, Fault> {
     let train = spec.field_type == TRAIN;
     let sequence = machine.meta.next_job_sequence;
     machine.meta.next_job_sequence += 1;
@@ -117,7 +122,7 @@ fn make_job(machine: &mut Machine<'_>, spec: &JobSpec, ids: &[String], inputs: V
     let job = SingularPtrField::some(job);
     let row = JobRow { sequence, init_task, spec_digest, job, inputs, ..JobRow::default() };
     machine.put_bytes(Table::JobById, spec.name.clone().into_bytes(), keys::number(sequence));
-    JobTable::put(machine, row)
+    Ok(JobTable::put_and_count(machine, row)?)
 }
 
 fn make_tasks(machine: &mut Machine<'_>, spec: &JobSpec, sequence: u64, ids: Vec<String>) -> Result<(), Fault> {

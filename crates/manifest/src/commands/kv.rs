@@ -18,8 +18,9 @@ use crate::limits::{KV_BYTES_MAX, KV_JOB_ROWS_MAX, KV_KEY_SHOWN_BYTES_MAX};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, not_found, precondition, refuse};
-use crate::tables::{key_group, ArtifactTable, KvTable};
+use crate::tables::{ArtifactTable, KvTable};
 use crate::text::check_bytes;
+use crate::usage::key_group;
 
 /// Sets the key, whatever its revision is.
 pub(crate) fn put(machine: &mut Machine<'_>, command: &KvPut) -> Handled {

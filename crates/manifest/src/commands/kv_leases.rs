@@ -12,7 +12,7 @@ use crate::machine::Machine;
 use crate::read;
 use crate::reply::invalid;
 use crate::rows::Table;
-use crate::tables::KvTable;
+use crate::tables::{GroupTable, KvTable};
 
 /// Creates a lease. The reply has its id.
 pub(crate) fn grant(machine: &mut Machine<'_>, command: &KvGrantLease) -> Handled {
@@ -34,6 +34,7 @@ pub(crate) fn grant(machine: &mut Machine<'_>, command: &KvGrantLease) -> Handle
     KvTable::put_state(machine, &state);
     let principal = machine.principal.to_owned();
     let row = KvLeaseRow { lease, ttl_s: command.ttl_s.max(KV_LEASE_S_MIN), principal, ..KvLeaseRow::default() };
+    GroupTable::count(&mut machine.rows, None, Some(&row))?;
     machine.put(Table::KvLease, keys::kv_lease(lease), &row);
     Ok(CommandReply { number: lease as u64, ..machine.ok() })
 }
@@ -72,6 +73,7 @@ pub(crate) fn revoke(machine: &mut Machine<'_>, command: &KvRevokeLease) -> Hand
         let mut state = read::kv_state(&machine.rows)?;
         state.leases = state.leases.saturating_sub(1);
         KvTable::put_state(machine, &state);
+        GroupTable::count(&mut machine.rows, Some(&row), None)?;
         machine.delete(Table::KvLease, keys::kv_lease(lease));
     } else {
         machine.put(Table::KvLease, keys::kv_lease(lease), &KvLeaseRow { ended: true, ..row });

@@ -172,7 +172,10 @@ pub fn minimum_version(kind: &Kind) -> u64 {
 /// Runs one command, then releases the tasks that waited for a task that it ended.
 pub(crate) fn dispatch(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
     groups::check_target(machine, kind)?;
-    let reply = handle(machine, kind)?;
+    let reply = match group_quotas::finishes_work(kind) {
+        true => handle(machine, kind)?,
+        false => group_quotas::enforce(machine, |machine| handle(machine, kind))?,
+    };
     dependents::release_waiting(machine)?;
     Ok(reply)
 }

@@ -96,7 +96,7 @@ fn remove_task(machine: &mut Machine<'_>, row: &TaskRow, user: User<'_>, left: &
     for attempt in row.get_attempts() {
         artifact_deletion::release_log(machine, &attempt.log_artifact)?;
     }
-    TaskTable::delete(machine, row);
+    TaskTable::delete(machine, row)?;
     Ok(true)
 }
 
@@ -119,7 +119,7 @@ fn remove_part(machine: &mut Machine<'_>, mut row: JobRow, left: &mut usize) -> 
         artifact_use::end(machine, artifact, User::Job(sequence))?;
     }
     artifact_use::end_inputs(machine, &row.inputs, User::Job(sequence))?;
-    JobTable::delete(machine, &row);
+    JobTable::delete(machine, &row)?;
     Ok(true)
 }
 

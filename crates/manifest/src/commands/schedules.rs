@@ -17,7 +17,7 @@ use raftgrid_proto::v1::{
     Schedule, ScheduleRow, SubmitJob, SubmitTask,
 };
 
-use crate::commands::{artifact_use, groups, job_end, job_phase, job_spec, jobs, lifecycle, tasks};
+use crate::commands::{artifact_use, group_quotas, groups, job_end, job_phase, job_spec, jobs, lifecycle, tasks};
 use crate::error::{Fault, Handled};
 use crate::limits::{CRON_BYTES_MAX, EARLIER_RUNS_MAX, SCHEDULES_MAX, SCHEDULE_ID_BYTES_MAX, TICK_AHEAD_MS_MAX};
 use crate::machine::Machine;
@@ -25,7 +25,7 @@ use crate::overlay::Layer;
 use crate::read;
 use crate::reply::{invalid, not_found, precondition, refuse};
 use crate::rows::{Rows as _, Table};
-use crate::tables::{is_over, User};
+use crate::tables::{is_over, GroupTable, User};
 use crate::text::{check_bytes, check_name, check_spec, cut, parse_number};
 
 fn get(machine: &Machine<'_>, id: &str) -> Result<ScheduleRow, Fault> {
@@ -102,9 +102,11 @@ pub(crate) fn put(machine: &mut Machine<'_>, command: &PutSchedule) -> Handled {
     if let Some(old) = &old {
         end_uses(machine, old, &used_artifacts(asked, &inputs))?;
     }
-    let earlier_runs = old.map(|mut old| old.take_earlier_runs()).unwrap_or_default();
+    let earlier_runs = old.as_ref().map(|old| old.earlier_runs.clone()).unwrap_or_default();
     let schedule = SingularPtrField::some(schedule);
-    write(machine, ScheduleRow { schedule, generation, earlier_runs, inputs, ..ScheduleRow::default() });
+    let row = ScheduleRow { schedule, generation, earlier_runs, inputs, ..ScheduleRow::default() };
+    GroupTable::count(&mut machine.rows, old.as_ref(), Some(&row))?;
+    write(machine, row);
     Ok(CommandReply { id: id.clone(), ..machine.ok() })
 }
 
@@ -156,6 +158,7 @@ fn check_run(machine: &Machine<'_>, asked: &Schedule) -> Result<(), Fault> {
 pub(crate) fn delete(machine: &mut Machine<'_>, command: &DeleteSchedule) -> Handled {
     let row = get(machine, &command.schedule_id)?;
     end_uses(machine, &row, &BTreeSet::new())?;
+    GroupTable::count(&mut machine.rows, Some(&row), None)?;
     machine.delete(Table::Schedule, command.schedule_id.clone().into_bytes());
     Ok(CommandReply { id: command.schedule_id.clone(), ..machine.ok() })
 }
@@ -295,10 +298,10 @@ fn start(machine: &mut Machine<'_>, row: &ScheduleRow, run: Run) -> Result<Resul
         kv_events: machine.kv_events,
         ended: Vec::new(),
     };
-    let handled = match run {
-        Run::Job(spec) => jobs::submit(&mut inner, &SubmitJob { spec: Some(*spec).into(), ..SubmitJob::default() }),
-        Run::Task(task) => tasks::submit(&mut inner, &task),
-    };
+    let handled = group_quotas::enforce(&mut inner, |inner| match run {
+        Run::Job(spec) => jobs::submit(inner, &SubmitJob { spec: Some(*spec).into(), ..SubmitJob::default() }),
+        Run::Task(task) => tasks::submit(inner, &task),
+    });
     match handled {
         Ok(reply) => {
             let Machine { rows, meta, kv_events, ended, .. } = inner;

@@ -12,7 +12,8 @@ use crate::limits::MANUAL_RETRIES_MAX;
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{precondition, refuse};
-use crate::tables::{is_over, Resource, TaskTable};
+use crate::tables::{is_over, TaskTable};
+use crate::usage::Resource;
 
 /// Cancels a task. If it may have a process, it is STOPPING until a second command with `confirmed`
 /// says that the process has ended.

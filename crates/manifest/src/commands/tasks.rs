@@ -13,7 +13,7 @@ use crate::affinity;
 use crate::attempts;
 use crate::commands::arrays::Element;
 use crate::commands::placement_spec::check_placement;
-use crate::commands::{artifact_use, dependencies, dependents, gangs, group_quotas, groups, lookup};
+use crate::commands::{artifact_use, dependencies, dependents, gangs, groups, lookup};
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::limits::ASSIGNMENTS_MAX;
@@ -24,7 +24,7 @@ use crate::read;
 use crate::reply::{invalid, precondition, refuse};
 use crate::requests;
 use crate::rows::{Rows as _, Table};
-use crate::tables::{demand, Resource, TaskTable, User};
+use crate::tables::{demand, TaskTable, User};
 use crate::text::{check_bytes, check_id, check_name, check_spec, encode, hash_parts, short_hex};
 
 /// A task to be created.
@@ -160,7 +160,6 @@ pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitTask) -> Handled
         groups::check_not_reserved(machine, group, &task_id)?;
     }
     groups::check_task_spec(machine, group, &command.task_type, &command.task_data, command.get_spec())?;
-    group_quotas::check(machine, group, Resource::OpenTasks, 1)?;
     let new = NewTask {
         task_id: task_id.clone(),
         task_type: command.task_type.clone(),

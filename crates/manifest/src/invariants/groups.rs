@@ -2,35 +2,45 @@
 
 use std::collections::BTreeMap;
 
+use protobuf::Message;
 use raftgrid_proto::groups::group_of;
-use raftgrid_proto::v1::{AccessRole, ArtifactRow, ArtifactState, GroupRow, KvRow, TaskRow, TokenRow};
+use raftgrid_proto::v1::{
+    AccessRole, ArtifactRow, GroupRow, JobRow, KvLeaseRow, KvRow, ScheduleRow, TaskRow, TokenRow,
+};
 
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
-use crate::tables::{is_over, key_bytes, key_group, GroupTable, Resource};
+use crate::tables::GroupTable;
+use crate::usage::{Counted, Resource};
 
-/// Invariant 22: what is counted for a group is the sum of its open tasks, keys and artifacts.
-pub(super) fn check_usage(rows: &dyn Rows, tasks: &[TaskRow], violations: &mut Vec<String>) -> Result<(), RowsError> {
-    let mut sums: BTreeMap<(String, Resource), u64> = BTreeMap::new();
-    let mut add = |group: &str, resource: Resource, amount: u64| {
-        if amount != 0 && GroupTable::is_counted(group) {
-            *sums.entry((group.to_owned(), resource)).or_default() += amount;
+type Sums = BTreeMap<(String, Resource), u64>;
+
+fn add(sums: &mut Sums, row: &impl Counted) {
+    if GroupTable::is_counted(row.group()) {
+        let usage = row.usage();
+        for resource in Resource::ALL.into_iter().filter(|resource| resource.amount(&usage) != 0) {
+            *sums.entry((row.group().to_owned(), resource)).or_default() += resource.amount(&usage);
         }
-    };
-    for task in tasks.iter().map(TaskRow::get_task) {
-        add(group_of(&task.principal), Resource::OpenTasks, u64::from(!is_over(task)));
     }
-    read::each(rows, Table::Kv, &[], &[], |row: KvRow| {
-        add(key_group(&row.key), Resource::KeyBytes, key_bytes(&row));
+}
+
+fn add_table<R: Counted + Message>(sums: &mut Sums, rows: &dyn Rows, table: Table) -> Result<(), RowsError> {
+    read::each(rows, table, &[], &[], |row: R| {
+        add(sums, &row);
         true
-    })?;
-    read::each(rows, Table::Artifact, &[], &[], |row: ArtifactRow| {
-        if row.state != ArtifactState::ARTIFACT_DELETING {
-            add(group_of(&row.principal), Resource::ArtifactBytes, row.total_bytes);
-        }
-        true
-    })?;
-    let mut counted: BTreeMap<(String, Resource), u64> = BTreeMap::new();
+    })
+}
+
+/// Invariant 22: what is counted for a group is the sum of what its rows use.
+pub(super) fn check_usage(rows: &dyn Rows, tasks: &[TaskRow], violations: &mut Vec<String>) -> Result<(), RowsError> {
+    let mut sums = Sums::new();
+    tasks.iter().for_each(|row| add(&mut sums, row));
+    add_table::<JobRow>(&mut sums, rows, Table::Job)?;
+    add_table::<ScheduleRow>(&mut sums, rows, Table::Schedule)?;
+    add_table::<ArtifactRow>(&mut sums, rows, Table::Artifact)?;
+    add_table::<KvRow>(&mut sums, rows, Table::Kv)?;
+    add_table::<KvLeaseRow>(&mut sums, rows, Table::KvLease)?;
+    let mut counted = Sums::new();
     read::each(rows, Table::Group, &[], &[], |row: GroupRow| {
         let group = row.get_group();
         counted.extend(Resource::ALL.map(|it| ((group.group.clone(), it), it.amount(group.get_usage()))));

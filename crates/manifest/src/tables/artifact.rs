@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState, UsageRow};
 
 use crate::coding::Code;
@@ -13,7 +12,7 @@ use crate::keys;
 use crate::machine::Machine;
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
-use crate::tables::{GroupTable, Resource};
+use crate::tables::GroupTable;
 
 pub(crate) struct ArtifactTable;
 
@@ -98,14 +97,7 @@ fn account(machine: &mut Machine<'_>, old: Option<&ArtifactRow>, new: Option<&Ar
     for (key, row) in moved {
         put_usage(machine, key, &row);
     }
-    let is_counted = |row: &&ArtifactRow| row.state != ArtifactState::ARTIFACT_DELETING;
-    if let Some(row) = old.filter(is_counted) {
-        GroupTable::count(&mut machine.rows, group_of(&row.principal), Resource::ArtifactBytes, row.total_bytes, 0)?;
-    }
-    if let Some(row) = new.filter(is_counted) {
-        GroupTable::count(&mut machine.rows, group_of(&row.principal), Resource::ArtifactBytes, 0, row.total_bytes)?;
-    }
-    Ok(())
+    GroupTable::count(&mut machine.rows, old, new)
 }
 
 fn add(row: &mut UsageRow, bytes: u64) {

@@ -2,51 +2,14 @@
 //!
 //! The shared group is not counted. So a cluster without groups reads and writes no such row.
 
-use raftgrid_proto::groups::{group_of_key, SHARED};
-use raftgrid_proto::v1::{GroupInfo, GroupResources, GroupRow, KvRow};
+use raftgrid_proto::groups::SHARED;
+use raftgrid_proto::v1::{GroupInfo, GroupResources, GroupRow};
 
 use crate::overlay::Layer;
 use crate::read;
 use crate::rows::{RowsError, Table};
 use crate::text::encode;
-
-/// A field of `GroupResources`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Resource {
-    OpenTasks,
-    KeyBytes,
-    ArtifactBytes,
-}
-
-impl Resource {
-    pub(crate) const ALL: [Self; 3] = [Self::OpenTasks, Self::KeyBytes, Self::ArtifactBytes];
-
-    pub(crate) fn amount(self, resources: &GroupResources) -> u64 {
-        match self {
-            Self::OpenTasks => resources.open_tasks,
-            Self::KeyBytes => resources.key_bytes,
-            Self::ArtifactBytes => resources.artifact_bytes,
-        }
-    }
-
-    fn set(self, resources: &mut GroupResources, amount: u64) {
-        match self {
-            Self::OpenTasks => resources.open_tasks = amount,
-            Self::KeyBytes => resources.key_bytes = amount,
-            Self::ArtifactBytes => resources.artifact_bytes = amount,
-        }
-    }
-}
-
-/// Returns the group of a key, or "" if no group owns it.
-pub(crate) fn key_group(key: &[u8]) -> &str {
-    group_of_key(key).unwrap_or_default()
-}
-
-/// The bytes that the current version of a key counts towards the quota of its group.
-pub(crate) fn key_bytes(row: &KvRow) -> u64 {
-    (row.key.len() + row.value.len()) as u64 + row.value_bytes
-}
+use crate::usage::{Counted, Resource};
 
 pub(crate) struct GroupTable;
 
@@ -64,20 +27,22 @@ impl GroupTable {
         rows.set(Table::Group, key, is_kept.then(|| encode(&row)));
     }
 
-    /// Records that one task, key or artifact used `before` and now uses `after`.
-    pub(crate) fn count(
-        rows: &mut Layer<'_>,
-        group: &str,
-        resource: Resource,
-        before: u64,
-        after: u64,
-    ) -> Result<(), RowsError> {
-        if before == after || !Self::is_counted(group) {
+    /// Records the change of a row. `None`: it didn't exist before, or doesn't exist now.
+    pub(crate) fn count<R: Counted>(rows: &mut Layer<'_>, old: Option<&R>, new: Option<&R>) -> Result<(), RowsError> {
+        if let Some((old, new)) = old.zip(new).filter(|(old, new)| old.group() != new.group()) {
+            Self::count(rows, Some(old), None)?;
+            return Self::count(rows, None, Some(new));
+        }
+        let Some(group) = new.or(old).map(R::group).filter(|group| Self::is_counted(group)) else { return Ok(()) };
+        let [before, after] = [old, new].map(|row| row.map(R::usage).unwrap_or_default());
+        if before == after {
             return Ok(());
         }
         let mut info = read::group(&*rows, group)?;
-        let used = resource.amount(info.get_usage()).saturating_sub(before).saturating_add(after);
-        resource.set(info.mut_usage(), used);
+        for resource in Resource::ALL {
+            let used = resource.amount_mut(info.mut_usage());
+            *used = used.saturating_sub(resource.amount(&before)).saturating_add(resource.amount(&after));
+        }
         Self::put(rows, info);
         Ok(())
     }

@@ -8,6 +8,7 @@ use crate::keys;
 use crate::machine::Machine;
 use crate::read;
 use crate::rows::{RowsError, Table};
+use crate::tables::group::GroupTable;
 
 pub(crate) struct JobTable;
 
@@ -18,6 +19,13 @@ impl JobTable {
         place_in_history(machine, &mut row);
         machine.put(Table::Job, keys::number(row.sequence), &row);
         row
+    }
+
+    /// Like `put`, for a job that is new, ends or runs again. That changes what its group uses.
+    pub(crate) fn put_and_count(machine: &mut Machine<'_>, row: JobRow) -> Result<JobRow, RowsError> {
+        let old = read::job(&machine.rows, row.sequence)?;
+        GroupTable::count(&mut machine.rows, old.as_ref(), Some(&row))?;
+        Ok(Self::put(machine, row))
     }
 
     pub(crate) fn history_key(row: &JobRow) -> Vec<u8> {
@@ -32,10 +40,11 @@ impl JobTable {
     }
 
     /// Deletes the row of a job that has no other rows left.
-    pub(crate) fn delete(machine: &mut Machine<'_>, row: &JobRow) {
+    pub(crate) fn delete(machine: &mut Machine<'_>, row: &JobRow) -> Result<(), RowsError> {
         machine.delete(Table::History, Self::history_key(row));
         machine.delete(Table::JobById, row.get_job().job_id.clone().into_bytes());
         machine.delete(Table::Job, keys::number(row.sequence));
+        GroupTable::count(&mut machine.rows, Some(row), None)
     }
 
     /// Reads the row of a job that must exist.

@@ -10,7 +10,8 @@ use crate::limits::KV_VERSION_BYTES;
 use crate::machine::Machine;
 use crate::read;
 use crate::rows::{Rows as _, RowsError, Table};
-use crate::tables::{key_bytes, key_group, GroupTable, Resource};
+use crate::tables::GroupTable;
+use crate::usage::{Counted as _, Resource};
 
 const COUNTED: &str = "every version was counted";
 
@@ -25,9 +26,9 @@ impl KvTable {
     /// Writes a new version of a key and returns it. `old` is the current one. The caller has set
     /// the key, its value and who owns it. Refuses a version that exceeds the quota of its group.
     pub(crate) fn put(machine: &mut Machine<'_>, old: Option<&KvRow>, mut row: KvRow) -> Result<KvRow, Fault> {
-        let (group, before, after) = (key_group(&row.key), old.map_or(0, key_bytes), key_bytes(&row));
-        group_quotas::check(machine, group, Resource::KeyBytes, after.saturating_sub(before))?;
-        GroupTable::count(&mut machine.rows, group, Resource::KeyBytes, before, after)?;
+        let added = row.usage().key_bytes.saturating_sub(old.map_or(0, |old| old.usage().key_bytes));
+        group_quotas::check(machine, row.group(), Resource::KeyBytes, added)?;
+        GroupTable::count(&mut machine.rows, old, Some(&row))?;
         let mut state = read::kv_state(&machine.rows)?;
         row.revision = add_event(machine, &mut state, &row.key, old, false);
         row.position = machine.position.get();
@@ -50,7 +51,7 @@ impl KvTable {
 
     /// Deletes the current version of a key.
     pub(crate) fn delete(machine: &mut Machine<'_>, old: &KvRow) -> Result<(), Fault> {
-        GroupTable::count(&mut machine.rows, key_group(&old.key), Resource::KeyBytes, key_bytes(old), 0)?;
+        GroupTable::count(&mut machine.rows, Some(old), None)?;
         let mut state = read::kv_state(&machine.rows)?;
         let revision = add_event(machine, &mut state, &old.key, Some(old), true);
         archive(machine, &mut state, old, revision);

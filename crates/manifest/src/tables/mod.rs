@@ -11,7 +11,7 @@ mod task;
 
 pub(crate) use artifact::{count_all, fragment_bytes, put_usage, ArtifactTable};
 pub(crate) use artifact_user::{ArtifactUsers, User};
-pub(crate) use group::{key_bytes, key_group, GroupTable, Resource};
+pub(crate) use group::GroupTable;
 pub(crate) use job::JobTable;
 pub(crate) use kv::{kv_bytes, KvTable};
 pub(crate) use node::NodeTable;

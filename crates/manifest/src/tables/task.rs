@@ -4,15 +4,14 @@
 //! Asserts that a task has at most one open lease (invariant 1), that an ended task never changes
 //! (3), and that the lease epochs of a task rise (4).
 
-use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::{HistoryGroup, Resources, Task, TaskRow, TaskStatus};
 
 use crate::error::Fault;
 use crate::keys;
 use crate::machine::Machine;
 use crate::read;
-use crate::rows::Table;
-use crate::tables::{GroupTable, JobTable, NodeTable, QueueTable, Resource};
+use crate::rows::{RowsError, Table};
+use crate::tables::{GroupTable, JobTable, NodeTable, QueueTable};
 
 /// The resources that the task reserves on its node, with at least one slot.
 pub(crate) fn demand(task: &Task) -> Resources {
@@ -73,8 +72,7 @@ impl TaskTable {
         }
         QueueTable::count_task(machine, old.as_ref(), &row)?;
         let (was_open, is_open) = (old.as_ref().is_some_and(|old| !is_over(old.get_task())), !is_over(row.get_task()));
-        let group = group_of(&row.get_task().principal);
-        GroupTable::count(&mut machine.rows, group, Resource::OpenTasks, u64::from(was_open), u64::from(is_open))?;
+        GroupTable::count(&mut machine.rows, old.as_ref(), Some(&row))?;
         if row.job_sequence != 0 {
             JobTable::count_task(machine, row.job_sequence, was_open, is_open)?;
         }
@@ -82,7 +80,7 @@ impl TaskTable {
     }
 
     /// Deletes a task that has ended and that no other task waits for.
-    pub(crate) fn delete(machine: &mut Machine<'_>, row: &TaskRow) {
+    pub(crate) fn delete(machine: &mut Machine<'_>, row: &TaskRow) -> Result<(), RowsError> {
         let (sequence, task) = (row.sequence, row.get_task());
         assert!(is_over(task), "task {} has not ended and must not be deleted", task.task_id);
         machine.delete(Table::Task, keys::number(sequence));
@@ -96,6 +94,7 @@ impl TaskTable {
         if !task.queue.is_empty() {
             machine.delete(Table::TaskByQueue, keys::task_by_queue(&task.queue, sequence));
         }
+        GroupTable::count(&mut machine.rows, Some(row), None)
     }
 
     /// For an ended task without a job.

@@ -34,7 +34,8 @@ pub use cluster::{digest, members, members_with_removed, meta};
 pub use data_rows::row_cursor;
 pub use encoded::EncodedTask;
 pub use explain::explain_task;
-pub use groups::{get_group, is_in_group, list_groups};
+pub(crate) use groups::group_limit;
+pub use groups::{get_group, is_in_group, list_groups, tasks_left};
 pub use history::round_history;
 pub use jobs::{
     assignments, assignments_of_epoch, contribution_from_model, contribution_of, contributions, element_counts,

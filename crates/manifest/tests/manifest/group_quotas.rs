@@ -1,7 +1,9 @@
 //! What groups use, and their quotas.
 
 use crate::common::*;
-use raftgrid_manifest::{views, Table};
+use protobuf::Message;
+use raftgrid_manifest::limits::{GROUP_SCHEDULES_DEFAULT, KV_BYTES_MAX, KV_LEASES_MAX, ROW_BYTES, SCHEDULES_MAX};
+use raftgrid_manifest::{command, command_for, encode_batch, views, Table};
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 
 use Outcome::PRECONDITION;
@@ -93,4 +95,133 @@ fn training_finishes_its_round_and_pauses_at_the_quota() {
     world.ok(Kind::resume_job(ResumeJob { job_id: "j".into(), ..ResumeJob::default() }));
     world.whole_round("j", 1, epoch);
     assert_eq!(world.job("j").phase, JobPhase::JOB_RUNNING);
+}
+
+fn schedule(id: &str) -> Kind {
+    let mut put = PutSchedule::new();
+    let schedule = put.mut_schedule();
+    (schedule.schedule_id, schedule.cron) = (id.into(), "0 0 1 1 *".into());
+    schedule.mut_task().task_type = "command".into();
+    Kind::put_schedule(put)
+}
+
+fn limits(world: &World, group: &str) -> GroupResources {
+    views::get_group(&world.rows, group).expect("memory").take_limits()
+}
+
+#[test]
+fn a_group_without_a_quota_gets_a_part_of_each_limit_of_the_cluster() {
+    let mut world = World::new();
+    for (node_id, bytes_max) in [(1, 0), (2, 100), (3, 200)] {
+        world.ok(Kind::put_member(PutMember { node_id, raft_address: "a:1".into(), ..PutMember::default() }));
+        world.run(Kind::set_disk_quota(SetDiskQuota { node_id, bytes_max, ..SetDiskQuota::default() }));
+    }
+    let it = limits(&world, "a");
+    let parts = [
+        (it.open_tasks, 1_000_000),
+        (it.key_bytes, KV_BYTES_MAX),
+        (it.artifact_bytes, 100),
+        (it.schedules, SCHEDULES_MAX as u64),
+        (it.leases, KV_LEASES_MAX),
+    ];
+    assert!(parts.iter().all(|(part, whole)| (1..=whole / 2).contains(part)), "{parts:?}");
+    world.must_as(ANNA, begin("", "file", "", &"x".repeat(51)), PRECONDITION);
+    world.ok(begin("", "file", "", &"x".repeat(51)));
+    assert_eq!(limits(&world, "shared"), GroupResources::default());
+}
+
+#[test]
+fn one_group_cannot_take_all_schedules_but_a_cluster_without_groups_can() {
+    let mut world = World::new();
+    for (principal, refused) in [(ANNA, 1), ("shared/sam", 0)] {
+        let put = |n| command_for(principal, "", schedule(&format!("{}{n}", &principal[..1])));
+        let payload = encode_batch(world.now_ms, (0..=GROUP_SCHEDULES_DEFAULT).map(put).collect());
+        let replies = world.entry(vec![payload]).remove(0);
+        assert_eq!(replies.iter().filter(|reply| reply.outcome != Outcome::OK).count(), refused);
+    }
+    world.ok_as(BEN, schedule("nightly"));
+    world.ok_as(ANNA, schedule("a0"));
+    world.ok_as(ANNA, Kind::delete_schedule(DeleteSchedule { schedule_id: "a0".into(), ..Default::default() }));
+    world.ok_as(ANNA, schedule("another"));
+}
+
+#[test]
+fn a_group_gets_a_lease_again_after_one_has_ended() {
+    let mut world = World::new();
+    world.ok(set_quota("a", |quota| quota.leases = 1));
+    let grant = |lease| Kind::kv_grant_lease(KvGrantLease { lease, ttl_s: 9, ..KvGrantLease::default() });
+    world.ok_as(ANNA, grant(1));
+    world.must_as(ANNA, grant(2), PRECONDITION);
+    world.ok_as(BEN, grant(2));
+    world.ok(Kind::kv_revoke_lease(KvRevokeLease { lease: 1, ..KvRevokeLease::default() }));
+    world.ok_as(ANNA, grant(3));
+}
+
+#[test]
+fn each_task_of_a_dag_counts_its_copy_of_the_spec_as_it_is_in_memory() {
+    let mut world = World::new();
+    let dag = |name: &str, tasks: u32| {
+        let mut spec = JobSpec { name: name.into(), field_type: "dag".into(), ..JobSpec::default() };
+        // 30 KB in the log, and more than ten times as much in memory.
+        spec.mut_task().outputs = vec![String::new(); 10_000].into();
+        let task = |n| DagTask { name: format!("t{n}"), field_type: "command".into(), ..DagTask::default() };
+        spec.dag = (0..tasks).map(task).collect();
+        submit_job(spec)
+    };
+    world.ok(set_quota("a", |quota| quota.spec_bytes = 2 << 20));
+    assert!(world.must_as(ANNA, dag("fat", 8), PRECONDITION).message.contains("bytes of specs"));
+    world.ok_as(ANNA, dag("slim", 2));
+    world.ok_as(ANNA, Kind::cancel_job(CancelJob { job_id: "slim".into(), ..CancelJob::default() }));
+    assert_eq!(world.usage("a").spec_bytes, 0);
+    assert!(world.usage("a").record_bytes > 1 << 20);
+    world.ok_as(ANNA, Kind::remove_job(RemoveJob { job_id: "slim".into(), ..RemoveJob::default() }));
+    assert_eq!(world.usage("a"), GroupResources::default());
+}
+
+#[test]
+fn empty_artifacts_and_ended_tasks_count_but_a_result_is_never_refused() {
+    let mut world = World::with_nodes();
+    world.ok(set_quota("a", |quota| quota.record_bytes = 3 * ROW_BYTES));
+    world.ok_as(ANNA, submit("t", |_| ()));
+    world.store_as(ANNA, "file", "", "");
+    world.must_as(ANNA, begin("", "file", "", ""), PRECONDITION);
+    let epoch = world.assign("t", "node-a");
+    world.ok_as(ANNA, report("t", epoch, TaskStatus::COMPLETED, |report| report.result_data = "1".repeat(9_000)));
+    world.must_as(ANNA, submit("u", |_| ()), PRECONDITION);
+}
+
+#[test]
+fn an_array_is_refused_if_its_records_cannot_fit_and_waits_while_specs_fill_the_quota() {
+    let mut world = World::with_nodes();
+    world.ok(set_quota("a", |quota| (quota.record_bytes, quota.spec_bytes) = (20 * ROW_BYTES, 3 * ROW_BYTES)));
+    world.must_as(ANNA, array_job("j", 20), PRECONDITION);
+    world.ok_as(ANNA, array_job("j", 9));
+    world.ok(next_elements("j", 0, 2));
+    world.must(next_elements("j", 2, 1), PRECONDITION);
+    world.end("j/0", TaskStatus::COMPLETED);
+    world.ok(next_elements("j", 2, 1));
+}
+
+#[test]
+fn the_runs_of_a_schedule_count() {
+    let mut world = World::new();
+    world.ok(set_quota("a", |quota| quota.open_tasks = 1));
+    world.ok_as(ANNA, schedule("s"));
+    let fire = || Kind::fire_schedule(FireSchedule { schedule_id: "s".into(), manual: true, ..Default::default() });
+    world.ok(fire());
+    world.must(fire(), PRECONDITION);
+}
+
+#[test]
+fn unknown_fields_reach_neither_the_log_nor_the_state() {
+    let mut spec = TaskSpec::new();
+    spec.mut_resources().mut_unknown_fields().add_varint(100, 1);
+    spec.mut_unknown_fields().add_length_delimited(100, vec![1; 1_000]);
+    let sent = command(submit("t", |it| *it = spec));
+    let plain = command(submit("t", |it| it.set_resources(Resources::new())));
+    assert_eq!(encoded(&Command::parse_from_bytes(&encoded(&sent)).expect("it is valid")), encoded(&plain));
+    let (mut world, mut other) = (World::new(), World::new());
+    world.run_command(sent);
+    other.run_command(plain);
+    assert!(world.rows == other.rows);
 }

@@ -24,17 +24,17 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1araftgrid/_proto/auth.proto\x12\x0braftgrid.v1\"\xce\x01\n\x0e\x43\x61llerIdentity\x12\x11\n\tprincipal\x18\x01 \x01(\t\x12%\n\x04role\x18\x02 \x01(\x0e\x32\x17.raftgrid.v1.AccessRole\x12%\n\x05proof\x18\x03 \x01(\x0e\x32\x16.raftgrid.v1.ProofKind\x12\x10\n\x08token_id\x18\x04 \x01(\t\x12\x12\n\nexpires_ms\x18\x05 \x01(\x04\x12\x0f\n\x07node_id\x18\x06 \x01(\t\x12\x0f\n\x07task_id\x18\x07 \x01(\t\x12\x13\n\x0blease_epoch\x18\x08 \x01(\x04\"\xb7\x01\n\tTokenInfo\x12\x10\n\x08token_id\x18\x01 \x01(\t\x12\x11\n\tprincipal\x18\x02 \x01(\t\x12%\n\x04role\x18\x03 \x01(\x0e\x32\x17.raftgrid.v1.AccessRole\x12\x0f\n\x07node_id\x18\x04 \x01(\t\x12\x12\n\ncreated_by\x18\x05 \x01(\t\x12\x12\n\ncreated_ms\x18\x06 \x01(\x04\x12\x12\n\nexpires_ms\x18\x07 \x01(\x04\x12\x11\n\tuses_left\x18\x08 \x01(\r\"\x0f\n\rWhoamiRequest\"?\n\x0eWhoamiResponse\x12-\n\x08identity\x18\x01 \x01(\x0b\x32\x1b.raftgrid.v1.CallerIdentity\"\x96\x01\n\x12\x43reateTokenRequest\x12\x14\n\x0ctoken_sha256\x18\x01 \x01(\x0c\x12\x11\n\tprincipal\x18\x02 \x01(\t\x12%\n\x04role\x18\x03 \x01(\x0e\x32\x17.raftgrid.v1.AccessRole\x12\x0e\n\x06ttl_ms\x18\x04 \x01(\x04\x12\x0c\n\x04uses\x18\x05 \x01(\r\x12\x12\n\nrequest_id\x18\x06 \x01(\t\"<\n\x13\x43reateTokenResponse\x12%\n\x05token\x18\x01 \x01(\x0b\x32\x16.raftgrid.v1.TokenInfo\"\'\n\x11ListTokensRequest\x12\x12\n\npage_token\x18\x01 \x01(\x0c\"U\n\x12ListTokensResponse\x12&\n\x06tokens\x18\x01 \x03(\x0b\x32\x16.raftgrid.v1.TokenInfo\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\x0c\":\n\x12RevokeTokenRequest\x12\x10\n\x08token_id\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t\"\x15\n\x13RevokeTokenResponse\"H\n\x0bJoinRequest\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x14\n\x0ctoken_sha256\x18\x02 \x01(\x0c\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"5\n\x0cJoinResponse\x12%\n\x05token\x18\x01 \x01(\x0b\x32\x16.raftgrid.v1.TokenInfo\"O\n\x0eGroupResources\x12\x12\n\nopen_tasks\x18\x01 \x01(\x04\x12\x11\n\tkey_bytes\x18\x02 \x01(\x04\x12\x16\n\x0e\x61rtifact_bytes\x18\x03 \x01(\x04\"r\n\tGroupInfo\x12\r\n\x05group\x18\x01 \x01(\t\x12*\n\x05quota\x18\x02 \x01(\x0b\x32\x1b.raftgrid.v1.GroupResources\x12*\n\x05usage\x18\x03 \x01(\x0b\x32\x1b.raftgrid.v1.GroupResources\"L\n\x0fSetQuotaRequest\x12\r\n\x05group\x18\x01 \x01(\t\x12*\n\x05quota\x18\x02 \x01(\x0b\x32\x1b.raftgrid.v1.GroupResources\"9\n\x10SetQuotaResponse\x12%\n\x05group\x18\x01 \x01(\x0b\x32\x16.raftgrid.v1.GroupInfo\"\x13\n\x11ListGroupsRequest\"<\n\x12ListGroupsResponse\x12&\n\x06groups\x18\x01 \x03(\x0b\x32\x16.raftgrid.v1.GroupInfo*\x9f\x01\n\nAccessRole\x12\x14\n\x10ROLE_UNSPECIFIED\x10\x00\x12\x0f\n\x0bROLE_READER\x10\x01\x12\x12\n\x0eROLE_SUBMITTER\x10\x02\x12\x11\n\rROLE_OPERATOR\x10\x03\x12\x0e\n\nROLE_ADMIN\x10\x04\x12\x0f\n\x0bROLE_WORKER\x10\x05\x12\r\n\tROLE_TASK\x10\x06\x12\x13\n\x0fROLE_INVITATION\x10\x07*g\n\tProofKind\x12\x0e\n\nPROOF_NONE\x10\x00\x12\x14\n\x10PROOF_LOCAL_USER\x10\x01\x12\x14\n\x10PROOF_HOST_TOKEN\x10\x02\x12\x0f\n\x0bPROOF_TOKEN\x10\x03\x12\r\n\tPROOF_JWT\x10\x04\x32\x98\x04\n\x0b\x41uthService\x12\x41\n\x06Whoami\x12\x1a.raftgrid.v1.WhoamiRequest\x1a\x1b.raftgrid.v1.WhoamiResponse\x12P\n\x0b\x43reateToken\x12\x1f.raftgrid.v1.CreateTokenRequest\x1a .raftgrid.v1.CreateTokenResponse\x12M\n\nListTokens\x12\x1e.raftgrid.v1.ListTokensRequest\x1a\x1f.raftgrid.v1.ListTokensResponse\x12P\n\x0bRevokeToken\x12\x1f.raftgrid.v1.RevokeTokenRequest\x1a .raftgrid.v1.RevokeTokenResponse\x12;\n\x04Join\x12\x18.raftgrid.v1.JoinRequest\x1a\x19.raftgrid.v1.JoinResponse\x12G\n\x08SetQuota\x12\x1c.raftgrid.v1.SetQuotaRequest\x1a\x1d.raftgrid.v1.SetQuotaResponse\x12M\n\nListGroups\x12\x1e.raftgrid.v1.ListGroupsRequest\x1a\x1f.raftgrid.v1.ListGroupsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1araftgrid/_proto/auth.proto\x12\x0braftgrid.v1\"\xce\x01\n\x0e\x43\x61llerIdentity\x12\x11\n\tprincipal\x18\x01 \x01(\t\x12%\n\x04role\x18\x02 \x01(\x0e\x32\x17.raftgrid.v1.AccessRole\x12%\n\x05proof\x18\x03 \x01(\x0e\x32\x16.raftgrid.v1.ProofKind\x12\x10\n\x08token_id\x18\x04 \x01(\t\x12\x12\n\nexpires_ms\x18\x05 \x01(\x04\x12\x0f\n\x07node_id\x18\x06 \x01(\t\x12\x0f\n\x07task_id\x18\x07 \x01(\t\x12\x13\n\x0blease_epoch\x18\x08 \x01(\x04\"\xb7\x01\n\tTokenInfo\x12\x10\n\x08token_id\x18\x01 \x01(\t\x12\x11\n\tprincipal\x18\x02 \x01(\t\x12%\n\x04role\x18\x03 \x01(\x0e\x32\x17.raftgrid.v1.AccessRole\x12\x0f\n\x07node_id\x18\x04 \x01(\t\x12\x12\n\ncreated_by\x18\x05 \x01(\t\x12\x12\n\ncreated_ms\x18\x06 \x01(\x04\x12\x12\n\nexpires_ms\x18\x07 \x01(\x04\x12\x11\n\tuses_left\x18\x08 \x01(\r\"\x0f\n\rWhoamiRequest\"?\n\x0eWhoamiResponse\x12-\n\x08identity\x18\x01 \x01(\x0b\x32\x1b.raftgrid.v1.CallerIdentity\"\x96\x01\n\x12\x43reateTokenRequest\x12\x14\n\x0ctoken_sha256\x18\x01 \x01(\x0c\x12\x11\n\tprincipal\x18\x02 \x01(\t\x12%\n\x04role\x18\x03 \x01(\x0e\x32\x17.raftgrid.v1.AccessRole\x12\x0e\n\x06ttl_ms\x18\x04 \x01(\x04\x12\x0c\n\x04uses\x18\x05 \x01(\r\x12\x12\n\nrequest_id\x18\x06 \x01(\t\"<\n\x13\x43reateTokenResponse\x12%\n\x05token\x18\x01 \x01(\x0b\x32\x16.raftgrid.v1.TokenInfo\"\'\n\x11ListTokensRequest\x12\x12\n\npage_token\x18\x01 \x01(\x0c\"U\n\x12ListTokensResponse\x12&\n\x06tokens\x18\x01 \x03(\x0b\x32\x16.raftgrid.v1.TokenInfo\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\x0c\":\n\x12RevokeTokenRequest\x12\x10\n\x08token_id\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t\"\x15\n\x13RevokeTokenResponse\"H\n\x0bJoinRequest\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x14\n\x0ctoken_sha256\x18\x02 \x01(\x0c\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"5\n\x0cJoinResponse\x12%\n\x05token\x18\x01 \x01(\x0b\x32\x16.raftgrid.v1.TokenInfo\"\x9c\x01\n\x0eGroupResources\x12\x12\n\nopen_tasks\x18\x01 \x01(\x04\x12\x11\n\tkey_bytes\x18\x02 \x01(\x04\x12\x16\n\x0e\x61rtifact_bytes\x18\x03 \x01(\x04\x12\x12\n\nspec_bytes\x18\x04 \x01(\x04\x12\x14\n\x0crecord_bytes\x18\x05 \x01(\x04\x12\x11\n\tschedules\x18\x06 \x01(\x04\x12\x0e\n\x06leases\x18\x07 \x01(\x04\"\x9f\x01\n\tGroupInfo\x12\r\n\x05group\x18\x01 \x01(\t\x12*\n\x05quota\x18\x02 \x01(\x0b\x32\x1b.raftgrid.v1.GroupResources\x12*\n\x05usage\x18\x03 \x01(\x0b\x32\x1b.raftgrid.v1.GroupResources\x12+\n\x06limits\x18\x04 \x01(\x0b\x32\x1b.raftgrid.v1.GroupResources\"L\n\x0fSetQuotaRequest\x12\r\n\x05group\x18\x01 \x01(\t\x12*\n\x05quota\x18\x02 \x01(\x0b\x32\x1b.raftgrid.v1.GroupResources\"9\n\x10SetQuotaResponse\x12%\n\x05group\x18\x01 \x01(\x0b\x32\x16.raftgrid.v1.GroupInfo\"\x13\n\x11ListGroupsRequest\"<\n\x12ListGroupsResponse\x12&\n\x06groups\x18\x01 \x03(\x0b\x32\x16.raftgrid.v1.GroupInfo*\x9f\x01\n\nAccessRole\x12\x14\n\x10ROLE_UNSPECIFIED\x10\x00\x12\x0f\n\x0bROLE_READER\x10\x01\x12\x12\n\x0eROLE_SUBMITTER\x10\x02\x12\x11\n\rROLE_OPERATOR\x10\x03\x12\x0e\n\nROLE_ADMIN\x10\x04\x12\x0f\n\x0bROLE_WORKER\x10\x05\x12\r\n\tROLE_TASK\x10\x06\x12\x13\n\x0fROLE_INVITATION\x10\x07*g\n\tProofKind\x12\x0e\n\nPROOF_NONE\x10\x00\x12\x14\n\x10PROOF_LOCAL_USER\x10\x01\x12\x14\n\x10PROOF_HOST_TOKEN\x10\x02\x12\x0f\n\x0bPROOF_TOKEN\x10\x03\x12\r\n\tPROOF_JWT\x10\x04\x32\x98\x04\n\x0b\x41uthService\x12\x41\n\x06Whoami\x12\x1a.raftgrid.v1.WhoamiRequest\x1a\x1b.raftgrid.v1.WhoamiResponse\x12P\n\x0b\x43reateToken\x12\x1f.raftgrid.v1.CreateTokenRequest\x1a .raftgrid.v1.CreateTokenResponse\x12M\n\nListTokens\x12\x1e.raftgrid.v1.ListTokensRequest\x1a\x1f.raftgrid.v1.ListTokensResponse\x12P\n\x0bRevokeToken\x12\x1f.raftgrid.v1.RevokeTokenRequest\x1a .raftgrid.v1.RevokeTokenResponse\x12;\n\x04Join\x12\x18.raftgrid.v1.JoinRequest\x1a\x19.raftgrid.v1.JoinResponse\x12G\n\x08SetQuota\x12\x1c.raftgrid.v1.SetQuotaRequest\x1a\x1d.raftgrid.v1.SetQuotaResponse\x12M\n\nListGroups\x12\x1e.raftgrid.v1.ListGroupsRequest\x1a\x1f.raftgrid.v1.ListGroupsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'raftgrid._proto.auth_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_ACCESSROLE']._serialized_start=1493
-  _globals['_ACCESSROLE']._serialized_end=1652
-  _globals['_PROOFKIND']._serialized_start=1654
-  _globals['_PROOFKIND']._serialized_end=1757
+  _globals['_ACCESSROLE']._serialized_start=1617
+  _globals['_ACCESSROLE']._serialized_end=1776
+  _globals['_PROOFKIND']._serialized_start=1778
+  _globals['_PROOFKIND']._serialized_end=1881
   _globals['_CALLERIDENTITY']._serialized_start=44
   _globals['_CALLERIDENTITY']._serialized_end=250
   _globals['_TOKENINFO']._serialized_start=253
@@ -59,18 +59,18 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_JOINREQUEST']._serialized_end=1018
   _globals['_JOINRESPONSE']._serialized_start=1020
   _globals['_JOINRESPONSE']._serialized_end=1073
-  _globals['_GROUPRESOURCES']._serialized_start=1075
-  _globals['_GROUPRESOURCES']._serialized_end=1154
-  _globals['_GROUPINFO']._serialized_start=1156
-  _globals['_GROUPINFO']._serialized_end=1270
-  _globals['_SETQUOTAREQUEST']._serialized_start=1272
-  _globals['_SETQUOTAREQUEST']._serialized_end=1348
-  _globals['_SETQUOTARESPONSE']._serialized_start=1350
-  _globals['_SETQUOTARESPONSE']._serialized_end=1407
-  _globals['_LISTGROUPSREQUEST']._serialized_start=1409
-  _globals['_LISTGROUPSREQUEST']._serialized_end=1428
-  _globals['_LISTGROUPSRESPONSE']._serialized_start=1430
-  _globals['_LISTGROUPSRESPONSE']._serialized_end=1490
-  _globals['_AUTHSERVICE']._serialized_start=1760
-  _globals['_AUTHSERVICE']._serialized_end=2296
+  _globals['_GROUPRESOURCES']._serialized_start=1076
+  _globals['_GROUPRESOURCES']._serialized_end=1232
+  _globals['_GROUPINFO']._serialized_start=1235
+  _globals['_GROUPINFO']._serialized_end=1394
+  _globals['_SETQUOTAREQUEST']._serialized_start=1396
+  _globals['_SETQUOTAREQUEST']._serialized_end=1472
+  _globals['_SETQUOTARESPONSE']._serialized_start=1474
+  _globals['_SETQUOTARESPONSE']._serialized_end=1531
+  _globals['_LISTGROUPSREQUEST']._serialized_start=1533
+  _globals['_LISTGROUPSREQUEST']._serialized_end=1552
+  _globals['_LISTGROUPSRESPONSE']._serialized_start=1554
+  _globals['_LISTGROUPSRESPONSE']._serialized_end=1614
+  _globals['_AUTHSERVICE']._serialized_start=1884
+  _globals['_AUTHSERVICE']._serialized_end=2420
 # @@protoc_insertion_point(module_scope)

@@ -154,24 +154,34 @@ class JoinResponse(_message.Message):
     def __init__(self, token: _Optional[_Union[TokenInfo, _Mapping]] = ...) -> None: ...
 
 class GroupResources(_message.Message):
-    __slots__ = ("open_tasks", "key_bytes", "artifact_bytes")
+    __slots__ = ("open_tasks", "key_bytes", "artifact_bytes", "spec_bytes", "record_bytes", "schedules", "leases")
     OPEN_TASKS_FIELD_NUMBER: _ClassVar[int]
     KEY_BYTES_FIELD_NUMBER: _ClassVar[int]
     ARTIFACT_BYTES_FIELD_NUMBER: _ClassVar[int]
+    SPEC_BYTES_FIELD_NUMBER: _ClassVar[int]
+    RECORD_BYTES_FIELD_NUMBER: _ClassVar[int]
+    SCHEDULES_FIELD_NUMBER: _ClassVar[int]
+    LEASES_FIELD_NUMBER: _ClassVar[int]
     open_tasks: int
     key_bytes: int
     artifact_bytes: int
-    def __init__(self, open_tasks: _Optional[int] = ..., key_bytes: _Optional[int] = ..., artifact_bytes: _Optional[int] = ...) -> None: ...
+    spec_bytes: int
+    record_bytes: int
+    schedules: int
+    leases: int
+    def __init__(self, open_tasks: _Optional[int] = ..., key_bytes: _Optional[int] = ..., artifact_bytes: _Optional[int] = ..., spec_bytes: _Optional[int] = ..., record_bytes: _Optional[int] = ..., schedules: _Optional[int] = ..., leases: _Optional[int] = ...) -> None: ...
 
 class GroupInfo(_message.Message):
-    __slots__ = ("group", "quota", "usage")
+    __slots__ = ("group", "quota", "usage", "limits")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     QUOTA_FIELD_NUMBER: _ClassVar[int]
     USAGE_FIELD_NUMBER: _ClassVar[int]
+    LIMITS_FIELD_NUMBER: _ClassVar[int]
     group: str
     quota: GroupResources
     usage: GroupResources
-    def __init__(self, group: _Optional[str] = ..., quota: _Optional[_Union[GroupResources, _Mapping]] = ..., usage: _Optional[_Union[GroupResources, _Mapping]] = ...) -> None: ...
+    limits: GroupResources
+    def __init__(self, group: _Optional[str] = ..., quota: _Optional[_Union[GroupResources, _Mapping]] = ..., usage: _Optional[_Union[GroupResources, _Mapping]] = ..., limits: _Optional[_Union[GroupResources, _Mapping]] = ...) -> None: ...
 
 class SetQuotaRequest(_message.Message):
     __slots__ = ("group", "quota")
