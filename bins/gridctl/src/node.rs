@@ -196,6 +196,7 @@ fn node_json(node: &NodeMessage) -> Value {
         "maintenance_until_ms": node.get_maintenance_until_ms(),
         "version": node.get_version(),
         "task_types": node.get_task_types().to_vec(),
+        "groups": node.get_groups().to_vec(),
         "unable": node.get_unable().to_vec(),
         "problem": node.get_problem(),
         "gpus": node.get_gpus().iter().map(|gpu| json!({"model": gpu.get_model(), "memory_bytes": gpu.get_memory_bytes()})).collect::<Vec<_>>(),

@@ -9,24 +9,25 @@ use raftgrid_proto::v1::{Consistency, JobSpec, Task, TaskSpec};
 use raftgrid_rpc::status::status;
 
 use crate::calls::read;
-use crate::context::Core;
+use crate::context::{Context, Core};
 use crate::failure::{Answer, Failure};
 
 /// Nodes that the message names.
 const NAMED_MAX: usize = 3;
 
-pub(crate) async fn task(core: &Arc<Core>, task_type: &str, spec: &TaskSpec) -> Answer<()> {
-    require(core, task_type, spec, 1).await
+pub(crate) async fn task(core: &Arc<Core>, context: &Context, task_type: &str, spec: &TaskSpec) -> Answer<()> {
+    require(core, context, task_type, spec, 1).await
 }
 
 /// Checks the tasks of a job; for a gang, all its members at once.
-pub(crate) async fn job(core: &Arc<Core>, spec: &JobSpec) -> Answer<()> {
+pub(crate) async fn job(core: &Arc<Core>, context: &Context, spec: &JobSpec) -> Answer<()> {
     let members = u64::from(spec.get_gang().min_members.max(1));
-    require(core, spec.get_field_type(), spec.get_task(), members).await
+    require(core, context, spec.get_field_type(), spec.get_task(), members).await
 }
 
-async fn require(core: &Arc<Core>, task_type: &str, spec: &TaskSpec, members: u64) -> Answer<()> {
+async fn require(core: &Arc<Core>, context: &Context, task_type: &str, spec: &TaskSpec, members: u64) -> Answer<()> {
     let mut task = Task { task_type: task_type.to_owned(), ..Task::default() };
+    task.principal.clone_from(&context.caller.principal);
     task.set_spec(spec.clone());
     let view = read(core, Consistency::LINEARIZABLE).await?;
     let Some(reasons) = views::why_unrunnable(&*view.rows, &task, members)? else { return Ok(()) };

@@ -31,7 +31,7 @@ async fn submit(core: Arc<Core>, context: Context, mut request: SubmitJobRequest
     validate::optional_name("request_id", request.get_request_id())?;
     inputs::check_job(&core, request.get_spec()).await?;
     if request.get_fail_fast() {
-        fail_fast::job(&core, request.get_spec()).await?;
+        fail_fast::job(&core, &context, request.get_spec()).await?;
     }
     let request_id = request.take_request_id();
     let name = request.get_spec().get_name().to_owned();

@@ -131,7 +131,7 @@ enum Prepared {
 async fn prepare(core: &Arc<Core>, context: &Context, call: SessionCall) -> Answer<Prepared> {
     let (request_id, kind, to_response): (String, Command_oneof_kind, ToResponse) = match call.call {
         Some(SessionCall_oneof_call::submit(request)) => {
-            let (request_id, kind) = task::submit_command(core, request).await?;
+            let (request_id, kind) = task::submit_command(core, context, request).await?;
             (request_id, kind, |reply| Response::submit(task::submit_response(reply)))
         }
         Some(SessionCall_oneof_call::start(request)) => {

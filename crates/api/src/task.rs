@@ -33,7 +33,7 @@ async fn submit(core: Arc<Core>, context: Context, mut request: SubmitTaskReques
     if context.legacy {
         adapt_legacy(request.mut_spec());
     }
-    let (request_id, kind) = submit_command(&core, request).await?;
+    let (request_id, kind) = submit_command(&core, &context, request).await?;
     Ok(submit_response(&propose(&core, &context, &request_id, kind).await?))
 }
 
@@ -47,6 +47,7 @@ fn adapt_legacy(spec: &mut TaskSpec) {
 /// Returns the request id and the command of a submission.
 pub(crate) async fn submit_command(
     core: &Arc<Core>,
+    context: &Context,
     mut request: SubmitTaskRequest,
 ) -> Answer<(String, Command_oneof_kind)> {
     validate::name("task_type", request.get_task_type())?;
@@ -59,7 +60,7 @@ pub(crate) async fn submit_command(
     }
     inputs::check_task(core, &request).await?;
     if request.get_fail_fast() {
-        fail_fast::task(core, request.get_task_type(), request.get_spec()).await?;
+        fail_fast::task(core, context, request.get_task_type(), request.get_spec()).await?;
     }
     // If the client sends no request id, a retry can't be distinguished from a second task.
     let request_id = request.take_request_id();

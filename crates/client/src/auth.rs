@@ -29,9 +29,11 @@ impl Client {
         self.register(certificate.0.to_vec(), request)
     }
 
-    /// Creates an invitation with which `uses` workers can join.
-    pub fn invite(&self, uses: u32, ttl_ms: u64) -> Result<(Token, TokenInfo), ClientError> {
-        let request = CreateTokenRequest { role: AccessRole::ROLE_INVITATION, ttl_ms, uses, ..Default::default() };
+    /// Creates an invitation with which `uses` workers can join. They run only the tasks of `groups`,
+    /// or all tasks if it is empty.
+    pub fn invite(&self, uses: u32, ttl_ms: u64, groups: &[String]) -> Result<(Token, TokenInfo), ClientError> {
+        let (role, groups) = (AccessRole::ROLE_INVITATION, groups.to_vec().into());
+        let request = CreateTokenRequest { role, ttl_ms, uses, groups, ..Default::default() };
         self.create_token(TokenKind::Invitation, request)
     }
 

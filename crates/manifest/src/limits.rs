@@ -251,6 +251,8 @@ pub const EXPLAINED_NODES_MAX: usize = 100;
 pub const TOKENS_MAX: usize = 10_000;
 /// Workers that can join with one invitation.
 pub const INVITATION_USES_MAX: u32 = 16_384;
+/// Groups that a node can be bound to.
+pub const NODE_GROUPS_MAX: usize = 64;
 /// How long a node that has joined keeps its name without a heartbeat.
 pub const JOIN_GRACE_MS: u64 = 60_000;
 /// Groups in a list.

@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 use std::fmt;
 
+use raftgrid_proto::groups::group_of;
 use raftgrid_proto::task_types::{TASK_TYPES, TRAIN};
 use raftgrid_proto::v1::{Eligibility, Node, NodeRow, NodeStatus, Resources, Task};
 
@@ -17,6 +18,8 @@ pub enum Unfit {
     Status(NodeStatus),
     /// The node is cordoned or drained.
     Eligibility(Eligibility),
+    /// The node is bound to other groups than this one, which is the task's.
+    Group(String),
     /// The node doesn't satisfy a constraint of the task.
     Constraint {
         /// The attribute, such as `region` or the key of a label.
@@ -54,6 +57,7 @@ impl fmt::Display for Unfit {
                 write!(f, "{key} is {found}, wanted {wanted}")
             }
             Self::Constraint { key, wanted, .. } => write!(f, "has no {key}, wanted {wanted}"),
+            Self::Group(group) => write!(f, "runs no tasks of group {group}"),
             Self::Unable(task_type) => write!(f, "cannot run tasks of type {task_type}; see its log"),
             Self::TaskType(task_type) => write!(f, "runs no tasks of type {task_type}"),
             Self::Capacity { resource, wanted, free } => write!(f, "{resource}: {free} free, wanted {wanted}"),
@@ -76,7 +80,7 @@ pub fn is_unresponsive(row: &NodeRow) -> bool {
     row.get_node().status == NodeStatus::UNHEALTHY && row.get_node().problem.is_empty()
 }
 
-/// Checks the node's status, its eligibility and the task's constraints, but not the free
+/// Checks the node's status, its eligibility, its groups and the task's constraints, but not the free
 /// resources.
 pub fn eligible(task: &Task, node: &Node) -> Result<(), Unfit> {
     match node.status {
@@ -90,8 +94,12 @@ pub fn eligible(task: &Task, node: &Node) -> Result<(), Unfit> {
     check_constraints(task, node)
 }
 
-/// Checks the constraints of the task.
+/// Checks the group and the constraints of the task.
 fn check_constraints(task: &Task, node: &Node) -> Result<(), Unfit> {
+    let group = group_of(&task.principal);
+    if !node.groups.is_empty() && !node.groups.iter().any(|admitted| admitted == group) {
+        return Err(Unfit::Group(group.to_owned()));
+    }
     for constraint in task.get_spec().get_constraints() {
         check_constraint(node, constraint).map_err(|found| Unfit::Constraint {
             key: constraint.key.clone(),

@@ -39,7 +39,7 @@ impl Site {
 
     /// Writes `join.json` with an invitation for one worker.
     fn invite(&self) {
-        let (token, _) = self.admin.invite(1, HOUR_MS).expect("an admin may");
+        let (token, _) = self.admin.invite(1, HOUR_MS, &[]).expect("an admin may");
         let file = AccessFile { endpoints: self.cluster.endpoints(), token: Some(token), ..AccessFile::default() };
         fs::write(self.path("join.json"), file.to_json()).expect("writable");
     }

@@ -195,7 +195,7 @@ fn a_worker_with_tls_joins_although_the_endpoints_of_its_invitation_are_gone() {
     cluster.start_replica(0);
     let admin = wait_for("the admin's file", || AccessFile::read(&cluster.data_dir(0).join("admin.json")).ok());
     let admin = raftgrid_client::Client::new(admin.client_config().expect("it has its token")).expect("valid");
-    let (token, _) = wait_for("an invitation", || admin.invite(1, 3_600_000).ok());
+    let (token, _) = wait_for("an invitation", || admin.invite(1, 3_600_000, &[]).ok());
     let file = AccessFile { endpoints: vec![free_address()], trust, token: Some(token), ..AccessFile::default() };
     fs::write(cluster.dir.path().join("join.json"), file.to_json()).expect("writable");
 

@@ -56,6 +56,9 @@ pub(crate) struct Invite {
     /// How many workers can join with it
     #[structopt(long, default_value = "1", value_name = "N")]
     uses: u32,
+    /// Let its workers run only the tasks of this group; can be repeated
+    #[structopt(long, number_of_values = 1, value_name = "GROUP")]
+    group: Vec<String>,
     /// Time until the invitation expires
     #[structopt(long, default_value = "24h", value_name = "TIME", parse(try_from_str = duration::parse_ms))]
     ttl: u64,
@@ -132,7 +135,7 @@ fn read_fingerprint(path: &Path) -> Result<Fingerprint> {
 }
 
 pub(crate) fn invite(context: &Context, args: &Invite) -> Result<()> {
-    let token = issue(context, &args.destination, |client| Ok(client.invite(args.uses, args.ttl)?))?;
+    let token = issue(context, &args.destination, |client| Ok(client.invite(args.uses, args.ttl, &args.group)?))?;
     context.output.note(format_args!(
         "invitation {} admits {} {} and expires {}; use it with: workerd --join {}",
         token.token_id,

@@ -97,7 +97,7 @@ pub(super) fn token_json(token: &TokenInfo) -> Value {
     json!({
         "token_id": token.token_id, "role": role_name(token.role), "principal": token.principal,
         "node": token.node_id, "uses_left": token.uses_left, "expires_ms": token.expires_ms,
-        "created_ms": token.created_ms, "created_by": token.created_by,
+        "created_ms": token.created_ms, "created_by": token.created_by, "groups": token.groups.to_vec(),
     })
 }
 

@@ -436,6 +436,7 @@ fn same_node(a: &Node, b: &Node) -> bool {
         && a.unable == b.unable
         && a.task_types == b.task_types
         && a.legacy == b.legacy
+        && a.groups == b.groups
         && a.arch == b.arch
         && a.os == b.os
         && a.gpus == b.gpus

@@ -103,6 +103,12 @@ pub(crate) fn register(machine: &mut Machine<'_>, command: &RegisterNode) -> Han
     }
     let mut node = merge_report(machine, reported, known.as_ref());
     node.legacy = command.boot_nonce == 0;
+    node.groups = match (&known, read::token_of_node(&machine.rows, &reported.node_id)?) {
+        (_, Some(mut token)) => token.take_token().groups,
+        // A revocation must not open the node to all groups.
+        (Some(row), None) => row.get_node().groups.clone(),
+        (None, None) => Default::default(),
+    };
     if !same {
         node.incarnation = machine.position.get();
     } else if over_capacity(&node).is_some() {
@@ -120,6 +126,19 @@ pub(crate) fn register(machine: &mut Machine<'_>, command: &RegisterNode) -> Han
     let incarnation = row.get_node().incarnation;
     let reply = if same { machine.existing(incarnation) } else { machine.ok() };
     Ok(CommandReply { id: reported.node_id.clone(), number: incarnation, ..reply })
+}
+
+/// Gives a registered node the groups of its new token. If they differ, its leases end: the holder of
+/// that token must not act in the tasks of the old one.
+pub(crate) fn bind(machine: &mut Machine<'_>, node_id: &str, groups: &[String]) -> Result<(), Fault> {
+    if read::node(&machine.rows, node_id)?.is_none_or(|row| row.get_node().get_groups() == groups) {
+        return Ok(());
+    }
+    end_leases(machine, node_id, "the node was bound to other groups")?;
+    let mut row = lookup::node(machine, node_id)?;
+    row.mut_node().groups = groups.to_vec().into();
+    NodeTable::put(machine, &row);
+    Ok(())
 }
 
 fn end_leases(machine: &mut Machine<'_>, node_id: &str, reason: &str) -> Result<(), Fault> {

@@ -1,14 +1,15 @@
 //! CreateToken, RevokeToken and JoinNode, and the check of the token that a command was sent with.
 
 use raftgrid_base::{hex, mutant};
-use raftgrid_proto::groups::check_principal;
+use raftgrid_proto::groups::{check_group, check_principal};
 use raftgrid_proto::v1::{
     AccessRole, CommandProof, CommandReply, CreateTokenRequest, JoinRequest, NodeStatus, Outcome, RevokeToken,
     TokenInfo, TokenRow,
 };
 
+use crate::commands::nodes;
 use crate::error::{Fault, Handled};
-use crate::limits::{INVITATION_USES_MAX, JOIN_GRACE_MS, TOKENS_MAX};
+use crate::limits::{INVITATION_USES_MAX, JOIN_GRACE_MS, NODE_GROUPS_MAX, TOKENS_MAX};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, not_found, precondition, refuse, stale_lease};
@@ -41,6 +42,7 @@ pub(crate) fn create(machine: &mut Machine<'_>, request: &CreateTokenRequest) ->
         created_ms: machine.now_ms(),
         expires_ms: if request.ttl_ms == 0 { 0 } else { machine.now_ms().saturating_add(request.ttl_ms) },
         uses_left: request.uses,
+        groups: request.groups.clone(),
         ..TokenInfo::default()
     };
     if let Some(reply) = find_repeated(machine, &token, &request.token_sha256)? {
@@ -60,9 +62,15 @@ fn check_request(request: &CreateTokenRequest) -> Result<(), Fault> {
         ROLE_INVITATION if !(1..=INVITATION_USES_MAX).contains(&request.uses) => {
             Err(invalid("uses", format!("must be 1 to {INVITATION_USES_MAX}")))
         }
-        ROLE_INVITATION => Ok(()),
+        ROLE_INVITATION if request.groups.len() > NODE_GROUPS_MAX => {
+            Err(invalid("groups", format!("must be at most {NODE_GROUPS_MAX}, is {}", request.groups.len())))
+        }
+        ROLE_INVITATION => {
+            request.groups.iter().try_for_each(|it| check_group(it).map_err(|why| invalid("groups", why)))
+        }
         ROLE_UNSPECIFIED | ROLE_WORKER | ROLE_TASK => Err(invalid("role", "must be that of a user or an invitation")),
         _ if request.uses != 0 => Err(invalid("uses", "only an invitation has uses")),
+        _ if !request.groups.is_empty() => Err(invalid("groups", "only an invitation has groups")),
         ROLE_READER | ROLE_SUBMITTER | ROLE_OPERATOR | ROLE_ADMIN => {
             check_principal(&request.principal).map_err(|why| invalid("principal", why))
         }
@@ -102,6 +110,7 @@ pub(crate) fn join(machine: &mut Machine<'_>, request: &JoinRequest) -> Handled 
         token_id: id_of(&request.token_sha256)?,
         role: AccessRole::ROLE_WORKER,
         node_id: request.node_id.clone(),
+        groups: invitation.as_ref().map(|row| row.get_token().groups.clone()).unwrap_or_default(),
         created_by: if invitation.is_some() { machine.token_id } else { machine.principal }.to_owned(),
         created_ms: machine.now_ms(),
         ..TokenInfo::default()
@@ -119,6 +128,7 @@ pub(crate) fn join(machine: &mut Machine<'_>, request: &JoinRequest) -> Handled 
         check_name_is_free(machine, old.get_token())?;
         remove(machine, old.get_token());
     }
+    nodes::bind(machine, &request.node_id, &token.groups)?;
     machine.put_bytes(Table::TokenByNode, request.node_id.as_bytes().to_vec(), token.token_id.as_bytes().to_vec());
     Ok(add(machine, token, &request.token_sha256))
 }
@@ -142,7 +152,8 @@ fn find_repeated(machine: &Machine<'_>, token: &TokenInfo, sha256: &[u8]) -> Res
     let Some(row) = read::token(&machine.rows, &token.token_id)? else { return Ok(None) };
     let old = row.get_token();
     if row.sha256 != sha256
-        || (&old.principal, old.role, &old.node_id) != (&token.principal, token.role, &token.node_id)
+        || (&old.principal, old.role, &old.node_id, &old.groups)
+            != (&token.principal, token.role, &token.node_id, &token.groups)
     {
         return Err(refuse(Outcome::ALREADY_EXISTS, format!("token {} belongs to another identity", token.token_id)));
     }

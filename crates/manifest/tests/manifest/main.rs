@@ -3,6 +3,7 @@
 mod arrays;
 mod artifact_versions;
 mod artifacts;
+mod bound_nodes;
 mod budgets;
 mod coded_artifacts;
 mod common;

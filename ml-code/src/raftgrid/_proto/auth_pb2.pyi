@@ -60,7 +60,7 @@ class CallerIdentity(_message.Message):
     def __init__(self, principal: _Optional[str] = ..., role: _Optional[_Union[AccessRole, str]] = ..., proof: _Optional[_Union[ProofKind, str]] = ..., token_id: _Optional[str] = ..., expires_ms: _Optional[int] = ..., node_id: _Optional[str] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ...) -> None: ...
 
 class TokenInfo(_message.Message):
-    __slots__ = ("token_id", "principal", "role", "node_id", "created_by", "created_ms", "expires_ms", "uses_left")
+    __slots__ = ("token_id", "principal", "role", "node_id", "created_by", "created_ms", "expires_ms", "uses_left", "groups")
     TOKEN_ID_FIELD_NUMBER: _ClassVar[int]
     PRINCIPAL_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
@@ -69,6 +69,7 @@ class TokenInfo(_message.Message):
     CREATED_MS_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
     USES_LEFT_FIELD_NUMBER: _ClassVar[int]
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
     token_id: str
     principal: str
     role: AccessRole
@@ -77,7 +78,8 @@ class TokenInfo(_message.Message):
     created_ms: int
     expires_ms: int
     uses_left: int
-    def __init__(self, token_id: _Optional[str] = ..., principal: _Optional[str] = ..., role: _Optional[_Union[AccessRole, str]] = ..., node_id: _Optional[str] = ..., created_by: _Optional[str] = ..., created_ms: _Optional[int] = ..., expires_ms: _Optional[int] = ..., uses_left: _Optional[int] = ...) -> None: ...
+    groups: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, token_id: _Optional[str] = ..., principal: _Optional[str] = ..., role: _Optional[_Union[AccessRole, str]] = ..., node_id: _Optional[str] = ..., created_by: _Optional[str] = ..., created_ms: _Optional[int] = ..., expires_ms: _Optional[int] = ..., uses_left: _Optional[int] = ..., groups: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class WhoamiRequest(_message.Message):
     __slots__ = ()
@@ -90,20 +92,22 @@ class WhoamiResponse(_message.Message):
     def __init__(self, identity: _Optional[_Union[CallerIdentity, _Mapping]] = ...) -> None: ...
 
 class CreateTokenRequest(_message.Message):
-    __slots__ = ("token_sha256", "principal", "role", "ttl_ms", "uses", "request_id")
+    __slots__ = ("token_sha256", "principal", "role", "ttl_ms", "uses", "request_id", "groups")
     TOKEN_SHA256_FIELD_NUMBER: _ClassVar[int]
     PRINCIPAL_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     USES_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
     token_sha256: bytes
     principal: str
     role: AccessRole
     ttl_ms: int
     uses: int
     request_id: str
-    def __init__(self, token_sha256: _Optional[bytes] = ..., principal: _Optional[str] = ..., role: _Optional[_Union[AccessRole, str]] = ..., ttl_ms: _Optional[int] = ..., uses: _Optional[int] = ..., request_id: _Optional[str] = ...) -> None: ...
+    groups: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, token_sha256: _Optional[bytes] = ..., principal: _Optional[str] = ..., role: _Optional[_Union[AccessRole, str]] = ..., ttl_ms: _Optional[int] = ..., uses: _Optional[int] = ..., request_id: _Optional[str] = ..., groups: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class CreateTokenResponse(_message.Message):
     __slots__ = ("token",)

@@ -94,7 +94,7 @@ impl Secured {
     }
 
     pub fn invitation(&self, uses: u32) -> Token {
-        self.admin.invite(uses, HOUR_MS).expect("an admin invites").0
+        self.admin.invite(uses, HOUR_MS, &[]).expect("an admin invites").0
     }
 
     pub fn worker(&self, node: &str) -> Token {

@@ -280,3 +280,19 @@ fn a_task_waits_for_a_node_that_has_what_its_type_needs() {
     loaded(&mut world, "node-1", 7);
     assert_eq!(placed(&world.step(vec![])), vec![pair("task-1", "node-1")]);
 }
+
+#[test]
+fn a_bound_node_is_passed_over_for_the_tasks_of_other_groups() {
+    let mut world = World::settled();
+    let mut node = node_row("node-0", NodeStatus::HEALTHY);
+    node.mut_node().groups.push("blue".into());
+    world.put(Table::Node, b"node-0".to_vec(), &node);
+    world.heartbeat(heartbeat("node-0"));
+    for (sequence, principal) in [(1, "red/rob"), (2, "blue/bea"), (3, "")] {
+        let mut row = pending(sequence);
+        row.mut_task().principal = principal.into();
+        world.task(row);
+    }
+    let [Kind::assign(assign)] = &decisions(&world.step(vec![]))[..] else { panic!("one task is assigned") };
+    assert_eq!(assign.assignments[0].task_id, "task-2");
+}
