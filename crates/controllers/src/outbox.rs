@@ -286,12 +286,11 @@ fn premise_of(view: &View, subject: &Subject, kind: &Command_oneof_kind) -> Opti
             Some(if allows_progress(kind) { premise::job_phase(*job, row) } else { premise::job(*job, row) })
         }
         Subject::Artifact(id) => Some(premise::artifact(*id, view.removal.get(id).map(|(_, revision)| *revision))),
+        Subject::KvLease(lease) => Some(premise::kv_lease(*lease, view.kv_leases.get(lease).copied())),
         // FireSchedule names the generation of the schedule.
         Subject::Schedule(_) => None,
         // DeleteEnded passes over a job that has run again, so that one job can't hold up the others.
         Subject::History => None,
-        // Only time ends a lease.
-        Subject::KvLease(_) => None,
         // These commands are right in every later state.
         Subject::Unresolved(_) | Subject::KvHistory | Subject::Load => None,
     }

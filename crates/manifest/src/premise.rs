@@ -57,6 +57,11 @@ pub fn member(node_id: u64, is_recorded: bool) -> Premise {
     premise(PremiseKind::PREMISE_MEMBER, node_id, is_recorded.then_some([1]))
 }
 
+/// The lease of keys was granted at this position. A later lease with its id doesn't count.
+pub fn kv_lease(lease: i64, granted: Option<u64>) -> Premise {
+    premise(PremiseKind::PREMISE_KV_LEASE, lease as u64, granted.map(|granted| [granted]))
+}
+
 /// Returns the premise of the same kind that holds now.
 fn current(rows: &dyn Rows, seen: &Premise) -> Result<Premise, RowsError> {
     let id = seen.id;
@@ -68,6 +73,7 @@ fn current(rows: &dyn Rows, seen: &Premise) -> Result<Premise, RowsError> {
         PremiseKind::PREMISE_ARTIFACT => artifact(id, read::artifact(rows, id)?.map(|row| row.revision)),
         PremiseKind::PREMISE_ARTIFACT_FILES => artifact_files(id, read::artifact(rows, id)?.map(|row| row.generation)),
         PremiseKind::PREMISE_MEMBER => member(id, read::member(rows, id)?.is_some()),
+        PremiseKind::PREMISE_KV_LEASE => kv_lease(id as i64, read::kv_lease(rows, id as i64)?.map(|row| row.granted)),
     })
 }
 
@@ -79,6 +85,7 @@ fn describe(premise: &Premise) -> String {
         PremiseKind::PREMISE_NODE => format!("node {}", premise.node_id),
         PremiseKind::PREMISE_ARTIFACT | PremiseKind::PREMISE_ARTIFACT_FILES => format!("artifact {id}"),
         PremiseKind::PREMISE_MEMBER => format!("replica {id}"),
+        PremiseKind::PREMISE_KV_LEASE => format!("lease {id:x}"),
     }
 }
 

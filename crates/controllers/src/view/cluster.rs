@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use protobuf::ProtobufEnum as _;
 use raftgrid_manifest::{views, Change, RowsError, Table, BUNDLE_KIND, LOG_KIND, STATE_KIND};
 use raftgrid_proto::v1::{
-    ArtifactRow, ArtifactState, ContributionRow, Eligibility, GroupRow, HistoryGroup, JobPhase, JobRow, KvStateRow,
-    MetaRow, NodeRow, Phase, Queue, QueueRow, RoundRow, ScheduleRow, TaskRow, TaskStatus,
+    ArtifactRow, ArtifactState, ContributionRow, Eligibility, GroupRow, HistoryGroup, JobPhase, JobRow, KvLeaseRow,
+    KvStateRow, MetaRow, NodeRow, Phase, Queue, QueueRow, RoundRow, ScheduleRow, TaskRow, TaskStatus,
 };
 
 use super::job::JobView;
@@ -65,6 +65,8 @@ pub(crate) struct View {
     /// The groups that have as many tasks as their quota allows.
     pub(crate) full_groups: BTreeSet<String>,
     pub(crate) kv: KvStateRow,
+    /// The log position at which each lease of keys was granted.
+    pub(crate) kv_leases: BTreeMap<i64, u64>,
     /// The highest log position found in a row. All changes up to it are applied here, possibly
     /// more.
     pub(crate) newest_position: u64,
@@ -124,7 +126,7 @@ impl View {
                 self.kv = decode(value)?.unwrap_or_default();
                 Ok(Touched::KvHistory)
             }
-            Table::KvLease => Ok(Touched::KvLease(number(&change.key, 0)? as i64, decode(value)?)),
+            Table::KvLease => self.apply_kv_lease(number(&change.key, 0)? as i64, value),
             Table::OpenElement
             | Table::Token
             | Table::TokenByNode
@@ -152,6 +154,15 @@ impl View {
             | Table::Name
             | Table::Usage => Ok(Touched::Nothing),
         }
+    }
+
+    fn apply_kv_lease(&mut self, lease: i64, value: Option<&[u8]>) -> Result<Touched, RowsError> {
+        let row = decode::<KvLeaseRow>(value)?;
+        match &row {
+            Some(row) => self.kv_leases.insert(lease, row.granted),
+            None => self.kv_leases.remove(&lease),
+        };
+        Ok(Touched::KvLease(lease, row))
     }
 
     fn apply_group(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<Touched, RowsError> {

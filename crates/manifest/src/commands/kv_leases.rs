@@ -32,8 +32,9 @@ pub(crate) fn grant(machine: &mut Machine<'_>, command: &KvGrantLease) -> Handle
     }
     state.leases += 1;
     KvTable::put_state(machine, &state);
-    let principal = machine.principal.to_owned();
-    let row = KvLeaseRow { lease, ttl_s: command.ttl_s.max(KV_LEASE_S_MIN), principal, ..KvLeaseRow::default() };
+    let (principal, granted) = (machine.principal.to_owned(), machine.position.get());
+    let row =
+        KvLeaseRow { lease, ttl_s: command.ttl_s.max(KV_LEASE_S_MIN), principal, granted, ..KvLeaseRow::default() };
     GroupTable::count(&mut machine.rows, None, Some(&row))?;
     machine.put(Table::KvLease, keys::kv_lease(lease), &row);
     Ok(CommandReply { number: lease as u64, ..machine.ok() })

@@ -266,6 +266,16 @@ fn the_elements_of_a_removed_array_are_not_made_for_a_new_job_with_its_name() {
 }
 
 #[test]
+fn the_expiry_of_a_lease_of_keys_does_not_end_a_new_one_with_its_id() {
+    let mut leader = Leader::new();
+    let grant = || Kind::kv_grant_lease(KvGrantLease { lease: 7, ttl_s: 1, ..KvGrantLease::default() });
+    leader.ok(grant());
+    leader.step(0);
+    let expiry = leader.decide(1_000, Command::has_kv_revoke_lease);
+    leader.race(expiry, vec![Kind::kv_revoke_lease(KvRevokeLease { lease: 7, ..KvRevokeLease::default() }), grant()]);
+}
+
+#[test]
 fn a_user_cannot_delay_the_expiry_of_a_lease_by_changing_the_priority() {
     let mut leader = Leader::new();
     leader.running(|_| ());
