@@ -235,10 +235,14 @@ fn all_cases_hold_without_planted_bugs() {
 #[cfg(feature = "mutants")]
 #[test]
 fn each_case_detects_its_planted_bug() {
+    let mut missed = Vec::new();
     for case in CASES {
         raftgrid_base::mutant::set(case.mutant);
         let shown = (1..=common::scaled(SEEDS)).find(|seed| !run(case, *seed).violations.is_empty());
         println!("{}: seed {shown:?}", case.mutant);
-        assert!(shown.is_some(), "{} is not shown where {}", case.mutant, case.holds);
+        if shown.is_none() {
+            missed.push(format!("{} is not shown where {}", case.mutant, case.holds));
+        }
     }
+    assert_eq!(missed, Vec::<String>::new());
 }
