@@ -34,8 +34,10 @@ impl World {
     ///
     /// A worker that can't renew a lease must end the process before the lease ends. Workers that
     /// are paused, or that were paused until just now, are exempt: they can't act in time, and
-    /// their processes' results are ignored.
+    /// their processes' results are ignored. So are runs in which the leader doesn't wait for a stop as
+    /// long as a worker may take.
     fn check_processes(&mut self, number: usize) {
+        let leader_waits = self.plan.cancel_grace_ms >= raftgrid_controllers::Config::local().cancel_grace_ms;
         let Some(worker) = self.workers.get_mut(number) else { return };
         let launched: Vec<LeaseId> = std::mem::take(&mut worker.launched);
         for lease in launched {
@@ -47,7 +49,7 @@ impl World {
                 .iter()
                 .filter(is_active)
                 .find_map(|other| Some((other.number, other.other_lease_of_task(&lease)?)));
-            if let Some((other, old)) = duplicate {
+            if let Some((other, old)) = duplicate.filter(|_| leader_waits) {
                 let (task, epoch, before) = (&lease.task_id, lease.epoch, old.epoch);
                 self.checks.add_violation(format!(
                     "worker {number} starts {task} under lease {epoch}, and worker {other} still runs it under {before}"
