@@ -6,7 +6,7 @@ use raftgrid_aggregation::limits::NORM_LIMIT_DEFAULT;
 use raftgrid_aggregation::{check_contribution_source, effective_weight, GuardLimits, Layout};
 use raftgrid_crashpoint::{reach, Point};
 use raftgrid_driver::Role;
-use raftgrid_manifest::{views, RoundMode, RoundPolicy, Rows, RowsError, Table};
+use raftgrid_manifest::{premise, views, RoundMode, RoundPolicy, Rows, RowsError, Table};
 use raftgrid_proto::v1::{
     Ack, AckOutcome, Command, Command_oneof_kind, CommitGradient, FailJob, JobPhase, JobRow, Outcome, RejectGradient,
 };
@@ -161,7 +161,9 @@ fn fail_job(uploads: &Uploads, target: &GradientTarget, model: u64, why: &str) -
     let reason = format!("artifact {model} is not a valid model: {why}; submit the job with a safetensors file");
     let job_id = target.job.get_job().job_id.clone();
     let fail = FailJob { job_id, phase: JobPhase::JOB_FAILED, reason: reason.clone(), ..FailJob::default() };
-    uploads.propose(&Caller::default(), Command_oneof_kind::fail_job(fail))?;
+    let mut command = Caller::default().command("", Command_oneof_kind::fail_job(fail));
+    command.premises.push(premise::job_phase(target.job.sequence, Some(&target.job)));
+    uploads.proposals.propose_one(command)?;
     Ok(refusal(AckOutcome::ACK_REJECTED, reason))
 }
 
