@@ -117,7 +117,7 @@ test: test-deps nextest ## What CI runs: quick, real processes, the browser, oth
 	@printf '\n== all tests passed\n'
 
 # The shortest come first. Example: make campaigns PARTS='chaos storm'
-PARTS ?= hostile sim-tasks watches many-tasks sim-long sim-mutants upgrade test-torch frameworks chaos prove-bits storm soak
+PARTS ?= kubernetes patroni hostile sim-tasks watches many-tasks sim-long sim-mutants upgrade test-torch frameworks chaos prove-bits storm soak
 .PHONY: campaigns
 campaigns: ## Run all long tests, or continue them; writes docs/reference/campaigns.md (five hours)
 	@MAKE='$(MAKE)' python3 scripts/campaigns.py docs/reference/campaigns.md target/campaigns $(PARTS)
@@ -203,6 +203,13 @@ $(DOORS_VENV)/.made: scripts/venv-doors.sh $(wildcard ml-code/tests/doors/requir
 frameworks: build $(DOORS_VENV)/.made ## Run the long forms of the tests with Flower, torchft and PyTorch
 	cd ml-code && RAFTGRID_KILLS=100 RAFTGRID_FLOWER_KILLS=20 PYTORCH_MATRIX=1 RAFTGRID_BIN='$(BIN)' '$(DOORS_VENV)/bin/python' -m pytest -rs --timeout 3600 tests/doors
 	RAFTGRID_FLOWER_PYTHON='$(DOORS_VENV)/bin/python' $(TEST_CARGO) test $(TEST_FLAGS) --test readme -- --ignored flower_tutorial
+
+.PHONY: kubernetes patroni
+kubernetes: build ## Run kube-apiserver on a secured cluster, with kills and 200 MB of secrets; needs micromamba
+	python3 -B scripts/etcd-clients/run_kubernetes.py '$(BIN)' '$(CARGO_TARGET_DIR)/etcd-clients'
+
+patroni: build ## Run PostgreSQL under Patroni on a secured cluster, with a failover; needs micromamba
+	python3 -B scripts/etcd-clients/run_patroni.py '$(BIN)' '$(CARGO_TARGET_DIR)/etcd-clients'
 
 .PHONY: etcd-e2e
 etcd-e2e: build ## Run etcd's own end-to-end tests against controld; needs Go (docs/reference/etcd-api.md)
@@ -290,6 +297,7 @@ sim-tasks: system-deps ## Simulate ten clusters under constant faults until each
 
 sim-mutants: system-deps ## Plant known bugs, one at a time; fails if the simulator doesn't find one
 	cargo run --release $(LOCKED) -p raftgrid-simulator --features mutants --example mutants
+	cargo test --release $(LOCKED) -p raftgrid-simulator --features mutants --test regressions
 
 .PHONY: hostile
 hostile: test-programs ## Send a million invalid messages to replicas, without and with TLS (`make test` sends 50,000)

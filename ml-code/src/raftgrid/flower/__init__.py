@@ -2,7 +2,7 @@
 
 The task JOB/serverapp runs the ServerApp, and each task JOB/supernode-N runs the ClientApp. They
 talk through replicated keys. docs/explanation/decisions/0052-flower.md has the reasons,
-and 0070-private-jobs.md says what stays at a site.
+and 0064-private-jobs.md says what stays at a site.
 """
 
 from __future__ import annotations
