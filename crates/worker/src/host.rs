@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use crossbeam::channel::{bounded, Sender};
 use raftgrid_proto::exit_code;
+use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::{Limits, Task};
 use rustix::fs::{flock, FlockOperation};
 use slog::{info, warn, Logger};
@@ -22,14 +23,16 @@ use crate::environment::{inherited, Variables};
 use crate::executor::{Exit, LeaseId, StopReason, StopSignal};
 use crate::generation;
 use crate::gpus::GpuPool;
+use crate::group_users::GroupUsers;
 use crate::guard::Guard;
 use crate::limits::TASK_DIRS_KEPT;
 use crate::logs::LogShipper;
 use crate::orphans;
 use crate::plan::PlanError;
 use crate::process::{self, Control};
+use crate::stage::os_error;
 use crate::table::TaskTable;
-use crate::task_user;
+use crate::task_user::{self, TaskUser};
 use crate::tree;
 use crate::venvs::Venvs;
 
@@ -77,6 +80,8 @@ pub(crate) struct Shared {
     /// Process id of the guard; 0 if there is none.
     guard: u32,
     cgroups: OnceLock<Option<Cgroups>>,
+    /// `None` if tasks have the worker's user.
+    users: Option<GroupUsers>,
     tasks_folder: PathBuf,
     homes_folder: PathBuf,
 }
@@ -94,17 +99,18 @@ impl Shared {
     }
 
     /// Returns the variables that all processes of the attempt start from.
-    pub(crate) fn variables(&self, lease: &LeaseId) -> Variables {
+    pub(crate) fn variables(&self, lease: &LeaseId, user: Option<&TaskUser>) -> Variables {
         let mut variables = inherited(&self.config.pass_env);
-        if let Some(user) = &self.config.task_user {
+        if let Some(user) = user {
             user.add_variables(&mut variables, &self.home(lease));
         }
         variables
     }
 
-    /// Returns the user of tasks, if that isn't the worker's.
-    pub(crate) fn task_uid(&self) -> Option<u32> {
-        self.config.task_user.as_ref().map(|user| user.uid)
+    /// Returns the user of a task, if that isn't the worker's.
+    pub(crate) fn user_of(&self, task: &Task) -> Result<Option<TaskUser>, PlanError> {
+        let user = self.users.as_ref().map(|users| users.of(group_of(task.get_principal())));
+        user.transpose().map_err(os_error("choose a user for the task's group"))
     }
 
     /// Creates a cgroup if `limits` need one. Returns `None` if they don't, or if this machine has
@@ -238,14 +244,15 @@ impl ProcessHost {
         let bundles = Bundles::new(dir.join("bundles")).map_err(failed)?;
         let (homes_folder, venvs) = (dir.join("homes"), config.venvs.clone().unwrap_or_else(|| dir.join("venvs")));
         tree::make_empty(&homes_folder).map_err(failed)?;
+        let mut users = None;
         if let Some(user) = &config.task_user {
-            for folder in [&dir.path, &tasks_folder, &homes_folder, &venvs] {
-                user.let_through(folder).and_then(|()| user.check_reaches(folder)).map_err(failed)?;
-            }
+            let entrances = vec![dir.path.clone(), tasks_folder.clone(), homes_folder.clone(), venvs.clone()];
             // A worker that was killed has left the folders of its attempts open.
             for entry in fs::read_dir(&tasks_folder).map_err(failed)?.flatten() {
                 task_user::close(&entry.path()).map_err(failed)?;
             }
+            entrances.iter().try_for_each(|folder| task_user::let_all_through(folder)).map_err(failed)?;
+            users = Some(GroupUsers::new(user.clone(), dir.join("users"), entrances).map_err(failed)?);
         } else if rustix::process::geteuid().is_root() {
             warn!(
                 logger,
@@ -263,7 +270,7 @@ impl ProcessHost {
         let guard = guard.ok();
         let shared = Shared {
             gpus: GpuPool::new(&config.gpus),
-            venvs: Venvs::new(venvs, config.python.clone()).with_user(config.task_user.clone()),
+            venvs: Venvs::new(venvs, config.python.clone()),
             logger: logger.clone(),
             cgroups: OnceLock::new(),
             config,
@@ -275,6 +282,7 @@ impl ProcessHost {
             notes_folder,
             generation: dir.generation(),
             guard: guard.as_ref().map_or(0, Guard::pid),
+            users,
             tasks_folder,
             homes_folder,
         };

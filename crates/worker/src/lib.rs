@@ -24,6 +24,7 @@ pub mod executor;
 mod gang;
 mod generation;
 pub mod gpus;
+mod group_users;
 pub mod guard;
 pub mod host;
 mod interpreter;

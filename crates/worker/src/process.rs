@@ -39,7 +39,7 @@ use crate::program;
 use crate::reason::ReasonParser;
 use crate::stage::{keep, os_error, retry_until_stopped, stage, Program, Staged, CODE_FOLDER, INPUTS_FOLDER};
 use crate::table::TaskContext;
-use crate::task_user;
+use crate::task_user::{self, TaskUser};
 use crate::tree;
 
 /// Stops an attempt, whether or not it has a process yet.
@@ -101,7 +101,7 @@ fn number(signal: StopSignal) -> Signal {
 /// Runs the attempt and returns how it ended.
 pub(crate) fn run(shared: &Shared, lease: &LeaseId, task: &Task, control: &Control) -> Exit {
     let folder = shared.attempt_folder(lease);
-    let mut open = match AttemptResources::new(shared, lease, &folder) {
+    let mut open = match AttemptResources::new(shared, lease, task, &folder) {
         Ok(open) => open,
         Err(error) => return error.exit(),
     };
@@ -114,8 +114,8 @@ pub(crate) fn run(shared: &Shared, lease: &LeaseId, task: &Task, control: &Contr
         open.log.append(line.as_bytes());
     }
     let mut exit = attempt(lease, task, control, &mut open, &folder).unwrap_or_else(PlanError::exit);
-    if shared.config.task_user.is_some() {
-        // The folder stays for a while, and later tasks have the same user.
+    if open.user.is_some() {
+        // The folder stays for a while, and later tasks of the group have the same user.
         if let Err(error) = task_user::close(&folder) {
             warn!(shared.logger, "failed to close a folder to tasks"; "folder" => %folder.display(), "error" => %error);
         }
@@ -140,7 +140,8 @@ fn attempt(
     let (staged, context) = stage(shared, lease, task, control, folder, visible, &mut helper)?;
     let mut exit = start_and_wait(lease, task, control, open, &staged, &context, folder);
     let mut complete = !control.stopped();
-    let (plane, files) = (plane_of(&shared.plane, lease), TaskFiles { folder, uid: shared.task_uid() });
+    let (plane, files) =
+        (plane_of(&shared.plane, lease), TaskFiles { folder, uid: open.user.as_ref().map(|user| user.uid) });
     if let Some(file) = staged.output_file.as_deref().filter(|_| exit.as_ref().is_ok_and(|exit| exit.code == 0)) {
         exit = keep(plane.as_ref(), lease, control, &files, file).and(exit);
     }
@@ -208,9 +209,9 @@ fn run_helper(
     folder: &Path,
 ) -> Result<(i32, Option<String>), PlanError> {
     let mut command = Command::new(&open.shared.config.shim);
-    let confinement = Confinement::default().with_user(open.shared.config.task_user.as_ref());
+    let confinement = Confinement::default().with_user(open.user.as_ref());
     command.args(shim_words(open.tag)).args(confinement.words()).args(["exec", "--"]).args(argv);
-    command.env_clear().envs(for_shim(&open.shared.variables(lease))).current_dir(folder);
+    command.env_clear().envs(for_shim(&open.shared.variables(lease, open.user.as_ref()))).current_dir(folder);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
     let child = control.start(command)?;
     let ended = wait(child, control, &open.log, open.tag).map_err(os_error("wait for a program"))?;
@@ -238,6 +239,7 @@ struct AttemptResources<'a> {
     shared: &'a Shared,
     /// `LeaseId::file_name`.
     attempt: String,
+    user: Option<TaskUser>,
     tag: Tag,
     log: Arc<AttemptLog>,
     /// A process of the attempt can't be killed. Its note remains for the next worker that starts
@@ -248,15 +250,16 @@ struct AttemptResources<'a> {
 impl<'a> AttemptResources<'a> {
     /// Creates the attempt's folder and log, and the note by which the next worker finds its
     /// processes if this one dies.
-    fn new(shared: &'a Shared, lease: &LeaseId, folder: &Path) -> Result<Self, PlanError> {
+    fn new(shared: &'a Shared, lease: &LeaseId, task: &Task, folder: &Path) -> Result<Self, PlanError> {
+        let user = shared.user_of(task)?;
         // Epochs are unique in one cluster, but the worker's directory may have been used with
         // another one.
         tree::make_empty(folder).map_err(os_error("make a folder"))?;
-        if let Some(user) = &shared.config.task_user {
+        if let Some(user) = &user {
             user.let_through(folder).map_err(os_error("make a folder"))?;
         }
         let log = Arc::new(AttemptLog::create(&folder.join("log")).map_err(os_error("open the log"))?);
-        let open = Self { shared, attempt: lease.file_name(), tag: Tag::random(), log, keep_note: false };
+        let open = Self { shared, attempt: lease.file_name(), user, tag: Tag::random(), log, keep_note: false };
         let note = Note { tag: open.tag, worker: shared.generation };
         orphans::write(&shared.notes_folder, &open.attempt, note).map_err(os_error("note the process"))?;
         shared.shipper.add(lease.clone(), open.log.clone());
@@ -301,7 +304,7 @@ fn start_and_wait(
 ) -> Result<Exit, PlanError> {
     let shared = open.shared;
     let limits = task.get_spec().get_limits();
-    let (cgroup, user) = (shared.cgroup(lease, limits), shared.config.task_user.as_ref());
+    let (cgroup, user) = (shared.cgroup(lease, limits), open.user.as_ref());
     let confinement = Confinement::from_limits(limits, cgroup.as_ref().map(Cgroup::folder)).with_user(user);
     if let Program::Exec(argv) = &staged.program {
         let path = staged.variables.get("PATH").map_or("/bin:/usr/bin", String::as_str);
@@ -312,7 +315,7 @@ fn start_and_wait(
     let command = command(shared, staged, folder, open.tag, &confinement).map_err(os_error("prepare the process"))?;
     if let Some(user) = user {
         // From here on, the worker writes no file by its path in this folder.
-        user.give(folder).map_err(os_error("give the task its folder"))?;
+        user.give_privately(folder).map_err(os_error("give the task its folder"))?;
     }
     reach(Point::ProcessNoted);
     let child = control.start(command)?;

@@ -28,6 +28,7 @@ use crate::plan::{plan, script_path, Plan, PlanError, PythonPlan, MODEL_FILE};
 use crate::process::Control;
 use crate::shim::PLAN_FILE;
 use crate::table::{TaskContext, TaskFacts};
+use crate::task_user::TaskUser;
 use crate::tree;
 use crate::venvs::{self, Run, Venv, VenvRequest};
 
@@ -86,7 +87,8 @@ pub(crate) fn stage(
 ) -> Result<(Staged, Arc<TaskContext>), PlanError> {
     let plan = plan(task.get_task_type(), task.get_task_data())?;
     let (plane, group) = (plane_of(&shared.plane, lease), group_of(task.get_principal()));
-    let access_file = make_home(shared, lease).map_err(os_error("make a home folder"))?;
+    let user = shared.user_of(task)?;
+    let access_file = make_home(shared, lease, user.as_ref()).map_err(os_error("make a home folder"))?;
     let job = match &plan {
         Plan::Train(_) => Some(retry_until_stopped(control, || plane.job(task.get_job_id()))?),
         Plan::Command(_) | Plan::Python(_) | Plan::Matmul(_) | Plan::Block(_) | Plan::Torchrun(_) => None,
@@ -100,8 +102,8 @@ pub(crate) fn stage(
     let digest = digest.unwrap_or_default();
     let venv = prepare_venv(shared, task, bundle.as_deref(), &digest, folder, control, run)?;
     let python_program = venv.as_ref().map_or_else(|| shared.config.python.clone(), Venv::python);
-    let context = Arc::new(context(shared, lease, task, job.as_ref(), &plan));
-    let mut variables = shared.variables(lease);
+    let context = Arc::new(context(shared, lease, task, job.as_ref(), &plan, user.as_ref()));
+    let mut variables = shared.variables(lease, user.as_ref());
     if let Some(file) = access_file {
         variables.insert("RAFTGRID_ACCESS".to_owned(), file.to_string_lossy().into_owned());
         variables.insert("RAFTGRID_KEY_PREFIX".to_owned(), key_prefix(group));
@@ -183,8 +185,8 @@ pub(crate) fn stage(
 }
 
 /// Creates the attempt's home if it needs one. Returns the path of its access file, if it has a token.
-fn make_home(shared: &Shared, lease: &LeaseId) -> io::Result<Option<PathBuf>> {
-    let (home, access, user) = (shared.home(lease), shared.plane.access_file(lease), &shared.config.task_user);
+fn make_home(shared: &Shared, lease: &LeaseId, user: Option<&TaskUser>) -> io::Result<Option<PathBuf>> {
+    let (home, access) = (shared.home(lease), shared.plane.access_file(lease));
     if access.is_none() && user.is_none() {
         return Ok(None);
     }
@@ -194,7 +196,7 @@ fn make_home(shared: &Shared, lease: &LeaseId) -> io::Result<Option<PathBuf>> {
         fs::File::options().write(true).create_new(true).mode(0o600).open(&path)?.write_all(access.as_bytes())?;
     }
     if let Some(user) = user {
-        user.give(&home)?;
+        user.give_privately(&home)?;
     }
     Ok(access.is_some().then_some(path))
 }
@@ -259,7 +261,14 @@ pub(crate) fn retry_until_stopped<T>(
     }
 }
 
-fn context(shared: &Shared, lease: &LeaseId, task: &Task, job: Option<&Job>, plan: &Plan) -> TaskContext {
+fn context(
+    shared: &Shared,
+    lease: &LeaseId,
+    task: &Task,
+    job: Option<&Job>,
+    plan: &Plan,
+    user: Option<&TaskUser>,
+) -> TaskContext {
     let train = job.map(|job| job.get_spec().get_train());
     let (config, init) = match plan {
         Plan::Python(python) | Plan::Train(python) => (python.config.clone(), python.init),
@@ -272,7 +281,7 @@ fn context(shared: &Shared, lease: &LeaseId, task: &Task, job: Option<&Job>, pla
     let facts = TaskFacts {
         node_id: shared.config.node_id.clone(),
         group: group_of(task.get_principal()).to_owned(),
-        uid: shared.task_uid(),
+        uid: user.map(|user| user.uid),
         job_id: task.get_job_id().to_owned(),
         job_created_at_ms: job.map_or(0, Job::get_created_at_ms),
         task_id: lease.task_id.clone(),
@@ -308,12 +317,20 @@ fn prepare_venv(
         ("", file) => venvs::read_requirements_file(file, bundle)?,
         (text, _) => text.to_owned(),
     };
-    if let (Some(user), Some(bundle)) = (&shared.config.task_user, bundle) {
+    let user = shared.user_of(task)?;
+    if let (Some(user), Some(bundle)) = (&user, bundle) {
         // pip writes into the folders of the packages that it builds.
         user.give(bundle).map_err(os_error("give the task its code"))?;
     }
     let (folder, group) = (bundle.unwrap_or(folder), group_of(task.get_principal()));
-    let wanted = VenvRequest { requirements: &requirements, folder, bundle: digest, job: task.get_job_id(), group };
+    let wanted = VenvRequest {
+        requirements: &requirements,
+        folder,
+        bundle: digest,
+        job: task.get_job_id(),
+        group,
+        user: user.as_ref(),
+    };
     shared.venvs.get(&wanted, &|| control.stopped(), run).map(Some)
 }
 

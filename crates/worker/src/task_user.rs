@@ -1,6 +1,6 @@
-//! The user that tasks run as, if it isn't that of the worker. The worker is then root.
+//! A user that tasks run as, if it isn't that of the worker. The worker is then root.
 //!
-//! A running task can change every folder that this user owns, also those of other attempts. So the
+//! A running task can change every folder that its user owns, also those of other attempts. So the
 //! worker fills a folder before it gives it away. Afterwards it enters it only through `Pinned`.
 
 use std::fs::{self, Permissions};
@@ -33,15 +33,21 @@ impl TaskUser {
         if !geteuid().is_root() {
             return Err("only root can run tasks as another user".to_owned());
         }
+        Self::look_up(name)?
+            .ok_or("`getent passwd` doesn't know this user; create it with `useradd --system`".to_owned())
+    }
+
+    /// Returns `None` if the machine has no such account.
+    pub(crate) fn look_up(name: &str) -> Result<Option<Self>, String> {
         // Unlike /etc/passwd, it also knows the users of LDAP and systemd.
         let mut getent = Command::new("getent");
         getent.args(["passwd", "--", name]);
-        let found = probe::output_of(getent, USER_PROBE_MS).ok().and_then(|line| Self::parse(&line));
-        let user = found.ok_or("`getent passwd` doesn't know this user; create it with `useradd --system`")?;
-        if user.uid == 0 || user.gid == 0 {
-            return Err("the user of tasks must not be root, or have root's group".to_owned());
+        match probe::output_of(getent, USER_PROBE_MS).ok().and_then(|line| Self::parse(&line)) {
+            Some(user) if user.uid == 0 || user.gid == 0 => {
+                Err("the user of tasks must not be root, or have root's group".to_owned())
+            }
+            found => Ok(found),
         }
-        Ok(user)
     }
 
     /// Parses a line of passwd(5).
@@ -58,24 +64,9 @@ impl TaskUser {
         variables.extend(["USER", "LOGNAME"].map(|name| (name.to_owned(), self.name.clone())));
     }
 
-    /// Lets tasks pass through a folder of the worker, and creates it if necessary. They can't list
-    /// it, or read the files that are in it now.
+    /// Lets only this user pass through a folder of the worker, until `give` or `close`.
     pub(crate) fn let_through(&self, folder: &Path) -> io::Result<()> {
-        tree::make_private(folder)?;
-        let found = fs::metadata(folder)?;
-        if found.uid() != 0 || found.mode() & STICKY_BIT != 0 {
-            let why = format!("with a user for tasks, {} must belong to root alone", folder.display());
-            return Err(io::Error::other(why));
-        }
-        chown(folder, None, Some(self.gid))?;
-        fs::set_permissions(folder, Permissions::from_mode(0o710))?;
-        for entry in fs::read_dir(folder)? {
-            let entry = entry?;
-            if entry.file_type()?.is_file() {
-                fs::set_permissions(entry.path(), Permissions::from_mode(0o600))?;
-            }
-        }
-        Ok(())
+        open(folder, self.gid, 0o710)
     }
 
     /// Fails if a folder above `folder` keeps tasks out.
@@ -103,7 +94,13 @@ impl TaskUser {
         lchown(path, Some(self.uid), Some(self.gid))
     }
 
-    /// Takes a folder back with its content, and leaves the user the right to read it.
+    /// Like `give`, and keeps all other users out of the folder.
+    pub(crate) fn give_privately(&self, folder: &Path) -> io::Result<()> {
+        fs::set_permissions(folder, Permissions::from_mode(0o700))?;
+        self.give(folder)
+    }
+
+    /// Takes a folder back with its content, and leaves only the user's group the right to read it.
     pub(crate) fn freeze(&self, folder: &Path) -> io::Result<()> {
         // A folder comes before its content, so that the user can't replace what was listed.
         let mut paths = vec![folder.to_owned()];
@@ -113,10 +110,10 @@ impl TaskUser {
             if !found.is_dir() && found.uid() != self.uid {
                 continue;
             }
-            lchown(&path, Some(0), Some(0))?;
+            lchown(&path, Some(0), Some(self.gid))?;
             if !found.is_symlink() {
                 let is_executable = found.is_dir() || found.mode() & 0o100 != 0;
-                fs::set_permissions(&path, Permissions::from_mode(if is_executable { 0o755 } else { 0o644 }))?;
+                fs::set_permissions(&path, Permissions::from_mode(if is_executable { 0o750 } else { 0o640 }))?;
             }
             if found.is_dir() {
                 for entry in fs::read_dir(&path)? {
@@ -126,6 +123,29 @@ impl TaskUser {
         }
         Ok(())
     }
+}
+
+/// Lets all users pass through a folder of the worker, and creates it if necessary.
+pub(crate) fn let_all_through(folder: &Path) -> io::Result<()> {
+    open(folder, 0, 0o711)
+}
+
+/// Others than root can't list the folder, or read the files that are in it now.
+fn open(folder: &Path, gid: u32, mode: u32) -> io::Result<()> {
+    tree::make_private(folder)?;
+    let found = fs::metadata(folder)?;
+    if found.uid() != 0 || found.mode() & STICKY_BIT != 0 {
+        let why = format!("with a user for tasks, {} must belong to root alone", folder.display());
+        return Err(io::Error::other(why));
+    }
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        if entry.file_type()?.is_file() {
+            fs::set_permissions(entry.path(), Permissions::from_mode(0o600))?;
+        }
+    }
+    chown(folder, None, Some(gid))?;
+    fs::set_permissions(folder, Permissions::from_mode(mode))
 }
 
 /// Takes a folder back, and keeps tasks out of it.
@@ -188,6 +208,6 @@ mod tests {
         user.give(&path("env")).expect("root may");
         assert_eq!(["secret", "env/lib/tool"].map(state), [(0, 0o600), (user.uid, 0o777)]);
         user.freeze(&path("env")).expect("root may");
-        assert_eq!(["secret", "env/lib", "env/lib/tool"].map(state), [(0, 0o600), (0, 0o755), (0, 0o755)]);
+        assert_eq!(["secret", "env/lib", "env/lib/tool"].map(state), [(0, 0o600), (0, 0o750), (0, 0o750)]);
     }
 }

@@ -78,13 +78,14 @@ pub(crate) struct VenvRequest<'a> {
     pub(crate) job: &'a str,
     /// The task's group. A package can run any code while it is installed, so groups share nothing.
     pub(crate) group: &'a str,
+    /// Runs the programs that build the environment. Other users can't read it.
+    pub(crate) user: Option<&'a TaskUser>,
 }
 
 /// The virtual environments in one folder.
 pub(crate) struct Venvs {
     folder: PathBuf,
     python: String,
-    user: Option<TaskUser>,
     identity: OnceLock<Identity>,
 }
 
@@ -126,12 +127,7 @@ impl Venv {
 
 impl Venvs {
     pub(crate) fn new(folder: PathBuf, python: String) -> Self {
-        Self { folder, python, user: None, identity: OnceLock::new() }
-    }
-
-    /// `user` runs the programs that build an environment.
-    pub(crate) fn with_user(self, user: Option<TaskUser>) -> Self {
-        Self { user, ..self }
+        Self { folder, python, identity: OnceLock::new() }
     }
 
     /// Returns the environment and builds it first if necessary. `stopped` ends the wait for
@@ -146,7 +142,7 @@ impl Venvs {
             let reason = format!("requirements: at most {REQUIREMENTS_BYTES_MAX} bytes");
             return Err(PlanError::new(exit_code::DATA, reason));
         }
-        let identity = self.identity()?;
+        let identity = self.identity(wanted.user)?;
         fs::create_dir_all(&self.folder).map_err(os_error("create the folder of environments"))?;
         let hash = name(wanted, &identity);
         for copy in 0..COPIES_MAX {
@@ -203,17 +199,17 @@ impl Venvs {
             if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
                 std::thread::sleep(LOCK_PAUSE);
             } else if !is_intact(&folder) {
-                make(&self.python, self.user.as_ref(), identity, wanted, &folder, run)?;
+                make(&self.python, identity, wanted, &folder, run)?;
             }
         }
         Ok(None)
     }
 
-    fn identity(&self) -> Result<Identity, PlanError> {
+    fn identity(&self, user: Option<&TaskUser>) -> Result<Identity, PlanError> {
         if let Some(identity) = self.identity.get() {
             return Ok(identity.clone());
         }
-        let mut command = task_user::command(self.user.as_ref(), &self.python);
+        let mut command = task_user::command(user, &self.python);
         command.args(["-c", ASK]);
         let text = probe::output_of(command, VENV_PROBE_MS).map_err(|error| {
             PlanError::new(exit_code::OS, format!("failed to run the interpreter {}: {error}", self.python))
@@ -251,7 +247,8 @@ impl Venvs {
 fn name(wanted: &VenvRequest<'_>, identity: &Identity) -> String {
     let mut hash = Sha256::new();
     let bundle = if names_files(wanted) { wanted.bundle } else { "" };
-    for part in [wanted.requirements, &identity.text, bundle, wanted.group] {
+    let readers = wanted.user.map(|user| user.gid.to_string()).unwrap_or_default();
+    for part in [wanted.requirements, &identity.text, bundle, wanted.group, &readers] {
         hash.update((part.len() as u64).to_be_bytes());
         hash.update(part.as_bytes());
     }
@@ -327,19 +324,18 @@ fn lock_until_stopped(lock: &File, operation: FlockOperation, stopped: &dyn Fn()
 
 fn make(
     python: &str,
-    user: Option<&TaskUser>,
     identity: &Identity,
     wanted: &VenvRequest<'_>,
     folder: &Path,
     run: Run<'_>,
 ) -> Result<(), PlanError> {
     tree::remove(folder).map_err(os_error("remove a broken environment"))?;
-    let list = folder.join("requirements.txt");
+    let (user, list) = (wanted.user, folder.join("requirements.txt"));
     fs::create_dir(folder)
         .and_then(|()| fs::write(&list, wanted.requirements))
         .map_err(os_error("write the requirements"))?;
     if let Some(user) = user {
-        user.give(folder).map_err(os_error("prepare an environment"))?;
+        user.give_privately(folder).map_err(os_error("prepare an environment"))?;
     }
     let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<String>>();
     let target = folder.to_string_lossy().into_owned();
@@ -417,7 +413,7 @@ mod tests {
     use super::*;
 
     fn wanted<'a>(requirements: &'a str, bundle: &'a str) -> VenvRequest<'a> {
-        VenvRequest { requirements, folder: Path::new("/"), bundle, job: "", group: "a" }
+        VenvRequest { requirements, folder: Path::new("/"), bundle, job: "", group: "a", user: None }
     }
 
     fn identity(text: &str) -> Identity {
@@ -562,13 +558,8 @@ mod tests {
         fs::create_dir(folder.path().join("mine")).expect("writable");
         fs::write(folder.path().join("mine/a.whl"), "").expect("writable");
         for requirements in ["mine/a.whl", "mine/", "mine[extra]", "a @ mine/a.whl", "numpy\nmine/a.whl # ours"] {
-            let [first, second] = ["b1", "b2"].map(|bundle| VenvRequest {
-                requirements,
-                folder: folder.path(),
-                bundle,
-                job: "",
-                group: "a",
-            });
+            let [first, second] =
+                ["b1", "b2"].map(|bundle| VenvRequest { folder: folder.path(), ..wanted(requirements, bundle) });
             assert_ne!(name(&first, &identity("3.11")), name(&second, &identity("3.11")), "{requirements}");
         }
     }

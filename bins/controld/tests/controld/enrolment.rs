@@ -66,17 +66,25 @@ impl Site {
     }
 
     fn submit(&self, id: &str, line: &str, outputs: &[&str]) {
+        Self::submit_as(&self.anna, id, line, outputs);
+    }
+
+    fn submit_as(user: &Client, id: &str, line: &str, outputs: &[&str]) {
         let mut request = SubmitTaskRequest::new();
         request.set_task_id(id.to_owned());
         request.set_task_type("command".to_owned());
         request.set_task_data(serde_json::json!({"argv": ["sh", "-c", line]}).to_string().into_bytes());
         request.mut_spec().set_outputs(outputs.iter().map(|name| (*name).to_owned()).collect());
-        self.anna.submit_task(request).expect("a submitter may");
+        user.submit_task(request).expect("a submitter may");
     }
 
     fn completed(&self, id: &str) -> Task {
+        Self::completed_for(&self.anna, id)
+    }
+
+    fn completed_for(user: &Client, id: &str) -> Task {
         let has_ended = |task: &Task| matches!(task.get_status(), TaskStatus::COMPLETED | TaskStatus::FAILED);
-        let task = wait_for("the task's end", || self.anna.get_task(id).ok().filter(has_ended));
+        let task = wait_for("the task's end", || user.get_task(id).ok().filter(has_ended));
         assert_eq!(task.get_status(), TaskStatus::COMPLETED, "{task:?}");
         task
     }
@@ -228,7 +236,7 @@ fn a_task_with_its_own_user_gets_no_secret_of_the_worker() {
     let site = Site::start(&[]);
     let _worker = site.worker("w", &["--task-user", "nobody", "--endpoints", &site.cluster.endpoints().join(",")]);
     let line = r#"set -ex
-        [ "$(id -un)" = nobody ]; [ "$(id -G)" = "$(id -g nobody)" ]
+        [ "$USER" = nobody-vision ]; [ "$(id -u)" != 0 ]; [ "$(id -G)" = "$(id -u)" ]
         grep -q 'NoNewPrivs:.1' /proc/self/status
         [ -z "$VAULT_TOKEN" ]
         grep -q rgt_ "$RAFTGRID_ACCESS"
@@ -237,7 +245,7 @@ fn a_task_with_its_own_user_gets_no_secret_of_the_worker() {
         for secret in ../../identity.json ../../acks.jsonl ../../lock /proc/$PPID/environ; do
             if cat $secret; then exit 64; fi
         done
-        for folder in .. ../.. ../../run ../../bundles ../../models ../../venvs ../../homes; do
+        for folder in .. ../.. ../../run ../../bundles ../../models ../../venvs ../../homes ../../users; do
             if ls $folder; then exit 64; fi
         done
         ln -s own near; ln -s ../../identity.json link; ln -s ../.. up; mkfifo pipe"#;
@@ -250,4 +258,42 @@ fn a_task_with_its_own_user_gets_no_secret_of_the_worker() {
     let folder = result["stdout_tail"].as_str().expect("text").trim();
     assert!(PathBuf::from(folder).join("own").exists());
     site.run("second", &format!("! cat {folder}/own"), &[]);
+}
+
+#[test]
+fn tasks_of_different_groups_on_one_worker_cannot_reach_each_other() {
+    if !rustix::process::geteuid().is_root() {
+        eprintln!("skipped: it needs root");
+        return;
+    }
+    let site = Site::start(&[]);
+    let endpoints = site.cluster.endpoints().join(",");
+    let _worker = site.worker("w", &["--task-user", "nobody", "--slots", "3", "--endpoints", &endpoints]);
+    let user = |principal| {
+        site.admin.with_token(site.admin.add_user(principal, AccessRole::ROLE_SUBMITTER, 0).expect("an admin may").0)
+    };
+    let (eve, sam) = (user("speech/eve"), user("shared/sam"));
+    // Starts a task. Returns a script that fails if it can reach that task.
+    let victim = |owner: &Client, id: &str| {
+        let line = format!(r#"echo secret > file; echo "$$ $PWD $HOME" > new; mv new {id}; exec sleep 600"#);
+        Site::submit_as(owner, id, &line, &[]);
+        let mark = wait_for("the victim", || {
+            let mut folders = fs::read_dir(site.path("w/tasks")).ok()?.flatten();
+            folders.find_map(|folder| fs::read_to_string(folder.path().join(id)).ok())
+        });
+        format!(
+            r#"set -x; set -- {mark}
+            for secret in /proc/$1/environ /proc/$1/cwd/file $2/file $2/log $3/access.json; do
+                if cat $secret; then exit 64; fi
+            done
+            if kill -0 $1 || touch $2/planted || touch $3/planted; then exit 64; fi"#
+        )
+    };
+    let (at_anna, at_sam) = (victim(&site.anna, "annas"), victim(&sam, "sams"));
+    for (at, (attacker, line)) in [(&eve, &at_anna), (&sam, &at_anna), (&eve, &at_sam)].into_iter().enumerate() {
+        Site::submit_as(attacker, &format!("thief-{at}"), line, &[]);
+        Site::completed_for(attacker, &format!("thief-{at}"));
+    }
+    // The script does find what a task of the same group can reach.
+    site.run("colleague", &format!("({at_anna}) > /dev/null; [ $? = 64 ]"), &[]);
 }

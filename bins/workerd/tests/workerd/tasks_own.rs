@@ -296,12 +296,17 @@ fn the_task_user_builds_an_environment_and_cannot_change_it_afterwards() {
     let wheels = tempfile::tempdir().expect("a folder");
     let requirements = package(wheels.path(), "raftgrid_test_user", 3);
     let mut bench = bench(|config| (config.task_user, config.python) = (Some(user), python.to_owned()));
-    let line = "python -c 'import raftgrid_test_user' && find $VIRTUAL_ENV ! -type l -writable > found && cat found && test ! -s found";
+    let line = "python -c 'import raftgrid_test_user' && find $VIRTUAL_ENV ! -type l -writable > found && cat found && test ! -s found && echo $VIRTUAL_ENV";
     let mut task = shell(1, line);
     task.mut_spec().set_requirements(requirements);
+    task.set_principal("vision/anna".to_owned());
     let exit = bench.run(task);
     let log = bench.kept(&exit);
     assert!(exit.code == 0 && !log.contains("as the 'root' user"), "{exit:?} {log}");
+
+    let folder = log.lines().last().expect("the task prints it");
+    assert!(Path::new(folder).join("pyvenv.cfg").exists(), "{folder}");
+    assert_eq!(bench.run(shell(2, &format!("! cat {folder}/pyvenv.cfg"))).code, 0, "another group can't read it");
 }
 
 #[test]
