@@ -155,6 +155,7 @@ pub(crate) struct Core {
     pub(crate) keep_alives: Gate,
     /// Separate from `watches`, because these need no token.
     pub(crate) health_watches: Gate,
+    pub(crate) reflections: Gate,
     pub(crate) sessions: Gate,
     pub(crate) session_bytes: Budget,
     pub(crate) proposals: Batcher<Command, CommandReply>,
@@ -188,6 +189,7 @@ impl Core {
             watches: Gate::new("watches", limits::WATCHES_MAX),
             keep_alives: Gate::new("streams that renew leases", limits::KEEP_ALIVES_MAX),
             health_watches: Gate::new("watches of the health", limits::WATCHES_MAX),
+            reflections: Gate::new("streams of the reflection service", limits::REFLECTION_STREAMS_MAX),
             sessions: Gate::new("sessions", limits::SESSIONS_MAX),
             proposals: Batcher::new(limits::PROPOSAL_BYTES_MAX, CallError::Unknown),
             // A read has no effect, so clients may repeat it.

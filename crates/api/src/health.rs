@@ -8,16 +8,13 @@ use grpcio::{
 };
 use grpcio_health::proto::{HealthCheckRequest, HealthCheckResponse};
 use grpcio_health::ServingStatus;
-use raftgrid_rpc::methods::{at, PATHS};
+use raftgrid_rpc::methods::{at, HEALTH_CHECK, HEALTH_WATCH, PATHS};
 use raftgrid_rpc::status::status;
 
 use crate::calls::sleep;
 use crate::context::{Context, Core};
 use crate::limits;
 use crate::single::Single;
-
-const CHECK: &str = "/grpc.health.v1.Health/Check";
-const WATCH: &str = "/grpc.health.v1.Health/Watch";
 
 type Requests = RequestStream<HealthCheckRequest>;
 
@@ -45,12 +42,13 @@ impl ReplicaHealth {
         let method = at::<HealthCheckRequest, HealthCheckResponse>;
         let other = self.clone();
         ServiceBuilder::new()
-            .add_client_streaming_handler(&method(MethodType::Unary, CHECK), move |ctx, stream, sink| {
+            .add_client_streaming_handler(&method(MethodType::Unary, HEALTH_CHECK), move |ctx, stream, sink| {
                 self.check(&ctx, stream, sink)
             })
-            .add_duplex_streaming_handler(&method(MethodType::ServerStreaming, WATCH), move |ctx, stream, sink| {
-                other.watch(&ctx, stream, sink)
-            })
+            .add_duplex_streaming_handler(
+                &method(MethodType::ServerStreaming, HEALTH_WATCH),
+                move |ctx, stream, sink| other.watch(&ctx, stream, sink),
+            )
             .build()
     }
 
@@ -75,8 +73,10 @@ impl ReplicaHealth {
         ctx.spawn(async move {
             let mut single = Single::new(stream);
             let request = single.read_from_stranger(&health.core, &context).await;
-            let admitted = request.and_then(|request| Ok((request, health.core.health_watches.admit()?)));
-            let (request, _permit) = match admitted {
+            // The rest of the request is dropped, because unknown fields grow when they are parsed.
+            let service = request.map(|mut request| request.take_service());
+            let admitted = service.and_then(|service| Ok((service, health.core.health_watches.admit()?)));
+            let (service, _permit) = match admitted {
                 Ok(admitted) => admitted,
                 Err(failure) => {
                     let _ = sink.fail(health.core.status_of(failure)).await;
@@ -85,7 +85,7 @@ impl ReplicaHealth {
             };
             let mut last = None;
             loop {
-                let serving = health.serving_status(request.get_service());
+                let serving = health.serving_status(&service);
                 let sent = if last == Some(serving) {
                     sink.flush().await
                 } else {

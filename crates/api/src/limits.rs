@@ -59,6 +59,9 @@ pub const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub const SHARE_RETRY_AFTER: Duration = Duration::from_millis(100);
 /// For each IP address: open calls of methods that need no identity.
 pub const STRANGER_CALLS_MAX: usize = 128;
+/// Open streams of the reflection service, and its answers in a second. An answer has up to 300 KB.
+pub const REFLECTION_STREAMS_MAX: usize = 32;
+pub const REFLECTIONS_PER_SECOND: u32 = 100;
 /// For each IP address: refusals that the audit log records, and unknown tokens that are looked up.
 pub const REFUSALS_PER_SECOND: u32 = 10;
 pub const REFUSALS_BURST: u32 = 1_000;

@@ -12,32 +12,44 @@ use raftgrid_proto::v1::{
     ServerReflectionRequest_oneof_message_request as Asked, ServerReflectionResponse,
     ServerReflectionResponse_oneof_message_response as Answered, ServiceResponse,
 };
-use raftgrid_rpc::methods::at;
+use raftgrid_rpc::methods::{at, REFLECTION};
 
-use crate::access::stranger_share;
+use crate::access::{stranger_share, wait_for_reflection};
 use crate::context::{Context, Core};
 
-const PATH: &str = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo";
+/// A file of `proto/`.
+struct File {
+    descriptor: FileDescriptorProto,
+    encoded: Vec<u8>,
+}
 
-/// Returns the service. The descriptors are built in; if they can't be decoded, there are none.
+/// The descriptors are built in; if they can't be decoded, there are none.
+fn files() -> Vec<File> {
+    let set = FileDescriptorSet::parse_from_bytes(raftgrid_proto::DESCRIPTORS).unwrap_or_default();
+    let encode =
+        |descriptor: FileDescriptorProto| Some(File { encoded: descriptor.write_to_bytes().ok()?, descriptor });
+    set.file.into_iter().filter_map(encode).collect()
+}
+
 pub(crate) fn service(core: Arc<Core>) -> grpcio::Service {
-    let files = FileDescriptorSet::parse_from_bytes(raftgrid_proto::DESCRIPTORS).unwrap_or_default();
-    let files: Arc<Vec<FileDescriptorProto>> = Arc::new(files.file.into_vec());
-    let method = at::<ServerReflectionRequest, ServerReflectionResponse>(MethodType::Duplex, PATH);
+    let files = Arc::new(files());
+    let method = at::<ServerReflectionRequest, ServerReflectionResponse>(MethodType::Duplex, REFLECTION);
     let handler = move |ctx: RpcContext<'_>,
                         mut requests: RequestStream<ServerReflectionRequest>,
                         mut sink: DuplexSink<ServerReflectionResponse>| {
-        let files = files.clone();
-        let share = stranger_share(&core, &Context::from_rpc(&core, &ctx)).map_err(|failure| core.status_of(failure));
+        let (core, files) = (core.clone(), files.clone());
+        let share = stranger_share(&core, &Context::from_rpc(&core, &ctx));
+        let admitted = share.and_then(|share| Ok((share, core.reflections.admit()?)));
         ctx.spawn(async move {
-            let _share = match share {
-                Ok(share) => share,
-                Err(status) => {
-                    let _ = sink.fail(status).await;
+            let _admitted = match admitted {
+                Ok(admitted) => admitted,
+                Err(failure) => {
+                    let _ = sink.fail(core.status_of(failure)).await;
                     return;
                 }
             };
             while let Ok(Some(request)) = requests.try_next().await {
+                wait_for_reflection(&core).await;
                 if sink.send((answer(&files, request), WriteFlags::default())).await.is_err() {
                     return;
                 }
@@ -48,14 +60,14 @@ pub(crate) fn service(core: Arc<Core>) -> grpcio::Service {
     ServiceBuilder::new().add_duplex_streaming_handler(&method, handler).build()
 }
 
-fn answer(files: &[FileDescriptorProto], request: ServerReflectionRequest) -> ServerReflectionResponse {
+fn answer(files: &[File], request: ServerReflectionRequest) -> ServerReflectionResponse {
     let answered = match &request.message_request {
         Some(Asked::list_services(_)) => Answered::list_services_response(services(files)),
         Some(Asked::file_by_filename(name)) => {
-            with_imports(files, files.iter().find(|file| file.get_name() == name.as_str()))
+            with_imports(files, files.iter().find(|file| file.descriptor.get_name() == name.as_str()))
         }
         Some(Asked::file_containing_symbol(symbol)) => {
-            with_imports(files, files.iter().find(|file| declares(file, symbol)))
+            with_imports(files, files.iter().find(|file| declares(&file.descriptor, symbol)))
         }
         Some(Asked::file_containing_extension(_)) | Some(Asked::all_extension_numbers_of_type(_)) | None => {
             failure(RpcStatusCode::NOT_FOUND, "this server has no extensions")
@@ -83,8 +95,9 @@ fn full_name(file: &FileDescriptorProto, name: &str) -> String {
     }
 }
 
-fn services(files: &[FileDescriptorProto]) -> ListServiceResponse {
-    let names = files.iter().flat_map(|file| file.get_service().iter().map(|one| full_name(file, one.get_name())));
+fn services(files: &[File]) -> ListServiceResponse {
+    let files = files.iter().map(|file| &file.descriptor);
+    let names = files.flat_map(|file| file.get_service().iter().map(|one| full_name(file, one.get_name())));
     let mut list = ListServiceResponse::new();
     list.set_service(names.map(|name| ServiceResponse { name, ..ServiceResponse::default() }).collect());
     list
@@ -102,7 +115,7 @@ fn declares(file: &FileDescriptorProto, symbol: &str) -> bool {
 }
 
 /// Returns the file, followed by everything it imports.
-fn with_imports(files: &[FileDescriptorProto], found: Option<&FileDescriptorProto>) -> Answered {
+fn with_imports(files: &[File], found: Option<&File>) -> Answered {
     let Some(found) = found else {
         return failure(RpcStatusCode::NOT_FOUND, "this server doesn't declare the symbol or file");
     };
@@ -110,20 +123,16 @@ fn with_imports(files: &[FileDescriptorProto], found: Option<&FileDescriptorProt
     let mut next = 0;
     while let Some(file) = wanted.get(next).copied() {
         next += 1;
-        for name in file.get_dependency() {
-            let import = files.iter().find(|other| other.get_name() == name.as_str());
-            wanted.extend(import.filter(|import| !wanted.iter().any(|have| have.get_name() == import.get_name())));
+        for name in file.descriptor.get_dependency() {
+            let is_it = |other: &&File| other.descriptor.get_name() == name.as_str();
+            if !wanted.iter().any(is_it) {
+                wanted.extend(files.iter().find(is_it));
+            }
         }
     }
-    let encoded: Result<Vec<Vec<u8>>, _> = wanted.iter().map(|file| file.write_to_bytes()).collect();
-    match encoded {
-        Ok(encoded) => {
-            let mut response = FileDescriptorResponse::new();
-            response.set_file_descriptor_proto(encoded.into());
-            Answered::file_descriptor_response(response)
-        }
-        Err(error) => failure(RpcStatusCode::INTERNAL, &error.to_string()),
-    }
+    let mut response = FileDescriptorResponse::new();
+    response.set_file_descriptor_proto(wanted.iter().map(|file| file.encoded.clone()).collect());
+    Answered::file_descriptor_response(response)
 }
 
 #[cfg(test)]
@@ -132,13 +141,12 @@ mod tests {
 
     #[test]
     fn services_of_all_packages_are_listed_and_a_symbol_includes_its_imports() {
-        let files = FileDescriptorSet::parse_from_bytes(raftgrid_proto::DESCRIPTORS).expect("built in");
-        let files = files.file.into_vec();
+        let files = files();
         let names: Vec<String> = services(&files).service.into_iter().map(|one| one.name).collect();
         for name in ["raftgrid.v1.JobService", "raftpb.TaskService", "api.MLWorkerService"] {
             assert!(names.iter().any(|have| have == name), "{name} in {names:?}");
         }
-        let found = files.iter().find(|file| declares(file, "raftgrid.v1.JobService.Submit"));
+        let found = files.iter().find(|file| declares(&file.descriptor, "raftgrid.v1.JobService.Submit"));
         let Answered::file_descriptor_response(answer) = with_imports(&files, found) else { panic!("not found") };
         let parsed =
             |bytes: &Vec<u8>| FileDescriptorProto::parse_from_bytes(bytes).expect("encoded here").get_name().to_owned();

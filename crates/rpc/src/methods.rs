@@ -18,6 +18,18 @@ pub struct Rpc<Req: 'static, Resp: 'static> {
     pub rule: Rule,
 }
 
+/// The paths of gRPC's standard services, which need no identity.
+pub const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
+pub const HEALTH_WATCH: &str = "/grpc.health.v1.Health/Watch";
+pub const REFLECTION: &str = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo";
+
+/// Returns the paths of all methods that read the request of a stranger.
+pub fn open_paths() -> impl Iterator<Item = &'static str> {
+    let open = PATHS.iter().zip(RULES).filter(|(_, (.., rule))| rule.need == Need::Open);
+    let open = open.flat_map(|((path, aliases), _)| std::iter::once(path).chain(*aliases)).copied();
+    open.chain([HEALTH_CHECK, HEALTH_WATCH, REFLECTION])
+}
+
 const fn marshaller<T: Message>() -> Marshaller<T> {
     Marshaller { ser: grpcio::pb_ser, de: grpcio::pb_de }
 }

@@ -1,5 +1,6 @@
 //! Registers handlers under a method's path and its aliases, and opens ports.
 
+use std::ffi::CString;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use grpcio::{
 use protobuf::Message;
 
 use crate::channel::{option_name, options};
-use crate::methods::{at, Rpc};
+use crate::methods::{at, open_paths, Rpc};
 use crate::tls::{Callers, Tls};
 
 /// Time for a new connection to finish its handshakes: TLS, and the settings of HTTP/2.
@@ -132,9 +133,12 @@ fn open(
     let failed = |cause: String| ListenError { address: address.to_owned(), cause };
     // Try to bind first, because gRPC would only log the error, over several lines.
     std::net::TcpListener::bind(address).map_err(|error| failed(error.to_string()))?;
+    let open_paths = CString::new(open_paths().collect::<Vec<_>>().join(" ")).expect("paths have no zero byte");
     // Without `reuse_port(false)`, gRPC would share a busy port with the other process.
     let options = options(env)
         .max_concurrent_stream(streams_max)
+        // A connection is slow until a handler of another method reads from it (scripts/cxx/guard.h).
+        .raw_cfg_string(option_name("raftgrid.open_paths"), open_paths)
         // The client decides what it accepts. Those of etcd accept any size.
         .max_send_message_len(-1)
         .reuse_port(false)

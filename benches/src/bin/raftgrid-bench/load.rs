@@ -10,14 +10,12 @@ use protobuf::{CodedInputStream, Message};
 use raftgrid_dev_cluster::failure::Failure;
 use raftgrid_proto::etcd::{RangeRequest, RangeResponse, WatchRequest};
 use raftgrid_proto::v1::SessionAnswers;
-use raftgrid_rpc::methods::{ETCD_PUT, ETCD_RANGE, ETCD_TXN, ETCD_WATCH, SESSION, SUBMIT_TASK};
+use raftgrid_rpc::methods::{ETCD_PUT, ETCD_RANGE, ETCD_TXN, ETCD_WATCH, HEALTH_CHECK, SESSION, SUBMIT_TASK};
 use tokio::task::{spawn_local, LocalSet};
 
 use crate::http2::{Connection, Stream};
 use crate::limits::{CONNECTIONS_MAX, ROUND_TIMEOUT};
 use crate::requests::{self, Requests, BATCH};
-
-const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
 
 /// What each client does.
 #[derive(Clone, Copy, Debug)]
@@ -87,7 +85,13 @@ impl Load {
     async fn measure(self, addresses: &[String], time: Duration) -> Result<Measured> {
         let mut connections = Vec::new();
         for address in addresses.iter().cycle().take(self.clients.min(CONNECTIONS_MAX)) {
-            connections.push(Connection::open(address).await?);
+            let connection = Connection::open(address).await?;
+            if matches!(self.work, Work::Empty) {
+                // A connection is slow until it has a call with an identity.
+                let request = RangeRequest { key: requests::key(0).into_bytes(), ..RangeRequest::default() };
+                connection.call(ETCD_RANGE.method.name, &request).await?;
+            }
+            connections.push(connection);
         }
         let connections: Vec<Connection> = connections.into_iter().cycle().take(self.clients).collect();
         let mut measured = match self.work {

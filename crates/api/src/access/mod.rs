@@ -107,10 +107,18 @@ pub(crate) async fn check_still_valid(core: &Core, context: &Context, method: Me
         .map_err(|refusal| core.access.audit.refused(context, method, &[], refusal))
 }
 
-/// Counts a call that needs no identity for its IP address. Each one can fill memory with a request.
+/// Counts a call that needs no identity for its IP address.
 pub(crate) fn stranger_share(core: &Core, context: &Context) -> Answer<Share> {
     let address = format!("address {}", context.ip_address());
     Ok(core.access.shares.take("calls without an identity", address, limits::STRANGER_CALLS_MAX)?)
+}
+
+/// Waits until the reflection service may answer a request. An answer is thousands of times as long.
+pub(crate) async fn wait_for_reflection(core: &Core) {
+    let delay = core.access.reflections.reserve("", Duration::MAX).unwrap_or_else(|delay| delay);
+    if !delay.is_zero() {
+        sleep(core, delay).await;
+    }
 }
 
 /// Counts a poll that this replica forwards for its worker.

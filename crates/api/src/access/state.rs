@@ -18,6 +18,8 @@ pub(crate) struct Access {
     pub(super) calls: Rates,
     /// By IP address.
     pub(super) unknown_tokens: Rates,
+    /// One rate for all callers.
+    pub(super) reflections: Rates,
     pub(super) shares: Shares,
     pub(super) audit: Audit,
     pub(super) anonymous_calls: Counter,
@@ -29,6 +31,7 @@ impl Access {
         Self {
             calls: Rates::new(config.calls_per_second, config.calls_per_second.saturating_mul(2)),
             unknown_tokens: Rates::new(limits::REFUSALS_PER_SECOND, limits::REFUSALS_BURST),
+            reflections: Rates::new(limits::REFLECTIONS_PER_SECOND, limits::REFLECTIONS_PER_SECOND),
             shares: Shares::default(),
             audit: Audit::new(&config, metrics),
             anonymous_calls: metrics.counter("raftgrid_calls_anonymous_total", help, &[]),

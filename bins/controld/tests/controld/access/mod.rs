@@ -11,6 +11,7 @@ mod audit;
 mod caller;
 mod certificates;
 mod client_certificates;
+mod floods;
 mod groups;
 mod limits;
 mod local_users;
