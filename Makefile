@@ -60,11 +60,16 @@ all: build ## The same as build
 deps: system-deps venv ## Install what is missing: Debian packages, Python packages in .venv
 
 .PHONY: system-deps
-system-deps:
+system-deps: grpc-edits
 	@sh scripts/system-deps.sh
 
+# Cargo doesn't notice that our edits of gRPC have changed.
+.PHONY: grpc-edits
+grpc-edits:
+	@sh scripts/cxx/invalidate.sh '$(CARGO_TARGET_DIR)'
+
 .PHONY: test-deps
-test-deps:
+test-deps: grpc-edits
 	@sh scripts/system-deps.sh --tests
 
 venv: $(VENV)/.made
@@ -117,9 +122,9 @@ test: test-deps nextest ## What CI runs: quick, real processes, the browser, oth
 	@printf '\n== all tests passed\n'
 
 # The shortest come first. Example: make campaigns PARTS='chaos storm'
-PARTS ?= kubernetes patroni hostile sim-tasks watches many-tasks sim-long sim-mutants upgrade test-torch frameworks chaos prove-bits storm soak
+PARTS ?= floods kubernetes patroni hostile sim-tasks watches many-tasks sim-long sim-mutants upgrade test-torch frameworks chaos prove-bits storm fuzz soak
 .PHONY: campaigns
-campaigns: ## Run all long tests, or continue them; writes docs/reference/campaigns.md (five hours)
+campaigns: ## Run all long tests, or continue them; writes docs/reference/campaigns.md (six hours)
 	@MAKE='$(MAKE)' python3 scripts/campaigns.py docs/reference/campaigns.md target/campaigns $(PARTS)
 
 lint: lint-rust lint-python ## Formatting, clippy, ruff and mypy; warnings are errors
@@ -302,6 +307,16 @@ sim-mutants: system-deps ## Plant known bugs, one at a time; fails if the simula
 .PHONY: hostile
 hostile: test-programs ## Send a million invalid messages to replicas, without and with TLS (`make test` sends 50,000)
 	RAFTGRID_HOSTILE_MESSAGES=1000000 $(TEST_CARGO) test $(TEST_FLAGS) --tests --quiet -- --nocapture a_group_under_fire a_hostile_member
+
+.PHONY: floods
+floods: system-deps ## Flood a replica without a token, in eleven ways; prints its memory and a user's latency
+	RAFTGRID_FLOOD_SECONDS=20 cargo test --release $(LOCKED) --workspace --test controld a_flood_of_strangers -- --nocapture
+
+FUZZ_TARGETS ?= requests tensors encodings bundles fragments backups gossip
+FUZZ_SECONDS ?= 1200
+.PHONY: fuzz
+fuzz: system-deps ## Fuzz each reader of outside bytes for 20 minutes. Example: make fuzz FUZZ_TARGETS=gossip
+	CARGO_BUILD_BUILD_DIR='$(CARGO_TARGET_DIR)' CARGO_TARGET_DIR='$(TEST_TARGET)' sh scripts/fuzz.sh '$(CARGO_TARGET_DIR)/fuzz' '$(FUZZ_SECONDS)' $(FUZZ_TARGETS)
 
 .PHONY: many-tasks
 many-tasks: build venv ## Kill leaders while a million tasks wait; a running task must survive

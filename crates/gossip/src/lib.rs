@@ -15,5 +15,7 @@ mod service;
 mod wire;
 
 pub use config::{Config, GossipError};
-pub use member::{Replica, Role};
+pub use key::Key;
+pub use member::{Member, Replica, Role};
+pub use node::{Node, Refusal};
 pub use service::{Directory, Gossip};

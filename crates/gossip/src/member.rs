@@ -20,7 +20,7 @@ pub enum Role {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Member {
+pub struct Member {
     /// Where it receives datagrams. A replica that moves becomes another member.
     pub address: SocketAddr,
     /// Starts as the Unix time in milliseconds, so it rises with each restart. It also rises when the

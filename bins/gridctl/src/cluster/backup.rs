@@ -8,6 +8,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use raftgrid_backup::{artifact, BackupError, Kept, Manifest, StateFile, ARTIFACTS, MANIFEST, STATE};
 use raftgrid_base::hex;
 use raftgrid_client::{BackupTarget, Client, ClientError};
 use raftgrid_dev_cluster::failure::{Failure, Result};
@@ -19,7 +20,6 @@ use raftgrid_store_rocks::RocksDisk;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-use super::backup_format::{artifact, Kept, Manifest, StateFile, ARTIFACTS, MANIFEST, STATE};
 use crate::context::Context;
 use crate::limits::BACKUP_PASSES_MAX;
 
@@ -53,10 +53,11 @@ pub(super) fn beside(path: &Path, ending: &str) -> PathBuf {
 }
 
 pub(super) fn write_failed(path: &Path, error: &io::Error) -> Failure {
-    Failure::new(
-        format!("failed to write {}: {error}", path.display()),
-        "a path that you may write, on a disk with enough space",
-    )
+    failure(BackupError::write(path, error))
+}
+
+pub(super) fn failure(error: BackupError) -> Failure {
+    Failure::new(error.cause, error.hint)
 }
 
 /// Copies a snapshot, then its artifacts. If the cluster deletes one of them before it is copied,

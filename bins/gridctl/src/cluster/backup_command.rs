@@ -13,9 +13,9 @@ use rustix::fs::Mode;
 use structopt::StructOpt;
 
 use super::backup::{beside, make, report, write_failed};
+use super::backup_keys;
 use super::backup_schedule::Schedule;
 use super::scratch::Scratch;
-use super::{backup_archive, backup_keys};
 use crate::context::Context;
 
 #[derive(Debug, StructOpt)]
@@ -76,7 +76,7 @@ fn once(context: &Context, target: &Path, recipients: &[Recipient]) -> Result<()
     let made = make(context, &context.client()?, &folder)?;
     if as_file {
         let part = beside(target, ".part");
-        let file = backup_archive::pack(&folder, &part, recipients).map_err(|error| write_failed(&part, &error))?;
+        let file = raftgrid_backup::pack(&folder, &part, recipients).map_err(|error| write_failed(&part, &error))?;
         // The folder is the only copy until the new name is durable.
         raftgrid_durable::persist(&file, &part, target).map_err(|error| write_failed(target, &error))?;
         fs::remove_dir_all(&folder).map_err(|error| write_failed(&folder, &error))?;

@@ -12,12 +12,11 @@ use std::thread::sleep;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use age::x25519::{Identity, Recipient};
+use raftgrid_backup::{pack, Manifest};
 use raftgrid_dev_cluster::failure::{Failure, Result};
 use time::OffsetDateTime;
 
 use super::backup::{self, write_failed};
-use super::backup_archive::pack;
-use super::backup_format::Manifest;
 use super::backup_verify::verify;
 use super::scratch::Scratch;
 use crate::context::Context;

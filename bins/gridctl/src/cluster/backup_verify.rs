@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use age::Identity;
+use raftgrid_backup::{Manifest, MANIFEST, STATE};
 use raftgrid_base::hex;
 use raftgrid_dev_cluster::failure::{Failure, Result};
 use raftgrid_manifest::{check_invariants, views, Rows, RowsError};
@@ -12,9 +13,8 @@ use raftgrid_store_rocks::RocksDisk;
 use rustix::fs::Mode;
 use serde_json::json;
 
-use super::backup::committed_artifacts;
-use super::backup_archive::{self, Source};
-use super::backup_format::{Manifest, MANIFEST, STATE};
+use super::backup::{committed_artifacts, failure};
+use super::backup_source::Source;
 use super::restore;
 use super::scratch::Scratch;
 use crate::context::Context;
@@ -44,7 +44,7 @@ pub(super) fn verify(
     scratch: &Scratch,
 ) -> Result<Manifest> {
     let work = scratch.subfolder()?;
-    let opened = backup_archive::open(backup, identities, work.path())?;
+    let opened = raftgrid_backup::open(backup, identities, work.path()).map_err(failure)?;
     check(context, opened.folder(), work.path()).map_err(|failure| failure.about(backup.display()))
 }
 

@@ -1,11 +1,10 @@
 //! `gridctl cluster`: the control plane as a whole.
 
 mod backup;
-mod backup_archive;
 mod backup_command;
-mod backup_format;
 mod backup_keys;
 mod backup_schedule;
+mod backup_source;
 mod backup_verify;
 mod certs;
 mod checks;
@@ -63,7 +62,7 @@ pub(crate) enum Cluster {
         identity: PathBuf,
     },
     /// Restore a backup into a scratch directory, and check it (offline)
-    VerifyBackup(backup_archive::Source),
+    VerifyBackup(backup_source::Source),
     /// Make data directories for a new cluster from a backup (offline)
     Restore(restore::Restore),
     /// Let one replica continue alone after the majority is lost for good (offline)

@@ -6,6 +6,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use raftgrid_artifacts::{placement, FragmentStore};
+use raftgrid_backup::{artifact, Kept, Manifest, STATE};
 use raftgrid_base::hex;
 use raftgrid_config::bootstrap;
 use raftgrid_dev_cluster::failure::{Failure, Result};
@@ -18,9 +19,8 @@ use rustix::fs::Mode;
 use serde_json::json;
 use structopt::StructOpt;
 
-use super::backup::now_unix_s;
-use super::backup_archive::{self, Source};
-use super::backup_format::{artifact, Kept, Manifest, STATE};
+use super::backup::{failure, now_unix_s};
+use super::backup_source::Source;
 use crate::context::Context;
 
 const PIECE_BYTES: usize = 1 << 20;
@@ -54,7 +54,8 @@ pub(crate) fn run(context: &Context, command: &Restore) -> Result<()> {
     // Only this user may read the models, keys and environments of tasks.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     fs::create_dir_all(&command.into).map_err(|error| failed(&command.into, &error.to_string()))?;
-    let opened = backup_archive::open(&command.source.backup, &command.source.identities()?, &command.into)?;
+    let opened =
+        raftgrid_backup::open(&command.source.backup, &command.source.identities()?, &command.into).map_err(failure)?;
     let folder = opened.folder();
     let manifest = checked_manifest(context, folder)?;
     let disk = RocksDisk::new();
@@ -84,7 +85,7 @@ pub(crate) fn run(context: &Context, command: &Restore) -> Result<()> {
 
 /// Reads the manifest of the backup in `folder`, and compares every file with it.
 pub(super) fn checked_manifest(context: &Context, folder: &Path) -> Result<Manifest> {
-    let manifest = Manifest::read(folder)?;
+    let manifest = Manifest::read(folder).map_err(failure)?;
     if manifest.cluster_version > CLUSTER_VERSION {
         let cause = format!(
             "the backup has cluster version {}, and this gridctl knows versions up to {CLUSTER_VERSION}",
@@ -93,15 +94,13 @@ pub(super) fn checked_manifest(context: &Context, folder: &Path) -> Result<Manif
         return Err(Failure::new(cause, "gridctl and controld of the release that made the backup, or newer"));
     }
     let progress = Progress::bytes("verifying", context.output);
-    let all: u64 =
-        manifest.state.iter().map(|file| file.bytes).chain(manifest.artifacts.iter().map(|kept| kept.bytes)).sum();
-    let mut done = 0;
+    let (mut done, all) = (0, manifest.total_bytes());
     let verified = manifest.verify(folder, &mut |bytes| {
         done += bytes;
         progress.set(done, all);
     });
     progress.finish();
-    verified.map(|()| manifest)
+    verified.map(|()| manifest).map_err(failure)
 }
 
 /// Restores the backup in `folder` as a cluster of one replica that is never started.

@@ -4,7 +4,7 @@ use grpcio::{MethodType, RpcStatusCode, WriteFlags};
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{self, at};
 
-use crate::replica::*;
+use raftgrid_fake_replica::*;
 
 #[test]
 fn legacy_clients_of_tasks_are_served_under_their_names() {

@@ -11,7 +11,7 @@ use raftgrid_rpc::chunk::chunks;
 use raftgrid_rpc::methods;
 use sha2::{Digest, Sha256};
 
-use crate::replica::*;
+use raftgrid_fake_replica::*;
 
 fn content(length: usize) -> Vec<u8> {
     (0..length).map(|at| (at * 7 + at / 251) as u8).collect()

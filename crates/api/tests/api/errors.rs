@@ -3,7 +3,7 @@ use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods;
 
-use crate::replica::*;
+use raftgrid_fake_replica::*;
 
 #[test]
 fn the_refusal_of_an_invalid_field_names_the_field() {

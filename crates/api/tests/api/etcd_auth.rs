@@ -7,8 +7,8 @@ use raftgrid_proto::etcd::*;
 use raftgrid_proto::v1::{RenewLeaseRequest, RevokeTokenRequest};
 use raftgrid_rpc::methods;
 
-use crate::replica::{call, start, status_of};
 use crate::users::User;
+use raftgrid_fake_replica::{call, start, status_of};
 
 const DENIED: &str = "etcdserver: permission denied";
 const FAILED: &str = "etcdserver: authentication failed, invalid user ID or password";
@@ -112,7 +112,7 @@ fn a_lease_serves_only_its_group() {
 #[test]
 fn the_management_of_users_names_the_command_to_use() {
     let node = start(1, 1);
-    let add = crate::replica::unary::<AuthenticateRequest, AuthStatusResponse>("/etcdserverpb.Auth/UserAdd");
+    let add = raftgrid_fake_replica::unary::<AuthenticateRequest, AuthStatusResponse>("/etcdserverpb.Auth/UserAdd");
     let status = call(&node.client, &add, &login("secret")).expect_err("it is refused");
     assert!(status.code() == Code::UNIMPLEMENTED && status.message().contains("gridctl user add"), "{status:?}");
 }

@@ -6,7 +6,7 @@ use grpcio::WriteFlags;
 use raftgrid_proto::etcd::{PutRequest, WatchRequest};
 use raftgrid_rpc::methods::{ETCD_PUT, ETCD_WATCH};
 
-use crate::replica::{option, start};
+use raftgrid_fake_replica::{option, start};
 
 #[test]
 fn only_a_watch_that_asks_for_it_reports_its_progress_again_and_again() {

@@ -9,8 +9,8 @@ use raftgrid_proto::v1::{Command_oneof_kind, KvPut};
 use raftgrid_rpc::answer::ask;
 use raftgrid_rpc::methods::ETCD_RANGE;
 
-use crate::replica::{option, start_with};
 use crate::users::apply;
+use raftgrid_fake_replica::{option, start_with};
 
 #[test]
 fn a_client_that_does_not_read_loses_its_place() {

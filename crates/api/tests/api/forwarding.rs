@@ -4,8 +4,8 @@ use raftgrid_proto::etcd::MemberPromoteRequest;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods;
 
-use crate::replica::*;
 use crate::users::User;
+use raftgrid_fake_replica::*;
 
 #[test]
 fn a_follower_forwards_a_call_once() {

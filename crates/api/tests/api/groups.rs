@@ -6,8 +6,8 @@ use grpcio::RpcStatusCode;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 use raftgrid_rpc::methods;
 
-use crate::replica::*;
 use crate::users::{apply, User};
+use raftgrid_fake_replica::*;
 
 const ANNA: &str = "a/anna";
 

@@ -4,7 +4,7 @@ use grpcio::WriteFlags;
 use raftgrid_proto::etcd::LeaseKeepAliveRequest;
 use raftgrid_rpc::methods;
 
-use crate::replica::*;
+use raftgrid_fake_replica::*;
 
 #[test]
 fn a_stream_that_renews_leases_needs_no_place_of_a_watch() {

@@ -6,7 +6,7 @@ use grpcio_health::ServingStatus;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{self, at};
 
-use crate::replica::*;
+use raftgrid_fake_replica::*;
 
 #[test]
 fn health_is_serving_only_while_a_leader_is_known() {

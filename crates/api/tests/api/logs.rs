@@ -4,7 +4,7 @@ use grpcio::RpcStatusCode;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods;
 
-use crate::replica::*;
+use raftgrid_fake_replica::*;
 
 fn append(node: &TestServer, task_id: &str, epoch: u64, offset: u64, data: &[u8]) -> Result<u64, grpcio::RpcStatus> {
     let mut request = AppendLogRequest::new();

@@ -15,7 +15,6 @@ mod liveness;
 mod logs;
 mod nodes;
 mod quorums;
-mod replica;
 mod reworded;
 mod sessions;
 mod unfinished;

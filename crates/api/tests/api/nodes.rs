@@ -4,7 +4,7 @@ use raftgrid_manifest::{Change, Table};
 use raftgrid_proto::limits::PAGE_ROWS_MAX;
 use raftgrid_proto::v1::*;
 
-use crate::replica::*;
+use raftgrid_fake_replica::*;
 
 #[test]
 fn nodes_are_listed_in_pages_by_a_thread_that_may_block() {

@@ -5,7 +5,7 @@ use raftgrid_client::{CallStreams, ClientConfig, ClientError};
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{QUORUM_POLL, QUORUM_POLL_STREAM};
 
-use crate::replica::*;
+use raftgrid_fake_replica::*;
 
 fn empty_poll() -> PollQuorumRequest {
     let settings = QuorumSettings { min_members: 1, heartbeat_timeout_ms: 3_600_000, ..QuorumSettings::default() };

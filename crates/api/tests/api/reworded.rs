@@ -11,7 +11,7 @@ use raftgrid_rpc::methods::{self, Rpc};
 use raftgrid_rpc::serve::{listen, Handlers};
 use uuid::{NoContext, Timestamp, Uuid};
 
-use crate::replica::*;
+use raftgrid_fake_replica::*;
 
 /// Adds a method that passes calls on to `server` and replaces the messages of its errors.
 fn reword<Req: Message, Resp: Message + Unpin>(

@@ -8,7 +8,7 @@ use raftgrid_proto::limits::SESSION_CALLS_MAX;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods;
 
-use crate::replica::*;
+use raftgrid_fake_replica::*;
 
 type Call = SessionCall_oneof_call;
 

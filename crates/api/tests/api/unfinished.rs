@@ -9,7 +9,7 @@ use raftgrid_api::Anonymous;
 use raftgrid_proto::v1::{AccessRole, WhoamiRequest, WhoamiResponse};
 use raftgrid_rpc::methods::{self, at};
 
-use crate::replica::{call, option, start, status_of, TestServer};
+use raftgrid_fake_replica::{call, option, start, status_of, TestServer};
 
 type Call = (ClientDuplexSender<WhoamiRequest>, ClientDuplexReceiver<WhoamiResponse>);
 
@@ -44,12 +44,7 @@ fn a_stranger_is_refused_before_its_request_arrives() {
 
 #[test]
 fn an_address_has_a_limit_for_calls_that_need_no_identity() {
-    for path in [
-        methods::ETCD_AUTHENTICATE.method.name,
-        "/grpc.health.v1.Health/Check",
-        "/grpc.health.v1.Health/Watch",
-        "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
-    ] {
+    for path in methods::open_paths() {
         let node = start(1, 1);
         let mut calls: Vec<Call> = (0..=STRANGER_CALLS_MAX).map(|_| begin(&node.client, path)).collect();
         assert_eq!(first_end(&mut calls), Code::RESOURCE_EXHAUSTED, "{path}");

@@ -7,7 +7,7 @@ use raftgrid_proto::v1::{AccessRole, Command_oneof_kind, CreateToken, JoinNode, 
 use raftgrid_rpc::methods::Rpc;
 use raftgrid_rpc::token::{Token, TokenKind, METADATA_KEY};
 
-use crate::replica::{option, status_of, TestServer};
+use raftgrid_fake_replica::{option, status_of, TestServer};
 
 pub struct User {
     pub client: Client,

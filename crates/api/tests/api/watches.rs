@@ -8,7 +8,7 @@ use raftgrid_proto::v1::*;
 use raftgrid_replica::ports::Woken;
 use raftgrid_rpc::methods;
 
-use crate::replica::*;
+use raftgrid_fake_replica::*;
 
 fn row(table: Table, key: Vec<u8>, row: &impl Message) -> Change {
     Change { table, key, value: Some(row.write_to_bytes().expect("no required field")) }

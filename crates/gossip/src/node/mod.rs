@@ -34,7 +34,7 @@ const BODY_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - 1 - TAG_BYTES;
 
 /// Why a datagram was dropped.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Refusal {
+pub enum Refusal {
     #[error("it isn't gossip, or the sender has another --gossip-key-file or --cluster-name")]
     Foreign,
     #[error("it is malformed")]
@@ -78,7 +78,7 @@ impl Runtime<Member> for Effects {
 }
 
 /// All times are durations since any fixed moment.
-pub(crate) struct Node {
+pub struct Node {
     foca: Foca<Member, Wire, SmallRng, NoCustomBroadcast>,
     wire: Wire,
     effects: Effects,
@@ -101,7 +101,7 @@ fn swim_config() -> foca::Config {
 }
 
 impl Node {
-    pub(crate) fn new(own: Member, key: Key, random_seed: u64) -> Self {
+    pub fn new(own: Member, key: Key, random_seed: u64) -> Self {
         let wire = Wire { own_address: own.address };
         let foca = Foca::new(own, swim_config(), SmallRng::seed_from_u64(random_seed), wire);
         let effects = Effects { key, now: Duration::ZERO, datagrams: Vec::new(), timers: BTreeMap::new() };
@@ -109,22 +109,22 @@ impl Node {
     }
 
     /// Returns the other replicas that aren't down. Those that started last come first.
-    pub(crate) fn replicas(&self) -> Vec<Replica> {
+    pub fn replicas(&self) -> Vec<Replica> {
         self.replica_updates().into_iter().filter_map(|update| update.id().replica().cloned()).collect()
     }
 
     /// Counts the other workers that aren't down.
-    pub(crate) fn workers(&self) -> usize {
+    pub fn workers(&self) -> usize {
         self.foca.iter_members().filter(|update| update.id().role == Role::Worker).count()
     }
 
     /// Returns the datagrams to send, with their destinations.
-    pub(crate) fn take_datagrams(&mut self) -> Vec<(SocketAddr, Vec<u8>)> {
+    pub fn take_datagrams(&mut self) -> Vec<(SocketAddr, Vec<u8>)> {
         std::mem::take(&mut self.effects.datagrams)
     }
 
     /// Runs the timers that are due. Calls `seeds` only if it needs them.
-    pub(crate) fn tick(&mut self, now: Duration, seeds: impl FnOnce() -> Vec<SocketAddr>) {
+    pub fn tick(&mut self, now: Duration, seeds: impl FnOnce() -> Vec<SocketAddr>) {
         self.effects.now = now;
         while let Some(due) = self.effects.timers.first_entry().filter(|entry| *entry.key() <= now) {
             for timer in due.remove() {
@@ -157,7 +157,7 @@ impl Node {
 
     /// Answers go to the address in the signed content. So a stranger who replays a datagram can't
     /// choose who gets them.
-    pub(crate) fn receive(&mut self, now: Duration, datagram: &[u8]) -> Result<(), Refusal> {
+    pub fn receive(&mut self, now: Duration, datagram: &[u8]) -> Result<(), Refusal> {
         self.effects.now = now;
         match self.effects.key.verify(datagram).ok_or(Refusal::Foreign)? {
             [SWIM, body @ ..] => self.receive_message(body),

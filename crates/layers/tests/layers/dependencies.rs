@@ -25,6 +25,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("crashpoint", &[]),
     ("durable", &[]),
     ("dashboard", &[]),
+    ("backup", &[]),
     ("manifest", &["proto"]),
     ("aggregation", &["proto"]),
     ("controllers", &["manifest", "proto"]),
@@ -78,13 +79,30 @@ const ARROWS: &[(&str, &[&str])] = &[
             "dev-cluster",
         ],
     ),
+    ("fake-replica", &["proto", "rpc", "api", "replica", "manifest"]),
+    // Calls each reader of outside bytes.
+    (
+        "fuzz",
+        &[
+            "proto",
+            "rpc",
+            "manifest",
+            "controllers",
+            "aggregation",
+            "artifacts",
+            "backup",
+            "gossip",
+            "worker",
+            "fake-replica",
+        ],
+    ),
 ];
 
 /// Programs. They may use every crate of the workspace, but none of the libraries in [`ONLY_HERE`].
 const PROGRAMS: &[&str] = &["controld", "workerd", "gridctl", "raftgrid-benches"];
 
 /// Crates for tests only. No program may link them.
-const NEVER_LINKED: &[&str] = &["chaos", "testing"];
+const NEVER_LINKED: &[&str] = &["chaos", "testing", "fake-replica", "fuzz"];
 
 /// Libraries, with the only crates that may use them.
 const ONLY_HERE: &[(&str, &[&str])] = &[
@@ -148,7 +166,7 @@ fn breaches_of_crate(name: &str, dependencies: &[String], ours: &[&str]) -> Vec<
     for dependency in dependencies {
         let target = short(dependency);
         let pure = PURE.contains(&krate);
-        if NEVER_LINKED.contains(&target) {
+        if NEVER_LINKED.contains(&target) && !NEVER_LINKED.contains(&krate) {
             breaches.push(format!("{name} must not link {dependency}: it is a test harness"));
             continue;
         }

@@ -8,37 +8,17 @@ use std::path::{Path, PathBuf};
 
 use age::x25519::Recipient;
 use age::{DecryptError, Decryptor, Encryptor, Identity};
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use structopt::StructOpt;
 use tempfile::TempDir;
 
-use super::backup::write_failed;
-use super::backup_format::{ARTIFACTS, MANIFEST, STATE};
-use super::backup_keys;
+use crate::error::{BackupError, Result};
+use crate::manifest::{ARTIFACTS, MANIFEST, STATE};
 
 /// The first bytes of an encrypted file.
 const AGE_MAGIC: &[u8] = b"age-encryption.org/";
 
-// No doc comment: structopt would print it as the help of the command.
-#[derive(Debug, StructOpt)]
-pub(crate) struct Source {
-    /// Directory or file that gridctl cluster backup made
-    #[structopt(parse(from_os_str), value_name = "BACKUP")]
-    pub(super) backup: PathBuf,
-    /// File with the private key of an encrypted backup
-    #[structopt(long, parse(from_os_str), value_name = "FILE")]
-    identity: Option<PathBuf>,
-}
-
-impl Source {
-    pub(super) fn identities(&self) -> Result<Vec<Box<dyn Identity>>> {
-        self.identity.as_deref().map_or(Ok(Vec::new()), backup_keys::identities)
-    }
-}
-
 /// Writes the backup in `folder` to the file `path`, encrypted if there are recipients. The caller
 /// makes the file durable.
-pub(super) fn pack(folder: &Path, path: &Path, recipients: &[Recipient]) -> io::Result<File> {
+pub fn pack(folder: &Path, path: &Path, recipients: &[Recipient]) -> io::Result<File> {
     let file = File::create(path)?;
     if recipients.is_empty() {
         return write_tar(folder, file);
@@ -58,13 +38,13 @@ fn write_tar<W: Write>(folder: &Path, output: W) -> io::Result<W> {
 }
 
 /// The files of a backup.
-pub(super) enum Opened {
+pub enum Opened {
     InPlace(PathBuf),
     Unpacked(TempDir),
 }
 
 impl Opened {
-    pub(super) fn folder(&self) -> &Path {
+    pub fn folder(&self) -> &Path {
         match self {
             Self::InPlace(folder) => folder.as_path(),
             Self::Unpacked(folder) => folder.path(),
@@ -73,50 +53,91 @@ impl Opened {
 }
 
 /// Unpacks a file into a temporary directory below `parent`. A directory needs no unpacking.
-pub(super) fn open(backup: &Path, identities: &[Box<dyn Identity>], parent: &Path) -> Result<Opened> {
+pub fn open(backup: &Path, identities: &[Box<dyn Identity>], parent: &Path) -> Result<Opened> {
     if backup.is_dir() {
         return Ok(Opened::InPlace(backup.to_path_buf()));
     }
     let mut archive = tar::Archive::new(plain_text(backup, identities)?);
-    let folder =
-        tempfile::Builder::new().prefix(".backup-").tempdir_in(parent).map_err(|error| write_failed(parent, &error))?;
+    let folder = tempfile::Builder::new()
+        .prefix(".backup-")
+        .tempdir_in(parent)
+        .map_err(|error| BackupError::write(parent, &error))?;
     // tar stops at its end mark, but age notices a missing end only when it reads that far.
-    match archive.unpack(folder.path()).and_then(|()| io::copy(&mut archive.into_inner(), &mut io::sink())) {
+    match unpack(&mut archive, folder.path()).and_then(|()| io::copy(&mut archive.into_inner(), &mut io::sink())) {
         Ok(_) => Ok(Opened::Unpacked(folder)),
         Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
-            Err(write_failed(parent, &io::Error::from(error.kind())))
+            Err(BackupError::write(parent, &io::Error::from(error.kind())))
         }
         Err(error) => Err(corrupt(backup, &root_cause(&error))),
     }
 }
 
+/// Accepts only files and folders. A link could make a later reader leave the backup.
+fn unpack(archive: &mut tar::Archive<impl Read>, folder: &Path) -> io::Result<()> {
+    for entry in archive.entries()? {
+        let mut entry = entry?;
+        let kind = entry.header().entry_type();
+        if kind.is_pax_global_extensions() {
+            continue;
+        }
+        if !kind.is_file() && !kind.is_gnu_sparse() && !kind.is_dir() {
+            return Err(io::Error::other("it has an entry that is neither a file nor a folder"));
+        }
+        // A folder without permissions could be neither filled nor deleted.
+        if !kind.is_dir() && !entry.unpack_in(folder)? {
+            return Err(io::Error::other("it has an entry outside its folder"));
+        }
+    }
+    Ok(())
+}
+
 fn plain_text(backup: &Path, identities: &[Box<dyn Identity>]) -> Result<Box<dyn Read>> {
     let name = backup.display();
-    let unreadable =
-        |error: io::Error| Failure::new(format!("failed to read the backup {name}: {error}"), "the path of a backup");
+    let unreadable = |error: io::Error| {
+        BackupError::new(format!("failed to read the backup {name}: {error}"), "the path of a backup")
+    };
     let mut file = BufReader::new(File::open(backup).map_err(unreadable)?);
     if !file.fill_buf().map_err(unreadable)?.starts_with(AGE_MAGIC) {
         return Ok(Box::new(file));
     }
     if identities.is_empty() {
-        return Err(Failure::new(format!("{name} is encrypted"), "--identity FILE, with its private key"));
+        return Err(BackupError::new(format!("{name} is encrypted"), "--identity FILE, with its private key"));
     }
     let keys = identities.iter().map(|key| &**key as &dyn Identity);
     match Decryptor::new_buffered(file).and_then(|decryptor| decryptor.decrypt(keys)) {
         Ok(decrypted) => Ok(Box::new(decrypted)),
         Err(DecryptError::NoMatchingKeys) => {
-            Err(Failure::new(format!("{name} is encrypted for another key"), "another --identity"))
+            Err(BackupError::new(format!("{name} is encrypted for another key"), "another --identity"))
         }
         Err(_) => Err(corrupt(backup, "its age header is invalid")),
     }
 }
 
-fn corrupt(backup: &Path, cause: &str) -> Failure {
-    Failure::new(format!("{} is truncated or corrupt: {cause}", backup.display()), "another backup")
+fn corrupt(backup: &Path, cause: &str) -> BackupError {
+    BackupError::new(format!("{} is truncated or corrupt: {cause}", backup.display()), "another backup")
 }
 
 /// tar hides the cause behind the name of an entry, and may quote corrupt bytes.
 fn root_cause(error: &(dyn Error + 'static)) -> String {
     let root = successors(Some(error), |&error| error.source()).last().unwrap_or(error);
     root.to_string().replace(char::is_control, " ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_with_a_link_is_refused() {
+        let folder = tempfile::tempdir().expect("a folder");
+        for kind in [tar::EntryType::Symlink, tar::EntryType::Link] {
+            let (mut tar, mut header) = (tar::Builder::new(Vec::new()), tar::Header::new_gnu());
+            header.set_entry_type(kind);
+            header.set_size(0);
+            tar.append_link(&mut header, MANIFEST, "/dev/zero").expect("in memory");
+            std::fs::write(folder.path().join("b.tar"), tar.into_inner().expect("in memory")).expect("writable");
+            let refusal = open(&folder.path().join("b.tar"), &[], folder.path()).err().expect("it has a link");
+            assert!(refusal.cause.contains("neither a file nor a folder"), "{refusal}");
+        }
+    }
 }

@@ -1,4 +1,4 @@
-//! A replica for the services. It applies commands directly to the state machine. The test chooses
+//! A replica for tests of the services. It applies commands directly to the state machine. The test chooses
 //! the leader.
 
 use std::collections::BTreeMap;
@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::executor::block_on;
-use grpcio::{CallOption, Client, Environment, Method, MethodType, RpcStatus, Server};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use protobuf::Message;
 use raftgrid_api::{ApiConfig, Forwarded, Ports, Services};
@@ -14,6 +13,7 @@ use raftgrid_manifest::watched::Watched;
 use raftgrid_manifest::{Change, MemRows, Rows, RowsError, Table};
 use raftgrid_proto::v1::*;
 use raftgrid_replica::ports::*;
+use raftgrid_rpc::grpcio::{self, CallOption, Client, Environment, Method, MethodType, RpcStatus, Server};
 use raftgrid_rpc::methods::{at, Rpc};
 pub use raftgrid_rpc::status::{leader, reason};
 use raftgrid_telemetry::Registry;

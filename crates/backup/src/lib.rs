@@ -1,0 +1,13 @@
+//! The files of a backup: one snapshot in `state/`, its committed artifacts as `artifacts/ID`, and
+//! `manifest.json`, which is written last and lists every file with its SHA-256. A backup is a
+//! directory or a tar file, which may be encrypted.
+//!
+//! A backup may come from anywhere. Reading it never leaves its folder.
+
+mod archive;
+mod error;
+mod manifest;
+
+pub use archive::{open, pack, Opened};
+pub use error::BackupError;
+pub use manifest::{artifact, Kept, Manifest, StateFile, ARTIFACTS, MANIFEST, STATE};

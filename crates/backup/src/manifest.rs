@@ -1,0 +1,158 @@
+//! `manifest.json`, the list of the files of a backup.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use raftgrid_base::hex;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::error::{BackupError, Result};
+
+const FORMAT: u64 = 1;
+pub const MANIFEST: &str = "manifest.json";
+pub const STATE: &str = "state";
+pub const ARTIFACTS: &str = "artifacts";
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StateFile {
+    pub name: String,
+    pub bytes: u64,
+    pub sha256: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Kept {
+    pub artifact: u64,
+    pub bytes: u64,
+    pub sha256: String,
+}
+
+/// Contents of manifest.json.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Manifest {
+    format: u64,
+    /// Version of the gridctl that made the backup.
+    pub version: String,
+    pub made_unix_s: u64,
+    pub cluster_id: String,
+    /// The replica that sent the snapshot.
+    pub node_id: u64,
+    /// Index of the last entry in the snapshot.
+    pub index: u64,
+    pub term: u64,
+    pub cluster_version: u64,
+    /// SHA-256 over all rows.
+    pub state_digest: String,
+    pub state: Vec<StateFile>,
+    pub artifacts: Vec<Kept>,
+}
+
+impl Manifest {
+    /// An empty manifest.
+    pub fn made_now(unix_s: u64) -> Self {
+        Self {
+            format: FORMAT,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            made_unix_s: unix_s,
+            cluster_id: String::new(),
+            node_id: 0,
+            index: 0,
+            term: 0,
+            cluster_version: 0,
+            state_digest: String::new(),
+            state: Vec::new(),
+            artifacts: Vec::new(),
+        }
+    }
+
+    /// Reads the manifest of the backup in `folder`.
+    pub fn read(folder: &Path) -> Result<Self> {
+        let path = folder.join(MANIFEST);
+        let text = std::fs::read(&path).map_err(|error| {
+            let cause = format!("{} is not a complete backup: failed to read {MANIFEST}: {error}", folder.display());
+            BackupError::new(cause, "a directory or file that gridctl cluster backup made")
+        })?;
+        let unknown = |cause: String| {
+            BackupError::new(format!("{}: {cause}", path.display()), "a newer gridctl, or another backup")
+        };
+        let manifest: Self = serde_json::from_slice(&text).map_err(|error| unknown(error.to_string()))?;
+        if manifest.format != FORMAT {
+            return Err(unknown(format!("this gridctl doesn't know format {}", manifest.format)));
+        }
+        match manifest.state.iter().find(|file| Path::new(&file.name).file_name() != Some(file.name.as_ref())) {
+            Some(file) => Err(unknown(format!("{:?} is not a plain file name", file.name))),
+            None => Ok(manifest),
+        }
+    }
+
+    /// Returns the size of all files, as the manifest states it.
+    pub fn total_bytes(&self) -> u64 {
+        let sizes = self.state.iter().map(|file| file.bytes).chain(self.artifacts.iter().map(|kept| kept.bytes));
+        sizes.fold(0, u64::saturating_add)
+    }
+
+    /// Compares every file with its SHA-256. Calls `each` with the size of each file.
+    pub fn verify(&self, folder: &Path, each: &mut dyn FnMut(u64)) -> Result<()> {
+        let state = self.state.iter().map(|file| (folder.join(STATE).join(&file.name), file.bytes, &file.sha256));
+        let kept = self.artifacts.iter().map(|it| (artifact(folder, it.artifact), it.bytes, &it.sha256));
+        for (path, bytes, sha256) in state.chain(kept) {
+            let failed =
+                |error| BackupError::new(format!("failed to read {}: {error}", path.display()), "another backup");
+            if !has_content(&path, bytes, sha256).map_err(failed)? {
+                let cause = format!("{} is corrupt: it differs from {MANIFEST}", path.display());
+                return Err(BackupError::new(cause, "another backup"));
+            }
+            each(bytes);
+        }
+        Ok(())
+    }
+}
+
+/// Path of an artifact.
+pub fn artifact(folder: &Path, id: u64) -> PathBuf {
+    folder.join(ARTIFACTS).join(id.to_string())
+}
+
+fn has_content(path: &Path, bytes: u64, sha256: &str) -> io::Result<bool> {
+    // A device or a pipe might never end.
+    let found = std::fs::metadata(path)?;
+    if !found.is_file() || found.len() != bytes {
+        return Ok(false);
+    }
+    let mut hash = Sha256::new();
+    io::copy(&mut io::BufReader::with_capacity(1 << 20, File::open(path)?), &mut hash)?;
+    Ok(hex::encode(&hash.finalize()) == sha256)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn written(folder: &Path, names: &[&str]) -> Result<Manifest> {
+        let file = |name: &&str| StateFile { name: (*name).to_owned(), bytes: u64::MAX, sha256: String::new() };
+        let manifest = Manifest { state: names.iter().map(file).collect(), ..Manifest::made_now(0) };
+        std::fs::write(folder.join(MANIFEST), serde_json::to_vec(&manifest).expect("plain data")).expect("writable");
+        Manifest::read(folder)
+    }
+
+    #[test]
+    fn a_manifest_cannot_name_a_file_outside_its_backup() {
+        let folder = tempfile::tempdir().expect("a folder");
+        for name in ["/dev/zero", "../x", "..", "a/b", "a/", ""] {
+            assert!(written(folder.path(), &[name]).expect_err(name).cause.contains("plain file name"));
+        }
+    }
+
+    #[test]
+    fn huge_sizes_and_endless_files_are_refused() {
+        let folder = tempfile::tempdir().expect("a folder");
+        std::fs::create_dir(folder.path().join(STATE)).expect("writable");
+        std::os::unix::fs::symlink("/dev/zero", folder.path().join("state/a")).expect("writable");
+        let manifest = written(folder.path(), &["a", "b"]).expect("it is well-formed");
+        assert_eq!(manifest.total_bytes(), u64::MAX);
+        assert!(manifest.verify(folder.path(), &mut |_| ()).expect_err("a device").cause.contains("is corrupt"));
+    }
+}
