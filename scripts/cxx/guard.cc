@@ -157,10 +157,17 @@ void Guard::OnHeaders(grpc_chttp2_stream* s) {
   }
 }
 
-// gRPC compares the length of a message with its limit only after it has received all of it.
-absl::Status Guard::OnData(grpc_chttp2_stream* s, size_t bytes) {
+absl::Status Guard::StoreData(grpc_chttp2_stream* s, const grpc_slice& slice) {
+  // gRPC empties the buffer of a failed call, so what follows can begin in the middle of a message.
+  if (!t_->is_client && s->seen_error) return absl::OkStatus();
+  const size_t bytes = GRPC_SLICE_LENGTH(slice);
+  // The buffer joins short copies. Otherwise each frame of one byte would take a slice.
+  grpc_slice_buffer_add(&s->frame_storage,
+                        bytes <= GRPC_SLICE_INLINED_SIZE ? grpc_slice_dup(slice) : grpc_core::CSliceRef(slice));
   if (t_->is_client) return absl::OkStatus();
   if (is_stranger_) Hold(s, bytes + kStrangerPieceBytes);
+
+  // gRPC compares the length of a message with its limit only after it has received all of it.
   if (s->frame_storage.length < kPrefixBytes) return absl::OkStatus();
   uint8_t prefix[kPrefixBytes];
   grpc_slice_buffer_copy_first_into_buffer(&s->frame_storage, kPrefixBytes, prefix);

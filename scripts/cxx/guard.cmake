@@ -35,8 +35,7 @@ function(_grpc_guard)
     "        maybe_complete_funcs[s->header_frames_received](t, s);"
     "        t->guard.OnHeaders(s); maybe_complete_funcs[s->header_frames_received](t, s);")
   _edit_source(grpc ${http2}/frame_data.cc
-    "  grpc_slice_buffer_add(&s->frame_storage, slice);"
-    "  grpc_slice_buffer_add(&s->frame_storage, slice);
-     { absl::Status refusal = t->guard.OnData(s, GRPC_SLICE_LENGTH(slice)); if (!refusal.ok()) return refusal; }")
+    "  grpc_core::CSliceRef(slice);\n  grpc_slice_buffer_add(&s->frame_storage, slice);"
+    "  { absl::Status refusal = t->guard.StoreData(s, slice); if (!refusal.ok()) return refusal; }")
 endfunction()
 cmake_language(DEFER CALL _grpc_guard)

@@ -51,8 +51,8 @@ class Guard {
 
   // An error closes the connection.
   absl::Status OnFrame();
-  // An error ends the call.
-  absl::Status OnData(grpc_chttp2_stream* s, size_t bytes);
+  // Adds a part of a DATA frame to its stream. An error ends the call.
+  absl::Status StoreData(grpc_chttp2_stream* s, const grpc_slice& slice);
   void OnStream(grpc_chttp2_stream* s);
   void OnHeaders(grpc_chttp2_stream* s);
   void OnHandlerReads(grpc_chttp2_stream* s);

@@ -1,2 +1,3 @@
-# CMake reads this file first when grpcio-sys builds gRPC (CMAKE_TOOLCHAIN_FILE).
+# CMake reads this file first when grpcio-sys builds gRPC and BoringSSL (CMAKE_TOOLCHAIN_FILE).
 set(CMAKE_PROJECT_grpc_INCLUDE "${CMAKE_CURRENT_LIST_DIR}/grpc.cmake")
+set(CMAKE_PROJECT_BoringSSL_INCLUDE "${CMAKE_CURRENT_LIST_DIR}/boringssl.cmake")

@@ -16,14 +16,15 @@ use raftgrid_rpc::grpcio::RpcStatusCode;
 use raftgrid_rpc::methods::{ETCD_AUTHENTICATE, GET_TASK, HEALTH_CHECK, HEALTH_WATCH, KV_ADD, REFLECTION};
 use raftgrid_rpc::tls::api_name;
 use raftgrid_rpc::token::{Token, TokenKind};
+use rcgen::{CertificateParams, CustomExtension, DnType, Issuer, KeyPair};
 use rustix::net::{self, AddressFamily, SocketType};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::CertificateDer;
 
-use super::caller::OK;
+use super::caller::{Caller, OK, UNAVAILABLE};
 use super::secured::{put, Secured};
-use crate::harness::{wait_for, StopOnDrop};
+use crate::harness::{certs, wait_for, StopOnDrop};
 
 const CONNECTIONS: u8 = 16;
 const GROWTH_MIB_MAX: u64 = 100;
@@ -35,6 +36,7 @@ const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
+const WINDOW_UPDATE: u8 = 8;
 const CONTINUATION: u8 = 9;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
@@ -86,6 +88,17 @@ fn reset(stream: u32) -> Vec<u8> {
     [begin(stream, GET_TASK.method.name, &[]), frame(RST_STREAM, 0, stream, &[0, 0, 0, 8])].concat()
 }
 
+/// Makes the server reset the stream (MadeYouReset), because no message begins with this byte.
+fn provoked_reset(stream: u32) -> Vec<u8> {
+    let data = [frame(DATA, 0, stream, &[7; 5]), frame(WINDOW_UPDATE, 0, stream, &i32::MAX.to_be_bytes())];
+    [begin(stream, HEALTH_CHECK, &[]), data.concat()].concat()
+}
+
+fn tiny_frames(stream: u32) -> Vec<u8> {
+    [begin(stream, HEALTH_CHECK, &[]), message(stream, 0, 16_000, &[]), frame(DATA, 0, stream, &[0]).repeat(1_000)]
+        .concat()
+}
+
 fn endless_headers(stream: u32) -> Vec<u8> {
     match stream {
         1 => frame(HEADERS, 0, 1, &head(HEALTH_CHECK)),
@@ -133,8 +146,10 @@ const fn flood(name: &'static str, next: fn(u32) -> Vec<u8>) -> Flood {
     Flood { name, next, per_connection: u32::MAX / 2 }
 }
 
-const FLOODS: [Flood; 11] = [
+const FLOODS: [Flood; 13] = [
     flood("rapid reset", reset),
+    flood("provoked resets", provoked_reset),
+    flood("tiny frames", tiny_frames),
     flood("endless headers", endless_headers),
     flood("endless message", endless_message),
     flood("unknown fields", unknown_fields),
@@ -198,11 +213,11 @@ fn attack(secured: &Secured, from: Ipv4Addr, flood: Flood, (stop, sent): (&Atomi
     }
 }
 
-fn memory_mib(secured: &Secured) -> u64 {
+/// `field` is VmRSS for the present memory, or VmHWM for the peak.
+fn memory_mib(secured: &Secured, field: &str) -> u64 {
     let id = secured.cluster.replicas[0].process.as_ref().expect("it runs").id();
     let status = std::fs::read_to_string(format!("/proc/{id}/status")).expect("it runs");
-    let kib =
-        status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse::<u64>().ok());
+    let kib = status.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().nth(1)?.parse::<u64>().ok());
     kib.expect("it is not a zombie") >> 10
 }
 
@@ -212,11 +227,11 @@ fn a_flood_of_strangers_costs_little_memory_and_no_lease() {
     let secured = Secured::single();
     let anna = secured.submitter("a/anna");
     let running = secured.run_task(&anna);
-    let read = |caller: &super::caller::Caller| {
+    let read = |caller: &Caller| {
         let request = message!(GetTaskRequest { task_id: &running.task_id });
         caller.call(&GET_TASK.method, request).expect("a user is served").expect("it answers").take_task()
     };
-    let (caller, before) = (secured.caller(&anna), memory_mib(&secured));
+    let (caller, before) = (secured.caller(&anna), memory_mib(&secured, "VmRSS"));
 
     for flood in FLOODS {
         let (stop, connections) = (AtomicBool::new(false), AtomicUsize::new(0));
@@ -233,7 +248,7 @@ fn a_flood_of_strangers_costs_little_memory_and_no_lease() {
                 let asked = Instant::now();
                 read(&caller);
                 latencies.push(asked.elapsed());
-                growth = growth.max(memory_mib(&secured).saturating_sub(before));
+                growth = growth.max(memory_mib(&secured, "VmRSS").saturating_sub(before));
                 assert!(growth <= GROWTH_MIB_MAX, "{}: the replica grew by {growth} MiB", flood.name);
                 std::thread::sleep(PAUSE);
             }
@@ -284,4 +299,28 @@ fn a_user_may_begin_a_connection_with_many_calls() {
         call.send_last(large.clone());
     }
     assert!(calls.into_iter().all(|call| call.end() == OK));
+}
+
+/// CVE-2026-35189.
+#[test]
+fn a_certificate_with_many_distribution_points_costs_little_memory() {
+    const COUNT: u16 = 1_500;
+    let (secured, new_key) = (Secured::single(), || KeyPair::generate().expect("the kernel has random numbers"));
+    let mut issuer = CertificateParams::default();
+    (0..COUNT).for_each(|at| issuer.distinguished_name.push(DnType::CustomDnType(vec![2, 5, at.into()]), "a"));
+    // DER of a point with the relative name CN=a, and of a list of them.
+    let points = [0x30, 14, 0xa0, 12, 0xa1, 10, 0x30, 8, 6, 3, 0x55, 4, 3, 0x0c, 1, b'a'].repeat(COUNT.into());
+    let points = [&[0x30, 0x82], &(points.len() as u16).to_be_bytes(), &points[..]].concat();
+    let (mut params, key) = (CertificateParams::default(), new_key());
+    params.custom_extensions.push(CustomExtension::from_oid_content(&[2, 5, 29, 31], points));
+    let certificate = params.signed_by(&key, &Issuer::new(issuer, new_key())).expect("it signs");
+    let own = certs::files(secured.cluster.dir.path(), 9);
+    std::fs::write(&own.certificate, certificate.pem()).expect("writable");
+    std::fs::write(&own.key, key.serialize_pem()).expect("writable");
+
+    let before = memory_mib(&secured, "VmHWM");
+    let stranger = Caller::with_certificate(&secured.cluster.replicas[0].raft, &secured.trust, &own);
+    assert_eq!(stranger.whoami(), UNAVAILABLE);
+    let growth = memory_mib(&secured, "VmHWM") - before;
+    assert!(growth <= GROWTH_MIB_MAX, "the replica grew by {growth} MiB");
 }
