@@ -22,8 +22,8 @@ const NUMBERS: Range<u32> = 0x7000_0000..0x7ffe_0000;
 
 pub(crate) struct GroupUsers {
     shared: TaskUser,
-    /// Has a file for each user number that was used, with the name of its group.
-    owners: PathBuf,
+    /// A folder with a file for each number that was used, which names its group.
+    owners: Mutex<PathBuf>,
     /// Folders that each user must be able to enter.
     entrances: Vec<PathBuf>,
     checked: Mutex<BTreeMap<String, TaskUser>>,
@@ -35,13 +35,13 @@ impl GroupUsers {
         tree::make_private(&owners)?;
         entrances.iter().try_for_each(|folder| shared.check_reaches(folder))?;
         let checked = Mutex::new(BTreeMap::from([(SHARED.to_owned(), shared.clone())]));
-        Ok(Self { shared, owners, entrances, checked })
+        Ok(Self { shared, owners: Mutex::new(owners), entrances, checked })
     }
 
     /// Returns the user of a group. Fails rather than give two groups one user.
     pub(crate) fn of(&self, group: &str) -> io::Result<TaskUser> {
-        let mut checked = self.checked.lock();
-        if let Some(user) = checked.get(group) {
+        // No lock is held during a probe, because the group's tasks can stop it.
+        if let Some(user) = self.checked.lock().get(group) {
             return Ok(user.clone());
         }
         let name = format!("{}-{group}", self.shared.name);
@@ -49,14 +49,20 @@ impl GroupUsers {
             let number = number_of(group);
             TaskUser { name, uid: number, gid: number }
         });
-        let advice =
-            |error| io::Error::other(format!("{error}; give {} an account with a number of its own", user.name));
-        if user.uid == self.shared.uid {
-            return Err(advice(taken(user.uid, SHARED)));
+        for (kind, number, of_shared) in
+            [("user", user.uid, self.shared.uid), ("primary group", user.gid, self.shared.gid)]
+        {
+            let id = format!("{kind} {number}");
+            let owner =
+                if number == of_shared { SHARED.to_owned() } else { claim(&self.owners.lock().join(&id), group)? };
+            if owner != group {
+                let why =
+                    format!("{id} belongs to the group {owner}; give {} an account with numbers of its own", user.name);
+                return Err(io::Error::other(why));
+            }
         }
-        claim(&self.owners, user.uid, group).map_err(advice)?;
         self.entrances.iter().try_for_each(|folder| user.check_reaches(folder))?;
-        checked.insert(group.to_owned(), user.clone());
+        self.checked.lock().insert(group.to_owned(), user.clone());
         Ok(user)
     }
 }
@@ -66,21 +72,13 @@ fn number_of(group: &str) -> u32 {
     NUMBERS.start + u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]) % (NUMBERS.end - NUMBERS.start)
 }
 
-/// A number stays with its first group, because files and processes of a task can outlive the worker.
-fn claim(owners: &Path, uid: u32, group: &str) -> io::Result<()> {
-    let file = owners.join(uid.to_string());
-    match fs::read_to_string(&file) {
-        Ok(owner) if owner == group => Ok(()),
-        Ok(owner) => Err(taken(uid, &owner)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            raftgrid_durable::replace_private(&file, group.as_bytes())
-        }
-        Err(error) => Err(error),
+/// Returns the group that has a number. It stays with the first one, because files and processes of a
+/// task can outlive the worker.
+fn claim(file: &Path, group: &str) -> io::Result<String> {
+    if !file.try_exists()? {
+        raftgrid_durable::replace_private(file, group.as_bytes())?;
     }
-}
-
-fn taken(uid: u32, owner: &str) -> io::Error {
-    io::Error::other(format!("user {uid} belongs to the group {owner}"))
+    fs::read_to_string(file)
 }
 
 #[cfg(test)]

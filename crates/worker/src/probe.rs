@@ -1,6 +1,7 @@
 //! Runs short programs with a timeout and returns their output.
 
 use std::io::Read;
+use std::os::fd::AsFd;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -27,13 +28,7 @@ pub(crate) fn output_of(mut command: Command, limit_ms: u64) -> Result<String, P
         _ => failed(error),
     })?;
     let status = wait(&mut child, limit_ms)?;
-    let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
-    if let Some(mut pipe) = child.stdout.take() {
-        pipe.read_to_end(&mut stdout).map_err(failed)?;
-    }
-    if let Some(mut pipe) = child.stderr.take() {
-        pipe.read_to_end(&mut stderr).map_err(failed)?;
-    }
+    let (stdout, stderr) = (drain(child.stdout.take()).map_err(failed)?, drain(child.stderr.take()).map_err(failed)?);
     let text = String::from_utf8_lossy(&stdout).into_owned();
     if !status.success() {
         let errors = String::from_utf8_lossy(&stderr).into_owned();
@@ -42,6 +37,15 @@ pub(crate) fn output_of(mut command: Command, limit_ms: u64) -> Result<String, P
         return Err(ProbeError::Failed(one_line(&format!("{status}: {last}"))));
     }
     Ok(text)
+}
+
+/// Returns what is in the pipe now. Another process may keep it open, or keep writing.
+fn drain(pipe: Option<impl Read + AsFd>) -> std::io::Result<Vec<u8>> {
+    let (Some(pipe), mut bytes) = (pipe, Vec::new()) else { return Ok(Vec::new()) };
+    let waiting = rustix::io::ioctl_fionread(&pipe)?;
+    rustix::io::ioctl_fionbio(&pipe, true)?;
+    pipe.take(waiting).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 fn wait(child: &mut Child, limit_ms: u64) -> Result<ExitStatus, ProbeError> {
@@ -58,5 +62,18 @@ fn wait(child: &mut Child, limit_ms: u64) -> Result<ExitStatus, ProbeError> {
             }
             Err(error) => return Err(ProbeError::Failed(one_line(&error.to_string()))),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_that_keeps_the_pipe_open_does_not_delay_the_answer() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let mut shell = Command::new("sh");
+        shell.args(["-c", r#"while [ -d "$0" ]; do sleep 0.1; done & echo answer"#]).arg(folder.path());
+        assert_eq!(output_of(shell, 60_000), Ok("answer\n".to_owned()));
     }
 }

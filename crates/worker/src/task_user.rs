@@ -40,9 +40,12 @@ impl TaskUser {
     /// Returns `None` if the machine has no such account.
     pub(crate) fn look_up(name: &str) -> Result<Option<Self>, String> {
         // Unlike /etc/passwd, it also knows the users of LDAP and systemd.
-        let mut getent = Command::new("getent");
-        getent.args(["passwd", "--", name]);
-        match probe::output_of(getent, USER_PROBE_MS).ok().and_then(|line| Self::parse(&line)) {
+        // Its exit code 2 means that there is no such user. Any other failure must not look like that.
+        let mut getent = Command::new("/bin/sh");
+        getent.args(["-c", r#"getent passwd -- "$0" || [ $? = 2 ]"#, name]);
+        let line =
+            probe::output_of(getent, USER_PROBE_MS).map_err(|error| format!("`getent passwd` failed: {error}"))?;
+        match Self::parse(&line) {
             Some(user) if user.uid == 0 || user.gid == 0 => {
                 Err("the user of tasks must not be root, or have root's group".to_owned())
             }

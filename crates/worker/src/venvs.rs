@@ -19,13 +19,14 @@
 //!
 //! pip uses the machine's own settings, such as the index, certificates and folders of wheels.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use raftgrid_base::hex;
 use raftgrid_proto::exit_code;
 use raftgrid_proto::limits::REQUIREMENTS_BYTES_MAX;
@@ -86,7 +87,8 @@ pub(crate) struct VenvRequest<'a> {
 pub(crate) struct Venvs {
     folder: PathBuf,
     python: String,
-    identity: OnceLock<Identity>,
+    /// By the user that was asked. Its tasks can forge the answer, so no other user may get it.
+    identities: Mutex<BTreeMap<Option<u32>, Identity>>,
 }
 
 #[derive(Clone, Debug)]
@@ -127,7 +129,7 @@ impl Venv {
 
 impl Venvs {
     pub(crate) fn new(folder: PathBuf, python: String) -> Self {
-        Self { folder, python, identity: OnceLock::new() }
+        Self { folder, python, identities: Mutex::default() }
     }
 
     /// Returns the environment and builds it first if necessary. `stopped` ends the wait for
@@ -206,7 +208,8 @@ impl Venvs {
     }
 
     fn identity(&self, user: Option<&TaskUser>) -> Result<Identity, PlanError> {
-        if let Some(identity) = self.identity.get() {
+        let uid = user.map(|user| user.uid);
+        if let Some(identity) = self.identities.lock().get(&uid) {
             return Ok(identity.clone());
         }
         let mut command = task_user::command(user, &self.python);
@@ -216,7 +219,7 @@ impl Venvs {
         })?;
         let packages = text.lines().skip(2).map(str::to_owned).collect();
         let text = text.lines().take(2).collect::<Vec<_>>().join("\n");
-        Ok(self.identity.get_or_init(|| Identity { text, packages }).clone())
+        Ok(self.identities.lock().entry(uid).or_insert(Identity { text, packages }).clone())
     }
 
     /// Removes the least recently used environments beyond `VENVS_KEPT`, except those in use.
@@ -418,6 +421,24 @@ mod tests {
 
     fn identity(text: &str) -> Identity {
         Identity { text: text.to_owned(), packages: Vec::new() }
+    }
+
+    #[test]
+    fn what_the_interpreter_tells_one_user_never_reaches_another() {
+        if !rustix::process::geteuid().is_root() {
+            eprintln!("skipped: it needs root");
+            return;
+        }
+        let folder = tempfile::tempdir().expect("a folder");
+        let python = folder.path().join("python");
+        fs::write(&python, "#!/bin/sh\nid -u").expect("writable");
+        for path in [folder.path(), &python] {
+            fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o755)).expect("ours");
+        }
+        let venvs = Venvs::new(PathBuf::new(), python.display().to_string());
+        let answer =
+            |uid| venvs.identity(Some(&TaskUser { name: String::new(), uid, gid: uid })).expect("it runs").text;
+        assert_eq!([answer(7_001), answer(7_002)], ["7001", "7002"]);
     }
 
     #[test]
