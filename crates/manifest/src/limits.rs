@@ -273,6 +273,9 @@ pub const LIST_ENTRY_BYTES: u64 = 64;
 /// How many times its group's quota a trainer may fill, so that it can finish its round.
 pub const TRAINER_QUOTA_FACTOR: u64 = 2;
 
+/// Names below a new id whose owners are checked. Only the sender's own can come before those of others.
+pub const NAMES_CHECKED_MAX: usize = 256;
+
 const _: () = assert!(KV_KEY_BYTES_MAX + KV_INLINE_BYTES_MAX < COMMAND_BYTES_MAX);
 const _: () = assert!(KV_KEY_BYTES_MAX + KV_VALUE_BYTES_MAX < MESSAGE_BYTES_MAX);
 const _: () = assert!(KV_INLINE_BYTES_MAX < KV_VALUE_BYTES_MAX);

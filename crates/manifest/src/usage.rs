@@ -112,7 +112,9 @@ impl Counted for JobRow {
 
     fn usage(&self) -> GroupResources {
         let job = self.get_job();
-        of_row(row_bytes(job.get_spec()), !job_phase::is_over(job.phase))
+        let mut usage = of_row(row_bytes(job.get_spec()), !job_phase::is_over(job.phase));
+        usage.record_bytes += self.ledger_bytes;
+        usage
     }
 }
 

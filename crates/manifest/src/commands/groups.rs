@@ -14,9 +14,12 @@ use raftgrid_proto::v1::{
 use crate::commands::artifact_use;
 use crate::commands::job_types::TRAIN;
 use crate::error::Fault;
+use crate::keys;
+use crate::limits::NAMES_CHECKED_MAX;
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::refuse;
+use crate::rows::{Rows as _, Table};
 use crate::text::parse_number;
 use crate::views;
 
@@ -98,7 +101,7 @@ pub(crate) fn check_job_spec(machine: &Machine<'_>, spec: &JobSpec) -> Result<()
         return Ok(());
     }
     let group = group_of(machine.principal);
-    check_not_reserved(machine, group, &spec.name)?;
+    check_new_id(machine, group, &spec.name)?;
     if spec.field_type == TRAIN {
         // The job's models would hide an artifact with this name.
         check_name(machine, group, &format!("{}/model", spec.name))?;
@@ -119,6 +122,31 @@ pub(crate) fn check_name(machine: &Machine<'_>, group: &str, name: &str) -> Resu
         Some(newest) => check_owner(group, "the name", name, &newest.principal),
         None => check_not_reserved(machine, group, name),
     }
+}
+
+/// Refuses the id of a new task or job if another group uses it, or a name above or below it. Its
+/// outputs and elements need the names below it.
+pub(crate) fn check_new_id(machine: &Machine<'_>, group: &str, id: &str) -> Result<(), Fault> {
+    check_not_reserved(machine, group, id)?;
+    let prefix = format!("{id}/").into_bytes();
+    for table in [Table::TaskById, Table::ArtifactByName] {
+        let mut numbers = Vec::new();
+        machine.rows.scan(table, &prefix, &keys::after_prefix(&prefix), &mut |_, number| {
+            numbers.extend(keys::first_number(number));
+            numbers.len() < NAMES_CHECKED_MAX
+        })?;
+        for number in numbers {
+            let principal = match table {
+                Table::TaskById => read::task(&machine.rows, number)?.map(|mut row| row.take_task().principal),
+                _ => read::artifact(&machine.rows, number)?.map(|row| row.principal),
+            };
+            if principal.is_some_and(|principal| group_of(&principal) != group) {
+                let why = format!("another group than {group} uses a name below {id}; choose another name");
+                return Err(refuse(Outcome::OTHER_GROUP, why));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Refuses a new id or name that a task, job or schedule of another group may need.

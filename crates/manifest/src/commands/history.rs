@@ -4,15 +4,16 @@
 //! Each commit adds one row and deletes at most one. The older the rounds, the fewer of them are
 //! kept. A job of R rounds has about 4,096 + 2,048 log2(R / 4,096) rows.
 
-use raftgrid_proto::v1::{RoundHistoryRow, RoundRow};
+use protobuf::Message;
+use raftgrid_proto::v1::{JobRow, RoundHistoryRow, RoundRow};
 
 use crate::keys;
 use crate::limits::HISTORY_ROUNDS;
 use crate::machine::Machine;
-use crate::rows::Table;
+use crate::rows::{Rows as _, RowsError, Table};
 
-/// Adds a round that was committed.
-pub(crate) fn add_round(machine: &mut Machine<'_>, job_sequence: u64, round: &RoundRow) {
+/// Adds a round that was committed. The caller writes the job.
+pub(crate) fn add_round(machine: &mut Machine<'_>, job_row: &mut JobRow, round: &RoundRow) -> Result<(), RowsError> {
     let row = RoundHistoryRow {
         round: round.round,
         contributions: round.accepted,
@@ -20,10 +21,14 @@ pub(crate) fn add_round(machine: &mut Machine<'_>, job_sequence: u64, round: &Ro
         committed_at_ms: round.committed_at_ms,
         ..RoundHistoryRow::default()
     };
-    machine.put(Table::RoundHistory, keys::pair(job_sequence, round.round), &row);
-    if let Some(deleted) = obsolete_round(round.round) {
-        machine.delete(Table::RoundHistory, keys::pair(job_sequence, deleted));
+    machine.put(Table::RoundHistory, keys::pair(job_row.sequence, round.round), &row);
+    job_row.ledger_bytes += u64::from(row.compute_size());
+    if let Some(key) = obsolete_round(round.round).map(|deleted| keys::pair(job_row.sequence, deleted)) {
+        let bytes = machine.rows.get(Table::RoundHistory, &key)?.map_or(0, |row| row.len() as u64);
+        job_row.ledger_bytes = job_row.ledger_bytes.saturating_sub(bytes);
+        machine.delete(Table::RoundHistory, key);
     }
+    Ok(())
 }
 
 /// Returns the round whose row is deleted when `round` is added. A round that is divisible by 2^k,

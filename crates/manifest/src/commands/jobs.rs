@@ -4,8 +4,8 @@
 use protobuf::{RepeatedField, SingularPtrField};
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::{
-    CancelJob, CommandReply, Condition, DagTask, Dependency, FailJob, GangMember, Job, JobPhase, JobRow, JobSpec,
-    Outcome, ResumeJob, SubmitJob,
+    ArtifactRow, CancelJob, CommandReply, Condition, DagTask, Dependency, FailJob, GangMember, Job, JobPhase, JobRow,
+    JobSpec, Outcome, ResumeJob, SubmitJob,
 };
 
 use crate::commands::job_end::end_job;
@@ -43,6 +43,12 @@ pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitJob) -> Handled 
         group_quotas::check(machine, group, Resource::OpenTasks, 1)?;
         group_quotas::check(machine, group, Resource::RecordBytes, each * u64::from(arrays::element_count(&spec)))?;
     }
+    // These refusals come before the tasks are made, because making them can take a tenth of a second.
+    check_room_for_tasks(machine, &spec, ids.len())?;
+    let first_model = &spec.get_train().initial_model;
+    let first_model = (!first_model.is_empty())
+        .then(|| lookup::committed_artifact(machine, "spec.train.initial_model", first_model))
+        .transpose()?;
     let user = User::Job(machine.meta.next_job_sequence);
     let inputs = artifact_use::begin_inputs(machine, &artifact_use::inputs_of_job(&spec), user)?;
     let row = make_job(machine, &spec, &ids, inputs)?;
@@ -54,10 +60,27 @@ pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitJob) -> Handled 
     } else {
         make_tasks(machine, &spec, row.sequence, ids)?;
     }
-    if !spec.get_train().initial_model.is_empty() {
-        start_from_model(machine, row.sequence, &spec)?;
+    if let Some(model) = first_model {
+        start_from_model(machine, row.sequence, &spec, &model)?;
     }
     Ok(CommandReply { id: spec.name, number: row.sequence, ..machine.ok() })
+}
+
+/// Refuses a job if the least that its tasks need exceeds the quota. `listed` is the number of `task_ids`.
+fn check_room_for_tasks(machine: &Machine<'_>, spec: &JobSpec, listed: usize) -> Result<(), Fault> {
+    let common = row_bytes(spec.get_task());
+    let of_dag = spec
+        .dag
+        .iter()
+        .map(|task| task.task_data.len() as u64 + task.spec.as_ref().map_or(common, |own| row_bytes(own)));
+    let bytes = listed as u64 * (common + spec.task_data.len() as u64) + of_dag.sum::<u64>();
+    let count = (listed + spec.dag.len()) as u64;
+    for (resource, wanted) in
+        [(Resource::OpenTasks, count), (Resource::SpecBytes, bytes), (Resource::RecordBytes, bytes)]
+    {
+        group_quotas::check(machine, group_of(machine.principal), resource, wanted)?;
+    }
+    Ok(())
 }
 
 /// Handles a name that exists. The same spec from the same principal is the same job.
@@ -184,12 +207,15 @@ fn depends_on(spec: &JobSpec, task: &DagTask) -> Vec<Dependency> {
 }
 
 /// Starts training from an existing model. The job needs no init task, and round 0 opens at once.
-fn start_from_model(machine: &mut Machine<'_>, sequence: u64, spec: &JobSpec) -> Result<(), Fault> {
-    let train = spec.get_train();
-    let model = lookup::committed_artifact(machine, "spec.train.initial_model", &train.initial_model)?;
+fn start_from_model(
+    machine: &mut Machine<'_>,
+    sequence: u64,
+    spec: &JobSpec,
+    model: &ArtifactRow,
+) -> Result<(), Fault> {
     let mut row = JobTable::get(machine, sequence)?;
-    row.mut_job().optimizer = train.optimizer.clone();
-    rounds::begin_training(machine, row, &model)
+    row.mut_job().optimizer = spec.get_train().optimizer.clone();
+    rounds::begin_training(machine, row, model)
 }
 
 pub(crate) fn cancel(machine: &mut Machine<'_>, command: &CancelJob) -> Handled {

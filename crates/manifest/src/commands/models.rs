@@ -4,9 +4,10 @@
 //! Version r + 1 is accepted only if round r is sealed and the hash of its inputs matches the
 //! ledger. The hash is computed again here.
 
+use protobuf::Message;
 use raftgrid_proto::limits::{METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX};
 use raftgrid_proto::v1::{
-    ArtifactRow, CommandReply, CommitModel, JobPhase, JobRow, Outcome, Receipt, RoundPhase, RoundRow,
+    ArtifactRow, CommandReply, CommitModel, ContributionRow, JobPhase, JobRow, Outcome, Receipt, RoundPhase, RoundRow,
 };
 
 use crate::commands::hyperparameters::{check_combine, check_optimizer};
@@ -115,7 +116,7 @@ fn set_combine(job_row: &mut JobRow, command: &CommitModel) -> Result<(), Fault>
     Ok(())
 }
 
-fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, job_row: JobRow) -> Handled {
+fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: JobRow) -> Handled {
     let job = job_row.get_job();
     require_running(job.phase, &command.job_id)?;
     if command.version != job.rounds_committed + 1 {
@@ -125,7 +126,8 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, job_row: JobRow
     let mut round = read::round(&machine.rows, job_row.sequence, command.version - 1)?
         .filter(|round| round.phase == RoundPhase::ROUND_SEALED)
         .ok_or_else(|| precondition(format!("round {} is not sealed", command.version - 1)))?;
-    check_inputs(machine, command, &job_row, &round)?;
+    let contributions = read::contributions(&machine.rows, job_row.sequence, round.round)?;
+    check_inputs(command, &job_row, &round, &contributions)?;
     check_digest("state_digest", &command.state_digest)?;
     if command.model_inline.is_empty() && command.state_artifact == command.model_artifact {
         return Err(invalid("state_artifact", "must not be the artifact of the model"));
@@ -150,15 +152,22 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, job_row: JobRow
     round.metrics_json = command.metrics_json.clone();
     round.committed_at_ms = machine.now_ms();
     round.committed_position = machine.position.get();
+    let contribution_bytes: u64 = contributions.iter().map(|row| u64::from(row.compute_size())).sum();
+    round.ledger_bytes = contribution_bytes + round.metrics_json.len() as u64;
+    job_row.ledger_bytes += round.ledger_bytes;
     rounds::put(machine, job_row.sequence, &round);
-    history::add_round(machine, job_row.sequence, &round);
+    history::add_round(machine, &mut job_row, &round)?;
     advance(machine, command, job_row, &round, (&model, &state))?;
     Ok(CommandReply { id: model.artifact_id.to_string(), number: model.artifact_id, ..machine.ok() })
 }
 
-fn check_inputs(machine: &Machine<'_>, command: &CommitModel, job_row: &JobRow, round: &RoundRow) -> Result<(), Fault> {
-    let contributions = read::contributions(&machine.rows, job_row.sequence, round.round)?;
-    let hash = round_inputs_hash(&RoundInputs::from_rows(job_row, round, &contributions));
+fn check_inputs(
+    command: &CommitModel,
+    job_row: &JobRow,
+    round: &RoundRow,
+    contributions: &[ContributionRow],
+) -> Result<(), Fault> {
+    let hash = round_inputs_hash(&RoundInputs::from_rows(job_row, round, contributions));
     if command.inputs_hash != hash {
         let (theirs, ours) = (short_hex(&command.inputs_hash), short_hex(&hash));
         let why = format!("inputs_hash {theirs} is not that of round {} in the ledger ({ours})", round.round);
@@ -192,7 +201,7 @@ fn advance(
     }
     rounds::open(machine, &job_row, command.version, model, Some(state))?;
     group_quotas::pause_if_exceeded(machine, job_row.mut_job())?;
-    JobTable::put(machine, job_row);
+    JobTable::put_and_count(machine, job_row)?;
     Ok(())
 }
 

@@ -151,6 +151,7 @@ fn prune(machine: &mut Machine<'_>, job_row: &mut JobRow, round: u64) -> Result<
     }
     if let Some(row) = read::round(&machine.rows, sequence, round)? {
         delete_artifact(machine, job_row, row.model_artifact)?;
+        job_row.ledger_bytes = job_row.ledger_bytes.saturating_sub(row.ledger_bytes);
     }
     if let Some(before) = round.checked_sub(1) {
         for held in read::assignments(&machine.rows, sequence, before)? {

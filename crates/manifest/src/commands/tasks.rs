@@ -157,7 +157,10 @@ pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitTask) -> Handled
     }
     let group = group_of(machine.principal);
     if !machine.is_trusted() {
-        groups::check_not_reserved(machine, group, &task_id)?;
+        // Nobody can guess an id that comes from a request's id, so no name lies below it.
+        let is_random = command.task_id.is_empty() && !machine.request_id.is_empty();
+        let check = if is_random { groups::check_not_reserved } else { groups::check_new_id };
+        check(machine, group, &task_id)?;
     }
     groups::check_task_spec(machine, group, &command.task_type, &command.task_data, command.get_spec())?;
     let new = NewTask {

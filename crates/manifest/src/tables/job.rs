@@ -21,7 +21,7 @@ impl JobTable {
         row
     }
 
-    /// Like `put`, for a job that is new, ends or runs again. That changes what its group uses.
+    /// Like `put`, for a job that is new, commits a round, ends or runs again. That changes what its group uses.
     pub(crate) fn put_and_count(machine: &mut Machine<'_>, row: JobRow) -> Result<JobRow, RowsError> {
         let old = read::job(&machine.rows, row.sequence)?;
         GroupTable::count(&mut machine.rows, old.as_ref(), Some(&row))?;

@@ -2,7 +2,9 @@
 
 use crate::common::*;
 use protobuf::Message;
-use raftgrid_manifest::limits::{GROUP_SCHEDULES_DEFAULT, KV_BYTES_MAX, KV_LEASES_MAX, ROW_BYTES, SCHEDULES_MAX};
+use raftgrid_manifest::limits::{
+    GROUP_SCHEDULES_DEFAULT, KV_BYTES_MAX, KV_LEASES_MAX, LEDGER_ROUNDS, ROW_BYTES, SCHEDULES_MAX,
+};
 use raftgrid_manifest::{command, command_for, encode_batch, views, Table};
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 
@@ -95,6 +97,25 @@ fn training_finishes_its_round_and_pauses_at_the_quota() {
     world.ok(Kind::resume_job(ResumeJob { job_id: "j".into(), ..ResumeJob::default() }));
     world.whole_round("j", 1, epoch);
     assert_eq!(world.job("j").phase, JobPhase::JOB_RUNNING);
+}
+
+#[test]
+fn the_rounds_that_the_ledger_keeps_count_as_records() {
+    let mut world = World::with_nodes();
+    let mut spec = train_spec("j");
+    spec.mut_train().rounds = 1_000;
+    world.ok_as(ANNA, submit_job(spec));
+    let epoch = world.assign("j/trainer-0", "node-a");
+    let model = world.ok_as(ANNA, begin("j", "model", "", "m0")).number;
+    world.ok(model_0("j", epoch, model, "m0"));
+    let bytes_after = |world: &mut World, round| {
+        world.whole_round("j", round, epoch);
+        views::job_row(&world.rows, "j").expect("memory").expect("it exists").ledger_bytes
+    };
+    let sizes: Vec<u64> = (0..LEDGER_ROUNDS + 3).map(|round| bytes_after(&mut world, round)).collect();
+    let growth = |at: usize| sizes[at] - sizes[at - 1];
+    assert!(growth(sizes.len() - 1) < growth(5) / 2, "a round that leaves the ledger no longer counts: {sizes:?}");
+    assert!(world.usage("a").record_bytes > sizes[sizes.len() - 1]);
 }
 
 fn schedule(id: &str) -> Kind {

@@ -1,6 +1,7 @@
 //! Who owns tasks and artifacts, and what a group can't do to another.
 
 use crate::common::*;
+use raftgrid_manifest::limits::NAMES_CHECKED_MAX;
 use raftgrid_manifest::views;
 use raftgrid_proto::etcd::{PutRequest, RequestOp};
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
@@ -139,9 +140,24 @@ fn names_below_a_task_job_or_schedule_are_reserved() {
 }
 
 #[test]
+fn an_id_is_refused_if_another_group_has_a_name_below_it() {
+    let mut world = World::new();
+    world.store_as(BEN, "file", "nightly/outputs/out.txt", "x");
+    world.ok_as(BEN, submit("sweep/5", |_| ()));
+    world.must_as(ANNA, submit("nightly", |_| ()), OTHER_GROUP);
+    world.must_as(ANNA, array_job("sweep", 9), OTHER_GROUP);
+    world.ok_as(ANNA, submit("night", |_| ()));
+    world.ok_as(BEN, submit("nightly", |_| ()));
+}
+
+#[test]
 fn a_deleted_task_takes_only_the_files_and_keys_of_its_group() {
     let mut world = World::with_nodes();
     world.store_as(ANNA, "output", "t/outputs/f", "x");
+    // His own names hide hers from the check of a new id.
+    for number in 0..NAMES_CHECKED_MAX {
+        world.store_as(BEN, "file", &format!("t/a{number}"), "x");
+    }
     world.ok(put_key("checkpoint/t/c", "1"));
     world.ok(put_key("groups/b/checkpoint/t/c", "1"));
     let task_sequences = vec![world.ok_as(BEN, submit("t", |_| ())).number];
