@@ -64,9 +64,8 @@ def run_part(part, log):
 
 def main(path, logs, parts):
     commit = git("rev-parse", "--short=8", "HEAD")
-    record = read_record(path)
-    for part in parts:
-        record.setdefault(part, ("", "", "", "not run"))
+    not_run = dict.fromkeys(parts, ("", "", "", "not run"))
+    record = not_run | read_record(path)
     logs.mkdir(parents=True, exist_ok=True)
     for part in parts:
         if not is_current(commit):
@@ -81,6 +80,8 @@ def main(path, logs, parts):
         if not is_current(commit):
             return f"failed to record {part}: the code changed while it ran; run campaigns in a clone of their own"
         minutes = f"{(time.monotonic() - started) / 60:.0f}"
+        # Another run may have recorded other parts since.
+        record |= read_record(path)
         record[part] = (commit, time.strftime("%Y-%m-%d", time.gmtime()), minutes, result)
         write_record(path, record)
         print(f"== {part}: {result} after {minutes} minutes")

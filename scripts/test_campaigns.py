@@ -6,7 +6,9 @@ from pathlib import Path
 
 import pytest
 
-MAKEFILE = """\
+SCRIPT = Path(__file__).with_name("campaigns.py")
+MAKEFILE = f"""\
+CAMPAIGNS = '{sys.executable}' '{SCRIPT}'
 good:
 \techo good >>ran.md
 partial:
@@ -15,6 +17,8 @@ needs-file:
 \techo needs-file >>ran.md; test -e file.md
 editing:
 \ttouch new-code
+beside-another:
+\t$(CAMPAIGNS) record.md ../logs partial
 """
 
 
@@ -38,7 +42,7 @@ class Repository:
         """Returns the error of campaigns.py, and the parts that ran."""
         ran = self.folder / "ran.md"
         ran.write_text("")
-        command = [sys.executable, Path(__file__).with_name("campaigns.py"), "record.md", "../logs", *parts]
+        command = [sys.executable, SCRIPT, "record.md", "../logs", *parts]
         done = subprocess.run(command, cwd=self.folder, capture_output=True, text=True, check=False)
         assert (done.returncode == 0) == (done.stderr == "")
         return done.stderr, ran.read_text().split()
@@ -62,6 +66,11 @@ def test_a_second_run_repeats_only_what_failed_until_the_code_changes(repository
     assert repository.run(*parts) == ("", ["needs-file"])
     repository.commit("code.rs", "fn main() {}")
     assert repository.run(*parts) == ("", parts)
+
+
+def test_two_runs_at_once_keep_the_results_of_both(repository):
+    assert repository.run("beside-another") == ("", ["partial"])
+    assert repository.results() == ["passed", "passed with skips"]
 
 
 def test_only_committed_code_gets_a_result(repository):
