@@ -121,6 +121,12 @@ const CASES: &[TestCase] = &[
         add_faults: |plan, rng| plan.focus_on(Focus::Races, rng),
     },
     TestCase {
+        holds: "a tick that is proposed twice runs once",
+        mutant: "tick_again",
+        nodes: 1,
+        add_faults: |plan, _| (plan.late_decisions, plan.clients, plan.faults_ms) = (1_000, 4, 65_000),
+    },
+    TestCase {
         // The simulation once removed the old replica while the cluster was still in a joint
         // configuration.
         holds: "a machine is replaced while leaders come and go",

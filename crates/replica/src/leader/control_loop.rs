@@ -104,6 +104,7 @@ struct PendingHeartbeat {
 }
 
 /// Commands that the controllers have decided on, and that are not proposed yet.
+#[derive(Clone)]
 pub struct Decision {
     term: u64,
     tag: u64,

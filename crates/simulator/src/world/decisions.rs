@@ -1,5 +1,6 @@
 //! Runs the leader's controllers, and holds some of their decisions back. Commands of clients and
-//! workers then enter the log between a controller's view and its proposal.
+//! workers then enter the log between a controller's view and its proposal. Some decisions are
+//! proposed twice, as after a lost answer.
 
 use raftgrid_replica::Decision;
 
@@ -9,6 +10,8 @@ use crate::node::LiveProcess;
 
 /// Mean time for which a decision is held back, in microseconds.
 const HELD_US: u64 = 300_000;
+/// Share of held decisions that are proposed a second time, per mille.
+const REPEATED: u64 = 300;
 
 impl World {
     /// Runs a turn of the control loop if `is_due` says so.
@@ -28,6 +31,11 @@ impl World {
         for decision in held {
             self.count("decision held back");
             let delay = self.rng.around(HELD_US);
+            if self.rng.chance(REPEATED) {
+                self.count("decision proposed twice");
+                let again = delay + self.rng.around(HELD_US);
+                self.enqueue_after(again, Event::Decision { node, generation, decision: decision.clone() });
+            }
             self.enqueue_after(delay, Event::Decision { node, generation, decision });
         }
     }
