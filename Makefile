@@ -309,7 +309,7 @@ hostile: test-programs ## Send a million invalid messages to replicas, without a
 	RAFTGRID_HOSTILE_MESSAGES=1000000 $(TEST_CARGO) test $(TEST_FLAGS) --tests --quiet -- --nocapture a_group_under_fire a_hostile_member
 
 .PHONY: floods
-floods: system-deps ## Flood a replica without a token, in eleven ways; prints its memory and a user's latency
+floods: system-deps ## Flood a replica without a token, in many ways; prints its memory and a user's latency
 	RAFTGRID_FLOOD_SECONDS=20 cargo test --release $(LOCKED) --workspace --test controld a_flood_of_strangers -- --nocapture
 
 FUZZ_TARGETS ?= requests tensors encodings bundles fragments backups gossip

@@ -10,7 +10,7 @@ use protobuf::Message;
 use raftgrid_manifest::minimum_version;
 use raftgrid_manifest::watched::Watched;
 use raftgrid_proto::v1::{Command, CommandReply, Command_oneof_kind, Consistency};
-use raftgrid_replica::ports::{CallError, Callback, Freshness, ReadView, Woken};
+use raftgrid_replica::ports::{CallError, Callback, CancelWait, Freshness, ReadView, Woken};
 
 use crate::context::{Context, Core};
 use crate::failure::{accepted, invalid, Answer, Failure};
@@ -99,7 +99,7 @@ fn let_others_run(core: &Core) -> impl Future<Output = ()> + Send {
 }
 
 /// Waits until this replica applies a change after `position`, or until `timeout`. With `watched`,
-/// only changes of those rows count.
+/// only changes of those rows count. Dropping the future ends the wait.
 pub(crate) fn wait_for_change(
     core: &Core,
     position: u64,
@@ -107,7 +107,7 @@ pub(crate) fn wait_for_change(
     timeout: Duration,
 ) -> impl Future<Output = Woken> + Send {
     let (sender, receiver) = oneshot::channel();
-    core.ports.reads.wait_for_change(
+    let cancel = core.ports.reads.wait_for_change(
         position,
         watched,
         timeout,
@@ -115,7 +115,21 @@ pub(crate) fn wait_for_change(
             let _ = sender.send(woken);
         }),
     );
-    async move { receiver.await.unwrap_or_default() }
+    let mut wait = OpenWait(Some(cancel));
+    async move {
+        let woken = receiver.await.unwrap_or_default();
+        wait.0.take();
+        drop(wait);
+        woken
+    }
+}
+
+struct OpenWait(Option<CancelWait>);
+
+impl Drop for OpenWait {
+    fn drop(&mut self) {
+        self.0.take().into_iter().for_each(|cancel| cancel());
+    }
 }
 
 pub(crate) fn sleep(core: &Core, time: Duration) -> impl Future<Output = ()> + Send {

@@ -14,6 +14,7 @@ use slog::Logger;
 use crate::access::permissions::confining_group;
 use crate::access::state::Access;
 use crate::batcher::Batcher;
+use crate::budget::Budget;
 use crate::config::ApiConfig;
 use crate::connections::Connections;
 use crate::etcd::state::EtcdState;
@@ -22,7 +23,6 @@ use crate::lighthouses::Lighthouses;
 use crate::limits;
 use crate::log_files::LogStore;
 use crate::metrics::Metrics;
-use crate::pipeline::Budget;
 use crate::pool::{Gate, Pool};
 use crate::ports::Ports;
 use crate::resumable_uploads::ResumableUploads;
@@ -117,6 +117,11 @@ impl Context {
         confining_group(&self.identity)
     }
 
+    /// Returns the caller's group if that has only a share of each budget.
+    pub(crate) fn limited_group(&self) -> Option<&str> {
+        self.group().filter(|group| *group != raftgrid_proto::groups::SHARED)
+    }
+
     /// Whether the caller sees the objects of this principal.
     pub(crate) fn sees(&self, principal: &str) -> bool {
         raftgrid_manifest::views::is_in_group(principal, self.group())
@@ -194,7 +199,7 @@ impl Core {
             proposals: Batcher::new(limits::PROPOSAL_BYTES_MAX, CallError::Unknown),
             // A read has no effect, so clients may repeat it.
             linearizable_reads: Batcher::new(usize::MAX, CallError::Unavailable("the read was interrupted".to_owned())),
-            session_bytes: Budget::new("sessions", limits::SESSIONS_BYTES_MAX),
+            session_bytes: Budget::new("bytes in sessions", limits::SESSIONS_BYTES_MAX),
             connections: Connections::default(),
             metrics: Metrics::new(&metrics),
             etcd,

@@ -9,6 +9,7 @@ mod artifact;
 mod auth;
 mod backup;
 mod batcher;
+mod budget;
 mod calls;
 mod clock;
 mod cluster;

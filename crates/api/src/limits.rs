@@ -151,6 +151,9 @@ pub const WATCH_RESPONSE_INTERVAL: Duration = Duration::from_micros(200);
 pub const WATCH_PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Bytes of a transaction of the etcd API without its out-of-line values. Leaves room for their receipts.
 pub const KV_TXN_INLINE_BYTES_MAX: usize = COMMAND_BYTES_MAX / 4 * 3;
+/// Bytes of all watches of the etcd API, and what each one counts in addition to its keys.
+pub const WATCHES_BYTES_MAX: usize = 256 << 20;
+pub const WATCH_BYTES: usize = 256;
 /// Watches on one stream of the etcd API.
 pub const WATCHES_PER_STREAM_MAX: usize = 10_000;
 /// Longest time between two looks at the store for an idle watch of the etcd API.

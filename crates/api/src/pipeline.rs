@@ -1,65 +1,15 @@
 //! Serves several batches of a session at once, within limits for their bytes (decision 0047).
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::Arc;
 use std::task::{ready, Context, Poll};
 
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, Stream, StreamExt};
+use raftgrid_rpc::request::unreadable;
 
-use crate::failure::{exhausted, Answer, Failure};
+use crate::budget::{Budget, Charge};
+use crate::failure::{Answer, Failure};
 use crate::limits::{SESSION_BATCHES_MAX, SESSION_BYTES_MAX, SESSION_RESERVED_BYTES};
-use crate::streams::cancelled;
-
-/// The bytes that all calls of one kind share.
-#[derive(Clone)]
-pub(crate) struct Budget {
-    what: &'static str,
-    bytes_max: usize,
-    used: Arc<AtomicUsize>,
-}
-
-/// The bytes of one batch or response. Dropping it returns them to the budget.
-pub(crate) struct Charge {
-    bytes: usize,
-    used: Arc<AtomicUsize>,
-}
-
-impl Budget {
-    pub(crate) fn new(what: &'static str, bytes_max: usize) -> Self {
-        Self { what, bytes_max, used: Arc::default() }
-    }
-
-    /// Fails with RESOURCE_EXHAUSTED if the bytes don't fit, unless they are `reserved`.
-    pub(crate) fn charge(&self, bytes: usize, reserved: bool) -> Answer<Charge> {
-        let add = |used: usize| (reserved || used + bytes <= self.bytes_max).then_some(used + bytes);
-        match self.used.fetch_update(Ordering::AcqRel, Ordering::Acquire, add) {
-            Ok(_) => Ok(Charge { bytes, used: self.used.clone() }),
-            Err(_) => Err(exhausted(format!("too many bytes in {} (at most {})", self.what, self.bytes_max))),
-        }
-    }
-}
-
-impl Charge {
-    pub(crate) fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// Returns the bytes above this number to the budget.
-    pub(crate) fn reduced_to(mut self, bytes: usize) -> Self {
-        let freed = self.bytes.saturating_sub(bytes);
-        self.used.fetch_sub(freed, Ordering::AcqRel);
-        self.bytes -= freed;
-        self
-    }
-}
-
-impl Drop for Charge {
-    fn drop(&mut self) {
-        self.used.fetch_sub(self.bytes, Ordering::AcqRel);
-    }
-}
 
 /// The batches of one session that have no answer yet.
 pub(crate) struct Pipeline<T> {
@@ -93,14 +43,14 @@ impl<T: Send + 'static> Pipeline<T> {
                     let (bytes, answer) = start(batch);
                     self.admit(bytes, answer);
                 }
-                Poll::Ready(Some(Err(error))) => return Poll::Ready(Err(cancelled(error.to_string()))),
+                Poll::Ready(Some(Err(error))) => return Poll::Ready(Err(unreadable(error).into())),
                 Poll::Ready(None) => self.reads = false,
                 Poll::Pending => break,
             }
         }
         match ready!(self.running.poll_next_unpin(cx)) {
             Some((answer, charge)) => {
-                self.bytes -= charge.bytes;
+                self.bytes -= charge.bytes();
                 Poll::Ready(Ok(Some((answer, charge))))
             }
             None if self.reads => Poll::Pending,
@@ -166,10 +116,10 @@ mod tests {
         let mut session = Session::new(&budget, vec![MIB; 100]);
         for _ in 0..100 {
             assert_eq!(session.answered_size(), Some(MIB));
-            assert!(budget.used.load(Ordering::Acquire) < SESSION_BYTES_MAX);
+            assert!(budget.used() < SESSION_BYTES_MAX);
         }
         assert_eq!(session.answered_size(), None);
-        assert_eq!(budget.used.load(Ordering::Acquire), 0);
+        assert_eq!(budget.used(), 0);
     }
 
     #[test]

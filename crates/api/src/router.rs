@@ -21,12 +21,12 @@ use raftgrid_rpc::status::status;
 use slog::debug;
 
 use crate::access::{authorize, check_still_valid, identify, Anonymous, Credentials, Grant, Method, Targeted};
+use crate::budget::Charge;
 use crate::context::{Context, Core};
 use crate::failure::{Answer, Failure};
 use crate::forward::{self, Dispatch};
 use crate::limits::{RECHECK_INTERVAL, RESPONSE_BYTES_PER_TIMEOUT};
 use crate::panics::{contained, panicked};
-use crate::pipeline::Charge;
 use crate::single::Single;
 use crate::streams::{Incoming, Outgoing};
 

@@ -42,7 +42,7 @@ async fn session(
 
 async fn answer_batches(core: &Arc<Core>, context: &Context, batches: &mut Batches, sink: &mut Sink) -> Answer<()> {
     let _permit = core.sessions.admit()?;
-    let mut pipeline = Pipeline::<SessionAnswers>::new(core.session_bytes.clone());
+    let mut pipeline = Pipeline::<SessionAnswers>::new(core.session_bytes.of(context.limited_group()));
     let start = |batch: SessionBatch| {
         let bytes = batch.compute_size() as usize + batch.calls.len() * limits::SESSION_CALL_OVERHEAD_BYTES;
         (bytes, serve(core.clone(), context.clone(), batch).boxed())

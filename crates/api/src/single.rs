@@ -1,17 +1,12 @@
-//! Reads the request of a call that has only one.
-//!
-//! For a method with a single request, grpcio waits for that request before it shows the call, and
-//! holds one of the port's few slots until then. Unfinished requests would block the port. So all
-//! methods are registered with a stream of requests, which looks the same on the wire.
+//! Reads the request of a call that has only one. `raftgrid_rpc::request` says why it is a stream.
 
 use futures::{FutureExt, TryStreamExt};
-use grpcio::{RequestStream, RpcStatusCode};
-use raftgrid_rpc::status::status;
+use grpcio::RequestStream;
+use raftgrid_rpc::request::read_single;
 
 use crate::access::{stranger_share, Share};
 use crate::context::{Context, Core};
 use crate::failure::Answer;
-use crate::streams::cancelled;
 
 /// Keep it until the answer is sent, because dropping it cancels the call.
 pub(crate) struct Single<T> {
@@ -26,18 +21,9 @@ impl<T> Single<T> {
     }
 
     pub(crate) async fn read(&mut self) -> Answer<T> {
-        let broken = |why: String| Err(status(RpcStatusCode::INTERNAL, why).into());
-        match self.stream.try_next().await {
-            Ok(Some(request)) => {
-                self.has_request = true;
-                Ok(request)
-            }
-            Ok(None) => broken("the call has no request".to_owned()),
-            Err(grpcio::Error::Codec(error)) => {
-                broken(format!("failed to decode the request: {error}; if the client compresses it, turn that off"))
-            }
-            Err(error) => Err(cancelled(error.to_string())),
-        }
+        let request = read_single(&mut self.stream).await?;
+        self.has_request = true;
+        Ok(request)
     }
 
     /// Takes the end of the stream, if it has arrived. Otherwise grpcio cancels the call after its

@@ -8,6 +8,7 @@ use std::task::Poll;
 use futures::future::BoxFuture;
 use futures::{FutureExt, Sink, SinkExt, TryStreamExt};
 use grpcio::{DuplexSink, RequestStream, RpcStatus, RpcStatusCode, WriteFlags};
+use raftgrid_rpc::request::unreadable;
 use raftgrid_rpc::status::status;
 
 use crate::failure::{Answer, Failure};
@@ -39,7 +40,7 @@ impl<T> Incoming<T> {
             return Ok(peeked);
         }
         let next = self.stalls.run(self.stream.try_next()).await;
-        next.ok_or_else(|| stalled(&self.stalls, "sent"))?.map_err(|error| cancelled(error.to_string()))
+        next.ok_or_else(|| stalled(&self.stalls, "sent"))?.map_err(|error| unreadable(error).into())
     }
 }
 
@@ -171,6 +172,6 @@ fn stalled(stalls: &StallWatch, moved: &str) -> Failure {
     Failure::Status(status(RpcStatusCode::UNAVAILABLE, message))
 }
 
-pub(crate) fn cancelled(message: String) -> Failure {
+fn cancelled(message: String) -> Failure {
     Failure::Status(status(RpcStatusCode::CANCELLED, message))
 }

@@ -181,12 +181,12 @@ impl Reads for Handle {
         done(Ok(view));
     }
 
-    fn wait_for_change(&self, position: u64, _: Option<Watched>, timeout: Duration, done: WakeCallback) {
+    fn wait_for_change(&self, position: u64, _: Option<Watched>, timeout: Duration, done: WakeCallback) -> CancelWait {
         let replica = self.0.clone();
         if replica.state().held_timeout == Some(timeout) {
             replica.state().held_waits.push(done);
             replica.changed.notify_all();
-            return;
+            return Box::new(|| ());
         }
         std::thread::spawn(move || {
             let mut state = replica.state();
@@ -194,6 +194,7 @@ impl Reads for Handle {
             drop(state);
             done(Woken::default());
         });
+        Box::new(|| ())
     }
 }
 

@@ -50,6 +50,15 @@ impl Connection {
         self.is_kept()
     }
 
+    /// Undoes `keep`.
+    pub(crate) fn release(&self) {
+        let mut places = self.places.lock();
+        let was_kept = self.kept.swap(false, Ordering::Relaxed);
+        if let Some(at) = places.iter().position(|address| was_kept && *address == self.peer.ip()) {
+            places.swap_remove(at);
+        }
+    }
+
     /// Moves the deadline to `time` from now.
     pub fn allow(&self, time: Duration) {
         *self.deadline.lock() = Instant::now() + time;
@@ -72,10 +81,7 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        let mut places = self.places.lock();
-        if let Some(at) = places.iter().position(|address| self.is_kept() && *address == self.peer.ip()) {
-            places.swap_remove(at);
-        }
+        self.release();
     }
 }
 
@@ -108,8 +114,10 @@ mod tests {
         let (first, second) = (fill(1), fill(2));
         assert_eq!([first.len(), second.len()], [limits::KEPT_PER_ADDRESS_MAX; 2]);
         assert!(!connect(3).keep());
-        drop(first);
+        second[0].release();
         assert!(connect(3).keep());
+        drop(first);
+        assert_eq!(fill(3).len(), limits::KEPT_PER_ADDRESS_MAX);
     }
 
     #[test]

@@ -168,7 +168,7 @@ async fn serve(stream: TcpStream, connection: Arc<Connection>, port: Arc<Port>) 
             }
         }
     };
-    let service = service_fn(move |request: Request<Incoming>| respond(request, connection.clone(), port.clone()));
+    let service = service_fn(|request: Request<Incoming>| respond(request, connection.clone(), port.clone()));
     // hyper answers invalid requests; a broken connection needs no response.
     let answered = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -179,6 +179,8 @@ async fn serve(stream: TcpStream, connection: Arc<Connection>, port: Arc<Port>) 
         .serve_connection(TokioIo::new(&mut stream), service)
         .await
         .is_ok();
+    // The client decides how long the rest takes, and it may be a stranger.
+    connection.release();
     if answered {
         // Closing a socket with unread bytes resets it, and the client could lose the response.
         let _ = timeout(limits::LINGER_TIMEOUT, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;

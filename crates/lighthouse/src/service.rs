@@ -8,10 +8,9 @@ use raftgrid_client::ClientError;
 use raftgrid_proto::torchft::*;
 use raftgrid_proto::v1::FormedQuorum;
 use raftgrid_quorum::{check_id, check_member};
-use raftgrid_rpc::grpcio::{
-    ClientStreamingSink, RequestStream, RpcContext, RpcStatus, RpcStatusCode, Service, UnarySink,
-};
+use raftgrid_rpc::grpcio::{ClientStreamingSink, RequestStream, RpcContext, RpcStatus, RpcStatusCode, Service};
 use raftgrid_rpc::methods::{TORCHFT_HEARTBEAT, TORCHFT_QUORUM};
+use raftgrid_rpc::request::answer_single;
 use raftgrid_rpc::serve::Handlers;
 use raftgrid_rpc::status::status;
 use slog::warn;
@@ -35,22 +34,16 @@ pub(crate) fn build(relay: &Arc<Relay>) -> Service {
             };
         });
     };
-    let heartbeat = move |ctx: RpcContext<'_>,
-                          request: LighthouseHeartbeatRequest,
-                          sink: UnarySink<LighthouseHeartbeatResponse>| {
-        note_unknown_fields(&for_heartbeats, &request);
-        let sent = match check_id(&request.replica_id) {
-            Ok(()) => {
-                for_heartbeats.hear(request.replica_id);
-                sink.success(LighthouseHeartbeatResponse::new())
-            }
-            Err(why) => sink.fail(status(RpcStatusCode::INVALID_ARGUMENT, why)),
+    let heartbeat = move |ctx: RpcContext<'_>, stream, sink| {
+        let serve = |relay: Arc<Relay>, request: LighthouseHeartbeatRequest| async move {
+            note_unknown_fields(&relay, &request);
+            check_id(&request.replica_id).map_err(|why| status(RpcStatusCode::INVALID_ARGUMENT, why))?;
+            relay.hear(request.replica_id);
+            Ok(LighthouseHeartbeatResponse::new())
         };
-        ctx.spawn(async move {
-            let _ = sent.await;
-        });
+        ctx.spawn(answer_single(Ok(for_heartbeats.clone()), (stream, sink), serve).map(drop));
     };
-    Handlers::new().client_streaming(&TORCHFT_QUORUM, quorum).unary(&TORCHFT_HEARTBEAT, heartbeat).build()
+    Handlers::new().client_streaming(&TORCHFT_QUORUM, quorum).client_streaming(&TORCHFT_HEARTBEAT, heartbeat).build()
 }
 
 /// Repeats the request until there is a quorum, the cluster refuses it for good, or the call ends.

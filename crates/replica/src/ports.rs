@@ -175,6 +175,9 @@ pub struct Woken {
 /// Called once when a wait ends. It must not block.
 pub type WakeCallback = Box<dyn FnOnce(Woken) + Send>;
 
+/// Ends a wait early and frees its memory. Its callback is then dropped without a call.
+pub type CancelWait = Box<dyn FnOnce() + Send>;
+
 /// Reads the replicated state.
 pub trait Reads: Send + Sync {
     fn read(&self, freshness: Freshness, done: Callback<ReadView>);
@@ -182,7 +185,13 @@ pub trait Reads: Send + Sync {
     /// `watched` (`None`: to any row), or after `timeout`.
     ///
     /// To follow some rows, read them, wait with the position of the read, then read again.
-    fn wait_for_change(&self, position: u64, watched: Option<Watched>, timeout: Duration, done: WakeCallback);
+    fn wait_for_change(
+        &self,
+        position: u64,
+        watched: Option<Watched>,
+        timeout: Duration,
+        done: WakeCallback,
+    ) -> CancelWait;
 }
 
 /// Calls of workers, about nodes and about leases. Only the leader serves them; a follower fails with

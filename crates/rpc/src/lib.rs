@@ -12,6 +12,7 @@ pub mod core_log;
 pub mod local_user;
 pub mod methods;
 pub mod relay;
+pub mod request;
 pub mod rule;
 pub mod serve;
 pub mod status;

@@ -35,9 +35,13 @@ macro_rules! register {
             F: FnMut(RpcContext<'_>, $req, $sink<Resp>) + Send + Clone + 'static,
         {
             let mut builder = self.builder.take().unwrap_or_else(ServiceBuilder::new);
-            builder = builder.$add(&rpc.method, handler.clone());
-            for alias in rpc.aliases {
-                builder = builder.$add(&at::<Req, Resp>(rpc.method.ty, alias), handler.clone());
+            for path in std::iter::once(&rpc.method.name).chain(rpc.aliases) {
+                let mut method = at::<Req, Resp>(rpc.method.ty, path);
+                // A replica joins the commands of many requests.
+                if !path.contains(".PeerService/") {
+                    method.req_mar.de = crate::request::parse;
+                }
+                builder = builder.$add(&method, handler.clone());
             }
             self.builder = Some(builder);
             self
@@ -52,7 +56,7 @@ impl Handlers {
     }
 
     register!(
-        /// Adds a handler for one request and one response.
+        /// Adds a handler for one request and one response. Only for tests: see [`crate::request`].
         unary, add_unary_handler, Req, UnarySink
     );
     register!(
@@ -60,7 +64,7 @@ impl Handlers {
         client_streaming, add_client_streaming_handler, RequestStream<Req>, ClientStreamingSink
     );
     register!(
-        /// Adds a handler for one request and a stream of responses.
+        /// Adds a handler for one request and a stream of responses. Only for tests, like `unary`.
         server_streaming, add_server_streaming_handler, Req, ServerStreamingSink
     );
     register!(
@@ -107,9 +111,6 @@ pub fn listen_mutual(
 /// Like `listen`, with another limit for the open streams of one connection. Further calls wait in
 /// the client. Above `buffer_bytes_max` for the whole port, gRPC ends calls at random. With `tls`,
 /// the port proves its identity to clients.
-///
-/// A handler for one request holds one of 1,024 slots per thread until that request is complete.
-/// Without a free slot, no call starts. So strangers may reach only handlers for streams of requests.
 pub fn listen_with(
     env: &Arc<Environment>,
     address: &str,

@@ -9,15 +9,16 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures::executor::block_on;
-use futures::{FutureExt, SinkExt, TryFutureExt};
+use futures::{FutureExt, SinkExt};
 use grpcio::{
-    ClientStreamingSink, Environment, MetadataBuilder, RequestStream, RpcContext, RpcStatus, RpcStatusCode, Server,
-    ServerStreamingSink, UnarySink, WriteFlags,
+    ClientStreamingSink, DuplexSink, Environment, MetadataBuilder, RequestStream, RpcContext, RpcStatus, RpcStatusCode,
+    Server, WriteFlags,
 };
 use raftgrid_crashpoint::{reach, Point};
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::chunk::chunk_buffer;
 use raftgrid_rpc::methods::*;
+use raftgrid_rpc::request::{answer_single, read_single};
 use raftgrid_rpc::serve::{listen, Handlers, ListenError};
 use raftgrid_rpc::status::{invalid, status};
 use raftgrid_worker::models::{CachedModel, Models};
@@ -91,11 +92,11 @@ impl TaskApi {
         let (hello, result, stop, shards) = (api(), api(), api(), api());
         let (model, gradients, init) = (api(), api(), api());
         Handlers::new()
-            .unary(&HELLO, move |ctx, request, sink| hello.answer_now(ctx, request, sink, describe_task))
-            .unary(&SET_RESULT, move |ctx, request, sink| result.answer_now(ctx, request, sink, set_result))
-            .unary(&SHOULD_STOP, move |ctx, request, sink| stop.answer_now(ctx, request, sink, should_stop))
-            .unary(&NEXT_SHARDS, move |ctx, request, sink| shards.next_shards(ctx, request, sink))
-            .server_streaming(&GET_MODEL, move |ctx, request, sink| model.get_model(ctx, request, sink))
+            .client_streaming(&HELLO, move |ctx, stream, sink| hello.answer_now(ctx, stream, sink, describe_task))
+            .client_streaming(&SET_RESULT, move |ctx, stream, sink| result.answer_now(ctx, stream, sink, set_result))
+            .client_streaming(&SHOULD_STOP, move |ctx, stream, sink| stop.answer_now(ctx, stream, sink, should_stop))
+            .client_streaming(&NEXT_SHARDS, move |ctx, stream, sink| shards.next_shards(ctx, stream, sink))
+            .duplex(&GET_MODEL, move |ctx, stream, sink| model.get_model(ctx, stream, sink))
             .client_streaming(&SEND_GRADIENTS, move |ctx, stream, sink| {
                 gradients.receive_upload(ctx, stream, sink, write_ack)
             })
@@ -148,26 +149,27 @@ impl TaskApi {
     }
 
     /// Answers a call that doesn't block, on the completion thread.
-    fn answer_now<Req, Resp>(
+    fn answer_now<Req: Send + 'static, Resp: Send + 'static>(
         &self,
         ctx: RpcContext<'_>,
-        request: Req,
-        sink: UnarySink<Resp>,
+        stream: RequestStream<Req>,
+        sink: ClientStreamingSink<Resp>,
         answer: fn(&TaskContext, Req) -> Result<Resp, RpcStatus>,
     ) {
-        let answer = self.live_caller(&ctx).and_then(|caller| answer(&caller.task, request));
-        let sent = match answer {
-            Ok(response) => sink.success(response),
-            Err(status) => sink.fail(status),
-        };
-        // This fails only if the caller has ended the call.
-        ctx.spawn(sent.unwrap_or_else(|_| ()).map(|()| ()));
+        let serve = move |caller: Caller, request| async move { answer(&caller.task, request) };
+        ctx.spawn(answer_single(self.live_caller(&ctx), (stream, sink), serve).map(drop));
     }
 
-    fn next_shards(&self, ctx: RpcContext<'_>, mut request: NextShardsRequest, sink: UnarySink<NextShardsResponse>) {
+    fn next_shards(
+        &self,
+        ctx: RpcContext<'_>,
+        mut stream: RequestStream<NextShardsRequest>,
+        sink: ClientStreamingSink<NextShardsResponse>,
+    ) {
         let (api, caller) = (self.clone(), self.live_caller(&ctx));
         self.calls.spawn(lease_of(&caller), move || {
             let answer = caller.and_then(|caller| {
+                let mut request = block_on(read_single(&mut stream))?;
                 request.set_job_id(caller.task.job_id.clone());
                 request.set_task_id(caller.task.task_id.clone());
                 request.set_lease_epoch(caller.task.epoch);
@@ -204,19 +206,21 @@ impl TaskApi {
         retry_until_fenced(caller, &self.parts.table, || plane.next_shards(&request))
     }
 
-    fn get_model(&self, ctx: RpcContext<'_>, request: ModelRequest, sink: ServerStreamingSink<ModelChunk>) {
+    fn get_model(&self, ctx: RpcContext<'_>, mut stream: RequestStream<ModelRequest>, sink: DuplexSink<ModelChunk>) {
         let (api, caller, opens_files) = (self.clone(), self.live_caller(&ctx), Self::sealed_file(&ctx).is_some());
         self.calls.spawn(lease_of(&caller), move || {
-            let version = request.get_version_given().then_some(request.get_version());
             let model = caller.and_then(|caller| {
+                let request = block_on(read_single(&mut stream))?;
+                let version = request.get_version_given().then_some(request.get_version());
                 let (parts, plane) = (&api.parts, api.transfer_plane(&caller.task));
                 retry_until_fenced(&caller, &parts.table, || parts.models.get(&caller.task, version, plane.as_ref()))
+                    .map(|model| (model, request.get_offset()))
             });
             // This fails only if the caller has ended the call.
             let _ = match model {
-                Ok(model) => match model.place().filter(|_| opens_files) {
+                Ok((model, offset)) => match model.place().filter(|_| opens_files) {
                     Some(place) => send_model_place(&model, &place, sink),
-                    None => send_model(&model, request.get_offset(), sink),
+                    None => send_model(&model, offset, sink),
                 },
                 Err(status) => block_on(sink.fail(status)),
             };
@@ -328,7 +332,7 @@ fn should_stop(task: &TaskContext, _: ShouldStopRequest) -> Result<ShouldStopRes
 
 /// Sends the place of the model's sealed file in the metadata, and one chunk with version, size and
 /// digest.
-fn send_model_place(model: &CachedModel, place: &str, mut sink: ServerStreamingSink<ModelChunk>) -> grpcio::Result<()> {
+fn send_model_place(model: &CachedModel, place: &str, mut sink: DuplexSink<ModelChunk>) -> grpcio::Result<()> {
     let mut metadata = MetadataBuilder::with_capacity(1);
     metadata.add_str(FILE_KEY, place)?;
     sink.set_headers(metadata.build());
@@ -346,7 +350,7 @@ fn model_head(model: &CachedModel) -> ModelChunk {
 
 /// Streams a model from byte `offset` on. The first chunk also has version, size and digest, and is
 /// sent even if no bytes are left.
-fn send_model(model: &CachedModel, offset: u64, mut sink: ServerStreamingSink<ModelChunk>) -> grpcio::Result<()> {
+fn send_model(model: &CachedModel, offset: u64, mut sink: DuplexSink<ModelChunk>) -> grpcio::Result<()> {
     let mut offset = offset.min(model.total_bytes);
     let mut number = 0;
     loop {

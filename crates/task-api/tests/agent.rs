@@ -712,3 +712,18 @@ fn a_task_sets_its_result_and_learns_that_it_must_stop() {
     fixture.task.ask_to_stop("drained");
     assert_eq!(stop().expect("answered").get_reason(), "drained");
 }
+
+#[test]
+fn calls_without_a_request_do_not_delay_those_of_other_tasks() {
+    // More than the slots that grpcio has for four threads.
+    const CALLS: usize = 4_200;
+    let fixture = fixture();
+    let hello = || fixture.client.unary_call(&HELLO.method, &HelloRequest::new(), with_token("secret"));
+    // On an open connection, calls arrive in their order.
+    hello().expect("it connects");
+    let begin = |token| fixture.client.duplex_streaming(&HELLO.method, with_token(token)).expect("a call");
+    let _calls: Vec<_> = (0..CALLS).map(|_| begin("secret")).collect();
+    hello().expect("it is served");
+    let refusal = block_on(begin("wrong").1.try_next());
+    assert!(matches!(refusal, Err(grpcio::Error::RpcFailure(it)) if it.code() == RpcStatusCode::UNAUTHENTICATED));
+}

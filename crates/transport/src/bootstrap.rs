@@ -14,21 +14,22 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
-use futures::TryStreamExt;
-use grpcio::{CallOption, Client, ClientStreamingSink, Environment, RequestStream, RpcContext, UnarySink};
+use futures::FutureExt;
+use grpcio::{CallOption, Client, ClientStreamingSink, Environment, RequestStream, RpcContext};
 use raftgrid_driver::NodeId;
 use raftgrid_proto::v1::{CheckBootstrapRequest, CheckBootstrapResponse, RaftDone, RaftFrame};
 use raftgrid_rpc::answer::ask_now;
 use raftgrid_rpc::core_log::explained;
 use raftgrid_rpc::local_user::SameUser;
 use raftgrid_rpc::methods::{PEER_CHECK_BOOTSTRAP, PEER_RAFT};
+use raftgrid_rpc::request::answer_single;
 use raftgrid_rpc::serve::{listen_mutual, Handlers};
 use raftgrid_rpc::tls::Tls;
 use slog::{info, warn, Logger};
 
 use crate::address_book::{AddressBook, Hints};
 use crate::dialer::Dialer;
-use crate::handshake::{HandshakeValidator, Identity, KnownStores, ReplacedPeers, Superseded};
+use crate::handshake::{HandshakeValidator, Identity, KnownStores, PeerIdentity, ReplacedPeers, Superseded};
 use crate::limits;
 
 /// Answers the question of another bootstrap member. `has_entries`: whether this replica has entries
@@ -36,37 +37,28 @@ use crate::limits;
 pub(crate) fn answer_check(
     validator: &Arc<HandshakeValidator>,
     ctx: &RpcContext<'_>,
-    request: &CheckBootstrapRequest,
-    has_entries: bool,
-    sink: UnarySink<CheckBootstrapResponse>,
+    has_entries: impl FnOnce() -> bool + Send + 'static,
+    call: (RequestStream<CheckBootstrapRequest>, ClientStreamingSink<CheckBootstrapResponse>),
 ) {
-    let mut answer = validator.caller(ctx).check_bootstrap(request.get_hello());
-    if let Ok(answer) = &mut answer {
-        answer.set_has_entries(has_entries);
-    }
-    ctx.spawn(async move {
-        // A member that did not get the answer asks again.
-        let _ = match answer {
-            Ok(answer) => sink.success(answer).await,
-            Err(status) => sink.fail(status).await,
-        };
-    });
+    let serve = |caller: PeerIdentity, request: CheckBootstrapRequest| async move {
+        Ok(CheckBootstrapResponse { has_entries: has_entries(), ..caller.check_bootstrap(request.get_hello())? })
+    };
+    // A member that did not get the answer asks again.
+    ctx.spawn(answer_single(validator.caller(ctx), call, serve).map(drop));
 }
 
 /// Shows the hello of a stream to `validator`, which accepts none because it has no data directory.
 fn refuse_stream(
     validator: &Arc<HandshakeValidator>,
     ctx: &RpcContext<'_>,
-    mut stream: RequestStream<RaftFrame>,
+    stream: RequestStream<RaftFrame>,
     sink: ClientStreamingSink<RaftDone>,
 ) {
-    let caller = validator.caller(ctx);
-    ctx.spawn(async move {
-        let Ok(Some(frame)) = stream.try_next().await else { return };
-        let Err(status) = caller.check(frame.hello.as_ref()) else { return };
-        // The caller opens another stream in any case.
-        let _ = sink.fail(status).await;
-    });
+    let serve = |caller: PeerIdentity, frame: RaftFrame| async move {
+        caller.check(frame.hello.as_ref()).map(|_| RaftDone::new())
+    };
+    // The caller opens another stream in any case.
+    ctx.spawn(answer_single(validator.caller(ctx), (stream, sink), serve).map(drop));
 }
 
 /// A replica without data has met no other one.
@@ -115,8 +107,8 @@ impl BootstrapCheck {
         let validator = HandshakeValidator::new(self.identity.clone(), Arc::new(NoStores), self.logger.clone());
         let validator = Arc::new(validator.with_tls(self.tls.clone()).with_same_user(self.same_user.clone()));
         let service = Handlers::new()
-            .unary(&PEER_CHECK_BOOTSTRAP, move |ctx, request, sink| {
-                answer_check(&validator, &ctx, &request, false, sink)
+            .client_streaming(&PEER_CHECK_BOOTSTRAP, move |ctx, stream, sink| {
+                answer_check(&validator, &ctx, || false, (stream, sink))
             })
             .build();
         // The server stops when this function returns, and the replica opens the port again.

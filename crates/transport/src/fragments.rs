@@ -3,7 +3,7 @@
 
 use futures::executor::block_on;
 use futures::{SinkExt, TryStreamExt};
-use grpcio::{RequestStream, RpcStatus, RpcStatusCode, ServerStreamingSink, WriteFlags};
+use grpcio::{DuplexSink, RequestStream, RpcStatus, RpcStatusCode, WriteFlags};
 use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES_MAX};
 use raftgrid_proto::v1::{FragmentChunk, FragmentReceipt, GetFragmentRequest};
 use raftgrid_replica::ports::DataPlane;
@@ -83,7 +83,7 @@ pub(crate) fn get(
     bytes: &dyn DataPlane,
     metrics: &Metrics,
     request: &GetFragmentRequest,
-    sink: &mut ServerStreamingSink<FragmentChunk>,
+    sink: &mut DuplexSink<FragmentChunk>,
 ) -> Result<(), RpcStatus> {
     caller.check(request.hello.as_ref())?;
     let (artifact_id, fragment) = (request.get_artifact_id(), request.get_fragment());

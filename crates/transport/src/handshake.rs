@@ -146,11 +146,14 @@ impl HandshakeValidator {
         self
     }
 
-    /// Returns the caller, as far as its certificate identifies it.
-    pub(crate) fn caller(self: &Arc<Self>, ctx: &RpcContext<'_>) -> PeerIdentity {
+    /// Returns the caller, as far as its certificate identifies it. Refuses another user of this
+    /// machine, so that none of its requests is read.
+    pub(crate) fn caller(self: &Arc<Self>, ctx: &RpcContext<'_>) -> Result<PeerIdentity, RpcStatus> {
         let certificate_names = if self.tls.is_some() { proved_names(ctx) } else { Vec::new() };
-        let stranger = self.same_user.as_ref().and_then(|rule| rule.check_peer(&ctx.peer()).err());
-        PeerIdentity { validator: self.clone(), certificate_names, stranger }
+        if let Some(rule) = &self.same_user {
+            rule.check_peer(&ctx.peer()).map_err(|why| self.refuse(0, why))?;
+        }
+        Ok(PeerIdentity { validator: self.clone(), certificate_names })
     }
 
     /// Returns why a certificate with these names does not belong to node `from`, or `None` if it
@@ -266,24 +269,16 @@ pub(crate) struct PeerIdentity {
     validator: Arc<HandshakeValidator>,
     /// The names in its certificate.
     certificate_names: Vec<String>,
-    /// Why its connection isn't admitted.
-    stranger: Option<String>,
 }
 
 impl PeerIdentity {
-    fn check_user(&self) -> Result<(), RpcStatus> {
-        self.stranger.clone().map_or(Ok(()), |why| Err(self.validator.refuse(0, why)))
-    }
-
     /// Returns the calling node, or FAILED_PRECONDITION. `hello` is `None` if the stream has none.
     pub(crate) fn check(&self, hello: Option<&PeerHello>) -> Result<NodeId, RpcStatus> {
-        self.check_user()?;
         self.validator.check(hello, &self.certificate_names)
     }
 
     /// Answers a replica that is about to create a cluster. Unlike `check`, this records nothing.
     pub(crate) fn check_bootstrap(&self, hello: &PeerHello) -> Result<CheckBootstrapResponse, RpcStatus> {
-        self.check_user()?;
         let mut response = CheckBootstrapResponse::new();
         let own = &self.validator.identity;
         // After a recovery or a restore, the id of the cluster begins with the one from the settings.

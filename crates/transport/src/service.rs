@@ -9,15 +9,14 @@ use std::sync::Arc;
 use futures::channel::oneshot;
 use futures::executor::block_on;
 use futures::{SinkExt, TryStreamExt};
-use grpcio::{
-    ClientStreamingSink, RequestStream, RpcContext, RpcStatus, RpcStatusCode, ServerStreamingSink, UnarySink,
-};
+use grpcio::{ClientStreamingSink, DuplexSink, RequestStream, RpcContext, RpcStatus, RpcStatusCode};
 use raftgrid_driver::Message;
 use raftgrid_proto::v1::*;
 use raftgrid_replica::ports::{CallError, Callback, DataPlane};
 use raftgrid_replica::PeerVersions;
 use raftgrid_rpc::local_user::SameUser;
 use raftgrid_rpc::methods;
+use raftgrid_rpc::request::{answer_single, read_single};
 use raftgrid_rpc::serve::Handlers;
 use raftgrid_rpc::status::status;
 use raftgrid_rpc::tls::Tls;
@@ -172,18 +171,26 @@ impl PeerService {
         Handlers::new()
             .client_streaming(&methods::PEER_RAFT, move |ctx, stream, sink| raft.raft(&ctx, stream, sink))
             .client_streaming(&methods::PEER_SNAPSHOT, move |ctx, stream, sink| snapshot.snapshot(&ctx, stream, sink))
-            .unary(&methods::PEER_SNAPSHOT_PROGRESS, move |ctx, request, sink| progress.progress(&ctx, &request, sink))
-            .client_streaming(&methods::PEER_PUT_FRAGMENT, move |ctx, stream, sink| put.put(&ctx, stream, sink))
-            .server_streaming(&methods::PEER_GET_FRAGMENT, move |ctx, request, sink| get.get(&ctx, request, sink))
-            .unary(&methods::PEER_CHECK_BOOTSTRAP, move |ctx, request, sink| {
-                answer_check(&bootstrap, &ctx, &request, raft_slot.has_entries(), sink)
+            .client_streaming(&methods::PEER_SNAPSHOT_PROGRESS, move |ctx, stream, sink| {
+                progress.progress(&ctx, (stream, sink))
             })
-            .unary(&methods::PEER_PROPOSE, move |ctx, request, sink| propose.propose(&ctx, request, sink))
-            .unary(&methods::PEER_READ_INDEX, move |ctx, request, sink| read_index.read_index(&ctx, request, sink))
-            .unary(&methods::PEER_FORWARD, move |ctx, request, sink| forward.forward(&ctx, request, sink))
+            .client_streaming(&methods::PEER_PUT_FRAGMENT, move |ctx, stream, sink| put.put(&ctx, stream, sink))
+            .duplex(&methods::PEER_GET_FRAGMENT, move |ctx, stream, sink| get.get(&ctx, stream, sink))
+            .client_streaming(&methods::PEER_CHECK_BOOTSTRAP, move |ctx, stream, sink| {
+                let raft_slot = raft_slot.clone();
+                answer_check(&bootstrap, &ctx, move || raft_slot.has_entries(), (stream, sink))
+            })
+            .client_streaming(&methods::PEER_PROPOSE, move |ctx, stream, sink| propose.propose(&ctx, (stream, sink)))
+            .client_streaming(&methods::PEER_READ_INDEX, move |ctx, stream, sink| {
+                read_index.read_index(&ctx, (stream, sink))
+            })
+            .client_streaming(&methods::PEER_FORWARD, move |ctx, stream, sink| forward.forward(&ctx, (stream, sink)))
             .build()
     }
 }
+
+/// A call with one request and one response.
+type Call<Req, Resp> = (RequestStream<Req>, ClientStreamingSink<Resp>);
 
 /// One of a limited number of threads. Dropping it frees the place.
 struct Slot(Arc<AtomicUsize>);
@@ -209,7 +216,7 @@ impl CallHandlers {
     fn raft(&self, ctx: &RpcContext<'_>, mut stream: RequestStream<RaftFrame>, sink: ClientStreamingSink<RaftDone>) {
         let (handlers, caller) = (self.clone(), self.validator.caller(ctx));
         ctx.spawn(async move {
-            let outcome = handlers.messages(&caller, &mut stream).await;
+            let outcome = async { handlers.messages(&caller?, &mut stream).await }.await;
             let ended = match outcome {
                 Ok(()) => sink.success(RaftDone::new()).await,
                 Err(status) => sink.fail(status).await,
@@ -251,16 +258,18 @@ impl CallHandlers {
         Ok(())
     }
 
-    /// Runs `body` on its own thread, with a slot or with the status that says why there is none.
+    /// Runs `body` on its own thread, with the caller and one of `max` slots, or with a refusal.
     /// `body` must own the stream and its sink: if they were dropped before the answer is sent, the
     /// caller would see a cancelled call.
     fn on_thread(
         &self,
+        ctx: &RpcContext<'_>,
         name: &str,
-        slot: Result<Slot, RpcStatus>,
-        body: impl FnOnce(Result<Slot, RpcStatus>) + Send + 'static,
+        (count, max): (&Arc<AtomicUsize>, usize),
+        body: impl FnOnce(Result<(PeerIdentity, Slot), RpcStatus>) + Send + 'static,
     ) {
-        if let Err(error) = std::thread::Builder::new().name(name.to_owned()).spawn(move || body(slot)) {
+        let admitted = self.validator.caller(ctx).and_then(|caller| Ok((caller, Slot::take(count, max)?)));
+        if let Err(error) = std::thread::Builder::new().name(name.to_owned()).spawn(move || body(admitted)) {
             warn!(self.parts.logger, "failed to start a thread"; "error" => %error);
         }
     }
@@ -271,12 +280,11 @@ impl CallHandlers {
         mut stream: RequestStream<SnapshotChunk>,
         sink: ClientStreamingSink<SnapshotDone>,
     ) {
-        let (handlers, caller) = (self.clone(), self.validator.caller(ctx));
-        let slot = Slot::take(&self.snapshots, limits::SNAPSHOTS_RECEIVED_MAX);
-        self.on_thread("peer-snap-in", slot, move |slot| {
+        let handlers = self.clone();
+        self.on_thread(ctx, "peer-snap-in", (&self.snapshots, limits::SNAPSHOTS_RECEIVED_MAX), move |admitted| {
             let parts = &handlers.parts;
             // Free the slot before the caller gets the answer, because it may try again at once.
-            let received = slot.and_then(|_slot| {
+            let received = admitted.and_then(|(caller, _slot)| {
                 let (message, index) =
                     receive(&caller, &*parts.snapshots, &parts.metrics, &handlers.incoming, &mut stream)?;
                 info!(parts.logger, "snapshot received"; "from" => message.from, "index" => index);
@@ -299,23 +307,10 @@ impl CallHandlers {
         });
     }
 
-    fn progress(
-        &self,
-        ctx: &RpcContext<'_>,
-        request: &SnapshotProgressRequest,
-        sink: UnarySink<SnapshotProgressResponse>,
-    ) {
-        let answer = self
-            .validator
-            .caller(ctx)
-            .check(request.hello.as_ref())
-            .and_then(|from| self.incoming.progress(from, request));
-        ctx.spawn(async move {
-            // A peer that did not get the answer asks again.
-            let _ = match answer {
-                Ok(answer) => sink.success(answer).await,
-                Err(status) => sink.fail(status).await,
-            };
+    fn progress(&self, ctx: &RpcContext<'_>, call: Call<SnapshotProgressRequest, SnapshotProgressResponse>) {
+        let incoming = self.incoming.clone();
+        self.answer(ctx, call, |_, caller, request| async move {
+            incoming.progress(caller.check(request.hello.as_ref())?, &request)
         });
     }
 
@@ -325,12 +320,11 @@ impl CallHandlers {
         mut stream: RequestStream<FragmentChunk>,
         sink: ClientStreamingSink<FragmentReceipt>,
     ) {
-        let (handlers, caller) = (self.clone(), self.validator.caller(ctx));
-        let slot = Slot::take(&self.fragments, limits::FRAGMENT_STREAMS_MAX);
-        self.on_thread("peer-put", slot, move |slot| {
-            let ended = match slot
-                .and_then(|_slot| fragments::put(&caller, &*handlers.parts.bytes, &handlers.parts.metrics, &mut stream))
-            {
+        let handlers = self.clone();
+        self.on_thread(ctx, "peer-put", (&self.fragments, limits::FRAGMENT_STREAMS_MAX), move |admitted| {
+            let ended = match admitted.and_then(|(caller, _slot)| {
+                fragments::put(&caller, &*handlers.parts.bytes, &handlers.parts.metrics, &mut stream)
+            }) {
                 Ok(receipt) => block_on(sink.success(receipt)),
                 Err(status) => block_on(sink.fail(status)),
             };
@@ -340,11 +334,16 @@ impl CallHandlers {
         });
     }
 
-    fn get(&self, ctx: &RpcContext<'_>, request: GetFragmentRequest, mut sink: ServerStreamingSink<FragmentChunk>) {
-        let (handlers, caller) = (self.clone(), self.validator.caller(ctx));
-        let slot = Slot::take(&self.fragments, limits::FRAGMENT_STREAMS_MAX);
-        self.on_thread("peer-get", slot, move |slot| {
-            let sent = slot.and_then(|_slot| {
+    fn get(
+        &self,
+        ctx: &RpcContext<'_>,
+        mut stream: RequestStream<GetFragmentRequest>,
+        mut sink: DuplexSink<FragmentChunk>,
+    ) {
+        let handlers = self.clone();
+        self.on_thread(ctx, "peer-get", (&self.fragments, limits::FRAGMENT_STREAMS_MAX), move |admitted| {
+            let sent = admitted.and_then(|(caller, _slot)| {
+                let request = block_on(read_single(&mut stream))?;
                 fragments::get(&caller, &*handlers.parts.bytes, &handlers.parts.metrics, &request, &mut sink)
             });
             let ended = match sent {
@@ -357,59 +356,56 @@ impl CallHandlers {
         });
     }
 
-    /// Serves a unary call of a member on gRPC's own thread, which `serve` must not block.
+    /// Serves a unary call on gRPC's own thread, which `serve` must not block.
     fn answer<Req, Resp, F>(
         &self,
         ctx: &RpcContext<'_>,
-        hello: Option<&PeerHello>,
-        request: Req,
-        sink: UnarySink<Resp>,
-        serve: impl FnOnce(Arc<dyn Forwarding>, Req) -> F + Send + 'static,
+        call: Call<Req, Resp>,
+        serve: impl FnOnce(Arc<dyn Forwarding>, PeerIdentity, Req) -> F + Send + 'static,
     ) where
         Req: Send + 'static,
         Resp: Send + 'static,
-        F: Future<Output = Resp> + Send + 'static,
+        F: Future<Output = Result<Resp, RpcStatus>> + Send + 'static,
     {
-        let (accepted, parts) = (self.validator.caller(ctx).check(hello), self.parts.clone());
+        let (caller, leader, logger) =
+            (self.validator.caller(ctx), self.parts.forwarding.clone(), self.parts.logger.clone());
         ctx.spawn(async move {
-            let sent = match accepted {
-                Ok(_) => sink.success(serve(parts.forwarding.clone(), request).await).await,
-                Err(status) => sink.fail(status).await,
-            };
-            if let Err(error) = sent {
-                debug!(parts.logger, "failed to answer a peer"; "error" => %error);
+            if let Err(error) = answer_single(caller, call, |caller, request| serve(leader, caller, request)).await {
+                debug!(logger, "failed to answer a peer"; "error" => %error);
             }
         });
     }
 
-    fn propose(&self, ctx: &RpcContext<'_>, mut request: ProposeRequest, sink: UnarySink<ProposeResponse>) {
-        let hello = request.hello.take();
-        self.answer(ctx, hello.as_ref(), request, sink, |leader, mut request| async move {
+    fn propose(&self, ctx: &RpcContext<'_>, call: Call<ProposeRequest, ProposeResponse>) {
+        self.answer(ctx, call, |leader, caller, mut request| async move {
+            caller.check(request.hello.as_ref())?;
             let answer = wait_for(|done| leader.propose(request.take_batch(), done)).await;
             let mut response = ProposeResponse::new();
             match answer {
                 Ok(replies) => response.set_replies(replies.into()),
                 Err(error) => response.set_error(to_message(error)),
             }
-            response
+            Ok(response)
         });
     }
 
-    fn read_index(&self, ctx: &RpcContext<'_>, request: ReadIndexRequest, sink: UnarySink<ReadIndexResponse>) {
-        let hello = request.hello.clone();
-        self.answer(ctx, hello.as_ref(), (), sink, |leader, ()| async move {
+    fn read_index(&self, ctx: &RpcContext<'_>, call: Call<ReadIndexRequest, ReadIndexResponse>) {
+        self.answer(ctx, call, |leader, caller, request| async move {
+            caller.check(request.hello.as_ref())?;
             let mut response = ReadIndexResponse::new();
             match wait_for(|done| leader.read_index(done)).await {
                 Ok(index) => response.set_index(index),
                 Err(error) => response.set_error(to_message(error)),
             }
-            response
+            Ok(response)
         });
     }
 
-    fn forward(&self, ctx: &RpcContext<'_>, mut request: ForwardRequest, sink: UnarySink<ForwardResponse>) {
-        let hello = request.hello.take();
-        self.answer(ctx, hello.as_ref(), request, sink, |leader, request| leader.call(request));
+    fn forward(&self, ctx: &RpcContext<'_>, call: Call<ForwardRequest, ForwardResponse>) {
+        self.answer(ctx, call, |leader, caller, mut request| async move {
+            caller.check(request.hello.take().as_ref())?;
+            Ok(leader.call(request).await)
+        });
     }
 }
 

@@ -41,6 +41,7 @@ pub use config::{AccessConfig, Anonymous, IdentityProvider};
 pub(crate) use shares::Share;
 pub(crate) use targets::Targeted;
 
+use crate::budget::Charge;
 use crate::calls::{read, sleep};
 use crate::context::{Context, Core};
 use crate::failure::Answer;
@@ -160,12 +161,13 @@ pub(crate) struct Grant {
     method: Method,
     targets: Vec<Target>,
     _share: Option<Share>,
+    _group_share: Option<Charge>,
 }
 
 /// Checks a request of an identified caller. The calls within a stream need this, too.
 pub(crate) async fn authorize(core: &Core, context: &Context, method: Method, request: &dyn Targeted) -> Answer<Grant> {
     let method = method.for_request(request);
-    let mut grant = Grant { method, targets: Vec::new(), _share: None };
+    let mut grant = Grant { method, targets: Vec::new(), _share: None, _group_share: None };
     if method.rule.need == Need::Open {
         return Ok(grant);
     }
@@ -195,7 +197,7 @@ impl Grant {
             return Ok(());
         }
         if !context.forwarded {
-            self.check_limits(core, identity).await?;
+            self.check_limits(core, context).await?;
         }
         // These calls can take effect without a command, so the state machine doesn't check their token.
         if rule.audited && matches!(rule.need, Need::Operate | Need::Admin) && !identity.token_id.is_empty() {
@@ -205,7 +207,8 @@ impl Grant {
         lag::on_fresh_rows(core, |rows| permissions::check(rows, identity, &self.targets, missing)).await
     }
 
-    async fn check_limits(&mut self, core: &Core, identity: &CallerIdentity) -> Result<(), Refusal> {
+    async fn check_limits(&mut self, core: &Core, context: &Context) -> Result<(), Refusal> {
+        let identity = &*context.identity;
         // Heartbeats have no rate, so that a worker's other calls can't cost it its leases.
         if self.method.path == HEARTBEAT.method.name {
             self._share = worker_share(core, identity, "heartbeats", limits::HEARTBEATS_PER_WORKER_MAX)?;
@@ -239,6 +242,8 @@ impl Grant {
             MethodType::Duplex => ("streams", limits::SESSIONS_MAX),
         };
         self._share = Some(core.access.shares.take(kind, owner, total / 2)?);
+        let of_group = context.limited_group().map(|group| core.access.shares.take_for_group(kind, group, total));
+        self._group_share = of_group.transpose()?;
         Ok(())
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::refusal::Refusal;
+use crate::budget::{Budget, Charge};
 use crate::limits::SHARE_RETRY_AFTER;
 
 /// (kind of stream, caller).
@@ -13,6 +14,8 @@ type Key = (&'static str, String);
 
 #[derive(Clone, Default)]
 pub(super) struct Shares {
+    /// The streams of groups, by kind.
+    groups: Arc<Mutex<HashMap<&'static str, Budget>>>,
     open: Arc<Mutex<HashMap<Key, usize>>>,
 }
 
@@ -23,6 +26,12 @@ pub(crate) struct Share {
 }
 
 impl Shares {
+    /// Counts a stream for its group, so that many users can't do what one can't.
+    pub(super) fn take_for_group(&self, kind: &'static str, group: &str, total: usize) -> Result<Charge, Refusal> {
+        let budget = self.groups.lock().entry(kind).or_insert_with(|| Budget::new(kind, total)).of(Some(group));
+        budget.try_charge(1, false).map_err(|why| Refusal::Rate(why, SHARE_RETRY_AFTER))
+    }
+
     pub(super) fn take(&self, kind: &'static str, caller: String, max: usize) -> Result<Share, Refusal> {
         let (key, mut open) = ((kind, caller), self.open.lock());
         let count = open.entry(key.clone()).or_default();

@@ -98,14 +98,16 @@ pub(super) async fn serve_stream(
 pub(super) struct Waiting<'a> {
     request: Option<&'a dyn Message>,
     deadline: Option<Deadline>,
+    /// As in `Context::limited_group`.
+    pub(super) group: Option<&'a str>,
 }
 
 impl<'a> Waiting<'a> {
     /// For a step of a call that has begun.
-    pub(super) const SMALL: Self = Self { request: None, deadline: None };
+    pub(super) const SMALL: Self = Self { request: None, deadline: None, group: None };
 
-    pub(super) fn of(context: &Context, request: &'a dyn Message) -> Self {
-        Self { request: Some(request), deadline: context.deadline }
+    pub(super) fn of(context: &'a Context, request: &'a dyn Message) -> Self {
+        Self { request: Some(request), deadline: context.deadline, group: context.limited_group() }
     }
 
     fn bytes(self) -> usize {
@@ -127,7 +129,7 @@ pub(super) async fn when_free<T, F: Future<Output = Answer<T>>>(
             answer => return answer,
         };
         if charge.is_none() {
-            charge = Some(core.etcd.waiting_bytes.charge(waiting.bytes(), false)?);
+            charge = Some(core.etcd.waiting_bytes.of(waiting.group).charge(waiting.bytes(), false)?);
         }
         // The pauses grow with the wait, so that many calls don't keep the replica busy with their attempts.
         sleep(core, (started.elapsed() / 4).clamp(limits::BUSY_PAUSE_MIN, limits::BUSY_PAUSE_MAX)).await;

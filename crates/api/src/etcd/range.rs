@@ -13,9 +13,9 @@ use raftgrid_rpc::status::status;
 
 use super::answers::{header, range_failure, refuse, EMPTY_KEY, TIMED_OUT};
 use super::calls::{check_leader, view, when_free, with_leader, Waiting};
+use crate::budget::Charge;
 use crate::context::{Context, Core};
 use crate::failure::Answer;
-use crate::pipeline::Charge;
 use crate::router::Router;
 use crate::{limits, values};
 
@@ -91,7 +91,7 @@ async fn find(
 ) -> Answer<(KvRange, Option<Charge>)> {
     let reading = |rows, bytes, reserved: Option<Charge>| {
         let (tables, request) = (view.rows.clone(), request.clone());
-        let (counts, budget) = (core.etcd.counts.clone(), core.etcd.range_bytes.clone());
+        let (counts, budget) = (core.etcd.counts.clone(), core.etcd.range_bytes.of(waiting.group));
         move || -> Answer<Option<(KvRange, Option<Charge>)>> {
             let found = match counts.read(&*tables, &request, KvBudget { rows, bytes }) {
                 Err(KvRangeError::TooLarge) => return Ok(None),

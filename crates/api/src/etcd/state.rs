@@ -8,9 +8,9 @@ use raftgrid_replica::RecentEvents;
 
 use super::pacer::Pacer;
 use super::page_counts::PageCounts;
+use crate::budget::Budget;
 use crate::config::ApiConfig;
 use crate::limits;
-use crate::pipeline::Budget;
 use crate::pool::{Gate, Pool};
 
 pub(crate) struct EtcdState {
@@ -30,6 +30,7 @@ pub(crate) struct EtcdState {
     /// Separate, so that a huge range neither waits for all others nor delays them.
     pub(super) huge_range_bytes: Budget,
     pub(super) waiting_bytes: Budget,
+    pub(super) watch_bytes: Budget,
     /// Admits one call at a time, because two would choose the same id.
     pub(super) member_additions: Gate,
 }
@@ -46,9 +47,10 @@ impl EtcdState {
             raft_tls: config.raft_tls,
             scans: Pool::new("scan", limits::SCAN_THREADS, limits::SCANS_WAITING_MAX),
             counts: Arc::default(),
-            range_bytes: Budget::new("responses to ranges", limits::RANGES_BYTES_MAX),
-            huge_range_bytes: Budget::new("responses to huge ranges", limits::HUGE_RANGE_BYTES_MAX),
-            waiting_bytes: Budget::new("waiting calls", limits::WAITING_BYTES_MAX),
+            range_bytes: Budget::new("bytes in responses to ranges", limits::RANGES_BYTES_MAX),
+            huge_range_bytes: Budget::new("bytes in responses to huge ranges", limits::HUGE_RANGE_BYTES_MAX),
+            waiting_bytes: Budget::new("bytes in waiting calls", limits::WAITING_BYTES_MAX),
+            watch_bytes: Budget::new("bytes in watches", limits::WATCHES_BYTES_MAX),
             member_additions: Gate::new("additions of members", 1),
         }
     }

@@ -15,6 +15,7 @@ use grpcio::{DuplexSink, RequestStream, RpcStatusCode};
 use protobuf::Message;
 use raftgrid_manifest::views::{self, KvEvent};
 use raftgrid_proto::etcd::*;
+use raftgrid_proto::limits::KV_KEY_BYTES_MAX;
 use raftgrid_proto::v1::{Consistency, KvStateRow};
 use raftgrid_replica::ports::{ReadView, Woken};
 use raftgrid_replica::{Delivery, Pass, SharedEvent, Watch, WatchSet};
@@ -24,6 +25,7 @@ use super::answers::{header, try_again, COMPACTED};
 use super::calls::{read_local, serve_stream};
 use super::kv::complete;
 use crate::access::{authorize, Method};
+use crate::budget::Charge;
 use crate::calls::{read, sleep, wait_for_change};
 use crate::context::{Context, Core};
 use crate::failure::{invalid, Answer};
@@ -50,6 +52,7 @@ struct Format {
     fragment: bool,
     progress_notify: bool,
     sent: Instant,
+    _memory: Charge,
 }
 
 async fn watch(
@@ -195,6 +198,9 @@ impl Stream {
 
     /// Adds a watch and returns its id, or why it is refused.
     fn create(&mut self, create: WatchCreateRequest, revision: u64) -> Result<i64, &'static str> {
+        if create.key.len().max(create.range_end.len()) > KV_KEY_BYTES_MAX + 1 {
+            return Err("etcdserver: request is too large");
+        }
         let from = if create.key.is_empty() { vec![0] } else { create.key };
         let to = match &create.range_end[..] {
             [] => [&from[..], &[0]].concat(),
@@ -207,6 +213,9 @@ impl Stream {
         if self.set.watches.len() >= limits::WATCHES_PER_STREAM_MAX {
             return Err(TOO_MANY);
         }
+        // A waiting stream has further copies of its keys.
+        let budget = self.core.etcd.watch_bytes.of(self.context.limited_group());
+        let memory = budget.charge(limits::WATCH_BYTES + 2 * (from.len() + to.len()), false).map_err(|_| TOO_MANY)?;
         let id = match create.watch_id {
             0 => {
                 while self.set.watches.contains_key(&self.next_id) {
@@ -236,6 +245,7 @@ impl Stream {
                 fragment: create.fragment,
                 progress_notify: create.progress_notify,
                 sent: Instant::now(),
+                _memory: memory,
             },
         };
         self.set.watches.insert(id, watch);

@@ -161,7 +161,7 @@ fn empty_calls(count: usize) -> SessionBatch {
 }
 
 #[test]
-fn a_batch_above_the_budget_ends_its_session() {
+fn a_batch_that_would_fill_the_memory_ends_its_session() {
     let node = start(1, 1);
     let (mut sink, mut stream) = node.client.duplex_streaming(&methods::SESSION.method, option()).expect("started");
     // The message has only 1 MiB, but each call takes memory.
@@ -169,8 +169,8 @@ fn a_batch_above_the_budget_ends_its_session() {
     // The call may end before the client learns that it was sent.
     let _ = block_on(sink.send((huge, WriteFlags::default())));
     let status = block_on(stream.try_next()).map(drop).map_err(status_of).expect_err("refused");
-    assert!(status.message().starts_with("too many bytes in sessions"), "{}", status.message());
-    assert_eq!(status.code(), RpcStatusCode::RESOURCE_EXHAUSTED);
+    assert!(status.message().ends_with("send them in several requests"), "{}", status.message());
+    assert_eq!(status.code(), RpcStatusCode::INVALID_ARGUMENT);
 }
 
 #[test]

@@ -231,18 +231,19 @@ impl ChangeFeed {
     }
 
     /// Calls `wake` once: when a row of `watched` (`None`: any row) changes after `position`, or
-    /// after `timeout`.
+    /// after `timeout`. Returns the id of the wait, unless it has ended at once.
     pub(crate) fn wait_for_change(
         &self,
         position: u64,
         watched: Option<Watched>,
         timeout: Duration,
         wake: WakeCallback,
-    ) {
+    ) -> Option<u64> {
         let mut state = self.state.lock();
         if state.changed_since(position, watched.as_ref()) {
             drop(state);
-            return wake(Woken::default());
+            wake(Woken::default());
+            return None;
         }
         let id = state.next_waiter;
         state.next_waiter += 1;
@@ -250,6 +251,7 @@ impl ChangeFeed {
         let timer = self.timer.after(timeout, Box::new(move || change_feed.expire(id)));
         state.watch_index.insert(id, watched);
         state.waiters.insert(id, Waiter { wake, timer });
+        Some(id)
     }
 
     /// Like `wait_for_change`, for a client. The state is in demand during the wait, unless the
@@ -260,7 +262,7 @@ impl ChangeFeed {
         watched: Option<Watched>,
         timeout: Duration,
         wake: WakeCallback,
-    ) {
+    ) -> Option<u64> {
         if watched.as_ref().is_some_and(Vec::is_empty) {
             return self.wait_for_change(position, watched, timeout, wake);
         }
@@ -270,7 +272,18 @@ impl ChangeFeed {
             drop(wait);
             wake(woken);
         });
-        self.wait_for_change(position, watched, timeout, wake);
+        self.wait_for_change(position, watched, timeout, wake)
+    }
+
+    /// Ends a wait without calling it back.
+    pub(crate) fn cancel(&self, id: u64) {
+        let mut state = self.state.lock();
+        let waiter = state.waiters.remove(&id);
+        state.watch_index.remove(id);
+        drop(state);
+        if let Some(waiter) = waiter {
+            self.timer.cancel(waiter.timer);
+        }
     }
 
     fn expire(&self, id: u64) {

@@ -40,8 +40,8 @@ use crate::log::reads;
 use crate::log::views::Views;
 use crate::pool::Executor;
 use crate::ports::{
-    CallError, Callback, Caller, Commands, DataPlane, Download, FragmentSink, Freshness, KvLeaseTime, Leader,
-    ModelQuery, Peers, Purpose, ReadView, Reads, Recomputed, SnapshotDownload, Upload, WakeCallback,
+    CallError, Callback, Caller, CancelWait, Commands, DataPlane, Download, FragmentSink, Freshness, KvLeaseTime,
+    Leader, ModelQuery, Peers, Purpose, ReadView, Reads, Recomputed, SnapshotDownload, Upload, WakeCallback,
 };
 use crate::server::assembly::{assemble, Assembly, Environment};
 use crate::server::backup::OpenSnapshot;
@@ -290,8 +290,16 @@ impl Reads for Replica {
         self.reads.read(freshness, done);
     }
 
-    fn wait_for_change(&self, position: u64, watched: Option<Watched>, timeout: Duration, done: WakeCallback) {
-        self.change_feed.wait_for_client(position, watched, timeout, done);
+    fn wait_for_change(
+        &self,
+        position: u64,
+        watched: Option<Watched>,
+        timeout: Duration,
+        done: WakeCallback,
+    ) -> CancelWait {
+        let (change_feed, wait) =
+            (self.change_feed.clone(), self.change_feed.wait_for_client(position, watched, timeout, done));
+        Box::new(move || wait.into_iter().for_each(|wait| change_feed.cancel(wait)))
     }
 }
 

@@ -46,7 +46,8 @@ pub fn serve(
         set.skip_unchanged(woken);
         done(read(&mut set, &replica.view(), &recent));
     };
-    replica.wait_for_change(view.position, Some(watched), IDLE, Box::new(resume));
+    // A simulated client waits for its answer, so nothing cancels the wait.
+    drop(replica.wait_for_change(view.position, Some(watched), IDLE, Box::new(resume)));
 }
 
 /// Runs passes until the watch gets something, or is up to date.

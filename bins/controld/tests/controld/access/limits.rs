@@ -7,10 +7,10 @@ use raftgrid_client::Upload;
 use raftgrid_proto::etcd;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::grpcio::RpcStatusCode;
-use raftgrid_rpc::methods::{ETCD_PUT, ETCD_WATCH, HEARTBEAT, PUT_ARTIFACT, SESSION, WHOAMI};
+use raftgrid_rpc::methods::{ETCD_PUT, ETCD_TXN, ETCD_WATCH, HEARTBEAT, PUT_ARTIFACT, SESSION, WHOAMI};
 use raftgrid_rpc::status::{reason, retry_after_ms};
 
-use super::caller::OK;
+use super::caller::{Caller, OK};
 use super::secured::{batch, put, Secured};
 use crate::harness::trainer::{heartbeat_request, NodeProcess};
 use crate::harness::{wait_for, Cluster};
@@ -67,9 +67,9 @@ fn clients_of_etcd_wait_for_their_rate() {
 fn stalled_uploads_and_a_port_scanner_leave_room_for_others() {
     let secured = Secured::single();
     let (other, worker) = (secured.submitter("b/bob"), secured.worker("a"));
-    let greedy = secured.caller(&secured.submitter("a/anna"));
-    let stall = |_| {
-        let mut call = greedy.open(&PUT_ARTIFACT.method);
+    let greedy = ["a/anna", "a/alex"].map(|user| secured.caller(&secured.submitter(user)));
+    let stall = |at: usize| {
+        let mut call = greedy[at % 2].open(&PUT_ARTIFACT.method);
         let mut chunk = message!(PutArtifactChunk { total_bytes: 1_000_u64, digest: vec![1_u8; 32], data: "a" });
         chunk.set_crc32c(crc32c::crc32c(b"a"));
         call.send(chunk);
@@ -93,4 +93,33 @@ fn stalled_uploads_and_a_port_scanner_leave_room_for_others() {
     wait_for("a heartbeat", || (worker.code(&HEARTBEAT, heartbeat()) == OK).then_some(()));
     let stored = secured.client(&other).put_artifact(&Upload::default(), &mut Cursor::new(b"bytes"), &mut |_, _| ());
     stored.expect("half of the places are free");
+}
+
+#[test]
+fn the_requests_of_a_watch_leave_nothing_behind() {
+    let cluster = Cluster::start(1, &[]);
+    let caller = Caller::connect(&cluster.replicas[0].client, None);
+    let mut watches = caller.open(&ETCD_WATCH.method);
+    let mut is_refused = |key: Vec<u8>, empty_requests: usize| {
+        assert!((0..empty_requests).all(|_| watches.send(etcd::WatchRequest::new())));
+        let mut request = etcd::WatchRequest::new();
+        request.mut_create_request().key = key;
+        watches.send(request);
+        watches.receive().expect("the stream is open").expect("it answers").canceled
+    };
+    assert!(!is_refused(vec![b'k'; 4 << 10], 0));
+    assert!(is_refused(vec![b'k'; 5 << 10], 1_000), "no key is that long");
+    let waiters = cluster.metrics(0).value(r#"raftgrid_queue_depth_count{queue="waiters"}"#);
+    assert!(waiters < 20.0, "{waiters}");
+}
+
+#[test]
+fn a_request_with_huge_lists_is_refused_before_it_is_parsed() {
+    let secured = Secured::single();
+    let anna = secured.caller(&secured.submitter("shared/anna"));
+    let mut inner = etcd::RequestOp::new();
+    inner.mut_request_txn().compare = vec![etcd::Compare::new(); 1_000].into();
+    let request = message!(etcd::TxnRequest { success: vec![inner; 100] });
+    let refusal = anna.call(&ETCD_TXN.method, request).expect_err("it has 100,000 entries");
+    assert!(refusal.message().contains("more than 65536 entries"), "{refusal}");
 }
