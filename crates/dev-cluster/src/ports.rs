@@ -48,7 +48,8 @@ fn lock_cursor(path: &Path) -> Option<File> {
 
 /// Finds `count` ports that no process listens on, and that this user has not chosen lately.
 pub fn choose(count: usize) -> Result<Vec<u16>> {
-    choose_with(&std::env::temp_dir().join(format!("raftgrid-next-port-{}", geteuid().as_raw())), count)
+    // Not in `TMPDIR`: processes with different values of it share the same ports.
+    choose_with(Path::new(&format!("/tmp/raftgrid-next-port-{}", geteuid().as_raw())), count)
 }
 
 fn choose_with(cursor: &Path, count: usize) -> Result<Vec<u16>> {

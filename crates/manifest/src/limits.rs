@@ -273,7 +273,7 @@ pub const LIST_ENTRY_BYTES: u64 = 64;
 /// How many times its group's quota a trainer may fill, so that it can finish its round.
 pub const TRAINER_QUOTA_FACTOR: u64 = 2;
 
-/// Names below a new id whose owners are checked. Only the sender's own can come before those of others.
+/// How many existing names with a new id as their prefix are checked for their owner.
 pub const NAMES_CHECKED_MAX: usize = 256;
 
 const _: () = assert!(KV_KEY_BYTES_MAX + KV_INLINE_BYTES_MAX < COMMAND_BYTES_MAX);

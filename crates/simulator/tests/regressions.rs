@@ -66,9 +66,9 @@ const CASES: &[TestCase] = &[
             plan.focus_on(Focus::Reads, rng);
             (plan.partition, plan.transfer) = (0, 0);
             (plan.clients, plan.think_us, plan.reads, plan.scattered_reads) = (10, 2_000, 500, 600);
-            (plan.delay_us, plan.fsync_us, plan.loss) = ((50, 500), 500, 60);
+            (plan.delay_us, plan.fsync_us, plan.loss) = ((50, 500), 500, 280);
             (plan.stall, plan.stall_ms) = (300, 400);
-            plan.faults_ms = 30_000;
+            plan.faults_ms = 60_000;
         },
     },
     TestCase {

@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -36,6 +37,13 @@ class DevCluster:
     def json(self, *args):
         """Runs gridctl, and returns its output as JSON."""
         return json.loads(self.run("-o", "json", *args).stdout)
+
+    def leader(self):
+        """Returns the name of the leader. It waits for the end of an election."""
+        deadline = time.monotonic() + COMMAND_TIMEOUT_S
+        while not (leader := self.json("dev", "status")["leader"]):
+            assert time.monotonic() < deadline, "no replica becomes the leader"
+        return leader["name"]
 
 
 @pytest.fixture

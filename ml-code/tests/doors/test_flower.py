@@ -81,7 +81,7 @@ def prepare_kill(grid, number):
     task = "killed/serverapp" if kind == "serverapp" else f"killed/supernode-{number // 4 % 3}"
     pid = until(lambda: python_of(grid, task))
     if kind == "leader":
-        name = until(lambda: grid.json("dev", "status")["leader"])["name"]
+        name = grid.leader()
     elif kind == "worker":
         name = until(lambda: grid.json("task", "describe", task)["node"])
     else:

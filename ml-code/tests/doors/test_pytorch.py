@@ -136,7 +136,7 @@ def test_an_example_has_the_same_bits_alone_on_one_worker_and_on_four_that_fail(
             before = running.json("job", "describe", "faults")["rounds_committed"]
             print(f"the faults begin after round {before}")
             kill_and_restart(running, first)
-            kill_and_restart(running, running.json("dev", "status")["leader"]["name"])
+            kill_and_restart(running, running.leader())
         wait_for(running, "faults", lambda job: job["rounds_committed"] >= min(before + 2, ROUNDS))
     kill_and_restart(running, second)
     assert final_sha256(running, "faults") == alone

@@ -104,15 +104,16 @@ fn a_lost_cluster_is_restored_from_its_backup_and_continues() {
     (0..10).for_each(|number| submit(&old, &format!("task-{number}")));
     train(&old, "whole", "line.py", &["--shards", "4", "--workers", "2", "--rounds", "6"], &[]);
     wait_job(&old, "whole");
-    wait_for("the tasks", || (settled_tasks(&old).len() >= 10).then_some(()));
+    let has_all = |tasks: &Vec<(String, String)>| tasks.iter().filter(|(id, _)| id.starts_with("task-")).count() == 10;
+    let tasks = wait_for("the tasks", || Some(settled_tasks(&old)).filter(has_all));
     // A job in the middle of a round: its leases are open while the backup is made.
     let half = ["--shards", "2", "--workers", "1", "--rounds", "4"];
     train(&old, "half", "slow.py", &half, &[marks.path().to_str().expect("UTF-8")]);
     wait_for("a shard under way", || marks.path().join("began-1-0").exists().then_some(()));
     let made = json(&old, &["cluster", "backup", backup.to_str().expect("UTF-8")]);
-    let (audit, tasks) = (json(&old, &["job", "audit", "whole"]), settled_tasks(&old));
-    assert!((0..10).all(|number| tasks.iter().any(|(id, _)| *id == format!("task-{number}"))), "{tasks:?}");
+    let audit = json(&old, &["job", "audit", "whole"]);
     drop(old);
+    std::fs::write(marks.path().join("go"), "").expect("writable");
 
     let (mut new, done) = restored(&backup, &[]);
     assert!(done["from_index"] == made["index"] && done["leases_ended"].as_u64() >= Some(1), "{done}");

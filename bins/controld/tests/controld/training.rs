@@ -183,6 +183,7 @@ fn the_results_of_a_worker_with_an_expired_lease_are_refused() {
     train(&cluster, "stopped", "slow.py", &["--shards", "2", "--workers", "1", "--rounds", "4"], &args);
     wait_for("a shard under way", || marks.path().join("began-1-0").exists().then_some(()));
     cluster.worker("worker-1").signal("STOP");
+    std::fs::write(marks.path().join("go"), "").unwrap();
     // There is no other worker, so the task waits after its lease has expired.
     wait_for("the end of the lease", || {
         let (_, out, _) = cluster.gridctl(&["task", "get", "stopped/trainer-0", "--output", "json"]);

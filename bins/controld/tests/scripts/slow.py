@@ -1,4 +1,4 @@
-"""Like line.py, but slow enough to stop the worker in the middle of a shard."""
+"""Like line.py, but it stays in the middle of round 1 until the test creates the file `go`."""
 
 import pathlib
 import sys
@@ -17,11 +17,10 @@ def main() -> None:
     for step in job.rounds():
         step.load(params)
         (marks / f"began-{step.round}-{step.shard}").touch()
-        # Simulates the computation. The test waits for the files, not for this.
-        time.sleep(0.3)
+        while step.round == 1 and not (marks / "go").exists():
+            time.sleep(0.01)
         grad = np.full(2, 0.5 + step.shard, dtype=np.float32)
-        result = step.push({"w": grad}, weight=1, metrics={"loss": 1.0})
-        (marks / f"pushed-{step.round}-{step.shard}-{result.outcome}").touch()
+        step.push({"w": grad}, weight=1, metrics={"loss": 1.0})
 
 
 if __name__ == "__main__":

@@ -157,7 +157,7 @@ pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitTask) -> Handled
     }
     let group = group_of(machine.principal);
     if !machine.is_trusted() {
-        // Nobody can guess an id that comes from a request's id, so no name lies below it.
+        // An id that derives from the request's id is random, so no existing name has it as a prefix.
         let is_random = command.task_id.is_empty() && !machine.request_id.is_empty();
         let check = if is_random { groups::check_not_reserved } else { groups::check_new_id };
         check(machine, group, &task_id)?;
