@@ -312,7 +312,7 @@ hostile: test-programs ## Send a million invalid messages to replicas, without a
 floods: system-deps ## Flood a replica without a token, in many ways; prints its memory and a user's latency
 	RAFTGRID_FLOOD_SECONDS=20 cargo test --release $(LOCKED) --workspace --test controld a_flood_of_strangers -- --nocapture
 
-FUZZ_TARGETS ?= requests tensors encodings bundles fragments backups gossip
+FUZZ_TARGETS ?= requests http tensors encodings bundles fragments backups gossip
 FUZZ_SECONDS ?= 1200
 .PHONY: fuzz
 fuzz: system-deps ## Fuzz each reader of outside bytes for 20 minutes. Example: make fuzz FUZZ_TARGETS=gossip

@@ -110,7 +110,7 @@ fn abort_on_panic(logger: &Logger) {
     let logger = logger.clone();
     let default = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        if raftgrid_replica::panics::is_contained() {
+        if raftgrid_base::panics::is_contained() {
             slog::error!(logger, "a call, an upload or a sum panicked"; "panic" => %panic);
             return;
         }

@@ -220,3 +220,13 @@ fn a_dev_cluster_from_a_cloned_repository_runs_no_program() {
     }
     assert!(!folder.path().join("ran").exists());
 }
+
+/// The bundled c-ares has known vulnerabilities (docs/reference/vulnerabilities.md).
+#[test]
+fn host_names_are_resolved_by_the_system() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let line = ["job", "list", "--endpoints", "localhost:1", "--timeout", "200ms"];
+    let output = gridctl(folder.path()).env("GRPC_VERBOSITY", "debug").args(line).output().expect("it starts");
+    let log = String::from_utf8_lossy(&output.stderr);
+    assert!(log.contains("Using native dns resolver"), "{log}");
+}

@@ -21,6 +21,11 @@ pub(crate) enum Failure {
 pub(crate) type Answer<T> = Result<T, Failure>;
 
 impl Failure {
+    /// What the client gets if its call panicked.
+    pub(crate) fn panicked() -> Self {
+        Self::Status(status(RpcStatusCode::INTERNAL, "the call panicked or was stopped; look at the replica's log"))
+    }
+
     pub(crate) fn code(&self) -> RpcStatusCode {
         match self {
             Self::NotLeader { .. } | Self::Unavailable(_) => RpcStatusCode::UNAVAILABLE,

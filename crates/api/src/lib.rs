@@ -32,7 +32,6 @@ mod logs;
 mod metrics;
 mod ml;
 mod node;
-mod panics;
 mod pipeline;
 mod pool;
 mod ports;

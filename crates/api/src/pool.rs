@@ -11,8 +11,7 @@ use std::sync::Arc;
 use futures::channel::oneshot;
 use parking_lot::{Condvar, Mutex};
 
-use crate::failure::{exhausted, Answer};
-use crate::panics;
+use crate::failure::{exhausted, Answer, Failure};
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -51,7 +50,7 @@ impl Pool {
             let _ = sender.send(job());
         });
         self.push(boxed)?;
-        receiver.await.map_err(|_| panics::panicked())
+        receiver.await.map_err(|_| Failure::panicked())
     }
 
     fn push(&self, job: Job) -> Answer<()> {
@@ -98,7 +97,7 @@ fn work(shared: &Shared) {
         if let Some(job) = state.queue.pop_front() {
             drop(state);
             // A job that panics drops its sender, which tells its caller. The thread continues.
-            let _ = raftgrid_replica::panics::contain(job);
+            let _ = raftgrid_base::panics::contain(job);
             state = shared.state.lock();
             continue;
         }

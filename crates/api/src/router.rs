@@ -14,6 +14,7 @@ use futures::future::BoxFuture;
 use futures::TryFutureExt;
 use grpcio::{ClientStreamingSink, DuplexSink, RequestStream, RpcContext, RpcStatusCode};
 use protobuf::Message;
+use raftgrid_base::panics::contained;
 use raftgrid_proto::v1::CallerIdentity;
 use raftgrid_rpc::methods::Rpc;
 use raftgrid_rpc::serve::Handlers;
@@ -26,7 +27,6 @@ use crate::context::{Context, Core};
 use crate::failure::{Answer, Failure};
 use crate::forward::{self, Dispatch};
 use crate::limits::{RECHECK_INTERVAL, RESPONSE_BYTES_PER_TIMEOUT};
-use crate::panics::{contained, panicked};
 use crate::single::Single;
 use crate::streams::{Incoming, Outgoing};
 
@@ -195,7 +195,7 @@ impl Router {
                         let (context, request) = arrival.receive(&mut single).await?;
                         serve(core.clone(), context, method, request, handler).await
                     });
-                    let answer = contained(call).await.unwrap_or_else(|| Err(panicked()));
+                    let answer = contained(call).await.unwrap_or_else(|| Err(Failure::panicked()));
                     if !matches!(answer, Ok((_, Some(_)))) {
                         single.finish();
                     }
@@ -243,7 +243,8 @@ impl Router {
                     serve(core.clone(), context, method, request, handler).await
                 };
                 let served = contained(call).await;
-                let answer = served.unwrap_or_else(|| Err(panicked())).map_err(|failure| core.status_of(failure))?;
+                let answer =
+                    served.unwrap_or_else(|| Err(Failure::panicked())).map_err(|failure| core.status_of(failure))?;
                 answer.write_to_bytes().map_err(|error| status(RpcStatusCode::INTERNAL, error.to_string()))
             })
         });
@@ -284,7 +285,7 @@ impl Router {
                                 Some(Some((stream, answer))) => {
                                     (Some(stream), grant.finish(&core, &context, answer).await)
                                 }
-                                Some(None) => (None, Err(panicked())),
+                                Some(None) => (None, Err(Failure::panicked())),
                                 None => return,
                             }
                         }

@@ -5,6 +5,7 @@ pub mod exit_status;
 pub mod hex;
 mod loopback;
 pub mod mutant;
+pub mod panics;
 mod splitmix;
 
 pub use loopback::is_loopback_host;

@@ -211,7 +211,7 @@ impl Leader for Replica {
 
     fn poll_task(&self, request: PollTaskRequest, done: Callback<PollTaskResponse>) {
         if request.get_node_id() == PANICS {
-            self.state().panic_contained = raftgrid_replica::panics::is_contained();
+            self.state().panic_contained = raftgrid_base::panics::is_contained();
             panic!("planted");
         }
         if let Err(error) = self.leads() {

@@ -9,6 +9,7 @@ mod choices;
 mod encodings;
 mod fragments;
 mod gossip;
+mod http;
 mod messages;
 mod requests;
 mod tar_files;
@@ -19,7 +20,7 @@ pub use choices::Choices;
 /// Returns whether the reader has accepted the input.
 pub type Target = fn(&mut Choices<'_>) -> bool;
 
-pub const TARGETS: [(&str, Target); 7] = [
+pub const TARGETS: [(&str, Target); 8] = [
     ("tensors", tensors::read),
     ("encodings", encodings::aggregate),
     ("bundles", bundles::unpack),
@@ -27,6 +28,7 @@ pub const TARGETS: [(&str, Target); 7] = [
     ("backups", backups::verify),
     ("gossip", gossip::exchange),
     ("requests", requests::serve),
+    ("http", http::serve),
 ];
 
 #[cfg(test)]

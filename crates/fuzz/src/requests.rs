@@ -19,17 +19,17 @@ use crate::choices::Choices;
 use crate::messages::{self, FILES};
 
 /// Watches, locks and polls wait for ever. A call that is merely slow loses some coverage.
-const TIMEOUT: Duration = Duration::from_millis(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_millis(20);
 const ANNA: &str = "blue/anna";
 
-struct Server {
-    node: TestServer,
+pub(crate) struct Server {
+    pub(crate) node: TestServer,
     /// The rows with which each input begins, and their index.
     start: (MemRows, u64),
     /// Of a submitter and of a worker.
-    tokens: [Token; 2],
+    pub(crate) tokens: [Token; 2],
     /// The path of each method, the type of its request, and whether it takes several.
-    methods: Vec<(&'static str, &'static str, bool)>,
+    pub(crate) methods: Vec<(&'static str, &'static str, bool)>,
 }
 
 static SERVER: LazyLock<Mutex<Server>> = LazyLock::new(|| {
@@ -136,6 +136,11 @@ fn call(choices: &mut Choices<'_>, server: &Server) -> bool {
 }
 
 pub(crate) fn serve(choices: &mut Choices<'_>) -> bool {
+    check_calls(choices, call)
+}
+
+/// Makes some calls on a fresh state, and checks the state. Returns whether any `call` has returned true.
+pub(crate) fn check_calls(choices: &mut Choices<'_>, call: fn(&mut Choices<'_>, &Server) -> bool) -> bool {
     let (server, mut is_served) = (&*SERVER.lock().expect("a panic ends the run"), false);
     let mut state = server.node.replica.state();
     *state = raftgrid_fake_replica::State {

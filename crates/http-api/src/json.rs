@@ -2,6 +2,7 @@
 
 use prost_reflect::prost::Message;
 use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
+use raftgrid_base::panics::contain;
 use raftgrid_rpc::grpcio::RpcStatusCode;
 
 use crate::error::{Answer, ApiError};
@@ -33,10 +34,12 @@ async fn convert<T: Send + 'static>(
     input: Vec<u8>,
     conversion: fn(MessageDescriptor, Vec<u8>) -> Answer<T>,
 ) -> Answer<T> {
-    if input.len() <= SMALL_BYTES_MAX {
-        return conversion(descriptor, input);
+    let is_small = input.len() <= SMALL_BYTES_MAX;
+    let run = move || contain(|| conversion(descriptor, input)).map_err(internal)?;
+    if is_small {
+        return run();
     }
-    tokio::task::spawn_blocking(move || conversion(descriptor, input)).await.map_err(internal)?
+    tokio::task::spawn_blocking(run).await.map_err(internal)?
 }
 
 fn parse(descriptor: MessageDescriptor, json: Vec<u8>) -> Answer<Vec<u8>> {

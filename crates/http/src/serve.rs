@@ -15,6 +15,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use raftgrid_base::panics::contained;
 use raftgrid_telemetry::Registry;
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle};
 use tokio::net::{TcpListener, TcpStream};
@@ -146,10 +147,10 @@ async fn accept(listener: TcpListener, port: Arc<Port>) {
     }
 }
 
-/// The deadline ends the connection, whatever the client does.
+/// The deadline ends the connection, whatever the client does. A panic ends only the connection.
 async fn serve_in_time(stream: TcpStream, connection: Arc<Connection>, port: Arc<Port>) {
     tokio::select! {
-        () = serve(stream, connection.clone(), port) => {}
+        _ = contained(serve(stream, connection.clone(), port)) => {}
         () = connection.expired() => {}
     }
 }

@@ -1,12 +1,14 @@
 //! The HTTP port over real sockets: its routes, and the limits for hostile clients.
 
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftgrid_http::{limits, HttpServer, HttpServerError, Site};
+use hyper::body::Incoming;
+use hyper::{Request, Response};
+use raftgrid_http::{limits, Application, Body, Connection, HttpServer, HttpServerError, Io, Pending, Site};
 use raftgrid_telemetry::Registry;
 
 /// Timeout for everything that a test waits for.
@@ -133,4 +135,30 @@ fn a_busy_port_is_reported_and_a_dropped_server_releases_its_port() {
     assert!(busy.contains(&address) && busy.contains("choose another address"), "{busy}");
     drop(server);
     HttpServer::start(&address, site, &Registry::new()).expect("the port is free again");
+}
+
+/// Panics in each request, after it has recorded whether a replica would survive that.
+struct Panicking(AtomicBool);
+
+impl Application for Panicking {
+    fn handshake(&self, stream: tokio::net::TcpStream, _: Arc<Connection>) -> Pending<'_, io::Result<Box<dyn Io>>> {
+        Box::pin(async { Ok(Box::new(stream) as Box<dyn Io>) })
+    }
+    fn refuse_metrics(&self, _: Request<Incoming>, _: Arc<Connection>) -> Pending<'_, Option<Response<Body>>> {
+        Box::pin(async { None })
+    }
+    fn respond(&self, _: Request<Incoming>, _: Arc<Connection>) -> Pending<'_, Response<Body>> {
+        self.0.store(raftgrid_base::panics::is_contained(), Ordering::SeqCst);
+        panic!("a bug in a reader")
+    }
+}
+
+#[test]
+fn a_panic_in_a_request_ends_only_its_connection() {
+    let ((_, site), application) = (start(), Arc::new(Panicking(AtomicBool::new(false))));
+    let server =
+        HttpServer::start_with("127.0.0.1:0", site, Some(application.clone()), &Registry::new()).expect("a free port");
+    assert_eq!(ask(server.address(), "POST", "/v1/any"), "");
+    assert!(application.0.load(Ordering::SeqCst), "the panic hook would end the process");
+    assert!(ask(server.address(), "GET", "/healthz").starts_with("HTTP/1.1 200 "));
 }

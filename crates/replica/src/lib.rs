@@ -37,7 +37,6 @@
 pub mod clock;
 pub mod limits;
 mod metrics;
-pub mod panics;
 mod pool;
 pub mod ports;
 mod timer;

@@ -92,6 +92,8 @@ const ARROWS: &[(&str, &[&str])] = &[
             "artifacts",
             "backup",
             "gossip",
+            "http",
+            "http-api",
             "worker",
             "fake-replica",
         ],

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use raftgrid_aggregation::{GuardError, Sink, Source, SourceError};
 use raftgrid_artifacts::{FragmentReader, FragmentStore, FragmentWriter};
+use raftgrid_base::panics::contain;
 
 use crate::artifacts::inline::create_round_file;
 use crate::artifacts::repairing_reader::RepairingReader;
 use crate::artifacts::store::Artifacts;
-use crate::panics::contain;
 use crate::ports::{CallError, Download};
 
 /// Returns the error of this crate that caused an error of the crate `aggregation`.
@@ -265,9 +265,10 @@ mod tests {
 
     #[test]
     fn a_panic_of_a_reader_makes_the_tensors_invalid() {
-        let read =
-            read_tensors(|| -> Result<(), GuardError> { panic!("contained: {}", crate::panics::is_contained()) });
+        let read = read_tensors(|| -> Result<(), GuardError> {
+            panic!("contained: {}", raftgrid_base::panics::is_contained())
+        });
         assert!(matches!(&read, Ok(Err(why)) if why.contains("panicked: contained: true")), "{read:?}");
-        assert!(!crate::panics::is_contained());
+        assert!(!raftgrid_base::panics::is_contained());
     }
 }

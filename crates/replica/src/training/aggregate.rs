@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use raftgrid_aggregation::{
     sum_streamed, Inputs, Outputs, RoundRule, Sink, Source, SourceError, TrainError, WindowSizes,
 };
+use raftgrid_base::panics::contain;
 use raftgrid_controllers::AggregateError;
 use raftgrid_crashpoint::{reach, Point};
 use raftgrid_manifest::{round_inputs_hash, views, RoundInputs, RoundMode, RoundPolicy, Rows};
@@ -22,7 +23,6 @@ use slog::{warn, Logger};
 use crate::artifacts::sources::{call_error, ArtifactSource, FinishedFile, OutputFile, SpooledFile};
 use crate::artifacts::store::{Artifacts, Description};
 use crate::limits::{OFFERED_MODEL_BYTES_MIN, SORT_WINDOW_BYTES, SUM_WINDOW_BYTES};
-use crate::panics::contain;
 use crate::pool::Pool;
 use crate::ports::{CallError, Recomputed};
 use crate::timer::Timer;

@@ -4,7 +4,9 @@
 //! All other panics end the process, because the replica's own state may be wrong then.
 
 use std::cell::Cell;
+use std::future::{poll_fn, Future};
 use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
+use std::task::Poll;
 
 thread_local! {
     static IS_CONTAINED: Cell<bool> = const { Cell::new(false) };
@@ -28,4 +30,14 @@ pub fn contain<T>(part: impl FnOnce() -> T) -> Result<T, String> {
             Err(payload) => resume_unwind(payload),
         },
     })
+}
+
+/// Runs a future. Returns `None` if it panics.
+pub async fn contained<T>(call: impl Future<Output = T>) -> Option<T> {
+    let mut call = std::pin::pin!(call);
+    poll_fn(|context| match contain(|| call.as_mut().poll(context)) {
+        Ok(poll) => poll.map(Some),
+        Err(_) => Poll::Ready(None),
+    })
+    .await
 }
