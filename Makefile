@@ -104,14 +104,14 @@ fmt: venv ## Format the Rust and Python code
 together = @$(MAKE) --no-print-directory --jobs --keep-going --output-sync=target $(1)
 REPORTS := $(CURDIR)/target/reports
 PYTEST = -m pytest -rs --timeout 600 --junit-xml '$(REPORTS)/$@.xml'
-# Tests with processes often wait, so more of them run than there are processors.
+# Many tests wait, so more of them run than there are processors.
 TEST_THREADS ?= $(shell echo $$((2 * $$(nproc))))
 
 .PHONY: quick test lint lint-rust lint-python layers nextest compile-tests
 quick: system-deps venv nextest ## Before each commit: formatting, lints, layers, and the tests that start no process
 	$(call together,lint-rust quick-python)
 	$(call say,Rust tests that start no process)
-	RAFTGRID_SEEDS_PERCENT=15 $(TEST_CARGO) nextest run $(TEST_FLAGS) --profile quick
+	RAFTGRID_SEEDS_PERCENT=15 $(TEST_CARGO) nextest run $(TEST_FLAGS) --test-threads $(TEST_THREADS) --profile quick
 	@printf '\n== the quick tests passed\n'
 
 test: test-deps nextest ## What CI runs: quick, real processes, the browser, other frameworks, short campaigns
