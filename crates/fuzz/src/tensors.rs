@@ -52,15 +52,18 @@ pub(crate) fn file(choices: &mut Choices<'_>, tensors: &[Tensor]) -> Vec<u8> {
     file
 }
 
+/// Returns tensors that have this many bytes together. The format allows more than one tensor can have.
+fn tensors_with_total(bytes: u64) -> Vec<Tensor> {
+    const PARTS: u64 = 16;
+    let length = |part| bytes / PARTS + u64::from(part < bytes % PARTS);
+    (0..PARTS).map(|part| Tensor { name: part.to_string(), dtype: "I8", shape: vec![length(part)] }).collect()
+}
+
 pub(crate) fn read(choices: &mut Choices<'_>) -> bool {
-    let mut tensors = Vec::new();
-    for _ in 0..=choices.below(4) {
-        let tensor = any_tensor(choices);
-        // Several tensors together can be larger than any single one may be.
-        let copies = if choices.one_in(4) { choices.below(17) } else { 1 };
-        tensors
-            .extend((0..copies).map(|copy| Tensor { name: tensor.name.clone() + &"'".repeat(copy), ..tensor.clone() }));
-    }
+    let tensors = match choices.one_in(8) {
+        true => tensors_with_total(choices.number()),
+        false => (0..=choices.below(6)).map(|_| any_tensor(choices)).collect(),
+    };
     let (bytes, limits) = (file(choices, &tensors), GuardLimits::default());
     let _ = model_layout(&bytes.as_slice());
     let in_memory = check_model(&bytes, &limits).ok();
