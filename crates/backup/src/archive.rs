@@ -74,6 +74,8 @@ pub fn open(backup: &Path, identities: &[Box<dyn Identity>], parent: &Path) -> R
 
 /// Accepts only files and folders. A link could make a later reader leave the backup.
 fn unpack(archive: &mut tar::Archive<impl Read>, folder: &Path) -> io::Result<()> {
+    // Nothing reads the times of the files, and an extreme one makes the library panic.
+    archive.set_preserve_mtime(false);
     for entry in archive.entries()? {
         let mut entry = entry?;
         let kind = entry.header().entry_type();
@@ -126,6 +128,19 @@ fn root_cause(error: &(dyn Error + 'static)) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_times_of_entries_are_ignored() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (mut tar, mut header) = (tar::Builder::new(Vec::new()), tar::Header::new_gnu());
+        header.set_mode(0o600);
+        header.set_size(2);
+        header.set_mtime(1 << 63);
+        tar.append_data(&mut header, MANIFEST, &b"{}"[..]).expect("in memory");
+        std::fs::write(folder.path().join("b.tar"), tar.into_inner().expect("in memory")).expect("writable");
+        let opened = open(&folder.path().join("b.tar"), &[], folder.path()).expect("it is a valid tar file");
+        assert_eq!(std::fs::read(opened.folder().join(MANIFEST)).expect("it was unpacked"), b"{}");
+    }
 
     #[test]
     fn a_file_with_a_link_is_refused() {
