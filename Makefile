@@ -254,14 +254,14 @@ soak: programs venv ## Check for two hours that memory, disk space and failover 
 	'$(BIN)/raftgrid-chaos' --only soak --seed '$(SEED)' $(LINE)
 
 # Selects the same packages as `build`, so that their features are equal and no dependency is
-# compiled again.
+# compiled again. The program gets a folder of its own, since another campaign may be using controld.
+NEXT_TARGET := $(CARGO_TARGET_DIR)/next
 .PHONY: next
-next: system-deps ## Compile controld-next: controld with a synthetic cluster version, for tests of upgrades
+next: build ## Compile controld-next: controld with a synthetic cluster version, for tests of upgrades
 	$(call say,controld with the next cluster version)
-	cargo build --release $(LOCKED) --bin controld --features controld/next-version
-	rm -f '$(BIN)/controld-next'
-	mv '$(BIN)/controld' '$(BIN)/controld-next'
-	cargo build --release $(LOCKED) --bin controld
+	CARGO_BUILD_BUILD_DIR='$(CARGO_TARGET_DIR)' CARGO_TARGET_DIR='$(NEXT_TARGET)' \
+	  cargo build --release $(LOCKED) --bin controld --features controld/next-version
+	install '$(NEXT_TARGET)/release/controld' '$(BIN)/controld-next'
 
 .PHONY: upgrade
 upgrade: next programs venv ## Upgrade a cluster to a synthetic next version while it trains
