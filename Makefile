@@ -293,12 +293,12 @@ bench-%: build $(DOORS_VENV)/.made
 
 SEEDS ?= 5000
 FIRST ?= 1
-sim-long: system-deps ## Simulate clusters with SEEDS seeds, beginning with FIRST (docs/how-to/run-the-campaigns.md)
-	cargo run --release $(LOCKED) -p gridctl -- sim --seed $(FIRST) --seeds $(SEEDS)
+sim-long: build ## Simulate clusters with SEEDS seeds, beginning with FIRST (docs/how-to/run-the-campaigns.md)
+	'$(BIN)/gridctl' sim --seed $(FIRST) --seeds $(SEEDS)
 
 TASKS ?= 10000
-sim-tasks: system-deps ## Simulate ten clusters under constant faults until each has finished TASKS tasks
-	cargo run --release $(LOCKED) -p gridctl -- sim --seed $(FIRST) --seeds 10 --tasks $(TASKS)
+sim-tasks: build ## Simulate ten clusters under constant faults until each has finished TASKS tasks
+	'$(BIN)/gridctl' sim --seed $(FIRST) --seeds 10 --tasks $(TASKS)
 
 sim-mutants: system-deps ## Plant known bugs, one at a time; fails if the simulator doesn't find one
 	cargo run --release $(LOCKED) -p raftgrid-simulator --features mutants --example mutants
