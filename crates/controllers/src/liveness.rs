@@ -55,6 +55,8 @@ enum Registration {
     Stale,
     /// The first heartbeat of a process that is older than the registered one.
     Overtaken,
+    /// From a process that was registered, of a node that has no row any more.
+    Deregistered,
     Needed,
 }
 
@@ -182,7 +184,10 @@ impl Liveness {
                 Registration::Known if confirmed => Some(self.answer(context, leases, outbox, &pending)),
                 Registration::Stale if confirmed => Some(revoke_all(context, &pending.heartbeat)),
                 Registration::Overtaken if confirmed => Some(refuse(Refusal::Overtaken)),
-                Registration::Known | Registration::Stale | Registration::Overtaken => None,
+                Registration::Deregistered if confirmed => Some(refuse(Refusal::Deregistered)),
+                Registration::Known | Registration::Stale | Registration::Overtaken | Registration::Deregistered => {
+                    None
+                }
                 Registration::Needed => {
                     let is_new = !context.view.nodes.contains_key(&pending.heartbeat.node_id);
                     newcomers += usize::from(is_new);
@@ -222,7 +227,10 @@ impl Liveness {
     }
 
     fn registration(&self, view: &View, heartbeat: &Heartbeat) -> Registration {
-        let Some(row) = view.nodes.get(&heartbeat.node_id) else { return Registration::Needed };
+        let Some(row) = view.nodes.get(&heartbeat.node_id) else {
+            // A worker's last heartbeat can still be on its way when the worker deregisters.
+            return if heartbeat.incarnation == 0 { Registration::Needed } else { Registration::Deregistered };
+        };
         if heartbeat.boot_nonce == 0 || heartbeat.boot_nonce == row.boot_nonce {
             return Registration::Known;
         }

@@ -130,6 +130,8 @@ pub struct HeartbeatAnswer {
 pub enum Refusal {
     /// A newer process of the node has registered.
     Overtaken,
+    /// The process was registered, and its node has been deleted since.
+    Deregistered,
     /// There are `NODES_MAX` nodes, and each of them is alive or has a lease.
     TooManyNodes,
 }

@@ -17,7 +17,7 @@ use crate::checks::Checks;
 use crate::clock::{boottime_ms, unix_ms};
 use crate::config::WorkerConfig;
 use crate::control_plane::{ControlPlane, PlaneError};
-use crate::executor::{Answer, Executor, Input, LeaseId, Output, Report, Settings, NAME_IN_USE};
+use crate::executor::{Answer, Executor, Input, LeaseId, Output, Report, Settings};
 use crate::host::{Exited, Host, HostError, ProcessHost, WorkerDir};
 use crate::limits::{CALL_THREADS, CALL_TIMEOUT_MS, EVENTS_MAX};
 use crate::monitor::Monitor;
@@ -382,10 +382,9 @@ fn send_heartbeats(
                 }
                 connected = Some(false);
                 let refused = match error {
-                    PlaneError::Precondition(reason) | PlaneError::StaleLease(reason) => {
-                        Some(format!("{reason}; {NAME_IN_USE}"))
+                    PlaneError::Precondition(reason) | PlaneError::StaleLease(reason) | PlaneError::Denied(reason) => {
+                        Some(reason)
                     }
-                    PlaneError::Denied(reason) => Some(reason),
                     PlaneError::Unavailable(_)
                     | PlaneError::NotFound(_)
                     | PlaneError::Invalid(_)

@@ -168,7 +168,7 @@ class Node:
                 continue
             deadline = deadline or self.now() + self.stop_grace_s + DRAIN_EXTRA_S
             if not self._tasks or self.now() >= deadline:
-                # A heartbeat after the deregistration would register the worker again.
+                # The leader would refuse a heartbeat after the deregistration, and the worker would fail.
                 self._deregistering.set()
                 self._heartbeat_due.set()
                 threads[self._send_heartbeats].join(HEARTBEAT_TIMEOUT_S + 0.5)

@@ -538,12 +538,7 @@ impl ControlLoop {
                         || Err(CallError::Unavailable("the leader has no quorum".to_owned())),
                         |answer| match answer.refusal {
                             None => Ok(to_response(answer)),
-                            Some(Refusal::Overtaken) => {
-                                Err(CallError::Precondition("a newer process has registered this node".to_owned()))
-                            }
-                            Some(Refusal::TooManyNodes) => Err(CallError::Exhausted(format!(
-                                "the cluster has {NODES_MAX} nodes, and no more are allowed; stop some workers"
-                            ))),
+                            Some(refusal) => Err(to_error(refusal)),
                         },
                     ));
                 }
@@ -594,6 +589,20 @@ fn truncated(mut problem: String) -> String {
     let end = (0..=REASON_BYTES_MAX.min(problem.len())).rev().find(|&at| problem.is_char_boundary(at)).unwrap_or(0);
     problem.truncate(end);
     problem
+}
+
+fn to_error(refusal: Refusal) -> CallError {
+    match refusal {
+        Refusal::Overtaken => CallError::Precondition(
+            "a newer process has registered this node; choose another --node-id, or stop the other worker".to_owned(),
+        ),
+        Refusal::Deregistered => {
+            CallError::Precondition("the cluster has removed this node; start the worker again".to_owned())
+        }
+        Refusal::TooManyNodes => CallError::Exhausted(format!(
+            "the cluster has {NODES_MAX} nodes, and no more are allowed; stop some workers"
+        )),
+    }
 }
 
 fn to_response(answer: HeartbeatAnswer) -> HeartbeatResponse {

@@ -27,7 +27,7 @@ use task::{HeldTask, State};
 pub use types::{Answer, Exit, Input, LeaseId, Millis, Output, Report, Settings, StopReason, StopSignal};
 
 /// What to do if another worker has this node id.
-pub(crate) const NAME_IN_USE: &str = "choose another --node-id, or stop the other worker";
+const NAME_IN_USE: &str = "choose another --node-id, or stop the other worker";
 
 /// The state machine.
 pub struct Executor {

@@ -51,6 +51,21 @@ fn the_first_heartbeat_of_an_older_process_is_refused() {
 }
 
 #[test]
+fn a_heartbeat_does_not_bring_back_a_node_that_has_deregistered() {
+    for arrives_first in [true, false] {
+        let mut world = World::settled();
+        world.live_node("node-0");
+        let (ticket, mut inputs) = world.heartbeat_input(heartbeat("node-0"));
+        let mut actions = world.step(if arrives_first { std::mem::take(&mut inputs) } else { vec![] });
+        world.change(Change { table: Table::Node, key: b"node-0".to_vec(), value: None });
+        inputs.push(Input::QuorumConfirmed { ticket });
+        actions.extend(world.step(inputs));
+        assert_eq!(decisions(&actions), vec![]);
+        assert_eq!(answer(&actions, ticket).flatten().and_then(|answer| answer.refusal), Some(Refusal::Deregistered));
+    }
+}
+
+#[test]
 fn a_node_beyond_the_limit_takes_the_place_of_one_that_is_gone() {
     let mut world = World::settled();
     for (node, last_heartbeat) in [("gone-0", 20), ("gone-1", 10)] {
