@@ -225,16 +225,35 @@ fn run(case: &TestCase, seed: u64) -> Report {
     run_plan(Options { seed, nodes: case.nodes, tasks: 0, sink: None }, plan)
 }
 
+/// All cases take minutes, so three tests share them.
 #[cfg(not(feature = "mutants"))]
-#[test]
-fn all_cases_hold_without_planted_bugs() {
-    for case in CASES {
-        for seed in 1..=common::scaled(SEEDS) {
-            let report = run(case, seed);
-            let what = format!("{} (as {} would break it), seed {seed}", case.holds, case.mutant);
-            assert_eq!(report.violations, Vec::<String>::new(), "{what}\n{}", report.tail);
-            assert!(report.entries > 5, "{what}: hardly any entries were committed");
+mod cases_hold_without_planted_bugs {
+    use super::{common, run, CASES, SEEDS};
+
+    fn check_every_third_case_from(first: usize) {
+        for case in CASES.iter().skip(first).step_by(3) {
+            for seed in 1..=common::scaled(SEEDS) {
+                let report = run(case, seed);
+                let what = format!("{} (as {} would break it), seed {seed}", case.holds, case.mutant);
+                assert_eq!(report.violations, Vec::<String>::new(), "{what}\n{}", report.tail);
+                assert!(report.entries > 5, "{what}: hardly any entries were committed");
+            }
         }
+    }
+
+    #[test]
+    fn first_third() {
+        check_every_third_case_from(0);
+    }
+
+    #[test]
+    fn second_third() {
+        check_every_third_case_from(1);
+    }
+
+    #[test]
+    fn last_third() {
+        check_every_third_case_from(2);
     }
 }
 

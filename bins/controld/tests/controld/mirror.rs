@@ -305,7 +305,8 @@ fn an_unavailable_store_delays_no_commit_and_receives_everything_later() {
     pushed.push(&cluster, "while-it-is-away", content(4, 3 * MIB));
     pushed.push(&cluster, "while-it-is-away-too", content(5, 12 * MIB));
     wait_for("a failure", || failing(&cluster).then_some(()));
-    wait_for_pending(&cluster, 2);
+    // A new leader also counts the older artifacts, until it has listed the store.
+    wait_for("artifacts that wait", || (sum(&cluster, "raftgrid_mirror_pending_count") >= 2.0).then_some(()));
     warning(&cluster);
     s3.process.signal("USR2");
     wait_for("an open port", || std::net::TcpStream::connect(("127.0.0.1", s3.port.parse().ok()?)).ok());

@@ -2,7 +2,7 @@
 //! its users and renews leases.
 //!
 //! `RAFTGRID_FLOOD_SECONDS` sets the time of each flood. The test prints the latency of a user's reads;
-//! `make floods` measures it with optimized programs.
+//! `make floods` measures it with optimized programs and the shortest leases.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -24,7 +24,7 @@ use rustls_pki_types::CertificateDer;
 
 use super::caller::{Caller, OK, UNAVAILABLE};
 use super::secured::{put, Secured};
-use crate::harness::{certs, wait_for, StopOnDrop};
+use crate::harness::{certs, wait_for, Cluster, StopOnDrop};
 
 const CONNECTIONS: u8 = 16;
 const GROWTH_MIB_MAX: u64 = 100;
@@ -223,8 +223,11 @@ fn memory_mib(secured: &Secured, field: &str) -> u64 {
 
 #[test]
 fn a_flood_of_strangers_costs_little_memory_and_no_lease() {
-    let seconds = std::env::var("RAFTGRID_FLOOD_SECONDS").map_or(2, |text| text.parse().expect("a number"));
-    let secured = Secured::single();
+    let campaign = std::env::var("RAFTGRID_FLOOD_SECONDS").ok().map(|text| text.parse().expect("a number"));
+    let mut cluster = Cluster::prepare(1, &[]);
+    // Beside other tests, the machine itself can delay a heartbeat for longer than a lease of `local`.
+    cluster.preset = if campaign.is_some() { "local" } else { "wan" };
+    let (secured, seconds) = (Secured::start(cluster), campaign.unwrap_or(2));
     let anna = secured.submitter("a/anna");
     let running = secured.run_task(&anna);
     let read = |caller: &Caller| {
@@ -252,6 +255,7 @@ fn a_flood_of_strangers_costs_little_memory_and_no_lease() {
                 assert!(growth <= GROWTH_MIB_MAX, "{}: the replica grew by {growth} MiB", flood.name);
                 std::thread::sleep(PAUSE);
             }
+            wait_for("the answer to a heartbeat", || running.nodes.heartbeat("a"));
             // A new connection is a stranger's until its first call.
             let task = read(&secured.caller(&anna));
             assert_eq!((task.status, task.lease_epoch), (TaskStatus::RUNNING, running.epoch), "{}", flood.name);

@@ -31,8 +31,8 @@ pub struct Running {
     pub epoch: u64,
     pub task_token: Token,
     pub worker_token: Token,
+    pub nodes: Arc<Nodes>,
     _heartbeats: Heartbeats,
-    _nodes: Arc<Nodes>,
 }
 
 impl Secured {
@@ -119,7 +119,7 @@ impl Secured {
         let start = message!(StartTaskRequest { task_id: &task_id, lease_epoch: epoch });
         assert_eq!(self.caller(&worker_token).code(&START_TASK, start), OK);
         let task_token = worker_token.for_task(&task_id, epoch);
-        Running { task_id, epoch, task_token, worker_token, _heartbeats: heartbeats, _nodes: nodes }
+        Running { task_id, epoch, task_token, worker_token, nodes, _heartbeats: heartbeats }
     }
 
     /// Returns the complete records in a file of the leader's audit log.

@@ -130,6 +130,8 @@ pub struct Cluster {
     pub peers: String,
     /// Environment variables of the replicas.
     pub env: Vec<(String, String)>,
+    /// The timing preset of replicas and workers.
+    pub preset: &'static str,
 }
 
 impl Cluster {
@@ -178,7 +180,7 @@ impl Cluster {
             })
             .collect();
         let peers: Vec<String> = replicas.iter().map(|it| format!("{}={}/{}", it.node, it.raft, it.client)).collect();
-        Self { dir, replicas, workers: Vec::new(), peers: peers.join(","), env: Vec::new() }
+        Self { dir, replicas, workers: Vec::new(), peers: peers.join(","), env: Vec::new(), preset: "local" }
     }
 
     /// Adds a replica that can join the cluster, but does not start it.
@@ -230,7 +232,7 @@ impl Cluster {
         let replica = &self.replicas[at];
         let mut command = Command::new(program("controld"));
         command
-            .args(["--node-id", &replica.node.to_string(), "--cluster-name", "test", "--preset", "local"])
+            .args(["--node-id", &replica.node.to_string(), "--cluster-name", "test", "--preset", self.preset])
             .args(["--client-addr", &replica.client, "--raft-addr", &replica.raft, "--peers", &self.peers])
             .args(["--http-addr", &replica.http])
             .envs(self.env.iter().map(|(name, value)| (name, value)))
@@ -350,7 +352,16 @@ impl Cluster {
         let folder = self.dir.path().join(name);
         let mut command = Command::new(program("workerd"));
         command
-            .args(["--node-id", name, "--endpoints", &self.endpoints().join(","), "--preset", "local", "--slots", "2"])
+            .args([
+                "--node-id",
+                name,
+                "--endpoints",
+                &self.endpoints().join(","),
+                "--preset",
+                self.preset,
+                "--slots",
+                "2",
+            ])
             .arg("--dir")
             .arg(&folder)
             .args(["--python", &python()])
