@@ -182,7 +182,7 @@ test-python: venv ## Test the Python package, and the scripts
 
 test-browser: test-programs test-deps venv $(BROWSER_VENV)/.made ## Test the dashboard in Chromium; RAFTGRID_SCREENSHOTS=1 also writes docs/images
 	$(call say,The dashboard in Chromium)
-	RAFTGRID_BIN='$(TEST_BIN)' RAFTGRID_PYTHON='$(PYTHON)' '$(BROWSER_VENV)/bin/python' -B $(PYTEST) crates/dashboard/tests
+	RAFTGRID_BIN='$(TEST_BIN)' RAFTGRID_PYTHON='$(PYTHON)' '$(BROWSER_VENV)/bin/python' -B $(PYTEST) crates/server/dashboard/tests
 
 test-doors: test-programs $(DOORS_VENV)/.made ## Test with Flower, torchft and PyTorch on real processes
 	$(call say,Flower and torchft and PyTorch)
@@ -193,7 +193,7 @@ test-benches: system-deps
 	$(TEST_CARGO) test $(TEST_FLAGS) --quiet --bench '*' -- --test
 	$(TEST_CARGO) test $(TEST_FLAGS) --quiet --doc
 
-$(BROWSER_VENV)/.made: crates/dashboard/tests/requirements.txt | system-deps
+$(BROWSER_VENV)/.made: crates/server/dashboard/tests/requirements.txt | system-deps
 	$(call say,The driver of the browser into .venv-browser)
 	python3 -m venv --clear '$(BROWSER_VENV)'
 	'$(BROWSER_VENV)/bin/python' -m pip install --quiet --disable-pip-version-check --requirement '$<'
@@ -243,7 +243,7 @@ prove-bits: programs venv ## Train a model RUNS times while processes crash; all
 
 # Options of raftgrid-chaos for its part `storm`. Example: make storm STORM_FLAGS='--trainers 8'
 STORM_PYTHON ?= $(PYTHON)
-STORM_SCRIPT ?= $(CURDIR)/crates/chaos/scripts/diloco.py
+STORM_SCRIPT ?= $(CURDIR)/crates/testing/chaos/scripts/diloco.py
 STORM = --only storm --seed '$(SEED)' --python '$(STORM_PYTHON)' --python-path '$(CURDIR)/ml-code/src' --train '$(STORM_SCRIPT)'
 .PHONY: storm
 storm: programs venv ## Kill, stall and partition 32 DiLoCo trainers for half an hour; every shard must count
@@ -265,7 +265,7 @@ next: build ## Compile controld-next: controld with a synthetic cluster version,
 
 .PHONY: upgrade
 upgrade: next programs venv ## Upgrade a cluster to a synthetic next version while it trains
-	$(TEST_CARGO) test $(TEST_FLAGS) --features raftgrid-manifest/next-version --test manifest upgrade::
+	$(TEST_CARGO) test $(TEST_FLAGS) --features raftgrid-state-machine/next-version --test state_machine upgrade::
 	'$(BIN)/raftgrid-chaos' --only upgrade --seed '$(SEED)' $(LINE)
 
 demo: build venv ## Train a model three times while replicas and workers are killed; the results must be equal

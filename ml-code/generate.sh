@@ -24,6 +24,6 @@ cat > "$out/raftgrid/_proto/__init__.py" <<'INIT'
 """Generated from proto/ by generate.sh. Never edited by hand."""
 INIT
 
-constants="$here/../crates/proto/src"
+constants="$here/../crates/pure/proto/src"
 "$python" "$here/generate_constants.py" "$constants/limits.rs" > "$out/raftgrid/_wire_limits.py"
 "$python" "$here/generate_constants.py" "$constants/exit_code.rs" > "$out/raftgrid/_exit_code.py"

@@ -14,7 +14,7 @@ def translate(path: Path) -> str:
     rest = re.sub(r"//!.*", "", CONSTANT.sub("", rust)).strip()
     if rest:
         raise ValueError(f"expected only `pub const NAME: TYPE = EXPRESSION;` with a comment, but found: {rest}")
-    module = f'"""Generated from crates/proto/src/{path.name} by generate.sh."""\n'
+    module = f'"""Generated from crates/pure/proto/src/{path.name} by generate.sh."""\n'
     for comment, name, value in CONSTANT.findall(rust):
         text = "\n".join(line[len("/// ") :] for line in comment.splitlines())
         module += f'\n{name} = {value}\n"""{text}"""\n'

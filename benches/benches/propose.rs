@@ -12,7 +12,7 @@ use crossbeam::channel::{bounded, Receiver, Sender};
 use raftgrid_benches::figures::{cpu_seconds, number, random_bytes, Spread};
 use raftgrid_benches::group::Group;
 use raftgrid_benches::raw_fsync;
-use raftgrid_driver::RaftHandle;
+use raftgrid_raft_driver::RaftHandle;
 
 const COMMAND_BYTES: usize = 256;
 /// Number of commands that one client keeps in flight.

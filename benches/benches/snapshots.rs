@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use raftgrid_base::SplitMix64;
 use raftgrid_benches::{bootstrapped, entry};
-use raftgrid_driver::{DurableWatermark, HardState, LogBatch, LogStore, Syncer};
-use raftgrid_manifest::{Change, Table};
+use raftgrid_raft_driver::{DurableWatermark, HardState, LogBatch, LogStore, Syncer};
+use raftgrid_state_machine::{Change, Table};
 use raftgrid_store::Booted;
 use raftgrid_store_rocks::RocksDisk;
 

@@ -4,8 +4,8 @@ use std::hint::black_box;
 
 use criterion::{criterion_group, criterion_main, BatchSize, Criterion, Throughput};
 use raftgrid_benches::{bootstrapped, entry, submit};
-use raftgrid_driver::{DurableWatermark, LogBatch, LogReader, LogStore, Syncer};
-use raftgrid_manifest::apply;
+use raftgrid_raft_driver::{DurableWatermark, LogBatch, LogReader, LogStore, Syncer};
+use raftgrid_state_machine::apply;
 
 fn log(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("log");

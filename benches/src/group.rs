@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use raftgrid_driver::{
+use raftgrid_raft_driver::{
     Committed, ConfState, Config, DurableWatermark, Index, InitialState, LogBatch, LogError, LogStore, Message, NodeId,
     Observer, RaftHandle, Role, Runner, Snapshot, StateMachine, Status, Syncer, Term, Transport,
 };

@@ -10,9 +10,9 @@ use std::path::Path;
 use std::time::Instant;
 
 use bytes::Bytes;
-use raftgrid_driver::{Entry, EntryKind, NodeId};
-use raftgrid_manifest::encode_batch;
 use raftgrid_proto::v1::{Command, Command_oneof_kind, SubmitTask};
+use raftgrid_raft_driver::{Entry, EntryKind, NodeId};
+use raftgrid_state_machine::encode_batch;
 use raftgrid_store::{BootMode, Booted, Store};
 use raftgrid_store_rocks::RocksDisk;
 

@@ -45,7 +45,7 @@ def all_text(error):
 
 
 def test_a_task_token_is_the_same_as_in_rust():
-    # The tests of crates/rpc/src/token.rs have the same values.
+    # The tests of crates/network/rpc/src/token.rs have the same values.
     token = Token(Hidden("rgn_" + "0123456789abcdef" * 4)).for_task("job/a.b", 7)
     expected = "rgt_cc6e6dc7f28daf11.7.1857a0c6455ee40a5a008a52847d28e49cd9f15dd975abd04895b6888c9d7f8c.job/a.b"
     assert token.secret == expected

@@ -14,7 +14,7 @@ ROOT = Path(__file__).parent.parent
 @pytest.mark.parametrize("source, module", [("limits.rs", "_wire_limits.py"), ("exit_code.rs", "_exit_code.py")])
 @pytest.mark.processes
 def test_the_constants_are_up_to_date(source, module):
-    source = ROOT.parent / "crates/proto/src" / source
+    source = ROOT.parent / "crates/pure/proto/src" / source
     if not source.is_file():
         pytest.skip("outside the checkout")
     command = [sys.executable, str(ROOT / "generate_constants.py"), str(source)]

@@ -59,7 +59,7 @@ def test_tasks_inherit_no_credentials_unless_they_are_named():
     own = {"PATH": "/bin", "AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b", "RAFTGRID_DIR": "c"}
     assert _attempt.inherited_variables(own, set()) == {"PATH": "/bin"}
     assert _attempt.inherited_variables(own, {"AWS_ACCESS_KEY_ID"}) == {"PATH": "/bin", "AWS_ACCESS_KEY_ID": "a"}
-    rust = (Path(__file__).parents[2] / "crates/worker/src/environment.rs").read_text()
+    rust = (Path(__file__).parents[2] / "crates/worker/worker/src/process/environment.rs").read_text()
     listed = rust.split("const CREDENTIALS", 1)[1].split("];", 1)[0]
     assert set(re.findall(r'"(\w+)"', listed)) == _attempt.CREDENTIALS
 

@@ -17,7 +17,7 @@ namespace {
 using std::chrono::microseconds;
 using std::chrono::milliseconds;
 
-// The option of the server that lists the open methods. crates/rpc/src/serve.rs sets it.
+// The option of the server that lists the open methods. crates/network/rpc/src/serve.rs sets it.
 constexpr char kOpenPathsOption[] = "raftgrid.open_paths";
 
 // Limits of each connection.

@@ -6,10 +6,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use raftgrid_api::Forwarded;
+use raftgrid_peer_rpc::Forwarding;
 use raftgrid_proto::v1::{CommandBatch, CommandReply, ForwardRequest, ForwardResponse};
 use raftgrid_replica::ports::Callback;
 use raftgrid_replica::{Proposals, Replica};
-use raftgrid_transport::Forwarding;
 
 pub(crate) struct ForwardingTarget {
     /// Serves unary API calls.

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use raftgrid_config::Settings;
-use raftgrid_driver::NodeId;
 use raftgrid_gossip::{Config, Gossip, Replica, Role};
+use raftgrid_peer_rpc::Hints;
+use raftgrid_raft_driver::NodeId;
 use raftgrid_store::{BootMode, Store};
 use raftgrid_store_rocks::RocksDisk;
-use raftgrid_transport::Hints;
 use slog::{info, warn, Logger};
 
 use crate::addresses::{with_port, RAFT_PORT};

@@ -10,12 +10,12 @@ use raftgrid_api::Services;
 use raftgrid_config::{Settings, SettingsError};
 use raftgrid_http::{HttpServer, HttpServerError, Site};
 use raftgrid_http_api::{EtcdSite, Gateway, GatewayConfig};
+use raftgrid_peer_rpc::ReplacedPeers;
 use raftgrid_replica::Replica;
 use raftgrid_rpc::channel::is_loopback;
 use raftgrid_rpc::grpcio::Environment;
 use raftgrid_rpc::tls::Tls;
 use raftgrid_telemetry::{sample_process, Registry};
-use raftgrid_transport::ReplacedPeers;
 use slog::{info, warn, Logger};
 
 use crate::addresses::{host, local_address, reachable};

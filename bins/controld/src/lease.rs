@@ -5,7 +5,7 @@ use raftgrid_config::{Settings, SettingsError};
 /// Returns the length of the leader's lease in milliseconds, or 0 if lease reads are off. A
 /// configured length that is not safe is an error. The default is reduced to what the election
 /// timeout allows.
-pub(crate) fn lease_ms(settings: &Settings, driver: &raftgrid_driver::Config) -> Result<u64, SettingsError> {
+pub(crate) fn lease_ms(settings: &Settings, driver: &raftgrid_raft_driver::Config) -> Result<u64, SettingsError> {
     if !settings.parse("raft.lease_reads")?.unwrap_or(false) {
         return Ok(0);
     }
@@ -27,7 +27,7 @@ mod tests {
     fn lease(flags: &[(&'static str, &str)]) -> Result<u64, String> {
         let flags: Vec<_> = flags.iter().map(|(key, value)| (*key, Some((*value).to_owned()))).collect();
         let settings = Settings::load(KEYS, None, "NONE_", std::iter::empty(), &flags).map_err(|it| it.to_string())?;
-        lease_ms(&settings, &raftgrid_driver::Config::new(1)).map_err(|error| error.to_string())
+        lease_ms(&settings, &raftgrid_raft_driver::Config::new(1)).map_err(|error| error.to_string())
     }
 
     #[test]

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use raftgrid_config::{Settings, SettingsError};
-use raftgrid_driver::Role;
-use raftgrid_manifest::rows::RowsError;
-use raftgrid_manifest::views;
 use raftgrid_mirror::limits::{BYTES_PER_SECOND, BYTES_PER_SECOND_MIN};
 use raftgrid_mirror::{check_endpoint, Address, Artifact, ArtifactStatus, Body, Config, Mirror, S3Settings, Source};
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState};
+use raftgrid_raft_driver::Role;
 use raftgrid_replica::ports::{DataPlane, Download};
 use raftgrid_replica::Replica;
+use raftgrid_state_machine::rows::RowsError;
+use raftgrid_state_machine::views;
 use raftgrid_telemetry::Registry;
 use slog::{info, Logger};
 

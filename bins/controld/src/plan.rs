@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use raftgrid_config::{bootstrap, Settings, SettingsError};
-use raftgrid_driver::NodeId;
-use raftgrid_manifest::CLUSTER_VERSION;
+use raftgrid_peer_rpc::limits::SNAPSHOT_BYTES_PER_SECOND_MIN;
 use raftgrid_proto::v1::MemberRow;
+use raftgrid_raft_driver::NodeId;
 use raftgrid_replica::ArtifactSettings;
+use raftgrid_state_machine::CLUSTER_VERSION;
 use raftgrid_store::limits::{LOW_WATER_BYTES, MEMBERS_MAX};
 use raftgrid_store::BootMode;
-use raftgrid_transport::limits::SNAPSHOT_BYTES_PER_SECOND_MIN;
 
 use crate::access::{self, AccessPlan};
 use crate::addresses::{addresses, advertised_client, items, reachable, with_port, Addresses, CLIENT_PORT, RAFT_PORT};
@@ -79,7 +79,7 @@ pub(crate) struct Plan {
     /// Where to copy committed artifacts, if anywhere.
     pub mirror: Option<MirrorPlan>,
     /// Settings of the Raft driver.
-    pub driver: raftgrid_driver::Config,
+    pub driver: raftgrid_raft_driver::Config,
     /// Settings of the leader's control loops.
     pub control: raftgrid_controllers::Config,
 }
@@ -359,8 +359,8 @@ fn member(node: NodeId, raft: &str, client: &str) -> MemberRow {
 fn timing(
     settings: &Settings,
     node: NodeId,
-) -> Result<(raftgrid_driver::Config, raftgrid_controllers::Config), SettingsError> {
-    let mut driver = raftgrid_driver::Config::new(node);
+) -> Result<(raftgrid_raft_driver::Config, raftgrid_controllers::Config), SettingsError> {
+    let mut driver = raftgrid_raft_driver::Config::new(node);
     let mut control = raftgrid_controllers::Config::lan();
     match settings.get("preset").unwrap_or("lan") {
         "local" => {

@@ -14,6 +14,10 @@ use raftgrid_api::{ApiConfig, Ports, Services};
 use raftgrid_gossip::Gossip;
 use raftgrid_http::HttpServer;
 use raftgrid_mirror::Mirror;
+use raftgrid_peer_rpc::{
+    handshakes_failed, AddressBook, BootstrapCheck, Dialer, DurableStores, Hints, Identity, KnownStores, PeerClients,
+    PeerService, PeerTransport, RaftSlot, ReplacedPeers, StoredSnapshots, Superseded, TransportConfig,
+};
 use raftgrid_replica::clock::SystemClock;
 use raftgrid_replica::{DiskGauge, RecycleLimits, Replica, ReplicaCluster, ReplicaConfig};
 use raftgrid_rpc::grpcio::{Environment, Server};
@@ -23,10 +27,6 @@ use raftgrid_rpc::tls::Tls;
 use raftgrid_store::limits::BALLAST_BYTES;
 use raftgrid_store::{BootMode, Booted, DiskSpaceMonitor, PeerStores, Store, StoreError};
 use raftgrid_store_rocks::RocksDisk;
-use raftgrid_transport::{
-    handshakes_failed, AddressBook, BootstrapCheck, Dialer, DurableStores, Hints, Identity, KnownStores, PeerClients,
-    PeerService, PeerTransport, RaftSlot, ReplacedPeers, StoredSnapshots, Superseded, TransportConfig,
-};
 use slog::{error, info, warn, Logger};
 
 use crate::forwarding::ForwardingTarget;

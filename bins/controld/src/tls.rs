@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use raftgrid_config::{Settings, SettingsError};
-use raftgrid_driver::NodeId;
+use raftgrid_raft_driver::NodeId;
 use raftgrid_rpc::tls::{can_be_certified, Tls, TlsFile, TlsFiles};
 use slog::{warn, Logger};
 

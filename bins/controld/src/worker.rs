@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use raftgrid_client::ClientConfig;
 use raftgrid_config::{Settings, SettingsError};
-use raftgrid_task_api::{check_worker, run_worker, Access, AccessOptions, Handle, IDENTITY_FILE};
 use raftgrid_worker::{look_at_gpus, look_at_python, TaskUser, WorkerConfig};
+use raftgrid_worker_rpc::{check_worker, run_worker, Access, AccessOptions, Handle, IDENTITY_FILE};
 use slog::Logger;
 
 use crate::access::ADMIN_FILE;

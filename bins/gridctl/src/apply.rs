@@ -1,7 +1,7 @@
 //! `gridctl apply`: a job file as a job, or as a schedule if it says when to run.
 
-use raftgrid_dev_cluster::failure::Result;
-use raftgrid_dev_cluster::interrupt::exit_on_interrupt;
+use raftgrid_local_cluster::failure::Result;
+use raftgrid_local_cluster::interrupt::exit_on_interrupt;
 use structopt::StructOpt;
 
 use crate::context::Context;

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use raftgrid_base::hex;
 use raftgrid_client::{Client, ClientError, Upload};
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::interrupt::exit_on_interrupt;
-use raftgrid_dev_cluster::output::{thousands, Progress};
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::interrupt::exit_on_interrupt;
+use raftgrid_local_cluster::output::{thousands, Progress};
 use raftgrid_proto::v1::{ArtifactInfo, ArtifactUsage, Job, ListArtifactsRequest, StatArtifactRequest};
 use raftgrid_rpc::methods::{LIST_ARTIFACTS, STAT_ARTIFACT};
 use serde_json::{json, Value};

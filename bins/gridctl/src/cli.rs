@@ -5,7 +5,7 @@
 //! docs/reference/gridctl.md. `old_words` has the old spellings that aliases can't express.
 
 use raftgrid_config::usage::{self, Parsed};
-use raftgrid_dev_cluster::failure::{Failure, Refusal, Result};
+use raftgrid_local_cluster::failure::{Failure, Refusal, Result};
 use structopt::clap::AppSettings;
 use structopt::StructOpt;
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use raftgrid_client::{Client, ClientConfig};
 use raftgrid_config::duration;
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::output::Output;
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::output::Output;
 use structopt::StructOpt;
 
 use crate::access::lookup;

@@ -1,7 +1,7 @@
 //! `gridctl debug`: calls that developers need, and operators only for repairs.
 
-use raftgrid_dev_cluster::failure::Result;
-use raftgrid_dev_cluster::interrupt::exit_on_interrupt;
+use raftgrid_local_cluster::failure::Result;
+use raftgrid_local_cluster::interrupt::exit_on_interrupt;
 use raftgrid_proto::v1::{BarrierRequest, SetTimeRequest, StatsRequest, VerifyLeaderRequest};
 use raftgrid_rpc::methods as rpc;
 use serde_json::{json, Value};

@@ -3,15 +3,15 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::interrupt::{exit_on_interrupt, Interrupt};
-use raftgrid_dev_cluster::launch::{self, Plan};
-use raftgrid_dev_cluster::limits::PROBE_PAUSE;
-use raftgrid_dev_cluster::output::{line, thousands, Output};
-use raftgrid_dev_cluster::process::{family, reap_children};
-use raftgrid_dev_cluster::state::absolute;
-use raftgrid_dev_cluster::state::{DevState, Kind, Lock, Node};
-use raftgrid_dev_cluster::stop::{asker, kill, leader, restart, stop_all, Killed};
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::interrupt::{exit_on_interrupt, Interrupt};
+use raftgrid_local_cluster::launch::{self, Plan};
+use raftgrid_local_cluster::limits::PROBE_PAUSE;
+use raftgrid_local_cluster::output::{line, thousands, Output};
+use raftgrid_local_cluster::process::{family, reap_children};
+use raftgrid_local_cluster::state::absolute;
+use raftgrid_local_cluster::state::{DevState, Kind, Lock, Node};
+use raftgrid_local_cluster::stop::{asker, kill, leader, restart, stop_all, Killed};
 use serde_json::json;
 use structopt::StructOpt;
 
@@ -313,7 +313,7 @@ fn status(context: &Context, directory: &Path) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use raftgrid_dev_cluster::process::Process;
+    use raftgrid_local_cluster::process::Process;
 
     use super::*;
 

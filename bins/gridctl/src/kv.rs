@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use raftgrid_base::hex;
 use raftgrid_client::Client;
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::interrupt::exit_on_interrupt;
-use raftgrid_dev_cluster::output::{line, raw};
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::interrupt::exit_on_interrupt;
+use raftgrid_local_cluster::output::{line, raw};
 use raftgrid_proto::v1::KeyValue;
 use serde_json::{json, Value};
 use structopt::StructOpt;

@@ -1,5 +1,5 @@
 //! Limits and waiting times of the command line. Those of dev clusters are in
-//! `raftgrid_dev_cluster::limits`.
+//! `raftgrid_local_cluster::limits`.
 
 use std::time::Duration;
 

@@ -37,8 +37,8 @@ use std::process::ExitCode;
 use cli::Cli;
 use context::Context;
 use raftgrid_config::usage::Parsed;
-use raftgrid_dev_cluster::failure::{exit_code, Failure, Result};
-use raftgrid_dev_cluster::output;
+use raftgrid_local_cluster::failure::{exit_code, Failure, Result};
+use raftgrid_local_cluster::output;
 
 fn main() -> ExitCode {
     raftgrid_rpc::core_log::silence();

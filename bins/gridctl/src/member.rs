@@ -1,8 +1,8 @@
 //! `gridctl member`: the replicas of the control plane, with the verbs of etcdctl.
 
 use raftgrid_client::request_id;
-use raftgrid_dev_cluster::failure::Result;
-use raftgrid_dev_cluster::interrupt::exit_on_interrupt;
+use raftgrid_local_cluster::failure::Result;
+use raftgrid_local_cluster::interrupt::exit_on_interrupt;
 use raftgrid_proto::v1::{ChangeMemberRequest, Member as MemberMessage};
 use raftgrid_rpc::methods as rpc;
 use serde_json::{json, Value};

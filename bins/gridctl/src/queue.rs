@@ -3,8 +3,8 @@
 use std::fmt::Display;
 
 use indicatif::HumanBytes;
-use raftgrid_dev_cluster::failure::{Failure, Refusal, Result};
-use raftgrid_dev_cluster::interrupt::exit_on_interrupt;
+use raftgrid_local_cluster::failure::{Failure, Refusal, Result};
+use raftgrid_local_cluster::interrupt::exit_on_interrupt;
 use raftgrid_proto::v1::Queue as QueueMessage;
 use serde_json::{json, Value};
 use structopt::StructOpt;

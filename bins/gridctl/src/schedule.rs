@@ -1,8 +1,8 @@
 //! `gridctl schedule`: jobs that start at the times of a cron expression.
 
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::interrupt::exit_on_interrupt;
-use raftgrid_dev_cluster::output::{ago, word};
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::interrupt::exit_on_interrupt;
+use raftgrid_local_cluster::output::{ago, word};
 use raftgrid_proto::v1::Schedule as ScheduleMessage;
 use serde_json::{json, Value};
 use structopt::StructOpt;

@@ -3,8 +3,8 @@
 
 use std::time::Instant;
 
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::output;
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::output;
 use raftgrid_simulator::{nodes_of, run_many, Many, Options, Report};
 use structopt::StructOpt;
 

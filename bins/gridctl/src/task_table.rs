@@ -1,8 +1,8 @@
 //! Lists of tasks, as `task ls`, `job describe` and `node describe` print them.
 
 use raftgrid_client::Client;
-use raftgrid_dev_cluster::failure::Result;
-use raftgrid_dev_cluster::output::{ago, json_or_text, word};
+use raftgrid_local_cluster::failure::Result;
+use raftgrid_local_cluster::output::{ago, json_or_text, word};
 use raftgrid_proto::v1::{ListTasksRequest, Task};
 use serde_json::{json, Value};
 

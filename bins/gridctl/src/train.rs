@@ -5,9 +5,9 @@ use std::time::Instant;
 
 use raftgrid_base::hex;
 use raftgrid_client::Client;
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::interrupt::exit_on_interrupt;
-use raftgrid_dev_cluster::output::Output;
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::interrupt::exit_on_interrupt;
+use raftgrid_local_cluster::output::Output;
 use raftgrid_proto::limits::{JOB_NAME_BYTES_MAX, TASK_DATA_BYTES_MAX};
 use raftgrid_proto::v1::{JobSpec, TrainSpec};
 use serde_json::json;

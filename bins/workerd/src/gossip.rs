@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use raftgrid_config::Settings;
 use raftgrid_gossip::{Config, Gossip};
-use raftgrid_task_api::{Access, Hints};
+use raftgrid_worker_rpc::{Access, Hints};
 
 /// The default of `controld`.
 const CLUSTER_NAME: &str = "raftgrid";

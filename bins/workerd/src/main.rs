@@ -20,8 +20,8 @@ use raftgrid_config::{paths, Settings};
 use raftgrid_crashpoint::{arm_from_environment, Owner};
 use raftgrid_gossip::{Gossip, Role};
 use raftgrid_http::{Site, Systemd};
-use raftgrid_task_api::{check_worker, run_worker, Access, AccessOptions};
 use raftgrid_worker::{look_at_gpus, look_at_python, WorkerConfig, WorkerEnd};
+use raftgrid_worker_rpc::{check_worker, run_worker, Access, AccessOptions};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use slog::{info, Logger};
 

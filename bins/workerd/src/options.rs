@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 use raftgrid_config::program::Program;
 use raftgrid_config::{size, Key, Settings, SettingsError};
-use raftgrid_task_api::AccessOptions;
-use raftgrid_worker::gpus::{simulated, Gpu};
+use raftgrid_worker::machine::gpus::{simulated, Gpu};
 use raftgrid_worker::{TaskUser, WorkerConfig};
+use raftgrid_worker_rpc::AccessOptions;
 use serde::Serialize;
 use structopt::StructOpt;
 

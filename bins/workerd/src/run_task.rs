@@ -3,10 +3,10 @@
 
 use std::path::Path;
 
-use raftgrid_worker::confinement::Confinement;
-use raftgrid_worker::guard::run_guard;
-use raftgrid_worker::orphans::Tag;
-use raftgrid_worker::shim::{run_task, RunTask};
+use raftgrid_worker::process::confinement::Confinement;
+use raftgrid_worker::process::guard::run_guard;
+use raftgrid_worker::process::orphans::Tag;
+use raftgrid_worker::process::shim::{run_task, RunTask};
 
 /// First argument that selects this command.
 pub(crate) const COMMAND: &str = "run-task";

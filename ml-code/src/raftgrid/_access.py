@@ -1,5 +1,5 @@
 """Access files: all that a user, a worker or a task needs to call a cluster.
-crates/client/src/access_file.rs has the same format."""
+crates/network/client/src/access_file.rs has the same format."""
 
 from __future__ import annotations
 

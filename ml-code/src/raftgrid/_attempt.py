@@ -55,7 +55,7 @@ CREDENTIALS = {
     "NOMAD_TOKEN",
     "VAULT_TOKEN",
 }
-"""Variables of the worker that tasks don't inherit. crates/worker/src/environment.rs has the same."""
+"""Variables of the worker that tasks don't inherit. crates/worker/worker/src/process/environment.rs has the same."""
 
 _log = logging.getLogger("raftgrid.agent")
 

@@ -1,4 +1,4 @@
-"""Generated from crates/proto/src/exit_code.rs by generate.sh."""
+"""Generated from crates/pure/proto/src/exit_code.rs by generate.sh."""
 
 USAGE = 64
 """The task type is unknown. A retry can't help."""

@@ -1,4 +1,4 @@
-"""The keys of groups, as crates/proto/src/groups.rs describes them."""
+"""The keys of groups, as crates/pure/proto/src/groups.rs describes them."""
 
 from __future__ import annotations
 

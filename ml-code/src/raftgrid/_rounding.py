@@ -1,6 +1,6 @@
 """Rounds the step of an optimizer to a grid, with the same bits as the crate `aggregation`.
 
-The formulas are in `crates/aggregation/src/optimizer/rounding.rs`.
+The formulas are in `crates/pure/aggregation/src/optimizer/rounding.rs`.
 """
 
 from __future__ import annotations

@@ -74,7 +74,7 @@ class RowReader:
         return rows
 
     def _part(self, total: int) -> range:
-        """Returns the shard's places in an epoch. The crate `manifest` computes the same length."""
+        """Returns the shard's places in an epoch. The crate `state-machine` computes the same length."""
         length, longer = divmod(total, self._num_shards)
         start = self._shard * length + min(self._shard, longer)
         return range(start, start + length + (self._shard < longer))

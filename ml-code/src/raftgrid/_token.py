@@ -1,4 +1,4 @@
-"""Tokens, as crates/rpc/src/token.rs describes them."""
+"""Tokens, as crates/network/rpc/src/token.rs describes them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Removes folders of any depth, like crates/worker/src/tree.rs.
+"""Removes folders of any depth, like crates/worker/worker/src/files/folders.rs.
 
 `shutil.rmtree` needs a stack frame for each level, and a task can nest folders deeper than that.
 """

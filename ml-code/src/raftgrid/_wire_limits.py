@@ -1,4 +1,4 @@
-"""Generated from crates/proto/src/limits.rs by generate.sh."""
+"""Generated from crates/pure/proto/src/limits.rs by generate.sh."""
 
 MESSAGE_BYTES_MAX = 4 << 20
 """Largest gRPC message, in bytes. Clients and servers refuse larger ones."""

@@ -4,7 +4,7 @@
 
 Run it only if you change the arithmetic on purpose, and change ALGORITHM_ID, too. Bytes are
 hexadecimal, and floats are the 16 digits of their bits. tests/test_golden.py and
-crates/aggregation/tests/aggregation/golden.rs read the file.
+crates/pure/aggregation/tests/aggregation/golden.rs read the file.
 """
 
 import json

@@ -5,7 +5,7 @@ schedules.
 
 Run it only if you change the arithmetic on purpose, and give what you change a new name. Bytes are
 hexadecimal, and floats are the 16 digits of their bits. tests/test_strategies.py and
-crates/aggregation/tests/aggregation/strategies.rs read the file.
+crates/pure/aggregation/tests/aggregation/strategies.rs read the file.
 """
 
 import dataclasses

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::interrupt::Interrupt;
-use raftgrid_dev_cluster::limits::{PROBE_PAUSE, READY_TIMEOUT};
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::interrupt::Interrupt;
+use raftgrid_local_cluster::limits::{PROBE_PAUSE, READY_TIMEOUT};
 use raftgrid_rpc::grpcio::Environment;
 use raftgrid_rpc::methods::ETCD_PUT;
 use serde_json::{json, Value};

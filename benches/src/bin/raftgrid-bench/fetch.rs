@@ -12,9 +12,9 @@ use std::thread;
 use std::time::Instant;
 
 use raftgrid_client::{Client, ClientConfig, Upload};
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::interrupt::Interrupt;
-use raftgrid_dev_cluster::process::Process;
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::interrupt::Interrupt;
+use raftgrid_local_cluster::process::Process;
 use serde_json::{json, Value};
 use sha2::{Digest, Sha256};
 

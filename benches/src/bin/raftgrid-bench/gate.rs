@@ -8,8 +8,8 @@ use std::io::{BufRead, BufReader, ErrorKind, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::limits::PROBE_PAUSE;
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::limits::PROBE_PAUSE;
 
 use crate::limits::ROUND_TIMEOUT;
 

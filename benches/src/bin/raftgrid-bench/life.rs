@@ -16,8 +16,8 @@ use futures::channel::mpsc::{unbounded, UnboundedReceiver, UnboundedSender};
 use futures::executor::LocalPool;
 use futures::task::LocalSpawnExt;
 use futures::{FutureExt, SinkExt, StreamExt};
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::interrupt::Interrupt;
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::interrupt::Interrupt;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::grpcio::{
     CallOption, Client as Stub, ClientDuplexReceiver, ClientDuplexSender, Environment, WriteFlags,

@@ -12,9 +12,9 @@ use futures::executor::block_on;
 use futures::future::try_join_all;
 use futures::{SinkExt, TryStreamExt};
 use raftgrid_controllers::limits::{HISTORY_MAX_DEFAULT, HISTORY_MS_MIN};
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::interrupt::Interrupt;
-use raftgrid_dev_cluster::limits::PROBE_PAUSE;
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::interrupt::Interrupt;
+use raftgrid_local_cluster::limits::PROBE_PAUSE;
 use raftgrid_proto::etcd::StatusRequest;
 use raftgrid_proto::v1::{
     GetJobRequest, HeartbeatRequest, JobPhase, ListJobsRequest, PollTaskRequest, SessionBatch, SubmitJobRequest, Task,

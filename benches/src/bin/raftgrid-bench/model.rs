@@ -4,9 +4,9 @@
 
 use std::path::{Path, PathBuf};
 
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::interrupt::Interrupt;
-use raftgrid_dev_cluster::launch;
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::interrupt::Interrupt;
+use raftgrid_local_cluster::launch;
 use serde_json::{json, Value};
 
 use crate::cli::{ModelArgs, SumArgs};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftgrid_dev_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::failure::{Failure, Result};
 use raftgrid_rpc::answer::ask_now;
 use raftgrid_rpc::grpcio::{CallOption, Client, Environment};
 use raftgrid_rpc::methods::Rpc;

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use std::{fs, iter};
 
 use raftgrid_client::{Client, ClientConfig};
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::interrupt::Interrupt;
-use raftgrid_dev_cluster::launch::{self, Plan};
-use raftgrid_dev_cluster::limits::KILL_TIMEOUT;
-use raftgrid_dev_cluster::process::{self, Process};
-use raftgrid_dev_cluster::state::{DevState, Kind};
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::interrupt::Interrupt;
+use raftgrid_local_cluster::launch::{self, Plan};
+use raftgrid_local_cluster::limits::KILL_TIMEOUT;
+use raftgrid_local_cluster::process::{self, Process};
+use raftgrid_local_cluster::state::{DevState, Kind};
 use raftgrid_proto::v1::JobPhase;
 
 use crate::gate::{Gate, Spent};

@@ -3,7 +3,7 @@
 //! keep accepting writes and agree.
 //!
 //! The test leaves out messages that Raft must believe, such as a higher term or entries of a
-//! leader. Raft does not protect against a member that lies consistently. The tests of `driver`
+//! leader. Raft does not protect against a member that lies consistently. The tests of `raft-driver`
 //! send such messages to copies of a replica.
 //!
 //! `RAFTGRID_HOSTILE_MESSAGES` sets the number of messages (`make hostile` sends 1,000,000); the

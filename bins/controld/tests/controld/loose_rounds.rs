@@ -13,7 +13,7 @@ fn with_workers(count: usize) -> Cluster {
         cluster.start_worker(&format!("worker-{number}"));
     }
     let newest = |(_, state): &(String, Result<StateResponse, _>)| {
-        state.as_ref().is_ok_and(|state| state.get_cluster_version() >= raftgrid_manifest::CLUSTER_VERSION)
+        state.as_ref().is_ok_and(|state| state.get_cluster_version() >= raftgrid_state_machine::CLUSTER_VERSION)
     };
     let client = cluster.client();
     wait_for("the newest cluster version", || client.cluster_states().iter().all(newest).then_some(()));

@@ -12,7 +12,7 @@ use crate::harness::trainer::{job, submit, Heartbeats, Nodes, SHARDS};
 use crate::harness::{wait_for, Cluster};
 use raftgrid_client::{Client, ClientConfig, ClientError, Upload};
 use raftgrid_proto::v1::*;
-use raftgrid_testing::Proxy;
+use raftgrid_tcp_proxy::Proxy;
 use sha2::{Digest, Sha256};
 
 const MIB: u64 = 1 << 20;

@@ -222,7 +222,7 @@ fn model_alone(rule: &str) -> String {
 /// Waits until every replica runs at the newest cluster version.
 fn wait_for_the_newest_version(client: &Client) {
     let newest = |(_, state): &(String, Result<StateResponse, _>)| {
-        state.as_ref().is_ok_and(|state| state.get_cluster_version() >= raftgrid_manifest::CLUSTER_VERSION)
+        state.as_ref().is_ok_and(|state| state.get_cluster_version() >= raftgrid_state_machine::CLUSTER_VERSION)
     };
     wait_for("the newest cluster version", || client.cluster_states().iter().all(newest).then_some(()));
 }

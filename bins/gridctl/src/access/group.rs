@@ -2,8 +2,8 @@
 
 use indicatif::HumanBytes;
 use raftgrid_config::size;
-use raftgrid_dev_cluster::failure::Result;
-use raftgrid_dev_cluster::interrupt::exit_on_interrupt;
+use raftgrid_local_cluster::failure::Result;
+use raftgrid_local_cluster::interrupt::exit_on_interrupt;
 use raftgrid_proto::v1::{GroupInfo, GroupResources};
 use serde_json::{json, Value};
 use structopt::StructOpt;

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 
 use raftgrid_client::{AccessFile, Client};
 use raftgrid_config::duration;
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::interrupt::exit_on_interrupt;
-use raftgrid_dev_cluster::output::{line, Output};
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::interrupt::exit_on_interrupt;
+use raftgrid_local_cluster::output::{line, Output};
 use raftgrid_proto::groups::check_principal;
 use raftgrid_proto::v1::{AccessRole, TokenInfo};
 use raftgrid_rpc::channel::is_loopback;

@@ -6,10 +6,10 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use raftgrid_client::AccessFile;
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::interrupt::exit_on_interrupt;
-use raftgrid_dev_cluster::output::word;
-use raftgrid_dev_cluster::state::absolute;
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::interrupt::exit_on_interrupt;
+use raftgrid_local_cluster::output::word;
+use raftgrid_local_cluster::state::absolute;
 use raftgrid_proto::groups::{group_of, key_prefix};
 use raftgrid_proto::v1::{AccessRole, CallerIdentity, ProofKind};
 use raftgrid_rpc::rule::role_name;

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use raftgrid_client::AccessFile;
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::state::{DevState, Node};
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::state::{DevState, Node};
 
 use crate::context::Global;
 

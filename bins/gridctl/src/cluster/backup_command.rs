@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use age::x25519::Recipient;
 use raftgrid_config::duration;
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::interrupt::exit_on_interrupt;
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::interrupt::exit_on_interrupt;
 use rustix::fs::Mode;
 use structopt::StructOpt;
 

@@ -9,7 +9,7 @@ use std::path::Path;
 use age::secrecy::ExposeSecret;
 use age::x25519::{self, Recipient};
 use age::{Identity, IdentityFile};
-use raftgrid_dev_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::failure::{Failure, Result};
 use serde_json::json;
 
 use crate::context::Context;

@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use age::x25519::{Identity, Recipient};
 use raftgrid_backup::{pack, Manifest};
-use raftgrid_dev_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::failure::{Failure, Result};
 use time::OffsetDateTime;
 
 use super::backup::{self, write_failed};

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use age::Identity;
-use raftgrid_dev_cluster::failure::Result;
+use raftgrid_local_cluster::failure::Result;
 use structopt::StructOpt;
 
 use super::backup_keys;

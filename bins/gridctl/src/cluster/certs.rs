@@ -12,7 +12,7 @@ use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use raftgrid_dev_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::failure::{Failure, Result};
 use raftgrid_rpc::tls::{api_name, can_be_certified, node_name, verify};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,

@@ -10,9 +10,9 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::interrupt::exit_on_interrupt;
-use raftgrid_dev_cluster::output::word;
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::interrupt::exit_on_interrupt;
+use raftgrid_local_cluster::output::word;
 use raftgrid_proto::limits::PAGE_ROWS_MAX;
 use raftgrid_proto::v1::{Consistency, Job, ListJobsRequest, ListTasksRequest, Node, Resources, Task, TaskStatus};
 use raftgrid_rpc::methods as rpc;

@@ -1,8 +1,8 @@
 //! `gridctl cluster doctor`: surveys the cluster and prints a line for each check.
 
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::interrupt::exit_on_interrupt;
-use raftgrid_dev_cluster::output::word;
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::interrupt::exit_on_interrupt;
+use raftgrid_local_cluster::output::word;
 use serde_json::json;
 
 use super::checks::{self, Check, Status};

@@ -18,8 +18,8 @@ mod survey;
 use std::path::PathBuf;
 
 use raftgrid_base::hex;
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::interrupt::exit_on_interrupt;
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::interrupt::exit_on_interrupt;
 use raftgrid_proto::v1::{LeaderRequest, LeadershipTransferRequest, SnapshotRequest, StateResponse};
 use raftgrid_rpc::methods as rpc;
 use serde_json::{json, Value};

@@ -3,9 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
-use raftgrid_artifacts::coding::CODE_PLAIN_COPIES;
-use raftgrid_artifacts::{file_number, FragmentStore};
-use raftgrid_dev_cluster::failure::{Failure, Result};
+use raftgrid_fragments::coding::CODE_PLAIN_COPIES;
+use raftgrid_fragments::{file_number, FragmentStore};
+use raftgrid_local_cluster::failure::{Failure, Result};
 use raftgrid_store::{recover, CommittedArtifact, Recovered, Recovery, StoreError};
 use raftgrid_store_rocks::RocksDisk;
 use serde_json::json;
@@ -64,7 +64,7 @@ fn refused(error: StoreError) -> Failure {
 /// fragment, which is not enough.
 fn not_here(data_dir: &Path, artifacts: &[CommittedArtifact]) -> Result<Vec<u64>> {
     let unreadable =
-        |error: raftgrid_artifacts::FragmentError| Failure::new(error.to_string(), "the data directory of the replica");
+        |error: raftgrid_fragments::FragmentError| Failure::new(error.to_string(), "the data directory of the replica");
     let store = FragmentStore::open(&data_dir.join("blobs")).map_err(unreadable)?;
     let copied = |it: &CommittedArtifact| it.code_id == CODE_PLAIN_COPIES;
     let here = |it: &CommittedArtifact| copied(it) && store.has(it.id, file_number(it.generation, COPY));

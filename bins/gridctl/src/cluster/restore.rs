@@ -5,14 +5,14 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use raftgrid_artifacts::{placement, FragmentStore};
 use raftgrid_backup::{artifact, Kept, Manifest, STATE};
 use raftgrid_base::hex;
 use raftgrid_config::bootstrap;
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::output::Progress;
-use raftgrid_manifest::{force_new_cluster, CLUSTER_VERSION};
+use raftgrid_fragments::{placement, FragmentStore};
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::output::Progress;
 use raftgrid_proto::v1::{ArtifactRow, MemberRow};
+use raftgrid_state_machine::{force_new_cluster, CLUSTER_VERSION};
 use raftgrid_store::{new_cluster_id, restore, Disk, Restoration, RestoreFile, Restored};
 use raftgrid_store_rocks::RocksDisk;
 use rustix::fs::Mode;

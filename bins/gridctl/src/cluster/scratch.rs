@@ -8,8 +8,8 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::interrupt::clean_up_and_exit_on_interrupt;
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::interrupt::clean_up_and_exit_on_interrupt;
 use tempfile::TempDir;
 
 use crate::limits::SCRATCH_REMOVALS_MAX;

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use protobuf::Message;
 use raftgrid_client::{Client, ClientError};
-use raftgrid_dev_cluster::failure::Failure;
+use raftgrid_local_cluster::failure::Failure;
 use raftgrid_proto::v1::{
     Consistency, ListNodesRequest, Member, MembersRequest, Node, ProofKind, StateResponse, StatsRequest, StatsResponse,
     VerifyLeaderRequest, WhoamiRequest,

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::interrupt::Interrupt;
-use raftgrid_dev_cluster::limits::PROBE_PAUSE;
-use raftgrid_dev_cluster::output::{line, thousands};
-use raftgrid_dev_cluster::stop::{kill, restart};
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::interrupt::Interrupt;
+use raftgrid_local_cluster::limits::PROBE_PAUSE;
+use raftgrid_local_cluster::output::{line, thousands};
+use raftgrid_local_cluster::stop::{kill, restart};
 
 /// Between a kill and the restart.
 const RESTART_PAUSE: Duration = Duration::from_millis(1_500);

@@ -12,13 +12,13 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use raftgrid_client::ClientConfig;
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::interrupt::Interrupt;
-use raftgrid_dev_cluster::launch;
-use raftgrid_dev_cluster::output::{line, thousands, Output};
-use raftgrid_dev_cluster::process::family;
-use raftgrid_dev_cluster::state::absolute;
-use raftgrid_dev_cluster::state::{DevState, Node};
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::interrupt::Interrupt;
+use raftgrid_local_cluster::launch;
+use raftgrid_local_cluster::output::{line, thousands, Output};
+use raftgrid_local_cluster::process::family;
+use raftgrid_local_cluster::state::absolute;
+use raftgrid_local_cluster::state::{DevState, Node};
 use structopt::StructOpt;
 
 use self::kills::steps;

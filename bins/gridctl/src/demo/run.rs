@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use raftgrid_base::hex;
 use raftgrid_client::Client;
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::interrupt::Interrupt;
-use raftgrid_dev_cluster::output::{line, Output};
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::interrupt::Interrupt;
+use raftgrid_local_cluster::output::{line, Output};
 use raftgrid_proto::v1::{Job, WatchJobResponse};
 use serde_json::Value;
 

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 
 use raftgrid_base::hex;
 use raftgrid_client::Client;
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::output::{line, word, Output};
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::output::{line, word, Output};
 use raftgrid_proto::v1::{AuditJobResponse, Contribution};
 use serde::Deserialize;
 use serde_json::{json, Value};

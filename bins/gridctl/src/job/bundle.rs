@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 
 use ignore::{DirEntry, WalkBuilder};
 use raftgrid_client::{Client, Upload};
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::output::{Output, Progress};
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::output::{Output, Progress};
 use sha2::{Digest, Sha256};
 
 use super::existing::named;

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 
 use raftgrid_client::Client;
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::output::ago;
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::output::ago;
 use raftgrid_proto::v1::{Job, JobPhase, JobSpec};
 use serde_json::{Map, Value};
 

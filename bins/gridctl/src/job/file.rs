@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use raftgrid_dev_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::failure::{Failure, Result};
 use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
 use raftgrid_proto::v1::{
     ArraySpec, Constraint, DagEdge, DagTask, Dependency, GangSpec, JobSpec, Label, MatmulSpec, Schedule,

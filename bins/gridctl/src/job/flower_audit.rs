@@ -2,8 +2,8 @@
 //! into its result.
 
 use raftgrid_client::Client;
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::output::{json_or_text, Output};
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::output::{json_or_text, Output};
 use serde_json::Value;
 
 /// Name of the task that runs the ServerApp. ml-code/src/raftgrid/flower/_settings.py has it, too.

@@ -20,9 +20,9 @@ pub(crate) mod waiting;
 
 use raftgrid_base::hex;
 use raftgrid_client::{Client, ClientError};
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::interrupt::exit_on_interrupt;
-use raftgrid_dev_cluster::output::{ago, json_or_text, line, word, Output};
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::interrupt::exit_on_interrupt;
+use raftgrid_local_cluster::output::{ago, json_or_text, line, word, Output};
 use raftgrid_proto::v1::{GetJobResponse, Job as JobMessage};
 use serde_json::{json, Value};
 use structopt::StructOpt;

@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use raftgrid_base::hex;
 use raftgrid_client::ClientError;
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::output::line;
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::output::line;
 use raftgrid_proto::v1::RecomputeRoundResponse;
 use serde_json::{json, Value};
 

@@ -1,7 +1,7 @@
 //! `gridctl job rerun`: submits an ended job again under a new name, with the files that it had.
 
 use raftgrid_client::{Client, ClientError};
-use raftgrid_dev_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::failure::{Failure, Result};
 use raftgrid_proto::v1::{DagEdge, DagTask, GetJobResponse, JobSpec, Task};
 use serde_json::json;
 use structopt::StructOpt;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raftgrid_config::duration;
-use raftgrid_dev_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::failure::{Failure, Result};
 use raftgrid_proto::v1::TrainSpec;
 use structopt::StructOpt;
 

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use raftgrid_client::Client;
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::output::{line, thousands, word};
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::output::{line, thousands, word};
 use raftgrid_proto::v1::{Job, JobPhase, RoundSummary, Task, TaskStatus, WatchJobResponse};
 use serde_json::{json, Value};
 

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use raftgrid_client::Client;
-use raftgrid_dev_cluster::output::{ago, word, Output};
+use raftgrid_local_cluster::output::{ago, word, Output};
 use raftgrid_proto::v1::{GetJobResponse, JobPhase, NodeStatus, OpenRound, StateResponse, TaskStatus};
 
 /// Time between two looks. Most jobs start earlier than the first.

@@ -4,9 +4,9 @@ mod placement;
 mod submit;
 
 use raftgrid_client::{Client, ClientError};
-use raftgrid_dev_cluster::failure::{Failure, Result};
-use raftgrid_dev_cluster::interrupt::exit_on_interrupt;
-use raftgrid_dev_cluster::output::{ago, line, raw, word, Output};
+use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::interrupt::exit_on_interrupt;
+use raftgrid_local_cluster::output::{ago, line, raw, word, Output};
 use raftgrid_proto::v1::{
     ExplainTaskResponse, ListTasksRequest, RetryTaskRequest, Task as TaskMessage, TaskStatus, TimelineEvent,
 };

@@ -1,6 +1,6 @@
 //! The flags that say where a task runs, which resources it needs, and when it runs.
 
-use raftgrid_dev_cluster::failure::{Failure, Result};
+use raftgrid_local_cluster::failure::{Failure, Result};
 use raftgrid_proto::v1::{Constraint, GangSpec, Label, Operator, Preference, TaskSpec};
 use structopt::StructOpt;
 

@@ -6,8 +6,8 @@ use std::thread;
 use std::time::Duration;
 
 use raftgrid_client::Client;
-use raftgrid_dev_cluster::failure::{Failure, Result, FAILED};
-use raftgrid_dev_cluster::output::{ago, json_or_text, line, Output};
+use raftgrid_local_cluster::failure::{Failure, Result, FAILED};
+use raftgrid_local_cluster::output::{ago, json_or_text, line, Output};
 use raftgrid_proto::v1::{GangSpec, JobSpec, SubmitJobRequest, SubmitTaskRequest, Task, TaskSpec, TaskStatus};
 use raftgrid_rpc::methods::SUBMIT_JOB;
 use serde_json::{json, Value};

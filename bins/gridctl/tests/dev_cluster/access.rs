@@ -190,7 +190,7 @@ fn tls_works_with_the_right_file_and_each_wrong_one_gets_one_line() {
     for folder in ["own", "other"] {
         dev.json(&format!("cluster certs --nodes 1 --cluster-name blue --dir {folder}"));
     }
-    let ports = raftgrid_dev_cluster::ports::choose(3).expect("free ports");
+    let ports = raftgrid_local_cluster::ports::choose(3).expect("free ports");
     let [client, raft, plain] = [0, 1, 2].map(|at| format!("127.0.0.1:{}", ports[at]));
     let flags = format!(
         "--node-id 1 --cluster-name blue --data-dir data --bootstrap --preset local --http-addr off --client-tls \

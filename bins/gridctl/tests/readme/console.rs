@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::process::{Child, Output};
 use std::time::{Duration, Instant};
 
-use raftgrid_dev_cluster::ports;
-use raftgrid_dev_cluster::state::DevState;
+use raftgrid_local_cluster::ports;
+use raftgrid_local_cluster::state::DevState;
 use serde_json::Value;
 
 use crate::commands::row;

@@ -8,8 +8,8 @@ use crate::harness::*;
 use crossbeam::channel::{unbounded, Receiver};
 use raftgrid_proto::v1::{GangPlace, Task};
 use raftgrid_worker::executor::{Exit, StopReason, StopSignal};
-use raftgrid_worker::gpus::simulated;
 use raftgrid_worker::host::{Exited, Host, ProcessHost};
+use raftgrid_worker::machine::gpus::simulated;
 use raftgrid_worker::{LeaseId, TaskTable, TaskUser, WorkerConfig, WorkerDir};
 
 struct Bench {

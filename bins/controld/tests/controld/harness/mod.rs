@@ -38,7 +38,7 @@ pub fn checkout() -> PathBuf {
 
 /// Returns a port that is free now, and that no other test gets.
 pub fn free_port() -> u16 {
-    raftgrid_dev_cluster::ports::choose(1).expect("a port is free")[0]
+    raftgrid_local_cluster::ports::choose(1).expect("a port is free")[0]
 }
 
 /// Polls `look` until it returns a value.

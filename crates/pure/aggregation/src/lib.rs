@@ -1,0 +1,68 @@
+//! The arithmetic of training rounds: tensor files, checks of contributions, aggregation (weighted
+//! mean, trimmed mean or median) and server optimisers.
+//!
+//! The crate is pure: it has no I/O, threads, clocks or random numbers, and it cannot observe in
+//! which order contributions arrive. Callers provide the threads: a [`Combiner`] for a range of
+//! elements is independent of all others.
+//!
+//! Two implementations produce the same bytes:
+//!
+//! - [`streamed`] reads each file through a [`Source`], one window at a time, with bounded memory.
+//!   Replicas use it.
+//! - [`aggregate`](mod@aggregate) works on bytes in memory. Tests compare the other one with it.
+//!
+//! **Equal inputs give equal bytes on every machine.** The arithmetic uses only `+ − × ÷ √` of IEEE
+//! 754 and conversions between widths (to nearest, ties to even). Every operation is rounded
+//! separately; Rust never fuses a multiplication with an addition. Powers are computed as products.
+//! The only transcendental function is `cos`, from the `libm` crate.
+//!
+//! `ml-code/src/raftgrid` implements the same arithmetic in NumPy (`_aggregate`, `_server_step`,
+//! `_combine`, `_contribution`, `_rounding`, `schedule`). The files in `ml-code/tests/golden` keep
+//! both implementations equal, bit for bit.
+
+pub mod aggregate;
+pub mod combine;
+pub mod contribution;
+mod element;
+pub mod encoding;
+pub mod frame;
+pub mod guard;
+mod header;
+pub mod limits;
+pub mod mean;
+pub mod metrics;
+pub mod norm;
+pub mod optimizer;
+pub mod order_statistics;
+mod placed;
+pub mod round;
+pub mod rule;
+pub mod schedule;
+pub mod seed;
+mod sorting_network;
+pub mod source;
+pub mod streamed;
+mod window;
+
+pub use aggregate::{aggregate, next_model, Aggregated, Aggregator, TrainError};
+pub use combine::{Combine, CombineError, Combiner, Strategy};
+pub use contribution::Contribution;
+pub use frame::{Dtype, Frame, FrameError, Layout, TensorSpec};
+pub use guard::{check_contribution, check_model, effective_weight, GuardError, GuardLimits};
+pub use mean::{Accumulator, Mean, MeanError, Precision};
+pub use metrics::mean_metrics;
+pub use optimizer::{OptimizerError, ServerOptimizer};
+pub use order_statistics::{OrderStatistic, OrderStatistics};
+pub use placed::{check_contribution_source, check_model_source, model_layout};
+pub use round::Round;
+pub use rule::RoundRule;
+pub use schedule::{Schedule, ScheduleError};
+pub use seed::shard_seed;
+pub use source::{Sink, Source, SourceError};
+pub use streamed::{sum_streamed, AggregationStats, Inputs, Outputs, WindowSizes};
+
+/// Identifies the arithmetic of mean and optimiser. It must change with any change that can alter a
+/// bit of a result. Other algorithms, strategies and schedules are identified by their names and
+/// settings, which are hashed separately. Equal to `raftgrid_state_machine::ALGORITHM_ID`, which is part
+/// of every inputs hash; a test compares the two.
+pub const ALGORITHM_ID: &str = "raftgrid/weighted-mean-f32-shard-order/1";

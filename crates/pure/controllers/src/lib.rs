@@ -1,0 +1,45 @@
+//! The decision logic of the leading replica: scheduling, leases, node liveness, training rounds,
+//! cron schedules and cleanup.
+//!
+//! The leader owns one [`Control`], feeds it row changes and inputs, and executes the [`Action`]s
+//! that it returns. Every decision is a proposed command, which the state machine (crate
+//! `state-machine`) checks again before it takes effect. State that is not in the rows, such as the time
+//! of the last heartbeat, is lost when the leader changes.
+
+mod arrays;
+mod artifact_expiry;
+mod backlog;
+mod cancel;
+mod clock;
+mod control;
+mod cron;
+mod deadlines;
+mod dependents;
+mod drains;
+mod jitter;
+mod job_retention;
+mod jobs;
+mod kv_history;
+mod kv_leases;
+mod leases;
+pub mod limits;
+mod liveness;
+mod outbox;
+mod overdue;
+mod rounds;
+mod scheduler;
+mod schedules;
+mod shards;
+mod step_context;
+mod stop_commands;
+mod suspects;
+mod timers;
+mod types;
+mod verify;
+mod view;
+
+pub use control::Control;
+pub use cron::{Cron, CronError};
+pub use jitter::Jitter;
+pub use scheduler::{Gate, Placement, Plan, Planner};
+pub use types::*;

@@ -1,0 +1,157 @@
+//! Limits of the leader's controllers: queue lengths, message sizes and delays.
+
+use raftgrid_proto::limits::COMMAND_BYTES_MAX;
+
+use crate::types::Millis;
+
+/// Maximum number of commands in one proposal.
+pub const BATCH_COMMANDS_MAX: usize = 64;
+/// Maximum size of the commands in one proposal, in bytes. A single larger command is proposed
+/// alone.
+pub const BATCH_BYTES_MAX: usize = 192 << 10;
+/// Maximum number of unanswered proposals.
+pub const PROPOSALS_MAX: usize = 256;
+/// Maximum number of heartbeats that wait for a quorum or a registration. Further ones are answered
+/// with UNAVAILABLE.
+pub const PENDING_HEARTBEATS_MAX: usize = 65_536;
+/// Maximum number of registered nodes. One Raft group serves about 10,000 workers.
+pub const NODES_MAX: usize = 16_384;
+/// Number of checks of a node or a shape after which a scheduling pass pauses. They take about one
+/// millisecond if the nodes are not in the CPU cache.
+pub const PASS_PROBES_MAX: usize = 2_500;
+/// Maximum number of tasks that one scheduling pass places.
+pub const PASS_PLACED_MAX: usize = 256;
+/// Maximum number of assignments in one AssignShards command. With the longest task ids, they take
+/// less than 256 KiB.
+pub const ASSIGNMENTS_PER_COMMAND_MAX: usize = 1_024;
+/// Maximum number of nodes in one LoadReport command.
+pub const LOADS_PER_REPORT_MAX: usize = 1_000;
+/// How long the log of an attempt is kept after its upload expiry.
+pub const LOG_KEPT_MS: Millis = 7 * 24 * 60 * 60 * 1_000;
+/// How long a shard's state is kept after its upload expiry if no contribution refers to it. Its
+/// trainer may still send the contribution.
+pub const STATE_UNNAMED_MS: Millis = 24 * 60 * 60 * 1_000;
+/// How long an uploaded bundle is kept after its upload expiry if no spec names it.
+pub const BUNDLE_UNUSED_MS: Millis = 24 * 60 * 60 * 1_000;
+/// Maximum number of artifact deletions that one step proposes.
+pub const DELETIONS_PER_STEP_MAX: usize = 64;
+/// Delay after a step that reached this number.
+pub const DELETIONS_PAUSE_MS: Millis = 10;
+/// Delay before the leader tries again to delete an expired artifact that is still needed.
+pub const REFUSED_EXPIRY_PAUSE_MS: Millis = 10 * 60 * 1_000;
+
+/// How long to wait for the answer to a proposal. After that it counts as lost, so that a dropped
+/// answer cannot block its subject forever.
+pub const PROPOSAL_ANSWER_MS: Millis = 15_000;
+/// How long to wait for the result of an aggregation. Repeating one is harmless.
+pub const AGGREGATE_ANSWER_MS: Millis = 600_000;
+/// Delay before a retry after a refused or lost proposal.
+pub const RETRY_PAUSE_MS: Millis = 100;
+/// Maximum time between an accepted proposal and the matching row change. After that, the subject
+/// is free again.
+pub const SETTLE_MS: Millis = 50;
+/// Minimum time between two load reports.
+pub const LOAD_REPORT_EVERY_MS: Millis = 2_000;
+/// How often a node with constant load is reported.
+pub const LOAD_REPORT_IDLE_MS: Millis = 10_000;
+/// Smallest relative change of a load that is reported.
+pub const LOAD_STEP: f64 = 0.02;
+/// Maximum number of nodes that a task avoids because it failed there. The oldest is forgotten
+/// first.
+pub const AVOIDED_NODES_MAX: usize = 16;
+/// A node that is lost within this time after the start of a task may have been ended by the task.
+/// Includes the time until the loss is noticed.
+pub const SUDDEN_LOSS_MS: u64 = 120_000;
+/// A task is held back when it has suddenly lost this many nodes. After one more loss, the task fails
+/// or its job pauses.
+pub const HELD_BACK_NODES: usize = 2;
+/// How long such a task waits before its next attempt.
+pub const HELD_BACK_MS: u64 = 10 * 60_000;
+/// The same if only one node is left.
+pub const LAST_NODE_HELD_BACK_MS: Millis = 60 * 60 * 1_000;
+/// How often to check whether such a task may start.
+pub const HELD_BACK_CHECK_MS: u64 = 5_000;
+/// Longest heartbeat interval of an idle worker.
+pub const IDLE_HEARTBEAT_MS_MAX: Millis = 10_000;
+/// Up to this number of nodes, idle workers send heartbeats at the configured interval.
+pub const SMALL_FLEET: usize = 200;
+/// Maximum number of changed nodes that one scheduling pass indexes.
+pub const HOSTS_REINDEXED_MAX: usize = 256;
+/// Maximum number of shapes kept without waiting tasks. Their search state may be useful again.
+pub const IDLE_SHAPES_MAX: usize = 256;
+/// How long the first task in line waits for room before nodes are reserved for it. Without a
+/// reservation, smaller tasks could starve it. A gang gets its reservation immediately. After
+/// the same time, a task returns to a node on which it failed twice, so that it never reserves a
+/// node that it doesn't use.
+pub const HOLD_AFTER_MS: Millis = 30_000;
+/// Maximum duration of a reservation made by a preemption. It is longer than the grace of a
+/// stopping task.
+pub const PREEMPTION_HOLD_MS: Millis = 60_000;
+/// Maximum number of preemptions in one plan.
+pub const VICTIMS_PER_PLAN_MAX: usize = 16;
+/// Maximum number of tasks that one step preempts on draining nodes.
+pub const DRAINED_PER_STEP_MAX: usize = 64;
+/// Maximum number of waiting tasks counted to determine a task's position in its queue.
+pub const EXPLAINED_POSITION_MAX: usize = 100_000;
+/// Waiting time that is worth one step of priority.
+pub const AGEING_MS: u64 = 30_000;
+/// How often timeouts of tasks are checked.
+pub const DEADLINE_CHECK_MS: Millis = 500;
+/// How long round 0 waits for trainers that have a node but are not ready yet.
+pub const FIRST_ROUND_WAIT_MS: Millis = 3_000;
+/// Number of committed rounds from which the usual time of a job's rounds is taken. It is their
+/// median, so the rounds during one outage don't change it.
+pub const USUAL_ROUNDS: usize = 64;
+/// Maximum number of trainers that work on an overdue shard.
+pub const COMPUTATIONS_MAX: usize = 3;
+/// How long a shard waits for another trainer after the results of every reachable trainer were
+/// refused. After that, the job is REJECTED.
+pub const REFUSED_WAIT_MS: Millis = 20_000;
+/// Delay after the first failed aggregation. Each further failure adds the same amount.
+pub const AGGREGATE_PAUSE_MS: Millis = 500;
+/// Longest delay after a failed aggregation.
+pub const AGGREGATE_PAUSE_MS_MAX: Millis = 10_000;
+/// Number of aggregations of one round that fail because of its data, after which the job fails.
+pub const AGGREGATE_DATA_ERRORS_MAX: u32 = 2;
+/// Number of other failed aggregations of one round after which the job is paused: about five
+/// minutes.
+pub const AGGREGATE_FAILURES_MAX: u32 = 40;
+/// A tick that fires later than this counts as missed. The schedule's catch-up policy decides what
+/// happens to it.
+pub const TICK_LATE_MS: u64 = 60_000;
+/// Maximum number of missed ticks that a schedule with `catch_up = all` fires. Older ones are
+/// skipped.
+pub const CATCH_UP_TICKS_MAX: usize = 100;
+/// Maximum number of missed ticks that are counted one by one. Beyond it, the count is approximate.
+pub const TICKS_COUNTED_MAX: usize = 10_000;
+/// Maximum number of schedules that one step fires.
+pub const SCHEDULES_PER_STEP_MAX: usize = 256;
+/// Maximum number of ResolveDependents commands that one step proposes.
+pub const UNRESOLVED_PER_STEP_MAX: usize = 64;
+/// Rows that a new leader loads between two steps. It always finishes the job that it has begun.
+pub const LOADED_PER_STEP_MAX: usize = 2_000;
+/// About so many jobs and tasks are deleted in one step because they ended long ago.
+pub const DELETED_PER_STEP_MAX: usize = 64;
+/// How long ended jobs and tasks are kept by default: 90 days.
+pub const HISTORY_MS_DEFAULT: Millis = 90 * 24 * 60 * 60 * 1_000;
+/// How many jobs without a model, and how many tasks, are kept for each group by default.
+pub const HISTORY_MAX_DEFAULT: usize = 10_000;
+/// How long an ended job or task is kept, however many there are.
+pub const HISTORY_MS_MIN: Millis = 10 * 60 * 1_000;
+/// How long the history of keys is kept by default: an hour.
+pub const KV_HISTORY_MS_DEFAULT: Millis = 60 * 60 * 1_000;
+/// Revisions, and bytes of older versions, above which the older half of the history is deleted.
+pub const KV_HISTORY_CHANGES_MAX: u64 = 1_000_000;
+pub const KV_HISTORY_BYTES_MAX: u64 = 1 << 30;
+/// Time between a compaction and the deletion of its rows. Longer than a watch takes to notice that
+/// nothing has changed for it.
+pub const KV_SWEEP_DELAY_MS: Millis = 15_000;
+/// Leases of keys that one step ends.
+pub const KV_LEASES_ENDED_PER_STEP_MAX: usize = 256;
+/// Delay between the two phases of a deletion. In the first, the replicas delete the bytes; in the
+/// second, the row is removed.
+pub const DELETE_CONFIRM_MS: Millis = 30_000;
+
+const _: () = assert!(BATCH_BYTES_MAX < COMMAND_BYTES_MAX);
+const _: () = assert!(ASSIGNMENTS_PER_COMMAND_MAX * 200 < COMMAND_BYTES_MAX);
+const _: () = assert!(3 * DELETED_PER_STEP_MAX <= raftgrid_state_machine::limits::ENDED_PER_COMMAND_MAX);

@@ -1,0 +1,575 @@
+//! Assigns the shards of each training round to trainers. `Shards::step` proposes AssignShards for
+//! open rounds. `plan_next` computes the assignments of the next round, which `rounds` proposes
+//! together with CommitModel.
+//!
+//! A shard is unassigned if it has no accepted contribution and no unanswered assignment whose task
+//! lease is open. Candidates are trainers that are ready and run on a healthy node that isn't lost.
+//! A shard stays with its trainer of the round before, as far as an even load allows (`keep`). The
+//! other shards are assigned in order, each to the trainer with the least unfinished work.
+//!
+//! A shard gets a further trainer if its node is lost, or if it is `overdue`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protobuf::RepeatedField;
+use raftgrid_proto::v1::{
+    AssignShards, AssignmentRow, Command_oneof_kind, JobPhase, NodeStatus, Phase, RoundPhase, ShardAssignment, TaskRow,
+};
+use raftgrid_state_machine::{RoundMode, RoundPolicy, PLATFORM};
+
+use crate::limits::{ASSIGNMENTS_PER_COMMAND_MAX, FIRST_ROUND_WAIT_MS, REFUSED_WAIT_MS};
+use crate::liveness::Liveness;
+use crate::outbox::{Outbox, Subject};
+use crate::overdue::{
+    first_step_overdue_at, has_delayed, overdue_at, skips_round, with_several_steps, Arrivals, Progress,
+};
+use crate::step_context::StepContext;
+use crate::stop_commands::fail;
+use crate::types::Millis;
+use crate::verify::wants_verify;
+use crate::view::{JobView, RoundView, View};
+
+/// A trainer that can take assignments.
+#[derive(Clone, Debug)]
+struct Trainer<'a> {
+    sequence: u64,
+    task_id: &'a str,
+    node_id: &'a str,
+    epoch: u64,
+    /// Number of its unanswered assignments.
+    unfinished: usize,
+    /// It gets a shard only if no other trainer can take it.
+    may_hang: bool,
+}
+
+impl Trainer<'_> {
+    /// Counts the shard as unfinished work, and returns its assignment.
+    fn take(&mut self, shard: u32, verify: bool) -> ShardAssignment {
+        self.unfinished += 1;
+        let (task_id, epoch) = (self.task_id.to_owned(), self.epoch);
+        ShardAssignment { shard, task_id, epoch, verify, ..ShardAssignment::default() }
+    }
+}
+
+/// The assignments to propose for an open round, and what prevents others.
+#[derive(Debug, Default)]
+struct Plan {
+    assignments: Vec<ShardAssignment>,
+    /// A shard whose result was refused from every reachable trainer.
+    refused_by_all: Option<u32>,
+    /// When the first shard needs a further trainer if no heartbeat or gradient arrives.
+    next_check: Option<Millis>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Shards {
+    /// By job: since when round 0 is open without assignments. It waits briefly for all trainers.
+    waiting_since: BTreeMap<u64, Millis>,
+    /// By job: since when the results of every reachable trainer were refused for some shard.
+    refused_since: BTreeMap<u64, Millis>,
+    progress: Progress,
+}
+
+impl Shards {
+    /// Proposes the missing assignments. Returns when to run again.
+    pub(crate) fn step(
+        &mut self,
+        context: &StepContext<'_>,
+        liveness: &Liveness,
+        outbox: &mut Outbox,
+    ) -> Option<Millis> {
+        let (now, view) = (context.now, context.view);
+        self.waiting_since.retain(|job, _| view.jobs.contains_key(job));
+        self.progress.forget_ended_jobs(view);
+        // A job that is resumed waits again for other trainers.
+        self.refused_since
+            .retain(|job, _| view.jobs.get(job).is_some_and(|job| job.row.get_job().phase == JobPhase::JOB_RUNNING));
+        let mut wake: Option<Millis> = None;
+        for (sequence, job) in view.driven_jobs() {
+            let Some(head) = job.head() else { continue };
+            let policy = RoundPolicy::from_job(&job.row);
+            if job.row.get_job().phase != JobPhase::JOB_RUNNING || !takes_assignments(&policy, head) {
+                continue;
+            }
+            let subject = Subject::Job(sequence);
+            if !outbox.is_free(&subject) {
+                continue;
+            }
+            let mut trainers = trainers(context, liveness, sequence);
+            if let Some(until) = self.wait_for_trainers(now, view, sequence, job, trainers.len()) {
+                wake = Some(wake.map_or(until, |wake| wake.min(until)));
+                continue;
+            }
+            for trainer in &mut trainers {
+                trainer.may_hang = skips_round(context, job, head, trainer.task_id);
+            }
+            let arrivals = self.progress.observe(context, sequence, policy.shards, head);
+            let (mut plan, mut commands) = plan_rounds(context, liveness, job, &policy, &mut trainers);
+            if commands.is_empty() {
+                let overdue = plan_overdue(context, job, head, arrivals, &mut trainers);
+                commands.extend(command(job, head.row.round, overdue.assignments));
+                plan.next_check = [plan.next_check, overdue.next_check].into_iter().flatten().min();
+            }
+            match commands.pop() {
+                None => {}
+                Some(only) if commands.is_empty() => {
+                    outbox.put(subject, only);
+                    continue;
+                }
+                Some(last) => {
+                    commands.push(last);
+                    outbox.put_batch(subject, commands);
+                    continue;
+                }
+            }
+            wake = [wake, plan.next_check].into_iter().flatten().min();
+            match self.give_up_at(now, sequence, plan.refused_by_all) {
+                Some((shard, at)) if now >= at => outbox.put(subject, reject(head, job, shard)),
+                Some((_, at)) => wake = Some(wake.map_or(at, |wake| wake.min(at))),
+                None => {}
+            }
+        }
+        wake
+    }
+
+    fn give_up_at(&mut self, now: Millis, job: u64, refused_by_all: Option<u32>) -> Option<(u32, Millis)> {
+        let Some(shard) = refused_by_all else {
+            self.refused_since.remove(&job);
+            return None;
+        };
+        Some((shard, *self.refused_since.entry(job).or_insert(now) + REFUSED_WAIT_MS))
+    }
+
+    /// Before the first assignment of a job: returns until when to wait for trainers that have a
+    /// node but are not ready.
+    fn wait_for_trainers(
+        &mut self,
+        now: Millis,
+        view: &View,
+        sequence: u64,
+        job: &JobView,
+        ready: usize,
+    ) -> Option<Millis> {
+        let head = job.head()?;
+        if head.row.round > 0 || !head.assignments.is_empty() || !head.submitted.is_empty() || ready == 0 {
+            self.waiting_since.remove(&sequence);
+            return None;
+        }
+        let started = view.tasks_of_job(sequence).filter(|(_, row)| row.open_epoch != 0).count();
+        let until = *self.waiting_since.entry(sequence).or_insert(now) + FIRST_ROUND_WAIT_MS;
+        (ready < started && now < until).then_some(until)
+    }
+}
+
+/// Returns the assignments of the round after `closed`, to be proposed together with the
+/// CommitModel of `closed`.
+pub(crate) fn plan_next(
+    context: &StepContext<'_>,
+    liveness: &Liveness,
+    sequence: u64,
+    job: &JobView,
+    closed: &RoundView,
+) -> Option<AssignShards> {
+    let (policy, round) = (RoundPolicy::from_job(&job.row), closed.row.round + 1);
+    // In other modes, later rounds already have assignments. Missing ones are added after the
+    // commit.
+    if round >= policy.rounds || policy.mode != RoundMode::Sync {
+        return None;
+    }
+    let mut trainers = trainers(context, liveness, sequence);
+    let train = job.row.get_job().get_spec().get_train();
+    // Trainers that did not finish the closed round are still working on it.
+    count_unfinished(context.view, closed, &mut trainers);
+    // A trainer that hangs skips a round. Otherwise every round would be overdue, and that would
+    // soon be their usual time.
+    let is_timely = |trainer: &Trainer<'_>| !has_delayed(context, job, closed, trainer.task_id);
+    if trainers.iter().any(is_timely) {
+        trainers.retain(is_timely);
+    }
+    let empty = RoundView::default();
+    let mut free: Vec<u32> = policy.shard_order(round).collect();
+    let mut assignments = keep(&policy, closed, &empty, &mut trainers, &mut free);
+    for shard in free {
+        assignments.push(assign(&mut trainers, shard, false, |_| true)?);
+    }
+    let verified = assignments.iter().filter(|first| wants_verify(train, job, round, first.shard));
+    let owners: Vec<(u32, Owner)> = verified.map(|first| (first.shard, new_owner(&trainers, first))).collect();
+    for (shard, owner) in owners {
+        assignments.extend(assign_elsewhere(&empty, &mut trainers, shard, &owner));
+    }
+    assign_shards(job, round, assignments)
+}
+
+fn command(job: &JobView, round: u64, assignments: Vec<ShardAssignment>) -> Option<Command_oneof_kind> {
+    assign_shards(job, round, assignments).map(Command_oneof_kind::assign_shards)
+}
+
+fn assign_shards(job: &JobView, round: u64, mut assignments: Vec<ShardAssignment>) -> Option<AssignShards> {
+    if assignments.is_empty() {
+        return None;
+    }
+    // Assignments beyond the limit remain missing and are proposed in the next step.
+    assignments.truncate(ASSIGNMENTS_PER_COMMAND_MAX);
+    Some(AssignShards {
+        job_id: job.row.get_job().job_id.clone(),
+        round,
+        assignments: RepeatedField::from_vec(assignments),
+        ..AssignShards::default()
+    })
+}
+
+/// Returns the job's trainers that can take assignments, ordered by sequence, with no work counted
+/// yet. Trainers on nodes quarantined for the job are included only if there are no others.
+fn trainers<'a>(context: &StepContext<'a>, liveness: &Liveness, job: u64) -> Vec<Trainer<'a>> {
+    let mut trainers: Vec<Trainer<'a>> = context
+        .view
+        .tasks_of_job(job)
+        .filter(|(_, row)| row.open_epoch != 0 && row.ready && row.get_task().phase != Phase::PHASE_STOPPING)
+        .filter(|(_, row)| on_healthy_node(context, liveness, row))
+        .map(|(sequence, row)| Trainer {
+            sequence,
+            task_id: row.get_task().get_task_id(),
+            node_id: row.get_task().get_assigned_node_id(),
+            epoch: row.open_epoch,
+            unfinished: 0,
+            may_hang: false,
+        })
+        .collect();
+    let quarantined = context.view.jobs.get(&job).map(|job| job.row.get_job().get_quarantined_nodes());
+    let trusted = |trainer: &Trainer<'_>| !quarantined.is_some_and(|nodes| nodes.iter().any(|n| n == trainer.node_id));
+    if trainers.iter().any(trusted) {
+        trainers.retain(trusted);
+    }
+    trainers
+}
+
+/// A new leader trusts the nodes that it hasn't heard from yet. Otherwise the first node with a
+/// heartbeat would get all shards of a round.
+fn on_healthy_node(context: &StepContext<'_>, liveness: &Liveness, row: &TaskRow) -> bool {
+    let node_id = row.get_task().get_assigned_node_id();
+    let healthy = context.view.nodes.get(node_id).is_some_and(|node| node.get_node().status == NodeStatus::HEALTHY);
+    healthy && liveness.lost_at(context, node_id).is_some_and(|at| context.now < at)
+}
+
+fn reject(head: &RoundView, job: &JobView, shard: u32) -> Command_oneof_kind {
+    let round = head.row.round;
+    let refused = head.submitted.get(&shard).and_then(|submitted| submitted.refused.last());
+    let (node_id, reason) = refused.map(|one| (one.node_id.as_str(), one.reason.as_str())).unwrap_or_default();
+    // Other machines can continue the job, other data can't.
+    let (phase, hint) = match refused {
+        Some(refused) if refused.outcome == PLATFORM => (JobPhase::JOB_PAUSED, "no other trainer is in reach"),
+        _ => (JobPhase::JOB_REJECTED, "check the script's gradients, or try a smaller learning rate"),
+    };
+    let reason = format!("round {} shard {shard} was refused on {node_id} ({reason}); {hint}", round + 1);
+    fail(&job.row.get_job().job_id, phase, &reason)
+}
+
+/// The trainer that computes or computed a shard.
+struct Owner {
+    task_id: String,
+    node_id: String,
+}
+
+/// Returns whether shards may be assigned now. In bounded mode, shards of later rounds are also
+/// assigned while the open round is being aggregated.
+fn takes_assignments(policy: &RoundPolicy, head: &RoundView) -> bool {
+    match head.row.phase {
+        RoundPhase::ROUND_OPEN => true,
+        RoundPhase::ROUND_SEALED => matches!(policy.mode, RoundMode::Bounded { .. }),
+        RoundPhase::ROUND_COMMITTED => false,
+    }
+}
+
+/// Returns the missing assignments, one command for each round, and the plan of the open round.
+fn plan_rounds(
+    context: &StepContext<'_>,
+    liveness: &Liveness,
+    job: &JobView,
+    policy: &RoundPolicy,
+    trainers: &mut [Trainer<'_>],
+) -> (Plan, Vec<Command_oneof_kind>) {
+    let (mut plan, mut commands) = (Plan::default(), Vec::new());
+    let Some(head) = job.head() else { return (plan, commands) };
+    count_unfinished(context.view, head, trainers);
+    if matches!(policy.mode, RoundMode::Bounded { .. }) {
+        job.ahead().for_each(|round| count_unfinished(context.view, round, trainers));
+    }
+    if head.row.phase == RoundPhase::ROUND_OPEN {
+        plan = plan_open(context, liveness, job, head, policy, trainers);
+        commands.extend(command(job, head.row.round, std::mem::take(&mut plan.assignments)));
+    }
+    if matches!(policy.mode, RoundMode::Bounded { .. }) {
+        let mut before = head;
+        for round in job.ahead() {
+            let assignments = plan_ahead(context.view, policy, before, round, trainers);
+            commands.extend(command(job, round.row.round, assignments));
+            before = round;
+        }
+    }
+    (plan, commands)
+}
+
+/// Plans a round ahead of its model. A shard moves to the next round only after it finished the
+/// previous one, so that its state can move with it.
+fn plan_ahead(
+    view: &View,
+    policy: &RoundPolicy,
+    before: &RoundView,
+    round: &RoundView,
+    trainers: &mut [Trainer<'_>],
+) -> Vec<ShardAssignment> {
+    let live = live_assignments(view, round);
+    let is_free = |shard: &u32| before.has_contribution(*shard) && owner(view, round, &live, *shard).is_none();
+    let mut free: Vec<u32> = policy.shard_order(round.row.round).filter(is_free).collect();
+    let mut assignments = keep(policy, before, round, trainers, &mut free);
+    assignments.extend(free.into_iter().filter_map(|shard| assign_first(round, policy, trainers, shard)));
+    assignments
+}
+
+/// Returns the assignments that a trainer is working on, ordered by shard.
+fn live_assignments<'a>(view: &'a View, round: &'a RoundView) -> Vec<&'a ShardAssignment> {
+    let open = |assignment: &ShardAssignment| view.lease_is_open(&assignment.task_id, assignment.epoch);
+    let mut held: Vec<&AssignmentRow> =
+        round.assignments.values().filter(|held| !held.answered && !held.taken).collect();
+    held.sort_by_key(|held| (held.get_assignment().shard, held.place));
+    held.into_iter().map(AssignmentRow::get_assignment).filter(|assignment| open(assignment)).collect()
+}
+
+/// Counts each trainer's unanswered assignments, including those that an extension took from it,
+/// because the trainer may still be working on them.
+fn count_unfinished(view: &View, round: &RoundView, trainers: &mut [Trainer<'_>]) {
+    let unanswered = round.assignments.values().filter(|held| !held.answered).map(AssignmentRow::get_assignment);
+    for assignment in unanswered.filter(|assignment| view.lease_is_open(&assignment.task_id, assignment.epoch)) {
+        if let Some(trainer) = trainers.iter_mut().find(|trainer| trainer.task_id == assignment.task_id) {
+            trainer.unfinished += 1;
+        }
+    }
+}
+
+/// Plans the open round. The trainers' unfinished work is already counted.
+///
+/// If the node of an assignment is unresponsive, a second trainer gets the same shard before the
+/// lease ends, as for a verification. The first answer counts, so the round does not wait for the
+/// lease of a dead worker.
+fn plan_open(
+    context: &StepContext<'_>,
+    liveness: &Liveness,
+    job: &JobView,
+    head: &RoundView,
+    policy: &RoundPolicy,
+    trainers: &mut [Trainer<'_>],
+) -> Plan {
+    let (view, round) = (context.view, &head.row);
+    let train = job.row.get_job().get_spec().get_train();
+    let live = live_assignments(view, head);
+    let mut owners: BTreeMap<u32, Owner> = BTreeMap::new();
+    let mut free = Vec::new();
+    for shard in policy.shard_order(round.round) {
+        if let Some(owner) = owner(view, head, &live, shard) {
+            owners.insert(shard, owner);
+        } else {
+            free.push(shard);
+        }
+    }
+    let mut plan = Plan { assignments: keep(policy, &job.before, head, trainers, &mut free), ..Plan::default() };
+    for shard in free {
+        if let Some(assignment) = assign_first(head, policy, trainers, shard) {
+            plan.assignments.push(assignment);
+        } else if !trainers.is_empty() {
+            plan.refused_by_all = Some(shard);
+        }
+    }
+    for first in &plan.assignments {
+        owners.insert(first.shard, new_owner(trainers, first));
+    }
+    for shard in 0..train.shards {
+        let Some(owner) = owners.get(&shard) else { continue };
+        let lost_at = liveness.lost_at(context, &owner.node_id).filter(|_| !head.has_contribution(shard));
+        let lost = lost_at.is_some_and(|at| context.now >= at);
+        // Outside sync mode, the model version of a shard is known only after its contribution
+        // arrived.
+        let comparable = policy.mode == RoundMode::Sync || head.has_contribution(shard);
+        let verify = comparable && wants_verify(train, job, round.round, shard);
+        if (lost || verify) && !has_second(head, &live, shard) {
+            plan.assignments.extend(assign_elsewhere(head, trainers, shard, owner));
+        }
+        let soon = lost_at.filter(|at| *at > context.now);
+        plan.next_check = [plan.next_check, soon].into_iter().flatten().min();
+    }
+    plan
+}
+
+/// Gives overdue shards to idle trainers too, but not before the round is stuck. The trainers'
+/// unfinished work is already counted.
+fn plan_overdue(
+    context: &StepContext<'_>,
+    job: &JobView,
+    head: &RoundView,
+    arrivals: Arrivals,
+    trainers: &mut [Trainer<'_>],
+) -> Plan {
+    let mut plan = Plan::default();
+    // Most steps come while gradients arrive. They don't have to look at the shards.
+    let first_step_at = first_step_overdue_at(context, job, head, arrivals.quarter_ms);
+    let Some(first_at) = first_step_at.map(|at| at.max(arrivals.stuck_at)) else { return plan };
+    if context.now < first_at {
+        plan.next_check = Some(first_at);
+        return plan;
+    }
+    let several_steps = with_several_steps(job, head);
+    for computations in live_assignments(context.view, head).chunk_by(|a, b| a.shard == b.shard) {
+        let shard = computations[0].shard;
+        let overdue = match computations {
+            [only] if !several_steps.contains(only.task_id.as_str()) => first_step_at,
+            _ => overdue_at(context, job, head, computations.len()),
+        };
+        let Some(at) = overdue.filter(|_| !head.has_contribution(shard)) else { continue };
+        if context.now < at {
+            plan.next_check = Some(plan.next_check.map_or(at, |next| next.min(at)));
+            continue;
+        }
+        // The state machine accepts a second computation only beside a first one.
+        let verify = computations.iter().any(|assignment| !assignment.verify);
+        let is_idle = |trainer: &Trainer<'_>| trainer.unfinished == 0 && !was_assigned(head, trainer, shard);
+        plan.assignments.extend(assign(trainers, shard, verify, is_idle));
+    }
+    plan
+}
+
+/// Returns the trainer that contributed the shard or is working on it.
+fn owner(view: &View, round: &RoundView, live: &[&ShardAssignment], shard: u32) -> Option<Owner> {
+    if let Some(submitted) = round.submitted.get(&shard).filter(|submitted| !submitted.digest.is_empty()) {
+        return Some(Owner { task_id: submitted.task_id.clone(), node_id: submitted.node_id.clone() });
+    }
+    // If only the second computation is left, it becomes the first.
+    let first = live.partition_point(|assignment| assignment.shard < shard);
+    let of_shard = || live[first..].iter().take_while(|assignment| assignment.shard == shard);
+    let assignment = of_shard().find(|assignment| !assignment.verify).or_else(|| of_shard().next())?;
+    let (_, row) = view.task_by_id(&assignment.task_id)?;
+    Some(Owner { task_id: assignment.task_id.clone(), node_id: row.get_task().assigned_node_id.clone() })
+}
+
+/// Assigns `free` shards of `round` to trainers that had them in the round `before`, and removes
+/// them from `free`. After the remaining shards are assigned too, the load is as even as if each
+/// shard had gone to the trainer with the least work.
+///
+/// Older assignments come first, and the result has the same order. So a shard's first trainer
+/// comes before a second one, and a trainer with too many shards loses those that it got last.
+fn keep(
+    policy: &RoundPolicy,
+    before: &RoundView,
+    round: &RoundView,
+    trainers: &mut [Trainer<'_>],
+    free: &mut Vec<u32>,
+) -> Vec<ShardAssignment> {
+    // If a round can close early, it would always leave out the shards of the slowest trainer.
+    if free.is_empty() || policy.closes_early() {
+        return Vec::new();
+    }
+    let candidates = trainers.iter_mut().filter(|trainer| !trainer.may_hang);
+    let mut by_id: BTreeMap<&str, _> = candidates.map(|trainer| (trainer.task_id, trainer)).collect();
+    let loads = by_id.values().map(|trainer| trainer.unfinished).collect();
+    let Some((level, mut extra)) = even_load(loads, free.len()) else { return Vec::new() };
+    let mut earlier: Vec<&AssignmentRow> = before.assignments.values().collect();
+    earlier.sort_by_key(|held| held.place);
+    let mut left: BTreeSet<u32> = free.iter().copied().collect();
+    let mut kept = Vec::new();
+    for assignment in earlier.into_iter().map(AssignmentRow::get_assignment) {
+        let shard = assignment.shard;
+        let Some(trainer) = by_id.get_mut(assignment.task_id.as_str()) else { continue };
+        let has_room = trainer.unfinished < level || (trainer.unfinished == level && extra > 0);
+        // `assign_first` has the rules for a shard that was refused, or taken from this trainer.
+        let is_retry = round.submitted.contains_key(&shard) || was_assigned(round, trainer, shard);
+        if has_room && !is_retry && left.remove(&shard) {
+            extra -= usize::from(trainer.unfinished == level);
+            kept.push(trainer.take(shard, false));
+        }
+    }
+    free.retain(|shard| left.contains(shard));
+    kept
+}
+
+/// Spreads `shards` evenly over trainers with these `loads`. Returns the load that all trainers
+/// reach, and how many trainers get one shard beyond it. Returns `None` without trainers.
+fn even_load(mut loads: Vec<usize>, mut shards: usize) -> Option<(usize, usize)> {
+    loads.sort_unstable();
+    let mut level = *loads.first()?;
+    loop {
+        let lowest = loads.partition_point(|load| *load <= level);
+        if shards < lowest {
+            return Some((level, shards));
+        }
+        shards -= lowest;
+        level += 1;
+    }
+}
+
+/// Assigns the first computation of a shard. After a refused result, another node comes first, and
+/// the same attempt never gets the shard again. If an extension took the shard from an attempt, or
+/// the contribution used too old a model, the shard may return to that attempt if there is no
+/// other.
+fn assign_first(
+    round: &RoundView,
+    policy: &RoundPolicy,
+    trainers: &mut [Trainer<'_>],
+    shard: u32,
+) -> Option<ShardAssignment> {
+    let refused = round.submitted.get(&shard).map(|submitted| submitted.get_refused()).unwrap_or_default();
+    let fresh = |trainer: &Trainer<'_>| !was_assigned(round, trainer, shard);
+    let elsewhere = |trainer: &Trainer<'_>| !refused.iter().any(|one| one.node_id == trainer.node_id);
+    let not_refused = |trainer: &Trainer<'_>| !refused.iter().any(|one| one.task_id == trainer.task_id);
+    let comes_back = policy.deadline_ms > 0 || policy.mode != RoundMode::Sync;
+    assign(trainers, shard, false, |trainer| fresh(trainer) && elsewhere(trainer))
+        .or_else(|| assign(trainers, shard, false, fresh))
+        .or_else(|| assign(trainers, shard, false, |trainer| comes_back && not_refused(trainer)))
+}
+
+/// Returns whether the shard was ever assigned to this attempt.
+fn was_assigned(round: &RoundView, trainer: &Trainer<'_>, shard: u32) -> bool {
+    round
+        .assignments_of(shard)
+        .map(AssignmentRow::get_assignment)
+        .any(|assignment| assignment.task_id == trainer.task_id && assignment.epoch == trainer.epoch)
+}
+
+/// Returns whether the shard was computed twice, or a second computation is in progress.
+fn has_second(round: &RoundView, live: &[&ShardAssignment], shard: u32) -> bool {
+    let compared = round.submitted.get(&shard).is_some_and(|submitted| submitted.compared > 0);
+    let answered =
+        round.assignments_of(shard).any(|assignment| assignment.answered && assignment.get_assignment().verify);
+    compared || answered || live.iter().any(|assignment| assignment.verify && assignment.shard == shard)
+}
+
+/// Assigns the shard to the trainer with the least unfinished work among those for which `may`
+/// holds.
+fn assign(
+    trainers: &mut [Trainer<'_>],
+    shard: u32,
+    verify: bool,
+    may: impl Fn(&Trainer<'_>) -> bool,
+) -> Option<ShardAssignment> {
+    let trainer = trainers
+        .iter_mut()
+        .filter(|trainer| may(trainer))
+        .min_by_key(|trainer| (trainer.may_hang, trainer.unfinished, trainer.sequence))?;
+    Some(trainer.take(shard, verify))
+}
+
+/// Assigns a second computation, preferably on another node, otherwise to another trainer. Returns
+/// `None` if there is no other trainer.
+fn assign_elsewhere(
+    round: &RoundView,
+    trainers: &mut [Trainer<'_>],
+    shard: u32,
+    owner: &Owner,
+) -> Option<ShardAssignment> {
+    let other = |trainer: &Trainer<'_>| trainer.task_id != owner.task_id && !was_assigned(round, trainer, shard);
+    assign(trainers, shard, true, |trainer| other(trainer) && trainer.node_id != owner.node_id)
+        .or_else(|| assign(trainers, shard, true, other))
+}
+
+fn new_owner(trainers: &[Trainer<'_>], assignment: &ShardAssignment) -> Owner {
+    let trainer = trainers.iter().find(|trainer| trainer.task_id == assignment.task_id);
+    let node_id = trainer.map(|trainer| trainer.node_id.to_owned()).unwrap_or_default();
+    Owner { task_id: assignment.task_id.clone(), node_id }
+}

@@ -1,0 +1,56 @@
+//! Generates the messages of `proto/`. The services are in the table of `raftgrid-rpc`.
+use std::fmt::Write;
+use std::path::Path;
+
+const FILES: &[&str] = &[
+    "agent", "artifact", "auth", "cluster", "command", "job", "kv", "ml", "peer", "queue", "quorum", "row", "schedule",
+    "task", "types",
+];
+
+const COMPAT: &[&str] = &["api", "raftpb", "reflection"];
+/// The API of etcd. It has a module of its own, because some of its names are also in ours.
+const ETCD: &[&str] = &["etcd_election", "etcd_kv", "etcd_lock", "etcd_rpc"];
+/// The lighthouse of torchft.
+const TORCHFT: &[&str] = &["torchft_lighthouse"];
+
+fn main() {
+    // Read at run time: several checkouts can share a target directory, and so this program.
+    let here = std::env::var("CARGO_MANIFEST_DIR").expect("cargo sets CARGO_MANIFEST_DIR");
+    let root = Path::new(&here).join("../../../proto");
+    let root = root.to_str().expect("the path of the checkout must be UTF-8");
+    let mut files: Vec<String> = FILES.iter().map(|file| format!("{root}/raftgrid/v1/{file}.proto")).collect();
+    files.extend(COMPAT.iter().chain(ETCD).chain(TORCHFT).map(|file| format!("{root}/compat/{file}.proto")));
+    // Relative, for the same reason.
+    println!("cargo:rerun-if-changed=../../../proto");
+    protobuf_build::Builder::new().includes(&[root]).files(&files).generate();
+    let out = std::env::var("OUT_DIR").expect("cargo sets OUT_DIR");
+    std::fs::write(Path::new(&out).join("protos/mod.rs"), modules()).expect("OUT_DIR is writable");
+    // The lighthouse warns about unknown fields of torchft, so those stay.
+    for file in [FILES, COMPAT, ETCD].concat() {
+        skip_unknown_fields(&Path::new(&out).join(format!("protos/{file}.rs")));
+    }
+}
+
+/// Makes the generated parsers skip unknown fields. Otherwise each one would take a hundred bytes
+/// of memory, and be copied into the log and the state. The generator has no option for this.
+fn skip_unknown_fields(file: &Path) {
+    const KEEP: &str =
+        "::protobuf::rt::read_unknown_or_skip_group(field_number, wire_type, is, self.mut_unknown_fields())";
+    let code = std::fs::read_to_string(file).expect("the file was generated");
+    assert_eq!(code.matches(KEEP).count(), code.matches("fn merge_from(").count(), "the generator has changed");
+    std::fs::write(file, code.replace(KEEP, "is.skip_field(wire_type)")).expect("OUT_DIR is writable");
+}
+
+/// Declares the generated files, and the modules `v1`, `etcd` and `torchft` with all that is in them.
+fn modules() -> String {
+    let mut text = String::new();
+    for (module, groups) in [("v1", [FILES, COMPAT]), ("etcd", [ETCD, &[]]), ("torchft", [TORCHFT, &[]])] {
+        let files = groups.concat();
+        for file in &files {
+            let _ = writeln!(text, "mod {file};");
+        }
+        let all: String = files.iter().map(|file| format!("pub use super::{file}::*; ")).collect();
+        let _ = writeln!(text, "pub mod {module} {{ {all}}}");
+    }
+    text
+}

@@ -1,0 +1,5 @@
+//! Commands for tokens and quotas, and the rules that keep groups apart.
+
+pub(crate) mod group_quotas;
+pub(crate) mod groups;
+pub(crate) mod tokens;

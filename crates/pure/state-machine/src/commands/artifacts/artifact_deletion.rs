@@ -1,0 +1,247 @@
+//! DeleteArtifact and RemoveArtifact: how artifacts are deleted.
+//!
+//! An artifact is deleted in two phases. First its row becomes DELETING, which frees its names and
+//! stops reads. When the replicas have deleted their files, the leader confirms it, and the row is
+//! deleted as well.
+//!
+//! DeleteArtifact names an artifact by its id. RemoveArtifact removes versions of a name, as people
+//! call them. The names in an artifact's row are its reference count: an artifact that was begun
+//! with a name is deleted with its last name.
+
+use raftgrid_proto::v1::{ArtifactName, ArtifactRow, ArtifactState, CommandReply, DeleteArtifact, RemoveArtifact};
+
+use super::names;
+use crate::commands::jobs::job_phase;
+use crate::commands::lookup;
+use crate::commands::training::shard_states::STATE_KIND;
+use crate::error::{Fault, Handled};
+use crate::limits::NAMED_BYTES_MAX;
+use crate::machine::Machine;
+use crate::read;
+use crate::reply::{not_found, precondition};
+use crate::rows::{Rows, RowsError};
+use crate::tables::{ArtifactTable, ArtifactUsers};
+use crate::text::{check_bytes, parse_number};
+use crate::views;
+
+/// The kind of artifacts that are logs of tasks.
+pub const LOG_KIND: &str = "log";
+/// The kinds of artifacts that tasks store under their own ids.
+pub(crate) const CHECKPOINT_KIND: &str = "checkpoint";
+pub(crate) const OUTPUT_KIND: &str = "output";
+
+/// The first phase, or the second one if the command says `confirmed`.
+pub(crate) fn delete(machine: &mut Machine<'_>, command: &DeleteArtifact) -> Handled {
+    let row = lookup::artifact(machine, command.artifact_id)?;
+    let number = row.artifact_id;
+    match (row.state, command.confirmed) {
+        (ArtifactState::ARTIFACT_DELETING, true) => {
+            ArtifactTable::delete(machine, number)?;
+            Ok(machine.ok())
+        }
+        (ArtifactState::ARTIFACT_DELETING, false) => Ok(machine.existing(machine.position.get())),
+        (ArtifactState::ARTIFACT_BEGUN | ArtifactState::ARTIFACT_COMMITTED, true) => {
+            Err(precondition(format!("artifact {number} is not being deleted, and its bytes may be in use")))
+        }
+        (ArtifactState::ARTIFACT_BEGUN | ArtifactState::ARTIFACT_COMMITTED, false) => {
+            check_unused(machine, &row)?;
+            check_not_needed(find_user(&machine.rows, number)?, &number.to_string())?;
+            start_deleting(machine, row)?;
+            Ok(machine.ok())
+        }
+    }
+}
+
+/// Refuses to delete the value of a key, and what belongs to the ledger of a job that hasn't ended.
+/// Such artifacts are deleted with the key, and by the job's retention.
+pub(crate) fn check_unused(machine: &Machine<'_>, row: &ArtifactRow) -> Result<(), Fault> {
+    if !row.key.is_empty() {
+        return Err(precondition(format!(
+            "artifact {} is the value of key {}, or was; it is deleted with the key's history",
+            row.artifact_id,
+            String::from_utf8_lossy(&row.key)
+        )));
+    }
+    let Some(job_row) = read::job_by_id(&machine.rows, &row.job_id)? else { return Ok(()) };
+    let job = job_row.get_job();
+    let in_ledger = matches!(row.kind.as_str(), "gradient" | "model" | "state" | STATE_KIND);
+    if in_ledger && row.state == ArtifactState::ARTIFACT_COMMITTED && !job_phase::is_over(job.phase) {
+        let why = format!(
+            "artifact {} belongs to the ledger of job {}; cancel the job or wait for its end",
+            row.artifact_id, job.job_id
+        );
+        return Err(precondition(why));
+    }
+    Ok(())
+}
+
+/// The first phase of a deletion. It records its time in `expires_ms`. An inline artifact has no
+/// files, so it needs no second phase.
+pub(crate) fn start_deleting(machine: &mut Machine<'_>, mut row: ArtifactRow) -> Result<(), Fault> {
+    names::drop_all(machine, &mut row)?;
+    if !row.inline.is_empty() {
+        return Ok(ArtifactTable::delete(machine, row.artifact_id)?);
+    }
+    (row.state, row.expires_ms) = (ArtifactState::ARTIFACT_DELETING, machine.now_ms());
+    ArtifactTable::put(machine, &row)?;
+    Ok(())
+}
+
+/// Deletes an artifact that its job, key or task doesn't need any more. If people gave it a name, or
+/// the spec of another job names it, it stays until the last of them is gone.
+pub(crate) fn release(machine: &mut Machine<'_>, mut row: ArtifactRow) -> Result<(), Fault> {
+    if !row.names.is_empty() || ArtifactUsers::exist(&machine.rows, row.artifact_id)? {
+        row.released = true;
+        return Ok(ArtifactTable::put(machine, &row)?);
+    }
+    start_deleting(machine, row)
+}
+
+/// Deletes the log of a task. `artifact` is its id, or "". Only artifacts of the right kind are
+/// deleted, because the id comes from a worker.
+pub(crate) fn release_log(machine: &mut Machine<'_>, artifact: &str) -> Result<(), Fault> {
+    let Some(artifact_id) = parse_number(artifact) else { return Ok(()) };
+    let row = read::artifact(&machine.rows, artifact_id)?;
+    match row.filter(|row| row.kind == LOG_KIND && row.state == ArtifactState::ARTIFACT_COMMITTED) {
+        Some(row) => release(machine, row),
+        None => Ok(()),
+    }
+}
+
+/// Removes one or all versions of a name, or an artifact with all its names. The reply has the id
+/// of the last artifact, and the number of removed versions.
+pub(crate) fn remove(machine: &mut Machine<'_>, command: &RemoveArtifact) -> Handled {
+    let text = &command.artifact;
+    check_bytes("artifact", text.len(), NAMED_BYTES_MAX)?;
+    let (last, count) = match find_target(machine, text)? {
+        Target::Id(id) => {
+            let row = lookup::artifact(machine, id)?;
+            let names = row.names.to_vec();
+            if row.state == ArtifactState::ARTIFACT_DELETING {
+                return Err(not_found("artifact", text));
+            }
+            if names.len() > 1 && !command.all {
+                let list: Vec<String> = names.iter().map(|it| format!("{}@{}", it.name, it.version)).collect();
+                return Err(precondition(format!(
+                    "artifact {id} has the names {}; set `all` to remove them together",
+                    list.join(", ")
+                )));
+            }
+            check_not_needed(find_user(&machine.rows, id)?, text)?;
+            check_unused(machine, &row)?;
+            start_deleting(machine, row)?;
+            (id, names.len().max(1))
+        }
+        Target::Versions(name, versions) => {
+            if versions.len() > 1 && !command.all {
+                let why = format!(
+                    "{name} has {} versions; name one ({name}@{}), or set `all` to remove them together",
+                    versions.len(),
+                    versions[0]
+                );
+                return Err(precondition(why));
+            }
+            let mut last = 0;
+            for version in &versions {
+                check_not_needed(needed_by(&machine.rows, &name, *version)?, &format!("{name}@{version}"))?;
+                last = remove_version(machine, &name, *version)?;
+            }
+            (last, versions.len())
+        }
+    };
+    Ok(CommandReply { id: last.to_string(), number: count as u64, ..machine.ok() })
+}
+
+/// What RemoveArtifact removes.
+enum Target {
+    /// These versions of a name, the oldest first.
+    Versions(String, Vec<u64>),
+    /// The artifact with this id.
+    Id(u64),
+}
+
+/// Understands an artifact's id, a job's model, `name`, `name@version` and `name@latest`.
+fn find_target(machine: &Machine<'_>, text: &str) -> Result<Target, Fault> {
+    let missing = || not_found("artifact", text);
+    if let Some(id) = parse_number(text) {
+        return Ok(Target::Id(id));
+    }
+    if let Some(model) = views::find_model(&machine.rows, text)? {
+        return Ok(Target::Id(model));
+    }
+    let (name, version) = text.rsplit_once('@').map_or((text, None), |(name, version)| (name, Some(version)));
+    let entry = read::name(&machine.rows, name)?.filter(|entry| !entry.versions.is_empty()).ok_or_else(missing)?;
+    let all: Vec<u64> = entry.versions.iter().map(|it| it.version).collect();
+    let versions = match version {
+        None => all,
+        Some("latest") => all.last().copied().into_iter().collect(),
+        Some(number) => {
+            let number = parse_number(number).ok_or_else(missing)?;
+            all.into_iter().filter(|it| *it == number).collect()
+        }
+    };
+    if versions.is_empty() {
+        return Err(missing());
+    }
+    Ok(Target::Versions(name.to_owned(), versions))
+}
+
+/// Removes one version of a name, and deletes the artifact if that was its last name. Returns the
+/// artifact's id.
+pub(crate) fn remove_version(machine: &mut Machine<'_>, name: &str, version: u64) -> Result<u64, Fault> {
+    let Some((_, mut row)) = names::version_of(&machine.rows, name, version)? else {
+        return Err(not_found("artifact", &format!("{name}@{version}")));
+    };
+    let left: Vec<ArtifactName> =
+        row.names.to_vec().into_iter().filter(|it| (&*it.name, it.version) != (name, version)).collect();
+    names::drop_version(machine, name, version, true)?;
+    row.names = left.into();
+    let artifact_id = row.artifact_id;
+    if row.names.is_empty() && ends_with_last_name(&row) {
+        start_deleting(machine, row)?;
+    } else {
+        ArtifactTable::put(machine, &row)?;
+    }
+    Ok(artifact_id)
+}
+
+/// Whether the artifact is deleted with its last name: it was begun with a name, or its job or task
+/// has released it.
+fn ends_with_last_name(row: &ArtifactRow) -> bool {
+    (row.released || !row.name.is_empty()) && row.key.is_empty()
+}
+
+/// Returns who needs this version's bytes, if the removal would delete them.
+pub(crate) fn needed_by(rows: &dyn Rows, name: &str, version: u64) -> Result<Option<String>, RowsError> {
+    let Some((_, row)) = names::version_of(rows, name, version)? else { return Ok(None) };
+    if !ends_with_last_name(&row) || row.names.len() > 1 {
+        return Ok(None);
+    }
+    find_user(rows, row.artifact_id)
+}
+
+/// Returns who still needs this artifact: a schedule, or a job or task that hasn't ended.
+fn find_user(rows: &dyn Rows, artifact_id: u64) -> Result<Option<String>, RowsError> {
+    if let Some(user) = ArtifactUsers::find_live(rows, artifact_id)? {
+        return Ok(Some(user));
+    }
+    let Some(artifact) = read::artifact(rows, artifact_id)? else { return Ok(None) };
+    let id = artifact_id.to_string();
+    let Some(owner) = read::job(rows, artifact.job_sequence)? else { return Ok(None) };
+    let job = owner.get_job();
+    if !job_phase::is_over(job.phase) && (job.model_artifact == id || job.state_artifact == id) {
+        return Ok(Some(format!("job {}", job.job_id)));
+    }
+    if job.model_artifact != id {
+        return Ok(None);
+    }
+    // `JOB/model@latest` may have meant an older model when its user was submitted.
+    ArtifactUsers::find_live(rows, ArtifactUsers::models_of(owner.sequence))
+}
+
+fn check_not_needed(user: Option<String>, text: &str) -> Result<(), Fault> {
+    match user {
+        Some(user) => Err(precondition(format!("{user} needs artifact {text}"))),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,140 @@
+//! Keeps the artifacts that jobs, tasks and schedules name in their specs.
+//!
+//! A bundle is deleted with its last user, because it was uploaded for it. Any other artifact is
+//! deleted then only if its own job has released it before.
+//!
+//! Inputs may be given by name, and the meaning of a name changes. So they are resolved once, at the
+//! submission, and the user's row has the result.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raftgrid_proto::v1::{ArtifactState, JobSpec, Schedule, TaskSpec};
+use serde::Deserialize;
+
+use super::artifact_deletion;
+use crate::commands::jobs::job_types::{EVAL, PYTHON, TORCHRUN, TRAIN};
+use crate::error::Fault;
+use crate::machine::Machine;
+use crate::read;
+use crate::tables::{ArtifactTable, ArtifactUsers, User};
+use crate::text::parse_number;
+use crate::views;
+
+/// The kind of artifacts that contain the folder of a job. An uploaded bundle expires if no spec
+/// names it.
+pub const BUNDLE_KIND: &str = "bundle";
+
+/// The artifacts that the spec of a job names.
+pub(crate) fn named_by_job(spec: &JobSpec) -> [&str; 4] {
+    let (train, matmul) = (spec.get_train(), spec.get_matmul());
+    [&spec.get_task().bundle_artifact, &train.initial_model, &matmul.left, &matmul.right]
+}
+
+/// The artifacts that the job or task of a schedule names.
+pub(crate) fn named_by_schedule(schedule: &Schedule) -> Vec<&str> {
+    let (job, task) = (schedule.get_job(), schedule.get_task());
+    let of_tasks = job.dag.iter().map(|task| task.get_spec()).chain([task.get_spec()]);
+    named_by_job(job).into_iter().chain(of_tasks.map(|spec| spec.bundle_artifact.as_str())).collect()
+}
+
+/// The fields of a script's `task_data` that name artifacts.
+#[derive(Deserialize)]
+struct ScriptData {
+    #[serde(default)]
+    inputs: BTreeMap<String, String>,
+    #[serde(default)]
+    model: String,
+}
+
+/// Returns the ids and names of the artifacts that a worker fetches for a task. Invalid data have
+/// none: the worker refuses them.
+pub(crate) fn inputs_of_task(task_type: &str, task_data: &[u8]) -> Vec<String> {
+    if ![PYTHON, EVAL, TORCHRUN].contains(&task_type) {
+        return Vec::new();
+    }
+    let Ok(data) = serde_json::from_slice::<ScriptData>(task_data) else { return Vec::new() };
+    data.inputs.into_values().chain((task_type == EVAL).then_some(data.model)).collect()
+}
+
+/// Like `inputs_of_task`, for all tasks of a job.
+pub(crate) fn inputs_of_job(spec: &JobSpec) -> Vec<String> {
+    let mut inputs = inputs_of_task(&spec.field_type, &spec.task_data);
+    inputs.extend(spec.dag.iter().flat_map(|task| inputs_of_task(&task.field_type, &task.task_data)));
+    inputs.extend([spec.get_matmul().left.clone(), spec.get_matmul().right.clone()]);
+    inputs
+}
+
+/// Returns the inputs that must exist when a task is submitted. A task that depends on others has
+/// none, because they may create its inputs.
+pub fn required_inputs_of_task(task_type: &str, task_data: &[u8], spec: &TaskSpec) -> BTreeSet<String> {
+    if !spec.depends_on.is_empty() {
+        return BTreeSet::new();
+    }
+    inputs_of_task(task_type, task_data).into_iter().filter(|input| !input.is_empty()).collect()
+}
+
+/// Like `required_inputs_of_task`, for all tasks of a job.
+pub fn required_inputs_of_job(spec: &JobSpec) -> BTreeSet<String> {
+    if !spec.get_task().depends_on.is_empty() {
+        return BTreeSet::new();
+    }
+    let mut inputs = required_inputs_of_task(&spec.field_type, &spec.task_data, spec.get_task());
+    for task in spec.dag.iter().filter(|task| task.depends_on.is_empty()) {
+        inputs.extend(required_inputs_of_task(&task.field_type, &task.task_data, task.get_spec()));
+    }
+    let matmul = spec.get_matmul();
+    inputs.extend([&matmul.left, &matmul.right].into_iter().filter(|input| !input.is_empty()).cloned());
+    inputs
+}
+
+/// Keeps the inputs that exist now for this user. Returns the ids that `end_inputs` needs.
+pub(crate) fn begin_inputs(machine: &mut Machine<'_>, inputs: &[String], user: User<'_>) -> Result<Vec<u64>, Fault> {
+    let mut ids = BTreeSet::new();
+    for input in inputs.iter().filter(|input| !input.is_empty()) {
+        if let Some(row) = views::find_artifact(&machine.rows, input)? {
+            ids.insert(row.artifact_id);
+        }
+        // Only the job's rows say what `JOB/model@7` means, so the job must stay too.
+        let name = input.rsplit_once('@').map_or(input.as_str(), |(name, _)| name);
+        let Some(job_id) = name.strip_suffix("/model") else { continue };
+        let job_row = read::job_by_id(&machine.rows, job_id)?;
+        if let Some(row) = job_row.filter(|row| row.get_job().get_spec().field_type == TRAIN) {
+            ids.insert(ArtifactUsers::models_of(row.sequence));
+        }
+    }
+    for id in &ids {
+        ArtifactUsers::add(machine, *id, user);
+    }
+    Ok(ids.into_iter().collect())
+}
+
+/// Calls `end` for the ids that `begin_inputs` returned.
+pub(crate) fn end_inputs(machine: &mut Machine<'_>, ids: &[u64], user: User<'_>) -> Result<(), Fault> {
+    ids.iter().try_for_each(|id| end(machine, &id.to_string(), user))
+}
+
+/// Keeps an artifact for this user. `artifact` is its id, or "".
+pub(crate) fn begin(machine: &mut Machine<'_>, artifact: &str, user: User<'_>) -> Result<(), Fault> {
+    let Some(artifact_id) = parse_number(artifact) else { return Ok(()) };
+    let Some(mut row) = read::artifact(&machine.rows, artifact_id)? else { return Ok(()) };
+    if row.kind == BUNDLE_KIND && row.expires_ms != 0 && row.state == ArtifactState::ARTIFACT_COMMITTED {
+        row.expires_ms = 0;
+        ArtifactTable::put(machine, &row)?;
+    }
+    ArtifactUsers::add(machine, artifact_id, user);
+    Ok(())
+}
+
+/// Deletes the artifact if this was its last user and nothing else keeps it.
+pub(crate) fn end(machine: &mut Machine<'_>, artifact: &str, user: User<'_>) -> Result<(), Fault> {
+    let Some(artifact_id) = parse_number(artifact) else { return Ok(()) };
+    if !ArtifactUsers::remove(machine, artifact_id, user)? || ArtifactUsers::exist(&machine.rows, artifact_id)? {
+        return Ok(());
+    }
+    match read::artifact(&machine.rows, artifact_id)? {
+        Some(row) if row.state == ArtifactState::ARTIFACT_COMMITTED && (row.released || row.kind == BUNDLE_KIND) => {
+            artifact_deletion::release(machine, row)
+        }
+        Some(_) | None => Ok(()),
+    }
+}

@@ -1,0 +1,10 @@
+//! Commands for artifacts and their names.
+
+pub(crate) mod artifact_deletion;
+pub(crate) mod artifact_use;
+pub(crate) mod disk_quota;
+pub(crate) mod inline_artifacts;
+pub(crate) mod name_versions;
+pub(crate) mod names;
+pub(crate) mod recode;
+pub(crate) mod uploads;

@@ -1,0 +1,6 @@
+//! Commands for the replicas and nodes of the cluster, and for its version.
+
+pub(crate) mod maintenance;
+pub(crate) mod members;
+pub(crate) mod nodes;
+pub(crate) mod version;

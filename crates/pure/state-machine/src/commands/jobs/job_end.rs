@@ -1,0 +1,175 @@
+//! Ends jobs, and decides whether a job ends with one of its tasks.
+
+use raftgrid_proto::limits::METRICS_BYTES_MAX;
+use raftgrid_proto::v1::{JobPhase, JobRow, Phase, RoundPhase, TaskRow, TaskStatus};
+
+use super::job_phase::{is_over, phase_name, JobEnd};
+use super::job_types::{EVAL, TRAIN};
+use super::{arrays, dag};
+use crate::commands::kv::writes;
+use crate::commands::tasks::{gangs, lifecycle};
+use crate::error::Fault;
+use crate::machine::Machine;
+use crate::read;
+use crate::round_policy::RoundPolicy;
+use crate::tables::{self, JobTable};
+use crate::text::cut;
+
+/// Ends a job that hasn't ended, and cancels its open tasks. Tasks that may have a process are
+/// STOPPING until a worker confirms their end.
+pub(crate) fn end_job(
+    machine: &mut Machine<'_>,
+    job_sequence: u64,
+    phase: JobPhase,
+    reason: &str,
+) -> Result<(), Fault> {
+    let mut row = JobTable::get(machine, job_sequence)?;
+    assert!(!is_over(row.get_job().phase), "a job that has ended does not end again");
+    let now = machine.now_ms() as i64;
+    let job = row.mut_job();
+    job.phase = phase;
+    job.reason = cut(reason);
+    job.finished_at_ms = now;
+    let why = format!("job {} is {}: {reason}", job.job_id, phase_name(phase));
+    JobTable::put_and_count(machine, row)?;
+    writes::delete_keys_of_job(machine, job_sequence)?;
+    stop_tasks(machine, job_sequence, &why, true)
+}
+
+/// Ends a job successfully. Running trainers may finish by themselves. Tasks that wait for a node
+/// are cancelled.
+pub(crate) fn done(machine: &mut Machine<'_>, mut row: JobRow) -> Result<(), Fault> {
+    let sequence = row.sequence;
+    let now = machine.now_ms() as i64;
+    row.mut_job().phase = JobPhase::JOB_DONE;
+    row.mut_job().finished_at_ms = now;
+    JobTable::put_and_count(machine, row)?;
+    writes::delete_keys_of_job(machine, sequence)?;
+    stop_tasks(machine, sequence, "the job was done before this trainer was placed", false)
+}
+
+fn stop_tasks(machine: &mut Machine<'_>, job_sequence: u64, reason: &str, also_running: bool) -> Result<(), Fault> {
+    let array = arrays::is_array(JobTable::get(machine, job_sequence)?.get_job().get_spec());
+    let rows = if array {
+        read::open_elements(&machine.rows, job_sequence)?
+    } else {
+        read::tasks_of_job(&machine.rows, job_sequence)?
+    };
+    for row in rows {
+        let waiting = row.get_task().status == TaskStatus::PENDING;
+        if !tables::is_over(row.get_task()) && (waiting || also_running) {
+            lifecycle::stop(machine, row, reason)?;
+        }
+    }
+    Ok(())
+}
+
+/// Ends the job as its task has decided. The job's row must be written before.
+pub(crate) fn end_by_task(machine: &mut Machine<'_>, job_sequence: u64, end: Option<JobEnd>) -> Result<(), Fault> {
+    match end {
+        None => Ok(()),
+        Some(JobEnd::Done) => {
+            let row = JobTable::get(machine, job_sequence)?;
+            done(machine, row)
+        }
+        Some(JobEnd::Failed(reason)) => end_job(machine, job_sequence, JobPhase::JOB_FAILED, &reason),
+        Some(JobEnd::Cancelled(reason)) => end_job(machine, job_sequence, JobPhase::JOB_CANCELLED, &reason),
+    }
+}
+
+/// Ends the job if the end of this task means that.
+pub(crate) fn task_ended(machine: &mut Machine<'_>, task_row: &TaskRow) -> Result<(), Fault> {
+    let job_row = JobTable::get(machine, task_row.job_sequence)?;
+    let spec = job_row.get_job().get_spec();
+    let end = if spec.field_type == TRAIN {
+        trainer_ended(machine, task_row, job_row)?
+    } else if is_over(job_row.get_job().phase) {
+        None
+    } else if task_row.gang.is_some() {
+        gangs::member_ended(machine, task_row, job_row)?
+    } else if dag::is_graph(spec) {
+        dag::task_ended(machine, task_row, job_row)?
+    } else if arrays::is_array(spec) {
+        arrays::element_ended(machine, task_row, job_row)?
+    } else {
+        Some(single_task_ended(machine, task_row, job_row))
+    };
+    end_by_task(machine, task_row.job_sequence, end)
+}
+
+/// The end of a job's only task is the end of the job.
+fn single_task_ended(machine: &mut Machine<'_>, task_row: &TaskRow, mut job_row: JobRow) -> JobEnd {
+    let task = task_row.get_task();
+    match (task.status, task.phase) {
+        (TaskStatus::COMPLETED, _) => {
+            let job = job_row.mut_job();
+            job.result_json = task.result_data.clone();
+            if job.get_spec().field_type == EVAL && task.result_data.len() <= METRICS_BYTES_MAX {
+                job.metrics_json = task.result_data.clone();
+            }
+            JobTable::put(machine, job_row);
+            JobEnd::Done
+        }
+        (_, Phase::PHASE_CANCELLED) => JobEnd::Cancelled(task.failure_reason.clone()),
+        _ => JobEnd::Failed(task.failure_reason.clone()),
+    }
+}
+
+/// Whether all remaining rounds have all their contributions. Then the leader can finish the job
+/// without any trainer.
+fn has_all_contributions(machine: &Machine<'_>, job_row: &JobRow) -> Result<bool, Fault> {
+    let policy = RoundPolicy::from_job(job_row);
+    for number in job_row.get_job().rounds_committed..policy.rounds {
+        let complete = read::round(&machine.rows, job_row.sequence, number)?.is_some_and(|round| match round.phase {
+            RoundPhase::ROUND_SEALED | RoundPhase::ROUND_COMMITTED => true,
+            RoundPhase::ROUND_OPEN => policy.counted(&round) >= policy.quorum,
+        });
+        if !complete {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Describes the end of a trainer after the last round, if its user must know about it.
+fn late_failure(row: &TaskRow) -> Option<String> {
+    let task = row.get_task();
+    if task.phase == Phase::PHASE_ERROR {
+        return Some(format!("{} failed after the last round: {}", task.task_id, task.failure_reason));
+    }
+    let was_interrupted = task.phase == Phase::PHASE_CANCELLED && row.infrastructure_failures > 0;
+    (was_interrupted && !task.get_spec().outputs.is_empty())
+        .then(|| format!("{} was interrupted at the end, so its outputs may be missing", task.task_id))
+}
+
+/// Fails the job if the init task ended without an error and without a model, because the script
+/// makes none. Also fails it if this was the last trainer and contributions are missing. Otherwise
+/// the other trainers take over: the shards, and the first model too.
+fn trainer_ended(machine: &mut Machine<'_>, task_row: &TaskRow, mut job_row: JobRow) -> Result<Option<JobEnd>, Fault> {
+    let (task, job) = (task_row.get_task(), job_row.get_job());
+    let completed = task.status == TaskStatus::COMPLETED;
+    if job.phase == JobPhase::JOB_DONE {
+        if completed && job.result_json.is_empty() && !task.result_data.is_empty() {
+            job_row.mut_job().result_json = task.result_data.clone();
+            JobTable::put(machine, job_row);
+        } else if let Some(reason) = late_failure(task_row).filter(|_| job.reason.is_empty()) {
+            // The model is final, so the job stays done.
+            job_row.mut_job().reason = cut(&reason);
+            JobTable::put(machine, job_row);
+        }
+        return Ok(None);
+    }
+    if is_over(job.phase) {
+        return Ok(None);
+    }
+    let (id, rounds) = (&task.task_id, job.get_spec().get_train().rounds);
+    let ended = if completed { "ended without error".to_owned() } else { format!("failed: {}", task.failure_reason) };
+    let reason = if !job.has_model && job_row.init_task == *id && (completed || job_row.open_tasks == 0) {
+        format!("{id}, which was to make model 0, {ended}")
+    } else if job_row.open_tasks == 0 && !has_all_contributions(machine, &job_row)? {
+        format!("no trainer is left after {} of {rounds} rounds; the last, {id}, {ended}", job.rounds_committed)
+    } else {
+        return Ok(None);
+    };
+    Ok(Some(JobEnd::Failed(reason)))
+}

@@ -1,0 +1,179 @@
+//! Checks the spec of a submitted job. Each refusal names the field.
+
+use raftgrid_proto::limits::{JOB_NAME_BYTES_MAX, TASK_DATA_BYTES_MAX};
+use raftgrid_proto::v1::{JobSpec, Outcome, TrainSpec};
+use serde::{Deserialize, Serialize};
+
+use super::job_types::{DAG, MATMUL, TASK_TYPES, TRAIN};
+use super::{arrays, dag, matmul};
+use crate::commands::access::groups;
+use crate::commands::lookup;
+use crate::commands::tasks::dependencies;
+use crate::commands::tasks::placement_spec::check_gang;
+use crate::commands::training::hyperparameters::{check_combine, check_optimizer};
+use crate::commands::training::round_settings;
+use crate::error::Fault;
+use crate::limits::{NOTE_BYTES_MAX, ROUNDS_MAX, SHARDS_MAX, TRAINERS_MAX};
+use crate::machine::Machine;
+use crate::read;
+use crate::reply::{invalid, refuse};
+use crate::text::{check_bytes, check_name, check_spec};
+
+/// `task_data` of a train job, as users submit it.
+#[derive(Deserialize)]
+struct TrainData {
+    script: String,
+    #[serde(default)]
+    args: Vec<String>,
+}
+
+/// `task_data` of a trainer. The order of the fields decides the bytes.
+#[derive(Serialize)]
+struct TrainerData<'a> {
+    job: &'a str,
+    script: &'a str,
+    args: &'a [String],
+}
+
+/// Checks a spec, and returns it with the digest of its bundle filled in.
+pub(crate) fn checked(machine: &Machine<'_>, spec: &JobSpec) -> Result<JobSpec, Fault> {
+    check_name("spec.name", &spec.name, JOB_NAME_BYTES_MAX, b"")?;
+    check_bytes("spec.task_data", spec.task_data.len(), TASK_DATA_BYTES_MAX)?;
+    check_spec("spec.task", spec.get_task())?;
+    check_gang(spec)?;
+    groups::check_job_spec(machine, spec)?;
+    let mut spec = spec.clone();
+    fill_bundle_digest(machine, &mut spec)?;
+    if spec.field_type == TRAIN {
+        let train = spec.train.as_ref().ok_or_else(|| invalid("spec.train", "is missing for a job of type train"))?;
+        check_train(machine, train)?;
+        trainer_data(&spec)?;
+    } else if spec.field_type != DAG && !TASK_TYPES.contains(&spec.field_type.as_str()) {
+        let known = TASK_TYPES.join(", ");
+        return Err(invalid(
+            "spec.type",
+            format!("must be one of {known}, {DAG}, {TRAIN}, is \"{}\"", spec.field_type),
+        ));
+    } else if spec.train.is_some() {
+        return Err(invalid(
+            "spec.train",
+            format!("is only for jobs of type {TRAIN}, this one is {}", spec.field_type),
+        ));
+    }
+    check_shape(machine, &spec)?;
+    Ok(spec)
+}
+
+/// Checks which tasks the job consists of.
+fn check_shape(machine: &Machine<'_>, spec: &JobSpec) -> Result<(), Fault> {
+    let only_for = |field: &str, kind: &str| {
+        Err(invalid(field, format!("is only for jobs of type {kind}, this one is {}", spec.field_type)))
+    };
+    let is_array = arrays::is_array(spec);
+    if spec.gang.is_some() && (is_array || dag::is_graph(spec)) {
+        return Err(invalid(
+            "spec.gang",
+            "cannot be combined with an array, a sweep or a dag: the members of a gang are equal tasks",
+        ));
+    }
+    if spec.field_type != DAG && !spec.dag.is_empty() {
+        return only_for("spec.dag", DAG);
+    }
+    if spec.field_type != MATMUL && spec.matmul.is_some() {
+        return only_for("spec.matmul", MATMUL);
+    }
+    if is_array && (matches!(spec.field_type.as_str(), DAG | TRAIN) || spec.matmul.is_some()) {
+        return Err(invalid("spec.array", format!("is not for a job of type {}", spec.field_type)));
+    }
+    if let Some(product) = spec.matmul.as_ref() {
+        matmul::check(product)?;
+        if !product.check.is_empty() && spec.get_task().bundle_artifact.is_empty() {
+            return Err(invalid("spec.matmul.check", "needs a bundle with the script in spec.task.bundle_artifact"));
+        }
+    }
+    if dag::is_graph(spec) {
+        dag::check_task_defaults(spec.get_task())?;
+        let tasks = dag::tasks(spec);
+        dag::order(&tasks)?;
+        return check_ids_unused(machine, tasks.iter().map(|task| dag::task_id(spec, &task.name)));
+    }
+    if is_array {
+        dag::check_task_defaults(spec.get_task())?;
+        return arrays::check(spec);
+    }
+    if spec.field_type == TRAIN {
+        return dag::check_task_defaults(spec.get_task());
+    }
+    dependencies::check(machine, "spec.task.depends_on", spec.get_task())
+}
+
+pub(crate) fn check_ids_unused(machine: &Machine<'_>, ids: impl Iterator<Item = String>) -> Result<(), Fault> {
+    for id in ids {
+        if read::task_by_id(&machine.rows, &id)?.is_some() {
+            return Err(refuse(
+                Outcome::ALREADY_EXISTS,
+                format!("task {id} exists already; choose another name for the job"),
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn fill_bundle_digest(machine: &Machine<'_>, spec: &mut JobSpec) -> Result<(), Fault> {
+    let bundle = spec.get_task().bundle_artifact.clone();
+    if bundle.is_empty() {
+        return check_bytes("spec.bundle_digest", spec.bundle_digest.len(), 32);
+    }
+    let row = lookup::committed_artifact(machine, "spec.task.bundle_artifact", &bundle)?;
+    if spec.bundle_digest.is_empty() {
+        spec.bundle_digest = row.digest;
+    } else if spec.bundle_digest != row.digest {
+        return Err(invalid("spec.bundle_digest", format!("does not match artifact {bundle}; leave it out")));
+    }
+    Ok(())
+}
+
+fn check_train(machine: &Machine<'_>, train: &TrainSpec) -> Result<(), Fault> {
+    let numbers = [
+        ("shards", u64::from(train.shards), u64::from(SHARDS_MAX)),
+        ("trainers", u64::from(train.trainers), u64::from(TRAINERS_MAX)),
+        ("rounds", train.rounds, ROUNDS_MAX),
+    ];
+    for (name, value, most) in numbers {
+        if value == 0 || value > most {
+            return Err(invalid(&format!("spec.train.{name}"), format!("must be 1 to {most}, is {value}")));
+        }
+    }
+    if train.quorum > train.shards {
+        let why = format!("must be 0 (all shards) or at most {}, is {}", train.shards, train.quorum);
+        return Err(invalid("spec.train.quorum", why));
+    }
+    if !(0.0..=1.0).contains(&train.verify) {
+        return Err(invalid("spec.train.verify", format!("must be 0 to 1, is {}", train.verify)));
+    }
+    if !(train.norm_limit.is_finite() && train.norm_limit >= 0.0) {
+        return Err(invalid(
+            "spec.train.norm_limit",
+            format!("must be finite, and 0 (no limit) or above, is {}", train.norm_limit),
+        ));
+    }
+    check_bytes("spec.train.openblas_coretype", train.openblas_coretype.len(), NOTE_BYTES_MAX)?;
+    if !train.initial_model.is_empty() {
+        lookup::committed_artifact(machine, "spec.train.initial_model", &train.initial_model)?;
+        check_optimizer("spec.train.optimizer", train.get_optimizer())?;
+    }
+    check_combine("spec.train.combine", train.get_combine())?;
+    round_settings::check(train)
+}
+
+/// Returns the task data of the job's trainers.
+pub(crate) fn trainer_data(spec: &JobSpec) -> Result<Vec<u8>, Fault> {
+    let data: TrainData = serde_json::from_slice(&spec.task_data).map_err(|cause| {
+        invalid("spec.task_data", format!("must be JSON like {{\"script\":\"a.py\",\"args\":[]}}: {cause}"))
+    })?;
+    if data.script.is_empty() {
+        return Err(invalid("spec.task_data", "script must not be empty"));
+    }
+    let trainer = TrainerData { job: &spec.name, script: &data.script, args: &data.args };
+    serde_json::to_vec(&trainer).map_err(|cause| invalid("spec.task_data", cause))
+}

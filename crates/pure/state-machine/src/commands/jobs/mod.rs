@@ -1,0 +1,13 @@
+//! Commands for jobs of all types, and for the schedules that start them.
+
+pub(crate) mod arrays;
+pub(crate) mod dag;
+pub(crate) mod elements;
+pub(crate) mod job_end;
+pub(crate) mod job_phase;
+pub(crate) mod job_spec;
+pub(crate) mod job_types;
+pub(crate) mod matmul;
+pub(crate) mod removal;
+pub(crate) mod schedules;
+pub(crate) mod submission;

@@ -1,0 +1,191 @@
+//! The handlers of the state machine's commands, one folder for each subject.
+//!
+//! A handler checks first and writes after. If it refuses a command, what it wrote is dropped.
+//!
+//! `tasks::lifecycle` changes the state of a task, and `jobs::job_end` ends a job. They call each
+//! other: the end of a task may end its job, and the end of a job stops its tasks.
+
+pub(crate) mod access;
+pub(crate) mod artifacts;
+mod cluster;
+pub(crate) mod jobs;
+mod kv;
+mod lookup;
+pub(crate) mod tasks;
+pub(crate) mod training;
+
+use raftgrid_proto::v1::Command_oneof_kind as Kind;
+
+use crate::error::Handled;
+use crate::machine::Machine;
+
+pub(crate) use access::tokens::check_proof;
+pub use artifacts::artifact_deletion::LOG_KIND;
+pub use artifacts::artifact_use::{required_inputs_of_job, required_inputs_of_task, BUNDLE_KIND};
+pub use kv::txn::has_puts;
+pub(crate) use kv::txn::transact as read_txn;
+pub use kv::txn_check::{check_kv_txn, InvalidTxn};
+pub use tasks::task_results::report_digest;
+pub use training::hyperparameters::check_training;
+pub use training::shard_states::STATE_KIND;
+
+/// The newest cluster version that this binary knows. So far there is only one.
+///
+/// The feature `next-version` adds an artificial second one, so that tests can upgrade a cluster.
+pub const CLUSTER_VERSION: u64 = if cfg!(feature = "next-version") { 2 } else { 1 };
+
+/// Returns the cluster version that a command needs. Below it, this binary neither proposes nor
+/// forwards the command.
+///
+/// A replica that doesn't know a command, or one of its fields, would get another state than the
+/// others. So a new command or field needs a new cluster version here. The leader raises the
+/// version when every replica knows it.
+///
+/// Apply must not call this. An older leader can propose what only a newer binary recognizes as new,
+/// and all replicas must then save the same reply.
+pub fn minimum_version(kind: &Kind) -> u64 {
+    match kind {
+        #[cfg(feature = "next-version")]
+        Kind::kv_put(command) if crate::next_version::is_long_key(&command.key) => crate::next_version::SINCE,
+        Kind::submit_task(_)
+        | Kind::assign(_)
+        | Kind::start(_)
+        | Kind::report_result(_)
+        | Kind::expire_lease(_)
+        | Kind::cancel_task(_)
+        | Kind::retry_task(_)
+        | Kind::suspend_task(_)
+        | Kind::resume_task(_)
+        | Kind::requeue_task(_)
+        | Kind::set_priority(_)
+        | Kind::preempt_task(_)
+        | Kind::resolve_dependents(_)
+        | Kind::register_node(_)
+        | Kind::node_status_change(_)
+        | Kind::set_eligibility(_)
+        | Kind::set_maintenance(_)
+        | Kind::deregister(_)
+        | Kind::load_report(_)
+        | Kind::submit_job(_)
+        | Kind::cancel_job(_)
+        | Kind::fail_job(_)
+        | Kind::resume_job(_)
+        | Kind::remove_job(_)
+        | Kind::delete_ended(_)
+        | Kind::materialize_elements(_)
+        | Kind::retry_elements(_)
+        | Kind::trainer_ready(_)
+        | Kind::assign_shards(_)
+        | Kind::commit_gradient(_)
+        | Kind::reject_gradient(_)
+        | Kind::commit_model(_)
+        | Kind::seal_round(_)
+        | Kind::extend_round(_)
+        | Kind::begin_artifact(_)
+        | Kind::commit_artifact(_)
+        | Kind::delete_artifact(_)
+        | Kind::add_receipts(_)
+        | Kind::recode_artifact(_)
+        | Kind::remove_artifact(_)
+        | Kind::name_artifact(_)
+        | Kind::set_disk_quota(_)
+        | Kind::set_cluster_version(_)
+        | Kind::put_member(_)
+        | Kind::put_queue(_)
+        | Kind::delete_queue(_)
+        | Kind::kv_put(_)
+        | Kind::kv_delete(_)
+        | Kind::kv_compare_and_set(_)
+        | Kind::kv_txn(_)
+        | Kind::kv_compact(_)
+        | Kind::kv_sweep(_)
+        | Kind::kv_grant_lease(_)
+        | Kind::kv_revoke_lease(_)
+        | Kind::put_schedule(_)
+        | Kind::delete_schedule(_)
+        | Kind::fire_schedule(_)
+        | Kind::pause_schedule(_)
+        | Kind::create_token(_)
+        | Kind::revoke_token(_)
+        | Kind::join_node(_)
+        | Kind::set_group_quota(_) => 1,
+    }
+}
+
+/// Runs one command, then releases the tasks that waited for a task that it ended.
+pub(crate) fn dispatch(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
+    access::groups::check_target(machine, kind)?;
+    let reply = match access::group_quotas::finishes_work(kind) {
+        true => handle(machine, kind)?,
+        false => access::group_quotas::enforce(machine, |machine| handle(machine, kind))?,
+    };
+    tasks::dependents::release_waiting(machine)?;
+    Ok(reply)
+}
+
+fn handle(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
+    match kind {
+        Kind::submit_task(command) => tasks::launch::submit(machine, command),
+        Kind::assign(command) => tasks::launch::assign(machine, command),
+        Kind::start(command) => tasks::launch::start(machine, command),
+        Kind::report_result(command) => tasks::task_results::report(machine, command),
+        Kind::expire_lease(command) => tasks::task_results::expire(machine, command),
+        Kind::cancel_task(command) => tasks::task_stops::cancel(machine, command),
+        Kind::retry_task(command) => tasks::task_stops::retry(machine, command),
+        Kind::suspend_task(command) => tasks::task_holds::suspend(machine, command),
+        Kind::resume_task(command) => tasks::task_holds::resume(machine, command),
+        Kind::requeue_task(command) => tasks::task_holds::requeue(machine, command),
+        Kind::set_priority(command) => tasks::task_holds::set_priority(machine, command),
+        Kind::register_node(command) => cluster::nodes::register(machine, command),
+        Kind::node_status_change(command) => cluster::nodes::change_status(machine, command),
+        Kind::set_eligibility(command) => cluster::nodes::set_eligibility(machine, command),
+        Kind::deregister(command) => cluster::nodes::deregister(machine, command),
+        Kind::load_report(command) => cluster::nodes::report_load(machine, command),
+        Kind::submit_job(command) => jobs::submission::submit(machine, command),
+        Kind::cancel_job(command) => jobs::submission::cancel(machine, command),
+        Kind::fail_job(command) => jobs::submission::fail(machine, command),
+        Kind::trainer_ready(command) => training::trainers::ready(machine, command),
+        Kind::assign_shards(command) => training::trainers::assign_shards(machine, command),
+        Kind::commit_gradient(command) => training::gradients::commit(machine, command),
+        Kind::reject_gradient(command) => training::gradients::reject(machine, command),
+        Kind::commit_model(command) => training::models::commit(machine, command),
+        Kind::seal_round(command) => training::deadlines::seal(machine, command),
+        Kind::extend_round(command) => training::deadlines::extend(machine, command),
+        Kind::resume_job(command) => jobs::submission::resume(machine, command),
+        Kind::remove_job(command) => jobs::removal::remove_job(machine, command),
+        Kind::delete_ended(command) => jobs::removal::delete_ended(machine, command),
+        Kind::begin_artifact(command) => artifacts::uploads::begin(machine, command),
+        Kind::commit_artifact(command) => artifacts::uploads::commit(machine, command),
+        Kind::delete_artifact(command) => artifacts::artifact_deletion::delete(machine, command),
+        Kind::add_receipts(command) => artifacts::uploads::add_receipts(machine, command),
+        Kind::recode_artifact(command) => artifacts::recode::recode(machine, command),
+        Kind::remove_artifact(command) => artifacts::artifact_deletion::remove(machine, command),
+        Kind::name_artifact(command) => artifacts::name_versions::name(machine, command),
+        Kind::set_disk_quota(command) => artifacts::disk_quota::set(machine, command),
+        Kind::set_cluster_version(command) => cluster::version::set_version(machine, command),
+        Kind::put_member(command) => cluster::members::put(machine, command),
+        Kind::put_queue(command) => tasks::queues::put(machine, command),
+        Kind::delete_queue(command) => tasks::queues::delete(machine, command),
+        Kind::preempt_task(command) => tasks::preemption::preempt(machine, command),
+        Kind::set_maintenance(command) => cluster::maintenance::set(machine, command),
+        Kind::kv_put(command) => kv::writes::put(machine, command),
+        Kind::kv_delete(command) => kv::writes::delete(machine, command),
+        Kind::kv_compare_and_set(command) => kv::writes::compare_and_set(machine, command),
+        Kind::kv_txn(command) => kv::txn::transact(machine, command),
+        Kind::kv_compact(command) => kv::compaction::compact(machine, command),
+        Kind::kv_sweep(_) => kv::compaction::sweep(machine),
+        Kind::kv_grant_lease(command) => kv::leases::grant(machine, command),
+        Kind::kv_revoke_lease(command) => kv::leases::revoke(machine, command),
+        Kind::put_schedule(command) => jobs::schedules::put(machine, command),
+        Kind::delete_schedule(command) => jobs::schedules::delete(machine, command),
+        Kind::fire_schedule(command) => jobs::schedules::fire(machine, command),
+        Kind::pause_schedule(command) => jobs::schedules::pause(machine, command),
+        Kind::materialize_elements(command) => jobs::elements::materialize(machine, command),
+        Kind::resolve_dependents(command) => tasks::dependents::resolve(machine, command),
+        Kind::create_token(command) => access::tokens::create(machine, command.get_request()),
+        Kind::revoke_token(command) => access::tokens::revoke(machine, command),
+        Kind::join_node(command) => access::tokens::join(machine, command.get_request()),
+        Kind::set_group_quota(command) => access::group_quotas::set(machine, command),
+        Kind::retry_elements(command) => jobs::elements::retry(machine, command),
+    }
+}

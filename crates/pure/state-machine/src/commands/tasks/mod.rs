@@ -1,0 +1,13 @@
+//! Commands for tasks, and for the queues in which they wait.
+
+pub(crate) mod dependencies;
+pub(crate) mod dependents;
+pub(crate) mod gangs;
+pub(crate) mod launch;
+pub(crate) mod lifecycle;
+pub(crate) mod placement_spec;
+pub(crate) mod preemption;
+pub(crate) mod queues;
+pub(crate) mod task_holds;
+pub(crate) mod task_results;
+pub(crate) mod task_stops;

@@ -1,0 +1,127 @@
+//! ReportResult and ExpireLease: the two ways in which an attempt ends. Both name the epoch of the
+//! open lease. So if both are proposed, only the first one takes effect.
+
+use protobuf::SingularPtrField;
+use raftgrid_base::mutant;
+use raftgrid_proto::exit_code;
+use raftgrid_proto::groups::group_of;
+use raftgrid_proto::limits::{ID_BYTES_MAX, RESULT_BYTES_MAX};
+use raftgrid_proto::v1::{CommandReply, ExpireLease, LastReport, Outcome, Phase, ReportResult, TaskRow, TaskStatus};
+
+use super::lifecycle::{complete, interrupt, user_failure, Interruption};
+use crate::attempts;
+use crate::commands::access::groups;
+use crate::commands::lookup;
+use crate::error::{Fault, Handled};
+use crate::limits::{NODE_FAILURES_FREE, NOTE_BYTES_MAX};
+use crate::machine::Machine;
+use crate::reply::{invalid, stale_lease};
+use crate::text::{check_bytes, hash_parts};
+use crate::views;
+
+/// Returns the digest of a report that was sent without one: a SHA-256 of the final status and the
+/// result. A repeated report gets the same reply.
+pub fn report_digest(final_status: TaskStatus, result_data: &str) -> Vec<u8> {
+    hash_parts(&[&(final_status as i32).to_be_bytes(), result_data.as_bytes()])
+}
+
+/// Returns the epoch that a report is for. A legacy agent sends none: then it is the open one, if
+/// the report comes from the node that has the task.
+fn reported_epoch(row: &TaskRow, command: &ReportResult) -> Option<u64> {
+    if command.epoch != 0 {
+        return Some(command.epoch);
+    }
+    let assigned = !command.node_id.is_empty() && row.get_task().assigned_node_id == command.node_id;
+    (assigned && row.open_epoch != 0).then_some(row.open_epoch)
+}
+
+/// Returns the reply to the same report, if it was sent before. Without an epoch, only while no
+/// attempt is open.
+fn previous_reply(row: &TaskRow, command: &ReportResult, digest: &[u8]) -> Option<CommandReply> {
+    let last = row.last_report.as_ref()?;
+    let same_attempt = if command.epoch != 0 { last.epoch == command.epoch } else { row.open_epoch == 0 };
+    (same_attempt && last.digest == digest).then(|| last.get_reply().clone())
+}
+
+/// Returns the id of an artifact of the task's group. Returns "" for one that doesn't exist, because
+/// another group could create it later.
+fn reported_artifact(machine: &Machine<'_>, task: &TaskRow, artifact: &str) -> Result<String, Fault> {
+    if machine.is_trusted() || artifact.is_empty() {
+        return Ok(artifact.to_owned());
+    }
+    groups::check_artifact(machine, group_of(&task.get_task().principal), artifact)?;
+    Ok(views::find_artifact(&machine.rows, artifact)?.map(|row| row.artifact_id.to_string()).unwrap_or_default())
+}
+
+pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handled {
+    let task_id = &command.task_id;
+    match command.final_status {
+        TaskStatus::COMPLETED | TaskStatus::FAILED => {}
+        TaskStatus::PENDING | TaskStatus::ASSIGNED | TaskStatus::RUNNING => {
+            return Err(invalid("final_status", format!("must be COMPLETED or FAILED, is {:?}", command.final_status)));
+        }
+    }
+    check_bytes("result_data", command.result_data.len(), RESULT_BYTES_MAX)?;
+    check_bytes("result_artifact", command.result_artifact.len(), ID_BYTES_MAX)?;
+    check_bytes("digest", command.digest.len(), NOTE_BYTES_MAX)?;
+    check_bytes("log_artifact", command.log_artifact.len(), ID_BYTES_MAX)?;
+    let mut row = lookup::task(machine, task_id)?;
+    let digest = if command.digest.is_empty() {
+        report_digest(command.final_status, &command.result_data)
+    } else {
+        command.digest.clone()
+    };
+    if let Some(mut reply) = previous_reply(&row, command, &digest) {
+        reply.outcome = Outcome::EXISTING;
+        return Ok(reply);
+    }
+    let epoch = reported_epoch(&row, command).ok_or_else(|| stale_lease(task_id, command.epoch))?;
+    if row.open_epoch != epoch && !(mutant::on("stale_report_accepted") && row.open_epoch != 0) {
+        return Err(stale_lease(task_id, epoch));
+    }
+
+    let reply = CommandReply { id: task_id.clone(), number: epoch, ..machine.ok() };
+    row.last_report = SingularPtrField::some(LastReport {
+        epoch,
+        digest,
+        reply: SingularPtrField::some(reply.clone()),
+        ..LastReport::default()
+    });
+    let result_artifact = reported_artifact(machine, &row, &command.result_artifact)?;
+    let log_artifact = reported_artifact(machine, &row, &command.log_artifact)?;
+    row.mut_task().result_artifact = result_artifact;
+    attempts::logged(&mut row, &log_artifact);
+    if command.final_status == TaskStatus::COMPLETED {
+        complete(machine, row, &command.result_data)?;
+    } else {
+        row.mut_task().result_data = command.result_data.clone();
+        let reason = match command.reason.as_str() {
+            "" => format!("exit code {}", command.exit_code),
+            reason => reason.to_owned(),
+        };
+        // A worker that stops an attempt, for example to drain, returns the task with this code.
+        let returned = command.exit_code == exit_code::TRY_AGAIN && !command.infrastructure;
+        // A program that asks for a retry has run, and `max_retries = 0` allows one start.
+        let spec = row.get_task().get_spec();
+        let only_start = command.exit_code == exit_code::TRY_AGAIN && spec.retries_given && spec.max_retries == 0;
+        let free = command.infrastructure && !only_start && row.node_faults < NODE_FAILURES_FREE;
+        if free && row.get_task().phase != Phase::PHASE_STOPPING {
+            row.node_faults += 1;
+        }
+        if returned || free {
+            interrupt(machine, row, Interruption::GivenBack, command.backoff_ms, &reason)?;
+        } else {
+            let again = !matches!(command.exit_code, exit_code::USAGE | exit_code::DATA | exit_code::NO_INPUT);
+            user_failure(machine, row, command.backoff_ms, &reason, again)?;
+        }
+    }
+    Ok(reply)
+}
+
+pub(crate) fn expire(machine: &mut Machine<'_>, command: &ExpireLease) -> Handled {
+    let row = lookup::leased_task(machine, &command.task_id, command.epoch)?;
+    let reason = if command.reason.is_empty() { "lease expired" } else { &command.reason };
+    let kind = if command.give_up { Interruption::Fatal } else { Interruption::Lost };
+    interrupt(machine, row, kind, command.backoff_ms, reason)?;
+    Ok(machine.ok())
+}

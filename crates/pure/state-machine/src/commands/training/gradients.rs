@@ -1,0 +1,460 @@
+//! CommitGradient and RejectGradient: the ledger of contributions.
+//!
+//! Each shard enters the ledger once in a round. Later results for the same shard are compared with
+//! the first one and counted. If they differ, the row of the contribution records them.
+
+use raftgrid_proto::limits::{ID_BYTES_MAX, METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX};
+use raftgrid_proto::v1::{
+    ArtifactRow, ArtifactState, CommandReply, CommitGradient, ContributionRow, JobPhase, JobRow, Outcome,
+    RefusedResult, RejectGradient, RoundPhase, RoundRow, ShardAssignment, TaskRow,
+};
+
+use super::rounds::{record_fingerprint, train_job};
+use super::trainers::{check_previous_round, trainer_of};
+use super::{assignment_holder, assignments, quarantine, rounds, row_cursors, shard_states};
+use crate::commands::artifacts::{inline_artifacts, uploads};
+use crate::commands::jobs::job_end::end_job;
+use crate::commands::jobs::job_phase;
+use crate::commands::lookup;
+use crate::error::{Fault, Handled};
+use crate::keys;
+use crate::ledger::{MISMATCH, PLATFORM, REJECTED};
+use crate::limits::{REFUSED_MAX, REJECTING_NODES_MAX};
+use crate::machine::Machine;
+use crate::read;
+use crate::reply::{invalid, precondition, reply};
+use crate::round_policy::{RoundMode, RoundPolicy, ASYNC, BOUNDED};
+use crate::rows::Table;
+use crate::tables::{JobTable, TaskTable};
+use crate::text::{check_bytes, check_digest, cut, short_hex};
+
+/// The rows that a result changes.
+struct Ledger {
+    job_row: JobRow,
+    round: Box<RoundRow>,
+    task_row: TaskRow,
+    contribution: Box<ContributionRow>,
+    attempt: ShardAssignment,
+}
+
+impl Ledger {
+    fn write(self, machine: &mut Machine<'_>) -> JobRow {
+        let row = self.contribution;
+        let key = keys::contribution(self.job_row.sequence, row.round, row.shard);
+        machine.put(Table::Contribution, key, &*row);
+        rounds::put(machine, self.job_row.sequence, &self.round);
+        JobTable::put(machine, self.job_row)
+    }
+
+    fn refused(&self, outcome: &str, reason: &str, digest: &[u8]) -> RefusedResult {
+        let task = self.task_row.get_task();
+        RefusedResult {
+            node_id: task.assigned_node_id.clone(),
+            task_id: task.task_id.clone(),
+            attempt: task.attempt,
+            digest: digest.to_vec(),
+            outcome: outcome.to_owned(),
+            reason: cut(reason),
+            ..RefusedResult::default()
+        }
+    }
+
+    /// Returns why the attempt may not contribute to its shard, or `None` if it may.
+    fn check_lease_holder(&self, machine: &Machine<'_>) -> Result<Option<String>, Fault> {
+        Ok(assignment_holder::refusal(&machine.rows, &self.job_row, &self.contribution, &self.attempt)?)
+    }
+
+    /// Returns whether this is the attempt's first answer for its shard.
+    fn record_answer(&mut self, machine: &mut Machine<'_>) -> Result<bool, Fault> {
+        assignments::record_answer(machine, self.job_row.sequence, &mut self.round, &self.attempt)
+    }
+
+    /// Whether this result of this attempt was refused and recorded before.
+    fn has_recorded(&self, refused: &RefusedResult) -> bool {
+        let key = |r: &RefusedResult| (r.outcome.clone(), r.task_id.clone(), r.attempt, r.digest.clone());
+        self.contribution.refused.iter().any(|known| key(known) == key(refused))
+    }
+}
+
+/// Where a result belongs.
+enum Place {
+    /// In this round, with what is known of the shard.
+    Open(JobRow, Box<RoundRow>, Box<ContributionRow>),
+    /// Nowhere, for this reason: the round is no longer kept, or no round is open.
+    Closed(JobRow, String),
+}
+
+fn find_place(machine: &Machine<'_>, job_id: &str, round: u64, shard: u32) -> Result<Place, Fault> {
+    let job_row = train_job(machine, job_id)?;
+    let job = job_row.get_job();
+    let shards = job.get_spec().get_train().shards;
+    if shard >= shards {
+        return Err(invalid("shard", format!("must be below {shards}, is {shard}")));
+    }
+    if RoundPolicy::from_job(&job_row).mode_name() == ASYNC {
+        return find_async_place(machine, job_row, round, shard);
+    }
+    let Some(row) = read::round(&machine.rows, job_row.sequence, round)? else {
+        if round < job.rounds_committed {
+            return Ok(Place::Closed(job_row, format!("round {round} is closed and no longer kept")));
+        }
+        return Err(precondition(format!("round {round} of job {job_id} is not open yet")));
+    };
+    place_in(machine, job_row, row, shard)
+}
+
+fn place_in(machine: &Machine<'_>, job_row: JobRow, row: RoundRow, shard: u32) -> Result<Place, Fault> {
+    let round = row.round;
+    let contribution = read::contribution(&machine.rows, job_row.sequence, round, shard)?;
+    let contribution = contribution.unwrap_or_else(|| ContributionRow { shard, round, ..ContributionRow::default() });
+    Ok(Place::Open(job_row, Box::new(row), Box::new(contribution)))
+}
+
+/// Finds the round for a result of an async job.
+///
+/// The result names the version of the model that it was computed from, and a shard contributes
+/// once to each version. So a repeated result goes to the round that has the first one. A new
+/// result goes to the round that is open.
+fn find_async_place(machine: &Machine<'_>, job_row: JobRow, version: u64, shard: u32) -> Result<Place, Fault> {
+    let job = job_row.get_job();
+    let head = job.rounds_committed;
+    if !job.has_model || version > head {
+        return Err(precondition(format!("model {version} of job {} does not exist yet", job.job_id)));
+    }
+    let policy = RoundPolicy::from_job(&job_row);
+    if let Some(accepted) =
+        read::contribution_from_model(&machine.rows, job_row.sequence, &policy, head, version, shard)?
+    {
+        return Ok(match read::round(&machine.rows, job_row.sequence, accepted.round)? {
+            Some(row) => Place::Open(job_row, Box::new(row), Box::new(accepted)),
+            None => Place::Closed(job_row, format!("round {} is closed and no longer kept", accepted.round)),
+        });
+    }
+    for number in head..=policy.last_open(head) {
+        let row = read::round(&machine.rows, job_row.sequence, number)?;
+        if let Some(row) = row.filter(|row| row.phase == RoundPhase::ROUND_OPEN) {
+            return place_in(machine, job_row, row, shard);
+        }
+    }
+    Ok(Place::Closed(job_row, "no round is open".to_owned()))
+}
+
+/// Replies STALE. The result is counted and has no other effect.
+fn stale(machine: &mut Machine<'_>, mut job_row: JobRow, why: String) -> Handled {
+    job_row.mut_job().stale += 1;
+    JobTable::put(machine, job_row);
+    Ok(CommandReply { message: why, ..reply(Outcome::STALE, machine.position) })
+}
+
+fn check(command: &CommitGradient) -> Result<(), Fault> {
+    check_digest("digest", &command.digest)?;
+    let weight = f64::from_bits(command.weight_bits);
+    if !(weight.is_finite() && weight >= 0.0) {
+        return Err(invalid("weight_bits", format!("must be finite and at least 0, is {weight}")));
+    }
+    check_bytes("metrics_json", command.metrics_json.len(), METRICS_BYTES_MAX)?;
+    check_bytes("platform_fingerprint", command.platform_fingerprint.len(), PLATFORM_FINGERPRINT_BYTES_MAX)?;
+    check_bytes("state_artifact", command.state_artifact.len(), ID_BYTES_MAX)
+}
+
+pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitGradient) -> Handled {
+    check(command)?;
+    let (mut job_row, round, contribution) = match find_place(machine, &command.job_id, command.round, command.shard)? {
+        Place::Open(job_row, round, contribution) => (job_row, round, contribution),
+        Place::Closed(job_row, why) => return stale(machine, job_row, why),
+    };
+    let policy = RoundPolicy::from_job(&job_row);
+    let accepted = !contribution.digest.is_empty();
+    // Results that were computed from different models always differ, so they are not compared.
+    let comparable = policy.mode == RoundMode::Sync || contribution.model_version == command.model_version;
+    let by_winner =
+        accepted && comparable && contribution.task_id == command.task_id && contribution.epoch == command.epoch;
+    if by_winner && contribution.digest == command.digest {
+        // A retry after a lost reply. It is valid even if the lease has ended since.
+        job_row.mut_job().duplicates += 1;
+        if raftgrid_base::mutant::on("retry_skips_rows") {
+            row_cursors::advance(&mut job_row, &contribution);
+        }
+        if raftgrid_base::mutant::on("retry_counted_twice") {
+            let mut round = round;
+            round.accepted += 1;
+            rounds::seal_at_quorum(machine, &job_row, &mut round)?;
+            rounds::put(machine, job_row.sequence, &round);
+        }
+        JobTable::put(machine, job_row);
+        return Ok(duplicate(&contribution));
+    }
+    let task_row = trainer_of(machine, &job_row, &command.task_id, command.epoch)?;
+    let (task_id, epoch) = (command.task_id.clone(), command.epoch);
+    let attempt = ShardAssignment { shard: command.shard, task_id, epoch, ..ShardAssignment::default() };
+    let ledger = Ledger { job_row, round, task_row, contribution, attempt };
+    if let Some(why) = ledger.check_lease_holder(machine)? {
+        return stale(machine, ledger.job_row, why);
+    }
+    if accepted && ledger.job_row.get_job().get_spec().get_train().private {
+        // Each computation has its own secret random numbers, so a difference is no fault.
+        let why = format!("round {} has this shard already", ledger.round.round);
+        return late(machine, ledger, why);
+    } else if accepted && comparable {
+        return compare(machine, command, ledger);
+    } else if accepted {
+        let (number, theirs) = (ledger.round.round, ledger.contribution.model_version);
+        let why = format!("round {number} has this shard over model {theirs}, not {}", command.model_version);
+        return late(machine, ledger, why);
+    }
+    let phase = ledger.job_row.get_job().phase;
+    if ledger.round.phase != RoundPhase::ROUND_OPEN || job_phase::is_over(phase) {
+        let why = format!("round {} is closed without this shard", command.round);
+        return late(machine, ledger, why);
+    }
+    // A paused job still accepts contributions, because they may complete its round.
+    if !matches!(phase, JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED) {
+        return Err(precondition(format!("job {} is {}", command.job_id, job_phase::phase_name(phase))));
+    }
+    if let Some(why) = too_old(machine, command, &policy, &ledger)? {
+        return late(machine, ledger, why);
+    }
+    if let Some(why) = row_cursors::check(&ledger.job_row, command)? {
+        return late(machine, ledger, why);
+    }
+    accept(machine, command, ledger)
+}
+
+/// Replies STALE, and records that the attempt has answered.
+fn late(machine: &mut Machine<'_>, mut ledger: Ledger, why: String) -> Handled {
+    ledger.record_answer(machine)?;
+    rounds::put(machine, ledger.job_row.sequence, &ledger.round);
+    stale(machine, ledger.job_row, why)
+}
+
+/// Returns a reason if the result was computed from an older model than the job allows. Refuses
+/// impossible versions.
+fn too_old(
+    machine: &Machine<'_>,
+    command: &CommitGradient,
+    policy: &RoundPolicy,
+    ledger: &Ledger,
+) -> Result<Option<String>, Fault> {
+    let (round, version) = (ledger.round.round, command.model_version);
+    let newest = ledger.job_row.get_job().model_version;
+    match policy.mode {
+        RoundMode::Sync => return Ok(None),
+        RoundMode::Async { .. } if version != command.round => {
+            let why = format!("must be the round ({}) in mode async, is {version}", command.round);
+            return Err(invalid("model_version", why));
+        }
+        RoundMode::Bounded { .. } if version > round => {
+            return Err(invalid("model_version", format!("must be at most the round, {round}, is {version}")));
+        }
+        RoundMode::Bounded { .. } | RoundMode::Async { .. } => {}
+    }
+    if version > newest {
+        return Err(precondition(format!("model {version} of job {} does not exist yet", command.job_id)));
+    }
+    if policy.mode_name() == BOUNDED && round > newest {
+        check_previous_round(machine, &ledger.job_row, round, command.shard)?;
+    }
+    let oldest = policy.oldest_model(round);
+    Ok((version < oldest)
+        .then(|| format!("model {version} is too old for round {round}, which needs model {oldest} or newer")))
+}
+
+fn duplicate(contribution: &ContributionRow) -> CommandReply {
+    CommandReply {
+        message: "the ledger has this contribution already".to_owned(),
+        number: contribution.artifact_id,
+        ..reply(Outcome::DUPLICATE, contribution.position.into())
+    }
+}
+
+/// Returns the artifact that was begun for the gradient.
+fn begun_artifact(machine: &Machine<'_>, command: &CommitGradient) -> Result<ArtifactRow, Fault> {
+    let artifact = lookup::artifact(machine, command.artifact_id)?;
+    let id = artifact.artifact_id;
+    if artifact.state != ArtifactState::ARTIFACT_BEGUN {
+        return Err(precondition(format!(
+            "artifact {id} is {:?}, and a gradient needs one that was only begun",
+            artifact.state
+        )));
+    }
+    if artifact.digest != command.digest || ![0, artifact.total_bytes].contains(&command.total_bytes) {
+        return Err(precondition(format!("artifact {id} was begun for other bytes than this gradient")));
+    }
+    if !artifact.job_id.is_empty() && artifact.job_id != command.job_id {
+        return Err(precondition(format!("artifact {id} belongs to job {}", artifact.job_id)));
+    }
+    Ok(artifact)
+}
+
+/// Enters the first valid result of a shard into the ledger.
+fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledger) -> Handled {
+    let begun = command.inline.is_empty().then(|| begun_artifact(machine, command)).transpose()?;
+    let job = ledger.job_row.get_job();
+    let pinned = job.get_spec().get_train().pin_platform_fingerprint && !ledger.job_row.platform_fingerprint.is_empty();
+    if pinned && ledger.job_row.platform_fingerprint != command.platform_fingerprint {
+        return refuse_platform(machine, command, ledger);
+    }
+    shard_states::keep(machine, &ledger.job_row, &command.state_artifact)?;
+    let artifact = match begun {
+        Some(begun) => uploads::commit_by_receipts(machine, begun, command.get_receipts())?,
+        None => inline_artifacts::commit(machine, &ledger.job_row, "gradient", &command.inline, &command.digest)?,
+    };
+    let id = artifact.artifact_id;
+
+    assert!(ledger.contribution.digest.is_empty(), "shard {} was accepted twice", ledger.attempt.shard);
+    let task = ledger.task_row.get_task();
+    let row = &mut ledger.contribution;
+    row.node_id = task.assigned_node_id.clone();
+    row.task_id = task.task_id.clone();
+    row.attempt = task.attempt;
+    row.epoch = command.epoch;
+    row.digest = command.digest.clone();
+    row.weight_bits = command.weight_bits;
+    row.artifact_id = id;
+    row.metrics_json = command.metrics_json.clone();
+    row.state_artifact = command.state_artifact.clone();
+    row.platform_fingerprint = command.platform_fingerprint.clone();
+    row.position = machine.position.get();
+    row.rows = command.rows.clone();
+    row_cursors::advance(&mut ledger.job_row, &ledger.contribution);
+    if RoundPolicy::from_job(&ledger.job_row).mode != RoundMode::Sync {
+        record_staleness(&mut ledger, command.model_version);
+    }
+
+    let result = describe(&ledger);
+    record_fingerprint(&mut ledger.job_row, &command.platform_fingerprint, &result);
+    ledger.job_row.retained_bytes = ledger.job_row.retained_bytes.saturating_add(artifact.total_bytes);
+    quarantine::count_refusing_nodes(&mut ledger.job_row, &ledger.contribution);
+    ledger.job_row.mut_job().accepted += 1;
+    ledger.record_answer(machine)?;
+    ledger.round.accepted += 1;
+    ledger.round.without_data += u32::from(f64::from_bits(command.weight_bits) == 0.0);
+    rounds::seal_at_quorum(machine, &ledger.job_row, &mut ledger.round)?;
+    let trainer = &ledger.task_row;
+    if trainer.user_failures > 0 || trainer.node_faults > 0 || trainer.infrastructure_failures > 0 {
+        // The trainer makes progress again, so it gets all its retries back. The leader no longer
+        // suspects it of the nodes that it lost before.
+        let cleared = TaskRow { user_failures: 0, node_faults: 0, infrastructure_failures: 0, ..trainer.clone() };
+        TaskTable::put(machine, cleared)?;
+    }
+    ledger.write(machine);
+    Ok(CommandReply { number: id, ..machine.ok() })
+}
+
+/// Refuses a result from another kind of machine than the job's. Its node gets no more shards while
+/// there are others.
+fn refuse_platform(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledger) -> Handled {
+    let why = "the job accepts only results with the platform fingerprint of its first one; \
+               run this trainer on the same kind of machine";
+    let refused = ledger.refused(PLATFORM, why, &command.digest);
+    quarantine::exclude(&mut ledger.job_row, &refused.node_id);
+    if !ledger.has_recorded(&refused) && ledger.contribution.refused.len() < REFUSED_MAX {
+        ledger.contribution.refused.push(refused);
+    }
+    ledger.record_answer(machine)?;
+    ledger.job_row.mut_job().rejected += 1;
+    ledger.write(machine);
+    Ok(CommandReply { message: why.to_owned(), ..reply(Outcome::REJECTED, machine.position) })
+}
+
+/// Records the model that the result was computed from, and how many rounds behind it is.
+fn record_staleness(ledger: &mut Ledger, version: u64) {
+    ledger.contribution.model_version = version;
+    let behind = ledger.round.round.saturating_sub(version);
+    ledger.round.stalest = ledger.round.stalest.max(behind);
+    let job = ledger.job_row.mut_job();
+    job.stalest = job.stalest.max(behind);
+    job.stale_gradients += u64::from(behind > 0);
+}
+
+/// Names the result for people.
+fn describe(ledger: &Ledger) -> String {
+    let task = ledger.task_row.get_task();
+    format!("round {} shard {} on node {}", ledger.round.round, ledger.attempt.shard, task.assigned_node_id)
+}
+
+/// Compares the result with the accepted one of its shard. It is another attempt's, or other bytes
+/// of the same attempt. The round may be sealed.
+fn compare(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledger) -> Handled {
+    let result = describe(&ledger);
+    let first = ledger.record_answer(machine)?;
+    record_fingerprint(&mut ledger.job_row, &command.platform_fingerprint, &result);
+    if ledger.contribution.digest == command.digest {
+        if first {
+            ledger.contribution.compared += 1;
+            ledger.job_row.mut_job().compared += 1;
+        }
+        ledger.job_row.mut_job().duplicates += 1;
+        let reply = duplicate(&ledger.contribution);
+        ledger.write(machine);
+        return Ok(reply);
+    }
+    let row = &ledger.contribution;
+    let why = format!(
+        "{result}: bytes {} differ from {}, accepted from attempt {} of {} on node {}",
+        short_hex(&command.digest),
+        short_hex(&row.digest),
+        row.attempt,
+        row.task_id,
+        row.node_id,
+    );
+    let refused = ledger.refused(MISMATCH, "", &command.digest);
+    if !ledger.has_recorded(&refused) {
+        let has_space = ledger.contribution.refused.len() < REFUSED_MAX;
+        if has_space {
+            ledger.contribution.refused.push(refused);
+        }
+        if has_space || first {
+            ledger.job_row.mut_job().mismatches += 1;
+        }
+    }
+    let position = ledger.contribution.position;
+    ledger.write(machine);
+    Ok(CommandReply { message: why, ..reply(Outcome::MISMATCH, position.into()) })
+}
+
+/// Records that the leader refused the bytes: a value isn't finite, the shape is wrong, or the norm
+/// is too large. If a shard is rejected from several nodes, the job stops.
+pub(crate) fn reject(machine: &mut Machine<'_>, command: &RejectGradient) -> Handled {
+    check_bytes("digest", command.digest.len(), 32)?;
+    let (job_row, round, contribution) = match find_place(machine, &command.job_id, command.round, command.shard)? {
+        Place::Open(job_row, round, contribution) => (job_row, round, contribution),
+        Place::Closed(job_row, why) => return stale(machine, job_row, why),
+    };
+    let task_row = trainer_of(machine, &job_row, &command.task_id, command.epoch)?;
+    let (task_id, epoch) = (command.task_id.clone(), command.epoch);
+    let attempt = ShardAssignment { shard: command.shard, task_id, epoch, ..ShardAssignment::default() };
+    let mut ledger = Ledger { job_row, round, task_row, contribution, attempt };
+    if let Some(why) = ledger.check_lease_holder(machine)? {
+        return stale(machine, ledger.job_row, why);
+    }
+    let refused = ledger.refused(REJECTED, &command.reason, &command.digest);
+    if ledger.has_recorded(&refused) {
+        return Ok(machine.existing(ledger.job_row.get_job().revision));
+    }
+    // Keep the newest rejection of each node, so that one node cannot use up the list.
+    let recorded = ledger.contribution.refused.iter().filter(|r| r.outcome == REJECTED).count();
+    let node_id = refused.node_id.clone();
+    let mut known = ledger.contribution.refused.iter_mut().filter(|r| r.outcome == REJECTED);
+    match known.find(|r| r.node_id == refused.node_id) {
+        Some(entry) => *entry = refused,
+        None if recorded < REFUSED_MAX => {
+            ledger.contribution.refused.push(refused);
+            quarantine::count_if_accepted_elsewhere(&mut ledger.job_row, &ledger.contribution, &node_id);
+        }
+        None => {}
+    }
+    ledger.record_answer(machine)?;
+    ledger.job_row.mut_job().rejected += 1;
+
+    let waiting = ledger.contribution.digest.is_empty() && ledger.round.phase == RoundPhase::ROUND_OPEN;
+    let rejections: Vec<RefusedResult> =
+        ledger.contribution.refused.iter().filter(|r| r.outcome == REJECTED).cloned().collect();
+    let job_row = ledger.write(machine);
+    if waiting && rejections.len() >= REJECTING_NODES_MAX && !job_phase::is_over(job_row.get_job().phase) {
+        let each: Vec<String> = rejections.iter().map(|r| format!("on node {} ({})", r.node_id, r.reason)).collect();
+        let reason = format!("round {} shard {} was rejected {}", command.round + 1, command.shard, each.join(" and "));
+        end_job(machine, job_row.sequence, JobPhase::JOB_REJECTED, &reason)?;
+    }
+    Ok(machine.ok())
+}

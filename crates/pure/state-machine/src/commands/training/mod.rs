@@ -1,0 +1,17 @@
+//! Commands for the rounds, gradients and models of train jobs.
+
+pub(crate) mod assignment_holder;
+pub(crate) mod assignments;
+pub(crate) mod curves;
+pub(crate) mod deadlines;
+pub(crate) mod gradients;
+pub(crate) mod hyperparameters;
+pub(crate) mod init_role;
+pub(crate) mod models;
+pub(crate) mod quarantine;
+pub(crate) mod round_retention;
+pub(crate) mod round_settings;
+pub(crate) mod rounds;
+pub(crate) mod row_cursors;
+pub(crate) mod shard_states;
+pub(crate) mod trainers;

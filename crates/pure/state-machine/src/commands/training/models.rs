@@ -1,0 +1,218 @@
+//! CommitModel: the next version of a job's model. A trainer sends version 0, and the leader all
+//! others.
+//!
+//! Version r + 1 is accepted only if round r is sealed and the hash of its inputs matches the
+//! ledger. The hash is computed again here.
+
+use protobuf::Message;
+use raftgrid_proto::limits::{METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX};
+use raftgrid_proto::v1::{
+    ArtifactRow, CommandReply, CommitModel, ContributionRow, JobPhase, JobRow, Outcome, Receipt, RoundPhase, RoundRow,
+};
+
+use super::hyperparameters::{check_combine, check_optimizer};
+use super::rounds::{record_fingerprint, train_job};
+use super::trainers::trainer_of;
+use super::{curves, round_retention, rounds};
+use crate::commands::access::group_quotas;
+use crate::commands::artifacts::{inline_artifacts, uploads};
+use crate::commands::jobs::job_end;
+use crate::commands::jobs::job_phase::{phase_name, require_running};
+use crate::commands::lookup;
+use crate::error::{Fault, Handled};
+use crate::ledger::{chain_hash, round_inputs_hash, RoundInputs};
+use crate::machine::Machine;
+use crate::read;
+use crate::reply::{invalid, precondition, refuse};
+use crate::round_policy::BY_DEADLINE;
+use crate::tables::JobTable;
+use crate::text::{check_bytes, check_digest, short_hex};
+
+pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitModel) -> Handled {
+    check_digest("model_digest", &command.model_digest)?;
+    check_bytes("metrics_json", command.metrics_json.len(), METRICS_BYTES_MAX)?;
+    check_bytes("platform_fingerprint", command.platform_fingerprint.len(), PLATFORM_FINGERPRINT_BYTES_MAX)?;
+    let job_row = train_job(machine, &command.job_id)?;
+    let job = job_row.get_job();
+    if job.has_model && command.version <= job.model_version {
+        return compare(machine, command, &job_row);
+    }
+    if command.version == 0 {
+        commit_first(machine, command, job_row)
+    } else {
+        commit_next(machine, command, job_row)
+    }
+}
+
+/// Handles a version that exists: the same bytes get the same reply, and other bytes are refused.
+/// Trainers that made model 0 as well send it only to compare it.
+fn compare(machine: &Machine<'_>, command: &CommitModel, job_row: &JobRow) -> Handled {
+    let job = job_row.get_job();
+    let digest = if command.version == job.model_version {
+        job.model_digest.clone()
+    } else {
+        match read::round(&machine.rows, job_row.sequence, command.version)? {
+            Some(round) => round.input_model_digest,
+            None => return Err(refuse(Outcome::STALE, format!("model {} is no longer kept", command.version))),
+        }
+    };
+    if digest != command.model_digest {
+        let (theirs, ours) = (short_hex(&command.model_digest), short_hex(&digest));
+        let why = format!("model {} of job {} has digest {ours}, not {theirs}", command.version, command.job_id);
+        return Err(refuse(Outcome::MISMATCH, why));
+    }
+    Ok(CommandReply { id: job.model_artifact.clone(), ..machine.existing(job.revision) })
+}
+
+/// Commits an artifact after a check that it was begun for these bytes.
+fn commit_artifact(
+    machine: &mut Machine<'_>,
+    command: &CommitModel,
+    artifact_id: u64,
+    digest: &[u8],
+    receipts: &[Receipt],
+) -> Result<ArtifactRow, Fault> {
+    let row = lookup::artifact(machine, artifact_id)?;
+    if row.digest != digest {
+        return Err(precondition(format!("artifact {artifact_id} was begun for other bytes")));
+    }
+    if !row.job_id.is_empty() && row.job_id != command.job_id {
+        return Err(precondition(format!("artifact {artifact_id} belongs to job {}", row.job_id)));
+    }
+    uploads::commit_by_receipts(machine, row, receipts)
+}
+
+fn commit_first(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: JobRow) -> Handled {
+    let phase = job_row.get_job().phase;
+    if phase != JobPhase::JOB_INIT {
+        return Err(precondition(format!(
+            "job {} is {}, and its first model is needed only in INIT",
+            command.job_id,
+            phase_name(phase)
+        )));
+    }
+    trainer_of(machine, &job_row, &command.task_id, command.epoch)?;
+    if command.state_artifact != 0 {
+        return Err(invalid("state_artifact", "must be 0, because model 0 has no optimizer state"));
+    }
+    check_optimizer("optimizer", command.get_optimizer())?;
+    check_combine("combine", command.get_combine())?;
+    set_combine(&mut job_row, command)?;
+    let receipts = command.get_model_receipts();
+    let model = commit_artifact(machine, command, command.model_artifact, &command.model_digest, receipts)?;
+    record_fingerprint(&mut job_row, &command.platform_fingerprint, &format!("model 0 of {}", command.task_id));
+    job_row.mut_job().optimizer = command.optimizer.clone();
+    job_row.init_task = command.task_id.clone();
+    rounds::begin_training(machine, job_row, &model)?;
+    Ok(CommandReply { id: model.artifact_id.to_string(), number: model.artifact_id, ..machine.ok() })
+}
+
+/// Takes the averaging from the script, unless the job's spec names one.
+fn set_combine(job_row: &mut JobRow, command: &CommitModel) -> Result<(), Fault> {
+    let job = job_row.mut_job();
+    match (job.combine.as_ref(), command.combine.as_ref()) {
+        (Some(in_spec), Some(in_script)) if in_spec != in_script => {
+            return Err(invalid("combine", "differs from the job's spec; leave it out of the script"));
+        }
+        (Some(_), _) => {}
+        (None, _) => job.set_combine(command.get_combine().clone()),
+    }
+    Ok(())
+}
+
+fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: JobRow) -> Handled {
+    let job = job_row.get_job();
+    require_running(job.phase, &command.job_id)?;
+    if command.version != job.rounds_committed + 1 {
+        let why = format!("model {} does not follow model {}", command.version, job.model_version);
+        return Err(precondition(why));
+    }
+    let mut round = read::round(&machine.rows, job_row.sequence, command.version - 1)?
+        .filter(|round| round.phase == RoundPhase::ROUND_SEALED)
+        .ok_or_else(|| precondition(format!("round {} is not sealed", command.version - 1)))?;
+    let contributions = read::contributions(&machine.rows, job_row.sequence, round.round)?;
+    check_inputs(command, &job_row, &round, &contributions)?;
+    check_digest("state_digest", &command.state_digest)?;
+    if command.model_inline.is_empty() && command.state_artifact == command.model_artifact {
+        return Err(invalid("state_artifact", "must not be the artifact of the model"));
+    }
+    let model = match command.get_model_inline() {
+        [] => {
+            commit_artifact(machine, command, command.model_artifact, &command.model_digest, &command.model_receipts)?
+        }
+        bytes => inline_artifacts::commit(machine, &job_row, "model", bytes, &command.model_digest)?,
+    };
+    let state = match command.get_state_inline() {
+        [] => {
+            commit_artifact(machine, command, command.state_artifact, &command.state_digest, &command.state_receipts)?
+        }
+        bytes => inline_artifacts::commit(machine, &job_row, "state", bytes, &command.state_digest)?,
+    };
+
+    round.phase = RoundPhase::ROUND_COMMITTED;
+    round.inputs_hash = command.inputs_hash.clone();
+    round.chain_hash = chain_hash(&job.ledger_hash, &command.inputs_hash, &command.model_digest).to_vec();
+    round.model_digest = command.model_digest.clone();
+    round.metrics_json = command.metrics_json.clone();
+    round.committed_at_ms = machine.now_ms();
+    round.committed_position = machine.position.get();
+    let contribution_bytes: u64 = contributions.iter().map(|row| u64::from(row.compute_size())).sum();
+    round.ledger_bytes = contribution_bytes + round.metrics_json.len() as u64;
+    job_row.ledger_bytes += round.ledger_bytes;
+    rounds::put(machine, job_row.sequence, &round);
+    curves::add_round(machine, &mut job_row, &round)?;
+    advance(machine, command, job_row, &round, (&model, &state))?;
+    Ok(CommandReply { id: model.artifact_id.to_string(), number: model.artifact_id, ..machine.ok() })
+}
+
+fn check_inputs(
+    command: &CommitModel,
+    job_row: &JobRow,
+    round: &RoundRow,
+    contributions: &[ContributionRow],
+) -> Result<(), Fault> {
+    let hash = round_inputs_hash(&RoundInputs::from_rows(job_row, round, contributions));
+    if command.inputs_hash != hash {
+        let (theirs, ours) = (short_hex(&command.inputs_hash), short_hex(&hash));
+        let why = format!("inputs_hash {theirs} is not that of round {} in the ledger ({ours})", round.round);
+        return Err(refuse(Outcome::MISMATCH, why));
+    }
+    Ok(())
+}
+
+/// Makes the new model the job's current one. Then opens the next round or ends the job.
+fn advance(
+    machine: &mut Machine<'_>,
+    command: &CommitModel,
+    mut job_row: JobRow,
+    round: &RoundRow,
+    (model, state): (&ArtifactRow, &ArtifactRow),
+) -> Result<(), Fault> {
+    job_row.state_digest = state.digest.clone();
+    update_counters(&mut job_row, round);
+    let job = job_row.mut_job();
+    job.rounds_committed = command.version;
+    job.model_version = command.version;
+    job.model_digest = model.digest.clone();
+    job.model_artifact = model.artifact_id.to_string();
+    job.state_artifact = state.artifact_id.to_string();
+    job.ledger_hash = round.chain_hash.clone();
+    job.metrics_json = command.metrics_json.clone();
+    let is_last = command.version == job.get_spec().get_train().rounds;
+    round_retention::after_commit(machine, &mut job_row, (model.total_bytes, state.total_bytes))?;
+    if is_last {
+        return job_end::done(machine, job_row);
+    }
+    rounds::open(machine, &job_row, command.version, model, Some(state))?;
+    group_quotas::pause_if_exceeded(machine, job_row.mut_job())?;
+    JobTable::put_and_count(machine, job_row)?;
+    Ok(())
+}
+
+/// Updates the numbers that the audit compares with the ledger, and those that people see.
+fn update_counters(job_row: &mut JobRow, round: &RoundRow) {
+    job_row.sealed_contributions += u64::from(round.accepted);
+    let job = job_row.mut_job();
+    job.rounds_by_deadline += u64::from(round.sealed_by == BY_DEADLINE);
+    job.extensions += u64::from(round.extensions);
+}

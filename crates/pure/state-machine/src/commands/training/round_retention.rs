@@ -1,0 +1,196 @@
+//! What a train job deletes while it runs: gradients, as its `retain` says, older models if they are
+//! large, and rows of the ledger that are older than `LEDGER_ROUNDS`.
+//!
+//! Each committed round deletes a bounded amount, so that no command takes long. See
+//! `artifact_deletion` for how files are deleted.
+
+use raftgrid_proto::v1::{ArtifactState, ContributionRow, JobRow};
+
+use super::row_cursors;
+use super::shard_states::STATE_KIND;
+use crate::commands::artifacts::artifact_deletion;
+use crate::error::Fault;
+use crate::keys;
+use crate::ledger::MISMATCH;
+use crate::limits::{
+    LEDGER_ROUNDS, MODELS_BYTES_MAX, MODELS_KEPT_MIN, RELEASED_ROUNDS_PER_COMMIT, RETAIN_BYTES_DEFAULT,
+    RETAIN_ROUNDS_DEFAULT, RETAIN_ROUNDS_MIN,
+};
+use crate::machine::Machine;
+use crate::read;
+use crate::round_policy::RoundPolicy;
+use crate::rows::{Rows as _, Table};
+use crate::text::parse_number;
+
+/// Called when model `rounds_committed` of `job_row` was committed, with the sizes of the model and
+/// of the optimizer's state.
+pub(crate) fn after_commit(
+    machine: &mut Machine<'_>,
+    job_row: &mut JobRow,
+    (model_bytes, state_bytes): (u64, u64),
+) -> Result<(), Fault> {
+    let version = job_row.get_job().rounds_committed;
+    let rounds_kept = rounds_kept(job_row, model_bytes + state_bytes);
+    for _ in 0..RELEASED_ROUNDS_PER_COMMIT {
+        if job_row.retained_from_round >= version.saturating_sub(rounds_kept) {
+            break;
+        }
+        release_round(machine, job_row)?;
+    }
+    for _ in 0..RELEASED_ROUNDS_PER_COMMIT {
+        if job_row.models_from_round + models_kept(job_row, model_bytes, rounds_kept) > version {
+            break;
+        }
+        if let Some(row) = read::round(&machine.rows, job_row.sequence, job_row.models_from_round)? {
+            delete_artifact(machine, job_row, row.model_artifact)?;
+        }
+        job_row.models_from_round += 1;
+    }
+    if let Some(round) = version.checked_sub(LEDGER_ROUNDS + 1) {
+        prune(machine, job_row, round)?;
+    }
+    Ok(())
+}
+
+/// Returns how many rounds keep what is needed to compute them again: as many as the job asks for,
+/// or as many as fit into `RETAIN_BYTES_DEFAULT`. The ledger must still have their rows. `inputs_bytes`
+/// is the size of a model with its state.
+fn rounds_kept(job_row: &JobRow, inputs_bytes: u64) -> u64 {
+    let job = job_row.get_job();
+    let kept = match job.get_spec().get_train().retain_rounds {
+        0 => {
+            let rounds = job.rounds_committed.saturating_sub(job_row.retained_from_round).max(1);
+            let round_bytes = job_row.retained_bytes / rounds + inputs_bytes;
+            (RETAIN_BYTES_DEFAULT / round_bytes.max(1)).max(RETAIN_ROUNDS_DEFAULT)
+        }
+        rounds => rounds.max(RETAIN_ROUNDS_MIN),
+    };
+    kept.min(LEDGER_ROUNDS)
+}
+
+/// Returns how many of the newest models are kept: as many as `MODELS_BYTES_MAX` allows, and at
+/// least those that trainers may still ask for, or that belong to rounds with gradients.
+fn models_kept(job_row: &JobRow, model_bytes: u64, rounds_kept: u64) -> u64 {
+    let by_size = MODELS_BYTES_MAX / model_bytes.max(1);
+    let version = job_row.get_job().rounds_committed;
+    let in_use = version - RoundPolicy::from_job(job_row).oldest_model(version) + 2;
+    by_size.max(MODELS_KEPT_MIN).max(in_use).max(rounds_kept + 1)
+}
+
+/// Deletes the gradients of the oldest round that is kept, and the optimizer state that is needed
+/// only to compute that round again.
+fn release_round(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<(), Fault> {
+    let round = job_row.retained_from_round;
+    for contribution in read::contributions(&machine.rows, job_row.sequence, round)? {
+        if contribution.artifact_id != 0 {
+            let bytes = delete_artifact(machine, job_row, contribution.artifact_id)?;
+            job_row.retained_bytes = job_row.retained_bytes.saturating_sub(bytes);
+        }
+        // A shard that missed the rounds since then continues from this state.
+        if has_later_contribution(machine, job_row, &contribution)? {
+            release_state(machine, job_row, &contribution.state_artifact)?;
+        }
+    }
+    if let Some(row) = read::round(&machine.rows, job_row.sequence, round)? {
+        delete_artifact(machine, job_row, row.state_artifact)?;
+    }
+    job_row.retained_from_round += 1;
+    Ok(())
+}
+
+fn has_later_contribution(
+    machine: &Machine<'_>,
+    job_row: &JobRow,
+    contribution: &ContributionRow,
+) -> Result<bool, Fault> {
+    for round in contribution.round + 1..job_row.get_job().rounds_committed {
+        let later = read::contribution(&machine.rows, job_row.sequence, round, contribution.shard)?;
+        if later.is_some_and(|later| !later.digest.is_empty()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Deletes the state of a shard that a contribution names. Only artifacts of the right kind are
+/// deleted, because the name comes from a trainer.
+fn release_state(machine: &mut Machine<'_>, job_row: &JobRow, state_artifact: &str) -> Result<(), Fault> {
+    let Some(artifact_id) = parse_number(state_artifact) else { return Ok(()) };
+    match read::artifact(&machine.rows, artifact_id)? {
+        Some(row) if row.kind == STATE_KIND => delete_artifact(machine, job_row, artifact_id).map(|_| ()),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Deletes an artifact if the job made it and no longer needs it. Returns its size.
+fn delete_artifact(machine: &mut Machine<'_>, job_row: &JobRow, artifact_id: u64) -> Result<u64, Fault> {
+    let Some(row) = read::artifact(&machine.rows, artifact_id)? else { return Ok(0) };
+    let job = job_row.get_job();
+    let is_needed = [&job.model_artifact, &job.state_artifact].contains(&&artifact_id.to_string());
+    let bytes = row.total_bytes;
+    if row.state == ArtifactState::ARTIFACT_COMMITTED && row.job_sequence == job_row.sequence && !is_needed {
+        artifact_deletion::release(machine, row)?;
+    }
+    Ok(bytes)
+}
+
+/// Deletes a round from the ledger.
+///
+/// Its row stays until the next commit, because the chain hash of the oldest complete round is
+/// verified with it. The first contribution with a mismatch stays forever, so that the audit can
+/// name it.
+fn prune(machine: &mut Machine<'_>, job_row: &mut JobRow, round: u64) -> Result<(), Fault> {
+    let sequence = job_row.sequence;
+    for contribution in read::contributions(&machine.rows, sequence, round)? {
+        prune_state(machine, job_row, &contribution)?;
+        row_cursors::count_pruned(job_row, &contribution);
+        let key = keys::contribution(sequence, round, contribution.shard);
+        let has_mismatch = contribution.refused.iter().any(|refused| refused.outcome == MISMATCH);
+        if !has_mismatch || has_contribution_before(machine, sequence, &key)? {
+            machine.delete(Table::Contribution, key);
+        }
+    }
+    if let Some(row) = read::round(&machine.rows, sequence, round)? {
+        delete_artifact(machine, job_row, row.model_artifact)?;
+        job_row.ledger_bytes = job_row.ledger_bytes.saturating_sub(row.ledger_bytes);
+    }
+    if let Some(before) = round.checked_sub(1) {
+        for held in read::assignments(&machine.rows, sequence, before)? {
+            machine.delete(Table::Assignment, keys::assignment(sequence, before, held.get_assignment()));
+        }
+        machine.delete(Table::Round, keys::pair(sequence, before));
+    }
+    Ok(())
+}
+
+/// Deletes the state of a contribution that leaves the ledger. If its shard has contributed nothing
+/// since, the shard continues from this state, so the job's row keeps it.
+fn prune_state(machine: &mut Machine<'_>, job_row: &mut JobRow, contribution: &ContributionRow) -> Result<(), Fault> {
+    if contribution.digest.is_empty() {
+        return Ok(());
+    }
+    let ContributionRow { shard, round, digest, state_artifact, .. } = contribution;
+    if let Some(at) = job_row.idle_shards.iter().position(|idle| idle.shard == *shard) {
+        let older = job_row.idle_shards.remove(at);
+        if older.state_artifact != *state_artifact {
+            release_state(machine, job_row, &older.state_artifact)?;
+        }
+    }
+    if state_artifact.is_empty() || has_later_contribution(machine, job_row, contribution)? {
+        return release_state(machine, job_row, state_artifact);
+    }
+    let (digest, state_artifact) = (digest.clone(), state_artifact.clone());
+    let idle = ContributionRow { shard: *shard, round: *round, digest, state_artifact, ..ContributionRow::default() };
+    job_row.idle_shards.push(idle);
+    Ok(())
+}
+
+/// Slow in a long job, because the database must skip all contributions that were deleted lately.
+fn has_contribution_before(machine: &Machine<'_>, job_sequence: u64, key: &[u8]) -> Result<bool, Fault> {
+    let mut found = false;
+    machine.rows.scan(Table::Contribution, &keys::pair(job_sequence, 0), key, &mut |_, _| {
+        found = true;
+        false
+    })?;
+    Ok(found)
+}

@@ -1,0 +1,297 @@
+//! Limits of the state machine. Changing one changes what replicas accept, so it needs a new
+//! cluster version.
+
+use raftgrid_proto::limits::{
+    COMMAND_BYTES_MAX, ID_BYTES_MAX, JOB_NAME_BYTES_MAX, KV_INLINE_BYTES_MAX, KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX,
+    MESSAGE_BYTES_MAX, REQUIREMENTS_BYTES_MAX, SLOTS_MAX, TASK_DATA_BYTES_MAX,
+};
+
+// Log and general fields
+
+/// Commands in one entry. The number of a command in its position has 16 bits.
+pub const COMMANDS_PER_ENTRY_MAX: u64 = 1 << 16;
+/// Bytes of metrics, platform fingerprints, addresses and similar texts.
+pub const NOTE_BYTES_MAX: usize = 4 << 10;
+/// Bytes of the id of a replica's data directory.
+pub const STORE_UUID_BYTES: usize = 16;
+
+// Requests
+
+/// Answers that are kept for retries.
+pub const REQUESTS_MAX: u64 = 1_000_000;
+/// The shortest time for which an answer is kept, in cluster time.
+pub const REQUEST_AGE_MS_MIN: u64 = 2 * 60 * 1_000;
+/// The longest time for which an answer is kept, in cluster time.
+pub const REQUEST_AGE_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
+/// How far the time in a request id can be ahead of cluster time. A later time counts as this one.
+/// Otherwise a client with a wrong clock would make the requests of all others look too old.
+pub const REQUEST_AHEAD_MS_MAX: u64 = 60 * 1_000;
+/// Old answers that one command deletes. More than one, so that the table can shrink.
+pub const REQUESTS_FORGOTTEN_PER_COMMAND: usize = 4;
+
+// Tasks
+
+/// Bytes of an encoded task spec.
+pub const SPEC_BYTES_MAX: usize = 32 << 10;
+/// Labels, constraints and environment variables, each.
+pub const LABELS_MAX: usize = 64;
+/// The highest limit for a task's processes, except for memory and cores.
+pub const LIMIT_MAX: u64 = 1 << 50;
+/// Retries after failures of a task's own, if its spec doesn't say how many.
+pub const MAX_RETRIES_DEFAULT: u32 = 3;
+/// Time from a first failure until a task or gang gets its retries back.
+pub const RETRY_WINDOW_MS: u64 = 24 * 3_600_000;
+/// Retries in all windows together, as a multiple of `max_retries`. This ends a task that always
+/// fails after a long run.
+pub const RETRIES_TOTAL_FACTOR: u32 = 4;
+/// Reported node failures and exits with code 75 that use up no retry. After this many, the task is
+/// the more likely cause. Lost nodes and drains don't count. An accepted gradient resets the count.
+pub const NODE_FAILURES_FREE: u32 = 5;
+/// Longest pause before the next attempt.
+pub const BACKOFF_MS_MAX: u64 = 60 * 60 * 1_000;
+/// Attempts in a task's row. Older ones are only counted.
+pub const ATTEMPTS_KEPT_MAX: usize = 8;
+/// Bytes of the reason of each attempt.
+pub const ATTEMPT_REASON_BYTES_MAX: usize = 160;
+/// How often a user can retry a failed task.
+pub const MANUAL_RETRIES_MAX: u32 = 100;
+/// Tasks that one task can wait for.
+pub const DEPENDENCIES_MAX: usize = 256;
+/// Waiting tasks that one command releases. The leader proposes further commands for the others.
+pub const DEPENDENTS_PER_COMMAND: usize = 256;
+
+// Nodes and scheduling
+
+/// Memory of a task or node: 1 PiB.
+pub const MEMORY_BYTES_MAX: u64 = 1 << 50;
+/// Slots of a node that doesn't say how many it has, such as legacy agents.
+pub const SLOTS_DEFAULT: u32 = 8;
+/// Assignments in one command.
+pub const ASSIGNMENTS_MAX: usize = 1_024;
+/// Nodes in one `LoadReport`.
+pub const LOADS_MAX: usize = 4_096;
+/// Queues.
+pub const QUEUES_MAX: usize = 1_000;
+/// Highest weight of a queue.
+pub const QUEUE_WEIGHT_MAX: u32 = 1_000;
+/// Highest weight of a preference or affinity.
+pub const PREFERENCE_WEIGHT_MAX: u32 = 100;
+/// Affinities of a task.
+pub const AFFINITIES_MAX: usize = 8;
+
+// Jobs
+
+/// Tasks of a dag. One command creates all of them.
+pub const DAG_TASKS_MAX: usize = 1_024;
+/// Dependencies between the tasks of a dag.
+pub const DAG_EDGES_MAX: usize = 8_192;
+/// Bytes of the name of a task in a dag. Its id is `<job>/<name>`.
+pub const DAG_NAME_BYTES_MAX: usize = 56;
+/// Ended jobs and tasks that one command may name to delete them.
+pub const ENDED_PER_COMMAND_MAX: usize = 256;
+/// Rows of ended jobs and tasks that one command deletes, without the rows of indexes.
+pub const ROWS_REMOVED_PER_COMMAND: usize = 1_024;
+/// Names of artifacts, and keys, that one command reads to find the checkpoints of a task.
+pub const OUTPUTS_READ_MAX: usize = 1_024;
+/// Elements of an array.
+pub const ARRAY_ELEMENTS_MAX: u64 = 1_000_000;
+/// Elements in one row of an array's bitmap.
+pub const ARRAY_CHUNK: u32 = 8_192;
+/// Elements that are tasks at once.
+pub const ARRAY_WINDOW_MAX: u32 = 1_024;
+/// The same, if the array doesn't say how many.
+pub const ARRAY_WINDOW_DEFAULT: u32 = 256;
+/// Elements that one command submits as tasks.
+pub const ELEMENTS_PER_COMMAND_MAX: u32 = 64;
+/// Rows of the bitmap that one command searches for failed elements.
+pub const CHUNKS_PER_COMMAND_MAX: u32 = 16;
+/// How often the failed elements of an array can be retried.
+pub const ARRAY_RETRIES_MAX: u32 = 100;
+/// Parameters of a sweep.
+pub const SWEEP_PARAMETERS_MAX: usize = 32;
+/// Bytes of all values of a sweep.
+pub const SWEEP_BYTES_MAX: usize = 64 << 10;
+/// Bytes of the name of a parameter.
+pub const PARAMETER_NAME_BYTES_MAX: usize = 64;
+
+// Schedules
+
+/// Schedules.
+pub const SCHEDULES_MAX: usize = 10_000;
+/// Open runs of a schedule that are remembered beside the newest one.
+pub const EARLIER_RUNS_MAX: usize = 64;
+/// Bytes of a schedule's id. The name of a run, `sched.<id>.hand-<position>`, must be a valid job
+/// name.
+pub const SCHEDULE_ID_BYTES_MAX: usize = 32;
+/// Bytes of a cron line, and of the name of a time zone.
+pub const CRON_BYTES_MAX: usize = 256;
+/// How far a tick can be ahead of cluster time. The leader's estimate of cluster time can be ahead
+/// of the one in the entry.
+pub const TICK_AHEAD_MS_MAX: u64 = 60 * 1_000;
+
+// Training
+
+/// Shards of a train job.
+pub const SHARDS_MAX: u32 = 1_024;
+/// Trainers of a job. One command creates all of them.
+pub const TRAINERS_MAX: u32 = 256;
+/// Rounds of a job.
+pub const ROUNDS_MAX: u64 = 1_000_000_000;
+/// Rows of an epoch, and rows that a shard uses in all epochs.
+pub const DATA_ROWS_MAX: u64 = 1 << 62;
+/// Assignments of a round.
+pub const ROUND_ASSIGNMENTS_MAX: usize = 4 * SHARDS_MAX as usize;
+/// Refused results in the row of a contribution. Further ones are only counted.
+pub const REFUSED_MAX: usize = 8;
+/// After so many rejected contributions where another node's were accepted, a node is quarantined
+/// for the job.
+pub const QUARANTINE_REFUSALS: u32 = 3;
+/// Nodes for which a job counts rejected contributions.
+pub const QUARANTINED_NODES_MAX: usize = 64;
+/// If the contribution for a shard is rejected on so many nodes, the job ends.
+pub const REJECTING_NODES_MAX: usize = 2;
+/// Shortest deadline of a round. No gradient could arrive before a shorter one.
+pub const ROUND_DEADLINE_MS_MIN: u64 = 100;
+/// Longest deadline of a round: 30 days.
+pub const ROUND_DEADLINE_MS_MAX: u64 = 30 * 24 * 60 * 60 * 1_000;
+/// Extensions of one round.
+pub const EXTENSIONS_MAX: u32 = 1_000;
+/// Rounds that a gradient's model can be behind. So many rounds can be open at once, and the ledger
+/// must still have them.
+pub const STALENESS_MAX: u64 = 50;
+/// Missing shards that the reason of a paused or failed job lists.
+pub const MISSING_SHARDS_NAMED: usize = 8;
+/// Missing shards that are listed for an open round.
+pub const MISSING_SHARDS_SHOWN: usize = 64;
+/// Rounds that the ledger keeps completely. Of older ones, the hash chain and the counters remain.
+pub const LEDGER_ROUNDS: u64 = 100;
+/// Rounds whose gradients are always kept. Those of round r are needed until model r + 2 is
+/// committed.
+pub const RETAIN_ROUNDS_MIN: u64 = 2;
+/// Rounds whose gradients are kept if they take more than `RETAIN_BYTES_DEFAULT`.
+pub const RETAIN_ROUNDS_DEFAULT: u64 = 3;
+/// Gradients of one job that are kept regardless of their age, in bytes, if the job doesn't set a
+/// number of rounds.
+pub const RETAIN_BYTES_DEFAULT: u64 = 1 << 30;
+/// Models of one job that are kept in any case.
+pub const MODELS_KEPT_MIN: u64 = 3;
+/// Bytes of older models that a job keeps.
+pub const MODELS_BYTES_MAX: u64 = 1 << 30;
+/// Rounds whose gradients one commit deletes.
+pub const RELEASED_ROUNDS_PER_COMMIT: u64 = 4;
+/// Newest rounds whose metrics are all kept, a power of two. Of older ones, fewer and fewer are
+/// kept (`commands/training/curves.rs`).
+pub const HISTORY_ROUNDS: u64 = 4_096;
+/// Most bytes in a page of a list. A page with one row may be larger.
+pub const PAGE_BYTES_MAX: usize = 1 << 20;
+
+// Artifacts
+
+/// Bytes of a name with a version, such as `NAME@7` or `JOB/model@7`.
+pub const NAMED_BYTES_MAX: usize = ID_BYTES_MAX + 32;
+/// Users of an artifact that one command reads to find out whether one of them still needs it.
+pub const USERS_READ_MAX: usize = 4_096;
+/// Versions of one name.
+pub const NAME_VERSIONS_MAX: usize = 1_000;
+/// Names of one artifact.
+pub const ARTIFACT_NAMES_MAX: usize = 64;
+/// Replicas in one placement.
+pub const PLACEMENT_MAX: usize = 16;
+/// Receipts in one command.
+pub const RECEIPTS_MAX: usize = 32;
+/// Highest generation of fragments. The number of a fragment's file has 56 bits for it.
+pub const GENERATION_MAX: u64 = (1 << 56) - 1;
+
+// Replicated keys
+
+/// Bytes of all versions of all keys, without out-of-line values.
+pub const KV_BYTES_MAX: u64 = 8 << 30;
+/// Bytes of a key in an error message. Clients of gRPC accept a status of only 8 KiB.
+pub const KV_KEY_SHOWN_BYTES_MAX: usize = 256;
+/// What a version counts in addition to its key and value.
+pub const KV_VERSION_BYTES: u64 = 64;
+/// Comparisons, and operations in each branch, of a transaction.
+pub const KV_OPERATIONS_MAX: usize = 128;
+/// Comparisons and operations in a transaction with all its inner ones.
+pub const KV_TREE_MAX: usize = 1_024;
+/// Transactions inside each other.
+pub const KV_DEPTH_MAX: usize = 8;
+/// Rows that one transaction reads, and so also the keys that it deletes.
+pub const KV_ROWS_PER_COMMAND: usize = 100_000;
+/// Bytes that the ranges of one transaction hold, and that one part of the end of a lease deletes.
+pub const KV_BYTES_PER_COMMAND: usize = 32 << 20;
+/// Bytes of the keys and inline values that one transaction deletes. They move to the history, so
+/// each replica holds them in memory several times.
+pub const KV_DELETED_BYTES_MAX: usize = 256 << 20;
+/// Memory of a row in a range, in addition to its key and value.
+pub const KV_ROW_MEMORY_BYTES: usize = 128;
+/// Bytes of the keys and values that a transaction returns. They must fit into a message.
+pub const KV_REPLY_BYTES_MAX: usize = 3 << 20;
+/// Keys that one command deletes when their lease ends.
+pub const KV_LEASE_KEYS_PER_COMMAND: usize = 10_000;
+/// Leases.
+pub const KV_LEASES_MAX: u64 = 1_000_000;
+/// Shortest and longest lease, in seconds.
+pub const KV_LEASE_S_MIN: u64 = 1;
+pub const KV_LEASE_S_MAX: u64 = 9_000_000_000;
+/// Old changes that one command deletes.
+pub const KV_SWEPT_PER_COMMAND: usize = 1_000;
+/// Keys that are deleted when a job ends. One command deletes all of them.
+pub const KV_JOB_ROWS_MAX: usize = 1_024;
+
+// Views
+
+/// A list scans a range of tasks if it has at most so many rows for each wanted one. Otherwise it
+/// reads the wanted rows one by one.
+pub const SCANNED_PER_WANTED: u64 = 4;
+/// Nodes in the explanation of a waiting task.
+pub const EXPLAINED_NODES_MAX: usize = 100;
+
+/// Tokens of users and invitations. Those of workers don't count.
+pub const TOKENS_MAX: usize = 10_000;
+/// Workers that can join with one invitation.
+pub const INVITATION_USES_MAX: u32 = 16_384;
+/// Groups that a node can be bound to.
+pub const NODE_GROUPS_MAX: usize = 64;
+/// How long a node that has joined keeps its name without a heartbeat.
+pub const JOIN_GRACE_MS: u64 = 60_000;
+/// Groups in a list.
+pub const GROUPS_LISTED_MAX: usize = 10_000;
+/// Default quota of a group. It is well below what the cluster can hold.
+pub const GROUP_OPEN_TASKS_DEFAULT: u64 = 100_000;
+pub const GROUP_KEY_BYTES_DEFAULT: u64 = KV_BYTES_MAX / 16;
+pub const GROUP_SPEC_BYTES_DEFAULT: u64 = 128 << 20;
+pub const GROUP_RECORD_BYTES_DEFAULT: u64 = 4 << 30;
+pub const GROUP_SCHEDULES_DEFAULT: u64 = SCHEDULES_MAX as u64 / 10;
+pub const GROUP_LEASES_DEFAULT: u64 = KV_LEASES_MAX / 10;
+/// By default, the artifacts of a group may take this part of the smallest budget of a replica.
+pub const GROUP_BUDGET_DIVISOR: u64 = 2;
+/// What a row counts towards a quota in addition to its spec and data.
+pub const ROW_BYTES: u64 = 512;
+/// What an entry of a list in a spec counts in addition to its bytes: about its size in memory.
+pub const LIST_ENTRY_BYTES: u64 = 64;
+/// How many times its group's quota a trainer may fill, so that it can finish its round.
+pub const TRAINER_QUOTA_FACTOR: u64 = 2;
+
+/// How many existing names with a new id as their prefix are checked for their owner.
+pub const NAMES_CHECKED_MAX: usize = 256;
+
+const _: () = assert!(KV_KEY_BYTES_MAX + KV_INLINE_BYTES_MAX < COMMAND_BYTES_MAX);
+const _: () = assert!(KV_KEY_BYTES_MAX + KV_VALUE_BYTES_MAX < MESSAGE_BYTES_MAX);
+const _: () = assert!(KV_INLINE_BYTES_MAX < KV_VALUE_BYTES_MAX);
+const _: () = assert!(REQUIREMENTS_BYTES_MAX < SPEC_BYTES_MAX);
+const _: () = assert!(JOB_NAME_BYTES_MAX + 1 + DAG_NAME_BYTES_MAX <= ID_BYTES_MAX);
+const _: () = assert!("sched..hand-".len() + SCHEDULE_ID_BYTES_MAX + 20 <= JOB_NAME_BYTES_MAX);
+const _: () = assert!(ELEMENTS_PER_COMMAND_MAX <= ARRAY_WINDOW_MAX && ARRAY_WINDOW_DEFAULT <= ARRAY_WINDOW_MAX);
+const _: () = assert!(JOB_NAME_BYTES_MAX + "/1000000/retry-100".len() <= ID_BYTES_MAX);
+const _: () = assert!(ARRAY_ELEMENTS_MAX <= u32::MAX as u64);
+const _: () = assert!(JOB_NAME_BYTES_MAX + "/trainer-".len() + 10 <= ID_BYTES_MAX);
+const _: () = assert!(TASK_DATA_BYTES_MAX + SPEC_BYTES_MAX + ID_BYTES_MAX < COMMAND_BYTES_MAX);
+const _: () = assert!(MEMORY_BYTES_MAX.checked_mul(SLOTS_MAX as u64).is_some());
+const _: () = assert!(SLOTS_DEFAULT <= SLOTS_MAX);
+const _: () = assert!(REFUSED_MAX >= REJECTING_NODES_MAX);
+const _: () = assert!(RETAIN_ROUNDS_DEFAULT >= RETAIN_ROUNDS_MIN);
+const _: () = assert!(LEDGER_ROUNDS > RETAIN_ROUNDS_DEFAULT);
+const _: () = assert!(HISTORY_ROUNDS.is_power_of_two() && HISTORY_ROUNDS > LEDGER_ROUNDS);
+const _: () = assert!(LEDGER_ROUNDS > STALENESS_MAX + 1);
+const _: () = assert!(REQUEST_AHEAD_MS_MAX < REQUEST_AGE_MS_MIN);

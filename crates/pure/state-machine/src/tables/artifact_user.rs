@@ -1,0 +1,102 @@
+//! Which jobs, tasks and schedules name an artifact in their spec. Their artifacts are kept until
+//! the last of these rows is deleted.
+
+use crate::commands::jobs::job_phase;
+use crate::keys;
+use crate::limits::USERS_READ_MAX;
+use crate::machine::Machine;
+use crate::read;
+use crate::rows::{Rows, RowsError, Table};
+use crate::tables::is_over;
+
+/// What names an artifact in its spec.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum User<'a> {
+    /// The sequence of a job.
+    Job(u64),
+    /// The sequence of a task without a job.
+    Task(u64),
+    /// The id of a schedule.
+    Schedule(&'a str),
+}
+
+const JOB: u8 = b'j';
+const TASK: u8 = b't';
+const SCHEDULE: u8 = b's';
+
+impl User<'_> {
+    fn key(self, artifact_id: u64) -> Vec<u8> {
+        let (kind, id) = match self {
+            User::Job(sequence) => (JOB, keys::number(sequence)),
+            User::Task(sequence) => (TASK, keys::number(sequence)),
+            User::Schedule(id) => (SCHEDULE, id.as_bytes().to_vec()),
+        };
+        [&keys::number(artifact_id)[..], &[kind], &id].concat()
+    }
+}
+
+pub(crate) struct ArtifactUsers;
+
+impl ArtifactUsers {
+    /// Returns the id that stands for the name `JOB/model` of a job. No artifact has such an id.
+    pub(crate) fn models_of(job_sequence: u64) -> u64 {
+        (1 << 63) | job_sequence
+    }
+
+    pub(crate) fn add(machine: &mut Machine<'_>, artifact_id: u64, user: User<'_>) {
+        machine.put_bytes(Table::ArtifactUser, user.key(artifact_id), Vec::new());
+    }
+
+    /// Returns whether the user was there.
+    pub(crate) fn remove(machine: &mut Machine<'_>, artifact_id: u64, user: User<'_>) -> Result<bool, RowsError> {
+        let key = user.key(artifact_id);
+        let existed = machine.rows.get(Table::ArtifactUser, &key)?.is_some();
+        if existed {
+            machine.delete(Table::ArtifactUser, key);
+        }
+        Ok(existed)
+    }
+
+    pub(crate) fn exist(rows: &dyn Rows, artifact_id: u64) -> Result<bool, RowsError> {
+        let (prefix, mut found) = (keys::number(artifact_id), false);
+        rows.scan(Table::ArtifactUser, &prefix, &keys::after_prefix(&prefix), &mut |_, _| {
+            found = true;
+            false
+        })?;
+        Ok(found)
+    }
+
+    /// Describes a user that still needs the artifact: a schedule, or a job or task that hasn't
+    /// ended.
+    pub(crate) fn find_live(rows: &dyn Rows, artifact_id: u64) -> Result<Option<String>, RowsError> {
+        let prefix = keys::number(artifact_id);
+        let mut users = Vec::new();
+        rows.scan_back(Table::ArtifactUser, &prefix, &keys::after_prefix(&prefix), &mut |key, _| {
+            users.push(key[prefix.len()..].to_vec());
+            users.len() <= USERS_READ_MAX
+        })?;
+        if users.len() > USERS_READ_MAX {
+            return Ok(Some(format!("one of more than {USERS_READ_MAX} jobs and tasks")));
+        }
+        for user in &users {
+            let (kind, id) = user.split_at(1);
+            let live = match kind[0] {
+                SCHEDULE => Some(format!("schedule {}", String::from_utf8_lossy(id))),
+                JOB => match keys::last_number(id).map(|sequence| read::job(rows, sequence)).transpose()?.flatten() {
+                    Some(row) if !job_phase::is_over(row.get_job().phase) => {
+                        Some(format!("job {}", row.get_job().job_id))
+                    }
+                    Some(_) | None => None,
+                },
+                _ => match keys::last_number(id).map(|sequence| read::task(rows, sequence)).transpose()?.flatten() {
+                    Some(row) if !is_over(row.get_task()) => Some(format!("task {}", row.get_task().task_id)),
+                    Some(_) | None => None,
+                },
+            };
+            if live.is_some() {
+                return Ok(live);
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,106 @@
+//! Writes job rows, and counts their open tasks. Keeps each job at its place in the table `History`.
+
+use raftgrid_proto::v1::{HistoryGroup, Job, JobRow};
+
+use crate::commands::jobs::job_phase;
+use crate::error::Fault;
+use crate::keys;
+use crate::machine::Machine;
+use crate::read;
+use crate::rows::{RowsError, Table};
+use crate::tables::group::GroupTable;
+
+pub(crate) struct JobTable;
+
+impl JobTable {
+    /// Writes the row with this command's position as its revision, and returns it.
+    pub(crate) fn put(machine: &mut Machine<'_>, mut row: JobRow) -> JobRow {
+        row.mut_job().revision = machine.position.get();
+        place_in_history(machine, &mut row);
+        machine.put(Table::Job, keys::number(row.sequence), &row);
+        row
+    }
+
+    /// Like `put`, for a job that is new, commits a round, ends or runs again. That changes what its group uses.
+    pub(crate) fn put_and_count(machine: &mut Machine<'_>, row: JobRow) -> Result<JobRow, RowsError> {
+        let old = read::job(&machine.rows, row.sequence)?;
+        GroupTable::count(&mut machine.rows, old.as_ref(), Some(&row))?;
+        Ok(Self::put(machine, row))
+    }
+
+    pub(crate) fn history_key(row: &JobRow) -> Vec<u8> {
+        keys::history_of(&row.get_job().principal, row.history_group, row.history_ms, row.sequence)
+    }
+
+    /// Lets the age of an ended job count from now.
+    pub(crate) fn restart_history(machine: &mut Machine<'_>, mut row: JobRow) {
+        machine.delete(Table::History, Self::history_key(&row));
+        row.history_group = HistoryGroup::HISTORY_NONE;
+        Self::put(machine, row);
+    }
+
+    /// Deletes the row of a job that has no other rows left.
+    pub(crate) fn delete(machine: &mut Machine<'_>, row: &JobRow) -> Result<(), RowsError> {
+        machine.delete(Table::History, Self::history_key(row));
+        machine.delete(Table::JobById, row.get_job().job_id.clone().into_bytes());
+        machine.delete(Table::Job, keys::number(row.sequence));
+        GroupTable::count(&mut machine.rows, Some(row), None)
+    }
+
+    /// Reads the row of a job that must exist.
+    pub(crate) fn get(machine: &Machine<'_>, sequence: u64) -> Result<JobRow, Fault> {
+        Ok(read::job(&machine.rows, sequence)?.ok_or_else(|| RowsError(format!("job {sequence} has no row")))?)
+    }
+
+    /// Updates the number of open tasks after a change of one task.
+    pub(crate) fn count_task(
+        machine: &mut Machine<'_>,
+        sequence: u64,
+        was_open: bool,
+        is_open: bool,
+    ) -> Result<(), Fault> {
+        if was_open == is_open {
+            return Ok(());
+        }
+        let mut row = Self::get(machine, sequence)?;
+        row.open_tasks = if is_open {
+            row.open_tasks + 1
+        } else {
+            row.open_tasks.checked_sub(1).expect("a task that was open was counted")
+        };
+        Self::put(machine, row);
+        Ok(())
+    }
+}
+
+/// The group of the job in the table `History`.
+fn history_group(row: &JobRow) -> HistoryGroup {
+    if !job_phase::is_over(row.get_job().phase) || row.open_tasks > 0 {
+        HistoryGroup::HISTORY_LIVE
+    } else if row.deleting {
+        HistoryGroup::HISTORY_DELETING
+    } else if has_made_model(row.get_job()) {
+        HistoryGroup::HISTORY_TRAINING
+    } else {
+        HistoryGroup::HISTORY_JOB
+    }
+}
+
+/// An initial model belongs to its owner, and stays when the job is deleted.
+fn has_made_model(job: &Job) -> bool {
+    job.has_model && (job.rounds_committed > 0 || job.get_spec().get_train().initial_model.is_empty())
+}
+
+/// Moves the job in the table `History` if its group has changed.
+fn place_in_history(machine: &mut Machine<'_>, row: &mut JobRow) {
+    let group = history_group(row);
+    if group == row.history_group {
+        return;
+    }
+    if row.history_group != HistoryGroup::HISTORY_NONE {
+        machine.delete(Table::History, JobTable::history_key(row));
+    }
+    row.history_group = group;
+    row.history_ms = if group == HistoryGroup::HISTORY_LIVE { 0 } else { machine.now_ms() };
+    machine.put_bytes(Table::History, JobTable::history_key(row), Vec::new());
+}

@@ -1,0 +1,118 @@
+//! Reads the replicated state, for all other crates.
+//!
+//! A list with a `group` has only the rows of that group. `None` stands for all groups.
+
+mod artifacts;
+mod audit;
+mod cluster;
+mod curves;
+mod data_rows;
+mod encoded;
+mod explain;
+mod groups;
+mod jobs;
+mod kv;
+mod kv_events;
+mod kv_range;
+mod nodes;
+mod open_round;
+mod queues;
+mod schedules;
+mod tasks;
+mod timeline;
+mod tokens;
+mod unrunnable;
+
+pub(crate) use artifacts::find_model;
+pub use artifacts::{
+    artifact_info, artifact_row, artifact_rows, artifact_rows_from, artifact_usage, artifact_versions,
+    artifact_with_names, explain_missing_artifact, find_artifact, inline_bytes, list_artifacts, model_version_of,
+    principal_bytes, replica_usage, ArtifactPage,
+};
+pub use audit::audit;
+pub use cluster::{digest, members, members_with_removed, meta};
+pub use curves::round_history;
+pub use data_rows::row_cursor;
+pub use encoded::EncodedTask;
+pub use explain::explain_task;
+pub(crate) use groups::group_limit;
+pub use groups::{get_group, is_in_group, list_groups, tasks_left};
+pub use jobs::{
+    assignments, assignments_of_epoch, contribution_from_model, contribution_of, contributions, element_counts,
+    expected_inputs_hash, first_model_maker, get_job, get_round, job_row, job_row_by_sequence, job_rows, list_jobs,
+    next_elements, previous_contribution, round_of, shown_tasks, JobPage,
+};
+pub use kv::{kv, kv_bytes, kv_lease, kv_leases, kv_of_lease, kv_rows, kv_state, list_kv, KvPage};
+pub use kv_events::{kv_change_after, kv_events, kv_version, KvEvent};
+pub(crate) use kv_range::bounds;
+pub(crate) use kv_range::kv_each;
+pub use kv_range::{key_value, kv_hash, kv_page, kv_range, KvBudget, KvCount, KvRange, KvRangeError};
+pub use nodes::{get_node, list_nodes, node_row, node_rows, NodePage};
+pub use open_round::open_round;
+pub use queues::{get_queue, list_queues};
+use raftgrid_proto::limits::PAGE_ROWS_MAX;
+pub use schedules::{list_schedules, schedule_row, SchedulePage};
+pub use tasks::{
+    count_tasks, encoded_task, get_task, list_encoded_tasks, list_tasks, task_row, task_rows, tasks_of_job,
+    tasks_of_node, TaskFilter, TaskPage,
+};
+pub use tokens::{has_expired, list_tokens, token_row};
+pub use unrunnable::why_unrunnable;
+
+use crate::keys;
+use crate::limits::PAGE_BYTES_MAX;
+use crate::rows::RowsError;
+
+/// Returns the key where the page begins: after the row in the token. `None` if the token is
+/// invalid.
+fn page_start(token: &[u8]) -> Option<u64> {
+    match token {
+        [] => Some(0),
+        bytes if bytes.len() == 8 => keys::last_number(bytes).and_then(|last| last.checked_add(1)),
+        _ => None,
+    }
+}
+
+/// Returns the number of rows in a page. A limit of 0 means the maximum.
+fn page_rows(limit: usize) -> usize {
+    if limit == 0 {
+        PAGE_ROWS_MAX as usize
+    } else {
+        limit.min(PAGE_ROWS_MAX as usize)
+    }
+}
+
+/// Counts the rows and bytes of a page.
+#[derive(Default)]
+struct PageSize {
+    rows: usize,
+    bytes: usize,
+}
+
+impl PageSize {
+    /// Whether a row of this size fits. The first row always does.
+    fn fits(&self, bytes: usize, rows_max: usize) -> bool {
+        self.rows == 0 || (self.rows < rows_max && self.bytes + bytes <= PAGE_BYTES_MAX)
+    }
+
+    /// Adds a row if it fits, and returns whether it did.
+    fn add(&mut self, bytes: usize, rows_max: usize) -> bool {
+        let fits = self.fits(bytes, rows_max);
+        if fits {
+            self.rows += 1;
+            self.bytes += bytes;
+        }
+        fits
+    }
+}
+
+/// Why a list can't be read.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum ListError {
+    /// The page token is invalid.
+    #[error("page_token: not from an earlier page")]
+    Token,
+    /// The tables can't be read. The replica must stop.
+    #[error(transparent)]
+    Rows(#[from] RowsError),
+}

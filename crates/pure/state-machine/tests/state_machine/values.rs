@@ -1,0 +1,210 @@
+//! Out-of-line values of keys.
+
+use crate::common::*;
+use raftgrid_proto::limits::{KV_INLINE_BYTES_MAX, KV_VALUE_BYTES_MAX};
+use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
+use raftgrid_state_machine::views;
+
+const SIZE: u64 = 300_000;
+
+fn begun(world: &mut World, text: &str) -> u64 {
+    let Kind::begin_artifact(mut begin) = begin("", "value", "", text) else { unreachable!() };
+    begin.total_bytes = SIZE;
+    world.ok(Kind::begin_artifact(begin)).number
+}
+
+fn put_command(key: &str, artifact_id: u64, text: &str) -> KvPut {
+    KvPut { key: key.into(), artifact_id, receipts: receipts(text), digest: sha(text), ..KvPut::default() }
+}
+
+fn put(key: &str, artifact_id: u64, text: &str) -> Kind {
+    Kind::kv_put(put_command(key, artifact_id, text))
+}
+
+fn swap(key: &str, artifact_id: u64, text: &str, expected: u64) -> Kind {
+    Kind::kv_compare_and_set(KvCompareAndSet {
+        key: key.into(),
+        expected,
+        artifact_id,
+        receipts: receipts(text),
+        digest: sha(text),
+        ..KvCompareAndSet::default()
+    })
+}
+
+fn small(key: &str) -> Kind {
+    Kind::kv_put(KvPut { key: key.into(), value: b"small".to_vec(), ..KvPut::default() })
+}
+
+fn delete(key: &str) -> Kind {
+    Kind::kv_delete(KvDelete { key: key.into(), ..KvDelete::default() })
+}
+
+/// Deletes the history of all keys.
+fn compact(world: &mut World) {
+    let revision = views::kv_state(&world.rows).expect("memory").revision;
+    world.ok(Kind::kv_compact(KvCompact { revision, ..KvCompact::default() }));
+    world.ok(Kind::kv_sweep(KvSweep::new()));
+}
+
+fn row(world: &World, key: &str) -> KvRow {
+    views::kv(&world.rows, key).expect("memory").expect("the key exists")
+}
+
+fn state(world: &World, id: u64) -> ArtifactState {
+    views::artifact_row(&world.rows, id).expect("memory").expect("the row exists").state
+}
+
+const BEGUN: ArtifactState = ArtifactState::ARTIFACT_BEGUN;
+const COMMITTED: ArtifactState = ArtifactState::ARTIFACT_COMMITTED;
+const DELETING: ArtifactState = ArtifactState::ARTIFACT_DELETING;
+
+#[test]
+fn setting_a_key_commits_its_value_and_the_last_one_is_deleted_with_the_history() {
+    let mut world = World::with_nodes();
+    type End = fn(&mut World);
+    let ends: [End; 4] = [
+        |world| drop(world.ok(small("k"))),
+        |world| drop(world.ok(delete("k"))),
+        |world| {
+            let other = begun(world, "other");
+            world.ok(put("k", other, "other"));
+            assert_eq!(state(world, other), COMMITTED);
+        },
+        |world| {
+            let (other, expected) = (begun(world, "swapped"), row(world, "k").revision);
+            world.ok(swap("k", other, "swapped", expected));
+            assert_eq!(state(world, other), COMMITTED);
+        },
+    ];
+    for end in ends {
+        let id = begun(&mut world, "v");
+        world.ok(put("k", id, "v"));
+        let kept = row(&world, "k");
+        assert_eq!((kept.artifact_id, kept.value_bytes, kept.value.len()), (id, SIZE, 0));
+        assert_eq!(state(&world, id), COMMITTED);
+        let listed = views::list_kv(&world.rows, None, "", &[], 0, true).expect("memory");
+        assert_eq!((listed.keys[0].bytes, &*listed.out_of_line), (SIZE, &[id][..]));
+        end(&mut world);
+        assert_eq!(state(&world, id), COMMITTED, "the old version can still be read");
+        compact(&mut world);
+        assert_eq!(state(&world, id), DELETING);
+    }
+}
+
+#[test]
+fn a_refused_compare_and_set_leaves_the_value_uncommitted() {
+    let mut world = World::with_nodes();
+    let first = begun(&mut world, "first");
+    world.ok(put("k", first, "first"));
+    let late = begun(&mut world, "late");
+    world.must(swap("k", late, "late", 0), Outcome::MISMATCH);
+    assert_eq!((row(&world, "k").artifact_id, state(&world, late)), (first, BEGUN));
+    world.ok(delete_artifact(late, false));
+    world.must(delete_artifact(first, false), Outcome::PRECONDITION);
+    let id = RemoveArtifact { artifact: first.to_string(), all: true, ..RemoveArtifact::default() };
+    let reply = world.must(Kind::remove_artifact(id), Outcome::PRECONDITION);
+    assert!(reply.message.contains("the value of key k"), "{}", reply.message);
+}
+
+#[test]
+fn a_retry_gets_the_revision_of_the_first_try() {
+    let mut world = World::with_nodes();
+    let id = uuid(world.now_ms, 1);
+    let (one, two) = (begun(&mut world, "v"), begun(&mut world, "v"));
+    let first = world.run_as("ann", &id, put("k", one, "v"));
+    let second = world.run_as("ann", &id, put("k", two, "v"));
+    assert_eq!((first.outcome, second.outcome, first.number), (Outcome::OK, Outcome::EXISTING, second.number));
+    assert_eq!((row(&world, "k").artifact_id, state(&world, two)), (one, BEGUN));
+    let other = begun(&mut world, "other");
+    assert_eq!(world.run_as("ann", &id, put("k", other, "other")).outcome, Outcome::ALREADY_EXISTS);
+}
+
+#[test]
+fn a_value_is_deleted_with_the_job_of_its_key() {
+    let mut world = World::with_nodes();
+    world.ok(submit_job(train_spec("digits")));
+    let id = begun(&mut world, "v");
+    let mut put = put_command("k", id, "v");
+    put.mut_writer().job_id = "digits".into();
+    world.ok(Kind::kv_put(put));
+    world.ok(Kind::cancel_job(CancelJob { job_id: "digits".into(), ..CancelJob::default() }));
+    compact(&mut world);
+    assert_eq!((views::kv(&world.rows, "k").expect("memory"), state(&world, id)), (None, DELETING));
+}
+
+#[test]
+fn a_value_with_a_name_outlives_its_key() {
+    let mut world = World::with_nodes();
+    let id = begun(&mut world, "v");
+    world.ok(put("k", id, "v"));
+    let name = NameArtifact { from: id.to_string(), name: "kept".into(), ..NameArtifact::default() };
+    world.ok(Kind::name_artifact(name));
+    world.ok(delete("k"));
+    compact(&mut world);
+    assert_eq!(state(&world, id), COMMITTED);
+    let gone = RemoveArtifact { artifact: "kept".into(), ..RemoveArtifact::default() };
+    world.ok(Kind::remove_artifact(gone));
+    assert_eq!(state(&world, id), DELETING);
+}
+
+#[test]
+fn invalid_values_are_refused() {
+    let mut world = World::with_nodes();
+    world.ok(small("k"));
+    let id = begun(&mut world, "v");
+    let file = world.begin("", "file", "v");
+    let committed = begun(&mut world, "w");
+    world.ok(put("other", committed, "w"));
+    let Kind::begin_artifact(mut large) = begin("", "value", "", "v") else { unreachable!() };
+    large.total_bytes = KV_VALUE_BYTES_MAX as u64 + 1;
+    let large = world.ok(Kind::begin_artifact(large)).number;
+    let twice = KvPut { value: b"x".to_vec(), ..put_command("k", id, "v") };
+    let short = KvPut { receipts: vec![receipts("v")[0].clone()].into(), ..put_command("k", id, "v") };
+    let cases = [
+        (Kind::kv_put(twice), Outcome::INVALID),
+        (Kind::kv_put(short), Outcome::PRECONDITION),
+        (put("k", id, "wrong"), Outcome::MISMATCH),
+        (put("k", file, "v"), Outcome::PRECONDITION),
+        (put("k", committed, "w"), Outcome::PRECONDITION),
+        (put("k", large, "v"), Outcome::INVALID),
+        (put("k", 1 << 40, "v"), Outcome::NOT_FOUND),
+    ];
+    for (kind, outcome) in cases {
+        let before = row(&world, "k");
+        world.must(kind, outcome);
+        assert_eq!((row(&world, "k"), state(&world, id)), (before, BEGUN));
+    }
+}
+
+#[test]
+fn an_inline_value_is_limited() {
+    let mut world = World::new();
+    let sized = |bytes| Kind::kv_put(KvPut { key: "k".into(), value: vec![7; bytes], ..KvPut::default() });
+    world.ok(sized(KV_INLINE_BYTES_MAX));
+    world.must(sized(KV_INLINE_BYTES_MAX + 1), Outcome::INVALID);
+}
+
+#[test]
+fn a_page_of_values_fits_in_a_message() {
+    let mut world = World::with_nodes();
+    for key in ["a", "b", "c"] {
+        let Kind::begin_artifact(mut begin) = begin("", "value", "", key) else { unreachable!() };
+        begin.total_bytes = KV_VALUE_BYTES_MAX as u64;
+        let id = world.ok(Kind::begin_artifact(begin)).number;
+        world.ok(put(key, id, key));
+    }
+    world.ok(small("d"));
+    let mut token = Vec::new();
+    let mut pages = Vec::new();
+    loop {
+        let page = views::list_kv(&world.rows, None, "", &token, 0, true).expect("memory");
+        pages.push(page.keys.iter().map(|key| key.key.clone()).collect::<Vec<_>>());
+        token = page.next_page_token;
+        if token.is_empty() {
+            break;
+        }
+    }
+    assert_eq!(pages, [["a"], ["b"], ["c"], ["d"]]);
+    assert_eq!(views::list_kv(&world.rows, None, "", &[], 0, false).expect("memory").keys.len(), 4);
+}

@@ -1,0 +1,29 @@
+//! The gRPC services of a replica.
+//!
+//! A handler validates a request, calls the replica through its [`Ports`] and builds the response.
+//! It decides nothing about tasks, jobs or rounds. Work that blocks runs on a pool, never on a gRPC
+//! thread. `controld` registers the services on its ports.
+
+mod access;
+mod assembly;
+mod calls;
+mod clock;
+mod config;
+mod context;
+mod etcd;
+mod failure;
+pub mod limits;
+mod metrics;
+mod ports;
+mod resources;
+mod services;
+mod serving;
+mod transfers;
+mod validation;
+mod views;
+
+pub use access::{AccessConfig, Anonymous, IdentityProvider};
+pub use assembly::{ApiError, Services};
+pub use config::ApiConfig;
+pub use ports::Ports;
+pub use serving::forward::Forwarded;

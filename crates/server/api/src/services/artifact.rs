@@ -1,0 +1,202 @@
+//! ArtifactService: uploads, downloads and names of artifacts.
+
+use std::sync::Arc;
+
+use raftgrid_proto::v1::*;
+use raftgrid_replica::ports::{ArtifactMeta, Purpose, Uploaded};
+use raftgrid_rpc::methods;
+
+use crate::calls::{propose, read};
+use crate::context::{Context, Core};
+use crate::failure::{invalid, not_found, Answer, Failure};
+use crate::serving::router::Router;
+use crate::serving::streams::{Incoming, Outgoing};
+use crate::transfers::chunks::{receive, send, Opened, Received, UploadChunk, UploadHead};
+use crate::validation::validate;
+use crate::views;
+
+pub(crate) fn register(router: Router) -> Router {
+    router
+        .client_streaming(&methods::PUT_ARTIFACT, put)
+        .server_streaming(&methods::GET_ARTIFACT, get)
+        .unary(&methods::STAT_ARTIFACT, stat)
+        .unary(&methods::LIST_ARTIFACTS, list)
+        .unary(&methods::DELETE_ARTIFACT, delete)
+        .unary(&methods::NAME_ARTIFACT, name)
+}
+
+impl UploadChunk for PutArtifactChunk {
+    fn head(&mut self, _: &Context) -> Answer<UploadHead> {
+        validate::artifact_name("name", self.get_name())?;
+        validate::optional_name("kind", self.get_kind())?;
+        validate::optional_name("request_id", self.get_request_id())?;
+        if self.get_keep() != 0 && !self.get_versioned() {
+            return Err(invalid("keep", "requires `versioned`"));
+        }
+        Ok(UploadHead {
+            purpose: Purpose::Artifact(ArtifactMeta {
+                name: self.take_name(),
+                kind: self.take_kind(),
+                versioned: self.get_versioned(),
+                keep: self.get_keep(),
+                request_id: self.take_request_id(),
+            }),
+            total_bytes: (self.get_total_bytes() > 0).then_some(self.get_total_bytes()),
+            digest: self.take_digest(),
+            checked: true,
+        })
+    }
+    fn identity(&self) -> Option<Vec<u8>> {
+        None
+    }
+    fn offset(&self) -> u64 {
+        self.get_offset()
+    }
+    fn checksum(&self) -> u32 {
+        self.get_crc32c()
+    }
+    fn take(&mut self) -> Vec<u8> {
+        self.take_data()
+    }
+}
+
+async fn put(
+    core: Arc<Core>,
+    context: Context,
+    mut stream: Incoming<PutArtifactChunk>,
+) -> (Incoming<PutArtifactChunk>, Answer<PutArtifactResponse>) {
+    let answer = receive(&core, &context, &mut stream).await.and_then(|received| match received {
+        Received::Stored(Uploaded::Artifact { artifact_id, digest, version, existing }) => {
+            let mut response = PutArtifactResponse::new();
+            response.set_artifact_id(artifact_id.to_string());
+            response.set_digest(digest.to_vec());
+            response.set_version(version);
+            response.set_existing(existing);
+            Ok(response)
+        }
+        Received::Stored(Uploaded::Ack(_) | Uploaded::Value { .. }) | Received::Progress(_) => Err(Failure::from(
+            raftgrid_replica::ports::CallError::Internal("the replica stored an artifact as something else".to_owned()),
+        )),
+    });
+    (stream, answer)
+}
+
+async fn get(
+    core: Arc<Core>,
+    context: Context,
+    mut request: GetArtifactRequest,
+    mut sink: Outgoing<ArtifactChunk>,
+) -> (Outgoing<ArtifactChunk>, Answer<()>) {
+    let (artifact, offset, slow_link) = (request.take_artifact(), request.get_offset(), request.get_slow_link());
+    let answer = async {
+        validate::artifact_reference("artifact", &artifact)?;
+        if views::artifact(&*read(&core, Consistency::LOCAL).await?.rows, &artifact)?.is_none() {
+            // This replica may not have applied the artifact yet. Unless the leader confirms that
+            // the rows are up to date, the answer must not be that the artifact doesn't exist.
+            if let Err(unavailable) = read(&core, Consistency::LINEARIZABLE).await {
+                if views::artifact(&*read(&core, Consistency::LOCAL).await?.rows, &artifact)?.is_none() {
+                    return Err(unavailable);
+                }
+            }
+        }
+        let artifact = pin_to_group(&core, &context, artifact).await?;
+        let bytes = core.ports.bytes.clone();
+        let open = move || Ok(Opened { version: 0, download: bytes.open_artifact(&artifact)?, base: None });
+        send(&core, &mut sink, offset, slow_link, open, |piece| {
+            let mut chunk = ArtifactChunk::new();
+            chunk.set_offset(piece.offset);
+            chunk.set_crc32c(piece.crc32c);
+            if let Some(head) = piece.head {
+                chunk.set_total_bytes(head.total_bytes);
+                chunk.set_digest(head.digest.to_vec());
+                chunk.set_artifact_id(head.artifact_id.to_string());
+            }
+            chunk.set_data(piece.data);
+            chunk
+        })
+        .await
+    }
+    .await;
+    (sink, answer)
+}
+
+/// For a caller that sees one group, replaces a name with the id of that group's artifact. Another
+/// group could take the name before the download opens it.
+async fn pin_to_group(core: &Core, context: &Context, artifact: String) -> Answer<String> {
+    if context.group().is_none() {
+        return Ok(artifact);
+    }
+    let view = read(core, Consistency::LOCAL).await?;
+    let info = views::artifact(&*view.rows, &artifact)?.filter(|info| context.sees(&info.principal));
+    info.map(|info| info.artifact_id).ok_or_else(|| not_found("artifact", &artifact))
+}
+
+async fn stat(core: Arc<Core>, _: Context, request: StatArtifactRequest) -> Answer<StatArtifactResponse> {
+    validate::artifact_reference("artifact", request.get_artifact())?;
+    let view = read(&core, Consistency::LINEARIZABLE).await?;
+    let mut response = StatArtifactResponse::new();
+    if let Some(info) = views::artifact(&*view.rows, request.get_artifact())? {
+        response.set_artifact(info);
+        response.set_found(true);
+    }
+    Ok(response)
+}
+
+/// The state machine resolves the name, so that a retry gets the same answer.
+async fn delete(
+    core: Arc<Core>,
+    context: Context,
+    mut request: DeleteArtifactRequest,
+) -> Answer<DeleteArtifactResponse> {
+    validate::artifact_reference("artifact", request.get_artifact())?;
+    validate::optional_name("request_id", request.get_request_id())?;
+    let (artifact, all) = (request.take_artifact(), request.get_all());
+    let kind = Command_oneof_kind::remove_artifact(RemoveArtifact { artifact, all, ..RemoveArtifact::default() });
+    let reply = propose(&core, &context, request.get_request_id(), kind).await?;
+    let mut response = DeleteArtifactResponse::new();
+    response.set_artifact_id(reply.get_id().to_owned());
+    response.set_versions(reply.get_number());
+    Ok(response)
+}
+
+async fn name(core: Arc<Core>, context: Context, mut request: NameArtifactRequest) -> Answer<NameArtifactResponse> {
+    validate::artifact_reference("artifact", request.get_artifact())?;
+    validate::name("name", request.get_name())?;
+    validate::optional_name("request_id", request.get_request_id())?;
+    let kind = Command_oneof_kind::name_artifact(NameArtifact {
+        from: request.take_artifact(),
+        name: request.take_name(),
+        keep: request.get_keep(),
+        ..NameArtifact::default()
+    });
+    let reply = propose(&core, &context, request.get_request_id(), kind).await?;
+    let mut response = NameArtifactResponse::new();
+    response.set_artifact_id(reply.get_id().to_owned());
+    response.set_version(reply.get_number());
+    response.set_existing(reply.get_outcome() == Outcome::EXISTING);
+    Ok(response)
+}
+
+async fn list(core: Arc<Core>, context: Context, request: ListArtifactsRequest) -> Answer<ListArtifactsResponse> {
+    let view = read(&core, Consistency::LINEARIZABLE).await?;
+    let mut response = ListArtifactsResponse::new();
+    if request.get_usage() {
+        let mut usage = views::artifact_usage(&*view.rows)?;
+        // The row of a replica counts the artifacts of all groups.
+        usage.retain(|row| context.group().is_none() || (row.node_id == 0 && context.sees(&row.principal)));
+        response.set_usage(usage.into());
+        return Ok(response);
+    }
+    if !request.get_name().is_empty() {
+        validate::name("name", request.get_name())?;
+        let mut versions = views::artifact_versions(&*view.rows, request.get_name())?;
+        versions.retain(|info| context.sees(&info.principal));
+        response.set_artifacts(versions.into());
+        return Ok(response);
+    }
+    let (artifacts, next) =
+        views::artifacts(&*view.rows, context.group(), validate::page(request.get_limit()), request.get_page_token())?;
+    response.set_artifacts(artifacts.into());
+    response.set_next_page_token(next);
+    Ok(response)
+}

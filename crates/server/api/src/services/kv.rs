@@ -1,0 +1,392 @@
+//! KvService: replicated keys. Legacy clients know the service as `Example`, with Add, Get, Stat
+//! and Watch.
+//!
+//! A watch sends the key's value, and then each change in order. It skips only changes that were
+//! deleted from the history before the client read them.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use raftgrid_proto::v1::*;
+use raftgrid_replica::ports::CallError;
+use raftgrid_rpc::methods;
+use raftgrid_state_machine::{views, watched, Position, Rows, RowsError};
+use serde_json::json;
+
+use crate::calls::{propose_unchecked, read, read_at, wait_for_change};
+use crate::context::{Context, Core};
+use crate::failure::{accepted, invalid, Answer};
+use crate::limits;
+use crate::serving::router::Router;
+use crate::serving::streams::Outgoing;
+use crate::transfers::values;
+use crate::validation::validate;
+
+pub(crate) fn register(router: Router) -> Router {
+    router
+        .unary(&methods::KV_ADD, add)
+        .unary(&methods::KV_GET, get)
+        .unary(&methods::KV_STAT, stat)
+        .unary(&methods::KV_COMPARE_AND_SET, compare_and_set)
+        .unary(&methods::KV_DELETE, delete)
+        .unary(&methods::KV_LIST, list)
+        .server_streaming(&methods::KV_WATCH, watch)
+}
+
+/// Checks a key before anything is proposed. The state machine has the same rules.
+fn check_key(key: &str) -> Answer<()> {
+    if key.is_empty() {
+        return Err(invalid("key", "must not be empty"));
+    }
+    if key.chars().any(char::is_control) {
+        return Err(invalid("key", "must not contain control characters"));
+    }
+    Ok(())
+}
+
+fn writer(task_id: &str, epoch: u64, job_id: &str) -> Answer<KvWriter> {
+    validate::optional_name("task_id", task_id)?;
+    validate::optional_name("job_id", job_id)?;
+    Ok(KvWriter { task_id: task_id.to_owned(), epoch, job_id: job_id.to_owned(), ..KvWriter::default() })
+}
+
+async fn add(core: Arc<Core>, context: Context, request: AddRequest) -> Answer<AddResponse> {
+    let (request_id, mut put) = put_command(request)?;
+    let value = values::store(&core, &context, "val", put.take_value()).await?;
+    let artifact_id = value.artifact_id;
+    let put = KvPut { value: value.inline, artifact_id, receipts: value.receipts.into(), digest: value.digest, ..put };
+    let reply = propose_unchecked(&core, &context, &request_id, Command_oneof_kind::kv_put(put)).await?;
+    values::discard_unused(&core, artifact_id, &reply).await;
+    Ok(put_response(&accepted(reply)?))
+}
+
+/// Returns the request id and the command, with the value inline.
+pub(crate) fn put_command(mut request: AddRequest) -> Answer<(String, KvPut)> {
+    check_key(request.get_key())?;
+    validate::optional_name("request_id", request.get_request_id())?;
+    if !request.get_val().is_empty() && !request.get_data().is_empty() {
+        return Err(invalid("data", "must be empty if `val` is set"));
+    }
+    let value = if request.get_val().is_empty() { request.take_data() } else { request.take_val().into_bytes() };
+    let writer = writer(request.get_task_id(), request.get_lease_epoch(), request.get_job_id())?;
+    let put = KvPut { key: request.key.into_bytes(), value, writer: Some(writer).into(), ..KvPut::default() };
+    Ok((request.request_id, put))
+}
+
+pub(crate) fn put_response(reply: &CommandReply) -> AddResponse {
+    let commit_index = Position::from(reply.position).index();
+    AddResponse { commit_index, revision: reply.number, ..AddResponse::default() }
+}
+
+async fn get(core: Arc<Core>, _: Context, request: GetRequest) -> Answer<GetResponse> {
+    check_key(request.get_key())?;
+    let fresh = if request.get_linearizable() { Consistency::LINEARIZABLE } else { Consistency::LOCAL };
+    let (view, row) = values::read_key(&core, request.get_key(), || read(&core, fresh)).await?;
+    let mut response = GetResponse::new();
+    response.set_read_at_index(Position::from(view.position).index());
+    if let Some(row) = row {
+        response.set_found(true);
+        response.set_revision(row.get_revision());
+        response.set_value(values::as_text(&row));
+        response.set_data(row.value);
+    }
+    Ok(response)
+}
+
+async fn stat(core: Arc<Core>, context: Context, _: StatRequest) -> Answer<StatResponse> {
+    let view = read(&core, Consistency::LOCAL).await?;
+    let count = views::kv_state(&*view.rows)?;
+    let leader = core.ports.cluster.leader();
+    // The counters cover the keys of all groups.
+    let shown = |number: u64| context.group().is_none().then_some(number);
+    let stats = json!({
+        "keys": shown(count.get_rows()),
+        "bytes": shown(count.get_bytes()),
+        "applied_index": Position::from(view.position).index(),
+        "node_id": core.node_id,
+        "leader": leader.get_address(),
+    });
+    let mut response = StatResponse::new();
+    response.set_stats(stats.to_string());
+    Ok(response)
+}
+
+async fn compare_and_set(
+    core: Arc<Core>,
+    context: Context,
+    mut request: CompareAndSetRequest,
+) -> Answer<CompareAndSetResponse> {
+    check_key(request.get_key())?;
+    validate::optional_name("request_id", request.get_request_id())?;
+    let value = request.take_data();
+    let writer = writer(request.get_task_id(), request.get_lease_epoch(), request.get_job_id())?;
+    let stored = values::store(&core, &context, "data", value.clone()).await?;
+    let artifact_id = stored.artifact_id;
+    let mut swap = KvCompareAndSet {
+        key: request.get_key().into(),
+        value: stored.inline,
+        expected: request.get_expected(),
+        artifact_id,
+        receipts: stored.receipts.into(),
+        digest: stored.digest,
+        ..KvCompareAndSet::default()
+    };
+    swap.set_writer(writer);
+    let kind = Command_oneof_kind::kv_compare_and_set(swap);
+    let reply = propose_unchecked(&core, &context, request.get_request_id(), kind).await?;
+    values::discard_unused(&core, artifact_id, &reply).await;
+    let mut response = CompareAndSetResponse::new();
+    if reply.get_outcome() == Outcome::MISMATCH {
+        // The caller gets the current value, which may be newer than the one that didn't match.
+        let position = reply.get_position();
+        let (_, row) = values::read_key(&core, request.get_key(), || read_at(&core, position)).await?;
+        if let Some(row) = row {
+            response.set_found(true);
+            response.set_revision(row.get_revision());
+            response.set_data(row.value);
+        }
+        return Ok(response);
+    }
+    let reply = accepted(reply)?;
+    response.set_swapped(true);
+    response.set_found(true);
+    response.set_revision(reply.get_number());
+    response.set_data(value);
+    Ok(response)
+}
+
+async fn delete(core: Arc<Core>, context: Context, mut request: DeleteRequest) -> Answer<DeleteResponse> {
+    check_key(request.get_key())?;
+    validate::optional_name("request_id", request.get_request_id())?;
+    let mut delete =
+        KvDelete { key: request.take_key().into_bytes(), expected: request.get_expected(), ..KvDelete::default() };
+    delete.set_writer(writer(request.get_task_id(), request.get_lease_epoch(), "")?);
+    let kind = Command_oneof_kind::kv_delete(delete);
+    let reply = propose_unchecked(&core, &context, request.get_request_id(), kind).await?;
+    let mut response = DeleteResponse::new();
+    match reply.get_outcome() {
+        // With a task id, NOT_FOUND can also mean that the task doesn't exist, which is an error of
+        // the caller.
+        Outcome::NOT_FOUND if request.get_task_id().is_empty() => {}
+        Outcome::MISMATCH => response.set_revision(reply.get_number()),
+        _ => {
+            accepted(reply)?;
+            response.set_deleted(true);
+        }
+    }
+    Ok(response)
+}
+
+async fn list(core: Arc<Core>, context: Context, request: ListRequest) -> Answer<ListResponse> {
+    let limit = validate::page(request.get_limit());
+    for _ in 0..limits::VALUE_READS_MAX {
+        let view = read(&core, Consistency::LINEARIZABLE).await?;
+        let (prefix, token, with_data) = (request.get_prefix(), request.get_page_token(), request.get_with_data());
+        let mut page = views::list_kv(&*view.rows, context.group(), prefix, token, limit, with_data)?;
+        if with_data && !fetch_values(&core, &mut page).await? {
+            continue;
+        }
+        let mut response = ListResponse::new();
+        response.set_keys(page.keys.into());
+        response.set_next_page_token(page.next_page_token);
+        return Ok(response);
+    }
+    let why = format!("the keys with prefix {:?} change faster than they can be read", request.get_prefix());
+    Err(CallError::Unavailable(why).into())
+}
+
+/// Fetches the out-of-line values of a page. Returns false if one of them was overwritten in
+/// between.
+async fn fetch_values(core: &Arc<Core>, page: &mut views::KvPage) -> Answer<bool> {
+    for (key, artifact_id) in page.keys.iter_mut().zip(&page.out_of_line).filter(|(_, artifact_id)| **artifact_id != 0)
+    {
+        let mut row = KvRow { key: key.get_key().into(), artifact_id: *artifact_id, ..KvRow::default() };
+        match values::read_value(core, &mut row).await? {
+            Some(value) => key.set_data(value),
+            None => return Ok(false),
+        }
+    }
+    Ok(true)
+}
+
+async fn watch(
+    core: Arc<Core>,
+    _: Context,
+    request: WatchRequest,
+    mut sink: Outgoing<WatchResponse>,
+) -> (Outgoing<WatchResponse>, Answer<()>) {
+    let answer = watch_key(&core, &request, &mut sink).await;
+    (sink, answer)
+}
+
+/// What the client of a watch knows: the changes up to a revision and up to a log position, and whether
+/// the key existed then. Legacy clients name only the position, others only the revision.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Known {
+    revision: u64,
+    position: u64,
+    exists: bool,
+}
+
+impl Known {
+    fn from_request(request: &WatchRequest) -> Self {
+        // A client that resumes may have missed that the key was deleted.
+        match (request.get_from_revision(), request.get_min_index()) {
+            (0, 0) => Self::default(),
+            // Assume that the client has seen all commands of the entry.
+            (0, index) => {
+                let position = Position::new(index.min((1 << 48) - 1), 0xffff).get();
+                Self { revision: 0, position, exists: true }
+            }
+            (revision, _) => Self { revision, position: 0, exists: true },
+        }
+    }
+
+    /// Advances to the next change that the client doesn't know, and returns the key's new version
+    /// (`None`: it was deleted). `rows` are those at `position`.
+    fn advance(&mut self, rows: &dyn Rows, position: u64, key: &[u8]) -> Result<Option<Option<KvRow>>, RowsError> {
+        let state = views::kv_state(rows)?;
+        if position < self.position || state.revision < self.revision {
+            // This replica is behind the client.
+            return Ok(None);
+        }
+        let newest = views::kv_bytes(rows, key)?;
+        let exists = newest.is_some();
+        let change = match newest {
+            _ if self.revision >= state.swept.max(1) => views::kv_change_after(rows, key, self.revision)?,
+            Some(row) if row.revision > self.revision && row.position > self.position => {
+                Some((row.revision, Some(row)))
+            }
+            None if self.exists => Some((state.revision, None)),
+            Some(_) | None => None,
+        };
+        let Some((revision, row)) = change else {
+            (self.revision, self.exists) = (state.revision, exists);
+            return Ok(None);
+        };
+        let position = match &row {
+            Some(row) => row.position,
+            // A deletion has no position. It must not get one after the key's next version.
+            None if views::kv_change_after(rows, key, revision)?.is_some() => self.position,
+            None => position,
+        };
+        *self = Self { revision, position, exists: row.is_some() };
+        Ok(Some(row))
+    }
+}
+
+/// Returns the message for the change that led to `known`. `None`: its value is gone.
+async fn change_message(core: &Arc<Core>, known: Known, row: Option<KvRow>) -> Answer<Option<WatchResponse>> {
+    let mut message = WatchResponse { revision: known.revision, deleted: row.is_none(), ..WatchResponse::default() };
+    message.set_current_index(Position::from(known.position).index());
+    if let Some(mut row) = row {
+        message.set_value(values::as_text(&row));
+        let Some(value) = values::read_value(core, &mut row).await? else { return Ok(None) };
+        message.set_data(value);
+    }
+    Ok(Some(message))
+}
+
+async fn watch_key(core: &Arc<Core>, request: &WatchRequest, sink: &mut Outgoing<WatchResponse>) -> Answer<()> {
+    check_key(request.get_key())?;
+    let _permit = core.watches.admit()?;
+    let deadline = match u64::try_from(request.get_timeout_seconds()) {
+        Err(_) => return Err(invalid("timeout_seconds", "must not be negative")),
+        Ok(0) => None,
+        Ok(seconds) => Some(Instant::now() + Duration::from_secs(seconds.min(limits::KV_WATCH_SECONDS_MAX))),
+    };
+    let mut known = Known::from_request(request);
+    loop {
+        let view = read(core, Consistency::LOCAL).await?;
+        while let Some(row) = known.advance(&*view.rows, view.position, request.get_key().as_bytes())? {
+            if let Some(message) = change_message(core, known, row).await? {
+                sink.send(message).await?;
+            }
+        }
+        let left = deadline.map_or(limits::WATCH_IDLE, |deadline| deadline.saturating_duration_since(Instant::now()));
+        if left.is_zero() {
+            return Ok(());
+        }
+        let watched = Some(watched::kv(request.get_key()));
+        wait_for_change(core, view.position, watched, left.min(limits::WATCH_IDLE)).await;
+        sink.check_open().await?;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftgrid_state_machine::{apply, command, encode_batch, MemRows};
+
+    use super::*;
+
+    #[derive(Clone, Default)]
+    struct Store {
+        rows: MemRows,
+        index: u64,
+    }
+
+    impl Store {
+        fn run(&mut self, kinds: impl IntoIterator<Item = Command_oneof_kind>) {
+            self.index += 1;
+            let payload = encode_batch(1, kinds.into_iter().map(command).collect());
+            let applied = apply(&self.rows, self.index, &[payload]).expect("it applies");
+            self.rows.write(&applied.changes);
+        }
+
+        /// Applies one entry. Each letter is a new value of the key, and `-` is its deletion.
+        fn entry(&mut self, changes: &str) {
+            self.run(changes.bytes().map(|change| match change {
+                b'-' => Command_oneof_kind::kv_delete(KvDelete { key: "k".into(), ..KvDelete::default() }),
+                _ => Command_oneof_kind::kv_put(KvPut { key: "k".into(), value: vec![change], ..KvPut::default() }),
+            }));
+        }
+
+        /// Returns what a watch sends, in the notation of `entry`.
+        fn changes(&self, known: &mut Known) -> String {
+            let next = || known.advance(&self.rows, Position::new(self.index, 0xffff).get(), b"k").expect("memory");
+            std::iter::from_fn(next).map(|row| row.map_or('-', |row| row.value[0].into())).collect()
+        }
+    }
+
+    #[test]
+    fn a_watch_sends_the_value_and_then_each_change_once() {
+        let (mut store, mut first) = (Store::default(), Known::default());
+        assert_eq!(store.changes(&mut first), "", "it never existed");
+        store.entry("a-");
+        store.entry("bc");
+        let mut second = Known::default();
+        assert_eq!((store.changes(&mut first), store.changes(&mut second)), ("a-bc".into(), "c".into()));
+        store.entry("-d-");
+        assert_eq!((store.changes(&mut first), store.changes(&mut second)), ("-d-".into(), "-d-".into()));
+        assert_eq!(store.changes(&mut first), "");
+    }
+
+    #[test]
+    fn a_resumed_watch_gets_newer_changes_and_ignores_a_replica_that_is_behind() {
+        let (behind, mut store) = (Store::default(), Store::default());
+        store.entry("a");
+        for request in [
+            WatchRequest { min_index: 1, ..WatchRequest::default() },
+            WatchRequest { from_revision: 2, ..WatchRequest::default() },
+        ] {
+            let (mut known, mut store) = (Known::from_request(&request), store.clone());
+            assert_eq!(behind.changes(&mut known), "", "this replica has not applied the key yet");
+            assert_eq!(store.changes(&mut known), "", "the client has it");
+            store.entry("b-");
+            assert_eq!(store.changes(&mut known), "b-");
+        }
+    }
+
+    #[test]
+    fn a_watch_that_needs_deleted_history_gets_the_newest_state() {
+        for (later, newest) in [("bc", "c"), ("b-", "-")] {
+            let (mut store, mut known) = (Store::default(), Known::default());
+            store.entry("a");
+            assert_eq!(store.changes(&mut known), "a");
+            store.entry(later);
+            let compact = KvCompact { revision: 4, ..KvCompact::default() };
+            store.run([Command_oneof_kind::kv_compact(compact), Command_oneof_kind::kv_sweep(KvSweep::new())]);
+            assert_eq!(store.changes(&mut known), newest);
+        }
+    }
+}

@@ -1,0 +1,260 @@
+//! MLWorkerService: sends models, receives gradients and assigns shards.
+
+use raftgrid_proto::limits::{METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX};
+use std::sync::Arc;
+
+use protobuf::Message;
+use raftgrid_proto::v1::*;
+use raftgrid_replica::ports::{CallError, DataPlane, GradientMeta, InitModelMeta, ModelQuery, Purpose, Uploaded};
+use raftgrid_rpc::methods;
+
+use crate::calls::ask;
+use crate::context::{Context, Core};
+use crate::failure::{invalid, Answer, Failure};
+use crate::limits;
+use crate::resources::resumable_uploads::Progress;
+use crate::serving::router::Router;
+use crate::serving::streams::{Incoming, Outgoing};
+use crate::transfers::chunks::{receive, send, Opened, Received, UploadChunk, UploadHead};
+use crate::validation::validate;
+
+pub(crate) fn register(router: Router) -> Router {
+    router
+        .server_streaming(&methods::GET_MODEL, get_model)
+        .client_streaming(&methods::SEND_GRADIENTS, send_gradients)
+        .client_streaming(&methods::INIT_MODEL, init_model)
+        .unary_adjusted(
+            &methods::NEXT_SHARDS,
+            |request| request.wait_ms = request.wait_ms.min(limits::FORWARDED_POLL_WAIT_MS_MAX),
+            next_shards,
+        )
+}
+
+/// Returns the field of the request, or the metadata if the field is empty.
+fn or_metadata(field: String, metadata: &str) -> String {
+    if field.is_empty() {
+        metadata.to_owned()
+    } else {
+        field
+    }
+}
+
+async fn get_model(
+    core: Arc<Core>,
+    context: Context,
+    mut request: ModelRequest,
+    mut sink: Outgoing<ModelChunk>,
+) -> (Outgoing<ModelChunk>, Answer<()>) {
+    let (offset, slow_link) = (request.get_offset(), request.get_slow_link());
+    let query = ModelQuery {
+        group: context.group().map(str::to_owned),
+        may_train: matches!(context.identity.role, AccessRole::ROLE_TASK | AccessRole::ROLE_ADMIN),
+        job_id: request.take_job_id(),
+        task_id: or_metadata(request.take_task_id(), &context.task_id),
+        node_id: context.node_id,
+        lease_epoch: request.get_lease_epoch(),
+        version: request.get_version_given().then_some(request.get_version()),
+    };
+    let bytes = core.ports.bytes.clone();
+    let mut number = 0;
+    let answer = send(
+        &core,
+        &mut sink,
+        offset,
+        slow_link,
+        move || open_model(bytes.as_ref(), query, &request),
+        |piece| {
+            let mut chunk = ModelChunk::new();
+            chunk.set_chunk_id(number);
+            number = number.saturating_add(1);
+            chunk.set_offset(piece.offset);
+            chunk.set_crc32c(piece.crc32c);
+            chunk.set_patched_bytes(piece.patched_bytes);
+            if let Some(head) = piece.head {
+                chunk.set_version(head.version);
+                chunk.set_total_bytes(head.total_bytes);
+                chunk.set_digest(head.digest.to_vec());
+            }
+            chunk.set_data(piece.data);
+            chunk
+        },
+    )
+    .await;
+    (sink, answer)
+}
+
+/// Opens a model, and the caller's base model if this replica has the same one. Blocks.
+fn open_model(bytes: &dyn DataPlane, query: ModelQuery, request: &ModelRequest) -> Result<Opened, CallError> {
+    let (version, download) = bytes.open_model(&query)?;
+    // For a caller without a lease, the replica would record the base as the model that it got.
+    if request.base_digest.is_empty() || query.lease_epoch == 0 {
+        return Ok(Opened { version, download, base: None });
+    }
+    let base = bytes.open_model(&ModelQuery { version: Some(request.base_version), ..query }).ok();
+    let base = base.map(|(_, base)| base).filter(|base| request.base_digest == base.digest());
+    Ok(Opened { version, download, base })
+}
+
+impl UploadChunk for GradientChunk {
+    fn head(&mut self, context: &Context) -> Answer<UploadHead> {
+        validate::optional_name("job_id", self.get_job_id())?;
+        validate::optional_name("worker_id", self.get_worker_id())?;
+        validate::optional_name("task_id", self.get_task_id())?;
+        validate::json("metrics_json", self.get_metrics_json(), METRICS_BYTES_MAX)?;
+        validate::size("platform_fingerprint", self.get_platform_fingerprint().len(), PLATFORM_FINGERPRINT_BYTES_MAX)?;
+        let weight = self.get_weight();
+        if !weight.is_finite() || weight < 0.0 {
+            return Err(invalid("weight", "must be a finite number and not negative"));
+        }
+        // Legacy clients send neither lease nor offset nor checksum.
+        let checked = self.get_lease_epoch() != 0 || self.get_crc32c() != 0;
+        let meta = GradientMeta {
+            job_id: self.take_job_id(),
+            worker_id: or_metadata(self.take_worker_id(), &context.node_id),
+            round: self.get_round(),
+            shard: self.get_shard(),
+            task_id: or_metadata(self.take_task_id(), &context.task_id),
+            lease_epoch: self.get_lease_epoch(),
+            weight: match weight {
+                _ if self.get_no_data() => 0.0,
+                0.0 => 1.0,
+                weight => weight,
+            },
+            metrics_json: self.take_metrics_json(),
+            state_artifact: self.take_state_artifact(),
+            // Without its unknown fields, which would stay in the ledger.
+            rows: self.rows.take().map(|RowSpan { total, first, count, .. }| RowSpan {
+                total,
+                first,
+                count,
+                ..RowSpan::default()
+            }),
+            platform_fingerprint: self.take_platform_fingerprint(),
+            model_version: self.get_model_version_given().then_some(self.get_model_version()),
+        };
+        Ok(UploadHead {
+            purpose: Purpose::Gradient(meta),
+            total_bytes: (self.get_total_bytes() > 0).then_some(self.get_total_bytes()),
+            digest: self.take_digest(),
+            checked,
+        })
+    }
+    fn identity(&self) -> Option<Vec<u8>> {
+        let mut head = self.clone();
+        head.clear_data();
+        head.set_offset(0);
+        head.set_crc32c(0);
+        head.set_unpacked_bytes(0);
+        head.write_to_bytes().ok()
+    }
+    fn offset(&self) -> u64 {
+        self.get_offset()
+    }
+    fn checksum(&self) -> u32 {
+        self.get_crc32c()
+    }
+    fn take(&mut self) -> Vec<u8> {
+        self.take_data()
+    }
+    fn unpacked_bytes(&self) -> u32 {
+        self.get_unpacked_bytes()
+    }
+}
+
+impl UploadChunk for InitModelChunk {
+    fn head(&mut self, context: &Context) -> Answer<UploadHead> {
+        validate::optional_name("job_id", self.get_job_id())?;
+        validate::optional_name("task_id", self.get_task_id())?;
+        validate::size("platform_fingerprint", self.get_platform_fingerprint().len(), PLATFORM_FINGERPRINT_BYTES_MAX)?;
+        let offered_digest = <[u8; 32]>::try_from(self.get_offered_digest()).ok();
+        if offered_digest.is_none() && !self.get_offered_digest().is_empty() {
+            return Err(invalid("offered_digest", "a SHA-256 has 32 bytes"));
+        }
+        let meta = InitModelMeta {
+            job_id: self.take_job_id(),
+            task_id: or_metadata(self.take_task_id(), &context.task_id),
+            lease_epoch: self.get_lease_epoch(),
+            optimizer: self.take_optimizer(),
+            combine: self.combine.take(),
+            offered_digest,
+            platform_fingerprint: self.take_platform_fingerprint(),
+        };
+        Ok(UploadHead {
+            purpose: Purpose::InitModel(meta),
+            total_bytes: (self.get_total_bytes() > 0).then_some(self.get_total_bytes()),
+            digest: self.take_digest(),
+            checked: true,
+        })
+    }
+    fn identity(&self) -> Option<Vec<u8>> {
+        let mut head = self.clone();
+        head.clear_data();
+        head.set_offset(0);
+        head.set_crc32c(0);
+        head.write_to_bytes().ok()
+    }
+    fn offset(&self) -> u64 {
+        self.get_offset()
+    }
+    fn checksum(&self) -> u32 {
+        self.get_crc32c()
+    }
+    fn take(&mut self) -> Vec<u8> {
+        self.take_data()
+    }
+}
+
+fn to_ack(received: Received) -> Answer<Ack> {
+    match received {
+        Received::Stored(Uploaded::Ack(ack)) => Ok(ack),
+        Received::Progress(progress) => {
+            let mut ack = Ack::new();
+            ack.set_outcome(AckOutcome::ACK_STALE);
+            match progress {
+                Progress::Partial(bytes) => {
+                    ack.set_failure(FailureReason::REASON_UPLOAD_INCOMPLETE);
+                    ack.set_reason(format!("{bytes} bytes of the upload were received"));
+                    ack.set_resume_offset(bytes);
+                }
+                Progress::Nothing => {
+                    ack.set_failure(FailureReason::REASON_UPLOAD_INCOMPLETE);
+                    ack.set_reason("nothing of the upload was received".to_owned());
+                }
+                // The sender knows that the stream broke before this replica does.
+                Progress::Running => {
+                    ack.set_failure(FailureReason::REASON_UPLOAD_RUNNING);
+                    ack.set_reason("the previous stream of the upload has not ended yet".to_owned());
+                }
+            }
+            Ok(ack)
+        }
+        Received::Stored(Uploaded::Artifact { .. } | Uploaded::Value { .. }) => {
+            Err(Failure::from(CallError::Internal("the replica stored a gradient as something else".to_owned())))
+        }
+    }
+}
+
+async fn send_gradients(
+    core: Arc<Core>,
+    context: Context,
+    mut stream: Incoming<GradientChunk>,
+) -> (Incoming<GradientChunk>, Answer<Ack>) {
+    let answer = receive(&core, &context, &mut stream).await.and_then(to_ack);
+    (stream, answer)
+}
+
+async fn init_model(
+    core: Arc<Core>,
+    context: Context,
+    mut stream: Incoming<InitModelChunk>,
+) -> (Incoming<InitModelChunk>, Answer<Ack>) {
+    let answer = receive(&core, &context, &mut stream).await.and_then(to_ack);
+    (stream, answer)
+}
+
+async fn next_shards(core: Arc<Core>, context: Context, mut request: NextShardsRequest) -> Answer<NextShardsResponse> {
+    let task_id = or_metadata(request.take_task_id(), &context.task_id);
+    validate::name("task_id", &task_id)?;
+    request.set_task_id(task_id);
+    ask(|done| core.ports.leader.next_shards(request, done)).await
+}

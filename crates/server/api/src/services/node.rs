@@ -1,0 +1,210 @@
+//! NodeService: heartbeats, polls and reports of workers, drains and deregistration.
+
+use raftgrid_proto::limits::{REASON_BYTES_MAX, RESULT_BYTES_MAX};
+use std::sync::Arc;
+
+use raftgrid_proto::v1::*;
+use raftgrid_rpc::methods;
+use raftgrid_state_machine::report_digest;
+
+use super::logs;
+use crate::calls::{ask, propose, read, read_at};
+use crate::clock::unix_ms;
+use crate::context::{Context, Core};
+use crate::failure::{not_found, Answer};
+use crate::serving::router::Router;
+use crate::validation::validate;
+use crate::{limits, views};
+
+pub(crate) fn register(router: Router) -> Router {
+    router
+        .unary(&methods::HEARTBEAT, heartbeat)
+        .unary_adjusted(
+            &methods::POLL_TASK,
+            |request| request.wait_ms = request.wait_ms.min(limits::FORWARDED_POLL_WAIT_MS_MAX),
+            poll,
+        )
+        .unary(&methods::REPORT_TASK_RESULT, report)
+        .unary(&methods::START_TASK, start)
+        .unary(&methods::APPEND_LOG, logs::append)
+        .unary(&methods::LIST_NODES, list)
+        .unary(&methods::DRAIN_NODE, drain)
+        .unary(&methods::DEREGISTER, deregister)
+        .unary(&methods::SET_MAINTENANCE, set_maintenance)
+}
+
+async fn heartbeat(core: Arc<Core>, context: Context, request: HeartbeatRequest) -> Answer<HeartbeatResponse> {
+    validate::name("node_id", request.get_node_id())?;
+    if request.get_boot_nonce() == 0 {
+        core.connections.note(&context.connection, request.get_node_id());
+    }
+    let mut response = ask(|done| core.ports.leader.heartbeat(request, done)).await?;
+    // Only the leader gets here. On a follower, the call above fails and is forwarded.
+    response.set_leader_time_ms(unix_ms());
+    if response.get_leader_address().is_empty() {
+        response.set_leader_address(core.ports.cluster.leader().get_address().to_owned());
+    }
+    if response.get_endpoints().is_empty() {
+        let addresses =
+            core.ports.cluster.members().take_members().into_iter().map(|mut member| member.take_client_address());
+        response.set_endpoints(addresses.filter(|address| !address.is_empty()).collect());
+    }
+    Ok(response)
+}
+
+pub(crate) async fn poll(core: Arc<Core>, context: Context, request: PollTaskRequest) -> Answer<PollTaskResponse> {
+    validate::name("node_id", request.get_node_id())?;
+    if request.get_incarnation() == 0 {
+        core.connections.note(&context.connection, request.get_node_id());
+    }
+    ask(|done| core.ports.leader.poll_task(request, done)).await
+}
+
+async fn report(
+    core: Arc<Core>,
+    context: Context,
+    request: ReportTaskResultRequest,
+) -> Answer<ReportTaskResultResponse> {
+    let kind = report_command(&core, &context, request).await?;
+    Ok(report_response(&propose(&core, &context, "", kind).await?))
+}
+
+/// Builds the command for a report.
+pub(crate) async fn report_command(
+    core: &Arc<Core>,
+    context: &Context,
+    mut request: ReportTaskResultRequest,
+) -> Answer<Command_oneof_kind> {
+    validate::name("task_id", request.get_task_id())?;
+    validate::final_status("final_status", request.get_final_status())?;
+    validate::data_size("result_data", request.get_result_data().len(), RESULT_BYTES_MAX)?;
+    validate::size("reason", request.get_reason().len(), REASON_BYTES_MAX)?;
+    validate::optional_name("log_artifact", request.get_log_artifact())?;
+    if request.get_digest().is_empty() {
+        request.set_digest(report_digest(request.get_final_status(), request.get_result_data()));
+    }
+    let node_id = reporting_node(core, context, &request).await?;
+    // The leader sets `backoff_ms` when it proposes the command.
+    Ok(Command_oneof_kind::report_result(ReportResult {
+        task_id: request.take_task_id(),
+        epoch: request.get_lease_epoch(),
+        node_id,
+        final_status: request.get_final_status(),
+        result_data: request.take_result_data(),
+        exit_code: request.get_exit_code(),
+        reason: request.take_reason(),
+        digest: request.take_digest(),
+        result_artifact: request.take_result_artifact(),
+        infrastructure: request.get_infrastructure(),
+        log_artifact: request.take_log_artifact(),
+        ..ReportResult::default()
+    }))
+}
+
+pub(crate) fn report_response(reply: &CommandReply) -> ReportTaskResultResponse {
+    let mut response = ReportTaskResultResponse::new();
+    response.set_acknowledged(true);
+    response.set_outcome(match reply.get_outcome() {
+        Outcome::EXISTING | Outcome::DUPLICATE => ReportOutcome::REPORT_DUPLICATE,
+        _ => ReportOutcome::REPORT_ACCEPTED,
+    });
+    response
+}
+
+/// Returns the node that reports. It may be "" for a client with leases.
+///
+/// A client without leases is the node that used this connection before. If there is none, because
+/// the client has reconnected or is a tool, the report counts as one of the node that has the task.
+/// Then only the state of the task decides.
+async fn reporting_node(core: &Arc<Core>, context: &Context, request: &ReportTaskResultRequest) -> Answer<String> {
+    if request.get_lease_epoch() != 0 || !context.node_id.is_empty() {
+        return Ok(context.node_id.clone());
+    }
+    let view = read(core, Consistency::LOCAL).await?;
+    let row = views::task(&*view.rows, request.get_task_id())?;
+    Ok(row.map(|row| row.get_task().get_assigned_node_id().to_owned()).unwrap_or_default())
+}
+
+async fn start(core: Arc<Core>, context: Context, request: StartTaskRequest) -> Answer<StartTaskResponse> {
+    propose(&core, &context, "", start_command(request)?).await?;
+    Ok(start_response())
+}
+
+/// Builds the command that marks a task as running.
+pub(crate) fn start_command(mut request: StartTaskRequest) -> Answer<Command_oneof_kind> {
+    validate::name("task_id", request.get_task_id())?;
+    let epoch = request.get_lease_epoch();
+    Ok(Command_oneof_kind::start(Start { task_id: request.take_task_id(), epoch, ..Start::default() }))
+}
+
+pub(crate) fn start_response() -> StartTaskResponse {
+    let mut response = StartTaskResponse::new();
+    response.set_acknowledged(true);
+    response
+}
+
+async fn list(core: Arc<Core>, _: Context, mut request: ListNodesRequest) -> Answer<ListNodesResponse> {
+    let mut response = ListNodesResponse::new();
+    let view = read(&core, request.get_consistency()).await?;
+    response.set_read_position(view.position);
+    response.set_age_ms(view.age_ms);
+    // There can be a thousand rows, and the read may have ended on the raft thread.
+    let token = request.take_page_token();
+    let (nodes, next_page_token) = core.data_pool.run(move || views::nodes(&*view.rows, &token)).await??;
+    response.set_nodes(nodes.into());
+    response.set_next_page_token(next_page_token);
+    Ok(response)
+}
+
+async fn drain(core: Arc<Core>, context: Context, request: DrainNodeRequest) -> Answer<DrainNodeResponse> {
+    validate::name("node_id", request.get_node_id())?;
+    let kind = Command_oneof_kind::set_eligibility(SetEligibility {
+        node_id: request.get_node_id().to_owned(),
+        eligibility: request.get_eligibility(),
+        ..SetEligibility::default()
+    });
+    let reply = propose(&core, &context, "", kind).await?;
+    let view = read_at(&core, reply.get_position()).await?;
+    let node =
+        views::node(&*view.rows, request.get_node_id())?.ok_or_else(|| not_found("node", request.get_node_id()))?;
+    let mut response = DrainNodeResponse::new();
+    response.set_node(node);
+    Ok(response)
+}
+
+async fn set_maintenance(
+    core: Arc<Core>,
+    context: Context,
+    request: SetMaintenanceRequest,
+) -> Answer<SetMaintenanceResponse> {
+    validate::name("node_id", request.get_node_id())?;
+    let now =
+        raftgrid_state_machine::views::meta(&*read(&core, Consistency::LINEARIZABLE).await?.rows)?.cluster_time_ms;
+    let until_ms = if request.get_for_ms() == 0 { 0 } else { now.saturating_add(request.get_for_ms()) };
+    let kind = Command_oneof_kind::set_maintenance(SetMaintenance {
+        node_id: request.get_node_id().to_owned(),
+        until_ms: if request.get_off() { 0 } else { until_ms },
+        off: request.get_off(),
+        ..SetMaintenance::default()
+    });
+    let reply = propose(&core, &context, "", kind).await?;
+    let view = read_at(&core, reply.get_position()).await?;
+    let node =
+        views::node(&*view.rows, request.get_node_id())?.ok_or_else(|| not_found("node", request.get_node_id()))?;
+    let mut response = SetMaintenanceResponse::new();
+    response.set_node(node);
+    Ok(response)
+}
+
+async fn deregister(core: Arc<Core>, context: Context, request: DeregisterRequest) -> Answer<DeregisterResponse> {
+    validate::name("node_id", request.get_node_id())?;
+    let kind = Command_oneof_kind::deregister(Deregister {
+        node_id: request.get_node_id().to_owned(),
+        incarnation: request.get_incarnation(),
+        ..Deregister::default()
+    });
+    propose(&core, &context, "", kind).await?;
+    let mut response = DeregisterResponse::new();
+    response.set_acknowledged(true);
+    Ok(response)
+}

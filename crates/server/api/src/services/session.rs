@@ -1,0 +1,214 @@
+//! Session: a stream of batches of calls.
+//!
+//! The commands of a batch are proposed together, so its calls share a message, a log entry and an
+//! fsync. Each call has its own answer. A follower forwards the whole proposal to the leader, and
+//! each poll separately, so no call is made twice.
+
+use raftgrid_proto::limits::{COMMAND_BYTES_MAX, SESSION_CALLS_MAX};
+use std::sync::Arc;
+
+use futures::future::poll_fn;
+use futures::FutureExt;
+use grpcio::{DuplexSink, RequestStream, RpcStatusCode};
+use protobuf::Message;
+use raftgrid_proto::v1::*;
+use raftgrid_rpc::methods;
+
+use super::{kv, node, task};
+use crate::access::{authorize, Grant, Method, Targeted};
+use crate::calls::ask;
+use crate::context::{Context, Core};
+use crate::failure::{accepted, invalid, Answer, Failure};
+use crate::limits;
+use crate::serving::forward;
+use crate::serving::pipeline::Pipeline;
+use crate::serving::router::Router;
+use crate::serving::streams::Outgoing;
+
+pub(crate) fn register(router: Router) -> Router {
+    router.conversation(&methods::SESSION, session)
+}
+
+type Batches = RequestStream<SessionBatch>;
+type Sink = Outgoing<SessionAnswers, DuplexSink<SessionAnswers>>;
+
+async fn session(
+    core: Arc<Core>,
+    context: Context,
+    mut batches: Batches,
+    mut sink: Sink,
+) -> (Batches, Sink, Answer<()>) {
+    let answer = answer_batches(&core, &context, &mut batches, &mut sink).await;
+    (batches, sink, answer)
+}
+
+async fn answer_batches(core: &Arc<Core>, context: &Context, batches: &mut Batches, sink: &mut Sink) -> Answer<()> {
+    let _permit = core.sessions.admit()?;
+    let mut pipeline = Pipeline::<SessionAnswers>::new(core.session_bytes.of(context.limited_group()));
+    let start = |batch: SessionBatch| {
+        let bytes = batch.compute_size() as usize + batch.calls.len() * limits::SESSION_CALL_OVERHEAD_BYTES;
+        (bytes, serve(core.clone(), context.clone(), batch).boxed())
+    };
+    loop {
+        // The batch counts until its answers are sent.
+        let Some((answers, _charge)) = poll_fn(|cx| pipeline.poll_answer(cx, &mut *batches, &start)).await? else {
+            return Ok(());
+        };
+        sink.feed(answers).await?;
+        sink.flush().await?;
+    }
+}
+
+type Response = SessionAnswer_oneof_answer;
+
+/// Builds the response of a call from the reply to its command.
+type ToResponse = fn(&CommandReply) -> Response;
+
+/// A command that hasn't been proposed yet.
+struct Pending {
+    /// Index of its call in the batch.
+    index: usize,
+    command: Command,
+    to_response: ToResponse,
+}
+
+async fn serve(core: Arc<Core>, context: Context, mut batch: SessionBatch) -> SessionAnswers {
+    let calls = batch.take_calls().into_vec();
+    let mut answers: Vec<Answer<Response>> = Vec::with_capacity(calls.len());
+    let (mut pending, mut polls, mut grants) = (Vec::new(), Vec::new(), Vec::new());
+    let too_many = calls.len() > SESSION_CALLS_MAX;
+    for (index, call) in calls.into_iter().enumerate() {
+        // This answer remains if the replica doesn't reply to the command.
+        answers.push(Err(Failure::Unavailable("the replica did not reply; try again".to_owned())));
+        let prepared = if too_many {
+            Err(invalid("calls", format!("must be at most {} in a batch", SESSION_CALLS_MAX)))
+        } else {
+            async {
+                grants.push((index, authorize_call(&core, &context, &call).await?));
+                prepare(&core, &context, call).await
+            }
+            .await
+        };
+        match prepared {
+            Ok(Prepared::Write(command, to_response)) => pending.push(Pending { index, command, to_response }),
+            Ok(Prepared::Poll(request)) => polls.push((index, request)),
+            Err(failure) => answers[index] = Err(failure),
+        }
+    }
+    write(&core, pending, &mut answers).await;
+    for (index, request) in polls {
+        answers[index] = poll(&core, &context, request).await.map(Response::poll);
+    }
+    for (index, grant) in grants {
+        grant.record(&core, &context, answers[index].as_ref().map_or_else(Failure::code, |_| RpcStatusCode::OK));
+    }
+    let mut response = SessionAnswers { batch_id: batch.batch_id, ..SessionAnswers::default() };
+    response.set_answers(answers.into_iter().map(|answer| to_session_answer(&core, answer)).collect());
+    response
+}
+
+/// Applies the rule of the method that the call stands for.
+async fn authorize_call(core: &Core, context: &Context, call: &SessionCall) -> Answer<Grant> {
+    let (method, request): (Method, &dyn Targeted) = match &call.call {
+        Some(SessionCall_oneof_call::submit(request)) => ((&methods::SUBMIT_TASK).into(), request),
+        Some(SessionCall_oneof_call::start(request)) => ((&methods::START_TASK).into(), request),
+        Some(SessionCall_oneof_call::report(request)) => ((&methods::REPORT_TASK_RESULT).into(), request),
+        Some(SessionCall_oneof_call::put(request)) => ((&methods::KV_ADD).into(), request),
+        Some(SessionCall_oneof_call::poll(request)) => ((&methods::POLL_TASK).into(), request),
+        None => return Err(unknown_call()),
+    };
+    authorize(core, context, method, request).await
+}
+
+fn unknown_call() -> Failure {
+    invalid("call", "must be set to a kind of call that this replica knows")
+}
+
+#[allow(clippy::large_enum_variant, reason = "there is one at a time, for a moment")]
+enum Prepared {
+    Write(Command, ToResponse),
+    Poll(PollTaskRequest),
+}
+
+async fn prepare(core: &Arc<Core>, context: &Context, call: SessionCall) -> Answer<Prepared> {
+    let (request_id, kind, to_response): (String, Command_oneof_kind, ToResponse) = match call.call {
+        Some(SessionCall_oneof_call::submit(request)) => {
+            let (request_id, kind) = task::submit_command(core, context, request).await?;
+            (request_id, kind, |reply| Response::submit(task::submit_response(reply)))
+        }
+        Some(SessionCall_oneof_call::start(request)) => {
+            (String::new(), node::start_command(request)?, |_| Response::start(node::start_response()))
+        }
+        Some(SessionCall_oneof_call::report(request)) => {
+            let kind = node::report_command(core, context, request).await?;
+            (String::new(), kind, |reply| Response::report(node::report_response(reply)))
+        }
+        Some(SessionCall_oneof_call::put(request)) => {
+            let (request_id, put) = kv::put_command(request)?;
+            (request_id, Command_oneof_kind::kv_put(put), |reply| Response::put(kv::put_response(reply)))
+        }
+        Some(SessionCall_oneof_call::poll(request)) => return Ok(Prepared::Poll(request)),
+        None => return Err(unknown_call()),
+    };
+    let command = context.caller.command(&request_id, kind);
+    if command.compute_size() as usize > COMMAND_BYTES_MAX {
+        return Err(invalid("call", format!("must have at most {} bytes", COMMAND_BYTES_MAX)));
+    }
+    Ok(Prepared::Write(command, to_response))
+}
+
+/// Proposes the commands in order, in as few proposals as their size allows.
+async fn write(core: &Arc<Core>, pending: Vec<Pending>, answers: &mut [Answer<Response>]) {
+    let mut rest = pending.into_iter().peekable();
+    while rest.peek().is_some() {
+        let (mut calls, mut commands, mut bytes) = (Vec::new(), Vec::new(), 0);
+        // A command that is larger than a proposal should be gets a proposal of its own.
+        while let Some(next) = rest
+            .next_if(|next| bytes == 0 || bytes + next.command.get_cached_size() as usize <= limits::PROPOSAL_BYTES_MAX)
+        {
+            bytes += next.command.get_cached_size() as usize + limits::COMMAND_FRAME_BYTES;
+            calls.push((next.index, next.to_response));
+            commands.push(next.command);
+        }
+        match ask(|done| core.ports.commands.propose(commands, done)).await {
+            Ok(replies) => {
+                for ((index, to_response), reply) in calls.into_iter().zip(replies) {
+                    answers[index] = accepted(reply).map(|reply| to_response(&reply));
+                }
+            }
+            Err(failure) => {
+                let status = core.status_of(failure);
+                for (index, _) in calls {
+                    answers[index] = Err(Failure::Status(status.clone()));
+                }
+            }
+        }
+    }
+}
+
+async fn poll(core: &Arc<Core>, context: &Context, mut request: PollTaskRequest) -> Answer<PollTaskResponse> {
+    match node::poll(core.clone(), context.clone(), request.clone()).await {
+        Err(Failure::NotLeader { leader }) => {
+            request.wait_ms = request.wait_ms.min(limits::FORWARDED_POLL_WAIT_MS_MAX);
+            forward::to_leader(core, context, leader, methods::POLL_TASK.method.name, &request).await
+        }
+        other => other,
+    }
+}
+
+fn to_session_answer(core: &Core, answer: Answer<Response>) -> SessionAnswer {
+    match answer {
+        Ok(answer) => SessionAnswer { answer: Some(answer), ..SessionAnswer::default() },
+        Err(failure) => {
+            let status = core.status_of(failure);
+            SessionAnswer {
+                status: status.code().into(),
+                message: status.message().to_owned(),
+                reason: raftgrid_rpc::status::reason(&status),
+                leader: raftgrid_rpc::status::leader(&status).unwrap_or_default(),
+                retry_after_ms: raftgrid_rpc::status::retry_after_ms(&status).unwrap_or_default(),
+                ..SessionAnswer::default()
+            }
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! How a call reaches its handler, on this replica or on the leader.
+
+pub(crate) mod encoded;
+pub(crate) mod forward;
+pub(crate) mod pipeline;
+pub(crate) mod router;
+pub(crate) mod single;
+pub(crate) mod streams;

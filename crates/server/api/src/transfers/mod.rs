@@ -1,0 +1,4 @@
+//! Bytes that are too large for one message or for the log.
+
+pub(crate) mod chunks;
+pub(crate) mod values;

@@ -1,0 +1,180 @@
+//! Reads the state machine's views, and turns their errors into statuses.
+
+use raftgrid_proto::v1::*;
+use raftgrid_state_machine::views::{self, EncodedTask, ListError, TaskFilter};
+use raftgrid_state_machine::Rows;
+
+use crate::failure::{invalid, Answer, Failure};
+
+/// Which tasks a page contains.
+pub(crate) struct TaskPage<'a> {
+    pub(crate) status: Option<TaskStatus>,
+    /// "" for all tasks.
+    pub(crate) job_id: &'a str,
+    /// "" for all queues.
+    pub(crate) queue: &'a str,
+    /// `None` for all groups.
+    pub(crate) group: Option<&'a str>,
+    pub(crate) limit: usize,
+    pub(crate) token: &'a [u8],
+}
+
+fn list_failure(error: ListError) -> Failure {
+    match error {
+        ListError::Token => invalid("page_token", "must be from an earlier page"),
+        ListError::Rows(error) => error.into(),
+    }
+}
+
+/// Whether the status is the last one of a task.
+pub(crate) fn is_task_finished(status: TaskStatus) -> bool {
+    match status {
+        TaskStatus::COMPLETED | TaskStatus::FAILED => true,
+        TaskStatus::PENDING | TaskStatus::ASSIGNED | TaskStatus::RUNNING => false,
+    }
+}
+
+/// Whether the phase is the last one of a job.
+pub(crate) fn is_job_finished(phase: JobPhase) -> bool {
+    match phase {
+        JobPhase::JOB_DONE | JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => true,
+        JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED => false,
+    }
+}
+
+pub(crate) fn task(rows: &dyn Rows, task_id: &str) -> Answer<Option<TaskRow>> {
+    Ok(views::task_row(rows, task_id)?)
+}
+
+/// Returns the sequence number and the encoded task.
+pub(crate) fn encoded_task(rows: &dyn Rows, task_id: &str) -> Answer<Option<(u64, EncodedTask)>> {
+    Ok(views::encoded_task(rows, task_id)?)
+}
+
+pub(crate) fn tasks(rows: &dyn Rows, page: TaskPage<'_>) -> Answer<(Vec<EncodedTask>, Vec<u8>)> {
+    let job_id = (!page.job_id.is_empty()).then(|| page.job_id.to_owned());
+    let queue = (!page.queue.is_empty()).then(|| page.queue.to_owned());
+    let filter = TaskFilter { status: page.status, job_id, queue, group: page.group.map(str::to_owned) };
+    let found = views::list_encoded_tasks(rows, &filter, page.token, page.limit).map_err(list_failure)?;
+    Ok((found.tasks, found.next_page_token))
+}
+
+pub(crate) fn explain(rows: &dyn Rows, task_id: &str) -> Answer<Option<ExplainTaskResponse>> {
+    Ok(views::explain_task(rows, task_id)?)
+}
+
+pub(crate) fn nodes(rows: &dyn Rows, token: &[u8]) -> Answer<(Vec<Node>, Vec<u8>)> {
+    let found = views::list_nodes(rows, token, 0).map_err(list_failure)?;
+    Ok((found.nodes, found.next_page_token))
+}
+
+pub(crate) fn node(rows: &dyn Rows, node_id: &str) -> Answer<Option<Node>> {
+    Ok(views::get_node(rows, node_id)?)
+}
+
+pub(crate) fn job(rows: &dyn Rows, job_id: &str) -> Answer<Option<JobRow>> {
+    Ok(views::job_row(rows, job_id)?)
+}
+
+pub(crate) fn round_history(
+    rows: &dyn Rows,
+    job_id: &str,
+    from: u64,
+    limit: usize,
+) -> Answer<Option<JobHistoryResponse>> {
+    Ok(views::round_history(rows, job_id, from, limit)?)
+}
+
+pub(crate) fn jobs(rows: &dyn Rows, group: Option<&str>, limit: usize, token: &[u8]) -> Answer<(Vec<Job>, Vec<u8>)> {
+    let found = views::list_jobs(rows, group, token, limit).map_err(list_failure)?;
+    Ok((found.jobs, found.next_page_token))
+}
+
+pub(crate) fn tasks_of_job(rows: &dyn Rows, job: &JobRow) -> Answer<Vec<Task>> {
+    Ok(views::shown_tasks(rows, job)?)
+}
+
+pub(crate) fn element_counts(rows: &dyn Rows, job: &JobRow) -> Answer<Option<ElementCounts>> {
+    Ok(views::element_counts(rows, job)?)
+}
+
+pub(crate) fn open_round(rows: &dyn Rows, job: &JobRow) -> Answer<Option<OpenRound>> {
+    Ok(views::open_round(rows, job)?)
+}
+
+pub(crate) fn schedule(rows: &dyn Rows, schedule_id: &str) -> Answer<Option<ScheduleRow>> {
+    Ok(views::schedule_row(rows, schedule_id)?)
+}
+
+pub(crate) fn schedules(
+    rows: &dyn Rows,
+    group: Option<&str>,
+    limit: usize,
+    token: &[u8],
+) -> Answer<(Vec<Schedule>, Vec<u8>)> {
+    let found = views::list_schedules(rows, group, token, limit).map_err(list_failure)?;
+    Ok((found.schedules, found.next_page_token))
+}
+
+/// Cluster time, in Unix milliseconds.
+pub(crate) fn cluster_time_ms(rows: &dyn Rows) -> Answer<u64> {
+    Ok(views::meta(rows)?.cluster_time_ms)
+}
+
+pub(crate) fn audit(rows: &dyn Rows, job_id: &str, with_contributions: bool) -> Answer<Option<AuditJobResponse>> {
+    Ok(views::audit(rows, job_id, with_contributions)?)
+}
+
+pub(crate) fn artifact(rows: &dyn Rows, artifact: &str) -> Answer<Option<ArtifactInfo>> {
+    let Some(row) = views::find_artifact(rows, artifact)? else { return Ok(None) };
+    Ok(Some(views::artifact_with_names(&row)))
+}
+
+/// Returns the versions of a name, oldest first.
+pub(crate) fn artifact_versions(rows: &dyn Rows, name: &str) -> Answer<Vec<ArtifactInfo>> {
+    Ok(views::artifact_versions(rows, name)?)
+}
+
+pub(crate) fn artifact_usage(rows: &dyn Rows) -> Answer<Vec<ArtifactUsage>> {
+    Ok(views::artifact_usage(rows)?)
+}
+
+pub(crate) fn artifacts(
+    rows: &dyn Rows,
+    group: Option<&str>,
+    limit: usize,
+    token: &[u8],
+) -> Answer<(Vec<ArtifactInfo>, Vec<u8>)> {
+    let found = views::list_artifacts(rows, group, token, limit).map_err(list_failure)?;
+    Ok((found.artifacts, found.next_page_token))
+}
+
+/// Returns the first round that was committed after `position`, or `None` if rounds after
+/// `position` may have been deleted. Position 0 means the first round that is kept.
+pub(crate) fn first_round_after(rows: &dyn Rows, job: &JobRow, position: u64) -> Answer<Option<u64>> {
+    let mut next = job.get_job().get_rounds_committed();
+    while let Some(before) = next.checked_sub(1) {
+        match views::round_of(rows, job.get_sequence(), before)? {
+            Some(round) if round.get_committed_position() > position => next = before,
+            Some(_) => break,
+            None if position == 0 => break,
+            None => return Ok(None),
+        }
+    }
+    Ok(Some(next))
+}
+
+/// Returns at most `max` committed rounds from `from` on, or `None` if round `from` has been
+/// deleted.
+pub(crate) fn committed_rounds(rows: &dyn Rows, job: &JobRow, from: u64, max: usize) -> Answer<Option<Vec<RoundRow>>> {
+    let end = job.get_job().get_rounds_committed().min(from.saturating_add(max as u64));
+    let mut found = Vec::new();
+    for number in from..end {
+        match views::round_of(rows, job.get_sequence(), number)? {
+            Some(round) => found.push(round),
+            None if found.is_empty() => return Ok(None),
+            None => break,
+        }
+    }
+    Ok(Some(found))
+}

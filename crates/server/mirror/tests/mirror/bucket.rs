@@ -1,0 +1,160 @@
+//! A mirror in a bucket of an S3-compatible server that checks signatures. A different client reads
+//! the objects.
+
+use std::io::{BufRead, BufReader};
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::Ordering;
+use std::sync::Arc;
+
+use crate::world::{value, wait_for, Fake, Mood, World};
+use raftgrid_base::hex;
+use raftgrid_mirror::limits::PART_BYTES;
+use raftgrid_mirror::{Config, Mirror, S3Settings};
+use raftgrid_telemetry::{silent, Registry};
+use sha2::{Digest, Sha256};
+
+fn checkout() -> PathBuf {
+    // Read at run time: with a shared target directory, this test may have been compiled in another
+    // checkout.
+    Path::new(&std::env::var("CARGO_MANIFEST_DIR").expect("cargo runs the tests")).join("../../..")
+}
+
+/// Returns the interpreter that has ml-code's packages.
+fn python() -> String {
+    std::env::var("RAFTGRID_PYTHON").unwrap_or_else(|_| {
+        let own = checkout().join(".venv/bin/python");
+        if own.is_file() {
+            own.display().to_string()
+        } else {
+            "python3".to_owned()
+        }
+    })
+}
+
+fn script() -> PathBuf {
+    checkout().join("bins/controld/tests/scripts/s3_server.py")
+}
+
+struct Server {
+    child: Child,
+    port: u16,
+    key: String,
+    secret: String,
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+impl Server {
+    fn start() -> Self {
+        let port = TcpListener::bind("127.0.0.1:0").and_then(|it| it.local_addr()).expect("there is a port").port();
+        let mut command = Command::new(python());
+        command.arg(script()).args(["serve", &port.to_string()]).stdin(Stdio::null()).stdout(Stdio::piped());
+        let mut child = command.spawn().expect("the interpreter runs");
+        let mut line = String::new();
+        let out = child.stdout.take().expect("it is piped");
+        BufReader::new(out).read_line(&mut line).expect("readable");
+        let (key, secret) = line.trim().split_once(' ').expect("the packages `dev` of ml-code have the server");
+        Self { port, key: key.to_owned(), secret: secret.to_owned(), child }
+    }
+
+    /// Returns (key, SHA-256) of all objects, and the number of unfinished multipart uploads.
+    fn objects(&self) -> (Vec<(String, String)>, usize) {
+        let folder = tempfile::tempdir().expect("a directory can be made");
+        let mut command = Command::new(python());
+        command.arg(script()).args(["objects", &self.port.to_string(), &self.key, &self.secret, "models"]);
+        let output = command.arg(folder.path()).output().expect("the interpreter runs");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let (mut found, mut folders) = (Vec::new(), vec![folder.path().to_owned()]);
+        while let Some(at) = folders.pop() {
+            for path in std::fs::read_dir(at).expect("readable").flatten().map(|entry| entry.path()) {
+                if path.is_dir() {
+                    folders.push(path);
+                } else {
+                    let name = path.strip_prefix(folder.path()).expect("it is below").display().to_string();
+                    found.push((name, hex::encode(&Sha256::digest(std::fs::read(&path).expect("readable")))));
+                }
+            }
+        }
+        found.sort();
+        (found, String::from_utf8_lossy(&output.stdout).trim().parse().expect("it prints a number"))
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.objects().0.into_iter().map(|(name, _)| name).collect()
+    }
+}
+
+fn start_mirror(world: &Arc<World>, server: &Server, secret: &str) -> (Mirror, Registry) {
+    let credential =
+        object_store::aws::AwsCredential { key_id: server.key.clone(), secret_key: secret.to_owned(), token: None };
+    let config = Config {
+        address: "s3://models/raft/grid".parse().expect("an address"),
+        reach: S3Settings {
+            endpoint: Some(format!("http://127.0.0.1:{}", server.port)),
+            region: None,
+            plain: true,
+            credential: Some(credential.into()),
+        },
+        cluster_id: "test-00ff".to_owned(),
+        node: 1,
+        bytes_per_second: 0,
+        without_kinds: Vec::new(),
+    };
+    let registry = Registry::new();
+    let mirror = Mirror::start(config, Box::new(Fake(world.clone())), &registry, &silent());
+    (mirror.expect("threads can be started"), registry)
+}
+
+#[test]
+fn a_bucket_checks_credentials_hides_unfinished_uploads_and_gets_everything_once() {
+    let (server, world) = (Server::start(), World::leading());
+    let bytes = 2 * PART_BYTES as usize + 99;
+    let large = hex::encode(&world.add(1, "large", "model", bytes, Mood::WaitsAt(2 * PART_BYTES)));
+    let (stranger, registry) = start_mirror(&world, &server, "another-secret");
+    wait_for("a refusal", || (value(&registry, "raftgrid_mirror_failing_state") == 1.0).then_some(()));
+    drop(stranger);
+    assert_eq!(server.objects(), (Vec::new(), 0));
+
+    // A leader that stops between two parts, as if it had been killed. Only the note is visible.
+    let (_still, of_the_old) = start_mirror(&world, &server, &server.secret);
+    wait_for("two parts", || world.waits.load(Ordering::SeqCst).then_some(()));
+    let note = format!("raft/grid/test-00ff/uploads/{large}@1");
+    assert_eq!((server.names(), server.objects().1), (vec![note], 1));
+
+    // The next leader aborts that upload and sends everything.
+    let next = World::leading();
+    assert_eq!(hex::encode(&next.add(1, "large", "model", bytes, Mood::Good)), large);
+    let small = hex::encode(&next.add(2, "a/b", "file", 1_000, Mood::Good));
+    let (_next, registry) = start_mirror(&next, &server, &server.secret);
+    let sent = "raftgrid_mirror_artifacts_total{outcome=\"sent\"}";
+    wait_for("both", || (value(&registry, sent) == 2.0).then_some(()));
+    assert_eq!(value(&registry, "raftgrid_mirror_uploads_aborted_total"), 1.0);
+    let blob = |digest: &str| format!("raft/grid/test-00ff/blobs/{digest}");
+    let mut names = vec![
+        blob(&large),
+        blob(&small),
+        "raft/grid/test-00ff/names/a/b/@2.json".to_owned(),
+        "raft/grid/test-00ff/names/large/@1.json".to_owned(),
+    ];
+    names.sort();
+    let (found, unended) = server.objects();
+    assert_eq!((found.iter().map(|(name, _)| name.clone()).collect::<Vec<_>>(), unended), (names, 0));
+    for (name, digest) in &found {
+        assert!(name.ends_with(".json") || *name == blob(digest), "{name} has other bytes");
+    }
+    // The first leader continues. Its upload is gone, and it finds that the other leader has sent
+    // everything. (The test server prints a stack trace here.)
+    world.mood(1, Mood::Good);
+    let turns =
+        |outcome: &str| value(&of_the_old, &format!("raftgrid_mirror_artifacts_total{{outcome=\"{outcome}\"}}"));
+    wait_for("its questions", || (turns("found") == 1.0).then_some(()));
+    assert_eq!((turns("failed"), turns("sent")), (1.0, 0.0));
+    assert_eq!(server.objects(), (found, 0));
+}

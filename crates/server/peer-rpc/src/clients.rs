@@ -1,0 +1,288 @@
+//! The replica's `Peers`: transfers fragments and forwards calls to other replicas, over separate
+//! connections for small calls and for bulk data. Everything except `read_index` blocks.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::executor::block_on;
+use futures::{SinkExt, TryStreamExt};
+use grpcio::{CallOption, Client, ClientCStreamSender, RpcStatusCode, WriteFlags};
+use parking_lot::Mutex;
+use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES_MAX};
+use raftgrid_proto::v1::{
+    CommandBatch, CommandReply, ForwardRequest, ForwardResponse, FragmentChunk, GetFragmentRequest, ProposeRequest,
+    ReadIndexRequest,
+};
+use raftgrid_raft_driver::NodeId;
+use raftgrid_replica::ports::{Attempt, AttemptOutcome, CallError, Callback, FragmentSource, Peers};
+use raftgrid_rpc::answer::{ask, ask_now};
+use raftgrid_rpc::chunk::{chunk_buffer, Sequence};
+use raftgrid_rpc::methods::{PEER_FORWARD, PEER_GET_FRAGMENT, PEER_PROPOSE, PEER_PUT_FRAGMENT, PEER_READ_INDEX};
+use raftgrid_rpc::wait::within;
+use raftgrid_telemetry::Registry;
+
+use crate::address_book::AddressBook;
+use crate::dialer::Dialer;
+use crate::handshake::Identity;
+use crate::hedge::Hedge;
+use crate::limits;
+use crate::metrics::Metrics;
+use crate::wire::{from_grpc, from_message};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum ChannelKind {
+    Control,
+    Bulk,
+}
+
+struct Connection {
+    /// The address, and the generation of the certificates.
+    key: (String, u64),
+    client: Client,
+    since: Instant,
+}
+
+/// Calls other replicas.
+pub struct PeerClients {
+    dialer: Dialer,
+    identity: Identity,
+    book: Arc<AddressBook>,
+    clients: Mutex<BTreeMap<(NodeId, ChannelKind), Connection>>,
+    hedge: Hedge,
+    /// Each proposal without an answer has a clone.
+    open_proposals: Arc<()>,
+    metrics: Metrics,
+}
+
+impl PeerClients {
+    /// Creates a client without connections.
+    pub fn new(dialer: impl Into<Dialer>, identity: Identity, book: Arc<AddressBook>) -> Self {
+        Self {
+            dialer: dialer.into(),
+            identity,
+            book,
+            clients: Mutex::new(BTreeMap::new()),
+            hedge: Hedge::default(),
+            open_proposals: Arc::default(),
+            metrics: Metrics::default(),
+        }
+    }
+
+    /// Registers the client's metrics in `registry`.
+    pub fn with_metrics(mut self, registry: &Registry) -> Self {
+        self.metrics = Metrics::new(registry);
+        self
+    }
+
+    /// Returns a client for this node, which may not be connected yet.
+    fn client(&self, node: NodeId, kind: ChannelKind) -> Result<Client, CallError> {
+        let unknown = || CallError::Unavailable(format!("replica {node} has no known address"));
+        let address = self.book.get(node).ok_or_else(unknown)?;
+        let key = (address, self.dialer.generation());
+        let known =
+            self.clients.lock().get(&(node, kind)).filter(|known| known.key == key).map(|known| known.client.clone());
+        let client = known.unwrap_or_else(|| {
+            let channel = match kind {
+                ChannelKind::Control => self.dialer.channel(node, &key.0),
+                ChannelKind::Bulk => self.dialer.bulk_channel(node, &key.0),
+            };
+            let client = Client::new(channel);
+            let connection = Connection { key, client: client.clone(), since: Instant::now() };
+            self.clients.lock().insert((node, kind), connection);
+            client
+        });
+        Ok(client)
+    }
+
+    /// Returns a connected client. `Unavailable` means that nothing was sent.
+    fn connected(&self, node: NodeId, kind: ChannelKind) -> Result<Client, CallError> {
+        let unavailable = |why: &str| CallError::Unavailable(format!("replica {node} {why}"));
+        let client = self.client(node, kind)?;
+        if block_on(client.channel().wait_for_connected(limits::CONNECT_TIMEOUT)) {
+            return Ok(client);
+        }
+        // A distant peer may need more time, so the next call goes on with the same connection. After a
+        // while, connect from scratch.
+        let mut clients = self.clients.lock();
+        if clients.get(&(node, kind)).is_some_and(|known| known.since.elapsed() >= limits::CONNECT_TIME_MAX) {
+            clients.remove(&(node, kind));
+        }
+        Err(unavailable("cannot be reached"))
+    }
+}
+
+/// Deadline of a transfer of this size.
+fn fragment_time(bytes: u64) -> Duration {
+    limits::FRAGMENT_TIME_MIN + Duration::from_secs(bytes / limits::FRAGMENT_BYTES_PER_SECOND_MIN)
+}
+
+impl Peers for PeerClients {
+    fn put_fragment(
+        &self,
+        node: u64,
+        artifact_id: u64,
+        fragment: u64,
+        data: &mut dyn FragmentSource,
+    ) -> Result<[u8; 32], CallError> {
+        let client = self.connected(node, ChannelKind::Bulk)?;
+        let option = CallOption::default().timeout(fragment_time(data.total_bytes()));
+        let (mut sender, receiver) =
+            client.client_streaming(&PEER_PUT_FRAGMENT.method, option).map_err(|error| from_grpc(error, false))?;
+        let mut first = FragmentChunk::new();
+        first.set_hello(self.dialer.hello(&self.identity, node));
+        first.set_artifact_id(artifact_id);
+        first.set_fragment(fragment);
+        first.set_total_bytes(data.total_bytes());
+        first.set_digest(data.digest().map(Vec::from).unwrap_or_default());
+        if let Err(error) = send_fragment(&mut sender, data, first, node) {
+            sender.cancel();
+            return Err(error);
+        }
+        // If the peer ended the call early, its status says why. The call's deadline limits the
+        // wait for the receipt.
+        let _ = within(limits::FRAGMENT_STALL, sender.close());
+        let receipt = block_on(receiver).map_err(|error| from_grpc(error, false))?;
+        let is_for_this = (receipt.node_id, receipt.artifact_id, receipt.fragment) == (node, artifact_id, fragment);
+        match <[u8; 32]>::try_from(receipt.get_digest()) {
+            Ok(digest) if is_for_this && data.digest().is_none_or(|known| known == digest) => {
+                self.metrics.fragment_bytes_out.add(data.total_bytes());
+                Ok(digest)
+            }
+            _ => Err(CallError::Internal(format!("replica {node} returned a wrong receipt: {receipt:?}"))),
+        }
+    }
+
+    fn get_fragment(
+        &self,
+        node: u64,
+        artifact_id: u64,
+        fragment: u64,
+        sink: &mut dyn FnMut(&[u8]) -> Result<(), CallError>,
+    ) -> Result<(), CallError> {
+        let client = self.connected(node, ChannelKind::Bulk)?;
+        let mut request = GetFragmentRequest::new();
+        request.set_hello(self.dialer.hello(&self.identity, node));
+        request.set_artifact_id(artifact_id);
+        request.set_fragment(fragment);
+        // The size is unknown before the first chunk, so each chunk has a deadline instead of the
+        // call. Dropping the stream ends the call.
+        let mut stream = client
+            .server_streaming(&PEER_GET_FRAGMENT.method, &request, CallOption::default())
+            .map_err(|error| from_grpc(error, false))?;
+        let corrupt =
+            |error| CallError::Unavailable(format!("fragment {artifact_id}/{fragment} of replica {node}: {error}"));
+        // The caller checks the digest of the whole fragment.
+        let mut sequence = Sequence::new(ARTIFACT_BYTES_MAX);
+        let mut total = None;
+        while let Some(chunk) = within(limits::FRAGMENT_STALL, stream.try_next())
+            .unwrap_or_else(|| Err(stalled(node)))
+            .map_err(|error| from_grpc(error, false))?
+        {
+            sequence.chunk(chunk.get_offset(), chunk.get_data(), Some(chunk.get_crc32c())).map_err(corrupt)?;
+            total.get_or_insert(chunk.get_total_bytes());
+            self.metrics.fragment_bytes_in.add(chunk.get_data().len() as u64);
+            sink(chunk.get_data())?;
+        }
+        let total = total.ok_or_else(|| CallError::Unavailable(format!("replica {node} sent an empty stream")))?;
+        sequence.finish(Some(total)).map_err(corrupt)
+    }
+
+    fn run_hedged(&self, nodes: &[u64], wanted: usize, patience: Duration, attempt: Attempt) -> Vec<AttemptOutcome> {
+        self.hedge.run(nodes, wanted, patience, &attempt)
+    }
+
+    fn propose(&self, node: u64, batch: CommandBatch, timeout: Duration, done: Callback<Vec<CommandReply>>) {
+        let open = Arc::clone(&self.open_proposals);
+        if Arc::strong_count(&open) > limits::PROPOSALS_OPEN_MAX {
+            return done(Err(CallError::Exhausted("too many calls are being forwarded".to_owned())));
+        }
+        let client = match self.connected(node, ChannelKind::Control) {
+            Ok(client) => client,
+            Err(error) => return done(Err(error)),
+        };
+        let mut request = ProposeRequest::new();
+        request.set_hello(self.dialer.hello(&self.identity, node));
+        request.set_batch(batch);
+        let option = CallOption::default().timeout(timeout);
+        let answer = match ask(&client, &PEER_PROPOSE.method, &request, option) {
+            Ok(answer) => answer,
+            Err(error) => return done(Err(from_grpc(error, false))),
+        };
+        client.spawn(async move {
+            // The leader may have recorded the commands, even if this call fails.
+            let answer = answer.await.map_err(|error| from_grpc(error, true));
+            drop(open);
+            done(answer.and_then(|mut answer| match answer.error.take() {
+                Some(error) => Err(from_message(error)),
+                None => Ok(answer.take_replies().into_vec()),
+            }));
+        });
+    }
+
+    fn read_index(&self, node: u64, timeout: Duration, done: Callback<u64>) {
+        let client = match self.client(node, ChannelKind::Control) {
+            Ok(client) => client,
+            Err(error) => return done(Err(error)),
+        };
+        let mut request = ReadIndexRequest::new();
+        request.set_hello(self.dialer.hello(&self.identity, node));
+        let option = CallOption::default().timeout(timeout);
+        let answer = match ask(&client, &PEER_READ_INDEX.method, &request, option) {
+            Ok(answer) => answer,
+            Err(error) => return done(Err(from_grpc(error, false))),
+        };
+        client.spawn(async move {
+            let answer = answer.await.map_err(|error| from_grpc(error, false));
+            done(answer.and_then(|mut answer| match answer.error.take() {
+                Some(error) => Err(from_message(error)),
+                None => Ok(answer.index),
+            }));
+        });
+    }
+
+    fn forward(&self, node: u64, mut request: ForwardRequest, timeout: Duration) -> Result<ForwardResponse, CallError> {
+        let client = self.connected(node, ChannelKind::Control)?;
+        request.set_hello(self.dialer.hello(&self.identity, node));
+        let option = CallOption::default().timeout(timeout);
+        // From here on the peer may have served the call, even if this call fails.
+        ask_now(&client, &PEER_FORWARD.method, &request, option).map_err(|error| from_grpc(error, true))
+    }
+}
+
+/// The error of a transfer in which no chunk moved in time.
+fn stalled(node: NodeId) -> grpcio::Error {
+    let why = format!("replica {node} transferred nothing for {} s", limits::FRAGMENT_STALL.as_secs());
+    grpcio::Error::RpcFailure(grpcio::RpcStatus::with_message(RpcStatusCode::UNAVAILABLE, why))
+}
+
+/// Sends the fragment in chunks. Returns `Ok` early if the peer ends the call; the receipt or the
+/// status then says why.
+fn send_fragment(
+    sender: &mut ClientCStreamSender<FragmentChunk>,
+    data: &mut dyn FragmentSource,
+    first: FragmentChunk,
+    node: NodeId,
+) -> Result<(), CallError> {
+    let total = data.total_bytes();
+    let mut chunk = first;
+    let mut at = 0;
+    loop {
+        let mut buffer = chunk_buffer((total - at).min(CHUNK_BYTES_MAX as u64) as usize);
+        let got = data.read_at(at, &mut buffer)?;
+        if got == 0 && at < total {
+            return Err(CallError::Internal(format!("the fragment ends at {at} instead of {total}")));
+        }
+        buffer.truncate(got);
+        chunk.set_offset(at);
+        chunk.set_crc32c(crc32c::crc32c(&buffer));
+        chunk.set_data(buffer);
+        at += got as u64;
+        let message = std::mem::take(&mut chunk);
+        let sent = within(limits::FRAGMENT_STALL, sender.send((message, WriteFlags::default())));
+        let sent = sent.ok_or_else(|| from_grpc(stalled(node), false))?;
+        if sent.is_err() || at >= total {
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! Connects the handshake to the durable list of peer stores.
+
+use raftgrid_raft_driver::NodeId;
+use raftgrid_store::{Disk, PeerStoreStatus, PeerStores};
+
+use crate::handshake::KnownStores;
+
+/// The list of peer stores in a replica's data directory.
+pub struct DurableStores<D: Disk> {
+    stores: PeerStores<D>,
+}
+
+impl<D: Disk> DurableStores<D> {
+    pub fn new(stores: PeerStores<D>) -> Self {
+        Self { stores }
+    }
+}
+
+impl<D: Disk> KnownStores for DurableStores<D> {
+    fn learn(&self, node: NodeId, store_uuid: &[u8]) {
+        // A row without a valid store id carries no information.
+        if let Ok(store) = <[u8; 16]>::try_from(store_uuid) {
+            self.stores.learn(node, store);
+        }
+    }
+
+    fn store_of(&self, node: NodeId) -> Vec<u8> {
+        self.stores.store_of(node).map_or_else(Vec::new, |store| store.to_vec())
+    }
+
+    fn check_store(&self, node: NodeId, store_uuid: &[u8]) -> Result<(), String> {
+        let store = <[u8; 16]>::try_from(store_uuid).map_err(|_| format!("node {node} sent no valid store id"))?;
+        match self.stores.meet(node, store).map_err(|error| error.to_string())? {
+            PeerStoreStatus::Known => Ok(()),
+            PeerStoreStatus::Other => Err(format!(
+                "node {node} has a different store than before: it lost its disk and the entries it had acknowledged; \
+                 remove it (gridctl cluster remove {node}) and start it with --join under a new id"
+            )),
+            PeerStoreStatus::Full => Err(format!("node {node} is new, but the list of known stores is full")),
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! The queue of events for the control loop.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crossbeam::channel::{bounded, Receiver, Sender, TrySendError};
+use raftgrid_controllers::Input;
+use raftgrid_proto::v1::{AssignShards, ContributionRow, HeartbeatRequest, HeartbeatResponse};
+use raftgrid_state_machine::watched::changes_only_keys;
+
+use crate::leader::questions::Question;
+use crate::limits::{KEY_CHANGES_DELAY_MS, LEADER_INBOX_MAX};
+use crate::log::change_feed::Subscriber;
+use crate::ports::{CallError, Callback};
+use crate::timer::Timer;
+use crate::training::small_rounds::Planner;
+
+/// An event for the control loop.
+pub(crate) enum Event {
+    /// Something may have changed: the role, the term, the leader or the rows.
+    Wake,
+    Heartbeat(Box<HeartbeatRequest>, Callback<HeartbeatResponse>),
+    /// A quorum was asked in `term` whether this replica leads.
+    Confirmed {
+        term: u64,
+        /// The last heartbeat that arrived before the question.
+        ticket: u64,
+        /// If this replica leads: an index that covers everything committed before its term.
+        index: Option<u64>,
+    },
+    Ask(Box<Question>),
+    /// An input for the controllers.
+    Input(Box<Input>),
+    Stop,
+}
+
+/// Sends events to the control loop.
+#[derive(Clone)]
+pub(crate) struct LeaderInbox {
+    events: Sender<Event>,
+    /// Whether the loop will look for changes. There is one `Wake` for many changes, so that they
+    /// leave room for heartbeats.
+    woken: Arc<AtomicBool>,
+}
+
+impl LeaderInbox {
+    /// Wakes the control loop. Never blocks.
+    pub(crate) fn wake(&self) {
+        if !self.woken.swap(true, Ordering::SeqCst) {
+            // If the inbox is full, the loop is awake anyway.
+            let _ = self.events.try_send(Event::Wake);
+        }
+    }
+
+    /// Returns a subscriber of the change feed that wakes the control loop while this replica
+    /// leads.
+    ///
+    /// Waking the thread costs as much as applying an entry. So changes of keys wake it only once
+    /// in a while: they matter only for the deletion of their history.
+    pub(crate) fn subscriber(self, leads: Arc<AtomicBool>, timer: Timer) -> Subscriber {
+        let is_scheduled = Arc::new(AtomicBool::new(false));
+        Box::new(move |changes| {
+            if !leads.load(Ordering::SeqCst) {
+                return;
+            }
+            if !changes_only_keys(changes) {
+                self.wake();
+            } else if !is_scheduled.swap(true, Ordering::SeqCst) {
+                let (inbox, is_scheduled) = (self.clone(), is_scheduled.clone());
+                let wake = move || {
+                    is_scheduled.store(false, Ordering::SeqCst);
+                    inbox.wake();
+                };
+                timer.after(Duration::from_millis(KEY_CHANGES_DELAY_MS), Box::new(wake));
+            }
+        })
+    }
+
+    /// Passes on a heartbeat. Fails with `Exhausted` if the inbox is full.
+    pub(crate) fn heartbeat(&self, request: HeartbeatRequest, done: Callback<HeartbeatResponse>) {
+        match self.events.try_send(Event::Heartbeat(Box::new(request), done)) {
+            Ok(()) => {}
+            Err(
+                TrySendError::Full(Event::Heartbeat(_, done)) | TrySendError::Disconnected(Event::Heartbeat(_, done)),
+            ) => {
+                done(Err(CallError::Exhausted("the leader's queue is full".to_owned())));
+            }
+            Err(_) => unreachable!("a heartbeat was sent"),
+        }
+    }
+
+    /// Asks the controllers. Fails with `Exhausted` if half of the inbox is full, or all of it for
+    /// a lease. The other half is for renewals.
+    pub(crate) fn ask(&self, question: Question) {
+        if !matches!(question, Question::KvLease { .. }) && self.events.len() >= LEADER_INBOX_MAX / 2 {
+            return question.fail(CallError::Exhausted("the leader's queue is full".to_owned()));
+        }
+        if let Err(TrySendError::Full(Event::Ask(question)) | TrySendError::Disconnected(Event::Ask(question))) =
+            self.events.try_send(Event::Ask(Box::new(question)))
+        {
+            question.fail(CallError::Exhausted("the leader's queue is full".to_owned()));
+        }
+    }
+
+    /// Passes an input to the controllers. Blocks while the inbox is full, so the control loop
+    /// itself must not call it.
+    pub(crate) fn input(&self, input: Input) {
+        // The loop may have stopped. Then the input is not needed.
+        let _ = self.events.send(Event::Input(Box::new(input)));
+    }
+
+    /// Like `input`, but drops the input if the inbox is full. The controllers then repeat their
+    /// request after a timeout.
+    pub fn try_input(&self, input: Input) {
+        self.try_send(Event::Input(Box::new(input)));
+    }
+
+    /// Drops the event if the inbox is full.
+    pub(super) fn try_send(&self, event: Event) {
+        let _ = self.events.try_send(event);
+    }
+
+    /// Lets later changes wake the loop again. Call it before the loop looks for changes.
+    pub(super) fn rearm(&self) {
+        self.woken.store(false, Ordering::SeqCst);
+    }
+
+    pub(crate) fn queued(&self) -> usize {
+        self.events.len()
+    }
+
+    /// Stops the control loop.
+    pub(crate) fn stop(&self) {
+        let _ = self.events.send(Event::Stop);
+    }
+}
+
+impl Planner for LeaderInbox {
+    fn plan_next(
+        &self,
+        job_id: String,
+        round: u64,
+        contributions: Vec<ContributionRow>,
+        done: Callback<Option<AssignShards>>,
+    ) {
+        self.ask(Question::PlanNext { job_id, round, contributions, done });
+    }
+}
+
+pub(crate) fn inbox() -> (LeaderInbox, Receiver<Event>) {
+    let (events, queue) = bounded(LEADER_INBOX_MAX);
+    (LeaderInbox { events, woken: Arc::default() }, queue)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_and_questions_leave_room_for_heartbeats() {
+        let (inbox, _queue) = inbox();
+        (0..LEADER_INBOX_MAX).for_each(|_| inbox.wake());
+        assert_eq!(inbox.queued(), 1, "the loop looks for all changes at once");
+        (0..LEADER_INBOX_MAX).for_each(|_| inbox.ask(Question::Explain("t".to_owned(), Box::new(|_| ()))));
+        assert_eq!(inbox.queued(), LEADER_INBOX_MAX / 2);
+        inbox.heartbeat(HeartbeatRequest::new(), Box::new(|_| ()));
+        assert_eq!(inbox.queued(), LEADER_INBOX_MAX / 2 + 1);
+    }
+
+    #[test]
+    fn changes_of_keys_wake_the_loop_later_and_other_changes_at_once() {
+        use raftgrid_state_machine::{Change, Table};
+        let changes = |tables: [Table; 2]| tables.map(|table| Change { table, key: Vec::new(), value: None });
+        let subscribed = |timer: &Timer| {
+            let (inbox, queue) = inbox();
+            (inbox.subscriber(Arc::new(AtomicBool::new(true)), timer.clone()), queue)
+        };
+        let clock = Arc::new(crate::clock::ManualClock::default());
+        let timer = Timer::new(clock.clone());
+        let (notify, queue) = subscribed(&timer);
+        notify(&changes([Table::Kv, Table::KvState]));
+        assert!(queue.is_empty());
+        clock.advance(KEY_CHANGES_DELAY_MS);
+        timer.run_due();
+        assert_eq!(queue.len(), 1);
+        for tables in [[Table::Kv, Table::KvLease], [Table::Kv, Table::Task], [Table::Meta, Table::KvState]] {
+            let (notify, queue) = subscribed(&timer);
+            notify(&changes(tables));
+            assert_eq!(queue.len(), 1, "{tables:?}");
+        }
+    }
+}

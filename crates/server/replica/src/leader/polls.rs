@@ -1,0 +1,243 @@
+//! Long polls: workers ask for tasks, and trainers for shards.
+//!
+//! A poll reads the rows. If there is nothing to return, it waits until a relevant row changes and
+//! reads again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use protobuf::Message;
+use raftgrid_proto::v1::{
+    Command, Command_oneof_kind, JobRow, NextShardsRequest, NextShardsResponse, PollTaskRequest, PollTaskResponse,
+    Task, TaskRow, TaskStatus, TrainerReady,
+};
+use raftgrid_raft_driver::{RaftHandle, Role};
+use raftgrid_state_machine::watched::Watched;
+use raftgrid_state_machine::{keys, views, Rows, Table};
+
+use crate::clock::Clock;
+use crate::leader::in_flight::InFlight;
+use crate::limits::{POLL_BYTES_MAX, POLL_TASKS_MAX, POLL_WAIT_MS_MAX, TASK_RESEND_MS};
+use crate::log::change_feed::ChangeFeed;
+use crate::log::proposals::Proposals;
+use crate::log::views::Views;
+use crate::ports::{CallError, Callback, Commands, ModelQuery};
+use crate::training::models::{job_of, Models};
+use crate::training::steps::next_steps;
+
+pub(crate) struct Polls {
+    pub views: Arc<dyn Views>,
+    pub change_feed: ChangeFeed,
+    pub handle: RaftHandle,
+    /// For `TrainerReady`.
+    pub proposals: Arc<Proposals>,
+    pub clock: Arc<dyn Clock>,
+    pub models: Arc<Models>,
+    pub in_flight: Mutex<InFlight>,
+}
+
+impl Polls {
+    /// Implements `ports::Leader::poll_task`.
+    pub(crate) fn poll_task(self: &Arc<Self>, request: PollTaskRequest, done: Callback<PollTaskResponse>) {
+        let deadline = self.clock.monotonic_ms() + u64::from(request.wait_ms.min(POLL_WAIT_MS_MAX));
+        self.poll_task_until(request, deadline, done);
+    }
+
+    fn poll_task_until(self: &Arc<Self>, request: PollTaskRequest, deadline: u64, done: Callback<PollTaskResponse>) {
+        let status = self.handle.status();
+        if status.role != Role::Leader {
+            return done(Err(CallError::NotLeader { leader: status.leader }));
+        }
+        let (rows, position) = self.views.view();
+        let tasks = match self.assigned_tasks(rows.as_ref(), &request) {
+            Ok(tasks) => tasks,
+            Err(error) => return done(Err(error)),
+        };
+        let now = self.clock.monotonic_ms();
+        if !tasks.is_empty() || now >= deadline {
+            let mut response = PollTaskResponse::new();
+            if let Some(first) = tasks.first() {
+                response.set_task(first.clone());
+                response.set_has_task(true);
+            }
+            response.set_tasks(tasks.into());
+            return done(Ok(response));
+        }
+        let polls = self.clone();
+        let watched: Watched = vec![(Table::TaskByNode, keys::node_tasks(&request.node_id))];
+        // Check again after a while: a task that the worker did not start must be returned again,
+        // and a deposed leader without connections sees no changes.
+        let wait = (deadline - now).min(TASK_RESEND_MS);
+        self.change_feed.wait_for_change(
+            position,
+            Some(watched),
+            Duration::from_millis(wait),
+            Box::new(move |_| polls.poll_task_until(request, deadline, done)),
+        );
+    }
+
+    fn assigned_tasks(&self, rows: &dyn Rows, request: &PollTaskRequest) -> Result<Vec<Task>, CallError> {
+        let now = self.clock.monotonic_ms();
+        let tasks_max = usize::try_from(request.max_tasks).unwrap_or(1).clamp(1, POLL_TASKS_MAX);
+        let found = views::tasks_of_node(rows, &request.node_id)?;
+        let mut in_flight = self.in_flight.lock();
+        in_flight.expire(now);
+        let (mut tasks, mut bytes) = (Vec::new(), 0);
+        for row in found {
+            let task = row.get_task();
+            if task.status != TaskStatus::ASSIGNED || row.open_epoch == 0 || tasks.len() == tasks_max {
+                continue;
+            }
+            // The tasks must fit into one message. The next poll returns the rest.
+            let size = task.compute_size() as usize;
+            if !tasks.is_empty() && bytes + size > POLL_BYTES_MAX {
+                break;
+            }
+            // A client without leases polls only if it has no task, so its task is always returned.
+            let attempt = (task.task_id.clone(), row.open_epoch);
+            if request.incarnation != 0 && in_flight.contains(&attempt) {
+                continue;
+            }
+            in_flight.insert(attempt, now);
+            bytes += size;
+            tasks.push(task.clone());
+        }
+        Ok(tasks)
+    }
+
+    /// Implements `ports::Leader::next_shards`.
+    pub(crate) fn next_shards(self: &Arc<Self>, request: NextShardsRequest, done: Callback<NextShardsResponse>) {
+        let deadline = self.clock.monotonic_ms() + u64::from(request.wait_ms.min(POLL_WAIT_MS_MAX));
+        self.next_shards_until(request, deadline, done);
+    }
+
+    fn next_shards_until(
+        self: &Arc<Self>,
+        request: NextShardsRequest,
+        deadline: u64,
+        done: Callback<NextShardsResponse>,
+    ) {
+        let (rows, position) = self.views.view();
+        let found = match self.find_shards(rows.as_ref(), position, &request) {
+            Ok(found) => found,
+            Err(error) => return done(Err(error)),
+        };
+        let now = self.clock.monotonic_ms();
+        if found.ready || now >= deadline {
+            return done(Ok(found.response));
+        }
+        let polls = self.clone();
+        self.change_feed.wait_for_change(
+            position,
+            Some(found.watched),
+            Duration::from_millis(deadline - now),
+            Box::new(move |_| polls.next_shards_until(request, deadline, done)),
+        );
+    }
+
+    fn find_shards(
+        &self,
+        rows: &dyn Rows,
+        position: u64,
+        request: &NextShardsRequest,
+    ) -> Result<ShardsFound, CallError> {
+        let task = views::task_row(rows, &request.task_id)?;
+        let open = task.as_ref().is_some_and(|row| row.open_epoch == request.lease_epoch);
+        if !open && request.lease_epoch > position {
+            // This replica has not applied the assignment yet.
+            return Ok(ShardsFound::nothing(vec![(Table::Task, Vec::new())]));
+        }
+        let Some(task) = task.filter(|_| open) else {
+            return Err(CallError::StaleLease(format!(
+                "task {} is no longer leased with epoch {}",
+                request.task_id, request.lease_epoch
+            )));
+        };
+        let job_id = task.get_task().job_id.clone();
+        let Some(job) = views::job_row(rows, &job_id)? else {
+            return Err(CallError::NotFound(format!("job {job_id} does not exist")));
+        };
+        if !task.ready {
+            self.report_ready(request);
+        }
+        let mut found = shards_for(rows, &task, &job, request)?;
+        if request.wanted_model > job.get_job().model_version {
+            found.response.has_wanted_model = self.models.offered(&job, request.wanted_model).is_some();
+            found.ready |= found.response.has_wanted_model;
+            // The leader offers a model just before it begins its artifact.
+            found.watched.push((Table::ArtifactByJob, keys::number(job.sequence)));
+        }
+        Ok(found)
+    }
+
+    fn report_ready(&self, request: &NextShardsRequest) {
+        let mut ready = TrainerReady::new();
+        ready.set_task_id(request.task_id.clone());
+        ready.set_epoch(request.lease_epoch);
+        let mut command = Command::new();
+        command.kind = Some(Command_oneof_kind::trainer_ready(ready));
+        // If the proposal is lost, the next poll repeats it.
+        self.proposals.propose(vec![command], Box::new(|_| ()));
+    }
+}
+
+impl Polls {
+    /// Records which model a client without leases got. Its gradient counts for that round only.
+    /// Blocks.
+    pub(crate) fn remember_model(&self, query: &ModelQuery, version: u64) -> Result<(), CallError> {
+        let (rows, _) = self.views.view();
+        let task = if query.task_id.is_empty() {
+            // The client named no task. It means the job's only running trainer, if there is
+            // exactly one.
+            let job = job_of(rows.as_ref(), query)?;
+            let open: Vec<TaskRow> = views::tasks_of_job(rows.as_ref(), job.sequence)?
+                .into_iter()
+                .filter(|row| row.open_epoch != 0)
+                .filter(|row| query.node_id.is_empty() || row.get_task().assigned_node_id == query.node_id)
+                .collect();
+            <[TaskRow; 1]>::try_from(open).ok().map(|[row]| row)
+        } else {
+            views::task_row(rows.as_ref(), &query.task_id)?
+        };
+        drop(rows);
+        let Some(task) = task.filter(|row| row.open_epoch != 0) else { return Ok(()) };
+        let mut ready = TrainerReady::new();
+        ready.set_task_id(task.get_task().task_id.clone());
+        ready.set_epoch(task.open_epoch);
+        ready.set_model_given(true);
+        ready.set_model_version(version);
+        let mut command = Command::new();
+        command.kind = Some(Command_oneof_kind::trainer_ready(ready));
+        self.proposals.propose_one(command).map(|_| ())
+    }
+}
+
+struct ShardsFound {
+    response: NextShardsResponse,
+    ready: bool,
+    watched: Watched,
+}
+
+impl ShardsFound {
+    fn nothing(watched: Watched) -> Self {
+        Self { response: NextShardsResponse::new(), ready: false, watched }
+    }
+}
+
+fn shards_for(
+    rows: &dyn Rows,
+    task: &TaskRow,
+    row: &JobRow,
+    request: &NextShardsRequest,
+) -> Result<ShardsFound, CallError> {
+    let response = next_steps(rows, task, row, request.lease_epoch)?;
+    let ready = response.finished || !response.steps.is_empty();
+    let watched = vec![
+        (Table::Assignment, keys::number(row.sequence)),
+        (Table::Round, keys::number(row.sequence)),
+        (Table::Job, keys::number(row.sequence)),
+        (Table::Task, keys::number(task.sequence)),
+    ];
+    Ok(ShardsFound { response, ready, watched })
+}

@@ -1,0 +1,179 @@
+//! Metrics of the train jobs that haven't ended.
+//!
+//! Users choose the names of jobs and of their metrics. So both numbers are limited, and each
+//! export replaces all series.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use raftgrid_proto::task_types::TRAIN;
+use raftgrid_proto::v1::{JobPhase, JobRow};
+use raftgrid_state_machine::{views, Rows, RowsError};
+use raftgrid_telemetry::Registry;
+
+use crate::limits::{TRAIN_METRICS_JOBS_MAX, TRAIN_METRICS_NAMES_MAX};
+
+#[derive(Debug, Default)]
+pub(super) struct TrainMetrics {
+    jobs: VecDeque<TrainJob>,
+    omitted: u64,
+}
+
+#[derive(Debug)]
+struct TrainJob {
+    id: String,
+    sequence: u64,
+    rounds_committed: u64,
+    rounds_planned: u64,
+    metrics_json: String,
+    /// Duration of the newest committed round.
+    round_ms: Option<u64>,
+}
+
+impl TrainMetrics {
+    /// Call it for each job, oldest first. The newest jobs remain.
+    pub(super) fn add(&mut self, row: &JobRow) {
+        let job = row.get_job();
+        let is_live = matches!(job.get_phase(), JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED);
+        if !is_live || job.get_spec().get_field_type() != TRAIN {
+            return;
+        }
+        if self.jobs.len() == TRAIN_METRICS_JOBS_MAX {
+            self.jobs.pop_front();
+            self.omitted += 1;
+        }
+        self.jobs.push_back(TrainJob {
+            id: job.job_id.clone(),
+            sequence: row.sequence,
+            rounds_committed: job.rounds_committed,
+            rounds_planned: job.get_spec().get_train().rounds,
+            metrics_json: job.metrics_json.clone(),
+            round_ms: None,
+        });
+    }
+
+    /// Reads the newest committed round of each job.
+    pub(super) fn read_rounds(&mut self, rows: &dyn Rows) -> Result<(), RowsError> {
+        for job in &mut self.jobs {
+            let Some(newest) = job.rounds_committed.checked_sub(1) else { continue };
+            let round = views::round_of(rows, job.sequence, newest)?;
+            job.round_ms = round.map(|round| round.committed_at_ms.saturating_sub(round.opened_at_ms));
+        }
+        Ok(())
+    }
+
+    pub(super) fn export(&self, registry: &Registry) {
+        let help = "train jobs without metrics, because too many are running";
+        registry.gauge("raftgrid_train_jobs_omitted_count", help, &[]).set(self.omitted as f64);
+        let help = "committed rounds of a train job";
+        self.export_by_job(registry, "raftgrid_train_rounds_committed_count", help, |job| {
+            Some(job.rounds_committed as f64)
+        });
+        let help = "rounds after which a train job is done";
+        self.export_by_job(registry, "raftgrid_train_rounds_planned_count", help, |job| {
+            Some(job.rounds_planned as f64)
+        });
+        let help = "duration of the newest committed round of a train job";
+        self.export_by_job(registry, "raftgrid_train_round_seconds", help, |job| {
+            job.round_ms.map(|ms| ms as f64 / 1000.0)
+        });
+
+        let reported: Vec<Vec<(String, f64)>> = self.jobs.iter().map(|job| reported(&job.metrics_json)).collect();
+        let mut series = Vec::new();
+        for (job, metrics) in self.jobs.iter().zip(&reported) {
+            for (name, value) in metrics {
+                series.push(([("job_id", job.id.as_str()), ("name", name.as_str())], *value));
+            }
+        }
+        replace(registry, "raftgrid_train_metric_value", "what the trainers reported in the newest round", &series);
+    }
+
+    fn export_by_job(&self, registry: &Registry, name: &str, help: &str, value: impl Fn(&TrainJob) -> Option<f64>) {
+        // Prometheus sets the label `job` itself.
+        let series: Vec<_> =
+            self.jobs.iter().filter_map(|job| Some(([("job_id", job.id.as_str())], value(job)?))).collect();
+        replace(registry, name, help, &series);
+    }
+}
+
+/// Returns the metrics that get a series: `loss`, then the others by name.
+fn reported(json: &str) -> Vec<(String, f64)> {
+    let mut all: BTreeMap<String, f64> = serde_json::from_str(json).unwrap_or_default();
+    let loss = all.remove_entry("loss");
+    loss.into_iter().chain(all).take(TRAIN_METRICS_NAMES_MAX).collect()
+}
+
+fn replace<const N: usize>(registry: &Registry, name: &str, help: &str, series: &[([(&str, &str); N], f64)]) {
+    let values: Vec<_> = series.iter().map(|(labels, value)| (labels.as_slice(), *value)).collect();
+    registry.sampled(name, help, &values);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use protobuf::Message;
+    use raftgrid_proto::v1::RoundRow;
+    use raftgrid_state_machine::{keys, Change, MemRows, Table};
+
+    use super::*;
+    use crate::server::row_counts::CountsByState;
+
+    /// Writes the job `job-SEQUENCE`. Its third and newest round took 1.5 s.
+    fn put_job(rows: &mut MemRows, sequence: u64, phase: JobPhase, metrics_json: &str) {
+        let mut row = JobRow { sequence, ..JobRow::default() };
+        let job = row.mut_job();
+        job.set_job_id(format!("job-{sequence}"));
+        job.set_phase(phase);
+        job.set_rounds_committed(3);
+        job.set_metrics_json(metrics_json.to_owned());
+        job.mut_spec().set_field_type(TRAIN.to_owned());
+        job.mut_spec().mut_train().set_rounds(60);
+        let round = RoundRow { round: 2, opened_at_ms: 1_000, committed_at_ms: 2_500, ..RoundRow::default() };
+        rows.write(&[
+            Change { table: Table::Job, key: keys::number(sequence), value: row.write_to_bytes().ok() },
+            Change { table: Table::Round, key: keys::pair(sequence, 2), value: round.write_to_bytes().ok() },
+        ]);
+    }
+
+    fn exported(rows: &MemRows, registry: &Registry) -> String {
+        CountsByState::from_rows(rows).expect("rows in memory").export(registry);
+        registry.exposition()
+    }
+
+    fn names(text: &str) -> BTreeSet<&str> {
+        let words = text.split(|c: char| !(c.is_ascii_lowercase() || c == '_'));
+        words.filter(|word| word.starts_with("raftgrid_train_")).collect()
+    }
+
+    #[test]
+    fn a_train_job_has_the_documented_series_until_it_ends() {
+        let (mut rows, registry) = (MemRows::default(), Registry::new());
+        put_job(&mut rows, 1, JobPhase::JOB_RUNNING, r#"{"loss":0.25}"#);
+        let text = exported(&rows, &registry);
+        for line in [
+            "raftgrid_train_metric_value{job_id=\"job-1\",name=\"loss\"} 0.25\n",
+            "raftgrid_train_round_seconds{job_id=\"job-1\"} 1.5\n",
+            "raftgrid_train_rounds_committed_count{job_id=\"job-1\"} 3\n",
+            "raftgrid_train_rounds_planned_count{job_id=\"job-1\"} 60\n",
+        ] {
+            assert!(text.contains(line), "{line} is not in\n{text}");
+        }
+        assert_eq!(names(&text), names(include_str!("../../../../../docs/reference/metrics.md")));
+        put_job(&mut rows, 1, JobPhase::JOB_DONE, r#"{"loss":0.25}"#);
+        assert!(!exported(&rows, &registry).contains("job-1"));
+    }
+
+    #[test]
+    fn the_series_are_limited_to_the_newest_jobs_and_always_include_the_loss() {
+        let (mut rows, registry) = (MemRows::default(), Registry::new());
+        let others: Vec<String> = (0..TRAIN_METRICS_NAMES_MAX).map(|number| format!("\"a{number}\":1")).collect();
+        let metrics_json = format!("{{{},\"loss\":2}}", others.join(","));
+        for sequence in 1..=TRAIN_METRICS_JOBS_MAX as u64 + 1 {
+            put_job(&mut rows, sequence, JobPhase::JOB_RUNNING, &metrics_json);
+        }
+        let text = exported(&rows, &registry);
+        assert_eq!(text.matches(",name=").count(), TRAIN_METRICS_JOBS_MAX * TRAIN_METRICS_NAMES_MAX);
+        assert_eq!(text.matches(",name=\"loss\"").count(), TRAIN_METRICS_JOBS_MAX);
+        assert!(text.contains("raftgrid_train_jobs_omitted_count 1\n") && !text.contains("\"job-1\""));
+    }
+}

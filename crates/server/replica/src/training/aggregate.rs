@@ -1,0 +1,457 @@
+//! Sums a sealed round and makes the next model.
+//!
+//! The aggregator reads the model, the optimizer state and the gradients in windows, so memory does
+//! not grow with the model. It writes the next model and state to files, makes them durable, and
+//! returns the command that commits them. The result has the same bytes on every replica, so a new
+//! leader can repeat the sum.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use raftgrid_aggregation::{
+    sum_streamed, Inputs, Outputs, RoundRule, Sink, Source, SourceError, TrainError, WindowSizes,
+};
+use raftgrid_base::panics::contain;
+use raftgrid_controllers::AggregateError;
+use raftgrid_crashpoint::{reach, Point};
+use raftgrid_proto::v1::{CommitModel, ContributionRow, JobRow, RoundPhase, RoundRow};
+use raftgrid_state_machine::{round_inputs_hash, views, RoundInputs, RoundMode, RoundPolicy, Rows};
+use slog::{warn, Logger};
+
+use crate::artifacts::sources::{call_error, ArtifactSource, FinishedFile, OutputFile, SpooledFile};
+use crate::artifacts::store::{Artifacts, Description};
+use crate::limits::{OFFERED_MODEL_BYTES_MIN, SORT_WINDOW_BYTES, SUM_WINDOW_BYTES};
+use crate::pool::Pool;
+use crate::ports::{CallError, Recomputed};
+use crate::timer::Timer;
+use crate::training::early_sums::{EarlySums, InputsHash};
+use crate::training::expected_round::ExpectedRound;
+use crate::training::models::Models;
+
+/// Called once with the result of a sum.
+pub(crate) type SumCallback = Box<dyn FnOnce(Result<Box<CommitModel>, AggregateError>) + Send>;
+
+pub(crate) struct Aggregator {
+    artifacts: Arc<Artifacts>,
+    models: Arc<Models>,
+    /// Rounds that are being summed or wait for a thread, as (job, round).
+    running: Mutex<BTreeSet<(String, u64)>>,
+    early: EarlySums<RoundOutput>,
+    pub pool: Pool,
+    logger: Logger,
+}
+
+/// Results of a round. Their files are not stored as artifacts yet.
+struct RoundOutput {
+    model: FinishedFile,
+    state: FinishedFile,
+    /// Of the inputs that were summed. The state machine compares it with the ledger.
+    inputs_hash: InputsHash,
+}
+
+/// The gradients of a round, at most `SHARDS_MAX`. Each stays open until the sum is done, even if
+/// the cache drops it. Otherwise each window would download and decode it again.
+struct Contributions<'a> {
+    artifacts: &'a Arc<Artifacts>,
+    ledger: &'a [ContributionRow],
+    /// Gradients that are no artifacts yet.
+    files: &'a [SpooledFile],
+    held: Vec<Option<Rc<dyn Source>>>,
+}
+
+impl<'a> Contributions<'a> {
+    fn new(artifacts: &'a Arc<Artifacts>, ledger: &'a [ContributionRow], files: &'a [SpooledFile]) -> Self {
+        Self { artifacts, ledger, files, held: vec![None; ledger.len()] }
+    }
+
+    fn open(&mut self, number: usize) -> Result<Rc<dyn Source>, SourceError> {
+        if let Some(source) = &self.held[number] {
+            return Ok(source.clone());
+        }
+        let row = &self.ledger[number];
+        let source: Rc<dyn Source> = match self.files.iter().find(|file| row.digest == file.0.digest()) {
+            Some(file) => Rc::new(file.clone()),
+            None => Rc::new(ArtifactSource::open(self.artifacts, row.artifact_id).map_err(SourceError::new)?),
+        };
+        self.held[number] = Some(source.clone());
+        Ok(source)
+    }
+}
+
+impl Aggregator {
+    pub(crate) fn new(
+        artifacts: Arc<Artifacts>,
+        models: Arc<Models>,
+        pool: Pool,
+        timer: Timer,
+        logger: Logger,
+    ) -> Self {
+        Self { artifacts, models, running: Mutex::default(), early: EarlySums::new(timer), pool, logger }
+    }
+
+    /// Starts summing a round on the pool and calls `done` with the command that commits it, or
+    /// with the cause of the failure. Returns false, and never calls `done`, if too many rounds are
+    /// waiting. A sum that is running already is not started again.
+    pub(crate) fn start(self: &Arc<Self>, job_id: String, round: u64, done: SumCallback) -> bool {
+        let Some(slot) = self.pool.slot() else { return false };
+        if !self.running.lock().insert((job_id.clone(), round)) {
+            return true;
+        }
+        let (this, job) = (self.clone(), job_id.clone());
+        let sum = Box::new(move || {
+            let result = this.sum(&job_id, round).map(Box::new).map_err(aggregate_error);
+            this.running.lock().remove(&(job_id.clone(), round));
+            if let Err(cause) = &result {
+                warn!(this.logger, "failed to sum a round"; "job" => &job_id, "round" => round, "cause" => %cause);
+            }
+            done(result);
+        });
+        let this = self.clone();
+        slot.run(Box::new(move || this.early.after(&job, sum)));
+        true
+    }
+
+    /// Starts summing a round that isn't sealed yet. `start` then uses the result, if the round has
+    /// the expected inputs.
+    pub(crate) fn start_early(self: &Arc<Self>, expected: ExpectedRound) {
+        let Some(slot) = self.pool.slot() else { return };
+        let ExpectedRound { job, round, ledger, files } = expected;
+        let inputs = round_inputs_hash(&RoundInputs::from_rows(&job, &round, &ledger));
+        if !self.early.begin(&job.get_job().job_id, &inputs) {
+            return;
+        }
+        let this = self.clone();
+        slot.run(Box::new(move || {
+            this.drop_decoded_inputs_before(&job, round.round);
+            // After a failure, `start` sums again and reports the cause.
+            let output = this.compute(&job, &round, &ledger, &files).ok();
+            drop(files);
+            this.early.finish(&job.get_job().job_id, inputs, output);
+        }));
+    }
+
+    /// Sums a small round that isn't sealed yet, and returns the command that commits it. Blocks.
+    pub(crate) fn sum_expected(&self, expected: &ExpectedRound) -> Result<CommitModel, CallError> {
+        let ExpectedRound { job, round, ledger, files } = expected;
+        reach(Point::RoundBeforeSum);
+        let output = self.compute(job, round, ledger, files)?;
+        reach(Point::RoundSummed);
+        self.commit(job, round, ledger, output)
+    }
+
+    fn sum(&self, job_id: &str, round: u64) -> Result<CommitModel, CallError> {
+        let (job, sealed, ledger) = round_rows(self.artifacts.views.view().0.as_ref(), job_id, round)?;
+        reach(Point::RoundBeforeSum);
+        let output = match self.early.take(job_id, &round_inputs_hash(&RoundInputs::from_rows(&job, &sealed, &ledger)))
+        {
+            Some(output) => output,
+            None => {
+                self.drop_decoded_inputs_before(&job, round);
+                self.compute(&job, &sealed, &ledger, &[])?
+            }
+        };
+        reach(Point::RoundSummed);
+        // No step names the last model, so a worker could not compare it with the log.
+        let is_offered = sealed.phase == RoundPhase::ROUND_SEALED
+            && output.model.writer.total_bytes() >= OFFERED_MODEL_BYTES_MIN
+            && round + 1 < RoundPolicy::from_job(&job).rounds;
+        let file = SpooledFile(Arc::new(output.model.writer.reader()?));
+        let _offer = is_offered.then(|| self.models.offer(&job, round + 1, file));
+        self.commit(&job, &sealed, &ledger, output)
+    }
+
+    /// Removes the decoded inputs of the round before `next` from the cache, so that new files can
+    /// reuse their space. A later reader decodes them again.
+    fn drop_decoded_inputs_before(&self, job: &JobRow, next: u64) {
+        // Round 0 has no previous round, and old rounds are no longer kept.
+        let Some(previous) = next.checked_sub(1) else { return };
+        let (rows, _) = self.artifacts.views.view();
+        let Ok((_, round, ledger)) = round_rows(rows.as_ref(), &job.get_job().job_id, previous) else { return };
+        let cache = self.artifacts.files.cache();
+        ledger.iter().for_each(|row| cache.forget(row.artifact_id));
+        cache.forget(round.state_artifact);
+        // In other modes, trainers may still use older models.
+        if RoundPolicy::from_job(job).mode == RoundMode::Sync {
+            cache.forget(round.model_artifact);
+        }
+    }
+
+    /// Sums a committed round again and returns the digests, together with those in the ledger. The
+    /// results are not stored. Fails if the round is not committed or its gradients are no longer
+    /// kept.
+    pub(crate) fn recompute(&self, job_id: &str, round: u64) -> Result<Recomputed, CallError> {
+        let (rows, _) = self.artifacts.views.view();
+        let (job, row, ledger) = round_rows(rows.as_ref(), job_id, round)?;
+        if row.phase != RoundPhase::ROUND_COMMITTED {
+            return Err(CallError::Precondition(format!("round {round} of job {job_id} is not committed")));
+        }
+        if round < job.retained_from_round {
+            let from = job.retained_from_round;
+            return Err(CallError::Precondition(format!("job {job_id} keeps only the gradients from round {from} on")));
+        }
+        let next = views::round_of(rows.as_ref(), job.sequence, round + 1)?;
+        drop(rows);
+        // The input of the next round is the result of this one. After the last round, the job's
+        // row has it.
+        let ledger_state_digest = next.map_or_else(|| job.state_digest.clone(), |next| next.input_state_digest);
+        let output = self.compute(&job, &row, &ledger, &[])?;
+        Ok(Recomputed {
+            node_id: self.artifacts.node,
+            contributions: u32::try_from(ledger.len()).unwrap_or(u32::MAX),
+            model_digest: output.model.digest,
+            state_digest: output.state.digest,
+            ledger_model_digest: row.model_digest,
+            ledger_state_digest,
+        })
+    }
+
+    /// `files` has the gradients of `ledger` that are no artifacts yet.
+    fn compute(
+        &self,
+        job: &JobRow,
+        sealed: &RoundRow,
+        ledger: &[ContributionRow],
+        files: &[SpooledFile],
+    ) -> Result<RoundOutput, CallError> {
+        let inputs_hash = round_inputs_hash(&RoundInputs::from_rows(job, sealed, ledger));
+        let failed = |error: TrainError| match error.source_error() {
+            Some(error) => call_error(error),
+            None => CallError::Invalid(error.to_string()),
+        };
+        let rule = round_rule(job, sealed.round).map_err(failed)?;
+        let model = ArtifactSource::open(&self.artifacts, sealed.model_artifact)?;
+        let state = match sealed.state_artifact {
+            0 => None,
+            artifact_id => Some(ArtifactSource::open(&self.artifacts, artifact_id)?),
+        };
+        let weighed: Vec<ContributionRow> = ledger.iter().filter(|row| weight(row) > 0.0).cloned().collect();
+        if weighed.is_empty() {
+            return Err(CallError::Invalid("no shard had data in this round".to_owned()));
+        }
+        let ledger = &weighed[..];
+        let by_arrival = if raftgrid_base::mutant::on("sum_by_arrival") { by_arrival(ledger) } else { Vec::new() };
+        let summed = if by_arrival.is_empty() { ledger } else { &by_arrival[..] };
+        let list: Vec<(u32, f64)> = summed.iter().map(|row| (row.shard, weight(row))).collect();
+        let mut contributions = Contributions::new(&self.artifacts, summed, files);
+        let sizes = WindowSizes { sum_bytes: SUM_WINDOW_BYTES, sorted_bytes: SORT_WINDOW_BYTES };
+        let (mut next_model, mut next_state) = (self.output_file(), self.output_file());
+        let inputs = Inputs {
+            model: &model,
+            state: state.as_ref().map(|state| state as &dyn Source),
+            contributions: &list,
+            open: &mut |number| contributions.open(number),
+        };
+        let outputs = Outputs { model: &mut next_model, state: &mut next_state };
+        contain(|| sum_streamed(inputs, rule, sizes, outputs)).map_err(panicked)?.map_err(failed)?;
+        Ok(RoundOutput { model: next_model.finish()?, state: next_state.finish()?, inputs_hash })
+    }
+
+    fn output_file(&self) -> OutputFile {
+        OutputFile::new(self.artifacts.files.clone())
+    }
+
+    /// For the mutant `state_of_before`: returns the old state instead of the new one.
+    fn copy_artifact(&self, artifact_id: u64) -> Result<FinishedFile, CallError> {
+        let (source, mut output) = (ArtifactSource::open(&self.artifacts, artifact_id)?, self.output_file());
+        let mut data = vec![0; usize::try_from(source.total_bytes()).unwrap_or(usize::MAX)];
+        let read = source.read_at(0, &mut data).and_then(|()| output.begin(source.total_bytes()));
+        read.and_then(|()| output.write_at(0, &data)).map_err(|error| call_error(&error))?;
+        output.finish()
+    }
+
+    fn commit(
+        &self,
+        job: &JobRow,
+        sealed: &RoundRow,
+        ledger: &[ContributionRow],
+        output: RoundOutput,
+    ) -> Result<CommitModel, CallError> {
+        let describe = |kind: &str| Description {
+            kind: kind.to_owned(),
+            job_id: job.get_job().job_id.clone(),
+            principal: job.get_job().principal.clone(),
+            unbudgeted: true,
+            ..Description::default()
+        };
+        let model = self.artifacts.place_result(&describe("model"), output.model.writer, output.model.digest)?;
+        reach(Point::RoundModelPlaced);
+        let state = match sealed.state_artifact {
+            before if before != 0 && raftgrid_base::mutant::on("state_of_before") => self.copy_artifact(before)?,
+            _ => output.state,
+        };
+        let state = self.artifacts.place_result(&describe("state"), state.writer, state.digest)?;
+        reach(Point::RoundPlaced);
+        let mut commit = CommitModel::new();
+        commit.set_job_id(job.get_job().job_id.clone());
+        commit.set_version(sealed.round + 1);
+        commit.set_model_artifact(model.artifact_id);
+        commit.set_model_receipts(model.receipts.into());
+        commit.set_model_inline(model.inline);
+        commit.set_model_digest(model.digest.to_vec());
+        commit.set_state_artifact(state.artifact_id);
+        commit.set_state_receipts(state.receipts.into());
+        commit.set_state_inline(state.inline);
+        commit.set_state_digest(state.digest.to_vec());
+        let weighed = ledger.iter().filter(|row| weight(row) > 0.0);
+        let metrics: Vec<(f64, &str)> = weighed.map(|row| (weight(row), row.metrics_json.as_str())).collect();
+        commit.set_metrics_json(contain(|| raftgrid_aggregation::mean_metrics(&metrics)).map_err(panicked)?);
+        commit.set_inputs_hash(output.inputs_hash.to_vec());
+        Ok(commit)
+    }
+}
+
+/// A shard without data has weight 0, and isn't part of the mean.
+fn weight(row: &ContributionRow) -> f64 {
+    f64::from_bits(row.weight_bits)
+}
+
+/// The same data would panic on every replica, so the round fails as with invalid data.
+fn panicked(message: String) -> CallError {
+    CallError::Invalid(format!("the sum panicked: {message}; please report this bug"))
+}
+
+fn aggregate_error(error: CallError) -> AggregateError {
+    let reason = error.to_string();
+    match error {
+        CallError::Exhausted(_) => AggregateError::NoSpace(reason),
+        CallError::Invalid(_) => AggregateError::Data(reason),
+        _ => AggregateError::Temporary(reason),
+    }
+}
+
+/// For the mutant `sum_by_arrival`: returns the contributions in the order of their arrival, with
+/// the shard numbers of the right order.
+fn by_arrival(ledger: &[ContributionRow]) -> Vec<ContributionRow> {
+    let mut rows = ledger.to_vec();
+    rows.sort_by_key(|row| row.position);
+    rows.iter_mut().zip(ledger).for_each(|(row, place)| row.shard = place.shard);
+    rows
+}
+
+/// Returns the rows that decide the result of a round. The contributions are the accepted ones,
+/// sorted by shard.
+fn round_rows(
+    rows: &dyn Rows,
+    job_id: &str,
+    round: u64,
+) -> Result<(JobRow, RoundRow, Vec<ContributionRow>), CallError> {
+    let missing = || CallError::NotFound(format!("round {round} of job {job_id} does not exist"));
+    let job = views::job_row(rows, job_id)?.ok_or_else(missing)?;
+    let row = views::round_of(rows, job.sequence, round)?.ok_or_else(missing)?;
+    let mut ledger = views::contributions(rows, job_id, round)?;
+    ledger.retain(|row| !row.digest.is_empty());
+    Ok((job, row, ledger))
+}
+
+fn round_rule(job: &JobRow, round: u64) -> Result<RoundRule, TrainError> {
+    let job = job.get_job();
+    RoundRule::from_proto(job.get_optimizer(), job.get_combine(), round)
+}
+
+#[cfg(test)]
+mod tests {
+    use raftgrid_fragments::coding::Coding;
+    use raftgrid_proto::v1::{Combine, LearningRateSchedule, Optimizer};
+    use raftgrid_state_machine::check_training;
+
+    use super::*;
+    use crate::test_fixture::TestFixture;
+
+    const NUMBERS: [f64; 10] = [0.0, 1e-50, 1e-8, 0.3, 0.5, 0.999_999_999_9, 1.0, 2.0, 1e39, f64::NAN];
+
+    /// A small random number generator for test cases.
+    struct Draw(u64);
+
+    impl Draw {
+        fn below(&mut self, end: usize) -> usize {
+            self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            ((self.0 >> 33) as usize) % end
+        }
+
+        /// Returns valid values more often than others, so that valid settings occur too.
+        fn number(&mut self, usual: f64) -> f64 {
+            if self.below(4) == 0 {
+                NUMBERS[self.below(NUMBERS.len())]
+            } else {
+                usual
+            }
+        }
+
+        fn name(&mut self, names: &[&str]) -> String {
+            names[self.below(names.len())].to_owned()
+        }
+
+        fn optimizer(&mut self) -> Optimizer {
+            let algorithm = self.name(&["sgd", "adam", "adamw", "fedavg", "fedavgm", "fedadam", "diloco", "magic"]);
+            let moments = matches!(algorithm.as_str(), "adam" | "adamw" | "fedadam");
+            let usual = |there: bool, value: f64| if there { value } else { 0.0 };
+            let mut optimizer = Optimizer {
+                learning_rate: self.number(usual(true, 1.0)),
+                momentum: self.number(usual(matches!(algorithm.as_str(), "fedavgm" | "diloco"), 0.9)),
+                nesterov: self.below(8) == 0,
+                weight_decay: self.number(0.0),
+                beta1: self.number(usual(moments, 0.9)),
+                beta2: self.number(usual(moments, 0.99)),
+                epsilon: self.number(usual(moments, 1e-8)),
+                update_bits: if self.below(4) == 0 { self.below(10) as u32 } else { 0 },
+                algorithm,
+                ..Optimizer::default()
+            };
+            if self.below(3) == 0 {
+                let kind = self.name(&["", "constant", "cosine", "linear", "step", "steep"]);
+                let (decays, step) = (kind == "cosine" || kind == "linear", kind == "step");
+                optimizer.set_schedule(LearningRateSchedule {
+                    warmup_rounds: self.below(3) as u64,
+                    decay_rounds: usual(decays ^ (self.below(8) == 0), 7.0) as u64,
+                    final_factor: self.number(usual(decays, 0.1)),
+                    step_rounds: usual(step ^ (self.below(8) == 0), 7.0) as u64,
+                    step_factor: self.number(usual(step, 0.1)),
+                    kind,
+                    ..LearningRateSchedule::default()
+                });
+            }
+            optimizer
+        }
+
+        fn combine(&mut self) -> Combine {
+            let strategy = self.name(&["", "mean", "trimmed_mean", "median", "mode"]);
+            let trim_fraction = self.number(0.0);
+            Combine { strategy, trim_fraction, clip_norm: self.number(0.0), ..Combine::default() }
+        }
+    }
+
+    #[test]
+    fn each_of_many_contributions_is_opened_once() {
+        let fixture = TestFixture::new(3);
+        fixture.store(7, Coding::copies(1), vec![5; 16], &[1, 2]);
+        // More would come close to the usual limit of 1,024 open files, which all tests share.
+        let ledger: Vec<ContributionRow> =
+            (0..200).map(|shard| ContributionRow { shard, artifact_id: 7, ..ContributionRow::default() }).collect();
+        let mut contributions = Contributions::new(&fixture.nodes[&1], &ledger, &[]);
+        let first: Vec<Rc<dyn Source>> = (0..ledger.len()).map(|number| contributions.open(number).unwrap()).collect();
+        for (number, source) in first.iter().enumerate() {
+            assert!(Rc::ptr_eq(source, &contributions.open(number).unwrap()), "{number} was opened again");
+        }
+    }
+
+    #[test]
+    fn a_full_quota_is_not_a_failure_of_the_round() {
+        let error = aggregate_error(CallError::Exhausted("full".to_owned()));
+        assert!(matches!(error, AggregateError::NoSpace(_)), "{error}");
+    }
+
+    #[test]
+    fn what_the_machine_accepts_is_what_the_step_can_do() {
+        let (mut draw, mut accepted) = (Draw(7), 0);
+        for _ in 0..40_000 {
+            let (optimizer, combine) = (draw.optimizer(), draw.combine());
+            let machine = check_training(&optimizer, &combine);
+            let step = RoundRule::from_proto(&optimizer, &combine, 3);
+            assert_eq!(machine.is_ok(), step.is_ok(), "{machine:?} but {step:?} for {optimizer:?} {combine:?}");
+            accepted += usize::from(machine.is_ok());
+        }
+        assert!((4_000..36_000).contains(&accepted), "both kinds come up: {accepted}");
+    }
+}

@@ -1,0 +1,273 @@
+//! Checks an uploaded gradient, makes it durable and commits it into the ledger.
+
+use std::sync::Arc;
+
+use raftgrid_aggregation::limits::NORM_LIMIT_DEFAULT;
+use raftgrid_aggregation::{check_contribution_source, effective_weight, GuardLimits, Layout};
+use raftgrid_crashpoint::{reach, Point};
+use raftgrid_proto::v1::{
+    Ack, AckOutcome, Command, Command_oneof_kind, CommitGradient, FailJob, JobPhase, JobRow, Outcome, RejectGradient,
+};
+use raftgrid_raft_driver::Role;
+use raftgrid_state_machine::{premise, views, RoundMode, RoundPolicy, Rows, RowsError, Table};
+
+use crate::artifacts::sources::{read_tensors, FinishedFile, SpooledFile};
+use crate::artifacts::store::{Description, PlacedArtifact};
+use crate::limits::CATCH_UP_MS;
+use crate::ports::{CallError, Callback, Caller, Commands, GradientMeta, Uploaded};
+use crate::training::acks::{ack_of, refusal};
+use crate::training::expected_round::Arrival;
+use crate::training::gradient_target::{is_ahead, stale_lease, GradientTarget};
+use crate::training::small_rounds::InlineGradient;
+use crate::training::uploads::Uploads;
+
+/// A call of `SendGradients`. Its bytes are on this disk.
+pub(crate) struct Gradient {
+    uploads: Uploads,
+    caller: Caller,
+    meta: GradientMeta,
+    file: FinishedFile,
+    deadline_ms: u64,
+    done: Callback<Uploaded>,
+}
+
+/// What is left to do for a gradient.
+#[expect(clippy::large_enum_variant, reason = "it is taken apart at once")]
+enum Next {
+    Answer(Ack),
+    /// The leader commits an inline gradient together with the others of its round.
+    SmallRound(JobRow, CommitGradient, Arrival),
+}
+
+type SharedRows = Arc<dyn Rows + Send + Sync>;
+
+impl Gradient {
+    pub(crate) fn new(
+        uploads: Uploads,
+        caller: Caller,
+        meta: GradientMeta,
+        file: FinishedFile,
+        done: Callback<Uploaded>,
+    ) -> Self {
+        let deadline_ms = uploads.waits.now_ms() + CATCH_UP_MS;
+        Self { uploads, caller, meta, file, deadline_ms, done }
+    }
+
+    /// Commits the gradient and answers the call. If the sender has seen newer rows than this
+    /// replica, it first waits for them, for at most `CATCH_UP_MS` and without a thread.
+    pub(crate) fn finish(self) {
+        let (rows, position) = self.uploads.artifacts.views.view();
+        match is_ahead(rows.as_ref(), position, &self.meta) {
+            Err(error) => return (self.done)(Err(error)),
+            Ok(false) => {}
+            Ok(true) if self.uploads.waits.now_ms() < self.deadline_ms => {
+                let (waits, deadline_ms) = (self.uploads.waits.clone(), self.deadline_ms);
+                let watched =
+                    vec![(Table::Round, Vec::new()), (Table::Assignment, Vec::new()), (Table::Task, Vec::new())];
+                return waits.after_change(position, watched, deadline_ms, move || self.finish());
+            }
+            // A client without a lease gets an answer from the rows as they are.
+            Ok(true) if self.meta.lease_epoch == 0 => {}
+            Ok(true) => {
+                let why = "this replica has not applied the sender's lease or round yet; try again";
+                return (self.done)(Err(CallError::Unavailable(why.to_owned())));
+            }
+        }
+        let Self { uploads, caller, meta, file, done, .. } = self;
+        match commit(&uploads, &caller, &meta, &rows, file) {
+            Ok(Next::Answer(ack)) => done(Ok(Uploaded::Ack(ack))),
+            Ok(Next::SmallRound(job, commit, arrival)) => {
+                let command = caller.command("", Command_oneof_kind::commit_gradient(commit));
+                uploads.small_rounds.commit(rows.as_ref(), &job, InlineGradient { command, arrival, done });
+            }
+            Err(error) => done(Err(error)),
+        }
+    }
+}
+
+/// Adds the gradient to the ledger. If the ledger has one for this round and shard, the state
+/// machine compares their digests.
+fn commit(
+    uploads: &Uploads,
+    caller: &Caller,
+    meta: &GradientMeta,
+    rows: &SharedRows,
+    file: FinishedFile,
+) -> Result<Next, CallError> {
+    let FinishedFile { writer, digest } = file;
+    let target = match GradientTarget::find(rows.as_ref(), meta, digest)? {
+        Ok(target) => target,
+        Err(refused) => return Ok(Next::Answer(*refused)),
+    };
+    let in_ledger = is_in_ledger(rows.as_ref(), &target)?;
+    if !in_ledger && target.task.open_epoch != target.epoch {
+        // The rows are newer than the lease, so the lease has ended and will not open again. A
+        // retry of a gradient that is in the ledger still gets its answer.
+        return Err(stale_lease(meta));
+    }
+    let mut command = commit_gradient(&target, meta, digest)?;
+    if in_ledger {
+        return propose(uploads, caller, command).map(Next::Answer);
+    }
+    let spooled = SpooledFile(Arc::new(writer.reader()?));
+    if let Some(refused) = check(uploads, rows.as_ref(), &target, &spooled, meta.weight)? {
+        return Ok(Next::Answer(refused));
+    }
+    let (artifacts, shards) = (&uploads.artifacts, RoundPolicy::from_job(&target.job).shards);
+    let leads = artifacts.handle.status().role == Role::Leader;
+    let arrival = Arrival::new(&command, spooled);
+    if artifacts.is_inline(writer.total_bytes(), shards)? {
+        set_artifact(&mut command, PlacedArtifact::inline(&writer, digest)?);
+        if leads && !raftgrid_base::mutant::on("ack_before_ledger") {
+            reach(Point::GradientPlaced);
+            return Ok(Next::SmallRound(target.job, command, arrival));
+        }
+        return propose(uploads, caller, command).map(Next::Answer);
+    }
+    let _storing = leads.then(|| uploads.large_rounds.add(&target.job, arrival));
+    let description = Description {
+        kind: "gradient".to_owned(),
+        job_id: target.job.get_job().job_id.clone(),
+        principal: caller.principal.clone(),
+        ..Description::default()
+    };
+    set_artifact(&mut command, artifacts.place(&description, writer, digest)?);
+    propose(uploads, caller, command).map(Next::Answer)
+}
+
+/// Returns a refusal if the gradient is invalid, or if its model is gone. Blocks.
+fn check(
+    uploads: &Uploads,
+    rows: &dyn Rows,
+    target: &GradientTarget,
+    gradient: &SpooledFile,
+    weight: f64,
+) -> Result<Option<Ack>, CallError> {
+    let gone = || refusal(AckOutcome::ACK_STALE, format!("model {} is no longer kept", target.model_version));
+    let Some(model) = views::round_of(rows, target.job.sequence, target.model_version)? else {
+        return Ok(Some(gone()));
+    };
+    let layout = match uploads.models.layout(model.model_artifact) {
+        Err(CallError::NotFound(_)) => return Ok(Some(gone())),
+        Err(CallError::Invalid(why)) => return fail_job(uploads, target, model.model_artifact, &why).map(Some),
+        layout => layout?,
+    };
+    let reason = check_gradient(&layout, gradient, weight, &guard_limits(&target.job))?;
+    reason.map(|reason| reject(uploads, target, &reason, gradient.0.digest())).transpose()
+}
+
+/// Fails a job that was submitted with an invalid model. No gradient can ever fit it. Blocks.
+fn fail_job(uploads: &Uploads, target: &GradientTarget, model: u64, why: &str) -> Result<Ack, CallError> {
+    let reason = format!("artifact {model} is not a valid model: {why}; submit the job with a safetensors file");
+    let job_id = target.job.get_job().job_id.clone();
+    let fail = FailJob { job_id, phase: JobPhase::JOB_FAILED, reason: reason.clone(), ..FailJob::default() };
+    let mut command = Caller::default().command("", Command_oneof_kind::fail_job(fail));
+    command.premises.push(premise::job_phase(target.job.sequence, Some(&target.job)));
+    uploads.proposals.propose_one(command)?;
+    Ok(refusal(AckOutcome::ACK_REJECTED, reason))
+}
+
+/// Blocks.
+fn propose(uploads: &Uploads, caller: &Caller, command: CommitGradient) -> Result<Ack, CallError> {
+    if raftgrid_base::mutant::on("ack_before_ledger") {
+        return Ok(acknowledge_too_early(uploads, caller, command));
+    }
+    reach(Point::GradientPlaced);
+    let reply = uploads.propose(caller, Command_oneof_kind::commit_gradient(command))?;
+    reach(Point::GradientCommitted);
+    ack_of(reply)
+}
+
+/// For the mutant `ack_before_ledger`: does not wait for the command, which may be lost with this
+/// replica or its leader.
+fn acknowledge_too_early(uploads: &Uploads, caller: &Caller, commit: CommitGradient) -> Ack {
+    let mut command = Command::new();
+    command.set_principal(caller.principal.clone());
+    command.kind = Some(Command_oneof_kind::commit_gradient(commit));
+    uploads.proposals.propose(vec![command], Box::new(|_| ()));
+    let mut ack = refusal(AckOutcome::ACK_ACCEPTED, String::new());
+    ack.set_success(true);
+    ack
+}
+
+fn reject(uploads: &Uploads, target: &GradientTarget, reason: &str, digest: [u8; 32]) -> Result<Ack, CallError> {
+    let mut reject = RejectGradient::new();
+    reject.set_job_id(target.job.get_job().job_id.clone());
+    reject.set_round(target.round);
+    reject.set_shard(target.shard);
+    reject.set_task_id(target.task.get_task().task_id.clone());
+    reject.set_epoch(target.epoch);
+    reject.set_reason(reason.to_owned());
+    reject.set_digest(digest.to_vec());
+    let reply = uploads.propose(&Caller::default(), Command_oneof_kind::reject_gradient(reject))?;
+    match reply.outcome {
+        Outcome::STALE_LEASE => return Err(CallError::StaleLease(reply.message)),
+        // The round was closed since, or the shard belongs to another attempt.
+        Outcome::STALE => return Ok(refusal(AckOutcome::ACK_STALE, reply.message)),
+        _ => {}
+    }
+    Ok(refusal(AckOutcome::ACK_REJECTED, reason.to_owned()))
+}
+
+/// Returns the limits of the job. The default norm limit keeps a diverged gradient out of the
+/// model.
+fn guard_limits(job: &JobRow) -> GuardLimits {
+    let norm_limit = job.get_job().get_spec().get_train().norm_limit;
+    let norm_max = Some(if norm_limit > 0.0 { norm_limit } else { NORM_LIMIT_DEFAULT });
+    GuardLimits { norm_max, ..GuardLimits::default() }
+}
+
+/// Returns why the gradient is invalid, or `None` if it is valid.
+fn check_gradient(
+    model: &Layout,
+    gradient: &SpooledFile,
+    weight: f64,
+    limits: &GuardLimits,
+) -> Result<Option<String>, CallError> {
+    let check = || check_contribution_source(model, gradient, limits).and_then(|()| effective_weight(weight));
+    Ok(read_tensors(check)?.err())
+}
+
+fn commit_gradient(
+    target: &GradientTarget,
+    meta: &GradientMeta,
+    digest: [u8; 32],
+) -> Result<CommitGradient, CallError> {
+    let mut commit = CommitGradient::new();
+    commit.set_job_id(target.job.get_job().job_id.clone());
+    commit.set_round(target.round);
+    commit.set_shard(target.shard);
+    commit.set_task_id(target.task.get_task().task_id.clone());
+    commit.set_epoch(target.epoch);
+    commit.set_digest(digest.to_vec());
+    if RoundPolicy::from_job(&target.job).mode != RoundMode::Sync {
+        commit.set_model_version(target.model_version);
+    }
+    commit.set_weight_bits(meta.weight.to_bits());
+    commit.set_state_artifact(meta.state_artifact.clone());
+    commit.rows = meta.rows.clone().into();
+    commit.set_platform_fingerprint(meta.platform_fingerprint.clone());
+    let metrics = String::from_utf8(meta.metrics_json.clone())
+        .map_err(|_| CallError::Invalid("metrics_json: not UTF-8".to_owned()))?;
+    commit.set_metrics_json(metrics);
+    Ok(commit)
+}
+
+fn set_artifact(commit: &mut CommitGradient, placed: PlacedArtifact) {
+    commit.set_artifact_id(placed.artifact_id);
+    commit.set_total_bytes(placed.total_bytes);
+    commit.set_receipts(placed.receipts.into());
+    commit.set_inline(placed.inline);
+}
+
+fn is_in_ledger(rows: &dyn Rows, target: &GradientTarget) -> Result<bool, RowsError> {
+    let row = match RoundPolicy::from_job(&target.job).mode {
+        RoundMode::Sync | RoundMode::Bounded { .. } => {
+            views::contribution_of(rows, target.job.sequence, target.round, target.shard)?
+        }
+        RoundMode::Async { .. } => {
+            views::contribution_from_model(rows, &target.job, target.model_version, target.shard)?
+        }
+    };
+    Ok(row.is_some_and(|row| !row.digest.is_empty()))
+}

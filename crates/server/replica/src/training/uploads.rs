@@ -1,0 +1,170 @@
+//! Receives uploads. An upload is written to a file on this disk and verified. Then it becomes an
+//! artifact, the value of a key, a gradient or the initial model of a job.
+//!
+//! The steps after the last byte run on the pool `uploads`, not on the caller's thread. An upload
+//! that waits for a change of some rows holds a place in the pool's queue, but no thread.
+
+use std::sync::Arc;
+
+use raftgrid_crashpoint::{reach, Point};
+use raftgrid_fragments::FragmentWriter;
+use raftgrid_proto::limits::MODEL_BYTES_MAX;
+use raftgrid_proto::v1::{CommandReply, Command_oneof_kind, CommitArtifact, Outcome};
+
+use crate::artifacts::inline::create_round_file;
+use crate::artifacts::sources::FinishedFile;
+use crate::artifacts::store::{Artifacts, Description};
+use crate::log::proposals::Proposals;
+use crate::log::waits::Waits;
+use crate::ports::{ArtifactMeta, CallError, Callback, Caller, Purpose, Upload, Uploaded};
+use crate::training::gradients::Gradient;
+use crate::training::initial_model::InitialModel;
+use crate::training::large_rounds::LargeRounds;
+use crate::training::models::Models;
+use crate::training::small_rounds::SmallRounds;
+
+#[derive(Clone)]
+pub(crate) struct Uploads {
+    pub artifacts: Arc<Artifacts>,
+    /// Models that gradients are checked against.
+    pub models: Arc<Models>,
+    pub proposals: Arc<Proposals>,
+    pub small_rounds: Arc<SmallRounds>,
+    pub large_rounds: Arc<LargeRounds>,
+    pub waits: Waits,
+}
+
+impl Uploads {
+    /// Starts an upload. See `ports::DataPlane`.
+    pub(crate) fn begin(
+        &self,
+        caller: &Caller,
+        purpose: Purpose,
+        total_bytes: Option<u64>,
+        digest: Option<Vec<u8>>,
+    ) -> Result<Box<dyn Upload>, CallError> {
+        let tensors = !matches!(purpose, Purpose::Artifact(_) | Purpose::Value);
+        if tensors && total_bytes.is_some_and(|total| total > MODEL_BYTES_MAX) {
+            return Err(CallError::Invalid(format!("total_bytes: the limit is {MODEL_BYTES_MAX}")));
+        }
+        self.proposals.disk_space.check()?;
+        if self.artifacts.settings.principal_bytes_max != 0 {
+            let (rows, _) = self.artifacts.views.view();
+            self.artifacts.settings.check_principal(rows.as_ref(), &caller.principal, total_bytes.unwrap_or(0))?;
+        }
+        let files = &self.artifacts.files;
+        let writer = match total_bytes {
+            None => files.create()?,
+            Some(total) if tensors => create_round_file(files, total)?,
+            Some(total) => files.create_for(total)?,
+        };
+        Ok(Box::new(PendingUpload {
+            uploads: self.clone(),
+            caller: caller.clone(),
+            purpose,
+            total_bytes,
+            digest,
+            writer,
+        }))
+    }
+
+    /// Proposes one command and returns its reply. Blocks.
+    pub(crate) fn propose(&self, caller: &Caller, kind: Command_oneof_kind) -> Result<CommandReply, CallError> {
+        self.proposals.propose_one(caller.command("", kind))
+    }
+
+    fn finish_value(&self, caller: Caller, file: FinishedFile) -> Result<Uploaded, CallError> {
+        let Caller { principal, proof, .. } = caller;
+        let description = Description { kind: "value".to_owned(), principal, proof, ..Description::default() };
+        let placed = self.artifacts.place(&description, file.writer, file.digest)?;
+        Ok(Uploaded::Value { artifact_id: placed.artifact_id, receipts: placed.receipts, digest: placed.digest })
+    }
+
+    fn finish_artifact(&self, caller: &Caller, meta: ArtifactMeta, file: FinishedFile) -> Result<Uploaded, CallError> {
+        let digest = file.digest;
+        let description = Description {
+            name: meta.name,
+            kind: meta.kind,
+            principal: caller.principal.clone(),
+            proof: caller.proof.clone(),
+            versioned: meta.versioned,
+            keep: meta.keep,
+            ..Description::default()
+        };
+        let placed = self.artifacts.place(&description, file.writer, digest)?;
+        let (begun, is_new) = (placed.artifact_id, !placed.receipts.is_empty());
+        let mut commit = CommitArtifact::new();
+        commit.set_artifact_id(begun);
+        commit.set_receipts(placed.receipts.into());
+        if meta.versioned {
+            commit.set_name(description.name.clone());
+            commit.set_digest(digest.to_vec());
+        }
+        let request_id = if meta.versioned { meta.request_id.as_str() } else { "" };
+        let command = caller.command(request_id, Command_oneof_kind::commit_artifact(commit));
+        let reply = self.proposals.propose_one(command)?;
+        match reply.outcome {
+            Outcome::OK | Outcome::EXISTING => {
+                let artifact_id = reply.id.parse().unwrap_or(begun);
+                if artifact_id != begun && is_new {
+                    // An earlier attempt or another client has stored the same content. The new
+                    // copies are not needed.
+                    self.artifacts.abandon(begun);
+                }
+                let existing = reply.outcome == Outcome::EXISTING;
+                Ok(Uploaded::Artifact { artifact_id, digest, version: reply.number, existing })
+            }
+            Outcome::EXHAUSTED => Err(CallError::Exhausted(reply.message)),
+            Outcome::INVALID => Err(CallError::Invalid(reply.message)),
+            Outcome::ALREADY_EXISTS => Err(CallError::AlreadyExists(reply.message)),
+            Outcome::OTHER_GROUP => Err(CallError::OtherGroup(reply.message)),
+            Outcome::TOKEN_INVALID => Err(CallError::TokenInvalid(reply.message)),
+            Outcome::STALE_LEASE => Err(CallError::StaleLease(reply.message)),
+            _ => Err(CallError::Precondition(reply.message)),
+        }
+    }
+}
+
+struct PendingUpload {
+    uploads: Uploads,
+    caller: Caller,
+    purpose: Purpose,
+    total_bytes: Option<u64>,
+    digest: Option<Vec<u8>>,
+    writer: FragmentWriter,
+}
+
+impl Upload for PendingUpload {
+    fn write(&mut self, data: &[u8]) -> Result<(), CallError> {
+        let tensors = !matches!(self.purpose, Purpose::Artifact(_) | Purpose::Value);
+        if tensors && self.writer.total_bytes() + data.len() as u64 > MODEL_BYTES_MAX {
+            return Err(CallError::Invalid(format!("the stream is longer than {MODEL_BYTES_MAX} bytes")));
+        }
+        self.writer.write(data).map_err(CallError::from)
+    }
+
+    fn finish(mut self: Box<Self>, digest: Option<Vec<u8>>, done: Callback<Uploaded>) {
+        let announced = digest.or(self.digest.take());
+        let digest = match self.writer.finish(self.total_bytes, announced.as_deref()) {
+            Ok(digest) => digest,
+            Err(error) => return done(Err(CallError::from(error))),
+        };
+        reach(Point::UploadReceived);
+        match self.uploads.waits.slot() {
+            Ok(place) => place.run(Box::new(move || self.commit(digest, done))),
+            Err(full) => done(Err(full)),
+        }
+    }
+}
+
+impl PendingUpload {
+    fn commit(self, digest: [u8; 32], done: Callback<Uploaded>) {
+        let (uploads, caller, file) = (self.uploads, self.caller, FinishedFile { writer: self.writer, digest });
+        match self.purpose {
+            Purpose::Artifact(meta) => done(uploads.finish_artifact(&caller, meta, file)),
+            Purpose::Value => done(uploads.finish_value(caller, file)),
+            Purpose::Gradient(meta) => Gradient::new(uploads, caller, meta, file, done).finish(),
+            Purpose::InitModel(meta) => InitialModel::new(uploads, caller, meta, file, done).finish(),
+        }
+    }
+}

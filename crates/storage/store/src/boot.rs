@@ -1,0 +1,414 @@
+//! Opens a data directory. The first start creates it. Later starts check that its parts match, and
+//! remove what a crash left behind.
+//!
+//! The order of the steps matters:
+//!
+//! * The identity is checked before anything changes.
+//! * The log database is opened before the tables. Its lock keeps other processes out, and it names
+//!   the valid state directory.
+//! * A new directory gets its tables, then its watermark, then the base of its log in one synced
+//!   batch. Until that batch is durable, the directory counts as new, and the next start begins
+//!   again.
+
+use std::path::Path;
+
+use raftgrid_base::mutant;
+use raftgrid_raft_driver::{ConfState, DurableWatermark, HardState, InitialState, NodeId, SnapshotMeta};
+use uuid::Uuid;
+
+use crate::codec::normalised;
+use crate::disk::{Disk, DiskError, DiskErrorKind, LogDb};
+use crate::durable_watermark::{self, WatermarkFile};
+use crate::error::StoreError;
+use crate::identity::{self, Identity};
+use crate::layout::{is_staging, parse_state, state_name, Layout};
+use crate::limits::{CLUSTER_ID_BYTES_MAX, MEMBERS_MAX};
+use crate::log::records::Base;
+use crate::log::{self, RaftLog, Window};
+use crate::peer_stores::PeerStores;
+use crate::snapshot_store::SnapshotStore;
+use crate::tables::StateTables;
+
+/// How a replica starts. If the directory already has data, both modes open it. The list of
+/// bootstrap members is then checked only through the cluster id, which is derived from it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BootMode {
+    /// Start as a bootstrap member of a new cluster. All bootstrap members start with the same
+    /// configuration and base.
+    Bootstrap {
+        /// Derived from the cluster's name and `bootstrap_members`, so that two different clusters
+        /// refuse each other.
+        cluster_id: String,
+        /// Id of this replica. It must be one of `bootstrap_members`.
+        node_id: NodeId,
+        bootstrap_members: Vec<NodeId>,
+    },
+    /// Start empty, and wait for a snapshot from an existing cluster.
+    Join {
+        /// Id of the cluster to join.
+        cluster_id: String,
+        /// Id of this replica.
+        node_id: NodeId,
+    },
+}
+
+impl BootMode {
+    fn cluster_id(&self) -> &str {
+        match self {
+            BootMode::Bootstrap { cluster_id, .. } | BootMode::Join { cluster_id, .. } => cluster_id,
+        }
+    }
+
+    fn node_id(&self) -> NodeId {
+        match self {
+            BootMode::Bootstrap { node_id, .. } | BootMode::Join { node_id, .. } => *node_id,
+        }
+    }
+
+    /// Returns the configuration of a bootstrap member's first base, or `None` for a joiner.
+    fn initial_conf(&self) -> Result<Option<ConfState>, StoreError> {
+        let invalid = |cause: &str| Err(StoreError::BootstrapMembers { cause: cause.to_owned() });
+        if self.node_id() == 0 {
+            return invalid("node id 0 is not allowed");
+        }
+        if self.cluster_id().is_empty() || self.cluster_id().len() > CLUSTER_ID_BYTES_MAX {
+            return invalid("the cluster id is empty or too long");
+        }
+        match self {
+            BootMode::Join { node_id, .. } if mutant::on("joiner_founds_itself") => {
+                Ok(Some(normalised(&ConfState { voters: vec![*node_id], ..ConfState::default() })))
+            }
+            BootMode::Join { .. } => Ok(None),
+            BootMode::Bootstrap { node_id, bootstrap_members, .. } => {
+                let conf = normalised(&ConfState { voters: bootstrap_members.clone(), ..ConfState::default() });
+                if conf.voters.len() != bootstrap_members.len()
+                    || bootstrap_members.contains(&0)
+                    || bootstrap_members.len() > MEMBERS_MAX
+                {
+                    return invalid("a node id is listed twice, or is 0, or there are too many");
+                }
+                if !bootstrap_members.contains(node_id) {
+                    return invalid("this replica is not on the list");
+                }
+                Ok(Some(conf))
+            }
+        }
+    }
+}
+
+/// What the boot changed, for one line in the log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BootReport {
+    /// Whether the directory was new, or its first start had not finished.
+    pub created: bool,
+    /// Names of the leftover directories that were removed.
+    pub removed: Vec<String>,
+}
+
+/// An opened data directory.
+pub struct Booted<D: Disk> {
+    pub identity: Identity,
+    /// The raft log, for the driver.
+    pub log: RaftLog<D>,
+    /// The state tables, for the apply thread.
+    pub tables: StateTables<D>,
+    /// Snapshots, for the transport.
+    pub snapshots: SnapshotStore<D>,
+    /// The stores of other replicas, for the transport.
+    pub peer_stores: PeerStores<D>,
+    pub report: BootReport,
+}
+
+impl<D: Disk> Booted<D> {
+    /// Whether the replica's id belongs to another directory (`PeerStores::set_own`).
+    pub(crate) fn is_superseded(&self) -> bool {
+        let known = self.peer_stores.store_of(self.identity.node_id);
+        known.is_some_and(|known| known != *self.identity.store_uuid.as_bytes())
+    }
+}
+
+/// Opens data directories.
+pub struct Store;
+
+impl Store {
+    /// Opens `dir`, or creates it. Returns `Busy` if another process has it open. After an error,
+    /// no data is lost and nothing stays open.
+    pub fn open<D: Disk>(disk: D, dir: &Path, mode: BootMode) -> Result<Booted<D>, StoreError> {
+        Self::boot(disk, dir, mode, |_| Ok(()))
+    }
+
+    /// Like `open`, for a replica that talks to others. Fails if the directory was superseded. Before a
+    /// bootstrap member creates a new cluster, this calls `may_create` with the id of its directory, if
+    /// it has one. If that returns a reason against it, nothing is created, and the next start asks
+    /// again.
+    pub fn open_with<D: Disk>(
+        disk: D,
+        dir: &Path,
+        mode: BootMode,
+        may_create: impl FnOnce(Option<Uuid>) -> Result<(), String>,
+    ) -> Result<Booted<D>, StoreError> {
+        let booted = Self::boot(disk, dir, mode, may_create)?;
+        if booted.is_superseded() {
+            return Err(StoreError::Superseded { dir: dir.display().to_string(), node: booted.identity.node_id });
+        }
+        Ok(booted)
+    }
+
+    fn boot<D: Disk>(
+        disk: D,
+        dir: &Path,
+        mode: BootMode,
+        may_create: impl FnOnce(Option<Uuid>) -> Result<(), String>,
+    ) -> Result<Booted<D>, StoreError> {
+        let initial_conf = mode.initial_conf()?;
+        let layout = Layout::new(dir);
+        let boot = Boot { disk, layout, mode };
+        boot.run(initial_conf, may_create)
+    }
+
+    /// Checks `mode`, and that `dir` is new or belongs to this replica, as `open` does first. It only
+    /// reads, so another process may have the directory open.
+    pub fn check<D: Disk>(disk: &D, dir: &Path, mode: &BootMode) -> Result<(), StoreError> {
+        mode.initial_conf()?;
+        let layout = Layout::new(dir);
+        match identity::read(disk, &layout)? {
+            Some(identity) => identity::check(&identity, &layout, mode.cluster_id(), mode.node_id()),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the identity of a directory, or `None` if it has none yet. Tools use it, and a start
+    /// without a node id.
+    pub fn identity<D: Disk>(disk: &D, dir: &Path) -> Result<Option<Identity>, StoreError> {
+        identity::read(disk, &Layout::new(dir))
+    }
+}
+
+struct Boot<D: Disk> {
+    disk: D,
+    layout: Layout,
+    mode: BootMode,
+}
+
+impl<D: Disk> Boot<D> {
+    fn lost(&self, cause: impl Into<String>) -> StoreError {
+        StoreError::LostLog { dir: self.layout.show(), cause: cause.into() }
+    }
+
+    fn corrupt(&self, cause: impl Into<String>) -> StoreError {
+        StoreError::Corrupt { dir: self.layout.show(), cause: cause.into() }
+    }
+
+    /// Converts an error of the log database.
+    fn log_error(&self, error: DiskError) -> StoreError {
+        match error.kind {
+            DiskErrorKind::Locked => StoreError::Busy { dir: self.layout.show() },
+            DiskErrorKind::Corrupted | DiskErrorKind::Missing => self.lost(error.to_string()),
+            DiskErrorKind::NoSpace | DiskErrorKind::Other => StoreError::Disk(error),
+        }
+    }
+
+    fn run(
+        self,
+        initial_conf: Option<ConfState>,
+        may_create: impl FnOnce(Option<Uuid>) -> Result<(), String>,
+    ) -> Result<Booted<D>, StoreError> {
+        let (disk, layout) = (&self.disk, &self.layout);
+        let (cluster_id, node_id) = (self.mode.cluster_id(), self.mode.node_id());
+        if let Some(identity) = identity::read(disk, layout)? {
+            identity::check(&identity, layout, cluster_id, node_id)?;
+        }
+        disk.create_dir(&layout.root)?;
+        let db = disk.open_log(&layout.log()).map_err(|error| self.log_error(error))?;
+        // From here on, the lock of the log database keeps other processes out.
+        let base = log::read_base(&db).map_err(|error| self.log_error(error))?.map_err(|cause| self.lost(cause))?;
+        let found = identity::read(disk, layout)?;
+        if base.is_none() && matches!(self.mode, BootMode::Bootstrap { .. }) {
+            // Ask before the identity is written: after a refusal, the directory can be used to join.
+            may_create(found.as_ref().map(|identity| identity.store_uuid))
+                .map_err(|cause| StoreError::ClusterExists { dir: layout.show(), cause })?;
+        }
+        let identity = match found {
+            Some(identity) => {
+                identity::check(&identity, layout, cluster_id, node_id)?;
+                identity
+            }
+            None if base.is_some() => return Err(self.corrupt("it contains a log, but no identity")),
+            None => identity::create(disk, layout, cluster_id, node_id)?,
+        };
+        let (created, base, watermark) = match (base, durable_watermark::read(disk, layout)?) {
+            (_, WatermarkFile::Corrupt) => return Err(self.lost("the checksum of the mark is wrong")),
+            (Some(_), WatermarkFile::Missing) => return Err(self.lost("the file synced is missing")),
+            (Some(base), WatermarkFile::Valid(watermark)) => (false, base, watermark),
+            (None, WatermarkFile::Valid(watermark)) if watermark != DurableWatermark::default() => {
+                return Err(self.lost(format!("the log is empty, but it reached {}", watermark.last_index)));
+            }
+            (None, WatermarkFile::Missing | WatermarkFile::Valid(_)) => {
+                (true, self.create(&db, initial_conf.as_ref())?, DurableWatermark::default())
+            }
+        };
+        let mut removed = self.remove_leftovers(&base.state_dir)?;
+        let snapshot_store = SnapshotStore::new(disk.clone(), layout.clone());
+        removed.extend(snapshot_store.load()?);
+        if disk.list(&layout.entry(&base.state_dir))?.is_empty() {
+            return Err(self.corrupt(format!("the state directory {} is gone", base.state_dir)));
+        }
+        let window = log::load(&db, base, watermark.last_index)
+            .map_err(|error| self.log_error(error))?
+            .map_err(|cause| self.lost(cause))?;
+        let tables = self.open_tables(&window, snapshot_store.clone())?;
+        self.check_watermark(&window, &watermark)?;
+        let watermark = self.renew_watermark(&db, &window, watermark)?;
+        self.check_tables(&window, &tables)?;
+        if initial_conf.is_some() && window.snapshot().index == 0 {
+            return Err(StoreError::JoinerAsBootstrapMember { dir: layout.show() });
+        }
+        let mut hard_state = window.hard_state;
+        hard_state.commit = hard_state.commit.max(tables.applied().0);
+        let conf = tables.conf().cloned().unwrap_or_default();
+        let initial = InitialState { hard_state, conf, applied: tables.applied().0 };
+        let log = RaftLog::new(disk.clone(), layout.clone(), db, window, watermark, snapshot_store.clone(), initial);
+        let peer_stores = PeerStores::open(disk.clone(), layout.clone())?;
+        Ok(Booted {
+            identity,
+            log,
+            tables,
+            snapshots: snapshot_store,
+            peer_stores,
+            report: BootReport { created, removed },
+        })
+    }
+
+    /// Creates the tables, the watermark and the base of a new replica.
+    fn create(&self, db: &D::Log, initial_conf: Option<&ConfState>) -> Result<Base, StoreError> {
+        let (disk, layout) = (&self.disk, &self.layout);
+        self.remove_leftovers("")?;
+        let meta = match initial_conf {
+            Some(conf) => SnapshotMeta { index: 1, term: 1, conf: conf.clone() },
+            None => SnapshotMeta::default(),
+        };
+        let state_dir = state_name(meta.index, disk.nonce());
+        {
+            let snapshot_store = SnapshotStore::new(disk.clone(), layout.clone());
+            let mut tables = StateTables::open(disk.clone(), layout.clone(), &state_dir, snapshot_store)?;
+            if initial_conf.is_some() {
+                tables.commit(&[], (meta.index, meta.term), Some(&meta.conf))?;
+            }
+            tables.flush()?;
+        }
+        disk.sync_dir(&layout.entry(&state_dir))?;
+        // This also makes the names of the identity, the tables and the log durable.
+        durable_watermark::create(disk, layout)?;
+        let hard_state = HardState { term: meta.term, vote: 0, commit: meta.index };
+        let base = Base { state_dir, snapshot: meta };
+        log::create(db, &base, &hard_state)?;
+        if let Some(parent) = layout.root.parent().filter(|parent| !parent.as_os_str().is_empty()) {
+            disk.sync_dir(parent)?;
+        }
+        Ok(base)
+    }
+
+    /// Removes partly received snapshots and state directories that the log does not name. Returns
+    /// their names.
+    fn remove_leftovers(&self, current: &str) -> Result<Vec<String>, StoreError> {
+        let mut removed = Vec::new();
+        for entry in self.disk.list(&self.layout.root)? {
+            let leftover = is_staging(&entry.name) || parse_state(&entry.name).is_some();
+            if entry.is_dir && leftover && entry.name != current {
+                self.disk.remove_dir(&self.layout.entry(&entry.name))?;
+                removed.push(entry.name);
+            }
+        }
+        Ok(removed)
+    }
+
+    fn open_tables(&self, window: &Window, snapshot_store: SnapshotStore<D>) -> Result<StateTables<D>, StoreError> {
+        let name = &window.base.state_dir;
+        StateTables::open(self.disk.clone(), self.layout.clone(), name, snapshot_store).map_err(|error| match error {
+            StoreError::Disk(error) if matches!(error.kind, DiskErrorKind::Corrupted | DiskErrorKind::Missing) => {
+                self.corrupt(error.to_string())
+            }
+            // A view or checkpointer from an earlier open in this process still uses the tables.
+            StoreError::Disk(error) if error.kind == DiskErrorKind::Locked => {
+                StoreError::Busy { dir: self.layout.show() }
+            }
+            other => other,
+        })
+    }
+
+    /// Checks that the log contains everything that the watermark requires.
+    fn check_watermark(&self, window: &Window, watermark: &DurableWatermark) -> Result<(), StoreError> {
+        let state = &window.hard_state;
+        if mutant::on("mark_not_compared") {
+            return Ok(());
+        }
+        if watermark.last_index > window.last {
+            return Err(self.lost(format!("it ends at {}, but it reached {}", window.last, watermark.last_index)));
+        }
+        if watermark.last_index >= window.first() && window.term(watermark.last_index).ok() != Some(watermark.last_term)
+        {
+            return Err(self.lost(format!("entry {} is not of term {}", watermark.last_index, watermark.last_term)));
+        }
+        if state.term < watermark.term {
+            return Err(self.lost(format!("its term is {}, but it was {}", state.term, watermark.term)));
+        }
+        if state.term == watermark.term && watermark.vote != 0 && state.vote != watermark.vote {
+            return Err(self
+                .lost(format!("its vote of term {} was for {}, not {}", watermark.term, watermark.vote, state.vote)));
+        }
+        if state.commit > window.last {
+            return Err(self.lost(format!("it ends at {}, but {} was committed", window.last, state.commit)));
+        }
+        Ok(())
+    }
+
+    /// Writes the watermark of the log as it was found, durably. `raft-sync` writes it without an
+    /// fsync, so after a power cut the file may contain an older one. Without this step, the next
+    /// boot might not notice a loss.
+    fn renew_watermark(
+        &self,
+        db: &D::Log,
+        window: &Window,
+        watermark: DurableWatermark,
+    ) -> Result<DurableWatermark, StoreError> {
+        let state = &window.hard_state;
+        let last_term = window.term(window.last).map_err(|error| self.lost(error.to_string()))?;
+        let (last_index, term, vote) = (window.last, state.term, state.vote);
+        let found = DurableWatermark { ready_number: watermark.ready_number, last_index, last_term, term, vote };
+        if found != watermark {
+            // A killed process may have left entries that no fsync has covered yet.
+            db.sync()?;
+            durable_watermark::renew(&self.disk, &self.layout, &found)?;
+        }
+        Ok(found)
+    }
+
+    /// Checks that the tables are at an index of the log, and that their configuration is that of
+    /// the base or a later one.
+    fn check_tables(&self, window: &Window, tables: &StateTables<D>) -> Result<(), StoreError> {
+        let (index, term) = tables.applied();
+        let snapshot = window.snapshot();
+        if index > window.last {
+            return Err(self.lost(format!("it ends at {}, but {index} was applied", window.last)));
+        }
+        if index < window.truncated.0 {
+            let start = window.first();
+            return Err(self.corrupt(format!("the state tables stand at {index}, but the log starts at {start}")));
+        }
+        if window.term(index).ok() != Some(term) {
+            return Err(self.lost(format!("entry {index} does not have term {term}, with which it was applied")));
+        }
+        let conf_matches = match (tables.conf(), snapshot.index) {
+            // A joiner has no configuration until it gets a snapshot.
+            (conf, 0) => conf.is_none() && index == 0,
+            (None, _) => false,
+            (Some(conf), _) => index > snapshot.index || *conf == normalised(&snapshot.conf),
+        };
+        if !conf_matches {
+            return Err(
+                self.corrupt(format!("the configuration of the state tables at {index} differs from that of the log"))
+            );
+        }
+        Ok(())
+    }
+}

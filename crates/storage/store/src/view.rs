@@ -1,0 +1,101 @@
+//! Read access to the tables for other threads: a handle that follows a restore, and consistent
+//! views.
+
+use std::sync::Arc;
+
+use raftgrid_raft_driver::{Index, Term};
+use raftgrid_state_machine::{keys, Rows, RowsError, Table};
+
+use crate::applied_state::{read_applied, read_flushed};
+use crate::current_state::{CurrentState, SharedView};
+use crate::disk::{Direction, Disk};
+use crate::error::StoreError;
+use crate::rows::{get_row, rows_error, scan_rows};
+
+/// The tables for threads that do not write them. Clones are handles to the same tables.
+pub struct TablesReader<D: Disk> {
+    current: Arc<CurrentState<D>>,
+}
+
+impl<D: Disk> Clone for TablesReader<D> {
+    fn clone(&self) -> Self {
+        Self { current: Arc::clone(&self.current) }
+    }
+}
+
+impl<D: Disk> TablesReader<D> {
+    pub(crate) fn new(current: Arc<CurrentState<D>>) -> Self {
+        Self { current }
+    }
+
+    /// Returns a consistent view of the current state. This is cheap.
+    pub fn view(&self) -> TablesView<D> {
+        TablesView::new(&self.current)
+    }
+
+    /// Returns the highest index that would survive a power cut now.
+    pub fn flushed(&self) -> Result<Index, StoreError> {
+        read_flushed(&*self.current.db(), &self.current.layout.root)
+    }
+}
+
+/// The tables at one point in time. A view contains complete commits only. Drop it soon: as long as
+/// it exists, the disk keeps old versions of rows.
+pub struct TablesView<D: Disk> {
+    inner: Arc<SharedView<D>>,
+}
+
+impl<D: Disk> Clone for TablesView<D> {
+    fn clone(&self) -> Self {
+        Self { inner: Arc::clone(&self.inner) }
+    }
+}
+
+impl<D: Disk> TablesView<D> {
+    pub(crate) fn new(current: &CurrentState<D>) -> Self {
+        Self { inner: current.view() }
+    }
+
+    /// Returns the applied index and term of this view.
+    pub fn applied(&self) -> Result<(Index, Term), RowsError> {
+        if let Some(applied) = self.inner.applied.get() {
+            return Ok(*applied);
+        }
+        let applied = read_applied(&self.inner.rows).map_err(rows_error)?;
+        let applied = applied.ok_or_else(|| RowsError("the applied position is invalid".into()))?;
+        Ok(*self.inner.applied.get_or_init(|| applied))
+    }
+}
+
+impl<D: Disk> Rows for TablesView<D> {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
+        if table != Table::KvState || key != keys::ONLY {
+            return get_row(&self.inner.rows, table, key);
+        }
+        if let Some(row) = self.inner.kv_state.get() {
+            return Ok(row.clone());
+        }
+        let row = get_row(&self.inner.rows, table, key)?;
+        Ok(self.inner.kv_state.get_or_init(|| row).clone())
+    }
+
+    fn scan(
+        &self,
+        table: Table,
+        from: &[u8],
+        to: &[u8],
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<(), RowsError> {
+        scan_rows(&self.inner.rows, table, (from, to), Direction::Up, visit)
+    }
+
+    fn scan_back(
+        &self,
+        table: Table,
+        from: &[u8],
+        to: &[u8],
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<(), RowsError> {
+        scan_rows(&self.inner.rows, table, (from, to), Direction::Down, visit)
+    }
+}

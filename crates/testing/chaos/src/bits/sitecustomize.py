@@ -1,0 +1,61 @@
+"""Lets raftgrid-chaos (crates/testing/chaos/src/bits) kill a task's process at a named point.
+
+Python imports this module before the job's script. When a process reaches a point for which the
+harness has created a file in the directory `orders`, the process kills itself. The script, its
+bundle and the package raftgrid stay unchanged.
+"""
+
+import os
+import signal
+import time
+
+HERE = os.path.dirname(os.path.abspath(__file__))
+
+
+def reach(point: str, pause_s: float = 0.0) -> None:
+    """Kills this process if there is an order for `point` and no other process takes it first."""
+    try:
+        # If several processes try this, only one succeeds.
+        os.rename(os.path.join(HERE, "orders", point), os.path.join(HERE, "taken", f"{point}.{os.getpid()}"))
+    except OSError:
+        return
+    time.sleep(pause_s)
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+def install() -> None:
+    from raftgrid._agent import AgentBackend
+    from raftgrid._step import Step
+
+    load, push, send_up = Step.load, Step.push, AgentBackend.push
+
+    def load_then(self, *args, **kwargs):
+        loaded = load(self, *args, **kwargs)
+        reach("python.loaded")
+        return loaded
+
+    def push_between(self, *args, **kwargs):
+        reach("python.before-push")
+        pushed = push(self, *args, **kwargs)
+        reach("python.pushed")
+        return pushed
+
+    def until_the_end(chunks):
+        for chunk in chunks:
+            yield chunk
+            # A part of the gradient is being sent, but not the end of the stream.
+            reach("python.uploading", pause_s=0.02)
+
+    def send_slowly(self, *args, **kwargs):
+        if not getattr(self, "sends_slowly", False):
+            send = self._ml.SendGradients
+            self._ml.SendGradients = lambda chunks, **named: send(until_the_end(chunks), **named)
+            self.sends_slowly = True
+        return send_up(self, *args, **kwargs)
+
+    Step.load, Step.push, AgentBackend.push = load_then, push_between, send_slowly
+
+
+# A worker also starts Python to check the interpreter. Those processes don't train.
+if "RAFTGRID_AGENT" in os.environ:
+    install()

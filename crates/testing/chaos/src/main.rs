@@ -1,0 +1,426 @@
+//! The program `raftgrid-chaos`. See docs/explanation/fault-injection.md.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use raftgrid_chaos::bits::{self, Campaign, Tools};
+use raftgrid_chaos::cluster::{program, Program};
+use raftgrid_chaos::disks::{self, Disks};
+use raftgrid_chaos::fire::{fire, Outcome, Plan};
+use raftgrid_chaos::load::ClientCounts;
+use raftgrid_chaos::members::{members, MembershipPlan};
+use raftgrid_chaos::nemesis::Fault;
+use raftgrid_chaos::power::{damage, rebuild, record};
+use raftgrid_chaos::report::{self, PartResult};
+use raftgrid_chaos::soak::{soak, Soak};
+use raftgrid_chaos::storm::{storm, Storm};
+use raftgrid_chaos::train::Train;
+use raftgrid_chaos::upgrade::{upgrade, Upgrade};
+use raftgrid_state_machine::CLUSTER_VERSION;
+use structopt::StructOpt;
+
+/// Tests real clusters with crashes, partitions, full disks and power loss. Exits with status 1 if
+/// a test fails.
+#[derive(Debug, StructOpt)]
+#[structopt(name = "raftgrid-chaos", rename_all = "kebab-case")]
+struct Options {
+    /// Seed for the harness's random choices. The processes' timing still varies.
+    #[structopt(long, default_value = "1")]
+    seed: u64,
+    /// Run a short version that takes about 90 seconds.
+    #[structopt(long)]
+    short: bool,
+    /// Run only these parts: kills, five, members, upgrade, netns, disk, clocks, power, soak, bits
+    /// or storm. By default, all parts except the last three run. These need --python and --train.
+    /// With --short, clocks also runs only if it is named.
+    #[structopt(long)]
+    only: Vec<String>,
+    /// Number of kills in the run with three replicas.
+    #[structopt(long)]
+    kills: Option<u64>,
+    /// Maximum duration of a run with faults, in seconds. For soak: the length of a window.
+    #[structopt(long)]
+    seconds: Option<u64>,
+    /// Test a cluster of three members of this etcd binary instead, with the same faults and
+    /// checkers.
+    #[structopt(long)]
+    etcd: Option<PathBuf>,
+    /// Number of simulated power cuts.
+    #[structopt(long)]
+    points: Option<usize>,
+    /// The controld binary to test. Default: the one next to this program.
+    #[structopt(long)]
+    controld: Option<PathBuf>,
+    /// Number of membership changes.
+    #[structopt(long)]
+    changes: Option<usize>,
+    /// Python interpreter with the package raftgrid, for a train job during the upgrade. Needs
+    /// --train.
+    #[structopt(long, requires = "train")]
+    python: Option<PathBuf>,
+    /// Training script. Needs --python.
+    #[structopt(long, requires = "python")]
+    train: Option<PathBuf>,
+    /// Directories in which the script finds Python modules.
+    #[structopt(long)]
+    python_path: Option<PathBuf>,
+    /// Number of bits runs with faults.
+    #[structopt(long)]
+    runs: Option<u64>,
+    /// Run only this one of the bits runs.
+    #[structopt(long)]
+    run: Option<u64>,
+    /// Number of rounds of the storm. It decides how long the storm lasts.
+    #[structopt(long)]
+    rounds: Option<u64>,
+    /// Number of workers, trainers and shards in the storm.
+    #[structopt(long)]
+    trainers: Option<usize>,
+    /// Faults of trainers and workers per hour of the storm.
+    #[structopt(long)]
+    faults_per_hour: Option<u64>,
+    /// Directory in which the files of failed runs are kept.
+    #[structopt(long)]
+    keep: Option<PathBuf>,
+}
+
+fn main() {
+    match run(&Options::from_args()) {
+        Ok(failed) if failed.is_empty() => {}
+        Ok(failed) => {
+            println!("{}", report::summary(&failed));
+            std::process::exit(1);
+        }
+        Err(error) => {
+            eprintln!("{error:#}");
+            std::process::exit(1);
+        }
+    }
+}
+
+/// Returns the parts that failed.
+fn run(options: &Options) -> Result<Vec<PartResult>> {
+    let mut suite = Suite::prepare(options)?;
+    if let Err(error) = run_parts(options, &mut suite) {
+        println!("{error:#}");
+        suite.results.push(("the harness".to_owned(), vec![report::causes(&error)]));
+    }
+    let clusters = suite.outcomes.into_iter().map(|outcome| (outcome.name, outcome.verdict.wrong));
+    let failed: Vec<PartResult> = clusters.chain(suite.results).filter(|(_, wrong)| !wrong.is_empty()).collect();
+    if failed.is_empty() && options.keep.is_none() {
+        std::fs::remove_dir_all(&suite.dir).context("failed to remove the run's directory")?;
+    }
+    Ok(failed)
+}
+
+fn run_parts(options: &Options, suite: &mut Suite<'_>) -> Result<()> {
+    if let Some(etcd) = &options.etcd {
+        suite.etcd(etcd)?;
+    }
+    let all = options.only.is_empty() && options.etcd.is_none();
+    let wanted = |part: &str| all || options.only.iter().any(|only| only == part);
+    // Fail now if it isn't built, not after the other parts.
+    let next = if wanted("upgrade") { Some(suite.copy_program("controld-next")?) } else { None };
+    if wanted("kills") {
+        suite.fire("three", |plan| (plan.kills, plan.time) = suite_bounds(options, (30, 14), (200, 1_800)))?;
+    }
+    if wanted("five") {
+        suite.fire("five", |plan| {
+            plan.replicas = 5;
+            (plan.kills, plan.time) = suite_bounds(options, (20, 9), (60, 420));
+        })?;
+    }
+    if wanted("members") {
+        suite.members().context("members")?;
+    }
+    if let Some(next) = next {
+        suite.upgrade(next).context("upgrade")?;
+    }
+    if wanted("netns") {
+        suite.namespaces()?;
+    }
+    if wanted("disk") {
+        suite.disks()?;
+    }
+    let default_short = all && options.short;
+    if wanted("clocks") && !default_short {
+        suite.fire("clocks", |plan| {
+            plan.faults = Fault::CLOCKS.to_vec();
+            (plan.kills, plan.time) = suite_bounds(options, (u64::MAX, 20), (u64::MAX, 120));
+        })?;
+    }
+    // This part only runs if it is named, because it takes two hours. It has its own make target.
+    if options.only.iter().any(|only| only == "soak") {
+        suite.soak()?;
+    }
+    if !suite.outcomes.is_empty() {
+        println!("{}", report::clusters(&suite.outcomes));
+    }
+    // These parts only run if they are named, because they need Python. They have their own make
+    // targets.
+    if options.only.iter().any(|only| only == "bits") {
+        let wrong = suite.bits().context("bits")?;
+        suite.results.push(("bits".to_owned(), wrong));
+    }
+    if options.only.iter().any(|only| only == "storm") {
+        let wrong = suite.storm().context("storm")?;
+        suite.results.push(("storm".to_owned(), wrong));
+    }
+    if wanted("power") {
+        match record::strace_works() {
+            Err(error) => println!("skipped: power loss ({error:#})"),
+            Ok(()) => {
+                suite.results.extend(power_loss(options, &suite.controld, &suite.dir.join("power")).context("power")?)
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the number of kills and the duration of a run: the short or the long ones, unless the
+/// command line sets them.
+fn suite_bounds(options: &Options, short: (u64, u64), long: (u64, u64)) -> (u64, Duration) {
+    let (kills, seconds) = if options.short { short } else { long };
+    (options.kills.unwrap_or(kills), Duration::from_secs(options.seconds.unwrap_or(seconds)))
+}
+
+/// The thresholds are low so that snapshots and log compaction happen during a run.
+const SETTINGS: &str = "[raft]\nlog_tail_entries = 500\nsnapshot_threshold = 800\nsnapshot_interval = '2s'\n";
+
+/// The shared settings of all runs, and their outcomes.
+struct Suite<'a> {
+    options: &'a Options,
+    dir: PathBuf,
+    controld: PathBuf,
+    config: PathBuf,
+    outcomes: Vec<Outcome>,
+    /// The results of the parts that have no `Outcome`.
+    results: Vec<PartResult>,
+}
+
+impl<'a> Suite<'a> {
+    fn prepare(options: &'a Options) -> Result<Self> {
+        let dir = match &options.keep {
+            Some(dir) => dir.clone(),
+            None => std::env::temp_dir().join(format!("raftgrid-chaos-{}", std::process::id())),
+        };
+        std::fs::create_dir_all(&dir).with_context(|| format!("failed to make {}", dir.display()))?;
+        // Copy the program, so that a build during the run can't replace it.
+        let built = options.controld.clone().map_or_else(|| program("controld"), Ok)?;
+        let controld = dir.join("controld");
+        std::fs::copy(&built, &controld).with_context(|| format!("failed to copy {}", built.display()))?;
+        println!("seed {}, {}, in {}", options.seed, built.display(), dir.display());
+        let config = dir.join("controld.toml");
+        std::fs::write(&config, SETTINGS).context("failed to write the settings")?;
+        Ok(Self { options, dir, controld, config, outcomes: Vec::new(), results: Vec::new() })
+    }
+
+    /// Runs three replicas on loopback addresses with all faults for them. `change` can change the
+    /// plan.
+    fn fire(&mut self, name: &str, change: impl FnOnce(&mut Plan)) -> Result<()> {
+        let mut plan = Plan {
+            name: name.to_owned(),
+            seed: self.options.seed,
+            replicas: 3,
+            kills: u64::MAX,
+            time: Duration::ZERO,
+            faults: Fault::LOOPBACK.to_vec(),
+            routed: false,
+            small_disks: false,
+            wrap: Vec::new(),
+            must_end: false,
+            clients: ClientCounts { registers: 5, submitters: 2, workers: 2, kv: 3, etcd: 0 },
+            slowdown: self.slowdown(),
+            controld: self.controld.clone(),
+            config: Some(self.config.clone()),
+        };
+        change(&mut plan);
+        self.outcomes.push(fire(&plan, &self.dir.join(name.replace(' ', "-"))).with_context(|| name.to_owned())?);
+        Ok(())
+    }
+
+    fn program(&self, config: &Path) -> Program {
+        let flags = vec!["--config".to_owned(), config.display().to_string()];
+        Program { file: self.controld.clone(), flags }
+    }
+
+    fn slowdown(&self) -> u32 {
+        if self.options.short {
+            1
+        } else {
+            5
+        }
+    }
+
+    fn members(&mut self) -> Result<()> {
+        let plan = MembershipPlan {
+            name: "members".to_owned(),
+            seed: self.options.seed,
+            changes: self.options.changes.unwrap_or(if self.options.short { 6 } else { 100 }),
+            program: self.program(&self.config),
+            slowdown: self.slowdown(),
+        };
+        self.outcomes.push(members(&plan, &self.dir.join("members"))?);
+        Ok(())
+    }
+
+    /// Upgrades a cluster to the program `next`, which supports one more cluster version.
+    fn upgrade(&mut self, next: PathBuf) -> Result<()> {
+        let held = self.dir.join("held.toml");
+        std::fs::write(&held, format!("{SETTINGS}cluster_version_max = {CLUSTER_VERSION}\n"))
+            .context("failed to write the settings")?;
+        let plan = Upgrade {
+            seed: self.options.seed,
+            older: self.program(&self.config),
+            newer: Program { file: next.clone(), ..self.program(&self.config) },
+            held: Program { file: next, ..self.program(&held) },
+            train: self.train(300)?,
+            slowdown: self.slowdown(),
+        };
+        self.outcomes.push(upgrade(&plan, &self.dir.join("upgrade"))?);
+        Ok(())
+    }
+
+    fn train(&self, rounds: u32) -> Result<Option<Train>> {
+        let (Some(python), Some(script)) = (&self.options.python, &self.options.train) else {
+            println!("skipped: train jobs (need --python and --train)");
+            return Ok(None);
+        };
+        Ok(Some(Train {
+            gridctl: program("gridctl")?,
+            workerd: program("workerd")?,
+            python: python.clone(),
+            python_path: self.options.python_path.clone(),
+            script: script.clone(),
+            rounds,
+        }))
+    }
+
+    /// Checks that a cluster doesn't grow under a steady load.
+    fn soak(&mut self) -> Result<()> {
+        // In the short version, memory and disk space still grow in the last window.
+        let (window, windows, history, growth_percent_max) =
+            if self.options.short { (40, 4, 15, 200) } else { (600, 12, 120, 10) };
+        let config = self.dir.join("soak.toml");
+        std::fs::write(&config, format!("{SETTINGS}\n[history]\nage = '{history}s'\n[kv]\nhistory = '{history}s'\n"))
+            .context("failed to write the settings")?;
+        let plan = Soak {
+            seed: self.options.seed,
+            program: self.program(&config),
+            train: self.train(20)?.context("the part soak needs --python and --train")?,
+            window: Duration::from_secs(self.options.seconds.unwrap_or(window)),
+            windows,
+            growth_percent_max,
+        };
+        self.outcomes.push(soak(&plan, &self.dir.join("soak"))?);
+        Ok(())
+    }
+
+    /// Checks that a train job's model is the same, bit for bit, under all faults.
+    fn bits(&self) -> Result<Vec<String>> {
+        let options = self.options;
+        let tools = self.tools(if options.short { 20 } else { 40 })?;
+        let runs = options.runs.unwrap_or(if options.short { 3 } else { 40 });
+        let campaign = Campaign { seed: options.seed, runs, short: options.short, only: options.run };
+        bits::prove(&tools, &campaign, &self.dir.join("bits"))
+    }
+
+    /// Checks that every shard counts in every round while trainers, workers and leaders fail.
+    fn storm(&self) -> Result<Vec<String>> {
+        let options = self.options;
+        let tools = self.tools(options.rounds.unwrap_or(if options.short { 30 } else { 720 }))?;
+        let plan = Storm {
+            seed: options.seed,
+            trainers: options.trainers.unwrap_or(if options.short { 6 } else { 32 }),
+            faults_per_hour: options.faults_per_hour.unwrap_or(if options.short { 1_800 } else { 125 }),
+            shortening: if options.short { 5 } else { 1 },
+            leader_interval: Duration::from_secs(if options.short { 10 } else { 60 }),
+            step: Duration::from_millis(if options.short { 500 } else { 1_000 }),
+        };
+        storm(&tools, &plan, &self.dir.join("storm"))
+    }
+
+    fn tools(&self, rounds: u64) -> Result<Tools> {
+        let options = self.options;
+        let (Some(python), Some(script)) = (&options.python, &options.train) else {
+            anyhow::bail!("this part needs --python and --train");
+        };
+        Ok(Tools {
+            controld: self.controld.clone(),
+            workerd: self.copy_program("workerd")?,
+            gridctl: self.copy_program("gridctl")?,
+            python: python.clone(),
+            python_path: options.python_path.clone().unwrap_or_default(),
+            script: script.clone(),
+            rounds,
+        })
+    }
+
+    /// Copies a program, so that a build during the run can't replace it.
+    fn copy_program(&self, name: &str) -> Result<PathBuf> {
+        let copy = self.dir.join(name);
+        std::fs::copy(program(name)?, &copy).with_context(|| format!("failed to copy {name}"))?;
+        Ok(copy)
+    }
+
+    fn etcd(&mut self, etcd: &Path) -> Result<()> {
+        let options = self.options;
+        self.fire("etcd three", |plan| {
+            (plan.controld, plan.config) = (etcd.to_owned(), None);
+            plan.clients = ClientCounts { registers: 0, submitters: 0, workers: 0, kv: 0, etcd: 8 };
+            (plan.kills, plan.time) = suite_bounds(options, (30, 30), (100, 600));
+        })
+    }
+
+    fn namespaces(&mut self) -> Result<()> {
+        if let Err(error) = raftgrid_chaos::netns::Net::new(3).map(drop) {
+            println!("skipped: network namespaces ({error:#})");
+            return Ok(());
+        }
+        let options = self.options;
+        self.fire("namespaces", |plan| {
+            (plan.routed, plan.faults) = (true, Fault::ROUTED.to_vec());
+            (plan.kills, plan.time) = suite_bounds(options, (u64::MAX, 5), (u64::MAX, 120));
+        })
+    }
+
+    fn disks(&mut self) -> Result<()> {
+        let options = self.options;
+        let small = self.dir.join("small-disk.toml");
+        disks::settings(&small)?;
+        match Disks::mount(&[self.dir.join("trial")]).map(drop) {
+            Err(error) => println!("skipped: full disks ({error:#})"),
+            Ok(()) => self.fire("full disks", |plan| {
+                (plan.small_disks, plan.faults, plan.config) = (true, Fault::DISKS.to_vec(), Some(small));
+                (plan.kills, plan.time) = suite_bounds(options, (u64::MAX, 7), (u64::MAX, 120));
+            })?,
+        }
+        if let Err(error) = record::strace_works() {
+            println!("skipped: slow and failing disks ({error:#})");
+            return Ok(());
+        }
+        self.fire("slow disk", |plan| {
+            plan.wrap = disks::slow_fsync(40_000);
+            (plan.kills, plan.time) = suite_bounds(options, (u64::MAX, 4), (u64::MAX, 60));
+        })?;
+        self.fire("failing disk", |plan| {
+            (plan.wrap, plan.must_end, plan.faults) = (disks::failing_fsync(40), true, vec![(Fault::StopFollower, 1)]);
+            (plan.kills, plan.time) = suite_bounds(options, (u64::MAX, 4), (u64::MAX, 30));
+        })
+    }
+}
+
+/// Simulates power loss, truncated logs and flipped bits. Returns a result per kind of damage.
+fn power_loss(options: &Options, controld: &Path, dir: &Path) -> Result<Vec<PartResult>> {
+    let long = |short: usize, long: usize| if options.short { short } else { long };
+    let recording = record::record(controld, dir, options.seed, long(2, 3), long(240, 1_200) as u64)?;
+    let events: usize = recording.runs.iter().map(Vec::len).sum();
+    println!("recorded: {events} calls, {} acknowledged submissions", recording.acks.len());
+    let mut boots = rebuild::rebuild(&recording, options.points.unwrap_or(long(60, 1_200)), options.seed, dir)?;
+    boots.push(rebuild::self_test(&recording, 24, options.seed)?);
+    boots.extend(damage::torn_tail(&recording, long(67, 1), dir)?);
+    boots.extend(damage::bit_flips(&recording, long(30, 500), options.seed, dir)?);
+    println!("{}", report::boots(&boots));
+    Ok(boots.into_iter().map(|boots| (boots.name, boots.wrong)).collect())
+}

@@ -1,0 +1,67 @@
+//! Counts how tasks, jobs and rounds ended, so that a reader can see that a run covered every case.
+
+use std::collections::BTreeMap;
+
+use raftgrid_proto::v1::{JobPhase, JobRow, Phase, TaskRow, TaskStatus};
+use raftgrid_state_machine::{views, Position, Rows, RowsError};
+
+use crate::check::ticks;
+
+/// Returns the counts by name.
+pub fn tally(rows: &dyn Rows) -> Result<BTreeMap<&'static str, u64>, RowsError> {
+    let mut counts: BTreeMap<&'static str, u64> = BTreeMap::new();
+    let mut add = |what, by| *counts.entry(what).or_default() += by;
+    for status in [TaskStatus::COMPLETED, TaskStatus::FAILED] {
+        views::task_rows(rows, status, |row| {
+            count_task(&row, &mut add);
+            true
+        })?;
+    }
+    let mut jobs = Vec::new();
+    views::job_rows(rows, |row| {
+        add("job", 1);
+        add("job done", u64::from(row.get_job().phase == JobPhase::JOB_DONE));
+        if row.get_job().get_spec().field_type == "train" {
+            add("train job", 1);
+            add("train job done", u64::from(row.get_job().phase == JobPhase::JOB_DONE));
+            add("round committed", row.get_job().rounds_committed);
+            add("gradient accepted", row.get_job().accepted);
+            add("gradient compared", row.get_job().compared);
+            add("gradient stale", row.get_job().stale);
+            add("gradient again", row.get_job().duplicates);
+            add("gradient refused", row.get_job().mismatches + row.get_job().rejected);
+            jobs.push(row.clone());
+        }
+        add("gang placed", u64::from(row.get_job().gang_generation > 0));
+        true
+    })?;
+    for job in &jobs {
+        for round in 0..job.get_job().rounds_committed {
+            let in_last_entry = gradients_in_last_entry(rows, job, round)?;
+            add("round committed with a gradient", u64::from(in_last_entry > 0));
+            add("round committed with several gradients", u64::from(in_last_entry > 1));
+        }
+    }
+    add("tick fired", ticks::fired(rows)?);
+    Ok(counts)
+}
+
+/// Counts the gradients in the log entry that has committed the round.
+fn gradients_in_last_entry(rows: &dyn Rows, job: &JobRow, round: u64) -> Result<usize, RowsError> {
+    let entry = |position: u64| Position::from(position).index();
+    let last = views::round_of(rows, job.sequence, round)?.map(|row| entry(row.committed_position));
+    let ledger = views::contributions(rows, &job.get_job().job_id, round)?;
+    Ok(ledger.iter().filter(|row| Some(entry(row.position)) == last).count())
+}
+
+fn count_task(row: &TaskRow, add: &mut impl FnMut(&'static str, u64)) {
+    let task = row.get_task();
+    add("task", 1);
+    add("attempt", u64::from(task.attempt));
+    match task.phase {
+        Phase::PHASE_SUCCEEDED => add("task succeeded", 1),
+        Phase::PHASE_CANCELLED => add("task cancelled", 1),
+        Phase::PHASE_DEPENDENCY_FAILED => add("task without its dependency", 1),
+        _ => add("task failed", 1),
+    }
+}

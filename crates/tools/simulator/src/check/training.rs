@@ -1,0 +1,168 @@
+//! Checks train jobs against `TrainScenario::expected`, which computes a run without faults and
+//! uses no cluster.
+//!
+//! Every acknowledged gradient must be in the ledger, and every shard must be there exactly once.
+//! All models must be equal to the expected ones, bit for bit. The cluster's own audit must find no
+//! error.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raftgrid_proto::v1::{Ack, AuditJobResponse, JobPhase, JobRow};
+use raftgrid_state_machine::{views, Rows, RowsError};
+
+use crate::train_scenario::{Expected, TrainScenario};
+use crate::trainer::Push;
+
+/// Job, round and shard.
+pub type Pair = (String, u64, u32);
+
+/// A gradient that was acknowledged.
+#[derive(Clone, Debug)]
+pub struct AckedGradient {
+    pub pair: Pair,
+    /// SHA-256 of the gradient.
+    pub digest: [u8; 32],
+    /// Log position from which on the gradient is in the ledger.
+    pub position: u64,
+}
+
+/// What trainers learned from their Acks.
+#[derive(Debug, Default)]
+pub struct Training {
+    acks: BTreeMap<Pair, [u8; 32]>,
+    new_acks: Vec<AckedGradient>,
+    /// Jobs for which a gradient with NaN was sent. Two refusals for a shard end a job, so there is
+    /// only one per job.
+    pub not_finite: BTreeSet<String>,
+}
+
+impl Training {
+    /// Records the answer to a push.
+    pub fn handle_ack(&mut self, push: &Push, ack: &Ack) {
+        if ack.success {
+            let pair = (push.job.clone(), push.round, push.shard);
+            self.acks.insert(pair.clone(), push.digest);
+            self.new_acks.push(AckedGradient { pair, digest: push.digest, position: ack.position });
+        }
+    }
+
+    /// Returns the gradients that were acknowledged since the last call.
+    pub fn take_new_acks(&mut self) -> Vec<AckedGradient> {
+        std::mem::take(&mut self.new_acks)
+    }
+
+    /// Returns the violations of all train jobs at the end of a run.
+    pub fn check(&self, rows: &dyn Rows) -> Result<Vec<String>, RowsError> {
+        let mut jobs = Vec::new();
+        views::job_rows(rows, |row| {
+            if row.get_job().get_spec().field_type == "train" {
+                jobs.push(row);
+            }
+            true
+        })?;
+        let mut broken = Vec::new();
+        for job in jobs {
+            let name = job.get_job().get_spec().name.clone();
+            let Some(scenario) = TrainScenario::new(&name) else {
+                broken.push(format!("{name} was never submitted"));
+                continue;
+            };
+            let looked = self.check_job(rows, &job, &scenario)?;
+            broken.extend(looked.into_iter().map(|what| format!("{name}: {what}")));
+        }
+        Ok(broken)
+    }
+
+    fn check_job(&self, rows: &dyn Rows, row: &JobRow, scenario: &TrainScenario) -> Result<Vec<String>, RowsError> {
+        let job = row.get_job();
+        let mut broken = self.lost(rows, scenario)?;
+        let expected = match scenario.expected() {
+            Ok(expected) => expected,
+            Err(error) => return Ok(vec![format!("its scenario is invalid: {error}")]),
+        };
+        for round in 0..job.rounds_committed {
+            broken.extend(check_round(rows, row, scenario, &expected, round)?);
+        }
+        let may_be_refused = self.not_finite.contains(&scenario.name);
+        match job.phase {
+            JobPhase::JOB_DONE => {
+                let last = expected.models.last().map(|digest| digest.to_vec());
+                if job.model_version != scenario.rounds || Some(&job.model_digest) != last.as_ref() {
+                    broken.push(format!("its last model, {}, is not that of the undisturbed run", job.model_version));
+                }
+                if row.state_digest != expected.states[expected.states.len() - 1] {
+                    broken.push("its last state is not that of the undisturbed run".to_owned());
+                }
+            }
+            JobPhase::JOB_REJECTED if may_be_refused => {}
+            phase => broken.push(format!("it ended in phase {phase:?}: {}", job.reason)),
+        }
+        match views::audit(rows, &job.job_id, false)? {
+            Some(audit) => broken.extend(check_audit(&audit, scenario.is_unruly)),
+            None => broken.push("there is no audit".to_owned()),
+        }
+        Ok(broken)
+    }
+
+    /// Returns the acknowledged gradients that aren't in the ledger.
+    fn lost(&self, rows: &dyn Rows, scenario: &TrainScenario) -> Result<Vec<String>, RowsError> {
+        let mut broken = Vec::new();
+        let first = (scenario.name.clone(), 0, 0);
+        let of_job = self.acks.range(first..).take_while(|((job, ..), _)| *job == scenario.name);
+        for ((job, round, shard), digest) in of_job {
+            let there = views::contributions(rows, job, *round)?;
+            if !there.iter().any(|row| row.shard == *shard && row.digest == digest) {
+                broken.push(format!("round {round} shard {shard} was acknowledged but is not in the ledger"));
+            }
+        }
+        Ok(broken)
+    }
+}
+
+/// Compares a committed round with the run without faults: each shard contributed exactly once, and
+/// the inputs hash matches the ledger.
+fn check_round(
+    rows: &dyn Rows,
+    job: &JobRow,
+    scenario: &TrainScenario,
+    expected: &Expected,
+    number: u64,
+) -> Result<Vec<String>, RowsError> {
+    let at = usize::try_from(number).unwrap_or(usize::MAX);
+    let (Some(gradients), Some(round)) = (expected.gradients.get(at), views::round_of(rows, job.sequence, number)?)
+    else {
+        return Ok(vec![format!("it has no round {number}")]);
+    };
+    let mut broken = Vec::new();
+    let mut require = |holds: bool, what: &str| {
+        if !holds {
+            broken.push(format!("round {number}: {what}"));
+        }
+    };
+    let mut given = views::contributions(rows, &scenario.name, number)?;
+    given.retain(|row| !row.digest.is_empty());
+    require(given.len() == gradients.len(), "its ledger does not have each shard exactly once");
+    for (row, digest) in given.iter().zip(gradients) {
+        let weight = scenario.weight(number, row.shard).to_bits();
+        require(row.digest == digest && row.weight_bits == weight, "a contribution differs from the computed gradient");
+    }
+    require(round.input_model_digest == expected.models[at], "it began with another model");
+    require(round.model_digest == expected.models[at + 1], "its model is not that of the undisturbed run");
+    let state = at.checked_sub(1).map(|before| expected.states[before].to_vec()).unwrap_or_default();
+    require(round.input_state_digest == state, "it began with the state of another round");
+    let inputs = views::expected_inputs_hash(rows, &scenario.name, number)?;
+    require(inputs.is_some_and(|hash| round.inputs_hash == hash), "its inputs hash does not match its ledger");
+    Ok(broken)
+}
+
+fn check_audit(audit: &AuditJobResponse, is_unruly: bool) -> Vec<String> {
+    let counts = (audit.lost, audit.duplicated, audit.accepted);
+    let mut broken = Vec::new();
+    if counts != (0, 0, audit.expected) || !audit.ledger_hash_verified {
+        broken.push(format!("the audit says (lost, duplicated, accepted) {counts:?} of {}", audit.expected));
+    }
+    if !is_unruly && (audit.mismatches, audit.rejected) != (0, 0) {
+        broken.push(format!("{} results differ, {} were rejected", audit.mismatches, audit.rejected));
+    }
+    broken
+}

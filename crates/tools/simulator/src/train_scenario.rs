@@ -1,0 +1,264 @@
+//! A simulated train job: its specification, the gradients of its trainers, and its expected
+//! result.
+//!
+//! Everything follows from the job's name. So trainers and checkers only need the name, and they
+//! always agree.
+//!
+//! `expected` computes the result of a run without faults. It uses only `raftgrid-aggregation`, in
+//! one loop over rounds and shards, and no cluster.
+
+use raftgrid_aggregation::frame::f32s;
+use raftgrid_aggregation::{shard_seed, Aggregator, Dtype, Frame, Layout, RoundRule, TensorSpec, TrainError};
+use raftgrid_proto::v1::{
+    Combine, Command_oneof_kind as Kind, JobSpec, LearningRateSchedule, Optimizer, SubmitJob, TrainSpec,
+};
+
+use crate::digest::sha256;
+use crate::rng::{hash_bytes, mix, Rng};
+
+/// Prefix of all train jobs' names.
+const PREFIX: &str = "train-";
+/// Follows `PREFIX` in the names of jobs with unruly trainers, which sometimes send wrong
+/// gradients.
+const UNRULY: &str = "unruly-";
+/// Retries of a trainer. The limit is high because faults end many attempts.
+const RETRIES_MAX: u32 = 50;
+
+#[derive(Clone, Debug)]
+pub struct TrainScenario {
+    pub name: String,
+    /// Number of shards in each round.
+    pub shards: u32,
+    pub rounds: u64,
+    /// Its trainers sometimes send different gradients, or gradients with NaN.
+    pub is_unruly: bool,
+    pub optimizer: Optimizer,
+    /// How contributions are combined, if the job's specification says so.
+    combine_of_spec: Option<Combine>,
+    /// How contributions are combined, if the upload of model 0 says so.
+    pub combine: Option<Combine>,
+    workers: u32,
+    seed: u64,
+    verify: f64,
+    shapes: Vec<(&'static str, Vec<usize>)>,
+}
+
+/// The SHA-256 digests of all artifacts that a run without faults produces.
+#[derive(Clone, Debug, Default)]
+pub struct Expected {
+    /// The models, beginning with model 0.
+    pub models: Vec<[u8; 32]>,
+    /// The optimizer's state after each round.
+    pub states: Vec<[u8; 32]>,
+    /// The gradients by round and shard.
+    pub gradients: Vec<Vec<[u8; 32]>>,
+}
+
+/// What a trainer sends as the gradient of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Payload {
+    /// The correct gradient.
+    Correct,
+    /// Other finite numbers.
+    Different,
+    /// A gradient that contains NaN.
+    NotFinite,
+}
+
+fn number(rng: &mut Rng) -> f32 {
+    // The magnitudes differ widely, so that the order of a summation changes the last bits.
+    let exponent = i32::try_from(rng.below(9)).unwrap_or(0) - 6;
+    let mantissa = (rng.next() >> 40) as f32 / (1_u32 << 23) as f32 - 1.0;
+    mantissa * 2.0_f32.powi(exponent)
+}
+
+impl TrainScenario {
+    /// Returns a new, unique name.
+    pub fn name(client: usize, made: u64, is_unruly: bool, rng: &mut Rng) -> String {
+        let unruly = if is_unruly { UNRULY } else { "" };
+        format!("{PREFIX}{unruly}{client}-{made}-{:012x}", rng.next() >> 16)
+    }
+
+    /// Returns the job with this name, or `None` if it isn't the name of a train job.
+    pub fn new(name: &str) -> Option<Self> {
+        let rest = name.strip_prefix(PREFIX)?;
+        let mut rng = Rng::new(hash_bytes(name.as_bytes()));
+        let shards = u32::try_from(rng.between(1, 6)).unwrap_or(1);
+        let shapes = match rng.below(3) {
+            0 => vec![("w", vec![2, 3])],
+            1 => vec![("w", vec![3]), ("b", vec![])],
+            _ => vec![("layer/w", vec![2, 2]), ("layer/b", vec![2]), ("scale", vec![1])],
+        };
+        let optimizer = optimizer(&mut rng);
+        let combine = rng.chance(400).then(|| combine(&mut rng));
+        let in_spec = rng.chance(500);
+        Some(Self {
+            name: name.to_owned(),
+            shards,
+            rounds: rng.between(2, 5),
+            is_unruly: rest.starts_with(UNRULY),
+            optimizer,
+            combine_of_spec: combine.clone().filter(|_| in_spec),
+            combine: combine.filter(|_| !in_spec),
+            workers: u32::try_from(rng.between(1, 4)).unwrap_or(1),
+            seed: rng.next() >> 8,
+            verify: *rng.pick(&[0.0, 0.0, 0.2, 1.0]).unwrap_or(&0.0),
+            shapes,
+        })
+    }
+
+    /// Returns the command that submits the job.
+    pub fn submit(&self) -> Kind {
+        let mut train = TrainSpec { shards: self.shards, trainers: self.workers, ..TrainSpec::default() };
+        (train.rounds, train.seed, train.verify) = (self.rounds, self.seed, self.verify);
+        train.combine = self.combine_of_spec.clone().into();
+        let mut spec = JobSpec { name: self.name.clone(), field_type: "train".to_owned(), ..JobSpec::default() };
+        spec.task_data = b"{\"script\":\"simulated.py\"}".to_vec();
+        spec.mut_task().set_max_retries(RETRIES_MAX);
+        spec.mut_task().set_retries_given(true);
+        // A high priority, so that the job runs while faults are injected and not only after them.
+        spec.mut_task().set_priority(100);
+        spec.set_train(train);
+        Kind::submit_job(SubmitJob { spec: Some(spec).into(), ..SubmitJob::default() })
+    }
+
+    /// Returns model 0, which depends only on the job's seed.
+    pub fn first_model(&self) -> Vec<u8> {
+        let mut rng = Rng::new(mix(self.seed));
+        self.frame(&mut |_| number(&mut rng))
+    }
+
+    /// Returns the gradient of a shard. It depends only on the model, the job's seed, the round and
+    /// the shard.
+    pub fn gradient(&self, model: &[u8], round: u64, shard: u32, payload: Payload) -> Vec<u8> {
+        let seed = shard_seed(self.seed, round, shard);
+        let mut rng = Rng::new(mix(if payload == Payload::Different { !seed } else { seed }));
+        let frame = Frame::parse(model).expect("a verified model must be a valid frame");
+        let values: Vec<f32> = frame.tensors().flat_map(|(_, data)| f32s(data)).collect();
+        self.frame(&mut |place| match payload {
+            Payload::NotFinite if place == 0 => f32::NAN,
+            Payload::Correct | Payload::Different | Payload::NotFinite => 0.125 * values[place] + number(&mut rng),
+        })
+    }
+
+    /// Returns the weight of a shard's contribution.
+    pub fn weight(&self, round: u64, shard: u32) -> f64 {
+        1.0 + (shard_seed(self.seed, round, shard) % 64) as f64 / 10.0
+    }
+
+    fn frame(&self, value: &mut dyn FnMut(usize) -> f32) -> Vec<u8> {
+        let spec = |(name, shape): &(&str, Vec<usize>)| TensorSpec {
+            name: (*name).to_owned(),
+            dtype: Dtype::F32,
+            shape: shape.clone(),
+        };
+        let layout =
+            Layout::new(self.shapes.iter().map(spec).collect()).expect("the layout of a scenario must be valid");
+        let data: Vec<u8> = (0..layout.elements()).flat_map(|place| value(place).to_le_bytes()).collect();
+        layout.write_concatenated(&data).expect("each element must have four bytes")
+    }
+
+    /// Returns the result of a run without faults. Fails if the scenario is invalid.
+    pub fn expected(&self) -> Result<Expected, TrainError> {
+        let combine = self.combine_of_spec.as_ref().or(self.combine.as_ref()).cloned().unwrap_or_default();
+        let shards: Vec<u32> = (0..self.shards).collect();
+        let (mut model, mut state) = (self.first_model(), None);
+        let mut expected = Expected { models: vec![sha256(&model)], ..Expected::default() };
+        for round in 0..self.rounds {
+            let rule = RoundRule::from_proto(&self.optimizer, &combine, round)?;
+            let mut sum = Aggregator::with_rule(&model, state.as_deref(), &shards, rule)?;
+            let mut digests = Vec::new();
+            for shard in &shards {
+                let gradient = self.gradient(&model, round, *shard, Payload::Correct);
+                sum.add(*shard, self.weight(round, *shard), &gradient)?;
+                digests.push(sha256(&gradient));
+            }
+            let next = sum.finish()?;
+            expected.gradients.push(digests);
+            expected.models.push(sha256(&next.model));
+            expected.states.push(sha256(&next.state));
+            (model, state) = (next.model, Some(next.state));
+        }
+        Ok(expected)
+    }
+}
+
+fn optimizer(rng: &mut Rng) -> Optimizer {
+    const ALGORITHMS: [&str; 8] = ["sgd", "sgd", "adam", "adamw", "fedavg", "fedavgm", "fedadam", "diloco"];
+    let algorithm = *rng.pick(&ALGORITHMS).unwrap_or(&"sgd");
+    let mut optimizer = Optimizer { algorithm: algorithm.to_owned(), learning_rate: 0.05, ..Optimizer::default() };
+    match algorithm {
+        "fedavg" => optimizer.learning_rate = 1.0,
+        "fedavgm" | "diloco" => optimizer.momentum = 0.9,
+        "adam" | "adamw" | "fedadam" => {
+            (optimizer.beta1, optimizer.beta2, optimizer.epsilon) = (0.9, 0.99, 1e-3);
+        }
+        _ if rng.chance(600) => optimizer.momentum = 0.9,
+        _ => {}
+    }
+    optimizer.nesterov = matches!(algorithm, "sgd" | "diloco") && optimizer.momentum > 0.0 && rng.chance(500);
+    if matches!(algorithm, "sgd" | "adam" | "adamw") && rng.chance(300) {
+        optimizer.weight_decay = 0.01;
+    }
+    if algorithm != "fedavg" && rng.chance(300) {
+        let mut schedule = LearningRateSchedule { warmup_rounds: rng.below(3), ..LearningRateSchedule::default() };
+        if rng.chance(500) {
+            schedule.kind = "cosine".to_owned();
+            (schedule.decay_rounds, schedule.final_factor) = (3, 0.1);
+        }
+        optimizer.set_schedule(schedule);
+    }
+    optimizer
+}
+
+fn combine(rng: &mut Rng) -> Combine {
+    let mut combine = Combine::default();
+    match rng.below(3) {
+        0 => combine.strategy = "median".to_owned(),
+        1 => {
+            combine.strategy = "trimmed_mean".to_owned();
+            combine.trim_fraction = 0.25;
+        }
+        _ => combine.clip_norm = 1.0,
+    }
+    combine
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use raftgrid_state_machine::check_training;
+
+    use super::*;
+
+    #[test]
+    fn every_scenario_is_valid_and_can_run_to_its_end() {
+        let mut rng = Rng::new(7);
+        let (mut algorithms, mut models) = (BTreeSet::new(), BTreeSet::new());
+        for made in 0..300 {
+            let name = TrainScenario::name(1, made, rng.chance(300), &mut rng);
+            let scenario = TrainScenario::new(&name).expect("a train job's name");
+            let combine = scenario.combine_of_spec.clone().or(scenario.combine.clone()).unwrap_or_default();
+            check_training(&scenario.optimizer, &combine).unwrap_or_else(|why| panic!("{name}: {why}"));
+            let expected = scenario.expected().unwrap_or_else(|why| panic!("{name}: {why}"));
+            assert_eq!(expected.models.len() as u64, scenario.rounds + 1);
+            assert_eq!(TrainScenario::new(&name).expect("again").expected().expect("again").models, expected.models);
+            algorithms.insert(scenario.optimizer.algorithm.clone());
+            models.extend(expected.models.last().copied());
+        }
+        assert_eq!((algorithms.len(), models.len()), (7, 300));
+        assert!(TrainScenario::new("job-1-2").is_none());
+    }
+
+    #[test]
+    fn wrong_gradients_always_differ_from_the_correct_one() {
+        let mut rng = Rng::new(3);
+        let scenario = TrainScenario::new(&TrainScenario::name(0, 1, true, &mut rng)).expect("a train job's name");
+        let model = scenario.first_model();
+        let all = [Payload::Correct, Payload::Different, Payload::NotFinite]
+            .map(|payload| scenario.gradient(&model, 1, 0, payload));
+        assert!(scenario.is_unruly && all[0] != all[1] && all[0] != all[2] && all[1] != all[2]);
+        assert_eq!(all[0], scenario.gradient(&model, 1, 0, Payload::Correct));
+    }
+}

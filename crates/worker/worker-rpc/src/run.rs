@@ -1,0 +1,112 @@
+//! Starts a worker with its directory, control plane, task API and executor, for workerd and
+//! `controld --with-worker`.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use grpcio::Environment;
+use raftgrid_client::{AccessFileError, ClientConfig, ClientError};
+use raftgrid_rpc::serve::ListenError;
+use raftgrid_worker::files::model_cache::Models;
+use raftgrid_worker::{ControlPlane, HostError, Monitor, TaskTable, Worker, WorkerConfig, WorkerDir, WorkerEnd};
+use slog::{o, Logger};
+
+use crate::access::{Access, IDENTITY_FILE};
+use crate::control_plane::GrpcControlPlane;
+use crate::discovery::Discovery;
+use crate::enrolment::Enrolment;
+use crate::service::{Parts, TaskApiServer};
+
+/// Why a worker didn't start.
+#[derive(Debug, thiserror::Error)]
+pub enum RunError {
+    #[error(transparent)]
+    Endpoints(#[from] ClientError),
+    /// The worker's directory is in use or can't be written.
+    #[error(transparent)]
+    Host(#[from] HostError),
+    /// The task API has no port, or can't create its files.
+    #[error("failed to start the task API: {0}")]
+    TaskApi(#[from] ListenError),
+    /// The program that starts tasks doesn't exist.
+    #[error("the program {0}, which starts tasks, does not exist; build workerd, or set --worker-shim")]
+    Shim(PathBuf),
+    /// The join file or the identity file can't be used.
+    #[error(transparent)]
+    Access(#[from] AccessFileError),
+    #[error("the token in {path} belongs to node {node_id}; keep that --node-id, or give --join for the new one")]
+    Renamed { path: PathBuf, node_id: String },
+}
+
+/// A running worker. Dropping it drains the worker and waits for its end.
+pub struct Handle {
+    worker: Worker,
+    _task_api: TaskApiServer,
+}
+
+impl Handle {
+    /// Drains the worker: it takes no new tasks and returns the running ones. Doesn't wait.
+    pub fn drain(&self) {
+        self.worker.drain();
+    }
+
+    /// Like `drain`, but running tasks may continue for `wait`.
+    pub fn leave(&self, wait: Duration) {
+        self.worker.leave(wait);
+    }
+
+    pub fn monitor(&self) -> Arc<Monitor> {
+        self.worker.monitor()
+    }
+
+    pub fn is_finished(&self) -> bool {
+        self.worker.is_finished()
+    }
+
+    /// Waits for the worker's end. The task API runs until then.
+    pub fn join(self) -> WorkerEnd {
+        self.worker.join()
+    }
+}
+
+/// Makes the checks of a start that need neither the worker's directory nor a port.
+pub fn check_worker(config: &WorkerConfig) -> Result<(), RunError> {
+    if !config.shim.is_file() {
+        return Err(RunError::Shim(config.shim.clone()));
+    }
+    Ok(())
+}
+
+/// Starts a worker with its own gRPC environment. `config.shim` is the path of workerd. Doesn't wait
+/// for the cluster.
+pub fn run_worker(config: WorkerConfig, access: Access, logger: &Logger) -> Result<Handle, RunError> {
+    run_worker_in(&raftgrid_rpc::environment("worker"), config, access, logger)
+}
+
+/// Starts a worker in an existing gRPC environment.
+pub fn run_worker_in(
+    env: &Arc<Environment>,
+    mut config: WorkerConfig,
+    access: Access,
+    logger: &Logger,
+) -> Result<Handle, RunError> {
+    (config.node_id, config.endpoints) = (access.node_id.clone(), access.endpoints.clone());
+    check_worker(&config)?;
+    let dir = WorkerDir::take(&config.dir, logger)?;
+    let io_error = |cause| HostError::Io { dir: config.dir.clone(), cause };
+    let client_config = ClientConfig { slow_link: config.slow_link, ..access.client_config() };
+    let discovery = access.hints.clone().map(|hints| Discovery::new(hints, env.clone()));
+    let enrolment = Enrolment::open(access, dir.join(IDENTITY_FILE), logger).map_err(io_error)?;
+    let plane: Arc<dyn ControlPlane> = Arc::new(GrpcControlPlane::new(&client_config, enrolment, discovery, env)?);
+    let parts = Parts {
+        plane: plane.clone(),
+        table: TaskTable::new(),
+        models: Arc::new(Models::new(dir.join("models")).map_err(io_error)?),
+        logger: logger.new(o!("part" => "agent")),
+    };
+    let table = parts.table.clone();
+    let task_api = TaskApiServer::start(env, &dir.join(""), parts)?;
+    let worker = Worker::start(config, dir, task_api.address(), plane, table, logger)?;
+    Ok(Handle { worker, _task_api: task_api })
+}

@@ -1,0 +1,382 @@
+//! The gRPC service for Python processes.
+//!
+//! The token of a call identifies its task. Handlers that may block run on their own threads.
+
+use raftgrid_proto::limits::RESULT_BYTES_MAX;
+use std::io::Seek;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+
+use futures::executor::block_on;
+use futures::{FutureExt, SinkExt};
+use grpcio::{
+    ClientStreamingSink, DuplexSink, Environment, MetadataBuilder, RequestStream, RpcContext, RpcStatus, RpcStatusCode,
+    Server, WriteFlags,
+};
+use raftgrid_crashpoint::{reach, Point};
+use raftgrid_proto::v1::*;
+use raftgrid_rpc::chunk::chunk_buffer;
+use raftgrid_rpc::methods::*;
+use raftgrid_rpc::request::{answer_single, read_single};
+use raftgrid_rpc::serve::{listen, Handlers, ListenError};
+use raftgrid_rpc::status::{invalid, status};
+use raftgrid_worker::files::model_cache::{CachedModel, Models};
+use raftgrid_worker::{plane_of, ControlPlane, LeaseId, TaskContext, TaskTable};
+use slog::{warn, Logger};
+
+use crate::acks::Acks;
+use crate::calls::Calls;
+use crate::limits::{PLACE_BYTES_MAX, SHARD_WAIT_MS_MAX, TOKEN_BYTES_MAX};
+use crate::retry::{retry_until_fenced, stale, Caller};
+use crate::spool::Spools;
+use crate::upload::{receive_file, receive_stream, Body, UploadChunk};
+
+/// The metadata key of a task's token.
+const TOKEN_KEY: &str = "raftgrid-token";
+/// The metadata key for sealed files, which replace the bytes of a stream (see
+/// `raftgrid_worker::files::sealed`). In a request for a model, it says that the process can open such a
+/// file, and the response may name one. With a gradient, it names the file that contains the
+/// gradient.
+const FILE_KEY: &str = "raftgrid-file";
+
+/// What the task API needs from the worker.
+#[derive(Clone)]
+pub struct Parts {
+    pub plane: Arc<dyn ControlPlane>,
+    /// The running tasks and their tokens.
+    pub table: Arc<TaskTable>,
+    /// The models that this worker has.
+    pub models: Arc<Models>,
+    pub logger: Logger,
+}
+
+#[derive(Clone)]
+struct TaskApi {
+    parts: Parts,
+    acks: Arc<Acks>,
+    spools: Spools,
+    calls: Calls,
+}
+
+/// The running task API. Dropping it ends all calls.
+pub struct TaskApiServer {
+    _server: Server,
+    port: u16,
+}
+
+impl TaskApiServer {
+    /// Listens on a free loopback port. Creates `spool` and `acks.jsonl` in `folder`.
+    pub fn start(env: &Arc<Environment>, folder: &Path, parts: Parts) -> Result<Self, ListenError> {
+        let io_error =
+            |cause: std::io::Error| ListenError { address: folder.display().to_string(), cause: cause.to_string() };
+        let api = TaskApi {
+            parts,
+            acks: Arc::new(Acks::open(folder).map_err(io_error)?),
+            spools: Spools::new(folder.join("spool")).map_err(io_error)?,
+            calls: Calls::default(),
+        };
+        let (server, port) = listen(env, "127.0.0.1:0", vec![api.service()])?;
+        Ok(Self { _server: server, port })
+    }
+
+    /// Returns host:port, which tasks get as RAFTGRID_AGENT.
+    pub fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.port)
+    }
+}
+
+impl TaskApi {
+    fn service(&self) -> grpcio::Service {
+        let api = || self.clone();
+        let (hello, result, stop, shards) = (api(), api(), api(), api());
+        let (model, gradients, init) = (api(), api(), api());
+        Handlers::new()
+            .client_streaming(&HELLO, move |ctx, stream, sink| hello.answer_now(ctx, stream, sink, describe_task))
+            .client_streaming(&SET_RESULT, move |ctx, stream, sink| result.answer_now(ctx, stream, sink, set_result))
+            .client_streaming(&SHOULD_STOP, move |ctx, stream, sink| stop.answer_now(ctx, stream, sink, should_stop))
+            .client_streaming(&NEXT_SHARDS, move |ctx, stream, sink| shards.next_shards(ctx, stream, sink))
+            .duplex(&GET_MODEL, move |ctx, stream, sink| model.get_model(ctx, stream, sink))
+            .client_streaming(&SEND_GRADIENTS, move |ctx, stream, sink| {
+                gradients.receive_upload(ctx, stream, sink, write_ack)
+            })
+            .client_streaming(&INIT_MODEL, move |ctx, stream, sink| {
+                init.receive_upload(ctx, stream, sink, |_, _, _| Ok(()))
+            })
+            .build()
+    }
+
+    /// Returns the caller that the call's token identifies.
+    fn caller(&self, ctx: &RpcContext<'_>) -> Result<Caller, RpcStatus> {
+        let refused = |why: &str| status(RpcStatusCode::UNAUTHENTICATED, format!("{TOKEN_KEY}: {why}"));
+        let token = ctx.request_headers().iter().find(|(key, _)| *key == TOKEN_KEY).map(|(_, value)| value);
+        let token =
+            token.ok_or_else(|| refused("missing; send the value of the environment variable RAFTGRID_TOKEN"))?;
+        let known = match std::str::from_utf8(token) {
+            Ok(token) if token.len() <= TOKEN_BYTES_MAX => self.parts.table.by_token(token),
+            _ => None,
+        };
+        let task = known.ok_or_else(|| refused("does not belong to a running task of this worker"))?;
+        Ok(Caller { task, deadline: ctx.deadline() })
+    }
+
+    /// Like `caller`, but fails if the task has lost its lease.
+    fn live_caller(&self, ctx: &RpcContext<'_>) -> Result<Caller, RpcStatus> {
+        let caller = self.caller(ctx)?;
+        if caller.task.is_fenced() {
+            return Err(stale(&caller.task, "another attempt may have the task"));
+        }
+        Ok(caller)
+    }
+
+    /// Returns the plane for the models and gradients of a task.
+    fn transfer_plane(&self, task: &TaskContext) -> Arc<dyn ControlPlane> {
+        let plane = plane_of(&self.parts.plane, &task.lease());
+        let slow = if task.has_rounded_updates() { plane.for_slow_link() } else { None };
+        slow.unwrap_or(plane)
+    }
+
+    fn keep_first_model(&self, task: &TaskContext, total_bytes: u64, body: &mut Body) {
+        if let Err(error) = body.rewind().and_then(|()| self.parts.models.keep_first(task, total_bytes, body)) {
+            warn!(self.parts.logger, "first model not cached; it will be downloaded"; "error" => %error);
+        }
+    }
+
+    /// Returns the value of `FILE_KEY`.
+    fn sealed_file(ctx: &RpcContext<'_>) -> Option<String> {
+        let value = ctx.request_headers().iter().find(|(key, _)| *key == FILE_KEY).map(|(_, value)| value)?;
+        std::str::from_utf8(value).ok().filter(|text| text.len() <= PLACE_BYTES_MAX).map(str::to_owned)
+    }
+
+    /// Answers a call that doesn't block, on the completion thread.
+    fn answer_now<Req: Send + 'static, Resp: Send + 'static>(
+        &self,
+        ctx: RpcContext<'_>,
+        stream: RequestStream<Req>,
+        sink: ClientStreamingSink<Resp>,
+        answer: fn(&TaskContext, Req) -> Result<Resp, RpcStatus>,
+    ) {
+        let serve = move |caller: Caller, request| async move { answer(&caller.task, request) };
+        ctx.spawn(answer_single(self.live_caller(&ctx), (stream, sink), serve).map(drop));
+    }
+
+    fn next_shards(
+        &self,
+        ctx: RpcContext<'_>,
+        mut stream: RequestStream<NextShardsRequest>,
+        sink: ClientStreamingSink<NextShardsResponse>,
+    ) {
+        let (api, caller) = (self.clone(), self.live_caller(&ctx));
+        self.calls.spawn(lease_of(&caller), move || {
+            let answer = caller.and_then(|caller| {
+                let mut request = block_on(read_single(&mut stream))?;
+                request.set_job_id(caller.task.job_id.clone());
+                request.set_task_id(caller.task.task_id.clone());
+                request.set_lease_epoch(caller.task.epoch);
+                request.set_wait_ms(request.get_wait_ms().min(SHARD_WAIT_MS_MAX));
+                let response = api.wait_for_steps(&caller, request)?;
+                note_steps(&caller.task, &response);
+                Ok(response)
+            });
+            let sent = match answer {
+                Ok(response) => sink.success(response),
+                Err(status) => sink.fail(status),
+            };
+            // This fails only if the caller has ended the call.
+            let _ = block_on(sent);
+        });
+    }
+
+    /// Fetches the next model in the meantime, if the leader has it early (decision 0061). Blocks.
+    fn wait_for_steps(&self, caller: &Caller, mut request: NextShardsRequest) -> Result<NextShardsResponse, RpcStatus> {
+        let (plane, started) = (plane_of(&self.parts.plane, &caller.task.lease()), Instant::now());
+        let version = self.parts.models.next_version(&caller.task);
+        request.set_wanted_model(version.unwrap_or(0));
+        let response = retry_until_fenced(caller, &self.parts.table, || plane.next_shards(&request))?;
+        if !response.has_wanted_model || !response.steps.is_empty() {
+            return Ok(response);
+        }
+        let (api, task) = (self.clone(), caller.task.clone());
+        self.calls.spawn(Some(task.lease()), move || {
+            // If this fails, the process fetches the model when it needs it.
+            let _ = api.parts.models.get(&task, version, api.transfer_plane(&task).as_ref());
+        });
+        request.clear_wanted_model();
+        request.wait_ms -= started.elapsed().as_millis().min(request.wait_ms.into()) as u32;
+        retry_until_fenced(caller, &self.parts.table, || plane.next_shards(&request))
+    }
+
+    fn get_model(&self, ctx: RpcContext<'_>, mut stream: RequestStream<ModelRequest>, sink: DuplexSink<ModelChunk>) {
+        let (api, caller, opens_files) = (self.clone(), self.live_caller(&ctx), Self::sealed_file(&ctx).is_some());
+        self.calls.spawn(lease_of(&caller), move || {
+            let model = caller.and_then(|caller| {
+                let request = block_on(read_single(&mut stream))?;
+                let version = request.get_version_given().then_some(request.get_version());
+                let (parts, plane) = (&api.parts, api.transfer_plane(&caller.task));
+                retry_until_fenced(&caller, &parts.table, || parts.models.get(&caller.task, version, plane.as_ref()))
+                    .map(|model| (model, request.get_offset()))
+            });
+            // This fails only if the caller has ended the call.
+            let _ = match model {
+                Ok((model, offset)) => match model.place().filter(|_| opens_files) {
+                    Some(place) => send_model_place(&model, &place, sink),
+                    None => send_model(&model, offset, sink),
+                },
+                Err(status) => block_on(sink.fail(status)),
+            };
+        });
+    }
+
+    fn receive_upload<Chunk: UploadChunk>(
+        &self,
+        ctx: RpcContext<'_>,
+        mut stream: RequestStream<Chunk>,
+        sink: ClientStreamingSink<Ack>,
+        write_ack: fn(&Acks, &Chunk, &Ack) -> std::io::Result<()>,
+    ) {
+        let (api, caller, file) = (self.clone(), self.live_caller(&ctx), Self::sealed_file(&ctx));
+        self.calls.spawn(lease_of(&caller), move || {
+            let answer = caller.and_then(|caller| {
+                let mut received = match file {
+                    Some(place) => receive_file(&mut stream, &caller.task, &place)?,
+                    None => receive_stream(&mut stream, &caller.task, &api.spools)?,
+                };
+                let (parts, head) = (&api.parts, &received.head);
+                let plane = api.transfer_plane(&caller.task);
+                let ack = retry_until_fenced(&caller, &parts.table, || head.send(plane.as_ref(), &mut received.body))?;
+                // A success with a reason means that the model was not compared with the job's.
+                let is_model_0 = Chunk::IS_MODEL && ack.success && ack.reason.is_empty();
+                if is_model_0 && caller.task.has_rounded_updates() {
+                    api.keep_first_model(&caller.task, head.announced().0, &mut received.body);
+                }
+                write_ack(&api.acks, head, &ack).map_err(|error| {
+                    warn!(parts.logger, "acknowledgement not written"; "error" => %error);
+                    status(
+                        RpcStatusCode::UNAVAILABLE,
+                        format!("failed to write the acknowledgement to a file: {error}"),
+                    )
+                })?;
+                note_steps(&caller.task, ack.get_next());
+                Ok(ack)
+            });
+            let sent = match answer {
+                Ok(ack) => sink.success(ack),
+                Err(status) => sink.fail(status),
+            };
+            // This fails only if the caller has ended the call. It then sends the gradient again,
+            // and the ledger recognises the digest.
+            let _ = block_on(sent);
+        });
+    }
+}
+
+fn lease_of(caller: &Result<Caller, RpcStatus>) -> Option<LeaseId> {
+    caller.as_ref().ok().map(|caller| caller.task.lease())
+}
+
+/// Call it before the process gets these steps.
+fn note_steps(task: &TaskContext, response: &NextShardsResponse) {
+    for step in response.get_steps() {
+        task.remember_model(step.get_model_version(), step.get_model_digest());
+    }
+    if !response.get_steps().is_empty() {
+        reach(Point::ShardsTaken);
+    }
+}
+
+fn write_ack(acks: &Acks, head: &GradientChunk, ack: &Ack) -> std::io::Result<()> {
+    reach(Point::GradientAcked);
+    acks.append(head, ack)?;
+    reach(Point::GradientNoted);
+    Ok(())
+}
+
+fn describe_task(task: &TaskContext, _: HelloRequest) -> Result<HelloResponse, RpcStatus> {
+    let mut response = HelloResponse::new();
+    response.set_job_id(task.job_id.clone());
+    response.set_task_id(task.task_id.clone());
+    response.set_attempt(task.attempt);
+    response.set_num_shards(task.num_shards);
+    response.set_rounds(task.rounds);
+    response.set_seed(task.seed);
+    response.set_config_json(task.config_json.clone());
+    response.set_init_task(task.init_task);
+    response.set_node_id(task.node_id.clone());
+    response.set_opens_files(true);
+    Ok(response)
+}
+
+fn set_result(task: &TaskContext, mut request: SetResultRequest) -> Result<SetResultResponse, RpcStatus> {
+    let json = request.take_result_json();
+    if json.len() > RESULT_BYTES_MAX {
+        return Err(invalid(
+            "result_json",
+            format!("has {} bytes; the limit is {RESULT_BYTES_MAX}, use an artifact for more", json.len()),
+        ));
+    }
+    if let Err(error) = serde_json::from_str::<serde_json::Value>(&json) {
+        return Err(invalid("result_json", format!("is not JSON: {error}")));
+    }
+    task.set_result(json);
+    Ok(SetResultResponse::new())
+}
+
+fn should_stop(task: &TaskContext, _: ShouldStopRequest) -> Result<ShouldStopResponse, RpcStatus> {
+    let mut response = ShouldStopResponse::new();
+    if let Some(reason) = task.stop_reason() {
+        response.set_stop(true);
+        response.set_reason(reason);
+    }
+    Ok(response)
+}
+
+/// Sends the place of the model's sealed file in the metadata, and one chunk with version, size and
+/// digest.
+fn send_model_place(model: &CachedModel, place: &str, mut sink: DuplexSink<ModelChunk>) -> grpcio::Result<()> {
+    let mut metadata = MetadataBuilder::with_capacity(1);
+    metadata.add_str(FILE_KEY, place)?;
+    sink.set_headers(metadata.build());
+    block_on(sink.send((model_head(model), WriteFlags::default())))?;
+    block_on(sink.close())
+}
+
+fn model_head(model: &CachedModel) -> ModelChunk {
+    let mut chunk = ModelChunk::new();
+    chunk.set_version(model.version);
+    chunk.set_total_bytes(model.total_bytes);
+    chunk.set_digest(model.digest.clone());
+    chunk
+}
+
+/// Streams a model from byte `offset` on. The first chunk also has version, size and digest, and is
+/// sent even if no bytes are left.
+fn send_model(model: &CachedModel, offset: u64, mut sink: DuplexSink<ModelChunk>) -> grpcio::Result<()> {
+    let mut offset = offset.min(model.total_bytes);
+    let mut number = 0;
+    loop {
+        let left = usize::try_from(model.total_bytes - offset).unwrap_or(usize::MAX);
+        let mut data = chunk_buffer(left);
+        match model.read_at(offset, &mut data) {
+            Ok(count) if count == data.len() => {}
+            Ok(_) => {
+                return block_on(sink.fail(status(
+                    RpcStatusCode::UNAVAILABLE,
+                    "the worker's copy of the model is incomplete; try again",
+                )))
+            }
+            Err(error) => return block_on(sink.fail(status(RpcStatusCode::UNAVAILABLE, error.to_string()))),
+        }
+        let length = data.len() as u64;
+        let mut chunk = if number == 0 { model_head(model) } else { ModelChunk::new() };
+        chunk.set_chunk_id(number);
+        chunk.set_offset(offset);
+        chunk.set_crc32c(crc32c::crc32c(&data));
+        chunk.set_data(data);
+        block_on(sink.send((chunk, WriteFlags::default())))?;
+        offset += length;
+        number = number.saturating_add(1);
+        if offset >= model.total_bytes {
+            return block_on(sink.close());
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! The calls that a worker makes to the control plane. The crate `worker-rpc` implements them over
+//! gRPC.
+
+use std::io::{Read, Seek};
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftgrid_proto::v1::*;
+
+use crate::executor::LeaseId;
+
+/// A body that can be sent again from its start.
+pub trait ReadSeek: Read + Seek {}
+impl<T: Read + Seek> ReadSeek for T {}
+
+/// Why a call failed.
+#[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
+pub enum PlaneError {
+    /// No replica responded, or there is no leader. Retry.
+    #[error("failed to reach the control plane: {0}")]
+    Unavailable(String),
+    /// Another attempt has the lease. Stop.
+    #[error("failed: the lease was lost: {0}")]
+    StaleLease(String),
+    /// The current state doesn't allow the call. For a heartbeat: the node has a newer incarnation.
+    #[error("failed: {0}")]
+    Precondition(String),
+    #[error("failed to find it: {0}")]
+    NotFound(String),
+    /// Access control refuses the call. For a heartbeat: the worker must end.
+    #[error("not allowed: {0}")]
+    Denied(String),
+    /// The request is invalid. Don't retry.
+    #[error("failed: {0}")]
+    Invalid(String),
+    /// The server doesn't support the call.
+    #[error("failed: not implemented: {0}")]
+    Unimplemented(String),
+    /// An internal error of the worker or the server.
+    #[error("failed: {0}")]
+    Internal(String),
+}
+
+impl PlaneError {
+    /// Whether the same call may succeed later.
+    pub fn retryable(&self) -> bool {
+        match self {
+            Self::Unavailable(_) => true,
+            Self::StaleLease(_)
+            | Self::Precondition(_)
+            | Self::NotFound(_)
+            | Self::Denied(_)
+            | Self::Invalid(_)
+            | Self::Unimplemented(_)
+            | Self::Internal(_) => false,
+        }
+    }
+}
+
+/// What the receiver of a stream wants next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fetch {
+    /// The next chunk.
+    Continue,
+    /// Nothing more: the receiver has the model already.
+    Enough,
+}
+
+/// Receives the chunks of a model.
+pub type ModelSink<'a> = &'a mut dyn FnMut(&ModelChunk) -> Result<Fetch, PlaneError>;
+
+/// Returns the plane for the calls of an attempt.
+pub fn plane_of(worker: &Arc<dyn ControlPlane>, lease: &LeaseId) -> Arc<dyn ControlPlane> {
+    worker.for_attempt(lease).unwrap_or_else(|| worker.clone())
+}
+
+/// The control plane as a worker sees it.
+///
+/// Every call blocks. Heartbeats, other small calls and bulk data use separate connections, so that
+/// none delays another.
+///
+/// The worker makes the calls up to `deregister` in its own name. Those after it belong to an
+/// attempt, and need the plane that `plane_of` returns.
+pub trait ControlPlane: Send + Sync {
+    /// Returns the addresses of the replicas for a new task, or `None` if it gets the configured ones.
+    fn endpoints(&self) -> Option<Vec<String>> {
+        None
+    }
+
+    /// Returns a plane that sends the token of this attempt, or `None` if the worker has no token.
+    fn for_attempt(&self, _lease: &LeaseId) -> Option<Arc<dyn ControlPlane>> {
+        None
+    }
+    /// Returns a plane for transfers over a slow link, or `None` if there is no separate one.
+    fn for_slow_link(&self) -> Option<Arc<dyn ControlPlane>> {
+        None
+    }
+    /// Returns the content of an access file with that token, for the attempt's process.
+    fn access_file(&self, _lease: &LeaseId) -> Option<String> {
+        None
+    }
+    /// Makes one attempt at one replica. After a failure, the next call goes to the next replica.
+    fn heartbeat(&self, request: &HeartbeatRequest, timeout: Duration) -> Result<HeartbeatResponse, PlaneError>;
+    /// Makes one attempt. It waits up to `wait_ms` for a task.
+    fn poll(&self, request: &PollTaskRequest) -> Result<PollTaskResponse, PlaneError>;
+    /// Tells the control plane that the task is about to run.
+    fn start_task(&self, request: &StartTaskRequest, timeout: Duration) -> Result<StartTaskResponse, PlaneError>;
+    /// Reports the result of an attempt.
+    fn report(
+        &self,
+        request: &ReportTaskResultRequest,
+        timeout: Duration,
+    ) -> Result<ReportTaskResultResponse, PlaneError>;
+    /// Sends a piece of live log. Logs are best effort.
+    fn append_log(&self, request: &AppendLogRequest) -> Result<AppendLogResponse, PlaneError>;
+    /// Removes this worker's registration.
+    fn deregister(&self, request: &DeregisterRequest, timeout: Duration) -> Result<(), PlaneError>;
+    /// Stores a log and returns its artifact id. Takes at most `LOG_UPLOAD_MS`.
+    fn put_log(&self, _bytes: Vec<u8>) -> Result<String, PlaneError> {
+        Err(PlaneError::Unimplemented("this control plane does not store logs".to_owned()))
+    }
+    /// Returns a job. Trainers get settings from it.
+    fn job(&self, job_id: &str) -> Result<Job, PlaneError>;
+    /// Makes one attempt. It waits up to `wait_ms` for an assignment (round, shard).
+    fn next_shards(&self, request: &NextShardsRequest) -> Result<NextShardsResponse, PlaneError>;
+    /// Streams a model from `request.offset` and verifies each chunk. Makes one attempt.
+    fn fetch_model(&self, request: &ModelRequest, sink: ModelSink<'_>) -> Result<(), PlaneError>;
+    /// Sends a gradient. `head` has every field but the data; `body` has `head.total_bytes` bytes.
+    /// Makes one attempt.
+    fn send_gradients(&self, head: &GradientChunk, body: &mut dyn ReadSeek) -> Result<Ack, PlaneError>;
+    /// Sends model 0 in the same way.
+    fn init_model(&self, head: &InitModelChunk, body: &mut dyn ReadSeek) -> Result<Ack, PlaneError>;
+    /// Writes an artifact into `target` and verifies it. Returns its SHA-256.
+    fn get_artifact(&self, artifact: &str, target: &mut dyn std::io::Write) -> Result<Vec<u8>, PlaneError>;
+    /// Stores `body` under `name`, instead of what had this name. Returns the artifact id once the data
+    /// is durable. Storing the same bytes under the same name again returns the same artifact.
+    fn put_artifact(&self, name: &str, _body: &mut dyn ReadSeek) -> Result<String, PlaneError> {
+        Err(PlaneError::Unimplemented(format!(
+            "failed to store artifact {name}: this control plane does not store artifacts"
+        )))
+    }
+}

@@ -1,0 +1,105 @@
+//! Sealed files in memory (`memfd_create(2)`), through which workerd and its processes exchange
+//! models and gradients without a stream.
+//!
+//! A sealed file can't change any more. The reader sees the bytes that were sealed, whatever the
+//! other process does, so verified content needs no second verification.
+//!
+//! A place, `PID FD INODE`, names a sealed file on this machine. `open` opens it through /proc, and
+//! only if the file is sealed and has that inode. The descriptor may have been reused for another
+//! file, and process ids differ between namespaces.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use rustix::fs::{fcntl_add_seals, fcntl_get_seals, memfd_create, MemfdFlags, SealFlags};
+
+use super::pinned::Pinned;
+
+/// No writes, no change of length, no change of seals.
+const ALL: SealFlags = SealFlags::WRITE.union(SealFlags::GROW).union(SealFlags::SHRINK).union(SealFlags::SEAL);
+
+/// Creates an empty file in memory. Write to it, then `seal` it.
+pub fn create() -> io::Result<File> {
+    let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
+    Ok(File::from(memfd_create("raftgrid", flags)?))
+}
+
+/// Makes the file immutable.
+pub fn seal(file: &File) -> io::Result<()> {
+    Ok(fcntl_add_seals(file, ALL)?)
+}
+
+/// Returns whether `file` is a file in memory with all seals.
+pub fn is_sealed(file: &File) -> bool {
+    fcntl_get_seals(file).is_ok_and(|seals| seals.contains(ALL))
+}
+
+/// Returns the place by which other processes of this machine can open the file while it is open
+/// here.
+pub fn place_of(file: &File) -> io::Result<String> {
+    Ok(format!("{} {} {}", std::process::id(), file.as_raw_fd(), file.metadata()?.ino()))
+}
+
+/// Opens a sealed file of another process. Fails if there is none at `place` or if the file can
+/// still change.
+pub fn open(place: &str) -> io::Result<File> {
+    let wrong = |why: &str| io::Error::new(io::ErrorKind::InvalidInput, format!("no sealed file at `{place}`: {why}"));
+    let numbers: Option<Vec<u64>> = place.split(' ').map(|word| word.parse().ok()).collect();
+    let Some([pid, descriptor, inode]) = numbers.as_deref() else { return Err(wrong("expected PID FD INODE")) };
+    // The process could put a pipe at this descriptor after the check.
+    let pinned = Pinned::new(Path::new(&format!("/proc/{pid}/fd/{descriptor}")))?;
+    if pinned.metadata()?.ino() != *inode {
+        return Err(wrong("it is another file"));
+    }
+    let file = pinned.read()?;
+    if !is_sealed(&file) {
+        return Err(wrong("it is not sealed"));
+    }
+    Ok(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+
+    use super::*;
+
+    #[test]
+    fn a_sealed_file_can_be_opened_by_its_place_and_never_changes() {
+        let mut file = create().expect("this kernel has memfd");
+        file.write_all(b"model").expect("it is not sealed yet");
+        let place = place_of(&file).expect("it is open");
+        assert!(open(&place).is_err(), "it is not sealed yet");
+        seal(&file).expect("it allows sealing");
+        assert!(file.write_all(b"more").is_err() && file.set_len(1).is_err());
+        let mut found = String::new();
+        open(&place).expect("sealed").read_to_string(&mut found).expect("readable");
+        assert_eq!(found, "model");
+    }
+
+    #[test]
+    fn only_sealed_files_can_be_opened() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let plain = File::create(folder.path().join("plain")).expect("writable");
+        let sealed = create().expect("this kernel has memfd");
+        seal(&sealed).expect("it allows sealing");
+        let (place, own) = (place_of(&sealed).expect("open"), std::process::id());
+        let inode = sealed.metadata().expect("open").ino();
+        assert!(open(&place).is_ok());
+        for wrong in [
+            place_of(&plain).expect("open"),
+            format!("{own} {} {}", sealed.as_raw_fd(), inode + 1),
+            format!("{own} 9999 {inode}"),
+            format!("../../etc 0 {inode}"),
+            String::new(),
+            format!("{place} 1"),
+        ] {
+            assert!(open(&wrong).is_err(), "{wrong}");
+        }
+        drop(sealed);
+        assert!(open(&place).is_err(), "it is closed");
+    }
+}

@@ -1,0 +1,40 @@
+//! The worker: runs tasks on one machine.
+//!
+//! `executor` is a pure state machine that decides what to do next. It has no clock, thread,
+//! process or socket, so the simulator can run it too. `runtime` carries out its decisions through
+//! two traits: `ControlPlane` makes the calls to the replicas, `Host` runs the processes. The crate
+//! `worker-rpc` implements `ControlPlane` over gRPC.
+//!
+//! Invariants:
+//! - A process is killed at the latest ⅔ TTL after the last acknowledged heartbeat was *sent*.
+//! - Nothing starts until every process that an earlier worker left behind is dead.
+//! - When an attempt is reported, all its processes are dead, or the kernel can't kill them.
+//! - An attempt ends with one report, or with none if its lease went to another attempt.
+
+pub mod blocks;
+pub mod clock;
+pub mod config;
+pub mod control_plane;
+pub mod executor;
+pub mod files;
+mod generation;
+pub mod host;
+pub mod limits;
+pub mod machine;
+pub mod matmul;
+mod monitor;
+pub mod process;
+mod random;
+pub mod runtime;
+pub mod table;
+
+pub use config::WorkerConfig;
+pub use control_plane::{plane_of, ControlPlane, Fetch, PlaneError, ReadSeek};
+pub use executor::LeaseId;
+pub use host::{HostError, WorkerDir};
+pub use machine::health::look_at_gpus;
+pub use machine::interpreter::{look_at_python, Interpreter};
+pub use machine::task_user::TaskUser;
+pub use monitor::Monitor;
+pub use runtime::{Worker, WorkerEnd};
+pub use table::{TaskContext, TaskFacts, TaskTable};

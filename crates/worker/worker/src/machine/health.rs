@@ -1,0 +1,172 @@
+//! Health checks of the worker's machine.
+//!
+//! Every heartbeat reports the problems they find. While there is one, the node is UNHEALTHY and
+//! gets no new tasks; running tasks continue.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rustix::fs::statvfs;
+use slog::{info, warn, Logger};
+
+use super::gpus;
+use crate::config::WorkerConfig;
+use crate::limits::{CHECK_EVERY_MS, CLOCK_SKEW_MS_MAX, DISK_FREE_BYTES_MIN};
+use crate::process::output::one_line;
+
+/// Detects the machine's GPUs, unless the configuration names some. If nvidia-smi fails, the
+/// machine counts as one without GPUs.
+pub fn look_at_gpus(config: &mut WorkerConfig, logger: &Logger) {
+    if !config.gpus.is_empty() {
+        return;
+    }
+    match gpus::detect() {
+        Ok(found) => {
+            config.gpus_are_real = !found.is_empty();
+            config.gpus = found;
+        }
+        Err(cause) => warn!(logger, "failed to detect GPUs; this node accepts no tasks with GPUs"; "cause" => cause),
+    }
+    if let Some(first) = config.gpus.first() {
+        info!(logger, "GPUs found"; "count" => config.gpus.len(), "model" => &first.model);
+    }
+}
+
+/// The checks run on a thread of their own, because a GPU driver that hangs must not delay
+/// heartbeats.
+pub(crate) struct Checks {
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Problem with the disk or the GPUs, as of the last check.
+    machine: Option<String>,
+    /// The leader's clock minus this machine's, in milliseconds, as of the last heartbeat.
+    skew_ms: i64,
+    leaving: bool,
+    /// The problems that were last logged.
+    reported: String,
+}
+
+impl Checks {
+    /// Runs the checks once, then periodically on a thread until the value is dropped.
+    pub(crate) fn start(config: &WorkerConfig) -> std::io::Result<Arc<Self>> {
+        let checks = Arc::new(Self { state: Mutex::default() });
+        checks.state.lock().machine = detect(config);
+        let (weak, config) = (Arc::downgrade(&checks), config.clone());
+        std::thread::Builder::new().name("checks".to_owned()).spawn(move || loop {
+            std::thread::sleep(Duration::from_millis(CHECK_EVERY_MS));
+            let found = detect(&config);
+            let Some(checks) = weak.upgrade() else { return };
+            checks.state.lock().machine = found;
+        })?;
+        Ok(checks)
+    }
+
+    /// Compares the clocks with the leader's time in the response to a heartbeat, which took from
+    /// `sent_unix_ms` to `now_unix_ms`.
+    pub(crate) fn on_leader_time(&self, sent_unix_ms: u64, now_unix_ms: u64, leader_unix_ms: u64) {
+        if leader_unix_ms == 0 {
+            return;
+        }
+        let clamped = leader_unix_ms.clamp(sent_unix_ms.min(now_unix_ms), now_unix_ms.max(sent_unix_ms));
+        let number = |time: u64| i64::try_from(time).unwrap_or(i64::MAX);
+        self.state.lock().skew_ms = number(leader_unix_ms) - number(clamped);
+    }
+
+    /// Reports the node as draining from now on.
+    pub(crate) fn leave(&self) {
+        self.state.lock().leaving = true;
+    }
+
+    /// Returns the problems in one line, or "" if there are none.
+    pub(crate) fn problem(&self, logger: &Logger) -> String {
+        let mut state = self.state.lock();
+        let skew_ms = state.skew_ms.unsigned_abs();
+        let clock =
+            (skew_ms > CLOCK_SKEW_MS_MAX).then(|| format!("its clock differs from the leader's by {skew_ms} ms"));
+        let leaving = state.leaving.then(|| "it is draining".to_owned());
+        let found: Vec<String> = [leaving, state.machine.clone(), clock].into_iter().flatten().collect();
+        let problem = one_line(&found.join("; "));
+        if problem != state.reported {
+            match problem.as_str() {
+                "" => info!(logger, "this machine is healthy again"),
+                _ => warn!(logger, "this machine is unhealthy and accepts no new tasks"; "problem" => &problem),
+            }
+            state.reported.clone_from(&problem);
+        }
+        problem
+    }
+}
+
+fn detect(config: &WorkerConfig) -> Option<String> {
+    let checks = [check_disk(&config.dir), check_writable(&config.dir), check_gpus(config)];
+    let wrong: Vec<String> = checks.into_iter().filter_map(Result::err).collect();
+    (!wrong.is_empty()).then(|| wrong.join("; "))
+}
+
+fn check_disk(dir: &Path) -> Result<(), String> {
+    let stats = statvfs(dir).map_err(|error| format!("failed to read its free disk space: {error}"))?;
+    let free = stats.f_bavail.saturating_mul(stats.f_frsize);
+    if free < DISK_FREE_BYTES_MIN {
+        return Err(format!("its disk has {} MiB free, at least {} are needed", free >> 20, DISK_FREE_BYTES_MIN >> 20));
+    }
+    Ok(())
+}
+
+fn check_writable(dir: &Path) -> Result<(), String> {
+    let path = dir.join("check");
+    let written = fs::write(&path, b"x").and_then(|()| fs::remove_file(&path));
+    written.map_err(|error| format!("its folder cannot be written: {error}"))
+}
+
+/// Finds GPUs that have disappeared since the start, because a driver or a device failed.
+fn check_gpus(config: &WorkerConfig) -> Result<(), String> {
+    if !config.gpus_are_real {
+        return Ok(());
+    }
+    let found = gpus::detect().map_err(|cause| format!("failed to detect its GPUs: {cause}"))?;
+    let missing: Vec<String> = config
+        .gpus
+        .iter()
+        .filter(|gpu| !found.iter().any(|other| other.index == gpu.index))
+        .map(|gpu| gpu.index.to_string())
+        .collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    Err(format!("GPU {} is gone", missing.join(", ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_healthy_machine_has_no_problem_and_one_without_its_folder_has() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let config = WorkerConfig::new("n", folder.path(), "/s");
+        assert_eq!(detect(&config), None);
+        let config = WorkerConfig::new("n", "/nowhere", "/s");
+        assert!(detect(&config).expect("a problem").contains("its folder cannot be written"));
+    }
+
+    #[test]
+    fn the_clock_check_allows_for_the_time_of_the_heartbeat() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let checks = Checks::start(&WorkerConfig::new("n", folder.path(), "/s")).expect("a thread");
+        let logger = Logger::root(slog::Discard, slog::o!());
+        checks.on_leader_time(100_000, 130_000, 101_000);
+        assert_eq!(checks.problem(&logger), "");
+        checks.on_leader_time(100_000, 100_010, 100_010 + CLOCK_SKEW_MS_MAX + 5);
+        assert!(checks.problem(&logger).contains("clock differs from the leader's by 10005 ms"));
+        checks.on_leader_time(100_000, 100_010, 100_005);
+        assert_eq!(checks.problem(&logger), "");
+        checks.leave();
+        assert_eq!(checks.problem(&logger), "it is draining");
+    }
+}

@@ -1,0 +1,59 @@
+//! Environment variables that torch and MPI programs read to find the other members of their gang.
+
+use super::environment::Variables;
+
+/// First of the ports at which the processes of a gang meet.
+const PORT_FIRST: u16 = 29_500;
+const PORTS: u64 = 400;
+
+/// A task's place in its gang, as the scheduler assigned it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Place {
+    pub(crate) rank: u32,
+    pub(crate) world_size: u32,
+    pub(crate) master_address: String,
+    /// Increases with each placement of the gang.
+    pub(crate) generation: u64,
+}
+
+/// Adds RANK, WORLD_SIZE, MASTER_ADDR, MASTER_PORT, LOCAL_RANK, NODE_RANK and GROUP_RANK. Each
+/// member is the only process on its node, so LOCAL_RANK is 0.
+pub(crate) fn add(variables: &mut Variables, place: &Place) {
+    // All members use the same port. It changes with each placement, because the previous socket
+    // may still be closing.
+    let port = PORT_FIRST + u16::try_from(place.generation % PORTS).unwrap_or(0);
+    let own = [
+        ("RANK", place.rank.to_string()),
+        ("WORLD_SIZE", place.world_size.to_string()),
+        ("LOCAL_RANK", "0".to_owned()),
+        ("NODE_RANK", place.rank.to_string()),
+        ("GROUP_RANK", place.rank.to_string()),
+        ("MASTER_ADDR", place.master_address.clone()),
+        ("MASTER_PORT", port.to_string()),
+    ];
+    variables.extend(own.map(|(key, value)| (key.to_owned(), value)));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_members_share_a_port_that_changes_with_each_placement() {
+        let place = |rank, generation| Place { rank, world_size: 4, master_address: "host-a".to_owned(), generation };
+        let variables_for = |place: &Place| {
+            let mut variables = Variables::from([("RANK".to_owned(), "of the worker's shell".to_owned())]);
+            add(&mut variables, place);
+            variables
+        };
+        let (first, second, again) = (
+            variables_for(&place(0, 1 << 40)),
+            variables_for(&place(3, 1 << 40)),
+            variables_for(&place(3, (1 << 40) + 1)),
+        );
+        assert_eq!((first["RANK"].as_str(), second["RANK"].as_str(), second["WORLD_SIZE"].as_str()), ("0", "3", "4"));
+        assert_eq!(first["MASTER_PORT"], second["MASTER_PORT"]);
+        assert_ne!(second["MASTER_PORT"], again["MASTER_PORT"]);
+        assert_eq!(second["MASTER_ADDR"], "host-a");
+    }
+}

@@ -1,0 +1,449 @@
+//! Runs the executor and carries out its decisions.
+//!
+//! One thread steps the executor. Heartbeats, polls and other calls have threads of their own, so
+//! that none delays another.
+
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use crossbeam::channel::{bounded, select, unbounded, Receiver, Sender};
+use raftgrid_crashpoint::{reach, Point};
+use raftgrid_proto::limits::LEASE_TTL_DEFAULT_MS;
+use raftgrid_proto::v1::*;
+use slog::{debug, error, info, o, warn, Logger};
+
+use crate::clock::{boottime_ms, unix_ms};
+use crate::config::WorkerConfig;
+use crate::control_plane::{ControlPlane, PlaneError};
+use crate::executor::{Answer, Executor, Input, LeaseId, Output, Report, Settings};
+use crate::host::{Exited, Host, HostError, ProcessHost, WorkerDir};
+use crate::limits::{CALL_THREADS, CALL_TIMEOUT_MS, EVENTS_MAX};
+use crate::machine::health::Checks;
+use crate::machine::node::{describe, Usage};
+use crate::monitor::Monitor;
+use crate::random::random_u64;
+use crate::table::TaskTable;
+
+/// How a worker ended.
+#[derive(Debug)]
+pub enum WorkerEnd {
+    /// It drained as requested.
+    Drained,
+    /// It can't continue. One line with the cause and the next step.
+    Failed(String),
+}
+
+/// A running worker. Dropping it drains it and waits for its end.
+pub struct Worker {
+    inputs: Sender<Input>,
+    thread: Option<JoinHandle<WorkerEnd>>,
+    monitor: Arc<Monitor>,
+}
+
+/// A heartbeat to send.
+struct HeartbeatCall {
+    number: u64,
+    request: HeartbeatRequest,
+    timeout: Duration,
+}
+
+/// A start or report call to make.
+enum CallOrder {
+    Start(LeaseId),
+    Report(LeaseId, Box<Report>),
+}
+
+/// Queues of the threads that make calls.
+struct CallQueues {
+    heartbeats: Sender<HeartbeatCall>,
+    polls: Sender<PollTaskRequest>,
+    calls: Sender<CallOrder>,
+}
+
+impl Worker {
+    /// Registers the worker and starts to accept tasks. Tasks get `agent_address` as
+    /// RAFTGRID_AGENT.
+    pub fn start(
+        mut config: WorkerConfig,
+        dir: WorkerDir,
+        agent_address: String,
+        plane: Arc<dyn ControlPlane>,
+        table: Arc<TaskTable>,
+        logger: &Logger,
+    ) -> Result<Self, HostError> {
+        config.make_paths_absolute().map_err(|cause| HostError::Io { dir: config.dir.clone(), cause })?;
+        let logger = logger.new(o!("node_id" => config.node_id.clone()));
+        let (exits_in, exits) = unbounded();
+        let generation = dir.generation();
+        let host =
+            ProcessHost::new(config.clone(), dir, agent_address, plane.clone(), table.clone(), exits_in, &logger)?;
+        Self::start_with_host(config, generation, plane, table, Box::new(host), exits, &logger)
+    }
+
+    /// Like `start`, with a given host that sends process exits to `exits`.
+    fn start_with_host(
+        config: WorkerConfig,
+        generation: u64,
+        plane: Arc<dyn ControlPlane>,
+        table: Arc<TaskTable>,
+        host: Box<dyn Host>,
+        exits: Receiver<Exited>,
+        logger: &Logger,
+    ) -> Result<Self, HostError> {
+        let failed = |cause| HostError::Io { dir: config.dir.clone(), cause };
+        let (inputs_in, inputs) = bounded(EVENTS_MAX);
+        let stale = inputs_in.clone();
+        table.on_stale(Box::new(move |lease| {
+            // If the queue is full, the executor is far behind. The next heartbeat response has the
+            // same information.
+            let _ = stale.try_send(Input::Stale { lease });
+        }));
+        let checks = Checks::start(&config).map_err(failed)?;
+        let queues = start_call_threads(&plane, &inputs_in, &checks, logger).map_err(failed)?;
+        let (logger, usage) = (logger.clone(), Usage::default());
+        let boot_nonce = random_u64().max(1);
+        let monitor = Arc::new(Monitor::new(config.slots_or_cores() as f64, boottime_ms()));
+        let mut main = MainLoop {
+            config: config.clone(),
+            boot_nonce,
+            generation,
+            plane,
+            host,
+            queues,
+            logger,
+            usage,
+            checks,
+            monitor: monitor.clone(),
+        };
+        main.usage.now();
+        let thread = std::thread::Builder::new()
+            .name("worker".to_owned())
+            .spawn(move || main.run(&inputs, &exits))
+            .map_err(failed)?;
+        Ok(Self { inputs: inputs_in, thread: Some(thread), monitor })
+    }
+
+    pub fn monitor(&self) -> Arc<Monitor> {
+        self.monitor.clone()
+    }
+
+    /// Asks the worker to finish: it accepts no new tasks and returns the running ones. Doesn't
+    /// wait.
+    pub fn drain(&self) {
+        // Fails if the worker has ended.
+        let _ = self.inputs.send(Input::Drain);
+    }
+
+    /// Like `drain`, but lets running tasks continue for up to `wait`. A later `drain` ends the
+    /// wait. Doesn't wait itself.
+    pub fn leave(&self, wait: Duration) {
+        let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
+        // Fails if the worker has ended.
+        let _ = self.inputs.send(Input::Leave { wait_ms });
+    }
+
+    pub fn is_finished(&self) -> bool {
+        self.thread.as_ref().is_none_or(JoinHandle::is_finished)
+    }
+
+    /// Waits for the worker to end.
+    pub fn join(mut self) -> WorkerEnd {
+        match self.thread.take().map(JoinHandle::join) {
+            Some(Ok(end)) => end,
+            Some(Err(_)) => WorkerEnd::Failed("a thread of the worker panicked; see its log".to_owned()),
+            None => WorkerEnd::Drained,
+        }
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        self.drain();
+        if let Some(thread) = self.thread.take() {
+            // The panic hook has logged a panic.
+            let _ = thread.join();
+        }
+    }
+}
+
+struct MainLoop {
+    config: WorkerConfig,
+    boot_nonce: u64,
+    generation: u64,
+    plane: Arc<dyn ControlPlane>,
+    host: Box<dyn Host>,
+    queues: CallQueues,
+    logger: Logger,
+    usage: Usage,
+    checks: Arc<Checks>,
+    monitor: Arc<Monitor>,
+}
+
+impl MainLoop {
+    fn run(&mut self, inputs: &Receiver<Input>, exits: &Receiver<Exited>) -> WorkerEnd {
+        let settings = Settings {
+            slots: self.config.slots_or_cores(),
+            stop_grace_ms: self.config.stop_grace_ms,
+            lease_ttl_ms: LEASE_TTL_DEFAULT_MS,
+        };
+        info!(self.logger, "starting worker"; "slots" => settings.slots, "dir" => %self.config.dir.display());
+        let mut executor = Executor::new(settings);
+        let mut input = Input::Tick;
+        loop {
+            // Read the clock before the step, so that a heartbeat never counts as sent later than
+            // it was.
+            let now = boottime_ms();
+            let mut wake_at = None;
+            if matches!(input, Input::Drain | Input::Leave { .. }) {
+                self.checks.leave();
+            }
+            self.monitor.on_input(now, &input);
+            for output in executor.step(now, input) {
+                match output {
+                    Output::WakeAt(at) => wake_at = Some(at),
+                    Output::Finished { error, incarnation } => return self.finish(error, incarnation),
+                    other => self.carry_out(other, executor.held_count()),
+                }
+            }
+            self.monitor.set_tasks(executor.held_count());
+            let wait = wake_at.map_or(1_000, |at| at.saturating_sub(boottime_ms()).min(1_000));
+            input = select! {
+                recv(inputs) -> input => input.unwrap_or(Input::Tick),
+                recv(exits) -> exited => match exited {
+                    Ok(Exited { lease, exit }) => {
+                        info!(self.logger, "task ended"; "task_id" => &lease.task_id, "epoch" => lease.epoch,
+                            "exit_code" => exit.code, "reason" => &exit.reason);
+                        Input::Exited { lease, exit }
+                    }
+                    Err(_) => Input::Drain,
+                },
+                default(Duration::from_millis(wait)) => Input::Tick,
+            };
+        }
+    }
+
+    fn carry_out(&mut self, output: Output, held_count: usize) {
+        match output {
+            Output::Heartbeat { number, held, incarnation, describe, timeout_ms } => {
+                let request = self.heartbeat_request(&held, incarnation, describe, held_count);
+                let order = HeartbeatCall { number, request, timeout: Duration::from_millis(timeout_ms) };
+                self.queues.heartbeats.send(order).expect("the heartbeat thread lives as long as this one");
+            }
+            Output::Poll { max_tasks, incarnation } => {
+                let mut request = PollTaskRequest::new();
+                request.set_node_id(self.config.node_id.clone());
+                request.set_wait_ms(u32::try_from(self.config.poll_wait_ms).unwrap_or(u32::MAX));
+                request.set_max_tasks(max_tasks);
+                request.set_incarnation(incarnation);
+                self.queues.polls.send(request).expect("the poll thread lives as long as this one");
+            }
+            Output::ConfirmStart { lease } => self.order(CallOrder::Start(lease)),
+            Output::Report { lease, report } => self.order(CallOrder::Report(lease, Box::new(report))),
+            Output::Launch { lease, task } => {
+                info!(self.logger, "starting task"; "task_id" => &lease.task_id, "epoch" => lease.epoch,
+                    "type" => task.get_task_type(), "attempt" => task.get_attempt());
+                self.monitor.on_launch();
+                self.host.launch(&lease, *task);
+            }
+            Output::Stop { lease, signal, why } => self.host.stop(&lease, signal, &why),
+            Output::Forget { lease } => self.host.forget(&lease),
+            Output::Finished { .. } | Output::WakeAt(_) => {}
+        }
+    }
+
+    fn order(&self, order: CallOrder) {
+        self.queues.calls.send(order).expect("the call threads live as long as this one");
+    }
+
+    fn heartbeat_request(
+        &mut self,
+        held: &[LeaseId],
+        incarnation: u64,
+        with_description: bool,
+        held_count: usize,
+    ) -> HeartbeatRequest {
+        let (cpu_usage, memory_usage) = self.usage.now();
+        let mut request = HeartbeatRequest::new();
+        request.set_node_id(self.config.node_id.clone());
+        request.set_cpu_usage(cpu_usage);
+        request.set_memory_usage(memory_usage);
+        request.set_active_tasks(i32::try_from(held_count).unwrap_or(i32::MAX));
+        request.set_boot_nonce(self.boot_nonce);
+        request.set_generation(self.generation);
+        request.set_incarnation(incarnation);
+        request.set_held(held.iter().map(LeaseId::message).collect());
+        request.set_problem(self.checks.problem(&self.logger));
+        self.monitor.set_problem(request.get_problem());
+        if with_description {
+            request.set_node(describe(&self.config));
+        }
+        request
+    }
+
+    fn finish(&mut self, failure: Option<String>, incarnation: u64) -> WorkerEnd {
+        if let Some(reason) = failure {
+            error!(self.logger, "worker failed"; "reason" => &reason);
+            return WorkerEnd::Failed(format!("node {}: {reason}", self.config.node_id));
+        }
+        let mut request = DeregisterRequest::new();
+        request.set_node_id(self.config.node_id.clone());
+        request.set_incarnation(incarnation);
+        if incarnation != 0 {
+            if let Err(error) = self.plane.deregister(&request, Duration::from_millis(CALL_TIMEOUT_MS)) {
+                warn!(self.logger, "deregistration failed"; "error" => %error);
+            }
+        }
+        info!(self.logger, "worker drained");
+        WorkerEnd::Drained
+    }
+}
+
+/// Starts the threads that make calls. They end when the main thread drops the queues.
+fn start_call_threads(
+    plane: &Arc<dyn ControlPlane>,
+    inputs: &Sender<Input>,
+    checks: &Arc<Checks>,
+    logger: &Logger,
+) -> std::io::Result<CallQueues> {
+    let (heartbeats, heartbeat_orders) = unbounded::<HeartbeatCall>();
+    let (polls, poll_orders) = unbounded::<PollTaskRequest>();
+    let (calls, call_orders) = unbounded::<CallOrder>();
+    let spawn = |name: &str, body: Box<dyn FnOnce() + Send>| {
+        std::thread::Builder::new().name(name.to_owned()).spawn(body).map(|_| ())
+    };
+    let (thread_plane, answers, thread_logger) = (plane.clone(), inputs.clone(), logger.clone());
+    let checks = checks.clone();
+    spawn(
+        "heartbeats",
+        Box::new(move || send_heartbeats(&heartbeat_orders, thread_plane.as_ref(), &answers, &checks, &thread_logger)),
+    )?;
+    let (thread_plane, answers, thread_logger) = (plane.clone(), inputs.clone(), logger.clone());
+    spawn(
+        "polls",
+        Box::new(move || {
+            for request in poll_orders {
+                let tasks = match thread_plane.poll(&request) {
+                    Ok(mut response) => Some(response.take_tasks().into_vec()),
+                    Err(error) => {
+                        debug!(thread_logger, "poll failed"; "error" => %error);
+                        None
+                    }
+                };
+                if answers.send(Input::Polled { tasks }).is_err() {
+                    return;
+                }
+            }
+        }),
+    )?;
+    for number in 0..CALL_THREADS {
+        let (thread_plane, answers, orders, thread_logger) =
+            (plane.clone(), inputs.clone(), call_orders.clone(), logger.clone());
+        spawn(
+            &format!("calls-{number}"),
+            Box::new(move || {
+                for order in orders {
+                    if answers.send(call(order, thread_plane.as_ref(), &thread_logger)).is_err() {
+                        return;
+                    }
+                }
+            }),
+        )?;
+    }
+    Ok(CallQueues { heartbeats, polls, calls })
+}
+
+fn send_heartbeats(
+    orders: &Receiver<HeartbeatCall>,
+    plane: &dyn ControlPlane,
+    answers: &Sender<Input>,
+    checks: &Checks,
+    logger: &Logger,
+) {
+    // `None` before the first answer.
+    let mut connected = None;
+    for HeartbeatCall { number, request, timeout } in orders {
+        let sent_unix_ms = unix_ms();
+        let input = match plane.heartbeat(&request, timeout) {
+            Ok(answer) => {
+                if connected != Some(true) {
+                    info!(logger, "connected to the control plane"; "incarnation" => answer.get_incarnation(),
+                        "leader" => answer.get_leader_address());
+                }
+                connected = Some(true);
+                checks.on_leader_time(sent_unix_ms, unix_ms(), answer.get_leader_time_ms());
+                Input::HeartbeatAnswered { number, answer: Box::new(answer) }
+            }
+            Err(error) => {
+                if connected == Some(true) {
+                    warn!(logger, "lost connection to the control plane"; "error" => %error);
+                } else if connected.is_none() && error.retryable() {
+                    info!(logger, "waiting for the control plane"; "error" => %error);
+                }
+                connected = Some(false);
+                let refused = match error {
+                    PlaneError::Precondition(reason) | PlaneError::StaleLease(reason) | PlaneError::Denied(reason) => {
+                        Some(reason)
+                    }
+                    PlaneError::Unavailable(_)
+                    | PlaneError::NotFound(_)
+                    | PlaneError::Invalid(_)
+                    | PlaneError::Unimplemented(_)
+                    | PlaneError::Internal(_) => None,
+                };
+                Input::HeartbeatFailed { number, refused }
+            }
+        };
+        if answers.send(input).is_err() {
+            return;
+        }
+    }
+}
+
+/// Makes one attempt of a start or report call.
+fn call(order: CallOrder, plane: &dyn ControlPlane, logger: &Logger) -> Input {
+    let timeout = Duration::from_millis(CALL_TIMEOUT_MS);
+    match order {
+        CallOrder::Start(lease) => {
+            let mut request = StartTaskRequest::new();
+            request.set_task_id(lease.task_id.clone());
+            request.set_lease_epoch(lease.epoch);
+            let answer = plane.start_task(&request, timeout).map(|_| ());
+            Input::StartAnswered { answer: to_answer(answer, &lease, "start", logger), lease }
+        }
+        CallOrder::Report(lease, report) => {
+            let mut request = ReportTaskResultRequest::new();
+            request.set_task_id(lease.task_id.clone());
+            request.set_lease_epoch(lease.epoch);
+            request.set_final_status(report.status);
+            request.set_exit_code(report.exit_code);
+            request.set_reason(report.reason);
+            request.set_result_data(report.result_data);
+            request.set_infrastructure(report.node_failed);
+            request.set_log_artifact(report.log_artifact);
+            reach(Point::ResultBeforeReport);
+            let answer = plane.report(&request, timeout).map(|_| ());
+            if answer.is_ok() {
+                reach(Point::ResultReported);
+            }
+            Input::ReportAnswered { answer: to_answer(answer, &lease, "report", logger), lease }
+        }
+    }
+}
+
+fn to_answer(result: Result<(), PlaneError>, lease: &LeaseId, what: &str, logger: &Logger) -> Answer {
+    let error = match result {
+        Ok(()) => return Answer::Done,
+        Err(error) => error,
+    };
+    debug!(logger, "call failed"; "call" => what, "task_id" => &lease.task_id, "epoch" => lease.epoch, "error" => %error);
+    match error {
+        // If the worker's token was revoked, the next heartbeat ends the worker.
+        PlaneError::Unavailable(_) | PlaneError::Internal(_) | PlaneError::Denied(_) => Answer::Unavailable,
+        PlaneError::StaleLease(_) | PlaneError::NotFound(_) => Answer::Stale,
+        PlaneError::Precondition(reason) | PlaneError::Invalid(reason) | PlaneError::Unimplemented(reason) => {
+            warn!(logger, "call refused"; "call" => what, "task_id" => &lease.task_id, "reason" => &reason);
+            Answer::Refused(reason)
+        }
+    }
+}
