@@ -4,11 +4,10 @@
 //! and check that it finds them.
 
 use std::collections::BTreeMap;
-use std::process::Command;
 
 use serde_json::Value;
 
-use crate::source::root;
+use crate::source::metadata;
 
 /// Each crate of the workspace, with the crates of the workspace that it may depend on. Every crate
 /// may use `base`, and every crate that isn't pure may use `telemetry`. Dev-dependencies aren't
@@ -175,7 +174,7 @@ fn breaches_of_crate(name: &str, dependencies: &[String], ours: &[&str]) -> Vec<
     let program = PROGRAMS.contains(&name);
     let arrows = ARROWS.iter().find(|(from, _)| *from == krate).map(|(_, to)| *to);
     if arrows.is_none() && !program {
-        return vec![format!("{name} is not in docs/explanation/architecture.md: give it a place there and here")];
+        return vec![format!("{name} is not in ARROWS: add it there and to crates/README.md")];
     }
     let mut breaches = Vec::new();
     for dependency in dependencies {
@@ -220,15 +219,7 @@ fn breaches_of_table(metadata: &Value) -> Vec<String> {
 
 #[test]
 fn crates_depend_on_each_other_as_the_table_says() {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let output = Command::new(cargo)
-        .args(["metadata", "--format-version", "1", "--no-deps", "--offline"])
-        .current_dir(root())
-        .output()
-        .expect("cargo runs");
-    assert!(output.status.success(), "cargo metadata: {}", String::from_utf8_lossy(&output.stderr));
-    let metadata = serde_json::from_slice(&output.stdout).expect("cargo metadata answers in JSON");
-    let breaches = breaches_of_table(&metadata);
+    let breaches = breaches_of_table(&metadata());
     assert!(breaches.is_empty(), "\n{}\n", breaches.join("\n"));
 }
 
@@ -306,13 +297,7 @@ fn asks_for(metadata: &Value, name: &str, feature: &str) -> Vec<String> {
 
 #[test]
 fn planted_bugs_and_the_synthetic_version_are_in_no_program_by_default() {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let output = Command::new(cargo)
-        .args(["metadata", "--format-version", "1", "--no-deps", "--offline"])
-        .current_dir(root())
-        .output()
-        .expect("cargo runs");
-    let metadata: Value = serde_json::from_slice(&output.stdout).expect("cargo metadata answers in JSON");
+    let metadata = metadata();
     let names: Vec<&str> =
         metadata["packages"].as_array().expect("packages").iter().filter_map(|it| it["name"].as_str()).collect();
     for feature in ["mutants", "next-version"] {

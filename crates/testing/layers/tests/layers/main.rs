@@ -2,6 +2,7 @@
 //! between files, purity, and the size of files.
 
 mod dependencies;
+mod folders;
 mod ids;
 mod imports;
 mod purity;
