@@ -53,7 +53,7 @@ pub(crate) enum Artifact {
         #[structopt(parse(from_os_str), value_name = "FILE", required_unless = "file")]
         path: Option<PathBuf>,
         /// File to write, the same as the argument
-        #[structopt(short = "f", long, alias = "to", parse(from_os_str), value_name = "FILE", conflicts_with = "path")]
+        #[structopt(short = "f", long, parse(from_os_str), value_name = "FILE", conflicts_with = "path")]
         file: Option<PathBuf>,
     },
     /// List models, outputs and named artifacts, or the versions of a name

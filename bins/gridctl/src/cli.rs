@@ -2,7 +2,7 @@
 //!
 //! The verbs of a noun, with their flags and what they do, are in the noun's file or folder. To add
 //! a verb, add a variant to the noun's enum and an arm to its `run`, then name it in
-//! docs/reference/gridctl.md. `old_words` has the old spellings that aliases can't express.
+//! docs/reference/gridctl.md.
 
 use raftgrid_config::usage::{self, Parsed};
 use raftgrid_local_cluster::failure::{Failure, Refusal, Result};
@@ -26,7 +26,6 @@ use crate::job::{self, Job};
 use crate::kv::{self, Kv};
 use crate::member::{self, Member};
 use crate::node::{self, Node};
-use crate::old_words;
 use crate::queue::{self, Queue};
 use crate::schedule::{self, Schedule};
 use crate::sim::{self, Sim};
@@ -109,12 +108,6 @@ pub(crate) enum Command {
     Demo(Demo),
     /// Run whole clusters in virtual time, with faults, and check that they lose nothing
     Sim(Sim),
-    /// Moved to the program raftgrid-bench
-    #[structopt(setting = AppSettings::Hidden, setting = AppSettings::TrailingVarArg, setting = AppSettings::AllowLeadingHyphen)]
-    Bench {
-        /// Benchmark and its flags
-        words: Vec<String>,
-    },
     /// Print the words that can come next, for the scripts of gridctl completions
     #[structopt(name = "__complete", setting = AppSettings::Hidden)]
     Complete {
@@ -187,10 +180,6 @@ impl Command {
             Self::Completions(args) => completions::run(&args),
             Self::Demo(args) => demo::run(context, &args),
             Self::Sim(args) => sim::run(&args),
-            Self::Bench { words } => Err(Failure::usage(
-                "the benchmarks are a program of their own",
-                format!("raftgrid-bench {} (docs/reference/benchmarks.md)", words.join(" ")),
-            )),
             Self::Complete { words } => completions::print_next_words(&Cli::clap(), &words),
         }
     }
@@ -198,7 +187,7 @@ impl Command {
 
 /// Reads the command line. `words` begins with the name of the program.
 pub(crate) fn parse(words: &[String]) -> Result<Parsed<Cli>> {
-    usage::parse("gridctl", &old_words::modern(words)).map_err(|error| Failure::usage(error.cause, error.hint))
+    usage::parse("gridctl", words).map_err(|error| Failure::usage(error.cause, error.hint))
 }
 
 #[cfg(test)]

@@ -157,7 +157,7 @@ mod tests {
         assert_eq!(next("jo"), ["job"]);
         assert_eq!(next("job re"), ["retry", "rerun", "resume"]);
         assert_eq!(next("-o json --dir job job wa"), ["watch", "wait"], "values are no verbs");
-        assert_eq!(next("task list --sta"), ["--status"], "an old name has the same flags");
+        assert_eq!(next("task list --sta"), ["--status"], "an alias has the same flags");
         assert_eq!(next("task ls --status r"), ["running"]);
         assert_eq!(next("task ls --status = r"), ["running"]);
         assert_eq!(next("task ls --status ="), next("task ls --status "));
@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn hidden_words_names_and_files_are_not_completed() {
         let nouns = next("");
-        assert!(nouns.len() > 10 && !nouns.iter().any(|noun| noun == "bench" || noun.starts_with('_')), "{nouns:?}");
+        assert!(nouns.len() > 10 && !nouns.iter().any(|noun| noun.starts_with('_')), "{nouns:?}");
         for line in ["artifact push ", "job describe ", "apply -f ", "task run -- "] {
             assert_eq!(next(line), Vec::<String>::new(), "{line}");
         }

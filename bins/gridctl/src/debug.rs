@@ -14,12 +14,10 @@ pub(crate) enum DebugCommand {
     /// Print the metrics and the clock of one replica
     Stats,
     /// Let the leader prove with a quorum that it leads
-    #[structopt(alias = "verify_leader")]
     VerifyLeader,
     /// Wait until all entries that are committed now are applied
     Barrier,
     /// Move the cluster time forward to the clock of the leader
-    #[structopt(alias = "set_time")]
     SetTime {
         /// Another time, in milliseconds since 1970 UTC [default: the clock of the leader]
         #[structopt(long, value_name = "MS")]

@@ -42,7 +42,7 @@ pub(crate) enum Dev {
 #[derive(Clone, Debug, StructOpt)]
 pub(crate) struct Up {
     /// Replicas of the control plane: 1, 3, 5 or 7 [default: 3]
-    #[structopt(long, alias = "peers", value_name = "N")]
+    #[structopt(long, value_name = "N")]
     pub(crate) replicas: Option<u32>,
     /// Workers [default: 3]
     #[structopt(long, value_name = "N")]

@@ -22,7 +22,6 @@ mod kv_import;
 mod limits;
 mod member;
 mod node;
-mod old_words;
 mod queue;
 mod removal;
 mod resources;

@@ -14,14 +14,13 @@ pub(crate) struct Resources {
     #[structopt(long = "cpus", value_name = "CORES", parse(try_from_str = cpu_milli))]
     cpu_milli: Option<u64>,
     /// Memory, such as 512MiB
-    #[structopt(long, aliases = &["memory-limit", "memory-bytes"], overrides_with = "memory", value_name = "SIZE",
-                parse(try_from_str = size::parse))]
+    #[structopt(long, overrides_with = "memory", value_name = "SIZE", parse(try_from_str = size::parse))]
     pub(crate) memory: Option<u64>,
     /// GPUs
     #[structopt(long, value_name = "N")]
     gpus: Option<u32>,
     /// Slots; a node runs as many tasks at once as it has slots
-    #[structopt(long, alias = "task-slots", value_name = "N")]
+    #[structopt(long, value_name = "N")]
     slots: Option<u32>,
 }
 

@@ -57,7 +57,6 @@ fn each_mistake_ends_with_its_status_and_one_line_that_names_cause_and_next_step
             "--timeout",
         ),
         ("cluster statsu", 2, "unknown command `statsu`", "status"),
-        ("bench life", 2, "a program of their own", "raftgrid-bench life"),
         ("cluster certs --nodes 1,2", 2, "--dir is not given", "--dir DIR"),
         ("cluster certs --nodes 1,x --dir c", 2, "`x` is not a replica id", "--nodes 1,2,3"),
         ("cluster certs --nodes 1 --cluster-name a.b --dir c", 2, "\"a.b\"", "letters, digits"),

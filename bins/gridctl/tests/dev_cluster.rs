@@ -87,7 +87,7 @@ fn wait_for(what: &str, mut look: impl FnMut() -> bool) {
 #[test]
 fn a_dev_cluster_survives_the_kill_of_its_leader_and_goes_down_without_a_trace() {
     let dev = Dev::new();
-    let up = dev.json("dev up --peers 3 --workers 1 --detach");
+    let up = dev.json("dev up --replicas 3 --workers 1 --detach");
     assert_eq!(up["endpoints"].as_array().map(Vec::len), Some(3));
     assert!(dev.processes().len() >= 4);
     assert_eq!(dev.json("job list"), Value::Array(Vec::new()), "endpoints come from dev.json");
@@ -128,7 +128,7 @@ fn a_dev_cluster_survives_the_kill_of_its_leader_and_goes_down_without_a_trace()
 #[test]
 fn a_running_task_is_suspended_and_resumed_and_its_process_ends_in_between() {
     let dev = Dev::new();
-    dev.json("dev up --peers 1 --workers 1 --detach");
+    dev.json("dev up --replicas 1 --workers 1 --detach");
     let idle = dev.processes().len();
     dev.json("task submit --type command --data {\"argv\":[\"sleep\",\"1000\"]} --id long");
     wait_for("the task runs", || dev.json("task get long")["status"] == "running" && dev.processes().len() > idle);
@@ -136,7 +136,7 @@ fn a_running_task_is_suspended_and_resumed_and_its_process_ends_in_between() {
     wait_for("the cluster to accept the suspension", || dev.run("task suspend long").status.success());
     wait_for("it is suspended", || dev.json("task get long")["phase"] == "suspended");
     wait_for("its process has ended", || dev.processes().len() == idle);
-    assert!(dev.run("task why long").stdout.windows(9).any(|word| word == b"suspended"));
+    assert!(dev.run("task describe long").stdout.windows(9).any(|word| word == b"suspended"));
     assert!(dev.fails("task requeue long").contains("suspended"), "a suspended task is resumed");
     dev.json("task priority long 70");
     dev.json("task resume long");
@@ -171,11 +171,11 @@ fn an_interrupt_at_any_moment_of_the_start_leaves_no_process() {
 #[test]
 fn data_outlives_down_and_another_size_is_refused() {
     let dev = Dev::new();
-    dev.json("dev up --peers 1 --workers 0 --detach");
+    dev.json("dev up --replicas 1 --workers 0 --detach");
     let task = dev.json("task submit --type matmul --data {\"n\":8,\"seed\":1} --id kept");
     assert_eq!(task["task"], "kept");
     dev.json("dev down");
-    let line = dev.fails("dev up --peers 3 --detach");
+    let line = dev.fails("dev up --replicas 3 --detach");
     assert!(line.contains("holds a cluster of 1 replicas"), "{line}");
     dev.json("dev up --detach");
     assert_eq!(dev.json("task get kept")["status"], "pending");
@@ -184,7 +184,7 @@ fn data_outlives_down_and_another_size_is_refused() {
 #[test]
 fn kill_and_down_succeed_if_the_state_cannot_be_written() {
     let dev = Dev::new();
-    dev.json("dev up --peers 1 --workers 1 --detach");
+    dev.json("dev up --replicas 1 --workers 1 --detach");
     // Writing dev.json now fails, as on a full disk.
     std::fs::create_dir(dev.directory().join("dev.json.new")).expect("writable");
     assert_eq!(dev.json("dev kill worker-1")["killed"], "worker-1");
@@ -196,7 +196,7 @@ fn kill_and_down_succeed_if_the_state_cannot_be_written() {
 #[test]
 fn a_replica_without_a_majority_is_not_called_ready() {
     let dev = Dev::new();
-    dev.json("dev up --peers 3 --workers 0 --detach");
+    dev.json("dev up --replicas 3 --workers 0 --detach");
     dev.json("dev down");
     let alone = dev.run("dev restart controld-1");
     assert_eq!(String::from_utf8_lossy(&alone.stdout), "started controld-1, but it is not ready\n", "{alone:?}");
@@ -217,7 +217,7 @@ fn doctor(dev: &Dev, flags: &str) -> Value {
 #[test]
 fn the_doctor_finds_a_killed_replica_and_a_lost_majority() {
     let dev = Dev::new();
-    let up = dev.json("dev up --peers 3 --workers 1 --detach");
+    let up = dev.json("dev up --replicas 3 --workers 1 --detach");
     // One endpoint is enough to find the other members. The doctor needs nothing from dev.json.
     let first = format!("--dir elsewhere --endpoints {}", up["endpoints"][0].as_str().expect("an address"));
     wait_for("all checks pass", || {
@@ -242,7 +242,7 @@ fn the_doctor_finds_a_killed_replica_and_a_lost_majority() {
 #[test]
 fn the_debug_archive_has_no_secrets_and_is_made_while_replicas_are_down() {
     let dev = Dev::new();
-    dev.json("dev up --peers 3 --workers 1 --detach");
+    dev.json("dev up --replicas 3 --workers 1 --detach");
     let job = "name = \"planted\"\ntype = \"command\"\ncommand.argv = [\"sleep\", \"1000\", \"0.31415926\"]\n\
                task.env.TOKEN = \"hunter2-environment\"\n";
     std::fs::write(dev.folder.path().join("job.toml"), job).expect("writable");

@@ -30,7 +30,7 @@ impl Dev {
         let dev = Self { folder: tempfile::tempdir().expect("a temporary directory") };
         let python = python().display().to_string();
         let (peers, workers) = (peers.to_string(), workers.to_string());
-        dev.ok(&["dev", "up", "--detach", "--peers", &peers, "--workers", &workers, "--python", &python]);
+        dev.ok(&["dev", "up", "--detach", "--replicas", &peers, "--workers", &workers, "--python", &python]);
         // The cluster may refuse jobs right after its start.
         wait_for("the cluster to accept a job", || {
             dev.write(
@@ -300,7 +300,7 @@ fn why_names_the_round_and_the_shard_of_a_trainer() {
     write_train_job(&dev, "time.sleep(600)");
     dev.ok(&["job", "submit", "train.toml"]);
     wait_for("the round", || {
-        let why = String::from_utf8_lossy(&dev.run(&["task", "why", "one/trainer-0"]).stdout).into_owned();
+        let why = String::from_utf8_lossy(&dev.run(&["task", "describe", "one/trainer-0"]).stdout).into_owned();
         why.contains("round 1/3") && why.contains("shard 0 from one/trainer-0")
     });
     let names_them = |text: &str| text.contains("round 1/3") && text.contains("shard 0 from one/trainer-0");

@@ -82,19 +82,19 @@ fn wait_for(what: &str, mut look: impl FnMut() -> bool) {
 
 #[test]
 fn why_explains_a_pending_gang_which_runs_whole_when_there_is_room() {
-    let dev = Dev::up("dev up --peers 3 --workers 2 --slots 2 --detach");
+    let dev = Dev::up("dev up --replicas 3 --workers 2 --slots 2 --detach");
     wait_for("both workers", || dev.json("node list").as_array().map(Vec::len) == Some(2));
     dev.submit("long", 1000, "");
     wait_for("the task runs", || dev.phase("long") == "active");
     dev.submit("gang", 0, " --gang 4");
-    let why = dev.json("task why gang/member-2");
+    let why = dev.json("task describe gang/member-2");
     assert_eq!((why["gang_members"].as_u64(), why["gang_fit"].as_u64()), (Some(4), Some(3)), "{why}");
     assert_eq!(why["position"].as_u64(), Some(1), "{why}");
-    let text = dev.text("task why gang/member-2");
+    let text = dev.text("task describe gang/member-2");
     assert!(text.contains("its gang is placed whole: 3 of at least 4 members would fit now"), "{text}");
     // Later tasks must not take the slots that are reserved for the gang.
     dev.submit("small", 0, "");
-    let text = dev.text("task why small");
+    let text = dev.text("task describe small");
     assert!(text.contains("held for a gang that waits longer"), "{text}");
     assert_eq!(dev.phase("gang/member-0"), "queued");
     dev.json("task cancel long");
@@ -107,22 +107,22 @@ fn why_explains_a_pending_gang_which_runs_whole_when_there_is_room() {
 
 #[test]
 fn quotas_constraints_preemption_and_maintenance_are_told_and_held() {
-    let dev = Dev::up("dev up --peers 1 --workers 1 --slots 2 --detach");
+    let dev = Dev::up("dev up --replicas 1 --workers 1 --slots 2 --detach");
     wait_for("the worker", || dev.json("node list").as_array().map(Vec::len) == Some(1));
     // The cluster says that no node can ever run a task: at the submission with --fail-fast, and
-    // otherwise in `task why`.
-    let line = dev.fails("task submit --type command --data {\"argv\":[\"true\"]} --task-slots 9 --fail-fast");
+    // otherwise in `task describe`.
+    let line = dev.fails("task submit --type command --data {\"argv\":[\"true\"]} --slots 9 --fail-fast");
     assert!(line.contains("no node of this cluster can ever run it: node worker-1: slots: 2 free, wanted 9"), "{line}");
-    dev.submit("wide", 0, " --task-slots 9");
-    assert_eq!(dev.json("task why wide")["never"], Value::Bool(true));
+    dev.submit("wide", 0, " --slots 9");
+    assert_eq!(dev.json("task describe wide")["never"], Value::Bool(true));
     dev.submit("elsewhere", 0, " --require region=mars|moon");
-    let text = dev.text("task why elsewhere");
+    let text = dev.text("task describe elsewhere");
     assert!(text.contains("node worker-1: has no region, wanted one of mars, moon"), "{text}");
 
     dev.submit("first", 1000, " --queue batch --preemptible");
     dev.submit("second", 1000, " --queue batch --preemptible");
     wait_for("one of the queue runs", || dev.phase("first") == "active");
-    let text = dev.text("task why second");
+    let text = dev.text("task describe second");
     assert!(text.contains("quota of queue batch: running tasks: 1 of 1 in use"), "{text}");
     let queues = dev.json("queue list");
     assert_eq!((queues[0]["running"].as_u64(), queues[0]["tasks"].as_u64()), (Some(1), Some(2)), "{queues}");
@@ -149,7 +149,7 @@ fn quotas_constraints_preemption_and_maintenance_are_told_and_held() {
     assert_eq!(attempts, 3, "one of them ran twice");
 
     // A maintenance returns the running tasks to the queue, and ends by itself.
-    dev.json("node maintenance worker-1 --for 3s");
+    dev.json("node drain worker-1 --for 3s");
     wait_for("the tasks are queued again", || dev.phase("first") == "queued" && dev.phase("second") == "queued");
     wait_for("the end of the maintenance", || dev.json("node list")[0]["eligibility"] == "eligible");
     wait_for("they run again", || dev.phase("first") == "active" && dev.phase("second") == "active");

@@ -174,7 +174,7 @@ pub(crate) struct LifeArgs {
     #[structopt(long, default_value = "5", value_name = "N")]
     pub(crate) rounds: u64,
     /// Length of a round
-    #[structopt(long, alias = "seconds", default_value = "3s", value_name = "TIME", parse(try_from_str = duration::parse))]
+    #[structopt(long, default_value = "3s", value_name = "TIME", parse(try_from_str = duration::parse))]
     pub(crate) time: Duration,
     /// Workers of raftgrid
     #[structopt(long, default_value = "2", value_name = "N")]
@@ -252,7 +252,7 @@ pub(crate) struct Rounds {
     #[structopt(long, default_value = "5", value_name = "N")]
     pub(crate) rounds: u64,
     /// Length of a round
-    #[structopt(long, alias = "seconds", default_value = "3s", value_name = "TIME", parse(try_from_str = duration::parse))]
+    #[structopt(long, default_value = "3s", value_name = "TIME", parse(try_from_str = duration::parse))]
     pub(crate) time: Duration,
     /// Size of the data of a task, and of a value
     #[structopt(long, default_value = "256", value_name = "SIZE", parse(try_from_str = bytes))]
@@ -267,12 +267,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_and_sizes_have_units_and_old_flags_still_work() {
-        let parse = |line: &str| Cli::from_iter_safe(line.split(' ')).expect("well formed").benchmark;
-        let Benchmark::Task(old) = parse("raftgrid-bench task --seconds 5 --bytes 512") else { panic!("it is task") };
-        let Benchmark::Task(new) = parse("raftgrid-bench task --time 5s --bytes 0.5KiB") else { panic!("it is task") };
-        let (old, new) = (old.rounds, new.rounds);
-        assert_eq!((old.time, old.bytes), (Duration::from_secs(5), 512));
-        assert_eq!((new.time, new.bytes), (old.time, old.bytes));
+    fn times_and_sizes_have_units() {
+        let cli = Cli::from_iter_safe("raftgrid-bench task --time 5s --bytes 0.5KiB".split(' ')).expect("well formed");
+        let Benchmark::Task(task) = cli.benchmark else { panic!("it is task") };
+        assert_eq!((task.rounds.time, task.rounds.bytes), (Duration::from_secs(5), 512));
     }
 }

@@ -111,8 +111,7 @@ fn replace(cluster: &mut Cluster, old: usize) -> usize {
     let (old_node, new_node) = (cluster.replicas[old].node.to_string(), cluster.replicas[new].node.to_string());
     let (raft, client) = (cluster.replicas[new].raft.clone(), cluster.replicas[new].client.clone());
     let place = ["--raft-address", &raft, "--client-address", &client];
-    let (code, _, errors) =
-        cluster.gridctl(&[&["cluster", "replace-server", &old_node, &new_node], &place[..]].concat());
+    let (code, _, errors) = cluster.gridctl(&[&["member", "replace", &old_node, &new_node], &place[..]].concat());
     assert_eq!(code, 0, "{errors}");
     new
 }
@@ -237,7 +236,7 @@ fn artifacts_are_re_encoded_when_the_number_of_voters_changes() {
         let node = cluster.replicas[at].node.to_string();
         // All three are needed for a majority, so leadership may be lost for a moment. A second
         // call continues the removal.
-        wait_for("the removal", || (cluster.gridctl(&["cluster", "remove-server", &node]).0 == 0).then_some(()));
+        wait_for("the removal", || (cluster.gridctl(&["member", "remove", &node]).0 == 0).then_some(()));
         std::fs::remove_dir_all(cluster.data_dir(at)).expect("its directory can be removed");
     }
     let left: Vec<usize> = (0..5).filter(|at| ![one, other].contains(at)).collect();
@@ -256,12 +255,12 @@ fn an_artifact_can_be_verified_downloaded_and_deleted_by_name() {
     std::fs::write(&source, content()).expect("room for it");
     let path = |path: &PathBuf| path.display().to_string();
     let run = |args: &[&str]| cluster.gridctl(args);
-    let (code, _, errors) = run(&["artifact", "push", &path(&source), "--name", "data/set"]);
+    let (code, _, errors) = run(&["artifact", "push", &path(&source), "data/set"]);
     assert_eq!(code, 0, "{errors}");
     let (code, out, errors) = run(&["artifact", "verify", "data/set"]);
     assert_eq!(code, 0, "{errors}");
     assert_eq!(out.matches("SHA-256").count(), 3, "one line per replica: {out}");
-    let (code, _, errors) = run(&["artifact", "get", "data/set", "-o", &path(&target)]);
+    let (code, _, errors) = run(&["artifact", "get", "data/set", "-f", &path(&target)]);
     assert_eq!(code, 0, "{errors}");
     assert!(std::fs::read(&target).expect("it is there") == content());
     let (code, _, errors) = run(&["artifact", "get", "data/set"]);
@@ -276,6 +275,6 @@ fn an_artifact_can_be_verified_downloaded_and_deleted_by_name() {
     assert_eq!(code, 1, "{errors}");
     assert_eq!(run(&["artifact", "rm", "data/set"]).0, 1, "it is gone");
     wait_for("empty disks", || (bytes_on_disks(&cluster, &id) == 0).then_some(()));
-    let (code, _, errors) = run(&["artifact", "push", &path(&source), "--name", "data/set"]);
+    let (code, _, errors) = run(&["artifact", "push", &path(&source), "data/set"]);
     assert_eq!(code, 0, "the name is free: {errors}");
 }

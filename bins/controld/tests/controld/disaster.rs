@@ -270,7 +270,7 @@ fn a_single_remaining_replica_recovers_alone_and_refuses_the_old_ones() {
     // The id of the old replica cannot be used again.
     let old = cluster.replicas[returns].node.to_string();
     let addresses = ["--raft-address", "127.0.0.1:9", "--client-address", "127.0.0.1:10"];
-    let (code, _, errors) = cluster.gridctl(&[&["cluster", "add-learner", &old], &addresses[..]].concat());
+    let (code, _, errors) = cluster.gridctl(&[&["member", "add", &old], &addresses[..]].concat());
     assert!(code == 1 && errors.contains("never used again"), "{errors}");
     // Two new replicas join, so the cluster has three again.
     let mut voters = vec![cluster.replicas[left].node];

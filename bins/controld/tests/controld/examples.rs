@@ -105,7 +105,7 @@ impl Example {
         assert_eq!(code, 0, "{}: {out}{errors}", self.name);
         let file = folder.join(self.name);
         let (model, to) = (format!("{}/model@latest", self.name), file.display().to_string());
-        let (code, out, errors) = cluster.gridctl(&["artifact", "get", &model, "-o", &to]);
+        let (code, out, errors) = cluster.gridctl(&["artifact", "get", &model, "-f", &to]);
         assert_eq!(code, 0, "{}: {out}{errors}", self.name);
         let bytes = std::fs::read(file).expect("the model is there");
         hex::encode(&Sha256::digest(&bytes))

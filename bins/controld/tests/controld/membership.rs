@@ -71,7 +71,7 @@ fn the_artifacts_of_a_removed_replica_survive_the_next_loss() {
     let leader = cluster.leader();
     let removed = (leader + 1) % 4;
     let node = cluster.replicas[removed].node.to_string();
-    let (code, _, errors) = cluster.gridctl(&["cluster", "remove-server", &node]);
+    let (code, _, errors) = cluster.gridctl(&["member", "remove", &node]);
     assert_eq!(code, 0, "{errors}");
     destroy(&mut cluster, removed);
     all_readable(&cluster, &artifacts);
@@ -80,10 +80,10 @@ fn the_artifacts_of_a_removed_replica_survive_the_next_loss() {
     destroy(&mut cluster, (leader + 2) % 4);
     all_readable(&cluster, &artifacts);
     // The removed id cannot be used again. Removing it a second time is no error.
-    let (code, _, errors) = cluster.gridctl(&["cluster", "remove-server", &node]);
+    let (code, _, errors) = cluster.gridctl(&["member", "remove", &node]);
     assert_eq!(code, 0, "{errors}");
     let addresses = ["--raft-address", "127.0.0.1:9", "--client-address", "127.0.0.1:10"];
-    let (code, _, errors) = cluster.gridctl(&[&["cluster", "add-learner", &node], &addresses[..]].concat());
+    let (code, _, errors) = cluster.gridctl(&[&["member", "add", &node], &addresses[..]].concat());
     assert!(code == 1 && errors.contains("never used again"), "{errors}");
 }
 
@@ -99,10 +99,10 @@ fn a_replica_with_data_that_cannot_be_copied_is_removed_only_by_force() {
     }
     let removed = (cluster.leader() + 1) % 4;
     let node = cluster.replicas[removed].node.to_string();
-    let (code, _, errors) = cluster.gridctl(&["cluster", "remove-server", &node]);
+    let (code, _, errors) = cluster.gridctl(&["member", "remove", &node]);
     assert!(code == 1 && errors.contains("--force-losing-data"), "{errors}");
     assert_eq!(cluster.members().len(), 4, "still a member");
-    let (code, _, errors) = cluster.gridctl(&["cluster", "remove-server", &node, "--force-losing-data"]);
+    let (code, _, errors) = cluster.gridctl(&["member", "remove", &node, "--force-losing-data"]);
     assert_eq!(code, 0, "{errors}");
     assert_eq!(cluster.members().len(), 3);
 }
@@ -144,7 +144,7 @@ fn a_newcomer_that_was_told_of_the_founders_only_answers_a_leader_that_is_none()
     let to = cluster.replicas[fourth].node.to_string();
     wait_for("the fourth to lead", || {
         // The fourth replica may need time to catch up.
-        cluster.gridctl(&["cluster", "leadership-transfer", &to]);
+        cluster.gridctl(&["cluster", "move-leader", &to]);
         (cluster.leader() == fourth).then_some(())
     });
     let fifth = start_joiner(&mut cluster);
@@ -161,12 +161,12 @@ fn a_replacement_that_waits_for_its_new_replica_does_not_hold_up_the_removal_of_
     // Replica 9 never starts.
     let addresses = ["--raft-address", "127.0.0.1:9", "--client-address", "127.0.0.1:9"];
     let mut replacement = std::process::Command::new(program("gridctl"));
-    replacement.args(["cluster", "replace-server", &old_node, "9"]).args(addresses);
+    replacement.args(["member", "replace", &old_node, "9"]).args(addresses);
     replacement.args(["--endpoints", &cluster.endpoints().join(",")]);
     let _replacement = Process::start(&mut replacement, &cluster.dir.path().join("replacement.log"));
     wait_for("the new member", || cluster.members().iter().any(|(node, _)| *node == 9).then_some(()));
     cluster.kill_replica(dead);
-    let (code, _, errors) = cluster.gridctl(&["cluster", "remove-server", &dead_node]);
+    let (code, _, errors) = cluster.gridctl(&["member", "remove", &dead_node]);
     assert_eq!(code, 0, "{errors}");
 }
 
@@ -197,7 +197,7 @@ fn a_replica_that_moved_keeps_its_new_address_under_a_leader_with_old_settings()
     cluster.wait_caught_up(moved);
     let to = cluster.replicas[joiner].node.to_string();
     wait_for("the replica with old settings to lead", || {
-        cluster.gridctl(&["cluster", "leadership-transfer", &to]);
+        cluster.gridctl(&["cluster", "move-leader", &to]);
         (cluster.leader() == joiner).then_some(())
     });
     // The new leader serves this after it has looked at the recorded members.
@@ -225,8 +225,8 @@ fn cluster_time_can_be_set_forward_and_never_back() {
     let cluster = Cluster::start(3, &[]);
     cluster.leader();
     let far = 4_000_000_000_000_u64.to_string();
-    let (code, out, errors) = cluster.gridctl(&["cluster", "set-time", "--unix-ms", &far, "--output", "json"]);
+    let (code, out, errors) = cluster.gridctl(&["debug", "set-time", "--unix-ms", &far, "--output", "json"]);
     assert!(code == 0 && out.contains(&far), "{out}{errors}");
-    let (code, _, errors) = cluster.gridctl(&["cluster", "set-time"]);
+    let (code, _, errors) = cluster.gridctl(&["debug", "set-time"]);
     assert!(code == 1 && errors.contains("never goes back"), "{errors}");
 }

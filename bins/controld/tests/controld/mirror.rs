@@ -255,7 +255,7 @@ fn a_directory_has_every_artifact_although_a_leader_was_killed_during_an_upload(
     let file = folder.path().join(cluster_folder).join(pointer["object"].as_str().expect("it names its bytes"));
     let other = Cluster::start(1, &[]);
     let (code, _, errors) =
-        other.gridctl(&["artifact", "push", &file.display().to_string(), "--name", "digits/best.safetensors"]);
+        other.gridctl(&["artifact", "push", &file.display().to_string(), "digits/best.safetensors"]);
     assert_eq!(code, 0, "{errors}");
     let mut bytes = Vec::new();
     other.client().get_artifact("digits/best.safetensors", &mut bytes, &mut |_, _| ()).expect("it is committed");

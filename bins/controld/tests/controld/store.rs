@@ -40,14 +40,14 @@ fn names_have_versions_that_can_be_read_listed_and_deleted() {
     let (one, two) = (file(&cluster, "one", &bytes(200_000, 1)), file(&cluster, "two", &bytes(1_000, 2)));
     assert!(ok(&cluster, &["artifact", "push", &one, "net"]).contains("net@1"));
     assert!(ok(&cluster, &["artifact", "push", &two, "net"]).contains("net@2"));
-    let again = ok(&cluster, &["artifact", "push", &two, "--name", "net"]);
+    let again = ok(&cluster, &["artifact", "push", &two, "net"]);
     assert!(again.contains("net@2 (it exists already)"), "{again}");
     let target = file(&cluster, "target", b"");
     for (artifact, source) in [("net@1", &one), ("net", &two), ("net@latest", &two), ("net@2", &two)] {
-        ok(&cluster, &["artifact", "get", artifact, "-o", &target]);
+        ok(&cluster, &["artifact", "get", artifact, "-f", &target]);
         assert!(std::fs::read(&target).expect("readable") == std::fs::read(source).expect("readable"), "{artifact}");
     }
-    assert!(ok(&cluster, &["artifact", "push", "--from", "net@1", "best"]).contains("best@1"));
+    assert!(ok(&cluster, &["artifact", "tag", "net@1", "best"]).contains("best@1"));
     let names = |name: &str| {
         let list = json(&cluster, &["artifact", "ls", name]);
         let names =
@@ -58,7 +58,7 @@ fn names_have_versions_that_can_be_read_listed_and_deleted() {
     let errors = refused(&cluster, &["artifact", "rm", "net"]);
     assert!(errors.contains("net has 2 versions") && errors.contains("try: gridctl artifact rm net --all"), "{errors}");
     ok(&cluster, &["artifact", "rm", "net@1"]);
-    ok(&cluster, &["artifact", "get", "best", "-o", &target]);
+    ok(&cluster, &["artifact", "get", "best", "-f", &target]);
     assert!(std::fs::read(&target).expect("readable") == bytes(200_000, 1), "its other name keeps it");
     assert!(ok(&cluster, &["artifact", "push", &one, "net", "--keep", "1"]).contains("net@3"));
     assert_eq!(names("net"), ["net@3"]);

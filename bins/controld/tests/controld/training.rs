@@ -93,7 +93,7 @@ fn assert_plot_of_the_loss(cluster: &Cluster, name: &str) {
     assert!(history.iter().all(|round| round.contributions == 4 && round.metrics_json.contains("loss")));
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("loss.svg");
-    let (code, out, errors) = cluster.gridctl(&["job", "plot", name, "-o", file.to_str().unwrap()]);
+    let (code, out, errors) = cluster.gridctl(&["job", "plot", name, "-f", file.to_str().unwrap()]);
     assert_eq!(code, 0, "{out}{errors}");
     let picture = std::fs::read_to_string(&file).expect("a picture");
     // The plot has one point per round.

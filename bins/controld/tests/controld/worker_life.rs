@@ -110,7 +110,7 @@ fn a_worker_with_a_problem_reports_it_and_gets_no_tasks_until_it_is_solved() {
     assert!(problem.contains("its folder cannot be written"), "{problem} {node}");
     submit(&cluster, "waits", "true");
     let why = wait_for("the reason", || {
-        let answer = json(&cluster, &["task", "why", "waits"]);
+        let answer = json(&cluster, &["task", "describe", "waits"]);
         answer["reasons"].as_array().filter(|reasons| !reasons.is_empty()).map(|_| answer.to_string())
     });
     assert!(why.contains("node w1: unhealthy"), "{why}");
@@ -187,10 +187,10 @@ fn keys_are_compared_and_set_although_the_leader_is_killed() {
     assert_eq!((code, out.as_str()), (0, "hello"));
     let leader = cluster.leader();
     cluster.kill_replica(leader);
-    let (code, _, errors) = cluster.gridctl(&["kv", "cas", "a/one", "0", "mine"]);
+    let (code, _, errors) = cluster.gridctl(&["kv", "put", "a/one", "mine", "--if-revision", "0"]);
     assert!(code == 1 && errors.contains(&format!("it has revision {first}")), "{code} {errors}");
-    let swapped = json(&cluster, &["kv", "cas", "a/one", &first.to_string(), "mine"]);
-    let (code, ..) = cluster.gridctl(&["kv", "cas", "a/one", &first.to_string(), "theirs"]);
+    let swapped = json(&cluster, &["kv", "put", "a/one", "mine", "--if-revision", &first.to_string()]);
+    let (code, ..) = cluster.gridctl(&["kv", "put", "a/one", "theirs", "--if-revision", &first.to_string()]);
     assert_eq!(code, 1, "the key was changed before");
     cluster.start_replica(leader);
     cluster.wait_caught_up(leader);

@@ -91,7 +91,7 @@ fn a_worker_without_the_python_package_accepts_all_tasks_except_trainers() {
     assert_eq!(healthy(&cluster, "bare")["unable"], serde_json::json!(["train"]));
     train(&cluster, "waits", &["--shards", "1", "--workers", "1", "--rounds", "2"]);
     let why = wait_for("the reason", || {
-        let answer = json(&cluster, &["task", "why", "waits/trainer-0"]);
+        let answer = json(&cluster, &["task", "describe", "waits/trainer-0"]);
         answer["reasons"].as_array().filter(|reasons| !reasons.is_empty()).map(|_| answer.to_string())
     });
     assert!(why.contains("node bare: cannot run tasks of type train"), "{why}");

@@ -31,7 +31,7 @@ use crate::context::Context;
 #[derive(Debug, StructOpt)]
 pub(crate) enum Cluster {
     /// Show role, term and log of every replica
-    #[structopt(aliases = &["state", "describe"])]
+    #[structopt(alias = "describe")]
     Status,
     /// Check quorum, replicas, clocks, disks, certificates, access, versions, limits and workers
     Doctor,
@@ -44,8 +44,6 @@ pub(crate) enum Cluster {
     /// Show which replica leads
     Leader,
     /// Hand leadership to another replica
-    #[structopt(aliases = &["leadership-transfer", "leadership_transfer", "leadership-transfer-to-server",
-                            "leadership_transfer_to_server"])]
     MoveLeader {
         /// Id of the new leader [default: the replica with the longest log]
         #[structopt(value_name = "ID")]

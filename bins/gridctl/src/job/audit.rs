@@ -54,11 +54,9 @@ pub(crate) struct Acks {
 /// A line of a worker's acks.jsonl. Other keys are ignored.
 #[derive(Debug, Deserialize)]
 struct AckLine {
-    #[serde(alias = "job_id", alias = "job")]
-    job_id: String,
+    job: String,
     round: u64,
     shard: u32,
-    #[serde(alias = "sha256")]
     digest: String,
     #[serde(default)]
     outcome: String,
@@ -333,7 +331,7 @@ pub(crate) fn check_acks(
             Err(_) if !whole && number + 1 == count => continue,
             Err(error) => return Err(format!("line {}: {error}", number + 1)),
         };
-        if ack.job_id != job || !ack.acknowledged() || ack.round < first_round {
+        if ack.job != job || !ack.acknowledged() || ack.round < first_round {
             continue;
         }
         acks.acknowledged += 1;
@@ -364,7 +362,7 @@ mod tests {
     }
 
     fn ack(job: &str, round: u64, shard: u32, digest: &str, outcome: &str) -> String {
-        json!({"job_id": job, "round": round, "shard": shard, "digest": digest, "outcome": outcome, "at_ms": 5})
+        json!({"job": job, "round": round, "shard": shard, "digest": digest, "outcome": outcome, "at_ms": 5})
             .to_string()
             + "\n"
     }
@@ -416,12 +414,10 @@ mod tests {
         let ledger = [contribution(0, 0, 0xaa, "ACCEPTED")];
         let good = ack("digits", 0, 0, "aaaa", "ACCEPTED");
         assert_eq!(
-            check_acks(&format!("{good}{{\"job_id\":\"dig"), "digits", &ledger, false, 0)
-                .expect("forgiven")
-                .acknowledged,
+            check_acks(&format!("{good}{{\"job\":\"dig"), "digits", &ledger, false, 0).expect("forgiven").acknowledged,
             1
         );
-        let error = check_acks(&format!("{{\"job_id\":\"dig\n{good}"), "digits", &ledger, false, 0).unwrap_err();
+        let error = check_acks(&format!("{{\"job\":\"dig\n{good}"), "digits", &ledger, false, 0).unwrap_err();
         assert!(error.starts_with("line 1"), "{error}");
     }
 

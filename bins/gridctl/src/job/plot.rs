@@ -24,7 +24,7 @@ pub(crate) struct Plot {
     #[structopt(value_name = "NAME")]
     pub(super) name: String,
     /// Picture to write: FILE.png or FILE.svg
-    #[structopt(short = "f", long, alias = "out", parse(from_os_str), value_name = "FILE", default_value = "loss.png")]
+    #[structopt(short = "f", long, parse(from_os_str), value_name = "FILE", default_value = "loss.png")]
     file: PathBuf,
     /// Metric to draw; repeatable [default: loss, accuracy, then others, six at most]
     #[structopt(long, value_name = "NAME", number_of_values = 1)]

@@ -32,7 +32,7 @@ pub(crate) enum Task {
     #[structopt(alias = "list")]
     Ls(Ls),
     /// Show a task, what has happened to it, and why it waits
-    #[structopt(aliases = &["get", "status", "show", "inspect", "why"])]
+    #[structopt(aliases = &["get", "status", "show", "inspect"])]
     Describe(Id),
     /// Print the output of a task
     Logs {

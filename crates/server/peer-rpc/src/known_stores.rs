@@ -34,7 +34,7 @@ impl<D: Disk> KnownStores for DurableStores<D> {
             PeerStoreStatus::Known => Ok(()),
             PeerStoreStatus::Other => Err(format!(
                 "node {node} has a different store than before: it lost its disk and the entries it had acknowledged; \
-                 remove it (gridctl cluster remove {node}) and start it with --join under a new id"
+                 remove it (gridctl member remove {node}) and start it with --join under a new id"
             )),
             PeerStoreStatus::Full => Err(format!("node {node} is new, but the list of known stores is full")),
         }

@@ -202,7 +202,7 @@ impl Cluster {
         let it = &self.replicas[at];
         let node = it.node.to_string();
         let addresses = ["--raft-address", &it.raft, "--client-address", &it.client];
-        let (code, _, errors) = self.gridctl(&[&["cluster", "add-learner", &node], &addresses[..]].concat());
+        let (code, _, errors) = self.gridctl(&[&["member", "add", &node], &addresses[..]].concat());
         assert_eq!(code, 0, "{errors}");
     }
 
