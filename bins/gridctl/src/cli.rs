@@ -1,36 +1,35 @@
 //! The command line: the options of every command, and the nouns.
 //!
-//! The verbs of a noun, with their flags and what they do, are in the noun's file or folder. To add
-//! a verb, add a variant to the noun's enum and an arm to its `run`, then name it in
-//! docs/reference/gridctl.md.
+//! The verbs of a noun, with their flags and what they do, are in the noun's file in the crate
+//! `commands`. To add a verb, add a variant to the noun's enum and an arm to its `run`.
 
 use raftgrid_config::usage::{self, Parsed};
-use raftgrid_local_cluster::failure::{Failure, Refusal, Result};
+use raftgrid_terminal::failure::{Failure, Refusal, Result};
 use structopt::clap::AppSettings;
 use structopt::StructOpt;
 
-use crate::access::group::{self, Group};
-use crate::access::issue::{self, User};
-use crate::access::login::{self, Login};
-use crate::access::token::{self, Token};
-use crate::apply::{self, Apply};
-use crate::artifact::{self, Artifact};
-use crate::cluster::{self, Cluster};
 use crate::completions::{self, Completions};
-use crate::context::{Context, Global};
-use crate::debug::{self, DebugCommand};
-use crate::demo::{self, Demo};
-use crate::dev::{self, Dev};
-use crate::flower::{self, Flower};
-use crate::job::{self, Job};
-use crate::kv::{self, Kv};
-use crate::member::{self, Member};
-use crate::node::{self, Node};
-use crate::queue::{self, Queue};
-use crate::schedule::{self, Schedule};
-use crate::sim::{self, Sim};
-use crate::task::{self, Task};
-use crate::train::{self, Train};
+use raftgrid_commands::access::group::{self, Group};
+use raftgrid_commands::access::issue::{self, User};
+use raftgrid_commands::access::login::{self, Login};
+use raftgrid_commands::access::token::{self, Token};
+use raftgrid_commands::cluster::debug::{self, DebugCommand};
+use raftgrid_commands::cluster::member::{self, Member};
+use raftgrid_commands::cluster::node::{self, Node};
+use raftgrid_commands::cluster::{self, Cluster};
+use raftgrid_commands::context::{Context, Global};
+use raftgrid_commands::data::artifact::{self, Artifact};
+use raftgrid_commands::data::kv::{self, Kv};
+use raftgrid_commands::job::apply::{self, Apply};
+use raftgrid_commands::job::flower::{self, Flower};
+use raftgrid_commands::job::schedule::{self, Schedule};
+use raftgrid_commands::job::train::{self, Train};
+use raftgrid_commands::job::{self, Job};
+use raftgrid_commands::local::demo::{self, Demo};
+use raftgrid_commands::local::dev::{self, Dev};
+use raftgrid_commands::local::sim::{self, Sim};
+use raftgrid_commands::task::queue::{self, Queue};
+use raftgrid_commands::task::{self, Task};
 
 /// Train models on machines that fail
 #[derive(Debug, StructOpt)]

@@ -3,8 +3,8 @@
 //! The script calls `gridctl __complete` for the words that can come next. So it is short, and
 //! remains correct after an upgrade.
 
-use raftgrid_local_cluster::failure::Result;
-use raftgrid_local_cluster::output::line;
+use raftgrid_terminal::failure::Result;
+use raftgrid_terminal::output::line;
 use structopt::clap::{App, AppSettings, ArgSettings};
 use structopt::StructOpt;
 

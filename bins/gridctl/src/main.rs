@@ -1,43 +1,18 @@
-//! The command line of raftgrid. `cli` has the nouns, and each noun has a file or a folder.
+//! The command line of raftgrid. `cli` has the nouns, and the crate `commands` runs them.
 //!
-//! gridctl calls the control plane and prints its answers. It decides nothing about tasks, jobs or
-//! rounds. Exit status: 0 done, 1 failed, 2 wrong usage, 130 interrupted; `task run` exits with the
-//! status of the task.
+//! Exit status: 0 done, 1 failed, 2 wrong usage, 130 interrupted; `task run` exits with the status of
+//! the task.
 
-mod access;
-mod apply;
-mod artifact;
-mod brief;
 mod cli;
-mod cluster;
 mod completions;
-mod context;
-mod debug;
-mod demo;
-mod dev;
-mod flower;
-mod job;
-mod kv;
-mod kv_import;
-mod limits;
-mod member;
-mod node;
-mod queue;
-mod removal;
-mod resources;
-mod schedule;
-mod sim;
-mod task;
-mod task_table;
-mod train;
 
 use std::process::ExitCode;
 
 use cli::Cli;
-use context::Context;
+use raftgrid_commands::context::Context;
 use raftgrid_config::usage::Parsed;
-use raftgrid_local_cluster::failure::{exit_code, Failure, Result};
-use raftgrid_local_cluster::output;
+use raftgrid_terminal::failure::{exit_code, Failure, Result};
+use raftgrid_terminal::output;
 
 fn main() -> ExitCode {
     raftgrid_rpc::core_log::silence();

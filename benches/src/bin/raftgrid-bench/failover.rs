@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raftgrid_local_cluster::failure::{Failure, Result};
-use raftgrid_local_cluster::interrupt::Interrupt;
 use raftgrid_local_cluster::limits::{PROBE_PAUSE, READY_TIMEOUT};
 use raftgrid_rpc::grpcio::Environment;
 use raftgrid_rpc::methods::ETCD_PUT;
+use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_terminal::interrupt::Interrupt;
 use serde_json::{json, Value};
 
 use crate::cli::FailoverArgs;

@@ -12,9 +12,9 @@ use std::thread;
 use std::time::Instant;
 
 use raftgrid_client::{Client, ClientConfig, Upload};
-use raftgrid_local_cluster::failure::{Failure, Result};
-use raftgrid_local_cluster::interrupt::Interrupt;
 use raftgrid_local_cluster::process::Process;
+use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_terminal::interrupt::Interrupt;
 use serde_json::{json, Value};
 use sha2::{Digest, Sha256};
 

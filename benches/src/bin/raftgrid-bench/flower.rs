@@ -9,9 +9,9 @@ use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use raftgrid_local_cluster::failure::{Failure, Result};
 use raftgrid_local_cluster::ports;
 use raftgrid_local_cluster::process::{self, Process};
+use raftgrid_terminal::failure::{Failure, Result};
 
 /// argv: address, MiB of the model, rounds, clients.
 const SERVER: &str = r#"

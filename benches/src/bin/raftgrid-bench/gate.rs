@@ -8,8 +8,8 @@ use std::io::{BufRead, BufReader, ErrorKind, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use raftgrid_local_cluster::failure::{Failure, Result};
 use raftgrid_local_cluster::limits::PROBE_PAUSE;
+use raftgrid_terminal::failure::{Failure, Result};
 
 use crate::limits::ROUND_TIMEOUT;
 

@@ -16,13 +16,13 @@ use futures::channel::mpsc::{unbounded, UnboundedReceiver, UnboundedSender};
 use futures::executor::LocalPool;
 use futures::task::LocalSpawnExt;
 use futures::{FutureExt, SinkExt, StreamExt};
-use raftgrid_local_cluster::failure::{Failure, Result};
-use raftgrid_local_cluster::interrupt::Interrupt;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::grpcio::{
     CallOption, Client as Stub, ClientDuplexReceiver, ClientDuplexSender, Environment, WriteFlags,
 };
 use raftgrid_rpc::methods::{HEARTBEAT, SESSION};
+use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_terminal::interrupt::Interrupt;
 use serde_json::json;
 
 use crate::cli::LifeArgs;

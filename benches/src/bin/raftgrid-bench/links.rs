@@ -3,7 +3,7 @@
 
 use std::process::{Command, Stdio};
 
-use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_terminal::failure::{Failure, Result};
 
 /// Bytes that a link sends at once before the rate applies: a few segments.
 const BURST_BYTES: u32 = 16 * 1024;

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use anyhow::{ensure, Context, Result};
 use protobuf::well_known_types::Empty;
 use protobuf::{CodedInputStream, Message};
-use raftgrid_local_cluster::failure::Failure;
 use raftgrid_proto::etcd::{RangeRequest, RangeResponse, WatchRequest};
 use raftgrid_proto::v1::SessionAnswers;
 use raftgrid_rpc::methods::{ETCD_PUT, ETCD_RANGE, ETCD_TXN, ETCD_WATCH, HEALTH_CHECK, SESSION, SUBMIT_TASK};
+use raftgrid_terminal::failure::Failure;
 use tokio::task::{spawn_local, LocalSet};
 
 use crate::http2::{Connection, Stream};

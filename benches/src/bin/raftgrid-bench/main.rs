@@ -33,8 +33,8 @@ use std::process::ExitCode;
 
 use cli::{Benchmark, Cli};
 use raftgrid_config::usage::{self, Parsed};
-use raftgrid_local_cluster::failure::{exit_code, Failure, Result};
-use raftgrid_local_cluster::output::{self, Output};
+use raftgrid_terminal::failure::{exit_code, Failure, Result};
+use raftgrid_terminal::output::{self, Output};
 use setup::Context;
 
 const NAME: &str = "raftgrid-bench";

@@ -12,8 +12,6 @@ use futures::executor::block_on;
 use futures::future::try_join_all;
 use futures::{SinkExt, TryStreamExt};
 use raftgrid_controllers::limits::{HISTORY_MAX_DEFAULT, HISTORY_MS_MIN};
-use raftgrid_local_cluster::failure::{Failure, Result};
-use raftgrid_local_cluster::interrupt::Interrupt;
 use raftgrid_local_cluster::limits::PROBE_PAUSE;
 use raftgrid_proto::etcd::StatusRequest;
 use raftgrid_proto::v1::{
@@ -23,6 +21,8 @@ use raftgrid_proto::v1::{
 use raftgrid_rpc::answer::ask;
 use raftgrid_rpc::grpcio::{CallOption, Environment, WriteFlags};
 use raftgrid_rpc::methods::{ETCD_PUT, ETCD_STATUS, GET_JOB, HEARTBEAT, LIST_JOBS, POLL_TASK, SESSION, SUBMIT_JOB};
+use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_terminal::interrupt::Interrupt;
 use serde_json::{json, Value};
 
 use crate::cli::ManyJobsArgs;

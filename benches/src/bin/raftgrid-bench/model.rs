@@ -4,9 +4,9 @@
 
 use std::path::{Path, PathBuf};
 
-use raftgrid_local_cluster::failure::{Failure, Result};
-use raftgrid_local_cluster::interrupt::Interrupt;
 use raftgrid_local_cluster::launch;
+use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_terminal::interrupt::Interrupt;
 use serde_json::{json, Value};
 
 use crate::cli::{ModelArgs, SumArgs};

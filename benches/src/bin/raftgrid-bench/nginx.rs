@@ -8,10 +8,10 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
-use raftgrid_local_cluster::failure::{Failure, Result};
 use raftgrid_local_cluster::limits::{KILL_TIMEOUT, PROBE_PAUSE, READY_TIMEOUT};
 use raftgrid_local_cluster::ports;
 use raftgrid_local_cluster::process::{self, Process};
+use raftgrid_terminal::failure::{Failure, Result};
 use rustix::process::Signal;
 
 use crate::limits::TRANSFER_TIMEOUT;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftgrid_local_cluster::failure::{Failure, Result};
 use raftgrid_rpc::answer::ask_now;
 use raftgrid_rpc::grpcio::{CallOption, Client, Environment};
 use raftgrid_rpc::methods::Rpc;
+use raftgrid_terminal::failure::{Failure, Result};
 
 /// A connection to one server.
 pub(crate) struct Probe(pub(crate) Client);

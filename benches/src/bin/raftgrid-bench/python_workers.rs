@@ -10,7 +10,7 @@ use std::time::Instant;
 use futures::channel::mpsc::{unbounded, UnboundedReceiver, UnboundedSender};
 use futures::executor::block_on;
 use futures::StreamExt;
-use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_terminal::failure::{Failure, Result};
 
 use crate::limits::CALL_TIMEOUT;
 

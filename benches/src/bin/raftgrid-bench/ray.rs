@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-use raftgrid_local_cluster::failure::{Failure, Result};
+use raftgrid_terminal::failure::{Failure, Result};
 
 /// Each line has the seconds of a round. The script keeps a window of tasks open and prints tasks a
 /// second.

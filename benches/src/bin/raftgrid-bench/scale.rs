@@ -13,13 +13,13 @@ use futures::channel::mpsc::unbounded;
 use futures::executor::block_on;
 use futures::future::try_join;
 use futures::{FutureExt, SinkExt, StreamExt};
-use raftgrid_local_cluster::failure::{Failure, Result};
-use raftgrid_local_cluster::interrupt::Interrupt;
 use raftgrid_local_cluster::limits::PROBE_PAUSE;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::answer::ask_now;
 use raftgrid_rpc::grpcio::{CallOption, Client as Stub, ClientUnaryReceiver, Environment, WriteFlags};
 use raftgrid_rpc::methods::{HEARTBEAT, LIST_TASKS, POLL_TASK, SESSION};
+use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_terminal::interrupt::Interrupt;
 use serde_json::json;
 
 use crate::cli::ScaleArgs;

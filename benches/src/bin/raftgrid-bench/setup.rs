@@ -3,8 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
-use raftgrid_local_cluster::failure::{Failure, Result};
-use raftgrid_local_cluster::output::Output;
+use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_terminal::output::Output;
 
 /// Options of this run.
 pub(crate) struct Context {

@@ -8,8 +8,6 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
-use raftgrid_local_cluster::failure::{Failure, Result};
-use raftgrid_local_cluster::interrupt::Interrupt;
 use raftgrid_local_cluster::launch::{self, Plan};
 use raftgrid_local_cluster::limits::{KILL_TIMEOUT, PROBE_PAUSE, READY_TIMEOUT};
 use raftgrid_local_cluster::ports;
@@ -18,6 +16,8 @@ use raftgrid_local_cluster::state::{Kind, Node};
 use raftgrid_proto::etcd::StatusRequest;
 use raftgrid_rpc::grpcio::Environment;
 use raftgrid_rpc::methods::ETCD_STATUS;
+use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_terminal::interrupt::Interrupt;
 use rustix::process::Signal;
 
 use crate::limits::CALL_TIMEOUT;

@@ -1,6 +1,6 @@
 //! Statistics of a benchmark's rounds.
 
-use raftgrid_local_cluster::output::thousands;
+use raftgrid_terminal::output::thousands;
 use serde_json::{json, Value};
 
 /// Median with p10 and p90.

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use raftgrid_local_cluster::failure::Result;
-use raftgrid_local_cluster::interrupt::Interrupt;
+use raftgrid_terminal::failure::Result;
+use raftgrid_terminal::interrupt::Interrupt;
 use serde_json::{json, Value};
 
 use crate::cli::{KeysArgs, ManyKeysArgs, Rounds, TaskArgs};

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use std::{fs, iter};
 
 use raftgrid_client::{Client, ClientConfig};
-use raftgrid_local_cluster::failure::{Failure, Result};
-use raftgrid_local_cluster::interrupt::Interrupt;
 use raftgrid_local_cluster::launch::{self, Plan};
 use raftgrid_local_cluster::limits::KILL_TIMEOUT;
 use raftgrid_local_cluster::process::{self, Process};
 use raftgrid_local_cluster::state::{DevState, Kind};
 use raftgrid_proto::v1::JobPhase;
+use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_terminal::interrupt::Interrupt;
 
 use crate::gate::{Gate, Spent};
 use crate::limits::CALL_TIMEOUT;

@@ -14,13 +14,13 @@ use std::thread;
 use std::time::Instant;
 
 use raftgrid_client::{Client, ClientConfig, Upload};
-use raftgrid_local_cluster::failure::{Failure, Result};
-use raftgrid_local_cluster::interrupt::Interrupt;
 use raftgrid_local_cluster::launch::{self, Plan};
 use raftgrid_local_cluster::limits::{KILL_TIMEOUT, PROBE_PAUSE};
-use raftgrid_local_cluster::output::line;
 use raftgrid_local_cluster::process;
 use raftgrid_local_cluster::state::{DevState, Kind, Node};
+use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_terminal::interrupt::Interrupt;
+use raftgrid_terminal::output::line;
 use serde_json::{json, Value};
 
 use crate::cli::{ValueArgs, ValueClientArgs};

@@ -15,12 +15,12 @@ use std::time::{Duration, Instant};
 use raftgrid_client::{Client, ClientConfig};
 use raftgrid_proto::v1::NodeStatus;
 
-use crate::failure::{Failure, Result};
-use crate::interrupt::Interrupt;
 use crate::limits::{PROBE_PAUSE, PROBE_TIMEOUT, READY_TIMEOUT, REPLICAS_MAX, WORKERS_MAX};
 use crate::ports;
 use crate::process::{Process, MARK};
 use crate::state::{absolute, DevState, Kind, Node};
+use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_terminal::interrupt::Interrupt;
 
 /// The size of a cluster and the settings of its workers.
 #[derive(Clone, Debug)]

@@ -15,7 +15,7 @@ use std::path::Path;
 use rustix::fs::OFlags;
 use rustix::process::geteuid;
 
-use crate::failure::{Failure, Result};
+use raftgrid_terminal::failure::{Failure, Result};
 
 const LOWEST: u16 = 15_000;
 /// Below the kernel's usual range; used if the range can't be read.

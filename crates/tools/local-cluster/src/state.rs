@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{flock, FlockOperation};
 use serde::{Deserialize, Serialize};
 
-use crate::failure::{Failure, Result};
 use crate::process::Process;
+use raftgrid_terminal::failure::{Failure, Result};
 
 /// Makes a path absolute without resolving links: dev.json and /proc are compared by text.
 pub fn absolute(path: &Path) -> Result<PathBuf> {

@@ -8,12 +8,12 @@ use raftgrid_proto::v1::{Consistency, ListJobsRequest};
 use raftgrid_rpc::methods::LIST_JOBS;
 use rustix::process::Signal;
 
-use crate::failure::{Failure, Result};
-use crate::interrupt::Interrupt;
 use crate::launch::{self, probe};
 use crate::limits::{ELECTION_TIMEOUT, KILL_TIMEOUT, PROBE_PAUSE, PROBE_TIMEOUT, READY_TIMEOUT, STOP_GRACE};
 use crate::process::{family, Process};
 use crate::state::{DevState, Kind, Lock};
+use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_terminal::interrupt::Interrupt;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {

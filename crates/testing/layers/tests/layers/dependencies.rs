@@ -41,7 +41,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("rpc", &["proto"]),
     ("client", &["proto", "rpc"]),
     // Starts and stops compiled programs, and calls them to get their state.
-    ("local-cluster", &["proto", "rpc", "client", "durable"]),
+    ("local-cluster", &["client", "durable", "proto", "rpc", "terminal"]),
     // Implements traits of driver, store and replica.
     ("peer-rpc", &["proto", "rpc", "raft-driver", "store", "replica"]),
     // Gets rows from replica's trait `Reads`, and decodes them with the views of manifest.
@@ -89,6 +89,25 @@ const ARROWS: &[(&str, &[&str])] = &[
             "store-rocks",
             "crashpoint",
             "local-cluster",
+        ],
+    ),
+    ("terminal", &["client"]),
+    (
+        "commands",
+        &[
+            "backup",
+            "client",
+            "config",
+            "durable",
+            "fragments",
+            "local-cluster",
+            "proto",
+            "rpc",
+            "simulator",
+            "state-machine",
+            "store",
+            "store-rocks",
+            "terminal",
         ],
     ),
     ("fake-replica", &["proto", "rpc", "api", "replica", "state-machine"]),

@@ -1,0 +1,252 @@
+//! `gridctl cluster certs`: makes a certificate authority for one cluster and a certificate for
+//! each replica. Other replicas and clients verify it.
+//!
+//! Needs no cluster. No file is ever overwritten. If the directory has an authority already, that
+//! one signs. To renew certificates, copy the two files of the authority into a new directory. Each
+//! certificate is checked as controld checks it.
+
+use std::collections::BTreeSet;
+use std::fs::{self, OpenOptions};
+use std::io::Write;
+use std::net::IpAddr;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use raftgrid_rpc::tls::{api_name, can_be_certified, node_name, verify};
+use raftgrid_terminal::failure::{Failure, Result};
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose,
+};
+use serde_json::json;
+use structopt::StructOpt;
+use time::{Duration, OffsetDateTime};
+
+use crate::context::Context;
+
+/// Files of the authority.
+const CA: &str = "ca.pem";
+const CA_KEY: &str = "ca-key.pem";
+const CA_DAYS: i64 = 3_650;
+/// The certificate of a replica must not outlive the authority.
+const DAYS_MAX: u32 = 3_650;
+/// How much the clocks of the machines may differ.
+const CLOCK_SLACK: Duration = Duration::hours(1);
+const NODES_MAX: usize = 1_000;
+
+#[derive(Debug, StructOpt)]
+pub struct Certs {
+    /// Ids of the replicas, such as 1,2,3
+    #[structopt(long, value_name = "LIST")]
+    pub nodes: String,
+    /// Name of the cluster, as controld has it
+    #[structopt(long, default_value = "raftgrid", value_name = "NAME")]
+    pub cluster_name: String,
+    /// Days until the certificates expire
+    #[structopt(long, default_value = "365", value_name = "N")]
+    pub days: u32,
+    /// DNS names and IP addresses for browsers and etcd clients, such as a,10.0.0.1
+    #[structopt(long, value_name = "LIST")]
+    pub hosts: Option<String>,
+}
+
+pub fn run(context: &Context, command: &Certs) -> Result<()> {
+    let name = &command.cluster_name;
+    if !can_be_certified(name) {
+        let cause = format!("a certificate can't contain the cluster name {name:?}");
+        return Err(Failure::usage(
+            cause,
+            "at most 63 letters, digits, `-` and `_`, with a letter or digit at both ends",
+        ));
+    }
+    if command.days == 0 || command.days > DAYS_MAX {
+        let cause = format!("a certificate can't be valid for {} days", command.days);
+        return Err(Failure::usage(cause, format!("--days 1 to {DAYS_MAX}")));
+    }
+    let nodes = nodes(&command.nodes)?;
+    let hosts = command.hosts.as_deref().map_or(Ok(Vec::new()), |list| hosts(list, name))?;
+    let dir = context.global.dir.clone();
+    let dir = dir.ok_or_else(|| Failure::usage("--dir is not given", "--dir DIR, the directory for the files"))?;
+    let taken = nodes.iter().flat_map(|node| [certificate(&dir, *node), key(&dir, *node)]);
+    if let Some(path) = taken.into_iter().find(|path| path.exists()) {
+        let cause = format!("{} exists already, and keys are never overwritten", path.display());
+        return Err(Failure::new(
+            cause,
+            format!("another --dir; copy {CA} and {CA_KEY} into it to keep the authority"),
+        ));
+    }
+    fs::create_dir_all(&dir).map_err(|error| failed(&dir, error))?;
+    let (authority, made) = authority(&dir, name)?;
+    let shared_names = [vec![api_name(name)], hosts.clone()].concat();
+    let signed = nodes.iter().map(|node| sign(&authority, &node_name(name, *node), &shared_names, command.days));
+    for (node, signed) in nodes.iter().zip(signed.collect::<Result<Vec<_>>>()?) {
+        write(&key(&dir, *node), &signed.key, 0o600)?;
+        write(&certificate(&dir, *node), &signed.certificate, 0o644)?;
+    }
+    if made {
+        context.output.note(format!(
+            "{} can sign certificates for any replica: keep it off the replicas, which only need {CA}",
+            dir.join(CA_KEY).display()
+        ));
+    }
+    let first = nodes.iter().next().copied().unwrap_or_default();
+    context.output.note(format!(
+        "on replica {first}: controld … --cluster-name {name} --tls-cert {} --tls-key {} --tls-ca {}",
+        certificate(&dir, first).display(),
+        key(&dir, first).display(),
+        dir.join(CA).display()
+    ));
+    let what = if made { "an authority and certificates" } else { "certificates" };
+    let list = nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+    let sentence = format!("{what} for replicas {list} of {name} are in {}", dir.display());
+    let json = json!({
+        "dir": dir, "cluster_name": name, "nodes": nodes, "authority_made": made, "days": command.days,
+        "hosts": hosts,
+    });
+    context.output.done(sentence, &json);
+    Ok(())
+}
+
+fn certificate(dir: &Path, node: u64) -> PathBuf {
+    dir.join(format!("node-{node}.pem"))
+}
+
+fn key(dir: &Path, node: u64) -> PathBuf {
+    dir.join(format!("node-{node}-key.pem"))
+}
+
+fn nodes(list: &str) -> Result<BTreeSet<u64>> {
+    let bad = |what: &str| Failure::usage(format!("--nodes {list}: {what}"), "--nodes 1,2,3");
+    let mut nodes = BTreeSet::new();
+    for item in list.split(',').map(str::trim) {
+        let node = item.parse().ok().filter(|node| *node > 0);
+        let node = node.ok_or_else(|| bad(&format!("`{item}` is not a replica id, which is a number from 1 on")))?;
+        if !nodes.insert(node) {
+            return Err(bad(&format!("{node} is listed twice")));
+        }
+    }
+    if nodes.len() > NODES_MAX {
+        return Err(bad(&format!("there are more than {NODES_MAX} ids")));
+    }
+    Ok(nodes)
+}
+
+/// Every certificate gets these names. So none may match the name of a replica, or each replica could
+/// act as that one.
+fn hosts(list: &str, cluster_name: &str) -> Result<Vec<String>> {
+    let check = |host: &str| {
+        let host = host.trim().to_ascii_lowercase();
+        let id = host.strip_prefix("node-").and_then(|rest| rest.split('.').next()?.parse::<u64>().ok());
+        let why = if id.is_some_and(|id| host.eq_ignore_ascii_case(&node_name(cluster_name, id))) {
+            "is the name by which a replica proves its identity"
+        } else if host.parse::<IpAddr>().is_err() && !host.split('.').all(can_be_certified) {
+            "is not a DNS name or an IP address"
+        } else {
+            return Ok(host);
+        };
+        Err(Failure::usage(format!("--hosts: `{host}` {why}"), "--hosts grid.example.org,10.0.0.1, without ports"))
+    };
+    list.split(',').map(check).collect()
+}
+
+struct Authority {
+    issuer: Issuer<'static, KeyPair>,
+    certificate: String,
+}
+
+/// A certificate and its key, as PEM.
+struct Signed {
+    certificate: String,
+    key: String,
+}
+
+/// Reads the authority of the directory, or makes one. Returns true if it is new.
+fn authority(dir: &Path, cluster_name: &str) -> Result<(Authority, bool)> {
+    let (certificate_path, key_path) = (dir.join(CA), dir.join(CA_KEY));
+    let params = authority_params(cluster_name)?;
+    match (certificate_path.exists(), key_path.exists()) {
+        (true, true) => {
+            let read = |path: &Path| fs::read_to_string(path).map_err(|error| failed(path, error));
+            let (certificate, key) = (read(&certificate_path)?, read(&key_path)?);
+            let key = KeyPair::from_pem(&key).map_err(|error| failed(&key_path, error))?;
+            Ok((Authority { issuer: Issuer::new(params, key), certificate }, false))
+        }
+        (false, false) => {
+            let key = KeyPair::generate().map_err(not_made)?;
+            let certificate = params.self_signed(&key).map_err(not_made)?.pem();
+            write(&key_path, &key.serialize_pem(), 0o600)?;
+            write(&certificate_path, &certificate, 0o644)?;
+            Ok((Authority { issuer: Issuer::new(params, key), certificate }, true))
+        }
+        (there, _) => {
+            let missing = if there { &key_path } else { &certificate_path };
+            let cause = format!("the authority in {} is incomplete: {} is missing", dir.display(), missing.display());
+            Err(Failure::new(cause, "put the missing file there, or another --dir"))
+        }
+    }
+}
+
+fn authority_params(cluster_name: &str) -> Result<CertificateParams> {
+    let mut params = CertificateParams::new(Vec::<String>::new()).map_err(not_made)?;
+    params.distinguished_name = named(&format!("raftgrid replicas of {cluster_name}"));
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    let now = OffsetDateTime::now_utc();
+    (params.not_before, params.not_after) = (now - CLOCK_SLACK, now + Duration::days(CA_DAYS));
+    Ok(params)
+}
+
+fn named(common_name: &str) -> DistinguishedName {
+    let mut name = DistinguishedName::new();
+    name.push(DnType::CommonName, common_name);
+    name
+}
+
+/// Makes a certificate for both ends of a connection, and checks it as controld does.
+fn sign(authority: &Authority, name: &str, shared_names: &[String], days: u32) -> Result<Signed> {
+    let key = KeyPair::generate().map_err(not_made)?;
+    let names = [vec![name.to_owned()], shared_names.to_vec()].concat();
+    let mut params = CertificateParams::new(names).map_err(not_made)?;
+    params.distinguished_name = named(name);
+    params.is_ca = IsCa::ExplicitNoCa;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    params.use_authority_key_identifier_extension = true;
+    let now = OffsetDateTime::now_utc();
+    (params.not_before, params.not_after) = (now - CLOCK_SLACK, now + Duration::days(i64::from(days)));
+    let certificate = params.signed_by(&key, &authority.issuer).map_err(not_made)?.pem();
+    let signed = Signed { certificate, key: key.serialize_pem() };
+    verify(&signed.certificate, &signed.key, &authority.certificate, name).map_err(|cause| {
+        let cause = format!("the authority in --dir does not fit the certificate for {name}: {cause}");
+        Failure::new(cause, "the --cluster-name that the authority was made for, or another --dir")
+    })?;
+    Ok(signed)
+}
+
+/// Creates a file. Fails if it exists.
+fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
+    let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
+    let written = file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));
+    written.map_err(|error| failed(path, error))
+}
+
+fn failed(path: &Path, error: impl std::fmt::Display) -> Failure {
+    Failure::new(format!("failed to use {}: {error}", path.display()), "another --dir, or other permissions")
+}
+
+fn not_made(error: rcgen::Error) -> Failure {
+    Failure::new(format!("failed to make a certificate: {error}"), "the same command again")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_are_numbers_from_one_each_once() {
+        assert_eq!(nodes("3, 1,2").expect("they are numbers").into_iter().collect::<Vec<_>>(), [1, 2, 3]);
+        for bad in ["", "0", "1,1", "1,,2", "a", "-1"] {
+            assert!(nodes(bad).is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! `gridctl node`: the worker machines of the cluster.
+
+use std::time::Duration;
+
+use indicatif::HumanBytes;
+use raftgrid_client::Client;
+use raftgrid_config::duration;
+use raftgrid_proto::v1::{Eligibility, ListTasksRequest, Node as NodeMessage, TaskStatus};
+use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_terminal::interrupt::exit_on_interrupt;
+use raftgrid_terminal::output::{ago, line, word, Output};
+use serde_json::{json, Value};
+use structopt::StructOpt;
+
+use crate::access::issue::{self, Invite};
+use crate::context::Context;
+use crate::task::resources::cores;
+use crate::task::task_table;
+
+#[derive(Debug, StructOpt)]
+pub enum Node {
+    /// List all nodes
+    #[structopt(alias = "list")]
+    Ls,
+    /// Show a node and the tasks that it runs
+    #[structopt(aliases = &["get", "status", "show", "inspect"])]
+    Describe(Id),
+    /// Give a node no new tasks, and move its running ones to other nodes
+    Drain {
+        #[structopt(flatten)]
+        node: Id,
+        /// Let it take tasks again after this time, such as 2h [default: after uncordon]
+        #[structopt(long = "for", value_name = "TIME", parse(try_from_str = duration::parse))]
+        period: Option<Duration>,
+    },
+    /// Give a node no new tasks; running ones continue
+    Cordon(Id),
+    /// Let a node take tasks again, after drain or cordon
+    Uncordon(Id),
+    /// Create an invitation for workerd --join, and print it as an access file
+    Invite(Invite),
+}
+
+// Flattened into commands; see `context::Global`.
+#[derive(Clone, Debug, StructOpt)]
+pub struct Id {
+    /// Id of the node
+    #[structopt(value_name = "NODE")]
+    pub id: String,
+}
+
+impl Node {
+    /// Returns the node that the command is about. None if it takes none or several.
+    pub fn object(&self) -> Option<&str> {
+        match self {
+            Self::Describe(node) | Self::Drain { node, .. } | Self::Cordon(node) | Self::Uncordon(node) => {
+                Some(&node.id)
+            }
+            Self::Ls | Self::Invite(_) => None,
+        }
+    }
+}
+
+pub fn run(context: &Context, command: Node) -> Result<()> {
+    exit_on_interrupt();
+    let client = context.client()?;
+    let node = match command {
+        Node::Ls => {
+            list(context, &client.list_nodes()?);
+            return Ok(());
+        }
+        Node::Invite(args) => return issue::invite(context, &args),
+        Node::Describe(node) => return describe(context, &client, &node.id),
+        Node::Drain { node, period: Some(period) } => {
+            client.set_maintenance(&node.id, period.as_millis() as u64, false)?
+        }
+        Node::Drain { node, period: None } => client.set_node_eligibility(&node.id, Eligibility::DRAINING)?,
+        Node::Cordon(node) => client.set_node_eligibility(&node.id, Eligibility::CORDONED)?,
+        Node::Uncordon(node) => client.set_node_eligibility(&node.id, Eligibility::ELIGIBLE)?,
+    };
+    let sentence = format!("node {} is {}", node.get_node_id(), word(node.get_eligibility(), ""));
+    context.output.done(sentence, &node_json(&node));
+    Ok(())
+}
+
+fn list(context: &Context, nodes: &[NodeMessage]) {
+    let json = Value::Array(nodes.iter().map(node_json).collect());
+    let headers = [
+        "node",
+        "status",
+        "eligibility",
+        "tasks",
+        "slots",
+        "cpu %",
+        "address",
+        "region",
+        "gpus",
+        "cannot run",
+        "problem",
+        "heartbeat",
+    ];
+    context.output.show(&headers, nodes.iter().map(row).collect(), &json);
+}
+
+fn describe(context: &Context, client: &Client, id: &str) -> Result<()> {
+    let nodes = client.list_nodes()?;
+    let Some(node) = nodes.iter().find(|node| node.get_node_id() == id) else {
+        return Err(Failure::new(format!("node {id} does not exist"), "gridctl node ls"));
+    };
+    let mut request = ListTasksRequest::new();
+    request.set_status_filter(TaskStatus::RUNNING);
+    let (mut tasks, _) = task_table::list(client, request, usize::MAX)?;
+    tasks.retain(|task| task.get_assigned_node_id() == id);
+    let mut json = node_json(node);
+    json["tasks"] = Value::Array(tasks.iter().map(task_table::json).collect());
+    let labels: Vec<String> =
+        node.get_labels().iter().map(|label| format!("{}={}", label.get_key(), label.get_value())).collect();
+    let (capacity, allocated) = (node.get_capacity(), node.get_allocated());
+    let pairs = vec![
+        ("node", id.to_owned()),
+        ("status", word(node.get_status(), "")),
+        ("problem", node.get_problem().to_owned()),
+        ("eligibility", word(node.get_eligibility(), "")),
+        ("heartbeat", ago(node.get_last_heartbeat())),
+        ("address", node.get_address().to_owned()),
+        ("provider", node.get_cloud_provider().to_owned()),
+        ("region", node.get_region().to_owned()),
+        ("system", format!("{} {}", node.get_os(), node.get_arch()).trim().to_owned()),
+        ("version", node.get_version().to_owned()),
+        ("slots", format!("{} of {} in use", allocated.get_slots(), capacity.get_slots())),
+        ("cores", format!("{} of {} in use", cores(allocated.get_cpu_milli()), cores(capacity.get_cpu_milli()))),
+        (
+            "memory",
+            format!(
+                "{} of {} in use",
+                HumanBytes(allocated.get_memory_bytes()),
+                HumanBytes(capacity.get_memory_bytes())
+            ),
+        ),
+        ("gpus", gpus(node)),
+        ("task types", node.get_task_types().join(", ")),
+        ("cannot run", node.get_unable().join(", ")),
+        ("labels", labels.join(", ")),
+    ];
+    context.output.show_one(pairs, &json);
+    if context.output == Output::Table && !tasks.is_empty() {
+        line("");
+        context.output.show(task_table::HEADERS, tasks.iter().map(task_table::row).collect(), &Value::Null);
+    }
+    Ok(())
+}
+
+fn row(node: &NodeMessage) -> Vec<String> {
+    vec![
+        node.get_node_id().to_owned(),
+        word(node.get_status(), ""),
+        word(node.get_eligibility(), ""),
+        node.get_active_tasks().to_string(),
+        node.get_capacity().get_slots().to_string(),
+        format!("{:.0}", node.get_cpu_usage() * 100.0),
+        node.get_address().to_owned(),
+        node.get_region().to_owned(),
+        gpus(node),
+        node.get_unable().join(", "),
+        node.get_problem().to_owned(),
+        ago(node.get_last_heartbeat()),
+    ]
+}
+
+/// Counts the GPUs of each model, such as `4×H100`.
+fn gpus(node: &NodeMessage) -> String {
+    let mut models: Vec<(&str, usize)> = Vec::new();
+    for gpu in node.get_gpus() {
+        match models.iter_mut().find(|(model, _)| *model == gpu.get_model()) {
+            Some((_, count)) => *count += 1,
+            None => models.push((gpu.get_model(), 1)),
+        }
+    }
+    models.iter().map(|(model, count)| format!("{count}×{model}")).collect::<Vec<_>>().join(", ")
+}
+
+fn node_json(node: &NodeMessage) -> Value {
+    json!({
+        "node": node.get_node_id(),
+        "status": word(node.get_status(), ""),
+        "eligibility": word(node.get_eligibility(), ""),
+        "active_tasks": node.get_active_tasks(),
+        "slots": node.get_capacity().get_slots(),
+        "cpu_usage": node.get_cpu_usage(),
+        "memory_usage": node.get_memory_usage(),
+        "address": node.get_address(),
+        "cloud_provider": node.get_cloud_provider(),
+        "region": node.get_region(),
+        "last_heartbeat": node.get_last_heartbeat(),
+        "incarnation": node.get_incarnation(),
+        "maintenance_until_ms": node.get_maintenance_until_ms(),
+        "version": node.get_version(),
+        "task_types": node.get_task_types().to_vec(),
+        "groups": node.get_groups().to_vec(),
+        "unable": node.get_unable().to_vec(),
+        "problem": node.get_problem(),
+        "gpus": node.get_gpus().iter().map(|gpu| json!({"model": gpu.get_model(), "memory_bytes": gpu.get_memory_bytes()})).collect::<Vec<_>>(),
+        "labels": node.get_labels().iter().map(|it| (it.get_key().to_owned(), json!(it.get_value()))).collect::<serde_json::Map<_, _>>(),
+    })
+}

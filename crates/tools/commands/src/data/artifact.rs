@@ -1,0 +1,428 @@
+//! `gridctl artifact`: files that the replicas store, such as models.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use raftgrid_base::hex;
+use raftgrid_client::{Client, ClientError, Upload};
+use raftgrid_proto::v1::{ArtifactInfo, ArtifactUsage, Job, ListArtifactsRequest, StatArtifactRequest};
+use raftgrid_rpc::methods::{LIST_ARTIFACTS, STAT_ARTIFACT};
+use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_terminal::interrupt::exit_on_interrupt;
+use raftgrid_terminal::output::{thousands, Progress};
+use serde_json::{json, Value};
+use structopt::StructOpt;
+
+use crate::context::Context;
+use crate::removal;
+
+/// Artifacts of one call.
+const PAGE: i32 = 1_000;
+/// Kinds of artifacts that the cluster stores for itself.
+const OF_THE_CLUSTER: [&str; 6] = ["bundle", "gradient", "log", "model", "shard-state", "value"];
+
+#[derive(Debug, StructOpt)]
+pub enum Artifact {
+    /// Upload a file; with a name, it becomes the next version of that name
+    Push {
+        /// File to upload
+        #[structopt(parse(from_os_str), value_name = "FILE")]
+        file: PathBuf,
+        /// Name; without one, the artifact has only an id
+        #[structopt(value_name = "NAME")]
+        name: Option<String>,
+        #[structopt(flatten)]
+        keep: Keep,
+    },
+    /// Give an artifact another name; no bytes are copied
+    Tag {
+        #[structopt(flatten)]
+        artifact: Reference,
+        /// New name
+        #[structopt(value_name = "NAME")]
+        name: String,
+        #[structopt(flatten)]
+        keep: Keep,
+    },
+    /// Download an artifact
+    Get {
+        #[structopt(flatten)]
+        artifact: Reference,
+        /// File to write
+        #[structopt(parse(from_os_str), value_name = "FILE", required_unless = "file")]
+        path: Option<PathBuf>,
+        /// File to write, the same as the argument
+        #[structopt(short = "f", long, parse(from_os_str), value_name = "FILE", conflicts_with = "path")]
+        file: Option<PathBuf>,
+    },
+    /// List models, outputs and named artifacts, or the versions of a name
+    #[structopt(alias = "list")]
+    Ls {
+        /// Name of the versions
+        #[structopt(value_name = "NAME")]
+        name: Option<String>,
+        /// Also list gradients, logs, older models and other data of the cluster
+        #[structopt(long, conflicts_with = "name")]
+        all: bool,
+        /// List how many bytes each user and each replica stores
+        #[structopt(long, conflicts_with_all = &["name", "all"])]
+        usage: bool,
+    },
+    /// Show an artifact with all its names and the replicas that store it
+    #[structopt(aliases = &["status", "show", "inspect", "stat"])]
+    Describe(Reference),
+    /// Delete artifacts; the number of a deleted version is not used again
+    #[structopt(aliases = &["del", "delete", "remove"])]
+    Rm {
+        /// Ids, NAME@7, NAME@latest, or NAME
+        #[structopt(required = true, value_name = "ARTIFACT")]
+        artifacts: Vec<String>,
+        /// Also delete all versions of a NAME, or an id that has several names
+        #[structopt(long)]
+        all: bool,
+    },
+    /// Read artifacts from each replica and check their SHA-256
+    Verify {
+        /// Ids or names
+        #[structopt(required = true, value_name = "ARTIFACT")]
+        artifacts: Vec<String>,
+    },
+}
+
+// These are flattened into commands; see `context::Global`.
+#[derive(Clone, Debug, StructOpt)]
+pub struct Reference {
+    /// Id, NAME (its newest version), NAME@7, JOB/model (the newest) or JOB/model@7
+    #[structopt(value_name = "ARTIFACT")]
+    pub artifact: String,
+}
+
+#[derive(Clone, Debug, StructOpt)]
+pub struct Keep {
+    /// Keep the newest N versions of the name and delete the others [default: all]
+    #[structopt(long, value_name = "N", default_value = "0", hide_default_value = true)]
+    pub keep: u32,
+}
+
+impl Artifact {
+    /// Returns the artifact that the command is about. None if it takes none or several.
+    pub fn object(&self) -> Option<&str> {
+        match self {
+            Self::Tag { artifact, .. } | Self::Get { artifact, .. } | Self::Describe(artifact) => {
+                Some(&artifact.artifact)
+            }
+            Self::Push { name, .. } | Self::Ls { name, .. } => name.as_deref(),
+            Self::Rm { .. } | Self::Verify { .. } => None,
+        }
+    }
+}
+
+pub fn run(context: &Context, command: Artifact) -> Result<()> {
+    exit_on_interrupt();
+    let client = context.client()?;
+    match command {
+        Artifact::Push { file, name, keep } => push(context, &client, &file, name, keep.keep),
+        Artifact::Tag { artifact, name, keep } => tag(context, &client, &artifact.artifact, &name, keep.keep),
+        Artifact::Get { artifact, path, file } => {
+            let file = path.or(file).ok_or_else(|| Failure::usage("no file is given", "-f FILE"))?;
+            get(context, &client, &artifact.artifact, &file)
+        }
+        Artifact::Ls { usage: true, .. } => usage(context, &client),
+        Artifact::Ls { name, all, usage: false } => ls(context, &client, name.as_deref(), all),
+        Artifact::Describe(reference) => describe(context, &client, &reference.artifact),
+        Artifact::Rm { artifacts, all } => {
+            artifacts.iter().try_for_each(|artifact| delete(context, &client, artifact, all))
+        }
+        Artifact::Verify { artifacts } => artifacts.iter().try_for_each(|artifact| verify(context, artifact)),
+    }
+}
+
+fn ls(context: &Context, client: &Client, name: Option<&str>, all: bool) -> Result<()> {
+    let mut artifacts = list(context, client, name)?;
+    if let (Some(name), true) = (name, artifacts.is_empty()) {
+        return Err(Failure::new(format!("no artifact has the name {name}"), "gridctl artifact ls"));
+    }
+    let json = Value::Array(artifacts.iter().map(info_json).collect());
+    let mut hidden = 0;
+    // Programs that read JSON get everything.
+    if name.is_none() && !all && !context.output.is_json() {
+        let models = newest_models(&client.list_jobs()?);
+        let before = artifacts.len();
+        artifacts.retain_mut(|info| is_for_users(info, &models));
+        hidden = before - artifacts.len();
+    }
+    let headers = ["id", "kind", "bytes", "state", "name", "sha-256"];
+    context.output.show(&headers, artifacts.iter().map(row).collect(), &json);
+    if hidden > 0 {
+        let hidden = thousands(hidden as u128);
+        context.output.note(format_args!("{hidden} more are hidden, such as gradients and logs; --all lists them"));
+    }
+    Ok(())
+}
+
+/// The newest model of each job: its artifact's id, and `JOB/model`.
+fn newest_models(jobs: &[Job]) -> BTreeMap<String, String> {
+    let trained = jobs.iter().filter(|job| job.get_has_model());
+    trained.map(|job| (job.get_model_artifact().to_owned(), format!("{}/model", job.get_job_id()))).collect()
+}
+
+/// Whether users look for this artifact. Also sets the name of a job's newest model.
+fn is_for_users(info: &mut ArtifactInfo, models: &BTreeMap<String, String>) -> bool {
+    if !info.get_versions().is_empty() {
+        return true;
+    }
+    if let Some(name) = models.get(info.get_artifact_id()) {
+        info.set_name(name.clone());
+        return true;
+    }
+    !OF_THE_CLUSTER.contains(&info.get_kind())
+}
+
+fn delete(context: &Context, client: &Client, artifact: &str, all: bool) -> Result<()> {
+    let deleted = client.delete_artifact(artifact, all).map_err(|error| match error {
+        ClientError::Precondition(cause) if cause.contains("set `all`") => {
+            Failure::new(cause, format!("gridctl artifact rm {artifact} --all"))
+        }
+        ClientError::Precondition(cause) => Failure::new(cause.as_str(), removal::hint(&cause)),
+        error => error.into(),
+    })?;
+    let (id, versions) = (deleted.get_artifact_id(), deleted.get_versions());
+    let sentence = match versions {
+        0 | 1 => format!("artifact {id} is deleted"),
+        _ => format!("{versions} versions of {artifact} are deleted"),
+    };
+    context.output.done(sentence, &json!({"artifact": id, "deleted": true, "versions": versions}));
+    Ok(())
+}
+
+fn describe(context: &Context, client: &Client, artifact: &str) -> Result<()> {
+    let mut request = StatArtifactRequest::new();
+    request.set_artifact(artifact.to_owned());
+    let answer = client.call(&STAT_ARTIFACT, &request, context.global.timeout())?;
+    if !answer.get_found() {
+        return Err(Failure::new(format!("artifact {artifact} does not exist"), "gridctl artifact ls"));
+    }
+    let info = answer.get_artifact();
+    let pairs = vec![
+        ("id", info.get_artifact_id().to_owned()),
+        ("names", names(info).join(", ")),
+        ("kind", info.get_kind().to_owned()),
+        ("state", info.get_state().to_owned()),
+        ("bytes", thousands(u128::from(info.get_total_bytes()))),
+        ("sha-256", hex::encode(info.get_digest())),
+        ("replicas", holders(info)),
+        ("uploaded by", info.get_principal().to_owned()),
+        ("value of key", info.get_key().to_owned()),
+    ];
+    context.output.show_one(pairs, &info_json(info));
+    Ok(())
+}
+
+fn push(context: &Context, client: &Client, file: &Path, name: Option<String>, keep: u32) -> Result<()> {
+    if keep != 0 && name.is_none() {
+        return Err(Failure::usage("--keep needs a name", "gridctl artifact push FILE NAME --keep N"));
+    }
+    let failed = |error| Failure::new(format!("failed to read {}: {error}", file.display()), "the path of a file");
+    let mut source = File::open(file).map_err(failed)?;
+    if !source.metadata().map_err(failed)?.is_file() {
+        return Err(Failure::new(format!("{} is not a file", file.display()), "the path of a file"));
+    }
+    let versioned = name.is_some();
+    let upload = Upload { name: name.clone().unwrap_or_default(), kind: "file".to_owned(), versioned, keep };
+    let progress = Progress::bytes("uploading", context.output);
+    let stored = client.put_artifact(&upload, &mut source, &mut |done, all| progress.set(done, all));
+    progress.finish();
+    let stored = stored?;
+    let (id, digest) = (stored.get_artifact_id(), hex::encode(stored.get_digest()));
+    let (version, existing) = (stored.get_version(), stored.get_existing());
+    let json = json!({"artifact": id, "sha256": digest, "existing": existing, "name": name, "version": version});
+    let tag = name.filter(|_| version != 0).map_or_else(String::new, |name| format!(", {name}@{version}"));
+    let known = if existing { " (it exists already)" } else { "" };
+    context.output.done(format!("artifact {id}, SHA-256 {digest}{tag}{known}"), &json);
+    Ok(())
+}
+
+fn tag(context: &Context, client: &Client, artifact: &str, name: &str, keep: u32) -> Result<()> {
+    let named = client.name_artifact(artifact, name, keep)?;
+    let (id, version, existing) = (named.get_artifact_id(), named.get_version(), named.get_existing());
+    let known = if existing { " (it has this name already)" } else { "" };
+    let json = json!({"artifact": id, "name": name, "version": version, "existing": existing});
+    context.output.done(format!("artifact {id} is {name}@{version}{known}"), &json);
+    Ok(())
+}
+
+/// Lists the bytes of each principal and each replica.
+fn usage(context: &Context, client: &Client) -> Result<()> {
+    let mut request = ListArtifactsRequest::new();
+    request.set_usage(true);
+    let all = client.call(&LIST_ARTIFACTS, &request, context.global.timeout())?.take_usage();
+    let owner = |it: &ArtifactUsage| match (it.get_node_id(), it.get_principal()) {
+        (0, "") => "callers without a token".to_owned(),
+        (0, principal) => principal.to_owned(),
+        (node, _) => format!("replica {node}"),
+    };
+    let limit = |it: &ArtifactUsage| match it.get_bytes_max() {
+        0 => "none".to_owned(),
+        limit => thousands(u128::from(limit)),
+    };
+    let row = |it: &ArtifactUsage| {
+        let (bytes, artifacts) = (u128::from(it.get_bytes()), u128::from(it.get_artifacts()));
+        vec![owner(it), thousands(bytes), thousands(artifacts), limit(it)]
+    };
+    let item = |it: &ArtifactUsage| {
+        let node = Some(it.get_node_id()).filter(|node| *node != 0);
+        let principal = Some(it.get_principal()).filter(|_| node.is_none());
+        let (bytes, artifacts, limit) = (it.get_bytes(), it.get_artifacts(), it.get_bytes_max());
+        json!({"principal": principal, "node_id": node, "bytes": bytes, "artifacts": artifacts, "bytes_max": limit})
+    };
+    let json = Value::Array(all.iter().map(item).collect());
+    context.output.show(&["owner", "bytes", "artifacts", "limit"], all.iter().map(row).collect(), &json);
+    Ok(())
+}
+
+/// Writes FILE.part, and renames it when it is complete. Writes into a pipe or device directly.
+fn get(context: &Context, client: &Client, artifact: &str, file: &Path) -> Result<()> {
+    // /dev/stdout may lead to a plain file, which must not be replaced either.
+    let is_special = file.starts_with("/dev") || fs::metadata(file).is_ok_and(|metadata| !metadata.is_file());
+    let mut part = file.as_os_str().to_owned();
+    if !is_special {
+        part.push(".part");
+    }
+    let failed = |error: std::io::Error| {
+        Failure::new(format!("failed to write {}: {error}", file.display()), "a path that you may write")
+    };
+    // This never creates a file at the path of a pipe.
+    let mut target =
+        File::options().write(true).create(!is_special).truncate(!is_special).open(&part).map_err(failed)?;
+    let progress = Progress::bytes("downloading", context.output);
+    let head = client.get_artifact(artifact, &mut target, &mut |done, all| progress.set(done, all));
+    progress.finish();
+    let head = match head {
+        Ok(head) => head,
+        Err(error) => {
+            // The bytes are incomplete or have a wrong SHA-256.
+            if !is_special {
+                let _absent = fs::remove_file(&part);
+            }
+            return Err(error.into());
+        }
+    };
+    if !is_special {
+        raftgrid_durable::persist(&target, Path::new(&part), file).map_err(failed)?;
+    }
+    let digest = hex::encode(&head.digest);
+    let json = json!({"artifact": head.artifact_id, "sha256": digest, "bytes": head.total_bytes, "file": file});
+    let bytes = thousands(u128::from(head.total_bytes));
+    let text = format!("{}: {bytes} bytes, SHA-256 {digest}", file.display());
+    if is_special {
+        // Standard output may be the target.
+        context.output.note(text);
+    } else {
+        context.output.done(text, &json);
+    }
+    Ok(())
+}
+
+/// Reads an artifact from each replica. The client checks the SHA-256.
+fn verify(context: &Context, artifact: &str) -> Result<()> {
+    for endpoint in context.endpoints()? {
+        let client = context.client_at(&endpoint)?;
+        let progress = Progress::bytes("reading", context.output);
+        let head = client.get_artifact(artifact, &mut std::io::sink(), &mut |done, all| progress.set(done, all));
+        progress.finish();
+        let head =
+            head.map_err(|error| Failure::from(error).about(format!("artifact {artifact}, replica at {endpoint}")))?;
+        let (digest, bytes) = (hex::encode(&head.digest), thousands(u128::from(head.total_bytes)));
+        let json = json!({
+            "artifact": head.artifact_id, "endpoint": endpoint, "sha256": digest, "bytes": head.total_bytes,
+        });
+        context
+            .output
+            .done(format!("artifact {} from {endpoint}: {bytes} bytes, SHA-256 {digest}", head.artifact_id), &json);
+    }
+    Ok(())
+}
+
+fn list(context: &Context, client: &Client, name: Option<&str>) -> Result<Vec<ArtifactInfo>> {
+    let mut request = ListArtifactsRequest::new();
+    request.set_name(name.unwrap_or_default().to_owned());
+    request.set_limit(PAGE);
+    let mut all = Vec::new();
+    loop {
+        let mut page = client.call(&LIST_ARTIFACTS, &request, context.global.timeout())?;
+        all.extend(page.take_artifacts());
+        let token = page.take_next_page_token();
+        if token.is_empty() || token == request.get_page_token() {
+            return Ok(all);
+        }
+        request.set_page_token(token);
+    }
+}
+
+fn row(info: &ArtifactInfo) -> Vec<String> {
+    vec![
+        info.get_artifact_id().to_owned(),
+        info.get_kind().to_owned(),
+        thousands(u128::from(info.get_total_bytes())),
+        info.get_state().to_owned(),
+        names(info).join(" "),
+        hex::encode(info.get_digest()).chars().take(16).collect(),
+    ]
+}
+
+/// Each name with its version, such as NAME@7. While the upload runs, the name without a version.
+fn names(info: &ArtifactInfo) -> Vec<String> {
+    let all: Vec<String> =
+        info.get_versions().iter().map(|it| format!("{}@{}", it.get_name(), it.get_version())).collect();
+    if all.is_empty() && !info.get_name().is_empty() {
+        return vec![info.get_name().to_owned()];
+    }
+    all
+}
+
+fn info_json(info: &ArtifactInfo) -> Value {
+    json!({
+        "artifact": info.get_artifact_id(), "name": info.get_name(), "kind": info.get_kind(),
+        "bytes": info.get_total_bytes(), "sha256": hex::encode(info.get_digest()), "holders": info.get_holders(),
+        "state": info.get_state(), "names": names(info), "principal": info.get_principal(),
+    })
+}
+
+/// Names the replicas that store the artifact. An inline artifact has no holders of its own.
+fn holders(info: &ArtifactInfo) -> String {
+    match info.get_holders() {
+        [] => "all".to_owned(),
+        holders => holders.iter().map(u64::to_string).collect::<Vec<_>>().join(", "),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftgrid_proto::v1::ArtifactVersion;
+
+    use super::*;
+
+    #[test]
+    fn users_see_newest_models_outputs_and_named_artifacts() {
+        let mut job = Job::new();
+        job.set_job_id("digits".to_owned());
+        job.set_has_model(true);
+        job.set_model_artifact("7".to_owned());
+        let models = newest_models(&[job, Job::new()]);
+        let shown = |id: &str, kind: &str, name: &str| {
+            let mut info = ArtifactInfo::new();
+            info.set_artifact_id(id.to_owned());
+            info.set_kind(kind.to_owned());
+            if !name.is_empty() {
+                info.mut_versions().push(ArtifactVersion { name: name.to_owned(), version: 1, ..Default::default() });
+            }
+            is_for_users(&mut info, &models).then(|| names(&info).join(" "))
+        };
+        assert_eq!(shown("7", "model", "").as_deref(), Some("digits/model"));
+        assert_eq!(shown("6", "model", ""), None, "an older model");
+        assert_eq!(shown("5", "model", "best").as_deref(), Some("best@1"));
+        assert_eq!(shown("4", "output", "").as_deref(), Some(""));
+        assert_eq!(shown("3", "gradient", ""), None);
+    }
+}

@@ -1,0 +1,381 @@
+//! Packs a script and its folder into a tar file. The bytes depend only on names, contents and the
+//! executable bit.
+//!
+//! So a folder has the same digest on every machine, and is uploaded again only after a change. What
+//! a symbolic link leads to is packed in its place. Files that programs generate and those that a
+//! file `.raftgridignore` names are left out.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, Cursor, Read};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use ignore::{DirEntry, WalkBuilder};
+use raftgrid_client::{Client, Upload};
+use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_terminal::output::{Output, Progress};
+use sha2::{Digest, Sha256};
+
+use super::existing::named;
+use crate::limits::{BUNDLE_BYTES_MAX, BUNDLE_FILES_MAX};
+
+/// Folders that are never packed, because programs generate them.
+const SKIPPED: &[&str] =
+    &["__pycache__", ".git", ".venv", ".pytest_cache", ".mypy_cache", ".ipynb_checkpoints", ".raftgrid-dev", ".demo"];
+/// Names what isn't packed, in the format of `.gitignore`.
+const IGNORE_FILE: &str = ".raftgridignore";
+/// Parts of a folder that is too large, which the error names.
+const LARGEST_NAMED: usize = 3;
+
+/// A script with its folder.
+#[derive(Debug)]
+pub(crate) struct Bundle {
+    /// Path of the script inside the tar.
+    pub(crate) script: String,
+    pub(crate) tar: Vec<u8>,
+    /// SHA-256 of `tar`.
+    pub(crate) digest: [u8; 32],
+    pub(crate) files: usize,
+    /// Broken links, links in a circle, pipes and sockets, relative to the folder.
+    pub(crate) left_out: Vec<PathBuf>,
+    /// Names of the files and folders that are generated or ignored, each once.
+    ignored: Vec<String>,
+}
+
+impl Bundle {
+    /// Says which folder travels, and what of it doesn't.
+    pub(crate) fn describe(&self, output: Output, folder: &Path) {
+        output.note(self.summary(folder));
+        for path in &self.left_out {
+            output.note(format_args!("warning: {} is left out: it is no file or folder", path.display()));
+        }
+    }
+
+    fn summary(&self, folder: &Path) -> String {
+        let text = format!("the tasks get the folder {} ({} files)", folder.display(), self.files);
+        if self.ignored.is_empty() {
+            return text;
+        }
+        format!("{text}, without generated and ignored files{}", named(self.ignored.clone()))
+    }
+}
+
+/// The folder that travels with a script if none is given: its own.
+pub(crate) fn folder_of(script: &Path) -> &Path {
+    script.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Returns the path of `script` inside `folder`.
+pub(crate) fn place(script: &Path, folder: &Path) -> Result<String> {
+    // The script itself may be a link.
+    let parent = folder_of(script).canonicalize().ok().zip(folder.canonicalize().ok());
+    let parent = parent.and_then(|(parent, folder)| parent.strip_prefix(folder).ok().map(Path::to_owned));
+    let inside = parent.zip(script.file_name()).map(|(parent, name)| parent.join(name));
+    let outside =
+        || Failure::usage(format!("script {} is not in {}", script.display(), folder.display()), "--folder .");
+    let inside = inside.ok_or_else(outside)?;
+    let name = inside.to_str().map(str::to_owned);
+    name.ok_or_else(|| {
+        Failure::new(format!("the name of script {} is not UTF-8", script.display()), "rename the script")
+    })
+}
+
+/// Packs `folder`, which contains `script`.
+pub(crate) fn pack(script: &Path, folder: &Path) -> Result<Bundle> {
+    let hint = "give the path of a Python script, for example ml-code/examples/digits_mlp.py";
+    let metadata = fs::metadata(script).map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => Failure::new(format!("script {} does not exist", script.display()), hint),
+        _ => Failure::new(format!("failed to read script {}: {error}", script.display()), hint),
+    })?;
+    if !metadata.is_file() {
+        return Err(Failure::new(format!("script {} is not a file", script.display()), hint));
+    }
+    let name = place(script, folder)?;
+    pack_folder(folder, name)
+}
+
+/// Packs `folder`. `script` is a path inside it, or empty.
+pub(crate) fn pack_folder(folder: &Path, script: String) -> Result<Bundle> {
+    let content = FolderContent::read(folder)?;
+    if !script.is_empty() && !content.files.contains_key(Path::new(&script)) {
+        let cause = format!("script {script} is left out by a file {IGNORE_FILE} in {}", folder.display());
+        return Err(Failure::new(cause, format!("!{script} as the last line of that file")));
+    }
+    let tar = write_tar(&content).map_err(|error| {
+        Failure::new(format!("failed to pack {}: {error}", folder.display()), "make every file in that folder readable")
+    })?;
+    let digest = Sha256::digest(&tar).into();
+    let ignored = content.ignored(folder);
+    Ok(Bundle { script, tar, digest, files: content.files.len(), left_out: content.left_out, ignored })
+}
+
+/// Uploads a bundle. Returns the id of its artifact.
+pub(crate) fn upload(client: &Client, bundle: &Bundle, output: Output) -> Result<String> {
+    let upload = Upload { kind: "bundle".to_owned(), ..Upload::default() };
+    let progress = Progress::bytes("uploading", output);
+    let stored = client.put_artifact(&upload, &mut Cursor::new(&bundle.tar), &mut |done, all| progress.set(done, all));
+    progress.finish();
+    Ok(stored?.get_artifact_id().to_owned())
+}
+
+#[derive(Default)]
+struct FolderContent {
+    /// Path inside the tar → path on disk. Sorted, because machines list a directory in different
+    /// orders.
+    files: BTreeMap<PathBuf, PathBuf>,
+    /// Paths inside the tar.
+    folders: Vec<PathBuf>,
+    left_out: Vec<PathBuf>,
+}
+
+impl FolderContent {
+    fn read(folder: &Path) -> Result<Self> {
+        let mut walk = WalkBuilder::new(folder);
+        walk.standard_filters(false).add_custom_ignore_filename(IGNORE_FILE).follow_links(true);
+        walk.filter_entry(|entry| entry.depth() == 0 || !is_generated(entry));
+        let (mut content, mut bytes) = (Self::default(), 0_u64);
+        for entry in walk.build() {
+            let entry = match entry.map_err(|error| (bad_link(&error), error)) {
+                Ok(entry) => entry,
+                Err((Some(path), _)) => {
+                    content.left_out.push(path.strip_prefix(folder).unwrap_or(&path).to_owned());
+                    continue;
+                }
+                Err((None, error)) => {
+                    let cause = format!("failed to read folder {}: {error}", folder.display());
+                    return Err(Failure::new(cause, "check its permissions"));
+                }
+            };
+            let inside = entry.path().strip_prefix(folder).unwrap_or(entry.path()).to_owned();
+            let kind = entry.file_type();
+            if kind.is_some_and(|kind| kind.is_file()) {
+                bytes = bytes.saturating_add(entry.metadata().map_or(0, |metadata| metadata.len()));
+                content.files.insert(inside, entry.into_path());
+            } else if kind.is_some_and(|kind| kind.is_dir()) {
+                content.folders.push(inside);
+            } else {
+                content.left_out.push(inside);
+            }
+            if bytes > BUNDLE_BYTES_MAX || content.files.len() > BUNDLE_FILES_MAX {
+                // The rest may be a whole disk.
+                break;
+            }
+        }
+        let why = if bytes > BUNDLE_BYTES_MAX {
+            format!("holds more than {} MiB", BUNDLE_BYTES_MAX >> 20)
+        } else if content.files.len() > BUNDLE_FILES_MAX {
+            format!("holds more than {BUNDLE_FILES_MAX} files")
+        } else {
+            return Ok(content);
+        };
+        Err(Failure::new(
+            format!(
+                "folder {} {why}, and all of it would be uploaded; the largest parts are {}",
+                folder.display(),
+                content.largest()
+            ),
+            format!(
+                "name them in {}, and `gridctl artifact push` data that the tasks need",
+                folder.join(IGNORE_FILE).display()
+            ),
+        ))
+    }
+
+    /// Returns the names of the entries that the walk has skipped, which it doesn't report itself.
+    fn ignored(&self, folder: &Path) -> Vec<String> {
+        let seen: BTreeSet<&PathBuf> = self.files.keys().chain(&self.folders).chain(&self.left_out).collect();
+        let mut names = BTreeSet::new();
+        for inside in &self.folders {
+            let Ok(entries) = fs::read_dir(folder.join(inside)) else { continue };
+            for entry in entries.flatten() {
+                let name = entry.file_name();
+                if !seen.contains(&inside.join(&name)) {
+                    names.insert(name.to_string_lossy().into_owned());
+                }
+            }
+        }
+        names.into_iter().collect()
+    }
+
+    /// Names the largest entries of the folder.
+    fn largest(&self) -> String {
+        let mut parts: BTreeMap<PathBuf, u64> = BTreeMap::new();
+        for (inside, path) in &self.files {
+            let part = inside.components().next().map(|first| PathBuf::from(first.as_os_str())).unwrap_or_default();
+            *parts.entry(part).or_default() += fs::metadata(path).map_or(0, |metadata| metadata.len());
+        }
+        let mut parts: Vec<(PathBuf, u64)> = parts.into_iter().collect();
+        parts.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
+        let name = |(part, bytes): &(PathBuf, u64)| format!("{} ({} MiB)", part.display(), bytes >> 20);
+        parts.iter().take(LARGEST_NAMED).map(name).collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// Returns the link that caused the error: it is broken, or leads to a folder above it.
+fn bad_link(error: &ignore::Error) -> Option<PathBuf> {
+    match error {
+        ignore::Error::Loop { child, .. } => Some(child.clone()),
+        ignore::Error::WithDepth { err, .. } => bad_link(err),
+        ignore::Error::WithPath { path, err } => bad_link(err).or_else(|| path.is_symlink().then(|| path.clone())),
+        _ => None,
+    }
+}
+
+fn is_generated(entry: &DirEntry) -> bool {
+    let is_folder = entry.file_type().is_some_and(|kind| kind.is_dir());
+    if is_folder {
+        SKIPPED.iter().any(|skipped| entry.file_name() == *skipped)
+    } else {
+        entry.path().extension().is_some_and(|extension| extension == "pyc")
+    }
+}
+
+fn write_tar(content: &FolderContent) -> io::Result<Vec<u8>> {
+    let mut builder = tar::Builder::new(Vec::new());
+    builder.mode(tar::HeaderMode::Deterministic);
+    let mut append = |inside: &Path, kind: tar::EntryType, mode: u32, data: &[u8]| {
+        let mut header = tar::Header::new_gnu();
+        header.set_entry_type(kind);
+        header.set_mode(mode);
+        header.set_mtime(0);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_size(data.len() as u64);
+        builder.append_data(&mut header, inside, data)
+    };
+    let is_empty = |folder: &&PathBuf| {
+        !folder.as_os_str().is_empty()
+            && !content.files.keys().chain(&content.folders).any(|path| path != *folder && path.starts_with(folder))
+    };
+    let mut empty: Vec<&PathBuf> = content.folders.iter().filter(is_empty).collect();
+    empty.sort();
+    for folder in empty {
+        append(folder, tar::EntryType::Directory, 0o755, &[])?;
+    }
+    for (inside, path) in &content.files {
+        let file = File::open(path)?;
+        let executable = file.metadata()?.permissions().mode() & 0o100 != 0;
+        // Read the whole file before its size is written, because the file may grow.
+        let mut data = Vec::new();
+        file.take(BUNDLE_BYTES_MAX + 1).read_to_end(&mut data)?;
+        append(inside, tar::EntryType::Regular, if executable { 0o755 } else { 0o644 }, &data)?;
+    }
+    builder.into_inner()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pack(script: &Path) -> Result<Bundle> {
+        super::pack(script, folder_of(script))
+    }
+
+    fn folder(order: &[&str]) -> tempfile::TempDir {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        for name in order {
+            let path = folder.path().join(name);
+            fs::create_dir_all(path.parent().expect("it has one")).expect("made");
+            fs::write(&path, format!("content of {name}")).expect("written");
+        }
+        folder
+    }
+
+    fn names(tar: &[u8]) -> Vec<String> {
+        let mut archive = tar::Archive::new(tar);
+        let entries = archive.entries().expect("a tar");
+        entries.map(|e| e.expect("an entry").path().expect("a path").display().to_string()).collect()
+    }
+
+    #[test]
+    fn order_times_and_place_of_the_files_dont_change_the_bytes() {
+        let one = folder(&["train.py", "lib/b.py", "lib/a.py"]);
+        let two = folder(&["lib/a.py", "train.py", "lib/b.py"]);
+        let old = File::options().write(true).open(two.path().join("train.py")).expect("open");
+        old.set_modified(std::time::SystemTime::UNIX_EPOCH).expect("set");
+        let (one, two) = (pack(&one.path().join("train.py")).unwrap(), pack(&two.path().join("train.py")).unwrap());
+        assert_eq!(one.digest, two.digest);
+        assert_eq!(one.tar, two.tar);
+        assert_eq!(names(&one.tar), ["lib/a.py", "lib/b.py", "train.py"]);
+        assert_eq!((one.script.as_str(), one.files), ("train.py", 3));
+    }
+
+    #[test]
+    fn a_changed_byte_or_mode_changes_the_digest() {
+        let folder = folder(&["train.py", "run.sh"]);
+        let before = pack(&folder.path().join("train.py")).unwrap().digest;
+        fs::set_permissions(folder.path().join("run.sh"), fs::Permissions::from_mode(0o755)).expect("set");
+        let executable = pack(&folder.path().join("train.py")).unwrap().digest;
+        fs::write(folder.path().join("train.py"), "other").expect("written");
+        let changed = pack(&folder.path().join("train.py")).unwrap().digest;
+        assert!(before != executable && executable != changed);
+    }
+
+    #[test]
+    fn caches_repositories_and_environments_are_not_packed() {
+        let folder = folder(&["train.py", "__pycache__/x.pyc", ".git/HEAD", ".venv/bin/python", "old.pyc", "a/.git/c"]);
+        assert_eq!(names(&pack(&folder.path().join("train.py")).unwrap().tar), ["a", "train.py"]);
+    }
+
+    #[test]
+    fn generated_and_ignored_files_are_named() {
+        let folder = folder(&["train.py", ".git/HEAD", "a/.git/HEAD", "a/old.pyc", "a/huge.bin"]);
+        fs::write(folder.path().join(".raftgridignore"), "*.bin\n").expect("written");
+        assert_eq!(
+            pack(&folder.path().join("train.py")).unwrap().summary(Path::new("code")),
+            "the tasks get the folder code (2 files), without generated and ignored files (.git, huge.bin, old.pyc)"
+        );
+    }
+
+    #[test]
+    fn links_and_empty_folders_travel_and_what_cannot_is_named() {
+        let (folder, shared) = (folder(&["train.py"]), folder(&["helpers/words.py"]));
+        let link = |to: &Path, name: &str| std::os::unix::fs::symlink(to, folder.path().join(name)).expect("linked");
+        link(&shared.path().join("helpers"), "helpers");
+        link(Path::new("nowhere"), "broken");
+        link(Path::new("."), "circle");
+        fs::create_dir_all(folder.path().join("out/plots")).expect("made");
+        let bundle = pack(&folder.path().join("train.py")).unwrap();
+        assert_eq!(names(&bundle.tar), ["out/plots", "helpers/words.py", "train.py"]);
+        assert_eq!(bundle.summary(Path::new("code")), "the tasks get the folder code (2 files)");
+        let mut left_out = bundle.left_out;
+        left_out.sort();
+        assert_eq!(left_out, [Path::new("broken"), Path::new("circle")]);
+    }
+
+    #[test]
+    fn a_folder_can_name_what_stays_and_the_script_can_be_below_it() {
+        let folder = folder(&["src/train.py", "data/rows.csv", "data/huge.bin", "models/.raftgridignore"]);
+        fs::write(folder.path().join(".raftgridignore"), "*.bin\n").expect("written");
+        fs::write(folder.path().join("models/.raftgridignore"), "*\n").expect("written");
+        let bundle = super::pack(&folder.path().join("src/train.py"), folder.path()).unwrap();
+        assert_eq!(names(&bundle.tar), ["models", ".raftgridignore", "data/rows.csv", "src/train.py"]);
+        assert_eq!(bundle.script, "src/train.py");
+        let line = super::pack(&folder.path().join("src/train.py"), &folder.path().join("data")).unwrap_err();
+        assert!(line.to_string().contains("is not in"), "{line}");
+    }
+
+    #[test]
+    fn a_folder_that_is_too_large_is_refused_before_it_is_read() {
+        let folder = folder(&["train.py"]);
+        let sparse = File::create(folder.path().join("data.bin")).expect("made");
+        sparse.set_len(BUNDLE_BYTES_MAX + 1).expect("sparse");
+        let line = pack(&folder.path().join("train.py")).unwrap_err().to_string();
+        assert!(line.contains("the largest parts are data.bin (64 MiB)") && line.contains(".raftgridignore"), "{line}");
+    }
+
+    #[test]
+    fn a_missing_script_is_named() {
+        let line = pack(Path::new("/nowhere/train.py")).unwrap_err().to_string();
+        assert!(line.starts_with("script /nowhere/train.py does not exist; try: "), "{line}");
+        assert!(pack(Path::new("/")).is_err());
+    }
+
+    #[test]
+    fn long_paths_are_kept() {
+        let long = format!("{}/train_data.py", "deep/".repeat(40).trim_end_matches('/'));
+        let folder = folder(&["train.py", &long]);
+        assert!(names(&pack(&folder.path().join("train.py")).unwrap().tar).contains(&long));
+    }
+}

@@ -1,0 +1,330 @@
+//! Reads job files (TOML) into the messages of the API.
+
+use std::path::{Path, PathBuf};
+
+use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
+use raftgrid_proto::v1::{
+    ArraySpec, Constraint, DagEdge, DagTask, Dependency, GangSpec, JobSpec, Label, MatmulSpec, Schedule,
+    SweepParameter, TaskSpec, TrainSpec,
+};
+use raftgrid_terminal::failure::{Failure, Result};
+use serde::Serialize;
+use serde_json::{json, Map, Value as Json};
+use toml::{Table, Value};
+
+use super::{bundle, keys};
+use crate::limits::JOB_FILE_BYTES_MAX;
+
+const HINT: &str = "the tables in docs/reference/job-files.md";
+
+/// A job, before its scripts are packed. Its JSON has the names that the scripts have in their
+/// folder.
+#[derive(Debug, Default)]
+pub(crate) struct JobFile {
+    pub(crate) spec: JobSpec,
+    /// Paths of the scripts of all tasks.
+    pub(crate) scripts: Vec<PathBuf>,
+    /// The folder that the tasks get. `None`: that of the scripts.
+    pub(crate) folder: Option<PathBuf>,
+    /// The section [schedule].
+    pub(crate) schedule: Option<Schedule>,
+}
+
+/// Reads a file. `settings` are KEY=VALUE and replace values of the file.
+pub(crate) fn read(path: &Path, settings: &[String]) -> Result<JobFile> {
+    let unreadable = |cause: String| {
+        Failure::new(format!("failed to read job file {}: {cause}", path.display()), "gridctl job submit FILE.toml")
+    };
+    let size = std::fs::metadata(path).map_err(|error| unreadable(error.to_string()))?.len();
+    if size > JOB_FILE_BYTES_MAX {
+        return Err(unreadable(format!("it has {size} bytes, more than {} MiB", JOB_FILE_BYTES_MAX >> 20)));
+    }
+    let text = std::fs::read_to_string(path).map_err(|error| unreadable(error.to_string()))?;
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    parse(&text, folder, settings).map_err(|failure| failure.about(path.display()))
+}
+
+/// `folder` is where the scripts are.
+pub(crate) fn parse(text: &str, folder: &Path, settings: &[String]) -> Result<JobFile> {
+    let mut table: Table = toml::from_str(text).map_err(|error| {
+        let line = error.span().map_or(0, |span| text[..span.start.min(text.len())].lines().count().max(1));
+        Failure::usage(format!("line {line}: {}", error.message()), HINT)
+    })?;
+    for setting in settings {
+        set(&mut table, setting)?;
+    }
+    let file: keys::File = table.try_into().map_err(|error: toml::de::Error| {
+        Failure::usage(error.to_string().split_whitespace().collect::<Vec<_>>().join(" "), HINT)
+    })?;
+    let root = file.folder.map(|root| folder.join(root));
+    let mut scripts = Scripts { folder, root, paths: Vec::new() };
+    let mut spec = JobSpec {
+        name: file.name.unwrap_or_default(),
+        field_type: file.job_type,
+        task: file.task.map(task_spec).into(),
+        array: file.array.map(array).into(),
+        gang: file.gang.map(gang).into(),
+        sweep: file.sweep.into_iter().flatten().map(sweep_parameter).collect(),
+        ..JobSpec::default()
+    };
+    let sections = [
+        ("command", section(&file.command)),
+        ("python", section(&file.python)),
+        ("eval", section(&file.eval)),
+        ("torchrun", section(&file.torchrun)),
+        ("matmul", section(&file.matmul)),
+        ("train", file.train.as_ref().map_or(Json::Null, |train| json!({"script": train.script, "args": train.args}))),
+        ("dag", file.dag.as_ref().map_or(Json::Null, |_| json!({}))),
+    ];
+    let work = scripts.work("", &spec.field_type, sections)?;
+    spec.train = file.train.map(train).into();
+    match (file.matmul, file.dag) {
+        (Some(matmul), _) if matmul.n.is_none() => spec.matmul = Some(blocks(matmul, &work)).into(),
+        (_, Some(dag)) => {
+            let tasks = dag.into_iter().map(|(name, task)| dag_task(name, task, &mut scripts));
+            spec.dag = tasks.collect::<Result<_>>()?;
+        }
+        _ => spec.task_data = task_data(work, "the job's data")?,
+    }
+    let schedule = file.schedule.map(schedule);
+    Ok(JobFile { spec, scripts: scripts.paths, folder: scripts.root, schedule })
+}
+
+/// Sets `a.b=value`. The value is text if it is no TOML, or if it is a variable or a constraint.
+fn set(table: &mut Table, setting: &str) -> Result<()> {
+    let hint = "--set matmul.block=256";
+    let wrong = |why: &str| Failure::usage(format!("--set {setting}: {why}"), hint);
+    let (key, value) = setting.split_once('=').ok_or_else(|| wrong("there is no `=`"))?;
+    let parsed = toml::from_str::<Table>(&format!("value = {value}")).ok().and_then(|mut one| one.remove("value"));
+    let mut parts: Vec<&str> = key.trim().split('.').collect();
+    let last = parts.pop().filter(|last| !last.is_empty()).ok_or_else(|| wrong("there is no key"))?;
+    // As a number, 3.10 would become 3.1.
+    let is_text = matches!(parts[..], [_, "env" | "constraints"] | ["dag", _, _, "env" | "constraints"]);
+    let parsed = parsed.filter(|parsed| !is_text || parsed.is_str());
+    let parsed = parsed.unwrap_or_else(|| Value::String(value.to_owned()));
+    let mut at = table;
+    for part in parts {
+        let inner = at.entry(part.to_owned()).or_insert_with(|| Value::Table(Table::new()));
+        at = inner.as_table_mut().ok_or_else(|| wrong(&format!("`{part}` is not a section")))?;
+    }
+    at.insert(last.to_owned(), parsed);
+    Ok(())
+}
+
+/// Returns null if the section isn't given.
+fn section(section: &Option<impl Serialize>) -> Json {
+    serde_json::to_value(section).expect("sections have text keys only")
+}
+
+fn task_data(work: Map<String, Json>, what: &str) -> Result<Vec<u8>> {
+    let data = Json::Object(work).to_string().into_bytes();
+    if data.len() <= TASK_DATA_BYTES_MAX {
+        return Ok(data);
+    }
+    let cause = format!("{what} has {} bytes of JSON, more than {} KiB", data.len(), TASK_DATA_BYTES_MAX >> 10);
+    Err(Failure::usage(cause, "gridctl artifact push FILE, and name the artifact in `inputs`"))
+}
+
+struct Scripts<'a> {
+    /// That of the job file.
+    folder: &'a Path,
+    /// The key `folder`.
+    root: Option<PathBuf>,
+    paths: Vec<PathBuf>,
+}
+
+impl Scripts<'_> {
+    /// Returns the section of the job's type. The others must be null. `place` is "" or `dag.NAME.`.
+    fn work<const N: usize>(
+        &mut self,
+        place: &str,
+        job_type: &str,
+        sections: [(&str, Json); N],
+    ) -> Result<Map<String, Json>> {
+        if !sections.iter().any(|(name, _)| *name == job_type) {
+            let hint = format!("one of {}", sections.map(|(name, _)| name).join(", "));
+            return Err(Failure::usage(format!("{place}type is `{job_type}`"), hint));
+        }
+        let mut work = Map::new();
+        for (name, section) in sections {
+            match section {
+                Json::Object(section) if name == job_type => work = section,
+                Json::Null if name != job_type => {}
+                Json::Null => {
+                    return Err(Failure::usage(
+                        format!("{place}{name} is missing"),
+                        format!("a section [{place}{name}]"),
+                    ))
+                }
+                _ => {
+                    let cause = format!("{place}{name} is not for a job of type {job_type}");
+                    return Err(Failure::usage(cause, format!("[{place}{job_type}]")));
+                }
+            }
+        }
+        work.retain(|_, value| !value.is_null());
+        if matches!(job_type, "python" | "eval") && work.contains_key("script") == work.contains_key("code") {
+            let cause = format!("{place}{job_type} needs either script or code");
+            return Err(Failure::usage(cause, "script = \"a.py\""));
+        }
+        if work.get("argv") == Some(&json!([])) {
+            return Err(Failure::usage(
+                format!("{place}{job_type}.argv is empty"),
+                "argv = [\"program\", \"argument\"]",
+            ));
+        }
+        if work.contains_key("n") && work.keys().any(|key| !matches!(key.as_str(), "n" | "seed")) {
+            let cause = format!("{place}matmul.n excludes rows, inner, columns, block, left, right and check");
+            return Err(Failure::usage(cause, "n and seed"));
+        }
+        for key in ["script", "check"] {
+            if let Some(script) = work.get_mut(key) {
+                *script = self.add(script.as_str().unwrap_or_default(), &format!("{place}{job_type}.{key}"))?.into();
+            }
+        }
+        Ok(work)
+    }
+
+    /// Returns the script's path in the bundle.
+    fn add(&mut self, script: &str, place: &str) -> Result<String> {
+        let path = self.folder.join(script);
+        if let Some(root) = &self.root {
+            let inside = bundle::place(&path, root)?;
+            self.paths.push(path);
+            return Ok(inside);
+        }
+        let name = Path::new(script).file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        if self.paths.first().is_some_and(|first| first.parent() != path.parent()) {
+            let cause =
+                format!("{place} is in another folder than the scripts before it: one folder travels with a job");
+            return Err(Failure::usage(cause, "folder = \"DIR\", with all of them below it"));
+        }
+        self.paths.push(path);
+        Ok(name.to_owned())
+    }
+}
+
+fn task_spec(task: keys::Task) -> TaskSpec {
+    let mut spec = TaskSpec {
+        priority: task.priority,
+        max_retries: task.max_retries.unwrap_or_default(),
+        retries_given: task.max_retries.is_some(),
+        start_timeout_ms: task.start_timeout.0,
+        run_timeout_ms: task.run_timeout.0,
+        queue_ttl_ms: task.queue_ttl.0,
+        deadline_unix_ms: task.deadline_unix_ms,
+        on_disconnect: task.on_disconnect,
+        preferred_nodes: task.preferred_nodes.into(),
+        queue: task.queue,
+        preemptible: task.preemptible,
+        spread_over: task.spread_over,
+        requirements: task.requirements.join("\n"),
+        outputs: task.outputs.into(),
+        ..TaskSpec::default()
+    };
+    let resources = spec.mut_resources();
+    resources.cpu_milli = task.cpu.0;
+    resources.memory_bytes = task.memory.0;
+    resources.gpus = task.gpus;
+    resources.slots = task.slots;
+    if let Some(limit) = task.memory_limit {
+        spec.mut_limits().memory_bytes = limit.0;
+    }
+    let constraint = |(key, keys::Text(value))| Constraint { key, value, ..Constraint::default() };
+    spec.constraints = task.constraints.into_iter().map(constraint).collect();
+    let variable = |(key, keys::Text(value))| Label { key, value, ..Label::default() };
+    spec.env = task.env.into_iter().map(variable).collect();
+    let dependency = |(task_id, condition)| Dependency { task_id, condition, ..Dependency::default() };
+    spec.depends_on = task.depends_on.into_iter().map(keys::Dependency::into_parts).map(dependency).collect();
+    spec
+}
+
+fn train(train: keys::Train) -> TrainSpec {
+    TrainSpec {
+        shards: train.shards,
+        trainers: train.trainers,
+        rounds: train.rounds,
+        seed: train.seed,
+        verify: train.verify.unwrap_or(0.01),
+        norm_limit: train.norm_limit,
+        retain_rounds: train.retain_rounds,
+        quorum: train.quorum,
+        round_deadline_ms: train.round_deadline.0,
+        min_contributions: train.min_contributions,
+        extensions_max: train.extensions_max,
+        on_shortfall: train.on_shortfall,
+        mode: train.mode,
+        staleness: train.staleness,
+        pin_platform_fingerprint: train.pin_platform_fingerprint,
+        openblas_coretype: train.openblas_coretype,
+        native_environment: train.native_environment,
+        private: train.private,
+        ..TrainSpec::default()
+    }
+}
+
+/// `work` has the name of the script `check` in the bundle.
+fn blocks(matmul: keys::Matmul, work: &Map<String, Json>) -> MatmulSpec {
+    MatmulSpec {
+        rows: matmul.rows.unwrap_or_default(),
+        inner: matmul.inner.unwrap_or_default(),
+        columns: matmul.columns.unwrap_or_default(),
+        block: matmul.block.unwrap_or_default(),
+        seed: matmul.seed,
+        left: matmul.left.unwrap_or_default(),
+        right: matmul.right.unwrap_or_default(),
+        check: work.get("check").and_then(Json::as_str).unwrap_or_default().to_owned(),
+        ..MatmulSpec::default()
+    }
+}
+
+fn dag_task(name: String, task: keys::DagTask, scripts: &mut Scripts<'_>) -> Result<DagTask> {
+    let place = format!("dag.{name}");
+    let sections = [
+        ("command", section(&task.command)),
+        ("python", section(&task.python)),
+        ("eval", section(&task.eval)),
+        ("matmul", section(&task.matmul)),
+    ];
+    let work = scripts.work(&format!("{place}."), &task.job_type, sections)?;
+    if task.matmul.is_some_and(|matmul| matmul.n.is_none()) {
+        return Err(Failure::usage(format!("{place}.matmul by blocks is a job of its own"), "n and seed"));
+    }
+    let edge = |(name, condition)| DagEdge { name, condition, ..DagEdge::default() };
+    Ok(DagTask {
+        name,
+        field_type: task.job_type,
+        task_data: task_data(work, &place)?,
+        spec: task.task.map(task_spec).into(),
+        depends_on: task.depends_on.into_iter().map(keys::Dependency::into_parts).map(edge).collect(),
+        ..DagTask::default()
+    })
+}
+
+fn array(array: keys::Array) -> ArraySpec {
+    ArraySpec { count: array.count, max_parallel: array.max_parallel, ..ArraySpec::default() }
+}
+
+fn gang(gang: keys::Gang) -> GangSpec {
+    GangSpec { min_members: gang.min, max_members: gang.max.unwrap_or(gang.min), ..GangSpec::default() }
+}
+
+fn sweep_parameter((name, values): (String, Vec<keys::AnyValue>)) -> SweepParameter {
+    let values = values.into_iter().map(|value| value.0.to_string()).collect();
+    SweepParameter { name, values, ..SweepParameter::default() }
+}
+
+fn schedule(schedule: keys::Schedule) -> Schedule {
+    Schedule {
+        cron: schedule.cron,
+        time_zone: schedule.time_zone,
+        overlap: schedule.overlap.into(),
+        catch_up: schedule.catch_up.into(),
+        paused: schedule.paused,
+        ..Schedule::default()
+    }
+}
+
+#[cfg(test)]
+#[path = "file_tests.rs"]
+mod tests;

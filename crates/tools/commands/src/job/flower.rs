@@ -1,0 +1,219 @@
+//! `gridctl flower`: submits a Flower app as a job of type `dag`. Its tasks are Python code, in
+//! ml-code/src/raftgrid/flower.
+
+use std::path::{Path, PathBuf};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+use raftgrid_client::Client;
+use raftgrid_proto::v1::LogChunk;
+use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_terminal::interrupt::exit_on_interrupt;
+use raftgrid_terminal::output::{raw, Output};
+use serde_json::json;
+use structopt::StructOpt;
+
+use super::file::{self, JobFile};
+use super::flower_audit::SERVER_TASK;
+use super::submit::{add_bundle, submit_spec};
+use super::waiting::WaitingReasons;
+use super::{job_json, rounds};
+use crate::context::Context;
+
+/// A dag has at most 1,024 tasks.
+const SUPERNODES_MAX: u32 = 1_000;
+/// Only processes that are killed or crash use up retries. An exception ends the run at once.
+const RETRIES: u32 = 100;
+const CODE: &str = "from raftgrid.flower import main; main()";
+/// The output with the final arrays.
+const ARRAYS_FILE: &str = "arrays.safetensors";
+const EXPOSED: &str = "warning: with --reproducible, the cluster knows the random numbers, state and output of the \
+                       ClientApps, so differential privacy and secure aggregation protect nothing";
+
+#[derive(Debug, StructOpt)]
+pub enum Flower {
+    /// Run an app, print the output of its ServerApp, and fail if it fails
+    Run(Run),
+}
+
+#[derive(Clone, Debug, StructOpt)]
+pub struct Run {
+    /// Folder of the app, with its pyproject.toml
+    #[structopt(parse(from_os_str), value_name = "APP")]
+    pub app: PathBuf,
+    /// Name of the job [default: flower-SECONDS]
+    #[structopt(long, value_name = "NAME")]
+    pub name: Option<String>,
+    /// SuperNodes, which run the ClientApp
+    #[structopt(long, default_value = "2", value_name = "N")]
+    pub nodes: u32,
+    /// Values for the run config, such as 'rounds=3 lr=0.1'; repeatable
+    #[structopt(long, value_name = "VALUES", number_of_values = 1)]
+    pub run_config: Vec<String>,
+    /// Values for the node config of each SuperNode; repeatable
+    #[structopt(long, value_name = "VALUES", number_of_values = 1)]
+    pub node_config: Vec<String>,
+    /// Same bits after a crash; exposes the clients' noise, keys, state and output
+    #[structopt(long)]
+    pub reproducible: bool,
+    /// Seed of random, NumPy and PyTorch; needs --reproducible [default: 0]
+    #[structopt(long, value_name = "N")]
+    pub seed: Option<u32>,
+    /// Store this file or folder of the ServerApp; repeatable
+    #[structopt(long, value_name = "PATH", number_of_values = 1)]
+    pub outputs: Vec<String>,
+    /// Set a key of a job file, such as task.gpus=1; repeatable
+    #[structopt(long = "set", value_name = "KEY=VALUE", number_of_values = 1)]
+    pub settings: Vec<String>,
+    /// Return when the job is submitted
+    #[structopt(short, long)]
+    pub detach: bool,
+}
+
+pub fn run(context: &Context, command: Flower) -> Result<()> {
+    exit_on_interrupt();
+    let Flower::Run(args) = command;
+    if !args.app.join("pyproject.toml").is_file() {
+        let cause = format!("{} has no pyproject.toml", args.app.display());
+        return Err(Failure::usage(cause, "the folder of a Flower app"));
+    }
+    let mut spec = job_file(&args)?.spec;
+    let (client, output) = (context.client()?, context.output);
+    let bundle = add_bundle(&client, &[], Some(args.app.as_path()), &mut spec, output)?;
+    let answer = submit_spec(&client, spec, bundle.as_ref())?;
+    let name = answer.get_job_id();
+    if args.reproducible {
+        output.note(EXPOSED);
+    }
+    if args.detach {
+        output.done(format!("job {name} submitted"), &json!({"job": name, "existing": answer.get_existing()}));
+        return Ok(());
+    }
+    output.note(format_args!("job {name} submitted; the logs of its SuperNodes: gridctl job logs {name}"));
+    if output == Output::Table {
+        let task = format!("{name}/{SERVER_TASK}");
+        let _reasons = WaitingReasons::for_task(client.clone(), task.clone(), output);
+        follow_log(&client, &task, output);
+    }
+    let job = rounds::follow(context, &client, name, false)?;
+    let verdict = rounds::verdict(&job);
+    // The error says how the job ended.
+    if verdict.is_ok() || output.is_json() {
+        output.done(format!("job {name} is done"), &job_json(&job));
+    }
+    verdict
+}
+
+/// Turns the flags into a job file, so that `--set` works as for other jobs.
+fn job_file(args: &Run) -> Result<JobFile> {
+    if !(1..=SUPERNODES_MAX).contains(&args.nodes) {
+        return Err(Failure::usage(format!("--nodes must be 1 to {SUPERNODES_MAX}"), "--nodes 2"));
+    }
+    if args.seed.is_some() && !args.reproducible {
+        let cause = "--seed needs --reproducible, because a private run has only secret random numbers";
+        return Err(Failure::usage(cause, "without --seed, or with --reproducible if the data need no privacy"));
+    }
+    // A run without a seed is private.
+    let seed = if args.reproducible { format!("seed = {}, ", args.seed.unwrap_or(0)) } else { String::new() };
+    let config = format!(
+        "nodes = {}, {seed}run_config = {}, node_config = {}",
+        args.nodes,
+        toml::Value::from(args.run_config.clone()),
+        toml::Value::from(args.node_config.clone()),
+    );
+    let section = |name: &str, more: &str| {
+        format!("[dag.{name}]\ntype = 'python'\npython.code = '{CODE}'\npython.config = {{ {config}{more} }}\n")
+    };
+    // Without PYTHONHASHSEED, sets of texts have another order in each process.
+    let mut text = format!("type = 'dag'\n[task]\nmax_retries = {RETRIES}\nenv.PYTHONHASHSEED = '0'\n");
+    // Only a task that is spread returns to a worker where it died twice while the others are full. They
+    // may be full of this job's tasks, which wait for it.
+    text.push_str("spread_over = 'node'\n");
+    text.push_str(&section(SERVER_TASK, ""));
+    for node in 0..args.nodes {
+        text.push_str(&section(&format!("supernode-{node}"), &format!(", node = {node}")));
+    }
+    let mut file = file::parse(&text, Path::new("."), &args.settings)?;
+    file.spec.name = args.name.clone().unwrap_or_else(|| {
+        format!("flower-{}", SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs())
+    });
+    let shared = file.spec.get_task().clone();
+    if let Some(server) = file.spec.mut_dag().iter_mut().find(|task| task.get_name() == SERVER_TASK) {
+        if !server.has_spec() {
+            server.set_spec(shared);
+        }
+        let outputs = server.mut_spec().mut_outputs();
+        outputs.push(ARRAYS_FILE.to_owned());
+        for path in &args.outputs {
+            outputs.push(path.clone());
+        }
+    }
+    Ok(file)
+}
+
+/// Prints the log of each attempt until the task ends. The run continues if that fails.
+fn follow_log(client: &Client, task: &str, output: Output) {
+    let mut end = 0;
+    loop {
+        let (began, from) = (Instant::now(), end);
+        let mut print = |chunk: &LogChunk| {
+            end = chunk.get_offset() + chunk.get_data().len() as u64;
+            raw(chunk.get_data());
+        };
+        match client.stream_logs(task, None, from, true, &mut print) {
+            Ok(()) => return,
+            // A stream has a time limit, and a run has none.
+            Err(_) if began.elapsed() > client.config().stream_timeout / 2 => {}
+            Err(error) => {
+                output.note(format_args!("failed to read the log of task {task}: {error}"));
+                return;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    fn job(flags: &[&str]) -> Result<JobFile> {
+        job_file(&Run::from_iter_safe([["run", "."].as_slice(), flags].concat()).expect("it is well formed"))
+    }
+
+    #[test]
+    fn an_app_becomes_a_server_and_its_supernodes() {
+        let values = "name=\"it's\"\npath='a\\b'";
+        let flags = ["--nodes", "3", "--run-config", values, "--set", "task.gpus=1", "--outputs", "model.pt"];
+        let spec = job(&flags).expect("valid").spec;
+        let names: Vec<&str> = spec.get_dag().iter().map(|task| task.get_name()).collect();
+        assert_eq!(names, ["serverapp", "supernode-0", "supernode-1", "supernode-2"]);
+
+        let data: Value = serde_json::from_slice(spec.get_dag()[3].get_task_data()).expect("JSON");
+        let config = json!({"nodes": 3, "run_config": [values], "node_config": [], "node": 2});
+        assert_eq!(data["config"], config);
+
+        let server = spec.get_dag()[0].get_spec();
+        assert_eq!((server.get_max_retries(), server.get_resources().get_gpus()), (RETRIES, 1));
+        assert_eq!(server.get_outputs().join(" "), "arrays.safetensors model.pt");
+        assert!(spec.get_task().get_outputs().is_empty() && !spec.get_dag()[1].has_spec());
+    }
+
+    #[test]
+    fn only_a_reproducible_run_has_a_seed() {
+        let seed = |flags: &[&str]| {
+            let spec = job(flags).expect("valid").spec;
+            let data: Value = serde_json::from_slice(spec.get_dag()[1].get_task_data()).expect("JSON");
+            data["config"]["seed"].as_u64()
+        };
+        assert_eq!(seed(&[]), None);
+        assert_eq!(seed(&["--reproducible"]), Some(0));
+        assert_eq!(seed(&["--reproducible", "--seed", "7"]), Some(7));
+        assert_eq!(job(&["--seed", "7"]).unwrap_err().status(), 2);
+    }
+
+    #[test]
+    fn a_run_needs_a_supernode() {
+        assert_eq!(job(&["--nodes", "0"]).unwrap_err().status(), 2);
+    }
+}

@@ -1,0 +1,313 @@
+//! `gridctl job`: jobs and their progress.
+
+pub mod apply;
+pub mod audit;
+pub(crate) mod bundle;
+mod curve;
+mod drawing;
+mod epochs;
+pub(crate) mod existing;
+pub(crate) mod file;
+pub mod flower;
+pub(crate) mod flower_audit;
+mod keys;
+pub(crate) mod logs;
+pub mod plot;
+mod recompute;
+pub mod rerun;
+pub mod round_rules;
+pub(crate) mod rounds;
+pub mod schedule;
+pub mod submit;
+pub mod train;
+pub(crate) mod waiting;
+
+use raftgrid_base::hex;
+use raftgrid_client::{Client, ClientError};
+use raftgrid_proto::v1::{GetJobResponse, Job as JobMessage};
+use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_terminal::interrupt::exit_on_interrupt;
+use raftgrid_terminal::output::{ago, json_or_text, line, word, Output};
+use serde_json::{json, Value};
+use structopt::StructOpt;
+
+#[cfg(test)]
+pub(crate) use audit::Acks;
+pub(crate) use audit::Report;
+
+use crate::context::Context;
+use crate::removal;
+use crate::task::brief::brief;
+use crate::task::task_table;
+
+#[derive(Debug, StructOpt)]
+#[allow(clippy::large_enum_variant, reason = "a process has one command")]
+pub enum Job {
+    /// Submit a job: a job file, or a simple job by flags
+    Submit(submit::Submit),
+    /// List all jobs
+    #[structopt(alias = "list")]
+    Ls,
+    /// Show a job and its tasks
+    #[structopt(aliases = &["get", "status", "show", "inspect"])]
+    Describe(Name),
+    /// Print the output of all tasks, each line with the name of its task
+    Logs {
+        #[structopt(flatten)]
+        job: Name,
+        /// Continue until the job ends
+        #[structopt(short, long)]
+        follow: bool,
+    },
+    /// Print a line for each round until the job ends
+    Watch(Name),
+    /// Wait until the job ends; fail if it fails
+    Wait(Name),
+    /// Run the failed elements of an array or sweep again
+    Retry(Name),
+    /// Run an ended job again, as a new job with the same files
+    Rerun(rerun::Rerun),
+    /// Continue a paused job; its round gets a new deadline
+    Resume(Name),
+    /// Stop a job and its tasks
+    #[structopt(alias = "stop")]
+    Cancel(Name),
+    /// Delete jobs that have ended, with their tasks, logs and models; named artifacts stay
+    #[structopt(aliases = &["remove", "delete"])]
+    Rm {
+        /// Names of the jobs
+        #[structopt(value_name = "NAME", required = true)]
+        names: Vec<String>,
+    },
+    /// Draw loss, accuracy and other metrics by round
+    Plot(plot::Plot),
+    /// Check that the model contains every acknowledged gradient exactly once
+    Audit(audit::Audit),
+}
+
+// Flattened into commands; see `context::Global`.
+#[derive(Clone, Debug, StructOpt)]
+pub struct Name {
+    /// Name of the job
+    #[structopt(value_name = "NAME")]
+    pub name: String,
+}
+
+impl Job {
+    /// Returns the job that the command is about. None if it takes none or several.
+    pub fn object(&self) -> Option<&str> {
+        match self {
+            Self::Describe(job)
+            | Self::Logs { job, .. }
+            | Self::Watch(job)
+            | Self::Wait(job)
+            | Self::Retry(job)
+            | Self::Resume(job)
+            | Self::Cancel(job) => Some(&job.name),
+            Self::Rerun(args) => Some(&args.job),
+            Self::Plot(args) => Some(&args.name),
+            Self::Audit(args) => Some(&args.name),
+            Self::Submit(_) | Self::Ls | Self::Rm { .. } => None,
+        }
+    }
+}
+
+pub fn run(context: &Context, command: Job) -> Result<()> {
+    exit_on_interrupt();
+    let changed = |job: &JobMessage| {
+        let text = format!("job {} is {}", job.get_job_id(), word(job.get_phase(), "JOB_"));
+        context.output.done(text, &job_json(job));
+        Ok(())
+    };
+    match command {
+        Job::Submit(args) => submit::run(context, &args),
+        Job::Ls => {
+            let jobs = context.client()?.list_jobs()?;
+            let rows = jobs.iter().map(row).collect();
+            let json = Value::Array(jobs.iter().map(job_json).collect());
+            context.output.show(&["job", "type", "phase", "rounds", "created", "reason"], rows, &json);
+            Ok(())
+        }
+        Job::Describe(Name { name }) => {
+            let client = context.client()?;
+            let response = client.get_job(&name)?;
+            show(context, &response, waiting::reason(&client, &response).unwrap_or_default());
+            Ok(())
+        }
+        Job::Logs { job, follow } => logs::run(context, &context.client()?, &job.name, follow),
+        Job::Watch(Name { name }) => rounds::verdict(&rounds::follow(context, &context.client()?, &name, true)?),
+        Job::Wait(Name { name }) => wait(context, &context.client()?, &name),
+        Job::Retry(Name { name }) => {
+            let job = context.client()?.retry_elements(&name)?;
+            let waiting = job.get_elements().get_waiting();
+            context.output.done(format!("job {name} runs {waiting} elements again"), &job_json(&job));
+            Ok(())
+        }
+        Job::Rerun(args) => rerun::run(context, &args),
+        Job::Resume(Name { name }) => changed(&context.client()?.resume_job(&name)?),
+        Job::Cancel(Name { name }) => changed(&context.client()?.cancel_job(&name)?),
+        Job::Rm { names } => {
+            let client = context.client()?;
+            for name in names {
+                let runs = || client.get_job(&name).is_ok_and(|job| !rounds::is_over(job.get_job().get_phase()));
+                client.remove_job(&name).map_err(|error| not_removed(&name, error, runs))?;
+                context.output.done(format!("job {name} is deleted"), &json!({ "job": name, "deleted": true }));
+            }
+            Ok(())
+        }
+        Job::Plot(args) => plot::run(context, &args),
+        Job::Audit(args) => audit::run(context, &context.client()?, &args),
+    }
+}
+
+/// The failure of `job rm`. A job that still runs must be cancelled first.
+fn not_removed(name: &str, error: ClientError, runs: impl FnOnce() -> bool) -> Failure {
+    match error {
+        ClientError::Precondition(cause) if runs() => Failure::new(cause, format!("gridctl job cancel {name}")),
+        ClientError::Precondition(cause) => Failure::new(cause.as_str(), removal::hint(&cause)),
+        error => error.into(),
+    }
+}
+
+/// Waits until a job ends. Fails if the job failed.
+pub(crate) fn wait(context: &Context, client: &Client, name: &str) -> Result<()> {
+    let job = rounds::follow(context, client, name, false)?;
+    let result = brief(job.get_result_json());
+    let result = if result.is_empty() { result } else { format!(": {result}") };
+    context.output.done(format!("job {name} is {}{result}", word(job.get_phase(), "JOB_")), &job_json(&job));
+    rounds::verdict(&job)
+}
+
+fn row(job: &JobMessage) -> Vec<String> {
+    let train = job.get_spec().get_train();
+    let rounds = match job.get_spec().has_train() {
+        true => format!("{}/{}", job.get_rounds_committed(), train.get_rounds()),
+        false => String::new(),
+    };
+    vec![
+        job.get_job_id().to_owned(),
+        job.get_spec().get_field_type().to_owned(),
+        word(job.get_phase(), "JOB_"),
+        rounds,
+        ago(job.get_created_at_ms() / 1_000),
+        job.get_reason().to_owned(),
+    ]
+}
+
+pub(crate) fn job_json(job: &JobMessage) -> Value {
+    let train = job.get_spec().get_train();
+    json!({
+        "job": job.get_job_id(),
+        "type": job.get_spec().get_field_type(),
+        "phase": word(job.get_phase(), "JOB_"),
+        "reason": job.get_reason(),
+        "created_at_ms": job.get_created_at_ms(),
+        "finished_at_ms": job.get_finished_at_ms(),
+        "rounds": train.get_rounds(),
+        "rounds_committed": job.get_rounds_committed(),
+        "shards": train.get_shards(),
+        "trainers": train.get_trainers(),
+        "seed": train.get_seed(),
+        "model_version": job.get_model_version(),
+        "model_sha256": hex::encode(job.get_model_digest()),
+        "metrics": json_or_text(job.get_metrics_json()),
+        "result": json_or_text(job.get_result_json()),
+        "accepted": job.get_accepted(),
+        "duplicates": job.get_duplicates(),
+        "stale": job.get_stale(),
+        "rejected": job.get_rejected(),
+        "mismatches": job.get_mismatches(),
+        "quarantined_nodes": job.get_quarantined_nodes(),
+        "mode": if train.get_mode().is_empty() { "sync" } else { train.get_mode() },
+        "rounds_by_deadline": job.get_rounds_by_deadline(),
+        "extensions": job.get_extensions(),
+        "stale_gradients": job.get_stale_gradients(),
+        "stalest": job.get_stalest(),
+        "elements": elements_json(job),
+    })
+}
+
+/// Returns null if the job is not an array.
+fn elements_json(job: &JobMessage) -> Value {
+    let Some(counts) = job.elements.as_ref() else { return Value::Null };
+    json!({
+        "count": counts.get_count(), "waiting": counts.get_waiting(), "running": counts.get_running(),
+        "done": counts.get_done(), "failed": counts.get_failed(),
+    })
+}
+
+/// Says how the rounds ended. Empty if every round waits for all shards.
+fn ended_by(job: &JobMessage) -> String {
+    if round_rules::text(job.get_spec().get_train()).is_empty() {
+        return String::new();
+    }
+    rounds::ended_by(
+        job.get_rounds_committed(),
+        job.get_rounds_by_deadline(),
+        job.get_extensions(),
+        job.get_stale_gradients(),
+        job.get_stalest(),
+    )
+}
+
+fn show(context: &Context, response: &GetJobResponse, waits: String) {
+    let job = response.get_job();
+    let mut json = job_json(job);
+    json["waits"] = waits.as_str().into();
+    json["tasks"] = Value::Array(response.get_tasks().iter().map(task_table::json).collect());
+    let train = job.get_spec().get_train();
+    let mut pairs = vec![
+        ("job", job.get_job_id().to_owned()),
+        ("type", job.get_spec().get_field_type().to_owned()),
+        ("phase", word(job.get_phase(), "JOB_")),
+        ("reason", job.get_reason().to_owned()),
+        ("waits", waits),
+        ("created", ago(job.get_created_at_ms() / 1_000)),
+        ("finished", ago(job.get_finished_at_ms() / 1_000)),
+    ];
+    if job.get_spec().has_train() {
+        pairs.extend([
+            ("rounds", format!("{} of {}", job.get_rounds_committed(), train.get_rounds())),
+            ("shards", train.get_shards().to_string()),
+            ("rules", round_rules::text(train)),
+            ("ended by", ended_by(job)),
+            ("metrics", rounds::metrics_text(job.get_metrics_json())),
+            ("quarantined", job.get_quarantined_nodes().join(", ")),
+            ("model", format!("version {}, SHA-256 {}", job.get_model_version(), hex::encode(job.get_model_digest()))),
+        ]);
+    }
+    if let Some(counts) = job.elements.as_ref() {
+        let (waiting, running) = (counts.get_waiting(), counts.get_running());
+        let (done, failed) = (counts.get_done(), counts.get_failed());
+        let text =
+            format!("{}: {waiting} waiting, {running} running, {done} done, {failed} failed", counts.get_count());
+        pairs.push(("elements", text));
+    }
+    pairs.push(("result", brief(job.get_result_json())));
+    context.output.show_one(pairs, &json);
+    if context.output == Output::Table && !response.get_tasks().is_empty() {
+        line("");
+        let rows = response.get_tasks().iter().map(task_table::row).collect();
+        context.output.show(task_table::HEADERS, rows, &Value::Null);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_running_job_must_be_cancelled_before_it_is_deleted() {
+        let refused = || ClientError::Precondition("job a is RUNNING; cancel it first".to_owned());
+        let text = not_removed("a", refused(), || true).to_string();
+        assert_eq!(text, "job a is RUNNING; cancel it first; try: gridctl job cancel a");
+        assert!(!not_removed("a", refused(), || false).to_string().contains("gridctl job cancel"));
+    }
+
+    #[test]
+    fn the_hint_is_about_the_job_that_needs_the_model() {
+        let refused = ClientError::Precondition("job b needs a model of job a; cancel or delete it first".to_owned());
+        let text = not_removed("a", refused, || false).to_string();
+        assert!(text.ends_with("gridctl job cancel b ends it now"), "{text}");
+    }
+}

@@ -1,0 +1,345 @@
+//! Follows a job: one line for each committed round, with the leader and the time that the round
+//! took.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use raftgrid_client::Client;
+use raftgrid_proto::v1::{Job, JobPhase, RoundSummary, Task, TaskStatus, WatchJobResponse};
+use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_terminal::output::{line, thousands, word};
+use serde_json::{json, Value};
+
+use super::curve::numbers;
+use super::drawing::Drawing;
+use super::waiting::WaitingReasons;
+use crate::context::Context;
+
+/// Time between two requests for the leader.
+const LEADER_INTERVAL: Duration = Duration::from_millis(150);
+/// How long the trainers of a finished job may take to report their results. Longer than a lease
+/// and its retry.
+const RESULT_TIMEOUT: Duration = Duration::from_secs(15);
+/// The same if they store outputs.
+const OUTPUTS_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The current leader. A thread asks for it, so that printing a round never waits for an
+/// unresponsive replica.
+pub(crate) struct LeaderView {
+    newest: Arc<Mutex<String>>,
+    stop: Arc<AtomicBool>,
+}
+
+impl LeaderView {
+    pub(crate) fn start(client: Client) -> Self {
+        let (newest, stop) = (Arc::new(Mutex::new("?".to_owned())), Arc::new(AtomicBool::new(false)));
+        let (slot, ended) = (newest.clone(), stop.clone());
+        let look = move || {
+            while !ended.load(Ordering::Relaxed) {
+                let states = client.cluster_states();
+                let answers = states.iter().filter_map(|(_, state)| state.as_ref().ok());
+                let leader = answers.filter(|state| state.get_role() == "leader").max_by_key(|state| state.get_term());
+                let name = leader.map_or("none".to_owned(), |state| {
+                    format!("controld-{} (term {})", state.get_node_id(), state.get_term())
+                });
+                *slot.lock() = name;
+                thread::sleep(LEADER_INTERVAL);
+            }
+        };
+        // Without the thread the leader stays "?".
+        let _thread = thread::Builder::new().name("leader-view".to_owned()).spawn(look);
+        Self { newest, stop }
+    }
+
+    pub(crate) fn name(&self) -> String {
+        self.newest.lock().clone()
+    }
+}
+
+impl Drop for LeaderView {
+    fn drop(&mut self) {
+        self.stop.store(true, Ordering::Relaxed);
+    }
+}
+
+/// A committed round.
+#[derive(Clone, Debug)]
+pub(crate) struct Round {
+    /// Counts from 1.
+    pub(crate) number: u64,
+    pub(crate) rounds: u64,
+    pub(crate) metrics_json: String,
+    /// Time since the round before, or since the watch began.
+    pub(crate) took: Duration,
+    /// Such as `by deadline with 3, extended once, 2 rounds stale`. Empty if every round waits for
+    /// all shards.
+    pub(crate) ended: String,
+}
+
+/// Finds new rounds in the changes of a job.
+#[derive(Debug)]
+pub(crate) struct Rounds {
+    newest: u64,
+    /// When this process learned of the newest round.
+    seen: Instant,
+    /// Cluster time of its commit, if the watch has reported it.
+    committed_at_ms: Option<i64>,
+}
+
+impl Rounds {
+    pub(crate) fn since(start: Instant) -> Self {
+        Self { newest: 0, seen: start, committed_at_ms: None }
+    }
+
+    /// Returns the round that a change reports, each round once. After a gap in the watch, only the
+    /// newest round is returned.
+    pub(crate) fn next(&mut self, change: &WatchJobResponse) -> Option<Round> {
+        let job = change.get_job();
+        let number = if change.has_round() { change.get_round().get_round() + 1 } else { job.get_rounds_committed() };
+        if number <= self.newest {
+            return None;
+        }
+        let (seen, committed_at_ms) = (Instant::now(), change.round.as_ref().map(|round| round.committed_at_ms));
+        // Fast rounds arrive together, so only the cluster knows how long each took.
+        let took = match self.committed_at_ms.zip(committed_at_ms) {
+            Some((before, now)) => Duration::from_millis(u64::try_from(now.saturating_sub(before)).unwrap_or(0)),
+            None => seen.saturating_duration_since(self.seen),
+        };
+        *self = Self { newest: number, seen, committed_at_ms };
+        let metrics = if change.has_round() { change.get_round().get_metrics_json() } else { job.get_metrics_json() };
+        Some(Round {
+            number,
+            rounds: job.get_spec().get_train().get_rounds(),
+            metrics_json: metrics.to_owned(),
+            took,
+            ended: how_it_ended(change.get_round()),
+        })
+    }
+}
+
+fn how_it_ended(round: &RoundSummary) -> String {
+    let mut parts = Vec::new();
+    // Most rounds end by quorum, so only the others say how.
+    if !matches!(round.get_sealed_by(), "" | "quorum") {
+        parts.push(format!("by {} with {}", round.get_sealed_by(), round.get_contributions()));
+    }
+    if round.get_extensions() > 0 {
+        let times = match round.get_extensions() {
+            1 => "once".to_owned(),
+            times => format!("{times} times"),
+        };
+        parts.push(format!("extended {times}"));
+    }
+    if round.get_stalest() > 0 {
+        parts.push(format!("{} rounds stale", round.get_stalest()));
+    }
+    parts.join(", ")
+}
+
+/// Summarizes how the rounds of a job ended.
+pub(crate) fn ended_by(rounds: u64, by_deadline: u64, extensions: u64, stale: u64, stalest: u64) -> String {
+    let by_quorum = rounds.saturating_sub(by_deadline);
+    let mut text = format!("{by_quorum} by quorum, {by_deadline} by deadline, {extensions} extensions");
+    if stale > 0 {
+        text += &format!("; {stale} gradients of older models, at most {stalest} rounds");
+    }
+    text
+}
+
+/// Formats metrics as `loss 0.4312  accuracy 0.9120`, then others by name.
+pub(crate) fn metrics_text(metrics_json: &str) -> String {
+    let pairs = numbers(metrics_json);
+    let words: Vec<String> = pairs.into_iter().take(6).map(|(name, value)| format!("{name} {value:.4}")).collect();
+    words.join("  ")
+}
+
+/// Formats the line of a round.
+pub(crate) fn round_line(round: &Round, leader: &str) -> String {
+    let width = round.rounds.to_string().len();
+    let metrics = metrics_text(&round.metrics_json);
+    let ms = thousands(round.took.as_millis());
+    let ended = if round.ended.is_empty() { String::new() } else { format!("  {}", round.ended) };
+    format!("round {:>width$}/{}  {metrics}  leader {leader}  +{ms} ms{ended}", round.number, round.rounds)
+}
+
+/// The predicate of a sentence about a job.
+pub(crate) fn phase_in_words(phase: JobPhase) -> &'static str {
+    match phase {
+        JobPhase::JOB_DONE => "succeeded",
+        JobPhase::JOB_FAILED => "failed",
+        JobPhase::JOB_CANCELLED => "was cancelled",
+        JobPhase::JOB_REJECTED => "was stopped because its gradients were rejected",
+        JobPhase::JOB_PAUSED => "is paused",
+        JobPhase::JOB_INIT | JobPhase::JOB_RUNNING => "is not over",
+    }
+}
+
+/// Fails unless the job has succeeded.
+pub(crate) fn verdict(job: &Job) -> Result<()> {
+    let (name, how) = (job.get_job_id(), phase_in_words(job.get_phase()));
+    if job.get_phase() == JobPhase::JOB_DONE {
+        return Ok(());
+    }
+    let reason = if job.get_reason().is_empty() { "no reason is recorded" } else { job.get_reason() };
+    let mut hint = format!("gridctl job describe {name}, and gridctl job logs {name}");
+    if is_over(job.get_phase()) {
+        hint += &format!("; to run it again: gridctl job rerun {name}");
+    }
+    Err(Failure::new(format!("job {name} {how}: {reason}"), hint))
+}
+
+/// Whether the phase is final.
+pub(crate) fn is_over(phase: JobPhase) -> bool {
+    match phase {
+        JobPhase::JOB_DONE | JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => true,
+        JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED => false,
+    }
+}
+
+/// Waits until a job ends, and returns it. Prints its rounds if `lines`.
+pub(crate) fn follow(context: &Context, client: &Client, name: &str, lines: bool) -> Result<Job> {
+    // A watch would not fail at once for an unknown name.
+    let mut job = client.get_job(name)?.take_job();
+    let leader = lines.then(|| LeaderView::start(client.clone()));
+    let _reasons = WaitingReasons::start(client.clone(), name.to_owned(), context.output);
+    let mut drawing = Drawing::new(lines && !context.output.is_json());
+    if lines && job.get_rounds_committed() > 0 {
+        for round in client.job_history(name)? {
+            drawing.earlier(round.get_round() + 1, round.get_metrics_json());
+        }
+    }
+    let mut rounds = Rounds::since(Instant::now());
+    let mut has_warned = false;
+    for change in client.watch_job(name, 0) {
+        let mut change = change?;
+        if let (Some(round), Some(leader)) = (rounds.next(&change), &leader) {
+            let leader = leader.name();
+            if context.output.is_json() {
+                line(round_json(&round, &leader));
+            } else {
+                let text = round_line(&round, &leader);
+                drawing.round(round.number, &round.metrics_json, || line(text));
+            }
+        }
+        job = change.take_job();
+        if job.get_mismatches() > 0 && !has_warned {
+            has_warned = true;
+            drawing.above(|| warn_of_mismatches(context, name));
+        }
+    }
+    let job = settled(client, &job)?;
+    if lines && !context.output.is_json() {
+        drawing.end(|| line(format_args!("job {name} is {}", word(job.get_phase(), "JOB_"))));
+    }
+    // A second computation may arrive after the last round.
+    if job.get_mismatches() > 0 && !has_warned {
+        warn_of_mismatches(context, name);
+    }
+    if job.get_phase() == JobPhase::JOB_DONE && !job.get_reason().is_empty() {
+        let reason = job.get_reason();
+        context.output.note(format_args!("warning: {reason}; the model is final; try: gridctl job logs {name}"));
+    }
+    Ok(job)
+}
+
+fn warn_of_mismatches(context: &Context, name: &str) {
+    context.output.note(format_args!(
+        "warning: job {name} is not reproducible: a gradient differed when it was computed again; \
+         try: gridctl job audit {name}"
+    ));
+}
+
+fn round_json(round: &Round, leader: &str) -> Value {
+    let metrics = serde_json::from_str::<Value>(&round.metrics_json).unwrap_or(Value::Null);
+    let ms = u64::try_from(round.took.as_millis()).unwrap_or(u64::MAX);
+    json!({"round": round.number, "rounds": round.rounds, "metrics": metrics, "leader": leader, "ms": ms, "ended": round.ended})
+}
+
+/// Waits for the results of a finished job, which its trainers report shortly after the last round.
+pub(crate) fn settled(client: &Client, job: &Job) -> Result<Job> {
+    let begin = Instant::now();
+    let timeout = match job.get_spec().get_task().get_outputs().is_empty() {
+        true => RESULT_TIMEOUT,
+        false => OUTPUTS_TIMEOUT,
+    };
+    loop {
+        let mut answer = client.get_job(job.get_job_id())?;
+        let over = |task: &Task| matches!(task.get_status(), TaskStatus::COMPLETED | TaskStatus::FAILED);
+        let all_over = answer.get_tasks().iter().all(over);
+        let done = answer.get_job().get_phase() == JobPhase::JOB_DONE;
+        // Only jobs that succeed have a result.
+        if all_over || !done || begin.elapsed() > timeout {
+            return Ok(answer.take_job());
+        }
+        thread::sleep(LEADER_INTERVAL / 3);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn change(committed: u64, round: Option<u64>) -> WatchJobResponse {
+        let mut change = WatchJobResponse::new();
+        change.mut_job().set_rounds_committed(committed);
+        change.mut_job().mut_spec().mut_train().set_rounds(60);
+        if let Some(round) = round {
+            let mut summary = RoundSummary::new();
+            summary.set_round(round);
+            summary.set_metrics_json("{\"accuracy\":0.5,\"loss\":1.25}".to_owned());
+            change.set_round(summary);
+        }
+        change
+    }
+
+    #[test]
+    fn each_round_is_returned_once_and_after_a_gap_only_the_newest() {
+        let mut rounds = Rounds::since(Instant::now());
+        let mut number = |change| rounds.next(&change).map(|round| round.number);
+        assert_eq!(number(change(0, None)), None, "the job was made, no round yet");
+        assert_eq!(number(change(1, Some(0))), Some(1));
+        assert_eq!(number(change(1, None)), None, "the job changed, not its rounds");
+        assert_eq!(number(change(1, Some(0))), None, "repeated after a reconnect");
+        assert_eq!(number(change(4, None)), Some(4), "a gap in the watch hides two rounds");
+        assert_eq!(number(change(4, Some(3))), None);
+    }
+
+    #[test]
+    fn a_line_names_round_metrics_leader_and_time() {
+        let mut rounds = Rounds::since(Instant::now());
+        let mut committed_at = |round: u64, ms| {
+            let mut change = change(round + 1, Some(round));
+            change.mut_round().set_committed_at_ms(ms);
+            rounds.next(&change).expect("it is new")
+        };
+        committed_at(0, 7_000);
+        let round = committed_at(1, 8_250);
+        assert_eq!(
+            round_line(&round, "controld-2 (term 3)"),
+            "round  2/60  loss 1.2500  accuracy 0.5000  leader controld-2 (term 3)  +1,250 ms"
+        );
+        assert_eq!(metrics_text("not json"), "");
+        let mut short = change(1, Some(0));
+        short.mut_round().set_sealed_by("deadline".to_owned());
+        short.mut_round().set_contributions(3);
+        short.mut_round().set_extensions(1);
+        let round = Rounds::since(Instant::now()).next(&short).expect("the first");
+        let line = round_line(&round, "controld-2 (term 3)");
+        assert!(line.ends_with(" ms  by deadline with 3, extended once"), "{line}");
+    }
+
+    #[test]
+    fn only_a_job_that_is_done_has_succeeded() {
+        let mut job = Job::new();
+        job.set_job_id("digits".to_owned());
+        job.set_phase(JobPhase::JOB_DONE);
+        assert!(verdict(&job).is_ok());
+        job.set_phase(JobPhase::JOB_FAILED);
+        job.set_reason("the script raised ValueError".to_owned());
+        let line = verdict(&job).unwrap_err().to_string();
+        assert!(line.starts_with("job digits failed: the script raised ValueError; try: "), "{line}");
+    }
+}

@@ -1,0 +1,215 @@
+//! `gridctl job submit`: submits the job of a job file or of flags, and uploads its scripts.
+
+use std::path::{Path, PathBuf};
+
+use raftgrid_client::{Client, ClientError};
+use raftgrid_proto::v1::{JobSpec, SubmitJobResponse};
+use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_terminal::output::Output;
+use serde_json::json;
+use structopt::StructOpt;
+
+use super::bundle::{self, Bundle};
+use super::existing;
+use super::file::{self, JobFile};
+use crate::context::Context;
+
+// Flattened into job submit, schedule apply and apply; see `context::Global`.
+#[derive(Clone, Debug, StructOpt)]
+pub struct FileArgs {
+    /// Job file (docs/reference/job-files.md)
+    #[structopt(parse(from_os_str), value_name = "FILE")]
+    pub path: Option<PathBuf>,
+    /// Job file, the same as the argument
+    #[structopt(short = "f", long, parse(from_os_str), value_name = "FILE", conflicts_with = "path")]
+    pub file: Option<PathBuf>,
+    /// Name of the job or schedule, instead of the one in the file
+    #[structopt(long, value_name = "NAME")]
+    pub name: Option<String>,
+    /// Set a key of the file, such as matmul.block=256 or task.env.A=b; repeatable
+    #[structopt(long = "set", value_name = "KEY=VALUE", number_of_values = 1)]
+    pub settings: Vec<String>,
+}
+
+impl FileArgs {
+    fn path(&self) -> Option<&Path> {
+        self.path.as_deref().or(self.file.as_deref())
+    }
+
+    /// Reads the file. Needs no cluster.
+    pub(crate) fn read(&self) -> Result<JobFile> {
+        let path = self.path().ok_or_else(|| Failure::usage("no job file is given", "-f FILE.toml"))?;
+        self.named(file::read(path, &self.settings)?)
+    }
+
+    fn named(&self, mut file: JobFile) -> Result<JobFile> {
+        if let Some(name) = &self.name {
+            file.spec.name.clone_from(name);
+        }
+        if file.spec.name.is_empty() {
+            return Err(Failure::usage("the job has no name", "--name NAME, or name = \"NAME\" in the file"));
+        }
+        Ok(file)
+    }
+}
+
+#[derive(Clone, Debug, StructOpt)]
+pub struct Submit {
+    #[structopt(flatten)]
+    pub file: FileArgs,
+    /// Without a file: type of the job
+    #[structopt(long = "type", possible_values = &["command", "python"], value_name = "TYPE")]
+    pub job_type: Option<String>,
+    /// Folder that the tasks get, and in which scripts start [default: the script's]
+    #[structopt(long, parse(from_os_str), value_name = "DIR")]
+    pub folder: Option<PathBuf>,
+    /// Run it N times
+    #[structopt(long, value_name = "N")]
+    pub array: Option<u32>,
+    /// Wait until the job ends; fail if it fails
+    #[structopt(long)]
+    pub wait: bool,
+    /// Without a file: program (command) or script (python), and its arguments
+    #[structopt(last = true, value_name = "COMMAND")]
+    pub words: Vec<String>,
+}
+
+pub fn run(context: &Context, args: &Submit) -> Result<()> {
+    // Check the file before connecting.
+    let file = read(args)?;
+    if file.schedule.is_some() {
+        return Err(Failure::usage("the file has a section [schedule]", "gridctl schedule apply -f FILE"));
+    }
+    submit(context, file, args.wait)
+}
+
+/// Submits the job of a file. If `wait`, waits until the job ends.
+pub(crate) fn submit(context: &Context, file: JobFile, wait: bool) -> Result<()> {
+    let client = context.client()?;
+    let mut spec = file.spec;
+    let bundle = add_bundle(&client, &file.scripts, file.folder.as_deref(), &mut spec, context.output)?;
+    let answer = submit_spec(&client, spec, bundle.as_ref())?;
+    let name = answer.get_job_id().to_owned();
+    let known = if answer.get_existing() { " (it exists already)" } else { "" };
+    if wait {
+        context.output.note(format_args!("job {name} submitted{known}"));
+        return super::wait(context, &client, &name);
+    }
+    let json = json!({"job": name, "existing": answer.get_existing(), "position": answer.get_position()});
+    context.output.done(format!("job {name} submitted{known}"), &json);
+    Ok(())
+}
+
+/// Submits the job of a file, unless the same job exists, even if it has ended. So a script can apply its
+/// files again and again.
+pub(crate) fn apply(context: &Context, file: JobFile) -> Result<()> {
+    let client = context.client()?;
+    let mut spec = file.spec;
+    let bundle = add_bundle(&client, &file.scripts, file.folder.as_deref(), &mut spec, context.output)?;
+    let answer = submit_or_explain(&client, spec, bundle.as_ref())?;
+    let (name, existing) = (answer.get_job_id(), answer.get_existing());
+    let what = if existing { "exists already" } else { "submitted" };
+    let json = json!({"job": name, "existing": existing, "position": answer.get_position()});
+    context.output.done(format!("job {name} {what}"), &json);
+    Ok(())
+}
+
+/// Submits a job. Fails if a job with its name has ended, is paused, or has other settings or
+/// files. `bundle` has the files of the new one.
+pub(crate) fn submit_spec(client: &Client, spec: JobSpec, bundle: Option<&Bundle>) -> Result<SubmitJobResponse> {
+    let answer = submit_or_explain(client, spec, bundle)?;
+    if answer.get_existing() {
+        existing::check_runs(client, answer.get_job_id())?;
+    }
+    Ok(answer)
+}
+
+/// Submits a job. If another one has its name, the error says how they differ.
+fn submit_or_explain(client: &Client, spec: JobSpec, bundle: Option<&Bundle>) -> Result<SubmitJobResponse> {
+    match client.submit_job(spec.clone()) {
+        Ok(answer) => Ok(answer),
+        Err(error @ ClientError::AlreadyExists(_)) => match client.get_job(spec.get_name()) {
+            Ok(old) => Err(existing::other_spec(client, old.get_job(), &spec, bundle)?),
+            // The name of one of its tasks is taken.
+            Err(_) => Err(error.into()),
+        },
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn read(args: &Submit) -> Result<JobFile> {
+    let mut file = match (args.file.path(), &args.job_type) {
+        (Some(_), Some(_)) => {
+            return Err(Failure::usage("a job file and --type exclude each other", "gridctl job submit FILE.toml"))
+        }
+        (Some(_), None) if !args.words.is_empty() => {
+            return Err(Failure::usage(
+                "a job file and words after -- exclude each other",
+                "--set command.argv='[\"program\"]'",
+            ))
+        }
+        (Some(_), None) if args.folder.is_some() => {
+            return Err(Failure::usage("a job file and --folder exclude each other", "folder = \"DIR\" in the file"))
+        }
+        (Some(_), None) => args.file.read()?,
+        (None, Some(job_type)) => {
+            args.file.named(by_flags(job_type, &args.words, args.folder.as_deref(), &args.file.settings)?)?
+        }
+        (None, None) => {
+            let hint = "gridctl job submit FILE.toml, or --name N --type command -- PROGRAM";
+            return Err(Failure::usage("no job file and no --type is given", hint));
+        }
+    };
+    if let Some(count) = args.array {
+        file.spec.mut_array().count = count;
+    }
+    Ok(file)
+}
+
+/// Turns the flags into the text of a job file, so that both are checked in the same way.
+fn by_flags(job_type: &str, words: &[String], folder: Option<&Path>, settings: &[String]) -> Result<JobFile> {
+    let Some((first, rest)) = words.split_first() else {
+        return Err(Failure::usage(format!("a job of type {job_type} needs words after --"), "-- PROGRAM ARGUMENTS"));
+    };
+    let mut table = toml::Table::new();
+    table.insert("type".to_owned(), job_type.into());
+    if let Some(folder) = folder {
+        table.insert("folder".to_owned(), folder.display().to_string().into());
+    }
+    let mut section = toml::Table::new();
+    if job_type == "command" {
+        section.insert("argv".to_owned(), words.to_vec().into());
+    } else {
+        section.insert("script".to_owned(), first.clone().into());
+        section.insert("args".to_owned(), rest.to_vec().into());
+    }
+    table.insert(job_type.to_owned(), section.into());
+    file::parse(&table.to_string(), Path::new("."), settings)
+}
+
+/// Packs and uploads the folder of the scripts, if the job has any. Returns what it packed.
+pub(crate) fn add_bundle(
+    client: &Client,
+    scripts: &[PathBuf],
+    folder: Option<&Path>,
+    spec: &mut JobSpec,
+    output: Output,
+) -> Result<Option<Bundle>> {
+    let (first, folder) = match (scripts.first(), folder) {
+        (None, None) => return Ok(None),
+        (None, Some(folder)) => (None, folder),
+        (Some(first), folder) => (Some(first), folder.unwrap_or_else(|| bundle::folder_of(first))),
+    };
+    if let Some(script) = scripts.iter().find(|script| !script.is_file()) {
+        let cause = format!("script {} does not exist", script.display());
+        return Err(Failure::new(cause, "the path of a script, relative to the folder of the job file"));
+    }
+    let bundle = match first {
+        Some(script) => bundle::pack(script, folder)?,
+        None => bundle::pack_folder(folder, String::new())?,
+    };
+    spec.mut_task().set_bundle_artifact(bundle::upload(client, &bundle, output)?);
+    bundle.describe(output, folder);
+    spec.set_bundle_digest(bundle.digest.to_vec());
+    Ok(Some(bundle))
+}

@@ -1,0 +1,191 @@
+//! `gridctl train`: packs a script with its folder and submits a job that trains a model in rounds.
+
+use std::path::PathBuf;
+use std::time::Instant;
+
+use raftgrid_base::hex;
+use raftgrid_client::Client;
+use raftgrid_proto::limits::{JOB_NAME_BYTES_MAX, TASK_DATA_BYTES_MAX};
+use raftgrid_proto::v1::{JobSpec, TrainSpec};
+use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_terminal::interrupt::exit_on_interrupt;
+use raftgrid_terminal::output::Output;
+use serde_json::json;
+use structopt::StructOpt;
+
+use super::bundle::{self, Bundle};
+use super::round_rules::{put_rules, RoundRules};
+use super::rounds;
+use super::submit::submit_spec;
+use crate::context::Context;
+
+#[derive(Clone, Debug, StructOpt)]
+pub struct Train {
+    /// Python script; its whole folder is uploaded
+    #[structopt(parse(from_os_str), value_name = "SCRIPT")]
+    pub script: PathBuf,
+    /// Folder that the tasks get, and in which the script starts [default: the script's]
+    #[structopt(long, parse(from_os_str), value_name = "DIR")]
+    pub folder: Option<PathBuf>,
+    /// Name of the job
+    #[structopt(long, value_name = "NAME")]
+    pub name: String,
+    /// Parts of the data
+    #[structopt(long, value_name = "N")]
+    pub shards: u32,
+    /// Trainers, which are processes on the nodes
+    #[structopt(long, alias = "workers", value_name = "N")]
+    pub trainers: u32,
+    /// Rounds to train
+    #[structopt(long, value_name = "N")]
+    pub rounds: u64,
+    /// Gradients that close a round [default: all shards]
+    #[structopt(long, value_name = "K")]
+    pub quorum: Option<u32>,
+    #[structopt(flatten)]
+    pub rules: RoundRules,
+    /// Seed of the model and of every step
+    #[structopt(long, default_value = "0", value_name = "N")]
+    pub seed: u64,
+    /// Share of the gradients to compute twice and compare, 0 to 1
+    #[structopt(long, default_value = "0.01", value_name = "SHARE")]
+    pub verify: f64,
+    /// Use secret random numbers, as differential privacy needs; turns --verify off
+    #[structopt(long)]
+    pub private: bool,
+    /// Store this file or folder of each trainer when it ends; repeatable
+    #[structopt(long, value_name = "PATH", number_of_values = 1)]
+    pub outputs: Vec<String>,
+    /// Print a line for each round until the job ends
+    #[structopt(long)]
+    pub watch: bool,
+    /// Arguments of the script
+    #[structopt(last = true, value_name = "ARGUMENTS")]
+    pub args: Vec<String>,
+}
+
+pub(crate) struct Submitted {
+    pub(crate) job_id: String,
+    pub(crate) at: Instant,
+    pub(crate) bundle: Bundle,
+    pub(crate) existing: bool,
+}
+
+pub fn run(context: &Context, args: &Train) -> Result<()> {
+    exit_on_interrupt();
+    check(args)?;
+    let client = context.client()?;
+    let submitted = submit(&client, args, context.output)?;
+    let name = submitted.job_id.as_str();
+    let known = if submitted.existing { " (it exists already)" } else { "" };
+    let sentence = format!(
+        "job {name} submitted{known}: {} files, {} bytes, bundle {}",
+        submitted.bundle.files,
+        submitted.bundle.tar.len(),
+        &hex::encode(&submitted.bundle.digest)[..16],
+    );
+    let json = json!({
+        "job": name, "existing": submitted.existing, "bundle_sha256": hex::encode(&submitted.bundle.digest),
+        "bundle_bytes": submitted.bundle.tar.len(), "bundle_files": submitted.bundle.files,
+    });
+    context.output.done(sentence, &json);
+    if !args.watch {
+        context.output.note(format_args!("follow it with: gridctl job watch {name}"));
+        return Ok(());
+    }
+    rounds::verdict(&rounds::follow(context, &client, name, true)?)
+}
+
+/// Checks the flags, which needs no cluster.
+pub(crate) fn check(args: &Train) -> Result<()> {
+    let wrong = |what: &str, hint: &str| Err(Failure::usage(what.to_owned(), hint.to_owned()));
+    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    if args.name.is_empty() || args.name.len() > JOB_NAME_BYTES_MAX || !args.name.chars().all(plain) {
+        let rule = format!(
+            "the name of a job has 1 to {JOB_NAME_BYTES_MAX} of the characters a-z, A-Z, 0-9, `-`, `_` and `.`"
+        );
+        return wrong(&rule, "--name digits-1");
+    }
+    if args.shards == 0 || args.trainers == 0 || args.rounds == 0 {
+        return wrong("--shards, --trainers and --rounds must be at least 1", "--shards 6 --trainers 3 --rounds 60");
+    }
+    if args.quorum.is_some_and(|quorum| quorum == 0 || quorum > args.shards) {
+        return wrong(
+            "--quorum must be between 1 and the number of shards",
+            "without --quorum, which means all shards",
+        );
+    }
+    put_rules(&args.rules, args.quorum.unwrap_or(args.shards), &mut TrainSpec::new())?;
+    if !(0.0..=1.0).contains(&args.verify) {
+        return wrong("--verify is a share between 0 and 1", "--verify 0.01");
+    }
+    Ok(())
+}
+
+/// Uploads the bundle and submits the job.
+pub(crate) fn submit(client: &Client, args: &Train, output: Output) -> Result<Submitted> {
+    let folder = args.folder.as_deref().unwrap_or_else(|| bundle::folder_of(&args.script));
+    let bundle = bundle::pack(&args.script, folder)?;
+    let task_data = json!({"script": bundle.script, "args": args.args}).to_string().into_bytes();
+    if task_data.len() > TASK_DATA_BYTES_MAX {
+        let cause = format!("the script's arguments are longer than {} KiB", TASK_DATA_BYTES_MAX >> 10);
+        return Err(Failure::usage(cause, "a file beside the script"));
+    }
+    let artifact = bundle::upload(client, &bundle, output)?;
+    bundle.describe(output, folder);
+    let mut train = TrainSpec::new();
+    train.set_shards(args.shards);
+    train.set_trainers(args.trainers);
+    train.set_rounds(args.rounds);
+    train.set_quorum(args.quorum.unwrap_or(0));
+    train.set_seed(args.seed);
+    train.set_verify(args.verify);
+    train.set_private(args.private);
+    put_rules(&args.rules, args.quorum.unwrap_or(args.shards), &mut train)?;
+    let mut spec = JobSpec::new();
+    spec.set_name(args.name.clone());
+    spec.set_field_type("train".to_owned());
+    spec.set_task_data(task_data);
+    spec.mut_task().set_bundle_artifact(artifact);
+    spec.mut_task().set_outputs(args.outputs.clone().into());
+    spec.set_train(train);
+    spec.set_bundle_digest(bundle.digest.to_vec());
+    let at = Instant::now();
+    let answer = submit_spec(client, spec, Some(&bundle))?;
+    Ok(Submitted { job_id: answer.get_job_id().to_owned(), at, bundle, existing: answer.get_existing() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn args(more: &str) -> Train {
+        let line = format!("train a.py {more}");
+        Train::from_iter_safe(line.split_whitespace()).expect("it is well formed")
+    }
+
+    #[test]
+    fn impossible_numbers_are_wrong_usage() {
+        let good = "--name digits --shards 6 --trainers 3 --rounds 60";
+        assert!(check(&args(good)).is_ok());
+        for (wrong, named) in [
+            ("--name digits --shards 0 --trainers 3 --rounds 60", "--shards"),
+            ("--name digits --shards 6 --trainers 3 --rounds 60 --quorum 7", "--quorum"),
+            ("--name digits --shards 6 --trainers 3 --rounds 60 --verify 1.5", "--verify"),
+            (
+                "--name digits --shards 6 --trainers 3 --rounds 60 --min-contributions 7 --round-deadline 10s",
+                "--min-contributions",
+            ),
+            ("--name digits --shards 6 --trainers 3 --rounds 60 --min-contributions 4", "--round-deadline"),
+            ("--name digits --shards 6 --trainers 3 --rounds 60 --round-deadline 0", "--round-deadline"),
+            ("--name digits --shards 6 --trainers 3 --rounds 60 --mode bounded", "--staleness"),
+            ("--name digits --shards 6 --trainers 3 --rounds 60 --staleness 2", "--mode"),
+            ("--name a/b --shards 6 --trainers 3 --rounds 60", "name"),
+            (&format!("--name {} --shards 6 --trainers 3 --rounds 60", "a".repeat(JOB_NAME_BYTES_MAX + 1)), "1 to 64"),
+        ] {
+            let failure = check(&args(wrong)).unwrap_err();
+            assert_eq!(failure.status(), 2, "{wrong}");
+            assert!(failure.to_string().contains(named), "{failure}");
+        }
+    }
+}

@@ -1,0 +1,15 @@
+//! The commands of `gridctl`. Each noun has a file or a folder, with a type for its arguments and a
+//! function `run`.
+//!
+//! A command calls the control plane and prints its answers. It decides nothing about tasks, jobs or
+//! rounds. Like a program, it may handle Ctrl-C and end the process.
+
+pub mod access;
+pub mod cluster;
+pub mod context;
+pub mod data;
+pub mod job;
+mod limits;
+pub mod local;
+mod removal;
+pub mod task;

@@ -1,0 +1,5 @@
+//! Commands that need no cluster, because they run their own.
+
+pub mod demo;
+pub mod dev;
+pub mod sim;

@@ -1,0 +1,152 @@
+//! The flags that say where a task runs, which resources it needs, and when it runs.
+
+use raftgrid_proto::v1::{Constraint, GangSpec, Label, Operator, Preference, TaskSpec};
+use raftgrid_terminal::failure::{Failure, Result};
+use structopt::StructOpt;
+
+use super::resources::Resources;
+
+// Flattened into commands; see `context::Global`.
+#[derive(Clone, Debug, Default, StructOpt)]
+pub struct Placement {
+    #[structopt(flatten)]
+    pub resources: Resources,
+    /// Queue of the task [default: a queue without limits]
+    #[structopt(long, value_name = "NAME")]
+    pub queue: Option<String>,
+    /// Priority, 0 to 100; higher ones run first [default: that of the queue]
+    #[structopt(long, value_name = "N")]
+    pub priority: Option<i32>,
+    /// Run only on matching nodes, such as region=eu, zone=a|b or gpus>=2; repeatable
+    #[structopt(long, value_name = "CONSTRAINT", number_of_values = 1)]
+    pub require: Vec<String>,
+    /// Prefer matching nodes; repeatable
+    #[structopt(long, value_name = "CONSTRAINT", number_of_values = 1)]
+    pub prefer: Vec<String>,
+    /// Spread tasks with equal labels over this attribute of nodes, such as region
+    #[structopt(long, value_name = "ATTRIBUTE")]
+    pub spread: Option<String>,
+    /// Label of the task; repeatable
+    #[structopt(long, value_name = "KEY=VALUE", number_of_values = 1)]
+    pub label: Vec<String>,
+    /// Stop and queue the task again when one that goes first needs its place
+    #[structopt(long)]
+    pub preemptible: bool,
+    /// Refuse the task if no registered node could ever run it
+    #[structopt(long)]
+    pub fail_fast: bool,
+    /// Run N members together or not at all; MIN:MAX allows fewer; needs --id
+    #[structopt(long, value_name = "N")]
+    pub gang: Option<String>,
+}
+
+impl Placement {
+    pub(crate) fn spec(&self) -> Result<TaskSpec> {
+        let mut spec = TaskSpec::new();
+        spec.set_queue(self.queue.clone().unwrap_or_default());
+        spec.set_priority(self.priority.unwrap_or_default());
+        spec.set_spread_over(self.spread.clone().unwrap_or_default());
+        spec.set_preemptible(self.preemptible);
+        if let Some(resources) = self.resources.message() {
+            spec.set_resources(resources);
+        }
+        // The memory that a task reserves is also the most that it may take.
+        if let Some(bytes) = self.resources.memory.filter(|bytes| *bytes > 0) {
+            spec.mut_limits().set_memory_bytes(bytes);
+        }
+        for text in &self.require {
+            spec.mut_constraints().push(constraint("--require", text)?);
+        }
+        for text in &self.prefer {
+            let mut preference = Preference::new();
+            preference.set_wanted(constraint("--prefer", text)?);
+            preference.set_weight(1);
+            spec.mut_preferences().push(preference);
+        }
+        for text in &self.label {
+            let (key, value) = text.split_once('=').ok_or_else(|| {
+                Failure::usage(format!("invalid label \"{text}\" for --label (example: app=web)"), "--label KEY=VALUE")
+            })?;
+            spec.mut_labels().push(Label { key: key.to_owned(), value: value.to_owned(), ..Label::default() });
+        }
+        Ok(spec)
+    }
+
+    /// Returns `None` without `--gang`.
+    pub(crate) fn gang(&self) -> Result<Option<GangSpec>> {
+        let Some(text) = &self.gang else { return Ok(None) };
+        let number = |text: &str| {
+            text.parse::<u32>().map_err(|_| {
+                Failure::usage(format!("invalid number \"{text}\" for --gang (example: 4)"), "--gang 4, or --gang 2:4")
+            })
+        };
+        let (min, max) = match text.split_once(':') {
+            Some((min, max)) => (number(min)?, number(max)?),
+            None => (number(text)?, number(text)?),
+        };
+        Ok(Some(GangSpec { min_members: min, max_members: max, ..GangSpec::default() }))
+    }
+}
+
+/// Reads `KEY`, `!KEY`, `KEY=VALUE`, `KEY=A|B`, `KEY!=VALUE`, `KEY>=N` or `KEY<=N`.
+fn constraint(flag: &str, text: &str) -> Result<Constraint> {
+    let operators = [
+        ("!=", Operator::OP_NOT_EQUAL),
+        (">=", Operator::OP_AT_LEAST),
+        ("<=", Operator::OP_AT_MOST),
+        ("=", Operator::OP_EQUAL),
+    ];
+    let split = operators.iter().find_map(|(sign, operator)| {
+        let (key, value) = text.split_once(sign)?;
+        Some((key, *operator, value))
+    });
+    let (key, operator, value) = match (split, text.strip_prefix('!')) {
+        (Some(split), _) => split,
+        (None, Some(key)) => (key, Operator::OP_NOT_EXISTS, ""),
+        (None, None) => (text, Operator::OP_EXISTS, ""),
+    };
+    if key.trim().is_empty() {
+        let why = format!("{flag} {text} names no attribute");
+        return Err(Failure::usage(why, format!("{flag} region=eu")));
+    }
+    let mut constraint = Constraint { key: key.trim().to_owned(), operator, ..Constraint::default() };
+    if operator == Operator::OP_EQUAL && value.contains('|') {
+        constraint.operator = Operator::OP_IN;
+        constraint.values = value.split('|').map(|value| value.trim().to_owned()).collect();
+    } else {
+        constraint.value = value.trim().to_owned();
+    }
+    Ok(constraint)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_constraint_is_read_as_it_is_written() {
+        let read = |text: &str| {
+            let constraint = constraint("--require", text).expect("well formed");
+            (constraint.key, constraint.operator, constraint.value, constraint.values.into_vec())
+        };
+        let is = |key: &str, operator, value: &str| (key.to_owned(), operator, value.to_owned(), Vec::new());
+        assert_eq!(read("region=eu"), is("region", Operator::OP_EQUAL, "eu"));
+        assert_eq!(read("arch!=arm64"), is("arch", Operator::OP_NOT_EQUAL, "arm64"));
+        assert_eq!(read("rack >= 7"), is("rack", Operator::OP_AT_LEAST, "7"));
+        assert_eq!(read("rack<=7"), is("rack", Operator::OP_AT_MOST, "7"));
+        assert_eq!(read("ssd"), is("ssd", Operator::OP_EXISTS, ""));
+        assert_eq!(read("!spot"), is("spot", Operator::OP_NOT_EXISTS, ""));
+        assert_eq!(read("zone=a|b").3, ["a", "b"]);
+        assert!(constraint("--require", "=x").unwrap_err().to_string().contains("names no attribute"));
+    }
+
+    #[test]
+    fn a_gang_has_a_least_and_a_greatest_number_of_members() {
+        let gang = |text: &str| Placement { gang: Some(text.to_owned()), ..Placement::default() }.gang();
+        let members = |text: &str| gang(text).expect("well formed").map(|gang| (gang.min_members, gang.max_members));
+        assert_eq!(members("4"), Some((4, 4)));
+        assert_eq!(members("2:4"), Some((2, 4)));
+        assert!(gang("four").is_err());
+        assert_eq!(Placement::default().spec().expect("no flags"), TaskSpec::new());
+    }
+}

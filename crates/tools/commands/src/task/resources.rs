@@ -1,0 +1,64 @@
+//! The flags for cores, memory, GPUs and slots. A task reserves them; a queue limits them.
+
+use raftgrid_config::{size, InvalidValue};
+use raftgrid_proto::v1::Resources as ResourcesMessage;
+use structopt::StructOpt;
+
+/// The most cores that a task or queue can have.
+const CORES_MAX: f64 = 1e6;
+
+// Flattened into commands; see `context::Global`.
+#[derive(Clone, Debug, Default, StructOpt)]
+pub struct Resources {
+    /// Cores, such as 0.5
+    #[structopt(long = "cpus", value_name = "CORES", parse(try_from_str = cpu_milli))]
+    pub cpu_milli: Option<u64>,
+    /// Memory, such as 512MiB
+    #[structopt(long, overrides_with = "memory", value_name = "SIZE", parse(try_from_str = size::parse))]
+    pub memory: Option<u64>,
+    /// GPUs
+    #[structopt(long, value_name = "N")]
+    pub gpus: Option<u32>,
+    /// Slots; a node runs as many tasks at once as it has slots
+    #[structopt(long, value_name = "N")]
+    pub slots: Option<u32>,
+}
+
+impl Resources {
+    /// Returns `None` if no flag was given.
+    pub(crate) fn message(&self) -> Option<ResourcesMessage> {
+        let mut message = ResourcesMessage::new();
+        message.set_cpu_milli(self.cpu_milli.unwrap_or_default());
+        message.set_memory_bytes(self.memory.unwrap_or_default());
+        message.set_gpus(self.gpus.unwrap_or_default());
+        message.set_slots(self.slots.unwrap_or_default());
+        (message != ResourcesMessage::new()).then_some(message)
+    }
+}
+
+/// Reads a number of cores. Returns thousandths of a core.
+fn cpu_milli(cores: &str) -> Result<u64, InvalidValue> {
+    let number = cores.parse::<f64>().ok().filter(|number| (0.0..=CORES_MAX).contains(number));
+    let number = number.ok_or_else(|| InvalidValue::new("number of cores", cores, "0.5"))?;
+    Ok((number * 1_000.0).round() as u64)
+}
+
+/// The number of cores, such as 0.5.
+pub(crate) fn cores(cpu_milli: u64) -> f64 {
+    cpu_milli as f64 / 1_000.0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cores_are_counted_in_thousandths() {
+        assert_eq!(cpu_milli("0.5"), Ok(500));
+        assert_eq!(cpu_milli("4"), Ok(4_000));
+        for wrong in ["", "-1", "half", "NaN", "1e9"] {
+            assert!(cpu_milli(wrong).is_err(), "{wrong}");
+        }
+        assert_eq!(Resources::default().message(), None);
+    }
+}

@@ -1,0 +1,337 @@
+//! `gridctl task run` and `gridctl task submit`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::Duration;
+
+use raftgrid_client::Client;
+use raftgrid_proto::v1::{GangSpec, JobSpec, SubmitJobRequest, SubmitTaskRequest, Task, TaskSpec, TaskStatus};
+use raftgrid_rpc::methods::SUBMIT_JOB;
+use raftgrid_terminal::failure::{Failure, Result, FAILED};
+use raftgrid_terminal::output::{ago, json_or_text, line, Output};
+use serde_json::{json, Value};
+use structopt::StructOpt;
+
+use super::placement::Placement;
+use super::task_table;
+use super::{print_log, show};
+use crate::context::Context;
+use crate::job::waiting::WaitingReasons;
+use crate::job::{self, bundle, logs};
+use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
+
+/// Time between two requests for the status of a task.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+// Flattened into commands; see `context::Global`.
+#[derive(Clone, Debug, StructOpt)]
+pub struct TaskFlags {
+    /// Id of the task [default: a new one]
+    #[structopt(long, value_name = "ID")]
+    pub id: Option<String>,
+    /// Install the Python packages of this requirements file for the task
+    #[structopt(long, parse(from_os_str), value_name = "FILE")]
+    pub requirements: Option<PathBuf>,
+    /// Store this file or folder of the task when it ends; repeatable
+    #[structopt(long, value_name = "PATH", number_of_values = 1)]
+    pub outputs: Vec<String>,
+    #[structopt(flatten)]
+    pub placement: Placement,
+}
+
+#[derive(Clone, Debug, StructOpt)]
+pub struct Run {
+    #[structopt(flatten)]
+    pub flags: TaskFlags,
+    /// How often to run the task again if it fails
+    #[structopt(long, default_value = "0", value_name = "N")]
+    pub retries: u32,
+    /// Print the id of the task and do not wait
+    #[structopt(short, long)]
+    pub detach: bool,
+    /// Program and its arguments; a script after python is uploaded with its folder
+    #[structopt(required = true, value_name = "COMMAND")]
+    pub words: Vec<String>,
+}
+
+#[derive(Clone, Debug, StructOpt)]
+pub struct Submit {
+    /// Type of the task: command, python, matmul, …
+    #[structopt(long = "type", value_name = "TYPE")]
+    pub task_type: String,
+    /// Input of the task; @FILE reads it from a file
+    #[structopt(long, value_name = "JSON")]
+    pub data: String,
+    #[structopt(flatten)]
+    pub flags: TaskFlags,
+    /// Wait until the task ends; fail if it fails
+    #[structopt(long)]
+    pub wait: bool,
+}
+
+/// The answer to a submission.
+enum Submitted {
+    Task(String, Value),
+    /// A gang is a job with the tasks NAME/member-0, NAME/member-1, …
+    Gang(String, Value),
+}
+
+pub(crate) fn submit(context: &Context, args: &Submit) -> Result<()> {
+    // Check the flags before connecting.
+    let (data, spec) = (data(&args.data)?, args.flags.spec()?);
+    let client = context.client()?;
+    match args.flags.submit(context, &client, &args.task_type, data, spec)? {
+        Submitted::Task(id, _) if args.wait => {
+            let _reasons = WaitingReasons::for_task(client.clone(), id.clone(), context.output);
+            let task = wait(&client, &id)?;
+            show(context, &task, None);
+            verdict(&task)
+        }
+        Submitted::Task(id, json) => {
+            context.output.done(format!("task {id} submitted"), &json);
+            Ok(())
+        }
+        Submitted::Gang(name, _) if args.wait => job::wait(context, &client, &name),
+        Submitted::Gang(name, json) => {
+            context.output.done(format!("job {name} submitted; its tasks are {name}/member-0 and so on"), &json);
+            Ok(())
+        }
+    }
+}
+
+pub fn run(context: &Context, args: &Run) -> Result<()> {
+    let mut spec = args.flags.spec()?;
+    spec.set_max_retries(args.retries);
+    spec.set_retries_given(true);
+    let script = python_script(&args.words);
+    let bundle = script.map(|script| bundle::pack(script, bundle::folder_of(script))).transpose()?;
+    let client = context.client()?;
+    let (task_type, data) = match &bundle {
+        Some(bundle) => {
+            spec.set_bundle_artifact(bundle::upload(&client, bundle, context.output)?);
+            ("python", json!({"script": bundle.script, "args": args.words[2..]}))
+        }
+        None => ("command", json!({"argv": args.words})),
+    };
+    match args.flags.submit(context, &client, task_type, data.to_string().into_bytes(), spec)? {
+        Submitted::Task(id, json) | Submitted::Gang(id, json) if args.detach => {
+            context.output.done(id, &json);
+            Ok(())
+        }
+        Submitted::Task(id, _) => {
+            let _reasons = WaitingReasons::for_task(client.clone(), id.clone(), context.output);
+            if context.output == Output::Table {
+                print_log(&client, &id, None, true)?;
+            }
+            let task = wait(&client, &id)?;
+            if context.output == Output::Json {
+                line(format_args!("{:#}", task_table::json(&task)));
+            }
+            verdict(&task)
+        }
+        Submitted::Gang(name, _) => {
+            let reasons = WaitingReasons::start(client.clone(), name.clone(), context.output);
+            logs::run(context, &client, &name, true)?;
+            drop(reasons);
+            job::wait(context, &client, &name)
+        }
+    }
+}
+
+/// Returns the script of `python SCRIPT …` if it is a local file. The node doesn't have it, so it
+/// must be uploaded.
+fn python_script(words: &[String]) -> Option<&Path> {
+    let (program, script) = (words.first()?, words.get(1)?);
+    let is_python = matches!(program.as_str(), "python" | "python3");
+    Some(Path::new(script)).filter(|script| is_python && script.is_file())
+}
+
+impl TaskFlags {
+    fn spec(&self) -> Result<TaskSpec> {
+        let mut spec = self.placement.spec()?;
+        if let Some(path) = &self.requirements {
+            let text = fs::read_to_string(path).map_err(|error| {
+                let cause = format!("failed to read {}: {error}", path.display());
+                Failure::usage(cause, "--requirements FILE, as pip takes it")
+            })?;
+            spec.set_requirements(text);
+        }
+        spec.set_outputs(self.outputs.clone().into());
+        Ok(spec)
+    }
+
+    fn submit(
+        &self,
+        context: &Context,
+        client: &Client,
+        task_type: &str,
+        data: Vec<u8>,
+        spec: TaskSpec,
+    ) -> Result<Submitted> {
+        if let Some(gang) = self.placement.gang()? {
+            return self.submit_gang(context, client, task_type, data, spec, gang);
+        }
+        let mut request = SubmitTaskRequest::new();
+        request.set_task_type(task_type.to_owned());
+        request.set_task_data(data);
+        request.set_task_id(self.id.clone().unwrap_or_default());
+        request.set_fail_fast(self.placement.fail_fast);
+        if spec != TaskSpec::new() {
+            request.set_spec(spec);
+        }
+        let answer = client.submit_task(request)?;
+        let id = answer.get_task_id().to_owned();
+        if answer.get_existing() {
+            check_not_ended(&client.get_task(&id)?)?;
+        }
+        let json = json!({"task": id, "position": answer.get_position(), "existing": answer.get_existing()});
+        Ok(Submitted::Task(id, json))
+    }
+
+    fn submit_gang(
+        &self,
+        context: &Context,
+        client: &Client,
+        task_type: &str,
+        data: Vec<u8>,
+        task: TaskSpec,
+        gang: GangSpec,
+    ) -> Result<Submitted> {
+        let name = self.id.clone().ok_or_else(|| Failure::usage("--gang needs --id", "--gang 4 --id NAME"))?;
+        let mut spec = JobSpec { name: name.clone(), task_data: data, ..JobSpec::default() };
+        spec.set_field_type(task_type.to_owned());
+        spec.set_gang(gang);
+        spec.set_task(task);
+        let mut request = SubmitJobRequest::new();
+        request.set_spec(spec);
+        request.set_request_id(raftgrid_client::request_id());
+        request.set_fail_fast(self.placement.fail_fast);
+        let answer = client.call(&SUBMIT_JOB, &request, context.global.timeout())?;
+        if answer.get_existing() {
+            job::existing::check_runs(client, &name)?;
+        }
+        let json = json!({"job": name, "position": answer.get_position(), "existing": answer.get_existing()});
+        Ok(Submitted::Gang(name, json))
+    }
+}
+
+/// Fails if a task that was submitted before has ended. Otherwise the user would take its old output
+/// for a new one.
+fn check_not_ended(task: &Task) -> Result<()> {
+    let how = match task.get_status() {
+        TaskStatus::COMPLETED => "succeeded",
+        TaskStatus::FAILED => "failed",
+        TaskStatus::PENDING | TaskStatus::ASSIGNED | TaskStatus::RUNNING => return Ok(()),
+    };
+    let (id, when) = (task.get_task_id(), ago(task.get_completed_at()));
+    Err(Failure::new(format!("task {id} has ended already: it {how} {when}"), "another --id, or none"))
+}
+
+/// Waits until a task ends.
+fn wait(client: &Client, id: &str) -> Result<Task> {
+    loop {
+        let task = client.get_task(id)?;
+        if matches!(task.get_status(), TaskStatus::COMPLETED | TaskStatus::FAILED) {
+            return Ok(task);
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Fails if the task failed, with the exit status of its process.
+fn verdict(task: &Task) -> Result<()> {
+    if task.get_status() != TaskStatus::FAILED {
+        return Ok(());
+    }
+    let id = task.get_task_id();
+    let cause = format!("task {id} failed: {}", task.get_failure_reason());
+    Err(Failure::new(cause, format!("gridctl task logs {id}")).with_status(exit_status(task)))
+}
+
+fn exit_status(task: &Task) -> u8 {
+    let code = json_or_text(task.get_result_data())["exit_code"].as_u64();
+    code.and_then(|code| u8::try_from(code).ok()).filter(|code| *code != 0).unwrap_or(FAILED)
+}
+
+/// Reads `--data`. Checks that it is JSON, because only the worker would find the mistake.
+fn data(given: &str) -> Result<Vec<u8>> {
+    let text = match given.strip_prefix('@') {
+        Some(file) => fs::read_to_string(file)
+            .map_err(|error| Failure::new(format!("failed to read {file}: {error}"), "--data '{…}' or --data @FILE"))?,
+        None => given.to_owned(),
+    };
+    if text.len() > TASK_DATA_BYTES_MAX {
+        let cause = format!("--data has {} bytes, more than {} KiB", text.len(), TASK_DATA_BYTES_MAX >> 10);
+        return Err(Failure::usage(cause, "gridctl artifact push FILE, and name the artifact in --data"));
+    }
+    match serde_json::from_str::<Value>(&text) {
+        Ok(_) => Ok(text.into_bytes()),
+        Err(error) => Err(Failure::usage(format!("--data is not JSON: {error}"), "--data '{\"n\": 256, \"seed\": 1}'")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_must_be_json_and_fit_into_a_command() {
+        assert_eq!(data("{\"n\": 2}").expect("JSON"), b"{\"n\": 2}");
+        let failure = data("{n: 2}").unwrap_err();
+        assert_eq!(failure.status(), 2);
+        assert!(failure.to_string().starts_with("--data is not JSON: "), "{failure}");
+        let long = format!("\"{}\"", "x".repeat(TASK_DATA_BYTES_MAX));
+        assert!(data(&long).unwrap_err().to_string().contains("128 KiB"));
+    }
+
+    #[test]
+    fn data_of_a_file_is_read_and_a_missing_file_is_named() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let file = folder.path().join("a.json");
+        fs::write(&file, "[1]").expect("written");
+        assert_eq!(data(&format!("@{}", file.display())).expect("JSON"), b"[1]");
+        assert!(data("@/nowhere.json").unwrap_err().to_string().contains("/nowhere.json"));
+    }
+
+    #[test]
+    fn a_task_that_has_ended_is_not_taken_for_a_new_one() {
+        let mut task = Task::new();
+        task.set_task_id("x".to_owned());
+        task.set_status(TaskStatus::RUNNING);
+        assert!(check_not_ended(&task).is_ok());
+        task.set_status(TaskStatus::COMPLETED);
+        task.set_completed_at(86_400);
+        let failure = check_not_ended(&task).unwrap_err().to_string();
+        assert!(failure.starts_with("task x has ended already: it succeeded "), "{failure}");
+    }
+
+    #[test]
+    fn memory_is_reserved_and_limited_and_requirements_are_read_for_gangs_too() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let file = folder.path().join("requirements.txt");
+        fs::write(&file, "numpy\n").expect("written");
+        let line = format!(
+            "submit --type python --data {{}} --gang 2 --id g --memory 1GiB --cpus 1.5 --gpus 1 --requirements {}",
+            file.display()
+        );
+        let args = Submit::from_iter_safe(line.split(' ')).expect("well formed");
+        let spec = args.flags.spec().expect("complete");
+        let resources = spec.get_resources();
+        assert_eq!((resources.memory_bytes, resources.cpu_milli, resources.gpus), (1 << 30, 1_500, 1));
+        assert_eq!((spec.get_limits().memory_bytes, spec.get_requirements()), (1 << 30, "numpy\n"));
+    }
+
+    #[test]
+    fn a_script_after_python_is_uploaded_and_a_failed_task_passes_its_exit_status_on() {
+        let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
+        assert_eq!(python_script(&words("python /nowhere.py")), None);
+        assert_eq!(python_script(&words("sh Cargo.toml")), None);
+        assert_eq!(python_script(&words("python3 Cargo.toml --lr 1")), Some(Path::new("Cargo.toml")));
+        let mut task = Task::new();
+        task.set_status(TaskStatus::FAILED);
+        assert_eq!(verdict(&task).unwrap_err().status(), FAILED);
+        task.set_result_data("{\"exit_code\": 3}".to_owned());
+        assert_eq!(verdict(&task).unwrap_err().status(), 3);
+    }
+}

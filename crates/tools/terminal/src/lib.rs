@@ -1,0 +1,6 @@
+//! What all commands share: their errors ([`failure`]), their tables and JSON ([`output`]), and the
+//! handling of Ctrl-C ([`interrupt`]).
+
+pub mod failure;
+pub mod interrupt;
+pub mod output;
