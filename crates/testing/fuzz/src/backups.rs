@@ -1,6 +1,6 @@
 //! Backups as one file. A backup that passes its check has the files that its manifest names.
 
-use raftgrid_backup::{artifact, Kept, Manifest, StateFile, MANIFEST, STATE};
+use raftgrid_backup_format::{artifact, Kept, Manifest, StateFile, MANIFEST, STATE};
 use raftgrid_base::hex;
 use sha2::{Digest, Sha256};
 
@@ -27,7 +27,7 @@ pub(crate) fn verify(choices: &mut Choices<'_>) -> bool {
     let file = outer.path().join("backup.tar");
     std::fs::write(&file, tar_files::with_files(choices, &files)).expect("writable");
 
-    let opened = raftgrid_backup::open(&file, &[], outer.path());
+    let opened = raftgrid_backup_format::open(&file, &[], outer.path());
     assert_eq!(std::fs::read_dir(outer.path()).expect("ours").count(), 1 + usize::from(opened.is_ok()), "other files");
     let Ok(opened) = opened else { return false };
     let folder = opened.folder();

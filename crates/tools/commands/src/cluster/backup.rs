@@ -1,33 +1,101 @@
-//! Makes a backup: copies a consistent snapshot of one replica, and every artifact that is committed
-//! in it. The cluster keeps running.
+//! `gridctl cluster backup`, `backup-key`, `verify-backup` and `restore`.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use raftgrid_backup::{artifact, BackupError, Kept, Manifest, StateFile, ARTIFACTS, MANIFEST, STATE};
+use age::Identity;
+use raftgrid_backup::{keys, Manifest, NewCluster, RestoredCluster, Schedule, Scratch, Target};
 use raftgrid_base::hex;
-use raftgrid_client::{BackupTarget, Client, ClientError};
-use raftgrid_proto::v1::{ArtifactRow, ArtifactState, BackupHead};
-use raftgrid_state_machine::{views, Rows, RowsError};
-use raftgrid_store::{is_plain_name, StateRows};
-use raftgrid_store_rocks::RocksDisk;
+use raftgrid_config::duration;
+use raftgrid_proto::v1::MemberRow;
 use raftgrid_terminal::failure::{Failure, Result};
-use raftgrid_terminal::output::{thousands, Progress};
+use raftgrid_terminal::interrupt::exit_on_interrupt;
+use raftgrid_terminal::output::thousands;
+use rustix::fs::Mode;
 use serde_json::json;
-use sha2::{Digest, Sha256};
+use structopt::StructOpt;
 
 use crate::context::Context;
-use crate::limits::BACKUP_PASSES_MAX;
 
-pub(crate) fn now_unix_s() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
+#[derive(Debug, StructOpt)]
+pub struct Backup {
+    /// Directory to create, or a file that ends in .tar or .age
+    #[structopt(parse(from_os_str), value_name = "PATH")]
+    pub target: PathBuf,
+    /// Encrypt for this public key, age1…; can be repeated
+    #[structopt(long, number_of_values = 1, value_name = "KEY")]
+    pub recipient: Vec<String>,
+    /// Keep running, and add a verified backup to the directory PATH this often
+    #[structopt(long, requires = "keep", parse(try_from_str = duration::parse), value_name = "TIME")]
+    pub every: Option<Duration>,
+    /// With --every: delete all backups but the newest N
+    #[structopt(long, requires = "every", value_name = "N")]
+    pub keep: Option<usize>,
+    /// With --every: write the time of the last backup here, for Prometheus
+    #[structopt(long, requires = "every", parse(from_os_str), value_name = "FILE")]
+    pub metrics_file: Option<PathBuf>,
 }
 
-pub(super) fn report(context: &Context, target: &Path, made: &Manifest) {
+// No doc comment: structopt would print it as the help of the command.
+#[derive(Debug, StructOpt)]
+pub struct Source {
+    /// Directory or file that gridctl cluster backup made
+    #[structopt(parse(from_os_str), value_name = "BACKUP")]
+    pub backup: PathBuf,
+    /// File with the private key of an encrypted backup
+    #[structopt(long, parse(from_os_str), value_name = "FILE")]
+    pub identity: Option<PathBuf>,
+}
+
+impl Source {
+    fn identities(&self) -> Result<Vec<Box<dyn Identity>>> {
+        self.identity.as_deref().map_or(Ok(Vec::new()), keys::identities)
+    }
+}
+
+#[derive(Debug, StructOpt)]
+pub struct Restore {
+    #[structopt(flatten)]
+    pub source: Source,
+    /// Replicas of the new cluster: ID=RAFT_HOST:PORT/CLIENT_HOST:PORT,…
+    #[structopt(long, value_name = "LIST")]
+    pub peers: String,
+    /// Name of the new cluster
+    #[structopt(long, default_value = "raftgrid", value_name = "NAME")]
+    pub cluster_name: String,
+    /// Where to make the directories controld-ID
+    #[structopt(long, parse(from_os_str), value_name = "DIR")]
+    pub into: PathBuf,
+}
+
+/// Only this user may read the models, keys and environments of tasks in a backup.
+fn keep_new_files_private() {
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
+}
+
+fn scratch() -> Result<Scratch> {
+    Scratch::new().inspect(Scratch::remove_on_interrupt)
+}
+
+pub(super) fn create(context: &Context, command: &Backup) -> Result<()> {
+    keep_new_files_private();
+    let recipients = keys::recipients(&command.recipient)?;
+    let Some(every) = command.every else {
+        let target = Target::new(&command.target, &recipients)?;
+        target.scratch().map_or_else(exit_on_interrupt, Scratch::remove_on_interrupt);
+        report(context, &command.target, &target.write(&context.client()?, context.output)?);
+        return Ok(());
+    };
+    let Some(keep) = command.keep.and_then(NonZeroUsize::new).filter(|_| !every.is_zero()) else {
+        return Err(Failure::usage("--every and --keep must be more than 0", "--every 6h --keep 28"));
+    };
+    let (metrics_file, connect) = (command.metrics_file.as_deref(), &|| context.client());
+    let schedule = Schedule { folder: &command.target, every, keep, recipients: &recipients, metrics_file, connect };
+    schedule.run(&scratch()?, context.output, |path, made| report(context, path, made))
+}
+
+fn report(context: &Context, target: &Path, made: &Manifest) {
     let artifact_bytes: u64 = made.artifacts.iter().map(|kept| kept.bytes).sum();
     let state_bytes: u64 = made.state.iter().map(|file| file.bytes).sum();
     let json = json!({
@@ -46,186 +114,94 @@ pub(super) fn report(context: &Context, target: &Path, made: &Manifest) {
     context.output.done(sentence, &json);
 }
 
-pub(super) fn beside(path: &Path, ending: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(ending);
-    PathBuf::from(name)
+pub(super) fn generate_key(context: &Context, path: &Path) -> Result<()> {
+    let recipient = keys::generate(path)?;
+    context.output.done(&recipient, &json!({"identity": path, "recipient": recipient}));
+    Ok(())
 }
 
-pub(super) fn write_failed(path: &Path, error: &io::Error) -> Failure {
-    failure(BackupError::write(path, error))
+pub(super) fn verify(context: &Context, source: &Source) -> Result<()> {
+    keep_new_files_private();
+    let manifest = raftgrid_backup::verify(&source.backup, &source.identities()?, &scratch()?, context.output)?;
+    let artifacts = manifest.artifacts.len();
+    let json = json!({
+        "backup": source.backup, "cluster_id": manifest.cluster_id, "index": manifest.index, "artifacts": artifacts,
+        "made_unix_s": manifest.made_unix_s, "state_digest": manifest.state_digest,
+    });
+    let sentence = format!(
+        "{} is good: it restores cluster {} up to index {}, with {artifacts} artifacts",
+        source.backup.display(),
+        manifest.cluster_id,
+        manifest.index
+    );
+    context.output.done(sentence, &json);
+    Ok(())
 }
 
-pub(super) fn failure(error: BackupError) -> Failure {
-    Failure::new(error.cause, error.hint)
+pub(super) fn restore(context: &Context, command: &Restore) -> Result<()> {
+    keep_new_files_private();
+    let members = bootstrap_members(&command.peers)?;
+    let cluster = NewCluster { name: &command.cluster_name, members: &members, into: &command.into };
+    let restored = cluster.restore(&command.source.backup, &command.source.identities()?, context.output)?;
+    report_restore(context, command, &members, &restored);
+    Ok(())
 }
 
-/// Copies a snapshot, then its artifacts. If the cluster deletes one of them before it is copied,
-/// as running jobs do with old gradients, a newer snapshot is taken, and only its new artifacts are
-/// copied.
-pub(super) fn make(context: &Context, client: &Client, folder: &Path) -> Result<Manifest> {
-    let made_unix_s = now_unix_s();
-    fs::create_dir_all(folder.join(ARTIFACTS)).map_err(|error| write_failed(folder, &error))?;
-    let mut have: BTreeMap<u64, Kept> = BTreeMap::new();
-    for _ in 0..BACKUP_PASSES_MAX {
-        let mut manifest = Manifest::made_now(made_unix_s);
-        let rows = snapshot(context, client, folder, &mut manifest)?;
-        let wanted: BTreeSet<u64> = rows.iter().map(|row| row.artifact_id).collect();
-        let missing = fetch_all(context, client, folder, rows, &mut have)?;
-        if missing > 0 {
-            context.output.note(format!(
-                "the cluster deleted {missing} artifacts before they were copied; taking a newer snapshot"
-            ));
-            continue;
-        }
-        for id in have.keys().filter(|id| !wanted.contains(id)) {
-            fs::remove_file(artifact(folder, *id)).map_err(|error| write_failed(folder, &error))?;
-        }
-        have.retain(|id, _| wanted.contains(id));
-        manifest.artifacts = have.into_values().collect();
-        seal(folder, &manifest).map_err(|error| write_failed(folder, &error))?;
-        return Ok(manifest);
-    }
-    Err(Failure::new(
-        format!("the cluster deleted artifacts before they were copied, {BACKUP_PASSES_MAX} times"),
-        "again when fewer jobs run, or on a machine closer to the cluster",
-    ))
-}
-
-/// Copies a snapshot into `state/`. Returns the rows of the artifacts that are committed in it.
-fn snapshot(context: &Context, client: &Client, folder: &Path, manifest: &mut Manifest) -> Result<Vec<ArtifactRow>> {
-    let mut target = Files { folder: folder.join(STATE), open: None, done: Vec::new() };
-    let progress = Progress::bytes("state", context.output);
-    let head = client.backup(&mut target, &mut |done, all| progress.set(done, all));
-    progress.finish();
-    let head = head?;
-    let unreadable = |cause: String| {
-        Failure::new(format!("failed to read the snapshot of replica {}: {cause}", head.get_node_id()), "its log")
-    };
-    let disk = RocksDisk::new().open_read_only(&target.folder).map_err(|error| unreadable(error.to_string()))?;
-    let rows = StateRows::new(disk);
-    let applied = rows.applied().map_err(|error| unreadable(error.to_string()))?;
-    if applied != (head.get_index(), head.get_term()) {
-        return Err(unreadable(format!(
-            "its index and term are {applied:?}, not {:?}",
-            (head.get_index(), head.get_term())
-        )));
-    }
-    let failed = |error: RowsError| unreadable(error.to_string());
-    head.get_cluster_id().clone_into(&mut manifest.cluster_id);
-    manifest.node_id = head.get_node_id();
-    (manifest.index, manifest.term) = applied;
-    manifest.cluster_version = views::meta(&rows).map_err(failed)?.cluster_version;
-    manifest.state_digest = hex::encode(&views::digest(&rows).map_err(failed)?);
-    manifest.state = target.done;
-    committed_artifacts(&rows).map_err(failed)
-}
-
-/// Returns the committed artifacts that have files. Inline ones are part of the state.
-pub(super) fn committed_artifacts(rows: &dyn Rows) -> std::result::Result<Vec<ArtifactRow>, RowsError> {
-    let mut committed = Vec::new();
-    let visit = |row: ArtifactRow| {
-        if row.state == ArtifactState::ARTIFACT_COMMITTED && row.inline.is_empty() {
-            committed.push(row);
-        }
-        true
-    };
-    views::artifact_rows(rows, visit)?;
-    Ok(committed)
-}
-
-/// Copies the artifacts that are not in `have`. Returns how many of them the cluster has deleted.
-fn fetch_all(
-    context: &Context,
-    client: &Client,
-    folder: &Path,
-    rows: Vec<ArtifactRow>,
-    have: &mut BTreeMap<u64, Kept>,
-) -> Result<usize> {
-    let progress = Progress::bytes("artifacts", context.output);
-    let all = rows.iter().map(|row| row.total_bytes).sum();
-    let (mut missing, mut done) = (0, 0);
-    // Newest first: jobs delete the oldest, so a deleted artifact is found at the end, when the
-    // others are copied.
-    for row in rows.iter().rev() {
-        if let Entry::Vacant(place) = have.entry(row.artifact_id) {
-            match fetch(client, folder, row)? {
-                Some(kept) => drop(place.insert(kept)),
-                None => missing += 1,
-            }
-        }
-        done += row.total_bytes;
-        progress.set(done, all);
-    }
-    progress.finish();
-    Ok(missing)
-}
-
-/// Copies an artifact. Returns None if the cluster has deleted it.
-fn fetch(client: &Client, folder: &Path, row: &ArtifactRow) -> Result<Option<Kept>> {
-    let path = artifact(folder, row.artifact_id);
-    let part = beside(&path, ".part");
-    let failed = |error: io::Error| write_failed(&path, &error);
-    let mut target = File::create(&part).map_err(failed)?;
-    match client.get_artifact(&row.artifact_id.to_string(), &mut target, &mut |_, _| ()) {
-        Ok(head) if head.digest == row.digest && head.total_bytes == row.total_bytes => {}
-        Ok(_) => {
-            let cause = format!("artifact {} has another size or SHA-256 than the snapshot says", row.artifact_id);
-            return Err(Failure::new(cause, "gridctl artifact verify, and the logs of the replicas"));
-        }
-        Err(ClientError::NotFound(_)) => {
-            fs::remove_file(&part).map_err(failed)?;
-            return Ok(None);
-        }
-        Err(error) => return Err(error.into()),
-    }
-    raftgrid_durable::persist(&target, &part, &path).map_err(failed)?;
-    Ok(Some(Kept { artifact: row.artifact_id, bytes: row.total_bytes, sha256: hex::encode(&row.digest) }))
-}
-
-/// Writes the manifest, after everything else: a backup without it is incomplete.
-fn seal(folder: &Path, manifest: &Manifest) -> io::Result<()> {
-    for name in [STATE, ARTIFACTS] {
-        File::open(folder.join(name))?.sync_all()?;
-    }
-    raftgrid_durable::replace(&folder.join(MANIFEST), &serde_json::to_vec_pretty(manifest)?)
-}
-
-/// Writes the files of a snapshot.
-struct Files {
-    folder: PathBuf,
-    open: Option<(File, Sha256, u64)>,
-    done: Vec<StateFile>,
-}
-
-impl BackupTarget for Files {
-    fn begin(&mut self, _: &BackupHead) -> io::Result<()> {
-        self.open = None;
-        self.done.clear();
-        match fs::remove_dir_all(&self.folder) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        fs::create_dir_all(&self.folder)
-    }
-
-    fn write(&mut self, file: &str, data: &[u8], last: bool) -> io::Result<()> {
-        if !is_plain_name(file) {
-            return Err(io::Error::other(format!("{file:?} is not a plain file name")));
-        }
-        let (mut open, mut hash, bytes) = match self.open.take() {
-            Some(open) => open,
-            None => (File::create_new(self.folder.join(file))?, Sha256::new(), 0),
+/// Reads `ID=RAFT/CLIENT,…`, the same list that the replicas are later started with.
+fn bootstrap_members(list: &str) -> Result<Vec<MemberRow>> {
+    let mut members: Vec<MemberRow> = Vec::new();
+    for item in list.split(',').map(str::trim).filter(|item| !item.is_empty()) {
+        let bad = || {
+            Failure::usage(
+                format!("invalid replica `{item}` for --peers"),
+                "--peers ID=RAFT_HOST:PORT/CLIENT_HOST:PORT,…",
+            )
         };
-        open.write_all(data)?;
-        hash.update(data);
-        let bytes = bytes + data.len() as u64;
-        if last {
-            open.sync_all()?;
-            self.done.push(StateFile { name: file.to_owned(), bytes, sha256: hex::encode(&hash.finalize()) });
-        } else {
-            self.open = Some((open, hash, bytes));
+        let (id, addresses) = item.split_once('=').ok_or_else(bad)?;
+        let (raft, client) = addresses.split_once('/').ok_or_else(bad)?;
+        let mut row = MemberRow::new();
+        row.set_node_id(id.parse().ok().filter(|id| *id > 0).ok_or_else(bad)?);
+        row.set_raft_address(raft.to_owned());
+        row.set_client_address(client.to_owned());
+        if members.iter().any(|other| other.node_id == row.node_id) {
+            return Err(Failure::usage(format!("replica {id} is listed twice"), "another id for each replica"));
         }
-        Ok(())
+        members.push(row);
     }
+    members.sort_by_key(|row| row.node_id);
+    match members.is_empty() {
+        true => Err(Failure::usage("--peers lists no replica", "--peers ID=RAFT_HOST:PORT/CLIENT_HOST:PORT,…")),
+        false => Ok(members),
+    }
+}
+
+fn report_restore(context: &Context, command: &Restore, members: &[MemberRow], restored: &RestoredCluster) {
+    let RestoredCluster { cluster_id, manifest, state, directories } = restored;
+    let output = context.output;
+    for (member, dir) in members.iter().zip(directories) {
+        output.note(format!("replica {}: {}", member.node_id, dir.display()));
+    }
+    output.note(format!(
+        "start each with: controld --node-id N --cluster-name {} --data-dir DIR --peers '{}' …",
+        command.cluster_name, command.peers
+    ));
+    output.note(format!("replicas that join later also need --cluster-id '{cluster_id}'"));
+    output.note(
+        "tokens that were revoked after the backup are valid again; before others can reach the cluster, \
+         look at `gridctl token list` and use `gridctl token revoke ID`",
+    );
+    let json = json!({
+        "cluster_id": cluster_id, "from_cluster_id": manifest.cluster_id, "from_index": manifest.index,
+        "base_index": state.base.0, "base_term": state.base.1, "artifacts": manifest.artifacts.len(),
+        "leases_ended": state.leases_ended, "state_digest": hex::encode(&state.digest),
+        "directories": directories,
+    });
+    let sentence = format!(
+        "restored cluster {} up to index {}, with {} artifacts; {} tasks that ran at that time will run again",
+        manifest.cluster_id,
+        manifest.index,
+        manifest.artifacts.len(),
+        state.leases_ended
+    );
+    output.done(sentence, &json);
 }

@@ -18,11 +18,11 @@ use raftgrid_terminal::interrupt::exit_on_interrupt;
 use raftgrid_terminal::output::word;
 use serde_json::{json, Value};
 
-use super::backup::now_unix_s;
 use super::member::member_json;
 use super::survey::{self, read_pages, Answer, List, Reader};
 use super::{checks, state_json};
 use crate::context::Context;
+use raftgrid_backup::now_unix_s;
 
 /// The folder in the archive.
 const FOLDER: &str = "raftgrid-debug";

@@ -1,11 +1,6 @@
 //! `gridctl cluster`: the control plane as a whole.
 
-mod backup;
-pub mod backup_command;
-mod backup_keys;
-mod backup_schedule;
-pub mod backup_source;
-mod backup_verify;
+pub mod backup;
 mod bug_report;
 pub mod certs;
 mod checks;
@@ -14,8 +9,6 @@ mod doctor;
 pub mod member;
 pub mod node;
 pub mod recover;
-pub mod restore;
-mod scratch;
 mod survey;
 
 use std::path::PathBuf;
@@ -55,7 +48,7 @@ pub enum Cluster {
     /// Write a snapshot of the state now
     Snapshot,
     /// Copy the state and all artifacts, while the cluster runs
-    Backup(backup_command::Backup),
+    Backup(backup::Backup),
     /// Make a key pair for encrypted backups, and print the public key (offline)
     BackupKey {
         /// File to create for the private key
@@ -63,9 +56,9 @@ pub enum Cluster {
         identity: PathBuf,
     },
     /// Restore a backup into a scratch directory, and check it (offline)
-    VerifyBackup(backup_source::Source),
+    VerifyBackup(backup::Source),
     /// Make data directories for a new cluster from a backup (offline)
-    Restore(restore::Restore),
+    Restore(backup::Restore),
     /// Let one replica continue alone after the majority is lost for good (offline)
     Recover(recover::Recover),
     /// Make certificates for the TLS ports of replicas, into --dir (offline)
@@ -82,10 +75,10 @@ pub fn run(context: &Context, command: Cluster) -> Result<()> {
         Cluster::Leader => leader(context),
         Cluster::MoveLeader { id } => move_leader(context, id),
         Cluster::Snapshot => snapshot(context),
-        Cluster::Backup(args) => backup_command::run(context, &args),
-        Cluster::BackupKey { identity } => backup_keys::generate(context, &identity),
-        Cluster::VerifyBackup(source) => backup_verify::run(context, &source),
-        Cluster::Restore(args) => restore::run(context, &args),
+        Cluster::Backup(args) => backup::create(context, &args),
+        Cluster::BackupKey { identity } => backup::generate_key(context, &identity),
+        Cluster::VerifyBackup(source) => backup::verify(context, &source),
+        Cluster::Restore(args) => backup::restore(context, &args),
         Cluster::Recover(args) => recover::run(context, &args),
         Cluster::Certs(args) => certs::run(context, &args),
         Cluster::Access(destination) => issue::without_token(context, &destination),

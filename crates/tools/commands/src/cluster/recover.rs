@@ -11,8 +11,8 @@ use raftgrid_terminal::failure::{Failure, Result};
 use serde_json::json;
 use structopt::StructOpt;
 
-use super::backup::now_unix_s;
 use crate::context::Context;
+use raftgrid_backup::now_unix_s;
 
 /// The only fragment of a plain copy.
 const COPY: u32 = 0;

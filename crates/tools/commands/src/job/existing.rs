@@ -10,9 +10,9 @@ use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::ago;
 use serde_json::{Map, Value};
 
-use super::bundle::Bundle;
 use super::rerun::next_name;
 use super::rounds::{is_over, phase_in_words};
+use raftgrid_job_files::bundle::Bundle;
 
 /// Differences that an error names.
 const NAMED_MAX: usize = 4;
@@ -139,7 +139,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::job::bundle::pack_folder;
+    use raftgrid_job_files::bundle::pack_folder;
 
     #[test]
     fn changed_new_and_missing_files_are_named() {

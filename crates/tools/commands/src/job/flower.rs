@@ -12,12 +12,12 @@ use raftgrid_terminal::output::{raw, Output};
 use serde_json::json;
 use structopt::StructOpt;
 
-use super::file::{self, JobFile};
-use super::flower_audit::SERVER_TASK;
 use super::submit::{add_bundle, submit_spec};
 use super::waiting::WaitingReasons;
 use super::{job_json, rounds};
 use crate::context::Context;
+use raftgrid_audit::SERVER_TASK;
+use raftgrid_job_files::JobFile;
 
 /// A dag has at most 1,024 tasks.
 const SUPERNODES_MAX: u32 = 1_000;
@@ -132,7 +132,7 @@ fn job_file(args: &Run) -> Result<JobFile> {
     for node in 0..args.nodes {
         text.push_str(&section(&format!("supernode-{node}"), &format!(", node = {node}")));
     }
-    let mut file = file::parse(&text, Path::new("."), &args.settings)?;
+    let mut file = raftgrid_job_files::parse(&text, Path::new("."), &args.settings)?;
     file.spec.name = args.name.clone().unwrap_or_else(|| {
         format!("flower-{}", SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs())
     });

@@ -2,24 +2,18 @@
 
 pub mod apply;
 pub mod audit;
-pub(crate) mod bundle;
-mod curve;
 mod drawing;
-mod epochs;
 pub(crate) mod existing;
-pub(crate) mod file;
 pub mod flower;
-pub(crate) mod flower_audit;
-mod keys;
 pub(crate) mod logs;
 pub mod plot;
-mod recompute;
 pub mod rerun;
 pub mod round_rules;
 pub(crate) mod rounds;
 pub mod schedule;
 pub mod submit;
 pub mod train;
+pub(crate) mod upload;
 pub(crate) mod waiting;
 
 use raftgrid_base::hex;
@@ -30,10 +24,6 @@ use raftgrid_terminal::interrupt::exit_on_interrupt;
 use raftgrid_terminal::output::{ago, json_or_text, line, word, Output};
 use serde_json::{json, Value};
 use structopt::StructOpt;
-
-#[cfg(test)]
-pub(crate) use audit::Acks;
-pub(crate) use audit::Report;
 
 use crate::context::Context;
 use crate::removal;
@@ -241,7 +231,7 @@ fn ended_by(job: &JobMessage) -> String {
     if round_rules::text(job.get_spec().get_train()).is_empty() {
         return String::new();
     }
-    rounds::ended_by(
+    raftgrid_audit::ended_by(
         job.get_rounds_committed(),
         job.get_rounds_by_deadline(),
         job.get_extensions(),

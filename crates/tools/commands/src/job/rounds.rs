@@ -13,10 +13,10 @@ use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::{line, thousands, word};
 use serde_json::{json, Value};
 
-use super::curve::numbers;
 use super::drawing::Drawing;
 use super::waiting::WaitingReasons;
 use crate::context::Context;
+use raftgrid_plots::numbers;
 
 /// Time between two requests for the leader.
 const LEADER_INTERVAL: Duration = Duration::from_millis(150);
@@ -137,16 +137,6 @@ fn how_it_ended(round: &RoundSummary) -> String {
         parts.push(format!("{} rounds stale", round.get_stalest()));
     }
     parts.join(", ")
-}
-
-/// Summarizes how the rounds of a job ended.
-pub(crate) fn ended_by(rounds: u64, by_deadline: u64, extensions: u64, stale: u64, stalest: u64) -> String {
-    let by_quorum = rounds.saturating_sub(by_deadline);
-    let mut text = format!("{by_quorum} by quorum, {by_deadline} by deadline, {extensions} extensions");
-    if stale > 0 {
-        text += &format!("; {stale} gradients of older models, at most {stalest} rounds");
-    }
-    text
 }
 
 /// Formats metrics as `loss 0.4312  accuracy 0.9120`, then others by name.

@@ -7,9 +7,9 @@ use raftgrid_terminal::output::{ago, word};
 use serde_json::{json, Value};
 use structopt::StructOpt;
 
-use super::file::JobFile;
 use super::submit::{add_bundle, FileArgs};
 use crate::context::Context;
+use raftgrid_job_files::JobFile;
 
 #[derive(Debug, StructOpt)]
 pub enum Schedule {

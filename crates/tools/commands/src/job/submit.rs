@@ -9,10 +9,11 @@ use raftgrid_terminal::output::Output;
 use serde_json::json;
 use structopt::StructOpt;
 
-use super::bundle::{self, Bundle};
 use super::existing;
-use super::file::{self, JobFile};
+use super::upload::{describe, upload};
 use crate::context::Context;
+use raftgrid_job_files::bundle::{self, Bundle};
+use raftgrid_job_files::JobFile;
 
 // Flattened into job submit, schedule apply and apply; see `context::Global`.
 #[derive(Clone, Debug, StructOpt)]
@@ -39,7 +40,7 @@ impl FileArgs {
     /// Reads the file. Needs no cluster.
     pub(crate) fn read(&self) -> Result<JobFile> {
         let path = self.path().ok_or_else(|| Failure::usage("no job file is given", "-f FILE.toml"))?;
-        self.named(file::read(path, &self.settings)?)
+        self.named(raftgrid_job_files::read(path, &self.settings)?)
     }
 
     fn named(&self, mut file: JobFile) -> Result<JobFile> {
@@ -184,7 +185,7 @@ fn by_flags(job_type: &str, words: &[String], folder: Option<&Path>, settings: &
         section.insert("args".to_owned(), rest.to_vec().into());
     }
     table.insert(job_type.to_owned(), section.into());
-    file::parse(&table.to_string(), Path::new("."), settings)
+    raftgrid_job_files::parse(&table.to_string(), Path::new("."), settings)
 }
 
 /// Packs and uploads the folder of the scripts, if the job has any. Returns what it packed.
@@ -208,8 +209,8 @@ pub(crate) fn add_bundle(
         Some(script) => bundle::pack(script, folder)?,
         None => bundle::pack_folder(folder, String::new())?,
     };
-    spec.mut_task().set_bundle_artifact(bundle::upload(client, &bundle, output)?);
-    bundle.describe(output, folder);
+    spec.mut_task().set_bundle_artifact(upload(client, &bundle, output)?);
+    describe(&bundle, folder, output);
     spec.set_bundle_digest(bundle.digest.to_vec());
     Ok(Some(bundle))
 }

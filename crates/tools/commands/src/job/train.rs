@@ -13,11 +13,12 @@ use raftgrid_terminal::output::Output;
 use serde_json::json;
 use structopt::StructOpt;
 
-use super::bundle::{self, Bundle};
 use super::round_rules::{put_rules, RoundRules};
 use super::rounds;
 use super::submit::submit_spec;
+use super::upload::{describe, upload};
 use crate::context::Context;
+use raftgrid_job_files::bundle::{self, Bundle};
 
 #[derive(Clone, Debug, StructOpt)]
 pub struct Train {
@@ -131,8 +132,8 @@ pub(crate) fn submit(client: &Client, args: &Train, output: Output) -> Result<Su
         let cause = format!("the script's arguments are longer than {} KiB", TASK_DATA_BYTES_MAX >> 10);
         return Err(Failure::usage(cause, "a file beside the script"));
     }
-    let artifact = bundle::upload(client, &bundle, output)?;
-    bundle.describe(output, folder);
+    let artifact = upload(client, &bundle, output)?;
+    describe(&bundle, folder, output);
     let mut train = TrainSpec::new();
     train.set_shards(args.shards);
     train.set_trainers(args.trainers);

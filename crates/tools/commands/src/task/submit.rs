@@ -17,6 +17,7 @@ use super::placement::Placement;
 use super::task_table;
 use super::{print_log, show};
 use crate::context::Context;
+use crate::job::upload::upload;
 use crate::job::waiting::WaitingReasons;
 use crate::job::{self, bundle, logs};
 use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
@@ -109,7 +110,7 @@ pub fn run(context: &Context, args: &Run) -> Result<()> {
     let client = context.client()?;
     let (task_type, data) = match &bundle {
         Some(bundle) => {
-            spec.set_bundle_artifact(bundle::upload(&client, bundle, context.output)?);
+            spec.set_bundle_artifact(upload(&client, bundle, context.output)?);
             ("python", json!({"script": bundle.script, "args": args.words[2..]}))
         }
         None => ("command", json!({"argv": args.words})),

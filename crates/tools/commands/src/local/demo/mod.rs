@@ -25,10 +25,10 @@ use self::kills::steps;
 use self::run::{run as train_once, Record, Stage};
 use super::dev::{self, Up};
 use crate::context::{connect, Context, Global};
-use crate::job::bundle::{folder_of, pack};
 use crate::job::round_rules::RoundRules;
 use crate::job::train::Train;
 use crate::limits::DEMO_DIRECTORY;
+use raftgrid_job_files::bundle::{folder_of, pack};
 
 #[derive(Clone, Debug, StructOpt)]
 pub struct Demo {
@@ -247,7 +247,7 @@ fn conclude(records: &[Record], rounds: u64, begin: Instant) -> Result<()> {
 mod tests {
     use super::kills::Kill;
     use super::*;
-    use crate::job::{Acks, Report};
+    use raftgrid_audit::{Acks, Report};
     use raftgrid_proto::v1::AuditJobResponse;
 
     fn good(name: &str, kills: usize) -> Record {

@@ -19,7 +19,7 @@ use serde_json::Value;
 use super::kills::{self, Kill, Step};
 use crate::job::rounds::{round_line, settled, verdict, LeaderView, Rounds};
 use crate::job::train::{self, Train};
-use crate::job::Report;
+use raftgrid_audit::Report;
 
 /// A training that takes longer is stuck.
 const TRAINING_TIMEOUT: Duration = Duration::from_secs(180);

@@ -1,49 +1,40 @@
-//! `gridctl job audit --recompute`: each replica computes the kept rounds again. The results must
-//! be those of the ledger, bit for bit.
+//! A replica computes the kept rounds again. The results must be those of the ledger, bit for bit.
 
+use std::fmt;
 use std::ops::Range;
 
 use raftgrid_base::hex;
-use raftgrid_client::ClientError;
+use raftgrid_client::{Client, ClientError};
 use raftgrid_proto::v1::RecomputeRoundResponse;
 use raftgrid_terminal::failure::{Failure, Result};
-use raftgrid_terminal::output::line;
 use serde_json::{json, Value};
-
-use crate::context::Context;
 
 /// The results of one replica.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Recomputed {
-    pub(crate) endpoint: String,
-    pub(crate) node_id: u64,
+pub struct Recomputed {
+    pub endpoint: String,
+    pub node_id: u64,
     /// The first round, and the one after the last.
-    pub(crate) range: (u64, u64),
+    pub range: (u64, u64),
     /// SHA-256 of the newest computed model.
-    pub(crate) model_digest: Vec<u8>,
+    pub model_digest: Vec<u8>,
     /// `round 7: …` for each round that differs, the oldest first.
-    pub(crate) differing: Vec<String>,
+    pub differing: Vec<String>,
     /// Why the replica has not computed all kept rounds.
-    pub(crate) error: Option<String>,
-}
-
-/// Asks every replica, one after another, since each of them needs all of its cores.
-pub(crate) fn on_each(context: &Context, job: &str) -> Result<Vec<Recomputed>> {
-    let cluster = context.client()?;
-    let kept = || cluster.audit_job(job, false).map(|audit| audit.retained_from_round..audit.rounds_committed);
-    let mut all = Vec::new();
-    for endpoint in context.endpoints()? {
-        let client = context.client_at(&endpoint)?;
-        let mut found = Recomputed { endpoint, ..Recomputed::default() };
-        found.error = found.compute(kept, |round| client.recompute_round(job, round)).err().map(|it| it.to_string());
-        all.push(found);
-    }
-    Ok(all)
+    pub error: Option<String>,
 }
 
 type Answer<T> = std::result::Result<T, ClientError>;
 
 impl Recomputed {
+    /// Lets `replica`, a client that knows only `endpoint`, compute the rounds that `cluster` keeps.
+    pub fn get(cluster: &Client, replica: &Client, endpoint: String, job: &str) -> Self {
+        let kept = || cluster.audit_job(job, false).map(|audit| audit.retained_from_round..audit.rounds_committed);
+        let mut found = Self { endpoint, ..Self::default() };
+        found.error = found.compute(kept, |round| replica.recompute_round(job, round)).err().map(|it| it.to_string());
+        found
+    }
+
     /// Begins with the newest round, because a running job drops its oldest rounds in the meantime.
     fn compute(
         &mut self,
@@ -88,37 +79,41 @@ impl Recomputed {
         }
     }
 
-    pub(crate) fn json(&self) -> Value {
+    pub fn json(&self) -> Value {
         json!({
             "endpoint": self.endpoint, "replica": self.node_id, "from_round": self.range.0, "to_round": self.range.1,
             "model_sha256": hex::encode(&self.model_digest), "differing": self.differing, "error": self.error,
         })
     }
 
-    pub(crate) fn show(&self) {
-        let Self { node_id, endpoint, .. } = self;
-        if let Some(error) = &self.error {
-            return line(format!("not recomputed on {endpoint}: {error}"));
+    /// Fails with the first difference, or else with the first replica that has no result.
+    pub fn check(job: &str, all: &[Self]) -> Result<()> {
+        if let Some((one, what)) = all.iter().find_map(|one| Some((one, one.differing.first()?))) {
+            return Err(Failure::new(
+                format!("job {job}: replica {} recomputed another result: {what}", one.node_id),
+                "keep the data directories of all replicas; compare the programs' versions and the processors",
+            ));
         }
-        let rounds = self.rounds();
-        let outcome = match self.differing.len() {
-            0 => format!("equal to the ledger, SHA-256 {}", hex::encode(&self.model_digest)),
-            count => format!("{count} DIFFER: {}", self.differing[0]),
-        };
-        line(format!("recomputed on replica {node_id} ({endpoint}), {rounds}: {outcome}"));
+        let Some((one, error)) = all.iter().find_map(|one| Some((one, one.error.as_ref()?))) else { return Ok(()) };
+        Err(Failure::new(
+            format!("job {job} was not recomputed on {}: {error}", one.endpoint),
+            "gridctl cluster status",
+        ))
     }
 }
 
-/// Fails with the first difference, or else with the first replica that has no result.
-pub(crate) fn check(job: &str, all: &[Recomputed]) -> Result<()> {
-    if let Some((one, what)) = all.iter().find_map(|one| Some((one, one.differing.first()?))) {
-        return Err(Failure::new(
-            format!("job {job}: replica {} recomputed another result: {what}", one.node_id),
-            "keep the data directories of all replicas; compare the programs' versions and the processors",
-        ));
+impl fmt::Display for Recomputed {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { node_id, endpoint, .. } = self;
+        if let Some(error) = &self.error {
+            return write!(out, "not recomputed on {endpoint}: {error}");
+        }
+        write!(out, "recomputed on replica {node_id} ({endpoint}), {}: ", self.rounds())?;
+        match self.differing.len() {
+            0 => write!(out, "equal to the ledger, SHA-256 {}", hex::encode(&self.model_digest)),
+            count => write!(out, "{count} DIFFER: {}", self.differing[0]),
+        }
     }
-    let Some((one, error)) = all.iter().find_map(|one| Some((one, one.error.as_ref()?))) else { return Ok(()) };
-    Err(Failure::new(format!("job {job} was not recomputed on {}: {error}", one.endpoint), "gridctl cluster status"))
 }
 
 #[cfg(test)]
@@ -144,7 +139,8 @@ mod tests {
         assert_eq!(compute(15), (true, (15, 20), vec![19]));
         assert_eq!(compute(14), (false, (15, 20), vec![19]));
         let down = Recomputed { endpoint: "b:2".to_owned(), error: Some("down".to_owned()), ..Recomputed::default() };
-        let failure = check("digits", &[Recomputed::default(), down]).expect_err("one has no result").to_string();
+        let failure =
+            Recomputed::check("digits", &[Recomputed::default(), down]).expect_err("one has no result").to_string();
         assert!(failure.contains("not recomputed on b:2: down"), "{failure}");
     }
 
@@ -164,13 +160,13 @@ mod tests {
             found.note(&answer);
             found
         };
-        assert!(check("digits", &[noted(answer(&[1], &[2], &[2]))]).is_ok());
+        assert!(Recomputed::check("digits", &[noted(answer(&[1], &[2], &[2]))]).is_ok());
         for (wrong, what) in [
             (answer(&[9], &[2], &[2]), "the model is 09, the ledger has 01"),
             (answer(&[1], &[9], &[2]), "the state is 09, the ledger has 02"),
             (answer(&[1], &[], &[]), "the state is "),
         ] {
-            let failure = check("digits", &[noted(wrong)]).expect_err("it differs").to_string();
+            let failure = Recomputed::check("digits", &[noted(wrong)]).expect_err("it differs").to_string();
             assert!(failure.contains(what), "{failure}");
         }
     }

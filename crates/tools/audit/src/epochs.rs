@@ -1,4 +1,4 @@
-//! The part of `gridctl job audit` that says which rows of its data a job has used.
+//! Says which rows of its data a job has used.
 
 use raftgrid_proto::v1::{EpochRows, RowAudit};
 use serde_json::{json, Value};
@@ -7,7 +7,7 @@ use serde_json::{json, Value};
 const RANGES_SHOWN_MAX: usize = 4;
 
 /// Describes the epochs in one line. Empty if the job doesn't count rows.
-pub(super) fn text(rows: &RowAudit, has_ended: bool) -> String {
+pub(crate) fn text(rows: &RowAudit, has_ended: bool) -> String {
     if !rows.fault.is_empty() {
         return format!("NOT each used once: {}", rows.fault);
     }
@@ -28,7 +28,7 @@ pub(super) fn text(rows: &RowAudit, has_ended: bool) -> String {
     parts.join("; ")
 }
 
-pub(super) fn json(rows: &RowAudit) -> Value {
+pub(crate) fn json(rows: &RowAudit) -> Value {
     let range = |range: &EpochRows| json!({ "first": range.first, "last": range.last, "used": range.used });
     json!({
         "total": rows.total,

@@ -10,12 +10,10 @@ use age::secrecy::ExposeSecret;
 use age::x25519::{self, Recipient};
 use age::{Identity, IdentityFile};
 use raftgrid_terminal::failure::{Failure, Result};
-use serde_json::json;
 
-use crate::context::Context;
-
-/// `gridctl cluster backup-key`. It never replaces a file, because backups may depend on that key.
-pub(super) fn generate(context: &Context, path: &Path) -> Result<()> {
+/// Writes a new private key, and returns its public key. It never replaces a file, because backups
+/// may depend on that key.
+pub fn generate(path: &Path) -> Result<String> {
     let identity = x25519::Identity::generate();
     let recipient = identity.to_public().to_string();
     let written = File::options().write(true).create_new(true).mode(0o600).open(path).and_then(|mut file| {
@@ -23,12 +21,11 @@ pub(super) fn generate(context: &Context, path: &Path) -> Result<()> {
         file.sync_all()
     });
     written.map_err(|error| Failure::new(format!("failed to create {}: {error}", path.display()), "another name"))?;
-    context.output.done(&recipient, &json!({"identity": path, "recipient": recipient}));
-    Ok(())
+    Ok(recipient)
 }
 
 /// The error doesn't repeat the text, which may be a private key.
-pub(super) fn recipients(keys: &[String]) -> Result<Vec<Recipient>> {
+pub fn recipients(keys: &[String]) -> Result<Vec<Recipient>> {
     let invalid = |why: &str| {
         Failure::usage(
             format!("invalid public key for --recipient: {why}"),
@@ -39,7 +36,7 @@ pub(super) fn recipients(keys: &[String]) -> Result<Vec<Recipient>> {
 }
 
 /// Reads a file with one or more private keys.
-pub(super) fn identities(path: &Path) -> Result<Vec<Box<dyn Identity>>> {
+pub fn identities(path: &Path) -> Result<Vec<Box<dyn Identity>>> {
     let unreadable = |cause: String| {
         Failure::new(
             format!("failed to read {}: {cause}", path.display()),

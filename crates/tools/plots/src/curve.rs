@@ -1,24 +1,24 @@
-//! The curves of a job: the values of each metric by round. `plot` and `drawing` draw them.
+//! The curves of a job: the values of each metric by round.
 
 use serde_json::Value;
 
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Curve {
-    pub(crate) metric: String,
+pub struct Curve {
+    pub metric: String,
     /// (rounds committed, value), in the order of the rounds; finite values only.
-    pub(crate) points: Vec<(u64, f64)>,
+    pub points: Vec<(u64, f64)>,
 }
 
-/// All metrics of a job, in the order of [`by_rank`].
+/// All metrics of a job, with loss and accuracy first.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Curves {
+pub struct Curves {
     curves: Vec<Curve>,
 }
 
 impl Curves {
     /// Adds the metrics of a round. `number` counts committed rounds and must rise; others are
     /// ignored.
-    pub(crate) fn add(&mut self, number: u64, metrics_json: &str) {
+    pub fn add(&mut self, number: u64, metrics_json: &str) {
         for (metric, value) in numbers(metrics_json) {
             let found = self.curves.binary_search_by(|curve| by_rank(&curve.metric, &metric));
             let at = found.unwrap_or_else(|at| {
@@ -32,19 +32,17 @@ impl Curves {
         }
     }
 
-    pub(crate) fn all(&self) -> &[Curve] {
+    pub fn all(&self) -> &[Curve] {
         &self.curves
     }
 
-    /// The curves of `names`, in that order. Fails with the first name that is no metric.
-    pub(crate) fn named(&self, names: &[String]) -> Result<Vec<Curve>, String> {
-        let find = |name: &String| self.curves.iter().find(|curve| curve.metric == *name).cloned();
-        names.iter().map(|name| find(name).ok_or_else(|| name.clone())).collect()
+    pub fn get(&self, metric: &str) -> Option<&Curve> {
+        self.curves.iter().find(|curve| curve.metric == metric)
     }
 }
 
 /// The finite numbers of a round's metrics: loss and accuracy first, then the others by name.
-pub(crate) fn numbers(metrics_json: &str) -> Vec<(String, f64)> {
+pub fn numbers(metrics_json: &str) -> Vec<(String, f64)> {
     let metrics = serde_json::from_str::<Value>(metrics_json).unwrap_or(Value::Null);
     let Some(map) = metrics.as_object() else { return Vec::new() };
     let finite = |value: &Value| value.as_f64().filter(|number| number.is_finite());
@@ -69,7 +67,7 @@ const BARS: [char; 8] =
 
 /// Draws a curve in one line of at most `width` characters. Each character is the mean of a range
 /// of points.
-pub(crate) fn sparkline(points: &[(u64, f64)], width: usize) -> String {
+pub fn sparkline(points: &[(u64, f64)], width: usize) -> String {
     let columns = width.min(points.len());
     let mean = |column: usize| {
         let part = &points[column * points.len() / columns..(column + 1) * points.len() / columns];
@@ -100,8 +98,7 @@ mod tests {
         assert_eq!(names, ["loss", "accuracy", "a"]);
         assert_eq!(curves.all()[0].points, [(1, 2.5), (2, 1.5)]);
         assert_eq!(curves.all()[1].points, [(2, 0.5)]);
-        assert_eq!(curves.named(&["a".to_owned()]).map(|found| found.len()), Ok(1));
-        assert_eq!(curves.named(&["a".to_owned(), "b".to_owned()]), Err("b".to_owned()));
+        assert_eq!((curves.get("a").is_some(), curves.get("b")), (true, None));
     }
 
     #[test]

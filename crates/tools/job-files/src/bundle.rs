@@ -7,19 +7,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, Cursor, Read};
+use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use ignore::{DirEntry, WalkBuilder};
-use raftgrid_client::{Client, Upload};
 use raftgrid_terminal::failure::{Failure, Result};
-use raftgrid_terminal::output::{Output, Progress};
 use sha2::{Digest, Sha256};
 
-use super::existing::named;
-use crate::limits::{BUNDLE_BYTES_MAX, BUNDLE_FILES_MAX};
-
+/// Bytes of a bundle: a script and its folder, as tar.
+const BUNDLE_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// Files in a bundle.
+const BUNDLE_FILES_MAX: usize = 10_000;
 /// Folders that are never packed, because programs generate them.
 const SKIPPED: &[&str] =
     &["__pycache__", ".git", ".venv", ".pytest_cache", ".mypy_cache", ".ipynb_checkpoints", ".raftgrid-dev", ".demo"];
@@ -30,39 +29,21 @@ const LARGEST_NAMED: usize = 3;
 
 /// A script with its folder.
 #[derive(Debug)]
-pub(crate) struct Bundle {
+pub struct Bundle {
     /// Path of the script inside the tar.
-    pub(crate) script: String,
-    pub(crate) tar: Vec<u8>,
+    pub script: String,
+    pub tar: Vec<u8>,
     /// SHA-256 of `tar`.
-    pub(crate) digest: [u8; 32],
-    pub(crate) files: usize,
+    pub digest: [u8; 32],
+    pub files: usize,
     /// Broken links, links in a circle, pipes and sockets, relative to the folder.
-    pub(crate) left_out: Vec<PathBuf>,
+    pub left_out: Vec<PathBuf>,
     /// Names of the files and folders that are generated or ignored, each once.
-    ignored: Vec<String>,
-}
-
-impl Bundle {
-    /// Says which folder travels, and what of it doesn't.
-    pub(crate) fn describe(&self, output: Output, folder: &Path) {
-        output.note(self.summary(folder));
-        for path in &self.left_out {
-            output.note(format_args!("warning: {} is left out: it is no file or folder", path.display()));
-        }
-    }
-
-    fn summary(&self, folder: &Path) -> String {
-        let text = format!("the tasks get the folder {} ({} files)", folder.display(), self.files);
-        if self.ignored.is_empty() {
-            return text;
-        }
-        format!("{text}, without generated and ignored files{}", named(self.ignored.clone()))
-    }
+    pub ignored: Vec<String>,
 }
 
 /// The folder that travels with a script if none is given: its own.
-pub(crate) fn folder_of(script: &Path) -> &Path {
+pub fn folder_of(script: &Path) -> &Path {
     script.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
@@ -82,7 +63,7 @@ pub(crate) fn place(script: &Path, folder: &Path) -> Result<String> {
 }
 
 /// Packs `folder`, which contains `script`.
-pub(crate) fn pack(script: &Path, folder: &Path) -> Result<Bundle> {
+pub fn pack(script: &Path, folder: &Path) -> Result<Bundle> {
     let hint = "give the path of a Python script, for example ml-code/examples/digits_mlp.py";
     let metadata = fs::metadata(script).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => Failure::new(format!("script {} does not exist", script.display()), hint),
@@ -96,7 +77,7 @@ pub(crate) fn pack(script: &Path, folder: &Path) -> Result<Bundle> {
 }
 
 /// Packs `folder`. `script` is a path inside it, or empty.
-pub(crate) fn pack_folder(folder: &Path, script: String) -> Result<Bundle> {
+pub fn pack_folder(folder: &Path, script: String) -> Result<Bundle> {
     let content = FolderContent::read(folder)?;
     if !script.is_empty() && !content.files.contains_key(Path::new(&script)) {
         let cause = format!("script {script} is left out by a file {IGNORE_FILE} in {}", folder.display());
@@ -108,15 +89,6 @@ pub(crate) fn pack_folder(folder: &Path, script: String) -> Result<Bundle> {
     let digest = Sha256::digest(&tar).into();
     let ignored = content.ignored(folder);
     Ok(Bundle { script, tar, digest, files: content.files.len(), left_out: content.left_out, ignored })
-}
-
-/// Uploads a bundle. Returns the id of its artifact.
-pub(crate) fn upload(client: &Client, bundle: &Bundle, output: Output) -> Result<String> {
-    let upload = Upload { kind: "bundle".to_owned(), ..Upload::default() };
-    let progress = Progress::bytes("uploading", output);
-    let stored = client.put_artifact(&upload, &mut Cursor::new(&bundle.tar), &mut |done, all| progress.set(done, all));
-    progress.finish();
-    Ok(stored?.get_artifact_id().to_owned())
 }
 
 #[derive(Default)]
@@ -322,10 +294,9 @@ mod tests {
     fn generated_and_ignored_files_are_named() {
         let folder = folder(&["train.py", ".git/HEAD", "a/.git/HEAD", "a/old.pyc", "a/huge.bin"]);
         fs::write(folder.path().join(".raftgridignore"), "*.bin\n").expect("written");
-        assert_eq!(
-            pack(&folder.path().join("train.py")).unwrap().summary(Path::new("code")),
-            "the tasks get the folder code (2 files), without generated and ignored files (.git, huge.bin, old.pyc)"
-        );
+        let bundle = pack(&folder.path().join("train.py")).unwrap();
+        assert_eq!(bundle.files, 2);
+        assert_eq!(bundle.ignored, [".git", "huge.bin", "old.pyc"]);
     }
 
     #[test]
@@ -338,7 +309,7 @@ mod tests {
         fs::create_dir_all(folder.path().join("out/plots")).expect("made");
         let bundle = pack(&folder.path().join("train.py")).unwrap();
         assert_eq!(names(&bundle.tar), ["out/plots", "helpers/words.py", "train.py"]);
-        assert_eq!(bundle.summary(Path::new("code")), "the tasks get the folder code (2 files)");
+        assert_eq!((bundle.files, bundle.ignored.len()), (2, 0));
         let mut left_out = bundle.left_out;
         left_out.sort();
         assert_eq!(left_out, [Path::new("broken"), Path::new("circle")]);

@@ -12,26 +12,27 @@ use serde::Serialize;
 use serde_json::{json, Map, Value as Json};
 use toml::{Table, Value};
 
-use super::{bundle, keys};
-use crate::limits::JOB_FILE_BYTES_MAX;
+use crate::{bundle, keys};
 
+/// Bytes of a job file.
+const JOB_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 const HINT: &str = "the tables in docs/reference/job-files.md";
 
 /// A job, before its scripts are packed. Its JSON has the names that the scripts have in their
 /// folder.
 #[derive(Debug, Default)]
-pub(crate) struct JobFile {
-    pub(crate) spec: JobSpec,
+pub struct JobFile {
+    pub spec: JobSpec,
     /// Paths of the scripts of all tasks.
-    pub(crate) scripts: Vec<PathBuf>,
+    pub scripts: Vec<PathBuf>,
     /// The folder that the tasks get. `None`: that of the scripts.
-    pub(crate) folder: Option<PathBuf>,
+    pub folder: Option<PathBuf>,
     /// The section [schedule].
-    pub(crate) schedule: Option<Schedule>,
+    pub schedule: Option<Schedule>,
 }
 
 /// Reads a file. `settings` are KEY=VALUE and replace values of the file.
-pub(crate) fn read(path: &Path, settings: &[String]) -> Result<JobFile> {
+pub fn read(path: &Path, settings: &[String]) -> Result<JobFile> {
     let unreadable = |cause: String| {
         Failure::new(format!("failed to read job file {}: {cause}", path.display()), "gridctl job submit FILE.toml")
     };
@@ -45,7 +46,7 @@ pub(crate) fn read(path: &Path, settings: &[String]) -> Result<JobFile> {
 }
 
 /// `folder` is where the scripts are.
-pub(crate) fn parse(text: &str, folder: &Path, settings: &[String]) -> Result<JobFile> {
+pub fn parse(text: &str, folder: &Path, settings: &[String]) -> Result<JobFile> {
     let mut table: Table = toml::from_str(text).map_err(|error| {
         let line = error.span().map_or(0, |span| text[..span.start.min(text.len())].lines().count().max(1));
         Failure::usage(format!("line {line}: {}", error.message()), HINT)
@@ -326,5 +327,4 @@ fn schedule(schedule: keys::Schedule) -> Schedule {
 }
 
 #[cfg(test)]
-#[path = "file_tests.rs"]
 mod tests;

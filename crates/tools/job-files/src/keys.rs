@@ -12,56 +12,56 @@ use toml::Value;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct File {
-    pub(super) name: Option<String>,
+pub(crate) struct File {
+    pub(crate) name: Option<String>,
     #[serde(rename = "type")]
-    pub(super) job_type: String,
-    pub(super) folder: Option<String>,
-    pub(super) task: Option<Task>,
-    pub(super) command: Option<Command>,
-    pub(super) python: Option<Python>,
-    pub(super) eval: Option<Eval>,
-    pub(super) torchrun: Option<Torchrun>,
-    pub(super) matmul: Option<Matmul>,
-    pub(super) train: Option<Train>,
-    pub(super) dag: Option<BTreeMap<String, DagTask>>,
-    pub(super) array: Option<Array>,
-    pub(super) sweep: Option<BTreeMap<String, Vec<AnyValue>>>,
-    pub(super) gang: Option<Gang>,
-    pub(super) schedule: Option<Schedule>,
+    pub(crate) job_type: String,
+    pub(crate) folder: Option<String>,
+    pub(crate) task: Option<Task>,
+    pub(crate) command: Option<Command>,
+    pub(crate) python: Option<Python>,
+    pub(crate) eval: Option<Eval>,
+    pub(crate) torchrun: Option<Torchrun>,
+    pub(crate) matmul: Option<Matmul>,
+    pub(crate) train: Option<Train>,
+    pub(crate) dag: Option<BTreeMap<String, DagTask>>,
+    pub(crate) array: Option<Array>,
+    pub(crate) sweep: Option<BTreeMap<String, Vec<AnyValue>>>,
+    pub(crate) gang: Option<Gang>,
+    pub(crate) schedule: Option<Schedule>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct Task {
-    pub(super) cpu: Cores,
-    pub(super) memory: Bytes,
-    pub(super) memory_limit: Option<Bytes>,
-    pub(super) gpus: u32,
-    pub(super) slots: u32,
-    pub(super) priority: i32,
-    pub(super) queue: String,
-    pub(super) preemptible: bool,
-    pub(super) max_retries: Option<u32>,
-    pub(super) start_timeout: Milliseconds,
-    pub(super) run_timeout: Milliseconds,
-    pub(super) queue_ttl: Milliseconds,
-    pub(super) deadline_unix_ms: u64,
-    pub(super) constraints: BTreeMap<String, Text>,
-    pub(super) preferred_nodes: Vec<String>,
-    pub(super) spread_over: String,
-    pub(super) env: BTreeMap<String, Text>,
-    pub(super) requirements: Vec<String>,
-    pub(super) outputs: Vec<String>,
-    pub(super) on_disconnect: String,
-    pub(super) depends_on: Vec<Dependency>,
+pub(crate) struct Task {
+    pub(crate) cpu: Cores,
+    pub(crate) memory: Bytes,
+    pub(crate) memory_limit: Option<Bytes>,
+    pub(crate) gpus: u32,
+    pub(crate) slots: u32,
+    pub(crate) priority: i32,
+    pub(crate) queue: String,
+    pub(crate) preemptible: bool,
+    pub(crate) max_retries: Option<u32>,
+    pub(crate) start_timeout: Milliseconds,
+    pub(crate) run_timeout: Milliseconds,
+    pub(crate) queue_ttl: Milliseconds,
+    pub(crate) deadline_unix_ms: u64,
+    pub(crate) constraints: BTreeMap<String, Text>,
+    pub(crate) preferred_nodes: Vec<String>,
+    pub(crate) spread_over: String,
+    pub(crate) env: BTreeMap<String, Text>,
+    pub(crate) requirements: Vec<String>,
+    pub(crate) outputs: Vec<String>,
+    pub(crate) on_disconnect: String,
+    pub(crate) depends_on: Vec<Dependency>,
 }
 
 // The sections of the types with one task become the JSON of that task.
 
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Command {
+pub(crate) struct Command {
     argv: Vec<String>,
     env: Option<BTreeMap<String, Text>>,
     stdin: Option<String>,
@@ -69,7 +69,7 @@ pub(super) struct Command {
 
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Python {
+pub(crate) struct Python {
     script: Option<String>,
     code: Option<String>,
     args: Option<Vec<String>>,
@@ -81,7 +81,7 @@ pub(super) struct Python {
 
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Eval {
+pub(crate) struct Eval {
     model: String,
     script: Option<String>,
     code: Option<String>,
@@ -93,7 +93,7 @@ pub(super) struct Eval {
 
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Torchrun {
+pub(crate) struct Torchrun {
     script: String,
     args: Option<Vec<String>>,
     env: Option<BTreeMap<String, Text>>,
@@ -108,104 +108,104 @@ pub(super) struct Torchrun {
 /// `n` is for one task, the sides and `block` for tasks that multiply blocks.
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Matmul {
-    pub(super) n: Option<u32>,
+pub(crate) struct Matmul {
+    pub(crate) n: Option<u32>,
     #[serde(default)]
-    pub(super) seed: u64,
-    pub(super) rows: Option<u32>,
-    pub(super) inner: Option<u32>,
-    pub(super) columns: Option<u32>,
-    pub(super) block: Option<u32>,
-    pub(super) left: Option<String>,
-    pub(super) right: Option<String>,
-    pub(super) check: Option<String>,
+    pub(crate) seed: u64,
+    pub(crate) rows: Option<u32>,
+    pub(crate) inner: Option<u32>,
+    pub(crate) columns: Option<u32>,
+    pub(crate) block: Option<u32>,
+    pub(crate) left: Option<String>,
+    pub(crate) right: Option<String>,
+    pub(crate) check: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Train {
-    pub(super) script: String,
-    pub(super) shards: u32,
-    pub(super) trainers: u32,
-    pub(super) rounds: u64,
+pub(crate) struct Train {
+    pub(crate) script: String,
+    pub(crate) shards: u32,
+    pub(crate) trainers: u32,
+    pub(crate) rounds: u64,
     #[serde(default)]
-    pub(super) args: Vec<String>,
+    pub(crate) args: Vec<String>,
     #[serde(default)]
-    pub(super) seed: u64,
-    pub(super) verify: Option<f64>,
+    pub(crate) seed: u64,
+    pub(crate) verify: Option<f64>,
     #[serde(default)]
-    pub(super) norm_limit: f64,
+    pub(crate) norm_limit: f64,
     #[serde(default)]
-    pub(super) retain_rounds: u64,
+    pub(crate) retain_rounds: u64,
     #[serde(default)]
-    pub(super) quorum: u32,
+    pub(crate) quorum: u32,
     #[serde(default)]
-    pub(super) round_deadline: Milliseconds,
+    pub(crate) round_deadline: Milliseconds,
     #[serde(default)]
-    pub(super) min_contributions: u32,
+    pub(crate) min_contributions: u32,
     #[serde(default)]
-    pub(super) extensions_max: u32,
+    pub(crate) extensions_max: u32,
     #[serde(default)]
-    pub(super) on_shortfall: String,
+    pub(crate) on_shortfall: String,
     #[serde(default)]
-    pub(super) mode: String,
+    pub(crate) mode: String,
     #[serde(default)]
-    pub(super) staleness: u64,
+    pub(crate) staleness: u64,
     #[serde(default)]
-    pub(super) pin_platform_fingerprint: bool,
+    pub(crate) pin_platform_fingerprint: bool,
     #[serde(default)]
-    pub(super) openblas_coretype: String,
+    pub(crate) openblas_coretype: String,
     #[serde(default)]
-    pub(super) native_environment: bool,
+    pub(crate) native_environment: bool,
     #[serde(default)]
-    pub(super) private: bool,
+    pub(crate) private: bool,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct DagTask {
+pub(crate) struct DagTask {
     #[serde(rename = "type")]
-    pub(super) job_type: String,
+    pub(crate) job_type: String,
     #[serde(default)]
-    pub(super) depends_on: Vec<Dependency>,
-    pub(super) task: Option<Task>,
-    pub(super) command: Option<Command>,
-    pub(super) python: Option<Python>,
-    pub(super) eval: Option<Eval>,
-    pub(super) matmul: Option<Matmul>,
+    pub(crate) depends_on: Vec<Dependency>,
+    pub(crate) task: Option<Task>,
+    pub(crate) command: Option<Command>,
+    pub(crate) python: Option<Python>,
+    pub(crate) eval: Option<Eval>,
+    pub(crate) matmul: Option<Matmul>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct Array {
-    pub(super) count: u32,
-    pub(super) max_parallel: u32,
+pub(crate) struct Array {
+    pub(crate) count: u32,
+    pub(crate) max_parallel: u32,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Gang {
-    pub(super) min: u32,
-    pub(super) max: Option<u32>,
+pub(crate) struct Gang {
+    pub(crate) min: u32,
+    pub(crate) max: Option<u32>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Schedule {
-    pub(super) cron: String,
+pub(crate) struct Schedule {
+    pub(crate) cron: String,
     #[serde(default)]
-    pub(super) time_zone: String,
+    pub(crate) time_zone: String,
     #[serde(default)]
-    pub(super) overlap: Overlap,
+    pub(crate) overlap: Overlap,
     #[serde(default)]
-    pub(super) catch_up: CatchUp,
+    pub(crate) catch_up: CatchUp,
     #[serde(default)]
-    pub(super) paused: bool,
+    pub(crate) paused: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Overlap {
+pub(crate) enum Overlap {
     #[default]
     Forbid,
     Allow,
@@ -224,7 +224,7 @@ impl From<Overlap> for v1::Overlap {
 
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum CatchUp {
+pub(crate) enum CatchUp {
     #[default]
     None,
     Last,
@@ -247,7 +247,7 @@ impl From<CatchUp> for v1::CatchUp {
     deny_unknown_fields,
     expecting = "expected \"TASK\" or { task = \"TASK\", when = \"succeeded, failed or ended\" }"
 )]
-pub(super) enum Dependency {
+pub(crate) enum Dependency {
     Task(String),
     Condition {
         task: String,
@@ -257,7 +257,7 @@ pub(super) enum Dependency {
 }
 
 impl Dependency {
-    pub(super) fn into_parts(self) -> (String, v1::Condition) {
+    pub(crate) fn into_parts(self) -> (String, v1::Condition) {
         match self {
             Self::Task(task) => (task, v1::Condition::WHEN_SUCCEEDED),
             Self::Condition { task, when: When::Succeeded } => (task, v1::Condition::WHEN_SUCCEEDED),
@@ -269,7 +269,7 @@ impl Dependency {
 
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum When {
+pub(crate) enum When {
     #[default]
     Succeeded,
     Failed,
@@ -278,7 +278,7 @@ pub(super) enum When {
 
 /// Text, or a number or flag as text.
 #[derive(Debug, Serialize)]
-pub(super) struct Text(pub(super) String);
+pub(crate) struct Text(pub(crate) String);
 
 impl<'de> Deserialize<'de> for Text {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -292,7 +292,7 @@ impl<'de> Deserialize<'de> for Text {
 
 /// Cores in thousandths.
 #[derive(Debug, Default)]
-pub(super) struct Cores(pub(super) u64);
+pub(crate) struct Cores(pub(crate) u64);
 
 impl<'de> Deserialize<'de> for Cores {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -307,7 +307,7 @@ impl<'de> Deserialize<'de> for Cores {
 
 /// A duration: text such as `"10m"`, or a number of seconds.
 #[derive(Debug, Default)]
-pub(super) struct Milliseconds(pub(super) u64);
+pub(crate) struct Milliseconds(pub(crate) u64);
 
 impl<'de> Deserialize<'de> for Milliseconds {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -317,7 +317,7 @@ impl<'de> Deserialize<'de> for Milliseconds {
 
 /// A size: text such as `"512MiB"`, or a number of bytes.
 #[derive(Debug, Default)]
-pub(super) struct Bytes(pub(super) u64);
+pub(crate) struct Bytes(pub(crate) u64);
 
 impl<'de> Deserialize<'de> for Bytes {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -335,7 +335,7 @@ fn as_in_flags<'de, D: Deserializer<'de>>(
 
 /// Any value that JSON can contain. Dates become text.
 #[derive(Debug, Serialize)]
-pub(super) struct AnyValue(pub(super) Json);
+pub(crate) struct AnyValue(pub(crate) Json);
 
 impl<'de> Deserialize<'de> for AnyValue {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {

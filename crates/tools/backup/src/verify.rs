@@ -1,55 +1,30 @@
-//! `gridctl cluster verify-backup`: proves that a backup can be restored, by restoring it.
+//! Proves that a backup can be restored, by restoring it.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use age::Identity;
-use raftgrid_backup::{Manifest, MANIFEST, STATE};
+use raftgrid_backup_format::{Manifest, MANIFEST, STATE};
 use raftgrid_base::hex;
 use raftgrid_state_machine::{check_invariants, views, Rows, RowsError};
 use raftgrid_store::StateRows;
 use raftgrid_store_rocks::RocksDisk;
 use raftgrid_terminal::failure::{Failure, Result};
-use rustix::fs::Mode;
-use serde_json::json;
+use raftgrid_terminal::output::Output;
 
-use super::backup::{committed_artifacts, failure};
-use super::backup_source::Source;
-use super::restore;
-use super::scratch::Scratch;
-use crate::context::Context;
+use crate::copy::{committed_artifacts, failure};
+use crate::restore;
+use crate::scratch::Scratch;
 
-pub(super) fn run(context: &Context, source: &Source) -> Result<()> {
-    rustix::process::umask(Mode::RWXG | Mode::RWXO);
-    let manifest = verify(context, &source.backup, &source.identities()?, &Scratch::new()?)?;
-    let artifacts = manifest.artifacts.len();
-    let json = json!({
-        "backup": source.backup, "cluster_id": manifest.cluster_id, "index": manifest.index, "artifacts": artifacts,
-        "made_unix_s": manifest.made_unix_s, "state_digest": manifest.state_digest,
-    });
-    let sentence = format!(
-        "{} is good: it restores cluster {} up to index {}, with {artifacts} artifacts",
-        source.backup.display(),
-        manifest.cluster_id,
-        manifest.index
-    );
-    context.output.done(sentence, &json);
-    Ok(())
-}
-
-pub(super) fn verify(
-    context: &Context,
-    backup: &Path,
-    identities: &[Box<dyn Identity>],
-    scratch: &Scratch,
-) -> Result<Manifest> {
+/// Checks every file and the invariants of the state, and restores the backup into `scratch`.
+pub fn verify(backup: &Path, identities: &[Box<dyn Identity>], scratch: &Scratch, output: Output) -> Result<Manifest> {
     let work = scratch.subfolder()?;
-    let opened = raftgrid_backup::open(backup, identities, work.path()).map_err(failure)?;
-    check(context, opened.folder(), work.path()).map_err(|failure| failure.about(backup.display()))
+    let opened = raftgrid_backup_format::open(backup, identities, work.path()).map_err(failure)?;
+    check(output, opened.folder(), work.path()).map_err(|failure| failure.about(backup.display()))
 }
 
-fn check(context: &Context, folder: &Path, work: &Path) -> Result<Manifest> {
-    let manifest = restore::checked_manifest(context, folder)?;
+fn check(output: Output, folder: &Path, work: &Path) -> Result<Manifest> {
+    let manifest = restore::checked_manifest(output, folder)?;
     let corrupt = |cause: String| Failure::new(format!("its state is corrupt: {cause}"), "another backup");
     let state = RocksDisk::new().open_read_only(&folder.join(STATE)).map_err(|error| corrupt(error.to_string()))?;
     let found = problems(&StateRows::new(state), &manifest).map_err(|error| corrupt(error.to_string()))?;

@@ -1,7 +1,7 @@
 //! A private directory in TMPDIR for the plain text of backups.
 //!
-//! It is removed at the end, also after Ctrl-C or SIGTERM. After `kill -9`, the next process that
-//! makes such a directory removes it.
+//! It is removed when it is dropped. After `kill -9`, the next process that makes such a directory
+//! removes it.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -12,19 +12,19 @@ use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::clean_up_and_exit_on_interrupt;
 use tempfile::TempDir;
 
-use crate::limits::SCRATCH_REMOVALS_MAX;
+/// How often an interrupted command tries to remove its scratch directory.
+const SCRATCH_REMOVALS_MAX: u32 = 10;
 
 const PREFIX: &str = "gridctl-scratch-";
 
-pub(super) struct Scratch {
+pub struct Scratch {
     folder: TempDir,
     /// Shows other processes that the directory is in use.
     _lock: File,
 }
 
 impl Scratch {
-    /// Call it once per process, and instead of `exit_on_interrupt`.
-    pub(super) fn new() -> Result<Self> {
+    pub fn new() -> Result<Self> {
         for entry in fs::read_dir(std::env::temp_dir()).into_iter().flatten().flatten() {
             if entry.file_name().to_string_lossy().starts_with(PREFIX) {
                 // This fails if another process removes it at the same time.
@@ -35,22 +35,27 @@ impl Scratch {
         let folder = tempfile::Builder::new().prefix(PREFIX).permissions(private).tempdir().map_err(unusable)?;
         let lock = File::open(folder.path()).map_err(unusable)?;
         lock.lock().map_err(unusable)?;
-        let path = folder.path().to_path_buf();
+        Ok(Self { folder, _lock: lock })
+    }
+
+    /// Lets Ctrl-C and SIGTERM remove the directory and end the process. Call it once per process,
+    /// and instead of `exit_on_interrupt`.
+    pub fn remove_on_interrupt(&self) {
+        let path = self.path().to_path_buf();
         clean_up_and_exit_on_interrupt(move || {
             // The command may still add files, which makes a removal fail.
             for _ in 0..SCRATCH_REMOVALS_MAX {
                 let _ = fs::remove_dir_all(&path);
             }
         });
-        Ok(Self { folder, _lock: lock })
     }
 
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         self.folder.path()
     }
 
     /// An empty directory that is removed when it is dropped.
-    pub(super) fn subfolder(&self) -> Result<TempDir> {
+    pub(crate) fn subfolder(&self) -> Result<TempDir> {
         tempfile::tempdir_in(self.path()).map_err(unusable)
     }
 }

@@ -1,4 +1,4 @@
-//! `gridctl cluster backup --every`: adds verified backups to a directory, and deletes old ones.
+//! Adds verified backups to a directory, and deletes old ones.
 //!
 //! A file gets the name of a backup only after it is verified and durable. So the directory is the
 //! only state, and the process can be killed at any time.
@@ -12,27 +12,34 @@ use std::thread::sleep;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use age::x25519::{Identity, Recipient};
-use raftgrid_backup::{pack, Manifest};
+use raftgrid_backup_format::{pack, Manifest};
+use raftgrid_client::Client;
 use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_terminal::output::Output;
 use time::OffsetDateTime;
 
-use super::backup::{self, write_failed};
-use super::backup_verify::verify;
-use super::scratch::Scratch;
-use crate::context::Context;
-use crate::limits::BACKUP_RETRY_FIRST;
+use crate::copy::{make, write_failed};
+use crate::scratch::Scratch;
+use crate::verify::verify;
+
+/// Pause after a scheduled backup failed. It doubles with each failure, up to `--every`.
+const BACKUP_RETRY_FIRST: Duration = Duration::from_secs(10);
 
 /// The backup that is being made.
 const INCOMPLETE: &str = ".incomplete";
 const LOCK: &str = ".lock";
 
-pub(super) struct Schedule<'a> {
-    pub(super) folder: &'a Path,
+/// Backups at an interval.
+pub struct Schedule<'a> {
+    pub folder: &'a Path,
     /// Time from the end of one backup to the start of the next.
-    pub(super) every: Duration,
-    pub(super) keep: NonZeroUsize,
-    pub(super) recipients: &'a [Recipient],
-    pub(super) metrics_file: Option<&'a Path>,
+    pub every: Duration,
+    pub keep: NonZeroUsize,
+    pub recipients: &'a [Recipient],
+    /// Gets the time of the last backup, for Prometheus.
+    pub metrics_file: Option<&'a Path>,
+    /// Makes a client for each backup, because its credentials may have been replaced.
+    pub connect: &'a dyn Fn() -> Result<Client>,
 }
 
 /// A backup in the directory.
@@ -44,10 +51,9 @@ struct Stored {
 }
 
 impl Schedule<'_> {
-    /// Returns only if it can't start.
-    pub(super) fn run(&self, context: &Context) -> Result<()> {
+    /// Calls `added` after each backup. Returns only if it can't start.
+    pub fn run(&self, scratch: &Scratch, output: Output, added: impl Fn(&Path, &Manifest)) -> Result<()> {
         let _lock = self.lock()?;
-        let scratch = Scratch::new()?;
         let newest = self.stored()?.pop().map_or(UNIX_EPOCH, |newest| newest.written);
         self.write_metrics(newest)?;
         // A restart continues the schedule. Otherwise many restarts would replace all old backups.
@@ -55,14 +61,14 @@ impl Schedule<'_> {
         let mut retry = BACKUP_RETRY_FIRST;
         loop {
             sleep(pause);
-            match self.add(context, &scratch) {
+            match self.add(output, scratch) {
                 Ok((path, made)) => {
                     for failure in
                         [self.write_metrics(SystemTime::now()), self.prune()].into_iter().filter_map(Result::err)
                     {
-                        context.output.note(format!("warning: {failure}"));
+                        output.note(format!("warning: {failure}"));
                     }
-                    backup::report(context, &path, &made);
+                    added(&path, &made);
                     (pause, retry) = (self.every, BACKUP_RETRY_FIRST);
                 }
                 Err(failure) => {
@@ -70,7 +76,7 @@ impl Schedule<'_> {
                     let _ = fs::remove_file(self.folder.join(INCOMPLETE));
                     pause = retry.min(self.every);
                     retry = pause * 2;
-                    context.output.note(format!("the backup failed, next attempt in {pause:?}: {failure}"));
+                    output.note(format!("the backup failed, next attempt in {pause:?}: {failure}"));
                 }
             }
         }
@@ -87,7 +93,7 @@ impl Schedule<'_> {
     }
 
     /// Makes a backup, verifies the written file, and only then names it.
-    fn add(&self, context: &Context, scratch: &Scratch) -> Result<(PathBuf, Manifest)> {
+    fn add(&self, output: Output, scratch: &Scratch) -> Result<(PathBuf, Manifest)> {
         let number = self.stored()?.last().map_or(1, |newest| newest.number.saturating_add(1));
         let encrypted = !self.recipients.is_empty();
         let path = self.folder.join(name(number, OffsetDateTime::now_utc(), encrypted));
@@ -98,11 +104,10 @@ impl Schedule<'_> {
         recipients.extend(encrypted.then(|| own_key.to_public()));
         let file = {
             let plain = scratch.subfolder()?;
-            // A new client each time, because its credentials may have been replaced.
-            backup::make(context, &context.client()?, plain.path())?;
+            make(output, &(self.connect)()?, plain.path())?;
             pack(plain.path(), &part, &recipients).map_err(|error| write_failed(&part, &error))?
         };
-        let made = verify(context, &part, &[Box::new(own_key) as Box<dyn age::Identity>], scratch)?;
+        let made = verify(&part, &[Box::new(own_key) as Box<dyn age::Identity>], scratch, output)?;
         raftgrid_durable::persist(&file, &part, &path).map_err(|error| write_failed(&path, &error))?;
         Ok((path, made))
     }

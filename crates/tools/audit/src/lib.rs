@@ -1,0 +1,20 @@
+//! Audits a train job: its model must contain every acknowledged gradient exactly once.
+//!
+//! ```no_run
+//! # fn audit(client: &raftgrid_client::Client) -> raftgrid_terminal::failure::Result<()> {
+//! let acks = ["worker-1/acks.jsonl".into()];
+//! let report = raftgrid_audit::Report::get(client, "digits", &acks, false)?;
+//! assert_eq!(report.broken(), None);
+//! # Ok(()) }
+//! ```
+
+mod acks;
+mod epochs;
+mod flower;
+mod recompute;
+mod report;
+
+pub use acks::Acks;
+pub use flower::{FlowerReport, SERVER_TASK};
+pub use recompute::Recomputed;
+pub use report::{ended_by, Report};

@@ -1,0 +1,256 @@
+//! The audit of a train job's ledger.
+
+use std::path::PathBuf;
+
+use raftgrid_base::hex;
+use raftgrid_client::Client;
+use raftgrid_proto::v1::{AuditJobResponse, JobPhase};
+use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_terminal::output::word;
+use serde_json::{json, Value};
+
+use crate::acks::{check_files, Acks};
+use crate::epochs;
+
+/// For gradients that differ when they are computed again.
+const REPRODUCIBLE_HINT: &str = "start each DataLoader's iterator in the step that uses it, seed your own random \
+                                 generators with step.seed, and keep nothing else from step to step";
+
+/// What the cluster says about a ledger, and how the files of workers compare with it.
+#[derive(Clone, Debug)]
+pub struct Report {
+    pub answer: AuditJobResponse,
+    pub acks: Option<Acks>,
+}
+
+impl Report {
+    /// Asks the cluster, and compares the lines of `files` with the ledger.
+    pub fn get(client: &Client, name: &str, files: &[PathBuf], contributions: bool) -> Result<Self> {
+        let answer = client.audit_job(name, contributions || !files.is_empty())?;
+        // Only a training job has a mode.
+        if answer.get_mode().is_empty() {
+            let cause = format!("job {name} has no audit: only training jobs and Flower runs have one");
+            return Err(Failure::new(cause, format!("gridctl job describe {name}")));
+        }
+        let acks = if files.is_empty() { None } else { Some(check_files(files, name, &answer)?) };
+        Ok(Self { answer, acks })
+    }
+
+    /// Returns the first fault: a gradient or a row that is lost or counted twice, or a ledger with
+    /// a wrong hash.
+    pub fn broken(&self) -> Option<String> {
+        let answer = &self.answer;
+        let missing = self.acks.as_ref().and_then(|acks| acks.missing.first());
+        if answer.get_lost() > 0 {
+            Some(format!("{} gradients are lost", answer.get_lost()))
+        } else if answer.get_duplicated() > 0 {
+            Some(format!("{} gradients were counted twice", answer.get_duplicated()))
+        } else if !answer.get_rows().get_fault().is_empty() {
+            Some(format!("its rows were not each used once: {}", answer.get_rows().get_fault()))
+        } else if !answer.get_ledger_hash_verified() && answer.get_rounds_committed() > 0 {
+            Some("the hash chain of the ledger does not verify".to_owned())
+        } else {
+            missing.map(|missing| format!("an acknowledged gradient is not in the ledger: {missing}"))
+        }
+    }
+
+    /// Returns the share of the rounds in which each shard took part, such as `70 %`.
+    pub fn shares(&self) -> Vec<String> {
+        self.answer.get_shard_rounds().iter().map(|rounds| share(&self.answer, *rounds)).collect()
+    }
+
+    pub fn json(&self) -> Value {
+        let answer = &self.answer;
+        let mut json = json!({
+            "job": answer.get_job_id(),
+            "phase": word(answer.get_phase(), "JOB_"),
+            "rounds": answer.get_rounds_committed(),
+            "expected": answer.get_expected(),
+            "accepted": answer.get_accepted(),
+            "lost": answer.get_lost(),
+            "duplicated": answer.get_duplicated(),
+            "refused_duplicates": answer.get_refused_duplicates(),
+            "stale": answer.get_stale(),
+            "rejected": answer.get_rejected(),
+            "mismatches": answer.get_mismatches(),
+            "compared": answer.get_compared(),
+            "reproducible": answer.get_reproducible(),
+            "reproducible_reason": answer.get_reproducible_reason(),
+            "model_version": answer.get_model_version(),
+            "model_sha256": hex::encode(answer.get_model_digest()),
+            "ledger_sha256": hex::encode(answer.get_ledger_hash()),
+            "ledger_verified": answer.get_ledger_hash_verified(),
+            "verified_from_round": answer.get_verified_from_round(),
+            "mode": answer.get_mode(),
+            "rounds_by_deadline": answer.get_rounds_by_deadline(),
+            "extensions": answer.get_extensions(),
+            "stale_gradients": answer.get_stale_gradients(),
+            "stalest": answer.get_stalest(),
+            "shard_rounds": answer.get_shard_rounds(),
+            "rows": answer.rows.as_ref().map(epochs::json),
+        });
+        if let Some(acks) = &self.acks {
+            json["acks"] = json!({
+                "acknowledged": acks.acknowledged, "in_ledger": acks.in_ledger, "missing": acks.missing,
+            });
+        }
+        json
+    }
+
+    /// Returns the lines for people, as names and values. Lines that don't apply have an empty value.
+    pub fn pairs(&self) -> Vec<(&'static str, String)> {
+        let answer = &self.answer;
+        let reason = answer.get_reproducible_reason();
+        let because = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
+        let verified = if answer.get_ledger_hash_verified() {
+            format!("verified from round {}", answer.get_verified_from_round())
+        } else {
+            "NOT verified".to_owned()
+        };
+        let acks = self.acks.as_ref();
+        let has_ended =
+            !matches!(answer.get_phase(), JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED);
+        vec![
+            ("job", answer.get_job_id().to_owned()),
+            ("phase", word(answer.get_phase(), "JOB_")),
+            ("rounds", answer.get_rounds_committed().to_string()),
+            (
+                "ended by",
+                ended_by(
+                    answer.get_rounds_committed(),
+                    answer.get_rounds_by_deadline(),
+                    answer.get_extensions(),
+                    answer.get_stale_gradients(),
+                    answer.get_stalest(),
+                ),
+            ),
+            ("shards", shares(answer)),
+            ("expected", format!("{} gradients", answer.get_expected())),
+            ("accepted", answer.get_accepted().to_string()),
+            ("lost", answer.get_lost().to_string()),
+            ("duplicated", format!("{} counted twice", answer.get_duplicated())),
+            ("rows", epochs::text(answer.get_rows(), has_ended)),
+            ("sent again", format!("{} times, not counted", answer.get_refused_duplicates())),
+            ("stale", answer.get_stale().to_string()),
+            ("rejected", answer.get_rejected().to_string()),
+            ("compared", compared(answer.get_compared(), answer.get_mismatches())),
+            (
+                "acks",
+                acks.map_or(String::new(), |acks| format!("{} of {} in the ledger", acks.in_ledger, acks.acknowledged)),
+            ),
+            ("reproducible", format!("{}{because}", answer.get_reproducible())),
+            ("try", if answer.get_mismatches() > 0 { REPRODUCIBLE_HINT.to_owned() } else { String::new() }),
+            (
+                "model",
+                format!("version {}, SHA-256 {}", answer.get_model_version(), hex::encode(answer.get_model_digest())),
+            ),
+            ("ledger", format!("{}, {verified}", hex::encode(answer.get_ledger_hash()))),
+        ]
+    }
+}
+
+/// Summarizes how the rounds of a job ended.
+pub fn ended_by(rounds: u64, by_deadline: u64, extensions: u64, stale: u64, stalest: u64) -> String {
+    let by_quorum = rounds.saturating_sub(by_deadline);
+    let mut text = format!("{by_quorum} by quorum, {by_deadline} by deadline, {extensions} extensions");
+    if stale > 0 {
+        text += &format!("; {stale} gradients of older models, at most {stalest} rounds");
+    }
+    text
+}
+
+/// Says how many gradients were computed twice, and with what outcome.
+fn compared(equal: u64, different: u64) -> String {
+    match equal + different {
+        0 => "no gradient was computed twice".to_owned(),
+        all => format!("{all} computed twice: {equal} with equal bytes, {different} with different ones"),
+    }
+}
+
+/// Returns the share of the rounds in which a shard took part, in percent.
+fn share(answer: &AuditJobResponse, rounds: u64) -> String {
+    let counted = answer.get_rounds_committed().saturating_sub(answer.get_verified_from_round()).max(1);
+    format!("{:.0} %", rounds as f64 * 100.0 / counted as f64)
+}
+
+/// Says how often the shards took part. Empty if each round waits for all shards.
+fn shares(answer: &AuditJobResponse) -> String {
+    let shards = || answer.get_shard_rounds().iter().enumerate();
+    let least = shards().min_by_key(|(_, rounds)| **rounds);
+    let most = shards().max_by_key(|(_, rounds)| **rounds);
+    let (Some((least, few)), Some((most, many))) = (least, most) else { return String::new() };
+    if answer.get_rounds_committed() == answer.get_verified_from_round() {
+        return String::new();
+    }
+    let text = format!("in {} (shard {least}) to {} (shard {most}) of", share(answer, *few), share(answer, *many));
+    match answer.get_verified_from_round() {
+        0 => format!("{text} the rounds"),
+        first => format!("{text} the rounds since {first}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftgrid_proto::v1::EpochRows;
+
+    use super::*;
+
+    #[test]
+    fn compared_gradients_are_equal_or_different() {
+        assert_eq!(compared(0, 62), "62 computed twice: 0 with equal bytes, 62 with different ones");
+        assert_eq!(compared(0, 0), "no gradient was computed twice");
+    }
+
+    #[test]
+    fn the_smallest_and_the_largest_share_of_a_shard_are_shown() {
+        let mut answer = AuditJobResponse::new();
+        assert_eq!(shares(&answer), "", "each round waits for all shards");
+        answer.set_rounds_committed(300);
+        answer.set_verified_from_round(200);
+        answer.set_shard_rounds(vec![75, 70, 81, 74]);
+        assert_eq!(shares(&answer), "in 70 % (shard 1) to 81 % (shard 2) of the rounds since 200");
+    }
+
+    #[test]
+    fn only_a_job_that_can_continue_has_used_rows_so_far() {
+        let rows = |phase: JobPhase| {
+            let mut answer = AuditJobResponse::new();
+            answer.set_phase(phase);
+            answer.mut_rows().set_total(9);
+            answer.mut_rows().mut_epochs().push(EpochRows { used: 4, ..EpochRows::default() });
+            let pairs = Report { answer, acks: None }.pairs();
+            pairs.into_iter().find(|(name, _)| *name == "rows").expect("it has the line").1
+        };
+        assert_eq!(rows(JobPhase::JOB_PAUSED), "epoch 0: 4 of 9 so far");
+        assert_eq!(rows(JobPhase::JOB_DONE), "epoch 0: 4 of 9 rows used");
+        assert_eq!(rows(JobPhase::JOB_CANCELLED), "epoch 0: 4 of 9 rows used");
+    }
+
+    #[test]
+    fn a_report_names_what_breaks_the_promise() {
+        let mut answer = AuditJobResponse::new();
+        answer.set_rounds_committed(60);
+        answer.set_accepted(360);
+        answer.set_reproducible("yes".to_owned());
+        answer.set_model_digest(vec![0xab; 32]);
+        answer.set_ledger_hash_verified(true);
+        let mut report = Report { answer, acks: None };
+        assert_eq!(report.broken(), None);
+        let json = report.json();
+        assert_eq!(
+            (&json["accepted"], &json["lost"], &json["duplicated"], &json["reproducible"]),
+            (&json!(360), &json!(0), &json!(0), &json!("yes"))
+        );
+        assert_eq!(json["model_sha256"], json!("ab".repeat(32)));
+        report.acks = Some(Acks { acknowledged: 1, in_ledger: 0, missing: vec!["round 0 shard 0: x".to_owned()] });
+        assert!(report.broken().expect("broken").contains("round 0 shard 0"));
+        let hints = |report: &Report| report.pairs().iter().filter(|(_, value)| value.contains("step.seed")).count();
+        assert_eq!(hints(&report), 0);
+        report.answer.set_mismatches(1);
+        assert_eq!(hints(&report), 1);
+        report.answer.mut_rows().set_fault("a gap".to_owned());
+        assert!(report.broken().expect("broken").ends_with("a gap"));
+        report.answer.set_lost(2);
+        assert_eq!(report.broken().as_deref(), Some("2 gradients are lost"));
+    }
+}
