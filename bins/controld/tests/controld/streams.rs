@@ -101,7 +101,7 @@ fn abandoned_streams_free_their_places() {
     open_and_abandon(&stub, &STREAM_LOGS, &logs, WATCHES, false);
 
     // Each of these calls needs a place that an abandoned stream had.
-    let busy = |error: &ClientError| matches!(error, ClientError::Exhausted(_) | ClientError::RateLimited { .. });
+    let busy = |error: &ClientError| matches!(error, ClientError::Busy(_) | ClientError::RateLimited { .. });
     wait_for("a whole download", || {
         let mut bytes = Vec::new();
         match client.get_artifact(&stored.artifact_id, &mut bytes, &mut |_, _| ()) {

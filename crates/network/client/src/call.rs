@@ -220,7 +220,8 @@ impl Client {
             self.note_failure(&endpoint, &error);
             tried += 1;
             let endpoints = self.inner.endpoints.lock().count();
-            let overloaded = matches!(error, ClientError::Exhausted(_) | ClientError::RateLimited { .. });
+            let overloaded =
+                matches!(error, ClientError::Busy(_) | ClientError::Full(_) | ClientError::RateLimited { .. });
             let pause = if overloaded || tried.is_multiple_of(endpoints) {
                 backoff.next().max(error.retry_after())
             } else {

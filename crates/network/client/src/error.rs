@@ -48,9 +48,18 @@ pub enum ClientError {
     /// FAILED_PRECONDITION or ABORTED.
     #[error("the current state doesn't allow it: {0}")]
     Precondition(String),
-    /// RESOURCE_EXHAUSTED. A limit is reached, or a disk is almost full.
+    /// `REASON_IN_USE`. `needed_by` is `job ID`, `task ID` or `schedule ID`, unless there are many.
+    #[error("the current state doesn't allow it: {cause}")]
+    InUse { cause: String, needed_by: String },
+    /// `REASON_AMBIGUOUS`. The name stands for several objects.
+    #[error("the current state doesn't allow it: {0}")]
+    Ambiguous(String),
+    /// RESOURCE_EXHAUSTED. A queue or a pool is full for the moment.
     #[error("the server is at a limit: {0}")]
-    Exhausted(String),
+    Busy(String),
+    /// `REASON_FULL`. A disk, a budget or a limit is used up.
+    #[error("the server is at a limit: {0}")]
+    Full(String),
     /// `REASON_RATE_LIMITED`, and the wait doesn't fit into the time that the call has left.
     #[error("gave up waiting for a rate limit: {cause}")]
     RateLimited { cause: String, retry_after: Duration },
@@ -80,7 +89,8 @@ impl ClientError {
         match self {
             Self::Unavailable { .. }
             | Self::Deadline(_)
-            | Self::Exhausted(_)
+            | Self::Busy(_)
+            | Self::Full(_)
             | Self::RateLimited { .. }
             | Self::Bytes(_) => true,
             Self::Endpoints(_)
@@ -90,6 +100,8 @@ impl ClientError {
             | Self::StaleLease(_)
             | Self::OutcomeUnknown(_)
             | Self::Precondition(_)
+            | Self::InUse { .. }
+            | Self::Ambiguous(_)
             | Self::Unimplemented(_)
             | Self::Denied(_)
             | Self::Internal(_)
@@ -139,11 +151,16 @@ impl ClientError {
             RpcStatusCode::FAILED_PRECONDITION | RpcStatusCode::ABORTED => match status::reason(status) {
                 FailureReason::REASON_STALE_LEASE => Self::StaleLease(message),
                 FailureReason::REASON_OUTCOME_UNKNOWN => Self::OutcomeUnknown(message),
+                FailureReason::REASON_IN_USE => {
+                    Self::InUse { cause: message, needed_by: status::needed_by(status).unwrap_or_default() }
+                }
+                FailureReason::REASON_AMBIGUOUS => Self::Ambiguous(message),
                 _ => Self::Precondition(message),
             },
             RpcStatusCode::RESOURCE_EXHAUSTED => match status::retry_after_ms(status) {
                 Some(ms) => Self::RateLimited { cause: message, retry_after: Duration::from_millis(ms) },
-                None => Self::Exhausted(message),
+                None if status::reason(status) == FailureReason::REASON_FULL => Self::Full(message),
+                None => Self::Busy(message),
             },
             RpcStatusCode::UNIMPLEMENTED => Self::Unimplemented(message),
             RpcStatusCode::PERMISSION_DENIED | RpcStatusCode::UNAUTHENTICATED => Self::Denied(message),

@@ -11,6 +11,8 @@ const DOMAIN: &str = "raftgrid";
 const LEADER: &str = "leader";
 /// Metadata of `REASON_RATE_LIMITED`.
 const RETRY_AFTER_MS: &str = "retry_after_ms";
+/// Metadata of `REASON_IN_USE`.
+const NEEDED_BY: &str = "needed_by";
 const PREFIX: &str = "REASON_";
 
 /// Returns INVALID_ARGUMENT with a message that names the field.
@@ -38,6 +40,22 @@ pub fn rate_limited(why: &str, retry_after_ms: u64) -> RpcStatus {
     let message = format!("{why}; try again in {retry_after_ms} ms");
     let metadata = (RETRY_AFTER_MS.to_owned(), retry_after_ms.to_string());
     with_info(RpcStatusCode::RESOURCE_EXHAUSTED, FailureReason::REASON_RATE_LIMITED, message, Some(metadata))
+}
+
+/// Returns RESOURCE_EXHAUSTED for a queue or a pool that is full for the moment.
+pub fn busy(message: impl Into<String>) -> RpcStatus {
+    failure(RpcStatusCode::RESOURCE_EXHAUSTED, FailureReason::REASON_BUSY, message)
+}
+
+/// Returns RESOURCE_EXHAUSTED for a disk, a budget or a limit that is used up.
+pub fn full(message: impl Into<String>) -> RpcStatus {
+    failure(RpcStatusCode::RESOURCE_EXHAUSTED, FailureReason::REASON_FULL, message)
+}
+
+/// Returns FAILED_PRECONDITION for an object that can't be deleted. `needed_by` is such as `job a`.
+pub fn in_use(needed_by: String, message: String) -> RpcStatus {
+    let metadata = Some((NEEDED_BY.to_owned(), needed_by));
+    with_info(RpcStatusCode::FAILED_PRECONDITION, FailureReason::REASON_IN_USE, message, metadata)
 }
 
 fn with_info(
@@ -81,6 +99,11 @@ pub fn reason(status: &RpcStatus) -> FailureReason {
 /// Returns the leader's address (host:port), if the status names one.
 pub fn leader(status: &RpcStatus) -> Option<String> {
     info(status).and_then(|mut info| info.metadata.remove(LEADER))
+}
+
+/// Returns who needs the object of a call, if the status says so.
+pub fn needed_by(status: &RpcStatus) -> Option<String> {
+    info(status)?.metadata.remove(NEEDED_BY)
 }
 
 /// Returns how long the caller should wait, if the status says so.

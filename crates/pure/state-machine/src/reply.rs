@@ -1,6 +1,6 @@
 //! Creates replies to commands.
 
-use raftgrid_proto::v1::{CommandReply, Outcome};
+use raftgrid_proto::v1::{CommandReply, FailureReason, Outcome};
 
 use crate::error::Fault;
 use crate::position::Position;
@@ -29,4 +29,16 @@ pub(crate) fn precondition(why: impl Into<String>) -> Fault {
 
 pub(crate) fn stale_lease(task_id: &str, epoch: u64) -> Fault {
     refuse(Outcome::STALE_LEASE, format!("lease {epoch} of task {task_id} is not open"))
+}
+
+/// Refuses to delete what `needed_by`, such as `job a`, needs.
+pub(crate) fn in_use(needed_by: String, message: String) -> Fault {
+    let (outcome, reason) = (Outcome::PRECONDITION, FailureReason::REASON_IN_USE);
+    Fault::Refused(CommandReply { outcome, reason, message, id: needed_by, ..CommandReply::default() })
+}
+
+/// Refuses a name that stands for several objects.
+pub(crate) fn ambiguous(message: String) -> Fault {
+    let (outcome, reason) = (Outcome::PRECONDITION, FailureReason::REASON_AMBIGUOUS);
+    Fault::Refused(CommandReply { outcome, reason, message, ..CommandReply::default() })
 }

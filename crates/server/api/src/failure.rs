@@ -4,7 +4,7 @@ use grpcio::{RpcStatus, RpcStatusCode};
 use raftgrid_proto::v1::{CommandReply, FailureReason, Outcome};
 use raftgrid_replica::ports::CallError;
 use raftgrid_rpc::chunk::ChunkError;
-use raftgrid_rpc::status::{failure, status};
+use raftgrid_rpc::status::{failure, full, in_use, reason, status};
 use raftgrid_state_machine::RowsError;
 
 #[derive(Clone, Debug)]
@@ -32,6 +32,13 @@ impl Failure {
             Self::Status(status) => status.code(),
         }
     }
+
+    pub(crate) fn reason(&self) -> FailureReason {
+        match self {
+            Self::NotLeader { .. } | Self::Unavailable(_) => FailureReason::REASON_NO_LEADER,
+            Self::Status(status) => reason(status),
+        }
+    }
 }
 
 impl From<CallError> for Failure {
@@ -43,7 +50,8 @@ impl From<CallError> for Failure {
             // Not UNAVAILABLE: clients retry that, and without a request id a retry could run the
             // command twice.
             CallError::Unknown => Failure::Status(status(RpcStatusCode::DEADLINE_EXCEEDED, message)),
-            CallError::Exhausted(_) => Failure::Status(status(RpcStatusCode::RESOURCE_EXHAUSTED, message)),
+            CallError::Busy(_) => Failure::Status(raftgrid_rpc::status::busy(message)),
+            CallError::Full(_) => Failure::Status(full(message)),
             CallError::Invalid(_) => Failure::Status(status(RpcStatusCode::INVALID_ARGUMENT, message)),
             CallError::Precondition(_) => Failure::Status(status(RpcStatusCode::FAILED_PRECONDITION, message)),
             CallError::StaleLease(_) => {
@@ -96,9 +104,9 @@ pub(crate) fn not_found(what: &str, id: &str) -> Failure {
     Failure::Status(status(RpcStatusCode::NOT_FOUND, format!("{what} {id:?} does not exist")))
 }
 
-/// Returns RESOURCE_EXHAUSTED.
-pub(crate) fn exhausted(why: String) -> Failure {
-    Failure::Status(status(RpcStatusCode::RESOURCE_EXHAUSTED, format!("{why}; try again later")))
+/// Returns RESOURCE_EXHAUSTED for a queue or a pool that is full for the moment.
+pub(crate) fn busy(why: impl std::fmt::Display) -> Failure {
+    Failure::Status(raftgrid_rpc::status::busy(format!("{why}; try again later")))
 }
 
 /// Returns the reply if the command took effect, now or earlier. Otherwise returns the status of
@@ -110,9 +118,12 @@ pub(crate) fn accepted(mut reply: CommandReply) -> Answer<CommandReply> {
         Outcome::OK | Outcome::EXISTING | Outcome::DUPLICATE => return Ok(reply),
         Outcome::NOT_FOUND => (Code::NOT_FOUND, Reason::REASON_UNSPECIFIED),
         Outcome::ALREADY_EXISTS => (Code::ALREADY_EXISTS, Reason::REASON_UNSPECIFIED),
-        Outcome::PRECONDITION | Outcome::REJECTED => (Code::FAILED_PRECONDITION, Reason::REASON_UNSPECIFIED),
+        Outcome::PRECONDITION if reply.reason == Reason::REASON_IN_USE => {
+            return Err(in_use(reply.id, reply.message).into())
+        }
+        Outcome::PRECONDITION | Outcome::REJECTED => (Code::FAILED_PRECONDITION, reply.reason),
         Outcome::INVALID => (Code::INVALID_ARGUMENT, Reason::REASON_UNSPECIFIED),
-        Outcome::EXHAUSTED => (Code::RESOURCE_EXHAUSTED, Reason::REASON_UNSPECIFIED),
+        Outcome::EXHAUSTED => (Code::RESOURCE_EXHAUSTED, Reason::REASON_FULL),
         Outcome::STALE_LEASE => (Code::FAILED_PRECONDITION, Reason::REASON_STALE_LEASE),
         Outcome::OUTCOME_UNKNOWN => (Code::FAILED_PRECONDITION, Reason::REASON_OUTCOME_UNKNOWN),
         Outcome::MISMATCH => (Code::FAILED_PRECONDITION, Reason::REASON_MISMATCH),

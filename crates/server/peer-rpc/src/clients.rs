@@ -195,7 +195,7 @@ impl Peers for PeerClients {
     fn propose(&self, node: u64, batch: CommandBatch, timeout: Duration, done: Callback<Vec<CommandReply>>) {
         let open = Arc::clone(&self.open_proposals);
         if Arc::strong_count(&open) > limits::PROPOSALS_OPEN_MAX {
-            return done(Err(CallError::Exhausted("too many calls are being forwarded".to_owned())));
+            return done(Err(CallError::Busy("too many calls are being forwarded".to_owned())));
         }
         let client = match self.connected(node, ChannelKind::Control) {
             Ok(client) => client,

@@ -92,7 +92,7 @@ impl Hedge {
         if at_limit {
             body();
         } else if let Err(error) = thread.spawn(body) {
-            let _ = sender.send((node, Err(CallError::Exhausted(format!("failed to start a thread: {error}")))));
+            let _ = sender.send((node, Err(CallError::Busy(format!("failed to start a thread: {error}")))));
         }
         Running { node, progress, last_steps: 0, stalled: false }
     }

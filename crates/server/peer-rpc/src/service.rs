@@ -200,7 +200,7 @@ impl Slot {
         let slot = Self(count.clone());
         if count.fetch_add(1, Ordering::AcqRel) >= max {
             let message = format!("too many streams of this kind (at most {max}); try again later");
-            return Err(status(RpcStatusCode::RESOURCE_EXHAUSTED, message));
+            return Err(raftgrid_rpc::status::busy(message));
         }
         Ok(slot)
     }

@@ -1,16 +1,17 @@
 //! Errors of calls between replicas: the caller gets the same error as a local one.
 
 use grpcio::{RpcStatus, RpcStatusCode};
-use raftgrid_proto::v1::{PeerError, PeerError_Kind as Kind};
+use raftgrid_proto::v1::{FailureReason, PeerError, PeerError_Kind as Kind};
 use raftgrid_replica::ports::CallError;
-use raftgrid_rpc::status::status;
+use raftgrid_rpc::status::{busy, full, reason, status};
 
-/// Returns the status code and the message of an error.
-fn encode(error: CallError) -> (RpcStatusCode, String) {
-    match error {
+/// Converts an error into the status of a stream.
+pub(crate) fn as_status(error: CallError) -> RpcStatus {
+    let (code, text) = match error {
+        CallError::Busy(why) => return busy(why),
+        CallError::Full(why) => return full(why),
         CallError::NotLeader { .. } => (RpcStatusCode::ABORTED, "this replica does not lead".to_owned()),
         CallError::Unavailable(why) => (RpcStatusCode::UNAVAILABLE, why),
-        CallError::Exhausted(why) => (RpcStatusCode::RESOURCE_EXHAUSTED, why),
         CallError::Unknown => (RpcStatusCode::DEADLINE_EXCEEDED, String::new()),
         CallError::Invalid(why) => (RpcStatusCode::INVALID_ARGUMENT, why),
         CallError::Precondition(why) | CallError::StaleLease(why) | CallError::NotCaughtUp(why) => {
@@ -21,15 +22,18 @@ fn encode(error: CallError) -> (RpcStatusCode, String) {
         CallError::OtherGroup(why) => (RpcStatusCode::PERMISSION_DENIED, why),
         CallError::TokenInvalid(why) => (RpcStatusCode::UNAUTHENTICATED, why),
         CallError::Internal(why) => (RpcStatusCode::INTERNAL, why),
-    }
+    };
+    status(code, text)
 }
 
-/// Returns the error that a status code stands for.
-fn decode(code: RpcStatusCode, text: String) -> CallError {
-    match code {
+/// Returns the error that a status stands for.
+fn decode(status: &RpcStatus) -> CallError {
+    let text = status.message().to_owned();
+    match status.code() {
         RpcStatusCode::ABORTED => CallError::NotLeader { leader: 0 },
         RpcStatusCode::UNAVAILABLE | RpcStatusCode::CANCELLED => CallError::Unavailable(text),
-        RpcStatusCode::RESOURCE_EXHAUSTED => CallError::Exhausted(text),
+        RpcStatusCode::RESOURCE_EXHAUSTED if reason(status) == FailureReason::REASON_FULL => CallError::Full(text),
+        RpcStatusCode::RESOURCE_EXHAUSTED => CallError::Busy(text),
         RpcStatusCode::DEADLINE_EXCEEDED => CallError::Unknown,
         RpcStatusCode::INVALID_ARGUMENT => CallError::Invalid(text),
         RpcStatusCode::FAILED_PRECONDITION => CallError::Precondition(text),
@@ -44,7 +48,8 @@ pub(crate) fn to_message(error: CallError) -> PeerError {
     let (kind, message, leader) = match error {
         CallError::NotLeader { leader } => (Kind::NOT_LEADER, String::new(), leader),
         CallError::Unavailable(why) => (Kind::UNAVAILABLE, why, 0),
-        CallError::Exhausted(why) => (Kind::EXHAUSTED, why, 0),
+        CallError::Busy(why) => (Kind::BUSY, why, 0),
+        CallError::Full(why) => (Kind::FULL, why, 0),
         CallError::Unknown => (Kind::UNKNOWN, String::new(), 0),
         CallError::Invalid(why) => (Kind::INVALID, why, 0),
         // Membership changes are forwarded as whole calls, and their statuses keep the reason code.
@@ -64,7 +69,8 @@ pub(crate) fn from_message(error: PeerError) -> CallError {
     match error.kind {
         Kind::NOT_LEADER => CallError::NotLeader { leader: error.leader },
         Kind::UNAVAILABLE => CallError::Unavailable(error.message),
-        Kind::EXHAUSTED => CallError::Exhausted(error.message),
+        Kind::BUSY => CallError::Busy(error.message),
+        Kind::FULL => CallError::Full(error.message),
         Kind::UNKNOWN => CallError::Unknown,
         Kind::INVALID => CallError::Invalid(error.message),
         Kind::PRECONDITION => CallError::Precondition(error.message),
@@ -73,11 +79,6 @@ pub(crate) fn from_message(error: PeerError) -> CallError {
         Kind::NOT_FOUND => CallError::NotFound(error.message),
         Kind::INTERNAL => CallError::Internal(error.message),
     }
-}
-
-pub(crate) fn as_status(error: CallError) -> RpcStatus {
-    let (code, text) = encode(error);
-    status(code, text)
 }
 
 /// The status for a stream that broke while `what` was being received.
@@ -96,7 +97,7 @@ pub(crate) fn from_grpc(error: grpcio::Error, served: bool) -> CallError {
             // gRPC also gives this code to a response that is too large.
             RpcStatusCode::RESOURCE_EXHAUSTED if served => CallError::Unknown,
             RpcStatusCode::DEADLINE_EXCEEDED => CallError::Unavailable("the peer did not answer in time".to_owned()),
-            code => decode(code, status.message().to_owned()),
+            _ => decode(&status),
         },
         _ if served => CallError::Unknown,
         other => CallError::Unavailable(other.to_string()),
@@ -114,11 +115,19 @@ mod tests {
     }
 
     #[test]
+    fn a_stream_tells_busy_from_full() {
+        for error in [CallError::Busy("no space".to_owned()), CallError::Full("busy".to_owned())] {
+            assert_eq!(from_grpc(grpcio::Error::RpcFailure(as_status(error.clone())), false), error);
+        }
+    }
+
+    #[test]
     fn every_error_is_decoded_as_it_was_encoded() {
         let errors = [
             CallError::NotLeader { leader: 3 },
             CallError::Unavailable("a".to_owned()),
-            CallError::Exhausted("b".to_owned()),
+            CallError::Busy("b".to_owned()),
+            CallError::Full("b".to_owned()),
             CallError::Unknown,
             CallError::Invalid("c".to_owned()),
             CallError::Precondition("d".to_owned()),

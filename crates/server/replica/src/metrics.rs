@@ -122,7 +122,8 @@ fn reason(error: &CallError) -> &'static str {
     match error {
         CallError::NotLeader { .. } => "not_leader",
         CallError::Unavailable(_) => "unavailable",
-        CallError::Exhausted(_) => "exhausted",
+        CallError::Busy(_) => "busy",
+        CallError::Full(_) => "full",
         CallError::Unknown => "unknown",
         CallError::Invalid(_) => "invalid",
         CallError::Precondition(_)

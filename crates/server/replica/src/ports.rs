@@ -67,9 +67,12 @@ pub enum CallError {
     /// replica is behind or shutting down.
     #[error("failed to serve the call: {0}; try again")]
     Unavailable(String),
-    /// The call had no effect: a queue, a disk or a budget is full.
+    /// The call had no effect, because a queue or a pool is full for the moment.
     #[error("failed to accept the call: {0}; try again later")]
-    Exhausted(String),
+    Busy(String),
+    /// The call had no effect, because a disk, a budget or a limit is used up.
+    #[error("failed to accept the call: {0}; try again later")]
+    Full(String),
     /// The call may have taken effect. A retry with the same request id returns the outcome.
     #[error("failed to learn the outcome; try again with the same request id")]
     Unknown,
@@ -101,13 +104,6 @@ pub enum CallError {
     Internal(String),
 }
 
-/// Whether the message of `Exhausted` is about a disk or a budget for artifacts, and not a queue.
-/// Only the message travels between replicas.
-pub fn is_about_space(message: &str) -> bool {
-    let message = message.to_lowercase();
-    ["almost full", "no space", "artifacts"].iter().any(|words| message.contains(*words))
-}
-
 impl From<RowsError> for CallError {
     fn from(error: RowsError) -> Self {
         Self::Internal(error.to_string())
@@ -118,7 +114,7 @@ impl From<FragmentError> for CallError {
     fn from(error: FragmentError) -> Self {
         match error {
             FragmentError::Io { ref cause, .. } if cause.kind() == std::io::ErrorKind::StorageFull => {
-                Self::Exhausted(error.to_string())
+                Self::Full(error.to_string())
             }
             // Another replica's disk may be able to serve the call.
             FragmentError::Io { .. } => Self::Unavailable(error.to_string()),
@@ -359,7 +355,7 @@ pub struct ModelQuery {
 /// All methods block on the disk and on other replicas.
 pub trait DataPlane: Send + Sync {
     /// Starts an upload. Pass the size and the SHA-256 if the client announced them. Fails with
-    /// `Exhausted` if the disk is almost full or the caller's budget is used up.
+    /// `Full` if the disk is almost full or the caller's budget is used up.
     fn begin_upload(
         &self,
         caller: &Caller,

@@ -11,5 +11,4 @@ pub mod data;
 pub mod job;
 mod limits;
 pub mod local;
-mod removal;
 pub mod task;

@@ -102,7 +102,7 @@ impl Response {
             None => 0,
             Some(CallError::NotLeader { .. }) => 1,
             Some(CallError::Unavailable(_)) => 2,
-            Some(CallError::Exhausted(_)) => 3,
+            Some(CallError::Busy(_) | CallError::Full(_)) => 3,
             Some(CallError::Unknown) => 4,
             Some(CallError::Invalid(_)) => 5,
             Some(CallError::Precondition(_) | CallError::NotCaughtUp(_)) => 6,

@@ -241,7 +241,11 @@ impl Trainer {
         match error {
             None
             | Some(
-                CallError::Unavailable(_) | CallError::Exhausted(_) | CallError::Unknown | CallError::NotLeader { .. },
+                CallError::Unavailable(_)
+                | CallError::Busy(_)
+                | CallError::Full(_)
+                | CallError::Unknown
+                | CallError::NotLeader { .. },
             ) => self.due_ms = now_ms + RETRY_PAUSE_MS + self.rng.around(RETRY_PAUSE_MS),
             Some(CallError::StaleLease(_)) => self.exit = Some(1),
             Some(

@@ -117,7 +117,9 @@ impl From<ClientError> for Failure {
             E::Precondition(cause) => {
                 Failure::refused(Refusal::Precondition, format!("the current state doesn't allow it: {cause}"))
             }
-            E::Exhausted(cause) => Failure::new(
+            E::InUse { cause, needed_by } => Failure::new(cause, in_use_hint(&needed_by)),
+            E::Ambiguous(cause) => Failure::new(cause, "one of them"),
+            E::Busy(cause) | E::Full(cause) => Failure::new(
                 format!("the cluster is at a limit: {cause}"),
                 "the same command when it is below the limit",
             ),
@@ -135,6 +137,16 @@ impl From<ClientError> for Failure {
             E::Io(cause) => Failure::new(format!("failed to read or write a file: {cause}"), "check its path"),
             E::Compacted => Failure::new("the history that was watched is no longer kept", again),
         }
+    }
+}
+
+fn in_use_hint(needed_by: &str) -> String {
+    match needed_by.split_once(' ') {
+        Some((noun @ ("job" | "task"), id)) => {
+            format!("again after that {noun} has ended; gridctl {noun} cancel {id} ends it now")
+        }
+        Some(("schedule", id)) => format!("gridctl schedule rm {id} first, or change that schedule"),
+        _ => "again after they have ended; gridctl job ls and gridctl task ls list them".to_owned(),
     }
 }
 

@@ -106,11 +106,14 @@ fn plane_error(error: ClientError) -> PlaneError {
     match error {
         ClientError::Unavailable { cause, .. } => PlaneError::Unavailable(cause),
         ClientError::Deadline(_)
-        | ClientError::Exhausted(_)
+        | ClientError::Busy(_)
+        | ClientError::Full(_)
         | ClientError::RateLimited { .. }
         | ClientError::Bytes(_) => PlaneError::Unavailable(text),
         ClientError::StaleLease(message) => PlaneError::StaleLease(message),
         ClientError::Precondition(message)
+        | ClientError::InUse { cause: message, .. }
+        | ClientError::Ambiguous(message)
         | ClientError::AlreadyExists(message)
         | ClientError::OutcomeUnknown(message) => PlaneError::Precondition(message),
         ClientError::NotFound(message) => PlaneError::NotFound(message),

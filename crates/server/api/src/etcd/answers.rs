@@ -1,10 +1,9 @@
 //! Headers and errors as etcd's clients expect them.
 
-use grpcio::{RpcStatus, RpcStatusCode as Code};
+use grpcio::RpcStatusCode as Code;
 use raftgrid_proto::etcd::ResponseHeader;
 use raftgrid_proto::v1::{CommandReply, FailureReason, KvRefusal, Outcome};
-use raftgrid_replica::ports::is_about_space;
-use raftgrid_rpc::status::{reason, status};
+use raftgrid_rpc::status::status;
 use raftgrid_state_machine::views::KvRangeError;
 use sha2::{Digest, Sha256};
 
@@ -49,10 +48,7 @@ pub(super) fn refuse((code, message): EtcdError) -> Failure {
 
 /// Whether a call had no effect, because it found no leader.
 pub(super) fn lacks_leader(failure: &Failure) -> bool {
-    match failure {
-        Failure::NotLeader { .. } | Failure::Unavailable(_) => true,
-        Failure::Status(status) => reason(status) == FailureReason::REASON_NO_LEADER,
-    }
+    failure.reason() == FailureReason::REASON_NO_LEADER
 }
 
 /// Turns a failure of this replica into the one that etcd would report.
@@ -62,20 +58,15 @@ pub(super) fn as_etcd(failure: Failure) -> Failure {
         Failure::Status(status) if status.code() == Code::DEADLINE_EXCEEDED => refuse(TIMED_OUT),
         Failure::Status(status) if status.code() == Code::UNAUTHENTICATED => refuse(INVALID_AUTH_TOKEN),
         Failure::Status(status) if status.code() == Code::PERMISSION_DENIED => refuse(PERMISSION_DENIED),
-        Failure::Status(status) if is_full(&status) && is_about_space(status.message()) => refuse(NO_SPACE),
-        Failure::Status(status) if is_full(&status) => refuse(TOO_MANY_REQUESTS),
+        failure if failure.reason() == FailureReason::REASON_FULL => refuse(NO_SPACE),
+        failure if is_busy(&failure) => refuse(TOO_MANY_REQUESTS),
         other => other,
     }
 }
 
 /// Whether a call had no effect, because a queue or a budget of memory is full.
 pub(super) fn is_busy(failure: &Failure) -> bool {
-    matches!(failure, Failure::Status(status) if is_full(status) && !is_about_space(status.message()))
-}
-
-/// Whether a queue or a disk is full. A request that is too large has the same code, but no retry helps.
-fn is_full(status: &RpcStatus) -> bool {
-    status.code() == Code::RESOURCE_EXHAUSTED && status.message().ends_with("try again later")
+    failure.reason() == FailureReason::REASON_BUSY
 }
 
 /// Like `as_etcd`, for a stream. Clients open it again after UNAVAILABLE, but not after other codes.
@@ -134,7 +125,7 @@ mod tests {
     use raftgrid_replica::ports::CallError;
 
     use super::*;
-    use crate::failure::exhausted;
+    use crate::failure::busy;
 
     #[test]
     fn a_full_disk_and_a_full_queue_have_the_texts_of_etcd() {
@@ -142,10 +133,11 @@ mod tests {
             Failure::Status(status) if status.code() == Code::RESOURCE_EXHAUSTED => status.message().to_owned(),
             other => panic!("{other:?}"),
         };
-        let of_replica = |why: &str| text(CallError::Exhausted(why.to_owned()).into());
-        assert_eq!(of_replica("the disk of this replica is almost full"), "etcdserver: mvcc: database space exceeded");
-        assert_eq!(of_replica("this replica is busy"), "etcdserver: too many requests");
-        assert_eq!(text(exhausted("too many forwarded calls".to_owned())), "etcdserver: too many requests");
+        // Only the kind of the error counts, not its words.
+        let why = || "the disk of this busy replica is almost full".to_owned();
+        assert_eq!(text(CallError::Full(why()).into()), "etcdserver: mvcc: database space exceeded");
+        assert_eq!(text(CallError::Busy(why()).into()), "etcdserver: too many requests");
+        assert_eq!(text(busy("too many forwarded calls")), "etcdserver: too many requests");
         assert!(!text(range_failure(KvRangeError::TooLarge)).starts_with("etcdserver"));
     }
 
@@ -153,7 +145,9 @@ mod tests {
     fn no_failure_of_a_stream_is_final_for_its_client() {
         let why = || "why".to_owned();
         let errors = [CallError::NotLeader { leader: 0 }, CallError::Unavailable(why()), CallError::Unknown];
-        for error in errors.into_iter().chain([CallError::Exhausted(why()), CallError::NotFound(why())]) {
+        for error in
+            errors.into_iter().chain([CallError::Busy(why()), CallError::Full(why()), CallError::NotFound(why())])
+        {
             let Failure::Status(status) = try_again(error.into()) else { panic!("it has no status") };
             assert!(status.code() == Code::UNAVAILABLE && status.message() != NO_LEADER.1, "{status:?}");
         }

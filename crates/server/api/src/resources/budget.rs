@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::failure::{exhausted, Answer};
+use crate::failure::{busy, Answer};
 
 #[derive(Clone)]
 pub(crate) struct Budget {
@@ -44,7 +44,7 @@ impl Budget {
 
     /// Fails with RESOURCE_EXHAUSTED if the amount doesn't fit, unless it is `reserved`.
     pub(crate) fn charge(&self, amount: usize, reserved: bool) -> Answer<Charge> {
-        self.try_charge(amount, reserved).map_err(exhausted)
+        self.try_charge(amount, reserved).map_err(busy)
     }
 
     /// Like `charge`. The error says which limit was met.

@@ -13,7 +13,7 @@ use raftgrid_torchft_quorum::{Draft, Lighthouse, Membership};
 use super::pool::Gate;
 use super::waiters::Waiters;
 use crate::clock::unix_ms;
-use crate::failure::{exhausted, Answer, Failure};
+use crate::failure::{busy, Answer, Failure};
 use crate::limits::{GROUP_LIGHTHOUSES_MAX, LIGHTHOUSES_MAX, LIGHTHOUSE_IDLE, QUORUM_POLLS_MAX, QUORUM_STREAMS_MAX};
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -147,7 +147,7 @@ fn make_room(hosted: &mut BTreeMap<LighthouseId, Hosted>, group: &str) -> Answer
     }
     let own = counts.get(group).copied().unwrap_or(0);
     if own >= GROUP_LIGHTHOUSES_MAX {
-        return Err(exhausted(format!("too many lighthouses (at most {GROUP_LIGHTHOUSES_MAX} of one group)")));
+        return Err(busy(format!("too many lighthouses (at most {GROUP_LIGHTHOUSES_MAX} of one group)")));
     }
     if hosted.len() < LIGHTHOUSES_MAX {
         return Ok(None);
@@ -155,7 +155,7 @@ fn make_room(hosted: &mut BTreeMap<LighthouseId, Hosted>, group: &str) -> Answer
     let ranked = hosted.iter().map(|(id, it)| (counts[id.group.as_str()], Reverse(it.used), id));
     match ranked.max().filter(|(count, ..)| *count > own + 1).map(|(.., id)| id.clone()) {
         Some(id) => Ok(hosted.remove(&id)),
-        None => Err(exhausted(format!("too many lighthouses (at most {LIGHTHOUSES_MAX}; this group has its share)"))),
+        None => Err(busy(format!("too many lighthouses (at most {LIGHTHOUSES_MAX}; this group has its share)"))),
     }
 }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use futures::channel::oneshot;
 use parking_lot::{Condvar, Mutex};
 
-use crate::failure::{exhausted, Answer, Failure};
+use crate::failure::{busy, Answer, Failure};
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -57,7 +57,7 @@ impl Pool {
         let shared = &self.shared;
         let mut state = shared.state.lock();
         if state.queue.len() >= shared.queue_max {
-            return Err(exhausted(format!(
+            return Err(busy(format!(
                 "the queue for {} calls is full (at most {} jobs)",
                 shared.name, shared.queue_max
             )));
@@ -74,7 +74,7 @@ impl Pool {
             // Without any thread, the job would never run.
             Err(error) if state.threads == 0 => {
                 state.queue.pop_back();
-                return Err(exhausted(format!("failed to start a thread: {error}")));
+                return Err(busy(format!("failed to start a thread: {error}")));
             }
             Err(_) => {
                 shared.wake.notify_one();
@@ -140,7 +140,7 @@ impl Gate {
         });
         match entered {
             Ok(_) => Ok(Permit { admitted: self.admitted.clone() }),
-            Err(_) => Err(exhausted(format!("too many {} (at most {})", self.what, self.max))),
+            Err(_) => Err(busy(format!("too many {} (at most {})", self.what, self.max))),
         }
     }
 }

@@ -9,7 +9,7 @@ use raftgrid_rpc::methods;
 
 use crate::calls::{ask, read, sleep};
 use crate::context::{Context, Core};
-use crate::failure::{exhausted, invalid, Answer, Failure};
+use crate::failure::{busy, invalid, Answer, Failure};
 use crate::limits;
 use crate::serving::router::Router;
 use crate::validation::validate;
@@ -124,6 +124,6 @@ async fn shutdown(core: Arc<Core>, _: Context, _: ShutdownRequest) -> Answer<Shu
             futures::executor::block_on(delay);
             core_to_stop.ports.cluster.shutdown();
         })
-        .map_err(|error| exhausted(format!("failed to start a thread: {error}")))?;
+        .map_err(|error| busy(format!("failed to start a thread: {error}")))?;
     Ok(ShutdownResponse::new())
 }

@@ -22,7 +22,7 @@ use raftgrid_torchft_quorum::{check_poll, Draft, Full, Membership};
 use crate::access::{authorize, Method};
 use crate::calls::{ask, propose, read, read_at, sleep};
 use crate::context::{Context, Core};
-use crate::failure::{exhausted, Answer, Failure};
+use crate::failure::{busy, Answer, Failure};
 use crate::limits::QUORUM_WAIT_MAX;
 use crate::resources::lighthouses::{leader_changed, DraftGuard, LighthouseId};
 use crate::serving::router::Router;
@@ -126,7 +126,7 @@ fn receive(core: &Core, id: &LighthouseId, poll: &PollQuorumRequest) -> Answer<O
         // The quorum of an earlier leader may answer polls that wait.
         (draft, poll.has_delivered().then(|| hosted.take_polls()))
     })?;
-    draft.map_err(|Full| exhausted(format!("lighthouse {:?} has {MEMBERS_MAX} members already", id.name)))
+    draft.map_err(|Full| busy(format!("lighthouse {:?} has {MEMBERS_MAX} members already", id.name)))
 }
 
 async fn form(core: &Core, context: &Context, id: &LighthouseId, draft: Draft) -> Answer<()> {

@@ -41,7 +41,7 @@ fn a_proposal_has_one_reply_for_each_command() {
 fn the_error_of_a_proposal_is_returned_unchanged() {
     for error in [
         CallError::NotLeader { leader: 3 },
-        CallError::Exhausted("this replica has too much to do".to_owned()),
+        CallError::Busy("this replica has too much to do".to_owned()),
         CallError::Unknown,
         CallError::Invalid("task_type: is empty".to_owned()),
         CallError::StaleLease("the lease was closed".to_owned()),
@@ -82,7 +82,7 @@ fn a_read_index_or_its_error_is_returned_unchanged() {
         ask(&PeerClients::new(two.env.clone(), identity("blue", 1), book(2, &two.address)))
     };
     assert_eq!(asked(Echo(Ok(7))), Ok(7));
-    for error in [CallError::NotLeader { leader: 3 }, CallError::Exhausted("too many reads are waiting".to_owned())] {
+    for error in [CallError::NotLeader { leader: 3 }, CallError::Busy("too many reads are waiting".to_owned())] {
         assert_eq!(asked(Echo(Err(error.clone()))), Err(error));
     }
 }

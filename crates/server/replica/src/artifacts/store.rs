@@ -160,7 +160,7 @@ impl Artifacts {
                         "replicas {full:?} have no space for {bytes_each} bytes, and {others} others are too few; \
                          delete some artifacts, or raise artifacts.bytes_max"
                     );
-                    return Err(CallError::Exhausted(why));
+                    return Err(CallError::Full(why));
                 }
                 continue;
             }
@@ -263,7 +263,7 @@ impl Artifacts {
         match reply.outcome {
             Outcome::OK if reply.number != 0 => Ok(BeginOutcome::New(reply.number)),
             Outcome::EXISTING if reply.number != 0 => Ok(BeginOutcome::Committed(reply.number)),
-            Outcome::EXHAUSTED => Err(CallError::Exhausted(reply.message)),
+            Outcome::EXHAUSTED => Err(CallError::Full(reply.message)),
             Outcome::ALREADY_EXISTS => Err(CallError::AlreadyExists(reply.message)),
             Outcome::OTHER_GROUP => Err(CallError::OtherGroup(reply.message)),
             Outcome::TOKEN_INVALID => Err(CallError::TokenInvalid(reply.message)),

@@ -599,9 +599,9 @@ fn to_error(refusal: Refusal) -> CallError {
         Refusal::Deregistered => {
             CallError::Precondition("the cluster has removed this node; start the worker again".to_owned())
         }
-        Refusal::TooManyNodes => CallError::Exhausted(format!(
-            "the cluster has {NODES_MAX} nodes, and no more are allowed; stop some workers"
-        )),
+        Refusal::TooManyNodes => {
+            CallError::Full(format!("the cluster has {NODES_MAX} nodes, and no more are allowed; stop some workers"))
+        }
     }
 }
 

@@ -77,29 +77,29 @@ impl LeaderInbox {
         })
     }
 
-    /// Passes on a heartbeat. Fails with `Exhausted` if the inbox is full.
+    /// Passes on a heartbeat. Fails with `Busy` if the inbox is full.
     pub(crate) fn heartbeat(&self, request: HeartbeatRequest, done: Callback<HeartbeatResponse>) {
         match self.events.try_send(Event::Heartbeat(Box::new(request), done)) {
             Ok(()) => {}
             Err(
                 TrySendError::Full(Event::Heartbeat(_, done)) | TrySendError::Disconnected(Event::Heartbeat(_, done)),
             ) => {
-                done(Err(CallError::Exhausted("the leader's queue is full".to_owned())));
+                done(Err(CallError::Busy("the leader's queue is full".to_owned())));
             }
             Err(_) => unreachable!("a heartbeat was sent"),
         }
     }
 
-    /// Asks the controllers. Fails with `Exhausted` if half of the inbox is full, or all of it for
+    /// Asks the controllers. Fails with `Busy` if half of the inbox is full, or all of it for
     /// a lease. The other half is for renewals.
     pub(crate) fn ask(&self, question: Question) {
         if !matches!(question, Question::KvLease { .. }) && self.events.len() >= LEADER_INBOX_MAX / 2 {
-            return question.fail(CallError::Exhausted("the leader's queue is full".to_owned()));
+            return question.fail(CallError::Busy("the leader's queue is full".to_owned()));
         }
         if let Err(TrySendError::Full(Event::Ask(question)) | TrySendError::Disconnected(Event::Ask(question))) =
             self.events.try_send(Event::Ask(Box::new(question)))
         {
-            question.fail(CallError::Exhausted("the leader's queue is full".to_owned()));
+            question.fail(CallError::Busy("the leader's queue is full".to_owned()));
         }
     }
 

@@ -1,7 +1,7 @@
 //! Whether this replica's disk has space left, as of the last check.
 //!
 //! A failed write ends the process, so a replica stops accepting data before the disk is full.
-//! Proposals and uploads then fail with `Exhausted`. Commands that free space are still accepted.
+//! Proposals and uploads then fail with `Full`. Commands that free space are still accepted.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
@@ -19,11 +19,11 @@ pub(crate) struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// Fails with `Exhausted` if the disk is almost full.
+    /// Fails with `Full` if the disk is almost full.
     pub(crate) fn check(&self) -> Result<(), CallError> {
         if self.low.load(Ordering::Relaxed) {
             let why = "the disk of this replica is almost full (below disk.low_water_bytes); free space, or delete jobs and artifacts";
-            return Err(CallError::Exhausted(why.to_owned()));
+            return Err(CallError::Full(why.to_owned()));
         }
         Ok(())
     }
@@ -40,7 +40,7 @@ impl DiskSpace {
         self.low.swap(low, Ordering::Relaxed)
     }
 
-    /// Fails with `Exhausted` if the disk here is almost full, or those of so many replicas that the
+    /// Fails with `Full` if the disk here is almost full, or those of so many replicas that the
     /// group lacks space. Accepts commands that free space.
     pub(crate) fn check_commands(&self, commands: &[Command], group_lacks_space: bool) -> Result<(), CallError> {
         if commands.iter().all(frees_space) {
@@ -49,7 +49,7 @@ impl DiskSpace {
         self.check()?;
         if group_lacks_space {
             let why = "the disks of too many replicas are almost full; free space there, or delete jobs and artifacts";
-            return Err(CallError::Exhausted(why.to_owned()));
+            return Err(CallError::Full(why.to_owned()));
         }
         Ok(())
     }
@@ -61,17 +61,6 @@ mod tests {
     use raftgrid_proto::v1::{Command_oneof_kind, CommitGradient, CommitModel, DeleteArtifact, SubmitTask};
 
     #[test]
-    fn the_refusals_can_be_told_from_those_of_a_full_queue() {
-        let disk_space = DiskSpace::default();
-        let submit = Command { kind: Some(Command_oneof_kind::submit_task(SubmitTask::new())), ..Command::default() };
-        let of_group = disk_space.check_commands(&[submit], true);
-        disk_space.update(0, true);
-        for refusal in [of_group, disk_space.check()] {
-            assert!(refusal.is_err_and(|error| crate::ports::is_about_space(&error.to_string())));
-        }
-    }
-
-    #[test]
     fn on_a_full_disk_only_commands_that_free_space_are_accepted() {
         let disk_space = DiskSpace::default();
         let submit = Command { kind: Some(Command_oneof_kind::submit_task(SubmitTask::new())), ..Command::default() };
@@ -79,12 +68,12 @@ mod tests {
             Command { kind: Some(Command_oneof_kind::delete_artifact(DeleteArtifact::new())), ..Command::default() };
         let (submits, deletes) = ([submit.clone()], [delete.clone()]);
         assert_eq!(disk_space.check_commands(&submits, false), Ok(()));
-        assert!(matches!(disk_space.check_commands(&submits, true), Err(CallError::Exhausted(_))));
+        assert!(matches!(disk_space.check_commands(&submits, true), Err(CallError::Full(_))));
         assert_eq!(disk_space.check_commands(&deletes, true), Ok(()));
         disk_space.low.store(true, Ordering::Relaxed);
-        assert!(matches!(disk_space.check_commands(&[delete, submit], false), Err(CallError::Exhausted(_))));
+        assert!(matches!(disk_space.check_commands(&[delete, submit], false), Err(CallError::Full(_))));
         assert_eq!(disk_space.check_commands(&deletes, false), Ok(()));
-        assert!(matches!(disk_space.check(), Err(CallError::Exhausted(_))));
+        assert!(matches!(disk_space.check(), Err(CallError::Full(_))));
     }
 
     #[test]
@@ -92,7 +81,7 @@ mod tests {
         let gradient = Command_oneof_kind::commit_gradient(CommitGradient::new());
         for kind in [gradient, Command_oneof_kind::commit_model(CommitModel::new())] {
             let command = Command { kind: Some(kind), ..Command::default() };
-            assert!(matches!(DiskSpace::default().check_commands(&[command], true), Err(CallError::Exhausted(_))));
+            assert!(matches!(DiskSpace::default().check_commands(&[command], true), Err(CallError::Full(_))));
         }
     }
 }

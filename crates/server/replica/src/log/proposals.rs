@@ -171,7 +171,7 @@ impl Proposals {
             return done(Err(CallError::Unavailable("there is no leader now".to_owned())));
         }
         let Some(slot) = self.pool.slot() else {
-            return done(Err(CallError::Exhausted("too many calls are being forwarded".to_owned())));
+            return done(Err(CallError::Busy("too many calls are being forwarded".to_owned())));
         };
         let peers = self.peers.clone();
         slot.run(Box::new(move || {
@@ -195,7 +195,7 @@ fn forwarded(replies: Result<Vec<CommandReply>, CallError>) -> Result<Vec<Comman
 fn propose_failed(error: ProposeError) -> CallError {
     match error {
         ProposeError::NotLeader { leader } => CallError::NotLeader { leader },
-        ProposeError::Busy => CallError::Exhausted("this replica is busy".to_owned()),
+        ProposeError::Busy => CallError::Busy("this replica is busy".to_owned()),
         ProposeError::TooLarge => CallError::Invalid(format!("a command is larger than {COMMAND_BYTES_MAX} bytes")),
         ProposeError::Superseded => {
             CallError::Unavailable("leadership changed before the command was committed".to_owned())

@@ -30,7 +30,7 @@ impl Default for ArtifactSettings {
 }
 
 impl ArtifactSettings {
-    /// Fails with `Exhausted` if the principal has no budget for `total_bytes` more.
+    /// Fails with `Full` if the principal has no budget for `total_bytes` more.
     pub(crate) fn check_principal(self, rows: &dyn Rows, principal: &str, total_bytes: u64) -> Result<(), CallError> {
         let limit = self.principal_bytes_max;
         if limit == 0 {
@@ -40,7 +40,7 @@ impl ArtifactSettings {
         if used.saturating_add(total_bytes) > limit {
             let why =
                 format!("your artifacts hold {used} of {limit} bytes, and this one has {total_bytes}; delete some");
-            return Err(CallError::Exhausted(why));
+            return Err(CallError::Full(why));
         }
         Ok(())
     }

@@ -201,7 +201,7 @@ impl Reads {
             }
         };
         match overflow {
-            Some(read) => (read.done)(Err(CallError::Exhausted("too many reads are waiting".to_owned()))),
+            Some(read) => (read.done)(Err(CallError::Busy("too many reads are waiting".to_owned()))),
             None => self.request_index(),
         }
     }
@@ -306,7 +306,7 @@ impl Reads {
 pub(crate) fn read_failed(error: ReadError) -> CallError {
     match error {
         ReadError::NotLeader { leader } => CallError::NotLeader { leader },
-        ReadError::Busy => CallError::Exhausted("too many reads are waiting".to_owned()),
+        ReadError::Busy => CallError::Busy("too many reads are waiting".to_owned()),
         ReadError::Stopped => CallError::Unavailable("this replica is shutting down".to_owned()),
     }
 }

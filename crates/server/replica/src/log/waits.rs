@@ -27,7 +27,7 @@ impl Waits {
 
     /// Reserves a place in the pool's queue.
     pub(crate) fn slot(&self) -> Result<Slot, CallError> {
-        self.pool.slot().ok_or_else(|| CallError::Exhausted("too many calls are waiting on this replica".to_owned()))
+        self.pool.slot().ok_or_else(|| CallError::Busy("too many calls are waiting on this replica".to_owned()))
     }
 
     /// Runs `resume` on the pool when a row of `watched` changes after `position`, or at
@@ -99,7 +99,7 @@ mod tests {
         let waits = Waits { change_feed: ChangeFeed::new(0, timer), pool: Pool::start("test", 1, 1), clock };
         let (sender, resumed) = unbounded();
         waits.after_change(0, vec![(Table::Job, Vec::new())], 9, move || sender.send(()).expect("the test listens"));
-        assert!(matches!(waits.slot(), Err(CallError::Exhausted(_))));
+        assert!(matches!(waits.slot(), Err(CallError::Busy(_))));
         waits.change_feed.publish(1, job_changed());
         resumed.recv().expect("the call continues");
         assert!(waits.slot().is_ok());

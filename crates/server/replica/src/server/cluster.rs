@@ -131,7 +131,7 @@ impl Cluster for ReplicaCluster {
         self.replica.handle().snapshot_now(Box::new(move |snapshot| {
             done(match snapshot {
                 Ok(meta) => Ok(meta.index),
-                Err(SnapshotError::Busy) => Err(CallError::Exhausted("a snapshot is being made".to_owned())),
+                Err(SnapshotError::Busy) => Err(CallError::Busy("a snapshot is being made".to_owned())),
                 Err(SnapshotError::Stopped) => Err(CallError::Unavailable("this replica is shutting down".to_owned())),
                 Err(SnapshotError::Failed(cause)) => Err(CallError::Internal(cause)),
             });

@@ -39,7 +39,7 @@ impl Membership {
     /// Makes the change in the background and returns the index at which it was applied.
     pub(crate) fn change(self: &Arc<Self>, change: MemberChange, done: Callback<u64>) {
         let Some(slot) = self.pool.slot() else {
-            return done(Err(CallError::Exhausted("too many membership changes are waiting".to_owned())));
+            return done(Err(CallError::Busy("too many membership changes are waiting".to_owned())));
         };
         let key = (change.verb, change.node_id, change.replaces);
         if !self.running.lock().insert(key) {
@@ -267,7 +267,7 @@ impl Membership {
 fn change_failed(error: ChangeError) -> CallError {
     match error {
         ChangeError::NotLeader { leader } => CallError::NotLeader { leader },
-        ChangeError::Busy => CallError::Exhausted(error.to_string()),
+        ChangeError::Busy => CallError::Busy(error.to_string()),
         ChangeError::Refused { reason } => CallError::Precondition(reason),
         ChangeError::NotCaughtUp { node } => CallError::NotCaughtUp(format!("replica {node} has not caught up yet")),
         ChangeError::Superseded | ChangeError::Stopped => CallError::Unavailable(error.to_string()),

@@ -23,7 +23,7 @@ pub(crate) fn ack_of(reply: CommandReply) -> Result<Ack, CallError> {
         Outcome::MISMATCH => (false, AckOutcome::ACK_MISMATCH),
         Outcome::REJECTED => (false, AckOutcome::ACK_REJECTED),
         Outcome::INVALID => return Err(CallError::Invalid(reply.message)),
-        Outcome::EXHAUSTED => return Err(CallError::Exhausted(reply.message)),
+        Outcome::EXHAUSTED => return Err(CallError::Full(reply.message)),
         Outcome::OTHER_GROUP => return Err(CallError::OtherGroup(reply.message)),
         Outcome::TOKEN_INVALID => return Err(CallError::TokenInvalid(reply.message)),
         Outcome::STALE
@@ -52,7 +52,7 @@ mod tests {
     fn an_invalid_command_is_an_error_and_a_late_one_is_an_answer() {
         let ack = |outcome| ack_of(CommandReply { outcome, message: "why".to_owned(), ..CommandReply::default() });
         assert!(matches!(ack(Outcome::INVALID), Err(CallError::Invalid(why)) if why == "why"));
-        assert!(matches!(ack(Outcome::EXHAUSTED), Err(CallError::Exhausted(_))), "it may be sent again");
+        assert!(matches!(ack(Outcome::EXHAUSTED), Err(CallError::Full(_))), "it may be sent again");
         assert!(matches!(ack(Outcome::OTHER_GROUP), Err(CallError::OtherGroup(_))));
         assert!(matches!(ack(Outcome::TOKEN_INVALID), Err(CallError::TokenInvalid(_))));
         let late = ack(Outcome::STALE).expect("an answer");

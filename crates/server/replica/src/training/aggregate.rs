@@ -315,7 +315,7 @@ fn panicked(message: String) -> CallError {
 fn aggregate_error(error: CallError) -> AggregateError {
     let reason = error.to_string();
     match error {
-        CallError::Exhausted(_) => AggregateError::NoSpace(reason),
+        CallError::Full(_) => AggregateError::NoSpace(reason),
         CallError::Invalid(_) => AggregateError::Data(reason),
         _ => AggregateError::Temporary(reason),
     }
@@ -438,8 +438,10 @@ mod tests {
 
     #[test]
     fn a_full_quota_is_not_a_failure_of_the_round() {
-        let error = aggregate_error(CallError::Exhausted("full".to_owned()));
+        let error = aggregate_error(CallError::Full("full".to_owned()));
         assert!(matches!(error, AggregateError::NoSpace(_)), "{error}");
+        let error = aggregate_error(CallError::Busy("this replica is busy".to_owned()));
+        assert!(matches!(error, AggregateError::Temporary(_)), "{error}");
     }
 
     #[test]

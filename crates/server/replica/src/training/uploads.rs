@@ -114,7 +114,7 @@ impl Uploads {
                 let existing = reply.outcome == Outcome::EXISTING;
                 Ok(Uploaded::Artifact { artifact_id, digest, version: reply.number, existing })
             }
-            Outcome::EXHAUSTED => Err(CallError::Exhausted(reply.message)),
+            Outcome::EXHAUSTED => Err(CallError::Full(reply.message)),
             Outcome::INVALID => Err(CallError::Invalid(reply.message)),
             Outcome::ALREADY_EXISTS => Err(CallError::AlreadyExists(reply.message)),
             Outcome::OTHER_GROUP => Err(CallError::OtherGroup(reply.message)),

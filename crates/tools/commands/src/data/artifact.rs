@@ -15,7 +15,6 @@ use serde_json::{json, Value};
 use structopt::StructOpt;
 
 use crate::context::Context;
-use crate::removal;
 
 /// Artifacts of one call.
 const PAGE: i32 = 1_000;
@@ -181,10 +180,8 @@ fn is_for_users(info: &mut ArtifactInfo, models: &BTreeMap<String, String>) -> b
 
 fn delete(context: &Context, client: &Client, artifact: &str, all: bool) -> Result<()> {
     let deleted = client.delete_artifact(artifact, all).map_err(|error| match error {
-        ClientError::Precondition(cause) if cause.contains("set `all`") => {
-            Failure::new(cause, format!("gridctl artifact rm {artifact} --all"))
-        }
-        ClientError::Precondition(cause) => Failure::new(cause.as_str(), removal::hint(&cause)),
+        ClientError::Ambiguous(cause) => Failure::new(cause, format!("gridctl artifact rm {artifact} --all")),
+        ClientError::Precondition(cause) => Failure::new(cause, ""),
         error => error.into(),
     })?;
     let (id, versions) = (deleted.get_artifact_id(), deleted.get_versions());

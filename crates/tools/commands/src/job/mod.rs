@@ -26,7 +26,6 @@ use serde_json::{json, Value};
 use structopt::StructOpt;
 
 use crate::context::Context;
-use crate::removal;
 use crate::task::brief::brief;
 use crate::task::task_table;
 
@@ -154,7 +153,7 @@ pub fn run(context: &Context, command: Job) -> Result<()> {
 fn not_removed(name: &str, error: ClientError, runs: impl FnOnce() -> bool) -> Failure {
     match error {
         ClientError::Precondition(cause) if runs() => Failure::new(cause, format!("gridctl job cancel {name}")),
-        ClientError::Precondition(cause) => Failure::new(cause.as_str(), removal::hint(&cause)),
+        ClientError::Precondition(cause) => Failure::new(cause, ""),
         error => error.into(),
     }
 }
@@ -296,7 +295,7 @@ mod tests {
 
     #[test]
     fn the_hint_is_about_the_job_that_needs_the_model() {
-        let refused = ClientError::Precondition("job b needs a model of job a; cancel or delete it first".to_owned());
+        let refused = ClientError::InUse { cause: "any words".to_owned(), needed_by: "job b".to_owned() };
         let text = not_removed("a", refused, || false).to_string();
         assert!(text.ends_with("gridctl job cancel b ends it now"), "{text}");
     }

@@ -18,7 +18,7 @@ use crate::error::{Fault, Handled};
 use crate::limits::NAMED_BYTES_MAX;
 use crate::machine::Machine;
 use crate::read;
-use crate::reply::{not_found, precondition};
+use crate::reply::{ambiguous, in_use, not_found, precondition};
 use crate::rows::{Rows, RowsError};
 use crate::tables::{ArtifactTable, ArtifactUsers};
 use crate::text::{check_bytes, parse_number};
@@ -122,7 +122,7 @@ pub(crate) fn remove(machine: &mut Machine<'_>, command: &RemoveArtifact) -> Han
             }
             if names.len() > 1 && !command.all {
                 let list: Vec<String> = names.iter().map(|it| format!("{}@{}", it.name, it.version)).collect();
-                return Err(precondition(format!(
+                return Err(ambiguous(format!(
                     "artifact {id} has the names {}; set `all` to remove them together",
                     list.join(", ")
                 )));
@@ -139,7 +139,7 @@ pub(crate) fn remove(machine: &mut Machine<'_>, command: &RemoveArtifact) -> Han
                     versions.len(),
                     versions[0]
                 );
-                return Err(precondition(why));
+                return Err(ambiguous(why));
             }
             let mut last = 0;
             for version in &versions {
@@ -241,7 +241,7 @@ fn find_user(rows: &dyn Rows, artifact_id: u64) -> Result<Option<String>, RowsEr
 
 fn check_not_needed(user: Option<String>, text: &str) -> Result<(), Fault> {
     match user {
-        Some(user) => Err(precondition(format!("{user} needs artifact {text}"))),
+        Some(user) => Err(in_use(user.clone(), format!("{user} needs artifact {text}"))),
         None => Ok(()),
     }
 }

@@ -20,7 +20,7 @@ use crate::keys;
 use crate::limits::{ENDED_PER_COMMAND_MAX, OUTPUTS_READ_MAX, ROWS_REMOVED_PER_COMMAND};
 use crate::machine::Machine;
 use crate::read;
-use crate::reply::{invalid, precondition};
+use crate::reply::{in_use, invalid, precondition};
 use crate::rows::{Rows as _, RowsError, Table};
 use crate::tables::{self, ArtifactUsers, JobTable, TaskTable, User};
 
@@ -38,7 +38,7 @@ pub(crate) fn remove_job(machine: &mut Machine<'_>, command: &RemoveJob) -> Hand
     }
     if let Some(user) = find_model_user(machine, &row)? {
         let why = format!("{user} needs a model of job {}; cancel or delete it first", job.job_id);
-        return Err(precondition(why));
+        return Err(in_use(user, why));
     }
     let mut left = ROWS_REMOVED_PER_COMMAND;
     remove_part(machine, row, &mut left)?;
