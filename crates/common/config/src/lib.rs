@@ -6,6 +6,7 @@
 
 pub mod bootstrap;
 pub mod duration;
+pub mod generated_docs;
 mod invalid_value;
 pub mod logging;
 pub mod paths;
