@@ -2,103 +2,15 @@
 //! graphs, arrays, schedules, and bad input.
 
 use std::os::unix::fs::{symlink, PermissionsExt};
-use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Stdio;
 
 use serde_json::Value;
 
-fn checkout() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().expect("the checkout")
-}
-
-/// A Python with ml-code's packages: the project's virtual environment, or the one that
-/// RAFTGRID_PYTHON names.
-fn python() -> PathBuf {
-    std::env::var_os("RAFTGRID_PYTHON").map_or_else(|| checkout().join(".venv/bin/python"), PathBuf::from)
-}
-
-/// A dev cluster. It is stopped and its directory is removed when the value is dropped.
-struct Dev {
-    folder: tempfile::TempDir,
-}
+use crate::harness::{checkout, wait_for, Dev};
 
 impl Dev {
-    fn up(peers: u32, workers: u32) -> Self {
-        let controld = Path::new(env!("CARGO_BIN_EXE_gridctl")).with_file_name("controld");
-        assert!(controld.is_file(), "controld is not built; run `cargo build --release --bins` first");
-        let dev = Self { folder: tempfile::tempdir().expect("a temporary directory") };
-        let python = python().display().to_string();
-        let (peers, workers) = (peers.to_string(), workers.to_string());
-        dev.ok(&["dev", "up", "--detach", "--replicas", &peers, "--workers", &workers, "--python", &python]);
-        // The cluster may refuse jobs right after its start.
-        wait_for("the cluster to accept a job", || {
-            dev.write(
-                "probe.toml",
-                "name = \"probe\"\ntype = \"command\"\ncommand.argv = [\"true\"]\narray.count = 1\n",
-            );
-            let submit = dev.run(&["job", "submit", "probe.toml"]);
-            // An earlier try may have got no answer in time.
-            submit.status.success() || String::from_utf8_lossy(&submit.stderr).contains("has ended already")
-        });
-        dev
-    }
-
-    fn write(&self, name: &str, text: &str) {
-        std::fs::write(self.folder.path().join(name), text).expect("writable");
-    }
-
-    fn run(&self, words: &[&str]) -> Output {
-        Command::new(env!("CARGO_BIN_EXE_gridctl"))
-            .args(words)
-            .current_dir(self.folder.path())
-            .env_remove("RAFTGRID_ENDPOINTS")
-            .env_remove("RAFTGRID_ACCESS")
-            .env("XDG_CONFIG_HOME", self.folder.path())
-            .env("PYTHONPATH", checkout().join("ml-code/src"))
-            .stdin(Stdio::null())
-            .output()
-            .expect("it starts")
-    }
-
-    fn ok(&self, words: &[&str]) -> String {
-        let output = self.run(words);
-        assert!(output.status.success(), "{words:?}: {output:?}");
-        String::from_utf8(output.stdout).expect("UTF-8")
-    }
-
-    fn json(&self, words: &[&str]) -> Value {
-        let words: Vec<&str> = words.iter().copied().chain(["--output", "json"]).collect();
-        serde_json::from_str(&self.ok(&words)).expect("it prints JSON")
-    }
-
-    /// One line on standard error, and nothing done.
-    fn refused(&self, words: &[&str]) -> String {
-        let output = self.run(words);
-        assert!(!output.status.success(), "{words:?}: {output:?}");
-        let text = String::from_utf8(output.stderr).expect("UTF-8");
-        assert_eq!(text.trim_end().lines().count(), 1, "{text}");
-        text
-    }
-
     fn job(&self, name: &str) -> Value {
         self.json(&["job", "get", name])
-    }
-}
-
-impl Drop for Dev {
-    fn drop(&mut self) {
-        // It may be down already.
-        let _status = self.run(&["dev", "down"]);
-    }
-}
-
-/// Waits until `look` is true. The time limit only ends a hang.
-fn wait_for(what: &str, mut look: impl FnMut() -> bool) {
-    let begin = Instant::now();
-    while !look() {
-        assert!(begin.elapsed() < Duration::from_secs(120), "timeout: {what}");
-        std::thread::sleep(Duration::from_millis(50));
     }
 }
 
@@ -157,10 +69,7 @@ fn graphs_arrays_and_schedules_run_to_their_ends() {
     let flag = dev.folder.path().join("flag").display().to_string();
     let text = std::fs::read_to_string(dev.folder.path().join("array.toml")).expect("it was written");
     dev.write("array.toml", &text.replace("-e flag", &format!("-e {flag}")));
-    let output = dev.run(&["job", "submit", "array.toml", "--wait"]);
-    let failure = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(1), "{failure}");
-    assert!(failure.contains("1 of 9 elements failed; the first: task array/3"), "{failure}");
+    dev.show("job submit array.toml --wait");
     let elements = dev.job("array")["elements"].clone();
     assert_eq!((&elements["done"], &elements["failed"], &elements["count"]), (&8.into(), &1.into(), &9.into()));
     assert_eq!(dev.json(&["task", "get", "array/8"])["result"]["stdout_tail"], "8/9\n");
@@ -198,6 +107,7 @@ fn graphs_arrays_and_schedules_run_to_their_ends() {
     wait_for("a tick", || dev.json(&["schedule", "get", "minutely"])["fired"].as_u64().is_some_and(|fired| fired > 0));
     dev.ok(&["schedule", "rm", "minutely"]);
     assert_eq!(dev.json(&["schedule", "list"]).as_array().map(Vec::len), Some(1));
+    dev.check_transcript("failed_array");
 }
 
 #[test]
@@ -210,53 +120,33 @@ fn a_million_elements_are_one_submission_and_bad_input_is_one_line() {
     let million = dev.job("million");
     assert_eq!((&million["phase"], &million["elements"]["count"]), (&"cancelled".into(), &1_000_000.into()));
 
-    let cases = [
-        ("name = \"b\"\ntype = \"command\"\ncommand.argv = [\"true\"]\nprioritty = 3\n", "unknown field `prioritty`"),
-        ("name = \"../b\"\ntype = \"command\"\ncommand.argv = [\"true\"]\n", "spec.name"),
-        (
-            "name = \"b\"\ntype = \"command\"\ncommand.argv = [\"true\"]\ntask.gpus = -1\n",
-            "integer `-1`, expected u32 in `task.gpus`",
-        ),
-        (
-            "name = \"b\"\ntype = \"command\"\ncommand.argv = [\"true\"]\ntask.gpus = 4000000000\n",
-            "spec.task.resources.gpus",
-        ),
-        (
-            "name = \"b\"\ntype = \"command\"\ncommand.argv = [\"true\"]\narray.count = 1000001\n",
-            "1 to 1000000 elements",
-        ),
-        (
-            "name = \"b\"\ntype = \"command\"\ncommand.argv = [\"true\"]\ntask.depends_on = [\"unknown\"]\n",
-            "task unknown does not exist",
-        ),
-        (
-            "name = \"b\"\ntype = \"dag\"\n[dag.x]\ntype = \"command\"\ncommand.argv = [\"a\"]\ndepends_on = [\"y\"]\n\
+    for text in [
+        "name = \"b\"\ntype = \"command\"\ncommand.argv = [\"true\"]\nprioritty = 3\n",
+        "name = \"../b\"\ntype = \"command\"\ncommand.argv = [\"true\"]\n",
+        "name = \"b\"\ntype = \"command\"\ncommand.argv = [\"true\"]\ntask.gpus = -1\n",
+        "name = \"b\"\ntype = \"command\"\ncommand.argv = [\"true\"]\ntask.gpus = 4000000000\n",
+        "name = \"b\"\ntype = \"command\"\ncommand.argv = [\"true\"]\narray.count = 1000001\n",
+        "name = \"b\"\ntype = \"command\"\ncommand.argv = [\"true\"]\ntask.depends_on = [\"unknown\"]\n",
+        "name = \"b\"\ntype = \"dag\"\n[dag.x]\ntype = \"command\"\ncommand.argv = [\"a\"]\ndepends_on = [\"y\"]\n\
              [dag.y]\ntype = \"command\"\ncommand.argv = [\"a\"]\ndepends_on = [\"x\"]\n",
-            "x -> y -> x",
-        ),
-        ("name = \"b\"\ntype = \"python\"\npython.script = \"../../nowhere.py\"\n", "does not exist"),
-    ];
-    for (text, part) in cases {
+        "name = \"b\"\ntype = \"python\"\npython.script = \"../../nowhere.py\"\n",
+    ] {
         dev.write("bad.toml", text);
-        let line = dev.refused(&["job", "submit", "bad.toml"]);
-        assert!(line.contains(part), "{line} is not about {part}");
-        assert!(!dev.run(&["job", "get", "b"]).status.success(), "the refused job exists: {part}");
+        dev.show("job submit bad.toml");
+        assert!(!dev.run("job get b").status.success(), "the refused job exists: {text}");
     }
     let large = format!("name = \"b\"\ntype = \"python\"\npython.code = \"{}\"\n", "#".repeat(10 << 20));
     dev.write("bad.toml", &large);
-    assert!(dev.refused(&["job", "submit", "bad.toml"]).contains("more than 128 KiB"));
-    for (line, zone, part) in [
-        ("soon", "UTC", "is no cron line"),
-        ("0 0 31 2 *", "UTC", "never comes"),
-        ("* * * * *", "Europe/Wien", "is no IANA time zone"),
-    ] {
+    dev.show(&["job", "submit", "bad.toml"]);
+    for (line, zone) in [("soon", "UTC"), ("0 0 31 2 *", "UTC"), ("* * * * *", "Europe/Wien")] {
         let text = format!(
             "name = \"s\"\ntype = \"command\"\ncommand.argv = [\"true\"]\n[schedule]\ncron = \"{line}\"\ntime_zone = \"{zone}\"\n"
         );
         dev.write("bad.toml", &text);
-        assert!(dev.refused(&["schedule", "put", "bad.toml"]).contains(part));
+        dev.show(&["schedule", "put", "bad.toml"]);
     }
     assert_eq!(dev.json(&["schedule", "list"]).as_array().map(Vec::len), Some(0));
+    dev.check_transcript("bad_job_files");
 }
 
 #[test]
@@ -266,9 +156,9 @@ fn each_attempt_has_its_log() {
     let script = "if [ -e \"$0\" ]; then echo second; else touch \"$0\"; echo first; exit 1; fi";
     dev.ok(&["task", "run", "--id", "t", "--retries", "1", "--", "sh", "-c", script, &mark]);
     assert_eq!(dev.ok(&["task", "logs", "t", "--attempt", "1"]), "first\n");
-    let second = dev.ok(&["task", "logs", "t", "--attempt", "2"]);
-    assert!(second.contains("attempt 1 ended: ") && second.ends_with("second\n"), "{second}");
-    assert!(dev.refused(&["task", "logs", "t", "--attempt", "3"]).contains("the newest attempt is 2"));
+    dev.show("task logs t --attempt 2");
+    dev.show(&["task", "logs", "t", "--attempt", "3"]);
+    dev.check_transcript("attempt_logs");
 }
 
 #[test]
@@ -281,10 +171,7 @@ fn commands_that_wait_say_why() {
     ];
     let children = commands.map(|(noun, id, words)| {
         let errors = std::fs::File::create(dev.folder.path().join(id)).expect("writable");
-        let mut command = Command::new(env!("CARGO_BIN_EXE_gridctl"));
-        command.arg(noun).args(words.split(' ')).current_dir(dev.folder.path()).env_remove("RAFTGRID_ENDPOINTS");
-        command.env_remove("RAFTGRID_ACCESS");
-        (noun, id, command.stdout(Stdio::null()).stderr(errors).spawn())
+        (noun, id, dev.command(&format!("{noun} {words}")).stdout(Stdio::null()).stderr(errors).spawn())
     });
     for (noun, id, child) in children {
         let said = || std::fs::read_to_string(dev.folder.path().join(id)).expect("it was created").to_lowercase();
@@ -306,11 +193,8 @@ fn why_names_the_round_and_the_shard_of_a_trainer() {
     let names_them = |text: &str| text.contains("round 1/3") && text.contains("shard 0 from one/trainer-0");
     wait_for("the reason in job get", || names_them(&dev.ok(&["job", "get", "one"])));
     let errors = dev.folder.path().join("errors");
-    let mut watch = Command::new(env!("CARGO_BIN_EXE_gridctl"))
-        .args(["job", "watch", "one"])
-        .current_dir(dev.folder.path())
-        .env_remove("RAFTGRID_ENDPOINTS")
-        .env_remove("RAFTGRID_ACCESS")
+    let mut watch = dev
+        .command("job watch one")
         .stdout(Stdio::null())
         .stderr(std::fs::File::create(&errors).expect("writable"))
         .spawn()
@@ -368,11 +252,9 @@ fn a_failed_job_is_not_submitted_again_but_can_be_rerun() {
     let submit = ["job", "submit", "job.toml", "--set", "task.max_retries=0", "--wait"];
     assert!(!dev.run(&submit).status.success());
     dev.write("repaired", "");
-    let again = dev.run(&submit[..5]);
-    let said = format!("{}{}", String::from_utf8_lossy(&again.stdout), String::from_utf8_lossy(&again.stderr));
-    assert!(!again.status.success() && !said.contains("submitted"), "{said}");
-    assert!(said.contains("it failed") && said.contains("gridctl job rerun once"), "{said}");
+    dev.show("job submit job.toml --set task.max_retries=0");
     dev.ok(&["job", "rerun", "once", "--wait"]);
+    dev.check_transcript("failed_job");
 }
 
 #[test]
@@ -384,11 +266,9 @@ fn a_paused_job_is_not_submitted_again() {
     // A new cluster refuses deadlines until it has raised its cluster version.
     wait_for("the job", || dev.run(&submit).status.success() || dev.run(&["job", "get", "one"]).status.success());
     wait_for("the pause", || dev.job("one")["phase"] == "paused");
-    let again = dev.run(&submit);
-    let said = format!("{}{}", String::from_utf8_lossy(&again.stdout), String::from_utf8_lossy(&again.stderr));
-    assert!(!again.status.success() && !said.contains("submitted"), "{said}");
-    assert!(said.contains("is paused: ") && said.contains("try: gridctl job resume one"), "{said}");
+    dev.show(&submit);
     dev.ok(&["job", "cancel", "one"]);
+    dev.check_transcript("paused_job");
 }
 
 #[test]
@@ -415,9 +295,9 @@ assert os.environ['V'] == '3.10'
 ";
     dev.write("project/src/check.py", script);
     dev.write("project/job.toml", "name = 'check'\ntype = 'python'\nfolder = '.'\npython.script = 'src/check.py'\n");
-    let output = dev.run(&["job", "submit", "project/job.toml", "--set", "task.env.V=3.10", "--wait"]);
-    assert!(output.status.success(), "{output:?}");
-    assert!(String::from_utf8_lossy(&output.stderr).contains("dangling"), "{output:?}");
+    dev.show("job submit project/job.toml --set task.env.V=3.10");
+    dev.ok("job wait check");
+    dev.check_transcript("script_folder");
 }
 
 /// A job file that needs the artifact `table`.
@@ -430,14 +310,12 @@ fn an_input_must_exist_unless_it_can_appear_later() {
     let dag = format!("name = 'j'\ntype = 'dag'\n[dag.a]\ntype = 'command'\ncommand.argv = ['true']\n[dag.b]\n{eval}");
     let matmul =
         "name = 'j'\ntype = 'matmul'\nmatmul = { rows = 1, inner = 1, columns = 1, block = 1, left = 'table' }";
-    let missing = "input artifact \"table\" does not exist";
     for text in [NEEDS_TABLE, format!("name = 'j'\n{eval}").as_str(), dag.as_str(), matmul] {
         dev.write("job.toml", text);
-        let line = dev.refused(&["job", "submit", "job.toml"]);
-        assert!(line.contains(missing), "{text}: {line}");
+        dev.show(&["job", "submit", "job.toml"]);
     }
     let task = ["task", "submit", "--type", "python", "--data", r#"{"code":"1","inputs":{"t":"table"}}"#];
-    assert!(dev.refused(&task).contains(missing));
+    dev.show(&task);
 
     dev.write("dag.toml", &format!("{dag}depends_on = ['a']\n"));
     dev.ok(&["job", "submit", "dag.toml", "--name", "graph"]);
@@ -451,15 +329,17 @@ fn an_input_must_exist_unless_it_can_appear_later() {
     dev.ok(&["job", "submit", "job.toml"]);
     dev.ok(&["job", "cancel", "j"]);
     dev.ok(&["artifact", "rm", "table"]);
-    assert!(dev.ok(&["apply", "-f", "job.toml"]).contains("exists already"));
-    assert!(dev.refused(&["job", "rerun", "j"]).contains(missing));
+    dev.show("apply -f job.toml");
+    dev.show(&["job", "rerun", "j"]);
+    dev.check_transcript("missing_inputs");
 }
 
 #[test]
 fn only_training_jobs_have_an_audit() {
     let dev = Dev::up(1, 0);
-    let line = dev.refused(&["job", "audit", "probe"]);
-    assert!(line.contains("only training jobs and Flower runs have one; try: gridctl job describe probe"), "{line}");
+    dev.ok("job submit --name probe --type command -- true");
+    dev.show(&["job", "audit", "probe"]);
+    dev.check_transcript("no_audit");
 }
 
 #[test]
@@ -475,11 +355,11 @@ fn a_refused_deletion_names_the_command_that_helps() {
         ("schedule apply schedule.toml --name s", "schedule rm s"),
     ] {
         dev.ok(&begin.split(' ').collect::<Vec<_>>());
-        let line = dev.refused(&["artifact", "rm", "table"]);
-        assert!(line.contains(&format!("gridctl {end} ")) && !line.contains("--all"), "{line}");
+        dev.show(&["artifact", "rm", "table"]);
         dev.ok(&end.split(' ').collect::<Vec<_>>());
     }
     dev.ok(&["artifact", "push", "schedule.toml", "table"]);
-    assert!(dev.refused(&["artifact", "rm", "table"]).contains("try: gridctl artifact rm table --all"));
+    dev.show(&["artifact", "rm", "table"]);
     dev.ok(&["artifact", "rm", "table", "--all"]);
+    dev.check_transcript("refused_deletions");
 }

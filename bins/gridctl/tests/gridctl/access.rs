@@ -2,36 +2,19 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use serde_json::{json, Value};
 
-use super::{wait_for, Dev};
+use crate::harness::{wait_for, Dev, GRIDCTL};
 
 /// Hides the dev cluster from a command.
 const ELSEWHERE: &str = "--dir elsewhere";
 
 impl Dev {
-    fn up(replicas: u32) -> Self {
-        let dev = Self::new();
-        dev.json(&format!("dev up --replicas {replicas} --workers 0 --detach"));
-        // The cluster may refuse commands right after its start.
-        wait_for("a first token", || dev.run("user add first --role reader").status.success());
-        dev.json("token revoke --user first");
-        dev
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
-    }
-
     fn read(&self, name: &str) -> Value {
         serde_json::from_slice(&fs::read(self.path(name)).expect("it exists")).expect("JSON")
-    }
-
-    fn write(&self, name: &str, text: impl ToString) {
-        fs::write(self.path(name), text.to_string()).expect("writable");
     }
 
     fn mode(&self, name: &str) -> u32 {
@@ -41,19 +24,11 @@ impl Dev {
     fn user(&self, flags: &str) -> Value {
         self.json(&format!("whoami {flags}"))["principal"].clone()
     }
-
-    /// Returns the only line that a failing command prints.
-    fn error(&self, line: &str) -> String {
-        let output = self.run(line);
-        let text = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(!output.status.success() && output.stdout.is_empty() && text.lines().count() == 1, "{output:?}");
-        text
-    }
 }
 
 #[test]
 fn a_login_is_used_unless_another_cluster_or_file_is_meant() {
-    let dev = Dev::up(1);
+    let dev = Dev::up(1, 0);
     let added = dev.json("user add anna --group vision --role submitter --ttl 1h --out anna.json");
     assert!(added["expires_ms"].as_u64() > added["created_ms"].as_u64() && !added.to_string().contains("rgu_"));
     let bob = dev.run("user add bob --role reader");
@@ -67,7 +42,7 @@ fn a_login_is_used_unless_another_cluster_or_file_is_meant() {
     assert_eq!(dev.user("--timeout 30s"), "", "the running dev cluster wins");
     assert_eq!(dev.user("--access bob.json"), "shared/bob");
     let by_variable = dev.command("whoami").env("RAFTGRID_ACCESS", "bob.json").output().expect("it starts");
-    assert!(String::from_utf8_lossy(&by_variable.stdout).contains("shared/bob"), "{by_variable:?}");
+    dev.record("whoami  # RAFTGRID_ACCESS=bob.json", &by_variable);
 
     let endpoint = dev.read("anna.json")["endpoints"][0].as_str().expect("an address").to_owned();
     let other_name = endpoint.replace("127.0.0.1", "localhost");
@@ -79,15 +54,16 @@ fn a_login_is_used_unless_another_cluster_or_file_is_meant() {
     );
 
     dev.json("token revoke --user vision/anna");
-    assert!(dev.error(&format!("cluster status {ELSEWHERE}")).contains("revoked"));
+    dev.show(&format!("cluster status {ELSEWHERE}"));
     assert_eq!(dev.json("logout")["removed"], true);
-    assert!(dev.error("login anna.json").contains("revoked"));
-    assert!(dev.error(&format!("whoami {ELSEWHERE}")).contains("no cluster is known"));
+    dev.show("login anna.json");
+    dev.show(&format!("whoami {ELSEWHERE}"));
+    dev.check_transcript("login");
 }
 
 #[test]
 fn access_files_name_all_members_and_each_kind_has_its_use() {
-    let dev = Dev::up(3);
+    let dev = Dev::up(3, 0);
     let admin = "--access .raftgrid-dev/controld-1/admin.json";
     dev.json(&format!("user add anna --role reader --out anna.json {admin}"));
     let invitation = dev.json(&format!("node invite --uses 2 --out join.json {admin}"));
@@ -96,24 +72,25 @@ fn access_files_name_all_members_and_each_kind_has_its_use() {
         assert_eq!(dev.read(name)["endpoints"], dev.json("dev status")["endpoints"], "{name}");
     }
     assert_eq!((&invitation["uses_left"], &dev.read("cluster.json")["token"]), (&json!(2), &Value::Null));
-    assert!(dev.error("login join.json").contains("invitation"));
-    assert!(dev.error("login cluster.json").contains("--token-file"));
+    dev.show("login join.json");
+    dev.show("login cluster.json");
 
     dev.write("token", dev.read("anna.json")["token"].as_str().expect("a token"));
     dev.json("login cluster.json --token-file token");
     assert_eq!(dev.read("raftgrid/access.json")["token"], Value::Null);
     assert_eq!(dev.user(ELSEWHERE), "shared/anna");
 
-    assert!(dev.error("user add bob --role admin --out anna.json").contains("exists"));
+    dev.show("user add bob --role admin --out anna.json");
     dev.json(&format!("token revoke {}", invitation["token_id"].as_str().expect("an id")));
     let tokens = dev.json("token list");
     assert_eq!((tokens.as_array().map(Vec::len), &tokens[0]["principal"]), (Some(1), &json!("shared/anna")));
-    assert!(dev.error("token revoke --node worker-9").contains("has no token"));
+    dev.show("token revoke --node worker-9");
+    dev.check_transcript("access_files");
 }
 
 #[test]
 fn two_groups_submit_the_same_folder_and_each_sees_its_own() {
-    let dev = Dev::up(1);
+    let dev = Dev::up(1, 0);
     fs::create_dir(dev.path("code")).expect("writable");
     dev.write("code/a.py", "print(1)\n");
     for group in ["red", "blue"] {
@@ -131,7 +108,7 @@ fn two_groups_submit_the_same_folder_and_each_sees_its_own() {
         let output = dev.run(&format!("{line} --access reader.json"));
         assert!(output.status.success(), "{line}: {output:?}");
     }
-    assert!(dev.error("cluster doctor --access reader.json").contains("needs the role operator"));
+    dev.show("cluster doctor --access reader.json");
 
     // One group's tasks fill the first page of the other, and follow the last task of the first.
     for group in ["red", "blue"] {
@@ -147,8 +124,8 @@ fn two_groups_submit_the_same_folder_and_each_sees_its_own() {
         dev.run(&format!("job submit --access {group}.json --name {name} --type command -- {program}"))
     };
     assert!(submit("red", "x", "true").status.success() && submit("blue", "x-2", "true").status.success());
-    let refused = String::from_utf8_lossy(&submit("red", "x", "false").stderr).into_owned();
-    assert!(refused.contains("--name x-3"), "the next name skips that of another group: {refused}");
+    // The name in the hint skips that of another group.
+    dev.record("job submit --name x", &submit("red", "x", "false"));
 
     dev.json("group quota red --open-tasks 9 --key-bytes 1KiB --schedules 3");
     let quota = json!({
@@ -157,21 +134,21 @@ fn two_groups_submit_the_same_folder_and_each_sees_its_own() {
     });
     assert_eq!(dev.json("group quota red --key-bytes 0 --artifact-bytes 2KiB")["quota"], quota);
     assert_eq!(dev.json("group list --access red.json")[0]["quota"], quota);
+    dev.check_transcript("groups");
 }
 
 #[test]
 fn a_terminal_gets_no_escape_sequences_and_a_pipe_gets_all_bytes() {
-    let dev = Dev::up(1);
+    let dev = Dev::up(1, 0);
     let value = "a\u{1b}]0;title\u{7}\u{9b}b";
     dev.json(&format!("kv put k {value}"));
     assert_eq!(dev.run("kv get k").stdout, value.as_bytes());
     // `script` runs a command on a terminal.
     let mut script = Command::new("script");
-    script.args(["-qec", concat!("'", env!("CARGO_BIN_EXE_gridctl"), "' kv get k"), "/dev/null"]);
+    script.args(["-qec", &format!("'{GRIDCTL}' kv get k"), "/dev/null"]);
     script.current_dir(dev.folder.path()).env_remove("RAFTGRID_ENDPOINTS").env_remove("RAFTGRID_ACCESS");
     let shown = script.stdin(Stdio::null()).output().expect("util-linux is installed").stdout;
-    let shown = String::from_utf8_lossy(&shown);
-    assert!(shown.contains("a\u{fffd}]0;title\u{fffd}\u{fffd}b"), "{shown:?}");
+    assert_eq!(String::from_utf8_lossy(&shown), "a\u{fffd}]0;title\u{fffd}\u{fffd}b\r\n");
 }
 
 struct Replica(Child);
@@ -197,7 +174,7 @@ fn tls_works_with_the_right_file_and_each_wrong_one_gets_one_line() {
          --client-addr {client} --raft-addr {raft} --plain-addr {plain} \
          --tls-cert own/node-1.pem --tls-key own/node-1-key.pem --tls-ca own/ca.pem"
     );
-    let mut controld = Command::new(Path::new(env!("CARGO_BIN_EXE_gridctl")).with_file_name("controld"));
+    let mut controld = Command::new(Path::new(GRIDCTL).with_file_name("controld"));
     controld.args(flags.split(' ')).current_dir(dev.folder.path()).env_clear().stderr(Stdio::null());
     let _replica = Replica(controld.spawn().expect("it starts"));
     wait_for("a user", || {
@@ -206,18 +183,13 @@ fn tls_works_with_the_right_file_and_each_wrong_one_gets_one_line() {
     assert_eq!(dev.user("--access anna.json"), "shared/anna");
 
     let other_ca = fs::read_to_string(dev.path("other/ca.pem")).expect("it exists");
-    for (field, value, words) in [
-        ("ca", json!(other_ca), "didn't sign it"),
-        ("cluster", json!("red"), "not for the cluster"),
-        ("endpoints", json!([plain]), "the port has no TLS"),
-    ] {
+    for (field, value) in [("ca", json!(other_ca)), ("cluster", json!("red")), ("endpoints", json!([plain]))] {
         let mut file = dev.read("anna.json");
         file[field] = value;
         dev.write("wrong.json", file);
         // Without an early end, this test hangs.
-        let line = dev.error("job ls --access wrong.json --timeout 1h");
-        assert!(line.contains(words) && line.contains("; try: "), "{line}");
+        dev.show("job ls --access wrong.json --timeout 1h");
     }
-    let line = dev.error(&format!("cluster status --endpoints {client}"));
-    assert!(line.contains("a port with TLS") && line.contains("try: --access FILE"), "{line}");
+    dev.show(&format!("cluster status --endpoints {client}"));
+    dev.check_transcript("tls");
 }

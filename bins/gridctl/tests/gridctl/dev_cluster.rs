@@ -1,61 +1,15 @@
 //! `gridctl dev` with the real binaries: up, status, kill, restart, down.
 
-#[path = "dev_cluster/access.rs"]
-mod access;
-
-use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-/// A dev cluster. It is stopped and its directory is removed when the value is dropped.
-struct Dev {
-    folder: tempfile::TempDir,
-}
+use crate::harness::{wait_for, Dev, GRIDCTL};
 
 impl Dev {
-    fn new() -> Self {
-        let controld = Path::new(env!("CARGO_BIN_EXE_gridctl")).with_file_name("controld");
-        assert!(controld.is_file(), "controld is not built; run `cargo build --release --bins` first");
-        Self { folder: tempfile::tempdir().expect("a temporary directory") }
-    }
-
-    fn directory(&self) -> PathBuf {
-        self.folder.path().join(".raftgrid-dev")
-    }
-
-    fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_gridctl"));
-        command
-            .args(line.split(' '))
-            .current_dir(self.folder.path())
-            .env_remove("RAFTGRID_ENDPOINTS")
-            .env_remove("RAFTGRID_ACCESS")
-            .env("XDG_CONFIG_HOME", self.folder.path())
-            .stdin(Stdio::null());
-        command
-    }
-
-    fn run(&self, line: &str) -> Output {
-        self.command(line).output().expect("it starts")
-    }
-
-    /// The JSON of a command that must succeed.
-    fn json(&self, line: &str) -> Value {
-        let output = self.run(&format!("{line} --output json"));
-        assert!(output.status.success(), "{line}: {output:?}");
-        serde_json::from_slice(&output.stdout).expect("it prints JSON")
-    }
-
-    fn fails(&self, line: &str) -> String {
-        let output = self.run(line);
-        assert_eq!(output.status.code(), Some(1), "{line}: {output:?}");
-        String::from_utf8(output.stderr).expect("UTF-8")
-    }
-
     /// Ids of all processes that carry the mark of this cluster and run, children of workers too.
     fn processes(&self) -> Vec<i32> {
-        let mark = format!("GRIDCTL_DEV_DIR={}", self.directory().display());
+        let mark = format!("GRIDCTL_DEV_DIR={}", self.path(".raftgrid-dev").display());
         let mut found = Vec::new();
         for entry in std::fs::read_dir("/proc").expect("Linux").flatten() {
             let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
@@ -68,22 +22,6 @@ impl Dev {
     }
 }
 
-impl Drop for Dev {
-    fn drop(&mut self) {
-        // It may be down already.
-        let _status = self.run("dev down");
-    }
-}
-
-/// Waits until `look` is true. The time limit only ends a hang.
-fn wait_for(what: &str, mut look: impl FnMut() -> bool) {
-    let begin = std::time::Instant::now();
-    while !look() {
-        assert!(begin.elapsed() < std::time::Duration::from_secs(60), "timeout: {what}");
-        std::thread::sleep(std::time::Duration::from_millis(20));
-    }
-}
-
 #[test]
 fn a_dev_cluster_survives_the_kill_of_its_leader_and_goes_down_without_a_trace() {
     let dev = Dev::new();
@@ -91,8 +29,7 @@ fn a_dev_cluster_survives_the_kill_of_its_leader_and_goes_down_without_a_trace()
     assert_eq!(up["endpoints"].as_array().map(Vec::len), Some(3));
     assert!(dev.processes().len() >= 4);
     assert_eq!(dev.json("job list"), Value::Array(Vec::new()), "endpoints come from dev.json");
-    let line = dev.fails("dev up --detach");
-    assert!(line.contains("is up already") && line.contains("gridctl dev down"), "{line}");
+    dev.show("dev up --detach");
     let notes_dashboard = |line: &str| String::from_utf8_lossy(&dev.run(line).stderr).contains("dashboard: ");
     assert!(notes_dashboard("dev status") && !notes_dashboard("dev status -o json"));
 
@@ -105,7 +42,7 @@ fn a_dev_cluster_survives_the_kill_of_its_leader_and_goes_down_without_a_trace()
     let node =
         |name: &str| status["nodes"].as_array().expect("nodes").iter().find(|node| node["name"] == name).cloned();
     assert_eq!(node(&name).expect("listed")["state"], "down");
-    assert!(dev.fails(&format!("dev kill {name}")).contains("does not run"));
+    assert_eq!(dev.run(&format!("dev kill {name}")).status.code(), Some(1));
 
     assert_eq!(dev.json(&format!("dev restart {name}"))["started"], Value::String(name));
     assert_eq!(dev.json("cluster status").as_array().map(Vec::len), Some(3));
@@ -115,14 +52,15 @@ fn a_dev_cluster_survives_the_kill_of_its_leader_and_goes_down_without_a_trace()
     dev.json(&format!("{sleep} first"));
     wait_for("the first task runs", || dev.json("task get first")["status"] == "running");
     dev.json("dev kill worker-1");
+    dev.show("dev kill worker-1");
     dev.json("dev restart worker-1");
     dev.json(&format!("{sleep} second"));
     wait_for("the second task runs", || dev.json("task get second")["status"] == "running");
     assert!(dev.processes().len() >= 5, "three replicas, a worker, a task");
     dev.json("dev down");
     assert_eq!(dev.processes(), Vec::<i32>::new());
-    let line = dev.fails("job list --timeout 300ms");
-    assert!(line.contains("no replica at"), "{line}");
+    dev.show("job list --timeout 300ms");
+    dev.check_transcript("dev_cluster");
 }
 
 #[test]
@@ -136,8 +74,8 @@ fn a_running_task_is_suspended_and_resumed_and_its_process_ends_in_between() {
     wait_for("the cluster to accept the suspension", || dev.run("task suspend long").status.success());
     wait_for("it is suspended", || dev.json("task get long")["phase"] == "suspended");
     wait_for("its process has ended", || dev.processes().len() == idle);
-    assert!(dev.run("task describe long").stdout.windows(9).any(|word| word == b"suspended"));
-    assert!(dev.fails("task requeue long").contains("suspended"), "a suspended task is resumed");
+    dev.show("task describe long");
+    dev.show("task requeue long");
     dev.json("task priority long 70");
     dev.json("task resume long");
     wait_for("it runs again", || dev.json("task get long")["status"] == "running");
@@ -145,7 +83,8 @@ fn a_running_task_is_suspended_and_resumed_and_its_process_ends_in_between() {
     wait_for("the third attempt", || dev.json("task get long")["attempt"].as_u64() == Some(3));
     dev.json("task cancel long");
     wait_for("it is cancelled", || dev.json("task get long")["phase"] == "cancelled");
-    assert!(dev.fails("task resume long").contains("already"));
+    dev.show("task resume long");
+    dev.check_transcript("suspended_task");
 }
 
 #[test]
@@ -155,7 +94,7 @@ fn an_interrupt_at_any_moment_of_the_start_leaves_no_process() {
         // A test that runs in the background inherits an ignored SIGINT. A signal that arrives
         // before gridctl installs its handler would be lost.
         let mut command = Command::new("env");
-        command.args(["--default-signal=INT", env!("CARGO_BIN_EXE_gridctl")]);
+        command.args(["--default-signal=INT", GRIDCTL]);
         command.args(["dev", "up", "--workers", "1"]).current_dir(dev.folder.path()).stdin(Stdio::null());
         let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts");
         std::thread::sleep(std::time::Duration::from_millis(after_ms));
@@ -175,10 +114,10 @@ fn data_outlives_down_and_another_size_is_refused() {
     let task = dev.json("task submit --type matmul --data {\"n\":8,\"seed\":1} --id kept");
     assert_eq!(task["task"], "kept");
     dev.json("dev down");
-    let line = dev.fails("dev up --replicas 3 --detach");
-    assert!(line.contains("holds a cluster of 1 replicas"), "{line}");
+    dev.show("dev up --replicas 3 --detach");
     dev.json("dev up --detach");
     assert_eq!(dev.json("task get kept")["status"], "pending");
+    dev.check_transcript("another_size");
 }
 
 #[test]
@@ -186,7 +125,7 @@ fn kill_and_down_succeed_if_the_state_cannot_be_written() {
     let dev = Dev::new();
     dev.json("dev up --replicas 1 --workers 1 --detach");
     // Writing dev.json now fails, as on a full disk.
-    std::fs::create_dir(dev.directory().join("dev.json.new")).expect("writable");
+    std::fs::create_dir(dev.path(".raftgrid-dev/dev.json.new")).expect("writable");
     assert_eq!(dev.json("dev kill worker-1")["killed"], "worker-1");
     assert_eq!(dev.json("dev status")["nodes"][1]["state"], "down");
     dev.json("dev down");
@@ -198,10 +137,9 @@ fn a_replica_without_a_majority_is_not_called_ready() {
     let dev = Dev::new();
     dev.json("dev up --replicas 3 --workers 0 --detach");
     dev.json("dev down");
-    let alone = dev.run("dev restart controld-1");
-    assert_eq!(String::from_utf8_lossy(&alone.stdout), "started controld-1, but it is not ready\n", "{alone:?}");
-    assert!(String::from_utf8_lossy(&alone.stderr).contains("no majority"), "{alone:?}");
+    dev.show("dev restart controld-1");
     assert!(dev.json("dev restart controld-2")["ready_ms"].is_u64());
+    dev.check_transcript("no_majority");
 }
 
 /// Runs `cluster doctor`. Returns an object with each check under its name.
@@ -233,7 +171,7 @@ fn the_doctor_finds_a_killed_replica_and_a_lost_majority() {
         let finding = checks["replicas"]["finding"].as_str().expect("a text");
         checks["quorum"]["status"] == "ok" && finding.contains("replica 3 doesn't answer")
     });
-    assert!(dev.fails("cluster doctor").contains("replicas"));
+    assert_eq!(dev.run("cluster doctor").status.code(), Some(1));
 
     dev.json("dev kill controld-2");
     assert_eq!(doctor(&dev, "--timeout 1s")["quorum"]["status"], "problem");
@@ -283,5 +221,6 @@ fn the_debug_archive_has_no_secrets_and_is_made_while_replicas_are_down() {
 
     dev.json("dev down");
     assert!(archive("none.tar").contains("jobs.json (no replica answers)"));
-    assert!(dev.fails("cluster debug job.toml").contains("exists"));
+    dev.show("cluster debug job.toml");
+    dev.check_transcript("debug_archive");
 }

@@ -1,0 +1,8 @@
+//! `gridctl` with the real binaries. `snapshots` has what the commands print.
+
+mod access;
+mod command_line;
+mod dev_cluster;
+mod harness;
+mod jobs;
+mod placement;
