@@ -5,6 +5,8 @@
 
 mod cli;
 mod completions;
+#[cfg(test)]
+mod reference;
 
 use std::process::ExitCode;
 

@@ -18,7 +18,7 @@ fn help(program: &Path, words: &[String]) -> String {
 }
 
 #[test]
-fn the_reference_of_gridctl_has_its_verbs_and_no_unknown_flag() {
+fn the_text_of_the_reference_names_no_unknown_flag() {
     let document = read("docs/reference/gridctl.md");
     let gridctl = Path::new(env!("CARGO_BIN_EXE_gridctl"));
     let known: Vec<String> =
@@ -33,28 +33,7 @@ fn the_reference_of_gridctl_has_its_verbs_and_no_unknown_flag() {
     let known_flags: Vec<String> = known.iter().flat_map(|text| flags(text)).collect();
     let named = flags(&document);
     assert!(named.len() > 40, "{named:?}");
-    // Old flags have underscores. The help texts don't show them.
-    for flag in named.iter().filter(|flag| !flag.contains('_')) {
+    for flag in &named {
         assert!(known_flags.contains(flag), "docs/reference/gridctl.md names {flag}, which no program has");
-    }
-    // Verbs: the rows of the table in the section on gridctl.
-    let section = document.split("## ").find(|section| section.starts_with("gridctl")).expect("a section on gridctl");
-    for noun in [
-        "dev", "flower", "job", "task", "node", "schedule", "queue", "kv", "artifact", "member", "cluster", "user",
-        "token", "group", "debug",
-    ] {
-        let row = section.lines().find(|line| line.starts_with(&format!("| `{noun}` |"))).expect("a row for each noun");
-        let commands = help(gridctl, &[noun.to_owned()]);
-        let below = commands.split_once("SUBCOMMANDS:").expect("it has verbs").1;
-        let rows = below.lines().take_while(|line| !line.contains("USAGE"));
-        let rows = rows.filter(|line| line.starts_with("    ") && !line.starts_with("     "));
-        let verbs: Vec<&str> = rows.filter_map(|line| line.split_whitespace().next()).collect();
-        let plain = row.split('`').step_by(2).collect::<String>();
-        for verb in verbs.iter().filter(|verb| **verb != "help" && !verb.starts_with("gridctl")) {
-            assert!(
-                plain.split(|c| !word(c)).any(|named| named == *verb),
-                "docs/reference/gridctl.md does not name {noun} {verb}"
-            );
-        }
     }
 }
