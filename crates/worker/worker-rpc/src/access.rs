@@ -14,7 +14,7 @@ use serde_json::Value;
 use slog::{warn, Logger};
 
 use crate::discovery::Hints;
-use crate::run::RunError;
+use crate::error::RunError;
 
 /// In the worker's directory: an access file with the worker's token, and its `node_id`.
 pub const IDENTITY_FILE: &str = "identity.json";

@@ -12,6 +12,7 @@ mod calls;
 mod control_plane;
 mod discovery;
 mod enrolment;
+mod error;
 pub mod limits;
 mod retry;
 mod run;
@@ -21,5 +22,6 @@ mod upload;
 
 pub use access::{Access, AccessOptions, IDENTITY_FILE};
 pub use discovery::Hints;
-pub use run::{check_worker, run_worker, run_worker_in, Handle, RunError};
+pub use error::RunError;
+pub use run::{check_worker, run_worker, run_worker_in, Handle};
 pub use service::{Parts, TaskApiServer};

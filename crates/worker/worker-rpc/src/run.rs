@@ -1,13 +1,11 @@
 //! Starts a worker with its directory, control plane, task API and executor, for workerd and
 //! `controld --with-worker`.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use grpcio::Environment;
-use raftgrid_client::{AccessFileError, ClientConfig, ClientError};
-use raftgrid_rpc::serve::ListenError;
+use raftgrid_client::ClientConfig;
 use raftgrid_worker::files::model_cache::Models;
 use raftgrid_worker::{ControlPlane, HostError, Monitor, TaskTable, Worker, WorkerConfig, WorkerDir, WorkerEnd};
 use slog::{o, Logger};
@@ -16,28 +14,8 @@ use crate::access::{Access, IDENTITY_FILE};
 use crate::control_plane::GrpcControlPlane;
 use crate::discovery::Discovery;
 use crate::enrolment::Enrolment;
+use crate::error::RunError;
 use crate::service::{Parts, TaskApiServer};
-
-/// Why a worker didn't start.
-#[derive(Debug, thiserror::Error)]
-pub enum RunError {
-    #[error(transparent)]
-    Endpoints(#[from] ClientError),
-    /// The worker's directory is in use or can't be written.
-    #[error(transparent)]
-    Host(#[from] HostError),
-    /// The task API has no port, or can't create its files.
-    #[error("failed to start the task API: {0}")]
-    TaskApi(#[from] ListenError),
-    /// The program that starts tasks doesn't exist.
-    #[error("the program {0}, which starts tasks, does not exist; build workerd, or set --worker-shim")]
-    Shim(PathBuf),
-    /// The join file or the identity file can't be used.
-    #[error(transparent)]
-    Access(#[from] AccessFileError),
-    #[error("the token in {path} belongs to node {node_id}; keep that --node-id, or give --join for the new one")]
-    Renamed { path: PathBuf, node_id: String },
-}
 
 /// A running worker. Dropping it drains the worker and waits for its end.
 pub struct Handle {

@@ -32,8 +32,7 @@ use crate::process::attempt::{self, Control};
 use crate::process::environment::{inherited, Variables};
 use crate::process::guard::Guard;
 use crate::process::orphans;
-use crate::process::stage::os_error;
-use crate::process::task_data::PlanError;
+use crate::process::task_data::{os_error, PlanError};
 use crate::table::TaskTable;
 
 /// Runs tasks. Every `launch` is followed by exactly one `Exited`.

@@ -20,14 +20,13 @@ use crate::error::Handled;
 use crate::machine::Machine;
 
 pub(crate) use access::tokens::check_proof;
-pub use artifacts::artifact_deletion::LOG_KIND;
+pub use artifacts::artifact_deletion::{LOG_KIND, STATE_KIND};
 pub use artifacts::artifact_use::{required_inputs_of_job, required_inputs_of_task, BUNDLE_KIND};
 pub use kv::txn::has_puts;
 pub(crate) use kv::txn::transact as read_txn;
 pub use kv::txn_check::{check_kv_txn, InvalidTxn};
 pub use tasks::task_results::report_digest;
 pub use training::hyperparameters::check_training;
-pub use training::shard_states::STATE_KIND;
 
 /// The newest cluster version that this binary knows. So far there is only one.
 ///

@@ -3,6 +3,7 @@
 pub(crate) mod copies;
 pub(crate) mod corrupt;
 pub(crate) mod decode;
+pub(crate) mod decode_locks;
 pub(crate) mod encode;
 pub(crate) mod gc;
 pub(crate) mod incoming;

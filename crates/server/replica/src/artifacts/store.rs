@@ -20,7 +20,7 @@ use raftgrid_state_machine::{premise, views, Code};
 use slog::{warn, Logger};
 
 use crate::artifacts::corrupt::CorruptFiles;
-use crate::artifacts::decode::DecodeLocks;
+use crate::artifacts::decode_locks::DecodeLocks;
 use crate::artifacts::encode::EncodeOutcome;
 use crate::artifacts::unresponsive::UnresponsivePeers;
 use crate::clock::Clock;

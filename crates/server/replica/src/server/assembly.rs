@@ -14,7 +14,7 @@ use raftgrid_store::{Booted, Disk, RaftLog};
 use slog::Logger;
 
 use crate::artifacts::corrupt::CorruptFiles;
-use crate::artifacts::decode::DecodeLocks;
+use crate::artifacts::decode_locks::DecodeLocks;
 use crate::artifacts::gc::{ArtifactGc, GcLoop};
 use crate::artifacts::rereplicate::Rereplication;
 use crate::artifacts::scrubber::Scrubber;

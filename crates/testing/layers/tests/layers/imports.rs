@@ -15,7 +15,7 @@ use crate::source::{code, crates, root, rust_files, without_tests};
 const FOLDERS: &[(&str, &[&str])] = &[("crates/server/replica", &["log", "artifacts", "training", "leader", "server"])];
 
 /// Maximum number of files in an import cycle.
-const RING_FILES_MAX: usize = 4;
+const RING_FILES_MAX: usize = 3;
 
 /// A module by its path within the crate.
 type Module = Vec<String>;

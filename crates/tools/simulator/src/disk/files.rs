@@ -9,8 +9,7 @@ use raftgrid_fragments::medium::{Medium, MediumFile};
 use raftgrid_store::{DiskError, DiskErrorKind};
 
 use super::medium::SimDisk;
-use super::node::{File, Ino, Inode};
-use super::tree::failed;
+use super::node::{failed, File, Ino, Inode};
 
 fn io(error: DiskError) -> Error {
     let kind = match error.kind {

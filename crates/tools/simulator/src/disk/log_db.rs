@@ -6,8 +6,7 @@ use raftgrid_store::disk::{Batch, DbRead, Direction, DiskResult, LogDb, Visit};
 use raftgrid_store::DiskErrorKind;
 
 use super::medium::{Medium, SimDisk};
-use super::node::{Db, Ino, LogRows, Rows};
-use super::tree::failed;
+use super::node::{failed, Db, Ino, LogRows, Rows};
 
 /// An open log database.
 pub struct SimLog {

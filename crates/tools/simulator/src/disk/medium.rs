@@ -10,9 +10,8 @@ use raftgrid_store::{Disk, DiskErrorKind};
 
 use super::image;
 use super::log_db::SimLog;
-use super::node::{Db, Dir, Ino, Inode, LogRows, Rows, StateRows};
+use super::node::{failed, Db, Dir, Ino, Inode, LogRows, Rows, StateRows};
 use super::state_db::SimState;
-use super::tree::failed;
 use crate::rng::Rng;
 
 /// The root directory always exists.

@@ -1,9 +1,11 @@
 //! Inodes: each keeps what a process sees and what would remain after a loss of power.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 
 use raftgrid_store::disk::{Batch, Op};
+use raftgrid_store::{DiskError, DiskErrorKind};
 
 pub(super) type Ino = u64;
 
@@ -210,4 +212,8 @@ pub(super) fn apply(rows: &mut Rows, batch: &Batch) {
             }
         }
     }
+}
+
+pub(super) fn failed(kind: DiskErrorKind, action: &'static str, path: &Path, cause: &str) -> DiskError {
+    DiskError { kind, action, path: path.display().to_string(), cause: cause.to_owned() }
 }

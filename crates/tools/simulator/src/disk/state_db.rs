@@ -9,8 +9,7 @@ use raftgrid_store::DiskErrorKind;
 use super::image;
 use super::log_db::walk;
 use super::medium::{Medium, SimDisk};
-use super::node::{Db, Ino, Rows, StateRows};
-use super::tree::failed;
+use super::node::{failed, Db, Ino, Rows, StateRows};
 
 /// An open state-table database.
 pub struct SimState {

@@ -7,11 +7,7 @@ use raftgrid_store::{DiskError, DiskErrorKind};
 
 use super::image::CURRENT;
 use super::medium::{Medium, ROOT};
-use super::node::{Db, Dir, File, Ino, Inode, NameOp};
-
-pub(super) fn failed(kind: DiskErrorKind, action: &'static str, path: &Path, cause: &str) -> DiskError {
-    DiskError { kind, action, path: path.display().to_string(), cause: cause.to_owned() }
-}
+use super::node::{failed, Db, Dir, File, Ino, Inode, NameOp};
 
 fn missing(action: &'static str, path: &Path) -> DiskError {
     failed(DiskErrorKind::Missing, action, path, "not found")

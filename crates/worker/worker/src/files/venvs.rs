@@ -38,8 +38,7 @@ use crate::limits::{VENVS_KEPT, VENV_PROBE_MS};
 use crate::machine::probe;
 use crate::machine::task_user::{self, TaskUser};
 use crate::process::output::one_line;
-use crate::process::stage::os_error;
-use crate::process::task_data::PlanError;
+use crate::process::task_data::{os_error, PlanError};
 
 const MARKER: &str = "raftgrid-complete";
 /// Locked while an attempt reads or changes which job has an environment.

@@ -19,7 +19,7 @@ use super::attempt::Control;
 use super::environment::{add_element, add_python, add_reproducible, add_task_variables, Variables};
 use super::gang::{self, Place};
 use super::shim::PLAN_FILE;
-use super::task_data::{plan, script_path, Plan, PlanError, PythonPlan, MODEL_FILE};
+use super::task_data::{os_error, plan, script_path, Plan, PlanError, PythonPlan, MODEL_FILE};
 use crate::blocks::OUTPUT_FILE;
 use crate::clock::boottime_ms;
 use crate::control_plane::{plane_of, ControlPlane, PlaneError};
@@ -69,10 +69,6 @@ pub(crate) struct Staged {
     /// The file that a successful process leaves as its output. It is stored as an artifact under
     /// the task's id.
     pub(crate) output_file: Option<PathBuf>,
-}
-
-pub(crate) fn os_error(what: &str) -> impl Fn(io::Error) -> PlanError + '_ {
-    move |error| PlanError::new(exit_code::OS, format!("failed to {what} on this worker: {error}"))
 }
 
 /// Prepares the attempt. `run` executes helper programs.

@@ -320,6 +320,11 @@ fn top_of(folder: &Path) -> String {
     }
 }
 
+/// Converts the error of a step that prepares a task. `what` is a verb with its object.
+pub(crate) fn os_error(what: &str) -> impl Fn(std::io::Error) -> PlanError + '_ {
+    move |error| PlanError::new(exit_code::OS, format!("failed to {what} on this worker: {error}"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -13,7 +13,6 @@ use raftgrid_proto::v1::{ArtifactName, ArtifactRow, ArtifactState, CommandReply,
 use super::names;
 use crate::commands::jobs::job_phase;
 use crate::commands::lookup;
-use crate::commands::training::shard_states::STATE_KIND;
 use crate::error::{Fault, Handled};
 use crate::limits::NAMED_BYTES_MAX;
 use crate::machine::Machine;
@@ -26,6 +25,8 @@ use crate::views;
 
 /// The kind of artifacts that are logs of tasks.
 pub const LOG_KIND: &str = "log";
+/// The kind of artifacts that are states of shards.
+pub const STATE_KIND: &str = "shard-state";
 /// The kinds of artifacts that tasks store under their own ids.
 pub(crate) const CHECKPOINT_KIND: &str = "checkpoint";
 pub(crate) const OUTPUT_KIND: &str = "output";

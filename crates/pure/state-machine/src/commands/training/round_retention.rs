@@ -7,8 +7,7 @@
 use raftgrid_proto::v1::{ArtifactState, ContributionRow, JobRow};
 
 use super::row_cursors;
-use super::shard_states::STATE_KIND;
-use crate::commands::artifacts::artifact_deletion;
+use crate::commands::artifacts::artifact_deletion::{self, STATE_KIND};
 use crate::error::Fault;
 use crate::keys;
 use crate::ledger::MISMATCH;

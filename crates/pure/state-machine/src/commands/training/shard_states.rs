@@ -8,14 +8,12 @@ use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::JobRow;
 
 use crate::commands::access::groups;
+use crate::commands::artifacts::artifact_deletion::STATE_KIND;
 use crate::commands::lookup;
 use crate::error::Fault;
 use crate::machine::Machine;
 use crate::reply::{invalid, precondition};
 use crate::tables::ArtifactTable;
-
-/// The kind of artifacts that are states of shards.
-pub const STATE_KIND: &str = "shard-state";
 
 /// Keeps the state that a contribution names, and makes it belong to the job.
 ///
