@@ -10,8 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raftgrid_raft_driver::{
-    Committed, ConfState, Config, DurableWatermark, Index, InitialState, LogBatch, LogError, LogStore, Message, NodeId,
-    Observer, RaftHandle, Role, Runner, Snapshot, StateMachine, Status, Syncer, Term, Transport,
+    BoxError, Committed, ConfState, Config, DurableWatermark, Index, InitialState, LogBatch, LogError, LogStore,
+    Message, NodeId, Observer, RaftHandle, Role, Runner, Snapshot, StateMachine, Status, Syncer, Term, Transport,
 };
 
 use crate::bootstrapped;
@@ -42,8 +42,8 @@ impl StateMachine for EmptyStateMachine {
     fn restore(&mut self, _snapshot: &Snapshot) {
         unreachable!("no replica lags behind the log in this benchmark");
     }
-    fn build_snapshot(&mut self, done: Box<dyn FnOnce(Result<Snapshot, String>) + Send>) {
-        done(Err("a benchmark makes no snapshots".to_owned()));
+    fn build_snapshot(&mut self, done: Box<dyn FnOnce(Result<Snapshot, BoxError>) + Send>) {
+        done(Err("a benchmark makes no snapshots".into()));
     }
 }
 

@@ -8,7 +8,7 @@ use anyhow::Result;
 use parking_lot::Mutex;
 use raftgrid_api::Services;
 use raftgrid_config::{Settings, SettingsError};
-use raftgrid_http::{HttpServer, HttpServerError, Site};
+use raftgrid_http::{HttpServer, HttpServerError, Site, Unhealthy};
 use raftgrid_http_api::{EtcdSite, Gateway, GatewayConfig};
 use raftgrid_peer_rpc::ReplacedPeers;
 use raftgrid_replica::Replica;
@@ -135,7 +135,7 @@ struct ReplicaSite {
 }
 
 impl EtcdSite for ReplicaSite {
-    fn ready(&self) -> Result<(), String> {
+    fn ready(&self) -> Result<(), Unhealthy> {
         Site::ready(self)
     }
 
@@ -153,17 +153,17 @@ impl Site for ReplicaSite {
         self.registry.exposition()
     }
 
-    fn healthy(&self) -> Result<(), String> {
+    fn healthy(&self) -> Result<(), Unhealthy> {
         self.health.check(&self.replica)
     }
 
-    fn ready(&self) -> Result<(), String> {
+    fn ready(&self) -> Result<(), Unhealthy> {
         self.replica.ready().map_err(|cause| match self.replaced.all() {
             replaced if replaced.is_empty() => cause,
-            replaced => format!(
+            replaced => Unhealthy(format!(
                 "{cause}; replicas that run without the data they acknowledged: {replaced:?}; if they have created a new \
                  cluster, stop them, because this replica has the older data"
-            ),
+            )),
         })
     }
 }
@@ -179,7 +179,7 @@ impl Health {
         Self { turns: Mutex::new((0, Instant::now())) }
     }
 
-    pub(crate) fn check(&self, replica: &Replica) -> Result<(), String> {
+    pub(crate) fn check(&self, replica: &Replica) -> Result<(), Unhealthy> {
         let now = (replica.handle().turns(), Instant::now());
         let mut last = self.turns.lock();
         if last.0 != now.0 {
@@ -190,13 +190,16 @@ impl Health {
 }
 
 /// `idle`: time since the last turn of the raft thread. `fsync`: age of the running fsync.
-fn health(idle: Duration, fsync: Duration) -> Result<(), String> {
+fn health(idle: Duration, fsync: Duration) -> Result<(), Unhealthy> {
     // The disk comes first, because the raft thread may wait for it.
     if fsync >= FSYNC_STUCK_AFTER {
-        return Err(format!("an fsync of the raft log has not ended for {} s; check the disk", fsync.as_secs()));
+        return Err(Unhealthy(format!(
+            "an fsync of the raft log has not ended for {} s; check the disk",
+            fsync.as_secs()
+        )));
     }
     if idle >= STUCK_AFTER {
-        return Err(format!("the raft thread has made no step for {} s", idle.as_secs()));
+        return Err(Unhealthy(format!("the raft thread has made no step for {} s", idle.as_secs())));
     }
     Ok(())
 }
@@ -230,8 +233,8 @@ mod tests {
     fn a_hanging_fsync_is_reported_within_seconds() {
         let after = |idle: u64, fsync: u64| health(Duration::from_secs(idle), Duration::from_secs(fsync));
         assert_eq!(after(5, 1), Ok(()));
-        assert!(after(0, 5).unwrap_err().contains("check the disk"));
-        assert!(after(30, 30).unwrap_err().contains("check the disk"));
-        assert!(after(30, 0).unwrap_err().contains("raft thread"));
+        assert!(after(0, 5).unwrap_err().0.contains("check the disk"));
+        assert!(after(30, 30).unwrap_err().0.contains("check the disk"));
+        assert!(after(30, 0).unwrap_err().0.contains("raft thread"));
     }
 }

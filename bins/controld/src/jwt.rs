@@ -58,10 +58,10 @@ fn mapping(settings: &Settings) -> Result<Mapping, SettingsError> {
 }
 
 /// Returns the items of a list of VALUE=NAME. Unlike in `Settings::pairs`, the left side may contain `=`.
-fn pairs<T>(
+fn pairs<T, E: std::fmt::Display>(
     settings: &Settings,
     key: &str,
-    parse: impl Fn(&str) -> Result<T, String>,
+    parse: impl Fn(&str) -> Result<T, E>,
 ) -> Result<Vec<(String, T)>, SettingsError> {
     let mut pairs = Vec::new();
     for item in settings.list(key) {
@@ -94,7 +94,7 @@ impl IdentityProvider for Provider {
         self.0.has_keys()
     }
 
-    fn verify(&self, jwt: &str) -> Result<CallerIdentity, String> {
-        self.0.verify(jwt)
+    fn verify(&self, jwt: &str) -> Result<CallerIdentity, raftgrid_base::BoxError> {
+        Ok(self.0.verify(jwt)?)
     }
 }

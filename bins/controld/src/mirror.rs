@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::Result;
+use raftgrid_base::BoxError;
 use raftgrid_config::{Settings, SettingsError};
 use raftgrid_mirror::limits::{BYTES_PER_SECOND, BYTES_PER_SECOND_MIN};
 use raftgrid_mirror::{check_endpoint, Address, Artifact, ArtifactStatus, Body, Config, Mirror, S3Settings, Source};
@@ -110,29 +111,28 @@ impl Source for ReplicaArtifacts {
         self.replica.handle().status().role == Role::Leader
     }
 
-    fn rows(&self, from: u64, most: usize) -> Result<Vec<(u64, ArtifactStatus)>, String> {
+    fn rows(&self, from: u64, most: usize) -> Result<Vec<(u64, ArtifactStatus)>, BoxError> {
         let view = self.replica.view();
         let mut found = Vec::new();
         views::artifact_rows_from(view.rows.as_ref(), from, |row| {
             found.push((row.artifact_id, artifact_state(&row, None)));
             found.len() < most
-        })
-        .map_err(|error| error.to_string())?;
+        })?;
         Ok(found)
     }
 
-    fn row(&self, artifact_id: u64) -> Result<ArtifactStatus, String> {
+    fn row(&self, artifact_id: u64) -> Result<ArtifactStatus, BoxError> {
         let view = self.replica.view();
         let rows = view.rows.as_ref();
         let read_row = || -> Result<ArtifactStatus, RowsError> {
             let Some(row) = views::artifact_row(rows, artifact_id)? else { return Ok(ArtifactStatus::Gone) };
             Ok(artifact_state(&row, views::model_version_of(rows, &row)?))
         };
-        read_row().map_err(|error| error.to_string())
+        Ok(read_row()?)
     }
 
-    fn open(&self, artifact_id: u64) -> Result<Box<dyn Body>, String> {
-        let opened = self.replica.open_artifact(&artifact_id.to_string()).map_err(|error| error.to_string())?;
+    fn open(&self, artifact_id: u64) -> Result<Box<dyn Body>, BoxError> {
+        let opened = self.replica.open_artifact(&artifact_id.to_string())?;
         Ok(Box::new(Verified(opened)))
     }
 }
@@ -160,8 +160,8 @@ fn artifact_state(row: &ArtifactRow, model_version: Option<u64>) -> ArtifactStat
 struct Verified(Box<dyn Download>);
 
 impl Body for Verified {
-    fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize, String> {
-        self.0.read_at(offset, buffer).map_err(|error| error.to_string())
+    fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize, BoxError> {
+        Ok(self.0.read_at(offset, buffer)?)
     }
 }
 

@@ -53,7 +53,7 @@ pub(crate) struct Running {
 
 impl Running {
     /// Returns the answer of `/healthz`, also if the HTTP port is off.
-    pub(crate) fn healthy(&self) -> Result<(), String> {
+    pub(crate) fn healthy(&self) -> Result<(), raftgrid_http::Unhealthy> {
         self.health.check(&self.replica)
     }
 
@@ -220,7 +220,7 @@ fn open_store(
             wait: plan.bootstrap_wait,
             logger: logger.clone(),
         };
-        check.run()
+        Ok(check.run()?)
     })?;
     if booted.report.created && bootstraps {
         warn!(logger, "created a new cluster, because the data directory was empty";
@@ -360,7 +360,7 @@ fn disk_gauge(disk: DiskSpaceMonitor<RocksDisk>, logger: &Logger) -> DiskGauge {
         warn!(logger, "failed to reserve disk space for deletions on a full disk"; "cause" => %error);
     }
     Box::new(move || {
-        let space = disk.check().map_err(|error| error.to_string())?;
+        let space = disk.check()?;
         if !space.low {
             // The warning at the start is enough.
             let _ = disk.keep_ballast();

@@ -69,7 +69,7 @@ fn task_user(settings: &Settings, dir: &Path, data_dir: &Path) -> Result<Option<
             "tasks must not enter the data directory; set --worker-dir to a folder outside it".to_owned(),
         ));
     }
-    TaskUser::find(name).map(Some).map_err(refused)
+    TaskUser::find(name).map(Some).map_err(|why| refused(why.to_string()))
 }
 
 impl WorkerPlan {

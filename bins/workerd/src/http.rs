@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use raftgrid_config::{Settings, SettingsError};
-use raftgrid_http::{HttpServer, HttpServerError, Site};
+use raftgrid_http::{HttpServer, HttpServerError, Site, Unhealthy};
 use raftgrid_telemetry::{sample_process, Registry};
 use raftgrid_worker::clock::boottime_ms;
 use raftgrid_worker::Monitor;
@@ -72,12 +72,12 @@ impl Site for WorkerSite {
         text
     }
 
-    fn healthy(&self) -> Result<(), String> {
+    fn healthy(&self) -> Result<(), Unhealthy> {
         self.monitor.get().map_or(Ok(()), |monitor| monitor.healthy(boottime_ms()))
     }
 
-    fn ready(&self) -> Result<(), String> {
-        self.monitor.get().ok_or_else(|| "the worker is starting".to_owned())?.ready()
+    fn ready(&self) -> Result<(), Unhealthy> {
+        self.monitor.get().ok_or_else(|| Unhealthy("the worker is starting".to_owned()))?.ready()
     }
 }
 

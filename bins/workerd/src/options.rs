@@ -182,7 +182,7 @@ fn simulated_gpus(text: &str) -> Result<Vec<Gpu>, String> {
     let count = count.parse().map_err(|_| format!("`{count}` is not a number of GPUs"))?;
     let model = parts.next().filter(|model| !model.is_empty()).unwrap_or("simulated");
     let memory_bytes = parts.next().map_or(Ok(0), size::parse).map_err(|error| error.to_string())?;
-    simulated(count, model, memory_bytes)
+    simulated(count, model, memory_bytes).map_err(|error| error.to_string())
 }
 
 /// What the settings mean: the worker's configuration, and how it reaches its cluster.

@@ -14,6 +14,7 @@ mod systemd;
 
 pub use application::{Application, Body, Io, Pending};
 pub use connection::Connection;
+pub use raftgrid_base::Unhealthy;
 pub use serve::{HttpServer, HttpServerError};
 pub use site::Site;
 pub use systemd::Systemd;

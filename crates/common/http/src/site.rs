@@ -4,6 +4,7 @@ use bytes::Bytes;
 use http_body_util::Full;
 use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE};
 use hyper::{Method, Response, StatusCode};
+use raftgrid_base::Unhealthy;
 
 /// Content type of the Prometheus text format.
 const EXPOSITION: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -13,11 +14,11 @@ const PLAIN: &str = "text/plain; charset=utf-8";
 pub trait Site: Send + Sync + 'static {
     /// Returns all metrics in the Prometheus text format, sampled now.
     fn metrics(&self) -> String;
-    /// Returns an error with the reason if the process should be restarted. Called on the event loop, so
+    /// Fails if the process should be restarted. Called on the event loop, so
     /// it must not block.
-    fn healthy(&self) -> Result<(), String>;
-    /// Returns an error with the reason if the process can't take work now.
-    fn ready(&self) -> Result<(), String>;
+    fn healthy(&self) -> Result<(), Unhealthy>;
+    /// Fails if the process can't take work now.
+    fn ready(&self) -> Result<(), Unhealthy>;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +68,7 @@ pub(crate) fn answer(site: &dyn Site, method: &Method, route: Route) -> Response
     }
 }
 
-fn verdict(outcome: Result<(), String>) -> Response<Full<Bytes>> {
+fn verdict(outcome: Result<(), Unhealthy>) -> Response<Full<Bytes>> {
     match outcome {
         Ok(()) => text(StatusCode::OK, PLAIN, "ok\n".to_owned()),
         Err(why) => text(StatusCode::SERVICE_UNAVAILABLE, PLAIN, format!("{why}\n")),

@@ -6,6 +6,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::{Duration, Instant};
 
+use raftgrid_base::Unhealthy;
+
 /// The connection to systemd, for units with `Type=notify` and `WatchdogSec`.
 pub struct Systemd {
     /// `None` if no supervisor listens.
@@ -35,7 +37,7 @@ impl Systemd {
 
     /// Reports that the process has started and is alive, or else shows the reason in
     /// `systemctl status` and lets the watchdog run out. Never blocks.
-    pub fn report(&mut self, health: Result<(), String>) {
+    pub fn report(&mut self, health: Result<(), Unhealthy>) {
         let now = Instant::now();
         let Some((socket, address)) = self.socket.as_ref().filter(|_| now >= self.next_report) else { return };
         self.next_report = now + Self::INTERVAL;
@@ -57,13 +59,13 @@ mod tests {
         let name = format!("raftgrid-test-{}", std::process::id());
         let listener = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
         listener.set_nonblocking(true).unwrap();
-        let reported = |health: Result<(), String>| {
+        let reported = |health: Result<(), Unhealthy>| {
             Systemd::new(format!("@{name}").as_ref()).unwrap().report(health);
             let mut buffer = [0; 100];
             let length = listener.recv(&mut buffer).unwrap();
             String::from_utf8_lossy(&buffer[..length]).into_owned()
         };
         assert_eq!(reported(Ok(())), "READY=1\nWATCHDOG=1\nSTATUS=");
-        assert_eq!(reported(Err("it hangs".to_owned())), "STATUS=it hangs");
+        assert_eq!(reported(Err(Unhealthy("it hangs".to_owned()))), "STATUS=it hangs");
     }
 }

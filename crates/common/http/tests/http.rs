@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use hyper::body::Incoming;
 use hyper::{Request, Response};
-use raftgrid_http::{limits, Application, Body, Connection, HttpServer, HttpServerError, Io, Pending, Site};
+use raftgrid_http::{limits, Application, Body, Connection, HttpServer, HttpServerError, Io, Pending, Site, Unhealthy};
 use raftgrid_telemetry::Registry;
 
 /// Timeout for everything that a test waits for.
@@ -23,14 +23,14 @@ impl Site for Shown {
     fn metrics(&self) -> String {
         self.registry.exposition()
     }
-    fn healthy(&self) -> Result<(), String> {
+    fn healthy(&self) -> Result<(), Unhealthy> {
         Ok(())
     }
-    fn ready(&self) -> Result<(), String> {
+    fn ready(&self) -> Result<(), Unhealthy> {
         if self.ready.load(Ordering::SeqCst) {
             return Ok(());
         }
-        Err("no leader is known".to_owned())
+        Err(Unhealthy("no leader is known".to_owned()))
     }
 }
 

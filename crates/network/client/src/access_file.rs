@@ -3,8 +3,8 @@
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use raftgrid_rpc::tls::Trust;
-use raftgrid_rpc::token::Token;
+use raftgrid_rpc::tls::{Trust, TrustError};
+use raftgrid_rpc::token::{MalformedToken, Token};
 use serde::{Deserialize, Serialize};
 
 use crate::config::ClientConfig;
@@ -29,7 +29,26 @@ pub struct AccessFile {
 #[error("failed to use the access file {name}: {cause}")]
 pub struct AccessFileError {
     pub name: String,
-    pub cause: String,
+    pub cause: AccessProblem,
+}
+
+/// What is wrong with an access file.
+#[derive(Debug, thiserror::Error)]
+pub enum AccessProblem {
+    #[error(transparent)]
+    Unreadable(#[from] std::io::Error),
+    #[error("line {line} is not the JSON of `gridctl user add` or `gridctl node invite`")]
+    NotJson { line: usize },
+    #[error("`endpoints` must be a list of HOST:PORT")]
+    Endpoints,
+    #[error(transparent)]
+    Trust(#[from] TrustError),
+    #[error(transparent)]
+    Token(#[from] MalformedToken),
+    #[error("its token is not an invitation; get one with `gridctl node invite`")]
+    NoInvitation,
+    #[error("it has no `node_id`; delete it, and start the worker with --join")]
+    NoNodeId,
 }
 
 #[derive(Default, Deserialize, Serialize)]
@@ -54,14 +73,13 @@ impl AccessFile {
             .map_err(|cause| AccessFileError { name: path.display().to_string(), cause })
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
+    fn parse(text: &str) -> Result<Self, AccessProblem> {
         // The message of serde could quote the token.
-        let json: Json = serde_json::from_str(text).map_err(|error| {
-            format!("line {} is not the JSON of `gridctl user add` or `gridctl node invite`", error.line().max(1))
-        })?;
+        let json: Json =
+            serde_json::from_str(text).map_err(|error| AccessProblem::NotJson { line: error.line().max(1) })?;
         let trust = json.ca.map(|ca| Trust::new(json.cluster.as_deref().unwrap_or_default(), &ca)).transpose()?;
         let token = json.token.as_deref().map(Token::parse).transpose()?;
-        ClientConfig::new(&json.endpoints).check_endpoints().map_err(|_| "`endpoints` must be a list of HOST:PORT")?;
+        ClientConfig::new(&json.endpoints).check_endpoints().map_err(|_| AccessProblem::Endpoints)?;
         Ok(Self { endpoints: json.endpoints, trust, token, token_file: json.token_file })
     }
 
@@ -80,7 +98,7 @@ impl AccessFile {
     /// Returns the default settings of a client with this access. Reads `token_file`.
     pub fn client_config(&self) -> Result<ClientConfig, AccessFileError> {
         let from_file = self.token_file.as_deref().map(|path| {
-            let token = read_text(path).and_then(|text| Token::parse(&text));
+            let token = read_text(path).and_then(|text| Ok(Token::parse(&text)?));
             token.map_err(|cause| AccessFileError { name: format!("with the token in {}", path.display()), cause })
         });
         let token = from_file.transpose()?.or_else(|| self.token.clone());
@@ -88,12 +106,12 @@ impl AccessFile {
     }
 }
 
-fn read_text(path: &Path) -> Result<String, String> {
+fn read_text(path: &Path) -> Result<String, AccessProblem> {
     let source: Box<dyn Read> = match path.to_str() {
         Some("-") => Box::new(std::io::stdin()),
-        _ => Box::new(std::fs::File::open(path).map_err(|error| error.to_string())?),
+        _ => Box::new(std::fs::File::open(path)?),
     };
-    std::io::read_to_string(source.take(FILE_BYTES_MAX)).map_err(|error| error.to_string())
+    Ok(std::io::read_to_string(source.take(FILE_BYTES_MAX))?)
 }
 
 #[cfg(test)]
@@ -116,7 +134,7 @@ mod tests {
             format!(r#"{{"endpoints": "{secret}"}}"#),
             format!(r#"{{"endpoints": ["{secret}"]}}"#),
         ] {
-            assert!(!AccessFile::parse(&wrong).expect_err("invalid").contains("rgu_"));
+            assert!(!AccessFile::parse(&wrong).expect_err("invalid").to_string().contains("rgu_"));
         }
     }
 }

@@ -54,7 +54,7 @@ impl Client {
 
     /// Creates a client with its own connections in an existing gRPC environment.
     pub fn with_environment(config: ClientConfig, env: Arc<Environment>) -> Result<Self, ClientError> {
-        let endpoints = Endpoints::new(&config.endpoints).map_err(ClientError::Endpoints)?;
+        let endpoints = Endpoints::new(&config.endpoints)?;
         let token = config.token.clone();
         let inner = Inner {
             trust: Mutex::new(config.trust.clone()),

@@ -35,7 +35,7 @@ pub struct ClientConfig {
 impl ClientConfig {
     /// Fails if a client would refuse the endpoints. Connects to nothing.
     pub fn check_endpoints(&self) -> Result<(), ClientError> {
-        Endpoints::new(&self.endpoints).map(drop).map_err(ClientError::Endpoints)
+        Endpoints::new(&self.endpoints).map(drop)
     }
 
     pub(crate) fn link(&self) -> LinkLimits {

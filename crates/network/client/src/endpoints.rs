@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
+use crate::error::ClientError;
 use crate::limits::{ENDPOINTS_MAX, PROBE_INTERVAL};
 
 /// Endpoints in a fixed order. The preferred one is the last known leader, or the last that
@@ -20,8 +21,8 @@ pub(crate) struct Endpoints {
 }
 
 impl Endpoints {
-    /// Fails with the reason if the list is empty or an address isn't host:port.
-    pub(crate) fn new(given: &[String]) -> Result<Self, String> {
+    /// Fails if the list is empty or an address isn't host:port.
+    pub(crate) fn new(given: &[String]) -> Result<Self, ClientError> {
         let mut list: Vec<String> = Vec::new();
         let plain = |address: &'_ String| -> String {
             // Tolerate a URL, because etcd and others have them here.
@@ -31,14 +32,14 @@ impl Endpoints {
         for address in given.iter().map(plain).filter(|address| !address.is_empty()) {
             let address = address.as_str();
             if !is_address(address) {
-                return Err(format!("\"{address}\" is not HOST:PORT"));
+                return Err(ClientError::Endpoints(format!("\"{address}\" is not HOST:PORT")));
             }
             if !list.iter().any(|known| known == address) {
                 list.push(address.to_owned());
             }
         }
         if list.is_empty() {
-            return Err("the list is empty".to_owned());
+            return Err(ClientError::Endpoints("the list is empty".to_owned()));
         }
         Ok(Self {
             list,

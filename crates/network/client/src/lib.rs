@@ -30,7 +30,7 @@ mod stream;
 mod task;
 mod watch;
 
-pub use access_file::{AccessFile, AccessFileError};
+pub use access_file::{AccessFile, AccessFileError, AccessProblem};
 pub use artifact::{ArtifactHead, Upload};
 pub use backup::BackupTarget;
 pub use call::{request_id, Client};

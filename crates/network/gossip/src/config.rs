@@ -28,7 +28,7 @@ pub enum GossipError {
     #[error("gossip with {0} needs --gossip-key-file, because the address isn't loopback")]
     KeyNeeded(String),
     #[error("failed to use --gossip-key-file {}: {cause}", .path.display())]
-    KeyFile { path: PathBuf, cause: String },
+    KeyFile { path: PathBuf, cause: io::Error },
     #[error("gossip can't announce {0:?}, because it is longer than {max} bytes", max = TEXT_BYTES_MAX)]
     TooLong(String),
     #[error("failed to find the address of this machine for gossip; check --gossip-seeds, or set --gossip-addr to it")]
@@ -64,14 +64,15 @@ fn is_loopback(address: &str) -> bool {
     address.starts_with("localhost:") || address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback())
 }
 
-fn read_secret(path: &Path) -> Result<Vec<u8>, String> {
+fn read_secret(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(SECRET_BYTES_MAX).read_to_end(&mut bytes));
-    read.map_err(|error| error.to_string())?;
+    File::open(path)?.take(SECRET_BYTES_MAX).read_to_end(&mut bytes)?;
     // Editors add and remove the last newline.
     let secret = bytes.trim_ascii();
     if secret.len() < SECRET_BYTES_MIN {
-        return Err(format!("it has fewer than {SECRET_BYTES_MIN} bytes; `openssl rand -hex 32` prints a key"));
+        return Err(io::Error::other(format!(
+            "it has fewer than {SECRET_BYTES_MIN} bytes; `openssl rand -hex 32` prints a key"
+        )));
     }
     Ok(secret.to_vec())
 }

@@ -34,8 +34,41 @@ impl CertificateInfo {
     }
 }
 
+/// Why a PEM file can't be used. Each text follows "failed to use FILE: ".
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CertificateError {
+    #[error("{0}")]
+    Unreadable(String),
+    #[error("it is not valid PEM: {0}")]
+    NotPem(String),
+    #[error("it ends before END CERTIFICATE, so it is incomplete")]
+    NoEnd,
+    #[error("a line with BEGIN is incomplete, so it is not valid PEM")]
+    BrokenBegin,
+    #[error("it has no certificate (PEM, BEGIN CERTIFICATE)")]
+    NoCertificate,
+    #[error("it has no private key")]
+    NoKey,
+    #[error("it is not the key of the certificate")]
+    OtherKey,
+    #[error("it can't be used: {0}")]
+    Unusable(Error),
+    #[error("an authority cannot be used: {0}")]
+    UnusableAuthority(Error),
+    #[error("it expired {days} days and {hours} hours ago")]
+    Expired { days: u64, hours: u64 },
+    #[error("it is not valid yet; is this machine's clock right?")]
+    NotValidYet,
+    #[error("none of the authorities has signed it")]
+    UnknownIssuer,
+    #[error("it can't be used as both server and client certificate: {0}")]
+    Usage(Error),
+    #[error("this replica is {name}, and the certificate is for {has}")]
+    OtherName { name: String, has: String },
+}
+
 /// The file with the error, and the reason.
-pub(crate) type FileError = (TlsFile, String);
+pub(crate) type FileError = (TlsFile, CertificateError);
 
 /// Checks PEM data. The certificate must have all names in `required`.
 pub(crate) fn check(
@@ -48,41 +81,40 @@ pub(crate) fn check(
     let certificate_error = |cause| (TlsFile::Certificate, cause);
     let chain = certificates(certificate).map_err(certificate_error)?;
     let (leaf, intermediates) = chain.split_first().expect("there is at least one");
-    let leaf =
-        EndEntityCert::try_from(leaf).map_err(|error| certificate_error(format!("it can't be used: {error}")))?;
-    let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| (TlsFile::Key, "it has no private key".to_owned()))?;
+    let leaf = EndEntityCert::try_from(leaf).map_err(|error| certificate_error(CertificateError::Unusable(error)))?;
+    let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| (TlsFile::Key, CertificateError::NoKey))?;
     if !key_matches(&key, &leaf) {
-        return Err((TlsFile::Key, "it is not the key of the certificate".to_owned()));
+        return Err((TlsFile::Key, CertificateError::OtherKey));
     }
     let now = UnixTime::now();
     // Replicas use the certificate both as server and as client.
     for usage in [KeyUsage::server_auth(), KeyUsage::client_auth()] {
-        verify(&leaf, &anchors, intermediates, now, usage).map_err(|error| certificate_error(describe(&error)))?;
+        verify(&leaf, &anchors, intermediates, now, usage).map_err(|error| certificate_error(error.into()))?;
     }
     let names: Vec<String> = leaf.valid_dns_names().map(str::to_owned).collect();
     if let Some(name) = required.iter().find(|name| !names.iter().any(|own| own.eq_ignore_ascii_case(name))) {
         let has = if names.is_empty() { "no name".to_owned() } else { names.join(", ") };
-        return Err(certificate_error(format!("this replica is {name}, and the certificate is for {has}")));
+        return Err(certificate_error(CertificateError::OtherName { name: name.clone(), has }));
     }
     Ok(CertificateInfo { names, expires_unix_s: expires(&leaf, &anchors, intermediates) })
 }
 
-pub(crate) fn check_authorities(pem: &[u8]) -> Result<Vec<TrustAnchor<'static>>, String> {
+pub(crate) fn check_authorities(pem: &[u8]) -> Result<Vec<TrustAnchor<'static>>, CertificateError> {
     let anchors = certificates(pem)?.iter().map(anchor).collect::<Result<Vec<_>, _>>();
-    anchors.map_err(|error| format!("an authority cannot be used: {error}"))
+    anchors.map_err(CertificateError::UnusableAuthority)
 }
 
 /// Returns at least one certificate.
-pub(crate) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+pub(crate) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
     let found = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
     let found = found.map_err(|error| match error {
         // The library's own texts for these have lists of bytes.
-        PemError::MissingSectionEnd { .. } => "it ends before END CERTIFICATE, so it is incomplete".to_owned(),
-        PemError::IllegalSectionStart { .. } => "a line with BEGIN is incomplete, so it is not valid PEM".to_owned(),
-        other => format!("it is not valid PEM: {other}"),
+        PemError::MissingSectionEnd { .. } => CertificateError::NoEnd,
+        PemError::IllegalSectionStart { .. } => CertificateError::BrokenBegin,
+        other => CertificateError::NotPem(other.to_string()),
     })?;
     if found.is_empty() {
-        return Err("it has no certificate (PEM, BEGIN CERTIFICATE)".to_owned());
+        return Err(CertificateError::NoCertificate);
     }
     Ok(found)
 }
@@ -110,17 +142,17 @@ fn expires(leaf: &EndEntityCert<'_>, anchors: &[TrustAnchor<'_>], intermediates:
     }
 }
 
-fn describe(error: &Error) -> String {
-    match error {
-        Error::CertExpired { not_after, .. } => {
-            let ago = UnixTime::now().as_secs().saturating_sub(not_after.as_secs());
-            format!("it expired {} days and {} hours ago", ago / 86_400, ago % 86_400 / 3_600)
+impl From<Error> for CertificateError {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::CertExpired { not_after, .. } => {
+                let ago = UnixTime::now().as_secs().saturating_sub(not_after.as_secs());
+                Self::Expired { days: ago / 86_400, hours: ago % 86_400 / 3_600 }
+            }
+            Error::CertNotValidYet { .. } => Self::NotValidYet,
+            Error::UnknownIssuer | Error::InvalidSignatureForPublicKey => Self::UnknownIssuer,
+            other => Self::Usage(other),
         }
-        Error::CertNotValidYet { .. } => "it is not valid yet; is this machine's clock right?".to_owned(),
-        Error::UnknownIssuer | Error::InvalidSignatureForPublicKey => {
-            "none of the authorities has signed it".to_owned()
-        }
-        other => format!("it can't be used as both server and client certificate: {other}"),
     }
 }
 

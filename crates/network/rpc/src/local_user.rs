@@ -38,30 +38,41 @@ pub struct SameUser {
     uid: u32,
 }
 
+/// Why [`SameUser`] doesn't admit a connection.
+#[derive(Debug, thiserror::Error)]
+pub enum NotSameUser {
+    #[error("the connection belongs to user {uid}, and the replica runs as user {own}")]
+    Other { uid: u32, own: u32 },
+    #[error("the connection is closed, or doesn't come from this machine")]
+    NoOwner,
+    #[error("{0} is not the address of a TCP connection")]
+    NotTcp(String),
+    #[error("failed to look up the user of the connection: {0}")]
+    LookUp(io::Error),
+}
+
 impl SameUser {
     /// `address` is the host:port of the port. Fails if it can't be resolved.
     pub fn at(address: &str) -> io::Result<Self> {
         Ok(Self { local: address.to_socket_addrs()?.collect(), uid: rustix::process::geteuid().as_raw() })
     }
 
-    /// Returns the reason if the connection from `peer` isn't admitted.
-    pub fn check(&self, peer: SocketAddr) -> Result<(), String> {
+    /// Fails if the connection from `peer` isn't admitted.
+    pub fn check(&self, peer: SocketAddr) -> Result<(), NotSameUser> {
         let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
         // The port has one address of each family. A connection to any other address proves nothing.
         let local = self.local.iter().find(|local| local.is_ipv4() == peer.is_ipv4());
         let owner = local.map_or(Ok(None), |local| owner(peer, *local));
-        match owner.map_err(|error| format!("failed to look up the user of the connection: {error}"))? {
+        match owner.map_err(NotSameUser::LookUp)? {
             Some(uid) if uid == self.uid || uid == 0 => Ok(()),
-            Some(uid) => {
-                Err(format!("the connection belongs to user {uid}, and the replica runs as user {}", self.uid))
-            }
-            None => Err("the connection is closed, or doesn't come from this machine".to_owned()),
+            Some(uid) => Err(NotSameUser::Other { uid, own: self.uid }),
+            None => Err(NotSameUser::NoOwner),
         }
     }
 
     /// Like `check`, for the text of `RpcContext::peer`.
-    pub fn check_peer(&self, peer: &str) -> Result<(), String> {
-        self.check(peer_address(peer).ok_or_else(|| format!("{peer} is not the address of a TCP connection"))?)
+    pub fn check_peer(&self, peer: &str) -> Result<(), NotSameUser> {
+        self.check(peer_address(peer).ok_or_else(|| NotSameUser::NotTcp(peer.to_owned()))?)
     }
 }
 

@@ -84,10 +84,15 @@ pub fn role_name(role: AccessRole) -> &'static str {
     }
 }
 
-/// Returns the role of a user with this name, or the reason if there is none.
-pub fn user_role(name: &str) -> Result<AccessRole, String> {
+/// No role of a user has this name.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("unknown role {0:?}; use reader, submitter, operator or admin")]
+pub struct UnknownRole(String);
+
+/// Returns the role of a user with this name.
+pub fn user_role(name: &str) -> Result<AccessRole, UnknownRole> {
     use AccessRole::*;
     let found =
         [ROLE_READER, ROLE_SUBMITTER, ROLE_OPERATOR, ROLE_ADMIN].into_iter().find(|role| role_name(*role) == name);
-    found.ok_or_else(|| format!("unknown role {name:?}; use reader, submitter, operator or admin"))
+    found.ok_or_else(|| UnknownRole(name.to_owned()))
 }

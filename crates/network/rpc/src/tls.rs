@@ -7,6 +7,7 @@
 
 use std::error::Error as StdError;
 use std::fmt;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,6 +20,7 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use slog::{info, warn, Logger};
 
+pub use crate::certificate::CertificateError;
 use crate::certificate::{certificates, check, check_authorities, CertificateInfo};
 
 /// Shortest interval between checks of the files. They are checked when a connection is made.
@@ -52,16 +54,27 @@ pub struct Trust {
     authorities: String,
 }
 
+/// Why a client can't trust a cluster.
+#[derive(Debug, thiserror::Error)]
+pub enum TrustError {
+    #[error("{0:?} can't be the name of a cluster with certificates")]
+    ClusterName(String),
+    #[error("the authority contains a zero byte, so it is not PEM")]
+    ZeroByte,
+    #[error("failed to use the authority: {0}")]
+    Authority(CertificateError),
+}
+
 impl Trust {
-    /// `authorities` is PEM. Returns the reason if an argument can't be used.
-    pub fn new(cluster_name: &str, authorities: &str) -> Result<Self, String> {
+    /// `authorities` is PEM.
+    pub fn new(cluster_name: &str, authorities: &str) -> Result<Self, TrustError> {
         if !can_be_certified(cluster_name) {
-            return Err(format!("{cluster_name:?} can't be the name of a cluster with certificates"));
+            return Err(TrustError::ClusterName(cluster_name.to_owned()));
         }
         if authorities.contains('\0') {
-            return Err("the authority contains a zero byte, so it is not PEM".to_owned());
+            return Err(TrustError::ZeroByte);
         }
-        certificates(authorities.as_bytes()).map_err(|cause| format!("failed to use the authority: {cause}"))?;
+        certificates(authorities.as_bytes()).map_err(TrustError::Authority)?;
         Ok(Self { cluster_name: cluster_name.to_owned(), authorities: authorities.to_owned() })
     }
 
@@ -131,8 +144,7 @@ impl TlsFiles {
 pub struct TlsError {
     pub file: TlsFile,
     pub path: PathBuf,
-    /// The reason, worded to follow "failed to use FILE: ".
-    pub cause: String,
+    pub cause: CertificateError,
 }
 
 /// Content of the files.
@@ -148,7 +160,8 @@ impl Pem {
     fn read(files: &TlsFiles) -> Result<Self, TlsError> {
         let read = |file| {
             let path = files.path(file);
-            read_small(path).map_err(|cause| TlsError { file, path: path.to_owned(), cause })
+            let failed = |cause| TlsError { file, path: path.to_owned(), cause };
+            read_small(path).map_err(|error| failed(CertificateError::Unreadable(error.to_string())))
         };
         Ok(Self {
             certificate: read(TlsFile::Certificate)?,
@@ -163,15 +176,15 @@ impl Pem {
     }
 }
 
-fn read_small(path: &Path) -> Result<Vec<u8>, String> {
-    let length = std::fs::metadata(path).map_err(|error| error.to_string())?.len();
+fn read_small(path: &Path) -> io::Result<Vec<u8>> {
+    let length = std::fs::metadata(path)?.len();
     if length > FILE_BYTES_MAX {
-        return Err(format!("it has {length} bytes, more than {FILE_BYTES_MAX}"));
+        return Err(io::Error::other(format!("it has {length} bytes, more than {FILE_BYTES_MAX}")));
     }
-    let bytes = std::fs::read(path).map_err(|error| error.to_string())?;
+    let bytes = std::fs::read(path)?;
     // gRPC handles them as C strings.
     match bytes.contains(&0) {
-        true => Err("it contains a zero byte, so it is not PEM".to_owned()),
+        true => Err(io::Error::other("it contains a zero byte, so it is not PEM")),
         false => Ok(bytes),
     }
 }
@@ -379,9 +392,8 @@ impl ServerCredentialsFetcher for Fetcher {
     }
 }
 
-/// Checks PEM data in the same way as `Tls::load`. Returns the reason if they can't be used with
-/// `name`.
-pub fn verify(certificate: &str, key: &str, authorities: &str, name: &str) -> Result<(), String> {
+/// Checks PEM data in the same way as `Tls::load`. Fails if they can't be used with `name`.
+pub fn verify(certificate: &str, key: &str, authorities: &str, name: &str) -> Result<(), CertificateError> {
     let checked = check(certificate.as_bytes(), key.as_bytes(), authorities.as_bytes(), &[name.to_owned()]);
     checked.map(|_| ()).map_err(|(_, cause)| cause)
 }
@@ -403,8 +415,8 @@ impl Fingerprint {
         Self(Sha256::digest(certificate).into())
     }
 
-    /// Takes the first certificate of a chain. Returns the reason if there is none.
-    pub fn of_pem(chain: &[u8]) -> Result<Self, String> {
+    /// Takes the first certificate of a chain. Fails if there is none.
+    pub fn of_pem(chain: &[u8]) -> Result<Self, CertificateError> {
         Ok(Self::of_der(&certificates(chain)?[0]))
     }
 
@@ -427,7 +439,7 @@ mod tests {
 
     #[test]
     fn half_a_certificate_is_named_in_words() {
-        let cause = Trust::new("a", "-----BEGIN CERTIFICATE-----\nAAAA").expect_err("it has no end");
+        let cause = Trust::new("a", "-----BEGIN CERTIFICATE-----\nAAAA").expect_err("it has no end").to_string();
         assert!(cause.ends_with("so it is incomplete"), "{cause}");
     }
 

@@ -54,6 +54,11 @@ impl fmt::Debug for Token {
     }
 }
 
+/// A text can't be a token. The error doesn't quote it, because it may be a secret.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a token has 1 to {TOKEN_BYTES_MAX} ASCII characters and no spaces")]
+pub struct MalformedToken;
+
 impl Token {
     /// Makes a new token. Task tokens come from `for_task`.
     pub fn generate(kind: TokenKind) -> Self {
@@ -62,17 +67,17 @@ impl Token {
         Self(format!("{}{}", kind.prefix(), hex::encode(&secret)))
     }
 
-    /// Ignores white space around the text. Returns the reason if it can't be a token.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    /// Ignores white space around the text.
+    pub fn parse(text: &str) -> Result<Self, MalformedToken> {
         let text = text.trim();
         if text.is_empty() || text.len() > TOKEN_BYTES_MAX || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(format!("a token has 1 to {TOKEN_BYTES_MAX} ASCII characters and no spaces"));
+            return Err(MalformedToken);
         }
         Ok(Self(text.to_owned()))
     }
 
     /// Like `parse`, for the value of metadata or of an HTTP header. `Bearer` is optional.
-    pub fn from_header(value: &[u8]) -> Result<Self, String> {
+    pub fn from_header(value: &[u8]) -> Result<Self, MalformedToken> {
         let text = String::from_utf8_lossy(value);
         let bearer = text.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
         Self::parse(bearer.map_or(&text, |(_, token)| token))

@@ -1,6 +1,7 @@
 //! Small pure parts that any crate may use.
 
 pub mod codec;
+mod error;
 pub mod exit_status;
 pub mod hex;
 mod loopback;
@@ -8,5 +9,6 @@ pub mod mutant;
 pub mod panics;
 mod splitmix;
 
+pub use error::{BoxError, Unhealthy};
 pub use loopback::is_loopback_host;
 pub use splitmix::{mix, SplitMix64};

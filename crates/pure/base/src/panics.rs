@@ -12,20 +12,25 @@ thread_local! {
     static IS_CONTAINED: Cell<bool> = const { Cell::new(false) };
 }
 
+/// The message of a contained panic.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Panic(String);
+
 /// Returns whether this thread is inside [`contain`]. A panic hook must not end the process then.
 pub fn is_contained() -> bool {
     IS_CONTAINED.get()
 }
 
-/// Runs `part`. Returns the message of its panic as the error.
-pub fn contain<T>(part: impl FnOnce() -> T) -> Result<T, String> {
+/// Runs `part`. Returns its panic as the error.
+pub fn contain<T>(part: impl FnOnce() -> T) -> Result<T, Panic> {
     let outer = IS_CONTAINED.replace(true);
     let outcome = catch_unwind(AssertUnwindSafe(part));
     IS_CONTAINED.set(outer);
     outcome.map_err(|payload| match payload.downcast::<String>() {
-        Ok(message) => *message,
+        Ok(message) => Panic(*message),
         Err(payload) => match payload.downcast::<&str>() {
-            Ok(message) => (*message).to_owned(),
+            Ok(message) => Panic((*message).to_owned()),
             // This is no panic. The simulator unwinds the jobs of a crashed replica in this way.
             Err(payload) => resume_unwind(payload),
         },

@@ -22,6 +22,9 @@ use crate::timers::Timers;
 use crate::types::{Config, Millis};
 use crate::view::View;
 
+/// The reason in the record of an attempt that didn't start within its `start_timeout`.
+pub const START_TIMEOUT_PASSED: &str = "start_timeout passed";
+
 #[derive(Debug, Default)]
 pub(crate) struct Cancel {
     /// Cluster time at which the leader confirms the cancel of a task in STOPPING.
@@ -141,7 +144,7 @@ fn overdue(row: &TaskRow, cluster_ms: u64, leased_ms: u64, ran_ms: u64) -> Optio
         {
             Some(End::Cancel("queue_ttl passed"))
         }
-        TaskStatus::ASSIGNED if passed(spec.start_timeout_ms, leased_ms) => Some(End::Expire("start_timeout passed")),
+        TaskStatus::ASSIGNED if passed(spec.start_timeout_ms, leased_ms) => Some(End::Expire(START_TIMEOUT_PASSED)),
         TaskStatus::RUNNING if passed(spec.run_timeout_ms, ran_ms) => Some(End::Cancel("run_timeout passed")),
         TaskStatus::PENDING
         | TaskStatus::ASSIGNED

@@ -38,6 +38,7 @@ mod types;
 mod verify;
 mod view;
 
+pub use cancel::START_TIMEOUT_PASSED;
 pub use control::Control;
 pub use cron::{Cron, CronError};
 pub use jitter::Jitter;

@@ -43,26 +43,33 @@ pub fn owns_range(group: &str, from: &[u8], to: Option<&[u8]>) -> bool {
     from.starts_with(prefix.as_bytes()) && ends_by(&end_of(&prefix))
 }
 
-/// Returns the reason if `group` can't be the name of a group.
-pub fn check_group(group: &str) -> Result<(), String> {
+/// Why a text can't name a group or a principal.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidName {
+    #[error("must be GROUP/NAME")]
+    NoGroup,
+    #[error("the {what} must begin with a letter or digit, and have at most {bytes_max} letters, digits and {signs}")]
+    Part { what: &'static str, bytes_max: usize, signs: &'static str },
+}
+
+/// Fails if `group` can't be the name of a group.
+pub fn check_group(group: &str) -> Result<(), InvalidName> {
     check_part("group", group, GROUP_BYTES_MAX, "._-")
 }
 
-/// Returns the reason if `principal` isn't `GROUP/NAME`.
-pub fn check_principal(principal: &str) -> Result<(), String> {
-    let (group, user) = principal.split_once('/').ok_or("must be GROUP/NAME")?;
+/// Fails if `principal` isn't `GROUP/NAME`.
+pub fn check_principal(principal: &str) -> Result<(), InvalidName> {
+    let (group, user) = principal.split_once('/').ok_or(InvalidName::NoGroup)?;
     check_group(group)?;
     check_part("name", user, USER_BYTES_MAX, "._-@+|:")
 }
 
-fn check_part(what: &str, text: &str, bytes_max: usize, signs: &str) -> Result<(), String> {
+fn check_part(what: &'static str, text: &str, bytes_max: usize, signs: &'static str) -> Result<(), InvalidName> {
     let known = text.chars().all(|letter| letter.is_ascii_alphanumeric() || signs.contains(letter));
     if known && text.len() <= bytes_max && text.starts_with(|letter: char| letter.is_ascii_alphanumeric()) {
         return Ok(());
     }
-    Err(format!(
-        "the {what} must begin with a letter or digit, and have at most {bytes_max} letters, digits and {signs}"
-    ))
+    Err(InvalidName::Part { what, bytes_max, signs })
 }
 
 const _: () = assert!(GROUP_BYTES_MAX + 1 + USER_BYTES_MAX <= crate::limits::ID_BYTES_MAX);

@@ -50,6 +50,11 @@ pub struct RoundPolicy {
     pub mode: RoundMode,
 }
 
+/// Why the contributions of a round can depend on which trainer is faster.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Nondeterministic(pub String);
+
 impl RoundPolicy {
     /// The rules of a train job.
     pub fn from_job(job_row: &JobRow) -> Self {
@@ -153,22 +158,31 @@ impl RoundPolicy {
 
     /// Checks that the contributions of a round don't depend on which trainer is faster. The error
     /// is the reason why they can.
-    pub fn check_deterministic(&self) -> Result<(), String> {
+    pub fn check_deterministic(&self) -> Result<(), Nondeterministic> {
         match self.mode {
             RoundMode::Sync => {}
             RoundMode::Bounded { staleness } => {
-                return Err(format!("rounds may hold gradients of models up to {staleness} rounds older (bounded)"));
+                return Err(Nondeterministic(format!(
+                    "rounds may hold gradients of models up to {staleness} rounds older (bounded)"
+                )));
             }
             RoundMode::Async { .. } => {
-                return Err("rounds hold the gradients that came first, of whatever model (async)".to_owned());
+                return Err(Nondeterministic(
+                    "rounds hold the gradients that came first, of whatever model (async)".to_owned(),
+                ));
             }
         }
         if self.quorum < self.shards {
-            return Err(format!("rounds may be sealed without all shards: quorum {} of {}", self.quorum, self.shards));
+            return Err(Nondeterministic(format!(
+                "rounds may be sealed without all shards: quorum {} of {}",
+                self.quorum, self.shards
+            )));
         }
         if self.deadline_ms > 0 && self.minimum < self.shards {
             let (minimum, shards) = (self.minimum, self.shards);
-            return Err(format!("rounds may be sealed without all shards: deadline with {minimum} of {shards}"));
+            return Err(Nondeterministic(format!(
+                "rounds may be sealed without all shards: deadline with {minimum} of {shards}"
+            )));
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use http_body_util::StreamBody;
 use hyper::body::Frame;
 use hyper::{Response, StatusCode};
 use prost_reflect::MessageDescriptor;
-use raftgrid_http::{Body, Connection};
+use raftgrid_http::{Body, Connection, Unhealthy};
 use raftgrid_proto::ETCD_API_VERSION;
 use raftgrid_rpc::grpcio::ClientDuplexReceiver;
 use serde_json::{json, Value};
@@ -23,8 +23,8 @@ use crate::limits::MESSAGE_TIMEOUT;
 
 /// What only the replica knows.
 pub trait EtcdSite: Send + Sync {
-    /// Returns an error with the reason if the replica can't serve calls now. May block briefly.
-    fn ready(&self) -> Result<(), String>;
+    /// Fails if the replica can't serve calls now. May block briefly.
+    fn ready(&self) -> Result<(), Unhealthy>;
     /// Returns the URLs of the known HTTP ports, by replica id.
     fn http_urls(&self) -> BTreeMap<u64, String>;
 }
@@ -35,7 +35,8 @@ pub(crate) fn version() -> Response<Body> {
 }
 
 pub(crate) async fn health(site: Arc<dyn EtcdSite>) -> Response<Body> {
-    let ready = tokio::task::spawn_blocking(move || site.ready()).await.unwrap_or_else(|error| Err(error.to_string()));
+    let ready = tokio::task::spawn_blocking(move || site.ready()).await;
+    let ready = ready.map_err(|error| error.to_string()).and_then(|ready| ready.map_err(|why| why.0));
     let status = if ready.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let health = json!({"health": ready.is_ok().to_string(), "reason": ready.err().unwrap_or_default()});
     let mut response = whole(JSON, health.to_string());

@@ -4,6 +4,8 @@ use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyAlgorithm, K
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Header};
 use serde_json::Value;
 
+use crate::error::KeysError;
+
 #[derive(Default)]
 pub(crate) struct Keys(Vec<Key>);
 
@@ -16,9 +18,9 @@ struct Key {
 
 impl Keys {
     /// Leaves out keys that can't check signatures. Providers also list keys for encryption.
-    pub(crate) fn parse(jwks: &[u8]) -> Result<Self, String> {
-        let jwks: Value = serde_json::from_slice(jwks).map_err(|error| format!("it is not JSON: {error}"))?;
-        let listed = jwks["keys"].as_array().ok_or("it is not a JWKS, because it has no list `keys`")?;
+    pub(crate) fn parse(jwks: &[u8]) -> Result<Self, KeysError> {
+        let jwks: Value = serde_json::from_slice(jwks).map_err(KeysError::NotJson)?;
+        let listed = jwks["keys"].as_array().ok_or(KeysError::NotJwks)?;
         Ok(Self(listed.iter().filter_map(Key::parse).collect()))
     }
 

@@ -4,6 +4,7 @@
 //! it has, so a call never waits for the provider.
 
 mod crypto;
+mod error;
 mod keys;
 pub mod limits;
 mod loader;
@@ -13,6 +14,7 @@ mod source;
 mod tests;
 mod verifier;
 
+pub use error::{JwtError, KeysError};
 pub use mapping::Mapping;
 pub use source::KeySource;
 pub use verifier::{Config, Verifier};

@@ -6,6 +6,8 @@ use raftgrid_proto::v1::AccessRole;
 use ring::digest::{digest, SHA256};
 use serde_json::Value;
 
+use crate::error::JwtError;
+
 /// The only claim that is unique for each user of a provider.
 const SUBJECT: &str = "sub";
 /// Bytes of the subject's SHA-256 that follow a name from another claim.
@@ -26,18 +28,14 @@ pub struct Mapping {
 }
 
 impl Mapping {
-    pub(crate) fn role(&self, claims: &Value) -> Result<AccessRole, String> {
+    pub(crate) fn role(&self, claims: &Value) -> Result<AccessRole, JwtError> {
         let matches = self.roles.iter().filter(|(value, _)| has_value(claims, &self.roles_claim, value));
-        matches.map(|(_, role)| *role).max_by_key(|role| *role as i32).or(self.default_role).ok_or_else(|| {
-            format!(
-                "the JWT has no value in `{}` that gives a role; ask an admin to check `jwt.roles`",
-                self.roles_claim
-            )
-        })
+        let role = matches.map(|(_, role)| *role).max_by_key(|role| *role as i32).or(self.default_role);
+        role.ok_or_else(|| JwtError::NoRole(self.roles_claim.clone()))
     }
 
     /// Refuses a name that doesn't fit. Shortening it, or replacing letters, could merge two users.
-    pub(crate) fn principal(&self, claims: &Value) -> Result<String, String> {
+    pub(crate) fn principal(&self, claims: &Value) -> Result<String, JwtError> {
         let found = self.groups.iter().find(|(value, _)| has_value(claims, &self.groups_claim, value));
         let group = found.map_or(SHARED, |(_, group)| group.as_str());
         let mut principal = format!("{group}/{}", text(claims, &self.name_claim)?);
@@ -46,16 +44,14 @@ impl Mapping {
             let hash = digest(&SHA256, text(claims, SUBJECT)?.as_bytes());
             principal = format!("{principal}:{}", hex::encode(&hash.as_ref()[..SUBJECT_HASH_BYTES]));
         }
-        check_principal(&principal).map_err(|why| {
-            format!("the JWT's `{}` can't be a name: {why}; ask an admin to change `jwt.name_claim`", self.name_claim)
-        })?;
+        check_principal(&principal).map_err(|why| JwtError::InvalidName { claim: self.name_claim.clone(), why })?;
         Ok(principal)
     }
 }
 
-fn text<'a>(claims: &'a Value, claim: &str) -> Result<&'a str, String> {
+fn text<'a>(claims: &'a Value, claim: &str) -> Result<&'a str, JwtError> {
     let text = find(claims, claim).and_then(Value::as_str).filter(|text| !text.is_empty());
-    text.ok_or_else(|| format!("the JWT has no text in `{claim}`; let the identity provider add this claim"))
+    text.ok_or_else(|| JwtError::NoText(claim.to_owned()))
 }
 
 /// Whether a claim is `value`, or a list that contains it.

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use reqwest::redirect::Policy;
 use reqwest::{Certificate, Client, Url};
 
+use crate::error::KeysError;
 use crate::keys::Keys;
 use crate::limits::{DOWNLOAD_TIMEOUT, JWKS_BYTES_MAX};
 
@@ -24,34 +25,34 @@ enum Place {
 
 impl KeySource {
     /// `place` is a URL or a path. A file must have a usable key now. A URL isn't contacted.
-    pub fn new(place: &str) -> Result<Self, String> {
+    pub fn new(place: &str) -> Result<Self, KeysError> {
         if !place.contains("://") {
             let source = Self(Place::File(place.into()));
             if source.load()?.count() == 0 {
-                return Err("it has no public key for signatures of the types RSA, P-256, P-384 or Ed25519".to_owned());
+                return Err(KeysError::NoKey);
             }
             return Ok(source);
         }
-        let url = Url::parse(place).map_err(|error| format!("it is not a URL: {error}"))?;
+        let url = Url::parse(place).map_err(|error| KeysError::NotUrl(error.to_string()))?;
         if url.scheme() == "https" || (url.scheme() == "http" && is_loopback(&url)) {
             return Ok(Self(Place::Url(url, Vec::new())));
         }
-        Err("expected a path or an https URL; http is only for loopback".to_owned())
+        Err(KeysError::Insecure)
     }
 
     /// Trusts only the certificate authorities in a PEM file.
-    pub fn with_authorities(self, file: &Path) -> Result<Self, String> {
+    pub fn with_authorities(self, file: &Path) -> Result<Self, KeysError> {
         let url = match self.0 {
             Place::Url(url, _) if url.scheme() == "https" => url,
-            _ => return Err("the keys don't come from an https URL".to_owned()),
+            _ => return Err(KeysError::NotHttps),
         };
-        let pem = std::fs::read(file).map_err(|error| describe(&error))?;
-        let authorities = Certificate::from_pem_bundle(&pem).map_err(|error| describe(&error))?;
+        let pem = std::fs::read(file).map_err(unreadable)?;
+        let authorities = Certificate::from_pem_bundle(&pem).map_err(unreadable)?;
         if authorities.is_empty() {
-            return Err("it has no certificate in PEM format".to_owned());
+            return Err(KeysError::NoAuthority);
         }
         // This parses the certificates.
-        client(&url, &authorities).map_err(|error| describe(&error))?;
+        client(&url, &authorities).map_err(unreadable)?;
         Ok(Self(Place::Url(url, authorities)))
     }
 
@@ -60,17 +61,17 @@ impl KeySource {
     }
 
     /// Blocks until it has the keys.
-    pub(crate) fn load(&self) -> Result<Keys, String> {
+    pub(crate) fn load(&self) -> Result<Keys, KeysError> {
         let jwks = match &self.0 {
-            Place::File(path) => read(path).map_err(|error| describe(&error))?,
+            Place::File(path) => read(path).map_err(unreadable)?,
             Place::Url(url, authorities) => {
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-                let runtime = runtime.map_err(|error| describe(&error))?;
-                runtime.block_on(download(url, authorities)).map_err(|error| describe(&error.without_url()))?
+                let runtime = runtime.map_err(unreadable)?;
+                runtime.block_on(download(url, authorities)).map_err(|error| unreadable(error.without_url()))?
             }
         };
         if jwks.len() > JWKS_BYTES_MAX {
-            return Err(format!("it has more than {JWKS_BYTES_MAX} bytes"));
+            return Err(KeysError::TooLarge);
         }
         Keys::parse(&jwks)
     }
@@ -114,6 +115,10 @@ fn client(url: &Url, authorities: &[Certificate]) -> reqwest::Result<Client> {
 
 fn is_loopback(url: &Url) -> bool {
     url.host_str().is_some_and(raftgrid_base::is_loopback_host)
+}
+
+fn unreadable(error: impl Error) -> KeysError {
+    KeysError::Unreadable(describe(&error))
 }
 
 /// Returns an error with its causes.

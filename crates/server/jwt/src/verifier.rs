@@ -14,14 +14,12 @@ use serde_json::Value;
 use slog::Logger;
 
 use crate::crypto;
+use crate::error::JwtError;
 use crate::keys::Keys;
 use crate::limits::{CACHED_TOKENS_MAX, LEEWAY_MS};
 use crate::loader::{Loader, Trusted};
 use crate::mapping::Mapping;
 use crate::source::KeySource;
-
-const MALFORMED: &str =
-    "the token is neither one of raftgrid nor a well-formed, signed JWT; check that it was copied completely";
 
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -60,9 +58,9 @@ impl Verifier {
         Ok(Self { config, current, reload })
     }
 
-    /// Returns the principal, role and expiry of a valid token, or one line with the reason. The
-    /// expiry includes the leeway for clocks. Never blocks.
-    pub fn verify(&self, token: &str) -> Result<CallerIdentity, String> {
+    /// Returns the principal, role and expiry of a valid token. The expiry includes the leeway for
+    /// clocks. Never blocks.
+    pub fn verify(&self, token: &str) -> Result<CallerIdentity, JwtError> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         self.verify_at(token, now.as_millis() as u64)
     }
@@ -71,7 +69,7 @@ impl Verifier {
         self.current.read().keys.count() > 0
     }
 
-    pub(crate) fn verify_at(&self, token: &str, now_ms: u64) -> Result<CallerIdentity, String> {
+    pub(crate) fn verify_at(&self, token: &str, now_ms: u64) -> Result<CallerIdentity, JwtError> {
         let trusted = self.current.read().clone();
         let hash = digest(&SHA256, token.as_bytes()).as_ref().to_vec();
         let cached = trusted.tokens.lock().get(&hash).cloned();
@@ -94,10 +92,10 @@ impl Verifier {
     }
 
     /// Returns the claims if the signature, the issuer and the audience are right.
-    fn decode(&self, token: &str, keys: &Keys) -> Result<Value, String> {
-        let header = jsonwebtoken::decode_header(token).map_err(|_| MALFORMED)?;
+    fn decode(&self, token: &str, keys: &Keys) -> Result<Value, JwtError> {
+        let header = jsonwebtoken::decode_header(token).map_err(|_| JwtError::Malformed)?;
         if header.alg.family() == AlgorithmFamily::Hmac {
-            return Err("the JWT is signed with a shared secret; let the identity provider use RS256 or ES256".into());
+            return Err(JwtError::SharedSecret);
         }
         let key = keys.find(&header).ok_or_else(|| self.missing_key(keys))?;
         let mut validation = Validation::new(header.alg);
@@ -110,26 +108,28 @@ impl Verifier {
         decoded.map(|decoded| decoded.claims).map_err(|error| self.explain(error.kind()))
     }
 
-    fn missing_key(&self, keys: &Keys) -> String {
+    fn missing_key(&self, keys: &Keys) -> JwtError {
         self.request_reload();
         if keys.count() == 0 {
-            return "this replica has no keys of the identity provider; try again, or look at its log".to_owned();
+            return JwtError::NoKeys;
         }
-        "no key of the identity provider fits the JWT; if the key is new, try again in a few seconds".to_owned()
+        JwtError::UnknownKey
     }
 
-    fn explain(&self, error: &ErrorKind) -> String {
+    fn explain(&self, error: &ErrorKind) -> JwtError {
         let Config { issuer, audience, .. } = &self.config;
         match error {
             ErrorKind::InvalidSignature => {
                 // A new key can have the id of the old one, or none.
                 self.request_reload();
-                format!("the signature of the JWT is wrong; get a new one from {issuer}")
+                JwtError::Signature { issuer: issuer.clone() }
             }
-            ErrorKind::InvalidIssuer => format!("the JWT has another issuer; get one from {issuer}"),
-            ErrorKind::InvalidAudience => format!("the JWT has another audience; get one for {audience}"),
-            ErrorKind::MissingRequiredClaim(claim) | ErrorKind::InvalidClaimFormat(claim) => invalid_claim(claim),
-            _ => MALFORMED.to_owned(),
+            ErrorKind::InvalidIssuer => JwtError::OtherIssuer { issuer: issuer.clone() },
+            ErrorKind::InvalidAudience => JwtError::OtherAudience { audience: audience.clone() },
+            ErrorKind::MissingRequiredClaim(claim) | ErrorKind::InvalidClaimFormat(claim) => {
+                JwtError::InvalidClaim(claim.to_owned())
+            }
+            _ => JwtError::Malformed,
         }
     }
 
@@ -140,30 +140,22 @@ impl Verifier {
 }
 
 /// Returns the end of the token's validity, including the leeway.
-fn check_times(claims: &Value, now_ms: u64) -> Result<u64, String> {
-    let end_ms = time_ms(claims, "exp")?.ok_or_else(|| invalid_claim("exp"))?;
+fn check_times(claims: &Value, now_ms: u64) -> Result<u64, JwtError> {
+    let end_ms = time_ms(claims, "exp")?.ok_or_else(|| JwtError::InvalidClaim("exp".to_owned()))?;
     let start_ms = time_ms(claims, "nbf")?.unwrap_or(0);
     let expires_ms = end_ms.saturating_add(LEEWAY_MS);
     if expires_ms <= now_ms {
-        let ago_s = (now_ms - end_ms) / 1_000;
-        return Err(format!("the JWT expired {ago_s} s ago, by the clock of this replica; get a new one"));
+        return Err(JwtError::Expired { ago_s: (now_ms - end_ms) / 1_000 });
     }
     if start_ms.saturating_sub(LEEWAY_MS) > now_ms {
-        let wait_s = (start_ms - now_ms) / 1_000;
-        return Err(format!(
-            "the JWT becomes valid in {wait_s} s; compare the clocks of this replica and the identity provider"
-        ));
+        return Err(JwtError::NotValidYet { wait_s: (start_ms - now_ms) / 1_000 });
     }
     Ok(expires_ms)
 }
 
 /// Returns `None` if the claim is missing. A claim of another type is an error.
-fn time_ms(claims: &Value, claim: &str) -> Result<Option<u64>, String> {
+fn time_ms(claims: &Value, claim: &str) -> Result<Option<u64>, JwtError> {
     let Some(value) = claims.get(claim) else { return Ok(None) };
-    let seconds = value.as_f64().ok_or_else(|| invalid_claim(claim))?;
+    let seconds = value.as_f64().ok_or_else(|| JwtError::InvalidClaim(claim.to_owned()))?;
     Ok(Some((seconds * 1_000.0) as u64))
-}
-
-fn invalid_claim(claim: &str) -> String {
-    format!("the JWT has no valid claim `{claim}`; check the settings of the identity provider")
 }

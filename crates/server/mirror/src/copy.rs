@@ -75,7 +75,7 @@ impl Copier<'_> {
         let (blob, pointer) = (self.keys.blob(&artifact.digest), self.keys.pointer(artifact));
         let mut copied = CopyOutcome::Found;
         if self.store.size(&blob)? != Some(artifact.total_bytes) {
-            let body = self.source.open(artifact.artifact_id).map_err(Failure::Artifact)?;
+            let body = self.source.open(artifact.artifact_id).map_err(Failure::of_artifact)?;
             self.send(artifact, body)?;
             copied = CopyOutcome::Sent;
         }
@@ -144,7 +144,7 @@ fn read(body: &mut dyn Body, offset: u64, length: u64) -> Result<Vec<u8>, Failur
     let mut bytes = vec![0; length];
     let mut got = 0;
     while got < length {
-        match body.read_at(offset + got as u64, &mut bytes[got..]).map_err(Failure::Artifact)? {
+        match body.read_at(offset + got as u64, &mut bytes[got..]).map_err(Failure::of_artifact)? {
             0 => {
                 return Err(Failure::Artifact(format!(
                     "the artifact ends unexpectedly at byte {}",

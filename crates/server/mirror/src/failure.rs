@@ -2,6 +2,8 @@
 
 use std::error::Error;
 
+use raftgrid_base::BoxError;
+
 use crate::limits::CAUSE_BYTES_MAX;
 
 /// Every failure is retried.
@@ -16,6 +18,12 @@ pub(crate) enum Failure {
     /// This replica no longer leads, or the process is stopping.
     #[error("this replica no longer leads")]
     Stopped,
+}
+
+impl Failure {
+    pub(crate) fn of_artifact(error: BoxError) -> Self {
+        Self::Artifact(error.to_string())
+    }
 }
 
 /// Returns an error and its sources in one line of limited length.

@@ -196,13 +196,13 @@ impl Worker {
         for artifact_id in backlog.begun() {
             match self.source.row(artifact_id) {
                 Ok(seen) => backlog.record(artifact_id, &seen, wanted(&seen)),
-                Err(cause) => return self.log_read_error(&cause),
+                Err(cause) => return self.log_read_error(&cause.to_string()),
             }
         }
         loop {
             let rows = match self.source.rows(backlog.next_id(), ROWS_AT_ONCE) {
                 Ok(rows) => rows,
-                Err(cause) => return self.log_read_error(&cause),
+                Err(cause) => return self.log_read_error(&cause.to_string()),
             };
             let last = rows.len() < ROWS_AT_ONCE;
             for (artifact_id, seen) in rows {
@@ -239,7 +239,7 @@ impl Worker {
         let artifact = match self.source.row(artifact_id) {
             Ok(ArtifactStatus::Committed(artifact)) => artifact,
             Ok(ArtifactStatus::Begun | ArtifactStatus::Gone) => return self.gone(term, artifact_id),
-            Err(cause) => return self.failed(term, artifact_id, Failure::Artifact(cause)),
+            Err(cause) => return self.failed(term, artifact_id, Failure::of_artifact(cause)),
         };
         let mut copier = Copier {
             source: &*self.source,

@@ -1,5 +1,7 @@
 //! The interface through which the mirror reads artifacts.
 
+use raftgrid_base::BoxError;
+
 /// A committed artifact, as described by its row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Artifact {
@@ -34,17 +36,17 @@ pub trait Source: Send + 'static {
     /// Whether this replica leads. Only the leader mirrors.
     fn leads(&self) -> bool;
     /// Returns at most `most` rows with ids from `from` on, in the order of their ids.
-    /// `model_version` may be missing. Fails with the reason if they can't be read.
-    fn rows(&self, from: u64, most: usize) -> Result<Vec<(u64, ArtifactStatus)>, String>;
+    /// `model_version` may be missing. Fails if they can't be read.
+    fn rows(&self, from: u64, most: usize) -> Result<Vec<(u64, ArtifactStatus)>, BoxError>;
     /// Returns one row, with its `model_version`.
-    fn row(&self, artifact_id: u64) -> Result<ArtifactStatus, String>;
-    /// Opens a committed artifact. Fails with the reason if it can't be read now.
-    fn open(&self, artifact_id: u64) -> Result<Box<dyn Body>, String>;
+    fn row(&self, artifact_id: u64) -> Result<ArtifactStatus, BoxError>;
+    /// Opens a committed artifact. Fails if it can't be read now.
+    fn open(&self, artifact_id: u64) -> Result<Box<dyn Body>, BoxError>;
 }
 
 /// The content of an artifact.
 pub trait Body {
     /// Fills `buffer` with verified bytes from `offset` on. Returns fewer bytes only at the end or
     /// after a part of the buffer.
-    fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize, String>;
+    fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize, BoxError>;
 }

@@ -23,13 +23,15 @@ use raftgrid_rpc::core_log::explained;
 use raftgrid_rpc::local_user::SameUser;
 use raftgrid_rpc::methods::{PEER_CHECK_BOOTSTRAP, PEER_RAFT};
 use raftgrid_rpc::request::answer_single;
-use raftgrid_rpc::serve::{listen_mutual, Handlers};
+use raftgrid_rpc::serve::{listen_mutual, Handlers, ListenError};
 use raftgrid_rpc::tls::Tls;
 use slog::{info, warn, Logger};
 
 use crate::address_book::{AddressBook, Hints};
 use crate::dialer::Dialer;
-use crate::handshake::{HandshakeValidator, Identity, KnownStores, PeerIdentity, ReplacedPeers, Superseded};
+use crate::handshake::{
+    HandshakeValidator, Identity, KnownStores, PeerIdentity, ReplacedPeers, StoreRefused, Superseded,
+};
 use crate::limits;
 
 /// Answers the question of another bootstrap member. `has_entries`: whether this replica has entries
@@ -65,8 +67,8 @@ fn refuse_stream(
 struct NoStores;
 
 impl KnownStores for NoStores {
-    fn check_store(&self, _node: NodeId, _store_uuid: &[u8]) -> Result<(), String> {
-        Err("this replica has no data directory yet".to_owned())
+    fn check_store(&self, _node: NodeId, _store_uuid: &[u8]) -> Result<(), StoreRefused> {
+        Err(StoreRefused::NoDirectory)
     }
     fn learn(&self, _node: NodeId, _store_uuid: &[u8]) {}
     fn store_of(&self, _node: NodeId) -> Vec<u8> {
@@ -95,10 +97,21 @@ pub struct BootstrapCheck {
     pub logger: Logger,
 }
 
+/// Why a replica must not create the cluster.
+#[derive(Debug, thiserror::Error)]
+pub enum BootstrapError {
+    #[error("replica {other} knows another data directory of replica {own}, so the cluster exists already; if a disk or \
+         volume is missing, mount it; if the data are lost, start this replica with --join and a new --node-id, and run \
+         `gridctl member replace {own} NEW_ID`")]
+    ClusterExists { own: NodeId, other: NodeId },
+    #[error(transparent)]
+    Listen(#[from] ListenError),
+}
+
 impl BootstrapCheck {
-    /// Fails with the reason if this replica must not create the cluster. Blocks until all other
+    /// Fails if this replica must not create the cluster. Blocks until all other
     /// bootstrap members have answered, one of them objects, or the wait is over.
-    pub fn run(&self) -> Result<(), String> {
+    pub fn run(&self) -> Result<(), BootstrapError> {
         let own = self.identity.node_id;
         let mut missing: Vec<NodeId> = self.members.iter().map(|(node, _)| *node).filter(|node| *node != own).collect();
         if missing.is_empty() {
@@ -112,8 +125,7 @@ impl BootstrapCheck {
             })
             .build();
         // The server stops when this function returns, and the replica opens the port again.
-        let _server = listen_mutual(&self.env, &self.listen, vec![service], self.tls.as_ref())
-            .map_err(|error| error.to_string())?;
+        let _server = listen_mutual(&self.env, &self.listen, vec![service], self.tls.as_ref())?;
         info!(self.logger, "the data directory is empty, asking the other bootstrap members about the cluster";
             "members" => ?missing);
         let (sender, answers) = channel();
@@ -150,7 +162,7 @@ impl BootstrapCheck {
             };
             let known = answer.get_store_uuid();
             if !known.is_empty() && known != self.identity.store_uuid {
-                return Err(lost_data(own, node));
+                return Err(BootstrapError::ClusterExists { own, other: node });
             }
             missing.retain(|other| *other != node);
             if answer.has_entries && !missing.is_empty() && !cluster_runs {
@@ -166,7 +178,7 @@ impl BootstrapCheck {
 
     /// Fails if a replica calls that knows an earlier data directory of this one. The members of a
     /// running cluster call with heartbeats or requests for votes.
-    fn listen_alone(&self) -> Result<(), String> {
+    fn listen_alone(&self) -> Result<(), BootstrapError> {
         if self.wait.is_zero() {
             return Ok(());
         }
@@ -181,23 +193,14 @@ impl BootstrapCheck {
         let service = Handlers::new()
             .client_streaming(&PEER_RAFT, move |ctx, stream, sink| refuse_stream(&validator, &ctx, stream, sink))
             .build();
-        let _server = listen_mutual(&self.env, &self.listen, vec![service], self.tls.as_ref())
-            .map_err(|error| error.to_string())?;
+        let _server = listen_mutual(&self.env, &self.listen, vec![service], self.tls.as_ref())?;
         info!(self.logger, "the data directory is empty, listening for replicas of an existing cluster";
             "wait_s" => self.wait.as_secs());
         match callers.recv_timeout(self.wait) {
-            Ok(node) => Err(lost_data(self.identity.node_id, node)),
+            Ok(node) => Err(BootstrapError::ClusterExists { own: self.identity.node_id, other: node }),
             Err(_) => Ok(()),
         }
     }
-}
-
-fn lost_data(own: NodeId, other: NodeId) -> String {
-    format!(
-        "replica {other} knows another data directory of replica {own}, so the cluster exists already; if a disk or \
-         volume is missing, mount it; if the data are lost, start this replica with --join and a new --node-id, and run \
-         `gridctl member replace {own} NEW_ID`"
-    )
 }
 
 /// The question to one member.

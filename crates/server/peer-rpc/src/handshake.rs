@@ -16,6 +16,7 @@ use raftgrid_replica::PeerVersions;
 use raftgrid_rpc::local_user::SameUser;
 use raftgrid_rpc::status::status;
 use raftgrid_rpc::tls::{proved_names, Tls};
+use raftgrid_store::StoreError;
 use raftgrid_telemetry::Counter;
 use slog::{error, warn, Logger};
 
@@ -56,12 +57,30 @@ impl Identity {
     }
 }
 
+/// Why the data directory of a calling replica is not accepted.
+#[derive(Debug, thiserror::Error)]
+pub enum StoreRefused {
+    #[error(
+        "node {0} has a different store than before: it lost its disk and the entries it had acknowledged; \
+          remove it (gridctl member remove {0}) and start it with --join under a new id"
+    )]
+    OtherStore(NodeId),
+    #[error("node {0} sent no valid store id")]
+    InvalidId(NodeId),
+    #[error("node {0} is new, but the list of known stores is full")]
+    Full(NodeId),
+    #[error("this replica has no data directory yet")]
+    NoDirectory,
+    #[error(transparent)]
+    NotRecorded(#[from] StoreError),
+}
+
 /// Durably remembers which store each node uses.
 pub trait KnownStores: Send + Sync {
     /// Checks that `node` uses the same store as before, and records the store of an unknown node.
     /// Fails if the store differs or cannot be recorded. The first call for a node may wait for the
     /// disk.
-    fn check_store(&self, node: NodeId, store_uuid: &[u8]) -> Result<(), String>;
+    fn check_store(&self, node: NodeId, store_uuid: &[u8]) -> Result<(), StoreRefused>;
     /// Takes over the store that the replicated state has for `node`, unless one is known. Never
     /// waits.
     fn learn(&self, node: NodeId, store_uuid: &[u8]);
@@ -151,7 +170,7 @@ impl HandshakeValidator {
     pub(crate) fn caller(self: &Arc<Self>, ctx: &RpcContext<'_>) -> Result<PeerIdentity, RpcStatus> {
         let certificate_names = if self.tls.is_some() { proved_names(ctx) } else { Vec::new() };
         if let Some(rule) = &self.same_user {
-            rule.check_peer(&ctx.peer()).map_err(|why| self.refuse(0, why))?;
+            rule.check_peer(&ctx.peer()).map_err(|why| self.refuse(0, why.to_string()))?;
         }
         Ok(PeerIdentity { validator: self.clone(), certificate_names })
     }
@@ -247,7 +266,7 @@ impl HandshakeValidator {
                     if lost && self.replaced.0.lock().insert(from) {
                         error!(self.logger, "another replica runs without the data that it acknowledged"; "replica" => from);
                     }
-                    why
+                    why.to_string()
                 }
             }
         };
@@ -324,11 +343,11 @@ mod tests {
     struct OnlyTwo;
 
     impl KnownStores for OnlyTwo {
-        fn check_store(&self, node: NodeId, store_uuid: &[u8]) -> Result<(), String> {
+        fn check_store(&self, node: NodeId, store_uuid: &[u8]) -> Result<(), StoreRefused> {
             if node == 2 && store_uuid == vec![2; 16] {
                 Ok(())
             } else {
-                Err("another store".to_owned())
+                Err(StoreRefused::OtherStore(node))
             }
         }
         fn learn(&self, _node: NodeId, _store_uuid: &[u8]) {}
@@ -357,7 +376,7 @@ mod tests {
         assert!(refused(|hello| hello.set_cluster_id("red".to_owned())).contains("\"red\""));
         assert!(refused(|hello| hello.set_to_node(3)).contains("for node 3"));
         assert!(refused(|hello| hello.set_from_node(0)).contains("node 0"));
-        assert!(refused(|hello| hello.set_store_uuid(vec![9; 16])).contains("another store"));
+        assert!(refused(|hello| hello.set_store_uuid(vec![9; 16])).contains("node 2 has a different store"));
         assert_eq!(validator.replaced.all(), [2]);
         assert!(refused(|hello| hello.set_to_store_uuid(vec![9; 16])).contains("another data directory of node 1"));
         assert!(validator.check(None, &[]).is_err());

@@ -3,7 +3,7 @@
 use raftgrid_raft_driver::NodeId;
 use raftgrid_store::{Disk, PeerStoreStatus, PeerStores};
 
-use crate::handshake::KnownStores;
+use crate::handshake::{KnownStores, StoreRefused};
 
 /// The list of peer stores in a replica's data directory.
 pub struct DurableStores<D: Disk> {
@@ -28,15 +28,12 @@ impl<D: Disk> KnownStores for DurableStores<D> {
         self.stores.store_of(node).map_or_else(Vec::new, |store| store.to_vec())
     }
 
-    fn check_store(&self, node: NodeId, store_uuid: &[u8]) -> Result<(), String> {
-        let store = <[u8; 16]>::try_from(store_uuid).map_err(|_| format!("node {node} sent no valid store id"))?;
-        match self.stores.meet(node, store).map_err(|error| error.to_string())? {
+    fn check_store(&self, node: NodeId, store_uuid: &[u8]) -> Result<(), StoreRefused> {
+        let store = <[u8; 16]>::try_from(store_uuid).map_err(|_| StoreRefused::InvalidId(node))?;
+        match self.stores.meet(node, store)? {
             PeerStoreStatus::Known => Ok(()),
-            PeerStoreStatus::Other => Err(format!(
-                "node {node} has a different store than before: it lost its disk and the entries it had acknowledged; \
-                 remove it (gridctl member remove {node}) and start it with --join under a new id"
-            )),
-            PeerStoreStatus::Full => Err(format!("node {node} is new, but the list of known stores is full")),
+            PeerStoreStatus::Other => Err(StoreRefused::OtherStore(node)),
+            PeerStoreStatus::Full => Err(StoreRefused::Full(node)),
         }
     }
 }

@@ -29,10 +29,10 @@ mod transport;
 mod wire;
 
 pub use address_book::{AddressBook, Hints};
-pub use bootstrap::BootstrapCheck;
+pub use bootstrap::{BootstrapCheck, BootstrapError};
 pub use clients::PeerClients;
 pub use dialer::Dialer;
-pub use handshake::{Identity, KnownStores, ReplacedPeers, Superseded};
+pub use handshake::{Identity, KnownStores, ReplacedPeers, StoreRefused, Superseded};
 pub use known_stores::DurableStores;
 pub use metrics::handshakes_failed;
 pub use raft::{Raft, RaftSlot};

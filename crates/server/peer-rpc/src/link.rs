@@ -71,7 +71,7 @@ impl Link {
                         self.lane.install(sender, self.dialer.hello(&self.identity, self.to));
                         continue;
                     }
-                    Err(reason) => LinkState::Broken(reason),
+                    Err(broken) => broken,
                 },
                 LaneEvent::Broken { delivered } => match self.end_state(stream.take()) {
                     // The stream worked for a while, so retry the frame in flight on a new stream
@@ -121,10 +121,10 @@ impl Link {
         }
     }
 
-    /// Opens a stream, or returns the reason why it could not. A connection that takes longer, because
+    /// Opens a stream, or returns the state of the broken link. A connection that takes longer, because
     /// the peer is far away, is kept in `connecting` for the next call.
-    fn open(&self, connecting: &mut Option<Connection>) -> Result<(ClientCStreamSender<RaftFrame>, Stream), String> {
-        let address = self.book.get(self.to).ok_or("its address is not known")?;
+    fn open(&self, connecting: &mut Option<Connection>) -> Result<(ClientCStreamSender<RaftFrame>, Stream), LinkState> {
+        let address = self.book.get(self.to).ok_or_else(|| LinkState::Broken("its address is not known".to_owned()))?;
         let generation = self.dialer.generation();
         let kept = connecting.take().filter(|kept| kept.address == address && kept.generation == generation);
         let connection = kept.unwrap_or_else(|| {
@@ -133,7 +133,7 @@ impl Link {
         });
         if block_on(connection.client.channel().wait_for_connected(limits::CONNECT_TIMEOUT)) {
             let opened = connection.client.client_streaming(&PEER_RAFT.method, CallOption::default());
-            let (sender, receiver) = opened.map_err(|error| error.to_string())?;
+            let (sender, receiver) = opened.map_err(|error| LinkState::Broken(error.to_string()))?;
             return Ok((sender, Stream { receiver, connection }));
         }
         let reason = connect_failure(&connection.client);
@@ -142,7 +142,7 @@ impl Link {
         } else {
             self.book.failed(self.to, &connection.address);
         }
-        Err(reason)
+        Err(LinkState::Broken(reason))
     }
 }
 

@@ -8,6 +8,7 @@
 use futures::TryStreamExt;
 use grpcio::{RequestStream, RpcStatus, RpcStatusCode};
 use parking_lot::Mutex;
+use raftgrid_base::BoxError;
 use raftgrid_proto::limits::CHUNK_BYTES_MAX;
 use raftgrid_proto::v1::{SnapshotChunk, SnapshotProgressRequest, SnapshotProgressResponse};
 use raftgrid_raft_driver::{Index, Message, NodeId, Term};
@@ -140,7 +141,7 @@ pub(crate) fn receive(
         kept.filter(|inbound| inbound.transfer == transfer).ok_or_else(nothing_kept)?
     } else {
         drop(kept);
-        Inbound::new(transfer, files.begin(index, term).map_err(|why| failed(&why))?)
+        Inbound::new(transfer, files.begin(index, term).map_err(failed)?)
     };
     if let Err(error) = inbound.take_all(chunk, metrics, stream) {
         return Err(match error {
@@ -151,7 +152,7 @@ pub(crate) fn receive(
             ReceiveError::Refused(status) => status,
         });
     }
-    let snapshot = inbound.sink.finish().map_err(|why| failed(&why))?;
+    let snapshot = inbound.sink.finish().map_err(failed)?;
     Ok((Message { to: caller.local_node(), from, data: data.into(), snapshot: Some(snapshot) }, index))
 }
 
@@ -243,7 +244,7 @@ impl Inbound {
             let text = format!("failed to receive the snapshot: {name}: {why}");
             return Err(ReceiveError::Broken(status(RpcStatusCode::DATA_LOSS, text)));
         }
-        self.sink.write(&name, received, &data).map_err(|why| ReceiveError::Refused(failed(&why)))?;
+        self.sink.write(&name, received, &data).map_err(|why| ReceiveError::Refused(failed(why)))?;
         let done = chunk.get_last_of_file();
         if chunk.get_last() && !done {
             return refuse(&format!("the stream ends within {name:?}"));
@@ -268,6 +269,6 @@ fn still_receiving() -> RpcStatus {
     )
 }
 
-fn failed(why: &str) -> RpcStatus {
+fn failed(why: BoxError) -> RpcStatus {
     status(RpcStatusCode::INTERNAL, format!("failed to receive the snapshot: {why}"))
 }

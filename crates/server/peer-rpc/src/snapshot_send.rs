@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use futures::executor::block_on;
 use futures::SinkExt;
 use grpcio::{CallOption, Client, ClientCStreamSender, RpcStatusCode, WriteFlags};
+use raftgrid_base::BoxError;
 use raftgrid_proto::limits::CHUNK_BYTES_MAX;
 use raftgrid_proto::v1::{SnapshotChunk, SnapshotProgressRequest, SnapshotProgressResponse};
 use raftgrid_raft_driver::{Message, NodeId, Snapshot};
@@ -79,7 +80,7 @@ pub(crate) fn send_snapshot(
             let took_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
             info!(config.logger, "snapshot sent"; "to" => to, "bytes" => bytes, "took_ms" => took_ms);
         }
-        Err(error) => warn!(config.logger, "snapshot not sent"; "to" => to, "error" => error),
+        Err(error) => warn!(config.logger, "snapshot not sent"; "to" => to, "error" => %error),
     }
 }
 
@@ -108,13 +109,13 @@ fn transfer(
     files: &dyn SnapshotFiles,
     message: &Message,
     deposed: &dyn Fn() -> bool,
-) -> Result<u64, String> {
+) -> Result<u64, BoxError> {
     let snapshot = message.snapshot.as_ref().ok_or("the message has no snapshot")?;
     // Keep the source open over all attempts, so that its files are not deleted.
     let mut source = files.open(&snapshot.name)?;
     let list = source.files();
     if list.is_empty() {
-        return Err("the snapshot has no files".to_owned());
+        return Err("the snapshot has no files".into());
     }
     let deadline = Instant::now() + config.snapshot_timeout;
     let (mut furthest, mut without_progress) = (None, 0);
@@ -124,7 +125,7 @@ fn transfer(
         let (start, outcome) = attempt.run(&mut *source);
         let why = match outcome {
             Ok(()) => return Ok(list.iter().map(|file| file.bytes).sum()),
-            Err(AttemptError::Final(why)) => return Err(why),
+            Err(AttemptError::Final(why)) => return Err(why.into()),
             Err(AttemptError::Retry(why)) => why,
         };
         let reached = start.map(|start| (start.file, start.offset));
@@ -133,7 +134,7 @@ fn transfer(
         }
         without_progress += 1;
         if without_progress >= limits::SNAPSHOT_TRIES || deadline <= Instant::now() {
-            return Err(why);
+            return Err(why.into());
         }
         // Wait longer each time. The peer accepts one stream at a time, and may not have noticed
         // yet that the last one is gone.
@@ -288,7 +289,9 @@ fn send_files(
             if deposed() {
                 return Err(SendError::Deposed);
             }
-            let data = source.read(&file.name, offset, pace.chunk_bytes()).map_err(SendError::Source)?;
+            let data = source
+                .read(&file.name, offset, pace.chunk_bytes())
+                .map_err(|error| SendError::Source(error.to_string()))?;
             if data.is_empty() && offset < file.bytes {
                 return Err(SendError::Source(format!("{} has {offset} bytes instead of {}", file.name, file.bytes)));
             }

@@ -1,5 +1,6 @@
 //! Implements `SnapshotFiles` for the real store.
 
+use raftgrid_base::BoxError;
 use raftgrid_raft_driver::{Index, Snapshot, Term};
 use raftgrid_store::{Disk, SnapshotReader, SnapshotStore, Staging};
 
@@ -17,13 +18,13 @@ impl<D: Disk> StoredSnapshots<D> {
 }
 
 impl<D: Disk + Send + Sync + 'static> SnapshotFiles for StoredSnapshots<D> {
-    fn open(&self, name: &str) -> Result<Box<dyn SnapshotSource>, String> {
-        let reader = self.store.open(name).map_err(|error| error.to_string())?;
+    fn open(&self, name: &str) -> Result<Box<dyn SnapshotSource>, BoxError> {
+        let reader = self.store.open(name)?;
         Ok(Box::new(Outbound { reader }))
     }
 
-    fn begin(&self, index: Index, term: Term) -> Result<Box<dyn SnapshotSink>, String> {
-        let staging = self.store.stage(index, term).map_err(|error| error.to_string())?;
+    fn begin(&self, index: Index, term: Term) -> Result<Box<dyn SnapshotSink>, BoxError> {
+        let staging = self.store.stage(index, term)?;
         Ok(Box::new(Inbound { staging }))
     }
 }
@@ -38,8 +39,8 @@ impl<D: Disk + Send + Sync> SnapshotSource for Outbound<D> {
         files.map(|file| SnapshotFile { name: file.name.clone(), bytes: file.bytes }).collect()
     }
 
-    fn read(&mut self, file: &str, offset: u64, length: usize) -> Result<Vec<u8>, String> {
-        self.reader.read(file, offset, length).map_err(|error| error.to_string())
+    fn read(&mut self, file: &str, offset: u64, length: usize) -> Result<Vec<u8>, BoxError> {
+        Ok(self.reader.read(file, offset, length)?)
     }
 }
 
@@ -48,11 +49,11 @@ struct Inbound<D: Disk> {
 }
 
 impl<D: Disk + Send + Sync> SnapshotSink for Inbound<D> {
-    fn write(&mut self, file: &str, offset: u64, data: &[u8]) -> Result<(), String> {
-        self.staging.write(file, offset, data).map_err(|error| error.to_string())
+    fn write(&mut self, file: &str, offset: u64, data: &[u8]) -> Result<(), BoxError> {
+        Ok(self.staging.write(file, offset, data)?)
     }
 
-    fn finish(self: Box<Self>) -> Result<Snapshot, String> {
-        self.staging.finish().map_err(|error| error.to_string())
+    fn finish(self: Box<Self>) -> Result<Snapshot, BoxError> {
+        Ok(self.staging.finish()?)
     }
 }

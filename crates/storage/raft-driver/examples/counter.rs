@@ -40,8 +40,8 @@ impl StateMachine for Counter {
     }
     fn request_flush(&mut self) {}
     fn restore(&mut self, _snapshot: &Snapshot) {}
-    fn build_snapshot(&mut self, done: Box<dyn FnOnce(Result<Snapshot, String>) + Send>) {
-        done(Err("this counter has no snapshots".to_owned()));
+    fn build_snapshot(&mut self, done: Box<dyn FnOnce(Result<Snapshot, BoxError>) + Send>) {
+        done(Err("this counter has no snapshots".into()));
     }
 }
 

@@ -1,5 +1,6 @@
 //! Errors of the driver's calls. Each variant says whether a retry helps.
 
+use crate::limits::CHANGE_CONTEXT_BYTES_MAX;
 use crate::types::{Index, NodeId, Term};
 
 /// A proposal that was applied.
@@ -63,7 +64,7 @@ pub enum ChangeError {
     Busy,
     /// The change is harmful or has no effect.
     #[error("failed to change the membership: {reason}")]
-    Refused { reason: String },
+    Refused { reason: InvalidMembership },
     /// The learner lags too far behind to become a voter. Retry later.
     #[error("failed to change the membership: replica {node} has not caught up yet")]
     NotCaughtUp { node: NodeId },
@@ -76,6 +77,34 @@ pub enum ChangeError {
     /// Not proposed.
     #[error("failed to change the membership: this replica has stopped")]
     Stopped,
+}
+
+/// Why a configuration, or a change of it, is refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidMembership {
+    #[error("0 is not a valid replica id")]
+    ZeroId,
+    #[error("replica {0} is already a member")]
+    AlreadyMember(NodeId),
+    #[error("replica {0} is not a member")]
+    NotMember(NodeId),
+    #[error("replica {0} is not a learner")]
+    NotLearner(NodeId),
+    #[error("replica {0} is not a voter")]
+    NotVoter(NodeId),
+    #[error("this replica is the leader; transfer leadership first")]
+    IsLeader,
+    #[error("too few healthy voters would remain for a quorum; unresponsive: {unresponsive:?}")]
+    NoHealthyQuorum { unresponsive: Vec<NodeId> },
+    #[error("the context is larger than {CHANGE_CONTEXT_BYTES_MAX} bytes")]
+    ContextTooLarge,
+    #[error("there is no voter")]
+    NoVoter,
+    #[error("a replica is listed twice, or has the id 0")]
+    Duplicate,
+    /// raft-rs can't decode or apply it.
+    #[error("{0}")]
+    Impossible(String),
 }
 
 /// Why leadership did not move.

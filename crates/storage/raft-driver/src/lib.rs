@@ -29,3 +29,4 @@ pub use crate::runner::{Config, Fatal, RaftHandle, Runner};
 pub use crate::traits::*;
 pub use crate::types::*;
 pub use crate::waiters::{Settled, Waiters};
+pub use raftgrid_base::BoxError;

@@ -1,6 +1,7 @@
 //! Traits that the embedding program implements: log, state machine, transport and observer.
 
 use bytes::Bytes;
+use raftgrid_base::BoxError;
 
 use crate::types::{
     ConfState, Entry, Index, InitialState, LogBatch, Message, NodeId, Snapshot, SnapshotMeta, Status, Term,
@@ -133,7 +134,7 @@ pub trait StateMachine: Send + 'static {
     /// Replaces the state with that of an installed snapshot, which the log already refers to.
     fn restore(&mut self, snapshot: &Snapshot);
     /// Starts making a snapshot (a checkpoint) on another thread, which passes it to `done`.
-    fn build_snapshot(&mut self, done: Box<dyn FnOnce(Result<Snapshot, String>) + Send>);
+    fn build_snapshot(&mut self, done: Box<dyn FnOnce(Result<Snapshot, BoxError>) + Send>);
 }
 
 /// Sends messages to peers. It never blocks, and may drop messages.

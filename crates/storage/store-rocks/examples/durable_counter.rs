@@ -46,8 +46,8 @@ impl StateMachine for Counter {
     fn restore(&mut self, snapshot: &Snapshot) {
         self.0.restore(snapshot).expect("a staged snapshot can be opened");
     }
-    fn build_snapshot(&mut self, done: Box<dyn FnOnce(Result<Snapshot, String>) + Send>) {
-        done(self.0.checkpointer().make().map_err(|error| error.to_string()));
+    fn build_snapshot(&mut self, done: Box<dyn FnOnce(Result<Snapshot, BoxError>) + Send>) {
+        done(self.0.checkpointer().make().map_err(BoxError::from));
     }
 }
 

@@ -12,7 +12,7 @@
 
 use std::path::Path;
 
-use raftgrid_base::mutant;
+use raftgrid_base::{mutant, BoxError};
 use raftgrid_raft_driver::{ConfState, DurableWatermark, HardState, InitialState, NodeId, SnapshotMeta};
 use uuid::Uuid;
 
@@ -145,7 +145,7 @@ impl Store {
         disk: D,
         dir: &Path,
         mode: BootMode,
-        may_create: impl FnOnce(Option<Uuid>) -> Result<(), String>,
+        may_create: impl FnOnce(Option<Uuid>) -> Result<(), BoxError>,
     ) -> Result<Booted<D>, StoreError> {
         let booted = Self::boot(disk, dir, mode, may_create)?;
         if booted.is_superseded() {
@@ -158,7 +158,7 @@ impl Store {
         disk: D,
         dir: &Path,
         mode: BootMode,
-        may_create: impl FnOnce(Option<Uuid>) -> Result<(), String>,
+        may_create: impl FnOnce(Option<Uuid>) -> Result<(), BoxError>,
     ) -> Result<Booted<D>, StoreError> {
         let initial_conf = mode.initial_conf()?;
         let layout = Layout::new(dir);
@@ -211,7 +211,7 @@ impl<D: Disk> Boot<D> {
     fn run(
         self,
         initial_conf: Option<ConfState>,
-        may_create: impl FnOnce(Option<Uuid>) -> Result<(), String>,
+        may_create: impl FnOnce(Option<Uuid>) -> Result<(), BoxError>,
     ) -> Result<Booted<D>, StoreError> {
         let (disk, layout) = (&self.disk, &self.layout);
         let (cluster_id, node_id) = (self.mode.cluster_id(), self.mode.node_id());
@@ -221,12 +221,13 @@ impl<D: Disk> Boot<D> {
         disk.create_dir(&layout.root)?;
         let db = disk.open_log(&layout.log()).map_err(|error| self.log_error(error))?;
         // From here on, the lock of the log database keeps other processes out.
-        let base = log::read_base(&db).map_err(|error| self.log_error(error))?.map_err(|cause| self.lost(cause))?;
+        let base =
+            log::read_base(&db).map_err(|error| self.log_error(error))?.map_err(|corrupt| self.lost(corrupt.0))?;
         let found = identity::read(disk, layout)?;
         if base.is_none() && matches!(self.mode, BootMode::Bootstrap { .. }) {
             // Ask before the identity is written: after a refusal, the directory can be used to join.
             may_create(found.as_ref().map(|identity| identity.store_uuid))
-                .map_err(|cause| StoreError::ClusterExists { dir: layout.show(), cause })?;
+                .map_err(|cause| StoreError::ClusterExists { dir: layout.show(), cause: cause.to_string() })?;
         }
         let identity = match found {
             Some(identity) => {
@@ -255,7 +256,7 @@ impl<D: Disk> Boot<D> {
         }
         let window = log::load(&db, base, watermark.last_index)
             .map_err(|error| self.log_error(error))?
-            .map_err(|cause| self.lost(cause))?;
+            .map_err(|corrupt| self.lost(corrupt.0))?;
         let tables = self.open_tables(&window, snapshot_store.clone())?;
         self.check_watermark(&window, &watermark)?;
         let watermark = self.renew_watermark(&db, &window, watermark)?;

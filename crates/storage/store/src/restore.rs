@@ -7,6 +7,7 @@
 use std::io::Read;
 use std::path::Path;
 
+use raftgrid_base::BoxError;
 use raftgrid_raft_driver::{Index, NodeId, SnapshotMeta, Term};
 use raftgrid_state_machine::force_new_cluster::end_leases;
 use raftgrid_state_machine::{views, Change, Rows, RowsError};
@@ -63,8 +64,8 @@ pub fn restore<'f, D: Disk>(
     disk: D,
     dir: &Path,
     plan: &Restoration<'_>,
-    files: impl Iterator<Item = Result<RestoreFile<'f>, String>>,
-    write_other_files: impl FnOnce() -> Result<(), String>,
+    files: impl Iterator<Item = Result<RestoreFile<'f>, BoxError>>,
+    write_other_files: impl FnOnce() -> Result<(), BoxError>,
 ) -> Result<Restored, StoreError> {
     let layout = Layout::new(dir);
     let refused = |cause: String| StoreError::NewCluster { action: "restore into", dir: layout.show(), cause };
@@ -96,7 +97,7 @@ pub fn restore<'f, D: Disk>(
         draft,
         SnapshotMeta { index: base.0, term: base.1, conf: conf_with_voters(plan.bootstrap_members) },
     )?;
-    write_other_files().map_err(refused)?;
+    write_other_files().map_err(|error| refused(error.to_string()))?;
     let own = Identity { bootstrap_id: Some(plan.bootstrap_id.clone()), ..booted.identity.clone() };
     identity::write(&disk, &layout, &own)?;
     Ok(Restored { base, digest, leases_ended })
@@ -107,14 +108,14 @@ fn copy_files<'f, D: Disk>(
     disk: &D,
     layout: &Layout,
     announced: (Index, Term),
-    files: impl Iterator<Item = Result<RestoreFile<'f>, String>>,
+    files: impl Iterator<Item = Result<RestoreFile<'f>, BoxError>>,
 ) -> Result<Draft<D>, StoreError> {
     let refused = |cause: String| StoreError::NewCluster { action: "restore into", dir: layout.show(), cause };
     let nonce = disk.nonce();
     let path = layout.entry(&crate::layout::staging_name(nonce));
     disk.create_dir(&path)?;
     for file in files {
-        let mut file = file.map_err(refused)?;
+        let mut file = file.map_err(|error| refused(error.to_string()))?;
         if !is_plain_name(&file.name) {
             return Err(refused(format!("{:?} is not a plain file name", file.name)));
         }

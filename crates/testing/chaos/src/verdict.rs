@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result};
 use raftgrid_proto::v1::Task;
 use raftgrid_simulator::linearizability::{
-    check_positions, check_tasks, search, Answer, Done, History, Kind, Op, Outcome, Violation,
+    check_positions, check_tasks, search, Anomaly, Answer, Done, History, Kind, Op, Outcome,
 };
 
 use crate::calls::{tag_in, Caller};
@@ -68,7 +68,7 @@ fn check_registers(history: &History, verdict: &mut Verdict) {
     verdict.unknown += history.ops.iter().filter(|op| op.kind != Kind::Read && op.done().is_none()).count();
     verdict.reads += history.ops.iter().filter(|op| op.kind == Kind::Read).count();
     verdict.steps += report.steps;
-    let mut note = |who: &str, violations: &[Violation]| {
+    let mut note = |who: &str, violations: &[Anomaly]| {
         verdict.wrong.extend(violations.iter().map(|it| format!("{who}: {it}\n{}", history.lines(&it.ops))));
     };
     note("search", &report.violations);

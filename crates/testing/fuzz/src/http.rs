@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use prost_reflect::{DescriptorPool, DynamicMessage};
-use raftgrid_http::{HttpServer, Site};
+use raftgrid_http::{HttpServer, Site, Unhealthy};
 use raftgrid_http_api::{EtcdSite, Gateway, GatewayConfig, WithoutToken};
 use raftgrid_proto::v1::AccessRole;
 
@@ -44,16 +44,16 @@ impl Site for HealthySite {
     fn metrics(&self) -> String {
         String::new()
     }
-    fn healthy(&self) -> Result<(), String> {
+    fn healthy(&self) -> Result<(), Unhealthy> {
         Ok(())
     }
-    fn ready(&self) -> Result<(), String> {
+    fn ready(&self) -> Result<(), Unhealthy> {
         Ok(())
     }
 }
 
 impl EtcdSite for HealthySite {
-    fn ready(&self) -> Result<(), String> {
+    fn ready(&self) -> Result<(), Unhealthy> {
         Ok(())
     }
     fn http_urls(&self) -> BTreeMap<u64, String> {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use age::Identity;
 use raftgrid_backup_format::{artifact, Kept, Manifest, STATE};
-use raftgrid_base::hex;
+use raftgrid_base::{hex, BoxError};
 use raftgrid_config::bootstrap;
 use raftgrid_fragments::{placement, FragmentStore};
 use raftgrid_proto::v1::{ArtifactRow, MemberRow};
@@ -157,7 +157,7 @@ impl<'a> BootstrapMembers<'a> {
             Ok(RestoreFile { name: file.name.clone(), content: Box::new(content) })
         });
         let bytes = || {
-            let store = FragmentStore::open(&dir.join("blobs")).map_err(|error| error.to_string())?;
+            let store = FragmentStore::open(&dir.join("blobs"))?;
             let own = self.manifest.artifacts.iter().filter(|kept| self.holders(kept.artifact).contains(&node_id));
             own.into_iter().try_for_each(|kept| put(&store, self.folder, kept))
         };
@@ -166,21 +166,21 @@ impl<'a> BootstrapMembers<'a> {
 }
 
 /// Stores a copy of an artifact and checks its SHA-256.
-fn put(store: &FragmentStore, folder: &Path, kept: &Kept) -> std::result::Result<(), String> {
+fn put(store: &FragmentStore, folder: &Path, kept: &Kept) -> std::result::Result<(), BoxError> {
     let path = artifact(folder, kept.artifact);
     let unreadable = |error: std::io::Error| format!("{}: {error}", path.display());
     let mut file = File::open(&path).map_err(unreadable)?;
-    let mut writer = store.create().map_err(|error| error.to_string())?;
+    let mut writer = store.create()?;
     let mut buffer = vec![0; PIECE_BYTES];
     loop {
         match file.read(&mut buffer).map_err(unreadable)? {
             0 => break,
-            read => writer.write(&buffer[..read]).map_err(|error| error.to_string())?,
+            read => writer.write(&buffer[..read])?,
         }
     }
-    let digest = writer.finish(Some(kept.bytes), None).map_err(|error| error.to_string())?;
+    let digest = writer.finish(Some(kept.bytes), None)?;
     if hex::encode(&digest) != kept.sha256 {
-        return Err(format!("{} changed while it was read", path.display()));
+        return Err(format!("{} changed while it was read", path.display()).into());
     }
-    store.keep(writer, kept.artifact, COPY).map_err(|error| error.to_string())
+    Ok(store.keep(writer, kept.artifact, COPY)?)
 }

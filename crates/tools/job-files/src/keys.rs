@@ -339,21 +339,21 @@ pub(crate) struct AnyValue(pub(crate) Json);
 
 impl<'de> Deserialize<'de> for AnyValue {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        json(Value::deserialize(deserializer)?).map(Self).map_err(Error::custom)
+        json(Value::deserialize(deserializer)?).map(Self)
     }
 }
 
-fn json(value: Value) -> Result<Json, String> {
+fn json<E: Error>(value: Value) -> Result<Json, E> {
     Ok(match value {
         Value::String(text) => text.into(),
         Value::Integer(number) => number.into(),
         Value::Float(number) if number.is_finite() => number.into(),
-        Value::Float(number) => return Err(format!("JSON can't contain {number}")),
+        Value::Float(number) => return Err(E::custom(format!("JSON can't contain {number}"))),
         Value::Boolean(flag) => flag.into(),
         Value::Datetime(date) => date.to_string().into(),
-        Value::Array(list) => Json::Array(list.into_iter().map(json).collect::<Result<_, _>>()?),
+        Value::Array(list) => Json::Array(list.into_iter().map(json).collect::<Result<_, E>>()?),
         Value::Table(table) => {
-            Json::Object(table.into_iter().map(|(key, value)| Ok((key, json(value)?))).collect::<Result<_, String>>()?)
+            Json::Object(table.into_iter().map(|(key, value)| Ok((key, json::<E>(value)?))).collect::<Result<_, E>>()?)
         }
     })
 }

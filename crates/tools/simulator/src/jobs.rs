@@ -24,33 +24,31 @@ pub struct Jobs {
 }
 
 impl Jobs {
-    /// Starts a job and runs it until it waits. Returns the panic message if it panics.
-    pub fn begin_job(&mut self, work: Work) -> Result<(), String> {
+    /// Starts a job and runs it until it waits.
+    pub fn begin_job(&mut self, work: Work) {
         self.begun += 1;
         self.running.insert(self.begun, Running { job: Job::new(work), waits: 0, queued: false });
-        self.step(self.begun, 0)
+        self.step(self.begun, 0);
     }
 
     /// Resumes a job and runs it until it waits or ends. Does nothing if the job has been resumed
-    /// since its wait number `waits`. Returns the panic message if it panics.
-    pub fn step(&mut self, number: u64, waits: u64) -> Result<(), String> {
+    /// since its wait number `waits`. A job's panic ends the replica's process.
+    pub fn step(&mut self, number: u64, waits: u64) {
         let Some(running) = self.running.get_mut(&number).filter(|running| running.waits == waits) else {
-            return Ok(());
+            return;
         };
         running.waits += 1;
         running.queued = false;
         match running.job.step() {
             Step::Waits(max_wait) => {
                 self.waits.push((number, running.waits, max_wait));
-                Ok(())
             }
             Step::Ended => {
                 self.running.remove(&number);
-                Ok(())
             }
             Step::Panicked(cause) => {
                 self.running.remove(&number);
-                Err(cause)
+                panic!("{cause}");
             }
         }
     }

@@ -5,6 +5,7 @@ use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use raftgrid_base::BoxError;
 use raftgrid_raft_driver::{LogStore, Message};
 use raftgrid_replica::ports::{CallError, Callback};
 use raftgrid_replica::ArtifactSettings;
@@ -159,14 +160,14 @@ impl ReplicaMachine {
                 self.live = Some(live);
                 Ok(())
             }
-            Ok(Err(cause)) => Err(StartError(cause)),
+            Ok(Err(cause)) => Err(StartError(cause.to_string())),
             Err(_) => Err(StartError(crate::panics::last())),
         }
     }
 
-    fn open(&mut self, plan: &Plan, logger: &Logger) -> Result<LiveProcess, String> {
+    fn open(&mut self, plan: &Plan, logger: &Logger) -> Result<LiveProcess, BoxError> {
         let disk = self.disk.reopened();
-        let booted = Store::open(disk, Path::new(DATA), self.mode.clone()).map_err(|error| error.to_string())?;
+        let booted = Store::open(disk, Path::new(DATA), self.mode.clone())?;
         let snapshot_store = booted.snapshots.clone();
         let peer_stores = booted.peer_stores.clone();
         let store_uuid = *booted.identity.store_uuid.as_bytes();
@@ -182,8 +183,7 @@ impl ReplicaMachine {
             Arc::new(peers.clone()),
             self.clock.clone(),
             logger,
-        )
-        .map_err(|error| error.to_string())?;
+        )?;
         Ok(LiveProcess {
             jobs: Jobs::default(),
             stepped,
@@ -240,8 +240,7 @@ impl ReplicaMachine {
             members: Vec::new(),
             client_address: format!("node-{}", self.id),
             disk_gauge: Box::new(move || {
-                let free =
-                    raftgrid_store::Disk::free_bytes(&disk, Path::new(DATA)).map_err(|error| error.to_string())?;
+                let free = raftgrid_store::Disk::free_bytes(&disk, Path::new(DATA))?;
                 Ok((free, free < raftgrid_store::limits::LOW_WATER_BYTES))
             }),
             artifacts: ArtifactSettings { inline: plan.all_inline || self.id == 1, ..ArtifactSettings::default() },

@@ -9,6 +9,7 @@ use raftgrid_state_machine::command_for;
 
 use crate::ask::{request_id, OutgoingCall};
 use crate::calls::{Request, Response};
+use crate::check::violation::Violation;
 use crate::rng::Rng;
 
 const PRINCIPAL: &str = "sim/anna";
@@ -84,7 +85,7 @@ impl TokenClient {
         now_us: u64,
         number: u64,
         response: &Response,
-    ) -> Option<Result<&'static str, String>> {
+    ) -> Option<Result<&'static str, Violation>> {
         if number != self.attempt || self.pending.is_none() {
             return None;
         }
@@ -95,7 +96,7 @@ impl TokenClient {
         }
     }
 
-    fn handle_reply(&mut self, reply: &CommandReply) -> Result<&'static str, String> {
+    fn handle_reply(&mut self, reply: &CommandReply) -> Result<&'static str, Violation> {
         let stage = std::mem::replace(&mut self.stage, Stage::Create);
         self.pending = None;
         match (stage, reply.outcome) {
@@ -112,10 +113,12 @@ impl TokenClient {
                 Ok("token revoked")
             }
             (Stage::WriteRevoked, Outcome::TOKEN_INVALID) => Ok("write with a revoked token refused"),
-            (Stage::WriteRevoked, Outcome::OK) => Err(format!("the revoked token {} wrote a key", self.token_id)),
+            (Stage::WriteRevoked, Outcome::OK) => {
+                Err(Violation(format!("the revoked token {} wrote a key", self.token_id)))
+            }
             // A jump of the clock has deleted the saved answer.
             (Stage::Create | Stage::Revoke, Outcome::OUTCOME_UNKNOWN) => Ok("token given up"),
-            _ => Err(format!("unexpected reply for token {}: {reply:?}", self.token_id)),
+            _ => Err(Violation(format!("unexpected reply for token {}: {reply:?}", self.token_id))),
         }
     }
 }

@@ -13,6 +13,7 @@ use raftgrid_client::{Client, ClientConfig, ClientError};
 use raftgrid_proto::v1::{PollQuorumRequest, QuorumSettings};
 use raftgrid_rpc::grpcio::Server;
 use raftgrid_rpc::serve::{listen, ListenError};
+use raftgrid_torchft_quorum::InvalidRequest;
 use slog::{info, Logger};
 
 use relay::Relay;
@@ -30,8 +31,8 @@ pub struct EndpointConfig {
 }
 
 impl EndpointConfig {
-    /// Returns the reason if the leader would refuse the name or the settings.
-    pub fn check(&self) -> Result<(), String> {
+    /// Fails if the leader would refuse the name or the settings.
+    pub fn check(&self) -> Result<(), InvalidRequest> {
         raftgrid_torchft_quorum::check_poll(&self.empty_poll())
     }
 

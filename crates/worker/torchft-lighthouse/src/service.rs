@@ -37,7 +37,7 @@ pub(crate) fn build(relay: &Arc<Relay>) -> Service {
     let heartbeat = move |ctx: RpcContext<'_>, stream, sink| {
         let serve = |relay: Arc<Relay>, request: LighthouseHeartbeatRequest| async move {
             note_unknown_fields(&relay, &request);
-            check_id(&request.replica_id).map_err(|why| status(RpcStatusCode::INVALID_ARGUMENT, why))?;
+            check_id(&request.replica_id).map_err(|why| status(RpcStatusCode::INVALID_ARGUMENT, why.to_string()))?;
             relay.hear(request.replica_id);
             Ok(LighthouseHeartbeatResponse::new())
         };
@@ -55,7 +55,7 @@ async fn wait_for_quorum(relay: &Relay, call: &mut QuorumCall) -> Result<FormedQ
     note_unknown_fields(relay, &request);
     note_unknown_fields(relay, request.get_requester());
     let member = request.take_requester();
-    check_member(&member).map_err(|why| status(RpcStatusCode::INVALID_ARGUMENT, why))?;
+    check_member(&member).map_err(|why| status(RpcStatusCode::INVALID_ARGUMENT, why.to_string()))?;
     let mut poll = relay.new_call(member);
     loop {
         match relay.poll(&mut poll).await {

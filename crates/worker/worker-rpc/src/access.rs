@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
-use raftgrid_client::{AccessFile, AccessFileError, ClientConfig};
+use raftgrid_client::{AccessFile, AccessFileError, AccessProblem, ClientConfig};
 use raftgrid_rpc::channel::is_loopback;
 use raftgrid_rpc::tls::Trust;
 use raftgrid_rpc::token::{Token, TokenKind};
@@ -147,10 +147,7 @@ fn read_join(path: &Path) -> Result<ClientConfig, AccessFileError> {
     let config = read_config(path)?;
     match config.token.as_ref().map(Token::kind) {
         None | Some(Some(TokenKind::Invitation | TokenKind::Host)) => Ok(config),
-        Some(_) => Err(AccessFileError {
-            name: path.display().to_string(),
-            cause: "its token is not an invitation; get one with `gridctl node invite`".to_owned(),
-        }),
+        Some(_) => Err(AccessFileError { name: path.display().to_string(), cause: AccessProblem::NoInvitation }),
     }
 }
 
@@ -160,10 +157,7 @@ fn read_identity(path: &Path) -> Result<(String, ClientConfig), AccessFileError>
     let json: Option<Value> = std::fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
     match json.as_ref().and_then(|json| json["node_id"].as_str()) {
         Some(node_id) => Ok((node_id.to_owned(), config)),
-        None => Err(AccessFileError {
-            name: path.display().to_string(),
-            cause: "it has no `node_id`; delete it, and start the worker with --join".to_owned(),
-        }),
+        None => Err(AccessFileError { name: path.display().to_string(), cause: AccessProblem::NoNodeId }),
     }
 }
 

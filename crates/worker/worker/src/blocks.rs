@@ -98,9 +98,9 @@ pub const RIGHT_FILE: &str = "right";
 pub const OUTPUT_FILE: &str = "out";
 
 impl BlockPlan {
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), raftgrid_base::BoxError> {
         if self.block == 0 || self.block > MATMUL_BLOCK_MAX as usize {
-            return Err(format!("block is {}; it must be 1 to {MATMUL_BLOCK_MAX}", self.block));
+            return Err(format!("block is {}; it must be 1 to {MATMUL_BLOCK_MAX}", self.block).into());
         }
         let count = |side: usize| side.div_ceil(self.block);
         let inside = self.i < count(self.rows) && self.j < count(self.columns) && self.k < count(self.inner);
@@ -111,7 +111,8 @@ impl BlockPlan {
         } else {
             Err(format!(
                 "rows, inner and columns must be 1 to {MATMUL_SIDE_MAX}, and i, j and k must be within the blocks"
-            ))
+            )
+            .into())
         }
     }
 

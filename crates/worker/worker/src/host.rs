@@ -125,7 +125,7 @@ impl Shared {
             match &found {
                 Ok(_) => info!(self.logger, "task limits are enforced by cgroups"),
                 Err(why) => info!(self.logger, "no cgroups: memory limits apply to each process by itself, \
-                    process and CPU limits are not enforced"; "why" => why),
+                    process and CPU limits are not enforced"; "why" => %why),
             }
             found.ok()
         });

@@ -4,6 +4,7 @@
 //! that it is stuck. Times are those of [`crate::clock::boottime_ms`].
 
 use parking_lot::Mutex;
+use raftgrid_base::Unhealthy;
 use raftgrid_telemetry::{Counter, Gauge, Registry};
 
 use crate::executor::Input;
@@ -97,24 +98,26 @@ impl Monitor {
         self.registry.exposition()
     }
 
-    /// Returns an error with the reason if the process should be restarted. A restart ends all tasks,
+    /// Fails if the process should be restarted. A restart ends all tasks,
     /// so a lost connection is no such reason.
-    pub fn healthy(&self, now_ms: u64) -> Result<(), String> {
+    pub fn healthy(&self, now_ms: u64) -> Result<(), Unhealthy> {
         let idle_ms = now_ms.saturating_sub(self.state.lock().step_ms);
         if idle_ms >= STUCK_AFTER_MS {
-            return Err(format!("the worker thread has made no step for {} s", idle_ms / 1000));
+            return Err(Unhealthy(format!("the worker thread has made no step for {} s", idle_ms / 1000)));
         }
         Ok(())
     }
 
-    /// Returns an error with the reason if the worker can't get tasks. A busy worker is ready.
-    pub fn ready(&self) -> Result<(), String> {
+    /// Fails if the worker can't get tasks. A busy worker is ready.
+    pub fn ready(&self) -> Result<(), Unhealthy> {
         let state = self.state.lock();
         if !state.problem.is_empty() {
-            return Err(format!("the worker accepts no tasks: {}", state.problem));
+            return Err(Unhealthy(format!("the worker accepts no tasks: {}", state.problem)));
         }
         if !state.connected {
-            return Err("no replica answers the worker's heartbeats; check --endpoints and the replicas".to_owned());
+            return Err(Unhealthy(
+                "no replica answers the worker's heartbeats; check --endpoints and the replicas".to_owned(),
+            ));
         }
         Ok(())
     }
@@ -135,11 +138,11 @@ mod tests {
     #[test]
     fn a_worker_is_ready_while_it_is_connected_and_has_no_problem() {
         let monitor = Monitor::new(2.0, 0);
-        assert!(monitor.ready().unwrap_err().contains("--endpoints"));
+        assert!(monitor.ready().unwrap_err().0.contains("--endpoints"));
         monitor.on_input(1_000, &answered(true));
         assert_eq!(monitor.ready(), Ok(()));
         monitor.set_problem("it is draining");
-        assert!(monitor.ready().unwrap_err().contains("draining"));
+        assert!(monitor.ready().unwrap_err().0.contains("draining"));
         monitor.set_problem("");
         monitor.on_input(2_000, &answered(false));
         let text = monitor.metrics(3_500);
@@ -152,6 +155,6 @@ mod tests {
         let monitor = Monitor::new(2.0, 0);
         monitor.on_input(STUCK_AFTER_MS, &Input::HeartbeatFailed { number: 1, refused: None });
         assert_eq!(monitor.healthy(2 * STUCK_AFTER_MS - 1), Ok(()));
-        assert!(monitor.healthy(2 * STUCK_AFTER_MS).unwrap_err().contains("no step"));
+        assert!(monitor.healthy(2 * STUCK_AFTER_MS).unwrap_err().0.contains("no step"));
     }
 }

@@ -26,7 +26,7 @@ pub use kv::txn::has_puts;
 pub(crate) use kv::txn::transact as read_txn;
 pub use kv::txn_check::{check_kv_txn, InvalidTxn};
 pub use tasks::task_results::report_digest;
-pub use training::hyperparameters::check_training;
+pub use training::hyperparameters::{check_training, InvalidTraining};
 
 /// The newest cluster version that this binary knows. So far there is only one.
 ///

@@ -231,7 +231,7 @@ fn reproducible(job_row: &JobRow, scan: &LedgerScan) -> (&'static str, String) {
         return ("no", format!("platform fingerprints differ: {}", job_row.platform_fingerprint_note));
     }
     if let Err(why) = RoundPolicy::from_job(job_row).check_deterministic() {
-        return ("no", why);
+        return ("no", why.0);
     }
     let train = job.get_spec().get_train();
     if train.native_environment {

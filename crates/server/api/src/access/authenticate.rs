@@ -1,6 +1,7 @@
 //! Finds out who calls.
 
 use grpcio::{RpcContext, RpcStatusCode};
+use raftgrid_base::BoxError;
 use raftgrid_proto::v1::{AccessRole, CallerIdentity, Consistency, ProofKind, TaskRow, TokenInfo, TokenRow};
 use raftgrid_rpc::relay::{Admission, Relayed};
 use raftgrid_rpc::status::status;
@@ -35,7 +36,8 @@ impl Credentials {
     pub(crate) fn from_rpc(ctx: &RpcContext<'_>, peer: &str, anonymous: &Anonymous) -> Self {
         let mut headers = ctx.request_headers().iter();
         if let Some((_, value)) = headers.find(|(key, _)| [METADATA_KEY, ETCD_METADATA_KEY].contains(key)) {
-            return Token::from_header(value).map_or_else(|why| Self::Refused(Refusal::Token(why)), Self::Token);
+            return Token::from_header(value)
+                .map_or_else(|why| Self::Refused(Refusal::Token(why.to_string())), Self::Token);
         }
         let refused = |why: &str| {
             Self::Refused(Refusal::Anonymous(format!(
@@ -58,7 +60,7 @@ impl Credentials {
             Anonymous::Role(role) => Self::Admitted(ProofKind::PROOF_NONE, *role),
             Anonymous::SameUser(rule) => match rule.check_peer(peer) {
                 Ok(()) => Self::Admitted(ProofKind::PROOF_LOCAL_USER, AccessRole::ROLE_ADMIN),
-                Err(why) => refused(&why),
+                Err(why) => refused(&why.to_string()),
             },
         }
     }
@@ -110,9 +112,9 @@ pub(crate) async fn authenticate_token(
 fn verify_jwt(core: &Core, token: &Token) -> Result<CallerIdentity, Refusal> {
     let no_provider = || "the token is not one of raftgrid, and this replica has no identity provider".to_owned();
     let provider = core.access.provider.as_ref().ok_or_else(no_provider).map_err(Refusal::Token)?;
-    let refusal = |why| match provider.has_keys() {
-        true => Refusal::Token(why),
-        false => Refusal::Failed(status(RpcStatusCode::UNAVAILABLE, why).into()),
+    let refusal = |why: BoxError| match provider.has_keys() {
+        true => Refusal::Token(why.to_string()),
+        false => Refusal::Failed(status(RpcStatusCode::UNAVAILABLE, why.to_string()).into()),
     };
     let CallerIdentity { principal, role, expires_ms, .. } = provider.verify(token.expose()).map_err(refusal)?;
     Ok(CallerIdentity { principal, role, expires_ms, proof: ProofKind::PROOF_JWT, ..CallerIdentity::default() })

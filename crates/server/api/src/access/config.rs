@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use raftgrid_base::BoxError;
 use raftgrid_proto::v1::{AccessRole, CallerIdentity};
 use raftgrid_rpc::local_user::SameUser;
 use raftgrid_rpc::token::Token;
@@ -62,5 +63,5 @@ pub trait IdentityProvider: Send + Sync {
     fn has_keys(&self) -> bool;
     /// Returns the principal, role and expiry of a valid JWT, or one line with the reason. Must not
     /// block.
-    fn verify(&self, jwt: &str) -> Result<CallerIdentity, String>;
+    fn verify(&self, jwt: &str) -> Result<CallerIdentity, BoxError>;
 }

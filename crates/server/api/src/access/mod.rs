@@ -142,7 +142,7 @@ fn worker_share(
 pub(crate) async fn check_password(core: &Core, context: &Context, method: Method, password: &str) -> Answer<()> {
     let checked = match Token::parse(password) {
         Ok(token) => authenticate_token(core, context, &token).await.map(drop),
-        Err(why) => Err(Refusal::Token(why)),
+        Err(why) => Err(Refusal::Token(why.to_string())),
     };
     checked.map_err(|refusal| core.access.audit.refused(context, method, &[], refusal))
 }

@@ -29,7 +29,7 @@ impl Shares {
     /// Counts a stream for its group, so that many users can't do what one can't.
     pub(super) fn take_for_group(&self, kind: &'static str, group: &str, total: usize) -> Result<Charge, Refusal> {
         let budget = self.groups.lock().entry(kind).or_insert_with(|| Budget::new(kind, total)).of(Some(group));
-        budget.try_charge(1, false).map_err(|why| Refusal::Rate(why, SHARE_RETRY_AFTER))
+        budget.try_charge(1, false).map_err(|why| Refusal::Rate(why.to_string(), SHARE_RETRY_AFTER))
     }
 
     pub(super) fn take(&self, kind: &'static str, caller: String, max: usize) -> Result<Share, Refusal> {

@@ -43,9 +43,11 @@ type Sink = Outgoing<WatchResponse, DuplexSink<WatchResponse>>;
 /// The id in responses that belong to no watch, or to all of them.
 const NO_WATCH: i64 = -1;
 
-/// Reasons for a watch that is canceled at once, as etcd words them.
-const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
-const TOO_MANY: &str = super::answers::TOO_MANY_REQUESTS.1;
+/// Why a watch is canceled at once, as etcd words it.
+struct CancelReason(&'static str);
+
+const DENIED: CancelReason = CancelReason("rpc error: code = PermissionDenied desc = etcdserver: permission denied");
+const TOO_MANY: CancelReason = CancelReason(super::answers::TOO_MANY_REQUESTS.1);
 
 /// How the changes of a watch are sent.
 struct Format {
@@ -158,7 +160,7 @@ impl Stream {
                     }
                     Err(why) => {
                         (response.watch_id, response.canceled) = (NO_WATCH, true);
-                        response.cancel_reason = why.to_owned();
+                        response.cancel_reason = why.0.to_owned();
                     }
                 }
             }
@@ -198,9 +200,9 @@ impl Stream {
     }
 
     /// Adds a watch and returns its id, or why it is refused.
-    fn create(&mut self, create: WatchCreateRequest, revision: u64) -> Result<i64, &'static str> {
+    fn create(&mut self, create: WatchCreateRequest, revision: u64) -> Result<i64, CancelReason> {
         if create.key.len().max(create.range_end.len()) > KV_KEY_BYTES_MAX + 1 {
-            return Err("etcdserver: request is too large");
+            return Err(CancelReason("etcdserver: request is too large"));
         }
         let from = if create.key.is_empty() { vec![0] } else { create.key };
         let to = match &create.range_end[..] {
@@ -209,7 +211,7 @@ impl Stream {
             end => end.to_vec(),
         };
         if !to.is_empty() && from >= to {
-            return Err("mvcc: watcher range is empty");
+            return Err(CancelReason("mvcc: watcher range is empty"));
         }
         if self.set.watches.len() >= limits::WATCHES_PER_STREAM_MAX {
             return Err(TOO_MANY);
@@ -226,14 +228,14 @@ impl Stream {
                 self.next_id - 1
             }
             id if self.set.watches.contains_key(&id) => {
-                return Err("mvcc: duplicate watch ID provided on the WatchStream")
+                return Err(CancelReason("mvcc: duplicate watch ID provided on the WatchStream"))
             }
             id => id,
         };
         let next = match u64::try_from(create.start_revision) {
             Ok(0) => revision + 1,
             Ok(start) => start,
-            Err(_) => return Err(COMPACTED.1),
+            Err(_) => return Err(CancelReason(COMPACTED.1)),
         };
         let watch = Watch {
             from,
@@ -317,7 +319,7 @@ impl Stream {
 }
 
 /// The inner error cancels only this watch. The outer one ends the stream.
-async fn may_watch(core: &Core, context: &Context, create: &WatchCreateRequest) -> Answer<Result<(), &'static str>> {
+async fn may_watch(core: &Core, context: &Context, create: &WatchCreateRequest) -> Answer<Result<(), CancelReason>> {
     let method = Method::from(&methods::ETCD_WATCH).within_stream();
     match authorize(core, context, method, create).await {
         Ok(_) => Ok(Ok(())),

@@ -31,6 +31,11 @@ pub(crate) struct Charge {
     budget: Budget,
 }
 
+/// An amount doesn't fit. The text names the limit.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct OverBudget(String);
+
 impl Budget {
     /// `what` is a plural, such as "bytes in sessions".
     pub(crate) fn new(what: &'static str, max: usize) -> Self {
@@ -47,17 +52,20 @@ impl Budget {
         self.try_charge(amount, reserved).map_err(busy)
     }
 
-    /// Like `charge`. The error says which limit was met.
-    pub(crate) fn try_charge(&self, amount: usize, reserved: bool) -> Result<Charge, String> {
+    /// Like `charge`, for callers that choose the status.
+    pub(crate) fn try_charge(&self, amount: usize, reserved: bool) -> Result<Charge, OverBudget> {
         let mut used = self.used.lock();
         let total = used.total + amount;
         if !reserved && total > self.max {
-            return Err(format!("too many {} (at most {})", self.what, self.max));
+            return Err(OverBudget(format!("too many {} (at most {})", self.what, self.max)));
         }
         if let Some(group) = &self.group {
             let own = used.by_group.get(group).unwrap_or(&0) + amount;
             if !reserved && own > self.max - total {
-                return Err(format!("too many {} of group {group}; the rest is kept for other groups", self.what));
+                return Err(OverBudget(format!(
+                    "too many {} of group {group}; the rest is kept for other groups",
+                    self.what
+                )));
             }
             used.by_group.insert(group.clone(), own);
         }

@@ -90,7 +90,7 @@ async fn serve_poll(
     poll: &PollQuorumRequest,
     alarm: &mut Alarm,
 ) -> Answer<PollQuorumResponse> {
-    check_poll(poll).map_err(|why| status(grpcio::RpcStatusCode::INVALID_ARGUMENT, why))?;
+    check_poll(poll).map_err(|why| status(grpcio::RpcStatusCode::INVALID_ARGUMENT, why.to_string()))?;
     let _permit = core.lighthouses.polls.admit()?;
     let term = leading_term(core)?;
     let mut response = PollQuorumResponse { term, ..PollQuorumResponse::default() };

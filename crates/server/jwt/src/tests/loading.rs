@@ -161,12 +161,12 @@ fn a_half_written_file_keeps_the_keys_and_an_empty_list_ends_them() {
     wait_until(|| gauge(&metrics, FAILING) == 1);
     let token = signer.sign(&claims());
     assert!(verifier.verify(&token).is_ok());
-    assert!(KeySource::new(path).unwrap_err().contains("not JSON"));
+    assert!(KeySource::new(path).unwrap_err().to_string().contains("not JSON"));
 
     std::fs::write(path, jwks(&[])).unwrap();
     wait_until(|| gauge(&metrics, COUNT) == 0);
     assert_refused(&verifier, &token, "has no keys");
-    assert!(KeySource::new(path).unwrap_err().contains("no public key"));
+    assert!(KeySource::new(path).unwrap_err().to_string().contains("no public key"));
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn http_is_only_for_loopback_and_an_answer_is_limited() {
     }
     let (server, other) = (Server::start(None), Server::start(None));
     server.answer_with("200 OK", &json!({"keys": [], "more": "x".repeat(JWKS_BYTES_MAX)}).to_string());
-    assert!(server.source("http").load().is_err_and(|why| why.contains("more than")));
+    assert!(server.source("http").load().is_err_and(|why| why.to_string().contains("more than")));
     server.redirect_to(&other);
     assert!(server.source("http").load().is_err());
     assert_eq!(other.requests(), 0);
@@ -195,10 +195,10 @@ fn https_needs_a_trusted_certificate_and_follows_no_redirect_to_http() {
     assert!(server.source("https").load().is_err());
 
     let file = tempfile::NamedTempFile::new().unwrap();
-    assert!(server.source("https").with_authorities(file.path()).unwrap_err().contains("no certificate"));
+    assert!(server.source("https").with_authorities(file.path()).unwrap_err().to_string().contains("no certificate"));
     std::fs::write(file.path(), made.cert.pem()).unwrap();
     let source = server.source("https").with_authorities(file.path()).unwrap();
-    assert_eq!(source.load().map(|keys| keys.count()), Ok(1));
+    assert_eq!(source.load().map(|keys| keys.count()).ok(), Some(1));
 
     server.redirect_to(&plain);
     assert!(source.load().is_err());

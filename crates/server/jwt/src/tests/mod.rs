@@ -61,7 +61,7 @@ fn jwks(keys: &[Value]) -> String {
 
 #[track_caller]
 fn assert_refused(verifier: &Verifier, token: &str, words: &str) {
-    let why = verifier.verify(token).expect_err(words);
+    let why = verifier.verify(token).expect_err(words).to_string();
     assert!(why.contains(words) && why.len() < 200 && !why.contains('\n'), "expected {words:?}: {why}");
 }
 

@@ -123,7 +123,7 @@ fn clocks_may_differ_by_a_minute_also_for_a_cached_token() {
     let verifier = verifier_with(&[signer.jwk()]);
     let token = signer.sign(&with(with(claims(), "nbf", json!(1_000)), "exp", json!(2_000)));
     let at = |now_ms: u64| verifier.verify_at(&token, now_ms).map(|identity| identity.expires_ms);
-    assert!(at(939_999).unwrap_err().contains("becomes valid in 60 s"));
+    assert!(at(939_999).unwrap_err().to_string().contains("becomes valid in 60 s"));
     assert_eq!([at(940_000), at(2_059_999)], [Ok(2_060_000), Ok(2_060_000)]);
-    assert!(at(2_060_000).unwrap_err().contains("expired 60 s ago, by the clock"));
+    assert!(at(2_060_000).unwrap_err().to_string().contains("expired 60 s ago, by the clock"));
 }

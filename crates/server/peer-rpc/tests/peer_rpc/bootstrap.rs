@@ -26,7 +26,7 @@ fn check(node: NodeId, store_uuid: Vec<u8>, members: &[(NodeId, String)], wait: 
         wait,
         logger: logger(),
     };
-    check.run()
+    check.run().map_err(|error| error.to_string())
 }
 
 #[test]

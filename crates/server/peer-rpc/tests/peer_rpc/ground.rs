@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use grpcio::{Environment, Server};
 use parking_lot::{Condvar, Mutex};
+use raftgrid_base::BoxError;
 use raftgrid_peer_rpc::*;
 use raftgrid_proto::v1::{CommandBatch, CommandReply, ForwardRequest, ForwardResponse};
 use raftgrid_raft_driver::{Message, NodeId, Snapshot, SnapshotMeta};
@@ -116,12 +117,12 @@ pub struct TestSnapshots {
 pub struct Files(pub Arc<TestSnapshots>);
 
 impl SnapshotFiles for Files {
-    fn open(&self, name: &str) -> Result<Box<dyn SnapshotSource>, String> {
+    fn open(&self, name: &str) -> Result<Box<dyn SnapshotSource>, BoxError> {
         let kept = self.0.kept.lock();
         let files = kept.get(name).cloned().ok_or("no such snapshot")?;
         Ok(Box::new(Source { files, lies: self.0.lies }))
     }
-    fn begin(&self, index: u64, term: u64) -> Result<Box<dyn SnapshotSink>, String> {
+    fn begin(&self, index: u64, term: u64) -> Result<Box<dyn SnapshotSink>, BoxError> {
         *self.0.begun.lock() += 1;
         Ok(Box::new(Sink { snapshots: self.0.clone(), index, term, files: BTreeMap::new() }))
     }
@@ -139,7 +140,7 @@ impl SnapshotSource for Source {
             |(name, data): (&String, &Vec<u8>)| SnapshotFile { name: name.clone(), bytes: data.len() as u64 + more };
         self.files.iter().map(each).collect()
     }
-    fn read(&mut self, file: &str, offset: u64, length: usize) -> Result<Vec<u8>, String> {
+    fn read(&mut self, file: &str, offset: u64, length: usize) -> Result<Vec<u8>, BoxError> {
         let data = &self.files[file];
         let from = (offset as usize).min(data.len());
         Ok(data[from..(from + length).min(data.len())].to_vec())
@@ -154,15 +155,15 @@ struct Sink {
 }
 
 impl SnapshotSink for Sink {
-    fn write(&mut self, file: &str, offset: u64, data: &[u8]) -> Result<(), String> {
+    fn write(&mut self, file: &str, offset: u64, data: &[u8]) -> Result<(), BoxError> {
         let have = self.files.entry(file.to_owned()).or_default();
         assert_eq!(have.len() as u64, offset, "chunks arrive in order");
         have.extend_from_slice(data);
         Ok(())
     }
-    fn finish(self: Box<Self>) -> Result<Snapshot, String> {
+    fn finish(self: Box<Self>) -> Result<Snapshot, BoxError> {
         if self.snapshots.refuses {
-            return Err("failed to verify the staged state".to_owned());
+            return Err("failed to verify the staged state".into());
         }
         let name = format!("staged-{}", self.index);
         self.snapshots.kept.lock().insert(name.clone(), self.files);
@@ -359,13 +360,13 @@ impl Forwarding for Echo {
 struct FirstStores(Mutex<BTreeMap<NodeId, Vec<u8>>>);
 
 impl KnownStores for FirstStores {
-    fn check_store(&self, node: NodeId, store_uuid: &[u8]) -> Result<(), String> {
+    fn check_store(&self, node: NodeId, store_uuid: &[u8]) -> Result<(), StoreRefused> {
         let mut stores = self.0.lock();
         let known = stores.entry(node).or_insert_with(|| store_uuid.to_vec());
         if known == store_uuid {
             Ok(())
         } else {
-            Err(format!("node {node} has a different store than before"))
+            Err(StoreRefused::OtherStore(node))
         }
     }
 

@@ -18,13 +18,23 @@ pub(crate) fn call_error(error: &SourceError) -> CallError {
     error.cause::<CallError>().cloned().unwrap_or_else(|| CallError::Internal(error.to_string()))
 }
 
+/// Why a user's tensors are refused.
+#[derive(Debug)]
+pub(crate) struct InvalidTensors(pub String);
+
 /// Runs a reader of a user's tensors. The inner error says why they are invalid; a panic counts as
 /// that. The outer error means that they could not be read.
-pub(crate) fn read_tensors<T>(read: impl FnOnce() -> Result<T, GuardError>) -> Result<Result<T, String>, CallError> {
+pub(crate) fn read_tensors<T>(
+    read: impl FnOnce() -> Result<T, GuardError>,
+) -> Result<Result<T, InvalidTensors>, CallError> {
     match contain(read) {
         Ok(Ok(found)) => Ok(Ok(found)),
-        Ok(Err(error)) => error.source_error().map_or_else(|| Ok(Err(error.to_string())), |it| Err(call_error(it))),
-        Err(panic) => Ok(Err(format!("the reader of tensors panicked: {panic}; please report this bug"))),
+        Ok(Err(error)) => {
+            error.source_error().map_or_else(|| Ok(Err(InvalidTensors(error.to_string()))), |it| Err(call_error(it)))
+        }
+        Err(panic) => {
+            Ok(Err(InvalidTensors(format!("the reader of tensors panicked: {panic}; please report this bug"))))
+        }
     }
 }
 
@@ -260,7 +270,7 @@ mod tests {
         assert!(matches!(read, Err(CallError::Internal(_))), "{read:?}");
         let other = Layout::new(vec![TensorSpec { name: "w".to_owned(), dtype: Dtype::F32, shape: vec![1] }]).unwrap();
         let read = read_tensors(|| raftgrid_aggregation::check_contribution_source(&other, &good, &Default::default()));
-        assert!(matches!(&read, Ok(Err(why)) if why.contains("`w` is missing")), "{read:?}");
+        assert!(matches!(&read, Ok(Err(why)) if why.0.contains("`w` is missing")), "{read:?}");
     }
 
     #[test]
@@ -268,7 +278,7 @@ mod tests {
         let read = read_tensors(|| -> Result<(), GuardError> {
             panic!("contained: {}", raftgrid_base::panics::is_contained())
         });
-        assert!(matches!(&read, Ok(Err(why)) if why.contains("panicked: contained: true")), "{read:?}");
+        assert!(matches!(&read, Ok(Err(why)) if why.0.contains("panicked: contained: true")), "{read:?}");
         assert!(!raftgrid_base::panics::is_contained());
     }
 }

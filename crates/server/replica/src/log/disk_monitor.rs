@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crossbeam::channel::{bounded, RecvTimeoutError, Sender};
+use raftgrid_base::BoxError;
 use raftgrid_fragments::Cache;
 use raftgrid_proto::v1::{Command, Command_oneof_kind, SetDiskQuota};
 use raftgrid_raft_driver::{RaftHandle, Role};
@@ -27,7 +28,7 @@ const TRANSFER_RETRY_CHECKS: u32 = 120;
 
 /// Returns the free bytes of the disk and whether it is almost full. If it fails, the last result
 /// still applies.
-pub type DiskGauge = Box<dyn FnMut() -> Result<(u64, bool), String> + Send>;
+pub type DiskGauge = Box<dyn FnMut() -> Result<(u64, bool), BoxError> + Send>;
 
 pub(crate) struct DiskMonitor {
     /// Where the results go.
@@ -77,7 +78,7 @@ impl DiskMonitor {
                 self.cache.limit_recycled_files(free_bytes);
                 self.record(free_bytes, low);
             }
-            Err(cause) => warn!(self.logger, "failed to measure free disk space"; "cause" => cause),
+            Err(cause) => warn!(self.logger, "failed to measure free disk space"; "cause" => %cause),
         }
     }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use protobuf::Message as _;
+use raftgrid_base::BoxError;
 use raftgrid_crashpoint::{reach, Point};
 use raftgrid_proto::v1::MetaRow;
 use raftgrid_raft_driver::{Committed, ConfState, Index, Role, Snapshot, StateMachine, Term};
@@ -163,13 +164,13 @@ impl<D: Disk> StateMachine for TableStateMachine<D> {
         self.change_feed.reset(end_of_entry(snapshot.meta.index));
     }
 
-    fn build_snapshot(&mut self, done: Box<dyn FnOnce(Result<Snapshot, String>) + Send>) {
+    fn build_snapshot(&mut self, done: Box<dyn FnOnce(Result<Snapshot, BoxError>) + Send>) {
         let Some(slot) = self.snapshots.slot() else {
-            return done(Err("too many snapshots are waiting".to_owned()));
+            return done(Err("too many snapshots are waiting".into()));
         };
         let checkpointer = self.checkpointer.clone();
         slot.run(Box::new(move || {
-            let snapshot = checkpointer.make().map_err(|error| error.to_string());
+            let snapshot = checkpointer.make().map_err(BoxError::from);
             if snapshot.is_ok() {
                 reach(Point::SnapshotMade);
             }

@@ -268,7 +268,7 @@ fn change_failed(error: ChangeError) -> CallError {
     match error {
         ChangeError::NotLeader { leader } => CallError::NotLeader { leader },
         ChangeError::Busy => CallError::Busy(error.to_string()),
-        ChangeError::Refused { reason } => CallError::Precondition(reason),
+        ChangeError::Refused { reason } => CallError::Precondition(reason.to_string()),
         ChangeError::NotCaughtUp { node } => CallError::NotCaughtUp(format!("replica {node} has not caught up yet")),
         ChangeError::Superseded | ChangeError::Stopped => CallError::Unavailable(error.to_string()),
         ChangeError::Unknown => CallError::Unknown,

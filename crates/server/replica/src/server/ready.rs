@@ -3,21 +3,22 @@
 use std::time::Duration;
 
 use crossbeam::channel::bounded;
+use raftgrid_base::Unhealthy;
 
 use crate::limits::READY_WAIT_MS;
 use crate::log::views::end_of_entry;
 use crate::server::replica::Replica;
 
 impl Replica {
-    /// Fails with the reason if this replica knows no leader, its disk is almost full, or it lags
+    /// Fails if this replica knows no leader, its disk is almost full, or it lags
     /// behind. Blocks up to `READY_WAIT_MS` until the entries that are committed now are applied.
-    pub fn ready(&self) -> Result<(), String> {
+    pub fn ready(&self) -> Result<(), Unhealthy> {
         if self.proposals.disk_space.latest().0 {
-            return Err("the disk is almost full".to_owned());
+            return Err(Unhealthy("the disk is almost full".to_owned()));
         }
         let status = self.handle.status();
         if status.leader == 0 {
-            return Err("no leader is known".to_owned());
+            return Err(Unhealthy("no leader is known".to_owned()));
         }
         let clock = &self.reads.clock;
         let (committed, deadline_ms) = (end_of_entry(status.commit), clock.monotonic_ms() + READY_WAIT_MS);
@@ -28,7 +29,10 @@ impl Replica {
             }
             let left = deadline_ms.saturating_sub(clock.monotonic_ms());
             if left == 0 {
-                return Err(format!("{} committed entries are not applied yet", (committed >> 16) - (position >> 16)));
+                return Err(Unhealthy(format!(
+                    "{} committed entries are not applied yet",
+                    (committed >> 16) - (position >> 16)
+                )));
             }
             let (sender, changed) = bounded(1);
             let wait = Duration::from_millis(left);

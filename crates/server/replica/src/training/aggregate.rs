@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use raftgrid_aggregation::{
     sum_streamed, Inputs, Outputs, RoundRule, Sink, Source, SourceError, TrainError, WindowSizes,
 };
-use raftgrid_base::panics::contain;
+use raftgrid_base::panics::{contain, Panic};
 use raftgrid_controllers::AggregateError;
 use raftgrid_crashpoint::{reach, Point};
 use raftgrid_proto::v1::{CommitModel, ContributionRow, JobRow, RoundPhase, RoundRow};
@@ -308,7 +308,7 @@ fn weight(row: &ContributionRow) -> f64 {
 }
 
 /// The same data would panic on every replica, so the round fails as with invalid data.
-fn panicked(message: String) -> CallError {
+fn panicked(message: Panic) -> CallError {
     CallError::Invalid(format!("the sum panicked: {message}; please report this bug"))
 }
 

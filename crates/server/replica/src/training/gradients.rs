@@ -225,7 +225,7 @@ fn check_gradient(
     limits: &GuardLimits,
 ) -> Result<Option<String>, CallError> {
     let check = || check_contribution_source(model, gradient, limits).and_then(|()| effective_weight(weight));
-    Ok(read_tensors(check)?.err())
+    Ok(read_tensors(check)?.err().map(|why| why.0))
 }
 
 fn commit_gradient(

@@ -115,7 +115,7 @@ fn commit(
     }
     let spooled = SpooledFile(Arc::new(writer.reader()?));
     if let Err(reason) = read_tensors(|| check_model_source(&spooled, &GuardLimits::default()))? {
-        return Ok(refusal(AckOutcome::ACK_REJECTED, reason));
+        return Ok(refusal(AckOutcome::ACK_REJECTED, reason.0));
     }
     let description = Description {
         kind: "model".to_owned(),

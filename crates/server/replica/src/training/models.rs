@@ -58,7 +58,7 @@ impl Models {
             return Ok(found.clone());
         }
         let model = ArtifactSource::open(&self.artifacts, artifact_id)?;
-        let layout = Arc::new(read_tensors(|| model_layout(&model))?.map_err(CallError::Invalid)?);
+        let layout = Arc::new(read_tensors(|| model_layout(&model))?.map_err(|why| CallError::Invalid(why.0))?);
         let mut layouts = self.layouts.lock();
         layouts.insert(artifact_id, layout.clone());
         while layouts.len() > LAYOUTS_KEPT_MAX {

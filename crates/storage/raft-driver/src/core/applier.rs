@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::conf;
 use super::ApplyTask;
+use crate::error::InvalidMembership;
 use crate::pack::{unpack, UnpackError};
 use crate::traits::StateMachine;
 use crate::types::{ConfState, Entry, EntryKind, Index, InitialState, Snapshot, Term};
@@ -62,7 +63,7 @@ pub enum Outcome {
     /// Replies to the payloads of a normal entry, in order.
     Normal(Vec<Bytes>),
     /// Whether a membership change was made, or why not.
-    Change(Result<(), String>),
+    Change(Result<(), InvalidMembership>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -184,7 +185,7 @@ impl Applier {
         self.step_to(entry.index)?;
         let before = mutant::on("conf_of_before_recorded").then(|| self.conf.clone());
         let made = if mutant::on("empty_change_skipped") && entry.data.is_empty() {
-            Err("it is empty".to_owned())
+            Err(InvalidMembership::Impossible("it is empty".to_owned()))
         } else {
             conf::after_entry(&self.conf, entry)
         };

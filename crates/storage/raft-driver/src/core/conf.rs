@@ -8,6 +8,7 @@ use raft::eraftpb::{ConfChange, ConfChangeSingle, ConfChangeType, ConfChangeV2};
 use raft::{Changer, ProgressTracker};
 
 use super::convert::{conf_from, sorted};
+use crate::error::InvalidMembership;
 use crate::types::{ConfState, Entry, EntryKind};
 
 pub(crate) fn single(node: u64, kind: ConfChangeType) -> ConfChangeSingle {
@@ -16,24 +17,28 @@ pub(crate) fn single(node: u64, kind: ConfChangeType) -> ConfChangeSingle {
     single
 }
 
+fn impossible(error: impl std::error::Error) -> InvalidMembership {
+    InvalidMembership::Impossible(error.to_string())
+}
+
 /// Decodes the change in an entry, or returns `None` for a normal entry. A `ConfChangeV2` entry
 /// without data leaves the joint configuration.
-pub(super) fn decode(kind: EntryKind, data: &[u8]) -> Result<Option<ConfChangeV2>, String> {
+pub(super) fn decode(kind: EntryKind, data: &[u8]) -> Result<Option<ConfChangeV2>, InvalidMembership> {
     match kind {
         EntryKind::Normal => Ok(None),
         EntryKind::ConfChange => {
-            let v1 = ConfChange::parse_from_bytes(data).map_err(|e| e.to_string())?;
+            let v1 = ConfChange::parse_from_bytes(data).map_err(impossible)?;
             let mut v2 = ConfChangeV2::default();
             v2.mut_changes().push(single(v1.node_id, v1.get_change_type()));
             Ok(Some(v2))
         }
-        EntryKind::ConfChangeV2 => Ok(Some(ConfChangeV2::parse_from_bytes(data).map_err(|e| e.to_string())?)),
+        EntryKind::ConfChangeV2 => Ok(Some(ConfChangeV2::parse_from_bytes(data).map_err(impossible)?)),
     }
 }
 
 /// Returns `conf` after the change in `entry`. An impossible change fails in the same way on every
 /// replica.
-pub(super) fn after_entry(conf: &ConfState, entry: &Entry) -> Result<ConfState, String> {
+pub(super) fn after_entry(conf: &ConfState, entry: &Entry) -> Result<ConfState, InvalidMembership> {
     match decode(entry.kind, &entry.data)? {
         Some(change) => next(conf, &change),
         None => Ok(conf.clone()),
@@ -41,8 +46,8 @@ pub(super) fn after_entry(conf: &ConfState, entry: &Entry) -> Result<ConfState, 
 }
 
 /// Returns `conf` after `change`.
-pub(super) fn next(conf: &ConfState, change: &ConfChangeV2) -> Result<ConfState, String> {
-    let mut tracker = tracker(conf).map_err(|e| e.to_string())?;
+pub(super) fn next(conf: &ConfState, change: &ConfChangeV2) -> Result<ConfState, InvalidMembership> {
+    let mut tracker = tracker(conf).map_err(impossible)?;
     let changer = &mut Changer::new(&tracker);
     let (configuration, changes) = if change.leave_joint() {
         changer.leave_joint()
@@ -51,19 +56,19 @@ pub(super) fn next(conf: &ConfState, change: &ConfChangeV2) -> Result<ConfState,
     } else {
         changer.simple(change.get_changes())
     }
-    .map_err(|e| e.to_string())?;
+    .map_err(impossible)?;
     tracker.apply_conf(configuration, changes, 1);
     Ok(conf_from(&tracker.conf().to_conf_state()))
 }
 
 /// Checks that raft-rs can start from `conf` or restore it. raft-rs panics if it cannot.
-pub(super) fn check(conf: &ConfState) -> Result<(), String> {
+pub(super) fn check(conf: &ConfState) -> Result<(), InvalidMembership> {
     if conf.voters.is_empty() {
-        return Err("there is no voter".to_owned());
+        return Err(InvalidMembership::NoVoter);
     }
-    let restored = tracker(conf).map_err(|e| e.to_string())?;
+    let restored = tracker(conf).map_err(impossible)?;
     if conf_from(&restored.conf().to_conf_state()) != sorted(conf) {
-        return Err("a replica is listed twice, or has the id 0".to_owned());
+        return Err(InvalidMembership::Duplicate);
     }
     Ok(())
 }

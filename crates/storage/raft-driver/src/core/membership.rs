@@ -8,7 +8,7 @@ use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, EntryType};
 use raft::{Progress, ProgressState};
 
 use super::{conf, ChangeStart, Core, Ticket};
-use crate::error::ChangeError;
+use crate::error::{ChangeError, InvalidMembership};
 use crate::limits::CHANGE_CONTEXT_BYTES_MAX;
 use crate::traits::LogStore;
 use crate::types::{ConfState, Index, MembershipChange, NodeId};
@@ -48,37 +48,35 @@ impl<L: LogStore> Core<L> {
         Ok(proposed)
     }
 
-    fn check_change(&self, change: &MembershipChange) -> Result<(), String> {
+    fn check_change(&self, change: &MembershipChange) -> Result<(), InvalidMembership> {
         let (voters, learners) = (&self.conf.voters, &self.conf.learners);
         match change {
             MembershipChange::AddLearner { node: 0 } | MembershipChange::AddStandby { node: 0 } => {
-                Err("0 is not a valid replica id".to_owned())
+                Err(InvalidMembership::ZeroId)
             }
             MembershipChange::AddLearner { node } | MembershipChange::AddStandby { node }
                 if self.conf.contains(*node) =>
             {
-                Err(format!("replica {node} is already a member"))
+                Err(InvalidMembership::AlreadyMember(*node))
             }
             MembershipChange::Promote { node } | MembershipChange::Replace { new: node, .. }
                 if !learners.contains(node) =>
             {
-                Err(format!("replica {node} is not a learner"))
+                Err(InvalidMembership::NotLearner(*node))
             }
             MembershipChange::Demote { node } | MembershipChange::Replace { old: node, .. }
                 if !voters.contains(node) =>
             {
-                Err(format!("replica {node} is not a voter"))
+                Err(InvalidMembership::NotVoter(*node))
             }
-            MembershipChange::Remove { node } if !self.conf.contains(*node) => {
-                Err(format!("replica {node} is not a member"))
-            }
+            MembershipChange::Remove { node } if !self.conf.contains(*node) => Err(InvalidMembership::NotMember(*node)),
             // In raft-rs 0.7, a leader that loses its vote stays leader.
             MembershipChange::Demote { node }
             | MembershipChange::Remove { node }
             | MembershipChange::Replace { old: node, .. }
                 if *node == self.config.node =>
             {
-                Err("this replica is the leader; transfer leadership first".to_owned())
+                Err(InvalidMembership::IsLeader)
             }
             MembershipChange::AddLearner { .. }
             | MembershipChange::AddStandby { .. }
@@ -92,9 +90,9 @@ impl<L: LogStore> Core<L> {
     /// Proposes `changes` as one entry. Several changes make a joint configuration, which the
     /// leader leaves by itself.
     pub(crate) fn propose_changes(&mut self, changes: Vec<ConfChangeSingle>, context: Bytes) -> ChangeStart {
-        let refused = |reason: String| ChangeError::Refused { reason };
+        let refused = |reason| ChangeError::Refused { reason };
         if context.len() > CHANGE_CONTEXT_BYTES_MAX {
-            return Err(refused(format!("the context is larger than {CHANGE_CONTEXT_BYTES_MAX} bytes")));
+            return Err(refused(InvalidMembership::ContextTooLarge));
         }
         if !self.leads() {
             return Err(ChangeError::NotLeader { leader: self.leader() });
@@ -120,14 +118,12 @@ impl<L: LogStore> Core<L> {
 
     /// Refuses a change that leaves fewer healthy voters than a quorum, in either half of a joint
     /// configuration. It would stop the group.
-    fn check_healthy_quorum(&self, next: &ConfState) -> Result<(), String> {
+    fn check_healthy_quorum(&self, next: &ConfState) -> Result<(), InvalidMembership> {
         for half in [&next.voters, &next.voters_outgoing] {
             let healthy = half.iter().filter(|node| self.is_healthy(**node)).count();
             if !half.is_empty() && healthy < half.len() / 2 + 1 {
-                let unresponsive: Vec<_> = half.iter().filter(|node| !self.is_healthy(**node)).collect();
-                return Err(format!(
-                    "too few healthy voters would remain for a quorum; unresponsive: {unresponsive:?}"
-                ));
+                let unresponsive = half.iter().copied().filter(|node| !self.is_healthy(*node)).collect();
+                return Err(InvalidMembership::NoHealthyQuorum { unresponsive });
             }
         }
         Ok(())

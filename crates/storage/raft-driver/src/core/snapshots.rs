@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use raft::ProgressState;
+use raftgrid_base::BoxError;
 
 use super::{ApplyTask, Core, Ticket};
 use crate::error::SnapshotError;
@@ -56,7 +57,7 @@ impl<L: LogStore> Core<L> {
     }
 
     /// Takes the result of [`ApplyTask::BuildSnapshot`]. The store already serves the new snapshot.
-    pub fn snapshot_built(&mut self, result: Result<Snapshot, String>) {
+    pub fn snapshot_built(&mut self, result: Result<Snapshot, BoxError>) {
         let tickets = self.snapshots.building.take().unwrap_or_default();
         let outcome = match result {
             Ok(snapshot) => {
@@ -65,8 +66,8 @@ impl<L: LogStore> Core<L> {
                 Ok(snapshot.meta)
             }
             Err(cause) => {
-                slog::error!(self.logger, "failed to make a snapshot"; "error" => &cause);
-                Err(SnapshotError::Failed(cause))
+                slog::error!(self.logger, "failed to make a snapshot"; "error" => %cause);
+                Err(SnapshotError::Failed(cause.to_string()))
             }
         };
         self.effects.snapshots.extend(tickets.into_iter().map(|ticket| (ticket, outcome.clone())));

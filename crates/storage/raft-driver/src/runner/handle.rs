@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use crossbeam::channel::{Receiver, Sender, TrySendError};
 use parking_lot::Mutex;
+use raftgrid_base::BoxError;
 
 use super::fsync_timer::FsyncTimer;
 use super::reply::Reply;
@@ -60,7 +61,7 @@ pub(super) enum Completion {
     /// The apply side has added a report that must not wait (see `ApplyReports::add`).
     ApplyReports,
     ConfirmLeadership(ReadReply),
-    SnapshotBuilt(Result<Snapshot, String>),
+    SnapshotBuilt(Result<Snapshot, BoxError>),
     SnapshotSent(NodeId, bool),
     LowDiskSpace(bool),
     HasReaders(bool),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
+use raftgrid_base::BoxError;
 
 use super::disk::MemoryDisk;
 use crate::traits::{Committed, StateMachine};
@@ -84,7 +85,7 @@ impl StateMachine for MemoryMachine {
         *self.tables.lock() = staged;
     }
 
-    fn build_snapshot(&mut self, done: Box<dyn FnOnce(Result<Snapshot, String>) + Send>) {
+    fn build_snapshot(&mut self, done: Box<dyn FnOnce(Result<Snapshot, BoxError>) + Send>) {
         let tables = self.tables.lock().clone();
         let meta = SnapshotMeta { index: tables.applied, term: tables.term, conf: tables.conf.clone() };
         let mut disk = self.disk.lock();

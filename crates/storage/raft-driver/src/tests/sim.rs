@@ -19,7 +19,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use protobuf::Message as _;
 use raft::eraftpb::{Message as RaftMessage, MessageType};
-use raftgrid_base::SplitMix64;
+use raftgrid_base::{BoxError, SplitMix64};
 use slog::{o, Discard, Logger};
 
 use crate::core::{Applier, ApplyReport, ApplyTask, Core, CoreConfig, Effects, Outcome};
@@ -43,7 +43,7 @@ enum Event {
     ApplyStep(NodeId, u64),
     AppliedDone(NodeId, u64, ApplyReport),
     Deliver(Message, u64),
-    SnapshotBuilt(NodeId, u64, Result<Snapshot, String>),
+    SnapshotBuilt(NodeId, u64, Result<Snapshot, BoxError>),
     SnapshotReported(NodeId, u64, NodeId, bool),
 }
 

@@ -30,7 +30,7 @@ use crate::disk::{DbRead, Direction, Disk, DiskError, LogDb};
 use crate::durable_watermark::OpenWatermark;
 use crate::layout::{parse_state, Layout};
 use crate::log::records::{decode_entry, entry_key, key_index};
-use crate::log::window::entry_bytes;
+use crate::log::window::{broken, entry_bytes};
 use crate::snapshot_store::SnapshotStore;
 
 pub(crate) use open::{create, load, read_base};
@@ -52,10 +52,6 @@ struct Shared<D: Disk> {
 
 fn failed(action: &'static str) -> impl Fn(DiskError) -> LogError {
     move |error| LogError { action, cause: error.to_string() }
-}
-
-fn broken(action: &'static str) -> impl Fn(String) -> LogError {
-    move |cause| LogError { action, cause }
 }
 
 /// The raft log of one replica.
@@ -131,11 +127,11 @@ impl<D: Disk> LogStore for RaftLog<D> {
         let shared = &self.shared;
         let (plan, keep) = {
             let window = shared.window.read();
-            let plan = window.plan(&batch).map_err(broken("write"))?;
+            let plan = window.plan(&batch)?;
             // An install may replace every entry. A truncation keeps the entries before it.
             let keep = match (&plan.reset, plan.truncate_after) {
                 (Some(_), _) => Some(window.truncated),
-                (None, Some(keep)) => Some((keep, window.term(keep).map_err(|e| broken("write")(e.to_string()))?)),
+                (None, Some(keep)) => Some((keep, window.term(keep).map_err(|e| broken("write", e))?)),
                 (None, None) => None,
             };
             (plan, keep)
@@ -170,12 +166,12 @@ impl<D: Disk> LogStore for RaftLog<D> {
 
     fn compact(&mut self, index: Index) -> Result<(), LogError> {
         let shared = &self.shared;
-        let Some(ops) = shared.window.read().plan_compact(index).map_err(broken("compact"))? else {
+        let Some(ops) = shared.window.read().plan_compact(index)? else {
             return Ok(());
         };
         shared.db.write(&ops).map_err(failed("compact"))?;
         let mut window = shared.window.write();
-        window.take_compact(index).map_err(|error| broken("compact")(error.to_string()))?;
+        window.take_compact(index).map_err(|error| broken("compact", error))?;
         shared.first.store(window.first(), Ordering::Release);
         Ok(())
     }

@@ -10,13 +10,17 @@ use crate::log::records::{
 };
 use crate::log::window::Window;
 
-/// Returns the base of a log, or `None` if the log is new. The inner error says what is invalid.
-pub(crate) fn read_base(db: &impl LogDb) -> DiskResult<Result<Option<Base>, String>> {
+/// The records of a log can be read, but are invalid or contradict each other.
+#[derive(Debug)]
+pub(crate) struct CorruptLog(pub String);
+
+/// Returns the base of a log, or `None` if the log is new.
+pub(crate) fn read_base(db: &impl LogDb) -> DiskResult<Result<Option<Base>, CorruptLog>> {
     let Some(value) = db.get(BASE)? else {
         return Ok(Ok(None));
     };
     let base = decode_base(&value).filter(|base| parse_state(&base.state_dir).is_some());
-    Ok(base.map(Some).ok_or_else(|| "the record of its base is invalid".to_owned()))
+    Ok(base.map(Some).ok_or_else(|| CorruptLog("the record of its base is invalid".to_owned())))
 }
 
 /// Writes the base of a new log, in one synced batch.
@@ -29,9 +33,9 @@ pub(crate) fn create(db: &impl LogDb, base: &Base, hard_state: &HardState) -> Di
     db.sync()
 }
 
-/// Reads the bounds, terms and hard state, and checks that they match. The inner error says what
-/// does not. `synced` is an index up to which the log was durable.
-pub(crate) fn load(db: &impl LogDb, base: Base, synced: Index) -> DiskResult<Result<Window, String>> {
+/// Reads the bounds, terms and hard state, and checks that they match. `synced` is an index up to
+/// which the log was durable.
+pub(crate) fn load(db: &impl LogDb, base: Base, synced: Index) -> DiskResult<Result<Window, CorruptLog>> {
     end_before_gap(db, synced)?;
     let truncated = db.get(TRUNCATED)?;
     let hard_state = db.get(HARD_STATE)?;
@@ -39,15 +43,15 @@ pub(crate) fn load(db: &impl LogDb, base: Base, synced: Index) -> DiskResult<Res
     let last = edge(db, Direction::Down)?;
     let (runs, runs_good) = read_runs(db)?;
     let Some(truncated) = truncated.as_deref().and_then(decode_position) else {
-        return Ok(Err("the record of its start is invalid".into()));
+        return Ok(Err(CorruptLog("the record of its start is invalid".into())));
     };
     let Some(hard_state) = hard_state.as_deref().and_then(decode_hard_state) else {
-        return Ok(Err("its hard state is invalid".into()));
+        return Ok(Err(CorruptLog("its hard state is invalid".into())));
     };
     let (first, last) = match (first, last) {
         (None, None) => (None, truncated),
         (Some(Some(first)), Some(Some(last))) => (Some(first), last),
-        _ => return Ok(Err("an entry is invalid".into())),
+        _ => return Ok(Err(CorruptLog("an entry is invalid".into()))),
     };
     let rising = runs.windows(2).all(|pair| pair[0].0 < pair[1].0 && pair[0].1 < pair[1].1);
     let fits = truncated.0 >= base.snapshot.index
@@ -57,10 +61,10 @@ pub(crate) fn load(db: &impl LogDb, base: Base, synced: Index) -> DiskResult<Res
         && runs.first().copied() == first
         && runs.last().map_or(last == truncated, |run| run.0 <= last.0 && run.1 == last.1);
     if !fits {
-        return Ok(Err(format!(
+        return Ok(Err(CorruptLog(format!(
             "start {truncated:?}, first entry {first:?}, last entry {last:?} and {} runs of terms do not match",
             runs.len()
-        )));
+        ))));
     }
     Ok(Ok(Window::new(base, truncated, last.0, runs, hard_state)))
 }

@@ -9,7 +9,7 @@
 
 use std::collections::VecDeque;
 
-use raftgrid_raft_driver::{Entry, HardState, Index, LogBatch, LogReadError, SnapshotMeta, Term};
+use raftgrid_raft_driver::{Entry, HardState, Index, LogBatch, LogError, LogReadError, SnapshotMeta, Term};
 
 use crate::disk::Batch;
 use crate::limits::{ENTRY_OVERHEAD_BYTES, LOG_CACHE_BYTES_MAX, LOG_CACHE_ENTRIES_MAX};
@@ -47,6 +47,11 @@ pub(crate) struct Plan {
     /// If set, first delete the entries after this index.
     pub(crate) truncate_after: Option<Index>,
     runs: Vec<(Index, Term)>,
+}
+
+/// The error for a caller that broke a rule of the log.
+pub(super) fn broken(action: &'static str, rule: impl ToString) -> LogError {
+    LogError { action, cause: rule.to_string() }
 }
 
 impl Window {
@@ -102,14 +107,17 @@ impl Window {
 
     /// Checks a batch and converts it to database operations. An error names the rule that the
     /// caller broke.
-    pub(crate) fn plan(&self, batch: &LogBatch) -> Result<Plan, String> {
+    pub(crate) fn plan(&self, batch: &LogBatch) -> Result<Plan, LogError> {
         let mut plan = Plan::default();
         let mut truncated = self.truncated;
         let mut last = self.last;
         if let Some(snapshot) = &batch.snapshot {
             let meta = &snapshot.meta;
             if meta.index <= self.truncated.0 {
-                return Err(format!("snapshot at {} is before the start of the log at {}", meta.index, self.first()));
+                return Err(broken(
+                    "write",
+                    format!("snapshot at {} is before the start of the log at {}", meta.index, self.first()),
+                ));
             }
             truncated = (meta.index, meta.term);
             last = meta.index;
@@ -121,13 +129,16 @@ impl Window {
             plan.reset = Some(base);
         }
         let append_after = match batch.entries.first() {
-            Some(entry) if entry.index == 0 => return Err("an entry has index 0".into()),
+            Some(entry) if entry.index == 0 => return Err(broken("write", "an entry has index 0")),
             Some(entry) => Some(entry.index - 1),
             None => None,
         };
         let keep = [batch.truncate_after, append_after].into_iter().flatten().min().unwrap_or(last);
         if keep < truncated.0 {
-            return Err(format!("cannot delete the entries after {keep}: the log starts at {}", truncated.0 + 1));
+            return Err(broken(
+                "write",
+                format!("cannot delete the entries after {keep}: the log starts at {}", truncated.0 + 1),
+            ));
         }
         if keep < last {
             plan.ops.delete_range(entry_key(keep + 1), entry_key(last + 1));
@@ -135,11 +146,12 @@ impl Window {
             plan.truncate_after = Some(keep);
             last = keep;
         }
-        let last_term = if last == truncated.0 { truncated.1 } else { self.term(last).map_err(|e| e.to_string())? };
+        let last_term =
+            if last == truncated.0 { truncated.1 } else { self.term(last).map_err(|error| broken("write", error))? };
         self.plan_entries(&batch.entries, (last, last_term), last == truncated.0, &mut plan)?;
         if let Some(state) = &batch.hard_state {
             if state.term < self.hard_state.term {
-                return Err(format!("the term falls from {} to {}", self.hard_state.term, state.term));
+                return Err(broken("write", format!("the term falls from {} to {}", self.hard_state.term, state.term)));
             }
             plan.ops.put(HARD_STATE, encode_hard_state(state));
         }
@@ -152,13 +164,16 @@ impl Window {
         mut previous: (Index, Term),
         mut empty: bool,
         plan: &mut Plan,
-    ) -> Result<(), String> {
+    ) -> Result<(), LogError> {
         for entry in entries {
             if entry.index != previous.0 + 1 {
-                return Err(format!("gap in the log: entry {} follows {}", entry.index, previous.0));
+                return Err(broken("write", format!("gap in the log: entry {} follows {}", entry.index, previous.0)));
             }
             if entry.term < previous.1 || entry.term == 0 {
-                return Err(format!("entry {} has term {} after term {}", entry.index, entry.term, previous.1));
+                return Err(broken(
+                    "write",
+                    format!("entry {} has term {} after term {}", entry.index, entry.term, previous.1),
+                ));
             }
             if empty || entry.term != previous.1 {
                 plan.ops.put(run_key(entry.index), encode_term(entry.term));
@@ -213,20 +228,20 @@ impl Window {
 
     /// Returns the operations that compact the log up to `index`, or `None` if it is already
     /// compacted that far.
-    pub(crate) fn plan_compact(&self, index: Index) -> Result<Option<Batch>, String> {
+    pub(crate) fn plan_compact(&self, index: Index) -> Result<Option<Batch>, LogError> {
         if index <= self.truncated.0 {
             return Ok(None);
         }
         if index > self.last {
-            return Err(format!("cannot compact the log up to {index}: it ends at {}", self.last));
+            return Err(broken("compact", format!("cannot compact the log up to {index}: it ends at {}", self.last)));
         }
-        let term = self.term(index).map_err(|error| error.to_string())?;
+        let term = self.term(index).map_err(|error| broken("compact", error))?;
         let mut ops = Batch::default();
         ops.put(TRUNCATED, encode_position(index, term));
         ops.delete_range(entry_key(self.first()), entry_key(index + 1));
         ops.delete_range(run_key(0), run_key(index + 2));
         if index < self.last {
-            let next = self.term(index + 1).map_err(|error| error.to_string())?;
+            let next = self.term(index + 1).map_err(|error| broken("compact", error))?;
             ops.put(run_key(index + 1), encode_term(next));
         }
         Ok(Some(ops))

@@ -418,7 +418,7 @@ fn a_cluster_is_created_only_with_permission_and_a_refusal_leaves_the_directory_
     let mut asked = Vec::new();
     let refused = Store::open_with(machine.disk(), &machine.dir(), mode.clone(), |store| {
         asked.push(store);
-        Err("replica 2 knows another data directory".to_owned())
+        Err("replica 2 knows another data directory".into())
     });
     assert!(matches!(refused.map(drop), Err(StoreError::ClusterExists { .. })));
     assert_eq!(asked, [None]);

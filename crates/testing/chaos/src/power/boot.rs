@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::{bail, Context, Result};
 use raftgrid_proto::v1::{CommandBatch, Command_oneof_kind};
 use raftgrid_raft_driver::pack::unpack;
 use raftgrid_raft_driver::{LogReader, LogStore};
@@ -43,7 +43,7 @@ pub enum BootOutcome {
 
 /// Opens the store in `dir` and looks for all `acks`. Fails if the store opens but a submission is
 /// missing or has changed.
-pub fn boot(dir: &Path, cluster_id: &str, acks: &[Ack]) -> Result<BootOutcome, String> {
+pub fn boot(dir: &Path, cluster_id: &str, acks: &[Ack]) -> Result<BootOutcome> {
     let mode = BootMode::Bootstrap { cluster_id: cluster_id.to_owned(), node_id: 1, bootstrap_members: vec![1] };
     let booted = match Store::open(RocksDisk::new(), dir, mode) {
         Ok(booted) => booted,
@@ -69,10 +69,12 @@ pub fn boot(dir: &Path, cluster_id: &str, acks: &[Ack]) -> Result<BootOutcome, S
             }
         };
         if !found {
-            return Err(format!(
+            bail!(
                 "{} (tag {}, index {}) was acknowledged but is lost: the log is {first}..={last}, applied {applied}",
-                ack.task, ack.tag, ack.index
-            ));
+                ack.task,
+                ack.tag,
+                ack.index
+            );
         }
     }
     Ok(BootOutcome::Recovered)

@@ -43,7 +43,7 @@ impl BootResults {
     }
 
     /// Adds the result of a start. `may_refuse`: the store is allowed to refuse this start.
-    pub fn add(&mut self, what: &str, boot: Result<boot::BootOutcome, String>, may_refuse: bool) {
+    pub fn add(&mut self, what: &str, boot: anyhow::Result<boot::BootOutcome>, may_refuse: bool) {
         self.boots += 1;
         match boot {
             Ok(boot::BootOutcome::Recovered) => self.recovered += 1,

@@ -1,7 +1,8 @@
 //! Checks the rules of docs/explanation/architecture.md: dependencies between crates, imports
-//! between files, purity, and the size of files.
+//! between files, purity, the types of errors, and the size of files.
 
 mod dependencies;
+mod errors;
 mod folders;
 mod ids;
 mod imports;

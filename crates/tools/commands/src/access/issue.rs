@@ -12,7 +12,7 @@ use raftgrid_proto::groups::check_principal;
 use raftgrid_proto::v1::{AccessRole, TokenInfo};
 use raftgrid_rpc::channel::is_loopback;
 use raftgrid_rpc::rule::{role_name, user_role};
-use raftgrid_rpc::tls::Fingerprint;
+use raftgrid_rpc::tls::{CertificateError, Fingerprint};
 use raftgrid_rpc::token::Token;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
@@ -128,7 +128,7 @@ pub fn user(context: &Context, User::Add(args): User) -> Result<()> {
 }
 
 fn read_fingerprint(path: &Path) -> Result<Fingerprint> {
-    let pem = std::fs::read(path).map_err(|error| error.to_string());
+    let pem = std::fs::read(path).map_err(|error| CertificateError::Unreadable(error.to_string()));
     pem.and_then(|pem| Fingerprint::of_pem(&pem)).map_err(|cause| {
         Failure::new(format!("failed to use {}: {cause}", path.display()), "--certificate with the client's PEM file")
     })

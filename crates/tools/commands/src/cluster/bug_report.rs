@@ -40,7 +40,7 @@ pub(super) fn run(context: &Context, target: &Path) -> Result<()> {
         archive.add(&name, replica.metrics.map(|metrics| json!(metrics.values)));
         states.push(match replica.state {
             Ok(state) => state_json(&endpoint, &state),
-            Err(cause) => json!({"node_id": replica.id, "endpoint": endpoint, "role": "no answer", "error": cause}),
+            Err(cause) => json!({"node_id": replica.id, "endpoint": endpoint, "role": "no answer", "error": cause.0}),
         });
     }
     archive.add("replicas.json", Ok(Value::Array(states)));

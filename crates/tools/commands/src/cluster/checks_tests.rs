@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use raftgrid_proto::v1::{Eligibility, Member, Node, NodeStatus, StateResponse};
 
 use super::{judge, Status};
-use crate::cluster::survey::{List, Metrics, Replica, Survey};
+use crate::cluster::survey::{List, Metrics, NoAnswer, Replica, Survey};
 
 const METRICS: [(&str, f64); 6] = [
     ("corrupt_artifacts_count", 0.0),
@@ -81,8 +81,8 @@ fn accepts(change: impl FnOnce(&mut Survey)) {
 
 #[test]
 fn each_fault_is_found_by_its_check_only() {
-    finds("quorum", "timeout", |it| it.quorum = Err("timeout".to_owned()));
-    finds("replicas", "replica 3 doesn't answer (a b)", |it| it.replicas[2].state = Err("a\nb".to_owned()));
+    finds("quorum", "timeout", |it| it.quorum = Err(NoAnswer("timeout".to_owned())));
+    finds("replicas", "replica 3 doesn't answer (a b)", |it| it.replicas[2].state = Err(NoAnswer("a\nb".to_owned())));
     finds("replicas", "replica 3 knows no leader", |it| state(it).set_leader_id(0));
     finds("replicas", "replica 4 is not a member", |it| it.replicas.push(replica(4)));
     finds("replicas", "replica 3 is not at any", |it| it.replicas.truncate(2));
@@ -131,13 +131,13 @@ fn harmless_differences_are_accepted() {
 #[test]
 fn missing_metrics_are_unknown_and_hide_no_problem() {
     let mut survey = healthy();
-    survey.replicas[0].metrics = Err("refused".to_owned());
+    survey.replicas[0].metrics = Err(NoAnswer("refused".to_owned()));
     assert_eq!(
         with_status(&survey, Status::Unknown),
         ["clocks", "disks", "artifacts", "certificates", "access", "limits"]
     );
     finds("disks", "replica 3 refuses new data", |it| {
-        it.replicas[2].metrics = Err("refused".to_owned());
+        it.replicas[2].metrics = Err(NoAnswer("refused".to_owned()));
         state(it).set_lacks_disk_space(true);
     });
 }
@@ -145,12 +145,17 @@ fn missing_metrics_are_unknown_and_hide_no_problem() {
 #[test]
 fn no_check_passes_if_no_replica_answers() {
     let cause = || "refused".to_owned();
-    let replica = Replica { id: None, endpoint: "a:1".to_owned(), state: Err(cause()), metrics: Err(cause()) };
+    let replica = Replica {
+        id: None,
+        endpoint: "a:1".to_owned(),
+        state: Err(NoAnswer(cause())),
+        metrics: Err(NoAnswer(cause())),
+    };
     let survey = Survey {
         replicas: vec![replica],
-        members: Err(cause()),
-        quorum: Err(cause()),
-        nodes: Err(cause()),
+        members: Err(NoAnswer(cause())),
+        quorum: Err(NoAnswer(cause())),
+        nodes: Err(NoAnswer(cause())),
         has_host_token: false,
     };
     assert_eq!(with_status(&survey, Status::Problem), ["quorum", "replicas"]);
@@ -160,7 +165,7 @@ fn no_check_passes_if_no_replica_answers() {
 #[test]
 fn a_replica_that_refuses_the_admin_file_of_another_is_no_problem() {
     let mut survey = Survey { has_host_token: true, ..healthy() };
-    survey.replicas[2].state = Err("refused".to_owned());
+    survey.replicas[2].state = Err(NoAnswer("refused".to_owned()));
     assert_eq!(with_status(&survey, Status::Unknown), ["replicas"]);
     assert!(with_status(&survey, Status::Problem).is_empty());
 }

@@ -18,8 +18,12 @@ use raftgrid_terminal::failure::Failure;
 use crate::context::Context;
 use crate::limits::{SURVEY_PAGES_MAX, SURVEY_TIMEOUT};
 
-/// A value, or why it is missing.
-pub(super) type Answer<T> = Result<T, String>;
+/// Why a part of the survey is missing.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct NoAnswer(pub(super) String);
+
+pub(super) type Answer<T> = Result<T, NoAnswer>;
 
 pub(super) struct Survey {
     /// One for each endpoint that was given or that a member has.
@@ -57,7 +61,8 @@ impl Metrics {
     fn from_stats(answer: &StatsResponse, asked_ms: f64, answered_ms: f64) -> Answer<Self> {
         let values: BTreeMap<String, f64> =
             answer.get_stats().iter().map(|stat| (stat.name.clone(), stat.value)).collect();
-        let clock_ms = *values.get("raftgrid_wall_clock_ms").ok_or("its release is too old")?;
+        let clock_ms =
+            *values.get("raftgrid_wall_clock_ms").ok_or_else(|| NoAnswer("its release is too old".to_owned()))?;
         Ok(Self { values, clock_offset_ms: (clock_ms - answered_ms)..=(clock_ms - asked_ms) })
     }
 
@@ -86,7 +91,7 @@ impl Reader {
         rpc: &Rpc<Req, Resp>,
         request: &Req,
     ) -> Answer<Resp> {
-        let endpoint = self.endpoint.as_deref().ok_or("no replica answers")?;
+        let endpoint = self.endpoint.as_deref().ok_or_else(|| NoAnswer("no replica answers".to_owned()))?;
         self.client.call_on(endpoint, rpc, request, self.timeout).map_err(cause)
     }
 }
@@ -106,11 +111,11 @@ pub(super) fn read_pages<T>(mut page: impl FnMut(Vec<u8>) -> Answer<(Vec<T>, Vec
 }
 
 /// Returns the error without the client's advice.
-fn cause(error: ClientError) -> String {
-    match error {
+fn cause(error: ClientError) -> NoAnswer {
+    NoAnswer(match error {
         ClientError::Unavailable { cause, .. } | ClientError::Deadline(cause) => cause,
         other => other.to_string(),
-    }
+    })
 }
 
 fn best_endpoint(states: &[(String, Result<StateResponse, ClientError>)]) -> Option<String> {

@@ -10,6 +10,7 @@ use raftgrid_controllers::limits::KV_HISTORY_MS_DEFAULT;
 use raftgrid_proto::etcd::KeyValue;
 use raftgrid_state_machine::{views, Rows, RowsError};
 
+use crate::check::violation::Violation;
 use crate::kv::{Change, Key, KeyRange, Txn, FIRST_REVISION};
 
 const MILLION: u64 = 1_000_000;
@@ -124,7 +125,7 @@ impl KvChecks {
                 ended.push(*id);
             }
         }
-        let mut found: Vec<String> = ended.iter().filter_map(|id| self.check_may_end(*id, now_us).err()).collect();
+        let mut found: Vec<_> = ended.iter().filter_map(|id| self.check_may_end(*id, now_us).err()).collect();
         let (events, _) = views::kv_events(rows, self.revision + 1, usize::MAX, usize::MAX)?;
         let changes: Vec<Change> = events.into_iter().map(Change::from).collect();
         for revision in changes.chunk_by(|one, other| one.revision == other.revision) {
@@ -132,12 +133,12 @@ impl KvChecks {
         }
         self.cluster_time_ms = views::meta(rows)?.cluster_time_ms;
         let orphans = self.states[&self.revision].values().filter(|kv| kv.lease != 0 && !open.contains(&kv.lease));
-        found.extend(orphans.map(|kv| format!("a key outlives its lease: {kv:?}")));
+        found.extend(orphans.map(|kv| Violation(format!("a key outlives its lease: {kv:?}"))));
         Ok(found.into_iter().map(|why| format!("keys: {why}")).collect())
     }
 
     /// Adds the changes of one revision. The leases `ended` have just ended.
-    fn add_revision(&mut self, changes: &[Change], ended: &[i64]) -> Result<(), String> {
+    fn add_revision(&mut self, changes: &[Change], ended: &[i64]) -> Result<(), Violation> {
         let (previous, revision) = (self.revision, changes[0].revision);
         let before = &self.states[&previous];
         let mut after = before.clone();
@@ -155,13 +156,15 @@ impl KvChecks {
         if changes.iter().any(|change| change.new.is_some()) {
             self.unexplained.insert(revision);
         } else if !ends_lease {
-            return Err(format!("revision {revision} doesn't delete exactly the keys of an ended lease: {changes:?}"));
+            return Err(Violation(format!(
+                "revision {revision} doesn't delete exactly the keys of an ended lease: {changes:?}"
+            )));
         }
         require(revision == previous + 1, || format!("revision {revision} follows {previous}"))
     }
 
-    fn state(&self, revision: u64) -> Result<&State, String> {
-        self.states.get(&revision).ok_or_else(|| format!("no replica has applied revision {revision}"))
+    fn state(&self, revision: u64) -> Result<&State, Violation> {
+        self.states.get(&revision).ok_or_else(|| Violation(format!("no replica has applied revision {revision}")))
     }
 
     fn changes_between(&self, from: u64, to: u64) -> &[Change] {
@@ -170,7 +173,7 @@ impl KvChecks {
     }
 
     /// Checks a transaction that made `revision`. `floor` is from before its first attempt.
-    pub fn check_succeeded(&mut self, floor: u64, txn: &Txn, revision: u64) -> Result<(), String> {
+    pub fn check_succeeded(&mut self, floor: u64, txn: &Txn, revision: u64) -> Result<(), Violation> {
         self.floor = self.floor.max(revision);
         require(self.unexplained.remove(&revision), || format!("revision {revision} has no put, or two transactions"))?;
         require(revision > floor, || format!("a write got revision {revision} after a client saw {floor}"))?;
@@ -198,12 +201,12 @@ impl KvChecks {
     }
 
     /// Checks a transaction that reports a failed comparison at `revision`.
-    pub fn check_failed(&self, txn: &Txn, revision: u64) -> Result<(), String> {
+    pub fn check_failed(&self, txn: &Txn, revision: u64) -> Result<(), Violation> {
         require(!holds(txn, self.state(revision)?), || format!("true comparisons failed at revision {revision}"))
     }
 
     /// Checks a linearizable read of all keys at the revision `at`. 0: at `newest`.
-    pub fn check_range(&mut self, floor: u64, at: u64, newest: u64, keys: &[KeyValue]) -> Result<(), String> {
+    pub fn check_range(&mut self, floor: u64, at: u64, newest: u64, keys: &[KeyValue]) -> Result<(), Violation> {
         self.floor = self.floor.max(newest);
         require(newest >= floor, || format!("a read saw revision {newest} after a client saw {floor}"))?;
         let at = if at == 0 { newest } else { at };
@@ -212,7 +215,7 @@ impl KvChecks {
     }
 
     /// Checks that a watch got each change of its keys in `from..next` once and in order.
-    pub fn check_watch(&self, keys: KeyRange, from: u64, next: u64, changes: &[Change]) -> Result<(), String> {
+    pub fn check_watch(&self, keys: KeyRange, from: u64, next: u64, changes: &[Change]) -> Result<(), Violation> {
         require(from <= next && next - 1 <= self.revision, || format!("a watch jumped from {from} to {next}"))?;
         let mut wanted = self.changes_between(from, next).to_vec();
         wanted.retain(|change| keys.contains(&change.key));
@@ -220,7 +223,7 @@ impl KvChecks {
     }
 
     /// Checks the answer that the revision `wanted` is gone, because the history begins at `oldest`.
-    pub fn check_compacted(&self, wanted: u64, oldest: u64) -> Result<(), String> {
+    pub fn check_compacted(&self, wanted: u64, oldest: u64) -> Result<(), Violation> {
         // Runs are short, but a restarted leader can move cluster time forward by hours.
         let is_old = self.made_after_ms.get(&oldest).is_some_and(|ms| ms + COMPACTION_AGE_MS <= self.cluster_time_ms);
         require(wanted < oldest && (oldest <= self.compacted || is_old), || {
@@ -230,9 +233,12 @@ impl KvChecks {
 
     /// Records that a call, sent at `sent_us`, confirmed the lease for `left_ms` of the leader's
     /// monotonic clock. Jumps of wall clocks must not matter.
-    pub fn check_confirmed(&mut self, id: i64, sent_us: u64, left_ms: u64) -> Result<(), String> {
+    pub fn check_confirmed(&mut self, id: i64, sent_us: u64, left_ms: u64) -> Result<(), Violation> {
         let left_us = (left_ms * 1_000).saturating_sub(ROUNDING_US) * MILLION / (MILLION + self.drift_ppm);
-        let lease = self.leases.get_mut(&id).ok_or_else(|| format!("lease {id} was confirmed, but never existed"))?;
+        let lease = self
+            .leases
+            .get_mut(&id)
+            .ok_or_else(|| Violation(format!("lease {id} was confirmed, but never existed")))?;
         lease.confirmed_until_us = lease.confirmed_until_us.max(sent_us + left_us);
         // The answer may arrive after the end.
         let ended_us = lease.ended_us;
@@ -240,19 +246,19 @@ impl KvChecks {
     }
 
     /// Checks that the lease was revoked, or that its confirmed time is over at `at_us`.
-    pub fn check_may_end(&self, id: i64, at_us: u64) -> Result<(), String> {
+    pub fn check_may_end(&self, id: i64, at_us: u64) -> Result<(), Violation> {
         let until_us = self.leases.get(&id).filter(|lease| !lease.revoked).map_or(0, |lease| lease.confirmed_until_us);
         require(at_us >= until_us, || format!("lease {id} ended at {at_us} µs, but was confirmed until {until_us} µs"))
     }
 
     /// Checks a reply that says that the lease no longer exists.
-    pub fn check_ended(&self, id: i64) -> Result<(), String> {
+    pub fn check_ended(&self, id: i64) -> Result<(), Violation> {
         let ended = self.leases.get(&id).is_some_and(|lease| lease.ended_us.is_some());
         require(ended, || format!("lease {id} was reported as ended, but it hasn't ended"))
     }
 
     /// Checks that no transaction ran twice, or despite a refusal. All must have their answers.
-    pub fn check_all_explained(&self) -> Result<(), String> {
+    pub fn check_all_explained(&self) -> Result<(), Violation> {
         require(self.unexplained.is_empty(), || {
             format!("keys: no acknowledged transaction made the revisions {:?}", self.unexplained)
         })
@@ -263,11 +269,11 @@ fn holds(txn: &Txn, state: &State) -> bool {
     txn.expected.iter().all(|(key, revision)| state.get(key).map_or(0, |kv| kv.mod_revision) == *revision)
 }
 
-fn require(condition: bool, violation: impl FnOnce() -> String) -> Result<(), String> {
+fn require(condition: bool, violation: impl FnOnce() -> String) -> Result<(), Violation> {
     if condition {
         Ok(())
     } else {
-        Err(violation())
+        Err(Violation(violation()))
     }
 }
 

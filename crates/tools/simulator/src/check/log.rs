@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use raftgrid_raft_driver::{Entry, Index, LogReader, NodeId, Term};
 
+use crate::check::violation::Violation;
 use crate::rng::{hash_bytes, mix};
 
 /// Hash of an entry and all entries before it.
@@ -47,7 +48,7 @@ impl Logs {
         observed: &mut ObservedLog,
         log: &impl LogReader,
         volatile: Term,
-    ) -> Result<(), String> {
+    ) -> Result<(), Violation> {
         let (first, mut last) = (log.first_index(), log.last_index());
         while last >= first && log.term(last).is_ok_and(|term| term >= volatile) {
             last -= 1;
@@ -66,7 +67,7 @@ impl Logs {
         }
         let start = known.max(first - 1) + 1;
         observed.entries.split_off(&start);
-        let entries = log.entries(start, last + 1, u64::MAX).map_err(|error| error.to_string())?;
+        let entries = log.entries(start, last + 1, u64::MAX).map_err(|error| Violation(error.to_string()))?;
         let mut hash = self.hash_before(start, observed, log);
         for entry in entries {
             hash = hash.map(|hash| next_hash(hash, &entry));
@@ -74,9 +75,9 @@ impl Logs {
             let seen = *self.hashes.entry((entry.index, entry.term)).or_insert(hash);
             if seen != hash {
                 let (index, term) = (entry.index, entry.term);
-                return Err(format!(
+                return Err(Violation(format!(
                     "log matching: entry {index} of term {term} or an earlier entry differs on node {node}"
-                ));
+                )));
             }
             observed.entries.insert(entry.index, (entry.term, hash));
         }
@@ -95,19 +96,22 @@ impl Logs {
     }
 
     /// Checks that the applied index never falls and that the same entries are applied everywhere.
-    pub fn check_applied(&mut self, node: NodeId, observed: &mut ObservedLog, applied: Index) -> Result<(), String> {
+    pub fn check_applied(&mut self, node: NodeId, observed: &mut ObservedLog, applied: Index) -> Result<(), Violation> {
         if applied < observed.applied {
-            return Err(format!("the applied index of node {node} fell from {} to {applied}", observed.applied));
+            return Err(Violation(format!(
+                "the applied index of node {node} fell from {} to {applied}",
+                observed.applied
+            )));
         }
         let before = observed.applied;
         observed.applied = applied;
         for (index, seen) in observed.entries.range(before..=applied).filter(|(index, _)| **index > before) {
             let first = *self.committed.entry(*index).or_insert(*seen);
             if first != *seen {
-                return Err(format!(
+                return Err(Violation(format!(
                     "applied prefix: entry {index} was applied in term {}, and on node {node} in term {}",
                     first.0, seen.0
-                ));
+                )));
             }
         }
         Ok(())

@@ -10,6 +10,7 @@ pub mod taken;
 pub mod tally;
 pub mod ticks;
 pub mod training;
+pub mod violation;
 pub mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,9 +47,9 @@ pub struct Checks {
 
 impl Checks {
     /// Records a violation.
-    pub fn add_violation(&mut self, what: String) {
+    pub fn add_violation(&mut self, what: impl ToString) {
         if self.violations.len() < crate::limits::VIOLATIONS_MAX {
-            self.violations.push(what);
+            self.violations.push(what.to_string());
         }
     }
 

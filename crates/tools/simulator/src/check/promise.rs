@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use raftgrid_raft_driver::{NodeId, Term};
 
 use super::wire::{Kind, RaftMessage};
+use crate::check::violation::Violation;
 use crate::disk::SimDisk;
 
 /// Key of the index and term up to which the log was truncated.
@@ -41,7 +42,7 @@ impl Promises {
         to: NodeId,
         message: &RaftMessage,
         disk: &SimDisk,
-    ) -> Result<(), String> {
+    ) -> Result<(), Violation> {
         if message.kind == Kind::PreVote || message.term == 0 {
             // A pre-vote promises nothing.
             return Ok(());
@@ -54,12 +55,18 @@ impl Promises {
         if let Some(vote) = vote {
             let first = *self.votes.entry((from, message.term)).or_insert(vote);
             if first != vote {
-                return Err(format!("node {from} votes for {first} and for {vote} in term {}", message.term));
+                return Err(Violation(format!(
+                    "node {from} votes for {first} and for {vote} in term {}",
+                    message.term
+                )));
             }
         }
         let state = disk.durable_log_row(HARD_STATE).unwrap_or_default();
         let (Some(term), Some(voted)) = (number(&state, 0), number(&state, 1)) else {
-            return Err(format!("node {from} sent a message of term {} without a durable hard state", message.term));
+            return Err(Violation(format!(
+                "node {from} sent a message of term {} without a durable hard state",
+                message.term
+            )));
         };
         if term > message.term {
             // The durable term is already higher, so the promises of the older term no longer
@@ -67,16 +74,19 @@ impl Promises {
             return Ok(());
         }
         if term < message.term {
-            return Err(format!("node {from} sent a message of term {}, but term {term} is durable", message.term));
+            return Err(Violation(format!(
+                "node {from} sent a message of term {}, but term {term} is durable",
+                message.term
+            )));
         }
         if let Some(vote) = vote.filter(|vote| *vote != voted) {
-            return Err(format!("node {from} votes for {vote} in term {term}, and {voted} is durable"));
+            return Err(Violation(format!("node {from} votes for {vote} in term {term}, and {voted} is durable")));
         }
         if message.kind == Kind::AppendResponse && !message.reject && !is_entry_durable(disk, message.index) {
-            return Err(format!(
+            return Err(Violation(format!(
                 "node {from} acknowledges entry {} in term {term}, which is not durable",
                 message.index
-            ));
+            )));
         }
         Ok(())
     }

@@ -3,9 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use raftgrid_controllers::START_TIMEOUT_PASSED;
 use raftgrid_proto::v1::TaskStatus;
 use raftgrid_raft_driver::{Index, NodeId};
 use raftgrid_state_machine::{check_invariants, views, Rows, RowsError};
+
+use crate::check::violation::Violation;
 
 /// Digest and cluster time of the state tables at each index, as first seen.
 #[derive(Debug, Default)]
@@ -16,17 +19,19 @@ pub struct States {
 
 impl States {
     /// Checks the tables of `node` at the index `applied`.
-    pub fn check_tables(&mut self, node: NodeId, applied: Index, rows: &dyn Rows) -> Result<(), String> {
-        let digest = views::digest(rows).map_err(|error| error.to_string())?;
+    pub fn check_tables(&mut self, node: NodeId, applied: Index, rows: &dyn Rows) -> Result<(), Violation> {
+        let digest = views::digest(rows)?;
         let first = self.digests.entry(applied).or_insert_with(|| digest.clone());
         if *first != digest {
-            return Err(format!("10: at index {applied}, the state of node {node} differs from that of another node"));
+            return Err(Violation(format!(
+                "10: at index {applied}, the state of node {node} differs from that of another node"
+            )));
         }
-        let time = views::meta(rows).map_err(|error| error.to_string())?.cluster_time_ms;
+        let time = views::meta(rows)?.cluster_time_ms;
         self.times.entry(applied).or_insert(time);
         let before = self.times.range(..applied).next_back().map_or(0, |(_, time)| *time);
         if time < before {
-            return Err(format!("12: cluster time fell from {before} to {time} at index {applied}"));
+            return Err(Violation(format!("12: cluster time fell from {before} to {time} at index {applied}")));
         }
         Ok(())
     }
@@ -65,7 +70,7 @@ fn timed_out_after_start(rows: &dyn Rows) -> Result<Vec<String>, RowsError> {
     for status in [TaskStatus::COMPLETED, TaskStatus::FAILED] {
         views::task_rows(rows, status, |row| {
             for record in row.get_attempts() {
-                if record.started_ms != 0 && record.reason.contains("start_timeout") {
+                if record.started_ms != 0 && record.reason.contains(START_TIMEOUT_PASSED) {
                     let (task, attempt) = (&row.get_task().task_id, record.attempt);
                     broken.push(format!("attempt {attempt} of {task} had started, but its start_timeout ended it"));
                 }

@@ -56,27 +56,38 @@ fn take<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     Some(part)
 }
 
-/// Reads all rows. `file` returns the content of the file with this name. Returns what is wrong if
-/// the files are incomplete or corrupt.
-pub(super) fn rows<'a>(file: impl Fn(&str) -> Option<&'a [u8]>) -> Result<Rows, String> {
+/// Why the files of a database can't be read.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CorruptImage {
+    #[error("{0} is missing")]
+    Missing(String),
+    #[error("the checksum of {0} is wrong")]
+    Checksum(String),
+    #[error("{0}")]
+    Malformed(&'static str),
+}
+
+/// Reads all rows. `file` returns the content of the file with this name.
+pub(super) fn rows<'a>(file: impl Fn(&str) -> Option<&'a [u8]>) -> Result<Rows, CorruptImage> {
     let body = |name: &str| {
-        let bytes = file(name).ok_or_else(|| format!("{name} is missing"))?;
-        opened(bytes).ok_or_else(|| format!("the checksum of {name} is wrong"))
+        let bytes = file(name).ok_or_else(|| CorruptImage::Missing(name.to_string()))?;
+        opened(bytes).ok_or_else(|| CorruptImage::Checksum(name.to_string()))
     };
     let current = body(CURRENT)?;
-    let (count, total) = current.split_at_checked(4).ok_or("CURRENT is too short")?;
-    let count = count.try_into().map(u32::from_le_bytes).map_err(|_| "CURRENT is too short")?;
+    let (count, total) = current.split_at_checked(4).ok_or(CorruptImage::Malformed("CURRENT is too short"))?;
+    let count =
+        count.try_into().map(u32::from_le_bytes).map_err(|_| CorruptImage::Malformed("CURRENT is too short"))?;
     let mut rows = Rows::new();
     for number in 0..count {
         let mut rest = body(&format!("{number:06}.sst"))?;
         while !rest.is_empty() {
-            let key = take(&mut rest).ok_or("a row is cut off")?;
-            let value = take(&mut rest).ok_or("a row is cut off")?;
+            let key = take(&mut rest).ok_or(CorruptImage::Malformed("a row is cut off"))?;
+            let value = take(&mut rest).ok_or(CorruptImage::Malformed("a row is cut off"))?;
             rows.insert(key.to_vec(), value.to_vec());
         }
     }
     if total != (rows.len() as u64).to_le_bytes() {
-        return Err("some rows are missing".to_owned());
+        return Err(CorruptImage::Malformed("some rows are missing"));
     }
     Ok(rows)
 }
@@ -85,18 +96,21 @@ pub(super) fn rows<'a>(file: impl Fn(&str) -> Option<&'a [u8]>) -> Result<Rows, 
 pub(super) fn peek<'a>(
     file: impl Fn(&str) -> Option<&'a [u8]>,
     keys: &[&[u8]],
-) -> Result<Vec<Option<Vec<u8>>>, String> {
-    let current = file(CURRENT).ok_or("CURRENT is missing")?;
-    let current = opened(current).and_then(|body| body.split_at_checked(4)).ok_or("CURRENT is corrupt")?;
-    let count = current.0.try_into().map(u32::from_le_bytes).map_err(|_| "CURRENT is too short")?;
+) -> Result<Vec<Option<Vec<u8>>>, CorruptImage> {
+    let current = file(CURRENT).ok_or(CorruptImage::Missing(CURRENT.to_owned()))?;
+    let current = opened(current)
+        .and_then(|body| body.split_at_checked(4))
+        .ok_or(CorruptImage::Malformed("CURRENT is corrupt"))?;
+    let count =
+        current.0.try_into().map(u32::from_le_bytes).map_err(|_| CorruptImage::Malformed("CURRENT is too short"))?;
     let mut found = vec![None; keys.len()];
     for number in 0..count {
         let name = format!("{number:06}.sst");
-        let bytes = file(&name).ok_or_else(|| format!("{name} is missing"))?;
+        let bytes = file(&name).ok_or_else(|| CorruptImage::Missing(name.clone()))?;
         let mut rest = bytes.get(..bytes.len().saturating_sub(4)).unwrap_or_default();
         while let Some((key, value)) = take(&mut rest).and_then(|key| Some((key, take(&mut rest)?))) {
             let Some(place) = keys.iter().position(|wanted| *wanted == key) else { continue };
-            opened(bytes).ok_or_else(|| format!("the checksum of {name} is wrong"))?;
+            opened(bytes).ok_or_else(|| CorruptImage::Checksum(name.clone()))?;
             found[place] = Some(value.to_vec());
         }
     }

@@ -8,7 +8,7 @@ use parking_lot::{Mutex, MutexGuard};
 use raftgrid_store::disk::{DirEntry, DiskResult};
 use raftgrid_store::{Disk, DiskErrorKind};
 
-use super::image;
+use super::image::{self, CorruptImage};
 use super::log_db::SimLog;
 use super::node::{failed, Db, Dir, Ino, Inode, LogRows, Rows, StateRows};
 use super::state_db::SimState;
@@ -142,8 +142,8 @@ impl SimDisk {
 }
 
 /// Reads the state-table rows in the files of a directory.
-pub(super) fn read_rows(medium: &Medium, ino: Ino) -> Result<Rows, String> {
-    let Some(Inode::Dir(dir)) = medium.inodes.get(&ino) else { return Err("not a directory".to_owned()) };
+pub(super) fn read_rows(medium: &Medium, ino: Ino) -> Result<Rows, CorruptImage> {
+    let Some(Inode::Dir(dir)) = medium.inodes.get(&ino) else { return Err(CorruptImage::Malformed("not a directory")) };
     image::rows(|name| content(medium, dir, name))
 }
 
@@ -160,7 +160,7 @@ fn closed_rows(medium: &Medium, path: &Path) -> DiskResult<Rows> {
     if let Some(Inode::Dir(Dir { db: Some(Db::State(state)), .. })) = medium.inodes.get(&ino) {
         return Ok((*state.visible).clone());
     }
-    read_rows(medium, ino).map_err(|cause| failed(DiskErrorKind::Corrupted, "open", path, &cause))
+    read_rows(medium, ino).map_err(|cause| failed(DiskErrorKind::Corrupted, "open", path, &cause.to_string()))
 }
 
 impl Disk for SimDisk {
@@ -255,8 +255,8 @@ impl Disk for SimDisk {
             if dir.visible.is_empty() {
                 return Ok(Db::State(StateRows::default()));
             }
-            let rows =
-                read_rows(medium, ino).map_err(|cause| failed(DiskErrorKind::Corrupted, "open", path, &cause))?;
+            let rows = read_rows(medium, ino)
+                .map_err(|cause| failed(DiskErrorKind::Corrupted, "open", path, &cause.to_string()))?;
             Ok(Db::State(StateRows::new(rows)))
         })?;
         let mut medium = self.live("open", path)?;
@@ -279,7 +279,7 @@ impl Disk for SimDisk {
                 Ok(keys.iter().map(|key| state.visible.get(*key).cloned()).collect())
             }
             Some(Inode::Dir(dir)) => image::peek(|name| content(&medium, dir, name), keys)
-                .map_err(|cause| failed(DiskErrorKind::Corrupted, "open", path, &cause)),
+                .map_err(|cause| failed(DiskErrorKind::Corrupted, "open", path, &cause.to_string())),
             Some(Inode::File(_)) | None => Err(failed(DiskErrorKind::Missing, "open", path, "not a directory")),
         }
     }

@@ -18,6 +18,7 @@ use super::{Key, KeyRange, Txn, FIRST_REVISION};
 use crate::ask::{request_id, OutgoingCall, Target};
 use crate::calls::{Request, Response};
 use crate::check::kv::KvChecks;
+use crate::check::violation::Violation;
 use crate::rng::Rng;
 
 /// Number of keys. It is small, so that clients compete.
@@ -73,7 +74,7 @@ struct Pending {
 }
 
 /// The name under which an answer is counted, or a violation.
-type Checked = Result<&'static str, String>;
+type Checked = Result<&'static str, Violation>;
 
 pub struct KvClient {
     rng: Rng,
@@ -266,7 +267,7 @@ impl KvClient {
                 }
             };
         self.wake_us = Some(now_us + self.rng.around(THINK_US));
-        Some(checked.map_err(|why| format!("keys: {why}; the operation was {:?}", pending.operation)))
+        Some(checked.map_err(|why| Violation(format!("keys: {why}; the operation was {:?}", pending.operation))))
     }
 
     fn handle_reply(
@@ -299,12 +300,13 @@ impl KvClient {
             }
             Operation::Compact { .. } if applied || reply.kv_refusal == KvRefusal::KV_COMPACTED => Ok("kv compaction"),
             Operation::Sweep if applied => Ok("kv sweep"),
-            _ => Err(format!("unexpected reply {reply:?}")),
+            _ => Err(Violation(format!("unexpected reply {reply:?}"))),
         }
     }
 
     fn handle_txn(&mut self, floor: u64, txn: &Txn, reply: &CommandReply, checks: &mut KvChecks) -> Checked {
-        let response = KvTxnReply::parse_from_bytes(&reply.data).map_err(|error| error.to_string())?.take_response();
+        let response =
+            KvTxnReply::parse_from_bytes(&reply.data).map_err(|error| Violation(error.to_string()))?.take_response();
         // The reply to a single put has no response.
         if reply.data.is_empty() || response.succeeded {
             self.revisions.extend(txn.puts.iter().map(|key| (key.clone(), reply.number as i64)));
@@ -312,7 +314,7 @@ impl KvClient {
         }
         let first = response.get_responses().first().and_then(|first| first.response.as_ref());
         let Some(ResponseOp_oneof_response::response_range(range)) = first else {
-            return Err(format!("a failed transaction returned no range: {response:?}"));
+            return Err(Violation(format!("a failed transaction returned no range: {response:?}")));
         };
         self.remember(range.get_kvs());
         checks.check_range(floor, 0, reply.number, range.get_kvs())?;
@@ -336,7 +338,7 @@ impl KvClient {
                 checks.check_compacted(at, *revision).map(|()| "kv range compacted")
             }
             (_, KvAnswer::Future(revision)) => {
-                Err(format!("a read saw revision {revision} after a client saw {floor}"))
+                Err(Violation(format!("a read saw revision {revision} after a client saw {floor}")))
             }
             (KvQuery::Renew { lease }, KvAnswer::Renewed { left_ms: Some(left_ms) }) => {
                 checks.check_confirmed(lease, self.sent_us, *left_ms).map(|()| "kv lease renewed")
@@ -353,7 +355,7 @@ impl KvClient {
                 (self.watch_from, self.watch_node) = (*revision, 0);
                 checks.check_compacted(from, *revision).map(|()| "kv watch compacted")
             }
-            _ => Err(format!("unexpected answer {answer:?}")),
+            _ => Err(Violation(format!("unexpected answer {answer:?}"))),
         }
     }
 

@@ -30,7 +30,7 @@ pub use task_life::{check_tasks, ReportAnswer, TaskEvent, TaskSnapshot, TaskStat
 
 /// Something that can't happen in a correct system, and the operations that show it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Violation {
+pub struct Anomaly {
     /// The key or the id of the task.
     pub key: String,
     /// Indices in the history.
@@ -38,7 +38,7 @@ pub struct Violation {
     pub cause: String,
 }
 
-impl std::fmt::Display for Violation {
+impl std::fmt::Display for Anomaly {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}: {} (operations {:?})", self.key, self.cause, self.ops)
     }

@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 
 use crate::linearizability::history::{Answer, History, Kind, Op, Tag, Value};
 use crate::linearizability::model::State;
-use crate::linearizability::Violation;
+use crate::linearizability::Anomaly;
 
 /// Where a change is in the order: its log position, and a rank among the changes at that position.
 /// A change that is only known to have happened by a position comes after the change at that
@@ -39,7 +39,7 @@ enum Change {
 }
 
 /// Returns all violations. If there are none, the history is linearizable in the order of the log.
-pub fn check_positions(history: &History) -> Vec<Violation> {
+pub fn check_positions(history: &History) -> Vec<Anomaly> {
     let floors = floors(history);
     let mut violations = check_time_order(history, &floors);
     let mut taken: BTreeMap<u64, (usize, &str, Change)> = BTreeMap::new();
@@ -79,7 +79,7 @@ fn floors(history: &History) -> Vec<u64> {
 }
 
 /// Rule 1.
-fn check_time_order(history: &History, floors: &[u64]) -> Vec<Violation> {
+fn check_time_order(history: &History, floors: &[u64]) -> Vec<Anomaly> {
     let mut out = Vec::new();
     for (index, op) in history.ops.iter().enumerate() {
         let Some(done) = op.done() else { continue };
@@ -93,7 +93,7 @@ fn check_time_order(history: &History, floors: &[u64]) -> Vec<Violation> {
         };
         if wrong {
             let cause = format!("position {position}, though {floor} had been answered before it was asked");
-            out.push(Violation { key: op.key.clone(), ops: vec![index], cause });
+            out.push(Anomaly { key: op.key.clone(), ops: vec![index], cause });
         }
     }
     out
@@ -107,7 +107,7 @@ struct KeyChecker<'a, 'h> {
     indices: &'a [usize],
     /// The operation that wrote each value.
     writers: BTreeMap<Tag, usize>,
-    violations: &'a mut Vec<Violation>,
+    violations: &'a mut Vec<Anomaly>,
 }
 
 impl<'h> KeyChecker<'_, 'h> {
@@ -116,7 +116,7 @@ impl<'h> KeyChecker<'_, 'h> {
     }
 
     fn wrong(&mut self, ops: &[usize], cause: String) {
-        self.violations.push(Violation { key: self.key.to_owned(), ops: ops.to_vec(), cause });
+        self.violations.push(Anomaly { key: self.key.to_owned(), ops: ops.to_vec(), cause });
     }
 
     /// Returns all changes that answers report, each with the first operation that reports it. Also

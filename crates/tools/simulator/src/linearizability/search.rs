@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use crate::linearizability::history::{Answer, Done, History, Kind, Op, Outcome, Tag, Time};
 use crate::linearizability::limits::{NAMED_OPS_MAX, SEARCH_STEPS_MAX};
 use crate::linearizability::model::{step, State};
-use crate::linearizability::Violation;
+use crate::linearizability::Anomaly;
 
 /// The result for one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub enum Verdict {
     /// without those that never took effect.
     Linearizable(Vec<usize>),
     /// No order explains the answers.
-    Impossible(Violation),
+    Impossible(Anomaly),
     /// The search gave up after this many steps.
     Undecided(u64),
 }
@@ -35,7 +35,7 @@ pub struct SearchReport {
     /// Number of keys that were searched.
     pub keys: usize,
     /// The keys that aren't linearizable.
-    pub violations: Vec<Violation>,
+    pub violations: Vec<Anomaly>,
     /// The keys for which the search gave up. They count neither as correct nor as violations.
     pub undecided: Vec<String>,
     /// Steps of all searches.
@@ -86,7 +86,7 @@ pub fn search_key(history: &History, key: &str, indices: &[usize], steps_max: u6
                 run.best,
                 run.answered
             );
-            Verdict::Impossible(Violation { key: key.to_owned(), ops: stuck, cause })
+            Verdict::Impossible(Anomaly { key: key.to_owned(), ops: stuck, cause })
         }
         None => Verdict::Undecided(run.steps),
     };

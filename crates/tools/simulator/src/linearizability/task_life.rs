@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use crate::linearizability::history::Time;
 use crate::linearizability::limits::NAMED_OPS_MAX;
-use crate::linearizability::Violation;
+use crate::linearizability::Anomaly;
 
 /// The state of a task, without its finer phases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -105,7 +105,7 @@ impl TaskEvent {
 }
 
 /// Returns all violations of the rules above. They refer to events by their index in `events`.
-pub fn check_tasks(events: &[TaskEvent]) -> Vec<Violation> {
+pub fn check_tasks(events: &[TaskEvent]) -> Vec<Anomaly> {
     let mut tasks: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     for (index, event) in events.iter().enumerate() {
         tasks.entry(event.task()).or_default().push(index);
@@ -125,13 +125,13 @@ struct TaskChecker<'a> {
     events: &'a [TaskEvent],
     task: &'a str,
     indices: &'a [usize],
-    violations: &'a mut Vec<Violation>,
+    violations: &'a mut Vec<Anomaly>,
 }
 
 impl<'a> TaskChecker<'a> {
     fn wrong(&mut self, ops: &[usize], cause: String) {
         let ops = ops.iter().copied().take(NAMED_OPS_MAX).collect();
-        self.violations.push(Violation { key: self.task.to_owned(), ops, cause });
+        self.violations.push(Anomaly { key: self.task.to_owned(), ops, cause });
     }
 
     /// Returns all reads: index, time of the request, time of the answer and row.

@@ -7,7 +7,6 @@ use raftgrid_state_machine::views;
 use raftgrid_store::{PeerStoreStatus, SnapshotReader, SnapshotStore};
 
 use super::event::{Event, Transfer, Turn};
-use super::turns::begin_job;
 use super::World;
 use crate::ask::OutgoingCall;
 use crate::calls::{serve, Caller, Request, Response};
@@ -182,7 +181,7 @@ impl World {
         }
         self.run_on(node, |live| {
             if let Some(work) = serve(live, caller, number, request) {
-                begin_job(live, work);
+                live.jobs.begin_job(work);
             }
             Ok(())
         });

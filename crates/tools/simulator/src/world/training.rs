@@ -11,9 +11,9 @@ use raftgrid_proto::v1::{ArtifactRow, ArtifactState};
 use raftgrid_replica::ports::DataPlane;
 use raftgrid_state_machine::views;
 
-use super::turns::begin_job;
 use super::World;
 use crate::check::training::AckedGradient;
+use crate::check::violation::Violation;
 use crate::digest::sha256;
 use crate::disk::{Crash, SimDisk};
 use crate::node::BLOBS;
@@ -46,7 +46,7 @@ impl World {
         }
     }
 
-    fn check_ack(&self, acked: &AckedGradient) -> Result<(), String> {
+    fn check_ack(&self, acked: &AckedGradient) -> Result<(), Violation> {
         let (job, round, shard) = &acked.pair;
         let what = format!("round {round} shard {shard} of {job}");
         let up = self.nodes.values().filter_map(|machine| machine.live.as_ref());
@@ -56,20 +56,23 @@ impl World {
             return Ok(());
         };
         let rows = view.rows.as_ref();
-        let given = views::contributions(rows, job, *round).map_err(|error| error.to_string())?;
+        let given = views::contributions(rows, job, *round)?;
         let Some(given) = given.iter().find(|row| row.shard == *shard && row.digest == acked.digest) else {
-            return Err(format!("7: {what} was acknowledged, and is not in the ledger at {}", acked.position));
+            return Err(Violation(format!(
+                "7: {what} was acknowledged, and is not in the ledger at {}",
+                acked.position
+            )));
         };
-        let row = views::artifact_row(rows, given.artifact_id).map_err(|error| error.to_string())?;
+        let row = views::artifact_row(rows, given.artifact_id)?;
         match row.filter(|row| row.state == ArtifactState::ARTIFACT_COMMITTED) {
-            Some(row) => self.check_copies(&row).map_err(|why| format!("{what} was acknowledged: {why}")),
-            None => Err(format!("13: {what} was acknowledged, and its artifact is not committed")),
+            Some(row) => self.check_copies(&row).map_err(|why| Violation(format!("{what} was acknowledged: {why}"))),
+            None => Err(Violation(format!("13: {what} was acknowledged, and its artifact is not committed"))),
         }
     }
 
     /// Checks that the artifact is durable on more replicas than may fail. The membership never
     /// changes in runs with train jobs.
-    fn check_copies(&self, row: &ArtifactRow) -> Result<(), String> {
+    fn check_copies(&self, row: &ArtifactRow) -> Result<(), Violation> {
         if !row.inline.is_empty() {
             // It is in the log, which other checks cover.
             return Ok(());
@@ -77,7 +80,10 @@ impl World {
         let durable = self.nodes.values().filter(|machine| is_durable(&machine.disk, row)).count();
         let needed = placement::copies(self.bootstrap_members);
         if durable < needed {
-            return Err(format!("13: {} {} is durable on {durable} disks of {needed}", row.kind, row.artifact_id));
+            return Err(Violation(format!(
+                "13: {} {} is durable on {durable} disks of {needed}",
+                row.kind, row.artifact_id
+            )));
         }
         Ok(())
     }
@@ -144,7 +150,7 @@ impl World {
                 }
                 reading.lock().left -= 1;
             };
-            begin_job(live, Box::new(read));
+            live.jobs.begin_job(Box::new(read));
             Ok(())
         });
     }

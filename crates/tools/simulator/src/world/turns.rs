@@ -11,22 +11,10 @@ use raftgrid_raft_driver::{Fatal, Role};
 use super::event::{Event, Turn};
 use super::World;
 use crate::check::promise::durable_term;
+use crate::check::violation::Violation;
 use crate::check::violations_or_error;
-use crate::executor::Work;
 use crate::limits::DISK_SPACE_CHECK_MS;
 use crate::node::LiveProcess;
-
-/// Starts a blocking job.
-pub(super) fn begin_job(live: &mut LiveProcess, work: Work) {
-    or_panic(live.jobs.begin_job(work));
-}
-
-/// A job's panic ends the replica's process.
-fn or_panic(outcome: Result<(), String>) {
-    if let Err(cause) = outcome {
-        panic!("{cause}");
-    }
-}
 
 impl World {
     /// Enqueues the loops that run periodically.
@@ -136,7 +124,7 @@ impl World {
                 self.run_on(node, |live| {
                     live.pending.pool = false;
                     match live.stepped.take_pool_job(first) {
-                        Some(job) if job.blocks => begin_job(live, job.work),
+                        Some(job) if job.blocks => live.jobs.begin_job(job.work),
                         Some(job) => (job.work)(),
                         None => {}
                     }
@@ -144,7 +132,7 @@ impl World {
                 });
             }
             Turn::Job(number, waits) => self.run_on(node, |live| {
-                or_panic(live.jobs.step(number, waits));
+                live.jobs.step(number, waits);
                 Ok(())
             }),
             Turn::Gc => self.run_on(node, |live| {
@@ -269,7 +257,7 @@ impl World {
             found.extend(self.checks.states.check_tables(node, applied, view.rows.as_ref()).err());
             if !self.kv_clients.is_empty() {
                 let observed = self.kv_checks.observe(self.now_us, view.position, view.rows.as_ref());
-                found.extend(violations_or_error(observed));
+                found.extend(violations_or_error(observed).into_iter().map(Violation));
             }
             self.trace.note(self.now_us, "applied", [node, applied, 0, 0]);
         }

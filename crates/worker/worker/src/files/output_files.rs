@@ -42,7 +42,7 @@ pub(crate) fn store(
     files: &TaskFiles<'_>,
     folder: &Path,
     outputs: &[String],
-    mut put: impl FnMut(&str, &mut File) -> Result<(), String>,
+    mut put: impl FnMut(&str, &mut File) -> io::Result<()>,
 ) {
     for output in outputs {
         let line = match store_one(&lease.task_id, files, &folder.join(output), &mut put) {
@@ -58,10 +58,10 @@ fn store_one(
     task_id: &str,
     files: &TaskFiles<'_>,
     path: &Path,
-    put: impl FnOnce(&str, &mut File) -> Result<(), String>,
-) -> Result<String, String> {
+    put: impl FnOnce(&str, &mut File) -> io::Result<()>,
+) -> io::Result<String> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let (mut file, extension) = open(files, path).map_err(|error| error.to_string())?;
+    let (mut file, extension) = open(files, path)?;
     let artifact = format!("{task_id}/outputs/{name}{extension}");
     put(&artifact, &mut file)?;
     Ok(artifact)
@@ -129,7 +129,7 @@ mod tests {
         };
         assert_eq!(store("out/loss.csv").expect("stored"), "digits/trainer-0/outputs/loss.csv");
         assert_eq!(store("out").expect("stored"), "digits/trainer-0/outputs/out.tar");
-        assert!(store("missing").expect_err("missing").contains("No such file"));
+        assert!(store("missing").expect_err("missing").to_string().contains("No such file"));
         assert_eq!(stored[0], b"0.5");
         let target = tempfile::tempdir().expect("a folder");
         tar::Archive::new(&stored[1][..]).unpack(target.path()).expect("a tar");

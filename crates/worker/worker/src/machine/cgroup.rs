@@ -31,19 +31,22 @@ pub(crate) struct Cgroups {
 impl Cgroups {
     /// Prepares the worker's cgroup, which also contains the process `guard`. `own` is the content
     /// of /proc/self/cgroup. Fails with the reason in one line if cgroups can't be used.
-    pub(crate) fn open(root: &Path, own: &str, guard: u32) -> Result<Self, String> {
-        let path = own.lines().find_map(|line| line.strip_prefix("0::")).ok_or("this worker is in no cgroup v2")?;
+    pub(crate) fn open(root: &Path, own: &str, guard: u32) -> io::Result<Self> {
+        let path = own
+            .lines()
+            .find_map(|line| line.strip_prefix("0::"))
+            .ok_or_else(|| io::Error::other("this worker is in no cgroup v2"))?;
         let base = root.join(path.trim_start_matches('/'));
-        let has =
-            fs::read_to_string(base.join("cgroup.controllers")).map_err(|error| format!("no cgroup v2: {error}"))?;
+        let has = fs::read_to_string(base.join("cgroup.controllers"))
+            .map_err(|error| io::Error::other(format!("no cgroup v2: {error}")))?;
         let missing = CONTROLLERS.iter().find(|name| !has.split_whitespace().any(|word| word == **name));
         if let Some(missing) = missing {
-            return Err(format!("the cgroup of this worker has no controller `{missing}`"));
+            return Err(io::Error::other(format!("the cgroup of this worker has no controller `{missing}`")));
         }
         let leaf = base.join("worker");
         let step = |what: &str| {
             let what = what.to_owned();
-            move |error: io::Error| format!("failed to {what}: {error}")
+            move |error: io::Error| io::Error::other(format!("failed to {what}: {error}"))
         };
         fs::create_dir_all(&leaf).map_err(step("make a cgroup"))?;
         // 0 means the writing process. The guard may have ended.
@@ -54,7 +57,7 @@ impl Cgroups {
             let _ = fs::write(base.join("cgroup.procs"), guard.to_string());
             let _ = fs::write(base.join("cgroup.procs"), "0");
             let _ = fs::remove_dir(&leaf);
-            return Err(format!("failed to give controllers to cgroups of tasks: {error}"));
+            return Err(io::Error::other(format!("failed to give controllers to cgroups of tasks: {error}")));
         }
         for entry in fs::read_dir(&base).into_iter().flatten().flatten() {
             // Left by an earlier worker. Its processes are dead.
@@ -190,7 +193,7 @@ mod tests {
     #[test]
     fn the_error_says_why_cgroups_cannot_be_used() {
         let root = tree("cpu pids\n");
-        let why = |own: &str| Cgroups::open(root.path(), own, 0).expect_err("no memory controller");
+        let why = |own: &str| Cgroups::open(root.path(), own, 0).expect_err("no memory controller").to_string();
         assert!(why("0::/unit\n").contains("`memory`"));
         assert!(why("0::/nowhere\n").contains("no cgroup v2"));
         assert!(why("4:memory:/unit\n").contains("no cgroup v2"));

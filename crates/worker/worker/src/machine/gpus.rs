@@ -31,12 +31,18 @@ pub struct Gpu {
 /// Arguments of nvidia-smi. `parse_nvidia_smi` reads the output.
 const QUERY: [&str; 2] = ["--query-gpu=index,name,memory.total", "--format=csv,noheader,nounits"];
 
+/// Why there is no valid list of this machine's GPUs.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct GpuError(String);
+
 /// Parses lines of `index, name, memory in MiB`. If nvidia-smi doesn't know the memory (`[N/A]`),
 /// it is 0.
-pub fn parse_nvidia_smi(text: &str) -> Result<Vec<Gpu>, String> {
+pub fn parse_nvidia_smi(text: &str) -> Result<Vec<Gpu>, GpuError> {
     let mut gpus = Vec::new();
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
-        let unreadable = || format!("unexpected output of nvidia-smi: `{line}` (expected: index, name, memory)");
+        let unreadable =
+            || GpuError(format!("unexpected output of nvidia-smi: `{line}` (expected: index, name, memory)"));
         // The name may contain commas, so split at the first and the last one.
         let (index, rest) = line.split_once(',').ok_or_else(unreadable)?;
         let (model, memory) = rest.rsplit_once(',').ok_or_else(unreadable)?;
@@ -48,31 +54,31 @@ pub fn parse_nvidia_smi(text: &str) -> Result<Vec<Gpu>, String> {
         gpus.push(Gpu { index, model: model.trim().to_owned(), memory_bytes: memory_mib.saturating_mul(1 << 20) });
     }
     if gpus.len() > GPUS_MAX as usize {
-        return Err(format!("nvidia-smi reports {} GPUs; at most {GPUS_MAX} are supported", gpus.len()));
+        return Err(GpuError(format!("nvidia-smi reports {} GPUs; at most {GPUS_MAX} are supported", gpus.len())));
     }
     gpus.sort_by_key(|gpu| gpu.index);
     if gpus.windows(2).any(|pair| pair[0].index == pair[1].index) {
-        return Err("nvidia-smi reports an index twice".to_owned());
+        return Err(GpuError("nvidia-smi reports an index twice".to_owned()));
     }
     Ok(gpus)
 }
 
 /// `count` GPUs that this machine does not have, for tests. Refuses more than a node may have.
-pub fn simulated(count: u32, model: &str, memory_bytes: u64) -> Result<Vec<Gpu>, String> {
+pub fn simulated(count: u32, model: &str, memory_bytes: u64) -> Result<Vec<Gpu>, GpuError> {
     if count > GPUS_MAX {
-        return Err(format!("at most {GPUS_MAX} GPUs are supported, not {count}"));
+        return Err(GpuError(format!("at most {GPUS_MAX} GPUs are supported, not {count}")));
     }
     Ok((0..count).map(|index| Gpu { index, model: model.to_owned(), memory_bytes }).collect())
 }
 
 /// Returns the GPUs of this machine, or none if nvidia-smi doesn't exist. Fails if nvidia-smi does.
-pub fn detect() -> Result<Vec<Gpu>, String> {
+pub fn detect() -> Result<Vec<Gpu>, GpuError> {
     let mut command = Command::new("nvidia-smi");
     command.args(QUERY);
     match probe::output_of(command, GPU_PROBE_MS) {
         Ok(text) => parse_nvidia_smi(&text),
         Err(probe::ProbeError::Absent) => Ok(Vec::new()),
-        Err(error) => Err(format!("nvidia-smi: {error}")),
+        Err(error) => Err(GpuError(format!("nvidia-smi: {error}"))),
     }
 }
 

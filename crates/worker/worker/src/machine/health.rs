@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftgrid_base::Unhealthy;
 use rustix::fs::statvfs;
 use slog::{info, warn, Logger};
 
@@ -28,7 +29,7 @@ pub fn look_at_gpus(config: &mut WorkerConfig, logger: &Logger) {
             config.gpus_are_real = !found.is_empty();
             config.gpus = found;
         }
-        Err(cause) => warn!(logger, "failed to detect GPUs; this node accepts no tasks with GPUs"; "cause" => cause),
+        Err(cause) => warn!(logger, "failed to detect GPUs; this node accepts no tasks with GPUs"; "cause" => %cause),
     }
     if let Some(first) = config.gpus.first() {
         info!(logger, "GPUs found"; "count" => config.gpus.len(), "model" => &first.model);
@@ -105,31 +106,35 @@ impl Checks {
 
 fn detect(config: &WorkerConfig) -> Option<String> {
     let checks = [check_disk(&config.dir), check_writable(&config.dir), check_gpus(config)];
-    let wrong: Vec<String> = checks.into_iter().filter_map(Result::err).collect();
+    let wrong: Vec<String> = checks.into_iter().filter_map(Result::err).map(|why| why.0).collect();
     (!wrong.is_empty()).then(|| wrong.join("; "))
 }
 
-fn check_disk(dir: &Path) -> Result<(), String> {
-    let stats = statvfs(dir).map_err(|error| format!("failed to read its free disk space: {error}"))?;
+fn check_disk(dir: &Path) -> Result<(), Unhealthy> {
+    let stats = statvfs(dir).map_err(|error| Unhealthy(format!("failed to read its free disk space: {error}")))?;
     let free = stats.f_bavail.saturating_mul(stats.f_frsize);
     if free < DISK_FREE_BYTES_MIN {
-        return Err(format!("its disk has {} MiB free, at least {} are needed", free >> 20, DISK_FREE_BYTES_MIN >> 20));
+        return Err(Unhealthy(format!(
+            "its disk has {} MiB free, at least {} are needed",
+            free >> 20,
+            DISK_FREE_BYTES_MIN >> 20
+        )));
     }
     Ok(())
 }
 
-fn check_writable(dir: &Path) -> Result<(), String> {
+fn check_writable(dir: &Path) -> Result<(), Unhealthy> {
     let path = dir.join("check");
     let written = fs::write(&path, b"x").and_then(|()| fs::remove_file(&path));
-    written.map_err(|error| format!("its folder cannot be written: {error}"))
+    written.map_err(|error| Unhealthy(format!("its folder cannot be written: {error}")))
 }
 
 /// Finds GPUs that have disappeared since the start, because a driver or a device failed.
-fn check_gpus(config: &WorkerConfig) -> Result<(), String> {
+fn check_gpus(config: &WorkerConfig) -> Result<(), Unhealthy> {
     if !config.gpus_are_real {
         return Ok(());
     }
-    let found = gpus::detect().map_err(|cause| format!("failed to detect its GPUs: {cause}"))?;
+    let found = gpus::detect().map_err(|cause| Unhealthy(format!("failed to detect its GPUs: {cause}")))?;
     let missing: Vec<String> = config
         .gpus
         .iter()
@@ -139,7 +144,7 @@ fn check_gpus(config: &WorkerConfig) -> Result<(), String> {
     if missing.is_empty() {
         return Ok(());
     }
-    Err(format!("GPU {} is gone", missing.join(", ")))
+    Err(Unhealthy(format!("GPU {} is gone", missing.join(", "))))
 }
 
 #[cfg(test)]

@@ -2,13 +2,12 @@
 //! a wrong interpreter fails at the start and not in every task.
 
 use std::io::Read;
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::process::{Command, Stdio};
 
 use slog::{warn, Logger};
 
+use super::probe::{self, ProbeError};
 use super::task_user;
-use crate::clock::boottime_ms;
 use crate::config::WorkerConfig;
 use crate::limits::INTERPRETER_PROBE_MS;
 use crate::process::output::one_line;
@@ -49,7 +48,7 @@ impl Interpreter {
         match ask(python, python_path) {
             Ok(missing) if missing.is_empty() => Self::Ready,
             Ok(missing) => Self::Lacks(missing),
-            Err(cause) => Self::Unusable(one_line(&cause)),
+            Err(cause) => Self::Unusable(one_line(&cause.to_string())),
         }
     }
 
@@ -64,10 +63,15 @@ impl Interpreter {
     }
 }
 
+/// The interpreter that the user chose can't run tasks.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct UnusablePython(String);
+
 /// Checks the configured interpreter and stores which task types it can't run. Fails only if the
 /// user chose the interpreter and it can't be used; `chosen` is the name of that flag. Without a
 /// usable default interpreter, the worker starts and accepts only tasks that don't need Python.
-pub fn look_at_python(config: &mut WorkerConfig, chosen: Option<&str>, logger: &Logger) -> Result<(), String> {
+pub fn look_at_python(config: &mut WorkerConfig, chosen: Option<&str>, logger: &Logger) -> Result<(), UnusablePython> {
     let command = task_user::command(config.task_user.as_ref(), &config.python);
     let found = Interpreter::probe_with(command, &config.python_path);
     config.unable = found.unable();
@@ -75,9 +79,9 @@ pub fn look_at_python(config: &mut WorkerConfig, chosen: Option<&str>, logger: &
     match (found, chosen) {
         (Interpreter::Ready, _) => {}
         (Interpreter::Unusable(cause), Some(flag)) => {
-            return Err(format!(
+            return Err(UnusablePython(format!(
                 "failed to use the interpreter {python}: {cause}; try: {flag} FILE, a Python with the package raftgrid"
-            ));
+            )));
         }
         (Interpreter::Unusable(cause), None) => {
             warn!(logger, "no usable python; this node accepts no python, eval or train tasks"; "python" => python, "cause" => cause);
@@ -101,7 +105,7 @@ pub(crate) fn lacks_package(reason: &str) -> bool {
     })
 }
 
-fn ask(mut command: Command, python_path: &str) -> Result<Vec<String>, String> {
+fn ask(mut command: Command, python_path: &str) -> Result<Vec<String>, ProbeError> {
     command.args(["-c", SCRIPT]).args(PACKAGES).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     // `--check-config` must not write files.
     command.env("PYTHONDONTWRITEBYTECODE", "1");
@@ -111,10 +115,10 @@ fn ask(mut command: Command, python_path: &str) -> Result<Vec<String>, String> {
         command.env("PYTHONPATH", path.join(":"));
     }
     let mut child = command.spawn().map_err(|error| match error.kind() {
-        std::io::ErrorKind::NotFound => "it does not exist".to_owned(),
-        _ => error.to_string(),
+        std::io::ErrorKind::NotFound => ProbeError::Absent,
+        _ => ProbeError::Failed(error.to_string()),
     })?;
-    let status = wait(&mut child)?;
+    let status = probe::wait(&mut child, INTERPRETER_PROBE_MS)?;
     // Both outputs are short and fit into the pipes, so the process didn't block on them.
     let (mut stdout, mut stderr) = (String::new(), Vec::new());
     child.stdout.take().map(|mut pipe| pipe.read_to_string(&mut stdout));
@@ -122,28 +126,11 @@ fn ask(mut command: Command, python_path: &str) -> Result<Vec<String>, String> {
     if !status.success() {
         let words = String::from_utf8_lossy(&stderr).into_owned();
         let last = words.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("no output");
-        return Err(format!("{status}: {last}"));
+        return Err(ProbeError::Failed(format!("{status}: {last}")));
     }
     let answer = stdout.lines().find_map(|line| line.strip_prefix("missing"));
-    let answer = answer.ok_or_else(|| "not a Python interpreter".to_owned())?;
+    let answer = answer.ok_or_else(|| ProbeError::Failed("not a Python interpreter".to_owned()))?;
     Ok(answer.split_whitespace().map(str::to_owned).collect())
-}
-
-fn wait(child: &mut Child) -> Result<std::process::ExitStatus, String> {
-    let deadline = boottime_ms() + INTERPRETER_PROBE_MS;
-    loop {
-        match child.try_wait() {
-            Ok(Some(status)) => return Ok(status),
-            Ok(None) if boottime_ms() < deadline => std::thread::sleep(Duration::from_millis(5)),
-            Ok(None) => {
-                // Can't fail: the child isn't reaped yet.
-                let _ = child.kill();
-                let _ = child.wait();
-                return Err(format!("no answer within {INTERPRETER_PROBE_MS} ms"));
-            }
-            Err(error) => return Err(error.to_string()),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -48,7 +48,8 @@ fn drain(pipe: Option<impl Read + AsFd>) -> std::io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn wait(child: &mut Child, limit_ms: u64) -> Result<ExitStatus, ProbeError> {
+/// Kills `child` if it runs longer than `limit_ms`.
+pub(super) fn wait(child: &mut Child, limit_ms: u64) -> Result<ExitStatus, ProbeError> {
     let deadline = boottime_ms() + limit_ms;
     loop {
         match child.try_wait() {

@@ -28,28 +28,37 @@ pub struct TaskUser {
     pub gid: u32,
 }
 
+/// Why tasks can't run as a user.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TaskUserError {
+    #[error("only root can run tasks as another user")]
+    NotRoot,
+    #[error("`getent passwd` doesn't know this user; create it with `useradd --system`")]
+    Unknown,
+    #[error("the user of tasks must not be root, or have root's group")]
+    Privileged,
+    #[error("`getent passwd` failed: {0}")]
+    LookUp(String),
+}
+
 impl TaskUser {
-    /// Looks up a name or a number. Returns the reason if this process can't run tasks as that user.
-    pub fn find(name: &str) -> Result<Self, String> {
+    /// Looks up a name or a number. Fails if this process can't run tasks as that user.
+    pub fn find(name: &str) -> Result<Self, TaskUserError> {
         if !geteuid().is_root() {
-            return Err("only root can run tasks as another user".to_owned());
+            return Err(TaskUserError::NotRoot);
         }
-        Self::look_up(name)?
-            .ok_or("`getent passwd` doesn't know this user; create it with `useradd --system`".to_owned())
+        Self::look_up(name)?.ok_or(TaskUserError::Unknown)
     }
 
     /// Returns `None` if the machine has no such account.
-    pub(crate) fn look_up(name: &str) -> Result<Option<Self>, String> {
+    pub(crate) fn look_up(name: &str) -> Result<Option<Self>, TaskUserError> {
         // Unlike /etc/passwd, it also knows the users of LDAP and systemd.
         // Its exit code 2 means that there is no such user. Any other failure must not look like that.
         let mut getent = Command::new("/bin/sh");
         getent.args(["-c", r#"getent passwd -- "$0" || [ $? = 2 ]"#, name]);
-        let line =
-            probe::output_of(getent, USER_PROBE_MS).map_err(|error| format!("`getent passwd` failed: {error}"))?;
+        let line = probe::output_of(getent, USER_PROBE_MS).map_err(|error| TaskUserError::LookUp(error.to_string()))?;
         match Self::parse(&line) {
-            Some(user) if user.uid == 0 || user.gid == 0 => {
-                Err("the user of tasks must not be root, or have root's group".to_owned())
-            }
+            Some(user) if user.uid == 0 || user.gid == 0 => Err(TaskUserError::Privileged),
             found => Ok(found),
         }
     }
@@ -193,7 +202,7 @@ mod tests {
     #[test]
     fn a_frozen_folder_belongs_to_root_and_its_links_are_not_followed() {
         if !geteuid().is_root() {
-            assert!(TaskUser::find("nobody").expect_err("not root").contains("only root"));
+            assert!(TaskUser::find("nobody").expect_err("not root").to_string().contains("only root"));
             eprintln!("skipped: it needs root");
             return;
         }

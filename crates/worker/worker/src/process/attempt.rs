@@ -166,7 +166,7 @@ fn attempt(
 const OUTPUT_RETRIES_MAX: Duration = Duration::from_secs(300);
 
 /// Stores an output of the attempt.
-fn upload(plane: &dyn ControlPlane, control: &Control, name: &str, file: &mut File) -> Result<(), String> {
+fn upload(plane: &dyn ControlPlane, control: &Control, name: &str, file: &mut File) -> io::Result<()> {
     let deadline = Instant::now() + OUTPUT_RETRIES_MAX;
     let mut source = LeasedFile { file, control };
     let stored = retry_until_stopped(control, || match plane.put_artifact(name, &mut source) {
@@ -174,7 +174,7 @@ fn upload(plane: &dyn ControlPlane, control: &Control, name: &str, file: &mut Fi
         Err(error) if Instant::now() > deadline => Err(PlaneError::Internal(error.to_string())),
         other => other,
     });
-    stored.map(|_| ()).map_err(|error| error.reason)
+    stored.map(|_| ()).map_err(io::Error::other)
 }
 
 /// A file that can't be read any more when the lease is lost. Otherwise a slow upload could replace the files

@@ -5,6 +5,7 @@
 //! drivers and runtimes only reserve.
 
 use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use raftgrid_proto::v1::Limits;
@@ -89,11 +90,11 @@ impl Confinement {
     }
 
     /// Sets the limits and then the user of this process and its children. Errors are one line.
-    pub(crate) fn apply(&self) -> Result<(), String> {
+    pub(crate) fn apply(&self) -> io::Result<()> {
         if let Some(cgroup) = &self.cgroup {
             // 0 means the writing process.
             fs::write(cgroup.join("cgroup.procs"), "0")
-                .map_err(|error| format!("failed to enter the cgroup: {error}"))?;
+                .map_err(|error| io::Error::other(format!("failed to enter the cgroup: {error}")))?;
         }
         let limits = [
             (Resource::Data, self.data_bytes, 0),
@@ -106,10 +107,11 @@ impl Confinement {
             let ceiling = getrlimit(resource).maximum.unwrap_or(u64::MAX);
             let (soft, hard) = (most.min(ceiling), most.saturating_add(grace).min(ceiling));
             setrlimit(resource, Rlimit { current: Some(soft), maximum: Some(hard) })
-                .map_err(|error| format!("failed to set the limit {resource:?}: {error}"))?;
+                .map_err(|error| io::Error::other(format!("failed to set the limit {resource:?}: {error}")))?;
         }
         if let Some((uid, gid)) = self.user {
-            task_user::switch_to(uid, gid).map_err(|error| format!("failed to become user {uid}: {error}"))?;
+            task_user::switch_to(uid, gid)
+                .map_err(|error| io::Error::other(format!("failed to become user {uid}: {error}")))?;
         }
         Ok(())
     }

@@ -180,7 +180,7 @@ pub fn plan(task_type: &str, task_data: &[u8]) -> Result<Plan, PlanError> {
             return Err(PlanError::new(exit_code::USAGE, reason));
         }
     };
-    check(&plan).map_err(|reason| PlanError::new(exit_code::DATA, format!("task_data: {reason}")))?;
+    check(&plan)?;
     Ok(plan)
 }
 
@@ -193,7 +193,7 @@ fn python(task_data: &[u8]) -> Result<PythonPlan, PlanError> {
 fn eval(task_data: &[u8]) -> Result<PythonPlan, PlanError> {
     let mut plan: PythonPlan = parse(task_data)?;
     if plan.model.is_empty() {
-        return Err(PlanError::new(exit_code::DATA, "task_data: model is missing: the artifact to evaluate"));
+        return Err(invalid("model is missing: the artifact to evaluate"));
     }
     plan.inputs.insert(MODEL_FILE.to_owned(), plan.model.clone());
     Ok(with_parameters(plan))
@@ -224,60 +224,67 @@ fn parse<T: for<'a> Deserialize<'a>>(task_data: &[u8]) -> Result<T, PlanError> {
     })
 }
 
-fn check(plan: &Plan) -> Result<(), String> {
+fn invalid(reason: impl std::fmt::Display) -> PlanError {
+    PlanError::new(exit_code::DATA, format!("task_data: {reason}"))
+}
+
+fn check(plan: &Plan) -> Result<(), PlanError> {
     match plan {
         Plan::Command(command) => match command.argv.first() {
             Some(program) if !program.is_empty() => no_zero_bytes(command.argv.iter(), &command.env),
-            _ => Err("argv: the program is missing".to_owned()),
+            _ => Err(invalid("argv: the program is missing")),
         },
         Plan::Python(python) => {
             if python.script.is_empty() == python.code.is_empty() {
-                return Err("either script or code must be given".to_owned());
+                return Err(invalid("either script or code must be given"));
             }
             check_inputs(&python.inputs)?;
             no_zero_bytes(python.args.iter().chain([&python.script]), &python.env)
         }
-        Plan::Block(block) => block.check(),
+        Plan::Block(block) => block.check().map_err(invalid),
         Plan::Train(train) => {
             if train.script.is_empty() {
-                return Err("script is missing".to_owned());
+                return Err(invalid("script is missing"));
             }
             no_zero_bytes(train.args.iter().chain([&train.script]), &train.env)
         }
         Plan::Torchrun(torchrun) => {
             if torchrun.nproc_per_node == 0 {
-                return Err("nproc_per_node must be at least 1".to_owned());
+                return Err(invalid("nproc_per_node must be at least 1"));
             }
             check(&Plan::Python(torchrun.python.clone()))
         }
         Plan::Matmul(matmul) => match matmul.n {
             1..=MATMUL_N_MAX => Ok(()),
-            n => Err(format!("n is {n}; it must be 1 to {MATMUL_N_MAX}")),
+            n => Err(invalid(format!("n is {n}; it must be 1 to {MATMUL_N_MAX}"))),
         },
     }
 }
 
-fn check_inputs(inputs: &BTreeMap<String, String>) -> Result<(), String> {
+fn check_inputs(inputs: &BTreeMap<String, String>) -> Result<(), PlanError> {
     if inputs.len() > INPUTS_MAX {
-        return Err(format!("inputs: {} files, but at most {INPUTS_MAX} are allowed", inputs.len()));
+        return Err(invalid(format!("inputs: {} files, but at most {INPUTS_MAX} are allowed", inputs.len())));
     }
     let plain = |name: &str| matches!(Path::new(name).components().collect::<Vec<_>>()[..], [Component::Normal(_)]);
     match inputs.iter().find(|(name, artifact)| !plain(name) || name.contains(['/', '\0']) || artifact.is_empty()) {
         Some((name, _)) => {
-            Err(format!("inputs: `{}` must be a file name, and its value an artifact", name.escape_default()))
+            Err(invalid(format!("inputs: `{}` must be a file name, and its value an artifact", name.escape_default())))
         }
         None => Ok(()),
     }
 }
 
 /// The operating system accepts no zero bytes in arguments and environment.
-fn no_zero_bytes<'a>(mut args: impl Iterator<Item = &'a String>, env: &BTreeMap<String, String>) -> Result<(), String> {
+fn no_zero_bytes<'a>(
+    mut args: impl Iterator<Item = &'a String>,
+    env: &BTreeMap<String, String>,
+) -> Result<(), PlanError> {
     if args.any(|argument| argument.contains('\0')) {
-        return Err("an argument has a zero byte".to_owned());
+        return Err(invalid("an argument has a zero byte"));
     }
     let bad = |key: &str| key.is_empty() || key.contains(['=', '\0']);
     match env.iter().find(|(key, value)| bad(key) || value.contains('\0')) {
-        Some((key, _)) => Err(format!("env: `{}` is not a valid variable", key.escape_default())),
+        Some((key, _)) => Err(invalid(format!("env: `{}` is not a valid variable", key.escape_default()))),
         None => Ok(()),
     }
 }

@@ -41,10 +41,15 @@ const ALGORITHMS: [Algorithm; 6] = [
     Algorithm { name: "diloco", momentum: true, nesterov: true, ..NOTHING },
 ];
 
-/// Checks the settings of a train job. The error names the field and the reason.
-pub fn check_training(optimizer: &Optimizer, combine: &Combine) -> Result<(), String> {
+/// A setting of a train job is invalid. The text names the field and the reason.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidTraining(String);
+
+/// Checks the settings of a train job.
+pub fn check_training(optimizer: &Optimizer, combine: &Combine) -> Result<(), InvalidTraining> {
     let refused = |fault: Fault| match fault {
-        Fault::Refused(reply) => reply.message,
+        Fault::Refused(reply) => InvalidTraining(reply.message),
         Fault::Stop(_) => unreachable!("these checks read no rows"),
     };
     check_optimizer("optimizer", optimizer).map_err(refused)?;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use raftgrid_base::BoxError;
 use raftgrid_mirror::limits::PART_BYTES;
 use raftgrid_mirror::{Artifact, ArtifactStatus, Body, Source};
 use raftgrid_telemetry::Registry;
@@ -96,34 +97,34 @@ impl Source for Fake {
         self.0.leads.load(Ordering::SeqCst)
     }
 
-    fn rows(&self, from: u64, most: usize) -> Result<Vec<(u64, ArtifactStatus)>, String> {
+    fn rows(&self, from: u64, most: usize) -> Result<Vec<(u64, ArtifactStatus)>, BoxError> {
         let rows = self.0.rows.lock();
         Ok(rows.range(from..).take(most).map(|(id, seen)| (*id, seen.clone())).collect())
     }
 
-    fn row(&self, artifact_id: u64) -> Result<ArtifactStatus, String> {
+    fn row(&self, artifact_id: u64) -> Result<ArtifactStatus, BoxError> {
         Ok(self.0.rows.lock().get(&artifact_id).cloned().unwrap_or(ArtifactStatus::Gone))
     }
 
-    fn open(&self, artifact_id: u64) -> Result<Box<dyn Body>, String> {
+    fn open(&self, artifact_id: u64) -> Result<Box<dyn Body>, BoxError> {
         self.0.reads.fetch_add(1, Ordering::SeqCst);
         Ok(Box::new(FakeBody { world: self.0.clone(), artifact_id }))
     }
 }
 
 impl Body for FakeBody {
-    fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize, String> {
+    fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize, BoxError> {
         assert!(buffer.len() as u64 <= PART_BYTES, "more than a part is in memory");
         let begun = Instant::now();
         loop {
             let (bytes, mood) = self.world.bodies.lock()[&self.artifact_id].clone();
             match mood {
-                Mood::BreaksAt(at) if offset >= at => return Err("no fragment can be read".to_owned()),
+                Mood::BreaksAt(at) if offset >= at => return Err("no fragment can be read".into()),
                 Mood::WaitsAt(at) if offset >= at => {
                     self.world.waits.store(true, Ordering::SeqCst);
                     // A failed test must end, and the mirror's thread with it.
                     if begun.elapsed() > 3 * PATIENCE {
-                        return Err("the test never continued".to_owned());
+                        return Err("the test never continued".into());
                     }
                     std::thread::park_timeout(Duration::from_millis(5));
                     continue;

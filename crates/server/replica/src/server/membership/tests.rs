@@ -1,5 +1,6 @@
 use bytes::Bytes;
 use crossbeam::channel::Receiver;
+use raftgrid_base::BoxError;
 use raftgrid_proto::v1::CommandReply;
 use raftgrid_raft_driver::testing::{MemoryDisk, MemoryMachine};
 use raftgrid_raft_driver::{Committed, ConfState, Config, Index, Runner, Snapshot, StateMachine, Term};
@@ -36,7 +37,7 @@ impl StateMachine for Accepting {
     fn restore(&mut self, snapshot: &Snapshot) {
         self.0.restore(snapshot);
     }
-    fn build_snapshot(&mut self, done: Box<dyn FnOnce(Result<Snapshot, String>) + Send>) {
+    fn build_snapshot(&mut self, done: Box<dyn FnOnce(Result<Snapshot, BoxError>) + Send>) {
         self.0.build_snapshot(done);
     }
 }
