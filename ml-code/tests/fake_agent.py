@@ -24,7 +24,6 @@ class FakeAgent(agent_pb2_grpc.AgentServiceServicer, ml_pb2_grpc.MLWorkerService
     def __init__(self, num_shards=2, rounds=2, seed=7):
         self.num_shards, self.rounds, self.seed = num_shards, rounds, seed
         self.models, self.state, self.rule = [], None, None
-        self.behind = 0  # rounds that the model of a step is older than its round, as in bounded jobs
         self.last_phase = "JOB_DONE"
         self.states = {}
         self.digests = {}
@@ -138,8 +137,7 @@ class FakeAgent(agent_pb2_grpc.AgentServiceServicer, ml_pb2_grpc.MLWorkerService
             if version >= self.rounds:
                 answer.finished, answer.phase = True, self.last_phase
                 return answer
-            over = max(version - self.behind, 0)
-            digest = hashlib.sha256(self.models[over]).digest()
+            digest = hashlib.sha256(self.models[version]).digest()
             for shard in range(self.num_shards):
                 if shard not in self.ledger:
                     seed = shard_seed(self.seed, version, shard)
@@ -148,7 +146,6 @@ class FakeAgent(agent_pb2_grpc.AgentServiceServicer, ml_pb2_grpc.MLWorkerService
                         shard=shard,
                         num_shards=self.num_shards,
                         seed=seed,
-                        model_version=over,
                         model_digest=digest,
                         state_artifact=self.states.get((version - 1, shard), ""),
                         previous_digest=self.digests.get((version - 1, shard), b""),

@@ -95,19 +95,6 @@ def test_the_first_chunk_has_round_weight_metrics_and_fingerprint(agent):
     assert first.platform_fingerprint == json.dumps(numeric, sort_keys=True, separators=(",", ":")).encode()
 
 
-def test_a_gradient_names_the_model_that_the_step_has_loaded(agent):
-    agent.behind = 1
-    job, model = raftgrid.init(), params()
-    job.init_model(model, optimizer=raftgrid.SGD(lr=0.1))
-    for step in job.rounds():
-        step.load(model)
-        assert job.model_sha256 == hashlib.sha256(agent.models[step.model_version]).hexdigest()
-        assert step.push(grads_of(step, model)).outcome is Outcome.ACCEPTED
-    versions = [(first.round, first.model_version, first.model_version_given) for first in agent.first_chunks]
-    assert versions == [(0, 0, True), (0, 0, True), (1, 0, True), (1, 0, True)]
-    assert agent.models[0] != agent.models[1]
-
-
 def test_outcomes_are_returned_and_not_raised(agent):
     job = raftgrid.init()
     model = params()

@@ -253,8 +253,6 @@ class AgentBackend:
             no_data=weight == 0.0,
             metrics_json=metrics_json.encode(),
             platform_fingerprint=platform_fingerprint(),
-            model_version=step.model_version,
-            model_version_given=True,
             state_artifact=state_artifact,
         )
         if rows is not None:
@@ -451,7 +449,7 @@ def _step_info(step: ml_pb2.ShardStep) -> StepInfo:
         step.shard,
         step.num_shards,
         step.seed,
-        step.model_version,
+        step.round,
         step.model_digest,
         step.state_artifact,
         _cursor(step),

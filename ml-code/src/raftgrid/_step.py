@@ -66,8 +66,7 @@ class Step:
 
     @property
     def round(self) -> int:
-        """The round, from 0. In mode `async`, the version of the model that this step starts
-        from."""
+        """The round, from 0."""
         return self._info.round
 
     @property
@@ -88,8 +87,7 @@ class Step:
 
     @property
     def model_version(self) -> int:
-        """Version of the model that `load` returns. In mode `bounded`, it may be older than the
-        round's."""
+        """Version of the model that `load` returns. It equals `round`."""
         return self._info.model_version
 
     @property

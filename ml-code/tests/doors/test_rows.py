@@ -77,10 +77,9 @@ def test_each_row_is_used_once_in_each_epoch_whoever_dies_or_joins(cluster, tmp_
     assert "epochs 0-32: each of 40 rows used once" in grid.run("job", "audit", "count").stdout
 
 
-@pytest.mark.parametrize("mode", ["sync", "async --staleness 2"])
-def test_a_shard_that_misses_rounds_misses_no_row(cluster, tmp_path, mode):
+def test_a_shard_that_misses_rounds_misses_no_row(cluster, tmp_path):
     grid = cluster(workers=3, slots=1)
-    submit(grid, tmp_path, f"--shards 3 --trainers 3 --rounds 30 --quorum 2 --mode {mode}", 10, 2, "calm")
+    submit(grid, tmp_path, "--shards 3 --trainers 3 --rounds 30 --quorum 2", 10, 2, "calm")
     uses, audit = finish(grid)
     assert uses.sum() == 30 * 2 * 3
     for part in (uses[:4], uses[4:7], uses[7:]):

@@ -1,5 +1,4 @@
-//! Rounds that do not wait for all gradients: sealed at a deadline, paused and resumed, bounded and
-//! asynchronous.
+//! Rounds that do not wait for all gradients: sealed at a deadline, paused and resumed.
 
 use std::path::Path;
 
@@ -109,27 +108,4 @@ fn a_paused_job_keeps_its_trainers_and_continues_when_resumed() {
     let (code, _, errors) = cluster.gridctl(&["job", "resume", "paused"]);
     assert_eq!(code, 1);
     assert!(errors.contains("it is DONE"), "{errors}");
-}
-
-#[test]
-fn bounded_and_async_jobs_end_with_clean_audits() {
-    let mut cluster = with_workers(3);
-    let common = ["--workers", "3", "--rounds", "8", "--verify", "0.3"];
-    let modes: [(&str, &[&str]); 2] =
-        [("bounded", &["--mode", "bounded", "--staleness", "2"]), ("async", &["--mode", "async", "--quorum", "2"])];
-    for (mode, rules) in modes {
-        train(&cluster, mode, "uneven.py", &[&common[..], rules].concat(), &["3"]);
-        if mode == "async" {
-            // The next leader continues with the gradients that have arrived.
-            let led_by = cluster.leader();
-            cluster.kill_replica(led_by);
-            cluster.leader();
-            cluster.start_replica(led_by);
-            cluster.wait_caught_up(led_by);
-        }
-        let audit = wait_and_audit(&cluster, mode);
-        assert_eq!((&audit["mode"], &audit["reproducible"]), (&mode.into(), &"no".into()), "{audit}");
-        let least = if mode == "bounded" { 32 } else { 16 };
-        assert!(audit["accepted"].as_u64() >= Some(least) && audit["stalest"].as_u64() <= Some(8), "{audit}");
-    }
 }

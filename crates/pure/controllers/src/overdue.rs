@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_proto::v1::ShardAssignment;
-use raftgrid_state_machine::{RoundMode, RoundPolicy};
+use raftgrid_state_machine::RoundPolicy;
 
 use crate::limits::COMPUTATIONS_MAX;
 use crate::step_context::StepContext;
@@ -26,8 +26,7 @@ fn heartbeat_window(context: &StepContext<'_>) -> Millis {
 
 /// Returns `None` if the job has no committed round yet, or if it has its own rule for slow trainers.
 fn usual_ms(context: &StepContext<'_>, job: &JobView) -> Option<u64> {
-    let policy = RoundPolicy::from_job(&job.row);
-    let applies = policy.mode == RoundMode::Sync && policy.deadline_ms == 0;
+    let applies = RoundPolicy::from_job(&job.row).deadline_ms == 0;
     job.usual_round_ms.filter(|_| applies).map(|ms| ms.max(heartbeat_window(context)))
 }
 

@@ -15,7 +15,7 @@ use protobuf::RepeatedField;
 use raftgrid_proto::v1::{
     AssignShards, AssignmentRow, Command_oneof_kind, JobPhase, NodeStatus, Phase, RoundPhase, ShardAssignment, TaskRow,
 };
-use raftgrid_state_machine::{RoundMode, RoundPolicy, PLATFORM};
+use raftgrid_state_machine::{RoundPolicy, PLATFORM};
 
 use crate::limits::{ASSIGNMENTS_PER_COMMAND_MAX, FIRST_ROUND_WAIT_MS, REFUSED_WAIT_MS};
 use crate::liveness::Liveness;
@@ -88,7 +88,7 @@ impl Shards {
         for (sequence, job) in view.driven_jobs() {
             let Some(head) = job.head() else { continue };
             let policy = RoundPolicy::from_job(&job.row);
-            if job.row.get_job().phase != JobPhase::JOB_RUNNING || !takes_assignments(&policy, head) {
+            if job.row.get_job().phase != JobPhase::JOB_RUNNING || head.row.phase != RoundPhase::ROUND_OPEN {
                 continue;
             }
             let subject = Subject::Job(sequence);
@@ -104,23 +104,16 @@ impl Shards {
                 trainer.may_hang = skips_round(context, job, head, trainer.task_id);
             }
             let arrivals = self.progress.observe(context, sequence, policy.shards, head);
-            let (mut plan, mut commands) = plan_rounds(context, liveness, job, &policy, &mut trainers);
-            if commands.is_empty() {
+            count_unfinished(view, head, &mut trainers);
+            let mut plan = plan_open(context, liveness, job, head, &policy, &mut trainers);
+            if plan.assignments.is_empty() {
                 let overdue = plan_overdue(context, job, head, arrivals, &mut trainers);
-                commands.extend(command(job, head.row.round, overdue.assignments));
+                plan.assignments = overdue.assignments;
                 plan.next_check = [plan.next_check, overdue.next_check].into_iter().flatten().min();
             }
-            match commands.pop() {
-                None => {}
-                Some(only) if commands.is_empty() => {
-                    outbox.put(subject, only);
-                    continue;
-                }
-                Some(last) => {
-                    commands.push(last);
-                    outbox.put_batch(subject, commands);
-                    continue;
-                }
+            if let Some(command) = assign_shards(job, head.row.round, plan.assignments) {
+                outbox.put(subject, Command_oneof_kind::assign_shards(command));
+                continue;
             }
             wake = [wake, plan.next_check].into_iter().flatten().min();
             match self.give_up_at(now, sequence, plan.refused_by_all) {
@@ -171,9 +164,7 @@ pub(crate) fn plan_next(
     closed: &RoundView,
 ) -> Option<AssignShards> {
     let (policy, round) = (RoundPolicy::from_job(&job.row), closed.row.round + 1);
-    // In other modes, later rounds already have assignments. Missing ones are added after the
-    // commit.
-    if round >= policy.rounds || policy.mode != RoundMode::Sync {
+    if round >= policy.rounds {
         return None;
     }
     let mut trainers = trainers(context, liveness, sequence);
@@ -198,10 +189,6 @@ pub(crate) fn plan_next(
         assignments.extend(assign_elsewhere(&empty, &mut trainers, shard, &owner));
     }
     assign_shards(job, round, assignments)
-}
-
-fn command(job: &JobView, round: u64, assignments: Vec<ShardAssignment>) -> Option<Command_oneof_kind> {
-    assign_shards(job, round, assignments).map(Command_oneof_kind::assign_shards)
 }
 
 fn assign_shards(job: &JobView, round: u64, mut assignments: Vec<ShardAssignment>) -> Option<AssignShards> {
@@ -270,62 +257,6 @@ struct Owner {
     node_id: String,
 }
 
-/// Returns whether shards may be assigned now. In bounded mode, shards of later rounds are also
-/// assigned while the open round is being aggregated.
-fn takes_assignments(policy: &RoundPolicy, head: &RoundView) -> bool {
-    match head.row.phase {
-        RoundPhase::ROUND_OPEN => true,
-        RoundPhase::ROUND_SEALED => matches!(policy.mode, RoundMode::Bounded { .. }),
-        RoundPhase::ROUND_COMMITTED => false,
-    }
-}
-
-/// Returns the missing assignments, one command for each round, and the plan of the open round.
-fn plan_rounds(
-    context: &StepContext<'_>,
-    liveness: &Liveness,
-    job: &JobView,
-    policy: &RoundPolicy,
-    trainers: &mut [Trainer<'_>],
-) -> (Plan, Vec<Command_oneof_kind>) {
-    let (mut plan, mut commands) = (Plan::default(), Vec::new());
-    let Some(head) = job.head() else { return (plan, commands) };
-    count_unfinished(context.view, head, trainers);
-    if matches!(policy.mode, RoundMode::Bounded { .. }) {
-        job.ahead().for_each(|round| count_unfinished(context.view, round, trainers));
-    }
-    if head.row.phase == RoundPhase::ROUND_OPEN {
-        plan = plan_open(context, liveness, job, head, policy, trainers);
-        commands.extend(command(job, head.row.round, std::mem::take(&mut plan.assignments)));
-    }
-    if matches!(policy.mode, RoundMode::Bounded { .. }) {
-        let mut before = head;
-        for round in job.ahead() {
-            let assignments = plan_ahead(context.view, policy, before, round, trainers);
-            commands.extend(command(job, round.row.round, assignments));
-            before = round;
-        }
-    }
-    (plan, commands)
-}
-
-/// Plans a round ahead of its model. A shard moves to the next round only after it finished the
-/// previous one, so that its state can move with it.
-fn plan_ahead(
-    view: &View,
-    policy: &RoundPolicy,
-    before: &RoundView,
-    round: &RoundView,
-    trainers: &mut [Trainer<'_>],
-) -> Vec<ShardAssignment> {
-    let live = live_assignments(view, round);
-    let is_free = |shard: &u32| before.has_contribution(*shard) && owner(view, round, &live, *shard).is_none();
-    let mut free: Vec<u32> = policy.shard_order(round.row.round).filter(is_free).collect();
-    let mut assignments = keep(policy, before, round, trainers, &mut free);
-    assignments.extend(free.into_iter().filter_map(|shard| assign_first(round, policy, trainers, shard)));
-    assignments
-}
-
 /// Returns the assignments that a trainer is working on, ordered by shard.
 fn live_assignments<'a>(view: &'a View, round: &'a RoundView) -> Vec<&'a ShardAssignment> {
     let open = |assignment: &ShardAssignment| view.lease_is_open(&assignment.task_id, assignment.epoch);
@@ -386,10 +317,7 @@ fn plan_open(
         let Some(owner) = owners.get(&shard) else { continue };
         let lost_at = liveness.lost_at(context, &owner.node_id).filter(|_| !head.has_contribution(shard));
         let lost = lost_at.is_some_and(|at| context.now >= at);
-        // Outside sync mode, the model version of a shard is known only after its contribution
-        // arrived.
-        let comparable = policy.mode == RoundMode::Sync || head.has_contribution(shard);
-        let verify = comparable && wants_verify(train, job, round.round, shard);
+        let verify = wants_verify(train, job, round.round, shard);
         if (lost || verify) && !has_second(head, &live, shard) {
             plan.assignments.extend(assign_elsewhere(head, trainers, shard, owner));
         }
@@ -505,9 +433,8 @@ fn even_load(mut loads: Vec<usize>, mut shards: usize) -> Option<(usize, usize)>
 }
 
 /// Assigns the first computation of a shard. After a refused result, another node comes first, and
-/// the same attempt never gets the shard again. If an extension took the shard from an attempt, or
-/// the contribution used too old a model, the shard may return to that attempt if there is no
-/// other.
+/// the same attempt never gets the shard again. If an extension took the shard from an attempt, the
+/// shard may return to that attempt if there is no other.
 fn assign_first(
     round: &RoundView,
     policy: &RoundPolicy,
@@ -518,7 +445,7 @@ fn assign_first(
     let fresh = |trainer: &Trainer<'_>| !was_assigned(round, trainer, shard);
     let elsewhere = |trainer: &Trainer<'_>| !refused.iter().any(|one| one.node_id == trainer.node_id);
     let not_refused = |trainer: &Trainer<'_>| !refused.iter().any(|one| one.task_id == trainer.task_id);
-    let comes_back = policy.deadline_ms > 0 || policy.mode != RoundMode::Sync;
+    let comes_back = policy.deadline_ms > 0;
     assign(trainers, shard, false, |trainer| fresh(trainer) && elsewhere(trainer))
         .or_else(|| assign(trainers, shard, false, fresh))
         .or_else(|| assign(trainers, shard, false, |trainer| comes_back && not_refused(trainer)))

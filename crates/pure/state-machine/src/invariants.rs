@@ -271,7 +271,7 @@ fn check_job(rows: &dyn Rows, row: &JobRow, tasks: &[TaskRow], violations: &mut 
         check_round(rows, row, round, violations)?;
     }
     rounds::check_assignments(rows, row, &list, violations)?;
-    rounds::check_rules(rows, row, &list, violations)?;
+    rounds::check_rules(row, &list, violations);
     if let Some(audit) = views::audit(rows, id, false)? {
         if audit.lost != 0 || audit.duplicated != 0 {
             violations

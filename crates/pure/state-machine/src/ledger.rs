@@ -24,8 +24,6 @@ pub struct InputContribution<'a> {
     pub digest: &'a [u8],
     /// The bits of its f64 weight.
     pub weight_bits: u64,
-    /// The model that it was computed from.
-    pub model_version: u64,
     /// Total, first and count of the rows that it used, if it names them.
     pub rows: Option<[u64; 3]>,
 }
@@ -64,7 +62,6 @@ impl<'a> RoundInputs<'a> {
                     shard: row.shard,
                     digest: &row.digest,
                     weight_bits: row.weight_bits,
-                    model_version: row.model_version,
                     rows: row.rows.as_ref().map(|span| [span.total, span.first, span.count]),
                 })
                 .collect(),
@@ -99,7 +96,8 @@ pub fn round_inputs_hash(inputs: &RoundInputs<'_>) -> [u8; 32] {
         part(&contribution.shard.to_be_bytes());
         part(contribution.digest);
         part(&contribution.weight_bits.to_be_bytes());
-        part(&contribution.model_version.to_be_bytes());
+        // Version 1 of the format has a number here that is always 0.
+        part(&[0; 8]);
         // Each has 8 bytes and a shard has 4, so they can't be taken for the next contribution.
         for number in contribution.rows.into_iter().flatten() {
             part(&number.to_be_bytes());
@@ -164,7 +162,6 @@ mod tests {
             shard,
             digest: &digests[shard as usize],
             weight_bits: weight.to_bits(),
-            model_version: 7,
             rows: None,
         };
         let mut optimizer = Optimizer { algorithm: "sgd".into(), learning_rate: 0.1, ..Optimizer::default() };
@@ -186,6 +183,12 @@ mod tests {
         round_inputs_hash(&inputs)
     }
 
+    /// Ledgers are verified with this hash, so it must never change.
+    #[test]
+    fn the_hash_is_that_of_format_1() {
+        assert_eq!(crate::text::short_hex(&hash(|_, _, _| ())), "d42ce89753b6");
+    }
+
     #[test]
     fn every_input_changes_the_hash() {
         let scheduled = |change: fn(&mut LearningRateSchedule)| {
@@ -205,7 +208,6 @@ mod tests {
             hash(|inputs, _, _| inputs.contributions[1].shard = 2),
             hash(|inputs, _, _| inputs.contributions[1].weight_bits = 3.0_f64.to_bits()),
             hash(|inputs, _, _| inputs.contributions[1].digest = &[9; 32]),
-            hash(|inputs, _, _| inputs.contributions[0].model_version = 6),
             hash(|inputs, _, _| inputs.contributions[0].rows = Some([9, 0, 2])),
             hash(|inputs, _, _| inputs.contributions[0].rows = Some([9, 2, 2])),
             hash(|inputs, _, _| inputs.contributions[1].rows = Some([9, 0, 2])),

@@ -60,5 +60,5 @@ pub use make::{batch, command, command_for, encode_batch};
 pub use next_version::NEWEST_KEY_BYTES_MAX;
 pub use position::Position;
 pub use quota::{within_quota, OverQuota};
-pub use round_policy::{Nondeterministic, RoundMode, RoundPolicy};
+pub use round_policy::{Nondeterministic, RoundPolicy};
 pub use rows::{Change, MemRows, Rows, RowsError, Table, TABLES};

@@ -156,9 +156,6 @@ pub const ROUND_DEADLINE_MS_MIN: u64 = 100;
 pub const ROUND_DEADLINE_MS_MAX: u64 = 30 * 24 * 60 * 60 * 1_000;
 /// Extensions of one round.
 pub const EXTENSIONS_MAX: u32 = 1_000;
-/// Rounds that a gradient's model can be behind. So many rounds can be open at once, and the ledger
-/// must still have them.
-pub const STALENESS_MAX: u64 = 50;
 /// Missing shards that the reason of a paused or failed job lists.
 pub const MISSING_SHARDS_NAMED: usize = 8;
 /// Missing shards that are listed for an open round.
@@ -293,5 +290,4 @@ const _: () = assert!(REFUSED_MAX >= REJECTING_NODES_MAX);
 const _: () = assert!(RETAIN_ROUNDS_DEFAULT >= RETAIN_ROUNDS_MIN);
 const _: () = assert!(LEDGER_ROUNDS > RETAIN_ROUNDS_DEFAULT);
 const _: () = assert!(HISTORY_ROUNDS.is_power_of_two() && HISTORY_ROUNDS > LEDGER_ROUNDS);
-const _: () = assert!(LEDGER_ROUNDS > STALENESS_MAX + 1);
 const _: () = assert!(REQUEST_AHEAD_MS_MAX < REQUEST_AGE_MS_MIN);

@@ -8,7 +8,6 @@ use raftgrid_proto::v1::{
 };
 
 use crate::keys;
-use crate::round_policy::RoundPolicy;
 use crate::rows::{Rows, RowsError, Table};
 
 /// Decodes a row. An error means that the row is corrupt and the replica must stop.
@@ -185,29 +184,6 @@ pub(crate) fn contributions(rows: &dyn Rows, job_sequence: u64, round: u64) -> R
         true
     })?;
     Ok(list)
-}
-
-/// The contribution of a shard that was computed from model `version`, in a job of mode async. It
-/// can be in the round of the model or in a later one. `head` is the newest model.
-pub(crate) fn contribution_from_model(
-    rows: &dyn Rows,
-    job_sequence: u64,
-    policy: &RoundPolicy,
-    head: u64,
-    version: u64,
-    shard: u32,
-) -> Result<Option<ContributionRow>, RowsError> {
-    let last = policy.last_open(head);
-    for round in version..=last {
-        if policy.oldest_model(round) > version {
-            break;
-        }
-        let row = contribution(rows, job_sequence, round, shard)?;
-        if let Some(row) = row.filter(|row| !row.digest.is_empty() && row.model_version == version) {
-            return Ok(Some(row));
-        }
-    }
-    Ok(None)
 }
 
 pub(crate) fn artifact(rows: &dyn Rows, artifact_id: u64) -> Result<Option<ArtifactRow>, RowsError> {

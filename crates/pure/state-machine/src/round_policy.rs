@@ -1,32 +1,10 @@
-//! The rules of a train job's rounds: how many contributions close a round, what a deadline does,
-//! and which models the contributions may be computed from.
+//! The rules of a train job's rounds: how many contributions close a round, and what a deadline
+//! does.
 //!
 //! Commands, the leader and the audit all use this module. Decision 0034 has the reasons.
 
 use raftgrid_base::SplitMix64;
 use raftgrid_proto::v1::{JobRow, RoundPhase, RoundRow};
-
-use crate::limits::LEDGER_ROUNDS;
-
-/// Which models the contributions of a round may be computed from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RoundMode {
-    /// Only the model of the round.
-    Sync,
-    /// Also models that are up to `staleness` rounds older. So a shard can be that many rounds
-    /// ahead of the slowest one (stale synchronous parallel, Ho et al. 2013).
-    Bounded {
-        /// Rounds, at least 1.
-        staleness: u64,
-    },
-    /// The model that was the newest when the trainer started. A contribution enters the round that
-    /// is open when it arrives, and the first k contributions close it (buffered asynchronous
-    /// aggregation: FedBuff, Nguyen et al. 2022). Stale contributions have their full weight.
-    Async {
-        /// Rounds that the model can be behind.
-        staleness: u64,
-    },
-}
 
 /// The rules of a job's rounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,8 +24,6 @@ pub struct RoundPolicy {
     pub extensions_max: u32,
     /// After the last extension, the job fails. If false, it pauses.
     pub fails: bool,
-    /// Which models the contributions may be computed from.
-    pub mode: RoundMode,
 }
 
 /// Why the contributions of a round can depend on which trainer is faster.
@@ -60,13 +36,6 @@ impl RoundPolicy {
     pub fn from_job(job_row: &JobRow) -> Self {
         let train = job_row.get_job().get_spec().get_train();
         let quorum = if train.quorum == 0 { train.shards } else { train.quorum };
-        let mode = match (train.mode.as_str(), train.staleness) {
-            (BOUNDED, staleness) => RoundMode::Bounded { staleness },
-            // The ledger must still show whether a contribution was counted.
-            (ASYNC, 0) => RoundMode::Async { staleness: LEDGER_ROUNDS - 1 },
-            (ASYNC, staleness) => RoundMode::Async { staleness },
-            _ => RoundMode::Sync,
-        };
         Self {
             shards: train.shards,
             rounds: train.rounds,
@@ -75,48 +44,19 @@ impl RoundPolicy {
             deadline_ms: train.round_deadline_ms,
             extensions_max: train.extensions_max,
             fails: train.on_shortfall == FAIL,
-            mode,
         }
     }
 
     /// When an open round can be closed or extended, in cluster time. `None` if the job has no
-    /// deadlines or the round's model isn't committed.
+    /// deadlines.
     pub fn deadline(&self, round: &RoundRow) -> Option<u64> {
-        let has_deadline = self.deadline_ms > 0 && round.phase == RoundPhase::ROUND_OPEN && has_model(round);
+        let has_deadline = self.deadline_ms > 0 && round.phase == RoundPhase::ROUND_OPEN;
         has_deadline.then(|| round.opened_at_ms.max(round.deadline_from_ms).saturating_add(self.deadline_ms))
     }
 
     /// Returns whether the round can get another extension.
     pub fn may_extend(&self, round: &RoundRow) -> bool {
         round.extensions.saturating_sub(round.extensions_before) < self.extensions_max
-    }
-
-    /// The oldest model that a contribution to the round may be computed from.
-    pub fn oldest_model(&self, round: u64) -> u64 {
-        match self.mode {
-            RoundMode::Sync => round,
-            RoundMode::Bounded { staleness } | RoundMode::Async { staleness } => round.saturating_sub(staleness),
-        }
-    }
-
-    /// The model that trainers use for the round, if `newest` is the newest one.
-    pub fn model_for(&self, round: u64, newest: u64) -> u64 {
-        match self.mode {
-            RoundMode::Sync => round,
-            RoundMode::Bounded { .. } => round.min(newest),
-            RoundMode::Async { .. } => newest,
-        }
-    }
-
-    /// The last round that collects contributions while model `head` is the newest. In mode async,
-    /// the next round opens before the model of the closed one is computed.
-    pub fn last_open(&self, head: u64) -> u64 {
-        let ahead = match self.mode {
-            RoundMode::Sync => 0,
-            RoundMode::Bounded { staleness } => staleness,
-            RoundMode::Async { .. } => 1,
-        };
-        head.saturating_add(ahead).min(self.rounds.saturating_sub(1))
     }
 
     /// The contributions that count for `quorum` and `minimum`. Those of shards without data don't,
@@ -142,36 +82,14 @@ impl RoundPolicy {
     pub fn shard_order(&self, round: u64) -> impl Iterator<Item = u32> {
         let mut shards: Vec<u32> = (0..self.shards).collect();
         if self.closes_early() {
-            shards.sort_by_cached_key(|shard| self.place_of(round, *shard));
+            shards.sort_by_cached_key(|shard| SplitMix64::new(round << 32 | u64::from(*shard)).next_u64());
         }
         shards.into_iter()
-    }
-
-    /// A number by which the shards of a round are sorted.
-    pub fn place_of(&self, round: u64, shard: u32) -> u64 {
-        if self.closes_early() {
-            SplitMix64::new(round << 32 | u64::from(shard)).next_u64()
-        } else {
-            u64::from(shard)
-        }
     }
 
     /// Checks that the contributions of a round don't depend on which trainer is faster. The error
     /// is the reason why they can.
     pub fn check_deterministic(&self) -> Result<(), Nondeterministic> {
-        match self.mode {
-            RoundMode::Sync => {}
-            RoundMode::Bounded { staleness } => {
-                return Err(Nondeterministic(format!(
-                    "rounds may hold gradients of models up to {staleness} rounds older (bounded)"
-                )));
-            }
-            RoundMode::Async { .. } => {
-                return Err(Nondeterministic(
-                    "rounds hold the gradients that came first, of whatever model (async)".to_owned(),
-                ));
-            }
-        }
         if self.quorum < self.shards {
             return Err(Nondeterministic(format!(
                 "rounds may be sealed without all shards: quorum {} of {}",
@@ -186,26 +104,8 @@ impl RoundPolicy {
         }
         Ok(())
     }
-
-    /// The mode as in the job's spec.
-    pub fn mode_name(&self) -> &'static str {
-        match self.mode {
-            RoundMode::Sync => SYNC,
-            RoundMode::Bounded { .. } => BOUNDED,
-            RoundMode::Async { .. } => ASYNC,
-        }
-    }
 }
 
-/// Returns whether the model of the round is committed. If not, the round only collects
-/// contributions.
-pub(crate) fn has_model(round: &RoundRow) -> bool {
-    round.model_artifact != 0
-}
-
-pub(crate) const SYNC: &str = "sync";
-pub(crate) const BOUNDED: &str = "bounded";
-pub(crate) const ASYNC: &str = "async";
 pub(crate) const PAUSE: &str = "pause";
 pub(crate) const FAIL: &str = "fail";
 /// Values of `RoundRow.sealed_by`.

@@ -262,8 +262,6 @@ pub struct GradientMeta {
     pub rows: Option<RowSpan>,
     /// Opaque.
     pub platform_fingerprint: Vec<u8>,
-    /// The model that the gradient was computed for. `None`: the round's.
-    pub model_version: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default)]

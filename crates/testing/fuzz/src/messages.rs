@@ -14,7 +14,7 @@ use crate::choices::Choices;
 const DEPTH_MAX: usize = 6;
 
 /// The texts of a field, by a part of its name. `requests` creates the objects that they name.
-const WORDS: [(&str, &[&str]); 17] = [
+const WORDS: [(&str, &[&str]); 16] = [
     ("task_data", &[r#"{"argv":["a"]}"#, r#"{"script":"a.py","inputs":{"a":"x"}}"#, r#"{"n":3}"#, "{}"]),
     ("type", &["command", "train", "python", "matmul", "eval", "torchrun"]),
     ("task", &["x", "new", "x/trainer-0", "array/1"]),
@@ -25,7 +25,6 @@ const WORDS: [(&str, &[&str]); 17] = [
     ("algorithm", &["sgd", "adamw", "fedavg", "diloco"]),
     ("strategy", &["mean", "median", "trimmed_mean"]),
     ("kind", &["bundle", "log", "cosine", "linear", "step"]),
-    ("mode", &["sync", "bounded", "async"]),
     ("principal", &["blue/anna", "red/eve", "anna"]),
     ("group", &["blue", "shared", "red"]),
     ("range_end", &["\0", "groups/blue0", "y"]),

@@ -50,7 +50,7 @@ struct InvalidLine {
 
 /// Compares the lines of all files with the ledger in `answer`.
 pub(crate) fn check_files(files: &[PathBuf], job: &str, answer: &AuditJobResponse) -> Result<Acks> {
-    let (ledger, by_model) = (answer.get_contributions(), answer.get_mode() == "async");
+    let ledger = answer.get_contributions();
     let mut total = Acks::default();
     for file in files {
         let failed = |cause: String| {
@@ -61,7 +61,7 @@ pub(crate) fn check_files(files: &[PathBuf], job: &str, answer: &AuditJobRespons
             return Err(failed(format!("longer than {} MiB", ACKS_BYTES_MAX >> 20)));
         }
         let text = fs::read_to_string(file).map_err(|error| failed(error.to_string()))?;
-        let found = check_acks(&text, job, ledger, by_model, answer.get_verified_from_round())
+        let found = check_acks(&text, job, ledger, answer.get_verified_from_round())
             .map_err(|line| failed(format!("line {}: {}", line.number, line.error)))?;
         total.acknowledged += found.acknowledged;
         total.in_ledger += found.in_ledger;
@@ -70,20 +70,18 @@ pub(crate) fn check_files(files: &[PathBuf], job: &str, answer: &AuditJobRespons
     Ok(total)
 }
 
-/// Compares the lines of a file with the ledger of `job`. If `by_model`, the rounds in the file are
-/// versions of models. Lines of rounds before `first_round` are left out: the ledger has deleted them.
+/// Compares the lines of a file with the ledger of `job`. Lines of rounds before `first_round` are
+/// left out: the ledger has deleted them.
 fn check_acks(
     text: &str,
     job: &str,
     ledger: &[Contribution],
-    by_model: bool,
     first_round: u64,
 ) -> std::result::Result<Acks, InvalidLine> {
-    let round = |one: &Contribution| if by_model { one.get_model_version() } else { one.get_round() };
     let accepted: BTreeMap<(u64, u32), String> = ledger
         .iter()
         .filter(|one| one.get_outcome().eq_ignore_ascii_case("ACCEPTED"))
-        .map(|one| ((round(one), one.get_shard()), hex::encode(one.get_digest())))
+        .map(|one| ((one.get_round(), one.get_shard()), hex::encode(one.get_digest())))
         .collect();
     let mut acks = Acks::default();
     let whole = text.ends_with('\n') || text.is_empty();
@@ -147,7 +145,7 @@ mod tests {
             ack("other", 9, 9, "dddd", "ACCEPTED"),
         ]
         .concat();
-        let acks = check_acks(&text, "digits", &ledger, false, 0).expect("it parses");
+        let acks = check_acks(&text, "digits", &ledger, 0).expect("it parses");
         assert_eq!((acks.acknowledged, acks.in_ledger), (4, 2));
         assert_eq!(acks.missing.len(), 2);
         assert!(
@@ -159,18 +157,8 @@ mod tests {
     #[test]
     fn rounds_that_the_ledger_has_deleted_are_not_missing() {
         let text = [ack("digits", 4, 0, "aaaa", "ACCEPTED"), ack("digits", 5, 0, "aaaa", "ACCEPTED")].concat();
-        let acks = check_acks(&text, "digits", &[], false, 5).expect("it parses");
+        let acks = check_acks(&text, "digits", &[], 5).expect("it parses");
         assert_eq!(acks.missing, ["round 5 shard 0: the ledger has none"]);
-    }
-
-    #[test]
-    fn acknowledged_lines_of_an_async_job_name_the_model() {
-        let mut late = contribution(7, 0, 0xaa, "ACCEPTED");
-        late.set_model_version(5);
-        let text = ack("digits", 5, 0, "aaaa", "ACCEPTED");
-        let in_ledger =
-            |by_model| check_acks(&text, "digits", &[late.clone()], by_model, 0).expect("it parses").in_ledger;
-        assert_eq!((in_ledger(true), in_ledger(false)), (1, 0));
     }
 
     #[test]
@@ -178,10 +166,10 @@ mod tests {
         let ledger = [contribution(0, 0, 0xaa, "ACCEPTED")];
         let good = ack("digits", 0, 0, "aaaa", "ACCEPTED");
         assert_eq!(
-            check_acks(&format!("{good}{{\"job\":\"dig"), "digits", &ledger, false, 0).expect("forgiven").acknowledged,
+            check_acks(&format!("{good}{{\"job\":\"dig"), "digits", &ledger, 0).expect("forgiven").acknowledged,
             1
         );
-        let error = check_acks(&format!("{{\"job\":\"dig\n{good}"), "digits", &ledger, false, 0).unwrap_err();
+        let error = check_acks(&format!("{{\"job\":\"dig\n{good}"), "digits", &ledger, 0).unwrap_err();
         assert_eq!(error.number, 1);
     }
 }

@@ -27,8 +27,7 @@ impl Report {
     /// Asks the cluster, and compares the lines of `files` with the ledger.
     pub fn get(client: &Client, name: &str, files: &[PathBuf], contributions: bool) -> Result<Self> {
         let answer = client.audit_job(name, contributions || !files.is_empty())?;
-        // Only a training job has a mode.
-        if answer.get_mode().is_empty() {
+        if !answer.get_is_train_job() {
             let cause = format!("job {name} has no audit: only training jobs and Flower runs have one");
             return Err(Failure::new(cause, format!("gridctl job describe {name}")));
         }
@@ -81,11 +80,8 @@ impl Report {
             "ledger_sha256": hex::encode(answer.get_ledger_hash()),
             "ledger_verified": answer.get_ledger_hash_verified(),
             "verified_from_round": answer.get_verified_from_round(),
-            "mode": answer.get_mode(),
             "rounds_by_deadline": answer.get_rounds_by_deadline(),
             "extensions": answer.get_extensions(),
-            "stale_gradients": answer.get_stale_gradients(),
-            "stalest": answer.get_stalest(),
             "shard_rounds": answer.get_shard_rounds(),
             "rows": answer.rows.as_ref().map(epochs::json),
         });
@@ -120,8 +116,6 @@ impl Report {
                     answer.get_rounds_committed(),
                     answer.get_rounds_by_deadline(),
                     answer.get_extensions(),
-                    answer.get_stale_gradients(),
-                    answer.get_stalest(),
                 ),
             ),
             ("shards", shares(answer)),
@@ -150,13 +144,9 @@ impl Report {
 }
 
 /// Summarizes how the rounds of a job ended.
-pub fn ended_by(rounds: u64, by_deadline: u64, extensions: u64, stale: u64, stalest: u64) -> String {
+pub fn ended_by(rounds: u64, by_deadline: u64, extensions: u64) -> String {
     let by_quorum = rounds.saturating_sub(by_deadline);
-    let mut text = format!("{by_quorum} by quorum, {by_deadline} by deadline, {extensions} extensions");
-    if stale > 0 {
-        text += &format!("; {stale} gradients of older models, at most {stalest} rounds");
-    }
-    text
+    format!("{by_quorum} by quorum, {by_deadline} by deadline, {extensions} extensions")
 }
 
 /// Says how many gradients were computed twice, and with what outcome.

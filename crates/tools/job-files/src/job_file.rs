@@ -254,8 +254,6 @@ fn train(train: keys::Train) -> TrainSpec {
         min_contributions: train.min_contributions,
         extensions_max: train.extensions_max,
         on_shortfall: train.on_shortfall,
-        mode: train.mode,
-        staleness: train.staleness,
         pin_platform_fingerprint: train.pin_platform_fingerprint,
         openblas_coretype: train.openblas_coretype,
         native_environment: train.native_environment,

@@ -148,10 +148,6 @@ pub(crate) struct Train {
     #[serde(default)]
     pub(crate) on_shortfall: String,
     #[serde(default)]
-    pub(crate) mode: String,
-    #[serde(default)]
-    pub(crate) staleness: u64,
-    #[serde(default)]
     pub(crate) pin_platform_fingerprint: bool,
     #[serde(default)]
     pub(crate) openblas_coretype: String,

@@ -130,7 +130,7 @@ impl Trainer {
                     wait_ms: POLL_WAIT_MS,
                     ..NextShardsRequest::default()
                 }),
-                Some(step) if self.model.as_ref().is_some_and(|(version, _)| *version == step.model_version) => {
+                Some(step) if self.model.as_ref().is_some_and(|(version, _)| *version == step.round) => {
                     let step = step.clone();
                     self.compute(&step, checks);
                     self.due_ms = now_ms + self.rng.around(compute_ms);
@@ -141,7 +141,7 @@ impl Trainer {
                     task_id: self.lease.task_id.clone(),
                     node_id: self.node_id.clone(),
                     lease_epoch: self.lease.epoch,
-                    version: Some(step.model_version),
+                    version: Some(step.round),
                     group: None,
                     may_train: true,
                 })),
@@ -178,7 +178,6 @@ impl Trainer {
             state_artifact: String::new(),
             rows: Some(rows_of(push.round, push.shard)),
             platform_fingerprint: Vec::new(),
-            model_version: None,
         };
         Request::Upload(Box::new((Purpose::Gradient(meta), push.bytes.clone())))
     }
@@ -217,7 +216,7 @@ impl Trainer {
             }
             Some(Response::Model(Ok((version, bytes)))) => {
                 let step = self.steps.front();
-                if step.is_some_and(|step| step.model_version == *version && step.model_digest != sha256(bytes)) {
+                if step.is_some_and(|step| step.round == *version && step.model_digest != sha256(bytes)) {
                     checks.add_violation(format!(
                         "model {version} of {} was served with wrong bytes",
                         self.scenario.name

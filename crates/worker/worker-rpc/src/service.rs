@@ -277,7 +277,7 @@ fn lease_of(caller: &Result<Caller, RpcStatus>) -> Option<LeaseId> {
 /// Call it before the process gets these steps.
 fn note_steps(task: &TaskContext, response: &NextShardsResponse) {
     for step in response.get_steps() {
-        task.remember_model(step.get_model_version(), step.get_model_digest());
+        task.remember_model(step.get_round(), step.get_model_digest());
     }
     if !response.get_steps().is_empty() {
         reach(Point::ShardsTaken);

@@ -514,7 +514,6 @@ fn shards_are_requested_with_the_task_s_lease_until_a_leader_answers() {
     let mut response = NextShardsResponse::new();
     let mut step = ShardStep::new();
     step.set_round(4);
-    step.set_model_version(4);
     step.set_model_digest(vec![5; 32]);
     response.mut_steps().push(step);
     fixture.plane.change(|script| {
@@ -625,8 +624,8 @@ fn next_shards(fixture: &Fixture) -> NextShardsResponse {
 }
 
 /// Returns an answer with one step, which names this model.
-fn step_with(model_version: u64, model: &[u8]) -> NextShardsResponse {
-    let step = ShardStep { model_version, model_digest: Sha256::digest(model).to_vec(), ..ShardStep::default() };
+fn step_with(round: u64, model: &[u8]) -> NextShardsResponse {
+    let step = ShardStep { round, model_digest: Sha256::digest(model).to_vec(), ..ShardStep::default() };
     NextShardsResponse { steps: vec![step].into(), ..NextShardsResponse::default() }
 }
 

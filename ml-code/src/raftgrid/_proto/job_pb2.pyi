@@ -27,7 +27,7 @@ JOB_PAUSED: JobPhase
 JOB_REJECTED: JobPhase
 
 class TrainSpec(_message.Message):
-    __slots__ = ("shards", "trainers", "rounds", "quorum", "seed", "verify", "pin_platform_fingerprint", "openblas_coretype", "native_environment", "retain_rounds", "initial_model", "optimizer", "combine", "norm_limit", "private", "min_contributions", "round_deadline_ms", "extensions_max", "on_shortfall", "mode", "staleness")
+    __slots__ = ("shards", "trainers", "rounds", "quorum", "seed", "verify", "pin_platform_fingerprint", "openblas_coretype", "native_environment", "retain_rounds", "initial_model", "optimizer", "combine", "norm_limit", "private", "min_contributions", "round_deadline_ms", "extensions_max", "on_shortfall")
     SHARDS_FIELD_NUMBER: _ClassVar[int]
     TRAINERS_FIELD_NUMBER: _ClassVar[int]
     ROUNDS_FIELD_NUMBER: _ClassVar[int]
@@ -47,8 +47,6 @@ class TrainSpec(_message.Message):
     ROUND_DEADLINE_MS_FIELD_NUMBER: _ClassVar[int]
     EXTENSIONS_MAX_FIELD_NUMBER: _ClassVar[int]
     ON_SHORTFALL_FIELD_NUMBER: _ClassVar[int]
-    MODE_FIELD_NUMBER: _ClassVar[int]
-    STALENESS_FIELD_NUMBER: _ClassVar[int]
     shards: int
     trainers: int
     rounds: int
@@ -68,9 +66,7 @@ class TrainSpec(_message.Message):
     round_deadline_ms: int
     extensions_max: int
     on_shortfall: str
-    mode: str
-    staleness: int
-    def __init__(self, shards: _Optional[int] = ..., trainers: _Optional[int] = ..., rounds: _Optional[int] = ..., quorum: _Optional[int] = ..., seed: _Optional[int] = ..., verify: _Optional[float] = ..., pin_platform_fingerprint: bool = ..., openblas_coretype: _Optional[str] = ..., native_environment: bool = ..., retain_rounds: _Optional[int] = ..., initial_model: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., norm_limit: _Optional[float] = ..., private: bool = ..., min_contributions: _Optional[int] = ..., round_deadline_ms: _Optional[int] = ..., extensions_max: _Optional[int] = ..., on_shortfall: _Optional[str] = ..., mode: _Optional[str] = ..., staleness: _Optional[int] = ...) -> None: ...
+    def __init__(self, shards: _Optional[int] = ..., trainers: _Optional[int] = ..., rounds: _Optional[int] = ..., quorum: _Optional[int] = ..., seed: _Optional[int] = ..., verify: _Optional[float] = ..., pin_platform_fingerprint: bool = ..., openblas_coretype: _Optional[str] = ..., native_environment: bool = ..., retain_rounds: _Optional[int] = ..., initial_model: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., norm_limit: _Optional[float] = ..., private: bool = ..., min_contributions: _Optional[int] = ..., round_deadline_ms: _Optional[int] = ..., extensions_max: _Optional[int] = ..., on_shortfall: _Optional[str] = ...) -> None: ...
 
 class JobSpec(_message.Message):
     __slots__ = ("name", "type", "task_data", "task", "train", "bundle_digest", "gang", "dag", "array", "sweep", "matmul")
@@ -157,7 +153,7 @@ class MatmulSpec(_message.Message):
     def __init__(self, rows: _Optional[int] = ..., inner: _Optional[int] = ..., columns: _Optional[int] = ..., block: _Optional[int] = ..., seed: _Optional[int] = ..., left: _Optional[str] = ..., right: _Optional[str] = ..., check: _Optional[str] = ...) -> None: ...
 
 class Job(_message.Message):
-    __slots__ = ("job_id", "spec", "phase", "reason", "created_at_ms", "finished_at_ms", "rounds_committed", "model_version", "model_digest", "model_artifact", "state_artifact", "optimizer", "result_json", "metrics_json", "accepted", "duplicates", "stale", "rejected", "mismatches", "compared", "task_ids", "revision", "ledger_hash", "has_model", "principal", "gang_generation", "gang_user_failures", "gang_infrastructure_failures", "elements", "combine", "quarantined_nodes", "rounds_by_deadline", "extensions", "stale_gradients", "stalest")
+    __slots__ = ("job_id", "spec", "phase", "reason", "created_at_ms", "finished_at_ms", "rounds_committed", "model_version", "model_digest", "model_artifact", "state_artifact", "optimizer", "result_json", "metrics_json", "accepted", "duplicates", "stale", "rejected", "mismatches", "compared", "task_ids", "revision", "ledger_hash", "has_model", "principal", "gang_generation", "gang_user_failures", "gang_infrastructure_failures", "elements", "combine", "quarantined_nodes", "rounds_by_deadline", "extensions")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     SPEC_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
@@ -191,8 +187,6 @@ class Job(_message.Message):
     QUARANTINED_NODES_FIELD_NUMBER: _ClassVar[int]
     ROUNDS_BY_DEADLINE_FIELD_NUMBER: _ClassVar[int]
     EXTENSIONS_FIELD_NUMBER: _ClassVar[int]
-    STALE_GRADIENTS_FIELD_NUMBER: _ClassVar[int]
-    STALEST_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     spec: JobSpec
     phase: JobPhase
@@ -226,9 +220,7 @@ class Job(_message.Message):
     quarantined_nodes: _containers.RepeatedScalarFieldContainer[str]
     rounds_by_deadline: int
     extensions: int
-    stale_gradients: int
-    stalest: int
-    def __init__(self, job_id: _Optional[str] = ..., spec: _Optional[_Union[JobSpec, _Mapping]] = ..., phase: _Optional[_Union[JobPhase, str]] = ..., reason: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., rounds_committed: _Optional[int] = ..., model_version: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., model_artifact: _Optional[str] = ..., state_artifact: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., result_json: _Optional[str] = ..., metrics_json: _Optional[str] = ..., accepted: _Optional[int] = ..., duplicates: _Optional[int] = ..., stale: _Optional[int] = ..., rejected: _Optional[int] = ..., mismatches: _Optional[int] = ..., compared: _Optional[int] = ..., task_ids: _Optional[_Iterable[str]] = ..., revision: _Optional[int] = ..., ledger_hash: _Optional[bytes] = ..., has_model: bool = ..., principal: _Optional[str] = ..., gang_generation: _Optional[int] = ..., gang_user_failures: _Optional[int] = ..., gang_infrastructure_failures: _Optional[int] = ..., elements: _Optional[_Union[ElementCounts, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., quarantined_nodes: _Optional[_Iterable[str]] = ..., rounds_by_deadline: _Optional[int] = ..., extensions: _Optional[int] = ..., stale_gradients: _Optional[int] = ..., stalest: _Optional[int] = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., spec: _Optional[_Union[JobSpec, _Mapping]] = ..., phase: _Optional[_Union[JobPhase, str]] = ..., reason: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., rounds_committed: _Optional[int] = ..., model_version: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., model_artifact: _Optional[str] = ..., state_artifact: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., result_json: _Optional[str] = ..., metrics_json: _Optional[str] = ..., accepted: _Optional[int] = ..., duplicates: _Optional[int] = ..., stale: _Optional[int] = ..., rejected: _Optional[int] = ..., mismatches: _Optional[int] = ..., compared: _Optional[int] = ..., task_ids: _Optional[_Iterable[str]] = ..., revision: _Optional[int] = ..., ledger_hash: _Optional[bytes] = ..., has_model: bool = ..., principal: _Optional[str] = ..., gang_generation: _Optional[int] = ..., gang_user_failures: _Optional[int] = ..., gang_infrastructure_failures: _Optional[int] = ..., elements: _Optional[_Union[ElementCounts, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., quarantined_nodes: _Optional[_Iterable[str]] = ..., rounds_by_deadline: _Optional[int] = ..., extensions: _Optional[int] = ...) -> None: ...
 
 class ElementCounts(_message.Message):
     __slots__ = ("count", "waiting", "running", "done", "failed")
@@ -415,22 +407,20 @@ class WatchJobResponse(_message.Message):
     def __init__(self, job: _Optional[_Union[Job, _Mapping]] = ..., position: _Optional[int] = ..., round: _Optional[_Union[RoundSummary, _Mapping]] = ..., compacted: bool = ...) -> None: ...
 
 class RoundSummary(_message.Message):
-    __slots__ = ("round", "contributions", "metrics_json", "committed_at_ms", "sealed_by", "extensions", "stalest")
+    __slots__ = ("round", "contributions", "metrics_json", "committed_at_ms", "sealed_by", "extensions")
     ROUND_FIELD_NUMBER: _ClassVar[int]
     CONTRIBUTIONS_FIELD_NUMBER: _ClassVar[int]
     METRICS_JSON_FIELD_NUMBER: _ClassVar[int]
     COMMITTED_AT_MS_FIELD_NUMBER: _ClassVar[int]
     SEALED_BY_FIELD_NUMBER: _ClassVar[int]
     EXTENSIONS_FIELD_NUMBER: _ClassVar[int]
-    STALEST_FIELD_NUMBER: _ClassVar[int]
     round: int
     contributions: int
     metrics_json: str
     committed_at_ms: int
     sealed_by: str
     extensions: int
-    stalest: int
-    def __init__(self, round: _Optional[int] = ..., contributions: _Optional[int] = ..., metrics_json: _Optional[str] = ..., committed_at_ms: _Optional[int] = ..., sealed_by: _Optional[str] = ..., extensions: _Optional[int] = ..., stalest: _Optional[int] = ...) -> None: ...
+    def __init__(self, round: _Optional[int] = ..., contributions: _Optional[int] = ..., metrics_json: _Optional[str] = ..., committed_at_ms: _Optional[int] = ..., sealed_by: _Optional[str] = ..., extensions: _Optional[int] = ...) -> None: ...
 
 class JobHistoryRequest(_message.Message):
     __slots__ = ("job_id", "from_round", "limit")
@@ -459,7 +449,7 @@ class AuditJobRequest(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., with_contributions: bool = ...) -> None: ...
 
 class Contribution(_message.Message):
-    __slots__ = ("round", "shard", "node_id", "task_id", "attempt", "digest", "weight", "artifact", "outcome", "reason", "platform_fingerprint", "model_version")
+    __slots__ = ("round", "shard", "node_id", "task_id", "attempt", "digest", "weight", "artifact", "outcome", "reason", "platform_fingerprint")
     ROUND_FIELD_NUMBER: _ClassVar[int]
     SHARD_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
@@ -471,7 +461,6 @@ class Contribution(_message.Message):
     OUTCOME_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     PLATFORM_FINGERPRINT_FIELD_NUMBER: _ClassVar[int]
-    MODEL_VERSION_FIELD_NUMBER: _ClassVar[int]
     round: int
     shard: int
     node_id: str
@@ -483,11 +472,10 @@ class Contribution(_message.Message):
     outcome: str
     reason: str
     platform_fingerprint: bytes
-    model_version: int
-    def __init__(self, round: _Optional[int] = ..., shard: _Optional[int] = ..., node_id: _Optional[str] = ..., task_id: _Optional[str] = ..., attempt: _Optional[int] = ..., digest: _Optional[bytes] = ..., weight: _Optional[float] = ..., artifact: _Optional[str] = ..., outcome: _Optional[str] = ..., reason: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ..., model_version: _Optional[int] = ...) -> None: ...
+    def __init__(self, round: _Optional[int] = ..., shard: _Optional[int] = ..., node_id: _Optional[str] = ..., task_id: _Optional[str] = ..., attempt: _Optional[int] = ..., digest: _Optional[bytes] = ..., weight: _Optional[float] = ..., artifact: _Optional[str] = ..., outcome: _Optional[str] = ..., reason: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ...) -> None: ...
 
 class AuditJobResponse(_message.Message):
-    __slots__ = ("job_id", "phase", "rounds_committed", "expected", "accepted", "lost", "duplicated", "refused_duplicates", "stale", "rejected", "mismatches", "compared", "reproducible", "reproducible_reason", "model_digest", "model_version", "ledger_hash", "ledger_hash_verified", "verified_from_round", "contributions", "retained_from_round", "mode", "rounds_by_deadline", "extensions", "stale_gradients", "stalest", "shard_rounds", "rows")
+    __slots__ = ("job_id", "phase", "rounds_committed", "expected", "accepted", "lost", "duplicated", "refused_duplicates", "stale", "rejected", "mismatches", "compared", "reproducible", "reproducible_reason", "model_digest", "model_version", "ledger_hash", "ledger_hash_verified", "verified_from_round", "contributions", "retained_from_round", "is_train_job", "rounds_by_deadline", "extensions", "shard_rounds", "rows")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
     ROUNDS_COMMITTED_FIELD_NUMBER: _ClassVar[int]
@@ -509,11 +497,9 @@ class AuditJobResponse(_message.Message):
     VERIFIED_FROM_ROUND_FIELD_NUMBER: _ClassVar[int]
     CONTRIBUTIONS_FIELD_NUMBER: _ClassVar[int]
     RETAINED_FROM_ROUND_FIELD_NUMBER: _ClassVar[int]
-    MODE_FIELD_NUMBER: _ClassVar[int]
+    IS_TRAIN_JOB_FIELD_NUMBER: _ClassVar[int]
     ROUNDS_BY_DEADLINE_FIELD_NUMBER: _ClassVar[int]
     EXTENSIONS_FIELD_NUMBER: _ClassVar[int]
-    STALE_GRADIENTS_FIELD_NUMBER: _ClassVar[int]
-    STALEST_FIELD_NUMBER: _ClassVar[int]
     SHARD_ROUNDS_FIELD_NUMBER: _ClassVar[int]
     ROWS_FIELD_NUMBER: _ClassVar[int]
     job_id: str
@@ -537,14 +523,12 @@ class AuditJobResponse(_message.Message):
     verified_from_round: int
     contributions: _containers.RepeatedCompositeFieldContainer[Contribution]
     retained_from_round: int
-    mode: str
+    is_train_job: bool
     rounds_by_deadline: int
     extensions: int
-    stale_gradients: int
-    stalest: int
     shard_rounds: _containers.RepeatedScalarFieldContainer[int]
     rows: RowAudit
-    def __init__(self, job_id: _Optional[str] = ..., phase: _Optional[_Union[JobPhase, str]] = ..., rounds_committed: _Optional[int] = ..., expected: _Optional[int] = ..., accepted: _Optional[int] = ..., lost: _Optional[int] = ..., duplicated: _Optional[int] = ..., refused_duplicates: _Optional[int] = ..., stale: _Optional[int] = ..., rejected: _Optional[int] = ..., mismatches: _Optional[int] = ..., compared: _Optional[int] = ..., reproducible: _Optional[str] = ..., reproducible_reason: _Optional[str] = ..., model_digest: _Optional[bytes] = ..., model_version: _Optional[int] = ..., ledger_hash: _Optional[bytes] = ..., ledger_hash_verified: bool = ..., verified_from_round: _Optional[int] = ..., contributions: _Optional[_Iterable[_Union[Contribution, _Mapping]]] = ..., retained_from_round: _Optional[int] = ..., mode: _Optional[str] = ..., rounds_by_deadline: _Optional[int] = ..., extensions: _Optional[int] = ..., stale_gradients: _Optional[int] = ..., stalest: _Optional[int] = ..., shard_rounds: _Optional[_Iterable[int]] = ..., rows: _Optional[_Union[RowAudit, _Mapping]] = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., phase: _Optional[_Union[JobPhase, str]] = ..., rounds_committed: _Optional[int] = ..., expected: _Optional[int] = ..., accepted: _Optional[int] = ..., lost: _Optional[int] = ..., duplicated: _Optional[int] = ..., refused_duplicates: _Optional[int] = ..., stale: _Optional[int] = ..., rejected: _Optional[int] = ..., mismatches: _Optional[int] = ..., compared: _Optional[int] = ..., reproducible: _Optional[str] = ..., reproducible_reason: _Optional[str] = ..., model_digest: _Optional[bytes] = ..., model_version: _Optional[int] = ..., ledger_hash: _Optional[bytes] = ..., ledger_hash_verified: bool = ..., verified_from_round: _Optional[int] = ..., contributions: _Optional[_Iterable[_Union[Contribution, _Mapping]]] = ..., retained_from_round: _Optional[int] = ..., is_train_job: bool = ..., rounds_by_deadline: _Optional[int] = ..., extensions: _Optional[int] = ..., shard_rounds: _Optional[_Iterable[int]] = ..., rows: _Optional[_Union[RowAudit, _Mapping]] = ...) -> None: ...
 
 class RowAudit(_message.Message):
     __slots__ = ("total", "epochs", "fault")

@@ -13,9 +13,7 @@ use crate::limits::USUAL_ROUNDS;
 #[derive(Debug, Default)]
 pub(crate) struct JobView {
     pub(crate) row: JobRow,
-    /// Rounds by number: the oldest uncommitted round (or the last round of the job), and later
-    /// rounds that already collect contributions.
-    rounds: BTreeMap<u64, RoundView>,
+    head: Option<RoundView>,
     /// How long the newest committed rounds took, by number.
     round_ms: BTreeMap<u64, u64>,
     /// The median of these times. `None` before the first commit.
@@ -32,12 +30,7 @@ impl JobView {
     /// Returns the open or sealed round, or the last round after it was committed. `None` before
     /// model 0.
     pub(crate) fn head(&self) -> Option<&RoundView> {
-        self.rounds.values().next()
-    }
-
-    /// Returns the later rounds that already collect contributions, in order.
-    pub(crate) fn ahead(&self) -> impl Iterator<Item = &RoundView> {
-        self.rounds.values().skip(1)
+        self.head.as_ref()
     }
 
     fn note_round_time(&mut self, row: &RoundRow) {
@@ -51,27 +44,22 @@ impl JobView {
     }
 
     pub(super) fn put_round(&mut self, row: RoundRow) {
-        let (number, oldest) = (row.round, self.rounds.keys().next().copied());
-        if oldest.is_some_and(|oldest| number < oldest) {
+        if self.head().is_some_and(|head| row.round < head.row.round) {
             return;
         }
         if row.phase == RoundPhase::ROUND_COMMITTED && row.opened_at_ms != 0 {
             self.note_round_time(&row);
         }
-        self.rounds.entry(number).or_default().row = row;
-        while self.rounds.len() > 1 {
-            let Some(first) = self.rounds.first_entry() else { break };
-            if first.get().row.phase != RoundPhase::ROUND_COMMITTED {
-                break;
-            }
-            self.before = first.remove();
+        if let Some(committed) = self.head.take_if(|head| head.row.round < row.round) {
+            self.before = committed;
             self.find_behind();
         }
+        self.head.get_or_insert_default().row = row;
     }
 
     pub(super) fn put_contribution(&mut self, row: ContributionRow) {
         // The round's row came before it, in the same entry or an earlier one.
-        if let Some(round) = self.rounds.get_mut(&row.round) {
+        if let Some(round) = self.head.as_mut().filter(|head| head.row.round == row.round) {
             round.submitted.insert(row.shard, row);
         } else if self.before.row.round == row.round && !self.before.has_contribution(row.shard) {
             // The same entry has committed the round, so the sender isn't behind.
@@ -89,9 +77,9 @@ impl JobView {
         value: Option<&[u8]>,
     ) -> Result<(), RowsError> {
         // As for a contribution, the round's row came first.
-        if let Some(round) = self.rounds.get_mut(&round) {
+        if let Some(round) = self.head.as_mut().filter(|head| head.row.round == round) {
             round.put_assignment(shard, key, decode::<AssignmentRow>(value)?);
-        } else if self.rounds.contains_key(&(round + 1)) {
+        } else if self.head().is_some_and(|head| head.row.round == round + 1) {
             // A new leader loads the rows of all rounds before their assignments.
             let held = decode::<AssignmentRow>(value)?;
             let unanswered = held.as_ref().filter(|held| !held.answered);

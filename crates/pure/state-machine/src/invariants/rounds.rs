@@ -1,42 +1,21 @@
-//! Checks invariants 5 and 6 for rounds that don't wait for all shards.
+//! Checks invariants 6 and 21: how rounds were sealed, and their assignments.
 
-use std::collections::BTreeSet;
-
-use raftgrid_proto::v1::{ContributionRow, JobRow, RoundPhase, RoundRow};
+use raftgrid_proto::v1::{JobRow, RoundPhase, RoundRow};
 
 use crate::keys;
-use crate::limits::LEDGER_ROUNDS;
-use crate::read;
-use crate::round_policy::{has_model, RoundMode, RoundPolicy, BY_DEADLINE};
+use crate::round_policy::{RoundPolicy, BY_DEADLINE};
 use crate::rows::{Rows, RowsError, Table};
 
-pub(super) fn check_rules(
-    rows: &dyn Rows,
-    job_row: &JobRow,
-    rounds: &[RoundRow],
-    violations: &mut Vec<String>,
-) -> Result<(), RowsError> {
+pub(super) fn check_rules(job_row: &JobRow, rounds: &[RoundRow], violations: &mut Vec<String>) {
     let (policy, job) = (RoundPolicy::from_job(job_row), job_row.get_job());
-    let mut over_models = BTreeSet::new();
     for round in rounds {
         let name = format!("job {} round {}", job.job_id, round.round);
         check_seal(&policy, round, &name, violations);
-        if has_model(round) != (round.round <= job.rounds_committed) {
+        if round.model_artifact == 0 || round.round > job.rounds_committed {
             violations
                 .push(format!("6: {name} has model {} after {} commits", round.model_artifact, job.rounds_committed));
         }
-        if round.round + LEDGER_ROUNDS < job.rounds_committed || policy.mode == RoundMode::Sync {
-            continue;
-        }
-        for row in read::contributions(rows, job_row.sequence, round.round)? {
-            check_model(&policy, round, &row, &name, violations);
-            let once = row.digest.is_empty() || over_models.insert((row.shard, row.model_version));
-            if matches!(policy.mode, RoundMode::Async { .. }) && !once {
-                violations.push(format!("5: {name} counts shard {} over model {} again", row.shard, row.model_version));
-            }
-        }
     }
-    Ok(())
 }
 
 /// The job has as many assignments as its rounds count, so none outlives its round.
@@ -70,18 +49,5 @@ fn check_seal(policy: &RoundPolicy, round: &RoundRow, name: &str, violations: &m
     if extensions.is_none_or(|extensions| extensions > policy.extensions_max) {
         violations
             .push(format!("6: {name} was extended {} times, {} before", round.extensions, round.extensions_before));
-    }
-}
-
-fn check_model(
-    policy: &RoundPolicy,
-    round: &RoundRow,
-    row: &ContributionRow,
-    name: &str,
-    violations: &mut Vec<String>,
-) {
-    let fits = (policy.oldest_model(round.round)..=round.round).contains(&row.model_version);
-    if !row.digest.is_empty() && !fits {
-        violations.push(format!("5: {name} holds shard {} over model {}", row.shard, row.model_version));
     }
 }

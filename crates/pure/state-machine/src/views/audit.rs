@@ -13,7 +13,7 @@ use raftgrid_proto::v1::{
 use crate::keys;
 use crate::ledger::{chain_hash, round_inputs_hash, RoundInputs, MISMATCH};
 use crate::read;
-use crate::round_policy::{RoundMode, RoundPolicy, BY_DEADLINE};
+use crate::round_policy::{RoundPolicy, BY_DEADLINE};
 use crate::rows::{Rows, RowsError, Table};
 use crate::text::short_hex;
 use crate::views::data_rows;
@@ -49,7 +49,6 @@ pub fn audit(rows: &dyn Rows, job_id: &str, with_contributions: bool) -> Result<
     let pruned = job_row.sealed_contributions.saturating_sub(scan.sealed);
     let (expected, accepted) = (scan.expected + pruned, scan.accepted + pruned);
     let (reproducible, reason) = reproducible(&job_row, &scan);
-    let mode = if job.get_spec().has_train() { RoundPolicy::from_job(&job_row).mode_name() } else { "" };
     // A private job draws its rows at random, so the cursors don't say which rows it used.
     let is_private = job.get_spec().get_train().private;
     let used_rows = if is_private { None } else { data_rows::audit(rows, &job_row, scan.verified_from_round)? };
@@ -75,11 +74,9 @@ pub fn audit(rows: &dyn Rows, job_id: &str, with_contributions: bool) -> Result<
         verified_from_round: scan.verified_from_round,
         contributions: RepeatedField::from_vec(scan.contributions),
         retained_from_round: job_row.retained_from_round,
-        mode: mode.to_owned(),
+        is_train_job: job.get_spec().has_train(),
         rounds_by_deadline: job.rounds_by_deadline,
         extensions: job.extensions,
-        stale_gradients: job.stale_gradients,
-        stalest: job.stalest,
         shard_rounds: scan.shard_rounds,
         rows: used_rows.into(),
         ..AuditJobResponse::default()
@@ -174,7 +171,6 @@ fn scan_contributions(
     with_contributions: bool,
     scan: &mut LedgerScan,
 ) -> Result<(), RowsError> {
-    let has_model_versions = RoundPolicy::from_job(job_row).mode != RoundMode::Sync;
     let prefix = keys::number(job_row.sequence);
     read::each(rows, Table::Contribution, &prefix, &keys::after_prefix(&prefix), |row: ContributionRow| {
         if scan.mismatch.is_none() {
@@ -182,7 +178,7 @@ fn scan_contributions(
         }
         if with_contributions {
             if !row.digest.is_empty() {
-                scan.contributions.push(accepted(&row, has_model_versions));
+                scan.contributions.push(accepted(&row));
             }
             scan.contributions.extend(row.refused.iter().map(|result| refused(&row, result)));
         }
@@ -244,7 +240,7 @@ fn reproducible(job_row: &JobRow, scan: &LedgerScan) -> (&'static str, String) {
     ("yes", format!("{} {results} computed twice, with equal bytes; none differed", job.compared))
 }
 
-fn accepted(row: &ContributionRow, has_model_version: bool) -> Contribution {
+fn accepted(row: &ContributionRow) -> Contribution {
     Contribution {
         round: row.round,
         shard: row.shard,
@@ -256,7 +252,6 @@ fn accepted(row: &ContributionRow, has_model_version: bool) -> Contribution {
         artifact: row.artifact_id.to_string(),
         outcome: "ACCEPTED".to_owned(),
         platform_fingerprint: row.platform_fingerprint.clone(),
-        model_version: if has_model_version { row.model_version } else { row.round },
         ..Contribution::default()
     }
 }

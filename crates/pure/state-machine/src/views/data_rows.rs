@@ -7,7 +7,6 @@ use raftgrid_proto::v1::{ContributionRow, EpochRows, JobRow, RowAudit, RowSpan};
 use crate::commands::training::row_cursors::{of_shard, part_rows};
 use crate::keys;
 use crate::read;
-use crate::round_policy::RoundPolicy;
 use crate::rows::{Rows, RowsError, Table};
 
 /// The cursor that a shard had before `round`, as an empty span. So a verification gets the same
@@ -17,7 +16,7 @@ pub fn row_cursor(rows: &dyn Rows, job: &JobRow, round: u64, shard: u32) -> Resu
     if cursor.first == 0 {
         return Ok(cursor);
     }
-    for later in round..=RoundPolicy::from_job(job).last_open(job.get_job().rounds_committed) {
+    for later in round..=job.get_job().rounds_committed {
         if let Some(row) = read::contribution(rows, job.sequence, later, shard)?.filter(|row| row.has_rows()) {
             cursor.first = row.get_rows().first;
             break;

@@ -9,7 +9,6 @@ use crate::keys;
 use crate::ledger::{round_inputs_hash, RoundInputs};
 use crate::limits::{ELEMENTS_PER_COMMAND_MAX, LEDGER_ROUNDS};
 use crate::read;
-use crate::round_policy::RoundPolicy;
 use crate::rows::{Rows, RowsError, Table};
 use crate::views::{is_in_group, page_rows, page_start, ListError, PageSize};
 
@@ -169,24 +168,6 @@ pub fn contribution_of(
     shard: u32,
 ) -> Result<Option<ContributionRow>, RowsError> {
     read::contribution(rows, job_sequence, round, shard)
-}
-
-/// For mode async: the contribution of a shard that was computed from model `version`, in any
-/// round.
-pub fn contribution_from_model(
-    rows: &dyn Rows,
-    job: &JobRow,
-    version: u64,
-    shard: u32,
-) -> Result<Option<ContributionRow>, RowsError> {
-    read::contribution_from_model(
-        rows,
-        job.sequence,
-        &RoundPolicy::from_job(job),
-        job.get_job().rounds_committed,
-        version,
-        shard,
-    )
 }
 
 /// The contribution rows of a round, in shard order. A row with an empty digest has only refused

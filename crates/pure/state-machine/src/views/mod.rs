@@ -38,9 +38,9 @@ pub use explain::explain_task;
 pub(crate) use groups::group_limit;
 pub use groups::{get_group, is_in_group, list_groups, tasks_left};
 pub use jobs::{
-    assignments, assignments_of_epoch, contribution_from_model, contribution_of, contributions, element_counts,
-    expected_inputs_hash, first_model_maker, get_job, get_round, job_row, job_row_by_sequence, job_rows, list_jobs,
-    next_elements, previous_contribution, round_of, shown_tasks, JobPage,
+    assignments, assignments_of_epoch, contribution_of, contributions, element_counts, expected_inputs_hash,
+    first_model_maker, get_job, get_round, job_row, job_row_by_sequence, job_rows, list_jobs, next_elements,
+    previous_contribution, round_of, shown_tasks, JobPage,
 };
 pub use kv::{kv, kv_bytes, kv_lease, kv_leases, kv_of_lease, kv_rows, kv_state, list_kv, KvPage};
 pub use kv_events::{kv_change_after, kv_events, kv_version, KvEvent};

@@ -10,7 +10,7 @@ use crate::read;
 use crate::round_policy::RoundPolicy;
 use crate::rows::{Rows, RowsError};
 
-/// Returns the oldest round without a next model, or `None` if the job doesn't train.
+/// Returns the round without a next model, or `None` if the job doesn't train.
 pub fn open_round(rows: &dyn Rows, job_row: &JobRow) -> Result<Option<OpenRound>, RowsError> {
     let job = job_row.get_job();
     match job.phase {

@@ -32,7 +32,6 @@ impl Training {
         else {
             unreachable!()
         };
-        commit.model_version = round;
         commit.set_rows(RowSpan { total, first, count, ..RowSpan::default() });
         commit
     }
@@ -101,17 +100,15 @@ fn impossible_rows_are_refused() {
 
 #[test]
 fn a_shard_that_missed_rounds_continues_at_its_cursor() {
-    for (mode, staleness) in [("sync", 0), ("bounded", 1), ("async", 1)] {
-        let mut job = Training::new(|train| (train.mode, train.staleness, train.quorum) = (mode.into(), staleness, 1));
-        for (round, shard, first) in [(0, 0, 0), (1, 1, 0), (2, 1, 2), (3, 0, 2)] {
-            assert_eq!(job.cursor(round, shard), first, "{mode}");
-            job.send(round, shard, [10, first, 2], Outcome::OK);
-            job.commit(round);
-        }
-        job.send(4, 0, [10, 2, 2], Outcome::STALE);
-        assert_eq!([job.cursor(3, 0), job.cursor(4, 0)], [2, 4], "{mode}");
-        assert_eq!(job.epochs(), [(0, 0, 7), (1, 1, 1)], "{mode}");
+    let mut job = Training::new(|train| train.quorum = 1);
+    for (round, shard, first) in [(0, 0, 0), (1, 1, 0), (2, 1, 2), (3, 0, 2)] {
+        assert_eq!(job.cursor(round, shard), first);
+        job.send(round, shard, [10, first, 2], Outcome::OK);
+        job.commit(round);
     }
+    job.send(4, 0, [10, 2, 2], Outcome::STALE);
+    assert_eq!([job.cursor(3, 0), job.cursor(4, 0)], [2, 4]);
+    assert_eq!(job.epochs(), [(0, 0, 7), (1, 1, 1)]);
 }
 
 #[test]

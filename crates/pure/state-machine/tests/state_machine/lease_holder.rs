@@ -6,12 +6,9 @@ use raftgrid_state_machine::views;
 
 const JOB: &str = "digits";
 
-fn leased(mode: &str) -> (World, Vec<u64>) {
+fn leased() -> (World, Vec<u64>) {
     let mut world = World::with_nodes();
-    let epochs = world.training(JOB, |train| {
-        (train.shards, train.trainers, train.rounds) = (2, 3, 10);
-        (train.mode, train.staleness) = (mode.into(), u64::from(mode == "bounded"));
-    });
+    let epochs = world.training(JOB, |train| (train.shards, train.trainers, train.rounds) = (2, 3, 10));
     world.ok(assign_shards(JOB, 0, vec![lease(0, &trainer(JOB, 0), epochs[0], false)]));
     (world, epochs)
 }
@@ -23,34 +20,32 @@ fn ledger(world: &World) -> (Vec<ContributionRow>, Vec<AssignmentRow>, u64) {
 
 #[test]
 fn a_gradient_for_the_shard_of_another_trainer_is_stale() {
-    for mode in ["sync", "bounded"] {
-        let (mut world, epochs) = leased(mode);
-        let before = ledger(&world);
-        for attempt in 0..3 {
-            let reply = world.gradient(JOB, 0, 0, 1, epochs[1], &format!("forged {attempt}"));
-            assert_eq!(reply.outcome, Outcome::STALE, "{mode}: {}", reply.message);
-            assert!(reply.message.contains(&format!("assigned to {}", trainer(JOB, 0))), "{}", reply.message);
-            let reply = world.run(reject(JOB, 0, 0, 1, epochs[1], &format!("nan {attempt}")));
-            assert_eq!(reply.outcome, Outcome::STALE, "{mode}: {}", reply.message);
-        }
-        assert_eq!(ledger(&world), before, "{mode}");
-        assert_eq!(world.job(JOB).stale, 6, "{mode}");
-        assert_eq!(world.gradient(JOB, 0, 0, 0, epochs[0], "good").outcome, Outcome::OK, "{mode}");
-        // The shard is accepted now. A trainer that never had it still can't send for it.
-        let before = ledger(&world);
-        for text in ["good", "other"] {
-            let reply = world.gradient(JOB, 0, 0, 1, epochs[1], text);
-            assert_eq!(reply.outcome, Outcome::STALE, "{mode}: {}", reply.message);
-            assert!(reply.message.contains(&format!("given by {}", trainer(JOB, 0))), "{}", reply.message);
-        }
-        assert_eq!(ledger(&world), before, "{mode}");
-        assert_eq!((world.job(JOB).mismatches, world.job(JOB).compared), (0, 0), "{mode}");
+    let (mut world, epochs) = leased();
+    let before = ledger(&world);
+    for attempt in 0..3 {
+        let reply = world.gradient(JOB, 0, 0, 1, epochs[1], &format!("forged {attempt}"));
+        assert_eq!(reply.outcome, Outcome::STALE, "{}", reply.message);
+        assert!(reply.message.contains(&format!("assigned to {}", trainer(JOB, 0))), "{}", reply.message);
+        let reply = world.run(reject(JOB, 0, 0, 1, epochs[1], &format!("nan {attempt}")));
+        assert_eq!(reply.outcome, Outcome::STALE, "{}", reply.message);
     }
+    assert_eq!(ledger(&world), before);
+    assert_eq!(world.job(JOB).stale, 6);
+    assert_eq!(world.gradient(JOB, 0, 0, 0, epochs[0], "good").outcome, Outcome::OK);
+    // The shard is accepted now. A trainer that never had it still can't send for it.
+    let before = ledger(&world);
+    for text in ["good", "other"] {
+        let reply = world.gradient(JOB, 0, 0, 1, epochs[1], text);
+        assert_eq!(reply.outcome, Outcome::STALE, "{}", reply.message);
+        assert!(reply.message.contains(&format!("given by {}", trainer(JOB, 0))), "{}", reply.message);
+    }
+    assert_eq!(ledger(&world), before);
+    assert_eq!((world.job(JOB).mismatches, world.job(JOB).compared), (0, 0));
 }
 
 #[test]
 fn rejections_for_the_shard_of_another_trainer_do_not_count() {
-    let (mut world, epochs) = leased("sync");
+    let (mut world, epochs) = leased();
     for worker in [1, 2] {
         world.run(reject(JOB, 0, 0, worker, epochs[worker as usize], "nan"));
     }
@@ -59,7 +54,7 @@ fn rejections_for_the_shard_of_another_trainer_do_not_count() {
 
 #[test]
 fn a_second_computation_that_was_leased_is_compared() {
-    let (mut world, epochs) = leased("sync");
+    let (mut world, epochs) = leased();
     world.ok(assign_shards(JOB, 0, vec![lease(0, &trainer(JOB, 1), epochs[1], true)]));
     assert_eq!(world.gradient(JOB, 0, 0, 0, epochs[0], "good").outcome, Outcome::OK);
     assert_eq!(world.gradient(JOB, 0, 0, 1, epochs[1], "good").outcome, Outcome::DUPLICATE);

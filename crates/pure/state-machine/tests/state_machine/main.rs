@@ -33,7 +33,6 @@ mod requests;
 mod round_deadlines;
 mod rounds;
 mod schedules;
-mod staleness;
 mod sweeps;
 mod tasks;
 mod timeline;

@@ -4,7 +4,7 @@
 use crate::common::*;
 use proptest::prelude::*;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
-use raftgrid_state_machine::{command, command_for, encode_batch, views, MemRows, RoundMode, RoundPolicy, Rows};
+use raftgrid_state_machine::{command, command_for, encode_batch, views, MemRows, Rows};
 
 /// A random step. The numbers are small, so that steps often use the same tasks, shards and
 /// attempts.
@@ -490,8 +490,7 @@ impl Runner {
         train.retain_rounds = 2;
         match n / 2 {
             1 => (train.round_deadline_ms, train.min_contributions, train.extensions_max) = (500, 1, u32::from(n % 2)),
-            2 => (train.mode, train.staleness, train.round_deadline_ms) = ("bounded".into(), 1, 700),
-            3 => (train.mode, train.staleness) = ("async".into(), u64::from(n % 2)),
+            2 => train.round_deadline_ms = 700,
             _ => {}
         }
         let mut kinds = vec![submit_job(spec)];
@@ -504,26 +503,13 @@ impl Runner {
         if views::get_job(&self.world.rows, job).expect("memory").is_none() {
             return Vec::new();
         }
-        let newest = self.round(job);
-        let row = views::job_row(&self.world.rows, job).expect("memory").unwrap_or_default();
-        let before = newest.saturating_sub(1);
-        let (round, version) = match RoundPolicy::from_job(&row).mode {
-            RoundMode::Sync if bytes == 7 => (before, before),
-            RoundMode::Sync => (newest, newest),
-            RoundMode::Bounded { .. } => (newest + u64::from(s / 4), if bytes == 7 { before } else { newest }),
-            RoundMode::Async { .. } if bytes > 5 => (before, before),
-            RoundMode::Async { .. } => (newest, newest),
-        };
+        let round = self.round(job).saturating_sub(u64::from(bytes == 7));
         let shard = u32::from(s % 2);
-        // Mostly the same bytes for the same round, shard and model.
-        let text = if bytes == 6 { format!("{job} x{t}") } else { format!("{job} g{round}.{shard}.{version}") };
+        // Mostly the same bytes for the same round and shard.
+        let text = if bytes == 6 { format!("{job} x{t}") } else { format!("{job} g{round}.{shard}") };
         let artifact = self.world.begin(job, "gradient", &text);
         let epoch = self.epoch(&task(t), e);
-        let Kind::commit_gradient(mut commit) = gradient(job, round, shard, &task(t), epoch, artifact, &text) else {
-            unreachable!()
-        };
-        commit.model_version = version;
-        vec![Kind::commit_gradient(commit)]
+        vec![gradient(job, round, shard, &task(t), epoch, artifact, &text)]
     }
 
     /// Two leaders handle the same deadline, mostly when it has passed.
@@ -630,7 +616,7 @@ fn random_commands_reach_committed_rounds_mismatches_and_rejections() {
     let (mut named, mut models) = (0, 0);
     let (mut gangs, mut taken_down) = (0, 0);
     let mut removed = 0;
-    let (mut by_deadline, mut extended, mut older, mut paused) = (0, 0, 0, 0);
+    let (mut by_deadline, mut extended, mut paused) = (0, 0, 0);
     for _ in 0..80 {
         let world = run(&steps.new_tree(&mut runner).expect("a strategy without filters").current()).world;
         for n in 0..8 {
@@ -664,7 +650,7 @@ fn random_commands_reach_committed_rounds_mismatches_and_rejections() {
             let Some(job) = views::get_job(&world.rows, name).expect("memory") else { continue };
             rounds += job.rounds_committed;
             (by_deadline, extended) = (by_deadline + job.rounds_by_deadline, extended + job.extensions);
-            (older, paused) = (older + job.stale_gradients, paused + u64::from(job.phase == JobPhase::JOB_PAUSED));
+            paused += u64::from(job.phase == JobPhase::JOB_PAUSED);
             done += u64::from(job.phase == JobPhase::JOB_DONE);
             (mismatches, compared) = (mismatches + job.mismatches, compared + job.compared);
             (stale, rejected) = (stale + job.stale, rejected + u64::from(job.phase == JobPhase::JOB_REJECTED));
@@ -689,7 +675,6 @@ fn random_commands_reach_committed_rounds_mismatches_and_rejections() {
         ("taken_down", taken_down),
         ("rounds by deadline", by_deadline),
         ("extended rounds", extended),
-        ("gradients of older models", older),
         ("paused", paused),
         ("removed jobs", removed),
     ];

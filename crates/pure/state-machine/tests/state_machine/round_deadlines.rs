@@ -264,7 +264,7 @@ fn the_audit_finds_a_missing_contribution_in_a_short_round() {
 #[test]
 fn each_invalid_setting_is_refused_by_its_name() {
     type Case = (fn(&mut TrainSpec), &'static str);
-    let cases: [Case; 12] = [
+    let cases: [Case; 8] = [
         (|t| t.min_contributions = 5, "spec.train.min_contributions"),
         (|t| (t.quorum, t.min_contributions) = (2, 3), "spec.train.min_contributions"),
         (|t| t.round_deadline_ms = 99, "spec.train.round_deadline_ms"),
@@ -273,10 +273,6 @@ fn each_invalid_setting_is_refused_by_its_name() {
         (|t| (t.min_contributions, t.extensions_max, t.round_deadline_ms) = (0, 1, 0), "spec.train.extensions_max"),
         (|t| t.extensions_max = 1_001, "spec.train.extensions_max"),
         (|t| t.on_shortfall = "wait".into(), "spec.train.on_shortfall"),
-        (|t| t.mode = "eventual".into(), "spec.train.mode"),
-        (|t| t.mode = "bounded".into(), "spec.train.staleness"),
-        (|t| (t.mode, t.staleness) = ("async".into(), 51), "spec.train.staleness"),
-        (|t| t.staleness = 1, "spec.train.staleness"),
     ];
     let mut world = World::with_nodes();
     for (change, field) in cases {

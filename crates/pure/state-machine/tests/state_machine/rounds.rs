@@ -638,6 +638,32 @@ fn a_step_gets_the_last_state_of_its_shard() {
 }
 
 #[test]
+fn a_shard_that_missed_rounds_gets_its_last_state() {
+    let mut world = World::with_nodes();
+    let epoch = world.training(JOB, |train| {
+        (train.shards, train.rounds, train.quorum, train.retain_rounds) = (3, 12, 1, 2);
+    })[0];
+    let kept = world.begin(JOB, "shard-state", "state");
+    world.ok(commit_artifact(kept, "state"));
+    let artifact = world.begin(JOB, "gradient", "g");
+    let Kind::commit_gradient(mut commit) = gradient(JOB, 0, 0, &t(0), epoch, artifact, "g") else { unreachable!() };
+    commit.state_artifact = kept.to_string();
+    world.ok(Kind::commit_gradient(commit));
+    for round in 0..6 {
+        if round > 0 {
+            assert_eq!(world.gradient(JOB, round, 1, 0, epoch, &format!("g{round}")).outcome, Outcome::OK);
+        }
+        let model = world.next_model(JOB, round);
+        world.ok(Kind::commit_model(model));
+    }
+    let job = views::job_row(&world.rows, JOB).expect("memory").expect("submitted");
+    let state = |before| views::previous_contribution(&world.rows, &job, before, 0).expect("memory").state_artifact;
+    assert_eq!((state(6), state(0)), (kept.to_string(), String::new()));
+    let row = views::artifact_row(&world.rows, kept).expect("memory").expect("the row exists");
+    assert_eq!(row.state, ArtifactState::ARTIFACT_COMMITTED, "its bytes are kept");
+}
+
+#[test]
 fn a_gradient_writes_as_many_bytes_with_1024_shards_as_with_8() {
     let written = |shards: u32| -> usize {
         let mut world = World::with_nodes();

@@ -130,7 +130,6 @@ impl UploadChunk for GradientChunk {
                 ..RowSpan::default()
             }),
             platform_fingerprint: self.take_platform_fingerprint(),
-            model_version: self.get_model_version_given().then_some(self.get_model_version()),
         };
         Ok(UploadHead {
             purpose: Purpose::Gradient(meta),

@@ -17,7 +17,7 @@ use raftgrid_base::panics::{contain, Panic};
 use raftgrid_controllers::AggregateError;
 use raftgrid_crashpoint::{reach, Point};
 use raftgrid_proto::v1::{CommitModel, ContributionRow, JobRow, RoundPhase, RoundRow};
-use raftgrid_state_machine::{round_inputs_hash, views, RoundInputs, RoundMode, RoundPolicy, Rows};
+use raftgrid_state_machine::{round_inputs_hash, views, RoundInputs, Rows};
 use slog::{warn, Logger};
 
 use crate::artifacts::sources::{call_error, ArtifactSource, FinishedFile, OutputFile, SpooledFile};
@@ -172,10 +172,7 @@ impl Aggregator {
         let cache = self.artifacts.files.cache();
         ledger.iter().for_each(|row| cache.forget(row.artifact_id));
         cache.forget(round.state_artifact);
-        // In other modes, trainers may still use older models.
-        if RoundPolicy::from_job(job).mode == RoundMode::Sync {
-            cache.forget(round.model_artifact);
-        }
+        cache.forget(round.model_artifact);
     }
 
     /// Sums a committed round again and returns the digests, together with those in the ledger. The

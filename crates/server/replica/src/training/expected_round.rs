@@ -4,7 +4,7 @@
 //! the state machine accepts a model only with the hash of the inputs that the ledger really has.
 
 use raftgrid_proto::v1::{CommitGradient, ContributionRow, JobPhase, JobRow, RoundPhase, RoundRow};
-use raftgrid_state_machine::{views, RoundMode, RoundPolicy, Rows, RowsError};
+use raftgrid_state_machine::{views, RoundPolicy, Rows, RowsError};
 
 use crate::artifacts::sources::SpooledFile;
 
@@ -37,8 +37,7 @@ impl Arrival {
 /// round must be open and wait for all shards.
 pub(crate) fn foreseeable(rows: &dyn Rows, job: &JobRow, round: u64) -> Result<Option<RoundRow>, RowsError> {
     let policy = RoundPolicy::from_job(job);
-    if policy.mode != RoundMode::Sync || policy.quorum != policy.shards || job.get_job().phase != JobPhase::JOB_RUNNING
-    {
+    if policy.quorum != policy.shards || job.get_job().phase != JobPhase::JOB_RUNNING {
         return Ok(None);
     }
     Ok(views::round_of(rows, job.sequence, round)?.filter(|row| row.phase == RoundPhase::ROUND_OPEN))

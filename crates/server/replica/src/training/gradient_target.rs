@@ -6,7 +6,7 @@
 //! got last, and the gradients that it has sent since.
 
 use raftgrid_proto::v1::{Ack, AckOutcome, ContributionRow, JobRow, RoundPhase, TaskRow};
-use raftgrid_state_machine::{views, RoundMode, RoundPolicy, Rows};
+use raftgrid_state_machine::{views, Rows};
 
 use crate::ports::{CallError, GradientMeta};
 use crate::training::acks::refusal;
@@ -20,8 +20,6 @@ pub(crate) struct GradientTarget {
     pub epoch: u64,
     pub round: u64,
     pub shard: u32,
-    /// Version of the model that the gradient was computed over.
-    pub model_version: u64,
 }
 
 /// The inner error is the answer to the client: the gradient was refused.
@@ -40,25 +38,12 @@ impl GradientTarget {
             return Err(CallError::Invalid(format!("shard: {} does not exist; the job has {shards}", meta.shard)));
         }
         // The state machine checks whether the epoch is still open.
-        let model_version = model_version(&job, meta)?;
-        Ok(Ok(Self { epoch: meta.lease_epoch, round: meta.round, shard: meta.shard, job, task, model_version }))
+        Ok(Ok(Self { epoch: meta.lease_epoch, round: meta.round, shard: meta.shard, job, task }))
     }
 }
 
 pub(crate) fn stale_lease(meta: &GradientMeta) -> CallError {
     CallError::StaleLease(format!("task {} is not leased with epoch {}", meta.task_id, meta.lease_epoch))
-}
-
-fn model_version(job: &JobRow, meta: &GradientMeta) -> Result<u64, CallError> {
-    match (RoundPolicy::from_job(job).mode, meta.model_version) {
-        (RoundMode::Sync, _) | (RoundMode::Async { .. }, None) => Ok(meta.round),
-        (RoundMode::Bounded { .. } | RoundMode::Async { .. }, Some(version)) => Ok(version),
-        (RoundMode::Bounded { .. }, None) => Err(CallError::Invalid(
-            "model_version: a bounded job needs the version of the model that the gradient was computed over; \
-             use a newer Python package"
-                .to_owned(),
-        )),
-    }
 }
 
 /// Finds the target of a client without a lease: the first shard without an answer that its node's
@@ -98,7 +83,7 @@ fn infer(rows: &dyn Rows, meta: &GradientMeta, digest: [u8; 32]) -> Result<Targe
     let Some(shard) = retried.or(next) else {
         return stale(format!("no shard of round {round} is assigned to {}", meta.worker_id));
     };
-    Ok(Ok(GradientTarget { epoch: task.open_epoch, round, shard, job, task, model_version: round }))
+    Ok(Ok(GradientTarget { epoch: task.open_epoch, round, shard, job, task }))
 }
 
 /// Returns whether the ledger row has these bytes from the open attempt of `task`, and is newer
@@ -120,9 +105,7 @@ pub(crate) fn is_ahead(rows: &dyn Rows, position: u64, meta: &GradientMeta) -> R
     }
     // The rows are newer than the lease, so a missing job was deleted.
     let Some(job) = views::job_row(rows, &meta.job_id)? else { return Ok(false) };
-    let committed = job.get_job().rounds_committed;
-    let opened = meta.round <= committed || views::round_of(rows, job.sequence, meta.round)?.is_some();
-    Ok(!opened || meta.model_version.is_some_and(|version| version > committed))
+    Ok(meta.round > job.get_job().rounds_committed)
 }
 
 /// Returns whether the client got the model of an open round, but has no shard of the round yet.

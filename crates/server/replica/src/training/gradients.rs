@@ -9,7 +9,7 @@ use raftgrid_proto::v1::{
     Ack, AckOutcome, Command, Command_oneof_kind, CommitGradient, FailJob, JobPhase, JobRow, Outcome, RejectGradient,
 };
 use raftgrid_raft_driver::Role;
-use raftgrid_state_machine::{premise, views, RoundMode, RoundPolicy, Rows, RowsError, Table};
+use raftgrid_state_machine::{premise, views, RoundPolicy, Rows, RowsError, Table};
 
 use crate::artifacts::sources::{read_tensors, FinishedFile, SpooledFile};
 use crate::artifacts::store::{Description, PlacedArtifact};
@@ -143,8 +143,8 @@ fn check(
     gradient: &SpooledFile,
     weight: f64,
 ) -> Result<Option<Ack>, CallError> {
-    let gone = || refusal(AckOutcome::ACK_STALE, format!("model {} is no longer kept", target.model_version));
-    let Some(model) = views::round_of(rows, target.job.sequence, target.model_version)? else {
+    let gone = || refusal(AckOutcome::ACK_STALE, format!("model {} is no longer kept", target.round));
+    let Some(model) = views::round_of(rows, target.job.sequence, target.round)? else {
         return Ok(Some(gone()));
     };
     let layout = match uploads.models.layout(model.model_artifact) {
@@ -240,9 +240,6 @@ fn commit_gradient(
     commit.set_task_id(target.task.get_task().task_id.clone());
     commit.set_epoch(target.epoch);
     commit.set_digest(digest.to_vec());
-    if RoundPolicy::from_job(&target.job).mode != RoundMode::Sync {
-        commit.set_model_version(target.model_version);
-    }
     commit.set_weight_bits(meta.weight.to_bits());
     commit.set_state_artifact(meta.state_artifact.clone());
     commit.rows = meta.rows.clone().into();
@@ -261,13 +258,6 @@ fn set_artifact(commit: &mut CommitGradient, placed: PlacedArtifact) {
 }
 
 fn is_in_ledger(rows: &dyn Rows, target: &GradientTarget) -> Result<bool, RowsError> {
-    let row = match RoundPolicy::from_job(&target.job).mode {
-        RoundMode::Sync | RoundMode::Bounded { .. } => {
-            views::contribution_of(rows, target.job.sequence, target.round, target.shard)?
-        }
-        RoundMode::Async { .. } => {
-            views::contribution_from_model(rows, &target.job, target.model_version, target.shard)?
-        }
-    };
+    let row = views::contribution_of(rows, target.job.sequence, target.round, target.shard)?;
     Ok(row.is_some_and(|row| !row.digest.is_empty()))
 }

@@ -139,9 +139,8 @@ fn an_expected_round_has_the_first_gradient_of_each_shard() {
 
 #[test]
 fn only_an_open_round_that_waits_for_all_shards_is_expected() {
-    let changes: [fn(&mut Round); 4] = [
+    let changes: [fn(&mut Round); 3] = [
         |round| round.job.mut_job().mut_spec().mut_train().set_quorum(1),
-        |round| round.job.mut_job().mut_spec().mut_train().set_mode("async".to_owned()),
         |round| round.job.mut_job().set_phase(JobPhase::JOB_PAUSED),
         |round| round.change(|row| row.phase = RoundPhase::ROUND_SEALED),
     ];

@@ -57,12 +57,11 @@ pub fn run(context: &Context, client: &Client, args: &Audit) -> Result<()> {
             context.output.show(&["shard", "rounds", "share"], rows, &Value::Null);
         }
         line("");
-        let headers = ["round", "shard", "model", "node", "attempt", "outcome", "weight", "digest", "reason"];
+        let headers = ["round", "shard", "node", "attempt", "outcome", "weight", "digest", "reason"];
         let row = |one: &Contribution| {
             vec![
                 one.get_round().to_string(),
                 one.get_shard().to_string(),
-                one.get_model_version().to_string(),
                 one.get_node_id().to_owned(),
                 one.get_attempt().to_string(),
                 one.get_outcome().to_owned(),
@@ -90,7 +89,7 @@ fn recompute(context: &Context, cluster: &Client, job: &str) -> Result<Vec<Recom
 
 fn contribution_json(one: &Contribution) -> Value {
     json!({
-        "round": one.get_round(), "shard": one.get_shard(), "model": one.get_model_version(), "node": one.get_node_id(), "task": one.get_task_id(),
+        "round": one.get_round(), "shard": one.get_shard(), "node": one.get_node_id(), "task": one.get_task_id(),
         "attempt": one.get_attempt(), "sha256": hex::encode(one.get_digest()), "weight": one.get_weight(),
         "outcome": one.get_outcome(), "reason": one.get_reason(),
         "platform_fingerprint": String::from_utf8_lossy(one.get_platform_fingerprint()),

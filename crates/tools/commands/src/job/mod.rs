@@ -207,11 +207,8 @@ pub(crate) fn job_json(job: &JobMessage) -> Value {
         "rejected": job.get_rejected(),
         "mismatches": job.get_mismatches(),
         "quarantined_nodes": job.get_quarantined_nodes(),
-        "mode": if train.get_mode().is_empty() { "sync" } else { train.get_mode() },
         "rounds_by_deadline": job.get_rounds_by_deadline(),
         "extensions": job.get_extensions(),
-        "stale_gradients": job.get_stale_gradients(),
-        "stalest": job.get_stalest(),
         "elements": elements_json(job),
     })
 }
@@ -230,13 +227,7 @@ fn ended_by(job: &JobMessage) -> String {
     if round_rules::text(job.get_spec().get_train()).is_empty() {
         return String::new();
     }
-    raftgrid_audit::ended_by(
-        job.get_rounds_committed(),
-        job.get_rounds_by_deadline(),
-        job.get_extensions(),
-        job.get_stale_gradients(),
-        job.get_stalest(),
-    )
+    raftgrid_audit::ended_by(job.get_rounds_committed(), job.get_rounds_by_deadline(), job.get_extensions())
 }
 
 fn show(context: &Context, response: &GetJobResponse, waits: String) {

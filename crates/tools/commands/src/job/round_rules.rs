@@ -21,12 +21,6 @@ pub struct RoundRules {
     /// What follows the last extension [default: pause]
     #[structopt(long, possible_values = &["pause", "fail"], value_name = "ACTION")]
     pub on_shortfall: Option<String>,
-    /// Gradients of older models: sync takes none, bounded some, async any [default: sync]
-    #[structopt(long, possible_values = &["sync", "bounded", "async"], hide_possible_values = true, value_name = "MODE")]
-    pub mode: Option<String>,
-    /// Rounds that a model may be older, with --mode bounded or async
-    #[structopt(long, value_name = "ROUNDS")]
-    pub staleness: Option<u64>,
 }
 
 /// Sets the rules of a job. Refuses rules that the cluster would refuse.
@@ -50,34 +44,16 @@ pub(crate) fn put_rules(rules: &RoundRules, quorum: u32, train: &mut TrainSpec) 
     if let Some((flag, _)) = needs_deadline.iter().find(|(_, given)| *given && deadline_ms == 0) {
         return wrong(format!("{flag} needs --round-deadline"), "--round-deadline 90s");
     }
-    match (rules.mode.as_deref(), rules.staleness) {
-        (Some("bounded"), None | Some(0)) => {
-            return wrong("--mode bounded needs --staleness".to_owned(), "--staleness 2")
-        }
-        (None | Some("sync"), Some(_)) => {
-            return wrong("--staleness needs --mode bounded or --mode async".to_owned(), "--mode bounded")
-        }
-        _ => {}
-    }
     train.set_min_contributions(rules.min_contributions.unwrap_or(0));
     train.set_round_deadline_ms(deadline_ms);
     train.set_extensions_max(rules.extensions.unwrap_or(0));
     train.set_on_shortfall(rules.on_shortfall.clone().unwrap_or_default());
-    train.set_mode(rules.mode.clone().unwrap_or_default());
-    train.set_staleness(rules.staleness.unwrap_or(0));
     Ok(())
 }
 
 /// Describes the rules of a job in one line. Empty if every round waits for all shards.
 pub(crate) fn text(train: &TrainSpec) -> String {
     let mut parts = Vec::new();
-    if !train.get_mode().is_empty() && train.get_mode() != "sync" {
-        let staleness = match train.get_staleness() {
-            0 => "any".to_owned(),
-            rounds => rounds.to_string(),
-        };
-        parts.push(format!("{}, staleness {staleness}", train.get_mode()));
-    }
     if train.get_quorum() != 0 {
         parts.push(format!("quorum {} of {}", train.get_quorum(), train.get_shards()));
     }
@@ -107,14 +83,9 @@ mod tests {
             min_contributions: Some(3),
             round_deadline: Some(Duration::from_millis(1_500)),
             extensions: Some(2),
-            mode: Some("bounded".to_owned()),
-            staleness: Some(2),
             ..RoundRules::default()
         };
         put_rules(&rules, 4, &mut train).expect("good rules");
-        assert_eq!(
-            text(&train),
-            "bounded, staleness 2; deadline 1500 ms with at least 3, 2 extensions, then it is paused"
-        );
+        assert_eq!(text(&train), "deadline 1500 ms with at least 3, 2 extensions, then it is paused");
     }
 }

@@ -74,7 +74,7 @@ pub(crate) struct Round {
     pub(crate) metrics_json: String,
     /// Time since the round before, or since the watch began.
     pub(crate) took: Duration,
-    /// Such as `by deadline with 3, extended once, 2 rounds stale`. Empty if every round waits for
+    /// Such as `by deadline with 3, extended once`. Empty if every round waits for
     /// all shards.
     pub(crate) ended: String,
 }
@@ -132,9 +132,6 @@ fn how_it_ended(round: &RoundSummary) -> String {
             times => format!("{times} times"),
         };
         parts.push(format!("extended {times}"));
-    }
-    if round.get_stalest() > 0 {
-        parts.push(format!("{} rounds stale", round.get_stalest()));
     }
     parts.join(", ")
 }

@@ -179,8 +179,6 @@ mod tests {
             ),
             ("--name digits --shards 6 --trainers 3 --rounds 60 --min-contributions 4", "--round-deadline"),
             ("--name digits --shards 6 --trainers 3 --rounds 60 --round-deadline 0", "--round-deadline"),
-            ("--name digits --shards 6 --trainers 3 --rounds 60 --mode bounded", "--staleness"),
-            ("--name digits --shards 6 --trainers 3 --rounds 60 --staleness 2", "--mode"),
             ("--name a/b --shards 6 --trainers 3 --rounds 60", "name"),
             (&format!("--name {} --shards 6 --trainers 3 --rounds 60", "a".repeat(JOB_NAME_BYTES_MAX + 1)), "1 to 64"),
         ] {

@@ -14,8 +14,7 @@ use raftgrid_proto::v1::{
     TaskRow, TaskSpec, TaskStatus, TrainSpec, TrainerReady,
 };
 use raftgrid_state_machine::{
-    apply, check_invariants, command, encode_batch, round_inputs_hash, views, MemRows, RoundInputs, RoundMode,
-    RoundPolicy, Rows, Table,
+    apply, check_invariants, command, encode_batch, round_inputs_hash, views, MemRows, RoundInputs, Rows, Table,
 };
 
 const CLUSTER_MS: u64 = 1_700_000_000_000;
@@ -38,12 +37,11 @@ pub(crate) struct Worker {
     computing: BTreeMap<(String, u64), (u64, Pair)>,
 }
 
-/// A shard of a round, computed with a model version.
+/// A shard of a round.
 #[derive(Clone, Copy)]
 struct Pair {
     round: u64,
     shard: u32,
-    version: u64,
     verify: bool,
 }
 
@@ -332,10 +330,6 @@ impl Cluster {
     /// Returns the next shard to compute, as NextShards does.
     fn next_pair(&self, task_id: &str, epoch: u64) -> Option<Pair> {
         let (job, rounds) = (self.job(), self.scan::<RoundRow>(Table::Round));
-        let (policy, newest) = (RoundPolicy::from_job(&job), job.get_job().rounds_committed);
-        let contribution = self.scan::<ContributionRow>(Table::Contribution);
-        let contribution =
-            |round: u64, shard: u32| contribution.iter().find(move |row| (row.round, row.shard) == (round, shard));
         let mine = |round: &RoundRow| {
             let assignments = views::assignments(&self.rows, job.sequence, round.round).expect("memory does not fail");
             let held = assignments.iter().find(|held| {
@@ -343,24 +337,15 @@ impl Cluster {
                 free && lease.task_id == task_id && lease.epoch == epoch && self.unanswered_shard != Some(lease.shard)
             })?;
             let (shard, verify) = (held.get_assignment().shard, held.get_assignment().verify);
-            let version = match contribution(round.round, shard).filter(|_| verify && policy.mode != RoundMode::Sync) {
-                Some(contribution) => contribution.model_version,
-                None => policy.model_for(round.round, newest),
-            };
-            let by_version = matches!(policy.mode, RoundMode::Async { .. });
-            Some(Pair { round: if by_version { version } else { round.round }, shard, version, verify })
+            Some(Pair { round: round.round, shard, verify })
         };
-        match policy.mode {
-            RoundMode::Sync => rounds.iter().rev().find_map(mine),
-            RoundMode::Bounded { .. } | RoundMode::Async { .. } => rounds.iter().find_map(mine),
-        }
+        rounds.iter().rev().find_map(mine)
     }
 
     fn send(&mut self, node_id: &str, task_id: &str, epoch: u64, pair: Pair) {
-        let Pair { round, shard, version, verify } = pair;
-        // The bytes depend only on the round, the shard and the model.
-        let behind = (round - version) as u8;
-        let digest = vec![(round as u8).wrapping_mul(31) ^ shard as u8 ^ (behind << 5); 32];
+        let Pair { round, shard, verify } = pair;
+        // The bytes depend only on the round and the shard.
+        let digest = vec![(round as u8).wrapping_mul(31) ^ shard as u8; 32];
         let (artifact_id, receipts) = self.artifact("gradient", &digest);
         let commit = CommitGradient {
             job_id: "digits".into(),
@@ -372,7 +357,6 @@ impl Cluster {
             receipts: receipts.into(),
             digest,
             weight_bits: 1.5f64.to_bits(),
-            model_version: version,
             ..CommitGradient::default()
         };
         let reply = self.propose_one(Kind::commit_gradient(commit));

@@ -105,9 +105,7 @@ fn nothing_is_due_for_a_job_that_is_held_sealed_or_without_a_deadline() {
     without.mut_job().mut_spec().mut_train().round_deadline_ms = 0;
     let mut sealed = open(4, 0, CLUSTER_MS);
     sealed.phase = RoundPhase::ROUND_SEALED;
-    let mut ahead = open(4, 0, 0);
-    ahead.model_artifact = 0;
-    for (row, round) in [(held, open(4, 0, 1)), (without, open(4, 0, 1)), (job(), sealed), (job(), ahead)] {
+    for (row, round) in [(held, open(4, 0, 1)), (without, open(4, 0, 1)), (job(), sealed)] {
         let mut world = World::settled();
         world.job(&row);
         world.round(1, &round);

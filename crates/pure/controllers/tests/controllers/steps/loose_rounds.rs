@@ -2,7 +2,7 @@
 //! speed, shards without an answer, and failing leaders and workers.
 
 use raftgrid_proto::v1::{
-    AuditJobResponse, Command_oneof_kind as Kind, JobPhase, Outcome, ResumeJob, RoundRow, SetClusterVersion, TrainSpec,
+    AuditJobResponse, Command_oneof_kind as Kind, JobPhase, Outcome, ResumeJob, SetClusterVersion, TrainSpec,
 };
 use raftgrid_state_machine::{views, CLUSTER_VERSION};
 
@@ -28,45 +28,13 @@ fn audit(cluster: &Cluster) -> AuditJobResponse {
     audit
 }
 
-fn bounded(train: &mut TrainSpec) {
-    (train.mode, train.staleness) = ("bounded".into(), 2);
-}
-
-fn first_three(train: &mut TrainSpec) {
-    (train.mode, train.quorum) = ("async".into(), 3);
-}
-
 #[test]
-fn fast_trainers_run_ahead_of_a_slow_one_by_their_staleness() {
-    let mut cluster = cluster(&[10, 10, 400], 0.3, bounded);
-    let mut furthest = 0;
-    let job = cluster.run(120_000, |cluster| {
-        let done = cluster.job().get_job().rounds_committed;
-        let rounds = cluster.scan::<RoundRow>(raftgrid_state_machine::Table::Round);
-        let ahead = rounds.iter().filter(|row| row.accepted > 0).map(|row| row.round).max().unwrap_or(0);
-        furthest = furthest.max(ahead.saturating_sub(done));
-    });
-    assert_eq!((job.get_job().phase, furthest), (JobPhase::JOB_DONE, 2));
-    let audit = audit(&cluster);
-    assert_eq!(audit.accepted, ROUNDS * u64::from(SHARDS));
-    assert!(audit.stale_gradients > 0 && audit.stalest <= 2, "{audit:?}");
-    assert!(audit.compared > 0, "a verification uses the same model as the first computation");
-}
-
-#[test]
-fn an_async_job_does_not_wait_for_its_slow_trainer_but_uses_its_contributions() {
-    let mut cluster = cluster(&[10, 10, 150], 0.3, first_three);
-    let job = cluster.run(120_000, |_| ());
-    assert_eq!(job.get_job().phase, JobPhase::JOB_DONE, "{}", job.get_job().reason);
-    let audit = audit(&cluster);
-    assert!(audit.accepted >= 3 * ROUNDS && audit.stale_gradients > 0, "{audit:?}");
-    assert!(audit.compared > 0);
-}
-
-#[test]
-fn every_mode_survives_lost_leaders_workers_and_proposals() {
+fn loose_rounds_survive_lost_leaders_workers_and_proposals() {
     type Change = fn(&mut TrainSpec);
-    for (mode, change) in [("bounded", bounded as Change), ("async", first_three)] {
+    let quorum: Change = |train| train.quorum = 3;
+    let deadline: Change =
+        |train| (train.min_contributions, train.round_deadline_ms, train.extensions_max) = (3, 300, 1_000);
+    for (rule, change) in [("quorum", quorum), ("deadline", deadline)] {
         for killed in 0..3 {
             let mut cluster = cluster(&[10, 30, 60], 0.1, change);
             cluster.lossy = true;
@@ -83,7 +51,7 @@ fn every_mode_survives_lost_leaders_workers_and_proposals() {
                     cluster.workers[killed].trainers.clear();
                 }
             });
-            assert_eq!(job.get_job().phase, JobPhase::JOB_DONE, "{mode}, worker {killed}: {}", job.get_job().reason);
+            assert_eq!(job.get_job().phase, JobPhase::JOB_DONE, "{rule}, worker {killed}: {}", job.get_job().reason);
             assert_eq!((elections, dead), (2, true));
             audit(&cluster);
         }

@@ -219,7 +219,8 @@ fn start_from_model(
 ) -> Result<(), Fault> {
     let mut row = JobTable::get(machine, sequence)?;
     row.mut_job().optimizer = spec.get_train().optimizer.clone();
-    rounds::begin_training(machine, row, model)
+    rounds::begin_training(machine, row, model);
+    Ok(())
 }
 
 pub(crate) fn cancel(machine: &mut Machine<'_>, command: &CancelJob) -> Handled {

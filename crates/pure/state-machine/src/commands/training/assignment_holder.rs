@@ -3,13 +3,11 @@
 use raftgrid_proto::v1::{AssignmentRow, ContributionRow, JobRow, ShardAssignment};
 
 use crate::read;
-use crate::round_policy::{RoundMode, RoundPolicy};
 use crate::rows::{Rows, RowsError};
 
 /// Returns why `attempt` may not contribute to its shard, or `None` if it may.
 ///
-/// In an async job, the assignment may be from an earlier round that keeps none, so any trainer may
-/// contribute. A shard without an assignment is free for all.
+/// A shard without an assignment is free for all.
 pub(crate) fn refusal(
     rows: &dyn Rows,
     job_row: &JobRow,
@@ -17,8 +15,7 @@ pub(crate) fn refusal(
     attempt: &ShardAssignment,
 ) -> Result<Option<String>, RowsError> {
     let (number, shard) = (contribution.round, attempt.shard);
-    let is_async = matches!(RoundPolicy::from_job(job_row).mode, RoundMode::Async { .. });
-    if is_async || read::assignment(rows, job_row.sequence, number, attempt)?.is_some() {
+    if read::assignment(rows, job_row.sequence, number, attempt)?.is_some() {
         return Ok(None);
     }
     if !contribution.digest.is_empty() {

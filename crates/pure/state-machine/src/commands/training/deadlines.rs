@@ -17,7 +17,7 @@ use crate::limits::MISSING_SHARDS_NAMED;
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{precondition, refuse};
-use crate::round_policy::{has_model, RoundPolicy, BY_DEADLINE};
+use crate::round_policy::{RoundPolicy, BY_DEADLINE};
 use crate::tables::JobTable;
 use crate::text::cut;
 
@@ -32,9 +32,6 @@ pub(crate) fn seal(machine: &mut Machine<'_>, command: &SealRound) -> Handled {
         }
         RoundPhase::ROUND_OPEN => require_running(job_row.get_job().phase, &command.job_id)?,
     }
-    if !has_model(&round) {
-        return Err(precondition(format!("round {} has no model yet", round.round)));
-    }
     let policy = RoundPolicy::from_job(&job_row);
     let needed = if policy.deadline_ms == 0 { policy.quorum } else { policy.minimum };
     if policy.deadline_ms > 0 {
@@ -45,7 +42,7 @@ pub(crate) fn seal(machine: &mut Machine<'_>, command: &SealRound) -> Handled {
         let why = format!("round {} has {counted} of {needed} contributions", round.round);
         return Err(precondition(why));
     }
-    rounds::seal(machine, &job_row, &mut round, BY_DEADLINE)?;
+    rounds::seal(&mut round, BY_DEADLINE);
     rounds::put(machine, job_row.sequence, &round);
     Ok(machine.ok())
 }

@@ -10,7 +10,7 @@ use raftgrid_proto::v1::{
 };
 
 use super::rounds::{record_fingerprint, train_job};
-use super::trainers::{check_previous_round, trainer_of};
+use super::trainers::trainer_of;
 use super::{assignment_holder, assignments, quarantine, rounds, row_cursors, shard_states};
 use crate::commands::artifacts::{inline_artifacts, uploads};
 use crate::commands::jobs::job_end::end_job;
@@ -23,7 +23,6 @@ use crate::limits::{REFUSED_MAX, REJECTING_NODES_MAX};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition, reply};
-use crate::round_policy::{RoundMode, RoundPolicy, ASYNC, BOUNDED};
 use crate::rows::Table;
 use crate::tables::{JobTable, TaskTable};
 use crate::text::{check_bytes, check_digest, cut, short_hex};
@@ -80,7 +79,7 @@ impl Ledger {
 enum Place {
     /// In this round, with what is known of the shard.
     Open(JobRow, Box<RoundRow>, Box<ContributionRow>),
-    /// Nowhere, for this reason: the round is no longer kept, or no round is open.
+    /// Nowhere, for this reason: the round is no longer kept.
     Closed(JobRow, String),
 }
 
@@ -91,52 +90,15 @@ fn find_place(machine: &Machine<'_>, job_id: &str, round: u64, shard: u32) -> Re
     if shard >= shards {
         return Err(invalid("shard", format!("must be below {shards}, is {shard}")));
     }
-    if RoundPolicy::from_job(&job_row).mode_name() == ASYNC {
-        return find_async_place(machine, job_row, round, shard);
-    }
     let Some(row) = read::round(&machine.rows, job_row.sequence, round)? else {
         if round < job.rounds_committed {
             return Ok(Place::Closed(job_row, format!("round {round} is closed and no longer kept")));
         }
         return Err(precondition(format!("round {round} of job {job_id} is not open yet")));
     };
-    place_in(machine, job_row, row, shard)
-}
-
-fn place_in(machine: &Machine<'_>, job_row: JobRow, row: RoundRow, shard: u32) -> Result<Place, Fault> {
-    let round = row.round;
     let contribution = read::contribution(&machine.rows, job_row.sequence, round, shard)?;
     let contribution = contribution.unwrap_or_else(|| ContributionRow { shard, round, ..ContributionRow::default() });
     Ok(Place::Open(job_row, Box::new(row), Box::new(contribution)))
-}
-
-/// Finds the round for a result of an async job.
-///
-/// The result names the version of the model that it was computed from, and a shard contributes
-/// once to each version. So a repeated result goes to the round that has the first one. A new
-/// result goes to the round that is open.
-fn find_async_place(machine: &Machine<'_>, job_row: JobRow, version: u64, shard: u32) -> Result<Place, Fault> {
-    let job = job_row.get_job();
-    let head = job.rounds_committed;
-    if !job.has_model || version > head {
-        return Err(precondition(format!("model {version} of job {} does not exist yet", job.job_id)));
-    }
-    let policy = RoundPolicy::from_job(&job_row);
-    if let Some(accepted) =
-        read::contribution_from_model(&machine.rows, job_row.sequence, &policy, head, version, shard)?
-    {
-        return Ok(match read::round(&machine.rows, job_row.sequence, accepted.round)? {
-            Some(row) => Place::Open(job_row, Box::new(row), Box::new(accepted)),
-            None => Place::Closed(job_row, format!("round {} is closed and no longer kept", accepted.round)),
-        });
-    }
-    for number in head..=policy.last_open(head) {
-        let row = read::round(&machine.rows, job_row.sequence, number)?;
-        if let Some(row) = row.filter(|row| row.phase == RoundPhase::ROUND_OPEN) {
-            return place_in(machine, job_row, row, shard);
-        }
-    }
-    Ok(Place::Closed(job_row, "no round is open".to_owned()))
 }
 
 /// Replies STALE. The result is counted and has no other effect.
@@ -163,12 +125,8 @@ pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitGradient) -> Han
         Place::Open(job_row, round, contribution) => (job_row, round, contribution),
         Place::Closed(job_row, why) => return stale(machine, job_row, why),
     };
-    let policy = RoundPolicy::from_job(&job_row);
     let accepted = !contribution.digest.is_empty();
-    // Results that were computed from different models always differ, so they are not compared.
-    let comparable = policy.mode == RoundMode::Sync || contribution.model_version == command.model_version;
-    let by_winner =
-        accepted && comparable && contribution.task_id == command.task_id && contribution.epoch == command.epoch;
+    let by_winner = accepted && contribution.task_id == command.task_id && contribution.epoch == command.epoch;
     if by_winner && contribution.digest == command.digest {
         // A retry after a lost reply. It is valid even if the lease has ended since.
         job_row.mut_job().duplicates += 1;
@@ -178,7 +136,7 @@ pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitGradient) -> Han
         if raftgrid_base::mutant::on("retry_counted_twice") {
             let mut round = round;
             round.accepted += 1;
-            rounds::seal_at_quorum(machine, &job_row, &mut round)?;
+            rounds::seal_at_quorum(&job_row, &mut round);
             rounds::put(machine, job_row.sequence, &round);
         }
         JobTable::put(machine, job_row);
@@ -195,12 +153,8 @@ pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitGradient) -> Han
         // Each computation has its own secret random numbers, so a difference is no fault.
         let why = format!("round {} has this shard already", ledger.round.round);
         return late(machine, ledger, why);
-    } else if accepted && comparable {
-        return compare(machine, command, ledger);
     } else if accepted {
-        let (number, theirs) = (ledger.round.round, ledger.contribution.model_version);
-        let why = format!("round {number} has this shard over model {theirs}, not {}", command.model_version);
-        return late(machine, ledger, why);
+        return compare(machine, command, ledger);
     }
     let phase = ledger.job_row.get_job().phase;
     if ledger.round.phase != RoundPhase::ROUND_OPEN || job_phase::is_over(phase) {
@@ -210,9 +164,6 @@ pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitGradient) -> Han
     // A paused job still accepts contributions, because they may complete its round.
     if !matches!(phase, JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED) {
         return Err(precondition(format!("job {} is {}", command.job_id, job_phase::phase_name(phase))));
-    }
-    if let Some(why) = too_old(machine, command, &policy, &ledger)? {
-        return late(machine, ledger, why);
     }
     if let Some(why) = row_cursors::check(&ledger.job_row, command)? {
         return late(machine, ledger, why);
@@ -225,38 +176,6 @@ fn late(machine: &mut Machine<'_>, mut ledger: Ledger, why: String) -> Handled {
     ledger.record_answer(machine)?;
     rounds::put(machine, ledger.job_row.sequence, &ledger.round);
     stale(machine, ledger.job_row, why)
-}
-
-/// Returns a reason if the result was computed from an older model than the job allows. Refuses
-/// impossible versions.
-fn too_old(
-    machine: &Machine<'_>,
-    command: &CommitGradient,
-    policy: &RoundPolicy,
-    ledger: &Ledger,
-) -> Result<Option<String>, Fault> {
-    let (round, version) = (ledger.round.round, command.model_version);
-    let newest = ledger.job_row.get_job().model_version;
-    match policy.mode {
-        RoundMode::Sync => return Ok(None),
-        RoundMode::Async { .. } if version != command.round => {
-            let why = format!("must be the round ({}) in mode async, is {version}", command.round);
-            return Err(invalid("model_version", why));
-        }
-        RoundMode::Bounded { .. } if version > round => {
-            return Err(invalid("model_version", format!("must be at most the round, {round}, is {version}")));
-        }
-        RoundMode::Bounded { .. } | RoundMode::Async { .. } => {}
-    }
-    if version > newest {
-        return Err(precondition(format!("model {version} of job {} does not exist yet", command.job_id)));
-    }
-    if policy.mode_name() == BOUNDED && round > newest {
-        check_previous_round(machine, &ledger.job_row, round, command.shard)?;
-    }
-    let oldest = policy.oldest_model(round);
-    Ok((version < oldest)
-        .then(|| format!("model {version} is too old for round {round}, which needs model {oldest} or newer")))
 }
 
 fn duplicate(contribution: &ContributionRow) -> CommandReply {
@@ -317,9 +236,6 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
     row.position = machine.position.get();
     row.rows = command.rows.clone();
     row_cursors::advance(&mut ledger.job_row, &ledger.contribution);
-    if RoundPolicy::from_job(&ledger.job_row).mode != RoundMode::Sync {
-        record_staleness(&mut ledger, command.model_version);
-    }
 
     let result = describe(&ledger);
     record_fingerprint(&mut ledger.job_row, &command.platform_fingerprint, &result);
@@ -329,7 +245,7 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
     ledger.record_answer(machine)?;
     ledger.round.accepted += 1;
     ledger.round.without_data += u32::from(f64::from_bits(command.weight_bits) == 0.0);
-    rounds::seal_at_quorum(machine, &ledger.job_row, &mut ledger.round)?;
+    rounds::seal_at_quorum(&ledger.job_row, &mut ledger.round);
     let trainer = &ledger.task_row;
     if trainer.user_failures > 0 || trainer.node_faults > 0 || trainer.infrastructure_failures > 0 {
         // The trainer makes progress again, so it gets all its retries back. The leader no longer
@@ -355,16 +271,6 @@ fn refuse_platform(machine: &mut Machine<'_>, command: &CommitGradient, mut ledg
     ledger.job_row.mut_job().rejected += 1;
     ledger.write(machine);
     Ok(CommandReply { message: why.to_owned(), ..reply(Outcome::REJECTED, machine.position) })
-}
-
-/// Records the model that the result was computed from, and how many rounds behind it is.
-fn record_staleness(ledger: &mut Ledger, version: u64) {
-    ledger.contribution.model_version = version;
-    let behind = ledger.round.round.saturating_sub(version);
-    ledger.round.stalest = ledger.round.stalest.max(behind);
-    let job = ledger.job_row.mut_job();
-    job.stalest = job.stalest.max(behind);
-    job.stale_gradients += u64::from(behind > 0);
 }
 
 /// Names the result for people.

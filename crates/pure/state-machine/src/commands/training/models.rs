@@ -103,7 +103,7 @@ fn commit_first(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: J
     record_fingerprint(&mut job_row, &command.platform_fingerprint, &format!("model 0 of {}", command.task_id));
     job_row.mut_job().optimizer = command.optimizer.clone();
     job_row.init_task = command.task_id.clone();
-    rounds::begin_training(machine, job_row, &model)?;
+    rounds::begin_training(machine, job_row, &model);
     Ok(CommandReply { id: model.artifact_id.to_string(), number: model.artifact_id, ..machine.ok() })
 }
 
@@ -203,7 +203,7 @@ fn advance(
     if is_last {
         return job_end::done(machine, job_row);
     }
-    rounds::open(machine, &job_row, command.version, model, Some(state))?;
+    rounds::open(machine, job_row.sequence, command.version, model, Some(state));
     group_quotas::pause_if_exceeded(machine, job_row.mut_job())?;
     JobTable::put_and_count(machine, job_row)?;
     Ok(())

@@ -17,7 +17,6 @@ use crate::limits::{
 };
 use crate::machine::Machine;
 use crate::read;
-use crate::round_policy::RoundPolicy;
 use crate::rows::{Rows as _, Table};
 use crate::text::parse_number;
 
@@ -37,7 +36,7 @@ pub(crate) fn after_commit(
         release_round(machine, job_row)?;
     }
     for _ in 0..RELEASED_ROUNDS_PER_COMMIT {
-        if job_row.models_from_round + models_kept(job_row, model_bytes, rounds_kept) > version {
+        if job_row.models_from_round + models_kept(model_bytes, rounds_kept) > version {
             break;
         }
         if let Some(row) = read::round(&machine.rows, job_row.sequence, job_row.models_from_round)? {
@@ -69,11 +68,9 @@ fn rounds_kept(job_row: &JobRow, inputs_bytes: u64) -> u64 {
 
 /// Returns how many of the newest models are kept: as many as `MODELS_BYTES_MAX` allows, and at
 /// least those that trainers may still ask for, or that belong to rounds with gradients.
-fn models_kept(job_row: &JobRow, model_bytes: u64, rounds_kept: u64) -> u64 {
+fn models_kept(model_bytes: u64, rounds_kept: u64) -> u64 {
     let by_size = MODELS_BYTES_MAX / model_bytes.max(1);
-    let version = job_row.get_job().rounds_committed;
-    let in_use = version - RoundPolicy::from_job(job_row).oldest_model(version) + 2;
-    by_size.max(MODELS_KEPT_MIN).max(in_use).max(rounds_kept + 1)
+    by_size.max(MODELS_KEPT_MIN).max(rounds_kept + 1)
 }
 
 /// Deletes the gradients of the oldest round that is kept, and the optimizer state that is needed

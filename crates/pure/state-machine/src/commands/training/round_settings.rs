@@ -1,20 +1,15 @@
-//! Checks the settings of a train job's rounds: minimum, deadline, extensions, mode and staleness.
-//! Each refusal names the field.
+//! Checks the settings of a train job's rounds: minimum, deadline, extensions and shortfall. Each
+//! refusal names the field.
 
 use raftgrid_proto::v1::TrainSpec;
 
 use crate::error::Fault;
-use crate::limits::{EXTENSIONS_MAX, ROUND_DEADLINE_MS_MAX, ROUND_DEADLINE_MS_MIN, STALENESS_MAX};
+use crate::limits::{EXTENSIONS_MAX, ROUND_DEADLINE_MS_MAX, ROUND_DEADLINE_MS_MIN};
 use crate::reply::invalid;
-use crate::round_policy::{ASYNC, BOUNDED, FAIL, PAUSE, SYNC};
+use crate::round_policy::{FAIL, PAUSE};
 
 /// Checks the settings. The quorum must have been checked before.
 pub(crate) fn check(train: &TrainSpec) -> Result<(), Fault> {
-    check_deadline(train)?;
-    check_mode(train)
-}
-
-fn check_deadline(train: &TrainSpec) -> Result<(), Fault> {
     let quorum = if train.quorum == 0 { train.shards } else { train.quorum };
     if train.min_contributions > quorum {
         let why = format!("must be at most the quorum of {quorum}, is {}", train.min_contributions);
@@ -47,20 +42,4 @@ fn check_deadline(train: &TrainSpec) -> Result<(), Fault> {
         return Err(invalid("spec.train.round_deadline_ms", why));
     }
     Ok(())
-}
-
-fn check_mode(train: &TrainSpec) -> Result<(), Fault> {
-    let staleness = |why: &str| Err(invalid("spec.train.staleness", format!("{why}, is {}", train.staleness)));
-    match train.mode.as_str() {
-        "" | SYNC if train.staleness != 0 => staleness("is only for the modes bounded and async"),
-        "" | SYNC => Ok(()),
-        BOUNDED if !(1..=STALENESS_MAX).contains(&train.staleness) => {
-            staleness(&format!("must be 1 to {STALENESS_MAX} in mode bounded"))
-        }
-        ASYNC if train.staleness > STALENESS_MAX => {
-            staleness(&format!("must be 0 (all rounds of the ledger) or at most {STALENESS_MAX} in mode async"))
-        }
-        BOUNDED | ASYNC => Ok(()),
-        other => Err(invalid("spec.train.mode", format!("must be {SYNC}, {BOUNDED} or {ASYNC}, is \"{other}\""))),
-    }
 }

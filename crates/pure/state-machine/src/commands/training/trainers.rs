@@ -15,7 +15,6 @@ use crate::limits::ROUND_ASSIGNMENTS_MAX;
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition, stale_lease};
-use crate::round_policy::{has_model, RoundPolicy, ASYNC};
 use crate::tables::TaskTable;
 
 /// Records that a trainer asked for work. A legacy client also got a model, and computes its next
@@ -58,7 +57,6 @@ pub(crate) fn assign_shards(machine: &mut Machine<'_>, command: &AssignShards) -
             kept.push(assignment);
         }
     }
-    check_order(machine, &job_row, &round, command.get_assignments())?;
     for assignment in command.get_assignments() {
         assign_one(machine, &job_row, &round, &mut kept, assignment)?;
     }
@@ -70,43 +68,6 @@ pub(crate) fn assign_shards(machine: &mut Machine<'_>, command: &AssignShards) -
     }
     rounds::put(machine, job_row.sequence, &round);
     Ok(machine.ok())
-}
-
-/// Checks that a shard which is ahead of the job's model computes its rounds in order, because each
-/// needs the state of the one before.
-fn check_order(
-    machine: &Machine<'_>,
-    job_row: &JobRow,
-    round: &RoundRow,
-    assignments: &[ShardAssignment],
-) -> Result<(), Fault> {
-    if has_model(round) {
-        return Ok(());
-    }
-    if RoundPolicy::from_job(job_row).mode_name() == ASYNC {
-        return Err(precondition(format!("the model of round {} is not computed yet", round.round.saturating_sub(1))));
-    }
-    for assignment in assignments {
-        check_previous_round(machine, job_row, round.round, assignment.shard)?;
-    }
-    Ok(())
-}
-
-/// Checks that the shard has contributed to the round before.
-pub(crate) fn check_previous_round(
-    machine: &Machine<'_>,
-    job_row: &JobRow,
-    round: u64,
-    shard: u32,
-) -> Result<(), Fault> {
-    let previous = round.saturating_sub(1);
-    let row = read::contribution(&machine.rows, job_row.sequence, previous, shard)?;
-    if row.is_some_and(|row| !row.digest.is_empty()) {
-        return Ok(());
-    }
-    Err(precondition(format!(
-        "round {round} shard {shard} follows round {previous}, to which the shard has not contributed yet"
-    )))
 }
 
 fn is_open(machine: &Machine<'_>, assignment: &ShardAssignment) -> Result<bool, Fault> {
