@@ -12,7 +12,7 @@ use raftgrid_worker::process::shim::{run_task, RunTask};
 pub(crate) const COMMAND: &str = "run-task";
 
 const USAGE: &str = "usage: workerd run-task --parent PID --tag TAG [--cgroup DIR] [--limits D,C,O,F] [--user U:G] \
-    (exec -- PROGRAM [ARGUMENTS] | matmul N SEED | block FOLDER)
+    (exec -- PROGRAM [ARGUMENTS] | matmul N SEED)
        workerd run-task guard GENERATION FOLDER";
 
 /// Runs in the child process with the arguments after `run-task`. Returns its exit code, unless it
@@ -41,7 +41,6 @@ fn parse(words: &[String]) -> Option<(u32, Tag, Confinement, RunTask)> {
             RunTask::Exec(argv.iter().map(|word| (*word).to_owned()).collect())
         }
         ["matmul", n, seed] => RunTask::Matmul { n: n.parse().ok()?, seed: seed.parse().ok()? },
-        ["block", folder] => RunTask::Block(folder.into()),
         _ => return None,
     };
     Some((parent.parse().ok()?, Tag::parse(tag)?, confinement, what))
@@ -71,7 +70,6 @@ mod tests {
         let (_, _, confinement, what) = limited.expect("well formed");
         assert_eq!((confinement.data_bytes, confinement.file_bytes), (1, 4));
         assert_eq!(what, RunTask::Exec(["x", "--limits", "9"].map(str::to_owned).to_vec()));
-        assert_eq!(parsed("--parent 4 --tag 5 block /a"), Some((4, RunTask::Block("/a".into()))));
         assert_eq!(parsed("--parent 4 --tag 5 exec --"), None);
         assert_eq!(parsed("--parent 4 matmul 64 7"), None);
     }

@@ -60,12 +60,6 @@ GPUS_MAX = 1_024
 MATMUL_N_MAX = 8_192
 """Largest n of an n × n matrix product in one task. Its three matrices have 512 MiB each."""
 
-MATMUL_SIDE_MAX = 1 << 16
-"""Most rows or columns of a matrix that is multiplied in blocks."""
-
-MATMUL_BLOCK_MAX = 4_096
-"""Most rows and columns of a block. The largest block has 128 MiB."""
-
 METRICS_BYTES_MAX = 16 << 10
 """Largest metrics of a gradient or of a round, in bytes of JSON. Enough for `METRICS_MAX` names of
 40 bytes."""

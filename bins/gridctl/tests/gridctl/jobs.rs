@@ -24,25 +24,17 @@ fn ended(job: &Value, prefix: &str) -> usize {
 #[test]
 fn a_product_by_blocks_is_numpys_although_a_worker_and_the_leader_are_killed() {
     let dev = Dev::up(3, 3);
-    let example = checkout().join("ml-code/examples/matmul.toml").display().to_string();
-    let set: Vec<String> = [("rows", 320), ("inner", 192), ("columns", 256), ("block", 64)]
-        .iter()
-        .map(|(key, value)| format!("matmul.{key}={value}"))
-        .collect();
-    let mut words = vec!["job", "submit", example.as_str()];
-    set.iter().for_each(|setting| words.extend(["--set", setting.as_str()]));
-    dev.ok(&words);
-    wait_for("blocks", || ended(&dev.job("matmul"), "matmul/map-") >= 6);
+    let example = checkout().join("ml-code/examples/block_product.toml").display().to_string();
+    dev.ok(&["job", "submit", &example, "--set", "dag.split.python.config.n=321"]);
+    wait_for("the factors", || ended(&dev.job("blocks"), "blocks/split") == 1);
     // Both stay dead, so the blocks of that worker must be read from replicas.
     dev.ok(&["dev", "kill", "worker-1"]);
     dev.ok(&["dev", "kill", "leader"]);
-    dev.ok(&["job", "wait", "matmul", "--timeout", "60s"]);
-    let job = dev.job("matmul");
+    dev.ok(&["job", "wait", "blocks", "--timeout", "120s"]);
+    let job = dev.job("blocks");
     assert_eq!(job["phase"], "done", "{job}");
-    assert_eq!(job["result"]["equal"], true, "{job}");
-    assert_eq!(job["result"]["checksum"], job["result"]["numpy"]);
-    // 5 x 4 blocks of C, 3 along the inner side, the product and its check.
-    assert_eq!((ended(&job, "matmul/map-"), ended(&job, "matmul/")), (60, 82));
+    assert_eq!(job["result"], serde_json::json!({"equal": true, "shape": [321, 321]}), "{job}");
+    assert_eq!(ended(&job, "blocks/"), 6);
 }
 
 #[test]
@@ -308,9 +300,7 @@ fn an_input_must_exist_unless_it_can_appear_later() {
     let dev = Dev::up(1, 0);
     let eval = "type = 'eval'\neval = { code = '1', model = 'table' }\n";
     let dag = format!("name = 'j'\ntype = 'dag'\n[dag.a]\ntype = 'command'\ncommand.argv = ['true']\n[dag.b]\n{eval}");
-    let matmul =
-        "name = 'j'\ntype = 'matmul'\nmatmul = { rows = 1, inner = 1, columns = 1, block = 1, left = 'table' }";
-    for text in [NEEDS_TABLE, format!("name = 'j'\n{eval}").as_str(), dag.as_str(), matmul] {
+    for text in [NEEDS_TABLE, format!("name = 'j'\n{eval}").as_str(), dag.as_str()] {
         dev.write("job.toml", text);
         dev.show(&["job", "submit", "job.toml"]);
     }

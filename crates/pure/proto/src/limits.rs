@@ -50,10 +50,6 @@ pub const SLOTS_MAX: u32 = 4_096;
 pub const GPUS_MAX: u32 = 1_024;
 /// Largest n of an n × n matrix product in one task. Its three matrices have 512 MiB each.
 pub const MATMUL_N_MAX: usize = 8_192;
-/// Most rows or columns of a matrix that is multiplied in blocks.
-pub const MATMUL_SIDE_MAX: u32 = 1 << 16;
-/// Most rows and columns of a block. The largest block has 128 MiB.
-pub const MATMUL_BLOCK_MAX: u32 = 4_096;
 
 /// Largest metrics of a gradient or of a round, in bytes of JSON. Enough for `METRICS_MAX` names of
 /// 40 bytes.

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
 use raftgrid_proto::v1::{
-    ArraySpec, Constraint, DagEdge, DagTask, Dependency, GangSpec, JobSpec, Label, MatmulSpec, Schedule,
-    SweepParameter, TaskSpec, TrainSpec,
+    ArraySpec, Constraint, DagEdge, DagTask, Dependency, GangSpec, JobSpec, Label, Schedule, SweepParameter, TaskSpec,
+    TrainSpec,
 };
 use raftgrid_terminal::failure::{Failure, Result};
 use serde::Serialize;
@@ -79,13 +79,12 @@ pub fn parse(text: &str, folder: &Path, settings: &[String]) -> Result<JobFile> 
     ];
     let work = scripts.work("", &spec.field_type, sections)?;
     spec.train = file.train.map(train).into();
-    match (file.matmul, file.dag) {
-        (Some(matmul), _) if matmul.n.is_none() => spec.matmul = Some(blocks(matmul, &work)).into(),
-        (_, Some(dag)) => {
+    match file.dag {
+        Some(dag) => {
             let tasks = dag.into_iter().map(|(name, task)| dag_task(name, task, &mut scripts));
             spec.dag = tasks.collect::<Result<_>>()?;
         }
-        _ => spec.task_data = task_data(work, "the job's data")?,
+        None => spec.task_data = task_data(work, "the job's data")?,
     }
     let schedule = file.schedule.map(schedule);
     Ok(JobFile { spec, scripts: scripts.paths, folder: scripts.root, schedule })
@@ -93,7 +92,7 @@ pub fn parse(text: &str, folder: &Path, settings: &[String]) -> Result<JobFile> 
 
 /// Sets `a.b=value`. The value is text if it is no TOML, or if it is a variable or a constraint.
 fn set(table: &mut Table, setting: &str) -> Result<()> {
-    let hint = "--set matmul.block=256";
+    let hint = "--set matmul.n=256";
     let wrong = |why: &str| Failure::usage(format!("--set {setting}: {why}"), hint);
     let (key, value) = setting.split_once('=').ok_or_else(|| wrong("there is no `=`"))?;
     let parsed = toml::from_str::<Table>(&format!("value = {value}")).ok().and_then(|mut one| one.remove("value"));
@@ -174,14 +173,8 @@ impl Scripts<'_> {
                 "argv = [\"program\", \"argument\"]",
             ));
         }
-        if work.contains_key("n") && work.keys().any(|key| !matches!(key.as_str(), "n" | "seed")) {
-            let cause = format!("{place}matmul.n excludes rows, inner, columns, block, left, right and check");
-            return Err(Failure::usage(cause, "n and seed"));
-        }
-        for key in ["script", "check"] {
-            if let Some(script) = work.get_mut(key) {
-                *script = self.add(script.as_str().unwrap_or_default(), &format!("{place}{job_type}.{key}"))?.into();
-            }
+        if let Some(script) = work.get_mut("script") {
+            *script = self.add(script.as_str().unwrap_or_default(), &format!("{place}{job_type}.script"))?.into();
         }
         Ok(work)
     }
@@ -262,21 +255,6 @@ fn train(train: keys::Train) -> TrainSpec {
     }
 }
 
-/// `work` has the name of the script `check` in the bundle.
-fn blocks(matmul: keys::Matmul, work: &Map<String, Json>) -> MatmulSpec {
-    MatmulSpec {
-        rows: matmul.rows.unwrap_or_default(),
-        inner: matmul.inner.unwrap_or_default(),
-        columns: matmul.columns.unwrap_or_default(),
-        block: matmul.block.unwrap_or_default(),
-        seed: matmul.seed,
-        left: matmul.left.unwrap_or_default(),
-        right: matmul.right.unwrap_or_default(),
-        check: work.get("check").and_then(Json::as_str).unwrap_or_default().to_owned(),
-        ..MatmulSpec::default()
-    }
-}
-
 fn dag_task(name: String, task: keys::DagTask, scripts: &mut Scripts<'_>) -> Result<DagTask> {
     let place = format!("dag.{name}");
     let sections = [
@@ -286,9 +264,6 @@ fn dag_task(name: String, task: keys::DagTask, scripts: &mut Scripts<'_>) -> Res
         ("matmul", section(&task.matmul)),
     ];
     let work = scripts.work(&format!("{place}."), &task.job_type, sections)?;
-    if task.matmul.is_some_and(|matmul| matmul.n.is_none()) {
-        return Err(Failure::usage(format!("{place}.matmul by blocks is a job of its own"), "n and seed"));
-    }
     let edge = |(name, condition)| DagEdge { name, condition, ..DagEdge::default() };
     Ok(DagTask {
         name,

@@ -105,20 +105,12 @@ pub(crate) struct Torchrun {
     local_addr: Option<String>,
 }
 
-/// `n` is for one task, the sides and `block` for tasks that multiply blocks.
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Matmul {
-    pub(crate) n: Option<u32>,
+    pub(crate) n: u32,
     #[serde(default)]
     pub(crate) seed: u64,
-    pub(crate) rows: Option<u32>,
-    pub(crate) inner: Option<u32>,
-    pub(crate) columns: Option<u32>,
-    pub(crate) block: Option<u32>,
-    pub(crate) left: Option<String>,
-    pub(crate) right: Option<String>,
-    pub(crate) check: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]

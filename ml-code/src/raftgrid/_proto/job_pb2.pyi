@@ -69,7 +69,7 @@ class TrainSpec(_message.Message):
     def __init__(self, shards: _Optional[int] = ..., trainers: _Optional[int] = ..., rounds: _Optional[int] = ..., quorum: _Optional[int] = ..., seed: _Optional[int] = ..., verify: _Optional[float] = ..., pin_platform_fingerprint: bool = ..., openblas_coretype: _Optional[str] = ..., native_environment: bool = ..., retain_rounds: _Optional[int] = ..., initial_model: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., norm_limit: _Optional[float] = ..., private: bool = ..., min_contributions: _Optional[int] = ..., round_deadline_ms: _Optional[int] = ..., extensions_max: _Optional[int] = ..., on_shortfall: _Optional[str] = ...) -> None: ...
 
 class JobSpec(_message.Message):
-    __slots__ = ("name", "type", "task_data", "task", "train", "bundle_digest", "gang", "dag", "array", "sweep", "matmul")
+    __slots__ = ("name", "type", "task_data", "task", "train", "bundle_digest", "gang", "dag", "array", "sweep")
     NAME_FIELD_NUMBER: _ClassVar[int]
     TYPE_FIELD_NUMBER: _ClassVar[int]
     TASK_DATA_FIELD_NUMBER: _ClassVar[int]
@@ -80,7 +80,6 @@ class JobSpec(_message.Message):
     DAG_FIELD_NUMBER: _ClassVar[int]
     ARRAY_FIELD_NUMBER: _ClassVar[int]
     SWEEP_FIELD_NUMBER: _ClassVar[int]
-    MATMUL_FIELD_NUMBER: _ClassVar[int]
     name: str
     type: str
     task_data: bytes
@@ -91,8 +90,7 @@ class JobSpec(_message.Message):
     dag: _containers.RepeatedCompositeFieldContainer[DagTask]
     array: ArraySpec
     sweep: _containers.RepeatedCompositeFieldContainer[SweepParameter]
-    matmul: MatmulSpec
-    def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., task_data: _Optional[bytes] = ..., task: _Optional[_Union[_types_pb2.TaskSpec, _Mapping]] = ..., train: _Optional[_Union[TrainSpec, _Mapping]] = ..., bundle_digest: _Optional[bytes] = ..., gang: _Optional[_Union[_types_pb2.GangSpec, _Mapping]] = ..., dag: _Optional[_Iterable[_Union[DagTask, _Mapping]]] = ..., array: _Optional[_Union[ArraySpec, _Mapping]] = ..., sweep: _Optional[_Iterable[_Union[SweepParameter, _Mapping]]] = ..., matmul: _Optional[_Union[MatmulSpec, _Mapping]] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., task_data: _Optional[bytes] = ..., task: _Optional[_Union[_types_pb2.TaskSpec, _Mapping]] = ..., train: _Optional[_Union[TrainSpec, _Mapping]] = ..., bundle_digest: _Optional[bytes] = ..., gang: _Optional[_Union[_types_pb2.GangSpec, _Mapping]] = ..., dag: _Optional[_Iterable[_Union[DagTask, _Mapping]]] = ..., array: _Optional[_Union[ArraySpec, _Mapping]] = ..., sweep: _Optional[_Iterable[_Union[SweepParameter, _Mapping]]] = ...) -> None: ...
 
 class DagTask(_message.Message):
     __slots__ = ("name", "type", "task_data", "spec", "depends_on")
@@ -131,26 +129,6 @@ class SweepParameter(_message.Message):
     name: str
     values: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, name: _Optional[str] = ..., values: _Optional[_Iterable[str]] = ...) -> None: ...
-
-class MatmulSpec(_message.Message):
-    __slots__ = ("rows", "inner", "columns", "block", "seed", "left", "right", "check")
-    ROWS_FIELD_NUMBER: _ClassVar[int]
-    INNER_FIELD_NUMBER: _ClassVar[int]
-    COLUMNS_FIELD_NUMBER: _ClassVar[int]
-    BLOCK_FIELD_NUMBER: _ClassVar[int]
-    SEED_FIELD_NUMBER: _ClassVar[int]
-    LEFT_FIELD_NUMBER: _ClassVar[int]
-    RIGHT_FIELD_NUMBER: _ClassVar[int]
-    CHECK_FIELD_NUMBER: _ClassVar[int]
-    rows: int
-    inner: int
-    columns: int
-    block: int
-    seed: int
-    left: str
-    right: str
-    check: str
-    def __init__(self, rows: _Optional[int] = ..., inner: _Optional[int] = ..., columns: _Optional[int] = ..., block: _Optional[int] = ..., seed: _Optional[int] = ..., left: _Optional[str] = ..., right: _Optional[str] = ..., check: _Optional[str] = ...) -> None: ...
 
 class Job(_message.Message):
     __slots__ = ("job_id", "spec", "phase", "reason", "created_at_ms", "finished_at_ms", "rounds_committed", "model_version", "model_digest", "model_artifact", "state_artifact", "optimizer", "result_json", "metrics_json", "accepted", "duplicates", "stale", "rejected", "mismatches", "compared", "task_ids", "revision", "ledger_hash", "has_model", "principal", "gang_generation", "gang_user_failures", "gang_infrastructure_failures", "elements", "combine", "quarantined_nodes", "rounds_by_deadline", "extensions")

@@ -1,6 +1,4 @@
-//! Jobs of type dag, and matmul by blocks.
-
-use std::collections::BTreeSet;
+//! Jobs of type dag, matmul and eval.
 
 use crate::common::*;
 use raftgrid_proto::v1::{Condition::*, *};
@@ -181,58 +179,8 @@ fn invalid_dags_are_refused() {
     assert!(views::get_task(&world.rows, "d/begin").expect("memory").is_none(), "nothing is half-done");
 }
 
-fn matmul(change: impl FnOnce(&mut MatmulSpec)) -> JobSpec {
-    let mut spec = JobSpec { name: "m".into(), field_type: "matmul".into(), ..JobSpec::default() };
-    let product = spec.mut_matmul();
-    (product.rows, product.inner, product.columns, product.block, product.seed) = (5, 6, 4, 2, 9);
-    change(product);
-    spec
-}
-
 #[test]
-fn a_matmul_by_blocks_becomes_a_dag() {
-    let mut world = World::with_nodes();
-    world.ok(submit_job(matmul(|_| ())));
-    let job = views::job_row(&world.rows, "m").expect("memory").expect("the job exists");
-    let tasks = views::shown_tasks(&world.rows, &job).expect("memory");
-    // C has 3 x 2 blocks, and the inner side has 3.
-    let count = |part: &str| tasks.iter().filter(|task| task.task_id.starts_with(part)).count();
-    assert_eq!((count("m/map-"), count("m/reduce-"), count("m/product"), tasks.len()), (18, 6, 1, 25));
-    let reduce = world.task("m/reduce-2-1");
-    let waits: BTreeSet<&str> = reduce.get_spec().depends_on.iter().map(|one| one.task_id.as_str()).collect();
-    assert_eq!(waits, BTreeSet::from(["m/map-2-1-0", "m/map-2-1-1", "m/map-2-1-2"]));
-    assert_eq!(world.task("m/product").get_spec().depends_on.len(), 6);
-    let data: serde_json::Value = serde_json::from_slice(&world.task("m/map-2-1-0").task_data).expect("JSON");
-    assert_eq!(
-        (&data["step"], &data["i"], &data["j"], &data["seed"]),
-        (&"map".into(), &2.into(), &1.into(), &9.into())
-    );
-    for task in tasks.iter().map(|task| task.task_id.clone()) {
-        world.end(&task, COMPLETED);
-    }
-    let job = world.job("m");
-    assert_eq!((job.phase, job.result_json.as_str()), (JobPhase::JOB_DONE, "{\"by\":\"m/product\"}"));
-}
-
-#[test]
-fn invalid_matmuls_are_refused() {
-    let mut world = World::with_nodes();
-    let cases: Vec<(JobSpec, &str)> = vec![
-        (matmul(|m| m.rows = 0), "spec.matmul.rows: must be 1 to 65536, is 0"),
-        (matmul(|m| m.columns = 70_000), "spec.matmul.columns"),
-        (matmul(|m| m.block = 0), "spec.matmul.block: must be 1 to 4096, is 0"),
-        (matmul(|m| m.block = 5_000), "spec.matmul.block"),
-        (matmul(|m| (m.rows, m.columns, m.block) = (65_536, 65_536, 1)), "take larger blocks"),
-        (matmul(|m| m.check = "check.py".into()), "spec.matmul.check: needs a bundle"),
-    ];
-    for (spec, part) in cases {
-        let reply = world.must(submit_job(spec), Outcome::INVALID);
-        assert!(reply.message.contains(part), "{}", reply.message);
-    }
-}
-
-#[test]
-fn a_matmul_without_blocks_is_one_task() {
+fn a_matmul_is_one_task() {
     let mut world = World::with_nodes();
     let spec = JobSpec {
         name: "m".into(),

@@ -27,7 +27,7 @@ pub struct FileArgs {
     /// Name of the job or schedule, instead of the one in the file
     #[structopt(long, value_name = "NAME")]
     pub name: Option<String>,
-    /// Set a key of the file, such as matmul.block=256 or task.env.A=b; repeatable
+    /// Set a key of the file, such as matmul.n=256 or task.env.A=b; repeatable
     #[structopt(long = "set", value_name = "KEY=VALUE", number_of_values = 1)]
     pub settings: Vec<String>,
 }

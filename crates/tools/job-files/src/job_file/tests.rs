@@ -117,10 +117,10 @@ fn a_file_says_all_that_a_task_has() {
 
 #[test]
 fn keys_are_given_other_values_from_the_command_line() {
-    let text = "name = \"m\"\ntype = \"matmul\"\n[matmul]\nrows = 8\ninner = 8\ncolumns = 8\nblock = 4\n";
-    let settings = ["matmul.block=2".to_owned(), "name=other".to_owned(), "task.env.A=b c".to_owned()];
+    let text = "name = \"m\"\ntype = \"matmul\"\n[matmul]\nn = 8\n";
+    let settings = ["matmul.n=2".to_owned(), "name=other".to_owned(), "task.env.A=b c".to_owned()];
     let file = parse(text, Path::new("/jobs"), &settings).expect("good");
-    assert_eq!((file.spec.name.as_str(), file.spec.get_matmul().block), ("other", 2));
+    assert_eq!((file.spec.name.as_str(), file.spec.get_task_data()), ("other", &br#"{"n":2,"seed":0}"#[..]));
     assert_eq!(file.spec.get_task().env[0].value, "b c");
     for (setting, part) in [("matmul", "no `=`"), ("=3", "no key"), ("name.x=3", "`name` is not a section")] {
         let failure = parse(text, Path::new("/jobs"), &[setting.to_owned()]).expect_err(setting);
@@ -189,7 +189,7 @@ fn each_mistake_is_one_line_that_names_its_place() {
             "type = \"train\"\ntrain.script = \"a\"\ntrain.shards = 3\n".to_owned(),
             "missing field `trainers` in `train`",
         ),
-        ("type = \"matmul\"\nmatmul.n = 3\nmatmul.block = 1\n".to_owned(), "matmul.n excludes rows, inner, columns"),
+        ("type = \"matmul\"\nmatmul.seed = 3\n".to_owned(), "missing field `n` in `matmul`"),
         ("type = \"dag\"\n".to_owned(), "dag is missing"),
         ("type = \"dag\"\n[dag.a]\ncommand.argv = [\"a\"]\n".to_owned(), "missing field `type` in `dag.a`"),
         (

@@ -24,7 +24,7 @@ pub(crate) struct TaskFiles<'a> {
 
 impl TaskFiles<'_> {
     /// A task with its own user must not get more from the worker than it can read itself.
-    pub(crate) fn pin(&self, path: &Path) -> io::Result<Pinned> {
+    fn pin(&self, path: &Path) -> io::Result<Pinned> {
         let Some(uid) = self.uid else { return Pinned::new(path) };
         let pinned = Pinned::inside(self.folder, path)?;
         // It could be a hard link.

@@ -28,7 +28,7 @@ use super::failure_reason::ReasonParser;
 use super::orphans::{self, Note, Tag};
 use super::output::{command_result, failure_reason, one_line, Tail};
 use super::program;
-use super::stage::{keep, retry_until_stopped, stage, Program, Staged, CODE_FOLDER, INPUTS_FOLDER};
+use super::stage::{retry_until_stopped, stage, Program, Staged, CODE_FOLDER, INPUTS_FOLDER};
 use super::task_data::{os_error, PlanError};
 use crate::control_plane::{plane_of, ControlPlane, PlaneError};
 use crate::executor::{Exit, LeaseId, StopSignal};
@@ -138,13 +138,10 @@ fn attempt(
     let visible = (!shared.gpus.is_empty()).then(|| gpus.visible());
     let mut helper = |argv: &[String], at: &Path| run_helper(open, lease, control, argv, at);
     let (staged, context) = stage(shared, lease, task, control, folder, visible, &mut helper)?;
-    let mut exit = start_and_wait(lease, task, control, open, &staged, &context, folder);
+    let exit = start_and_wait(lease, task, control, open, &staged, &context, folder);
     let mut complete = !control.stopped();
     let (plane, files) =
         (plane_of(&shared.plane, lease), TaskFiles { folder, uid: open.user.as_ref().map(|user| user.uid) });
-    if let Some(file) = staged.output_file.as_deref().filter(|_| exit.as_ref().is_ok_and(|exit| exit.code == 0)) {
-        exit = keep(plane.as_ref(), lease, control, &files, file).and(exit);
-    }
     if let Ok(ended) = &exit {
         let mut outputs = task.get_spec().get_outputs().to_vec();
         // A program that failed is expected to lack outputs, and its log should end with its error.
@@ -342,7 +339,6 @@ fn command(
     match &staged.program {
         Program::Exec(argv) => command.arg("exec").arg("--").args(argv),
         Program::Matmul { n, seed } => command.arg("matmul").arg(n.to_string()).arg(seed.to_string()),
-        Program::Block(folder) => command.arg("block").arg(folder),
     };
     let stdin = match &staged.stdin {
         None => Stdio::null(),

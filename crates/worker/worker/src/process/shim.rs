@@ -5,7 +5,6 @@
 //! need `unsafe`, so it is a program of its own. It has one thread.
 
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use raftgrid_proto::exit_code;
@@ -14,7 +13,6 @@ use rustix::process::{getppid, set_parent_process_death_signal, setrlimit, Resou
 use super::confinement::Confinement;
 use super::environment;
 use super::orphans::Tag;
-use crate::blocks::{BlockError, BlockPlan};
 
 /// What the process of a task runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,13 +25,7 @@ pub enum RunTask {
         /// Seed of the matrices.
         seed: u64,
     },
-    /// Runs one step of a blocked product and prints the result as one line of JSON. The folder
-    /// holds the step's plan and inputs.
-    Block(PathBuf),
 }
-
-/// File with the plan of a step, in the step's folder.
-pub(crate) const PLAN_FILE: &str = "plan.json";
 
 /// Runs in the child process and returns its exit code, unless it became another program. `parent`
 /// is the worker's process id, and `tag` marks the processes of the attempt.
@@ -56,7 +48,6 @@ pub fn run_task(parent: u32, tag: Tag, confinement: &Confinement, what: &RunTask
     match what {
         RunTask::Exec(argv) => exec(argv),
         RunTask::Matmul { n, seed } => print_result(&crate::matmul::run(*n, *seed)),
-        RunTask::Block(folder) => block(folder),
     }
 }
 
@@ -70,28 +61,6 @@ fn print_result(result: &impl serde::Serialize) -> i32 {
         Err(error) => {
             eprintln!("raftgrid: failed to write the result: {error}");
             exit_code::OS
-        }
-    }
-}
-
-fn block(folder: &Path) -> i32 {
-    let plan = std::fs::read(folder.join(PLAN_FILE)).map_err(|error| error.to_string());
-    let plan = plan.and_then(|text| serde_json::from_slice::<BlockPlan>(&text).map_err(|error| error.to_string()));
-    let plan = match plan {
-        Ok(plan) => plan,
-        Err(cause) => {
-            eprintln!("raftgrid: failed to read the plan of the step: {cause}");
-            return exit_code::DATA;
-        }
-    };
-    match plan.run(folder) {
-        Ok(result) => print_result(&result),
-        Err(error) => {
-            eprintln!("raftgrid: {error}");
-            match error {
-                BlockError::Io(_) => exit_code::OS,
-                BlockError::Size(..) => exit_code::DATA,
-            }
         }
     }
 }

@@ -4,6 +4,7 @@
 //! Each attempt gets a folder and a copy of the bundle of its own, so that it never sees files that
 //! another attempt wrote.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -18,14 +19,11 @@ use raftgrid_proto::v1::{GangPlace, Job, Task};
 use super::attempt::Control;
 use super::environment::{add_element, add_python, add_reproducible, add_task_variables, Variables};
 use super::gang::{self, Place};
-use super::shim::PLAN_FILE;
 use super::task_data::{os_error, plan, script_path, Plan, PlanError, PythonPlan, MODEL_FILE};
-use crate::blocks::OUTPUT_FILE;
 use crate::clock::boottime_ms;
 use crate::control_plane::{plane_of, ControlPlane, PlaneError};
 use crate::executor::LeaseId;
 use crate::files::folders;
-use crate::files::output_files::TaskFiles;
 use crate::files::venvs::{self, Run, Venv, VenvRequest};
 use crate::host::Shared;
 use crate::limits::INPUT_MISSING_MS;
@@ -35,8 +33,7 @@ use crate::table::{TaskContext, TaskFacts};
 /// Folder in the attempt's folder with its copy of the bundle.
 pub(crate) const CODE_FOLDER: &str = "code";
 
-/// Folder in the attempt's folder with its input artifacts. A step of a matrix product writes its
-/// output there too.
+/// Folder in the attempt's folder with its input artifacts.
 pub(crate) const INPUTS_FOLDER: &str = "inputs";
 
 /// File in the attempt's home with its token.
@@ -45,12 +42,7 @@ const ACCESS_FILE: &str = "access.json";
 /// What the shim runs.
 pub(crate) enum Program {
     Exec(Vec<String>),
-    Matmul {
-        n: usize,
-        seed: u64,
-    },
-    /// A step of a blocked matrix product. Its plan and inputs are in this folder.
-    Block(PathBuf),
+    Matmul { n: usize, seed: u64 },
 }
 
 /// Everything that is needed to start the process.
@@ -66,9 +58,6 @@ pub(crate) struct Staged {
     pub(crate) is_python: bool,
     /// Keeps the virtual environment from being removed.
     _venv: Option<Venv>,
-    /// The file that a successful process leaves as its output. It is stored as an artifact under
-    /// the task's id.
-    pub(crate) output_file: Option<PathBuf>,
 }
 
 /// Prepares the attempt. `run` executes helper programs.
@@ -87,7 +76,7 @@ pub(crate) fn stage(
     let access_file = make_home(shared, lease, user.as_ref()).map_err(os_error("make a home folder"))?;
     let job = match &plan {
         Plan::Train(_) => Some(retry_until_stopped(control, || plane.job(task.get_job_id()))?),
-        Plan::Command(_) | Plan::Python(_) | Plan::Matmul(_) | Plan::Block(_) | Plan::Torchrun(_) => None,
+        Plan::Command(_) | Plan::Python(_) | Plan::Matmul(_) | Plan::Torchrun(_) => None,
     };
     let code = folder.join(CODE_FOLDER);
     let digest = match task.get_spec().get_bundle_artifact() {
@@ -105,7 +94,6 @@ pub(crate) fn stage(
         variables.insert("RAFTGRID_KEY_PREFIX".to_owned(), key_prefix(group));
     }
     let token = crate::random::random_token();
-    let mut output_file = None;
     let (program, stdin) = match &plan {
         Plan::Command(command) => {
             add_task_variables(&mut variables, task.get_spec(), &command.env);
@@ -128,24 +116,11 @@ pub(crate) fn stage(
             (Program::Exec(torchrun.argv(argv, nodes, &rendezvous_id(task))), python.stdin.clone())
         }
         Plan::Matmul(matmul) => (Program::Matmul { n: matmul.n, seed: matmul.seed }, None),
-        Plan::Block(block) => {
-            let inputs = folder.join(INPUTS_FOLDER);
-            fetch_inputs(
-                plane.as_ref(),
-                control,
-                &inputs,
-                block.inputs().iter().map(|(name, artifact)| (name, artifact)),
-            )?;
-            let plan = serde_json::to_vec(block).map_err(|error| os_error("write the plan")(error.into()))?;
-            fs::write(inputs.join(PLAN_FILE), plan).map_err(os_error("write the plan"))?;
-            output_file = Some(inputs.join(OUTPUT_FILE));
-            (Program::Block(inputs), None)
-        }
     };
     if let Plan::Python(python) = &plan {
         if !python.inputs.is_empty() {
             let inputs = folder.join(INPUTS_FOLDER);
-            fetch_inputs(plane.as_ref(), control, &inputs, python.inputs.iter())?;
+            fetch_inputs(plane.as_ref(), control, &inputs, &python.inputs)?;
             variables.insert("RAFTGRID_INPUTS".to_owned(), inputs.to_string_lossy().into_owned());
             if !python.model.is_empty() {
                 let model = inputs.join(MODEL_FILE).to_string_lossy().into_owned();
@@ -174,10 +149,10 @@ pub(crate) fn stage(
     }
     add_raftgrid_variables(&mut variables, shared, &context, &token, digest, folder);
     shared.table.insert(token, context.clone());
-    let result_is_stdout = matches!(plan, Plan::Matmul(_) | Plan::Block(_));
+    let result_is_stdout = matches!(plan, Plan::Matmul(_));
     let is_python = matches!(plan, Plan::Python(_) | Plan::Train(_) | Plan::Torchrun(_));
     let folder = bundle.unwrap_or_else(|| folder.to_owned());
-    Ok((Staged { program, variables, folder, stdin, result_is_stdout, is_python, _venv: venv, output_file }, context))
+    Ok((Staged { program, variables, folder, stdin, result_is_stdout, is_python, _venv: venv }, context))
 }
 
 /// Creates the attempt's home if it needs one. Returns the path of its access file, if it has a token.
@@ -198,11 +173,11 @@ fn make_home(shared: &Shared, lease: &LeaseId, user: Option<&TaskUser>) -> io::R
 }
 
 /// Fetches artifacts into `folder`. Each is verified against its digest.
-fn fetch_inputs<'a>(
+fn fetch_inputs(
     plane: &dyn ControlPlane,
     control: &Control,
     folder: &Path,
-    inputs: impl Iterator<Item = (&'a String, &'a String)>,
+    inputs: &BTreeMap<String, String>,
 ) -> Result<(), PlanError> {
     fs::create_dir_all(folder).map_err(os_error("make a folder"))?;
     for (name, artifact) in inputs {
@@ -226,20 +201,6 @@ fn fetch_inputs<'a>(
             std::thread::sleep(Duration::from_millis(50));
         }
     }
-    Ok(())
-}
-
-/// Stores the output of a step under the task's id. Retries until it is durable or the attempt is
-/// stopped.
-pub(crate) fn keep(
-    plane: &dyn ControlPlane,
-    lease: &LeaseId,
-    control: &Control,
-    files: &TaskFiles<'_>,
-    file: &Path,
-) -> Result<(), PlanError> {
-    let mut body = files.pin(file).and_then(|pinned| pinned.read()).map_err(os_error("read what the task left"))?;
-    retry_until_stopped(control, || plane.put_artifact(&lease.task_id, &mut body))?;
     Ok(())
 }
 
@@ -269,7 +230,7 @@ fn context(
     let (config, init) = match plan {
         Plan::Python(python) | Plan::Train(python) => (python.config.clone(), python.init),
         Plan::Torchrun(torchrun) => (torchrun.python.config.clone(), false),
-        Plan::Command(_) | Plan::Matmul(_) | Plan::Block(_) => (None, false),
+        Plan::Command(_) | Plan::Matmul(_) => (None, false),
     };
     // The first trainer creates model 0, unless the job was submitted with one.
     let first = job.is_some_and(|job| job.get_task_ids().first().is_some_and(|first| *first == lease.task_id));

@@ -8,7 +8,6 @@ use raftgrid_proto::limits::MATMUL_N_MAX;
 use raftgrid_proto::task_types::TASK_TYPES;
 use serde::Deserialize;
 
-use crate::blocks::BlockPlan;
 use crate::executor::Exit;
 use crate::limits::INPUTS_MAX;
 
@@ -157,8 +156,6 @@ pub enum Plan {
     Command(CommandPlan),
     Python(PythonPlan),
     Matmul(MatmulPlan),
-    /// A step of a blocked matrix product.
-    Block(BlockPlan),
     /// A trainer of a train job.
     Train(PythonPlan),
     /// An agent of torchrun, which is one node of an elastic job.
@@ -171,7 +168,6 @@ pub fn plan(task_type: &str, task_data: &[u8]) -> Result<Plan, PlanError> {
         "command" => Plan::Command(parse(task_data)?),
         "python" => Plan::Python(python(task_data)?),
         "eval" => Plan::Python(eval(task_data)?),
-        "matmul" if is_block(task_data) => Plan::Block(parse(task_data)?),
         "matmul" => Plan::Matmul(parse(task_data)?),
         "train" => Plan::Train(parse(task_data)?),
         "torchrun" => Plan::Torchrun(parse(task_data)?),
@@ -214,10 +210,6 @@ fn with_parameters(mut plan: PythonPlan) -> PythonPlan {
     plan
 }
 
-fn is_block(task_data: &[u8]) -> bool {
-    serde_json::from_slice::<serde_json::Value>(task_data).is_ok_and(|data| data.get("step").is_some())
-}
-
 fn parse<T: for<'a> Deserialize<'a>>(task_data: &[u8]) -> Result<T, PlanError> {
     serde_json::from_slice(task_data).map_err(|error| {
         PlanError::new(exit_code::DATA, format!("task_data is not the JSON that is expected: {error}"))
@@ -241,7 +233,6 @@ fn check(plan: &Plan) -> Result<(), PlanError> {
             check_inputs(&python.inputs)?;
             no_zero_bytes(python.args.iter().chain([&python.script]), &python.env)
         }
-        Plan::Block(block) => block.check().map_err(invalid),
         Plan::Train(train) => {
             if train.script.is_empty() {
                 return Err(invalid("script is missing"));
@@ -375,17 +366,11 @@ mod tests {
 
     #[test]
     fn each_mistake_is_one_line_that_names_it() {
-        let cases: [(&str, &[u8], i32, &str); 14] = [
+        let cases: [(&str, &[u8], i32, &str); 13] = [
             ("python", br#"{"code":"1","inputs":{"../x":"7"}}"#, exit_code::DATA, "`../x` must be a file name"),
             ("python", br#"{"code":"1","inputs":{"x":""}}"#, exit_code::DATA, "its value an artifact"),
             ("eval", br#"{"code":"1"}"#, exit_code::DATA, "model is missing"),
-            ("matmul", br#"{"step":"map"}"#, exit_code::DATA, "missing field"),
-            (
-                "matmul",
-                br#"{"step":"map","job":"m","rows":1,"inner":1,"columns":1,"block":0}"#,
-                exit_code::DATA,
-                "block is 0",
-            ),
+            ("matmul", b"{}", exit_code::DATA, "missing field"),
             ("rust", b"{}", exit_code::USAGE, "unknown task type `rust`"),
             ("command", b"{", exit_code::DATA, "EOF"),
             ("command", b"{}", exit_code::DATA, "argv"),

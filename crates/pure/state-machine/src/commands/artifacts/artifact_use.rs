@@ -25,9 +25,8 @@ use crate::views;
 pub const BUNDLE_KIND: &str = "bundle";
 
 /// The artifacts that the spec of a job names.
-pub(crate) fn named_by_job(spec: &JobSpec) -> [&str; 4] {
-    let (train, matmul) = (spec.get_train(), spec.get_matmul());
-    [&spec.get_task().bundle_artifact, &train.initial_model, &matmul.left, &matmul.right]
+pub(crate) fn named_by_job(spec: &JobSpec) -> [&str; 2] {
+    [&spec.get_task().bundle_artifact, &spec.get_train().initial_model]
 }
 
 /// The artifacts that the job or task of a schedule names.
@@ -60,7 +59,6 @@ pub(crate) fn inputs_of_task(task_type: &str, task_data: &[u8]) -> Vec<String> {
 pub(crate) fn inputs_of_job(spec: &JobSpec) -> Vec<String> {
     let mut inputs = inputs_of_task(&spec.field_type, &spec.task_data);
     inputs.extend(spec.dag.iter().flat_map(|task| inputs_of_task(&task.field_type, &task.task_data)));
-    inputs.extend([spec.get_matmul().left.clone(), spec.get_matmul().right.clone()]);
     inputs
 }
 
@@ -82,8 +80,6 @@ pub fn required_inputs_of_job(spec: &JobSpec) -> BTreeSet<String> {
     for task in spec.dag.iter().filter(|task| task.depends_on.is_empty()) {
         inputs.extend(required_inputs_of_task(&task.field_type, &task.task_data, task.get_spec()));
     }
-    let matmul = spec.get_matmul();
-    inputs.extend([&matmul.left, &matmul.right].into_iter().filter(|input| !input.is_empty()).cloned());
     inputs
 }
 

@@ -1,5 +1,4 @@
-//! Jobs of several tasks that depend on each other: those of type `dag`, and matrix products, which
-//! `matmul` turns into such tasks.
+//! Jobs of type `dag`: several tasks that depend on each other.
 //!
 //! The command that submits the job makes all its tasks, each after those that it depends on. So a
 //! cycle can't be written, and the job's row needs no copy of the tasks. The job has ended when all
@@ -13,7 +12,6 @@ use serde_json::{Map, Value};
 
 use super::job_phase::JobEnd;
 use super::job_types::{check_task_type, DAG};
-use super::matmul;
 use crate::commands::tasks::dependencies;
 use crate::error::Fault;
 use crate::limits::{DAG_EDGES_MAX, DAG_NAME_BYTES_MAX, DAG_TASKS_MAX, DEPENDENCIES_MAX};
@@ -25,14 +23,7 @@ use crate::text::{check_bytes, check_name, check_spec};
 
 /// Whether the job's tasks depend on each other.
 pub(crate) fn is_graph(spec: &JobSpec) -> bool {
-    spec.field_type == DAG || spec.matmul.is_some()
-}
-
-pub(crate) fn tasks(spec: &JobSpec) -> Vec<DagTask> {
-    match spec.matmul.as_ref() {
-        Some(product) => matmul::tasks(spec, product),
-        None => spec.get_dag().to_vec(),
-    }
+    spec.field_type == DAG
 }
 
 /// Checks the tasks of a job. Returns their indexes in an order in which each task comes after

@@ -4,8 +4,8 @@ use raftgrid_proto::limits::{JOB_NAME_BYTES_MAX, TASK_DATA_BYTES_MAX};
 use raftgrid_proto::v1::{JobSpec, Outcome, TrainSpec};
 use serde::{Deserialize, Serialize};
 
-use super::job_types::{DAG, MATMUL, TASK_TYPES, TRAIN};
-use super::{arrays, dag, matmul};
+use super::job_types::{DAG, TASK_TYPES, TRAIN};
+use super::{arrays, dag};
 use crate::commands::access::groups;
 use crate::commands::lookup;
 use crate::commands::tasks::dependencies;
@@ -79,23 +79,13 @@ fn check_shape(machine: &Machine<'_>, spec: &JobSpec) -> Result<(), Fault> {
     if spec.field_type != DAG && !spec.dag.is_empty() {
         return only_for("spec.dag", DAG);
     }
-    if spec.field_type != MATMUL && spec.matmul.is_some() {
-        return only_for("spec.matmul", MATMUL);
-    }
-    if is_array && (matches!(spec.field_type.as_str(), DAG | TRAIN) || spec.matmul.is_some()) {
+    if is_array && matches!(spec.field_type.as_str(), DAG | TRAIN) {
         return Err(invalid("spec.array", format!("is not for a job of type {}", spec.field_type)));
-    }
-    if let Some(product) = spec.matmul.as_ref() {
-        matmul::check(product)?;
-        if !product.check.is_empty() && spec.get_task().bundle_artifact.is_empty() {
-            return Err(invalid("spec.matmul.check", "needs a bundle with the script in spec.task.bundle_artifact"));
-        }
     }
     if dag::is_graph(spec) {
         dag::check_task_defaults(spec.get_task())?;
-        let tasks = dag::tasks(spec);
-        dag::order(&tasks)?;
-        return check_ids_unused(machine, tasks.iter().map(|task| dag::task_id(spec, &task.name)));
+        dag::order(&spec.dag)?;
+        return check_ids_unused(machine, spec.dag.iter().map(|task| dag::task_id(spec, &task.name)));
     }
     if is_array {
         dag::check_task_defaults(spec.get_task())?;

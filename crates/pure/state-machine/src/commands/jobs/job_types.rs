@@ -11,12 +11,10 @@ pub(crate) const PYTHON: &str = "python";
 pub(crate) const TORCHRUN: &str = "torchrun";
 /// Its tasks are listed one by one, with dependencies.
 pub(crate) const DAG: &str = "dag";
-/// Multiplies matrices in one task, or in blocks.
-pub(crate) const MATMUL: &str = "matmul";
 /// Its result becomes the metrics of the job.
 pub(crate) const EVAL: &str = "eval";
 /// Types of tasks that aren't trainers.
-pub(crate) const TASK_TYPES: [&str; 5] = ["command", PYTHON, MATMUL, EVAL, TORCHRUN];
+pub(crate) const TASK_TYPES: [&str; 5] = ["command", PYTHON, "matmul", EVAL, TORCHRUN];
 
 pub(crate) fn check_task_type(field: &str, task_type: &str) -> Result<(), Fault> {
     if !TASK_TYPES.contains(&task_type) {

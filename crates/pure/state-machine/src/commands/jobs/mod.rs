@@ -7,7 +7,6 @@ pub(crate) mod job_end;
 pub(crate) mod job_phase;
 pub(crate) mod job_spec;
 pub(crate) mod job_types;
-pub(crate) mod matmul;
 pub(crate) mod removal;
 pub(crate) mod schedules;
 pub(crate) mod submission;

@@ -176,11 +176,9 @@ fn make_tasks(machine: &mut Machine<'_>, spec: &JobSpec, sequence: u64, ids: Vec
     Ok(())
 }
 
-/// Makes the tasks of a dag or a matrix product.
 fn make_dag_tasks(machine: &mut Machine<'_>, spec: &JobSpec, sequence: u64) -> Result<(), Fault> {
-    let tasks = dag::tasks(spec);
-    for at in dag::order(&tasks)? {
-        let task = &tasks[at];
+    for at in dag::order(&spec.dag)? {
+        let task = &spec.dag[at];
         let mut own = if task.spec.is_some() { task.get_spec().clone() } else { spec.get_task().clone() };
         if own.bundle_artifact.is_empty() {
             own.bundle_artifact = spec.get_task().bundle_artifact.clone();
