@@ -147,7 +147,7 @@ class FakeAgent(agent_pb2_grpc.AgentServiceServicer, ml_pb2_grpc.MLWorkerService
                         num_shards=self.num_shards,
                         seed=seed,
                         model_digest=digest,
-                        state_artifact=self.states.get((version - 1, shard), ""),
+                        shard_state_artifact=self.states.get((version - 1, shard), ""),
                         previous_digest=self.digests.get((version - 1, shard), b""),
                         rows=types_pb2.RowSpan(total=self.row_total, first=self.cursors.get(shard, 0)),
                     )
@@ -213,7 +213,7 @@ class FakeAgent(agent_pb2_grpc.AgentServiceServicer, ml_pb2_grpc.MLWorkerService
             except raftgrid.FrameError as error:
                 return ml_pb2.Ack(outcome=ml_pb2.ACK_REJECTED, reason=str(error))
             self.ledger[first.shard] = (first.weight, data)
-            self.states[first.round, first.shard] = first.state_artifact
+            self.states[first.round, first.shard] = first.shard_state_artifact
             self.digests[first.round, first.shard] = hashlib.sha256(data).digest()
             if first.HasField("rows"):
                 assert first.rows.first == self.cursors.get(first.shard, 0)

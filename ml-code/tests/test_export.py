@@ -26,8 +26,8 @@ class Jobs(job_pb2_grpc.JobServiceServicer):
             setattr(self.job, name, value)
         return job_pb2.GetJobResponse(job=self.job, found=request.job_id == "digits")
 
-    def History(self, request, context):
-        page = job_pb2.JobHistoryResponse()
+    def Curves(self, request, context):
+        page = job_pb2.JobCurvesResponse()
         end = min(request.from_round + 2, self.job.rounds_committed)
         for number in range(request.from_round, end):
             metrics = json.dumps({"loss": number / 2, "val/top@5": 1})

@@ -239,5 +239,5 @@ def test_the_state_is_stored_before_its_gradient(agent, monkeypatch):
     monkeypatch.setattr(_agent._artifacts, "get", lambda _client, artifact: kept.get(artifact))
     found = train(raftgrid.init(), {}, state=True)
     assert found == local(monkeypatch, {}, state=True) == local(monkeypatch, {})
-    assert [chunk.state_artifact for chunk in agent.first_chunks] == [str(number) for number in range(1, 10)]
+    assert [chunk.shard_state_artifact for chunk in agent.first_chunks] == [str(number) for number in range(1, 10)]
     assert _values.unpack(kept["9"])[0] == {"seen": [2, 2]}

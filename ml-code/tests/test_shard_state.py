@@ -111,8 +111,8 @@ def test_the_copy_of_another_trainer_needs_no_download(agent, monkeypatch):
     accept = agent._accept
 
     def accept_a_copy(first, data):
-        agent.store.by_id[first.state_artifact + "0"] = agent.store.by_id[first.state_artifact]
-        first.state_artifact += "0"
+        agent.store.by_id[first.shard_state_artifact + "0"] = agent.store.by_id[first.shard_state_artifact]
+        first.shard_state_artifact += "0"
         return accept(first, data)
 
     monkeypatch.setattr(agent, "_accept", accept_a_copy)

@@ -253,7 +253,7 @@ class AgentBackend:
             no_data=weight == 0.0,
             metrics_json=metrics_json.encode(),
             platform_fingerprint=platform_fingerprint(),
-            state_artifact=state_artifact,
+            shard_state_artifact=state_artifact,
         )
         if rows is not None:
             first["rows"] = types_pb2.RowSpan(total=rows.total, first=rows.first, count=rows.length)
@@ -451,7 +451,7 @@ def _step_info(step: ml_pb2.ShardStep) -> StepInfo:
         step.seed,
         step.round,
         step.model_digest,
-        step.state_artifact,
+        step.shard_state_artifact,
         _cursor(step),
         step.previous_digest,
     )

@@ -139,8 +139,8 @@ def _get_job(client: Client, name: str) -> job_pb2.Job:
 def _pages(client: Client, name: str, from_round: int) -> Iterator[Sequence[job_pb2.RoundSummary]]:
     """Yields the committed rounds from `from_round` on. No page is empty."""
     while True:
-        request = job_pb2.JobHistoryRequest(job_id=name, from_round=from_round, limit=_PAGE_ROUNDS)
-        page = client.call(job_pb2_grpc.JobServiceStub, "History", request)
+        request = job_pb2.JobCurvesRequest(job_id=name, from_round=from_round, limit=_PAGE_ROUNDS)
+        page = client.call(job_pb2_grpc.JobServiceStub, "Curves", request)
         if page.rounds:
             yield page.rounds
         if not page.next_round:

@@ -27,7 +27,7 @@ pub(crate) const JOBS_AT_ONCE: u32 = 256;
 /// Timeout for running them, with all retries.
 pub(crate) const JOBS_TIMEOUT: Duration = Duration::from_secs(300);
 /// Timeout for the deletion of ended jobs.
-pub(crate) const HISTORY_TIMEOUT: Duration = Duration::from_secs(3_600);
+pub(crate) const RETENTION_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// Time between two lines of progress.
 pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// A cluster is idle if it uses less than this share of a core for this time.

@@ -11,7 +11,7 @@ use std::time::Instant;
 use futures::executor::block_on;
 use futures::future::try_join_all;
 use futures::{SinkExt, TryStreamExt};
-use raftgrid_controllers::limits::{HISTORY_MAX_DEFAULT, HISTORY_MS_MIN};
+use raftgrid_controllers::limits::{RETENTION_MAX_DEFAULT, RETENTION_MS_MIN};
 use raftgrid_local_cluster::limits::PROBE_PAUSE;
 use raftgrid_proto::etcd::StatusRequest;
 use raftgrid_proto::v1::{
@@ -27,7 +27,9 @@ use serde_json::{json, Value};
 
 use crate::cli::ManyJobsArgs;
 use crate::failover::{caught_up, first_write};
-use crate::limits::{CALL_TIMEOUT, HEARTBEAT_INTERVAL, HISTORY_TIMEOUT, JOBS_AT_ONCE, JOBS_TIMEOUT, PROGRESS_INTERVAL};
+use crate::limits::{
+    CALL_TIMEOUT, HEARTBEAT_INTERVAL, JOBS_AT_ONCE, JOBS_TIMEOUT, PROGRESS_INTERVAL, RETENTION_TIMEOUT,
+};
 use crate::probe::Probe;
 use crate::requests::Requests;
 use crate::setup::Context;
@@ -107,9 +109,9 @@ impl Bench<'_> {
     }
 
     fn wait_for_deletion(&self, replicas: &[Probe]) -> Result<()> {
-        let (begin, minutes) = (Instant::now(), HISTORY_MS_MIN / 60_000);
+        let (begin, minutes) = (Instant::now(), RETENTION_MS_MIN / 60_000);
         while let Some(oldest) = self.at_leader(replicas, next_to_delete)? {
-            if begin.elapsed() > HISTORY_TIMEOUT {
+            if begin.elapsed() > RETENTION_TIMEOUT {
                 return Err(broken(format!("the cluster did not delete {oldest}")));
             }
             self.context.output.note(format!("waiting for the deletion of {oldest}, {minutes} minutes after its end"));
@@ -235,14 +237,14 @@ fn forget_done(leader: &Probe, open: &mut BTreeSet<String>) -> Result<()> {
     Ok(())
 }
 
-/// Returns the oldest job if the cluster has more jobs than its history keeps.
+/// Returns the oldest job if the cluster has more jobs than it retains.
 fn next_to_delete(leader: &Probe) -> Result<Option<String>> {
     let mut request = ListJobsRequest { limit: 1_000, ..ListJobsRequest::default() };
     let mut names: Vec<String> = Vec::new();
     loop {
         let page = leader.call(&LIST_JOBS, &request, CALL_TIMEOUT)?;
         names.extend(page.jobs.iter().map(|job| job.job_id.clone()));
-        if names.len() > HISTORY_MAX_DEFAULT {
+        if names.len() > RETENTION_MAX_DEFAULT {
             return Ok(names.first().cloned());
         }
         if page.next_page_token.is_empty() {

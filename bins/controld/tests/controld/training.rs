@@ -87,10 +87,10 @@ fn one_and_two_workers_produce_exactly_the_same_large_model() {
 }
 
 fn assert_plot_of_the_loss(cluster: &Cluster, name: &str) {
-    let history = cluster.client().job_history(name).expect("its history");
-    let rounds: Vec<u64> = history.iter().map(|round| round.round).collect();
+    let curves = cluster.client().job_curves(name).expect("its curves");
+    let rounds: Vec<u64> = curves.iter().map(|round| round.round).collect();
     assert_eq!(rounds, (0..12).collect::<Vec<_>>());
-    assert!(history.iter().all(|round| round.contributions == 4 && round.metrics_json.contains("loss")));
+    assert!(curves.iter().all(|round| round.contributions == 4 && round.metrics_json.contains("loss")));
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("loss.svg");
     let (code, out, errors) = cluster.gridctl(&["job", "plot", name, "-f", file.to_str().unwrap()]);

@@ -1,7 +1,7 @@
 use raftgrid_proto::limits::PAGE_ROWS_MAX;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{
-    AUDIT_JOB, CANCEL_JOB, GET_JOB, JOB_HISTORY, LIST_JOBS, RECOMPUTE_ROUND, REMOVE_JOB, RESUME_JOB, RETRY_ELEMENTS,
+    AUDIT_JOB, CANCEL_JOB, GET_JOB, JOB_CURVES, LIST_JOBS, RECOMPUTE_ROUND, REMOVE_JOB, RESUME_JOB, RETRY_ELEMENTS,
     SUBMIT_JOB,
 };
 
@@ -74,15 +74,15 @@ impl Client {
     }
 
     /// Returns the committed rounds of a job, oldest first. All recent rounds are kept, but only
-    /// some of the older ones (see `JobHistoryRequest`).
-    pub fn job_history(&self, job_id: &str) -> Result<Vec<RoundSummary>, ClientError> {
+    /// some of the older ones (see `JobCurvesRequest`).
+    pub fn job_curves(&self, job_id: &str) -> Result<Vec<RoundSummary>, ClientError> {
         let (mut rounds, mut from_round) = (Vec::new(), 0);
         loop {
-            let mut request = JobHistoryRequest::new();
+            let mut request = JobCurvesRequest::new();
             request.set_job_id(job_id.to_owned());
             request.set_from_round(from_round);
             request.set_limit(PAGE_ROWS_MAX);
-            let mut response = self.call(&JOB_HISTORY, &request, self.config().timeout)?;
+            let mut response = self.call(&JOB_CURVES, &request, self.config().timeout)?;
             rounds.extend(response.take_rounds().into_vec());
             match response.get_next_round() {
                 next if next > from_round => from_round = next,

@@ -113,7 +113,7 @@ methods! {
     WATCH_JOB [Read]: ServerStreaming "/raftgrid.v1.JobService/Watch" (WatchJobRequest) -> WatchJobResponse;
     RETRY_ELEMENTS [Submit, audited]: Unary "/raftgrid.v1.JobService/RetryElements" (RetryElementsRequest) -> RetryElementsResponse;
     RECOMPUTE_ROUND [Read]: Unary "/raftgrid.v1.JobService/RecomputeRound" (RecomputeRoundRequest) -> RecomputeRoundResponse;
-    JOB_HISTORY [Read]: Unary "/raftgrid.v1.JobService/History" (JobHistoryRequest) -> JobHistoryResponse;
+    JOB_CURVES [Read]: Unary "/raftgrid.v1.JobService/Curves" (JobCurvesRequest) -> JobCurvesResponse;
     AUDIT_JOB [Read]: Unary "/raftgrid.v1.JobService/Audit" (AuditJobRequest) -> AuditJobResponse;
 
     PUT_SCHEDULE [Submit, audited]: Unary "/raftgrid.v1.ScheduleService/Put" (PutScheduleRequest) -> PutScheduleResponse;

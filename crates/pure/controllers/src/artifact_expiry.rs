@@ -19,7 +19,7 @@ use crate::types::Millis;
 use crate::view::{Removal, View};
 
 #[derive(Debug, Default)]
-pub(crate) struct Retention {
+pub(crate) struct ArtifactExpiry {
     /// Cluster time at which an artifact expires.
     expiries: Timers<u64>,
     /// Cluster time at which the second phase of a deletion is due.
@@ -28,7 +28,7 @@ pub(crate) struct Retention {
     paused_until: u64,
 }
 
-impl Retention {
+impl ArtifactExpiry {
     pub(crate) fn on_artifact(&mut self, view: &View, artifact: u64) {
         self.expiries.clear(&artifact);
         self.confirms.clear(&artifact);

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftgrid_proto::v1::{HistoryGroup, JobRow, TaskStatus};
+use raftgrid_proto::v1::{JobRow, RetentionClass, TaskStatus};
 use raftgrid_state_machine::{keys, Change, Rows, RowsError, Table};
 
 use crate::limits::{LOADED_PER_STEP_MAX, USUAL_ROUNDS};
@@ -30,9 +30,9 @@ pub(crate) struct Backlog {
 
 impl Backlog {
     pub(crate) fn new() -> Self {
-        let ended = vec![HistoryGroup::HISTORY_LIVE as u8 + 1];
+        let ended = vec![RetentionClass::RETENTION_LIVE as u8 + 1];
         let waiting = vec![TaskStatus::PENDING as u8];
-        let ranges = vec![(Table::Artifact, Vec::new()), (Table::History, ended), (Table::TaskByStatus, waiting)];
+        let ranges = vec![(Table::Artifact, Vec::new()), (Table::Retention, ended), (Table::TaskByStatus, waiting)];
         Self { next_job: Some(0), deferred: BTreeMap::new(), ranges, changed: BTreeSet::new() }
     }
 
@@ -43,7 +43,7 @@ impl Backlog {
 
     /// Notes a change. Returns true if it must wait; `next` returns it later.
     pub(crate) fn defers(&mut self, change: &Change) -> Result<bool, RowsError> {
-        if matches!(change.table, Table::Task | Table::History | Table::Artifact) {
+        if matches!(change.table, Table::Task | Table::Retention | Table::Artifact) {
             self.changed.insert((change.table, change.key.clone()));
         } else if change.table == Table::Job || ROUND_TABLES.contains(&change.table) {
             let job = number(&change.key, 0)?;
@@ -57,9 +57,9 @@ impl Backlog {
 
     /// Returns the rows of some live jobs from `first` on, and then their deferred changes.
     fn next_jobs(&mut self, rows: &dyn Rows, first: u64) -> Result<Vec<Change>, RowsError> {
-        let (live, mut index) = (HistoryGroup::HISTORY_LIVE, Vec::new());
+        let (live, mut index) = (RetentionClass::RETENTION_LIVE, Vec::new());
         // One more than a piece can have: the next piece begins with it.
-        rows.scan(Table::History, &keys::history(live, 0, first), &[live as u8 + 1], &mut |key, _| {
+        rows.scan(Table::Retention, &keys::retention(live, 0, first), &[live as u8 + 1], &mut |key, _| {
             index.push(number(key, 9));
             index.len() <= LOADED_PER_STEP_MAX
         })?;
@@ -110,7 +110,7 @@ fn job_rows(rows: &dyn Rows, job: u64) -> Result<Vec<Change>, RowsError> {
     let key = keys::number(job);
     let value = rows.get(Table::Job, &key)?;
     let Some(row) = decode::<JobRow>(value.as_deref())? else {
-        return Err(RowsError(format!("job {job} is in the history but has no row")));
+        return Err(RowsError(format!("job {job} is in the table Retention but has no row")));
     };
     let mut found = vec![Change { table: Table::Job, key, value }];
     if row.get_job().get_spec().has_train() {

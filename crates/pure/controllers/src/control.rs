@@ -18,7 +18,7 @@
 use raftgrid_proto::v1::TaskStatus;
 use raftgrid_state_machine::{Change, Rows, RowsError, Table};
 
-use crate::artifact_expiry::Retention;
+use crate::artifact_expiry::ArtifactExpiry;
 use crate::backlog::Backlog;
 use crate::cancel::Cancel;
 use crate::clock::ClusterClock;
@@ -26,7 +26,7 @@ use crate::deadlines;
 use crate::dependents;
 use crate::drains;
 use crate::jitter::Jitter;
-use crate::job_retention::History;
+use crate::job_retention::JobRetention;
 use crate::kv_history;
 use crate::kv_leases::KvLeases;
 use crate::leases::Leases;
@@ -66,9 +66,9 @@ struct Controllers {
     cancel: Cancel,
     shards: Shards,
     rounds: Rounds,
-    retention: Retention,
+    artifact_expiry: ArtifactExpiry,
     schedules: Schedules,
-    history: History,
+    job_retention: JobRetention,
     kv_leases: KvLeases,
 }
 
@@ -84,9 +84,9 @@ impl Control {
                 cancel: Cancel::default(),
                 shards: Shards::default(),
                 rounds: Rounds::default(),
-                retention: Retention::default(),
+                artifact_expiry: ArtifactExpiry::default(),
                 schedules: Schedules::default(),
-                history: History::default(),
+                job_retention: JobRetention::default(),
                 kv_leases: KvLeases::default(),
             },
             jitter: Jitter::new(config.jitter_seed),
@@ -124,8 +124,8 @@ impl Control {
         Ok(())
     }
 
-    /// Loads some of the live jobs, the waiting tasks, the history and the artifacts. `rows` is the
-    /// snapshot that `load` got. Returns whether there are more.
+    /// Loads some of the live jobs, the waiting tasks, the ended ones and the artifacts. `rows` is
+    /// the snapshot that `load` got. Returns whether there are more.
     pub fn load_more(&mut self, rows: &dyn Rows) -> Result<bool, RowsError> {
         let Some(mut backlog) = self.backlog.take() else { return Ok(false) };
         let Some(changes) = backlog.next(rows)? else { return Ok(false) };
@@ -187,11 +187,11 @@ impl Control {
                 controllers.schedules.on_schedule(&self.view, &id);
                 self.outbox.touch(&Subject::Schedule(id));
             }
-            Touched::History(ended) => {
+            Touched::Retention(ended) => {
                 if !ended.present {
-                    self.outbox.touch(&Subject::History);
+                    self.outbox.touch(&Subject::Retention);
                 }
-                controllers.history.on_change(&self.config, ended);
+                controllers.job_retention.on_change(&self.config, ended);
             }
             Touched::KvHistory => self.outbox.touch(&Subject::KvHistory),
             Touched::KvLease(lease, row) => {
@@ -199,7 +199,7 @@ impl Control {
                 self.outbox.touch(&Subject::KvLease(lease));
             }
             Touched::Artifact(artifact) => {
-                controllers.retention.on_artifact(&self.view, artifact);
+                controllers.artifact_expiry.on_artifact(&self.view, artifact);
                 self.outbox.touch(&Subject::Artifact(artifact));
             }
         }
@@ -259,11 +259,11 @@ impl Controllers {
                             self.scheduler.on_job_reply(context.view, job, &verdict);
                             self.rounds.on_reply(context.now, job, &verdict);
                         }
-                        Subject::Artifact(artifact) => self.retention.on_reply(context, artifact, &verdict),
+                        Subject::Artifact(artifact) => self.artifact_expiry.on_reply(context, artifact, &verdict),
                         Subject::Node(_)
                         | Subject::Unresolved(_)
                         | Subject::Schedule(_)
-                        | Subject::History
+                        | Subject::Retention
                         | Subject::KvLease(_)
                         | Subject::KvHistory
                         | Subject::Load => {}
@@ -321,8 +321,8 @@ impl Controllers {
         if loaded {
             self.scheduler.step(context, &self.liveness, outbox);
         }
-        self.retention.step(context, outbox);
-        self.history.step(context, outbox);
+        self.artifact_expiry.step(context, outbox);
+        self.job_retention.step(context, outbox);
         self.kv_leases.step(context.now, outbox);
         kv_history::step(context, outbox);
         let wakes = [
@@ -334,9 +334,9 @@ impl Controllers {
             self.cancel.next_wake(context),
             self.rounds.next_wake(),
             self.scheduler.next_wake(context),
-            self.retention.next_wake(context),
+            self.artifact_expiry.next_wake(context),
             self.schedules.next_wake(context),
-            self.history.next_wake(context),
+            self.job_retention.next_wake(context),
             self.kv_leases.next_wake(),
             kv_history::next_wake(context),
         ];

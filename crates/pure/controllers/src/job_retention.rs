@@ -1,14 +1,14 @@
 //! Deletes jobs and tasks that ended long ago, or that are too many. Proposes DeleteEnded.
 //!
 //! Each group of users has its own counts, so no group pushes out the results of another. A job
-//! that made a model is deleted only by its age. What ended within the last `HISTORY_MS_MIN` always
-//! stays: its worker or client may still ask for it.
+//! that made a model is deleted only by its age. What ended within the last `RETENTION_MS_MIN`
+//! always stays: its worker or client may still ask for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftgrid_proto::v1::{Command_oneof_kind, DeleteEnded, HistoryGroup};
+use raftgrid_proto::v1::{Command_oneof_kind, DeleteEnded, RetentionClass};
 
-use crate::limits::{DELETED_PER_STEP_MAX, HISTORY_MS_MIN};
+use crate::limits::{DELETED_PER_STEP_MAX, RETENTION_MS_MIN};
 use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
 use crate::timers::Timers;
@@ -26,7 +26,7 @@ enum Kind {
 type ListId = (Kind, Vec<u8>);
 
 #[derive(Debug, Default)]
-pub(crate) struct History {
+pub(crate) struct JobRetention {
     /// Jobs of which a part is deleted already.
     deleting: BTreeSet<u64>,
     /// (time of the end, sequence), the oldest first.
@@ -35,14 +35,14 @@ pub(crate) struct History {
     next: Timers<ListId>,
 }
 
-impl History {
+impl JobRetention {
     pub(crate) fn on_change(&mut self, config: &Config, ended: Ended) {
-        let kind = match ended.group {
-            HistoryGroup::HISTORY_NONE | HistoryGroup::HISTORY_LIVE => return,
-            HistoryGroup::HISTORY_DELETING => return set_member(&mut self.deleting, ended.sequence, ended.present),
-            HistoryGroup::HISTORY_TRAINING => Kind::JobsWithModel,
-            HistoryGroup::HISTORY_JOB => Kind::Jobs,
-            HistoryGroup::HISTORY_TASK => Kind::Tasks,
+        let kind = match ended.class {
+            RetentionClass::RETENTION_NONE | RetentionClass::RETENTION_LIVE => return,
+            RetentionClass::RETENTION_DELETING => return set_member(&mut self.deleting, ended.sequence, ended.present),
+            RetentionClass::RETENTION_TRAINING => Kind::JobsWithModel,
+            RetentionClass::RETENTION_JOB => Kind::Jobs,
+            RetentionClass::RETENTION_TASK => Kind::Tasks,
         };
         let id = (kind, ended.owner);
         let list = self.lists.entry(id.clone()).or_default();
@@ -56,7 +56,7 @@ impl History {
     }
 
     pub(crate) fn step(&self, context: &StepContext<'_>, outbox: &mut Outbox) {
-        if !outbox.is_free(&Subject::History) {
+        if !outbox.is_free(&Subject::Retention) {
             return;
         }
         let (config, now) = (context.config, context.cluster_ms());
@@ -75,7 +75,7 @@ impl History {
             return;
         }
         delete.ended_by_ms = now.saturating_sub(kept_ms_min(config));
-        outbox.put(Subject::History, Command_oneof_kind::delete_ended(delete));
+        outbox.put(Subject::Retention, Command_oneof_kind::delete_ended(delete));
     }
 
     pub(crate) fn next_wake(&self, context: &StepContext<'_>) -> Option<Millis> {
@@ -93,7 +93,7 @@ fn set_member<T: Ord>(set: &mut BTreeSet<T>, member: T, present: bool) {
 }
 
 fn kept_ms_min(config: &Config) -> u64 {
-    HISTORY_MS_MIN.min(config.history_ms)
+    RETENTION_MS_MIN.min(config.history_ms)
 }
 
 /// The cluster time at which the oldest of `count` is deleted.

@@ -133,11 +133,11 @@ pub const LOADED_PER_STEP_MAX: usize = 2_000;
 /// About so many jobs and tasks are deleted in one step because they ended long ago.
 pub const DELETED_PER_STEP_MAX: usize = 64;
 /// How long ended jobs and tasks are kept by default: 90 days.
-pub const HISTORY_MS_DEFAULT: Millis = 90 * 24 * 60 * 60 * 1_000;
+pub const RETENTION_MS_DEFAULT: Millis = 90 * 24 * 60 * 60 * 1_000;
 /// How many jobs without a model, and how many tasks, are kept for each group by default.
-pub const HISTORY_MAX_DEFAULT: usize = 10_000;
+pub const RETENTION_MAX_DEFAULT: usize = 10_000;
 /// How long an ended job or task is kept, however many there are.
-pub const HISTORY_MS_MIN: Millis = 10 * 60 * 1_000;
+pub const RETENTION_MS_MIN: Millis = 10 * 60 * 1_000;
 /// How long the history of keys is kept by default: an hour.
 pub const KV_HISTORY_MS_DEFAULT: Millis = 60 * 60 * 1_000;
 /// Revisions, and bytes of older versions, above which the older half of the history is deleted.

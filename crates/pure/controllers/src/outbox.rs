@@ -37,7 +37,7 @@ pub(crate) enum Subject {
     /// Schedule id.
     Schedule(String),
     /// The deletion of ended jobs and tasks.
-    History,
+    Retention,
     /// A lease of the etcd API.
     KvLease(i64),
     /// The history of keys.
@@ -290,7 +290,7 @@ fn premise_of(view: &View, subject: &Subject, kind: &Command_oneof_kind) -> Opti
         // FireSchedule names the generation of the schedule.
         Subject::Schedule(_) => None,
         // DeleteEnded passes over a job that has run again, so that one job can't hold up the others.
-        Subject::History => None,
+        Subject::Retention => None,
         // These commands are right in every later state.
         Subject::Unresolved(_) | Subject::KvHistory | Subject::Load => None,
     }

@@ -3,7 +3,7 @@
 use raftgrid_proto::v1::{AssignShards, Command, CommandReply, CommitModel, ContributionRow};
 use raftgrid_state_machine::OverQuota;
 
-use crate::limits::{HISTORY_MAX_DEFAULT, HISTORY_MS_DEFAULT, KV_HISTORY_MS_DEFAULT};
+use crate::limits::{KV_HISTORY_MS_DEFAULT, RETENTION_MAX_DEFAULT, RETENTION_MS_DEFAULT};
 
 /// Milliseconds on the leader's monotonic clock. Only differences are meaningful.
 pub type Millis = u64;
@@ -58,8 +58,8 @@ impl Config {
             cancel_grace_ms: 5_000,
             backoff_ms: 250,
             backoff_ms_max: 5_000,
-            history_ms: HISTORY_MS_DEFAULT,
-            history_max: HISTORY_MAX_DEFAULT,
+            history_ms: RETENTION_MS_DEFAULT,
+            history_max: RETENTION_MAX_DEFAULT,
             kv_history_ms: KV_HISTORY_MS_DEFAULT,
             jitter_seed: 0,
         }
@@ -76,8 +76,8 @@ impl Config {
             cancel_grace_ms: 20_000,
             backoff_ms: 1_000,
             backoff_ms_max: 60_000,
-            history_ms: HISTORY_MS_DEFAULT,
-            history_max: HISTORY_MAX_DEFAULT,
+            history_ms: RETENTION_MS_DEFAULT,
+            history_max: RETENTION_MAX_DEFAULT,
             kv_history_ms: KV_HISTORY_MS_DEFAULT,
             jitter_seed: 0,
         }

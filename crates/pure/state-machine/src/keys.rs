@@ -2,7 +2,7 @@
 //! their layout never changes.
 
 use raftgrid_proto::groups::{group_of, SHARED};
-use raftgrid_proto::v1::{HistoryGroup, ShardAssignment, TaskStatus};
+use raftgrid_proto::v1::{RetentionClass, ShardAssignment, TaskStatus};
 
 /// The key in tables with one row.
 pub const ONLY: &[u8] = &[0];
@@ -160,16 +160,16 @@ pub fn kv_old_versions(key: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Key in `History` of a job or task of `principal`. It ends with the name of the principal's group,
-/// unless that is the shared one.
-pub fn history_of(principal: &str, group: HistoryGroup, ended_ms: u64, sequence: u64) -> Vec<u8> {
+/// Key in `Retention` of a job or task of `principal`. It ends with the name of the principal's
+/// group, unless that is the shared one.
+pub fn retention_of(principal: &str, class: RetentionClass, ended_ms: u64, sequence: u64) -> Vec<u8> {
     let owner = Some(group_of(principal)).filter(|owner| *owner != SHARED).unwrap_or_default();
-    [history(group, ended_ms, sequence).as_slice(), owner.as_bytes()].concat()
+    [retention(class, ended_ms, sequence).as_slice(), owner.as_bytes()].concat()
 }
 
-/// Start of a key in `History`.
-pub fn history(group: HistoryGroup, ended_ms: u64, sequence: u64) -> Vec<u8> {
-    let mut key = vec![group as u8];
+/// Start of a key in `Retention`.
+pub fn retention(class: RetentionClass, ended_ms: u64, sequence: u64) -> Vec<u8> {
+    let mut key = vec![class as u8];
     key.extend_from_slice(&pair(ended_ms, sequence));
     key
 }

@@ -34,7 +34,7 @@ pub struct RoundInputs<'a> {
     /// SHA-256 of model r.
     pub model_digest: &'a [u8],
     /// SHA-256 of the optimizer's state r; empty for r = 0.
-    pub state_digest: &'a [u8],
+    pub optimizer_state_digest: &'a [u8],
     /// Accepted contributions in shard order.
     pub contributions: Vec<InputContribution<'a>>,
     /// The optimizer and its settings.
@@ -56,7 +56,7 @@ impl<'a> RoundInputs<'a> {
         let accepted = contributions.iter().filter(|row| !row.digest.is_empty());
         Self {
             model_digest: &round.input_model_digest,
-            state_digest: &round.input_state_digest,
+            optimizer_state_digest: &round.input_optimizer_state_digest,
             contributions: accepted
                 .map(|row| InputContribution {
                     shard: row.shard,
@@ -84,7 +84,7 @@ pub fn round_inputs_hash(inputs: &RoundInputs<'_>) -> [u8; 32] {
     part(b"raftgrid round inputs 1");
     part(inputs.algorithm_id.as_bytes());
     part(inputs.model_digest);
-    part(inputs.state_digest);
+    part(inputs.optimizer_state_digest);
     part(inputs.bundle_digest);
     optimizer_parts(inputs, &mut part);
     part(inputs.combine.strategy.as_bytes());
@@ -169,7 +169,7 @@ mod tests {
         let (no_optimizer, no_combine) = (Optimizer::default(), Combine::default());
         let mut inputs = RoundInputs {
             model_digest: &[3; 32],
-            state_digest: &[4; 32],
+            optimizer_state_digest: &[4; 32],
             contributions: vec![contribution(0, 1.0), contribution(1, 2.0)],
             optimizer: &no_optimizer,
             combine: &no_combine,
@@ -200,8 +200,8 @@ mod tests {
         let mut all = vec![
             hash(|_, _, _| ()),
             hash(|inputs, _, _| inputs.model_digest = &[9; 32]),
-            hash(|inputs, _, _| inputs.state_digest = &[9; 32]),
-            hash(|inputs, _, _| inputs.state_digest = &[]),
+            hash(|inputs, _, _| inputs.optimizer_state_digest = &[9; 32]),
+            hash(|inputs, _, _| inputs.optimizer_state_digest = &[]),
             hash(|inputs, _, _| inputs.bundle_digest = &[9; 32]),
             hash(|inputs, _, _| inputs.algorithm_id = "other"),
             hash(|inputs, _, _| inputs.contributions.swap(0, 1)),

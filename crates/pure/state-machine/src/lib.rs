@@ -50,7 +50,7 @@ pub use apply::{apply, read_kv_txn, Applied};
 pub use coding::Code;
 pub use commands::{
     check_kv_txn, check_training, has_puts, minimum_version, report_digest, required_inputs_of_job,
-    required_inputs_of_task, InvalidTraining, InvalidTxn, BUNDLE_KIND, CLUSTER_VERSION, LOG_KIND, STATE_KIND,
+    required_inputs_of_task, InvalidTraining, InvalidTxn, BUNDLE_KIND, CLUSTER_VERSION, LOG_KIND, SHARD_STATE_KIND,
 };
 pub use disk_space::frees_space;
 pub use error::ApplyError;

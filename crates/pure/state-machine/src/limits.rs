@@ -178,7 +178,7 @@ pub const MODELS_BYTES_MAX: u64 = 1 << 30;
 pub const RELEASED_ROUNDS_PER_COMMIT: u64 = 4;
 /// Newest rounds whose metrics are all kept, a power of two. Of older ones, fewer and fewer are
 /// kept (`commands/training/curves.rs`).
-pub const HISTORY_ROUNDS: u64 = 4_096;
+pub const CURVE_ROUNDS: u64 = 4_096;
 /// Most bytes in a page of a list. A page with one row may be larger.
 pub const PAGE_BYTES_MAX: usize = 1 << 20;
 
@@ -289,5 +289,5 @@ const _: () = assert!(SLOTS_DEFAULT <= SLOTS_MAX);
 const _: () = assert!(REFUSED_MAX >= REJECTING_NODES_MAX);
 const _: () = assert!(RETAIN_ROUNDS_DEFAULT >= RETAIN_ROUNDS_MIN);
 const _: () = assert!(LEDGER_ROUNDS > RETAIN_ROUNDS_DEFAULT);
-const _: () = assert!(HISTORY_ROUNDS.is_power_of_two() && HISTORY_ROUNDS > LEDGER_ROUNDS);
+const _: () = assert!(CURVE_ROUNDS.is_power_of_two() && CURVE_ROUNDS > LEDGER_ROUNDS);
 const _: () = assert!(REQUEST_AHEAD_MS_MAX < REQUEST_AGE_MS_MIN);

@@ -65,11 +65,11 @@ pub enum Table {
     Name = 27,
     /// `p` and a principal, or `r` and a replica id: `UsageRow`.
     Usage = 28,
-    /// (job sequence, round): `RoundHistoryRow`.
-    RoundHistory = 30,
-    /// (`HistoryGroup`, time of the end, sequence, group of users) → nothing. All jobs, and ended
+    /// (job sequence, round): `CurvePointRow`.
+    CurvePoint = 30,
+    /// (`RetentionClass`, time of the end, sequence, group of users) → nothing. All jobs, and ended
     /// tasks without a job.
-    History = 31,
+    Retention = 31,
     /// (job sequence, artifact id) → nothing. Artifacts that are deleted with their job.
     ArtifactByJob = 32,
     /// (artifact id, user) → nothing. Jobs, tasks and schedules whose spec names the artifact.
@@ -125,8 +125,8 @@ pub const TABLES: [Table; 41] = [
     Table::KvState,
     Table::Name,
     Table::Usage,
-    Table::RoundHistory,
-    Table::History,
+    Table::CurvePoint,
+    Table::Retention,
     Table::ArtifactByJob,
     Table::ArtifactUser,
     Table::KvOld,

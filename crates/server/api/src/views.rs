@@ -76,13 +76,8 @@ pub(crate) fn job(rows: &dyn Rows, job_id: &str) -> Answer<Option<JobRow>> {
     Ok(views::job_row(rows, job_id)?)
 }
 
-pub(crate) fn round_history(
-    rows: &dyn Rows,
-    job_id: &str,
-    from: u64,
-    limit: usize,
-) -> Answer<Option<JobHistoryResponse>> {
-    Ok(views::round_history(rows, job_id, from, limit)?)
+pub(crate) fn job_curves(rows: &dyn Rows, job_id: &str, from: u64, limit: usize) -> Answer<Option<JobCurvesResponse>> {
+    Ok(views::job_curves(rows, job_id, from, limit)?)
 }
 
 pub(crate) fn jobs(rows: &dyn Rows, group: Option<&str>, limit: usize, token: &[u8]) -> Answer<(Vec<Job>, Vec<u8>)> {

@@ -128,7 +128,7 @@ def test_the_curve_grows_and_continues_after_a_lost_connection(page, cluster, ex
     assert int(reconnect(page, "Watch")["fromPosition"]) > 0
     expect_curve(page, 12)
     expect(page.get_by_role("status")).to_be_empty()
-    assert not any(url.endswith("/History") for url in requests), "the watch continues at its position"
+    assert not any(url.endswith("/Curves") for url in requests), "the watch continues at its position"
 
     rounds = page.get_by_role("region", name="Rounds")
     expect(rounds).to_contain_text("worker-")

@@ -257,7 +257,7 @@ pub struct GradientMeta {
     /// A JSON object of numbers, or empty.
     pub metrics_json: Vec<u8>,
     /// The artifact with the state that the shard carries to its next round, or "".
-    pub state_artifact: String,
+    pub shard_state_artifact: String,
     /// The rows of the job's data that the gradient was computed from, if they are counted.
     pub rows: Option<RowSpan>,
     /// Opaque.
@@ -397,11 +397,11 @@ pub struct Recomputed {
     /// SHA-256 of the computed model.
     pub model_digest: [u8; 32],
     /// SHA-256 of the computed optimizer state.
-    pub state_digest: [u8; 32],
+    pub optimizer_state_digest: [u8; 32],
     /// SHA-256 of the model in the ledger.
     pub ledger_model_digest: Vec<u8>,
     /// SHA-256 of the optimizer state in the ledger.
-    pub ledger_state_digest: Vec<u8>,
+    pub ledger_optimizer_state_digest: Vec<u8>,
 }
 
 /// Receives a fragment. Dropping it discards the file.

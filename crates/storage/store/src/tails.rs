@@ -25,7 +25,7 @@ const TABLES_WITH_TAILS: [Table; 16] = [
     Table::Digest,
     Table::KvState,
     Table::Usage,
-    Table::RoundHistory,
+    Table::CurvePoint,
     Table::ArtifactByJob,
     Table::ArtifactUser,
     Table::Assignment,

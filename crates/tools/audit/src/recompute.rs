@@ -61,7 +61,7 @@ impl Recomputed {
             self.model_digest = answer.get_model_digest().to_vec();
         }
         let pairs = [
-            ("state", answer.get_state_digest(), answer.get_ledger_state_digest()),
+            ("state", answer.get_optimizer_state_digest(), answer.get_ledger_optimizer_state_digest()),
             ("model", answer.get_model_digest(), answer.get_ledger_model_digest()),
         ];
         for (what, computed, ledger) in pairs {
@@ -151,8 +151,8 @@ mod tests {
             answer.set_round(7);
             answer.set_model_digest(model.to_vec());
             answer.set_ledger_model_digest(vec![1]);
-            answer.set_state_digest(state.to_vec());
-            answer.set_ledger_state_digest(ledger_state.to_vec());
+            answer.set_optimizer_state_digest(state.to_vec());
+            answer.set_ledger_optimizer_state_digest(ledger_state.to_vec());
             answer
         };
         let noted = |answer| {

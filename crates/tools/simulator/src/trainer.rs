@@ -175,7 +175,7 @@ impl Trainer {
             lease_epoch: self.lease.epoch,
             weight: push.weight,
             metrics_json: format!("{{\"loss\":{}}}", push.shard).into_bytes(),
-            state_artifact: String::new(),
+            shard_state_artifact: String::new(),
             rows: Some(rows_of(push.round, push.shard)),
             platform_fingerprint: Vec::new(),
         };

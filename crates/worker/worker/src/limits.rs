@@ -71,7 +71,7 @@ pub const GPU_PROBE_MS: u64 = 10_000;
 /// How long an attempt waits for GPUs of an attempt that is ending, in milliseconds.
 pub const GPU_WAIT_MS: u64 = 10_000;
 /// Tasks for which the pool remembers the GPUs of the last attempt.
-pub const GPU_HISTORY_MAX: usize = 1_024;
+pub const GPU_TASKS_REMEMBERED_MAX: usize = 1_024;
 /// Virtual environments that are kept on one machine.
 pub const VENVS_KEPT: usize = 8;
 /// Timeout for asking a Python interpreter for its version and paths, in milliseconds.

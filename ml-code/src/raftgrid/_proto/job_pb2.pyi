@@ -131,7 +131,7 @@ class SweepParameter(_message.Message):
     def __init__(self, name: _Optional[str] = ..., values: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Job(_message.Message):
-    __slots__ = ("job_id", "spec", "phase", "reason", "created_at_ms", "finished_at_ms", "rounds_committed", "model_version", "model_digest", "model_artifact", "state_artifact", "optimizer", "result_json", "metrics_json", "accepted", "duplicates", "stale", "rejected", "mismatches", "compared", "task_ids", "revision", "ledger_hash", "has_model", "principal", "gang_generation", "gang_user_failures", "gang_infrastructure_failures", "elements", "combine", "quarantined_nodes", "rounds_by_deadline", "extensions")
+    __slots__ = ("job_id", "spec", "phase", "reason", "created_at_ms", "finished_at_ms", "rounds_committed", "model_version", "model_digest", "model_artifact", "optimizer_state_artifact", "optimizer", "result_json", "metrics_json", "accepted", "duplicates", "stale", "rejected", "mismatches", "compared", "task_ids", "revision", "ledger_hash", "has_model", "principal", "gang_generation", "gang_user_failures", "gang_infrastructure_failures", "elements", "combine", "quarantined_nodes", "rounds_by_deadline", "extensions")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     SPEC_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
@@ -142,7 +142,7 @@ class Job(_message.Message):
     MODEL_VERSION_FIELD_NUMBER: _ClassVar[int]
     MODEL_DIGEST_FIELD_NUMBER: _ClassVar[int]
     MODEL_ARTIFACT_FIELD_NUMBER: _ClassVar[int]
-    STATE_ARTIFACT_FIELD_NUMBER: _ClassVar[int]
+    OPTIMIZER_STATE_ARTIFACT_FIELD_NUMBER: _ClassVar[int]
     OPTIMIZER_FIELD_NUMBER: _ClassVar[int]
     RESULT_JSON_FIELD_NUMBER: _ClassVar[int]
     METRICS_JSON_FIELD_NUMBER: _ClassVar[int]
@@ -175,7 +175,7 @@ class Job(_message.Message):
     model_version: int
     model_digest: bytes
     model_artifact: str
-    state_artifact: str
+    optimizer_state_artifact: str
     optimizer: _ml_pb2.Optimizer
     result_json: str
     metrics_json: str
@@ -198,7 +198,7 @@ class Job(_message.Message):
     quarantined_nodes: _containers.RepeatedScalarFieldContainer[str]
     rounds_by_deadline: int
     extensions: int
-    def __init__(self, job_id: _Optional[str] = ..., spec: _Optional[_Union[JobSpec, _Mapping]] = ..., phase: _Optional[_Union[JobPhase, str]] = ..., reason: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., rounds_committed: _Optional[int] = ..., model_version: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., model_artifact: _Optional[str] = ..., state_artifact: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., result_json: _Optional[str] = ..., metrics_json: _Optional[str] = ..., accepted: _Optional[int] = ..., duplicates: _Optional[int] = ..., stale: _Optional[int] = ..., rejected: _Optional[int] = ..., mismatches: _Optional[int] = ..., compared: _Optional[int] = ..., task_ids: _Optional[_Iterable[str]] = ..., revision: _Optional[int] = ..., ledger_hash: _Optional[bytes] = ..., has_model: bool = ..., principal: _Optional[str] = ..., gang_generation: _Optional[int] = ..., gang_user_failures: _Optional[int] = ..., gang_infrastructure_failures: _Optional[int] = ..., elements: _Optional[_Union[ElementCounts, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., quarantined_nodes: _Optional[_Iterable[str]] = ..., rounds_by_deadline: _Optional[int] = ..., extensions: _Optional[int] = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., spec: _Optional[_Union[JobSpec, _Mapping]] = ..., phase: _Optional[_Union[JobPhase, str]] = ..., reason: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., rounds_committed: _Optional[int] = ..., model_version: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., model_artifact: _Optional[str] = ..., optimizer_state_artifact: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., result_json: _Optional[str] = ..., metrics_json: _Optional[str] = ..., accepted: _Optional[int] = ..., duplicates: _Optional[int] = ..., stale: _Optional[int] = ..., rejected: _Optional[int] = ..., mismatches: _Optional[int] = ..., compared: _Optional[int] = ..., task_ids: _Optional[_Iterable[str]] = ..., revision: _Optional[int] = ..., ledger_hash: _Optional[bytes] = ..., has_model: bool = ..., principal: _Optional[str] = ..., gang_generation: _Optional[int] = ..., gang_user_failures: _Optional[int] = ..., gang_infrastructure_failures: _Optional[int] = ..., elements: _Optional[_Union[ElementCounts, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., quarantined_nodes: _Optional[_Iterable[str]] = ..., rounds_by_deadline: _Optional[int] = ..., extensions: _Optional[int] = ...) -> None: ...
 
 class ElementCounts(_message.Message):
     __slots__ = ("count", "waiting", "running", "done", "failed")
@@ -400,7 +400,7 @@ class RoundSummary(_message.Message):
     extensions: int
     def __init__(self, round: _Optional[int] = ..., contributions: _Optional[int] = ..., metrics_json: _Optional[str] = ..., committed_at_ms: _Optional[int] = ..., sealed_by: _Optional[str] = ..., extensions: _Optional[int] = ...) -> None: ...
 
-class JobHistoryRequest(_message.Message):
+class JobCurvesRequest(_message.Message):
     __slots__ = ("job_id", "from_round", "limit")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     FROM_ROUND_FIELD_NUMBER: _ClassVar[int]
@@ -410,7 +410,7 @@ class JobHistoryRequest(_message.Message):
     limit: int
     def __init__(self, job_id: _Optional[str] = ..., from_round: _Optional[int] = ..., limit: _Optional[int] = ...) -> None: ...
 
-class JobHistoryResponse(_message.Message):
+class JobCurvesResponse(_message.Message):
     __slots__ = ("rounds", "next_round")
     ROUNDS_FIELD_NUMBER: _ClassVar[int]
     NEXT_ROUND_FIELD_NUMBER: _ClassVar[int]
@@ -537,19 +537,19 @@ class RecomputeRoundRequest(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., round: _Optional[int] = ...) -> None: ...
 
 class RecomputeRoundResponse(_message.Message):
-    __slots__ = ("round", "node_id", "contributions", "model_digest", "state_digest", "ledger_model_digest", "ledger_state_digest")
+    __slots__ = ("round", "node_id", "contributions", "model_digest", "optimizer_state_digest", "ledger_model_digest", "ledger_optimizer_state_digest")
     ROUND_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     CONTRIBUTIONS_FIELD_NUMBER: _ClassVar[int]
     MODEL_DIGEST_FIELD_NUMBER: _ClassVar[int]
-    STATE_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    OPTIMIZER_STATE_DIGEST_FIELD_NUMBER: _ClassVar[int]
     LEDGER_MODEL_DIGEST_FIELD_NUMBER: _ClassVar[int]
-    LEDGER_STATE_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    LEDGER_OPTIMIZER_STATE_DIGEST_FIELD_NUMBER: _ClassVar[int]
     round: int
     node_id: int
     contributions: int
     model_digest: bytes
-    state_digest: bytes
+    optimizer_state_digest: bytes
     ledger_model_digest: bytes
-    ledger_state_digest: bytes
-    def __init__(self, round: _Optional[int] = ..., node_id: _Optional[int] = ..., contributions: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., state_digest: _Optional[bytes] = ..., ledger_model_digest: _Optional[bytes] = ..., ledger_state_digest: _Optional[bytes] = ...) -> None: ...
+    ledger_optimizer_state_digest: bytes
+    def __init__(self, round: _Optional[int] = ..., node_id: _Optional[int] = ..., contributions: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., optimizer_state_digest: _Optional[bytes] = ..., ledger_model_digest: _Optional[bytes] = ..., ledger_optimizer_state_digest: _Optional[bytes] = ...) -> None: ...

@@ -59,10 +59,10 @@ class JobServiceStub(object):
                 request_serializer=raftgrid_dot___proto_dot_job__pb2.WatchJobRequest.SerializeToString,
                 response_deserializer=raftgrid_dot___proto_dot_job__pb2.WatchJobResponse.FromString,
                 _registered_method=True)
-        self.History = channel.unary_unary(
-                '/raftgrid.v1.JobService/History',
-                request_serializer=raftgrid_dot___proto_dot_job__pb2.JobHistoryRequest.SerializeToString,
-                response_deserializer=raftgrid_dot___proto_dot_job__pb2.JobHistoryResponse.FromString,
+        self.Curves = channel.unary_unary(
+                '/raftgrid.v1.JobService/Curves',
+                request_serializer=raftgrid_dot___proto_dot_job__pb2.JobCurvesRequest.SerializeToString,
+                response_deserializer=raftgrid_dot___proto_dot_job__pb2.JobCurvesResponse.FromString,
                 _registered_method=True)
         self.Audit = channel.unary_unary(
                 '/raftgrid.v1.JobService/Audit',
@@ -127,7 +127,7 @@ class JobServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def History(self, request, context):
+    def Curves(self, request, context):
         """Returns committed rounds, oldest first. The newest 4,096 rounds are complete. Of older ones,
         fewer and fewer are kept: round r stays until 4,096 · 2^k rounds follow it, where 2^k is the
         highest power of two that divides r.
@@ -199,10 +199,10 @@ def add_JobServiceServicer_to_server(servicer, server):
                     request_deserializer=raftgrid_dot___proto_dot_job__pb2.WatchJobRequest.FromString,
                     response_serializer=raftgrid_dot___proto_dot_job__pb2.WatchJobResponse.SerializeToString,
             ),
-            'History': grpc.unary_unary_rpc_method_handler(
-                    servicer.History,
-                    request_deserializer=raftgrid_dot___proto_dot_job__pb2.JobHistoryRequest.FromString,
-                    response_serializer=raftgrid_dot___proto_dot_job__pb2.JobHistoryResponse.SerializeToString,
+            'Curves': grpc.unary_unary_rpc_method_handler(
+                    servicer.Curves,
+                    request_deserializer=raftgrid_dot___proto_dot_job__pb2.JobCurvesRequest.FromString,
+                    response_serializer=raftgrid_dot___proto_dot_job__pb2.JobCurvesResponse.SerializeToString,
             ),
             'Audit': grpc.unary_unary_rpc_method_handler(
                     servicer.Audit,
@@ -376,7 +376,7 @@ class JobService(object):
             _registered_method=True)
 
     @staticmethod
-    def History(request,
+    def Curves(request,
             target,
             options=(),
             channel_credentials=None,
@@ -389,9 +389,9 @@ class JobService(object):
         return grpc.experimental.unary_unary(
             request,
             target,
-            '/raftgrid.v1.JobService/History',
-            raftgrid_dot___proto_dot_job__pb2.JobHistoryRequest.SerializeToString,
-            raftgrid_dot___proto_dot_job__pb2.JobHistoryResponse.FromString,
+            '/raftgrid.v1.JobService/Curves',
+            raftgrid_dot___proto_dot_job__pb2.JobCurvesRequest.SerializeToString,
+            raftgrid_dot___proto_dot_job__pb2.JobCurvesResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -32,7 +32,7 @@ fn touch_all(caller: &Caller, task: &str, artifact_id: &str) -> Vec<(&'static st
         STREAM_LOGS: message!(StreamLogsRequest { task_id: task }),
         GET_JOB: message!(GetJobRequest { job_id: "job" }),
         WATCH_JOB: message!(WatchJobRequest { job_id: "job" }),
-        JOB_HISTORY: message!(JobHistoryRequest { job_id: "job" }),
+        JOB_CURVES: message!(JobCurvesRequest { job_id: "job" }),
         AUDIT_JOB: message!(AuditJobRequest { job_id: "job" }),
         GET_MODEL: message!(ModelRequest { job_id: "job" }),
         GET_ARTIFACT: message!(GetArtifactRequest { artifact: "weights" }),

@@ -28,7 +28,7 @@ const ALLOWED: &[(&str, &str, &str)] = &[
     ("MLWorkerService", "task admin", "SendGradients InitModel NextShards"),
     ("ArtifactService", READERS, "Get Stat List"),
     ("ArtifactService", WRITERS, "Put Delete Name"),
-    ("JobService", READERS, "Get List Watch History Audit RecomputeRound"),
+    ("JobService", READERS, "Get List Watch Curves Audit RecomputeRound"),
     ("JobService", SUBMITTERS, "Submit Cancel Resume Remove RetryElements"),
     ("ScheduleService", READERS, "Get List"),
     ("ScheduleService", SUBMITTERS, "Put Pause Delete Trigger"),

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protobuf::ProtobufEnum as _;
 use raftgrid_proto::v1::{
-    ArtifactRow, ArtifactState, ContributionRow, Eligibility, GroupRow, HistoryGroup, JobPhase, JobRow, KvLeaseRow,
-    KvStateRow, MetaRow, NodeRow, Phase, Queue, QueueRow, RoundRow, ScheduleRow, TaskRow, TaskStatus,
+    ArtifactRow, ArtifactState, ContributionRow, Eligibility, GroupRow, JobPhase, JobRow, KvLeaseRow, KvStateRow,
+    MetaRow, NodeRow, Phase, Queue, QueueRow, RetentionClass, RoundRow, ScheduleRow, TaskRow, TaskStatus,
 };
-use raftgrid_state_machine::{views, Change, RowsError, Table, BUNDLE_KIND, LOG_KIND, STATE_KIND};
+use raftgrid_state_machine::{views, Change, RowsError, Table, BUNDLE_KIND, LOG_KIND, SHARD_STATE_KIND};
 
 use super::job::JobView;
 use super::touched::{Ended, Touched};
@@ -121,7 +121,7 @@ impl View {
             Table::Dependent => self.apply_dependent(&change.key, value.is_some()),
             Table::Schedule => self.apply_schedule(&change.key, value),
             Table::Group => self.apply_group(&change.key, value),
-            Table::History => apply_history(&change.key, value.is_some()),
+            Table::Retention => apply_retention(&change.key, value.is_some()),
             Table::KvState => {
                 self.kv = decode(value)?.unwrap_or_default();
                 Ok(Touched::KvHistory)
@@ -147,7 +147,7 @@ impl View {
             | Table::KvOld
             | Table::KvEvent
             | Table::KvByLease
-            | Table::RoundHistory
+            | Table::CurvePoint
             | Table::ArtifactByJob
             | Table::ArtifactUser
             | Table::RemovalCursor
@@ -383,7 +383,7 @@ impl View {
             }
             // No contribution refers to this state yet. The first one that does attaches it to its
             // job, and the state then no longer expires.
-            ArtifactState::ARTIFACT_COMMITTED if row.kind == STATE_KIND && row.expires_ms != 0 => {
+            ArtifactState::ARTIFACT_COMMITTED if row.kind == SHARD_STATE_KIND && row.expires_ms != 0 => {
                 Some(Removal::Expires(row.expires_ms.saturating_add(STATE_UNNAMED_MS)))
             }
             // No job, task or schedule has named the bundle yet. The first one that does keeps it.
@@ -402,11 +402,11 @@ impl View {
     }
 }
 
-fn apply_history(key: &[u8], present: bool) -> Result<Touched, RowsError> {
-    let group = key.first().and_then(|code| HistoryGroup::from_i32((*code).into()));
-    let group = group.ok_or_else(|| RowsError("a key of the history has no group".to_owned()))?;
+fn apply_retention(key: &[u8], present: bool) -> Result<Touched, RowsError> {
+    let class = key.first().and_then(|code| RetentionClass::from_i32((*code).into()));
+    let class = class.ok_or_else(|| RowsError("a key of the table Retention has no class".to_owned()))?;
     let owner = key.get(17..).unwrap_or_default().to_vec();
-    Ok(Touched::History(Ended { group, owner, ended_ms: number(key, 1)?, sequence: number(key, 9)?, present }))
+    Ok(Touched::Retention(Ended { class, owner, ended_ms: number(key, 1)?, sequence: number(key, 9)?, present }))
 }
 
 fn same_settings(a: &Queue, b: &Queue) -> bool {

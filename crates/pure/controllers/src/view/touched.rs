@@ -1,6 +1,6 @@
 //! Tells the controllers which object a row change concerns.
 
-use raftgrid_proto::v1::{HistoryGroup, KvLeaseRow};
+use raftgrid_proto::v1::{KvLeaseRow, RetentionClass};
 
 /// The object that a row change concerns.
 #[derive(Clone, Debug, PartialEq)]
@@ -17,7 +17,7 @@ pub(crate) enum Touched {
     /// The finished task with this sequence number. Some of its dependents are not resolved yet.
     Unresolved(u64),
     Schedule(String),
-    History(Ended),
+    Retention(Ended),
     /// The counters of keys changed.
     KvHistory,
     /// A lease of the etcd API. `None`: it was deleted.
@@ -25,10 +25,10 @@ pub(crate) enum Touched {
     Nothing,
 }
 
-/// An entry of the table `History`: a job, or an ended task without a job.
+/// An entry of the table `Retention`: a job, or an ended task without a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Ended {
-    pub(crate) group: HistoryGroup,
+    pub(crate) class: RetentionClass,
     /// The group of users that it belongs to. Empty: the shared one.
     pub(crate) owner: Vec<u8>,
     pub(crate) ended_ms: u64,

@@ -20,7 +20,7 @@ use crate::error::Handled;
 use crate::machine::Machine;
 
 pub(crate) use access::tokens::check_proof;
-pub use artifacts::artifact_deletion::{LOG_KIND, STATE_KIND};
+pub use artifacts::artifact_deletion::{LOG_KIND, SHARD_STATE_KIND};
 pub use artifacts::artifact_use::{required_inputs_of_job, required_inputs_of_task, BUNDLE_KIND};
 pub use kv::txn::has_puts;
 pub(crate) use kv::txn::transact as read_txn;

@@ -11,25 +11,25 @@ use crate::rows::{Rows, RowsError, Table};
 use crate::tables::{is_over, JobTable, TaskTable};
 
 /// Invariant 21: every row that belongs to a job, task or schedule belongs to one that exists, and
-/// the history has all jobs and all ended tasks without a job.
+/// the table `Retention` has all jobs and all ended tasks without a job.
 pub(super) fn check(rows: &dyn Rows, tasks: &[TaskRow], violations: &mut Vec<String>) -> Result<(), RowsError> {
-    let (mut jobs, mut names, mut history) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let (mut jobs, mut names, mut retention) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     read::each(rows, Table::Job, &[], &[], |row: JobRow| {
         jobs.insert(row.sequence);
         names.insert(row.get_job().job_id.clone().into_bytes());
-        history.insert(JobTable::history_key(&row));
+        retention.insert(JobTable::retention_key(&row));
         true
     })?;
     let ended = tasks.iter().filter(|row| row.job_sequence == 0 && is_over(row.get_task()));
-    history.extend(ended.map(TaskTable::history_key));
-    if history != keys_of(rows, Table::History)? {
-        violations.push("21: History doesn't match the jobs and tasks".to_owned());
+    retention.extend(ended.map(TaskTable::retention_key));
+    if retention != keys_of(rows, Table::Retention)? {
+        violations.push("21: Retention doesn't match the jobs and tasks".to_owned());
     }
     if names != keys_of(rows, Table::JobById)? {
         violations.push("21: JobById doesn't match the jobs".to_owned());
     }
     for table in
-        [Table::TaskByJob, Table::Round, Table::Assignment, Table::Contribution, Table::RoundHistory, Table::ArrayChunk]
+        [Table::TaskByJob, Table::Round, Table::Assignment, Table::Contribution, Table::CurvePoint, Table::ArrayChunk]
     {
         let owners = keys_of(rows, table)?.into_iter().filter_map(|key| keys::first_number(&key));
         if let Some(job) = owners.into_iter().find(|job| !jobs.contains(job)) {

@@ -1,6 +1,6 @@
-//! Writes job rows, and counts their open tasks. Keeps each job at its place in the table `History`.
+//! Writes job rows, and counts their open tasks. Keeps each job at its place in `Retention`.
 
-use raftgrid_proto::v1::{HistoryGroup, Job, JobRow};
+use raftgrid_proto::v1::{Job, JobRow, RetentionClass};
 
 use crate::commands::jobs::job_phase;
 use crate::error::Fault;
@@ -16,7 +16,7 @@ impl JobTable {
     /// Writes the row with this command's position as its revision, and returns it.
     pub(crate) fn put(machine: &mut Machine<'_>, mut row: JobRow) -> JobRow {
         row.mut_job().revision = machine.position.get();
-        place_in_history(machine, &mut row);
+        update_retention(machine, &mut row);
         machine.put(Table::Job, keys::number(row.sequence), &row);
         row
     }
@@ -28,20 +28,20 @@ impl JobTable {
         Ok(Self::put(machine, row))
     }
 
-    pub(crate) fn history_key(row: &JobRow) -> Vec<u8> {
-        keys::history_of(&row.get_job().principal, row.history_group, row.history_ms, row.sequence)
+    pub(crate) fn retention_key(row: &JobRow) -> Vec<u8> {
+        keys::retention_of(&row.get_job().principal, row.retention_class, row.retained_since_ms, row.sequence)
     }
 
     /// Lets the age of an ended job count from now.
-    pub(crate) fn restart_history(machine: &mut Machine<'_>, mut row: JobRow) {
-        machine.delete(Table::History, Self::history_key(&row));
-        row.history_group = HistoryGroup::HISTORY_NONE;
+    pub(crate) fn restart_retention(machine: &mut Machine<'_>, mut row: JobRow) {
+        machine.delete(Table::Retention, Self::retention_key(&row));
+        row.retention_class = RetentionClass::RETENTION_NONE;
         Self::put(machine, row);
     }
 
     /// Deletes the row of a job that has no other rows left.
     pub(crate) fn delete(machine: &mut Machine<'_>, row: &JobRow) -> Result<(), RowsError> {
-        machine.delete(Table::History, Self::history_key(row));
+        machine.delete(Table::Retention, Self::retention_key(row));
         machine.delete(Table::JobById, row.get_job().job_id.clone().into_bytes());
         machine.delete(Table::Job, keys::number(row.sequence));
         GroupTable::count(&mut machine.rows, Some(row), None)
@@ -73,16 +73,16 @@ impl JobTable {
     }
 }
 
-/// The group of the job in the table `History`.
-fn history_group(row: &JobRow) -> HistoryGroup {
+/// The class of the job in the table `Retention`.
+fn retention_class(row: &JobRow) -> RetentionClass {
     if !job_phase::is_over(row.get_job().phase) || row.open_tasks > 0 {
-        HistoryGroup::HISTORY_LIVE
+        RetentionClass::RETENTION_LIVE
     } else if row.deleting {
-        HistoryGroup::HISTORY_DELETING
+        RetentionClass::RETENTION_DELETING
     } else if has_made_model(row.get_job()) {
-        HistoryGroup::HISTORY_TRAINING
+        RetentionClass::RETENTION_TRAINING
     } else {
-        HistoryGroup::HISTORY_JOB
+        RetentionClass::RETENTION_JOB
     }
 }
 
@@ -91,16 +91,16 @@ fn has_made_model(job: &Job) -> bool {
     job.has_model && (job.rounds_committed > 0 || job.get_spec().get_train().initial_model.is_empty())
 }
 
-/// Moves the job in the table `History` if its group has changed.
-fn place_in_history(machine: &mut Machine<'_>, row: &mut JobRow) {
-    let group = history_group(row);
-    if group == row.history_group {
+/// Moves the job in the table `Retention` if its class has changed.
+fn update_retention(machine: &mut Machine<'_>, row: &mut JobRow) {
+    let class = retention_class(row);
+    if class == row.retention_class {
         return;
     }
-    if row.history_group != HistoryGroup::HISTORY_NONE {
-        machine.delete(Table::History, JobTable::history_key(row));
+    if row.retention_class != RetentionClass::RETENTION_NONE {
+        machine.delete(Table::Retention, JobTable::retention_key(row));
     }
-    row.history_group = group;
-    row.history_ms = if group == HistoryGroup::HISTORY_LIVE { 0 } else { machine.now_ms() };
-    machine.put_bytes(Table::History, JobTable::history_key(row), Vec::new());
+    row.retention_class = class;
+    row.retained_since_ms = if class == RetentionClass::RETENTION_LIVE { 0 } else { machine.now_ms() };
+    machine.put_bytes(Table::Retention, JobTable::retention_key(row), Vec::new());
 }

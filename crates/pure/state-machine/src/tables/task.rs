@@ -4,7 +4,7 @@
 //! Asserts that a task has at most one open lease (invariant 1), that an ended task never changes
 //! (3), and that the lease epochs of a task rise (4).
 
-use raftgrid_proto::v1::{HistoryGroup, Resources, Task, TaskRow, TaskStatus};
+use raftgrid_proto::v1::{Resources, RetentionClass, Task, TaskRow, TaskStatus};
 
 use crate::error::Fault;
 use crate::keys;
@@ -54,8 +54,8 @@ impl TaskTable {
         let old = read::task(&machine.rows, row.sequence)?;
         assert_valid_change(old.as_ref(), &row);
         if row.job_sequence == 0 && is_over(row.get_task()) {
-            row.history_ms = machine.now_ms();
-            machine.put_bytes(Table::History, Self::history_key(&row), Vec::new());
+            row.retained_since_ms = machine.now_ms();
+            machine.put_bytes(Table::Retention, Self::retention_key(&row), Vec::new());
         }
         Self::index(machine, old.as_ref(), &row);
         machine.put(Table::Task, keys::number(row.sequence), &row);
@@ -87,7 +87,7 @@ impl TaskTable {
         machine.delete(Table::TaskById, task.task_id.clone().into_bytes());
         machine.delete(Table::TaskByStatus, keys::task_by_status(task.status, sequence));
         if row.job_sequence == 0 {
-            machine.delete(Table::History, Self::history_key(row));
+            machine.delete(Table::Retention, Self::retention_key(row));
         } else {
             machine.delete(Table::TaskByJob, keys::pair(row.job_sequence, sequence));
         }
@@ -98,8 +98,13 @@ impl TaskTable {
     }
 
     /// For an ended task without a job.
-    pub(crate) fn history_key(row: &TaskRow) -> Vec<u8> {
-        keys::history_of(&row.get_task().principal, HistoryGroup::HISTORY_TASK, row.history_ms, row.sequence)
+    pub(crate) fn retention_key(row: &TaskRow) -> Vec<u8> {
+        keys::retention_of(
+            &row.get_task().principal,
+            RetentionClass::RETENTION_TASK,
+            row.retained_since_ms,
+            row.sequence,
+        )
     }
 
     fn index(machine: &mut Machine<'_>, old: Option<&TaskRow>, new: &TaskRow) {

@@ -1,7 +1,7 @@
-//! The history of a job's committed rounds.
+//! The metrics of a job's committed rounds.
 
 use protobuf::Message;
-use raftgrid_proto::v1::{JobHistoryResponse, RoundHistoryRow, RoundSummary};
+use raftgrid_proto::v1::{CurvePointRow, JobCurvesResponse, RoundSummary};
 
 use super::{page_rows, PageSize};
 use crate::keys;
@@ -10,18 +10,18 @@ use crate::rows::{Rows, RowsError, Table};
 
 /// A page of at most `limit` rounds from round `from` on, oldest first. 0 means the maximum. A page
 /// has about `PAGE_BYTES_MAX` bytes at most. Returns `None` if the job doesn't exist.
-pub fn round_history(
+pub fn job_curves(
     rows: &dyn Rows,
     job_id: &str,
     from: u64,
     limit: usize,
-) -> Result<Option<JobHistoryResponse>, RowsError> {
+) -> Result<Option<JobCurvesResponse>, RowsError> {
     let Some(job) = read::job_by_id(rows, job_id)? else { return Ok(None) };
     let (begin, end) = (keys::pair(job.sequence, from), keys::after_prefix(&keys::number(job.sequence)));
     let most = page_rows(limit);
-    let mut page = JobHistoryResponse::new();
+    let mut page = JobCurvesResponse::new();
     let mut size = PageSize::default();
-    read::each(rows, Table::RoundHistory, &begin, &end, |row: RoundHistoryRow| {
+    read::each(rows, Table::CurvePoint, &begin, &end, |row: CurvePointRow| {
         let summary = RoundSummary {
             round: row.round,
             contributions: row.contributions,

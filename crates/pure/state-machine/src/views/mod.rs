@@ -31,7 +31,7 @@ pub use artifacts::{
 };
 pub use audit::audit;
 pub use cluster::{digest, members, members_with_removed, meta};
-pub use curves::round_history;
+pub use curves::job_curves;
 pub use data_rows::row_cursor;
 pub use encoded::EncodedTask;
 pub use explain::explain_task;

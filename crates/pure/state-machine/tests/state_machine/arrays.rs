@@ -52,7 +52,7 @@ fn an_array_is_one_row_and_a_window_of_tasks() {
     let mut world = World::with_nodes();
     let before = world.rows.iter().count();
     world.ok(submit_job(array(1_000_000, 0)));
-    assert_eq!(world.rows.iter().count(), before + 3, "its row, its name and its place in the history");
+    assert_eq!(world.rows.iter().count(), before + 3, "its row, its name and its row in `Retention`");
     assert!(row(&world).compute_size() < 1_024);
     assert_eq!(counts(&world), (1_000_000, 0, 0, 0));
     while next(&mut world) {}

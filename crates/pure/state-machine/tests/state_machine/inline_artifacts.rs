@@ -23,8 +23,8 @@ fn inline_round(world: &mut World, round: u64, epoch: u64) {
         version: round + 1,
         model_inline: "model".into(),
         model_digest: sha("model"),
-        state_inline: "state".into(),
-        state_digest: sha("state"),
+        optimizer_state_inline: "state".into(),
+        optimizer_state_digest: sha("state"),
         inputs_hash: world.inputs_hash("j", round),
         ..CommitModel::default()
     };
@@ -52,7 +52,7 @@ fn a_round_needs_no_other_command_than_its_gradients_and_its_model() {
     inline_round(&mut world, 0, epoch);
     let job = world.job("j");
     assert_eq!(content(&world, &job.model_artifact), b"model");
-    assert_eq!(content(&world, &job.state_artifact), b"state");
+    assert_eq!(content(&world, &job.optimizer_state_artifact), b"state");
     assert_eq!(inline_bytes(&world), 4 + 5 + 5);
 }
 
@@ -63,7 +63,7 @@ fn the_ids_of_a_model_and_its_state_are_positions_of_their_entry() {
     inline_round(&mut world, 0, epoch);
     let (job, first) = (world.job("j"), world.index << 16);
     assert_eq!(job.model_artifact, first.to_string());
-    assert_eq!(job.state_artifact, (first + 1).to_string());
+    assert_eq!(job.optimizer_state_artifact, (first + 1).to_string());
 }
 
 #[test]

@@ -387,7 +387,7 @@ fn a_job_stays_while_others_need_its_models_by_name() {
     let sequence = row(&world).sequence;
     world.now_ms += 1_000;
     assert_eq!(world.ok(delete_ended(vec![sequence], vec![])).number, 0);
-    assert_eq!(row(&world).history_ms, world.now_ms, "it is not due again at once");
+    assert_eq!(row(&world).retained_since_ms, world.now_ms, "it is not due again at once");
 
     world.end("score", TaskStatus::COMPLETED);
     world.ok(remove(JOB));

@@ -37,7 +37,7 @@ fn the_init_task_makes_the_first_model() {
         (by(&|c| c.model_digest.clear()), Outcome::INVALID),
         (by(&|c| c.model_digest = sha("x")), Outcome::PRECONDITION),
         (by(&|c| c.model_artifact = 7), Outcome::NOT_FOUND),
-        (by(&|c| c.state_artifact = model), Outcome::INVALID),
+        (by(&|c| c.optimizer_state_artifact = model), Outcome::INVALID),
         (by(&|c| c.mut_optimizer().algorithm = "magic".into()), Outcome::INVALID),
         (by(&|c| c.mut_optimizer().learning_rate = f64::NAN), Outcome::INVALID),
         (by(&|c| c.model_receipts.clear()), Outcome::PRECONDITION),
@@ -362,11 +362,11 @@ fn a_model_needs_a_closed_round_and_the_hash_of_its_ledger() {
     let cases: [(Change, Outcome); 8] = [
         (|c| c.inputs_hash[0] ^= 1, Outcome::MISMATCH),
         (|c| c.version = 2, Outcome::PRECONDITION),
-        (|c| c.state_artifact = 0, Outcome::NOT_FOUND),
-        (|c| c.state_artifact = c.model_artifact, Outcome::INVALID),
-        (|c| c.state_digest = sha("x"), Outcome::PRECONDITION),
+        (|c| c.optimizer_state_artifact = 0, Outcome::NOT_FOUND),
+        (|c| c.optimizer_state_artifact = c.model_artifact, Outcome::INVALID),
+        (|c| c.optimizer_state_digest = sha("x"), Outcome::PRECONDITION),
         (|c| c.model_digest = sha("x"), Outcome::PRECONDITION),
-        (|c| c.state_receipts.clear(), Outcome::PRECONDITION),
+        (|c| c.optimizer_state_receipts.clear(), Outcome::PRECONDITION),
         (|c| c.model_receipts.truncate(1), Outcome::PRECONDITION),
     ];
     for (change, outcome) in cases {
@@ -382,8 +382,8 @@ fn a_model_needs_a_closed_round_and_the_hash_of_its_ledger() {
     let (done, open) = (world.round(JOB, 0), world.round(JOB, 1));
     assert_eq!((done.phase, open.phase), (RoundPhase::ROUND_COMMITTED, RoundPhase::ROUND_OPEN));
     assert_eq!(
-        (open.input_model_digest, open.input_state_digest),
-        (right.model_digest.clone(), right.state_digest.clone())
+        (open.input_model_digest, open.input_optimizer_state_digest),
+        (right.model_digest.clone(), right.optimizer_state_digest.clone())
     );
     assert_eq!(job.ledger_hash, done.chain_hash);
     assert!(done.committed_position > 0);
@@ -579,7 +579,7 @@ fn the_state_of_a_shard_is_deleted_with_its_round() {
         let by = |state: &str| {
             let kind = gradient("carry", round, 0, &trainer("carry", 0), epochs[0], artifact, &text);
             let Kind::commit_gradient(mut commit) = kind else { unreachable!() };
-            commit.state_artifact = state.to_owned();
+            commit.shard_state_artifact = state.to_owned();
             Kind::commit_gradient(commit)
         };
         world.must(by("77"), Outcome::INVALID);
@@ -608,7 +608,7 @@ fn a_step_gets_the_last_state_of_its_shard() {
     let epochs = world.training(JOB, |train| (train.shards, train.rounds) = (2, 2));
     let job = views::job_row(&world.rows, JOB).expect("memory").expect("submitted");
     let state_of = |world: &World, round, shard| {
-        views::previous_contribution(&world.rows, &job, round, shard).expect("memory").state_artifact
+        views::previous_contribution(&world.rows, &job, round, shard).expect("memory").shard_state_artifact
     };
     let [first, second] = ["first", "second"].map(|text| {
         let state = world.begin(JOB, "shard-state", text);
@@ -623,7 +623,7 @@ fn a_step_gets_the_last_state_of_its_shard() {
         let Kind::commit_gradient(mut commit) = gradient(JOB, 0, 0, &t(worker), epoch, artifact, text) else {
             unreachable!()
         };
-        commit.state_artifact = state.to_owned();
+        commit.shard_state_artifact = state.to_owned();
         world.run(Kind::commit_gradient(commit)).outcome
     };
     world.ok(reject(JOB, 0, 0, 0, epochs[0], "nan"));
@@ -647,7 +647,7 @@ fn a_shard_that_missed_rounds_gets_its_last_state() {
     world.ok(commit_artifact(kept, "state"));
     let artifact = world.begin(JOB, "gradient", "g");
     let Kind::commit_gradient(mut commit) = gradient(JOB, 0, 0, &t(0), epoch, artifact, "g") else { unreachable!() };
-    commit.state_artifact = kept.to_string();
+    commit.shard_state_artifact = kept.to_string();
     world.ok(Kind::commit_gradient(commit));
     for round in 0..6 {
         if round > 0 {
@@ -657,7 +657,8 @@ fn a_shard_that_missed_rounds_gets_its_last_state() {
         world.ok(Kind::commit_model(model));
     }
     let job = views::job_row(&world.rows, JOB).expect("memory").expect("submitted");
-    let state = |before| views::previous_contribution(&world.rows, &job, before, 0).expect("memory").state_artifact;
+    let state =
+        |before| views::previous_contribution(&world.rows, &job, before, 0).expect("memory").shard_state_artifact;
     assert_eq!((state(6), state(0)), (kept.to_string(), String::new()));
     let row = views::artifact_row(&world.rows, kept).expect("memory").expect("the row exists");
     assert_eq!(row.state, ArtifactState::ARTIFACT_COMMITTED, "its bytes are kept");

@@ -221,10 +221,10 @@ fn the_code_of_a_schedule_cannot_be_removed() {
 
 #[test]
 fn the_runs_of_a_schedule_are_deleted_like_other_jobs_and_tasks() {
-    for group in [HistoryGroup::HISTORY_JOB, HistoryGroup::HISTORY_TASK] {
+    for group in [RetentionClass::RETENTION_JOB, RetentionClass::RETENTION_TASK] {
         let mut world = World::with_nodes();
         world.ok(schedule(|schedule| {
-            if group == HistoryGroup::HISTORY_TASK {
+            if group == RetentionClass::RETENTION_TASK {
                 schedule.job.clear();
                 schedule.mut_task().task_type = "command".into();
             }
@@ -234,12 +234,12 @@ fn the_runs_of_a_schedule_are_deleted_like_other_jobs_and_tasks() {
             let id = world.ok(fire(&world, world.now_ms, |_| ())).id;
             world.end(&id, COMPLETED);
             // The leader finds in this table what is too old, or too many.
-            let ended = world.rows.iter().filter(|(table, key, _)| *table == Table::History && key[0] == group as u8);
+            let ended = world.rows.iter().filter(|(table, key, _)| *table == Table::Retention && key[0] == group as u8);
             assert_eq!(ended.count(), 1, "{group:?}");
             let row = world.row(&id);
             let mut delete = DeleteEnded::default();
             match group {
-                HistoryGroup::HISTORY_JOB => delete.job_sequences.push(row.job_sequence),
+                RetentionClass::RETENTION_JOB => delete.job_sequences.push(row.job_sequence),
                 _ => delete.task_sequences.push(row.sequence),
             }
             assert_eq!(world.ok(Kind::delete_ended(delete)).number, 1);

@@ -70,7 +70,7 @@ fn a_missing_artifact_does_not_stop_the_deletion_of_jobs() {
 }
 
 #[test]
-fn the_history_knows_the_group_of_a_job_and_whether_it_made_a_model() {
+fn retention_knows_the_group_of_a_job_and_whether_it_made_a_model() {
     let mut world = World::with_nodes();
     world.ok_as(ANNA, submit_job(train_spec("never")));
     let id = world.store_as(ANNA, "file", "", "x");
@@ -82,9 +82,9 @@ fn the_history_knows_the_group_of_a_job_and_whether_it_made_a_model() {
     for (at, epoch) in (0..).zip(epochs) {
         world.ok(expire(&trainer("trained", at), epoch));
     }
-    let history = world.rows.iter().filter(|(table, ..)| *table == Table::History);
-    let found: Vec<(u8, &[u8])> = history.map(|(_, key, _)| (key[0], &key[17..])).collect();
-    let (model, job) = (HistoryGroup::HISTORY_TRAINING as u8, HistoryGroup::HISTORY_JOB as u8);
+    let rows = world.rows.iter().filter(|(table, ..)| *table == Table::Retention);
+    let found: Vec<(u8, &[u8])> = rows.map(|(_, key, _)| (key[0], &key[17..])).collect();
+    let (model, job) = (RetentionClass::RETENTION_TRAINING as u8, RetentionClass::RETENTION_JOB as u8);
     assert_eq!(found, [(model, &b""[..]), (job, b"a"), (job, b"a")]);
 }
 
@@ -99,7 +99,7 @@ fn a_shard_keeps_its_state_however_many_rounds_it_misses() {
         else {
             unreachable!()
         };
-        commit.state_artifact = state.to_owned();
+        commit.shard_state_artifact = state.to_owned();
         world.ok(Kind::commit_gradient(commit));
         let model = world.next_model("j", round);
         world.ok(Kind::commit_model(model));
@@ -109,7 +109,7 @@ fn a_shard_keeps_its_state_however_many_rounds_it_misses() {
     let back = LEDGER_ROUNDS + 9;
     (1..back).for_each(|round| contribute(&mut world, round, 0, ""));
     let job = views::job_row(&world.rows, "j").expect("memory").expect("the job exists");
-    assert_eq!(views::previous_contribution(&world.rows, &job, back, 1).expect("memory").state_artifact, state);
+    assert_eq!(views::previous_contribution(&world.rows, &job, back, 1).expect("memory").shard_state_artifact, state);
     assert!(exists(&world, &state));
 
     (back..2 * back).for_each(|round| contribute(&mut world, round, 1, ""));

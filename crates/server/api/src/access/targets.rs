@@ -111,7 +111,7 @@ targets! {
 
     SubmitJobRequest => |it| [named("job", &it.get_spec().name)];
     GetJobRequest, CancelJobRequest, ResumeJobRequest, RemoveJobRequest, WatchJobRequest, RetryElementsRequest,
-    RecomputeRoundRequest, JobHistoryRequest, AuditJobRequest => |it| [Target::Job(it.job_id.clone())];
+    RecomputeRoundRequest, JobCurvesRequest, AuditJobRequest => |it| [Target::Job(it.job_id.clone())];
 
     PutScheduleRequest => |it| [named("schedule", &it.get_schedule().schedule_id)];
     GetScheduleRequest, PauseScheduleRequest, DeleteScheduleRequest, TriggerScheduleRequest

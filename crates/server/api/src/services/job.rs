@@ -20,7 +20,7 @@ pub(crate) fn register(router: Router) -> Router {
         .unary(&methods::LIST_JOBS, list)
         .unary(&methods::CANCEL_JOB, cancel)
         .unary(&methods::RETRY_ELEMENTS, retry_elements)
-        .unary(&methods::JOB_HISTORY, history)
+        .unary(&methods::JOB_CURVES, curves)
         .unary(&methods::RESUME_JOB, resume)
         .unary(&methods::REMOVE_JOB, remove)
         .unary(&methods::AUDIT_JOB, audit)
@@ -131,11 +131,11 @@ async fn retry_elements(
     Ok(response)
 }
 
-async fn history(core: Arc<Core>, _: Context, request: JobHistoryRequest) -> Answer<JobHistoryResponse> {
+async fn curves(core: Arc<Core>, _: Context, request: JobCurvesRequest) -> Answer<JobCurvesResponse> {
     validate::name("job_id", request.get_job_id())?;
     let view = read(&core, Consistency::LINEARIZABLE).await?;
     let (job_id, from) = (request.get_job_id(), request.get_from_round());
-    views::round_history(&*view.rows, job_id, from, validate::page(request.get_limit()))?
+    views::job_curves(&*view.rows, job_id, from, validate::page(request.get_limit()))?
         .ok_or_else(|| not_found("job", job_id))
 }
 
@@ -162,8 +162,8 @@ async fn recompute_round(
     response.set_node_id(recomputed.node_id);
     response.set_contributions(recomputed.contributions);
     response.set_model_digest(recomputed.model_digest.to_vec());
-    response.set_state_digest(recomputed.state_digest.to_vec());
+    response.set_optimizer_state_digest(recomputed.optimizer_state_digest.to_vec());
     response.set_ledger_model_digest(recomputed.ledger_model_digest);
-    response.set_ledger_state_digest(recomputed.ledger_state_digest);
+    response.set_ledger_optimizer_state_digest(recomputed.ledger_optimizer_state_digest);
     Ok(response)
 }

@@ -121,7 +121,7 @@ impl UploadChunk for GradientChunk {
                 weight => weight,
             },
             metrics_json: self.take_metrics_json(),
-            state_artifact: self.take_state_artifact(),
+            shard_state_artifact: self.take_shard_state_artifact(),
             // Without its unknown fields, which would stay in the ledger.
             rows: self.rows.take().map(|RowSpan { total, first, count, .. }| RowSpan {
                 total,

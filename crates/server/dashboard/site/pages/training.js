@@ -10,7 +10,7 @@ import { hasJobEnded } from './jobs.js';
 
 const DRAW_PAUSE_MS = 250;
 const AUDIT_PAUSE_MS = 3000;
-const HISTORY_PAGE = 1000;
+const CURVES_PAGE = 1000;
 /** Beyond this, the page drops every second round of the older half. */
 const ROUNDS_MAX = 20_000;
 const ROUNDS_PER_PAGE = 10;
@@ -61,7 +61,7 @@ export function training(live, job, onJob) {
     job = (await call('JobService/Get', { jobId }, signal)).job ?? job;
     let fromRound = String(lastRound());
     while (fromRound) {
-      const page = await call('JobService/History', { jobId, fromRound, limit: HISTORY_PAGE }, signal);
+      const page = await call('JobService/Curves', { jobId, fromRound, limit: CURVES_PAGE }, signal);
       page.rounds?.forEach(add);
       fromRound = page.nextRound;
     }

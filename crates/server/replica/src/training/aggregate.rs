@@ -171,7 +171,7 @@ impl Aggregator {
         let Ok((_, round, ledger)) = round_rows(rows.as_ref(), &job.get_job().job_id, previous) else { return };
         let cache = self.artifacts.files.cache();
         ledger.iter().for_each(|row| cache.forget(row.artifact_id));
-        cache.forget(round.state_artifact);
+        cache.forget(round.optimizer_state_artifact);
         cache.forget(round.model_artifact);
     }
 
@@ -192,15 +192,16 @@ impl Aggregator {
         drop(rows);
         // The input of the next round is the result of this one. After the last round, the job's
         // row has it.
-        let ledger_state_digest = next.map_or_else(|| job.state_digest.clone(), |next| next.input_state_digest);
+        let ledger_optimizer_state_digest =
+            next.map_or_else(|| job.optimizer_state_digest.clone(), |next| next.input_optimizer_state_digest);
         let output = self.compute(&job, &row, &ledger, &[])?;
         Ok(Recomputed {
             node_id: self.artifacts.node,
             contributions: u32::try_from(ledger.len()).unwrap_or(u32::MAX),
             model_digest: output.model.digest,
-            state_digest: output.state.digest,
+            optimizer_state_digest: output.state.digest,
             ledger_model_digest: row.model_digest,
-            ledger_state_digest,
+            ledger_optimizer_state_digest,
         })
     }
 
@@ -219,7 +220,7 @@ impl Aggregator {
         };
         let rule = round_rule(job, sealed.round).map_err(failed)?;
         let model = ArtifactSource::open(&self.artifacts, sealed.model_artifact)?;
-        let state = match sealed.state_artifact {
+        let state = match sealed.optimizer_state_artifact {
             0 => None,
             artifact_id => Some(ArtifactSource::open(&self.artifacts, artifact_id)?),
         };
@@ -274,7 +275,7 @@ impl Aggregator {
         };
         let model = self.artifacts.place_result(&describe("model"), output.model.writer, output.model.digest)?;
         reach(Point::RoundModelPlaced);
-        let state = match sealed.state_artifact {
+        let state = match sealed.optimizer_state_artifact {
             before if before != 0 && raftgrid_base::mutant::on("state_of_before") => self.copy_artifact(before)?,
             _ => output.state,
         };
@@ -287,10 +288,10 @@ impl Aggregator {
         commit.set_model_receipts(model.receipts.into());
         commit.set_model_inline(model.inline);
         commit.set_model_digest(model.digest.to_vec());
-        commit.set_state_artifact(state.artifact_id);
-        commit.set_state_receipts(state.receipts.into());
-        commit.set_state_inline(state.inline);
-        commit.set_state_digest(state.digest.to_vec());
+        commit.set_optimizer_state_artifact(state.artifact_id);
+        commit.set_optimizer_state_receipts(state.receipts.into());
+        commit.set_optimizer_state_inline(state.inline);
+        commit.set_optimizer_state_digest(state.digest.to_vec());
         let weighed = ledger.iter().filter(|row| weight(row) > 0.0);
         let metrics: Vec<(f64, &str)> = weighed.map(|row| (weight(row), row.metrics_json.as_str())).collect();
         commit.set_metrics_json(contain(|| raftgrid_aggregation::mean_metrics(&metrics)).map_err(panicked)?);

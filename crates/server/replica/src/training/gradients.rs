@@ -241,7 +241,7 @@ fn commit_gradient(
     commit.set_epoch(target.epoch);
     commit.set_digest(digest.to_vec());
     commit.set_weight_bits(meta.weight.to_bits());
-    commit.set_state_artifact(meta.state_artifact.clone());
+    commit.set_shard_state_artifact(meta.shard_state_artifact.clone());
     commit.rows = meta.rows.clone().into();
     commit.set_platform_fingerprint(meta.platform_fingerprint.clone());
     let metrics = String::from_utf8(meta.metrics_json.clone())

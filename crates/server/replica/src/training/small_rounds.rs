@@ -186,7 +186,7 @@ pub(super) fn missing_shards(rows: &dyn Rows, job: &JobRow, round: u64) -> Resul
     let Some(round) = foreseeable(rows, job, round)?.filter(|_| shards <= SMALL_ROUND_SHARDS_MAX) else {
         return Ok(None);
     };
-    for artifact_id in [round.model_artifact, round.state_artifact] {
+    for artifact_id in [round.model_artifact, round.optimizer_state_artifact] {
         if views::artifact_row(rows, artifact_id)?.is_none_or(|row| row.inline.is_empty()) {
             return Ok(None);
         }

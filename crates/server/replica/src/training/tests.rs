@@ -160,7 +160,7 @@ fn a_small_round_waits_only_for_shards_that_can_arrive_together() {
         (0..).zip(trainers).for_each(|(shard, task_id)| round.assign(shard, task_id, false));
         assert_eq!(round.missing(), None, "the model is a file");
         round.fixture.rows.put(&ArtifactRow { artifact_id: 8, inline: vec![1], ..ArtifactRow::default() });
-        round.change(|row| (row.model_artifact, row.state_artifact) = (8, 8));
+        round.change(|row| (row.model_artifact, row.optimizer_state_artifact) = (8, 8));
         round
     };
     assert_eq!(assigned(["a", "b"]).missing(), Some(vec![0, 1]));

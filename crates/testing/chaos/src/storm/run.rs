@@ -99,7 +99,7 @@ fn train(
     }
     cluster.wait_for_leader()?;
     cluster.equal_digests()?;
-    Ok(Outcome { ledger, acks, rounds: client.job_history(JOB).context("failed to get the job's rounds")? })
+    Ok(Outcome { ledger, acks, rounds: client.job_curves(JOB).context("failed to get the job's rounds")? })
 }
 
 /// Restarts killed processes and injects faults until `has_ended`. Returns all acknowledgements.

@@ -27,7 +27,7 @@ pub fn run(context: &Context, args: &Plot) -> Result<()> {
     let client = context.client()?;
     let job = client.get_job(&args.name)?;
     let mut curves = Curves::default();
-    for round in client.job_history(&args.name)? {
+    for round in client.job_curves(&args.name)? {
         curves.add(round.get_round() + 1, round.get_metrics_json());
     }
     let chosen = chosen(&args.name, &curves, &args.metric)?;

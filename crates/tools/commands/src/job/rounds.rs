@@ -194,7 +194,7 @@ pub(crate) fn follow(context: &Context, client: &Client, name: &str, lines: bool
     let _reasons = WaitingReasons::start(client.clone(), name.to_owned(), context.output);
     let mut drawing = Drawing::new(lines && !context.output.is_json());
     if lines && job.get_rounds_committed() > 0 {
-        for round in client.job_history(name)? {
+        for round in client.job_curves(name)? {
             drawing.earlier(round.get_round() + 1, round.get_metrics_json());
         }
     }

@@ -90,7 +90,7 @@ impl Training {
                 if job.model_version != scenario.rounds || Some(&job.model_digest) != last.as_ref() {
                     broken.push(format!("its last model, {}, is not that of the undisturbed run", job.model_version));
                 }
-                if row.state_digest != expected.states[expected.states.len() - 1] {
+                if row.optimizer_state_digest != expected.states[expected.states.len() - 1] {
                     broken.push("its last state is not that of the undisturbed run".to_owned());
                 }
             }
@@ -149,7 +149,7 @@ fn check_round(
     require(round.input_model_digest == expected.models[at], "it began with another model");
     require(round.model_digest == expected.models[at + 1], "its model is not that of the undisturbed run");
     let state = at.checked_sub(1).map(|before| expected.states[before].to_vec()).unwrap_or_default();
-    require(round.input_state_digest == state, "it began with the state of another round");
+    require(round.input_optimizer_state_digest == state, "it began with the state of another round");
     let inputs = views::expected_inputs_hash(rows, &scenario.name, number)?;
     require(inputs.is_some_and(|hash| round.inputs_hash == hash), "its inputs hash does not match its ledger");
     Ok(broken)

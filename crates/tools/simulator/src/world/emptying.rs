@@ -29,8 +29,8 @@ const TABLES: [Table; 18] = [
     Table::Round,
     Table::Assignment,
     Table::Contribution,
-    Table::RoundHistory,
-    Table::History,
+    Table::CurvePoint,
+    Table::Retention,
     Table::ArtifactByJob,
     Table::ArtifactUser,
 ];

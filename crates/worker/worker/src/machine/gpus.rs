@@ -15,7 +15,7 @@ use raftgrid_proto::limits::GPUS_MAX;
 use super::probe;
 use crate::clock::boottime_ms;
 use crate::executor::LeaseId;
-use crate::limits::{GPU_HISTORY_MAX, GPU_PROBE_MS, GPU_WAIT_MS};
+use crate::limits::{GPU_PROBE_MS, GPU_TASKS_REMEMBERED_MAX, GPU_WAIT_MS};
 use crate::process::task_data::PlanError;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -154,7 +154,7 @@ impl GpuPool {
         if count > 0 {
             state.last.retain(|(task, _)| *task != lease.task_id);
             state.last.push((lease.task_id.clone(), indexes.clone()));
-            let excess = state.last.len().saturating_sub(GPU_HISTORY_MAX);
+            let excess = state.last.len().saturating_sub(GPU_TASKS_REMEMBERED_MAX);
             state.last.drain(..excess);
         }
         Some(indexes)

@@ -377,18 +377,18 @@ impl Cluster {
         let contributions: Vec<ContributionRow> =
             self.scan::<ContributionRow>(Table::Contribution).into_iter().filter(|row| row.round == round).collect();
         let hash = round_inputs_hash(&RoundInputs::from_rows(&job, &row, &contributions));
-        let state_digest: Vec<u8> = hash.iter().map(|byte| byte ^ 0xff).collect();
+        let optimizer_state_digest: Vec<u8> = hash.iter().map(|byte| byte ^ 0xff).collect();
         let (model_artifact, model_receipts) = self.artifact("model", &hash);
-        let (state_artifact, state_receipts) = self.artifact("state", &state_digest);
+        let (optimizer_state_artifact, optimizer_state_receipts) = self.artifact("state", &optimizer_state_digest);
         Ok(Box::new(CommitModel {
             job_id: job_id.into(),
             version: round + 1,
             model_artifact,
             model_receipts: model_receipts.into(),
             model_digest: hash.to_vec(),
-            state_artifact,
-            state_receipts: state_receipts.into(),
-            state_digest,
+            optimizer_state_artifact,
+            optimizer_state_receipts: optimizer_state_receipts.into(),
+            optimizer_state_digest,
             inputs_hash: hash.to_vec(),
             ..CommitModel::default()
         }))

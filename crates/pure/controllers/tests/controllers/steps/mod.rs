@@ -3,7 +3,7 @@
 mod closed_loop;
 mod deadlines;
 mod endings;
-mod history;
+mod job_retention;
 mod jobs;
 mod leases;
 mod liveness;

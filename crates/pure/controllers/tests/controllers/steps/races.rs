@@ -1,7 +1,7 @@
 //! Puts a client's command between a controller's view and its proposal. These tests use the real
 //! state machine.
 
-use raftgrid_controllers::limits::{BUNDLE_UNUSED_MS, DELETIONS_PER_STEP_MAX, HISTORY_MS_DEFAULT, LOG_KEPT_MS};
+use raftgrid_controllers::limits::{BUNDLE_UNUSED_MS, DELETIONS_PER_STEP_MAX, LOG_KEPT_MS, RETENTION_MS_DEFAULT};
 use raftgrid_controllers::{Action, Config, Control, Heartbeat, Input};
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 use raftgrid_state_machine::{apply, check_invariants, command, encode_batch, views, MemRows};
@@ -296,7 +296,7 @@ fn an_old_job_that_has_run_again_is_not_deleted() {
     };
     leader.ok(next(0));
     leader.ok(cancel("j/0"));
-    let deletion = leader.decide(HISTORY_MS_DEFAULT, Command::has_delete_ended);
+    let deletion = leader.decide(RETENTION_MS_DEFAULT, Command::has_delete_ended);
     leader.ok(Kind::retry_elements(RetryElements { job_id: "j".into(), ..RetryElements::default() }));
     leader.ok(next(1));
     leader.ok(cancel("j/0/retry-1"));

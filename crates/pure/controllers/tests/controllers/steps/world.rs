@@ -4,8 +4,8 @@
 use protobuf::Message;
 use raftgrid_controllers::{Action, Config, Control, Heartbeat, HeartbeatAnswer, Input, Millis};
 use raftgrid_proto::v1::{
-    AssignmentRow, Command, CommandReply, Command_oneof_kind as Kind, ContributionRow, HistoryGroup, Job, JobPhase,
-    JobRow, MetaRow, Node, NodeRow, NodeStatus, Phase, RoundPhase, RoundRow, ShardAssignment, Task, TaskRow, TaskSpec,
+    AssignmentRow, Command, CommandReply, Command_oneof_kind as Kind, ContributionRow, Job, JobPhase, JobRow, MetaRow,
+    Node, NodeRow, NodeStatus, Phase, RetentionClass, RoundPhase, RoundRow, ShardAssignment, Task, TaskRow, TaskSpec,
     TaskStatus, TrainSpec,
 };
 use raftgrid_state_machine::{keys, views, Change, MemRows, Table};
@@ -111,8 +111,8 @@ impl World {
     }
 
     pub(crate) fn job(&mut self, row: &JobRow) {
-        let key = keys::history(HistoryGroup::HISTORY_LIVE, 0, row.sequence);
-        self.change(Change { table: Table::History, key, value: Some(Vec::new()) });
+        let key = keys::retention(RetentionClass::RETENTION_LIVE, 0, row.sequence);
+        self.change(Change { table: Table::Retention, key, value: Some(Vec::new()) });
         self.put(Table::Job, row.sequence.to_be_bytes().to_vec(), row);
     }
 

@@ -26,7 +26,7 @@ use crate::views;
 /// The kind of artifacts that are logs of tasks.
 pub const LOG_KIND: &str = "log";
 /// The kind of artifacts that are states of shards.
-pub const STATE_KIND: &str = "shard-state";
+pub const SHARD_STATE_KIND: &str = "shard-state";
 /// The kinds of artifacts that tasks store under their own ids.
 pub(crate) const CHECKPOINT_KIND: &str = "checkpoint";
 pub(crate) const OUTPUT_KIND: &str = "output";
@@ -65,7 +65,7 @@ pub(crate) fn check_unused(machine: &Machine<'_>, row: &ArtifactRow) -> Result<(
     }
     let Some(job_row) = read::job_by_id(&machine.rows, &row.job_id)? else { return Ok(()) };
     let job = job_row.get_job();
-    let in_ledger = matches!(row.kind.as_str(), "gradient" | "model" | "state" | STATE_KIND);
+    let in_ledger = matches!(row.kind.as_str(), "gradient" | "model" | "state" | SHARD_STATE_KIND);
     if in_ledger && row.state == ArtifactState::ARTIFACT_COMMITTED && !job_phase::is_over(job.phase) {
         let why = format!(
             "artifact {} belongs to the ledger of job {}; cancel the job or wait for its end",
@@ -230,7 +230,7 @@ fn find_user(rows: &dyn Rows, artifact_id: u64) -> Result<Option<String>, RowsEr
     let id = artifact_id.to_string();
     let Some(owner) = read::job(rows, artifact.job_sequence)? else { return Ok(None) };
     let job = owner.get_job();
-    if !job_phase::is_over(job.phase) && (job.model_artifact == id || job.state_artifact == id) {
+    if !job_phase::is_over(job.phase) && (job.model_artifact == id || job.optimizer_state_artifact == id) {
         return Ok(Some(format!("job {}", job.job_id)));
     }
     if job.model_artifact != id {

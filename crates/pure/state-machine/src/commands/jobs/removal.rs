@@ -2,7 +2,7 @@
 //! artifacts.
 //!
 //! One command deletes `ROWS_REMOVED_PER_COMMAND` rows, and at most one more part of a task's
-//! outputs. The rest of a larger job waits in the group DELETING of the table `History`, and the
+//! outputs. The rest of a larger job waits in the class DELETING of the table `Retention`, and the
 //! leader proposes DeleteEnded until it is gone. Clients can't read the job during that time.
 
 use raftgrid_proto::groups::{group_of, key_prefix};
@@ -63,11 +63,11 @@ pub(crate) fn delete_ended(machine: &mut Machine<'_>, command: &DeleteEnded) -> 
     let (mut left, mut gone) = (ROWS_REMOVED_PER_COMMAND, 0);
     for sequence in &command.job_sequences {
         let Some(row) = read::job(&machine.rows, *sequence)? else { continue };
-        let ran_again = !row.deleting && command.ended_by_ms != 0 && row.history_ms > command.ended_by_ms;
+        let ran_again = !row.deleting && command.ended_by_ms != 0 && row.retained_since_ms > command.ended_by_ms;
         if left > 0 && is_over(row.get_job().phase) && row.open_tasks == 0 && !ran_again {
             if find_model_user(machine, &row)?.is_some() {
                 // Otherwise the leader would propose it again at once.
-                JobTable::restart_history(machine, row);
+                JobTable::restart_retention(machine, row);
                 left -= 1;
             } else {
                 gone += u64::from(remove_part(machine, row, &mut left)?);
@@ -112,7 +112,7 @@ fn remove_part(machine: &mut Machine<'_>, mut row: JobRow, left: &mut usize) -> 
         && remove_rows(machine, Table::Contribution, sequence, left)?
         && remove_rows(machine, Table::Assignment, sequence, left)?
         && remove_rows(machine, Table::Round, sequence, left)?
-        && remove_rows(machine, Table::RoundHistory, sequence, left)?
+        && remove_rows(machine, Table::CurvePoint, sequence, left)?
         && remove_rows(machine, Table::ArrayChunk, sequence, left)?;
     if !emptied {
         JobTable::put(machine, row);

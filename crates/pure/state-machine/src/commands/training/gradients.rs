@@ -116,7 +116,7 @@ fn check(command: &CommitGradient) -> Result<(), Fault> {
     }
     check_bytes("metrics_json", command.metrics_json.len(), METRICS_BYTES_MAX)?;
     check_bytes("platform_fingerprint", command.platform_fingerprint.len(), PLATFORM_FINGERPRINT_BYTES_MAX)?;
-    check_bytes("state_artifact", command.state_artifact.len(), ID_BYTES_MAX)
+    check_bytes("shard_state_artifact", command.shard_state_artifact.len(), ID_BYTES_MAX)
 }
 
 pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitGradient) -> Handled {
@@ -213,7 +213,7 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
     if pinned && ledger.job_row.platform_fingerprint != command.platform_fingerprint {
         return refuse_platform(machine, command, ledger);
     }
-    shard_states::keep(machine, &ledger.job_row, &command.state_artifact)?;
+    shard_states::keep(machine, &ledger.job_row, &command.shard_state_artifact)?;
     let artifact = match begun {
         Some(begun) => uploads::commit_by_receipts(machine, begun, command.get_receipts())?,
         None => inline_artifacts::commit(machine, &ledger.job_row, "gradient", &command.inline, &command.digest)?,
@@ -231,7 +231,7 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
     row.weight_bits = command.weight_bits;
     row.artifact_id = id;
     row.metrics_json = command.metrics_json.clone();
-    row.state_artifact = command.state_artifact.clone();
+    row.shard_state_artifact = command.shard_state_artifact.clone();
     row.platform_fingerprint = command.platform_fingerprint.clone();
     row.position = machine.position.get();
     row.rows = command.rows.clone();

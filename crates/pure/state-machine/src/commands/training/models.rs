@@ -92,8 +92,8 @@ fn commit_first(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: J
         )));
     }
     trainer_of(machine, &job_row, &command.task_id, command.epoch)?;
-    if command.state_artifact != 0 {
-        return Err(invalid("state_artifact", "must be 0, because model 0 has no optimizer state"));
+    if command.optimizer_state_artifact != 0 {
+        return Err(invalid("optimizer_state_artifact", "must be 0, because model 0 has no optimizer state"));
     }
     check_optimizer("optimizer", command.get_optimizer())?;
     check_combine("combine", command.get_combine())?;
@@ -132,9 +132,9 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
         .ok_or_else(|| precondition(format!("round {} is not sealed", command.version - 1)))?;
     let contributions = read::contributions(&machine.rows, job_row.sequence, round.round)?;
     check_inputs(command, &job_row, &round, &contributions)?;
-    check_digest("state_digest", &command.state_digest)?;
-    if command.model_inline.is_empty() && command.state_artifact == command.model_artifact {
-        return Err(invalid("state_artifact", "must not be the artifact of the model"));
+    check_digest("optimizer_state_digest", &command.optimizer_state_digest)?;
+    if command.model_inline.is_empty() && command.optimizer_state_artifact == command.model_artifact {
+        return Err(invalid("optimizer_state_artifact", "must not be the artifact of the model"));
     }
     let model = match command.get_model_inline() {
         [] => {
@@ -142,11 +142,15 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
         }
         bytes => inline_artifacts::commit(machine, &job_row, "model", bytes, &command.model_digest)?,
     };
-    let state = match command.get_state_inline() {
-        [] => {
-            commit_artifact(machine, command, command.state_artifact, &command.state_digest, &command.state_receipts)?
-        }
-        bytes => inline_artifacts::commit(machine, &job_row, "state", bytes, &command.state_digest)?,
+    let state = match command.get_optimizer_state_inline() {
+        [] => commit_artifact(
+            machine,
+            command,
+            command.optimizer_state_artifact,
+            &command.optimizer_state_digest,
+            &command.optimizer_state_receipts,
+        )?,
+        bytes => inline_artifacts::commit(machine, &job_row, "state", bytes, &command.optimizer_state_digest)?,
     };
 
     round.phase = RoundPhase::ROUND_COMMITTED;
@@ -188,14 +192,14 @@ fn advance(
     round: &RoundRow,
     (model, state): (&ArtifactRow, &ArtifactRow),
 ) -> Result<(), Fault> {
-    job_row.state_digest = state.digest.clone();
+    job_row.optimizer_state_digest = state.digest.clone();
     update_counters(&mut job_row, round);
     let job = job_row.mut_job();
     job.rounds_committed = command.version;
     job.model_version = command.version;
     job.model_digest = model.digest.clone();
     job.model_artifact = model.artifact_id.to_string();
-    job.state_artifact = state.artifact_id.to_string();
+    job.optimizer_state_artifact = state.artifact_id.to_string();
     job.ledger_hash = round.chain_hash.clone();
     job.metrics_json = command.metrics_json.clone();
     let is_last = command.version == job.get_spec().get_train().rounds;

@@ -7,7 +7,7 @@
 use raftgrid_proto::v1::{ArtifactState, ContributionRow, JobRow};
 
 use super::row_cursors;
-use crate::commands::artifacts::artifact_deletion::{self, STATE_KIND};
+use crate::commands::artifacts::artifact_deletion::{self, SHARD_STATE_KIND};
 use crate::error::Fault;
 use crate::keys;
 use crate::ledger::MISMATCH;
@@ -84,11 +84,11 @@ fn release_round(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<(), 
         }
         // A shard that missed the rounds since then continues from this state.
         if has_later_contribution(machine, job_row, &contribution)? {
-            release_state(machine, job_row, &contribution.state_artifact)?;
+            release_state(machine, job_row, &contribution.shard_state_artifact)?;
         }
     }
     if let Some(row) = read::round(&machine.rows, job_row.sequence, round)? {
-        delete_artifact(machine, job_row, row.state_artifact)?;
+        delete_artifact(machine, job_row, row.optimizer_state_artifact)?;
     }
     job_row.retained_from_round += 1;
     Ok(())
@@ -110,10 +110,10 @@ fn has_later_contribution(
 
 /// Deletes the state of a shard that a contribution names. Only artifacts of the right kind are
 /// deleted, because the name comes from a trainer.
-fn release_state(machine: &mut Machine<'_>, job_row: &JobRow, state_artifact: &str) -> Result<(), Fault> {
-    let Some(artifact_id) = parse_number(state_artifact) else { return Ok(()) };
+fn release_state(machine: &mut Machine<'_>, job_row: &JobRow, shard_state_artifact: &str) -> Result<(), Fault> {
+    let Some(artifact_id) = parse_number(shard_state_artifact) else { return Ok(()) };
     match read::artifact(&machine.rows, artifact_id)? {
-        Some(row) if row.kind == STATE_KIND => delete_artifact(machine, job_row, artifact_id).map(|_| ()),
+        Some(row) if row.kind == SHARD_STATE_KIND => delete_artifact(machine, job_row, artifact_id).map(|_| ()),
         Some(_) | None => Ok(()),
     }
 }
@@ -122,7 +122,7 @@ fn release_state(machine: &mut Machine<'_>, job_row: &JobRow, state_artifact: &s
 fn delete_artifact(machine: &mut Machine<'_>, job_row: &JobRow, artifact_id: u64) -> Result<u64, Fault> {
     let Some(row) = read::artifact(&machine.rows, artifact_id)? else { return Ok(0) };
     let job = job_row.get_job();
-    let is_needed = [&job.model_artifact, &job.state_artifact].contains(&&artifact_id.to_string());
+    let is_needed = [&job.model_artifact, &job.optimizer_state_artifact].contains(&&artifact_id.to_string());
     let bytes = row.total_bytes;
     if row.state == ArtifactState::ARTIFACT_COMMITTED && row.job_sequence == job_row.sequence && !is_needed {
         artifact_deletion::release(machine, row)?;
@@ -165,18 +165,19 @@ fn prune_state(machine: &mut Machine<'_>, job_row: &mut JobRow, contribution: &C
     if contribution.digest.is_empty() {
         return Ok(());
     }
-    let ContributionRow { shard, round, digest, state_artifact, .. } = contribution;
+    let ContributionRow { shard, round, digest, shard_state_artifact, .. } = contribution;
     if let Some(at) = job_row.idle_shards.iter().position(|idle| idle.shard == *shard) {
         let older = job_row.idle_shards.remove(at);
-        if older.state_artifact != *state_artifact {
-            release_state(machine, job_row, &older.state_artifact)?;
+        if older.shard_state_artifact != *shard_state_artifact {
+            release_state(machine, job_row, &older.shard_state_artifact)?;
         }
     }
-    if state_artifact.is_empty() || has_later_contribution(machine, job_row, contribution)? {
-        return release_state(machine, job_row, state_artifact);
+    if shard_state_artifact.is_empty() || has_later_contribution(machine, job_row, contribution)? {
+        return release_state(machine, job_row, shard_state_artifact);
     }
-    let (digest, state_artifact) = (digest.clone(), state_artifact.clone());
-    let idle = ContributionRow { shard: *shard, round: *round, digest, state_artifact, ..ContributionRow::default() };
+    let (digest, shard_state_artifact) = (digest.clone(), shard_state_artifact.clone());
+    let idle =
+        ContributionRow { shard: *shard, round: *round, digest, shard_state_artifact, ..ContributionRow::default() };
     job_row.idle_shards.push(idle);
     Ok(())
 }

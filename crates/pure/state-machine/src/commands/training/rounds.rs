@@ -54,8 +54,8 @@ pub(crate) fn open(
         opened_at_ms: machine.now_ms(),
         model_artifact: model.artifact_id,
         input_model_digest: model.digest.clone(),
-        state_artifact: state.map_or(0, |state| state.artifact_id),
-        input_state_digest: state.map(|state| state.digest.clone()).unwrap_or_default(),
+        optimizer_state_artifact: state.map_or(0, |state| state.artifact_id),
+        input_optimizer_state_digest: state.map(|state| state.digest.clone()).unwrap_or_default(),
         ..RoundRow::default()
     };
     put(machine, job_sequence, &row);

@@ -8,7 +8,7 @@ use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::JobRow;
 
 use crate::commands::access::groups;
-use crate::commands::artifacts::artifact_deletion::STATE_KIND;
+use crate::commands::artifacts::artifact_deletion::SHARD_STATE_KIND;
 use crate::commands::lookup;
 use crate::error::Fault;
 use crate::machine::Machine;
@@ -19,19 +19,19 @@ use crate::tables::ArtifactTable;
 ///
 /// The state must exist, because the next contribution of the shard needs it. It must be of the
 /// right kind, because it is deleted with its round.
-pub(crate) fn keep(machine: &mut Machine<'_>, job_row: &JobRow, state_artifact: &str) -> Result<(), Fault> {
-    if state_artifact.is_empty() {
+pub(crate) fn keep(machine: &mut Machine<'_>, job_row: &JobRow, shard_state_artifact: &str) -> Result<(), Fault> {
+    if shard_state_artifact.is_empty() {
         return Ok(());
     }
     let job_id = &job_row.get_job().job_id;
     let principal = &job_row.get_job().principal;
-    groups::check_artifact(machine, group_of(principal), state_artifact)?;
-    let mut state = lookup::committed_artifact(machine, "state_artifact", state_artifact)?;
+    groups::check_artifact(machine, group_of(principal), shard_state_artifact)?;
+    let mut state = lookup::committed_artifact(machine, "shard_state_artifact", shard_state_artifact)?;
     let id = state.artifact_id;
-    if state.kind != STATE_KIND {
+    if state.kind != SHARD_STATE_KIND {
         return Err(invalid(
-            "state_artifact",
-            format!("artifact {id} is a {}, and must be a {STATE_KIND}", state.kind),
+            "shard_state_artifact",
+            format!("artifact {id} is a {}, and must be a {SHARD_STATE_KIND}", state.kind),
         ));
     }
     if !state.job_id.is_empty() && state.job_id != *job_id {

@@ -180,16 +180,17 @@ impl World {
     /// Returns the command that commits the model after a closed round.
     pub fn next_model(&mut self, job: &str, round: u64) -> CommitModel {
         let (model, state) = (format!("{job} m{}", round + 1), format!("{job} s{}", round + 1));
-        let (model_artifact, state_artifact) = (self.begin(job, "model", &model), self.begin(job, "state", &state));
+        let (model_artifact, optimizer_state_artifact) =
+            (self.begin(job, "model", &model), self.begin(job, "state", &state));
         CommitModel {
             job_id: job.into(),
             version: round + 1,
             model_artifact,
             model_receipts: receipts(&model),
             model_digest: sha(&model),
-            state_artifact,
-            state_receipts: receipts(&state),
-            state_digest: sha(&state),
+            optimizer_state_artifact,
+            optimizer_state_receipts: receipts(&state),
+            optimizer_state_digest: sha(&state),
             metrics_json: format!("{{\"loss\":{round}}}"),
             inputs_hash: self.inputs_hash(job, round),
             ..CommitModel::default()

@@ -1,4 +1,4 @@
-//! The history of a job's rounds.
+//! The curves of a job's rounds.
 
 use crate::common::*;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, Outcome};
@@ -16,23 +16,23 @@ fn trained(mut world: World, rounds: u64) -> World {
 }
 
 fn rounds(world: &World, from: u64, limit: usize) -> (Vec<u64>, u64) {
-    let page = views::round_history(&world.rows, JOB, from, limit).expect("memory").expect("the job exists");
+    let page = views::job_curves(&world.rows, JOB, from, limit).expect("memory").expect("the job exists");
     (page.rounds.iter().map(|round| round.round).collect(), page.next_round)
 }
 
 #[test]
-fn old_rounds_are_in_the_history() {
+fn old_rounds_are_in_the_curves() {
     let world = trained(World::with_nodes(), 130);
     assert!(views::get_round(&world.rows, JOB, 5).expect("memory").is_none(), "the ledger has let it go");
     assert_eq!(rounds(&world, 0, 0), ((0..130).collect(), 0));
     assert_eq!(rounds(&world, 0, 50), ((0..50).collect(), 50));
     assert_eq!(rounds(&world, 50, 80), ((50..130).collect(), 0), "a page that is just full is the last");
     assert_eq!(rounds(&world, 200, 0), (vec![], 0));
-    let page = views::round_history(&world.rows, JOB, 7, 1).expect("memory").expect("the job exists");
+    let page = views::job_curves(&world.rows, JOB, 7, 1).expect("memory").expect("the job exists");
     let (seventh, last) = (&page.rounds[0], world.round(JOB, 129));
     assert_eq!((seventh.round, seventh.contributions), (7, 1));
     assert!(seventh.committed_at_ms > 0 && seventh.committed_at_ms <= last.committed_at_ms as i64);
-    assert!(views::round_history(&world.rows, "none", 0, 0).expect("memory").is_none());
+    assert!(views::job_curves(&world.rows, "none", 0, 0).expect("memory").is_none());
 }
 
 #[test]

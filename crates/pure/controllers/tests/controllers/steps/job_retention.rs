@@ -3,9 +3,11 @@
 
 use std::ops::Range;
 
-use raftgrid_controllers::limits::{HISTORY_MAX_DEFAULT, HISTORY_MS_DEFAULT, HISTORY_MS_MIN, LOADED_PER_STEP_MAX};
+use raftgrid_controllers::limits::{
+    LOADED_PER_STEP_MAX, RETENTION_MAX_DEFAULT, RETENTION_MS_DEFAULT, RETENTION_MS_MIN,
+};
 use raftgrid_controllers::Action;
-use raftgrid_proto::v1::{Command_oneof_kind as Kind, HistoryGroup, RoundPhase, TaskStatus};
+use raftgrid_proto::v1::{Command_oneof_kind as Kind, RetentionClass, RoundPhase, TaskStatus};
 use raftgrid_state_machine::{keys, Change, Table};
 
 use crate::steps::world::*;
@@ -18,18 +20,18 @@ fn deleted(actions: &[Action]) -> Option<(Vec<u64>, Vec<u64>)> {
     })
 }
 
-fn ended(world: &mut World, group: HistoryGroup, ended_ms: u64, sequence: u64) {
-    let key = keys::history(group, ended_ms, sequence);
-    world.change(Change { table: Table::History, key, value: Some(Vec::new()) });
+fn ended(world: &mut World, group: RetentionClass, ended_ms: u64, sequence: u64) {
+    let key = keys::retention(group, ended_ms, sequence);
+    world.change(Change { table: Table::Retention, key, value: Some(Vec::new()) });
 }
 
 #[test]
 fn old_jobs_and_tasks_are_deleted_when_it_is_time() {
     let mut world = World::settled();
     let now = world.now;
-    ended(&mut world, HistoryGroup::HISTORY_TRAINING, CLUSTER_MS - HISTORY_MS_DEFAULT + 60_000, 7);
-    ended(&mut world, HistoryGroup::HISTORY_TASK, CLUSTER_MS - HISTORY_MS_DEFAULT + 60_000, 9);
-    ended(&mut world, HistoryGroup::HISTORY_JOB, CLUSTER_MS, 8);
+    ended(&mut world, RetentionClass::RETENTION_TRAINING, CLUSTER_MS - RETENTION_MS_DEFAULT + 60_000, 7);
+    ended(&mut world, RetentionClass::RETENTION_TASK, CLUSTER_MS - RETENTION_MS_DEFAULT + 60_000, 9);
+    ended(&mut world, RetentionClass::RETENTION_JOB, CLUSTER_MS, 8);
     let actions = world.step(vec![]);
     assert_eq!(deleted(&actions), None);
     let due = wake(&actions).expect("it waits for the oldest");
@@ -42,30 +44,30 @@ fn old_jobs_and_tasks_are_deleted_when_it_is_time() {
 #[test]
 fn a_count_deletes_the_oldest_job_but_none_that_has_just_ended() {
     let mut world = World::settled();
-    let hours_ago = |hours: u64| CLUSTER_MS - hours * HISTORY_MS_MIN;
-    ended(&mut world, HistoryGroup::HISTORY_TRAINING, hours_ago(50), 1);
-    for sequence in 0..HISTORY_MAX_DEFAULT as u64 {
-        ended(&mut world, HistoryGroup::HISTORY_JOB, hours_ago(1) + 30_000 + sequence, 10 + sequence);
+    let hours_ago = |hours: u64| CLUSTER_MS - hours * RETENTION_MS_MIN;
+    ended(&mut world, RetentionClass::RETENTION_TRAINING, hours_ago(50), 1);
+    for sequence in 0..RETENTION_MAX_DEFAULT as u64 {
+        ended(&mut world, RetentionClass::RETENTION_JOB, hours_ago(1) + 30_000 + sequence, 10 + sequence);
     }
     assert_eq!(deleted(&world.step(vec![])), None);
-    ended(&mut world, HistoryGroup::HISTORY_JOB, hours_ago(3), 2);
+    ended(&mut world, RetentionClass::RETENTION_JOB, hours_ago(3), 2);
     assert_eq!(deleted(&world.step(vec![])), Some((vec![2], vec![])), "the oldest job, and no training");
 }
 
-fn ended_in(world: &mut World, principal: &str, group: HistoryGroup, ended_ms: u64, sequences: Range<u64>) {
+fn ended_in(world: &mut World, principal: &str, group: RetentionClass, ended_ms: u64, sequences: Range<u64>) {
     for sequence in sequences {
-        let key = keys::history_of(principal, group, ended_ms, sequence);
-        world.change(Change { table: Table::History, key, value: Some(Vec::new()) });
+        let key = keys::retention_of(principal, group, ended_ms, sequence);
+        world.change(Change { table: Table::Retention, key, value: Some(Vec::new()) });
     }
 }
 
-const MAX: u64 = HISTORY_MAX_DEFAULT as u64;
-const LONG_AGO_MS: u64 = CLUSTER_MS - 9 * HISTORY_MS_MIN;
+const MAX: u64 = RETENTION_MAX_DEFAULT as u64;
+const LONG_AGO_MS: u64 = CLUSTER_MS - 9 * RETENTION_MS_MIN;
 
 #[test]
 fn the_jobs_and_tasks_of_one_group_push_out_none_of_another() {
     let mut world = World::settled();
-    for group in [HistoryGroup::HISTORY_JOB, HistoryGroup::HISTORY_TASK] {
+    for group in [RetentionClass::RETENTION_JOB, RetentionClass::RETENTION_TASK] {
         ended_in(&mut world, "blue/bea", group, LONG_AGO_MS, 1..2);
         ended_in(&mut world, "", group, LONG_AGO_MS, 2..3);
         ended_in(&mut world, "red/rob", group, LONG_AGO_MS + 1, 10..10 + MAX);
@@ -77,29 +79,29 @@ fn the_jobs_and_tasks_of_one_group_push_out_none_of_another() {
 #[test]
 fn no_count_deletes_a_model() {
     let mut world = World::settled();
-    ended_in(&mut world, "", HistoryGroup::HISTORY_TRAINING, LONG_AGO_MS, 1..MAX + 9);
+    ended_in(&mut world, "", RetentionClass::RETENTION_TRAINING, LONG_AGO_MS, 1..MAX + 9);
     assert_eq!(deleted(&world.step(vec![])), None);
 }
 
 #[test]
 fn a_long_backlog_of_one_group_does_not_hold_up_another() {
     let mut world = World::settled();
-    let old_ms = CLUSTER_MS - HISTORY_MS_DEFAULT;
-    ended_in(&mut world, "a/anna", HistoryGroup::HISTORY_JOB, old_ms - 1, 10..1_000);
-    ended_in(&mut world, "b/ben", HistoryGroup::HISTORY_JOB, old_ms, 1..2);
+    let old_ms = CLUSTER_MS - RETENTION_MS_DEFAULT;
+    ended_in(&mut world, "a/anna", RetentionClass::RETENTION_JOB, old_ms - 1, 10..1_000);
+    ended_in(&mut world, "b/ben", RetentionClass::RETENTION_JOB, old_ms, 1..2);
     assert!(deleted(&world.step(vec![])).is_some_and(|(jobs, _)| jobs.contains(&1)));
 }
 
 #[test]
 fn the_rest_of_a_large_job_is_deleted_at_once() {
     let mut world = World::settled();
-    ended(&mut world, HistoryGroup::HISTORY_DELETING, CLUSTER_MS, 5);
+    ended(&mut world, RetentionClass::RETENTION_DELETING, CLUSTER_MS, 5);
     let actions = world.step(vec![]);
     assert_eq!(deleted(&actions), Some((vec![5], vec![])));
     let next = world.step(vec![accepted(tags(&actions)[0], 1)]);
     assert_eq!(deleted(&next), None, "the row shows what is left");
-    let key = keys::history(HistoryGroup::HISTORY_DELETING, CLUSTER_MS, 5);
-    world.change(Change { table: Table::History, key, value: None });
+    let key = keys::retention(RetentionClass::RETENTION_DELETING, CLUSTER_MS, 5);
+    world.change(Change { table: Table::Retention, key, value: None });
     assert_eq!(deleted(&world.step(vec![])), None);
 }
 
@@ -180,8 +182,8 @@ fn ended_jobs_do_not_delay_the_first_lease_of_a_new_leader() {
     let mut world = World::new();
     world.node("node-0");
     world.task(pending(1));
-    for sequence in 1..=HISTORY_MAX_DEFAULT as u64 {
-        ended(&mut world, HistoryGroup::HISTORY_JOB, CLUSTER_MS, sequence);
+    for sequence in 1..=RETENTION_MAX_DEFAULT as u64 {
+        ended(&mut world, RetentionClass::RETENTION_JOB, CLUSTER_MS, sequence);
     }
     world.load_urgent();
     world.heartbeat(heartbeat("node-0"));
