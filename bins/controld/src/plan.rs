@@ -404,14 +404,14 @@ fn timing(
     // Each replica needs its own seed, so that they do not all campaign at the same time.
     driver.timeout_seed = node.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     control.jitter_seed = driver.timeout_seed;
-    if let Some(age) = settings.duration_ms("history.age")? {
-        control.history_ms = age;
+    if let Some(age) = settings.duration_ms("retention.age")? {
+        control.retention_ms = age;
     }
     if let Some(age) = settings.duration_ms("kv.history")? {
         control.kv_history_ms = age;
     }
-    if let Some(max) = settings.parse("history.max")? {
-        control.history_max = max;
+    if let Some(max) = settings.parse("retention.max")? {
+        control.retention_max = max;
     }
     Ok((driver, control))
 }
@@ -486,11 +486,11 @@ mod tests {
     }
 
     #[test]
-    fn the_limits_of_the_history_reach_the_controllers() {
+    fn the_limits_of_retention_reach_the_controllers() {
         let flags =
-            [("node_id", "1"), ("data_dir", "/d"), ("peers", PEERS), ("history.age", "2h"), ("history.max", "7")];
+            [("node_id", "1"), ("data_dir", "/d"), ("peers", PEERS), ("retention.age", "2h"), ("retention.max", "7")];
         let control = planned(&flags).unwrap().control;
-        assert_eq!((control.history_ms, control.history_max), (7_200_000, 7));
+        assert_eq!((control.retention_ms, control.retention_max), (7_200_000, 7));
     }
 
     #[test]

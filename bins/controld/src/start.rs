@@ -314,7 +314,7 @@ fn open_ports(
             access: plan.access.open(&plan.data_dir, &plan.client_addr, tls.as_ref(), &plan.driver.metrics, logger)?,
             node_id: plan.node,
             log_dir,
-            log_age_max: Duration::from_millis(plan.control.history_ms),
+            log_age_max: Duration::from_millis(plan.control.retention_ms),
             logger: logger.clone(),
             metrics: plan.driver.metrics.clone(),
             stall_timeout: STALL_TIMEOUT,

@@ -93,11 +93,11 @@ fn set_member<T: Ord>(set: &mut BTreeSet<T>, member: T, present: bool) {
 }
 
 fn kept_ms_min(config: &Config) -> u64 {
-    RETENTION_MS_MIN.min(config.history_ms)
+    RETENTION_MS_MIN.min(config.retention_ms)
 }
 
 /// The cluster time at which the oldest of `count` is deleted.
 fn due_ms(config: &Config, kind: Kind, count: usize, ended_ms: u64) -> u64 {
-    let are_too_many = kind != Kind::JobsWithModel && count > config.history_max;
-    ended_ms.saturating_add(if are_too_many { kept_ms_min(config) } else { config.history_ms })
+    let are_too_many = kind != Kind::JobsWithModel && count > config.retention_max;
+    ended_ms.saturating_add(if are_too_many { kept_ms_min(config) } else { config.retention_ms })
 }

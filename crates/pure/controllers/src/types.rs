@@ -37,9 +37,9 @@ pub struct Config {
     /// Maximum retry delay.
     pub backoff_ms_max: u64,
     /// How long ended jobs, and ended tasks without a job, are kept.
-    pub history_ms: u64,
+    pub retention_ms: u64,
     /// How many of them are kept for each group: jobs and tasks, each. Jobs with a model don't count.
-    pub history_max: usize,
+    pub retention_max: usize,
     /// How long the history of keys is kept.
     pub kv_history_ms: u64,
     /// Seed for the jitter of retry delays.
@@ -58,8 +58,8 @@ impl Config {
             cancel_grace_ms: 5_000,
             backoff_ms: 250,
             backoff_ms_max: 5_000,
-            history_ms: RETENTION_MS_DEFAULT,
-            history_max: RETENTION_MAX_DEFAULT,
+            retention_ms: RETENTION_MS_DEFAULT,
+            retention_max: RETENTION_MAX_DEFAULT,
             kv_history_ms: KV_HISTORY_MS_DEFAULT,
             jitter_seed: 0,
         }
@@ -76,8 +76,8 @@ impl Config {
             cancel_grace_ms: 20_000,
             backoff_ms: 1_000,
             backoff_ms_max: 60_000,
-            history_ms: RETENTION_MS_DEFAULT,
-            history_max: RETENTION_MAX_DEFAULT,
+            retention_ms: RETENTION_MS_DEFAULT,
+            retention_max: RETENTION_MAX_DEFAULT,
             kv_history_ms: KV_HISTORY_MS_DEFAULT,
             jitter_seed: 0,
         }

@@ -303,7 +303,7 @@ impl<'a> Suite<'a> {
         let (window, windows, history, growth_percent_max) =
             if self.options.short { (40, 4, 15, 200) } else { (600, 12, 120, 10) };
         let config = self.dir.join("soak.toml");
-        std::fs::write(&config, format!("{SETTINGS}\n[history]\nage = '{history}s'\n[kv]\nhistory = '{history}s'\n"))
+        std::fs::write(&config, format!("{SETTINGS}\n[retention]\nage = '{history}s'\n[kv]\nhistory = '{history}s'\n"))
             .context("failed to write the settings")?;
         let plan = Soak {
             seed: self.options.seed,

@@ -156,7 +156,7 @@ pub(crate) fn assemble<D: Disk, R>(
         peers: peers.clone(),
         clock: clock.clone(),
         cluster_time: Mutex::new(ClusterTime::new(cluster_time_ms, clock.monotonic_ms())),
-        request_age_ms: config.control.history_ms.clamp(REQUEST_AGE_MS_MIN, REQUEST_AGE_MS_MAX),
+        request_age_ms: config.control.retention_ms.clamp(REQUEST_AGE_MS_MIN, REQUEST_AGE_MS_MAX),
         disk_space: disk_space.clone(),
         metrics: Arc::new(metrics.clone()),
         pool: executor.pool("forward", FORWARD_THREADS, POOL_WAITING_MAX),
