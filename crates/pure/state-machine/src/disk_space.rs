@@ -21,7 +21,6 @@ pub fn frees_space(command: &Command) -> bool {
                     | Kind::delete_ended(_)
                     | Kind::put_member(_)
                     | Kind::revoke_token(_)
-                    | Kind::kv_delete(_)
                     | Kind::kv_compact(_)
                     | Kind::kv_sweep(_)
                     | Kind::kv_revoke_lease(_)

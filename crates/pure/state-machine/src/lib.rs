@@ -23,6 +23,7 @@ mod feed;
 pub mod force_new_cluster;
 mod invariants;
 pub mod keys;
+mod kv_write;
 mod ledger;
 pub mod limits;
 mod machine;
@@ -55,6 +56,7 @@ pub use commands::{
 pub use disk_space::frees_space;
 pub use error::ApplyError;
 pub use invariants::check_invariants;
+pub use kv_write::KvWrite;
 pub use ledger::{chain_hash, round_inputs_hash, InputContribution, RoundInputs, ALGORITHM_ID, PLATFORM};
 pub use make::{batch, command, command_for, encode_batch};
 pub use next_version::NEWEST_KEY_BYTES_MAX;

@@ -203,8 +203,6 @@ pub const GENERATION_MAX: u64 = (1 << 56) - 1;
 
 /// Bytes of all versions of all keys, without out-of-line values.
 pub const KV_BYTES_MAX: u64 = 8 << 30;
-/// Bytes of a key in an error message. Clients of gRPC accept a status of only 8 KiB.
-pub const KV_KEY_SHOWN_BYTES_MAX: usize = 256;
 /// What a version counts in addition to its key and value.
 pub const KV_VERSION_BYTES: u64 = 64;
 /// Comparisons, and operations in each branch, of a transaction.

@@ -1,6 +1,6 @@
 //! Reads the rows that the commands of a batch will look up, all at once. This changes no outcome.
 
-use raftgrid_proto::v1::{Command, Command_oneof_kind as Kind};
+use raftgrid_proto::v1::Command;
 
 use crate::keys;
 use crate::memo::Memo;
@@ -14,9 +14,6 @@ pub(crate) fn prefetch(rows: &Memo<'_>, commands: &[Command]) -> Result<(), Rows
     for command in commands {
         if !command.request_id.is_empty() {
             requests.push(keys::request(&command.principal, &command.request_id));
-        }
-        if let Some(Kind::kv_put(put)) = &command.kind {
-            written.push(put.key.clone());
         }
         // With comparisons, the puts may not run.
         let txn = command.get_kv_txn().get_request();

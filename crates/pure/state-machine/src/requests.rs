@@ -6,8 +6,7 @@
 
 use raftgrid_proto::limits::ID_BYTES_MAX;
 use raftgrid_proto::v1::{
-    BeginArtifact, Command, CommandReply, Command_oneof_kind, CommitArtifact, KvCompareAndSet, KvPut, MetaRow, Outcome,
-    RequestRow,
+    BeginArtifact, Command, CommandReply, Command_oneof_kind, CommitArtifact, MetaRow, Outcome, RequestRow,
 };
 
 use crate::error::Fault;
@@ -57,13 +56,13 @@ fn digest(command: &Command) -> Vec<u8> {
             let same = CommitArtifact { artifact_id: 0, receipts: Vec::new().into(), ..commit.clone() };
             Command { kind: Some(Command_oneof_kind::commit_artifact(same)), ..Command::default() }
         }
-        Some(Command_oneof_kind::kv_put(put)) if put.artifact_id != 0 => {
-            let same = KvPut { artifact_id: 0, receipts: Vec::new().into(), ..put.clone() };
-            Command { kind: Some(Command_oneof_kind::kv_put(same)), ..Command::default() }
-        }
-        Some(Command_oneof_kind::kv_compare_and_set(swap)) if swap.artifact_id != 0 => {
-            let same = KvCompareAndSet { artifact_id: 0, receipts: Vec::new().into(), ..swap.clone() };
-            Command { kind: Some(Command_oneof_kind::kv_compare_and_set(same)), ..Command::default() }
+        Some(Command_oneof_kind::kv_txn(txn)) if !txn.values.is_empty() => {
+            let mut same = txn.clone();
+            for value in same.values.iter_mut() {
+                value.artifact_id = 0;
+                value.receipts.clear();
+            }
+            Command { kind: Some(Command_oneof_kind::kv_txn(same)), ..Command::default() }
         }
         kind => Command { kind: kind.clone(), ..Command::default() },
     };

@@ -61,12 +61,12 @@ pub fn kv_changes(from: &[u8], to: &[u8]) -> Watched {
 
 #[cfg(test)]
 mod tests {
-    use raftgrid_proto::v1::{KvPut, SubmitJob, SubmitTask};
+    use raftgrid_proto::v1::{SubmitJob, SubmitTask};
 
     use super::*;
     use crate::commands::CLUSTER_VERSION;
     use crate::rows::MemRows;
-    use crate::{apply, command, encode_batch, views};
+    use crate::{apply, command, encode_batch, views, KvWrite};
 
     fn applied(rows: &mut MemRows, index: u64, kind: raftgrid_proto::v1::Command_oneof_kind) -> Vec<Change> {
         let payload = encode_batch(1, vec![command(kind)]);
@@ -111,8 +111,7 @@ mod tests {
         let sequence = views::job_row(&rows, "j").expect("memory").map(|row| row.sequence);
         assert!(sequence.is_some(), "{made:?}");
         assert!(touches(&job("j", None), &made) && touches(&job("j", sequence), &made));
-        let put = KvPut { key: "k/1".into(), ..KvPut::default() };
-        let made = applied(&mut rows, 4, Kind::kv_put(put));
+        let made = applied(&mut rows, 4, KvWrite::put("k/1", "").into_kind());
         assert!(touches(&kv("k/1"), &made) && !touches(&kv("k/2"), &made));
     }
 }

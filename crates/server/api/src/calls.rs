@@ -66,7 +66,7 @@ pub(crate) async fn propose_unchecked(
 fn may_share_proposal(command: &Command) -> bool {
     let Some(kind) = command.kind.as_ref().filter(|kind| minimum_version(kind) == 1) else { return false };
     match kind {
-        Command_oneof_kind::submit_task(_) | Command_oneof_kind::kv_put(_) => true,
+        Command_oneof_kind::submit_task(_) => true,
         Command_oneof_kind::kv_txn(txn) => match (txn.get_request().get_success(), txn.get_request().get_failure()) {
             ([only], []) => only.has_request_put() && !only.get_request_put().prev_kv,
             _ => false,

@@ -3,9 +3,9 @@
 //! It checks that no write is accepted that begins after the revocation was acknowledged.
 
 use raftgrid_proto::v1::{
-    AccessRole, Command, CommandReply, Command_oneof_kind as Kind, CreateToken, KvPut, Outcome, RevokeToken,
+    AccessRole, Command, CommandReply, Command_oneof_kind as Kind, CreateToken, Outcome, RevokeToken,
 };
-use raftgrid_state_machine::command_for;
+use raftgrid_state_machine::{command_for, KvWrite};
 
 use crate::ask::{request_id, OutgoingCall};
 use crate::calls::{Request, Response};
@@ -71,8 +71,8 @@ impl TokenClient {
                 command_for("", &request_id, Kind::revoke_token(revoke))
             }
             Stage::Write | Stage::WriteRevoked => {
-                let put = KvPut { key: KEY.to_vec(), value: request_id.into_bytes(), ..KvPut::default() };
-                let mut command = command_for(PRINCIPAL, "", Kind::kv_put(put));
+                let put = KvWrite::put(KEY.to_vec(), request_id.into_bytes());
+                let mut command = command_for(PRINCIPAL, "", put.into_kind());
                 command.mut_proof().token_id.clone_from(&self.token_id);
                 command
             }

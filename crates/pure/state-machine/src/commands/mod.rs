@@ -45,7 +45,11 @@ pub const CLUSTER_VERSION: u64 = if cfg!(feature = "next-version") { 2 } else { 
 pub fn minimum_version(kind: &Kind) -> u64 {
     match kind {
         #[cfg(feature = "next-version")]
-        Kind::kv_put(command) if crate::next_version::is_long_key(&command.key) => crate::next_version::SINCE,
+        Kind::kv_txn(txn)
+            if kv::txn::written_keys(txn.get_request()).into_iter().any(crate::next_version::is_long_key) =>
+        {
+            crate::next_version::SINCE
+        }
         Kind::submit_task(_)
         | Kind::assign(_)
         | Kind::start(_)
@@ -92,9 +96,6 @@ pub fn minimum_version(kind: &Kind) -> u64 {
         | Kind::put_member(_)
         | Kind::put_queue(_)
         | Kind::delete_queue(_)
-        | Kind::kv_put(_)
-        | Kind::kv_delete(_)
-        | Kind::kv_compare_and_set(_)
         | Kind::kv_txn(_)
         | Kind::kv_compact(_)
         | Kind::kv_sweep(_)
@@ -167,9 +168,6 @@ fn handle(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
         Kind::delete_queue(command) => tasks::queues::delete(machine, command),
         Kind::preempt_task(command) => tasks::preemption::preempt(machine, command),
         Kind::set_maintenance(command) => cluster::maintenance::set(machine, command),
-        Kind::kv_put(command) => kv::writes::put(machine, command),
-        Kind::kv_delete(command) => kv::writes::delete(machine, command),
-        Kind::kv_compare_and_set(command) => kv::writes::compare_and_set(machine, command),
         Kind::kv_txn(command) => kv::txn::transact(machine, command),
         Kind::kv_compact(command) => kv::compaction::compact(machine, command),
         Kind::kv_sweep(_) => kv::compaction::sweep(machine),

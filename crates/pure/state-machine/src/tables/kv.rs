@@ -23,9 +23,9 @@ pub(crate) fn kv_bytes(row: &KvRow) -> u64 {
 }
 
 impl KvTable {
-    /// Writes a new version of a key and returns it. `old` is the current one. The caller has set
+    /// Writes a new version of a key. `old` is the current one. The caller has set
     /// the key, its value and who owns it. Refuses a version that exceeds the quota of its group.
-    pub(crate) fn put(machine: &mut Machine<'_>, old: Option<&KvRow>, mut row: KvRow) -> Result<KvRow, Fault> {
+    pub(crate) fn put(machine: &mut Machine<'_>, old: Option<&KvRow>, mut row: KvRow) -> Result<(), Fault> {
         let added = row.usage().key_bytes.saturating_sub(old.map_or(0, |old| old.usage().key_bytes));
         group_quotas::check(machine, row.group(), Resource::KeyBytes, added)?;
         GroupTable::count(&mut machine.rows, old, Some(&row))?;
@@ -46,7 +46,7 @@ impl KvTable {
             machine.put_bytes(Table::KvByLease, keys::kv_by_lease(row.lease, &row.key), Vec::new());
         }
         machine.put(Table::Kv, row.key.clone(), &row);
-        Ok(row)
+        Ok(())
     }
 
     /// Deletes the current version of a key.

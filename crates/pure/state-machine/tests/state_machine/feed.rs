@@ -1,7 +1,7 @@
 //! The feed shows what each command of an entry did.
 
-use raftgrid_proto::v1::{Command_oneof_kind as Kind, KvDelete, KvGrantLease, KvPut, KvRevokeLease};
-use raftgrid_state_machine::{apply, command, encode_batch, Table};
+use raftgrid_proto::v1::{Command_oneof_kind as Kind, KvGrantLease, KvRevokeLease};
+use raftgrid_state_machine::{apply, command, encode_batch, KvWrite, Table};
 
 use crate::common::World;
 
@@ -18,8 +18,8 @@ fn grant() -> Kind {
 
 #[test]
 fn a_key_that_one_entry_creates_and_deletes_is_in_the_feed() {
-    let put = Kind::kv_put(KvPut { key: "k".into(), ..KvPut::default() });
-    let delete = Kind::kv_delete(KvDelete { key: "k".into(), ..KvDelete::default() });
+    let put = KvWrite::put("k", "").into_kind();
+    let delete = KvWrite::delete("k").into_kind();
     assert_eq!(feed_of(&World::new(), Table::Kv, vec![put, delete]), [true, false]);
 }
 

@@ -4,7 +4,7 @@ use crate::common::*;
 use raftgrid_proto::etcd::{PutRequest, RequestOp};
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 use raftgrid_state_machine::limits::NAMES_CHECKED_MAX;
-use raftgrid_state_machine::views;
+use raftgrid_state_machine::{views, KvWrite};
 
 use Outcome::OTHER_GROUP;
 
@@ -75,9 +75,9 @@ fn a_spec_cannot_refer_to_another_group() {
     step.mut_spec().bundle_artifact.clone_from(&id);
     dag.dag.push(step);
     let near = Affinity { job_id: "j".into(), hard: true, ..Affinity::default() };
-    let mut key = KvPut { key: "groups/b/k".into(), ..KvPut::default() };
-    key.mut_writer().job_id = "j".into();
-    world.must_as(BEN, Kind::kv_put(key), OTHER_GROUP);
+    let mut key = KvWrite::put("groups/b/k", "");
+    key.writer.get_or_insert_default().job_id = "j".into();
+    world.must_as(BEN, key.into_kind(), OTHER_GROUP);
     let references = [
         submit_after("after", &[("t", Condition::WHEN_ENDED)]),
         submit("bundled", |spec| spec.bundle_artifact.clone_from(&id)),
@@ -232,11 +232,7 @@ fn a_lease_of_keys_belongs_to_the_group_that_created_it() {
 fn an_out_of_line_value_belongs_to_the_group_of_its_key() {
     let mut world = World::new();
     let artifact_id = world.begin("", "value", "v");
-    world.ok(Kind::kv_put(KvPut {
-        key: "groups/a/k".into(),
-        artifact_id,
-        receipts: receipts("v"),
-        ..KvPut::default()
-    }));
+    let stored = KvStoredValue { artifact_id, receipts: receipts("v"), ..KvStoredValue::default() };
+    world.ok(KvWrite { stored: Some(stored), ..KvWrite::put("groups/a/k", "") }.into_kind());
     assert_eq!(owner(&world, artifact_id), "a/");
 }

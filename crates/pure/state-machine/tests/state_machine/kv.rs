@@ -1,32 +1,51 @@
 //! Replicated keys.
 
 use crate::common::*;
-use protobuf::SingularPtrField;
 use raftgrid_proto::limits::{KV_INLINE_BYTES_MAX, KV_KEY_BYTES_MAX};
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
-use raftgrid_state_machine::views;
+use raftgrid_state_machine::{views, KvWrite};
 
 fn world() -> World {
     World::with_nodes()
 }
 
 fn put(key: &str, value: &[u8]) -> Kind {
-    Kind::kv_put(KvPut { key: key.into(), value: value.to_vec(), ..KvPut::default() })
+    KvWrite::put(key, value).into_kind()
+}
+
+fn by(task_id: &str, epoch: u64, job_id: &str, write: KvWrite) -> Kind {
+    let writer = KvWriter { task_id: task_id.into(), epoch, job_id: job_id.into(), ..KvWriter::default() };
+    KvWrite { writer: Some(writer), ..write }.into_kind()
 }
 
 fn put_by(key: &str, task_id: &str, epoch: u64, job_id: &str) -> Kind {
-    let writer = KvWriter { task_id: task_id.into(), epoch, job_id: job_id.into(), ..KvWriter::default() };
-    let writer = SingularPtrField::some(writer);
-    Kind::kv_put(KvPut { key: key.into(), value: b"v".to_vec(), writer, ..KvPut::default() })
+    by(task_id, epoch, job_id, KvWrite::put(key, "v"))
 }
 
 fn cas(key: &str, expected: u64, value: &[u8]) -> Kind {
-    let (key, value) = (key.into(), value.to_vec());
-    Kind::kv_compare_and_set(KvCompareAndSet { key, value, expected, ..KvCompareAndSet::default() })
+    KvWrite { expected: Some(expected), ..KvWrite::put(key, value) }.into_kind()
 }
 
-fn delete(key: &str, expected: u64) -> Kind {
-    Kind::kv_delete(KvDelete { key: key.into(), expected, ..KvDelete::default() })
+fn delete(key: &str, expected: Option<u64>) -> Kind {
+    KvWrite { expected, ..KvWrite::delete(key) }.into_kind()
+}
+
+/// Runs a write that must change its key. Returns the revision.
+#[track_caller]
+fn written(world: &mut World, kind: Kind) -> u64 {
+    let reply = world.ok(kind);
+    assert!(KvWrite::took_effect(&reply));
+    reply.number
+}
+
+/// Runs a write that must change no key.
+#[track_caller]
+fn passed(world: &mut World, kind: Kind) -> CommandReply {
+    let before = views::kv_state(&world.rows).expect("memory");
+    let reply = world.ok(kind);
+    assert!(!KvWrite::took_effect(&reply));
+    assert_eq!(views::kv_state(&world.rows).expect("memory"), before);
+    reply
 }
 
 fn value(world: &World, key: &str) -> Option<Vec<u8>> {
@@ -36,14 +55,15 @@ fn value(world: &World, key: &str) -> Option<Vec<u8>> {
 #[test]
 fn compare_and_set_fails_after_another_write() {
     let mut world = world();
-    let first = world.ok(cas("k", 0, b"one")).number;
-    let refused = world.must(cas("k", 0, b"two"), Outcome::MISMATCH);
-    assert_eq!((refused.number, value(&world, "k")), (first, Some(b"one".to_vec())));
-    let second = world.ok(cas("k", first, b"two")).number;
+    let first = written(&mut world, cas("k", 0, b"one"));
+    passed(&mut world, cas("k", 0, b"two"));
+    let row = views::kv(&world.rows, "k").expect("memory").expect("the key exists");
+    assert_eq!((row.revision, row.value), (first, b"one".to_vec()));
+    let second = written(&mut world, cas("k", first, b"two"));
     assert!(second > first);
-    world.must(cas("k", first, b"three"), Outcome::MISMATCH);
+    passed(&mut world, cas("k", first, b"three"));
     world.ok(put("k", b"four"));
-    world.must(cas("k", second, b"five"), Outcome::MISMATCH);
+    passed(&mut world, cas("k", second, b"five"));
     assert_eq!(value(&world, "k"), Some(b"four".to_vec()));
 }
 
@@ -52,20 +72,20 @@ fn writing_the_same_value_gives_a_new_revision() {
     let mut world = world();
     let first = world.ok(put("k", b"same")).number;
     world.ok(put("k", b"same"));
-    world.must(cas("k", first, b"new"), Outcome::MISMATCH);
+    passed(&mut world, cas("k", first, b"new"));
 }
 
 #[test]
 fn a_recreated_key_has_a_new_revision() {
     let mut world = world();
     let first = world.ok(put("k", b"one")).number;
-    world.must(delete("k", first + 1), Outcome::MISMATCH);
-    world.ok(delete("k", first));
-    world.must(delete("k", 0), Outcome::NOT_FOUND);
-    world.must(delete("k", first), Outcome::MISMATCH);
-    world.must(cas("k", first, b"two"), Outcome::MISMATCH);
-    world.ok(cas("k", 0, b"two"));
-    world.must(delete("k", first), Outcome::MISMATCH);
+    passed(&mut world, delete("k", Some(first + 1)));
+    written(&mut world, delete("k", Some(first)));
+    passed(&mut world, delete("k", None));
+    passed(&mut world, delete("k", Some(first)));
+    passed(&mut world, cas("k", first, b"two"));
+    written(&mut world, cas("k", 0, b"two"));
+    passed(&mut world, delete("k", Some(first)));
     assert_eq!(value(&world, "k"), Some(b"two".to_vec()));
 }
 
@@ -78,7 +98,19 @@ fn a_retried_compare_and_set_succeeds_once() {
     world.ok(put("k", b"two"));
     let again = world.run_as("ann", &id, cas("k", 0, b"one"));
     assert_eq!((again.outcome, again.number), (Outcome::EXISTING, first.number));
+    assert!(KvWrite::took_effect(&again));
     assert_eq!(value(&world, "k"), Some(b"two".to_vec()));
+}
+
+#[test]
+fn a_retry_of_a_write_without_effect_has_none_either() {
+    let mut world = world();
+    world.ok(put("k", b"one"));
+    let id = uuid(world.now_ms, 1);
+    assert!(!KvWrite::took_effect(&world.run_as("ann", &id, cas("k", 0, b"two"))));
+    written(&mut world, delete("k", None));
+    assert!(!KvWrite::took_effect(&world.run_as("ann", &id, cas("k", 0, b"two"))));
+    assert_eq!(value(&world, "k"), None);
 }
 
 #[test]
@@ -91,6 +123,9 @@ fn a_write_for_an_attempt_needs_its_open_lease() {
     world.ok(expire("t", epoch));
     let before = value(&world, "k");
     world.must(put_by("k", "t", epoch, ""), Outcome::STALE_LEASE);
+    for write in [KvWrite::delete("k"), KvWrite { expected: Some(0), ..KvWrite::put("k", "w") }] {
+        world.must(by("t", epoch, "", write), Outcome::STALE_LEASE);
+    }
     assert_eq!(value(&world, "k"), before);
 }
 
@@ -124,7 +159,9 @@ fn invalid_keys_and_values_are_refused() {
     let mut world = world();
     let long = "k".repeat(KV_KEY_BYTES_MAX + 1);
     let large = vec![0; KV_INLINE_BYTES_MAX + 1];
-    for (kind, field) in [(put("", b""), "key:"), (put(&long, b""), "key:"), (put("k", &large), "value:")] {
+    for (kind, field) in
+        [(put("", b""), "request: a key is empty"), (put(&long, b""), "key:"), (put("k", &large), "value:")]
+    {
         let reply = world.must(kind, Outcome::INVALID);
         assert!(reply.message.starts_with(field), "{}", reply.message);
     }
@@ -152,11 +189,10 @@ fn lists_have_a_prefix_and_pages() {
 }
 
 #[test]
-fn a_key_may_have_4_kib_and_errors_show_only_its_start() {
+fn a_key_may_have_4_kib_but_a_reply_stays_small() {
     let mut world = world();
     let key = "k".repeat(4 << 10);
     world.ok(put(&key, b"v"));
-    let create = KvCompareAndSet { key: key.into_bytes(), ..KvCompareAndSet::default() };
-    let reply = world.must(Kind::kv_compare_and_set(create), Outcome::MISMATCH);
-    assert!(reply.message.len() < 1 << 10, "{}", reply.message);
+    let reply = passed(&mut world, cas(&key, 0, b""));
+    assert!(reply.message.len() + reply.data.len() < 1 << 10, "{reply:?}");
 }

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use proptest::sample::{select, Index};
 use proptest::test_runner::{Config, TestRunner};
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
-use raftgrid_state_machine::Table;
+use raftgrid_state_machine::{KvWrite, Table};
 
 const JOB: &str = "digits";
 const CASES: u32 = 1_000;
@@ -53,7 +53,7 @@ impl Past {
             let text = format!("g{number}");
             begun.push((world.begin(JOB, "gradient", &text), text));
         }
-        world.ok(Kind::kv_put(KvPut { key: "kept".into(), value: b"as it is".to_vec(), ..KvPut::default() }));
+        world.ok(KvWrite::put("kept", b"as it is".to_vec()).into_kind());
         Self { world, older, begun }
     }
 
@@ -68,9 +68,8 @@ impl Past {
 type Drawn = (Index, Index, u32);
 type Make = fn(&Past, &(String, u64), &Drawn) -> Kind;
 
-fn writer((task, epoch): &(String, u64)) -> protobuf::SingularPtrField<KvWriter> {
-    let writer = KvWriter { task_id: task.clone(), epoch: *epoch, ..KvWriter::default() };
-    protobuf::SingularPtrField::some(writer)
+fn writer((task, epoch): &(String, u64)) -> Option<KvWriter> {
+    Some(KvWriter { task_id: task.clone(), epoch: *epoch, ..KvWriter::default() })
 }
 
 const KINDS: [(&str, Make); 8] = [
@@ -98,19 +97,10 @@ const KINDS: [(&str, Make); 8] = [
     ("ends of leases", |_, (task, epoch), _| expire(task, *epoch)),
     ("keys that are set", |_, older, (_, _, number)| {
         let (key, value) = (format!("older/{}", number % 3), number.to_le_bytes().to_vec());
-        match number % 2 {
-            0 => Kind::kv_put(KvPut { key: key.into(), value, writer: writer(older), ..KvPut::default() }),
-            _ => Kind::kv_compare_and_set(KvCompareAndSet {
-                key: key.into(),
-                value,
-                writer: writer(older),
-                ..KvCompareAndSet::default()
-            }),
-        }
+        KvWrite { expected: (number % 2 == 1).then_some(0), writer: writer(older), ..KvWrite::put(key, value) }
+            .into_kind()
     }),
-    ("keys that are deleted", |_, older, _| {
-        Kind::kv_delete(KvDelete { key: "kept".into(), writer: writer(older), ..KvDelete::default() })
-    }),
+    ("keys that are deleted", |_, older, _| KvWrite { writer: writer(older), ..KvWrite::delete("kept") }.into_kind()),
 ];
 
 #[test]

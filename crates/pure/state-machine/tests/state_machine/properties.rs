@@ -4,7 +4,7 @@
 use crate::common::*;
 use proptest::prelude::*;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
-use raftgrid_state_machine::{command, command_for, encode_batch, views, MemRows, Rows};
+use raftgrid_state_machine::{command, command_for, encode_batch, views, KvWrite, MemRows, Rows};
 
 /// A random step. The numbers are small, so that steps often use the same tasks, shards and
 /// attempts.
@@ -394,17 +394,13 @@ impl Runner {
             2..=5 => writer.job_id = job(who).into(),
             _ => {}
         }
-        let (key, value) = (key.into_bytes(), vec![k; usize::from(how)]);
-        let writer = protobuf::SingularPtrField::some(writer);
-        match how {
-            0 => Kind::kv_delete(KvDelete { key, expected: revision, writer, ..KvDelete::default() }),
-            1 => Kind::kv_delete(KvDelete { key, writer, ..KvDelete::default() }),
-            2 | 3 => Kind::kv_put(KvPut { key, value, writer, ..KvPut::default() }),
-            _ => {
-                let expected = if how == 7 { 1 } else { revision };
-                Kind::kv_compare_and_set(KvCompareAndSet { key, value, expected, writer, ..KvCompareAndSet::default() })
-            }
-        }
+        let value = (how > 1).then(|| vec![k; usize::from(how)]);
+        let expected = match how {
+            1..=3 => None,
+            7 => Some(1),
+            _ => Some(revision),
+        };
+        KvWrite { key: key.into_bytes(), value, stored: None, expected, writer: Some(writer) }.into_kind()
     }
 
     /// Submits the array, its next elements, or its failed elements again.

@@ -2,7 +2,7 @@
 
 use crate::common::*;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
-use raftgrid_state_machine::{views, Table};
+use raftgrid_state_machine::{views, KvWrite, Table};
 
 const JOB: &str = "digits";
 
@@ -211,7 +211,7 @@ fn the_checkpoints_of_a_deleted_task_are_deleted_with_their_keys() {
         let id = world.ok(begin("", "checkpoint", &format!("{task_id}/state/1"), task_id)).number;
         world.ok(commit_artifact(id, task_id));
         let key = format!("checkpoint/{task_id}/state").into_bytes();
-        world.ok(Kind::kv_put(KvPut { key, value: id.to_string().into_bytes(), ..KvPut::default() }));
+        world.ok(KvWrite::put(key, id.to_string().into_bytes()).into_kind());
         id
     });
     world.end("a", TaskStatus::COMPLETED);

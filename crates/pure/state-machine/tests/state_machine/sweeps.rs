@@ -3,7 +3,7 @@
 use crate::common::*;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 use raftgrid_state_machine::limits::LEDGER_ROUNDS;
-use raftgrid_state_machine::{keys, views, Change, Table};
+use raftgrid_state_machine::{keys, views, Change, KvWrite, Table};
 
 fn from_model(name: &str, initial_model: &str) -> Kind {
     let mut spec = train_spec(name);
@@ -47,7 +47,8 @@ fn a_missing_value_does_not_stop_the_sweep_of_keys() {
     let mut world = World::new();
     let [lost, other] = ["lost", "other"].map(|key| {
         let artifact_id = world.begin("", "value", key);
-        world.ok(Kind::kv_put(KvPut { key: key.into(), artifact_id, receipts: receipts(key), ..KvPut::default() }));
+        let stored = KvStoredValue { artifact_id, receipts: receipts(key), ..KvStoredValue::default() };
+        world.ok(KvWrite { stored: Some(stored), ..KvWrite::put(key, "") }.into_kind());
         world.ok(delete_key(key));
         artifact_id
     });

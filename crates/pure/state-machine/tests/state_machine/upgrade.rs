@@ -2,7 +2,7 @@
 //! `cargo test -p raftgrid-state-machine --features next-version`.
 
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
-use raftgrid_state_machine::{minimum_version, views, CLUSTER_VERSION, NEWEST_KEY_BYTES_MAX};
+use raftgrid_state_machine::{minimum_version, views, KvWrite, CLUSTER_VERSION, NEWEST_KEY_BYTES_MAX};
 
 use crate::common::*;
 
@@ -10,7 +10,7 @@ use crate::common::*;
 const SHORT: usize = 4 << 10;
 
 fn put(key_bytes: usize) -> Kind {
-    Kind::kv_put(KvPut { key: "k".repeat(key_bytes).into(), value: vec![1], ..KvPut::default() })
+    KvWrite::put("k".repeat(key_bytes), vec![1]).into_kind()
 }
 
 fn set(version: u64) -> Kind {

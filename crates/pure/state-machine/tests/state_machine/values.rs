@@ -3,7 +3,7 @@
 use crate::common::*;
 use raftgrid_proto::limits::{KV_INLINE_BYTES_MAX, KV_VALUE_BYTES_MAX};
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
-use raftgrid_state_machine::views;
+use raftgrid_state_machine::{views, KvWrite};
 
 const SIZE: u64 = 300_000;
 
@@ -13,31 +13,25 @@ fn begun(world: &mut World, text: &str) -> u64 {
     world.ok(Kind::begin_artifact(begin)).number
 }
 
-fn put_command(key: &str, artifact_id: u64, text: &str) -> KvPut {
-    KvPut { key: key.into(), artifact_id, receipts: receipts(text), digest: sha(text), ..KvPut::default() }
+fn put_command(key: &str, artifact_id: u64, text: &str) -> KvWrite {
+    let stored = KvStoredValue { artifact_id, receipts: receipts(text), digest: sha(text), ..KvStoredValue::default() };
+    KvWrite { stored: Some(stored), ..KvWrite::put(key, "") }
 }
 
 fn put(key: &str, artifact_id: u64, text: &str) -> Kind {
-    Kind::kv_put(put_command(key, artifact_id, text))
+    put_command(key, artifact_id, text).into_kind()
 }
 
 fn swap(key: &str, artifact_id: u64, text: &str, expected: u64) -> Kind {
-    Kind::kv_compare_and_set(KvCompareAndSet {
-        key: key.into(),
-        expected,
-        artifact_id,
-        receipts: receipts(text),
-        digest: sha(text),
-        ..KvCompareAndSet::default()
-    })
+    KvWrite { expected: Some(expected), ..put_command(key, artifact_id, text) }.into_kind()
 }
 
 fn small(key: &str) -> Kind {
-    Kind::kv_put(KvPut { key: key.into(), value: b"small".to_vec(), ..KvPut::default() })
+    KvWrite::put(key, b"small".to_vec()).into_kind()
 }
 
 fn delete(key: &str) -> Kind {
-    Kind::kv_delete(KvDelete { key: key.into(), ..KvDelete::default() })
+    KvWrite::delete(key).into_kind()
 }
 
 /// Deletes the history of all keys.
@@ -98,7 +92,7 @@ fn a_refused_compare_and_set_leaves_the_value_uncommitted() {
     let first = begun(&mut world, "first");
     world.ok(put("k", first, "first"));
     let late = begun(&mut world, "late");
-    world.must(swap("k", late, "late", 0), Outcome::MISMATCH);
+    assert!(!KvWrite::took_effect(&world.ok(swap("k", late, "late", 0))));
     assert_eq!((row(&world, "k").artifact_id, state(&world, late)), (first, BEGUN));
     world.ok(delete_artifact(late, false));
     world.must(delete_artifact(first, false), Outcome::PRECONDITION);
@@ -126,8 +120,8 @@ fn a_value_is_deleted_with_the_job_of_its_key() {
     world.ok(submit_job(train_spec("digits")));
     let id = begun(&mut world, "v");
     let mut put = put_command("k", id, "v");
-    put.mut_writer().job_id = "digits".into();
-    world.ok(Kind::kv_put(put));
+    put.writer.get_or_insert_default().job_id = "digits".into();
+    world.ok(put.into_kind());
     world.ok(Kind::cancel_job(CancelJob { job_id: "digits".into(), ..CancelJob::default() }));
     compact(&mut world);
     assert_eq!((views::kv(&world.rows, "k").expect("memory"), state(&world, id)), (None, DELETING));
@@ -159,11 +153,12 @@ fn invalid_values_are_refused() {
     let Kind::begin_artifact(mut large) = begin("", "value", "", "v") else { unreachable!() };
     large.total_bytes = KV_VALUE_BYTES_MAX as u64 + 1;
     let large = world.ok(Kind::begin_artifact(large)).number;
-    let twice = KvPut { value: b"x".to_vec(), ..put_command("k", id, "v") };
-    let short = KvPut { receipts: vec![receipts("v")[0].clone()].into(), ..put_command("k", id, "v") };
+    let twice = KvWrite { value: Some(b"x".to_vec()), ..put_command("k", id, "v") };
+    let mut short = put_command("k", id, "v");
+    short.stored.get_or_insert_default().receipts.truncate(1);
     let cases = [
-        (Kind::kv_put(twice), Outcome::INVALID),
-        (Kind::kv_put(short), Outcome::PRECONDITION),
+        (twice.into_kind(), Outcome::INVALID),
+        (short.into_kind(), Outcome::PRECONDITION),
         (put("k", id, "wrong"), Outcome::MISMATCH),
         (put("k", file, "v"), Outcome::PRECONDITION),
         (put("k", committed, "w"), Outcome::PRECONDITION),
@@ -180,7 +175,7 @@ fn invalid_values_are_refused() {
 #[test]
 fn an_inline_value_is_limited() {
     let mut world = World::new();
-    let sized = |bytes| Kind::kv_put(KvPut { key: "k".into(), value: vec![7; bytes], ..KvPut::default() });
+    let sized = |bytes| KvWrite::put("k", vec![7; bytes]).into_kind();
     world.ok(sized(KV_INLINE_BYTES_MAX));
     world.must(sized(KV_INLINE_BYTES_MAX + 1), Outcome::INVALID);
 }

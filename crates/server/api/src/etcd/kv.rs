@@ -7,7 +7,7 @@ use protobuf::{Message, SingularPtrField};
 use raftgrid_proto::etcd::*;
 use raftgrid_proto::limits::{ETCD_VALUES_BYTES_MAX, KV_INLINE_BYTES_MAX};
 use raftgrid_proto::v1::{
-    CommandReply, Command_oneof_kind, KvCompact, KvRow, KvStoredValue, KvTxn, KvTxnReply, KvValueRef,
+    CommandReply, Command_oneof_kind, KvCompact, KvRow, KvStoredValue, KvTxn, KvTxnReply, KvValueRef, Outcome,
 };
 use raftgrid_rpc::methods;
 use raftgrid_rpc::status::status;
@@ -135,8 +135,10 @@ pub(super) async fn transact(
     let artifacts: Vec<u64> = stored.iter().map(|value| value.artifact_id).collect();
     let txn = KvTxn { request: SingularPtrField::some(request), values: stored.into(), ..KvTxn::default() };
     let reply = propose(core, context, Command_oneof_kind::kv_txn(txn)).await?;
-    for artifact_id in artifacts {
-        values::discard_unused(core, artifact_id, &reply).await;
+    if reply.outcome != Outcome::OK {
+        for artifact_id in artifacts {
+            values::discard(core, artifact_id).await;
+        }
     }
     let reply = applied(reply)?;
     // The transaction took effect, so an error must not say that it didn't.
@@ -166,13 +168,7 @@ async fn store_values(core: &Arc<Core>, context: &Context, request: &mut TxnRequ
         }
         bytes -= put.value.len();
         let value = values::store_out_of_line(core, context, put.take_value()).await?;
-        let receipts = value.receipts.into();
-        stored.push(KvStoredValue {
-            put: number,
-            artifact_id: value.artifact_id,
-            receipts,
-            ..KvStoredValue::default()
-        });
+        stored.push(KvStoredValue { put: number, ..value });
     }
     Ok(stored)
 }

@@ -1,5 +1,5 @@
 //! KvService: replicated keys. Legacy clients know the service as `Example`, with Add, Get, Stat
-//! and Watch.
+//! and Watch. Each write becomes a transaction (`KvWrite`).
 //!
 //! A watch sends the key's value, and then each change in order. It skips only changes that were
 //! deleted from the history before the client read them.
@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use raftgrid_proto::v1::*;
 use raftgrid_replica::ports::CallError;
 use raftgrid_rpc::methods;
-use raftgrid_state_machine::{views, watched, Position, Rows, RowsError};
+use raftgrid_state_machine::{views, watched, KvWrite, Position, Rows, RowsError, NEWEST_KEY_BYTES_MAX};
 use serde_json::json;
 
 use crate::calls::{propose_unchecked, read, read_at, wait_for_change};
 use crate::context::{Context, Core};
-use crate::failure::{accepted, invalid, Answer};
+use crate::failure::{accepted, invalid, not_found, Answer};
 use crate::limits;
 use crate::serving::router::Router;
 use crate::serving::streams::Outgoing;
@@ -44,33 +44,43 @@ fn check_key(key: &str) -> Answer<()> {
     Ok(())
 }
 
-fn writer(task_id: &str, epoch: u64, job_id: &str) -> Answer<KvWriter> {
+/// Checks the fields that all writes have, and returns the writer if they name one.
+fn check_write(key: &str, request_id: &str, (task_id, epoch): (&str, u64), job_id: &str) -> Answer<Option<KvWriter>> {
+    check_key(key)?;
+    validate::size("key", key.len(), NEWEST_KEY_BYTES_MAX)?;
+    validate::optional_name("request_id", request_id)?;
     validate::optional_name("task_id", task_id)?;
     validate::optional_name("job_id", job_id)?;
-    Ok(KvWriter { task_id: task_id.to_owned(), epoch, job_id: job_id.to_owned(), ..KvWriter::default() })
+    let writer = KvWriter { task_id: task_id.to_owned(), epoch, job_id: job_id.to_owned(), ..KvWriter::default() };
+    Ok((!task_id.is_empty() || !job_id.is_empty()).then_some(writer))
+}
+
+/// Proposes a write. Fails if it is refused, but not if the key has another revision.
+async fn propose(core: &Arc<Core>, context: &Context, request_id: &str, write: KvWrite) -> Answer<CommandReply> {
+    let artifact_id = write.stored.as_ref().map(|value| value.artifact_id);
+    let reply = propose_unchecked(core, context, request_id, write.into_kind()).await?;
+    // After a retry, the key has the artifact of the first try.
+    if let Some(unused) = artifact_id.filter(|_| reply.outcome != Outcome::OK || !KvWrite::took_effect(&reply)) {
+        values::discard(core, unused).await;
+    }
+    accepted(reply)
 }
 
 async fn add(core: Arc<Core>, context: Context, request: AddRequest) -> Answer<AddResponse> {
-    let (request_id, mut put) = put_command(request)?;
-    let value = values::store(&core, &context, "val", put.take_value()).await?;
-    let artifact_id = value.artifact_id;
-    let put = KvPut { value: value.inline, artifact_id, receipts: value.receipts.into(), digest: value.digest, ..put };
-    let reply = propose_unchecked(&core, &context, &request_id, Command_oneof_kind::kv_put(put)).await?;
-    values::discard_unused(&core, artifact_id, &reply).await;
-    Ok(put_response(&accepted(reply)?))
+    let (request_id, mut write) = put_command(request)?;
+    values::store(&core, &context, "val", &mut write).await?;
+    Ok(put_response(&propose(&core, &context, &request_id, write).await?))
 }
 
-/// Returns the request id and the command, with the value inline.
-pub(crate) fn put_command(mut request: AddRequest) -> Answer<(String, KvPut)> {
-    check_key(request.get_key())?;
-    validate::optional_name("request_id", request.get_request_id())?;
-    if !request.get_val().is_empty() && !request.get_data().is_empty() {
+/// Returns the request id and the write, with the value inline.
+pub(crate) fn put_command(request: AddRequest) -> Answer<(String, KvWrite)> {
+    let AddRequest { key, val, data, request_id, task_id, lease_epoch, job_id, .. } = request;
+    let writer = check_write(&key, &request_id, (&task_id, lease_epoch), &job_id)?;
+    if !val.is_empty() && !data.is_empty() {
         return Err(invalid("data", "must be empty if `val` is set"));
     }
-    let value = if request.get_val().is_empty() { request.take_data() } else { request.take_val().into_bytes() };
-    let writer = writer(request.get_task_id(), request.get_lease_epoch(), request.get_job_id())?;
-    let put = KvPut { key: request.key.into_bytes(), value, writer: Some(writer).into(), ..KvPut::default() };
-    Ok((request.request_id, put))
+    let value = if val.is_empty() { data } else { val.into_bytes() };
+    Ok((request_id, KvWrite { writer, ..KvWrite::put(key, value) }))
 }
 
 pub(crate) fn put_response(reply: &CommandReply) -> AddResponse {
@@ -114,65 +124,37 @@ async fn stat(core: Arc<Core>, context: Context, _: StatRequest) -> Answer<StatR
 async fn compare_and_set(
     core: Arc<Core>,
     context: Context,
-    mut request: CompareAndSetRequest,
+    request: CompareAndSetRequest,
 ) -> Answer<CompareAndSetResponse> {
-    check_key(request.get_key())?;
-    validate::optional_name("request_id", request.get_request_id())?;
-    let value = request.take_data();
-    let writer = writer(request.get_task_id(), request.get_lease_epoch(), request.get_job_id())?;
-    let stored = values::store(&core, &context, "data", value.clone()).await?;
-    let artifact_id = stored.artifact_id;
-    let mut swap = KvCompareAndSet {
-        key: request.get_key().into(),
-        value: stored.inline,
-        expected: request.get_expected(),
-        artifact_id,
-        receipts: stored.receipts.into(),
-        digest: stored.digest,
-        ..KvCompareAndSet::default()
-    };
-    swap.set_writer(writer);
-    let kind = Command_oneof_kind::kv_compare_and_set(swap);
-    let reply = propose_unchecked(&core, &context, request.get_request_id(), kind).await?;
-    values::discard_unused(&core, artifact_id, &reply).await;
-    let mut response = CompareAndSetResponse::new();
-    if reply.get_outcome() == Outcome::MISMATCH {
+    let CompareAndSetRequest { key, data, expected, request_id, task_id, lease_epoch, job_id, .. } = request;
+    let writer = check_write(&key, &request_id, (&task_id, lease_epoch), &job_id)?;
+    let mut write = KvWrite { expected: Some(expected), writer, ..KvWrite::put(key.as_str(), data.as_slice()) };
+    values::store(&core, &context, "data", &mut write).await?;
+    let reply = propose(&core, &context, &request_id, write).await?;
+    let swapped = KvWrite::took_effect(&reply);
+    let now = if swapped {
+        Some((reply.number, data))
+    } else {
         // The caller gets the current value, which may be newer than the one that didn't match.
-        let position = reply.get_position();
-        let (_, row) = values::read_key(&core, request.get_key(), || read_at(&core, position)).await?;
-        if let Some(row) = row {
-            response.set_found(true);
-            response.set_revision(row.get_revision());
-            response.set_data(row.value);
-        }
-        return Ok(response);
-    }
-    let reply = accepted(reply)?;
-    response.set_swapped(true);
-    response.set_found(true);
-    response.set_revision(reply.get_number());
-    response.set_data(value);
-    Ok(response)
+        let (_, row) = values::read_key(&core, &key, || read_at(&core, reply.position)).await?;
+        row.map(|row| (row.revision, row.value))
+    };
+    let (found, (revision, data)) = (now.is_some(), now.unwrap_or_default());
+    Ok(CompareAndSetResponse { swapped, found, data, revision, ..CompareAndSetResponse::default() })
 }
 
-async fn delete(core: Arc<Core>, context: Context, mut request: DeleteRequest) -> Answer<DeleteResponse> {
-    check_key(request.get_key())?;
-    validate::optional_name("request_id", request.get_request_id())?;
-    let mut delete =
-        KvDelete { key: request.take_key().into_bytes(), expected: request.get_expected(), ..KvDelete::default() };
-    delete.set_writer(writer(request.get_task_id(), request.get_lease_epoch(), "")?);
-    let kind = Command_oneof_kind::kv_delete(delete);
-    let reply = propose_unchecked(&core, &context, request.get_request_id(), kind).await?;
-    let mut response = DeleteResponse::new();
-    match reply.get_outcome() {
-        // With a task id, NOT_FOUND can also mean that the task doesn't exist, which is an error of
-        // the caller.
-        Outcome::NOT_FOUND if request.get_task_id().is_empty() => {}
-        Outcome::MISMATCH => response.set_revision(reply.get_number()),
-        _ => {
-            accepted(reply)?;
-            response.set_deleted(true);
-        }
+async fn delete(core: Arc<Core>, context: Context, request: DeleteRequest) -> Answer<DeleteResponse> {
+    let DeleteRequest { key, expected, request_id, task_id, lease_epoch, .. } = request;
+    let writer = check_write(&key, &request_id, (&task_id, lease_epoch), "")?;
+    let write = KvWrite { expected: (expected != 0).then_some(expected), writer, ..KvWrite::delete(key.as_str()) };
+    let reply = propose(&core, &context, &request_id, write).await?;
+    let mut response = DeleteResponse { deleted: KvWrite::took_effect(&reply), ..DeleteResponse::default() };
+    if !response.deleted && expected != 0 {
+        // As above, the revision may be newer than the one that didn't match.
+        let view = read_at(&core, reply.position).await?;
+        response.revision = views::kv(&*view.rows, &key)?.map_or(0, |row| row.revision);
+    } else if !response.deleted && !task_id.is_empty() {
+        return Err(not_found("key", &key[..key.floor_char_boundary(limits::KV_KEY_SHOWN_BYTES_MAX)]));
     }
     Ok(response)
 }
@@ -336,8 +318,8 @@ mod tests {
         /// Applies one entry. Each letter is a new value of the key, and `-` is its deletion.
         fn entry(&mut self, changes: &str) {
             self.run(changes.bytes().map(|change| match change {
-                b'-' => Command_oneof_kind::kv_delete(KvDelete { key: "k".into(), ..KvDelete::default() }),
-                _ => Command_oneof_kind::kv_put(KvPut { key: "k".into(), value: vec![change], ..KvPut::default() }),
+                b'-' => KvWrite::delete("k").into_kind(),
+                _ => KvWrite::put("k", [change]).into_kind(),
             }));
         }
 

@@ -145,7 +145,7 @@ async fn prepare(core: &Arc<Core>, context: &Context, call: SessionCall) -> Answ
         }
         Some(SessionCall_oneof_call::put(request)) => {
             let (request_id, put) = kv::put_command(request)?;
-            (request_id, Command_oneof_kind::kv_put(put), |reply| Response::put(kv::put_response(reply)))
+            (request_id, put.into_kind(), |reply| Response::put(kv::put_response(reply)))
         }
         Some(SessionCall_oneof_call::poll(request)) => return Ok(Prepared::Poll(request)),
         None => return Err(unknown_call()),

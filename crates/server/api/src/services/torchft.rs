@@ -15,7 +15,7 @@ use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods;
 use raftgrid_rpc::status::status;
-use raftgrid_state_machine::views;
+use raftgrid_state_machine::{views, KvWrite};
 use raftgrid_torchft_quorum::limits::MEMBERS_MAX;
 use raftgrid_torchft_quorum::{check_poll, Draft, Full, Membership};
 
@@ -147,8 +147,8 @@ async fn confirm(core: &Core, context: &Context, id: &LighthouseId, draft: &Draf
             return Ok(number);
         }
     }
-    let put = KvPut { key: id.key().into_bytes(), value: draft.value(), ..KvPut::default() };
-    let reply = propose(core, context, "", Command_oneof_kind::kv_put(put)).await?;
+    let put = KvWrite::put(id.key().into_bytes(), draft.value());
+    let reply = propose(core, context, "", put.into_kind()).await?;
     read_at(core, reply.position).await?;
     confirm_leader(core, id.term).await?;
     Ok(reply.number)

@@ -8,9 +8,9 @@ use raftgrid_proto::limits::{KV_INLINE_BYTES_MAX, KV_VALUE_BYTES_MAX};
 use std::sync::Arc;
 
 use grpcio::RpcStatusCode;
-use raftgrid_proto::v1::{CommandReply, Consistency, KvRow, Outcome, Receipt};
+use raftgrid_proto::v1::{Consistency, KvRow, KvStoredValue};
 use raftgrid_replica::ports::{CallError, Purpose, ReadView, Uploaded};
-use raftgrid_state_machine::views as rows;
+use raftgrid_state_machine::{views as rows, KvWrite};
 
 use crate::calls::read;
 use crate::context::{Context, Core};
@@ -18,30 +18,18 @@ use crate::failure::{Answer, Failure};
 use crate::limits;
 use crate::validation::validate;
 
-/// A value that is ready for a command.
-#[derive(Debug, Default)]
-pub(crate) struct StoredValue {
-    /// The value itself, or empty if it is out of line.
-    pub(crate) inline: Vec<u8>,
-    /// Id of the artifact that contains the value, or 0 if it is inline.
-    pub(crate) artifact_id: u64,
-    pub(crate) receipts: Vec<Receipt>,
-    /// SHA-256 of an out-of-line value.
-    pub(crate) digest: Vec<u8>,
-}
-
-/// Prepares a value for a command. An out-of-line value is durable on the replicas when this
-/// returns.
-pub(crate) async fn store(core: &Arc<Core>, context: &Context, field: &str, value: Vec<u8>) -> Answer<StoredValue> {
-    validate::data_size(field, value.len(), KV_VALUE_BYTES_MAX)?;
-    if value.len() <= KV_INLINE_BYTES_MAX {
-        return Ok(StoredValue { inline: value, ..StoredValue::default() });
+/// Moves the value of a write out of line if it is too large for the log. `field` names it in
+/// errors.
+pub(crate) async fn store(core: &Arc<Core>, context: &Context, field: &str, write: &mut KvWrite) -> Answer<()> {
+    if let Some(value) = write.value.as_mut().filter(|value| value.len() > KV_INLINE_BYTES_MAX) {
+        validate::data_size(field, value.len(), KV_VALUE_BYTES_MAX)?;
+        write.stored = Some(store_out_of_line(core, context, std::mem::take(value)).await?);
     }
-    store_out_of_line(core, context, value).await
+    Ok(())
 }
 
-/// Stores a value as an artifact, whatever its size is.
-pub(crate) async fn store_out_of_line(core: &Arc<Core>, context: &Context, value: Vec<u8>) -> Answer<StoredValue> {
+/// Stores a value as an artifact, whatever its size is. It is durable when this returns.
+pub(crate) async fn store_out_of_line(core: &Arc<Core>, context: &Context, value: Vec<u8>) -> Answer<KvStoredValue> {
     let _permit = core.uploads.admit()?;
     let (bytes, caller, total) = (core.ports.bytes.clone(), context.caller.clone(), value.len() as u64);
     let (sender, stored) = futures::channel::oneshot::channel();
@@ -59,21 +47,21 @@ pub(crate) async fn store_out_of_line(core: &Arc<Core>, context: &Context, value
         })
         .await??;
     match stored.await.unwrap_or(Err(CallError::Unknown))? {
-        Uploaded::Value { artifact_id, receipts, digest } => {
-            Ok(StoredValue { inline: Vec::new(), artifact_id, receipts, digest: digest.to_vec() })
-        }
+        Uploaded::Value { artifact_id, receipts, digest } => Ok(KvStoredValue {
+            artifact_id,
+            receipts: receipts.into(),
+            digest: digest.to_vec(),
+            ..KvStoredValue::default()
+        }),
         Uploaded::Ack(_) | Uploaded::Artifact { .. } => {
             Err(Failure::from(CallError::Internal("the replica stored a value as something else".to_owned())))
         }
     }
 }
 
-/// Deletes an out-of-line value if its command didn't take effect. If the command got no reply, the
+/// Deletes an out-of-line value that its command didn't use. If the command got no reply, the
 /// artifact expires.
-pub(crate) async fn discard_unused(core: &Arc<Core>, artifact_id: u64, reply: &CommandReply) {
-    if artifact_id == 0 || reply.get_outcome() == Outcome::OK {
-        return;
-    }
+pub(crate) async fn discard(core: &Arc<Core>, artifact_id: u64) {
     let bytes = core.ports.bytes.clone();
     // If this fails, the artifact expires as well.
     let _ = core.data_pool.run(move || bytes.discard_upload(artifact_id)).await;

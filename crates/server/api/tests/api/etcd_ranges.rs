@@ -5,19 +5,19 @@ use std::time::{Duration, Instant};
 use futures::executor::block_on;
 use grpcio::{ChannelBuilder, Client};
 use raftgrid_proto::etcd::RangeRequest;
-use raftgrid_proto::v1::{Command_oneof_kind, KvPut};
 use raftgrid_rpc::answer::ask;
 use raftgrid_rpc::methods::ETCD_RANGE;
 
 use crate::users::apply;
 use raftgrid_fake_replica::{option, start_with};
+use raftgrid_state_machine::KvWrite;
 
 #[test]
 fn a_client_that_does_not_read_loses_its_place() {
     let node = start_with(1, 1, Duration::from_millis(200));
     for at in 0..300 {
-        let put = KvPut { key: format!("k{at}").into(), value: vec![0; 120_000], ..KvPut::default() };
-        apply(&node, "", Command_oneof_kind::kv_put(put));
+        let put = KvWrite::put(format!("k{at}"), vec![0; 120_000]);
+        apply(&node, "", put.into_kind());
     }
     let channel = ChannelBuilder::new(node.env.clone()).max_receive_message_len(-1).http2_bdp_probe(false);
     let client = Client::new(channel.enable_http_proxy(false).connect(&format!("127.0.0.1:{}", node.port)));

@@ -8,6 +8,7 @@ use raftgrid_rpc::methods;
 
 use crate::users::{apply, User};
 use raftgrid_fake_replica::*;
+use raftgrid_state_machine::KvWrite;
 
 const ANNA: &str = "a/anna";
 
@@ -64,7 +65,7 @@ fn lists_have_only_the_callers_group_also_through_a_follower() {
 fn pages_of_keys_stay_within_the_group() {
     let node = start(1, 1);
     for key in ["a", "groups/a/1", "groups/a/2", "groups/ab/1", "groups/x", "z"] {
-        apply(&node, "", Kind::kv_put(KvPut { key: key.into(), ..KvPut::default() }));
+        apply(&node, "", KvWrite::put(key, "").into_kind());
     }
     let keys = |user: &User, prefix: &str, token: &str| {
         let mut request = ListRequest { prefix: prefix.into(), page_token: token.into(), ..ListRequest::default() };

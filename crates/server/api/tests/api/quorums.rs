@@ -6,6 +6,7 @@ use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{QUORUM_POLL, QUORUM_POLL_STREAM};
 
 use raftgrid_fake_replica::*;
+use raftgrid_state_machine::KvWrite;
 
 fn empty_poll() -> PollQuorumRequest {
     let settings = QuorumSettings { min_members: 1, heartbeat_timeout_ms: 3_600_000, ..QuorumSettings::default() };
@@ -36,7 +37,7 @@ fn only_an_unchanged_quorum_relies_on_the_read_lease() {
     assert_eq!(form(&node, &PollQuorumRequest { term: 7, ..request(3) }), (0, 1), "it only returns its term");
 
     let mut put = Command::new();
-    put.set_kv_put(KvPut { key: b"lighthouses/job".to_vec(), value: b"b".to_vec(), ..KvPut::default() });
+    put.kind = Some(KvWrite::put("lighthouses/job", "b").into_kind());
     node.replica.apply(put);
     let (second, verifications) = form(&node, &request(3));
     assert!(second > first && verifications == 1, "a changed key: {second}, {verifications}");

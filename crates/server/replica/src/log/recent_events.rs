@@ -123,8 +123,7 @@ impl Recent {
 
 #[cfg(test)]
 mod tests {
-    use raftgrid_proto::v1::{Command_oneof_kind, KvPut};
-    use raftgrid_state_machine::{apply, command, encode_batch, views, MemRows};
+    use raftgrid_state_machine::{apply, command, encode_batch, views, KvWrite, MemRows};
 
     use super::*;
 
@@ -132,8 +131,8 @@ mod tests {
     fn each_reader_gets_all_changes_in_order_wherever_it_begins() {
         let (mut rows, recent) = (MemRows::default(), RecentEvents::default());
         for index in 2..3_000 {
-            let put = KvPut { key: b"k".to_vec(), value: vec![0; 20_000], ..KvPut::default() };
-            let payload = encode_batch(1, vec![command(Command_oneof_kind::kv_put(put))]);
+            let put = KvWrite::put(b"k".to_vec(), vec![0; 20_000]);
+            let payload = encode_batch(1, vec![command(put.into_kind())]);
             let applied = apply(&rows, index, &[payload]).expect("it applies");
             rows.write(&applied.changes);
             let newest = views::kv_state(&rows).expect("memory").revision;

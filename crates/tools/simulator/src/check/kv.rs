@@ -279,8 +279,7 @@ fn require(condition: bool, violation: impl FnOnce() -> String) -> Result<(), Vi
 
 #[cfg(test)]
 mod tests {
-    use raftgrid_proto::v1::{Command_oneof_kind, KvPut};
-    use raftgrid_state_machine::{apply, command, encode_batch, MemRows};
+    use raftgrid_state_machine::{apply, command, encode_batch, KvWrite, MemRows};
 
     use super::*;
 
@@ -290,8 +289,8 @@ mod tests {
         let hour = KV_HISTORY_MS_DEFAULT;
         for (revision, time_ms) in [(2, hour), (3, hour), (4, hour + hour / 2), (5, 2 * hour)] {
             assert!(checks.check_compacted(2, 3).is_err());
-            let put = KvPut { key: b"k".to_vec(), ..KvPut::default() };
-            let payload = encode_batch(time_ms, vec![command(Command_oneof_kind::kv_put(put))]);
+            let put = KvWrite::put(b"k".to_vec(), "");
+            let payload = encode_batch(time_ms, vec![command(put.into_kind())]);
             let applied = apply(&rows, revision, &[payload]).expect("it applies");
             rows.write(&applied.changes);
             assert!(checks.observe(0, revision, &rows).expect("memory").is_empty());

@@ -1,4 +1,4 @@
-//! KvTxn: transactions of the etcd API.
+//! KvTxn: the command for all writes of keys, a transaction as in the etcd API.
 //!
 //! All comparisons see the state before the transaction. Then the operations run in order, and each
 //! sees what the earlier ones changed. All changes share a revision.
@@ -12,16 +12,19 @@ use raftgrid_proto::etcd::{
     TxnRequest, TxnResponse,
 };
 use raftgrid_proto::limits::KV_INLINE_BYTES_MAX;
-use raftgrid_proto::v1::{CommandReply, KvRefusal, KvRow, KvStoredValue, KvTxn, KvTxnReply, KvValueRef, Outcome};
+use raftgrid_proto::v1::{
+    CommandReply, KvRefusal, KvRow, KvStoredValue, KvTxn, KvTxnReply, KvValueRef, KvWriter, Outcome,
+};
 
 use super::txn_check::check_kv_txn;
-use super::writes::{self, Value};
+use super::writes;
 use crate::commands::access::groups;
 use crate::error::{Fault, Handled};
 use crate::limits::{
     KV_BYTES_MAX, KV_BYTES_PER_COMMAND, KV_DELETED_BYTES_MAX, KV_REPLY_BYTES_MAX, KV_ROWS_PER_COMMAND,
 };
 use crate::machine::Machine;
+use crate::next_version::key_bytes_max;
 use crate::read;
 use crate::reply::{invalid, refuse};
 use crate::rows::Rows;
@@ -33,6 +36,9 @@ use crate::views::{key_value, kv_each, kv_range, KvBudget, KvRangeError};
 pub(crate) fn transact(machine: &mut Machine<'_>, command: &KvTxn) -> Handled {
     let request = command.get_request();
     check_kv_txn(request).map_err(|why| invalid("request", why))?;
+    if let Some(writer) = command.writer.as_ref() {
+        writes::check_writer(machine, writer, &written_keys(request))?;
+    }
     let state = read::kv_state(&machine.rows)?;
     if state.bytes > KV_BYTES_MAX && has_puts(request) {
         return Err(refused(
@@ -45,6 +51,7 @@ pub(crate) fn transact(machine: &mut Machine<'_>, command: &KvTxn) -> Handled {
     let mut run = Run {
         machine,
         values: &command.values,
+        writer: command.get_writer(),
         refs: Vec::new(),
         next_kv: 0,
         bytes: 0,
@@ -94,6 +101,20 @@ pub fn has_puts(request: &TxnRequest) -> bool {
         Some(Operation::request_range(_) | Operation::request_delete_range(_)) | None => false,
     };
     request.success.iter().chain(request.failure.iter()).any(put)
+}
+
+/// The keys of the puts and deletions in all branches. Of a range, it returns the first key.
+pub(crate) fn written_keys(request: &TxnRequest) -> Vec<&[u8]> {
+    let mut keys = Vec::new();
+    for operation in request.success.iter().chain(request.failure.iter()) {
+        match &operation.request {
+            Some(Operation::request_put(put)) => keys.push(put.key.as_slice()),
+            Some(Operation::request_delete_range(delete)) => keys.push(delete.key.as_slice()),
+            Some(Operation::request_txn(inner)) => keys.extend(written_keys(inner)),
+            Some(Operation::request_range(_)) | None => {}
+        }
+    }
+    keys
 }
 
 /// The number of puts in both branches of a transaction.
@@ -207,6 +228,7 @@ impl From<KvRangeError> for Fault {
 struct Run<'a, 'm, 'r> {
     machine: &'a mut Machine<'m>,
     values: &'r [KvStoredValue],
+    writer: &'r KvWriter,
     /// Out-of-line values in the response.
     refs: Vec<KvValueRef>,
     /// Number of the next key in the response.
@@ -289,16 +311,15 @@ impl Run<'_, '_, '_> {
     }
 
     fn put(&mut self, request: &PutRequest, number: usize) -> Result<PutResponse, Fault> {
-        let old = writes::read_for_write(self.machine, &request.key)?;
+        check_bytes("key", request.key.len(), key_bytes_max(self.machine.meta.cluster_version))?;
+        let old = read::kv(&self.machine.rows, &request.key)?;
         if (request.ignore_value || request.ignore_lease) && old.is_none() {
             return Err(refused(KvRefusal::KV_KEY_NOT_FOUND, "the key doesn't exist, so nothing can be kept of it"));
         }
         let mut row = KvRow { key: request.key.clone(), lease: request.lease, ..KvRow::default() };
-        if let Some(old) = &old {
-            row.job_sequence = old.job_sequence;
-            if request.ignore_lease {
-                row.lease = old.lease;
-            }
+        row.job_sequence = writes::owning_job(self.machine, old.as_ref(), self.writer)?;
+        if let Some(old) = old.as_ref().filter(|_| request.ignore_lease) {
+            row.lease = old.lease;
         }
         if row.lease != 0 && !request.ignore_lease {
             check_lease(self.machine, row.lease)?;
@@ -311,9 +332,10 @@ impl Run<'_, '_, '_> {
                 check_bytes("value", request.value.len(), KV_INLINE_BYTES_MAX)?;
                 row.value.clone_from(&request.value);
                 if let Some(stored) = self.values.iter().find(|value| value.put as usize == number) {
-                    let value =
-                        Value { bytes: &request.value, artifact_id: stored.artifact_id, receipts: &stored.receipts };
-                    row.value_bytes = writes::commit_value(self.machine, &request.key, &value)?;
+                    if !request.value.is_empty() {
+                        return Err(invalid("value", "must be empty, because the value is an artifact"));
+                    }
+                    row.value_bytes = writes::commit_value(self.machine, &request.key, stored)?;
                     row.artifact_id = stored.artifact_id;
                 }
             }

@@ -28,7 +28,10 @@ pub enum InvalidTxn {
 pub fn check_kv_txn(request: &TxnRequest) -> Result<(), InvalidTxn> {
     check(request, KV_OPERATIONS_MAX, KV_DEPTH_MAX, &mut 0)?;
     for branch in [&request.success, &request.failure] {
-        changes(branch)?;
+        // Most transactions are one put, which can't change a key twice.
+        if branch.len() > 1 || branch.iter().any(RequestOp::has_request_txn) {
+            changes(branch)?;
+        }
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Commands of users, workers and tasks.
 
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
-use raftgrid_state_machine::{command_for, views};
+use raftgrid_state_machine::{command_for, views, KvWrite};
 
 use super::{begin, commit_artifact, sha, World};
 
@@ -75,11 +75,11 @@ pub fn set_quota(group: &str, change: impl FnOnce(&mut GroupResources)) -> Kind 
 }
 
 pub fn put_key(key: &str, value: &str) -> Kind {
-    Kind::kv_put(KvPut { key: key.into(), value: value.into(), ..KvPut::default() })
+    KvWrite::put(key, value).into_kind()
 }
 
 pub fn delete_key(key: &str) -> Kind {
-    Kind::kv_delete(KvDelete { key: key.into(), ..KvDelete::default() })
+    KvWrite::delete(key).into_kind()
 }
 
 pub fn array_job(name: &str, count: u32) -> Kind {
