@@ -61,8 +61,8 @@ impl<'a> RoundInputs<'a> {
                 .map(|row| InputContribution {
                     shard: row.shard,
                     digest: &row.digest,
-                    weight_bits: row.weight_bits,
-                    rows: row.rows.as_ref().map(|span| [span.total, span.first, span.count]),
+                    weight_bits: row.get_description().weight_bits,
+                    rows: row.get_description().rows.as_ref().map(|span| [span.total, span.first, span.count]),
                 })
                 .collect(),
             optimizer: job.get_job().get_optimizer(),

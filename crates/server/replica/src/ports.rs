@@ -22,8 +22,8 @@ pub use raftgrid_controllers::KvLeaseTime;
 use raftgrid_fragments::FragmentError;
 use raftgrid_proto::v1::{
     Ack, Combine, Command, CommandBatch, CommandProof, CommandReply, Command_oneof_kind, ExplainTaskResponse,
-    ForwardRequest, ForwardResponse, HeartbeatRequest, HeartbeatResponse, LeaderResponse, MembersResponse,
-    NextShardsRequest, NextShardsResponse, Optimizer, PollTaskRequest, PollTaskResponse, Receipt, RowSpan,
+    ForwardRequest, ForwardResponse, GradientDescription, HeartbeatRequest, HeartbeatResponse, LeaderResponse,
+    MembersResponse, NextShardsRequest, NextShardsResponse, Optimizer, PollTaskRequest, PollTaskResponse, Receipt,
     StateResponse, StatsResponse,
 };
 use raftgrid_state_machine::watched::Watched;
@@ -238,8 +238,8 @@ pub struct ArtifactMeta {
     pub request_id: String,
 }
 
-/// Describes a gradient. If `lease_epoch` is 0, the client has no leases: job, round, shard and
-/// task are then derived from the worker's only trainer task and the model that it got.
+/// Says where a gradient belongs. If `lease_epoch` is 0, the client has no leases: job, round,
+/// shard and task are then derived from the worker's only trainer task and the model that it got.
 #[derive(Clone, Debug, Default)]
 pub struct GradientMeta {
     /// "" if `lease_epoch` is 0.
@@ -252,16 +252,7 @@ pub struct GradientMeta {
     pub task_id: String,
     /// The epoch of the trainer's lease, or 0.
     pub lease_epoch: u64,
-    /// The weight in the mean.
-    pub weight: f64,
-    /// A JSON object of numbers, or empty.
-    pub metrics_json: Vec<u8>,
-    /// The artifact with the state that the shard carries to its next round, or "".
-    pub shard_state_artifact: String,
-    /// The rows of the job's data that the gradient was computed from, if they are counted.
-    pub rows: Option<RowSpan>,
-    /// Opaque.
-    pub platform_fingerprint: Vec<u8>,
+    pub description: GradientDescription,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use raftgrid_proto::v1::{Ack, AckOutcome, FailureReason, NextShardsRequest, RowSpan, ShardStep};
+use raftgrid_proto::v1::{Ack, AckOutcome, FailureReason, GradientDescription, NextShardsRequest, RowSpan, ShardStep};
 use raftgrid_replica::ports::{CallError, GradientMeta, InitModelMeta, ModelQuery, Purpose};
 use raftgrid_worker::executor::LeaseId;
 
@@ -173,11 +173,12 @@ impl Trainer {
             shard: push.shard,
             task_id: self.lease.task_id.clone(),
             lease_epoch: self.lease.epoch,
-            weight: push.weight,
-            metrics_json: format!("{{\"loss\":{}}}", push.shard).into_bytes(),
-            shard_state_artifact: String::new(),
-            rows: Some(rows_of(push.round, push.shard)),
-            platform_fingerprint: Vec::new(),
+            description: GradientDescription {
+                weight_bits: push.weight.to_bits(),
+                metrics_json: format!("{{\"loss\":{}}}", push.shard),
+                rows: Some(rows_of(push.round, push.shard)).into(),
+                ..GradientDescription::default()
+            },
         };
         Request::Upload(Box::new((Purpose::Gradient(meta), push.bytes.clone())))
     }

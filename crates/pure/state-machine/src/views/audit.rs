@@ -248,10 +248,10 @@ fn accepted(row: &ContributionRow) -> Contribution {
         task_id: row.task_id.clone(),
         attempt: row.attempt,
         digest: row.digest.clone(),
-        weight: f64::from_bits(row.weight_bits),
+        weight: f64::from_bits(row.get_description().weight_bits),
         artifact: row.artifact_id.to_string(),
         outcome: "ACCEPTED".to_owned(),
-        platform_fingerprint: row.platform_fingerprint.clone(),
+        platform_fingerprint: row.get_description().platform_fingerprint.clone(),
         ..Contribution::default()
     }
 }

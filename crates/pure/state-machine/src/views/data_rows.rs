@@ -17,8 +17,10 @@ pub fn row_cursor(rows: &dyn Rows, job: &JobRow, round: u64, shard: u32) -> Resu
         return Ok(cursor);
     }
     for later in round..=job.get_job().rounds_committed {
-        if let Some(row) = read::contribution(rows, job.sequence, later, shard)?.filter(|row| row.has_rows()) {
-            cursor.first = row.get_rows().first;
+        if let Some(row) =
+            read::contribution(rows, job.sequence, later, shard)?.filter(|row| row.get_description().has_rows())
+        {
+            cursor.first = row.get_description().get_rows().first;
             break;
         }
     }
@@ -44,7 +46,9 @@ fn first_fault(rows: &dyn Rows, job: &JobRow, first_round: u64) -> Result<Option
     let mut fault = None;
     let (from, to) = (keys::pair(job.sequence, first_round), keys::after_prefix(&keys::number(job.sequence)));
     read::each(rows, Table::Contribution, &from, &to, |row: ContributionRow| {
-        let (Some(span), Some(end)) = (row.rows.as_ref(), ends.get_mut(row.shard as usize)) else { return true };
+        let (Some(span), Some(end)) = (row.get_description().rows.as_ref(), ends.get_mut(row.shard as usize)) else {
+            return true;
+        };
         let why = if span.total == job.row_total {
             misfit(*end, span.first)
         } else {

@@ -32,7 +32,7 @@ impl Training {
         else {
             unreachable!()
         };
-        commit.set_rows(RowSpan { total, first, count, ..RowSpan::default() });
+        commit.mut_description().set_rows(RowSpan { total, first, count, ..RowSpan::default() });
         commit
     }
 
@@ -92,7 +92,8 @@ fn impossible_rows_are_refused() {
     job.send(0, 0, [2, 0, 5], Outcome::OK);
     job.send(0, 1, [3, 0, 1], Outcome::INVALID);
     job.send(0, 2, [2, 0, 1], Outcome::INVALID);
-    let skipped = CommitGradient { weight_bits: 0, ..job.command(0, 1, [2, 0, 1]) };
+    let mut skipped = job.command(0, 1, [2, 0, 1]);
+    skipped.mut_description().weight_bits = 0;
     job.world.must(Kind::commit_gradient(skipped), Outcome::INVALID);
     job.send(0, 1, [2, 0, 2], Outcome::OK);
     assert_eq!(job.epochs(), [(0, 1, 2), (2, 4, 1)], "the shard without rows holds no epoch open");
@@ -139,7 +140,7 @@ fn the_audit_finds_gaps_and_overlaps() {
     ];
     for (first, count, fault) in cases {
         let mut row = views::contributions(&job.world.rows, JOB, 1).expect("memory").remove(0);
-        row.set_rows(RowSpan { total: 10, first, count, ..RowSpan::default() });
+        row.mut_description().set_rows(RowSpan { total: 10, first, count, ..RowSpan::default() });
         let key = keys::contribution(job.job_row().sequence, 1, 0);
         let value = Some(row.write_to_bytes().expect("a row can be encoded"));
         job.world.rows.write(&[Change { table: Table::Contribution, key, value }]);

@@ -194,7 +194,7 @@ fn a_contribution_cannot_take_the_state_of_another_group() {
     let Kind::commit_gradient(mut commit) = gradient("j", 0, 0, &trainer("j", 0), epoch, artifact, "g") else {
         unreachable!()
     };
-    commit.shard_state_artifact = state.to_string();
+    commit.mut_description().shard_state_artifact = state.to_string();
     world.must_as("shared/sam", Kind::commit_gradient(commit), OTHER_GROUP);
 }
 

@@ -113,9 +113,9 @@ fn invalid_gradients_are_refused() {
         (with(&|c| c.job_id = "none".into()), Outcome::NOT_FOUND),
         (with(&|c| c.shard = 2), Outcome::INVALID),
         (with(&|c| c.digest = vec![1]), Outcome::INVALID),
-        (with(&|c| c.weight_bits = (-1.0_f64).to_bits()), Outcome::INVALID),
-        (with(&|c| c.weight_bits = f64::NAN.to_bits()), Outcome::INVALID),
-        (with(&|c| c.metrics_json = " ".repeat(METRICS_BYTES_MAX + 1)), Outcome::INVALID),
+        (with(&|c| c.mut_description().weight_bits = (-1.0_f64).to_bits()), Outcome::INVALID),
+        (with(&|c| c.mut_description().weight_bits = f64::NAN.to_bits()), Outcome::INVALID),
+        (with(&|c| c.mut_description().metrics_json = " ".repeat(METRICS_BYTES_MAX + 1)), Outcome::INVALID),
         (with(&|c| c.round = 1), Outcome::PRECONDITION),
         (with(&|c| c.task_id = "none".into()), Outcome::NOT_FOUND),
         (with(&|c| (c.task_id, c.epoch) = ("alone".into(), alone)), Outcome::PRECONDITION),
@@ -435,7 +435,7 @@ fn different_platform_fingerprints_are_noted_or_refused() {
         let Kind::commit_gradient(mut other) = gradient(JOB, 0, 1, &t(1), epochs[1], artifact, "h") else {
             unreachable!()
         };
-        other.platform_fingerprint = b"aarch64".to_vec();
+        other.mut_description().platform_fingerprint = b"aarch64".to_vec();
         let outcome = if pinned { Outcome::REJECTED } else { Outcome::OK };
         world.must(Kind::commit_gradient(other), outcome);
         let audit = world.audit(JOB);
@@ -458,7 +458,7 @@ fn skip(world: &mut World, shard: u32, epoch: u64) {
     let Kind::commit_gradient(mut empty) = gradient(JOB, 0, shard, &t(0), epoch, artifact, &text) else {
         unreachable!()
     };
-    empty.weight_bits = 0;
+    empty.mut_description().weight_bits = 0;
     world.ok(Kind::commit_gradient(empty));
 }
 
@@ -504,7 +504,7 @@ fn an_audit_finds_missing_rows_and_artifacts() {
     lost.rows.write(&[change(None)]);
     assert_eq!((lost.audit(JOB).lost, lost.audit(JOB).ledger_hash_verified), (1, false));
     let mut forged = <ContributionRow as protobuf::Message>::parse_from_bytes(&value).expect("a row of ours");
-    forged.weight_bits = 2.0_f64.to_bits();
+    forged.mut_description().weight_bits = 2.0_f64.to_bits();
     world.rows.write(&[change(Some(encoded(&forged)))]);
     assert!(!world.audit(JOB).ledger_hash_verified, "a changed weight breaks the chain");
 }
@@ -579,7 +579,7 @@ fn the_state_of_a_shard_is_deleted_with_its_round() {
         let by = |state: &str| {
             let kind = gradient("carry", round, 0, &trainer("carry", 0), epochs[0], artifact, &text);
             let Kind::commit_gradient(mut commit) = kind else { unreachable!() };
-            commit.shard_state_artifact = state.to_owned();
+            commit.mut_description().shard_state_artifact = state.to_owned();
             Kind::commit_gradient(commit)
         };
         world.must(by("77"), Outcome::INVALID);
@@ -608,7 +608,10 @@ fn a_step_gets_the_last_state_of_its_shard() {
     let epochs = world.training(JOB, |train| (train.shards, train.rounds) = (2, 2));
     let job = views::job_row(&world.rows, JOB).expect("memory").expect("submitted");
     let state_of = |world: &World, round, shard| {
-        views::previous_contribution(&world.rows, &job, round, shard).expect("memory").shard_state_artifact
+        views::previous_contribution(&world.rows, &job, round, shard)
+            .expect("memory")
+            .take_description()
+            .shard_state_artifact
     };
     let [first, second] = ["first", "second"].map(|text| {
         let state = world.begin(JOB, "shard-state", text);
@@ -623,7 +626,7 @@ fn a_step_gets_the_last_state_of_its_shard() {
         let Kind::commit_gradient(mut commit) = gradient(JOB, 0, 0, &t(worker), epoch, artifact, text) else {
             unreachable!()
         };
-        commit.shard_state_artifact = state.to_owned();
+        commit.mut_description().shard_state_artifact = state.to_owned();
         world.run(Kind::commit_gradient(commit)).outcome
     };
     world.ok(reject(JOB, 0, 0, 0, epochs[0], "nan"));
@@ -647,7 +650,7 @@ fn a_shard_that_missed_rounds_gets_its_last_state() {
     world.ok(commit_artifact(kept, "state"));
     let artifact = world.begin(JOB, "gradient", "g");
     let Kind::commit_gradient(mut commit) = gradient(JOB, 0, 0, &t(0), epoch, artifact, "g") else { unreachable!() };
-    commit.shard_state_artifact = kept.to_string();
+    commit.mut_description().shard_state_artifact = kept.to_string();
     world.ok(Kind::commit_gradient(commit));
     for round in 0..6 {
         if round > 0 {
@@ -657,8 +660,12 @@ fn a_shard_that_missed_rounds_gets_its_last_state() {
         world.ok(Kind::commit_model(model));
     }
     let job = views::job_row(&world.rows, JOB).expect("memory").expect("submitted");
-    let state =
-        |before| views::previous_contribution(&world.rows, &job, before, 0).expect("memory").shard_state_artifact;
+    let state = |before| {
+        views::previous_contribution(&world.rows, &job, before, 0)
+            .expect("memory")
+            .take_description()
+            .shard_state_artifact
+    };
     assert_eq!((state(6), state(0)), (kept.to_string(), String::new()));
     let row = views::artifact_row(&world.rows, kept).expect("memory").expect("the row exists");
     assert_eq!(row.state, ArtifactState::ARTIFACT_COMMITTED, "its bytes are kept");

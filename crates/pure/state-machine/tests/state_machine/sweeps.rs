@@ -100,7 +100,7 @@ fn a_shard_keeps_its_state_however_many_rounds_it_misses() {
         else {
             unreachable!()
         };
-        commit.shard_state_artifact = state.to_owned();
+        commit.mut_description().shard_state_artifact = state.to_owned();
         world.ok(Kind::commit_gradient(commit));
         let model = world.next_model("j", round);
         world.ok(Kind::commit_model(model));
@@ -110,7 +110,13 @@ fn a_shard_keeps_its_state_however_many_rounds_it_misses() {
     let back = LEDGER_ROUNDS + 9;
     (1..back).for_each(|round| contribute(&mut world, round, 0, ""));
     let job = views::job_row(&world.rows, "j").expect("memory").expect("the job exists");
-    assert_eq!(views::previous_contribution(&world.rows, &job, back, 1).expect("memory").shard_state_artifact, state);
+    assert_eq!(
+        views::previous_contribution(&world.rows, &job, back, 1)
+            .expect("memory")
+            .take_description()
+            .shard_state_artifact,
+        state
+    );
     assert!(exists(&world, &state));
 
     (back..2 * back).for_each(|round| contribute(&mut world, round, 1, ""));

@@ -108,6 +108,24 @@ impl UploadChunk for GradientChunk {
         }
         // Legacy clients send neither lease nor offset nor checksum.
         let checked = self.get_lease_epoch() != 0 || self.get_crc32c() != 0;
+        let weight = match weight {
+            _ if self.get_no_data() => 0.0,
+            0.0 => 1.0,
+            weight => weight,
+        };
+        let description = GradientDescription {
+            weight_bits: weight.to_bits(),
+            metrics_json: String::from_utf8(self.take_metrics_json()).map_err(|why| invalid("metrics_json", why))?,
+            shard_state_artifact: self.take_shard_state_artifact(),
+            platform_fingerprint: self.take_platform_fingerprint(),
+            // Without its unknown fields, which would stay in the ledger.
+            rows: self
+                .rows
+                .take()
+                .map(|RowSpan { total, first, count, .. }| RowSpan { total, first, count, ..RowSpan::default() })
+                .into(),
+            ..GradientDescription::default()
+        };
         let meta = GradientMeta {
             job_id: self.take_job_id(),
             worker_id: or_metadata(self.take_worker_id(), &context.node_id),
@@ -115,21 +133,7 @@ impl UploadChunk for GradientChunk {
             shard: self.get_shard(),
             task_id: or_metadata(self.take_task_id(), &context.task_id),
             lease_epoch: self.get_lease_epoch(),
-            weight: match weight {
-                _ if self.get_no_data() => 0.0,
-                0.0 => 1.0,
-                weight => weight,
-            },
-            metrics_json: self.take_metrics_json(),
-            shard_state_artifact: self.take_shard_state_artifact(),
-            // Without its unknown fields, which would stay in the ledger.
-            rows: self.rows.take().map(|RowSpan { total, first, count, .. }| RowSpan {
-                total,
-                first,
-                count,
-                ..RowSpan::default()
-            }),
-            platform_fingerprint: self.take_platform_fingerprint(),
+            description,
         };
         Ok(UploadHead {
             purpose: Purpose::Gradient(meta),

@@ -102,7 +102,10 @@ fn a_legacy_trainer_gets_a_model_and_sends_a_gradient() {
     assert!(block_on(receiver).expect("acknowledged").get_success());
     let state = node.replica.state();
     assert_eq!(state.finished[0].1, b"gradient");
-    assert_eq!((state.gradients[0].worker_id.as_str(), state.gradients[0].weight), ("w1", 1.0));
+    assert_eq!(
+        (state.gradients[0].worker_id.as_str(), f64::from_bits(state.gradients[0].description.weight_bits)),
+        ("w1", 1.0)
+    );
 }
 
 #[test]

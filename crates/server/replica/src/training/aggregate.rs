@@ -293,7 +293,8 @@ impl Aggregator {
         commit.set_optimizer_state_inline(state.inline);
         commit.set_optimizer_state_digest(state.digest.to_vec());
         let weighed = ledger.iter().filter(|row| weight(row) > 0.0);
-        let metrics: Vec<(f64, &str)> = weighed.map(|row| (weight(row), row.metrics_json.as_str())).collect();
+        let metrics: Vec<(f64, &str)> =
+            weighed.map(|row| (weight(row), row.get_description().metrics_json.as_str())).collect();
         commit.set_metrics_json(contain(|| raftgrid_aggregation::mean_metrics(&metrics)).map_err(panicked)?);
         commit.set_inputs_hash(output.inputs_hash.to_vec());
         Ok(commit)
@@ -302,7 +303,7 @@ impl Aggregator {
 
 /// A shard without data has weight 0, and isn't part of the mean.
 fn weight(row: &ContributionRow) -> f64 {
-    f64::from_bits(row.weight_bits)
+    f64::from_bits(row.get_description().weight_bits)
 }
 
 /// The same data would panic on every replica, so the round fails as with invalid data.

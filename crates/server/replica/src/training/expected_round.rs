@@ -24,9 +24,7 @@ impl Arrival {
             task_id: commit.task_id.clone(),
             epoch: commit.epoch,
             digest: commit.digest.clone(),
-            weight_bits: commit.weight_bits,
-            metrics_json: commit.metrics_json.clone(),
-            rows: commit.rows.clone(),
+            description: commit.description.clone(),
             ..ContributionRow::default()
         };
         Self { row, file }

@@ -105,12 +105,14 @@ fn commit(
         // retry of a gradient that is in the ledger still gets its answer.
         return Err(stale_lease(meta));
     }
-    let mut command = commit_gradient(&target, meta, digest)?;
+    let mut command = commit_gradient(&target, meta, digest);
     if in_ledger {
         return propose(uploads, caller, command).map(Next::Answer);
     }
     let spooled = SpooledFile(Arc::new(writer.reader()?));
-    if let Some(refused) = check(uploads, rows.as_ref(), &target, &spooled, meta.weight)? {
+    if let Some(refused) =
+        check(uploads, rows.as_ref(), &target, &spooled, f64::from_bits(meta.description.weight_bits))?
+    {
         return Ok(Next::Answer(refused));
     }
     let (artifacts, shards) = (&uploads.artifacts, RoundPolicy::from_job(&target.job).shards);
@@ -228,26 +230,17 @@ fn check_gradient(
     Ok(read_tensors(check)?.err().map(|why| why.0))
 }
 
-fn commit_gradient(
-    target: &GradientTarget,
-    meta: &GradientMeta,
-    digest: [u8; 32],
-) -> Result<CommitGradient, CallError> {
-    let mut commit = CommitGradient::new();
-    commit.set_job_id(target.job.get_job().job_id.clone());
-    commit.set_round(target.round);
-    commit.set_shard(target.shard);
-    commit.set_task_id(target.task.get_task().task_id.clone());
-    commit.set_epoch(target.epoch);
-    commit.set_digest(digest.to_vec());
-    commit.set_weight_bits(meta.weight.to_bits());
-    commit.set_shard_state_artifact(meta.shard_state_artifact.clone());
-    commit.rows = meta.rows.clone().into();
-    commit.set_platform_fingerprint(meta.platform_fingerprint.clone());
-    let metrics = String::from_utf8(meta.metrics_json.clone())
-        .map_err(|_| CallError::Invalid("metrics_json: not UTF-8".to_owned()))?;
-    commit.set_metrics_json(metrics);
-    Ok(commit)
+fn commit_gradient(target: &GradientTarget, meta: &GradientMeta, digest: [u8; 32]) -> CommitGradient {
+    CommitGradient {
+        job_id: target.job.get_job().job_id.clone(),
+        round: target.round,
+        shard: target.shard,
+        task_id: target.task.get_task().task_id.clone(),
+        epoch: target.epoch,
+        digest: digest.to_vec(),
+        description: Some(meta.description.clone()).into(),
+        ..CommitGradient::default()
+    }
 }
 
 fn set_artifact(commit: &mut CommitGradient, placed: PlacedArtifact) {

@@ -68,7 +68,7 @@ fn step(rows: &dyn Rows, job: &JobRow, round: &RoundRow, shard: u32) -> Result<S
         num_shards: train.shards,
         seed: raftgrid_aggregation::seed::shard_seed(train.seed, round.round, shard),
         model_digest: round.input_model_digest.clone(),
-        shard_state_artifact: previous.shard_state_artifact,
+        shard_state_artifact: previous.get_description().shard_state_artifact.clone(),
         previous_digest: previous.digest,
         rows: Some(views::row_cursor(rows, job, round.round, shard)?).into(),
         ..ShardStep::default()

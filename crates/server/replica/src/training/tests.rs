@@ -74,8 +74,10 @@ impl Round {
 
     fn arrival(&self, shard: u32, value: f32) -> Arrival {
         let file = self.file(value);
-        let (digest, weight_bits) = (file.0.digest().to_vec(), 1.0_f64.to_bits());
-        Arrival::new(&CommitGradient { round: ROUND, shard, digest, weight_bits, ..CommitGradient::default() }, file)
+        let digest = file.0.digest().to_vec();
+        let mut commit = CommitGradient { round: ROUND, shard, digest, ..CommitGradient::default() };
+        commit.mut_description().weight_bits = 1.0_f64.to_bits();
+        Arrival::new(&commit, file)
     }
 
     /// Adds a gradient to the ledger. Doesn't store its artifact.

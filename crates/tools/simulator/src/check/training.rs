@@ -144,7 +144,10 @@ fn check_round(
     require(given.len() == gradients.len(), "its ledger does not have each shard exactly once");
     for (row, digest) in given.iter().zip(gradients) {
         let weight = scenario.weight(number, row.shard).to_bits();
-        require(row.digest == digest && row.weight_bits == weight, "a contribution differs from the computed gradient");
+        require(
+            row.digest == digest && row.get_description().weight_bits == weight,
+            "a contribution differs from the computed gradient",
+        );
     }
     require(round.input_model_digest == expected.models[at], "it began with another model");
     require(round.model_digest == expected.models[at + 1], "its model is not that of the undisturbed run");

@@ -10,8 +10,8 @@ use protobuf::Message;
 use raftgrid_controllers::{Action, AggregateError, Config, Control, Heartbeat, Input};
 use raftgrid_proto::v1::{
     BeginArtifact, Command, CommandReply, Command_oneof_kind as Kind, CommitGradient, CommitModel, ContributionRow,
-    JobPhase, JobRow, JobSpec, Node, Optimizer, Outcome, Receipt, ReportResult, RoundPhase, RoundRow, Start, SubmitJob,
-    TaskRow, TaskSpec, TaskStatus, TrainSpec, TrainerReady,
+    GradientDescription, JobPhase, JobRow, JobSpec, Node, Optimizer, Outcome, Receipt, ReportResult, RoundPhase,
+    RoundRow, Start, SubmitJob, TaskRow, TaskSpec, TaskStatus, TrainSpec, TrainerReady,
 };
 use raftgrid_state_machine::{
     apply, check_invariants, command, encode_batch, round_inputs_hash, views, MemRows, RoundInputs, Rows, Table,
@@ -356,7 +356,7 @@ impl Cluster {
             artifact_id,
             receipts: receipts.into(),
             digest,
-            weight_bits: 1.5f64.to_bits(),
+            description: Some(GradientDescription { weight_bits: 1.5f64.to_bits(), ..Default::default() }).into(),
             ..CommitGradient::default()
         };
         let reply = self.propose_one(Kind::commit_gradient(commit));

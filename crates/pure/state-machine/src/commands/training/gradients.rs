@@ -110,13 +110,14 @@ fn stale(machine: &mut Machine<'_>, mut job_row: JobRow, why: String) -> Handled
 
 fn check(command: &CommitGradient) -> Result<(), Fault> {
     check_digest("digest", &command.digest)?;
-    let weight = f64::from_bits(command.weight_bits);
+    let description = command.get_description();
+    let weight = f64::from_bits(description.weight_bits);
     if !(weight.is_finite() && weight >= 0.0) {
         return Err(invalid("weight_bits", format!("must be finite and at least 0, is {weight}")));
     }
-    check_bytes("metrics_json", command.metrics_json.len(), METRICS_BYTES_MAX)?;
-    check_bytes("platform_fingerprint", command.platform_fingerprint.len(), PLATFORM_FINGERPRINT_BYTES_MAX)?;
-    check_bytes("shard_state_artifact", command.shard_state_artifact.len(), ID_BYTES_MAX)
+    check_bytes("metrics_json", description.metrics_json.len(), METRICS_BYTES_MAX)?;
+    check_bytes("platform_fingerprint", description.platform_fingerprint.len(), PLATFORM_FINGERPRINT_BYTES_MAX)?;
+    check_bytes("shard_state_artifact", description.shard_state_artifact.len(), ID_BYTES_MAX)
 }
 
 pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitGradient) -> Handled {
@@ -207,13 +208,14 @@ fn begun_artifact(machine: &Machine<'_>, command: &CommitGradient) -> Result<Art
 
 /// Enters the first valid result of a shard into the ledger.
 fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledger) -> Handled {
+    let description = command.get_description();
     let begun = command.inline.is_empty().then(|| begun_artifact(machine, command)).transpose()?;
     let job = ledger.job_row.get_job();
     let pinned = job.get_spec().get_train().pin_platform_fingerprint && !ledger.job_row.platform_fingerprint.is_empty();
-    if pinned && ledger.job_row.platform_fingerprint != command.platform_fingerprint {
+    if pinned && ledger.job_row.platform_fingerprint != description.platform_fingerprint {
         return refuse_platform(machine, command, ledger);
     }
-    shard_states::keep(machine, &ledger.job_row, &command.shard_state_artifact)?;
+    shard_states::keep(machine, &ledger.job_row, &description.shard_state_artifact)?;
     let artifact = match begun {
         Some(begun) => uploads::commit_by_receipts(machine, begun, command.get_receipts())?,
         None => inline_artifacts::commit(machine, &ledger.job_row, "gradient", &command.inline, &command.digest)?,
@@ -228,23 +230,19 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
     row.attempt = task.attempt;
     row.epoch = command.epoch;
     row.digest = command.digest.clone();
-    row.weight_bits = command.weight_bits;
     row.artifact_id = id;
-    row.metrics_json = command.metrics_json.clone();
-    row.shard_state_artifact = command.shard_state_artifact.clone();
-    row.platform_fingerprint = command.platform_fingerprint.clone();
+    row.set_description(description.clone());
     row.position = machine.position.get();
-    row.rows = command.rows.clone();
     row_cursors::advance(&mut ledger.job_row, &ledger.contribution);
 
     let result = describe(&ledger);
-    record_fingerprint(&mut ledger.job_row, &command.platform_fingerprint, &result);
+    record_fingerprint(&mut ledger.job_row, &description.platform_fingerprint, &result);
     ledger.job_row.retained_bytes = ledger.job_row.retained_bytes.saturating_add(artifact.total_bytes);
     quarantine::count_refusing_nodes(&mut ledger.job_row, &ledger.contribution);
     ledger.job_row.mut_job().accepted += 1;
     ledger.record_answer(machine)?;
     ledger.round.accepted += 1;
-    ledger.round.without_data += u32::from(f64::from_bits(command.weight_bits) == 0.0);
+    ledger.round.without_data += u32::from(f64::from_bits(description.weight_bits) == 0.0);
     rounds::seal_at_quorum(&ledger.job_row, &mut ledger.round);
     let trainer = &ledger.task_row;
     if trainer.user_failures > 0 || trainer.node_faults > 0 || trainer.infrastructure_failures > 0 {
@@ -284,7 +282,7 @@ fn describe(ledger: &Ledger) -> String {
 fn compare(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledger) -> Handled {
     let result = describe(&ledger);
     let first = ledger.record_answer(machine)?;
-    record_fingerprint(&mut ledger.job_row, &command.platform_fingerprint, &result);
+    record_fingerprint(&mut ledger.job_row, &command.get_description().platform_fingerprint, &result);
     if ledger.contribution.digest == command.digest {
         if first {
             ledger.contribution.compared += 1;

@@ -84,7 +84,7 @@ fn release_round(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<(), 
         }
         // A shard that missed the rounds since then continues from this state.
         if has_later_contribution(machine, job_row, &contribution)? {
-            release_state(machine, job_row, &contribution.shard_state_artifact)?;
+            release_state(machine, job_row, &contribution.get_description().shard_state_artifact)?;
         }
     }
     if let Some(row) = read::round(&machine.rows, job_row.sequence, round)? {
@@ -165,19 +165,21 @@ fn prune_state(machine: &mut Machine<'_>, job_row: &mut JobRow, contribution: &C
     if contribution.digest.is_empty() {
         return Ok(());
     }
-    let ContributionRow { shard, round, digest, shard_state_artifact, .. } = contribution;
+    let ContributionRow { shard, round, digest, .. } = contribution;
+    let state = &contribution.get_description().shard_state_artifact;
     if let Some(at) = job_row.idle_shards.iter().position(|idle| idle.shard == *shard) {
         let older = job_row.idle_shards.remove(at);
-        if older.shard_state_artifact != *shard_state_artifact {
-            release_state(machine, job_row, &older.shard_state_artifact)?;
+        let older_state = &older.get_description().shard_state_artifact;
+        if older_state != state {
+            release_state(machine, job_row, older_state)?;
         }
     }
-    if shard_state_artifact.is_empty() || has_later_contribution(machine, job_row, contribution)? {
-        return release_state(machine, job_row, shard_state_artifact);
+    if state.is_empty() || has_later_contribution(machine, job_row, contribution)? {
+        return release_state(machine, job_row, state);
     }
-    let (digest, shard_state_artifact) = (digest.clone(), shard_state_artifact.clone());
-    let idle =
-        ContributionRow { shard: *shard, round: *round, digest, shard_state_artifact, ..ContributionRow::default() };
+    let mut idle =
+        ContributionRow { shard: *shard, round: *round, digest: digest.clone(), ..ContributionRow::default() };
+    idle.mut_description().shard_state_artifact.clone_from(state);
     job_row.idle_shards.push(idle);
     Ok(())
 }

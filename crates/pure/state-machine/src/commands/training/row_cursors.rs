@@ -23,7 +23,7 @@ pub(crate) fn of_shard(counts: &[u64], shard: u32) -> u64 {
 /// Returns a reason if the rows of a gradient don't begin at the cursor. Then another gradient of
 /// the shard was accepted while this one was computed. Refuses impossible rows.
 pub(crate) fn check(job_row: &JobRow, command: &CommitGradient) -> Result<Option<String>, Fault> {
-    let Some(span) = command.rows.as_ref() else { return Ok(None) };
+    let Some(span) = command.get_description().rows.as_ref() else { return Ok(None) };
     let (shard, total) = (command.shard, span.total);
     if total > DATA_ROWS_MAX || span.count == 0 || span.first.saturating_add(span.count) > DATA_ROWS_MAX {
         return Err(invalid("rows", format!("must not be empty, or count beyond {DATA_ROWS_MAX}")));
@@ -35,7 +35,7 @@ pub(crate) fn check(job_row: &JobRow, command: &CommitGradient) -> Result<Option
     if part_rows(total, job_row.get_job().get_spec().get_train().shards, shard) == 0 {
         return Err(invalid("rows", format!("shard {shard} has none of {total} rows")));
     }
-    if f64::from_bits(command.weight_bits) == 0.0 {
+    if f64::from_bits(command.get_description().weight_bits) == 0.0 {
         return Err(invalid("rows", "must be unset, because a gradient with weight 0 uses none"));
     }
     let cursor = of_shard(&job_row.row_cursors, shard);
@@ -44,7 +44,7 @@ pub(crate) fn check(job_row: &JobRow, command: &CommitGradient) -> Result<Option
 
 /// Counts the rows of a contribution that is accepted.
 pub(crate) fn advance(job_row: &mut JobRow, contribution: &ContributionRow) {
-    if let Some(span) = contribution.rows.as_ref() {
+    if let Some(span) = contribution.get_description().rows.as_ref() {
         job_row.row_total = span.total;
         add(&mut job_row.row_cursors, contribution.shard, span.count);
     }
@@ -52,7 +52,7 @@ pub(crate) fn advance(job_row: &mut JobRow, contribution: &ContributionRow) {
 
 /// Counts the rows of a contribution that leaves the ledger. The audit begins at these sums.
 pub(crate) fn count_pruned(job_row: &mut JobRow, contribution: &ContributionRow) {
-    if let Some(span) = contribution.rows.as_ref() {
+    if let Some(span) = contribution.get_description().rows.as_ref() {
         add(&mut job_row.pruned_rows, contribution.shard, span.count);
     }
 }

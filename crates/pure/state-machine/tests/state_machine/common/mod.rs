@@ -354,6 +354,8 @@ pub fn model_0(job: &str, epoch: u64, artifact: u64, text: &str) -> Kind {
 }
 
 pub fn gradient(job: &str, round: u64, shard: u32, task_id: &str, epoch: u64, artifact_id: u64, text: &str) -> Kind {
+    let (weight_bits, platform_fingerprint) = (1.0_f64.to_bits(), b"x86_64".to_vec());
+    let description = GradientDescription { weight_bits, platform_fingerprint, ..GradientDescription::default() };
     Kind::commit_gradient(CommitGradient {
         job_id: job.into(),
         round,
@@ -363,8 +365,7 @@ pub fn gradient(job: &str, round: u64, shard: u32, task_id: &str, epoch: u64, ar
         artifact_id,
         receipts: receipts(text),
         digest: sha(text),
-        weight_bits: 1.0_f64.to_bits(),
-        platform_fingerprint: b"x86_64".to_vec(),
+        description: Some(description).into(),
         ..CommitGradient::default()
     })
 }
