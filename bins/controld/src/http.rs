@@ -7,19 +7,15 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use parking_lot::Mutex;
 use raftgrid_api::Services;
-use raftgrid_config::{Settings, SettingsError};
 use raftgrid_http::{HttpServer, HttpServerError, Site, Unhealthy};
-use raftgrid_http_api::{EtcdSite, Gateway, GatewayConfig};
+use raftgrid_http_api::{EtcdSite, Gateway, GatewayConfig, WithoutToken};
 use raftgrid_peer_rpc::ReplacedPeers;
 use raftgrid_replica::Replica;
-use raftgrid_rpc::channel::is_loopback;
+use raftgrid_replica_settings::{local_address, AnonymousRule, StartupConfig};
 use raftgrid_rpc::grpcio::Environment;
 use raftgrid_rpc::tls::Tls;
 use raftgrid_telemetry::{sample_process, Registry};
 use slog::{info, warn, Logger};
-
-use crate::addresses::{host, local_address, reachable};
-use crate::plan::Plan;
 
 /// Time without a turn after which the raft thread counts as stuck. It takes a turn at least
 /// once per tick.
@@ -27,58 +23,17 @@ const STUCK_AFTER: Duration = Duration::from_secs(30);
 /// Duration of an fsync after which the disk counts as hanging.
 const FSYNC_STUCK_AFTER: Duration = Duration::from_secs(5);
 
-/// The configuration of the HTTP port.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct HttpPlan {
-    /// host:port, or `None` for no port.
-    pub address: Option<String>,
-    /// The address was configured, so the replica does not start without it. If the default address
-    /// is in use, the replica starts without an HTTP port, because several replicas may share a
-    /// machine.
-    pub required: bool,
-    /// Whether the port uses the replica's certificate.
-    pub https: bool,
-}
-
-/// Reads the HTTP address from the settings. `client_tls`: whether the client port has TLS.
-pub(crate) fn plan(settings: &Settings, client_tls: bool) -> Result<HttpPlan, SettingsError> {
-    let required = settings.given("http_addr");
-    let address: String = settings.need("http_addr", "http-addr")?;
-    if matches!(address.as_str(), "off" | "") {
-        return Ok(HttpPlan { address: None, required, https: false });
-    }
-    if !address.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) {
-        return Err(settings.bad("http_addr", "expected HOST:PORT, or off"));
-    }
-    let insecure: bool = settings.parse("insecure")?.unwrap_or(false);
-    let https = !is_loopback(&address) && (client_tls || !insecure);
-    if https && !crate::tls::given(settings) {
-        let cause = "only loopback addresses are allowed without certificates; set tls.cert, tls.key and tls.ca \
-                     (gridctl cluster certs creates them), or give --insecure";
-        return Err(settings.bad("http_addr", cause));
-    }
-    Ok(HttpPlan { address: Some(address), required, https })
-}
-
-/// Returns where clients reach the port, if that is known.
-pub(crate) fn url(plan: &Plan) -> Option<String> {
-    let address = plan.http.address.as_deref()?;
-    let (_, port) = address.rsplit_once(':').filter(|(_, port)| *port != "0")?;
-    let known = [address, &plan.advertised_client].into_iter().find(|address| !reachable(address).is_empty())?;
-    Some(format!("{}://{}:{port}", if plan.http.https { "https" } else { "http" }, host(known)))
-}
-
 /// Opens the port, if one is configured.
 pub(crate) fn open(
-    plan: &Plan,
+    config: &StartupConfig,
     env: &Arc<Environment>,
     replica: Arc<Replica>,
     services: Services,
     (tls, replaced): (Option<Arc<Tls>>, ReplacedPeers),
     logger: &Logger,
 ) -> Result<Option<HttpServer>> {
-    let Some(address) = &plan.http.address else { return Ok(None) };
-    let registry = &plan.driver.metrics;
+    let Some(port) = &config.http else { return Ok(None) };
+    let registry = &config.driver.metrics;
     let site = Arc::new(ReplicaSite {
         registry: registry.clone(),
         replica,
@@ -86,23 +41,27 @@ pub(crate) fn open(
         tls: tls.clone(),
         replaced,
         health: Health::new(),
-        url: url(plan),
+        url: port.url.clone(),
     });
     let gateway = Gateway::new(GatewayConfig {
         env: env.clone(),
-        client_addr: local_address(&plan.client_addr),
-        client_tls: tls.clone().filter(|_| plan.access.client_tls),
-        https: tls.filter(|_| plan.http.https),
-        without_token: plan.access.http_rule(address, &plan.client_addr),
+        client_addr: local_address(&config.client_addr),
+        client_tls: tls.clone().filter(|_| config.access.client_tls),
+        https: tls.filter(|_| port.https),
+        without_token: match config.access.http_rule(&port.address) {
+            AnonymousRule::Nothing => WithoutToken::Refused,
+            AnonymousRule::SameUser => WithoutToken::SameUser,
+            AnonymousRule::Role(role) => WithoutToken::Role(role),
+        },
         files: raftgrid_dashboard::FILES.iter().map(|file| (file.path, file.content_type, file.content)).collect(),
         site: site.clone(),
     });
-    match HttpServer::start_with(address, site, Some(Arc::new(gateway)), registry) {
+    match HttpServer::start_with(&port.address, site, Some(Arc::new(gateway)), registry) {
         Ok(server) => {
-            info!(logger, "serving the HTTP API, metrics and health checks"; "http_addr" => %server.address(), "https" => plan.http.https);
+            info!(logger, "serving the HTTP API, metrics and health checks"; "http_addr" => %server.address(), "https" => port.https);
             Ok(Some(server))
         }
-        Err(error @ HttpServerError::Listen { .. }) if !plan.http.required => {
+        Err(error @ HttpServerError::Listen { .. }) if !port.required => {
             warn!(logger, "the default HTTP port is in use, no metrics are served; set --http-addr"; "cause" => %error);
             Ok(None)
         }
@@ -207,27 +166,6 @@ fn health(idle: Duration, fsync: Duration) -> Result<(), Unhealthy> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::options::KEYS;
-
-    fn planned(flags: &[(&'static str, &str)]) -> Result<HttpPlan, String> {
-        let flags: Vec<_> = flags.iter().map(|(key, value)| (*key, Some((*value).to_owned()))).collect();
-        let settings = Settings::load(KEYS, None, "NONE_", std::iter::empty(), &flags).map_err(|it| it.to_string())?;
-        plan(&settings, false).map_err(|error| error.to_string())
-    }
-
-    #[test]
-    fn the_port_can_be_changed_or_turned_off_and_is_loopback_only_by_default() {
-        let default = planned(&[]).unwrap();
-        assert_eq!((default.address.as_deref(), default.required), (Some("127.0.0.1:30051"), false));
-        let moved = planned(&[("http_addr", "[::1]:9")]).unwrap();
-        assert_eq!((moved.address.as_deref(), moved.required), (Some("[::1]:9"), true));
-        assert_eq!(planned(&[("http_addr", "off")]).unwrap().address, None);
-        assert!(planned(&[("http_addr", "0.0.0.0:9")]).unwrap_err().contains("--insecure"));
-        assert!(!planned(&[("http_addr", "0.0.0.0:9"), ("insecure", "true")]).unwrap().https);
-        assert!(planned(&[("http_addr", "0.0.0.0:9"), ("tls.cert", "a.pem")]).unwrap().https);
-        assert!(!planned(&[("tls.cert", "a.pem")]).unwrap().https);
-        assert!(planned(&[("http_addr", "9")]).unwrap_err().contains("HOST:PORT"));
-    }
 
     #[test]
     fn a_hanging_fsync_is_reported_within_seconds() {

@@ -1,16 +1,12 @@
 //! A control-plane replica.
 
 mod access;
-mod addresses;
 mod check;
 mod forwarding;
 mod gossip;
 mod http;
 mod jwt;
-mod lease;
 mod mirror;
-mod options;
-mod plan;
 mod start;
 mod tls;
 mod worker;
@@ -20,52 +16,50 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{anyhow, Context, Result};
 use crossbeam::channel::{bounded, RecvTimeoutError, Sender};
-use options::Options;
-use plan::Plan;
-use raftgrid_config::logging::LogPlan;
-use raftgrid_config::program::{checked, failed, open, wrong_usage, Program};
+use raftgrid_config::program::{arguments, checked, failed, open, wrong_usage, Invocation};
+use raftgrid_config::shared::LogSettings;
+use raftgrid_config::Program;
 use raftgrid_crashpoint::{arm_from_environment, Owner};
 use raftgrid_http::Systemd;
+use raftgrid_replica_settings::{ControldSettings, EmbeddedWorker, StartupConfig};
 use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use slog::{info, warn, Logger};
-use worker::WorkerPlan;
+
+const NAME: &str = ControldSettings::NAME;
 
 /// RocksDB and gRPC use it too. docs/explanation/decisions/0029 gives the reasons.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
-    let (options, settings) = match open::<Options>() {
-        Ok(opened) => opened,
+    let Invocation { settings, only_check, .. } = match open::<ControldSettings>(&arguments()) {
+        Ok(invocation) => invocation,
         Err(status) => return status,
     };
-    let planned = LogPlan::from_settings(&settings).and_then(|log| {
-        let plan = plan::plan(&settings)?;
-        Ok((log, worker::plan(&settings, &plan)?, plan))
-    });
-    let (log, worker, plan) = match planned {
-        Ok(planned) => planned,
-        Err(error) => return wrong_usage(Options::NAME, error),
+    let configured =
+        StartupConfig::new(&settings).and_then(|config| Ok((EmbeddedWorker::new(&settings, &config)?, config)));
+    let (worker, config) = match configured {
+        Ok(configured) => configured,
+        Err(error) => return wrong_usage(NAME, error),
     };
     if let Err(error) = arm_from_environment(Owner::Controld) {
-        return wrong_usage(Options::NAME, error);
+        return wrong_usage(NAME, error);
     }
-    if options.check_config {
-        return checked(Options::NAME, check::check(&settings, &plan, worker));
+    if only_check {
+        return checked(NAME, check::check(&settings, &config, worker));
     }
-    match run(&log, plan, worker) {
+    match run(&settings.log, config, worker) {
         // Exit without running the destructors of the C++ libraries. A pool thread that is still
         // inside one of them would use a destroyed mutex ("pthread lock: Invalid argument",
         // SIGABRT). All durable data has been synced already.
         Ok(()) => signal_hook::low_level::exit(0),
-        // Print the error and its causes on one line.
-        Err(error) => failed(Options::NAME, format!("{error:#}")),
+        Err(error) => failed(NAME, error),
     }
 }
 
-fn run(log: &LogPlan, plan: Plan, worker: Option<WorkerPlan>) -> Result<()> {
+fn run(log: &LogSettings, config: StartupConfig, worker: Option<EmbeddedWorker>) -> Result<()> {
     let logger = log.open()?;
     abort_on_panic(&logger);
     raise_descriptor_limit(&logger);
@@ -73,10 +67,10 @@ fn run(log: &LogPlan, plan: Plan, worker: Option<WorkerPlan>) -> Result<()> {
     let (shutdown, ended) = bounded(1);
     on_signals(shutdown.clone())?;
     // Check the worker before the ports open, so that a worker that cannot run is reported at once.
-    let worker = worker.map(|worker| worker.ready(&logger)).transpose()?;
-    let running = start::start(plan, &logger, shutdown)?;
+    let worker = worker.map(|worker| worker::probe(worker, &logger)).transpose()?;
+    let running = start::start(config, &logger, shutdown)?;
     STARTED.store(true, Ordering::SeqCst);
-    let worker = worker.map(|worker| worker.start(&logger)).transpose()?;
+    let worker = worker.map(|worker| worker::start(worker, &logger)).transpose()?;
     // The signal thread keeps the sender alive.
     let failure = loop {
         systemd.report(running.healthy());
@@ -87,7 +81,8 @@ fn run(log: &LogPlan, plan: Plan, worker: Option<WorkerPlan>) -> Result<()> {
     };
     info!(logger, "stopping");
     if let Some(worker) = worker {
-        worker.stop();
+        worker.drain();
+        worker.join();
     }
     running.stop();
     failure.map_or(Ok(()), |cause| Err(anyhow!(cause)))

@@ -20,21 +20,19 @@ use raftgrid_peer_rpc::{
 };
 use raftgrid_replica::clock::SystemClock;
 use raftgrid_replica::{DiskGauge, RecycleLimits, Replica, ReplicaCluster, ReplicaConfig};
+use raftgrid_replica_settings::{StartupConfig, SNAPSHOT_TIMEOUT_MS};
 use raftgrid_rpc::grpcio::{Environment, Server};
-use raftgrid_rpc::local_user::SameUser;
-use raftgrid_rpc::serve::{listen_mutual, listen_with, BUFFER_BYTES_MAX, STREAMS_PER_CONNECTION_MAX};
+use raftgrid_rpc::serve::{listen_mutual, listen_with, BUFFER_BYTES_MAX};
 use raftgrid_rpc::tls::Tls;
 use raftgrid_store::limits::BALLAST_BYTES;
 use raftgrid_store::{BootMode, Booted, DiskSpaceMonitor, PeerStores, Store, StoreError};
 use raftgrid_store_rocks::RocksDisk;
 use slog::{error, info, warn, Logger};
 
+use crate::access::{self, anonymous, peer_rule};
+use crate::check::resolves;
 use crate::forwarding::ForwardingTarget;
-use crate::gossip;
-use crate::http;
-use crate::mirror;
-use crate::plan::{resolves, Plan, SNAPSHOT_TIMEOUT_MS};
-use crate::Shutdown;
+use crate::{gossip, http, mirror, tls, Shutdown};
 
 /// Index of the snapshot from which all bootstrap members start. Only a majority commits more.
 const BASE_INDEX: u64 = 1;
@@ -71,33 +69,34 @@ impl Running {
 }
 
 /// Opens the store and starts the replica and its services.
-pub(crate) fn start(mut plan: Plan, logger: &Logger, shutdown: Shutdown) -> Result<Running> {
-    for member in &plan.members {
+pub(crate) fn start(mut config: StartupConfig, logger: &Logger, shutdown: Shutdown) -> Result<Running> {
+    for member in &config.membership.members {
         if !member.raft_address.is_empty() && !resolves(&member.raft_address) {
             // Its name may return, and the cluster may know a newer address.
             warn!(logger, "the address of a replica in --peers can't be resolved";
                 "replica" => member.node_id, "address" => &member.raft_address);
         }
     }
-    let tls = plan.tls.as_ref().map(|tls| tls.load(logger)).transpose()?;
+    let tls = tls::load(&config, logger)?;
     // Models, keys and the environments of tasks are for this user only.
-    DirBuilder::new().recursive(true).mode(0o700).create(&plan.data_dir).with_context(|| {
-        format!("failed to create {}; set --data-dir to a writable directory", plan.data_dir.display())
+    DirBuilder::new().recursive(true).mode(0o700).create(&config.data_dir).with_context(|| {
+        format!("failed to create {}; set --data-dir to a writable directory", config.data_dir.display())
     })?;
-    raftgrid_durable::restrict_to_owner(&plan.data_dir, logger);
-    let disk = plan.cache_bytes.map_or_else(RocksDisk::new, |bytes| RocksDisk::with_cache_bytes(bytes as usize));
-    let disk_space = DiskSpaceMonitor::with_limits(disk.clone(), &plan.data_dir, plan.low_water_bytes, BALLAST_BYTES);
+    raftgrid_durable::restrict_to_owner(&config.data_dir, logger);
+    let disk = RocksDisk::with_cache_bytes(config.cache_bytes as usize);
+    let disk_space =
+        DiskSpaceMonitor::with_limits(disk.clone(), &config.data_dir, config.low_water_bytes, BALLAST_BYTES);
     // On a full disk, this makes space for the start.
     if let Err(error) = disk_space.check() {
         warn!(logger, "failed to measure free disk space"; "cause" => %error);
     }
     // Raft has its own I/O thread, so that client calls and bulk data do not delay it.
     let raft_env = raftgrid_rpc::environment_of("raft-io", 1);
-    let gossip = gossip::start(&mut plan, logger)?;
+    let gossip = gossip::start(&mut config, logger)?;
     let hints = gossip.as_ref().map(gossip::hints);
-    let metrics = &plan.driver.metrics;
-    plan.access.report(metrics, logger);
-    let booted = open_store(&plan, disk, &raft_env, tls.as_ref(), hints.as_ref(), logger)?;
+    let metrics = &config.driver.metrics;
+    access::report(&config, logger);
+    let booted = open_store(&config, disk, &raft_env, tls.as_ref(), hints.as_ref(), logger)?;
     if tls.is_some() {
         // Only with TLS: gRPC then formats every line of its log, which costs time.
         let refused = handshakes_failed(metrics);
@@ -108,27 +107,30 @@ pub(crate) fn start(mut plan: Plan, logger: &Logger, shutdown: Shutdown) -> Resu
     let known_stores: Arc<dyn KnownStores> = Arc::new(DurableStores::new(peer_stores.clone()));
     let raft_dialer = Dialer::new(raft_env.clone(), tls.clone()).with_stores(known_stores.clone());
     let dialer = Dialer::new(env.clone(), tls.clone()).with_stores(known_stores.clone());
-    let identity = identity(&plan, booted.identity.cluster_id.clone(), booted.identity.store_uuid.as_bytes().to_vec());
-    let addresses = plan.members.iter().map(|row| (row.node_id, row.raft_address.clone()));
+    let identity =
+        identity(&config, booted.identity.cluster_id.clone(), booted.identity.store_uuid.as_bytes().to_vec());
+    let addresses = config.membership.members.iter().map(|row| (row.node_id, row.raft_address.clone()));
     let book = Arc::new(AddressBook::new(addresses).with_hints(hints));
     let raft_slot = RaftSlot::new();
     let snapshots = Arc::new(StoredSnapshots::new(booted.snapshots.clone()));
-    let config = TransportConfig {
+    let transport = TransportConfig {
         identity: identity.clone(),
-        snapshot_bytes_per_second: plan.snapshot_bytes_per_second,
+        snapshot_bytes_per_second: config.snapshot_bytes_per_second,
         snapshot_timeout: Duration::from_millis(SNAPSHOT_TIMEOUT_MS),
         logger: logger.clone(),
     };
-    let transport = PeerTransport::new(raft_dialer, config, book.clone(), raft_slot.clone(), snapshots.clone());
+    let transport = PeerTransport::new(raft_dialer, transport, book.clone(), raft_slot.clone(), snapshots.clone());
     let transport = transport.with_metrics(metrics);
     let peers = Arc::new(PeerClients::new(dialer, identity.clone(), book.clone()).with_metrics(metrics));
-    let replica = run(&plan, booted, transport, peers.clone(), disk_gauge(disk_space, logger), logger)?;
+    let replica = run(&config, booted, transport, peers.clone(), disk_gauge(disk_space, logger), logger)?;
     let peer_book = book.clone();
     let (this, stores) = (Arc::downgrade(&replica), known_stores.clone());
-    let mut own = plan.own_addresses.clone();
+    let mut own = config.membership.own_addresses.clone();
     own.set_store_uuid(identity.store_uuid.clone());
     // Another program may have the default port.
-    own.set_http_url(http::url(&plan).filter(|_| plan.http.required).unwrap_or_default());
+    own.set_http_url(
+        config.http.as_ref().filter(|port| port.required).and_then(|port| port.url.clone()).unwrap_or_default(),
+    );
     replica.watch_members(Arc::new(move |members| {
         for row in members {
             book.set(row.node_id, row.raft_address.clone());
@@ -142,12 +144,12 @@ pub(crate) fn start(mut plan: Plan, logger: &Logger, shutdown: Shutdown) -> Resu
     raft_slot.fill(Arc::new(replica.handle().clone()));
     let cluster_id = identity.cluster_id.clone();
     let opened = open_ports(
-        &plan,
+        &config,
         (&raft_env, &env),
         tls,
         identity,
         known_stores,
-        (superseded(&plan, &replica, peer_stores, shutdown.clone(), logger), replaced),
+        (superseded(&config, &replica, peer_stores, shutdown.clone(), logger), replaced),
         peer_book,
         raft_slot,
         snapshots,
@@ -157,13 +159,13 @@ pub(crate) fn start(mut plan: Plan, logger: &Logger, shutdown: Shutdown) -> Resu
         logger,
     );
     let mirrored = opened.and_then(|(servers, http)| {
-        let mirror = plan.mirror.as_ref().map(|mirror| mirror::start(mirror, &cluster_id, &replica, metrics, logger));
+        let mirror = config.mirror.as_ref().map(|mirror| mirror::start(mirror, &cluster_id, &replica, metrics, logger));
         Ok((servers, http, mirror.transpose()?))
     });
     match mirrored {
         Ok((servers, http, mirror)) => {
-            info!(logger, "replica ready"; "node" => plan.node, "client_addr" => &plan.client_addr,
-                "raft_addr" => &plan.raft_addr, "cluster" => &cluster_id, "data_dir" => shown(&plan.data_dir));
+            info!(logger, "replica ready"; "node" => config.membership.node, "client_addr" => &config.client_addr,
+                "raft_addr" => &config.raft_addr, "cluster" => &cluster_id, "data_dir" => shown(&config.data_dir));
             let health = http::Health::new();
             Ok(Running { http, servers, _gossip: gossip, mirror, replica, health, logger: logger.clone() })
         }
@@ -175,57 +177,52 @@ pub(crate) fn start(mut plan: Plan, logger: &Logger, shutdown: Shutdown) -> Resu
     }
 }
 
-fn identity(plan: &Plan, cluster_id: String, store_uuid: Vec<u8>) -> Identity {
+fn identity(config: &StartupConfig, cluster_id: String, store_uuid: Vec<u8>) -> Identity {
     Identity {
         cluster_id,
-        node_id: plan.node,
+        node_id: config.membership.node,
         store_uuid,
-        client_address: plan.advertised_client.clone(),
-        raft_address: plan.advertised_raft.clone(),
-        raft_address_configured: !plan.own_addresses.raft_address.is_empty(),
-        cluster_version: plan.cluster_version,
+        client_address: config.membership.advertised_client.clone(),
+        raft_address: config.membership.advertised_raft.clone(),
+        raft_address_configured: !config.membership.own_addresses.raft_address.is_empty(),
+        cluster_version: config.cluster_version,
     }
-}
-
-/// Returns the rule for the users of the Raft port. With certificates, it needs none.
-fn peer_rule(plan: &Plan) -> Result<Option<SameUser>> {
-    plan.tls.as_ref().map_or_else(|| plan.access.peer_rule(&plan.raft_addr), |_| Ok(None))
 }
 
 /// Opens the data directory. Before a bootstrap member creates a cluster, it asks the others whether
 /// the cluster exists.
 fn open_store(
-    plan: &Plan,
+    config: &StartupConfig,
     disk: RocksDisk,
     env: &Arc<Environment>,
     tls: Option<&Arc<Tls>>,
     hints: Option<&Hints>,
     logger: &Logger,
 ) -> Result<Booted<RocksDisk>> {
-    let same_user = peer_rule(plan)?;
-    let (cluster_id, bootstraps) = match &plan.boot {
+    let same_user = peer_rule(config)?;
+    let (cluster_id, bootstraps) = match &config.membership.boot {
         BootMode::Bootstrap { cluster_id, .. } => (cluster_id, true),
         BootMode::Join { cluster_id, .. } => (cluster_id, false),
     };
-    let booted = Store::open_with(disk, &plan.data_dir, plan.boot.clone(), |store_uuid| {
+    let booted = Store::open_with(disk, &config.data_dir, config.membership.boot.clone(), |store_uuid| {
         let store_uuid = store_uuid.map_or_else(Vec::new, |id| id.as_bytes().to_vec());
         let check = BootstrapCheck {
             env: env.clone(),
             tls: tls.cloned(),
             same_user: same_user.clone(),
-            identity: identity(plan, cluster_id.clone(), store_uuid),
-            listen: plan.raft_addr.clone(),
-            members: plan.peers_to_ask.clone(),
+            identity: identity(config, cluster_id.clone(), store_uuid),
+            listen: config.raft_addr.clone(),
+            members: config.membership.peers_to_ask.clone(),
             hints: hints.cloned(),
-            wait: plan.bootstrap_wait,
+            wait: config.bootstrap_wait,
             logger: logger.clone(),
         };
         Ok(check.run()?)
     })?;
     if booted.report.created && bootstraps {
         warn!(logger, "created a new cluster, because the data directory was empty";
-            "cluster" => cluster_id, "data_dir" => shown(&plan.data_dir));
-        if plan.members.len() == 1 {
+            "cluster" => cluster_id, "data_dir" => shown(&config.data_dir));
+        if config.membership.members.len() == 1 {
             info!(
                 logger,
                 "before more replicas join, replace --bootstrap in the settings of this one by --join, --peers and \
@@ -243,14 +240,14 @@ fn open_store(
 /// replica created a second cluster, because its own data were missing. It must end before clients use
 /// it. If it has already formed a majority with others, an operator has to decide which data to keep.
 fn superseded(
-    plan: &Plan,
+    config: &StartupConfig,
     replica: &Arc<Replica>,
     stores: PeerStores<RocksDisk>,
     shutdown: Shutdown,
     logger: &Logger,
 ) -> Superseded {
     let (replica, logger) = (Arc::downgrade(replica), logger.clone());
-    let (dir, node, reported) = (shown(&plan.data_dir), plan.node, Mutex::new(BTreeSet::new()));
+    let (dir, node, reported) = (shown(&config.data_dir), config.membership.node, Mutex::new(BTreeSet::new()));
     Arc::new(move |from, store_uuid| {
         let (Some(replica), Ok(store)) = (replica.upgrade(), <[u8; 16]>::try_from(store_uuid)) else { return };
         let status = replica.handle().status();
@@ -272,7 +269,7 @@ fn superseded(
 /// Opens the ports with the services of the replica.
 #[allow(clippy::too_many_arguments, reason = "builds the service from parts that are used once")]
 fn open_ports(
-    plan: &Plan,
+    config: &StartupConfig,
     (raft_env, env): (&Arc<Environment>, &Arc<Environment>),
     tls: Option<Arc<Tls>>,
     identity: Identity,
@@ -286,7 +283,7 @@ fn open_ports(
     shutdown: Shutdown,
     logger: &Logger,
 ) -> Result<(Vec<Server>, Option<HttpServer>)> {
-    let (registry, sampled, certificate) = (plan.driver.metrics.clone(), replica.clone(), tls.clone());
+    let (registry, sampled, certificate) = (config.driver.metrics.clone(), replica.clone(), tls.clone());
     let cluster = Arc::new(ReplicaCluster {
         replica: replica.clone(),
         cluster_id: identity.cluster_id.clone(),
@@ -308,18 +305,18 @@ fn open_ports(
         peers,
         cluster,
     });
-    let log_dir = plan.data_dir.join("task-logs");
+    let log_dir = config.data_dir.join("task-logs");
     let services = Services::new(
         ApiConfig {
-            access: plan.access.open(&plan.data_dir, &plan.client_addr, tls.as_ref(), &plan.driver.metrics, logger)?,
-            node_id: plan.node,
+            access: access::open(config, tls.as_ref(), logger)?,
+            node_id: config.membership.node,
             log_dir,
-            log_age_max: Duration::from_millis(plan.control.retention_ms),
+            log_age_max: Duration::from_millis(config.control.retention_ms),
             logger: logger.clone(),
-            metrics: plan.driver.metrics.clone(),
+            metrics: config.driver.metrics.clone(),
             stall_timeout: STALL_TIMEOUT,
-            progress_interval: plan.progress_interval,
-            client_tls: plan.access.client_tls,
+            progress_interval: config.progress_interval,
+            client_tls: config.access.client_tls,
             raft_tls: tls.is_some(),
         },
         ports,
@@ -332,24 +329,27 @@ fn open_ports(
     let service =
         PeerService::new(identity, known_stores, raft_slot, snapshots, replica.clone(), forwarding, logger.clone());
     // Python agents have no certificate. If the Raft port requires one, they use the client port.
-    let mut raft_services =
-        if tls.is_none() { services.agents(plan.access.plain_rule(&plan.raft_addr)?) } else { Vec::new() };
-    let service = service.with_metrics(&plan.driver.metrics).with_versions(replica.versions().clone()).with_book(book);
-    let service = service.with_conflicts(superseded, replaced.clone());
-    raft_services.push(service.with_tls(tls.clone()).with_same_user(peer_rule(plan)?).build());
-    let (raft_server, _) = listen_mutual(raft_env, &plan.raft_addr, raft_services, tls.as_ref())?;
-    let streams_max = plan.streams_max.unwrap_or(STREAMS_PER_CONNECTION_MAX);
-    let listen = |address: &str, anonymous, tls| {
-        listen_with(env, address, services.public(anonymous), streams_max, BUFFER_BYTES_MAX, tls)
-            .map(|(server, _)| server)
+    let mut raft_services = if tls.is_none() {
+        services.agents(anonymous(config.access.anonymous, &config.raft_addr)?)
+    } else {
+        Vec::new()
     };
-    let client_tls = tls.as_ref().filter(|_| plan.access.client_tls);
-    let mut servers = vec![listen(&plan.client_addr, plan.access.client_rule(&plan.client_addr)?, client_tls)?];
-    if let Some(address) = &plan.access.plain_addr {
-        servers.push(listen(address, plan.access.plain_rule(address)?, None)?);
+    let service =
+        service.with_metrics(&config.driver.metrics).with_versions(replica.versions().clone()).with_book(book);
+    let service = service.with_conflicts(superseded, replaced.clone());
+    raft_services.push(service.with_tls(tls.clone()).with_same_user(peer_rule(config)?).build());
+    let (raft_server, _) = listen_mutual(raft_env, &config.raft_addr, raft_services, tls.as_ref())?;
+    let listen = |address: &str, rule, tls| -> Result<Server> {
+        let public = services.public(anonymous(rule, address)?);
+        Ok(listen_with(env, address, public, config.streams_max, BUFFER_BYTES_MAX, tls)?.0)
+    };
+    let client_tls = tls.as_ref().filter(|_| config.access.client_tls);
+    let mut servers = vec![listen(&config.client_addr, config.access.client_rule(), client_tls)?];
+    if let Some(address) = &config.access.plain_addr {
+        servers.push(listen(address, config.access.anonymous, None)?);
     }
     servers.push(raft_server);
-    let http = http::open(plan, env, replica.clone(), services, (tls, replaced), logger)?;
+    let http = http::open(config, env, replica.clone(), services, (tls, replaced), logger)?;
     Ok((servers, http))
 }
 
@@ -374,23 +374,23 @@ fn shown(path: &Path) -> String {
 }
 
 fn run(
-    plan: &Plan,
+    config: &StartupConfig,
     booted: Booted<RocksDisk>,
     transport: PeerTransport,
     peers: Arc<PeerClients>,
     disk_gauge: DiskGauge,
     logger: &Logger,
 ) -> Result<Arc<Replica>> {
-    let config = ReplicaConfig {
-        driver: plan.driver.clone(),
-        control: plan.control.clone(),
-        artifacts_dir: plan.data_dir.join("blobs"),
+    let replica = ReplicaConfig {
+        driver: config.driver.clone(),
+        control: config.control.clone(),
+        artifacts_dir: config.data_dir.join("blobs"),
         recycle_limits: RecycleLimits::default(),
-        members: plan.members.clone(),
-        client_address: plan.advertised_client.clone(),
+        members: config.membership.members.clone(),
+        client_address: config.membership.advertised_client.clone(),
         disk_gauge,
-        artifacts: plan.artifacts,
-        cluster_version_max: plan.cluster_version,
+        artifacts: config.artifacts,
+        cluster_version_max: config.cluster_version,
     };
-    Ok(Replica::start(config, booted, transport, peers, Arc::new(SystemClock::default()), logger)?)
+    Ok(Replica::start(replica, booted, transport, peers, Arc::new(SystemClock::default()), logger)?)
 }

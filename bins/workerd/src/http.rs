@@ -2,7 +2,6 @@
 
 use std::sync::{Arc, OnceLock};
 
-use raftgrid_config::{Settings, SettingsError};
 use raftgrid_http::{HttpServer, HttpServerError, Site, Unhealthy};
 use raftgrid_telemetry::{sample_process, Registry};
 use raftgrid_worker::clock::boottime_ms;
@@ -12,42 +11,18 @@ use slog::{info, Logger};
 /// Any free port on the loopback.
 const FREE_PORT: &str = "127.0.0.1:0";
 
-/// Where the HTTP port listens, as host:port.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum HttpPlan {
-    Off,
-    /// The worker doesn't start without this address.
-    Required(String),
-    /// If it is in use, the worker takes a free port, because several workers may share a machine.
-    Preferred(String),
-}
-
-pub(crate) fn plan(settings: &Settings) -> Result<HttpPlan, SettingsError> {
-    let address = settings.get("http_addr").unwrap_or_default();
-    if matches!(address, "off" | "") {
-        return Ok(HttpPlan::Off);
-    }
-    if !address.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) {
-        return Err(settings.bad("http_addr", "expected HOST:PORT, or off"));
-    }
-    let address = address.to_owned();
-    Ok(if settings.given("http_addr") { HttpPlan::Required(address) } else { HttpPlan::Preferred(address) })
-}
-
-/// Opens the port, unless it is turned off.
+/// Opens the port. If an address that is not `required` is in use, the worker takes a free port,
+/// because several workers may share a machine.
 pub(crate) fn open(
-    plan: &HttpPlan,
+    address: &str,
+    required: bool,
     site: &Arc<WorkerSite>,
     logger: &Logger,
-) -> Result<Option<HttpServer>, HttpServerError> {
+) -> Result<HttpServer, HttpServerError> {
     let start = |address: &str| HttpServer::start(address, site.clone(), &site.registry);
-    let server = match plan {
-        HttpPlan::Off => return Ok(None),
-        HttpPlan::Required(address) => start(address.as_str())?,
-        HttpPlan::Preferred(address) => start(address.as_str()).or_else(|_| start(FREE_PORT))?,
-    };
+    let server = start(address).or_else(|error| if required { Err(error) } else { start(FREE_PORT) })?;
     info!(logger, "serving metrics and health checks"; "http_addr" => %server.address());
-    Ok(Some(server))
+    Ok(server)
 }
 
 #[derive(Default)]
@@ -84,29 +59,14 @@ impl Site for WorkerSite {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::options::KEYS;
-
-    fn planned(address: Option<&str>) -> Result<HttpPlan, String> {
-        let flags: Vec<_> = address.iter().map(|address| ("http_addr", Some((*address).to_owned()))).collect();
-        let settings = Settings::load(KEYS, None, "NONE_", std::iter::empty(), &flags).expect("valid settings");
-        plan(&settings).map_err(|error| error.to_string())
-    }
-
-    #[test]
-    fn the_port_is_on_the_loopback_unless_it_is_moved_or_turned_off() {
-        assert_eq!(planned(None), Ok(HttpPlan::Preferred("127.0.0.1:30052".to_owned())));
-        assert_eq!(planned(Some("0.0.0.0:9")), Ok(HttpPlan::Required("0.0.0.0:9".to_owned())));
-        assert_eq!(planned(Some("off")), Ok(HttpPlan::Off));
-        assert!(planned(Some("9")).unwrap_err().contains("HOST:PORT"));
-    }
 
     #[test]
     fn a_second_worker_takes_a_free_port_unless_its_address_is_required() {
         let (site, logger) = (Arc::new(WorkerSite::default()), raftgrid_telemetry::silent());
-        let opened = |plan: HttpPlan| open(&plan, &site, &logger).map(|server| server.expect("not turned off"));
-        let first = opened(HttpPlan::Required(FREE_PORT.to_owned())).expect("a free port");
-        let second = opened(HttpPlan::Preferred(first.address().to_string())).expect("another port");
+        let opened = |address: &str, required| open(address, required, &site, &logger);
+        let first = opened(FREE_PORT, true).expect("a free port");
+        let second = opened(&first.address().to_string(), false).expect("another port");
         assert!(second.address() != first.address() && second.address().ip().is_loopback());
-        assert!(opened(HttpPlan::Required(first.address().to_string())).is_err());
+        assert!(opened(&first.address().to_string(), true).is_err());
     }
 }

@@ -7,13 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result};
 use raftgrid_client::{AccessFile, ClientConfig};
-use raftgrid_config::duration::parse_ms;
-use raftgrid_config::program::{failed, wrong_usage};
-use raftgrid_config::usage::{parse, Parsed};
+use raftgrid_config::program::{checked, failed, open, wrong_usage, Invocation};
+use raftgrid_config::values::{HostPort, Millis};
+use raftgrid_config::{origin, Program, Settings};
 use raftgrid_proto::v1::QuorumSettings;
-use raftgrid_rpc::channel::is_loopback;
 use raftgrid_telemetry::Format;
 use raftgrid_torchft_lighthouse::{Endpoint, EndpointConfig};
 use rustix::process::{kill_process, Pid, Signal};
@@ -21,88 +20,83 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use structopt::StructOpt;
 
 pub(crate) const COMMAND: &str = "lighthouse";
-const NAME: &str = "workerd lighthouse";
+const NAME: &str = LighthouseSettings::NAME;
 /// How often the main thread checks for signals and the end of the command.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Serves the lighthouse of a torchft job on this machine. Calls continue when the leader fails.
+impl Program for LighthouseSettings {
+    const NAME: &'static str = "workerd lighthouse";
+    const ABOUT: &'static str =
+        "Serves the lighthouse of a torchft job on this machine. Calls continue when the leader fails.";
+    const COMMAND: Option<&'static str> =
+        Some("Run this command with TORCHFT_LIGHTHOUSE set, and exit with its status");
+}
+
 #[derive(Debug, StructOpt)]
-#[structopt(name = "workerd lighthouse", rename_all = "kebab-case")]
-struct Options {
-    /// Name of the job. Endpoints with the same name form quorums together.
+struct LighthouseSettings {
+    /// Name of the lighthouse; use one for each job. Endpoints with the same name form quorums
+    /// together.
     #[structopt(long, value_name = "NAME")]
     name: String,
-    /// host:port for torchft. Default: 127.0.0.1:29510, or a free port if there is a command.
-    #[structopt(long, value_name = "ADDR")]
-    listen: Option<String>,
-    /// Allow a --listen that other machines can reach. The port has no TLS and no tokens.
+    /// Where torchft connects. Default: `127.0.0.1:29510`; a free port with a command.
+    #[structopt(long, value_name = "ADDRESS")]
+    listen: Option<HostPort>,
+    /// Allow an address other than loopback. The port has no TLS and no tokens.
     #[structopt(long)]
     insecure: bool,
-    /// Replica groups that a quorum needs.
+    /// Members (torchft's replica groups) that a quorum needs.
     #[structopt(long, value_name = "N", default_value = "1")]
     min_replicas: u32,
-    /// How long a quorum waits for replica groups that are alive but late.
-    #[structopt(long, value_name = "TIME", default_value = "60s", parse(try_from_str = parse_ms))]
-    join_timeout: u64,
-    /// How long a replica group counts as alive after its last heartbeat.
-    #[structopt(long, value_name = "TIME", default_value = "5s", parse(try_from_str = parse_ms))]
-    heartbeat_timeout: u64,
-    /// Addresses of the control plane's replicas, separated by commas. Default: RAFTGRID_ENDPOINTS,
-    /// else those of the access file, else 127.0.0.1:40051.
+    /// How long a quorum waits for members that are alive but late.
+    #[structopt(long, value_name = "TIME", default_value = "60s")]
+    join_timeout: Millis,
+    /// How long a member is alive after a heartbeat; at least `500ms`.
+    #[structopt(long, value_name = "TIME", default_value = "5s")]
+    heartbeat_timeout: Millis,
+    /// Client addresses of the replicas, separated by commas. Default: those of the access file, else
+    /// `127.0.0.1:40051`.
     #[structopt(long, value_name = "LIST")]
-    endpoints: Option<String>,
-    /// Access file of a submitter or a task. Default: RAFTGRID_ACCESS.
+    endpoints: Vec<String>,
+    /// [Access file](access.md) of a submitter or a task.
     #[structopt(long, value_name = "FILE")]
-    access: Option<String>,
-    /// Run this command with TORCHFT_LIGHTHOUSE set, and exit with its status.
-    #[structopt(last = true, value_name = "COMMAND")]
-    command: Vec<String>,
+    access: Option<PathBuf>,
 }
 
 /// `arguments` are the words after `lighthouse`.
 pub(crate) fn run(arguments: &[String]) -> ExitCode {
-    let words: Vec<String> = std::iter::once(NAME.to_owned()).chain(arguments.iter().cloned()).collect();
-    let options = match parse::<Options>(NAME, &words) {
-        Ok(Parsed::Run(options)) => *options,
-        Ok(Parsed::Text(text)) => {
-            println!("{text}");
-            return ExitCode::SUCCESS;
-        }
-        Err(error) => return wrong_usage(NAME, error),
+    let Invocation { settings, only_check, command } = match open(arguments) {
+        Ok(invocation) => invocation,
+        Err(status) => return status,
     };
-    match endpoint_config(&options) {
-        Ok(config) => serve(config, &options.command).unwrap_or_else(|error| failed(NAME, format!("{error:#}"))),
-        Err(error) => wrong_usage(NAME, format!("{error:#}")),
+    match endpoint_config(&settings, !command.is_empty()) {
+        result if only_check => checked(NAME, result.map(drop)),
+        Ok(config) => serve(config, &command).unwrap_or_else(|error| failed(NAME, error)),
+        Err(error) => wrong_usage(NAME, error),
     }
 }
 
-fn endpoint_config(options: &Options) -> Result<EndpointConfig> {
-    let default = if options.command.is_empty() { "127.0.0.1:29510" } else { "127.0.0.1:0" };
-    let listen = options.listen.clone().unwrap_or_else(|| default.to_owned());
-    let has_port = listen.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-    ensure!(has_port, "--listen {listen} is not HOST:PORT; try {default}");
-    ensure!(
-        options.insecure || is_loopback(&listen),
-        "--listen {listen} is not on loopback, and the port has no access control; use 127.0.0.1, or add --insecure"
-    );
-    let given = |flag: &Option<String>, variable: &str| {
-        flag.clone().or_else(|| std::env::var(variable).ok()).filter(|value| !value.is_empty())
-    };
-    let mut client = match given(&options.access, "RAFTGRID_ACCESS") {
-        Some(path) => AccessFile::read(&PathBuf::from(path))?.client_config()?,
+fn endpoint_config(settings: &Settings<LighthouseSettings>, has_command: bool) -> Result<EndpointConfig> {
+    let default = || HostPort { host: "127.0.0.1".to_owned(), port: if has_command { 0 } else { 29_510 } };
+    let listen = settings.listen.clone().unwrap_or_else(default);
+    if !settings.insecure && !listen.is_loopback() {
+        let cause = "it is not on loopback, and the port has no access control; use 127.0.0.1, or add --insecure";
+        return Err(origin!(settings.listen).invalid(cause).into());
+    }
+    let mut client = match &settings.access {
+        Some(path) => AccessFile::read(path)?.client_config()?,
         None => ClientConfig::new(["127.0.0.1:40051"]),
     };
-    if let Some(list) = given(&options.endpoints, "RAFTGRID_ENDPOINTS") {
-        client.endpoints = list.split(',').map(str::to_owned).collect();
+    if !settings.endpoints.is_empty() {
+        client.endpoints.clone_from(&settings.endpoints);
     }
     client.check_endpoints()?;
-    let settings = QuorumSettings {
-        min_members: options.min_replicas,
-        join_timeout_ms: options.join_timeout,
-        heartbeat_timeout_ms: options.heartbeat_timeout,
+    let quorum = QuorumSettings {
+        min_members: settings.min_replicas,
+        join_timeout_ms: settings.join_timeout.0,
+        heartbeat_timeout_ms: settings.heartbeat_timeout.0,
         ..QuorumSettings::default()
     };
-    let config = EndpointConfig { name: options.name.clone(), listen, settings, client };
+    let config = EndpointConfig { name: settings.name.clone(), listen: listen.to_string(), settings: quorum, client };
     config.check().map_err(anyhow::Error::msg)?;
     Ok(config)
 }
@@ -134,5 +128,18 @@ fn serve(config: EndpointConfig, command: &[String]) -> Result<ExitCode> {
             let _ = kill_process(Pid::from_child(&child), Signal::TERM);
         }
         std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use raftgrid_config::{generated_docs, reference_table};
+
+    #[test]
+    fn the_reference_is_current() {
+        let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/lighthouse.md");
+        generated_docs::check(&page, "flags", &reference_table::<super::LighthouseSettings>(|_| true));
     }
 }

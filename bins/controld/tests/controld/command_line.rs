@@ -111,7 +111,7 @@ fn an_unusable_certificate_is_one_line_with_the_setting_and_the_file() {
     let folder = tempfile::tempdir().expect("a folder");
     let certs = folder.path().join("certs");
     crate::harness::certs::create(&certs, "1,2");
-    std::fs::write(folder.path().join("n.toml"), "[tls]\npeer_cert = 'certs/node-1.pem'\npeer_ca = 'certs/ca.pem'\n")
+    std::fs::write(folder.path().join("n.toml"), "[tls]\ncert = 'certs/node-1.pem'\nca = 'certs/ca.pem'\n")
         .expect("writable");
     let start = |key: &str, more: &str| {
         let line = format!("--config n.toml --cluster-name test --bootstrap --data-dir d --tls-key {key} {more}");

@@ -9,8 +9,6 @@ pub const ROWS_AT_ONCE: usize = 1_024;
 pub const PART_BYTES: u64 = 8 * 1024 * 1024;
 /// Parts that S3 allows in one object. Larger artifacts use larger parts.
 pub const PARTS_MAX: u64 = 10_000;
-/// Default upload rate in bytes per second.
-pub const BYTES_PER_SECOND: u64 = 32 * 1024 * 1024;
 /// Lowest upload rate that can be configured. One part then takes two minutes.
 pub const BYTES_PER_SECOND_MIN: u64 = 64 * 1024;
 /// Pause after the first failure, in milliseconds. It doubles with each further failure.
@@ -42,4 +40,3 @@ pub const STOP_MS: u64 = 2_000;
 
 const _: () = assert!(PART_BYTES >= 5 * 1024 * 1024, "S3 accepts smaller parts only at the end");
 const _: () = assert!(BACKOFF_MS <= BACKOFF_MS_MAX);
-const _: () = assert!(BYTES_PER_SECOND_MIN <= BYTES_PER_SECOND);

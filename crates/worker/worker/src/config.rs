@@ -82,31 +82,6 @@ impl WorkerConfig {
         }
     }
 
-    /// Sets the timeouts of a preset: `local`, `lan` or `wan`. Returns false if there is no such
-    /// preset.
-    pub fn preset(&mut self, name: &str) -> bool {
-        let (stop_grace_ms, poll_wait_ms) = match name {
-            "local" => (3_000, 2_000),
-            "lan" => (15_000, 10_000),
-            "wan" => (15_000, 10_000),
-            _ => return false,
-        };
-        self.stop_grace_ms = stop_grace_ms;
-        self.poll_wait_ms = poll_wait_ms;
-        self.slow_link = name == "wan";
-        true
-    }
-
-    /// Adds labels for placement constraints.
-    pub fn add_labels(&mut self, pairs: &[(&str, &str)]) {
-        for (key, value) in pairs {
-            let mut label = Label::new();
-            label.set_key((*key).to_owned());
-            label.set_value((*value).to_owned());
-            self.labels.push(label);
-        }
-    }
-
     /// Returns the number of slots, with 0 replaced by the number of cores.
     pub fn slots_or_cores(&self) -> u32 {
         let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());

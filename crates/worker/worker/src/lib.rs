@@ -25,6 +25,7 @@ mod monitor;
 pub mod process;
 mod random;
 pub mod runtime;
+pub mod settings;
 pub mod table;
 
 pub use config::WorkerConfig;

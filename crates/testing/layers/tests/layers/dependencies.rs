@@ -18,7 +18,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("tcp-proxy", &[]),
     ("proto", &[]),
     ("telemetry", &[]),
-    // Only programs read configuration.
+    // Only programs load settings. `worker` and `replica-settings` declare some.
     ("config", &[]),
     // A crash point ends the process, so pure crates must not use it.
     ("crashpoint", &[]),
@@ -33,7 +33,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("store", &["raft-driver", "state-machine", "crashpoint"]),
     ("store-rocks", &["store"]),
     ("fragments", &["proto", "crashpoint"]),
-    ("worker", &["proto", "crashpoint", "durable"]),
+    ("worker", &["proto", "config", "crashpoint", "durable"]),
     (
         "replica",
         &["raft-driver", "state-machine", "controllers", "aggregation", "fragments", "store", "proto", "crashpoint"],
@@ -60,6 +60,26 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("gossip", &[]),
     // Forwards calls of Python programs, with the retries of `client`.
     ("worker-rpc", &["proto", "rpc", "client", "worker", "crashpoint", "durable"]),
+    // Derives the configuration of each part of `controld`, and starts none.
+    (
+        "replica-settings",
+        &[
+            "config",
+            "proto",
+            "state-machine",
+            "controllers",
+            "raft-driver",
+            "store",
+            "rpc",
+            "gossip",
+            "worker",
+            "worker-rpc",
+            "replica",
+            "peer-rpc",
+            "jwt",
+            "mirror",
+        ],
+    ),
     (
         "simulator",
         &[

@@ -1,0 +1,123 @@
+//! The settings of a worker, in `workerd` and in `controld --with-worker`. `raftgrid_config` says
+//! how flags, keys, variables and the reference follow from the fields.
+
+use std::path::PathBuf;
+use std::str::FromStr;
+
+use raftgrid_config::values::{Malformed, Millis, Preset};
+use raftgrid_config::{origin, size, Settings, SettingsError};
+use raftgrid_proto::v1::Label;
+use structopt::StructOpt;
+
+use crate::config::WorkerConfig;
+use crate::machine::gpus::{simulated, Gpu};
+use crate::machine::task_user::TaskUser;
+
+/// `workerd` omits the prefix `worker_` from keys and flags.
+#[derive(Clone, Debug, StructOpt)]
+pub struct WorkerSettings {
+    /// Tasks that the worker runs at once; 0 means one per core.
+    #[structopt(long, value_name = "N", default_value = "0")]
+    pub worker_slots: u32,
+    /// Interpreter of Python tasks: a path, or a name that is in `PATH`.
+    #[structopt(long, value_name = "FILE", default_value = "python3")]
+    pub worker_python: String,
+    /// Folders in which Python tasks find modules, after their bundle. Separated by colons.
+    #[structopt(long, value_name = "PATH")]
+    pub worker_python_path: Option<String>,
+    /// Folder for the virtual environments of jobs. Workers of one machine can share it. Default:
+    /// `venvs` in the worker's directory.
+    #[structopt(long, value_name = "DIR")]
+    pub worker_venvs: Option<PathBuf>,
+    /// Name or number of the [user that tasks run as](workerd.md#a-user-for-tasks). Each group gets
+    /// another one. Needs root. Default: the worker's user.
+    #[structopt(long, value_name = "USER")]
+    pub worker_task_user: Option<String>,
+    /// [Credentials](workerd.md#environment-of-a-task) that tasks inherit, separated by commas.
+    #[structopt(long, value_name = "NAMES")]
+    pub worker_pass_env: Vec<String>,
+    /// Time between SIGTERM and SIGKILL of a task. Default: `3s` with preset `local`, else `15s`.
+    #[structopt(long, value_name = "TIME")]
+    pub worker_stop_grace: Option<Millis>,
+    /// Label of the worker, for constraints of tasks. Can be repeated.
+    #[structopt(long = "worker-label", value_name = "KEY=VALUE", number_of_values = 1, parse(try_from_str = label))]
+    pub worker_labels: Vec<Label>,
+    /// Cloud provider of the worker, for constraints of tasks.
+    #[structopt(long, value_name = "NAME")]
+    pub cloud_provider: Option<String>,
+    /// Region of the worker, for constraints of tasks.
+    #[structopt(long, value_name = "NAME")]
+    pub region: Option<String>,
+}
+
+impl WorkerConfig {
+    /// Applies the settings and the timeouts of a preset. Fails if tasks can't run as their user.
+    pub fn with_settings(self, settings: &Settings<WorkerSettings>, preset: Preset) -> Result<Self, SettingsError> {
+        let (stop_grace_ms, poll_wait_ms) = match preset {
+            Preset::Local => (3_000, 2_000),
+            Preset::Lan | Preset::Wan => (self.stop_grace_ms, self.poll_wait_ms),
+        };
+        let task_user = settings.worker_task_user.as_deref().map(TaskUser::find).transpose();
+        Ok(Self {
+            slots: settings.worker_slots,
+            python: settings.worker_python.clone(),
+            python_path: settings.worker_python_path.clone().unwrap_or_default(),
+            venvs: settings.worker_venvs.clone(),
+            task_user: task_user.map_err(|why| origin!(settings.worker_task_user).invalid(why))?,
+            pass_env: settings.worker_pass_env.clone(),
+            stop_grace_ms: settings.worker_stop_grace.map_or(stop_grace_ms, |Millis(ms)| ms),
+            poll_wait_ms,
+            slow_link: preset == Preset::Wan,
+            labels: settings.worker_labels.clone(),
+            cloud_provider: settings.cloud_provider.clone().unwrap_or_default(),
+            region: settings.region.clone().unwrap_or_default(),
+            ..self
+        })
+    }
+}
+
+/// Returns the flag of the interpreter if the user chose one, for [`look_at_python`](crate::look_at_python).
+pub fn chosen_python(settings: &Settings<WorkerSettings>) -> Option<String> {
+    let origin = origin!(settings.worker_python);
+    origin.is_given().then(|| origin.flag())
+}
+
+fn label(text: &str) -> Result<Label, Malformed> {
+    let pair = text.split_once('=').filter(|(key, _)| !key.is_empty());
+    let (key, value) = pair.ok_or_else(|| Malformed::new("expected KEY=VALUE"))?;
+    Ok(Label { key: key.to_owned(), value: value.to_owned(), ..Label::default() })
+}
+
+/// `N[:MODEL[:MEMORY]]`, as in `4:H100:80GiB`; 0 is none.
+#[derive(Clone, Debug, Default)]
+pub struct SimulatedGpus(pub Vec<Gpu>);
+
+impl FromStr for SimulatedGpus {
+    type Err = Malformed;
+
+    fn from_str(text: &str) -> Result<Self, Malformed> {
+        let mut parts = text.splitn(3, ':');
+        let count = parts.next().unwrap_or_default();
+        let count = count.parse().map_err(|_| Malformed::new(format!("`{count}` is not a number of GPUs")))?;
+        let model = parts.next().filter(|model| !model.is_empty()).unwrap_or("simulated");
+        let memory_bytes = parts.next().map_or(Ok(0), size::parse).map_err(Malformed::new)?;
+        simulated(count, model, memory_bytes).map(Self).map_err(Malformed::new)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn simulated_gpus_are_a_number_a_model_and_a_size() {
+        let simulated_gpus = |text: &str| text.parse().map(|SimulatedGpus(gpus)| gpus);
+        let gpus = simulated_gpus("2:H100:80GiB").expect("well formed");
+        assert_eq!((gpus.len(), gpus[1].index, gpus[1].model.as_str(), gpus[1].memory_bytes), (2, 1, "H100", 80 << 30));
+        assert_eq!(simulated_gpus("0").expect("none"), []);
+        assert_eq!(simulated_gpus("1").expect("one")[0].model, "simulated");
+        for wrong in ["", "many", "2:H100:x", "5000", "1::99999999999999GiB"] {
+            assert!(simulated_gpus(wrong).is_err(), "{wrong}");
+        }
+    }
+}
