@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use parking_lot::Mutex;
 use raftgrid_api::Services;
 use raftgrid_http::{HttpServer, HttpServerError, Site, Unhealthy};
 use raftgrid_http_api::{EtcdSite, Gateway, GatewayConfig, WithoutToken};
@@ -16,12 +14,6 @@ use raftgrid_rpc::grpcio::Environment;
 use raftgrid_rpc::tls::Tls;
 use raftgrid_telemetry::{sample_process, Registry};
 use slog::{info, warn, Logger};
-
-/// Time without a turn after which the raft thread counts as stuck. It takes a turn at least
-/// once per tick.
-const STUCK_AFTER: Duration = Duration::from_secs(30);
-/// Duration of an fsync after which the disk counts as hanging.
-const FSYNC_STUCK_AFTER: Duration = Duration::from_secs(5);
 
 /// Opens the port, if one is configured.
 pub(crate) fn open(
@@ -40,7 +32,6 @@ pub(crate) fn open(
         services,
         tls: tls.clone(),
         replaced,
-        health: Health::new(),
         url: port.url.clone(),
     });
     let gateway = Gateway::new(GatewayConfig {
@@ -89,7 +80,6 @@ struct ReplicaSite {
     services: Services,
     tls: Option<Arc<Tls>>,
     replaced: ReplacedPeers,
-    health: Health,
     url: Option<String>,
 }
 
@@ -113,7 +103,7 @@ impl Site for ReplicaSite {
     }
 
     fn healthy(&self) -> Result<(), Unhealthy> {
-        self.health.check(&self.replica)
+        self.replica.healthy()
     }
 
     fn ready(&self) -> Result<(), Unhealthy> {
@@ -124,55 +114,5 @@ impl Site for ReplicaSite {
                  cluster, stop them, because this replica has the older data"
             )),
         })
-    }
-}
-
-/// Notices a replica that hangs, for `/healthz` and the watchdog of systemd.
-pub(crate) struct Health {
-    /// Turns of the raft thread, and the time at which the number last changed.
-    turns: Mutex<(u64, Instant)>,
-}
-
-impl Health {
-    pub(crate) fn new() -> Self {
-        Self { turns: Mutex::new((0, Instant::now())) }
-    }
-
-    pub(crate) fn check(&self, replica: &Replica) -> Result<(), Unhealthy> {
-        let now = (replica.handle().turns(), Instant::now());
-        let mut last = self.turns.lock();
-        if last.0 != now.0 {
-            *last = now;
-        }
-        health(now.1.duration_since(last.1), replica.handle().fsync_age())
-    }
-}
-
-/// `idle`: time since the last turn of the raft thread. `fsync`: age of the running fsync.
-fn health(idle: Duration, fsync: Duration) -> Result<(), Unhealthy> {
-    // The disk comes first, because the raft thread may wait for it.
-    if fsync >= FSYNC_STUCK_AFTER {
-        return Err(Unhealthy(format!(
-            "an fsync of the raft log has not ended for {} s; check the disk",
-            fsync.as_secs()
-        )));
-    }
-    if idle >= STUCK_AFTER {
-        return Err(Unhealthy(format!("the raft thread has made no step for {} s", idle.as_secs())));
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_hanging_fsync_is_reported_within_seconds() {
-        let after = |idle: u64, fsync: u64| health(Duration::from_secs(idle), Duration::from_secs(fsync));
-        assert_eq!(after(5, 1), Ok(()));
-        assert!(after(0, 5).unwrap_err().0.contains("check the disk"));
-        assert!(after(30, 30).unwrap_err().0.contains("check the disk"));
-        assert!(after(30, 0).unwrap_err().0.contains("raft thread"));
     }
 }

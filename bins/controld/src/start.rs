@@ -45,14 +45,13 @@ pub(crate) struct Running {
     _gossip: Option<Gossip>,
     mirror: Option<Mirror>,
     replica: Arc<Replica>,
-    health: http::Health,
     logger: Logger,
 }
 
 impl Running {
     /// Returns the answer of `/healthz`, also if the HTTP port is off.
     pub(crate) fn healthy(&self) -> Result<(), raftgrid_http::Unhealthy> {
-        self.health.check(&self.replica)
+        self.replica.healthy()
     }
 
     /// Transfers leadership, closes the ports and stops the replica.
@@ -166,8 +165,7 @@ pub(crate) fn start(mut config: StartupConfig, logger: &Logger, shutdown: Shutdo
         Ok((servers, http, mirror)) => {
             info!(logger, "replica ready"; "node" => config.membership.node, "client_addr" => &config.client_addr,
                 "raft_addr" => &config.raft_addr, "cluster" => &cluster_id, "data_dir" => shown(&config.data_dir));
-            let health = http::Health::new();
-            Ok(Running { http, servers, _gossip: gossip, mirror, replica, health, logger: logger.clone() })
+            Ok(Running { http, servers, _gossip: gossip, mirror, replica, logger: logger.clone() })
         }
         Err(error) => {
             // Stop the replica's threads before the process ends, because they use the databases.

@@ -1,6 +1,5 @@
 //! `workerd lighthouse`: an endpoint for torchft. It is no worker, and has no directory.
 
-use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,14 +13,13 @@ use raftgrid_config::values::{HostPort, Millis};
 use raftgrid_config::{origin, Program, Settings};
 use raftgrid_proto::v1::QuorumSettings;
 use raftgrid_telemetry::Format;
-use raftgrid_torchft_lighthouse::{Endpoint, EndpointConfig};
-use rustix::process::{kill_process, Pid, Signal};
+use raftgrid_torchft_lighthouse::{run_command, Endpoint, EndpointConfig};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use structopt::StructOpt;
 
 pub(crate) const COMMAND: &str = "lighthouse";
 const NAME: &str = LighthouseSettings::NAME;
-/// How often the main thread checks for signals and the end of the command.
+/// How often the main thread checks for signals.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Program for LighthouseSettings {
@@ -115,20 +113,8 @@ fn serve(config: EndpointConfig, command: &[String]) -> Result<ExitCode> {
         }
         return Ok(ExitCode::SUCCESS);
     };
-    let started = Command::new(program).args(arguments).env("TORCHFT_LIGHTHOUSE", &endpoint.url).spawn();
-    let mut child = started.with_context(|| format!("failed to start {program}"))?;
-    loop {
-        if let Some(status) = child.try_wait()? {
-            // As in a shell, a signal becomes 128 plus its number.
-            let code = status.code().or(status.signal().map(|signal| 128 + signal));
-            return Ok(code.and_then(|code| u8::try_from(code).ok()).map_or(ExitCode::FAILURE, ExitCode::from));
-        }
-        // The command may need further quorums while it stops, so the endpoint stays.
-        if asked.swap(false, Ordering::SeqCst) {
-            let _ = kill_process(Pid::from_child(&child), Signal::TERM);
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
+    let status = run_command(Command::new(program).args(arguments), &endpoint.url, &asked);
+    Ok(status.with_context(|| format!("failed to start {program}"))?.into())
 }
 
 #[cfg(test)]

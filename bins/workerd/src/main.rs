@@ -19,7 +19,7 @@ use raftgrid_gossip::{Gossip, Role};
 use raftgrid_http::{Site, Systemd};
 use raftgrid_worker::settings::chosen_python;
 use raftgrid_worker::{look_at_gpus, look_at_python, WorkerConfig, WorkerEnd};
-use raftgrid_worker_rpc::{check_worker, run_worker, Access, AccessOptions, Hints};
+use raftgrid_worker_rpc::{check_worker, run_worker, Access, AccessOptions, DrainTriggers, Hints};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use slog::{info, Logger};
 
@@ -27,7 +27,7 @@ use http::WorkerSite;
 use settings::{access_options, gossip_config, worker_config, Settings, WorkerdSettings};
 
 const NAME: &str = WorkerdSettings::NAME;
-/// How often the main thread checks for signals, the notice file and the worker's end.
+/// How often the main thread checks for signals while gossip looks for a replica.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 fn main() -> ExitCode {
@@ -122,24 +122,9 @@ fn run(settings: &Settings, mut config: WorkerConfig) -> Result<()> {
     }
     let handle = run_worker(config, access, &logger)?;
     site.on_started(handle.monitor());
-    let (mut leaving, mut draining) = (false, false);
-    while !handle.is_finished() {
-        systemd.report(site.healthy());
-        let noticed = settings.notice_file.as_ref().is_some_and(|path| path.exists());
-        if noticed && !draining {
-            // The machine is about to disappear, so don't wait for tasks.
-            draining = true;
-            info!(logger, "draining"; "by_notice" => true);
-            handle.drain();
-        }
-        if asked.load(Ordering::SeqCst) && !leaving && !draining {
-            leaving = true;
-            info!(logger, "draining"; "wait_ms" => settings.drain_wait.0);
-            handle.leave(settings.drain_wait.into());
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    match handle.join() {
+    let triggers =
+        DrainTriggers { asked: &asked, wait: settings.drain_wait.into(), notice_file: settings.notice_file.as_deref() };
+    match handle.supervise(&triggers, &logger, || systemd.report(site.healthy())) {
         WorkerEnd::Drained => Ok(()),
         WorkerEnd::Failed(reason) => Err(anyhow::anyhow!(reason)),
     }

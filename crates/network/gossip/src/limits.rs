@@ -18,6 +18,8 @@ pub(crate) const SECRET_BYTES_MAX: u64 = 4_096;
 pub(crate) const SUSPICION: Duration = Duration::from_secs(6);
 /// How long a member that is down is remembered.
 pub(crate) const DOWN_KEPT: Duration = Duration::from_secs(600);
+/// How often a joining replica looks whether gossip has found its cluster.
+pub(crate) const CLUSTER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often news is passed on.
 pub(crate) const NEWS_INTERVAL: Duration = Duration::from_millis(250);
 /// How often a member that knows no other replica asks its seeds.

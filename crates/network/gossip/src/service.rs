@@ -1,5 +1,6 @@
 //! Runs the protocol with one UDP socket, on the thread `gossip`.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +13,7 @@ use raftgrid_telemetry::{Counter, Gauge, Registry};
 use slog::{info, warn, Logger};
 
 use crate::config::{Config, GossipError};
-use crate::limits::{DATAGRAM_BYTES_MAX, REFUSAL_LOG_INTERVAL, TEXT_BYTES_MAX, TICK};
+use crate::limits::{CLUSTER_POLL_INTERVAL, DATAGRAM_BYTES_MAX, REFUSAL_LOG_INTERVAL, TEXT_BYTES_MAX, TICK};
 use crate::local_user::is_same_user;
 use crate::member::{Member, Replica, Role};
 use crate::node::{Node, Refusal};
@@ -75,6 +76,25 @@ impl Gossip {
 
     pub fn directory(&self) -> Directory {
         self.directory.clone()
+    }
+
+    /// Waits until the replicas that gossip has found name one cluster. A false id does no harm: the
+    /// real cluster then refuses a joining replica, which has no data and no vote.
+    pub fn wait_for_cluster_id(&self, logger: &Logger) -> String {
+        info!(logger, "waiting until gossip finds the cluster to join");
+        let mut warned = false;
+        loop {
+            std::thread::sleep(CLUSTER_POLL_INTERVAL);
+            let ids = self.directory.replicas().into_iter().map(|replica| replica.cluster_id);
+            let mut ids: BTreeSet<String> = ids.filter(|id| !id.is_empty()).collect();
+            if ids.len() > 1 {
+                if !std::mem::replace(&mut warned, true) {
+                    warn!(logger, "gossip has found several clusters; choose one with --cluster-id"; "clusters" => ?ids);
+                }
+            } else if let Some(id) = ids.pop_first() {
+                return id;
+            }
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 //! torchft doesn't retry, so the endpoint must hide elections. It holds each call for a quorum and
 //! repeats it at the next leader. It answers heartbeats itself, and a thread passes them on.
 
+mod command;
 mod heartbeats;
 mod relay;
 mod service;
@@ -16,6 +17,7 @@ use raftgrid_rpc::serve::{listen, ListenError};
 use raftgrid_torchft_quorum::InvalidRequest;
 use slog::{info, Logger};
 
+pub use command::run_command;
 use relay::Relay;
 
 /// The protocol has no version, so the endpoint can't refuse others.

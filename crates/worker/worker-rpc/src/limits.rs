@@ -18,6 +18,8 @@ pub const PLACE_BYTES_MAX: usize = 128;
 pub const FILE_PIECE_BYTES: usize = 1024 * 1024;
 /// Longest wait of one request for shards, in milliseconds.
 pub const SHARD_WAIT_MS_MAX: u32 = 5_000;
+/// How often a supervised worker checks whether it must drain.
+pub const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// First and longest pause between retries.
 pub const RETRY: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(250));
 /// Time that one attempt of a call may take in addition to its own wait.

@@ -1,6 +1,8 @@
 //! Starts a worker with its directory, control plane, task API and executor, for workerd and
 //! `controld --with-worker`.
 
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,14 +10,24 @@ use grpcio::Environment;
 use raftgrid_client::ClientConfig;
 use raftgrid_worker::files::model_cache::Models;
 use raftgrid_worker::{ControlPlane, HostError, Monitor, TaskTable, Worker, WorkerConfig, WorkerDir, WorkerEnd};
-use slog::{o, Logger};
+use slog::{info, o, Logger};
 
 use crate::access::{Access, IDENTITY_FILE};
 use crate::control_plane::GrpcControlPlane;
 use crate::discovery::Discovery;
 use crate::enrolment::Enrolment;
 use crate::error::RunError;
+use crate::limits::DRAIN_POLL_INTERVAL;
 use crate::service::{Parts, TaskApiServer};
+
+/// What drains a worker.
+pub struct DrainTriggers<'a> {
+    /// When it is set, running tasks may continue for `wait`.
+    pub asked: &'a AtomicBool,
+    pub wait: Duration,
+    /// When this file exists, the machine is about to disappear. So the worker doesn't wait for tasks.
+    pub notice_file: Option<&'a Path>,
+}
 
 /// A running worker. Dropping it drains the worker and waits for its end.
 pub struct Handle {
@@ -40,6 +52,26 @@ impl Handle {
 
     pub fn is_finished(&self) -> bool {
         self.worker.is_finished()
+    }
+
+    /// Waits for the worker's end, and drains it when a trigger fires. Calls `tick` before each check.
+    pub fn supervise(self, triggers: &DrainTriggers<'_>, logger: &Logger, mut tick: impl FnMut()) -> WorkerEnd {
+        let (mut leaving, mut draining) = (false, false);
+        while !self.is_finished() {
+            tick();
+            if !draining && triggers.notice_file.is_some_and(Path::exists) {
+                draining = true;
+                info!(logger, "draining"; "by_notice" => true);
+                self.drain();
+            }
+            if triggers.asked.load(Ordering::SeqCst) && !leaving && !draining {
+                leaving = true;
+                info!(logger, "draining"; "wait_ms" => triggers.wait.as_millis() as u64);
+                self.leave(triggers.wait);
+            }
+            std::thread::sleep(DRAIN_POLL_INTERVAL);
+        }
+        self.join()
     }
 
     /// Waits for the worker's end. The task API runs until then.

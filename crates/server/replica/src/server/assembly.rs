@@ -294,6 +294,7 @@ pub(crate) fn assemble<D: Disk, R>(
         leader,
         reads,
         row_counts: RowCounts::default(),
+        last_turn: Mutex::default(),
         timer,
         versions,
         cluster_version_max: config.cluster_version_max,

@@ -4,6 +4,7 @@ pub(crate) mod assembly;
 pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod gauges;
+pub(crate) mod health;
 pub(crate) mod leadership_transfer;
 pub(crate) mod membership;
 pub(crate) mod ready;

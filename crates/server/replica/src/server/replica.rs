@@ -112,6 +112,8 @@ pub struct Replica {
     pub(crate) leader: LeaderInbox,
     pub(crate) reads: Arc<reads::Reads>,
     pub(crate) row_counts: RowCounts,
+    /// Turns of the raft thread, and the time at which `healthy` first saw that number.
+    pub(crate) last_turn: Mutex<(u64, u64)>,
     pub(crate) timer: Timer,
     pub(crate) versions: PeerVersions,
     pub(crate) cluster_version_max: u64,
