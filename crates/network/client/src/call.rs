@@ -19,7 +19,7 @@ use crate::config::ClientConfig;
 use crate::endpoints::Endpoints;
 use crate::error::ClientError;
 use crate::handshake::HandshakeProblem;
-use crate::limits::{BACKOFF_FIRST, BACKOFF_MAX, HANDSHAKE_PATIENCE};
+use crate::limits::{BACKOFF, HANDSHAKE_PATIENCE};
 
 /// Returns a new request id. It is a UUIDv7, because the servers read its creation time.
 pub fn request_id() -> String {
@@ -206,7 +206,7 @@ impl Client {
         mut attempt: impl FnMut(&str) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
         let started = Instant::now();
-        let mut backoff = Backoff::default();
+        let mut pauses = Pauses::default();
         let (mut tried, mut failed_handshakes) = (0_usize, 0);
         loop {
             let endpoint = self.preferred();
@@ -223,7 +223,7 @@ impl Client {
             let overloaded =
                 matches!(error, ClientError::Busy(_) | ClientError::Full(_) | ClientError::RateLimited { .. });
             let pause = if overloaded || tried.is_multiple_of(endpoints) {
-                backoff.next().max(error.retry_after())
+                pauses.next().max(error.retry_after())
             } else {
                 Duration::ZERO
             };
@@ -309,25 +309,16 @@ pub(crate) fn all_pages<Resp: Message, T>(
     }
 }
 
-/// Pauses between retries. Each step doubles, and a pause is a random time between half a step and
-/// a whole one.
-pub(crate) struct Backoff {
-    step: Duration,
-}
+/// Counts the failures in a row, and returns the pause after each.
+#[derive(Default)]
+pub(crate) struct Pauses(u32);
 
-impl Default for Backoff {
-    fn default() -> Self {
-        Self { step: BACKOFF_FIRST }
-    }
-}
-
-impl Backoff {
+impl Pauses {
     pub(crate) fn next(&mut self) -> Duration {
-        let step = self.step;
-        self.step = (step * 2).min(BACKOFF_MAX);
-        // A version 4 UUID is a random number, so this crate needs no generator.
-        let share = (Uuid::new_v4().as_u128() & 0xffff) as f64 / 65_536.0;
-        step.mul_f64(0.5 + share / 2.0)
+        // These bits of a version 4 UUID are random, so this crate needs no generator.
+        let pause_ms = BACKOFF.jittered_ms(self.0, u64::from(Uuid::new_v4().as_u128() as u32));
+        self.0 = self.0.saturating_add(1);
+        Duration::from_millis(pause_ms)
     }
 }
 
@@ -411,10 +402,10 @@ mod tests {
 
     #[test]
     fn backoff_doubles_within_its_bounds() {
-        let mut backoff = Backoff::default();
+        let mut pauses = Pauses::default();
         for exponent in 0..20 {
-            let step = (BACKOFF_FIRST * 2u32.saturating_pow(exponent)).min(BACKOFF_MAX);
-            let pause = backoff.next();
+            let step = BACKOFF.delay(exponent);
+            let pause = pauses.next();
             assert!(pause >= step / 2 && pause <= step, "{exponent}: {pause:?}");
         }
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use raftgrid_base::Backoff;
 use raftgrid_proto::limits::{CHUNK_BYTES_MAX, SLOW_CHUNK_BYTES};
 
 /// Endpoints that are remembered. Further ones are ignored.
@@ -10,10 +11,8 @@ pub const ENDPOINTS_MAX: usize = 32;
 pub const IDLE_STREAMS_MAX: usize = 512;
 /// Timeout of one attempt, unless the caller sets another. A stopped replica doesn't answer at all.
 pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
-/// First pause after all endpoints were tried once.
-pub const BACKOFF_FIRST: Duration = Duration::from_millis(20);
-/// Longest pause between two rounds of attempts.
-pub const BACKOFF_MAX: Duration = Duration::from_millis(500);
+/// Pauses after all endpoints were tried once.
+pub const BACKOFF: Backoff = Backoff { first_ms: 20, max_ms: 500 };
 /// A call ends after this time if all endpoints fail in the TLS handshake. Waiting rarely helps then.
 pub const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(1);
 /// Timeout of a call, unless the caller sets another.
@@ -73,7 +72,6 @@ pub const SLOW_LINK: LinkLimits = LinkLimits {
 /// Uploads up to this size are sent like a unary call. They fit into the first window of HTTP/2.
 pub(crate) const UNARY_UPLOAD_BYTES_MAX: u64 = 32 << 10;
 
-const _: () = assert!(BACKOFF_FIRST.as_millis() < BACKOFF_MAX.as_millis());
 const _: () = assert!(ATTEMPT_TIMEOUT.as_millis() < CALL_TIMEOUT.as_millis());
 const _: () = assert!(SLOW_LINK.stall.as_millis() < FIRST_CHUNK.as_millis());
 const _: () = assert!(FIRST_CHUNK.as_millis() < STREAM_TIMEOUT.as_millis());

@@ -8,7 +8,7 @@ use raftgrid_proto::v1::{JobPhase, WatchJobRequest, WatchJobResponse};
 use raftgrid_rpc::grpcio::ClientSStreamReceiver;
 use raftgrid_rpc::methods::WATCH_JOB;
 
-use crate::call::{Backoff, Client};
+use crate::call::{Client, Pauses};
 use crate::error::ClientError;
 
 /// A stream that fails sooner than this was probably refused.
@@ -76,7 +76,7 @@ impl Iterator for JobWatch {
 
     fn next(&mut self) -> Option<Self::Item> {
         let mut started = Instant::now();
-        let mut backoff = Backoff::default();
+        let mut pauses = Pauses::default();
         while !self.finished {
             let asked = Instant::now();
             match self.receive() {
@@ -98,7 +98,7 @@ impl Iterator for JobWatch {
                 // timeout has passed.
                 Ok(None) => {
                     self.close(&ClientError::unavailable("", "the server ended the watch".to_owned()));
-                    std::thread::sleep(backoff.next());
+                    std::thread::sleep(pauses.next());
                 }
                 Err(error) if error.retryable() => {
                     self.close(&error);
@@ -110,7 +110,7 @@ impl Iterator for JobWatch {
                     if started.elapsed().saturating_add(error.retry_after()) > self.client.config().timeout {
                         return Some(Err(error));
                     }
-                    std::thread::sleep(backoff.next().min(Duration::from_millis(200)).max(error.retry_after()));
+                    std::thread::sleep(pauses.next().min(Duration::from_millis(200)).max(error.retry_after()));
                 }
                 Err(error) => {
                     self.finished = true;

@@ -1,5 +1,6 @@
 //! Small pure parts that any crate may use.
 
+mod backoff;
 pub mod codec;
 mod error;
 pub mod exit_status;
@@ -9,6 +10,7 @@ pub mod mutant;
 pub mod panics;
 mod splitmix;
 
+pub use backoff::Backoff;
 pub use error::{BoxError, Unhealthy};
 pub use loopback::is_loopback_host;
 pub use splitmix::{mix, SplitMix64};

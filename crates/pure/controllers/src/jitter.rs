@@ -1,7 +1,7 @@
 //! Exponential backoff with jitter. The jitter comes from a seeded generator, so that a step can be
 //! replayed.
 
-use raftgrid_base::SplitMix64;
+use raftgrid_base::{Backoff, SplitMix64};
 
 use crate::types::{Config, Millis};
 
@@ -19,10 +19,8 @@ impl Jitter {
     /// Returns the delay after `failures` earlier failures: doubled for each failure, capped, and
     /// then drawn from the upper half of that value.
     pub fn backoff(&mut self, config: &Config, failures: u32) -> Millis {
-        let doubled = config.backoff_ms.saturating_mul(1u64 << failures.min(32));
-        let whole = doubled.min(config.backoff_ms_max);
-        let half = whole / 2;
-        half + self.random.below(whole - half + 1)
+        Backoff { first_ms: config.backoff_ms, max_ms: config.backoff_ms_max }
+            .jittered_ms(failures, self.random.next_u64())
     }
 }
 

@@ -3,14 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::limits::{BACKOFF_MS, BACKOFF_MS_MAX};
+use crate::limits::BACKOFF;
 use crate::source::ArtifactStatus;
-
-/// Pause after this number of consecutive failures, in milliseconds.
-pub(crate) fn backoff_ms(failures: u32) -> u64 {
-    let doubled = BACKOFF_MS.checked_shl(failures.saturating_sub(1)).filter(|it| *it >= BACKOFF_MS);
-    doubled.map_or(BACKOFF_MS_MAX, |it| it.min(BACKOFF_MS_MAX))
-}
 
 /// An artifact that waits to be mirrored.
 #[derive(Clone, Copy, Debug)]
@@ -87,7 +81,7 @@ impl Backlog {
         let Some(waiting) = self.waiting.get_mut(&artifact_id) else { return 0 };
         self.order.remove(&(waiting.failures, artifact_id));
         waiting.failures = waiting.failures.saturating_add(1);
-        waiting.not_before_ms = now_ms.saturating_add(backoff_ms(waiting.failures));
+        waiting.not_before_ms = now_ms.saturating_add(BACKOFF.delay_ms(waiting.failures - 1));
         self.order.insert((waiting.failures, artifact_id));
         waiting.bytes
     }
@@ -136,18 +130,10 @@ mod tests {
         let mut backlog = Backlog::default();
         backlog.record(1, &committed(3), true);
         assert_eq!(backlog.failed(1, 100), 3);
-        assert_eq!(backlog.next(100 + BACKOFF_MS - 1), None);
-        assert_eq!(backlog.next(100 + BACKOFF_MS), Some(1));
+        assert_eq!(backlog.next(100 + BACKOFF.first_ms - 1), None);
+        assert_eq!(backlog.next(100 + BACKOFF.first_ms), Some(1));
         backlog.record(2, &committed(4), true);
-        assert_eq!(backlog.next(100 + BACKOFF_MS), Some(2), "the artifact without failures goes first");
+        assert_eq!(backlog.next(100 + BACKOFF.first_ms), Some(2), "the artifact without failures goes first");
         assert_eq!(backlog.failed(7, 0), 0, "unknown artifact");
-    }
-
-    #[test]
-    fn pauses_double_up_to_a_limit() {
-        assert_eq!((backoff_ms(1), backoff_ms(2), backoff_ms(3)), (BACKOFF_MS, 2 * BACKOFF_MS, 4 * BACKOFF_MS));
-        for failures in [20, 63, 64, 65, u32::MAX] {
-            assert_eq!(backoff_ms(failures), BACKOFF_MS_MAX);
-        }
     }
 }

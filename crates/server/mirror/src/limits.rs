@@ -1,5 +1,7 @@
 //! Limits of the mirror.
 
+use raftgrid_base::Backoff;
+
 /// How often the mirror scans for new artifacts, in milliseconds.
 pub const SCAN_INTERVAL_MS: u64 = 1_000;
 /// Rows of artifacts that are read at once.
@@ -11,10 +13,8 @@ pub const PART_BYTES: u64 = 8 * 1024 * 1024;
 pub const PARTS_MAX: u64 = 10_000;
 /// Lowest upload rate that can be configured. One part then takes two minutes.
 pub const BYTES_PER_SECOND_MIN: u64 = 64 * 1024;
-/// Pause after the first failure, in milliseconds. It doubles with each further failure.
-pub const BACKOFF_MS: u64 = 1_000;
-/// Longest pause after a failure, in milliseconds.
-pub const BACKOFF_MS_MAX: u64 = 60_000;
+/// Pauses after failures.
+pub const BACKOFF: Backoff = Backoff { first_ms: 1_000, max_ms: 60_000 };
 /// How often a continuing failure is logged again, in milliseconds.
 pub const REMIND_MS: u64 = 600_000;
 /// How often the leader asks the destination again what it has, in milliseconds.
@@ -39,4 +39,3 @@ pub const NOTE_BYTES_MAX: u64 = 8 * 1024;
 pub const STOP_MS: u64 = 2_000;
 
 const _: () = assert!(PART_BYTES >= 5 * 1024 * 1024, "S3 accepts smaller parts only at the end");
-const _: () = assert!(BACKOFF_MS <= BACKOFF_MS_MAX);

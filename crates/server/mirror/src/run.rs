@@ -9,12 +9,12 @@ use slog::{info, warn, Logger};
 use tokio::sync::watch;
 
 use crate::address::Address;
-use crate::backlog::{backoff_ms, Backlog};
+use crate::backlog::Backlog;
 use crate::copy::{Copier, CopyOutcome, RateLimiter};
 use crate::failure::Failure;
 use crate::io::{EventLoop, Io};
 use crate::keys::Keys;
-use crate::limits::{RECHECK_MS, REMIND_MS, ROWS_AT_ONCE, SCAN_INTERVAL_MS};
+use crate::limits::{BACKOFF, RECHECK_MS, REMIND_MS, ROWS_AT_ONCE, SCAN_INTERVAL_MS};
 use crate::metrics::Metrics;
 use crate::source::{Artifact, ArtifactStatus, Source};
 use crate::store::{S3Settings, Store};
@@ -302,7 +302,7 @@ impl Worker {
         if matches!(failure, Failure::Store(_)) {
             // Opening it again removes uploads that can't be aborted now.
             term.store = None;
-            term.retry_at_ms = now + backoff_ms(term.failures);
+            term.retry_at_ms = now + BACKOFF.delay_ms(term.failures - 1);
         }
         if now >= term.remind_at_ms {
             let (artifacts, bytes) = term.backlog.pending();

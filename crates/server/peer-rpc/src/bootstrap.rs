@@ -231,7 +231,7 @@ impl Question {
                         return Some(answer);
                     }
                 }
-                None => std::thread::sleep(limits::RECONNECT_PAUSE_MIN),
+                None => std::thread::sleep(limits::RECONNECT_BACKOFF.delay(0)),
             }
         }
         None
@@ -257,7 +257,7 @@ impl Question {
             if since.elapsed() >= limits::CONNECT_TIME_MAX {
                 self.book.failed(self.node, address);
             }
-            std::thread::sleep(limits::RECONNECT_PAUSE_MIN);
+            std::thread::sleep(limits::RECONNECT_BACKOFF.delay(0));
         }
         None
     }

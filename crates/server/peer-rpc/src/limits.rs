@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use raftgrid_base::Backoff;
+
 /// Proposals that wait for an answer of the leader.
 pub const PROPOSALS_OPEN_MAX: usize = 1_024;
 /// Messages queued for one peer. Further messages are dropped; Raft sends them again.
@@ -26,9 +28,8 @@ pub const REASON_TIMEOUT: Duration = Duration::from_millis(100);
 pub const BOOTSTRAP_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Distinct reasons that are logged while a peer is unreachable. Each is logged once.
 pub const REASONS_LOGGED_MAX: usize = 8;
-/// Shortest pause before a broken stream is opened again. It doubles with each failure.
-pub const RECONNECT_PAUSE_MIN: Duration = Duration::from_millis(50);
-pub const RECONNECT_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// Pauses before a broken stream is opened again.
+pub const RECONNECT_BACKOFF: Backoff = Backoff { first_ms: 50, max_ms: 500 };
 /// Shortest time between two reports to Raft that a peer is unreachable.
 pub const UNREACHABLE_PAUSE: Duration = Duration::from_millis(100);
 
@@ -38,8 +39,8 @@ pub const SNAPSHOTS_SENT_MAX: usize = 4;
 pub const SNAPSHOT_STALL: Duration = Duration::from_secs(10);
 /// Attempts in a row without progress after which a snapshot is reported to Raft as failed.
 pub const SNAPSHOT_TRIES: u32 = 5;
-/// Pause before the next attempt. It doubles with each attempt that made no progress.
-pub const SNAPSHOT_PAUSE: Duration = Duration::from_millis(200);
+/// Pauses after attempts that made no progress.
+pub const SNAPSHOT_BACKOFF: Backoff = Backoff { first_ms: 200, max_ms: 1_600 };
 /// Time for a peer to say how much of a snapshot it has.
 pub const SNAPSHOT_PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Smallest chunk of a rate-limited snapshot. Small chunks keep a slow stream from looking stalled.

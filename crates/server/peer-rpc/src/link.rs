@@ -56,13 +56,13 @@ impl Link {
         let mut stream: Option<Stream> = None;
         let mut connecting: Option<Connection> = None;
         let mut reporter = StateReporter::default();
-        let mut pause = limits::RECONNECT_PAUSE_MIN;
+        let mut failures = 0;
         loop {
             let failed = match self.lane.next_event() {
                 LaneEvent::Closed => break,
                 LaneEvent::Delivered => {
                     reporter.report(&self, &LinkState::Working);
-                    pause = limits::RECONNECT_PAUSE_MIN;
+                    failures = 0;
                     continue;
                 }
                 LaneEvent::StreamWanted => match self.open(&mut connecting) {
@@ -85,13 +85,14 @@ impl Link {
             };
             reporter.report(&self, &failed);
             if matches!(failed, LinkState::Refused(_)) {
-                pause = limits::RECONNECT_PAUSE_MAX;
+                // A peer that refuses gets the longest pause at once.
+                failures = u32::MAX;
             }
             self.lane.drop_queued();
-            if self.lane.wait_closed(pause) {
+            if self.lane.wait_closed(limits::RECONNECT_BACKOFF.delay(failures)) {
                 break;
             }
-            pause = (pause * 2).min(limits::RECONNECT_PAUSE_MAX);
+            failures = failures.saturating_add(1);
             self.lane.pump();
         }
     }

@@ -138,7 +138,7 @@ fn transfer(
         }
         // Wait longer each time. The peer accepts one stream at a time, and may not have noticed
         // yet that the last one is gone.
-        std::thread::park_timeout(limits::SNAPSHOT_PAUSE * 2_u32.pow(without_progress - 1));
+        std::thread::park_timeout(limits::SNAPSHOT_BACKOFF.delay(without_progress - 1));
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use raftgrid_base::Backoff;
+
 /// Bytes of all gradients and models that are held in memory while they are uploaded. Further ones
 /// go to files.
 pub const SPOOL_MEMORY_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -20,8 +22,8 @@ pub const FILE_PIECE_BYTES: usize = 1024 * 1024;
 pub const SHARD_WAIT_MS_MAX: u32 = 5_000;
 /// How often a supervised worker checks whether it must drain.
 pub const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// First and longest pause between retries.
-pub const RETRY: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(250));
+/// Pauses between retries.
+pub const RETRY: Backoff = Backoff { first_ms: 10, max_ms: 250 };
 /// Time that one attempt of a call may take in addition to its own wait.
 pub const ATTEMPT_EXTRA: Duration = Duration::from_secs(3);
 /// Time that one attempt of an upload may take, in addition to one second for each

@@ -1,7 +1,6 @@
 //! Retries calls while the control plane is unavailable.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use grpcio::{Deadline, RpcStatus, RpcStatusCode};
 use raftgrid_proto::v1::FailureReason;
@@ -32,7 +31,7 @@ pub(crate) fn retry_until_fenced<T>(
     table: &TaskTable,
     mut attempt: impl FnMut() -> Result<T, PlaneError>,
 ) -> Result<T, RpcStatus> {
-    let mut pause = RETRY.0;
+    let mut failures = 0;
     loop {
         if caller.task.is_fenced() {
             return Err(stale(&caller.task, "another attempt may have the task"));
@@ -51,8 +50,8 @@ pub(crate) fn retry_until_fenced<T>(
         if !error.retryable() || caller.deadline.exceeded() {
             return Err(plane_status(&error));
         }
-        std::thread::sleep(pause);
-        pause = (pause * 2).min(RETRY.1).max(Duration::from_millis(1));
+        std::thread::sleep(RETRY.delay(failures));
+        failures = failures.saturating_add(1);
     }
 }
 

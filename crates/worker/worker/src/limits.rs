@@ -1,5 +1,6 @@
 //! Limits of the worker. `raftgrid_proto::limits` has those that other processes rely on.
 
+use raftgrid_base::Backoff;
 use raftgrid_proto::limits::{HEARTBEAT_DEFAULT_MS, RESULT_BYTES_MAX};
 
 /// Longest heartbeat interval that the worker accepts from the leader, in milliseconds.
@@ -16,8 +17,8 @@ pub const POLL_PAUSE_MS: u64 = 200;
 /// A poll without tasks that returns sooner than this came from a server that doesn't wait, in
 /// milliseconds.
 pub const POLL_PROMPT_MS: u64 = 50;
-/// First and longest pause between attempts of a start or report call, in milliseconds.
-pub const CALL_RETRY_MS: (u64, u64) = (50, 1_000);
+/// Pauses between attempts of a start or report call.
+pub const CALL_BACKOFF: Backoff = Backoff { first_ms: 50, max_ms: 1_000 };
 /// Timeout of one start, report or deregister call, in milliseconds.
 pub const CALL_TIMEOUT_MS: u64 = 3_000;
 /// Threads that make start and report calls.

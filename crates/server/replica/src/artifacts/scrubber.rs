@@ -5,7 +5,7 @@
 //! current voters allow. The scrubber has one thread, and pauses between repairs, so that it does
 //! not slow other work down.
 
-mod backoff;
+mod retries;
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -17,7 +17,7 @@ use raftgrid_raft_driver::Role;
 use raftgrid_state_machine::views;
 use slog::{info, warn};
 
-use self::backoff::Backoff;
+use self::retries::Retries;
 use crate::artifacts::copies::COPY;
 use crate::artifacts::decode::fragment_digest;
 use crate::artifacts::rereplicate::{shortage, Rereplication};
@@ -54,9 +54,9 @@ pub(crate) struct Scrubber {
     /// Earliest start of the next scan that reads fragments.
     content_next_ms: u64,
     /// For the files on this disk.
-    repairs: Backoff,
+    repairs: Retries,
     /// For the redundancy of artifacts.
-    restorations: Backoff,
+    restorations: Retries,
     /// When unused recycled files are deleted next.
     recycled_next_ms: Option<u64>,
 }
@@ -99,8 +99,8 @@ impl Scrubber {
             presence_next_ms: 0,
             content: Cursor::default(),
             content_next_ms: clock.monotonic_ms() + SCRUB_FIRST_MS,
-            repairs: Backoff::default(),
-            restorations: Backoff::default(),
+            repairs: Retries::default(),
+            restorations: Retries::default(),
             recycled_next_ms: None,
             clock,
         }

@@ -13,13 +13,13 @@ use raftgrid_state_machine::views;
 
 use crate::log::views::Views;
 
-pub(crate) struct Backoff {
+pub(crate) struct TaskBackoffs {
     config: Config,
     jitter: Mutex<Jitter>,
     views: Arc<dyn Views>,
 }
 
-impl Backoff {
+impl TaskBackoffs {
     pub(crate) fn new(config: Config, views: Arc<dyn Views>) -> Self {
         Self { jitter: Mutex::new(Jitter::new(config.jitter_seed)), config, views }
     }
@@ -78,7 +78,7 @@ mod tests {
         let mut commands =
             [report(TaskStatus::FAILED, 0), report(TaskStatus::FAILED, 7), report(TaskStatus::COMPLETED, 0)];
         let before = commands.clone();
-        Backoff::new(Config::local(), Arc::new(Empty)).set_backoffs(&mut commands);
+        TaskBackoffs::new(Config::local(), Arc::new(Empty)).set_backoffs(&mut commands);
         let Some(Command_oneof_kind::report_result(first)) = &commands[0].kind else { panic!("still a report") };
         assert!((125..=250).contains(&first.backoff_ms), "{}", first.backoff_ms);
         assert_eq!(commands[1..], before[1..]);
@@ -114,7 +114,7 @@ mod tests {
             let mut commands =
                 [Command { kind: Some(Command_oneof_kind::report_result(report)), ..Command::default() }];
             let row = TaskRow { infrastructure_failures: interrupted, ..TaskRow::default() };
-            Backoff::new(Config::local(), Arc::new(OneTask(row))).set_backoffs(&mut commands);
+            TaskBackoffs::new(Config::local(), Arc::new(OneTask(row))).set_backoffs(&mut commands);
             match commands[0].kind.clone() {
                 Some(Command_oneof_kind::report_result(report)) => report.backoff_ms,
                 _ => panic!("still a report"),
@@ -136,7 +136,7 @@ mod tests {
             let mut commands =
                 [Command { kind: Some(Command_oneof_kind::report_result(report)), ..Command::default() }];
             let row = TaskRow { ready, user_failures, infrastructure_failures, ..TaskRow::default() };
-            Backoff::new(Config::local(), Arc::new(OneTask(row))).set_backoffs(&mut commands);
+            TaskBackoffs::new(Config::local(), Arc::new(OneTask(row))).set_backoffs(&mut commands);
             commands[0].get_report_result().backoff_ms > 0
         };
         assert!(!has_backoff(true, 0, 0));

@@ -21,7 +21,7 @@ use crate::artifacts::scrubber::Scrubber;
 use crate::artifacts::store::Artifacts;
 use crate::artifacts::unresponsive::UnresponsivePeers;
 use crate::clock::Clock;
-use crate::leader::backoff::Backoff;
+use crate::leader::backoff::TaskBackoffs;
 use crate::leader::control_loop::{ControlLoop, LeaderContext};
 use crate::leader::inbox::{inbox, LeaderInbox};
 use crate::leader::polls::Polls;
@@ -182,7 +182,7 @@ pub(crate) fn assemble<D: Disk, R>(
     let aggregate_pool = executor.blocking_pool("aggregate", AGGREGATE_THREADS, POOL_WAITING_MAX);
     let aggregator =
         Arc::new(Aggregator::new(artifacts.clone(), models.clone(), aggregate_pool, timer.clone(), logger.clone()));
-    let backoff = Backoff::new(config.control.clone(), views.clone());
+    let backoff = TaskBackoffs::new(config.control.clone(), views.clone());
     // A new leader is woken by `StatusObserver`.
     change_feed.subscribe(leader.clone().subscriber(leads, timer.clone()));
     let control_loop = ControlLoop::new(

@@ -26,7 +26,7 @@ use crate::artifacts::repairing_reader::RepairingReader;
 use crate::artifacts::scrubber;
 use crate::artifacts::store::Artifacts;
 use crate::clock::Clock;
-use crate::leader::backoff::Backoff;
+use crate::leader::backoff::TaskBackoffs;
 use crate::leader::control_loop;
 use crate::leader::inbox::LeaderInbox;
 use crate::leader::polls::Polls;
@@ -98,7 +98,7 @@ pub struct Replica {
     pub(crate) client_address: String,
     pub(crate) handle: RaftHandle,
     pub(crate) proposals: Arc<Proposals>,
-    pub(crate) backoff: Backoff,
+    pub(crate) backoff: TaskBackoffs,
     pub(crate) views: Arc<dyn Views>,
     pub(crate) change_feed: ChangeFeed,
     pub(crate) polls: Arc<Polls>,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use raftgrid_base::Backoff;
 use raftgrid_proto::limits::HEARTBEAT_DEFAULT_MS;
 use raftgrid_proto::v1::HeartbeatResponse;
 
@@ -31,7 +32,8 @@ pub(super) struct HeartbeatTimer {
     due_at: Option<Millis>,
     /// Set after a failure: when to retry.
     retry_at: Option<Millis>,
-    retry_ms: u64,
+    /// Failures since the last acknowledged heartbeat.
+    failures: u32,
     next_number: u64,
     sent: Option<Sent>,
 }
@@ -46,7 +48,7 @@ impl HeartbeatTimer {
             last_sent_at: None,
             due_at: None,
             retry_at: None,
-            retry_ms: HEARTBEAT_RETRY_FIRST_MS,
+            failures: 0,
             next_number: 1,
             sent: None,
         }
@@ -94,7 +96,7 @@ impl HeartbeatTimer {
         }
         self.registered = true;
         self.incarnation = answer.get_incarnation();
-        self.retry_ms = HEARTBEAT_RETRY_FIRST_MS;
+        self.failures = 0;
         if answer.get_lease_ttl_ms() != 0 {
             self.lease_ttl_ms = u64::from(answer.get_lease_ttl_ms());
         }
@@ -112,7 +114,9 @@ impl HeartbeatTimer {
     }
 
     fn pause(&mut self, now: Millis) {
-        self.retry_at = Some(now + self.retry_ms);
-        self.retry_ms = (self.retry_ms * 2).min(self.interval_ms.max(HEARTBEAT_RETRY_FIRST_MS));
+        let backoff =
+            Backoff { first_ms: HEARTBEAT_RETRY_FIRST_MS, max_ms: self.interval_ms.max(HEARTBEAT_RETRY_FIRST_MS) };
+        self.retry_at = Some(now + backoff.delay_ms(self.failures));
+        self.failures = self.failures.saturating_add(1);
     }
 }

@@ -4,19 +4,19 @@ use raftgrid_proto::exit_code;
 use raftgrid_proto::v1::{Task, TaskStatus};
 
 use super::{Exit, LeaseId, Millis, Output, Report, StopReason, StopSignal};
-use crate::limits::CALL_RETRY_MS;
+use crate::limits::CALL_BACKOFF;
 
 /// State of a call that is retried until it succeeds.
 #[derive(Debug)]
 pub(super) struct Call {
     under_way: bool,
     next_at: Millis,
-    retry_ms: u64,
+    failures: u32,
 }
 
 impl Call {
     fn new() -> Self {
-        Self { under_way: false, next_at: 0, retry_ms: CALL_RETRY_MS.0 }
+        Self { under_way: false, next_at: 0, failures: 0 }
     }
 }
 
@@ -200,8 +200,8 @@ impl HeldTask {
         match &mut self.state {
             State::Starting { call } | State::Reporting { call, .. } => {
                 call.under_way = false;
-                call.next_at = now + call.retry_ms;
-                call.retry_ms = (call.retry_ms * 2).min(CALL_RETRY_MS.1);
+                call.next_at = now + CALL_BACKOFF.delay_ms(call.failures);
+                call.failures = call.failures.saturating_add(1);
             }
             State::Running { .. } | State::Stopping { .. } | State::Killing { .. } => {}
         }

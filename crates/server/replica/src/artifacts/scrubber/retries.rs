@@ -3,27 +3,33 @@
 
 use std::collections::BTreeMap;
 
+use raftgrid_base::Backoff;
+
 use crate::limits::{REPAIR_RETRY_MS_MAX, REPAIR_SCAN_MS};
+
+const BACKOFF: Backoff = Backoff { first_ms: REPAIR_SCAN_MS, max_ms: REPAIR_RETRY_MS_MAX };
 
 /// The artifacts that failed in their last attempt, by id. The delay doubles with each failure.
 #[derive(Debug, Default)]
-pub(super) struct Backoff(BTreeMap<u64, Retry>);
+pub(super) struct Retries(BTreeMap<u64, Retry>);
 
 #[derive(Debug)]
 struct Retry {
     due_ms: u64,
-    delay_ms: u64,
+    failures: u32,
 }
 
-impl Backoff {
+impl Retries {
     pub(super) fn is_due(&self, artifact_id: u64, now_ms: u64) -> bool {
         self.0.get(&artifact_id).is_none_or(|retry| retry.due_ms <= now_ms)
     }
 
     pub(super) fn note_failure(&mut self, artifact_id: u64, now_ms: u64) {
-        let doubled = self.0.get(&artifact_id).map_or(REPAIR_SCAN_MS, |retry| 2 * retry.delay_ms);
-        let delay_ms = doubled.min(REPAIR_RETRY_MS_MAX);
-        self.0.insert(artifact_id, Retry { due_ms: now_ms + delay_ms, delay_ms });
+        let earlier = self.0.get(&artifact_id).map_or(0, |retry| retry.failures);
+        self.0.insert(
+            artifact_id,
+            Retry { due_ms: now_ms + BACKOFF.delay_ms(earlier), failures: earlier.saturating_add(1) },
+        );
     }
 
     pub(super) fn forget(&mut self, artifact_id: u64) {
@@ -42,18 +48,18 @@ mod tests {
 
     #[test]
     fn the_delay_doubles_up_to_its_limit_and_is_forgotten_later() {
-        let mut backoff = Backoff::default();
+        let mut retries = Retries::default();
         let mut attempts = Vec::new();
         for second in 0..1_200 {
-            backoff.expire(second * 1_000);
-            if backoff.is_due(7, second * 1_000) {
+            retries.expire(second * 1_000);
+            if retries.is_due(7, second * 1_000) {
                 attempts.push(second);
-                backoff.note_failure(7, second * 1_000);
+                retries.note_failure(7, second * 1_000);
             }
         }
         assert_eq!(attempts, [0, 2, 6, 14, 30, 62, 126, 254, 510, 810, 1_110]);
-        assert!(backoff.is_due(8, 0), "each artifact has its own delay");
-        backoff.expire(3_600_000);
-        assert!(backoff.0.is_empty());
+        assert!(retries.is_due(8, 0), "each artifact has its own delay");
+        retries.expire(3_600_000);
+        assert!(retries.0.is_empty());
     }
 }
