@@ -60,7 +60,7 @@ pub(crate) fn open(config: &StartupConfig, tls: Option<&Arc<Tls>>, logger: &Logg
     };
     // A replica with a full disk must start, so that it can delete data.
     let path = config.data_dir.join(ADMIN_FILE);
-    if let Err(error) = raftgrid_durable::replace_private(&path, admin.to_json().as_bytes()) {
+    if let Err(error) = raftgrid_os::durable::replace_private(&path, admin.to_json().as_bytes()) {
         warn!(logger, "failed to write the admin's access file"; "file" => %path.display(), "cause" => %error);
     }
     let dir = config.data_dir.join(AUDIT_DIR);

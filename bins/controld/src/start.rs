@@ -81,7 +81,7 @@ pub(crate) fn start(mut config: StartupConfig, logger: &Logger, shutdown: Shutdo
     DirBuilder::new().recursive(true).mode(0o700).create(&config.data_dir).with_context(|| {
         format!("failed to create {}; set --data-dir to a writable directory", config.data_dir.display())
     })?;
-    raftgrid_durable::restrict_to_owner(&config.data_dir, logger);
+    raftgrid_os::durable::restrict_to_owner(&config.data_dir, logger);
     let disk = RocksDisk::with_cache_bytes(config.cache_bytes as usize);
     let disk_space =
         DiskSpaceMonitor::with_limits(disk.clone(), &config.data_dir, config.low_water_bytes, BALLAST_BYTES);

@@ -160,7 +160,7 @@ fn fetch(client: &Client, folder: &Path, row: &ArtifactRow) -> Result<Option<Kep
         }
         Err(error) => return Err(error.into()),
     }
-    raftgrid_durable::persist(&target, &part, &path).map_err(failed)?;
+    raftgrid_os::durable::persist(&target, &part, &path).map_err(failed)?;
     Ok(Some(Kept { artifact: row.artifact_id, bytes: row.total_bytes, sha256: hex::encode(&row.digest) }))
 }
 
@@ -169,7 +169,7 @@ fn seal(folder: &Path, manifest: &Manifest) -> io::Result<()> {
     for name in [STATE, ARTIFACTS] {
         File::open(folder.join(name))?.sync_all()?;
     }
-    raftgrid_durable::replace(&folder.join(MANIFEST), &serde_json::to_vec_pretty(manifest)?)
+    raftgrid_os::durable::replace(&folder.join(MANIFEST), &serde_json::to_vec_pretty(manifest)?)
 }
 
 /// Writes the files of a snapshot.

@@ -108,7 +108,7 @@ impl Schedule<'_> {
             pack(plain.path(), &part, &recipients).map_err(|error| write_failed(&part, &error))?
         };
         let made = verify(&part, &[Box::new(own_key) as Box<dyn age::Identity>], scratch, output)?;
-        raftgrid_durable::persist(&file, &part, &path).map_err(|error| write_failed(&path, &error))?;
+        raftgrid_os::durable::persist(&file, &part, &path).map_err(|error| write_failed(&path, &error))?;
         Ok((path, made))
     }
 
@@ -163,7 +163,7 @@ fn replace_public(path: &Path, text: &str) -> io::Result<()> {
     let mut file = File::create(&new)?;
     file.set_permissions(Permissions::from_mode(0o644))?;
     file.write_all(text.as_bytes())?;
-    raftgrid_durable::persist(&file, &new, path)
+    raftgrid_os::durable::persist(&file, &new, path)
 }
 
 /// `backup-000012-20260131T060000Z.tar.age`.

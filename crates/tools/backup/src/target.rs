@@ -54,7 +54,7 @@ impl<'a> Target<'a> {
         let part = beside(path, ".part");
         let file = pack(&folder, &part, recipients).map_err(|error| write_failed(&part, &error))?;
         // The folder is the only copy until the new name is durable.
-        raftgrid_durable::persist(&file, &part, path).map_err(|error| write_failed(path, &error))?;
+        raftgrid_os::durable::persist(&file, &part, path).map_err(|error| write_failed(path, &error))?;
         fs::remove_dir_all(&folder).map_err(|error| write_failed(&folder, &error))?;
         Ok(made)
     }

@@ -181,7 +181,7 @@ impl DevState {
     pub fn save(&self, directory: &Path) -> Result<()> {
         let path = directory.join("dev.json");
         let json = serde_json::to_vec_pretty(self).map_err(io::Error::from);
-        json.and_then(|json| raftgrid_durable::replace_private(&path, &json)).map_err(|error| {
+        json.and_then(|json| raftgrid_os::durable::replace_private(&path, &json)).map_err(|error| {
             Failure::new(
                 format!("failed to write {}: {error}", path.display()),
                 "check the space and permissions there",

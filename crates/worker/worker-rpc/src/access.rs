@@ -134,7 +134,7 @@ impl Access {
     pub(crate) fn store(&self, path: &Path, token: &Token) -> io::Result<()> {
         let mut json: Value = serde_json::from_str(&self.file_with(token.clone(), None))?;
         json["node_id"] = Value::from(self.node_id.as_str());
-        raftgrid_durable::replace_private(path, format!("{json:#}\n").as_bytes())
+        raftgrid_os::durable::replace_private(path, format!("{json:#}\n").as_bytes())
     }
 }
 

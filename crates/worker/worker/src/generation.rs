@@ -18,7 +18,7 @@ pub(crate) fn next(path: &Path, now_unix_ms: u64) -> io::Result<u64> {
         Err(error) => return Err(error),
     };
     let number = now_unix_ms.max(u64::saturating_add(before, 1));
-    raftgrid_durable::replace(path, format!("{number}\n").as_bytes())?;
+    raftgrid_os::durable::replace(path, format!("{number}\n").as_bytes())?;
     Ok(number)
 }
 

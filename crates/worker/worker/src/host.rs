@@ -192,7 +192,7 @@ impl WorkerDir {
             return Err(HostError::Busy(dir.to_owned()));
         }
         // Only with the lock, because the tasks of a running worker may need to pass through.
-        raftgrid_durable::restrict_to_owner(dir, logger);
+        raftgrid_os::durable::restrict_to_owner(dir, logger);
         for folder in ["run", "tasks"] {
             folders::make_private(&path.join(folder)).map_err(failed)?;
         }

@@ -22,7 +22,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("config", &[]),
     // A crash point ends the process, so pure crates must not use it.
     ("crashpoint", &[]),
-    ("durable", &[]),
+    ("os", &[]),
     ("dashboard", &[]),
     ("backup-format", &[]),
     ("state-machine", &["proto"]),
@@ -33,7 +33,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("store", &["raft-driver", "state-machine", "crashpoint"]),
     ("store-rocks", &["store"]),
     ("fragments", &["proto", "crashpoint"]),
-    ("worker", &["proto", "config", "crashpoint", "durable"]),
+    ("worker", &["proto", "config", "crashpoint", "os"]),
     (
         "replica",
         &["raft-driver", "state-machine", "controllers", "aggregation", "fragments", "store", "proto", "crashpoint"],
@@ -41,7 +41,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("rpc", &["proto"]),
     ("client", &["proto", "rpc"]),
     // Starts and stops compiled programs, and calls them to get their state.
-    ("local-cluster", &["client", "durable", "proto", "rpc", "terminal"]),
+    ("local-cluster", &["client", "os", "proto", "rpc", "terminal"]),
     // Implements traits of driver, store and replica.
     ("peer-rpc", &["proto", "rpc", "raft-driver", "store", "replica"]),
     // Gets rows from replica's trait `Reads`, and decodes them with the views of manifest.
@@ -59,7 +59,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     // Its results are only hints. The programs pass them to `peer-rpc` and `worker-rpc`.
     ("gossip", &[]),
     // Forwards calls of Python programs, with the retries of `client`.
-    ("worker-rpc", &["proto", "rpc", "client", "worker", "crashpoint", "durable"]),
+    ("worker-rpc", &["proto", "rpc", "client", "worker", "crashpoint", "os"]),
     // Derives the configuration of each part of `controld`, and starts none.
     (
         "replica-settings",
@@ -119,7 +119,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "backup",
             "client",
             "config",
-            "durable",
+            "os",
             "fragments",
             "job-files",
             "local-cluster",
@@ -142,7 +142,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "backup-format",
             "client",
             "config",
-            "durable",
+            "os",
             "fragments",
             "proto",
             "state-machine",

@@ -74,7 +74,7 @@ fn check_is_user(identity: &CallerIdentity) -> Result<()> {
 
 fn store(path: &Path, file: &AccessFile) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path.parent().expect("it is in the folder raftgrid"))?;
-    raftgrid_durable::replace_private(path, file.to_json().as_bytes())
+    raftgrid_os::durable::replace_private(path, file.to_json().as_bytes())
 }
 
 pub fn logout(context: &Context) -> Result<()> {

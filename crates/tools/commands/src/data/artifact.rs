@@ -306,7 +306,7 @@ fn get(context: &Context, client: &Client, artifact: &str, file: &Path) -> Resul
         }
     };
     if !is_special {
-        raftgrid_durable::persist(&target, Path::new(&part), file).map_err(failed)?;
+        raftgrid_os::durable::persist(&target, Path::new(&part), file).map_err(failed)?;
     }
     let digest = hex::encode(&head.digest);
     let json = json!({"artifact": head.artifact_id, "sha256": digest, "bytes": head.total_bytes, "file": file});

@@ -376,7 +376,7 @@ fn make(
     // After a power cut, an environment with a marker must have all its packages.
     let opened = File::open(folder).map_err(os_error("complete an environment"))?;
     rustix::fs::syncfs(&opened).map_err(|error| os_error("complete an environment")(error.into()))?;
-    raftgrid_durable::replace_private(&folder.join(MARKER), fingerprint(folder).as_bytes())
+    raftgrid_os::durable::replace_private(&folder.join(MARKER), fingerprint(folder).as_bytes())
         .map_err(os_error("complete an environment"))
 }
 

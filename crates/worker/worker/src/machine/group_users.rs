@@ -76,7 +76,7 @@ fn number_of(group: &str) -> u32 {
 /// task can outlive the worker.
 fn claim(file: &Path, group: &str) -> io::Result<String> {
     if !file.try_exists()? {
-        raftgrid_durable::replace_private(file, group.as_bytes())?;
+        raftgrid_os::durable::replace_private(file, group.as_bytes())?;
     }
     fs::read_to_string(file)
 }

@@ -1,0 +1,3 @@
+//! Services of the operating system, in the form that our crates need.
+
+pub mod durable;
