@@ -14,11 +14,11 @@ use raftgrid_api::{ApiConfig, Ports, Services};
 use raftgrid_gossip::Gossip;
 use raftgrid_http::HttpServer;
 use raftgrid_mirror::Mirror;
+use raftgrid_os::clock::SystemClock;
 use raftgrid_peer_rpc::{
     handshakes_failed, AddressBook, BootstrapCheck, Dialer, DurableStores, Hints, Identity, KnownStores, PeerClients,
     PeerService, PeerTransport, RaftSlot, ReplacedPeers, StoredSnapshots, Superseded, TransportConfig,
 };
-use raftgrid_replica::clock::SystemClock;
 use raftgrid_replica::{DiskGauge, RecycleLimits, Replica, ReplicaCluster, ReplicaConfig};
 use raftgrid_replica_settings::{StartupConfig, SNAPSHOT_TIMEOUT_MS};
 use raftgrid_rpc::grpcio::{Environment, Server};

@@ -3,8 +3,8 @@
 use std::sync::{Arc, OnceLock};
 
 use raftgrid_http::{HttpServer, HttpServerError, Site, Unhealthy};
+use raftgrid_os::clock::boottime_ms;
 use raftgrid_telemetry::{sample_process, Registry};
-use raftgrid_worker::clock::boottime_ms;
 use raftgrid_worker::Monitor;
 use slog::{info, Logger};
 

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket}
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use raftgrid_telemetry::{Counter, Gauge, Registry};
@@ -51,7 +51,7 @@ impl Gossip {
         let socket = UdpSocket::bind(listen.as_str()).map_err(failed)?;
         socket.set_read_timeout(Some(TICK)).map_err(failed)?;
         let address = announced_address(socket.local_addr().map_err(failed)?, &role, &config.seeds)?;
-        let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let time = raftgrid_os::clock::unix_time();
         let own = Member { address, generation: time.as_millis() as u64, role };
         let members = |kind| registry.gauge("raftgrid_gossip_members_count", "Other members.", &[("kind", kind)]);
         let (directory, stop) = (Directory::default(), Arc::new(AtomicBool::new(false)));

@@ -7,7 +7,6 @@
 mod access;
 mod assembly;
 mod calls;
-mod clock;
 mod config;
 mod context;
 mod etcd;

@@ -2,7 +2,7 @@
 
 use std::sync::mpsc::{sync_channel, SyncSender};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{AlgorithmFamily, Validation};
@@ -61,8 +61,7 @@ impl Verifier {
     /// Returns the principal, role and expiry of a valid token. The expiry includes the leeway for
     /// clocks. Never blocks.
     pub fn verify(&self, token: &str) -> Result<CallerIdentity, JwtError> {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.verify_at(token, now.as_millis() as u64)
+        self.verify_at(token, raftgrid_os::clock::unix_ms())
     }
 
     pub fn has_keys(&self) -> bool {

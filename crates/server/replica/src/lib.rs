@@ -32,9 +32,8 @@
 //! | `leader` | the control loop, and polls of workers |
 //! | `server` | assembly, membership, backups, metrics |
 //!
-//! The files beside the folders (clock, pools, panics, timer, limits) are open to all.
+//! The files beside the folders (pools, timer, limits) are open to all.
 
-pub mod clock;
 pub mod limits;
 mod metrics;
 mod pool;

@@ -1,8 +1,8 @@
 //! Counters and histograms that the parts of a replica update.
 
+use raftgrid_os::clock::Clock;
 use raftgrid_telemetry::{Counter, Histogram, Registry};
 
-use crate::clock::Clock;
 use crate::ports::CallError;
 
 /// Buckets of durations, in seconds.

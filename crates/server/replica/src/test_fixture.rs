@@ -13,6 +13,7 @@ use raftgrid_base::SplitMix64;
 use raftgrid_fragments::coding::{Coding, Layout};
 use raftgrid_fragments::medium::{Medium, MediumFile, SystemMedium};
 use raftgrid_fragments::{FragmentReader, FragmentStore, RecycleLimits};
+use raftgrid_os::clock::ManualClock;
 use raftgrid_proto::v1::{
     ArtifactRow, ArtifactState, Command, CommandBatch, CommandReply, Command_oneof_kind, ForwardRequest,
     ForwardResponse,
@@ -26,7 +27,6 @@ use crate::artifacts::copies::{copy_receipt, ServedFragment, COPY};
 use crate::artifacts::encode::fragment_receipt;
 use crate::artifacts::incoming::{AnnouncedFragment, IncomingFragment};
 use crate::artifacts::store::{ArtifactFiles, Artifacts};
-use crate::clock::ManualClock;
 use crate::log::cluster_time::ClusterTime;
 use crate::log::disk_space::DiskSpace;
 use crate::log::peer_versions::PeerVersions;

@@ -7,8 +7,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
-
-use crate::clock::Clock;
+use raftgrid_os::clock::Clock;
 
 type Callback = Box<dyn FnOnce() + Send>;
 
@@ -124,8 +123,8 @@ impl Timer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::{ManualClock, SystemClock};
     use crossbeam::channel::unbounded;
+    use raftgrid_os::clock::{ManualClock, SystemClock};
 
     #[test]
     fn callbacks_are_called_in_order_and_not_early() {

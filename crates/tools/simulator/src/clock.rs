@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftgrid_replica::clock::{Clock, Condition};
+use raftgrid_os::clock::{Clock, Condition};
 
 use crate::executor;
 use crate::limits::EPOCH_MS;

@@ -13,7 +13,7 @@ use std::sync::mpsc::{channel, Receiver, Sender};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use raftgrid_replica::clock::Condition;
+use raftgrid_os::clock::Condition;
 
 pub type Work = Box<dyn FnOnce() + Send>;
 

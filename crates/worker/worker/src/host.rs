@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use crossbeam::channel::{bounded, Sender};
+use raftgrid_os::clock::unix_ms;
 use raftgrid_proto::exit_code;
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::{Limits, Task};
 use rustix::fs::{flock, FlockOperation};
 use slog::{info, warn, Logger};
 
-use crate::clock::unix_ms;
 use crate::config::WorkerConfig;
 use crate::control_plane::ControlPlane;
 use crate::executor::{Exit, LeaseId, StopReason, StopSignal};

@@ -11,7 +11,6 @@
 //! - When an attempt is reported, all its processes are dead, or the kernel can't kill them.
 //! - An attempt ends with one report, or with none if its lease went to another attempt.
 
-pub mod clock;
 pub mod config;
 pub mod control_plane;
 pub mod executor;

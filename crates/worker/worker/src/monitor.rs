@@ -1,7 +1,7 @@
 //! Metrics, health and readiness of a worker.
 //!
 //! The `worker` thread records what it sees. Readers never wait for that thread, so they can report
-//! that it is stuck. Times are those of [`crate::clock::boottime_ms`].
+//! that it is stuck. Times are those of [`raftgrid_os::clock::boottime_ms`].
 
 use parking_lot::Mutex;
 use raftgrid_base::Unhealthy;

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use crossbeam::channel::{bounded, select, unbounded, Receiver, Sender};
 use raftgrid_crashpoint::{reach, Point};
+use raftgrid_os::clock::{boottime_ms, unix_ms};
 use raftgrid_proto::limits::LEASE_TTL_DEFAULT_MS;
 use raftgrid_proto::v1::*;
 use slog::{debug, error, info, o, warn, Logger};
 
-use crate::clock::{boottime_ms, unix_ms};
 use crate::config::WorkerConfig;
 use crate::control_plane::{ControlPlane, PlaneError};
 use crate::executor::{Answer, Executor, Input, LeaseId, Output, Report, Settings};

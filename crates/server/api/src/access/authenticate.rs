@@ -2,6 +2,7 @@
 
 use grpcio::{RpcContext, RpcStatusCode};
 use raftgrid_base::BoxError;
+use raftgrid_os::clock::unix_ms;
 use raftgrid_proto::v1::{AccessRole, CallerIdentity, Consistency, ProofKind, TaskRow, TokenInfo, TokenRow};
 use raftgrid_rpc::relay::{Admission, Relayed};
 use raftgrid_rpc::status::status;
@@ -13,7 +14,6 @@ use super::config::Anonymous;
 use super::lag::on_fresh_rows;
 use super::refusal::Refusal;
 use crate::calls::read;
-use crate::clock::unix_ms;
 use crate::context::{Context, Core};
 
 /// The metadata key in which clients of etcd send their token.
@@ -230,7 +230,7 @@ fn check_expiry(expires_ms: u64, now_ms: u64) -> Result<(), Refusal> {
 }
 
 fn leased_task(rows: &dyn Rows, task_id: &str, epoch: u64, node_id: &str) -> Result<TaskRow, Refusal> {
-    let row = crate::views::task(rows, task_id)?;
+    let row = views::task_row(rows, task_id)?;
     row.filter(|row| epoch != 0 && row.open_epoch == epoch && row.get_task().assigned_node_id == node_id)
         .ok_or_else(|| Refusal::Lease("the task token has ended with the lease of its task".to_owned()))
 }

@@ -7,12 +7,12 @@ use std::future::Future;
 use std::time::Instant;
 
 use parking_lot::Mutex;
+use raftgrid_os::clock::unix_ms;
 use raftgrid_proto::groups::key_prefix;
 use raftgrid_torchft_quorum::{Draft, Lighthouse, Membership};
 
 use super::pool::Gate;
 use super::waiters::Waiters;
-use crate::clock::unix_ms;
 use crate::failure::{busy, Answer, Failure};
 use crate::limits::{GROUP_LIGHTHOUSES_MAX, LIGHTHOUSES_MAX, LIGHTHOUSE_IDLE, QUORUM_POLLS_MAX, QUORUM_STREAMS_MAX};
 

@@ -1,5 +1,6 @@
 //! NodeService: heartbeats, polls and reports of workers, drains and deregistration.
 
+use raftgrid_os::clock::unix_ms;
 use raftgrid_proto::limits::{REASON_BYTES_MAX, RESULT_BYTES_MAX};
 use std::sync::Arc;
 
@@ -9,7 +10,6 @@ use raftgrid_state_machine::report_digest;
 
 use super::logs;
 use crate::calls::{ask, propose, read, read_at};
-use crate::clock::unix_ms;
 use crate::context::{Context, Core};
 use crate::failure::{not_found, Answer};
 use crate::serving::router::Router;

@@ -187,9 +187,9 @@ mod tests {
     use raftgrid_state_machine::keys;
 
     use super::*;
-    use crate::clock::ManualClock;
     use crate::test_fixture::{logger, TestRows};
     use crate::timer::Timer;
+    use raftgrid_os::clock::ManualClock;
 
     fn collector(folder: &tempfile::TempDir) -> GcLoop {
         GcLoop::new(ArtifactGc {

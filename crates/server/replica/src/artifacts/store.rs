@@ -10,6 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raftgrid_fragments::coding::{Coding, Layout, CODE_PLAIN_COPIES};
 use raftgrid_fragments::{file_number, placement, FragmentReader, FragmentStore, FragmentWriter};
+use raftgrid_os::clock::Clock;
 use raftgrid_proto::v1::{
     ArtifactRow, ArtifactState, BeginArtifact, Command, CommandProof, Command_oneof_kind, DeleteArtifact, Outcome,
     Receipt,
@@ -23,7 +24,6 @@ use crate::artifacts::corrupt::CorruptFiles;
 use crate::artifacts::decode_locks::DecodeLocks;
 use crate::artifacts::encode::EncodeOutcome;
 use crate::artifacts::unresponsive::UnresponsivePeers;
-use crate::clock::Clock;
 use crate::limits::{HEDGE_AFTER_MS, HEDGE_BYTES_PER_MS, UPLOAD_BYTES_PER_MS, UPLOAD_EXPIRES_MS};
 use crate::log::proposals::Proposals;
 use crate::log::quota::{self, ArtifactSettings};

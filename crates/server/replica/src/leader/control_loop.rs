@@ -22,6 +22,7 @@ use raftgrid_controllers::{
     Action, AggregateError, Config, Control, Heartbeat, HeartbeatAnswer, Input, Outage, Refusal,
 };
 use raftgrid_crashpoint::{reach, Point};
+use raftgrid_os::clock::Clock;
 use raftgrid_proto::limits::REASON_BYTES_MAX;
 use raftgrid_proto::v1::{
     Command, CommandBatch, Command_oneof_kind, HeartbeatRequest, HeartbeatResponse, Lease, MemberRow, MetaRow,
@@ -31,7 +32,6 @@ use raftgrid_raft_driver::{RaftHandle, Role};
 use raftgrid_state_machine::{premise, views, Rows};
 use slog::{info, warn, Logger};
 
-use crate::clock::Clock;
 use crate::leader::inbox::{Event, LeaderInbox};
 use crate::leader::questions::{Question, Questions};
 use crate::limits::HEARTBEAT_BATCH_MS;

@@ -176,7 +176,7 @@ mod tests {
             let (inbox, queue) = inbox();
             (inbox.subscriber(Arc::new(AtomicBool::new(true)), timer.clone()), queue)
         };
-        let clock = Arc::new(crate::clock::ManualClock::default());
+        let clock = Arc::new(raftgrid_os::clock::ManualClock::default());
         let timer = Timer::new(clock.clone());
         let (notify, queue) = subscribed(&timer);
         notify(&changes([Table::Kv, Table::KvState]));

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use protobuf::Message;
+use raftgrid_os::clock::Clock;
 use raftgrid_proto::v1::{
     Command, Command_oneof_kind, JobRow, NextShardsRequest, NextShardsResponse, PollTaskRequest, PollTaskResponse,
     Task, TaskRow, TaskStatus, TrainerReady,
@@ -16,7 +17,6 @@ use raftgrid_raft_driver::{RaftHandle, Role};
 use raftgrid_state_machine::watched::Watched;
 use raftgrid_state_machine::{keys, views, Rows, Table};
 
-use crate::clock::Clock;
 use crate::leader::in_flight::InFlight;
 use crate::limits::{POLL_BYTES_MAX, POLL_TASKS_MAX, POLL_WAIT_MS_MAX, TASK_RESEND_MS};
 use crate::log::change_feed::ChangeFeed;

@@ -318,7 +318,7 @@ mod tests {
     }
 
     fn feed() -> ChangeFeed {
-        ChangeFeed::new(0, Timer::new(Arc::new(crate::clock::ManualClock::default())))
+        ChangeFeed::new(0, Timer::new(Arc::new(raftgrid_os::clock::ManualClock::default())))
     }
 
     fn put(key: &[u8], revision: u64) -> Vec<Change> {

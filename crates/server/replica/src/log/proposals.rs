@@ -8,12 +8,12 @@ use bytes::Bytes;
 use crossbeam::channel::bounded;
 use parking_lot::Mutex;
 use protobuf::{CodedInputStream, Message};
+use raftgrid_os::clock::{receive, Clock};
 use raftgrid_proto::limits::COMMAND_BYTES_MAX;
 use raftgrid_proto::v1::{Command, CommandBatch, CommandReply};
 use raftgrid_raft_driver::{ProposeError, RaftHandle, Role};
 use raftgrid_state_machine::minimum_version;
 
-use crate::clock::{receive, Clock};
 use crate::limits::PROPOSE_WAIT_MS;
 use crate::log::cluster_time::ClusterTime;
 use crate::log::disk_space::DiskSpace;

@@ -13,9 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftgrid_os::clock::Clock;
 use raftgrid_raft_driver::{Index, RaftHandle, ReadError, Role, Status};
 
-use crate::clock::Clock;
 use crate::limits::{
     READS_WAITING_MAX, READ_APPLY_WAIT_MS, READ_INDEX_REQUESTS_MAX, READ_INDEX_TIMEOUT_MS, READ_WAIT_MS,
 };

@@ -11,13 +11,13 @@ use parking_lot::Mutex;
 use protobuf::Message as _;
 use raftgrid_base::BoxError;
 use raftgrid_crashpoint::{reach, Point};
+use raftgrid_os::clock::Clock;
 use raftgrid_proto::v1::MetaRow;
 use raftgrid_raft_driver::{Committed, ConfState, Index, Role, Snapshot, StateMachine, Term};
 use raftgrid_state_machine::{apply, views, Change, Rows, Table, CLUSTER_VERSION};
 use raftgrid_store::{Checkpointer, Disk, StateTables, TablesReader};
 use slog::{crit, Logger};
 
-use crate::clock::Clock;
 use crate::log::change_feed::ChangeFeed;
 use crate::log::peer_versions::PeerVersions;
 use crate::log::proposals::{encode_replies, Proposals};

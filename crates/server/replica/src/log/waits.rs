@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftgrid_os::clock::Clock;
 use raftgrid_state_machine::watched::Watched;
 
-use crate::clock::Clock;
 use crate::log::change_feed::ChangeFeed;
 use crate::pool::{Pool, Slot};
 use crate::ports::CallError;
@@ -50,9 +50,9 @@ impl Waits {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::ManualClock;
     use crate::timer::Timer;
     use crossbeam::channel::unbounded;
+    use raftgrid_os::clock::ManualClock;
     use raftgrid_state_machine::{Change, Table};
 
     fn job_changed() -> Vec<Change> {

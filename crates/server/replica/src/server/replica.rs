@@ -9,6 +9,7 @@ use crossbeam::channel::Sender;
 use parking_lot::Mutex;
 use raftgrid_fragments::medium::SystemMedium;
 use raftgrid_fragments::RecycleLimits;
+use raftgrid_os::clock::Clock;
 use raftgrid_proto::v1::{
     Command, CommandReply, Command_oneof_kind, ExplainTaskResponse, HeartbeatRequest, HeartbeatResponse, MemberRow,
     NextShardsRequest, NextShardsResponse, PollTaskRequest, PollTaskResponse, PutMember,
@@ -25,7 +26,6 @@ use crate::artifacts::incoming::{AnnouncedFragment, IncomingFragment};
 use crate::artifacts::repairing_reader::RepairingReader;
 use crate::artifacts::scrubber;
 use crate::artifacts::store::Artifacts;
-use crate::clock::Clock;
 use crate::leader::backoff::TaskBackoffs;
 use crate::leader::control_loop;
 use crate::leader::inbox::LeaderInbox;

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use protobuf::ProtobufEnum;
+use raftgrid_os::clock::Clock;
 use raftgrid_proto::v1::{JobPhase, NodeStatus, TaskStatus};
 use raftgrid_state_machine::{views, Rows, RowsError};
 use raftgrid_telemetry::Registry;
 
-use crate::clock::Clock;
 use crate::limits::ROW_COUNTS_INTERVAL_MS;
 use crate::log::views::Views;
 use crate::server::train_metrics::TrainMetrics;

@@ -5,12 +5,12 @@
 use std::sync::Arc;
 
 use raftgrid_fragments::medium::Medium;
+use raftgrid_os::clock::Clock;
 use raftgrid_raft_driver::{Fatal, LogStore, Observer, StateMachine, SteppedRunner, Transport};
 use raftgrid_store::{Booted, Disk};
 use slog::Logger;
 
 use crate::artifacts::gc::GcLoop;
-use crate::clock::Clock;
 use crate::leader::control_loop::{ControlLoop, Decision};
 use crate::log::disk_monitor::DiskMonitor;
 use crate::pool::{Executor, PoolJob, PoolQueue};

@@ -92,7 +92,7 @@ mod tests {
     use crossbeam::channel::unbounded;
 
     use super::*;
-    use crate::clock::ManualClock;
+    use raftgrid_os::clock::ManualClock;
 
     fn sums() -> (Arc<EarlySums<u8>>, Arc<ManualClock>) {
         let clock = Arc::new(ManualClock::default());

@@ -13,13 +13,13 @@ use crossbeam::channel::bounded;
 use parking_lot::Mutex;
 use protobuf::Message;
 use raftgrid_crashpoint::{reach, Point};
+use raftgrid_os::clock::receive;
 use raftgrid_proto::limits::COMMAND_BYTES_MAX;
 use raftgrid_proto::v1::{
     Ack, AssignShards, Command, Command_oneof_kind, ContributionRow, JobRow, NextShardsResponse, Outcome,
 };
 use raftgrid_state_machine::{views, RoundPolicy, Rows, RowsError};
 
-use crate::clock::receive;
 use crate::limits::{PLAN_WAIT_MS, SMALL_ROUND_SHARDS_MAX, SMALL_ROUND_WAIT_MS};
 use crate::log::proposals::Proposals;
 use crate::log::views::Views;

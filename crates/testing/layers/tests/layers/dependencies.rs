@@ -36,7 +36,17 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("worker", &["proto", "config", "crashpoint", "os"]),
     (
         "replica",
-        &["raft-driver", "state-machine", "controllers", "aggregation", "fragments", "store", "proto", "crashpoint"],
+        &[
+            "raft-driver",
+            "state-machine",
+            "controllers",
+            "aggregation",
+            "fragments",
+            "store",
+            "proto",
+            "crashpoint",
+            "os",
+        ],
     ),
     ("rpc", &["proto"]),
     ("client", &["proto", "rpc"]),
@@ -45,7 +55,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     // Implements traits of driver, store and replica.
     ("peer-rpc", &["proto", "rpc", "raft-driver", "store", "replica"]),
     // Gets rows from replica's trait `Reads`, and decodes them with the views of manifest.
-    ("api", &["proto", "rpc", "replica", "state-machine", "torchft-quorum"]),
+    ("api", &["proto", "rpc", "replica", "state-machine", "torchft-quorum", "os"]),
     // Forwards calls of torchft to the leader.
     ("torchft-lighthouse", &["proto", "rpc", "client", "torchft-quorum"]),
     // Serves data that its caller provides.
@@ -55,9 +65,9 @@ const ARROWS: &[(&str, &[&str])] = &[
     // Copies artifacts that its caller provides.
     ("mirror", &[]),
     // Knows nothing about calls. `controld` connects it to `api`.
-    ("jwt", &["proto"]),
+    ("jwt", &["proto", "os"]),
     // Its results are only hints. The programs pass them to `peer-rpc` and `worker-rpc`.
-    ("gossip", &[]),
+    ("gossip", &["os"]),
     // Forwards calls of Python programs, with the retries of `client`.
     ("worker-rpc", &["proto", "rpc", "client", "worker", "crashpoint", "os"]),
     // Derives the configuration of each part of `controld`, and starts none.
@@ -92,6 +102,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "worker",
             "fragments",
             "proto",
+            "os",
         ],
     ),
     // Starts compiled programs, calls them as a client, opens their files after a power loss, and

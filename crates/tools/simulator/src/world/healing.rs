@@ -1,8 +1,8 @@
 //! Ends all faults and checks that the cluster converges in time.
 
+use raftgrid_os::clock::Clock;
 use raftgrid_proto::v1::{JobPhase, TaskStatus};
 use raftgrid_raft_driver::{Role, Status};
-use raftgrid_replica::clock::Clock;
 use raftgrid_state_machine::{views, Rows, RowsError};
 
 use super::event::Event;

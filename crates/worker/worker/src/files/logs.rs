@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftgrid_os::clock::boottime_ms;
 use raftgrid_proto::limits::{KEPT_LOG_HEAD_BYTES, KEPT_LOG_TAIL_BYTES, LOG_APPEND_BYTES_MAX};
 use raftgrid_proto::v1::AppendLogRequest;
 use slog::{debug, o, Logger};
 
-use crate::clock::boottime_ms;
 use crate::control_plane::ControlPlane;
 use crate::executor::LeaseId;
 use crate::limits::{LOG_BYTES_MAX, LOG_INTERVAL_MS, LOG_LINGER_MS};

@@ -9,11 +9,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftgrid_os::clock::boottime_ms;
 use raftgrid_proto::exit_code;
 use raftgrid_proto::limits::GPUS_MAX;
 
 use super::probe;
-use crate::clock::boottime_ms;
 use crate::executor::LeaseId;
 use crate::limits::{GPU_PROBE_MS, GPU_TASKS_REMEMBERED_MAX, GPU_WAIT_MS};
 use crate::process::task_data::PlanError;

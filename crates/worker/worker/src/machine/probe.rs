@@ -5,7 +5,8 @@ use std::os::fd::AsFd;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use crate::clock::boottime_ms;
+use raftgrid_os::clock::boottime_ms;
+
 use crate::process::output::one_line;
 
 /// Why a program gave no output.

@@ -13,10 +13,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use raftgrid_os::clock::boottime_ms;
 use rustix::process::{getrlimit, kill_process, setrlimit, Pid, Resource, Rlimit, Signal};
 use serde::{Deserialize, Serialize};
 
-use crate::clock::boottime_ms;
 use crate::limits::{LEFTOVERS_DIE_MS, RUN_DIE_MS};
 
 /// The line of /proc/PID/limits with the tag.

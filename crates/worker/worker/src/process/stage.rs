@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftgrid_os::clock::boottime_ms;
 use raftgrid_proto::exit_code;
 use raftgrid_proto::groups::{group_of, key_prefix};
 use raftgrid_proto::v1::{GangPlace, Job, Task};
@@ -20,7 +21,6 @@ use super::attempt::Control;
 use super::environment::{add_element, add_python, add_reproducible, add_task_variables, Variables};
 use super::gang::{self, Place};
 use super::task_data::{os_error, plan, script_path, Plan, PlanError, PythonPlan, MODEL_FILE};
-use crate::clock::boottime_ms;
 use crate::control_plane::{plane_of, ControlPlane, PlaneError};
 use crate::executor::LeaseId;
 use crate::files::folders;

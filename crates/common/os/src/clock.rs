@@ -1,13 +1,32 @@
-//! The clocks of a replica. Only this file of the crate reads the system's time.
+//! The clocks of this machine. Code that the simulator runs reads them through [`Clock`].
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crossbeam::channel::Receiver;
+use rustix::time::{clock_gettime, ClockId};
+
+/// The wall clock, as the time since 1970. It may jump.
+pub fn unix_time() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// [`unix_time`] in milliseconds.
+pub fn unix_ms() -> u64 {
+    u64::try_from(unix_time().as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Milliseconds since boot (CLOCK_BOOTTIME). Unlike `Instant`, it continues while the machine is
+/// suspended, so leases use it. Only differences are meaningful.
+pub fn boottime_ms() -> u64 {
+    let now = clock_gettime(ClockId::Boottime);
+    u64::try_from(now.tv_sec).unwrap_or(0) * 1_000 + u64::try_from(now.tv_nsec).unwrap_or(0) / 1_000_000
+}
 
 /// Returns true once a waiting caller can continue.
 pub type Condition = Box<dyn Fn() -> bool + Send>;
 
-/// The clocks of a replica. The simulator has its own.
+/// The clocks of a machine. The simulator has its own.
 pub trait Clock: Send + Sync {
     /// Milliseconds since some start. Never jumps or runs backwards.
     fn monotonic_ms(&self) -> u64;
@@ -40,7 +59,7 @@ pub trait Clock: Send + Sync {
 }
 
 /// Waits for a message, at most for `wait` by `clock`. Blocks.
-pub(crate) fn receive<T: Send + 'static>(clock: &dyn Clock, from: &Receiver<T>, wait: Duration) -> Option<T> {
+pub fn receive<T: Send + 'static>(clock: &dyn Clock, from: &Receiver<T>, wait: Duration) -> Option<T> {
     let watched = from.clone();
     let has_waited = clock.yield_until(Box::new(move || !watched.is_empty()), wait);
     from.recv_timeout(if has_waited { Duration::ZERO } else { wait }).ok()
@@ -64,13 +83,11 @@ impl Clock for SystemClock {
     }
 
     fn wall_ms(&self) -> u64 {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+        unix_ms()
     }
 
     fn boottime_ms(&self) -> u64 {
-        let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-        u64::try_from(now.tv_sec).unwrap_or(0) * 1_000 + u64::try_from(now.tv_nsec).unwrap_or(0) / 1_000_000
+        boottime_ms()
     }
 
     fn monotonic_us(&self) -> u64 {
@@ -79,21 +96,18 @@ impl Clock for SystemClock {
 }
 
 /// A clock that only moves when a test says so.
-#[cfg(test)]
 #[derive(Default)]
-pub(crate) struct ManualClock(std::sync::atomic::AtomicU64);
+pub struct ManualClock(AtomicU64);
 
-#[cfg(test)]
 impl ManualClock {
-    pub(crate) fn advance(&self, ms: u64) {
-        self.0.fetch_add(ms, std::sync::atomic::Ordering::SeqCst);
+    pub fn advance(&self, ms: u64) {
+        self.0.fetch_add(ms, Ordering::SeqCst);
     }
 }
 
-#[cfg(test)]
 impl Clock for ManualClock {
     fn monotonic_ms(&self) -> u64 {
-        self.0.load(std::sync::atomic::Ordering::SeqCst)
+        self.0.load(Ordering::SeqCst)
     }
 
     fn wall_ms(&self) -> u64 {

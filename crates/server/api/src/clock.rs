@@ -1,8 +1,0 @@
-//! The wall clock of this machine.
-
-use std::time::{SystemTime, UNIX_EPOCH};
-
-pub(crate) fn unix_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-}
