@@ -24,7 +24,7 @@ use crate::resources::budget::Budget;
 use crate::resources::connections::Connections;
 use crate::resources::lighthouses::Lighthouses;
 use crate::resources::log_files::LogStore;
-use crate::resources::pool::{Gate, Pool};
+use crate::resources::pool::{AsyncPool, Gate};
 use crate::resources::resumable_uploads::ResumableUploads;
 use crate::resources::stalls::StallWatch;
 
@@ -142,13 +142,13 @@ pub(crate) struct Core {
     pub(crate) logger: Logger,
     pub(crate) logs: Arc<LogStore>,
     /// Runs everything that reads or writes bytes.
-    pub(crate) data_pool: Pool,
+    pub(crate) data_pool: AsyncPool,
     /// Waits for forwarded calls.
-    pub(crate) forward_pool: Pool,
+    pub(crate) forward_pool: AsyncPool,
     /// Waits for forwarded heartbeats, which must not wait for other calls.
-    pub(crate) heartbeat_pool: Pool,
+    pub(crate) heartbeat_pool: AsyncPool,
     /// Samples the metrics. A disk that hangs blocks `data_pool`, and `Stats` must report it.
-    pub(crate) stats_pool: Pool,
+    pub(crate) stats_pool: AsyncPool,
     pub(crate) uploads: Gate,
     pub(crate) resumable_uploads: Arc<ResumableUploads>,
     pub(crate) downloads: Gate,
@@ -183,10 +183,10 @@ impl Core {
             resumable_uploads: ResumableUploads::start(limits::RESUME_TIMEOUT, &logger),
             logger,
             logs: Arc::new(logs),
-            data_pool: Pool::new("data", limits::DATA_THREADS, limits::DATA_QUEUE_MAX),
-            forward_pool: Pool::new("forward", limits::FORWARD_THREADS, limits::FORWARDS_MAX),
-            heartbeat_pool: Pool::new("heartbeat", limits::HEARTBEAT_THREADS, limits::HEARTBEATS_FORWARDED_MAX),
-            stats_pool: Pool::new("stats", 1, limits::STATS_WAITING_MAX),
+            data_pool: AsyncPool::new("data", limits::DATA_THREADS, limits::DATA_QUEUE_MAX),
+            forward_pool: AsyncPool::new("forward", limits::FORWARD_THREADS, limits::FORWARDS_MAX),
+            heartbeat_pool: AsyncPool::new("heartbeat", limits::HEARTBEAT_THREADS, limits::HEARTBEATS_FORWARDED_MAX),
+            stats_pool: AsyncPool::new("stats", 1, limits::STATS_WAITING_MAX),
             uploads: Gate::new("uploads", limits::UPLOADS_MAX),
             downloads: Gate::new("downloads", limits::DOWNLOADS_MAX),
             log_calls: Gate::new("log calls", limits::LOG_CALLS_MAX),

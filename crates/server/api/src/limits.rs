@@ -16,6 +16,8 @@ pub const FORWARDED_POLL_WAIT_MS_MAX: u32 = 1_000;
 /// Timeout of a forwarded call. Longer than the longest forwarded poll.
 pub const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long a thread of a pool waits for a job before it ends.
+pub const THREAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Threads that read and write models, gradients, artifacts and logs.
 pub const DATA_THREADS: usize = 8;
 /// How long an upload or a download may move nothing before it is ended. An upload can be resumed.

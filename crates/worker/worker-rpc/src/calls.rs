@@ -4,38 +4,38 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crossbeam::channel::{bounded, Receiver, Sender, TrySendError};
 use parking_lot::Mutex;
+use raftgrid_os::pool::Pool;
 use raftgrid_worker::LeaseId;
 
 use crate::limits::{CALLS_PER_TASK_MAX, CALL_THREAD_IDLE};
 
-type Job = Box<dyn FnOnce() + Send>;
+/// The number of running calls of each attempt. `None`: those of unknown callers.
+type Running = Arc<Mutex<BTreeMap<Option<LeaseId>, usize>>>;
 
 /// Starts the threads and limits their number for each attempt, so that none can take those of
 /// another.
 #[derive(Clone)]
 pub(crate) struct Calls {
-    /// Running calls. `None`: those of unknown callers.
-    running: Arc<Mutex<BTreeMap<Option<LeaseId>, usize>>>,
-    /// Passes a job to an idle thread. The channel has no capacity, so a job never waits in it.
-    idle: (Sender<Job>, Receiver<Job>),
+    running: Running,
+    /// It needs no limits of its own, because each caller has one.
+    pool: Pool,
 }
 
 impl Default for Calls {
     fn default() -> Self {
-        Self { running: Arc::default(), idle: bounded(0) }
+        Self { running: Arc::default(), pool: Pool::on_demand("task-call", usize::MAX, usize::MAX, CALL_THREAD_IDLE) }
     }
 }
 
 struct Guard {
-    calls: Calls,
+    running: Running,
     caller: Option<LeaseId>,
 }
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        let mut running = self.calls.running.lock();
+        let mut running = self.running.lock();
         let left = running.get(&self.caller).map_or(0, |count| count - 1);
         if left == 0 {
             running.remove(&self.caller);
@@ -57,22 +57,13 @@ impl Calls {
             }
             *count += 1;
         }
-        let guard = Guard { calls: self.clone(), caller };
-        let job: Job = Box::new(move || {
+        let guard = Guard { running: self.running.clone(), caller };
+        let Ok(slot) = self.pool.slot() else { return false };
+        slot.run(Box::new(move || {
             let _guard = guard;
             body();
-        });
-        let Err(TrySendError::Full(first) | TrySendError::Disconnected(first)) = self.idle.0.try_send(job) else {
-            return true;
-        };
-        let jobs = self.idle.1.clone();
-        let run = move || {
-            first();
-            while let Ok(job) = jobs.recv_timeout(CALL_THREAD_IDLE) {
-                job();
-            }
-        };
-        std::thread::Builder::new().name("agent-call".to_owned()).spawn(run).is_ok()
+        }));
+        true
     }
 }
 

@@ -11,7 +11,7 @@ use super::page_counts::PageCounts;
 use crate::config::ApiConfig;
 use crate::limits;
 use crate::resources::budget::Budget;
-use crate::resources::pool::{Gate, Pool};
+use crate::resources::pool::{AsyncPool, Gate};
 
 pub(crate) struct EtcdState {
     /// The cluster's id as a number.
@@ -24,7 +24,7 @@ pub(crate) struct EtcdState {
     pub(super) client_tls: bool,
     pub(super) raft_tls: bool,
     /// Reads many rows, so that other calls don't wait.
-    pub(super) scans: Pool,
+    pub(super) scans: AsyncPool,
     pub(super) counts: Arc<PageCounts>,
     pub(super) range_bytes: Budget,
     /// Separate, so that a huge range neither waits for all others nor delays them.
@@ -45,7 +45,7 @@ impl EtcdState {
             progress_interval: config.progress_interval,
             client_tls: config.client_tls,
             raft_tls: config.raft_tls,
-            scans: Pool::new("scan", limits::SCAN_THREADS, limits::SCANS_WAITING_MAX),
+            scans: AsyncPool::new("scan", limits::SCAN_THREADS, limits::SCANS_WAITING_MAX),
             counts: Arc::default(),
             range_bytes: Budget::new("bytes in responses to ranges", limits::RANGES_BYTES_MAX),
             huge_range_bytes: Budget::new("bytes in responses to huge ranges", limits::HUGE_RANGE_BYTES_MAX),

@@ -4,109 +4,35 @@
 //! A caller is admitted once by a `Gate`, and then has at most one job in the queue. So a stream
 //! that was admitted is never refused in the middle.
 
-use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
 
 use futures::channel::oneshot;
-use parking_lot::{Condvar, Mutex};
+use raftgrid_os::pool::Pool;
 
 use crate::failure::{busy, Answer, Failure};
+use crate::limits::THREAD_IDLE_TIMEOUT;
 
-type Job = Box<dyn FnOnce() + Send>;
-
-struct State {
-    queue: VecDeque<Job>,
-    threads: usize,
-    idle: usize,
-    closed: bool,
-}
-
-struct Shared {
+/// A thread pool with jobs that a handler can await.
+pub(crate) struct AsyncPool {
     name: &'static str,
-    threads_max: usize,
-    queue_max: usize,
-    state: Mutex<State>,
-    wake: Condvar,
+    pool: Pool,
 }
 
-/// A pool of threads, which are started when they are needed and end when the pool is dropped.
-pub(crate) struct Pool {
-    shared: Arc<Shared>,
-}
-
-impl Pool {
+impl AsyncPool {
     pub(crate) fn new(name: &'static str, threads_max: usize, queue_max: usize) -> Self {
-        let state = State { queue: VecDeque::new(), threads: 0, idle: 0, closed: false };
-        Self {
-            shared: Arc::new(Shared { name, threads_max, queue_max, state: Mutex::new(state), wake: Condvar::new() }),
-        }
+        Self { name, pool: Pool::on_demand(&format!("api-{name}"), threads_max, queue_max, THREAD_IDLE_TIMEOUT) }
     }
 
     /// Runs `job` on a thread of the pool. Fails with RESOURCE_EXHAUSTED if the queue is full.
     pub(crate) async fn run<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> Answer<T> {
+        let slot = self.pool.slot().map_err(|error| busy(format!("too many {} calls: {error}", self.name)))?;
         let (sender, receiver) = oneshot::channel();
-        let boxed: Job = Box::new(move || {
+        slot.run(Box::new(move || {
             let _ = sender.send(job());
-        });
-        self.push(boxed)?;
+        }));
+        // A job that panics drops its sender.
         receiver.await.map_err(|_| Failure::panicked())
-    }
-
-    fn push(&self, job: Job) -> Answer<()> {
-        let shared = &self.shared;
-        let mut state = shared.state.lock();
-        if state.queue.len() >= shared.queue_max {
-            return Err(busy(format!(
-                "the queue for {} calls is full (at most {} jobs)",
-                shared.name, shared.queue_max
-            )));
-        }
-        state.queue.push_back(job);
-        if state.idle >= state.queue.len() || state.threads >= shared.threads_max {
-            shared.wake.notify_one();
-            return Ok(());
-        }
-        let worker = shared.clone();
-        let name = format!("api-{}-{}", shared.name, state.threads);
-        match std::thread::Builder::new().name(name).spawn(move || work(&worker)) {
-            Ok(_) => state.threads += 1,
-            // Without any thread, the job would never run.
-            Err(error) if state.threads == 0 => {
-                state.queue.pop_back();
-                return Err(busy(format!("failed to start a thread: {error}")));
-            }
-            Err(_) => {
-                shared.wake.notify_one();
-            }
-        }
-        Ok(())
-    }
-}
-
-impl Drop for Pool {
-    fn drop(&mut self) {
-        self.shared.state.lock().closed = true;
-        self.shared.wake.notify_all();
-    }
-}
-
-fn work(shared: &Shared) {
-    let mut state = shared.state.lock();
-    loop {
-        if let Some(job) = state.queue.pop_front() {
-            drop(state);
-            // A job that panics drops its sender, which tells its caller. The thread continues.
-            let _ = raftgrid_base::panics::contain(job);
-            state = shared.state.lock();
-            continue;
-        }
-        if state.closed {
-            return;
-        }
-        state.idle += 1;
-        shared.wake.wait(&mut state);
-        state.idle -= 1;
     }
 }
 
@@ -161,7 +87,7 @@ mod tests {
 
     #[test]
     fn a_full_pool_refuses_jobs_until_it_has_room() {
-        let pool = Arc::new(Pool::new("test", 1, 1));
+        let pool = Arc::new(AsyncPool::new("test", 1, 1));
         let (go, wait) = mpsc::channel::<()>();
         let (started, running) = mpsc::channel::<()>();
         let blocked = pool.clone();
@@ -173,9 +99,9 @@ mod tests {
             }))
         });
         running.recv().expect("the first job runs");
-        let queued = pool.clone();
         let (queued_in, queued_done) = mpsc::channel();
-        queued.push(Box::new(move || queued_in.send(2).expect("the test waits for it"))).expect("one job may wait");
+        let slot = pool.pool.slot().expect("one job may wait");
+        slot.run(Box::new(move || queued_in.send(2).expect("the test waits for it")));
         let refused = block_on(pool.run(|| 3)).expect_err("the queue is full");
         assert!(matches!(&refused, Failure::Status(status) if status.code() == RpcStatusCode::RESOURCE_EXHAUSTED));
         go.send(()).expect("the first job waits");
@@ -186,7 +112,7 @@ mod tests {
 
     #[test]
     fn a_job_that_panics_fails_and_its_thread_continues() {
-        let pool = Pool::new("test", 1, 4);
+        let pool = AsyncPool::new("test", 1, 4);
         let failed = block_on(pool.run(|| -> u32 { std::panic::panic_any("planted") })).expect_err("it panicked");
         assert!(matches!(&failed, Failure::Status(status) if status.code() == RpcStatusCode::INTERNAL));
         assert_eq!(block_on(pool.run(|| 5)).expect("the thread lives"), 5);

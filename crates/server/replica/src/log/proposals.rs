@@ -9,6 +9,7 @@ use crossbeam::channel::bounded;
 use parking_lot::Mutex;
 use protobuf::{CodedInputStream, Message};
 use raftgrid_os::clock::{receive, Clock};
+use raftgrid_os::pool::Pool;
 use raftgrid_proto::limits::COMMAND_BYTES_MAX;
 use raftgrid_proto::v1::{Command, CommandBatch, CommandReply};
 use raftgrid_raft_driver::{ProposeError, RaftHandle, Role};
@@ -19,7 +20,6 @@ use crate::log::cluster_time::ClusterTime;
 use crate::log::disk_space::DiskSpace;
 use crate::log::peer_versions::PeerVersions;
 use crate::metrics::Metrics;
-use crate::pool::Pool;
 use crate::ports::{CallError, Callback, Commands, Peers};
 
 /// Proposes commands for the whole replica.
@@ -170,7 +170,7 @@ impl Proposals {
         if leader == 0 {
             return done(Err(CallError::Unavailable("there is no leader now".to_owned())));
         }
-        let Some(slot) = self.pool.slot() else {
+        let Ok(slot) = self.pool.slot() else {
             return done(Err(CallError::Busy("too many calls are being forwarded".to_owned())));
         };
         let peers = self.peers.clone();

@@ -12,6 +12,7 @@ use protobuf::Message as _;
 use raftgrid_base::BoxError;
 use raftgrid_crashpoint::{reach, Point};
 use raftgrid_os::clock::Clock;
+use raftgrid_os::pool::Pool;
 use raftgrid_proto::v1::MetaRow;
 use raftgrid_raft_driver::{Committed, ConfState, Index, Role, Snapshot, StateMachine, Term};
 use raftgrid_state_machine::{apply, views, Change, Rows, Table, CLUSTER_VERSION};
@@ -22,7 +23,6 @@ use crate::log::change_feed::ChangeFeed;
 use crate::log::peer_versions::PeerVersions;
 use crate::log::proposals::{encode_replies, Proposals};
 use crate::log::views::{end_of_entry, Views};
-use crate::pool::Pool;
 
 thread_local! {
     static ENTRY: Cell<Option<Index>> = const { Cell::new(None) };
@@ -165,7 +165,7 @@ impl<D: Disk> StateMachine for TableStateMachine<D> {
     }
 
     fn build_snapshot(&mut self, done: Box<dyn FnOnce(Result<Snapshot, BoxError>) + Send>) {
-        let Some(slot) = self.snapshots.slot() else {
+        let Ok(slot) = self.snapshots.slot() else {
             return done(Err("too many snapshots are waiting".into()));
         };
         let checkpointer = self.checkpointer.clone();

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftgrid_os::clock::Clock;
+use raftgrid_os::pool::{Pool, Slot};
 use raftgrid_state_machine::watched::Watched;
 
 use crate::log::change_feed::ChangeFeed;
-use crate::pool::{Pool, Slot};
 use crate::ports::CallError;
 
 #[derive(Clone)]
@@ -27,7 +27,7 @@ impl Waits {
 
     /// Reserves a place in the pool's queue.
     pub(crate) fn slot(&self) -> Result<Slot, CallError> {
-        self.pool.slot().ok_or_else(|| CallError::Busy("too many calls are waiting on this replica".to_owned()))
+        self.pool.slot().map_err(|_| CallError::Busy("too many calls are waiting on this replica".to_owned()))
     }
 
     /// Runs `resume` on the pool when a row of `watched` changes after `position`, or at

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crossbeam::channel::bounded;
 use parking_lot::Mutex;
+use raftgrid_os::pool::Pool;
 use raftgrid_proto::v1::{Command, Command_oneof_kind, MemberLeaving, Outcome, PutMember};
 use raftgrid_raft_driver::{ChangeError, MembershipChange, RaftHandle, Role};
 use raftgrid_state_machine::views;
@@ -17,7 +18,6 @@ use slog::{info, Logger};
 
 use crate::artifacts::rereplicate::Rereplication;
 use crate::limits::{MEMBERSHIP_POLL_MS, PROPOSE_WAIT_MS, STANDBY_CATCH_UP_MS};
-use crate::pool::Pool;
 use crate::ports::{CallError, Callback, MemberChange, MemberVerb};
 
 pub(crate) struct Membership {
@@ -38,7 +38,7 @@ pub(crate) struct Membership {
 impl Membership {
     /// Makes the change in the background and returns the index at which it was applied.
     pub(crate) fn change(self: &Arc<Self>, change: MemberChange, done: Callback<u64>) {
-        let Some(slot) = self.pool.slot() else {
+        let Ok(slot) = self.pool.slot() else {
             return done(Err(CallError::Busy("too many membership changes are waiting".to_owned())));
         };
         let key = (change.verb, change.node_id, change.replaces);

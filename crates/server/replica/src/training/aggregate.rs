@@ -16,14 +16,14 @@ use raftgrid_aggregation::{
 use raftgrid_base::panics::{contain, Panic};
 use raftgrid_controllers::AggregateError;
 use raftgrid_crashpoint::{reach, Point};
+use raftgrid_os::pool::Pool;
 use raftgrid_proto::v1::{CommitModel, ContributionRow, JobRow, RoundPhase, RoundRow};
-use raftgrid_state_machine::{round_inputs_hash, views, RoundInputs, Rows};
+use raftgrid_state_machine::{round_inputs_hash, views, RoundInputs, RoundPolicy, Rows};
 use slog::{warn, Logger};
 
 use crate::artifacts::sources::{call_error, ArtifactSource, FinishedFile, OutputFile, SpooledFile};
 use crate::artifacts::store::{Artifacts, Description};
 use crate::limits::{OFFERED_MODEL_BYTES_MIN, SORT_WINDOW_BYTES, SUM_WINDOW_BYTES};
-use crate::pool::Pool;
 use crate::ports::{CallError, Recomputed};
 use crate::timer::Timer;
 use crate::training::early_sums::{EarlySums, InputsHash};
@@ -95,7 +95,7 @@ impl Aggregator {
     /// with the cause of the failure. Returns false, and never calls `done`, if too many rounds are
     /// waiting. A sum that is running already is not started again.
     pub(crate) fn start(self: &Arc<Self>, job_id: String, round: u64, done: SumCallback) -> bool {
-        let Some(slot) = self.pool.slot() else { return false };
+        let Ok(slot) = self.pool.slot() else { return false };
         if !self.running.lock().insert((job_id.clone(), round)) {
             return true;
         }
@@ -116,7 +116,7 @@ impl Aggregator {
     /// Starts summing a round that isn't sealed yet. `start` then uses the result, if the round has
     /// the expected inputs.
     pub(crate) fn start_early(self: &Arc<Self>, expected: ExpectedRound) {
-        let Some(slot) = self.pool.slot() else { return };
+        let Ok(slot) = self.pool.slot() else { return };
         let ExpectedRound { job, round, ledger, files } = expected;
         let inputs = round_inputs_hash(&RoundInputs::from_rows(&job, &round, &ledger));
         if !self.early.begin(&job.get_job().job_id, &inputs) {

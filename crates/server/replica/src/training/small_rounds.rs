@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use protobuf::Message;
 use raftgrid_crashpoint::{reach, Point};
 use raftgrid_os::clock::receive;
+use raftgrid_os::pool::Pool;
 use raftgrid_proto::limits::COMMAND_BYTES_MAX;
 use raftgrid_proto::v1::{
     Ack, AssignShards, Command, Command_oneof_kind, ContributionRow, JobRow, NextShardsResponse, Outcome,
@@ -23,7 +24,6 @@ use raftgrid_state_machine::{views, RoundPolicy, Rows, RowsError};
 use crate::limits::{PLAN_WAIT_MS, SMALL_ROUND_SHARDS_MAX, SMALL_ROUND_WAIT_MS};
 use crate::log::proposals::Proposals;
 use crate::log::views::Views;
-use crate::pool::Pool;
 use crate::ports::{Callback, Uploaded};
 use crate::timer::{Timer, TimerId};
 use crate::training::acks::ack_of;
@@ -131,7 +131,7 @@ impl SmallRounds {
         let gradients = std::mem::take(&mut batch.gradients);
         batch.missing.clear();
         // If the pool is full, the senders get an unknown outcome, and try again.
-        let Some(slot) = self.pool.slot().filter(|_| !gradients.is_empty()) else {
+        let Some(slot) = self.pool.slot().ok().filter(|_| !gradients.is_empty()) else {
             batches.remove(&key);
             return;
         };
