@@ -404,23 +404,6 @@ def test_a_sealed_file_of_another_model_is_never_loaded(agent):
         step.load()
 
 
-def test_run_does_the_same_as_a_loop(agent, monkeypatch):
-    @raftgrid.worker
-    def compute(model, step):
-        """Doc."""
-        return grads_of(step, model), 3 + step.shard, {"loss": 0.5}
-
-    final = raftgrid.run(
-        compute,
-        init=lambda seed: params(),
-        optimizer=raftgrid.SGD(lr=0.1, momentum=0.9),
-        finish=lambda model, job: {"sha256": job.model_sha256},
-    )
-    assert compute.__doc__ == "Doc." and compute.__name__ == "compute"
-    assert json.loads(agent.results[0]) == {"sha256": local_sha256(monkeypatch)}
-    assert _frame.to_bytes(final) == agent.models[2]
-
-
 def test_the_states_of_shards_outlive_an_outage_of_the_replicas(agent, monkeypatch):
     store = Store()
     replica = Replica(Table(), store)

@@ -25,7 +25,6 @@ from .errors import AccessDenied, FrameError, LeaseLost, RaftgridError, Transfer
 
 if TYPE_CHECKING:
     from . import schedule
-    from ._worker import Worker, run, worker
     from .checkpoint import Checkpoint
     from .combine import Clipped, Mean, Median, TrimmedMean
     from .job import Job, Outcome, PushResult, Step, init
@@ -53,12 +52,9 @@ _MODULES = {
     "SGD": "optimizer",
     "Step": "job",
     "TrimmedMean": "combine",
-    "Worker": "_worker",
     "init": "job",
-    "run": "_worker",
     "schedule": "schedule",
     "shard_seed": "seeds",
-    "worker": "_worker",
 }
 
 
@@ -96,11 +92,8 @@ __all__ = [
     "Step",
     "TransferError",
     "TrimmedMean",
-    "Worker",
     "__version__",
     "init",
-    "run",
     "schedule",
     "shard_seed",
-    "worker",
 ]
