@@ -36,7 +36,6 @@ class FakeAgent(agent_pb2_grpc.AgentServiceServicer, ml_pb2_grpc.MLWorkerService
         self.model_requests = []
         self.faults = {}
         self.damage_chunk = None  # function(chunk) run over each model chunk that is sent
-        self.old_contract = False
         self.names_files = False  # sealed files in place of streams
         self.opens_files = True
         self.says_it_opens_files = False  # before a process has seen one
@@ -79,7 +78,6 @@ class FakeAgent(agent_pb2_grpc.AgentServiceServicer, ml_pb2_grpc.MLWorkerService
             rounds=self.rounds,
             seed=self.seed,
             config_json='{"n": 3}',
-            init_task=True,
             opens_files=self.says_it_opens_files,
             node_id="node-1",
         )
@@ -166,10 +164,6 @@ class FakeAgent(agent_pb2_grpc.AgentServiceServicer, ml_pb2_grpc.MLWorkerService
             if self.damage_chunk is not None:
                 self.damage_chunk(chunk, context)
             yield chunk
-            return
-        if self.old_contract:
-            for number, start in enumerate(range(0, len(data), 1000)):
-                yield ml_pb2.ModelChunk(chunk_id=number, data=data[start : start + 1000])
             return
         for offset in range(request.offset, len(data), CHUNK_BYTES_MAX):
             part = data[offset : offset + CHUNK_BYTES_MAX]

@@ -122,7 +122,7 @@ def test_outcomes_are_returned_and_not_raised(agent):
     assert agent.accepted == 2
 
 
-def test_a_legacy_answer_without_success_is_a_rejection():
+def test_an_answer_without_success_is_a_rejection():
     assert _agent._push_result(ml_pb2.Ack()).outcome is Outcome.REJECTED
     assert _agent._push_result(ml_pb2.Ack(success=True)).outcome is Outcome.ACCEPTED
     assert _agent._push_result(ml_pb2.Ack(outcome=ml_pb2.ACK_STALE)).outcome is Outcome.STALE
@@ -311,14 +311,6 @@ def test_a_model_with_a_wrong_digest_or_version_is_never_loaded(agent):
     agent.damage_chunk = lambda chunk, _context: setattr(chunk, "version", 9)
     with pytest.raises(raftgrid.RaftgridError, match="requested model 0, received 9"):
         step.load()
-
-
-def test_a_model_of_a_legacy_server_can_be_loaded(agent):
-    job = raftgrid.init()
-    many = {"w": np.arange(4000, dtype=np.float32)}
-    job.init_model(many)
-    agent.old_contract = True  # chunk_id and data, nothing else
-    assert next(job.rounds()).load()["w"].tobytes() == many["w"].tobytes()
 
 
 def test_models_and_gradients_are_sealed_files_if_the_agent_supports_them(agent, monkeypatch):

@@ -120,17 +120,15 @@ class AgentBackend:
             "Hello", lambda: self._agent.Hello(request, timeout=UNARY_TIMEOUT_S, metadata=self._metadata)
         )
         self._agent_opens_files = response.opens_files and self._opens_files
-        environ = os.environ
         return JobInfo(
-            job_id=response.job_id or environ.get("RAFTGRID_JOB", ""),
-            task_id=response.task_id or environ.get("RAFTGRID_TASK", ""),
-            attempt=response.attempt or int(environ.get("RAFTGRID_ATTEMPT", "0") or 0),
-            num_shards=response.num_shards or int(environ.get("RAFTGRID_NUM_SHARDS", "0") or 0),
+            job_id=response.job_id,
+            task_id=response.task_id,
+            attempt=response.attempt,
+            num_shards=response.num_shards,
             rounds=response.rounds,
             seed=response.seed,
             node_id=response.node_id,
-            init_task=response.init_task,
-            config=parse_config(response.config_json or environ.get("RAFTGRID_CONFIG", "")),
+            config=parse_config(response.config_json),
         )
 
     def init_model(self, frame: File, rule: RoundRule) -> PushResult:
@@ -380,24 +378,19 @@ class _Download:
         self.is_resumable = True
         self._digest = digest
         self._total_bytes = 0
-        self._is_legacy = False
         self._requested_version = version
 
     def take(self, chunk: ml_pb2.ModelChunk, is_first: bool) -> None:
         """Adds a chunk. Raises _Corrupt, and keeps the earlier chunks."""
-        if is_first and not self._is_legacy:
+        if is_first:
             self._begin(chunk)
-        elif is_first and self._is_legacy:
-            self.data.clear()  # a legacy server ignores the offset
-        if not self._is_legacy:
-            if chunk.offset != len(self.data):
-                raise _Corrupt(f"chunk at offset {chunk.offset}, expected {len(self.data)}")
-            if crc32c(chunk.data) != chunk.crc32c:
-                raise _Corrupt(f"crc32c of the chunk at offset {chunk.offset} is wrong")
-        limit = self._total_bytes or MODEL_BYTES_MAX
-        if len(self.data) + len(chunk.data) > limit:
+        if chunk.offset != len(self.data):
+            raise _Corrupt(f"chunk at offset {chunk.offset}, expected {len(self.data)}")
+        if crc32c(chunk.data) != chunk.crc32c:
+            raise _Corrupt(f"crc32c of the chunk at offset {chunk.offset} is wrong")
+        if len(self.data) + len(chunk.data) > self._total_bytes:
             self.is_resumable = False
-            raise _Corrupt(f"more than {limit} bytes")
+            raise _Corrupt(f"more than {self._total_bytes} bytes")
         self.data += chunk.data
 
     def take_file(self, head: ml_pb2.ModelChunk, location: str) -> None:
@@ -412,11 +405,6 @@ class _Download:
             raise _FileUnavailable(str(error)) from error
 
     def _begin(self, chunk: ml_pb2.ModelChunk) -> None:
-        if chunk.total_bytes == 0 and not chunk.digest:
-            # A legacy server sends only chunk_id and data. Other servers omit these fields if a
-            # stream is resumed.
-            self._is_legacy = not self.data
-            return
         if self._requested_version is not None and chunk.version != self._requested_version:
             raise RaftgridError(f"requested model {self._requested_version}, received {chunk.version}")
         if self._digest and chunk.digest and chunk.digest != self._digest:
@@ -452,13 +440,9 @@ def _step_info(step: ml_pb2.ShardStep) -> StepInfo:
         step.round,
         step.model_digest,
         step.shard_state_artifact,
-        _cursor(step),
+        RowSpan(step.rows.total, step.rows.first),
         step.previous_digest,
     )
-
-
-def _cursor(step: ml_pb2.ShardStep) -> Optional[RowSpan]:
-    return RowSpan(step.rows.total, step.rows.first) if step.HasField("rows") else None
 
 
 def _file_location(metadata: Any) -> str:
@@ -485,7 +469,7 @@ def _push_result(ack: ml_pb2.Ack) -> PushResult:
         raise LeaseLost(ack.reason)
     outcome = _OUTCOMES.get(ack.outcome, Outcome.REJECTED)
     if outcome is Outcome.ACCEPTED and not ack.success:
-        # Legacy servers set only `success`.
+        # ACCEPTED is also the value of a missing field. Only `success` says that it is durable.
         outcome = Outcome.REJECTED
     return PushResult(outcome, ack.reason, ack.position)
 

@@ -54,7 +54,6 @@ class JobInfo:
     rounds: int
     seed: int
     node_id: str = ""
-    init_task: bool = True
     config: Dict[str, Any] = field(default_factory=dict)
 
 
@@ -68,8 +67,8 @@ class StepInfo(NamedTuple):
     model_version: int
     model_digest: bytes = b""
     state_artifact: str = ""
-    rows: Optional[RowSpan] = None
-    """The cursor of the shard. None if the cluster is too old to count rows."""
+    rows: RowSpan = RowSpan()
+    """The cursor of the shard."""
     previous_digest: bytes = b""
     """SHA-256 of the gradient that named `state_artifact`. Empty if it isn't known."""
 

@@ -43,7 +43,7 @@ def to_file(state: ShardState, before: Optional[StepInfo] = None) -> File:
     residual = _frame.to_file(state.residual or {})
     step = None
     if before is not None:
-        rows = before.rows and (before.rows.total if before.rows.first else 0, before.rows.first)
+        rows = (before.rows.total if before.rows.first else 0, before.rows.first)
         step = [before.round, before.seed, before.model_version, before.model_digest.hex(), rows]
     header = json.dumps({"residual_bytes": len(residual), "before": step}).encode()
     header += b" " * (-len(header) % 8)
@@ -66,7 +66,7 @@ def from_bytes(data: bytes, step: StepInfo) -> Tuple[ShardState, Optional[StepIn
         seed=seed,
         model_version=version,
         model_digest=bytes.fromhex(digest),
-        rows=rows and RowSpan(*rows),
+        rows=RowSpan(*rows),
     )
 
 

@@ -14,7 +14,7 @@ from . import _contribution, _frame, _shard_state, _torch, _trees, _values
 from ._backend import Outcome, PushResult, StepInfo
 from ._frame import Params
 from ._reports import metrics_json
-from ._rows import RowReader, RowSpan
+from ._rows import RowReader
 from ._shard_state import Held, ShardState
 from .errors import FrameError, RaftgridError
 
@@ -57,9 +57,7 @@ class Step:
         self._is_replay = is_replay
         self._upload: "Optional[Future[str]]" = None
         self._seed = secrets.randbits(63) if job.is_private else info.seed
-        self._rows = RowReader(
-            None if job.is_private else job.seed, info.shard, info.num_shards, info.rows or RowSpan()
-        )
+        self._rows = RowReader(None if job.is_private else job.seed, info.shard, info.num_shards, info.rows)
         self._state: Any = None
         self._has_state = False
         self._is_answered = False
@@ -127,13 +125,11 @@ class Step:
         Calls in one step continue each other. The rows are used when the step's gradient is
         accepted. Otherwise, and after `skip`, the shard's next step gets them again. If there are
         more shards than rows, the last shards get none. Raises ValueError for a wrong total or
-        count, and RaftgridError if the cluster is too old to count rows.
+        count.
 
         In a private job, each call with `shuffle` draws a secret sample of all rows instead. An
         epoch then has some rows several times, and lacks others.
         """
-        if self._info.rows is None:
-            raise RaftgridError("step.rows needs a cluster that counts rows: upgrade its replicas")
         return self._rows.take(total, count, shuffle)
 
     @overload
