@@ -174,9 +174,9 @@ quick-python: lint-python
 	$(call say,Python tests that start no process)
 	cd ml-code && '$(PYTHON)' $(PYTEST) --ignore tests/doors -m 'not processes'
 
-test-python: venv ## Test the Python package, and the scripts
+test-python: test-programs venv ## Test the Python package, and the scripts
 	$(call say,Python tests)
-	cd ml-code && '$(PYTHON)' $(PYTEST) --ignore tests/doors
+	cd ml-code && RAFTGRID_BIN='$(TEST_BIN)' '$(PYTHON)' $(PYTEST) --ignore tests/doors
 	'$(PYTHON)' -B -m pytest -q --timeout 600 -p no:cacheprovider scripts
 	@sh scripts/cxx/test.sh
 

@@ -1,17 +1,17 @@
-"""Removes the variables of raftgrid from the environment of every test, and hides the user's login."""
+"""Fixtures for all tests."""
 
 import os
 import shutil
+import subprocess
 import sys
-from pathlib import Path
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parent))
+from dev_cluster import BIN, SOURCES, DevCluster
 
 
 @pytest.fixture(autouse=True)
 def no_environment(monkeypatch, tmp_path):
+    """Removes the variables of raftgrid from the environment, and hides the user's login."""
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
     for name in list(os.environ):
         if name.startswith("RAFTGRID_"):
@@ -20,7 +20,7 @@ def no_environment(monkeypatch, tmp_path):
 
 @pytest.fixture
 def secure(tmp_path_factory):
-    """A cluster with TLS."""
+    """A fake cluster with TLS."""
     from fake_cluster import Cluster, make_certificate
 
     if not shutil.which("openssl"):
@@ -28,3 +28,34 @@ def secure(tmp_path_factory):
     cluster = Cluster(make_certificate(tmp_path_factory.mktemp("tls"), "api.lab"))
     yield cluster
     cluster.server.stop(None)
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    """Returns a function that starts a cluster. It is stopped after the test."""
+    if not BIN:
+        pytest.skip("RAFTGRID_BIN must name the folder with gridctl, controld and workerd")
+    made = DevCluster(tmp_path / "cluster")
+
+    def start(workers=3, slots=2):
+        made.run("dev", "up", "--detach", "--workers", workers, "--slots", slots, "--python", sys.executable)
+        return made
+
+    yield start
+    made.run("dev", "down", check=False)
+
+
+@pytest.fixture
+def spawn():
+    """Returns a function that starts Python with some arguments. The processes end with the test."""
+    started = []
+
+    def start(*args, **options):
+        environ = {**os.environ, "PYTHONPATH": str(SOURCES)}
+        started.append(subprocess.Popen([sys.executable, "-B", *args], env=environ, **options))
+        return started[-1]
+
+    yield start
+    for process in started:
+        process.kill()
+        process.wait()

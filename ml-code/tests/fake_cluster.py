@@ -39,7 +39,12 @@ class _Keys(fake_keys._Service):
         return super().Watch(request, context)
 
 
-class Cluster(grpc.ServerInterceptor, auth_pb2_grpc.AuthServiceServicer, task_pb2_grpc.NodeServiceServicer):
+class Cluster(
+    grpc.ServerInterceptor,
+    auth_pb2_grpc.AuthServiceServicer,
+    task_pb2_grpc.NodeServiceServicer,
+    task_pb2_grpc.TaskServiceServicer,
+):
     """The cluster `lab`. With `tls`, a key and a certificate, its port has TLS."""
 
     def __init__(self, tls=None):
@@ -56,6 +61,7 @@ class Cluster(grpc.ServerInterceptor, auth_pb2_grpc.AuthServiceServicer, task_pb
         artifact_pb2_grpc.add_ArtifactServiceServicer_to_server(artifacts, self.server)
         auth_pb2_grpc.add_AuthServiceServicer_to_server(self, self.server)
         task_pb2_grpc.add_NodeServiceServicer_to_server(self, self.server)
+        task_pb2_grpc.add_TaskServiceServicer_to_server(self, self.server)
         if tls:
             self.port = self.server.add_secure_port("127.0.0.1:0", grpc.ssl_server_credentials([tls]))
         else:
@@ -98,15 +104,17 @@ class Cluster(grpc.ServerInterceptor, auth_pb2_grpc.AuthServiceServicer, task_pb
         self._node_id(context)
         return task_pb2.HeartbeatResponse(acknowledged=True, incarnation=1, lease_ttl_ms=600_000, next_heartbeat_ms=50)
 
-    def PollTask(self, request, context):
-        tasks, self.tasks = self.tasks, []
-        return task_pb2.PollTaskResponse(tasks=tasks)
-
-    def StartTask(self, request, context):
-        return task_pb2.StartTaskResponse()
-
-    def AppendLog(self, request, context):
-        return task_pb2.AppendLogResponse()
+    def Session(self, batches, context):
+        for batch in batches:
+            response = task_pb2.SessionAnswers(batch_id=batch.batch_id)
+            for call in batch.calls:
+                answer = response.answers.add()
+                if call.HasField("report"):
+                    self.reports.put(call.report)
+                elif call.HasField("poll"):
+                    answer.poll.tasks.extend(self.tasks)
+                    self.tasks = []
+            yield response
 
     def ReportTaskResult(self, request, context):
         self._node_id(context)

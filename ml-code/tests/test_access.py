@@ -13,7 +13,6 @@ from raftgrid import AccessDenied, LeaseLost, RaftgridError, _artifacts, _client
 from raftgrid._access import Access, find_access
 from raftgrid._client import Client, client_from_environment
 from raftgrid._proto import kv_pb2, kv_pb2_grpc, types_pb2
-from raftgrid._token import Hidden, Token
 from raftgrid.errors import Unavailable
 from raftgrid.kv import Keys
 
@@ -42,13 +41,6 @@ def refusal(code, reason=types_pb2.REASON_UNSPECIFIED, **more):
 def all_text(error):
     """Returns the traceback with the values of all variables."""
     return "".join(traceback.TracebackException.from_exception(error, capture_locals=True).format())
-
-
-def test_a_task_token_is_the_same_as_in_rust():
-    # The tests of crates/network/rpc/src/token.rs have the same values.
-    token = Token(Hidden("rgn_" + "0123456789abcdef" * 4)).for_task("job/a.b", 7)
-    expected = "rgt_cc6e6dc7f28daf11.7.1857a0c6455ee40a5a008a52847d28e49cd9f15dd975abd04895b6888c9d7f8c.job/a.b"
-    assert token.secret == expected
 
 
 def test_each_kind_of_call_has_the_token_over_tls(user):

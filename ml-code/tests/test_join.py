@@ -1,21 +1,18 @@
-"""Workers in Python that join a cluster with an invitation."""
+"""`raftgrid.serve` joins a cluster with an invitation."""
 
 import hashlib
-import io
 import json
 import os
 import re
 import subprocess
 import sys
-import tarfile
 from pathlib import Path
 
 import grpc
 import pytest
 
-from raftgrid import _final_report, _identity, agent
+from raftgrid import _final_report, _identity, serve
 from raftgrid._access import Access
-from raftgrid._groups import key_prefix
 from raftgrid._proto import task_pb2, types_pb2
 
 INVITATION = "rgj_" + "1a" * 32
@@ -65,7 +62,7 @@ def test_a_revoked_token_is_never_registered_again(secure, invitation, tmp_path)
 def test_a_refused_invitation_ends_the_worker(secure, invitation, tmp_path):
     secure.refusals = [lambda context: context.abort(grpc.StatusCode.FAILED_PRECONDITION, "it is used up")]
     with pytest.raises(SystemExit, match="failed to join: it is used up"):
-        agent.Agent(agent._options(["--join", invitation, "--dir", str(tmp_path / "w")]))
+        serve.run({}, node_id="n", directory=str(tmp_path / "w"), join=invitation)
 
 
 def test_the_last_report_of_a_server_has_the_workers_token(secure, invitation, tmp_path):
@@ -75,24 +72,10 @@ def test_the_last_report_of_a_server_has_the_workers_token(secure, invitation, t
     assert secure.reports.get_nowait() == report
 
 
-def test_only_other_groups_than_the_shared_one_have_a_key_prefix():
-    assert [key_prefix(name) for name in ("vision/anna", "shared/anna", "anna", "")] == ["groups/vision/", "", "", ""]
-
-
-def bundle_with(script):
-    data, member = io.BytesIO(), tarfile.TarInfo("main.py")
-    member.size = len(script)
-    with tarfile.open(fileobj=data, mode="w") as tar:
-        tar.addfile(member, io.BytesIO(script))
-    return data.getvalue()
-
-
 @pytest.mark.processes
-def test_a_task_runs_with_its_own_token_and_a_revoked_worker_ends(secure, invitation, tmp_path):
-    secure.store.by_id["1"] = bundle_with(b"from raftgrid.kv import Keys; print(Keys.for_task().put('k', b'v'))")
-    task = dict(task_id="t", lease_epoch=7, task_type="python", principal="vision/anna")
-    secure.tasks = [types_pb2.Task(**task, task_data=b'{"script": "main.py"}', spec={"bundle_artifact": "1"})]
-    line = [sys.executable, "-m", "raftgrid.agent", "--join", "-", "--dir", tmp_path / "w"]
+def test_each_call_has_the_workers_token_and_a_revoked_worker_ends(secure, invitation, tmp_path):
+    secure.tasks = [types_pb2.Task(task_id="t", lease_epoch=7, task_type="text", task_data=b"1")]
+    line = [sys.executable, "-m", "raftgrid.serve", "--function=text=json:dumps", "--join=-", "--dir", tmp_path / "w"]
     with open(invitation) as stdin:
         worker = subprocess.Popen(line, stdin=stdin, stderr=subprocess.PIPE, env={**os.environ, "PYTHONPATH": SRC})
     try:
@@ -101,14 +84,7 @@ def test_a_task_runs_with_its_own_token_and_a_revoked_worker_ends(secure, invita
         log = worker.communicate(timeout=PATIENCE_S)[1].decode()
     finally:
         worker.kill()
-    assert report.final_status == types_pb2.COMPLETED and report.log_artifact, report
-    assert list(secure.table.rows) == ["groups/vision/k"]
+    assert (report.final_status, report.result_data) == (types_pb2.COMPLETED, '"1"')
     assert worker.returncode == 1 and "--join FILE" in log and not re.search("rg[jnt]_", log)
-
-    def methods(header):
-        return {method for method, sent in secure.calls if sent == header}
-
-    own = Access.read(tmp_path / "w/identity.json").token
-    assert methods(own.to_header()) <= {"Heartbeat", "PollTask", "StartTask", "AppendLog", "ReportTaskResult"}
-    assert methods(own.for_task("t", 7).to_header()) >= {"Get", "Add", "Put"}
-    assert methods(None) == set()
+    own = Access.read(tmp_path / "w/identity.json").token.to_header()
+    assert set(secure.calls) == {("Join", f"Bearer {INVITATION}"), ("Heartbeat", own), ("Session", own)}

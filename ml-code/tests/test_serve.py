@@ -2,15 +2,23 @@
 cluster."""
 
 import itertools
+import os
+import subprocess
+import sys
+from pathlib import Path
 from typing import Any, List
 
 import pytest
 
+import raftgrid
 from raftgrid import serve
-from raftgrid._call import Call
+from raftgrid._call import Call, one_line
 from raftgrid._limits import SESSION_BYTES_MAX
+from raftgrid._node import Usage
 from raftgrid._proto import task_pb2, types_pb2
-from raftgrid._wire_limits import SESSION_CALLS_MAX
+from raftgrid._wire_limits import REASON_BYTES_MAX, SESSION_CALLS_MAX
+
+SRC = str(Path(raftgrid.__file__).parents[1])
 
 
 class Mute(Exception):
@@ -22,10 +30,14 @@ def mute(_data: Any) -> None:
     raise Mute
 
 
+def server_in(folder, **functions):
+    options = serve._parser().parse_args(["--endpoints", "127.0.0.1:1", "--dir", str(folder), "--node-id", "n"])
+    return serve.Server(options, functions)
+
+
 @pytest.fixture
 def server(tmp_path):
-    options = serve._parser().parse_args(["--endpoints", "127.0.0.1:1", "--dir", str(tmp_path), "--node-id", "n"])
-    server = serve.Server(options, {"double": lambda data: 2 * data, "mute": mute, "long": lambda _: "x" * 140_000})
+    server = server_in(tmp_path, double=lambda data: 2 * data, mute=mute, long=lambda _: "x" * 140_000)
     server.clock = itertools.count(100.0, 0.001)
     server.now = lambda: next(server.clock)
     return server
@@ -94,3 +106,86 @@ def test_the_timer_is_set_only_for_unfinished_calls(server):
     # The call is over, although its report is not acknowledged yet.
     server._check(1_000.0)
     assert not server._is_timer_set and list(server._tasks) == [call.id]
+
+
+@pytest.mark.processes
+def test_it_needs_neither_numpy_nor_safetensors():
+    code = (
+        "import sys\n"
+        "for name in ('numpy', 'safetensors', 'google_crc32c'):\n"
+        "    sys.modules[name] = None\n"
+        "import raftgrid.kv, raftgrid.serve\n"
+    )
+    subprocess.run([sys.executable, "-c", code], check=True, env={**os.environ, "PYTHONPATH": SRC})
+
+
+def test_a_reason_is_one_line_with_a_limited_length():
+    assert one_line("\n  first\x07 line \nsecond") == "first  line"
+    assert len(one_line("é" * 5_000).encode()) == REASON_BYTES_MAX
+
+
+@pytest.mark.parametrize(
+    "words", [["--endpoints", "nowhere", "--dir", "d"], ["--dir", "d", "--label", "zone"], ["--endpoints", "a:1"]]
+)
+def test_wrong_options_end_the_program(words):
+    with pytest.raises(SystemExit) as caught:
+        serve.main([*words, "--function", "f=json:dumps"])
+    assert caught.value.code == 2
+
+
+def test_other_users_cannot_read_its_folder(tmp_path):
+    before = os.umask(0o022)
+    try:
+        server_in(tmp_path / "new")
+    finally:
+        os.umask(before)
+    assert (tmp_path / "new").stat().st_mode & 0o077 == 0
+
+
+def test_usage_is_between_0_and_1():
+    cpu, memory = Usage().measure()
+    assert 0.0 <= cpu <= 1.0 and 0.0 < memory < 1.0
+
+
+def test_a_directory_belongs_to_one_worker(tmp_path):
+    first = server_in(tmp_path)
+    with pytest.raises(SystemExit, match="another worker uses"):
+        server_in(tmp_path)
+    del first
+
+
+@pytest.mark.parametrize("before, after", [(0o755, 0o700), (0o1777, 0o1777)])
+def test_an_existing_folder_becomes_private_unless_all_users_share_it(tmp_path, before, after):
+    tmp_path.chmod(before)
+    server_in(tmp_path)
+    assert tmp_path.stat().st_mode & 0o7777 == after
+
+
+def test_it_starts_in_a_folder_of_another_user(tmp_path, monkeypatch, caplog):
+    def refuse(*_):
+        raise PermissionError("not the owner")
+
+    tmp_path.chmod(0o777)
+    monkeypatch.setattr(Path, "chmod", refuse)
+    server_in(tmp_path)
+    assert "failed to make the directory private" in caplog.text
+
+
+@pytest.mark.processes
+def test_a_second_worker_with_the_same_name_ends_the_first(cluster, spawn, tmp_path):
+    running = cluster(workers=0)
+    line = [
+        "-m",
+        "raftgrid.serve",
+        "--function",
+        "text=json:dumps",
+        "--node-id",
+        "py",
+        "--endpoints",
+        running.endpoints(),
+    ]
+    first = spawn(*line, "--dir", tmp_path / "first")
+    running.run("task", "submit", "--type", "text", "--data", "1", "--wait")
+    spawn(*line, "--dir", tmp_path / "second")
+    assert first.wait() == 1
+    running.run("task", "submit", "--type", "text", "--data", "2", "--wait")

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from .pytorch import DataParallel as DataParallel
     from .seeds import shard_seed
 
-# Names are imported on first use, because `raftgrid.agent` and `raftgrid.torchrun` also run without
+# Names are imported on first use, because `raftgrid.serve` and `raftgrid.torchrun` also run without
 # NumPy.
 _MODULES = {
     "Adam": "optimizer",

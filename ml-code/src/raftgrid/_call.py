@@ -7,10 +7,9 @@ import threading
 from typing import Any, Callable, List, Optional
 
 from . import _exit_code
-from ._attempt import one_line
 from ._node import LeasedTask
 from ._proto import task_pb2, types_pb2
-from ._wire_limits import RESULT_BYTES_MAX
+from ._wire_limits import REASON_BYTES_MAX, RESULT_BYTES_MAX
 
 EXIT_FUNCTION = 1
 """Exit code of a call that raised an exception."""
@@ -152,3 +151,10 @@ class Call(LeasedTask):
 
     def _report(self) -> Any:
         return task_pb2.ReportTaskResultRequest(task_id=self.task.task_id, lease_epoch=self.task.lease_epoch)
+
+
+def one_line(text: str) -> str:
+    """Returns the first line that isn't empty, without control characters and cut to the length of
+    a reason."""
+    line = next((line.strip() for line in text.splitlines() if line.strip()), "")
+    return "".join(c if c.isprintable() else " " for c in line).encode()[:REASON_BYTES_MAX].decode("utf-8", "ignore")

@@ -7,12 +7,12 @@ successful probe until its next failure. So only probes keep waiting for a repli
 
 from __future__ import annotations
 
-import copy
 import functools
 import logging
 import math
 import os
 import random
+import re
 import threading
 import time
 from typing import Any, Callable, Dict, List, Optional, Sequence, TypeVar, Union
@@ -21,7 +21,6 @@ import grpc
 
 from . import _status
 from ._access import Access, find_access
-from ._groups import prefix_of_key
 from ._limits import (
     ATTEMPT_TIMEOUT_S,
     CALL_TIMEOUT_S,
@@ -98,6 +97,12 @@ def _connect(endpoint: str, access: Access) -> grpc.Channel:
     return grpc.secure_channel(endpoint, grpc.ssl_channel_credentials(access.ca.encode()), list(options.items()))
 
 
+def _group_prefix(key: str) -> str:
+    """Returns `groups/GROUP/` if a group owns the key, and "" otherwise."""
+    found = re.match("groups/[^/]+/", key)
+    return found[0] if found else ""
+
+
 class _StubWithToken:
     """Sends a token with each call of a stub."""
 
@@ -128,12 +133,6 @@ class Client:
         self._channels: Dict[str, grpc.Channel] = {}
         self._stubs: Dict[Any, Any] = {}
         self._lock = threading.Lock()
-
-    def with_token(self, token: Token) -> Client:
-        """Returns a client that shares the endpoints and connections, and sends another token."""
-        other = copy.copy(self)
-        other._access = self._access.with_token(token)
-        return other
 
     @property
     def preferred(self) -> str:
@@ -298,7 +297,7 @@ class Client:
             if time.monotonic() < self._probes_due:
                 return
             self._probes_due = math.inf
-            self._probe_key = prefix_of_key(key) + _PROBE_KEY
+            self._probe_key = _group_prefix(key) + _PROBE_KEY
         try:
             threading.Thread(target=self._probe_all, name="raftgrid-probe", daemon=True).start()
         except RuntimeError:  # the process is ending, or has too many threads

@@ -59,9 +59,6 @@ SESSION_ANSWER_S = 3.0
 """How long to wait for the answer to a batch, in addition to the wait of a poll."""
 ACKNOWLEDGED_KEPT_S = 10.0
 """How long an acknowledged task is remembered. A delayed answer to a poll may contain it again."""
-RESULT_TAIL_BYTES_MAX = 8 * 1024
-"""Bytes of stdout in a result. As JSON they can be six times as long, and must fit into a
-result."""
 REJECTED_STEPS_KEPT = 16_384
 """Rejected steps that a trainer remembers."""
 ONE_CHUNK_BYTES_MAX = 64 << 10

@@ -98,9 +98,6 @@ class Node:
     """A worker. Subclasses run its tasks: `_poll` adds them to `_tasks`, and `remove` removes
     them."""
 
-    PROGRAM = "raftgrid"
-    """Name of the program in error messages."""
-
     def __init__(self, options: argparse.Namespace) -> None:
         self.node_id: str = options.node_id
         self.dir = Path(options.dir).resolve()
@@ -135,8 +132,7 @@ class Node:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError:
-            raise SystemExit(f"{self.PROGRAM}: another worker uses {self.dir}; try another --dir") from None
-        self._clean_directory()
+            raise SystemExit(f"raftgrid.serve: another worker uses {self.dir}; try another --dir") from None
         return lock
 
     def _load_identity(self) -> Access:
@@ -146,10 +142,7 @@ class Node:
                 return _identity.join(self.dir, endpoints, self.node_id, self._options.join)
             return _identity.load(self.dir, endpoints)
         except (RaftgridError, OSError) as error:
-            raise SystemExit(f"{self.PROGRAM}: node {self.node_id}: {error}") from None
-
-    def _clean_directory(self) -> None:
-        """Removes what an earlier worker has left."""
+            raise SystemExit(f"raftgrid.serve: node {self.node_id}: {error}") from None
 
     def _poll(self) -> None:
         """Takes tasks until the worker ends. Runs on its own thread."""
@@ -175,7 +168,7 @@ class Node:
                 self._deregister()
                 self._ended.set()
         if self._failure:
-            print(f"{self.PROGRAM}: node {self.node_id}: {self._failure}", file=sys.stderr, flush=True)
+            print(f"raftgrid.serve: node {self.node_id}: {self._failure}", file=sys.stderr, flush=True)
         for task in self._leased_tasks():
             task.kill("revoked")
         if self._failure:
@@ -379,7 +372,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         "--node-id", default=platform.node(), metavar="NAME", help="name of the worker, unique in the cluster"
     )
     parser.add_argument("--dir", required=True, help="data of this worker")
-    parser.add_argument("--slots", type=int, default=0, metavar="N", help="tasks at the same time; 0: one per core")
+    parser.add_argument("--slots", type=int, default=1, metavar="N", help="tasks that it holds; 0: one per core")
     parser.add_argument(
         "--label", action="append", default=[], metavar="KEY=VALUE", help="label for constraints; repeatable"
     )

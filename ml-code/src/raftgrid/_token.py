@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import hmac
 import re
 import secrets
 
@@ -30,12 +29,6 @@ class Token:
     def for_worker(cls) -> Token:
         """Makes a new token for a worker."""
         return cls(Hidden("rgn_" + secrets.token_hex(32)))
-
-    def for_task(self, task_id: str, lease_epoch: int) -> Token:
-        """Returns the token of an attempt that the worker with this token runs."""
-        key = self.sha256()
-        mac = hmac.new(key, f"{lease_epoch}.{task_id}".encode(), hashlib.sha256)
-        return Token(Hidden(f"rgt_{key[:8].hex()}.{lease_epoch}.{mac.hexdigest()}.{task_id}"))
 
     def sha256(self) -> bytes:
         return hashlib.sha256(self.secret.encode()).digest()

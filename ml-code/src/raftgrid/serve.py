@@ -67,8 +67,6 @@ def should_stop() -> bool:
 class Server(Node):
     """A worker that runs tasks as calls of functions."""
 
-    PROGRAM = "raftgrid.serve"
-
     def __init__(self, options: argparse.Namespace, functions: Mapping[str, Callable[[Any], Any]]) -> None:
         super().__init__(options)
         self._functions = dict(functions)
@@ -362,7 +360,6 @@ def _parser() -> argparse.ArgumentParser:
         prog="python -m raftgrid.serve", description="A worker that calls Python functions."
     )
     add_options(parser)
-    parser.set_defaults(slots=1)
     parser.add_argument(
         "--function",
         action="append",

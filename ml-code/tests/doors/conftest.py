@@ -1,49 +1,6 @@
-"""A cluster of real processes. RAFTGRID_BIN names the folder with the programs."""
-
-import json
-import os
-import subprocess
-import sys
-import time
-from pathlib import Path
+"""Fixtures for Flower apps."""
 
 import pytest
-
-BIN = os.environ.get("RAFTGRID_BIN", "")
-SOURCES = Path(__file__).parents[2] / "src"
-COMMAND_TIMEOUT_S = 900
-"""Ends a test that hangs."""
-
-
-class DevCluster:
-    """Three replicas and some workers. Their tasks use the interpreter of the tests."""
-
-    def __init__(self, folder):
-        self.folder = folder
-        self.environ = {**os.environ, "PYTHONPATH": str(SOURCES), "PATH": f"{BIN}:{os.environ['PATH']}"}
-
-    def command(self, *args):
-        """Returns the command line of gridctl for this cluster."""
-        return [f"{BIN}/gridctl", "--dir", str(self.folder), *map(str, args)]
-
-    def run(self, *args, check=True):
-        """Runs gridctl to its end."""
-        done = subprocess.run(
-            self.command(*args), env=self.environ, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S
-        )
-        assert not check or done.returncode == 0, f"{args}: {done.stdout}{done.stderr}"
-        return done
-
-    def json(self, *args):
-        """Runs gridctl, and returns its output as JSON."""
-        return json.loads(self.run("-o", "json", *args).stdout)
-
-    def leader(self):
-        """Returns the name of the leader. It waits for the end of an election."""
-        deadline = time.monotonic() + COMMAND_TIMEOUT_S
-        while not (leader := self.json("dev", "status")["leader"]):
-            assert time.monotonic() < deadline, "no replica becomes the leader"
-        return leader["name"]
 
 
 @pytest.fixture
@@ -56,18 +13,3 @@ def marks(tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path / "site"))
     monkeypatch.setenv("FLOWER_MARKS", str(tmp_path))
     return tmp_path
-
-
-@pytest.fixture
-def cluster(tmp_path):
-    """Returns a function that starts a cluster. It is stopped after the test."""
-    if not BIN:
-        pytest.skip("RAFTGRID_BIN must name the folder with gridctl, controld and workerd")
-    made = DevCluster(tmp_path / "cluster")
-
-    def start(workers=3, slots=2):
-        made.run("dev", "up", "--detach", "--workers", workers, "--slots", slots, "--python", sys.executable)
-        return made
-
-    yield start
-    made.run("dev", "down", check=False)

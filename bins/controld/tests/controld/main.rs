@@ -33,7 +33,6 @@ mod mirror;
 mod monitoring;
 mod older_attempts;
 mod one_store;
-mod python_agent;
 mod python_calls;
 mod reads;
 mod replicas;

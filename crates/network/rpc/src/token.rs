@@ -168,9 +168,8 @@ mod tests {
         }
     }
 
-    /// ml-code/tests/test_access.py has the same values.
     #[test]
-    fn a_task_token_is_the_same_as_in_python() {
+    fn the_format_of_a_task_token_does_not_change() {
         let worker = Token(format!("rgn_{}", "0123456789abcdef".repeat(4)));
         assert_eq!(
             worker.for_task("job/a.b", 7).expose(),
