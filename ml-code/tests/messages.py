@@ -1,7 +1,7 @@
 """Converts messages back to the settings from which they were made."""
 
-from raftgrid._combine import Combine
 from raftgrid._round import RoundRule
+from raftgrid.combine import Combine
 from raftgrid.optimizer import SGD, Adam, AdamW, DiLoCo, FedAdam, FedAvg, FedAvgM
 from raftgrid.schedule import Constant, Cosine, Linear, StepDecay
 

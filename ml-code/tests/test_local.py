@@ -339,6 +339,6 @@ def test_a_model_is_parsed_once_for_all_steps_of_its_round():
     models = []
     for step in job.rounds():
         step.load(params)
-        models.append(step._model()["w"])
+        models.append(step._assignment.model()["w"])
         step.push({"w": params["w"] - 1})
     assert models[0] is models[1] is models[2]

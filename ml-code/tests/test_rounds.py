@@ -11,8 +11,8 @@ from fake_agent import TOKEN, FakeAgent
 
 import raftgrid
 from raftgrid import Outcome, _agent, _contribution, _frame, _values
-from raftgrid._combine import Combine
 from raftgrid._proto import ml_pb2
+from raftgrid.combine import Combine
 
 GOLDEN = json.loads((Path(__file__).parent / "golden" / "strategies.json").read_text(encoding="utf-8"))
 RULES = [

@@ -54,7 +54,7 @@ def local_model(monkeypatch):
     job = raftgrid.init(rounds=ROUNDS, num_shards=SHARDS, seed=7)
     train(job)
     job.load_final()
-    return job._model
+    return job._trainer._model
 
 
 @pytest.mark.parametrize("defers", [lambda _: False, lambda _: True, lambda step: step.round % 2 == 1])

@@ -11,9 +11,10 @@ import numpy as np
 import pytest
 
 from raftgrid import _aggregate, _contribution, _frame, _round
-from raftgrid._combine import Combine, combine
-from raftgrid._cos import cos
-from raftgrid._server_step import power, server_step
+from raftgrid._combine import combine
+from raftgrid._cos import cos, power
+from raftgrid._server_step import server_step
+from raftgrid.combine import Combine
 from raftgrid.optimizer import SGD, Adam, AdamW, DiLoCo, FedAdam, FedAvg, FedAvgM
 from raftgrid.schedule import Constant, Cosine, Linear, StepDecay
 

@@ -25,10 +25,11 @@ from .errors import AccessDenied, FrameError, LeaseLost, RaftgridError, Transfer
 
 if TYPE_CHECKING:
     from . import schedule
+    from ._diloco import DiLoCo
     from .checkpoint import Checkpoint
     from .combine import Clipped, Mean, Median, TrimmedMean
     from .job import Job, Outcome, PushResult, Step, init
-    from .optimizer import SGD, Adam, AdamW, DiLoCo, FedAdam, FedAvg, FedAvgM
+    from .optimizer import SGD, Adam, AdamW, FedAdam, FedAvg, FedAvgM
     from .pytorch import DataParallel as DataParallel
     from .seeds import shard_seed
 
@@ -40,7 +41,7 @@ _MODULES = {
     "Checkpoint": "checkpoint",
     "Clipped": "combine",
     "DataParallel": "pytorch",
-    "DiLoCo": "optimizer",
+    "DiLoCo": "_diloco",
     "FedAdam": "optimizer",
     "FedAvg": "optimizer",
     "FedAvgM": "optimizer",

@@ -25,7 +25,7 @@ from ._backend import JobInfo, Outcome, PushResult, StepInfo
 from ._client import Client, check_process, client_from_environment
 from ._crc32c import crc32c
 from ._fingerprint import platform_fingerprint
-from ._frame import File
+from ._frame import Buffer, File
 from ._limits import (
     CORRUPT_ATTEMPTS_MAX,
     NEXT_SHARDS_WAIT_MS,
@@ -40,7 +40,6 @@ from ._limits import (
 from ._proto import agent_pb2, agent_pb2_grpc, ml_pb2, ml_pb2_grpc, types_pb2
 from ._round import RoundRule
 from ._rows import RowSpan
-from ._sealed import Buffer
 from ._token import Hidden
 from ._wire_limits import CHUNK_BYTES_MAX, MESSAGE_BYTES_MAX, MODEL_BYTES_MAX
 from .errors import LeaseLost, RaftgridError, TransferError

@@ -6,10 +6,9 @@ import enum
 from dataclasses import dataclass, field
 from typing import Any, Dict, NamedTuple, Optional, Protocol, Tuple
 
-from ._frame import File
+from ._frame import Buffer, File
 from ._round import RoundRule
 from ._rows import RowSpan
-from ._sealed import Buffer
 
 
 class Outcome(enum.Enum):
@@ -71,6 +70,9 @@ class StepInfo(NamedTuple):
     """The cursor of the shard."""
     previous_digest: bytes = b""
     """SHA-256 of the gradient that named `state_artifact`. Empty if it isn't known."""
+
+    def __str__(self) -> str:
+        return f"Step(round={self.round}, shard={self.shard}/{self.num_shards})"
 
 
 class Backend(Protocol):

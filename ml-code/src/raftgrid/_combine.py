@@ -4,41 +4,15 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
-from typing import AbstractSet, Callable, List, Sequence, Tuple
+from typing import AbstractSet, Callable, List, Mapping, Sequence, Tuple
 
 import numpy as np
 
-from . import _aggregate, _contribution
+from . import _aggregate
 from ._frame import Params
-from ._proto import ml_pb2
+from .combine import Combine
 
-
-@dataclass(frozen=True)
-class Combine:
-    """How a job combines gradients. Raises ValueError for a value that is out of range."""
-
-    strategy: str = "mean"
-    """mean, trimmed_mean or median. The last two work on each element, and ignore weights."""
-    trim_fraction: float = 0.0
-    """Share of the values that trimmed_mean leaves out at each end, rounded down; from 0 to below
-    0.5."""
-    clip_norm: float = 0.0
-    """If above 0, gradients with a larger Euclidean norm are first scaled down to it."""
-
-    def __post_init__(self) -> None:
-        if self.strategy not in ("mean", "trimmed_mean", "median"):
-            raise ValueError(f"strategy is {self.strategy!r}, it must be mean, trimmed_mean or median")
-        if not 0.0 <= self.trim_fraction < 0.5 or (self.trim_fraction and self.strategy != "trimmed_mean"):
-            raise ValueError(
-                f"trim_fraction is {self.trim_fraction}, it must be from 0 to below 0.5, and only for trimmed_mean"
-            )
-        if not (self.clip_norm >= 0.0 and math.isfinite(self.clip_norm)):
-            raise ValueError(f"clip_norm is {self.clip_norm}, it must be at least 0 and finite")
-
-    def to_proto(self) -> ml_pb2.Combine:
-        """Returns the setting of the job."""
-        return ml_pb2.Combine(strategy=self.strategy, trim_fraction=self.trim_fraction, clip_norm=self.clip_norm)
+_LANES, _BLOCK = 16, 4096
 
 
 def combine(
@@ -49,8 +23,7 @@ def combine(
     if rule.clip_norm > 0.0:
         changes = changes or [frozenset()] * len(contributions)
         contributions = [
-            (weight, _contribution.clip(params, rule.clip_norm, changed))
-            for (weight, params), changed in zip(contributions, changes)
+            (weight, clip(params, rule.clip_norm, changed)) for (weight, params), changed in zip(contributions, changes)
         ]
     if rule.strategy == "mean":
         return _aggregate.weighted_mean(contributions)
@@ -94,3 +67,40 @@ def _mean(rows: np.ndarray) -> np.ndarray:
 
 def _median(rows: np.ndarray) -> np.ndarray:
     return rows[0] if len(rows) == 1 else 0.5 * rows[0] + 0.5 * rows[1]
+
+
+def l2_norm(params: Mapping[str, np.ndarray]) -> float:
+    """Returns the Euclidean norm over all tensors, which must be in canonical order.
+
+    Squares are summed in float64 and in a fixed order: in blocks of 4,096 elements, element i is
+    added to sum i mod 16, and then each half of the sums is added to the other one.
+    """
+    total = 0.0
+    for array in params.values():
+        squares = np.square(np.ravel(array).astype(np.float64))
+        tensor = 0.0
+        for start in range(0, squares.size, _BLOCK):
+            block = squares[start : start + _BLOCK]
+            rows = np.zeros((-(-block.size // _LANES), _LANES))
+            rows.ravel()[: block.size] = block  # the zeros at the end change no sum, since squares are not negative
+            lanes = np.zeros(_LANES)
+            for row in rows:
+                lanes = lanes + row
+            width = _LANES // 2
+            while width:
+                lanes = lanes[:width] + lanes[width:]
+                width //= 2
+            tensor += float(lanes[0])
+        total += tensor
+    return math.sqrt(total)
+
+
+def clip(params: Params, norm_max: float, changed: AbstractSet[str] = frozenset()) -> Params:
+    """Scales the arrays down to `norm_max` if their norm is larger, except those in `changed`."""
+    gradients = {name: array for name, array in params.items() if name not in changed}
+    norm = l2_norm(gradients)
+    if not norm > norm_max:
+        return params
+    factor = norm_max / norm
+    clipped = {name: (factor * array.astype(np.float64)).astype(array.dtype) for name, array in gradients.items()}
+    return {name: np.asarray(clipped.get(name, array)) for name, array in params.items()}

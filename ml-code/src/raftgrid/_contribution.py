@@ -1,4 +1,4 @@
-"""Encodes gradients in fewer bytes, and clips them, with the same bits as the crate `aggregation`.
+"""Encodes gradients in fewer bytes, with the same bits as the crate `aggregation`.
 
 The tensor of a float32 parameter can be F16, BF16 or I8. An I8 tensor NAME has a float32 tensor
 NAME/scale, and value = NAME * scale. The scale has the shape [], or [n] with one value for each
@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import json
 import math
-from typing import AbstractSet, Dict, Mapping, Optional, Set, Tuple
+from typing import AbstractSet, Dict, Iterable, Mapping, Optional, Set, Tuple
 
 import numpy as np
 
@@ -27,7 +27,6 @@ from .errors import FrameError
 
 SCALE_SUFFIX = "/scale"
 CHANGE_SUFFIX = "/change"
-_LANES, _BLOCK = 16, 4096
 _SCALED_ROW_MIN = 128
 """With error feedback, rows of at least so many values have their own scale. It adds 3 % at most."""
 _RAW = {"F64": "<f8", "F32": "<f4", "F16": "<f2", "BF16": "<u2", "I8": "i1"}
@@ -39,6 +38,11 @@ def change(before: Optional[np.ndarray] = None, after: Optional[np.ndarray] = No
         return np.empty(0)
     with np.errstate(all="ignore"):
         return np.asarray(before - after.astype(before.dtype))
+
+
+def unchanged(names: Iterable[str]) -> Params:
+    """Returns contributions that change nothing."""
+    return {name + CHANGE_SUFFIX: change() for name in names}
 
 
 def changes(model: Mapping[str, np.ndarray], data: bytes) -> Set[str]:
@@ -149,43 +153,6 @@ def decode(model: Mapping[str, np.ndarray], data: bytes) -> Params:
     if raw:
         raise FrameError(f"tensor `{min(raw)}` is unknown: the model does not have it")
     return params
-
-
-def l2_norm(params: Mapping[str, np.ndarray]) -> float:
-    """Returns the Euclidean norm over all tensors, which must be in canonical order.
-
-    Squares are summed in float64 and in a fixed order: in blocks of 4,096 elements, element i is
-    added to sum i mod 16, and then each half of the sums is added to the other one.
-    """
-    total = 0.0
-    for array in params.values():
-        squares = np.square(np.ravel(array).astype(np.float64))
-        tensor = 0.0
-        for start in range(0, squares.size, _BLOCK):
-            block = squares[start : start + _BLOCK]
-            rows = np.zeros((-(-block.size // _LANES), _LANES))
-            rows.ravel()[: block.size] = block  # the zeros at the end change no sum, since squares are not negative
-            lanes = np.zeros(_LANES)
-            for row in rows:
-                lanes = lanes + row
-            width = _LANES // 2
-            while width:
-                lanes = lanes[:width] + lanes[width:]
-                width //= 2
-            tensor += float(lanes[0])
-        total += tensor
-    return math.sqrt(total)
-
-
-def clip(params: Params, norm_max: float, changed: AbstractSet[str] = frozenset()) -> Params:
-    """Scales the arrays down to `norm_max` if their norm is larger, except those in `changed`."""
-    gradients = {name: array for name, array in params.items() if name not in changed}
-    norm = l2_norm(gradients)
-    if not norm > norm_max:
-        return params
-    factor = norm_max / norm
-    clipped = {name: (factor * array.astype(np.float64)).astype(array.dtype) for name, array in gradients.items()}
-    return {name: np.asarray(clipped.get(name, array)) for name, array in params.items()}
 
 
 def _raw_tensors(data: bytes) -> Dict[str, Tuple[str, np.ndarray]]:

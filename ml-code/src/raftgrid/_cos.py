@@ -1,8 +1,6 @@
-"""The cosine from 0 to pi, with the same bits as the Rust crate `libm` 0.2.
+"""Power and cosine, with the same bits as in Rust. Those of the C library differ between machines.
 
-The C library can't be used, because its bits differ between machines.
-
-It follows s_cos.c, k_cos.c, k_sin.c and e_rem_pio2.c of FreeBSD:
+Like the crate `libm` 0.2, the cosine follows s_cos.c, k_cos.c, k_sin.c and e_rem_pio2.c of FreeBSD:
 
 Copyright (C) 1993 by Sun Microsystems, Inc. All rights reserved. Developed at SunPro, a Sun
 Microsystems, Inc. business. Permission to use, copy, modify, and distribute this software is freely
@@ -19,6 +17,17 @@ _PIO2_2, _PIO2_2T = float.fromhex("0x1.0b4611a6p-34"), float.fromhex("0x1.3198a2
 _PIO2_3, _PIO2_3T = float.fromhex("0x1.3198a2ep-69"), float.fromhex("0x1.b839a252049c1p-104")
 _INV_PIO2 = 6.36619772367581382433e-01
 _TO_INT = 1.5 / 2.2204460492503131e-16
+
+
+def power(base: float, exponent: int) -> float:
+    """Computes a power by repeated squaring. The exponent is at least 0."""
+    result = 1.0
+    while exponent > 0:
+        if exponent & 1:
+            result *= base
+        base *= base
+        exponent >>= 1
+    return result
 
 
 def cos(x: float) -> float:

@@ -10,21 +10,17 @@ from __future__ import annotations
 import hashlib
 import json
 import math
+import mmap
 from functools import lru_cache
-from typing import Any, Dict, Iterator, List, Mapping, NamedTuple, Optional, Tuple
+from typing import Any, Dict, Iterator, List, Mapping, NamedTuple, Optional, Tuple, Union
 
 import numpy as np
 
 from ._limits import FRAME_HEADERS_KEPT
-from ._sealed import Buffer
-from ._wire_limits import (
-    TENSOR_BYTES_MAX,
-    TENSOR_HEADER_BYTES_MAX,
-    TENSOR_NAME_BYTES_MAX,
-    TENSORS_MAX,
-)
+from ._wire_limits import TENSOR_BYTES_MAX, TENSOR_HEADER_BYTES_MAX, TENSOR_NAME_BYTES_MAX, TENSORS_MAX
 from .errors import FrameError
 
+Buffer = Union[bytes, bytearray, memoryview, mmap.mmap]
 Params = Dict[str, np.ndarray]
 
 _NAMES = {np.dtype(np.float64): "F64", np.dtype(np.float32): "F32"}

@@ -7,11 +7,12 @@ from dataclasses import dataclass, field
 from typing import Optional, Sequence, Tuple, get_args
 
 from . import _contribution, _frame
-from ._combine import Combine, combine
+from ._combine import combine
 from ._proto import ml_pb2
 from ._rounding import round_step
 from ._server_step import server_step
 from ._wire_limits import UPDATE_BITS_MAX, UPDATE_BITS_MIN
+from .combine import Combine
 from .errors import RaftgridError
 from .optimizer import SGD, FedAvg, Optimizer
 from .schedule import Schedule
@@ -41,7 +42,7 @@ class RoundRule:
     update_bits: int = 0
 
     def __post_init__(self) -> None:
-        if isinstance(self.optimizer, type) and self.optimizer in get_args(Optimizer):
+        if isinstance(self.optimizer, type) and issubclass(self.optimizer, get_args(Optimizer)):
             raise TypeError(f"the optimizer is a class: write {self.optimizer.__name__}() with parentheses")
         if not isinstance(self.optimizer, get_args(Optimizer)):
             kind = f"{type(self.optimizer).__module__}.{type(self.optimizer).__qualname__}"

@@ -12,9 +12,9 @@ import ctypes
 import fcntl
 import mmap
 import os
-from typing import Sequence, Union
+from typing import Sequence
 
-Buffer = Union[bytes, bytearray, memoryview, mmap.mmap]
+from ._frame import Buffer
 
 # Constants of <linux/fcntl.h> and <linux/memfd.h>. Some builds of Python don't have them, nor
 # os.memfd_create, such as conda's.

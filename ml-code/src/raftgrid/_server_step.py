@@ -9,10 +9,11 @@ dtype.
 from __future__ import annotations
 
 import math
-from typing import AbstractSet, Callable, Dict, Tuple, Union
+from typing import AbstractSet, Tuple, Union
 
 import numpy as np
 
+from ._cos import power
 from ._frame import Params
 from .errors import RaftgridError
 from .optimizer import SGD, Adam, AdamW, DiLoCo, FedAdam, FedAvg, FedAvgM, Optimizer
@@ -34,16 +35,12 @@ def server_step(
     state: tensors with the names of their parameters and a prefix. Empty before the first step.
     changes: names for which `combined` has a change. It is subtracted, and the state stays the same.
     """
-    steps: Dict[type, Callable[..., Step]] = {
-        SGD: sgd_step,
-        Adam: adam_step,
-        AdamW: adam_step,
-        FedAvg: lambda _, *rest: sgd_step(SGD(1.0), *rest),
-        FedAvgM: lambda o, *rest: sgd_step(SGD(o.lr, o.momentum), *rest),
-        FedAdam: fedadam_step,
-        DiLoCo: lambda o, *rest: sgd_step(SGD(o.lr, o.momentum, True), *rest),
-    }
-    params_next, state_next = steps[type(optimizer)](optimizer, params, combined, state)
+    if isinstance(optimizer, (Adam, AdamW)):
+        params_next, state_next = adam_step(optimizer, params, combined, state)
+    elif isinstance(optimizer, FedAdam):
+        params_next, state_next = fedadam_step(optimizer, params, combined, state)
+    else:
+        params_next, state_next = sgd_step(_as_sgd(optimizer), params, combined, state)
     for name in changes:
         with np.errstate(all="ignore"):
             params_next[name] = np.asarray(params[name] - combined[name])
@@ -56,15 +53,12 @@ def server_step(
     return params_next, state_next
 
 
-def power(base: float, exponent: int) -> float:
-    """Computes a power by repeated squaring. Python's own power may have other bits than Rust's."""
-    result = 1.0
-    while exponent > 0:
-        if exponent & 1:
-            result *= base
-        base *= base
-        exponent >>= 1
-    return result
+def _as_sgd(optimizer: Union[SGD, FedAvg, FedAvgM, DiLoCo]) -> SGD:
+    if isinstance(optimizer, SGD):
+        return optimizer
+    if isinstance(optimizer, FedAvg):
+        return SGD(1.0)
+    return SGD(optimizer.lr, optimizer.momentum, nesterov=isinstance(optimizer, DiLoCo))
 
 
 def sgd_step(sgd: SGD, params: Params, mean: Params, state: Params) -> Step:

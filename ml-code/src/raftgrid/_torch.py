@@ -10,7 +10,7 @@ The names have no traces of the wrappers of `torch.compile` and DistributedDataP
 
 from __future__ import annotations
 
-from typing import AbstractSet, Any, Dict, Mapping, Optional, Set
+from typing import AbstractSet, Any, Dict, Mapping, NamedTuple, Optional, Set
 
 import numpy as np
 
@@ -18,6 +18,13 @@ from . import _frame
 from ._contribution import CHANGE_SUFFIX, change
 from ._frame import Params
 from .errors import FrameError
+
+
+class PartlyUpdated(NamedTuple):
+    """A module for `Step.push`. An optimizer has already changed the parameters in `updated`."""
+
+    module: Any
+    updated: AbstractSet[Any]
 
 
 def values(module: Any, model: Optional[Mapping[str, np.ndarray]] = None) -> Params:

@@ -18,11 +18,7 @@ import numpy as np
 import safetensors.numpy
 
 from ._frame import Params
-from ._wire_limits import (
-    TENSOR_BYTES_MAX,
-    TENSOR_HEADER_BYTES_MAX,
-    TENSOR_NAME_BYTES_MAX,
-)
+from ._wire_limits import TENSOR_BYTES_MAX, TENSOR_HEADER_BYTES_MAX, TENSOR_NAME_BYTES_MAX
 from .errors import FrameError
 
 FORMAT = "raftgrid.values"

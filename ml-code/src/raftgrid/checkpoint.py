@@ -26,12 +26,7 @@ import grpc
 
 from . import _artifacts, _torch, _trees, _values
 from ._client import Client, client_from_environment
-from ._limits import (
-    CALL_TIMEOUT_S,
-    CHECKPOINT_ATTEMPTS_MAX,
-    CHECKPOINTS_KEPT_MAX,
-    RETRY_FIRST_S,
-)
+from ._limits import CALL_TIMEOUT_S, CHECKPOINT_ATTEMPTS_MAX, CHECKPOINTS_KEPT_MAX, RETRY_FIRST_S
 from ._wire_limits import ID_BYTES_MAX
 from .errors import FrameError, RaftgridError
 from .kv import Keys, WriteRefused

@@ -5,10 +5,38 @@ They raise ValueError for settings that are out of range. The control plane has 
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, field
 from typing import Union
 
-from ._combine import Combine
+from ._proto import ml_pb2
+
+
+@dataclass(frozen=True)
+class Combine:
+    """How a job combines gradients. Raises ValueError for a value that is out of range."""
+
+    strategy: str = "mean"
+    """mean, trimmed_mean or median. The last two work on each element, and ignore weights."""
+    trim_fraction: float = 0.0
+    """Share of the values that trimmed_mean leaves out at each end, rounded down; from 0 to below
+    0.5."""
+    clip_norm: float = 0.0
+    """If above 0, gradients with a larger Euclidean norm are first scaled down to it."""
+
+    def __post_init__(self) -> None:
+        if self.strategy not in ("mean", "trimmed_mean", "median"):
+            raise ValueError(f"strategy is {self.strategy!r}, it must be mean, trimmed_mean or median")
+        if not 0.0 <= self.trim_fraction < 0.5 or (self.trim_fraction and self.strategy != "trimmed_mean"):
+            raise ValueError(
+                f"trim_fraction is {self.trim_fraction}, it must be from 0 to below 0.5, and only for trimmed_mean"
+            )
+        if not (self.clip_norm >= 0.0 and math.isfinite(self.clip_norm)):
+            raise ValueError(f"clip_norm is {self.clip_norm}, it must be at least 0 and finite")
+
+    def to_proto(self) -> ml_pb2.Combine:
+        """Returns the setting of the job."""
+        return ml_pb2.Combine(strategy=self.strategy, trim_fraction=self.trim_fraction, clip_norm=self.clip_norm)
 
 
 @dataclass(frozen=True)

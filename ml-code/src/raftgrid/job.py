@@ -2,33 +2,31 @@
 
 from __future__ import annotations
 
-import hashlib
 import logging
 import math
 import os
-import sys
 import time
-from collections import deque
 from pathlib import Path
-from typing import Any, Deque, Dict, Generator, Iterator, Mapping, Optional, Set, Tuple, TypeVar, overload
+from typing import Any, Dict, Generator, Iterator, Mapping, Optional, TypeVar, overload
 
-from . import _artifacts, _frame, _shard_state, _status, _torch, _trees
+from . import _artifacts, _shard_state, _status
 from ._agent import AgentBackend, parse_config
+from ._assignment import Assignment
 from ._backend import Backend, JobInfo, Outcome, PushResult, StepInfo
 from ._client import client_from_environment
 from ._frame import Params
-from ._limits import REJECTED_STEPS_KEPT, SHOULD_STOP_CACHE_S
+from ._limits import SHOULD_STOP_CACHE_S
 from ._local import LocalBackend
+from ._process import Trainer
 from ._reports import result_json
 from ._round import RoundRule
-from ._sealed import Buffer
-from ._shard_state import Held, HeldStates
+from ._shard_state import Held
 from ._step import Step
 from .checkpoint import Checkpoints, ClusterStore, FolderStore
 from .combine import Combination
 from .errors import RaftgridError
 from .kv import Keys
-from .optimizer import SGD, DiLoCo, FedAdam, FedAvg, FedAvgM, Optimizer
+from .optimizer import SGD, Optimizer
 from .schedule import Schedule
 from .seeds import new_secret, seed_generators
 
@@ -45,22 +43,10 @@ class Job:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
         self._info = backend.info
-        self._model: Optional[Buffer] = None
-        self._model_version = -1
-        self._model_arrays: Optional[Params] = None
-        """Views of `_model`."""
+        self._trainer = Trainer(backend)
         self._should_stop_asked_s = -math.inf
         self._should_stop = False
-        self._untrained: Set[str] = set()
         self._checkpoints: Optional[Checkpoints] = None
-        self._rejected: Deque[Tuple[int, int]] = deque(maxlen=REJECTED_STEPS_KEPT)
-        self._script_version: Optional[int] = None
-        """Version of the model that the script got last."""
-        self._warned_of_old_model = False
-        self._expects_deltas = False
-        self._states = HeldStates(backend)
-        self._is_private = os.environ.get("RAFTGRID_PRIVATE", "") not in ("", "0")
-        self._warned_of_public_noise = False
 
     @property
     def job_id(self) -> str:
@@ -101,7 +87,7 @@ class Job:
     def is_private(self) -> bool:
         """True if each step has secret random numbers, and `state` and `checkpoint` are refused.
         Without a cluster, RAFTGRID_PRIVATE=1 turns it on."""
-        return self._is_private
+        return self._trainer.is_private
 
     @property
     def rank(self) -> int:
@@ -116,7 +102,7 @@ class Job:
     @property
     def is_local(self) -> bool:
         """True without a cluster."""
-        return isinstance(self._backend, LocalBackend)
+        return self._trainer.is_local
 
     @property
     def should_stop(self) -> bool:
@@ -131,7 +117,7 @@ class Job:
     @property
     def model_sha256(self) -> str:
         """SHA-256 of the model that was loaded last, in hexadecimal digits; "" before the first."""
-        return "" if self._model is None else hashlib.sha256(self._model).hexdigest()
+        return self._trainer.model_sha256()
 
     @property
     def checkpoint(self) -> Checkpoints:
@@ -195,13 +181,7 @@ class Job:
         finite, and ValueError for a schedule with FedAvg.
         """
         rule = RoundRule(optimizer or SGD(), schedule, None if combine is None else combine.rule(), update_bits)
-        self._expects_deltas = isinstance(optimizer, (FedAvg, FedAvgM, FedAdam, DiLoCo))
-        if _trees.is_module(params):
-            self._untrained = _torch.untrained(params)
-        result = self._backend.init_model(_frame.to_file(_trees.values(params)), rule)
-        if result.outcome is Outcome.REJECTED:
-            raise RaftgridError(f"the model was rejected: {result.reason}")
-        self._script_version = None if result.outcome is Outcome.MISMATCH else 0
+        result = self._trainer.init_model(params, rule)
         if result.outcome is Outcome.MISMATCH:
             self.log("the first model differs from that of the job", reason=result.reason)
         return result
@@ -223,19 +203,20 @@ class Job:
             info = self._backend.next_step()
             if info is None:
                 return
-            held = self._states.find(info) or (yield from self._restore_state(info))
+            held = self._trainer.states.find(info) or (yield from self._restore_state(info))
             if held is None:
                 return
-            step = Step(self, info, held.state)
+            assignment = Assignment(self._trainer, info, held.state)
             if held.is_deferred:
-                step._model()  # first, so that the upload doesn't slow down the download
-                step._upload_state_before()
-            yield from self._run(step)
+                assignment.model()  # first, so that the upload doesn't slow down the download
+                assignment.upload_state_before()
+            yield from self._run(assignment)
 
-    def _run(self, step: Step) -> Iterator[Step]:
+    def _run(self, assignment: Assignment) -> Iterator[Step]:
+        step = Step(assignment)
         seed_generators(new_secret() if self.is_private else step.seed)
         yield step
-        if not step._is_answered and not self.should_stop:
+        if not assignment.is_answered and not self.should_stop:
             # The cluster would wait for this shard forever.
             raise RaftgridError(f"{step!r} was not pushed: call step.push, or step.skip if the shard has no data")
 
@@ -245,17 +226,17 @@ class Job:
         state, previous = _shard_state.from_bytes(self._backend.get_state(info), info)
         if previous is None:
             return Held(state)
-        replay = Step(self, previous, state, is_replay=True)
+        replay = Assignment(self._trainer, previous, state, is_replay=True)
         try:
-            replay._model()
+            replay.model()
         except RaftgridError as error:
             if not _status.is_not_found(error):
                 raise
             # The shard has missed several rounds, so the job isn't reproducible anyway.
-            _log.warning("%r can't be replayed, so its shard continues with the state before it: %s", replay, error)
+            _log.warning("%s can't be replayed, so its shard continues with the state before it: %s", previous, error)
             return Held(state, is_deferred=True)
         yield from self._run(replay)
-        return self._states.find(info)
+        return self._trainer.states.find(info)
 
     @overload
     def load_final(self, params: None = None) -> Params: ...
@@ -267,7 +248,7 @@ class Job:
 
         Call it after `rounds` has ended. Call `eval()` before you use a module, as always in PyTorch.
         """
-        return self._load(self._backend.final_version(), b"", params)
+        return self._trainer.load(self._backend.final_version(), b"", params)
 
     def result(self, values: Mapping[str, Any]) -> None:
         """Sets the task's result. It replaces an earlier one, and is stored if the process exits with
@@ -285,60 +266,6 @@ class Job:
     def close(self) -> None:
         """Closes the connection. The end of the process closes it, too."""
         self._backend.close()
-
-    def _load(self, version: Optional[int], digest: bytes, params: Any) -> Any:
-        filled = _trees.fill({} if params is None else params, self._arrays(version, digest))
-        self._script_version = self._model_version
-        return filled
-
-    def _arrays(self, version: Optional[int], digest: bytes) -> Params:
-        """Returns a model as read-only arrays."""
-        if version is None or version != self._model_version or self._model_arrays is None:
-            # Frees the last model first, so that memory never holds two large ones.
-            self._model_version, self._model, self._model_arrays = -1, None, None
-            self._model_version, self._model = self._backend.get_model(version, digest)
-            self._model_arrays = _frame.from_bytes(self._model)
-        return dict(self._model_arrays)
-
-    def _check_model(self, step: Step) -> None:
-        """Warns once if the script never got the model of a step that it pushes. It's no error,
-        because what the script computes may not depend on the model."""
-        if self._script_version != step.model_version and not self._warned_of_old_model:
-            self._warned_of_old_model = True
-            _log.warning(
-                "%r: the script trains an old model, because it didn't load that of this step: call step.load(params) "
-                "at the start of each step",
-                step,
-            )
-
-    def _check_gradient_is_expected(self, step: Step) -> None:
-        """Warns once if the optimizer takes deltas. It's no error, because the script may compute
-        them itself."""
-        if self._expects_deltas:
-            self._expects_deltas = False
-            _log.warning(
-                "%r: the optimizer subtracts what step.push sends: to send new parameters after local steps, call "
-                "step.push_delta(None, params)",
-                step,
-            )
-
-    def _check_noise_is_secret(self) -> None:
-        """Refuses Opacus in a job with public seeds. Without a cluster, it warns once."""
-        if self.is_private or self._warned_of_public_noise or "opacus" not in sys.modules:
-            return
-        why = "the script uses Opacus, but the job's seed gives away its noise and its batches"
-        if not self.is_local:
-            raise RaftgridError(f"{why}: submit the job with --private, or with private = true in [train]")
-        self._warned_of_public_noise = True
-        _log.warning("%s: set RAFTGRID_PRIVATE=1", why)
-
-    def _count_rejection(self, step: Step, reason: str) -> None:
-        """Raises RaftgridError if the same step was rejected before: the script would repeat it
-        forever."""
-        place = (step.round, step.shard)
-        if place in self._rejected:
-            raise RaftgridError(f"{step!r} was rejected twice: {reason}")
-        self._rejected.append(place)
 
     def _require_cluster(self, what: str) -> None:
         if self.is_local:

@@ -238,17 +238,7 @@ class DiLoCo:
 
     v = momentum * v + g
     p = p - lr * (g + momentum * v)
-
-    `DiLoCo(model, optimizer, every=500)` returns a `raftgrid.pytorch.LocalSteps` instead: the block
-    around a PyTorch loop, which uses this outer optimizer.
     """
-
-    def __new__(cls, *args: Any, **kwargs: Any) -> Any:
-        if "model" not in kwargs and not (args and hasattr(args[0], "state_dict")):
-            return super().__new__(cls)
-        from .pytorch import LocalSteps
-
-        return LocalSteps(*args, **kwargs)
 
     lr: float = 0.7
     """Learning rate; above 0."""

@@ -12,9 +12,8 @@ from abc import ABC, abstractmethod
 from dataclasses import dataclass
 from typing import ClassVar, Union
 
-from ._cos import cos
+from ._cos import cos, power
 from ._proto import ml_pb2
-from ._server_step import power
 
 
 @dataclass(frozen=True)

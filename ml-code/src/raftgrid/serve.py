@@ -38,12 +38,7 @@ import grpc
 
 from . import _exit_code, _final_report, _status
 from ._call import Call
-from ._limits import (
-    ACKNOWLEDGED_KEPT_S,
-    SESSION_ANSWER_S,
-    SESSION_BYTES_MAX,
-    SESSION_FLUSH_S,
-)
+from ._limits import ACKNOWLEDGED_KEPT_S, SESSION_ANSWER_S, SESSION_BYTES_MAX, SESSION_FLUSH_S
 from ._node import CHECK_INTERVAL_S, Node, add_options, check_options, run_until_drained
 from ._proto import task_pb2, task_pb2_grpc
 from ._wire_limits import SESSION_CALLS_MAX

@@ -17,7 +17,8 @@ from pathlib import Path
 import numpy as np
 
 from raftgrid import _contribution, _frame, _round
-from raftgrid._combine import Combine, combine
+from raftgrid._combine import combine, l2_norm
+from raftgrid.combine import Combine
 from raftgrid.optimizer import SGD, Adam, AdamW, DiLoCo, FedAdam, FedAvg, FedAvgM
 from raftgrid.schedule import Constant, Cosine, Linear, StepDecay
 
@@ -106,7 +107,7 @@ def combine_case(name: str, rule: Combine, layout: dict, shards: int, seed: int,
         "name": name,
         "combine": message(rule),
         "contributions": [{"weight": bits(weight), "file": data.hex()} for weight, data in zip(weights, files)],
-        "norms": [bits(_contribution.l2_norm(_frame.from_bytes(data))) for data in files],
+        "norms": [bits(l2_norm(_frame.from_bytes(data))) for data in files],
         "combined": _frame.to_bytes(combined).hex(),
     }
 

@@ -17,7 +17,7 @@ def main() -> None:
     for step in job.rounds():
         if step.shard == silent and not answers.exists():
             # This trainer keeps the step and gets it again. A user's script would end here.
-            step._is_answered = True
+            step._assignment.is_answered = True
             time.sleep(0.05)
             continue
         step.load(params)

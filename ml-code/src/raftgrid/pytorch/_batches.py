@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import copy
 import itertools
 from typing import Any, Iterator, List, Tuple
 
 from torch.utils import data
 
-from .._step import Step
 from ..errors import RaftgridError
+from ..job import Job, Step
 from ..seeds import Seed, new_secret, seed_generators, shard_seed
 
 _LOADING, _COMPUTING = 0, 1
@@ -23,14 +22,15 @@ class Batches:
     """Takes the dataset, batch size, `collate_fn` and workers of a DataLoader, and `Step.rows` in the
     place of its sampler. Raises RaftgridError if that would change what the loader means."""
 
-    def __init__(self, loader: Any, num_shards: int, uses_workers: bool) -> None:
+    def __init__(self, loader: Any, job: Job, uses_workers: bool) -> None:
         self._shuffles = _shuffles(loader)
         self._loader = loader
+        self._is_private = job.is_private
         self._total = len(loader.dataset)
         self._workers = loader.num_workers if uses_workers else 0
         self.size: int = loader.batch_sampler.batch_size
-        if self._total < num_shards:
-            raise RaftgridError(f"the dataset has {self._total} rows for {num_shards} shards: use fewer shards")
+        if self._total < job.num_shards:
+            raise RaftgridError(f"the dataset has {self._total} rows for {job.num_shards} shards: use fewer shards")
 
     def iterate(self, step: Step) -> Iterator[Any]:
         """Yields full batches without end. Only the rows of yielded batches count as used."""
@@ -39,14 +39,15 @@ class Batches:
             batch = next(loaded)
             step.rows(self._total, self.size, shuffle=self._shuffles)
             # An evaluation between two batches draws random numbers, too, and not in every process.
-            seed_generators(_seed(step, number, _COMPUTING))
+            seed_generators(self._seed(step, number, _COMPUTING))
             yield batch
 
     def _orders(self, step: Step) -> Iterator[_Order]:
-        # Workers load ahead, so they read from a copy of the step's cursor.
-        ahead = copy.copy(step._rows)
-        for number in itertools.count():
-            yield ahead.take(self._total, self.size, self._shuffles).tolist(), _seed(step, number, _LOADING)
+        for number, rows in enumerate(step.peek_rows(self._total, self.size, shuffle=self._shuffles)):
+            yield rows.tolist(), self._seed(step, number, _LOADING)
+
+    def _seed(self, step: Step, number: int, purpose: int) -> Seed:
+        return new_secret() if self._is_private else shard_seed(step.seed, number, purpose)
 
     def _load(self, orders: Iterator[_Order]) -> Iterator[Any]:
         loader = self._loader
@@ -99,10 +100,6 @@ class _UnhookedLoader(data.DataLoader):
     """Keeps PyTorch's own `__iter__` while `LoaderHook` replaces it."""
 
     __iter__ = data.DataLoader.__iter__
-
-
-def _seed(step: Step, number: int, purpose: int) -> Seed:
-    return new_secret() if step._job.is_private else shard_seed(step.seed, number, purpose)
 
 
 def _unchanged(batch: Any) -> Any:

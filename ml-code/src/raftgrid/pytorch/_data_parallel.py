@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from typing import Any, Dict, List, Optional, Tuple
 
+from .._torch import PartlyUpdated
 from ..combine import Clipped
 from ..errors import RaftgridError
 from ..job import Step
@@ -124,4 +125,4 @@ class DataParallel(Run):
         for parameter, gradient in self._gradients:
             parameter.grad = gradient
         self._gradients = []
-        step._push_module(self.model, self._local, rows, metrics, state)
+        step.push(PartlyUpdated(self.model, self._local), rows, metrics, state=state)

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Any, Iterator
+from typing import Any, Callable, Iterator
 
 import torch
 from torch.utils.data import DataLoader
 
 from .._limits import EMPTY_EPOCHS_MAX
 from ..errors import RaftgridError
-
-if TYPE_CHECKING:
-    from ._run import Run
 
 _log = logging.getLogger("raftgrid")
 
@@ -21,11 +18,12 @@ class LoaderHook:
     """Replaces `DataLoader.__iter__` until `remove`.
 
     The training loader is the first one that is iterated with gradients enabled and the model in
-    training mode. Its first epoch is the whole job, and later epochs are empty.
+    training mode. Its first epoch is the whole job, and later epochs are empty. `start` takes that
+    loader, and returns the batches of the job.
     """
 
-    def __init__(self, run: "Run") -> None:
-        self._run = run
+    def __init__(self, model: Any, start: Callable[[Any], Iterator[Any]], has_ended: Callable[[], bool]) -> None:
+        self._model, self._start, self._has_ended = model, start, has_ended
         self._original = DataLoader.__iter__
         self._training_loader: Any = None
         self._empty_epochs = 0
@@ -35,11 +33,11 @@ class LoaderHook:
         DataLoader.__iter__ = self._original
 
     def _iterate(self, loader: Any) -> Iterator[Any]:
-        if not (torch.is_grad_enabled() and self._run.model.training):
+        if not (torch.is_grad_enabled() and self._model.training):
             return self._original(loader)
-        if not self._run.has_ended:
+        if not self._has_ended():
             self._training_loader = loader
-            return self._run._start(loader)
+            return self._start(loader)
         # A script may make a new loader for each epoch.
         if loader.dataset is not self._training_loader.dataset:
             return self._original(loader)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 from abc import ABC, abstractmethod
 from contextlib import ExitStack
-from typing import Any, ClassVar, Dict, Iterator, List, Optional, Sequence, Tuple, TypeVar
+from typing import Any, ClassVar, Dict, Generator, Iterator, List, Optional, Sequence, Tuple, TypeVar
 
 import torch
 from torch.optim.optimizer import register_optimizer_step_post_hook
@@ -118,7 +118,7 @@ class Run(ABC):
                 "a job has one training loop: put one `with` block around all epochs, "
                 "and submit another job for a second phase"
             )
-        self._loader_hook = LoaderHook(self)
+        self._loader_hook = LoaderHook(self.model, self._start, lambda: self.has_ended)
         self._hooks.callback(self._loader_hook.remove)
         self._hooks.enter_context(self.optimizer.register_step_pre_hook(self._before_optimizer_step))
         self._hooks.enter_context(register_optimizer_step_post_hook(self._after_any_optimizer_step))
@@ -146,7 +146,7 @@ class Run(ABC):
             )
         self._has_started = True
         # With one update in a step, workers would only load batches that aren't used.
-        return self._all_steps(Batches(loader, self.job.num_shards, uses_workers=self.every > 1))
+        return self._all_steps(Batches(loader, self.job, uses_workers=self.every > 1))
 
     def _all_steps(self, batches: Batches) -> Iterator[Any]:
         # Until the first batch, the script may still load weights or move the model to a device.
@@ -160,17 +160,16 @@ class Run(ABC):
             for holder, state in zip(self._holders, step.state or copy.deepcopy(first_state)):
                 holder.load_state_dict(state)
             self.step, self._updates, self._logged = step, 0, {}
-            yield from self._one_step(step, batches)
-            if not step._is_answered:
+            if not (yield from self._one_step(step, batches)):
                 break
         self.step = None
         self.job.load_final(self.model)
         self.has_ended = True
         Run._blocks.note_end(self.model, self.job)
 
-    def _one_step(self, step: Step, batches: Batches) -> Iterator[Any]:
+    def _one_step(self, step: Step, batches: Batches) -> Generator[Any, None, bool]:
         """Pushes when the loop asks for the batch after the last update. By then, it has also called
-        its scheduler, its scaler and `log`."""
+        its scheduler, its scaler and `log`. Returns False if the task must stop before the push."""
         rates, positions = _checks.learning_rates(self.optimizer), self._scheduler_positions()
         rows = 0
         for batch in batches.iterate(step):
@@ -187,7 +186,7 @@ class Run(ABC):
             if self._is_complete():
                 break
             if self.job.should_stop:
-                return
+                return False
         if len(self.optimizer.param_groups) != len(rates):
             raise RaftgridError(
                 "the loop adds a parameter group: give the optimizer all parameters at the start, also frozen ones"
@@ -197,6 +196,7 @@ class Run(ABC):
         metrics = {name: float(total) / count for name, (total, count) in self._logged.items()}
         state = self._state()
         self._push(step, rows, metrics, state if any(state) else None)
+        return True
 
     def _before_optimizer_step(self, optimizer: Any, args: Any, kwargs: Any) -> Any:
         if self.has_ended:
