@@ -223,7 +223,7 @@ etcd-e2e: build ## Run etcd's own end-to-end tests against controld; needs Go (d
 RAFTGRID_TORCH_PYTHON ?= $(DOORS_VENV)/bin/python
 .PHONY: test-torch
 test-torch: test-programs venv $(DOORS_VENV)/.made ## Run torchrun, the PyTorch tutorial and the examples that need PyTorch
-	cd ml-code && PYTHONPATH=src '$(RAFTGRID_TORCH_PYTHON)' -m pytest -rs tests/test_modules.py tests/test_examples.py
+	cd ml-code && PYTHONPATH=src '$(RAFTGRID_TORCH_PYTHON)' -m pytest -rs tests/tensors/test_modules.py tests/test_examples.py
 	RAFTGRID_TORCH_PYTHON='$(RAFTGRID_TORCH_PYTHON)' $(TEST_CARGO) test $(TEST_FLAGS) --test controld --test readme -- --ignored torchrun:: pytorch_tutorial
 
 # The seed determines the faults that raftgrid-chaos injects. Example: make chaos SEED=7

@@ -4,9 +4,9 @@ import hashlib
 
 import grpc
 
-from raftgrid._crc32c import crc32c
-from raftgrid._proto import artifact_pb2, artifact_pb2_grpc
-from raftgrid._wire_limits import CHUNK_BYTES_MAX
+from raftgrid._client.crc32c import crc32c
+from raftgrid._generated import artifact_pb2, artifact_pb2_grpc
+from raftgrid._generated.wire_limits import CHUNK_BYTES_MAX
 
 
 class Store:

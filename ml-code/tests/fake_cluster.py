@@ -10,7 +10,7 @@ import fake_artifacts
 import fake_keys
 import grpc
 
-from raftgrid._proto import artifact_pb2_grpc, auth_pb2, auth_pb2_grpc, kv_pb2_grpc, task_pb2, task_pb2_grpc
+from raftgrid._generated import artifact_pb2_grpc, auth_pb2, auth_pb2_grpc, kv_pb2_grpc, task_pb2, task_pb2_grpc
 
 
 def make_certificate(folder, name):

@@ -7,7 +7,7 @@ import fake_artifacts
 import grpc
 from refusals import refuse
 
-from raftgrid._proto import artifact_pb2_grpc, kv_pb2, kv_pb2_grpc, types_pb2
+from raftgrid._generated import artifact_pb2_grpc, kv_pb2, kv_pb2_grpc, types_pb2
 
 
 class Table:

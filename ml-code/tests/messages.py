@@ -1,6 +1,6 @@
 """Converts messages back to the settings from which they were made."""
 
-from raftgrid._round import RoundRule
+from raftgrid._aggregation.round_rule import RoundRule
 from raftgrid.combine import Combine
 from raftgrid.optimizer import SGD, Adam, AdamW, DiLoCo, FedAdam, FedAvg, FedAvgM
 from raftgrid.schedule import Constant, Cosine, Linear, StepDecay

@@ -9,8 +9,8 @@ import time
 
 import torch_stand_in
 
-from raftgrid._access import parse_endpoints
-from raftgrid._client import Client
+from raftgrid._client.access_file import parse_endpoints
+from raftgrid._client.control_plane import Client
 from raftgrid.kv import Keys
 
 with torch_stand_in.in_place():

@@ -16,8 +16,11 @@ from fake_artifacts import Store
 from fake_keys import Replica, Table
 
 import raftgrid
-from raftgrid import _artifacts, _values, _wire_limits, checkpoint
-from raftgrid._client import Client
+from raftgrid import checkpoint
+from raftgrid._client import artifacts
+from raftgrid._client.control_plane import Client
+from raftgrid._generated import wire_limits
+from raftgrid._tensors import nested_values
 from raftgrid.errors import Unavailable
 
 SOURCE = Path(raftgrid.__file__).parent.parent
@@ -64,12 +67,12 @@ def value():
 
 
 def test_a_value_survives_and_always_gives_the_same_bytes():
-    data = _values.pack(value(), {"version": "7"})
-    found, metadata = _values.unpack(data)
+    data = nested_values.pack(value(), {"version": "7"})
+    found, metadata = nested_values.unpack(data)
     expected = value()
     expected["state"]["strided"] = expected["state"]["strided"].astype("<i4")
     assert equal(found, expected) and metadata == {"version": "7"}
-    assert _values.pack(found, metadata) == data == _values.pack(value(), {"version": "7"})
+    assert nested_values.pack(found, metadata) == data == nested_values.pack(value(), {"version": "7"})
     rng = np.random.default_rng()
     rng.bit_generator.state = found["state"]["rng"]
     again = np.random.default_rng(5)
@@ -79,7 +82,7 @@ def test_a_value_survives_and_always_gives_the_same_bytes():
 
 def test_the_safetensors_library_can_read_a_checkpoint(tmp_path):
     path = tmp_path / "x.safetensors"
-    path.write_bytes(_values.pack(value(), {"version": "7"}))
+    path.write_bytes(nested_values.pack(value(), {"version": "7"}))
     loaded = safetensors.numpy.load_file(path)
     assert loaded["params.w"].tolist() == [[0, 1, 2], [3, 4, 5]] and loaded["state.optimizer.state.0.step"] == 2.5
     with safetensors.safe_open(path, "numpy") as opened:
@@ -94,20 +97,20 @@ def test_unsupported_values_and_corrupt_files_are_refused(tmp_path):
         ({"x" * 2000: np.zeros(1)}, "more than 1024 bytes"),
     ]:
         with pytest.raises(raftgrid.FrameError, match=match):
-            _values.pack(wrong, {})
+            nested_values.pack(wrong, {})
     with pytest.raises(raftgrid.FrameError, match="another format"):
-        _values.unpack(safetensors.numpy.save({"a": np.zeros(3)}))
-    data = _values.pack(value(), {})
+        nested_values.unpack(safetensors.numpy.save({"a": np.zeros(3)}))
+    data = nested_values.pack(value(), {})
     for length in (0, 7, 8, 100, len(data) - 1):
         with pytest.raises(raftgrid.FrameError):
-            _values.unpack(data[:length])
+            nested_values.unpack(data[:length])
     rng = np.random.default_rng(1)
     for _ in range(1000):
         torn = bytearray(data)
         for at in rng.integers(0, len(data), size=rng.integers(1, 4)):
             torn[at] ^= int(rng.integers(1, 256))
         try:
-            _values.unpack(
+            nested_values.unpack(
                 bytes(torn)
             )  # a changed element is a value as well; the SHA-256 of the artifact is against that
         except raftgrid.FrameError:
@@ -116,7 +119,7 @@ def test_unsupported_values_and_corrupt_files_are_refused(tmp_path):
 
 def test_arrays_with_the_same_name_are_kept_apart():
     tricky = {"a": {"b": np.ones(1)}, "a.b": np.zeros(1), "": np.full(1, 2.0), "__metadata__": np.full(1, 3.0)}
-    assert equal(_values.unpack(_values.pack(tricky, {}))[0], tricky)
+    assert equal(nested_values.unpack(nested_values.pack(tricky, {}))[0], tricky)
 
 
 @pytest.fixture
@@ -250,7 +253,7 @@ def test_in_a_cluster_a_key_names_the_artifact_of_the_newest_version(cluster, mo
     assert newest["version"] == 3 and newest["artifact"] == store.names["job/main/checkpoint/3"]
     # Another attempt loads it, although a replica is down and the download breaks twice.
     replicas[0].is_down = True
-    one = _wire_limits.CHUNK_BYTES_MAX
+    one = wire_limits.CHUNK_BYTES_MAX
     store.cuts, store.offsets = [one, 3 * one], []
     found = checkpoints_of(cluster, monkeypatch, epoch=6).load()
     assert (found.version, found.state) == (3, {"epoch": 2}) and np.array_equal(found.params["w"], big["w"])
@@ -285,14 +288,14 @@ def test_a_trainer_saves_a_checkpoint_after_its_job_has_ended(cluster, monkeypat
 def test_concurrent_saves_in_a_cluster_get_different_versions(cluster, monkeypatch):
     one = checkpoints_of(cluster, monkeypatch)
     two = checkpoints_of(cluster, monkeypatch)
-    put = _artifacts.put
+    put = artifacts.put
 
     def while_others_save(*args):
-        monkeypatch.setattr(_artifacts, "put", put)
+        monkeypatch.setattr(artifacts, "put", put)
         assert two.save({}, "two") == 1
         return put(*args)
 
-    monkeypatch.setattr(_artifacts, "put", while_others_save)
+    monkeypatch.setattr(artifacts, "put", while_others_save)
     version = one.save({}, "one")
     assert version == 3 and one.load().state == "one"  # the first attempt used version 2, and failed to set the key
     assert two.load(version=1).state == "two"
@@ -307,11 +310,11 @@ def test_a_lost_answer_does_not_save_a_version_twice(cluster, monkeypatch):
     for replica in replicas:
         replica.is_down = True
     monkeypatch.setattr(checkpoint.Keys, "__init__", lambda *_: None)
-    monkeypatch.setattr(_artifacts, "STREAM_TIMEOUT_S", 0.3)
+    monkeypatch.setattr(artifacts, "STREAM_TIMEOUT_S", 0.3)
     with pytest.raises(Unavailable):
-        _artifacts.put(checkpoints._store._client, "x", b"data", "file")
+        artifacts.put(checkpoints._store._client, "x", b"data", "file")
     with pytest.raises(Unavailable):
-        _artifacts.get(checkpoints._store._client, "101")
+        artifacts.get(checkpoints._store._client, "101")
 
 
 def test_old_versions_are_deleted_even_if_an_earlier_save_failed(cluster, monkeypatch):
@@ -354,7 +357,7 @@ def test_a_corrupt_checkpoint_is_never_loaded(cluster, monkeypatch):
         checkpoints.load()
     store.damage = 0
     artifact = store.names["job/main/checkpoint/1"]
-    store.by_id[artifact] = _values.pack({"params": {}, "state": 2}, {"version": "1"})
+    store.by_id[artifact] = nested_values.pack({"params": {}, "state": 2}, {"version": "1"})
     with pytest.raises(raftgrid.TransferError, match="SHA-256 differs"):
         checkpoints.load()
 
@@ -368,6 +371,6 @@ def test_long_or_unusual_task_ids_are_replaced_by_a_hash(cluster, monkeypatch):
 def test_a_bfloat16_array_comes_back():
     ml_dtypes = pytest.importorskip("ml_dtypes")
     value = {"w": np.array([1.0, 0.5, -3.0], ml_dtypes.bfloat16), "step": np.arange(3)}
-    found, _ = _values.unpack(_values.pack(value, {}))
+    found, _ = nested_values.unpack(nested_values.pack(value, {}))
     assert found["w"].dtype == ml_dtypes.bfloat16 and np.array_equal(found["w"], value["w"])
     assert np.array_equal(found["step"], value["step"])

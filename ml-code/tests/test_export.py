@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from raftgrid import export
-from raftgrid._proto import job_pb2, job_pb2_grpc
+from raftgrid._generated import job_pb2, job_pb2_grpc
 
 
 class Jobs(job_pb2_grpc.JobServiceServicer):

@@ -11,7 +11,7 @@ import pytest
 ROOT = Path(__file__).parent.parent
 
 
-@pytest.mark.parametrize("source, module", [("limits.rs", "_wire_limits.py"), ("exit_code.rs", "_exit_code.py")])
+@pytest.mark.parametrize("source, module", [("limits.rs", "wire_limits.py"), ("exit_code.rs", "exit_code.py")])
 @pytest.mark.processes
 def test_the_constants_are_up_to_date(source, module):
     source = ROOT.parent / "crates/pure/proto/src" / source
@@ -19,7 +19,7 @@ def test_the_constants_are_up_to_date(source, module):
         pytest.skip("outside the checkout")
     command = [sys.executable, str(ROOT / "generate_constants.py"), str(source)]
     made = subprocess.run(command, check=True, capture_output=True, text=True, encoding="utf-8").stdout
-    assert made == (ROOT / "src/raftgrid" / module).read_text(encoding="utf-8"), "run ml-code/generate.sh"
+    assert made == (ROOT / "src/raftgrid/_generated" / module).read_text(encoding="utf-8"), "run ml-code/generate.sh"
 
 
 @pytest.mark.processes
@@ -29,7 +29,7 @@ def test_the_messages_are_up_to_date(tmp_path):
         pytest.skip("outside the checkout")
     made_by = next(
         line.split("'")[1]
-        for line in (ROOT / "src/raftgrid/_proto/ml_pb2_grpc.py").read_text().splitlines()
+        for line in (ROOT / "src/raftgrid/_generated/ml_pb2_grpc.py").read_text().splitlines()
         if line.startswith("GRPC_GENERATED_VERSION")
     )
     if metadata.version("grpcio-tools") != made_by:
@@ -37,9 +37,9 @@ def test_the_messages_are_up_to_date(tmp_path):
     subprocess.run(
         ["sh", str(ROOT / "generate.sh"), str(tmp_path)], check=True, env={**os.environ, "PYTHON": sys.executable}
     )
-    committed = ROOT / "src" / "raftgrid" / "_proto"
-    made = tmp_path / "raftgrid" / "_proto"
+    committed = ROOT / "src" / "raftgrid" / "_generated"
+    made = tmp_path / "raftgrid" / "_generated"
     names = sorted(path.name for path in made.iterdir())
-    assert names == sorted(path.name for path in committed.iterdir() if path.is_file()) and len(names) == 28
+    assert names == sorted(path.name for path in committed.iterdir() if path.is_file()) and len(names) == 30
     for name in names:
         assert (made / name).read_text() == (committed / name).read_text(), f"{name}: run ml-code/generate.sh"

@@ -24,10 +24,11 @@ from typing import Any, Callable, Dict, List, Optional, Protocol, Tuple
 
 import grpc
 
-from . import _artifacts, _torch, _trees, _values
-from ._client import Client, client_from_environment
-from ._limits import CALL_TIMEOUT_S, CHECKPOINT_ATTEMPTS_MAX, CHECKPOINTS_KEPT_MAX, RETRY_FIRST_S
-from ._wire_limits import ID_BYTES_MAX
+from ._client import artifacts
+from ._client.control_plane import Client, client_from_environment
+from ._common.limits import CALL_TIMEOUT_S, CHECKPOINT_ATTEMPTS_MAX, CHECKPOINTS_KEPT_MAX, RETRY_FIRST_S
+from ._generated.wire_limits import ID_BYTES_MAX
+from ._tensors import nested_values, pytree, torch_module
 from .errors import FrameError, RaftgridError
 from .kv import Keys, WriteRefused
 
@@ -84,13 +85,15 @@ class Checkpoints:
         LeaseLost, and OSError without a cluster.
         """
         value: Dict[str, Any] = {"state": state}
-        if _trees.is_module(params):
-            value.update(params=_torch.parameter_values(params), buffers=_torch.buffer_values(params))
+        if pytree.is_module(params):
+            value.update(params=torch_module.parameter_values(params), buffers=torch_module.buffer_values(params))
         else:
-            value["params"] = _trees.values(params)
+            value["params"] = pytree.values(params)
         if keep < 1:
             raise ValueError(f"keep is {keep}, it must be at least 1")
-        return self._store.save(_checked(name), lambda version: _values.pack(value, {"version": str(version)}), keep)
+        return self._store.save(
+            _checked(name), lambda version: nested_values.pack(value, {"version": str(version)}), keep
+        )
 
     def load(
         self, params: Any = None, *, name: str = DEFAULT_NAME, version: Optional[int] = None
@@ -105,12 +108,12 @@ class Checkpoints:
         data = self._store.load(_checked(name), version)
         if data is None:
             return None
-        value, metadata = _values.unpack(data)
+        value, metadata = nested_values.unpack(data)
         if not isinstance(value, dict) or "params" not in value or "version" not in metadata:
             raise FrameError("failed to read the checkpoint: the file has something else")
-        filled = value["params"] if params is None else _trees.fill(params, value["params"])
-        if _trees.is_module(params):
-            _torch.set_buffers(params, value.get("buffers", {}))
+        filled = value["params"] if params is None else pytree.fill(params, value["params"])
+        if pytree.is_module(params):
+            torch_module.set_buffers(params, value.get("buffers", {}))
         return Checkpoint(int(metadata["version"]), filled, value["state"], hashlib.sha256(data).hexdigest())
 
 
@@ -251,25 +254,25 @@ class ClusterStore:
         """
         stride = 1
         while True:
-            while _artifacts.is_taken(self._client, self._artifact(name, version)):
+            while artifacts.is_taken(self._client, self._artifact(name, version)):
                 version, stride = version + stride, 2 * stride
             data = pack(version)
             try:
-                return version, data, _artifacts.put(self._client, self._artifact(name, version), data, KIND)
-            except _artifacts.NameTaken:
+                return version, data, artifacts.put(self._client, self._artifact(name, version), data, KIND)
+            except artifacts.NameTaken:
                 version += 1
 
-    def _delete(self, artifacts: List[str]) -> None:
-        for artifact in artifacts:
+    def _delete(self, ids: List[str]) -> None:
+        for artifact in ids:
             try:
-                _artifacts.delete(self._client, artifact)
+                artifacts.delete(self._client, artifact)
             except RaftgridError:
                 return  # the next save tries again
 
     def load(self, name: str, version: Optional[int]) -> Optional[bytes]:
         try:
             if version is not None:
-                return _artifacts.get(self._client, self._artifact(name, version))
+                return artifacts.get(self._client, self._artifact(name, version))
             _, newest = self._newest(name)
             if not newest["version"]:
                 return None
@@ -277,7 +280,7 @@ class ClusterStore:
             deadline = time.monotonic() + CALL_TIMEOUT_S
             digest = bytes.fromhex(newest["sha256"])
             while (
-                data := _artifacts.get(self._client, newest["artifact"], digest)
+                data := artifacts.get(self._client, newest["artifact"], digest)
             ) is None and time.monotonic() < deadline:
                 time.sleep(RETRY_FIRST_S)
         except grpc.RpcError as error:

@@ -9,7 +9,7 @@ import math
 from dataclasses import dataclass, field
 from typing import Union
 
-from ._proto import ml_pb2
+from ._generated import ml_pb2
 
 
 @dataclass(frozen=True)

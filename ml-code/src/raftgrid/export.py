@@ -20,9 +20,9 @@ from typing import Any, Iterator, List, NamedTuple, Optional, Sequence
 
 import grpc
 
-from ._access import DEFAULT_ENDPOINT, find_access
-from ._client import Client
-from ._proto import job_pb2, job_pb2_grpc
+from ._client.access_file import DEFAULT_ENDPOINT, find_access
+from ._client.control_plane import Client
+from ._generated import job_pb2, job_pb2_grpc
 from .errors import RaftgridError
 
 _POLL_INTERVAL_S = 1.0

@@ -9,19 +9,19 @@ import time
 from pathlib import Path
 from typing import Any, Dict, Generator, Iterator, Mapping, Optional, TypeVar, overload
 
-from . import _artifacts, _shard_state, _status
-from ._agent import AgentBackend, parse_config
-from ._assignment import Assignment
-from ._backend import Backend, JobInfo, Outcome, PushResult, StepInfo
-from ._client import client_from_environment
-from ._frame import Params
-from ._limits import SHOULD_STOP_CACHE_S
-from ._local import LocalBackend
-from ._process import Trainer
-from ._reports import result_json
-from ._round import RoundRule
-from ._shard_state import Held
-from ._step import Step
+from ._aggregation.round_rule import RoundRule
+from ._client import artifacts, call_status
+from ._client.control_plane import client_from_environment
+from ._common.limits import SHOULD_STOP_CACHE_S
+from ._tensors.tensor_file import Params
+from ._trainer import shard_state
+from ._trainer.assignment import Assignment
+from ._trainer.backend import Backend, JobInfo, Outcome, PushResult, StepInfo
+from ._trainer.local_backend import LocalBackend
+from ._trainer.reports import result_json
+from ._trainer.shard_state import Held
+from ._trainer.trainer import Trainer
+from ._trainer.workerd_backend import WorkerdBackend, parse_config
 from .checkpoint import Checkpoints, ClusterStore, FolderStore
 from .combine import Combination
 from .errors import RaftgridError
@@ -29,6 +29,7 @@ from .kv import Keys
 from .optimizer import SGD, Optimizer
 from .schedule import Schedule
 from .seeds import new_secret, seed_generators
+from .step import Step
 
 __all__ = ["Job", "Outcome", "PushResult", "Step", "init"]
 
@@ -147,7 +148,7 @@ class Job:
         `DataLoader` forks.
         """
         self._require_cluster("job.artifact")
-        data = _artifacts.get(client_from_environment(waits=True), name)
+        data = artifacts.get(client_from_environment(waits=True), name)
         if data is None:
             raise RaftgridError(f"artifact {name!r} does not exist")
         return data
@@ -223,14 +224,14 @@ class Job:
     def _restore_state(self, info: StepInfo) -> Generator[Step, None, Optional[Held]]:
         """Downloads the state before a step, and yields the replay that a deferred state needs.
         Returns None if the script left the replay because the task must stop."""
-        state, previous = _shard_state.from_bytes(self._backend.get_state(info), info)
+        state, previous = shard_state.from_bytes(self._backend.get_state(info), info)
         if previous is None:
             return Held(state)
         replay = Assignment(self._trainer, previous, state, is_replay=True)
         try:
             replay.model()
         except RaftgridError as error:
-            if not _status.is_not_found(error):
+            if not call_status.is_not_found(error):
                 raise
             # The shard has missed several rounds, so the job isn't reproducible anyway.
             _log.warning("%s can't be replayed, so its shard continues with the state before it: %s", previous, error)
@@ -279,9 +280,9 @@ def init(*, rounds: Optional[int] = None, num_shards: Optional[int] = None, seed
     and RAFTGRID_SEED override them. The defaults are 20 rounds, 1 shard and seed 0. Raises
     RaftgridError if the worker refuses the connection, or a variable is invalid.
     """
-    agent = os.environ.get("RAFTGRID_AGENT", "")
-    if agent:
-        job = Job(AgentBackend(agent, os.environ.get("RAFTGRID_TOKEN", "")))
+    address = os.environ.get("RAFTGRID_AGENT", "")
+    if address:
+        job = Job(WorkerdBackend(address, os.environ.get("RAFTGRID_TOKEN", "")))
         if job.num_shards and os.environ.get("OMP_NUM_THREADS") == "1":
             job.log(
                 "train tasks use one thread, so that equal machines compute equal bits; to use more, set "

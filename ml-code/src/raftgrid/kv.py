@@ -14,10 +14,10 @@ from typing import Any, Dict, NamedTuple, Optional, Tuple, Union
 
 import grpc
 
-from . import _status
-from ._client import Client, client_from_environment, request_id
-from ._limits import ATTEMPT_TIMEOUT_S, CALL_TIMEOUT_S, KEY_WATCH_S
-from ._proto import kv_pb2, kv_pb2_grpc
+from ._client import call_status
+from ._client.control_plane import Client, client_from_environment, request_id
+from ._common.limits import ATTEMPT_TIMEOUT_S, CALL_TIMEOUT_S, KEY_WATCH_S
+from ._generated import kv_pb2, kv_pb2_grpc
 from .errors import RaftgridError
 
 _KV = kv_pb2_grpc.KvServiceStub
@@ -136,9 +136,9 @@ class Keys:
                 if not change.deleted:
                     return Value(change.data, change.revision)
         except grpc.RpcError as error:
-            _status.raise_if_refused("Watch", error)
+            call_status.raise_if_refused("Watch", error)
             self._client.note_failure(endpoint, error)
-            time.sleep(0.05 + _status.retry_after_s(error))
+            time.sleep(0.05 + call_status.retry_after_s(error))
         finally:
             stream.cancel()
         return None

@@ -19,7 +19,7 @@ from typing import Any, Union
 
 import numpy as np
 
-from ._proto import ml_pb2
+from ._generated import ml_pb2
 
 
 def _is_finite_float32(value: float) -> bool:

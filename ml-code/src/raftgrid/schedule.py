@@ -12,8 +12,8 @@ from abc import ABC, abstractmethod
 from dataclasses import dataclass
 from typing import ClassVar, Union
 
-from ._cos import cos, power
-from ._proto import ml_pb2
+from ._common.portable_math import cos, power
+from ._generated import ml_pb2
 
 
 @dataclass(frozen=True)

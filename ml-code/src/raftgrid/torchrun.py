@@ -28,9 +28,9 @@ from torch.distributed.elastic.rendezvous import RendezvousHandler, RendezvousPa
 from torch.distributed.elastic.rendezvous.api import RendezvousConnectionError, RendezvousStateError
 from torch.distributed.elastic.rendezvous.dynamic_rendezvous import RendezvousBackend, Token, create_handler
 
-from ._access import find_access
-from ._client import Client
-from ._wire_limits import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX
+from ._client.access_file import find_access
+from ._client.control_plane import Client
+from ._generated.wire_limits import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX
 from .errors import RaftgridError
 from .kv import Keys
 

@@ -26,7 +26,7 @@ from pytorch_loops import ACCUMULATE, BATCH, EVERY, ROWS, Network, Points  # noq
 from torch.utils import data  # noqa: E402
 
 import raftgrid  # noqa: E402
-from raftgrid._local import LocalBackend  # noqa: E402
+from raftgrid._trainer.local_backend import LocalBackend  # noqa: E402
 from raftgrid.pytorch import Run  # noqa: E402
 
 EXAMPLES = Path(__file__).parents[2] / "examples" / "pytorch"

@@ -13,7 +13,9 @@ from pathlib import Path
 
 import numpy as np
 
-from raftgrid import SGD, _aggregate, _frame, _round, shard_seed
+from raftgrid import SGD, shard_seed
+from raftgrid._aggregation import round_rule, weighted_mean
+from raftgrid._tensors import tensor_file
 
 F32, F64 = np.float32, np.float64
 
@@ -30,21 +32,21 @@ def tensors(rng: np.random.Generator, layout: dict, scale: float) -> dict:
 
 def case(name: str, layout: dict, weights: list, sgd: SGD, rounds: int, seed: int, spoil=None) -> dict:
     rng = np.random.default_rng(seed)
-    model, state = _frame.to_bytes(tensors(rng, layout, 1.0)), None
+    model, state = tensor_file.to_bytes(tensors(rng, layout, 1.0)), None
     steps = []
     for _ in range(rounds):
         grads = [tensors(rng, layout, 0.3) for _ in weights]
         if spoil is not None:
             spoil(grads)
-        contributions = [(weight, _frame.to_bytes(grad)) for weight, grad in zip(weights, grads)]
-        mean = _aggregate.weighted_mean((weight, _frame.from_bytes(data)) for weight, data in contributions)
-        model_next, state_next = _round.next_model(model, state, contributions, sgd)
+        contributions = [(weight, tensor_file.to_bytes(grad)) for weight, grad in zip(weights, grads)]
+        mean = weighted_mean.weighted_mean((weight, tensor_file.from_bytes(data)) for weight, data in contributions)
+        model_next, state_next = round_rule.next_model(model, state, contributions, sgd)
         steps.append(
             {
                 "model": model.hex(),
                 "state": None if state is None else state.hex(),
                 "contributions": [{"weight": bits(weight), "file": data.hex()} for weight, data in contributions],
-                "mean": _frame.to_bytes(mean).hex(),
+                "mean": tensor_file.to_bytes(mean).hex(),
                 "model_next": model_next.hex(),
                 "state_next": state_next.hex(),
             }
@@ -88,11 +90,11 @@ def main() -> None:
         (2.0, "[1,2]"),
     ]
     golden = {
-        "algorithm_id": _aggregate.ALGORITHM_ID,
+        "algorithm_id": weighted_mean.ALGORITHM_ID,
         "cases": cases,
         "metrics": {
             "contributions": [{"weight": bits(weight), "json": text} for weight, text in metrics],
-            "means": {name: bits(value) for name, value in _aggregate.mean_metrics(metrics).items()},
+            "means": {name: bits(value) for name, value in weighted_mean.mean_metrics(metrics).items()},
         },
         "seeds": [
             {"job_seed": str(job), "round": str(number), "shard": shard, "seed": str(shard_seed(job, number, shard))}

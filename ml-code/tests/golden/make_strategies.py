@@ -16,8 +16,9 @@ from pathlib import Path
 
 import numpy as np
 
-from raftgrid import _contribution, _frame, _round
-from raftgrid._combine import combine, l2_norm
+from raftgrid._aggregation import round_rule
+from raftgrid._aggregation.combinations import combine, l2_norm
+from raftgrid._tensors import gradient_encoding, tensor_file
 from raftgrid.combine import Combine
 from raftgrid.optimizer import SGD, Adam, AdamW, DiLoCo, FedAdam, FedAvg, FedAvgM
 from raftgrid.schedule import Constant, Cosine, Linear, StepDecay
@@ -61,11 +62,11 @@ def tensors(rng: np.random.Generator, layout: dict, scale: float) -> dict:
 
 def optimizer_case(name: str, optimizer, rounds: int, seed: int, weights=(3.0, 1 / 3), scale: float = 0.3) -> dict:
     rng = np.random.default_rng(seed)
-    model, state = _frame.to_bytes(tensors(rng, LAYOUT, 1.0)), None
+    model, state = tensor_file.to_bytes(tensors(rng, LAYOUT, 1.0)), None
     steps = []
     for number in range(rounds):
-        contributions = [(weight, _frame.to_bytes(tensors(rng, LAYOUT, scale))) for weight in weights]
-        model_next, state_next = _round.next_model(model, state, contributions, optimizer)
+        contributions = [(weight, tensor_file.to_bytes(tensors(rng, LAYOUT, scale))) for weight in weights]
+        model_next, state_next = round_rule.next_model(model, state, contributions, optimizer)
         steps.append(
             {
                 "round": number,
@@ -101,14 +102,14 @@ def combine_case(name: str, rule: Combine, layout: dict, shards: int, seed: int,
     if spoil is not None:
         spoil(frames)
     weights = [1.0 + index / 3 for index in range(shards)]
-    files = [_frame.to_bytes(frame) for frame in frames]
-    combined = combine(rule, [(weight, _frame.from_bytes(data)) for weight, data in zip(weights, files)])
+    files = [tensor_file.to_bytes(frame) for frame in frames]
+    combined = combine(rule, [(weight, tensor_file.from_bytes(data)) for weight, data in zip(weights, files)])
     return {
         "name": name,
         "combine": message(rule),
         "contributions": [{"weight": bits(weight), "file": data.hex()} for weight, data in zip(weights, files)],
-        "norms": [bits(l2_norm(_frame.from_bytes(data))) for data in files],
-        "combined": _frame.to_bytes(combined).hex(),
+        "norms": [bits(l2_norm(tensor_file.from_bytes(data))) for data in files],
+        "combined": tensor_file.to_bytes(combined).hex(),
     }
 
 
@@ -193,24 +194,24 @@ def round_case(
 ) -> dict:
     """Computes two rounds with encoded gradients."""
     rng = np.random.default_rng(seed)
-    model, state = _frame.to_bytes(tensors(rng, LAYOUT, 1.0)), None
+    model, state = tensor_file.to_bytes(tensors(rng, LAYOUT, 1.0)), None
     kind = schedule.to_proto().kind
     steps = []
     for number in (4, 5):
         gradients = [tensors(rng, LAYOUT, 0.3) for _ in range(4)]
         if has_changes:
             gradients = [with_changes(frame, shard) for shard, frame in enumerate(gradients)]
-        files = [_contribution.encode(frame, dtype, per_row) for frame in gradients]
-        decoded = [_contribution.decode(_frame.from_bytes(model), data) for data in files]
+        files = [gradient_encoding.encode(frame, dtype, per_row) for frame in gradients]
+        decoded = [gradient_encoding.decode(tensor_file.from_bytes(model), data) for data in files]
         contributions = [(0.5 + index, data) for index, data in enumerate(files)]
-        model_next, state_next = _round.next_model(model, state, contributions, optimizer, schedule, rule, number)
+        model_next, state_next = round_rule.next_model(model, state, contributions, optimizer, schedule, rule, number)
         steps.append(
             {
                 "round": str(number),
                 "model": model.hex(),
                 "state": None if state is None else state.hex(),
                 "contributions": [{"weight": bits(weight), "file": data.hex()} for weight, data in contributions],
-                "decoded": [_frame.to_bytes(frame).hex() for frame in decoded],
+                "decoded": [tensor_file.to_bytes(frame).hex() for frame in decoded],
                 "model_next": model_next.hex(),
                 "state_next": state_next.hex(),
             }

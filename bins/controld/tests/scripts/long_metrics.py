@@ -5,7 +5,7 @@ import sys
 import numpy as np
 
 import raftgrid
-from raftgrid._wire_limits import METRICS_BYTES_MAX
+from raftgrid._generated.wire_limits import METRICS_BYTES_MAX
 
 extra_bytes = int(sys.argv[1])
 job = raftgrid.init()

@@ -6,7 +6,7 @@
 //! it.
 //!
 //! A **canonical file** has its data in canonical order and no `__metadata__`. [`Layout::write`]
-//! writes the same bytes for the same tensors, and so does `raftgrid._frame` in Python. Parsing
+//! writes the same bytes for the same tensors, and so does `tensor_file.py` in Python. Parsing
 //! accepts any valid file.
 
 use std::borrow::Cow;

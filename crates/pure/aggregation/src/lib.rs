@@ -16,8 +16,8 @@
 //! separately; Rust never fuses a multiplication with an addition. Powers are computed as products.
 //! The only transcendental function is `cos`, from the `libm` crate.
 //!
-//! `ml-code/src/raftgrid` implements the same arithmetic in NumPy (`_aggregate`, `_server_step`,
-//! `_combine`, `_contribution`, `_rounding`, `schedule`). The files in `ml-code/tests/golden` keep
+//! `ml-code/src/raftgrid` implements the same arithmetic in NumPy (`_aggregation`, `schedule` and
+//! `_tensors/gradient_encoding.py`). The files in `ml-code/tests/golden` keep
 //! both implementations equal, bit for bit.
 
 pub mod aggregate;

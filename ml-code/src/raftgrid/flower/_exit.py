@@ -13,7 +13,7 @@ from typing import Iterator, NoReturn
 
 import grpc
 
-from .. import _exit_code
+from .._generated import exit_code
 from ..errors import LeaseLost, RaftgridError, TransferError
 
 _TASK_LOG = os.dup(2)
@@ -29,7 +29,7 @@ def exit_now(code: int) -> NoReturn:
         os._exit(code)
 
 
-def fail(reason: str, code: int = _exit_code.DATA) -> NoReturn:
+def fail(reason: str, code: int = exit_code.DATA) -> NoReturn:
     """Fails the task. By default, it is not retried."""
     with open(_TASK_LOG, "w", errors="backslashreplace", closefd=False) as log:
         print(reason.rstrip(), file=log)
@@ -42,6 +42,6 @@ def ending_on_faults() -> Iterator[None]:
     try:
         yield
     except (LeaseLost, TransferError, grpc.RpcError) as error:
-        fail(str(error), _exit_code.TRY_AGAIN)
+        fail(str(error), exit_code.TRY_AGAIN)
     except RaftgridError as error:
         fail(str(error))

@@ -24,10 +24,10 @@ import math
 import time
 from typing import Any, Dict, Optional, Tuple
 
-from .. import _artifacts
-from .._client import client_from_environment
-from .._limits import CALL_TIMEOUT_S, KEY_WATCH_S, RETRY_FIRST_S
-from .._proto import kv_pb2, kv_pb2_grpc
+from .._client import artifacts
+from .._client.control_plane import client_from_environment
+from .._common.limits import CALL_TIMEOUT_S, KEY_WATCH_S, RETRY_FIRST_S
+from .._generated import kv_pb2, kv_pb2_grpc
 from ..checkpoint import KIND
 from ..errors import RaftgridError
 from ..kv import Keys
@@ -102,9 +102,9 @@ class Mail:
         digest = hashlib.sha256(purpose.encode())
         digest.update(data)
         name = _folder(self._task) + digest.hexdigest()[:32]
-        if not _artifacts.is_taken(self.client, name):
+        if not artifacts.is_taken(self.client, name):
             # With this kind and name, the artifact is at the latest deleted with its task.
-            _artifacts.put(self.client, name, data, KIND)
+            artifacts.put(self.client, name, data, KIND)
         return {"artifact": name}
 
     def load(self, payload: Payload) -> bytes:
@@ -112,7 +112,7 @@ class Mail:
             return base64.b64decode(payload["base64"])
         # The replica with the artifact may lag behind the one with the key.
         deadline = time.monotonic() + CALL_TIMEOUT_S
-        while (data := _artifacts.get(self.client, payload["artifact"])) is None:
+        while (data := artifacts.get(self.client, payload["artifact"])) is None:
             if time.monotonic() > deadline:
                 raise RaftgridError(f"artifact {payload['artifact']} with a message of this run was deleted")
             time.sleep(RETRY_FIRST_S)
@@ -120,7 +120,7 @@ class Mail:
 
     def discard(self, payload: Optional[Payload]) -> None:
         if payload is not None and "artifact" in payload:
-            _artifacts.delete(self.client, payload["artifact"])
+            artifacts.delete(self.client, payload["artifact"])
 
     def discard_keys(self, prefix: str) -> None:
         """Deletes the keys with this prefix that don't end with the job."""
@@ -131,8 +131,8 @@ class Mail:
 
     def discard_all(self, task: str) -> None:
         """Deletes the artifacts that a task has stored."""
-        for name in _artifacts.names(self.client, _folder(task)):
-            _artifacts.delete(self.client, name)
+        for name in artifacts.names(self.client, _folder(task)):
+            artifacts.delete(self.client, name)
 
 
 def _folder(task: str) -> str:

@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Iterator, Optional
 
-from .._files import sync_folder
+from .._common.durable_files import sync_folder
 from ..errors import RaftgridError
 from ._limits import SITE_FILES_KEPT_S, SITE_LOG_BYTES_MAX
 

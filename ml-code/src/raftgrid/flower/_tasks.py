@@ -6,7 +6,7 @@ import threading
 import time
 from typing import Any, Callable
 
-from .._proto import job_pb2, job_pb2_grpc, task_pb2, task_pb2_grpc, types_pb2
+from .._generated import job_pb2, job_pb2_grpc, task_pb2, task_pb2_grpc, types_pb2
 from ._exit import ending_on_faults, exit_now, fail
 from ._limits import START_NOTE_S, TASK_CHECK_S
 from ._mail import Mail

@@ -9,7 +9,7 @@ from weakref import WeakKeyDictionary, WeakSet
 
 import torch
 
-from .._limits import BATCHES_PER_UPDATE_MAX
+from .._common.limits import BATCHES_PER_UPDATE_MAX
 from ..errors import RaftgridError
 from ..job import Job
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from typing import Any, Dict, List, Optional, Tuple
 
-from .._torch import PartlyUpdated
+from .._tensors.torch_module import PartlyUpdated
 from ..combine import Clipped
 from ..errors import RaftgridError
 from ..job import Step

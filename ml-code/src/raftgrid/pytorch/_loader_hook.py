@@ -8,7 +8,7 @@ from typing import Any, Callable, Iterator
 import torch
 from torch.utils.data import DataLoader
 
-from .._limits import EMPTY_EPOCHS_MAX
+from .._common.limits import EMPTY_EPOCHS_MAX
 from ..errors import RaftgridError
 
 _log = logging.getLogger("raftgrid")

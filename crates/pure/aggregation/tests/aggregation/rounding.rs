@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 
 use crate::common::{file, golden_file, hex, sgd};
 
-/// Returns the same file as `tensors` in `ml-code/tests/test_rounding.py`.
+/// Returns the same file as `tensors` in `ml-code/tests/aggregation/test_rounding.py`.
 fn tensors(seed: u64, size: f32) -> Vec<u8> {
     let mut random = SplitMix64::new(seed);
     let mut values = |count: usize, size: f32| -> Vec<f32> {

@@ -24,10 +24,10 @@ def reach(point: str, pause_s: float = 0.0) -> None:
 
 
 def install() -> None:
-    from raftgrid._agent import AgentBackend
-    from raftgrid._step import Step
+    from raftgrid._trainer.workerd_backend import WorkerdBackend
+    from raftgrid.step import Step
 
-    load, push, send_up = Step.load, Step.push, AgentBackend.push
+    load, push, send_up = Step.load, Step.push, WorkerdBackend.push
 
     def load_then(self, *args, **kwargs):
         loaded = load(self, *args, **kwargs)
@@ -53,7 +53,7 @@ def install() -> None:
             self.sends_slowly = True
         return send_up(self, *args, **kwargs)
 
-    Step.load, Step.push, AgentBackend.push = load_then, push_between, send_slowly
+    Step.load, Step.push, WorkerdBackend.push = load_then, push_between, send_slowly
 
 
 # A worker also starts Python to check the interpreter. Those processes don't train.

@@ -1,0 +1,108 @@
+"""Makes the next model from the gradients of a round, with the same bits as a cluster."""
+
+from __future__ import annotations
+
+import copy
+from dataclasses import dataclass, field
+from typing import Optional, Sequence, Tuple, get_args
+
+from .._generated import ml_pb2
+from .._generated.wire_limits import UPDATE_BITS_MAX, UPDATE_BITS_MIN
+from .._tensors import gradient_encoding, tensor_file
+from ..combine import Combine
+from ..errors import RaftgridError
+from ..optimizer import SGD, FedAvg, Optimizer
+from ..schedule import Schedule
+from .combinations import combine
+from .optimizer_step import server_step
+from .update_rounding import round_step
+
+
+def scheduled(optimizer: Optimizer, schedule: Optional[Schedule], round: int) -> Optimizer:
+    """Returns the optimizer with the learning rate of a round, which can be 0. Raises ValueError
+    for FedAvg with a schedule, because its learning rate is always 1."""
+    if schedule is None:
+        return optimizer
+    if isinstance(optimizer, FedAvg):
+        raise ValueError("FedAvg does not take a schedule")
+    scaled = copy.copy(optimizer)
+    object.__setattr__(scaled, "lr", optimizer.lr * schedule.factor(round))
+    return scaled
+
+
+@dataclass(frozen=True)
+class RoundRule:
+    """How a job makes the next model. Raises ValueError for FedAvg with a schedule and for wrong
+    `update_bits`, and TypeError for an optimizer of another library."""
+
+    optimizer: Optimizer = field(default_factory=SGD)
+    schedule: Optional[Schedule] = None
+    combine: Optional[Combine] = None
+    """None: the combination of the job, or the weighted mean without a cluster."""
+    update_bits: int = 0
+
+    def __post_init__(self) -> None:
+        if isinstance(self.optimizer, type) and issubclass(self.optimizer, get_args(Optimizer)):
+            raise TypeError(f"the optimizer is a class: write {self.optimizer.__name__}() with parentheses")
+        if not isinstance(self.optimizer, get_args(Optimizer)):
+            kind = f"{type(self.optimizer).__module__}.{type(self.optimizer).__qualname__}"
+            raise TypeError(f"the cluster updates the model, so it can't use {kind}; use raftgrid.SGD or raftgrid.Adam")
+        scheduled(self.optimizer, self.schedule, 0)
+        if self.update_bits not in (0, *range(UPDATE_BITS_MIN, UPDATE_BITS_MAX + 1)):
+            allowed = f"0, or {UPDATE_BITS_MIN} to {UPDATE_BITS_MAX}"
+            raise ValueError(f"update_bits is {self.update_bits!r}, it must be {allowed}")
+        object.__setattr__(self, "update_bits", int(self.update_bits))
+
+    def optimizer_message(self) -> ml_pb2.Optimizer:
+        """Returns the optimizer with its schedule."""
+        message = self.optimizer.to_proto()
+        message.update_bits = self.update_bits
+        if self.schedule is not None:
+            message.schedule.CopyFrom(self.schedule.to_proto())
+        return message
+
+    def combine_message(self) -> Optional[ml_pb2.Combine]:
+        """Returns the combination, or None if the script didn't choose one."""
+        return None if self.combine is None else self.combine.to_proto()
+
+    def next_model(
+        self, model: bytes, state: Optional[bytes], contributions: Sequence[Tuple[float, bytes]], round: int
+    ) -> Tuple[bytes, bytes]:
+        """See `next_model` below."""
+        rule = self.combine or Combine()
+        return next_model(model, state, contributions, self.optimizer, self.schedule, rule, round, self.update_bits)
+
+
+def next_model(
+    model: bytes,
+    state: Optional[bytes],
+    contributions: Sequence[Tuple[float, bytes]],
+    optimizer: Optimizer,
+    schedule: Optional[Schedule] = None,
+    rule: Combine = Combine(),
+    round: int = 0,
+    update_bits: int = 0,
+) -> Tuple[bytes, bytes]:
+    """Returns the files of the next model and optimizer state.
+
+    model, state: files of this round. The state is None in round 0.
+    contributions: weight and file of each gradient, in the order of the shards.
+
+    Raises RaftgridError if a result is not finite.
+    """
+    params = tensor_file.from_bytes(model)
+    decoded = [(weight, gradient_encoding.decode(params, data)) for weight, data in contributions]
+    changes = [gradient_encoding.changes(params, data) for _, data in contributions]
+    combined = combine(rule, decoded, changes)
+    before = {} if state is None else tensor_file.from_bytes(state)
+    without_gradient = set.intersection(*changes)
+    step = scheduled(optimizer, schedule, round)
+    params_next, state_next = server_step(step, params, combined, before, without_gradient)
+    if update_bits:
+        params_next, errors = round_step(update_bits, params, params_next, before, without_gradient)
+        state_next.update(errors)
+    for what, frame in (("model", params_next), ("state", state_next)):
+        wrong = tensor_file.not_finite(frame)
+        if wrong is not None:
+            raise RaftgridError(f"failed to aggregate: the next {what}: {wrong}; a smaller learning rate may help")
+    return tensor_file.to_bytes(params_next), tensor_file.to_bytes(state_next)

@@ -1,0 +1,73 @@
+"""The weighted mean of gradients and of metrics, with the same bits as the crate `aggregation`.
+
+For each element, in the order of the shards::
+
+    sum = 0
+    sum = A(sum + A(w * g))    for each gradient g with weight w
+    mean = A(sum / W)          W is the sum of the weights
+
+A rounds to the dtype of the tensor. Products and quotients are computed in float64, sums in the
+dtype of the tensor. NumPy rounds after each operation, so there are no fused ones.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from typing import Any, Dict, Iterable, List, Sequence, Tuple
+
+import numpy as np
+
+from .._generated.wire_limits import METRICS_BYTES_MAX, METRICS_MAX
+from .._tensors.tensor_file import Params
+
+ALGORITHM_ID = "raftgrid/weighted-mean-f32-shard-order/1"
+
+
+def weighted_mean(contributions: Iterable[Tuple[float, Params]]) -> Params:
+    """Returns the mean of gradients, which are given with their weights in the order of the shards.
+    They have the same names, shapes and dtypes."""
+    sums: Params = {}
+    weight_sum = 0.0
+    for weight, grads in contributions:
+        weight = effective_weight(weight)
+        with np.errstate(all="ignore"):
+            for name, grad in grads.items():
+                product = np.asarray(grad.astype(np.float64) * weight).astype(grad.dtype)
+                before = sums.get(name)
+                sums[name] = np.asarray((np.zeros_like(grad) if before is None else before) + product)
+        weight_sum += weight
+    with np.errstate(all="ignore"):
+        return {
+            name: np.asarray(total.astype(np.float64) / weight_sum).astype(total.dtype) for name, total in sums.items()
+        }
+
+
+def effective_weight(weight: float) -> float:
+    """Returns the weight, or 1 instead of 0. Raises ValueError if it is negative or not finite."""
+    if not math.isfinite(weight) or weight < 0.0:
+        raise ValueError(f"the weight is {weight}: it must be finite and not negative")
+    return float(weight) or 1.0
+
+
+def mean_metrics(contributions: Sequence[Tuple[float, str]]) -> Dict[str, float]:
+    """Returns the weighted mean of each metric over the gradients that have it.
+
+    contributions: weight and metrics of each gradient, in the order of the shards. The metrics are
+        a JSON object. Values that aren't finite numbers are ignored.
+    """
+    sums: Dict[str, List[float]] = {}
+    for weight, text in contributions:
+        try:
+            metrics: Any = json.loads(text) if len(text.encode()) <= METRICS_BYTES_MAX else None
+            weight = effective_weight(weight)
+        except ValueError:
+            continue
+        for name, value in sorted(metrics.items()) if isinstance(metrics, dict) else ():
+            if isinstance(value, bool) or not isinstance(value, (int, float)) or not math.isfinite(value):
+                continue
+            entry = sums.setdefault(name, [0.0, 0.0])
+            entry[0] += weight * float(value)
+            entry[1] += weight
+    means = {name: total / weight_sum for name, (total, weight_sum) in sorted(sums.items())}
+    return dict([(name, mean) for name, mean in means.items() if math.isfinite(mean)][:METRICS_MAX])

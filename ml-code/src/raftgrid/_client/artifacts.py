@@ -1,0 +1,179 @@
+"""Reads and writes artifacts of the cluster. A broken download continues at another replica.
+
+Chunks are small, because the link may be slow and a replica waits only so long for each one.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Any, Dict, Iterator, List, Optional, Tuple, Union
+
+import grpc
+
+from .._common.limits import CORRUPT_ATTEMPTS_MAX, STREAM_BYTES_PER_S_MIN, STREAM_TIMEOUT_S
+from .._generated import artifact_pb2, artifact_pb2_grpc
+from .._generated.wire_limits import PAGE_ROWS_MAX, SLOW_CHUNK_BYTES
+from .._tensors.tensor_file import File
+from ..errors import AccessDenied, RaftgridError, TransferError, Unavailable
+from .control_plane import Client, request_id
+from .crc32c import crc32c
+
+_ARTIFACTS = artifact_pb2_grpc.ArtifactServiceStub
+
+
+class NameTaken(RaftgridError):
+    """The name belongs to an artifact with other content."""
+
+
+class _Corrupt(Exception):
+    """A chunk or a whole artifact isn't what was announced."""
+
+
+def put(client: Client, name: str, data: Union[bytes, File], kind: str) -> str:
+    """Stores an artifact, and returns its id when it is durable. The name can be empty.
+
+    Raises NameTaken, Unavailable, and RaftgridError if a replica refuses it.
+    """
+    file = data if isinstance(data, File) else File([data])
+    first: Dict[str, Any] = dict(
+        name=name, kind=kind, total_bytes=len(file), digest=file.sha256(), request_id=request_id()
+    )
+
+    def chunks() -> Iterator[Any]:
+        for number, part in enumerate(file.chunks(SLOW_CHUNK_BYTES) if len(file) else [b""]):
+            offset, more = number * SLOW_CHUNK_BYTES, {} if number else first
+            yield artifact_pb2.PutArtifactChunk(data=part, offset=offset, crc32c=crc32c(part), **more)
+
+    timeout_s = _timeout_s(len(file))
+    try:
+        response = client.stream(_ARTIFACTS, "Put", lambda send, left_s: send(chunks(), timeout=left_s), timeout_s)
+    except grpc.RpcError as error:
+        if error.code() == grpc.StatusCode.ALREADY_EXISTS:
+            raise NameTaken(error.details()) from error
+        raise _failed("store", name, error) from error
+    artifact_id: str = response.artifact_id
+    return artifact_id
+
+
+def is_taken(client: Client, name: str) -> bool:
+    """Returns whether an artifact of any group has this name. Raises Unavailable."""
+    try:
+        return bool(client.call(_ARTIFACTS, "Stat", artifact_pb2.StatArtifactRequest(artifact=name)).found)
+    except AccessDenied as denied:
+        cause = denied.__cause__
+        if isinstance(cause, grpc.RpcError) and cause.code() == grpc.StatusCode.PERMISSION_DENIED:
+            return True
+        raise
+
+
+def digest_of(client: Client, artifact: str) -> bytes:
+    """Returns the SHA-256 of an artifact, or b"" if it doesn't exist. Raises Unavailable."""
+    response = client.call(_ARTIFACTS, "Stat", artifact_pb2.StatArtifactRequest(artifact=artifact))
+    return bytes(response.artifact.digest)
+
+
+def names(client: Client, prefix: str) -> List[str]:
+    """Returns the names that begin with `prefix`. It reads the list of all artifacts."""
+    found: List[str] = []
+    request = artifact_pb2.ListArtifactsRequest(limit=PAGE_ROWS_MAX)
+    while True:
+        page = client.call(_ARTIFACTS, "List", request)
+        found += [it.name for artifact in page.artifacts for it in artifact.versions if it.name.startswith(prefix)]
+        if not page.next_page_token:
+            return found
+        request.page_token = page.next_page_token
+
+
+def delete(client: Client, artifact: str) -> None:
+    """Deletes an artifact, unless it doesn't exist or is in use. Raises Unavailable, and
+    RaftgridError if a replica refuses it."""
+    try:
+        client.call(
+            _ARTIFACTS, "Delete", artifact_pb2.DeleteArtifactRequest(artifact=artifact, request_id=request_id())
+        )
+    except grpc.RpcError as error:
+        if error.code() not in (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.FAILED_PRECONDITION):
+            raise _failed("delete", artifact, error) from error
+
+
+def get(client: Client, artifact: str, digest: bytes = b"") -> Optional[bytes]:
+    """Returns the bytes of an artifact, or None if it doesn't exist.
+
+    artifact: an id, a name, or `JOB/model@latest`.
+    digest: the expected SHA-256, or empty.
+
+    Raises TransferError, Unavailable, and RaftgridError if a replica refuses the call.
+    """
+    corrupt, download = 0, _Download(artifact, digest)
+    while True:
+        left_bytes = download.left_bytes()
+        try:
+            client.stream(_ARTIFACTS, "Get", download.receive, _timeout_s(left_bytes or 0))
+            return download.finish()
+        except _Corrupt as error:
+            corrupt += 1
+            if corrupt >= CORRUPT_ATTEMPTS_MAX:
+                raise TransferError(f"failed to get artifact {artifact!r} {corrupt} times: {error}") from error
+            download = _Download(artifact, digest)
+        except Unavailable:
+            if download.left_bytes() == left_bytes:
+                raise  # nothing was received before the timeout
+        except grpc.RpcError as error:
+            if error.code() == grpc.StatusCode.NOT_FOUND:
+                return None
+            raise _failed("get", artifact, error) from error
+
+
+class _Download:
+    """The received part of an artifact. Several attempts continue it."""
+
+    def __init__(self, artifact: str, digest: bytes) -> None:
+        self._artifact = artifact
+        self._digest = digest
+        self._announced: Optional[Tuple[int, bytes]] = None
+        self._data = bytearray()
+
+    def receive(self, get: Any, timeout_s: float) -> None:
+        """Does one attempt, which starts after the last byte received."""
+        request = artifact_pb2.GetArtifactRequest(artifact=self._artifact, offset=len(self._data), slow_link=True)
+        stream = get(request, timeout=timeout_s)
+        try:
+            for chunk in stream:
+                self._take(chunk)
+        finally:
+            stream.cancel()
+
+    def left_bytes(self) -> Optional[int]:
+        """Returns how many bytes are missing, or None before the first chunk."""
+        return None if self._announced is None else self._announced[0] - len(self._data)
+
+    def _take(self, chunk: Any) -> None:
+        if self._announced is None:
+            self._announced = (chunk.total_bytes, chunk.digest)
+            # The next attempt asks for the id, because the name may then belong to another
+            # artifact.
+            self._artifact = chunk.artifact_id or self._artifact
+        if chunk.offset != len(self._data) or crc32c(chunk.data) != chunk.crc32c:
+            raise _Corrupt(f"the chunk at offset {chunk.offset} is corrupt, or {len(self._data)} was expected")
+        if len(self._data) + len(chunk.data) > self._announced[0]:
+            raise _Corrupt(f"more than the announced {self._announced[0]} bytes")
+        self._data += chunk.data
+
+    def finish(self) -> bytes:
+        """Returns the whole artifact. Raises _Corrupt."""
+        total_bytes, announced = self._announced or (0, b"")
+        if self._announced is None or len(self._data) != total_bytes:
+            raise _Corrupt(f"{len(self._data)} bytes instead of {total_bytes}")
+        data = bytes(self._data)
+        for expected in (announced, self._digest):
+            if expected and hashlib.sha256(data).digest() != expected:
+                raise _Corrupt("SHA-256 differs from the one announced")
+        return data
+
+
+def _failed(verb: str, artifact: str, error: grpc.RpcError) -> RaftgridError:
+    return RaftgridError(f"failed to {verb} artifact {artifact!r}: {error.code().name}: {error.details()}")
+
+
+def _timeout_s(size_bytes: int) -> float:
+    return STREAM_TIMEOUT_S + size_bytes / STREAM_BYTES_PER_S_MIN

@@ -1,0 +1,351 @@
+"""Calls the control plane. A call is tried at one replica after another, with the same request
+id.
+
+While keys are in use, a thread probes the replicas from time to time. A replica gets reads from a
+successful probe until its next failure. So only probes keep waiting for a replica that hangs.
+"""
+
+from __future__ import annotations
+
+import functools
+import logging
+import math
+import os
+import random
+import re
+import threading
+import time
+from typing import Any, Callable, Dict, List, Optional, Sequence, TypeVar, Union
+
+import grpc
+
+from .._common.limits import (
+    ATTEMPT_TIMEOUT_S,
+    CALL_TIMEOUT_S,
+    ENDPOINTS_MAX,
+    PING_INTERVAL_S,
+    PING_TIMEOUT_S,
+    PROBE_INTERVAL_S,
+    PROBE_TIMEOUT_S,
+    RETRY_FIRST_S,
+    RETRY_MAX_S,
+)
+from .._generated import cluster_pb2, cluster_pb2_grpc, kv_pb2, kv_pb2_grpc, types_pb2
+from .._generated.wire_limits import MESSAGE_BYTES_MAX
+from ..errors import AccessDenied, RaftgridError, Unavailable
+from . import call_status
+from .access_file import Access, find_access
+from .tokens import Token
+
+T = TypeVar("T")
+_log = logging.getLogger("raftgrid")
+_grpc_process = 0
+"""The process that first used gRPC, or 0."""
+_jitter = random.Random()
+"""Retries must not change the state of the script's `random`."""
+_OPTIONS = {
+    "grpc.max_receive_message_length": MESSAGE_BYTES_MAX,
+    "grpc.max_send_message_length": MESSAGE_BYTES_MAX,
+    "grpc.initial_reconnect_backoff_ms": 50,
+    "grpc.min_reconnect_backoff_ms": 50,
+    "grpc.max_reconnect_backoff_ms": 1000,
+    "grpc.enable_http_proxy": 0,
+    "grpc.enable_retries": 0,  # gRPC doesn't know which calls are safe to retry
+    # The timeout of a transfer is long, so pings must find a replica that hangs.
+    "grpc.keepalive_time_ms": int(PING_INTERVAL_S * 1000),
+    "grpc.keepalive_timeout_ms": int(PING_TIMEOUT_S * 1000),
+    "grpc.http2.max_pings_without_data": 0,
+}
+_RETRIED_ELSEWHERE = {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED}
+_RETRIED_LATER = {grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.ABORTED}
+_CLUSTER = cluster_pb2_grpc.ClusterServiceStub
+_PROBE_KEY = "raftgrid/probe"
+"""The key that probes read, among those of the caller's group. It doesn't have to exist."""
+
+
+def check_process() -> None:
+    """Raises RaftgridError if this process was forked from one that had already used gRPC. Calls
+    could hang in it, because a fork doesn't copy gRPC's threads."""
+    global _grpc_process
+    _grpc_process = _grpc_process or os.getpid()
+    if _grpc_process != os.getpid():
+        raise RaftgridError(
+            "this process was forked after raftgrid.init, so it can't reach the cluster: get artifacts and keys before "
+            "a DataLoader starts its workers, or call raftgrid.init in workers with multiprocessing_context='spawn'"
+        )
+
+
+def request_id() -> str:
+    """Returns a UUIDv7, which contains the current time."""
+    bits = (time.time_ns() // 1_000_000) << 80 | random.SystemRandom().getrandbits(76)
+    bits = bits & ~(0xF << 76) | 0x7 << 76
+    bits = bits & ~(0x3 << 62) | 0x2 << 62
+    text = f"{bits:032x}"
+    return "-".join((text[:8], text[8:12], text[12:16], text[16:20], text[20:]))
+
+
+def _connect(endpoint: str, access: Access) -> grpc.Channel:
+    if not access.ca:
+        return grpc.insecure_channel(endpoint, options=list(_OPTIONS.items()))
+    options = {
+        **_OPTIONS,
+        # Only the replicas of the cluster have this name, whatever their address is.
+        "grpc.ssl_target_name_override": f"api.{access.cluster}",
+        # In spite of its name, this is the time for a connection, including the handshake.
+        "grpc.min_reconnect_backoff_ms": int(ATTEMPT_TIMEOUT_S * 1000),
+    }
+    return grpc.secure_channel(endpoint, grpc.ssl_channel_credentials(access.ca.encode()), list(options.items()))
+
+
+def _group_prefix(key: str) -> str:
+    """Returns `groups/GROUP/` if a group owns the key, and "" otherwise."""
+    found = re.match("groups/[^/]+/", key)
+    return found[0] if found else ""
+
+
+class _StubWithToken:
+    """Sends a token with each call of a stub."""
+
+    def __init__(self, stub: Any, token: Token) -> None:
+        self._stub = stub
+        self._metadata = (("authorization", token.to_header()),)
+
+    def __getattr__(self, method: str) -> Any:
+        return functools.partial(getattr(self._stub, method), metadata=self._metadata)
+
+
+class Client:
+    """Calls the replicas of a cluster. It is safe to use from several threads.
+
+    access: an access file, or only endpoints.
+    waits: calls have no timeout, and wait until a replica answers.
+    """
+
+    def __init__(self, access: Union[Access, Sequence[str]], waits: bool = False) -> None:
+        self._access = access if isinstance(access, Access) else Access(access)
+        self._endpoints = list(self._access.endpoints)
+        self._waits = waits
+        self._preferred = 0
+        self._cluster_id: Optional[str] = None  # the cluster that answered the last probes
+        self._readers: List[str] = []  # they take turns; the first one is next
+        self._probes_due = time.monotonic() + PROBE_INTERVAL_S  # infinite while probes run
+        self._probe_key = _PROBE_KEY
+        self._channels: Dict[str, grpc.Channel] = {}
+        self._stubs: Dict[Any, Any] = {}
+        self._lock = threading.Lock()
+
+    @property
+    def preferred(self) -> str:
+        """The replica that gets the next call."""
+        with self._lock:
+            return self._endpoints[self._preferred]
+
+    def learn(self, endpoints: Sequence[str], leader: str = "") -> None:
+        """Adds replicas that another replica has named, and prefers the leader."""
+        with self._lock:
+            for endpoint in endpoints:
+                self._add(endpoint)
+            if leader in self._endpoints:
+                self._preferred = self._endpoints.index(leader)
+
+    def _add(self, endpoint: str) -> None:
+        if endpoint not in self._endpoints and len(self._endpoints) < ENDPOINTS_MAX:
+            self._endpoints.append(endpoint)
+
+    def stub(self, service: Any, endpoint: str) -> Any:
+        """Returns the stub of a service at one replica."""
+        check_process()
+        token = self._access.token_for(endpoint)
+        with self._lock:
+            if endpoint not in self._channels:
+                self._channels[endpoint] = _connect(endpoint, self._access)
+            key = (service, endpoint)
+            if key not in self._stubs:
+                self._stubs[key] = service(self._channels[endpoint])
+            return self._stubs[key] if token is None else _StubWithToken(self._stubs[key], token)
+
+    def call_once(self, service: Any, method: str, request: Any, timeout_s: float) -> Any:
+        """Calls the preferred replica once. If it fails, the next call prefers another one. Raises
+        grpc.RpcError."""
+        return self._call_on(self.preferred, service, method, request, timeout_s)
+
+    def _call_on(self, endpoint: str, service: Any, method: str, request: Any, timeout_s: float) -> Any:
+        try:
+            return getattr(self.stub(service, endpoint), method)(request, timeout=timeout_s)
+        except grpc.RpcError as error:
+            self.note_failure(endpoint, error)
+            raise
+
+    def call(
+        self,
+        service: Any,
+        method: str,
+        request: Any,
+        timeout_s: float = CALL_TIMEOUT_S,
+        attempt_s: float = ATTEMPT_TIMEOUT_S,
+    ) -> Any:
+        """Calls until a replica answers. The request must be safe to send twice. Raises Unavailable
+        after the timeout, AccessDenied, LeaseLost, and grpc.RpcError for another error that a retry
+        can't fix."""
+        return self._retry(
+            method, lambda left_s: self.call_once(service, method, request, left_s), timeout_s, attempt_s
+        )
+
+    def call_any(self, service: Any, method: str, request: Any, timeout_s: float) -> Any:
+        """Like `call`, for a linearizable read of a key, which any replica serves."""
+        self._probe_if_due(request.key)
+
+        def attempt(left_s: float) -> Any:
+            return self._call_on(self._next_reader(), service, method, request, left_s)
+
+        return self._retry(method, attempt, timeout_s, ATTEMPT_TIMEOUT_S)
+
+    def call_leader(self, service: Any, method: str, request: Any, timeout_s: float) -> Any:
+        """Like `call`, for a write of a key. Until a probe finds the leader, another replica
+        forwards it."""
+        self._probe_if_due(request.key)
+        return self.call(service, method, request, timeout_s)
+
+    def stream(self, service: Any, method: str, run: Callable[[Any, float], T], timeout_s: float) -> T:
+        """Like `call`, for streams. `run` gets the method of a replica and a timeout in seconds,
+        and does one attempt."""
+
+        def attempt(left_s: float) -> T:
+            endpoint = self.preferred
+            try:
+                return run(getattr(self.stub(service, endpoint), method), left_s)
+            except grpc.RpcError as error:
+                self.note_failure(endpoint, error)
+                raise
+
+        return self._retry(method, attempt, timeout_s, timeout_s)
+
+    def _retry(self, method: str, attempt: Callable[[float], T], timeout_s: float, attempt_s: float) -> T:
+        """Repeats `attempt`, which gets its timeout in seconds."""
+        deadline = math.inf if self._waits else time.monotonic() + timeout_s
+        longest_pause_s = RETRY_FIRST_S
+        failures = 0
+        while True:
+            left_s = deadline - time.monotonic()
+            try:
+                return attempt(max(0.001, min(left_s, attempt_s)))
+            except grpc.RpcError as error:
+                self._raise_if_refused(method, error)
+                code = error.code()
+                if code not in _RETRIED_ELSEWHERE and code not in _RETRIED_LATER:
+                    raise
+                failures += 1
+                has_tried_all = failures % len(self._endpoints) == 0
+                pauses = code in _RETRIED_LATER or has_tried_all
+                pause_s = _jitter.uniform(longest_pause_s / 2, longest_pause_s) if pauses else 0.0
+                pause_s += call_status.retry_after_s(error)
+                if time.monotonic() + pause_s >= deadline:
+                    endpoints = ",".join(self._endpoints)
+                    raise Unavailable(
+                        f"no replica at {endpoints} served {method} within {timeout_s:g} s: {error.details()}"
+                    ) from error
+                if self._waits and failures == len(self._endpoints):
+                    _log.warning("%s is retried: %s", method, error.details())
+            if pause_s:
+                time.sleep(pause_s)
+                longest_pause_s = min(longest_pause_s * 2, RETRY_MAX_S)
+
+    def _raise_if_refused(self, method: str, error: grpc.RpcError) -> None:
+        is_unknown = error.code() == grpc.StatusCode.UNAUTHENTICATED
+        if is_unknown and self._access.token is not None and self._access.token_for(self.preferred) is None:
+            why = "the access file has no `ca`, and without TLS its token goes only to loopback addresses"
+            raise AccessDenied(f"access to {method} is denied: {why}") from error
+        call_status.raise_if_refused(method, error)
+
+    def note_failure(self, endpoint: str, error: grpc.RpcError) -> None:
+        """Prefers another replica after an error that it may not have."""
+        if error.code() in _RETRIED_ELSEWHERE:
+            self.avoid(endpoint, call_status.leader(error))
+
+    def avoid(self, endpoint: str, leader: str = "") -> None:
+        """Prefers the leader if it is known, or else the next replica."""
+        self._remove_reader(endpoint)
+        with self._lock:
+            if leader and leader != endpoint:
+                self._add(leader)
+                if leader in self._endpoints:
+                    self._preferred = self._endpoints.index(leader)
+                    return
+            if self._endpoints[self._preferred] == endpoint:
+                self._preferred = (self._preferred + 1) % len(self._endpoints)
+
+    def _next_reader(self) -> str:
+        with self._lock:
+            if not self._readers:
+                return self._endpoints[self._preferred]
+            self._readers.append(self._readers.pop(0))
+            return self._readers[-1]
+
+    def _add_reader(self, endpoint: str) -> None:
+        with self._lock:
+            if endpoint in self._endpoints and endpoint not in self._readers:
+                self._readers.append(endpoint)
+
+    def _remove_reader(self, endpoint: str) -> None:
+        with self._lock:
+            if endpoint in self._readers:
+                self._readers.remove(endpoint)
+
+    def _probe_if_due(self, key: str) -> None:
+        check_process()
+        with self._lock:
+            if time.monotonic() < self._probes_due:
+                return
+            self._probes_due = math.inf
+            self._probe_key = _group_prefix(key) + _PROBE_KEY
+        try:
+            threading.Thread(target=self._probe_all, name="raftgrid-probe", daemon=True).start()
+        except RuntimeError:  # the process is ending, or has too many threads
+            self._probes_due = time.monotonic() + PROBE_INTERVAL_S
+
+    def _probe_all(self) -> None:
+        """Probes the known endpoints, then the other members that the first healthy one names."""
+        with self._lock:
+            addresses = list(self._endpoints)
+        cluster_id, replicas = self._cluster_id, set()
+        while addresses:
+            address = addresses.pop(0)
+            state = self._probe(address)
+            # From here, a member's address may lead to another cluster, or to a replica that has
+            # already answered at another address.
+            if state is None or cluster_id not in (None, state.cluster_id) or state.node_id in replicas:
+                self._remove_reader(address)
+                continue
+            replicas.add(state.node_id)
+            self.learn([address], leader=address if state.role == "leader" else "")
+            self._add_reader(address)
+            if len(replicas) == 1:
+                cluster_id = state.cluster_id
+                addresses += self._new_members(address)
+        # If the whole cluster is gone, it may have been restored with another id.
+        self._cluster_id = cluster_id if replicas else None
+        self._probes_due = time.monotonic() + PROBE_INTERVAL_S
+
+    def _probe(self, address: str) -> Optional[cluster_pb2.StateResponse]:
+        # A replica that is cut off or far behind reports its state, but fails this read.
+        read = kv_pb2.GetRequest(key=self._probe_key, linearizable=True)
+        try:
+            self.stub(kv_pb2_grpc.KvServiceStub, address).Get(read, timeout=PROBE_TIMEOUT_S)
+            return self.stub(_CLUSTER, address).State(cluster_pb2.StateRequest(), timeout=PROBE_TIMEOUT_S)
+        except grpc.RpcError:
+            return None
+
+    def _new_members(self, address: str) -> List[str]:
+        request = cluster_pb2.MembersRequest(consistency=types_pb2.LOCAL)
+        try:
+            members = self.stub(_CLUSTER, address).Members(request, timeout=PROBE_TIMEOUT_S).members
+        except grpc.RpcError:
+            return []
+        addresses = [member.client_address for member in members[:ENDPOINTS_MAX]]
+        return [address for address in addresses if address and address not in self._endpoints]
+
+
+def client_from_environment(waits: bool = False) -> Client:
+    """Returns a client for the cluster that RAFTGRID_ACCESS and RAFTGRID_ENDPOINTS name. Workers set
+    them for their tasks."""
+    return Client(find_access(), waits)

@@ -1,0 +1,41 @@
+"""Tokens, as crates/network/rpc/src/token.rs describes them."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import secrets
+
+from .._common.limits import TOKEN_BYTES_MAX
+
+
+class Hidden(str):
+    """A secret text. Tracebacks that list variables don't show it."""
+
+    def __repr__(self) -> str:
+        return "<hidden>"
+
+
+class Token:
+    """A secret of raftgrid, or a JWT. Neither `repr` nor `str` shows it."""
+
+    def __init__(self, text: Hidden) -> None:
+        """Ignores white space around the text. Raises ValueError if it can't be a token."""
+        self.secret = Hidden(text.strip())
+        if len(self.secret) > TOKEN_BYTES_MAX or not re.fullmatch("[!-~]+", self.secret):
+            raise ValueError(f"a token has 1 to {TOKEN_BYTES_MAX} ASCII characters and no spaces")
+
+    @classmethod
+    def for_worker(cls) -> Token:
+        """Makes a new token for a worker."""
+        return cls(Hidden("rgn_" + secrets.token_hex(32)))
+
+    def sha256(self) -> bytes:
+        return hashlib.sha256(self.secret.encode()).digest()
+
+    def to_header(self) -> Hidden:
+        """Returns the value of the metadata `authorization`."""
+        return Hidden(f"Bearer {self.secret}")
+
+    def __repr__(self) -> str:
+        return "Token(hidden)"

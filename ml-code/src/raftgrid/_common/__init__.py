@@ -1,0 +1,1 @@
+"""Limits and helpers that use no other part of the package."""

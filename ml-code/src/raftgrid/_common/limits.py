@@ -1,0 +1,74 @@
+"""Limits and times of this package. `_generated.wire_limits` has those that other processes check."""
+
+CHECKPOINT_ATTEMPTS_MAX = 100
+"""How often `save` tries again after another process has saved a newer version."""
+CHECKPOINTS_KEPT_MAX = 1_000
+"""Most versions of a checkpoint that a cluster keeps. They are listed in the value of one key."""
+
+UNARY_TIMEOUT_S = 10.0
+"""Timeout of a short call to workerd."""
+STREAM_TIMEOUT_S = 60.0
+"""Timeout of a transfer, in addition to the time for its bytes."""
+STREAM_BYTES_PER_S_MIN = 16 * 1024
+"""Slowest transfer that doesn't time out. Pings and workerd notice a dead replica much earlier."""
+PING_INTERVAL_S = 10.0
+"""Time without data during a call after which a replica gets a ping."""
+PING_TIMEOUT_S = 50.0
+"""How long to wait for the answer. On a slow link, a ping waits behind the data of a transfer."""
+NEXT_SHARDS_WAIT_MS = 10_000
+"""How long a request for steps waits for one. workerd may answer earlier."""
+RETRY_FIRST_S = 0.05
+"""Pause before the first retry. It doubles with each further one."""
+RETRY_MAX_S = 2.0
+"""Longest pause between retries."""
+CORRUPT_ATTEMPTS_MAX = 5
+"""Number of corrupt transfers in a row after which the transfer fails."""
+SHOULD_STOP_CACHE_S = 0.5
+"""How long `should_stop` returns its last answer without asking workerd."""
+
+CALL_TIMEOUT_S = 15.0
+"""Timeout of a call to the control plane with its retries."""
+ATTEMPT_TIMEOUT_S = 3.0
+"""Timeout of one attempt of a call at one replica."""
+ENDPOINTS_MAX = 32
+"""Most replicas that a client remembers."""
+ACCESS_FILE_BYTES_MAX = 2 << 20
+"""Bytes of an access file or a token file."""
+TOKEN_BYTES_MAX = 7_000
+"""Bytes of a token. A JWT with many groups is long."""
+RETRY_AFTER_MAX_S = 60.0
+"""Longest pause that a replica can ask for."""
+PROBE_INTERVAL_S = 2.0
+"""Pause before each round of probes. So a short script never probes."""
+PROBE_TIMEOUT_S = 1.0
+"""Timeout of each call of a probe. A slower replica gets no share of the reads."""
+KEY_WATCH_S = 5.0
+"""How long one watch of a key lasts. After it, the key is read again, maybe from another
+replica."""
+
+BATCHES_PER_UPDATE_MAX = 4096
+"""Batches that a PyTorch loop may take without a call of `optimizer.step()`."""
+EMPTY_EPOCHS_MAX = 1_000_000
+"""Epochs that a PyTorch loop may begin after the end of its job. More mean that it never ends."""
+
+SESSION_BYTES_MAX = 1024 * 1024
+"""Most bytes in one batch of a session. A batch with one call may be larger."""
+SESSION_FLUSH_S = 0.005
+"""How long the report of a short call waits for other reports before it is sent."""
+SESSION_ANSWER_S = 3.0
+"""How long to wait for the answer to a batch, in addition to the wait of a poll."""
+ACKNOWLEDGED_KEPT_S = 10.0
+"""How long an acknowledged task is remembered. A delayed answer to a poll may contain it again."""
+REJECTED_STEPS_KEPT = 16_384
+"""Rejected steps that a trainer remembers."""
+ONE_CHUNK_BYTES_MAX = 64 << 10
+"""Size of a gradient that is cheaper to send in one message than as a sealed file."""
+FRAME_HEADERS_KEPT = 8
+"""Headers of models and gradients that a process remembers. They are the same in each round."""
+ROWS_MAX = 1 << 62
+"""Rows of an epoch."""
+HELD_STATES_BYTES_MAX = 4 << 30
+"""Bytes of shard states that a trainer keeps in memory. The newest state may be larger."""
+OFFERED_STEPS_S = 0.1
+"""How long the steps that come with an acknowledgement are used. Later, other trainers may have
+them."""

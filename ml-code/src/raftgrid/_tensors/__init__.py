@@ -1,0 +1,1 @@
+"""Converts between the parameters of a script and safetensors files."""

@@ -1,0 +1,240 @@
+"""Frames: named arrays as a safetensors file.
+
+The files are canonical, so the same arrays give the same bytes on every machine: float64 tensors
+come before float32 ones, each sorted by name, in little-endian and row-major order, without
+metadata. The crate `aggregation` writes the same files, and `tests/golden` has examples for both.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import math
+import mmap
+from functools import lru_cache
+from typing import Any, Dict, Iterator, List, Mapping, NamedTuple, Optional, Tuple, Union
+
+import numpy as np
+
+from .._common.limits import FRAME_HEADERS_KEPT
+from .._generated.wire_limits import TENSOR_BYTES_MAX, TENSOR_HEADER_BYTES_MAX, TENSOR_NAME_BYTES_MAX, TENSORS_MAX
+from ..errors import FrameError
+
+Buffer = Union[bytes, bytearray, memoryview, mmap.mmap]
+Params = Dict[str, np.ndarray]
+
+_NAMES = {np.dtype(np.float64): "F64", np.dtype(np.float32): "F32"}
+_DTYPES: Dict[str, np.dtype] = {"F64": np.dtype("<f8"), "F32": np.dtype("<f4")}
+
+
+class _Tensor(NamedTuple):
+    """An entry of a header. `start` counts the bytes after the header."""
+
+    name: str
+    dtype: np.dtype
+    shape: Tuple[int, ...]
+    start: int
+    size: int
+
+
+def dtype_name(dtype: np.dtype) -> str:
+    """Returns "F64" or "F32", or the name that NumPy has for another dtype."""
+    return _NAMES.get(dtype.newbyteorder("=")) or dtype.name
+
+
+def canonical_names(params: Mapping[str, np.ndarray]) -> List[str]:
+    """Returns the names in canonical order."""
+    return sorted(params, key=lambda name: _place(name, params[name].dtype))
+
+
+def _place(name: str, dtype: np.dtype) -> Tuple[bool, bytes]:
+    """Returns the key that sorts tensors into canonical order."""
+    return dtype_name(dtype) != "F64", name.encode()
+
+
+class File:
+    """A file in several pieces of memory. It refers to the arrays instead of copying them, because
+    gradients can be large. So the arrays must not change while the file is in use."""
+
+    def __init__(self, pieces: List[Buffer]) -> None:
+        self.pieces = [memoryview(piece) for piece in pieces if len(piece)]
+        self._total_bytes = sum([piece.nbytes for piece in self.pieces])
+
+    def __len__(self) -> int:
+        return self._total_bytes
+
+    def __bytes__(self) -> bytes:
+        return b"".join(self.pieces)
+
+    def sha256(self) -> bytes:
+        """Returns the SHA-256 of the file."""
+        found = hashlib.sha256()
+        for piece in self.pieces:
+            found.update(piece)
+        return found.digest()
+
+    def chunks(self, size: int) -> Iterator[bytes]:
+        """Yields the file in chunks of `size` bytes. The last one can be shorter."""
+        if 0 < self._total_bytes <= size:
+            yield bytes(self)
+            return
+        held: List[memoryview] = []
+        length = 0
+        for piece in self.pieces:
+            at = 0
+            while at < piece.nbytes:
+                part = piece[at : at + size - length]
+                held.append(part)
+                at, length = at + part.nbytes, length + part.nbytes
+                if length == size:
+                    yield b"".join(held)
+                    held, length = [], 0
+        if length:
+            yield b"".join(held)
+
+
+def to_bytes(params: Mapping[str, np.ndarray]) -> bytes:
+    """Returns the canonical file of float32 and float64 arrays. Raises FrameError."""
+    return bytes(to_file(params))
+
+
+def to_file(params: Mapping[str, np.ndarray]) -> File:
+    """Like `to_bytes`, but copies only arrays that are not contiguous."""
+    head, tensors, arrays = _describe(params)
+    pieces: List[Buffer] = [head]
+    for tensor in tensors:
+        if tensor.size:
+            pieces.append(np.ascontiguousarray(arrays[tensor.name], tensor.dtype).data.cast("B"))
+    return File(pieces)
+
+
+def canonical(params: Mapping[str, np.ndarray]) -> Params:
+    """Returns the arrays in canonical order, contiguous and in the byte order of this machine.
+    Raises FrameError."""
+    _, tensors, arrays = _describe(params)
+    return {each.name: np.asarray(arrays[each.name], each.dtype.newbyteorder("="), order="C") for each in tensors}
+
+
+def _describe(params: Mapping[str, np.ndarray]) -> Tuple[bytes, Tuple[_Tensor, ...], Params]:
+    """Returns the result of `_write_header`, and the values as arrays."""
+    arrays, forms = {}, []
+    for name, value in params.items():
+        arrays[name] = array = np.asarray(value)
+        forms.append((name, array.dtype, array.shape))
+    head, tensors = _write_header(tuple(forms))
+    return head, tensors, arrays
+
+
+@lru_cache(maxsize=FRAME_HEADERS_KEPT)
+def _write_header(forms: Tuple[Tuple[str, np.dtype, Tuple[int, ...]], ...]) -> Tuple[bytes, Tuple[_Tensor, ...]]:
+    """Returns the bytes of a file before its first tensor, and the tensors in canonical order.
+    Raises FrameError.
+
+    forms: name, dtype and shape of each array.
+    """
+    for name, dtype, _ in forms:
+        if not isinstance(name, str) or not 0 < len(name.encode()) <= TENSOR_NAME_BYTES_MAX or name == "__metadata__":
+            raise FrameError(f"tensor name {name!r}: it must be a string of 1 to {TENSOR_NAME_BYTES_MAX} bytes")
+        if dtype_name(dtype) not in _DTYPES:
+            raise FrameError(f"tensor `{name}` has dtype {dtype}, it must be float32 or float64")
+    if len(forms) > TENSORS_MAX:
+        raise FrameError(f"{len(forms)} tensors, the limit is {TENSORS_MAX}")
+    header, tensors, end = {}, [], 0
+    for name, dtype, shape in sorted(forms, key=lambda form: _place(form[0], form[1])):
+        kind, size = dtype_name(dtype), math.prod(shape)
+        start, end = end, end + size * dtype.itemsize
+        header[name] = {"dtype": kind, "shape": list(shape), "data_offsets": [start, end]}
+        tensors.append(_Tensor(name, _DTYPES[kind], shape, start, size))
+    if end > TENSOR_BYTES_MAX:
+        raise FrameError(f"{end} bytes of tensors, the limit is {TENSOR_BYTES_MAX}")
+    text = json.dumps(header, separators=(",", ":"), ensure_ascii=False).encode()
+    text += b" " * (-len(text) % 8)
+    return len(text).to_bytes(8, "little") + text, tuple(tensors)
+
+
+def from_bytes(data: Buffer) -> Params:
+    """Returns the arrays of a file in canonical order. They are read-only views of `data`. Raises
+    FrameError."""
+    announced = int.from_bytes(data[:8], "little")
+    if len(data) < 8 or announced > min(TENSOR_HEADER_BYTES_MAX, len(data) - 8):
+        raise FrameError(f"failed to read the frame: a header of {announced} bytes in a file of {len(data)}")
+    body, params = memoryview(data).toreadonly()[8 + announced :], {}
+    for name, dtype, shape, start, size in _read_header(bytes(data[8 : 8 + announced]), len(body)):
+        params[name] = np.frombuffer(body, dtype, size, start).reshape(shape)
+    return params
+
+
+@lru_cache(maxsize=FRAME_HEADERS_KEPT)
+def _read_header(text: bytes, body_bytes: int) -> Tuple[_Tensor, ...]:
+    """Returns the tensors in canonical order. Raises FrameError unless they fill the `body_bytes`
+    after the header."""
+    try:
+        header = json.loads(text)
+        header.pop("__metadata__", None)
+        entries = sorted((_entry(name, entry) for name, entry in header.items()), key=lambda entry: entry[3:])
+    except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
+        raise FrameError(f"failed to read the frame: {error!r}") from error
+    at, tensors = 0, []
+    for name, kind, shape, start, end in entries:
+        if kind not in _DTYPES:
+            raise FrameError(f"tensor `{name}` has dtype {kind}, it must be F32 or F64")
+        size = math.prod(shape)
+        if start != at or end - start != size * _DTYPES[kind].itemsize or end > body_bytes:
+            raise FrameError(
+                f"failed to read the frame: tensor `{name}`, {kind} {shape}, can't have the bytes {start} to {end}"
+            )
+        at = end
+        tensors.append(_Tensor(name, _DTYPES[kind], shape, start, size))
+    if at != body_bytes:
+        raise FrameError(f"failed to read the frame: its tensors use {at} of {body_bytes} bytes")
+    return tuple(sorted(tensors, key=lambda tensor: _place(tensor.name, tensor.dtype)))
+
+
+def _entry(name: str, entry: Any) -> Tuple[str, str, Tuple[int, ...], int, int]:
+    shape, (start, end) = entry["shape"], entry["data_offsets"]
+    numbers = [*shape, start, end]
+    if not isinstance(entry["dtype"], str) or not all(type(number) is int and number >= 0 for number in numbers):
+        raise ValueError(f"tensor `{name}` is described by {entry!r}")
+    return name, entry["dtype"], tuple(shape), start, end
+
+
+def difference(model: Mapping[str, np.ndarray], other: Mapping[str, np.ndarray]) -> Optional[str]:
+    """Describes the first difference of `other` from the names, shapes and dtypes of the model, or
+    returns None."""
+    for name in sorted(model):
+        if name not in other:
+            return f"tensor `{name}` is missing: the model has it"
+        found, expected = np.asarray(other[name]), model[name]
+        if found.shape != expected.shape:
+            return f"tensor `{name}` has shape {list(found.shape)}, the model's has {list(expected.shape)}"
+        if found.dtype != expected.dtype and dtype_name(found.dtype) != dtype_name(expected.dtype):
+            return f"tensor `{name}` has dtype {dtype_name(found.dtype)}, the model's has {dtype_name(expected.dtype)}"
+    if len(other) > len(model):
+        return f"tensor `{min(set(other) - set(model))}` is unknown: the model does not have it"
+    return None
+
+
+def not_finite(params: Mapping[str, np.ndarray]) -> Optional[str]:
+    """Describes the first element that is not finite, or returns None."""
+    for name in canonical_names(params):
+        bad = np.flatnonzero(~np.isfinite(params[name]))
+        if bad.size:
+            return f"tensor `{name}` is not finite: element {bad[0]} is {np.ravel(params[name])[bad[0]]}"
+    return None
+
+
+def fill(target: Params, source: Mapping[str, np.ndarray]) -> Params:
+    """Copies `source` into the arrays of `target`, or adds new arrays if `target` is empty. Raises
+    FrameError if names, shapes or dtypes differ, and then copies nothing."""
+    if not target:
+        target.update({name: np.array(array) for name, array in source.items()})
+        return target
+    for name, array in target.items():
+        if not isinstance(array, np.ndarray):
+            raise FrameError(f"parameter `{name}` is a {type(array).__name__}, it must be a numpy.ndarray")
+    wrong = difference(source, target)
+    if wrong is not None:
+        raise FrameError(f"the parameters don't fit the model: {wrong}")
+    for name, array in source.items():
+        np.copyto(target[name], array)
+    return target

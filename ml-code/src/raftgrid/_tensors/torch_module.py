@@ -1,0 +1,169 @@
+"""Converts between torch modules and named arrays. This module can be imported without torch.
+
+A model has the tensors of the module's state_dict, with the same names: all parameters, and buffers
+such as the running means of a batch norm. Parameters are float32 or float64 arrays. Buffers are
+float64 arrays, which also represent counters exactly. A buffer that float64 can't represent, such
+as a mask with infinities, isn't in the model, and each module keeps its own.
+
+The names have no traces of the wrappers of `torch.compile` and DistributedDataParallel.
+"""
+
+from __future__ import annotations
+
+from typing import AbstractSet, Any, Dict, Mapping, NamedTuple, Optional, Set
+
+import numpy as np
+
+from ..errors import FrameError
+from . import tensor_file
+from .gradient_encoding import CHANGE_SUFFIX, change
+from .tensor_file import Params
+
+
+class PartlyUpdated(NamedTuple):
+    """A module for `Step.push`. An optimizer has already changed the parameters in `updated`."""
+
+    module: Any
+    updated: AbstractSet[Any]
+
+
+def values(module: Any, model: Optional[Mapping[str, np.ndarray]] = None) -> Params:
+    """Returns the tensors of a model: views of those in memory, and copies of others.
+
+    model: the buffers to return. None: all that float64 can represent.
+    """
+    found = parameter_values(module)
+    for name, array in buffer_values(module).items():
+        if _is_exact(array) if model is None else name in model:
+            found[name] = array.astype(np.float64)
+    return found
+
+
+def parameter_values(module: Any) -> Params:
+    """Returns only the parameters."""
+    return {name: _array(name, parameter) for name, parameter in _parameters(module).items()}
+
+
+def buffer_values(module: Any) -> Params:
+    """Returns copies of the buffers, in their own dtypes."""
+    return {name: np.array(_array(name, buffer)) for name, buffer in _buffers(module).items()}
+
+
+def untrained(module: Any) -> Set[str]:
+    """Returns the names of tensors without gradient: frozen parameters and buffers."""
+    frozen = {name for name, parameter in _parameters(module).items() if not parameter.requires_grad}
+    return frozen | set(_buffers(module))
+
+
+def gradients(module: Any, model: Mapping[str, np.ndarray], updated: AbstractSet[Any] = frozenset()) -> Params:
+    """Returns a contribution: the `.grad` of each parameter, and the changes of other tensors. A
+    parameter without `.grad` hasn't changed. Raises FrameError if no parameter has one.
+
+    updated: parameters to which an optimizer has applied their `.grad`. They have a change instead.
+    """
+    parameters = _parameters(module)
+    if all(parameter.grad is None for parameter in parameters.values()):
+        raise FrameError("no parameter of the module has a gradient: call loss.backward() before step.push(module)")
+    found: Params = {}
+    for name, parameter in parameters.items():
+        if parameter.grad is None:
+            found[name + CHANGE_SUFFIX] = change()
+        elif parameter in updated:
+            found[name + CHANGE_SUFFIX] = change(model[name], _array(name, parameter))
+        else:
+            found[name] = _array(name, parameter.grad.to_dense() if parameter.grad.is_sparse else parameter.grad)
+    for name, array in buffer_values(module).items():
+        if name in model:
+            found[name + CHANGE_SUFFIX] = change(model[name], array)
+    return found
+
+
+def fill(module: Any, model: Mapping[str, np.ndarray]) -> None:
+    """Copies the model into the module, and clears the gradients. Raises FrameError if names, shapes
+    or dtypes differ, and then copies nothing."""
+    import torch
+
+    parameters = _parameters(module)
+    tensors = {**parameters, **{name: buffer for name, buffer in _buffers(module).items() if name in model}}
+    wrong = tensor_file.difference(model, {name: _like(tensor, name in parameters) for name, tensor in tensors.items()})
+    if wrong is not None:
+        raise FrameError(f"the parameters of the module don't fit the model: {wrong}")
+    with torch.no_grad():
+        for name, tensor in tensors.items():
+            array = np.array(model[name])
+            if not tensor.is_floating_point():
+                array = np.asarray(np.rint(array))  # the mean of counters may be a fraction
+            tensor.copy_(torch.from_numpy(array))
+            # Otherwise, backward() would add to the gradient of the last step.
+            tensor.grad = None
+
+
+def set_buffers(module: Any, kept: Mapping[str, np.ndarray]) -> None:
+    """Copies buffers into the module. Raises FrameError if they belong to another one."""
+    import torch
+
+    own = _buffers(module)
+    with torch.no_grad():
+        for name, array in kept.items():
+            if name not in own or tuple(own[name].shape) != array.shape:
+                raise FrameError(f"the module has no buffer `{name}` of this shape")
+            own[name].copy_(torch.from_numpy(np.array(array)))
+
+
+def _parameters(module: Any) -> Dict[str, Any]:
+    """Returns the parameters without frozen integers, such as those of a quantized base model."""
+    own = {name: each for name, each in module.named_parameters() if each.requires_grad or each.is_floating_point()}
+    return _without_wrappers(module, own)
+
+
+def _buffers(module: Any) -> Dict[str, Any]:
+    """Returns the buffers of the state_dict. Others are caches, which each module computes."""
+    saved = set(module.state_dict(keep_vars=True))
+    return _without_wrappers(module, {name: buffer for name, buffer in module.named_buffers() if name in saved})
+
+
+def _without_wrappers(module: Any, tensors: Dict[str, Any]) -> Dict[str, Any]:
+    """Leaves out the parts of names that wrappers add, such as "module" and "_orig_mod"."""
+    import torch
+
+    parallel = (torch.nn.DataParallel, torch.nn.parallel.DistributedDataParallel)
+    inner: Set[str] = set()
+    for path, child in module.named_modules():
+        word = "module" if isinstance(child, parallel) else "_orig_mod" if "_orig_mod" in child._modules else ""
+        if word:
+            inner.add(f"{path}.{word}" if path else word)
+    if not inner:
+        return tensors
+
+    def plain(name: str) -> str:
+        words = name.split(".")
+        return ".".join(word for at, word in enumerate(words) if ".".join(words[: at + 1]) not in inner)
+
+    return {plain(name): tensor for name, tensor in tensors.items()}
+
+
+def _like(tensor: Any, is_parameter: bool) -> np.ndarray:
+    """Returns an array with the shape and dtype that the tensor has in a model, without its data."""
+    is_wide = not is_parameter or tensor.element_size() > 4
+    return np.broadcast_to(np.zeros((), np.float64 if is_wide else np.float32), tuple(tensor.shape))
+
+
+def _is_exact(array: np.ndarray) -> bool:
+    """Returns whether float64 can represent a buffer."""
+    if array.dtype.kind not in "biuf":
+        return False
+    with np.errstate(all="ignore"):
+        wide = array.astype(np.float64)
+        return bool(np.isfinite(wide).all() and np.array_equal(wide.astype(array.dtype), array))
+
+
+def _array(name: str, tensor: Any) -> np.ndarray:
+    """Returns a tensor as an array. float16 and bfloat16 become float32, which has all their values."""
+    tensor = tensor.detach()
+    if tensor.is_floating_point() and tensor.element_size() < 4:
+        tensor = tensor.float()
+    try:
+        found: np.ndarray = tensor.cpu().numpy()
+    except (TypeError, RuntimeError) as error:
+        raise FrameError(f"tensor `{name}` has dtype {tensor.dtype}, which NumPy doesn't have") from error
+    return found

@@ -1,0 +1,157 @@
+"""Runs a job without a cluster.
+
+This process computes all shards, and combines their gradients with the same arithmetic as a
+cluster. It stores nothing on disk.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+from typing import Dict, List, NamedTuple, Optional, Tuple
+
+from .._aggregation import weighted_mean
+from .._aggregation.round_rule import RoundRule
+from .._tensors import gradient_encoding, tensor_file
+from ..errors import FrameError, RaftgridError
+from ..seeds import shard_seed
+from .backend import JobInfo, Outcome, PushResult, StepInfo
+from .data_rows import RowSpan
+
+
+class _Accepted(NamedTuple):
+    """An accepted gradient."""
+
+    weight: float
+    data: bytes
+    metrics_json: str
+
+
+class LocalBackend:
+    """Yields the shards of a round in order. The next model is made when the first step of the next
+    round is requested."""
+
+    def __init__(self, info: JobInfo) -> None:
+        self.info = info
+        self.metrics: List[Dict[str, float]] = []
+        """Mean metrics of each committed round."""
+        self._models: List[bytes] = []
+        self._state: Optional[bytes] = None
+        self._rule = RoundRule()
+        self._step: Optional[StepInfo] = None
+        self._accepted: Dict[int, _Accepted] = {}
+        self._states: Dict[str, bytes] = {}
+        self._state_ids = itertools.count(1)
+        self._state_of_shard: Dict[int, str] = {}
+        self._row_total = 0
+        self._cursors = [0] * info.num_shards
+        self._rejection = ""
+
+    def init_model(self, frame: tensor_file.File, rule: RoundRule) -> PushResult:
+        data = bytes(frame)
+        params = tensor_file.from_bytes(data)
+        wrong = "the model has no tensors" if not params else tensor_file.not_finite(params)
+        if wrong is not None:
+            return PushResult(Outcome.REJECTED, wrong)
+        if self._models:
+            same = self._models[0] == data
+            return PushResult(Outcome.DUPLICATE) if same else PushResult(Outcome.MISMATCH, "model 0 has other bytes")
+        self._models.append(data)
+        self._rule = rule
+        return PushResult(Outcome.ACCEPTED)
+
+    def next_step(self) -> Optional[StepInfo]:
+        if not self._models:
+            raise RaftgridError("there is no model: call job.init_model(params) before job.rounds()")
+        if self._step is not None and self._step.shard not in self._accepted:
+            # A cluster would give this step to another worker.
+            why = f"was rejected: {self._rejection}" if self._rejection else "was not pushed"
+            raise RaftgridError(f"round {self._step.round} shard {self._step.shard} {why}")
+        if len(self._accepted) == self.info.num_shards:
+            self._commit_round()
+        round_now = len(self._models) - 1
+        if round_now >= self.info.rounds:
+            self._step = None
+            return None
+        shard = len(self._accepted)
+        seed = shard_seed(self.info.seed, round_now, shard)
+        digest = self._step.model_digest if shard and self._step else hashlib.sha256(self._models[-1]).digest()
+        state, rows = self._state_of_shard.get(shard, ""), RowSpan(self._row_total, self._cursors[shard])
+        self._step = StepInfo(round_now, shard, self.info.num_shards, seed, round_now, digest, state, rows)
+        return self._step
+
+    def _commit_round(self) -> None:
+        in_order = [self._accepted[shard] for shard in range(self.info.num_shards)]
+        with_data = [accepted for accepted in in_order if accepted.weight > 0.0]
+        if not with_data:
+            raise RaftgridError(f"no shard had data in round {len(self._models) - 1}")
+        contributions = [(accepted.weight, accepted.data) for accepted in with_data]
+        model, self._state = self._rule.next_model(self._models[-1], self._state, contributions, len(self._models) - 1)
+        metrics = weighted_mean.mean_metrics([(accepted.weight, accepted.metrics_json) for accepted in with_data])
+        self._states = {state: self._states[state] for state in self._state_of_shard.values() if state}
+        self.metrics.append(metrics)
+        self._models[-1] = b""  # frees the last model
+        self._models.append(model)
+        self._accepted = {}
+        shown = "".join(f" {name}={value:.4f}" for name, value in metrics.items())
+        print(f"round {len(self._models) - 1}/{self.info.rounds}{shown}", flush=True)
+
+    def get_model(self, version: Optional[int], digest: bytes) -> Tuple[int, bytes]:
+        newest = len(self._models) - 1
+        wanted = newest if version is None else version
+        if newest < 0 or wanted != newest:
+            raise RaftgridError(
+                f"model {wanted} does not exist: without a cluster, only the newest one, {newest}, is kept"
+            )
+        return wanted, self._models[wanted]
+
+    def get_state(self, step: StepInfo) -> bytes:
+        return self._states[step.state_artifact]
+
+    def put_state(self, file: tensor_file.File) -> str:
+        state = str(next(self._state_ids))
+        self._states[state] = bytes(file)
+        return state
+
+    def is_same_state(self, one: str, other: str) -> bool:
+        return one in self._states and self._states[one] == self._states.get(other)
+
+    def push(
+        self,
+        step: StepInfo,
+        frame: tensor_file.File,
+        weight: float,
+        metrics_json: str,
+        state_artifact: str,
+        rows: Optional[RowSpan],
+    ) -> PushResult:
+        data = bytes(frame)
+        if step.round != len(self._models) - 1:
+            return PushResult(Outcome.STALE, f"round {step.round} is closed")
+        before = self._accepted.get(step.shard)
+        if before is not None:
+            same = before.data == data
+            return PushResult(Outcome.DUPLICATE) if same else PushResult(Outcome.MISMATCH, "other bytes were accepted")
+        try:
+            gradient_encoding.decode(tensor_file.from_bytes(self._models[-1]), data)
+        except FrameError as error:
+            self._rejection = str(error)
+            return PushResult(Outcome.REJECTED, self._rejection)
+        self._accepted[step.shard] = _Accepted(weight, data, metrics_json)
+        self._state_of_shard[step.shard] = state_artifact
+        if rows is not None:
+            self._row_total, self._cursors[step.shard] = rows.total, rows.first + rows.length
+        self._rejection = ""
+        return PushResult(Outcome.ACCEPTED)
+
+    def final_version(self) -> Optional[int]:
+        return None
+
+    def should_stop(self) -> bool:
+        return False
+
+    def set_result(self, result_json: str) -> None:
+        print(f"result {result_json}", flush=True)
+
+    def close(self) -> None:
+        return None

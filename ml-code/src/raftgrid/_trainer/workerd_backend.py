@@ -1,0 +1,476 @@
+"""Connects a job to workerd, which passes its calls on to the control plane.
+
+workerd identifies the task by the token in the metadata of each call. All calls are safe to repeat,
+because the control plane recognizes a gradient by its digest. So they are retried until workerd
+gives a final answer. If workerd dies, the kernel kills this process. On systems where it doesn't,
+the changed parent process ends the retries.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import logging
+import os
+import random
+import time
+from collections import deque
+from functools import partial
+from typing import Any, Callable, Deque, Dict, Iterator, Optional, Tuple, TypeVar
+
+import grpc
+
+from .._aggregation.round_rule import RoundRule
+from .._client import artifacts, call_status
+from .._client.control_plane import Client, check_process, client_from_environment
+from .._client.crc32c import crc32c
+from .._client.tokens import Hidden
+from .._common.limits import (
+    CORRUPT_ATTEMPTS_MAX,
+    NEXT_SHARDS_WAIT_MS,
+    OFFERED_STEPS_S,
+    ONE_CHUNK_BYTES_MAX,
+    RETRY_FIRST_S,
+    RETRY_MAX_S,
+    STREAM_BYTES_PER_S_MIN,
+    STREAM_TIMEOUT_S,
+    UNARY_TIMEOUT_S,
+)
+from .._generated import agent_pb2, agent_pb2_grpc, ml_pb2, ml_pb2_grpc, types_pb2
+from .._generated.wire_limits import CHUNK_BYTES_MAX, MESSAGE_BYTES_MAX, MODEL_BYTES_MAX
+from .._tensors.tensor_file import Buffer, File
+from ..errors import LeaseLost, RaftgridError, TransferError
+from . import sealed_files
+from .backend import JobInfo, Outcome, PushResult, StepInfo
+from .data_rows import RowSpan
+from .fingerprint import platform_fingerprint
+
+T = TypeVar("T")
+_log = logging.getLogger("raftgrid")
+
+_RETRIED = {
+    grpc.StatusCode.UNAVAILABLE,
+    grpc.StatusCode.DEADLINE_EXCEEDED,
+    grpc.StatusCode.RESOURCE_EXHAUSTED,
+    grpc.StatusCode.ABORTED,
+}
+_OUTCOMES = {
+    ml_pb2.ACK_ACCEPTED: Outcome.ACCEPTED,
+    ml_pb2.ACK_DUPLICATE: Outcome.DUPLICATE,
+    ml_pb2.ACK_STALE: Outcome.STALE,
+    ml_pb2.ACK_REJECTED: Outcome.REJECTED,
+    ml_pb2.ACK_MISMATCH: Outcome.MISMATCH,
+}
+_OPTIONS = [
+    ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
+    ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
+    ("grpc.initial_reconnect_backoff_ms", 50),
+    ("grpc.min_reconnect_backoff_ms", 50),
+    ("grpc.max_reconnect_backoff_ms", 2000),
+    ("grpc.enable_http_proxy", 0),  # workerd runs on this machine
+    ("grpc.enable_retries", 0),  # gRPC doesn't know which calls are safe to retry
+]
+_FILE_KEY = "raftgrid-file"
+"""Metadata with the location of a sealed file, which replaces the bytes of a stream (see
+`sealed_files`)."""
+
+
+class _FileUnavailable(Exception):
+    """This process or workerd can't open a sealed file. The bytes are streamed instead."""
+
+
+class _Corrupt(Exception):
+    """A chunk or a whole file isn't what was announced."""
+
+
+class WorkerdBackend:
+    """The task of this process, as workerd knows it. `address` is HOST:PORT."""
+
+    def __init__(self, address: str, token: str) -> None:
+        check_process()
+        self._channel = grpc.insecure_channel(address, options=_OPTIONS)
+        self._task = agent_pb2_grpc.AgentServiceStub(self._channel)
+        self._ml = ml_pb2_grpc.MLWorkerServiceStub(self._channel)
+        # On the wire, a stream of one message is a unary call, which needs no thread in Python.
+        self._send_one_chunk = self._channel.unary_unary(
+            "/raftgrid.v1.MLWorkerService/SendGradients",
+            request_serializer=ml_pb2.GradientChunk.SerializeToString,
+            response_deserializer=ml_pb2.Ack.FromString,
+        )
+        self._metadata = (("raftgrid-token", Hidden(token)),)
+        self._parent = os.getppid()
+        self._jitter = random.Random()  # retries must not change the state of the script's `random`
+        self._steps: Deque[StepInfo] = deque()
+        self._small_model = b""
+        """The model that came with the last steps."""
+        self._offered: Optional[Tuple[float, ml_pb2.NextShardsResponse]] = None
+        """The steps that came with the last acknowledgement, and when they came."""
+        self._final_version: Optional[int] = None
+        self._should_stop = False
+        self._replicas: Optional[Client] = None
+        # Whether models can arrive as sealed files, and whether gradients can be sent as such.
+        self._opens_files = sealed_files.available()
+        self._workerd_opens_files = False
+        self._offers_files = True
+        self.info = self._hello()
+
+    def _hello(self) -> JobInfo:
+        request = agent_pb2.HelloRequest()
+        response = self._call(
+            "Hello", lambda: self._task.Hello(request, timeout=UNARY_TIMEOUT_S, metadata=self._metadata)
+        )
+        self._workerd_opens_files = response.opens_files and self._opens_files
+        return JobInfo(
+            job_id=response.job_id,
+            task_id=response.task_id,
+            attempt=response.attempt,
+            num_shards=response.num_shards,
+            rounds=response.rounds,
+            seed=response.seed,
+            node_id=response.node_id,
+            config=parse_config(response.config_json),
+        )
+
+    def init_model(self, frame: File, rule: RoundRule) -> PushResult:
+        first: Dict[str, Any] = dict(optimizer=rule.optimizer_message(), platform_fingerprint=platform_fingerprint())
+        combine = rule.combine_message()
+        if combine is not None:
+            first["combine"] = combine
+
+        def send() -> ml_pb2.Ack:
+            chunks = self._chunks(ml_pb2.InitModelChunk, frame, first)
+            return self._ml.InitModel(chunks, timeout=_stream_timeout(len(frame)), metadata=self._metadata)
+
+        return _push_result(self._call("InitModel", send))
+
+    def next_step(self) -> Optional[StepInfo]:
+        while not self._steps:
+            response = self._next_shards()
+            self._steps.extend(_step_info(step) for step in response.steps)
+            if self._steps:
+                self._small_model = response.model
+                break
+            if response.phase in ("JOB_FAILED", "JOB_REJECTED"):
+                # The code after the loop would take the model for a trained one.
+                raise RaftgridError("the job failed before its last round: gridctl job describe says why")
+            if response.finished:
+                self._final_version = response.model_version if response.has_model else None
+                return None
+            if self.should_stop():
+                return None
+            time.sleep(RETRY_FIRST_S)  # workerd may answer without waiting
+        return self._steps.popleft()
+
+    def _next_shards(self) -> ml_pb2.NextShardsResponse:
+        offered, self._offered = self._offered, None
+        if offered is not None and time.monotonic() - offered[0] < OFFERED_STEPS_S:
+            return offered[1]
+        request = ml_pb2.NextShardsRequest(
+            job_id=self.info.job_id, task_id=self.info.task_id, wait_ms=NEXT_SHARDS_WAIT_MS
+        )
+        timeout = NEXT_SHARDS_WAIT_MS / 1000 + UNARY_TIMEOUT_S
+        return self._call("NextShards", lambda: self._ml.NextShards(request, timeout=timeout, metadata=self._metadata))
+
+    def get_model(self, version: Optional[int], digest: bytes) -> Tuple[int, Buffer]:
+        if version is not None and self._small_model and hashlib.sha256(self._small_model).digest() == digest:
+            return version, self._small_model
+        corrupt = 0
+        download = _Download(version, digest)
+        while True:
+            try:
+                self._call("GetModel", partial(self._receive, download))
+                return download.finish()
+            except _FileUnavailable as error:
+                _log.debug("models are streamed from now on: %s", error)
+                self._opens_files = self._workerd_opens_files = False
+                download = _Download(version, digest)
+            except _Corrupt as error:
+                corrupt += 1
+                if corrupt >= CORRUPT_ATTEMPTS_MAX:
+                    raise TransferError(f"failed to get the model {corrupt} times: {error}") from error
+                _log.warning("the model is corrupt and is fetched again: %s", error)
+                if not download.is_resumable:
+                    download = _Download(version, digest)
+
+    def _receive(self, download: "_Download") -> None:
+        request = ml_pb2.ModelRequest(
+            job_id=self.info.job_id,
+            task_id=self.info.task_id,
+            version=download.version or 0,
+            version_given=download.version is not None,
+            offset=len(download.data),
+        )
+        accepts_file = self._opens_files and not download.data
+        metadata = (*self._metadata, (_FILE_KEY, "1")) if accepts_file else self._metadata
+        # workerd answers when it has the whole model. This process doesn't know the size yet.
+        stream = self._ml.GetModel(request, timeout=_stream_timeout(MODEL_BYTES_MAX), metadata=metadata)
+        try:
+            for number, chunk in enumerate(stream):
+                location = _file_location(stream.initial_metadata()) if accepts_file and number == 0 else ""
+                if location:
+                    download.take_file(chunk, location)
+                    self._workerd_opens_files = True
+                    return
+                download.take(chunk, is_first=number == 0)
+        finally:
+            stream.cancel()
+
+    def get_state(self, step: StepInfo) -> bytes:
+        state = artifacts.get(self._client(), step.state_artifact)
+        if state is None:
+            where = f"round {step.round}, shard {step.shard}"
+            raise RaftgridError(f"the state of {where} is missing: artifact {step.state_artifact} does not exist")
+        return state
+
+    def put_state(self, file: File) -> str:
+        return artifacts.put(self._client(), "", file, "shard-state")
+
+    def is_same_state(self, one: str, other: str) -> bool:
+        digest = artifacts.digest_of(self._client(), one)
+        return bool(digest) and digest == artifacts.digest_of(self._client(), other)
+
+    def _client(self) -> Client:
+        """Returns the client for artifacts, which don't go through workerd."""
+        if self._replicas is None:
+            self._replicas = client_from_environment(waits=True)
+        return self._replicas
+
+    def push(
+        self,
+        step: StepInfo,
+        frame: File,
+        weight: float,
+        metrics_json: str,
+        state_artifact: str,
+        rows: Optional[RowSpan],
+    ) -> PushResult:
+        first: Dict[str, Any] = dict(
+            round=step.round,
+            shard=step.shard,
+            weight=weight,
+            no_data=weight == 0.0,
+            metrics_json=metrics_json.encode(),
+            platform_fingerprint=platform_fingerprint(),
+            shard_state_artifact=state_artifact,
+        )
+        if rows is not None:
+            first["rows"] = types_pb2.RowSpan(total=rows.total, first=rows.first, count=rows.length)
+        ack = self._send_gradient(frame, first)
+        # An offer may list steps that this process has already.
+        self._offered = (time.monotonic(), ack.next) if ack.next.steps and not self._steps else None
+        return _push_result(ack)
+
+    def _send_gradient(self, frame: File, first: Dict[str, Any]) -> ml_pb2.Ack:
+        is_small = len(frame) <= ONE_CHUNK_BYTES_MAX
+        if not is_small and self._workerd_opens_files and self._offers_files:
+            try:
+                return self._send_file(frame, first)
+            except (_FileUnavailable, OSError) as error:
+                _log.debug("gradients are streamed from now on: %s", error)
+                self._offers_files = False
+
+        def send() -> ml_pb2.Ack:
+            chunks = self._chunks(ml_pb2.GradientChunk, frame, first)
+            timeout = _stream_timeout(len(frame))
+            if is_small:
+                (chunk,) = chunks
+                return self._send_one_chunk(chunk, timeout=timeout, metadata=self._metadata)
+            return self._ml.SendGradients(chunks, timeout=timeout, metadata=self._metadata)
+
+        return self._call("SendGradients", send)
+
+    def _send_file(self, frame: File, first: Dict[str, Any]) -> ml_pb2.Ack:
+        """Sends a gradient as a sealed file. Raises _FileUnavailable if workerd can't open it, and
+        OSError if there isn't enough memory."""
+        with sealed_files.Sealed(frame.pieces) as file:
+            chunk = ml_pb2.GradientChunk(
+                job_id=self.info.job_id, task_id=self.info.task_id, total_bytes=file.total_bytes, **first
+            )
+            metadata = (*self._metadata, (_FILE_KEY, file.location))
+
+            def send() -> ml_pb2.Ack:
+                try:
+                    timeout = _stream_timeout(file.total_bytes)
+                    return self._ml.SendGradients(iter((chunk,)), timeout=timeout, metadata=metadata)
+                except grpc.RpcError as error:
+                    if call_status.reason(error) == types_pb2.REASON_FILE_NOT_READABLE:
+                        raise _FileUnavailable(error.details()) from error
+                    raise
+
+            return self._call("SendGradients", send)
+
+    def _chunks(self, message: Callable[..., T], frame: File, first: Dict[str, Any]) -> Iterator[T]:
+        """Splits a file into messages. Only the first one has the fields `first`, the size and the
+        digest."""
+        head = dict(
+            first,
+            job_id=self.info.job_id,
+            task_id=self.info.task_id,
+            total_bytes=len(frame),
+            digest=frame.sha256(),
+        )
+        offset = 0
+        for data in frame.chunks(CHUNK_BYTES_MAX):
+            yield message(data=data, offset=offset, crc32c=crc32c(data), **(head if offset == 0 else {}))
+            offset += len(data)
+
+    def final_version(self) -> Optional[int]:
+        return self._final_version
+
+    def should_stop(self) -> bool:
+        if self._should_stop:
+            return True
+        check_process()
+        try:
+            response = self._task.ShouldStop(
+                agent_pb2.ShouldStopRequest(), timeout=UNARY_TIMEOUT_S, metadata=self._metadata
+            )
+        except grpc.RpcError as error:
+            self._raise_if_final("ShouldStop", error)
+            return False  # the next call may know
+        if response.stop:
+            _log.warning("the task must stop: %s", response.reason)
+        self._should_stop = response.stop
+        return self._should_stop
+
+    def set_result(self, result_json: str) -> None:
+        request = agent_pb2.SetResultRequest(result_json=result_json)
+        self._call("SetResult", lambda: self._task.SetResult(request, timeout=UNARY_TIMEOUT_S, metadata=self._metadata))
+
+    def close(self) -> None:
+        self._channel.close()
+
+    def _call(self, name: str, attempt: Callable[[], T]) -> T:
+        """Repeats `attempt` until it succeeds, or fails with an error that a retry can't fix."""
+        check_process()
+        pause_s = RETRY_FIRST_S
+        has_warned = False
+        while True:
+            try:
+                return attempt()
+            except grpc.RpcError as error:
+                self._raise_if_final(name, error)
+                if not has_warned:
+                    _log.warning("%s is retried: %s", name, error.details())
+                    has_warned = True
+                time.sleep(call_status.retry_after_s(error))
+            time.sleep(pause_s * (0.5 + 0.5 * self._jitter.random()))
+            pause_s = min(2 * pause_s, RETRY_MAX_S)
+
+    def _raise_if_final(self, name: str, error: grpc.RpcError) -> None:
+        code, details = error.code(), error.details() or ""
+        call_status.raise_if_refused(name, error)
+        if code not in _RETRIED:
+            raise RaftgridError(f"failed to call {name}: {code.name}: {details}") from error
+        if os.getppid() != self._parent:
+            raise LeaseLost(f"{name}: the workerd that started this process is gone") from error
+
+
+class _Download:
+    """The received part of a model. Several attempts continue it."""
+
+    def __init__(self, version: Optional[int], digest: bytes) -> None:
+        self.version = version
+        self.data = bytearray()
+        self.file: Optional[Buffer] = None
+        self.is_resumable = True
+        self._digest = digest
+        self._total_bytes = 0
+        self._requested_version = version
+
+    def take(self, chunk: ml_pb2.ModelChunk, is_first: bool) -> None:
+        """Adds a chunk. Raises _Corrupt, and keeps the earlier chunks."""
+        if is_first:
+            self._begin(chunk)
+        if chunk.offset != len(self.data):
+            raise _Corrupt(f"chunk at offset {chunk.offset}, expected {len(self.data)}")
+        if crc32c(chunk.data) != chunk.crc32c:
+            raise _Corrupt(f"crc32c of the chunk at offset {chunk.offset} is wrong")
+        if len(self.data) + len(chunk.data) > self._total_bytes:
+            self.is_resumable = False
+            raise _Corrupt(f"more than {self._total_bytes} bytes")
+        self.data += chunk.data
+
+    def take_file(self, head: ml_pb2.ModelChunk, location: str) -> None:
+        """Takes the whole model from a sealed file, which workerd has checked. Raises
+        _FileUnavailable, and _Corrupt if it is another model."""
+        self._begin(head)
+        if not head.digest:
+            raise _FileUnavailable("the file has no digest")
+        try:
+            self.file = sealed_files.read(location, self._total_bytes)
+        except (OSError, ValueError) as error:
+            raise _FileUnavailable(str(error)) from error
+
+    def _begin(self, chunk: ml_pb2.ModelChunk) -> None:
+        if self._requested_version is not None and chunk.version != self._requested_version:
+            raise RaftgridError(f"requested model {self._requested_version}, received {chunk.version}")
+        if self._digest and chunk.digest and chunk.digest != self._digest:
+            self.is_resumable = False
+            raise _Corrupt("the digest is not that of the requested model")
+        is_resumed = self.version is not None and self.data
+        if is_resumed and (chunk.version, chunk.total_bytes) != (self.version, self._total_bytes):
+            self.is_resumable = False
+            raise _Corrupt("the model changed during the transfer")
+        self.version, self._total_bytes = chunk.version, chunk.total_bytes
+        self._digest = self._digest or chunk.digest
+
+    def finish(self) -> Tuple[int, Buffer]:
+        """Returns the version and the file. Raises _Corrupt."""
+        if self.file is not None:
+            return self.version or 0, self.file
+        if self._total_bytes and len(self.data) != self._total_bytes:
+            # The stream ended early without an error. The next attempt continues it.
+            raise _Corrupt(f"{len(self.data)} bytes instead of {self._total_bytes}")
+        if self._digest and hashlib.sha256(self.data).digest() != self._digest:
+            self.is_resumable = False
+            raise _Corrupt("SHA-256 differs from the one announced")
+        # Not a copy, because models can be large.
+        return self.version or 0, self.data
+
+
+def _step_info(step: ml_pb2.ShardStep) -> StepInfo:
+    return StepInfo(
+        step.round,
+        step.shard,
+        step.num_shards,
+        step.seed,
+        step.round,
+        step.model_digest,
+        step.shard_state_artifact,
+        RowSpan(step.rows.total, step.rows.first),
+        step.previous_digest,
+    )
+
+
+def _file_location(metadata: Any) -> str:
+    """Returns the location of the sealed file that a response names, or ""."""
+    return next((str(value) for key, value in metadata or () if key == _FILE_KEY), "")
+
+
+def parse_config(text: str) -> Dict[str, Any]:
+    """Parses the job's configuration, a JSON object. An empty text has none. Raises
+    RaftgridError."""
+    if not text.strip():
+        return {}
+    try:
+        config = json.loads(text)
+    except ValueError as error:
+        raise RaftgridError(f"failed to read the job's configuration (RAFTGRID_CONFIG): {error}") from error
+    if not isinstance(config, dict):
+        raise RaftgridError("failed to read the job's configuration (RAFTGRID_CONFIG): it must be a JSON object")
+    return config
+
+
+def _push_result(ack: ml_pb2.Ack) -> PushResult:
+    if ack.failure == types_pb2.REASON_STALE_LEASE:
+        raise LeaseLost(ack.reason)
+    outcome = _OUTCOMES.get(ack.outcome, Outcome.REJECTED)
+    if outcome is Outcome.ACCEPTED and not ack.success:
+        # ACCEPTED is also the value of a missing field. Only `success` says that it is durable.
+        outcome = Outcome.REJECTED
+    return PushResult(outcome, ack.reason, ack.position)
+
+
+def _stream_timeout(size_bytes: int) -> float:
+    return STREAM_TIMEOUT_S + size_bytes / STREAM_BYTES_PER_S_MIN

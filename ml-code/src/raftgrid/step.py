@@ -1,0 +1,249 @@
+"""A step of a train job: one shard of one round."""
+
+from __future__ import annotations
+
+import copy
+import itertools
+import secrets
+from typing import Any, Iterator, Mapping, Optional, TypeVar, overload
+
+import numpy as np
+
+from ._tensors import gradient_encoding, nested_values, pytree, tensor_file, torch_module
+from ._tensors.tensor_file import Params
+from ._trainer.assignment import Assignment, PushOptions
+from ._trainer.backend import PushResult
+from .errors import FrameError
+
+P = TypeVar("P")
+
+
+class Step:
+    """One shard of one round.
+
+    A gradient must depend only on the model, `round`, `shard`, `num_shards`, `seed`, `rows` and
+    `state`. Then the job is reproducible.
+    """
+
+    def __init__(self, assignment: Assignment) -> None:
+        self._assignment = assignment
+        self._trainer = assignment.trainer
+        self._info = assignment.info
+        self._seed = secrets.randbits(63) if self._trainer.is_private else self._info.seed
+        self._state: Any = None
+        self._has_state = False
+
+    @property
+    def round(self) -> int:
+        """The round, from 0."""
+        return self._info.round
+
+    @property
+    def shard(self) -> int:
+        """The shard, from 0 to `num_shards` - 1. The script decides which data belong to it."""
+        return self._info.shard
+
+    @property
+    def num_shards(self) -> int:
+        """Number of shards of the job. It doesn't depend on the number of workers."""
+        return self._info.num_shards
+
+    @property
+    def seed(self) -> int:
+        """Seed from 0 to 2**63 - 1. It depends on the job's seed, `round` and `shard` only. In a
+        private job, it is a secret of this process."""
+        return self._seed
+
+    @property
+    def model_version(self) -> int:
+        """Version of the model that `load` returns. It equals `round`."""
+        return self._info.model_version
+
+    @property
+    def epoch(self) -> int:
+        """The epoch of the first row that `rows` returns in this step, from 0."""
+        return self._assignment.rows.epoch()
+
+    @property
+    def is_replay(self) -> bool:
+        """True if the job has this step's gradient already. The step is repeated to get the state
+        that it pushed with `defer_state`. Compute and push it like any other step."""
+        return self._assignment.is_replay
+
+    @property
+    def state(self) -> Any:
+        """The `state` that was pushed with this shard's gradient of the last round, or None.
+
+        It belongs to the shard, and goes to the worker that computes the next step. Use it for the
+        position of a data loader or the state of an inner optimizer. If the job doesn't wait for
+        all shards, it is the state of the shard's last accepted gradient, as long as the cluster
+        keeps that one.
+        """
+        if not self._has_state:
+            file = self._assignment.before.script
+            self._state = nested_values.unpack(file)[0] if file else None
+            self._has_state = True
+        return self._state
+
+    def rows(self, total: int, count: Optional[int] = None, *, shuffle: bool = True) -> np.ndarray:
+        """Returns the numbers (int64) of this shard's next rows. The shards together get each row
+        once in each epoch, and `gridctl job audit` checks it.
+
+        total: rows of the data. It can't change during the job.
+        count: how many rows to return. They continue into the next epoch. None: the rest of the
+            shard's part of the epoch.
+        shuffle: False keeps the order of the rows. It must be the same in all calls of the job.
+
+        Calls in one step continue each other. The rows are used when the step's gradient is
+        accepted. Otherwise, and after `skip`, the shard's next step gets them again. If there are
+        more shards than rows, the last shards get none. Raises ValueError for a wrong total or
+        count.
+
+        In a private job, each call with `shuffle` draws a secret sample of all rows instead. An
+        epoch then has some rows several times, and lacks others.
+        """
+        return self._assignment.rows.take(total, count, shuffle)
+
+    def peek_rows(self, total: int, count: int, *, shuffle: bool = True) -> Iterator[np.ndarray]:
+        """Yields what the next calls of `rows` will return, without end, for a loader that fetches
+        ahead. Only `rows` counts them as used. In a private job, shuffled rows are other samples.
+
+        Raises:
+            ValueError: like `rows`.
+        """
+        ahead = copy.copy(self._assignment.rows)
+        return (ahead.take(total, count, shuffle) for _ in itertools.count())
+
+    @overload
+    def load(self, params: None = None) -> Params: ...
+    @overload
+    def load(self, params: P) -> P: ...
+    def load(self, params: Any = None) -> Any:
+        """Copies the model of this step into `params`, and returns it. Call it in each step, because
+        the cluster makes a new model in each round.
+
+        params:
+            * a dict of arrays: they are overwritten. An empty dict is filled.
+            * a `torch.nn.Module`: its parameters and buffers are overwritten, and the gradients
+              cleared.
+            * a tree of arrays, as in JAX: it stays the same, and a new tree is returned.
+            * None: a new dict is returned.
+
+        Raises FrameError if names, shapes or dtypes differ from the model's, and LeaseLost.
+        """
+        return self._trainer.load(self._info.model_version, self._info.model_digest, params)
+
+    def push(
+        self,
+        grads: Any,
+        weight: float = 1.0,
+        metrics: Optional[Mapping[str, float]] = None,
+        *,
+        encoding: Optional[str] = None,
+        error_feedback: bool = False,
+        state: Any = None,
+        defer_state: bool = False,
+    ) -> PushResult:
+        """Sends the gradient of this step. Returns when it is durable, or when it is certain that
+        it doesn't count.
+
+        grads: an array for each parameter, with the same shape and dtype, as a dict or a tree. For
+            a `torch.nn.Module`, the `.grad` of its parameters, and its buffers. The next model has
+            the weighted mean of the buffers. Parameters without `.grad` stay the same, unless
+            another shard has one.
+        weight: weight of this gradient in the mean, usually the number of rows. With 0, it is the
+            same as `skip`, and `grads` is not used.
+        metrics: numbers, whose weighted mean is shown for each round. Numbers that aren't finite
+            are ignored. If there are more than 256, or more than 16 KiB of JSON, the last ones are
+            left out.
+        encoding: "f16", "bf16" or "i8" sends float32 arrays in fewer bytes, with rounding errors.
+        error_feedback: the shard keeps the rounding errors, and adds them to its next gradient.
+        state: nested dicts, lists and tuples of arrays, numbers and strings. The next step of this
+            shard gets it as `step.state`. A private job refuses it.
+        defer_state: the push doesn't wait for the upload of `state`, which runs during the shard's
+            next step. If another process gets that step, it first repeats this one: see
+            `is_replay`.
+
+        It is safe to push the same gradient again. Raises FrameError if an array can't be sent,
+        ValueError for a wrong weight or encoding, LeaseLost, and RaftgridError if the cluster
+        rejects the same step a second time.
+        """
+        options = PushOptions(encoding, error_feedback, state, defer_state)
+        if float(weight) == 0.0:
+            return self._assignment.push({}, 0.0, metrics, options)
+        self._trainer.check_gradient_is_expected(self._info)
+        if pytree.is_module(grads):
+            contribution = torch_module.gradients(grads, self._assignment.model())
+        elif isinstance(grads, torch_module.PartlyUpdated):
+            contribution = torch_module.gradients(grads.module, self._assignment.model(), grads.updated)
+        elif pytree.is_single(grads):
+            raise FrameError("step.push got one value: pass a dict of gradients or the module, not the loss")
+        else:
+            contribution = pytree.values(grads)
+            untrained = self._trainer.untrained.intersection(self._assignment.model())
+            if untrained:
+                contribution.update(gradient_encoding.unchanged(untrained.difference(contribution)))
+        return self._assignment.push(contribution, weight, metrics, options)
+
+    def push_delta(
+        self,
+        before: Any,
+        after: Any,
+        weight: float = 1.0,
+        metrics: Optional[Mapping[str, float]] = None,
+        *,
+        encoding: Optional[str] = None,
+        error_feedback: bool = False,
+        state: Any = None,
+        defer_state: bool = False,
+    ) -> PushResult:
+        """Sends the change of the parameters by local steps, for FedAvg, FedAvgM, FedAdam, DiLoCo
+        and SGD.
+
+        It sends `before - after`, because an optimizer subtracts what it gets.
+
+        before: parameters before the local steps; None for the model of this step.
+        after: parameters after the local steps.
+
+        Both can have any form that `load` takes. The other arguments are those of `push`. The next
+        model has the weighted mean of a module's buffers, whatever the optimizer. Raises FrameError
+        if names, shapes or dtypes of `before` and `after` differ, and the same exceptions as `push`.
+        """
+        options = PushOptions(encoding, error_feedback, state, defer_state)
+        if float(weight) == 0.0:
+            return self._assignment.push({}, 0.0, metrics, options)
+        model = self._assignment.model()
+        start = model if before is None else {**model, **_values_of(before, model)}
+        end = _values_of(after, model)
+        if pytree.is_module(after):
+            untrained = torch_module.untrained(after)
+        else:
+            untrained = self._trainer.untrained.difference(end)
+            end.update({name: start[name] for name in untrained if name in start})
+        wrong = tensor_file.difference(start, end)
+        if wrong is not None:
+            raise FrameError(f"the parameters after the local steps differ from those before: {wrong}")
+        delta: Params = {}
+        with np.errstate(all="ignore"):  # a delta that isn't finite is rejected later, with the tensor's name
+            for name, array in start.items():
+                if name in untrained:
+                    delta[name + gradient_encoding.CHANGE_SUFFIX] = gradient_encoding.change(array, end[name])
+                else:
+                    delta[name] = np.asarray(array - end[name])
+        return self._assignment.push(delta, weight, metrics, options)
+
+    def skip(self, metrics: Optional[Mapping[str, float]] = None) -> PushResult:
+        """Ends this step without a gradient, because the shard has no data in this round.
+
+        The round doesn't wait for the shard, and its mean is that of the others. The state of the
+        shard stays, and its rows aren't used. A round in which all shards skip fails the job.
+        """
+        return self._assignment.skip(metrics)
+
+    def __repr__(self) -> str:
+        return str(self._info)
+
+
+def _values_of(params: Any, model: Params) -> Params:
+    """Returns parameters in any form as a new dict, with the buffers that the model has."""
+    return torch_module.values(params, model) if pytree.is_module(params) else dict(pytree.values(params))

@@ -1,0 +1,233 @@
+"""A gRPC server that behaves like workerd for one trainer. It computes models with the code of the
+package, and can simulate faults."""
+
+import hashlib
+import threading
+from concurrent import futures
+
+import grpc
+from messages import rule_of
+from refusals import refuse
+
+import raftgrid
+from raftgrid import shard_seed
+from raftgrid._client import crc32c
+from raftgrid._generated import agent_pb2, agent_pb2_grpc, ml_pb2, ml_pb2_grpc, types_pb2
+from raftgrid._generated.wire_limits import CHUNK_BYTES_MAX
+from raftgrid._tensors import gradient_encoding, tensor_file
+from raftgrid._trainer import sealed_files
+
+TOKEN = "a-token"
+OPTIONS = [("grpc.max_receive_message_length", 4 * CHUNK_BYTES_MAX), ("grpc.so_reuseport", 0)]
+
+
+class FakeWorkerd(agent_pb2_grpc.AgentServiceServicer, ml_pb2_grpc.MLWorkerServiceServicer):
+    """`faults` has a list of functions for each method. Each call takes one, and calls it first."""
+
+    def __init__(self, num_shards=2, rounds=2, seed=7):
+        self.num_shards, self.rounds, self.seed = num_shards, rounds, seed
+        self.models, self.state, self.rule = [], None, None
+        self.last_phase = "JOB_DONE"
+        self.states = {}
+        self.digests = {}
+        self.row_total, self.cursors = 0, {}
+        self.ledger = {}
+        self.accepted = 0
+        self.results = []
+        self.calls = []
+        self.first_chunks = []
+        self.model_requests = []
+        self.faults = {}
+        self.damage_chunk = None  # function(chunk) run over each model chunk that is sent
+        self.names_files = False  # sealed files in place of streams
+        self.opens_files = True
+        self.says_it_opens_files = False  # before a process has seen one
+        self.kept_files = []
+        self.place_of = lambda file: file.location
+        self.streamed_bytes = 0
+        self.offers_steps = False  # with each acknowledgement
+        self.stop = False
+        self.lock = threading.Lock()
+        self.server = None
+        self.port = 0
+
+    def start(self):
+        self.server = grpc.server(futures.ThreadPoolExecutor(max_workers=8), options=OPTIONS)
+        agent_pb2_grpc.add_AgentServiceServicer_to_server(self, self.server)
+        ml_pb2_grpc.add_MLWorkerServiceServicer_to_server(self, self.server)
+        self.port = self.server.add_insecure_port(f"127.0.0.1:{self.port}")
+        assert self.port != 0
+        self.server.start()
+        return self
+
+    def halt(self):
+        self.server.stop(grace=None).wait()
+
+    def _enter(self, name, context):
+        self.calls.append(name)
+        if dict(context.invocation_metadata()).get("raftgrid-token") != TOKEN:
+            context.abort(grpc.StatusCode.UNAUTHENTICATED, "wrong token")
+        queue = self.faults.get(name)
+        if queue:
+            queue.pop(0)(self, context)
+
+    def Hello(self, request, context):
+        self._enter("Hello", context)
+        return agent_pb2.HelloResponse(
+            job_id="job-1",
+            task_id="task-1",
+            attempt=1,
+            num_shards=self.num_shards,
+            rounds=self.rounds,
+            seed=self.seed,
+            config_json='{"n": 3}',
+            opens_files=self.says_it_opens_files,
+            node_id="node-1",
+        )
+
+    def SetResult(self, request, context):
+        self._enter("SetResult", context)
+        self.results.append(request.result_json)
+        return agent_pb2.SetResultResponse()
+
+    def ShouldStop(self, request, context):
+        self._enter("ShouldStop", context)
+        return agent_pb2.ShouldStopResponse(stop=self.stop, reason="drained")
+
+    def _collect(self, chunks):
+        """Checks all chunks. Returns the first one and the file."""
+        first, data = None, bytearray()
+        for chunk in chunks:
+            assert len(chunk.data) <= CHUNK_BYTES_MAX
+            assert chunk.offset == len(data)
+            self.streamed_bytes += len(chunk.data)
+            assert chunk.crc32c == crc32c.crc32c(chunk.data)
+            first = first or chunk
+            data += chunk.data
+        assert first.total_bytes == len(data)
+        assert first.digest == hashlib.sha256(data).digest()
+        return first, bytes(data)
+
+    def InitModel(self, request_iterator, context):
+        self._enter("InitModel", context)
+        first, data = self._collect(request_iterator)
+        assert first.optimizer.algorithm and first.platform_fingerprint
+        with self.lock:
+            if self.models:
+                same = self.models[0] == data
+                return ml_pb2.Ack(
+                    success=same, outcome=ml_pb2.ACK_DUPLICATE if same else ml_pb2.ACK_MISMATCH, reason="model 0"
+                )
+            self.models.append(data)
+            self.rule = rule_of(first)
+        return ml_pb2.Ack(success=True, position=1)
+
+    def NextShards(self, request, context):
+        self._enter("NextShards", context)
+        return self._next_shards()
+
+    def _next_shards(self):
+        with self.lock:
+            version = len(self.models) - 1
+            answer = ml_pb2.NextShardsResponse(
+                rounds=self.rounds,
+                rounds_committed=version,
+                model_version=version,
+                has_model=True,
+            )
+            if version >= self.rounds:
+                answer.finished, answer.phase = True, self.last_phase
+                return answer
+            digest = hashlib.sha256(self.models[version]).digest()
+            for shard in range(self.num_shards):
+                if shard not in self.ledger:
+                    seed = shard_seed(self.seed, version, shard)
+                    answer.steps.add(
+                        round=version,
+                        shard=shard,
+                        num_shards=self.num_shards,
+                        seed=seed,
+                        model_digest=digest,
+                        shard_state_artifact=self.states.get((version - 1, shard), ""),
+                        previous_digest=self.digests.get((version - 1, shard), b""),
+                        rows=types_pb2.RowSpan(total=self.row_total, first=self.cursors.get(shard, 0)),
+                    )
+            return answer
+
+    def GetModel(self, request, context):
+        self._enter("GetModel", context)
+        self.model_requests.append((request.version if request.version_given else None, request.offset))
+        version = request.version if request.version_given else len(self.models) - 1
+        data = self.models[version]
+        if self.names_files and "raftgrid-file" in dict(context.invocation_metadata()):
+            file = sealed_files.Sealed([data])
+            self.kept_files.append(file)
+            context.send_initial_metadata((("raftgrid-file", self.place_of(file)),))
+            chunk = ml_pb2.ModelChunk(version=version, total_bytes=len(data), digest=hashlib.sha256(data).digest())
+            if self.damage_chunk is not None:
+                self.damage_chunk(chunk, context)
+            yield chunk
+            return
+        for offset in range(request.offset, len(data), CHUNK_BYTES_MAX):
+            part = data[offset : offset + CHUNK_BYTES_MAX]
+            chunk = ml_pb2.ModelChunk(data=part, offset=offset, crc32c=crc32c.crc32c(part))
+            if offset == request.offset:
+                chunk.version, chunk.total_bytes, chunk.digest = version, len(data), hashlib.sha256(data).digest()
+            if self.damage_chunk is not None:
+                self.damage_chunk(chunk, context)
+            yield chunk
+
+    def SendGradients(self, request_iterator, context):
+        self._enter("SendGradients", context)
+        place = dict(context.invocation_metadata()).get("raftgrid-file")
+        if place is None:
+            first, data = self._collect(request_iterator)
+        elif self.opens_files:
+            (first,) = list(request_iterator)
+            assert not first.data
+            data = bytes(sealed_files.read(place, first.total_bytes))
+        else:
+            refuse(context, grpc.StatusCode.UNIMPLEMENTED, types_pb2.REASON_FILE_NOT_READABLE, "another namespace")
+        self.first_chunks.append(first)
+        ack = self._accept(first, data)
+        if self.offers_steps:
+            ack.next.CopyFrom(self._next_shards())
+        queue = self.faults.get("after SendGradients")
+        if queue:
+            queue.pop(0)(self, context)
+        return ack
+
+    def _accept(self, first, data):
+        with self.lock:
+            if first.round != len(self.models) - 1:
+                return ml_pb2.Ack(outcome=ml_pb2.ACK_STALE, reason="the round is closed")
+            before = self.ledger.get(first.shard)
+            if before is not None:
+                same = before[1] == data
+                return ml_pb2.Ack(success=same, outcome=ml_pb2.ACK_DUPLICATE if same else ml_pb2.ACK_MISMATCH)
+            try:
+                gradient_encoding.decode(tensor_file.from_bytes(self.models[-1]), data)
+            except raftgrid.FrameError as error:
+                return ml_pb2.Ack(outcome=ml_pb2.ACK_REJECTED, reason=str(error))
+            self.ledger[first.shard] = (first.weight, data)
+            self.states[first.round, first.shard] = first.shard_state_artifact
+            self.digests[first.round, first.shard] = hashlib.sha256(data).digest()
+            if first.HasField("rows"):
+                assert first.rows.first == self.cursors.get(first.shard, 0)
+                self.row_total, self.cursors[first.shard] = first.rows.total, first.rows.first + first.rows.count
+            self.accepted += 1
+            if len(self.ledger) == self.num_shards:
+                in_order = [self.ledger[shard] for shard in sorted(self.ledger) if self.ledger[shard][0] > 0.0]
+                model, self.state = self.rule.next_model(self.models[-1], self.state, in_order, first.round)
+                self.models.append(model)
+                self.ledger = {}
+            return ml_pb2.Ack(success=True, position=42)
+
+
+def fail(code, message="", reason=types_pb2.REASON_UNSPECIFIED):
+    """Returns a fault that ends the call with this status."""
+
+    def raise_it(_workerd, context):
+        refuse(context, code, reason, message)
+
+    return raise_it
