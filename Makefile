@@ -127,7 +127,7 @@ PARTS ?= floods kubernetes patroni hostile sim-tasks watches many-tasks sim-long
 campaigns: ## Run all long tests, or continue them; writes docs/reference/campaigns.md (six hours)
 	@MAKE='$(MAKE)' python3 scripts/campaigns.py docs/reference/campaigns.md target/campaigns $(PARTS)
 
-lint: lint-rust lint-python ## Formatting, clippy, ruff and mypy; warnings are errors
+lint: lint-rust lint-python ## Formatting, clippy, ruff, mypy and import-linter; warnings are errors
 
 lint-rust: system-deps
 	$(call say,rustfmt and clippy)
@@ -135,10 +135,11 @@ lint-rust: system-deps
 	$(TEST_CARGO) clippy $(TEST_FLAGS) --all-targets -- -D warnings
 
 lint-python: venv
-	$(call say,ruff and mypy)
+	$(call say,ruff and mypy and import-linter)
 	'$(VENV)/bin/ruff' format --check
 	'$(VENV)/bin/ruff' check
 	cd ml-code && '$(VENV)/bin/mypy'
+	cd ml-code && '$(VENV)/bin/lint-imports' --no-cache --no-logo
 
 layers: system-deps ## Check the rules of docs/explanation/architecture.md
 	$(TEST_CARGO) test $(TEST_FLAGS) --test layers
