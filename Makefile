@@ -47,7 +47,7 @@ PYTHON := $(VENV)/bin/python
 # The browser's driver and other frameworks have environments of their own, so that `make demo`
 # doesn't install them.
 BROWSER_VENV := $(CURDIR)/.venv-browser
-DOORS_VENV := $(CURDIR)/.venv-doors
+INTEGRATIONS_VENV := $(CURDIR)/.venv-integrations
 # CI never changes Cargo.lock.
 LOCKED := $(if $(CI),--locked,)
 
@@ -116,7 +116,7 @@ quick: system-deps venv nextest ## Before each commit: formatting, lints, layers
 
 test: test-deps nextest ## What CI runs: quick, real processes, the browser, other frameworks, short campaigns
 	@rm -rf '$(REPORTS)'
-	$(call together,compile-tests lint-python $(BROWSER_VENV)/.made $(DOORS_VENV)/.made)
+	$(call together,compile-tests lint-python $(BROWSER_VENV)/.made $(INTEGRATIONS_VENV)/.made)
 	$(call together,test-rust test-others)
 	@'$(PYTHON)' scripts/slowest.py '$(REPORTS)'/*.xml target/nextest/default/junit.xml
 	@printf '\n== all tests passed\n'
@@ -162,22 +162,22 @@ test-programs: system-deps venv
 	@# Tests start hundreds of interpreters, and tasks don't write bytecode.
 	@'$(PYTHON)' -m compileall -q ml-code/src
 
-.PHONY: test-rust test-others quick-python test-python test-browser test-doors test-benches
+.PHONY: test-rust test-others quick-python test-python test-browser test-integrations test-benches
 test-rust: test-deps nextest etcd ## Run Rust tests. Example: make test-rust ONLY=etcd_watches
 	$(call say,Rust tests)
 	$(TEST_CARGO) nextest run $(TEST_FLAGS) --test-threads $(TEST_THREADS) $(ONLY)
 
 # One after another, beside the Rust tests.
 test-others:
-	@$(MAKE) --no-print-directory --jobs=1 --keep-going test-doors test-browser test-python test-benches
+	@$(MAKE) --no-print-directory --jobs=1 --keep-going test-integrations test-browser test-python test-benches
 
 quick-python: lint-python
 	$(call say,Python tests that start no process)
-	cd ml-code && '$(PYTHON)' $(PYTEST) --ignore tests/doors -m 'not processes'
+	cd ml-code && '$(PYTHON)' $(PYTEST) --ignore tests/integrations -m 'not processes'
 
 test-python: test-programs venv ## Test the Python package, and the scripts
 	$(call say,Python tests)
-	cd ml-code && RAFTGRID_BIN='$(TEST_BIN)' '$(PYTHON)' $(PYTEST) --ignore tests/doors
+	cd ml-code && RAFTGRID_BIN='$(TEST_BIN)' '$(PYTHON)' $(PYTEST) --ignore tests/integrations
 	'$(PYTHON)' -B -m pytest -q --timeout 600 -p no:cacheprovider scripts
 	@sh scripts/cxx/test.sh
 
@@ -185,9 +185,9 @@ test-browser: test-programs test-deps venv $(BROWSER_VENV)/.made ## Test the das
 	$(call say,The dashboard in Chromium)
 	RAFTGRID_BIN='$(TEST_BIN)' RAFTGRID_PYTHON='$(PYTHON)' '$(BROWSER_VENV)/bin/python' -B $(PYTEST) crates/server/dashboard/tests
 
-test-doors: test-programs $(DOORS_VENV)/.made ## Test with Flower, torchft and PyTorch on real processes
+test-integrations: test-programs $(INTEGRATIONS_VENV)/.made ## Test with Flower, torchft and PyTorch on real processes
 	$(call say,Flower and torchft and PyTorch)
-	cd ml-code && RAFTGRID_BIN='$(TEST_BIN)' '$(DOORS_VENV)/bin/python' $(PYTEST) tests/doors
+	cd ml-code && RAFTGRID_BIN='$(TEST_BIN)' '$(INTEGRATIONS_VENV)/bin/python' $(PYTEST) tests/integrations
 
 test-benches: system-deps
 	$(call say,Each benchmark once, and the examples in doc comments)
@@ -200,15 +200,15 @@ $(BROWSER_VENV)/.made: crates/server/dashboard/tests/requirements.txt | system-d
 	'$(BROWSER_VENV)/bin/python' -m pip install --quiet --disable-pip-version-check --requirement '$<'
 	@touch '$@'
 
-$(DOORS_VENV)/.made: scripts/venv-doors.sh $(wildcard ml-code/tests/doors/requirements*.txt) | system-deps
-	$(call say,Flower and torchft and PyTorch into .venv-doors)
-	@sh scripts/venv-doors.sh '$(DOORS_VENV)'
+$(INTEGRATIONS_VENV)/.made: scripts/venv-integrations.sh $(wildcard ml-code/tests/integrations/requirements*.txt) | system-deps
+	$(call say,Flower and torchft and PyTorch into .venv-integrations)
+	@sh scripts/venv-integrations.sh '$(INTEGRATIONS_VENV)'
 	@touch '$@'
 
 .PHONY: frameworks
-frameworks: build $(DOORS_VENV)/.made ## Run the long forms of the tests with Flower, torchft and PyTorch
-	cd ml-code && RAFTGRID_KILLS=100 RAFTGRID_FLOWER_KILLS=20 PYTORCH_MATRIX=1 RAFTGRID_BIN='$(BIN)' '$(DOORS_VENV)/bin/python' -m pytest -rs --timeout 3600 tests/doors
-	RAFTGRID_FLOWER_PYTHON='$(DOORS_VENV)/bin/python' $(TEST_CARGO) test $(TEST_FLAGS) --test readme -- --ignored flower_tutorial
+frameworks: build $(INTEGRATIONS_VENV)/.made ## Run the long forms of the tests with Flower, torchft and PyTorch
+	cd ml-code && RAFTGRID_KILLS=100 RAFTGRID_FLOWER_KILLS=20 PYTORCH_MATRIX=1 RAFTGRID_BIN='$(BIN)' '$(INTEGRATIONS_VENV)/bin/python' -m pytest -rs --timeout 3600 tests/integrations
+	RAFTGRID_FLOWER_PYTHON='$(INTEGRATIONS_VENV)/bin/python' $(TEST_CARGO) test $(TEST_FLAGS) --test readme -- --ignored flower_tutorial
 
 .PHONY: kubernetes patroni
 kubernetes: build ## Run kube-apiserver on a secured cluster, with kills and 200 MB of secrets; needs micromamba
@@ -221,9 +221,9 @@ patroni: build ## Run PostgreSQL under Patroni on a secured cluster, with a fail
 etcd-e2e: build ## Run etcd's own end-to-end tests against controld; needs Go (docs/reference/etcd-api.md)
 	sh scripts/etcd-e2e/run.sh '$(BIN)/controld' '$(CARGO_TARGET_DIR)/etcd-e2e' $(if $(TESTS),'$(TESTS)')
 
-RAFTGRID_TORCH_PYTHON ?= $(DOORS_VENV)/bin/python
+RAFTGRID_TORCH_PYTHON ?= $(INTEGRATIONS_VENV)/bin/python
 .PHONY: test-torch
-test-torch: test-programs venv $(DOORS_VENV)/.made ## Run torchrun, the PyTorch tutorial and the examples that need PyTorch
+test-torch: test-programs venv $(INTEGRATIONS_VENV)/.made ## Run torchrun, the PyTorch tutorial and the examples that need PyTorch
 	cd ml-code && PYTHONPATH=src '$(RAFTGRID_TORCH_PYTHON)' -m pytest -rs tests/tensors/test_modules.py tests/test_examples.py
 	RAFTGRID_TORCH_PYTHON='$(RAFTGRID_TORCH_PYTHON)' $(TEST_CARGO) test $(TEST_FLAGS) --test controld --test readme -- --ignored torchrun:: pytorch_tutorial
 
@@ -289,8 +289,8 @@ bench: system-deps ## Run the benchmarks (docs/reference/benchmarks.md)
 	cargo bench $(LOCKED) -p raftgrid-benches
 
 # Runs a script of benches/python. Example: make bench-links BENCH_FLAGS=--stateless
-bench-%: build $(DOORS_VENV)/.made
-	'$(DOORS_VENV)/bin/python' 'benches/python/$*.py' --bin '$(BIN)' $(BENCH_FLAGS)
+bench-%: build $(INTEGRATIONS_VENV)/.made
+	'$(INTEGRATIONS_VENV)/bin/python' 'benches/python/$*.py' --bin '$(BIN)' $(BENCH_FLAGS)
 
 SEEDS ?= 5000
 FIRST ?= 1
@@ -336,7 +336,7 @@ verify: test demo ## Run test and demo, and check the dependencies if cargo-deny
 	else echo '== dependencies not checked: cargo-deny is not installed (make deny installs it)'; fi
 
 clean: ## Remove build outputs inside the clone, but not a shared target directory
-	rm -rf target .venv .venv-browser .venv-doors .demo
+	rm -rf target .venv .venv-browser .venv-integrations .demo
 	find ml-code \( -name __pycache__ -o -name .pytest_cache \) -prune -exec rm -rf {} +
 
 help: ## Show this list

@@ -15,7 +15,7 @@ from concurrent.futures import ProcessPoolExecutor
 from itertools import repeat
 from pathlib import Path
 
-HARNESS = Path(__file__).resolve().parents[2] / "ml-code/tests/doors"
+HARNESS = Path(__file__).resolve().parents[2] / "ml-code/tests/integrations"
 sys.path.insert(0, str(HARNESS))
 
 from lighthouses import HEARTBEAT_INTERVAL, TIMEOUT, Grid, Job, load_torchft, server, wait_for  # noqa: E402

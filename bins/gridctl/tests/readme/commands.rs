@@ -89,7 +89,7 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("README.md", "make demo"),
     // It installs a package.
     ("docs/tutorial/bring-your-own-code/flower.md", ".venv/bin/pip install"),
-    // ml-code/tests/doors/test_pytorch.py runs these examples where their packages are installed.
+    // ml-code/tests/integrations/test_pytorch.py runs these examples if it has their packages.
     ("docs/tutorial/bring-your-own-code/hugging-face.md", ".venv/bin/python ml-code/examples/pytorch/"),
     ("docs/tutorial/bring-your-own-code/lightning.md", ".venv/bin/python ml-code/examples/pytorch/"),
     ("docs/tutorial/bring-your-own-code/pytorch.md", ".venv/bin/python ml-code/examples/pytorch/"),

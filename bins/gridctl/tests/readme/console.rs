@@ -195,7 +195,7 @@ fn call_python_functions(session: &mut Session) {
     session.run("gridctl task submit");
 }
 
-/// Leaves out the training, which ml-code/tests/doors/test_torchft.py runs.
+/// Leaves out the training, which ml-code/tests/integrations/test_torchft.py runs.
 fn torchft(session: &mut Session) {
     session.run("gridctl dev up");
     let state = DevState::expect(&session.sandbox.path(".raftgrid-dev")).expect("the cluster is up");

@@ -31,7 +31,7 @@ from raftgrid.pytorch import Run  # noqa: E402
 
 EXAMPLES = Path(__file__).parents[2] / "examples" / "pytorch"
 PACKAGES = {"plain": "torch", "trainer": "transformers", "lightning_module": "lightning"}
-MATRIX = [(door, mode) for door in PACKAGES for mode in ("diloco", "gradients")]
+MATRIX = [(integration, mode) for integration in PACKAGES for mode in ("diloco", "gradients")]
 ON_CLUSTER = MATRIX if os.environ.get("PYTORCH_MATRIX") else MATRIX[:1]
 TASK_ENVIRONMENT = {"OMP_NUM_THREADS": "1", "MKL_NUM_THREADS": "1", "MKL_CBWR": "COMPATIBLE", "PYTHONHASHSEED": "0"}
 ROUNDS, SHARDS = 12, 4
@@ -50,12 +50,12 @@ def arguments(mode):
     return ["--mode", mode, "--every", "4"]
 
 
-def run_alone(door, mode):
+def run_alone(integration, mode):
     """Returns the SHA-256 of an example's model, after it has checked that the loss fell."""
-    pytest.importorskip(PACKAGES[door])
+    pytest.importorskip(PACKAGES[integration])
     job = {"RAFTGRID_ROUNDS": str(ROUNDS), "RAFTGRID_NUM_SHARDS": str(SHARDS)}
     environ = {**os.environ, **TASK_ENVIRONMENT, **job, "PYTHONPATH": str(Path(raftgrid.__file__).parents[1])}
-    command = [sys.executable, "-B", EXAMPLES / f"{door}.py", *arguments(mode)]
+    command = [sys.executable, "-B", EXAMPLES / f"{integration}.py", *arguments(mode)]
     done = subprocess.run(command, env=environ, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     lines = done.stdout.splitlines()
@@ -65,9 +65,11 @@ def run_alone(door, mode):
     return lines[-2].removeprefix("model sha256=")
 
 
-def submit(cluster, name, door, mode, trainers):
+def submit(cluster, name, integration, mode, trainers):
     sizes = ["--rounds", ROUNDS, "--shards", SHARDS, "--trainers", trainers]
-    cluster.run("train", EXAMPLES / f"{door}.py", "--name", name, *sizes, "--verify", 0.2, "--", *arguments(mode))
+    cluster.run(
+        "train", EXAMPLES / f"{integration}.py", "--name", name, *sizes, "--verify", 0.2, "--", *arguments(mode)
+    )
 
 
 def wait_for(cluster, name, condition):
@@ -117,14 +119,14 @@ def stopped(*processes):
                 os.kill(process, signal.SIGCONT)
 
 
-@pytest.mark.parametrize("door, mode", ON_CLUSTER)
-def test_an_example_has_the_same_bits_alone_on_one_worker_and_on_four_that_fail(cluster, door, mode):
-    alone = run_alone(door, mode)
+@pytest.mark.parametrize("integration, mode", ON_CLUSTER)
+def test_an_example_has_the_same_bits_alone_on_one_worker_and_on_four_that_fail(cluster, integration, mode):
+    alone = run_alone(integration, mode)
     running = cluster(workers=4, slots=1)
-    submit(running, "calm", door, mode, trainers=1)
+    submit(running, "calm", integration, mode, trainers=1)
     assert final_sha256(running, "calm") == alone
 
-    submit(running, "faults", door, mode, trainers=4)
+    submit(running, "faults", integration, mode, trainers=4)
     workers = {node["name"]: node["pid"] for node in running.json("dev", "status")["nodes"]}
     first, second, stalled = "worker-1", "worker-2", "worker-3"
     wait_for(running, "faults", lambda job: job["rounds_committed"] >= 1)
@@ -142,9 +144,9 @@ def test_an_example_has_the_same_bits_alone_on_one_worker_and_on_four_that_fail(
     assert final_sha256(running, "faults") == alone
 
 
-@pytest.mark.parametrize("door", ["trainer", "lightning_module"])
-def test_the_example_of_a_framework_learns(door):
-    run_alone(door, "diloco")
+@pytest.mark.parametrize("integration", ["trainer", "lightning_module"])
+def test_the_example_of_a_framework_learns(integration):
+    run_alone(integration, "diloco")
 
 
 class Shift(LocalBackend):
@@ -159,12 +161,12 @@ class Shift(LocalBackend):
         return super().next_step() if self._steps >= 0 else None
 
 
-def train_in_shifts(door, mode, shifts, **options):
+def train_in_shifts(integration, mode, shifts, **options):
     """Trains 4 rounds of 3 shards. Each shift has new objects, as a new process has."""
     backend = raftgrid.init(rounds=4, num_shards=3)._backend
     for steps in shifts:
         job, network = raftgrid.Job(Shift(backend, steps)), Network(dropout=0.2)
-        getattr(loops, door)(job, mode, network, Points(noise=0.1), ramp=0.1, **options)
+        getattr(loops, integration)(job, mode, network, Points(noise=0.1), ramp=0.1, **options)
     assert len(backend.metrics) == 4 and all("loss" in metrics for metrics in backend.metrics)
     assert torch.equal(network.layers[0].weight, torch.from_numpy(final_weight(job)))
     return job.model_sha256
@@ -174,10 +176,10 @@ def final_weight(job):
     return next(array for name, array in job.load_final().items() if name.endswith("layers.0.weight"))
 
 
-@pytest.mark.parametrize("door, mode", MATRIX)
-def test_the_bits_do_not_depend_on_which_process_computes_a_step(door, mode):
+@pytest.mark.parametrize("integration, mode", MATRIX)
+def test_the_bits_do_not_depend_on_which_process_computes_a_step(integration, mode):
     # One shift gets no step at all, and the last one comes after the job's end.
-    assert train_in_shifts(door, mode, [99]) == train_in_shifts(door, mode, [1, 0, 4, 2, 99, 99])
+    assert train_in_shifts(integration, mode, [99]) == train_in_shifts(integration, mode, [1, 0, 4, 2, 99, 99])
 
 
 def test_the_workers_of_a_loader_do_not_change_the_bits():
@@ -196,8 +198,8 @@ def rows_of_one_shard(count):
     return next(job.rounds()).rows(ROWS, count).reshape(-1, ACCUMULATE, BATCH)
 
 
-@pytest.mark.parametrize("door, mode", MATRIX)
-def test_one_shard_computes_what_pytorch_alone_computes(door, mode):
+@pytest.mark.parametrize("integration, mode", MATRIX)
+def test_one_shard_computes_what_pytorch_alone_computes(integration, mode):
     rounds, points = 5, Points()
     updates, options = (rounds * EVERY, {"outer": raftgrid.FedAvg()}) if mode == "diloco" else (rounds, {})
     expected, losses = Network(), []
@@ -212,7 +214,7 @@ def test_one_shard_computes_what_pytorch_alone_computes(door, mode):
         scheduler.step()
 
     job, network = raftgrid.init(rounds=rounds), Network()
-    getattr(loops, door)(job, mode, network, points, ramp=0, **options)
+    getattr(loops, integration)(job, mode, network, points, ramp=0, **options)
     torch.testing.assert_close(network.state_dict(), expected.state_dict())
     reported = torch.tensor([metrics["loss"] for metrics in job._backend.metrics])
     torch.testing.assert_close(reported, torch.stack(losses).view(rounds, -1).mean(1))

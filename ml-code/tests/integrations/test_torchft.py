@@ -184,7 +184,7 @@ def test_the_endpoint_stays_on_loopback_and_returns_the_status_of_its_command(gr
     refused = run("--listen", "0.0.0.0:0", "--", "true")
     assert refused.returncode == 2 and "--insecure" in refused.stderr
     refused = run("--listen", "foo", "--", "true")
-    assert refused.returncode == 2 and "is not HOST:PORT" in refused.stderr
+    assert refused.returncode == 2 and "expected HOST:PORT" in refused.stderr
     done = run("--", "sh", "-c", "echo $TORCHFT_LIGHTHOUSE; exit 7")
     assert done.returncode == 7 and done.stdout.startswith("http://127.0.0.1:")
     assert re.search(r"tested_torchft\W+0\.2\.0", done.stderr.splitlines()[0]), done.stderr

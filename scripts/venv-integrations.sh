@@ -1,14 +1,14 @@
 #!/bin/sh
 # Creates an environment with Flower, torchft, PyTorch and the libraries above it, for
-# ml-code/tests/doors.
-# usage: venv-doors.sh DIRECTORY
+# ml-code/tests/integrations.
+# usage: venv-integrations.sh DIRECTORY
 #
 # PyTorch from PyPI brings gigabytes for GPUs. So it comes from conda-forge if micromamba is
 # installed, and from PyPI only with RAFTGRID_TORCH=pip. Otherwise its tests are skipped.
 set -eu
 venv=$1
 code=$(cd "$(dirname "$0")/../ml-code" && pwd)
-tests=$code/tests/doors
+tests=$code/tests/integrations
 
 install() {
   "$venv/bin/python" -m pip install --quiet --disable-pip-version-check "$@"
