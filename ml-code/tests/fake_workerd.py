@@ -43,7 +43,7 @@ class FakeWorkerd(agent_pb2_grpc.AgentServiceServicer, ml_pb2_grpc.MLWorkerServi
         self.opens_files = True
         self.says_it_opens_files = False  # before a process has seen one
         self.kept_files = []
-        self.place_of = lambda file: file.location
+        self.location_of = lambda file: file.location
         self.streamed_bytes = 0
         self.offers_steps = False  # with each acknowledgement
         self.stop = False
@@ -162,7 +162,7 @@ class FakeWorkerd(agent_pb2_grpc.AgentServiceServicer, ml_pb2_grpc.MLWorkerServi
         if self.names_files and "raftgrid-file" in dict(context.invocation_metadata()):
             file = sealed_files.Sealed([data])
             self.kept_files.append(file)
-            context.send_initial_metadata((("raftgrid-file", self.place_of(file)),))
+            context.send_initial_metadata((("raftgrid-file", self.location_of(file)),))
             chunk = ml_pb2.ModelChunk(version=version, total_bytes=len(data), digest=hashlib.sha256(data).digest())
             if self.damage_chunk is not None:
                 self.damage_chunk(chunk, context)
@@ -179,13 +179,13 @@ class FakeWorkerd(agent_pb2_grpc.AgentServiceServicer, ml_pb2_grpc.MLWorkerServi
 
     def SendGradients(self, request_iterator, context):
         self._enter("SendGradients", context)
-        place = dict(context.invocation_metadata()).get("raftgrid-file")
-        if place is None:
+        location = dict(context.invocation_metadata()).get("raftgrid-file")
+        if location is None:
             first, data = self._collect(request_iterator)
         elif self.opens_files:
             (first,) = list(request_iterator)
             assert not first.data
-            data = bytes(sealed_files.read(place, first.total_bytes))
+            data = bytes(sealed_files.read(location, first.total_bytes))
         else:
             refuse(context, grpc.StatusCode.UNIMPLEMENTED, types_pb2.REASON_FILE_NOT_READABLE, "another namespace")
         self.first_chunks.append(first)

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from secured import PATIENCE_S, Cluster, arguments, as_flags, check, install, run, secured_cluster, wait_for
+from secured import TIMEOUT_S, Cluster, arguments, as_flags, check, install, run, secured_cluster, wait_for
 
 PACKAGES = ["kubernetes-server=1.34.3", "etcd=3.4", "openssl>=3"]
 MAPS = "/api/v1/namespaces/default/configmaps"
@@ -57,7 +57,7 @@ class ApiServer:
     def open(self, verb: str, path: str, body: object = None) -> http.client.HTTPResponse:
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         tls.load_verify_locations(self.cluster.dir / "api/apiserver.crt")
-        link = http.client.HTTPSConnection("127.0.0.1", self.port, context=tls, timeout=PATIENCE_S)
+        link = http.client.HTTPSConnection("127.0.0.1", self.port, context=tls, timeout=TIMEOUT_S)
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}
         link.request(verb, path, None if body is None else json.dumps(body), headers)
         return link.getresponse()

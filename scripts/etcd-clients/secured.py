@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 # Longest wait for an expected event. It only ends a campaign that hangs.
-PATIENCE_S = 180
+TIMEOUT_S = 180
 LOG_LINES_SHOWN = 15
 
 
@@ -62,7 +62,7 @@ def check(holds: object, what: str) -> None:
 def wait_for(what: str, look: Callable[[], Any]) -> Any:
     """Returns the first true result of `look`. A refused connection or a failed command counts as false."""
     started, last = time.monotonic(), None
-    while time.monotonic() - started < PATIENCE_S:
+    while time.monotonic() - started < TIMEOUT_S:
         try:
             if found := look():
                 print(f"ok   {what} ({time.monotonic() - started:.1f} s)", flush=True)

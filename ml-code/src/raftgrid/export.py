@@ -63,8 +63,8 @@ class _TensorBoard:
     def __init__(self, folder: str, job: job_pb2.Job) -> None:
         with _needs("tensorboard"):
             from tensorboardX import SummaryWriter
-        self.place = os.path.join(folder, job.job_id)
-        self._writer = SummaryWriter(self.place, purge_step=0, flush_secs=1)
+        self.destination = os.path.join(folder, job.job_id)
+        self._writer = SummaryWriter(self.destination, purge_step=0, flush_secs=1)
 
     def write(self, points: List[_Point], next_round: int) -> None:
         for point in points:
@@ -98,7 +98,7 @@ class _Mlflow:
             params = [entities.Param(name, str(getattr(job.spec.train, name))) for name in names]
             client.log_batch(self._run_id, params=params)
         self.next_round = int(run.data.tags.get(self._NEXT_ROUND, 0))
-        self.place = f"MLflow run {self._run_id}"
+        self.destination = f"MLflow run {self._run_id}"
 
     @contextlib.contextmanager
     def _calls(self) -> Iterator[None]:
@@ -217,7 +217,7 @@ def main(argv: Optional[Sequence[str]] = None) -> int:
         return 1
     except KeyboardInterrupt:
         return 130
-    print(f"wrote {count} round{'' if count == 1 else 's'} of job {job.job_id} to {target.place}")
+    print(f"wrote {count} round{'' if count == 1 else 's'} of job {job.job_id} to {target.destination}")
     return 0
 
 

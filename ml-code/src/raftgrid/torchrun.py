@@ -7,7 +7,7 @@ raftgrid.torchrun` with the same arguments. In a task of raftgrid, `--rdzv-endpo
 and the keys are deleted when the job ends. Elsewhere, the access file is that of RAFTGRID_ACCESS or
 of `gridctl login`, and members of a group set RAFTGRID_KEY_PREFIX to `groups/GROUP/`.
 
-`--rdzv-conf` takes the options of torch's dynamic rendezvous, and `plane_timeout`: seconds that one
+`--rdzv-conf` takes the options of torch's dynamic rendezvous, and `call_timeout`: seconds that one
 call to the cluster may take. The default is 60.
 
 The state of a rendezvous is the value of a replicated key, and its token is the revision of this
@@ -35,7 +35,7 @@ from .errors import RaftgridError
 from .kv import Keys
 
 CALL_TIMEOUT_S = 60
-"""Default of `plane_timeout`. It is longer than an election and the restart of a replica."""
+"""Default of `call_timeout`. It is longer than an election and the restart of a replica."""
 
 
 class RaftgridRendezvousBackend(RendezvousBackend):
@@ -166,7 +166,7 @@ def _call(call: Callable[[], Any]) -> Any:
 def create(params: RendezvousParameters) -> RendezvousHandler:
     """Creates the rendezvous handler of one torchrun process."""
     access = find_access(endpoints=params.endpoint or None)
-    timeout_s = params.get_as_int("plane_timeout", CALL_TIMEOUT_S) or CALL_TIMEOUT_S
+    timeout_s = params.get_as_int("call_timeout", CALL_TIMEOUT_S) or CALL_TIMEOUT_S
     keys = Keys.for_task(Client(access), float(timeout_s))
     return create_handler(RaftgridStore(keys, params.run_id), RaftgridRendezvousBackend(keys, params.run_id), params)
 

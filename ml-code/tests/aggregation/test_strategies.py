@@ -85,7 +85,7 @@ def reference(optimizer, p, gradients):
     return p
 
 
-OPTIMISERS = [
+OPTIMIZERS = [
     Adam(0.01),
     Adam(0.1, 0.0, 0.5, 1e-3, 0.2),
     AdamW(0.02, weight_decay=0.3),
@@ -96,7 +96,7 @@ OPTIMISERS = [
 ]
 
 
-@pytest.mark.parametrize("optimizer", OPTIMISERS, ids=lambda o: f"{type(o).__name__} {o}"[:30])
+@pytest.mark.parametrize("optimizer", OPTIMIZERS, ids=lambda o: f"{type(o).__name__} {o}"[:30])
 @pytest.mark.parametrize("dtype, tolerance", [(np.float32, 2e-5), (np.float64, 1e-12)])
 def test_optimizers_follow_the_formulas_of_the_papers(optimizer, dtype, tolerance):
     rng = np.random.default_rng(5)

@@ -12,7 +12,7 @@ from raftgrid._client import control_plane
 from raftgrid._generated import cluster_pb2, cluster_pb2_grpc, kv_pb2, kv_pb2_grpc
 from raftgrid.kv import Keys
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 
 
 class Replica(kv_pb2_grpc.KvServiceServicer, cluster_pb2_grpc.ClusterServiceServicer):
@@ -57,7 +57,7 @@ def replicas():
 def keys(replicas, monkeypatch):
     """At first, its client knows only replica 1."""
     monkeypatch.setattr(control_plane, "PROBE_INTERVAL_S", 0.01)
-    return Keys(control_plane.Client(replicas[1].members[:1]), timeout_s=PATIENCE_S)
+    return Keys(control_plane.Client(replicas[1].members[:1]), timeout_s=TIMEOUT_S)
 
 
 def readers(keys):
@@ -65,7 +65,7 @@ def readers(keys):
 
 
 def wait_until(holds):
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
     while not holds():
         assert time.monotonic() < deadline
         time.sleep(0.02)

@@ -21,11 +21,11 @@ old, old_rpc = grpc.protos_and_services("old.proto")
 api, api_rpc = grpc.protos_and_services("old_api.proto")
 
 NODE = "old-1"
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 
 
 def wait_for(what: str, look):
-    end = time.monotonic() + PATIENCE_S
+    end = time.monotonic() + TIMEOUT_S
     while time.monotonic() < end:
         found = look()
         if found is not None:

@@ -18,7 +18,7 @@ from raftgrid.serve import _final_report, _identity
 
 INVITATION = "rgj_" + "1a" * 32
 SRC = str(Path(__file__).parents[2] / "src")
-PATIENCE_S = 120
+TIMEOUT_S = 120
 
 
 @pytest.fixture
@@ -80,9 +80,9 @@ def test_each_call_has_the_workers_token_and_a_revoked_worker_ends(secure, invit
     with open(invitation) as stdin:
         worker = subprocess.Popen(line, stdin=stdin, stderr=subprocess.PIPE, env={**os.environ, "PYTHONPATH": SRC})
     try:
-        report = secure.reports.get(timeout=PATIENCE_S)
+        report = secure.reports.get(timeout=TIMEOUT_S)
         secure.workers.clear()
-        log = worker.communicate(timeout=PATIENCE_S)[1].decode()
+        log = worker.communicate(timeout=TIMEOUT_S)[1].decode()
     finally:
         worker.kill()
     assert (report.final_status, report.result_data) == (types_pb2.COMPLETED, '"1"')

@@ -33,7 +33,7 @@ def test_the_order_depends_on_seed_and_epoch_and_never_changes():
     assert of_many.tolist() == [4250407197167197212, 1263937898419060625]
 
 
-def test_each_row_is_as_likely_at_each_place():
+def test_each_row_is_as_likely_at_each_position():
     seen = np.zeros((5, 5))
     for number in range(500):
         seen[np.arange(5), epoch(5, number=number)] += 1

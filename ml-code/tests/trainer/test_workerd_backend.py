@@ -345,11 +345,11 @@ def test_a_small_gradient_is_one_message_and_no_file(workerd, monkeypatch):
 def test_a_model_is_streamed_if_its_file_is_missing(workerd, wrong):
     workerd.names_files = True
 
-    def place_of(file):
+    def location_of(file):
         pid, descriptor, inode = file.location.split()
         return wrong.format(pid=pid, descriptor=descriptor, inode=inode)
 
-    workerd.place_of = place_of
+    workerd.location_of = location_of
     model = params()
     outcomes, _ = train(raftgrid.init(), model)
     assert outcomes == [Outcome.ACCEPTED] * 4 and len(workerd.kept_files) == 1, "the next models are streamed at once"
@@ -359,14 +359,14 @@ def test_a_file_without_seals_is_not_read(workerd, tmp_path):
     workerd.names_files = True
     data = []
 
-    def place_of(file):
+    def location_of(file):
         plain = open(tmp_path / "plain", "wb+")
         data.append(plain)
         plain.write(workerd.models[0])
         plain.flush()
         return f"{os.getpid()} {plain.fileno()} {os.fstat(plain.fileno()).st_ino}"
 
-    workerd.place_of = place_of
+    workerd.location_of = location_of
     assert raftgrid.init().init_model(params()).ok
     assert next(raftgrid.init().rounds()).load()["w"].tobytes() == params()["w"].tobytes()
     assert len(workerd.model_requests) == 2 and len(data) == 1

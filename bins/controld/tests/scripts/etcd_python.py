@@ -11,7 +11,7 @@ import sys
 import aetcd
 from aetcd import rpc
 
-PATIENCE_S = 120
+TIMEOUT_S = 120
 FRUIT = dict(key=b"fruit/", range_end=b"fruit0")
 
 
@@ -207,7 +207,7 @@ async def main(endpoint):
     host, port = endpoint.split(":")
     async with aetcd.Client(host, int(port), options={"grpc.enable_http_proxy": 0}) as client:
         for part in (ranges, transactions, leases, watches, bad_input, methods):
-            await asyncio.wait_for(part(client), PATIENCE_S)
+            await asyncio.wait_for(part(client), TIMEOUT_S)
 
 
 asyncio.run(main(sys.argv[1]))

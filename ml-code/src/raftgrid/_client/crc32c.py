@@ -112,8 +112,8 @@ def _small(raw: np.ndarray) -> int:
 
 @lru_cache(maxsize=None)
 def _lane_tables() -> tuple[Any, ...]:
-    """Returns what each byte at each place adds to the checksum of a lane (uint32[places * 256]),
-    where the entries of each place start, and the tables that advance a checksum by one lane."""
+    """Returns what each byte at each position adds to the checksum of a lane (uint32[positions * 256]),
+    where the entries of each position start, and the tables that advance a checksum by one lane."""
     rows = [_byte_table()]
     while len(rows) < _LANE_BYTES:
         rows.append(_advance(rows[-1], _shift_tables(0)))

@@ -44,10 +44,10 @@ def dtype_name(dtype: np.dtype) -> str:
 
 def canonical_names(params: Mapping[str, np.ndarray]) -> List[str]:
     """Returns the names in canonical order."""
-    return sorted(params, key=lambda name: _place(name, params[name].dtype))
+    return sorted(params, key=lambda name: _sort_key(name, params[name].dtype))
 
 
-def _place(name: str, dtype: np.dtype) -> Tuple[bool, bytes]:
+def _sort_key(name: str, dtype: np.dtype) -> Tuple[bool, bytes]:
     """Returns the key that sorts tensors into canonical order."""
     return dtype_name(dtype) != "F64", name.encode()
 
@@ -140,7 +140,7 @@ def _write_header(forms: Tuple[Tuple[str, np.dtype, Tuple[int, ...]], ...]) -> T
     if len(forms) > TENSORS_MAX:
         raise FrameError(f"{len(forms)} tensors, the limit is {TENSORS_MAX}")
     header, tensors, end = {}, [], 0
-    for name, dtype, shape in sorted(forms, key=lambda form: _place(form[0], form[1])):
+    for name, dtype, shape in sorted(forms, key=lambda form: _sort_key(form[0], form[1])):
         kind, size = dtype_name(dtype), math.prod(shape)
         start, end = end, end + size * dtype.itemsize
         header[name] = {"dtype": kind, "shape": list(shape), "data_offsets": [start, end]}
@@ -187,7 +187,7 @@ def _read_header(text: bytes, body_bytes: int) -> Tuple[_Tensor, ...]:
         tensors.append(_Tensor(name, _DTYPES[kind], shape, start, size))
     if at != body_bytes:
         raise FrameError(f"failed to read the frame: its tensors use {at} of {body_bytes} bytes")
-    return tuple(sorted(tensors, key=lambda tensor: _place(tensor.name, tensor.dtype)))
+    return tuple(sorted(tensors, key=lambda tensor: _sort_key(tensor.name, tensor.dtype)))
 
 
 def _entry(name: str, entry: Any) -> Tuple[str, str, Tuple[int, ...], int, int]:

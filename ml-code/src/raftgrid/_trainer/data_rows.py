@@ -68,24 +68,24 @@ class RowReader:
         while done < len(rows):
             epoch, offset = divmod(cursor + done, len(part))
             piece = part[offset : offset + len(rows) - done]
-            places = np.arange(piece.start, piece.stop, dtype=np.uint64)
-            rows[done : done + len(piece)] = places if seed is None else permute(places, total, seed, epoch)
+            positions = np.arange(piece.start, piece.stop, dtype=np.uint64)
+            rows[done : done + len(piece)] = positions if seed is None else permute(positions, total, seed, epoch)
             done += len(piece)
         return rows
 
     def _part(self, total: int) -> range:
-        """Returns the shard's places in an epoch. The crate `state-machine` computes the same length."""
+        """Returns the shard's positions in an epoch. The crate `state-machine` computes the same length."""
         length, longer = divmod(total, self._num_shards)
         start = self._shard * length + min(self._shard, longer)
         return range(start, start + length + (self._shard < longer))
 
 
-def permute(places: np.ndarray, total: int, seed: int, epoch: int) -> np.ndarray:
-    """Returns the rows at some places (uint64) of an epoch."""
+def permute(positions: np.ndarray, total: int, seed: int, epoch: int) -> np.ndarray:
+    """Returns the rows at some positions (uint64) of an epoch."""
     name = b"raftgrid/rows/v1" + struct.pack("<QQ", seed, epoch)
     keys = np.frombuffer(hashlib.shake_256(name).digest(8 * _FEISTEL_ROUNDS), "<u8")
     half_bits = max(((total - 1).bit_length() + 1) // 2, _HALF_BITS_MIN)
-    rows = _feistel(places, keys, half_bits)
+    rows = _feistel(positions, keys, half_bits)
     # The network permutes a power of 4. A value that is no row goes through it until it is one.
     outside = np.flatnonzero(rows >= np.uint64(total))
     while outside.size:

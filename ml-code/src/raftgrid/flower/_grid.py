@@ -80,23 +80,25 @@ class DurableGrid(Grid):
 
     def push_messages(self, messages: Iterable[Message]) -> List[str]:
         messages = list(messages)
-        places = defaultdict(list)
-        for place, message in enumerate(messages):
+        positions = defaultdict(list)
+        for position, message in enumerate(messages):
             if message.metadata.dst_node_id not in self._node_ids:
                 raise ValueError(f"no SuperNode has the id {message.metadata.dst_node_id}; see grid.get_node_ids()")
-            places[message.metadata.dst_node_id - FIRST_NODE_ID].append(place)
+            positions[message.metadata.dst_node_id - FIRST_NODE_ID].append(position)
         ids = [""] * len(messages)
 
         @ending_on_faults()
         def send_to(node: int) -> None:
-            for place in places[node]:
-                metadata = messages[place].metadata
-                sent = _Open(node, self.outbox.send(node, messages[place]), metadata, time.monotonic() + metadata.ttl)
+            for position in positions[node]:
+                metadata = messages[position].metadata
+                sent = _Open(
+                    node, self.outbox.send(node, messages[position]), metadata, time.monotonic() + metadata.ttl
+                )
                 # Flower has no setter for the id.
-                ids[place] = metadata.__dict__["_message_id"] = sent.id
+                ids[position] = metadata.__dict__["_message_id"] = sent.id
                 self._open[sent.id] = sent
 
-        list(self._senders.map(send_to, places))
+        list(self._senders.map(send_to, positions))
         return ids
 
     def pull_messages(self, message_ids: Iterable[str]) -> List[Message]:
