@@ -24,7 +24,7 @@ from typing import Any, Callable, Dict, List, Optional, Sequence, Tuple
 import grpc
 
 from .._client import call_status
-from .._client.access_file import DEFAULT_ENDPOINT, Access, given_endpoints
+from .._client.access_file import Access, given_endpoints
 from .._client.control_plane import Client
 from .._generated import task_pb2, task_pb2_grpc, types_pb2
 from .._generated.wire_limits import HEARTBEAT_DEFAULT_MS, LEASE_TTL_DEFAULT_MS
@@ -359,43 +359,6 @@ class Usage:
         self._last_ticks = (total - idle, total)
         memory, available = self.memory()
         return (busy / elapsed if elapsed else 0.0), (1.0 - available / memory if memory else 0.0)
-
-
-def add_options(parser: argparse.ArgumentParser) -> None:
-    """Adds the options of every worker."""
-    parser.add_argument(
-        "--endpoints",
-        metavar="LIST",
-        help=f"client addresses of the replicas (default: RAFTGRID_ENDPOINTS, the invitation, {DEFAULT_ENDPOINT})",
-    )
-    parser.add_argument("--join", metavar="FILE", help="invitation of `gridctl node invite`; -: standard input")
-    parser.add_argument(
-        "--node-id", default=platform.node(), metavar="NAME", help="name of the worker, unique in the cluster"
-    )
-    parser.add_argument("--dir", required=True, help="data of this worker")
-    parser.add_argument("--slots", type=int, default=1, metavar="N", help="tasks that it holds; 0: one per core")
-    parser.add_argument(
-        "--label", action="append", default=[], metavar="KEY=VALUE", help="label for constraints; repeatable"
-    )
-    parser.add_argument("--cloud-provider", default="", metavar="NAME")
-    parser.add_argument("--region", default="", metavar="NAME")
-    parser.add_argument(
-        "--stop-grace", type=float, default=3.0, metavar="SECONDS", help="time between the request to stop and the kill"
-    )
-    parser.add_argument(
-        "--poll-wait", type=float, default=2.0, metavar="SECONDS", help="how long a request for tasks waits"
-    )
-
-
-def check_options(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
-    """Ends the program with its usage if an option is invalid."""
-    for pair in options.label:
-        if not pair.partition("=")[0] or "=" not in pair:
-            parser.error(f"--label {pair!r} is not KEY=VALUE")
-    try:
-        given_endpoints(options.endpoints)
-    except ValueError as error:
-        parser.error(str(error))
 
 
 def run_until_drained(node: Node) -> int:
