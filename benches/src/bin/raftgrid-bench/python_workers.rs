@@ -22,8 +22,8 @@ from raftgrid import serve
 
 class Counting(serve.Server):
     ended = 0
-    def _acknowledged(self, attempt, answer):
-        super()._acknowledged(attempt, answer)
+    def _report_answered(self, attempt, answer):
+        super()._report_answered(attempt, answer)
         Counting.ended += answer.status == 0
 
 def tell():
