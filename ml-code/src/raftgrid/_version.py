@@ -1,3 +1,3 @@
-"""Version of this package. Workers get it with the first call."""
+"""Version of this package. `raftgrid.serve` reports it to the cluster."""
 
 __version__ = "0.1.0"

@@ -73,16 +73,22 @@ class Checkpoints:
         self._store = store
 
     def save(self, params: Any, state: Any = None, *, name: str = DEFAULT_NAME, keep: int = 3) -> int:
-        """Saves a checkpoint, and returns its version when it is durable.
+        """Saves a checkpoint, and returns its version when it is durable. It waits while the
+        cluster is down.
 
-        params: arrays of any dtype as a dict or a tree, or a `torch.nn.Module` with its buffers.
-        state: nested dicts, lists and tuples of arrays, numbers and strings, such as
-            `{"epoch": 3, "optimizer": optimizer.state_dict()}`.
-        name: keeps several series of checkpoints apart. 1 to 64 letters, digits, '.', '_' and '-'.
-        keep: number of versions to keep, at least 1.
+        Args:
+            params: arrays of any shape and dtype as a dict or a tree, or a `torch.nn.Module` with
+                its buffers. With the state, they can have 4 GiB.
+            state: nested dicts, lists and tuples of arrays, numbers and strings, such as
+                `{"epoch": 3, "optimizer": optimizer.state_dict()}`.
+            name: keeps several series apart. 1 to 64 letters, digits, '.', '_' and '-'.
+            keep: number of versions to keep, at least 1. A cluster keeps at most 1,000.
 
-        If no replica answers, it waits for one. Raises FrameError if a value can't be saved,
-        LeaseLost, and OSError without a cluster.
+        Raises:
+            FrameError: a value can't be saved.
+            ValueError: `name` or `keep` is invalid.
+            LeaseLost: the task has ended, or belongs to another attempt.
+            OSError: there is no cluster, and the folder can't be written.
         """
         value: Dict[str, Any] = {"state": state}
         if pytree.is_module(params):
@@ -100,10 +106,14 @@ class Checkpoints:
     ) -> Optional[Checkpoint]:
         """Loads a version, or the newest one. Returns None if it doesn't exist.
 
-        params: gets the values, like the argument of `Step.load`. None: a new dict of arrays.
+        Args:
+            params: gets the values, like the argument of `Step.load`. None: a new dict of arrays.
 
-        Raises FrameError if names, shapes or dtypes differ, or if the file is corrupt. Then
-        `params` is unchanged.
+        Raises:
+            FrameError: names, shapes or dtypes differ, or the file is corrupt.
+            ValueError: `name` is invalid.
+            TransferError: the download was corrupt several times.
+            RaftgridError: the artifact of the newest version was deleted.
         """
         data = self._store.load(_checked(name), version)
         if data is None:

@@ -1,5 +1,7 @@
 """Combines the gradients of a round into one. `Job.init_model` takes these classes as `combine`.
 
+The result has the names, shapes and dtypes of one gradient.
+
 They raise ValueError for settings that are out of range. The control plane has the same ranges.
 """
 
@@ -14,7 +16,7 @@ from ._generated import ml_pb2
 
 @dataclass(frozen=True)
 class Combine:
-    """How a job combines gradients. Raises ValueError for a value that is out of range."""
+    """A combination in the form that the job stores. Scripts use the classes below."""
 
     strategy: str = "mean"
     """mean, trimmed_mean or median. The last two work on each element, and ignore weights."""
@@ -50,8 +52,11 @@ class Mean:
 
 @dataclass(frozen=True)
 class TrimmedMean:
-    """The mean without the smallest and largest values, for each element (Yin et al. 2018). Ignores
-    weights."""
+    """The mean without the smallest and largest values, for each element. Ignores weights.
+
+    Source: Yin et al., "Byzantine-Robust Distributed Learning: Towards Optimal Statistical Rates",
+    2018, arXiv:1803.01498.
+    """
 
     fraction: float = 0.1
     """Share of the values that is left out at each end, rounded down; from 0 to below 0.5."""
@@ -67,7 +72,7 @@ class TrimmedMean:
 @dataclass(frozen=True)
 class Median:
     """The median of each element. With an even number of shards, the mean of the two middle values.
-    Ignores weights."""
+    Ignores weights. It has the same source as `TrimmedMean`."""
 
     def rule(self) -> Combine:
         """Returns the setting of the job."""
@@ -76,7 +81,11 @@ class Median:
 
 @dataclass(frozen=True)
 class Clipped:
-    """Scales down each gradient whose Euclidean norm is above `norm`, and then combines them."""
+    """Scales down each gradient whose Euclidean norm is above `norm`, and then combines them.
+
+    Source: Pascanu, Mikolov and Bengio, "On the difficulty of training recurrent neural networks",
+    2013, arXiv:1211.5063.
+    """
 
     norm: float
     """Largest norm over all tensors of a gradient; above 0."""

@@ -177,7 +177,8 @@ def _export(client: Client, job: job_pb2.Job, target: Any, follow: bool) -> int:
 
 
 def main(argv: Optional[Sequence[str]] = None) -> int:
-    """Runs the command, and returns its exit status."""
+    """Runs the command. Returns 0, or 1 if it has failed, or 130 after Ctrl-C. Raises SystemExit if
+    an argument is invalid."""
     parser = argparse.ArgumentParser(prog="python -m raftgrid.export", description=__doc__.splitlines()[0])
     parser.add_argument("job", metavar="JOB", help="name of a train job")
     targets = parser.add_mutually_exclusive_group(required=True)

@@ -5,6 +5,9 @@
 
 The job is one epoch. Its rounds replace `max_steps` and `num_train_epochs`, and its models replace
 the Trainer's checkpoints. After `train`, the module has the final model.
+
+The callbacks raise RaftgridError for a Trainer with several processes, `load_best_model_at_end` or
+`auto_find_batch_size`. `train` raises it if the Trainer resumes from a checkpoint or stops early.
 """
 
 from __future__ import annotations

@@ -108,7 +108,11 @@ class Job:
     @property
     def should_stop(self) -> bool:
         """True when the task is cancelled or its worker drains. Save your work, and end the
-        process. It asks the worker at most twice a second, so you can use it in an inner loop."""
+        process. It asks the worker at most twice a second, so you can use it in an inner loop.
+
+        Raises:
+            LeaseLost: the task has ended, or belongs to another attempt.
+        """
         now_s = time.monotonic()
         if now_s - self._should_stop_asked_s >= SHOULD_STOP_CACHE_S:
             self._should_stop = self._backend.should_stop()
@@ -122,8 +126,11 @@ class Job:
 
     @property
     def checkpoint(self) -> Checkpoints:
-        """Checkpoints of this task, for scripts with their own loop. See `raftgrid.checkpoint`. Raises
-        RaftgridError in a private job."""
+        """Checkpoints of this task, for scripts with their own loop. See `raftgrid.checkpoint`.
+
+        Raises:
+            RaftgridError: the job is private.
+        """
         if self.is_private:
             raise RaftgridError(
                 "job.checkpoint stores its values in the cluster, and this job is private: remove it, because "
@@ -136,16 +143,23 @@ class Job:
 
     @property
     def kv(self) -> Keys:
-        """Replicated keys. Only the newest attempt of the task can write them. Raises RaftgridError
-        without a cluster."""
+        """Replicated keys. Only the newest attempt of the task can write them.
+
+        Raises:
+            RaftgridError: there is no cluster.
+        """
         self._require_cluster("job.kv")
         return Keys.for_task()
 
     def artifact(self, name: str) -> bytes:
-        """Returns the bytes of an artifact: an id, a name, `JOB/model@latest` or `JOB/model@7`.
+        """Returns the bytes of an artifact: an id, a name, `JOB/model@latest` or `JOB/model@7`. It
+        waits while the cluster is down.
 
-        Raises RaftgridError if it doesn't exist, without a cluster, and in the workers that a
-        `DataLoader` forks.
+        Raises:
+            AccessDenied: the task may not read it.
+            TransferError: the download was corrupt several times.
+            RaftgridError: it doesn't exist, there is no cluster, or this process is a fork, such as
+                a worker of a `DataLoader`.
         """
         self._require_cluster("job.artifact")
         data = artifacts.get(client_from_environment(waits=True), name)
@@ -167,19 +181,28 @@ class Job:
         The job takes the model of one process, with its optimizer, schedule and combination. In the
         others, and after a restart, the model is only compared.
 
-        params: float32 or float64 arrays as a dict or a tree, or a `torch.nn.Module` with its frozen
-            parameters and buffers. They must be the same in every process, so make them from
-            `job.seed`.
-        optimizer: makes the next model from the gradients of a round. The default is `SGD()`.
-        schedule: changes the learning rate over the rounds. The default is a constant one.
-        combine: combines the gradients of a round into one. The default is that of the job, usually
-            `Mean()`.
-        update_bits: 4 to 8, for slow links. Each step of the optimizer is rounded to this many bits,
-            and the next step makes up for the error. Workers then download only the steps.
+        Args:
+            params: float32 or float64 arrays of any shape, at most 4 GiB, as a dict or a tree. Or a
+                `torch.nn.Module` with its frozen parameters and buffers. They must be the same in
+                every process, so make them from `job.seed`.
+            optimizer: makes the next model from the gradients of a round. The default is `SGD()`.
+            schedule: changes the learning rate over the rounds. The default is a constant one.
+            combine: combines the gradients of a round into one. The default is that of the job,
+                usually `Mean()`.
+            update_bits: 4 to 8, for slow links. Each step of the optimizer is rounded to this many
+                bits per value, and the next step makes up for the error. Workers then download only
+                the steps. 0: no rounding.
 
-        The outcome is MISMATCH if this process made another model. Training continues with the
-        model of the job, but isn't reproducible. Raises RaftgridError if the model is empty or not
-        finite, and ValueError for a schedule with FedAvg.
+        Returns:
+            The outcome MISMATCH if this process made another model. Training continues with the
+            model of the job, but isn't reproducible.
+
+        Raises:
+            FrameError: a parameter is no array, or has another dtype.
+            TypeError: the optimizer isn't one of `raftgrid.optimizer`.
+            ValueError: FedAvg has a schedule, or `update_bits` is out of range.
+            LeaseLost: the task has ended, or belongs to another attempt.
+            RaftgridError: the model is empty or not finite.
         """
         rule = RoundRule(optimizer or SGD(), schedule, None if combine is None else combine.rule(), update_bits)
         result = self._trainer.init_model(params, rule)
@@ -191,14 +214,16 @@ class Job:
         """Yields the steps of this process, from the current round on.
 
         It waits for work. It ends when the job needs no more steps of this process, or when the
-        task must stop. Raises LeaseLost, and RaftgridError if the job has failed, or if a step was
-        neither pushed nor skipped.
+        task must stop. If another process pushed a shard's last step with `defer_state`, it yields
+        that step first.
 
-        Each step begins with `seed_generators(step.seed)`, so that code without seeds of its own, such
-        as a `DataLoader` that shuffles, does the same when the step is repeated. In a private job, the
-        generators get a new secret instead.
+        Each step begins with `seed_generators(step.seed)`. So code without seeds of its own, such
+        as a `DataLoader` that shuffles, does the same when the step is repeated. In a private job,
+        the generators get a new secret instead.
 
-        If another process pushed a shard's last step with `defer_state`, it yields that step first.
+        Raises:
+            LeaseLost: the task has ended, or belongs to another attempt.
+            RaftgridError: the job has failed, or a step was neither pushed nor skipped.
         """
         while True:
             info = self._backend.next_step()
@@ -244,19 +269,23 @@ class Job:
     @overload
     def load_final(self, params: P) -> P: ...
     def load_final(self, params: Any = None) -> Any:
-        """Copies the model after the last round into `params`, and returns it. `params` is that of
-        `Step.load`.
+        """Like `Step.load`, for the model after the last round. It raises the same exceptions.
 
-        Call it after `rounds` has ended. Call `eval()` before you use a module, as always in PyTorch.
+        Call it after `rounds` has ended. Call `eval()` before you use a module, as always in
+        PyTorch.
         """
         return self._trainer.load(self._backend.final_version(), b"", params)
 
     def result(self, values: Mapping[str, Any]) -> None:
-        """Sets the task's result. It replaces an earlier one, and is stored if the process exits with
-        status 0.
+        """Sets the task's result. It replaces an earlier one, and is stored if the process exits
+        with status 0.
 
-        values: numbers, text, lists, dicts and arrays. Numbers that aren't finite become null. If it
-            has more than 128 KiB of JSON, the largest values are left out.
+        Args:
+            values: numbers, text, lists, dicts and arrays. Arrays become nested lists, and numbers
+                that aren't finite null. Above 128 KiB of JSON, the largest values are left out.
+
+        Raises:
+            TypeError: a value has another type.
         """
         self._backend.set_result(result_json(values))
 
@@ -277,8 +306,11 @@ def init(*, rounds: Optional[int] = None, num_shards: Optional[int] = None, seed
     """Connects to the worker. Without a cluster, starts a job in this process.
 
     The arguments count only without a cluster. The variables RAFTGRID_ROUNDS, RAFTGRID_NUM_SHARDS
-    and RAFTGRID_SEED override them. The defaults are 20 rounds, 1 shard and seed 0. Raises
-    RaftgridError if the worker refuses the connection, or a variable is invalid.
+    and RAFTGRID_SEED override them. The defaults are 20 rounds, 1 shard and seed 0.
+
+    Raises:
+        AccessDenied: the worker doesn't know this process.
+        RaftgridError: an argument or a variable is invalid, or this process is a fork.
     """
     address = os.environ.get("RAFTGRID_AGENT", "")
     if address:

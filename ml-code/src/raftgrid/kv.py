@@ -39,11 +39,15 @@ class Value(NamedTuple):
 
 
 class Keys:
-    """Reads and writes replicated keys.
+    """Reads and writes replicated keys. A key can have 4 KiB with its prefix, and a value 3 MiB.
 
-    If it belongs to a task, only the newest attempt of that task can write (LeaseLost). Keys of a
-    job are deleted when the job ends. Calls are retried for `timeout_s`, and then raise
-    `raftgrid.errors.Unavailable`. A call that isn't allowed raises AccessDenied.
+    Keys of a job are deleted when the job ends. Calls are retried for `timeout_s` seconds.
+
+    Raises:
+        AccessDenied: the caller may not use the key.
+        LeaseLost: the keys belong to a task, and this process isn't its newest attempt.
+        Unavailable: no replica answered in time. A write may have taken effect.
+        WriteRefused: a write is invalid, or the key's job has ended.
     """
 
     def __init__(
@@ -116,7 +120,8 @@ class Keys:
         return self._write("Delete", request).deleted
 
     def wait(self, key: str, timeout_s: float) -> Optional[Value]:
-        """Waits until the key exists, and returns its value. Returns None after the timeout."""
+        """Waits until the key exists, and returns its value. Returns None after `timeout_s`
+        seconds."""
         deadline = time.monotonic() + timeout_s
         while True:
             value = self.get(key)

@@ -5,6 +5,9 @@
 
 The job is one epoch, and its rounds replace `max_steps` and `max_epochs`. The validation at the end
 of this epoch sees the final model, and after `fit` the module has it.
+
+`fit` raises RaftgridError for several devices, manual optimization, weight averaging, a scheduler
+per epoch, `fast_dev_run` and `overfit_batches`, and if the Trainer resumes or stops early.
 """
 
 from __future__ import annotations

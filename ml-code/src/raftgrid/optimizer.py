@@ -5,7 +5,7 @@ SGD, Adam and AdamW take gradients, which `Step.push` sends. FedAvg, FedAvgM, Fe
 take the changes by local steps, which `Step.push_delta` sends.
 
 The formulas hold for each element, in the dtype of its tensor. p is the parameter; g the combined
-gradient or change; m and v are the optimizer's state, which starts at 0.
+gradient or change; m and v are the optimizer's state, which starts at 0. All have the shape of p.
 
 The classes raise ValueError for settings that are out of range. The control plane has the same
 ranges.
@@ -61,9 +61,12 @@ def _check_moments(beta1: float, beta2: float, name: str, epsilon: float) -> Non
 class SGD:
     """Stochastic gradient descent with momentum, as in PyTorch with dampening 0::
 
-    g = g + weight_decay * p
-    v = momentum * v + g
-    p = p - lr * (g + momentum * v if nesterov else v)
+        g = g + weight_decay * p
+        v = momentum * v + g
+        p = p - lr * (g + momentum * v if nesterov else v)
+
+    Source of Nesterov's variant: Sutskever et al., "On the importance of initialization and
+    momentum in deep learning", ICML 2013.
     """
 
     lr: float = 0.1
@@ -98,12 +101,14 @@ class SGD:
 
 @dataclass(frozen=True)
 class Adam:
-    """Adam (Kingma and Ba 2015), as in PyTorch. In step t, which starts at 1::
+    """Adam, as in PyTorch. In step t, which starts at 1::
 
-    g = g + weight_decay * p
-    m = beta1 * m + (1 - beta1) * g
-    v = beta2 * v + (1 - beta2) * g * g
-    p = p - lr / (1 - beta1**t) * m / (sqrt(v) / sqrt(1 - beta2**t) + eps)
+        g = g + weight_decay * p
+        m = beta1 * m + (1 - beta1) * g
+        v = beta2 * v + (1 - beta2) * g * g
+        p = p - lr / (1 - beta1**t) * m / (sqrt(v) / sqrt(1 - beta2**t) + eps)
+
+    Source: Kingma and Ba, "Adam: A Method for Stochastic Optimization", 2015, arXiv:1412.6980.
     """
 
     lr: float = 1e-3
@@ -137,8 +142,11 @@ class Adam:
 
 @dataclass(frozen=True)
 class AdamW:
-    """Adam with decoupled weight decay (Loshchilov and Hutter 2019), as in PyTorch. First it sets
-    `p = p * (1 - lr * weight_decay)`. Then it does a step of Adam without weight decay."""
+    """Adam with decoupled weight decay, as in PyTorch. First it sets
+    `p = p * (1 - lr * weight_decay)`. Then it does a step of Adam without weight decay.
+
+    Source: Loshchilov and Hutter, "Decoupled Weight Decay Regularization", 2019, arXiv:1711.05101.
+    """
 
     lr: float = 1e-3
     """Learning rate; above 0."""
@@ -171,8 +179,12 @@ class AdamW:
 
 @dataclass(frozen=True)
 class FedAvg:
-    """Federated averaging (McMahan et al. 2017): `p = p - g`. So the next model is the weighted
-    mean of the models after the local steps."""
+    """Federated averaging: `p = p - g`. So the next model is the weighted mean of the models after
+    the local steps.
+
+    Source: McMahan et al., "Communication-Efficient Learning of Deep Networks from Decentralized
+    Data", 2017, arXiv:1602.05629.
+    """
 
     def to_proto(self) -> ml_pb2.Optimizer:
         """Returns the setting of the job."""
@@ -181,10 +193,13 @@ class FedAvg:
 
 @dataclass(frozen=True)
 class FedAvgM:
-    """Federated averaging with momentum (Hsu, Qi and Brown 2019)::
+    """Federated averaging with momentum::
 
-    v = momentum * v + g
-    p = p - lr * v
+        v = momentum * v + g
+        p = p - lr * v
+
+    Source: Hsu, Qi and Brown, "Measuring the Effects of Non-Identical Data Distribution for
+    Federated Visual Classification", 2019, arXiv:1909.06335.
     """
 
     lr: float = 1.0
@@ -204,11 +219,13 @@ class FedAvgM:
 
 @dataclass(frozen=True)
 class FedAdam:
-    """FedAdam (Reddi et al. 2021), without bias correction. v starts at tau**2::
+    """Adam for the changes by local steps, without bias correction. v starts at tau**2::
 
-    m = beta1 * m + (1 - beta1) * g
-    v = beta2 * v + (1 - beta2) * g * g
-    p = p - lr * m / (sqrt(v) + tau)
+        m = beta1 * m + (1 - beta1) * g
+        v = beta2 * v + (1 - beta2) * g * g
+        p = p - lr * m / (sqrt(v) + tau)
+
+    Source: Reddi et al., "Adaptive Federated Optimization", 2021, arXiv:2003.00295.
     """
 
     lr: float = 0.01
@@ -234,10 +251,13 @@ class FedAdam:
 
 @dataclass(frozen=True)
 class DiLoCo:
-    """The outer optimizer of DiLoCo (Douillard et al. 2023), Nesterov's momentum::
+    """The outer optimizer of DiLoCo, Nesterov's momentum::
 
-    v = momentum * v + g
-    p = p - lr * (g + momentum * v)
+        v = momentum * v + g
+        p = p - lr * (g + momentum * v)
+
+    Source: Douillard et al., "DiLoCo: Distributed Low-Communication Training of Language Models",
+    2023, arXiv:2311.08105.
     """
 
     lr: float = 0.7

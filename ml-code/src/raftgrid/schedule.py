@@ -3,6 +3,9 @@ depends only on the round. `Job.init_model` takes these classes as `schedule`.
 
 They raise ValueError for settings that are out of range. The control plane has the same ranges, and
 computes the same bits.
+
+Source of the warm-up: Goyal et al., "Accurate, Large Minibatch SGD: Training ImageNet in 1 Hour",
+2017, arXiv:1706.02677.
 """
 
 from __future__ import annotations
@@ -79,8 +82,11 @@ class _Decay(ABC):
 
 
 class Cosine(_Decay):
-    """The factor falls along half a cosine from 1 to `final_factor` (Loshchilov and Hutter 2017,
-    without restarts), and stays there."""
+    """The factor falls along half a cosine from 1 to `final_factor`, and stays there.
+
+    Source, with restarts: Loshchilov and Hutter, "SGDR: Stochastic Gradient Descent with Warm
+    Restarts", 2017, arXiv:1608.03983.
+    """
 
     _KIND = "cosine"
 

@@ -24,13 +24,16 @@ def shard_seed(job_seed: int, round: int, shard: int) -> int:
     It depends on these three numbers only, not on the attempt, the worker or the time. It is the
     first eight bytes (little-endian, without the highest bit) of the SHA-256 of "raftgrid/seed/v1",
     `job_seed` and `round` as u64, and `shard` as u32. The crate `aggregation` computes the same.
+
+    Raises:
+        struct.error: a number doesn't fit its type.
     """
     packed = b"raftgrid/seed/v1" + struct.pack("<QQI", job_seed, round, shard)
     return int.from_bytes(hashlib.sha256(packed).digest()[:8], "little") & ((1 << 63) - 1)
 
 
 def new_secret() -> bytes:
-    """Returns a seed from the operating system, which no other process can compute."""
+    """Returns 32 bytes from the operating system, which no other process can compute."""
     return os.urandom(32)
 
 

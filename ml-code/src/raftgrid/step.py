@@ -86,27 +86,34 @@ class Step:
         return self._state
 
     def rows(self, total: int, count: Optional[int] = None, *, shuffle: bool = True) -> np.ndarray:
-        """Returns the numbers (int64) of this shard's next rows. The shards together get each row
-        once in each epoch, and `gridctl job audit` checks it.
-
-        total: rows of the data. It can't change during the job.
-        count: how many rows to return. They continue into the next epoch. None: the rest of the
-            shard's part of the epoch.
-        shuffle: False keeps the order of the rows. It must be the same in all calls of the job.
+        """Returns this shard's next rows. The shards together get each row once in each epoch, and
+        `gridctl job audit` checks it.
 
         Calls in one step continue each other. The rows are used when the step's gradient is
-        accepted. Otherwise, and after `skip`, the shard's next step gets them again. If there are
-        more shards than rows, the last shards get none. Raises ValueError for a wrong total or
-        count.
+        accepted. Otherwise, and after `skip`, the shard's next step gets them again.
 
         In a private job, each call with `shuffle` draws a secret sample of all rows instead. An
         epoch then has some rows several times, and lacks others.
+
+        Args:
+            total: rows of the data. It can't change during the job.
+            count: how many rows to return. They continue into the next epoch. None: the rest of the
+                shard's part of the epoch.
+            shuffle: False keeps the order of the rows. It must be the same in all calls of the job.
+
+        Returns:
+            int64[count], from 0 to `total` - 1. With more shards than rows, the last shards get
+            int64[0].
+
+        Raises:
+            ValueError: `total` is below 1 or has changed, or `count` is negative.
         """
         return self._assignment.rows.take(total, count, shuffle)
 
     def peek_rows(self, total: int, count: int, *, shuffle: bool = True) -> Iterator[np.ndarray]:
-        """Yields what the next calls of `rows` will return, without end, for a loader that fetches
-        ahead. Only `rows` counts them as used. In a private job, shuffled rows are other samples.
+        """Yields the results (int64[count]) of the next calls of `rows`, without end, for a loader
+        that fetches ahead. Only `rows` counts them as used. In a private job, shuffled rows are
+        other samples than those of `rows`.
 
         Raises:
             ValueError: like `rows`.
@@ -119,17 +126,21 @@ class Step:
     @overload
     def load(self, params: P) -> P: ...
     def load(self, params: Any = None) -> Any:
-        """Copies the model of this step into `params`, and returns it. Call it in each step, because
-        the cluster makes a new model in each round.
+        """Copies the model of this step into `params`, and returns it. Call it in each step,
+        because the cluster makes a new model in each round.
 
-        params:
-            * a dict of arrays: they are overwritten. An empty dict is filled.
-            * a `torch.nn.Module`: its parameters and buffers are overwritten, and the gradients
-              cleared.
-            * a tree of arrays, as in JAX: it stays the same, and a new tree is returned.
-            * None: a new dict is returned.
+        Args:
+            params: has the names, shapes and dtypes of the first model.
+                * A dict of arrays: they are overwritten. An empty dict is filled.
+                * A `torch.nn.Module`: its parameters and buffers are overwritten, and the gradients
+                  cleared.
+                * A tree of arrays, as in JAX: it stays the same, and a new tree is returned.
+                * None: a new dict is returned.
 
-        Raises FrameError if names, shapes or dtypes differ from the model's, and LeaseLost.
+        Raises:
+            FrameError: names, shapes or dtypes differ. Then `params` is unchanged.
+            TransferError: the download was corrupt several times.
+            LeaseLost: the task has ended, or belongs to another attempt.
         """
         return self._trainer.load(self._info.model_version, self._info.model_digest, params)
 
@@ -145,28 +156,35 @@ class Step:
         defer_state: bool = False,
     ) -> PushResult:
         """Sends the gradient of this step. Returns when it is durable, or when it is certain that
-        it doesn't count.
+        it doesn't count. It is safe to push the same gradient again.
 
-        grads: an array for each parameter, with the same shape and dtype, as a dict or a tree. For
-            a `torch.nn.Module`, the `.grad` of its parameters, and its buffers. The next model has
-            the weighted mean of the buffers. Parameters without `.grad` stay the same, unless
-            another shard has one.
-        weight: weight of this gradient in the mean, usually the number of rows. With 0, it is the
-            same as `skip`, and `grads` is not used.
-        metrics: numbers, whose weighted mean is shown for each round. Numbers that aren't finite
-            are ignored. If there are more than 256, or more than 16 KiB of JSON, the last ones are
-            left out.
-        encoding: "f16", "bf16" or "i8" sends float32 arrays in fewer bytes, with rounding errors.
-        error_feedback: the shard keeps the rounding errors, and adds them to its next gradient.
-        state: nested dicts, lists and tuples of arrays, numbers and strings. The next step of this
-            shard gets it as `step.state`. A private job refuses it.
-        defer_state: the push doesn't wait for the upload of `state`, which runs during the shard's
-            next step. If another process gets that step, it first repeats this one: see
-            `is_replay`.
+        Args:
+            grads: an array for each parameter, with the same shape and dtype, as a dict or a tree.
+                For a `torch.nn.Module`, the `.grad` of its parameters, and its buffers. The next
+                model has the weighted mean of the buffers. Parameters without `.grad` stay the
+                same, unless another shard has one.
+            weight: weight of this gradient in the mean, usually the number of rows. With 0, it is
+                the same as `skip`, and `grads` is not used.
+            metrics: numbers, whose weighted mean is shown for each round. Numbers that aren't
+                finite are ignored. Above 256 numbers or 16 KiB of JSON, the last ones are left out.
+            encoding: "f16" and "bf16" round each float32 to 2 bytes, and "i8" to 1 byte.
+            error_feedback: the shard keeps the rounding errors, 4 bytes per value, and adds them to
+                its next gradient. Source: Karimireddy et al., "Error Feedback Fixes SignSGD and
+                other Gradient Compression Schemes", 2019, arXiv:1901.09847.
+            state: nested dicts, lists and tuples of arrays, numbers and strings. The next step of
+                this shard gets it as `step.state`.
+            defer_state: the push doesn't wait for the upload of `state`, which runs during the
+                shard's next step. If another process gets that step, it first repeats this one: see
+                `is_replay`.
 
-        It is safe to push the same gradient again. Raises FrameError if an array can't be sent,
-        ValueError for a wrong weight or encoding, LeaseLost, and RaftgridError if the cluster
-        rejects the same step a second time.
+        Raises:
+            FrameError: an array or the state can't be sent.
+            TypeError: a metric isn't a number.
+            ValueError: the weight is negative or not finite, the encoding is unknown, or
+                `error_feedback` has no encoding.
+            LeaseLost: the task has ended, or belongs to another attempt.
+            RaftgridError: the step is rejected a second time, a private job gets a state, or the
+                script uses Opacus on a cluster and the job isn't private.
         """
         options = PushOptions(encoding, error_feedback, state, defer_state)
         if float(weight) == 0.0:
@@ -198,16 +216,18 @@ class Step:
         defer_state: bool = False,
     ) -> PushResult:
         """Sends the change of the parameters by local steps, for FedAvg, FedAvgM, FedAdam, DiLoCo
-        and SGD.
+        and SGD. The other arguments and exceptions are those of `push`.
 
-        It sends `before - after`, because an optimizer subtracts what it gets.
+        It sends `before - after`, because an optimizer subtracts what it gets. The next model has
+        the weighted mean of a module's buffers, whatever the optimizer.
 
-        before: parameters before the local steps; None for the model of this step.
-        after: parameters after the local steps.
+        Args:
+            before: parameters before the local steps, in any form that `load` takes. None: the
+                model of this step.
+            after: parameters after the local steps, in any such form.
 
-        Both can have any form that `load` takes. The other arguments are those of `push`. The next
-        model has the weighted mean of a module's buffers, whatever the optimizer. Raises FrameError
-        if names, shapes or dtypes of `before` and `after` differ, and the same exceptions as `push`.
+        Raises:
+            FrameError: names, shapes or dtypes of `before` and `after` differ.
         """
         options = PushOptions(encoding, error_feedback, state, defer_state)
         if float(weight) == 0.0:
@@ -237,6 +257,7 @@ class Step:
 
         The round doesn't wait for the shard, and its mean is that of the others. The state of the
         shard stays, and its rows aren't used. A round in which all shards skip fails the job.
+        `metrics` and the exceptions are those of `push`.
         """
         return self._assignment.skip(metrics)
 

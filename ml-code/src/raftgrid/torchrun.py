@@ -39,7 +39,8 @@ CALL_TIMEOUT_S = 60
 
 
 class RaftgridRendezvousBackend(RendezvousBackend):
-    """Stores the state of a rendezvous."""
+    """Stores the state of a rendezvous, at most 3 MiB. Raises RendezvousStateError for a larger
+    one, and RendezvousConnectionError if a call to the cluster fails."""
 
     def __init__(self, keys: Keys, run_id: str) -> None:
         if not run_id:
@@ -49,16 +50,14 @@ class RaftgridRendezvousBackend(RendezvousBackend):
 
     @property
     def name(self) -> str:
-        """See base class."""
         return "raftgrid"
 
     def get_state(self) -> Optional[Tuple[bytes, Token]]:
-        """See base class."""
         value = _call(lambda: self._keys.get(self._key))
         return None if value is None else (value.data, value.revision)
 
     def set_state(self, state: bytes, token: Optional[Token] = None) -> Optional[Tuple[bytes, Token, bool]]:
-        """See base class. Without a token, there must be no state yet."""
+        """Without a token, there must be no state yet."""
         if token is not None and not isinstance(token, int):
             # The token comes from another backend, so it can't be the current one.
             current = self.get_state()
@@ -71,7 +70,7 @@ class RaftgridRendezvousBackend(RendezvousBackend):
 
 class RaftgridStore(Store):
     """A c10d store on replicated keys. The nodes of a rendezvous use it until they have a store of
-    their own."""
+    their own. It raises the exceptions of `raftgrid.kv.Keys`."""
 
     def __init__(self, keys: Keys, run_id: str, timeout: datetime.timedelta = datetime.timedelta(seconds=300)) -> None:
         super().__init__()
@@ -164,7 +163,8 @@ def _call(call: Callable[[], Any]) -> Any:
 
 
 def create(params: RendezvousParameters) -> RendezvousHandler:
-    """Creates the rendezvous handler of one torchrun process."""
+    """Creates the rendezvous handler of one torchrun process. Raises ValueError if the endpoints
+    are invalid or missing, and RaftgridError if the access file can't be used."""
     access = find_access(endpoints=params.endpoint or None)
     timeout_s = params.get_as_int("call_timeout", CALL_TIMEOUT_S) or CALL_TIMEOUT_S
     keys = Keys.for_task(Client(access), float(timeout_s))

@@ -1,4 +1,5 @@
-"""Private train jobs, and the files of a private SuperNode. tests/integrations/test_privacy.py attacks them."""
+"""Private train jobs, and the files of a private SuperNode.
+tests/integrations/test_privacy.py attacks them."""
 
 import os
 import random

@@ -2,6 +2,9 @@
 
 The permutation is a Feistel network, so any piece of it can be computed without the rest. It uses
 only SHAKE-256 and arithmetic on integers, which are the same in every version of NumPy.
+
+Source of cycle walking, which fits it to any number of rows: Black and Rogaway, "Ciphers with
+Arbitrary Finite Domains", CT-RSA 2002.
 """
 
 from __future__ import annotations

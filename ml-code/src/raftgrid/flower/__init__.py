@@ -18,7 +18,8 @@ TESTED_VERSIONS = ("1.42",)
 
 
 def main() -> None:
-    """Runs this task's part of the app in the current folder."""
+    """Runs this task's part of the app in the current folder. A failure ends the process: with
+    status 75 if a retry may help, and otherwise with 65."""
     _check_version()
     with ending_on_faults():
         job = init()

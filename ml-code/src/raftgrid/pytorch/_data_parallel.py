@@ -23,9 +23,11 @@ class DataParallel(Run):
     and AdamW, with one setting and a few schedules. A parameter that needs something else is local:
     `optimizer` updates it on each shard, and the job averages the results.
 
-    `Run` has the other arguments. Without `schedule`, a scheduler in `keep` becomes the job's
-    learning-rate schedule. With it, the loop's own learning rate has no effect, and local parameters
-    raise RaftgridError.
+    `Run` has the other arguments and exceptions. Without `schedule`, a scheduler in `keep` becomes
+    the job's learning-rate schedule. With it, the loop's own learning rate has no effect.
+
+    Raises:
+        RaftgridError: some parameters are local, and the block has a `schedule` or `Clipped`.
     """
 
     def __init__(

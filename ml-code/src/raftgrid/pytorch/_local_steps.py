@@ -19,14 +19,15 @@ class LocalSteps(Run):
     """The block that `raftgrid.DiLoCo(model, optimizer, ...)` makes.
 
     In a round, each shard trains the model with `optimizer` and sends the change. The state of
-    `optimizer` belongs to the shard, and moves with it.
+    `optimizer` belongs to the shard, and moves with it. `Run` has the other arguments and the
+    exceptions, and `raftgrid.optimizer.DiLoCo` names the paper.
 
-    every: calls of `optimizer.step()` in a round.
-    outer: makes the next model from the changes. The default is `DiLoCo(lr=0.7, momentum=0.9)`.
-    slow_links: sends 8 bits for each parameter in both directions, and uploads the shard's state during
-        its next step.
-
-    `Run` has the other arguments. `schedule` changes the rate of `outer`.
+    Args:
+        every: calls of `optimizer.step()` in a round.
+        outer: makes the next model from the changes. The default is `DiLoCo(lr=0.7, momentum=0.9)`.
+            `schedule` changes its rate.
+        slow_links: sends 8 bits for each parameter in both directions, and uploads the shard's
+            state during its next step.
     """
 
     def __init__(

@@ -28,10 +28,17 @@ class Run(ABC):
     An update is one call of `optimizer.step()`. A step of the job has `every` of them. After the
     block, the module has the final model.
 
-    keep: objects with `state_dict` and `load_state_dict` that the loop changes, such as a
-        learning-rate scheduler and a GradScaler. Each shard has its own state of them.
-    schedule, combine: those of `Job.init_model`.
-    job: the default is `raftgrid.init()`.
+    Args:
+        keep: objects with `state_dict` and `load_state_dict` that the loop changes, such as a
+            learning-rate scheduler and a GradScaler. Each shard has its own state of them.
+        schedule, combine: those of `Job.init_model`.
+        job: the default is `raftgrid.init()`.
+
+    Raises:
+        TypeError: `model` is no `torch.nn.Module`, or `optimizer` no `torch.optim.Optimizer`.
+        ValueError: `every` isn't a whole number of at least 1.
+        RaftgridError: the model would depend on which process computes a step. The block raises it
+            at any time; docs/reference/python.md lists the loops that it refuses.
     """
 
     _open: ClassVar[Optional["Run"]] = None
@@ -88,12 +95,17 @@ class Run(ABC):
         return self.job.num_rounds * self.every
 
     def batches(self, loader: Any) -> Iterator[Any]:
-        """Yields the batches of all steps of this process, until the job ends. Call it once.
+        """Yields the batches of all steps of this process, until the job ends. Call it once. Each
+        batch has `loader.batch_size` rows, also at the end of an epoch.
 
-        loader: a DataLoader over all training data. Its dataset needs `__len__` and `__getitem__`.
+        Args:
+            loader: a DataLoader over all training data. Its dataset needs `__len__` and
+                `__getitem__`.
 
-        Raises RaftgridError if the loader or the loop wouldn't give the same result in each process,
-        and what `Job.rounds` raises.
+        Raises:
+            LeaseLost: the task has ended, or belongs to another attempt.
+            RaftgridError: the loader or the loop wouldn't give the same result in each process, or
+                the job has failed.
         """
         if Run._open is not self:
             raise RaftgridError("run.batches works only inside the `with` block of this run")

@@ -46,16 +46,24 @@ def run(
     slots: int = 1,
     labels: Optional[Mapping[str, str]] = None,
 ) -> int:
-    """Runs a worker until SIGTERM or SIGINT. Returns its exit status. Call it on the main thread.
+    """Runs a worker until SIGTERM or SIGINT. Call it on the main thread.
 
-    functions: a function for each type of task. It takes the task's data, and returns the result.
-    node_id: name of the worker, unique in the cluster.
-    directory: data of this worker. Each worker needs its own.
-    endpoints: client addresses of the replicas, HOST:PORT separated by commas. The default is that
-        of `--endpoints`.
-    join: the file with an invitation of `gridctl node invite`. Only the first start needs it.
-    slots: number of tasks that it holds. One of them runs.
-    labels: labels for constraints of tasks.
+    Args:
+        functions: a function for each type of task. It takes the task's data, and returns the
+            result, at most 128 KiB of JSON.
+        node_id: name of the worker, unique in the cluster.
+        directory: data of this worker. Each worker needs its own.
+        endpoints: client addresses of the replicas, HOST:PORT separated by commas. The default is
+            that of `--endpoints`.
+        join: the file with an invitation of `gridctl node invite`. Only the first start needs it.
+        slots: number of tasks that it holds. One of them runs.
+        labels: labels for constraints of tasks.
+
+    Returns:
+        An exit status: 0 after a drain, and 1 if the worker has failed.
+
+    Raises:
+        SystemExit: an argument is invalid, the directory is in use, or the invitation is refused.
     """
     arguments = ["--node-id", node_id, "--dir", directory, "--slots", str(slots)]
     for option, given in (("--endpoints", endpoints), ("--join", join)):
