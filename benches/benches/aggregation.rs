@@ -1,4 +1,4 @@
-//! Benchmarks the weighted mean and the optimiser's step with gradients in memory.
+//! Benchmarks the weighted mean and the optimizer's step with gradients in memory.
 
 use std::hint::black_box;
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
-use raftgrid_local_cluster::launch::{self, Plan};
+use raftgrid_local_cluster::launch::{self, ClusterSpec};
 use raftgrid_local_cluster::limits::{KILL_TIMEOUT, PROBE_PAUSE, READY_TIMEOUT};
 use raftgrid_local_cluster::ports;
 use raftgrid_local_cluster::process::{self, Process};
@@ -47,7 +47,7 @@ const STRACE: [&str; 6] = ["-f", "--seccomp-bpf", "-qq", "-e", "trace=fsync,fdat
 impl Side {
     /// Starts three replicas of raftgrid, below strace if `traced`.
     pub(crate) fn raftgrid(directory: &Path, traced: bool, interrupt: &Interrupt) -> Result<Self> {
-        let plan = Plan { replicas: 3, workers: 0, slots: 1, python: PathBuf::new() };
+        let plan = ClusterSpec { replicas: 3, workers: 0, slots: 1, python: PathBuf::new() };
         let nodes = launch::lay_out(directory, &plan)?.nodes;
         let mut side = Self::start(What::Raftgrid, directory, nodes, traced)?;
         let begin = Instant::now();

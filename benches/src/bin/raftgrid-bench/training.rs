@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use std::{fs, iter};
 
 use raftgrid_client::{Client, ClientConfig};
-use raftgrid_local_cluster::launch::{self, Plan};
+use raftgrid_local_cluster::launch::{self, ClusterSpec};
 use raftgrid_local_cluster::limits::KILL_TIMEOUT;
 use raftgrid_local_cluster::process::{self, Process};
 use raftgrid_local_cluster::state::{DevState, Kind};
@@ -96,7 +96,7 @@ impl Training {
         written.map_err(|error| Failure::new(format!("{}: {error}", directory.display()), "another --dir"))?;
         let workers = shape.shards.min(2) as u32;
         let slots = (shape.shards as u32).div_ceil(workers.max(1)).max(1);
-        let plan = Plan { replicas: 3, workers, slots, python: python.to_owned() };
+        let plan = ClusterSpec { replicas: 3, workers, slots, python: python.to_owned() };
         let state = launch::lay_out(directory, &plan)?;
         let mut config = ClientConfig::new(state.endpoints());
         config.name = "bench".to_owned();

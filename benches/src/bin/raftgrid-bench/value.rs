@@ -14,7 +14,7 @@ use std::thread;
 use std::time::Instant;
 
 use raftgrid_client::{Client, ClientConfig, Upload};
-use raftgrid_local_cluster::launch::{self, Plan};
+use raftgrid_local_cluster::launch::{self, ClusterSpec};
 use raftgrid_local_cluster::limits::{KILL_TIMEOUT, PROBE_PAUSE};
 use raftgrid_local_cluster::process;
 use raftgrid_local_cluster::state::{DevState, Kind, Node};
@@ -184,7 +184,7 @@ impl Slow {
         std::fs::create_dir_all(&directory)
             .map_err(|error| Failure::new(format!("{}: {error}", directory.display()), "another --dir"))?;
         let links = Links::new(REPLICAS as usize, rate)?;
-        let plan = Plan { replicas: REPLICAS, workers: 0, slots: 1, python: PathBuf::new() };
+        let plan = ClusterSpec { replicas: REPLICAS, workers: 0, slots: 1, python: PathBuf::new() };
         let mut state = launch::lay_out(&directory, &plan)?;
         let mut addresses = Vec::new();
         for (at, node) in state.nodes.iter().enumerate() {

@@ -7,7 +7,7 @@ use raftgrid_rpc::answer::ask_now;
 use raftgrid_rpc::grpcio::{CallOption, Client as Stub};
 use raftgrid_rpc::methods::PEER_CHECK_BOOTSTRAP;
 
-use crate::harness::{wait_for, Cluster, PATIENCE};
+use crate::harness::{wait_for, Cluster, WAIT_TIMEOUT};
 use crate::replicas::{assert_all_exist, submit};
 
 const REFUSED: &str = "knows another data directory of replica";
@@ -46,7 +46,7 @@ fn has_met(cluster: &Cluster, at: usize, of: usize) -> bool {
     hello.set_from_node(of.node);
     hello.set_to_node(at.node);
     let client = Stub::new(raftgrid_rpc::bulk_channel(&raftgrid_rpc::environment("test"), &at.raft));
-    let option = CallOption::default().timeout(PATIENCE);
+    let option = CallOption::default().timeout(WAIT_TIMEOUT);
     let answer = ask_now(&client, &PEER_CHECK_BOOTSTRAP.method, &request, option).expect("it runs");
     !answer.get_store_uuid().is_empty()
 }

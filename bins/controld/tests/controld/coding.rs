@@ -51,7 +51,7 @@ fn read_from(cluster: &Cluster, at: usize, artifact: &str) {
 fn streamed(stub: &Stub, artifact: &str) -> Result<Vec<u8>, Error> {
     let mut request = GetArtifactRequest::new();
     request.set_artifact(artifact.to_owned());
-    let option = CallOption::default().timeout(crate::harness::PATIENCE);
+    let option = CallOption::default().timeout(crate::harness::WAIT_TIMEOUT);
     let mut stream = stub.server_streaming(&GET_ARTIFACT.method, &request, option)?;
     let mut bytes = Vec::new();
     while let Some(chunk) = block_on(stream.try_next())? {

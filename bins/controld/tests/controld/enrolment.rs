@@ -7,7 +7,7 @@ use std::process::Command;
 use raftgrid_client::{AccessFile, Client, ClientConfig, ClientError, Upload};
 use raftgrid_proto::v1::{AccessRole, JobPhase, JobSpec, SubmitTaskRequest, Task, TaskStatus, TrainSpec};
 
-use crate::harness::{checkout, program, python, wait_for, Cluster, Process, PATIENCE};
+use crate::harness::{checkout, program, python, wait_for, Cluster, Process, WAIT_TIMEOUT};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -19,7 +19,7 @@ struct Site {
 }
 
 fn client_of(file: &AccessFile) -> Client {
-    let config = ClientConfig { timeout: PATIENCE, ..file.client_config().expect("it has its token") };
+    let config = ClientConfig { timeout: WAIT_TIMEOUT, ..file.client_config().expect("it has its token") };
     Client::new(config).expect("endpoints are well-formed")
 }
 

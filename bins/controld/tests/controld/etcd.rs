@@ -10,7 +10,7 @@ use raftgrid_rpc::answer::{ask, ask_now};
 use raftgrid_rpc::grpcio::{CallOption, Client as Stub, Error, RpcStatusCode, WriteFlags};
 use raftgrid_rpc::methods::{self, Rpc};
 
-use crate::harness::{wait_for, Cluster, StopOnDrop, PATIENCE};
+use crate::harness::{wait_for, Cluster, StopOnDrop, WAIT_TIMEOUT};
 
 /// Longer than a replica waits for a leader. An abandoned write could take effect after later ones.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -78,7 +78,7 @@ fn follow(clients: &[Stub], key: &str) -> Seen {
 
 async fn follow_one(client: &Stub, key: &str, from: i64, seen: &mut Seen) -> raftgrid_rpc::grpcio::Result<()> {
     let (mut requests, mut responses) =
-        client.duplex_streaming(&methods::ETCD_WATCH.method, CallOption::default().timeout(PATIENCE))?;
+        client.duplex_streaming(&methods::ETCD_WATCH.method, CallOption::default().timeout(WAIT_TIMEOUT))?;
     let create = WatchCreateRequest { key: key.into(), start_revision: from, ..WatchCreateRequest::default() };
     let request_union = Some(WatchRequest_oneof_request_union::create_request(create));
     requests.send((WatchRequest { request_union, ..WatchRequest::default() }, WriteFlags::default())).await?;
@@ -186,7 +186,7 @@ fn a_lease_outlives_its_leader_and_ends_without_renewals() {
 }
 
 async fn renew(client: &Stub, lease: i64) -> raftgrid_rpc::grpcio::Result<LeaseKeepAliveResponse> {
-    let option = CallOption::default().timeout(PATIENCE);
+    let option = CallOption::default().timeout(WAIT_TIMEOUT);
     let (mut requests, mut responses) = client.duplex_streaming(&methods::ETCD_LEASE_KEEP_ALIVE.method, option)?;
     let request = LeaseKeepAliveRequest { ID: lease, ..LeaseKeepAliveRequest::default() };
     requests.send((request, WriteFlags::default())).await?;
@@ -238,7 +238,7 @@ pub fn restart_leader(cluster: &mut Cluster) {
 fn queued<Req, Resp: Send + 'static>(clients: &[Stub], rpc: &Rpc<Req, Resp>, request: &Req) -> Resp {
     let mut next = clients.iter().cycle();
     wait_for("the first place", || {
-        ask_now(next.next()?, &rpc.method, request, CallOption::default().timeout(PATIENCE)).ok()
+        ask_now(next.next()?, &rpc.method, request, CallOption::default().timeout(WAIT_TIMEOUT)).ok()
     })
 }
 
@@ -316,7 +316,7 @@ fn a_waiter_that_gives_up_leaves_the_queue_unless_it_has_called_again() {
     }
     let lock = |lease| {
         let request = LockRequest { name: b"q".to_vec(), lease, ..LockRequest::default() };
-        ask(&clients[0], &methods::ETCD_LOCK.method, &request, CallOption::default().timeout(PATIENCE))
+        ask(&clients[0], &methods::ETCD_LOCK.method, &request, CallOption::default().timeout(WAIT_TIMEOUT))
             .expect("the call starts")
     };
     let wait_for_version = |key: &str, version| {
@@ -359,7 +359,7 @@ fn a_call_waits_for_a_leader() {
         wait_for("the loss of the leader", || cluster.state(0).filter(|state| state.leader_id == 0));
         let client = cluster.stub(0);
         let answer =
-            ask(&client, &methods::ETCD_PUT.method, &put("k", "x", 0), CallOption::default().timeout(PATIENCE));
+            ask(&client, &methods::ETCD_PUT.method, &put("k", "x", 0), CallOption::default().timeout(WAIT_TIMEOUT));
         cluster.start_replica(1);
         block_on(answer.expect("the call starts")).ok()
     });
@@ -369,7 +369,7 @@ fn a_call_waits_for_a_leader() {
 #[test]
 fn an_observer_gets_each_proclaimed_value_and_then_the_next_leader() {
     let cluster = Cluster::start(1, &["--bootstrap"]);
-    let (clients, option) = (cluster.stubs(), || CallOption::default().timeout(PATIENCE));
+    let (clients, option) = (cluster.stubs(), || CallOption::default().timeout(WAIT_TIMEOUT));
     let campaign = |lease| {
         grant(&clients, lease, 3_600);
         let request = CampaignRequest { name: b"q".to_vec(), lease, ..CampaignRequest::default() };

@@ -7,12 +7,12 @@ use raftgrid_rpc::grpcio::{CallOption, Client as Stub, Error, RpcStatusCode as C
 use raftgrid_rpc::methods::{self, Rpc};
 
 use crate::etcd::{put, retried};
-use crate::harness::{wait_for, Cluster, PATIENCE};
+use crate::harness::{wait_for, Cluster, WAIT_TIMEOUT};
 
 /// Returns the message with which a call fails. Repeats the call while the replica is busy.
 fn refusal<Req, Resp: Send + 'static>(client: &Stub, rpc: &Rpc<Req, Resp>, request: &Req, code: Code) -> String {
     let status = wait_for("a refusal", || {
-        let answer = ask_now(client, &rpc.method, request, CallOption::default().timeout(PATIENCE));
+        let answer = ask_now(client, &rpc.method, request, CallOption::default().timeout(WAIT_TIMEOUT));
         let Err(Error::RpcFailure(status)) = answer else { panic!("{} was not refused", rpc.method.name) };
         let busy = [Code::UNAVAILABLE, Code::RESOURCE_EXHAUSTED].contains(&status.code());
         (!busy).then_some(status)
@@ -66,7 +66,7 @@ fn promotions_and_transfers_are_refused_as_in_etcd() {
 #[test]
 fn a_learner_that_has_caught_up_is_promoted() {
     let cluster = Cluster::start(3, &[]);
-    let option = || CallOption::default().timeout(PATIENCE);
+    let option = || CallOption::default().timeout(WAIT_TIMEOUT);
     // The leader promotes a new learner by itself, but not a voter that it has demoted.
     let (node_id, promoted) = wait_for("a promotion", || {
         let leader = cluster.leader();

@@ -10,7 +10,7 @@ use raftgrid_rpc::grpcio::{
 use raftgrid_rpc::methods::{Rpc, ETCD_LEASE_KEEP_ALIVE, ETCD_PUT, ETCD_RANGE, ETCD_WATCH};
 
 use crate::etcd::{put, retried};
-use crate::harness::{Cluster, PATIENCE};
+use crate::harness::{Cluster, WAIT_TIMEOUT};
 
 const NO_LEADER: &str = "etcdserver: no leader";
 
@@ -19,7 +19,7 @@ fn option(requires_leader: bool) -> CallOption {
     if requires_leader {
         headers.add_str("hasleader", "true").expect("it is ASCII");
     }
-    CallOption::default().timeout(PATIENCE).headers(headers.build())
+    CallOption::default().timeout(WAIT_TIMEOUT).headers(headers.build())
 }
 
 /// A stream with one request. Dropping `_requests` would cancel it.

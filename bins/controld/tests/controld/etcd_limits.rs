@@ -11,10 +11,10 @@ use raftgrid_rpc::grpcio::{CallOption, ChannelBuilder, Client as Stub, Error, Rp
 use raftgrid_rpc::methods::{Rpc, ETCD_DELETE_RANGE, ETCD_PUT, ETCD_RANGE, ETCD_TXN, ETCD_WATCH};
 
 use crate::etcd::{call, put, retried};
-use crate::harness::{wait_for, Cluster, PATIENCE};
+use crate::harness::{wait_for, Cluster, WAIT_TIMEOUT};
 
 fn option() -> CallOption {
-    CallOption::default().timeout(PATIENCE)
+    CallOption::default().timeout(WAIT_TIMEOUT)
 }
 
 /// The client accepts any size, like those of etcd. Its windows don't grow.

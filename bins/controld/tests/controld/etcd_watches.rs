@@ -15,7 +15,7 @@ use raftgrid_rpc::grpcio::{
 use raftgrid_rpc::methods::{ETCD_COMPACT, ETCD_DELETE_RANGE, ETCD_PUT, ETCD_RANGE, ETCD_TXN, ETCD_WATCH};
 
 use crate::etcd::{call, put, restart_leader, retried};
-use crate::harness::{wait_for, Cluster, PATIENCE};
+use crate::harness::{wait_for, Cluster, WAIT_TIMEOUT};
 
 const PUTS_PER_TXN: usize = 128;
 /// Each round has one compaction and one kill.
@@ -67,7 +67,7 @@ struct Watch {
 
 impl Watch {
     fn open(client: &Stub, start_revision: i64) -> grpcio::Result<Self> {
-        let option = CallOption::default().timeout(PATIENCE * 5);
+        let option = CallOption::default().timeout(WAIT_TIMEOUT * 5);
         let (mut requests, responses) = client.duplex_streaming(&ETCD_WATCH.method, option)?;
         let (key, range_end) = (b"events/".to_vec(), b"events0".to_vec());
         let mut request = WatchRequest::new();
@@ -173,7 +173,7 @@ fn a_live_watch_gets_every_event_of_a_busy_key() {
             }
         });
         for _ in 0..200 {
-            let option = || CallOption::default().timeout(PATIENCE);
+            let option = || CallOption::default().timeout(WAIT_TIMEOUT);
             let put = ask(&clients[0], &ETCD_PUT.method, &put(&key(0), "", 0), option()).expect("a call");
             let deletion = ask(&clients[0], &ETCD_DELETE_RANGE.method, &delete, option()).expect("a call");
             let (put, deletion) = block_on(join(put, deletion));

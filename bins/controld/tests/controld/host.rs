@@ -6,7 +6,7 @@ use std::process::Command;
 
 use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
 
-use crate::harness::{wait_for, Cluster, Process, PATIENCE};
+use crate::harness::{wait_for, Cluster, Process, WAIT_TIMEOUT};
 use crate::replicas::{assert_all_exist, submit};
 
 #[test]
@@ -23,7 +23,7 @@ fn a_thousand_idle_connections_do_not_stop_a_replica_with_a_low_limit_for_files(
     cluster.leader();
     let address: std::net::SocketAddr = cluster.replicas[0].client.parse().expect("an IP address and a port");
     let idle: Vec<TcpStream> =
-        (0..1_000).map(|_| TcpStream::connect_timeout(&address, PATIENCE).expect("the port is open")).collect();
+        (0..1_000).map(|_| TcpStream::connect_timeout(&address, WAIT_TIMEOUT).expect("the port is open")).collect();
     assert_all_exist(&cluster, &submit(&cluster, 1));
     drop(idle);
     // The write alone could also succeed after the idle connections have timed out.

@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 
 use crate::harness::certs::{cluster_id, files, hello, pair, prepare, with_identity};
-use crate::harness::{Cluster, PATIENCE};
+use crate::harness::{Cluster, WAIT_TIMEOUT};
 use futures::executor::block_on;
 use futures::{SinkExt, TryStreamExt};
 use protobuf::CodedOutputStream;
@@ -291,7 +291,7 @@ impl Attacker {
         message: Req,
         tally: &mut Tally,
     ) -> RpcStatusCode {
-        let option = CallOption::default().timeout(PATIENCE);
+        let option = CallOption::default().timeout(WAIT_TIMEOUT);
         let (mut sender, receiver) = client.client_streaming(&rpc.method, option).expect("started");
         let _ = block_on(sender.send((message, WriteFlags::default())));
         let _ = block_on(sender.close());
@@ -353,7 +353,7 @@ impl Attacker {
                 request.hello = hello.into();
                 request.artifact_id = rng.number();
                 request.set_fragment(rng.next_u64());
-                let option = CallOption::default().timeout(PATIENCE);
+                let option = CallOption::default().timeout(WAIT_TIMEOUT);
                 let got = self.victims[&to].server_streaming(&methods::PEER_GET_FRAGMENT.method, &request, option);
                 count_status(block_on(got.expect("started").try_collect::<Vec<_>>()).map(|_| ()), tally)
             }
@@ -394,7 +394,7 @@ impl Attacker {
         request: &Req,
         tally: &mut Tally,
     ) -> RpcStatusCode {
-        let option = CallOption::default().timeout(PATIENCE);
+        let option = CallOption::default().timeout(WAIT_TIMEOUT);
         count_status(self.victims[&to].unary_call(&rpc.method, request, option).map(|_| ()), tally)
     }
 }

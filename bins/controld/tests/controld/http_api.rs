@@ -14,7 +14,7 @@ use raftgrid_rpc::rule::Need;
 use raftgrid_rpc::token::{Token, TokenKind};
 use serde_json::{json, Value};
 
-use crate::harness::{certs, free_port, wait_for, Cluster, PATIENCE};
+use crate::harness::{certs, free_port, wait_for, Cluster, WAIT_TIMEOUT};
 
 const NOBODY: u32 = 65_534;
 
@@ -75,7 +75,7 @@ impl Curl {
 
     fn get(&self, path: &str) -> Reply {
         let mut command = Command::new("curl");
-        command.args(["-q", "-si", "--noproxy", "*", "-H", "Expect:", "-m", &PATIENCE.as_secs().to_string()]);
+        command.args(["-q", "-si", "--noproxy", "*", "-H", "Expect:", "-m", &WAIT_TIMEOUT.as_secs().to_string()]);
         if let Some(uid) = self.uid {
             command.uid(uid);
         }
@@ -134,7 +134,7 @@ fn submit(curl: &Curl, task_id: &str) -> Reply {
 /// Opens a watch of a task and reads its first message.
 fn watch(cluster: &Cluster, task_id: &str) -> TcpStream {
     let mut stream = TcpStream::connect(&cluster.replicas[0].http).expect("the port is open");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a timeout can be set");
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a timeout can be set");
     let body = json!({"taskId": task_id}).to_string();
     let head = "POST /v1/TaskService/WatchTask HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json";
     write!(stream, "{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).expect("it is sent");
@@ -261,7 +261,7 @@ fn other_sites_are_refused_and_audited_with_their_address() {
 
     let mut metadata = MetadataBuilder::new();
     metadata.add_bytes(relay::METADATA_KEY, b"guess ipv4:10.0.0.1:1 1 4").expect("the key is valid");
-    let option = CallOption::default().headers(metadata.build()).timeout(PATIENCE);
+    let option = CallOption::default().headers(metadata.build()).timeout(WAIT_TIMEOUT);
     let forged = cluster.stub(0).unary_call(&WHOAMI.method, &Default::default(), option);
     assert!(matches!(forged, Err(Error::RpcFailure(status)) if status.code() == RpcStatusCode::UNAUTHENTICATED));
 }

@@ -87,7 +87,7 @@ fn a_replica_starts_and_serves_while_its_provider_is_down() {
     let admin = cluster.client();
     admin.kv_put("key", b"1", "").expect("other callers are served");
     let user = admin.with_token(token("ml", EXPIRY_S));
-    let outcome = user.call_once(&raftgrid_rpc::methods::WHOAMI, &Default::default(), crate::harness::PATIENCE);
+    let outcome = user.call_once(&raftgrid_rpc::methods::WHOAMI, &Default::default(), crate::harness::WAIT_TIMEOUT);
     let tries_another_replica =
         matches!(&outcome, Err(ClientError::Unavailable { cause, .. }) if cause.contains("has no keys"));
     assert!(tries_another_replica, "{outcome:?}");

@@ -27,7 +27,7 @@ fn the_metrics_of_three_replicas_are_correct() {
     let client = cluster.client();
     let endpoint = cluster.replicas[leader].client.clone();
     client
-        .call_on(&endpoint, &CLUSTER_SNAPSHOT, &SnapshotRequest::new(), crate::harness::PATIENCE)
+        .call_on(&endpoint, &CLUSTER_SNAPSHOT, &SnapshotRequest::new(), crate::harness::WAIT_TIMEOUT)
         .expect("it is made");
 
     let seen = wait_for("the snapshot and the tasks in the metrics", || {
@@ -130,7 +130,7 @@ fn stats_has_the_gauges_and_the_clock_without_an_http_port() {
     cluster.start_replica(0);
     cluster.leader();
     let answer =
-        cluster.client().call(&CLUSTER_STATS, &StatsRequest::new(), crate::harness::PATIENCE).expect("it runs");
+        cluster.client().call(&CLUSTER_STATS, &StatsRequest::new(), crate::harness::WAIT_TIMEOUT).expect("it runs");
     for (name, least) in [
         ("term", 1.0),
         ("peer_messages_dropped_total", 0.0),

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::harness::{wait_for, Cluster, Process, PATIENCE};
+use crate::harness::{wait_for, Cluster, Process, WAIT_TIMEOUT};
 use raftgrid_client::{Client, ClientConfig};
 use raftgrid_proto::v1::{JobSpec, ListTasksRequest, SnapshotRequest, SubmitTaskRequest};
 use raftgrid_rpc::methods::CLUSTER_SNAPSHOT;
@@ -64,7 +64,7 @@ fn a_hundred_concurrent_calls_with_one_request_id_create_one_task_during_an_elec
                 let (begun, request, mut endpoints) = (&begun, request.clone(), endpoints.clone());
                 endpoints.rotate_left(caller % 3);
                 scope.spawn(move || {
-                    let config = ClientConfig { timeout: PATIENCE, ..ClientConfig::new(endpoints) };
+                    let config = ClientConfig { timeout: WAIT_TIMEOUT, ..ClientConfig::new(endpoints) };
                     let client = Client::new(config).expect("the endpoints are valid");
                     begun.wait();
                     client.submit_task(request).expect("a majority runs").task_id

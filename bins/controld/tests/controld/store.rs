@@ -147,7 +147,7 @@ for step in job.rounds():
 /// Returns a client that calls only this replica.
 fn client_of(cluster: &Cluster, at: usize) -> Client {
     let config = ClientConfig::new([cluster.replicas[at].client.clone()]);
-    let config = ClientConfig { timeout: crate::harness::PATIENCE, stream_timeout: crate::harness::PATIENCE, ..config };
+    let config = ClientConfig { timeout: crate::harness::WAIT_TIMEOUT, stream_timeout: crate::harness::WAIT_TIMEOUT, ..config };
     Client::new(config).expect("well-formed")
 }
 

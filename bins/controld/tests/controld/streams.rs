@@ -100,7 +100,7 @@ fn abandoned_streams_free_their_places() {
     logs.set_follow(true);
     open_and_abandon(&stub, &STREAM_LOGS, &logs, WATCHES, false);
 
-    // Each of these calls needs a place that an abandoned stream had.
+    // Each of these calls needs a permit that an abandoned stream had.
     let busy = |error: &ClientError| matches!(error, ClientError::Busy(_) | ClientError::RateLimited { .. });
     wait_for("a whole download", || {
         let mut bytes = Vec::new();

@@ -3,7 +3,7 @@
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
-use crate::harness::{free_port, program, Process, PATIENCE};
+use crate::harness::{free_port, program, Process, WAIT_TIMEOUT};
 
 #[test]
 fn both_daemons_report_their_start_and_keep_resetting_the_watchdog() {
@@ -15,7 +15,7 @@ fn both_daemons_report_their_start_and_keep_resetting_the_watchdog() {
     ] {
         let path = folder.path().join(format!("{daemon}.socket"));
         let socket = UnixDatagram::bind(&path).expect("a free name");
-        socket.set_read_timeout(Some(PATIENCE)).expect("it is not zero");
+        socket.set_read_timeout(Some(WAIT_TIMEOUT)).expect("it is not zero");
         let mut command = Command::new(program(daemon));
         // The reports don't depend on the HTTP port.
         command.args(line.split(' ')).args(["--http-addr", "off"]);

@@ -49,7 +49,7 @@ fn three_replicas_with_certificates_train_and_survive_the_loss_of_their_leader()
     // certificate.
     let env = raftgrid_rpc::environment("test");
     let channel = connect(&env, &cluster, 0, &dir.join("ca.pem"), pair(&files(&dir, 2)));
-    let option = CallOption::default().timeout(crate::harness::PATIENCE);
+    let option = CallOption::default().timeout(crate::harness::WAIT_TIMEOUT);
     let listed = Client::new(channel).unary_call(&LIST_TASKS.method, &ListTasksRequest::new(), option);
     match listed {
         Err(raftgrid_rpc::grpcio::Error::RpcFailure(status)) => assert_eq!(status.code(), RpcStatusCode::UNIMPLEMENTED),

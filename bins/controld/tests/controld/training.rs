@@ -424,7 +424,7 @@ fn a_read_continues_from_another_replica_when_a_copy_is_corrupt() {
     assert_eq!(holders.len(), 2, "as many copies as one failure needs");
     let only = |cluster: &Cluster, at: usize| {
         let config = ClientConfig {
-            timeout: crate::harness::PATIENCE,
+            timeout: crate::harness::WAIT_TIMEOUT,
             ..ClientConfig::new([cluster.replicas[at].client.clone()])
         };
         Client::new(config).expect("an endpoint")

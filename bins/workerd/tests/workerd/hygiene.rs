@@ -44,7 +44,7 @@ impl Bench {
     }
 
     fn exit(&self) -> Exit {
-        self.exits.recv_timeout(PATIENCE).expect("it ends").exit
+        self.exits.recv_timeout(WAIT_TIMEOUT).expect("it ends").exit
     }
 }
 
@@ -145,7 +145,7 @@ fn files_that_an_attempt_writes_next_to_its_code_are_invisible_to_others() {
     // Its copy of the code is removed after its end.
     let folder = attempt_folder(bench.folder.path(), 9);
     let code = folder.join("code");
-    let deadline = std::time::Instant::now() + PATIENCE;
+    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     while code.exists() {
         assert!(std::time::Instant::now() < deadline, "{} stays", code.display());
         std::thread::sleep(std::time::Duration::from_millis(5));
@@ -169,7 +169,7 @@ fn members_of_a_gang_on_one_machine_share_an_epoch_and_no_folder() {
     let (begun, over) = (bench.folder.path().join("begun"), bench.folder.path().join("over"));
     let first = format!("touch mine {}; while [ ! -e {} ]; do sleep 0.01; done; ls", begun.display(), over.display());
     bench.launch(shell(7, &first));
-    let deadline = std::time::Instant::now() + PATIENCE;
+    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     while !begun.exists() {
         assert!(std::time::Instant::now() < deadline, "it begins");
         std::thread::sleep(std::time::Duration::from_millis(5));

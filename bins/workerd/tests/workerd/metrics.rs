@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use raftgrid_worker::{TaskTable, Worker, WorkerDir};
 
-use crate::harness::{config, plane, silent, task, PATIENCE};
+use crate::harness::{config, plane, silent, task, WAIT_TIMEOUT};
 
 fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         if let Some(found) = look() {
             return found;

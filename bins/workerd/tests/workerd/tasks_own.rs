@@ -39,7 +39,7 @@ impl Bench {
     }
 
     fn exit(&self) -> Exit {
-        self.exits.recv_timeout(PATIENCE).expect("it ends").exit
+        self.exits.recv_timeout(WAIT_TIMEOUT).expect("it ends").exit
     }
 
     fn run(&mut self, task: Task) -> Exit {

@@ -11,7 +11,7 @@ use tokio::time::{sleep_until, Instant};
 use crate::limits;
 
 /// The address of each kept connection of a port.
-pub(crate) type Places = Arc<Mutex<Vec<IpAddr>>>;
+pub(crate) type Permits = Arc<Mutex<Vec<IpAddr>>>;
 
 /// A connection ends at its deadline. Unless it is kept, it also ends if too many newer ones arrive.
 pub struct Connection {
@@ -20,12 +20,12 @@ pub struct Connection {
     /// The SHA-256 of the certificate that the client has proved in the handshake.
     pub certificate: OnceLock<[u8; 32]>,
     deadline: Mutex<Instant>,
-    places: Places,
+    permits: Permits,
     kept: AtomicBool,
 }
 
 impl Connection {
-    pub(crate) fn new(peer: SocketAddr, local: SocketAddr, places: Places) -> Self {
+    pub(crate) fn new(peer: SocketAddr, local: SocketAddr, permits: Permits) -> Self {
         let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
         let deadline = Mutex::new(Instant::now() + limits::CONNECTION_TIMEOUT);
         Self {
@@ -33,7 +33,7 @@ impl Connection {
             local: canonical(local),
             certificate: OnceLock::new(),
             deadline,
-            places,
+            permits,
             kept: AtomicBool::new(false),
         }
     }
@@ -41,10 +41,10 @@ impl Connection {
     /// Protects the connection from newer ones. Returns false if too many are kept. A stranger must
     /// not be able to prolong a kept connection.
     pub fn keep(&self) -> bool {
-        let mut places = self.places.lock();
-        let own = places.iter().filter(|address| **address == self.peer.ip()).count();
-        if !self.is_kept() && places.len() < limits::KEPT_CONNECTIONS_MAX && own < limits::KEPT_PER_ADDRESS_MAX {
-            places.push(self.peer.ip());
+        let mut permits = self.permits.lock();
+        let own = permits.iter().filter(|address| **address == self.peer.ip()).count();
+        if !self.is_kept() && permits.len() < limits::KEPT_CONNECTIONS_MAX && own < limits::KEPT_PER_ADDRESS_MAX {
+            permits.push(self.peer.ip());
             self.kept.store(true, Ordering::Relaxed);
         }
         self.is_kept()
@@ -52,10 +52,10 @@ impl Connection {
 
     /// Undoes `keep`.
     pub(crate) fn release(&self) {
-        let mut places = self.places.lock();
+        let mut permits = self.permits.lock();
         let was_kept = self.kept.swap(false, Ordering::Relaxed);
-        if let Some(at) = places.iter().position(|address| was_kept && *address == self.peer.ip()) {
-            places.swap_remove(at);
+        if let Some(at) = permits.iter().position(|address| was_kept && *address == self.peer.ip()) {
+            permits.swap_remove(at);
         }
     }
 
@@ -103,10 +103,10 @@ mod tests {
 
     #[test]
     fn an_address_keeps_at_most_half_of_the_connections() {
-        let places = Places::default();
+        let permits = Permits::default();
         let connect = |number: u8| {
             let peer = SocketAddr::new(address(number), 1);
-            Connection::new(peer, peer, places.clone())
+            Connection::new(peer, peer, permits.clone())
         };
         let fill = |number: u8| -> Vec<Connection> {
             (0..limits::KEPT_CONNECTIONS_MAX).map(|_| connect(number)).filter(Connection::keep).collect()

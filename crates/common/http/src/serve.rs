@@ -25,7 +25,7 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use crate::application::{Application, Body, Io};
-use crate::connection::{first_to_close, Connection, Places};
+use crate::connection::{first_to_close, Connection, Permits};
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::site::{answer, Route, Site};
@@ -124,7 +124,7 @@ fn run(runtime: &Runtime, listener: std::net::TcpListener, port: Arc<Port>, stop
 
 async fn accept(listener: TcpListener, port: Arc<Port>) {
     let mut open: VecDeque<(AbortHandle, Arc<Connection>)> = VecDeque::new();
-    let places = Places::default();
+    let permits = Permits::default();
     loop {
         let Ok((stream, peer)) = listener.accept().await else {
             tokio::time::sleep(limits::ACCEPT_PAUSE).await;
@@ -141,7 +141,7 @@ async fn accept(listener: TcpListener, port: Arc<Port>) {
                 port.metrics.refused.inc();
             }
         }
-        let connection = Arc::new(Connection::new(peer, local, places.clone()));
+        let connection = Arc::new(Connection::new(peer, local, permits.clone()));
         let task = tokio::spawn(serve_in_time(stream, connection.clone(), port.clone()));
         open.push_back((task.abort_handle(), connection));
     }

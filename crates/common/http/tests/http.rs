@@ -12,7 +12,7 @@ use raftgrid_http::{limits, Application, Body, Connection, HttpServer, HttpServe
 use raftgrid_telemetry::Registry;
 
 /// Timeout for everything that a test waits for.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Shown {
     registry: Registry,
@@ -44,7 +44,7 @@ fn start() -> (HttpServer, Arc<Shown>) {
 
 fn connect(address: SocketAddr) -> TcpStream {
     let stream = TcpStream::connect(address).expect("the port is open");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a time-out can be set");
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a time-out can be set");
     stream
 }
 

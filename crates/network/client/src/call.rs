@@ -19,7 +19,7 @@ use crate::config::ClientConfig;
 use crate::endpoints::Endpoints;
 use crate::error::ClientError;
 use crate::handshake::HandshakeProblem;
-use crate::limits::{BACKOFF, HANDSHAKE_PATIENCE};
+use crate::limits::{BACKOFF, HANDSHAKE_TIMEOUT};
 
 /// Returns a new request id. It is a UUIDv7, because the servers read its creation time.
 pub fn request_id() -> String {
@@ -231,7 +231,7 @@ impl Client {
                 None | Some(HandshakeProblem::Closed) => 0,
                 Some(_) => failed_handshakes + 1,
             };
-            let is_hopeless = failed_handshakes >= endpoints && started.elapsed() >= HANDSHAKE_PATIENCE;
+            let is_hopeless = failed_handshakes >= endpoints && started.elapsed() >= HANDSHAKE_TIMEOUT;
             if pause >= left() || is_hopeless {
                 return Err(self.timed_out(error, started.elapsed()));
             }

@@ -14,7 +14,7 @@ pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pauses after all endpoints were tried once.
 pub const BACKOFF: Backoff = Backoff { first_ms: 20, max_ms: 500 };
 /// A call ends after this time if all endpoints fail in the TLS handshake. Waiting rarely helps then.
-pub const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(1);
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of a call, unless the caller sets another.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Pause between two questions how much of an upload a replica has.

@@ -13,7 +13,7 @@ use raftgrid_rpc::methods::{CLUSTER_MEMBERS, CLUSTER_STATE, KV_ADD, KV_GET};
 use raftgrid_rpc::serve::{listen, Handlers};
 
 /// Only ends a test that hangs.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 struct Script {
@@ -77,7 +77,7 @@ impl Cluster {
             servers.push(server);
         }
         let first = script.lock().members[0].clone();
-        let client = Client::new(ClientConfig { timeout: PATIENCE, ..ClientConfig::new([first]) }).expect("valid");
+        let client = Client::new(ClientConfig { timeout: WAIT_TIMEOUT, ..ClientConfig::new([first]) }).expect("valid");
         Self { client, script, _servers: servers }
     }
 
@@ -101,7 +101,7 @@ impl Drop for Cluster {
 fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     let started = Instant::now();
     while !holds() {
-        assert!(started.elapsed() < PATIENCE, "timed out waiting for {what}");
+        assert!(started.elapsed() < WAIT_TIMEOUT, "timed out waiting for {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

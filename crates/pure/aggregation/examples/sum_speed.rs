@@ -1,7 +1,7 @@
 //! Measures the speed of the arithmetic on one core: `cargo run --release -p raftgrid-aggregation
 //! --example sum_speed`.
 //!
-//! A GB is 10⁹ bytes of gradients, or of parameters for optimisers. Each figure is the best of
+//! A GB is 10⁹ bytes of gradients, or of parameters for optimizers. Each figure is the best of
 //! several passes, because other work on the machine can only slow a pass down. There are two
 //! sizes: one that fits into the second-level cache, and one that does not.
 

@@ -21,8 +21,8 @@ pub enum TrainError {
     /// The current model is invalid.
     #[error("failed to aggregate: the model: {0}")]
     Model(GuardError),
-    /// The optimiser state is invalid.
-    #[error("failed to aggregate: the optimiser's state: {0}")]
+    /// The optimizer state is invalid.
+    #[error("failed to aggregate: the optimizer's state: {0}")]
     State(FrameError),
     /// A contribution is invalid.
     #[error("failed to aggregate: shard {shard}: {cause}")]
@@ -39,7 +39,7 @@ pub enum TrainError {
     #[error("failed to aggregate: {0} does not take a schedule")]
     ScheduleUnused(&'static str),
     /// A schedule is set, but the round number is unknown.
-    #[error("failed to aggregate: the optimiser has a schedule, which needs the number of the round")]
+    #[error("failed to aggregate: the optimizer has a schedule, which needs the number of the round")]
     RoundNeeded,
     /// The result contains NaN or infinity: training diverged.
     #[error("failed to aggregate: the next {what}: {cause}; a smaller learning rate may help")]
@@ -75,7 +75,7 @@ impl TrainError {
 pub struct Aggregated {
     /// Model r + 1 as a canonical file.
     pub model: Vec<u8>,
-    /// State r + 1 as a canonical file. Without tensors if the optimiser has no state.
+    /// State r + 1 as a canonical file. Without tensors if the optimizer has no state.
     pub state: Vec<u8>,
     /// Sum of the weights.
     pub weight_sum: f64,
@@ -92,8 +92,8 @@ pub struct Aggregator<'a> {
 }
 
 impl<'a> Aggregator<'a> {
-    /// Uses the weighted mean and the given optimiser. `state` is `None` before the first step.
-    /// `shards` is the sealed list, strictly increasing. Fails for an optimiser with a
+    /// Uses the weighted mean and the given optimizer. `state` is `None` before the first step.
+    /// `shards` is the sealed list, strictly increasing. Fails for an optimizer with a
     /// learning-rate schedule, which needs the round number; use [`Aggregator::with_rule`] instead.
     pub fn new(
         model: &'a [u8],
@@ -138,7 +138,7 @@ impl<'a> Aggregator<'a> {
     }
 }
 
-/// Applies the optimiser to the combined contributions of all elements, from one [`Combiner`] or
+/// Applies the optimizer to the combined contributions of all elements, from one [`Combiner`] or
 /// from concatenated windows. Fails if the state belongs to another model or if the result is not
 /// finite.
 pub fn next_model(

@@ -22,7 +22,7 @@
 //! value in the model minus the shard's own value. With shape `[0]`, the shard has not changed it.
 //! Changes are combined like gradients, but they are neither clipped nor part of any norm. If all
 //! contributions of a round have a change for a tensor, the next model is `p := p − change`, and the
-//! optimiser leaves the tensor and its state alone. If one has a gradient, the optimiser takes the
+//! optimizer leaves the tensor and its state alone. If one has a gradient, the optimizer takes the
 //! combined tensor as a gradient.
 
 use std::ops::Range;

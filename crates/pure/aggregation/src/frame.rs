@@ -1,4 +1,4 @@
-//! A frame: named tensors in a safetensors file. Models, gradients and optimiser states are frames.
+//! A frame: named tensors in a safetensors file. Models, gradients and optimizer states are frames.
 //!
 //! In **canonical order**, F64 tensors come before F32 tensors, and names are sorted by their UTF-8
 //! bytes. The safetensors library writes tensors in this order to keep them aligned. [`Frame`]
@@ -18,7 +18,7 @@ use crate::header::{read_header, tensors_of, FileTensor};
 use crate::limits::{ANY_FILE_BYTES_MAX, DIMENSIONS_MAX};
 use crate::source::{Source, SourceError};
 
-/// Additional length for the prefix that an optimiser state puts before a name.
+/// Additional length for the prefix that an optimizer state puts before a name.
 const PREFIX_BYTES_MAX: usize = 64;
 
 /// Element types of models and states. Frames with other types are refused.
@@ -365,7 +365,7 @@ pub fn f64s(data: &[u8]) -> impl ExactSizeIterator<Item = f64> + '_ {
     data.chunks_exact(8).map(|bytes| f64::from_le_bytes(bytes.try_into().expect("the chunks have eight bytes")))
 }
 
-/// Checks the limits of names and shapes. Names in optimiser states are longer because of their
+/// Checks the limits of names and shapes. Names in optimizer states are longer because of their
 /// prefix.
 pub(crate) fn check_spec(name: &str, shape: &[usize]) -> Result<(), FrameError> {
     if name.is_empty() || name.len() > TENSOR_NAME_BYTES_MAX + PREFIX_BYTES_MAX {

@@ -1,5 +1,5 @@
 //! The arithmetic of training rounds: tensor files, checks of contributions, aggregation (weighted
-//! mean, trimmed mean or median) and server optimisers.
+//! mean, trimmed mean or median) and server optimizers.
 //!
 //! The crate is pure: it has no I/O, threads, clocks or random numbers, and it cannot observe in
 //! which order contributions arrive. Callers provide the threads: a [`Combiner`] for a range of
@@ -61,7 +61,7 @@ pub use seed::shard_seed;
 pub use source::{Sink, Source, SourceError};
 pub use streamed::{sum_streamed, AggregationStats, Inputs, Outputs, WindowSizes};
 
-/// Identifies the arithmetic of mean and optimiser. It must change with any change that can alter a
+/// Identifies the arithmetic of mean and optimizer. It must change with any change that can alter a
 /// bit of a result. Other algorithms, strategies and schedules are identified by their names and
 /// settings, which are hashed separately. Equal to `raftgrid_state_machine::ALGORITHM_ID`, which is part
 /// of every inputs hash; a test compares the two.

@@ -3,7 +3,7 @@
 
 use raftgrid_proto::limits::{MODEL_BYTES_MAX, TENSOR_HEADER_BYTES_MAX};
 
-/// Maximum number of state tensors that an optimiser keeps for each tensor of the model: two
+/// Maximum number of state tensors that an optimizer keeps for each tensor of the model: two
 /// moments and the rounding error.
 pub const STATE_SLOTS_MAX: u64 = 3;
 /// Maximum size of any frame, in bytes: the state of the largest model.

@@ -1,5 +1,5 @@
 //! A round during its aggregation: the initial model, its state and its rule. Callers combine the
-//! contributions window by window; the last step applies the optimiser.
+//! contributions window by window; the last step applies the optimizer.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! The rule of one round: the optimiser with the round's learning rate, and how contributions are
+//! The rule of one round: the optimizer with the round's learning rate, and how contributions are
 //! combined.
 
 use raftgrid_proto::v1::{Combine as CombineMessage, Optimizer};

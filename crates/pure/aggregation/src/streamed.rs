@@ -4,7 +4,7 @@
 //! For each window of the model's elements, in order:
 //!
 //! 1. A combiner takes the window of each contribution, in shard order.
-//! 2. The optimiser updates the window of model and state with the result.
+//! 2. The optimizer updates the window of model and state with the result.
 //! 3. Both are written.
 //!
 //! Two values depend on all elements. The norm used for clipping a contribution has a separate pass
@@ -55,7 +55,7 @@ pub struct Inputs<'a> {
 pub struct Outputs<'a> {
     /// Model r + 1, written in order.
     pub model: &'a mut dyn Sink,
-    /// State r + 1. Only a header without tensors if the optimiser has no state.
+    /// State r + 1. Only a header without tensors if the optimizer has no state.
     pub state: &'a mut dyn Sink,
 }
 
@@ -203,7 +203,7 @@ impl<'a> ContributionCache<'a> {
     }
 }
 
-/// The optimiser's step, executed window by window.
+/// The optimizer's step, executed window by window.
 struct Step<'m, 'a, 'o, A, const N: usize> {
     algorithm: &'m A,
     number: u64,

@@ -53,7 +53,7 @@ impl Trainer<'_> {
 
 /// The assignments to propose for an open round, and what prevents others.
 #[derive(Debug, Default)]
-struct Plan {
+struct RoundAssignments {
     assignments: Vec<ShardAssignment>,
     /// A shard whose result was refused from every reachable trainer.
     refused_by_all: Option<u32>,
@@ -289,7 +289,7 @@ fn plan_open(
     head: &RoundView,
     policy: &RoundPolicy,
     trainers: &mut [Trainer<'_>],
-) -> Plan {
+) -> RoundAssignments {
     let (view, round) = (context.view, &head.row);
     let train = job.row.get_job().get_spec().get_train();
     let live = live_assignments(view, head);
@@ -302,7 +302,7 @@ fn plan_open(
             free.push(shard);
         }
     }
-    let mut plan = Plan { assignments: keep(policy, &job.before, head, trainers, &mut free), ..Plan::default() };
+    let mut plan = RoundAssignments { assignments: keep(policy, &job.before, head, trainers, &mut free), ..RoundAssignments::default() };
     for shard in free {
         if let Some(assignment) = assign_first(head, policy, trainers, shard) {
             plan.assignments.push(assignment);
@@ -335,8 +335,8 @@ fn plan_overdue(
     head: &RoundView,
     arrivals: Arrivals,
     trainers: &mut [Trainer<'_>],
-) -> Plan {
-    let mut plan = Plan::default();
+) -> RoundAssignments {
+    let mut plan = RoundAssignments::default();
     // Most steps come while gradients arrive. They don't have to look at the shards.
     let first_step_at = first_step_overdue_at(context, job, head, arrivals.quarter_ms);
     let Some(first_at) = first_step_at.map(|at| at.max(arrivals.stuck_at)) else { return plan };

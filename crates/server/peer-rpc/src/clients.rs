@@ -188,8 +188,8 @@ impl Peers for PeerClients {
         sequence.finish(Some(total)).map_err(corrupt)
     }
 
-    fn run_hedged(&self, nodes: &[u64], wanted: usize, patience: Duration, attempt: Attempt) -> Vec<AttemptOutcome> {
-        self.hedge.run(nodes, wanted, patience, &attempt)
+    fn run_hedged(&self, nodes: &[u64], wanted: usize, hedge_delay: Duration, attempt: Attempt) -> Vec<AttemptOutcome> {
+        self.hedge.run(nodes, wanted, hedge_delay, &attempt)
     }
 
     fn propose(&self, node: u64, batch: CommandBatch, timeout: Duration, done: Callback<Vec<CommandReply>>) {

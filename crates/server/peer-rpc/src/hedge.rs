@@ -41,7 +41,7 @@ impl Hedge {
         &self,
         nodes: &[u64],
         wanted: usize,
-        patience: Duration,
+        hedge_delay: Duration,
         attempt: &Attempt,
     ) -> Vec<AttemptOutcome> {
         let (sender, ended) = channel();
@@ -58,7 +58,7 @@ impl Hedge {
             if running.is_empty() {
                 break;
             }
-            match ended.recv_timeout(patience) {
+            match ended.recv_timeout(hedge_delay) {
                 Ok((node, outcome)) => {
                     running.retain(|it| it.node != node);
                     succeeded += usize::from(Result::is_ok(&outcome));

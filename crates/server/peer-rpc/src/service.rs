@@ -192,7 +192,7 @@ impl PeerService {
 /// A call with one request and one response.
 type Call<Req, Resp> = (RequestStream<Req>, ClientStreamingSink<Resp>);
 
-/// One of a limited number of threads. Dropping it frees the place.
+/// One of a limited number of threads. Dropping it returns the permit.
 struct Slot(Arc<AtomicUsize>);
 
 impl Slot {

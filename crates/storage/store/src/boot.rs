@@ -16,7 +16,7 @@ use raftgrid_base::{mutant, BoxError};
 use raftgrid_raft_driver::{ConfState, DurableWatermark, HardState, InitialState, NodeId, SnapshotMeta};
 use uuid::Uuid;
 
-use crate::codec::normalised;
+use crate::codec::normalized;
 use crate::disk::{Disk, DiskError, DiskErrorKind, LogDb};
 use crate::durable_watermark::{self, WatermarkFile};
 use crate::error::StoreError;
@@ -76,11 +76,11 @@ impl BootMode {
         }
         match self {
             BootMode::Join { node_id, .. } if mutant::on("joiner_founds_itself") => {
-                Ok(Some(normalised(&ConfState { voters: vec![*node_id], ..ConfState::default() })))
+                Ok(Some(normalized(&ConfState { voters: vec![*node_id], ..ConfState::default() })))
             }
             BootMode::Join { .. } => Ok(None),
             BootMode::Bootstrap { node_id, bootstrap_members, .. } => {
-                let conf = normalised(&ConfState { voters: bootstrap_members.clone(), ..ConfState::default() });
+                let conf = normalized(&ConfState { voters: bootstrap_members.clone(), ..ConfState::default() });
                 if conf.voters.len() != bootstrap_members.len()
                     || bootstrap_members.contains(&0)
                     || bootstrap_members.len() > MEMBERS_MAX
@@ -403,7 +403,7 @@ impl<D: Disk> Boot<D> {
             // A joiner has no configuration until it gets a snapshot.
             (conf, 0) => conf.is_none() && index == 0,
             (None, _) => false,
-            (Some(conf), _) => index > snapshot.index || *conf == normalised(&snapshot.conf),
+            (Some(conf), _) => index > snapshot.index || *conf == normalized(&snapshot.conf),
         };
         if !conf_matches {
             return Err(

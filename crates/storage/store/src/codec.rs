@@ -36,7 +36,7 @@ impl Writer {
     }
 
     pub(crate) fn conf(&mut self, conf: &ConfState) {
-        let conf = normalised(conf);
+        let conf = normalized(conf);
         self.nodes(&conf.voters);
         self.nodes(&conf.learners);
         self.nodes(&conf.voters_outgoing);
@@ -112,7 +112,7 @@ impl<'a> Reader<'a> {
 
 /// Sorts the lists of a configuration, so that equal configurations compare equal. raft-rs returns
 /// them in the order of a hash table.
-pub(crate) fn normalised(conf: &ConfState) -> ConfState {
+pub(crate) fn normalized(conf: &ConfState) -> ConfState {
     let sorted = |nodes: &[NodeId]| {
         let mut nodes = nodes.to_vec();
         nodes.sort_unstable();

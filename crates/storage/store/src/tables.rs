@@ -21,7 +21,7 @@ use raftgrid_state_machine::{Change, Rows, RowsError, Table};
 
 use crate::applied_state::{put_applied, read_flushed, AppliedState};
 use crate::checkpoint::Checkpointer;
-use crate::codec::normalised;
+use crate::codec::normalized;
 use crate::current_state::CurrentState;
 use crate::disk::{Batch, Direction, Disk, StateDb, Visit};
 use crate::error::StoreError;
@@ -102,7 +102,7 @@ impl<D: Disk> StateTables<D> {
         self.tails.write(changes);
         self.applied_state.applied = applied;
         if let Some(conf) = conf {
-            self.applied_state.conf = Some(normalised(conf));
+            self.applied_state.conf = Some(normalized(conf));
         }
         self.current.snapshot_store.note_applied_index(applied.0);
         self.unflushed_bytes += bytes as u64;
@@ -170,7 +170,7 @@ impl<D: Disk> StateTables<D> {
         let db = Arc::new(disk.open_state(&path)?);
         let applied_state = AppliedState::read(&*db, &path)?;
         let meta = &snapshot.meta;
-        if applied_state.applied != (meta.index, meta.term) || applied_state.conf != Some(normalised(&meta.conf)) {
+        if applied_state.applied != (meta.index, meta.term) || applied_state.conf != Some(normalized(&meta.conf)) {
             let cause = format!("the staged state is at {:?}, but the snapshot is {meta:?}", applied_state.applied);
             return Err(broken(cause));
         }

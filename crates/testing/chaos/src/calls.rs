@@ -13,7 +13,7 @@ use raftgrid_proto::limits::PAGE_ROWS_MAX;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{Rpc, GET_TASK, LIST_TASKS};
 
-use crate::limits::{ATTEMPT_TIMEOUT, CHECK_PAUSE, PATIENCE, READ_TIMEOUT, WRITE_TIMEOUT};
+use crate::limits::{ATTEMPT_TIMEOUT, CHECK_PAUSE, WAIT_TIMEOUT, READ_TIMEOUT, WRITE_TIMEOUT};
 use crate::random::Rng;
 
 /// The outcome of a write.
@@ -131,7 +131,7 @@ impl Caller {
             let started = Instant::now();
             let mut page = loop {
                 match self.client.call_on(endpoint, &LIST_TASKS, &request, Duration::from_secs(10)) {
-                    Err(_) if started.elapsed() < PATIENCE => std::thread::sleep(CHECK_PAUSE),
+                    Err(_) if started.elapsed() < WAIT_TIMEOUT => std::thread::sleep(CHECK_PAUSE),
                     answer => break answer.with_context(|| format!("failed to list the tasks at {endpoint}"))?,
                 }
             };

@@ -13,7 +13,7 @@ use raftgrid_proto::v1::{StateRequest, StateResponse};
 use raftgrid_rpc::methods::CLUSTER_STATE;
 use rustix::process::Signal;
 
-use crate::limits::{CHECK_PAUSE, LOG_LINES_SHOWN, PATIENCE, STATE_TIMEOUT};
+use crate::limits::{CHECK_PAUSE, LOG_LINES_SHOWN, WAIT_TIMEOUT, STATE_TIMEOUT};
 use crate::process::Process;
 
 /// The addresses, directories and flags of one replica.
@@ -314,7 +314,7 @@ pub fn tail(log: &Path) -> String {
     format!("--- end of {}\n{}\n", log.display(), tail.join("\n"))
 }
 
-/// Calls `look` until it returns a value. Fails after `PATIENCE`. `what` describes the condition in
+/// Calls `look` until it returns a value. Fails after `WAIT_TIMEOUT`. `what` describes the condition in
 /// the error.
 pub fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> Result<T> {
     let start = Instant::now();
@@ -322,8 +322,8 @@ pub fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> Result<T>
         if let Some(found) = look() {
             return Ok(found);
         }
-        if start.elapsed() > PATIENCE {
-            bail!("timed out after {} s waiting for {what}", PATIENCE.as_secs());
+        if start.elapsed() > WAIT_TIMEOUT {
+            bail!("timed out after {} s waiting for {what}", WAIT_TIMEOUT.as_secs());
         }
         std::thread::sleep(CHECK_PAUSE);
     }

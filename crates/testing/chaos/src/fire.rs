@@ -23,7 +23,7 @@ use crate::verdict::{audit, check, Verdict};
 
 /// The parameters of a run.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct FireOptions {
     pub name: String,
     pub seed: u64,
     /// Number of replicas: 3 or 5.
@@ -70,7 +70,7 @@ pub struct Outcome {
 }
 
 /// Runs the plan, with all files in `dir`.
-pub fn fire(plan: &Plan, dir: &Path) -> Result<Outcome> {
+pub fn fire(plan: &FireOptions, dir: &Path) -> Result<Outcome> {
     std::fs::create_dir_all(dir).with_context(|| format!("failed to make {}", dir.display()))?;
     let net = plan.routed.then(|| Net::new(plan.replicas)).transpose()?;
     let mut instances = match &net {
@@ -129,7 +129,7 @@ struct FaultTools<'a> {
     clocks: Option<&'a Clocks>,
 }
 
-fn run(plan: &Plan, dir: &Path, cluster: &Cluster, tools: FaultTools<'_>) -> Result<Outcome> {
+fn run(plan: &FireOptions, dir: &Path, cluster: &Cluster, tools: FaultTools<'_>) -> Result<Outcome> {
     let FaultTools { proxies, net, disks, clocks } = tools;
     for at in 0..cluster.len() {
         cluster.start(at)?;
@@ -232,7 +232,7 @@ impl Outcome {
 }
 
 fn inject_faults(
-    plan: &Plan,
+    plan: &FireOptions,
     cluster: &Cluster,
     load: &Load,
     nemesis: &mut Nemesis<'_>,

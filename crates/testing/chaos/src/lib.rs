@@ -5,7 +5,7 @@
 //! this crate.
 //!
 //! Timeouts don't decide whether a run succeeds, with one exception: after the last fault, the
-//! cluster must recover within `limits::PATIENCE`.
+//! cluster must recover within `limits::WAIT_TIMEOUT`.
 
 pub mod bits;
 pub mod calls;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// How long a cluster may take to recover after the last fault, for example to elect a leader. A
 /// run that takes longer fails.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two checks of a condition.
 pub const CHECK_PAUSE: Duration = Duration::from_millis(20);
 /// Timeout of one attempt of a write. The next attempt goes to another replica with the same
@@ -49,7 +49,7 @@ pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum number of replicas that run at the same time.
 pub const PROCESSES_MAX: usize = 6;
 /// How long a training job of `bits` may take in total. A run that takes longer fails.
-pub const RUN_PATIENCE: Duration = Duration::from_secs(300);
+pub const RUN_TIMEOUT: Duration = Duration::from_secs(300);
 /// Timeout for fetching the job's state, with retries.
 pub const JOB_STATE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest pause between the end of a process and its restart, in milliseconds.

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use raftgrid_chaos::bits::{self, Campaign, Tools};
 use raftgrid_chaos::cluster::{program, Program};
 use raftgrid_chaos::disks::{self, Disks};
-use raftgrid_chaos::fire::{fire, Outcome, Plan};
+use raftgrid_chaos::fire::{fire, Outcome, FireOptions};
 use raftgrid_chaos::load::ClientCounts;
 use raftgrid_chaos::members::{members, MembershipPlan};
 use raftgrid_chaos::nemesis::Fault;
@@ -218,8 +218,8 @@ impl<'a> Suite<'a> {
 
     /// Runs three replicas on loopback addresses with all faults for them. `change` can change the
     /// plan.
-    fn fire(&mut self, name: &str, change: impl FnOnce(&mut Plan)) -> Result<()> {
-        let mut plan = Plan {
+    fn fire(&mut self, name: &str, change: impl FnOnce(&mut FireOptions)) -> Result<()> {
+        let mut plan = FireOptions {
             name: name.to_owned(),
             seed: self.options.seed,
             replicas: 3,

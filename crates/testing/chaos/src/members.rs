@@ -19,7 +19,7 @@ use raftgrid_rpc::methods::{
 
 use crate::cluster::{pause_ms, wait_for, Cluster, Program};
 use crate::fire::{FinalChecks, Outcome};
-use crate::limits::{CHANGE_TIMEOUT, CHECK_PAUSE, PATIENCE, PROCESSES_MAX, TRANSFER_TIMEOUT};
+use crate::limits::{CHANGE_TIMEOUT, CHECK_PAUSE, WAIT_TIMEOUT, PROCESSES_MAX, TRANSFER_TIMEOUT};
 use crate::load::{ClientCounts, Load};
 use crate::nemesis::{draw, Fault};
 use crate::random::Rng;
@@ -156,7 +156,7 @@ impl Run<'_> {
 
     fn client(&self) -> Result<Client> {
         let config =
-            ClientConfig { timeout: PATIENCE, stream_timeout: PATIENCE, ..ClientConfig::new(self.cluster.endpoints()) };
+            ClientConfig { timeout: WAIT_TIMEOUT, stream_timeout: WAIT_TIMEOUT, ..ClientConfig::new(self.cluster.endpoints()) };
         Client::new(config).context("failed to make a client")
     }
 
@@ -286,8 +286,8 @@ impl Run<'_> {
             if matches!(error, ClientError::Precondition(_)) && self.is_done(change)? {
                 return Ok(());
             }
-            if started.elapsed() > PATIENCE {
-                bail!("the change timed out after {} s; last error: {error}", PATIENCE.as_secs());
+            if started.elapsed() > WAIT_TIMEOUT {
+                bail!("the change timed out after {} s; last error: {error}", WAIT_TIMEOUT.as_secs());
             }
             // The leader can't be removed or demoted. It must transfer the leadership first.
             let removed = change.old.unwrap_or(change.at);

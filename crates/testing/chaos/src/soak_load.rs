@@ -10,7 +10,7 @@ use raftgrid_rpc::methods::KV_ADD;
 
 use crate::calls::WriteOutcome;
 use crate::cluster::wait_for;
-use crate::limits::{FREQUENT_RETRY_TIMEOUT, PATIENCE};
+use crate::limits::{FREQUENT_RETRY_TIMEOUT, WAIT_TIMEOUT};
 use crate::load::sleep_until_stop;
 use crate::shared::Shared;
 use crate::train::Train;
@@ -45,7 +45,7 @@ impl Pace {
 
 /// Returns a client that retries for as long as a failover may take.
 pub(crate) fn client(shared: &Shared) -> Result<Client> {
-    let config = ClientConfig { timeout: PATIENCE, ..ClientConfig::new(shared.endpoints.now()) };
+    let config = ClientConfig { timeout: WAIT_TIMEOUT, ..ClientConfig::new(shared.endpoints.now()) };
     Client::new(config).context("failed to make a client")
 }
 

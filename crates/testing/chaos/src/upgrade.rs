@@ -20,7 +20,7 @@ use raftgrid_state_machine::CLUSTER_VERSION;
 
 use crate::cluster::{pause_ms, wait_for, Cluster, Program};
 use crate::fire::{FinalChecks, Outcome};
-use crate::limits::{CHECK_PAUSE, MIXED_FOR, PATIENCE, TRANSFER_TIMEOUT};
+use crate::limits::{CHECK_PAUSE, MIXED_FOR, WAIT_TIMEOUT, TRANSFER_TIMEOUT};
 use crate::load::{ClientCounts, Load};
 use crate::nemesis::Fault;
 use crate::random::Rng;
@@ -168,7 +168,7 @@ impl Run<'_> {
 
     /// Writes a key that only the newer cluster version allows.
     fn put_long_key(endpoints: Vec<String>) -> Result<(), ClientError> {
-        let config = ClientConfig { timeout: PATIENCE, ..ClientConfig::new(endpoints) };
+        let config = ClientConfig { timeout: WAIT_TIMEOUT, ..ClientConfig::new(endpoints) };
         let key = "k".repeat(KV_KEY_BYTES_MAX + 1);
         Client::new(config)?.kv_put(&key, b"value", "").map(drop)
     }

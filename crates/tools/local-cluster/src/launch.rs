@@ -24,14 +24,14 @@ use raftgrid_terminal::interrupt::Interrupt;
 
 /// The size of a cluster and the settings of its workers.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct ClusterSpec {
     pub replicas: u32,
     pub workers: u32,
     pub slots: u32,
     pub python: PathBuf,
 }
 
-impl Plan {
+impl ClusterSpec {
     pub fn check(&self) -> Result<()> {
         if self.replicas.is_multiple_of(2) || self.replicas > REPLICAS_MAX {
             let cause = format!("a dev cluster can't have {} replicas", self.replicas);
@@ -117,7 +117,7 @@ pub fn sibling(name: &str) -> Result<PathBuf> {
 }
 
 /// Plans a new cluster: names, ports, command lines. Starts nothing.
-pub fn lay_out(directory: &Path, plan: &Plan) -> Result<DevState> {
+pub fn lay_out(directory: &Path, plan: &ClusterSpec) -> Result<DevState> {
     plan.check()?;
     let (controld, workerd) = (sibling("controld")?, sibling("workerd")?);
     let nonce = uuid::Uuid::new_v4().as_u64_pair().0;
@@ -151,7 +151,7 @@ pub fn lay_out(directory: &Path, plan: &Plan) -> Result<DevState> {
 }
 
 /// Sets the command line of every node.
-fn set_arguments(directory: &Path, state: &mut DevState, plan: &Plan) {
+fn set_arguments(directory: &Path, state: &mut DevState, plan: &ClusterSpec) {
     let endpoints = state.endpoints().join(",");
     let peer = |node: &Node| match &node.kind {
         Kind::Replica { node_id, client_address, raft_address, .. } => {
@@ -356,7 +356,7 @@ mod tests {
         };
         let worker = Node { name: "worker-1".to_owned(), kind: Kind::Worker, ..replica(9) };
         let mut state = DevState::new("dev-x".to_owned(), vec![replica(1), replica(2), worker]);
-        let plan = Plan { replicas: 3, workers: 1, slots: 2, python: PathBuf::from("/venv/bin/python") };
+        let plan = ClusterSpec { replicas: 3, workers: 1, slots: 2, python: PathBuf::from("/venv/bin/python") };
         set_arguments(Path::new("/d"), &mut state, &plan);
         let line = |name: &str| state.node(name).expect("there").arguments.join(" ");
         assert_eq!(
@@ -382,7 +382,7 @@ mod tests {
 
     #[test]
     fn impossible_plans_are_wrong_usage() {
-        let plan = |replicas, workers, slots| Plan { replicas, workers, slots, python: PathBuf::new() };
+        let plan = |replicas, workers, slots| ClusterSpec { replicas, workers, slots, python: PathBuf::new() };
         for wrong in [plan(2, 1, 1), plan(0, 1, 1), plan(9, 1, 1), plan(3, 1_000, 1), plan(3, 1, 0)] {
             assert_eq!(wrong.check().unwrap_err().status(), 2, "{wrong:?}");
         }

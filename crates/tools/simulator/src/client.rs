@@ -15,7 +15,7 @@ use crate::check::taken::Accepted;
 use crate::check::Checks;
 use crate::linearizability::{Answer, Done, Kind as OpKind, Op, Outcome, TaskEvent, Value};
 use crate::orders::Orders;
-use crate::plan::Plan;
+use crate::plan::RunSpec;
 use crate::rng::Rng;
 use crate::train_scenario::TrainScenario;
 use crate::{tasks, uploads, work};
@@ -70,7 +70,7 @@ pub struct ClientSettings {
 }
 
 impl ClientSettings {
-    pub fn new(plan: &Plan) -> Self {
+    pub fn new(plan: &RunSpec) -> Self {
         let attempt_us = plan.attempt_ms * 1_000;
         Self {
             think_us: plan.think_us,

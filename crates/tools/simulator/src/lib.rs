@@ -43,7 +43,7 @@ mod world;
 
 pub use disk::SimDisk;
 pub use many::{nodes_of, run_many, Many, Summary};
-pub use plan::{Focus, Plan};
+pub use plan::{Focus, RunSpec};
 pub use rng::Rng;
 pub use trace::Sink;
 pub use world::{run, run_plan, Options, Report};

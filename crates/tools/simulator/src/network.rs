@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::plan::Plan;
+use crate::plan::RunSpec;
 use crate::rng::Rng;
 
 /// One end of a link: the id of a replica, or `OUTSIDE`.
@@ -28,7 +28,7 @@ pub struct Network {
 
 impl Network {
     /// Creates a network with the delays and faults of `plan`.
-    pub fn new(plan: &Plan, rng: Rng) -> Self {
+    pub fn new(plan: &RunSpec, rng: Rng) -> Self {
         Self {
             rng,
             delay_us: plan.delay_us,

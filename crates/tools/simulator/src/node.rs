@@ -18,7 +18,7 @@ use crate::check::log::ObservedLog;
 use crate::clock::SimClock;
 use crate::disk::{Damage, SimDisk};
 use crate::jobs::Jobs;
-use crate::plan::Plan;
+use crate::plan::RunSpec;
 use crate::ports::{Outbox, PeerCall, PeerResponse, SimPeers, SimTransport};
 use crate::rng::Rng;
 
@@ -121,7 +121,7 @@ pub struct StartError(pub String);
 
 impl ReplicaMachine {
     /// Creates a machine with an empty disk.
-    pub fn new(id: u64, mode: BootMode, plan: &Plan, rng: &mut Rng) -> Self {
+    pub fn new(id: u64, mode: BootMode, plan: &RunSpec, rng: &mut Rng) -> Self {
         let drift = plan.drift_ppm;
         let ppm = i64::try_from(rng.below(2 * drift.unsigned_abs() + 1)).unwrap_or(0) - drift;
         let offset = i64::try_from(rng.below(20_000)).unwrap_or(0) - 10_000;
@@ -152,7 +152,7 @@ impl ReplicaMachine {
     }
 
     /// Starts its process.
-    pub fn start(&mut self, plan: &Plan, logger: &Logger) -> Result<(), StartError> {
+    pub fn start(&mut self, plan: &RunSpec, logger: &Logger) -> Result<(), StartError> {
         self.generation += 1;
         let started = catch_unwind(AssertUnwindSafe(|| self.open(plan, logger)));
         match started {
@@ -165,7 +165,7 @@ impl ReplicaMachine {
         }
     }
 
-    fn open(&mut self, plan: &Plan, logger: &Logger) -> Result<LiveProcess, BoxError> {
+    fn open(&mut self, plan: &RunSpec, logger: &Logger) -> Result<LiveProcess, BoxError> {
         let disk = self.disk.reopened();
         let booted = Store::open(disk, Path::new(DATA), self.mode.clone())?;
         let snapshot_store = booted.snapshots.clone();
@@ -206,7 +206,7 @@ impl ReplicaMachine {
         })
     }
 
-    fn config(&mut self, plan: &Plan) -> ReplicaConfig {
+    fn config(&mut self, plan: &RunSpec) -> ReplicaConfig {
         let driver = raftgrid_raft_driver::Config {
             tick_ms: plan.tick_ms,
             election_timeout_ms: plan.tick_ms * plan.election_ticks,
@@ -261,7 +261,7 @@ mod tests {
     #[test]
     fn a_download_of_a_model_counts_as_a_read() {
         let mut rng = Rng::new(1);
-        let plan = Plan::without_faults(&mut rng);
+        let plan = RunSpec::without_faults(&mut rng);
         let mode = BootMode::Bootstrap { cluster_id: "test".to_owned(), node_id: 1, bootstrap_members: vec![1] };
         let mut machine = ReplicaMachine::new(1, mode, &plan, &mut rng);
         machine.start(&plan, &Logger::root(slog::Discard, slog::o!())).expect("the disk is sound");

@@ -12,7 +12,7 @@ pub type MeanIntervalMs = u64;
 /// The faults and the load of a run. Times are in microseconds and shares are per mille unless the
 /// comment says otherwise.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct RunSpec {
     /// How long faults are injected, in milliseconds.
     pub faults_ms: u64,
     /// Minimum delay of a message, and the mean additional delay.
@@ -198,7 +198,7 @@ impl Draw<'_> {
     }
 }
 
-impl Plan {
+impl RunSpec {
     /// Draws the plan of a seed.
     pub fn draw(rng: &mut Rng) -> Self {
         // One run in eight has no faults. In the others, all kinds of faults have the same

@@ -1,4 +1,4 @@
-//! A simulated trainer. It does what the SDK in a task's process and the agent on its machine do.
+//! A simulated trainer. It does what the SDK in a task's process and the worker on its machine do.
 //!
 //! A trainer uploads model 0. Then, for one shard after another, it downloads the model, computes
 //! the gradient and pushes it until it gets an Ack. If an answer is lost, it pushes again, to any
@@ -105,7 +105,7 @@ impl Trainer {
         self.exit
     }
 
-    /// Returns the push that is in progress. If the process dies, the machine's agent may still
+    /// Returns the push that is in progress. If the process dies, the machine's worker may still
     /// send it.
     pub fn push(&self) -> Option<&Push> {
         match &self.stage {
@@ -164,7 +164,7 @@ impl Trainer {
         Request::Upload(Box::new((Purpose::InitModel(meta), self.scenario.first_model())))
     }
 
-    /// Returns the request of a push. The agent uses it too, after the process has died.
+    /// Returns the request of a push. The worker uses it too, after the process has died.
     pub fn push_request(&self, push: &Push) -> Request {
         let meta = GradientMeta {
             job_id: push.job.clone(),

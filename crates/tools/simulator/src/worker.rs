@@ -19,7 +19,7 @@ use crate::calls::{Request, Response};
 use crate::check::Checks;
 use crate::linearizability::{ReportAnswer, TaskEvent};
 use crate::orders::node_of;
-use crate::plan::Plan;
+use crate::plan::RunSpec;
 use crate::rng::Rng;
 use crate::train_scenario::TrainScenario;
 use crate::trainer::{Push, Trainer};
@@ -38,7 +38,7 @@ enum Pending {
     Report(LeaseId, Box<Report>),
     /// A call of the trainer that runs under this lease.
     Trainer(LeaseId),
-    /// A push of a dead trainer, sent by the machine's agent.
+    /// A push of a dead trainer, sent by the machine's worker.
     OrphanedPush(Box<Push>),
 }
 
@@ -57,7 +57,7 @@ pub struct Worker {
     processes: BTreeMap<LeaseId, (u64, Exit)>,
     /// The running trainers, by lease.
     trainers: BTreeMap<LeaseId, Trainer>,
-    /// Pushes of dead trainers that the agent will still send.
+    /// Pushes of dead trainers that the worker will still send.
     orphaned_pushes: Vec<(Push, Request)>,
     slots: u32,
     process_ms: u64,
@@ -71,7 +71,7 @@ pub struct Worker {
 
 impl Worker {
     /// Creates a worker. It starts when it is first woken.
-    pub fn new(number: usize, plan: &Plan, rng: Rng) -> Self {
+    pub fn new(number: usize, plan: &RunSpec, rng: Rng) -> Self {
         Self {
             number,
             rng,

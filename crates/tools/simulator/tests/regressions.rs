@@ -6,7 +6,7 @@
 
 mod common;
 
-use raftgrid_simulator::{run_plan, Focus, Options, Plan, Report, Rng};
+use raftgrid_simulator::{run_plan, Focus, Options, RunSpec, Report, Rng};
 
 /// Number of seeds for each plan.
 const SEEDS: u64 = 6;
@@ -20,7 +20,7 @@ struct TestCase {
     /// Number of bootstrap members.
     nodes: u64,
     /// Adds the faults to a plan without faults.
-    add_faults: fn(&mut Plan, &mut Rng),
+    add_faults: fn(&mut RunSpec, &mut Rng),
 }
 
 const CASES: &[TestCase] = &[
@@ -199,17 +199,17 @@ const CASES: &[TestCase] = &[
     },
 ];
 
-fn keys(plan: &mut Plan, _: &mut Rng) {
+fn keys(plan: &mut RunSpec, _: &mut Rng) {
     (plan.kv_clients, plan.clients, plan.faults_ms) = (4, 1, 20_000);
     (plan.crash, plan.transfer) = (6_000, 6_000);
 }
 
-fn training(plan: &mut Plan, rng: &mut Rng) {
+fn training(plan: &mut RunSpec, rng: &mut Rng) {
     plan.focus_on(Focus::Training, rng);
 }
 
 /// Makes followers fall behind a very short log and apply nothing for seconds.
-fn far_behind(plan: &mut Plan, rng: &mut Rng) {
+fn far_behind(plan: &mut RunSpec, rng: &mut Rng) {
     plan.focus_on(Focus::Snapshots, rng);
     (plan.faults_ms, plan.think_us) = (40_000, 20_000);
     (plan.stall, plan.stall_ms) = (3_000, 6_000);
@@ -219,7 +219,7 @@ fn far_behind(plan: &mut Plan, rng: &mut Rng) {
 
 fn run(case: &TestCase, seed: u64) -> Report {
     let mut rng = Rng::new(seed);
-    let mut plan = Plan::without_faults(&mut rng);
+    let mut plan = RunSpec::without_faults(&mut rng);
     plan.inbox_max = 4_096;
     (case.add_faults)(&mut plan, &mut rng);
     run_plan(Options { seed, nodes: case.nodes, tasks: 0, sink: None }, plan)

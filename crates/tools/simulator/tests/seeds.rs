@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use raftgrid_simulator::{nodes_of, run, run_many, run_plan, Focus, Many, Options, Plan, Report, Rng};
+use raftgrid_simulator::{nodes_of, run, run_many, run_plan, Focus, Many, Options, RunSpec, Report, Rng};
 
 use crate::common::scaled;
 
@@ -46,7 +46,7 @@ const PAST_FAILURES: [u64; 2] = [
 fn seeds_that_once_failed_succeed() {
     for seed in PAST_FAILURES {
         // These runs had no clients of keys or tokens, and stored files.
-        let plan = Plan { kv_clients: 0, tokens: false, all_inline: false, ..Plan::draw(&mut Rng::new(seed).split()) };
+        let plan = RunSpec { kv_clients: 0, tokens: false, all_inline: false, ..RunSpec::draw(&mut Rng::new(seed).split()) };
         let report = run_plan(Options { seed, nodes: nodes_of(seed), tasks: 0, sink: None }, plan);
         assert_eq!(report.violations, Vec::<String>::new(), "seed {seed}");
     }
@@ -77,7 +77,7 @@ const TRAINING_SEEDS: u64 = 8;
 
 fn training(seed: u64) -> Report {
     let mut rng = Rng::new(seed);
-    let mut plan = Plan::without_faults(&mut rng);
+    let mut plan = RunSpec::without_faults(&mut rng);
     plan.focus_on(Focus::Training, &mut rng);
     let nodes = if seed.is_multiple_of(2) { 3 } else { 5 };
     run_plan(Options { seed, nodes, tasks: 0, sink: None }, plan)
@@ -119,7 +119,7 @@ fn small_rounds_in_one_log_entry_give_the_same_models() {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     for seed in 1..=TRAINING_SEEDS {
         let mut rng = Rng::new(seed);
-        let mut plan = Plan::without_faults(&mut rng);
+        let mut plan = RunSpec::without_faults(&mut rng);
         plan.focus_on(Focus::Training, &mut rng);
         // With short steps, the gradients of a round arrive together.
         (plan.all_inline, plan.workers, plan.process_ms) = (true, 3, 8);
@@ -139,7 +139,7 @@ fn small_rounds_in_one_log_entry_give_the_same_models() {
 fn keys_leases_and_watches_survive_faults() {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     for seed in 1..=8 {
-        let mut plan = Plan::without_faults(&mut Rng::new(seed));
+        let mut plan = RunSpec::without_faults(&mut Rng::new(seed));
         (plan.kv_clients, plan.clients) = (5, 1);
         (plan.crash, plan.transfer, plan.pause, plan.stall) = (6_000, 4_000, 10_000, 6_000);
         (plan.partition, plan.cut_ms, plan.loss, plan.duplicates) = (6_000, 2_000, 20, 50);
@@ -171,7 +171,7 @@ fn keys_leases_and_watches_survive_faults() {
 
 #[test]
 fn a_revoked_token_writes_through_no_replica() {
-    let mut plan = Plan::without_faults(&mut Rng::new(1));
+    let mut plan = RunSpec::without_faults(&mut Rng::new(1));
     (plan.tokens, plan.faults_ms, plan.transfer) = (true, 20_000, 6_000);
     let report = run_plan(Options { seed: 1, nodes: 3, tasks: 0, sink: None }, plan);
     assert_eq!(report.violations, Vec::<String>::new(), "{}", report.tail);
@@ -182,7 +182,7 @@ fn a_revoked_token_writes_through_no_replica() {
 fn cluster_time_is_right_after_all_replicas_were_down() {
     let mut outages = 0;
     for seed in 1..=4 {
-        let mut plan = Plan::without_faults(&mut Rng::new(seed));
+        let mut plan = RunSpec::without_faults(&mut Rng::new(seed));
         (plan.crash_all, plan.outage_ms) = (5_000, 3_600_000);
         let report = run_plan(Options { seed, nodes: 3, tasks: 0, sink: None }, plan);
         assert_eq!(report.violations, Vec::<String>::new(), "seed {seed}\n{}", report.tail);

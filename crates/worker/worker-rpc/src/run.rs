@@ -113,7 +113,7 @@ pub fn run_worker_in(
         plane: plane.clone(),
         table: TaskTable::new(),
         models: Arc::new(Models::new(dir.join("models")).map_err(io_error)?),
-        logger: logger.new(o!("part" => "agent")),
+        logger: logger.new(o!("part" => "task-api")),
     };
     let table = parts.table.clone();
     let task_api = TaskApiServer::start(env, &dir.join(""), parts)?;

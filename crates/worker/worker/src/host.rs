@@ -32,7 +32,7 @@ use crate::process::attempt::{self, Control};
 use crate::process::environment::{inherited, Variables};
 use crate::process::guard::Guard;
 use crate::process::orphans;
-use crate::process::task_data::{os_error, PlanError};
+use crate::process::task_data::{os_error, SetupError};
 use crate::table::TaskTable;
 
 /// Runs tasks. Every `launch` is followed by exactly one `Exited`.
@@ -65,7 +65,7 @@ pub enum HostError {
 /// State that all attempts share.
 pub(crate) struct Shared {
     pub(crate) config: WorkerConfig,
-    pub(crate) agent_address: String,
+    pub(crate) task_api_address: String,
     pub(crate) plane: Arc<dyn ControlPlane>,
     pub(crate) table: Arc<TaskTable>,
     pub(crate) bundles: Bundles,
@@ -107,7 +107,7 @@ impl Shared {
     }
 
     /// Returns the user of a task, if that isn't the worker's.
-    pub(crate) fn user_of(&self, task: &Task) -> Result<Option<TaskUser>, PlanError> {
+    pub(crate) fn user_of(&self, task: &Task) -> Result<Option<TaskUser>, SetupError> {
         let user = self.users.as_ref().map(|users| users.of(group_of(task.get_principal())));
         user.transpose().map_err(os_error("choose a user for the task's group"))
     }
@@ -228,11 +228,11 @@ pub struct ProcessHost {
 }
 
 impl ProcessHost {
-    /// Creates a host. Tasks get `agent_address` as RAFTGRID_AGENT.
+    /// Creates a host. Tasks get `task_api_address` as RAFTGRID_AGENT.
     pub fn new(
         config: WorkerConfig,
         dir: WorkerDir,
-        agent_address: String,
+        task_api_address: String,
         plane: Arc<dyn ControlPlane>,
         table: Arc<TaskTable>,
         exits: Sender<Exited>,
@@ -273,7 +273,7 @@ impl ProcessHost {
             logger: logger.clone(),
             cgroups: OnceLock::new(),
             config,
-            agent_address,
+            task_api_address,
             plane,
             table,
             bundles,
@@ -309,7 +309,7 @@ impl Host for ProcessHost {
             // taken.
             let run = catch_unwind(AssertUnwindSafe(|| attempt::run(&shared, &lease, &task, &control)));
             let exit = run.unwrap_or_else(|_| {
-                PlanError::new(exit_code::OS, "the worker failed to run the task; see its log for the panic").exit()
+                SetupError::new(exit_code::OS, "the worker failed to run the task; see its log for the panic").exit()
             });
             let (folder, home) = (shared.attempt_folder(&lease), shared.home(&lease));
             // Fails if the worker is ending.

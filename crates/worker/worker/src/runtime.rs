@@ -62,12 +62,12 @@ struct CallQueues {
 }
 
 impl Worker {
-    /// Registers the worker and starts to accept tasks. Tasks get `agent_address` as
+    /// Registers the worker and starts to accept tasks. Tasks get `task_api_address` as
     /// RAFTGRID_AGENT.
     pub fn start(
         mut config: WorkerConfig,
         dir: WorkerDir,
-        agent_address: String,
+        task_api_address: String,
         plane: Arc<dyn ControlPlane>,
         table: Arc<TaskTable>,
         logger: &Logger,
@@ -77,7 +77,7 @@ impl Worker {
         let (exits_in, exits) = unbounded();
         let generation = dir.generation();
         let host =
-            ProcessHost::new(config.clone(), dir, agent_address, plane.clone(), table.clone(), exits_in, &logger)?;
+            ProcessHost::new(config.clone(), dir, task_api_address, plane.clone(), table.clone(), exits_in, &logger)?;
         Self::start_with_host(config, generation, plane, table, Box::new(host), exits, &logger)
     }
 

@@ -15,7 +15,7 @@ use raftgrid_rpc::methods::{Rpc, WHOAMI};
 use raftgrid_rpc::tls::{api_name, TlsFiles, Trust};
 use raftgrid_rpc::token::{Token, METADATA_KEY};
 
-use crate::harness::PATIENCE;
+use crate::harness::WAIT_TIMEOUT;
 
 pub const OK: RpcStatusCode = RpcStatusCode::OK;
 pub const DENIED: RpcStatusCode = RpcStatusCode::PERMISSION_DENIED;
@@ -35,7 +35,7 @@ impl Caller {
     /// Returns a caller without a token. Without `trust`, it has no TLS.
     pub fn connect(address: &str, trust: Option<&Trust>) -> Self {
         let channel = api_channel(&raftgrid_rpc::environment_of("attack", 1), address, trust);
-        Self { stub: Stub::new(channel), header: None, timeout: PATIENCE }
+        Self { stub: Stub::new(channel), header: None, timeout: WAIT_TIMEOUT }
     }
 
     /// Returns a caller that has a certificate.
@@ -47,7 +47,7 @@ impl Caller {
             .override_ssl_target(api_name(trust.cluster_name()))
             .enable_http_proxy(false)
             .use_local_subchannel_pool(true);
-        Self { stub: Stub::new(channel.connect(address)), header: None, timeout: PATIENCE }
+        Self { stub: Stub::new(channel.connect(address)), header: None, timeout: WAIT_TIMEOUT }
     }
 
     pub fn with(&self, token: &Token) -> Self {
@@ -59,7 +59,7 @@ impl Caller {
     }
 
     /// For calls that may wait for ever once they are admitted.
-    pub fn impatient(&self) -> Self {
+    pub fn with_short_timeout(&self) -> Self {
         Self { timeout: Duration::from_millis(200), ..self.clone() }
     }
 

@@ -14,7 +14,7 @@ use raftgrid_rpc::tls::{Tls, Trust};
 use super::caller::{Caller, OK, UNAVAILABLE};
 use super::secured::Secured;
 use crate::harness::certs::{create_for_clients, files, CLUSTER};
-use crate::harness::{program, wait_for, Process, PATIENCE};
+use crate::harness::{program, wait_for, Process, WAIT_TIMEOUT};
 
 #[test]
 fn a_client_needs_the_current_authority_and_the_name_of_the_cluster() {
@@ -34,7 +34,7 @@ fn a_client_needs_the_current_authority_and_the_name_of_the_cluster() {
         assert_eq!(whoami(Some(&secured.trust)), OK);
         log.contains("certificate not replaced").then_some(())
     });
-    let stats = secured.admin.call(&CLUSTER_STATS, &StatsRequest::new(), PATIENCE).expect("an admin may");
+    let stats = secured.admin.call(&CLUSTER_STATS, &StatsRequest::new(), WAIT_TIMEOUT).expect("an admin may");
     let refused = stats.get_stats().iter().find(|stat| stat.name == "raftgrid_peer_certificate_refused_state");
     assert!(refused.is_some_and(|stat| stat.value > 0.0), "{refused:?}");
 

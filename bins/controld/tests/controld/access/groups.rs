@@ -99,7 +99,7 @@ fn a_group_cannot_read_or_change_the_objects_of_another() {
     assert_eq!(reader.code(&KV_GET, message!(GetRequest { key: KEY })), OK);
     assert_eq!(reader.code(&ETCD_TXN, nested_put(KEY)), DENIED);
 
-    for (name, code) in touch_all(&reader.with(&bob).impatient(), &task, &artifact_id) {
+    for (name, code) in touch_all(&reader.with(&bob).with_short_timeout(), &task, &artifact_id) {
         assert_ne!(code, DENIED, "{name} of the owner");
     }
 }

@@ -92,7 +92,7 @@ fn stalled_uploads_and_a_port_scanner_leave_room_for_others() {
     let worker = secured.caller(&worker);
     wait_for("a heartbeat", || (worker.code(&HEARTBEAT, heartbeat()) == OK).then_some(()));
     let stored = secured.client(&other).put_artifact(&Upload::default(), &mut Cursor::new(b"bytes"), &mut |_, _| ());
-    stored.expect("half of the places are free");
+    stored.expect("half of the permits are free");
 }
 
 #[test]

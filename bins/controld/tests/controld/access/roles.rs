@@ -113,7 +113,7 @@ fn try_methods(caller: &Caller, role: &str) -> Vec<String> {
         let wanted = expected(path, role);
         let caller = match wanted {
             Verdict::Admitted if DISTURBING.iter().any(|name| path.ends_with(name)) => continue,
-            Verdict::Admitted => caller.impatient(),
+            Verdict::Admitted => caller.with_short_timeout(),
             _ => caller.clone(),
         };
         for &name in [path].iter().chain(aliases) {

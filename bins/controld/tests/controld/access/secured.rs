@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::caller::{Caller, OK};
 use crate::harness::trainer::{Heartbeats, Nodes};
-use crate::harness::{certs, wait_for, Cluster, PATIENCE};
+use crate::harness::{certs, wait_for, Cluster, WAIT_TIMEOUT};
 
 pub const HOUR_MS: u64 = 3_600_000;
 
@@ -59,7 +59,7 @@ impl Secured {
         let leaders: Vec<u64> = (0..count).map(leader_seen_by).collect();
         let leader = leaders[count - 1] as usize;
         let access = AccessFile::read(&admin_file(&cluster, leader)).expect("the replica has written it");
-        let config = ClientConfig { timeout: PATIENCE, ..access.client_config().expect("it has a token") };
+        let config = ClientConfig { timeout: WAIT_TIMEOUT, ..access.client_config().expect("it has a token") };
         Self { cluster, trust, leader, admin: Client::new(config).expect("it has an endpoint") }
     }
 

@@ -14,7 +14,7 @@ use raftgrid_rpc::tls::{api_name, node_name, TlsFiles, Trust};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use time::{Duration, OffsetDateTime};
 
-use super::{program, Cluster, PATIENCE};
+use super::{program, Cluster, WAIT_TIMEOUT};
 
 /// Name of the harness's clusters.
 pub const CLUSTER: &str = "test";
@@ -167,7 +167,7 @@ pub fn call_unknown_method(channel: Channel, hello: PeerHello) -> Result<(), Rpc
     let mut request = ForwardRequest::new();
     request.set_hello(hello);
     request.set_method("/unknown/serves".to_owned());
-    let option = CallOption::default().timeout(PATIENCE);
+    let option = CallOption::default().timeout(WAIT_TIMEOUT);
     match Client::new(channel).unary_call(&PEER_FORWARD.method, &request, option) {
         Ok(_) => Ok(()),
         Err(raftgrid_rpc::grpcio::Error::RpcFailure(status)) => Err(status),

@@ -17,7 +17,7 @@ use raftgrid_proto::v1::StateResponse;
 use raftgrid_rpc::grpcio::Client as Stub;
 
 /// Longest wait for an expected event. It only ends a test that hangs; no result depends on it.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Lines of each process's log that a failed test prints.
 const LOG_LINES_SHOWN: usize = 40;
@@ -48,7 +48,7 @@ pub fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
         if let Some(found) = look() {
             return found;
         }
-        assert!(start.elapsed() < PATIENCE, "timed out waiting for {what}");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "timed out waiting for {what}");
         std::thread::park_timeout(Duration::from_millis(20));
     }
 }
@@ -256,7 +256,7 @@ impl Cluster {
     }
 
     pub fn client(&self) -> Client {
-        Client::new(ClientConfig { timeout: PATIENCE, stream_timeout: PATIENCE, ..ClientConfig::new(self.endpoints()) })
+        Client::new(ClientConfig { timeout: WAIT_TIMEOUT, stream_timeout: WAIT_TIMEOUT, ..ClientConfig::new(self.endpoints()) })
             .expect("endpoints are well-formed")
     }
 
@@ -287,7 +287,7 @@ impl Cluster {
     pub fn try_http(&self, at: usize, path: &str) -> Option<String> {
         use std::io::{Read, Write};
         let mut stream = std::net::TcpStream::connect(&self.replicas[at].http).ok()?;
-        stream.set_read_timeout(Some(PATIENCE)).ok()?;
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).ok()?;
         write!(stream, "GET {path} HTTP/1.1\r\nHost: test\r\n\r\n").ok()?;
         let mut answer = String::new();
         stream.read_to_string(&mut answer).ok()?;

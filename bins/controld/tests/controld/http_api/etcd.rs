@@ -7,7 +7,7 @@ use raftgrid_rpc::tls::Fingerprint;
 use serde_json::{json, Value};
 
 use super::{base64, start, Curl, Reply};
-use crate::harness::{certs, free_port, wait_for, Cluster, PATIENCE};
+use crate::harness::{certs, free_port, wait_for, Cluster, WAIT_TIMEOUT};
 
 impl Curl {
     /// Like the examples of etcd, this names no type of content.
@@ -50,7 +50,7 @@ fn calls_have_the_paths_names_and_errors_of_etcd() {
 fn a_watch_sends_each_response_at_once_and_ends_with_its_client() {
     let (cluster, curl) = start(&[]);
     let mut stream = TcpStream::connect(&cluster.replicas[0].http).expect("the port is open");
-    stream.set_read_timeout(Some(PATIENCE)).expect("it is not zero");
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("it is not zero");
     let body = r#"{"create_request": {"key": "aw=="}}"#;
     write!(stream, "POST /v3/watch HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len())
         .expect("it is sent");

@@ -8,7 +8,7 @@ use etcd_client::{
     TxnResponse, WatchFilterType, WatchOptions, WatchStream,
 };
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn revision(header: Option<&ResponseHeader>) -> i64 {
     header.map_or(0, ResponseHeader::revision)
@@ -209,6 +209,6 @@ async fn transcript(endpoint: &str) -> Result<String, Error> {
 fn main() {
     let endpoint = std::env::args().nth(1).expect("the argument is the endpoint");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let outcome = runtime.block_on(async { tokio::time::timeout(PATIENCE, transcript(&endpoint)).await });
+    let outcome = runtime.block_on(async { tokio::time::timeout(WAIT_TIMEOUT, transcript(&endpoint)).await });
     println!("{}", outcome.expect("no call hangs").expect("the server serves the calls"));
 }

@@ -15,7 +15,7 @@ use raftgrid_worker::{ControlPlane, LeaseId, PlaneError, ReadSeek, WorkerConfig}
 use sha2::{Digest, Sha256};
 
 /// Timeout for everything that a test waits for.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(crate) struct Script {
@@ -61,7 +61,7 @@ impl Plane {
 
     /// Waits until `look` returns something.
     pub(crate) fn wait<T>(&self, what: &str, mut look: impl FnMut(&mut Script) -> Option<T>) -> T {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         let mut script = self.script.lock();
         loop {
             if let Some(found) = look(&mut script) {
@@ -225,7 +225,7 @@ pub(crate) fn is_running(pid: i32) -> bool {
 
 /// Waits until the process has ended.
 pub(crate) fn wait_until_dead(pid: i32) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while is_running(pid) {
         assert!(Instant::now() < deadline, "process {pid} still runs");
         std::thread::sleep(Duration::from_millis(5));
@@ -234,7 +234,7 @@ pub(crate) fn wait_until_dead(pid: i32) {
 
 /// Waits until `path` contains `lines` lines with numbers.
 pub(crate) fn numbers_in(path: &std::path::Path, lines: usize) -> Vec<i32> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let text = std::fs::read_to_string(path).unwrap_or_default();
         let whole = text.ends_with('\n');

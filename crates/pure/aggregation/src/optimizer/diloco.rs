@@ -1,4 +1,4 @@
-//! The outer optimiser of DiLoCo: Nesterov momentum over the mean deltas of many local steps
+//! The outer optimizer of DiLoCo: Nesterov momentum over the mean deltas of many local steps
 //! (Douillard et al., "DiLoCo: Distributed Low-Communication Training of Language Models", 2023,
 //! algorithm 1; the authors use η = 0.7 and μ = 0.9).
 //!

@@ -1,4 +1,4 @@
-//! The common part of all optimisers: reads model, combined contribution and state, and writes the
+//! The common part of all optimizers: reads model, combined contribution and state, and writes the
 //! next model and state.
 //!
 //! An algorithm defines the state tensors that it needs for each model tensor (for example, a

@@ -1,7 +1,7 @@
-//! Server optimisers: compute the next model from a round's combined contribution. Each algorithm
+//! Server optimizers: compute the next model from a round's combined contribution. Each algorithm
 //! has its own file.
 //!
-//! **Sign.** An optimiser subtracts: `p := p − η·u(g)`. Trainers therefore send values that point
+//! **Sign.** An optimizer subtracts: `p := p − η·u(g)`. Trainers therefore send values that point
 //! uphill, as gradients do. For local steps, they send a *delta* (pseudo-gradient): `delta = model
 //! of the round − the trainer's own model after its steps`. With this sign, FedAvg computes the
 //! mean of the trainers' models.
@@ -55,15 +55,15 @@ pub const SECOND_MOMENT_PREFIX: &str = "second_moment/";
 /// Name of the state tensor with the number of completed steps: F64, shape [].
 pub const STEP_NAME: &str = "step";
 
-/// Why an optimiser cannot be used. Retrying does not help.
+/// Why an optimizer cannot be used. Retrying does not help.
 #[derive(Debug, thiserror::Error)]
 pub enum OptimizerError {
     #[error(
-        "failed to set up the optimiser: algorithm `{0}` is unknown; use sgd, adam, adamw, fedavg, fedavgm, fedadam or diloco"
+        "failed to set up the optimizer: algorithm `{0}` is unknown; use sgd, adam, adamw, fedavg, fedavgm, fedadam or diloco"
     )]
     Algorithm(String),
     /// A hyper-parameter is out of range.
-    #[error("failed to set up the optimiser: {name} is {value}, it must be {range}")]
+    #[error("failed to set up the optimizer: {name} is {value}, it must be {range}")]
     Parameter {
         /// Field name.
         name: &'static str,
@@ -72,13 +72,13 @@ pub enum OptimizerError {
         range: &'static str,
     },
     /// Nesterov momentum requires a momentum.
-    #[error("failed to set up the optimiser: nesterov needs a momentum above 0")]
+    #[error("failed to set up the optimizer: nesterov needs a momentum above 0")]
     Nesterov,
     /// The algorithm has no `nesterov` setting.
-    #[error("failed to set up the optimiser: {0} does not take nesterov")]
+    #[error("failed to set up the optimizer: {0} does not take nesterov")]
     NesterovUnused(&'static str),
     /// The state belongs to another model or to other hyper-parameters.
-    #[error("failed to step the optimiser: its state does not match the model and the algorithm")]
+    #[error("failed to step the optimizer: its state does not match the model and the algorithm")]
     State,
     /// A frame could not be written.
     #[error(transparent)]
@@ -94,7 +94,7 @@ pub struct StepOutput {
     pub state: Vec<u8>,
 }
 
-/// The job's optimiser with validated settings.
+/// The job's optimizer with validated settings.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum ServerOptimizer {
     /// Also `fedavg`, `fedavgm` and `diloco`, which are SGD over deltas.
@@ -151,7 +151,7 @@ impl ServerOptimizer {
         *self.learning_rate_mut()
     }
 
-    /// Returns the same optimiser with another learning rate, as computed by a schedule. With 0,
+    /// Returns the same optimizer with another learning rate, as computed by a schedule. With 0,
     /// the model stays the same and only the state changes.
     #[must_use]
     pub fn with_learning_rate(mut self, learning_rate: f64) -> Self {

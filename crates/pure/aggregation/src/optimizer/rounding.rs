@@ -1,8 +1,8 @@
-//! Rounds each step of an optimiser to a grid, so that workers can get the next model as a short
+//! Rounds each step of an optimizer to a grid, so that workers can get the next model as a short
 //! patch (`Optimizer.update_bits`).
 //!
 //! For each block of [`ROUNDING_BLOCK_ELEMENTS`] of an F32 tensor, in f32, with `p` before the
-//! optimiser's step, `s` after it, and the error `e` (initially +0):
+//! optimizer's step, `s` after it, and the error `e` (initially +0):
 //!
 //! ```text
 //! w := (s − p) + e

@@ -140,7 +140,7 @@ fn the_order_of_tensors_in_the_file_does_not_matter() {
 }
 
 #[test]
-fn models_weights_and_optimisers_are_checked() {
+fn models_weights_and_optimizers_are_checked() {
     assert!(check_model(&raw("{}", 0), &GuardLimits::default()).expect_err("empty").to_string().contains("no tensors"));
     let bad = file(&[("w", &[f32::INFINITY])], &[]);
     assert!(check_model(&bad, &GuardLimits::default()).expect_err("infinite").to_string().contains("tensor `w`"));

@@ -1,4 +1,4 @@
-//! Compares optimisers and strategies with results from NumPy
+//! Compares optimizers and strategies with results from NumPy
 //! (`ml-code/tests/golden/make_strategies.py`), bit for bit.
 
 use raftgrid_aggregation::encoding::{bf16_to_f32, f16_to_f32};
@@ -31,7 +31,7 @@ fn contributions(round: &Value) -> Vec<(f64, Vec<u8>)> {
 }
 
 #[test]
-fn optimisers_give_the_bytes_that_numpy_gave() {
+fn optimizers_give_the_bytes_that_numpy_gave() {
     let golden = golden_file("strategies.json");
     let mut rounds_checked = 0;
     for case in golden["optimizers"].as_array().expect("a list") {

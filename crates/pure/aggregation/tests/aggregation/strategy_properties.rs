@@ -1,4 +1,4 @@
-//! Property tests of optimisers, robust means, clipping and encodings, with random shapes and
+//! Property tests of optimizers, robust means, clipping and encodings, with random shapes and
 //! values.
 
 use proptest::prelude::*;

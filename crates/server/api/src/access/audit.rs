@@ -8,7 +8,7 @@ use slog::{info, o, Logger};
 
 use super::config::AccessConfig;
 use super::etcd::as_etcd;
-use super::rates::Rates;
+use super::rate_limiter::RateLimiter;
 use super::refusal::{Refusal, REASONS};
 use super::targets::Target;
 use super::Method;
@@ -22,7 +22,7 @@ pub(super) struct Audit {
     refusals: Logger,
     all: bool,
     /// By IP address. Refusals above the rate are only counted.
-    recorded_refusals: Rates,
+    recorded_refusals: RateLimiter,
     metrics: Registry,
 }
 
@@ -32,7 +32,7 @@ impl Audit {
             changes: config.changes.clone(),
             refusals: config.refusals.clone(),
             all: config.audit_all,
-            recorded_refusals: Rates::new(REFUSALS_PER_SECOND, REFUSALS_BURST),
+            recorded_refusals: RateLimiter::new(REFUSALS_PER_SECOND, REFUSALS_BURST),
             metrics: metrics.clone(),
         };
         REASONS.into_iter().for_each(|reason| audit.count(reason, 0));

@@ -1,4 +1,4 @@
-//! Counts the open streams of each caller, so that one caller can't take all places.
+//! Counts the open streams of each caller, so that one caller can't take all permits.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub(super) struct Shares {
     open: Arc<Mutex<HashMap<Key, usize>>>,
 }
 
-/// One open stream. Dropping it frees its place.
+/// One open stream. Dropping it returns its permit.
 pub(crate) struct Share {
     shares: Shares,
     key: Key,

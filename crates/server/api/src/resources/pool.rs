@@ -44,7 +44,7 @@ pub(crate) struct Gate {
     admitted: Arc<AtomicUsize>,
 }
 
-/// An admitted caller. Dropping it frees its place.
+/// An admitted caller. Dropping it returns its permit.
 pub(crate) struct Permit {
     admitted: Arc<AtomicUsize>,
 }

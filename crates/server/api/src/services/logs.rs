@@ -81,7 +81,7 @@ async fn run_blocking<T: Send + 'static>(core: &Arc<Core>, job: impl FnOnce() ->
     core.data_pool.run(job).await
 }
 
-/// A reader's place in a log.
+/// A reader's position in a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Cursor {
     /// 0 until the reader has found a log.
@@ -89,7 +89,7 @@ struct Cursor {
     offset: u64,
 }
 
-/// How a chunk relates to a reader's place.
+/// How a chunk relates to a reader's position.
 #[derive(Debug, PartialEq, Eq)]
 enum Relation {
     /// The reader continues with these bytes.

@@ -36,11 +36,11 @@ fn a_replica_without_data_may_not_create_a_cluster_in_which_it_had_some() {
     assert_eq!(check(1, Vec::new(), &members, Duration::MAX), Ok(()), "replica 2 has not met it");
     let (mut transport, _reports) = transport(&two.env, "blue", book(2, &two.address), Arc::default());
     transport.send(vec![message(2, b"hello")]);
-    two.raft_calls.recv_timeout(PATIENCE).expect("it arrives");
-    let refused = check(1, Vec::new(), &members, PATIENCE).expect_err("it lost its data");
+    two.raft_calls.recv_timeout(WAIT_TIMEOUT).expect("it arrives");
+    let refused = check(1, Vec::new(), &members, WAIT_TIMEOUT).expect_err("it lost its data");
     assert!(refused.contains("replica 2 knows another data directory of replica 1"), "{refused}");
-    assert!(check(1, vec![9; 16], &members, PATIENCE).is_err(), "another directory");
-    assert_eq!(check(1, vec![1; 16], &members, PATIENCE), Ok(()), "the same directory");
+    assert!(check(1, vec![9; 16], &members, WAIT_TIMEOUT).is_err(), "another directory");
+    assert_eq!(check(1, vec![1; 16], &members, WAIT_TIMEOUT), Ok(()), "the same directory");
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn members_of_a_new_cluster_answer_each_other_while_they_ask() {
     let ports = [closed_port(), closed_port()];
     let members: Vec<_> = (1..).zip(ports).map(|(node, port)| (node, format!("127.0.0.1:{port}"))).collect();
     let start = |node: NodeId, port: u16| {
-        let outcome = check(node, Vec::new(), &members, PATIENCE);
+        let outcome = check(node, Vec::new(), &members, WAIT_TIMEOUT);
         // The replica itself opens the port then. The other one may still ask.
         (outcome, test_peer("blue", node, port, TestSnapshots::default(), Echo(Ok(0))))
     };

@@ -11,8 +11,8 @@ fn propose(clients: &PeerClients) -> Result<Vec<u64>, CallError> {
     let (sender, answer) = channel();
     let batch = CommandBatch { commands: vec![Command::new(); 2].into(), ..CommandBatch::default() };
     let done = move |replies: Result<Vec<CommandReply>, _>| sender.send(replies).expect("the test listens");
-    clients.propose(2, batch, PATIENCE, Box::new(done));
-    let replies = answer.recv_timeout(PATIENCE).expect("the callback was called")?;
+    clients.propose(2, batch, WAIT_TIMEOUT, Box::new(done));
+    let replies = answer.recv_timeout(WAIT_TIMEOUT).expect("the callback was called")?;
     Ok(replies.iter().map(|reply| reply.position).collect())
 }
 
@@ -28,7 +28,7 @@ fn a_forwarded_call_arrives_with_its_path_and_request() {
     let mut request = ForwardRequest::new();
     request.set_method("/raftgrid.v1.TaskService/SubmitTask".to_owned());
     request.set_request(b"request ".to_vec());
-    let response = clients.forward(2, request, PATIENCE).expect("served");
+    let response = clients.forward(2, request, WAIT_TIMEOUT).expect("served");
     assert_eq!(response.response, b"request /raftgrid.v1.TaskService/SubmitTask");
 }
 
@@ -61,7 +61,7 @@ fn a_call_to_an_unreachable_or_unknown_peer_is_unavailable() {
     let env = raftgrid_rpc::environment("sender");
     let clients = PeerClients::new(env, identity("blue", 1), book(2, "127.0.0.1:1"));
     for node in [2, 9] {
-        let answer = clients.forward(node, ForwardRequest::new(), PATIENCE);
+        let answer = clients.forward(node, ForwardRequest::new(), WAIT_TIMEOUT);
         assert!(matches!(answer, Err(CallError::Unavailable(_))), "{node}: {answer:?}");
     }
     let answer = propose(&clients);
@@ -71,8 +71,8 @@ fn a_call_to_an_unreachable_or_unknown_peer_is_unavailable() {
 /// Asks node 2 for a read index.
 fn ask(clients: &PeerClients) -> Result<u64, CallError> {
     let (sender, answer) = channel();
-    clients.read_index(2, PATIENCE, Box::new(move |index| sender.send(index).expect("the test listens")));
-    answer.recv_timeout(PATIENCE).expect("the callback was called")
+    clients.read_index(2, WAIT_TIMEOUT, Box::new(move |index| sender.send(index).expect("the test listens")));
+    answer.recv_timeout(WAIT_TIMEOUT).expect("the callback was called")
 }
 
 #[test]

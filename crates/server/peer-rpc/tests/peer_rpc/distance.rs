@@ -44,7 +44,7 @@ fn a_peer_is_reached_although_its_handshake_takes_a_second() {
     let start = Instant::now();
     // The link drops messages until it is connected. Raft sends them again, too.
     while two.raft_calls.recv_timeout(Duration::from_millis(50)).is_err() {
-        assert!(start.elapsed() < PATIENCE, "no message arrived");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "no message arrived");
         transport.send(vec![message(2, b"heartbeat")]);
     }
 }

@@ -96,7 +96,7 @@ const KINDS: [(&str, &[&str], Forge); 10] = [
 ];
 
 fn put(client: &Client, chunks: Vec<FragmentChunk>) -> Result<(), RpcStatus> {
-    let option = CallOption::default().timeout(PATIENCE);
+    let option = CallOption::default().timeout(WAIT_TIMEOUT);
     let (mut sender, receiver) = client.client_streaming(&PEER_PUT_FRAGMENT.method, option).expect("started");
     for chunk in chunks {
         // The receiver stops reading when it refuses a chunk.

@@ -20,7 +20,7 @@ use raftgrid_telemetry::Registry;
 use sha2::{Digest, Sha256};
 
 /// Ends a test that hangs. No result depends on it.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum RaftCall {
@@ -476,7 +476,7 @@ pub fn transport_with_slot(
     let config = TransportConfig {
         identity: identity(cluster, 1),
         snapshot_bytes_per_second: 0,
-        snapshot_timeout: PATIENCE,
+        snapshot_timeout: WAIT_TIMEOUT,
         logger: logger(),
     };
     PeerTransport::new(dialer, config, book, raft_slot, Arc::new(Files(snapshots)))

@@ -25,7 +25,7 @@ fn messages_arrive_in_order_and_with_their_sender() {
             }
         }
         for number in 0..1_000_u32 {
-            let event = two.raft_calls.recv_timeout(PATIENCE).expect("it arrives");
+            let event = two.raft_calls.recv_timeout(WAIT_TIMEOUT).expect("it arrives");
             assert_eq!(event, RaftCall::Step(message(2, &number.to_be_bytes())));
         }
     }
@@ -37,7 +37,7 @@ fn a_stream_of_another_cluster_or_for_another_node_is_refused() {
     let refuse = |hello: Option<PeerHello>| {
         let client = Client::new(raftgrid_rpc::channel(&two.env, &two.address));
         let (mut sender, receiver) =
-            client.client_streaming(&PEER_RAFT.method, CallOption::default().timeout(PATIENCE)).expect("started");
+            client.client_streaming(&PEER_RAFT.method, CallOption::default().timeout(WAIT_TIMEOUT)).expect("started");
         let mut frame = RaftFrame::new();
         frame.hello = hello.into();
         frame.mut_messages().push(b"vote for me".to_vec());
@@ -72,13 +72,13 @@ fn who_was_refused_for_its_version_is_sent_nothing_until_it_is_let_in() {
     let mut transport =
         transport_with_slot(raft_slot, two.env.clone().into(), "blue", book(2, &two.address), Arc::default());
     let arrives = |data: &[u8]| {
-        assert_eq!(two.raft_calls.recv_timeout(PATIENCE).expect("it arrives"), RaftCall::Step(message(2, data)));
+        assert_eq!(two.raft_calls.recv_timeout(WAIT_TIMEOUT).expect("it arrives"), RaftCall::Step(message(2, data)));
     };
     transport.send(vec![message(2, b"before")]);
     arrives(b"before");
     versions.mark_refused(2);
     transport.send(vec![message(2, b"meanwhile")]);
-    assert_eq!(reports.recv_timeout(PATIENCE).expect("reported"), RaftCall::Unreachable(2));
+    assert_eq!(reports.recv_timeout(WAIT_TIMEOUT).expect("reported"), RaftCall::Unreachable(2));
     let let_in = versions.register(2, 2);
     transport.send(vec![message(2, b"after")]);
     arrives(b"after");
@@ -105,7 +105,7 @@ fn a_peer_that_comes_back_is_found_on_its_port_and_at_a_new_one() {
     let env = raftgrid_rpc::environment("sender");
     let (mut transport, _reports) = transport(&env, "blue", book.clone(), Arc::default());
     transport.send(vec![message(2, b"first")]);
-    assert_eq!(first.raft_calls.recv_timeout(PATIENCE).expect("it arrives"), RaftCall::Step(message(2, b"first")));
+    assert_eq!(first.raft_calls.recv_timeout(WAIT_TIMEOUT).expect("it arrives"), RaftCall::Step(message(2, b"first")));
     let port: u16 = first.address.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
     drop(first.server);
     // Raft keeps sending, so some message is the first to get through.
@@ -135,5 +135,5 @@ fn a_peer_that_does_not_read_never_blocks_the_sender() {
     for _ in 0..4_096 {
         transport.send(vec![message(2, &large)]);
     }
-    assert_eq!(reports.recv_timeout(PATIENCE).expect("reported"), RaftCall::Unreachable(2));
+    assert_eq!(reports.recv_timeout(WAIT_TIMEOUT).expect("reported"), RaftCall::Unreachable(2));
 }

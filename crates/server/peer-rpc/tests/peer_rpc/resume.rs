@@ -55,12 +55,12 @@ fn a_snapshot_with_a_broken_stream_resumes_at_the_last_verified_byte() {
     let proxy = Proxy::to(&two.address, &[5_000_000, 6_000_000], false);
     let (mut transport, reports) = transport(&two.env, "blue", book(2, &proxy.address), snapshots());
     transport.send(vec![snapshot(2)]);
-    let RaftCall::Step(message) = two.raft_calls.recv_timeout(PATIENCE).expect("stepped") else {
+    let RaftCall::Step(message) = two.raft_calls.recv_timeout(WAIT_TIMEOUT).expect("stepped") else {
         panic!("not a message")
     };
     let staged = message.snapshot.expect("it names the staged files");
     assert!(two.snapshots.kept.lock()[&staged.name] == files(), "the same files");
-    assert_eq!(reports.recv_timeout(PATIENCE).expect("reported"), RaftCall::SnapshotSent(2, true));
+    assert_eq!(reports.recv_timeout(WAIT_TIMEOUT).expect("reported"), RaftCall::SnapshotSent(2, true));
     assert!(reports.try_recv().is_err() && two.raft_calls.try_recv().is_err(), "once");
     assert_eq!(begun(&two), 1, "all three streams belong to one transfer");
     assert!(*proxy.connections.lock() >= 3, "it was cut twice");
@@ -72,7 +72,7 @@ fn a_snapshot_without_progress_is_reported_as_failed_once() {
     let proxy = Proxy::to(&two.address, &[200_000], true);
     let (mut transport, reports) = transport(&two.env, "blue", book(2, &proxy.address), snapshots());
     transport.send(vec![snapshot(2)]);
-    assert_eq!(reports.recv_timeout(PATIENCE).expect("reported"), RaftCall::SnapshotSent(2, false));
+    assert_eq!(reports.recv_timeout(WAIT_TIMEOUT).expect("reported"), RaftCall::SnapshotSent(2, false));
     assert!(reports.try_recv().is_err() && two.raft_calls.try_recv().is_err(), "once, and nothing was stepped");
 }
 
@@ -85,9 +85,9 @@ fn a_peer_that_accepts_nothing_delays_no_message_and_is_reported() {
     let book = Arc::new(AddressBook::new([(2, two.address.clone()), (5, five)]));
     let (mut transport, reports) = transport(&two.env, "blue", book, snapshots());
     transport.send(vec![snapshot(5), message(2, b"heartbeat")]);
-    let event = two.raft_calls.recv_timeout(PATIENCE).expect("stepped");
+    let event = two.raft_calls.recv_timeout(WAIT_TIMEOUT).expect("stepped");
     assert_eq!(event, RaftCall::Step(Message { to: 2, from: 1, data: b"heartbeat".to_vec().into(), snapshot: None }));
-    assert_eq!(reports.recv_timeout(PATIENCE).expect("reported"), RaftCall::SnapshotSent(5, false));
+    assert_eq!(reports.recv_timeout(WAIT_TIMEOUT).expect("reported"), RaftCall::SnapshotSent(5, false));
 }
 
 /// A chunk with the first `bytes` bytes of the large file.
@@ -110,7 +110,7 @@ fn first_chunk(from: u64, name: &str, resumed: bool, bytes: usize) -> SnapshotCh
 fn send_part(test_peer: &TestPeer, from: u64, name: &str, resumed: bool, bytes: usize) -> RpcStatusCode {
     let client = Client::new(raftgrid_rpc::channel(&test_peer.env, &test_peer.address));
     let (mut sender, receiver) =
-        client.client_streaming(&PEER_SNAPSHOT.method, CallOption::default().timeout(PATIENCE)).expect("started");
+        client.client_streaming(&PEER_SNAPSHOT.method, CallOption::default().timeout(WAIT_TIMEOUT)).expect("started");
     let _ = block_on(sender.send((first_chunk(from, name, resumed, bytes), WriteFlags::default())));
     let _ = block_on(sender.close());
     match block_on(receiver) {
@@ -127,7 +127,7 @@ fn query_progress(test_peer: &TestPeer, from: u64, name: &str, index: u64) -> Re
     request.set_term(3);
     request.set_snapshot(name.to_owned());
     let client = Client::new(raftgrid_rpc::channel(&test_peer.env, &test_peer.address));
-    let option = CallOption::default().timeout(PATIENCE);
+    let option = CallOption::default().timeout(WAIT_TIMEOUT);
     match client.unary_call(&PEER_SNAPSHOT_PROGRESS.method, &request, option) {
         Ok(answer) => Ok((answer.get_known(), answer.get_offset())),
         Err(grpcio::Error::RpcFailure(status)) => Err(status.code()),
@@ -143,13 +143,13 @@ fn progress(test_peer: &TestPeer, from: u64, name: &str, index: u64) -> (bool, u
 fn progress_is_unavailable_until_the_previous_stream_has_ended() {
     let two = plain_peer(2);
     let client = Client::new(raftgrid_rpc::channel(&two.env, &two.address));
-    let option = CallOption::default().timeout(PATIENCE);
+    let option = CallOption::default().timeout(WAIT_TIMEOUT);
     let (mut sender, receiver) = client.client_streaming(&PEER_SNAPSHOT.method, option).expect("started");
     let chunk = first_chunk(1, "checkpoint-7", false, 700_000);
     block_on(sender.send((chunk, WriteFlags::default()))).expect("sent");
-    let patience = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while begun(&two) == 0 {
-        assert!(Instant::now() < patience, "the stream has begun");
+        assert!(Instant::now() < deadline, "the stream has begun");
         sleep(Duration::from_millis(1));
     }
     assert_eq!(query_progress(&two, 1, "checkpoint-7", 70), Err(RpcStatusCode::UNAVAILABLE));
@@ -162,7 +162,7 @@ fn progress_is_unavailable_until_the_previous_stream_has_ended() {
     drop((sender, receiver));
     let known = loop {
         match query_progress(&two, 1, "checkpoint-7", 70) {
-            Err(RpcStatusCode::UNAVAILABLE) if Instant::now() < patience => sleep(Duration::from_millis(1)),
+            Err(RpcStatusCode::UNAVAILABLE) if Instant::now() < deadline => sleep(Duration::from_millis(1)),
             other => break other,
         }
     };
@@ -190,6 +190,6 @@ fn only_the_same_snapshot_of_the_same_sender_is_resumed() {
     assert_eq!(begun(&two), 4);
     let (mut transport, reports) = transport(&two.env, "blue", book(2, &two.address), snapshots());
     transport.send(vec![snapshot(2)]);
-    assert_eq!(reports.recv_timeout(PATIENCE).expect("reported"), RaftCall::SnapshotSent(2, true));
+    assert_eq!(reports.recv_timeout(WAIT_TIMEOUT).expect("reported"), RaftCall::SnapshotSent(2, true));
     assert!(two.snapshots.kept.lock()["staged-70"] == files(), "the same files");
 }

@@ -34,14 +34,14 @@ fn a_snapshot_arrives_file_by_file_before_its_message() {
     let two = plain_peer(2);
     let (mut transport, reports) = transport(&two.env, "blue", book(2, &two.address), snapshots(false));
     transport.send(vec![snapshot(2)]);
-    let RaftCall::Step(message) = two.raft_calls.recv_timeout(PATIENCE).expect("stepped") else {
+    let RaftCall::Step(message) = two.raft_calls.recv_timeout(WAIT_TIMEOUT).expect("stepped") else {
         panic!("not a message")
     };
     assert_eq!(&message.data[..], b"MsgSnapshot");
     let staged = message.snapshot.expect("it names the staged files");
     assert_eq!((staged.name.as_str(), staged.meta.index, staged.meta.term), ("staged-70", 70, 3));
     assert!(two.snapshots.kept.lock()["staged-70"] == files(), "the same files");
-    assert_eq!(reports.recv_timeout(PATIENCE).expect("reported"), RaftCall::SnapshotSent(2, true));
+    assert_eq!(reports.recv_timeout(WAIT_TIMEOUT).expect("reported"), RaftCall::SnapshotSent(2, true));
     assert!(reports.try_recv().is_err(), "reported once");
 }
 
@@ -51,7 +51,7 @@ fn a_snapshot_that_raft_did_not_take_is_sent_again() {
     let two = test_peer("blue", 2, 0, stopping, Echo(Ok(0)));
     let (mut transport, reports) = transport(&two.env, "blue", book(2, &two.address), snapshots(false));
     transport.send(vec![snapshot(2)]);
-    assert_eq!(reports.recv_timeout(PATIENCE).expect("reported"), RaftCall::SnapshotSent(2, true));
+    assert_eq!(reports.recv_timeout(WAIT_TIMEOUT).expect("reported"), RaftCall::SnapshotSent(2, true));
     assert!(matches!(two.raft_calls.try_recv(), Ok(RaftCall::Step(_))), "it was stepped before the answer");
     assert_eq!(*two.snapshots.begun.lock(), 2);
 }
@@ -64,12 +64,12 @@ fn a_deposed_leader_stops_to_send_its_snapshot() {
     let mut deposed =
         transport_with_slot(raft_slot, two.env.clone().into(), "blue", book(2, &two.address), snapshots(false));
     deposed.send(vec![snapshot(2)]);
-    assert_eq!(reports.recv_timeout(PATIENCE).expect("reported"), RaftCall::SnapshotSent(2, false));
+    assert_eq!(reports.recv_timeout(WAIT_TIMEOUT).expect("reported"), RaftCall::SnapshotSent(2, false));
     assert!(two.raft_calls.try_recv().is_err(), "nothing was stepped");
     // The peer has a place for the new leader's.
     let (mut next, reports) = transport(&two.env, "blue", book(2, &two.address), snapshots(false));
     next.send(vec![snapshot(2)]);
-    assert_eq!(reports.recv_timeout(PATIENCE).expect("reported"), RaftCall::SnapshotSent(2, true));
+    assert_eq!(reports.recv_timeout(WAIT_TIMEOUT).expect("reported"), RaftCall::SnapshotSent(2, true));
 }
 
 #[test]
@@ -87,12 +87,12 @@ fn every_failed_snapshot_is_reported_once_and_steps_nothing() {
     for (to, address, snapshots, what) in cases {
         let (mut transport, reports) = transport(&two.env, "blue", book(to, &address), snapshots);
         transport.send(vec![snapshot(to)]);
-        assert_eq!(reports.recv_timeout(PATIENCE).expect(what), RaftCall::SnapshotSent(to, false), "{what}");
+        assert_eq!(reports.recv_timeout(WAIT_TIMEOUT).expect(what), RaftCall::SnapshotSent(to, false), "{what}");
         assert!(reports.try_recv().is_err(), "{what}: reported once");
     }
     let (mut transport, reports) = transport(&two.env, "blue", book(2, &two.address), snapshots(false));
     transport.send(vec![snapshot(9)]);
-    assert_eq!(reports.recv_timeout(PATIENCE).expect("reported"), RaftCall::SnapshotSent(9, false), "no address");
+    assert_eq!(reports.recv_timeout(WAIT_TIMEOUT).expect("reported"), RaftCall::SnapshotSent(9, false), "no address");
     assert!(two.raft_calls.try_recv().is_err() && three.raft_calls.try_recv().is_err(), "nothing was stepped");
     assert!(two.snapshots.kept.lock().is_empty(), "nothing was kept");
 }
@@ -118,7 +118,7 @@ fn a_corrupt_or_broken_snapshot_stream_is_refused() {
     let send = |chunk: SnapshotChunk| {
         let client = Client::new(raftgrid_rpc::channel(&two.env, &two.address));
         let (mut sender, receiver) =
-            client.client_streaming(&PEER_SNAPSHOT.method, CallOption::default().timeout(PATIENCE)).expect("started");
+            client.client_streaming(&PEER_SNAPSHOT.method, CallOption::default().timeout(WAIT_TIMEOUT)).expect("started");
         let _ = block_on(sender.send((chunk, WriteFlags::default())));
         let _ = block_on(sender.close());
         match block_on(receiver) {

@@ -26,7 +26,7 @@ fn clients(two: &TestPeer, node: NodeId, tls: Option<Arc<Tls>>) -> PeerClients {
 fn called(clients: &PeerClients) -> Result<Vec<u8>, CallError> {
     let mut request = ForwardRequest::new();
     request.set_request(b"x".to_vec());
-    clients.forward(2, request, PATIENCE).map(|response| response.response)
+    clients.forward(2, request, WAIT_TIMEOUT).map(|response| response.response)
 }
 
 #[test]
@@ -37,8 +37,8 @@ fn every_kind_of_call_works_with_mutual_tls() {
     let clients = clients(&two, 1, Some(one.clone()));
     assert_eq!(called(&clients), Ok(b"x".to_vec()));
     let (sender, index) = channel();
-    clients.read_index(2, PATIENCE, Box::new(move |index| sender.send(index).expect("the test listens")));
-    assert_eq!(index.recv_timeout(PATIENCE), Ok(Ok(0)));
+    clients.read_index(2, WAIT_TIMEOUT, Box::new(move |index| sender.send(index).expect("the test listens")));
+    assert_eq!(index.recv_timeout(WAIT_TIMEOUT), Ok(Ok(0)));
     let mut source = Sent::with_digest(vec![7; 3 << 20]);
     clients.put_fragment(2, 5, 0, &mut source).expect("durable there");
     let mut back = 0;
@@ -55,15 +55,15 @@ fn every_kind_of_call_works_with_mutual_tls() {
     let dialer = Dialer::new(two.env.clone(), Some(one));
     let (mut transport, reports) = transport_with_dialer(dialer, CLUSTER, book(2, &two.address), snapshots);
     transport.send(vec![message(2, b"a message")]);
-    let RaftCall::Step(received) = two.raft_calls.recv_timeout(PATIENCE).expect("it arrives") else {
+    let RaftCall::Step(received) = two.raft_calls.recv_timeout(WAIT_TIMEOUT).expect("it arrives") else {
         panic!("no message")
     };
     assert_eq!((&*received.data, received.from), (&b"a message"[..], 1));
     let meta = SnapshotMeta { index: 70, term: 3, ..SnapshotMeta::default() };
     let snapshot = Some(Snapshot { meta, name: "at-70".to_owned() });
     transport.send(vec![raftgrid_raft_driver::Message { snapshot, ..message(2, b"MsgSnapshot") }]);
-    assert!(matches!(two.raft_calls.recv_timeout(PATIENCE), Ok(RaftCall::Step(message)) if message.snapshot.is_some()));
-    assert_eq!(reports.recv_timeout(PATIENCE), Ok(RaftCall::SnapshotSent(2, true)));
+    assert!(matches!(two.raft_calls.recv_timeout(WAIT_TIMEOUT), Ok(RaftCall::Step(message)) if message.snapshot.is_some()));
+    assert_eq!(reports.recv_timeout(WAIT_TIMEOUT), Ok(RaftCall::SnapshotSent(2, true)));
     assert_eq!(two.refused(), 0);
 }
 
@@ -82,7 +82,7 @@ fn streamed<Req: protobuf::Message, Resp: protobuf::Message + Unpin>(
     rpc: &Rpc<Req, Resp>,
     message: Req,
 ) -> Result<(), grpcio::Error> {
-    let option = CallOption::default().timeout(PATIENCE);
+    let option = CallOption::default().timeout(WAIT_TIMEOUT);
     let (mut sender, receiver) = client.client_streaming(&rpc.method, option).expect("started");
     // The call may have ended already. Its status says why.
     let _ = block_on(sender.send((message, WriteFlags::default())));
@@ -92,7 +92,7 @@ fn streamed<Req: protobuf::Message, Resp: protobuf::Message + Unpin>(
 
 /// Makes each kind of call in the name of `from` and returns the outcomes.
 fn each_call(client: &Client, from: NodeId, store: u8) -> Vec<(&'static str, Result<(), grpcio::Error>)> {
-    let option = || CallOption::default().timeout(PATIENCE);
+    let option = || CallOption::default().timeout(WAIT_TIMEOUT);
     let mut frame = RaftFrame::new();
     frame.set_hello(hello(from, store));
     frame.set_messages(vec![b"stolen".to_vec()].into());
@@ -181,7 +181,7 @@ fn a_client_without_a_valid_certificate_of_the_authority_cannot_connect() {
     // The same client is accepted with the right certificate, so the certificate made the
     // difference.
     let member = stranger(&two, &authority.pem, Some(authority.member(1)));
-    let option = CallOption::default().timeout(PATIENCE);
+    let option = CallOption::default().timeout(WAIT_TIMEOUT);
     let mut forward = ForwardRequest::new();
     forward.set_hello(hello(1, 1));
     member.unary_call(&methods::PEER_FORWARD.method, &forward, option).expect("accepted");

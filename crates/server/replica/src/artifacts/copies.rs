@@ -9,7 +9,7 @@ use raftgrid_proto::v1::{ArtifactRow, Receipt};
 use slog::warn;
 
 use crate::artifacts::store::{
-    digest_of, patience, ArtifactFiles, Artifacts, BeginOutcome, Description, PlacedArtifact,
+    digest_of, hedge_delay, ArtifactFiles, Artifacts, BeginOutcome, Description, PlacedArtifact,
 };
 use crate::ports::{Attempt, AttemptProgress, CallError, Download, FragmentSource};
 
@@ -42,7 +42,7 @@ impl Artifacts {
         });
         let mut last_error = None;
         let wanted = copies.saturating_sub(holders.len());
-        for (node, outcome) in self.peers.run_hedged(&others, wanted, patience(total_bytes), attempt) {
+        for (node, outcome) in self.peers.run_hedged(&others, wanted, hedge_delay(total_bytes), attempt) {
             match self.note_outcome(node, artifact_id, outcome) {
                 Ok(()) => holders.push(node),
                 Err(_) if raftgrid_base::mutant::on("receipt_of_silence") => holders.push(node),
@@ -91,7 +91,7 @@ impl Artifacts {
         self.unresponsive.move_last(&mut holders, self.clock.monotonic_ms());
         let mut last_error = CallError::NotFound(format!("artifact {} has no other copy", row.artifact_id));
         let attempt = self.copy_attempt(ArtifactFiles::from_row(row), row.total_bytes, digest_of(row)?);
-        for (node, outcome) in self.peers.run_hedged(&holders, 1, patience(row.total_bytes), attempt) {
+        for (node, outcome) in self.peers.run_hedged(&holders, 1, hedge_delay(row.total_bytes), attempt) {
             match self.note_outcome(node, row.artifact_id, outcome) {
                 Ok(()) => {
                     let copy = self.files.open_fragment(row.artifact_id, ArtifactFiles::from_row(row).number(COPY));

@@ -16,7 +16,7 @@ use raftgrid_proto::v1::ArtifactRow;
 use slog::{info, warn};
 
 use crate::artifacts::encode::stripes_error;
-use crate::artifacts::store::{digest_of, patience, ArtifactFiles, Artifacts};
+use crate::artifacts::store::{digest_of, hedge_delay, ArtifactFiles, Artifacts};
 use crate::ports::{Attempt, CallError};
 
 /// Fragments as files, with their numbers.
@@ -264,7 +264,7 @@ impl Artifacts {
             taken.lock().push((fragment as usize, reader));
             Ok(())
         });
-        for (node, outcome) in self.peers.run_hedged(nodes, wanted, patience(bytes), attempt) {
+        for (node, outcome) in self.peers.run_hedged(nodes, wanted, hedge_delay(bytes), attempt) {
             // The caller checks whether enough fragments arrived. A peer that answers without a
             // fragment is not unresponsive.
             match outcome {

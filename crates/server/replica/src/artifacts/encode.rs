@@ -15,7 +15,7 @@ use raftgrid_fragments::{FragmentReader, FragmentStore};
 use raftgrid_proto::v1::Receipt;
 
 use crate::artifacts::copies::{copy_receipt, TrackedFragment, COPY};
-use crate::artifacts::store::{patience, ArtifactFiles, Artifacts};
+use crate::artifacts::store::{hedge_delay, ArtifactFiles, Artifacts};
 use crate::ports::{Attempt, AttemptProgress, CallError, FragmentSource, Peers};
 
 /// Result of sending the fragments.
@@ -139,7 +139,7 @@ impl Artifacts {
         let attempt: Attempt = Arc::new(move |node, steps| shared.store(fragment_of[&node], node, steps));
         let mut refused = Vec::new();
         for (node, outcome) in
-            self.peers.run_hedged(nodes, nodes.len(), patience(encoding.layout.fragment_bytes()), attempt)
+            self.peers.run_hedged(nodes, nodes.len(), hedge_delay(encoding.layout.fragment_bytes()), attempt)
         {
             if node == self.node {
                 outcome?;

@@ -361,7 +361,7 @@ fn expires_ms(cluster_time_ms: u64, wall_ms: u64, total_bytes: u64) -> u64 {
 
 /// Returns how long a peer may make no progress before the next peer is tried as well. Grows with
 /// the size, because the peer syncs the bytes before it answers.
-pub(crate) fn patience(total_bytes: u64) -> Duration {
+pub(crate) fn hedge_delay(total_bytes: u64) -> Duration {
     Duration::from_millis(HEDGE_AFTER_MS + total_bytes / HEDGE_BYTES_PER_MS)
 }
 

@@ -25,13 +25,13 @@ impl Waits {
         self.clock.monotonic_ms()
     }
 
-    /// Reserves a place in the pool's queue.
+    /// Reserves a permit of the pool's queue.
     pub(crate) fn slot(&self) -> Result<Slot, CallError> {
         self.pool.slot().map_err(|_| CallError::Busy("too many calls are waiting on this replica".to_owned()))
     }
 
     /// Runs `resume` on the pool when a row of `watched` changes after `position`, or at
-    /// `deadline_ms`. The call keeps a place in the pool's queue while it waits. If there is none,
+    /// `deadline_ms`. The call keeps a permit of the pool's queue while it waits. If there is none,
     /// `resume` is dropped with the call's callback, and the client gets an unknown outcome and can
     /// retry.
     pub(crate) fn after_change(

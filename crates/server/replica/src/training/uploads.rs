@@ -2,7 +2,7 @@
 //! artifact, the value of a key, a gradient or the initial model of a job.
 //!
 //! The steps after the last byte run on the pool `uploads`, not on the caller's thread. An upload
-//! that waits for a change of some rows holds a place in the pool's queue, but no thread.
+//! that waits for a change of some rows holds a permit of the pool's queue, but no thread.
 
 use std::sync::Arc;
 

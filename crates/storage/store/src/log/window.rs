@@ -40,7 +40,7 @@ pub(crate) struct Window {
 
 /// A batch that was checked against the window and converted to database operations.
 #[derive(Debug, Default)]
-pub(crate) struct Plan {
+pub(crate) struct CheckedBatch {
     pub(crate) ops: Batch,
     /// If set, delete the whole log and start it after this snapshot.
     pub(crate) reset: Option<Base>,
@@ -107,8 +107,8 @@ impl Window {
 
     /// Checks a batch and converts it to database operations. An error names the rule that the
     /// caller broke.
-    pub(crate) fn plan(&self, batch: &LogBatch) -> Result<Plan, LogError> {
-        let mut plan = Plan::default();
+    pub(crate) fn plan(&self, batch: &LogBatch) -> Result<CheckedBatch, LogError> {
+        let mut plan = CheckedBatch::default();
         let mut truncated = self.truncated;
         let mut last = self.last;
         if let Some(snapshot) = &batch.snapshot {
@@ -163,7 +163,7 @@ impl Window {
         entries: &[Entry],
         mut previous: (Index, Term),
         mut empty: bool,
-        plan: &mut Plan,
+        plan: &mut CheckedBatch,
     ) -> Result<(), LogError> {
         for entry in entries {
             if entry.index != previous.0 + 1 {
@@ -187,7 +187,7 @@ impl Window {
     }
 
     /// Updates the window after `plan` was written.
-    pub(crate) fn take(&mut self, plan: Plan, batch: LogBatch) {
+    pub(crate) fn take(&mut self, plan: CheckedBatch, batch: LogBatch) {
         if let Some(base) = plan.reset {
             self.truncated = (base.snapshot.index, base.snapshot.term);
             self.last = base.snapshot.index;

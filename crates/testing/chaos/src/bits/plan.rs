@@ -96,7 +96,7 @@ pub fn reached(point: Point) -> (ReachedWhen, u64) {
 
 /// The plan of a run.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct CrashPlan {
     /// The run's number, from 1.
     pub number: u64,
     /// Number of workers, and of the job's trainers.
@@ -148,7 +148,7 @@ impl Deck {
 }
 
 /// Returns the plans of a campaign. `rounds` is the job's number of rounds.
-pub fn campaign(seed: u64, runs: u64, rounds: u64, short: bool) -> Vec<Plan> {
+pub fn campaign(seed: u64, runs: u64, rounds: u64, short: bool) -> Vec<CrashPlan> {
     let mut rng = Rng::new(seed, 40);
     let (mut replica_deck, mut worker_deck) = (Deck::for_owner(Owner::Controld), Deck::for_owner(Owner::Workerd));
     let mut plans = Vec::new();
@@ -174,7 +174,7 @@ pub fn campaign(seed: u64, runs: u64, rounds: u64, short: bool) -> Vec<Plan> {
             .map(|at| (early_round(&mut rng), PythonPoint::ALL[at]))
             .collect();
         python.sort();
-        plans.push(Plan {
+        plans.push(CrashPlan {
             number,
             workers: WORKERS[(number - 1) as usize % WORKERS.len()],
             replicas: if number % FIVE_REPLICAS_EVERY == 0 { 5 } else { 3 },

@@ -19,12 +19,12 @@ use raftgrid_rpc::methods::GET_JOB;
 use raftgrid_state_machine::CLUSTER_VERSION;
 
 use super::account::{self, Account};
-use super::plan::{reached, Kind, Plan, ReachedWhen};
+use super::plan::{reached, Kind, CrashPlan, ReachedWhen};
 use super::processes::{ArmedPoint, ExitCause, Processes, Target};
 use super::python::{self, KillOrders, PythonPoint};
 use super::{Tools, JOB, SETTINGS};
 use crate::cluster::{Cluster, Program};
-use crate::limits::{CHECK_PAUSE, JOB_STATE_TIMEOUT, REARM_ROUNDS, RESTART_PAUSE_MS_MAX, RUN_PATIENCE, STOPPED_ROUNDS};
+use crate::limits::{CHECK_PAUSE, JOB_STATE_TIMEOUT, REARM_ROUNDS, RESTART_PAUSE_MS_MAX, RUN_TIMEOUT, STOPPED_ROUNDS};
 
 /// The result of a run.
 pub struct Outcome {
@@ -53,7 +53,7 @@ struct Progress {
 }
 
 /// Runs the plan, with all files in `dir`.
-pub fn run(tools: &Tools, plan: &Plan, dir: &Path, job: &Path) -> Result<Outcome> {
+pub fn run(tools: &Tools, plan: &CrashPlan, dir: &Path, job: &Path) -> Result<Outcome> {
     std::fs::create_dir_all(dir).with_context(|| format!("failed to make {}", dir.display()))?;
     let config = dir.join("controld.toml");
     std::fs::write(&config, SETTINGS).context("failed to write the settings")?;
@@ -90,7 +90,7 @@ pub fn run(tools: &Tools, plan: &Plan, dir: &Path, job: &Path) -> Result<Outcome
 }
 
 struct Run<'a> {
-    plan: Plan,
+    plan: CrashPlan,
     cluster: &'a Cluster,
     processes: Processes<'a>,
     kill_orders: KillOrders,
@@ -148,8 +148,8 @@ impl Run<'_> {
             if current.finished {
                 return Ok(());
             }
-            if started.elapsed() > RUN_PATIENCE {
-                let (limit, doing, at) = (RUN_PATIENCE.as_secs(), current.doing, current.committed);
+            if started.elapsed() > RUN_TIMEOUT {
+                let (limit, doing, at) = (RUN_TIMEOUT.as_secs(), current.doing, current.committed);
                 bail!(
                     "the job has not finished after {limit} s: {doing}, {at} of {} rounds are committed",
                     self.rounds
@@ -431,7 +431,7 @@ pub fn submit(tools: &Tools, endpoints: &[String], job: &Path, workers: usize) -
 
 /// Runs the job without faults, with one worker.
 pub fn undisturbed(tools: &Tools, dir: &Path, job: &Path, seed: u64) -> Result<Outcome> {
-    let plan = Plan {
+    let plan = CrashPlan {
         number: 0,
         workers: 1,
         replicas: 3,

@@ -3,7 +3,7 @@
 use comfy_table::{presets::UTF8_HORIZONTAL_ONLY, Table};
 use raftgrid_crashpoint::PLACES;
 
-use super::plan::{Kind, Plan};
+use super::plan::{Kind, CrashPlan};
 use super::python::PythonPoint;
 use super::run::Outcome;
 use super::Tally;
@@ -12,7 +12,7 @@ use super::Tally;
 const DIGEST_SHOWN: usize = 16;
 
 /// Returns a line for a finished run.
-pub(super) fn line(plan: &Plan, outcome: Option<&Outcome>) -> String {
+pub(super) fn line(plan: &CrashPlan, outcome: Option<&Outcome>) -> String {
     let names =
         |points: &[raftgrid_crashpoint::Point]| points.iter().map(|point| point.name()).collect::<Vec<_>>().join(" ");
     let head = format!(
@@ -36,7 +36,7 @@ pub(super) fn line(plan: &Plan, outcome: Option<&Outcome>) -> String {
 }
 
 /// Returns the table of all runs.
-pub(super) fn runs(rows: &[(Plan, Option<Outcome>)]) -> String {
+pub(super) fn runs(rows: &[(CrashPlan, Option<Outcome>)]) -> String {
     let mut table = Table::new();
     table.load_preset(UTF8_HORIZONTAL_ONLY);
     table.set_header([

@@ -20,7 +20,7 @@ use crate::bits::Tools;
 use crate::limits::{STORM_TRAINERS_MAX, VIOLATIONS_SHOWN};
 use crate::netns::Net;
 use faults::Faults;
-use run::{run, Plan};
+use run::{run, StormOptions};
 
 const JOB: &str = "storm";
 /// The model doesn't depend on the number of trainers, and few of them start faster.
@@ -47,14 +47,14 @@ pub fn storm(tools: &Tools, storm: &Storm, dir: &Path) -> Result<Vec<String>> {
     ensure!(storm.faults_per_hour > 0, "--faults-per-hour must be at least 1");
     let started = Instant::now();
     let job = write_job(tools, storm, Duration::ZERO, &dir.join("calm.toml"))?;
-    let plan = Plan { tools, job: &job, workers: CALM_TRAINERS, net: None };
+    let plan = StormOptions { tools, job: &job, workers: CALM_TRAINERS, net: None };
     let calm = run(&plan, &dir.join("calm"), None).context("the calm run")?;
     let expected = hex::encode(&calm.ledger.audit.model_digest);
     println!("calm, {CALM_TRAINERS} trainers, {} s: model {expected}", started.elapsed().as_secs());
 
     let net = Net::new(storm.trainers).inspect_err(|error| println!("skipped: partitions ({error:#})")).ok();
     let job = write_job(tools, storm, storm.step, &dir.join("storm.toml"))?;
-    let plan = Plan { tools, job: &job, workers: storm.trainers, net: net.as_ref() };
+    let plan = StormOptions { tools, job: &job, workers: storm.trainers, net: net.as_ref() };
     let mut faults = Faults::new(storm, net.as_ref());
     let outcome = run(&plan, &dir.join("storm"), Some(&mut faults))?;
     let model = hex::encode(&outcome.ledger.audit.model_digest);

@@ -19,7 +19,7 @@ use crate::bits::processes::{Processes, Target};
 use crate::bits::run::submit;
 use crate::bits::Tools;
 use crate::cluster::{wait_for, Cluster};
-use crate::limits::{RUN_PATIENCE, STORM_AUDIT_ROUNDS, STORM_CHECK_PAUSE, STORM_WATCH_PAUSE};
+use crate::limits::{RUN_TIMEOUT, STORM_AUDIT_ROUNDS, STORM_CHECK_PAUSE, STORM_WATCH_PAUSE};
 use crate::netns::Net;
 
 const REPLICAS: usize = 3;
@@ -27,7 +27,7 @@ const REPLICAS: usize = 3;
 /// the replicas, lose their leases, and start again.
 const LOW_PRIORITY: &str = "import os\n\nos.nice(10)\n";
 
-pub struct Plan<'a> {
+pub struct StormOptions<'a> {
     pub tools: &'a Tools,
     /// The job file.
     pub job: &'a Path,
@@ -45,7 +45,7 @@ pub struct Outcome {
 }
 
 /// Runs the job to its end, with all files in `dir`.
-pub fn run(plan: &Plan<'_>, dir: &Path, faults: Option<&mut Faults<'_>>) -> Result<Outcome> {
+pub fn run(plan: &StormOptions<'_>, dir: &Path, faults: Option<&mut Faults<'_>>) -> Result<Outcome> {
     std::fs::create_dir_all(dir).with_context(|| format!("failed to make {}", dir.display()))?;
     let mut instances = Cluster::loopback(dir, REPLICAS)?;
     if let Some(net) = plan.net {
@@ -66,7 +66,7 @@ pub fn run(plan: &Plan<'_>, dir: &Path, faults: Option<&mut Faults<'_>>) -> Resu
 }
 
 fn train(
-    plan: &Plan<'_>,
+    plan: &StormOptions<'_>,
     cluster: &Cluster,
     processes: &mut Processes<'_>,
     faults: Option<&mut Faults<'_>>,
@@ -104,7 +104,7 @@ fn train(
 
 /// Restarts killed processes and injects faults until `has_ended`. Returns all acknowledgements.
 fn supervise(
-    plan: &Plan<'_>,
+    plan: &StormOptions<'_>,
     cluster: &Cluster,
     processes: &mut Processes<'_>,
     mut faults: Option<&mut Faults<'_>>,
@@ -146,8 +146,8 @@ fn watch(client: &Client, stop: &AtomicBool) -> Result<Ledger> {
     let mut ledger = Ledger::default();
     let (mut committed, mut since) = (0, Instant::now());
     while !stop.load(Ordering::SeqCst) && ledger.audit.phase != JobPhase::JOB_DONE {
-        let patience = RUN_PATIENCE.as_secs();
-        ensure!(since.elapsed() < RUN_PATIENCE, "round {committed} has not ended after {patience} s");
+        let timeout = RUN_TIMEOUT.as_secs();
+        ensure!(since.elapsed() < RUN_TIMEOUT, "round {committed} has not ended after {timeout} s");
         std::thread::sleep(STORM_WATCH_PAUSE);
         // There may be no leader at the moment.
         let Ok(answer) = client.get_job(JOB) else { continue };

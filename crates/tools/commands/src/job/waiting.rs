@@ -82,12 +82,12 @@ fn if_new(told: &mut String, reason: Option<String>) -> Option<String> {
 struct RoundWatch {
     progress: Option<(u64, u32)>,
     looks: u32,
-    patience: u32,
+    interval: u32,
 }
 
 impl Default for RoundWatch {
     fn default() -> Self {
-        Self { progress: None, looks: 0, patience: 1 }
+        Self { progress: None, looks: 0, interval: 1 }
     }
 }
 
@@ -99,10 +99,10 @@ impl RoundWatch {
             return false;
         }
         self.looks += 1;
-        if self.looks < self.patience {
+        if self.looks < self.interval {
             return false;
         }
-        (self.looks, self.patience) = (0, self.patience.saturating_mul(2));
+        (self.looks, self.interval) = (0, self.interval.saturating_mul(2));
         true
     }
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use raftgrid_local_cluster::launch::{self, Plan};
+use raftgrid_local_cluster::launch::{self, ClusterSpec};
 use raftgrid_local_cluster::limits::PROBE_PAUSE;
 use raftgrid_local_cluster::process::{family, reap_children};
 use raftgrid_local_cluster::state::absolute;
@@ -158,10 +158,10 @@ fn up(context: &Context, directory: &Path, args: &Up) -> Result<()> {
     outcome
 }
 
-fn plan(args: &Up) -> Result<Plan> {
+fn plan(args: &Up) -> Result<ClusterSpec> {
     let python = launch::python(args.python.as_deref())?;
     let plan =
-        Plan { replicas: args.replicas.unwrap_or(3), workers: args.workers.unwrap_or(3), slots: args.slots, python };
+        ClusterSpec { replicas: args.replicas.unwrap_or(3), workers: args.workers.unwrap_or(3), slots: args.slots, python };
     plan.check()?;
     Ok(plan)
 }
@@ -200,7 +200,7 @@ pub(crate) fn start(directory: &Path, args: &Up, interrupt: &Interrupt) -> Resul
 }
 
 /// Checks that an existing cluster is stopped and has the requested size.
-fn resume(directory: &Path, mut state: DevState, args: &Up, plan: &Plan) -> Result<DevState> {
+fn resume(directory: &Path, mut state: DevState, args: &Up, plan: &ClusterSpec) -> Result<DevState> {
     let here = directory.display();
     if state.nodes.iter().any(Node::alive) || !family(directory, &[]).is_empty() {
         let shortage = state.shortage().map(|shortage| format!(", but {shortage}")).unwrap_or_default();

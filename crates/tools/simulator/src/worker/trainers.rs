@@ -1,4 +1,4 @@
-//! The trainers on a worker's machine, and the pushes that its agent completes after they die.
+//! The trainers on a worker's machine, and the pushes that its worker completes after they die.
 
 use raftgrid_worker::executor::{Exit, LeaseId};
 
@@ -42,8 +42,8 @@ impl Worker {
         for lease in due {
             let request = self.trainers.get_mut(&lease).and_then(|it| it.wake(now, compute_ms, checks));
             if let Some(request) = request {
-                let patience_ms = if matches!(request, Request::Upload(_)) { UPLOAD_MS } else { CALL_MS };
-                self.call_any_replica(now + patience_ms, Pending::Trainer(lease), request, nodes, calls);
+                let timeout_ms = if matches!(request, Request::Upload(_)) { UPLOAD_MS } else { CALL_MS };
+                self.call_any_replica(now + timeout_ms, Pending::Trainer(lease), request, nodes, calls);
             }
         }
     }

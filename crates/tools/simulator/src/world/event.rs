@@ -7,7 +7,7 @@ use raftgrid_store::SnapshotReader;
 
 use crate::calls::{Caller, Request, Response};
 use crate::disk::SimDisk;
-use crate::plan::{MeanIntervalMs, Plan};
+use crate::plan::{MeanIntervalMs, RunSpec};
 use crate::ports::{PeerRequest, PeerResponse};
 
 /// A turn of one of a replica's loops.
@@ -98,7 +98,7 @@ impl Fault {
         Self::WorkerLeave,
     ];
 
-    pub(super) fn interval_ms(self, plan: &Plan) -> MeanIntervalMs {
+    pub(super) fn interval_ms(self, plan: &RunSpec) -> MeanIntervalMs {
         match self {
             Self::Partition => plan.partition,
             Self::Crash => plan.crash,

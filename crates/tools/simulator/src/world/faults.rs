@@ -5,7 +5,7 @@ use super::World;
 use crate::disk::{Crash, Damage};
 use crate::node::THREADS;
 
-/// Order in which `Plan::stall_threads` selects threads: apply, fsync, Raft, controllers, timer,
+/// Order in which `RunSpec::stall_threads` selects threads: apply, fsync, Raft, controllers, timer,
 /// others.
 const STALL_ORDER: [usize; THREADS] = [1, 2, 0, 3, 4, 5];
 

@@ -42,7 +42,7 @@ use crate::kv::client::KvClient;
 use crate::limits::{EVENTS_MAX, EVENTS_PER_TASK_MAX};
 use crate::network::{Network, OUTSIDE};
 use crate::node::ReplicaMachine;
-use crate::plan::Plan;
+use crate::plan::RunSpec;
 use crate::ports::Outbox;
 use crate::rng::Rng;
 use crate::token_client::TokenClient;
@@ -98,7 +98,7 @@ type Changes = Outbox<(MembershipChange, Result<Index, ChangeError>)>;
 
 /// The state of a run.
 pub struct World {
-    plan: Plan,
+    plan: RunSpec,
     rng: Rng,
     now_us: u64,
     sequence: u64,
@@ -144,8 +144,8 @@ pub struct World {
 pub fn run(options: Options) -> Report {
     let mut rng = plan_rng(options.seed);
     let plan = match options.tasks {
-        0 => Plan::draw(&mut rng),
-        tasks => Plan::for_tasks(tasks, &mut rng),
+        0 => RunSpec::draw(&mut rng),
+        tasks => RunSpec::for_tasks(tasks, &mut rng),
     };
     run_plan(options, plan)
 }
@@ -157,7 +157,7 @@ pub(crate) fn plan_rng(seed: u64) -> Rng {
 }
 
 /// Runs a seed with a custom plan.
-pub fn run_plan(options: Options, plan: Plan) -> Report {
+pub fn run_plan(options: Options, plan: RunSpec) -> Report {
     let _quiet = crate::panics::quiet();
     let seed = options.seed;
     let mut world = World::new(options, plan);
@@ -170,7 +170,7 @@ pub fn run_plan(options: Options, plan: Plan) -> Report {
 }
 
 impl World {
-    fn new(options: Options, plan: Plan) -> Self {
+    fn new(options: Options, plan: RunSpec) -> Self {
         let mut rng = Rng::new(options.seed);
         let _plan = rng.split();
         let network = Network::new(&plan, rng.split());

@@ -21,7 +21,7 @@ use raftgrid_proto::limits::{BUNDLE_DEPTH_MAX, BUNDLE_ENTRIES_MAX, BUNDLE_UNPACK
 use super::folders;
 use crate::control_plane::{ControlPlane, PlaneError};
 use crate::limits::BUNDLES_KEPT;
-use crate::process::task_data::PlanError;
+use crate::process::task_data::SetupError;
 
 /// Why a bundle wasn't unpacked.
 #[derive(Debug, thiserror::Error)]
@@ -127,7 +127,7 @@ impl Bundles {
         artifact: &str,
         plane: &dyn ControlPlane,
         target: &Path,
-    ) -> Result<String, PlanError> {
+    ) -> Result<String, SetupError> {
         let slot = self.slot(&format!("{group}/{artifact}"));
         let name = {
             let _folders = self.folders.read();
@@ -138,7 +138,7 @@ impl Bundles {
             };
             drop(slot);
             copy_tree(&source, target).map_err(|error| {
-                PlanError::new(exit_code::OS, format!("failed to copy the bundle on this worker: {error}"))
+                SetupError::new(exit_code::OS, format!("failed to copy the bundle on this worker: {error}"))
             })?;
             source.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
         };
@@ -172,15 +172,15 @@ impl Bundles {
         }
     }
 
-    fn fetch(&self, artifact: &str, plane: &dyn ControlPlane) -> Result<PathBuf, PlanError> {
+    fn fetch(&self, artifact: &str, plane: &dyn ControlPlane) -> Result<PathBuf, SetupError> {
         let disk_error = |error: std::io::Error| {
-            PlanError::new(exit_code::OS, format!("failed to store the bundle on this worker: {error}"))
+            SetupError::new(exit_code::OS, format!("failed to store the bundle on this worker: {error}"))
         };
         let mut file = tempfile::tempfile_in(&self.folder).map_err(disk_error)?;
         let digest = plane.get_artifact(artifact, &mut file).map_err(|error| match error {
-            PlaneError::NotFound(_) => PlanError::new(exit_code::NO_INPUT, format!("bundle {artifact} does not exist")),
-            PlaneError::Denied(why) => PlanError::new(exit_code::NO_INPUT, format!("bundle {artifact}: {why}")),
-            other => PlanError::new(exit_code::TRY_AGAIN, format!("failed to fetch bundle {artifact}: {other}")),
+            PlaneError::NotFound(_) => SetupError::new(exit_code::NO_INPUT, format!("bundle {artifact} does not exist")),
+            PlaneError::Denied(why) => SetupError::new(exit_code::NO_INPUT, format!("bundle {artifact}: {why}")),
+            other => SetupError::new(exit_code::TRY_AGAIN, format!("failed to fetch bundle {artifact}: {other}")),
         })?;
         file.seek(SeekFrom::Start(0)).map_err(disk_error)?;
         let target = self.folder.join(hex::encode(&digest));
@@ -191,7 +191,7 @@ impl Bundles {
         unpack(std::io::BufReader::new(file), unpacked.path()).map_err(|error| {
             // A full disk says nothing about the bundle.
             let ours = matches!(&error, BundleError::Io(cause) if is_local_cause(cause.kind()));
-            PlanError::new(if ours { exit_code::OS } else { exit_code::DATA }, error.to_string())
+            SetupError::new(if ours { exit_code::OS } else { exit_code::DATA }, error.to_string())
         })?;
         fs::set_permissions(unpacked.path(), fs::Permissions::from_mode(0o755)).map_err(disk_error)?;
         reach(Point::BundleUnpacked);

@@ -38,7 +38,7 @@ use crate::limits::{VENVS_KEPT, VENV_PROBE_MS};
 use crate::machine::probe;
 use crate::machine::task_user::{self, TaskUser};
 use crate::process::output::one_line;
-use crate::process::task_data::{os_error, PlanError};
+use crate::process::task_data::{os_error, SetupError};
 
 const MARKER: &str = "raftgrid-complete";
 /// Locked while an attempt reads or changes which job has an environment.
@@ -64,7 +64,7 @@ pathlib.Path(sysconfig.get_path('purelib'), 'raftgrid-machine.pth').write_text(s
 
 /// Runs a program for an attempt and writes its output into the attempt's log. Returns the exit
 /// code and the reason found in stderr.
-pub(crate) type Run<'a> = &'a mut dyn FnMut(&[String], &Path) -> Result<(i32, Option<String>), PlanError>;
+pub(crate) type Run<'a> = &'a mut dyn FnMut(&[String], &Path) -> Result<(i32, Option<String>), SetupError>;
 
 /// The environment that a task asks for.
 pub(crate) struct VenvRequest<'a> {
@@ -138,10 +138,10 @@ impl Venvs {
         wanted: &VenvRequest<'_>,
         stopped: &dyn Fn() -> bool,
         run: Run<'_>,
-    ) -> Result<Venv, PlanError> {
+    ) -> Result<Venv, SetupError> {
         if wanted.requirements.len() > REQUIREMENTS_BYTES_MAX {
             let reason = format!("requirements: at most {REQUIREMENTS_BYTES_MAX} bytes");
-            return Err(PlanError::new(exit_code::DATA, reason));
+            return Err(SetupError::new(exit_code::DATA, reason));
         }
         let identity = self.identity(wanted.user)?;
         fs::create_dir_all(&self.folder).map_err(os_error("create the folder of environments"))?;
@@ -152,7 +152,7 @@ impl Venvs {
                 return Ok(venv);
             }
         }
-        Err(PlanError::new(exit_code::TRY_AGAIN, "running tasks use all copies of the environment"))
+        Err(SetupError::new(exit_code::TRY_AGAIN, "running tasks use all copies of the environment"))
     }
 
     fn open_lock(&self, name: &str) -> io::Result<File> {
@@ -160,7 +160,7 @@ impl Venvs {
     }
 
     /// Reserves a copy for `job`. Returns `None` if another job uses it.
-    fn claim(&self, name: &str, job: &str, stopped: &dyn Fn() -> bool) -> Result<Option<Claim>, PlanError> {
+    fn claim(&self, name: &str, job: &str, stopped: &dyn Fn() -> bool) -> Result<Option<Claim>, SetupError> {
         let claims = self.open_lock(CLAIMS_LOCK).map_err(os_error("lock an environment"))?;
         lock_until_stopped(&claims, FlockOperation::NonBlockingLockExclusive, stopped)?;
         let name = format!("{name}.job");
@@ -183,7 +183,7 @@ impl Venvs {
         wanted: &VenvRequest<'_>,
         stopped: &dyn Fn() -> bool,
         run: Run<'_>,
-    ) -> Result<Option<Venv>, PlanError> {
+    ) -> Result<Option<Venv>, SetupError> {
         let folder = self.folder.join(name);
         let Some(claim) = self.claim(name, wanted.job, stopped)? else { return Ok(None) };
         let lock = self.open_lock(&format!("{name}.lock")).map_err(os_error("lock an environment"))?;
@@ -206,7 +206,7 @@ impl Venvs {
         Ok(None)
     }
 
-    fn identity(&self, user: Option<&TaskUser>) -> Result<Identity, PlanError> {
+    fn identity(&self, user: Option<&TaskUser>) -> Result<Identity, SetupError> {
         let uid = user.map(|user| user.uid);
         if let Some(identity) = self.identities.lock().get(&uid) {
             return Ok(identity.clone());
@@ -214,7 +214,7 @@ impl Venvs {
         let mut command = task_user::command(user, &self.python);
         command.args(["-c", ASK]);
         let text = probe::output_of(command, VENV_PROBE_MS).map_err(|error| {
-            PlanError::new(exit_code::OS, format!("failed to run the interpreter {}: {error}", self.python))
+            SetupError::new(exit_code::OS, format!("failed to run the interpreter {}: {error}", self.python))
         })?;
         let packages = text.lines().skip(2).map(str::to_owned).collect();
         let text = text.lines().take(2).collect::<Vec<_>>().join("\n");
@@ -310,7 +310,7 @@ fn touch(folder: &Path) {
     let _ = File::options().write(true).open(folder.join(MARKER)).and_then(|file| file.set_modified(SystemTime::now()));
 }
 
-fn lock_until_stopped(lock: &File, operation: FlockOperation, stopped: &dyn Fn() -> bool) -> Result<(), PlanError> {
+fn lock_until_stopped(lock: &File, operation: FlockOperation, stopped: &dyn Fn() -> bool) -> Result<(), SetupError> {
     loop {
         match flock(lock, operation) {
             Ok(()) => return Ok(()),
@@ -318,7 +318,7 @@ fn lock_until_stopped(lock: &File, operation: FlockOperation, stopped: &dyn Fn()
             Err(error) => return Err(os_error("lock an environment")(io::Error::from(error))),
         }
         if stopped() {
-            return Err(PlanError::new(exit_code::TRY_AGAIN, "stopped before it was started"));
+            return Err(SetupError::new(exit_code::TRY_AGAIN, "stopped before it was started"));
         }
         std::thread::sleep(LOCK_PAUSE);
     }
@@ -330,7 +330,7 @@ fn make(
     wanted: &VenvRequest<'_>,
     folder: &Path,
     run: Run<'_>,
-) -> Result<(), PlanError> {
+) -> Result<(), SetupError> {
     folders::remove(folder).map_err(os_error("remove a broken environment"))?;
     let (user, list) = (wanted.user, folder.join("requirements.txt"));
     fs::create_dir(folder)
@@ -342,12 +342,12 @@ fn make(
     let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<String>>();
     let target = folder.to_string_lossy().into_owned();
     let own = folder.join("bin/python").to_string_lossy().into_owned();
-    let mut step = |argv: &[String], what: &str| -> Result<(), PlanError> {
+    let mut step = |argv: &[String], what: &str| -> Result<(), SetupError> {
         match run(argv, wanted.folder)? {
             (0, _) => Ok(()),
             (code, said) => {
                 let said = said.unwrap_or_else(|| format!("exit code {code}"));
-                Err(PlanError::new(1, format!("requirements: failed to {what}: {said}")))
+                Err(SetupError::new(1, format!("requirements: failed to {what}: {said}")))
             }
         }
     };
@@ -390,23 +390,23 @@ fn has_pip(mut python: std::process::Command) -> bool {
 }
 
 /// Reads a requirements file from the bundle.
-pub(crate) fn read_requirements_file(name: &str, bundle: Option<&Path>) -> Result<String, PlanError> {
+pub(crate) fn read_requirements_file(name: &str, bundle: Option<&Path>) -> Result<String, SetupError> {
     // The worker reads the file itself. So a path on its machine could name its token.
     if bundle.is_none() {
         let reason = format!("requirements: `{name}` needs a bundle; or give its text as `requirements`");
-        return Err(PlanError::new(exit_code::NO_INPUT, reason));
+        return Err(SetupError::new(exit_code::NO_INPUT, reason));
     }
     let path = crate::process::task_data::script_path(name, bundle)?;
     let size = fs::metadata(&path).map(|it| it.len()).unwrap_or(0);
     if size > REQUIREMENTS_BYTES_MAX as u64 {
-        return Err(PlanError::new(
+        return Err(SetupError::new(
             exit_code::DATA,
             format!("requirements: `{name}` has more than {REQUIREMENTS_BYTES_MAX} bytes"),
         ));
     }
     fs::read_to_string(&path).map_err(|error| {
         let error = one_line(&error.to_string());
-        PlanError::new(exit_code::NO_INPUT, format!("requirements: failed to read `{name}` of the bundle: {error}"))
+        SetupError::new(exit_code::NO_INPUT, format!("requirements: failed to read `{name}` of the bundle: {error}"))
     })
 }
 

@@ -16,7 +16,7 @@ use raftgrid_proto::limits::GPUS_MAX;
 use super::probe;
 use crate::executor::LeaseId;
 use crate::limits::{GPU_PROBE_MS, GPU_TASKS_REMEMBERED_MAX, GPU_WAIT_MS};
-use crate::process::task_data::PlanError;
+use crate::process::task_data::SetupError;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gpu {
@@ -114,10 +114,10 @@ impl GpuPool {
         lease: &LeaseId,
         count: u32,
         stopped: &dyn Fn() -> bool,
-    ) -> Result<GpuLease<'_>, PlanError> {
+    ) -> Result<GpuLease<'_>, SetupError> {
         if count as usize > self.all.len() {
             let reason = format!("this worker has {} GPUs, the task asks for {count}", self.all.len());
-            return Err(PlanError::new(exit_code::OS, reason));
+            return Err(SetupError::new(exit_code::OS, reason));
         }
         let deadline = boottime_ms() + GPU_WAIT_MS;
         loop {
@@ -125,11 +125,11 @@ impl GpuPool {
                 return Ok(GpuLease { pool: self, lease: lease.clone(), indexes, kept: false });
             }
             if stopped() {
-                return Err(PlanError::new(exit_code::TRY_AGAIN, "stopped before it was started"));
+                return Err(SetupError::new(exit_code::TRY_AGAIN, "stopped before it was started"));
             }
             if boottime_ms() > deadline {
                 let reason = format!("{count} GPUs should be free on this worker but are still in use");
-                return Err(PlanError::new(exit_code::TRY_AGAIN, reason));
+                return Err(SetupError::new(exit_code::TRY_AGAIN, reason));
             }
             std::thread::sleep(Duration::from_millis(10));
         }

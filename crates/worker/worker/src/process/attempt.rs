@@ -29,7 +29,7 @@ use super::orphans::{self, Note, Tag};
 use super::output::{command_result, failure_reason, one_line, Tail};
 use super::program;
 use super::stage::{retry_until_stopped, stage, Program, Staged, CODE_FOLDER, INPUTS_FOLDER};
-use super::task_data::{os_error, PlanError};
+use super::task_data::{os_error, SetupError};
 use crate::control_plane::{plane_of, ControlPlane, PlaneError};
 use crate::executor::{Exit, LeaseId, StopSignal};
 use crate::files::folders;
@@ -80,10 +80,10 @@ impl Control {
     }
 
     /// Starts a process in a group of its own, unless the attempt was stopped.
-    fn start(&self, command: Command) -> Result<Child, PlanError> {
+    fn start(&self, command: Command) -> Result<Child, SetupError> {
         let mut state = self.state.lock();
         if state.stop.is_some() {
-            return Err(PlanError::new(exit_code::CANCELLED, "stopped before it was started"));
+            return Err(SetupError::new(exit_code::CANCELLED, "stopped before it was started"));
         }
         let child = super::spawner::spawn(command).map_err(os_error("start the process"))?;
         state.group = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
@@ -113,7 +113,7 @@ pub(crate) fn run(shared: &Shared, lease: &LeaseId, task: &Task, control: &Contr
         let line = format!("[raftgrid: the task starts again; attempt {} ended: {why}]\n", task.get_attempt() - 1);
         open.log.append(line.as_bytes());
     }
-    let mut exit = attempt(lease, task, control, &mut open, &folder).unwrap_or_else(PlanError::exit);
+    let mut exit = attempt(lease, task, control, &mut open, &folder).unwrap_or_else(SetupError::exit);
     if open.user.is_some() {
         // The folder stays for a while, and later tasks of the group have the same user.
         if let Err(error) = task_user::close(&folder) {
@@ -130,7 +130,7 @@ fn attempt(
     control: &Control,
     open: &mut AttemptResources<'_>,
     folder: &Path,
-) -> Result<Exit, PlanError> {
+) -> Result<Exit, SetupError> {
     let shared = open.shared;
     let wanted = task.get_spec().get_resources().get_gpus();
     // Held until all processes of the attempt are dead, which is when this function returns.
@@ -204,7 +204,7 @@ fn run_helper(
     control: &Control,
     argv: &[String],
     folder: &Path,
-) -> Result<(i32, Option<String>), PlanError> {
+) -> Result<(i32, Option<String>), SetupError> {
     let mut command = Command::new(&open.shared.config.shim);
     let confinement = Confinement::default().with_user(open.user.as_ref());
     command.args(shim_words(open.tag)).args(confinement.words()).args(["exec", "--"]).args(argv);
@@ -247,7 +247,7 @@ struct AttemptResources<'a> {
 impl<'a> AttemptResources<'a> {
     /// Creates the attempt's folder and log, and the note by which the next worker finds its
     /// processes if this one dies.
-    fn new(shared: &'a Shared, lease: &LeaseId, task: &Task, folder: &Path) -> Result<Self, PlanError> {
+    fn new(shared: &'a Shared, lease: &LeaseId, task: &Task, folder: &Path) -> Result<Self, SetupError> {
         let user = shared.user_of(task)?;
         // Epochs are unique in one cluster, but the worker's directory may have been used with
         // another one.
@@ -298,7 +298,7 @@ fn start_and_wait(
     staged: &Staged,
     context: &TaskContext,
     folder: &Path,
-) -> Result<Exit, PlanError> {
+) -> Result<Exit, SetupError> {
     let shared = open.shared;
     let limits = task.get_spec().get_limits();
     let (cgroup, user) = (shared.cgroup(lease, limits), open.user.as_ref());

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use raftgrid_proto::exit_code;
 
-use super::task_data::PlanError;
+use super::task_data::SetupError;
 
 /// Fails if `program` can't be started. `path` is the variable PATH of the task, `folder` the one in
 /// which it starts.
-pub(crate) fn check(program: &str, path: &str, folder: &Path) -> Result<(), PlanError> {
+pub(crate) fn check(program: &str, path: &str, folder: &Path) -> Result<(), SetupError> {
     let mode = |file: PathBuf| std::fs::metadata(file).ok().filter(Metadata::is_file).map(|it| it.permissions().mode());
     let found: Vec<u32> = if program.contains('/') {
         mode(folder.join(program)).into_iter().collect()
@@ -21,14 +21,14 @@ pub(crate) fn check(program: &str, path: &str, folder: &Path) -> Result<(), Plan
     if found.iter().any(|mode| mode & 0o111 != 0) {
         Ok(())
     } else if !found.is_empty() {
-        Err(PlanError::new(exit_code::CANNOT_RUN, format!("program `{program}` is not executable on this worker")))
+        Err(SetupError::new(exit_code::CANNOT_RUN, format!("program `{program}` is not executable on this worker")))
     } else if program.contains(char::is_whitespace) {
         let why = format!(
             "program `{program}` does not exist: give each argument as a word of its own, or start a shell: sh -c '{program}'"
         );
-        Err(PlanError::new(exit_code::DATA, why))
+        Err(SetupError::new(exit_code::DATA, why))
     } else {
-        Err(PlanError::new(exit_code::NOT_FOUND, format!("program `{program}` does not exist on this worker")))
+        Err(SetupError::new(exit_code::NOT_FOUND, format!("program `{program}` does not exist on this worker")))
     }
 }
 

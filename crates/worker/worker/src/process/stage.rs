@@ -20,7 +20,7 @@ use raftgrid_proto::v1::{GangPlace, Job, Task};
 use super::attempt::Control;
 use super::environment::{add_element, add_python, add_reproducible, add_task_variables, Variables};
 use super::gang::{self, Place};
-use super::task_data::{os_error, plan, script_path, Plan, PlanError, PythonPlan, MODEL_FILE};
+use super::task_data::{os_error, plan, script_path, Workload, SetupError, PythonPlan, MODEL_FILE};
 use crate::control_plane::{plane_of, ControlPlane, PlaneError};
 use crate::executor::LeaseId;
 use crate::files::folders;
@@ -69,14 +69,14 @@ pub(crate) fn stage(
     folder: &Path,
     visible_gpus: Option<String>,
     run: Run<'_>,
-) -> Result<(Staged, Arc<TaskContext>), PlanError> {
+) -> Result<(Staged, Arc<TaskContext>), SetupError> {
     let plan = plan(task.get_task_type(), task.get_task_data())?;
     let (plane, group) = (plane_of(&shared.plane, lease), group_of(task.get_principal()));
     let user = shared.user_of(task)?;
     let access_file = make_home(shared, lease, user.as_ref()).map_err(os_error("make a home folder"))?;
     let job = match &plan {
-        Plan::Train(_) => Some(retry_until_stopped(control, || plane.job(task.get_job_id()))?),
-        Plan::Command(_) | Plan::Python(_) | Plan::Matmul(_) | Plan::Torchrun(_) => None,
+        Workload::Train(_) => Some(retry_until_stopped(control, || plane.job(task.get_job_id()))?),
+        Workload::Command(_) | Workload::Python(_) | Workload::Matmul(_) | Workload::Torchrun(_) => None,
     };
     let code = folder.join(CODE_FOLDER);
     let digest = match task.get_spec().get_bundle_artifact() {
@@ -95,17 +95,17 @@ pub(crate) fn stage(
     }
     let token = crate::random::random_token();
     let (program, stdin) = match &plan {
-        Plan::Command(command) => {
+        Workload::Command(command) => {
             add_task_variables(&mut variables, task.get_spec(), &command.env);
             (Program::Exec(command.argv.clone()), command.stdin.clone())
         }
-        Plan::Python(python) | Plan::Train(python) => {
+        Workload::Python(python) | Workload::Train(python) => {
             add_task_variables(&mut variables, task.get_spec(), &python.env);
             let bundle_text = bundle.as_ref().map(|path| path.to_string_lossy().into_owned());
             add_python(&mut variables, bundle_text.as_deref(), &shared.config.python_path);
             (Program::Exec(python_argv(python_program, python, bundle.as_deref(), folder)?), python.stdin.clone())
         }
-        Plan::Torchrun(torchrun) => {
+        Workload::Torchrun(torchrun) => {
             let python = &torchrun.python;
             add_task_variables(&mut variables, task.get_spec(), &python.env);
             let bundle_text = bundle.as_ref().map(|path| path.to_string_lossy().into_owned());
@@ -115,9 +115,9 @@ pub(crate) fn stage(
             let nodes = place.as_ref().map_or(1, |place| place.world_size);
             (Program::Exec(torchrun.argv(argv, nodes, &rendezvous_id(task))), python.stdin.clone())
         }
-        Plan::Matmul(matmul) => (Program::Matmul { n: matmul.n, seed: matmul.seed }, None),
+        Workload::Matmul(matmul) => (Program::Matmul { n: matmul.n, seed: matmul.seed }, None),
     };
-    if let Plan::Python(python) = &plan {
+    if let Workload::Python(python) = &plan {
         if !python.inputs.is_empty() {
             let inputs = folder.join(INPUTS_FOLDER);
             fetch_inputs(plane.as_ref(), control, &inputs, &python.inputs)?;
@@ -140,7 +140,7 @@ pub(crate) fn stage(
     if let Some(venv) = &venv {
         add_venv(&mut variables, venv);
     }
-    if let Some(place) = place_of(task).filter(|_| !matches!(plan, Plan::Torchrun(_))) {
+    if let Some(place) = place_of(task).filter(|_| !matches!(plan, Workload::Torchrun(_))) {
         gang::add(&mut variables, &place);
     }
     if let Some(visible) = visible_gpus {
@@ -149,8 +149,8 @@ pub(crate) fn stage(
     }
     add_raftgrid_variables(&mut variables, shared, &context, &token, digest, folder);
     shared.table.insert(token, context.clone());
-    let result_is_stdout = matches!(plan, Plan::Matmul(_));
-    let is_python = matches!(plan, Plan::Python(_) | Plan::Train(_) | Plan::Torchrun(_));
+    let result_is_stdout = matches!(plan, Workload::Matmul(_));
+    let is_python = matches!(plan, Workload::Python(_) | Workload::Train(_) | Workload::Torchrun(_));
     let folder = bundle.unwrap_or_else(|| folder.to_owned());
     Ok((Staged { program, variables, folder, stdin, result_is_stdout, is_python, _venv: venv }, context))
 }
@@ -178,7 +178,7 @@ fn fetch_inputs(
     control: &Control,
     folder: &Path,
     inputs: &BTreeMap<String, String>,
-) -> Result<(), PlanError> {
+) -> Result<(), SetupError> {
     fs::create_dir_all(folder).map_err(os_error("make a folder"))?;
     for (name, artifact) in inputs {
         let begun_ms = boottime_ms();
@@ -190,13 +190,13 @@ fn fetch_inputs(
                 Err(PlaneError::NotFound(_)) if boottime_ms() - begun_ms < INPUT_MISSING_MS && !control.stopped() => {}
                 Err(PlaneError::NotFound(cause)) => {
                     let reason = format!("input `{name}`: there is no artifact `{artifact}` ({cause})");
-                    return Err(PlanError::new(exit_code::NO_INPUT, reason));
+                    return Err(SetupError::new(exit_code::NO_INPUT, reason));
                 }
                 Err(PlaneError::Denied(why)) => {
-                    return Err(PlanError::new(exit_code::NO_INPUT, format!("input `{name}`: {why}")));
+                    return Err(SetupError::new(exit_code::NO_INPUT, format!("input `{name}`: {why}")));
                 }
                 Err(error) if error.retryable() && !control.stopped() => {}
-                Err(error) => return Err(PlanError::new(exit_code::TRY_AGAIN, format!("input `{name}`: {error}"))),
+                Err(error) => return Err(SetupError::new(exit_code::TRY_AGAIN, format!("input `{name}`: {error}"))),
             }
             std::thread::sleep(Duration::from_millis(50));
         }
@@ -208,12 +208,12 @@ fn fetch_inputs(
 pub(crate) fn retry_until_stopped<T>(
     control: &Control,
     mut ask: impl FnMut() -> Result<T, PlaneError>,
-) -> Result<T, PlanError> {
+) -> Result<T, SetupError> {
     loop {
         match ask() {
             Ok(value) => return Ok(value),
             Err(error) if error.retryable() && !control.stopped() => std::thread::sleep(Duration::from_millis(50)),
-            Err(error) => return Err(PlanError::new(exit_code::TRY_AGAIN, error.to_string())),
+            Err(error) => return Err(SetupError::new(exit_code::TRY_AGAIN, error.to_string())),
         }
     }
 }
@@ -223,14 +223,14 @@ fn context(
     lease: &LeaseId,
     task: &Task,
     job: Option<&Job>,
-    plan: &Plan,
+    plan: &Workload,
     user: Option<&TaskUser>,
 ) -> TaskContext {
     let train = job.map(|job| job.get_spec().get_train());
     let (config, init) = match plan {
-        Plan::Python(python) | Plan::Train(python) => (python.config.clone(), python.init),
-        Plan::Torchrun(torchrun) => (torchrun.python.config.clone(), false),
-        Plan::Command(_) | Plan::Matmul(_) => (None, false),
+        Workload::Python(python) | Workload::Train(python) => (python.config.clone(), python.init),
+        Workload::Torchrun(torchrun) => (torchrun.python.config.clone(), false),
+        Workload::Command(_) | Workload::Matmul(_) => (None, false),
     };
     // The first trainer creates model 0, unless the job was submitted with one.
     let first = job.is_some_and(|job| job.get_task_ids().first().is_some_and(|first| *first == lease.task_id));
@@ -267,7 +267,7 @@ fn prepare_venv(
     folder: &Path,
     control: &Control,
     run: Run<'_>,
-) -> Result<Option<Venv>, PlanError> {
+) -> Result<Option<Venv>, SetupError> {
     let spec = task.get_spec();
     let requirements = match (spec.get_requirements(), spec.get_requirements_file()) {
         ("", "") => return Ok(None),
@@ -324,7 +324,7 @@ fn python_argv(
     python: &PythonPlan,
     bundle: Option<&Path>,
     folder: &Path,
-) -> Result<Vec<String>, PlanError> {
+) -> Result<Vec<String>, SetupError> {
     let path = if python.code.is_empty() {
         script_path(&python.script, bundle)?
     } else {
@@ -347,7 +347,7 @@ fn add_raftgrid_variables(
 ) {
     let endpoints = shared.plane.endpoints().unwrap_or_else(|| shared.config.endpoints.clone());
     let own = [
-        ("RAFTGRID_AGENT", shared.agent_address.clone()),
+        ("RAFTGRID_AGENT", shared.task_api_address.clone()),
         ("RAFTGRID_TOKEN", token.to_owned()),
         ("RAFTGRID_JOB", context.job_id.clone()),
         ("RAFTGRID_TASK", context.task_id.clone()),

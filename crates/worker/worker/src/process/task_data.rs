@@ -17,14 +17,14 @@ pub(crate) const MODEL_FILE: &str = "model";
 /// Why a task cannot be started.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
 #[error("{reason}")]
-pub struct PlanError {
+pub struct SetupError {
     /// See `exit_code`.
     pub code: i32,
     /// One line: the cause and the next step.
     pub reason: String,
 }
 
-impl PlanError {
+impl SetupError {
     pub(crate) fn new(code: i32, reason: impl Into<String>) -> Self {
         Self { code, reason: super::output::one_line(&reason.into()) }
     }
@@ -152,7 +152,7 @@ impl TorchrunPlan {
 
 /// What a task runs.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Plan {
+pub enum Workload {
     Command(CommandPlan),
     Python(PythonPlan),
     Matmul(MatmulPlan),
@@ -163,30 +163,30 @@ pub enum Plan {
 }
 
 /// Parses the JSON of a task.
-pub fn plan(task_type: &str, task_data: &[u8]) -> Result<Plan, PlanError> {
+pub fn plan(task_type: &str, task_data: &[u8]) -> Result<Workload, SetupError> {
     let plan = match task_type {
-        "command" => Plan::Command(parse(task_data)?),
-        "python" => Plan::Python(python(task_data)?),
-        "eval" => Plan::Python(eval(task_data)?),
-        "matmul" => Plan::Matmul(parse(task_data)?),
-        "train" => Plan::Train(parse(task_data)?),
-        "torchrun" => Plan::Torchrun(parse(task_data)?),
+        "command" => Workload::Command(parse(task_data)?),
+        "python" => Workload::Python(python(task_data)?),
+        "eval" => Workload::Python(eval(task_data)?),
+        "matmul" => Workload::Matmul(parse(task_data)?),
+        "train" => Workload::Train(parse(task_data)?),
+        "torchrun" => Workload::Torchrun(parse(task_data)?),
         other => {
             let reason = format!("unknown task type `{other}`; this worker knows {}", TASK_TYPES.join(", "));
-            return Err(PlanError::new(exit_code::USAGE, reason));
+            return Err(SetupError::new(exit_code::USAGE, reason));
         }
     };
     check(&plan)?;
     Ok(plan)
 }
 
-fn python(task_data: &[u8]) -> Result<PythonPlan, PlanError> {
+fn python(task_data: &[u8]) -> Result<PythonPlan, SetupError> {
     let mut plan: PythonPlan = parse(task_data)?;
     plan.model.clear();
     Ok(with_parameters(plan))
 }
 
-fn eval(task_data: &[u8]) -> Result<PythonPlan, PlanError> {
+fn eval(task_data: &[u8]) -> Result<PythonPlan, SetupError> {
     let mut plan: PythonPlan = parse(task_data)?;
     if plan.model.is_empty() {
         return Err(invalid("model is missing: the artifact to evaluate"));
@@ -210,49 +210,49 @@ fn with_parameters(mut plan: PythonPlan) -> PythonPlan {
     plan
 }
 
-fn parse<T: for<'a> Deserialize<'a>>(task_data: &[u8]) -> Result<T, PlanError> {
+fn parse<T: for<'a> Deserialize<'a>>(task_data: &[u8]) -> Result<T, SetupError> {
     serde_json::from_slice(task_data).map_err(|error| {
-        PlanError::new(exit_code::DATA, format!("task_data is not the JSON that is expected: {error}"))
+        SetupError::new(exit_code::DATA, format!("task_data is not the JSON that is expected: {error}"))
     })
 }
 
-fn invalid(reason: impl std::fmt::Display) -> PlanError {
-    PlanError::new(exit_code::DATA, format!("task_data: {reason}"))
+fn invalid(reason: impl std::fmt::Display) -> SetupError {
+    SetupError::new(exit_code::DATA, format!("task_data: {reason}"))
 }
 
-fn check(plan: &Plan) -> Result<(), PlanError> {
+fn check(plan: &Workload) -> Result<(), SetupError> {
     match plan {
-        Plan::Command(command) => match command.argv.first() {
+        Workload::Command(command) => match command.argv.first() {
             Some(program) if !program.is_empty() => no_zero_bytes(command.argv.iter(), &command.env),
             _ => Err(invalid("argv: the program is missing")),
         },
-        Plan::Python(python) => {
+        Workload::Python(python) => {
             if python.script.is_empty() == python.code.is_empty() {
                 return Err(invalid("either script or code must be given"));
             }
             check_inputs(&python.inputs)?;
             no_zero_bytes(python.args.iter().chain([&python.script]), &python.env)
         }
-        Plan::Train(train) => {
+        Workload::Train(train) => {
             if train.script.is_empty() {
                 return Err(invalid("script is missing"));
             }
             no_zero_bytes(train.args.iter().chain([&train.script]), &train.env)
         }
-        Plan::Torchrun(torchrun) => {
+        Workload::Torchrun(torchrun) => {
             if torchrun.nproc_per_node == 0 {
                 return Err(invalid("nproc_per_node must be at least 1"));
             }
-            check(&Plan::Python(torchrun.python.clone()))
+            check(&Workload::Python(torchrun.python.clone()))
         }
-        Plan::Matmul(matmul) => match matmul.n {
+        Workload::Matmul(matmul) => match matmul.n {
             1..=MATMUL_N_MAX => Ok(()),
             n => Err(invalid(format!("n is {n}; it must be 1 to {MATMUL_N_MAX}"))),
         },
     }
 }
 
-fn check_inputs(inputs: &BTreeMap<String, String>) -> Result<(), PlanError> {
+fn check_inputs(inputs: &BTreeMap<String, String>) -> Result<(), SetupError> {
     if inputs.len() > INPUTS_MAX {
         return Err(invalid(format!("inputs: {} files, but at most {INPUTS_MAX} are allowed", inputs.len())));
     }
@@ -269,7 +269,7 @@ fn check_inputs(inputs: &BTreeMap<String, String>) -> Result<(), PlanError> {
 fn no_zero_bytes<'a>(
     mut args: impl Iterator<Item = &'a String>,
     env: &BTreeMap<String, String>,
-) -> Result<(), PlanError> {
+) -> Result<(), SetupError> {
     if args.any(|argument| argument.contains('\0')) {
         return Err(invalid("an argument has a zero byte"));
     }
@@ -281,8 +281,8 @@ fn no_zero_bytes<'a>(
 }
 
 /// Returns the path of a script. It must be in the bundle, or absolute if there is no bundle.
-pub fn script_path(script: &str, bundle: Option<&Path>) -> Result<PathBuf, PlanError> {
-    let missing = |reason: String| PlanError::new(exit_code::NO_INPUT, reason);
+pub fn script_path(script: &str, bundle: Option<&Path>) -> Result<PathBuf, SetupError> {
+    let missing = |reason: String| SetupError::new(exit_code::NO_INPUT, reason);
     let relative = Path::new(script);
     let Some(bundle) = bundle else {
         return match (relative.is_absolute(), relative.is_file()) {
@@ -319,8 +319,8 @@ fn top_of(folder: &Path) -> String {
 }
 
 /// Converts the error of a step that prepares a task. `what` is a verb with its object.
-pub(crate) fn os_error(what: &str) -> impl Fn(std::io::Error) -> PlanError + '_ {
-    move |error| PlanError::new(exit_code::OS, format!("failed to {what} on this worker: {error}"))
+pub(crate) fn os_error(what: &str) -> impl Fn(std::io::Error) -> SetupError + '_ {
+    move |error| SetupError::new(exit_code::OS, format!("failed to {what} on this worker: {error}"))
 }
 
 #[cfg(test)]
@@ -330,13 +330,13 @@ mod tests {
     #[test]
     fn a_torchrun_task_runs_an_agent_with_its_rendezvous_id() {
         let data = br#"{"script":"a.py","nnodes":"1:4","nproc_per_node":2,"rdzv_conf":"join_timeout=9"}"#;
-        let Ok(Plan::Torchrun(torchrun)) = plan("torchrun", data) else { panic!("it is well formed") };
+        let Ok(Workload::Torchrun(torchrun)) = plan("torchrun", data) else { panic!("it is well formed") };
         let python = ["python3", "/code/a.py", "--lr"].map(str::to_owned).to_vec();
         let argv = torchrun.argv(python.clone(), 8, "job.3").join(" ");
         let wanted = "python3 -m raftgrid.torchrun --nnodes=1:4 --nproc-per-node=2 --max-restarts=0 \
                       --rdzv-backend=raftgrid --rdzv-id=job.3 --rdzv-conf=join_timeout=9 /code/a.py --lr";
         assert_eq!(argv, wanted);
-        let Ok(Plan::Torchrun(plain)) = plan("torchrun", br#"{"script":"a.py"}"#) else { panic!("it is well formed") };
+        let Ok(Workload::Torchrun(plain)) = plan("torchrun", br#"{"script":"a.py"}"#) else { panic!("it is well formed") };
         assert!(plain.argv(python, 8, "t.1").join(" ").contains("--nnodes=8 --nproc-per-node=1"));
         assert!(plan("torchrun", br#"{"script":"a.py","nproc_per_node":0}"#).is_err());
         assert!(plan("torchrun", br#"{}"#).is_err());
@@ -345,12 +345,12 @@ mod tests {
     #[test]
     fn each_type_is_read() {
         let command = plan("command", br#"{"argv":["echo","hi"],"env":{"A":"1"},"stdin":"x"}"#).expect("valid");
-        assert!(matches!(command, Plan::Command(command) if command.argv == ["echo", "hi"] && command.env["A"] == "1"));
-        assert!(matches!(plan("python", br#"{"code":"print(1)"}"#), Ok(Plan::Python(_))));
-        assert!(matches!(plan("train", br#"{"script":"a.py","args":["--x"],"other":1}"#), Ok(Plan::Train(_))));
-        assert_eq!(plan("matmul", br#"{"n":4,"seed":2}"#), Ok(Plan::Matmul(MatmulPlan { n: 4, seed: 2 })));
+        assert!(matches!(command, Workload::Command(command) if command.argv == ["echo", "hi"] && command.env["A"] == "1"));
+        assert!(matches!(plan("python", br#"{"code":"print(1)"}"#), Ok(Workload::Python(_))));
+        assert!(matches!(plan("train", br#"{"script":"a.py","args":["--x"],"other":1}"#), Ok(Workload::Train(_))));
+        assert_eq!(plan("matmul", br#"{"n":4,"seed":2}"#), Ok(Workload::Matmul(MatmulPlan { n: 4, seed: 2 })));
         let eval = plan("eval", br#"{"script":"e.py","model":"digits/model@7"}"#).expect("valid");
-        assert!(matches!(eval, Plan::Python(eval) if eval.inputs["model"] == "digits/model@7"));
+        assert!(matches!(eval, Workload::Python(eval) if eval.inputs["model"] == "digits/model@7"));
         for task_type in TASK_TYPES {
             let code = plan(task_type, b"{}").expect_err("something is missing").code;
             assert_eq!(code, exit_code::DATA, "{task_type}");
@@ -360,7 +360,7 @@ mod tests {
     #[test]
     fn parameters_of_an_element_are_in_its_configuration() {
         let data = br#"{"array_index":1,"parameters":{"lr":0.1},"script":"a.py","config":{"lr":1,"n":2}}"#;
-        let Plan::Python(python) = plan("python", data).expect("valid") else { panic!("it is python") };
+        let Workload::Python(python) = plan("python", data).expect("valid") else { panic!("it is python") };
         assert_eq!(python.config, Some(serde_json::json!({"lr": 0.1, "n": 2})));
     }
 

@@ -15,7 +15,7 @@ use raftgrid_telemetry::Registry;
 use sha2::{Digest, Sha256};
 
 /// Timeout for everything that a test waits for.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
@@ -23,7 +23,7 @@ pub fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
         if let Some(found) = look() {
             return found;
         }
-        assert!(start.elapsed() < PATIENCE, "never came: {what}");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "never came: {what}");
         std::thread::park_timeout(Duration::from_millis(10));
     }
 }
@@ -123,7 +123,7 @@ impl Body for FakeBody {
                 Mood::WaitsAt(at) if offset >= at => {
                     self.world.waits.store(true, Ordering::SeqCst);
                     // A failed test must end, and the mirror's thread with it.
-                    if begun.elapsed() > 3 * PATIENCE {
+                    if begun.elapsed() > 3 * WAIT_TIMEOUT {
                         return Err("the test never continued".into());
                     }
                     std::thread::park_timeout(Duration::from_millis(5));

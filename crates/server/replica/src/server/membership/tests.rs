@@ -11,7 +11,7 @@ use crate::log::proposals::encode_replies;
 use crate::test_fixture::{artifacts, logger, FixedRows, NoGroup, TestFixture};
 
 /// Ends a test that hangs. No result depends on it.
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Accepts every command.
 struct Accepting(MemoryMachine);
@@ -95,7 +95,7 @@ fn a_dead_replica_is_removed_while_a_replacement_waits_for_its_new_one() {
     }
     for node in [2, 3] {
         let added = start(&membership, MemberVerb::AddLearner, node, 0);
-        added.recv_timeout(PATIENCE).expect("answered").expect("nothing forbids it");
+        added.recv_timeout(WAIT_TIMEOUT).expect("answered").expect("nothing forbids it");
     }
 
     // Replica 4 does not exist, so it never catches up.
@@ -104,7 +104,7 @@ fn a_dead_replica_is_removed_while_a_replacement_waits_for_its_new_one() {
         std::thread::yield_now();
     }
     let removed = start(&membership, MemberVerb::Remove, 3, 0);
-    removed.recv_timeout(PATIENCE).expect("it does not wait").expect("the replica can be removed");
+    removed.recv_timeout(WAIT_TIMEOUT).expect("it does not wait").expect("the replica can be removed");
     assert!(!handle.status().conf.contains(3));
     assert!(replaced.try_recv().is_err(), "the replacement still waits");
 }

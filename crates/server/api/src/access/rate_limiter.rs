@@ -1,4 +1,4 @@
-//! Limits how often each of many callers does something.
+//! A rate limiter for many callers, with the generic cell rate algorithm (GCRA, ITU-T I.371).
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 /// Callers that are remembered at least, before the idle ones are forgotten.
 const REMEMBERED_MIN: usize = 1_024;
 
-pub(super) struct Rates {
+pub(super) struct RateLimiter {
     /// Mean time between two events. Zero: no limit.
     interval: Duration,
     /// How far a caller may be ahead of its rate.
@@ -18,12 +18,13 @@ pub(super) struct Rates {
 
 #[derive(Default)]
 struct State {
-    /// By caller: when it would have made all its calls at the allowed rate.
+    /// By caller: the theoretical arrival time, at which it would have made all its calls at the allowed
+    /// rate.
     due: HashMap<String, Instant>,
     forget_above: usize,
 }
 
-impl Rates {
+impl RateLimiter {
     /// With `per_second` 0, there is no limit. `burst` events may come at once.
     pub(super) fn new(per_second: u32, burst: u32) -> Self {
         let interval = Duration::from_secs(1).checked_div(per_second).unwrap_or_default();
@@ -63,7 +64,7 @@ impl Rates {
 mod tests {
     use super::*;
 
-    impl Rates {
+    impl RateLimiter {
         fn take_at(&self, caller: &str, now: Instant) -> Result<(), Duration> {
             self.reserve_at(caller, Duration::ZERO, now).map(drop)
         }
@@ -71,26 +72,26 @@ mod tests {
 
     #[test]
     fn delayed_events_keep_the_rate() {
-        let (rates, start, ms) = (Rates::new(10, 1), Instant::now(), Duration::from_millis);
-        let outcomes = [(); 4].map(|()| rates.reserve_at("a", ms(200), start));
+        let (limiter, start, ms) = (RateLimiter::new(10, 1), Instant::now(), Duration::from_millis);
+        let outcomes = [(); 4].map(|()| limiter.reserve_at("a", ms(200), start));
         assert_eq!(outcomes, [Ok(ms(0)), Ok(ms(100)), Ok(ms(200)), Err(ms(300))]);
     }
 
     #[test]
     fn a_caller_gets_its_burst_and_then_learns_how_long_to_wait() {
-        let (rates, start) = (Rates::new(10, 3), Instant::now());
-        let outcomes = [(); 4].map(|()| rates.take_at("a", start));
+        let (limiter, start) = (RateLimiter::new(10, 3), Instant::now());
+        let outcomes = [(); 4].map(|()| limiter.take_at("a", start));
         assert_eq!(outcomes, [Ok(()), Ok(()), Ok(()), Err(Duration::from_millis(100))]);
-        assert_eq!(rates.take_at("b", start), Ok(()), "others are not affected");
-        assert_eq!(rates.take_at("a", start + Duration::from_millis(100)), Ok(()));
+        assert_eq!(limiter.take_at("b", start), Ok(()), "others are not affected");
+        assert_eq!(limiter.take_at("a", start + Duration::from_millis(100)), Ok(()));
     }
 
     #[test]
     fn idle_callers_are_forgotten() {
-        let (rates, start) = (Rates::new(10, 3), Instant::now());
+        let (limiter, start) = (RateLimiter::new(10, 3), Instant::now());
         for number in 0..10_000 {
-            assert_eq!(rates.take_at(&number.to_string(), start + Duration::from_secs(number)), Ok(()));
+            assert_eq!(limiter.take_at(&number.to_string(), start + Duration::from_secs(number)), Ok(()));
         }
-        assert!(rates.state.lock().due.len() <= REMEMBERED_MIN);
+        assert!(limiter.state.lock().due.len() <= REMEMBERED_MIN);
     }
 }
