@@ -10,9 +10,9 @@ use std::time::Instant;
 
 use raftgrid_local_cluster::launch::{self, ClusterSpec};
 use raftgrid_local_cluster::limits::{KILL_TIMEOUT, PROBE_PAUSE, READY_TIMEOUT};
-use raftgrid_local_cluster::ports;
 use raftgrid_local_cluster::process::{self, Process};
-use raftgrid_local_cluster::state::{Kind, Node};
+use raftgrid_local_cluster::spec::ReplicaSpec;
+use raftgrid_local_cluster::state::Node;
 use raftgrid_proto::etcd::StatusRequest;
 use raftgrid_rpc::grpcio::Environment;
 use raftgrid_rpc::methods::ETCD_STATUS;
@@ -24,15 +24,8 @@ use crate::limits::CALL_TIMEOUT;
 use crate::probe::Probe;
 use crate::setup::program;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum What {
-    Raftgrid,
-    Etcd,
-}
-
 /// A running cluster. Its processes are killed when it is dropped.
 pub(crate) struct Side {
-    pub(crate) what: What,
     pub(crate) version: String,
     directory: PathBuf,
     nodes: Vec<Node>,
@@ -49,7 +42,7 @@ impl Side {
     pub(crate) fn raftgrid(directory: &Path, traced: bool, interrupt: &Interrupt) -> Result<Self> {
         let plan = ClusterSpec { replicas: 3, workers: 0, slots: 1, python: PathBuf::new() };
         let nodes = launch::lay_out(directory, &plan)?.nodes;
-        let mut side = Self::start(What::Raftgrid, directory, nodes, traced)?;
+        let mut side = Self::start(directory, nodes, traced)?;
         let begin = Instant::now();
         launch::wait_replicas(&side.nodes.iter().collect::<Vec<_>>(), begin, interrupt)?;
         let client = launch::probe(side.nodes.iter().filter_map(Node::client_address))?;
@@ -76,51 +69,20 @@ impl Side {
         let version =
             version.map_err(|error| Failure::new(format!("{}: {error}", program.display()), "--etcd FILE"))?;
         let version = String::from_utf8_lossy(&version.stdout).lines().next().unwrap_or_default().to_owned();
-        let ports = ports::choose(6)?;
-        let members: Vec<(String, u16, u16)> =
-            ports.chunks(2).zip(1..).map(|(pair, at)| (format!("etcd-{at}"), pair[0], pair[1])).collect();
-        let list: Vec<String> =
-            members.iter().map(|(name, _, peer)| format!("{name}=http://127.0.0.1:{peer}")).collect();
-        let nodes = members.iter().zip(1..).map(|((name, client, peer), node_id)| {
-            let (client_url, peer_url) = (format!("http://127.0.0.1:{client}"), format!("http://127.0.0.1:{peer}"));
-            let pairs = [
-                ("--name", name.clone()),
-                ("--data-dir", directory.join(name).join("data").display().to_string()),
-                ("--listen-client-urls", client_url.clone()),
-                ("--advertise-client-urls", client_url),
-                ("--listen-peer-urls", peer_url.clone()),
-                ("--initial-advertise-peer-urls", peer_url),
-                ("--initial-cluster", list.join(",")),
-                ("--initial-cluster-state", "new".to_owned()),
-                ("--log-level", "error".to_owned()),
-            ];
-            let kind = Kind::Replica {
-                node_id,
-                client_address: format!("127.0.0.1:{client}"),
-                raft_address: format!("127.0.0.1:{peer}"),
-                http_address: String::new(),
-            };
-            Node {
-                name: name.clone(),
-                kind,
-                process: None,
-                program: program.to_owned(),
-                arguments: pairs.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]).collect(),
-                log: directory.join(format!("{name}.log")),
-            }
-        });
-        let mut side = Self::start(What::Etcd, directory, nodes.collect(), traced)?;
+        let members = ReplicaSpec::many(directory, 3)?;
+        let nodes = members.iter().map(|member| Node::replica(member, program, member.etcd_arguments(&members)));
+        let mut side = Self::start(directory, nodes.collect(), traced)?;
         side.version = version;
         let leader = side.settled(env)?;
         side.leader.clone_from(&side.addresses()[leader]);
         Ok(side)
     }
 
-    fn start(what: What, directory: &Path, nodes: Vec<Node>, traced: bool) -> Result<Self> {
+    fn start(directory: &Path, nodes: Vec<Node>, traced: bool) -> Result<Self> {
         fs::create_dir_all(directory)
             .map_err(|error| Failure::new(format!("{}: {error}", directory.display()), "another --dir"))?;
         let directory = directory.to_owned();
-        let mut side = Self { what, version: String::new(), directory, nodes, leader: String::new() };
+        let mut side = Self { version: String::new(), directory, nodes, leader: String::new() };
         for node in &mut side.nodes {
             if traced {
                 trace(&side.directory, node);
@@ -174,10 +136,6 @@ impl Side {
     }
 
     pub(crate) fn restart(&mut self, at: usize) -> Result<()> {
-        if self.what == What::Etcd {
-            let words = self.nodes[at].arguments.iter_mut();
-            words.filter(|word| *word == "new").for_each(|word| "existing".clone_into(word));
-        }
         launch::start(&self.directory, &mut self.nodes[at])
     }
 

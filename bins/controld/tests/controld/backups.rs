@@ -9,7 +9,7 @@ use std::process::Command;
 use raftgrid_client::Upload;
 use serde_json::{json, Value};
 
-use crate::harness::{program, wait_for, Cluster, Process};
+use crate::harness::{program, spawn, wait_for, Child, Cluster, Signal};
 
 const SECRET: &str = "the weights of a secret model";
 
@@ -61,10 +61,10 @@ impl Site {
     }
 
     /// Starts a command that keeps running, and waits until it has printed `text` that many times.
-    fn start(&self, line: &str, text: &str, times: usize) -> Process {
+    fn start(&self, line: &str, text: &str, times: usize) -> Child {
         let log = self.cluster.dir.path().join("backup.log");
         fs::write(&log, "").expect("writable");
-        let process = Process::start(&mut self.command(line), &log);
+        let process = spawn(&mut self.command(line), &log);
         wait_for(text, || (fs::read_to_string(&log).ok()?.matches(text).count() >= times).then_some(()));
         process
     }
@@ -146,7 +146,7 @@ fn verification_refuses_a_damaged_backup_with_one_line() {
 
 #[test]
 fn a_schedule_keeps_the_newest_backups_and_deletes_nothing_while_it_fails() {
-    let mut site = Site::new();
+    let site = Site::new();
     let key = site.succeeds("backup-key key");
     let schedule = |every: &str, keep: u32| format!("backup all --recipient {key} --every {every} --keep {keep}");
     site.fails(&schedule("1h", 0), "more than 0");
@@ -168,9 +168,9 @@ fn a_schedule_keeps_the_newest_backups_and_deletes_nothing_while_it_fails() {
     assert_eq!(mode(&site.path("b.prom")), 0o644);
 
     let before = site.list("all");
-    site.cluster.kill_replica(0);
+    site.cluster.kill(0);
     let mut running = site.start(&format!("{} --timeout 100ms", schedule("1ms", 1)), "the backup failed", 2);
-    running.signal("TERM");
-    wait_for("its end", || running.exited());
+    running.signal(Signal::TERM).expect("it runs");
+    wait_for("its end", || running.exit_status());
     assert_eq!(site.list("all"), before);
 }

@@ -31,8 +31,8 @@ fn log(cluster: &Cluster, at: usize) -> String {
 
 /// Waits until the replica has ended with an error.
 fn wait_for_failure(cluster: &mut Cluster, at: usize) {
-    let mut process = cluster.replicas[at].process.take().expect("it was started");
-    let status = wait_for("the end of a replica without its data", || process.exited());
+    let mut process = cluster.take(at).expect("it was started");
+    let status = wait_for("the end of a replica without its data", || process.exit_status());
     assert!(!status.success(), "{}", log(cluster, at));
 }
 
@@ -56,19 +56,19 @@ fn with_wait(cluster: &mut Cluster, wait: &str) {
     let config = cluster.dir.path().join(format!("wait-{wait}.toml"));
     std::fs::write(&config, format!("[raft]\nbootstrap_wait = '{wait}'\n")).expect("writable");
     for replica in &mut cluster.replicas {
-        replica.extra = vec!["--config".to_owned(), config.display().to_string()];
+        replica.flags = vec!["--config".to_owned(), config.display().to_string()];
     }
 }
 
 /// Starts three replicas, and stops them again after some tasks were acknowledged. Returns the tasks
 /// and the last leader, which has met the other two.
 fn three_with_data() -> (Cluster, Vec<String>, usize) {
-    let mut cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &[]);
     let ids = submit(&cluster, 5);
     (0..3).for_each(|at| cluster.wait_caught_up(at));
     let leader = cluster.leader();
     wait_for("their first meetings", || (0..3).all(|of| of == leader || has_met(&cluster, leader, of)).then_some(()));
-    (0..3).for_each(|at| cluster.kill_replica(at));
+    (0..3).for_each(|at| cluster.kill(at));
     (cluster, ids, leader)
 }
 
@@ -111,18 +111,18 @@ fn a_bootstrap_member_that_lost_its_disk_is_refused_by_its_peers_and_nothing_ack
     let (stopped, wiped) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.wait_caught_up(stopped);
     wait_for("their first meeting", || has_met(&cluster, stopped, wiped).then_some(()));
-    cluster.kill_replica(stopped);
+    cluster.kill(stopped);
     ids.extend(submit(&cluster, 5));
-    cluster.kill_replica(leader);
-    cluster.kill_replica(wiped);
+    cluster.kill(leader);
+    cluster.kill(wiped);
     std::fs::remove_dir_all(cluster.data_dir(wiped)).expect("its directory can be removed");
     // These two would be a majority that does not have the last five tasks.
     cluster.start_replica(stopped);
     wait_for("the stopped replica", || cluster.state(stopped));
     with_wait(&mut cluster, "1h");
     cluster.start_replica(wiped);
-    let mut process = cluster.replicas[wiped].process.take().expect("it was started");
-    let status = wait_for("the end of the replica without its data", || process.exited());
+    let mut process = cluster.take(wiped).expect("it was started");
+    let status = wait_for("the end of the replica without its data", || process.exit_status());
     let log = std::fs::read_to_string(cluster.log(wiped)).expect("it logs");
     assert!(!status.success() && log.contains(REFUSED), "{log}");
     assert_ne!(wait_for("its state", || cluster.state(stopped)).role, "leader");
@@ -149,7 +149,7 @@ fn a_late_bootstrap_member_waits_for_everybody_who_may_have_met_it() {
     let ids = submit(&cluster, 5);
     (0..2).for_each(|at| cluster.wait_caught_up(at));
     // Replica 3 could have acknowledged entries with replica 1 only, and then have lost its disk.
-    cluster.kill_replica(0);
+    cluster.kill(0);
     // The answer of replica 2 must come before the wait is over.
     with_wait(&mut cluster, "1h");
     cluster.start_replica(2);
@@ -188,7 +188,7 @@ fn a_replica_with_data_does_not_take_part_in_a_cluster_that_was_founded_beside_i
         lost.iter().any(|at| log(&cluster, *at).contains("has older data of this cluster")).then_some(())
     });
     // The operator decides for the old data. They must not meet a replica of the new cluster.
-    lost.iter().for_each(|at| cluster.kill_replica(*at));
+    lost.iter().for_each(|at| cluster.kill(*at));
     for at in &lost {
         mount(&cluster, *at);
         cluster.start_replica(*at);
@@ -208,7 +208,7 @@ fn a_replica_that_bootstrapped_alone_and_lost_its_disk_ends_when_it_meets_the_ot
     cluster.wait_for_voters(&[1, 2, 3]);
     let ids = submit(&cluster, 5);
     (0..3).for_each(|at| cluster.wait_caught_up(at));
-    (0..3).for_each(|at| cluster.kill_replica(at));
+    (0..3).for_each(|at| cluster.kill(at));
     unmount(&cluster, 0);
     // No other replica runs, so it can't learn that the cluster exists.
     cluster.start_replica(0);
@@ -225,7 +225,7 @@ fn a_replica_that_bootstrapped_alone_and_lost_its_disk_ends_when_it_meets_the_ot
     assert_all_exist(&cluster, &ids);
     // After the first start, --join opens the same directory, and an empty one can't found a cluster.
     mount(&cluster, 0);
-    cluster.replicas[0].extra = vec!["--join".to_owned()];
+    cluster.replicas[0].flags = vec!["--join".to_owned()];
     cluster.start_replica(0);
     cluster.wait_caught_up(0);
 }
@@ -240,11 +240,11 @@ fn a_replica_that_bootstrapped_alone_creates_nothing_while_its_cluster_runs() {
     }
     cluster.wait_for_voters(&[1, 2, 3]);
     (0..3).for_each(|at| cluster.wait_caught_up(at));
-    cluster.kill_replica(0);
+    cluster.kill(0);
     unmount(&cluster, 0);
     std::fs::remove_file(cluster.log(0)).expect("it has logged");
     with_wait(&mut cluster, "1h");
-    cluster.replicas[0].extra.push("--bootstrap".to_owned());
+    cluster.replicas[0].flags.push("--bootstrap".to_owned());
     cluster.start_replica(0);
     wait_for_failure(&mut cluster, 0);
     let said = log(&cluster, 0);
@@ -259,14 +259,14 @@ fn a_replica_that_bootstraps_alone_asks_its_peers_first() {
     cluster.add_learner(joiner);
     wait_for("their first meeting", || has_met(&cluster, joiner, 0).then_some(()));
     cluster.wait_caught_up(joiner);
-    (0..2).for_each(|at| cluster.kill_replica(at));
+    (0..2).for_each(|at| cluster.kill(at));
     unmount(&cluster, 0);
     std::fs::remove_file(cluster.log(0)).expect("it has logged");
     let other = &cluster.replicas[joiner];
     let peers = format!("{},{}={}/{}", cluster.peers, other.node, other.raft, other.client);
     with_wait(&mut cluster, "1h");
-    cluster.replicas[0].extra.extend(["--bootstrap".to_owned(), "--peers".to_owned(), peers]);
-    cluster.replicas[joiner].extra.push("--join".to_owned());
+    cluster.replicas[0].flags.extend(["--bootstrap".to_owned(), "--peers".to_owned(), peers]);
+    cluster.replicas[joiner].flags.push("--join".to_owned());
     cluster.start_replica(0);
     wait_for("the question", || log(&cluster, 0).contains("asking the other bootstrap members").then_some(()));
     cluster.start_replica(joiner);

@@ -62,7 +62,7 @@ fn streamed(stub: &Stub, artifact: &str) -> Result<Vec<u8>, Error> {
 
 fn read_from_all_that_run(cluster: &Cluster, artifact: &str) {
     for at in 0..cluster.replicas.len() {
-        if cluster.replicas[at].process.is_some() {
+        if cluster.pid(at).is_some() {
             // Recent commits may not be applied everywhere yet.
             cluster.wait_caught_up(at);
             read_from(cluster, at, artifact);
@@ -128,7 +128,7 @@ fn survives_repeated_failures(voters: usize, failures: usize) {
     // fragment.
     let lost: Vec<usize> = (1..=failures).map(|step| (leader + step) % voters).collect();
     for at in &lost {
-        cluster.kill_replica(*at);
+        cluster.kill(*at);
     }
     read_from_all_that_run(&cluster, &artifact);
     // An artifact that is uploaded now may be stored as full copies. It must be readable as well.
@@ -145,7 +145,7 @@ fn survives_repeated_failures(voters: usize, failures: usize) {
     let next: Vec<usize> = voting.iter().copied().filter(|at| *at != stay && *at < voters).take(failures).collect();
     assert_eq!(next.len(), failures, "enough of the original replicas follow");
     for at in next {
-        cluster.kill_replica(at);
+        cluster.kill(at);
     }
     read_from_all_that_run(&cluster, &artifact);
     read_from_all_that_run(&cluster, &second);
@@ -170,7 +170,7 @@ fn a_corrupt_or_missing_fragment_is_repaired_and_never_served() {
     let whole = std::fs::read(&file).expect("readable");
     let restored = |what: &str| wait_for(what, || (std::fs::read(&file).ok()? == whole).then_some(()));
     for flipped in [1_000, whole.len() / 2, whole.len() - 3] {
-        cluster.kill_replica(at);
+        cluster.kill(at);
         let mut bytes = whole.clone();
         bytes[flipped] ^= 0x20;
         std::fs::write(&file, bytes).expect("writable");
@@ -179,7 +179,7 @@ fn a_corrupt_or_missing_fragment_is_repaired_and_never_served() {
         restored("the fragment as it was");
     }
     // The fragment must be restored even if no client reads the artifact.
-    cluster.kill_replica(at);
+    cluster.kill(at);
     std::fs::remove_dir_all(file.parent().expect("its folder")).expect("removable");
     cluster.start_replica(at);
     restored("the deleted fragment");
@@ -192,7 +192,7 @@ fn the_doctor_reports_a_fragment_until_it_is_repaired() {
     let [first, second] = [0, 1].map(|at| fragments(&cluster, at, &artifact).pop_first().expect("it holds one").1);
     let whole = std::fs::read(&second).expect("readable");
     for (at, file) in [(0, &first), (1, &second)] {
-        cluster.kill_replica(at);
+        cluster.kill(at);
         std::fs::remove_file(file).expect("removable");
     }
     for at in [0, 1] {
@@ -229,7 +229,7 @@ fn artifacts_are_re_encoded_when_the_number_of_voters_changes() {
     let leader = cluster.leader();
     let (one, other) = ((leader + 1) % 5, (leader + 2) % 5);
     for at in [one, other] {
-        cluster.kill_replica(at);
+        cluster.kill(at);
     }
     read_from_all_that_run(&cluster, &artifact);
     for at in [one, other] {
@@ -243,7 +243,7 @@ fn artifacts_are_re_encoded_when_the_number_of_voters_changes() {
     wait_for("the code of three", || spread_over(&cluster, &artifact, &left).then_some(()));
     assert_size(&cluster, &artifact, 2, 1);
     let at = left.iter().copied().find(|at| *at != cluster.leader()).expect("two follow");
-    cluster.kill_replica(at);
+    cluster.kill(at);
     read_from_all_that_run(&cluster, &artifact);
 }
 

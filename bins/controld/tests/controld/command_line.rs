@@ -3,7 +3,7 @@
 
 use std::process::{Command, Output};
 
-use crate::harness::{program, wait_for, Cluster, Process};
+use crate::harness::{program, spawn, wait_for, Cluster};
 
 pub fn run(daemon: &str, folder: &std::path::Path, line: &str) -> Output {
     let mut command = Command::new(program(daemon));
@@ -74,7 +74,7 @@ fn both_daemons_write_json_logs_and_rotate_them() {
     for (name, mut command) in [("controld", cluster.command(0)), ("workerd", workerd)] {
         command.args(["--log-format", "json", "--log-level", "info", "--log-max-size", "1"]);
         command.arg("--log").arg(folder.join(format!("{name}.jsonl")));
-        running.push(Process::start(&mut command, &folder.join(format!("{name}.out"))));
+        running.push(spawn(&mut command, &folder.join(format!("{name}.out"))));
         let rotated = folder.join(format!("{name}.jsonl.1"));
         let text = wait_for("a rotated log", || std::fs::read_to_string(&rotated).ok());
         let line: serde_json::Value = serde_json::from_str(&text).expect("one line of JSON");

@@ -137,7 +137,7 @@ fn a_lost_cluster_is_restored_from_its_backup_and_continues() {
     // The restored artifacts survive the loss of one replica.
     let leader = new.leader();
     let lost_replica = (leader + 1) % 3;
-    new.kill_replica(lost_replica);
+    new.kill(lost_replica);
     std::fs::remove_dir_all(new.data_dir(lost_replica)).expect("its directory can be removed");
     all_readable(&new, &artifacts);
 }
@@ -241,7 +241,7 @@ fn a_single_remaining_replica_recovers_alone_and_refuses_the_old_ones() {
     let (code, _, errors) = recover(&cluster, &["--yes"]);
     assert!(code == 1 && errors.contains("another process has it open"), "{errors}");
     for at in 0..3 {
-        cluster.kill_replica(at);
+        cluster.kill(at);
     }
     std::fs::remove_dir_all(cluster.data_dir(gone)).expect("its directory can be removed");
     let (code, _, errors) = recover(&cluster, &[]);
@@ -266,7 +266,7 @@ fn a_single_remaining_replica_recovers_alone_and_refuses_the_old_ones() {
         log.lines().any(refused).then_some(())
     });
     assert_ne!(cluster.state(returns).map(|state| state.role), Some("leader".to_owned()));
-    cluster.kill_replica(returns);
+    cluster.kill(returns);
     // The id of the old replica cannot be used again.
     let old = cluster.replicas[returns].node.to_string();
     let addresses = ["--raft-address", "127.0.0.1:9", "--client-address", "127.0.0.1:10"];
@@ -276,7 +276,7 @@ fn a_single_remaining_replica_recovers_alone_and_refuses_the_old_ones() {
     let mut voters = vec![cluster.replicas[left].node];
     for _ in 0..2 {
         let joiner = cluster.add_joiner();
-        cluster.replicas[joiner].extra.extend(["--cluster-id".to_owned(), cluster_id.clone()]);
+        cluster.replicas[joiner].flags.extend(["--cluster-id".to_owned(), cluster_id.clone()]);
         cluster.start_replica(joiner);
         cluster.add_learner(joiner);
         voters.push(cluster.replicas[joiner].node);
@@ -285,7 +285,7 @@ fn a_single_remaining_replica_recovers_alone_and_refuses_the_old_ones() {
     assert_readable_except_lost(&cluster, &artifacts, &done);
     cluster.wait_caught_up(3);
     cluster.wait_caught_up(4);
-    cluster.kill_replica(left);
+    cluster.kill(left);
     let leader = cluster.leader();
     assert!(leader >= 3, "a new replica leads");
     let tasks = json(&cluster, &["task", "list"]);

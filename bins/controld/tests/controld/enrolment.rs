@@ -7,7 +7,7 @@ use std::process::Command;
 use raftgrid_client::{AccessFile, Client, ClientConfig, ClientError, Upload};
 use raftgrid_proto::v1::{AccessRole, JobPhase, JobSpec, SubmitTaskRequest, Task, TaskStatus, TrainSpec};
 
-use crate::harness::{checkout, program, python, wait_for, Cluster, Process, WAIT_TIMEOUT};
+use crate::harness::{checkout, program, python, spawn, wait_for, Child, Cluster, Signal, WAIT_TIMEOUT};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -45,16 +45,16 @@ impl Site {
     }
 
     /// Starts the worker with the directory `name`.
-    fn worker(&self, name: &str, flags: &[&str]) -> Process {
+    fn worker(&self, name: &str, flags: &[&str]) -> Child {
         let mut command = Command::new(program("workerd"));
         command.args(["--node-id", name, "--dir", name, "--preset", "local", "--http-addr", "off"]).args(flags);
         command.current_dir(self.cluster.dir.path()).env("RAFTGRID_ACCESS", "of-the-worker").env("VAULT_TOKEN", "x");
-        Process::start(&mut command, &self.path(&format!("{name}.log")))
+        spawn(&mut command, &self.path(&format!("{name}.log")))
     }
 
     /// Waits until the worker has failed, and returns its last line.
-    fn last_words(&self, name: &str, worker: &mut Process) -> String {
-        assert_eq!(wait_for("the worker's end", || worker.exited()).code(), Some(1));
+    fn last_words(&self, name: &str, worker: &mut Child) -> String {
+        assert_eq!(wait_for("the worker's end", || worker.exit_status()).code(), Some(1));
         let log = fs::read_to_string(self.path(&format!("{name}.log"))).expect("it has a log");
         assert!(!log.contains("rgn_") && !log.contains("rgj_"), "{log}");
         log.lines().rfind(|line| line.starts_with("workerd: ")).expect("it says why").to_owned()
@@ -107,9 +107,9 @@ impl Site {
     }
 }
 
-fn stop(mut process: Process) {
-    process.signal("TERM");
-    assert!(wait_for("its end", || process.exited()).success());
+fn stop(mut process: Child) {
+    process.signal(Signal::TERM).expect("it runs");
+    assert!(wait_for("its end", || process.exit_status()).success());
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn a_worker_joins_once_and_then_needs_no_invitation() {
 fn a_worker_stores_its_token_before_it_joins_and_a_signal_ends_its_wait() {
     let mut site = Site::start(&["--anonymous", "none"]);
     site.invite();
-    site.cluster.kill_replica(0);
+    site.cluster.kill(0);
     let worker = site.worker("w", &["--join", "join.json"]);
     wait_for("the identity", || site.path("w/identity.json").exists().then_some(()));
     stop(worker);
@@ -220,11 +220,11 @@ fn the_worker_inside_a_replica_joins_and_trains_for_a_group() {
 #[test]
 fn a_replica_without_a_quorum_stops_although_its_worker_has_not_joined() {
     let mut cluster = Cluster::start(3, &[]);
-    (0..3).for_each(|at| cluster.kill_replica(at));
-    cluster.replicas[0].extra.extend(["--anonymous", "none", "--with-worker"].map(str::to_owned));
+    (0..3).for_each(|at| cluster.kill(at));
+    cluster.replicas[0].flags.extend(["--anonymous", "none", "--with-worker"].map(str::to_owned));
     cluster.start_replica(0);
     wait_for("the identity", || cluster.data_dir(0).join("worker/identity.json").exists().then_some(()));
-    stop(cluster.replicas[0].process.take().expect("it runs"));
+    stop(cluster.take(0).expect("it runs"));
 }
 
 #[test]

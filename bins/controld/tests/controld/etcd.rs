@@ -130,7 +130,7 @@ fn watches_get_every_acknowledged_change_once_while_leaders_are_killed() {
         wait_for_puts();
         for _ in 0..3 {
             let leader = cluster.leader();
-            cluster.kill_replica(leader);
+            cluster.kill(leader);
             cluster.leader();
             cluster.start_replica(leader);
             cluster.wait_applied(leader);
@@ -160,7 +160,7 @@ fn a_lease_outlives_its_leader_and_ends_without_renewals() {
     // The lease may have ended already. Then the key is refused.
     let _ = call(&clients[0], &methods::ETCD_PUT, &put("gone", "x", 2));
     let leader = cluster.leader();
-    cluster.kill_replica(leader);
+    cluster.kill(leader);
     cluster.leader();
     wait_for("the end of the short lease", || {
         let range = RangeRequest { key: b"gone".to_vec(), ..RangeRequest::default() };
@@ -229,7 +229,7 @@ fn a_lock_has_one_owner_at_a_time_and_passes_on_in_order() {
 /// Kills the leader, and starts it again when another replica leads.
 pub fn restart_leader(cluster: &mut Cluster) {
     let leader = cluster.leader();
-    cluster.kill_replica(leader);
+    cluster.kill(leader);
     cluster.leader();
     cluster.start_replica(leader);
 }
@@ -354,8 +354,8 @@ fn a_call_waits_for_a_leader() {
     // The wait has a limit, which a slow start can exceed. A call that doesn't wait fails every time.
     let answer = wait_for("an answer to a call that came before the leader", || {
         let mut cluster = Cluster::start(3, &[]);
-        cluster.kill_replica(1);
-        cluster.kill_replica(2);
+        cluster.kill(1);
+        cluster.kill(2);
         wait_for("the loss of the leader", || cluster.state(0).filter(|state| state.leader_id == 0));
         let client = cluster.stub(0);
         let answer =

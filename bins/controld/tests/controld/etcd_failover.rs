@@ -8,11 +8,11 @@ use raftgrid_rpc::methods::{ETCD_DELETE_RANGE, ETCD_LEASE_GRANT, ETCD_PUT, ETCD_
 
 use crate::etcd::{put, retried};
 use crate::etcd_admin::move_leader;
-use crate::harness::{wait_for, Cluster, Process};
+use crate::harness::{spawn, wait_for, Child, Cluster};
 
 /// A command that doesn't end by itself.
 struct Etcdctl {
-    process: Process,
+    process: Child,
     log: PathBuf,
 }
 
@@ -22,7 +22,7 @@ impl Etcdctl {
         std::fs::write(&log, "").expect("the directory is writable");
         let mut command = Command::new("etcdctl");
         command.args(["--dial-timeout", "60s", "--endpoints", &cluster.endpoints().join(",")]).args(args);
-        Self { process: Process::start(&mut command, &log), log }
+        Self { process: spawn(&mut command, &log), log }
     }
 
     /// Returns the printed lines that begin with `prefix`.
@@ -32,7 +32,7 @@ impl Etcdctl {
     }
 
     fn has_ended(&mut self) -> bool {
-        self.process.exited().is_some()
+        self.process.exit_status().is_some()
     }
 }
 
@@ -104,7 +104,7 @@ impl Queue {
 fn kill_each_leader(cluster: &mut Cluster, mut while_down: impl FnMut(&Cluster, usize)) {
     for at in 0..3 {
         move_leader(cluster, at);
-        cluster.kill_replica(at);
+        cluster.kill(at);
         cluster.leader();
         while_down(cluster, at);
         cluster.start_replica(at);

@@ -58,7 +58,7 @@ fn unavailable<T>(answer: grpcio::Result<T>) -> String {
 
 #[test]
 fn only_calls_that_require_a_leader_hear_that_there_is_none() {
-    let mut cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &[]);
     // The last replica has only a fragment of this value.
     retried(&[cluster.stub(0)], &ETCD_PUT, &put("large", &"x".repeat(1_500_000), 0));
     cluster.wait_applied(2);
@@ -67,8 +67,8 @@ fn only_calls_that_require_a_leader_hear_that_there_is_none() {
     let mut renewals = Stream::open(&client, &ETCD_LEASE_KEEP_ALIVE, LeaseKeepAliveRequest::new(), true);
     assert!(strict.next().is_ok() && patient.next().is_ok() && renewals.next().is_ok());
 
-    cluster.kill_replica(0);
-    cluster.kill_replica(1);
+    cluster.kill(0);
+    cluster.kill(1);
     assert_eq!(unavailable(strict.next()), NO_LEADER);
     let mut large = watch(&client, "large", false);
     let failed = std::iter::repeat_with(|| large.next()).take(2).find(Result::is_err);

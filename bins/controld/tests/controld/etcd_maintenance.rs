@@ -96,6 +96,6 @@ fn etcdctl_adds_updates_and_removes_members() {
     let leader = cluster.leader();
     let node = cluster.replicas[leader].node;
     etcdctl(&cluster, (leader + 1) % 4, &["member", "remove", &node.to_string()]).expect("another replica takes over");
-    cluster.kill_replica(leader);
+    cluster.kill(leader);
     cluster.wait_for_voters(&(1..=4).filter(|other| *other != node).collect::<Vec<_>>());
 }

@@ -2,10 +2,10 @@
 
 use std::process::{Command, Stdio};
 
-use crate::harness::{checkout, free_port, program, python, wait_for, Cluster, Process};
+use crate::harness::{checkout, free_port, program, python, wait_for, Child, Cluster};
 
 /// Starts etcd in the cluster's directory. Returns it with its endpoint.
-fn start_etcd(cluster: &Cluster) -> (Process, String) {
+fn start_etcd(cluster: &Cluster) -> (Child, String) {
     let (client, peer) = (free_port(), free_port());
     let url = |port: u16| format!("http://127.0.0.1:{port}");
     let mut etcd = Command::new("etcd");
@@ -13,7 +13,7 @@ fn start_etcd(cluster: &Cluster) -> (Process, String) {
     etcd.args(["--listen-client-urls", &url(client), "--advertise-client-urls", &url(client)]);
     etcd.args(["--listen-peer-urls", &url(peer), "--initial-advertise-peer-urls", &url(peer)]);
     etcd.args(["--initial-cluster", &format!("default={}", url(peer))]);
-    let process = Process::start(&mut etcd, &cluster.dir.path().join("etcd.log"));
+    let process = cluster.spawn("etcd", &mut etcd);
     let endpoint = format!("127.0.0.1:{client}");
     wait_for("etcd", || {
         let health = Command::new("etcdctl").args(["endpoint", "health", "--endpoints", &endpoint]).output();

@@ -8,7 +8,7 @@ use raftgrid_base::SplitMix64;
 use raftgrid_client::AccessFile;
 use raftgrid_proto::v1::{SubmitTaskRequest, TaskStatus};
 
-use crate::harness::{certs, free_port, program, wait_for, Cluster, Process};
+use crate::harness::{certs, free_port, program, spawn, wait_for, Child, Cluster, Signal};
 
 const REPLICAS: &str = "raftgrid_gossip_members_count{kind=\"replica\"}";
 const WORKERS: &str = "raftgrid_gossip_members_count{kind=\"worker\"}";
@@ -21,7 +21,7 @@ fn free_address() -> String {
 /// Adds flags for the next start of all replicas. They override earlier ones.
 fn add_flags(cluster: &mut Cluster, flags: &[&str]) {
     for replica in &mut cluster.replicas {
-        replica.extra.extend(flags.iter().map(|flag| (*flag).to_owned()));
+        replica.flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
     }
 }
 
@@ -41,25 +41,25 @@ fn key_file(cluster: &Cluster, name: &str) -> String {
 }
 
 /// Starts a worker without `--endpoints`.
-fn worker(cluster: &Cluster, name: &str, flags: &[&str]) -> Process {
+fn worker(cluster: &Cluster, name: &str, flags: &[&str]) -> Child {
     let mut command = Command::new(program("workerd"));
     command.args(["--node-id", name, "--dir", name, "--preset", "local", "--http-addr", "off"]).args(flags);
     command.current_dir(cluster.dir.path());
-    Process::start(&mut command, &cluster.dir.path().join(format!("{name}.log")))
+    cluster.spawn(name, &mut command)
 }
 
 /// Starts a replica of another cluster, which has the id 2.
-fn other_replica(cluster: &Cluster, name: &str, flags: &[&str]) -> Process {
+fn other_replica(cluster: &Cluster, name: &str, flags: &[&str]) -> Child {
     let mut command = Command::new(program("controld"));
     command.args(["--node-id", "2", "--bootstrap", "--data-dir", name, "--preset", "local", "--http-addr", "off"]);
     command.args(["--raft-addr", &free_address(), "--client-addr", &free_address()]).args(flags);
     command.current_dir(cluster.dir.path());
-    Process::start(&mut command, &cluster.dir.path().join(format!("{name}.log")))
+    cluster.spawn(name, &mut command)
 }
 
 /// Kills a replica and gives it other ports. `--peers` keeps the old ones.
 fn move_replica(cluster: &mut Cluster, at: usize) {
-    cluster.kill_replica(at);
+    cluster.kill(at);
     cluster.replicas[at].raft = free_address();
     cluster.replicas[at].client = free_address();
 }
@@ -111,13 +111,13 @@ fn a_worker_with_another_worker_as_its_seed_runs_tasks_also_when_gossip_is_gone(
     let _second = worker(&cluster, "b", &["--cluster-name", "test", "--gossip-seeds", &relay]);
     wait_for_metric(&cluster, REPLICAS, 2.0);
     wait_for_metric(&cluster, WORKERS, 2.0);
-    first.signal("TERM");
-    wait_for("the first worker's end", || first.exited());
+    first.signal(Signal::TERM).expect("it runs");
+    wait_for("the first worker's end", || first.exit_status());
     wait_for_task_with_all_endpoints(&cluster);
 
     for at in 0..3 {
-        cluster.kill_replica(at);
-        cluster.replicas[at].extra.clear();
+        cluster.kill(at);
+        cluster.replicas[at].flags.clear();
     }
     cluster.start_all();
     wait_for_task_with_all_endpoints(&cluster);
@@ -144,7 +144,7 @@ fn moved_replicas_vote_although_an_impostor_has_the_id_of_one() {
     cluster.start_all();
     cluster.client().kv_put("before", b"kept", "").expect("a majority runs");
     (0..2).for_each(|at| move_replica(&mut cluster, at));
-    cluster.kill_replica(2);
+    cluster.kill(2);
     let seed = cluster.replicas[0].raft.clone();
     add_flags(&mut cluster, &["--gossip-seeds", &seed]);
     cluster.start_replica(0);
@@ -177,10 +177,10 @@ fn replicas_without_peers_create_a_cluster_and_join_it() {
     wait_for_recorded_addresses(&cluster);
 
     // Decision 0008 holds: a bootstrap member that lost its directory creates no cluster.
-    cluster.kill_replica(1);
+    cluster.kill(1);
     fs::remove_dir_all(cluster.data_dir(1)).expect("removable");
-    let mut lost = Process::start(&mut cluster.command(1), &cluster.log(1));
-    assert!(!wait_for("its end", || lost.exited()).success());
+    let mut lost = spawn(&mut cluster.command(1), &cluster.log(1));
+    assert!(!wait_for("its end", || lost.exit_status()).success());
     assert!(fs::read_to_string(cluster.log(1)).expect("it has a log").contains("the cluster exists already"));
 }
 
@@ -189,7 +189,7 @@ fn a_worker_with_tls_joins_although_the_endpoints_of_its_invitation_are_gone() {
     let mut cluster = Cluster::prepare(1, &["--client-tls"]);
     let (folder, key) = (cluster.dir.path().join("certs"), key_file(&cluster, "key"));
     let trust = Some(certs::create_for_clients(&folder, 1));
-    cluster.replicas[0].extra.extend(certs::flags(&certs::files(&folder, 1)));
+    cluster.replicas[0].flags.extend(certs::flags(&certs::files(&folder, 1)));
     let seed = cluster.replicas[0].raft.clone();
     add_flags(&mut cluster, &["--gossip-addr", &seed, "--gossip-key-file", &key]);
     cluster.start_replica(0);

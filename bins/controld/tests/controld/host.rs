@@ -6,20 +6,19 @@ use std::process::Command;
 
 use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
 
-use crate::harness::{wait_for, Cluster, Process, WAIT_TIMEOUT};
+use crate::harness::{wait_for, Cluster, WAIT_TIMEOUT};
 use crate::replicas::{assert_all_exist, submit};
 
 #[test]
 fn a_thousand_idle_connections_do_not_stop_a_replica_with_a_low_limit_for_files() {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).expect("the hard limit is allowed");
-    let mut cluster = Cluster::prepare(1, &[]);
+    let cluster = Cluster::prepare(1, &[]);
     let controld = cluster.command(0);
     let mut shell = Command::new("sh");
     shell.args(["-c", r#"ulimit -S -n 256 && exec "$@""#, "sh"]).arg(controld.get_program()).args(controld.get_args());
-    let process = Process::start(&mut shell, &cluster.log(0));
-    let limits = format!("/proc/{}/limits", process.id());
-    cluster.replicas[0].process = Some(process);
+    cluster.start_command(0, &mut shell).expect("it starts");
+    let limits = format!("/proc/{}/limits", cluster.pid(0).expect("it runs"));
     cluster.leader();
     let address: std::net::SocketAddr = cluster.replicas[0].client.parse().expect("an IP address and a port");
     let idle: Vec<TcpStream> =
@@ -73,7 +72,7 @@ fn replicas_start_although_the_name_of_a_peer_does_not_resolve() {
     let mut cluster = Cluster::start(3, &[]);
     let ids = submit(&cluster, 1);
     (0..3).for_each(|at| cluster.wait_caught_up(at));
-    (0..3).for_each(|at| cluster.kill_replica(at));
+    (0..3).for_each(|at| cluster.kill(at));
     let gone = cluster.replicas.pop().expect("there are three");
     cluster.peers = cluster.peers.replace(&gone.raft, "gone.invalid:1").replace(&gone.client, "gone.invalid:2");
     (0..2).for_each(|at| cluster.start_replica(at));

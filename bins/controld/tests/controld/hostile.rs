@@ -459,7 +459,7 @@ fn a_hostile_member_with_a_certificate_harms_no_replica() {
     assert!(dropped >= tally.must_refuse as f64, "{dropped} of {} were dropped", tally.must_refuse);
     assert_eq!(refused, tally.wrong_hellos as f64, "each stream with a wrong hello is counted, and no other");
     for at in 0..2 {
-        assert!(cluster.replicas[at].process.as_mut().expect("started").exited().is_none(), "replica {at} ended");
+        assert!(cluster.exit_status(at).is_none(), "replica {at} ended");
         let log = std::fs::read_to_string(cluster.log(at)).expect("it logs");
         assert!(!log.contains("panicked"), "{log}");
     }

@@ -294,7 +294,7 @@ fn https_needs_tokens_and_follows_the_certificate() {
     let (mut cluster, dir) = certs::prepare(1);
     let port = free_port();
     cluster.replicas[0].http = format!("0.0.0.0:{port}");
-    cluster.replicas[0].extra.push("--client-tls".to_owned());
+    cluster.replicas[0].flags.push("--client-tls".to_owned());
     cluster.start_replica(0);
     let curl = Curl { url: format!("https://node-1.test:{port}"), options: Vec::new(), uid: None }
         .with("--resolve", &format!("node-1.test:{port}:127.0.0.1"))

@@ -50,7 +50,7 @@ fn wait_and_audit(cluster: &Cluster, name: &str) -> serde_json::Value {
         (job["phase"] == "done").then_some(())
     });
     let mut args = vec!["job".to_owned(), "audit".to_owned(), name.to_owned(), "--recompute".to_owned()];
-    for (worker, _) in &cluster.workers {
+    for worker in cluster.workers.keys() {
         let acks = cluster.dir.path().join(worker).join("acks.jsonl");
         assert!(acks.is_file(), "{}", acks.display());
         args.extend(["--acks".to_owned(), acks.display().to_string()]);

@@ -55,7 +55,7 @@ fn a_running_task_outlives_failovers_with_many_waiting_tasks() {
         let last = format!("last-{kill}");
         submit(client, "command", &last);
         let leader = cluster.leader();
-        cluster.kill_replica(leader);
+        cluster.kill(leader);
         let killed = Instant::now();
         client.cancel_task(&format!("last-{}", kill - 1)).expect("a majority runs");
         wait_until_running(client, &last);

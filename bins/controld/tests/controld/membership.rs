@@ -4,7 +4,7 @@
 use std::io::Cursor;
 use std::path::Path;
 
-use crate::harness::{free_port, program, wait_for, Cluster, Process};
+use crate::harness::{free_port, program, wait_for, Cluster, Signal};
 use raftgrid_client::Upload;
 
 const ARTIFACTS: usize = 12;
@@ -51,7 +51,7 @@ fn remove_files(folder: &Path) {
 
 /// Kills a replica and deletes its data.
 fn destroy(cluster: &mut Cluster, at: usize) {
-    cluster.kill_replica(at);
+    cluster.kill(at);
     std::fs::remove_dir_all(cluster.data_dir(at)).expect("its directory can be removed");
 }
 
@@ -154,7 +154,7 @@ fn a_newcomer_that_was_told_of_the_founders_only_answers_a_leader_that_is_none()
 
 #[test]
 fn a_replacement_that_waits_for_its_new_replica_does_not_hold_up_the_removal_of_a_dead_one() {
-    let mut cluster = Cluster::start_steady(3, &[]);
+    let cluster = Cluster::start_steady(3, &[]);
     let leader = cluster.leader();
     let (old, dead) = ((leader + 1) % 3, (leader + 2) % 3);
     let (old_node, dead_node) = (cluster.replicas[old].node.to_string(), cluster.replicas[dead].node.to_string());
@@ -163,9 +163,9 @@ fn a_replacement_that_waits_for_its_new_replica_does_not_hold_up_the_removal_of_
     let mut replacement = std::process::Command::new(program("gridctl"));
     replacement.args(["member", "replace", &old_node, "9"]).args(addresses);
     replacement.args(["--endpoints", &cluster.endpoints().join(",")]);
-    let _replacement = Process::start(&mut replacement, &cluster.dir.path().join("replacement.log"));
+    let _replacement = cluster.spawn("replacement", &mut replacement);
     wait_for("the new member", || cluster.members().iter().any(|(node, _)| *node == 9).then_some(()));
-    cluster.kill_replica(dead);
+    cluster.kill(dead);
     let (code, _, errors) = cluster.gridctl(&["member", "remove", &dead_node]);
     assert_eq!(code, 0, "{errors}");
 }
@@ -178,7 +178,7 @@ fn a_replica_that_moved_keeps_its_new_address_under_a_leader_with_old_settings()
     cluster.add_learner(joiner);
     cluster.wait_for_voters(&[1, 2, 3, 4]);
     let moved = (cluster.leader() + 1) % 3;
-    cluster.kill_replica(moved);
+    cluster.kill(moved);
     let (node, old_peers) = (cluster.replicas[moved].node, cluster.peers.clone());
     let (raft, client) = (format!("127.0.0.1:{}", free_port()), format!("127.0.0.1:{}", free_port()));
     let old = std::mem::replace(&mut cluster.replicas[moved].raft, raft.clone());
@@ -208,12 +208,11 @@ fn a_replica_that_moved_keeps_its_new_address_under_a_leader_with_old_settings()
 
 #[test]
 fn a_leader_transfers_leadership_before_it_stops() {
-    let mut cluster = Cluster::start_steady(3, &[]);
+    let cluster = Cluster::start_steady(3, &[]);
     let leader = cluster.leader();
-    let process = cluster.replicas[leader].process.as_mut().expect("it runs");
-    process.signal("TERM");
-    wait_for("its end", || process.exited());
-    cluster.replicas[leader].process = None;
+    let mut process = cluster.take(leader).expect("it runs");
+    process.signal(Signal::TERM).expect("it runs");
+    wait_for("its end", || process.exit_status());
     let log = std::fs::read_to_string(cluster.log(leader)).expect("its log");
     assert!(log.contains("leadership handed over"), "{log}");
     let next = cluster.leader();

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::TcpListener;
 
-use crate::harness::{wait_for, Cluster, Process};
+use crate::harness::{spawn, wait_for, Cluster};
 use raftgrid_proto::v1::{SnapshotRequest, StatsRequest, SubmitTaskRequest};
 use raftgrid_rpc::methods::{CLUSTER_SNAPSHOT, CLUSTER_STATS};
 
@@ -19,7 +19,7 @@ fn submit(cluster: &Cluster, count: usize) {
 
 #[test]
 fn the_metrics_of_three_replicas_are_correct() {
-    let mut cluster = Cluster::start_steady(3, &[]);
+    let cluster = Cluster::start_steady(3, &[]);
     submit(&cluster, 25);
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
@@ -69,7 +69,7 @@ fn the_metrics_of_three_replicas_are_correct() {
 
     // The lag of a stopped follower grows with every entry that it misses.
     let node = cluster.replicas[follower].node;
-    cluster.kill_replica(follower);
+    cluster.kill(follower);
     submit(&cluster, 40);
     let lag = format!("raftgrid_peer_lag_entries{{peer=\"{node}\"}}");
     wait_for("the lag of the stopped follower", || {
@@ -81,7 +81,7 @@ fn the_metrics_of_three_replicas_are_correct() {
 
 #[test]
 fn readiness_needs_a_leader_and_free_disk_space() {
-    let mut cluster = Cluster::prepare(3, &[]);
+    let cluster = Cluster::prepare(3, &[]);
     cluster.start_replica(0);
     wait_for("a refusal that names the leader", || {
         let answer = cluster.try_http(0, "/readyz")?;
@@ -94,10 +94,10 @@ fn readiness_needs_a_leader_and_free_disk_space() {
     let config = cluster.dir.path().join("no-room.toml");
     // No disk has so many free bytes.
     std::fs::write(&config, "[disk]\nlow_water_bytes = 1125899906842624\n").unwrap();
-    cluster.kill_replica(0);
+    cluster.kill(0);
     let mut command = cluster.command(0);
     command.arg("--config").arg(&config);
-    cluster.replicas[0].process = Some(Process::start(&mut command, &cluster.log(0)));
+    cluster.start_command(0, &mut command).expect("it starts");
     // The replica measures its disk before it opens a port.
     let first = cluster.http(0, "/readyz");
     assert!(first.starts_with("HTTP/1.1 503 ") && first.contains("disk"), "{first}");
@@ -106,19 +106,19 @@ fn readiness_needs_a_leader_and_free_disk_space() {
 
 #[test]
 fn a_configured_http_address_must_be_free_and_the_port_can_be_turned_off() {
-    let mut cluster = Cluster::prepare(1, &[]);
+    let cluster = Cluster::prepare(1, &[]);
     let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = taken.local_addr().expect("it is bound").to_string();
     let mut command = cluster.command(0);
     command.args(["--http-addr", &address]);
-    let mut process = Process::start(&mut command, &cluster.log(0));
-    let status = wait_for("the end of a process that must be refused", || process.exited());
+    let mut process = spawn(&mut command, &cluster.log(0));
+    let status = wait_for("the end of a process that must be refused", || process.exit_status());
     let log = std::fs::read_to_string(cluster.log(0)).expect("it wrote a log");
     assert!(!status.success() && log.contains(&address) && log.contains("HTTP"), "{log}");
 
     let mut command = cluster.command(0);
     command.args(["--http-addr", "off"]);
-    cluster.replicas[0].process = Some(Process::start(&mut command, &cluster.log(0)));
+    cluster.start_command(0, &mut command).expect("it starts");
     cluster.leader();
     assert!(cluster.try_http(0, "/healthz").is_none(), "the port was turned off");
 }
@@ -160,7 +160,7 @@ fn the_manual_lists_exactly_the_metrics_that_are_served() {
     let (mut cluster, _) = crate::harness::certs::prepare(3);
     let mirror = format!("file://{}", cluster.dir.path().display());
     for replica in &mut cluster.replicas {
-        replica.extra.extend(["--mirror".to_owned(), mirror.clone()]);
+        replica.flags.extend(["--mirror".to_owned(), mirror.clone()]);
     }
     crate::jwt::use_provider(&mut cluster);
     cluster.avoid_elections();

@@ -6,7 +6,7 @@ use std::io::Cursor;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::harness::{checkout, free_port, python, wait_for, Cluster, Process};
+use crate::harness::{checkout, free_port, python, spawn, wait_for, Child, Cluster, Signal};
 use raftgrid_base::hex;
 use raftgrid_client::Upload;
 use sha2::{Digest, Sha256};
@@ -124,7 +124,7 @@ fn cluster(url: &str, env: &[(&str, &str)]) -> Cluster {
 
 /// Sums the series over all running replicas, because the leader may change at any moment.
 fn sum(cluster: &Cluster, series: &str) -> f64 {
-    let running = (0..cluster.replicas.len()).filter(|at| cluster.replicas[*at].process.is_some());
+    let running = cluster.running().into_iter();
     running.map(|at| cluster.metrics(at).value(series)).sum()
 }
 
@@ -163,7 +163,7 @@ fn kill_the_leader_during_an_upload(cluster: &mut Cluster, pushed: &mut Pushed, 
         pushed.push(cluster, &format!("large/{kill}"), content(100 + kill, LARGE));
         wait_for("its first part", || (sent() >= before + (8 * MIB) as f64).then_some(()));
         let leader = cluster.leader();
-        cluster.kill_replica(leader);
+        cluster.kill(leader);
         assert_complete(&look());
         wait_for_mirror(pushed, look);
         let aborted = sum(cluster, "raftgrid_mirror_uploads_aborted_total");
@@ -177,7 +177,7 @@ fn kill_the_leader_during_an_upload(cluster: &mut Cluster, pushed: &mut Pushed, 
 
 /// An S3-compatible server with one bucket and one user.
 struct S3 {
-    process: Process,
+    process: Child,
     port: String,
     key: String,
     secret: String,
@@ -192,11 +192,14 @@ impl S3 {
 
     fn start(folder: &Path) -> Self {
         let (port, log) = (free_port().to_string(), folder.join("s3.out"));
-        let process = Process::start(Command::new(python()).arg(Self::script()).args(["serve", &port]), &log);
+        let process = spawn(Command::new(python()).arg(Self::script()).args(["serve", &port]), &log);
         let mut s3 = Self { process, port, key: String::new(), secret: String::new() };
         (s3.key, s3.secret) = wait_for("the S3-compatible server", || {
             let text = std::fs::read_to_string(&log).ok()?;
-            assert!(s3.process.exited().is_none(), "the server ended; the packages `dev` of ml-code have it:\n{text}");
+            assert!(
+                s3.process.exit_status().is_none(),
+                "the server ended; the packages `dev` of ml-code have it:\n{text}"
+            );
             let line = text.lines().find(|line| line.starts_with("AKIA"))?;
             line.split_once(' ').map(|(key, secret)| (key.to_owned(), secret.to_owned()))
         });
@@ -294,13 +297,13 @@ fn an_unavailable_store_delays_no_commit_and_receives_everything_later() {
     pushed.push(&cluster, "before", content(1, 1_000));
     wait_for_mirror(&pushed, &look);
     // The server accepts connections but does not answer.
-    s3.process.signal("STOP");
+    s3.process.signal(Signal::STOP).expect("it runs");
     pushed.push(&cluster, "while-it-hangs", content(2, 1_000));
     pushed.push(&cluster, "while-it-hangs-too", content(3, 2 * MIB));
-    s3.process.signal("CONT");
+    s3.process.signal(Signal::CONT).expect("it runs");
     wait_for_mirror(&pushed, &look);
     // The server refuses connections.
-    s3.process.signal("USR1");
+    s3.process.signal(Signal::USR1).expect("it runs");
     wait_for("a closed port", || std::net::TcpStream::connect(("127.0.0.1", s3.port.parse().ok()?)).err());
     pushed.push(&cluster, "while-it-is-away", content(4, 3 * MIB));
     pushed.push(&cluster, "while-it-is-away-too", content(5, 12 * MIB));
@@ -308,7 +311,7 @@ fn an_unavailable_store_delays_no_commit_and_receives_everything_later() {
     // A new leader also counts the older artifacts, until it has listed the store.
     wait_for("artifacts that wait", || (sum(&cluster, "raftgrid_mirror_pending_count") >= 2.0).then_some(()));
     warning(&cluster);
-    s3.process.signal("USR2");
+    s3.process.signal(Signal::USR2).expect("it runs");
     wait_for("an open port", || std::net::TcpStream::connect(("127.0.0.1", s3.port.parse().ok()?)).ok());
     wait_for_mirror(&pushed, &look);
     wait_for("success", || (!failing(&cluster)).then_some(()));

@@ -5,7 +5,7 @@ use std::process::Command;
 use raftgrid_rpc::grpcio::RpcStatusCode;
 use serde_json::Value;
 
-use crate::harness::{certs, checkout, program, wait_for, Cluster, Process};
+use crate::harness::{certs, checkout, program, wait_for, Cluster};
 
 /// Labels that Prometheus adds to each series.
 const TARGET_LABELS: [&str; 3] = ["job", "instance", "cluster"];
@@ -109,7 +109,7 @@ fn backup_metrics(cluster: &Cluster) -> String {
         .args(["--endpoints", &cluster.endpoints().join(",")])
         .current_dir(folder.path())
         .env("TMPDIR", folder.path());
-    let _schedule = Process::start(&mut command, &cluster.dir.path().join("backup.log"));
+    let _schedule = cluster.spawn("backup", &mut command);
     wait_for("the metrics of backups", || std::fs::read_to_string(folder.path().join("backup.prom")).ok())
 }
 
@@ -119,7 +119,7 @@ fn alerts_and_dashboard_use_only_metrics_and_labels_that_a_replica_serves() {
     let (mut cluster, _) = certs::prepare(2);
     let mirror = format!("file://{}", cluster.dir.path().display());
     for replica in &mut cluster.replicas {
-        replica.extra.extend(["--mirror".to_owned(), mirror.clone()]);
+        replica.flags.extend(["--mirror".to_owned(), mirror.clone()]);
     }
     crate::jwt::use_provider(&mut cluster);
     cluster.start_all();

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
 
-use crate::harness::{checkout, python, wait_for, Cluster, Process};
+use crate::harness::{checkout, python, spawn, wait_for, Child, Cluster, Signal};
 use raftgrid_proto::v1::*;
 
 /// Each call of `note` appends a line.
@@ -50,7 +50,7 @@ impl Calls {
         Self { cluster }
     }
 
-    fn server(&self, name: &str, slots: u32) -> Process {
+    fn server(&self, name: &str, slots: u32) -> Child {
         let (dir, cluster) = (self.cluster.dir.path(), &self.cluster);
         let mut command = Command::new(python());
         command
@@ -64,7 +64,7 @@ impl Calls {
             .current_dir(dir)
             .env("NOTES", dir.join("notes"))
             .env("PYTHONPATH", checkout().join("ml-code/src"));
-        Process::start(&mut command, &dir.join(format!("{name}.log")))
+        spawn(&mut command, &dir.join(format!("{name}.log")))
     }
 
     fn submit(&self, id: &str, task_type: &str, data: &str) {
@@ -118,13 +118,13 @@ fn functions_return_results_fail_and_can_be_cancelled() {
     calls.task("s", |task| task.status == TaskStatus::RUNNING);
     calls.submit("behind", "double", r#"{"value": 1}"#);
     calls.cluster.client().cancel_task("s").expect("it can be cancelled");
-    let status = wait_for("the end of the server", || server.exited());
+    let status = wait_for("the end of the server", || server.exit_status());
     assert_eq!(status.code(), Some(75), "{status}");
     assert!(calls.finished("s").failure_reason.contains("cancelled"));
     let mut next = calls.server("py", 4);
     assert_eq!(calls.finished("behind").status, TaskStatus::COMPLETED);
-    next.signal("TERM");
-    let status = wait_for("the end of the server", || next.exited());
+    next.signal(Signal::TERM).expect("it runs");
+    let status = wait_for("the end of the server", || next.exit_status());
     assert!(status.success(), "{status}");
     let (_, nodes, _) = calls.cluster.gridctl(&["node", "list", "--output", "json"]);
     assert_eq!(nodes.trim(), "[]", "it has deregistered");
@@ -132,7 +132,7 @@ fn functions_return_results_fail_and_can_be_cancelled() {
 
 #[test]
 fn every_call_completes_although_a_leader_and_a_server_are_killed() {
-    let mut calls = Calls::start(3);
+    let calls = Calls::start(3);
     let mut first = calls.server("py-1", 8);
     let _second = calls.server("py-2", 8);
     let ids: Vec<String> = (0..60).map(|n| format!("n{n}")).collect();
@@ -143,7 +143,7 @@ fn every_call_completes_although_a_leader_and_a_server_are_killed() {
         }
         if number == 40 {
             let leader = calls.cluster.leader();
-            calls.cluster.kill_replica(leader);
+            calls.cluster.kill(leader);
         }
     }
     for id in &ids {
@@ -156,12 +156,12 @@ fn every_call_completes_although_a_leader_and_a_server_are_killed() {
 
 #[test]
 fn a_server_without_a_control_plane_exits_and_its_call_runs_again() {
-    let mut calls = Calls::start(1);
+    let calls = Calls::start(1);
     let mut server = calls.server("py", 1);
     calls.submit("s", "stubborn", r#"{"name": "s"}"#);
     calls.task("s", |task| task.status == TaskStatus::RUNNING);
-    calls.cluster.kill_replica(0);
-    let status = wait_for("the fence", || server.exited());
+    calls.cluster.kill(0);
+    let status = wait_for("the fence", || server.exit_status());
     assert_eq!(status.code(), Some(75), "{status}");
     calls.cluster.start_replica(0);
     let _next = calls.server("py", 1);
@@ -183,7 +183,7 @@ fn calls_that_waited_in_a_stopped_process_run_only_elsewhere() {
         calls.submit(id, "note", &format!(r#"{{"name": "{id}"}}"#));
         calls.task(id, |task| task.status == TaskStatus::ASSIGNED && task.assigned_node_id == "py-1");
     }
-    first.signal("STOP");
+    first.signal(Signal::STOP).expect("it runs");
     let _second = calls.server("py-2", 4);
     wait_for("the second attempt", || (calls.notes().iter().filter(|note| *note == "s").count() == 2).then_some(()));
     fs::write(calls.cluster.dir.path().join("notes.go"), "").expect("writable");
@@ -192,15 +192,15 @@ fn calls_that_waited_in_a_stopped_process_run_only_elsewhere() {
     }
     // The stubborn call may see that it may continue, but the server has dropped the calls behind
     // it.
-    first.signal("CONT");
+    first.signal(Signal::CONT).expect("it runs");
     // If the call returns before the server notices, the process has no reason to end.
     let log = calls.cluster.dir.path().join("py-1.log");
     let is_refused = || fs::read_to_string(&log).is_ok_and(|text| text.contains("report refused"));
-    wait_for("the end of the call", || (first.exited().is_some() || is_refused()).then_some(()));
-    if first.exited().is_none() {
-        first.signal("TERM");
+    wait_for("the end of the call", || (first.exit_status().is_some() || is_refused()).then_some(()));
+    if first.exit_status().is_none() {
+        first.signal(Signal::TERM).expect("it runs");
     }
-    wait_for("the end of the first", || first.exited());
+    wait_for("the end of the first", || first.exit_status());
     let waited: Vec<String> = calls.notes().into_iter().filter(|note| note != "s").collect();
     assert_eq!(waited.len(), 3, "{waited:?}");
 }
@@ -210,7 +210,7 @@ fn a_function_that_holds_the_interpreter_does_not_outlive_its_lease() {
     let calls = Calls::start(1);
     let mut server = calls.server("py", 1);
     calls.submit("g", "greedy", r#"{"name": "g"}"#);
-    let status = wait_for("the end of the server", || server.exited());
+    let status = wait_for("the end of the server", || server.exit_status());
     assert_eq!(status.code(), Some(1), "{status}");
 }
 
@@ -224,7 +224,7 @@ fn a_call_that_times_out_fails_after_its_process_has_ended() {
     request.set_task_data(br#"{"name": "late"}"#.to_vec());
     request.mut_spec().run_timeout_ms = 300;
     calls.cluster.client().submit_task(request).expect("it is accepted");
-    let status = wait_for("the end of the server", || server.exited());
+    let status = wait_for("the end of the server", || server.exit_status());
     assert_eq!(status.code(), Some(75), "{status}");
     let late = calls.task("late", |task| task.failure_reason.contains("run_timeout"));
     assert_eq!(late.attempt, 1, "{late:?}");

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::harness::{wait_for, Cluster, StopOnDrop};
+use crate::harness::{wait_for, Cluster, Signal, StopOnDrop};
 use raftgrid_client::{Client, ClientConfig};
 use raftgrid_proto::v1::{Consistency, GetTaskRequest, GetTaskResponse, SubmitTaskRequest};
 use raftgrid_rpc::methods::GET_TASK;
@@ -96,11 +96,10 @@ fn no_replica_serves_a_stale_linearizable_read_after_a_pause() {
             // First a follower falls behind. Then the leader is stopped until there is another one,
             // and continues.
             for at in [(leader + 1) % 3, leader] {
-                let process = cluster.replicas[at].process.as_ref().expect("it runs");
-                process.signal("STOP");
+                cluster.signal(at, Signal::STOP).expect("it runs");
                 let before = acknowledged.load(Ordering::SeqCst);
                 wait_for("writes without it", || (acknowledged.load(Ordering::SeqCst) > before + 5).then_some(()));
-                process.signal("CONT");
+                cluster.signal(at, Signal::CONT).expect("it runs");
             }
         }
         // The test is meaningful only if the readers get answers.
@@ -124,7 +123,7 @@ fn a_replica_without_a_majority_serves_only_local_reads_with_growing_age() {
         get(&cluster, &reader, remaining, "task", Consistency::LOCAL).expect("local reads need no other replica");
     assert!(fresh.get_found() && fresh.get_read_position() > 0);
     for at in [leader, stopped] {
-        cluster.replicas[at].process.as_ref().expect("it runs").signal("STOP");
+        cluster.signal(at, Signal::STOP).expect("it runs");
     }
     // Until then, a heartbeat that is under way can lower the age.
     wait_for("the loss of the leader", || cluster.state(remaining).filter(|state| state.leader_id == 0));
@@ -145,7 +144,7 @@ fn a_replica_without_a_majority_serves_only_local_reads_with_growing_age() {
         (not_ready.starts_with("HTTP/1.1 503 ") && not_ready.contains("no leader is known")).then_some(())
     });
     for at in [leader, stopped] {
-        cluster.replicas[at].process.as_ref().expect("it runs").signal("CONT");
+        cluster.signal(at, Signal::CONT).expect("it runs");
     }
     wait_for("a young local read", || {
         let read = get(&cluster, &reader, remaining, "task", Consistency::LOCAL).ok()?;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::harness::{wait_for, Cluster, Process, WAIT_TIMEOUT};
+use crate::harness::{spawn, wait_for, Cluster, WAIT_TIMEOUT};
 use raftgrid_client::{Client, ClientConfig};
 use raftgrid_proto::v1::{JobSpec, ListTasksRequest, SnapshotRequest, SubmitTaskRequest};
 use raftgrid_rpc::methods::CLUSTER_SNAPSHOT;
@@ -31,11 +31,11 @@ pub(crate) fn assert_all_exist(cluster: &Cluster, ids: &[String]) {
 
 #[test]
 fn reads_and_writes_continue_after_the_leader_is_killed_and_no_acknowledged_task_is_lost() {
-    let mut cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &[]);
     let mut ids = submit(&cluster, 20);
     for _ in 0..3 {
         let leader = cluster.leader();
-        cluster.kill_replica(leader);
+        cluster.kill(leader);
         ids.extend(submit(&cluster, 10));
         let next = cluster.leader();
         assert_ne!(next, leader);
@@ -50,7 +50,7 @@ fn reads_and_writes_continue_after_the_leader_is_killed_and_no_acknowledged_task
 /// answer. The leader is killed during the calls.
 #[test]
 fn a_hundred_concurrent_calls_with_one_request_id_create_one_task_during_an_election() {
-    let mut cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &[]);
     let leader = cluster.leader();
     let endpoints = cluster.endpoints();
     let mut request = SubmitTaskRequest::new();
@@ -72,7 +72,7 @@ fn a_hundred_concurrent_calls_with_one_request_id_create_one_task_during_an_elec
             })
             .collect();
         begun.wait();
-        cluster.kill_replica(leader);
+        cluster.kill(leader);
         callers.into_iter().map(|caller| caller.join().expect("no caller panics")).collect()
     });
     assert!(ids.iter().all(|id| *id == ids[0]), "{ids:?}");
@@ -84,10 +84,10 @@ fn a_hundred_concurrent_calls_with_one_request_id_create_one_task_during_an_elec
 
 #[test]
 fn no_acknowledged_task_is_lost_when_all_replicas_are_killed_at_once() {
-    let mut cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &[]);
     let ids = submit(&cluster, 30);
     for at in 0..3 {
-        cluster.kill_replica(at);
+        cluster.kill(at);
     }
     for at in 0..3 {
         cluster.start_replica(at);
@@ -105,16 +105,16 @@ fn a_stopped_follower_catches_up_by_the_log_or_by_a_snapshot() {
     let config = folder.path().join("short-log.toml");
     std::fs::write(&config, "[raft]\nlog_tail_entries = 20\nsnapshot_threshold = 50\nsnapshot_interval = '200ms'\n")
         .unwrap();
-    let mut cluster = Cluster::start(3, &["--config", config.to_str().unwrap()]);
+    let cluster = Cluster::start(3, &["--config", config.to_str().unwrap()]);
     let leader = cluster.leader();
     let stopped = (leader + 1) % 3;
     let mut ids = submit(&cluster, 5);
-    cluster.kill_replica(stopped);
+    cluster.kill(stopped);
     ids.extend(submit(&cluster, 5));
     cluster.start_replica(stopped);
     cluster.wait_caught_up(stopped);
 
-    cluster.kill_replica(stopped);
+    cluster.kill(stopped);
     // The log of the stopped replica ends here at the latest.
     let last = wait_for("the leader's state", || cluster.state(cluster.leader())).last_index;
     ids.extend(submit(&cluster, 200));
@@ -130,7 +130,7 @@ fn a_stopped_follower_catches_up_by_the_log_or_by_a_snapshot() {
     // Messages that the leader had already queued for the stopped replica could still be delivered.
     // Restart both to discard them.
     for at in (0..3).filter(|at| *at != stopped) {
-        cluster.kill_replica(at);
+        cluster.kill(at);
         cluster.start_replica(at);
     }
     cluster.leader();
@@ -140,7 +140,7 @@ fn a_stopped_follower_catches_up_by_the_log_or_by_a_snapshot() {
     assert!(first > last + 1, "it caught up by the log: last {last}, first {first}, {:?}", cluster.states_seen());
     assert_all_exist(&cluster, &ids);
     // The snapshot is durable: the replica starts from it again.
-    cluster.kill_replica(stopped);
+    cluster.kill(stopped);
     cluster.start_replica(stopped);
     cluster.wait_caught_up(stopped);
 }
@@ -160,9 +160,9 @@ fn a_joiner_that_is_cut_off_after_its_promotion_never_leads() {
     cluster.wait_caught_up(joiner);
     // Cut it off: stop the others and restart it alone.
     for at in 0..3 {
-        cluster.kill_replica(at);
+        cluster.kill(at);
     }
-    cluster.kill_replica(joiner);
+    cluster.kill(joiner);
     cluster.start_replica(joiner);
     let before = wait_for("the joiner's state", || cluster.state(joiner));
     // Wait for many election timeouts, in which it campaigns without success.
@@ -183,8 +183,8 @@ fn a_joiner_that_is_cut_off_after_its_promotion_never_leads() {
 /// Checks that the process fails, and that its last line contains all of `expected`.
 fn refused(cluster: &Cluster, name: &str, command: &mut std::process::Command, expected: &[&str]) {
     let log = cluster.dir.path().join(format!("{name}.log"));
-    let mut process = Process::start(command, &log);
-    let status = wait_for("the end of a process that must be refused", || process.exited());
+    let mut process = spawn(command, &log);
+    let status = wait_for("the end of a process that must be refused", || process.exit_status());
     assert!(!status.success(), "{name} ended with success");
     let text = std::fs::read_to_string(&log).unwrap();
     let line = text.lines().last().unwrap_or_default();
@@ -195,7 +195,7 @@ fn refused(cluster: &Cluster, name: &str, command: &mut std::process::Command, e
 
 #[test]
 fn a_failed_start_prints_one_line_with_the_cause_and_loses_nothing() {
-    let mut cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &[]);
     let ids = submit(&cluster, 5);
     let busy = cluster.replicas[1].client.clone();
 
@@ -213,7 +213,7 @@ fn a_failed_start_prints_one_line_with_the_cause_and_loses_nothing() {
     locked.args(["--client-addr", "127.0.0.1:0", "--raft-addr", "127.0.0.1:0"]);
     refused(&cluster, "locked", &mut locked, &["controld-1"]);
 
-    cluster.kill_replica(0);
+    cluster.kill(0);
     let mut other_node = cluster.command(1);
     other_node.arg("--data-dir").arg(cluster.data_dir(0)).args([
         "--client-addr",
@@ -236,8 +236,8 @@ fn a_failed_start_prints_one_line_with_the_cause_and_loses_nothing() {
     let mut flag = cluster.command(0);
     flag.arg("--no-such-flag");
     let log = cluster.dir.path().join("flag.log");
-    let mut process = Process::start(&mut flag, &log);
-    let status = wait_for("the end of a process with a wrong flag", || process.exited());
+    let mut process = spawn(&mut flag, &log);
+    let status = wait_for("the end of a process with a wrong flag", || process.exit_status());
     assert_eq!(status.code(), Some(2));
     assert!(std::fs::read_to_string(&log).unwrap().contains("--no-such-flag"));
 
@@ -248,7 +248,7 @@ fn a_failed_start_prints_one_line_with_the_cause_and_loses_nothing() {
 
 #[test]
 fn replicas_with_a_full_disk_refuse_new_work_until_there_is_space() {
-    let mut cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &[]);
     let ids = submit(&cluster, 3);
     // It waits, because there is no worker.
     let mut job = JobSpec::new();
@@ -260,12 +260,12 @@ fn replicas_with_a_full_disk_refuse_new_work_until_there_is_space() {
     // No disk has so many free bytes, so every replica is below its limit.
     std::fs::write(&config, "[disk]\nlow_water_bytes = 1125899906842624\n").unwrap();
     for at in 0..3 {
-        cluster.kill_replica(at);
+        cluster.kill(at);
     }
     for at in 0..3 {
         let mut command = cluster.command(at);
         command.arg("--config").arg(&config);
-        cluster.replicas[at].process = Some(Process::start(&mut command, &cluster.log(at)));
+        cluster.start_command(at, &mut command).expect("it starts");
     }
     wait_for("a refusal that names the disk", || {
         let args = ["task", "submit", "--type", "command", "--data", r#"{"argv":["true"]}"#, "--timeout", "2s"];
@@ -281,7 +281,7 @@ fn replicas_with_a_full_disk_refuse_new_work_until_there_is_space() {
         errors.contains("replica 1 refuses new data").then_some(())
     });
     for at in 0..3 {
-        cluster.kill_replica(at);
+        cluster.kill(at);
         cluster.start_replica(at);
     }
     cluster.leader();

@@ -147,7 +147,8 @@ for step in job.rounds():
 /// Returns a client that calls only this replica.
 fn client_of(cluster: &Cluster, at: usize) -> Client {
     let config = ClientConfig::new([cluster.replicas[at].client.clone()]);
-    let config = ClientConfig { timeout: crate::harness::WAIT_TIMEOUT, stream_timeout: crate::harness::WAIT_TIMEOUT, ..config };
+    let config =
+        ClientConfig { timeout: crate::harness::WAIT_TIMEOUT, stream_timeout: crate::harness::WAIT_TIMEOUT, ..config };
     Client::new(config).expect("well-formed")
 }
 
@@ -194,7 +195,7 @@ fn a_large_value_is_coded_over_the_replicas_and_read_from_each_of_them() {
     wait_for("the old value is deleted", || (artifacts(&cluster) == 3).then_some(()));
     // Any one replica may be lost.
     let lost = (cluster.leader() + 1) % 3;
-    cluster.kill_replica(lost);
+    cluster.kill(lost);
     for at in (0..3).filter(|at| *at != lost) {
         let (value, _) = client_of(&cluster, at).kv_get("k1048576").expect("a majority runs").expect("there");
         assert!(value == bytes(500_000, 6), "from {at}");

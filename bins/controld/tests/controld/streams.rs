@@ -121,7 +121,7 @@ fn abandoned_streams_free_their_places() {
         block_on(stream.try_next()).is_ok().then_some(())
     });
     // The server process is still the same, and works.
-    assert!(cluster.replicas[0].process.as_mut().is_some_and(|process| process.exited().is_none()));
+    assert!(cluster.exit_status(0).is_none());
     cluster.start_worker("worker-1");
     let task = ["task", "submit", "--type", "command", "--data", r#"{"argv":["true"]}"#, "--wait"];
     let (code, out, errors) = cluster.gridctl(&task);

@@ -3,7 +3,7 @@
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
-use crate::harness::{free_port, program, Process, WAIT_TIMEOUT};
+use crate::harness::{free_port, program, spawn, WAIT_TIMEOUT};
 
 #[test]
 fn both_daemons_report_their_start_and_keep_resetting_the_watchdog() {
@@ -20,7 +20,7 @@ fn both_daemons_report_their_start_and_keep_resetting_the_watchdog() {
         // The reports don't depend on the HTTP port.
         command.args(line.split(' ')).args(["--http-addr", "off"]);
         command.current_dir(folder.path()).env("NOTIFY_SOCKET", &path);
-        let _process = Process::start(&mut command, &folder.path().join(format!("{daemon}.log")));
+        let _process = spawn(&mut command, &folder.path().join(format!("{daemon}.log")));
         let reports = std::iter::repeat_with(|| {
             let mut buffer = [0; 256];
             let length = socket.recv(&mut buffer).unwrap_or_else(|error| panic!("no report of {daemon}: {error}"));

@@ -27,7 +27,7 @@ fn submit(cluster: &Cluster) {
 /// Checks that the cluster accepts a write and that every running replica applies it.
 fn assert_replicates(cluster: &Cluster) {
     submit(cluster);
-    for at in (0..cluster.replicas.len()).filter(|at| cluster.replicas[*at].process.is_some()) {
+    for at in cluster.running() {
         cluster.wait_caught_up(at);
     }
 }
@@ -60,7 +60,7 @@ fn three_replicas_with_certificates_train_and_survive_the_loss_of_their_leader()
     assert!(left > 360.0 * 86_400.0 && left <= 365.0 * 86_400.0, "{left}");
 
     let leader = cluster.leader();
-    cluster.kill_replica(leader);
+    cluster.kill(leader);
     assert_replicates(&cluster);
     cluster.start_replica(leader);
     cluster.wait_caught_up(leader);
@@ -170,7 +170,7 @@ fn the_authority_and_all_certificates_are_replaced_without_a_restart() {
 
     // A replica that starts now trusts only the new authority. It and the two running replicas must
     // reach each other.
-    cluster.kill_replica(0);
+    cluster.kill(0);
     submit(&cluster);
     cluster.start_replica(0);
     cluster.wait_caught_up(0);
@@ -201,7 +201,7 @@ fn the_authority_and_all_certificates_are_replaced_without_a_restart() {
 #[test]
 fn a_replica_without_tls_is_reported_in_the_logs_of_both_sides() {
     let (mut cluster, dir) = prepare(3);
-    cluster.replicas[2].extra.clear();
+    cluster.replicas[2].flags.clear();
     (0..3).for_each(|at| cluster.start_replica(at));
     cluster.leader();
     submit(&cluster);
@@ -220,8 +220,8 @@ fn a_replica_without_tls_is_reported_in_the_logs_of_both_sides() {
     wait_for_log(leader, "peer is not reachable, reason: one end speaks TLS, the other does not");
     wait_for_log(2, "peer is not reachable, reason: the other end closes new connections; has one of the two tls.cert");
     // With its certificate, the replica can join the others.
-    cluster.kill_replica(2);
-    cluster.replicas[2].extra = flags(&files(&dir, 3));
+    cluster.kill(2);
+    cluster.replicas[2].flags = flags(&files(&dir, 3));
     cluster.start_replica(2);
     cluster.wait_caught_up(2);
 }

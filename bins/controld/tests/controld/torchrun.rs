@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use crate::harness::{checkout, python, wait_for, Cluster, Process};
+use crate::harness::{checkout, python, wait_for, Child, Cluster};
 
 /// Entries that each node of the rendezvous adds.
 const ENTRIES: usize = 60;
@@ -18,18 +18,18 @@ fn python_path() -> String {
     folders.map(|folder| folder.display().to_string()).join(":")
 }
 
-fn peer(cluster: &Cluster, name: &str) -> Process {
+fn peer(cluster: &Cluster, name: &str) -> Child {
     let mut command = Command::new(python());
     command
         .arg(script("rendezvous_peer.py"))
         .args([&cluster.endpoints().join(","), "run", name, &ENTRIES.to_string()])
         .env("PYTHONPATH", python_path());
-    Process::start(&mut command, &cluster.dir.path().join(format!("{name}.log")))
+    cluster.spawn(name, &mut command)
 }
 
 #[test]
 fn a_rendezvous_loses_no_change_when_two_leaders_are_killed() {
-    let mut cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &[]);
     wait_for("a leader", || (cluster.gridctl(&["kv", "put", "ready", "yes"]).0 == 0).then_some(()));
     let names = ["a", "b", "c"];
     let mut peers = names.map(|name| peer(&cluster, name));
@@ -44,12 +44,12 @@ fn a_rendezvous_loses_no_change_when_two_leaders_are_killed() {
     for wanted in [15, 60] {
         wait_for("some entries", || (entries(&cluster).len() >= wanted).then_some(()));
         let leader = cluster.leader();
-        cluster.kill_replica(leader);
+        cluster.kill(leader);
         cluster.leader();
         cluster.start_replica(leader);
     }
     for process in &mut peers {
-        let status = wait_for("the end of a node", || process.exited());
+        let status = wait_for("the end of a node", || process.exit_status());
         assert!(status.success(), "{status}");
     }
     let found = entries(&cluster);
@@ -66,7 +66,7 @@ fn a_rendezvous_loses_no_change_when_two_leaders_are_killed() {
 #[ignore = "needs an interpreter with torch, named by RAFTGRID_TORCH_PYTHON"]
 fn torchrun_completes_although_the_leader_is_killed() {
     let torch = std::env::var("RAFTGRID_TORCH_PYTHON").expect("RAFTGRID_TORCH_PYTHON names an interpreter with torch");
-    let mut cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &[]);
     wait_for("a leader", || (cluster.gridctl(&["kv", "put", "ready", "yes"]).0 == 0).then_some(()));
     let start = |cluster: &Cluster, name: &str| {
         let log = std::fs::File::create(cluster.dir.path().join(format!("{name}.log"))).expect("writable");
@@ -86,7 +86,7 @@ fn torchrun_completes_although_the_leader_is_killed() {
     let mut first = start(&cluster, "first");
     wait_for("the first node's state", || (cluster.gridctl(&["kv", "get", "torchrun/run/state"]).0 == 0).then_some(()));
     let leader = cluster.leader();
-    cluster.kill_replica(leader);
+    cluster.kill(leader);
     let mut second = start(&cluster, "second");
     for child in [&mut first, &mut second] {
         let status = wait_for("the end of torchrun", || child.try_wait().expect("a child process"));
@@ -103,14 +103,9 @@ fn torchrun_completes_although_the_leader_is_killed() {
 fn a_torchrun_task_runs_its_processes_on_a_worker() {
     let torch = std::env::var("RAFTGRID_TORCH_PYTHON").expect("RAFTGRID_TORCH_PYTHON names an interpreter with torch");
     let cluster = Cluster::start(1, &[]);
-    let mut command = Command::new(crate::harness::program("workerd"));
-    command
-        .args(["--node-id", "w1", "--endpoints", &cluster.endpoints().join(","), "--preset", "local", "--slots", "2"])
-        .arg("--dir")
-        .arg(cluster.dir.path().join("w1"))
-        .args(["--python", &torch, "--python-path"])
-        .arg(checkout().join("ml-code/src"));
-    let _worker = Process::start(&mut command, &cluster.dir.path().join("w1.log"));
+    let mut command = cluster.worker_command("w1");
+    command.args(["--python", &torch, "--python-path"]).arg(checkout().join("ml-code/src"));
+    let _worker = cluster.spawn("w1", &mut command);
     let script = checkout().join("bins/controld/tests/scripts/all_reduce.py").canonicalize().expect("it is there");
     let data = serde_json::json!({"script": script, "nproc_per_node": 2, "local_addr": "127.0.0.1"}).to_string();
     let line = ["task", "submit", "--type", "torchrun", "--id", "meets", "--data", &data, "--wait", "--timeout", "60s"];

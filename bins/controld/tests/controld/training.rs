@@ -4,7 +4,7 @@
 use std::io::Cursor;
 use std::process::Command;
 
-use crate::harness::{checkout, python, wait_for, Cluster};
+use crate::harness::{checkout, python, wait_for, Cluster, Signal};
 use raftgrid_client::{Client, ClientConfig, Upload};
 use raftgrid_proto::v1::{Combine, JobSpec, Optimizer, StateResponse, TrainSpec};
 
@@ -182,7 +182,7 @@ fn the_results_of_a_worker_with_an_expired_lease_are_refused() {
     let args = [marks.path().to_str().unwrap()];
     train(&cluster, "stopped", "slow.py", &["--shards", "2", "--workers", "1", "--rounds", "4"], &args);
     wait_for("a shard under way", || marks.path().join("began-1-0").exists().then_some(()));
-    cluster.worker("worker-1").signal("STOP");
+    cluster.worker("worker-1").signal(Signal::STOP).expect("it runs");
     std::fs::write(marks.path().join("go"), "").unwrap();
     // There is no other worker, so the task waits after its lease has expired.
     wait_for("the end of the lease", || {
@@ -193,7 +193,7 @@ fn the_results_of_a_worker_with_an_expired_lease_are_refused() {
     cluster.start_worker("worker-2");
     wait_done(&cluster, "stopped");
     let before = audit(&cluster, "stopped");
-    cluster.worker("worker-1").signal("CONT");
+    cluster.worker("worker-1").signal(Signal::CONT).expect("it runs");
     // The worker learns that its lease has expired, and registers again.
     wait_for("the stopped worker among the healthy nodes", || {
         let (_, out, _) = cluster.gridctl(&["node", "list", "--output", "json"]);
@@ -414,7 +414,7 @@ fn a_read_continues_from_another_replica_when_a_copy_is_corrupt() {
     // With two of three replicas, artifacts are stored as full copies.
     let mut cluster = Cluster::start(3, &[]);
     let third = (cluster.leader() + 1) % 3;
-    cluster.kill_replica(third);
+    cluster.kill(third);
     let body: Vec<u8> = (0..TOTAL as u32).map(|at| (at % 249) as u8).collect();
     let upload = Upload { name: String::new(), kind: "file".to_owned(), ..Upload::default() };
     let stored = cluster.client().put_artifact(&upload, &mut Cursor::new(body.clone()), &mut |_, _| ());
@@ -449,7 +449,7 @@ fn a_read_continues_from_another_replica_when_a_copy_is_corrupt() {
     cluster.start_replica(third);
     cluster.wait_caught_up(third);
     assert!(!copy(&cluster, third).is_file());
-    cluster.kill_replica(holders[1]);
+    cluster.kill(holders[1]);
     damage(&copy(&cluster, holders[0]));
     let quick = ClientConfig {
         timeout: std::time::Duration::from_secs(3),

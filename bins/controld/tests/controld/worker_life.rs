@@ -3,9 +3,8 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::Command;
 
-use crate::harness::{program, wait_for, Cluster, Process};
+use crate::harness::{wait_for, Child, Cluster};
 use serde_json::Value;
 
 fn json(cluster: &Cluster, line: &[&str]) -> Value {
@@ -14,14 +13,10 @@ fn json(cluster: &Cluster, line: &[&str]) -> Value {
     serde_json::from_str(&out).unwrap_or_else(|error| panic!("{error}: {out}"))
 }
 
-fn worker(cluster: &Cluster, name: &str, flags: &[&str]) -> Process {
-    let mut command = Command::new(program("workerd"));
-    command
-        .args(["--node-id", name, "--endpoints", &cluster.endpoints().join(","), "--preset", "local", "--slots", "2"])
-        .arg("--dir")
-        .arg(cluster.dir.path().join(name))
-        .args(flags);
-    Process::start(&mut command, &cluster.dir.path().join(format!("{name}.log")))
+fn worker(cluster: &Cluster, name: &str, flags: &[&str]) -> Child {
+    let mut command = cluster.worker_command(name);
+    command.args(flags);
+    cluster.spawn(name, &mut command)
 }
 
 fn node(cluster: &Cluster, name: &str) -> Option<Value> {
@@ -48,7 +43,7 @@ fn write(path: &Path, text: &str) {
 
 #[test]
 fn a_log_is_readable_after_its_worker_and_its_live_copies_are_lost() {
-    let mut cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &[]);
     let mut worker = worker(&cluster, "w1", &[]);
     node_with(&cluster, "w1", "healthy");
     submit(&cluster, "speaks", "echo first; echo second; echo third >&2");
@@ -72,7 +67,7 @@ fn a_log_is_readable_after_its_worker_and_its_live_copies_are_lost() {
     worker.kill();
     let gone = holders[0];
     for at in holders {
-        cluster.kill_replica(at);
+        cluster.kill(at);
         std::fs::remove_dir_all(cluster.data_dir(at).join("task-logs")).expect("there");
         if at != gone {
             cluster.start_replica(at);
@@ -130,13 +125,9 @@ fn gpus_are_read_from_nvidia_smi_and_a_missing_one_is_a_problem() {
     // The program prints a file, so the test can change its output at once.
     write(&program_path, &format!("#!/bin/sh\ncat {}\n", lines.display()));
     std::fs::set_permissions(&program_path, std::fs::Permissions::from_mode(0o755)).expect("ours");
-    let mut command = Command::new(program("workerd"));
-    command
-        .args(["--node-id", "w1", "--endpoints", &cluster.endpoints().join(","), "--preset", "local", "--slots", "2"])
-        .arg("--dir")
-        .arg(cluster.dir.path().join("w1"))
-        .env("PATH", format!("{}:{}", folder.display(), std::env::var("PATH").unwrap_or_default()));
-    let _worker = Process::start(&mut command, &cluster.dir.path().join("w1.log"));
+    let mut command = cluster.worker_command("w1");
+    command.env("PATH", format!("{}:{}", folder.display(), std::env::var("PATH").unwrap_or_default()));
+    let _worker = cluster.spawn("w1", &mut command);
     let node = node_with(&cluster, "w1", "healthy");
     assert_eq!(node["gpus"][1], serde_json::json!({"model": "NVIDIA H100", "memory_bytes": 81_559_u64 << 20}));
     let data = r#"{"argv":["sh","-c","echo $CUDA_VISIBLE_DEVICES"]}"#;
@@ -165,7 +156,7 @@ fn a_termination_notice_drains_the_worker_and_its_task_moves() {
     let _second = worker(&cluster, "w2", &[]);
     node_with(&cluster, "w2", "healthy");
     write(&notice, "");
-    let status = wait_for("the end of the first worker", || first.exited());
+    let status = wait_for("the end of the first worker", || first.exit_status());
     assert!(status.success(), "{status}");
     let moved = wait_for("the task on the other", || {
         Some(json(&cluster, &["task", "get", "moves"]))
@@ -178,7 +169,7 @@ fn a_termination_notice_drains_the_worker_and_its_task_moves() {
 
 #[test]
 fn keys_are_compared_and_set_although_the_leader_is_killed() {
-    let mut cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &[]);
     let first = wait_for("the cluster version", || {
         let (code, out, _) = cluster.gridctl(&["kv", "put", "a/one", "hello", "--output", "json"]);
         (code == 0).then(|| serde_json::from_str::<Value>(&out).expect("JSON")["revision"].as_u64().expect("a number"))
@@ -186,7 +177,7 @@ fn keys_are_compared_and_set_although_the_leader_is_killed() {
     let (code, out, _) = cluster.gridctl(&["kv", "get", "a/one"]);
     assert_eq!((code, out.as_str()), (0, "hello"));
     let leader = cluster.leader();
-    cluster.kill_replica(leader);
+    cluster.kill(leader);
     let (code, _, errors) = cluster.gridctl(&["kv", "put", "a/one", "mine", "--if-revision", "0"]);
     assert!(code == 1 && errors.contains(&format!("it has revision {first}")), "{code} {errors}");
     let swapped = json(&cluster, &["kv", "put", "a/one", "mine", "--if-revision", &first.to_string()]);

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::harness::{checkout, program, python, wait_for, Cluster, Process};
+use crate::harness::{checkout, program, python, wait_for, Child, Cluster};
 use serde_json::Value;
 
 fn modules() -> String {
@@ -37,14 +37,10 @@ fn interpreter(folder: &Path, name: &str, script: &str) -> PathBuf {
     path
 }
 
-fn worker(cluster: &Cluster, name: &str, python: &str) -> Process {
-    let mut command = Command::new(program("workerd"));
-    command
-        .args(["--node-id", name, "--endpoints", &cluster.endpoints().join(","), "--preset", "local", "--slots", "2"])
-        .arg("--dir")
-        .arg(cluster.dir.path().join(name))
-        .args(["--python", python, "--python-path", &modules()]);
-    Process::start(&mut command, &cluster.dir.path().join(format!("{name}.log")))
+fn worker(cluster: &Cluster, name: &str, python: &str) -> Child {
+    let mut command = cluster.worker_command(name);
+    command.args(["--python", python, "--python-path", &modules()]);
+    cluster.spawn(name, &mut command)
 }
 
 fn healthy(cluster: &Cluster, name: &str) -> Value {
@@ -193,7 +189,7 @@ fn the_log_of_a_task_is_readable_through_every_replica() {
     let leader = cluster.leader();
     let (away, asked) = ((leader + 1) % 3, cluster.replicas[(leader + 2) % 3].client.clone());
     let gone = cluster.replicas[away].client.clone();
-    cluster.kill_replica(away);
+    cluster.kill(away);
     let (code, _, errors) = logs_through(&asked, "silent");
     assert_eq!(code, 1, "{errors}");
     assert!(errors.contains(&gone) && errors.contains("may have it"), "{errors}");

@@ -302,7 +302,10 @@ fn plan_open(
             free.push(shard);
         }
     }
-    let mut plan = RoundAssignments { assignments: keep(policy, &job.before, head, trainers, &mut free), ..RoundAssignments::default() };
+    let mut plan = RoundAssignments {
+        assignments: keep(policy, &job.before, head, trainers, &mut free),
+        ..RoundAssignments::default()
+    };
     for shard in free {
         if let Some(assignment) = assign_first(head, policy, trainers, shard) {
             plan.assignments.push(assignment);

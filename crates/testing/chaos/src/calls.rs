@@ -13,7 +13,7 @@ use raftgrid_proto::limits::PAGE_ROWS_MAX;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{Rpc, GET_TASK, LIST_TASKS};
 
-use crate::limits::{ATTEMPT_TIMEOUT, CHECK_PAUSE, WAIT_TIMEOUT, READ_TIMEOUT, WRITE_TIMEOUT};
+use crate::limits::{ATTEMPT_TIMEOUT, CHECK_PAUSE, READ_TIMEOUT, WAIT_TIMEOUT, WRITE_TIMEOUT};
 use crate::random::Rng;
 
 /// The outcome of a write.

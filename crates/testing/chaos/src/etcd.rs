@@ -13,38 +13,15 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{bail, Context, Result};
+use base64::prelude::{Engine, BASE64_STANDARD};
 use raftgrid_proto::v1::StateResponse;
 use raftgrid_simulator::linearizability::{Answer, Done, Kind, Op, Outcome, Value};
 use serde_json::{json, Value as Json};
 
-use crate::cluster::Instance;
 use crate::limits::{KEYS_AT_ONCE, OPS_PER_KEY, READ_TIMEOUT, STATE_TIMEOUT};
 use crate::random::Rng;
 use crate::shared::Shared;
-
-const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-
-fn base64(bytes: &[u8]) -> String {
-    let mut out = String::new();
-    for chunk in bytes.chunks(3) {
-        let word = chunk.iter().fold(0u32, |word, byte| word << 8 | u32::from(*byte)) << (8 * (3 - chunk.len()));
-        for place in 0..4 {
-            let digit = DIGITS[(word >> (18 - 6 * place) & 63) as usize];
-            out.push(if place <= chunk.len() { char::from(digit) } else { '=' });
-        }
-    }
-    out
-}
-
-fn from_base64(text: &str) -> Option<Vec<u8>> {
-    let mut out = Vec::new();
-    for chunk in text.trim_end_matches('=').as_bytes().chunks(4) {
-        let digit = |c: &u8| DIGITS.iter().position(|known| known == c).map(|at| at as u32);
-        let word = chunk.iter().try_fold(0u32, |word, c| Some(word << 6 | digit(c)?))? << (6 * (4 - chunk.len()));
-        out.extend(word.to_be_bytes()[1..chunk.len()].iter().copied());
-    }
-    Some(out)
-}
+use raftgrid_local_cluster::spec::ReplicaSpec;
 
 /// Sends one request. Every status but 200 is an error.
 fn call(endpoint: &str, path: &str, body: &Json, timeout: Duration) -> Result<Json> {
@@ -69,24 +46,15 @@ fn number(json: &Json) -> Option<u64> {
 }
 
 /// Returns the command line of a member.
-pub fn command(program: &Path, instances: &[Instance], at: usize) -> Command {
-    let instance = &instances[at];
-    let members: Vec<String> = instances.iter().map(|it| format!("n{}=http://{}", it.node, it.raft_public)).collect();
-    let client = format!("http://{}", instance.client);
+pub fn command(program: &Path, instances: &[ReplicaSpec], at: usize) -> Command {
     let mut command = Command::new(program);
-    command
-        .args(["--name", &format!("n{}", instance.node), "--initial-cluster", &members.join(",")])
-        .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-        .args(["--listen-peer-urls", &format!("http://{}", instance.raft)])
-        .args(["--initial-advertise-peer-urls", &format!("http://{}", instance.raft_public)])
-        .args(["--heartbeat-interval", "20", "--election-timeout", "200", "--initial-cluster-state", "new"])
-        .arg("--data-dir")
-        .arg(&instance.data_dir);
+    command.args(instances[at].etcd_arguments(instances));
+    command.args(["--heartbeat-interval", "20", "--election-timeout", "200"]);
     command
 }
 
 /// Returns a member's state, as far as the harness needs it.
-pub fn state(instance: &Instance) -> Option<StateResponse> {
+pub fn state(instance: &ReplicaSpec) -> Option<StateResponse> {
     let status = call(&instance.client, "/v3/maintenance/status", &json!({}), STATE_TIMEOUT).ok()?;
     let (leader, own) = (number(&status["leader"])?, number(&status["header"]["member_id"])?);
     let mut state = StateResponse::new();
@@ -127,8 +95,8 @@ pub fn client(shared: &Shared, mut rng: Rng, client: u32) {
 /// Executes an operation. Returns the answer, the revision, and the revision at which the read
 /// value was written. After an error, the outcome is unknown.
 fn execute(endpoint: &str, key: &str, kind: Kind) -> Result<(Answer, Option<u64>, Option<u64>)> {
-    let encoded = base64(key.as_bytes());
-    let put = |tag: u64| json!({"key": encoded, "value": base64(tag.to_string().as_bytes())});
+    let encoded = BASE64_STANDARD.encode(key);
+    let put = |tag: u64| json!({"key": encoded, "value": BASE64_STANDARD.encode(tag.to_string())});
     let answer = match kind {
         Kind::Write { tag } => call(endpoint, "/v3/kv/put", &put(tag), READ_TIMEOUT)?,
         Kind::Read | Kind::Seal => call(endpoint, "/v3/kv/range", &json!({"key": encoded}), READ_TIMEOUT)?,
@@ -136,7 +104,7 @@ fn execute(endpoint: &str, key: &str, kind: Kind) -> Result<(Answer, Option<u64>
             let compare = match expect {
                 None => json!({"key": encoded, "target": "CREATE", "result": "EQUAL", "create_revision": "0"}),
                 Some(tag) => {
-                    let value = base64(tag.to_string().as_bytes());
+                    let value = BASE64_STANDARD.encode(tag.to_string());
                     json!({"key": encoded, "target": "VALUE", "result": "EQUAL", "value": value})
                 }
             };
@@ -151,22 +119,10 @@ fn execute(endpoint: &str, key: &str, kind: Kind) -> Result<(Answer, Option<u64>
         Kind::Swap { .. } => (Answer::Refused, revision, None),
         Kind::Read | Kind::Seal => {
             let found = &answer["kvs"][0];
-            let tag =
-                found["value"].as_str().and_then(from_base64).and_then(|it| String::from_utf8(it).ok()?.parse().ok());
+            let tag = found["value"]
+                .as_str()
+                .and_then(|it| String::from_utf8(BASE64_STANDARD.decode(it).ok()?).ok()?.parse().ok());
             (Answer::Found(tag.map(Value::new)), revision, number(&found["mod_revision"]))
         }
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn base64_matches_the_standard() {
-        for (bytes, text) in [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v"), ("foobar", "Zm9vYmFy")] {
-            assert_eq!(base64(bytes.as_bytes()), text);
-            assert_eq!(from_base64(text).as_deref(), Some(bytes.as_bytes()));
-        }
-    }
 }

@@ -85,15 +85,15 @@ pub fn fire(plan: &FireOptions, dir: &Path) -> Result<Outcome> {
     // ended.
     let data: Vec<PathBuf> = instances.iter().map(|instance| instance.data_dir.clone()).collect();
     let disks = plan.small_disks.then(|| Disks::mount(&data)).transpose()?;
-    instances[0].wrap.extend(plan.wrap.clone());
+    instances[0].wrapper.extend(plan.wrap.clone());
     let jumps = plan.faults.iter().any(|(fault, _)| *fault == Fault::JumpClocks);
     let clocks = jumps.then(|| Clocks::new(dir, plan.replicas)).transpose()?;
     for (at, instance) in instances.iter_mut().enumerate() {
         if let Some(clocks) = &clocks {
-            instance.wrap.extend(clocks.wrap(at));
+            instance.wrapper.extend(clocks.wrap(at));
         }
         if let Some(proxies) = &proxies {
-            instance.raft_public = proxies.addresses()[at].clone();
+            instance.proxy = Some(proxies.addresses()[at].clone());
         }
         if let Some(config) = &plan.config {
             instance.flags.extend(["--config".to_owned(), config.display().to_string()]);
@@ -115,7 +115,7 @@ pub fn fire(plan: &FireOptions, dir: &Path) -> Result<Outcome> {
         &cluster,
         FaultTools { proxies: proxies.as_ref(), net: net.as_ref(), disks: disks.as_ref(), clocks: clocks.as_ref() },
     );
-    for at in 0..cluster.len() {
+    for at in 0..cluster.replicas.len() {
         cluster.kill(at);
     }
     result
@@ -131,13 +131,13 @@ struct FaultTools<'a> {
 
 fn run(plan: &FireOptions, dir: &Path, cluster: &Cluster, tools: FaultTools<'_>) -> Result<Outcome> {
     let FaultTools { proxies, net, disks, clocks } = tools;
-    for at in 0..cluster.len() {
+    for at in 0..cluster.replicas.len() {
         cluster.start(at)?;
     }
     let may_end = plan.must_end.then_some((0, "failed to sync")).into_iter().collect();
     let mut nemesis = Nemesis { cluster, proxies, net, disks, clocks, rng: Rng::new(plan.seed, 1), may_end };
     nemesis.wait_for_leader().with_context(|| cluster.overview())?;
-    let endpoints: Vec<String> = cluster.instances().iter().map(|instance| instance.client.clone()).collect();
+    let endpoints = cluster.endpoints();
     let load = Load::start(Shared::new(endpoints, plan.seed, plan.slowdown), plan.clients)?;
     let started = Instant::now();
     let mut outcome = Outcome::new(&plan.name);
@@ -161,7 +161,7 @@ impl FinalChecks<'_> {
         cluster.wait_for_leader().context("after the last fault")?;
         let mut verdict = check(&shared.record);
         if self.audit_tasks {
-            audit(&shared.record, &shared.caller(2)?, &cluster.endpoints(), &mut verdict)?;
+            audit(&shared.record, &shared.caller(2)?, &cluster.running_endpoints(), &mut verdict)?;
         }
         // Those of etcd are empty.
         if let Err(error) = cluster.equal_digests() {
@@ -255,7 +255,7 @@ fn inject_faults(
         let mut killed_at = None;
         nemesis.inject(fault, leader, || killed_at = Some(record.now())).with_context(|| fault.to_string())?;
         outcome.count_fault(fault);
-        outcome.kills += fault.kills(cluster.len());
+        outcome.kills += fault.kills(cluster.replicas.len());
         // The fault has ended, so writes must succeed again.
         let healed = record.now();
         wait_for("an acknowledged write after a fault", || record.first_ack_after(healed))

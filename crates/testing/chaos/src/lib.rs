@@ -21,7 +21,6 @@ pub mod members;
 pub mod nemesis;
 pub mod netns;
 pub mod power;
-pub mod process;
 pub mod proxy;
 pub mod random;
 pub mod record;

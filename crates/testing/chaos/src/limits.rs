@@ -31,8 +31,6 @@ pub const OP_PAUSE: Duration = Duration::from_millis(4);
 pub const PROXY_CHUNK_BYTES: usize = 64 * 1024;
 /// How fast the proxy notices a changed rule.
 pub const PROXY_POLL: Duration = Duration::from_millis(10);
-/// Number of log lines per process that a failed run prints.
-pub const LOG_LINES_SHOWN: usize = 15;
 /// Maximum number of violations that are printed.
 pub const VIOLATIONS_SHOWN: usize = 10;
 /// Number of lines that the failed parts share at the end of the output. CI shows the last 20.

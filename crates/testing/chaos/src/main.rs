@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use raftgrid_chaos::bits::{self, Campaign, Tools};
 use raftgrid_chaos::cluster::{program, Program};
 use raftgrid_chaos::disks::{self, Disks};
-use raftgrid_chaos::fire::{fire, Outcome, FireOptions};
+use raftgrid_chaos::fire::{fire, FireOptions, Outcome};
 use raftgrid_chaos::load::ClientCounts;
 use raftgrid_chaos::members::{members, MembershipPlan};
 use raftgrid_chaos::nemesis::Fault;

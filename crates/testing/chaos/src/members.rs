@@ -19,7 +19,7 @@ use raftgrid_rpc::methods::{
 
 use crate::cluster::{pause_ms, wait_for, Cluster, Program};
 use crate::fire::{FinalChecks, Outcome};
-use crate::limits::{CHANGE_TIMEOUT, CHECK_PAUSE, WAIT_TIMEOUT, PROCESSES_MAX, TRANSFER_TIMEOUT};
+use crate::limits::{CHANGE_TIMEOUT, CHECK_PAUSE, PROCESSES_MAX, TRANSFER_TIMEOUT, WAIT_TIMEOUT};
 use crate::load::{ClientCounts, Load};
 use crate::nemesis::{draw, Fault};
 use crate::random::Rng;
@@ -65,22 +65,10 @@ struct Change {
 
 /// Runs the plan, with all files in `dir`.
 pub fn members(plan: &MembershipPlan, dir: &Path) -> Result<Outcome> {
-    std::fs::create_dir_all(dir).with_context(|| format!("failed to make {}", dir.display()))?;
     // Each change adds at most one new replica.
-    let mut instances = Cluster::loopback(dir, MEMBERS + plan.changes)?;
-    for instance in &mut instances[MEMBERS..] {
-        instance.joins = true;
-    }
-    let cluster = Cluster::new(&plan.program.file, instances)?;
-    for at in 0..cluster.len() {
-        cluster.set_program(at, plan.program.clone());
-    }
-    for at in 0..MEMBERS {
-        cluster.start(at)?;
-    }
-    cluster.wait_for_leader().with_context(|| cluster.last_words())?;
+    let cluster = Cluster::launch(&plan.program, dir, MEMBERS, plan.changes)?;
     let clients = ClientCounts { registers: 5, submitters: 2, workers: 2, kv: 3, etcd: 0 };
-    let load = Load::start(Shared::new(cluster.endpoints(), plan.seed, plan.slowdown), clients)?;
+    let load = Load::start(Shared::new(cluster.running_endpoints(), plan.seed, plan.slowdown), clients)?;
     let mut run = Run {
         cluster: &cluster,
         load: &load,
@@ -93,17 +81,7 @@ pub fn members(plan: &MembershipPlan, dir: &Path) -> Result<Outcome> {
     let done = run.run_changes(plan.changes);
     let mut outcome = run.outcome;
     outcome.time = started.elapsed();
-    let outcome = outcome.conclude(
-        plan.seed,
-        dir,
-        &cluster,
-        load,
-        done.map(|()| FinalChecks { audit_tasks: true, proxies: None }),
-    );
-    for at in 0..cluster.len() {
-        cluster.kill(at);
-    }
-    outcome
+    outcome.conclude(plan.seed, dir, &cluster, load, done.map(|()| FinalChecks { audit_tasks: true, proxies: None }))
 }
 
 struct Run<'a> {
@@ -155,13 +133,16 @@ impl Run<'_> {
     }
 
     fn client(&self) -> Result<Client> {
-        let config =
-            ClientConfig { timeout: WAIT_TIMEOUT, stream_timeout: WAIT_TIMEOUT, ..ClientConfig::new(self.cluster.endpoints()) };
+        let config = ClientConfig {
+            timeout: WAIT_TIMEOUT,
+            stream_timeout: WAIT_TIMEOUT,
+            ..ClientConfig::new(self.cluster.running_endpoints())
+        };
         Client::new(config).context("failed to make a client")
     }
 
     fn node(&self, at: usize) -> u64 {
-        self.cluster.instances()[at].node
+        self.cluster.replicas[at].node
     }
 
     fn describe(&self, change: &Change) -> String {
@@ -224,7 +205,7 @@ impl Run<'_> {
         };
         let endpoints = &self.load.shared.endpoints;
         if let Some(removed) = removed {
-            let address = &self.cluster.instances()[removed].client;
+            let address = &self.cluster.replicas[removed].client;
             endpoints.set(endpoints.now().into_iter().filter(|it| it != address).collect());
         }
         let victim = self.victim()?;
@@ -259,10 +240,10 @@ impl Run<'_> {
         }
         if let Some(removed) = removed {
             self.cluster.kill(removed);
-            let data = &self.cluster.instances()[removed].data_dir;
+            let data = &self.cluster.replicas[removed].data_dir;
             std::fs::remove_dir_all(data).with_context(|| format!("failed to remove {}", data.display()))?;
         }
-        endpoints.set(self.cluster.endpoints());
+        endpoints.set(self.cluster.running_endpoints());
         Ok(())
     }
 
@@ -301,12 +282,12 @@ impl Run<'_> {
     /// Requests a change once. The outer result is an error of the harness.
     fn request_change(&self, change: &Change) -> Result<Result<(), ClientError>> {
         let client = self.client()?;
-        let instance = &self.cluster.instances()[change.at];
+        let instance = &self.cluster.replicas[change.at];
         let mut request = ChangeMemberRequest::new();
         request.set_node_id(instance.node);
         request.set_request_id(request_id());
         if matches!(change.what, Fault::AddLearner | Fault::Replace) {
-            request.set_raft_address(instance.raft_public.clone());
+            request.set_raft_address(instance.advertised().to_owned());
             request.set_client_address(instance.client.clone());
         }
         request.set_replaces(change.old.map_or(0, |old| self.node(old)));

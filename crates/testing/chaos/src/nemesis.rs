@@ -220,7 +220,7 @@ impl Nemesis<'_> {
     /// Injects a fault, waits and ends the fault. The cluster must have a stable `leader`. All
     /// replicas run again when this returns. Calls `killed` right after a kill.
     pub fn inject(&mut self, fault: Fault, leader: usize, mut killed: impl FnMut()) -> Result<()> {
-        let count = self.cluster.len();
+        let count = self.cluster.replicas.len();
         let other = (leader + 1 + self.rng.below(count as u64 - 1) as usize) % count;
         match fault {
             Fault::KillLeader => self.kill(&[leader], &mut killed),
@@ -261,7 +261,7 @@ impl Nemesis<'_> {
 
     /// Returns the leader, and with five replicas also one follower.
     fn minority(&self, leader: usize, other: usize) -> Vec<usize> {
-        if self.cluster.len() > 3 {
+        if self.cluster.replicas.len() > 3 {
             vec![leader, other]
         } else {
             vec![leader]
@@ -286,12 +286,12 @@ impl Nemesis<'_> {
     fn stop(&mut self, at: usize) -> Result<()> {
         self.cluster.signal(at, Signal::STOP)?;
         pause_ms(self.rng.between(100, 1_800));
-        self.cluster.signal(at, Signal::CONT)
+        Ok(self.cluster.signal(at, Signal::CONT)?)
     }
 
     fn jump_clocks(&mut self) -> Result<()> {
         let Some(clocks) = self.clocks else { return Ok(()) };
-        for at in 0..self.cluster.len() {
+        for at in 0..self.cluster.replicas.len() {
             clocks.set(at, *self.rng.pick(&CLOCK_OFFSETS_MINUTES))?;
             pause_ms(self.rng.between(20, 300));
         }
@@ -300,7 +300,7 @@ impl Nemesis<'_> {
 
     /// Returns all ordered pairs of replicas.
     fn pairs(&self) -> Vec<(usize, usize)> {
-        let count = self.cluster.len();
+        let count = self.cluster.replicas.len();
         (0..count).flat_map(|from| (0..count).filter(move |to| *to != from).map(move |to| (from, to))).collect()
     }
 
@@ -359,7 +359,7 @@ impl Nemesis<'_> {
 
     fn route(&mut self, leader: usize, from: bool, to: bool) -> Result<()> {
         let Some(net) = self.net else { return Ok(()) };
-        let others: Vec<usize> = (0..self.cluster.len()).filter(|at| *at != leader).collect();
+        let others: Vec<usize> = (0..self.cluster.replicas.len()).filter(|at| *at != leader).collect();
         for other in &others {
             if from {
                 net.block(leader, *other)?;
@@ -383,7 +383,7 @@ impl Nemesis<'_> {
             disks.fill(*at, LOW_WATER_BYTES / 2)?;
         }
         pause_ms(self.rng.between(1_500, 3_500));
-        if victims.len() == self.cluster.len() {
+        if victims.len() == self.cluster.replicas.len() {
             self.check_reads()?;
         }
         for at in victims {
@@ -394,7 +394,7 @@ impl Nemesis<'_> {
 
     /// Checks that linearizable reads still work while all disks are low on space.
     fn check_reads(&mut self) -> Result<()> {
-        let endpoints = self.cluster.instances().iter().map(|instance| instance.client.clone()).collect();
+        let endpoints = self.cluster.endpoints();
         let mut caller = Caller::new(Endpoints::new(endpoints), Rng::new(self.rng.next(), 0))?;
         wait_for("a linearizable read while all disks are low on space", || caller.read("reg-0")).map(drop)
     }
@@ -406,7 +406,7 @@ impl Nemesis<'_> {
         disks.fill(at, 0)?;
         pause_ms(self.rng.between(1_000, 3_000));
         disks.free(at)?;
-        if self.cluster.died().iter().any(|(node, _)| *node == self.cluster.instances()[at].node) {
+        if self.cluster.died().iter().any(|(node, _)| *node == self.cluster.replicas[at].node) {
             self.cluster.start(at)?;
         } else {
             // It may be ending now, or learn later that a write in the background failed.

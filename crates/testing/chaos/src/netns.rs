@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{bail, Context, Result};
 
-use crate::cluster::Instance;
+use raftgrid_local_cluster::spec::ReplicaSpec;
 
 const CLIENT_PORT: u16 = 40_051;
 const RAFT_PORT: u16 = 50_051;
@@ -90,17 +90,13 @@ impl Net {
     }
 
     /// Returns the instances that run in the namespaces.
-    pub fn instances(&self, dir: &Path) -> Vec<Instance> {
-        let instance = |at: usize| Instance {
-            node: at as u64 + 1,
+    pub fn instances(&self, dir: &Path) -> Vec<ReplicaSpec> {
+        let instance = |at: usize| ReplicaSpec {
             client: format!("{}:{CLIENT_PORT}", self.address(at)),
             raft: format!("{}:{RAFT_PORT}", self.address(at)),
-            raft_public: format!("{}:{RAFT_PORT}", self.address(at)),
-            data_dir: dir.join(format!("replica-{}", at + 1)),
-            log: dir.join(format!("replica-{}.log", at + 1)),
-            wrap: self.wrap(at),
+            wrapper: self.wrap(at),
             flags: vec!["--insecure".to_owned()],
-            joins: false,
+            ..ReplicaSpec::new(dir, at as u64 + 1)
         };
         (0..self.replicas).map(instance).collect()
     }

@@ -19,12 +19,12 @@ use crate::fire::{FinalChecks, Outcome};
 use crate::limits::TRANSFER_TIMEOUT;
 use crate::load::{ClientCounts, Load};
 use crate::nemesis::Fault;
-use crate::process::Process;
 use crate::random::Rng;
 use crate::report::quantile;
 use crate::shared::Shared;
 use crate::soak_load;
 use crate::train::Train;
+use raftgrid_local_cluster::child::Child;
 
 /// The parameters of the run.
 pub struct Soak {
@@ -73,23 +73,11 @@ struct Samples {
 
 /// Runs the plan, with all files in `dir`.
 pub fn soak(plan: &Soak, dir: &Path) -> Result<Outcome> {
-    std::fs::create_dir_all(dir).with_context(|| format!("failed to make {}", dir.display()))?;
-    let mut instances = Cluster::loopback(dir, MEMBERS + plan.windows)?;
-    for instance in &mut instances[MEMBERS..] {
-        instance.joins = true;
-    }
-    let cluster = Cluster::new(&plan.program.file, instances)?;
-    for at in 0..cluster.len() {
-        cluster.set_program(at, plan.program.clone());
-    }
-    for at in 0..MEMBERS {
-        cluster.start(at)?;
-    }
-    cluster.wait_for_leader().with_context(|| cluster.last_words())?;
-    let workers = (1..=WORKERS).map(|number| plan.train.start_worker(number, dir, &cluster.endpoints()));
+    let cluster = Cluster::launch(&plan.program, dir, MEMBERS, plan.windows)?;
+    let workers = (1..=WORKERS).map(|number| plan.train.start_worker(number, dir, &cluster.running_endpoints()));
     let mut workers = workers.collect::<Result<Vec<_>>>()?;
     let none = ClientCounts { registers: 0, submitters: 0, workers: 0, kv: 0, etcd: 0 };
-    let mut load = Load::start(Shared::new(cluster.endpoints(), plan.seed, 1), none)?;
+    let mut load = Load::start(Shared::new(cluster.running_endpoints(), plan.seed, 1), none)?;
     load.add("keys", soak_load::write_key)?;
     load.add("jobs", soak_load::run_jobs)?;
     let train = plan.train.clone();
@@ -120,7 +108,7 @@ struct Run<'a> {
     cluster: &'a Cluster,
     shared: &'a Shared,
     client: Client,
-    workers: &'a mut Vec<Process>,
+    workers: &'a mut Vec<Child>,
     rng: Rng,
     outcome: Outcome,
 }
@@ -168,7 +156,7 @@ impl Run<'_> {
             let (mut memory_bytes, mut disk_bytes) = (0, 0);
             for (pid, at) in self.cluster.pids() {
                 memory_bytes = memory_bytes.max(resident_bytes(pid)?);
-                let dir = &self.cluster.instances()[at].data_dir;
+                let dir = &self.cluster.replicas[at].data_dir;
                 disk_bytes = disk_bytes.max(used_bytes(dir, &mut BTreeSet::new()));
             }
             samples.memory_bytes.push(memory_bytes);
@@ -215,7 +203,7 @@ impl Run<'_> {
         let at = self.rng.below(WORKERS as u64) as usize;
         self.workers[at].kill();
         pause_ms(self.rng.below(WORKER_AWAY_MS_MAX));
-        self.workers[at] = self.plan.train.start_worker(at + 1, self.dir, &self.cluster.endpoints())?;
+        self.workers[at] = self.plan.train.start_worker(at + 1, self.dir, &self.cluster.running_endpoints())?;
         Ok(())
     }
 
@@ -223,10 +211,10 @@ impl Run<'_> {
     fn replace_follower(&mut self, new: usize) -> Result<()> {
         let old = self.follower()?;
         self.cluster.start(new)?;
-        let [from, to] = [old, new].map(|at| &self.cluster.instances()[at]);
+        let [from, to] = [old, new].map(|at| &self.cluster.replicas[at]);
         let mut request = ChangeMemberRequest::new();
         request.set_node_id(to.node);
-        request.set_raft_address(to.raft_public.clone());
+        request.set_raft_address(to.advertised().to_owned());
         request.set_client_address(to.client.clone());
         request.set_replaces(from.node);
         request.set_request_id(request_id());
@@ -245,7 +233,7 @@ impl Run<'_> {
             }
         }
         self.cluster.kill(old);
-        self.shared.endpoints.set(self.cluster.endpoints());
+        self.shared.endpoints.set(self.cluster.running_endpoints());
         self.outcome.count_fault(Fault::Replace);
         std::fs::remove_dir_all(&from.data_dir).with_context(|| format!("failed to remove {}", from.data_dir.display()))
     }

@@ -6,7 +6,8 @@ use std::process::{Command, Stdio};
 
 use anyhow::{bail, Context, Result};
 
-use crate::process::Process;
+use raftgrid_local_cluster::child::Child;
+use raftgrid_local_cluster::spec::{worker_arguments, PRESET};
 
 /// The job and the programs that it needs.
 #[derive(Clone, Debug)]
@@ -32,7 +33,7 @@ const FINISH_TIMEOUT: &str = "300s";
 pub struct Job {
     train: Train,
     endpoints: Vec<String>,
-    _workers: Vec<Process>,
+    _workers: Vec<Child>,
 }
 
 impl Train {
@@ -44,18 +45,14 @@ impl Train {
     }
 
     /// Starts a worker, with its files in `dir`.
-    pub fn start_worker(&self, number: usize, dir: &Path, endpoints: &[String]) -> Result<Process> {
-        let (name, endpoints) = (format!("train-worker-{number}"), endpoints.join(","));
+    pub fn start_worker(&self, number: usize, dir: &Path, endpoints: &[String]) -> Result<Child> {
+        let name = format!("train-worker-{number}");
         let mut command = Command::new(&self.workerd);
-        command
-            .args(["--node-id", &name, "--endpoints", &endpoints, "--preset", "local", "--slots", "2", "--dir"])
-            .arg(dir.join(&name))
-            .arg("--python")
-            .arg(&self.python);
+        command.args(worker_arguments(dir, &name, endpoints, 2, PRESET)).arg("--python").arg(&self.python);
         if let Some(path) = &self.python_path {
             command.arg("--python-path").arg(path);
         }
-        Process::start(&mut command, &dir.join(format!("{name}.log")))
+        Ok(Child::start(&mut command, &dir.join(format!("{name}.log")))?)
     }
 
     /// Submits a job.

@@ -20,7 +20,7 @@ use raftgrid_state_machine::CLUSTER_VERSION;
 
 use crate::cluster::{pause_ms, wait_for, Cluster, Program};
 use crate::fire::{FinalChecks, Outcome};
-use crate::limits::{CHECK_PAUSE, MIXED_FOR, WAIT_TIMEOUT, TRANSFER_TIMEOUT};
+use crate::limits::{CHECK_PAUSE, MIXED_FOR, TRANSFER_TIMEOUT, WAIT_TIMEOUT};
 use crate::load::{ClientCounts, Load};
 use crate::nemesis::Fault;
 use crate::random::Rng;
@@ -49,34 +49,18 @@ const REPLICAS: usize = 3;
 
 /// Runs the plan, with all files in `dir`.
 pub fn upgrade(plan: &Upgrade, dir: &Path) -> Result<Outcome> {
-    std::fs::create_dir_all(dir).with_context(|| format!("failed to make {}", dir.display()))?;
-    let cluster = Cluster::new(&plan.older.file, Cluster::loopback(dir, REPLICAS)?)?;
-    for at in 0..REPLICAS {
-        cluster.set_program(at, plan.older.clone());
-        cluster.start(at)?;
-    }
-    cluster.wait_for_leader().with_context(|| cluster.last_words())?;
+    let cluster = Cluster::launch(&plan.older, dir, REPLICAS, 0)?;
     // Simulated workers would take the train job's tasks and report false results.
     let workers = if plan.train.is_some() { 0 } else { 2 };
     let clients = ClientCounts { registers: 5, submitters: 2, workers, kv: 0, etcd: 0 };
-    let load = Load::start(Shared::new(cluster.endpoints(), plan.seed, plan.slowdown), clients)?;
+    let load = Load::start(Shared::new(cluster.running_endpoints(), plan.seed, plan.slowdown), clients)?;
     let mut run =
         Run { plan, cluster: &cluster, load: &load, rng: Rng::new(plan.seed, 2), outcome: Outcome::new("upgrade") };
     let started = Instant::now();
     let done = run.all(dir);
     let mut outcome = run.outcome;
     outcome.time = started.elapsed();
-    let outcome = outcome.conclude(
-        plan.seed,
-        dir,
-        &cluster,
-        load,
-        done.map(|()| FinalChecks { audit_tasks: true, proxies: None }),
-    );
-    for at in 0..REPLICAS {
-        cluster.kill(at);
-    }
-    outcome
+    outcome.conclude(plan.seed, dir, &cluster, load, done.map(|()| FinalChecks { audit_tasks: true, proxies: None }))
 }
 
 struct Run<'a> {
@@ -91,7 +75,8 @@ impl Run<'_> {
     fn all(&mut self, dir: &Path) -> Result<()> {
         let record = &self.load.shared.record;
         wait_for("the first acknowledged writes", || (record.acks().len() > 20).then_some(()))?;
-        let job = self.plan.train.as_ref().map(|train| train.start(dir, &self.cluster.endpoints())).transpose()?;
+        let job =
+            self.plan.train.as_ref().map(|train| train.start(dir, &self.cluster.running_endpoints())).transpose()?;
         let followers: Vec<usize> = self.upgrade_order()?;
         let [first, second, last] = followers[..] else { bail!("expected {REPLICAS} replicas") };
         let Upgrade { older, newer, held, .. } = self.plan;
@@ -121,7 +106,7 @@ impl Run<'_> {
             (0..REPLICAS).all(all).then_some(())
         })
         .with_context(|| self.cluster.last_words())?;
-        Self::put_long_key(self.cluster.endpoints()).context("the upgraded cluster refused a long key")?;
+        Self::put_long_key(self.cluster.running_endpoints()).context("the upgraded cluster refused a long key")?;
         self.check_progress("the version rose")?;
         self.kill_leader()?;
         for unsupported in [older, held] {
@@ -142,7 +127,7 @@ impl Run<'_> {
 
     /// Stops a replica with SIGTERM and starts the other program on the same directory.
     fn replace_program(&mut self, at: usize, program: &Program, what: Fault) -> Result<()> {
-        let node = self.cluster.instances()[at].node;
+        let node = self.cluster.replicas[at].node;
         self.cluster.terminate(at).with_context(|| format!("{what} of replica {node}"))?;
         pause_ms(self.rng.between(20, 400));
         self.cluster.set_program(at, program.clone());
@@ -176,7 +161,7 @@ impl Run<'_> {
     /// Checks for a while under load that all replicas stay at the older cluster version, and that
     /// the cluster refuses what only the newer one allows.
     fn check_old_version(&self, situation: &str) -> Result<()> {
-        for endpoint in self.cluster.endpoints() {
+        for endpoint in self.cluster.running_endpoints() {
             match Self::put_long_key(vec![endpoint]) {
                 Err(ClientError::Invalid(_) | ClientError::Precondition(_)) => {}
                 other => bail!("a long key must be refused while {situation}, but the answer was {other:?}"),
@@ -199,7 +184,7 @@ impl Run<'_> {
     }
 
     fn transfer_leadership(&mut self, at: usize) -> Result<()> {
-        let node = self.cluster.instances()[at].node;
+        let node = self.cluster.replicas[at].node;
         let mut request = LeadershipTransferRequest::new();
         request.set_to(node);
         wait_for("the leadership transfer", || {
@@ -207,7 +192,7 @@ impl Run<'_> {
                 return Some(());
             }
             // The leader refuses a transfer to a replica that hasn't caught up, so retry it.
-            let client = Client::new(ClientConfig::new(self.cluster.endpoints())).ok()?;
+            let client = Client::new(ClientConfig::new(self.cluster.running_endpoints())).ok()?;
             let _ = client.call(&CLUSTER_TRANSFER, &request, TRANSFER_TIMEOUT);
             None
         })

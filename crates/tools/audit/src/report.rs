@@ -112,11 +112,7 @@ impl Report {
             ("rounds", answer.get_rounds_committed().to_string()),
             (
                 "ended by",
-                ended_by(
-                    answer.get_rounds_committed(),
-                    answer.get_rounds_by_deadline(),
-                    answer.get_extensions(),
-                ),
+                ended_by(answer.get_rounds_committed(), answer.get_rounds_by_deadline(), answer.get_extensions()),
             ),
             ("shards", shares(answer)),
             ("expected", format!("{} gradients", answer.get_expected())),

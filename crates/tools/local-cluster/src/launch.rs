@@ -15,9 +15,10 @@ use std::time::{Duration, Instant};
 use raftgrid_client::{Client, ClientConfig};
 use raftgrid_proto::v1::NodeStatus;
 
+use crate::child;
 use crate::limits::{PROBE_PAUSE, PROBE_TIMEOUT, READY_TIMEOUT, REPLICAS_MAX, WORKERS_MAX};
-use crate::ports;
 use crate::process::{Process, MARK};
+use crate::spec::{self, ReplicaSpec, PRESET};
 use crate::state::{absolute, DevState, Kind, Node};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::Interrupt;
@@ -120,71 +121,20 @@ pub fn sibling(name: &str) -> Result<PathBuf> {
 pub fn lay_out(directory: &Path, plan: &ClusterSpec) -> Result<DevState> {
     plan.check()?;
     let (controld, workerd) = (sibling("controld")?, sibling("workerd")?);
-    let nonce = uuid::Uuid::new_v4().as_u64_pair().0;
-    let ports = ports::choose(plan.replicas as usize * 3)?;
-    let node = |name: String, kind: Kind, program: &Path| Node {
-        log: directory.join(format!("{name}.log")),
-        name,
-        kind,
-        process: None,
-        program: program.to_owned(),
-        arguments: Vec::new(),
-    };
-    let mut nodes = Vec::new();
-    for (number, ports) in (1..=u64::from(plan.replicas)).zip(ports.chunks(3)) {
-        let kind = Kind::Replica {
-            node_id: number,
-            client_address: format!("127.0.0.1:{}", ports[0]),
-            raft_address: format!("127.0.0.1:{}", ports[1]),
-            http_address: format!("127.0.0.1:{}", ports[2]),
-        };
-        nodes.push(node(format!("controld-{number}"), kind, &controld));
-    }
-    for number in 1..=plan.workers {
-        nodes.push(node(format!("worker-{number}"), Kind::Worker, &workerd));
-    }
     // The name is unique, so that a replica of another directory that later gets the same port is
     // not taken for a member.
-    let mut state = DevState::new(format!("dev-{nonce:016x}"), nodes);
-    set_arguments(directory, &mut state, plan);
-    Ok(state)
-}
-
-/// Sets the command line of every node.
-fn set_arguments(directory: &Path, state: &mut DevState, plan: &ClusterSpec) {
-    let endpoints = state.endpoints().join(",");
-    let peer = |node: &Node| match &node.kind {
-        Kind::Replica { node_id, client_address, raft_address, .. } => {
-            Some(format!("{node_id}={raft_address}/{client_address}"))
-        }
-        Kind::Worker => None,
-    };
-    let peers = state.nodes.iter().filter_map(peer).collect::<Vec<_>>().join(",");
-    let cluster_name = state.cluster_name.clone();
-    for node in &mut state.nodes {
-        let data = directory.join(&node.name).display().to_string();
-        let pairs = match &node.kind {
-            Kind::Replica { node_id, client_address, raft_address, http_address } => vec![
-                ("--node-id", node_id.to_string()),
-                ("--cluster-name", cluster_name.clone()),
-                ("--data-dir", data),
-                ("--client-addr", client_address.clone()),
-                ("--raft-addr", raft_address.clone()),
-                ("--http-addr", http_address.clone()),
-                ("--peers", peers.clone()),
-            ],
-            Kind::Worker => vec![
-                ("--node-id", node.name.clone()),
-                ("--endpoints", endpoints.clone()),
-                ("--dir", data),
-                ("--python", plan.python.display().to_string()),
-                ("--slots", plan.slots.to_string()),
-            ],
-        };
-        let preset = ("--preset", "local".to_owned());
-        let words = pairs.into_iter().chain([preset]).flat_map(|(flag, value)| [flag.to_owned(), value]);
-        node.arguments = words.collect();
+    let cluster_name = format!("dev-{:016x}", uuid::Uuid::new_v4().as_u64_pair().0);
+    let replicas = ReplicaSpec::many(directory, plan.replicas as usize)?;
+    let peers = spec::peers(&replicas);
+    let nodes = replicas.iter().map(|it| Node::replica(it, &controld, it.arguments(&cluster_name, PRESET, &peers)));
+    let mut state = DevState::new(cluster_name.clone(), nodes.collect());
+    for name in (1..=plan.workers).map(|number| format!("worker-{number}")) {
+        let mut arguments = spec::worker_arguments(directory, &name, &state.endpoints(), plan.slots, PRESET);
+        arguments.extend(["--python".to_owned(), plan.python.display().to_string()]);
+        let log = directory.join(format!("{name}.log"));
+        state.nodes.push(Node { name, kind: Kind::Worker, process: None, program: workerd.clone(), arguments, log });
     }
+    Ok(state)
 }
 
 /// The interpreter of the workers. None if there is no worker.
@@ -206,31 +156,18 @@ pub fn set_python(state: &mut DevState, python: &Path) {
 
 /// Starts a node and sets its process. The caller saves the state.
 pub fn start(directory: &Path, node: &mut Node) -> Result<()> {
-    let failed = |what: &Path, error: std::io::Error| {
-        Failure::new(
-            format!("failed to start {}: {}: {error}", node.name, what.display()),
-            "make build, and free disk space",
-        )
-    };
+    let failed =
+        |cause| Failure::new(format!("failed to start {}: {cause}", node.name), "make build, and free disk space");
     let data = directory.join(&node.name);
-    fs::create_dir_all(&data).map_err(|error| failed(&data, error))?;
-    let log = File::options().create(true).append(true).open(&node.log).map_err(|error| failed(&node.log, error))?;
-    let errors = log.try_clone().map_err(|error| failed(&node.log, error))?;
+    fs::create_dir_all(&data).map_err(|error| failed(format!("{}: {error}", data.display())))?;
     let mut command = Command::new(&node.program);
     // Settings in the user's shell, such as the endpoints of another cluster, don't apply to this
     // one.
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"RAFTGRID_")) {
         command.env_remove(name);
     }
-    let child = command
-        .args(&node.arguments)
-        .env(MARK, directory)
-        .stdin(Stdio::null())
-        .stdout(log)
-        .stderr(errors)
-        .process_group(0)
-        .spawn()
-        .map_err(|error| failed(&node.program, error))?;
+    command.args(&node.arguments).env(MARK, directory).process_group(0);
+    let child = child::spawn(&mut command, &node.log).map_err(|error| failed(error.to_string()))?;
     node.process = Process::from_pid(child.id().cast_signed());
     if node.process.is_none() {
         return Err(ended(node));
@@ -340,44 +277,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_node_gets_the_flags_that_the_binaries_read() {
-        let replica = |id: u64| Node {
-            name: format!("controld-{id}"),
-            kind: Kind::Replica {
-                node_id: id,
-                client_address: format!("127.0.0.1:10{id}"),
-                raft_address: format!("127.0.0.1:20{id}"),
-                http_address: format!("127.0.0.1:30{id}"),
-            },
-            process: None,
-            program: PathBuf::from("/bin/controld"),
-            arguments: Vec::new(),
-            log: PathBuf::from("/d/a.log"),
-        };
-        let worker = Node { name: "worker-1".to_owned(), kind: Kind::Worker, ..replica(9) };
-        let mut state = DevState::new("dev-x".to_owned(), vec![replica(1), replica(2), worker]);
-        let plan = ClusterSpec { replicas: 3, workers: 1, slots: 2, python: PathBuf::from("/venv/bin/python") };
-        set_arguments(Path::new("/d"), &mut state, &plan);
-        let line = |name: &str| state.node(name).expect("there").arguments.join(" ");
-        assert_eq!(
-            line("controld-2"),
-            "--node-id 2 --cluster-name dev-x --data-dir /d/controld-2 --client-addr 127.0.0.1:102 --raft-addr \
-             127.0.0.1:202 --http-addr 127.0.0.1:302 --peers 1=127.0.0.1:201/127.0.0.1:101,2=127.0.0.1:202/127.0.0.1:102 --preset local"
-        );
-        assert_eq!(
-            line("worker-1"),
-            "--node-id worker-1 --endpoints 127.0.0.1:101,127.0.0.1:102 --dir /d/worker-1 --python /venv/bin/python \
-             --slots 2 --preset local"
-        );
+    fn the_interpreter_of_the_workers_can_be_changed() {
+        let arguments = ["--python", "/venv/bin/python", "--slots", "2"].map(str::to_owned).to_vec();
+        let worker = Node { kind: Kind::Worker, ..Node::replica(&ReplicaSpec::default(), Path::new("w"), arguments) };
+        let mut state = DevState::new("dev-x".to_owned(), vec![worker]);
         assert_eq!(python_of(&state), Some(Path::new("/venv/bin/python")));
         set_python(&mut state, Path::new("/other/python"));
-        assert_eq!(python_of(&state), Some(Path::new("/other/python")));
-        assert!(state
-            .node("worker-1")
-            .expect("there")
-            .arguments
-            .join(" ")
-            .contains("--python /other/python --slots 2"));
+        assert_eq!(state.nodes[0].arguments.join(" "), "--python /other/python --slots 2");
     }
 
     #[test]

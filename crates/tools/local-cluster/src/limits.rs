@@ -18,3 +18,5 @@ pub const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 pub const STOP_GRACE: Duration = Duration::from_secs(4);
 /// A process must be gone this long after a SIGKILL.
 pub const KILL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Lines of a log that a failed test prints.
+pub const LOG_LINES_SHOWN: usize = 40;

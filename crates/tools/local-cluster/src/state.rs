@@ -12,6 +12,7 @@ use rustix::fs::{flock, FlockOperation};
 use serde::{Deserialize, Serialize};
 
 use crate::process::Process;
+use crate::spec::ReplicaSpec;
 use raftgrid_terminal::failure::{Failure, Result};
 
 /// Makes a path absolute without resolving links: dev.json and /proc are compared by text.
@@ -50,14 +51,20 @@ pub enum Kind {
         node_id: u64,
         client_address: String,
         raft_address: String,
-        /// Address of metrics and health, or "".
-        #[serde(default)]
+        /// Address of metrics and health.
         http_address: String,
     },
     Worker,
 }
 
 impl Node {
+    /// A replica that is not started yet.
+    pub fn replica(spec: &ReplicaSpec, program: &Path, arguments: Vec<String>) -> Self {
+        let ReplicaSpec { node, client, raft, http, log, .. } = spec.clone();
+        let kind = Kind::Replica { node_id: node, client_address: client, raft_address: raft, http_address: http };
+        Self { name: format!("controld-{node}"), kind, process: None, program: program.to_owned(), arguments, log }
+    }
+
     pub fn alive(&self) -> bool {
         self.process.as_ref().is_some_and(Process::alive)
     }
@@ -77,10 +84,8 @@ impl Node {
 
     fn url(&self, path: &str) -> Option<String> {
         match &self.kind {
-            Kind::Replica { http_address, .. } if !http_address.is_empty() => {
-                Some(format!("http://{http_address}{path}"))
-            }
-            Kind::Replica { .. } | Kind::Worker => None,
+            Kind::Replica { http_address, .. } => Some(format!("http://{http_address}{path}")),
+            Kind::Worker => None,
         }
     }
 }

@@ -6,7 +6,7 @@
 
 mod common;
 
-use raftgrid_simulator::{run_plan, Focus, Options, RunSpec, Report, Rng};
+use raftgrid_simulator::{run_plan, Focus, Options, Report, Rng, RunSpec};
 
 /// Number of seeds for each plan.
 const SEEDS: u64 = 6;

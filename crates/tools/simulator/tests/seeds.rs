@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use raftgrid_simulator::{nodes_of, run, run_many, run_plan, Focus, Many, Options, RunSpec, Report, Rng};
+use raftgrid_simulator::{nodes_of, run, run_many, run_plan, Focus, Many, Options, Report, Rng, RunSpec};
 
 use crate::common::scaled;
 
@@ -46,7 +46,8 @@ const PAST_FAILURES: [u64; 2] = [
 fn seeds_that_once_failed_succeed() {
     for seed in PAST_FAILURES {
         // These runs had no clients of keys or tokens, and stored files.
-        let plan = RunSpec { kv_clients: 0, tokens: false, all_inline: false, ..RunSpec::draw(&mut Rng::new(seed).split()) };
+        let plan =
+            RunSpec { kv_clients: 0, tokens: false, all_inline: false, ..RunSpec::draw(&mut Rng::new(seed).split()) };
         let report = run_plan(Options { seed, nodes: nodes_of(seed), tasks: 0, sink: None }, plan);
         assert_eq!(report.violations, Vec::<String>::new(), "seed {seed}");
     }

@@ -14,7 +14,7 @@ use raftgrid_rpc::tls::{Tls, Trust};
 use super::caller::{Caller, OK, UNAVAILABLE};
 use super::secured::Secured;
 use crate::harness::certs::{create_for_clients, files, CLUSTER};
-use crate::harness::{program, wait_for, Process, WAIT_TIMEOUT};
+use crate::harness::{program, spawn, wait_for, WAIT_TIMEOUT};
 
 #[test]
 fn a_client_needs_the_current_authority_and_the_name_of_the_cluster() {
@@ -54,7 +54,7 @@ fn a_running_worker_takes_over_a_new_authority() {
     std::fs::write(dir.join("join.json"), join.to_json()).expect("writable");
     let mut command = Command::new(program("workerd"));
     command.args("--node-id w --dir w --preset local --http-addr off --join join.json".split(' ')).current_dir(dir);
-    let _worker = Process::start(&mut command, &dir.join("w.log"));
+    let _worker = spawn(&mut command, &dir.join("w.log"));
 
     // With the authority of its join file, it reaches no replica.
     let path = dir.join("w/identity.json");

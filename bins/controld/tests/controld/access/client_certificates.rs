@@ -13,7 +13,7 @@ use crate::harness::{wait_for, Cluster};
 fn start_with_clients<const N: usize>(names: [&str; N]) -> (Secured, [TlsFiles; N]) {
     let mut cluster = Cluster::prepare(1, &[]);
     let clients = create_clients(&cluster.dir.path().join("clients"), names);
-    cluster.replicas[0].extra.extend(["--tls-client-ca".to_owned(), clients[0].authorities.display().to_string()]);
+    cluster.replicas[0].flags.extend(["--tls-client-ca".to_owned(), clients[0].authorities.display().to_string()]);
     (Secured::start(cluster), clients)
 }
 

@@ -215,7 +215,7 @@ fn attack(secured: &Secured, from: Ipv4Addr, flood: Flood, (stop, sent): (&Atomi
 
 /// `field` is VmRSS for the present memory, or VmHWM for the peak.
 fn memory_mib(secured: &Secured, field: &str) -> u64 {
-    let id = secured.cluster.replicas[0].process.as_ref().expect("it runs").id();
+    let id = secured.cluster.pid(0).expect("it runs");
     let status = std::fs::read_to_string(format!("/proc/{id}/status")).expect("it runs");
     let kib = status.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().nth(1)?.parse::<u64>().ok());
     kib.expect("it is not a zombie") >> 10

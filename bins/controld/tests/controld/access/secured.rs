@@ -45,8 +45,8 @@ impl Secured {
         }
         for at in 0..count {
             let replica = &mut cluster.replicas[at];
-            replica.extra.extend(certs::flags(&certs::files(&dir, replica.node)));
-            replica.extra.push("--client-tls".to_owned());
+            replica.flags.extend(certs::flags(&certs::files(&dir, replica.node)));
+            replica.flags.push("--client-tls".to_owned());
             cluster.start_replica(at);
         }
         let leader_seen_by = |at: usize| {

@@ -57,7 +57,7 @@ fn use_the_admin_file(secured: &mut Secured) {
     let old = host_token(&secured.cluster, 0).expect("it has a token");
     assert_eq!(secured.connect(1).with(&old).whoami(), UNAVAILABLE, "another replica doesn't know it");
 
-    (0..3).for_each(|at| secured.cluster.kill_replica(at));
+    (0..3).for_each(|at| secured.cluster.kill(at));
     secured.cluster.start_replica(0);
     let caller = secured.connect(0);
     wait_for("the new file to work without a quorum", || {

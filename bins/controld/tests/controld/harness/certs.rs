@@ -100,7 +100,7 @@ pub fn prepare(count: u64) -> (Cluster, PathBuf) {
     let nodes: Vec<String> = (1..=count).map(|node| node.to_string()).collect();
     create(&dir, &nodes.join(","));
     for replica in &mut cluster.replicas {
-        replica.extra.extend(flags(&files(&dir, replica.node)));
+        replica.flags.extend(flags(&files(&dir, replica.node)));
     }
     (cluster, dir)
 }

@@ -6,21 +6,23 @@ pub mod certs;
 pub mod gradient;
 pub mod trainer;
 
-use std::fs::File;
+use std::collections::BTreeMap;
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use raftgrid_client::{Client, ClientConfig};
+use raftgrid_local_cluster::child::tail;
+pub use raftgrid_local_cluster::child::{Child, Signal};
+use raftgrid_local_cluster::replicas::Replicas;
+use raftgrid_local_cluster::spec::{worker_arguments, ReplicaSpec};
 use raftgrid_proto::v1::StateResponse;
 use raftgrid_rpc::grpcio::Client as Stub;
 
 /// Longest wait for an expected event. It only ends a test that hangs; no result depends on it.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Lines of each process's log that a failed test prints.
-const LOG_LINES_SHOWN: usize = 40;
 
 /// Finds a built program of the workspace.
 pub fn program(name: &str) -> PathBuf {
@@ -62,44 +64,9 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-/// A process that is killed when it is dropped.
-pub struct Process {
-    child: Child,
-}
-
-impl Process {
-    pub fn start(command: &mut Command, log: &Path) -> Self {
-        let log = File::options().create(true).append(true).open(log).expect("the log can be opened");
-        let errors = log.try_clone().expect("the log can be shared");
-        let child = command.stdin(Stdio::null()).stdout(log).stderr(errors).spawn().expect("the program starts");
-        Self { child }
-    }
-
-    pub fn id(&self) -> u32 {
-        self.child.id()
-    }
-
-    /// Sends SIGKILL and waits until the process is gone.
-    pub fn kill(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-
-    pub fn signal(&self, name: &str) {
-        let status = Command::new("kill").args([&format!("-{name}"), &self.child.id().to_string()]).status();
-        assert!(status.expect("kill runs").success());
-    }
-
-    pub fn exited(&mut self) -> Option<std::process::ExitStatus> {
-        self.child.try_wait().expect("a child can be waited for")
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // SIGKILL also ends a stopped process.
-        self.kill();
-    }
+/// Starts a process that is killed when it is dropped.
+pub fn spawn(command: &mut Command, log: &Path) -> Child {
+    Child::start(command, log).expect("the program starts")
 }
 
 /// An answer from `/metrics`.
@@ -114,24 +81,24 @@ impl Metrics {
     }
 }
 
-pub struct Replica {
-    pub node: u64,
-    pub client: String,
-    pub raft: String,
-    pub http: String,
-    pub process: Option<Process>,
-    pub extra: Vec<String>,
+pub struct Cluster {
+    processes: Replicas,
+    pub workers: BTreeMap<String, Child>,
+    pub dir: tempfile::TempDir,
 }
 
-pub struct Cluster {
-    pub dir: tempfile::TempDir,
-    pub replicas: Vec<Replica>,
-    pub workers: Vec<(String, Option<Process>)>,
-    pub peers: String,
-    /// Environment variables of the replicas.
-    pub env: Vec<(String, String)>,
-    /// The timing preset of replicas and workers.
-    pub preset: &'static str,
+impl Deref for Cluster {
+    type Target = Replicas;
+
+    fn deref(&self) -> &Replicas {
+        &self.processes
+    }
+}
+
+impl DerefMut for Cluster {
+    fn deref_mut(&mut self) -> &mut Replicas {
+        &mut self.processes
+    }
 }
 
 impl Cluster {
@@ -169,32 +136,16 @@ impl Cluster {
     /// Prepares ports and directories for `count` bootstrap members. Starts nothing.
     pub fn prepare(count: u64, flags: &[&str]) -> Self {
         let dir = tempfile::tempdir().expect("a directory can be made");
-        let replicas: Vec<Replica> = (1..=count)
-            .map(|node| Replica {
-                node,
-                client: format!("127.0.0.1:{}", free_port()),
-                raft: format!("127.0.0.1:{}", free_port()),
-                http: format!("127.0.0.1:{}", free_port()),
-                process: None,
-                extra: flags.iter().map(|flag| (*flag).to_owned()).collect(),
-            })
-            .collect();
-        let peers: Vec<String> = replicas.iter().map(|it| format!("{}={}/{}", it.node, it.raft, it.client)).collect();
-        Self { dir, replicas, workers: Vec::new(), peers: peers.join(","), env: Vec::new(), preset: "local" }
+        let mut replicas = ReplicaSpec::many(dir.path(), count as usize).expect("ports are free");
+        replicas.iter_mut().for_each(|it| it.flags.extend(flags.iter().map(|flag| (*flag).to_owned())));
+        Self { processes: Replicas::new("test", replicas), workers: BTreeMap::new(), dir }
     }
 
     /// Adds a replica that can join the cluster, but does not start it.
     pub fn add_joiner(&mut self) -> usize {
-        let node = self.replicas.len() as u64 + 1;
-        self.replicas.push(Replica {
-            node,
-            client: format!("127.0.0.1:{}", free_port()),
-            raft: format!("127.0.0.1:{}", free_port()),
-            http: format!("127.0.0.1:{}", free_port()),
-            process: None,
-            extra: vec!["--join".to_owned()],
-        });
-        self.replicas.len() - 1
+        let replica =
+            ReplicaSpec::on_loopback(self.dir.path(), self.replicas.len() as u64 + 1).expect("ports are free");
+        self.add(ReplicaSpec { flags: vec!["--join".to_owned()], ..replica })
     }
 
     /// Adds the replica as a learner. The leader promotes it when it has caught up.
@@ -221,43 +172,28 @@ impl Cluster {
     }
 
     pub fn data_dir(&self, at: usize) -> PathBuf {
-        self.dir.path().join(format!("controld-{}", self.replicas[at].node))
+        self.replicas[at].data_dir.clone()
     }
 
     pub fn log(&self, at: usize) -> PathBuf {
-        self.dir.path().join(format!("controld-{}.log", self.replicas[at].node))
+        self.replicas[at].log.clone()
     }
 
     pub fn command(&self, at: usize) -> Command {
-        let replica = &self.replicas[at];
-        let mut command = Command::new(program("controld"));
-        command
-            .args(["--node-id", &replica.node.to_string(), "--cluster-name", "test", "--preset", self.preset])
-            .args(["--client-addr", &replica.client, "--raft-addr", &replica.raft, "--peers", &self.peers])
-            .args(["--http-addr", &replica.http])
-            .envs(self.env.iter().map(|(name, value)| (name, value)))
-            .arg("--data-dir")
-            .arg(self.data_dir(at))
-            .args(&replica.extra);
-        command
+        self.command_with(at, &[], &program("controld"))
     }
 
-    pub fn start_replica(&mut self, at: usize) {
-        let process = Process::start(&mut self.command(at), &self.log(at));
-        self.replicas[at].process = Some(process);
-    }
-
-    pub fn kill_replica(&mut self, at: usize) {
-        self.replicas[at].process.take().expect("it runs").kill();
-    }
-
-    pub fn endpoints(&self) -> Vec<String> {
-        self.replicas.iter().map(|it| it.client.clone()).collect()
+    pub fn start_replica(&self, at: usize) {
+        self.start_command(at, &mut self.command(at)).expect("controld starts");
     }
 
     pub fn client(&self) -> Client {
-        Client::new(ClientConfig { timeout: WAIT_TIMEOUT, stream_timeout: WAIT_TIMEOUT, ..ClientConfig::new(self.endpoints()) })
-            .expect("endpoints are well-formed")
+        Client::new(ClientConfig {
+            timeout: WAIT_TIMEOUT,
+            stream_timeout: WAIT_TIMEOUT,
+            ..ClientConfig::new(self.endpoints())
+        })
+        .expect("endpoints are well-formed")
     }
 
     /// Returns a client that calls only this replica.
@@ -313,8 +249,7 @@ impl Cluster {
     /// Waits until a replica leads and most running replicas agree. Returns its position.
     pub fn leader(&self) -> usize {
         wait_for("a leader", || {
-            let running: Vec<usize> =
-                (0..self.replicas.len()).filter(|at| self.replicas[*at].process.is_some()).collect();
+            let running = self.running();
             let leads =
                 running.iter().copied().find(|at| self.state(*at).is_some_and(|state| state.role == "leader"))?;
             let node = self.replicas[leads].node;
@@ -347,36 +282,28 @@ impl Cluster {
         });
     }
 
-    /// Starts a worker that can run Python tasks.
-    pub fn start_worker(&mut self, name: &str) {
-        let folder = self.dir.path().join(name);
+    /// Returns the command line of a worker with two slots.
+    pub fn worker_command(&self, name: &str) -> Command {
         let mut command = Command::new(program("workerd"));
+        command.args(worker_arguments(self.dir.path(), name, &self.endpoints(), 2, self.preset));
         command
-            .args([
-                "--node-id",
-                name,
-                "--endpoints",
-                &self.endpoints().join(","),
-                "--preset",
-                self.preset,
-                "--slots",
-                "2",
-            ])
-            .arg("--dir")
-            .arg(&folder)
-            .args(["--python", &python()])
-            .arg("--python-path")
-            .arg(checkout().join("ml-code/src"));
-        let process = Process::start(&mut command, &self.dir.path().join(format!("{name}.log")));
-        match self.workers.iter_mut().find(|(known, _)| known == name) {
-            Some((_, place)) => *place = Some(process),
-            None => self.workers.push((name.to_owned(), Some(process))),
-        }
     }
 
-    pub fn worker(&mut self, name: &str) -> &mut Process {
-        let found = self.workers.iter_mut().find(|(known, _)| known == name);
-        found.and_then(|(_, process)| process.as_mut()).expect("the worker runs")
+    /// Starts a process whose output goes to `NAME.log` in the cluster's folder.
+    pub fn spawn(&self, name: &str, command: &mut Command) -> Child {
+        spawn(command, &self.dir.path().join(format!("{name}.log")))
+    }
+
+    /// Starts a worker that can run Python tasks.
+    pub fn start_worker(&mut self, name: &str) {
+        let mut command = self.worker_command(name);
+        command.args(["--python", &python(), "--python-path"]).arg(checkout().join("ml-code/src"));
+        let process = self.spawn(name, &mut command);
+        self.workers.insert(name.to_owned(), process);
+    }
+
+    pub fn worker(&mut self, name: &str) -> &mut Child {
+        self.workers.get_mut(name).expect("the worker was started")
     }
 
     /// Runs gridctl against the cluster. Returns (exit status, stdout, stderr).
@@ -402,10 +329,7 @@ impl Drop for Cluster {
         let Ok(entries) = std::fs::read_dir(self.dir.path()) else { return };
         for path in entries.flatten().map(|entry| entry.path()) {
             if path.extension().is_some_and(|ending| ending == "log") {
-                let text = std::fs::read_to_string(&path).unwrap_or_default();
-                let lines: Vec<&str> = text.lines().collect();
-                let tail = &lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..];
-                eprintln!("--- end of {}\n{}", path.display(), tail.join("\n"));
+                eprint!("{}", tail(&path));
             }
         }
     }

@@ -72,7 +72,7 @@ fn a_watch_sends_each_response_at_once_and_ends_with_its_client() {
 
 #[test]
 fn members_name_their_http_ports_and_health_needs_a_leader() {
-    let mut cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &[]);
     let curl = Curl::new(&cluster);
     let wanted: Vec<_> = cluster.replicas.iter().map(|replica| json!([format!("http://{}", replica.http)])).collect();
     wait_for("all HTTP ports", || {
@@ -81,8 +81,8 @@ fn members_name_their_http_ports_and_health_needs_a_leader() {
         members.sort_by_key(|member| member["ID"].to_string());
         members.iter().map(|member| &member["clientURLs"]).eq(&wanted).then_some(())
     });
-    cluster.kill_replica(1);
-    cluster.kill_replica(2);
+    cluster.kill(1);
+    cluster.kill(2);
     let health = wait_for("the loss of the leader", || Some(curl.get("/health")).filter(|reply| reply.status == 503));
     assert_eq!(health.json()["health"], "false");
     let strict = curl.with("-H", "Grpc-Metadata-hasleader: true").etcd("maintenance/status", "{}");
@@ -97,7 +97,7 @@ fn a_certificate_logs_in_over_https_but_not_for_a_web_page() {
     // controld doesn't take this spelling for loopback, so the port has TLS.
     cluster.replicas[0].http = format!("127.1:{port}");
     cluster.replicas[0]
-        .extra
+        .flags
         .extend(["--client-tls", "--tls-client-ca", &shown(&known.authorities)].map(str::to_owned));
     cluster.start_replica(0);
     let curl = Curl { url: format!("https://node-1.test:{port}"), options: Vec::new(), uid: None }

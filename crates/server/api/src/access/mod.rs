@@ -11,13 +11,13 @@
 //! A replica checks its own rows, which may lag. That is safe for reads: rows without a revocation
 //! contain no data from after it.
 
-mod rate_limiter;
 mod audit;
 mod authenticate;
 pub(crate) mod config;
 pub(crate) mod etcd;
 mod lag;
 pub(crate) mod permissions;
+mod rate_limiter;
 mod refusal;
 mod shares;
 pub(crate) mod state;

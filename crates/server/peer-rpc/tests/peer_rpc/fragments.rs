@@ -59,8 +59,9 @@ fn a_fragment_with_a_wrong_digest_or_a_corrupt_chunk_is_not_stored() {
     chunk.set_data(b"abc".to_vec());
     chunk.set_crc32c(1);
     let client = Client::new(raftgrid_rpc::channel(&two.env, &two.address));
-    let (mut sender, receiver) =
-        client.client_streaming(&PEER_PUT_FRAGMENT.method, CallOption::default().timeout(WAIT_TIMEOUT)).expect("started");
+    let (mut sender, receiver) = client
+        .client_streaming(&PEER_PUT_FRAGMENT.method, CallOption::default().timeout(WAIT_TIMEOUT))
+        .expect("started");
     let _ = block_on(sender.send((chunk, WriteFlags::default())));
     let _ = block_on(sender.close());
     match block_on(receiver) {

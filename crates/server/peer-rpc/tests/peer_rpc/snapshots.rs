@@ -117,8 +117,9 @@ fn a_corrupt_or_broken_snapshot_stream_is_refused() {
     };
     let send = |chunk: SnapshotChunk| {
         let client = Client::new(raftgrid_rpc::channel(&two.env, &two.address));
-        let (mut sender, receiver) =
-            client.client_streaming(&PEER_SNAPSHOT.method, CallOption::default().timeout(WAIT_TIMEOUT)).expect("started");
+        let (mut sender, receiver) = client
+            .client_streaming(&PEER_SNAPSHOT.method, CallOption::default().timeout(WAIT_TIMEOUT))
+            .expect("started");
         let _ = block_on(sender.send((chunk, WriteFlags::default())));
         let _ = block_on(sender.close());
         match block_on(receiver) {

@@ -62,7 +62,9 @@ fn every_kind_of_call_works_with_mutual_tls() {
     let meta = SnapshotMeta { index: 70, term: 3, ..SnapshotMeta::default() };
     let snapshot = Some(Snapshot { meta, name: "at-70".to_owned() });
     transport.send(vec![raftgrid_raft_driver::Message { snapshot, ..message(2, b"MsgSnapshot") }]);
-    assert!(matches!(two.raft_calls.recv_timeout(WAIT_TIMEOUT), Ok(RaftCall::Step(message)) if message.snapshot.is_some()));
+    assert!(
+        matches!(two.raft_calls.recv_timeout(WAIT_TIMEOUT), Ok(RaftCall::Step(message)) if message.snapshot.is_some())
+    );
     assert_eq!(reports.recv_timeout(WAIT_TIMEOUT), Ok(RaftCall::SnapshotSent(2, true)));
     assert_eq!(two.refused(), 0);
 }

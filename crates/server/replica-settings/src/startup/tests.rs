@@ -69,7 +69,8 @@ fn a_replica_reports_only_addresses_that_were_configured_for_others() {
 
 #[test]
 fn the_limits_of_retention_reach_the_controllers() {
-    let flags = [("node_id", "1"), ("data_dir", "/d"), ("peers", PEERS), ("retention.age", "2h"), ("retention.max", "7")];
+    let flags =
+        [("node_id", "1"), ("data_dir", "/d"), ("peers", PEERS), ("retention.age", "2h"), ("retention.max", "7")];
     let control = configured(&flags).unwrap().control;
     assert_eq!((control.retention_ms, control.retention_max), (7_200_000, 7));
 }

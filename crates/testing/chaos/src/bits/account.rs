@@ -42,14 +42,14 @@ impl Account {
 /// Audits the job. Fails if the audit finds an error.
 pub fn account(tools: &Tools, cluster: &Cluster, acks: &[PathBuf], dir: &Path) -> Result<Account> {
     cluster.equal_digests()?;
-    let endpoints: Vec<String> = cluster.instances().iter().map(|instance| instance.client.clone()).collect();
+    let endpoints = cluster.endpoints();
     let mut words: Vec<String> = ["job", "audit", JOB, "--recompute", "--output", "json"].map(str::to_owned).to_vec();
     for file in acks {
         words.extend(["--acks".to_owned(), file.display().to_string()]);
     }
     let audit = run_gridctl(tools, &words, &endpoints)?;
     let audit: Value = serde_json::from_str(&audit).context("failed to read the job's audit")?;
-    let mut account = check_audit(&audit, tools.rounds, cluster.len())?;
+    let mut account = check_audit(&audit, tools.rounds, cluster.replicas.len())?;
     for (at, endpoint) in endpoints.iter().enumerate() {
         let file = dir.join(format!("model-{}.safetensors", at + 1));
         let (name, target) = (format!("{JOB}/model@latest"), file.display().to_string());

@@ -13,7 +13,8 @@ use raftgrid_crashpoint::{last_words, Point, VARIABLE};
 use super::python;
 use super::Tools;
 use crate::cluster::Cluster;
-use crate::process::Process;
+use raftgrid_local_cluster::child::{wrapped, Child};
+use raftgrid_local_cluster::spec::{worker_arguments, PRESET};
 
 const SIGKILL: i32 = 9;
 
@@ -81,17 +82,17 @@ impl ProcessState {
 
 struct WorkerInstance {
     name: String,
-    dir: PathBuf,
     slots: u32,
     /// Prefix of the command line. It must keep the process id.
     wrap: Vec<String>,
-    process: Option<Process>,
+    process: Option<Child>,
 }
 
 /// All processes of a run. They are killed when this value is dropped.
 pub struct Processes<'a> {
     tools: &'a Tools,
     cluster: &'a Cluster,
+    dir: PathBuf,
     python_path: String,
     replicas: Vec<ProcessState>,
     workers: Vec<ProcessState>,
@@ -102,22 +103,17 @@ impl<'a> Processes<'a> {
     /// Prepares the processes without starting them.
     pub fn new(tools: &'a Tools, cluster: &'a Cluster, dir: &Path, workers: usize, python_path: String) -> Self {
         let replicas = cluster
-            .instances()
+            .replicas
             .iter()
             .map(|instance| ProcessState { log: instance.log.clone(), ..ProcessState::default() })
             .collect();
         let names: Vec<String> = (1..=workers).map(|number| format!("worker-{number}")).collect();
         let state = |name: &String| ProcessState { log: dir.join(format!("{name}.log")), ..ProcessState::default() };
-        let instance = |name: &String| WorkerInstance {
-            name: name.clone(),
-            dir: dir.join(name),
-            slots: 2,
-            wrap: Vec::new(),
-            process: None,
-        };
+        let instance = |name: &String| WorkerInstance { name: name.clone(), slots: 2, wrap: Vec::new(), process: None };
         Self {
             tools,
             cluster,
+            dir: dir.to_owned(),
             python_path,
             replicas,
             workers: names.iter().map(state).collect(),
@@ -133,7 +129,7 @@ impl<'a> Processes<'a> {
 
     /// Returns the process id of a worker that runs.
     pub fn worker_id(&self, at: usize) -> Option<u32> {
-        self.instances[at].process.as_ref().map(Process::id)
+        self.instances[at].process.as_ref().map(Child::id)
     }
 
     pub fn all_targets(&self) -> Vec<Target> {
@@ -180,9 +176,9 @@ impl<'a> Processes<'a> {
             command.env(VARIABLE, arm.words());
         }
         match target {
-            Target::Replica(at) => self.cluster.start_command(at, &mut command),
+            Target::Replica(at) => Ok(self.cluster.start_command(at, &mut command)?),
             Target::Worker(at) => {
-                self.instances[at].process = Some(Process::start(&mut command, &self.workers[at].log)?);
+                self.instances[at].process = Some(Child::start(&mut command, &self.workers[at].log)?);
                 Ok(())
             }
         }
@@ -190,27 +186,9 @@ impl<'a> Processes<'a> {
 
     fn worker_command(&self, at: usize) -> Command {
         let instance = &self.instances[at];
-        let endpoints: Vec<String> = self.cluster.instances().iter().map(|instance| instance.client.clone()).collect();
-        let mut words = instance.wrap.clone();
-        words.push(self.tools.workerd.display().to_string());
-        let mut command = Command::new(&words[0]);
-        command
-            .args(&words[1..])
-            .args([
-                "--node-id",
-                &instance.name,
-                "--endpoints",
-                &endpoints.join(","),
-                "--preset",
-                "local",
-                "--slots",
-                &instance.slots.to_string(),
-            ])
-            .arg("--dir")
-            .arg(&instance.dir)
-            .arg("--python")
-            .arg(&self.tools.python)
-            .args(["--python-path", &self.python_path]);
+        let mut command = wrapped(&instance.wrap, &self.tools.workerd);
+        command.args(worker_arguments(&self.dir, &instance.name, &self.cluster.endpoints(), instance.slots, PRESET));
+        command.arg("--python").arg(&self.tools.python).args(["--python-path", &self.python_path]);
         command
     }
 
@@ -253,13 +231,13 @@ impl<'a> Processes<'a> {
 
     /// Returns the process ids of the workers' Python processes.
     pub fn python_processes(&self) -> Vec<i32> {
-        let pids = self.instances.iter().filter_map(|instance| instance.process.as_ref().map(Process::id));
+        let pids = self.instances.iter().filter_map(|instance| instance.process.as_ref().map(Child::id));
         pids.flat_map(python::tasks_of).collect()
     }
 
     /// Returns the file in which a worker records its acknowledged gradients. It may not exist yet.
     pub fn acks_file(&self, at: usize) -> PathBuf {
-        self.instances[at].dir.join("acks.jsonl")
+        self.dir.join(&self.instances[at].name).join("acks.jsonl")
     }
 
     /// Returns the files in which the workers recorded their acknowledged gradients.
@@ -271,7 +249,7 @@ impl<'a> Processes<'a> {
     pub fn last_words(&self) -> String {
         let mut out = self.cluster.last_words();
         for state in self.workers.iter().filter(|state| state.log.exists()) {
-            out.push_str(&crate::cluster::tail(&state.log));
+            out.push_str(&raftgrid_local_cluster::child::tail(&state.log));
         }
         out
     }

@@ -19,7 +19,7 @@ use raftgrid_rpc::methods::GET_JOB;
 use raftgrid_state_machine::CLUSTER_VERSION;
 
 use super::account::{self, Account};
-use super::plan::{reached, Kind, CrashPlan, ReachedWhen};
+use super::plan::{reached, CrashPlan, Kind, ReachedWhen};
 use super::processes::{ArmedPoint, ExitCause, Processes, Target};
 use super::python::{self, KillOrders, PythonPoint};
 use super::{Tools, JOB, SETTINGS};
@@ -59,7 +59,7 @@ pub fn run(tools: &Tools, plan: &CrashPlan, dir: &Path, job: &Path) -> Result<Ou
     std::fs::write(&config, SETTINGS).context("failed to write the settings")?;
     let cluster = Cluster::new(&tools.controld, Cluster::loopback(dir, plan.replicas)?)?;
     let flags = vec!["--config".to_owned(), config.display().to_string()];
-    for at in 0..cluster.len() {
+    for at in 0..cluster.replicas.len() {
         cluster.set_program(at, Program { file: tools.controld.clone(), flags: flags.clone() });
     }
     let kill_orders = KillOrders::new(dir.join("python"))?;
@@ -131,7 +131,7 @@ impl Run<'_> {
     /// Restarts all replicas without crash points and audits the job.
     fn account(&mut self, tools: &Tools, dir: &Path) -> Result<Account> {
         self.kill_all();
-        for at in 0..self.cluster.len() {
+        for at in 0..self.cluster.replicas.len() {
             self.processes.start(Target::Replica(at), None)?;
         }
         self.cluster.wait_for_leader()?;
@@ -383,11 +383,11 @@ fn run_client(
     let stopped = || stop.load(Ordering::SeqCst);
     doing("waiting for the newest cluster version");
     let newest = |at| cluster.state(at).is_some_and(|state| state.cluster_version == CLUSTER_VERSION);
-    while !stopped() && !(0..cluster.len()).all(newest) {
+    while !stopped() && !(0..cluster.replicas.len()).all(newest) {
         std::thread::sleep(CHECK_PAUSE);
     }
     doing("submitting the job");
-    let endpoints: Vec<String> = cluster.instances().iter().map(|instance| instance.client.clone()).collect();
+    let endpoints = cluster.endpoints();
     while !stopped() && !submit(tools, &endpoints, job, workers)? {
         std::thread::sleep(CHECK_PAUSE);
     }

@@ -3,7 +3,7 @@
 use comfy_table::{presets::UTF8_HORIZONTAL_ONLY, Table};
 use raftgrid_crashpoint::PLACES;
 
-use super::plan::{Kind, CrashPlan};
+use super::plan::{CrashPlan, Kind};
 use super::python::PythonPoint;
 use super::run::Outcome;
 use super::Tally;

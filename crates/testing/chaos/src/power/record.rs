@@ -71,9 +71,9 @@ pub fn record(controld: &Path, dir: &Path, seed: u64, runs: usize, tasks: u64) -
         let path = dir.join(format!("trace-{run}"));
         let mut instance = instances[0].clone();
         // With -D, controld is the direct child and not strace, so that a kill reaches controld.
-        instance.wrap = ["strace", "-D", "-f", "-ttt", "-xx", "--seccomp-bpf", "-s"].map(str::to_owned).to_vec();
-        instance.wrap.extend([STRING_BYTES_MAX.to_string(), "-e".to_owned(), format!("trace={}", trace::CALLS)]);
-        instance.wrap.extend(["-o".to_owned(), path.display().to_string()]);
+        instance.wrapper = ["strace", "-D", "-f", "-ttt", "-xx", "--seccomp-bpf", "-s"].map(str::to_owned).to_vec();
+        instance.wrapper.extend([STRING_BYTES_MAX.to_string(), "-e".to_owned(), format!("trace={}", trace::CALLS)]);
+        instance.wrapper.extend(["-o".to_owned(), path.display().to_string()]);
         let cluster = Cluster::new(controld, vec![instance])?;
         cluster.start(0)?;
         cluster.wait_for_leader().with_context(|| cluster.last_words())?;
@@ -122,7 +122,7 @@ fn stop_between_calls(cluster: &Cluster, trace: &Path) -> Result<()> {
 }
 
 fn caller(cluster: &Cluster, seed: u64, stream: u64) -> Result<Caller> {
-    let mut caller = Caller::new(Endpoints::new(vec![cluster.instances()[0].client.clone()]), Rng::new(seed, stream))?;
+    let mut caller = Caller::new(Endpoints::new(vec![cluster.replicas[0].client.clone()]), Rng::new(seed, stream))?;
     caller.attempt_timeout = Duration::from_secs(10);
     Ok(caller)
 }

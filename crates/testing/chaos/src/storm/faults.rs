@@ -103,7 +103,7 @@ impl<'a> Faults<'a> {
         if fault.at <= started.elapsed() && self.inject(fault, processes)? {
             self.schedule.advance();
         }
-        if self.next_leader_kill <= started.elapsed() && cluster.running().len() == cluster.len() {
+        if self.next_leader_kill <= started.elapsed() && cluster.running().len() == cluster.replicas.len() {
             if let Some(leader) = cluster.leader() {
                 restart(processes, Target::Replica(leader));
                 self.next_leader_kill += self.leader_interval;

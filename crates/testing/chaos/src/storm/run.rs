@@ -46,7 +46,6 @@ pub struct Outcome {
 
 /// Runs the job to its end, with all files in `dir`.
 pub fn run(plan: &StormOptions<'_>, dir: &Path, faults: Option<&mut Faults<'_>>) -> Result<Outcome> {
-    std::fs::create_dir_all(dir).with_context(|| format!("failed to make {}", dir.display()))?;
     let mut instances = Cluster::loopback(dir, REPLICAS)?;
     if let Some(net) = plan.net {
         for instance in &mut instances {
@@ -76,7 +75,7 @@ fn train(
     }
     let is_newest = |at| cluster.state(at).is_some_and(|state| state.cluster_version == CLUSTER_VERSION);
     wait_for("the newest cluster version", || (0..REPLICAS).all(is_newest).then_some(()))?;
-    let endpoints = cluster.endpoints();
+    let endpoints = cluster.running_endpoints();
     let submitted = || submit(plan.tools, &endpoints, plan.job, plan.workers).map(|done| done.then_some(()));
     wait_for("the cluster to accept the job", || submitted().transpose())??;
     let client = Client::new(ClientConfig::new(endpoints)).context("failed to make a client")?;

@@ -160,8 +160,12 @@ fn up(context: &Context, directory: &Path, args: &Up) -> Result<()> {
 
 fn plan(args: &Up) -> Result<ClusterSpec> {
     let python = launch::python(args.python.as_deref())?;
-    let plan =
-        ClusterSpec { replicas: args.replicas.unwrap_or(3), workers: args.workers.unwrap_or(3), slots: args.slots, python };
+    let plan = ClusterSpec {
+        replicas: args.replicas.unwrap_or(3),
+        workers: args.workers.unwrap_or(3),
+        slots: args.slots,
+        python,
+    };
     plan.check()?;
     Ok(plan)
 }

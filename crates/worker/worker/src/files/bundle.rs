@@ -178,7 +178,9 @@ impl Bundles {
         };
         let mut file = tempfile::tempfile_in(&self.folder).map_err(disk_error)?;
         let digest = plane.get_artifact(artifact, &mut file).map_err(|error| match error {
-            PlaneError::NotFound(_) => SetupError::new(exit_code::NO_INPUT, format!("bundle {artifact} does not exist")),
+            PlaneError::NotFound(_) => {
+                SetupError::new(exit_code::NO_INPUT, format!("bundle {artifact} does not exist"))
+            }
             PlaneError::Denied(why) => SetupError::new(exit_code::NO_INPUT, format!("bundle {artifact}: {why}")),
             other => SetupError::new(exit_code::TRY_AGAIN, format!("failed to fetch bundle {artifact}: {other}")),
         })?;

@@ -20,7 +20,7 @@ use raftgrid_proto::v1::{GangPlace, Job, Task};
 use super::attempt::Control;
 use super::environment::{add_element, add_python, add_reproducible, add_task_variables, Variables};
 use super::gang::{self, Place};
-use super::task_data::{os_error, plan, script_path, Workload, SetupError, PythonPlan, MODEL_FILE};
+use super::task_data::{os_error, plan, script_path, PythonPlan, SetupError, Workload, MODEL_FILE};
 use crate::control_plane::{plane_of, ControlPlane, PlaneError};
 use crate::executor::LeaseId;
 use crate::files::folders;

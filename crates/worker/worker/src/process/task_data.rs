@@ -336,7 +336,9 @@ mod tests {
         let wanted = "python3 -m raftgrid.torchrun --nnodes=1:4 --nproc-per-node=2 --max-restarts=0 \
                       --rdzv-backend=raftgrid --rdzv-id=job.3 --rdzv-conf=join_timeout=9 /code/a.py --lr";
         assert_eq!(argv, wanted);
-        let Ok(Workload::Torchrun(plain)) = plan("torchrun", br#"{"script":"a.py"}"#) else { panic!("it is well formed") };
+        let Ok(Workload::Torchrun(plain)) = plan("torchrun", br#"{"script":"a.py"}"#) else {
+            panic!("it is well formed")
+        };
         assert!(plain.argv(python, 8, "t.1").join(" ").contains("--nnodes=8 --nproc-per-node=1"));
         assert!(plan("torchrun", br#"{"script":"a.py","nproc_per_node":0}"#).is_err());
         assert!(plan("torchrun", br#"{}"#).is_err());
@@ -345,7 +347,9 @@ mod tests {
     #[test]
     fn each_type_is_read() {
         let command = plan("command", br#"{"argv":["echo","hi"],"env":{"A":"1"},"stdin":"x"}"#).expect("valid");
-        assert!(matches!(command, Workload::Command(command) if command.argv == ["echo", "hi"] && command.env["A"] == "1"));
+        assert!(
+            matches!(command, Workload::Command(command) if command.argv == ["echo", "hi"] && command.env["A"] == "1")
+        );
         assert!(matches!(plan("python", br#"{"code":"print(1)"}"#), Ok(Workload::Python(_))));
         assert!(matches!(plan("train", br#"{"script":"a.py","args":["--x"],"other":1}"#), Ok(Workload::Train(_))));
         assert_eq!(plan("matmul", br#"{"n":4,"seed":2}"#), Ok(Workload::Matmul(MatmulPlan { n: 4, seed: 2 })));
