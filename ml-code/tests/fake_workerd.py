@@ -27,7 +27,7 @@ class FakeWorkerd(agent_pb2_grpc.AgentServiceServicer, ml_pb2_grpc.MLWorkerServi
     def __init__(self, num_shards=2, rounds=2, seed=7):
         self.num_shards, self.rounds, self.seed = num_shards, rounds, seed
         self.models, self.state, self.rule = [], None, None
-        self.last_phase = "JOB_DONE"
+        self.last_phase = "JOB_COMPLETED"
         self.states = {}
         self.digests = {}
         self.row_total, self.cursors = 0, {}

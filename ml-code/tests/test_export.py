@@ -61,7 +61,7 @@ def losses(folder):
 
 def test_follow_writes_each_round_once_until_the_job_has_ended(jobs, tmp_path):
     pytest.importorskip("tensorboardX")
-    jobs.changes = [{}, {"phase": job_pb2.JOB_PAUSED}, {"rounds_committed": 6, "phase": job_pb2.JOB_DONE}]
+    jobs.changes = [{}, {"phase": job_pb2.JOB_PAUSED}, {"rounds_committed": 6, "phase": job_pb2.JOB_COMPLETED}]
     assert export.main(["digits", "--tensorboard", str(tmp_path), "--follow"]) == 0
     assert losses(tmp_path / "digits") == [(number + 1, number + 1, number / 2) for number in range(6)]
 

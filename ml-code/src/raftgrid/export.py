@@ -31,7 +31,7 @@ _MLFLOW_BATCH_MAX = 1000
 """Metrics that MLflow accepts in one call."""
 _MLFLOW_NAME_MAX = 250
 _ENDED = {
-    job_pb2.JOB_DONE: "FINISHED",
+    job_pb2.JOB_COMPLETED: "FINISHED",
     job_pb2.JOB_FAILED: "FAILED",
     job_pb2.JOB_REJECTED: "FAILED",
     job_pb2.JOB_CANCELLED: "KILLED",

@@ -229,7 +229,7 @@ fn report(leader: &Probe, tasks: &[Task], open: &mut BTreeSet<String>) -> Result
 fn forget_done(leader: &Probe, open: &mut BTreeSet<String>) -> Result<()> {
     while let Some(job_id) = open.first().cloned() {
         let request = GetJobRequest { job_id, ..GetJobRequest::default() };
-        if leader.call(&GET_JOB, &request, CALL_TIMEOUT)?.get_job().phase != JobPhase::JOB_DONE {
+        if leader.call(&GET_JOB, &request, CALL_TIMEOUT)?.get_job().phase != JobPhase::JOB_COMPLETED {
             break;
         }
         open.pop_first();

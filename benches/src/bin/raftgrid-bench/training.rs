@@ -157,7 +157,7 @@ impl Training {
             // If the call fails, the next check asks again.
             let Ok(mut answer) = client.get_job(job) else { return Ok(()) };
             match answer.get_job().get_phase() {
-                JobPhase::JOB_DONE | JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => {
+                JobPhase::JOB_COMPLETED | JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => {
                     let cause = format!("the job of the benchmark ended: {}", answer.take_job().get_reason());
                     Err(Failure::new(cause, format!("--dir DIR, and the logs in {}", folder.display())))
                 }

@@ -25,7 +25,7 @@ fn client_of(file: &AccessFile) -> Client {
 
 impl Site {
     fn start(flags: &[&str]) -> Self {
-        let mut cluster = Cluster::prepare(1, flags);
+        let cluster = Cluster::prepare(1, flags);
         cluster.start_replica(0);
         let file = cluster.data_dir(0).join("admin.json");
         let admin = client_of(&wait_for("the admin's file", || AccessFile::read(&file).ok()));
@@ -136,7 +136,7 @@ fn a_worker_joins_once_and_then_needs_no_invitation() {
 
 #[test]
 fn a_worker_stores_its_token_before_it_joins_and_a_signal_ends_its_wait() {
-    let mut site = Site::start(&["--anonymous", "none"]);
+    let site = Site::start(&["--anonymous", "none"]);
     site.invite();
     site.cluster.kill(0);
     let worker = site.worker("w", &["--join", "join.json"]);
@@ -211,7 +211,7 @@ fn the_worker_inside_a_replica_joins_and_trains_for_a_group() {
     site.anna.submit_job(spec).expect("a submitter may");
     site.completed("line/trainer-0");
     let job = wait_for("the job's end", || {
-        Some(site.anna.get_job("line").ok()?.take_job()).filter(|job| job.phase == JobPhase::JOB_DONE)
+        Some(site.anna.get_job("line").ok()?.take_job()).filter(|job| job.phase == JobPhase::JOB_COMPLETED)
     });
     assert_eq!(job.accepted, 6);
     site.artifact("line/model@latest").expect("the model belongs to the group");

@@ -47,7 +47,7 @@ fn wait_and_audit(cluster: &Cluster, name: &str) -> serde_json::Value {
             let _raced = cluster.gridctl(&["job", "resume", name]);
         }
         assert_ne!(job["phase"], "failed", "{job}");
-        (job["phase"] == "done").then_some(())
+        (job["phase"] == "completed").then_some(())
     });
     let mut args = vec!["job".to_owned(), "audit".to_owned(), name.to_owned(), "--recompute".to_owned()];
     for worker in cluster.workers.keys() {
@@ -107,5 +107,5 @@ fn a_paused_job_keeps_its_trainers_and_continues_when_resumed() {
     assert!(["yes", "unverified"].contains(&reproducible), "a deadline for all shards only extends: {audit}");
     let (code, _, errors) = cluster.gridctl(&["job", "resume", "paused"]);
     assert_eq!(code, 1);
-    assert!(errors.contains("it is DONE"), "{errors}");
+    assert!(errors.contains("it is COMPLETED"), "{errors}");
 }

@@ -138,8 +138,8 @@ fn alerts_and_dashboard_use_only_metrics_and_labels_that_a_replica_serves() {
 
     for (expression, text, error) in [
         (r#"raftgrid_terms{job="controld"}"#, "", "no metric raftgrid_terms"),
-        (r#"raftgrid_jobs_count{job="controld", phase="done"}"#, "", r#"has no phase="done""#),
-        (r#"raftgrid_jobs_count{job="controld", state=~"done|gone"}"#, "", r#"has no state="gone""#),
+        (r#"raftgrid_jobs_count{job="controld", phase="completed"}"#, "", r#"has no phase="completed""#),
+        (r#"raftgrid_jobs_count{job="controld", state=~"completed|gone"}"#, "", r#"has no state="gone""#),
         (r#"raftgrid_calls_total{job="controld", code="EXHAUSTED"}"#, "", r#"has no code="EXHAUSTED""#),
         (r#"max by (peer) (raftgrid_term{job="controld"})"#, "", "no label peer"),
         (r#"raftgrid_term{job="controld"}"#, "{{ $labels.peer }}", "no label peer"),

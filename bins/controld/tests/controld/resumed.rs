@@ -84,7 +84,7 @@ fn a_transfer_resumes_at_the_last_complete_chunk_after_a_broken_connection() {
         (given.len() == SHARDS as usize).then_some(())
     });
     wait_for("the end of the job", || {
-        Some(job(&client, "broken")).filter(|job| job.phase == JobPhase::JOB_DONE).map(drop)
+        Some(job(&client, "broken")).filter(|job| job.phase == JobPhase::JOB_COMPLETED).map(drop)
     });
 }
 

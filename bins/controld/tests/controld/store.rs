@@ -141,7 +141,7 @@ for step in job.rounds():
         job["waits"].as_str().is_some_and(|waits| waits.contains("artifacts.bytes_max")).then_some(())
     });
     ok(&cluster, &["artifact", "rm", "filler"]);
-    wait_for("the end of the job", || (json(&cluster, &["job", "get", "full"])["phase"] == "done").then_some(()));
+    wait_for("the end of the job", || (json(&cluster, &["job", "get", "full"])["phase"] == "completed").then_some(()));
 }
 
 /// Returns a client that calls only this replica.
@@ -163,7 +163,7 @@ fn a_large_value_is_coded_over_the_replicas_and_read_from_each_of_them() {
     // Values are deleted with the history of their keys.
     let config = tempfile::NamedTempFile::new().expect("a file can be made");
     std::fs::write(config.path(), "[kv]\nhistory = '1s'\n").expect("writable");
-    let mut cluster = Cluster::start(3, &["--config", config.path().to_str().expect("UTF-8")]);
+    let cluster = Cluster::start(3, &["--config", config.path().to_str().expect("UTF-8")]);
     let largest = bytes(3 << 20, 4);
     for (at, length) in [(0, 131_072), (1, 131_073), (2, 1 << 20), (0, largest.len())] {
         let key = format!("k{length}");

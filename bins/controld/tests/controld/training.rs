@@ -154,7 +154,7 @@ fn a_name_that_was_used_before_says_what_became_of_its_job() {
     assert_eq!(again("2").0, 0);
     wait_done(&cluster, "used");
     let (code, _, errors) = again("2");
-    assert!(code == 1 && errors.contains("job used has ended already: it succeeded "), "{errors}");
+    assert!(code == 1 && errors.contains("job used has ended already: it completed "), "{errors}");
     assert!(errors.contains("after 2 rounds; try: gridctl job rerun used, or a new name such as used-2"), "{errors}");
     std::fs::write(folder.path().join("new.csv"), "").expect("written");
     std::fs::write(&copy, "raise SystemExit").expect("written");

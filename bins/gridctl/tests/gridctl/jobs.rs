@@ -32,7 +32,7 @@ fn a_product_by_blocks_is_numpys_although_a_worker_and_the_leader_are_killed() {
     dev.ok(&["dev", "kill", "leader"]);
     dev.ok(&["job", "wait", "blocks", "--timeout", "120s"]);
     let job = dev.job("blocks");
-    assert_eq!(job["phase"], "done", "{job}");
+    assert_eq!(job["phase"], "completed", "{job}");
     assert_eq!(job["result"], serde_json::json!({"equal": true, "shape": [321, 321]}), "{job}");
     assert_eq!(ended(&job, "blocks/"), 6);
 }
@@ -47,9 +47,9 @@ fn graphs_arrays_and_schedules_run_to_their_ends() {
         let tasks = job["tasks"].as_array().expect("a list");
         tasks.iter().find(|task| task["task"] == id).map(|task| task["phase"].clone()).unwrap_or_default()
     };
-    assert_eq!(release["phase"], "done", "{release}");
+    assert_eq!(release["phase"], "completed", "{release}");
     assert_eq!(phase(&release, "release/undo"), "dependency_failed");
-    assert_eq!(phase(&release, "release/clean"), "succeeded");
+    assert_eq!(phase(&release, "release/clean"), "completed");
 
     // Each element prints its index. Element 3 fails until the file `flag` exists.
     dev.write(
@@ -60,15 +60,15 @@ fn graphs_arrays_and_schedules_run_to_their_ends() {
     );
     let flag = dev.folder.path().join("flag").display().to_string();
     let text = std::fs::read_to_string(dev.folder.path().join("array.toml")).expect("it was written");
-    dev.write("array.toml", &text.replace("-e flag", &format!("-e {flag}")));
+    dev.write("array.toml", text.replace("-e flag", &format!("-e {flag}")));
     dev.show("job submit array.toml --wait");
     let elements = dev.job("array")["elements"].clone();
-    assert_eq!((&elements["done"], &elements["failed"], &elements["count"]), (&8.into(), &1.into(), &9.into()));
+    assert_eq!((&elements["completed"], &elements["failed"], &elements["count"]), (&8.into(), &1.into(), &9.into()));
     assert_eq!(dev.json(&["task", "get", "array/8"])["result"]["stdout_tail"], "8/9\n");
     dev.write("flag", "");
     dev.ok(&["job", "retry", "array"]);
     dev.ok(&["job", "wait", "array"]);
-    assert_eq!(dev.job("array")["elements"]["done"], 9);
+    assert_eq!(dev.job("array")["elements"]["completed"], 9);
     assert!(dev.ok(&["job", "logs", "array"]).contains("array/8 | 8/9\n"), "the logs of a finished array");
 
     // A sweep's values are in the environment and in a script's configuration.
@@ -107,7 +107,7 @@ fn a_million_elements_are_one_submission_and_bad_input_is_one_line() {
     let dev = Dev::up(1, 1);
     let words = ["job", "submit", "--name", "million", "--type", "command", "--array", "1000000", "--", "true"];
     dev.ok(&words);
-    wait_for("a window of tasks", || dev.job("million")["elements"]["done"].as_u64().is_some_and(|done| done > 3));
+    wait_for("a window of tasks", || dev.job("million")["elements"]["completed"].as_u64().is_some_and(|done| done > 3));
     dev.ok(&["job", "cancel", "million"]);
     let million = dev.job("million");
     assert_eq!((&million["phase"], &million["elements"]["count"]), (&"cancelled".into(), &1_000_000.into()));
@@ -206,7 +206,7 @@ fn write_train_job(dev: &Dev, step: &str) {
     );
     dev.write("code/train.py", &script);
     let train = "script = \"code/train.py\"\nshards = 1\ntrainers = 1\nrounds = 3\n";
-    dev.write("train.toml", &format!("name = \"one\"\ntype = \"train\"\n[train]\n{train}"));
+    dev.write("train.toml", format!("name = \"one\"\ntype = \"train\"\n[train]\n{train}"));
 }
 
 #[test]
@@ -223,7 +223,7 @@ fn a_shard_that_skips_adds_nothing_to_the_model() {
 fn a_job_with_a_large_result_runs_again_and_is_removed() {
     let dev = Dev::up(1, 1);
     let code = "import raftgrid; raftgrid.init().result(dict(text='x' * 102400))";
-    dev.write("large.toml", &format!("name = \"large\"\ntype = \"python\"\npython.code = \"{code}\"\n"));
+    dev.write("large.toml", format!("name = \"large\"\ntype = \"python\"\npython.code = \"{code}\"\n"));
     dev.ok(&["job", "submit", "large.toml", "--wait"]);
     let task = dev.job("large")["tasks"][0]["task"].as_str().expect("an id").to_owned();
     for words in [["job", "wait", "large"], ["job", "describe", "large"], ["task", "describe", task.as_str()]] {
@@ -240,7 +240,7 @@ fn a_job_with_a_large_result_runs_again_and_is_removed() {
 fn a_failed_job_is_not_submitted_again_but_can_be_rerun() {
     let dev = Dev::up(1, 1);
     let argv = format!("['test', '-e', '{}']", dev.folder.path().join("repaired").display());
-    dev.write("job.toml", &format!("name = 'once'\ntype = 'command'\ncommand.argv = {argv}\n"));
+    dev.write("job.toml", format!("name = 'once'\ntype = 'command'\ncommand.argv = {argv}\n"));
     let submit = ["job", "submit", "job.toml", "--set", "task.max_retries=0", "--wait"];
     assert!(!dev.run(&submit).status.success());
     dev.write("repaired", "");
@@ -307,11 +307,11 @@ fn an_input_must_exist_unless_it_can_appear_later() {
     let task = ["task", "submit", "--type", "python", "--data", r#"{"code":"1","inputs":{"t":"table"}}"#];
     dev.show(&task);
 
-    dev.write("dag.toml", &format!("{dag}depends_on = ['a']\n"));
+    dev.write("dag.toml", format!("{dag}depends_on = ['a']\n"));
     dev.ok(&["job", "submit", "dag.toml", "--name", "graph"]);
-    dev.write("job.toml", &format!("{NEEDS_TABLE}task.depends_on = ['graph/a']\n"));
+    dev.write("job.toml", format!("{NEEDS_TABLE}task.depends_on = ['graph/a']\n"));
     dev.ok(&["job", "submit", "job.toml", "--name", "later"]);
-    dev.write("job.toml", &format!("{NEEDS_TABLE}schedule.cron = '0 0 1 1 *'\n"));
+    dev.write("job.toml", format!("{NEEDS_TABLE}schedule.cron = '0 0 1 1 *'\n"));
     dev.ok(&["schedule", "apply", "job.toml"]);
 
     dev.write("job.toml", NEEDS_TABLE);
@@ -336,7 +336,7 @@ fn only_training_jobs_have_an_audit() {
 fn a_refused_deletion_names_the_command_that_helps() {
     let dev = Dev::up(1, 0);
     dev.write("job.toml", NEEDS_TABLE);
-    dev.write("schedule.toml", &format!("{NEEDS_TABLE}schedule.cron = '0 0 1 1 *'\n"));
+    dev.write("schedule.toml", format!("{NEEDS_TABLE}schedule.cron = '0 0 1 1 *'\n"));
     dev.ok(&["artifact", "push", "job.toml", "table"]);
     let task = r#"task submit --id t --type python --data {"code":"1","inputs":{"t":"table"}}"#;
     for (begin, end) in [

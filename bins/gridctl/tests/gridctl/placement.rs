@@ -31,8 +31,8 @@ fn why_explains_a_pending_gang_which_runs_whole_when_there_is_room() {
     dev.show("task describe small");
     assert_eq!(dev.phase("gang/member-0"), "queued");
     dev.json("task cancel long");
-    wait_for("the gang's job is done", || dev.json("job get gang")["phase"] == "done");
-    wait_for("the task behind the gang", || dev.phase("small") == "succeeded");
+    wait_for("the gang's job is done", || dev.json("job get gang")["phase"] == "completed");
+    wait_for("the task behind the gang", || dev.phase("small") == "completed");
     for member in 0..4 {
         assert_eq!(dev.json(&format!("task get gang/member-{member}"))["attempt"].as_u64(), Some(1));
     }
@@ -66,7 +66,7 @@ fn quotas_constraints_preemption_and_maintenance_are_told_and_held() {
     wait_for("both run", || dev.phase("second") == "active");
     dev.json("queue put batch --weight 2");
     dev.submit("urgent", 0, " --queue batch --priority 90");
-    wait_for("it ran", || dev.phase("urgent") == "succeeded");
+    wait_for("it ran", || dev.phase("urgent") == "completed");
     let attempts: u64 = ["first", "second"]
         .iter()
         .map(|id| {

@@ -36,7 +36,7 @@ fn attempts_are_counted_by_their_outcome() {
     let text = worker.monitor().metrics(0);
     for line in [
         "raftgrid_worker_attempts_started_total 3\n",
-        "raftgrid_worker_attempts_ended_total{outcome=\"succeeded\"} 2\n",
+        "raftgrid_worker_attempts_ended_total{outcome=\"completed\"} 2\n",
         "raftgrid_worker_attempts_ended_total{outcome=\"failed\"} 1\n",
         "raftgrid_worker_slots_count 4\n",
         "raftgrid_worker_ready_state 1\n",

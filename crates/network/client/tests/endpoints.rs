@@ -119,7 +119,7 @@ fn handlers(server: usize, received: &Received, reached: &Progress) -> grpcio::S
                     let mut response = WatchJobResponse::new();
                     response.set_position(position);
                     let over = position == 40;
-                    response.mut_job().set_phase(if over { JobPhase::JOB_DONE } else { JobPhase::JOB_RUNNING });
+                    response.mut_job().set_phase(if over { JobPhase::JOB_COMPLETED } else { JobPhase::JOB_RUNNING });
                     if sink.send((response, WriteFlags::default())).await.is_err() {
                         return;
                     }

@@ -17,7 +17,7 @@ pub(crate) fn wants_tasks(view: &View, row: &TaskRow) -> bool {
     let Some(job) = view.jobs.get(&row.job_sequence) else { return true };
     match job.row.get_job().phase {
         JobPhase::JOB_INIT | JobPhase::JOB_RUNNING => true,
-        JobPhase::JOB_DONE
+        JobPhase::JOB_COMPLETED
         | JobPhase::JOB_FAILED
         | JobPhase::JOB_CANCELLED
         | JobPhase::JOB_PAUSED
@@ -29,7 +29,9 @@ pub(crate) fn step(context: &StepContext<'_>, outbox: &mut Outbox) {
     let view = context.view;
     for (sequence, job) in view.driven_jobs() {
         match job.row.get_job().phase {
-            JobPhase::JOB_DONE => cancel_tasks(view, sequence, "the job is done", |row| row.open_epoch == 0, outbox),
+            JobPhase::JOB_COMPLETED => {
+                cancel_tasks(view, sequence, "the job has completed", |row| row.open_epoch == 0, outbox)
+            }
             JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => {
                 cancel_tasks(view, sequence, "the job is over", |_| true, outbox);
             }

@@ -74,7 +74,7 @@ fn phase_fits(status: TaskStatus, phase: Phase) -> bool {
         }
         TaskStatus::ASSIGNED => phase == P::PHASE_LEASED,
         TaskStatus::RUNNING => matches!(phase, P::PHASE_ACTIVE | P::PHASE_STOPPING),
-        TaskStatus::COMPLETED => phase == P::PHASE_SUCCEEDED,
+        TaskStatus::COMPLETED => phase == P::PHASE_COMPLETED,
         TaskStatus::FAILED => matches!(
             phase,
             P::PHASE_ERROR
@@ -178,15 +178,15 @@ fn check_array(
     let prefix = keys::number(row.sequence);
     let ones = |bits: &[u8]| bits.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>();
     read::each(rows, Table::ArrayChunk, &prefix, &keys::after_prefix(&prefix), |chunk: ArrayChunkRow| {
-        done += ones(&chunk.done);
+        done += ones(&chunk.completed);
         failed += ones(&chunk.failed);
-        if chunk.done.iter().zip(&chunk.failed).any(|(done, failed)| done & failed != 0) {
+        if chunk.completed.iter().zip(&chunk.failed).any(|(done, failed)| done & failed != 0) {
             violations.push(format!("17: an element of {id} is done and failed"));
         }
         true
     })?;
-    if (done, failed) != (row.elements_done, row.elements_failed) {
-        let counted = (row.elements_done, row.elements_failed);
+    if (done, failed) != (row.elements_completed, row.elements_failed) {
+        let counted = (row.elements_completed, row.elements_failed);
         violations
             .push(format!("17: job {id} counts {counted:?} elements done and failed, its bitmap has {done}, {failed}"));
     }
@@ -255,7 +255,7 @@ fn check_job(rows: &dyn Rows, row: &JobRow, tasks: &[TaskRow], violations: &mut 
         violations.push(format!("6: job {id} has model {} after {} rounds", job.model_version, job.rounds_committed));
     }
     let rounds = job.get_spec().get_train().rounds;
-    if job.get_spec().train.is_some() && (job.phase == JobPhase::JOB_DONE) != (job.rounds_committed == rounds) {
+    if job.get_spec().train.is_some() && (job.phase == JobPhase::JOB_COMPLETED) != (job.rounds_committed == rounds) {
         violations.push(format!("6: job {id} is {:?} after {} of {rounds} rounds", job.phase, job.rounds_committed));
     }
     if arrays::is_array(job.get_spec()) {

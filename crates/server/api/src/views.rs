@@ -37,7 +37,7 @@ pub(crate) fn is_task_finished(status: TaskStatus) -> bool {
 /// Whether the phase is the last one of a job.
 pub(crate) fn is_job_finished(phase: JobPhase) -> bool {
     match phase {
-        JobPhase::JOB_DONE | JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => true,
+        JobPhase::JOB_COMPLETED | JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => true,
         JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED => false,
     }
 }

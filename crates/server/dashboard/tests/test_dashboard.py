@@ -18,9 +18,9 @@ ROUNDS = 40
 # What each page shows once `work` has run.
 PAGES = {
     "": ["The cluster is healthy", "3 of 3", "leader", "classifier"],
-    "jobs": ["classifier", "done", f"{ROUNDS} / {ROUNDS}"],
+    "jobs": ["classifier", "completed", f"{ROUNDS} / {ROUNDS}"],
     "jobs/classifier": [f"in round {ROUNDS}", "Share of the last", "0 lost, 0 counted twice", "classifier/"],
-    "tasks": ["prepare-data", "succeeded", "render"],
+    "tasks": ["prepare-data", "completed", "render"],
     "tasks?status=PENDING": ["render", "queued"],
     "tasks/prepare-data": ["wrote 6 shards", "Submitted", "Started", "Completed"],
     "tasks/render": ["Why it waits", "region", "The task has not started"],

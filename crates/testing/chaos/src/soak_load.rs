@@ -100,7 +100,7 @@ pub(crate) fn run_jobs(shared: &Shared) -> Result<()> {
             let phase = client.get_job(&name).map(|found| found.get_job().phase);
             (!matches!(phase, Ok(JobPhase::JOB_INIT | JobPhase::JOB_RUNNING))).then_some(phase)
         })?;
-        if phase.with_context(|| format!("the job {name} was acknowledged"))? != JobPhase::JOB_DONE {
+        if phase.with_context(|| format!("the job {name} was acknowledged"))? != JobPhase::JOB_COMPLETED {
             bail!("the job {name} failed");
         }
         if number % 2 == 0 {

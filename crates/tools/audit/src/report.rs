@@ -208,7 +208,7 @@ mod tests {
             pairs.into_iter().find(|(name, _)| *name == "rows").expect("it has the line").1
         };
         assert_eq!(rows(JobPhase::JOB_PAUSED), "epoch 0: 4 of 9 so far");
-        assert_eq!(rows(JobPhase::JOB_DONE), "epoch 0: 4 of 9 rows used");
+        assert_eq!(rows(JobPhase::JOB_COMPLETED), "epoch 0: 4 of 9 rows used");
         assert_eq!(rows(JobPhase::JOB_CANCELLED), "epoch 0: 4 of 9 rows used");
     }
 

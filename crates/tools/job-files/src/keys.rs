@@ -233,7 +233,7 @@ impl From<CatchUp> for v1::CatchUp {
 #[serde(
     untagged,
     deny_unknown_fields,
-    expecting = "expected \"TASK\" or { task = \"TASK\", when = \"succeeded, failed or ended\" }"
+    expecting = "expected \"TASK\" or { task = \"TASK\", when = \"completed, failed or ended\" }"
 )]
 pub(crate) enum Dependency {
     Task(String),
@@ -247,8 +247,8 @@ pub(crate) enum Dependency {
 impl Dependency {
     pub(crate) fn into_parts(self) -> (String, v1::Condition) {
         match self {
-            Self::Task(task) => (task, v1::Condition::WHEN_SUCCEEDED),
-            Self::Condition { task, when: When::Succeeded } => (task, v1::Condition::WHEN_SUCCEEDED),
+            Self::Task(task) => (task, v1::Condition::WHEN_COMPLETED),
+            Self::Condition { task, when: When::Completed } => (task, v1::Condition::WHEN_COMPLETED),
             Self::Condition { task, when: When::Failed } => (task, v1::Condition::WHEN_FAILED),
             Self::Condition { task, when: When::Ended } => (task, v1::Condition::WHEN_ENDED),
         }
@@ -259,7 +259,7 @@ impl Dependency {
 #[serde(rename_all = "lowercase")]
 pub(crate) enum When {
     #[default]
-    Succeeded,
+    Completed,
     Failed,
     Ended,
 }

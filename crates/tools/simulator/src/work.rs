@@ -10,7 +10,7 @@ use crate::linearizability::Tag;
 use crate::orders::QUEUE;
 use crate::rng::Rng;
 
-const CONDITIONS: [Condition; 3] = [Condition::WHEN_SUCCEEDED, Condition::WHEN_FAILED, Condition::WHEN_ENDED];
+const CONDITIONS: [Condition; 3] = [Condition::WHEN_COMPLETED, Condition::WHEN_FAILED, Condition::WHEN_ENDED];
 const OVERLAPS: [Overlap; 3] = [Overlap::OVERLAP_FORBID, Overlap::OVERLAP_ALLOW, Overlap::OVERLAP_REPLACE];
 const CATCH_UPS: [CatchUp; 3] = [CatchUp::CATCH_UP_NONE, CatchUp::CATCH_UP_LAST, CatchUp::CATCH_UP_ALL];
 

@@ -16,7 +16,7 @@ pub struct Monitor {
     state: Mutex<State>,
     tasks: Gauge,
     started: Counter,
-    succeeded: Counter,
+    completed: Counter,
     failed: Counter,
     node_failed: Counter,
     heartbeats_ok: Counter,
@@ -45,7 +45,7 @@ impl Monitor {
             state: Mutex::new(State { step_ms: now_ms, contact_ms: now_ms, ..State::default() }),
             tasks: registry.gauge("raftgrid_worker_tasks_count", "tasks that the worker holds", &[]),
             started: registry.counter("raftgrid_worker_attempts_started_total", "attempts that started", &[]),
-            succeeded: ended("succeeded"),
+            completed: ended("completed"),
             failed: ended("failed"),
             node_failed: ended("node_failed"),
             heartbeats_ok: heartbeats("ok"),
@@ -69,7 +69,7 @@ impl Monitor {
                 self.heartbeats_failed.inc();
             }
             Input::Exited { exit, .. } if exit.node_failed => self.node_failed.inc(),
-            Input::Exited { exit, .. } if exit.code == 0 => self.succeeded.inc(),
+            Input::Exited { exit, .. } if exit.code == 0 => self.completed.inc(),
             Input::Exited { .. } => self.failed.inc(),
             _ => {}
         }

@@ -170,7 +170,7 @@ pub fn train_correctly(stubs: &[Stub], nodes: &Nodes, trainer: &Trainer, name: &
         (given.len() == SHARDS as usize).then_some(())
     });
     let job =
-        wait_for("the end of the job", || Some(job(&nodes.client, name)).filter(|job| job.phase == JobPhase::JOB_DONE));
+        wait_for("the end of the job", || Some(job(&nodes.client, name)).filter(|job| job.phase == JobPhase::JOB_COMPLETED));
     job.model_digest
 }
 

@@ -112,7 +112,7 @@ impl Scheduler {
             | Phase::PHASE_LEASED
             | Phase::PHASE_ACTIVE
             | Phase::PHASE_STOPPING
-            | Phase::PHASE_SUCCEEDED
+            | Phase::PHASE_COMPLETED
             | Phase::PHASE_ERROR
             | Phase::PHASE_RETRIES_EXHAUSTED
             | Phase::PHASE_CANCELLED

@@ -424,7 +424,7 @@ fn is_over(row: &TaskRow) -> bool {
 fn is_live(phase: JobPhase) -> bool {
     match phase {
         JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED => true,
-        JobPhase::JOB_DONE | JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => false,
+        JobPhase::JOB_COMPLETED | JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => false,
     }
 }
 
@@ -467,7 +467,7 @@ mod tests {
         };
         assert_eq!(put(3, array), [2, 3]);
         assert_eq!(put(1, |row| row.mut_job().phase = JobPhase::JOB_CANCELLED), [1, 2, 3]);
-        let ended = |row: &mut JobRow| (row.open_tasks, row.mut_job().phase) = (0, JobPhase::JOB_DONE);
+        let ended = |row: &mut JobRow| (row.open_tasks, row.mut_job().phase) = (0, JobPhase::JOB_COMPLETED);
         assert_eq!(put(2, ended), [1, 3]);
     }
 }

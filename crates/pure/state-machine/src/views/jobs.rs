@@ -92,7 +92,7 @@ pub fn element_counts(rows: &dyn Rows, job: &JobRow) -> Result<Option<ElementCou
         count,
         waiting: count.saturating_sub(tasks_yet) + job.retry_left + open.len() as u64 - running,
         running,
-        done: job.elements_done,
+        completed: job.elements_completed,
         failed: job.elements_failed.saturating_sub(job.retry_left),
         ..ElementCounts::default()
     }))

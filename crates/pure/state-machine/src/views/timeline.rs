@@ -52,7 +52,7 @@ fn ended_as(phase: Phase) -> &'static str {
         | Phase::PHASE_LEASED
         | Phase::PHASE_ACTIVE
         | Phase::PHASE_STOPPING
-        | Phase::PHASE_SUCCEEDED
+        | Phase::PHASE_COMPLETED
         | Phase::PHASE_ERROR
         | Phase::PHASE_RETRIES_EXHAUSTED
         | Phase::PHASE_DEPENDENCY_FAILED => "failed",

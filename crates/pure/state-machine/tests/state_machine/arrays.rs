@@ -32,7 +32,7 @@ fn row(world: &World) -> JobRow {
 
 fn counts(world: &World) -> (u64, u64, u64, u64) {
     let counts = views::element_counts(&world.rows, &row(world)).expect("memory").expect("an array");
-    (counts.waiting, counts.running, counts.done, counts.failed)
+    (counts.waiting, counts.running, counts.completed, counts.failed)
 }
 
 /// Submits the next elements, as the leader would. Returns `false` if there are none.
@@ -87,7 +87,7 @@ fn elements_run_in_order_in_a_window_and_the_job_ends_with_the_last() {
         world.end(&first, COMPLETED);
         next(&mut world);
     }
-    assert_eq!((world.job("a").phase, counts(&world)), (JobPhase::JOB_DONE, (0, 0, 7, 0)));
+    assert_eq!((world.job("a").phase, counts(&world)), (JobPhase::JOB_COMPLETED, (0, 0, 7, 0)));
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn failed_elements_are_retried_as_new_tasks() {
     world.ok(retry());
     next(&mut world);
     world.end("a/7/retry-2", COMPLETED);
-    assert_eq!((world.job("a").phase, counts(&world)), (JobPhase::JOB_DONE, (0, 0, 9, 0)));
+    assert_eq!((world.job("a").phase, counts(&world)), (JobPhase::JOB_COMPLETED, (0, 0, 9, 0)));
     world.must(retry(), Outcome::PRECONDITION);
 }
 
@@ -156,7 +156,7 @@ fn the_cost_of_an_element_does_not_depend_on_its_index() {
     }
     world.unchecked = false;
     world.register("node-z", 1);
-    assert_eq!((last.len(), world.job("a").phase), (20_000, JobPhase::JOB_DONE));
+    assert_eq!((last.len(), world.job("a").phase), (20_000, JobPhase::JOB_COMPLETED));
     let mut chunks = Vec::new();
     let seen = world.rows.scan(Table::ArrayChunk, &[], &[], &mut |_, value| {
         chunks.push(value.len());

@@ -30,9 +30,9 @@ fn dag(name: &str, tasks: Vec<DagTask>) -> JobSpec {
 fn diamond() -> JobSpec {
     // Not in the order of the dependencies.
     let tasks = vec![
-        task("end", &[("left", WHEN_SUCCEEDED), ("right", WHEN_SUCCEEDED)]),
-        task("left", &[("begin", WHEN_SUCCEEDED)]),
-        task("right", &[("begin", WHEN_SUCCEEDED)]),
+        task("end", &[("left", WHEN_COMPLETED), ("right", WHEN_COMPLETED)]),
+        task("left", &[("begin", WHEN_COMPLETED)]),
+        task("right", &[("begin", WHEN_COMPLETED)]),
         task("begin", &[]),
     ];
     dag("d", tasks)
@@ -43,7 +43,7 @@ fn a_dag_runs_in_order_and_has_the_result_of_its_last_task() {
     let mut world = World::with_nodes();
     assert_eq!(world.ok(submit_job(diamond())).id, "d");
     let phases = |world: &World| ["begin", "left", "right", "end"].map(|name| world.task(&format!("d/{name}")).phase);
-    let (blocked, queued, done) = (Phase::PHASE_BLOCKED, Phase::PHASE_QUEUED, Phase::PHASE_SUCCEEDED);
+    let (blocked, queued, done) = (Phase::PHASE_BLOCKED, Phase::PHASE_QUEUED, Phase::PHASE_COMPLETED);
     assert_eq!(phases(&world), [queued, blocked, blocked, blocked]);
     world.end("d/begin", COMPLETED);
     assert_eq!(phases(&world), [done, queued, queued, blocked]);
@@ -53,7 +53,7 @@ fn a_dag_runs_in_order_and_has_the_result_of_its_last_task() {
     assert_eq!(world.job("d").phase, JobPhase::JOB_RUNNING);
     world.end("d/end", COMPLETED);
     let job = world.job("d");
-    assert_eq!((job.phase, job.result_json.as_str()), (JobPhase::JOB_DONE, "{\"by\":\"d/end\"}"));
+    assert_eq!((job.phase, job.result_json.as_str()), (JobPhase::JOB_COMPLETED, "{\"by\":\"d/end\"}"));
     assert!(job.get_spec().dag.is_empty() && job.task_ids.is_empty(), "its row stays small");
 }
 
@@ -95,18 +95,18 @@ fn a_failed_task_fails_the_job_when_all_tasks_have_ended() {
 #[test]
 fn a_failure_that_another_task_waits_for_does_not_fail_the_job() {
     for (status, with_go, phase) in [
-        (COMPLETED, false, JobPhase::JOB_DONE),
-        (FAILED, false, JobPhase::JOB_DONE),
-        (COMPLETED, true, JobPhase::JOB_DONE),
+        (COMPLETED, false, JobPhase::JOB_COMPLETED),
+        (FAILED, false, JobPhase::JOB_COMPLETED),
+        (COMPLETED, true, JobPhase::JOB_COMPLETED),
         (FAILED, true, JobPhase::JOB_FAILED),
     ] {
         let mut world = World::with_nodes();
         let mut tasks = vec![task("first", &[]), task("handle", &[("first", WHEN_FAILED)])];
         if with_go {
-            tasks.push(task("go", &[("first", WHEN_SUCCEEDED)]));
+            tasks.push(task("go", &[("first", WHEN_COMPLETED)]));
         }
         // A task that depends on `handle` isn't needed either.
-        tasks.push(task("tell", &[("handle", WHEN_SUCCEEDED)]));
+        tasks.push(task("tell", &[("handle", WHEN_COMPLETED)]));
         world.ok(submit_job(dag("d", tasks)));
         world.end("d/first", status);
         for name in ["d/handle", "d/go", "d/tell"] {
@@ -136,7 +136,7 @@ fn cancelling_a_dag_ends_its_tasks_and_their_dependents() {
 #[test]
 fn invalid_dags_are_refused() {
     let mut world = World::with_nodes();
-    let ok = WHEN_SUCCEEDED;
+    let ok = WHEN_COMPLETED;
     let mut typed = task("a", &[]);
     typed.field_type = "train".into();
     let mut tied = task("a", &[]);
@@ -190,7 +190,7 @@ fn a_matmul_is_one_task() {
     };
     world.ok(submit_job(spec));
     world.end("m", COMPLETED);
-    assert_eq!(world.job("m").phase, JobPhase::JOB_DONE);
+    assert_eq!(world.job("m").phase, JobPhase::JOB_COMPLETED);
 }
 
 #[test]

@@ -26,8 +26,8 @@ fn left(world: &World) -> Vec<u64> {
 #[test]
 fn each_condition_is_decided_when_the_other_task_ends() {
     for (condition, status, runs) in [
-        (WHEN_SUCCEEDED, COMPLETED, true),
-        (WHEN_SUCCEEDED, FAILED, false),
+        (WHEN_COMPLETED, COMPLETED, true),
+        (WHEN_COMPLETED, FAILED, false),
         (WHEN_FAILED, COMPLETED, false),
         (WHEN_FAILED, FAILED, true),
         (WHEN_ENDED, COMPLETED, true),
@@ -64,7 +64,7 @@ fn a_task_waits_for_all_its_dependencies() {
     for id in ["a", "b", "c"] {
         world.submit(id);
     }
-    world.ok(submit_after("d", &[("a", WHEN_SUCCEEDED), ("b", WHEN_ENDED), ("c", WHEN_FAILED)]));
+    world.ok(submit_after("d", &[("a", WHEN_COMPLETED), ("b", WHEN_ENDED), ("c", WHEN_FAILED)]));
     assert_eq!(world.task("d").pending_reason, "waits for 3 tasks");
     let why = views::explain_task(&world.rows, "d").expect("memory").expect("there is one");
     assert_eq!(why.summary, "blocked: it waits for 3 tasks");
@@ -82,7 +82,7 @@ fn a_failure_ends_a_chain_of_tasks_in_one_command() {
     let mut world = World::with_nodes();
     world.submit("t0");
     for n in 1..100 {
-        world.ok(submit_after(&format!("t{n}"), &[(&format!("t{}", n - 1), WHEN_SUCCEEDED)]));
+        world.ok(submit_after(&format!("t{n}"), &[(&format!("t{}", n - 1), WHEN_COMPLETED)]));
     }
     world.ok(submit_after("notice", &[("t99", WHEN_FAILED)]));
     world.end("t0", FAILED);
@@ -97,7 +97,7 @@ fn further_commands_release_dependents_beyond_the_limit() {
     let all = 2 * DEPENDENTS_PER_COMMAND + 10;
     for n in 0..all {
         world.unchecked = n % 100 != 0;
-        world.ok(submit_after(&format!("t{n}"), &[("root", WHEN_SUCCEEDED)]));
+        world.ok(submit_after(&format!("t{n}"), &[("root", WHEN_COMPLETED)]));
     }
     world.unchecked = false;
     world.end("root", COMPLETED);
@@ -118,8 +118,8 @@ fn a_failure_reaches_all_dependents_in_several_commands() {
     let wide = DEPENDENTS_PER_COMMAND + 20;
     world.unchecked = true;
     for n in 0..wide {
-        world.ok(submit_after(&format!("a{n}"), &[("root", WHEN_SUCCEEDED)]));
-        world.ok(submit_after(&format!("b{n}"), &[(&format!("a{n}"), WHEN_SUCCEEDED)]));
+        world.ok(submit_after(&format!("a{n}"), &[("root", WHEN_COMPLETED)]));
+        world.ok(submit_after(&format!("b{n}"), &[(&format!("a{n}"), WHEN_COMPLETED)]));
     }
     world.unchecked = false;
     world.end("root", FAILED);
@@ -139,7 +139,7 @@ fn a_blocked_task_is_suspended_resumed_cancelled_and_retried_like_others() {
     let mut world = World::with_nodes();
     world.submit("a");
     for id in ["b", "c", "d"] {
-        world.ok(submit_after(id, &[("a", WHEN_SUCCEEDED)]));
+        world.ok(submit_after(id, &[("a", WHEN_COMPLETED)]));
     }
     world.must(requeue("b"), Outcome::PRECONDITION);
     world.must(retry("b"), Outcome::PRECONDITION);
@@ -160,7 +160,7 @@ fn a_blocked_task_is_suspended_resumed_cancelled_and_retried_like_others() {
 fn a_suspended_task_ends_if_its_condition_cannot_become_true() {
     let mut world = World::with_nodes();
     world.submit("a");
-    world.ok(submit_after("b", &[("a", WHEN_SUCCEEDED)]));
+    world.ok(submit_after("b", &[("a", WHEN_COMPLETED)]));
     world.ok(suspend("b"));
     world.ok(cancel("a", false));
     assert_eq!(world.task("b").phase, Phase::PHASE_DEPENDENCY_FAILED);

@@ -60,7 +60,7 @@ fn a_task_can_succeed_while_it_is_being_stopped() {
     let epoch = world.running("t", |_| ());
     world.ok(suspend("t"));
     world.ok(report("t", epoch, TaskStatus::COMPLETED, |_| ()));
-    assert_eq!(state(&world, "t"), (TaskStatus::COMPLETED, Phase::PHASE_SUCCEEDED));
+    assert_eq!(state(&world, "t"), (TaskStatus::COMPLETED, Phase::PHASE_COMPLETED));
     for kind in [suspend("t"), resume("t"), requeue("t"), set_priority("t", 5)] {
         world.must(kind, Outcome::PRECONDITION);
     }

@@ -33,7 +33,9 @@ fn a_train_job_creates_its_trainers() {
 #[test]
 fn other_jobs_have_one_task_and_end_with_it() {
     let failed = |r: &mut ReportResult| (r.exit_code, r.reason) = (1, "boom".into());
-    for (status, phase) in [(TaskStatus::COMPLETED, JobPhase::JOB_DONE), (TaskStatus::FAILED, JobPhase::JOB_FAILED)] {
+    for (status, phase) in
+        [(TaskStatus::COMPLETED, JobPhase::JOB_COMPLETED), (TaskStatus::FAILED, JobPhase::JOB_FAILED)]
+    {
         let mut world = World::with_nodes();
         let mut spec = one_task("j", "matmul");
         spec.mut_task().retries_given = true;
@@ -146,7 +148,7 @@ fn a_job_with_an_initial_model_runs_at_once() {
         let model = world.next_model("tune", round);
         world.ok(Kind::commit_model(model));
     }
-    assert_eq!(world.job("tune").phase, JobPhase::JOB_DONE);
+    assert_eq!(world.job("tune").phase, JobPhase::JOB_COMPLETED);
 }
 
 #[test]
@@ -203,7 +205,7 @@ fn a_trainer_gets_its_retries_back_when_it_makes_progress() {
         world.whole_round("digits", round, epochs[0]);
         assert_eq!(world.row("digits/trainer-0").user_failures, 0, "round {round}");
     }
-    assert_eq!(world.job("digits").phase, JobPhase::JOB_DONE);
+    assert_eq!(world.job("digits").phase, JobPhase::JOB_COMPLETED);
 }
 
 #[test]
@@ -249,7 +251,7 @@ fn trainers_can_end_when_all_gradients_have_arrived() {
     assert_eq!(world.job("digits").phase, JobPhase::JOB_RUNNING);
     let model = world.next_model("digits", 0);
     world.ok(Kind::commit_model(model));
-    assert_eq!(world.job("digits").phase, JobPhase::JOB_DONE);
+    assert_eq!(world.job("digits").phase, JobPhase::JOB_COMPLETED);
 }
 
 #[test]
@@ -280,7 +282,7 @@ fn when_the_job_is_done_trainers_finish_by_themselves() {
     for round in 0..3 {
         world.whole_round("digits", round, epochs[0]);
     }
-    assert_eq!(world.job("digits").phase, JobPhase::JOB_DONE);
+    assert_eq!(world.job("digits").phase, JobPhase::JOB_COMPLETED);
     assert_eq!(world.task("digits/trainer-2").phase, Phase::PHASE_CANCELLED, "it was still waiting for a node");
     assert_eq!(world.row("digits/trainer-0").open_epoch, epochs[0]);
     world.ok(report("digits/trainer-1", epochs[1], TaskStatus::COMPLETED, |r| r.result_data = "{\"acc\":1}".into()));
@@ -288,7 +290,7 @@ fn when_the_job_is_done_trainers_finish_by_themselves() {
     let job = world.job("digits");
     assert_eq!(
         (job.phase, job.result_json.as_str()),
-        (JobPhase::JOB_DONE, "{\"acc\":1}"),
+        (JobPhase::JOB_COMPLETED, "{\"acc\":1}"),
         "of the first that finished"
     );
 }
@@ -306,7 +308,7 @@ fn a_failure_after_the_last_round_is_recorded_and_the_job_stays_done() {
     world.ok(report("digits/trainer-1", epochs[1], TaskStatus::COMPLETED, |_| ()));
     let (task, job) = (world.task("digits/trainer-0"), world.job("digits"));
     assert_eq!((task.phase, task.failure_reason.as_str()), (Phase::PHASE_ERROR, "ValueError: x"));
-    assert_eq!(job.phase, JobPhase::JOB_DONE);
+    assert_eq!(job.phase, JobPhase::JOB_COMPLETED);
     assert_eq!(job.reason, "digits/trainer-0 failed after the last round: ValueError: x");
 }
 
@@ -322,7 +324,7 @@ fn a_job_says_so_if_a_trainer_is_lost_before_it_has_stored_its_outputs() {
         }
         world.ok(expire("digits/trainer-0", epochs[0]));
         let job = world.job("digits");
-        assert_eq!((job.phase, job.reason.as_str()), (JobPhase::JOB_DONE, reason));
+        assert_eq!((job.phase, job.reason.as_str()), (JobPhase::JOB_COMPLETED, reason));
     }
 }
 
@@ -332,7 +334,7 @@ fn cancel_and_fail_end_a_job_once() {
     let epochs = world.training("digits", |_| ());
     world.must(cancel_job("none"), Outcome::NOT_FOUND);
     world.must(fail_job("none", JobPhase::JOB_FAILED), Outcome::NOT_FOUND);
-    for phase in [JobPhase::JOB_DONE, JobPhase::JOB_CANCELLED, JobPhase::JOB_INIT] {
+    for phase in [JobPhase::JOB_COMPLETED, JobPhase::JOB_CANCELLED, JobPhase::JOB_INIT] {
         world.must(fail_job("digits", phase), Outcome::INVALID);
     }
     world.ok(fail_job("digits", JobPhase::JOB_PAUSED));

@@ -266,7 +266,7 @@ fn a_gang_is_done_with_its_last_placed_member_and_gives_the_result_of_rank_0() {
         world.ok(report(&member("g", i), epoch, TaskStatus::COMPLETED, |r| r.result_data = format!("{i}")));
     }
     let job = world.job("g");
-    assert_eq!((job.phase, job.result_json.as_str()), (JobPhase::JOB_DONE, "0"));
+    assert_eq!((job.phase, job.result_json.as_str()), (JobPhase::JOB_COMPLETED, "0"));
     assert_eq!(phase(&world, "g/member-2"), Phase::PHASE_CANCELLED, "it was never needed");
 }
 

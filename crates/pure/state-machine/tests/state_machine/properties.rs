@@ -138,7 +138,7 @@ fn task(n: u8) -> String {
 /// Four tasks with different conditions.
 fn graph(n: u8) -> JobSpec {
     let mut spec = JobSpec { name: "g".into(), field_type: "dag".into(), ..JobSpec::default() };
-    let conditions = [Condition::WHEN_SUCCEEDED, Condition::WHEN_FAILED, Condition::WHEN_ENDED];
+    let conditions = [Condition::WHEN_COMPLETED, Condition::WHEN_FAILED, Condition::WHEN_ENDED];
     for (name, after) in [("d", vec!["b", "c"]), ("a", vec![]), ("b", vec!["a"]), ("c", vec!["a"])] {
         let mut task = DagTask { name: name.into(), field_type: "command".into(), ..DagTask::default() };
         task.mut_spec().retries_given = true;
@@ -303,7 +303,7 @@ impl Runner {
                 vec![delete_artifact(begun, false), delete_artifact(begun, *confirmed)]
             }
             Step::After(t, a, b) => {
-                let condition = [Condition::WHEN_SUCCEEDED, Condition::WHEN_FAILED, Condition::WHEN_ENDED];
+                let condition = [Condition::WHEN_COMPLETED, Condition::WHEN_FAILED, Condition::WHEN_ENDED];
                 let other = |n: &u8| format!("t{}", n % 4);
                 let list = [(other(a), condition[usize::from(*b) % 3]), (other(b), condition[usize::from(*a) % 3])];
                 let list: Vec<(&str, Condition)> = list.iter().map(|(id, when)| (id.as_str(), *when)).collect();
@@ -632,9 +632,9 @@ fn random_commands_reach_committed_rounds_mismatches_and_rejections() {
             unmet += u64::from(task.phase == Phase::PHASE_DEPENDENCY_FAILED);
         }
         let array = views::job_row(&world.rows, "a").expect("memory").unwrap_or_default();
-        elements += array.elements_done.min(array.elements_failed);
+        elements += array.elements_completed.min(array.elements_failed);
         let graph = views::get_job(&world.rows, "g").expect("memory").unwrap_or_default();
-        graphs += u64::from(graph.phase == JobPhase::JOB_DONE);
+        graphs += u64::from(graph.phase == JobPhase::JOB_COMPLETED);
         let schedule = views::schedule_row(&world.rows, "s").expect("memory").unwrap_or_default();
         ticks += schedule.get_schedule().fired;
         let gang = views::get_job(&world.rows, "gang").expect("memory").unwrap_or_default();
@@ -647,7 +647,7 @@ fn random_commands_reach_committed_rounds_mismatches_and_rejections() {
             rounds += job.rounds_committed;
             (by_deadline, extended) = (by_deadline + job.rounds_by_deadline, extended + job.extensions);
             paused += u64::from(job.phase == JobPhase::JOB_PAUSED);
-            done += u64::from(job.phase == JobPhase::JOB_DONE);
+            done += u64::from(job.phase == JobPhase::JOB_COMPLETED);
             (mismatches, compared) = (mismatches + job.mismatches, compared + job.compared);
             (stale, rejected) = (stale + job.stale, rejected + u64::from(job.phase == JobPhase::JOB_REJECTED));
         }

@@ -21,7 +21,7 @@ fn a_task_goes_from_submission_to_its_result() {
     assert_eq!((world.task("t").phase, world.task("t").started_at), (Phase::PHASE_ACTIVE, 1_700_000_005));
     world.ok(report("t", epoch, TaskStatus::COMPLETED, |r| r.result_data = "{\"x\":1}".into()));
     let task = world.task("t");
-    assert_eq!((task.status, task.phase), (TaskStatus::COMPLETED, Phase::PHASE_SUCCEEDED));
+    assert_eq!((task.status, task.phase), (TaskStatus::COMPLETED, Phase::PHASE_COMPLETED));
     assert_eq!((task.result_data.as_str(), task.completed_at), ("{\"x\":1}", 1_700_000_005));
     assert_eq!((world.node("node-b").active_tasks, world.node("node-b").get_allocated().slots), (0, 0));
 }

@@ -232,13 +232,13 @@ mod tests {
 
     #[test]
     fn only_the_last_message_of_a_finished_job_says_so() {
-        let done = job(JobPhase::JOB_DONE, 30);
+        let done = job(JobPhase::JOB_COMPLETED, 30);
         let all = messages(&done, &[round(0, 10), round(1, 20), round(2, 30)], 5, false);
         let running = JobPhase::JOB_RUNNING;
-        assert_eq!(facts(&all), [(10, Some(0), running), (20, Some(1), running), (30, Some(2), JobPhase::JOB_DONE)]);
-        let later = job(JobPhase::JOB_DONE, 40);
+        assert_eq!(facts(&all), [(10, Some(0), running), (20, Some(1), running), (30, Some(2), JobPhase::JOB_COMPLETED)]);
+        let later = job(JobPhase::JOB_COMPLETED, 40);
         let all = messages(&later, &[round(2, 30)], 20, false);
-        assert_eq!(facts(&all), [(30, Some(2), running), (40, None, JobPhase::JOB_DONE)]);
+        assert_eq!(facts(&all), [(30, Some(2), running), (40, None, JobPhase::JOB_COMPLETED)]);
     }
 
     #[test]
@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn a_page_of_rounds_that_is_not_the_last_never_ends_the_watch() {
-        let done = job(JobPhase::JOB_DONE, 90);
+        let done = job(JobPhase::JOB_COMPLETED, 90);
         let all = messages(&done, &[round(0, 10), round(1, 20)], 0, true);
         assert!(facts(&all).iter().all(|(_, round, phase)| round.is_some() && *phase == JobPhase::JOB_RUNNING));
     }

@@ -81,11 +81,11 @@ fn a_watch_gives_each_round_once_in_order_and_ends_with_the_job() {
         }
         commit(&node, number, JobPhase::JOB_RUNNING);
     }
-    commit(&node, 20, JobPhase::JOB_DONE);
+    commit(&node, 20, JobPhase::JOB_COMPLETED);
     messages.extend(block_on(stream.try_collect::<Vec<_>>()).expect("it ends by itself"));
     assert_eq!(rounds(&messages), (0..=20).collect::<Vec<u64>>());
     assert!(messages.windows(2).all(|pair| pair[0].get_position() < pair[1].get_position()), "positions rise");
-    let done = |message: &WatchJobResponse| message.get_job().get_phase() == JobPhase::JOB_DONE;
+    let done = |message: &WatchJobResponse| message.get_job().get_phase() == JobPhase::JOB_COMPLETED;
     assert!(done(messages.last().expect("some")));
     assert_eq!(messages.iter().filter(|message| done(message)).count(), 1);
     let seven = messages.iter().find(|message| message.get_round().get_round() == 7).expect("round 7");
@@ -107,7 +107,7 @@ fn a_watch_pauses_after_a_read_and_then_reads_all_changes_at_once() {
     assert!(block_on(stream.try_next()).expect("streamed").is_some());
     node.replica.wait_until(|state| !state.held_waits.is_empty());
     commit(&node, 1, JobPhase::JOB_RUNNING);
-    commit(&node, 2, JobPhase::JOB_DONE);
+    commit(&node, 2, JobPhase::JOB_COMPLETED);
     let end_pause = node.replica.state().held_waits.remove(0);
     end_pause(Woken::default());
     let messages = block_on(stream.try_collect::<Vec<_>>()).expect("it ends by itself");

@@ -56,7 +56,7 @@ function problem(job, round) {
   if (job.reason) {
     if (job.phase === 'JOB_CANCELLED') return notice('idle', sentence(job.reason));
     if (job.phase === 'JOB_PAUSED') return notice('warn', 'Why it is paused', [job.reason]);
-    if (job.phase === 'JOB_DONE') return notice('warn', 'The model is final, but a trainer failed', [job.reason]);
+    if (job.phase === 'JOB_COMPLETED') return notice('warn', 'The model is final, but a trainer failed', [job.reason]);
     if (hasJobEnded(job)) return notice('bad', 'Why it failed', [job.reason]);
   }
   if (!round || hasJobEnded(job) || number(round.round) < number(job.roundsCommitted)) return undefined;
@@ -84,7 +84,7 @@ function numbers(job) {
     ]);
   }
   const results = [...metrics(job.metricsJson)].slice(0, METRICS_SHOWN);
-  const elements = job.elements ? ['waiting', 'running', 'done', 'failed'] : [];
+  const elements = job.elements ? ['waiting', 'running', 'completed', 'failed'] : [];
   return tiles([
     ...elements.map((it) => [sentence(it), count(job.elements[it]), `of ${count(job.elements.count)}`]),
     ...results.map(([name, value]) => [name, metric(value)]),

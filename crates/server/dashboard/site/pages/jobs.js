@@ -4,11 +4,11 @@ import { badge, bar, card, code, detail, empty, heading, link, muted, pagedTable
 export const JOBS = { method: 'JobService/List', field: 'jobs' };
 
 const TONES = {
-  JOB_RUNNING: 'busy', JOB_DONE: 'good', JOB_PAUSED: 'warn', JOB_FAILED: 'bad', JOB_REJECTED: 'bad',
+  JOB_RUNNING: 'busy', JOB_COMPLETED: 'good', JOB_PAUSED: 'warn', JOB_FAILED: 'bad', JOB_REJECTED: 'bad',
 };
 
 export const hasJobEnded = (job) =>
-  ['JOB_DONE', 'JOB_FAILED', 'JOB_CANCELLED', 'JOB_REJECTED'].includes(job.phase);
+  ['JOB_COMPLETED', 'JOB_FAILED', 'JOB_CANCELLED', 'JOB_REJECTED'].includes(job.phase);
 
 export const jobBadge = ({ phase }) =>
   badge(TONES[phase] ?? 'idle', phase ? enumWords(phase) : 'starting');

@@ -110,7 +110,7 @@ fn job_phase(phase: JobPhase) -> &'static str {
         JobPhase::JOB_INIT => "init",
         JobPhase::JOB_RUNNING => "running",
         JobPhase::JOB_PAUSED => "paused",
-        JobPhase::JOB_DONE => "done",
+        JobPhase::JOB_COMPLETED => "completed",
         JobPhase::JOB_FAILED => "failed",
         JobPhase::JOB_CANCELLED => "cancelled",
         JobPhase::JOB_REJECTED => "rejected",

@@ -68,7 +68,7 @@ impl TrainMetrics {
         self.export_by_job(registry, "raftgrid_train_rounds_committed_count", help, |job| {
             Some(job.rounds_committed as f64)
         });
-        let help = "rounds after which a train job is done";
+        let help = "rounds after which a train job completes";
         self.export_by_job(registry, "raftgrid_train_rounds_planned_count", help, |job| {
             Some(job.rounds_planned as f64)
         });
@@ -159,7 +159,7 @@ mod tests {
             assert!(text.contains(line), "{line} is not in\n{text}");
         }
         assert_eq!(names(&text), names(include_str!("../../../../../docs/reference/metrics.md")));
-        put_job(&mut rows, 1, JobPhase::JOB_DONE, r#"{"loss":0.25}"#);
+        put_job(&mut rows, 1, JobPhase::JOB_COMPLETED, r#"{"loss":0.25}"#);
         assert!(!exported(&rows, &registry).contains("job-1"));
     }
 

@@ -401,10 +401,10 @@ fn run_client(
         let Ok(answer) = client.call(&GET_JOB, &request, JOB_STATE_TIMEOUT) else { continue };
         let finished = |task: &Task| matches!(task.get_status(), TaskStatus::COMPLETED | TaskStatus::FAILED);
         match answer.get_job().get_phase() {
-            JobPhase::JOB_DONE if answer.get_tasks().iter().all(finished) => {
+            JobPhase::JOB_COMPLETED if answer.get_tasks().iter().all(finished) => {
                 update(progress, |progress| progress.finished = true)
             }
-            JobPhase::JOB_DONE => doing("waiting for the tasks to end"),
+            JobPhase::JOB_COMPLETED => doing("waiting for the tasks to end"),
             JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED => {}
             other => bail!("the job ended in phase {other:?}: {}", answer.get_job().get_reason()),
         }

@@ -144,7 +144,7 @@ fn supervise(
 fn watch(client: &Client, stop: &AtomicBool) -> Result<Ledger> {
     let mut ledger = Ledger::default();
     let (mut committed, mut since) = (0, Instant::now());
-    while !stop.load(Ordering::SeqCst) && ledger.audit.phase != JobPhase::JOB_DONE {
+    while !stop.load(Ordering::SeqCst) && ledger.audit.phase != JobPhase::JOB_COMPLETED {
         let timeout = RUN_TIMEOUT.as_secs();
         ensure!(since.elapsed() < RUN_TIMEOUT, "round {committed} has not ended after {timeout} s");
         std::thread::sleep(STORM_WATCH_PAUSE);
@@ -152,7 +152,7 @@ fn watch(client: &Client, stop: &AtomicBool) -> Result<Ledger> {
         let Ok(answer) = client.get_job(JOB) else { continue };
         let job = answer.get_job();
         let is_done = match job.phase {
-            JobPhase::JOB_DONE => true,
+            JobPhase::JOB_COMPLETED => true,
             JobPhase::JOB_INIT | JobPhase::JOB_RUNNING => false,
             other => bail!("the job is in phase {other:?}: {}", job.reason),
         };

@@ -184,11 +184,11 @@ mod tests {
     fn an_ended_job_says_when_and_after_how_many_rounds() {
         let mut job = Job::new();
         job.set_job_id("digits".to_owned());
-        job.set_phase(JobPhase::JOB_DONE);
+        job.set_phase(JobPhase::JOB_COMPLETED);
         job.set_finished_at_ms(86_400_000);
         job.set_rounds_committed(60);
         let text = how_it_ended(&job);
-        assert!(text.starts_with("job digits has ended already: it succeeded "), "{text}");
+        assert!(text.starts_with("job digits has ended already: it completed "), "{text}");
         assert!(text.ends_with(" days ago, after 60 rounds"), "{text}");
     }
 }

@@ -98,7 +98,7 @@ pub fn run(context: &Context, command: Flower) -> Result<()> {
     let verdict = rounds::verdict(&job);
     // The error says how the job ended.
     if verdict.is_ok() || output.is_json() {
-        output.done(format!("job {name} is done"), &job_json(&job));
+        output.done(format!("job {name} completed"), &job_json(&job));
     }
     verdict
 }

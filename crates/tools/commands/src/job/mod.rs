@@ -218,7 +218,7 @@ fn elements_json(job: &JobMessage) -> Value {
     let Some(counts) = job.elements.as_ref() else { return Value::Null };
     json!({
         "count": counts.get_count(), "waiting": counts.get_waiting(), "running": counts.get_running(),
-        "done": counts.get_done(), "failed": counts.get_failed(),
+        "completed": counts.get_completed(), "failed": counts.get_failed(),
     })
 }
 
@@ -258,9 +258,11 @@ fn show(context: &Context, response: &GetJobResponse, waits: String) {
     }
     if let Some(counts) = job.elements.as_ref() {
         let (waiting, running) = (counts.get_waiting(), counts.get_running());
-        let (done, failed) = (counts.get_done(), counts.get_failed());
-        let text =
-            format!("{}: {waiting} waiting, {running} running, {done} done, {failed} failed", counts.get_count());
+        let (completed, failed) = (counts.get_completed(), counts.get_failed());
+        let text = format!(
+            "{}: {waiting} waiting, {running} running, {completed} completed, {failed} failed",
+            counts.get_count()
+        );
         pairs.push(("elements", text));
     }
     pairs.push(("result", brief(job.get_result_json())));

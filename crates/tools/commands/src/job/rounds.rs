@@ -155,7 +155,7 @@ pub(crate) fn round_line(round: &Round, leader: &str) -> String {
 /// The predicate of a sentence about a job.
 pub(crate) fn phase_in_words(phase: JobPhase) -> &'static str {
     match phase {
-        JobPhase::JOB_DONE => "succeeded",
+        JobPhase::JOB_COMPLETED => "completed",
         JobPhase::JOB_FAILED => "failed",
         JobPhase::JOB_CANCELLED => "was cancelled",
         JobPhase::JOB_REJECTED => "was stopped because its gradients were rejected",
@@ -167,7 +167,7 @@ pub(crate) fn phase_in_words(phase: JobPhase) -> &'static str {
 /// Fails unless the job has succeeded.
 pub(crate) fn verdict(job: &Job) -> Result<()> {
     let (name, how) = (job.get_job_id(), phase_in_words(job.get_phase()));
-    if job.get_phase() == JobPhase::JOB_DONE {
+    if job.get_phase() == JobPhase::JOB_COMPLETED {
         return Ok(());
     }
     let reason = if job.get_reason().is_empty() { "no reason is recorded" } else { job.get_reason() };
@@ -181,7 +181,7 @@ pub(crate) fn verdict(job: &Job) -> Result<()> {
 /// Whether the phase is final.
 pub(crate) fn is_over(phase: JobPhase) -> bool {
     match phase {
-        JobPhase::JOB_DONE | JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => true,
+        JobPhase::JOB_COMPLETED | JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => true,
         JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED => false,
     }
 }
@@ -225,7 +225,7 @@ pub(crate) fn follow(context: &Context, client: &Client, name: &str, lines: bool
     if job.get_mismatches() > 0 && !has_warned {
         warn_of_mismatches(context, name);
     }
-    if job.get_phase() == JobPhase::JOB_DONE && !job.get_reason().is_empty() {
+    if job.get_phase() == JobPhase::JOB_COMPLETED && !job.get_reason().is_empty() {
         let reason = job.get_reason();
         context.output.note(format_args!("warning: {reason}; the model is final; try: gridctl job logs {name}"));
     }
@@ -256,7 +256,7 @@ pub(crate) fn settled(client: &Client, job: &Job) -> Result<Job> {
         let mut answer = client.get_job(job.get_job_id())?;
         let over = |task: &Task| matches!(task.get_status(), TaskStatus::COMPLETED | TaskStatus::FAILED);
         let all_over = answer.get_tasks().iter().all(over);
-        let done = answer.get_job().get_phase() == JobPhase::JOB_DONE;
+        let done = answer.get_job().get_phase() == JobPhase::JOB_COMPLETED;
         // Only jobs that succeed have a result.
         if all_over || !done || begin.elapsed() > timeout {
             return Ok(answer.take_job());
@@ -322,7 +322,7 @@ mod tests {
     fn only_a_job_that_is_done_has_succeeded() {
         let mut job = Job::new();
         job.set_job_id("digits".to_owned());
-        job.set_phase(JobPhase::JOB_DONE);
+        job.set_phase(JobPhase::JOB_COMPLETED);
         assert!(verdict(&job).is_ok());
         job.set_phase(JobPhase::JOB_FAILED);
         job.set_reason("the script raised ValueError".to_owned());

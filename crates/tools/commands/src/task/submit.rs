@@ -221,7 +221,7 @@ impl TaskFlags {
 /// for a new one.
 fn check_not_ended(task: &Task) -> Result<()> {
     let how = match task.get_status() {
-        TaskStatus::COMPLETED => "succeeded",
+        TaskStatus::COMPLETED => "completed",
         TaskStatus::FAILED => "failed",
         TaskStatus::PENDING | TaskStatus::ASSIGNED | TaskStatus::RUNNING => return Ok(()),
     };
@@ -304,7 +304,7 @@ mod tests {
         task.set_status(TaskStatus::COMPLETED);
         task.set_completed_at(86_400);
         let failure = check_not_ended(&task).unwrap_err().to_string();
-        assert!(failure.starts_with("task x has ended already: it succeeded "), "{failure}");
+        assert!(failure.starts_with("task x has ended already: it completed "), "{failure}");
     }
 
     #[test]

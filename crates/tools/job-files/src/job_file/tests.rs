@@ -171,7 +171,7 @@ fn each_mistake_is_one_line_that_names_its_place() {
         (format!("{command}task.run_timeout = \"soon\"\n"), "invalid duration \"soon\""),
         (
             format!("{command}task.depends_on = [{{task = \"a\", when = \"never\"}}]\n"),
-            "expected \"TASK\" or { task = \"TASK\", when = \"succeeded, failed or ended\" }",
+            "expected \"TASK\" or { task = \"TASK\", when = \"completed, failed or ended\" }",
         ),
         (format!("{command}task.depends_on = [3]\n"), "in `task.depends_on`"),
         (format!("{command}name = 3\n"), "integer `3`, expected a string in `name`"),

@@ -20,10 +20,10 @@ pub fn tally(rows: &dyn Rows) -> Result<BTreeMap<&'static str, u64>, RowsError> 
     let mut jobs = Vec::new();
     views::job_rows(rows, |row| {
         add("job", 1);
-        add("job done", u64::from(row.get_job().phase == JobPhase::JOB_DONE));
+        add("job done", u64::from(row.get_job().phase == JobPhase::JOB_COMPLETED));
         if row.get_job().get_spec().field_type == "train" {
             add("train job", 1);
-            add("train job done", u64::from(row.get_job().phase == JobPhase::JOB_DONE));
+            add("train job done", u64::from(row.get_job().phase == JobPhase::JOB_COMPLETED));
             add("round committed", row.get_job().rounds_committed);
             add("gradient accepted", row.get_job().accepted);
             add("gradient compared", row.get_job().compared);
@@ -59,7 +59,7 @@ fn count_task(row: &TaskRow, add: &mut impl FnMut(&'static str, u64)) {
     add("task", 1);
     add("attempt", u64::from(task.attempt));
     match task.phase {
-        Phase::PHASE_SUCCEEDED => add("task succeeded", 1),
+        Phase::PHASE_COMPLETED => add("task completed", 1),
         Phase::PHASE_CANCELLED => add("task cancelled", 1),
         Phase::PHASE_DEPENDENCY_FAILED => add("task without its dependency", 1),
         _ => add("task failed", 1),

@@ -85,7 +85,7 @@ impl Training {
         }
         let may_be_refused = self.not_finite.contains(&scenario.name);
         match job.phase {
-            JobPhase::JOB_DONE => {
+            JobPhase::JOB_COMPLETED => {
                 let last = expected.models.last().map(|digest| digest.to_vec());
                 if job.model_version != scenario.rounds || Some(&job.model_digest) != last.as_ref() {
                     broken.push(format!("its last model, {}, is not that of the undisturbed run", job.model_version));

@@ -260,7 +260,7 @@ impl Cluster {
             }
             JobPhase::JOB_RUNNING => self.contribute(node_id, &task_id, epoch),
             JobPhase::JOB_PAUSED => {}
-            JobPhase::JOB_DONE => {
+            JobPhase::JOB_COMPLETED => {
                 let report = ReportResult {
                     task_id,
                     epoch,
@@ -422,7 +422,7 @@ fn undisturbed(workers: usize, trainers: u32) -> JobRow {
 
 fn assert_complete(job: &JobRow) {
     let job = job.get_job();
-    assert_eq!(job.phase, JobPhase::JOB_DONE, "{}", job.reason);
+    assert_eq!(job.phase, JobPhase::JOB_COMPLETED, "{}", job.reason);
     assert_eq!((job.rounds_committed, job.accepted), (ROUNDS, ROUNDS * u64::from(SHARDS)));
     assert_eq!((job.stale, job.rejected, job.mismatches), (0, 0, 0));
     assert_eq!(job.result_json, "{}");

@@ -94,7 +94,7 @@ fn trainers_of_a_job_that_is_done_have_the_time_they_need() {
     let mut world = World::settled();
     world.trainers(1, 1);
     let mut job = train_job(0.0);
-    job.mut_job().phase = JobPhase::JOB_DONE;
+    job.mut_job().phase = JobPhase::JOB_COMPLETED;
     job.mut_job().finished_at_ms = cluster(&world) as i64;
     job.open_tasks = 1;
     world.job(&job);

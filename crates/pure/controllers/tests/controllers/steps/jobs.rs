@@ -229,7 +229,7 @@ fn an_array_goes_through_its_window_under_changing_leaders_and_each_element_runs
         }
         group.settle();
         let row = views::job_row(&group.rows, "a").expect("rows in memory can be read").expect("the job exists");
-        if row.get_job().phase == JobPhase::JOB_DONE {
+        if row.get_job().phase == JobPhase::JOB_COMPLETED {
             break;
         }
         let open = views::shown_tasks(&group.rows, &row).expect("rows in memory can be read");
@@ -249,7 +249,7 @@ fn an_array_goes_through_its_window_under_changing_leaders_and_each_element_runs
         }
     }
     let row = views::job_row(&group.rows, "a").expect("rows in memory can be read").expect("the job exists");
-    assert_eq!((row.get_job().phase, row.elements_done, ran), (JobPhase::JOB_DONE, 500, 500));
+    assert_eq!((row.get_job().phase, row.elements_completed, ran), (JobPhase::JOB_COMPLETED, 500, 500));
     assert_eq!(check_invariants(&group.rows).expect("rows in memory can be read"), Vec::<String>::new());
 }
 

@@ -51,7 +51,7 @@ fn loose_rounds_survive_lost_leaders_workers_and_proposals() {
                     cluster.workers[killed].trainers.clear();
                 }
             });
-            assert_eq!(job.get_job().phase, JobPhase::JOB_DONE, "{rule}, worker {killed}: {}", job.get_job().reason);
+            assert_eq!(job.get_job().phase, JobPhase::JOB_COMPLETED, "{rule}, worker {killed}: {}", job.get_job().reason);
             assert_eq!((elections, dead), (2, true));
             audit(&cluster);
         }
@@ -65,7 +65,7 @@ fn an_unanswered_shard_is_left_out_at_every_deadline() {
     });
     cluster.unanswered_shard = Some(4);
     let job = cluster.run(120_000, |_| ());
-    assert_eq!(job.get_job().phase, JobPhase::JOB_DONE, "{}", job.get_job().reason);
+    assert_eq!(job.get_job().phase, JobPhase::JOB_COMPLETED, "{}", job.get_job().reason);
     let audit = audit(&cluster);
     assert_eq!((audit.rounds_by_deadline, audit.accepted), (ROUNDS, ROUNDS * u64::from(SHARDS - 1)));
 }
@@ -76,7 +76,7 @@ fn a_shard_is_taken_from_a_trainer_that_hangs() {
         (train.round_deadline_ms, train.extensions_max) = (300, 3);
     });
     let job = cluster.run(240_000, |_| ());
-    assert_eq!(job.get_job().phase, JobPhase::JOB_DONE, "{}", job.get_job().reason);
+    assert_eq!(job.get_job().phase, JobPhase::JOB_COMPLETED, "{}", job.get_job().reason);
     let audit = audit(&cluster);
     assert_eq!((audit.accepted, audit.rounds_by_deadline), (ROUNDS * u64::from(SHARDS), 0));
     assert!(audit.extensions >= 1);
@@ -101,7 +101,7 @@ fn a_paused_job_waits_and_continues() {
             assert_eq!(cluster.propose_one(Kind::resume_job(resume)).outcome, Outcome::OK);
         }
     });
-    assert_eq!((job.get_job().phase, paused_for), (JobPhase::JOB_DONE, 1_000), "{}", job.get_job().reason);
+    assert_eq!((job.get_job().phase, paused_for), (JobPhase::JOB_COMPLETED, 1_000), "{}", job.get_job().reason);
     let audit = audit(&cluster);
     assert_eq!((audit.accepted, audit.extensions), (ROUNDS * u64::from(SHARDS), 2));
 }
@@ -122,7 +122,7 @@ fn all_shards_take_part_equally_often_also_with_a_slow_trainer() {
                 took_part.push(rows.iter().filter(|row| !row.digest.is_empty()).map(|row| row.shard).collect());
             }
         });
-        assert_eq!(job.get_job().phase, JobPhase::JOB_DONE, "{}", job.get_job().reason);
+        assert_eq!(job.get_job().phase, JobPhase::JOB_COMPLETED, "{}", job.get_job().reason);
         let count = |from: usize| -> Vec<u64> {
             let rounds = |shard| took_part[from..].iter().filter(|shards| shards.contains(&shard)).count() as u64;
             (0..shards).map(rounds).collect()

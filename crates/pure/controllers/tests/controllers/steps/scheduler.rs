@@ -153,7 +153,7 @@ fn blocked_suspended_and_finished_tasks_are_not_placed() {
     }
     let mut done = pending(3);
     done.mut_task().status = TaskStatus::COMPLETED;
-    done.mut_task().phase = Phase::PHASE_SUCCEEDED;
+    done.mut_task().phase = Phase::PHASE_COMPLETED;
     world.task(done);
     assert_eq!(placed(&world.step(vec![])), vec![]);
 }

@@ -187,13 +187,13 @@ pub(crate) fn element_ended(
     let chunk_number = u64::from(index / ARRAY_CHUNK);
     let mut chunk: ArrayChunkRow = read::array_chunk(&machine.rows, sequence, chunk_number)?.unwrap_or_default();
     assert!(
-        !is_marked(&chunk.done, index) && !is_marked(&chunk.failed, index),
+        !is_marked(&chunk.completed, index) && !is_marked(&chunk.failed, index),
         "element {index} of {} ended twice",
         task.job_id
     );
     if task.status == TaskStatus::COMPLETED {
-        mark(&mut chunk.done, index, true);
-        job_row.elements_done += 1;
+        mark(&mut chunk.completed, index, true);
+        job_row.elements_completed += 1;
     } else {
         mark(&mut chunk.failed, index, true);
         job_row.elements_failed += 1;

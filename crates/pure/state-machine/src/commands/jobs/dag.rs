@@ -2,7 +2,7 @@
 //!
 //! The command that submits the job makes all its tasks, each after those that it depends on. So a
 //! cycle can't be written, and the job's row needs no copy of the tasks. The job has ended when all
-//! its tasks have. It is DONE unless a task failed unexpectedly.
+//! its tasks have. It is COMPLETED unless a task failed unexpectedly.
 
 use raftgrid_proto::limits::{RESULT_BYTES_MAX, TASK_DATA_BYTES_MAX};
 use std::collections::{BTreeMap, BTreeSet};

@@ -134,7 +134,7 @@ fn find_array(machine: &Machine<'_>, job_id: &str) -> Result<JobRow, Fault> {
 pub(crate) fn retry(machine: &mut Machine<'_>, command: &RetryElements) -> Handled {
     let mut row = find_array(machine, &command.job_id)?;
     let count = u64::from(element_count(row.get_job().get_spec()));
-    let all_ended = row.elements_done + row.elements_failed == count;
+    let all_ended = row.elements_completed + row.elements_failed == count;
     if row.get_job().phase != JobPhase::JOB_FAILED || !all_ended {
         let phase = phase_name(row.get_job().phase);
         let why =

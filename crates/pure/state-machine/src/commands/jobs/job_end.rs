@@ -41,7 +41,7 @@ pub(crate) fn end_job(
 pub(crate) fn done(machine: &mut Machine<'_>, mut row: JobRow) -> Result<(), Fault> {
     let sequence = row.sequence;
     let now = machine.now_ms() as i64;
-    row.mut_job().phase = JobPhase::JOB_DONE;
+    row.mut_job().phase = JobPhase::JOB_COMPLETED;
     row.mut_job().finished_at_ms = now;
     JobTable::put_and_count(machine, row)?;
     writes::delete_keys_of_job(machine, sequence)?;
@@ -148,7 +148,7 @@ fn late_failure(row: &TaskRow) -> Option<String> {
 fn trainer_ended(machine: &mut Machine<'_>, task_row: &TaskRow, mut job_row: JobRow) -> Result<Option<JobEnd>, Fault> {
     let (task, job) = (task_row.get_task(), job_row.get_job());
     let completed = task.status == TaskStatus::COMPLETED;
-    if job.phase == JobPhase::JOB_DONE {
+    if job.phase == JobPhase::JOB_COMPLETED {
         if completed && job.result_json.is_empty() && !task.result_data.is_empty() {
             job_row.mut_job().result_json = task.result_data.clone();
             JobTable::put(machine, job_row);

@@ -15,7 +15,7 @@ pub(crate) enum JobEnd {
 /// Whether the phase is final.
 pub(crate) fn is_over(phase: JobPhase) -> bool {
     match phase {
-        JobPhase::JOB_DONE | JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => true,
+        JobPhase::JOB_COMPLETED | JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => true,
         JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED => false,
     }
 }
@@ -24,7 +24,7 @@ pub(crate) fn phase_name(phase: JobPhase) -> &'static str {
     match phase {
         JobPhase::JOB_INIT => "INIT",
         JobPhase::JOB_RUNNING => "RUNNING",
-        JobPhase::JOB_DONE => "DONE",
+        JobPhase::JOB_COMPLETED => "COMPLETED",
         JobPhase::JOB_FAILED => "FAILED",
         JobPhase::JOB_CANCELLED => "CANCELLED",
         JobPhase::JOB_PAUSED => "PAUSED",
@@ -36,7 +36,7 @@ pub(crate) fn require_running(phase: JobPhase, job_id: &str) -> Result<(), Fault
     match phase {
         JobPhase::JOB_RUNNING => Ok(()),
         JobPhase::JOB_INIT
-        | JobPhase::JOB_DONE
+        | JobPhase::JOB_COMPLETED
         | JobPhase::JOB_FAILED
         | JobPhase::JOB_CANCELLED
         | JobPhase::JOB_PAUSED

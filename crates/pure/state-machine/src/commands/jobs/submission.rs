@@ -255,7 +255,7 @@ pub(crate) fn fail(machine: &mut Machine<'_>, command: &FailJob) -> Handled {
             row.mut_job().reason = cut(&command.reason);
             JobTable::put(machine, row);
         }
-        JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_DONE | JobPhase::JOB_CANCELLED => {
+        JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_COMPLETED | JobPhase::JOB_CANCELLED => {
             return Err(invalid("phase", format!("must be FAILED, PAUSED or REJECTED, is {}", phase_name(phase))));
         }
     }
@@ -271,7 +271,7 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
         JobPhase::JOB_INIT | JobPhase::JOB_RUNNING => {
             return Ok(CommandReply { id: job.job_id.clone(), ..machine.existing(job.revision) });
         }
-        JobPhase::JOB_DONE | JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => {
+        JobPhase::JOB_COMPLETED | JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => {
             return Err(precondition(format!("job {} has ended already: it is {}", job.job_id, phase_name(job.phase))));
         }
     }

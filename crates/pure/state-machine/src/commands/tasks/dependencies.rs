@@ -62,14 +62,14 @@ pub(crate) fn evaluate(task: &Task, row: &TaskRow, condition: Condition) -> Verd
     let succeeded = task.status == TaskStatus::COMPLETED;
     match condition {
         Condition::WHEN_ENDED => Verdict::Met,
-        Condition::WHEN_SUCCEEDED if succeeded => Verdict::Met,
+        Condition::WHEN_COMPLETED if succeeded => Verdict::Met,
         Condition::WHEN_FAILED if !succeeded => Verdict::Met,
-        Condition::WHEN_SUCCEEDED => Verdict::Unsatisfiable(Unsatisfiable {
+        Condition::WHEN_COMPLETED => Verdict::Unsatisfiable(Unsatisfiable {
             reason: format!("needs the success of task {id}, which failed: {}", task.failure_reason),
             unneeded: row.unneeded,
         }),
         Condition::WHEN_FAILED => Verdict::Unsatisfiable(Unsatisfiable {
-            reason: format!("needed only if task {id} fails, which succeeded"),
+            reason: format!("needed only if task {id} fails, which completed"),
             unneeded: true,
         }),
     }
@@ -112,7 +112,7 @@ pub(crate) fn waiting_for_failure(machine: &Machine<'_>, sequence: u64) -> Resul
     let prefix = keys::number(sequence);
     let mut waiting = Vec::new();
     machine.rows.scan(Table::Dependent, &prefix, &keys::after_prefix(&prefix), &mut |key, value| {
-        if value != [Condition::WHEN_SUCCEEDED as u8] {
+        if value != [Condition::WHEN_COMPLETED as u8] {
             waiting.extend(keys::last_number(key));
         }
         true

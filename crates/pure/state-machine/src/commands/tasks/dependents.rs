@@ -130,7 +130,7 @@ fn task(machine: &Machine<'_>, sequence: u64) -> Result<TaskRow, Fault> {
 }
 
 fn condition(code: u8) -> Option<Condition> {
-    [Condition::WHEN_SUCCEEDED, Condition::WHEN_FAILED, Condition::WHEN_ENDED]
+    [Condition::WHEN_COMPLETED, Condition::WHEN_FAILED, Condition::WHEN_ENDED]
         .into_iter()
         .find(|condition| *condition as u8 == code)
 }

@@ -64,7 +64,7 @@ pub(crate) fn complete(machine: &mut Machine<'_>, mut row: TaskRow, result_data:
     let now = machine.now_s();
     let task = row.mut_task();
     task.status = TaskStatus::COMPLETED;
-    task.phase = Phase::PHASE_SUCCEEDED;
+    task.phase = Phase::PHASE_COMPLETED;
     task.completed_at = now;
     task.result_data = result_data.to_owned();
     task.failure_reason.clear();
@@ -84,7 +84,7 @@ fn end_of(phase: Phase) -> AttemptEnd {
         | Phase::PHASE_LEASED
         | Phase::PHASE_ACTIVE
         | Phase::PHASE_STOPPING
-        | Phase::PHASE_SUCCEEDED
+        | Phase::PHASE_COMPLETED
         | Phase::PHASE_ERROR
         | Phase::PHASE_RETRIES_EXHAUSTED
         | Phase::PHASE_DEPENDENCY_FAILED => AttemptEnd::ATTEMPT_FAILED,

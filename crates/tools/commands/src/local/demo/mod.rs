@@ -121,7 +121,7 @@ fn act(global: &Global, args: &Demo, directory: &Path, interrupt: &Interrupt) ->
             if troubled { "   # the leader is killed twice, a worker once" } else { "" }
         ));
         let record = train_once(&stage, &train, steps)?;
-        line(format_args!("job {name} is done after {} ms", thousands(record.all_ms)));
+        line(format_args!("job {name} completed after {} ms", thousands(record.all_ms)));
         records.push(record);
     }
     Ok(records)
