@@ -13,7 +13,7 @@ mkdir -p "$root/$package" "$out/$package"
 
 # protoc derives the imports of the generated modules from the paths of the .proto files. So the
 # files are copied to the path of the Python package.
-for name in agent artifact auth cluster job kv ml task types; do
+for name in artifact auth cluster job kv ml task types workerd; do
   sed "s#\"raftgrid/v1/#\"$package/#" "$here/../proto/raftgrid/v1/$name.proto" > "$root/$package/$name.proto"
 done
 "$python" -m grpc_tools.protoc -I "$root" --python_out="$out" --pyi_out="$out" --grpc_python_out="$out" \

@@ -12,7 +12,7 @@ from refusals import refuse
 import raftgrid
 from raftgrid import shard_seed
 from raftgrid._client import crc32c
-from raftgrid._generated import agent_pb2, agent_pb2_grpc, ml_pb2, ml_pb2_grpc, types_pb2
+from raftgrid._generated import workerd_pb2, workerd_pb2_grpc, ml_pb2, ml_pb2_grpc, types_pb2
 from raftgrid._generated.wire_limits import CHUNK_BYTES_MAX
 from raftgrid._tensors import gradient_encoding, tensor_file
 from raftgrid._trainer import sealed_files
@@ -21,7 +21,7 @@ TOKEN = "a-token"
 OPTIONS = [("grpc.max_receive_message_length", 4 * CHUNK_BYTES_MAX), ("grpc.so_reuseport", 0)]
 
 
-class FakeWorkerd(agent_pb2_grpc.AgentServiceServicer, ml_pb2_grpc.MLWorkerServiceServicer):
+class FakeWorkerd(workerd_pb2_grpc.WorkerdServiceServicer, ml_pb2_grpc.MLWorkerServiceServicer):
     """`faults` has a list of functions for each method. Each call takes one, and calls it first."""
 
     def __init__(self, num_shards=2, rounds=2, seed=7):
@@ -53,7 +53,7 @@ class FakeWorkerd(agent_pb2_grpc.AgentServiceServicer, ml_pb2_grpc.MLWorkerServi
 
     def start(self):
         self.server = grpc.server(futures.ThreadPoolExecutor(max_workers=8), options=OPTIONS)
-        agent_pb2_grpc.add_AgentServiceServicer_to_server(self, self.server)
+        workerd_pb2_grpc.add_WorkerdServiceServicer_to_server(self, self.server)
         ml_pb2_grpc.add_MLWorkerServiceServicer_to_server(self, self.server)
         self.port = self.server.add_insecure_port(f"127.0.0.1:{self.port}")
         assert self.port != 0
@@ -73,7 +73,7 @@ class FakeWorkerd(agent_pb2_grpc.AgentServiceServicer, ml_pb2_grpc.MLWorkerServi
 
     def Hello(self, request, context):
         self._enter("Hello", context)
-        return agent_pb2.HelloResponse(
+        return workerd_pb2.HelloResponse(
             job_id="job-1",
             task_id="task-1",
             attempt=1,
@@ -88,11 +88,11 @@ class FakeWorkerd(agent_pb2_grpc.AgentServiceServicer, ml_pb2_grpc.MLWorkerServi
     def SetResult(self, request, context):
         self._enter("SetResult", context)
         self.results.append(request.result_json)
-        return agent_pb2.SetResultResponse()
+        return workerd_pb2.SetResultResponse()
 
     def ShouldStop(self, request, context):
         self._enter("ShouldStop", context)
-        return agent_pb2.ShouldStopResponse(stop=self.stop, reason="drained")
+        return workerd_pb2.ShouldStopResponse(stop=self.stop, reason="drained")
 
     def _collect(self, chunks):
         """Checks all chunks. Returns the first one and the file."""

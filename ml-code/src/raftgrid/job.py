@@ -312,7 +312,7 @@ def init(*, rounds: Optional[int] = None, num_shards: Optional[int] = None, seed
         AccessDenied: the worker doesn't know this process.
         RaftgridError: an argument or a variable is invalid, or this process is a fork.
     """
-    address = os.environ.get("RAFTGRID_AGENT", "")
+    address = os.environ.get("RAFTGRID_TASK_API", "")
     if address:
         job = Job(WorkerdBackend(address, os.environ.get("RAFTGRID_TOKEN", "")))
         if job.num_shards and os.environ.get("OMP_NUM_THREADS") == "1":

@@ -65,7 +65,7 @@ def test_a_private_job_uploads_no_state(monkeypatch):
 
 def test_a_cluster_gets_no_gradient_with_public_noise_of_opacus(monkeypatch):
     workerd = FakeWorkerd(num_shards=1, rounds=1).start()
-    monkeypatch.setenv("RAFTGRID_AGENT", f"127.0.0.1:{workerd.port}")
+    monkeypatch.setenv("RAFTGRID_TASK_API", f"127.0.0.1:{workerd.port}")
     monkeypatch.setenv("RAFTGRID_TOKEN", TOKEN)
     monkeypatch.setitem(sys.modules, "opacus", types.ModuleType("opacus"))
     try:

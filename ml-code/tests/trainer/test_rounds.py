@@ -122,7 +122,7 @@ def train(job, rule, encoding=None, state=False):
 @pytest.fixture
 def workerd(monkeypatch):
     workerd = FakeWorkerd(num_shards=3, rounds=3).start()
-    monkeypatch.setenv("RAFTGRID_AGENT", f"127.0.0.1:{workerd.port}")
+    monkeypatch.setenv("RAFTGRID_TASK_API", f"127.0.0.1:{workerd.port}")
     monkeypatch.setenv("RAFTGRID_TOKEN", TOKEN)
     yield workerd
     workerd.halt()
@@ -130,7 +130,7 @@ def workerd(monkeypatch):
 
 def local(monkeypatch, *args, **kwargs):
     with monkeypatch.context() as patch:
-        patch.delenv("RAFTGRID_AGENT", raising=False)
+        patch.delenv("RAFTGRID_TASK_API", raising=False)
         return train(raftgrid.init(num_shards=3, rounds=3, seed=7), *args, **kwargs)
 
 

@@ -24,7 +24,7 @@ def workerd(monkeypatch):
     workerd = FakeWorkerd(num_shards=SHARDS, rounds=ROUNDS).start()
     workerd.store = Store()
     replica = Replica(Table(), workerd.store)
-    monkeypatch.setenv("RAFTGRID_AGENT", f"127.0.0.1:{workerd.port}")
+    monkeypatch.setenv("RAFTGRID_TASK_API", f"127.0.0.1:{workerd.port}")
     monkeypatch.setenv("RAFTGRID_TOKEN", TOKEN)
     monkeypatch.setenv("RAFTGRID_ENDPOINTS", replica.address)
     yield workerd
@@ -52,7 +52,7 @@ def train(job, defers=lambda step: True, until=None, noise=0.0):
 
 
 def local_model(monkeypatch):
-    monkeypatch.delenv("RAFTGRID_AGENT")
+    monkeypatch.delenv("RAFTGRID_TASK_API")
     job = raftgrid.init(rounds=ROUNDS, num_shards=SHARDS, seed=7)
     train(job)
     job.load_final()

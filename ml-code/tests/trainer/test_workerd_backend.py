@@ -31,7 +31,7 @@ def workerd(monkeypatch):
     # The gradients of these tests are tiny, but take the way of large ones.
     monkeypatch.setattr(workerd_backend, "ONE_CHUNK_BYTES_MAX", 0)
     workerd = FakeWorkerd().start()
-    monkeypatch.setenv("RAFTGRID_AGENT", f"127.0.0.1:{workerd.port}")
+    monkeypatch.setenv("RAFTGRID_TASK_API", f"127.0.0.1:{workerd.port}")
     monkeypatch.setenv("RAFTGRID_TOKEN", TOKEN)
     yield workerd
     workerd.halt()
@@ -59,7 +59,7 @@ def train(job, model, optimizer=None):
 
 def local_sha256(monkeypatch, num_shards=2, rounds=2, seed=7):
     with monkeypatch.context() as patch:
-        patch.delenv("RAFTGRID_AGENT")
+        patch.delenv("RAFTGRID_TASK_API")
         job = raftgrid.init(num_shards=num_shards, rounds=rounds, seed=seed)
         train(job, params())
         return job.model_sha256

@@ -216,7 +216,7 @@ fn errors_have_a_status_and_a_code() {
     curl.post("JobService/List", r#"{"colour": 1}"#).assert_error(400, "INVALID_ARGUMENT", "colour");
     curl.post("JobService/List", "{} {}").assert_error(400, "INVALID_ARGUMENT", "trailing");
     curl.post("TaskService/CancelTask", r#"{"taskId": "none"}"#).assert_error(404, "NOT_FOUND", "");
-    for hidden in ["PeerService/Propose", "TaskService/Session", "AgentService/Hello"] {
+    for hidden in ["PeerService/Propose", "TaskService/Session", "WorkerdService/Hello"] {
         curl.post(hidden, "{}").assert_error(404, "NOT_FOUND", "openapi.json");
     }
     curl.with("-d", "{}").get("/v1/JobService/List").assert_error(415, "INVALID_ARGUMENT", "Content-Type");

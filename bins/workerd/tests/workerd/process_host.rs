@@ -238,7 +238,7 @@ fn a_train_task_gets_the_reproducible_environment_and_its_job_s_numbers() {
         ("OPENBLAS_NUM_THREADS", "1"),
         ("PYTHONHASHSEED", "0"),
         ("OPENBLAS_CORETYPE", "Haswell"),
-        ("RAFTGRID_AGENT", "127.0.0.1:1"),
+        ("RAFTGRID_TASK_API", "127.0.0.1:1"),
         ("RAFTGRID_JOB", "digits"),
         ("RAFTGRID_TASK", "task-7"),
         ("RAFTGRID_ATTEMPT", "1"),

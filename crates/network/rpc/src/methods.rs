@@ -93,9 +93,9 @@ methods! {
     INIT_MODEL [Train, audited]: ClientStreaming "/raftgrid.v1.MLWorkerService/InitModel" (InitModelChunk) -> Ack;
     NEXT_SHARDS [Train]: Unary "/raftgrid.v1.MLWorkerService/NextShards" (NextShardsRequest) -> NextShardsResponse;
 
-    HELLO [OtherPort]: Unary "/raftgrid.v1.AgentService/Hello" (HelloRequest) -> HelloResponse;
-    SET_RESULT [OtherPort]: Unary "/raftgrid.v1.AgentService/SetResult" (SetResultRequest) -> SetResultResponse;
-    SHOULD_STOP [OtherPort]: Unary "/raftgrid.v1.AgentService/ShouldStop" (ShouldStopRequest) -> ShouldStopResponse;
+    HELLO [OtherPort]: Unary "/raftgrid.v1.WorkerdService/Hello" (HelloRequest) -> HelloResponse;
+    SET_RESULT [OtherPort]: Unary "/raftgrid.v1.WorkerdService/SetResult" (SetResultRequest) -> SetResultResponse;
+    SHOULD_STOP [OtherPort]: Unary "/raftgrid.v1.WorkerdService/ShouldStop" (ShouldStopRequest) -> ShouldStopResponse;
 
     PUT_ARTIFACT [Write, audited]: ClientStreaming "/raftgrid.v1.ArtifactService/Put" (PutArtifactChunk) -> PutArtifactResponse;
     GET_ARTIFACT [Read]: ServerStreaming "/raftgrid.v1.ArtifactService/Get" (GetArtifactRequest) -> ArtifactChunk;

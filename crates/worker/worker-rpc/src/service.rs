@@ -80,7 +80,7 @@ impl TaskApiServer {
         Ok(Self { _server: server, port })
     }
 
-    /// Returns host:port, which tasks get as RAFTGRID_AGENT.
+    /// Returns host:port, which tasks get as RAFTGRID_TASK_API.
     pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port)
     }

@@ -228,7 +228,7 @@ pub struct ProcessHost {
 }
 
 impl ProcessHost {
-    /// Creates a host. Tasks get `task_api_address` as RAFTGRID_AGENT.
+    /// Creates a host. Tasks get `task_api_address` as RAFTGRID_TASK_API.
     pub fn new(
         config: WorkerConfig,
         dir: WorkerDir,

@@ -63,7 +63,7 @@ struct CallQueues {
 
 impl Worker {
     /// Registers the worker and starts to accept tasks. Tasks get `task_api_address` as
-    /// RAFTGRID_AGENT.
+    /// RAFTGRID_TASK_API.
     pub fn start(
         mut config: WorkerConfig,
         dir: WorkerDir,

@@ -13,14 +13,14 @@ class JobPhase(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     JOB_INIT: _ClassVar[JobPhase]
     JOB_RUNNING: _ClassVar[JobPhase]
-    JOB_DONE: _ClassVar[JobPhase]
+    JOB_COMPLETED: _ClassVar[JobPhase]
     JOB_FAILED: _ClassVar[JobPhase]
     JOB_CANCELLED: _ClassVar[JobPhase]
     JOB_PAUSED: _ClassVar[JobPhase]
     JOB_REJECTED: _ClassVar[JobPhase]
 JOB_INIT: JobPhase
 JOB_RUNNING: JobPhase
-JOB_DONE: JobPhase
+JOB_COMPLETED: JobPhase
 JOB_FAILED: JobPhase
 JOB_CANCELLED: JobPhase
 JOB_PAUSED: JobPhase
@@ -201,18 +201,18 @@ class Job(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., spec: _Optional[_Union[JobSpec, _Mapping]] = ..., phase: _Optional[_Union[JobPhase, str]] = ..., reason: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., rounds_committed: _Optional[int] = ..., model_version: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., model_artifact: _Optional[str] = ..., optimizer_state_artifact: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., result_json: _Optional[str] = ..., metrics_json: _Optional[str] = ..., accepted: _Optional[int] = ..., duplicates: _Optional[int] = ..., stale: _Optional[int] = ..., rejected: _Optional[int] = ..., mismatches: _Optional[int] = ..., compared: _Optional[int] = ..., task_ids: _Optional[_Iterable[str]] = ..., revision: _Optional[int] = ..., ledger_hash: _Optional[bytes] = ..., has_model: bool = ..., principal: _Optional[str] = ..., gang_generation: _Optional[int] = ..., gang_user_failures: _Optional[int] = ..., gang_infrastructure_failures: _Optional[int] = ..., elements: _Optional[_Union[ElementCounts, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., quarantined_nodes: _Optional[_Iterable[str]] = ..., rounds_by_deadline: _Optional[int] = ..., extensions: _Optional[int] = ...) -> None: ...
 
 class ElementCounts(_message.Message):
-    __slots__ = ("count", "waiting", "running", "done", "failed")
+    __slots__ = ("count", "waiting", "running", "completed", "failed")
     COUNT_FIELD_NUMBER: _ClassVar[int]
     WAITING_FIELD_NUMBER: _ClassVar[int]
     RUNNING_FIELD_NUMBER: _ClassVar[int]
-    DONE_FIELD_NUMBER: _ClassVar[int]
+    COMPLETED_FIELD_NUMBER: _ClassVar[int]
     FAILED_FIELD_NUMBER: _ClassVar[int]
     count: int
     waiting: int
     running: int
-    done: int
+    completed: int
     failed: int
-    def __init__(self, count: _Optional[int] = ..., waiting: _Optional[int] = ..., running: _Optional[int] = ..., done: _Optional[int] = ..., failed: _Optional[int] = ...) -> None: ...
+    def __init__(self, count: _Optional[int] = ..., waiting: _Optional[int] = ..., running: _Optional[int] = ..., completed: _Optional[int] = ..., failed: _Optional[int] = ...) -> None: ...
 
 class SubmitJobRequest(_message.Message):
     __slots__ = ("spec", "request_id", "fail_fast")

@@ -24,7 +24,7 @@ class Phase(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     PHASE_LEASED: _ClassVar[Phase]
     PHASE_ACTIVE: _ClassVar[Phase]
     PHASE_STOPPING: _ClassVar[Phase]
-    PHASE_SUCCEEDED: _ClassVar[Phase]
+    PHASE_COMPLETED: _ClassVar[Phase]
     PHASE_ERROR: _ClassVar[Phase]
     PHASE_RETRIES_EXHAUSTED: _ClassVar[Phase]
     PHASE_CANCELLED: _ClassVar[Phase]
@@ -62,7 +62,7 @@ class Operator(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
 
 class Condition(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
-    WHEN_SUCCEEDED: _ClassVar[Condition]
+    WHEN_COMPLETED: _ClassVar[Condition]
     WHEN_FAILED: _ClassVar[Condition]
     WHEN_ENDED: _ClassVar[Condition]
 
@@ -95,7 +95,7 @@ PHASE_SUSPENDED: Phase
 PHASE_LEASED: Phase
 PHASE_ACTIVE: Phase
 PHASE_STOPPING: Phase
-PHASE_SUCCEEDED: Phase
+PHASE_COMPLETED: Phase
 PHASE_ERROR: Phase
 PHASE_RETRIES_EXHAUSTED: Phase
 PHASE_CANCELLED: Phase
@@ -118,7 +118,7 @@ OP_AT_LEAST: Operator
 OP_AT_MOST: Operator
 OP_EXISTS: Operator
 OP_NOT_EXISTS: Operator
-WHEN_SUCCEEDED: Condition
+WHEN_COMPLETED: Condition
 WHEN_FAILED: Condition
 WHEN_ENDED: Condition
 REASON_UNSPECIFIED: FailureReason

@@ -36,7 +36,7 @@ from .._common.limits import (
     STREAM_TIMEOUT_S,
     UNARY_TIMEOUT_S,
 )
-from .._generated import agent_pb2, agent_pb2_grpc, ml_pb2, ml_pb2_grpc, types_pb2
+from .._generated import workerd_pb2, workerd_pb2_grpc, ml_pb2, ml_pb2_grpc, types_pb2
 from .._generated.wire_limits import CHUNK_BYTES_MAX, MESSAGE_BYTES_MAX, MODEL_BYTES_MAX
 from .._tensors.tensor_file import Buffer, File
 from ..errors import LeaseLost, RaftgridError, TransferError
@@ -89,7 +89,7 @@ class WorkerdBackend:
     def __init__(self, address: str, token: str) -> None:
         check_process()
         self._channel = grpc.insecure_channel(address, options=_OPTIONS)
-        self._task = agent_pb2_grpc.AgentServiceStub(self._channel)
+        self._task = workerd_pb2_grpc.WorkerdServiceStub(self._channel)
         self._ml = ml_pb2_grpc.MLWorkerServiceStub(self._channel)
         # On the wire, a stream of one message is a unary call, which needs no thread in Python.
         self._send_one_chunk = self._channel.unary_unary(
@@ -115,7 +115,7 @@ class WorkerdBackend:
         self.info = self._hello()
 
     def _hello(self) -> JobInfo:
-        request = agent_pb2.HelloRequest()
+        request = workerd_pb2.HelloRequest()
         response = self._call(
             "Hello", lambda: self._task.Hello(request, timeout=UNARY_TIMEOUT_S, metadata=self._metadata)
         )
@@ -323,7 +323,7 @@ class WorkerdBackend:
         check_process()
         try:
             response = self._task.ShouldStop(
-                agent_pb2.ShouldStopRequest(), timeout=UNARY_TIMEOUT_S, metadata=self._metadata
+                workerd_pb2.ShouldStopRequest(), timeout=UNARY_TIMEOUT_S, metadata=self._metadata
             )
         except grpc.RpcError as error:
             self._raise_if_final("ShouldStop", error)
@@ -334,7 +334,7 @@ class WorkerdBackend:
         return self._should_stop
 
     def set_result(self, result_json: str) -> None:
-        request = agent_pb2.SetResultRequest(result_json=result_json)
+        request = workerd_pb2.SetResultRequest(result_json=result_json)
         self._call("SetResult", lambda: self._task.SetResult(request, timeout=UNARY_TIMEOUT_S, metadata=self._metadata))
 
     def close(self) -> None:

@@ -14,7 +14,7 @@ use rustix::process::{kill_process, Pid, Signal};
 /// The module that looks for these files. Python imports it before the script.
 const HOOK: &str = include_str!("sitecustomize.py");
 /// This environment variable marks the processes of tasks.
-const TASK_MARK: &str = "RAFTGRID_AGENT=";
+const TASK_MARK: &str = "RAFTGRID_TASK_API=";
 
 /// A point at which a Python process can kill itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

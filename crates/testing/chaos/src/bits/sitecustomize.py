@@ -57,5 +57,5 @@ def install() -> None:
 
 
 # A worker also starts Python to check the interpreter. Those processes don't train.
-if "RAFTGRID_AGENT" in os.environ:
+if "RAFTGRID_TASK_API" in os.environ:
     install()

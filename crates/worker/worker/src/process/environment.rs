@@ -227,7 +227,7 @@ mod tests {
     fn raftgrid_s_names_are_not_a_task_s_to_set() {
         let mut variables = Variables::new();
         let json = BTreeMap::from([("RAFTGRID_TOKEN".to_owned(), "stolen".to_owned())]);
-        add_task_variables(&mut variables, &spec(&[("RAFTGRID_AGENT", "elsewhere")]), &json);
+        add_task_variables(&mut variables, &spec(&[("RAFTGRID_TASK_API", "elsewhere")]), &json);
         assert!(variables.is_empty());
     }
 

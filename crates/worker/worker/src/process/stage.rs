@@ -347,7 +347,7 @@ fn add_raftgrid_variables(
 ) {
     let endpoints = shared.plane.endpoints().unwrap_or_else(|| shared.config.endpoints.clone());
     let own = [
-        ("RAFTGRID_AGENT", shared.task_api_address.clone()),
+        ("RAFTGRID_TASK_API", shared.task_api_address.clone()),
         ("RAFTGRID_TOKEN", token.to_owned()),
         ("RAFTGRID_JOB", context.job_id.clone()),
         ("RAFTGRID_TASK", context.task_id.clone()),

@@ -3,7 +3,7 @@
 import grpc
 import warnings
 
-from raftgrid._generated import agent_pb2 as raftgrid_dot___generated_dot_agent__pb2
+from raftgrid._generated import workerd_pb2 as raftgrid_dot___generated_dot_workerd__pb2
 
 GRPC_GENERATED_VERSION = '1.76.0'
 GRPC_VERSION = grpc.__version__
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + ' but the generated code in raftgrid/_generated/agent_pb2_grpc.py depends on'
+        + ' but the generated code in raftgrid/_generated/workerd_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class AgentServiceStub(object):
+class WorkerdServiceStub(object):
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -35,23 +35,23 @@ class AgentServiceStub(object):
             channel: A grpc.Channel.
         """
         self.Hello = channel.unary_unary(
-                '/raftgrid.v1.AgentService/Hello',
-                request_serializer=raftgrid_dot___generated_dot_agent__pb2.HelloRequest.SerializeToString,
-                response_deserializer=raftgrid_dot___generated_dot_agent__pb2.HelloResponse.FromString,
+                '/raftgrid.v1.WorkerdService/Hello',
+                request_serializer=raftgrid_dot___generated_dot_workerd__pb2.HelloRequest.SerializeToString,
+                response_deserializer=raftgrid_dot___generated_dot_workerd__pb2.HelloResponse.FromString,
                 _registered_method=True)
         self.SetResult = channel.unary_unary(
-                '/raftgrid.v1.AgentService/SetResult',
-                request_serializer=raftgrid_dot___generated_dot_agent__pb2.SetResultRequest.SerializeToString,
-                response_deserializer=raftgrid_dot___generated_dot_agent__pb2.SetResultResponse.FromString,
+                '/raftgrid.v1.WorkerdService/SetResult',
+                request_serializer=raftgrid_dot___generated_dot_workerd__pb2.SetResultRequest.SerializeToString,
+                response_deserializer=raftgrid_dot___generated_dot_workerd__pb2.SetResultResponse.FromString,
                 _registered_method=True)
         self.ShouldStop = channel.unary_unary(
-                '/raftgrid.v1.AgentService/ShouldStop',
-                request_serializer=raftgrid_dot___generated_dot_agent__pb2.ShouldStopRequest.SerializeToString,
-                response_deserializer=raftgrid_dot___generated_dot_agent__pb2.ShouldStopResponse.FromString,
+                '/raftgrid.v1.WorkerdService/ShouldStop',
+                request_serializer=raftgrid_dot___generated_dot_workerd__pb2.ShouldStopRequest.SerializeToString,
+                response_deserializer=raftgrid_dot___generated_dot_workerd__pb2.ShouldStopResponse.FromString,
                 _registered_method=True)
 
 
-class AgentServiceServicer(object):
+class WorkerdServiceServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def Hello(self, request, context):
@@ -75,32 +75,32 @@ class AgentServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
 
-def add_AgentServiceServicer_to_server(servicer, server):
+def add_WorkerdServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
             'Hello': grpc.unary_unary_rpc_method_handler(
                     servicer.Hello,
-                    request_deserializer=raftgrid_dot___generated_dot_agent__pb2.HelloRequest.FromString,
-                    response_serializer=raftgrid_dot___generated_dot_agent__pb2.HelloResponse.SerializeToString,
+                    request_deserializer=raftgrid_dot___generated_dot_workerd__pb2.HelloRequest.FromString,
+                    response_serializer=raftgrid_dot___generated_dot_workerd__pb2.HelloResponse.SerializeToString,
             ),
             'SetResult': grpc.unary_unary_rpc_method_handler(
                     servicer.SetResult,
-                    request_deserializer=raftgrid_dot___generated_dot_agent__pb2.SetResultRequest.FromString,
-                    response_serializer=raftgrid_dot___generated_dot_agent__pb2.SetResultResponse.SerializeToString,
+                    request_deserializer=raftgrid_dot___generated_dot_workerd__pb2.SetResultRequest.FromString,
+                    response_serializer=raftgrid_dot___generated_dot_workerd__pb2.SetResultResponse.SerializeToString,
             ),
             'ShouldStop': grpc.unary_unary_rpc_method_handler(
                     servicer.ShouldStop,
-                    request_deserializer=raftgrid_dot___generated_dot_agent__pb2.ShouldStopRequest.FromString,
-                    response_serializer=raftgrid_dot___generated_dot_agent__pb2.ShouldStopResponse.SerializeToString,
+                    request_deserializer=raftgrid_dot___generated_dot_workerd__pb2.ShouldStopRequest.FromString,
+                    response_serializer=raftgrid_dot___generated_dot_workerd__pb2.ShouldStopResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
-            'raftgrid.v1.AgentService', rpc_method_handlers)
+            'raftgrid.v1.WorkerdService', rpc_method_handlers)
     server.add_generic_rpc_handlers((generic_handler,))
-    server.add_registered_method_handlers('raftgrid.v1.AgentService', rpc_method_handlers)
+    server.add_registered_method_handlers('raftgrid.v1.WorkerdService', rpc_method_handlers)
 
 
  # This class is part of an EXPERIMENTAL API.
-class AgentService(object):
+class WorkerdService(object):
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod
@@ -117,9 +117,9 @@ class AgentService(object):
         return grpc.experimental.unary_unary(
             request,
             target,
-            '/raftgrid.v1.AgentService/Hello',
-            raftgrid_dot___generated_dot_agent__pb2.HelloRequest.SerializeToString,
-            raftgrid_dot___generated_dot_agent__pb2.HelloResponse.FromString,
+            '/raftgrid.v1.WorkerdService/Hello',
+            raftgrid_dot___generated_dot_workerd__pb2.HelloRequest.SerializeToString,
+            raftgrid_dot___generated_dot_workerd__pb2.HelloResponse.FromString,
             options,
             channel_credentials,
             insecure,
@@ -144,9 +144,9 @@ class AgentService(object):
         return grpc.experimental.unary_unary(
             request,
             target,
-            '/raftgrid.v1.AgentService/SetResult',
-            raftgrid_dot___generated_dot_agent__pb2.SetResultRequest.SerializeToString,
-            raftgrid_dot___generated_dot_agent__pb2.SetResultResponse.FromString,
+            '/raftgrid.v1.WorkerdService/SetResult',
+            raftgrid_dot___generated_dot_workerd__pb2.SetResultRequest.SerializeToString,
+            raftgrid_dot___generated_dot_workerd__pb2.SetResultResponse.FromString,
             options,
             channel_credentials,
             insecure,
@@ -171,9 +171,9 @@ class AgentService(object):
         return grpc.experimental.unary_unary(
             request,
             target,
-            '/raftgrid.v1.AgentService/ShouldStop',
-            raftgrid_dot___generated_dot_agent__pb2.ShouldStopRequest.SerializeToString,
-            raftgrid_dot___generated_dot_agent__pb2.ShouldStopResponse.FromString,
+            '/raftgrid.v1.WorkerdService/ShouldStop',
+            raftgrid_dot___generated_dot_workerd__pb2.ShouldStopRequest.SerializeToString,
+            raftgrid_dot___generated_dot_workerd__pb2.ShouldStopResponse.FromString,
             options,
             channel_credentials,
             insecure,
