@@ -5,7 +5,7 @@ import hashlib
 import grpc
 
 from raftgrid._client.crc32c import crc32c
-from raftgrid._generated import artifact_pb2, artifact_pb2_grpc
+from raftgrid._generated import artifact_pb2
 from raftgrid._generated.wire_limits import CHUNK_BYTES_MAX
 
 
@@ -22,7 +22,7 @@ class Store:
         self.damage = 0  # number of downloads with a corrupt chunk
 
 
-class Service(artifact_pb2_grpc.ArtifactServiceServicer):
+class Service:
     """The service of one replica."""
 
     def __init__(self, replica, store):

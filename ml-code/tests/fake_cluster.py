@@ -9,8 +9,10 @@ from concurrent import futures
 import fake_artifacts
 import fake_keys
 import grpc
+from servicers import add_servicer
 
-from raftgrid._generated import artifact_pb2_grpc, auth_pb2, auth_pb2_grpc, kv_pb2_grpc, task_pb2, task_pb2_grpc
+from raftgrid._common.services import Service
+from raftgrid._generated import artifact_pb2, auth_pb2, kv_pb2, task_pb2
 
 
 def make_certificate(folder, name):
@@ -32,12 +34,7 @@ class _Keys(fake_keys._Service):
         return super().Watch(request, context)
 
 
-class Cluster(
-    grpc.ServerInterceptor,
-    auth_pb2_grpc.AuthServiceServicer,
-    task_pb2_grpc.NodeServiceServicer,
-    task_pb2_grpc.TaskServiceServicer,
-):
+class Cluster(grpc.ServerInterceptor):
     """The cluster `lab`. With `tls`, a key and a certificate, its port has TLS."""
 
     def __init__(self, tls=None):
@@ -49,12 +46,12 @@ class Cluster(
         self.read_keys = queue.Queue()
         self.table, self.store = fake_keys.Table(), fake_artifacts.Store()
         self.server = grpc.server(futures.ThreadPoolExecutor(max_workers=8), interceptors=[self])
-        kv_pb2_grpc.add_KvServiceServicer_to_server(_Keys(self), self.server)
+        add_servicer(self.server, Service(kv_pb2, "KvService"), _Keys(self))
         artifacts = fake_artifacts.Service(self, self.store)
-        artifact_pb2_grpc.add_ArtifactServiceServicer_to_server(artifacts, self.server)
-        auth_pb2_grpc.add_AuthServiceServicer_to_server(self, self.server)
-        task_pb2_grpc.add_NodeServiceServicer_to_server(self, self.server)
-        task_pb2_grpc.add_TaskServiceServicer_to_server(self, self.server)
+        add_servicer(self.server, Service(artifact_pb2, "ArtifactService"), artifacts)
+        add_servicer(self.server, Service(auth_pb2, "AuthService"), self)
+        add_servicer(self.server, Service(task_pb2, "NodeService"), self)
+        add_servicer(self.server, Service(task_pb2, "TaskService"), self)
         if tls:
             self.port = self.server.add_secure_port("127.0.0.1:0", grpc.ssl_server_credentials([tls]))
         else:

@@ -6,8 +6,10 @@ from concurrent import futures
 import fake_artifacts
 import grpc
 from refusals import refuse
+from servicers import add_servicer
 
-from raftgrid._generated import artifact_pb2_grpc, kv_pb2, kv_pb2_grpc, types_pb2
+from raftgrid._common.services import Service
+from raftgrid._generated import artifact_pb2, kv_pb2, types_pb2
 
 
 class Table:
@@ -23,7 +25,7 @@ class Table:
         self.writers = []
 
 
-class _Service(kv_pb2_grpc.KvServiceServicer):
+class _Service:
     def __init__(self, replica):
         self.replica = replica
 
@@ -97,9 +99,9 @@ class Replica:
         self.leader = ""
         self.lost_answers = 0
         self.server = grpc.server(futures.ThreadPoolExecutor(max_workers=8))
-        kv_pb2_grpc.add_KvServiceServicer_to_server(_Service(self), self.server)
+        add_servicer(self.server, Service(kv_pb2, "KvService"), _Service(self))
         if store is not None:
-            artifact_pb2_grpc.add_ArtifactServiceServicer_to_server(fake_artifacts.Service(self, store), self.server)
+            add_servicer(self.server, Service(artifact_pb2, "ArtifactService"), fake_artifacts.Service(self, store))
         self.address = f"127.0.0.1:{self.server.add_insecure_port('127.0.0.1:0')}"
         self.server.start()
 

@@ -8,11 +8,13 @@ from concurrent import futures
 import grpc
 from messages import rule_of
 from refusals import refuse
+from servicers import add_servicer
 
 import raftgrid
 from raftgrid import shard_seed
 from raftgrid._client import crc32c
-from raftgrid._generated import workerd_pb2, workerd_pb2_grpc, ml_pb2, ml_pb2_grpc, types_pb2
+from raftgrid._common.services import Service
+from raftgrid._generated import ml_pb2, types_pb2, workerd_pb2
 from raftgrid._generated.wire_limits import CHUNK_BYTES_MAX
 from raftgrid._tensors import gradient_encoding, tensor_file
 from raftgrid._trainer import sealed_files
@@ -21,7 +23,7 @@ TOKEN = "a-token"
 OPTIONS = [("grpc.max_receive_message_length", 4 * CHUNK_BYTES_MAX), ("grpc.so_reuseport", 0)]
 
 
-class FakeWorkerd(workerd_pb2_grpc.WorkerdServiceServicer, ml_pb2_grpc.MLWorkerServiceServicer):
+class FakeWorkerd:
     """`faults` has a list of functions for each method. Each call takes one, and calls it first."""
 
     def __init__(self, num_shards=2, rounds=2, seed=7):
@@ -53,8 +55,8 @@ class FakeWorkerd(workerd_pb2_grpc.WorkerdServiceServicer, ml_pb2_grpc.MLWorkerS
 
     def start(self):
         self.server = grpc.server(futures.ThreadPoolExecutor(max_workers=8), options=OPTIONS)
-        workerd_pb2_grpc.add_WorkerdServiceServicer_to_server(self, self.server)
-        ml_pb2_grpc.add_MLWorkerServiceServicer_to_server(self, self.server)
+        add_servicer(self.server, Service(workerd_pb2, "WorkerdService"), self)
+        add_servicer(self.server, Service(ml_pb2, "MLWorkerService"), self)
         self.port = self.server.add_insecure_port(f"127.0.0.1:{self.port}")
         assert self.port != 0
         self.server.start()

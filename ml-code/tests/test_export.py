@@ -7,12 +7,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 import pytest
+from servicers import add_servicer
 
 from raftgrid import export
-from raftgrid._generated import job_pb2, job_pb2_grpc
+from raftgrid._common.services import Service
+from raftgrid._generated import job_pb2
 
 
-class Jobs(job_pb2_grpc.JobServiceServicer):
+class Jobs:
     """Has the job `digits`. Each Get first applies the next of `changes` to it."""
 
     def __init__(self):
@@ -39,7 +41,7 @@ class Jobs(job_pb2_grpc.JobServiceServicer):
 @pytest.fixture
 def jobs(monkeypatch):
     service, server = Jobs(), grpc.server(ThreadPoolExecutor(1))
-    job_pb2_grpc.add_JobServiceServicer_to_server(service, server)
+    add_servicer(server, Service(job_pb2, "JobService"), service)
     monkeypatch.setenv("RAFTGRID_ENDPOINTS", f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}")
     monkeypatch.setattr(export, "_POLL_INTERVAL_S", 0)
     server.start()

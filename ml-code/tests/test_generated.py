@@ -1,6 +1,7 @@
 """Checks that the generated files match their sources."""
 
 import os
+import re
 import subprocess
 import sys
 from importlib import metadata
@@ -27,11 +28,7 @@ def test_the_messages_are_up_to_date(tmp_path):
     pytest.importorskip("grpc_tools")
     if not (ROOT.parent / "proto").is_dir():
         pytest.skip("outside the checkout")
-    made_by = next(
-        line.split("'")[1]
-        for line in (ROOT / "src/raftgrid/_generated/ml_pb2_grpc.py").read_text().splitlines()
-        if line.startswith("GRPC_GENERATED_VERSION")
-    )
+    made_by = re.search(r"grpcio-tools==([\d.]+)", (ROOT / "pyproject.toml").read_text())[1]
     if metadata.version("grpcio-tools") != made_by:
         pytest.skip(f"made by grpcio-tools {made_by}: another version writes other files (pip install 'raftgrid[dev]')")
     subprocess.run(
@@ -40,6 +37,6 @@ def test_the_messages_are_up_to_date(tmp_path):
     committed = ROOT / "src" / "raftgrid" / "_generated"
     made = tmp_path / "raftgrid" / "_generated"
     names = sorted(path.name for path in made.iterdir())
-    assert names == sorted(path.name for path in committed.iterdir() if path.is_file()) and len(names) == 30
+    assert names == sorted(path.name for path in committed.iterdir() if path.is_file()) and len(names) == 21
     for name in names:
         assert (made / name).read_text() == (committed / name).read_text(), f"{name}: run ml-code/generate.sh"

@@ -22,7 +22,8 @@ import grpc
 
 from ._client.access_file import DEFAULT_ENDPOINT, find_access
 from ._client.control_plane import Client
-from ._generated import job_pb2, job_pb2_grpc
+from ._common.services import Service
+from ._generated import job_pb2
 from .errors import RaftgridError
 
 _POLL_INTERVAL_S = 1.0
@@ -128,7 +129,7 @@ def _mlflow_name(name: str) -> str:
 
 
 def _get_job(client: Client, name: str) -> job_pb2.Job:
-    response = client.call(job_pb2_grpc.JobServiceStub, "Get", job_pb2.GetJobRequest(job_id=name))
+    response = client.call(Service(job_pb2, "JobService"), "Get", job_pb2.GetJobRequest(job_id=name))
     if not response.found:
         raise RaftgridError(f"job {name} doesn't exist; try: gridctl job ls")
     if response.job.spec.type != "train":
@@ -140,7 +141,7 @@ def _pages(client: Client, name: str, from_round: int) -> Iterator[Sequence[job_
     """Yields the committed rounds from `from_round` on. No page is empty."""
     while True:
         request = job_pb2.JobCurvesRequest(job_id=name, from_round=from_round, limit=_PAGE_ROUNDS)
-        page = client.call(job_pb2_grpc.JobServiceStub, "Curves", request)
+        page = client.call(Service(job_pb2, "JobService"), "Curves", request)
         if page.rounds:
             yield page.rounds
         if not page.next_round:

@@ -17,10 +17,11 @@ import grpc
 from ._client import call_status
 from ._client.control_plane import Client, client_from_environment, request_id
 from ._common.limits import ATTEMPT_TIMEOUT_S, CALL_TIMEOUT_S, KEY_WATCH_S
-from ._generated import kv_pb2, kv_pb2_grpc
+from ._common.services import Service
+from ._generated import kv_pb2
 from .errors import RaftgridError
 
-_KV = kv_pb2_grpc.KvServiceStub
+_KV = Service(kv_pb2, "KvService")
 
 
 class WriteRefused(RaftgridError):

@@ -13,7 +13,8 @@ from raftgrid import AccessDenied, LeaseLost, RaftgridError, checkpoint, export
 from raftgrid._client import artifacts, control_plane
 from raftgrid._client.access_file import Access, find_access
 from raftgrid._client.control_plane import Client, client_from_environment
-from raftgrid._generated import kv_pb2, kv_pb2_grpc, types_pb2
+from raftgrid._common.services import Service
+from raftgrid._generated import kv_pb2, types_pb2
 from raftgrid.errors import Unavailable
 from raftgrid.kv import Keys
 
@@ -58,7 +59,7 @@ def test_a_server_with_another_name_or_authority_gets_no_call(secure, tmp_path, 
     value = {"cluster": "other", "ca": make_certificate(tmp_path, "api.lab")[1].decode()}[wrong]
     client = Client(Access.read(secure.access_file(tmp_path / "a.json", token=SECRET, **{wrong: value})))
     with pytest.raises(grpc.RpcError) as caught:
-        client.call_once(kv_pb2_grpc.KvServiceStub, "Get", kv_pb2.GetRequest(), 60.0)
+        client.call_once(Service(kv_pb2, "KvService"), "Get", kv_pb2.GetRequest(), 60.0)
     assert caught.value.code() == grpc.StatusCode.UNAVAILABLE and secure.calls == []
 
 

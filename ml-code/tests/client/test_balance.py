@@ -7,23 +7,25 @@ from concurrent import futures
 
 import grpc
 import pytest
+from servicers import add_servicer
 
 from raftgrid._client import control_plane
-from raftgrid._generated import cluster_pb2, cluster_pb2_grpc, kv_pb2, kv_pb2_grpc
+from raftgrid._common.services import Service
+from raftgrid._generated import cluster_pb2, kv_pb2
 from raftgrid.kv import Keys
 
 TIMEOUT_S = 60.0
 
 
-class Replica(kv_pb2_grpc.KvServiceServicer, cluster_pb2_grpc.ClusterServiceServicer):
+class Replica:
     def __init__(self, node_id, members):
         self.state = cluster_pb2.StateResponse(node_id=node_id, cluster_id="ours")
         self.members = members
         self.hangs = False
         self.unanswered = []
         self.server = grpc.server(futures.ThreadPoolExecutor(max_workers=8))
-        kv_pb2_grpc.add_KvServiceServicer_to_server(self, self.server)
-        cluster_pb2_grpc.add_ClusterServiceServicer_to_server(self, self.server)
+        add_servicer(self.server, Service(kv_pb2, "KvService"), self)
+        add_servicer(self.server, Service(cluster_pb2, "ClusterService"), self)
         members.append(f"127.0.0.1:{self.server.add_insecure_port('127.0.0.1:0')}")
         self.server.start()
 

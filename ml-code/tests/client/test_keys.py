@@ -13,7 +13,8 @@ from fake_keys import Replica, Table
 from raftgrid import LeaseLost
 from raftgrid._client.access_file import parse_endpoints
 from raftgrid._client.control_plane import Client, request_id
-from raftgrid._generated import kv_pb2, kv_pb2_grpc
+from raftgrid._common.services import Service
+from raftgrid._generated import kv_pb2
 from raftgrid._generated.wire_limits import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX
 from raftgrid.errors import Unavailable
 from raftgrid.kv import Keys
@@ -208,5 +209,5 @@ def test_the_entry_point_returns_a_factory_of_handlers(replicas):
 def test_a_retry_does_not_change_the_random_numbers_of_the_script():
     before = random.getstate()
     with pytest.raises(Unavailable):
-        Client(["127.0.0.1:1"]).call(kv_pb2_grpc.KvServiceStub, "Get", kv_pb2.GetRequest(), timeout_s=0.5)
+        Client(["127.0.0.1:1"]).call(Service(kv_pb2, "KvService"), "Get", kv_pb2.GetRequest(), timeout_s=0.5)
     assert random.getstate() == before

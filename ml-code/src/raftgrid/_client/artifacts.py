@@ -11,14 +11,15 @@ from typing import Any, Dict, Iterator, List, Optional, Tuple, Union
 import grpc
 
 from .._common.limits import CORRUPT_ATTEMPTS_MAX, STREAM_BYTES_PER_S_MIN, STREAM_TIMEOUT_S
-from .._generated import artifact_pb2, artifact_pb2_grpc
+from .._common.services import Service
+from .._generated import artifact_pb2
 from .._generated.wire_limits import PAGE_ROWS_MAX, SLOW_CHUNK_BYTES
 from .._tensors.tensor_file import File
 from ..errors import AccessDenied, RaftgridError, TransferError, Unavailable
 from .control_plane import Client, request_id
 from .crc32c import crc32c
 
-_ARTIFACTS = artifact_pb2_grpc.ArtifactServiceStub
+_ARTIFACTS = Service(artifact_pb2, "ArtifactService")
 
 
 class NameTaken(RaftgridError):

@@ -30,7 +30,8 @@ from .._common.limits import (
     RETRY_FIRST_S,
     RETRY_MAX_S,
 )
-from .._generated import cluster_pb2, cluster_pb2_grpc, kv_pb2, kv_pb2_grpc, types_pb2
+from .._common.services import Service
+from .._generated import cluster_pb2, kv_pb2, types_pb2
 from .._generated.wire_limits import MESSAGE_BYTES_MAX
 from ..errors import AccessDenied, RaftgridError, Unavailable
 from . import call_status
@@ -58,7 +59,7 @@ _OPTIONS = {
 }
 _RETRIED_ELSEWHERE = {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED}
 _RETRIED_LATER = {grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.ABORTED}
-_CLUSTER = cluster_pb2_grpc.ClusterServiceStub
+_CLUSTER = Service(cluster_pb2, "ClusterService")
 _PROBE_KEY = "raftgrid/probe"
 """The key that probes read, among those of the caller's group. It doesn't have to exist."""
 
@@ -152,7 +153,7 @@ class Client:
         if endpoint not in self._endpoints and len(self._endpoints) < ENDPOINTS_MAX:
             self._endpoints.append(endpoint)
 
-    def stub(self, service: Any, endpoint: str) -> Any:
+    def stub(self, service: Service, endpoint: str) -> Any:
         """Returns the stub of a service at one replica."""
         check_process()
         token = self._access.token_for(endpoint)
@@ -161,15 +162,15 @@ class Client:
                 self._channels[endpoint] = _connect(endpoint, self._access)
             key = (service, endpoint)
             if key not in self._stubs:
-                self._stubs[key] = service(self._channels[endpoint])
+                self._stubs[key] = service.stub(self._channels[endpoint])
             return self._stubs[key] if token is None else _StubWithToken(self._stubs[key], token)
 
-    def call_once(self, service: Any, method: str, request: Any, timeout_s: float) -> Any:
+    def call_once(self, service: Service, method: str, request: Any, timeout_s: float) -> Any:
         """Calls the preferred replica once. If it fails, the next call prefers another one. Raises
         grpc.RpcError."""
         return self._call_on(self.preferred, service, method, request, timeout_s)
 
-    def _call_on(self, endpoint: str, service: Any, method: str, request: Any, timeout_s: float) -> Any:
+    def _call_on(self, endpoint: str, service: Service, method: str, request: Any, timeout_s: float) -> Any:
         try:
             return getattr(self.stub(service, endpoint), method)(request, timeout=timeout_s)
         except grpc.RpcError as error:
@@ -178,7 +179,7 @@ class Client:
 
     def call(
         self,
-        service: Any,
+        service: Service,
         method: str,
         request: Any,
         timeout_s: float = CALL_TIMEOUT_S,
@@ -191,7 +192,7 @@ class Client:
             method, lambda left_s: self.call_once(service, method, request, left_s), timeout_s, attempt_s
         )
 
-    def call_any(self, service: Any, method: str, request: Any, timeout_s: float) -> Any:
+    def call_any(self, service: Service, method: str, request: Any, timeout_s: float) -> Any:
         """Like `call`, for a linearizable read of a key, which any replica serves."""
         self._probe_if_due(request.key)
 
@@ -200,13 +201,13 @@ class Client:
 
         return self._retry(method, attempt, timeout_s, ATTEMPT_TIMEOUT_S)
 
-    def call_leader(self, service: Any, method: str, request: Any, timeout_s: float) -> Any:
+    def call_leader(self, service: Service, method: str, request: Any, timeout_s: float) -> Any:
         """Like `call`, for a write of a key. Until a probe finds the leader, another replica
         forwards it."""
         self._probe_if_due(request.key)
         return self.call(service, method, request, timeout_s)
 
-    def stream(self, service: Any, method: str, run: Callable[[Any, float], T], timeout_s: float) -> T:
+    def stream(self, service: Service, method: str, run: Callable[[Any, float], T], timeout_s: float) -> T:
         """Like `call`, for streams. `run` gets the method of a replica and a timeout in seconds,
         and does one attempt."""
 
@@ -330,7 +331,7 @@ class Client:
         # A replica that is cut off or far behind reports its state, but fails this read.
         read = kv_pb2.GetRequest(key=self._probe_key, linearizable=True)
         try:
-            self.stub(kv_pb2_grpc.KvServiceStub, address).Get(read, timeout=PROBE_TIMEOUT_S)
+            self.stub(Service(kv_pb2, "KvService"), address).Get(read, timeout=PROBE_TIMEOUT_S)
             return self.stub(_CLUSTER, address).State(cluster_pb2.StateRequest(), timeout=PROBE_TIMEOUT_S)
         except grpc.RpcError:
             return None

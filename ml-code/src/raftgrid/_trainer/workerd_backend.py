@@ -36,7 +36,8 @@ from .._common.limits import (
     STREAM_TIMEOUT_S,
     UNARY_TIMEOUT_S,
 )
-from .._generated import workerd_pb2, workerd_pb2_grpc, ml_pb2, ml_pb2_grpc, types_pb2
+from .._common.services import Service
+from .._generated import ml_pb2, types_pb2, workerd_pb2
 from .._generated.wire_limits import CHUNK_BYTES_MAX, MESSAGE_BYTES_MAX, MODEL_BYTES_MAX
 from .._tensors.tensor_file import Buffer, File
 from ..errors import LeaseLost, RaftgridError, TransferError
@@ -89,8 +90,8 @@ class WorkerdBackend:
     def __init__(self, address: str, token: str) -> None:
         check_process()
         self._channel = grpc.insecure_channel(address, options=_OPTIONS)
-        self._task = workerd_pb2_grpc.WorkerdServiceStub(self._channel)
-        self._ml = ml_pb2_grpc.MLWorkerServiceStub(self._channel)
+        self._task = Service(workerd_pb2, "WorkerdService").stub(self._channel)
+        self._ml = Service(ml_pb2, "MLWorkerService").stub(self._channel)
         # On the wire, a stream of one message is a unary call, which needs no thread in Python.
         self._send_one_chunk = self._channel.unary_unary(
             "/raftgrid.v1.MLWorkerService/SendGradients",

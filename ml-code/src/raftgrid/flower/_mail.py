@@ -27,7 +27,8 @@ from typing import Any, Dict, Optional, Tuple
 from .._client import artifacts
 from .._client.control_plane import client_from_environment
 from .._common.limits import CALL_TIMEOUT_S, KEY_WATCH_S, RETRY_FIRST_S
-from .._generated import kv_pb2, kv_pb2_grpc
+from .._common.services import Service
+from .._generated import kv_pb2
 from ..checkpoint import KIND
 from ..errors import RaftgridError
 from ..kv import Keys
@@ -125,7 +126,7 @@ class Mail:
     def discard_keys(self, prefix: str) -> None:
         """Deletes the keys with this prefix that don't end with the job."""
         request = kv_pb2.ListRequest(prefix=self._keys.prefix + self._checkpoint_key(prefix))
-        while found := self.client.call(kv_pb2_grpc.KvServiceStub, "List", request, CALL_TIMEOUT_S).keys:
+        while found := self.client.call(Service(kv_pb2, "KvService"), "List", request, CALL_TIMEOUT_S).keys:
             for each in found:
                 self._keys.delete(each.key.removeprefix(self._keys.prefix))
 

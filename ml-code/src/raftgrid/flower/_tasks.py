@@ -6,7 +6,8 @@ import threading
 import time
 from typing import Any, Callable
 
-from .._generated import job_pb2, job_pb2_grpc, task_pb2, task_pb2_grpc, types_pb2
+from .._common.services import Service
+from .._generated import job_pb2, task_pb2, types_pb2
 from ._exit import ending_on_faults, exit_now, fail
 from ._limits import START_NOTE_S, TASK_CHECK_S
 from ._mail import Mail
@@ -25,7 +26,7 @@ def end_after_the_server(mail: Mail, settings: Settings, node: int, clean_up: Ca
     """
     request = task_pb2.GetTaskRequest(task_id=settings.server_task)
     ended = (types_pb2.COMPLETED, types_pb2.FAILED)
-    while mail.client.call(task_pb2_grpc.TaskServiceStub, "GetTask", request).task.status not in ended:
+    while mail.client.call(Service(task_pb2, "TaskService"), "GetTask", request).task.status not in ended:
         time.sleep(TASK_CHECK_S)
     clean_up()
     if node == 0:
@@ -44,7 +45,7 @@ def fail_with_a_supernode(mail: Mail, settings: Settings) -> None:
     note_at = time.monotonic() + START_NOTE_S
     while True:
         time.sleep(TASK_CHECK_S)
-        tasks = mail.client.call(job_pb2_grpc.JobServiceStub, "Get", request).tasks
+        tasks = mail.client.call(Service(job_pb2, "JobService"), "Get", request).tasks
         for task in tasks:
             if task.status == types_pb2.FAILED:
                 fail(f"task {task.task_id} failed: {task.failure_reason}")

@@ -11,11 +11,12 @@ import grpc
 from .._client.access_file import DEFAULT_ENDPOINT, Access
 from .._client.control_plane import Client, request_id
 from .._client.tokens import Token
-from .._generated import auth_pb2, auth_pb2_grpc
+from .._common.services import Service
+from .._generated import auth_pb2
 from ..errors import AccessDenied, RaftgridError
 
 _FILE = "identity.json"
-_AUTH = auth_pb2_grpc.AuthServiceStub
+_AUTH = Service(auth_pb2, "AuthService")
 _log = logging.getLogger("raftgrid.node")
 
 

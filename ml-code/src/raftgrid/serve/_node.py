@@ -26,14 +26,15 @@ import grpc
 from .._client import call_status
 from .._client.access_file import Access, given_endpoints
 from .._client.control_plane import Client
-from .._generated import task_pb2, task_pb2_grpc, types_pb2
+from .._common.services import Service
+from .._generated import task_pb2, types_pb2
 from .._generated.wire_limits import HEARTBEAT_DEFAULT_MS, LEASE_TTL_DEFAULT_MS
 from .._version import __version__
 from ..errors import RaftgridError
 from . import _identity
 from ._generation import next_generation
 
-NODES = task_pb2_grpc.NodeServiceStub
+NODES = Service(task_pb2, "NodeService")
 HEARTBEAT_TIMEOUT_S = 2.0
 CHECK_INTERVAL_S = 0.02
 """Pause between two checks of all tasks."""

@@ -16,13 +16,14 @@ import grpc
 
 from .._client import call_status
 from .._common.limits import ACKNOWLEDGED_KEPT_S, SESSION_ANSWER_S, SESSION_BYTES_MAX, SESSION_FLUSH_S
-from .._generated import exit_code, task_pb2, task_pb2_grpc
+from .._common.services import Service
+from .._generated import exit_code, task_pb2
 from .._generated.wire_limits import SESSION_CALLS_MAX
 from . import _final_report
 from ._call import Call
 from ._node import CHECK_INTERVAL_S, Node
 
-TASKS = task_pb2_grpc.TaskServiceStub
+TASKS = Service(task_pb2, "TaskService")
 _RETRIED = {4, 8, 10, 13, 14}
 """Codes of gRPC after which a call is retried: DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, ABORTED,
 INTERNAL, UNAVAILABLE."""
