@@ -49,12 +49,12 @@ fn a_boot_writes_the_watermark_of_the_found_log_durably() {
     booted.log.write(append([(2, 1), (3, 1)], 1)).unwrap();
     crate::common::sync(&booted, 1);
     let noted = watermark(&machine);
-    let cut = machine.after_crash(crate::common::Crash::WorstPowerCut);
+    let cut = machine.after_crash(crate::common::Crash::WorstPower);
     assert_ne!(watermark(&cut), noted, "the watermark was not fsynced");
     let again = cut.open(bootstrap(1, &[1])).unwrap();
     assert_eq!(again.log.reader().last_index(), 3);
     let renewed = watermark(&cut);
-    assert_eq!(watermark(&cut.after_crash(crate::common::Crash::WorstPowerCut)), renewed, "the boot fsynced it");
+    assert_eq!(watermark(&cut.after_crash(crate::common::Crash::WorstPower)), renewed, "the boot fsynced it");
     // Index and term of the last entry, and the term and vote of the hard state: everything except
     // the number of the `Ready`.
     assert_eq!(renewed[16..48], noted[16..48]);
@@ -152,7 +152,7 @@ fn after_a_restart_without_a_flush_the_log_has_what_the_tables_lack() {
     let hard_state = HardState { term: 3, vote: 1, commit: 35 };
     booted.log.write(LogBatch { hard_state: Some(hard_state), ..LogBatch::default() }).unwrap();
 
-    let next = machine.after_crash(crate::common::Crash::Kill);
+    let next = machine.after_crash(crate::common::Crash::Process);
     let mut again = next.open(bootstrap(2, &[1, 2, 3])).unwrap();
     assert_eq!(again.tables.applied(), (40, 2));
     assert_eq!(again.tables.get(Table::Task, b"last").unwrap().as_deref(), Some(&b"40"[..]));
@@ -199,7 +199,7 @@ fn killed_replica_with_a_long_log() -> (RocksMachine, PathBuf, Vec<u8>) {
             crate::common::sync(&booted, index);
         }
     }
-    let next = machine.after_crash(crate::common::Crash::Kill);
+    let next = machine.after_crash(crate::common::Crash::Process);
     let path = wal(&next.dir());
     let bytes = fs::read(&path).unwrap();
     (next, path, bytes)
@@ -243,7 +243,7 @@ fn a_torn_record_that_was_never_synced_is_not_a_loss() {
     let mut booted = machine.open(bootstrap(2, &[1, 2, 3])).unwrap();
     advance(&mut booted, 20, 2);
     booted.log.write(append([(21, 2)], 2)).unwrap();
-    let next = machine.after_crash(crate::common::Crash::Kill);
+    let next = machine.after_crash(crate::common::Crash::Process);
     let path = wal(&next.dir());
     let bytes = fs::read(&path).unwrap();
     let filled = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1;
@@ -295,7 +295,7 @@ fn writes_during_an_fsync_may_be_lost_without_an_error() {
     let machine = RocksMachine::new();
     let mut booted = machine.open(bootstrap(2, &[1, 2, 3])).unwrap();
     advance(&mut booted, 20, 2);
-    let before = machine.after_crash(crate::common::Crash::Kill);
+    let before = machine.after_crash(crate::common::Crash::Process);
     let mut syncer = booted.log.syncer();
     let watermark = watermark_of(&booted.log, 5, booted.log.hard_state());
     syncer.begin();
@@ -330,7 +330,7 @@ fn an_older_copy_of_the_log_is_refused() {
     let machine = RocksMachine::new();
     let mut booted = machine.open(bootstrap(2, &[1, 2, 3])).unwrap();
     advance(&mut booted, 20, 2);
-    let old = machine.after_crash(crate::common::Crash::Kill);
+    let old = machine.after_crash(crate::common::Crash::Process);
     let hard_state = HardState { term: 3, vote: 1, commit: 20 };
     booted.log.write(LogBatch { hard_state: Some(hard_state), ..LogBatch::default() }).unwrap();
     booted.log.syncer().sync(watermark_of(&booted.log, 5, hard_state)).unwrap();
@@ -345,18 +345,18 @@ fn a_log_without_an_identity_or_without_its_tables_is_refused() {
     let booted = machine.open(bootstrap(2, &[1, 2, 3])).unwrap();
     let state = booted.log.state_dir();
     drop(booted);
-    let spoiled = machine.after_crash(crate::common::Crash::Kill);
+    let spoiled = machine.after_crash(crate::common::Crash::Process);
     fs::remove_file(spoiled.dir().join("identity")).unwrap();
     assert!(matches!(spoiled.open(bootstrap(2, &[1, 2, 3])), Err(StoreError::Corrupt { .. })));
-    let spoiled = machine.after_crash(crate::common::Crash::Kill);
+    let spoiled = machine.after_crash(crate::common::Crash::Process);
     fs::remove_dir_all(spoiled.dir().join(state)).unwrap();
     assert!(matches!(spoiled.open(bootstrap(2, &[1, 2, 3])), Err(StoreError::Corrupt { .. })));
     for text in ["", "{", "{\"format\":1}", "{\"format\":2}", "[]"] {
-        let spoiled = machine.after_crash(crate::common::Crash::Kill);
+        let spoiled = machine.after_crash(crate::common::Crash::Process);
         fs::write(spoiled.dir().join("identity"), text).unwrap();
         assert!(matches!(spoiled.open(bootstrap(2, &[1, 2, 3])), Err(StoreError::Corrupt { .. })), "{text:?}");
     }
-    let newer = machine.after_crash(crate::common::Crash::Kill);
+    let newer = machine.after_crash(crate::common::Crash::Process);
     fs::write(newer.dir().join("identity"), "{\"format\":3,\"shape\":\"unknown\"}").unwrap();
     assert!(matches!(newer.open(bootstrap(2, &[1, 2, 3])), Err(StoreError::NewerFormat { found: 3, .. })));
 }

@@ -201,7 +201,7 @@ fn a_crash_while_the_log_is_shortened_is_not_taken_for_a_loss() {
         let hard_state = booted.log.hard_state();
         let synced = written && booted.log.syncer().sync(watermark_of(&booted.log, 3, hard_state)).is_ok();
         for crash in SimMachine::crashes() {
-            let next = SimMachine(machine.0.crash(crash));
+            let next = machine.after_crash(crash);
             let booted =
                 next.open(mode.clone()).unwrap_or_else(|error| panic!("{changes} changes, {crash:?}: {error}"));
             let last = booted.log.reader().last_index();
@@ -230,7 +230,7 @@ fn corrupt_transfers_are_refused<M: Machine>() {
     let (machine, _disk, booted) = prepared::<M>(&bootstrap(2, &[1, 2, 3]));
     let reader = donor.snapshots.open(&made.name).unwrap();
     let full = |name: &str| reader.files().iter().find(|file| file.bytes > 0 && file.name.ends_with(name));
-    let data = full(".sst").or(full("TABLE")).expect("a file with rows").name.clone();
+    let data = full(".sst").expect("a file with rows").name.clone();
     for damage in ["flip", "leave out", "other index"] {
         let index = if damage == "other index" { 21 } else { 20 };
         let mut staging = booted.snapshots.stage(index, 4).unwrap();
@@ -269,9 +269,9 @@ fn visible_writes_survive_a_killed_process() {
     let machine = SimMachine::new();
     let mut booted = machine.open(bootstrap(2, &[1, 2, 3])).unwrap();
     booted.log.write(append([(2, 2)], 2)).unwrap();
-    let killed = machine.after_crash(Crash::Kill).open(bootstrap(2, &[1, 2, 3])).unwrap();
+    let killed = machine.after_crash(Crash::Process).open(bootstrap(2, &[1, 2, 3])).unwrap();
     assert_eq!(killed.log.reader().last_index(), 2);
     // A power cut may lose what was not fsynced. The simulated disk must be able to show that.
-    let cut = machine.after_crash(Crash::WorstPowerCut).open(bootstrap(2, &[1, 2, 3])).unwrap();
+    let cut = machine.after_crash(Crash::WorstPower).open(bootstrap(2, &[1, 2, 3])).unwrap();
     assert_eq!(cut.log.reader().last_index(), 1);
 }

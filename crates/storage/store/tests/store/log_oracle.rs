@@ -89,9 +89,9 @@ impl<M: Machine> Pair<M> {
                 self.machine = if clean {
                     self.booted().tables.flush().unwrap();
                     self.booted = None;
-                    self.machine.after_crash(crate::common::Crash::Kill)
+                    self.machine.after_crash(crate::common::Crash::Process)
                 } else {
-                    let next = self.machine.after_crash(crate::common::Crash::Kill);
+                    let next = self.machine.after_crash(crate::common::Crash::Process);
                     self.booted = None;
                     next
                 };

@@ -12,6 +12,20 @@ pub enum Crash {
     Process,
     /// The machine loses power. Only durable data is certain to remain.
     Power,
+    /// Like `Power`, and nothing else remains.
+    WorstPower,
+}
+
+impl Crash {
+    /// Returns how many of `written` changes without an fsync remain.
+    fn keeps(self, written: usize, rng: &mut Rng) -> usize {
+        match self {
+            // Each write reaches the operating system at once, and the operating system survives.
+            Self::Process => written,
+            Self::Power => rng.below(written as u64 + 1) as usize,
+            Self::WorstPower => 0,
+        }
+    }
 }
 
 impl SimDisk {
@@ -28,7 +42,7 @@ impl SimDisk {
                     crash_names(dir, crash, &mut rng);
                     crash_db(dir, crash, &mut rng);
                 }
-                Inode::File(file) if crash == Crash::Power => crash_file(file, &mut rng),
+                Inode::File(file) if crash != Crash::Process => crash_file(file, crash, &mut rng),
                 Inode::File(_) => {}
             }
         }
@@ -115,7 +129,7 @@ fn crash_names(dir: &mut Dir, crash: Crash, rng: &mut Rng) {
     if crash == Crash::Process {
         return;
     }
-    let keep = usize::try_from(rng.below(dir.pending.len() as u64 + 1)).unwrap_or(0);
+    let keep = crash.keeps(dir.pending.len(), rng);
     let pending = std::mem::take(&mut dir.pending);
     for op in pending.iter().take(keep) {
         apply_name(&mut dir.durable, op);
@@ -126,13 +140,7 @@ fn crash_names(dir: &mut Dir, crash: Crash, rng: &mut Rng) {
 fn crash_db(dir: &mut Dir, crash: Crash, rng: &mut Rng) {
     match &mut dir.db {
         Some(Db::Log(rows)) => {
-            let written = rows.unsynced.len();
-            let keep = match crash {
-                // Each write reaches the operating system at once, and the operating system
-                // survives.
-                Crash::Process => written,
-                Crash::Power => usize::try_from(rng.below(written as u64 + 1)).unwrap_or(0),
-            };
+            let keep = crash.keeps(rows.unsynced.len(), rng);
             let synced = rows.synced.len();
             rows.cut(synced, keep);
             rows.open = false;
@@ -140,7 +148,11 @@ fn crash_db(dir: &mut Dir, crash: Crash, rng: &mut Rng) {
         Some(Db::State(rows)) => {
             // The tables have no write-ahead log, so only flushed rows remain. The database may
             // have flushed some rows by itself.
-            let own = if rng.chance(300) { rng.below(rows.pending.len() as u64 + 1) } else { 0 };
+            let own = if crash != Crash::WorstPower && rng.chance(300) {
+                rng.below(rows.pending.len() as u64 + 1)
+            } else {
+                0
+            };
             rows.flush(usize::try_from(own).unwrap_or(0));
             rows.pending.clear();
             rows.flushing = 0;
@@ -151,9 +163,9 @@ fn crash_db(dir: &mut Dir, crash: Crash, rng: &mut Rng) {
     }
 }
 
-fn crash_file(file: &mut File, rng: &mut Rng) {
+fn crash_file(file: &mut File, crash: Crash, rng: &mut Rng) {
     let writes = std::mem::take(&mut file.writes);
-    let keep = usize::try_from(rng.below(writes.len() as u64 + 1)).unwrap_or(0);
+    let keep = crash.keeps(writes.len(), rng);
     for (number, (offset, data)) in writes.iter().take(keep).enumerate() {
         let torn = number + 1 == keep && data.len() > SECTOR_BYTES && rng.chance(500);
         let sectors = (data.len() / SECTOR_BYTES) as u64;

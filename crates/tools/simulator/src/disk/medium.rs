@@ -25,6 +25,7 @@ pub struct Damage {
     pub sync_fails: bool,
 }
 
+#[derive(Clone)]
 pub(super) struct Medium {
     pub(super) inodes: BTreeMap<Ino, Inode>,
     pub(super) next_ino: Ino,
@@ -120,6 +121,12 @@ impl SimDisk {
     /// Sets the free space. `None`: as much as a disk without faults has.
     pub fn set_free_bytes(&self, bytes: Option<u64>) {
         self.lock().free_bytes = bytes.unwrap_or(FREE_BYTES);
+    }
+
+    /// Returns a copy of the disk with other random numbers. A test can crash many copies of one state.
+    pub fn fork(&self, seed: u64) -> Self {
+        let medium = Medium { rng: Rng::new(seed), ..self.lock().clone() };
+        Self { generation: medium.generation, medium: Arc::new(Mutex::new(medium)) }
     }
 
     /// Returns a handle for the next process.

@@ -17,19 +17,21 @@ pub(super) const SECTOR_BYTES: usize = 512;
 /// Number of synced log batches that are kept, so that `lose_log_tail` can remove them.
 pub(super) const SYNCED_BATCHES_KEPT: usize = 24;
 
+#[derive(Clone)]
 pub(super) enum Inode {
     Dir(Dir),
     File(File),
 }
 
 /// A change of a directory that isn't durable yet.
+#[derive(Clone)]
 pub(super) enum NameOp {
     Link(String, Ino),
     Unlink(String),
     Rename(String, String, Ino),
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Dir {
     pub(super) visible: BTreeMap<String, Ino>,
     pub(super) durable: BTreeMap<String, Ino>,
@@ -65,7 +67,7 @@ pub(super) fn apply_name(names: &mut BTreeMap<String, Ino>, op: &NameOp) {
     }
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct File {
     pub(super) visible: Vec<u8>,
     pub(super) durable: Vec<u8>,
@@ -92,13 +94,14 @@ pub(super) fn overwrite(content: &mut Vec<u8>, offset: usize, data: &[u8]) {
     content[offset..end].copy_from_slice(data);
 }
 
+#[derive(Clone)]
 pub(super) enum Db {
     Log(LogRows),
     State(StateRows),
 }
 
 /// The Raft log's database.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct LogRows {
     pub(super) visible: Rows,
     /// The durable rows, without the batches in `synced`.
@@ -162,7 +165,7 @@ impl LogRows {
 }
 
 /// The state tables' database.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct StateRows {
     pub(super) visible: Arc<Rows>,
     pub(super) flushed: Rows,

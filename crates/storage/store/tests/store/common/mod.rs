@@ -4,7 +4,6 @@
 #![allow(dead_code, unused_imports, unreachable_pub, reason = "each test file uses its part")]
 
 pub mod fault_disk;
-pub mod sim_disk;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,7 +20,7 @@ use raftgrid_store::{BootMode, Booted, Disk, SnapshotStore, StateTables, Store, 
 use raftgrid_store_rocks::RocksDisk;
 
 pub use fault_disk::{Budget, FaultDisk};
-pub use sim_disk::{Crash, SimDisk};
+pub use raftgrid_simulator::disk::{Crash, SimDisk};
 
 /// A machine with a disk.
 pub trait Machine: Sized {
@@ -30,7 +29,7 @@ pub trait Machine: Sized {
     fn disk(&self) -> Self::D;
     fn dir(&self) -> PathBuf;
     /// Returns the machine after a crash, while the old process still has everything open. A real
-    /// disk supports `Crash::Kill` only.
+    /// disk supports `Crash::Process` only.
     fn after_crash(&self, how: Crash) -> Self;
     /// Returns the kinds of crashes to test.
     fn crashes() -> Vec<Crash>;
@@ -46,7 +45,7 @@ impl Machine for SimMachine {
     type D = SimDisk;
 
     fn new() -> Self {
-        let disk = SimDisk::new(7);
+        let disk = SimDisk::new(raftgrid_simulator::Rng::new(7));
         let root = Path::new("/machine");
         disk.create_dir(root).unwrap();
         disk.sync_dir(Path::new("/")).unwrap();
@@ -62,13 +61,14 @@ impl Machine for SimMachine {
     }
 
     fn after_crash(&self, how: Crash) -> Self {
-        Self(self.0.crash(how))
+        // Each call loses other changes.
+        let copy = self.0.fork(self.0.nonce() as u64);
+        copy.crash(how);
+        Self(copy.reopened())
     }
 
     fn crashes() -> Vec<Crash> {
-        let mut out = vec![Crash::Kill, Crash::WorstPowerCut];
-        out.extend((1..=12).map(Crash::PowerCut));
-        out
+        [Crash::Process, Crash::WorstPower].into_iter().chain([Crash::Power; 12]).collect()
     }
 }
 
@@ -144,7 +144,7 @@ impl Machine for RocksMachine {
     }
 
     fn crashes() -> Vec<Crash> {
-        vec![Crash::Kill]
+        vec![Crash::Process]
     }
 }
 
