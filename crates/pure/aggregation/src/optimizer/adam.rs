@@ -15,6 +15,10 @@
 //! dtype. β₁, β₂, ε and λ are also rounded once. All operations on elements are computed and
 //! rounded in that dtype.
 //!
+//! AdamW (Loshchilov and Hutter, "Decoupled Weight Decay Regularization", ICLR 2019, algorithm 2)
+//! begins with `p := p·(1 − η·λ)` instead of the first line, so the decay doesn't affect the moments.
+//! 1 − η·λ is computed in f64 and rounded once. A schedule scales it, because it changes η.
+//!
 //! The state has `first_moment/NAME`, `second_moment/NAME`, and `step` (F64, shape []), the number
 //! of completed steps. Only committed rounds count as steps, so t does not depend on repeated
 //! aggregations.
@@ -27,8 +31,10 @@ use super::elementwise::{Elementwise, Slot};
 use super::settings::{self, power, Moments};
 use super::{OptimizerError, FIRST_MOMENT_PREFIX, SECOND_MOMENT_PREFIX};
 
-/// Name of this algorithm in `Optimizer.algorithm`.
+/// Name in `Optimizer.algorithm`.
 pub const ADAM: &str = "adam";
+/// Name in `Optimizer.algorithm` with decoupled weight decay.
+pub const ADAMW: &str = "adamw";
 
 /// Validated hyper-parameters, in f64 as in the job.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -36,6 +42,7 @@ pub struct Adam {
     pub(super) learning_rate: f64,
     moments: Moments,
     weight_decay: f64,
+    decoupled: bool,
 }
 
 impl Adam {
@@ -43,8 +50,10 @@ impl Adam {
     /// decay at least 0, no momentum.
     pub fn from_proto(message: &Optimizer) -> Result<Self, OptimizerError> {
         settings::unused(message, &["momentum"])?;
-        settings::no_nesterov(message, ADAM)?;
+        let decoupled = message.get_algorithm() == ADAMW;
+        settings::no_nesterov(message, if decoupled { ADAMW } else { ADAM })?;
         Ok(Self {
+            decoupled,
             learning_rate: settings::learning_rate(message)?,
             moments: Moments::from_proto(message)?,
             weight_decay: settings::weight_decay(message)?,
@@ -68,9 +77,11 @@ impl Elementwise<2> for Adam {
         let rate = E::from_f64(self.learning_rate / (1.0 - power(beta1, step)));
         let correction = E::from_f64((1.0 - power(beta2, step)).sqrt());
         let epsilon = E::from_f64(epsilon);
-        let (decays, decay) = (self.weight_decay != 0.0, E::from_f64(self.weight_decay));
+        let (decays, decoupled) = (self.weight_decay != 0.0, self.decoupled);
+        let (decay, keep) = (E::from_f64(self.weight_decay), E::from_f64(1.0 - self.learning_rate * self.weight_decay));
         move |parameter, gradient, [first, second]| {
-            let gradient = if decays { gradient + decay * parameter } else { gradient };
+            let parameter = if decays && decoupled { parameter * keep } else { parameter };
+            let gradient = if decays && !decoupled { gradient + decay * parameter } else { gradient };
             let first = decay1 * first + gain1 * gradient;
             let second = decay2 * second + gain2 * (gradient * gradient);
             let root = second.sqrt() / correction + epsilon;

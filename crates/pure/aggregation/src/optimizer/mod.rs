@@ -1,5 +1,4 @@
-//! Server optimizers: compute the next model from a round's combined contribution. Each algorithm
-//! has its own file.
+//! Server optimizers: compute the next model from a round's combined contribution.
 //!
 //! **Sign.** An optimizer subtracts: `p := p − η·u(g)`. Trainers therefore send values that point
 //! uphill, as gradients do. For local steps, they send a *delta* (pseudo-gradient): `delta = model
@@ -24,11 +23,8 @@
 pub(crate) mod elementwise;
 
 pub mod adam;
-pub mod adamw;
-pub mod diloco;
 pub mod fedadam;
-pub mod fedavg;
-pub mod fedavgm;
+pub mod over_deltas;
 pub mod rounding;
 pub mod settings;
 pub mod sgd;
@@ -40,12 +36,9 @@ use crate::mean::Mean;
 use elementwise::Elementwise;
 use rounding::WithRounding;
 
-pub use adam::{Adam, ADAM};
-pub use adamw::{AdamW, ADAMW};
-pub use diloco::DILOCO;
+pub use adam::{Adam, ADAM, ADAMW};
 pub use fedadam::{FedAdam, FEDADAM};
-pub use fedavg::FEDAVG;
-pub use fedavgm::FEDAVGM;
+pub use over_deltas::{DILOCO, FEDAVG, FEDAVGM};
 pub use sgd::{Sgd, MOMENTUM_PREFIX, SGD};
 
 /// Prefix of state tensors with the decayed mean of gradients.
@@ -99,9 +92,8 @@ pub struct StepOutput {
 pub enum ServerOptimizer {
     /// Also `fedavg`, `fedavgm` and `diloco`, which are SGD over deltas.
     Sgd(Sgd),
+    /// Also `adamw`.
     Adam(Adam),
-    /// Adam with decoupled weight decay.
-    AdamW(AdamW),
     /// Adam over mean deltas.
     FedAdam(FedAdam),
 }
@@ -118,7 +110,6 @@ impl ServerOptimizer {
         match self {
             Self::Sgd(sgd) => sgd.visit(visit),
             Self::Adam(adam) => visit.visit(adam),
-            Self::AdamW(adamw) => visit.visit(adamw),
             Self::FedAdam(fedadam) => visit.visit(fedadam),
         }
     }
@@ -127,12 +118,10 @@ impl ServerOptimizer {
     pub fn from_proto(message: &Optimizer) -> Result<Self, OptimizerError> {
         Ok(match message.get_algorithm() {
             SGD => Self::Sgd(Sgd::from_proto(message)?),
-            ADAM => Self::Adam(Adam::from_proto(message)?),
-            ADAMW => Self::AdamW(AdamW::from_proto(message)?),
-            FEDAVG => Self::Sgd(fedavg::sgd(message)?),
-            FEDAVGM => Self::Sgd(fedavgm::sgd(message)?),
+            ADAM | ADAMW => Self::Adam(Adam::from_proto(message)?),
+            FEDAVG => Self::Sgd(over_deltas::fedavg(message)?),
+            FEDAVGM | DILOCO => Self::Sgd(over_deltas::with_momentum(message)?),
             FEDADAM => Self::FedAdam(FedAdam::from_proto(message)?),
-            DILOCO => Self::Sgd(diloco::sgd(message)?),
             other => return Err(OptimizerError::Algorithm(other.to_owned())),
         })
     }
@@ -141,7 +130,6 @@ impl ServerOptimizer {
         match self {
             Self::Sgd(sgd) => &mut sgd.learning_rate,
             Self::Adam(adam) => &mut adam.learning_rate,
-            Self::AdamW(adamw) => &mut adamw.learning_rate,
             Self::FedAdam(fedadam) => &mut fedadam.learning_rate,
         }
     }
