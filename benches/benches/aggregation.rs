@@ -23,10 +23,7 @@ fn aggregation(criterion: &mut Criterion) {
     let elements = 1 << 20;
     let model = frame(elements, 0.5);
     let gradients: Vec<(f64, Vec<u8>)> = (1..=4).map(|shard| (f64::from(shard), frame(elements, 0.1))).collect();
-    let mut optimizer = Optimizer::new();
-    optimizer.set_algorithm("sgd".to_owned());
-    optimizer.set_learning_rate(0.1);
-    optimizer.set_momentum(0.9);
+    let optimizer = Optimizer { algorithm: "sgd".to_owned(), learning_rate: 0.1, momentum: 0.9, ..Default::default() };
     let mut group = criterion.benchmark_group("aggregation");
     group.sample_size(20);
     group.throughput(Throughput::Bytes((elements * 4 * gradients.len()) as u64));

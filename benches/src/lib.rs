@@ -28,9 +28,7 @@ pub fn bootstrapped(dir: &Path, node: NodeId, bootstrap_members: &[NodeId]) -> B
 
 /// Returns an encoded command batch that submits one task with `bytes` bytes of data.
 pub fn submit(bytes: usize) -> Vec<u8> {
-    let mut task = SubmitTask::new();
-    task.set_task_type("bench".to_owned());
-    task.set_task_data(vec![b'x'; bytes]);
+    let task = SubmitTask { task_type: "bench".to_owned(), task_data: vec![b'x'; bytes], ..Default::default() };
     let mut command = Command::new();
     command.kind = Some(Command_oneof_kind::submit_task(task));
     encode_batch(1_700_000_000_000, vec![command])

@@ -174,8 +174,7 @@ fn leads(replica: &Probe) -> bool {
 fn submit(leader: &Probe, names: &BTreeSet<String>) -> Result<()> {
     let mut calls = Vec::new();
     for name in names {
-        let mut request = SubmitJobRequest::new();
-        request.set_request_id(raftgrid_client::request_id());
+        let mut request = SubmitJobRequest { request_id: raftgrid_client::request_id(), ..Default::default() };
         let spec = request.mut_spec();
         spec.set_name(name.clone());
         spec.set_field_type("command".to_owned());

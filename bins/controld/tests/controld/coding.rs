@@ -49,8 +49,7 @@ fn read_from(cluster: &Cluster, at: usize, artifact: &str) {
 }
 
 fn streamed(stub: &Stub, artifact: &str) -> Result<Vec<u8>, Error> {
-    let mut request = GetArtifactRequest::new();
-    request.set_artifact(artifact.to_owned());
+    let request = GetArtifactRequest { artifact: artifact.to_owned(), ..Default::default() };
     let option = CallOption::default().timeout(crate::harness::WAIT_TIMEOUT);
     let mut stream = stub.server_streaming(&GET_ARTIFACT.method, &request, option)?;
     let mut bytes = Vec::new();
@@ -163,7 +162,7 @@ fn five_replicas_survive_repeated_loss_of_two_with_five_thirds_of_the_bytes() {
 
 #[test]
 fn a_corrupt_or_missing_fragment_is_repaired_and_never_served() {
-    let mut cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &[]);
     let at = (cluster.leader() + 1) % 3;
     let artifact = push_coded(&cluster, (at + 1) % 3, 3);
     let (_, file) = fragments(&cluster, at, &artifact).pop_first().expect("it holds one");
@@ -187,7 +186,7 @@ fn a_corrupt_or_missing_fragment_is_repaired_and_never_served() {
 
 #[test]
 fn the_doctor_reports_a_fragment_until_it_is_repaired() {
-    let mut cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &[]);
     let artifact = push_coded(&cluster, 0, 3);
     let [first, second] = [0, 1].map(|at| fragments(&cluster, at, &artifact).pop_first().expect("it holds one").1);
     let whole = std::fs::read(&second).expect("readable");

@@ -97,7 +97,7 @@ async fn follow_one(client: &Stub, key: &str, from: i64, seen: &mut Seen) -> raf
 
 #[test]
 fn watches_get_every_acknowledged_change_once_while_leaders_are_killed() {
-    let mut cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &[]);
     let (clients, done, puts) = (cluster.stubs(), AtomicBool::new(false), AtomicUsize::new(0));
     let (acknowledged, seen) = std::thread::scope(|scope| {
         let stop = StopOnDrop(&done);
@@ -152,7 +152,7 @@ fn watches_get_every_acknowledged_change_once_while_leaders_are_killed() {
 
 #[test]
 fn a_lease_outlives_its_leader_and_ends_without_renewals() {
-    let mut cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &[]);
     let clients = cluster.stubs();
     grant(&clients, 1, 3_600);
     grant(&clients, 2, 1);
@@ -299,8 +299,7 @@ fn an_election_keeps_its_winner_and_its_candidates_while_leaders_are_killed() {
         let ask = LeaderRequest { name: b"q".to_vec(), ..LeaderRequest::default() };
         let elected = retried(clients, &methods::ETCD_LEADER, &ask).take_kv();
         assert_eq!((&elected.key, &elected.value), (&winner.key, &proclaim.value));
-        let mut resign = ResignRequest::new();
-        resign.set_leader(winner);
+        let resign = ResignRequest { leader: Some(winner).into(), ..Default::default() };
         retried(clients, &methods::ETCD_RESIGN, &resign);
         assert!(call(&clients[0], &methods::ETCD_PROCLAIM, &proclaim).is_none(), "it has resigned");
     }
@@ -353,7 +352,7 @@ fn a_follower_shows_the_writes_that_it_has_acknowledged() {
 fn a_call_waits_for_a_leader() {
     // The wait has a limit, which a slow start can exceed. A call that doesn't wait fails every time.
     let answer = wait_for("an answer to a call that came before the leader", || {
-        let mut cluster = Cluster::start(3, &[]);
+        let cluster = Cluster::start(3, &[]);
         cluster.kill(1);
         cluster.kill(2);
         wait_for("the loss of the leader", || cluster.state(0).filter(|state| state.leader_id == 0));
@@ -384,13 +383,11 @@ fn an_observer_gets_each_proclaimed_value_and_then_the_next_leader() {
     assert_eq!(first.key, winner.key);
 
     // Concurrent writes are applied together.
-    let mut proclaim = ProclaimRequest::new();
-    proclaim.set_leader(winner.clone());
+    let proclaim = ProclaimRequest { leader: Some(winner.clone()).into(), ..Default::default() };
     let start = |_| ask(&clients[0], &methods::ETCD_PROCLAIM.method, &proclaim, option()).expect("the call starts");
     let answers = block_on(futures::future::join_all((0..100).map(start)));
     let proclaimed = answers.iter().flatten().count() as i64;
-    let mut resign = ResignRequest::new();
-    resign.set_leader(winner.clone());
+    let resign = ResignRequest { leader: Some(winner.clone()).into(), ..Default::default() };
     retried(&clients, &methods::ETCD_RESIGN, &resign);
     let successor = campaign(2);
 

@@ -322,9 +322,8 @@ impl Attacker {
         let rng = &mut self.rng;
         let code = match rng.below(6) {
             0 => {
-                let mut chunk = SnapshotChunk::new();
-                chunk.hello = hello.into();
-                chunk.set_message(rng.short_bytes(99));
+                let mut chunk =
+                    SnapshotChunk { hello: hello.into(), message: rng.short_bytes(99), ..Default::default() };
                 (chunk.index, chunk.term, chunk.offset) = (rng.number(), rng.number(), 1 + rng.number() / 2);
                 chunk.set_file(["../../escape", "/etc/passwd", "", "a", "\u{0}"][rng.below(5) as usize].to_owned());
                 chunk.set_data(rng.short_bytes(999));
@@ -333,15 +332,13 @@ impl Attacker {
                 Self::stream(&self.victims[&to], &methods::PEER_SNAPSHOT, chunk, tally)
             }
             1 => {
-                let mut request = SnapshotProgressRequest::new();
-                request.hello = hello.into();
+                let mut request = SnapshotProgressRequest { hello: hello.into(), ..Default::default() };
                 (request.index, request.term) = (rng.number(), rng.number());
                 request.set_snapshot("../x".to_owned());
                 self.unary(to, &methods::PEER_SNAPSHOT_PROGRESS, &request, tally)
             }
             2 => {
-                let mut chunk = FragmentChunk::new();
-                chunk.hello = hello.into();
+                let mut chunk = FragmentChunk { hello: hello.into(), ..Default::default() };
                 (chunk.artifact_id, chunk.offset, chunk.total_bytes) = (rng.number(), rng.number(), rng.number());
                 chunk.set_fragment(rng.next_u64());
                 chunk.set_digest(rng.short_bytes(40));
@@ -358,8 +355,7 @@ impl Attacker {
                 count_status(block_on(got.expect("started").try_collect::<Vec<_>>()).map(|_| ()), tally)
             }
             4 => {
-                let mut request = ForwardRequest::new();
-                request.hello = hello.into();
+                let mut request = ForwardRequest { hello: hello.into(), ..Default::default() };
                 let methods = [
                     "/raftgrid/Propose",
                     "/raftgrid.v1.PeerService/Propose",
@@ -423,7 +419,7 @@ fn refusals(cluster: &Cluster, at: usize) -> (f64, f64) {
 fn a_hostile_member_with_a_certificate_harms_no_replica() {
     let messages = std::env::var("RAFTGRID_HOSTILE_MESSAGES").ok();
     let messages: u64 = messages.map_or(MESSAGES_DEFAULT, |number| number.parse().expect("a number of messages"));
-    let (mut cluster, dir) = prepare(3);
+    let (cluster, dir) = prepare(3);
     for at in 0..2 {
         cluster.start_replica(at);
     }

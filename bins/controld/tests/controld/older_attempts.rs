@@ -79,9 +79,7 @@ fn result(rng: &mut SplitMix64, stub: &Stub, older: &Trainer) -> Outcome {
 }
 
 fn start(_: &mut SplitMix64, stub: &Stub, older: &Trainer) -> Outcome {
-    let mut request = StartTaskRequest::new();
-    request.set_task_id(older.task.clone());
-    request.set_lease_epoch(older.epoch);
+    let request = StartTaskRequest { task_id: older.task.clone(), lease_epoch: older.epoch, ..Default::default() };
     to_outcome(stub.unary_call(&START_TASK.method, &request, option()))
 }
 
@@ -115,10 +113,8 @@ fn key(rng: &mut SplitMix64, stub: &Stub, older: &Trainer) -> Outcome {
             to_outcome(stub.unary_call(&KV_COMPARE_AND_SET.method, &request, option()))
         }
         _ => {
-            let mut request = DeleteRequest::new();
-            request.set_key("kept".to_owned());
-            request.set_task_id(task);
-            request.set_lease_epoch(epoch);
+            let request =
+                DeleteRequest { key: "kept".to_owned(), task_id: task, lease_epoch: epoch, ..Default::default() };
             to_outcome(stub.unary_call(&KV_DELETE.method, &request, option()))
         }
     }

@@ -25,9 +25,7 @@ fn submit(client: &Client, name: &str) {
 
 /// Makes one attempt at one replica.
 fn get(cluster: &Cluster, client: &Client, at: usize, name: &str, how: Consistency) -> Result<GetTaskResponse, String> {
-    let mut request = GetTaskRequest::new();
-    request.set_task_id(name.to_owned());
-    request.set_consistency(how);
+    let request = GetTaskRequest { task_id: name.to_owned(), consistency: how, ..Default::default() };
     client.call_on(&cluster.replicas[at].client, &GET_TASK, &request, A_WHILE).map_err(|error| error.to_string())
 }
 

@@ -83,21 +83,15 @@ fn abandoned_streams_free_their_places() {
     let env = raftgrid_rpc::environment("leaver");
     let stub = Stub::new(raftgrid_rpc::bulk_channel(&env, &cluster.replicas[0].client));
 
-    let mut artifact = GetArtifactRequest::new();
-    artifact.set_artifact(stored.artifact_id.clone());
+    let mut artifact = GetArtifactRequest { artifact: stored.artifact_id.clone(), ..Default::default() };
     open_and_abandon(&stub, &GET_ARTIFACT, &artifact, DOWNLOADS, true);
-    let mut model_request = ModelRequest::new();
-    model_request.set_job_id("left".to_owned());
+    let mut model_request = ModelRequest { job_id: "left".to_owned(), ..Default::default() };
     open_and_abandon(&stub, &GET_MODEL, &model_request, DOWNLOADS, true);
-    let mut watch = WatchJobRequest::new();
-    watch.set_job_id("left".to_owned());
+    let mut watch = WatchJobRequest { job_id: "left".to_owned(), ..Default::default() };
     open_and_abandon(&stub, &WATCH_JOB, &watch, WATCHES, true);
-    let mut watch = WatchTaskRequest::new();
-    watch.set_task_id("left/trainer-0".to_owned());
+    let mut watch = WatchTaskRequest { task_id: "left/trainer-0".to_owned(), ..Default::default() };
     open_and_abandon(&stub, &WATCH_TASK, &watch, WATCHES, true);
-    let mut logs = StreamLogsRequest::new();
-    logs.set_task_id("left/trainer-0".to_owned());
-    logs.set_follow(true);
+    let mut logs = StreamLogsRequest { task_id: "left/trainer-0".to_owned(), follow: true, ..Default::default() };
     open_and_abandon(&stub, &STREAM_LOGS, &logs, WATCHES, false);
 
     // Each of these calls needs a permit that an abandoned stream had.

@@ -264,9 +264,7 @@ fn submit_with(client: &Client, name: &str, shards: u32, rounds: u64, change: im
     let upload = Upload { name: String::new(), kind: "model".to_owned(), ..Upload::default() };
     let model =
         client.put_artifact(&upload, &mut Cursor::new(small_model()), &mut |_, _| ()).expect("a model is stored");
-    let mut optimizer = Optimizer::new();
-    optimizer.set_algorithm("sgd".to_owned());
-    optimizer.set_learning_rate(0.5);
+    let mut optimizer = Optimizer { algorithm: "sgd".to_owned(), learning_rate: 0.5, ..Default::default() };
     let mut train = TrainSpec::new();
     train.set_shards(shards);
     train.set_trainers(1);
@@ -344,9 +342,7 @@ fn clipping_and_median_give_the_same_result_on_every_replica() {
     let client = cluster.client();
     wait_for_the_newest_version(&client);
     submit_with(&client, "robust", 3, 2, |train| {
-        let mut combine = Combine::new();
-        combine.set_strategy("median".to_owned());
-        combine.set_clip_norm(2.0);
+        let mut combine = Combine { strategy: "median".to_owned(), clip_norm: 2.0, ..Default::default() };
         train.set_combine(combine);
         train.mut_optimizer().mut_schedule().set_kind("step".to_owned());
         train.mut_optimizer().mut_schedule().set_step_rounds(1);

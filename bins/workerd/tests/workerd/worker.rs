@@ -21,10 +21,7 @@ fn stubborn(epoch: u64, folder: &tempfile::TempDir) -> (raftgrid_proto::v1::Task
 }
 
 fn lease(epoch: u64) -> Lease {
-    let mut lease = Lease::new();
-    lease.set_task_id(format!("task-{epoch}"));
-    lease.set_epoch(epoch);
-    lease
+    Lease { task_id: format!("task-{epoch}"), epoch, ..Default::default() }
 }
 
 #[test]

@@ -27,8 +27,7 @@ impl Client {
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<BackupHead, ClientError> {
         let index = self.call(&CLUSTER_BARRIER, &BarrierRequest::new(), self.config().timeout)?.get_index();
-        let mut request = BackupRequest::new();
-        request.set_min_index(index);
+        let request = BackupRequest { min_index: index, ..Default::default() };
         self.retry(self.config().stream_timeout, |endpoint, left| {
             let option = self.call_option(endpoint, left);
             let mut stream = self

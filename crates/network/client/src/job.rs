@@ -11,16 +11,13 @@ use crate::watch::JobWatch;
 
 impl Client {
     pub fn submit_job(&self, spec: JobSpec) -> Result<SubmitJobResponse, ClientError> {
-        let mut request = SubmitJobRequest::new();
-        request.set_spec(spec);
-        request.set_request_id(request_id());
+        let request = SubmitJobRequest { spec: Some(spec).into(), request_id: request_id(), ..Default::default() };
         self.call(&SUBMIT_JOB, &request, self.config().timeout)
     }
 
     /// Returns a job and its tasks.
     pub fn get_job(&self, job_id: &str) -> Result<GetJobResponse, ClientError> {
-        let mut request = GetJobRequest::new();
-        request.set_job_id(job_id.to_owned());
+        let request = GetJobRequest { job_id: job_id.to_owned(), ..Default::default() };
         let response = self.call(&GET_JOB, &request, self.config().timeout)?;
         if response.get_found() {
             Ok(response)
@@ -32,9 +29,7 @@ impl Client {
     pub fn list_jobs(&self) -> Result<Vec<Job>, ClientError> {
         all_pages(
             |token| {
-                let mut request = ListJobsRequest::new();
-                request.set_limit(PAGE_ROWS_MAX);
-                request.set_page_token(token);
+                let request = ListJobsRequest { limit: PAGE_ROWS_MAX, page_token: token, ..Default::default() };
                 self.call(&LIST_JOBS, &request, self.config().timeout)
             },
             |mut response| (response.take_jobs().into_vec(), response.take_next_page_token()),
@@ -43,33 +38,26 @@ impl Client {
 
     /// Cancels a job. Its tasks may still be stopping when this returns.
     pub fn cancel_job(&self, job_id: &str) -> Result<Job, ClientError> {
-        let mut request = CancelJobRequest::new();
-        request.set_job_id(job_id.to_owned());
-        request.set_request_id(request_id());
+        let request = CancelJobRequest { job_id: job_id.to_owned(), request_id: request_id(), ..Default::default() };
         Ok(self.call(&CANCEL_JOB, &request, self.config().timeout)?.take_job())
     }
 
     /// Retries the failed elements of an array or sweep.
     pub fn retry_elements(&self, job_id: &str) -> Result<Job, ClientError> {
-        let mut request = RetryElementsRequest::new();
-        request.set_job_id(job_id.to_owned());
-        request.set_request_id(request_id());
+        let request =
+            RetryElementsRequest { job_id: job_id.to_owned(), request_id: request_id(), ..Default::default() };
         Ok(self.call(&RETRY_ELEMENTS, &request, self.config().timeout)?.take_job())
     }
 
     /// Resumes a paused job.
     pub fn resume_job(&self, job_id: &str) -> Result<Job, ClientError> {
-        let mut request = ResumeJobRequest::new();
-        request.set_job_id(job_id.to_owned());
-        request.set_request_id(request_id());
+        let request = ResumeJobRequest { job_id: job_id.to_owned(), request_id: request_id(), ..Default::default() };
         Ok(self.call(&RESUME_JOB, &request, self.config().timeout)?.take_job())
     }
 
     /// Deletes a job that has ended, with its tasks, ledger and unnamed artifacts.
     pub fn remove_job(&self, job_id: &str) -> Result<(), ClientError> {
-        let mut request = RemoveJobRequest::new();
-        request.set_job_id(job_id.to_owned());
-        request.set_request_id(request_id());
+        let request = RemoveJobRequest { job_id: job_id.to_owned(), request_id: request_id(), ..Default::default() };
         self.call(&REMOVE_JOB, &request, self.config().timeout).map(|_| ())
     }
 
@@ -78,10 +66,8 @@ impl Client {
     pub fn job_curves(&self, job_id: &str) -> Result<Vec<RoundSummary>, ClientError> {
         let (mut rounds, mut from_round) = (Vec::new(), 0);
         loop {
-            let mut request = JobCurvesRequest::new();
-            request.set_job_id(job_id.to_owned());
-            request.set_from_round(from_round);
-            request.set_limit(PAGE_ROWS_MAX);
+            let request =
+                JobCurvesRequest { job_id: job_id.to_owned(), from_round, limit: PAGE_ROWS_MAX, ..Default::default() };
             let mut response = self.call(&JOB_CURVES, &request, self.config().timeout)?;
             rounds.extend(response.take_rounds().into_vec());
             match response.get_next_round() {
@@ -94,18 +80,14 @@ impl Client {
     /// Compares the ledger of a job with what must be in it. Returns every contribution if
     /// `with_contributions` is set.
     pub fn audit_job(&self, job_id: &str, with_contributions: bool) -> Result<AuditJobResponse, ClientError> {
-        let mut request = AuditJobRequest::new();
-        request.set_job_id(job_id.to_owned());
-        request.set_with_contributions(with_contributions);
+        let request = AuditJobRequest { job_id: job_id.to_owned(), with_contributions, ..Default::default() };
         self.call(&AUDIT_JOB, &request, self.config().timeout)
     }
 
     /// Computes a committed round again on the replica that answers. Takes as long as the first
     /// time, so the timeout is that of transfers.
     pub fn recompute_round(&self, job_id: &str, round: u64) -> Result<RecomputeRoundResponse, ClientError> {
-        let mut request = RecomputeRoundRequest::new();
-        request.set_job_id(job_id.to_owned());
-        request.set_round(round);
+        let request = RecomputeRoundRequest { job_id: job_id.to_owned(), round, ..Default::default() };
         // Make only one attempt: it may take minutes, and a replica doesn't stop an abandoned one.
         let timeout = self.config().transfer_timeout;
         self.call_with_attempt_timeout(&RECOMPUTE_ROUND, &request, timeout, timeout)

@@ -22,9 +22,7 @@ impl Client {
 
     /// Returns the current value and revision of a key, or `None` if it doesn't exist.
     pub fn kv_get(&self, key: &str) -> Result<Option<(Vec<u8>, u64)>, ClientError> {
-        let mut request = GetRequest::new();
-        request.set_key(key.to_owned());
-        request.set_linearizable(true);
+        let request = GetRequest { key: key.to_owned(), linearizable: true, ..Default::default() };
         let mut response = self.call_any(&KV_GET, &request)?;
         Ok(response.get_found().then(|| (response.take_data(), response.get_revision())))
     }
@@ -46,9 +44,7 @@ impl Client {
 
     /// Deletes a key. Returns false if it didn't exist.
     pub fn kv_delete(&self, key: &str) -> Result<bool, ClientError> {
-        let mut request = DeleteRequest::new();
-        request.set_key(key.to_owned());
-        request.set_request_id(request_id());
+        let request = DeleteRequest { key: key.to_owned(), request_id: request_id(), ..Default::default() };
         Ok(self.call_leader(&KV_DELETE, &request)?.get_deleted())
     }
 
@@ -78,9 +74,7 @@ impl Client {
         let mut revision = 0;
         let timeout = time.unwrap_or(self.config().stream_timeout);
         self.retry(timeout, |endpoint, left| {
-            let mut request = WatchRequest::new();
-            request.set_key(key.to_owned());
-            request.set_from_revision(revision);
+            let mut request = WatchRequest { key: key.to_owned(), from_revision: revision, ..Default::default() };
             // The server ends the stream in time, so that this isn't an error.
             request.set_timeout_seconds(i64::try_from(left.as_secs().max(1)).unwrap_or(i64::MAX));
             let option = self.call_option(endpoint, left.saturating_add(Duration::from_secs(5)));

@@ -20,19 +20,14 @@ impl Client {
     }
 
     pub fn set_node_eligibility(&self, node_id: &str, eligibility: Eligibility) -> Result<Node, ClientError> {
-        let mut request = DrainNodeRequest::new();
-        request.set_node_id(node_id.to_owned());
-        request.set_eligibility(eligibility);
+        let request = DrainNodeRequest { node_id: node_id.to_owned(), eligibility, ..Default::default() };
         Ok(self.call(&DRAIN_NODE, &request, self.config().timeout)?.take_node())
     }
 
     /// Starts the maintenance of a node, which drains it, or ends it if `off` is set. It ends by
     /// itself after `for_ms` milliseconds, or never if that is 0.
     pub fn set_maintenance(&self, node_id: &str, for_ms: u64, off: bool) -> Result<Node, ClientError> {
-        let mut request = SetMaintenanceRequest::new();
-        request.set_node_id(node_id.to_owned());
-        request.set_for_ms(for_ms);
-        request.set_off(off);
+        let request = SetMaintenanceRequest { node_id: node_id.to_owned(), for_ms, off, ..Default::default() };
         Ok(self.call(&SET_MAINTENANCE, &request, self.config().timeout)?.take_node())
     }
 }

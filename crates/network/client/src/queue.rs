@@ -7,8 +7,7 @@ use crate::error::ClientError;
 impl Client {
     /// Creates a queue, or changes its share and limits.
     pub fn put_queue(&self, queue: Queue) -> Result<Queue, ClientError> {
-        let mut request = PutQueueRequest::new();
-        request.set_queue(queue);
+        let request = PutQueueRequest { queue: Some(queue).into(), ..Default::default() };
         Ok(self.call(&QUEUE_PUT, &request, self.config().timeout)?.take_queue())
     }
 
@@ -18,8 +17,7 @@ impl Client {
 
     /// Deletes a queue. Fails if it has unfinished tasks.
     pub fn delete_queue(&self, name: &str) -> Result<(), ClientError> {
-        let mut request = DeleteQueueRequest::new();
-        request.set_name(name.to_owned());
+        let request = DeleteQueueRequest { name: name.to_owned(), ..Default::default() };
         self.call(&QUEUE_DELETE, &request, self.config().timeout)?;
         Ok(())
     }

@@ -10,15 +10,13 @@ use crate::error::ClientError;
 impl Client {
     /// Creates or replaces a schedule. Ticks before now are skipped.
     pub fn put_schedule(&self, schedule: Schedule) -> Result<Schedule, ClientError> {
-        let mut request = PutScheduleRequest::new();
-        request.set_schedule(schedule);
-        request.set_request_id(request_id());
+        let request =
+            PutScheduleRequest { schedule: Some(schedule).into(), request_id: request_id(), ..Default::default() };
         Ok(self.call(&PUT_SCHEDULE, &request, self.config().timeout)?.take_schedule())
     }
 
     pub fn get_schedule(&self, id: &str) -> Result<Schedule, ClientError> {
-        let mut request = GetScheduleRequest::new();
-        request.set_schedule_id(id.to_owned());
+        let request = GetScheduleRequest { schedule_id: id.to_owned(), ..Default::default() };
         let mut response = self.call(&GET_SCHEDULE, &request, self.config().timeout)?;
         if response.get_found() {
             Ok(response.take_schedule())
@@ -30,9 +28,7 @@ impl Client {
     pub fn list_schedules(&self) -> Result<Vec<Schedule>, ClientError> {
         all_pages(
             |token| {
-                let mut request = ListSchedulesRequest::new();
-                request.set_limit(PAGE_ROWS_MAX);
-                request.set_page_token(token);
+                let request = ListSchedulesRequest { limit: PAGE_ROWS_MAX, page_token: token, ..Default::default() };
                 self.call(&LIST_SCHEDULES, &request, self.config().timeout)
             },
             |mut response| (response.take_schedules().into_vec(), response.take_next_page_token()),
@@ -41,26 +37,22 @@ impl Client {
 
     /// Pauses or resumes a schedule.
     pub fn pause_schedule(&self, id: &str, paused: bool) -> Result<Schedule, ClientError> {
-        let mut request = PauseScheduleRequest::new();
-        request.set_schedule_id(id.to_owned());
-        request.set_paused(paused);
-        request.set_request_id(request_id());
+        let request =
+            PauseScheduleRequest { schedule_id: id.to_owned(), paused, request_id: request_id(), ..Default::default() };
         Ok(self.call(&PAUSE_SCHEDULE, &request, self.config().timeout)?.take_schedule())
     }
 
     /// Deletes a schedule. Its runs continue.
     pub fn delete_schedule(&self, id: &str) -> Result<(), ClientError> {
-        let mut request = DeleteScheduleRequest::new();
-        request.set_schedule_id(id.to_owned());
-        request.set_request_id(request_id());
+        let request =
+            DeleteScheduleRequest { schedule_id: id.to_owned(), request_id: request_id(), ..Default::default() };
         self.call(&DELETE_SCHEDULE, &request, self.config().timeout).map(drop)
     }
 
     /// Starts a run now and returns its id.
     pub fn trigger_schedule(&self, id: &str) -> Result<String, ClientError> {
-        let mut request = TriggerScheduleRequest::new();
-        request.set_schedule_id(id.to_owned());
-        request.set_request_id(request_id());
+        let request =
+            TriggerScheduleRequest { schedule_id: id.to_owned(), request_id: request_id(), ..Default::default() };
         Ok(self.call(&TRIGGER_SCHEDULE, &request, self.config().timeout)?.take_run_id())
     }
 }

@@ -18,8 +18,7 @@ impl Client {
     }
 
     pub fn get_task(&self, task_id: &str) -> Result<Task, ClientError> {
-        let mut request = GetTaskRequest::new();
-        request.set_task_id(task_id.to_owned());
+        let request = GetTaskRequest { task_id: task_id.to_owned(), ..Default::default() };
         let mut response = self.call(&GET_TASK, &request, self.config().timeout)?;
         if response.get_found() {
             Ok(response.take_task())
@@ -34,32 +33,26 @@ impl Client {
 
     /// Cancels a task. It may still be stopping when this returns.
     pub fn cancel_task(&self, task_id: &str) -> Result<Task, ClientError> {
-        let mut request = CancelTaskRequest::new();
-        request.set_task_id(task_id.to_owned());
-        request.set_request_id(request_id());
+        let request = CancelTaskRequest { task_id: task_id.to_owned(), request_id: request_id(), ..Default::default() };
         Ok(self.call(&CANCEL_TASK, &request, self.config().timeout)?.take_task())
     }
 
     /// Stops a task until it is resumed. It may still be stopping when this returns.
     pub fn suspend_task(&self, task_id: &str) -> Result<Task, ClientError> {
-        let mut request = SuspendTaskRequest::new();
-        request.set_task_id(task_id.to_owned());
-        request.set_request_id(request_id());
+        let request =
+            SuspendTaskRequest { task_id: task_id.to_owned(), request_id: request_id(), ..Default::default() };
         Ok(self.call(&SUSPEND_TASK, &request, self.config().timeout)?.take_task())
     }
 
     pub fn resume_task(&self, task_id: &str) -> Result<Task, ClientError> {
-        let mut request = ResumeTaskRequest::new();
-        request.set_task_id(task_id.to_owned());
-        request.set_request_id(request_id());
+        let request = ResumeTaskRequest { task_id: task_id.to_owned(), request_id: request_id(), ..Default::default() };
         Ok(self.call(&RESUME_TASK, &request, self.config().timeout)?.take_task())
     }
 
     /// Stops a task and puts it back into its queue. It may still be stopping when this returns.
     pub fn requeue_task(&self, task_id: &str) -> Result<Task, ClientError> {
-        let mut request = RequeueTaskRequest::new();
-        request.set_task_id(task_id.to_owned());
-        request.set_request_id(request_id());
+        let request =
+            RequeueTaskRequest { task_id: task_id.to_owned(), request_id: request_id(), ..Default::default() };
         Ok(self.call(&REQUEUE_TASK, &request, self.config().timeout)?.take_task())
     }
 
@@ -74,8 +67,7 @@ impl Client {
 
     /// Explains why a task is pending.
     pub fn explain_task(&self, task_id: &str) -> Result<ExplainTaskResponse, ClientError> {
-        let mut request = ExplainTaskRequest::new();
-        request.set_task_id(task_id.to_owned());
+        let request = ExplainTaskRequest { task_id: task_id.to_owned(), ..Default::default() };
         self.call(&EXPLAIN_TASK, &request, self.config().timeout)
     }
 }

@@ -34,9 +34,8 @@ impl JobWatch {
     }
 
     fn open(&mut self) -> Result<(), ClientError> {
-        let mut request = WatchJobRequest::new();
-        request.set_job_id(self.job_id.clone());
-        request.set_from_position(self.position);
+        let request =
+            WatchJobRequest { job_id: self.job_id.clone(), from_position: self.position, ..Default::default() };
         let endpoint = self.client.preferred();
         let option = self.client.call_option(&endpoint, self.client.config().stream_timeout);
         let stream = self

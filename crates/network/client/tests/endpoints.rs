@@ -55,8 +55,7 @@ fn handlers(server: usize, received: &Received, reached: &Progress) -> grpcio::S
     Handlers::new()
         .unary(&SUBMIT_TASK, move |ctx, request, sink| {
             note(&tasks, server, request.get_request_id().to_owned());
-            let mut response = SubmitTaskResponse::new();
-            response.set_success(true);
+            let response = SubmitTaskResponse { success: true, ..Default::default() };
             let answer = if fails { sink.fail(lost()) } else { sink.success(response) };
             ctx.spawn(async move { drop(answer.await) });
         })
@@ -100,8 +99,7 @@ fn handlers(server: usize, received: &Received, reached: &Progress) -> grpcio::S
                     assert_eq!(chunk.get_offset(), bytes.len() as u64);
                     bytes.extend_from_slice(chunk.get_data());
                 }
-                let mut response = PutArtifactResponse::new();
-                response.set_digest(Sha256::digest(&bytes).to_vec());
+                let response = PutArtifactResponse { digest: Sha256::digest(&bytes).to_vec(), ..Default::default() };
                 let _ = sink.success(response).await;
             });
         })
@@ -116,8 +114,7 @@ fn handlers(server: usize, received: &Received, reached: &Progress) -> grpcio::S
                 // Server 1 repeats the change from which the client resumes.
                 let positions = if fails { vec![10, 20] } else { vec![20, 30, 40] };
                 for position in positions {
-                    let mut response = WatchJobResponse::new();
-                    response.set_position(position);
+                    let mut response = WatchJobResponse { position, ..Default::default() };
                     let over = position == 40;
                     response.mut_job().set_phase(if over { JobPhase::JOB_COMPLETED } else { JobPhase::JOB_RUNNING });
                     if sink.send((response, WriteFlags::default())).await.is_err() {
@@ -277,8 +274,7 @@ fn a_slow_recomputation_is_requested_once() {
         note(&asked, 0, request.get_round().to_string());
         std::thread::spawn(move || {
             std::thread::sleep(Duration::from_millis(300));
-            let mut response = RecomputeRoundResponse::new();
-            response.set_round(request.get_round());
+            let response = RecomputeRoundResponse { round: request.get_round(), ..Default::default() };
             // This fails only if the client has ended the call.
             let _ = block_on(sink.success(response));
         });

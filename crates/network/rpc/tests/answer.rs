@@ -13,8 +13,7 @@ fn a_successful_call_without_a_response_is_an_error_not_a_panic() {
     let env = environment("answers");
     let service = Handlers::new()
         .unary(&CLUSTER_STATE, |ctx: RpcContext<'_>, _: StateRequest, sink: UnarySink<StateResponse>| {
-            let mut state = StateResponse::new();
-            state.set_node_id(7);
+            let state = StateResponse { node_id: 7, ..Default::default() };
             ctx.spawn(async move { drop(sink.success(state).await) });
         })
         .unary(&CLUSTER_STATS, |ctx: RpcContext<'_>, _: StatsRequest, sink: UnarySink<StatsResponse>| {

@@ -138,9 +138,7 @@ fn order(name: &str, strategy: Strategy, elements: usize, layout: &Layout, frame
 }
 
 fn optimizer(algorithm: &str) -> Optimizer {
-    let mut message = Optimizer::new();
-    message.set_algorithm(algorithm.to_owned());
-    message.set_learning_rate(0.01);
+    let mut message = Optimizer { algorithm: algorithm.to_owned(), learning_rate: 0.01, ..Default::default() };
     if algorithm == "sgd" {
         message.set_momentum(0.9);
     } else {

@@ -365,12 +365,7 @@ mod tests {
     }
 
     fn answer(file: &str, offset: u64, file_done: bool) -> SnapshotProgressResponse {
-        let mut answer = SnapshotProgressResponse::new();
-        answer.set_known(true);
-        answer.set_file(file.to_owned());
-        answer.set_offset(offset);
-        answer.set_file_done(file_done);
-        answer
+        SnapshotProgressResponse { known: true, file: file.to_owned(), offset, file_done, ..Default::default() }
     }
 
     #[test]

@@ -116,16 +116,14 @@ impl Caller {
 
     /// Reads a task from a random replica, linearizably. Returns `None` if there is no answer.
     pub fn read(&mut self, task_id: &str) -> Option<GetTaskResponse> {
-        let mut request = GetTaskRequest::new();
-        request.set_task_id(task_id.to_owned());
+        let request = GetTaskRequest { task_id: task_id.to_owned(), ..Default::default() };
         self.once(&GET_TASK, &request, READ_TIMEOUT).ok()
     }
 
     /// Returns all tasks that a replica lists. No tasks may be created or deleted during the call.
     pub fn all_tasks(&self, endpoint: &str) -> Result<Vec<Task>> {
         let mut all = Vec::new();
-        let mut request = ListTasksRequest::new();
-        request.set_limit(PAGE_ROWS_MAX);
+        let mut request = ListTasksRequest { limit: PAGE_ROWS_MAX, ..Default::default() };
         loop {
             // A busy machine can cause an election at any time, and reads fail during it.
             let started = Instant::now();
@@ -157,9 +155,7 @@ pub fn tag_in(data: &[u8]) -> Option<u64> {
 
 /// Returns a specification that no node satisfies, so that the task stays pending.
 pub fn unplaceable_spec() -> TaskSpec {
-    let mut constraint = Constraint::new();
-    constraint.set_key("chaos".to_owned());
-    constraint.set_value("nowhere".to_owned());
+    let constraint = Constraint { key: "chaos".to_owned(), value: "nowhere".to_owned(), ..Default::default() };
     let mut spec = TaskSpec::new();
     spec.mut_constraints().push(constraint);
     spec

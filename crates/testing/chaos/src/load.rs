@@ -157,9 +157,7 @@ fn submit_register(shared: &Shared, caller: &mut Caller, client: u32, key: Strin
 }
 
 fn cancel(shared: &Shared, caller: &mut Caller, client: u32, key: String) {
-    let mut request = CancelTaskRequest::new();
-    request.set_task_id(key.clone());
-    request.set_request_id(request_id());
+    let request = CancelTaskRequest { task_id: key.clone(), request_id: request_id(), ..Default::default() };
     let invoked = shared.record.now();
     let result = caller.write(&CANCEL_TASK, &request);
     let at = shared.record.now();
@@ -195,9 +193,7 @@ fn retry_cancelled_task(shared: &Shared, caller: &mut Caller, key: &str) {
     if !over {
         return;
     }
-    let mut request = RetryTaskRequest::new();
-    request.set_task_id(key.to_owned());
-    request.set_request_id(request_id());
+    let request = RetryTaskRequest { task_id: key.to_owned(), request_id: request_id(), ..Default::default() };
     let invoked = shared.record.now();
     match caller.write(&RETRY_TASK, &request) {
         WriteOutcome::Done(_) => {

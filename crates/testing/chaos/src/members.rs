@@ -283,9 +283,7 @@ impl Run<'_> {
     fn request_change(&self, change: &Change) -> Result<Result<(), ClientError>> {
         let client = self.client()?;
         let instance = &self.cluster.replicas[change.at];
-        let mut request = ChangeMemberRequest::new();
-        request.set_node_id(instance.node);
-        request.set_request_id(request_id());
+        let mut request = ChangeMemberRequest { node_id: instance.node, request_id: request_id(), ..Default::default() };
         if matches!(change.what, Fault::AddLearner | Fault::Replace) {
             request.set_raft_address(instance.advertised().to_owned());
             request.set_client_address(instance.client.clone());
@@ -298,8 +296,7 @@ impl Run<'_> {
             Fault::Remove => &CLUSTER_REMOVE_SERVER,
             Fault::Replace => &CLUSTER_REPLACE_SERVER,
             _ => {
-                let mut request = LeadershipTransferRequest::new();
-                request.set_to(instance.node);
+                let mut request = LeadershipTransferRequest { to: instance.node, ..Default::default() };
                 return Ok(client.call(&CLUSTER_TRANSFER, &request, TRANSFER_TIMEOUT).map(drop));
             }
         };

@@ -62,8 +62,7 @@ fn short_job(name: &str) -> JobSpec {
 pub(crate) fn write_key(shared: &Shared) -> Result<()> {
     let (reader, mut writer) = (client(shared)?, shared.caller(600)?);
     writer.attempt_timeout = FREQUENT_RETRY_TIMEOUT;
-    let mut request = AddRequest::new();
-    request.set_key(KEY.to_owned());
+    let mut request = AddRequest { key: KEY.to_owned(), ..Default::default() };
     let mut pace = Pace::new(WRITE_PERIOD);
     while !shared.stopping() {
         let id = request_id();

@@ -185,8 +185,7 @@ impl Run<'_> {
 
     fn transfer_leadership(&mut self, at: usize) -> Result<()> {
         let node = self.cluster.replicas[at].node;
-        let mut request = LeadershipTransferRequest::new();
-        request.set_to(node);
+        let request = LeadershipTransferRequest { to: node, ..Default::default() };
         wait_for("the leadership transfer", || {
             if self.cluster.leader() == Some(at) {
                 return Some(());

@@ -70,9 +70,7 @@ impl Worker<'_> {
         request.set_generation(self.nonce);
         request.set_incarnation(self.incarnation);
         for (task, epoch) in &self.held {
-            let mut lease = Lease::new();
-            lease.set_task_id(task.clone());
-            lease.set_epoch(*epoch);
+            let lease = Lease { task_id: task.clone(), epoch: *epoch, ..Default::default() };
             request.mut_held().push(lease);
         }
         if self.incarnation == 0 {

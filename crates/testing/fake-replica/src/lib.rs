@@ -204,8 +204,7 @@ impl Leader for Replica {
             return done(Err(error));
         }
         self.state().heartbeats.push(request);
-        let mut response = HeartbeatResponse::new();
-        response.set_acknowledged(true);
+        let mut response = HeartbeatResponse { acknowledged: true, ..Default::default() };
         done(Ok(response));
     }
 
@@ -262,8 +261,7 @@ impl Upload for Collected {
             return done(Err(CallError::Invalid("digest: differs".to_owned())));
         }
         self.replica.state().finished.push((self.what, self.data));
-        let mut ack = Ack::new();
-        ack.set_success(true);
+        let mut ack = Ack { success: true, ..Default::default() };
         done(Ok(if self.gradient {
             Uploaded::Ack(ack)
         } else {
@@ -375,10 +373,7 @@ impl Peers for Replica {
 
 impl Cluster for Replica {
     fn state(&self) -> StateResponse {
-        let mut state = StateResponse::new();
-        state.set_node_id(self.node);
-        state.set_lacks_disk_space(self.state().lacks_disk_space);
-        state
+        StateResponse { node_id: self.node, lacks_disk_space: self.state().lacks_disk_space, ..Default::default() }
     }
     fn stats(&self) -> StatsResponse {
         StatsResponse::new()
@@ -387,9 +382,7 @@ impl Cluster for Replica {
         let mut response = MembersResponse::new();
         let learner = self.state().lagging_learner;
         for node in self.state().others.keys().copied().chain([self.node]) {
-            let mut member = Member::new();
-            member.set_node_id(node);
-            member.set_client_address(format!("127.0.0.1:{node}"));
+            let mut member = Member { node_id: node, client_address: format!("127.0.0.1:{node}"), ..Default::default() };
             if node == learner {
                 member.set_role("learner".to_owned());
             }
@@ -545,8 +538,5 @@ pub fn unary<Req: Message, Resp: Message>(path: &'static str) -> Method<Req, Res
 }
 
 pub fn submission(task_data: &[u8]) -> SubmitTaskRequest {
-    let mut request = SubmitTaskRequest::new();
-    request.set_task_type("command".to_owned());
-    request.set_task_data(task_data.to_vec());
-    request
+    SubmitTaskRequest { task_type: "command".to_owned(), task_data: task_data.to_vec(), ..Default::default() }
 }

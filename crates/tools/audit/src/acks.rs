@@ -115,12 +115,7 @@ mod tests {
     use super::*;
 
     fn contribution(round: u64, shard: u32, digest: u8, outcome: &str) -> Contribution {
-        let mut one = Contribution::new();
-        one.set_round(round);
-        one.set_shard(shard);
-        one.set_digest(vec![digest; 2]);
-        one.set_outcome(outcome.to_owned());
-        one
+        Contribution { round, shard, digest: vec![digest; 2], outcome: outcome.to_owned(), ..Default::default() }
     }
 
     fn ack(job: &str, round: u64, shard: u32, digest: &str, outcome: &str) -> String {

@@ -122,9 +122,7 @@ fn wait_successor(
     begin: Instant,
     interrupt: &Interrupt,
 ) -> Result<(Leader, u128)> {
-    let mut read = ListJobsRequest::new();
-    read.set_consistency(Consistency::LINEARIZABLE);
-    read.set_limit(1);
+    let read = ListJobsRequest { consistency: Consistency::LINEARIZABLE, limit: 1, ..Default::default() };
     while begin.elapsed() < READY_TIMEOUT {
         interrupt.check()?;
         if let Some(next) = leader(state, client).filter(|next| next.term > term) {

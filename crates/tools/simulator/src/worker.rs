@@ -328,12 +328,9 @@ impl Worker {
         request.set_active_tasks(i32::try_from(held.len()).unwrap_or(i32::MAX));
         request.set_held(held.iter().map(LeaseId::message).collect());
         if describe {
-            let mut capacity = Resources::new();
-            capacity.set_cpu_milli(u64::from(self.slots) * 1_000);
-            capacity.set_slots(self.slots);
-            let mut node = Node::new();
-            node.set_node_id(self.id());
-            node.set_capacity(capacity);
+            let capacity =
+                Resources { cpu_milli: u64::from(self.slots) * 1_000, slots: self.slots, ..Default::default() };
+            let node = Node { node_id: self.id(), capacity: Some(capacity).into(), ..Default::default() };
             request.set_node(node);
         }
         request

@@ -71,8 +71,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let acks = Acks::open_with(folder.path(), 500).expect("the folder exists");
         for round in 0..100 {
-            let mut head = GradientChunk::new();
-            head.set_round(round);
+            let head = GradientChunk { round, ..Default::default() };
             acks.append(&head, &Ack::new()).expect("the disk has space");
         }
         let read = |name: &str| fs::read_to_string(folder.path().join(name)).expect("it exists");

@@ -56,10 +56,7 @@ impl Plane {
 }
 
 fn ack(outcome: AckOutcome, success: bool) -> Ack {
-    let mut ack = Ack::new();
-    ack.set_outcome(outcome);
-    ack.set_success(success);
-    ack
+    Ack { outcome, success, ..Default::default() }
 }
 
 fn unused<T>() -> Result<T, PlaneError> {
@@ -104,10 +101,7 @@ impl ControlPlane for Plane {
         });
         let end = cut.or(breaks).unwrap_or(model.len());
         for (offset, data, crc32c) in chunks(&model[..end], request.get_offset()) {
-            let mut chunk = ModelChunk::new();
-            chunk.set_offset(offset);
-            chunk.set_crc32c(crc32c);
-            chunk.set_data(data.to_vec());
+            let mut chunk = ModelChunk { offset, crc32c, data: data.to_vec(), ..Default::default() };
             self.change(|script| {
                 if request.get_base_digest() == Sha256::digest(&script.base).as_slice() {
                     let part = offset as usize..offset as usize + data.len();
@@ -218,11 +212,7 @@ fn status_of<T: std::fmt::Debug>(result: grpcio::Result<T>) -> RpcStatus {
 fn gradient(bytes: &[u8]) -> Vec<GradientChunk> {
     let mut all: Vec<GradientChunk> = chunks(bytes, 0)
         .map(|(offset, data, crc32c)| {
-            let mut chunk = GradientChunk::new();
-            chunk.set_offset(offset);
-            chunk.set_data(data.to_vec());
-            chunk.set_crc32c(crc32c);
-            chunk
+            GradientChunk { offset, data: data.to_vec(), crc32c, ..Default::default() }
         })
         .collect();
     all[0].set_round(4);
@@ -246,10 +236,7 @@ fn send(client: &Client, chunks: Vec<GradientChunk>, option: CallOption) -> grpc
 }
 
 fn get_model(client: &Client, version: u64, offset: u64) -> grpcio::Result<Vec<ModelChunk>> {
-    let mut request = ModelRequest::new();
-    request.set_version(version);
-    request.set_version_given(true);
-    request.set_offset(offset);
+    let mut request = ModelRequest { version, version_given: true, offset, ..Default::default() };
     let stream = client.server_streaming(&GET_MODEL.method, &request, with_token("secret"))?;
     block_on(stream.try_collect())
 }
@@ -424,9 +411,7 @@ fn a_process_that_can_open_files_gets_the_place_of_the_model() {
     let fixture = fixture();
     let model = bytes(2_300_000);
     fixture.plane.change(|script| script.model = model.clone());
-    let mut request = ModelRequest::new();
-    request.set_version(3);
-    request.set_version_given(true);
+    let mut request = ModelRequest { version: 3, version_given: true, ..Default::default() };
     let option = with_file("secret", "1");
     let mut stream = fixture.client.server_streaming(&GET_MODEL.method, &request, option).expect("a call");
     let header = block_on(stream.headers()).expect("an answer").iter().find(|(key, _)| *key == "raftgrid-file");
@@ -512,15 +497,12 @@ fn an_incomplete_model_is_fetched_again_and_a_wrong_one_is_never_served() {
 fn shards_are_requested_with_the_task_s_lease_until_a_leader_answers() {
     let fixture = fixture();
     let mut response = NextShardsResponse::new();
-    let mut step = ShardStep::new();
-    step.set_round(4);
-    step.set_model_digest(vec![5; 32]);
+    let mut step = ShardStep { round: 4, model_digest: vec![5; 32], ..Default::default() };
     response.mut_steps().push(step);
     fixture.plane.change(|script| {
         script.shards.extend([Err(PlaneError::Unavailable("no leader".to_owned())), Ok(response)]);
     });
-    let mut request = NextShardsRequest::new();
-    request.set_wait_ms(60_000);
+    let mut request = NextShardsRequest { wait_ms: 60_000, ..Default::default() };
     let got = fixture.client.unary_call(&NEXT_SHARDS.method, &request, with_token("secret")).expect("answered");
     assert_eq!(got.get_steps().len(), 1);
     assert_eq!(fixture.task.model_digest(4), Some(vec![5; 32]));
@@ -698,8 +680,7 @@ fn steps_in_an_ack_tell_the_worker_the_digest_of_their_model() {
 fn a_task_sets_its_result_and_learns_that_it_must_stop() {
     let fixture = fixture();
     let set = |json: &str| {
-        let mut request = SetResultRequest::new();
-        request.set_result_json(json.to_owned());
+        let mut request = SetResultRequest { result_json: json.to_owned(), ..Default::default() };
         fixture.client.unary_call(&SET_RESULT.method, &request, with_token("secret"))
     };
     set(r#"{"accuracy":0.97}"#).expect("taken");

@@ -130,8 +130,7 @@ mod tests {
     use super::*;
 
     fn answered(acknowledged: bool) -> Input {
-        let mut answer = HeartbeatResponse::new();
-        answer.set_acknowledged(acknowledged);
+        let answer = HeartbeatResponse { acknowledged, ..Default::default() };
         Input::HeartbeatAnswered { number: 1, answer: Box::new(answer) }
     }
 

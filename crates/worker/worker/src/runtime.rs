@@ -286,9 +286,7 @@ impl MainLoop {
             error!(self.logger, "worker failed"; "reason" => &reason);
             return WorkerEnd::Failed(format!("node {}: {reason}", self.config.node_id));
         }
-        let mut request = DeregisterRequest::new();
-        request.set_node_id(self.config.node_id.clone());
-        request.set_incarnation(incarnation);
+        let mut request = DeregisterRequest { node_id: self.config.node_id.clone(), incarnation, ..Default::default() };
         if incarnation != 0 {
             if let Err(error) = self.plane.deregister(&request, Duration::from_millis(CALL_TIMEOUT_MS)) {
                 warn!(self.logger, "deregistration failed"; "error" => %error);
@@ -405,9 +403,7 @@ fn call(order: CallOrder, plane: &dyn ControlPlane, logger: &Logger) -> Input {
     let timeout = Duration::from_millis(CALL_TIMEOUT_MS);
     match order {
         CallOrder::Start(lease) => {
-            let mut request = StartTaskRequest::new();
-            request.set_task_id(lease.task_id.clone());
-            request.set_lease_epoch(lease.epoch);
+            let mut request = StartTaskRequest { task_id: lease.task_id.clone(), lease_epoch: lease.epoch, ..Default::default() };
             let answer = plane.start_task(&request, timeout).map(|_| ());
             Input::StartAnswered { answer: to_answer(answer, &lease, "start", logger), lease }
         }

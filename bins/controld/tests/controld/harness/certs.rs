@@ -164,9 +164,8 @@ pub fn cluster_id(cluster: &Cluster) -> String {
 
 /// Forwards a call that does not exist. Returns `Ok` if the replica accepts the hello.
 pub fn call_unknown_method(channel: Channel, hello: PeerHello) -> Result<(), RpcStatus> {
-    let mut request = ForwardRequest::new();
-    request.set_hello(hello);
-    request.set_method("/unknown/serves".to_owned());
+    let request =
+        ForwardRequest { hello: Some(hello).into(), method: "/unknown/serves".to_owned(), ..Default::default() };
     let option = CallOption::default().timeout(WAIT_TIMEOUT);
     match Client::new(channel).unary_call(&PEER_FORWARD.method, &request, option) {
         Ok(_) => Ok(()),

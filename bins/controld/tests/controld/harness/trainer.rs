@@ -122,9 +122,7 @@ pub fn heartbeat_request(node: &str, boot: &NodeProcess) -> HeartbeatRequest {
     request.set_generation(boot.nonce);
     request.set_incarnation(boot.incarnation);
     for (task, epoch) in &boot.held {
-        let mut lease = Lease::new();
-        lease.set_task_id(task.clone());
-        lease.set_epoch(*epoch);
+        let lease = Lease { task_id: task.clone(), epoch: *epoch, ..Default::default() };
         request.mut_held().push(lease);
     }
     let mut row = Node::new();
@@ -169,8 +167,9 @@ pub fn train_correctly(stubs: &[Stub], nodes: &Nodes, trainer: &Trainer, name: &
         }
         (given.len() == SHARDS as usize).then_some(())
     });
-    let job =
-        wait_for("the end of the job", || Some(job(&nodes.client, name)).filter(|job| job.phase == JobPhase::JOB_COMPLETED));
+    let job = wait_for("the end of the job", || {
+        Some(job(&nodes.client, name)).filter(|job| job.phase == JobPhase::JOB_COMPLETED)
+    });
     job.model_digest
 }
 

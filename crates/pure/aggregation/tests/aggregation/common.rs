@@ -35,13 +35,7 @@ pub(crate) fn file(f32s: &[(&str, &[f32])], f64s: &[(&str, &[f64])]) -> Vec<u8> 
 
 /// Returns the message for SGD.
 pub(crate) fn sgd(learning_rate: f64, momentum: f64, nesterov: bool, weight_decay: f64) -> Optimizer {
-    let mut message = Optimizer::new();
-    message.set_algorithm("sgd".to_owned());
-    message.set_learning_rate(learning_rate);
-    message.set_momentum(momentum);
-    message.set_nesterov(nesterov);
-    message.set_weight_decay(weight_decay);
-    message
+    Optimizer { algorithm: "sgd".to_owned(), learning_rate, momentum, nesterov, weight_decay, ..Default::default() }
 }
 
 /// Reads a file from `ml-code/tests/golden`.

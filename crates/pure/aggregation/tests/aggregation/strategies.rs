@@ -120,9 +120,7 @@ fn schedules_give_the_bits_that_python_gave() {
             assert_eq!(factor.to_bits(), bits(&line["factor"]).to_bits(), "{} {}", case["schedule"], line["round"]);
         }
     }
-    let mut message = LearningRateSchedule::new();
-    message.set_kind("cosine".to_owned());
-    message.set_decay_rounds(1000);
+    let message = LearningRateSchedule { kind: "cosine".to_owned(), decay_rounds: 1000, ..Default::default() };
     let schedule = Schedule::from_proto(&message).expect("valid");
     let mut hash = Sha256::new();
     (0..1000).for_each(|round| hash.update(schedule.factor(round).to_be_bytes()));

@@ -235,8 +235,7 @@ proptest! {
 
     #[test]
     fn a_factor_lies_between_0_and_1_and_falls_after_the_warm_up(warmup in 0_u64..20, length in 1_u64..50, floor in 0.0_f64..=1.0, cosine in any::<bool>()) {
-        let mut message = LearningRateSchedule::new();
-        message.set_warmup_rounds(warmup);
+        let mut message = LearningRateSchedule { warmup_rounds: warmup, ..Default::default() };
         if cosine {
             message.set_kind("cosine".to_owned());
             message.set_decay_rounds(length);
@@ -319,8 +318,7 @@ fn wrong_settings_are_refused_by_name() {
     scheduled.mut_schedule().set_warmup_rounds(3);
     let error = RoundRule::from_proto(&scheduled, &CombineMessage::new(), 0).expect_err("must be refused").to_string();
     assert!(error.contains("fedavg does not take a schedule"), "{error}");
-    let mut schedule = LearningRateSchedule::new();
-    schedule.set_kind("cosine".to_owned());
+    let mut schedule = LearningRateSchedule { kind: "cosine".to_owned(), ..Default::default() };
     assert!(Schedule::from_proto(&schedule).expect_err("a length is required").to_string().contains("decay_rounds"));
     schedule.set_kind("steep".to_owned());
     assert!(Schedule::from_proto(&schedule).expect_err("unknown").to_string().contains("`steep` is unknown"));

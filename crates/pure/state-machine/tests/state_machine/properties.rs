@@ -458,8 +458,7 @@ impl Runner {
                 let overlaps = [Overlap::OVERLAP_FORBID, Overlap::OVERLAP_ALLOW, Overlap::OVERLAP_REPLACE];
                 schedule.overlap = overlaps[usize::from(at) % 3];
                 schedule.mut_job().field_type = "command".into();
-                let mut put = PutSchedule::default();
-                put.set_schedule(schedule);
+                let put = PutSchedule { schedule: Some(schedule).into(), ..Default::default() };
                 vec![Kind::put_schedule(put)]
             }
             2 => vec![Kind::pause_schedule(PauseSchedule {

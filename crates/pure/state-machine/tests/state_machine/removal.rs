@@ -363,8 +363,7 @@ fn job_of_type(name: &str, job_type: &str, task_data: &str) -> JobSpec {
 fn put_schedule(job: JobSpec) -> Kind {
     let mut schedule = Schedule { schedule_id: "s".into(), cron: "* * * * *".into(), ..Schedule::default() };
     schedule.set_job(job);
-    let mut put = PutSchedule::default();
-    put.set_schedule(schedule);
+    let put = PutSchedule { schedule: Some(schedule).into(), ..Default::default() };
     Kind::put_schedule(put)
 }
 

@@ -11,8 +11,7 @@ fn schedule(change: impl FnOnce(&mut Schedule)) -> Kind {
     schedule.mut_job().field_type = "command".into();
     schedule.mut_job().task_data = b"{\"argv\":[\"true\"]}".to_vec();
     change(&mut schedule);
-    let mut put = PutSchedule::default();
-    put.set_schedule(schedule);
+    let put = PutSchedule { schedule: Some(schedule).into(), ..Default::default() };
     Kind::put_schedule(put)
 }
 

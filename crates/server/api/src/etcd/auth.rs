@@ -61,10 +61,7 @@ async fn authenticate(
     }
     let method = Method::from(&methods::ETCD_AUTHENTICATE);
     check_password(&core, &context, method, password).await.map_err(as_etcd)?;
-    let mut response = AuthenticateResponse::new();
-    response.set_token(password.to_owned());
-    response.set_header(header(&core, 0));
-    Ok(response)
+    Ok(AuthenticateResponse { token: password.to_owned(), header: Some(header(&core, 0)).into(), ..Default::default() })
 }
 
 async fn users(core: Arc<Core>, _: Context, _: AuthUserListRequest) -> Answer<AuthUserListResponse> {

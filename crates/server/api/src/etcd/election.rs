@@ -67,17 +67,13 @@ async fn proclaim(core: Arc<Core>, context: Context, mut request: ProclaimReques
     if !leads {
         return Err(refuse(NOT_LEADER));
     }
-    let mut response = ProclaimResponse::new();
-    response.set_header(header(&core, revision));
-    Ok(response)
+    Ok(ProclaimResponse { header: Some(header(&core, revision)).into(), ..Default::default() })
 }
 
 async fn resign(core: Arc<Core>, context: Context, mut request: ResignRequest) -> Answer<ResignResponse> {
     let leader = request.leader.take().ok_or_else(|| refuse(MISSING_LEADER))?;
     let (revision, _) = run_if(&core, &context, still_leads(&leader), deletion(&leader.key)).await?;
-    let mut response = ResignResponse::new();
-    response.set_header(header(&core, revision));
-    Ok(response)
+    Ok(ResignResponse { header: Some(header(&core, revision)).into(), ..Default::default() })
 }
 
 /// Returns the oldest key of the election, and the store's revision.

@@ -223,9 +223,7 @@ async fn compact(core: Arc<Core>, context: Context, request: CompactionRequest) 
     let revision = u64::try_from(request.revision).unwrap_or_default();
     let kind = Command_oneof_kind::kv_compact(KvCompact { revision, ..KvCompact::default() });
     applied(propose(&core, &context, kind).await?)?;
-    let mut response = CompactionResponse::new();
-    response.set_header(header(&core, local_revision(&core).await?));
-    Ok(response)
+    Ok(CompactionResponse { header: Some(header(&core, local_revision(&core).await?)).into(), ..Default::default() })
 }
 
 /// Returns a version as etcd's clients know it, with its out-of-line value.

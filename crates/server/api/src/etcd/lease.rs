@@ -48,9 +48,7 @@ async fn grant(core: Arc<Core>, context: Context, request: LeaseGrantRequest) ->
 async fn revoke(core: Arc<Core>, context: Context, request: LeaseRevokeRequest) -> Answer<LeaseRevokeResponse> {
     let revoke = KvRevokeLease { lease: request.ID, ..KvRevokeLease::default() };
     let reply = applied(propose(&core, &context, Command_oneof_kind::kv_revoke_lease(revoke)).await?)?;
-    let mut response = LeaseRevokeResponse::new();
-    response.set_header(header(&core, reply.number));
-    Ok(response)
+    Ok(LeaseRevokeResponse { header: Some(header(&core, reply.number)).into(), ..Default::default() })
 }
 
 /// Asks the controllers of this replica, which must lead.
@@ -73,9 +71,7 @@ fn seconds(ms: u64) -> i64 {
 
 async fn renew(core: Arc<Core>, _: Context, request: RenewLeaseRequest) -> Answer<RenewLeaseResponse> {
     let time = time(&core, request.get_lease(), true).await?;
-    let mut response = RenewLeaseResponse::new();
-    response.set_left_s(time.map_or(0, |time| seconds(time.left_ms) as u64));
-    Ok(response)
+    Ok(RenewLeaseResponse { left_s: time.map_or(0, |time| seconds(time.left_ms) as u64), ..Default::default() })
 }
 
 type Sink = Outgoing<LeaseKeepAliveResponse, DuplexSink<LeaseKeepAliveResponse>>;
@@ -89,8 +85,7 @@ async fn keep_alive(
     let answer = async {
         let _permit = core.keep_alives.admit()?;
         while let Ok(Some(request)) = requests.try_next().await {
-            let mut renew_request = RenewLeaseRequest::new();
-            renew_request.set_lease(request.ID);
+            let renew_request = RenewLeaseRequest { lease: request.ID, ..Default::default() };
             let method = Method::from(&methods::ETCD_LEASE_KEEP_ALIVE).within_stream();
             let _grant = authorize(&core, &context, method, &renew_request).await?;
             let renewed = serve(&core, &context, methods::KV_RENEW_LEASE.method.name, renew, &renew_request).await?;

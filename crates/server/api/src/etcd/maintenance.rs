@@ -87,9 +87,7 @@ async fn alarm(core: Arc<Core>, _: Context, request: AlarmRequest) -> Answer<Ala
 
 /// Does nothing, because the tables are compacted in the background.
 async fn defragment(core: Arc<Core>, _: Context, _: DefragmentRequest) -> Answer<DefragmentResponse> {
-    let mut response = DefragmentResponse::new();
-    response.set_header(header(&core, local_revision(&core).await?));
-    Ok(response)
+    Ok(DefragmentResponse { header: Some(header(&core, local_revision(&core).await?)).into(), ..Default::default() })
 }
 
 async fn move_leader(core: Arc<Core>, _: Context, request: MoveLeaderRequest) -> Answer<MoveLeaderResponse> {
@@ -100,7 +98,5 @@ async fn move_leader(core: Arc<Core>, _: Context, request: MoveLeaderRequest) ->
     if core.ports.cluster.leader_and_term().0 != request.targetID {
         ask(|done| core.ports.cluster.transfer(request.targetID, done)).await?;
     }
-    let mut response = MoveLeaderResponse::new();
-    response.set_header(header(&core, 0));
-    Ok(response)
+    Ok(MoveLeaderResponse { header: Some(header(&core, 0)).into(), ..Default::default() })
 }

@@ -147,8 +147,7 @@ impl Stream {
     async fn serve(&mut self, request: WatchRequest, view: &ReadView) -> Answer<()> {
         let state = views::kv_state(&*view.rows)?;
         let (revision, mut old) = (state.revision, None);
-        let mut response = WatchResponse::new();
-        response.set_header(header(&self.core, revision));
+        let mut response = WatchResponse { header: Some(header(&self.core, revision)).into(), ..Default::default() };
         match request.request_union {
             Some(WatchRequest_oneof_request_union::create_request(create)) => {
                 response.created = true;

@@ -103,9 +103,7 @@ async fn get(
         let bytes = core.ports.bytes.clone();
         let open = move || Ok(Opened { version: 0, download: bytes.open_artifact(&artifact)?, base: None });
         send(&core, &mut sink, offset, slow_link, open, |piece| {
-            let mut chunk = ArtifactChunk::new();
-            chunk.set_offset(piece.offset);
-            chunk.set_crc32c(piece.crc32c);
+            let mut chunk = ArtifactChunk { offset: piece.offset, crc32c: piece.crc32c, ..Default::default() };
             if let Some(head) = piece.head {
                 chunk.set_total_bytes(head.total_bytes);
                 chunk.set_digest(head.digest.to_vec());

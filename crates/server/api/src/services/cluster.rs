@@ -50,9 +50,7 @@ async fn members(core: Arc<Core>, _: Context, request: MembersRequest) -> Answer
 }
 
 async fn snapshot(core: Arc<Core>, _: Context, _: SnapshotRequest) -> Answer<SnapshotResponse> {
-    let mut response = SnapshotResponse::new();
-    response.set_index(ask(|done| core.ports.cluster.snapshot(done)).await?);
-    Ok(response)
+    Ok(SnapshotResponse { index: ask(|done| core.ports.cluster.snapshot(done)).await?, ..Default::default() })
 }
 
 async fn change(core: Arc<Core>, verb: MemberVerb, mut request: ChangeMemberRequest) -> Answer<ChangeMemberResponse> {
@@ -102,16 +100,11 @@ async fn verify_leader(core: Arc<Core>, _: Context, _: VerifyLeaderRequest) -> A
 
 async fn set_time(core: Arc<Core>, _: Context, request: SetTimeRequest) -> Answer<SetTimeResponse> {
     let (before, after) = ask(|done| core.ports.cluster.set_time(request.get_unix_ms(), done)).await?;
-    let mut response = SetTimeResponse::new();
-    response.set_before_ms(before);
-    response.set_after_ms(after);
-    Ok(response)
+    Ok(SetTimeResponse { before_ms: before, after_ms: after, ..Default::default() })
 }
 
 async fn barrier(core: Arc<Core>, _: Context, _: BarrierRequest) -> Answer<BarrierResponse> {
-    let mut response = BarrierResponse::new();
-    response.set_index(ask(|done| core.ports.cluster.barrier(done)).await?);
-    Ok(response)
+    Ok(BarrierResponse { index: ask(|done| core.ports.cluster.barrier(done)).await?, ..Default::default() })
 }
 
 async fn shutdown(core: Arc<Core>, _: Context, _: ShutdownRequest) -> Answer<ShutdownResponse> {

@@ -86,9 +86,7 @@ async fn cancel(core: Arc<Core>, context: Context, request: CancelJobRequest) ->
     let reply = propose(&core, &context, request.get_request_id(), kind).await?;
     let view = read_at(&core, reply.get_position()).await?;
     let row = views::job(&*view.rows, request.get_job_id())?.ok_or_else(|| not_found("job", request.get_job_id()))?;
-    let mut response = CancelJobResponse::new();
-    response.job = row.job;
-    Ok(response)
+    Ok(CancelJobResponse { job: row.job, ..Default::default() })
 }
 
 async fn resume(core: Arc<Core>, context: Context, request: ResumeJobRequest) -> Answer<ResumeJobResponse> {
@@ -99,9 +97,7 @@ async fn resume(core: Arc<Core>, context: Context, request: ResumeJobRequest) ->
     let reply = propose(&core, &context, request.get_request_id(), kind).await?;
     let view = read_at(&core, reply.get_position()).await?;
     let row = views::job(&*view.rows, request.get_job_id())?.ok_or_else(|| not_found("job", request.get_job_id()))?;
-    let mut response = ResumeJobResponse::new();
-    response.job = row.job;
-    Ok(response)
+    Ok(ResumeJobResponse { job: row.job, ..Default::default() })
 }
 
 async fn remove(core: Arc<Core>, context: Context, request: RemoveJobRequest) -> Answer<RemoveJobResponse> {

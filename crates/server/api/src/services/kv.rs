@@ -92,8 +92,7 @@ async fn get(core: Arc<Core>, _: Context, request: GetRequest) -> Answer<GetResp
     check_key(request.get_key())?;
     let fresh = if request.get_linearizable() { Consistency::LINEARIZABLE } else { Consistency::LOCAL };
     let (view, row) = values::read_key(&core, request.get_key(), || read(&core, fresh)).await?;
-    let mut response = GetResponse::new();
-    response.set_read_at_index(Position::from(view.position).index());
+    let mut response = GetResponse { read_at_index: Position::from(view.position).index(), ..Default::default() };
     if let Some(row) = row {
         response.set_found(true);
         response.set_revision(row.get_revision());
@@ -116,9 +115,7 @@ async fn stat(core: Arc<Core>, context: Context, _: StatRequest) -> Answer<StatR
         "node_id": core.node_id,
         "leader": leader.get_address(),
     });
-    let mut response = StatResponse::new();
-    response.set_stats(stats.to_string());
-    Ok(response)
+    Ok(StatResponse { stats: stats.to_string(), ..Default::default() })
 }
 
 async fn compare_and_set(
@@ -168,9 +165,8 @@ async fn list(core: Arc<Core>, context: Context, request: ListRequest) -> Answer
         if with_data && !fetch_values(&core, &mut page).await? {
             continue;
         }
-        let mut response = ListResponse::new();
-        response.set_keys(page.keys.into());
-        response.set_next_page_token(page.next_page_token);
+        let response =
+            ListResponse { keys: page.keys.into(), next_page_token: page.next_page_token, ..Default::default() };
         return Ok(response);
     }
     let why = format!("the keys with prefix {:?} change faster than they can be read", request.get_prefix());

@@ -343,9 +343,7 @@ async fn next_chunk(
 
 /// Returns the chunks of the other members. Ignores members that don't answer.
 async fn read_from_members(core: &Arc<Core>, context: &Context, task_id: &str, offset: u64) -> Vec<LogChunk> {
-    let mut request = StreamLogsRequest::new();
-    request.set_task_id(task_id.to_owned());
-    request.set_offset(offset);
+    let mut request = StreamLogsRequest { task_id: task_id.to_owned(), offset, ..Default::default() };
     let Ok(encoded) = request.write_to_bytes() else { return Vec::new() };
     let members = core.ports.cluster.members();
     let others = members.get_members().iter().map(Member::get_node_id).filter(|node| *node != core.node_id);

@@ -64,8 +64,7 @@ async fn get_model(
         slow_link,
         move || open_model(bytes.as_ref(), query, &request),
         |piece| {
-            let mut chunk = ModelChunk::new();
-            chunk.set_chunk_id(number);
+            let mut chunk = ModelChunk { chunk_id: number, ..Default::default() };
             number = number.saturating_add(1);
             chunk.set_offset(piece.offset);
             chunk.set_crc32c(piece.crc32c);
@@ -211,8 +210,7 @@ fn to_ack(received: Received) -> Answer<Ack> {
     match received {
         Received::Stored(Uploaded::Ack(ack)) => Ok(ack),
         Received::Progress(progress) => {
-            let mut ack = Ack::new();
-            ack.set_outcome(AckOutcome::ACK_STALE);
+            let mut ack = Ack { outcome: AckOutcome::ACK_STALE, ..Default::default() };
             match progress {
                 Progress::Partial(bytes) => {
                     ack.set_failure(FailureReason::REASON_UPLOAD_INCOMPLETE);

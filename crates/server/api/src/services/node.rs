@@ -138,9 +138,7 @@ pub(crate) fn start_command(mut request: StartTaskRequest) -> Answer<Command_one
 }
 
 pub(crate) fn start_response() -> StartTaskResponse {
-    let mut response = StartTaskResponse::new();
-    response.set_acknowledged(true);
-    response
+    StartTaskResponse { acknowledged: true, ..Default::default() }
 }
 
 async fn list(core: Arc<Core>, _: Context, mut request: ListNodesRequest) -> Answer<ListNodesResponse> {
@@ -167,9 +165,7 @@ async fn drain(core: Arc<Core>, context: Context, request: DrainNodeRequest) -> 
     let view = read_at(&core, reply.get_position()).await?;
     let node =
         views::node(&*view.rows, request.get_node_id())?.ok_or_else(|| not_found("node", request.get_node_id()))?;
-    let mut response = DrainNodeResponse::new();
-    response.set_node(node);
-    Ok(response)
+    Ok(DrainNodeResponse { node: Some(node).into(), ..Default::default() })
 }
 
 async fn set_maintenance(
@@ -191,9 +187,7 @@ async fn set_maintenance(
     let view = read_at(&core, reply.get_position()).await?;
     let node =
         views::node(&*view.rows, request.get_node_id())?.ok_or_else(|| not_found("node", request.get_node_id()))?;
-    let mut response = SetMaintenanceResponse::new();
-    response.set_node(node);
-    Ok(response)
+    Ok(SetMaintenanceResponse { node: Some(node).into(), ..Default::default() })
 }
 
 async fn deregister(core: Arc<Core>, context: Context, request: DeregisterRequest) -> Answer<DeregisterResponse> {
@@ -204,7 +198,5 @@ async fn deregister(core: Arc<Core>, context: Context, request: DeregisterReques
         ..Deregister::default()
     });
     propose(&core, &context, "", kind).await?;
-    let mut response = DeregisterResponse::new();
-    response.set_acknowledged(true);
-    Ok(response)
+    Ok(DeregisterResponse { acknowledged: true, ..Default::default() })
 }

@@ -23,9 +23,7 @@ async fn put(core: Arc<Core>, context: Context, mut request: PutQueueRequest) ->
     let reply = propose(&core, &context, "", kind).await?;
     let view = read_at(&core, reply.get_position()).await?;
     let queue = views::get_queue(&*view.rows, &name)?.ok_or_else(|| not_found("queue", &name))?;
-    let mut response = PutQueueResponse::new();
-    response.set_queue(queue);
-    Ok(response)
+    Ok(PutQueueResponse { queue: Some(queue).into(), ..Default::default() })
 }
 
 async fn list(core: Arc<Core>, _: Context, request: ListQueuesRequest) -> Answer<ListQueuesResponse> {

@@ -82,9 +82,7 @@ fn answer(files: &[File], request: ServerReflectionRequest) -> ServerReflectionR
 }
 
 fn failure(code: RpcStatusCode, message: &str) -> Answered {
-    let mut error = ErrorResponse::new();
-    error.set_error_code(code.into());
-    error.set_error_message(message.to_owned());
+    let error = ErrorResponse { error_code: code.into(), error_message: message.to_owned(), ..Default::default() };
     Answered::error_response(error)
 }
 

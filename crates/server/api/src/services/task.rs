@@ -128,18 +128,14 @@ async fn cancel(core: Arc<Core>, context: Context, request: CancelTaskRequest) -
         ..CancelTask::default()
     });
     let task = change(&core, &context, request.get_task_id(), request.get_request_id(), kind).await?;
-    let mut response = CancelTaskResponse::new();
-    response.set_task(task);
-    Ok(response)
+    Ok(CancelTaskResponse { task: Some(task).into(), ..Default::default() })
 }
 
 async fn retry(core: Arc<Core>, context: Context, request: RetryTaskRequest) -> Answer<RetryTaskResponse> {
     let kind =
         Command_oneof_kind::retry_task(RetryTask { task_id: request.get_task_id().to_owned(), ..RetryTask::default() });
     let task = change(&core, &context, request.get_task_id(), request.get_request_id(), kind).await?;
-    let mut response = RetryTaskResponse::new();
-    response.set_task(task);
-    Ok(response)
+    Ok(RetryTaskResponse { task: Some(task).into(), ..Default::default() })
 }
 
 async fn suspend(core: Arc<Core>, context: Context, request: SuspendTaskRequest) -> Answer<SuspendTaskResponse> {
@@ -149,9 +145,7 @@ async fn suspend(core: Arc<Core>, context: Context, request: SuspendTaskRequest)
         ..SuspendTask::default()
     });
     let task = change(&core, &context, request.get_task_id(), request.get_request_id(), kind).await?;
-    let mut response = SuspendTaskResponse::new();
-    response.set_task(task);
-    Ok(response)
+    Ok(SuspendTaskResponse { task: Some(task).into(), ..Default::default() })
 }
 
 async fn resume(core: Arc<Core>, context: Context, request: ResumeTaskRequest) -> Answer<ResumeTaskResponse> {
@@ -160,9 +154,7 @@ async fn resume(core: Arc<Core>, context: Context, request: ResumeTaskRequest) -
         ..ResumeTask::default()
     });
     let task = change(&core, &context, request.get_task_id(), request.get_request_id(), kind).await?;
-    let mut response = ResumeTaskResponse::new();
-    response.set_task(task);
-    Ok(response)
+    Ok(ResumeTaskResponse { task: Some(task).into(), ..Default::default() })
 }
 
 async fn requeue(core: Arc<Core>, context: Context, request: RequeueTaskRequest) -> Answer<RequeueTaskResponse> {
@@ -172,9 +164,7 @@ async fn requeue(core: Arc<Core>, context: Context, request: RequeueTaskRequest)
         ..RequeueTask::default()
     });
     let task = change(&core, &context, request.get_task_id(), request.get_request_id(), kind).await?;
-    let mut response = RequeueTaskResponse::new();
-    response.set_task(task);
-    Ok(response)
+    Ok(RequeueTaskResponse { task: Some(task).into(), ..Default::default() })
 }
 
 async fn set_priority(
@@ -188,9 +178,7 @@ async fn set_priority(
         ..SetPriority::default()
     });
     let task = change(&core, &context, request.get_task_id(), request.get_request_id(), kind).await?;
-    let mut response = SetTaskPriorityResponse::new();
-    response.set_task(task);
-    Ok(response)
+    Ok(SetTaskPriorityResponse { task: Some(task).into(), ..Default::default() })
 }
 
 /// Proposes a change of a task, and returns the task that it changed or created.

@@ -53,8 +53,7 @@ async fn watch_task(
             let finished = is_task_finished(task.status);
             if task.revision > sent || sent == 0 {
                 sent = task.revision;
-                let mut message = WatchTaskResponse::new();
-                message.set_position(sent);
+                let mut message = WatchTaskResponse { position: sent, ..Default::default() };
                 encoded::push(&mut message, WATCH_TASK_RESPONSE_TASK, task.bytes);
                 sink.send(message).await?;
             }
@@ -117,9 +116,7 @@ async fn watch_job(
             None => None,
         };
         let Some((first, rounds)) = rounds else {
-            let mut message = WatchJobResponse::new();
-            message.set_compacted(true);
-            message.set_position(row.get_job().get_revision());
+            let mut message = WatchJobResponse { compacted: true, position: row.get_job().get_revision(), ..Default::default() };
             return sink.send(message).await;
         };
         next_round = Some(first + rounds.len() as u64);
@@ -154,8 +151,7 @@ fn messages(job: &Job, rounds: &[RoundRow], sent: u64, more: bool) -> Vec<WatchJ
     let mut position = sent;
     for round in rounds {
         position = round.get_committed_position().max(position + 1);
-        let mut message = WatchJobResponse::new();
-        message.set_position(position);
+        let mut message = WatchJobResponse { position, ..Default::default() };
         let summary = message.mut_round();
         summary.set_round(round.get_round());
         summary.set_contributions(round.get_accepted());
@@ -167,8 +163,7 @@ fn messages(job: &Job, rounds: &[RoundRow], sent: u64, more: bool) -> Vec<WatchJ
     }
     let is_first_read = sent == 0 && messages.is_empty();
     if !more && (job.get_revision() > position || is_first_read) {
-        let mut message = WatchJobResponse::new();
-        message.set_position(job.get_revision());
+        let mut message = WatchJobResponse { position: job.get_revision(), ..Default::default() };
         messages.push(message);
     }
     let last = messages.len().wrapping_sub(1);

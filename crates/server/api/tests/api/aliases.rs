@@ -13,8 +13,7 @@ fn legacy_clients_of_tasks_are_served_under_their_names() {
         call(&node.client, &unary("/raftpb.TaskService/SubmitTask"), &submission(b"{\"argv\":[\"true\"]}"))
             .expect("accepted");
     assert!(submitted.get_success() && submitted.get_error_message().is_empty());
-    let mut get = GetTaskRequest::new();
-    get.set_task_id(submitted.get_task_id().to_owned());
+    let get = GetTaskRequest { task_id: submitted.get_task_id().to_owned(), ..Default::default() };
     let found: GetTaskResponse = call(&node.client, &unary("/raftpb.TaskService/GetTask"), &get).expect("found");
     assert!(found.get_found());
     assert_eq!(found.get_task().get_status(), TaskStatus::PENDING);
@@ -39,17 +38,14 @@ fn a_legacy_worker_completes_a_task_without_a_lease_but_only_from_its_own_connec
         assert_eq!(reply.get_outcome(), Outcome::OK, "{}", reply.get_message());
     }
     let mut assign = Assign::new();
-    let mut assignment = Assignment::new();
-    assignment.set_task_id(task_id.clone());
-    assignment.set_node_id("w1".to_owned());
+    let assignment = Assignment { task_id: task_id.clone(), node_id: "w1".to_owned(), ..Default::default() };
     assign.mut_assignments().push(assignment);
     let reply = node.replica.apply(raftgrid_state_machine::command(Command_oneof_kind::assign(assign)));
     assert_eq!(reply.get_outcome(), Outcome::OK, "{}", reply.get_message());
 
     let (first, second) = (node.other_client(), node.other_client());
     for (client, name) in [(&first, "w1"), (&second, "w2")] {
-        let mut heartbeat = HeartbeatRequest::new();
-        heartbeat.set_node_id(name.to_owned());
+        let heartbeat = HeartbeatRequest { node_id: name.to_owned(), ..Default::default() };
         let answer: HeartbeatResponse =
             call(client, &unary("/raftpb.NodeService/Heartbeat"), &heartbeat).expect("acknowledged");
         assert!(answer.get_acknowledged());
@@ -67,8 +63,7 @@ fn a_legacy_worker_completes_a_task_without_a_lease_but_only_from_its_own_connec
     assert!(accepted.get_acknowledged());
     let again: ReportTaskResultResponse = call(&first, &unary(path), &report).expect("the same report");
     assert_eq!(again.get_outcome(), ReportOutcome::REPORT_DUPLICATE);
-    let mut get = GetTaskRequest::new();
-    get.set_task_id(task_id);
+    let get = GetTaskRequest { task_id, ..Default::default() };
     let found = node.call(&methods::GET_TASK, &get).expect("found");
     assert_eq!(found.get_task().get_status(), TaskStatus::COMPLETED);
     assert_eq!(found.get_task().get_result_data(), "{\"ok\":true}");
@@ -93,9 +88,7 @@ fn a_legacy_trainer_gets_a_model_and_sends_a_gradient() {
     let send = at::<GradientChunk, Ack>(MethodType::ClientStreaming, "/api.MLWorkerService/SendGradients");
     let (mut sender, receiver) = node.client.client_streaming(&send, option()).expect("started");
     for data in [b"grad".to_vec(), b"ient".to_vec()] {
-        let mut chunk = GradientChunk::new();
-        chunk.set_worker_id("w1".to_owned());
-        chunk.set_data(data);
+        let chunk = GradientChunk { worker_id: "w1".to_owned(), data, ..Default::default() };
         block_on(sender.send((chunk, WriteFlags::default()))).expect("sent");
     }
     let _ = block_on(sender.close());
@@ -111,21 +104,15 @@ fn a_legacy_trainer_gets_a_model_and_sends_a_gradient() {
 #[test]
 fn legacy_clients_of_keys_add_get_watch_and_stat() {
     let node = start(1, 1);
-    let mut add = AddRequest::new();
-    add.set_key("greeting".to_owned());
-    add.set_val("hello".to_owned());
+    let mut add = AddRequest { key: "greeting".to_owned(), val: "hello".to_owned(), ..Default::default() };
     let added = call::<_, AddResponse>(&node.client, &unary("/Example/Add"), &add).expect("added");
-    let mut get = GetRequest::new();
-    get.set_key("greeting".to_owned());
-    get.set_linearizable(true);
+    let get = GetRequest { key: "greeting".to_owned(), linearizable: true, ..Default::default() };
     let got = call::<_, GetResponse>(&node.client, &unary("/Example/Get"), &get).expect("got");
     assert_eq!((got.get_value(), got.get_found()), ("hello", true));
     assert!(added.get_commit_index() > 0 && got.get_read_at_index() >= added.get_commit_index());
     let stats = call::<_, StatResponse>(&node.client, &unary("/Example/Stat"), &StatRequest::new()).expect("stats");
     assert!(stats.get_stats().contains("\"keys\":1"), "{}", stats.get_stats());
-    let mut watch = WatchRequest::new();
-    watch.set_key("greeting".to_owned());
-    watch.set_timeout_seconds(1);
+    let watch = WatchRequest { key: "greeting".to_owned(), timeout_seconds: 1, ..Default::default() };
     let path = at::<WatchRequest, WatchResponse>(MethodType::ServerStreaming, "/Example/Watch");
     let stream = node.client.server_streaming(&path, &watch, option()).expect("started");
     let seen: Vec<WatchResponse> = block_on(stream.try_collect()).expect("streamed");
@@ -133,9 +120,7 @@ fn legacy_clients_of_keys_add_get_watch_and_stat() {
     assert_eq!(seen[0].get_current_index(), added.get_commit_index());
     // Legacy clients don't know compare-and-set. If it fails, the answer contains the current
     // value.
-    let mut swap = CompareAndSetRequest::new();
-    swap.set_key("greeting".to_owned());
-    swap.set_data(b"bye".to_vec());
+    let mut swap = CompareAndSetRequest { key: "greeting".to_owned(), data: b"bye".to_vec(), ..Default::default() };
     let refused = node.call(&methods::KV_COMPARE_AND_SET, &swap).expect("answered");
     assert_eq!((refused.get_swapped(), refused.get_data()), (false, &b"hello"[..]));
     swap.set_expected(refused.get_revision());

@@ -39,23 +39,19 @@ fn outcomes_become_statuses() {
     let refused = node.call(&methods::SUBMIT_TASK, &other).expect_err("another spec");
     assert_eq!(refused.code(), RpcStatusCode::ALREADY_EXISTS);
 
-    let mut start = StartTaskRequest::new();
-    start.set_task_id("task-of-mine".to_owned());
-    start.set_lease_epoch(5);
+    let start = StartTaskRequest { task_id: "task-of-mine".to_owned(), lease_epoch: 5, ..Default::default() };
     let refused = node.call(&methods::START_TASK, &start).expect_err("no lease");
     assert_eq!(refused.code(), RpcStatusCode::FAILED_PRECONDITION);
     assert_eq!(reason(&refused), FailureReason::REASON_STALE_LEASE, "{}", refused.message());
 
-    let mut cancel = CancelTaskRequest::new();
-    cancel.set_task_id("no-such-task".to_owned());
+    let mut cancel = CancelTaskRequest { task_id: "no-such-task".to_owned(), ..Default::default() };
     let refused = node.call(&methods::CANCEL_TASK, &cancel).expect_err("unknown");
     assert_eq!(refused.code(), RpcStatusCode::NOT_FOUND);
     cancel.set_task_id("task-of-mine".to_owned());
     let cancelled = node.call(&methods::CANCEL_TASK, &cancel).expect("cancelled");
     assert_eq!(cancelled.get_task().get_phase(), Phase::PHASE_CANCELLED);
 
-    let mut token = ListTasksRequest::new();
-    token.set_page_token(b"x".to_vec());
+    let token = ListTasksRequest { page_token: b"x".to_vec(), ..Default::default() };
     let refused = node.call(&methods::LIST_TASKS, &token).expect_err("an invalid token");
     assert!(refused.message().starts_with("page_token: "), "{}", refused.message());
 }
@@ -63,8 +59,7 @@ fn outcomes_become_statuses() {
 #[test]
 fn a_call_that_panics_fails_alone() {
     let node = start(1, 1);
-    let mut poll = PollTaskRequest::new();
-    poll.set_node_id(PANICS.to_owned());
+    let poll = PollTaskRequest { node_id: PANICS.to_owned(), ..Default::default() };
     // More often than there are threads.
     for _ in 0..20 {
         let failed = node.call(&methods::POLL_TASK, &poll).expect_err("it panics");

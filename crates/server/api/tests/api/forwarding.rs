@@ -12,8 +12,7 @@ fn a_follower_forwards_a_call_once() {
     let (leader, follower) = (start(1, 1), start(2, 1));
     follower.replica.state().others.insert(1, leader.services.forwarded());
     let submitted = follower.call(&methods::SUBMIT_TASK, &submission(b"{\"n\":1}")).expect("through the leader");
-    let mut get = GetTaskRequest::new();
-    get.set_task_id(submitted.get_task_id().to_owned());
+    let get = GetTaskRequest { task_id: submitted.get_task_id().to_owned(), ..Default::default() };
     let found = leader.call(&methods::GET_TASK, &get).expect("found");
     assert_eq!(found.get_task().get_task_data(), b"{\"n\":1}");
     let forwarded = follower.replica.state().forwarded.clone();
@@ -62,9 +61,7 @@ fn an_unavailable_status_names_the_leader_if_there_is_one() {
 #[test]
 fn a_follower_serves_local_reads() {
     let follower = start(2, 1);
-    let mut get = GetTaskRequest::new();
-    get.set_task_id("t".to_owned());
-    get.set_consistency(Consistency::LOCAL);
+    let get = GetTaskRequest { task_id: "t".to_owned(), consistency: Consistency::LOCAL, ..Default::default() };
     let answer = follower.call(&methods::GET_TASK, &get).expect("served here");
     assert!(!answer.get_found() && answer.get_read_position() != 0);
     assert_eq!(follower.replica.state().forwarded.len(), 0);
@@ -76,8 +73,7 @@ fn a_replica_catches_up_before_it_answers_with_the_changed_task() {
     let submitted = node.call(&methods::SUBMIT_TASK, &submission(b"{}")).expect("accepted");
     // The replica must wait for more changes than a limited number of wake-ups would allow.
     node.replica.state().behind = 60;
-    let mut cancel = CancelTaskRequest::new();
-    cancel.set_task_id(submitted.get_task_id().to_owned());
+    let cancel = CancelTaskRequest { task_id: submitted.get_task_id().to_owned(), ..Default::default() };
     let cancelled = node.call(&methods::CANCEL_TASK, &cancel).expect("cancelled");
     assert_eq!(cancelled.get_task().get_status(), TaskStatus::FAILED);
     assert_eq!(cancelled.get_task().get_phase(), Phase::PHASE_CANCELLED);
@@ -88,14 +84,12 @@ fn a_forwarded_heartbeat_does_not_wait_for_forwarded_polls() {
     let (leader, follower) = (start(1, 1), start(2, 1));
     follower.replica.state().others.insert(1, leader.services.forwarded());
     follower.replica.state().holds_polls = true;
-    let mut poll = PollTaskRequest::new();
-    poll.set_node_id("busy".to_owned());
+    let poll = PollTaskRequest { node_id: "busy".to_owned(), ..Default::default() };
     let polls: Vec<_> = (0..FORWARD_THREADS + 1)
         .map(|_| follower.client.unary_call_async(&methods::POLL_TASK.method, &poll, option()).expect("sent"))
         .collect();
     follower.replica.wait_until(|state| state.forwarded.len() == FORWARD_THREADS);
-    let mut heartbeat = HeartbeatRequest::new();
-    heartbeat.set_node_id("w".to_owned());
+    let heartbeat = HeartbeatRequest { node_id: "w".to_owned(), ..Default::default() };
     let answer = follower.call(&methods::HEARTBEAT, &heartbeat).expect("its lease must be renewed");
     assert!(answer.get_acknowledged());
     follower.replica.release_polls();

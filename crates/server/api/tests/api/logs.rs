@@ -16,9 +16,7 @@ fn append(node: &TestServer, task_id: &str, epoch: u64, offset: u64, data: &[u8]
 }
 
 fn stream(node: &TestServer, task_id: &str, follow: bool) -> grpcio::ClientSStreamReceiver<LogChunk> {
-    let mut request = StreamLogsRequest::new();
-    request.set_task_id(task_id.to_owned());
-    request.set_follow(follow);
+    let request = StreamLogsRequest { task_id: task_id.to_owned(), follow, ..Default::default() };
     node.client.server_streaming(&methods::STREAM_LOGS.method, &request, option()).expect("started")
 }
 
@@ -52,8 +50,7 @@ fn a_followed_log_continues_until_the_task_has_finished() {
     append(&node, &task_id, 5, 4, b"two ").expect("more");
     chunks.push(block_on(following.try_next()).expect("streamed").expect("the appended log"));
     append(&node, &task_id, 5, 8, b"three").expect("more");
-    let mut cancel = CancelTaskRequest::new();
-    cancel.set_task_id(task_id);
+    let cancel = CancelTaskRequest { task_id, ..Default::default() };
     node.call(&methods::CANCEL_TASK, &cancel).expect("cancelled");
     chunks.extend(block_on(following.try_collect::<Vec<_>>()).expect("it ends by itself"));
     assert_eq!(text(&chunks), "one two three");

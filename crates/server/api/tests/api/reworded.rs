@@ -69,9 +69,7 @@ fn a_client_understands_refusals_without_their_messages() {
     let refused = client.submit_task(other).expect_err("the name exists");
     assert!(matches!(&refused, ClientError::AlreadyExists(message) if message == "x"), "{refused:?}");
 
-    let mut start = StartTaskRequest::new();
-    start.set_task_id("mine".to_owned());
-    start.set_lease_epoch(5);
+    let start = StartTaskRequest { task_id: "mine".to_owned(), lease_epoch: 5, ..Default::default() };
     let refused = client.call(&methods::START_TASK, &start, client.config().timeout).expect_err("there is no lease");
     assert!(matches!(&refused, ClientError::StaleLease(message) if message == "x"), "{refused:?}");
 

@@ -48,9 +48,7 @@ fn commit(node: &TestServer, number: u64, phase: JobPhase) {
 }
 
 fn watch(node: &TestServer, from: u64) -> grpcio::ClientSStreamReceiver<WatchJobResponse> {
-    let mut request = WatchJobRequest::new();
-    request.set_job_id("digits".to_owned());
-    request.set_from_position(from);
+    let request = WatchJobRequest { job_id: "digits".to_owned(), from_position: from, ..Default::default() };
     node.client.server_streaming(&methods::WATCH_JOB.method, &request, option()).expect("started")
 }
 
@@ -133,13 +131,11 @@ fn a_watch_reports_that_missed_rounds_were_deleted() {
 fn a_watch_of_a_task_ends_when_it_has_finished() {
     let node = start(1, 1);
     let task_id = node.call(&methods::SUBMIT_TASK, &submission(b"{}")).expect("accepted").take_task_id();
-    let mut request = WatchTaskRequest::new();
-    request.set_task_id(task_id.clone());
+    let request = WatchTaskRequest { task_id: task_id.clone(), ..Default::default() };
     let mut stream = node.client.server_streaming(&methods::WATCH_TASK.method, &request, option()).expect("started");
     let first = block_on(stream.try_next()).expect("streamed").expect("the state");
     assert_eq!(first.get_task().get_status(), TaskStatus::PENDING);
-    let mut cancel = CancelTaskRequest::new();
-    cancel.set_task_id(task_id);
+    let cancel = CancelTaskRequest { task_id, ..Default::default() };
     node.call(&methods::CANCEL_TASK, &cancel).expect("cancelled");
     let rest: Vec<WatchTaskResponse> = block_on(stream.try_collect()).expect("it ends by itself");
     assert_eq!(rest.last().expect("the end").get_task().get_status(), TaskStatus::FAILED);

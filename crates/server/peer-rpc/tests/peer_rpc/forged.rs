@@ -35,11 +35,7 @@ fn good(rng: &mut SplitMix64) -> Vec<FragmentChunk> {
 }
 
 fn chunk(offset: usize, data: &[u8]) -> FragmentChunk {
-    let mut chunk = FragmentChunk::new();
-    chunk.set_offset(offset as u64);
-    chunk.set_crc32c(crc32c::crc32c(data));
-    chunk.set_data(data.to_vec());
-    chunk
+    FragmentChunk { offset: offset as u64, crc32c: crc32c::crc32c(data), data: data.to_vec(), ..Default::default() }
 }
 
 type Forge = fn(&mut SplitMix64, &mut Vec<FragmentChunk>);

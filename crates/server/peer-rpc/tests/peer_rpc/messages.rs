@@ -49,10 +49,7 @@ fn a_stream_of_another_cluster_or_for_another_node_is_refused() {
         }
     };
     let hello = |cluster: &str, to: u64| {
-        let mut hello = PeerHello::new();
-        hello.set_cluster_id(cluster.to_owned());
-        hello.set_from_node(1);
-        hello.set_to_node(to);
+        let hello = PeerHello { cluster_id: cluster.to_owned(), from_node: 1, to_node: to, ..Default::default() };
         Some(hello)
     };
     for (wrong, why) in [(hello("red", 2), "cluster"), (hello("blue", 3), "for node 3"), (None, "hello")] {

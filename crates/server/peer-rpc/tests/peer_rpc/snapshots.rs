@@ -101,10 +101,7 @@ fn every_failed_snapshot_is_reported_once_and_steps_nothing() {
 fn a_corrupt_or_broken_snapshot_stream_is_refused() {
     let two = plain_peer(2);
     let first = |file: &str| {
-        let mut hello = PeerHello::new();
-        hello.set_cluster_id("blue".to_owned());
-        hello.set_from_node(1);
-        hello.set_to_node(2);
+        let hello = PeerHello { cluster_id: "blue".to_owned(), from_node: 1, to_node: 2, ..Default::default() };
         let mut chunk = SnapshotChunk::new();
         chunk.set_hello(hello);
         chunk.set_message(b"MsgSnapshot".to_vec());

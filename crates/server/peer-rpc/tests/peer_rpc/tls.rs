@@ -24,8 +24,7 @@ fn clients(two: &TestPeer, node: NodeId, tls: Option<Arc<Tls>>) -> PeerClients {
 }
 
 fn called(clients: &PeerClients) -> Result<Vec<u8>, CallError> {
-    let mut request = ForwardRequest::new();
-    request.set_request(b"x".to_vec());
+    let request = ForwardRequest { request: b"x".to_vec(), ..Default::default() };
     clients.forward(2, request, WAIT_TIMEOUT).map(|response| response.response)
 }
 
@@ -98,20 +97,13 @@ fn each_call(client: &Client, from: NodeId, store: u8) -> Vec<(&'static str, Res
     let mut frame = RaftFrame::new();
     frame.set_hello(hello(from, store));
     frame.set_messages(vec![b"stolen".to_vec()].into());
-    let mut chunk = SnapshotChunk::new();
-    chunk.set_hello(hello(from, store));
-    let mut progress = SnapshotProgressRequest::new();
-    progress.set_hello(hello(from, store));
-    let mut fragment = FragmentChunk::new();
-    fragment.set_hello(hello(from, store));
-    let mut get = GetFragmentRequest::new();
-    get.set_hello(hello(from, store));
-    let mut forward = ForwardRequest::new();
-    forward.set_hello(hello(from, store));
-    let mut propose = ProposeRequest::new();
-    propose.set_hello(hello(from, store));
-    let mut read_index = ReadIndexRequest::new();
-    read_index.set_hello(hello(from, store));
+    let chunk = SnapshotChunk { hello: Some(hello(from, store)).into(), ..Default::default() };
+    let progress = SnapshotProgressRequest { hello: Some(hello(from, store)).into(), ..Default::default() };
+    let fragment = FragmentChunk { hello: Some(hello(from, store)).into(), ..Default::default() };
+    let get = GetFragmentRequest { hello: Some(hello(from, store)).into(), ..Default::default() };
+    let forward = ForwardRequest { hello: Some(hello(from, store)).into(), ..Default::default() };
+    let propose = ProposeRequest { hello: Some(hello(from, store)).into(), ..Default::default() };
+    let read_index = ReadIndexRequest { hello: Some(hello(from, store)).into(), ..Default::default() };
     let got = client.server_streaming(&methods::PEER_GET_FRAGMENT.method, &get, option()).expect("started");
     vec![
         ("raft", streamed(client, &methods::PEER_RAFT, frame)),
@@ -184,8 +176,7 @@ fn a_client_without_a_valid_certificate_of_the_authority_cannot_connect() {
     // difference.
     let member = stranger(&two, &authority.pem, Some(authority.member(1)));
     let option = CallOption::default().timeout(WAIT_TIMEOUT);
-    let mut forward = ForwardRequest::new();
-    forward.set_hello(hello(1, 1));
+    let forward = ForwardRequest { hello: Some(hello(1, 1)).into(), ..Default::default() };
     member.unary_call(&methods::PEER_FORWARD.method, &forward, option).expect("accepted");
 }
 
@@ -300,7 +291,7 @@ fn a_replica_does_not_start_with_invalid_files_and_names_the_file() {
         (refused(&authority.sign("node-1.blue", -3), ca, 1), TlsFile::Certificate, "it expired 3 days"),
         (refused(&authority.sign("node-1.blue", 1_000), ca, 1), TlsFile::Certificate, "not valid yet"),
     ] {
-        assert!(file == expected && cause.contains(words), "{file:?}: {cause}");
+        assert!(file == expected && cause.to_string().contains(words), "{file:?}: {cause}");
     }
     let files = put(folder.path(), &good, ca);
     std::fs::remove_file(&files.key).expect("it is there");

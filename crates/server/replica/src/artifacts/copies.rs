@@ -125,11 +125,7 @@ impl Artifacts {
 
 /// Returns a receipt for a plain copy.
 pub(crate) fn copy_receipt(node: u64, digest: [u8; 32]) -> Receipt {
-    let mut receipt = Receipt::new();
-    receipt.set_node_id(node);
-    receipt.set_fragment(COPY);
-    receipt.set_digest(digest.to_vec());
-    receipt
+    Receipt { node_id: node, fragment: COPY, digest: digest.to_vec(), ..Default::default() }
 }
 
 /// A fragment that reports each read as progress.

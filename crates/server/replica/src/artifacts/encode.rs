@@ -153,12 +153,7 @@ impl Artifacts {
 
 /// Returns a receipt for a fragment of an erasure-coded artifact.
 pub(crate) fn fragment_receipt(node: u64, fragment: u32, digest: [u8; 32], bytes: u64) -> Receipt {
-    let mut receipt = Receipt::new();
-    receipt.set_node_id(node);
-    receipt.set_fragment(fragment);
-    receipt.set_digest(digest.to_vec());
-    receipt.set_fragment_bytes(bytes);
-    receipt
+    Receipt { node_id: node, fragment, digest: digest.to_vec(), fragment_bytes: bytes, ..Default::default() }
 }
 
 #[cfg(test)]

@@ -168,9 +168,7 @@ impl Rereplication {
     }
 
     fn add_receipts(&self, row: &ArtifactRow, receipts: Vec<Receipt>) -> Result<bool, CallError> {
-        let mut add = AddReceipts::new();
-        add.set_artifact_id(row.artifact_id);
-        add.set_receipts(receipts.into());
+        let add = AddReceipts { artifact_id: row.artifact_id, receipts: receipts.into(), ..Default::default() };
         self.propose(row, Command_oneof_kind::add_receipts(add))
     }
 

@@ -214,9 +214,7 @@ mod tests {
         optimizer.set_beta2(0.99);
         optimizer.set_epsilon(1e-8);
         for (strategy, clip_norm) in [("mean", 0.0), ("mean", 2.0), ("median", 0.0)] {
-            let mut combine = Combine::new();
-            combine.set_strategy(strategy.to_owned());
-            combine.set_clip_norm(clip_norm);
+            let combine = Combine { strategy: strategy.to_owned(), clip_norm, ..Default::default() };
             let (mut model, mut state) = (file(&layout, 1), None::<Vec<u8>>);
             for round in 0..2 {
                 let rule = RoundRule::from_proto(&optimizer, &combine, round).unwrap();

@@ -223,8 +223,7 @@ impl Artifacts {
     /// Deletes an artifact that was begun and is not needed, unless a command has committed it. If
     /// the deletion is lost, the artifact expires.
     pub(crate) fn abandon(&self, artifact_id: u64) {
-        let mut delete = DeleteArtifact::new();
-        delete.set_artifact_id(artifact_id);
+        let delete = DeleteArtifact { artifact_id, ..Default::default() };
         let mut command = Command::new();
         command.premises.push(premise::artifact(artifact_id, Some(artifact_id)));
         command.kind = Some(Command_oneof_kind::delete_artifact(delete));

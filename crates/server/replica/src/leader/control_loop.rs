@@ -469,8 +469,7 @@ impl ControlLoop {
         if let Some(version) = upgrade.next_proposal(now, current, status.node, &status.conf) {
             info!(self.context.logger, "every replica supports a newer cluster version, proposing it";
                 "version" => version, "from" => current);
-            let mut set = SetClusterVersion::new();
-            set.set_version(version);
+            let set = SetClusterVersion { version, ..Default::default() };
             let mut command = Command::new();
             command.kind = Some(Command_oneof_kind::set_cluster_version(set));
             // If the proposal is lost, it is repeated.
@@ -608,12 +607,7 @@ fn to_error(refusal: Refusal) -> CallError {
 fn to_response(answer: HeartbeatAnswer) -> HeartbeatResponse {
     let leases = |held: Vec<(String, u64)>| -> protobuf::RepeatedField<Lease> {
         held.into_iter()
-            .map(|(task_id, epoch)| {
-                let mut lease = Lease::new();
-                lease.set_task_id(task_id);
-                lease.set_epoch(epoch);
-                lease
-            })
+            .map(|(task_id, epoch)| Lease { task_id, epoch, ..Default::default() })
             .collect::<Vec<_>>()
             .into()
     };

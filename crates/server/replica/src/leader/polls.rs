@@ -172,9 +172,7 @@ impl Polls {
     }
 
     fn report_ready(&self, request: &NextShardsRequest) {
-        let mut ready = TrainerReady::new();
-        ready.set_task_id(request.task_id.clone());
-        ready.set_epoch(request.lease_epoch);
+        let ready = TrainerReady { task_id: request.task_id.clone(), epoch: request.lease_epoch, ..Default::default() };
         let mut command = Command::new();
         command.kind = Some(Command_oneof_kind::trainer_ready(ready));
         // If the proposal is lost, the next poll repeats it.

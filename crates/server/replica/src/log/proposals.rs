@@ -149,8 +149,7 @@ impl Proposals {
 
 impl Commands for Proposals {
     fn propose(&self, commands: Vec<Command>, done: Callback<Vec<CommandReply>>) {
-        let mut batch = CommandBatch::new();
-        batch.set_commands(commands.into());
+        let batch = CommandBatch { commands: commands.into(), ..Default::default() };
         let status = self.handle.status();
         if status.role == Role::Leader {
             self.propose_local(batch, done);

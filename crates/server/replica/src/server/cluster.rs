@@ -90,10 +90,8 @@ impl Cluster for ReplicaCluster {
             if response.members.iter().any(|member| member.node_id == node) {
                 continue;
             }
-            let mut member = Member::new();
-            member.set_node_id(node);
-            member.set_role(role.to_owned());
-            member.set_leader(node == status.leader);
+            let mut member =
+                Member { node_id: node, role: role.to_owned(), leader: node == status.leader, ..Default::default() };
             if let Some(row) = recorded.iter().chain(&self.replica.bootstrap_members).find(|row| row.node_id == node) {
                 member.set_raft_address(row.raft_address.clone());
                 member.set_client_address(row.client_address.clone());

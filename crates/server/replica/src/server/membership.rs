@@ -201,9 +201,7 @@ impl Membership {
     }
 
     fn set_leaving(&self, node: u64, leaving: MemberLeaving) -> Result<(), CallError> {
-        let mut put = PutMember::new();
-        put.set_node_id(node);
-        put.set_leaving(leaving);
+        let put = PutMember { node_id: node, leaving, ..Default::default() };
         self.put_member(put)
     }
 
@@ -245,9 +243,7 @@ impl Membership {
             return Err(CallError::Precondition(format!("replica {node} is not a member")));
         };
         if !row.removed {
-            let mut put = PutMember::new();
-            put.set_node_id(node);
-            put.set_removed(true);
+            let put = PutMember { node_id: node, removed: true, ..Default::default() };
             self.put_member(put)?;
         }
         Ok(self.handle.status().applied)

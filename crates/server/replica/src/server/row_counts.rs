@@ -141,8 +141,7 @@ mod tests {
             submit.set_task_data(br#"{"argv":["true"]}"#.to_vec());
             run(Command_oneof_kind::submit_task(submit));
         }
-        let mut cancel = CancelTask::new();
-        cancel.set_task_id("b".to_owned());
+        let cancel = CancelTask { task_id: "b".to_owned(), ..Default::default() };
         run(Command_oneof_kind::cancel_task(cancel));
         let counts = CountsByState::from_rows(&rows).expect("rows in memory");
         assert_eq!((counts.tasks["pending"], counts.tasks["failed"], counts.tasks["running"]), (2, 1, 0));

@@ -6,10 +6,7 @@ use crate::ports::CallError;
 
 /// Not accepted, and why.
 pub(crate) fn refusal(outcome: AckOutcome, reason: String) -> Ack {
-    let mut ack = Ack::new();
-    ack.set_outcome(outcome);
-    ack.set_reason(reason);
-    ack
+    Ack { outcome, reason, ..Default::default() }
 }
 
 /// The state machine's reply as an answer.
@@ -33,10 +30,7 @@ pub(crate) fn ack_of(reply: CommandReply) -> Result<Ack, CallError> {
         | Outcome::ALREADY_EXISTS
         | Outcome::OUTCOME_UNKNOWN => (false, AckOutcome::ACK_STALE),
     };
-    let mut ack = Ack::new();
-    ack.set_success(success);
-    ack.set_outcome(outcome);
-    ack.set_position(reply.position);
+    let mut ack = Ack { success, outcome, position: reply.position, ..Default::default() };
     if reply.outcome == Outcome::STALE_LEASE {
         ack.set_failure(FailureReason::REASON_STALE_LEASE);
     }

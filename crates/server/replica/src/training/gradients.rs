@@ -183,8 +183,7 @@ fn propose(uploads: &Uploads, caller: &Caller, command: CommitGradient) -> Resul
 /// For the mutant `ack_before_ledger`: does not wait for the command, which may be lost with this
 /// replica or its leader.
 fn acknowledge_too_early(uploads: &Uploads, caller: &Caller, commit: CommitGradient) -> Ack {
-    let mut command = Command::new();
-    command.set_principal(caller.principal.clone());
+    let mut command = Command { principal: caller.principal.clone(), ..Default::default() };
     command.kind = Some(Command_oneof_kind::commit_gradient(commit));
     uploads.proposals.propose(vec![command], Box::new(|_| ()));
     let mut ack = refusal(AckOutcome::ACK_ACCEPTED, String::new());

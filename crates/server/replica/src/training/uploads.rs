@@ -93,9 +93,7 @@ impl Uploads {
         };
         let placed = self.artifacts.place(&description, file.writer, digest)?;
         let (begun, is_new) = (placed.artifact_id, !placed.receipts.is_empty());
-        let mut commit = CommitArtifact::new();
-        commit.set_artifact_id(begun);
-        commit.set_receipts(placed.receipts.into());
+        let mut commit = CommitArtifact { artifact_id: begun, receipts: placed.receipts.into(), ..Default::default() };
         if meta.versioned {
             commit.set_name(description.name.clone());
             commit.set_digest(digest.to_vec());

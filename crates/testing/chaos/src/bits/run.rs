@@ -393,8 +393,7 @@ fn run_client(
     }
     doing("training");
     let client = Client::new(ClientConfig::new(endpoints)).context("failed to make a client")?;
-    let mut request = GetJobRequest::new();
-    request.set_job_id(JOB.to_owned());
+    let mut request = GetJobRequest { job_id: JOB.to_owned(), ..Default::default() };
     while !stopped() {
         std::thread::sleep(CHECK_PAUSE);
         // There may be no leader at the moment.

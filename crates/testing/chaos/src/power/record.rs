@@ -135,8 +135,7 @@ fn submit(cluster: &Cluster, seed: u64, run: u64, tasks: u64) -> Result<Vec<Ack>
         threads.push(std::thread::spawn(move || {
             for number in 0..tasks / CLIENTS {
                 let tag = 1 + (run * CLIENTS + client) * 1_000_000 + number;
-                let mut request = SubmitTaskRequest::new();
-                request.set_task_type("command".to_owned());
+                let mut request = SubmitTaskRequest { task_type: "command".to_owned(), ..Default::default() };
                 let filler = "x".repeat(caller.rng.below(1_500) as usize);
                 let data = format!(r#"{{"argv":["true"],"tag":{tag},"filler":"{filler}"}}"#);
                 request.set_task_data(data.into_bytes());

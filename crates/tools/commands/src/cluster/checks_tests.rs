@@ -28,9 +28,7 @@ fn replica(id: u64) -> Replica {
 }
 
 fn healthy() -> Survey {
-    let mut node = Node::new();
-    node.set_node_id("w".to_owned());
-    node.set_version("1.0".to_owned());
+    let node = Node { node_id: "w".to_owned(), version: "1.0".to_owned(), ..Default::default() };
     Survey {
         replicas: (1..=3).map(replica).collect(),
         members: Ok((1..=3).map(|node_id| Member { node_id, ..Member::default() }).collect()),

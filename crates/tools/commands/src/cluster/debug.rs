@@ -48,8 +48,7 @@ pub fn run(context: &Context, command: DebugCommand) -> Result<()> {
             output.done(format!("applied up to index {index}"), &json!({"index": index}));
         }
         DebugCommand::SetTime { unix_ms } => {
-            let mut request = SetTimeRequest::new();
-            request.set_unix_ms(unix_ms.unwrap_or(0));
+            let request = SetTimeRequest { unix_ms: unix_ms.unwrap_or(0), ..Default::default() };
             let answer = client.call(&rpc::CLUSTER_SET_TIME, &request, timeout)?;
             let (before, after) = (answer.get_before_ms(), answer.get_after_ms());
             let moved = format!("the cluster time moved forward by {} ms", after - before);

@@ -102,8 +102,7 @@ fn leader(context: &Context) -> Result<()> {
 
 fn move_leader(context: &Context, id: Option<u64>) -> Result<()> {
     exit_on_interrupt();
-    let mut request = LeadershipTransferRequest::new();
-    request.set_to(id.unwrap_or(0));
+    let request = LeadershipTransferRequest { to: id.unwrap_or(0), ..Default::default() };
     context.client()?.call(&rpc::CLUSTER_TRANSFER, &request, context.global.timeout())?;
     context.output.done("another replica leads", &json!({"transferred": true}));
     Ok(())

@@ -167,9 +167,7 @@ pub(super) fn collect(context: &Context, client: Client) -> Result<(Survey, Read
 
     let quorum = reader.call(&rpc::CLUSTER_VERIFY_LEADER, &VerifyLeaderRequest::new()).map(drop);
     let nodes = read_pages(|token| {
-        let mut request = ListNodesRequest::new();
-        request.set_consistency(Consistency::LOCAL);
-        request.set_page_token(token);
+        let mut request = ListNodesRequest { consistency: Consistency::LOCAL, page_token: token, ..Default::default() };
         let mut page = reader.call(&rpc::LIST_NODES, &request)?;
         Ok((page.take_nodes().into_vec(), page.take_next_page_token()))
     });

@@ -194,8 +194,7 @@ fn delete(context: &Context, client: &Client, artifact: &str, all: bool) -> Resu
 }
 
 fn describe(context: &Context, client: &Client, artifact: &str) -> Result<()> {
-    let mut request = StatArtifactRequest::new();
-    request.set_artifact(artifact.to_owned());
+    let request = StatArtifactRequest { artifact: artifact.to_owned(), ..Default::default() };
     let answer = client.call(&STAT_ARTIFACT, &request, context.global.timeout())?;
     if !answer.get_found() {
         return Err(Failure::new(format!("artifact {artifact} does not exist"), "gridctl artifact ls"));
@@ -251,8 +250,7 @@ fn tag(context: &Context, client: &Client, artifact: &str, name: &str, keep: u32
 
 /// Lists the bytes of each principal and each replica.
 fn usage(context: &Context, client: &Client) -> Result<()> {
-    let mut request = ListArtifactsRequest::new();
-    request.set_usage(true);
+    let request = ListArtifactsRequest { usage: true, ..Default::default() };
     let all = client.call(&LIST_ARTIFACTS, &request, context.global.timeout())?.take_usage();
     let owner = |it: &ArtifactUsage| match (it.get_node_id(), it.get_principal()) {
         (0, "") => "callers without a token".to_owned(),
@@ -342,9 +340,8 @@ fn verify(context: &Context, artifact: &str) -> Result<()> {
 }
 
 fn list(context: &Context, client: &Client, name: Option<&str>) -> Result<Vec<ArtifactInfo>> {
-    let mut request = ListArtifactsRequest::new();
-    request.set_name(name.unwrap_or_default().to_owned());
-    request.set_limit(PAGE);
+    let mut request =
+        ListArtifactsRequest { name: name.unwrap_or_default().to_owned(), limit: PAGE, ..Default::default() };
     let mut all = Vec::new();
     loop {
         let mut page = client.call(&LIST_ARTIFACTS, &request, context.global.timeout())?;
@@ -402,15 +399,11 @@ mod tests {
 
     #[test]
     fn users_see_newest_models_outputs_and_named_artifacts() {
-        let mut job = Job::new();
-        job.set_job_id("digits".to_owned());
-        job.set_has_model(true);
-        job.set_model_artifact("7".to_owned());
+        let job =
+            Job { job_id: "digits".to_owned(), has_model: true, model_artifact: "7".to_owned(), ..Default::default() };
         let models = newest_models(&[job, Job::new()]);
         let shown = |id: &str, kind: &str, name: &str| {
-            let mut info = ArtifactInfo::new();
-            info.set_artifact_id(id.to_owned());
-            info.set_kind(kind.to_owned());
+            let mut info = ArtifactInfo { artifact_id: id.to_owned(), kind: kind.to_owned(), ..Default::default() };
             if !name.is_empty() {
                 info.mut_versions().push(ArtifactVersion { name: name.to_owned(), version: 1, ..Default::default() });
             }

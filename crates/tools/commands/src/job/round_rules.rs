@@ -76,8 +76,7 @@ mod tests {
 
     #[test]
     fn rules_are_described_in_one_line() {
-        let mut train = TrainSpec::new();
-        train.set_shards(4);
+        let mut train = TrainSpec { shards: 4, ..Default::default() };
         assert_eq!(text(&train), "");
         let rules = RoundRules {
             min_contributions: Some(3),

@@ -320,9 +320,7 @@ mod tests {
 
     #[test]
     fn only_a_job_that_is_done_has_succeeded() {
-        let mut job = Job::new();
-        job.set_job_id("digits".to_owned());
-        job.set_phase(JobPhase::JOB_COMPLETED);
+        let mut job = Job { job_id: "digits".to_owned(), phase: JobPhase::JOB_COMPLETED, ..Default::default() };
         assert!(verdict(&job).is_ok());
         job.set_phase(JobPhase::JOB_FAILED);
         job.set_reason("the script raised ValueError".to_owned());

@@ -58,9 +58,8 @@ impl Placement {
             spec.mut_constraints().push(constraint("--require", text)?);
         }
         for text in &self.prefer {
-            let mut preference = Preference::new();
-            preference.set_wanted(constraint("--prefer", text)?);
-            preference.set_weight(1);
+            let preference =
+                Preference { wanted: Some(constraint("--prefer", text)?).into(), weight: 1, ..Default::default() };
             spec.mut_preferences().push(preference);
         }
         for text in &self.label {

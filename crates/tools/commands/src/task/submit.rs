@@ -19,7 +19,8 @@ use super::{print_log, show};
 use crate::context::Context;
 use crate::job::upload::upload;
 use crate::job::waiting::WaitingReasons;
-use crate::job::{self, bundle, logs};
+use crate::job::{self, logs};
+use raftgrid_job_files::bundle;
 use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
 
 /// Time between two requests for the status of a task.
@@ -297,9 +298,7 @@ mod tests {
 
     #[test]
     fn a_task_that_has_ended_is_not_taken_for_a_new_one() {
-        let mut task = Task::new();
-        task.set_task_id("x".to_owned());
-        task.set_status(TaskStatus::RUNNING);
+        let mut task = Task { task_id: "x".to_owned(), status: TaskStatus::RUNNING, ..Default::default() };
         assert!(check_not_ended(&task).is_ok());
         task.set_status(TaskStatus::COMPLETED);
         task.set_completed_at(86_400);
@@ -329,8 +328,7 @@ mod tests {
         assert_eq!(python_script(&words("python /nowhere.py")), None);
         assert_eq!(python_script(&words("sh Cargo.toml")), None);
         assert_eq!(python_script(&words("python3 Cargo.toml --lr 1")), Some(Path::new("Cargo.toml")));
-        let mut task = Task::new();
-        task.set_status(TaskStatus::FAILED);
+        let mut task = Task { status: TaskStatus::FAILED, ..Default::default() };
         assert_eq!(verdict(&task).unwrap_err().status(), FAILED);
         task.set_result_data("{\"exit_code\": 3}".to_owned());
         assert_eq!(verdict(&task).unwrap_err().status(), 3);

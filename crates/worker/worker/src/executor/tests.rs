@@ -13,10 +13,7 @@ fn executor() -> Executor {
 }
 
 fn task(id: &str, epoch: u64) -> Task {
-    let mut task = Task::new();
-    task.set_task_id(id.to_owned());
-    task.set_lease_epoch(epoch);
-    task
+    Task { task_id: id.to_owned(), lease_epoch: epoch, ..Default::default() }
 }
 
 fn lease(id: &str, epoch: u64) -> LeaseId {

@@ -33,10 +33,7 @@ impl LeaseId {
 
     /// Returns the protobuf message.
     pub fn message(&self) -> Lease {
-        let mut lease = Lease::new();
-        lease.set_task_id(self.task_id.clone());
-        lease.set_epoch(self.epoch);
-        lease
+        Lease { task_id: self.task_id.clone(), epoch: self.epoch, ..Default::default() }
     }
 }
 

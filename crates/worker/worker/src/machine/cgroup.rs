@@ -164,10 +164,7 @@ mod tests {
         let text = |name: &str| fs::read_to_string(base.join(name)).expect("written");
         assert_eq!(text("worker/cgroup.procs"), "0");
         assert_eq!(text("cgroup.subtree_control"), "+cpu +memory +pids");
-        let mut limits = Limits::new();
-        limits.set_memory_bytes(4_096);
-        limits.set_processes(7);
-        limits.set_cpu_milli(1_500);
+        let limits = Limits { memory_bytes: 4_096, processes: 7, cpu_milli: 1_500, ..Default::default() };
         let cgroup = cgroups.make("9", &limits).expect("made");
         assert_eq!((text("task-9/memory.max"), text("task-9/pids.max")), ("4096".to_owned(), "7".to_owned()));
         assert_eq!(text("task-9/cpu.max"), "150000 100000");

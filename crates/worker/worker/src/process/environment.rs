@@ -169,9 +169,7 @@ mod tests {
     fn spec(pairs: &[(&str, &str)]) -> TaskSpec {
         let mut spec = TaskSpec::new();
         for (key, value) in pairs {
-            let mut label = Label::new();
-            label.set_key((*key).to_owned());
-            label.set_value((*value).to_owned());
+            let label = Label { key: (*key).to_owned(), value: (*value).to_owned(), ..Default::default() };
             spec.mut_env().push(label);
         }
         spec

@@ -54,8 +54,7 @@ fn submit(cluster: &mut Cluster, n: u64) {
         let min_members = members - rng.below(2) as u32;
         job.set_gang(GangSpec { min_members, max_members: members, ..GangSpec::default() });
         job.set_task(spec);
-        let mut submit = SubmitJob::default();
-        submit.set_spec(job);
+        let submit = SubmitJob { spec: Some(job).into(), ..Default::default() };
         cluster.ok(Kind::submit_job(submit));
     } else {
         let mut submit =
@@ -69,8 +68,7 @@ fn submit(cluster: &mut Cluster, n: u64) {
 fn put_queue(cluster: &mut Cluster, name: &str, change: impl FnOnce(&mut Queue)) {
     let mut queue = Queue { name: name.into(), weight: 1, ..Queue::default() };
     change(&mut queue);
-    let mut put = PutQueue::default();
-    put.set_queue(queue);
+    let put = PutQueue { queue: Some(queue).into(), ..Default::default() };
     cluster.ok(Kind::put_queue(put));
 }
 
@@ -208,8 +206,7 @@ fn explain_counts_the_gang_members_that_would_fit() {
     let mut job = JobSpec { name: "g".into(), task_data: b"{}".to_vec(), ..JobSpec::default() };
     job.field_type = "command".into();
     job.set_gang(GangSpec { min_members: 3, max_members: 3, ..GangSpec::default() });
-    let mut submit = SubmitJob::default();
-    submit.set_spec(job);
+    let submit = SubmitJob { spec: Some(job).into(), ..Default::default() };
     cluster.ok(Kind::submit_job(submit));
     let why = cluster.explain("g/member-1").expect("the task waits");
     assert_eq!((why.gang, why.position, why.never), (Some((3, 2)), 1, false), "{why:?}");

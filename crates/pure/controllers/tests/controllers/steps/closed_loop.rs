@@ -149,8 +149,7 @@ impl Cluster {
         spec.task_data = br#"{"script":"a.py","args":[]}"#.to_vec();
         spec.set_task(TaskSpec::default());
         spec.set_train(train);
-        let mut submit = SubmitJob::default();
-        submit.set_spec(spec);
+        let submit = SubmitJob { spec: Some(spec).into(), ..Default::default() };
         let reply = self.propose_one(Kind::submit_job(submit));
         assert_eq!(reply.outcome, Outcome::OK, "{}", reply.message);
     }

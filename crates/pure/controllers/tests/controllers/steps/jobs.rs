@@ -134,8 +134,7 @@ fn schedule(cron: &str, zone: &str, catch_up: CatchUp) -> Kind {
         ..Schedule::default()
     };
     schedule.set_job(JobSpec { field_type: "command".into(), task_data: b"{}".to_vec(), ..JobSpec::default() });
-    let mut put = PutSchedule::default();
-    put.set_schedule(schedule);
+    let mut put = PutSchedule { schedule: Some(schedule).into(), ..Default::default() };
     Kind::put_schedule(put)
 }
 

@@ -334,8 +334,7 @@ pub fn train_spec(name: &str) -> JobSpec {
 }
 
 pub fn submit_job(spec: JobSpec) -> Kind {
-    let mut submit = SubmitJob::default();
-    submit.set_spec(spec);
+    let submit = SubmitJob { spec: Some(spec).into(), ..Default::default() };
     Kind::submit_job(submit)
 }
 
@@ -415,8 +414,7 @@ pub fn replay(rows: &mut MemRows, mut index: u64, log: &[Vec<Vec<u8>>]) -> Vec<V
 pub fn put_queue(name: &str, change: impl FnOnce(&mut Queue)) -> Kind {
     let mut queue = Queue { name: name.into(), weight: 1, ..Queue::default() };
     change(&mut queue);
-    let mut put = PutQueue::default();
-    put.set_queue(queue);
+    let put = PutQueue { queue: Some(queue).into(), ..Default::default() };
     Kind::put_queue(put)
 }
 

@@ -72,9 +72,7 @@ fn a_dead_replica_is_removed_while_a_replacement_waits_for_its_new_one() {
         Runner::start(config, log, Accepting(machine), NoGroup, NoGroup, logger()).expect("the disk is valid");
     let mut rows = FixedRows::default();
     for node in 2..=3 {
-        let mut removed = PutMember::new();
-        removed.set_node_id(node);
-        removed.set_removed(true);
+        let removed = PutMember { node_id: node, removed: true, ..Default::default() };
         rows.run(node, Command_oneof_kind::put_member(removed));
     }
     let fixture = TestFixture::new(1);
