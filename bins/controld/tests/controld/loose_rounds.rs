@@ -3,19 +3,13 @@
 use std::path::Path;
 
 use crate::harness::{checkout, wait_for, Cluster};
-use raftgrid_proto::v1::StateResponse;
 
-/// Starts three replicas and `count` workers, and waits for the newest cluster version.
+/// Starts three replicas and `count` workers.
 fn with_workers(count: usize) -> Cluster {
     let mut cluster = Cluster::start(3, &[]);
     for number in 1..=count {
         cluster.start_worker(&format!("worker-{number}"));
     }
-    let newest = |(_, state): &(String, Result<StateResponse, _>)| {
-        state.as_ref().is_ok_and(|state| state.get_cluster_version() >= raftgrid_state_machine::CLUSTER_VERSION)
-    };
-    let client = cluster.client();
-    wait_for("the newest cluster version", || client.cluster_states().iter().all(newest).then_some(()));
     cluster
 }
 

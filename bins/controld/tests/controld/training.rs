@@ -6,7 +6,7 @@ use std::process::Command;
 
 use crate::harness::{checkout, python, wait_for, Cluster, Signal};
 use raftgrid_client::{Client, ClientConfig, Upload};
-use raftgrid_proto::v1::{Combine, JobSpec, Optimizer, StateResponse, TrainSpec};
+use raftgrid_proto::v1::{Combine, JobSpec, Optimizer, TrainSpec};
 
 fn script(name: &str) -> String {
     checkout().join("bins/controld/tests/scripts").join(name).display().to_string()
@@ -71,7 +71,6 @@ fn one_and_three_workers_produce_exactly_the_same_model() {
 #[test]
 fn one_and_two_workers_produce_exactly_the_same_large_model() {
     let cluster = with_workers(2);
-    wait_for_the_newest_version(&cluster.client());
     let [two, one] = [("two", "2"), ("one", "1")].map(|(name, workers)| {
         train(&cluster, name, "wide.py", &["--shards", "2", "--workers", workers, "--rounds", "4"], &["2621440"]);
         wait_done(&cluster, name);
@@ -219,18 +218,9 @@ fn model_alone(rule: &str) -> String {
     found.unwrap_or_else(|| panic!("{text}{}", String::from_utf8_lossy(&output.stderr))).to_owned()
 }
 
-/// Waits until every replica runs at the newest cluster version.
-fn wait_for_the_newest_version(client: &Client) {
-    let newest = |(_, state): &(String, Result<StateResponse, _>)| {
-        state.as_ref().is_ok_and(|state| state.get_cluster_version() >= raftgrid_state_machine::CLUSTER_VERSION)
-    };
-    wait_for("the newest cluster version", || client.cluster_states().iter().all(newest).then_some(()));
-}
-
 #[test]
 fn every_rule_produces_the_same_model_on_a_cluster_and_in_numpy() {
     let cluster = with_workers(2);
-    wait_for_the_newest_version(&cluster.client());
     for rule in ["adam", "adamw", "fedadam", "fedavgm", "diloco", "fedavg"] {
         train(&cluster, rule, "rules.py", &["--shards", "3", "--workers", "2", "--rounds", "6"], &[rule]);
         wait_done(&cluster, rule);
@@ -264,7 +254,7 @@ fn submit_with(client: &Client, name: &str, shards: u32, rounds: u64, change: im
     let upload = Upload { name: String::new(), kind: "model".to_owned(), ..Upload::default() };
     let model =
         client.put_artifact(&upload, &mut Cursor::new(small_model()), &mut |_, _| ()).expect("a model is stored");
-    let mut optimizer = Optimizer { algorithm: "sgd".to_owned(), learning_rate: 0.5, ..Default::default() };
+    let optimizer = Optimizer { algorithm: "sgd".to_owned(), learning_rate: 0.5, ..Default::default() };
     let mut train = TrainSpec::new();
     train.set_shards(shards);
     train.set_trainers(1);
@@ -340,9 +330,8 @@ fn a_shard_that_a_legacy_client_sends_again_does_not_count_as_the_next_one() {
 fn clipping_and_median_give_the_same_result_on_every_replica() {
     let cluster = Cluster::start(3, &[]);
     let client = cluster.client();
-    wait_for_the_newest_version(&client);
     submit_with(&client, "robust", 3, 2, |train| {
-        let mut combine = Combine { strategy: "median".to_owned(), clip_norm: 2.0, ..Default::default() };
+        let combine = Combine { strategy: "median".to_owned(), clip_norm: 2.0, ..Default::default() };
         train.set_combine(combine);
         train.mut_optimizer().mut_schedule().set_kind("step".to_owned());
         train.mut_optimizer().mut_schedule().set_step_rounds(1);
@@ -379,7 +368,6 @@ fn decoded_artifacts_of_old_rounds_are_deleted_and_can_be_recomputed() {
     // One leader must serve all rounds. Otherwise its cache has only some of them.
     let (cluster, leader) = wait_for("a job under one leader", || {
         let mut cluster = Cluster::start(3, &[]);
-        wait_for_the_newest_version(&cluster.client());
         cluster.start_worker("worker-1");
         let term = |cluster: &Cluster, at| cluster.state(at).map(|state| state.term);
         let leader = cluster.leader();
@@ -408,7 +396,7 @@ fn decoded_artifacts_of_old_rounds_are_deleted_and_can_be_recomputed() {
 fn a_read_continues_from_another_replica_when_a_copy_is_corrupt() {
     const TOTAL: usize = 3 * 1024 * 1024 + 17;
     // With two of three replicas, artifacts are stored as full copies.
-    let mut cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &[]);
     let third = (cluster.leader() + 1) % 3;
     cluster.kill(third);
     let body: Vec<u8> = (0..TOTAL as u32).map(|at| (at % 249) as u8).collect();

@@ -29,7 +29,7 @@ struct Transfer {
     from: NodeId,
     index: Index,
     term: Term,
-    /// The sender's name for the snapshot. It is "" if the sender is too old to resume.
+    /// The sender's name for the snapshot.
     name: String,
 }
 
@@ -91,10 +91,7 @@ struct Running<'a>(&'a IncomingSnapshot);
 
 impl Running<'_> {
     fn keep(self, inbound: Inbound) {
-        // A sender that names no snapshot cannot ask to resume it.
-        if !inbound.transfer.name.is_empty() {
-            *self.0 .0.lock() = State::Kept(inbound);
-        }
+        *self.0 .0.lock() = State::Kept(inbound);
     }
 }
 

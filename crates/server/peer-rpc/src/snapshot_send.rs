@@ -177,12 +177,8 @@ impl Attempt<'_> {
         request.set_term(self.snapshot.meta.term);
         request.set_snapshot(self.snapshot.name.clone());
         let option = CallOption::default().timeout(limits::SNAPSHOT_PROGRESS_TIMEOUT.min(self.left));
-        match ask_now(client, &PEER_SNAPSHOT_PROGRESS.method, &request, option) {
-            Ok(answer) => Ok(position_of(&answer, self.files)),
-            // An older peer cannot resume a snapshot.
-            Err(grpcio::Error::RpcFailure(status)) if status.code() == RpcStatusCode::UNIMPLEMENTED => Ok(None),
-            Err(error) => Err(attempt_error(&error)),
-        }
+        let answer = ask_now(client, &PEER_SNAPSHOT_PROGRESS.method, &request, option);
+        Ok(position_of(&answer.map_err(|error| attempt_error(&error))?, self.files))
     }
 
     fn stream(

@@ -10,11 +10,8 @@ use crate::disk::Disk;
 use crate::error::StoreError;
 use crate::layout::Layout;
 
-/// Format of a directory with the original cluster id.
-const ORIGINAL: u64 = 1;
-/// Format of a directory with a new cluster id. It has the field `bootstrap_id`, which older
-/// programs do not know.
-const RENAMED: u64 = 2;
+/// The format of the directory.
+const FORMAT: u64 = 1;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
@@ -52,10 +49,10 @@ pub(crate) fn read<D: Disk>(disk: &D, layout: &Layout) -> Result<Option<Identity
     };
     let format = serde_json::from_slice::<serde_json::Value>(&bytes).map_err(|error| corrupt(error.to_string()))?;
     match format.get("format").and_then(serde_json::Value::as_u64) {
-        Some(found) if found > RENAMED => {
-            return Err(StoreError::NewerFormat { dir: layout.show(), found, known: RENAMED });
+        Some(found) if found > FORMAT => {
+            return Err(StoreError::NewerFormat { dir: layout.show(), found, known: FORMAT });
         }
-        Some(ORIGINAL | RENAMED) => {}
+        Some(FORMAT) => {}
         Some(_) | None => return Err(corrupt("unknown format".into())),
     }
     let stored: Stored = serde_json::from_slice(&bytes).map_err(|error| corrupt(error.to_string()))?;
@@ -80,7 +77,7 @@ pub(crate) fn create<D: Disk>(
 /// Writes an identity, durably. The file gets its name only when it is complete.
 pub(crate) fn write<D: Disk>(disk: &D, layout: &Layout, identity: &Identity) -> Result<(), StoreError> {
     let stored = Stored {
-        format: if identity.bootstrap_id.is_some() { RENAMED } else { ORIGINAL },
+        format: FORMAT,
         cluster_id: identity.cluster_id.clone(),
         node_id: identity.node_id,
         store_uuid: identity.store_uuid.to_string(),

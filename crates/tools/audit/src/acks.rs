@@ -30,15 +30,13 @@ struct AckLine {
     round: u64,
     shard: u32,
     digest: String,
-    #[serde(default)]
     outcome: String,
 }
 
 impl AckLine {
-    /// Whether the gradient must be in the ledger. A line without an outcome counts as accepted.
+    /// Whether the gradient must be in the ledger.
     fn acknowledged(&self) -> bool {
-        let outcome = self.outcome.to_ascii_uppercase();
-        matches!(outcome.trim_start_matches("ACK_"), "" | "ACCEPTED" | "DUPLICATE")
+        matches!(self.outcome.as_str(), "ACCEPTED" | "DUPLICATE")
     }
 }
 

@@ -62,7 +62,7 @@ impl Metrics {
         let values: BTreeMap<String, f64> =
             answer.get_stats().iter().map(|stat| (stat.name.clone(), stat.value)).collect();
         let clock_ms =
-            *values.get("raftgrid_wall_clock_ms").ok_or_else(|| NoAnswer("its release is too old".to_owned()))?;
+            *values.get("raftgrid_wall_clock_ms").ok_or_else(|| NoAnswer("it reports no clock".to_owned()))?;
         Ok(Self { values, clock_offset_ms: (clock_ms - answered_ms)..=(clock_ms - asked_ms) })
     }
 
@@ -196,7 +196,7 @@ mod tests {
     #[test]
     fn the_time_of_the_call_bounds_the_offset_of_the_clock() {
         let mut answer = StatsResponse::new();
-        assert!(Metrics::from_stats(&answer, 10.0, 13.0).is_err(), "an old replica sends no clock");
+        assert!(Metrics::from_stats(&answer, 10.0, 13.0).is_err(), "the clock is missing");
         answer.stats.push(Stat { name: "raftgrid_wall_clock_ms".to_owned(), value: 60.0, ..Stat::default() });
         assert_eq!(Metrics::from_stats(&answer, 10.0, 13.0).expect("a clock").clock_offset_ms, 47.0..=50.0);
     }

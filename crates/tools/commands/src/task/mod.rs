@@ -7,7 +7,7 @@ pub mod resources;
 pub mod submit;
 pub(crate) mod task_table;
 
-use raftgrid_client::{Client, ClientError};
+use raftgrid_client::Client;
 use raftgrid_proto::v1::{
     ExplainTaskResponse, ListTasksRequest, RetryTaskRequest, Task as TaskMessage, TaskStatus, TimelineEvent,
 };
@@ -22,7 +22,6 @@ use structopt::StructOpt;
 use crate::context::Context;
 use crate::job::waiting;
 use crate::task::brief::brief;
-use crate::task::task_table;
 
 #[derive(Debug, StructOpt)]
 #[allow(clippy::large_enum_variant, reason = "a process has one command")]
@@ -148,21 +147,14 @@ pub fn run(context: &Context, command: Task) -> Result<()> {
 fn describe(context: &Context, id: &str) -> Result<()> {
     let client = context.client()?;
     let task = client.get_task(id)?;
-    let explanation = match client.explain_task(id) {
-        Ok(mut explanation) => {
-            if task.get_status() == TaskStatus::RUNNING && !task.get_job_id().is_empty() {
-                let job = client.get_job(task.get_job_id()).unwrap_or_default();
-                if let Some(reason) = waiting::round_reason(&client, &job) {
-                    explanation.mut_reasons().push(reason);
-                }
-            }
-            Some(explanation)
+    let mut explanation = client.explain_task(id)?;
+    if task.get_status() == TaskStatus::RUNNING && !task.get_job_id().is_empty() {
+        let job = client.get_job(task.get_job_id()).unwrap_or_default();
+        if let Some(reason) = waiting::round_reason(&client, &job) {
+            explanation.mut_reasons().push(reason);
         }
-        // The task can be shown without an explanation.
-        Err(ClientError::Unimplemented(_)) => None,
-        Err(error) => return Err(error.into()),
-    };
-    show(context, &task, explanation.as_ref());
+    }
+    show(context, &task, Some(&explanation));
     Ok(())
 }
 

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use raftgrid_controllers::{Action, Config, Control, Explanation, Heartbeat, Input};
 use raftgrid_proto::v1::{
-    CancelTask, Command, CommandReply, Command_oneof_kind as Kind, Node, Outcome, Phase, ReportResult,
-    SetClusterVersion, Start, TaskRow, TaskStatus,
+    CancelTask, Command, CommandReply, Command_oneof_kind as Kind, Node, Outcome, Phase, ReportResult, Start, TaskRow,
+    TaskStatus,
 };
-use raftgrid_state_machine::{apply, check_invariants, command, encode_batch, views, MemRows, CLUSTER_VERSION};
+use raftgrid_state_machine::{apply, check_invariants, command, encode_batch, views, MemRows};
 
 use raftgrid_base::SplitMix64;
 
@@ -70,8 +70,6 @@ impl Cluster {
         };
         cluster.control.load(&cluster.rows).expect("an empty state loads");
         while cluster.control.load_more(&cluster.rows).expect("an empty state loads") {}
-        let version = SetClusterVersion { version: CLUSTER_VERSION, ..SetClusterVersion::default() };
-        cluster.ok(Kind::set_cluster_version(version));
         cluster
     }
 

@@ -2,8 +2,8 @@
 
 use raftgrid_controllers::{Action, Config, Input};
 use raftgrid_proto::v1::{
-    ArtifactRow, ArtifactState, CancelTask, Command_oneof_kind as Kind, DeleteArtifact, JobPhase, MetaRow, Phase,
-    TaskRow, TaskStatus,
+    ArtifactRow, ArtifactState, CancelTask, Command_oneof_kind as Kind, DeleteArtifact, JobPhase, Phase, TaskRow,
+    TaskStatus,
 };
 use raftgrid_state_machine::Table;
 
@@ -171,8 +171,6 @@ fn a_log_is_deleted_when_it_has_been_kept_for_long_enough() {
 #[test]
 fn a_state_that_no_contribution_named_is_deleted_after_a_day_and_one_of_a_job_never() {
     let mut world = World::settled();
-    let meta = MetaRow { cluster_version: 6, ..MetaRow::default() };
-    world.put(Table::Meta, vec![0], &meta);
     let (begun, expires_ms) = (world.now, cluster(&world) + 1_000);
     let state = ArtifactState::ARTIFACT_COMMITTED;
     for (id, expires_ms) in [(1, expires_ms), (2, 0)] {

@@ -6,10 +6,9 @@ use std::collections::BTreeMap;
 use raftgrid_controllers::{Action, Config, Control, Cron, Input};
 use raftgrid_proto::v1::{
     ArraySpec, CatchUp, Command, CommandReply, Command_oneof_kind as Kind, Dependency, JobPhase, JobSpec, LoadReport,
-    Overlap, PutSchedule, ReportResult, ResolveDependents, Schedule, SetClusterVersion, SubmitJob, SubmitTask,
-    TaskStatus,
+    Overlap, PutSchedule, ReportResult, ResolveDependents, Schedule, SubmitJob, SubmitTask, TaskStatus,
 };
-use raftgrid_state_machine::{apply, check_invariants, command, encode_batch, views, MemRows, CLUSTER_VERSION};
+use raftgrid_state_machine::{apply, check_invariants, command, encode_batch, views, MemRows};
 
 /// 2026-03-29 00:00 UTC in Unix milliseconds. On this day, clocks in Vienna jump forward.
 const BEGIN_MS: u64 = 1_774_742_400_000;
@@ -32,10 +31,8 @@ impl Group {
         let rows = MemRows::default();
         control.load(&rows).expect("an empty state loads");
         while control.load_more(&rows).expect("an empty state loads") {}
-        let mut group = Self { rows, index: 0, now: 0, control, old: None, random: 1, fired: BTreeMap::new() };
-        let version = SetClusterVersion { version: CLUSTER_VERSION, ..SetClusterVersion::default() };
-        group.apply(vec![command(Kind::set_cluster_version(version))]);
-        group
+
+        Self { rows, index: 0, now: 0, control, old: None, random: 1, fired: BTreeMap::new() }
     }
 
     /// A small deterministic random number generator.
@@ -134,7 +131,7 @@ fn schedule(cron: &str, zone: &str, catch_up: CatchUp) -> Kind {
         ..Schedule::default()
     };
     schedule.set_job(JobSpec { field_type: "command".into(), task_data: b"{}".to_vec(), ..JobSpec::default() });
-    let mut put = PutSchedule { schedule: Some(schedule).into(), ..Default::default() };
+    let put = PutSchedule { schedule: Some(schedule).into(), ..Default::default() };
     Kind::put_schedule(put)
 }
 

@@ -2,7 +2,7 @@
 
 use raftgrid_controllers::limits::NODES_MAX;
 use raftgrid_controllers::{Action, Config, Heartbeat, Input, Refusal};
-use raftgrid_proto::v1::{CommandReply, Command_oneof_kind as Kind, MetaRow, Node, NodeStatus, Outcome};
+use raftgrid_proto::v1::{CommandReply, Command_oneof_kind as Kind, Node, NodeStatus, Outcome};
 use raftgrid_state_machine::{Change, Table};
 
 use crate::steps::world::*;
@@ -235,8 +235,6 @@ fn a_deleted_node_is_forgotten() {
 #[test]
 fn a_node_is_unhealthy_while_it_reports_a_problem() {
     let mut world = World::settled();
-    let meta = MetaRow { cluster_version: 3, ..MetaRow::default() };
-    world.put(Table::Meta, vec![0], &meta);
     world.live_node("node-0");
     let changes = |actions: &[Action]| -> Vec<(NodeStatus, String)> {
         let change = |kind| match kind {
@@ -278,19 +276,4 @@ fn a_node_is_unhealthy_while_it_reports_a_problem() {
 
     let (_, inputs) = world.heartbeat_input(troubled(""));
     assert_eq!(changes(&world.step(inputs)), vec![(NodeStatus::HEALTHY, String::new())]);
-}
-
-#[test]
-fn older_cluster_versions_get_one_status_change_for_a_problem() {
-    let mut world = World::settled();
-    world.live_node("node-0");
-    let troubled = || Heartbeat { problem: "the disk is full".to_owned(), ..heartbeat("node-0") };
-    let (_, inputs) = world.heartbeat_input(troubled());
-    let actions = world.step(inputs);
-    assert_eq!(statuses(&commands(&actions)), vec![("node-0".to_owned(), NodeStatus::UNHEALTHY)]);
-    // The row of this version cannot contain the problem.
-    world.put(Table::Node, b"node-0".to_vec(), &node_row("node-0", NodeStatus::UNHEALTHY));
-    world.step(vec![accepted(tags(&actions)[0], 1)]);
-    let (_, inputs) = world.heartbeat_input(troubled());
-    assert_eq!(statuses(&commands(&world.step(inputs))), vec![]);
 }

@@ -1,17 +1,13 @@
 //! Tests rounds that do not wait for all shards, with the real state machine: workers of different
 //! speed, shards without an answer, and failing leaders and workers.
 
-use raftgrid_proto::v1::{
-    AuditJobResponse, Command_oneof_kind as Kind, JobPhase, Outcome, ResumeJob, SetClusterVersion, TrainSpec,
-};
-use raftgrid_state_machine::{views, CLUSTER_VERSION};
+use raftgrid_proto::v1::{AuditJobResponse, Command_oneof_kind as Kind, JobPhase, Outcome, ResumeJob, TrainSpec};
+use raftgrid_state_machine::views;
 
 use crate::steps::closed_loop::{Cluster, ROUNDS, SHARDS};
 
 fn cluster(paces_ms: &[u64], verify: f64, change: impl FnOnce(&mut TrainSpec)) -> Cluster {
     let mut cluster = Cluster::new(paces_ms.len());
-    let newest = SetClusterVersion { version: CLUSTER_VERSION, ..SetClusterVersion::default() };
-    assert_eq!(cluster.propose_one(Kind::set_cluster_version(newest)).outcome, Outcome::OK);
     for (worker, pace_ms) in cluster.workers.iter_mut().zip(paces_ms) {
         worker.pace_ms = *pace_ms;
     }
@@ -51,7 +47,12 @@ fn loose_rounds_survive_lost_leaders_workers_and_proposals() {
                     cluster.workers[killed].trainers.clear();
                 }
             });
-            assert_eq!(job.get_job().phase, JobPhase::JOB_COMPLETED, "{rule}, worker {killed}: {}", job.get_job().reason);
+            assert_eq!(
+                job.get_job().phase,
+                JobPhase::JOB_COMPLETED,
+                "{rule}, worker {killed}: {}",
+                job.get_job().reason
+            );
             assert_eq!((elections, dead), (2, true));
             audit(&cluster);
         }
