@@ -35,30 +35,12 @@ impl fmt::Display for Spread {
 
 /// Formats a number with thousands separators: 1234567.8 becomes 1,234,568.
 pub fn number(figure: f64) -> String {
-    let digits = format!("{figure:.0}");
-    let mut text = String::new();
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
+    raftgrid_terminal::output::thousands(figure.round() as u128)
 }
 
 /// Returns bytes that do not compress. The same seed gives the same bytes.
 pub fn random_bytes(length: usize, seed: u64) -> Bytes {
-    let mut state = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
-    let mut out = Vec::with_capacity(length + 8);
-    while out.len() < length {
-        // xorshift64* (Vigna 2016).
-        state ^= state >> 12;
-        state ^= state << 25;
-        state ^= state >> 27;
-        out.extend_from_slice(&state.wrapping_mul(0x2545_F491_4F6C_DD1D).to_le_bytes());
-    }
-    out.truncate(length);
-    Bytes::from(out)
+    raftgrid_base::SplitMix64::new(seed).bytes(length).into()
 }
 
 /// Returns the user and system CPU time that a process has used, in seconds, or 0 if it has ended.

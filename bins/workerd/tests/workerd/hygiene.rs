@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::bench::*;
 use crate::harness::*;
 use crossbeam::channel::{unbounded, Receiver};
 use raftgrid_proto::limits::RESULT_BYTES_MAX;
@@ -10,51 +11,6 @@ use raftgrid_worker::executor::{Exit, StopReason, StopSignal};
 use raftgrid_worker::host::{Exited, Host, ProcessHost};
 use raftgrid_worker::limits::LOG_BYTES_MAX;
 use raftgrid_worker::{LeaseId, TaskTable, WorkerDir};
-
-struct Bench {
-    host: ProcessHost,
-    generation: u64,
-    exits: Receiver<Exited>,
-    plane: Arc<Plane>,
-    folder: tempfile::TempDir,
-}
-
-fn bench() -> Bench {
-    let folder = tempfile::tempdir().expect("a folder");
-    let (plane, table) = (plane(), TaskTable::new());
-    let (exits_in, exits) = unbounded();
-    let dir = WorkerDir::take(folder.path(), &silent()).expect("free");
-    let generation = dir.generation();
-    let config = config(folder.path().to_owned());
-    let agent = "127.0.0.1:1".to_owned();
-    let host = ProcessHost::new(config, dir, agent, plane.clone(), table, exits_in, &silent()).expect("a host");
-    Bench { host, generation, exits, plane, folder }
-}
-
-impl Bench {
-    fn launch(&mut self, task: Task) -> LeaseId {
-        let lease = LeaseId { task_id: task.task_id.clone(), epoch: task.lease_epoch };
-        self.host.launch(&lease, task);
-        lease
-    }
-
-    fn run(&mut self, task: Task) -> Exit {
-        self.launch(task);
-        self.exit()
-    }
-
-    fn exit(&self) -> Exit {
-        self.exits.recv_timeout(WAIT_TIMEOUT).expect("it ends").exit
-    }
-}
-
-fn shell(epoch: u64, script: &str) -> Task {
-    task(epoch, "command", &serde_json::json!({"argv": ["sh", "-c", script]}).to_string())
-}
-
-fn python(epoch: u64, code: &str) -> Task {
-    task(epoch, "python", &serde_json::json!({ "code": code }).to_string())
-}
 
 /// Starts a daemon in a session of its own and without the task's environment. Neither the process
 /// group nor a variable leads to it.

@@ -1,5 +1,6 @@
 //! Tests of workerd with real processes.
 
+mod bench;
 mod harness;
 mod hygiene;
 mod metrics;

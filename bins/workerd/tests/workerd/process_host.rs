@@ -3,52 +3,13 @@
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
+use crate::bench::*;
 use crate::harness::*;
 use crossbeam::channel::{unbounded, Receiver};
 use raftgrid_proto::v1::{Job, Task};
 use raftgrid_worker::executor::{Exit, StopReason, StopSignal};
 use raftgrid_worker::host::{Exited, Host, ProcessHost};
 use raftgrid_worker::{HostError, LeaseId, TaskTable, WorkerDir};
-
-struct Bench {
-    host: ProcessHost,
-    exits: Receiver<Exited>,
-    plane: Arc<Plane>,
-    table: Arc<TaskTable>,
-    folder: tempfile::TempDir,
-}
-
-fn bench() -> Bench {
-    let folder = tempfile::tempdir().expect("a folder");
-    let (plane, table) = (plane(), TaskTable::new());
-    let (exits_in, exits) = unbounded();
-    let dir = WorkerDir::take(folder.path(), &silent()).expect("free");
-    let config = config(folder.path().to_owned());
-    let agent = "127.0.0.1:1".to_owned();
-    let host = ProcessHost::new(config, dir, agent, plane.clone(), table.clone(), exits_in, &silent()).expect("a host");
-    Bench { host, exits, plane, table, folder }
-}
-
-fn lease(task: &Task) -> LeaseId {
-    LeaseId { task_id: task.task_id.clone(), epoch: task.lease_epoch }
-}
-
-impl Bench {
-    fn launch(&mut self, task: Task) -> LeaseId {
-        let lease = lease(&task);
-        self.host.launch(&lease, task);
-        lease
-    }
-
-    fn exit(&self) -> Exit {
-        self.exits.recv_timeout(WAIT_TIMEOUT).expect("it ends").exit
-    }
-
-    fn run(&mut self, task: Task) -> Exit {
-        self.launch(task);
-        self.exit()
-    }
-}
 
 fn json(text: &str) -> serde_json::Value {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"))

@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::bench::*;
 use crate::harness::*;
 use crossbeam::channel::{unbounded, Receiver};
 use raftgrid_proto::v1::{GangPlace, Task};
@@ -12,63 +13,14 @@ use raftgrid_worker::host::{Exited, Host, ProcessHost};
 use raftgrid_worker::machine::gpus::simulated;
 use raftgrid_worker::{LeaseId, TaskTable, TaskUser, WorkerConfig, WorkerDir};
 
-struct Bench {
-    host: ProcessHost,
-    exits: Receiver<Exited>,
-    plane: Arc<Plane>,
-    folder: tempfile::TempDir,
-}
-
-fn bench(change: impl FnOnce(&mut WorkerConfig)) -> Bench {
-    let folder = tempfile::tempdir().expect("a folder");
-    let plane = plane();
-    let (exits_in, exits) = unbounded();
-    let dir = WorkerDir::take(folder.path(), &silent()).expect("free");
-    let mut config = config(folder.path().to_owned());
-    change(&mut config);
-    let table = TaskTable::new();
-    let host = ProcessHost::new(config, dir, "127.0.0.1:1".to_owned(), plane.clone(), table, exits_in, &silent());
-    Bench { host: host.expect("a host"), exits, plane, folder }
-}
-
-impl Bench {
-    fn launch(&mut self, task: Task) -> LeaseId {
-        let lease = LeaseId { task_id: task.task_id.clone(), epoch: task.lease_epoch };
-        self.host.launch(&lease, task);
-        lease
-    }
-
-    fn exit(&self) -> Exit {
-        self.exits.recv_timeout(WAIT_TIMEOUT).expect("it ends").exit
-    }
-
-    fn run(&mut self, task: Task) -> Exit {
-        self.launch(task);
-        self.exit()
-    }
-
-    fn kept(&self, exit: &Exit) -> String {
-        let bytes = self.plane.change(|script| script.kept.get(&exit.log_artifact).cloned());
-        String::from_utf8(bytes.unwrap_or_default()).expect("text")
-    }
-}
-
-fn shell(epoch: u64, line: &str) -> Task {
-    task(epoch, "command", &serde_json::json!({"argv": ["sh", "-c", line]}).to_string())
-}
-
 fn with_gpus(mut task: Task, gpus: u32) -> Task {
     task.mut_spec().mut_resources().set_gpus(gpus);
     task
 }
 
-fn python(epoch: u64, code: &str) -> Task {
-    task(epoch, "python", &serde_json::json!({"code": code}).to_string())
-}
-
 #[test]
 fn tasks_that_run_at_once_never_see_the_same_gpu() {
-    let mut bench = bench(|config| config.gpus = simulated(3, "simulated", 0).expect("a few"));
+    let mut bench = bench_with(|config| config.gpus = simulated(3, "simulated", 0).expect("a few"));
     let seen = bench.folder.path().join("seen");
     std::fs::create_dir(&seen).expect("writable");
     // Each task holds a folder per GPU while it runs. mkdir fails if another task holds it.
@@ -92,7 +44,7 @@ fn tasks_that_run_at_once_never_see_the_same_gpu() {
 
 #[test]
 fn a_task_that_asks_for_no_gpu_sees_none_and_one_that_asks_for_too_many_goes_elsewhere() {
-    let mut bench = bench(|config| config.gpus = simulated(2, "simulated", 0).expect("a few"));
+    let mut bench = bench_with(|config| config.gpus = simulated(2, "simulated", 0).expect("a few"));
     let exit = bench.run(shell(1, "echo \"[$CUDA_VISIBLE_DEVICES]\""));
     assert_eq!(bench.kept(&exit), "[]\n");
     let exit = bench.run(with_gpus(shell(2, "true"), 3));
@@ -101,7 +53,7 @@ fn a_task_that_asks_for_no_gpu_sees_none_and_one_that_asks_for_too_many_goes_els
 
 #[test]
 fn gpus_of_an_attempt_that_is_killed_are_free_for_the_next() {
-    let mut bench = bench(|config| config.gpus = simulated(1, "simulated", 0).expect("a few"));
+    let mut bench = bench_with(|config| config.gpus = simulated(1, "simulated", 0).expect("a few"));
     let started = bench.folder.path().join("started");
     let lease = bench.launch(with_gpus(shell(1, &format!("echo $$ > {}; sleep 60", started.display())), 1));
     numbers_in(&started, 1);
@@ -116,7 +68,7 @@ fn gpus_of_an_attempt_that_is_killed_are_free_for_the_next() {
 
 #[test]
 fn a_task_over_its_memory_limit_fails_and_says_so() {
-    let mut bench = bench(|_| ());
+    let mut bench = bench();
     let mut greedy = python(1, "x = bytearray(600 << 20)");
     greedy.mut_spec().mut_limits().set_memory_bytes(256 << 20);
     let exit = bench.run(greedy);
@@ -128,7 +80,7 @@ fn a_task_over_its_memory_limit_fails_and_says_so() {
 
 #[test]
 fn a_task_over_its_processor_time_files_or_file_size_fails_and_says_so() {
-    let mut bench = bench(|_| ());
+    let mut bench = bench();
     let mut busy = shell(1, "while :; do :; done");
     busy.mut_spec().mut_limits().set_cpu_seconds(1);
     let exit = bench.run(busy);
@@ -145,7 +97,7 @@ fn a_task_over_its_processor_time_files_or_file_size_fails_and_says_so() {
 
 #[test]
 fn a_log_is_stored_before_the_exit_is_reported_unless_it_is_empty() {
-    let mut bench = bench(|_| ());
+    let mut bench = bench();
     let exit = bench.run(shell(1, "echo out; echo err >&2; exit 3"));
     let kept = bench.kept(&exit);
     assert!(kept.contains("out\n") && kept.contains("err\n"), "{kept}");
@@ -154,7 +106,7 @@ fn a_log_is_stored_before_the_exit_is_reported_unless_it_is_empty() {
 
 #[test]
 fn gang_members_get_their_place_and_tasks_get_the_endpoints() {
-    let mut bench = bench(|config| config.endpoints = vec!["a:1".to_owned(), "b:2".to_owned()]);
+    let mut bench = bench_with(|config| config.endpoints = vec!["a:1".to_owned(), "b:2".to_owned()]);
     let mut member =
         shell(1, "echo $RANK $WORLD_SIZE $MASTER_ADDR $LOCAL_RANK $RAFTGRID_ENDPOINTS $RAFTGRID_LEASE_EPOCH");
     let place = GangPlace { rank: 2, world_size: 4, master_address: "host-a".to_owned(), ..GangPlace::default() };
@@ -191,7 +143,7 @@ fn package(folder: &Path, name: &str, value: u32) -> String {
 fn requirements_are_installed_once_and_imported() {
     let wheels = tempfile::tempdir().expect("a folder");
     let requirements = package(wheels.path(), "raftgrid_test_extra", 41);
-    let mut bench = bench(|_| ());
+    let mut bench = bench();
     let ask = |epoch, requirements: &str| {
         let mut task = python(epoch, "import raftgrid_test_extra as m, sys; print(m.VALUE, sys.prefix)");
         task.mut_spec().set_requirements(requirements.to_owned());
@@ -226,7 +178,7 @@ fn requirements_are_installed_once_and_imported() {
 
 #[test]
 fn requirements_that_cannot_be_met_fail_the_task_with_one_line_and_pips_words_in_its_log() {
-    let mut bench = bench(|_| ());
+    let mut bench = bench();
     let mut task = python(1, "print('never')");
     task.mut_spec().set_requirements("--no-index\nraftgrid-test-nothing==9\n".to_owned());
     let exit = bench.run(task);
@@ -239,7 +191,7 @@ fn requirements_that_cannot_be_met_fail_the_task_with_one_line_and_pips_words_in
 fn modules_of_a_bundle_do_not_replace_those_that_build_its_environment() {
     let wheels = tempfile::tempdir().expect("a folder");
     let requirements = package(wheels.path(), "raftgrid_test_pure", 5);
-    let mut bench = bench(|_| ());
+    let mut bench = bench();
     let hostile = "raise SystemExit('replaced')";
     let files = ["pip.py", "venv.py", "ensurepip.py", "json.py"].map(|name| (name, hostile));
     let tar = tar_of(&[&files[..], &[("main.py", "import raftgrid_test_pure as m; print(m.VALUE)")]].concat());
@@ -255,7 +207,7 @@ fn modules_of_a_bundle_do_not_replace_those_that_build_its_environment() {
 fn requirements_may_be_a_file_of_the_bundle() {
     let wheels = tempfile::tempdir().expect("a folder");
     let requirements = package(wheels.path(), "raftgrid_test_file", 7);
-    let mut bench = bench(|_| ());
+    let mut bench = bench();
     let tar = tar_of(&[("main.py", "import raftgrid_test_file as m; print(m.VALUE)"), ("reqs.txt", &requirements)]);
     bench.plane.change(|script| script.artifact = tar);
     let mut task = task(1, "python", r#"{"script":"main.py"}"#);
@@ -271,7 +223,7 @@ fn requirements_may_be_a_file_of_the_bundle() {
 
 #[test]
 fn a_cached_bundle_serves_only_the_group_that_fetched_it() {
-    let mut bench = bench(|_| ());
+    let mut bench = bench();
     let mut run = |epoch: u64, principal: &str, artifact: Vec<u8>| {
         bench.plane.change(|script| script.artifact = artifact);
         let mut task = shell(epoch, "cat secret");
@@ -295,7 +247,7 @@ fn the_task_user_builds_an_environment_and_cannot_change_it_afterwards() {
     };
     let wheels = tempfile::tempdir().expect("a folder");
     let requirements = package(wheels.path(), "raftgrid_test_user", 3);
-    let mut bench = bench(|config| (config.task_user, config.python) = (Some(user), python.to_owned()));
+    let mut bench = bench_with(|config| (config.task_user, config.python) = (Some(user), python.to_owned()));
     let line = "python -c 'import raftgrid_test_user' && find $VIRTUAL_ENV ! -type l -writable > found && cat found && test ! -s found && echo $VIRTUAL_ENV";
     let mut task = shell(1, line);
     task.mut_spec().set_requirements(requirements);
@@ -311,7 +263,7 @@ fn the_task_user_builds_an_environment_and_cannot_change_it_afterwards() {
 
 #[test]
 fn a_log_begins_with_why_the_attempt_before_ended() {
-    let mut bench = bench(|_| ());
+    let mut bench = bench();
     let mut task = shell(1, "echo out");
     task.set_attempt(2);
     task.set_failure_reason("drained".to_owned());
@@ -321,7 +273,7 @@ fn a_log_begins_with_why_the_attempt_before_ended() {
 
 #[test]
 fn an_attempt_that_panics_ends_like_any_other() {
-    let mut bench = bench(|_| ());
+    let mut bench = bench();
     // The scripted control plane panics when it gets this log.
     let exit = bench.run(shell(1, "echo panic now"));
     assert!(exit.code != 0 && exit.reason.contains("see its log for the panic"), "{exit:?}");

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use raftgrid_aggregation::{
     aggregate, sum_streamed, Accumulator, Combiner, Contribution, Dtype, Frame, GuardLimits, Inputs, Layout, Mean,
-    OrderStatistic, Outputs, Precision, RoundRule, ServerOptimizer, Strategy, TensorSpec, WindowSizes,
+    OrderStatistic, Outputs, RoundRule, ServerOptimizer, Strategy, TensorSpec, WindowSizes,
 };
 use raftgrid_proto::v1::{Combine, Optimizer};
 
@@ -77,7 +77,7 @@ fn print(name: &str, elements: usize, bytes: usize, taken: Duration) {
 fn mean(elements: usize, layout: &Layout, frames: &[Frame<'_>]) {
     let shards: Vec<u32> = (0..SHARDS as u32).collect();
     let taken = best(|| {
-        let mut accumulator = Accumulator::new(layout, &shards, Precision::Tensor).expect("the shards are increasing");
+        let mut accumulator = Accumulator::new(layout, &shards).expect("the shards are increasing");
         for (shard, frame) in shards.iter().zip(frames) {
             accumulator.add(*shard, frame, 1.0 / 3.0).expect("the shards come in order");
         }
@@ -95,7 +95,7 @@ fn halves(elements: usize, layout: &Layout) {
     let contribution = Contribution::parse(layout, &bytes, &GuardLimits::default()).expect("valid");
     let shards: Vec<u32> = (0..SHARDS as u32).collect();
     let taken = best(|| {
-        let mut accumulator = Accumulator::new(layout, &shards, Precision::Tensor).expect("the shards are increasing");
+        let mut accumulator = Accumulator::new(layout, &shards).expect("the shards are increasing");
         for shard in &shards {
             accumulator.add_contribution(*shard, &contribution, 1.0 / 3.0).expect("the shards come in order");
         }

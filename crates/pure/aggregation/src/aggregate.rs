@@ -4,12 +4,13 @@
 use raftgrid_proto::v1::{Combine as CombineMessage, Optimizer};
 
 use crate::combine::{CombineError, Combiner};
+use crate::contribution::Contribution;
 use crate::frame::{Frame, FrameError};
 use crate::guard::GuardError;
+use crate::guard::{check_model, GuardLimits};
 use crate::mean::{Mean, MeanError};
 use crate::norm::l2_norm;
 use crate::optimizer::{OptimizerError, ServerOptimizer};
-use crate::round::Round;
 use crate::rule::RoundRule;
 use crate::schedule::ScheduleError;
 use crate::source::SourceError;
@@ -85,9 +86,11 @@ pub struct Aggregated {
 
 /// Aggregates a round, one contribution after the other. The mean needs memory for one accumulator,
 /// whatever the number of shards. Trimmed mean and median keep every contribution in memory, so
-/// callers with large models should process the windows of a [`Round`].
+/// replicas process large models in windows instead.
 pub struct Aggregator<'a> {
-    round: Round<'a>,
+    model: Frame<'a>,
+    state: Option<Frame<'a>>,
+    rule: RoundRule,
     combiner: Combiner,
 }
 
@@ -115,9 +118,11 @@ impl<'a> Aggregator<'a> {
         shards: &[u32],
         rule: RoundRule,
     ) -> Result<Self, TrainError> {
-        let round = Round::new(model, state, rule)?;
-        let combiner = round.combiner(0..round.elements(), shards)?;
-        Ok(Self { round, combiner })
+        let model = check_model(model, &GuardLimits::default()).map_err(TrainError::Model)?;
+        let state = state.map(Frame::parse).transpose().map_err(TrainError::State)?;
+        let layout = model.layout();
+        let combiner = Combiner::with_range(0..layout.elements(), layout, shards, rule.combine.strategy)?;
+        Ok(Self { model, state, rule, combiner })
     }
 
     /// Returns the shard that [`Aggregator::add`] expects next, or `None` if all were added.
@@ -128,13 +133,15 @@ impl<'a> Aggregator<'a> {
     /// Adds the next shard's contribution, encoded or not. Weight 0 counts as 1. An error changes
     /// nothing.
     pub fn add(&mut self, shard: u32, weight: f64, bytes: &[u8]) -> Result<(), TrainError> {
-        self.round.add(&mut self.combiner, shard, weight, bytes)
+        let contribution = Contribution::parse(self.model.layout(), bytes, &GuardLimits::default())
+            .map_err(|cause| TrainError::Contribution { shard, cause })?;
+        Ok(self.combiner.add(shard, &self.rule.combine.prepare(contribution), weight)?)
     }
 
     /// Returns the next model and state. Fails unless every sealed shard was added.
     pub fn finish(self) -> Result<Aggregated, TrainError> {
         let combined = self.combiner.finish()?;
-        self.round.finish(vec![combined])
+        next_rounded_model(&self.model, self.state.as_ref(), &combined, &self.rule.optimizer, self.rule.update_bits)
     }
 }
 

@@ -6,7 +6,7 @@ use raftgrid_proto::v1::Combine as CombineMessage;
 
 use crate::contribution::Contribution;
 use crate::frame::Layout;
-use crate::mean::{Accumulator, Mean, MeanError, Precision};
+use crate::mean::{Accumulator, Mean, MeanError};
 use crate::order_statistics::{OrderStatistic, OrderStatistics};
 
 /// Names for `Combine.strategy`. An empty name means the first one.
@@ -105,7 +105,7 @@ impl Combiner {
         strategy: Strategy,
     ) -> Result<Self, MeanError> {
         Ok(match strategy {
-            Strategy::Mean => Self::Mean(Accumulator::with_range(range, model, shards, Precision::Tensor)?),
+            Strategy::Mean => Self::Mean(Accumulator::with_range(range, model, shards)?),
             Strategy::Order(statistic) => Self::Order(OrderStatistics::with_range(range, model, shards, statistic)?),
         })
     }

@@ -9,10 +9,9 @@
 //! mean[i] := round_T(round_64(sum / W))
 //! ```
 //!
-//! `T` is the tensor's dtype and `A` the accumulator's. F64 tensors use f64 for both. F32 tensors
-//! use an f32 accumulator ([`Precision::Tensor`]), or f64 on request ([`Precision::Wide`]). For F32
-//! with an f32 accumulator, the product of weight and element is computed in f64 and rounded to
-//! f32, the addition is an f32 addition, and the quotient is computed in f64 and rounded to f32.
+//! `T` is the tensor's dtype, and so is `A`. For F32, the product of weight and element is computed in
+//! f64 and rounded to f32, the addition is an f32 addition, and the quotient is computed in f64 and
+//! rounded to f32.
 //! There is no fused multiply-add.
 //!
 //! An [`Accumulator`] knows the sealed shards and accepts only the next one, so the order of
@@ -26,15 +25,6 @@ use crate::element::{self, for_blocks, Element};
 use crate::frame::{Dtype, Frame, Layout, TensorSpec};
 use crate::guard::{check_layout, effective_weight, GuardError};
 use crate::limits::BLOCK_ELEMENTS;
-
-/// Width of the accumulator for F32 tensors. F64 tensors always use f64.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Precision {
-    /// The tensor's own dtype. `ALGORITHM_ID` identifies this algorithm.
-    #[default]
-    Tensor,
-    Wide,
-}
 
 /// Why a contribution was not added. The accumulator is unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -111,23 +101,18 @@ pub struct Accumulator {
 impl Accumulator {
     /// Creates an accumulator for all elements of the model. `shards` is the sealed list, strictly
     /// increasing.
-    pub fn new(model: &Layout, shards: &[u32], precision: Precision) -> Result<Self, MeanError> {
-        Self::with_range(0..model.elements(), model, shards, precision)
+    pub fn new(model: &Layout, shards: &[u32]) -> Result<Self, MeanError> {
+        Self::with_range(0..model.elements(), model, shards)
     }
 
     /// Creates an accumulator for a range of elements, numbered through the model's tensors in
     /// canonical order. Callers can give a range to each thread or replica.
-    pub fn with_range(
-        range: Range<usize>,
-        model: &Layout,
-        shards: &[u32],
-        precision: Precision,
-    ) -> Result<Self, MeanError> {
+    pub fn with_range(range: Range<usize>, model: &Layout, shards: &[u32]) -> Result<Self, MeanError> {
         check_shards(shards)?;
         check_range(&range, model)?;
         let slices = slices_of(range, model)
             .map(|(tensor, elements)| {
-                let sum = zeros(&model.tensors()[tensor], elements.len(), precision);
+                let sum = zeros(&model.tensors()[tensor], elements.len());
                 Slice { tensor, elements, sum }
             })
             .collect();
@@ -198,11 +183,10 @@ pub fn sum_range<'a, 'b: 'a>(
     range: Range<usize>,
     model: &Layout,
     contributions: impl IntoIterator<Item = (u32, f64, &'a Frame<'b>)>,
-    precision: Precision,
 ) -> Result<Mean, MeanError> {
     let contributions: Vec<(u32, f64, &Frame<'_>)> = contributions.into_iter().collect();
     let shards: Vec<u32> = contributions.iter().map(|(shard, _, _)| *shard).collect();
-    let mut accumulator = Accumulator::with_range(range, model, &shards, precision)?;
+    let mut accumulator = Accumulator::with_range(range, model, &shards)?;
     for (shard, weight, frame) in contributions {
         accumulator.add(shard, frame, weight)?;
     }
@@ -214,12 +198,10 @@ pub(crate) fn add_changes(changes: &mut [bool], contribution: &Contribution<'_>)
     changes.iter_mut().zip(contribution.changes()).for_each(|(all, is_change)| *all &= is_change);
 }
 
-fn zeros(spec: &TensorSpec, elements: usize, precision: Precision) -> Sum {
-    match (spec.dtype, precision) {
-        (Dtype::F32, Precision::Tensor) => Sum::F32(element::zeros(elements)),
-        (Dtype::F32, Precision::Wide) | (Dtype::F64, Precision::Tensor | Precision::Wide) => {
-            Sum::F64(element::zeros(elements))
-        }
+fn zeros(spec: &TensorSpec, elements: usize) -> Sum {
+    match spec.dtype {
+        Dtype::F32 => Sum::F32(element::zeros(elements)),
+        Dtype::F64 => Sum::F64(element::zeros(elements)),
     }
 }
 

@@ -72,13 +72,6 @@ impl TreeSum {
     }
 }
 
-/// Returns the sum of the values in the fixed tree of one tensor.
-pub fn tree_sum(values: impl Iterator<Item = f64>) -> f64 {
-    let mut sum = TreeSum::default();
-    values.for_each(|value| sum.add(value));
-    sum.total()
-}
-
 fn fold(mut lanes: [f64; NORM_LANES]) -> f64 {
     let mut width = NORM_LANES / 2;
     while width > 0 {

@@ -63,4 +63,4 @@ pub use next_version::NEWEST_KEY_BYTES_MAX;
 pub use position::Position;
 pub use quota::{within_quota, OverQuota};
 pub use round_policy::{Nondeterministic, RoundPolicy};
-pub use rows::{Change, MemRows, Rows, RowsError, Table, TABLES};
+pub use rows::{Change, MemRows, Rows, RowsError, Table, Visit, TABLES};

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+use crate::rows::Visit;
 use crate::rows::{Rows, RowsError, Table};
 
 type Known = BTreeMap<Table, BTreeMap<Vec<u8>, Option<Vec<u8>>>>;
@@ -46,23 +47,11 @@ impl Rows for Memo<'_> {
         Ok(value)
     }
 
-    fn scan(
-        &self,
-        table: Table,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), RowsError> {
+    fn scan(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
         self.base.scan(table, from, to, visit)
     }
 
-    fn scan_back(
-        &self,
-        table: Table,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), RowsError> {
+    fn scan_back(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
         self.base.scan_back(table, from, to, visit)
     }
 
@@ -86,22 +75,10 @@ mod tests {
             self.1.set(self.1.get() + 1);
             self.0.get(table, key)
         }
-        fn scan(
-            &self,
-            table: Table,
-            from: &[u8],
-            to: &[u8],
-            visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-        ) -> Result<(), RowsError> {
+        fn scan(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
             self.0.scan(table, from, to, visit)
         }
-        fn scan_back(
-            &self,
-            table: Table,
-            from: &[u8],
-            to: &[u8],
-            visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-        ) -> Result<(), RowsError> {
+        fn scan_back(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
             self.0.scan_back(table, from, to, visit)
         }
     }

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
+use crate::rows::Visit;
 use crate::rows::{Change, Rows, RowsError, Table};
 
 /// Changes by table and key. `None` deletes the row.
@@ -114,24 +115,12 @@ impl Rows for Layer<'_> {
         }
     }
 
-    fn scan(
-        &self,
-        table: Table,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), RowsError> {
+    fn scan(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
         let changed = self.changed(table, from, to);
         merge(&changed, |a, b| a < b, |each| self.base.scan(table, from, to, each), visit)
     }
 
-    fn scan_back(
-        &self,
-        table: Table,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), RowsError> {
+    fn scan_back(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
         let mut changed = self.changed(table, from, to);
         changed.reverse();
         merge(&changed, |a, b| a > b, |each| self.base.scan_back(table, from, to, each), visit)

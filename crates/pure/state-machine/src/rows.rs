@@ -159,25 +159,16 @@ pub trait Rows {
     }
     /// Calls `visit` with the rows of `from..to`, sorted by key, until it returns false. An empty
     /// `to` is the end of the table.
-    fn scan(
-        &self,
-        table: Table,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), RowsError>;
+    fn scan(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError>;
     /// Like `scan`, in reverse order.
-    fn scan_back(
-        &self,
-        table: Table,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), RowsError>;
+    fn scan_back(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError>;
     /// Tells a cache that the row doesn't exist. The caller knows, because its key has a new
     /// number.
     fn note_absent(&self, _table: Table, _key: &[u8]) {}
 }
+
+/// Gets the key and the value of each row of a scan. False ends the scan.
+pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
 
 /// One row's new value, or its deletion.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -219,13 +210,7 @@ impl Rows for MemRows {
         Ok(self.rows.get(&(table, key.to_vec())).cloned())
     }
 
-    fn scan(
-        &self,
-        table: Table,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), RowsError> {
+    fn scan(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
         for ((row_table, key), value) in self.rows.range((table, from.to_vec())..) {
             if *row_table != table || (!to.is_empty() && key.as_slice() >= to) || !visit(key, value) {
                 break;
@@ -234,13 +219,7 @@ impl Rows for MemRows {
         Ok(())
     }
 
-    fn scan_back(
-        &self,
-        table: Table,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), RowsError> {
+    fn scan_back(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
         use std::ops::Bound::{Excluded, Included, Unbounded};
         let low = Included((table, from.to_vec()));
         let high = if to.is_empty() { Unbounded } else { Excluded((table, to.to_vec())) };

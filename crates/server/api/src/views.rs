@@ -2,6 +2,10 @@
 
 use raftgrid_proto::v1::*;
 use raftgrid_state_machine::views::{self, EncodedTask, ListError, TaskFilter};
+pub(crate) use raftgrid_state_machine::views::{
+    artifact_usage, artifact_versions, audit, element_counts, encoded_task, explain_task, get_node, job_curves,
+    job_row, open_round, schedule_row, shown_tasks, task_row,
+};
 use raftgrid_state_machine::Rows;
 
 use crate::failure::{invalid, Answer, Failure};
@@ -42,15 +46,6 @@ pub(crate) fn is_job_finished(phase: JobPhase) -> bool {
     }
 }
 
-pub(crate) fn task(rows: &dyn Rows, task_id: &str) -> Answer<Option<TaskRow>> {
-    Ok(views::task_row(rows, task_id)?)
-}
-
-/// Returns the sequence number and the encoded task.
-pub(crate) fn encoded_task(rows: &dyn Rows, task_id: &str) -> Answer<Option<(u64, EncodedTask)>> {
-    Ok(views::encoded_task(rows, task_id)?)
-}
-
 pub(crate) fn tasks(rows: &dyn Rows, page: TaskPage<'_>) -> Answer<(Vec<EncodedTask>, Vec<u8>)> {
     let job_id = (!page.job_id.is_empty()).then(|| page.job_id.to_owned());
     let queue = (!page.queue.is_empty()).then(|| page.queue.to_owned());
@@ -59,46 +54,14 @@ pub(crate) fn tasks(rows: &dyn Rows, page: TaskPage<'_>) -> Answer<(Vec<EncodedT
     Ok((found.tasks, found.next_page_token))
 }
 
-pub(crate) fn explain(rows: &dyn Rows, task_id: &str) -> Answer<Option<ExplainTaskResponse>> {
-    Ok(views::explain_task(rows, task_id)?)
-}
-
 pub(crate) fn nodes(rows: &dyn Rows, token: &[u8]) -> Answer<(Vec<Node>, Vec<u8>)> {
     let found = views::list_nodes(rows, token, 0).map_err(list_failure)?;
     Ok((found.nodes, found.next_page_token))
 }
 
-pub(crate) fn node(rows: &dyn Rows, node_id: &str) -> Answer<Option<Node>> {
-    Ok(views::get_node(rows, node_id)?)
-}
-
-pub(crate) fn job(rows: &dyn Rows, job_id: &str) -> Answer<Option<JobRow>> {
-    Ok(views::job_row(rows, job_id)?)
-}
-
-pub(crate) fn job_curves(rows: &dyn Rows, job_id: &str, from: u64, limit: usize) -> Answer<Option<JobCurvesResponse>> {
-    Ok(views::job_curves(rows, job_id, from, limit)?)
-}
-
 pub(crate) fn jobs(rows: &dyn Rows, group: Option<&str>, limit: usize, token: &[u8]) -> Answer<(Vec<Job>, Vec<u8>)> {
     let found = views::list_jobs(rows, group, token, limit).map_err(list_failure)?;
     Ok((found.jobs, found.next_page_token))
-}
-
-pub(crate) fn tasks_of_job(rows: &dyn Rows, job: &JobRow) -> Answer<Vec<Task>> {
-    Ok(views::shown_tasks(rows, job)?)
-}
-
-pub(crate) fn element_counts(rows: &dyn Rows, job: &JobRow) -> Answer<Option<ElementCounts>> {
-    Ok(views::element_counts(rows, job)?)
-}
-
-pub(crate) fn open_round(rows: &dyn Rows, job: &JobRow) -> Answer<Option<OpenRound>> {
-    Ok(views::open_round(rows, job)?)
-}
-
-pub(crate) fn schedule(rows: &dyn Rows, schedule_id: &str) -> Answer<Option<ScheduleRow>> {
-    Ok(views::schedule_row(rows, schedule_id)?)
 }
 
 pub(crate) fn schedules(
@@ -116,22 +79,9 @@ pub(crate) fn cluster_time_ms(rows: &dyn Rows) -> Answer<u64> {
     Ok(views::meta(rows)?.cluster_time_ms)
 }
 
-pub(crate) fn audit(rows: &dyn Rows, job_id: &str, with_contributions: bool) -> Answer<Option<AuditJobResponse>> {
-    Ok(views::audit(rows, job_id, with_contributions)?)
-}
-
 pub(crate) fn artifact(rows: &dyn Rows, artifact: &str) -> Answer<Option<ArtifactInfo>> {
     let Some(row) = views::find_artifact(rows, artifact)? else { return Ok(None) };
     Ok(Some(views::artifact_with_names(&row)))
-}
-
-/// Returns the versions of a name, oldest first.
-pub(crate) fn artifact_versions(rows: &dyn Rows, name: &str) -> Answer<Vec<ArtifactInfo>> {
-    Ok(views::artifact_versions(rows, name)?)
-}
-
-pub(crate) fn artifact_usage(rows: &dyn Rows) -> Answer<Vec<ArtifactUsage>> {
-    Ok(views::artifact_usage(rows)?)
 }
 
 pub(crate) fn artifacts(

@@ -16,13 +16,11 @@ mod decoder;
 mod encoder;
 mod layout;
 
-use std::ops::Range;
-
 use raftgrid_proto::erasure_code::FAMILY_REED_SOLOMON;
 
 pub use decoder::{Decoder, Rebuilder};
 pub use encoder::{Encoder, Stripe};
-pub use layout::{Layout, Piece};
+pub use layout::Layout;
 pub use raftgrid_proto::erasure_code::{
     CODE_PLAIN_COPIES, DATA_FRAGMENTS_MAX, PARITY_FRAGMENTS_MAX, SHARD_ALIGN_BYTES, UNIT_BYTES,
 };
@@ -83,14 +81,6 @@ pub enum CodingError {
     /// Stripes are numbered from 0.
     #[error("failed to decode: there is no stripe {stripe} of {stripes}")]
     NoSuchStripe { stripe: u64, stripes: u64 },
-    /// The range isn't within the artifact.
-    #[error("failed to read bytes {start}..{end} of an artifact of {total_bytes} bytes")]
-    Range {
-        start: u64,
-        /// Exclusive.
-        end: u64,
-        total_bytes: u64,
-    },
 }
 
 /// A code with k data fragments, which hold the plain bytes, and m parity fragments. Any k of them
@@ -196,13 +186,5 @@ impl Coding {
         } else {
             Err(CodingError::NoSuchFragment { fragment, fragments: self.fragments() })
         }
-    }
-}
-
-fn check_range(range: &Range<u64>, total_bytes: u64) -> Result<(), CodingError> {
-    if range.start <= range.end && range.end <= total_bytes {
-        Ok(())
-    } else {
-        Err(CodingError::Range { start: range.start, end: range.end, total_bytes })
     }
 }

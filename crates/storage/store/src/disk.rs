@@ -10,6 +10,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
+pub use raftgrid_state_machine::Visit;
+
 /// Kinds of storage errors that the store treats differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskErrorKind {
@@ -94,9 +96,6 @@ pub enum Direction {
     /// Descending.
     Down,
 }
-
-/// Called with the key and value of each row in a scan. Returning false ends the scan.
-pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
 
 /// Reads rows. A scan sees the database at one point in time.
 pub trait DbRead: Send + Sync + 'static {

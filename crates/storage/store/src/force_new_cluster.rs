@@ -19,6 +19,7 @@ use raftgrid_state_machine::{apply, Change, Rows, RowsError, Table};
 
 use crate::applied_state::{put_applied, AppliedState};
 use crate::boot::Booted;
+use crate::disk::Visit;
 use crate::disk::{Batch, Direction, Disk, StateDb};
 use crate::error::StoreError;
 use crate::layout::{staging_name, state_name, Layout};
@@ -142,23 +143,11 @@ impl<D: Disk> Rows for Draft<D> {
         get_row(&**self.db(), table, key)
     }
 
-    fn scan(
-        &self,
-        table: Table,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), RowsError> {
+    fn scan(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
         scan_rows(&**self.db(), table, (from, to), Direction::Up, visit)
     }
 
-    fn scan_back(
-        &self,
-        table: Table,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), RowsError> {
+    fn scan_back(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
         scan_rows(&**self.db(), table, (from, to), Direction::Down, visit)
     }
 }

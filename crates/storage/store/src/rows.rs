@@ -7,6 +7,7 @@ use raftgrid_raft_driver::{Index, Term};
 use raftgrid_state_machine::{Change, Rows, RowsError, Table};
 
 use crate::applied_state::AppliedState;
+use crate::disk::Visit;
 use crate::disk::{Batch, DbRead, Direction, DiskError};
 use crate::error::StoreError;
 
@@ -77,23 +78,11 @@ impl<R: DbRead> Rows for StateRows<R> {
         get_row(&self.db, table, key)
     }
 
-    fn scan(
-        &self,
-        table: Table,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), RowsError> {
+    fn scan(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
         scan_rows(&self.db, table, (from, to), Direction::Up, visit)
     }
 
-    fn scan_back(
-        &self,
-        table: Table,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), RowsError> {
+    fn scan_back(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
         scan_rows(&self.db, table, (from, to), Direction::Down, visit)
     }
 }

@@ -8,6 +8,7 @@ use raftgrid_state_machine::{keys, Rows, RowsError, Table};
 
 use crate::applied_state::{read_applied, read_flushed};
 use crate::current_state::{CurrentState, SharedView};
+use crate::disk::Visit;
 use crate::disk::{Direction, Disk};
 use crate::error::StoreError;
 use crate::rows::{get_row, rows_error, scan_rows};
@@ -79,23 +80,11 @@ impl<D: Disk> Rows for TablesView<D> {
         Ok(self.inner.kv_state.get_or_init(|| row).clone())
     }
 
-    fn scan(
-        &self,
-        table: Table,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), RowsError> {
+    fn scan(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
         scan_rows(&self.inner.rows, table, (from, to), Direction::Up, visit)
     }
 
-    fn scan_back(
-        &self,
-        table: Table,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), RowsError> {
+    fn scan_back(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
         scan_rows(&self.inner.rows, table, (from, to), Direction::Down, visit)
     }
 }

@@ -237,12 +237,12 @@ impl ControlPlane for GrpcControlPlane {
 
     fn send_gradients(&self, head: &GradientChunk, body: &mut dyn ReadSeek) -> Result<Ack, PlaneError> {
         let timeout = self.upload_timeout(head.get_total_bytes());
-        self.transfers.send_gradients_once(head, &mut Body(body), timeout).map_err(plane_error)
+        self.transfers.send_gradients_once(head, &mut &mut *body, timeout).map_err(plane_error)
     }
 
     fn init_model(&self, head: &InitModelChunk, body: &mut dyn ReadSeek) -> Result<Ack, PlaneError> {
         let timeout = self.upload_timeout(head.get_total_bytes());
-        self.transfers.init_model_once(head, &mut Body(body), timeout).map_err(plane_error)
+        self.transfers.init_model_once(head, &mut &mut *body, timeout).map_err(plane_error)
     }
 
     fn get_artifact(&self, artifact: &str, target: &mut dyn Write) -> Result<Vec<u8>, PlaneError> {
@@ -253,22 +253,7 @@ impl ControlPlane for GrpcControlPlane {
     fn put_artifact(&self, name: &str, body: &mut dyn ReadSeek) -> Result<String, PlaneError> {
         let upload = Upload { name: name.to_owned(), kind: "output".to_owned(), versioned: true, keep: 1 };
         let mut response =
-            self.transfers.put_artifact(&upload, &mut Body(body), &mut |_, _| {}).map_err(plane_error)?;
+            self.transfers.put_artifact(&upload, &mut &mut *body, &mut |_, _| {}).map_err(plane_error)?;
         Ok(response.take_artifact_id())
-    }
-}
-
-/// Adapts the worker's `ReadSeek` to the client's.
-struct Body<'a>(&'a mut dyn ReadSeek);
-
-impl std::io::Read for Body<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        self.0.read(buffer)
-    }
-}
-
-impl std::io::Seek for Body<'_> {
-    fn seek(&mut self, position: std::io::SeekFrom) -> std::io::Result<u64> {
-        self.0.seek(position)
     }
 }

@@ -1,7 +1,7 @@
 //! Compares the arithmetic with results from NumPy (`ml-code/tests/golden/make.py`). Rust and
 //! Python must agree bit for bit.
 
-use raftgrid_aggregation::{aggregate, mean_metrics, shard_seed, Accumulator, Frame, Precision, ALGORITHM_ID};
+use raftgrid_aggregation::{aggregate, mean_metrics, shard_seed, Accumulator, Frame, ALGORITHM_ID};
 use raftgrid_proto::v1::Optimizer;
 use serde_json::Value;
 
@@ -58,8 +58,7 @@ fn the_mean_and_the_canonical_file_are_those_of_numpy() {
             let model = Frame::parse(&model).expect("a valid frame");
             assert_eq!(model.to_bytes().expect("writable"), hex(&round["model"]), "{}", case["name"]);
             let shards: Vec<u32> = (0..contributions.len() as u32).collect();
-            let mut accumulator =
-                Accumulator::new(model.layout(), &shards, Precision::Tensor).expect("the shards are increasing");
+            let mut accumulator = Accumulator::new(model.layout(), &shards).expect("the shards are increasing");
             for (shard, (weight, bytes)) in shards.iter().zip(&contributions) {
                 accumulator
                     .add(*shard, &Frame::parse(bytes).expect("a valid frame"), *weight)

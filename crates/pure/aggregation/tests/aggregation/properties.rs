@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use raftgrid_aggregation::frame::{f32s, f64s};
 use raftgrid_aggregation::mean::{sum_range, Mean};
 use raftgrid_aggregation::norm::l2_norm;
-use raftgrid_aggregation::{aggregate, Accumulator, Frame, MeanError, Precision};
+use raftgrid_aggregation::{aggregate, Accumulator, Frame, MeanError};
 
 /// The contributions of a round: (weight, values of F32 tensor `a`, values of F64 tensor `b`).
 type Round = Vec<(f64, Vec<f32>, Vec<f64>)>;
@@ -25,7 +25,7 @@ fn files(round: &Round) -> Vec<Vec<u8>> {
     round.iter().map(|(_, a, b)| file(&[("a", a)], &[("b", b)])).collect()
 }
 
-fn mean_of(round: &Round, precision: Precision) -> Mean {
+fn mean_of(round: &Round) -> Mean {
     let files = files(round);
     let frames: Vec<Frame<'_>> = files.iter().map(|bytes| Frame::parse(bytes).expect("a valid frame")).collect();
     let contributions = frames.iter().zip(round).enumerate();
@@ -33,7 +33,6 @@ fn mean_of(round: &Round, precision: Precision) -> Mean {
         0..frames[0].layout().elements(),
         frames[0].layout(),
         contributions.map(|(shard, (frame, (weight, _, _)))| (shard as u32, *weight, frame)),
-        precision,
     )
     .expect("valid")
 }
@@ -67,13 +66,13 @@ fn scalar_loop(round: &Round) -> Vec<u8> {
 proptest! {
     #[test]
     fn the_mean_is_bit_equal_to_the_scalar_loop(round in round()) {
-        prop_assert_eq!(mean_of(&round, Precision::Tensor).data, scalar_loop(&round));
+        prop_assert_eq!(mean_of(&round).data, scalar_loop(&round));
     }
 
     #[test]
     fn the_mean_is_near_the_exact_one(round in round()) {
         let weight_sum: f64 = round.iter().map(|(weight, _, _)| weight).sum();
-        let (narrow, wide) = (mean_of(&round, Precision::Tensor), mean_of(&round, Precision::Wide));
+        let narrow = mean_of(&round);
         let from = round[0].2.len() * 8;
         for element in 0..round[0].1.len() {
             let terms: Vec<f64> = round.iter().map(|(weight, a, _)| weight * f64::from(a[element])).collect();
@@ -85,8 +84,6 @@ proptest! {
                 + 2.0 * (round.len() as f64 + 1.0) * f64::from(f32::from_bits(1)) * (1.0 + 1.0 / weight_sum);
             let found = f64::from(f32s(&narrow.data[from..]).nth(element).expect("the element exists"));
             prop_assert!((found - exact).abs() <= bound, "{found} {exact} {bound}");
-            let found = f64::from(f32s(&wide.data[from..]).nth(element).expect("the element exists"));
-            prop_assert!((found - exact).abs() <= size * 2.0_f64.powi(-23) + f64::from(f32::from_bits(1)));
         }
         for element in 0..round[0].2.len() {
             let exact = round.iter().map(|(weight, _, b)| weight * b[element]).sum::<f64>() / weight_sum;
@@ -109,7 +106,7 @@ proptest! {
         // Shard numbers may have gaps, because a round may be sealed without some shards.
         let shards: Vec<u32> = (0..round.len() as u32).map(|shard| shard * 3 + 1).collect();
         let first = Frame::parse(&files[0]).expect("a valid frame");
-        let mut accumulator = Accumulator::new(first.layout(), &shards, Precision::Tensor).expect("the shards are increasing");
+        let mut accumulator = Accumulator::new(first.layout(), &shards).expect("the shards are increasing");
         let mut spool: BTreeMap<u32, usize> = BTreeMap::new();
         for index in arrivals {
             let frame = Frame::parse(&files[index]).expect("a valid frame");
@@ -142,11 +139,10 @@ proptest! {
                 pair[0]..pair[1],
                 frames[0].layout(),
                 contributions.map(|(shard, (frame, (weight, _, _)))| (shard as u32, *weight, frame)),
-                Precision::Tensor,
             );
             joined.extend(part.expect("valid").data);
         }
-        prop_assert_eq!(joined, mean_of(&round, Precision::Tensor).data);
+        prop_assert_eq!(joined, mean_of(&round).data);
     }
 
     #[test]
@@ -234,10 +230,10 @@ fn an_accumulator_requires_increasing_shards_a_valid_range_and_every_shard() {
     let frame = Frame::parse(&bytes).expect("a valid frame");
     let layout = frame.layout();
     for shards in [&[][..], &[1, 1], &[2, 1]] {
-        assert!(matches!(Accumulator::new(layout, shards, Precision::Tensor), Err(MeanError::Shards)));
+        assert!(matches!(Accumulator::new(layout, shards), Err(MeanError::Shards)));
     }
-    assert!(matches!(Accumulator::with_range(1..3, layout, &[0], Precision::Tensor), Err(MeanError::Range { .. })));
-    let mut accumulator = Accumulator::new(layout, &[0, 2], Precision::Tensor).expect("the shards are increasing");
+    assert!(matches!(Accumulator::with_range(1..3, layout, &[0]), Err(MeanError::Range { .. })));
+    let mut accumulator = Accumulator::new(layout, &[0, 2]).expect("the shards are increasing");
     accumulator.add(0, &frame, 1.0).expect("the shards come in order");
     assert!(matches!(accumulator.add(1, &frame, 1.0), Err(MeanError::Order { given: 1, expected: Some(2) })));
     assert!(matches!(accumulator.add(2, &frame, -1.0), Err(MeanError::Contribution { shard: 2, .. })));

@@ -37,8 +37,8 @@ pub(super) fn check(
     };
     targets.iter().try_for_each(|target| match target {
         Target::Named(..) => Ok(()),
-        Target::Task(id) => owned("task", id, views::task(rows, id)?.map(|mut row| row.take_task().principal)),
-        Target::Job(id) => owned("job", id, views::job(rows, id)?.map(|mut row| row.take_job().principal)),
+        Target::Task(id) => owned("task", id, views::task_row(rows, id)?.map(|mut row| row.take_task().principal)),
+        Target::Job(id) => owned("job", id, views::job_row(rows, id)?.map(|mut row| row.take_job().principal)),
         Target::Schedule(id) => {
             let row = raftgrid_state_machine::views::schedule_row(rows, id)?;
             owned("schedule", id, row.map(|mut row| row.take_schedule().principal))
@@ -80,7 +80,7 @@ fn check_attempt(rows: &dyn Rows, identity: &CallerIdentity, task_id: &str, epoc
         let other = || Refusal::Object(format!("the token belongs to one attempt of task {}", identity.task_id));
         return is_own.then_some(()).ok_or_else(other);
     }
-    let task = views::task(rows, task_id)?.ok_or_else(|| Refusal::Missing("task", task_id.to_owned()))?.take_task();
+    let task = views::task_row(rows, task_id)?.ok_or_else(|| Refusal::Missing("task", task_id.to_owned()))?.take_task();
     if epoch == 0 || task.lease_epoch != epoch || task.assigned_node_id.is_empty() {
         return Err(Refusal::Lease(format!("task {task_id} has no lease with epoch {epoch}")));
     }

@@ -50,8 +50,8 @@ async fn get(core: Arc<Core>, _: Context, request: GetJobRequest) -> Answer<GetJ
     validate::name("job_id", request.get_job_id())?;
     let view = read(&core, request.get_consistency()).await?;
     let mut response = GetJobResponse::new();
-    if let Some(row) = views::job(&*view.rows, request.get_job_id())? {
-        response.set_tasks(views::tasks_of_job(&*view.rows, &row)?.into());
+    if let Some(row) = views::job_row(&*view.rows, request.get_job_id())? {
+        response.set_tasks(views::shown_tasks(&*view.rows, &row)?.into());
         let elements = views::element_counts(&*view.rows, &row)?;
         response.round = views::open_round(&*view.rows, &row)?.into();
         response.job = row.job;
@@ -85,7 +85,8 @@ async fn cancel(core: Arc<Core>, context: Context, request: CancelJobRequest) ->
     });
     let reply = propose(&core, &context, request.get_request_id(), kind).await?;
     let view = read_at(&core, reply.get_position()).await?;
-    let row = views::job(&*view.rows, request.get_job_id())?.ok_or_else(|| not_found("job", request.get_job_id()))?;
+    let row =
+        views::job_row(&*view.rows, request.get_job_id())?.ok_or_else(|| not_found("job", request.get_job_id()))?;
     Ok(CancelJobResponse { job: row.job, ..Default::default() })
 }
 
@@ -96,7 +97,8 @@ async fn resume(core: Arc<Core>, context: Context, request: ResumeJobRequest) ->
     let kind = Command_oneof_kind::resume_job(resume);
     let reply = propose(&core, &context, request.get_request_id(), kind).await?;
     let view = read_at(&core, reply.get_position()).await?;
-    let row = views::job(&*view.rows, request.get_job_id())?.ok_or_else(|| not_found("job", request.get_job_id()))?;
+    let row =
+        views::job_row(&*view.rows, request.get_job_id())?.ok_or_else(|| not_found("job", request.get_job_id()))?;
     Ok(ResumeJobResponse { job: row.job, ..Default::default() })
 }
 
@@ -119,7 +121,8 @@ async fn retry_elements(
     let kind = Command_oneof_kind::retry_elements(retry);
     let reply = propose(&core, &context, request.get_request_id(), kind).await?;
     let view = read_at(&core, reply.get_position()).await?;
-    let row = views::job(&*view.rows, request.get_job_id())?.ok_or_else(|| not_found("job", request.get_job_id()))?;
+    let row =
+        views::job_row(&*view.rows, request.get_job_id())?.ok_or_else(|| not_found("job", request.get_job_id()))?;
     let elements = views::element_counts(&*view.rows, &row)?;
     let mut response = RetryElementsResponse::new();
     response.job = row.job;

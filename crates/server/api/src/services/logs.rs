@@ -190,7 +190,7 @@ async fn follow(
 /// Returns `None` also if another group has taken the id.
 async fn visible_task(core: &Core, context: &Context, task_id: &str) -> Answer<Option<TaskRow>> {
     let view = read(core, Consistency::LOCAL).await?;
-    Ok(views::task(&*view.rows, task_id)?.filter(|row| context.sees(&row.get_task().principal)))
+    Ok(views::task_row(&*view.rows, task_id)?.filter(|row| context.sees(&row.get_task().principal)))
 }
 
 /// Like `next_chunk`. A log outlives its task, and another group can take the id. So a caller that sees
@@ -343,7 +343,7 @@ async fn next_chunk(
 
 /// Returns the chunks of the other members. Ignores members that don't answer.
 async fn read_from_members(core: &Arc<Core>, context: &Context, task_id: &str, offset: u64) -> Vec<LogChunk> {
-    let mut request = StreamLogsRequest { task_id: task_id.to_owned(), offset, ..Default::default() };
+    let request = StreamLogsRequest { task_id: task_id.to_owned(), offset, ..Default::default() };
     let Ok(encoded) = request.write_to_bytes() else { return Vec::new() };
     let members = core.ports.cluster.members();
     let others = members.get_members().iter().map(Member::get_node_id).filter(|node| *node != core.node_id);

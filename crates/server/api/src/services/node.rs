@@ -121,7 +121,7 @@ async fn reporting_node(core: &Arc<Core>, context: &Context, request: &ReportTas
         return Ok(context.node_id.clone());
     }
     let view = read(core, Consistency::LOCAL).await?;
-    let row = views::task(&*view.rows, request.get_task_id())?;
+    let row = views::task_row(&*view.rows, request.get_task_id())?;
     Ok(row.map(|row| row.get_task().get_assigned_node_id().to_owned()).unwrap_or_default())
 }
 
@@ -164,7 +164,7 @@ async fn drain(core: Arc<Core>, context: Context, request: DrainNodeRequest) -> 
     let reply = propose(&core, &context, "", kind).await?;
     let view = read_at(&core, reply.get_position()).await?;
     let node =
-        views::node(&*view.rows, request.get_node_id())?.ok_or_else(|| not_found("node", request.get_node_id()))?;
+        views::get_node(&*view.rows, request.get_node_id())?.ok_or_else(|| not_found("node", request.get_node_id()))?;
     Ok(DrainNodeResponse { node: Some(node).into(), ..Default::default() })
 }
 
@@ -186,7 +186,7 @@ async fn set_maintenance(
     let reply = propose(&core, &context, "", kind).await?;
     let view = read_at(&core, reply.get_position()).await?;
     let node =
-        views::node(&*view.rows, request.get_node_id())?.ok_or_else(|| not_found("node", request.get_node_id()))?;
+        views::get_node(&*view.rows, request.get_node_id())?.ok_or_else(|| not_found("node", request.get_node_id()))?;
     Ok(SetMaintenanceResponse { node: Some(node).into(), ..Default::default() })
 }
 

@@ -38,7 +38,7 @@ fn with_next_tick(mut schedule: Schedule) -> Schedule {
 
 async fn read_schedule(core: &Core, position: u64, id: &str) -> Answer<Schedule> {
     let view = read_at(core, position).await?;
-    let row = views::schedule(&*view.rows, id)?.ok_or_else(|| not_found("schedule", id))?;
+    let row = views::schedule_row(&*view.rows, id)?.ok_or_else(|| not_found("schedule", id))?;
     Ok(with_next_tick(row.schedule.unwrap_or_default()))
 }
 
@@ -72,7 +72,7 @@ async fn get(core: Arc<Core>, _: Context, request: GetScheduleRequest) -> Answer
     validate::name("schedule_id", request.get_schedule_id())?;
     let view = read(&core, Consistency::LINEARIZABLE).await?;
     let mut response = GetScheduleResponse::new();
-    if let Some(row) = views::schedule(&*view.rows, request.get_schedule_id())? {
+    if let Some(row) = views::schedule_row(&*view.rows, request.get_schedule_id())? {
         response.set_schedule(with_next_tick(row.schedule.unwrap_or_default()));
         response.set_found(true);
     }

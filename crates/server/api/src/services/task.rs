@@ -89,7 +89,7 @@ async fn get(core: Arc<Core>, _: Context, request: GetTaskRequest) -> Answer<Get
     validate::name("task_id", request.get_task_id())?;
     let view = read(&core, request.get_consistency()).await?;
     let mut response = GetTaskResponse::new();
-    if let Some(row) = views::task(&*view.rows, request.get_task_id())? {
+    if let Some(row) = views::task_row(&*view.rows, request.get_task_id())? {
         response.task = row.task;
         response.set_found(true);
     }
@@ -195,7 +195,7 @@ async fn change(
     let view = read_at(core, reply.get_position()).await?;
     // Retrying a failed task creates a new one, which the reply names.
     let changed = if reply.get_id().is_empty() { task_id } else { reply.get_id() };
-    match views::task(&*view.rows, changed)?.and_then(|row| row.task.into_option()) {
+    match views::task_row(&*view.rows, changed)?.and_then(|row| row.task.into_option()) {
         Some(task) => Ok(task),
         None => Err(not_found("task", changed)),
     }
@@ -205,8 +205,8 @@ async fn explain(core: Arc<Core>, _: Context, request: ExplainTaskRequest) -> An
     validate::name("task_id", request.get_task_id())?;
     let view = read(&core, Consistency::LINEARIZABLE).await?;
     let task_id = request.get_task_id();
-    let mut explanation = views::explain(&*view.rows, task_id)?.ok_or_else(|| not_found("task", task_id))?;
-    let row = views::task(&*view.rows, task_id)?.unwrap_or_default();
+    let mut explanation = views::explain_task(&*view.rows, task_id)?.ok_or_else(|| not_found("task", task_id))?;
+    let row = views::task_row(&*view.rows, task_id)?.unwrap_or_default();
     if row.get_task().get_status() != TaskStatus::PENDING {
         if row.ready {
             // Only the leader knows why the round of a trainer isn't committed.

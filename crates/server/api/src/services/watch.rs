@@ -97,7 +97,8 @@ async fn watch_job(
             // The client continues on another replica.
             return Ok(());
         }
-        let Some(row) = views::job(&*view.rows, job_id)?.filter(|row| context.sees(&row.get_job().principal)) else {
+        let Some(row) = views::job_row(&*view.rows, job_id)?.filter(|row| context.sees(&row.get_job().principal))
+        else {
             if absent.too_long() {
                 return Err(not_found("job", job_id));
             }
@@ -116,7 +117,8 @@ async fn watch_job(
             None => None,
         };
         let Some((first, rounds)) = rounds else {
-            let mut message = WatchJobResponse { compacted: true, position: row.get_job().get_revision(), ..Default::default() };
+            let message =
+                WatchJobResponse { compacted: true, position: row.get_job().get_revision(), ..Default::default() };
             return sink.send(message).await;
         };
         next_round = Some(first + rounds.len() as u64);
@@ -163,7 +165,7 @@ fn messages(job: &Job, rounds: &[RoundRow], sent: u64, more: bool) -> Vec<WatchJ
     }
     let is_first_read = sent == 0 && messages.is_empty();
     if !more && (job.get_revision() > position || is_first_read) {
-        let mut message = WatchJobResponse { position: job.get_revision(), ..Default::default() };
+        let message = WatchJobResponse { position: job.get_revision(), ..Default::default() };
         messages.push(message);
     }
     let last = messages.len().wrapping_sub(1);
@@ -230,7 +232,10 @@ mod tests {
         let done = job(JobPhase::JOB_COMPLETED, 30);
         let all = messages(&done, &[round(0, 10), round(1, 20), round(2, 30)], 5, false);
         let running = JobPhase::JOB_RUNNING;
-        assert_eq!(facts(&all), [(10, Some(0), running), (20, Some(1), running), (30, Some(2), JobPhase::JOB_COMPLETED)]);
+        assert_eq!(
+            facts(&all),
+            [(10, Some(0), running), (20, Some(1), running), (30, Some(2), JobPhase::JOB_COMPLETED)]
+        );
         let later = job(JobPhase::JOB_COMPLETED, 40);
         let all = messages(&later, &[round(2, 30)], 20, false);
         assert_eq!(facts(&all), [(30, Some(2), running), (40, None, JobPhase::JOB_COMPLETED)]);

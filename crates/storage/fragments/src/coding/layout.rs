@@ -9,25 +9,13 @@
 
 use std::ops::Range;
 
-use super::{check_range, Coding, CodingError, SHARD_ALIGN_BYTES, UNIT_BYTES};
+use super::{Coding, CodingError, SHARD_ALIGN_BYTES, UNIT_BYTES};
 
 /// The layout of an artifact with a given size and code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Layout {
     coding: Coding,
     total_bytes: u64,
-}
-
-/// Bytes of an artifact that are contiguous in one data fragment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Piece {
-    pub stripe: u64,
-    /// The data fragment that contains them.
-    pub fragment: usize,
-    /// Position in the fragment, in bytes.
-    pub offset: u64,
-    /// At most `UNIT_BYTES`.
-    pub bytes: usize,
 }
 
 /// Length of each shard of a stripe with this many bytes of the artifact.
@@ -87,68 +75,6 @@ impl Layout {
         }
         let shard = shard_bytes(self.coding, stripe_bytes);
         Ok(stripe_bytes.saturating_sub(fragment * shard).min(shard))
-    }
-
-    /// Returns the stripes that contain a range of the artifact. These must be read from any k
-    /// fragments if a data fragment is missing.
-    pub fn stripes_of(&self, range: Range<u64>) -> Result<Range<u64>, CodingError> {
-        check_range(&range, self.total_bytes)?;
-        if range.is_empty() {
-            return Ok(0..0);
-        }
-        Ok(range.start / self.full_stripe()..range.end.div_ceil(self.full_stripe()))
-    }
-
-    /// Returns the pieces of a range in order. For plain copies they refer to fragment 0, though
-    /// every fragment has them.
-    pub fn locate(&self, range: Range<u64>) -> Result<impl Iterator<Item = Piece>, CodingError> {
-        check_range(&range, self.total_bytes)?;
-        let layout = *self;
-        let mut at = range.start;
-        Ok(std::iter::from_fn(move || {
-            if at == range.end {
-                return None;
-            }
-            let piece = layout.piece(at, range.end);
-            at += piece.bytes as u64;
-            Some(piece)
-        }))
-    }
-
-    /// Returns the part of a data fragment that belongs to a range of the artifact. It is
-    /// contiguous, so one read is enough. Empty for parity.
-    pub fn fragment_range(&self, fragment: usize, range: Range<u64>) -> Result<Range<u64>, CodingError> {
-        self.coding.check_fragment(fragment)?;
-        check_range(&range, self.total_bytes)?;
-        if self.coding.is_copies() {
-            return Ok(range);
-        }
-        if fragment >= self.coding.k() {
-            return Ok(0..0);
-        }
-        Ok(self.bytes_before(fragment, range.start)..self.bytes_before(fragment, range.end))
-    }
-
-    /// Number of bytes in a data fragment that precede byte `at` of the artifact.
-    fn bytes_before(&self, fragment: usize, at: u64) -> u64 {
-        let stripe = at / self.full_stripe();
-        let start = stripe * self.full_stripe();
-        let shard = shard_bytes(self.coding, (self.total_bytes - start).min(self.full_stripe()) as usize);
-        let within = ((at - start) as usize).saturating_sub(fragment * shard).min(shard);
-        stripe * UNIT_BYTES as u64 + within as u64
-    }
-
-    /// Returns the piece that starts at byte `at` and ends at `end` or earlier. Requires `at` <
-    /// `end` ≤ the artifact's size.
-    fn piece(&self, at: u64, end: u64) -> Piece {
-        let stripe = at / self.full_stripe();
-        let start = stripe * self.full_stripe();
-        let stripe_bytes = (self.total_bytes - start).min(self.full_stripe()) as usize;
-        let shard = shard_bytes(self.coding, stripe_bytes);
-        let within = (at - start) as usize;
-        let (fragment, skip) = (within / shard, within % shard);
-        let bytes = (end - at).min((shard - skip) as u64) as usize;
-        Piece { stripe, fragment, offset: stripe * UNIT_BYTES as u64 + skip as u64, bytes }
     }
 
     fn full_stripe(&self) -> u64 {

@@ -134,45 +134,6 @@ proptest! {
             prop_assert!(rebuilt(layout, &fragments, present, *lost) == fragments[*lost], "{coding:?}: {lost} from {present:?}");
         }
     }
-
-    #[test]
-    fn a_range_is_where_the_layout_says(
-        coding in any_coding(),
-        size in any_size(),
-        ends in any::<(Index, Index)>(),
-    ) {
-        let artifact = bytes(size, 7);
-        let fragments = encoded(coding, &[&artifact]);
-        let layout = Layout::new(coding, size as u64);
-        let (one, other) = (ends.0.index(size + 1) as u64, ends.1.index(size + 1) as u64);
-        let range = one.min(other)..one.max(other);
-        let pieces: Vec<_> = layout.locate(range.clone()).unwrap().collect();
-        let mut read = Vec::new();
-        let stripes = layout.stripes_of(range.clone()).unwrap();
-        for piece in &pieces {
-            prop_assert!(piece.bytes > 0 && piece.bytes <= UNIT_BYTES);
-            prop_assert!(piece.fragment < coding.k());
-            prop_assert!(stripes.contains(&piece.stripe));
-            let shard = layout.shard_range(piece.stripe).unwrap();
-            prop_assert!(shard.start <= piece.offset && piece.offset + piece.bytes as u64 <= shard.end);
-            read.extend_from_slice(part(&fragments[piece.fragment], piece.offset..piece.offset + piece.bytes as u64));
-        }
-        prop_assert!(read == artifact[range.start as usize..range.end as usize]);
-        prop_assert_eq!(stripes.end - stripes.start, {
-            let mut touched: Vec<u64> = pieces.iter().map(|piece| piece.stripe).collect();
-            touched.dedup();
-            touched.len() as u64
-        });
-        // A single read of a fragment returns exactly its pieces.
-        for fragment in 0..coding.k() {
-            let own: Vec<_> = pieces.iter().filter(|piece| piece.fragment == fragment).collect();
-            let found = layout.fragment_range(fragment, range.clone()).unwrap();
-            prop_assert_eq!(found.end - found.start, own.iter().map(|piece| piece.bytes as u64).sum::<u64>());
-            if let (Some(first), Some(last)) = (own.first(), own.last()) {
-                prop_assert_eq!(found, first.offset..last.offset + last.bytes as u64);
-            }
-        }
-    }
 }
 
 #[test]
@@ -399,12 +360,4 @@ fn invalid_input_returns_a_specific_error() {
     assert_eq!(refused, CodingError::ShardLength { fragment: 0, stripe: 1, expected, found: UNIT_BYTES });
     let refused = decoder.stripe(2, &[&shard, &shard, &shard]).unwrap_err();
     assert_eq!(refused, CodingError::NoSuchStripe { stripe: 2, stripes: 2 });
-
-    let beyond = CodingError::Range { start: 0, end: 200_001, total_bytes: 200_000 };
-    assert_eq!(layout.locate(0..200_001).err(), Some(beyond.clone()));
-    assert_eq!(layout.stripes_of(0..200_001), Err(beyond.clone()));
-    assert_eq!(layout.fragment_range(0, 0..200_001), Err(beyond));
-    #[allow(clippy::reversed_empty_ranges, reason = "the test needs an invalid range")]
-    let reversed = layout.stripes_of(2..1);
-    assert_eq!(reversed, Err(CodingError::Range { start: 2, end: 1, total_bytes: 200_000 }));
 }

@@ -239,12 +239,6 @@ impl<L: LogStore> Core<L> {
         self.tick_snapshots();
     }
 
-    /// Changes the seed of the election timeouts.
-    pub fn set_timeout_seed(&mut self, seed: u64) {
-        self.config.timeout_seed = seed;
-        self.after_raft();
-    }
-
     /// Returns the replica's view of its group.
     pub fn status(&self) -> Status {
         let raft = &self.node.raft;

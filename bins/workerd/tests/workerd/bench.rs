@@ -1,0 +1,71 @@
+//! A host that runs real processes, without the rest of a worker.
+
+use std::sync::Arc;
+
+use crossbeam::channel::{unbounded, Receiver};
+use raftgrid_proto::v1::Task;
+use raftgrid_worker::executor::{Exit, StopReason, StopSignal};
+use raftgrid_worker::host::{Exited, Host, ProcessHost};
+use raftgrid_worker::machine::gpus::simulated;
+use raftgrid_worker::{LeaseId, TaskTable, TaskUser, WorkerConfig, WorkerDir};
+
+use crate::harness::*;
+
+pub(crate) struct Bench {
+    pub(crate) host: ProcessHost,
+    pub(crate) generation: u64,
+    pub(crate) exits: Receiver<Exited>,
+    pub(crate) plane: Arc<Plane>,
+    pub(crate) table: Arc<TaskTable>,
+    pub(crate) folder: tempfile::TempDir,
+}
+
+pub(crate) fn bench() -> Bench {
+    bench_with(|_| ())
+}
+
+pub(crate) fn bench_with(change: impl FnOnce(&mut WorkerConfig)) -> Bench {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (plane, table, (exits_in, exits)) = (plane(), TaskTable::new(), unbounded());
+    let dir = WorkerDir::take(folder.path(), &silent()).expect("free");
+    let (generation, mut config) = (dir.generation(), config(folder.path().to_owned()));
+    change(&mut config);
+    let task_api = "127.0.0.1:1".to_owned();
+    let host = ProcessHost::new(config, dir, task_api, plane.clone(), table.clone(), exits_in, &silent());
+    Bench { host: host.expect("a host"), generation, exits, plane, table, folder }
+}
+
+impl Bench {
+    pub(crate) fn launch(&mut self, task: Task) -> LeaseId {
+        let lease = lease(&task);
+        self.host.launch(&lease, task);
+        lease
+    }
+
+    pub(crate) fn exit(&self) -> Exit {
+        self.exits.recv_timeout(WAIT_TIMEOUT).expect("it ends").exit
+    }
+
+    pub(crate) fn run(&mut self, task: Task) -> Exit {
+        self.launch(task);
+        self.exit()
+    }
+
+    /// Returns the stored log of an attempt.
+    pub(crate) fn kept(&self, exit: &Exit) -> String {
+        let bytes = self.plane.change(|script| script.kept.get(&exit.log_artifact).cloned());
+        String::from_utf8(bytes.unwrap_or_default()).expect("text")
+    }
+}
+
+pub(crate) fn lease(task: &Task) -> LeaseId {
+    LeaseId { task_id: task.task_id.clone(), epoch: task.lease_epoch }
+}
+
+pub(crate) fn shell(epoch: u64, script: &str) -> Task {
+    task(epoch, "command", &serde_json::json!({"argv": ["sh", "-c", script]}).to_string())
+}
+
+pub(crate) fn python(epoch: u64, code: &str) -> Task {
+    task(epoch, "python", &serde_json::json!({ "code": code }).to_string())
+}
