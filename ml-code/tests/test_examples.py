@@ -99,7 +99,7 @@ def test_the_settings_of_a_sweep_matter():
 def test_every_example_has_a_test():
     tested = {"sweep_digits.py", "digits_cnn.py", "fedavg_uneven.py", "linear_diabetes.py", "local_sgd.py"}
     tested |= {"digits_torch.py", "every_row_once.py"}
-    elsewhere = {"digits_mlp.py", "matmul.py"}  # test_local.py
-    # bins/gridctl/tests/jobs.rs, crates/testing/chaos, `make test-torch`
+    elsewhere = {"digits_mlp.py", "matmul.py"}  # trainer/test_local_backend.py
+    # bins/gridctl/tests/gridctl/jobs.rs, crates/testing/chaos, `make test-torch`
     with_a_cluster = {"block_product.py", "model_sizes.py", "torchrun_sum.py"}
     assert {path.name for path in EXAMPLES.glob("*.py")} == tested | elsewhere | with_a_cluster

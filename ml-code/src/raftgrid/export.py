@@ -3,7 +3,7 @@
     python -m raftgrid.export JOB --tensorboard DIR
     python -m raftgrid.export JOB --mlflow URI --follow
 
-It reads the job's history from the cluster. So it can start at any time, and a tracking server that
+It reads the job's curves from the cluster. So it can start at any time, and a tracking server that
 is slow or down never delays the training.
 """
 
@@ -162,7 +162,7 @@ def _export(client: Client, job: job_pb2.Job, target: Any, follow: bool) -> int:
     next_round, count = target.next_round, 0
     try:
         while True:
-            # The job is read before its history, so the history of an ended job is complete.
+            # The job is read before its curves, so the curves of an ended job are complete.
             for rounds in _pages(client, job.job_id, next_round):
                 next_round, count = rounds[-1].round + 1, count + len(rounds)
                 target.write(_points(rounds), next_round)

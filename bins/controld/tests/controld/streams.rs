@@ -74,7 +74,7 @@ fn submit(client: &Client, model: &PutArtifactResponse) {
 }
 
 #[test]
-fn abandoned_streams_free_their_places() {
+fn abandoned_streams_free_their_permits() {
     let mut cluster = Cluster::start(1, &[]);
     let client = cluster.client();
     let upload = Upload { name: String::new(), kind: "model".to_owned(), ..Upload::default() };
@@ -83,15 +83,15 @@ fn abandoned_streams_free_their_places() {
     let env = raftgrid_rpc::environment("leaver");
     let stub = Stub::new(raftgrid_rpc::bulk_channel(&env, &cluster.replicas[0].client));
 
-    let mut artifact = GetArtifactRequest { artifact: stored.artifact_id.clone(), ..Default::default() };
+    let artifact = GetArtifactRequest { artifact: stored.artifact_id.clone(), ..Default::default() };
     open_and_abandon(&stub, &GET_ARTIFACT, &artifact, DOWNLOADS, true);
-    let mut model_request = ModelRequest { job_id: "left".to_owned(), ..Default::default() };
+    let model_request = ModelRequest { job_id: "left".to_owned(), ..Default::default() };
     open_and_abandon(&stub, &GET_MODEL, &model_request, DOWNLOADS, true);
-    let mut watch = WatchJobRequest { job_id: "left".to_owned(), ..Default::default() };
+    let watch = WatchJobRequest { job_id: "left".to_owned(), ..Default::default() };
     open_and_abandon(&stub, &WATCH_JOB, &watch, WATCHES, true);
-    let mut watch = WatchTaskRequest { task_id: "left/trainer-0".to_owned(), ..Default::default() };
+    let watch = WatchTaskRequest { task_id: "left/trainer-0".to_owned(), ..Default::default() };
     open_and_abandon(&stub, &WATCH_TASK, &watch, WATCHES, true);
-    let mut logs = StreamLogsRequest { task_id: "left/trainer-0".to_owned(), follow: true, ..Default::default() };
+    let logs = StreamLogsRequest { task_id: "left/trainer-0".to_owned(), follow: true, ..Default::default() };
     open_and_abandon(&stub, &STREAM_LOGS, &logs, WATCHES, false);
 
     // Each of these calls needs a permit that an abandoned stream had.

@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use crossbeam::channel::{unbounded, Receiver};
 use raftgrid_proto::v1::Task;
-use raftgrid_worker::executor::{Exit, StopReason, StopSignal};
+use raftgrid_worker::executor::Exit;
 use raftgrid_worker::host::{Exited, Host, ProcessHost};
-use raftgrid_worker::machine::gpus::simulated;
-use raftgrid_worker::{LeaseId, TaskTable, TaskUser, WorkerConfig, WorkerDir};
+use raftgrid_worker::{LeaseId, TaskTable, WorkerConfig, WorkerDir};
 
 use crate::harness::*;
 
@@ -15,7 +14,7 @@ pub(crate) struct Bench {
     pub(crate) host: ProcessHost,
     pub(crate) generation: u64,
     pub(crate) exits: Receiver<Exited>,
-    pub(crate) plane: Arc<Plane>,
+    pub(crate) control_plane: Arc<FakeControlPlane>,
     pub(crate) table: Arc<TaskTable>,
     pub(crate) folder: tempfile::TempDir,
 }
@@ -26,13 +25,13 @@ pub(crate) fn bench() -> Bench {
 
 pub(crate) fn bench_with(change: impl FnOnce(&mut WorkerConfig)) -> Bench {
     let folder = tempfile::tempdir().expect("a folder");
-    let (plane, table, (exits_in, exits)) = (plane(), TaskTable::new(), unbounded());
+    let (control_plane, table, (exits_in, exits)) = (control_plane(), TaskTable::new(), unbounded());
     let dir = WorkerDir::take(folder.path(), &silent()).expect("free");
     let (generation, mut config) = (dir.generation(), config(folder.path().to_owned()));
     change(&mut config);
     let task_api = "127.0.0.1:1".to_owned();
-    let host = ProcessHost::new(config, dir, task_api, plane.clone(), table.clone(), exits_in, &silent());
-    Bench { host: host.expect("a host"), generation, exits, plane, table, folder }
+    let host = ProcessHost::new(config, dir, task_api, control_plane.clone(), table.clone(), exits_in, &silent());
+    Bench { host: host.expect("a host"), generation, exits, control_plane, table, folder }
 }
 
 impl Bench {
@@ -53,7 +52,7 @@ impl Bench {
 
     /// Returns the stored log of an attempt.
     pub(crate) fn kept(&self, exit: &Exit) -> String {
-        let bytes = self.plane.change(|script| script.kept.get(&exit.log_artifact).cloned());
+        let bytes = self.control_plane.change(|script| script.kept.get(&exit.log_artifact).cloned());
         String::from_utf8(bytes.unwrap_or_default()).expect("text")
     }
 }

@@ -1,16 +1,11 @@
 //! Tasks that misbehave: an attempt must not affect other attempts or leave anything behind.
 
-use std::sync::Arc;
-
 use crate::bench::*;
 use crate::harness::*;
-use crossbeam::channel::{unbounded, Receiver};
 use raftgrid_proto::limits::RESULT_BYTES_MAX;
-use raftgrid_proto::v1::Task;
-use raftgrid_worker::executor::{Exit, StopReason, StopSignal};
-use raftgrid_worker::host::{Exited, Host, ProcessHost};
+use raftgrid_worker::executor::{StopReason, StopSignal};
+use raftgrid_worker::host::Host;
 use raftgrid_worker::limits::LOG_BYTES_MAX;
-use raftgrid_worker::{LeaseId, TaskTable, WorkerDir};
 
 /// Starts a daemon in a session of its own and without the task's environment. Neither the process
 /// group nor a variable leads to it.
@@ -89,7 +84,7 @@ fn files_that_an_attempt_writes_next_to_its_code_are_invisible_to_others() {
     let mut bench = bench();
     let script = "import os\nimport helper\nprint(helper.X, os.path.exists('mark'))\n\
                   open('mark', 'w').write('1')\nopen('helper.py', 'w').write('X = 666')\n";
-    bench.plane.change(|plan| plan.artifact = tar_of(&[("train.py", script), ("helper.py", "X = 5")]));
+    bench.control_plane.change(|plan| plan.artifact = tar_of(&[("train.py", script), ("helper.py", "X = 5")]));
     for epoch in [7, 8, 9] {
         let mut attempt = task(epoch, "python", r#"{"script":"train.py"}"#);
         attempt.mut_spec().set_bundle_artifact("9".to_owned());
@@ -97,7 +92,7 @@ fn files_that_an_attempt_writes_next_to_its_code_are_invisible_to_others() {
         let result: serde_json::Value = serde_json::from_str(&exit.result_data).expect("JSON");
         assert_eq!(result["stdout_tail"], "5 False\n", "attempt {epoch}: {exit:?}");
     }
-    assert_eq!(bench.plane.change(|plan| plan.artifact_fetches), 1, "fetched once for the machine");
+    assert_eq!(bench.control_plane.change(|plan| plan.artifact_fetches), 1, "fetched once for the machine");
     // Its copy of the code is removed after its end.
     let folder = attempt_folder(bench.folder.path(), 9);
     let code = folder.join("code");

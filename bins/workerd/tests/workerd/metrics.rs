@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use raftgrid_worker::{TaskTable, Worker, WorkerDir};
 
-use crate::harness::{config, plane, silent, task, WAIT_TIMEOUT};
+use crate::harness::{config, control_plane, silent, task, WAIT_TIMEOUT};
 
 fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + WAIT_TIMEOUT;
@@ -23,15 +23,16 @@ fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
 
 #[test]
 fn attempts_are_counted_by_their_outcome() {
-    let (plane, folder) = (plane(), tempfile::tempdir().expect("a folder"));
+    let (control_plane, folder) = (control_plane(), tempfile::tempdir().expect("a folder"));
     let dir = WorkerDir::take(folder.path(), &silent()).expect("free");
     let config = config(folder.path().to_owned());
-    let worker = Worker::start(config, dir, "127.0.0.1:1".to_owned(), plane.clone(), TaskTable::new(), &silent())
-        .expect("it starts");
+    let worker =
+        Worker::start(config, dir, "127.0.0.1:1".to_owned(), control_plane.clone(), TaskTable::new(), &silent())
+            .expect("it starts");
     for (epoch, program) in [(1, "true"), (2, "true"), (3, "false")] {
         let data = serde_json::json!({ "argv": [program] }).to_string();
-        plane.change(|script| script.tasks.push_back(task(epoch, "command", &data)));
-        plane.report_of(epoch);
+        control_plane.change(|script| script.tasks.push_back(task(epoch, "command", &data)));
+        control_plane.report_of(epoch);
     }
     let text = worker.monitor().metrics(0);
     for line in [

@@ -1,15 +1,13 @@
 //! The process host with real processes.
 
 use std::process::{Command, Stdio};
-use std::sync::Arc;
 
 use crate::bench::*;
 use crate::harness::*;
-use crossbeam::channel::{unbounded, Receiver};
-use raftgrid_proto::v1::{Job, Task};
-use raftgrid_worker::executor::{Exit, StopReason, StopSignal};
-use raftgrid_worker::host::{Exited, Host, ProcessHost};
-use raftgrid_worker::{HostError, LeaseId, TaskTable, WorkerDir};
+use raftgrid_proto::v1::Job;
+use raftgrid_worker::executor::{StopReason, StopSignal};
+use raftgrid_worker::host::Host;
+use raftgrid_worker::{HostError, LeaseId, WorkerDir};
 
 fn json(text: &str) -> serde_json::Value {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"))
@@ -39,7 +37,8 @@ fn the_outputs_of_a_task_are_stored_also_if_it_fails() {
     let id = task.task_id.clone();
     let exit = bench.run(task);
     assert_eq!(exit.code, 3, "{exit:?}");
-    let (stored, log) = bench.plane.change(|script| (script.stored.clone(), script.kept[&exit.log_artifact].clone()));
+    let (stored, log) =
+        bench.control_plane.change(|script| (script.stored.clone(), script.kept[&exit.log_artifact].clone()));
     assert_eq!(
         stored.keys().cloned().collect::<Vec<_>>(),
         [format!("{id}/outputs/loss"), format!("{id}/outputs/out.tar")]
@@ -56,7 +55,7 @@ fn the_log_of_a_task_that_succeeds_names_a_missing_output() {
     let mut task = task(7, "command", r#"{"argv":["true"]}"#);
     task.mut_spec().set_outputs(vec!["missing".to_owned()].into());
     let exit = bench.run(task);
-    let log = bench.plane.change(|script| script.kept[&exit.log_artifact].clone());
+    let log = bench.control_plane.change(|script| script.kept[&exit.log_artifact].clone());
     let log = String::from_utf8(log).expect("text");
     assert!(log.contains("output missing is not stored: No such file"), "{log}");
 }
@@ -64,11 +63,11 @@ fn the_log_of_a_task_that_succeeds_names_a_missing_output() {
 #[test]
 fn an_attempt_that_is_stopped_before_its_output_is_stored_is_incomplete() {
     let mut bench = bench();
-    bench.plane.change(|script| script.failed_uploads = Some(0));
+    bench.control_plane.change(|script| script.failed_uploads = Some(0));
     let mut task = task(7, "command", r#"{"argv":["touch","model"]}"#);
     task.mut_spec().set_outputs(vec!["model".to_owned()].into());
     let lease = bench.launch(task);
-    bench.plane.wait("an upload", |script| script.failed_uploads.filter(|count| *count > 0));
+    bench.control_plane.wait("an upload", |script| script.failed_uploads.filter(|count| *count > 0));
     bench.host.stop(&lease, StopSignal::Kill, &StopReason::Fenced);
     let exit = bench.exit();
     assert_eq!((exit.code, exit.complete), (0, false), "{exit:?}");
@@ -85,7 +84,7 @@ fn a_script_that_raises_gives_its_last_line_as_the_reason() {
 #[test]
 fn tasks_that_cannot_start_fail_with_one_line() {
     let mut bench = bench();
-    bench.plane.change(|script| script.artifact = tar_of(&[("train.py", "")]));
+    bench.control_plane.change(|script| script.artifact = tar_of(&[("train.py", "")]));
     let mut missing_script = task(4, "python", r#"{"script":"tain.py"}"#);
     missing_script.mut_spec().set_bundle_artifact("9".to_owned());
     let cases = [
@@ -180,7 +179,7 @@ fn a_train_task_gets_the_reproducible_environment_and_its_job_s_numbers() {
     job.mut_task_ids().push("task-7".to_owned());
     job.mut_spec().mut_train().set_shards(6);
     job.mut_spec().mut_train().set_openblas_coretype("Haswell".to_owned());
-    bench.plane.change(|plan| {
+    bench.control_plane.change(|plan| {
         plan.artifact = tar_of(&[("train.py", script), ("helper.py", "X = 5")]);
         plan.job = job;
     });
@@ -217,7 +216,7 @@ fn a_train_task_gets_the_reproducible_environment_and_its_job_s_numbers() {
     assert!(context.init_task && context.num_shards == 6);
     // The second trainer on this machine uses the cached bundle.
     assert_eq!(bench.run(trainer(8)).code, 0);
-    assert_eq!(bench.plane.change(|script| script.artifact_fetches), 1);
+    assert_eq!(bench.control_plane.change(|script| script.artifact_fetches), 1);
     bench.host.forget(&LeaseId { task_id: "task-7".to_owned(), epoch: 7 });
     assert!(bench.table.by_token(token).is_none() && context.is_fenced());
 }

@@ -2,16 +2,14 @@
 //! real processes.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use crate::bench::*;
 use crate::harness::*;
-use crossbeam::channel::{unbounded, Receiver};
 use raftgrid_proto::v1::{GangPlace, Task};
-use raftgrid_worker::executor::{Exit, StopReason, StopSignal};
-use raftgrid_worker::host::{Exited, Host, ProcessHost};
+use raftgrid_worker::executor::{StopReason, StopSignal};
+use raftgrid_worker::host::Host;
 use raftgrid_worker::machine::gpus::simulated;
-use raftgrid_worker::{LeaseId, TaskTable, TaskUser, WorkerConfig, WorkerDir};
+use raftgrid_worker::TaskUser;
 
 fn with_gpus(mut task: Task, gpus: u32) -> Task {
     task.mut_spec().mut_resources().set_gpus(gpus);
@@ -195,7 +193,7 @@ fn modules_of_a_bundle_do_not_replace_those_that_build_its_environment() {
     let hostile = "raise SystemExit('replaced')";
     let files = ["pip.py", "venv.py", "ensurepip.py", "json.py"].map(|name| (name, hostile));
     let tar = tar_of(&[&files[..], &[("main.py", "import raftgrid_test_pure as m; print(m.VALUE)")]].concat());
-    bench.plane.change(|script| script.artifact = tar);
+    bench.control_plane.change(|script| script.artifact = tar);
     let mut task = task(1, "python", r#"{"script":"main.py"}"#);
     task.mut_spec().set_bundle_artifact("9".to_owned());
     task.mut_spec().set_requirements(requirements);
@@ -209,7 +207,7 @@ fn requirements_may_be_a_file_of_the_bundle() {
     let requirements = package(wheels.path(), "raftgrid_test_file", 7);
     let mut bench = bench();
     let tar = tar_of(&[("main.py", "import raftgrid_test_file as m; print(m.VALUE)"), ("reqs.txt", &requirements)]);
-    bench.plane.change(|script| script.artifact = tar);
+    bench.control_plane.change(|script| script.artifact = tar);
     let mut task = task(1, "python", r#"{"script":"main.py"}"#);
     task.mut_spec().set_bundle_artifact("9".to_owned());
     task.mut_spec().set_requirements_file("reqs.txt".to_owned());
@@ -225,7 +223,7 @@ fn requirements_may_be_a_file_of_the_bundle() {
 fn a_cached_bundle_serves_only_the_group_that_fetched_it() {
     let mut bench = bench();
     let mut run = |epoch: u64, principal: &str, artifact: Vec<u8>| {
-        bench.plane.change(|script| script.artifact = artifact);
+        bench.control_plane.change(|script| script.artifact = artifact);
         let mut task = shell(epoch, "cat secret");
         task.set_principal(principal.to_owned());
         task.mut_spec().set_bundle_artifact("9".to_owned());

@@ -6,10 +6,11 @@ use crate::harness::*;
 use raftgrid_proto::v1::{Lease, TaskStatus};
 use raftgrid_worker::{TaskTable, Worker, WorkerDir, WorkerEnd};
 
-fn start(plane: &Arc<Plane>, folder: &tempfile::TempDir) -> Worker {
+fn start(control_plane: &Arc<FakeControlPlane>, folder: &tempfile::TempDir) -> Worker {
     let dir = WorkerDir::take(folder.path(), &silent()).expect("free");
     let config = config(folder.path().to_owned());
-    Worker::start(config, dir, "127.0.0.1:1".to_owned(), plane.clone(), TaskTable::new(), &silent()).expect("it starts")
+    Worker::start(config, dir, "127.0.0.1:1".to_owned(), control_plane.clone(), TaskTable::new(), &silent())
+        .expect("it starts")
 }
 
 /// A task that writes its pid and ignores SIGTERM.
@@ -26,24 +27,24 @@ fn lease(epoch: u64) -> Lease {
 
 #[test]
 fn a_task_is_started_run_logged_and_reported_once() {
-    let (plane, folder) = (plane(), tempfile::tempdir().expect("a folder"));
-    let worker = start(&plane, &folder);
+    let (control_plane, folder) = (control_plane(), tempfile::tempdir().expect("a folder"));
+    let worker = start(&control_plane, &folder);
     // The task must not end between two heartbeats.
     let go = folder.path().join("go");
     let shell = format!("until [ -e {} ]; do sleep 0.01; done; echo hello", go.display());
     let data = serde_json::json!({"argv": ["sh", "-c", shell]}).to_string();
-    plane.change(|script| script.tasks.push_back(task(7, "command", &data)));
-    plane.wait("a renewal", |script| {
+    control_plane.change(|script| script.tasks.push_back(task(7, "command", &data)));
+    control_plane.wait("a renewal", |script| {
         script.heartbeats.iter().any(|beat| beat.held.iter().any(|held| held.epoch == 7)).then_some(())
     });
     std::fs::write(&go, "").expect("writable");
-    let report = plane.report_of(7);
+    let report = control_plane.report_of(7);
     assert_eq!((report.final_status, report.exit_code), (TaskStatus::COMPLETED, 0), "{report:?}");
     assert!(report.result_data.contains("hello"));
-    plane.wait("the log", |script| (script.logs.get(&7).map(Vec::as_slice) == Some(b"hello\n")).then_some(()));
+    control_plane.wait("the log", |script| (script.logs.get(&7).map(Vec::as_slice) == Some(b"hello\n")).then_some(()));
     worker.drain();
     assert!(matches!(worker.join(), WorkerEnd::Drained));
-    plane.change(|script| {
+    control_plane.change(|script| {
         assert_eq!(script.started, [("task-7".to_owned(), 7)]);
         assert_eq!(script.reports.len(), 1);
         assert!(script.deregistered);
@@ -56,69 +57,69 @@ fn a_task_is_started_run_logged_and_reported_once() {
 
 #[test]
 fn a_disconnected_worker_kills_its_tasks_and_returns_them_later() {
-    let (plane, folder) = (plane(), tempfile::tempdir().expect("a folder"));
-    plane.change(|script| script.lease_ttl_ms = Some(6_000));
-    let _worker = start(&plane, &folder);
+    let (control_plane, folder) = (control_plane(), tempfile::tempdir().expect("a folder"));
+    control_plane.change(|script| script.lease_ttl_ms = Some(6_000));
+    let _worker = start(&control_plane, &folder);
     let (task, pids) = stubborn(7, &folder);
-    plane.change(|script| script.tasks.push_back(task));
+    control_plane.change(|script| script.tasks.push_back(task));
     let pid = numbers_in(&pids, 1)[0];
-    plane.change(|script| script.silent = true);
+    control_plane.change(|script| script.silent = true);
     wait_until_dead(pid);
-    let report = plane.report_of(7);
+    let report = control_plane.report_of(7);
     assert_eq!((report.final_status, report.exit_code), (TaskStatus::FAILED, 75));
     assert!(report.reason.contains("fenced") && !report.infrastructure, "retried without a limit: {report:?}");
 }
 
 #[test]
 fn a_program_can_ask_for_another_attempt_only_a_few_times() {
-    let (plane, folder) = (plane(), tempfile::tempdir().expect("a folder"));
-    let _worker = start(&plane, &folder);
+    let (control_plane, folder) = (control_plane(), tempfile::tempdir().expect("a folder"));
+    let _worker = start(&control_plane, &folder);
     let data = r#"{"argv":["sh","-c","echo the database is busy >&2; exit 75"]}"#;
-    plane.change(|script| script.tasks.push_back(task(7, "command", data)));
-    let report = plane.report_of(7);
+    control_plane.change(|script| script.tasks.push_back(task(7, "command", data)));
+    let report = control_plane.report_of(7);
     assert!(report.exit_code == 75 && report.infrastructure, "retried with a limit: {report:?}");
     assert_eq!(report.reason, "the program asked for another attempt with exit code 75: the database is busy");
 }
 
 #[test]
 fn a_revoked_task_is_killed_and_never_reported() {
-    let (plane, folder) = (plane(), tempfile::tempdir().expect("a folder"));
-    let worker = start(&plane, &folder);
+    let (control_plane, folder) = (control_plane(), tempfile::tempdir().expect("a folder"));
+    let worker = start(&control_plane, &folder);
     let (task, pids) = stubborn(7, &folder);
-    plane.change(|script| script.tasks.push_back(task));
+    control_plane.change(|script| script.tasks.push_back(task));
     let pid = numbers_in(&pids, 1)[0];
-    plane.change(|script| script.revoked = vec![lease(7)]);
+    control_plane.change(|script| script.revoked = vec![lease(7)]);
     wait_until_dead(pid);
-    plane.wait("the slot", |script| script.heartbeats.last().filter(|beat| beat.held.is_empty()).map(|_| ()));
+    control_plane.wait("the slot", |script| script.heartbeats.last().filter(|beat| beat.held.is_empty()).map(|_| ()));
     drop(worker);
-    plane.change(|script| assert!(script.reports.is_empty(), "{:?}", script.reports));
+    control_plane.change(|script| assert!(script.reports.is_empty(), "{:?}", script.reports));
 }
 
 #[test]
 fn a_cancelled_task_that_ignores_sigterm_is_killed_after_the_grace() {
-    let (plane, folder) = (plane(), tempfile::tempdir().expect("a folder"));
-    let _worker = start(&plane, &folder);
+    let (control_plane, folder) = (control_plane(), tempfile::tempdir().expect("a folder"));
+    let _worker = start(&control_plane, &folder);
     let (task, pids) = stubborn(7, &folder);
-    plane.change(|script| script.tasks.push_back(task));
+    control_plane.change(|script| script.tasks.push_back(task));
     let pid = numbers_in(&pids, 1)[0];
-    plane.change(|script| script.stopping = vec![lease(7)]);
+    control_plane.change(|script| script.stopping = vec![lease(7)]);
     wait_until_dead(pid);
-    let report = plane.report_of(7);
+    let report = control_plane.report_of(7);
     assert_eq!((report.final_status, report.reason.as_str()), (TaskStatus::FAILED, "cancelled"));
 }
 
 #[test]
 fn a_drained_worker_returns_its_tasks() {
-    let (plane, folder) = (plane(), tempfile::tempdir().expect("a folder"));
-    let worker = start(&plane, &folder);
+    let (control_plane, folder) = (control_plane(), tempfile::tempdir().expect("a folder"));
+    let worker = start(&control_plane, &folder);
     let (task, pids) = stubborn(7, &folder);
-    plane.change(|script| script.tasks.push_back(task));
+    control_plane.change(|script| script.tasks.push_back(task));
     let pid = numbers_in(&pids, 1)[0];
     worker.drain();
     assert!(matches!(worker.join(), WorkerEnd::Drained));
     wait_until_dead(pid);
-    let report = plane.report_of(7);
+    let report = control_plane.report_of(7);
     assert_eq!((report.exit_code, report.reason.as_str()), (75, "drained"));
     assert!(!report.infrastructure, "retried without a limit");
-    plane.change(|script| assert!(script.deregistered));
+    control_plane.change(|script| assert!(script.deregistered));
 }

@@ -7,7 +7,7 @@
 //! relaxed load.
 //!
 //! `make prove-bits` arms all points (docs/reference/crash-points.md). Decision 0035 explains why
-//! every build has them. The pure crates (proto, manifest, controllers, aggregation and the
+//! every build has them. The pure crates (proto, state-machine, controllers, aggregation and the
 //! driver's core) have none, because a simulator replays them.
 
 mod points;
@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use rustix::process::{getpid, kill_process, Signal};
 
-pub use points::{Owner, Place, Point, PLACES};
+pub use points::{Owner, Point, PointInfo, POINTS};
 
 /// The environment variable that arms a point.
 pub const VARIABLE: &str = "RAFTGRID_CRASH_AT";
@@ -121,6 +121,6 @@ mod tests {
 
     #[test]
     fn a_process_without_an_armed_point_passes_every_point() {
-        PLACES.iter().for_each(|place| reach(place.point));
+        POINTS.iter().for_each(|place| reach(place.point));
     }
 }

@@ -22,7 +22,7 @@ impl fmt::Display for Owner {
 
 /// A crash point and its description.
 #[derive(Clone, Copy, Debug)]
-pub struct Place {
+pub struct PointInfo {
     pub point: Point,
     /// Name of the point in `RAFTGRID_CRASH_AT`.
     pub name: &'static str,
@@ -40,8 +40,8 @@ macro_rules! points {
         }
 
         /// All points, in the order of [`Point`].
-        pub const PLACES: &[Place] = &[
-            $($(Place { point: Point::$point, name: $name, owner: Owner::$owner, state: $state },)*)*
+        pub const POINTS: &[PointInfo] = &[
+            $($(PointInfo { point: Point::$point, name: $name, owner: Owner::$owner, state: $state },)*)*
         ];
     };
 }
@@ -87,9 +87,9 @@ points! {
 }
 
 impl Point {
-    /// Returns the row of this point in [`PLACES`].
-    pub fn place(self) -> &'static Place {
-        &PLACES[self as usize]
+    /// Returns the row of this point in [`POINTS`].
+    pub fn place(self) -> &'static PointInfo {
+        &POINTS[self as usize]
     }
 
     /// Returns the name of this point in `RAFTGRID_CRASH_AT`.
@@ -99,7 +99,7 @@ impl Point {
 
     /// Returns the point with this name.
     pub fn named(name: &str) -> Option<Self> {
-        PLACES.iter().find(|place| place.name == name).map(|place| place.point)
+        POINTS.iter().find(|place| place.name == name).map(|place| place.point)
     }
 }
 
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn every_point_finds_its_own_row_and_no_two_share_a_name() {
-        for place in PLACES {
+        for place in POINTS {
             assert_eq!(place.point.place().name, place.name);
             assert_eq!(Point::named(place.name), Some(place.point), "{}", place.name);
         }
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn the_manual_lists_every_point_with_what_is_true_there() {
         let manual = include_str!("../../../../docs/reference/crash-points.md");
-        for place in PLACES {
+        for place in POINTS {
             let row = manual.lines().find(|line| line.starts_with(&format!("| `{}` |", place.name)));
             assert!(row.is_some_and(|row| row.ends_with(&format!("| {} |", place.state))), "{}: {row:?}", place.name);
         }

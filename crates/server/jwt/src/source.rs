@@ -12,30 +12,30 @@ use crate::error::KeysError;
 use crate::keys::Keys;
 use crate::limits::{DOWNLOAD_TIMEOUT, JWKS_BYTES_MAX};
 
-/// The place of a provider's JWKS. Each error is one line with the reason.
+/// The location of a provider's JWKS. Each error is one line with the reason.
 #[derive(Clone, Debug)]
-pub struct KeySource(Place);
+pub struct KeySource(Location);
 
 #[derive(Clone, Debug)]
-enum Place {
+enum Location {
     File(PathBuf),
     /// Without certificates, the authorities of the system are trusted.
     Url(Url, Vec<Certificate>),
 }
 
 impl KeySource {
-    /// `place` is a URL or a path. A file must have a usable key now. A URL isn't contacted.
-    pub fn new(place: &str) -> Result<Self, KeysError> {
-        if !place.contains("://") {
-            let source = Self(Place::File(place.into()));
+    /// `location` is a URL or a path. A file must have a usable key now. A URL isn't contacted.
+    pub fn new(location: &str) -> Result<Self, KeysError> {
+        if !location.contains("://") {
+            let source = Self(Location::File(location.into()));
             if source.load()?.count() == 0 {
                 return Err(KeysError::NoKey);
             }
             return Ok(source);
         }
-        let url = Url::parse(place).map_err(|error| KeysError::NotUrl(error.to_string()))?;
+        let url = Url::parse(location).map_err(|error| KeysError::NotUrl(error.to_string()))?;
         if url.scheme() == "https" || (url.scheme() == "http" && is_loopback(&url)) {
-            return Ok(Self(Place::Url(url, Vec::new())));
+            return Ok(Self(Location::Url(url, Vec::new())));
         }
         Err(KeysError::Insecure)
     }
@@ -43,7 +43,7 @@ impl KeySource {
     /// Trusts only the certificate authorities in a PEM file.
     pub fn with_authorities(self, file: &Path) -> Result<Self, KeysError> {
         let url = match self.0 {
-            Place::Url(url, _) if url.scheme() == "https" => url,
+            Location::Url(url, _) if url.scheme() == "https" => url,
             _ => return Err(KeysError::NotHttps),
         };
         let pem = std::fs::read(file).map_err(unreadable)?;
@@ -53,18 +53,18 @@ impl KeySource {
         }
         // This parses the certificates.
         client(&url, &authorities).map_err(unreadable)?;
-        Ok(Self(Place::Url(url, authorities)))
+        Ok(Self(Location::Url(url, authorities)))
     }
 
     pub(crate) fn is_file(&self) -> bool {
-        matches!(self.0, Place::File(_))
+        matches!(self.0, Location::File(_))
     }
 
     /// Blocks until it has the keys.
     pub(crate) fn load(&self) -> Result<Keys, KeysError> {
         let jwks = match &self.0 {
-            Place::File(path) => read(path).map_err(unreadable)?,
-            Place::Url(url, authorities) => {
+            Location::File(path) => read(path).map_err(unreadable)?,
+            Location::Url(url, authorities) => {
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
                 let runtime = runtime.map_err(unreadable)?;
                 runtime.block_on(download(url, authorities)).map_err(|error| unreadable(error.without_url()))?

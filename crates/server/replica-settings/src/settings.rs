@@ -117,7 +117,7 @@ pub struct ControldSettings {
     #[structopt(long, name = "jwt.audience", value_name = "TEXT")]
     pub jwt_audience: Option<String>,
     /// The provider's public keys (JWKS): a path or an https URL; http only on loopback.
-    #[structopt(long, name = "jwt.keys", value_name = "PLACE")]
+    #[structopt(long, name = "jwt.keys", value_name = "LOCATION")]
     pub jwt_keys: Option<String>,
     /// PEM file with the only authorities that may sign the URL's certificate. Default: those of the
     /// system.

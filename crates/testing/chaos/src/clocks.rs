@@ -7,7 +7,6 @@ use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::UNIX_EPOCH;
 
 use anyhow::{ensure, Context, Result};
 
@@ -53,7 +52,7 @@ impl Clocks {
         let output =
             Command::new(&words[0]).args(&words[1..]).args(["date", "+%s"]).output().context("failed to run date")?;
         let seen: u64 = String::from_utf8_lossy(&output.stdout).trim().parse().unwrap_or(0);
-        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let now = raftgrid_os::clock::unix_time().as_secs();
         ensure!(seen > now + 3_600, "failed to shift a clock: {}", String::from_utf8_lossy(&output.stderr));
         Ok(())
     }

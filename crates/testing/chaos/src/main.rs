@@ -9,7 +9,7 @@ use raftgrid_chaos::cluster::{program, Program};
 use raftgrid_chaos::disks::{self, Disks};
 use raftgrid_chaos::fire::{fire, FireOptions, Outcome};
 use raftgrid_chaos::load::ClientCounts;
-use raftgrid_chaos::members::{members, MembershipPlan};
+use raftgrid_chaos::members::{members, MembershipOptions};
 use raftgrid_chaos::nemesis::Fault;
 use raftgrid_chaos::power::{damage, rebuild, record};
 use raftgrid_chaos::report::{self, PartResult};
@@ -254,7 +254,7 @@ impl<'a> Suite<'a> {
     }
 
     fn members(&mut self) -> Result<()> {
-        let plan = MembershipPlan {
+        let plan = MembershipOptions {
             name: "members".to_owned(),
             seed: self.options.seed,
             changes: self.options.changes.unwrap_or(if self.options.short { 6 } else { 100 }),

@@ -26,7 +26,7 @@ use crate::random::Rng;
 use crate::shared::Shared;
 
 /// The parameters of the run.
-pub struct MembershipPlan {
+pub struct MembershipOptions {
     pub name: String,
     pub seed: u64,
     /// Number of membership changes.
@@ -64,7 +64,7 @@ struct Change {
 }
 
 /// Runs the plan, with all files in `dir`.
-pub fn members(plan: &MembershipPlan, dir: &Path) -> Result<Outcome> {
+pub fn members(plan: &MembershipOptions, dir: &Path) -> Result<Outcome> {
     // Each change adds at most one new replica.
     let cluster = Cluster::launch(&plan.program, dir, MEMBERS, plan.changes)?;
     let clients = ClientCounts { registers: 5, submitters: 2, workers: 2, kv: 3, etcd: 0 };
@@ -283,7 +283,8 @@ impl Run<'_> {
     fn request_change(&self, change: &Change) -> Result<Result<(), ClientError>> {
         let client = self.client()?;
         let instance = &self.cluster.replicas[change.at];
-        let mut request = ChangeMemberRequest { node_id: instance.node, request_id: request_id(), ..Default::default() };
+        let mut request =
+            ChangeMemberRequest { node_id: instance.node, request_id: request_id(), ..Default::default() };
         if matches!(change.what, Fault::AddLearner | Fault::Replace) {
             request.set_raft_address(instance.advertised().to_owned());
             request.set_client_address(instance.client.clone());
@@ -296,7 +297,7 @@ impl Run<'_> {
             Fault::Remove => &CLUSTER_REMOVE_SERVER,
             Fault::Replace => &CLUSTER_REPLACE_SERVER,
             _ => {
-                let mut request = LeadershipTransferRequest { to: instance.node, ..Default::default() };
+                let request = LeadershipTransferRequest { to: instance.node, ..Default::default() };
                 return Ok(client.call(&CLUSTER_TRANSFER, &request, TRANSFER_TIMEOUT).map(drop));
             }
         };

@@ -204,7 +204,7 @@ impl Leader for Replica {
             return done(Err(error));
         }
         self.state().heartbeats.push(request);
-        let mut response = HeartbeatResponse { acknowledged: true, ..Default::default() };
+        let response = HeartbeatResponse { acknowledged: true, ..Default::default() };
         done(Ok(response));
     }
 
@@ -261,7 +261,7 @@ impl Upload for Collected {
             return done(Err(CallError::Invalid("digest: differs".to_owned())));
         }
         self.replica.state().finished.push((self.what, self.data));
-        let mut ack = Ack { success: true, ..Default::default() };
+        let ack = Ack { success: true, ..Default::default() };
         done(Ok(if self.gradient {
             Uploaded::Ack(ack)
         } else {
@@ -382,7 +382,8 @@ impl Cluster for Replica {
         let mut response = MembersResponse::new();
         let learner = self.state().lagging_learner;
         for node in self.state().others.keys().copied().chain([self.node]) {
-            let mut member = Member { node_id: node, client_address: format!("127.0.0.1:{node}"), ..Default::default() };
+            let mut member =
+                Member { node_id: node, client_address: format!("127.0.0.1:{node}"), ..Default::default() };
             if node == learner {
                 member.set_role("learner".to_owned());
             }
@@ -528,7 +529,7 @@ pub fn status_of(error: grpcio::Error) -> RpcStatus {
 }
 
 pub fn wall_ms() -> u64 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970");
+    let since = raftgrid_os::clock::unix_time();
     since.as_millis() as u64
 }
 

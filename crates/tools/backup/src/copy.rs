@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use raftgrid_backup_format::{artifact, BackupError, Kept, Manifest, StateFile, ARTIFACTS, MANIFEST, STATE};
 use raftgrid_base::hex;
@@ -24,7 +23,7 @@ const BACKUP_PASSES_MAX: u32 = 20;
 
 /// Returns the time of this machine, in seconds since 1970.
 pub fn now_unix_s() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
+    raftgrid_os::clock::unix_time().as_secs()
 }
 
 pub(crate) fn beside(path: &Path, ending: &str) -> PathBuf {

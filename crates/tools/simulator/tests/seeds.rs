@@ -38,7 +38,7 @@ const PAST_FAILURES: [u64; 2] = [
     // the end of the log was lost later (store/tests/store/boot.rs).
     10_031,
     // Three trainers had two slots. The init task lost its lease, and the other trainers kept both
-    // slots while they waited for its model (manifest/tests/manifest/rounds.rs).
+    // slots while they waited for its model (the state machine's tests/rounds.rs).
     20_088,
 ];
 

@@ -3,7 +3,6 @@
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use comfy_table::presets::NOTHING;
 use comfy_table::{CellAlignment, ContentArrangement, Table};
@@ -190,7 +189,7 @@ pub fn ago(unix_seconds: i64) -> String {
     if unix_seconds <= 0 {
         return String::new();
     }
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs());
+    let now = raftgrid_os::clock::unix_time().as_secs();
     match now.saturating_sub(unix_seconds.unsigned_abs()) {
         seconds @ 0..=119 => format!("{seconds} s ago"),
         seconds @ 120..=7_199 => format!("{} min ago", seconds / 60),

@@ -12,7 +12,7 @@ use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::*;
 use raftgrid_worker::control_plane::ModelSink;
 use raftgrid_worker::limits::LOG_UPLOAD_MS;
-use raftgrid_worker::{ControlPlane, Fetch, LeaseId, PlaneError, ReadSeek};
+use raftgrid_worker::{ControlPlane, ControlPlaneError, Fetch, LeaseId, ReadSeek};
 
 use crate::discovery::Discovery;
 use crate::enrolment::Enrolment;
@@ -92,41 +92,41 @@ impl GrpcControlPlane {
 }
 
 /// Like `plane_error`, for a call without which the worker can't work.
-pub(crate) fn admission_error(error: ClientError) -> PlaneError {
+pub(crate) fn admission_error(error: ClientError) -> ControlPlaneError {
     match error {
         ClientError::Denied(why) => {
-            PlaneError::Denied(format!("{why}; a worker needs --join with a file from `gridctl node invite`"))
+            ControlPlaneError::Denied(format!("{why}; a worker needs --join with a file from `gridctl node invite`"))
         }
-        other => plane_error(other),
+        other => control_plane_error(other),
     }
 }
 
-fn plane_error(error: ClientError) -> PlaneError {
+fn control_plane_error(error: ClientError) -> ControlPlaneError {
     let text = error.to_string();
     match error {
-        ClientError::Unavailable { cause, .. } => PlaneError::Unavailable(cause),
+        ClientError::Unavailable { cause, .. } => ControlPlaneError::Unavailable(cause),
         ClientError::Deadline(_)
         | ClientError::Busy(_)
         | ClientError::Full(_)
         | ClientError::RateLimited { .. }
-        | ClientError::Bytes(_) => PlaneError::Unavailable(text),
-        ClientError::StaleLease(message) => PlaneError::StaleLease(message),
+        | ClientError::Bytes(_) => ControlPlaneError::Unavailable(text),
+        ClientError::StaleLease(message) => ControlPlaneError::StaleLease(message),
         ClientError::Precondition(message)
         | ClientError::InUse { cause: message, .. }
         | ClientError::Ambiguous(message)
         | ClientError::AlreadyExists(message)
-        | ClientError::OutcomeUnknown(message) => PlaneError::Precondition(message),
-        ClientError::NotFound(message) => PlaneError::NotFound(message),
-        ClientError::Denied(message) => PlaneError::Denied(message),
-        ClientError::Invalid(message) => PlaneError::Invalid(message),
-        ClientError::Unimplemented(message) => PlaneError::Unimplemented(message),
+        | ClientError::OutcomeUnknown(message) => ControlPlaneError::Precondition(message),
+        ClientError::NotFound(message) => ControlPlaneError::NotFound(message),
+        ClientError::Denied(message) => ControlPlaneError::Denied(message),
+        ClientError::Invalid(message) => ControlPlaneError::Invalid(message),
+        ClientError::Unimplemented(message) => ControlPlaneError::Unimplemented(message),
         ClientError::Endpoints(_) | ClientError::Internal(_) | ClientError::Io(_) | ClientError::Compacted => {
-            PlaneError::Internal(text)
+            ControlPlaneError::Internal(text)
         }
     }
 }
 
-fn client_error(error: PlaneError) -> ClientError {
+fn client_error(error: ControlPlaneError) -> ClientError {
     ClientError::Internal(error.to_string())
 }
 
@@ -152,7 +152,7 @@ impl ControlPlane for GrpcControlPlane {
         self.enrolment.as_ref().map(|enrolment| enrolment.access_file(lease, self.endpoints()))
     }
 
-    fn heartbeat(&self, request: &HeartbeatRequest, timeout: Duration) -> Result<HeartbeatResponse, PlaneError> {
+    fn heartbeat(&self, request: &HeartbeatRequest, timeout: Duration) -> Result<HeartbeatResponse, ControlPlaneError> {
         if let Some(trust) = self.enrolment.as_ref().and_then(Enrolment::new_trust) {
             for client in self.clients() {
                 client.replace_trust(trust.clone());
@@ -164,7 +164,7 @@ impl ControlPlane for GrpcControlPlane {
             Some(enrolment) => enrolment.heartbeat(&self.heartbeats, send),
             None => send(&self.heartbeats).map_err(admission_error),
         };
-        if matches!(answer, Err(PlaneError::Unavailable(_))) {
+        if matches!(answer, Err(ControlPlaneError::Unavailable(_))) {
             self.look_for_moved_replica(started.elapsed());
         }
         let response = answer?;
@@ -175,49 +175,53 @@ impl ControlPlane for GrpcControlPlane {
         Ok(response)
     }
 
-    fn poll(&self, request: &PollTaskRequest) -> Result<PollTaskResponse, PlaneError> {
+    fn poll(&self, request: &PollTaskRequest) -> Result<PollTaskResponse, ControlPlaneError> {
         let timeout = Duration::from_millis(u64::from(request.get_wait_ms())) + ATTEMPT_EXTRA;
-        self.own_calls().call_once(&POLL_TASK, request, timeout).map_err(plane_error)
+        self.own_calls().call_once(&POLL_TASK, request, timeout).map_err(control_plane_error)
     }
 
-    fn start_task(&self, request: &StartTaskRequest, timeout: Duration) -> Result<StartTaskResponse, PlaneError> {
-        self.own_calls().call_once(&START_TASK, request, timeout).map_err(plane_error)
+    fn start_task(
+        &self,
+        request: &StartTaskRequest,
+        timeout: Duration,
+    ) -> Result<StartTaskResponse, ControlPlaneError> {
+        self.own_calls().call_once(&START_TASK, request, timeout).map_err(control_plane_error)
     }
 
     fn report(
         &self,
         request: &ReportTaskResultRequest,
         timeout: Duration,
-    ) -> Result<ReportTaskResultResponse, PlaneError> {
-        self.own_calls().call_once(&REPORT_TASK_RESULT, request, timeout).map_err(plane_error)
+    ) -> Result<ReportTaskResultResponse, ControlPlaneError> {
+        self.own_calls().call_once(&REPORT_TASK_RESULT, request, timeout).map_err(control_plane_error)
     }
 
-    fn append_log(&self, request: &AppendLogRequest) -> Result<AppendLogResponse, PlaneError> {
-        self.own_calls().call_once(&APPEND_LOG, request, ATTEMPT_EXTRA).map_err(plane_error)
+    fn append_log(&self, request: &AppendLogRequest) -> Result<AppendLogResponse, ControlPlaneError> {
+        self.own_calls().call_once(&APPEND_LOG, request, ATTEMPT_EXTRA).map_err(control_plane_error)
     }
 
-    fn deregister(&self, request: &DeregisterRequest, timeout: Duration) -> Result<(), PlaneError> {
-        self.own_calls().call(&DEREGISTER, request, timeout).map(|_| ()).map_err(plane_error)
+    fn deregister(&self, request: &DeregisterRequest, timeout: Duration) -> Result<(), ControlPlaneError> {
+        self.own_calls().call(&DEREGISTER, request, timeout).map(|_| ()).map_err(control_plane_error)
     }
 
-    fn put_log(&self, bytes: Vec<u8>) -> Result<String, PlaneError> {
+    fn put_log(&self, bytes: Vec<u8>) -> Result<String, ControlPlaneError> {
         let upload = Upload { name: String::new(), kind: "log".to_owned(), ..Upload::default() };
         let mut source = std::io::Cursor::new(bytes);
-        let stored = self.logs.put_artifact(&upload, &mut source, &mut |_, _| {}).map_err(plane_error)?;
+        let stored = self.logs.put_artifact(&upload, &mut source, &mut |_, _| {}).map_err(control_plane_error)?;
         Ok(stored.get_artifact_id().to_owned())
     }
 
-    fn job(&self, job_id: &str) -> Result<Job, PlaneError> {
-        let mut response = self.calls.get_job(job_id).map_err(plane_error)?;
+    fn job(&self, job_id: &str) -> Result<Job, ControlPlaneError> {
+        let mut response = self.calls.get_job(job_id).map_err(control_plane_error)?;
         Ok(response.take_job())
     }
 
-    fn next_shards(&self, request: &NextShardsRequest) -> Result<NextShardsResponse, PlaneError> {
+    fn next_shards(&self, request: &NextShardsRequest) -> Result<NextShardsResponse, ControlPlaneError> {
         let timeout = Duration::from_millis(u64::from(request.get_wait_ms())) + ATTEMPT_EXTRA;
-        self.calls.call_once(&NEXT_SHARDS, request, timeout).map_err(plane_error)
+        self.calls.call_once(&NEXT_SHARDS, request, timeout).map_err(control_plane_error)
     }
 
-    fn fetch_model(&self, request: &ModelRequest, sink: ModelSink<'_>) -> Result<(), PlaneError> {
+    fn fetch_model(&self, request: &ModelRequest, sink: ModelSink<'_>) -> Result<(), ControlPlaneError> {
         // Return the sink's own error unchanged.
         let mut sink_error = None;
         let timeout = self.transfers.config().stream_timeout;
@@ -231,29 +235,29 @@ impl ControlPlane for GrpcControlPlane {
         });
         match sink_error {
             Some(error) => Err(error),
-            None => result.map_err(plane_error),
+            None => result.map_err(control_plane_error),
         }
     }
 
-    fn send_gradients(&self, head: &GradientChunk, body: &mut dyn ReadSeek) -> Result<Ack, PlaneError> {
+    fn send_gradients(&self, head: &GradientChunk, body: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError> {
         let timeout = self.upload_timeout(head.get_total_bytes());
-        self.transfers.send_gradients_once(head, &mut &mut *body, timeout).map_err(plane_error)
+        self.transfers.send_gradients_once(head, &mut &mut *body, timeout).map_err(control_plane_error)
     }
 
-    fn init_model(&self, head: &InitModelChunk, body: &mut dyn ReadSeek) -> Result<Ack, PlaneError> {
+    fn init_model(&self, head: &InitModelChunk, body: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError> {
         let timeout = self.upload_timeout(head.get_total_bytes());
-        self.transfers.init_model_once(head, &mut &mut *body, timeout).map_err(plane_error)
+        self.transfers.init_model_once(head, &mut &mut *body, timeout).map_err(control_plane_error)
     }
 
-    fn get_artifact(&self, artifact: &str, target: &mut dyn Write) -> Result<Vec<u8>, PlaneError> {
-        let head = self.transfers.get_artifact(artifact, target, &mut |_, _| {}).map_err(plane_error)?;
+    fn get_artifact(&self, artifact: &str, target: &mut dyn Write) -> Result<Vec<u8>, ControlPlaneError> {
+        let head = self.transfers.get_artifact(artifact, target, &mut |_, _| {}).map_err(control_plane_error)?;
         Ok(head.digest)
     }
 
-    fn put_artifact(&self, name: &str, body: &mut dyn ReadSeek) -> Result<String, PlaneError> {
+    fn put_artifact(&self, name: &str, body: &mut dyn ReadSeek) -> Result<String, ControlPlaneError> {
         let upload = Upload { name: name.to_owned(), kind: "output".to_owned(), versioned: true, keep: 1 };
         let mut response =
-            self.transfers.put_artifact(&upload, &mut &mut *body, &mut |_, _| {}).map_err(plane_error)?;
+            self.transfers.put_artifact(&upload, &mut &mut *body, &mut |_, _| {}).map_err(control_plane_error)?;
         Ok(response.take_artifact_id())
     }
 }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use raftgrid_client::{Client, ClientError};
 use raftgrid_rpc::tls::{Trust, LOOK_EVERY};
 use raftgrid_rpc::token::{Token, TokenKind};
-use raftgrid_worker::{LeaseId, PlaneError};
+use raftgrid_worker::{ControlPlaneError, LeaseId};
 use slog::{info, warn, Logger};
 
 use crate::access::{Access, Invitation};
@@ -91,7 +91,7 @@ impl Enrolment {
         &self,
         client: &Client,
         send: impl FnOnce(&Client) -> Result<T, ClientError>,
-    ) -> Result<T, PlaneError> {
+    ) -> Result<T, ControlPlaneError> {
         if self.is_at(Stage::New) {
             self.join(client)?;
         }
@@ -103,7 +103,7 @@ impl Enrolment {
             Err(ClientError::Denied(why)) if self.is_at(Stage::Stored) && self.access.invitation.is_some() => {
                 info!(self.logger, "the cluster refuses the stored token; joining again"; "why" => &why);
                 self.replace_token()?;
-                Err(PlaneError::Unavailable(why))
+                Err(ControlPlaneError::Unavailable(why))
             }
             Err(error) => Err(admission_error(error)),
         }
@@ -113,17 +113,17 @@ impl Enrolment {
         *self.stage.lock() == stage
     }
 
-    fn join(&self, client: &Client) -> Result<(), PlaneError> {
+    fn join(&self, client: &Client) -> Result<(), ControlPlaneError> {
         let client = match &self.access.invitation {
             Some(Invitation::Token(token)) => client.with_token(token.clone()),
             Some(Invitation::SameUser) | None => client.clone(),
         };
         let failed = |why: String| format!("failed to join: {why}");
         let token = client.join(&self.access.node_id, &self.token()).map_err(|error| match admission_error(error) {
-            PlaneError::Denied(why)
-            | PlaneError::Precondition(why)
-            | PlaneError::Invalid(why)
-            | PlaneError::Unimplemented(why) => PlaneError::Denied(failed(why)),
+            ControlPlaneError::Denied(why)
+            | ControlPlaneError::Precondition(why)
+            | ControlPlaneError::Invalid(why)
+            | ControlPlaneError::Unimplemented(why) => ControlPlaneError::Denied(failed(why)),
             other => other,
         })?;
         info!(self.logger, "joined the cluster"; "token_id" => &token.token_id);
@@ -132,10 +132,10 @@ impl Enrolment {
     }
 
     /// A refused token is never registered again. It may have been revoked because it was stolen.
-    fn replace_token(&self) -> Result<(), PlaneError> {
+    fn replace_token(&self) -> Result<(), ControlPlaneError> {
         let token = Token::generate(TokenKind::Worker);
         let failed =
-            |error: io::Error| PlaneError::Internal(format!("failed to write {}: {error}", self.path.display()));
+            |error: io::Error| ControlPlaneError::Internal(format!("failed to write {}: {error}", self.path.display()));
         self.access.store(&self.path, &token).map_err(failed)?;
         *self.token.lock() = token;
         *self.stage.lock() = Stage::New;

@@ -14,7 +14,7 @@ pub const CALL_THREAD_IDLE: Duration = Duration::from_secs(1);
 /// Bytes of acknowledgements in one file. The file before it is kept as well.
 pub const ACKS_BYTES_MAX: u64 = 64 * 1024 * 1024;
 pub const TOKEN_BYTES_MAX: usize = 128;
-/// Bytes of a sealed file's place in the metadata.
+/// Bytes of a sealed file's location in the metadata.
 pub const PLACE_BYTES_MAX: usize = 128;
 /// Bytes of a sealed file that are hashed at once.
 pub const FILE_PIECE_BYTES: usize = 1024 * 1024;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use grpcio::{Deadline, RpcStatus, RpcStatusCode};
 use raftgrid_proto::v1::FailureReason;
 use raftgrid_rpc::status::{failure, status};
-use raftgrid_worker::{PlaneError, TaskContext, TaskTable};
+use raftgrid_worker::{ControlPlaneError, TaskContext, TaskTable};
 
 use crate::limits::RETRY;
 
@@ -29,7 +29,7 @@ pub(crate) fn stale(task: &TaskContext, why: &str) -> RpcStatus {
 pub(crate) fn retry_until_fenced<T>(
     caller: &Caller,
     table: &TaskTable,
-    mut attempt: impl FnMut() -> Result<T, PlaneError>,
+    mut attempt: impl FnMut() -> Result<T, ControlPlaneError>,
 ) -> Result<T, RpcStatus> {
     let mut failures = 0;
     loop {
@@ -43,12 +43,12 @@ pub(crate) fn retry_until_fenced<T>(
             Ok(value) => return Ok(value),
             Err(error) => error,
         };
-        if let PlaneError::StaleLease(message) = &error {
+        if let ControlPlaneError::StaleLease(message) = &error {
             table.stale(&caller.task);
             return Err(stale(&caller.task, message));
         }
         if !error.retryable() || caller.deadline.exceeded() {
-            return Err(plane_status(&error));
+            return Err(control_plane_status(&error));
         }
         std::thread::sleep(RETRY.delay(failures));
         failures = failures.saturating_add(1);
@@ -56,18 +56,18 @@ pub(crate) fn retry_until_fenced<T>(
 }
 
 /// Converts an error of the control plane for the process.
-pub(crate) fn plane_status(error: &PlaneError) -> RpcStatus {
+pub(crate) fn control_plane_status(error: &ControlPlaneError) -> RpcStatus {
     let (code, message) = match error {
-        PlaneError::Unavailable(message) => (RpcStatusCode::UNAVAILABLE, message),
-        PlaneError::StaleLease(message) => {
+        ControlPlaneError::Unavailable(message) => (RpcStatusCode::UNAVAILABLE, message),
+        ControlPlaneError::StaleLease(message) => {
             return stale_lease(message.clone());
         }
-        PlaneError::Precondition(message) => (RpcStatusCode::FAILED_PRECONDITION, message),
-        PlaneError::NotFound(message) => (RpcStatusCode::NOT_FOUND, message),
-        PlaneError::Denied(message) => (RpcStatusCode::PERMISSION_DENIED, message),
-        PlaneError::Invalid(message) => (RpcStatusCode::INVALID_ARGUMENT, message),
-        PlaneError::Unimplemented(message) => (RpcStatusCode::UNIMPLEMENTED, message),
-        PlaneError::Internal(message) => (RpcStatusCode::INTERNAL, message),
+        ControlPlaneError::Precondition(message) => (RpcStatusCode::FAILED_PRECONDITION, message),
+        ControlPlaneError::NotFound(message) => (RpcStatusCode::NOT_FOUND, message),
+        ControlPlaneError::Denied(message) => (RpcStatusCode::PERMISSION_DENIED, message),
+        ControlPlaneError::Invalid(message) => (RpcStatusCode::INVALID_ARGUMENT, message),
+        ControlPlaneError::Unimplemented(message) => (RpcStatusCode::UNIMPLEMENTED, message),
+        ControlPlaneError::Internal(message) => (RpcStatusCode::INTERNAL, message),
     };
     status(code, message.clone())
 }

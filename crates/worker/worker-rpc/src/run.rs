@@ -108,15 +108,16 @@ pub fn run_worker_in(
     let client_config = ClientConfig { slow_link: config.slow_link, ..access.client_config() };
     let discovery = access.hints.clone().map(|hints| Discovery::new(hints, env.clone()));
     let enrolment = Enrolment::open(access, dir.join(IDENTITY_FILE), logger).map_err(io_error)?;
-    let plane: Arc<dyn ControlPlane> = Arc::new(GrpcControlPlane::new(&client_config, enrolment, discovery, env)?);
+    let control_plane: Arc<dyn ControlPlane> =
+        Arc::new(GrpcControlPlane::new(&client_config, enrolment, discovery, env)?);
     let parts = Parts {
-        plane: plane.clone(),
+        control_plane: control_plane.clone(),
         table: TaskTable::new(),
         models: Arc::new(Models::new(dir.join("models")).map_err(io_error)?),
         logger: logger.new(o!("part" => "task-api")),
     };
     let table = parts.table.clone();
     let task_api = TaskApiServer::start(env, &dir.join(""), parts)?;
-    let worker = Worker::start(config, dir, task_api.address(), plane, table, logger)?;
+    let worker = Worker::start(config, dir, task_api.address(), control_plane, table, logger)?;
     Ok(Handle { worker, _task_api: task_api })
 }

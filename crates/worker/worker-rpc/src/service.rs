@@ -22,7 +22,7 @@ use raftgrid_rpc::request::{answer_single, read_single};
 use raftgrid_rpc::serve::{listen, Handlers, ListenError};
 use raftgrid_rpc::status::{invalid, status};
 use raftgrid_worker::files::model_cache::{CachedModel, Models};
-use raftgrid_worker::{plane_of, ControlPlane, LeaseId, TaskContext, TaskTable};
+use raftgrid_worker::{control_plane_of, ControlPlane, LeaseId, TaskContext, TaskTable};
 use slog::{warn, Logger};
 
 use crate::acks::Acks;
@@ -43,7 +43,7 @@ const FILE_KEY: &str = "raftgrid-file";
 /// What the task API needs from the worker.
 #[derive(Clone)]
 pub struct Parts {
-    pub plane: Arc<dyn ControlPlane>,
+    pub control_plane: Arc<dyn ControlPlane>,
     /// The running tasks and their tokens.
     pub table: Arc<TaskTable>,
     /// The models that this worker has.
@@ -130,10 +130,10 @@ impl TaskApi {
     }
 
     /// Returns the plane for the models and gradients of a task.
-    fn transfer_plane(&self, task: &TaskContext) -> Arc<dyn ControlPlane> {
-        let plane = plane_of(&self.parts.plane, &task.lease());
-        let slow = if task.has_rounded_updates() { plane.for_slow_link() } else { None };
-        slow.unwrap_or(plane)
+    fn transfer_client(&self, task: &TaskContext) -> Arc<dyn ControlPlane> {
+        let control_plane = control_plane_of(&self.parts.control_plane, &task.lease());
+        let slow = if task.has_rounded_updates() { control_plane.for_slow_link() } else { None };
+        slow.unwrap_or(control_plane)
     }
 
     fn keep_first_model(&self, task: &TaskContext, total_bytes: u64, body: &mut Body) {
@@ -189,21 +189,22 @@ impl TaskApi {
 
     /// Fetches the next model in the meantime, if the leader has it early (decision 0061). Blocks.
     fn wait_for_steps(&self, caller: &Caller, mut request: NextShardsRequest) -> Result<NextShardsResponse, RpcStatus> {
-        let (plane, started) = (plane_of(&self.parts.plane, &caller.task.lease()), Instant::now());
+        let (control_plane, started) =
+            (control_plane_of(&self.parts.control_plane, &caller.task.lease()), Instant::now());
         let version = self.parts.models.next_version(&caller.task);
         request.set_wanted_model(version.unwrap_or(0));
-        let response = retry_until_fenced(caller, &self.parts.table, || plane.next_shards(&request))?;
+        let response = retry_until_fenced(caller, &self.parts.table, || control_plane.next_shards(&request))?;
         if !response.has_wanted_model || !response.steps.is_empty() {
             return Ok(response);
         }
         let (api, task) = (self.clone(), caller.task.clone());
         self.calls.spawn(Some(task.lease()), move || {
             // If this fails, the process fetches the model when it needs it.
-            let _ = api.parts.models.get(&task, version, api.transfer_plane(&task).as_ref());
+            let _ = api.parts.models.get(&task, version, api.transfer_client(&task).as_ref());
         });
         request.clear_wanted_model();
         request.wait_ms -= started.elapsed().as_millis().min(request.wait_ms.into()) as u32;
-        retry_until_fenced(caller, &self.parts.table, || plane.next_shards(&request))
+        retry_until_fenced(caller, &self.parts.table, || control_plane.next_shards(&request))
     }
 
     fn get_model(&self, ctx: RpcContext<'_>, mut stream: RequestStream<ModelRequest>, sink: DuplexSink<ModelChunk>) {
@@ -212,14 +213,16 @@ impl TaskApi {
             let model = caller.and_then(|caller| {
                 let request = block_on(read_single(&mut stream))?;
                 let version = request.get_version_given().then_some(request.get_version());
-                let (parts, plane) = (&api.parts, api.transfer_plane(&caller.task));
-                retry_until_fenced(&caller, &parts.table, || parts.models.get(&caller.task, version, plane.as_ref()))
-                    .map(|model| (model, request.get_offset()))
+                let (parts, control_plane) = (&api.parts, api.transfer_client(&caller.task));
+                retry_until_fenced(&caller, &parts.table, || {
+                    parts.models.get(&caller.task, version, control_plane.as_ref())
+                })
+                .map(|model| (model, request.get_offset()))
             });
             // This fails only if the caller has ended the call.
             let _ = match model {
-                Ok((model, offset)) => match model.place().filter(|_| opens_files) {
-                    Some(place) => send_model_place(&model, &place, sink),
+                Ok((model, offset)) => match model.location().filter(|_| opens_files) {
+                    Some(location) => send_model_location(&model, &location, sink),
                     None => send_model(&model, offset, sink),
                 },
                 Err(status) => block_on(sink.fail(status)),
@@ -238,12 +241,14 @@ impl TaskApi {
         self.calls.spawn(lease_of(&caller), move || {
             let answer = caller.and_then(|caller| {
                 let mut received = match file {
-                    Some(place) => receive_file(&mut stream, &caller.task, &place)?,
+                    Some(location) => receive_file(&mut stream, &caller.task, &location)?,
                     None => receive_stream(&mut stream, &caller.task, &api.spools)?,
                 };
                 let (parts, head) = (&api.parts, &received.head);
-                let plane = api.transfer_plane(&caller.task);
-                let ack = retry_until_fenced(&caller, &parts.table, || head.send(plane.as_ref(), &mut received.body))?;
+                let control_plane = api.transfer_client(&caller.task);
+                let ack = retry_until_fenced(&caller, &parts.table, || {
+                    head.send(control_plane.as_ref(), &mut received.body)
+                })?;
                 // A success with a reason means that the model was not compared with the job's.
                 let is_model_0 = Chunk::IS_MODEL && ack.success && ack.reason.is_empty();
                 if is_model_0 && caller.task.has_rounded_updates() {
@@ -330,11 +335,11 @@ fn should_stop(task: &TaskContext, _: ShouldStopRequest) -> Result<ShouldStopRes
     Ok(response)
 }
 
-/// Sends the place of the model's sealed file in the metadata, and one chunk with version, size and
+/// Sends the location of the model's sealed file in the metadata, and one chunk with version, size and
 /// digest.
-fn send_model_place(model: &CachedModel, place: &str, mut sink: DuplexSink<ModelChunk>) -> grpcio::Result<()> {
+fn send_model_location(model: &CachedModel, location: &str, mut sink: DuplexSink<ModelChunk>) -> grpcio::Result<()> {
     let mut metadata = MetadataBuilder::with_capacity(1);
-    metadata.add_str(FILE_KEY, place)?;
+    metadata.add_str(FILE_KEY, location)?;
     sink.set_headers(metadata.build());
     block_on(sink.send((model_head(model), WriteFlags::default())))?;
     block_on(sink.close())

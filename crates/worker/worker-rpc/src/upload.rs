@@ -15,7 +15,7 @@ use raftgrid_proto::v1::{Ack, FailureReason, GradientChunk, InitModelChunk};
 use raftgrid_rpc::chunk::{ChunkError, Verifier};
 use raftgrid_rpc::status::{failure, invalid, status};
 use raftgrid_worker::files::sealed;
-use raftgrid_worker::{ControlPlane, PlaneError, ReadSeek, TaskContext};
+use raftgrid_worker::{ControlPlane, ControlPlaneError, ReadSeek, TaskContext};
 use sha2::{Digest, Sha256};
 
 use crate::limits::FILE_PIECE_BYTES;
@@ -36,7 +36,7 @@ pub(crate) trait UploadChunk: Message {
     /// Returns the job and task that the process has set.
     fn claimed_task(&self) -> (&str, &str);
     /// Sends the upload to the control plane, in one attempt.
-    fn send(&self, plane: &dyn ControlPlane, body: &mut dyn ReadSeek) -> Result<Ack, PlaneError>;
+    fn send(&self, control_plane: &dyn ControlPlane, body: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError>;
 }
 
 macro_rules! upload_chunk {
@@ -61,8 +61,12 @@ macro_rules! upload_chunk {
             fn claimed_task(&self) -> (&str, &str) {
                 (self.get_job_id(), self.get_task_id())
             }
-            fn send(&self, plane: &dyn ControlPlane, body: &mut dyn ReadSeek) -> Result<Ack, PlaneError> {
-                plane.$send(self, body)
+            fn send(
+                &self,
+                control_plane: &dyn ControlPlane,
+                body: &mut dyn ReadSeek,
+            ) -> Result<Ack, ControlPlaneError> {
+                control_plane.$send(self, body)
             }
         }
     };
@@ -143,16 +147,16 @@ fn receive_head<Chunk: UploadChunk>(stream: &mut RequestStream<Chunk>, task: &Ta
 pub(crate) fn receive_file<Chunk: UploadChunk>(
     stream: &mut RequestStream<Chunk>,
     task: &TaskContext,
-    place: &str,
+    location: &str,
 ) -> Result<Received<Chunk>, RpcStatus> {
     let mut head = receive_head(stream, task)?;
     let unreadable = |error: std::io::Error| {
         let message = format!("failed to open the caller's file: {error}");
         failure(RpcStatusCode::UNIMPLEMENTED, FailureReason::REASON_FILE_NOT_READABLE, message)
     };
-    let mut file = sealed::open(place).map_err(unreadable)?;
+    let mut file = sealed::open(location).map_err(unreadable)?;
     let found = file.metadata().map_err(unreadable)?;
-    // The place could name a model that the worker keeps for another group.
+    // The location could name a model that the worker keeps for another group.
     if task.uid.is_some_and(|uid| uid != found.uid()) {
         return Err(unreadable(std::io::Error::other("it belongs to another user")));
     }

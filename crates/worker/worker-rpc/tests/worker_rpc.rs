@@ -19,18 +19,18 @@ use raftgrid_rpc::status::reason;
 use raftgrid_worker::control_plane::ModelSink;
 use raftgrid_worker::files::model_cache::Models;
 use raftgrid_worker::files::sealed;
-use raftgrid_worker::{ControlPlane, Fetch, LeaseId, PlaneError, ReadSeek, TaskContext, TaskFacts, TaskTable};
+use raftgrid_worker::{ControlPlane, ControlPlaneError, Fetch, LeaseId, ReadSeek, TaskContext, TaskFacts, TaskTable};
 use raftgrid_worker_rpc::{Parts, TaskApiServer};
 use sha2::{Digest, Sha256};
 
 #[derive(Default)]
 struct Script {
     /// Answers to SendGradients and InitModel, in order. After them, ACK_ACCEPTED.
-    answers: VecDeque<Result<Ack, PlaneError>>,
+    answers: VecDeque<Result<Ack, ControlPlaneError>>,
     /// The gradients received: head and content.
     gradients: Vec<(GradientChunk, Vec<u8>)>,
     models: Vec<(InitModelChunk, Vec<u8>)>,
-    shards: VecDeque<Result<NextShardsResponse, PlaneError>>,
+    shards: VecDeque<Result<NextShardsResponse, ControlPlaneError>>,
     asked_shards: Vec<NextShardsRequest>,
     model: Vec<u8>,
     model_fetches: usize,
@@ -47,9 +47,9 @@ struct Script {
 }
 
 #[derive(Default)]
-struct Plane(Mutex<Script>);
+struct FakeControlPlane(Mutex<Script>);
 
-impl Plane {
+impl FakeControlPlane {
     fn change<T>(&self, change: impl FnOnce(&mut Script) -> T) -> T {
         change(&mut self.0.lock())
     }
@@ -59,39 +59,39 @@ fn ack(outcome: AckOutcome, success: bool) -> Ack {
     Ack { outcome, success, ..Default::default() }
 }
 
-fn unused<T>() -> Result<T, PlaneError> {
-    Err(PlaneError::Unimplemented("not in this test".to_owned()))
+fn unused<T>() -> Result<T, ControlPlaneError> {
+    Err(ControlPlaneError::Unimplemented("not in this test".to_owned()))
 }
 
-impl ControlPlane for Plane {
-    fn heartbeat(&self, _: &HeartbeatRequest, _: Duration) -> Result<HeartbeatResponse, PlaneError> {
+impl ControlPlane for FakeControlPlane {
+    fn heartbeat(&self, _: &HeartbeatRequest, _: Duration) -> Result<HeartbeatResponse, ControlPlaneError> {
         unused()
     }
-    fn poll(&self, _: &PollTaskRequest) -> Result<PollTaskResponse, PlaneError> {
+    fn poll(&self, _: &PollTaskRequest) -> Result<PollTaskResponse, ControlPlaneError> {
         unused()
     }
-    fn start_task(&self, _: &StartTaskRequest, _: Duration) -> Result<StartTaskResponse, PlaneError> {
+    fn start_task(&self, _: &StartTaskRequest, _: Duration) -> Result<StartTaskResponse, ControlPlaneError> {
         unused()
     }
-    fn report(&self, _: &ReportTaskResultRequest, _: Duration) -> Result<ReportTaskResultResponse, PlaneError> {
+    fn report(&self, _: &ReportTaskResultRequest, _: Duration) -> Result<ReportTaskResultResponse, ControlPlaneError> {
         unused()
     }
-    fn append_log(&self, _: &AppendLogRequest) -> Result<AppendLogResponse, PlaneError> {
+    fn append_log(&self, _: &AppendLogRequest) -> Result<AppendLogResponse, ControlPlaneError> {
         unused()
     }
-    fn deregister(&self, _: &DeregisterRequest, _: Duration) -> Result<(), PlaneError> {
+    fn deregister(&self, _: &DeregisterRequest, _: Duration) -> Result<(), ControlPlaneError> {
         unused()
     }
-    fn job(&self, _: &str) -> Result<Job, PlaneError> {
+    fn job(&self, _: &str) -> Result<Job, ControlPlaneError> {
         unused()
     }
-    fn next_shards(&self, request: &NextShardsRequest) -> Result<NextShardsResponse, PlaneError> {
+    fn next_shards(&self, request: &NextShardsRequest) -> Result<NextShardsResponse, ControlPlaneError> {
         self.change(|script| {
             script.asked_shards.push(request.clone());
             script.shards.pop_front().unwrap_or_else(|| Ok(NextShardsResponse::new()))
         })
     }
-    fn fetch_model(&self, request: &ModelRequest, sink: ModelSink<'_>) -> Result<(), PlaneError> {
+    fn fetch_model(&self, request: &ModelRequest, sink: ModelSink<'_>) -> Result<(), ControlPlaneError> {
         let (model, cut, breaks) = self.change(|script| {
             script.model_fetches += 1;
             let base = (!request.base_digest.is_empty()).then_some(request.base_version);
@@ -118,23 +118,23 @@ impl ControlPlane for Plane {
             }
         }
         match breaks {
-            Some(_) => Err(PlaneError::Unavailable("the connection broke".to_owned())),
+            Some(_) => Err(ControlPlaneError::Unavailable("the connection broke".to_owned())),
             None => Ok(()),
         }
     }
-    fn send_gradients(&self, head: &GradientChunk, body: &mut dyn ReadSeek) -> Result<Ack, PlaneError> {
+    fn send_gradients(&self, head: &GradientChunk, body: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError> {
         self.change(|script| {
             script.gradients.push((head.clone(), whole(body)));
             script.answers.pop_front().unwrap_or_else(|| Ok(ack(AckOutcome::ACK_ACCEPTED, true)))
         })
     }
-    fn init_model(&self, head: &InitModelChunk, body: &mut dyn ReadSeek) -> Result<Ack, PlaneError> {
+    fn init_model(&self, head: &InitModelChunk, body: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError> {
         self.change(|script| {
             script.models.push((head.clone(), whole(body)));
             script.answers.pop_front().unwrap_or_else(|| Ok(ack(AckOutcome::ACK_ACCEPTED, true)))
         })
     }
-    fn get_artifact(&self, _: &str, _: &mut dyn Write) -> Result<Vec<u8>, PlaneError> {
+    fn get_artifact(&self, _: &str, _: &mut dyn Write) -> Result<Vec<u8>, ControlPlaneError> {
         unused()
     }
 }
@@ -148,7 +148,7 @@ fn whole(body: &mut dyn ReadSeek) -> Vec<u8> {
 
 /// A task API with one task, whose token is `secret`.
 struct Fixture {
-    plane: Arc<Plane>,
+    control_plane: Arc<FakeControlPlane>,
     table: Arc<TaskTable>,
     task: Arc<TaskContext>,
     stale: Arc<Mutex<Vec<LeaseId>>>,
@@ -160,7 +160,7 @@ struct Fixture {
 
 fn fixture() -> Fixture {
     let folder = tempfile::tempdir().expect("a folder");
-    let (plane, table) = (Arc::new(Plane::default()), TaskTable::new());
+    let (control_plane, table) = (Arc::new(FakeControlPlane::default()), TaskTable::new());
     let facts = TaskFacts {
         node_id: "node-1".to_owned(),
         job_id: "digits".to_owned(),
@@ -178,14 +178,14 @@ fn fixture() -> Fixture {
     table.on_stale(Box::new(move |lease| seen.lock().push(lease)));
     let env = raftgrid_rpc::environment("test");
     let parts = Parts {
-        plane: plane.clone(),
+        control_plane: control_plane.clone(),
         table: table.clone(),
         models: Arc::new(Models::new(folder.path().join("models")).expect("writable")),
         logger: slog::Logger::root(slog::Discard, slog::o!()),
     };
     let server = TaskApiServer::start(&env, folder.path(), parts).expect("a port");
     let client = Client::new(raftgrid_rpc::channel(&env, &server.address()));
-    Fixture { plane, table, task, stale, folder, client, _server: server, _env: env }
+    Fixture { control_plane, table, task, stale, folder, client, _server: server, _env: env }
 }
 
 fn with_token(token: &str) -> CallOption {
@@ -211,9 +211,7 @@ fn status_of<T: std::fmt::Debug>(result: grpcio::Result<T>) -> RpcStatus {
 
 fn gradient(bytes: &[u8]) -> Vec<GradientChunk> {
     let mut all: Vec<GradientChunk> = chunks(bytes, 0)
-        .map(|(offset, data, crc32c)| {
-            GradientChunk { offset, data: data.to_vec(), crc32c, ..Default::default() }
-        })
+        .map(|(offset, data, crc32c)| GradientChunk { offset, data: data.to_vec(), crc32c, ..Default::default() })
         .collect();
     all[0].set_round(4);
     all[0].set_shard(2);
@@ -236,7 +234,7 @@ fn send(client: &Client, chunks: Vec<GradientChunk>, option: CallOption) -> grpc
 }
 
 fn get_model(client: &Client, version: u64, offset: u64) -> grpcio::Result<Vec<ModelChunk>> {
-    let mut request = ModelRequest { version, version_given: true, offset, ..Default::default() };
+    let request = ModelRequest { version, version_given: true, offset, ..Default::default() };
     let stream = client.server_streaming(&GET_MODEL.method, &request, with_token("secret"))?;
     block_on(stream.try_collect())
 }
@@ -279,7 +277,7 @@ fn a_gradient_is_sent_with_the_lease_of_its_task_and_its_ack_is_written() {
     let body = bytes(2_500_000);
     let answer = fixture.send(gradient(&body)).expect("acknowledged");
     assert!(answer.get_success() && answer.get_outcome() == AckOutcome::ACK_ACCEPTED);
-    fixture.plane.change(|script| {
+    fixture.control_plane.change(|script| {
         let [(head, sent)] = script.gradients.as_slice() else { panic!("{} times", script.gradients.len()) };
         assert!(*sent == body);
         assert_eq!((head.get_job_id(), head.get_task_id(), head.get_lease_epoch()), ("digits", "task-7", 77));
@@ -316,20 +314,20 @@ fn a_corrupt_gradient_is_not_sent() {
     let mut foreign = gradient(&body);
     foreign[0].set_task_id("task-8".to_owned());
     assert_eq!(status_of(fixture.send(foreign)).code(), RpcStatusCode::INVALID_ARGUMENT);
-    fixture.plane.change(|script| assert!(script.gradients.is_empty()));
+    fixture.control_plane.change(|script| assert!(script.gradients.is_empty()));
     assert!(fixture.acks().is_empty());
 }
 
 #[test]
 fn a_gradient_is_sent_again_until_the_control_plane_answers() {
     let fixture = fixture();
-    fixture.plane.change(|script| {
-        let lost = || Err(PlaneError::Unavailable("no leader".to_owned()));
+    fixture.control_plane.change(|script| {
+        let lost = || Err(ControlPlaneError::Unavailable("no leader".to_owned()));
         script.answers.extend([lost(), lost(), Ok(ack(AckOutcome::ACK_DUPLICATE, true))]);
     });
     let answer = fixture.send(gradient(&bytes(1000))).expect("acknowledged");
     assert_eq!(answer.get_outcome(), AckOutcome::ACK_DUPLICATE);
-    fixture.plane.change(|script| {
+    fixture.control_plane.change(|script| {
         assert_eq!(script.gradients.len(), 3);
         assert!(script.gradients.iter().all(|(_, body)| *body == bytes(1000)), "each attempt starts at the first byte");
     });
@@ -339,28 +337,30 @@ fn a_gradient_is_sent_again_until_the_control_plane_answers() {
 #[test]
 fn after_a_stale_lease_nothing_more_is_sent() {
     let fixture = fixture();
-    fixture.plane.change(|script| script.answers.push_back(Err(PlaneError::StaleLease("epoch 77 is over".to_owned()))));
+    fixture
+        .control_plane
+        .change(|script| script.answers.push_back(Err(ControlPlaneError::StaleLease("epoch 77 is over".to_owned()))));
     let status = status_of(fixture.send(gradient(&bytes(1000))));
     assert_eq!(status.code(), RpcStatusCode::FAILED_PRECONDITION);
     assert_eq!(reason(&status), FailureReason::REASON_STALE_LEASE, "{}", status.message());
     assert_eq!(*fixture.stale.lock(), [fixture.task.lease()]);
     let again = status_of(fixture.send(gradient(&bytes(1000))));
     assert_eq!(reason(&again), FailureReason::REASON_STALE_LEASE, "{}", again.message());
-    fixture.plane.change(|script| assert_eq!(script.gradients.len(), 1));
+    fixture.control_plane.change(|script| assert_eq!(script.gradients.len(), 1));
     assert!(fixture.acks().is_empty());
 }
 
 #[test]
 fn a_fenced_task_does_not_wait_for_an_unavailable_control_plane() {
     let fixture = fixture();
-    fixture.plane.change(|script| {
-        script.answers.extend((0..100_000).map(|_| Err(PlaneError::Unavailable("no leader".to_owned()))));
+    fixture.control_plane.change(|script| {
+        script.answers.extend((0..100_000).map(|_| Err(ControlPlaneError::Unavailable("no leader".to_owned()))));
     });
     let task = fixture.task.clone();
     let client = fixture.client.clone();
     std::thread::scope(|scope| {
         let sending = scope.spawn(move || status_of(send(&client, gradient(&bytes(1000)), with_token("secret"))));
-        while fixture.plane.change(|script| script.gradients.is_empty()) {
+        while fixture.control_plane.change(|script| script.gradients.is_empty()) {
             std::thread::sleep(Duration::from_millis(1));
         }
         task.fence();
@@ -373,7 +373,7 @@ fn a_fenced_task_does_not_wait_for_an_unavailable_control_plane() {
 fn a_model_is_fetched_once_and_can_be_read_from_any_offset() {
     let fixture = fixture();
     let model = bytes(2_300_000);
-    fixture.plane.change(|script| script.model = model.clone());
+    fixture.control_plane.change(|script| script.model = model.clone());
     let first: Vec<u8> =
         fixture.model(3, 0).expect("streamed").iter().flat_map(|chunk| chunk.get_data().to_vec()).collect();
     assert!(first == model);
@@ -382,7 +382,7 @@ fn a_model_is_fetched_once_and_can_be_read_from_any_offset() {
     assert_eq!(rest[0].get_digest(), Sha256::digest(&model).as_slice());
     assert!(rest.iter().flat_map(|chunk| chunk.get_data().to_vec()).eq(model[1_000_000..].iter().copied()));
     assert_eq!(fixture.model(3, 2_300_000).expect("streamed")[0].get_data(), b"");
-    fixture.plane.change(|script| assert_eq!(script.model_fetches, 1));
+    fixture.control_plane.change(|script| assert_eq!(script.model_fetches, 1));
 }
 
 #[test]
@@ -390,28 +390,28 @@ fn a_broken_download_of_a_model_continues_at_the_last_byte() {
     const MIB: u64 = 1 << 20;
     let fixture = fixture();
     let model = bytes(6 << 20);
-    fixture.plane.change(|script| {
+    fixture.control_plane.change(|script| {
         script.model = model.clone();
         script.break_model_at = VecDeque::from([3 << 20, 5 << 20]);
     });
     let got: Vec<u8> =
         get_model(&fixture.client, 4, 0).expect("it continues").iter().flat_map(|it| it.data.clone()).collect();
     assert_eq!(Sha256::digest(&got), Sha256::digest(&model));
-    assert_eq!(fixture.plane.change(|script| std::mem::take(&mut script.model_offsets)), [0, 3 * MIB, 5 * MIB]);
+    assert_eq!(fixture.control_plane.change(|script| std::mem::take(&mut script.model_offsets)), [0, 3 * MIB, 5 * MIB]);
 
     // If an attempt to resume receives nothing new, the next attempt starts again.
-    fixture.plane.change(|script| script.break_model_at = VecDeque::from([2 << 20, 2 << 20]));
+    fixture.control_plane.change(|script| script.break_model_at = VecDeque::from([2 << 20, 2 << 20]));
     let got: Vec<u8> = get_model(&fixture.client, 5, 0).expect("again").iter().flat_map(|it| it.data.clone()).collect();
     assert_eq!(Sha256::digest(&got), Sha256::digest(&model));
-    assert_eq!(fixture.plane.change(|script| std::mem::take(&mut script.model_offsets)), [0, 2 * MIB, 0]);
+    assert_eq!(fixture.control_plane.change(|script| std::mem::take(&mut script.model_offsets)), [0, 2 * MIB, 0]);
 }
 
 #[test]
 fn a_process_that_can_open_files_gets_the_place_of_the_model() {
     let fixture = fixture();
     let model = bytes(2_300_000);
-    fixture.plane.change(|script| script.model = model.clone());
-    let mut request = ModelRequest { version: 3, version_given: true, ..Default::default() };
+    fixture.control_plane.change(|script| script.model = model.clone());
+    let request = ModelRequest { version: 3, version_given: true, ..Default::default() };
     let option = with_file("secret", "1");
     let mut stream = fixture.client.server_streaming(&GET_MODEL.method, &request, option).expect("a call");
     let header = block_on(stream.headers()).expect("an answer").iter().find(|(key, _)| *key == "raftgrid-file");
@@ -423,7 +423,7 @@ fn a_process_that_can_open_files_gets_the_place_of_the_model() {
     assert!(whole(&mut sealed::open(&place).expect("it is sealed")) == model);
     // A process that can't open files gets the same bytes in a stream.
     assert!(fixture.model(3, 0).expect("streamed").iter().flat_map(|chunk| chunk.get_data().to_vec()).eq(model));
-    fixture.plane.change(|script| assert_eq!(script.model_fetches, 1));
+    fixture.control_plane.change(|script| assert_eq!(script.model_fetches, 1));
 }
 
 #[test]
@@ -432,7 +432,7 @@ fn a_gradient_can_be_sent_in_a_sealed_file() {
     let body = bytes(1_200_000);
     let mut file = sealed::create().expect("this kernel has memfd");
     file.write_all(&body).expect("it is not sealed yet");
-    let place = sealed::place_of(&file).expect("it is open");
+    let place = sealed::location_of(&file).expect("it is open");
     let send = |chunks: Vec<GradientChunk>, place: &str| send(&fixture.client, chunks, with_file("secret", place));
     let head = |bytes: &[u8]| {
         let mut head = gradient(bytes)[0].clone();
@@ -449,13 +449,13 @@ fn a_gradient_can_be_sent_in_a_sealed_file() {
     other[7] ^= 1;
     assert_eq!(status_of(send(head(&other), &place)).code(), RpcStatusCode::ABORTED, "the digest differs");
     assert_eq!(status_of(send(gradient(&body), &place)).code(), RpcStatusCode::INVALID_ARGUMENT, "the stream has data");
-    fixture.plane.change(|script| assert_eq!(script.gradients.len(), 0));
+    fixture.control_plane.change(|script| assert_eq!(script.gradients.len(), 0));
 
     let mut unhashed = head(&body);
     unhashed[0].clear_digest();
     assert!(send(unhashed, &place).expect("accepted").get_success());
     assert!(send(head(&body), &place).expect("accepted").get_success());
-    fixture.plane.change(|script| {
+    fixture.control_plane.change(|script| {
         for (head, sent) in &script.gradients {
             assert_eq!((head.get_lease_epoch(), head.get_shard(), head.get_total_bytes()), (77, 2, 1_200_000));
             assert_eq!(head.get_digest(), Sha256::digest(&body).as_slice());
@@ -470,14 +470,14 @@ fn a_gradient_can_be_sent_in_a_sealed_file() {
 fn an_incomplete_model_is_fetched_again_and_a_wrong_one_is_never_served() {
     let fixture = fixture();
     let model = bytes(1_200_000);
-    fixture.plane.change(|script| {
+    fixture.control_plane.change(|script| {
         script.model = model.clone();
         script.cut_model_at = Some(1_100_000);
     });
     let got: Vec<u8> =
         fixture.model(3, 0).expect("streamed").iter().flat_map(|chunk| chunk.get_data().to_vec()).collect();
     assert!(got == model);
-    fixture.plane.change(|script| assert_eq!(script.model_fetches, 2));
+    fixture.control_plane.change(|script| assert_eq!(script.model_fetches, 2));
     // The assignment announced another digest than the model has. The task API retries until the
     // task loses its lease.
     fixture.task.remember_model(4, &[9; 32]);
@@ -485,7 +485,7 @@ fn an_incomplete_model_is_fetched_again_and_a_wrong_one_is_never_served() {
     let client = fixture.client.clone();
     std::thread::scope(|scope| {
         let reading = scope.spawn(move || status_of(get_model(&client, 4, 0)));
-        while fixture.plane.change(|script| script.model_fetches < 4) {
+        while fixture.control_plane.change(|script| script.model_fetches < 4) {
             std::thread::sleep(Duration::from_millis(1));
         }
         task.fence();
@@ -497,16 +497,16 @@ fn an_incomplete_model_is_fetched_again_and_a_wrong_one_is_never_served() {
 fn shards_are_requested_with_the_task_s_lease_until_a_leader_answers() {
     let fixture = fixture();
     let mut response = NextShardsResponse::new();
-    let mut step = ShardStep { round: 4, model_digest: vec![5; 32], ..Default::default() };
+    let step = ShardStep { round: 4, model_digest: vec![5; 32], ..Default::default() };
     response.mut_steps().push(step);
-    fixture.plane.change(|script| {
-        script.shards.extend([Err(PlaneError::Unavailable("no leader".to_owned())), Ok(response)]);
+    fixture.control_plane.change(|script| {
+        script.shards.extend([Err(ControlPlaneError::Unavailable("no leader".to_owned())), Ok(response)]);
     });
-    let mut request = NextShardsRequest { wait_ms: 60_000, ..Default::default() };
+    let request = NextShardsRequest { wait_ms: 60_000, ..Default::default() };
     let got = fixture.client.unary_call(&NEXT_SHARDS.method, &request, with_token("secret")).expect("answered");
     assert_eq!(got.get_steps().len(), 1);
     assert_eq!(fixture.task.model_digest(4), Some(vec![5; 32]));
-    fixture.plane.change(|script| {
+    fixture.control_plane.change(|script| {
         assert_eq!(script.asked_shards.len(), 2);
         let asked = &script.asked_shards[0];
         assert_eq!((asked.get_job_id(), asked.get_task_id(), asked.get_lease_epoch()), ("digits", "task-7", 77));
@@ -527,7 +527,7 @@ fn the_initial_model_is_sent_with_its_optimizer() {
     block_on(sender.send((chunk, WriteFlags::default()))).expect("open");
     block_on(sender.close()).expect("open");
     assert!(block_on(receiver).expect("acknowledged").get_success());
-    fixture.plane.change(|script| {
+    fixture.control_plane.change(|script| {
         let (head, sent) = &script.models[0];
         assert!(*sent == body && head.get_digest() == Sha256::digest(&body).as_slice());
         assert_eq!((head.get_optimizer().get_algorithm(), head.get_lease_epoch()), ("sgd", 77));
@@ -549,7 +549,7 @@ fn offer_with_rounded_updates(fixture: Fixture, first: &[u8]) -> Fixture {
     }
     block_on(sender.close()).expect("open");
     assert!(block_on(receiver).expect("acknowledged").get_success());
-    fixture.plane.change(|script| script.base = first.to_vec());
+    fixture.control_plane.change(|script| script.base = first.to_vec());
     fixture
 }
 
@@ -557,7 +557,7 @@ fn offer_with_rounded_updates(fixture: Fixture, first: &[u8]) -> Fixture {
 fn requests_for(fixture: &Fixture, version: u64, model: &[u8]) -> Vec<(u64, Option<u64>)> {
     let got: Vec<u8> = fixture.model(version, 0).expect("streamed").into_iter().flat_map(|it| it.data).collect();
     assert!(got == model, "version {version} has other bytes");
-    fixture.plane.change(|script| std::mem::take(&mut script.model_bases))
+    fixture.control_plane.change(|script| std::mem::take(&mut script.model_bases))
 }
 
 #[test]
@@ -567,12 +567,12 @@ fn rounded_models_come_as_patches_that_can_be_resumed_and_chained() {
     assert_eq!(requests_for(&fixture, 0, &first), [], "the worker has kept the first model");
     let mut next = first;
     next[2_500_000] ^= 1;
-    fixture.plane.change(|script| {
+    fixture.control_plane.change(|script| {
         script.model = next.clone();
         script.break_model_at = VecDeque::from([1 << 20, 1 << 20]);
     });
     assert_eq!(requests_for(&fixture, 1, &next), [(1, Some(0)); 3]);
-    assert_eq!(fixture.plane.change(|script| script.model_offsets.clone()), [0, 1 << 20, 1 << 20]);
+    assert_eq!(fixture.control_plane.change(|script| script.model_offsets.clone()), [0, 1 << 20, 1 << 20]);
     assert_eq!(requests_for(&fixture, 4, &next), [(2, Some(1)), (3, Some(2)), (4, Some(3))]);
     assert_eq!(requests_for(&fixture, 8, &next), [(8, None)], "too far behind");
 }
@@ -581,7 +581,7 @@ fn rounded_models_come_as_patches_that_can_be_resumed_and_chained() {
 fn a_first_model_that_was_not_compared_is_not_kept() {
     let (fixture, of_job) = (fixture(), vec![1; 4_000]);
     let answer = Ack { reason: "not compared".to_owned(), ..ack(AckOutcome::ACK_DUPLICATE, true) };
-    fixture.plane.change(|script| {
+    fixture.control_plane.change(|script| {
         script.answers.push_back(Ok(answer));
         script.model = of_job.clone();
     });
@@ -594,7 +594,7 @@ fn after_a_wrong_patch_the_whole_model_is_fetched() {
     let first = bytes(4_000);
     let fixture = with_rounded_updates(&first);
     let next = vec![1; 4_000];
-    fixture.plane.change(|script| {
+    fixture.control_plane.change(|script| {
         script.model = next.clone();
         script.patched_model = Some(vec![2; 4_000]);
     });
@@ -612,24 +612,24 @@ fn step_with(round: u64, model: &[u8]) -> NextShardsResponse {
 }
 
 fn wanted_models(fixture: &Fixture) -> Vec<u64> {
-    fixture.plane.change(|script| script.asked_shards.iter().map(|asked| asked.wanted_model).collect())
+    fixture.control_plane.change(|script| script.asked_shards.iter().map(|asked| asked.wanted_model).collect())
 }
 
 /// Starts a task API. Its process has loaded model 3, and its worker has begun to fetch `offered`
 /// as model 4. After the offer, the plane answers with `then`.
 fn with_offered_model(offered: &[u8], then: &NextShardsResponse) -> Fixture {
     let fixture = fixture();
-    fixture.plane.change(|script| script.model = bytes(4_000));
+    fixture.control_plane.change(|script| script.model = bytes(4_000));
     assert_eq!(requests_for(&fixture, 3, &bytes(4_000)), [(3, None)]);
     let offer = NextShardsResponse { has_wanted_model: true, ..NextShardsResponse::default() };
-    fixture.plane.change(|script| {
+    fixture.control_plane.change(|script| {
         script.model = offered.to_vec();
         script.shards.extend([Ok(offer), Ok(then.clone())]);
     });
     assert_eq!(next_shards(&fixture), *then);
     let has_begun = (0..60_000).any(|_| {
         std::thread::sleep(Duration::from_millis(1));
-        fixture.plane.change(|script| !script.model_bases.is_empty())
+        fixture.control_plane.change(|script| !script.model_bases.is_empty())
     });
     assert!(has_begun, "the worker fetches the model before the process asks for it");
     fixture
@@ -649,7 +649,7 @@ fn an_offered_model_is_fetched_again_if_the_step_names_another_digest() {
     let fixture = with_offered_model(&offered, &NextShardsResponse::new());
     // This waits until the cache has the offered model.
     assert_eq!(requests_for(&fixture, 4, &offered), [(4, None)]);
-    fixture.plane.change(|script| {
+    fixture.control_plane.change(|script| {
         script.model = committed.clone();
         script.shards.push_back(Ok(step_with(4, &committed)));
     });
@@ -660,7 +660,7 @@ fn an_offered_model_is_fetched_again_if_the_step_names_another_digest() {
 #[test]
 fn a_task_that_loads_no_models_or_gets_patches_wants_no_model_early() {
     for fixture in [fixture(), with_rounded_updates(&bytes(4_000))] {
-        fixture.plane.change(|script| script.shards.push_back(Ok(step_with(1, b"next"))));
+        fixture.control_plane.change(|script| script.shards.push_back(Ok(step_with(1, b"next"))));
         next_shards(&fixture);
         next_shards(&fixture);
         assert_eq!(wanted_models(&fixture), [0, 0]);
@@ -671,7 +671,7 @@ fn a_task_that_loads_no_models_or_gets_patches_wants_no_model_early() {
 fn steps_in_an_ack_tell_the_worker_the_digest_of_their_model() {
     let fixture = fixture();
     let answer = Ack { next: Some(step_with(5, b"next")).into(), ..ack(AckOutcome::ACK_ACCEPTED, true) };
-    fixture.plane.change(|script| script.answers.push_back(Ok(answer.clone())));
+    fixture.control_plane.change(|script| script.answers.push_back(Ok(answer.clone())));
     assert_eq!(fixture.send(gradient(&bytes(1000))).expect("acknowledged"), answer);
     assert_eq!(fixture.task.model_digest(5), Some(Sha256::digest(b"next").to_vec()));
 }
@@ -680,7 +680,7 @@ fn steps_in_an_ack_tell_the_worker_the_digest_of_their_model() {
 fn a_task_sets_its_result_and_learns_that_it_must_stop() {
     let fixture = fixture();
     let set = |json: &str| {
-        let mut request = SetResultRequest { result_json: json.to_owned(), ..Default::default() };
+        let request = SetResultRequest { result_json: json.to_owned(), ..Default::default() };
         fixture.client.unary_call(&SET_RESULT.method, &request, with_token("secret"))
     };
     set(r#"{"accuracy":0.97}"#).expect("taken");

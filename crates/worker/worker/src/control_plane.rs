@@ -15,7 +15,7 @@ impl<T: Read + Seek> ReadSeek for T {}
 
 /// Why a call failed.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
-pub enum PlaneError {
+pub enum ControlPlaneError {
     /// No replica responded, or there is no leader. Retry.
     #[error("failed to reach the control plane: {0}")]
     Unavailable(String),
@@ -41,7 +41,7 @@ pub enum PlaneError {
     Internal(String),
 }
 
-impl PlaneError {
+impl ControlPlaneError {
     /// Whether the same call may succeed later.
     pub fn retryable(&self) -> bool {
         match self {
@@ -67,10 +67,10 @@ pub enum Fetch {
 }
 
 /// Receives the chunks of a model.
-pub type ModelSink<'a> = &'a mut dyn FnMut(&ModelChunk) -> Result<Fetch, PlaneError>;
+pub type ModelSink<'a> = &'a mut dyn FnMut(&ModelChunk) -> Result<Fetch, ControlPlaneError>;
 
 /// Returns the plane for the calls of an attempt.
-pub fn plane_of(worker: &Arc<dyn ControlPlane>, lease: &LeaseId) -> Arc<dyn ControlPlane> {
+pub fn control_plane_of(worker: &Arc<dyn ControlPlane>, lease: &LeaseId) -> Arc<dyn ControlPlane> {
     worker.for_attempt(lease).unwrap_or_else(|| worker.clone())
 }
 
@@ -100,42 +100,43 @@ pub trait ControlPlane: Send + Sync {
         None
     }
     /// Makes one attempt at one replica. After a failure, the next call goes to the next replica.
-    fn heartbeat(&self, request: &HeartbeatRequest, timeout: Duration) -> Result<HeartbeatResponse, PlaneError>;
+    fn heartbeat(&self, request: &HeartbeatRequest, timeout: Duration) -> Result<HeartbeatResponse, ControlPlaneError>;
     /// Makes one attempt. It waits up to `wait_ms` for a task.
-    fn poll(&self, request: &PollTaskRequest) -> Result<PollTaskResponse, PlaneError>;
+    fn poll(&self, request: &PollTaskRequest) -> Result<PollTaskResponse, ControlPlaneError>;
     /// Tells the control plane that the task is about to run.
-    fn start_task(&self, request: &StartTaskRequest, timeout: Duration) -> Result<StartTaskResponse, PlaneError>;
+    fn start_task(&self, request: &StartTaskRequest, timeout: Duration)
+        -> Result<StartTaskResponse, ControlPlaneError>;
     /// Reports the result of an attempt.
     fn report(
         &self,
         request: &ReportTaskResultRequest,
         timeout: Duration,
-    ) -> Result<ReportTaskResultResponse, PlaneError>;
+    ) -> Result<ReportTaskResultResponse, ControlPlaneError>;
     /// Sends a piece of live log. Logs are best effort.
-    fn append_log(&self, request: &AppendLogRequest) -> Result<AppendLogResponse, PlaneError>;
+    fn append_log(&self, request: &AppendLogRequest) -> Result<AppendLogResponse, ControlPlaneError>;
     /// Removes this worker's registration.
-    fn deregister(&self, request: &DeregisterRequest, timeout: Duration) -> Result<(), PlaneError>;
+    fn deregister(&self, request: &DeregisterRequest, timeout: Duration) -> Result<(), ControlPlaneError>;
     /// Stores a log and returns its artifact id. Takes at most `LOG_UPLOAD_MS`.
-    fn put_log(&self, _bytes: Vec<u8>) -> Result<String, PlaneError> {
-        Err(PlaneError::Unimplemented("this control plane does not store logs".to_owned()))
+    fn put_log(&self, _bytes: Vec<u8>) -> Result<String, ControlPlaneError> {
+        Err(ControlPlaneError::Unimplemented("this control plane does not store logs".to_owned()))
     }
     /// Returns a job. Trainers get settings from it.
-    fn job(&self, job_id: &str) -> Result<Job, PlaneError>;
+    fn job(&self, job_id: &str) -> Result<Job, ControlPlaneError>;
     /// Makes one attempt. It waits up to `wait_ms` for an assignment (round, shard).
-    fn next_shards(&self, request: &NextShardsRequest) -> Result<NextShardsResponse, PlaneError>;
+    fn next_shards(&self, request: &NextShardsRequest) -> Result<NextShardsResponse, ControlPlaneError>;
     /// Streams a model from `request.offset` and verifies each chunk. Makes one attempt.
-    fn fetch_model(&self, request: &ModelRequest, sink: ModelSink<'_>) -> Result<(), PlaneError>;
+    fn fetch_model(&self, request: &ModelRequest, sink: ModelSink<'_>) -> Result<(), ControlPlaneError>;
     /// Sends a gradient. `head` has every field but the data; `body` has `head.total_bytes` bytes.
     /// Makes one attempt.
-    fn send_gradients(&self, head: &GradientChunk, body: &mut dyn ReadSeek) -> Result<Ack, PlaneError>;
+    fn send_gradients(&self, head: &GradientChunk, body: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError>;
     /// Sends model 0 in the same way.
-    fn init_model(&self, head: &InitModelChunk, body: &mut dyn ReadSeek) -> Result<Ack, PlaneError>;
+    fn init_model(&self, head: &InitModelChunk, body: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError>;
     /// Writes an artifact into `target` and verifies it. Returns its SHA-256.
-    fn get_artifact(&self, artifact: &str, target: &mut dyn std::io::Write) -> Result<Vec<u8>, PlaneError>;
+    fn get_artifact(&self, artifact: &str, target: &mut dyn std::io::Write) -> Result<Vec<u8>, ControlPlaneError>;
     /// Stores `body` under `name`, instead of what had this name. Returns the artifact id once the data
     /// is durable. Storing the same bytes under the same name again returns the same artifact.
-    fn put_artifact(&self, name: &str, _body: &mut dyn ReadSeek) -> Result<String, PlaneError> {
-        Err(PlaneError::Unimplemented(format!(
+    fn put_artifact(&self, name: &str, _body: &mut dyn ReadSeek) -> Result<String, ControlPlaneError> {
+        Err(ControlPlaneError::Unimplemented(format!(
             "failed to store artifact {name}: this control plane does not store artifacts"
         )))
     }

@@ -66,7 +66,7 @@ pub enum HostError {
 pub(crate) struct Shared {
     pub(crate) config: WorkerConfig,
     pub(crate) task_api_address: String,
-    pub(crate) plane: Arc<dyn ControlPlane>,
+    pub(crate) control_plane: Arc<dyn ControlPlane>,
     pub(crate) table: Arc<TaskTable>,
     pub(crate) bundles: Bundles,
     pub(crate) shipper: LogShipper,
@@ -233,7 +233,7 @@ impl ProcessHost {
         config: WorkerConfig,
         dir: WorkerDir,
         task_api_address: String,
-        plane: Arc<dyn ControlPlane>,
+        control_plane: Arc<dyn ControlPlane>,
         table: Arc<TaskTable>,
         exits: Sender<Exited>,
         logger: &Logger,
@@ -259,7 +259,7 @@ impl ProcessHost {
                 set --task-user, or --worker-task-user for controld"
             );
         }
-        let shipper = LogShipper::start(plane.clone(), logger).map_err(failed)?;
+        let shipper = LogShipper::start(control_plane.clone(), logger).map_err(failed)?;
         let folder_gc = start_folder_gc(tasks_folder.clone()).map_err(failed)?;
         let guard = Guard::start(&config.shim, &notes_folder, dir.generation());
         let guard = guard.map_err(|error| {
@@ -274,7 +274,7 @@ impl ProcessHost {
             cgroups: OnceLock::new(),
             config,
             task_api_address,
-            plane,
+            control_plane,
             table,
             bundles,
             shipper,

@@ -28,7 +28,7 @@ pub mod settings;
 pub mod table;
 
 pub use config::WorkerConfig;
-pub use control_plane::{plane_of, ControlPlane, Fetch, PlaneError, ReadSeek};
+pub use control_plane::{control_plane_of, ControlPlane, ControlPlaneError, Fetch, ReadSeek};
 pub use executor::LeaseId;
 pub use host::{HostError, WorkerDir};
 pub use machine::health::look_at_gpus;

@@ -15,7 +15,7 @@ use raftgrid_proto::v1::*;
 use slog::{debug, error, info, o, warn, Logger};
 
 use crate::config::WorkerConfig;
-use crate::control_plane::{ControlPlane, PlaneError};
+use crate::control_plane::{ControlPlane, ControlPlaneError};
 use crate::executor::{Answer, Executor, Input, LeaseId, Output, Report, Settings};
 use crate::host::{Exited, Host, HostError, ProcessHost, WorkerDir};
 use crate::limits::{CALL_THREADS, CALL_TIMEOUT_MS, EVENTS_MAX};
@@ -68,7 +68,7 @@ impl Worker {
         mut config: WorkerConfig,
         dir: WorkerDir,
         task_api_address: String,
-        plane: Arc<dyn ControlPlane>,
+        control_plane: Arc<dyn ControlPlane>,
         table: Arc<TaskTable>,
         logger: &Logger,
     ) -> Result<Self, HostError> {
@@ -76,16 +76,23 @@ impl Worker {
         let logger = logger.new(o!("node_id" => config.node_id.clone()));
         let (exits_in, exits) = unbounded();
         let generation = dir.generation();
-        let host =
-            ProcessHost::new(config.clone(), dir, task_api_address, plane.clone(), table.clone(), exits_in, &logger)?;
-        Self::start_with_host(config, generation, plane, table, Box::new(host), exits, &logger)
+        let host = ProcessHost::new(
+            config.clone(),
+            dir,
+            task_api_address,
+            control_plane.clone(),
+            table.clone(),
+            exits_in,
+            &logger,
+        )?;
+        Self::start_with_host(config, generation, control_plane, table, Box::new(host), exits, &logger)
     }
 
     /// Like `start`, with a given host that sends process exits to `exits`.
     fn start_with_host(
         config: WorkerConfig,
         generation: u64,
-        plane: Arc<dyn ControlPlane>,
+        control_plane: Arc<dyn ControlPlane>,
         table: Arc<TaskTable>,
         host: Box<dyn Host>,
         exits: Receiver<Exited>,
@@ -100,7 +107,7 @@ impl Worker {
             let _ = stale.try_send(Input::Stale { lease });
         }));
         let checks = Checks::start(&config).map_err(failed)?;
-        let queues = start_call_threads(&plane, &inputs_in, &checks, logger).map_err(failed)?;
+        let queues = start_call_threads(&control_plane, &inputs_in, &checks, logger).map_err(failed)?;
         let (logger, usage) = (logger.clone(), Usage::default());
         let boot_nonce = random_u64().max(1);
         let monitor = Arc::new(Monitor::new(config.slots_or_cores() as f64, boottime_ms()));
@@ -108,7 +115,7 @@ impl Worker {
             config: config.clone(),
             boot_nonce,
             generation,
-            plane,
+            control_plane,
             host,
             queues,
             logger,
@@ -171,7 +178,7 @@ struct MainLoop {
     config: WorkerConfig,
     boot_nonce: u64,
     generation: u64,
-    plane: Arc<dyn ControlPlane>,
+    control_plane: Arc<dyn ControlPlane>,
     host: Box<dyn Host>,
     queues: CallQueues,
     logger: Logger,
@@ -286,9 +293,9 @@ impl MainLoop {
             error!(self.logger, "worker failed"; "reason" => &reason);
             return WorkerEnd::Failed(format!("node {}: {reason}", self.config.node_id));
         }
-        let mut request = DeregisterRequest { node_id: self.config.node_id.clone(), incarnation, ..Default::default() };
+        let request = DeregisterRequest { node_id: self.config.node_id.clone(), incarnation, ..Default::default() };
         if incarnation != 0 {
-            if let Err(error) = self.plane.deregister(&request, Duration::from_millis(CALL_TIMEOUT_MS)) {
+            if let Err(error) = self.control_plane.deregister(&request, Duration::from_millis(CALL_TIMEOUT_MS)) {
                 warn!(self.logger, "deregistration failed"; "error" => %error);
             }
         }
@@ -299,7 +306,7 @@ impl MainLoop {
 
 /// Starts the threads that make calls. They end when the main thread drops the queues.
 fn start_call_threads(
-    plane: &Arc<dyn ControlPlane>,
+    control_plane: &Arc<dyn ControlPlane>,
     inputs: &Sender<Input>,
     checks: &Arc<Checks>,
     logger: &Logger,
@@ -310,18 +317,18 @@ fn start_call_threads(
     let spawn = |name: &str, body: Box<dyn FnOnce() + Send>| {
         std::thread::Builder::new().name(name.to_owned()).spawn(body).map(|_| ())
     };
-    let (thread_plane, answers, thread_logger) = (plane.clone(), inputs.clone(), logger.clone());
+    let (thread_client, answers, thread_logger) = (control_plane.clone(), inputs.clone(), logger.clone());
     let checks = checks.clone();
     spawn(
         "heartbeats",
-        Box::new(move || send_heartbeats(&heartbeat_orders, thread_plane.as_ref(), &answers, &checks, &thread_logger)),
+        Box::new(move || send_heartbeats(&heartbeat_orders, thread_client.as_ref(), &answers, &checks, &thread_logger)),
     )?;
-    let (thread_plane, answers, thread_logger) = (plane.clone(), inputs.clone(), logger.clone());
+    let (thread_client, answers, thread_logger) = (control_plane.clone(), inputs.clone(), logger.clone());
     spawn(
         "polls",
         Box::new(move || {
             for request in poll_orders {
-                let tasks = match thread_plane.poll(&request) {
+                let tasks = match thread_client.poll(&request) {
                     Ok(mut response) => Some(response.take_tasks().into_vec()),
                     Err(error) => {
                         debug!(thread_logger, "poll failed"; "error" => %error);
@@ -335,13 +342,13 @@ fn start_call_threads(
         }),
     )?;
     for number in 0..CALL_THREADS {
-        let (thread_plane, answers, orders, thread_logger) =
-            (plane.clone(), inputs.clone(), call_orders.clone(), logger.clone());
+        let (thread_client, answers, orders, thread_logger) =
+            (control_plane.clone(), inputs.clone(), call_orders.clone(), logger.clone());
         spawn(
             &format!("calls-{number}"),
             Box::new(move || {
                 for order in orders {
-                    if answers.send(call(order, thread_plane.as_ref(), &thread_logger)).is_err() {
+                    if answers.send(call(order, thread_client.as_ref(), &thread_logger)).is_err() {
                         return;
                     }
                 }
@@ -353,7 +360,7 @@ fn start_call_threads(
 
 fn send_heartbeats(
     orders: &Receiver<HeartbeatCall>,
-    plane: &dyn ControlPlane,
+    control_plane: &dyn ControlPlane,
     answers: &Sender<Input>,
     checks: &Checks,
     logger: &Logger,
@@ -362,7 +369,7 @@ fn send_heartbeats(
     let mut connected = None;
     for HeartbeatCall { number, request, timeout } in orders {
         let sent_unix_ms = unix_ms();
-        let input = match plane.heartbeat(&request, timeout) {
+        let input = match control_plane.heartbeat(&request, timeout) {
             Ok(answer) => {
                 if connected != Some(true) {
                     info!(logger, "connected to the control plane"; "incarnation" => answer.get_incarnation(),
@@ -380,14 +387,14 @@ fn send_heartbeats(
                 }
                 connected = Some(false);
                 let refused = match error {
-                    PlaneError::Precondition(reason) | PlaneError::StaleLease(reason) | PlaneError::Denied(reason) => {
-                        Some(reason)
-                    }
-                    PlaneError::Unavailable(_)
-                    | PlaneError::NotFound(_)
-                    | PlaneError::Invalid(_)
-                    | PlaneError::Unimplemented(_)
-                    | PlaneError::Internal(_) => None,
+                    ControlPlaneError::Precondition(reason)
+                    | ControlPlaneError::StaleLease(reason)
+                    | ControlPlaneError::Denied(reason) => Some(reason),
+                    ControlPlaneError::Unavailable(_)
+                    | ControlPlaneError::NotFound(_)
+                    | ControlPlaneError::Invalid(_)
+                    | ControlPlaneError::Unimplemented(_)
+                    | ControlPlaneError::Internal(_) => None,
                 };
                 Input::HeartbeatFailed { number, refused }
             }
@@ -399,12 +406,13 @@ fn send_heartbeats(
 }
 
 /// Makes one attempt of a start or report call.
-fn call(order: CallOrder, plane: &dyn ControlPlane, logger: &Logger) -> Input {
+fn call(order: CallOrder, control_plane: &dyn ControlPlane, logger: &Logger) -> Input {
     let timeout = Duration::from_millis(CALL_TIMEOUT_MS);
     match order {
         CallOrder::Start(lease) => {
-            let mut request = StartTaskRequest { task_id: lease.task_id.clone(), lease_epoch: lease.epoch, ..Default::default() };
-            let answer = plane.start_task(&request, timeout).map(|_| ());
+            let request =
+                StartTaskRequest { task_id: lease.task_id.clone(), lease_epoch: lease.epoch, ..Default::default() };
+            let answer = control_plane.start_task(&request, timeout).map(|_| ());
             Input::StartAnswered { answer: to_answer(answer, &lease, "start", logger), lease }
         }
         CallOrder::Report(lease, report) => {
@@ -418,7 +426,7 @@ fn call(order: CallOrder, plane: &dyn ControlPlane, logger: &Logger) -> Input {
             request.set_infrastructure(report.node_failed);
             request.set_log_artifact(report.log_artifact);
             reach(Point::ResultBeforeReport);
-            let answer = plane.report(&request, timeout).map(|_| ());
+            let answer = control_plane.report(&request, timeout).map(|_| ());
             if answer.is_ok() {
                 reach(Point::ResultReported);
             }
@@ -427,7 +435,7 @@ fn call(order: CallOrder, plane: &dyn ControlPlane, logger: &Logger) -> Input {
     }
 }
 
-fn to_answer(result: Result<(), PlaneError>, lease: &LeaseId, what: &str, logger: &Logger) -> Answer {
+fn to_answer(result: Result<(), ControlPlaneError>, lease: &LeaseId, what: &str, logger: &Logger) -> Answer {
     let error = match result {
         Ok(()) => return Answer::Done,
         Err(error) => error,
@@ -435,9 +443,13 @@ fn to_answer(result: Result<(), PlaneError>, lease: &LeaseId, what: &str, logger
     debug!(logger, "call failed"; "call" => what, "task_id" => &lease.task_id, "epoch" => lease.epoch, "error" => %error);
     match error {
         // If the worker's token was revoked, the next heartbeat ends the worker.
-        PlaneError::Unavailable(_) | PlaneError::Internal(_) | PlaneError::Denied(_) => Answer::Unavailable,
-        PlaneError::StaleLease(_) | PlaneError::NotFound(_) => Answer::Stale,
-        PlaneError::Precondition(reason) | PlaneError::Invalid(reason) | PlaneError::Unimplemented(reason) => {
+        ControlPlaneError::Unavailable(_) | ControlPlaneError::Internal(_) | ControlPlaneError::Denied(_) => {
+            Answer::Unavailable
+        }
+        ControlPlaneError::StaleLease(_) | ControlPlaneError::NotFound(_) => Answer::Stale,
+        ControlPlaneError::Precondition(reason)
+        | ControlPlaneError::Invalid(reason)
+        | ControlPlaneError::Unimplemented(reason) => {
             warn!(logger, "call refused"; "call" => what, "task_id" => &lease.task_id, "reason" => &reason);
             Answer::Refused(reason)
         }

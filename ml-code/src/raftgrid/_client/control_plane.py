@@ -19,6 +19,7 @@ from typing import Any, Callable, Dict, List, Optional, Sequence, TypeVar, Union
 
 import grpc
 
+from .._common.backoff import backoff_s
 from .._common.limits import (
     ATTEMPT_TIMEOUT_S,
     CALL_TIMEOUT_S,
@@ -224,8 +225,7 @@ class Client:
     def _retry(self, method: str, attempt: Callable[[float], T], timeout_s: float, attempt_s: float) -> T:
         """Repeats `attempt`, which gets its timeout in seconds."""
         deadline = math.inf if self._waits else time.monotonic() + timeout_s
-        longest_pause_s = RETRY_FIRST_S
-        failures = 0
+        failures = slept = 0
         while True:
             left_s = deadline - time.monotonic()
             try:
@@ -238,6 +238,7 @@ class Client:
                 failures += 1
                 has_tried_all = failures % len(self._endpoints) == 0
                 pauses = code in _RETRIED_LATER or has_tried_all
+                longest_pause_s = backoff_s(slept, RETRY_FIRST_S, RETRY_MAX_S)
                 pause_s = _jitter.uniform(longest_pause_s / 2, longest_pause_s) if pauses else 0.0
                 pause_s += call_status.retry_after_s(error)
                 if time.monotonic() + pause_s >= deadline:
@@ -249,7 +250,7 @@ class Client:
                     _log.warning("%s is retried: %s", method, error.details())
             if pause_s:
                 time.sleep(pause_s)
-                longest_pause_s = min(longest_pause_s * 2, RETRY_MAX_S)
+                slept += 1
 
     def _raise_if_refused(self, method: str, error: grpc.RpcError) -> None:
         is_unknown = error.code() == grpc.StatusCode.UNAUTHENTICATED

@@ -127,7 +127,7 @@ class Assignment:
         return self._upload
 
     def _finish_replay(self, frame: tensor_file.File, after: ShardState) -> PushResult:
-        self.trainer.states.keep(self.info.shard, Held(after, self.info.state_artifact, is_deferred=True))
+        self.trainer.states.keep(self.info.shard, Held(after, self.info.shard_state_artifact, is_deferred=True))
         if self.info.previous_digest and self.info.previous_digest != frame.sha256():
             return PushResult(Outcome.MISMATCH, "the replay differs from the accepted gradient, so its state may, too")
         return PushResult(Outcome.DUPLICATE, "the step was replayed")

@@ -65,11 +65,11 @@ class StepInfo(NamedTuple):
     seed: int
     model_version: int
     model_digest: bytes = b""
-    state_artifact: str = ""
+    shard_state_artifact: str = ""
     rows: RowSpan = RowSpan()
     """The cursor of the shard."""
     previous_digest: bytes = b""
-    """SHA-256 of the gradient that named `state_artifact`. Empty if it isn't known."""
+    """SHA-256 of the gradient that named `shard_state_artifact`. Empty if it isn't known."""
 
     def __str__(self) -> str:
         return f"Step(round={self.round}, shard={self.shard}/{self.num_shards})"
@@ -92,7 +92,7 @@ class Backend(Protocol):
         the expected SHA-256, or empty."""
 
     def get_state(self, step: StepInfo) -> bytes:
-        """Returns the bytes of the step's `state_artifact`."""
+        """Returns the bytes of the step's `shard_state_artifact`."""
 
     def put_state(self, file: File) -> str:
         """Stores the state of a shard, and returns its id. Any thread can call it."""
@@ -106,7 +106,7 @@ class Backend(Protocol):
         frame: File,
         weight: float,
         metrics_json: str,
-        state_artifact: str,
+        shard_state_artifact: str,
         rows: Optional[RowSpan],
     ) -> PushResult:
         """Sends a gradient, with the id of its shard's state or "", and the rows that it used. Doesn't

@@ -106,7 +106,7 @@ class LocalBackend:
         return wanted, self._models[wanted]
 
     def get_state(self, step: StepInfo) -> bytes:
-        return self._states[step.state_artifact]
+        return self._states[step.shard_state_artifact]
 
     def put_state(self, file: tensor_file.File) -> str:
         state = str(next(self._state_ids))
@@ -122,7 +122,7 @@ class LocalBackend:
         frame: tensor_file.File,
         weight: float,
         metrics_json: str,
-        state_artifact: str,
+        shard_state_artifact: str,
         rows: Optional[RowSpan],
     ) -> PushResult:
         data = bytes(frame)
@@ -138,7 +138,7 @@ class LocalBackend:
             self._rejection = str(error)
             return PushResult(Outcome.REJECTED, self._rejection)
         self._accepted[step.shard] = _Accepted(weight, data, metrics_json)
-        self._state_of_shard[step.shard] = state_artifact
+        self._state_of_shard[step.shard] = shard_state_artifact
         if rows is not None:
             self._row_total, self._cursors[step.shard] = rows.total, rows.first + rows.length
         self._rejection = ""

@@ -87,13 +87,13 @@ class HeldStates:
 
     def find(self, step: StepInfo) -> Optional[Held]:
         """Returns the state before a step, or None if it must be downloaded."""
-        if not step.state_artifact:
+        if not step.shard_state_artifact:
             return Held(ShardState())
         held = self._held.get(step.shard)
-        if held is None or held.artifact == step.state_artifact:
+        if held is None or held.artifact == step.shard_state_artifact:
             return held
         # If two trainers computed the last step, the ledger may name the other one's copy.
-        if self._backend.is_same_state(held.artifact, step.state_artifact):
+        if self._backend.is_same_state(held.artifact, step.shard_state_artifact):
             return held
         del self._held[step.shard]
         return None

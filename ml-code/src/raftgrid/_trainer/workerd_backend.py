@@ -25,6 +25,7 @@ from .._client import artifacts, call_status
 from .._client.control_plane import Client, check_process, client_from_environment
 from .._client.crc32c import crc32c
 from .._client.tokens import Hidden
+from .._common.backoff import backoff_s
 from .._common.limits import (
     CORRUPT_ATTEMPTS_MAX,
     NEXT_SHARDS_WAIT_MS,
@@ -217,10 +218,10 @@ class WorkerdBackend:
             stream.cancel()
 
     def get_state(self, step: StepInfo) -> bytes:
-        state = artifacts.get(self._client(), step.state_artifact)
+        state = artifacts.get(self._client(), step.shard_state_artifact)
         if state is None:
             where = f"round {step.round}, shard {step.shard}"
-            raise RaftgridError(f"the state of {where} is missing: artifact {step.state_artifact} does not exist")
+            raise RaftgridError(f"the state of {where} is missing: artifact {step.shard_state_artifact} does not exist")
         return state
 
     def put_state(self, file: File) -> str:
@@ -242,7 +243,7 @@ class WorkerdBackend:
         frame: File,
         weight: float,
         metrics_json: str,
-        state_artifact: str,
+        shard_state_artifact: str,
         rows: Optional[RowSpan],
     ) -> PushResult:
         first: Dict[str, Any] = dict(
@@ -252,7 +253,7 @@ class WorkerdBackend:
             no_data=weight == 0.0,
             metrics_json=metrics_json.encode(),
             platform_fingerprint=platform_fingerprint(),
-            shard_state_artifact=state_artifact,
+            shard_state_artifact=shard_state_artifact,
         )
         if rows is not None:
             first["rows"] = types_pb2.RowSpan(total=rows.total, first=rows.first, count=rows.length)
@@ -344,19 +345,17 @@ class WorkerdBackend:
     def _call(self, name: str, attempt: Callable[[], T]) -> T:
         """Repeats `attempt` until it succeeds, or fails with an error that a retry can't fix."""
         check_process()
-        pause_s = RETRY_FIRST_S
-        has_warned = False
+        failures = 0
         while True:
             try:
                 return attempt()
             except grpc.RpcError as error:
                 self._raise_if_final(name, error)
-                if not has_warned:
+                if not failures:
                     _log.warning("%s is retried: %s", name, error.details())
-                    has_warned = True
                 time.sleep(call_status.retry_after_s(error))
-            time.sleep(pause_s * (0.5 + 0.5 * self._jitter.random()))
-            pause_s = min(2 * pause_s, RETRY_MAX_S)
+            time.sleep(backoff_s(failures, RETRY_FIRST_S, RETRY_MAX_S) * (0.5 + 0.5 * self._jitter.random()))
+            failures += 1
 
     def _raise_if_final(self, name: str, error: grpc.RpcError) -> None:
         code, details = error.code(), error.details() or ""

@@ -26,6 +26,7 @@ import grpc
 from .._client import call_status
 from .._client.access_file import Access, given_endpoints
 from .._client.control_plane import Client
+from .._common.backoff import backoff_s
 from .._common.services import Service
 from .._generated import task_pb2, types_pb2
 from .._generated.wire_limits import HEARTBEAT_DEFAULT_MS, LEASE_TTL_DEFAULT_MS
@@ -236,7 +237,7 @@ class Node:
                     advice = "get an invitation with `gridctl node invite`, and start with --join FILE"
                     return self._fail(f"access is denied: {error.details()}; for a worker, {advice}")
                 failures += 1
-                pause_s = min(0.025 * 2 ** min(failures, 8), self._interval_s)
+                pause_s = backoff_s(min(failures, 8), 0.025, self._interval_s)
             else:
                 failures = 0
                 self._handle_response(response, tasks, sent_at)

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 use raftgrid_proto::v1::*;
 use raftgrid_worker::control_plane::ModelSink;
-use raftgrid_worker::{ControlPlane, LeaseId, PlaneError, ReadSeek, WorkerConfig};
+use raftgrid_worker::{ControlPlane, ControlPlaneError, LeaseId, ReadSeek, WorkerConfig};
 use sha2::{Digest, Sha256};
 
 /// Timeout for everything that a test waits for.
@@ -47,12 +47,12 @@ pub(crate) struct Script {
 
 /// The scripted control plane.
 #[derive(Default)]
-pub(crate) struct Plane {
+pub(crate) struct FakeControlPlane {
     script: Mutex<Script>,
     changed: Condvar,
 }
 
-impl Plane {
+impl FakeControlPlane {
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Script) -> T) -> T {
         let result = change(&mut self.script.lock());
         self.changed.notify_all();
@@ -80,12 +80,12 @@ impl Plane {
 /// So long that a pause of the machine fences no task.
 const TTL_MS: u32 = 600_000;
 
-impl ControlPlane for Plane {
-    fn heartbeat(&self, request: &HeartbeatRequest, _: Duration) -> Result<HeartbeatResponse, PlaneError> {
+impl ControlPlane for FakeControlPlane {
+    fn heartbeat(&self, request: &HeartbeatRequest, _: Duration) -> Result<HeartbeatResponse, ControlPlaneError> {
         self.change(|script| {
             script.heartbeats.push(request.clone());
             if script.silent {
-                return Err(PlaneError::Unavailable("silent".to_owned()));
+                return Err(ControlPlaneError::Unavailable("silent".to_owned()));
             }
             let mut response = HeartbeatResponse::new();
             response.set_acknowledged(true);
@@ -97,7 +97,7 @@ impl ControlPlane for Plane {
             Ok(response)
         })
     }
-    fn poll(&self, request: &PollTaskRequest) -> Result<PollTaskResponse, PlaneError> {
+    fn poll(&self, request: &PollTaskRequest) -> Result<PollTaskResponse, ControlPlaneError> {
         let deadline = Instant::now() + Duration::from_millis(u64::from(request.wait_ms));
         let mut script = self.script.lock();
         while script.tasks.is_empty() && Instant::now() < deadline {
@@ -108,15 +108,19 @@ impl ControlPlane for Plane {
         response.set_tasks(script.tasks.drain(..count).collect());
         Ok(response)
     }
-    fn start_task(&self, request: &StartTaskRequest, _: Duration) -> Result<StartTaskResponse, PlaneError> {
+    fn start_task(&self, request: &StartTaskRequest, _: Duration) -> Result<StartTaskResponse, ControlPlaneError> {
         self.change(|script| script.started.push((request.task_id.clone(), request.lease_epoch)));
         Ok(StartTaskResponse::new())
     }
-    fn report(&self, request: &ReportTaskResultRequest, _: Duration) -> Result<ReportTaskResultResponse, PlaneError> {
+    fn report(
+        &self,
+        request: &ReportTaskResultRequest,
+        _: Duration,
+    ) -> Result<ReportTaskResultResponse, ControlPlaneError> {
         self.change(|script| script.reports.push(request.clone()));
         Ok(ReportTaskResultResponse::new())
     }
-    fn append_log(&self, request: &AppendLogRequest) -> Result<AppendLogResponse, PlaneError> {
+    fn append_log(&self, request: &AppendLogRequest) -> Result<AppendLogResponse, ControlPlaneError> {
         self.change(|script| {
             let log = script.logs.entry(request.lease_epoch).or_default();
             assert_eq!(request.offset, log.len() as u64, "pieces arrive in order");
@@ -124,11 +128,11 @@ impl ControlPlane for Plane {
         });
         Ok(AppendLogResponse::new())
     }
-    fn deregister(&self, _: &DeregisterRequest, _: Duration) -> Result<(), PlaneError> {
+    fn deregister(&self, _: &DeregisterRequest, _: Duration) -> Result<(), ControlPlaneError> {
         self.change(|script| script.deregistered = true);
         Ok(())
     }
-    fn put_log(&self, bytes: Vec<u8>) -> Result<String, PlaneError> {
+    fn put_log(&self, bytes: Vec<u8>) -> Result<String, ControlPlaneError> {
         assert!(!bytes.starts_with(b"panic now"), "the test asks for a panic in the thread of the attempt");
         Ok(self.change(|script| {
             let id = format!("log-{}", script.kept.len());
@@ -136,35 +140,35 @@ impl ControlPlane for Plane {
             id
         }))
     }
-    fn job(&self, _: &str) -> Result<Job, PlaneError> {
+    fn job(&self, _: &str) -> Result<Job, ControlPlaneError> {
         Ok(self.change(|script| script.job.clone()))
     }
-    fn next_shards(&self, _: &NextShardsRequest) -> Result<NextShardsResponse, PlaneError> {
-        Err(PlaneError::Unimplemented("not in this test".to_owned()))
+    fn next_shards(&self, _: &NextShardsRequest) -> Result<NextShardsResponse, ControlPlaneError> {
+        Err(ControlPlaneError::Unimplemented("not in this test".to_owned()))
     }
-    fn fetch_model(&self, _: &ModelRequest, _: ModelSink<'_>) -> Result<(), PlaneError> {
-        Err(PlaneError::Unimplemented("not in this test".to_owned()))
+    fn fetch_model(&self, _: &ModelRequest, _: ModelSink<'_>) -> Result<(), ControlPlaneError> {
+        Err(ControlPlaneError::Unimplemented("not in this test".to_owned()))
     }
-    fn send_gradients(&self, _: &GradientChunk, _: &mut dyn ReadSeek) -> Result<Ack, PlaneError> {
-        Err(PlaneError::Unimplemented("not in this test".to_owned()))
+    fn send_gradients(&self, _: &GradientChunk, _: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError> {
+        Err(ControlPlaneError::Unimplemented("not in this test".to_owned()))
     }
-    fn init_model(&self, _: &InitModelChunk, _: &mut dyn ReadSeek) -> Result<Ack, PlaneError> {
-        Err(PlaneError::Unimplemented("not in this test".to_owned()))
+    fn init_model(&self, _: &InitModelChunk, _: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError> {
+        Err(ControlPlaneError::Unimplemented("not in this test".to_owned()))
     }
-    fn get_artifact(&self, artifact: &str, target: &mut dyn Write) -> Result<Vec<u8>, PlaneError> {
+    fn get_artifact(&self, artifact: &str, target: &mut dyn Write) -> Result<Vec<u8>, ControlPlaneError> {
         let bytes = self.change(|script| {
             script.artifact_fetches += 1;
             script.artifact.clone()
         });
         if bytes.is_empty() {
-            return Err(PlaneError::NotFound(artifact.to_owned()));
+            return Err(ControlPlaneError::NotFound(artifact.to_owned()));
         }
-        target.write_all(&bytes).map_err(|error| PlaneError::Internal(error.to_string()))?;
+        target.write_all(&bytes).map_err(|error| ControlPlaneError::Internal(error.to_string()))?;
         Ok(Sha256::digest(&bytes).to_vec())
     }
-    fn put_artifact(&self, name: &str, body: &mut dyn ReadSeek) -> Result<String, PlaneError> {
+    fn put_artifact(&self, name: &str, body: &mut dyn ReadSeek) -> Result<String, ControlPlaneError> {
         if self.change(|script| script.failed_uploads.as_mut().map(|count| *count += 1)).is_some() {
-            return Err(PlaneError::Unavailable("there is no leader".to_owned()));
+            return Err(ControlPlaneError::Unavailable("there is no leader".to_owned()));
         }
         let mut bytes = Vec::new();
         body.rewind().and_then(|()| body.read_to_end(&mut bytes)).expect("readable");
@@ -213,8 +217,8 @@ pub(crate) fn silent() -> slog::Logger {
     raftgrid_telemetry::silent()
 }
 
-pub(crate) fn plane() -> Arc<Plane> {
-    Arc::new(Plane::default())
+pub(crate) fn control_plane() -> Arc<FakeControlPlane> {
+    Arc::new(FakeControlPlane::default())
 }
 
 /// Whether a process is running. Zombies don't count.

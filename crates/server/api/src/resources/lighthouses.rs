@@ -136,10 +136,10 @@ impl Drop for DraftGuard<'_> {
     }
 }
 
-/// Makes room for a lighthouse of `group`, and returns the one that had its place.
+/// Makes room for a lighthouse of `group`, and returns the one that had its slot.
 ///
-/// If all places are taken, the largest group loses its least recently used lighthouse. It must keep
-/// at least as many as `group` then has, or the two would take the place from each other in turns.
+/// If all slots are taken, the largest group loses its least recently used lighthouse. It must keep
+/// at least as many as `group` then has, or the two would take the slot from each other in turns.
 fn make_room(hosted: &mut BTreeMap<LighthouseId, Hosted>, group: &str) -> Answer<Option<Hosted>> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for id in hosted.keys() {
@@ -213,6 +213,6 @@ mod tests {
         assert_eq!(added, [256, 256, 170, 128]);
         let kept = groups.map(|group| names.clone().filter(|name| lighthouses.contains(&id(1, group, *name))).count());
         assert_eq!(kept, [128; 4]);
-        assert!(!add(id(1, "a", GROUP_LIGHTHOUSES_MAX)), "no group takes a place back");
+        assert!(!add(id(1, "a", GROUP_LIGHTHOUSES_MAX)), "no group takes a slot back");
     }
 }

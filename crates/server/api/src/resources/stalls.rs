@@ -52,7 +52,7 @@ impl StallWatch {
     /// Like `run`, for a step that may take longer.
     pub(crate) async fn run_for<F: Future + Unpin>(&self, limit: Duration, mut step: F) -> Option<F::Output> {
         let deadline = Instant::now() + limit;
-        let mut place = Place { waiting: &self.waiting, key: None };
+        let mut registration = Registration { waiting: &self.waiting, key: None };
         poll_fn(|cx| {
             if let Poll::Ready(output) = Pin::new(&mut step).poll(cx) {
                 return Poll::Ready(Some(output));
@@ -60,7 +60,7 @@ impl StallWatch {
             if Instant::now() >= deadline {
                 return Poll::Ready(None);
             }
-            place.wait(deadline, cx.waker().clone());
+            registration.wait(deadline, cx.waker().clone());
             Poll::Pending
         })
         .await
@@ -76,13 +76,13 @@ fn wake_due(waiting: &Waiting) {
     due.into_values().for_each(Waker::wake);
 }
 
-/// The place of a transfer among those that wait.
-struct Place<'a> {
+/// The registration of a transfer among those that wait.
+struct Registration<'a> {
     waiting: &'a Waiting,
     key: Option<(Instant, u64)>,
 }
 
-impl Place<'_> {
+impl Registration<'_> {
     fn wait(&mut self, deadline: Instant, waker: Waker) {
         let mut waiting = self.waiting.lock();
         let key = *self.key.get_or_insert_with(|| {
@@ -93,7 +93,7 @@ impl Place<'_> {
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for Registration<'_> {
     fn drop(&mut self) {
         if let Some(key) = self.key {
             self.waiting.lock().remove(&key);
@@ -113,7 +113,7 @@ mod tests {
         let watch = StallWatch::new(Duration::from_millis(40), &logger);
         assert_eq!(block_on(watch.run(pending::<()>())), None);
         assert_eq!(block_on(watch.run(ready(1))), Some(1));
-        assert!(watch.waiting.lock().is_empty(), "no place is left over");
+        assert!(watch.waiting.lock().is_empty(), "no registration is left over");
         let patient = StallWatch::new(Duration::from_secs(3_600), &logger);
         let (sender, receiver) = futures::channel::oneshot::channel();
         let other = std::thread::spawn(move || sender.send(7));

@@ -32,7 +32,7 @@ fn gradient(node: &TestServer, chunks: Vec<GradientChunk>) -> Result<Ack, RpcSta
 fn gradient_chunks(data: &[u8]) -> Vec<GradientChunk> {
     let mut all: Vec<GradientChunk> = Vec::new();
     for (offset, piece, crc32c) in chunks(data, 0) {
-        let mut chunk = GradientChunk { offset, data: piece.to_vec(), crc32c, ..Default::default() };
+        let chunk = GradientChunk { offset, data: piece.to_vec(), crc32c, ..Default::default() };
         all.push(chunk);
     }
     all[0].set_job_id("digits".to_owned());
@@ -131,7 +131,7 @@ fn a_model_is_streamed_in_checked_chunks_and_can_be_resumed() {
     let data = content(3 * 1024 * 1024 + 9);
     node.replica.state().models.insert("digits".to_owned(), data.clone());
     let get = |offset: u64| -> Vec<ModelChunk> {
-        let mut request = ModelRequest { job_id: "digits".to_owned(), offset, ..Default::default() };
+        let request = ModelRequest { job_id: "digits".to_owned(), offset, ..Default::default() };
         let stream = node.client.server_streaming(&methods::GET_MODEL.method, &request, option()).expect("started");
         block_on(stream.try_collect()).expect("streamed")
     };
@@ -172,7 +172,7 @@ fn an_artifact_is_stored_and_an_unknown_one_is_not_found() {
     let put = block_on(receiver).expect("durable");
     assert_eq!((put.get_artifact_id(), put.get_digest()), ("77", Sha256::digest(&data).as_slice()));
     assert_eq!(node.replica.state().finished[0].0, "bundle:bundle-1");
-    let mut request = GetArtifactRequest { artifact: "nothing".to_owned(), ..Default::default() };
+    let request = GetArtifactRequest { artifact: "nothing".to_owned(), ..Default::default() };
     let stream = node.client.server_streaming(&methods::GET_ARTIFACT.method, &request, option()).expect("started");
     let status = block_on(stream.try_collect::<Vec<ArtifactChunk>>()).map_err(status_of).expect_err("unknown");
     assert_eq!(status.code(), RpcStatusCode::NOT_FOUND);
@@ -181,7 +181,7 @@ fn an_artifact_is_stored_and_an_unknown_one_is_not_found() {
 #[test]
 fn a_replica_without_a_leader_does_not_answer_that_an_artifact_is_unknown() {
     let node = start(1, 0);
-    let mut request = GetArtifactRequest { artifact: "77".to_owned(), ..Default::default() };
+    let request = GetArtifactRequest { artifact: "77".to_owned(), ..Default::default() };
     let stream = node.client.server_streaming(&methods::GET_ARTIFACT.method, &request, option()).expect("started");
     let status = block_on(stream.try_collect::<Vec<ArtifactChunk>>()).map_err(status_of).expect_err("unknown");
     assert_eq!(status.code(), RpcStatusCode::UNAVAILABLE);
@@ -189,7 +189,7 @@ fn a_replica_without_a_leader_does_not_answer_that_an_artifact_is_unknown() {
 }
 
 #[test]
-fn uploads_that_send_nothing_more_free_their_places() {
+fn uploads_that_send_nothing_more_free_their_permits() {
     let node = start_with(1, 1, Duration::from_millis(200));
     let data = content(2 * 1024 * 1024);
     let stalled: Vec<_> = (0..limits::UPLOADS_MAX)
@@ -226,7 +226,7 @@ fn a_download_that_is_not_read_is_ended() {
     let node = start_with(1, 1, Duration::from_millis(200));
     node.replica.state().models.insert("digits".to_owned(), content(24 * 1024 * 1024));
     let ended = (0..100).any(|_| {
-        let mut request = ModelRequest { job_id: "digits".to_owned(), ..Default::default() };
+        let request = ModelRequest { job_id: "digits".to_owned(), ..Default::default() };
         let mut stream = node.client.server_streaming(&methods::GET_MODEL.method, &request, option()).expect("started");
         let Ok(first) = block_on(stream.try_next()) else { return false };
         assert!(first.is_some());

@@ -13,7 +13,7 @@ use raftgrid_fake_replica::{option, start_with};
 use raftgrid_state_machine::KvWrite;
 
 #[test]
-fn a_client_that_does_not_read_loses_its_place() {
+fn a_client_that_does_not_read_loses_its_permit() {
     let node = start_with(1, 1, Duration::from_millis(200));
     for at in 0..300 {
         let put = KvWrite::put(format!("k{at}"), vec![0; 120_000]);

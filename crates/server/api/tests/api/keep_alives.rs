@@ -7,7 +7,7 @@ use raftgrid_rpc::methods;
 use raftgrid_fake_replica::*;
 
 #[test]
-fn a_stream_that_renews_leases_needs_no_place_of_a_watch() {
+fn a_stream_that_renews_leases_needs_no_permit_of_a_watch() {
     let node = start(1, 1);
     let method = &methods::ETCD_LEASE_KEEP_ALIVE.method;
     let (mut sink, mut stream) = node.client.duplex_streaming(method, option()).expect("started");

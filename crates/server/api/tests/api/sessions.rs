@@ -62,7 +62,7 @@ fn the_answers_of_a_batch_have_the_order_of_its_calls() {
 #[test]
 fn a_task_can_be_submitted_started_and_reported_in_sessions() {
     let node = start(1, 1);
-    let mut described = Node { node_id: "w".to_owned(), ..Default::default() };
+    let described = Node { node_id: "w".to_owned(), ..Default::default() };
     let register = RegisterNode { node: Some(described).into(), boot_nonce: 1, ..RegisterNode::default() };
     node.replica.apply(raftgrid_state_machine::command(Command_oneof_kind::register_node(register)));
     converse(&node, vec![batch(1, vec![named("t")])]);
@@ -130,7 +130,7 @@ fn a_batch_with_too_many_calls_has_no_effect() {
 }
 
 #[test]
-fn abandoned_sessions_free_their_places() {
+fn abandoned_sessions_free_their_permits() {
     let node = start(1, 1);
     for round in 0..50 {
         let (mut sink, mut stream) = node.client.duplex_streaming(&methods::SESSION.method, option()).expect("started");

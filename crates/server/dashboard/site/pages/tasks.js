@@ -4,7 +4,7 @@ import { badge, card, code, detail, empty, filters, heading, link, pagedTable, t
 
 export const TASKS = { method: 'TaskService/ListTasks', field: 'tasks' };
 
-const FILTERS = { PENDING: 'Waiting', RUNNING: 'Running', COMPLETED: 'Succeeded', FAILED: 'Failed' };
+const FILTERS = { PENDING: 'Waiting', RUNNING: 'Running', COMPLETED: 'Completed', FAILED: 'Failed' };
 const TONES = { ASSIGNED: 'busy', RUNNING: 'busy', COMPLETED: 'good', FAILED: 'bad' };
 const PHASE_NAMES = {
   PHASE_LEASED: 'starting', PHASE_ACTIVE: 'running', PHASE_ERROR: 'failed', PHASE_RETRIES_EXHAUSTED: 'failed',

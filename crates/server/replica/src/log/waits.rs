@@ -75,7 +75,7 @@ mod tests {
         let (answer, answered) = unbounded();
         waits
             .slot()
-            .expect("the queue has a free place")
+            .expect("the queue has a free permit")
             .run(Box::new(move || answer.send(()).expect("the test listens")));
         answered.recv().expect("it ran while the others waited");
         assert!(resumed.is_empty());

@@ -149,7 +149,7 @@ impl Upload for PendingUpload {
         };
         reach(Point::UploadReceived);
         match self.uploads.waits.slot() {
-            Ok(place) => place.run(Box::new(move || self.commit(digest, done))),
+            Ok(permit) => permit.run(Box::new(move || self.commit(digest, done))),
             Err(full) => done(Err(full)),
         }
     }

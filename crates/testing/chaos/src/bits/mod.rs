@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::{bail, Context, Result};
-use raftgrid_crashpoint::{Point, PLACES};
+use raftgrid_crashpoint::{Point, POINTS};
 
 use plan::Kind;
 use python::PythonPoint;
@@ -128,7 +128,7 @@ impl Tally {
     /// Returns what was planned but never happened. The campaign would prove nothing about it.
     fn missing(&self) -> Vec<String> {
         let hits = |point: &Point| self.hits.get(point).copied().unwrap_or(0);
-        let points = PLACES.iter().filter(|place| self.armed.contains(&place.point) && hits(&place.point) == 0);
+        let points = POINTS.iter().filter(|place| self.armed.contains(&place.point) && hits(&place.point) == 0);
         let mut missing: Vec<String> =
             points.map(|place| format!("the crash point {} was armed but never reached", place.name)).collect();
         let python = PythonPoint::ALL.iter().filter(|point| self.python.get(point) == Some(&(true, 0)));

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use raftgrid_crashpoint::{Owner, Point, PLACES};
+use raftgrid_crashpoint::{Owner, Point, POINTS};
 
 use super::python::PythonPoint;
 use crate::random::Rng;
@@ -96,7 +96,7 @@ pub fn reached(point: Point) -> (ReachedWhen, u64) {
 
 /// The plan of a run.
 #[derive(Clone, Debug)]
-pub struct CrashPlan {
+pub struct CrashSchedule {
     /// The run's number, from 1.
     pub number: u64,
     /// Number of workers, and of the job's trainers.
@@ -122,7 +122,7 @@ struct Deck {
 
 impl Deck {
     fn for_owner(owner: Owner) -> Self {
-        let all = PLACES.iter().filter(|place| place.owner == owner).map(|place| place.point).collect();
+        let all = POINTS.iter().filter(|place| place.owner == owner).map(|place| place.point).collect();
         Self { all, left: Vec::new() }
     }
 
@@ -148,7 +148,7 @@ impl Deck {
 }
 
 /// Returns the plans of a campaign. `rounds` is the job's number of rounds.
-pub fn campaign(seed: u64, runs: u64, rounds: u64, short: bool) -> Vec<CrashPlan> {
+pub fn campaign(seed: u64, runs: u64, rounds: u64, short: bool) -> Vec<CrashSchedule> {
     let mut rng = Rng::new(seed, 40);
     let (mut replica_deck, mut worker_deck) = (Deck::for_owner(Owner::Controld), Deck::for_owner(Owner::Workerd));
     let mut plans = Vec::new();
@@ -174,7 +174,7 @@ pub fn campaign(seed: u64, runs: u64, rounds: u64, short: bool) -> Vec<CrashPlan
             .map(|at| (early_round(&mut rng), PythonPoint::ALL[at]))
             .collect();
         python.sort();
-        plans.push(CrashPlan {
+        plans.push(CrashSchedule {
             number,
             workers: WORKERS[(number - 1) as usize % WORKERS.len()],
             replicas: if number % FIVE_REPLICAS_EVERY == 0 { 5 } else { 3 },
@@ -196,7 +196,7 @@ mod tests {
     fn forty_runs_arm_every_point_at_least_twice() {
         for seed in 1..50 {
             let plans = campaign(seed, 40, 40, false);
-            for place in PLACES {
+            for place in POINTS {
                 let armed = plans.iter().flat_map(|plan| plan.replica_points.iter().chain(&plan.worker_points));
                 let count = armed.filter(|point| **point == place.point).count();
                 assert!(count >= 2, "seed {seed}: {} is armed {count} times", place.name);

@@ -19,7 +19,7 @@ use raftgrid_rpc::methods::GET_JOB;
 use raftgrid_state_machine::CLUSTER_VERSION;
 
 use super::account::{self, Account};
-use super::plan::{reached, CrashPlan, Kind, ReachedWhen};
+use super::plan::{reached, CrashSchedule, Kind, ReachedWhen};
 use super::processes::{ArmedPoint, ExitCause, Processes, Target};
 use super::python::{self, KillOrders, PythonPoint};
 use super::{Tools, JOB, SETTINGS};
@@ -53,7 +53,7 @@ struct Progress {
 }
 
 /// Runs the plan, with all files in `dir`.
-pub fn run(tools: &Tools, plan: &CrashPlan, dir: &Path, job: &Path) -> Result<Outcome> {
+pub fn run(tools: &Tools, plan: &CrashSchedule, dir: &Path, job: &Path) -> Result<Outcome> {
     std::fs::create_dir_all(dir).with_context(|| format!("failed to make {}", dir.display()))?;
     let config = dir.join("controld.toml");
     std::fs::write(&config, SETTINGS).context("failed to write the settings")?;
@@ -90,7 +90,7 @@ pub fn run(tools: &Tools, plan: &CrashPlan, dir: &Path, job: &Path) -> Result<Ou
 }
 
 struct Run<'a> {
-    plan: CrashPlan,
+    plan: CrashSchedule,
     cluster: &'a Cluster,
     processes: Processes<'a>,
     kill_orders: KillOrders,
@@ -393,7 +393,7 @@ fn run_client(
     }
     doing("training");
     let client = Client::new(ClientConfig::new(endpoints)).context("failed to make a client")?;
-    let mut request = GetJobRequest { job_id: JOB.to_owned(), ..Default::default() };
+    let request = GetJobRequest { job_id: JOB.to_owned(), ..Default::default() };
     while !stopped() {
         std::thread::sleep(CHECK_PAUSE);
         // There may be no leader at the moment.
@@ -430,7 +430,7 @@ pub fn submit(tools: &Tools, endpoints: &[String], job: &Path, workers: usize) -
 
 /// Runs the job without faults, with one worker.
 pub fn undisturbed(tools: &Tools, dir: &Path, job: &Path, seed: u64) -> Result<Outcome> {
-    let plan = CrashPlan {
+    let plan = CrashSchedule {
         number: 0,
         workers: 1,
         replicas: 3,

@@ -1,9 +1,9 @@
 //! Formats the tables that are printed at the end, and a line for each run.
 
 use comfy_table::{presets::UTF8_HORIZONTAL_ONLY, Table};
-use raftgrid_crashpoint::PLACES;
+use raftgrid_crashpoint::POINTS;
 
-use super::plan::{CrashPlan, Kind};
+use super::plan::{CrashSchedule, Kind};
 use super::python::PythonPoint;
 use super::run::Outcome;
 use super::Tally;
@@ -12,7 +12,7 @@ use super::Tally;
 const DIGEST_SHOWN: usize = 16;
 
 /// Returns a line for a finished run.
-pub(super) fn line(plan: &CrashPlan, outcome: Option<&Outcome>) -> String {
+pub(super) fn line(plan: &CrashSchedule, outcome: Option<&Outcome>) -> String {
     let names =
         |points: &[raftgrid_crashpoint::Point]| points.iter().map(|point| point.name()).collect::<Vec<_>>().join(" ");
     let head = format!(
@@ -36,7 +36,7 @@ pub(super) fn line(plan: &CrashPlan, outcome: Option<&Outcome>) -> String {
 }
 
 /// Returns the table of all runs.
-pub(super) fn runs(rows: &[(CrashPlan, Option<Outcome>)]) -> String {
+pub(super) fn runs(rows: &[(CrashSchedule, Option<Outcome>)]) -> String {
     let mut table = Table::new();
     table.load_preset(UTF8_HORIZONTAL_ONLY);
     table.set_header([
@@ -86,7 +86,7 @@ pub(super) fn points(tally: &Tally) -> String {
     let mut table = Table::new();
     table.load_preset(UTF8_HORIZONTAL_ONLY);
     table.set_header(["point", "program", "crashes", "state at this point"]);
-    for place in PLACES.iter().filter(|place| tally.armed.contains(&place.point)) {
+    for place in POINTS.iter().filter(|place| tally.armed.contains(&place.point)) {
         table.add_row([
             place.name.to_owned(),
             place.owner.to_string(),
@@ -103,10 +103,10 @@ pub(super) fn points(tally: &Tally) -> String {
         }
     }
     let armed = tally.armed.len() + tally.python.values().filter(|(ordered, _)| *ordered).count();
-    let reached = PLACES.iter().filter(|place| hits(place.point) > 0).count() + python;
+    let reached = POINTS.iter().filter(|place| hits(place.point) > 0).count() + python;
     let kills: Vec<String> =
         Kind::ALL.iter().map(|kind| format!("{kind} {}", tally.kills.get(kind).copied().unwrap_or(0))).collect();
-    let all = PLACES.len() + PythonPoint::ALL.len();
+    let all = POINTS.len() + PythonPoint::ALL.len();
     format!(
         "{table}\ncrash points reached: {reached} of {armed} armed ({all} exist); random kills: {}",
         kills.join(", ")

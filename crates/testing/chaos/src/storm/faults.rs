@@ -1,7 +1,7 @@
 //! Injects the faults of a storm, ends them, and measures when killed trainers are back.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use rustix::process::Signal;
@@ -115,7 +115,7 @@ impl<'a> Faults<'a> {
 
     fn record(&mut self, kind: Kind, victim: usize, lasts: Duration) {
         *self.tally.faults.entry(kind).or_default() += 1;
-        let at_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
+        let at_ms = raftgrid_os::clock::unix_time().as_millis() as i64;
         self.tally.hits.push(Hit { kind, victim, at_ms, lasts_ms: lasts.as_millis() as i64 });
     }
 

@@ -1,6 +1,6 @@
 //! `gridctl token`: the tokens of users and workers, and invitations.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use indicatif::HumanDuration;
 use raftgrid_client::Client;
@@ -103,7 +103,7 @@ pub(super) fn token_json(token: &TokenInfo) -> Value {
 
 /// Returns `never` for 0, and otherwise a text such as `in 3 days` or `5 min ago`.
 pub(super) fn expiry(unix_ms: u64) -> String {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now = raftgrid_os::clock::unix_time();
     match Duration::from_millis(unix_ms).checked_sub(now) {
         _ if unix_ms == 0 => "never".to_owned(),
         Some(left) => format!("in {}", HumanDuration(left)),

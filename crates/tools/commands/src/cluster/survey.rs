@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use protobuf::Message;
 use raftgrid_client::{Client, ClientError};
@@ -52,7 +52,7 @@ pub(super) struct Metrics {
 
 impl Metrics {
     fn fetch(client: &Client, endpoint: &str, timeout: Duration) -> Answer<Self> {
-        let now_ms = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as f64;
+        let now_ms = || raftgrid_os::clock::unix_time().as_millis() as f64;
         let asked_ms = now_ms();
         let answer = client.call_on(endpoint, &rpc::CLUSTER_STATS, &StatsRequest::new(), timeout).map_err(cause)?;
         Self::from_stats(&answer, asked_ms, now_ms())
@@ -167,7 +167,7 @@ pub(super) fn collect(context: &Context, client: Client) -> Result<(Survey, Read
 
     let quorum = reader.call(&rpc::CLUSTER_VERIFY_LEADER, &VerifyLeaderRequest::new()).map(drop);
     let nodes = read_pages(|token| {
-        let mut request = ListNodesRequest { consistency: Consistency::LOCAL, page_token: token, ..Default::default() };
+        let request = ListNodesRequest { consistency: Consistency::LOCAL, page_token: token, ..Default::default() };
         let mut page = reader.call(&rpc::LIST_NODES, &request)?;
         Ok((page.take_nodes().into_vec(), page.take_next_page_token()))
     });

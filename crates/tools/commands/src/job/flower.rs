@@ -2,7 +2,7 @@
 //! ml-code/src/raftgrid/flower.
 
 use std::path::{Path, PathBuf};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
 use raftgrid_client::Client;
 use raftgrid_proto::v1::LogChunk;
@@ -133,9 +133,8 @@ fn job_file(args: &Run) -> Result<JobFile> {
         text.push_str(&section(&format!("supernode-{node}"), &format!(", node = {node}")));
     }
     let mut file = raftgrid_job_files::parse(&text, Path::new("."), &args.settings)?;
-    file.spec.name = args.name.clone().unwrap_or_else(|| {
-        format!("flower-{}", SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs())
-    });
+    file.spec.name =
+        args.name.clone().unwrap_or_else(|| format!("flower-{}", raftgrid_os::clock::unix_time().as_secs()));
     let shared = file.spec.get_task().clone();
     if let Some(server) = file.spec.mut_dag().iter_mut().find(|task| task.get_name() == SERVER_TASK) {
         if !server.has_spec() {

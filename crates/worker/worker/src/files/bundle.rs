@@ -19,7 +19,7 @@ use raftgrid_proto::exit_code;
 use raftgrid_proto::limits::{BUNDLE_DEPTH_MAX, BUNDLE_ENTRIES_MAX, BUNDLE_UNPACKED_BYTES_MAX};
 
 use super::folders;
-use crate::control_plane::{ControlPlane, PlaneError};
+use crate::control_plane::{ControlPlane, ControlPlaneError};
 use crate::limits::BUNDLES_KEPT;
 use crate::process::task_data::SetupError;
 
@@ -125,7 +125,7 @@ impl Bundles {
         &self,
         group: &str,
         artifact: &str,
-        plane: &dyn ControlPlane,
+        control_plane: &dyn ControlPlane,
         target: &Path,
     ) -> Result<String, SetupError> {
         let slot = self.slot(&format!("{group}/{artifact}"));
@@ -134,7 +134,7 @@ impl Bundles {
             let mut slot = slot.lock();
             let source = match slot.clone().filter(|folder| folder.is_dir()) {
                 Some(source) => source,
-                None => slot.insert(self.fetch(artifact, plane)?).clone(),
+                None => slot.insert(self.fetch(artifact, control_plane)?).clone(),
             };
             drop(slot);
             copy_tree(&source, target).map_err(|error| {
@@ -172,16 +172,16 @@ impl Bundles {
         }
     }
 
-    fn fetch(&self, artifact: &str, plane: &dyn ControlPlane) -> Result<PathBuf, SetupError> {
+    fn fetch(&self, artifact: &str, control_plane: &dyn ControlPlane) -> Result<PathBuf, SetupError> {
         let disk_error = |error: std::io::Error| {
             SetupError::new(exit_code::OS, format!("failed to store the bundle on this worker: {error}"))
         };
         let mut file = tempfile::tempfile_in(&self.folder).map_err(disk_error)?;
-        let digest = plane.get_artifact(artifact, &mut file).map_err(|error| match error {
-            PlaneError::NotFound(_) => {
+        let digest = control_plane.get_artifact(artifact, &mut file).map_err(|error| match error {
+            ControlPlaneError::NotFound(_) => {
                 SetupError::new(exit_code::NO_INPUT, format!("bundle {artifact} does not exist"))
             }
-            PlaneError::Denied(why) => SetupError::new(exit_code::NO_INPUT, format!("bundle {artifact}: {why}")),
+            ControlPlaneError::Denied(why) => SetupError::new(exit_code::NO_INPUT, format!("bundle {artifact}: {why}")),
             other => SetupError::new(exit_code::TRY_AGAIN, format!("failed to fetch bundle {artifact}: {other}")),
         })?;
         file.seek(SeekFrom::Start(0)).map_err(disk_error)?;

@@ -133,7 +133,7 @@ pub(crate) struct LogShipper {
 }
 
 impl LogShipper {
-    pub(crate) fn start(plane: Arc<dyn ControlPlane>, logger: &Logger) -> std::io::Result<Self> {
+    pub(crate) fn start(control_plane: Arc<dyn ControlPlane>, logger: &Logger) -> std::io::Result<Self> {
         let shipper = Self { active: Arc::new(Mutex::new(Vec::new())), stop: Arc::new(AtomicBool::new(false)) };
         let (active, stop) = (shipper.active.clone(), shipper.stop.clone());
         let logger = logger.new(o!("part" => "logs"));
@@ -142,7 +142,7 @@ impl LogShipper {
                 // Make the calls without the lock, so that a new attempt doesn't wait for them.
                 let batch = std::mem::take(&mut *active.lock());
                 let kept: Vec<Active> =
-                    batch.into_iter().filter_map(|one| ship(one, plane.as_ref(), &logger)).collect();
+                    batch.into_iter().filter_map(|one| ship(one, control_plane.as_ref(), &logger)).collect();
                 active.lock().extend(kept);
                 std::thread::sleep(Duration::from_millis(LOG_INTERVAL_MS));
             }
@@ -162,7 +162,7 @@ impl Drop for LogShipper {
 }
 
 /// Sends new output. Returns `None` when the log is finished or can't be sent.
-fn ship(mut one: Active, plane: &dyn ControlPlane, logger: &Logger) -> Option<Active> {
+fn ship(mut one: Active, control_plane: &dyn ControlPlane, logger: &Logger) -> Option<Active> {
     // Read this first, so that everything written before the end is sent.
     let ended_at = one.log.ended_at.load(Ordering::SeqCst);
     loop {
@@ -176,7 +176,7 @@ fn ship(mut one: Active, plane: &dyn ControlPlane, logger: &Logger) -> Option<Ac
         request.set_lease_epoch(one.lease.epoch);
         request.set_offset(one.sent);
         request.set_data(data);
-        match plane.append_log(&request) {
+        match control_plane.append_log(&request) {
             // A replica with other pieces of the log returns the offset to continue at. Always make
             // progress.
             Ok(response) => one.sent = response.get_next_offset().max(one.sent + length),

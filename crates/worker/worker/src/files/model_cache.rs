@@ -17,7 +17,7 @@ use sha2::{Digest, Sha256};
 
 use super::folders;
 use super::sealed;
-use crate::control_plane::{ControlPlane, Fetch, PlaneError};
+use crate::control_plane::{ControlPlane, ControlPlaneError, Fetch};
 use crate::limits::{
     FETCH_RETRIES_MAX, FETCH_RETRY_PAUSE_MS, MODELS_KEPT, MODEL_IN_MEMORY_BYTES_MAX, PATCHES_CHAINED_MAX,
 };
@@ -42,10 +42,10 @@ impl CachedModel {
         Self { version, total_bytes, digest: digest.to_vec(), file: Arc::new(file) }
     }
 
-    /// Returns the place at which other processes can open the sealed file, or `None` if the model
+    /// Returns the location at which other processes can open the sealed file, or `None` if the model
     /// has to be streamed.
-    pub fn place(&self) -> Option<String> {
-        sealed::is_sealed(&self.file).then(|| sealed::place_of(&self.file).ok()).flatten()
+    pub fn location(&self) -> Option<String> {
+        sealed::is_sealed(&self.file).then(|| sealed::location_of(&self.file).ok()).flatten()
     }
 
     /// Fills `buffer` with the bytes at `offset`. Returns fewer bytes only at the end. This works
@@ -105,10 +105,10 @@ impl Models {
         &self,
         task: &TaskContext,
         version: Option<u64>,
-        plane: &dyn ControlPlane,
-    ) -> Result<CachedModel, PlaneError> {
+        control_plane: &dyn ControlPlane,
+    ) -> Result<CachedModel, ControlPlaneError> {
         let Some(version) = version else {
-            let model = self.fetch(task, None, None, plane)?;
+            let model = self.fetch(task, None, None, control_plane)?;
             let slot = self.slot(&key_of(task), model.version);
             let mut slot = slot.lock();
             return Ok(slot.get_or_insert(model).clone());
@@ -120,10 +120,10 @@ impl Models {
         {
             return Ok(model.clone());
         }
-        let model = match self.fetch_patched(task, version, plane) {
+        let model = match self.fetch_patched(task, version, control_plane) {
             Ok(Some(model)) => model,
             Err(error) if error.retryable() => return Err(error),
-            Ok(None) | Err(_) => self.fetch(task, Some(version), None, plane)?,
+            Ok(None) | Err(_) => self.fetch(task, Some(version), None, control_plane)?,
         };
         *slot = Some(model.clone());
         reach(Point::ModelCached);
@@ -168,8 +168,8 @@ impl Models {
         &self,
         task: &TaskContext,
         version: u64,
-        plane: &dyn ControlPlane,
-    ) -> Result<Option<CachedModel>, PlaneError> {
+        control_plane: &dyn ControlPlane,
+    ) -> Result<Option<CachedModel>, ControlPlaneError> {
         if !task.has_rounded_updates() {
             return Ok(None);
         }
@@ -178,8 +178,8 @@ impl Models {
         if !recent.iter().any(|slot| slot.lock().is_some()) {
             return Ok(None);
         }
-        let base = self.get(task, Some(version - 1), plane)?;
-        self.fetch(task, Some(version), Some(&base), plane).map(Some)
+        let base = self.get(task, Some(version - 1), control_plane)?;
+        self.fetch(task, Some(version), Some(&base), control_plane).map(Some)
     }
 
     fn slot(&self, job: &JobKey, version: u64) -> Slot {
@@ -218,9 +218,10 @@ impl Models {
         task: &TaskContext,
         version: Option<u64>,
         base: Option<&CachedModel>,
-        plane: &dyn ControlPlane,
-    ) -> Result<CachedModel, PlaneError> {
-        let disk_error = |error: std::io::Error| PlaneError::Internal(format!("failed to store a model: {error}"));
+        control_plane: &dyn ControlPlane,
+    ) -> Result<CachedModel, ControlPlaneError> {
+        let disk_error =
+            |error: std::io::Error| ControlPlaneError::Internal(format!("failed to store a model: {error}"));
         let mut request = ModelRequest::new();
         request.set_job_id(task.job_id.clone());
         request.set_task_id(task.task_id.clone());
@@ -232,8 +233,8 @@ impl Models {
             request.set_base_digest(base.digest.clone());
         }
         let wrong_bytes = |why: &str| match base {
-            Some(_) => PlaneError::Invalid(why.to_owned()),
-            None => PlaneError::Unavailable(why.to_owned()),
+            Some(_) => ControlPlaneError::Invalid(why.to_owned()),
+            None => ControlPlaneError::Unavailable(why.to_owned()),
         };
         let mut file: Option<File> = None;
         let mut hash = Sha256::new();
@@ -243,12 +244,14 @@ impl Models {
         let (mut before, mut wrong, mut retries) = (0, false, 0);
         loop {
             let mut begins = true;
-            let fetched = plane.fetch_model(&request, &mut |chunk: &ModelChunk| {
+            let fetched = control_plane.fetch_model(&request, &mut |chunk: &ModelChunk| {
                 if std::mem::take(&mut begins) {
                     match &head {
                         Some(head) if !is_same(head, chunk) => {
                             wrong = true;
-                            return Err(PlaneError::Unavailable("the model changed while it was fetched".to_owned()));
+                            return Err(ControlPlaneError::Unavailable(
+                                "the model changed while it was fetched".to_owned(),
+                            ));
                         }
                         Some(_) => {}
                         None => {
@@ -274,7 +277,7 @@ impl Models {
                 };
                 received += data.len() as u64;
                 if received > MODEL_BYTES_MAX {
-                    return Err(PlaneError::Invalid(format!("the model has more than {MODEL_BYTES_MAX} bytes")));
+                    return Err(ControlPlaneError::Invalid(format!("the model has more than {MODEL_BYTES_MAX} bytes")));
                 }
                 hash.update(data);
                 let total_bytes = head.as_ref().map_or(0, ModelChunk::get_total_bytes);
@@ -293,9 +296,11 @@ impl Models {
             match fetched {
                 // The stream broke. The next replica continues at the last byte received. The loop
                 // ends, because retries without progress are limited.
-                Err(PlaneError::Unavailable(_)) if received > before && !wrong => (before, retries) = (received, 0),
+                Err(ControlPlaneError::Unavailable(_)) if received > before && !wrong => {
+                    (before, retries) = (received, 0)
+                }
                 // On a slow link, the received part is worth waiting for the next leader.
-                Err(PlaneError::Unavailable(_)) if may_wait && retries < FETCH_RETRIES_MAX => {
+                Err(ControlPlaneError::Unavailable(_)) if may_wait && retries < FETCH_RETRIES_MAX => {
                     retries += 1;
                     std::thread::sleep(Duration::from_millis(FETCH_RETRY_PAUSE_MS));
                 }
@@ -311,7 +316,7 @@ impl Models {
         if let Some(known) = known {
             return Ok(known);
         }
-        let empty = || PlaneError::Unavailable("the stream has no model".to_owned());
+        let empty = || ControlPlaneError::Unavailable("the stream has no model".to_owned());
         let (head, file) = (head.ok_or_else(empty)?, file.ok_or_else(empty)?);
         let digest: [u8; 32] = hash.finalize().into();
         let wanted = task.model_digest(head.get_version());

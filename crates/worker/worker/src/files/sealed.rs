@@ -4,7 +4,7 @@
 //! A sealed file can't change any more. The reader sees the bytes that were sealed, whatever the
 //! other process does, so verified content needs no second verification.
 //!
-//! A place, `PID FD INODE`, names a sealed file on this machine. `open` opens it through /proc, and
+//! A location, `PID FD INODE`, names a sealed file on this machine. `open` opens it through /proc, and
 //! only if the file is sealed and has that inode. The descriptor may have been reused for another
 //! file, and process ids differ between namespaces.
 
@@ -37,17 +37,18 @@ pub fn is_sealed(file: &File) -> bool {
     fcntl_get_seals(file).is_ok_and(|seals| seals.contains(ALL))
 }
 
-/// Returns the place by which other processes of this machine can open the file while it is open
+/// Returns the location by which other processes of this machine can open the file while it is open
 /// here.
-pub fn place_of(file: &File) -> io::Result<String> {
+pub fn location_of(file: &File) -> io::Result<String> {
     Ok(format!("{} {} {}", std::process::id(), file.as_raw_fd(), file.metadata()?.ino()))
 }
 
-/// Opens a sealed file of another process. Fails if there is none at `place` or if the file can
+/// Opens a sealed file of another process. Fails if there is none at `location` or if the file can
 /// still change.
-pub fn open(place: &str) -> io::Result<File> {
-    let wrong = |why: &str| io::Error::new(io::ErrorKind::InvalidInput, format!("no sealed file at `{place}`: {why}"));
-    let numbers: Option<Vec<u64>> = place.split(' ').map(|word| word.parse().ok()).collect();
+pub fn open(location: &str) -> io::Result<File> {
+    let wrong =
+        |why: &str| io::Error::new(io::ErrorKind::InvalidInput, format!("no sealed file at `{location}`: {why}"));
+    let numbers: Option<Vec<u64>> = location.split(' ').map(|word| word.parse().ok()).collect();
     let Some([pid, descriptor, inode]) = numbers.as_deref() else { return Err(wrong("expected PID FD INODE")) };
     // The process could put a pipe at this descriptor after the check.
     let pinned = Pinned::new(Path::new(&format!("/proc/{pid}/fd/{descriptor}")))?;
@@ -71,12 +72,12 @@ mod tests {
     fn a_sealed_file_can_be_opened_by_its_place_and_never_changes() {
         let mut file = create().expect("this kernel has memfd");
         file.write_all(b"model").expect("it is not sealed yet");
-        let place = place_of(&file).expect("it is open");
-        assert!(open(&place).is_err(), "it is not sealed yet");
+        let location = location_of(&file).expect("it is open");
+        assert!(open(&location).is_err(), "it is not sealed yet");
         seal(&file).expect("it allows sealing");
         assert!(file.write_all(b"more").is_err() && file.set_len(1).is_err());
         let mut found = String::new();
-        open(&place).expect("sealed").read_to_string(&mut found).expect("readable");
+        open(&location).expect("sealed").read_to_string(&mut found).expect("readable");
         assert_eq!(found, "model");
     }
 
@@ -86,20 +87,20 @@ mod tests {
         let plain = File::create(folder.path().join("plain")).expect("writable");
         let sealed = create().expect("this kernel has memfd");
         seal(&sealed).expect("it allows sealing");
-        let (place, own) = (place_of(&sealed).expect("open"), std::process::id());
+        let (location, own) = (location_of(&sealed).expect("open"), std::process::id());
         let inode = sealed.metadata().expect("open").ino();
-        assert!(open(&place).is_ok());
+        assert!(open(&location).is_ok());
         for wrong in [
-            place_of(&plain).expect("open"),
+            location_of(&plain).expect("open"),
             format!("{own} {} {}", sealed.as_raw_fd(), inode + 1),
             format!("{own} 9999 {inode}"),
             format!("../../etc 0 {inode}"),
             String::new(),
-            format!("{place} 1"),
+            format!("{location} 1"),
         ] {
             assert!(open(&wrong).is_err(), "{wrong}");
         }
         drop(sealed);
-        assert!(open(&place).is_err(), "it is closed");
+        assert!(open(&location).is_err(), "it is closed");
     }
 }

@@ -30,7 +30,7 @@ use super::output::{command_result, failure_reason, one_line, Tail};
 use super::program;
 use super::stage::{retry_until_stopped, stage, Program, Staged, CODE_FOLDER, INPUTS_FOLDER};
 use super::task_data::{os_error, SetupError};
-use crate::control_plane::{plane_of, ControlPlane, PlaneError};
+use crate::control_plane::{control_plane_of, ControlPlane, ControlPlaneError};
 use crate::executor::{Exit, LeaseId, StopSignal};
 use crate::files::folders;
 use crate::files::logs::AttemptLog;
@@ -140,14 +140,16 @@ fn attempt(
     let (staged, context) = stage(shared, lease, task, control, folder, visible, &mut helper)?;
     let exit = start_and_wait(lease, task, control, open, &staged, &context, folder);
     let mut complete = !control.stopped();
-    let (plane, files) =
-        (plane_of(&shared.plane, lease), TaskFiles { folder, uid: open.user.as_ref().map(|user| user.uid) });
+    let (control_plane, files) = (
+        control_plane_of(&shared.control_plane, lease),
+        TaskFiles { folder, uid: open.user.as_ref().map(|user| user.uid) },
+    );
     if let Ok(ended) = &exit {
         let mut outputs = task.get_spec().get_outputs().to_vec();
         // A program that failed is expected to lack outputs, and its log should end with its error.
         outputs.retain(|output| ended.code == 0 || staged.folder.join(output).exists());
         output_files::store(lease, &open.log, &files, &staged.folder, &outputs, |name, file| {
-            let stored = upload(plane.as_ref(), control, name, file);
+            let stored = upload(control_plane.as_ref(), control, name, file);
             // Otherwise the task would succeed without this output.
             complete &= stored.is_ok() || !control.stopped();
             stored
@@ -163,12 +165,12 @@ fn attempt(
 const OUTPUT_RETRIES_MAX: Duration = Duration::from_secs(300);
 
 /// Stores an output of the attempt.
-fn upload(plane: &dyn ControlPlane, control: &Control, name: &str, file: &mut File) -> io::Result<()> {
+fn upload(control_plane: &dyn ControlPlane, control: &Control, name: &str, file: &mut File) -> io::Result<()> {
     let deadline = Instant::now() + OUTPUT_RETRIES_MAX;
     let mut source = LeasedFile { file, control };
-    let stored = retry_until_stopped(control, || match plane.put_artifact(name, &mut source) {
+    let stored = retry_until_stopped(control, || match control_plane.put_artifact(name, &mut source) {
         // There is no space for it. The task must not keep its slot until there is.
-        Err(error) if Instant::now() > deadline => Err(PlaneError::Internal(error.to_string())),
+        Err(error) if Instant::now() > deadline => Err(ControlPlaneError::Internal(error.to_string())),
         other => other,
     });
     stored.map(|_| ()).map_err(io::Error::other)
@@ -270,7 +272,7 @@ impl<'a> AttemptResources<'a> {
         if kept.is_empty() || control.is_lost() {
             return String::new();
         }
-        let stored = plane_of(&self.shared.plane, lease).put_log(kept);
+        let stored = control_plane_of(&self.shared.control_plane, lease).put_log(kept);
         stored.unwrap_or_else(|error| {
             debug!(self.shared.logger, "failed to store a log"; "task_id" => &lease.task_id, "error" => %error);
             String::new()

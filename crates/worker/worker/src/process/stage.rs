@@ -20,8 +20,8 @@ use raftgrid_proto::v1::{GangPlace, Job, Task};
 use super::attempt::Control;
 use super::environment::{add_element, add_python, add_reproducible, add_task_variables, Variables};
 use super::gang::{self, Place};
-use super::task_data::{os_error, plan, script_path, PythonPlan, SetupError, Workload, MODEL_FILE};
-use crate::control_plane::{plane_of, ControlPlane, PlaneError};
+use super::task_data::{os_error, plan, script_path, PythonWorkload, SetupError, Workload, MODEL_FILE};
+use crate::control_plane::{control_plane_of, ControlPlane, ControlPlaneError};
 use crate::executor::LeaseId;
 use crate::files::folders;
 use crate::files::venvs::{self, Run, Venv, VenvRequest};
@@ -71,17 +71,17 @@ pub(crate) fn stage(
     run: Run<'_>,
 ) -> Result<(Staged, Arc<TaskContext>), SetupError> {
     let plan = plan(task.get_task_type(), task.get_task_data())?;
-    let (plane, group) = (plane_of(&shared.plane, lease), group_of(task.get_principal()));
+    let (control_plane, group) = (control_plane_of(&shared.control_plane, lease), group_of(task.get_principal()));
     let user = shared.user_of(task)?;
     let access_file = make_home(shared, lease, user.as_ref()).map_err(os_error("make a home folder"))?;
     let job = match &plan {
-        Workload::Train(_) => Some(retry_until_stopped(control, || plane.job(task.get_job_id()))?),
+        Workload::Train(_) => Some(retry_until_stopped(control, || control_plane.job(task.get_job_id()))?),
         Workload::Command(_) | Workload::Python(_) | Workload::Matmul(_) | Workload::Torchrun(_) => None,
     };
     let code = folder.join(CODE_FOLDER);
     let digest = match task.get_spec().get_bundle_artifact() {
         "" => None,
-        artifact => Some(shared.bundles.copy_to(group, artifact, plane.as_ref(), &code)?),
+        artifact => Some(shared.bundles.copy_to(group, artifact, control_plane.as_ref(), &code)?),
     };
     let bundle = digest.is_some().then_some(code);
     let digest = digest.unwrap_or_default();
@@ -120,7 +120,7 @@ pub(crate) fn stage(
     if let Workload::Python(python) = &plan {
         if !python.inputs.is_empty() {
             let inputs = folder.join(INPUTS_FOLDER);
-            fetch_inputs(plane.as_ref(), control, &inputs, &python.inputs)?;
+            fetch_inputs(control_plane.as_ref(), control, &inputs, &python.inputs)?;
             variables.insert("RAFTGRID_INPUTS".to_owned(), inputs.to_string_lossy().into_owned());
             if !python.model.is_empty() {
                 let model = inputs.join(MODEL_FILE).to_string_lossy().into_owned();
@@ -157,7 +157,7 @@ pub(crate) fn stage(
 
 /// Creates the attempt's home if it needs one. Returns the path of its access file, if it has a token.
 fn make_home(shared: &Shared, lease: &LeaseId, user: Option<&TaskUser>) -> io::Result<Option<PathBuf>> {
-    let (home, access) = (shared.home(lease), shared.plane.access_file(lease));
+    let (home, access) = (shared.home(lease), shared.control_plane.access_file(lease));
     if access.is_none() && user.is_none() {
         return Ok(None);
     }
@@ -174,7 +174,7 @@ fn make_home(shared: &Shared, lease: &LeaseId, user: Option<&TaskUser>) -> io::R
 
 /// Fetches artifacts into `folder`. Each is verified against its digest.
 fn fetch_inputs(
-    plane: &dyn ControlPlane,
+    control_plane: &dyn ControlPlane,
     control: &Control,
     folder: &Path,
     inputs: &BTreeMap<String, String>,
@@ -184,15 +184,16 @@ fn fetch_inputs(
         let begun_ms = boottime_ms();
         loop {
             let mut file = fs::File::create(folder.join(name)).map_err(os_error("store an input"))?;
-            match plane.get_artifact(artifact, &mut file) {
+            match control_plane.get_artifact(artifact, &mut file) {
                 Ok(_) => break,
                 // The replica may lag behind the one that assigned the task.
-                Err(PlaneError::NotFound(_)) if boottime_ms() - begun_ms < INPUT_MISSING_MS && !control.stopped() => {}
-                Err(PlaneError::NotFound(cause)) => {
+                Err(ControlPlaneError::NotFound(_))
+                    if boottime_ms() - begun_ms < INPUT_MISSING_MS && !control.stopped() => {}
+                Err(ControlPlaneError::NotFound(cause)) => {
                     let reason = format!("input `{name}`: there is no artifact `{artifact}` ({cause})");
                     return Err(SetupError::new(exit_code::NO_INPUT, reason));
                 }
-                Err(PlaneError::Denied(why)) => {
+                Err(ControlPlaneError::Denied(why)) => {
                     return Err(SetupError::new(exit_code::NO_INPUT, format!("input `{name}`: {why}")));
                 }
                 Err(error) if error.retryable() && !control.stopped() => {}
@@ -207,7 +208,7 @@ fn fetch_inputs(
 /// Repeats a call until it gets a response or the attempt is stopped.
 pub(crate) fn retry_until_stopped<T>(
     control: &Control,
-    mut ask: impl FnMut() -> Result<T, PlaneError>,
+    mut ask: impl FnMut() -> Result<T, ControlPlaneError>,
 ) -> Result<T, SetupError> {
     loop {
         match ask() {
@@ -321,7 +322,7 @@ fn rendezvous_id(task: &Task) -> String {
 
 fn python_argv(
     program: String,
-    python: &PythonPlan,
+    python: &PythonWorkload,
     bundle: Option<&Path>,
     folder: &Path,
 ) -> Result<Vec<String>, SetupError> {
@@ -345,7 +346,7 @@ fn add_raftgrid_variables(
     bundle: String,
     folder: &Path,
 ) {
-    let endpoints = shared.plane.endpoints().unwrap_or_else(|| shared.config.endpoints.clone());
+    let endpoints = shared.control_plane.endpoints().unwrap_or_else(|| shared.config.endpoints.clone());
     let own = [
         ("RAFTGRID_TASK_API", shared.task_api_address.clone()),
         ("RAFTGRID_TOKEN", token.to_owned()),

@@ -41,7 +41,7 @@ impl SetupError {
 
 /// `command`: {"argv": […], "env": {…}, "stdin": "…"}.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
-pub struct CommandPlan {
+pub struct CommandWorkload {
     /// Program and arguments.
     pub argv: Vec<String>,
     /// Added to the environment.
@@ -55,7 +55,7 @@ pub struct CommandPlan {
 /// `python`: {"script": "x.py", "args": […]} or {"code": "…"};
 /// `train`: {"script": "x.py", "args": […], "config": {…}}.
 #[derive(Clone, Debug, Deserialize, PartialEq)]
-pub struct PythonPlan {
+pub struct PythonWorkload {
     /// Path in the bundle, or an absolute path if there is no bundle.
     #[serde(default)]
     pub script: String,
@@ -91,7 +91,7 @@ pub struct PythonPlan {
 
 /// `matmul`: {"n": 512, "seed": 7}.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
-pub struct MatmulPlan {
+pub struct MatmulWorkload {
     /// The matrices are n × n.
     pub n: usize,
     /// Seed of both matrices.
@@ -102,10 +102,10 @@ pub struct MatmulPlan {
 /// `torchrun`: {"script": "x.py", "args": […], "nnodes": "2:4", "nproc_per_node": 1,
 /// "max_restarts": 3}.
 #[derive(Clone, Debug, Deserialize, PartialEq)]
-pub struct TorchrunPlan {
+pub struct TorchrunWorkload {
     /// The script that each process runs.
     #[serde(flatten)]
-    pub python: PythonPlan,
+    pub python: PythonWorkload,
     /// Number of nodes, or MIN:MAX. The default is the size of the gang.
     #[serde(default)]
     pub nnodes: Option<String>,
@@ -126,7 +126,7 @@ fn one() -> u32 {
     1
 }
 
-impl TorchrunPlan {
+impl TorchrunWorkload {
     /// Returns the command line. `python` has the interpreter, the script and its arguments;
     /// `meeting` is the rendezvous id.
     pub(crate) fn argv(&self, python: Vec<String>, nodes: u32, meeting: &str) -> Vec<String> {
@@ -153,13 +153,13 @@ impl TorchrunPlan {
 /// What a task runs.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Workload {
-    Command(CommandPlan),
-    Python(PythonPlan),
-    Matmul(MatmulPlan),
+    Command(CommandWorkload),
+    Python(PythonWorkload),
+    Matmul(MatmulWorkload),
     /// A trainer of a train job.
-    Train(PythonPlan),
+    Train(PythonWorkload),
     /// An agent of torchrun, which is one node of an elastic job.
-    Torchrun(TorchrunPlan),
+    Torchrun(TorchrunWorkload),
 }
 
 /// Parses the JSON of a task.
@@ -180,14 +180,14 @@ pub fn plan(task_type: &str, task_data: &[u8]) -> Result<Workload, SetupError> {
     Ok(plan)
 }
 
-fn python(task_data: &[u8]) -> Result<PythonPlan, SetupError> {
-    let mut plan: PythonPlan = parse(task_data)?;
+fn python(task_data: &[u8]) -> Result<PythonWorkload, SetupError> {
+    let mut plan: PythonWorkload = parse(task_data)?;
     plan.model.clear();
     Ok(with_parameters(plan))
 }
 
-fn eval(task_data: &[u8]) -> Result<PythonPlan, SetupError> {
-    let mut plan: PythonPlan = parse(task_data)?;
+fn eval(task_data: &[u8]) -> Result<PythonWorkload, SetupError> {
+    let mut plan: PythonWorkload = parse(task_data)?;
     if plan.model.is_empty() {
         return Err(invalid("model is missing: the artifact to evaluate"));
     }
@@ -197,7 +197,7 @@ fn eval(task_data: &[u8]) -> Result<PythonPlan, SetupError> {
 
 /// Adds the parameters of a sweep's element to the script's configuration. They override the job's
 /// values.
-fn with_parameters(mut plan: PythonPlan) -> PythonPlan {
+fn with_parameters(mut plan: PythonWorkload) -> PythonWorkload {
     if plan.parameters.is_empty() {
         return plan;
     }
@@ -352,7 +352,7 @@ mod tests {
         );
         assert!(matches!(plan("python", br#"{"code":"print(1)"}"#), Ok(Workload::Python(_))));
         assert!(matches!(plan("train", br#"{"script":"a.py","args":["--x"],"other":1}"#), Ok(Workload::Train(_))));
-        assert_eq!(plan("matmul", br#"{"n":4,"seed":2}"#), Ok(Workload::Matmul(MatmulPlan { n: 4, seed: 2 })));
+        assert_eq!(plan("matmul", br#"{"n":4,"seed":2}"#), Ok(Workload::Matmul(MatmulWorkload { n: 4, seed: 2 })));
         let eval = plan("eval", br#"{"script":"e.py","model":"digits/model@7"}"#).expect("valid");
         assert!(matches!(eval, Workload::Python(eval) if eval.inputs["model"] == "digits/model@7"));
         for task_type in TASK_TYPES {

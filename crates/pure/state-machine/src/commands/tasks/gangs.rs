@@ -3,7 +3,7 @@
 //! One Assign places at least `min_members` of them, and only while no member has an open lease. If
 //! a member leaves its node before it has ended, `lifecycle` stops the others and queues them
 //! again. This counts as one failure of the gang, and not as failures of the other members. A
-//! member that has completed doesn't run again. The job is done when no member is open.
+//! member that has completed doesn't run again. The job completes when no member is open.
 //!
 //! When a node is lost, the members on other nodes fail first, because their connections break. The
 //! lease of the lost node ends later. So the failure of a member gets its cause only when all
@@ -215,7 +215,7 @@ pub(crate) fn member_ended(
     }
 }
 
-/// Decides whether the job ends when no member is open: it is done if no member was interrupted,
+/// Decides whether the job ends when no member is open: it completes if no member was interrupted,
 /// and has failed if too few members are left to run again.
 fn decide_end(machine: &Machine<'_>, job_row: &JobRow) -> Result<Option<JobEnd>, Fault> {
     let rows = read::tasks_of_job(&machine.rows, job_row.sequence)?;
