@@ -8,8 +8,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use crossbeam::channel::{bounded, Receiver, Sender};
-use raftgrid_benches::figures::{cpu_seconds, number, random_bytes, Spread};
+use crossbeam::channel::{Receiver, Sender, bounded};
+use raftgrid_benches::figures::{Spread, cpu_seconds, number, random_bytes};
 use raftgrid_benches::group::Group;
 use raftgrid_benches::raw_fsync;
 use raftgrid_raft_driver::RaftHandle;
@@ -66,7 +66,9 @@ fn one_client(leader: &RaftHandle, commands: &[Bytes], count: usize) -> Vec<f64>
 }
 
 fn throughput(group: &Group, commands: &[Bytes], rounds: usize, time: Duration) {
-    println!("commands of {COMMAND_BYTES} B through three replicas, one client, {rounds} rounds of {time:?}; median (p10–p90)");
+    println!(
+        "commands of {COMMAND_BYTES} B through three replicas, one client, {rounds} rounds of {time:?}; median (p10–p90)"
+    );
     println!("| in flight | commands/s | CPU s per 1,000 | fsyncs per 1,000, all replicas |\n|---|---|---|---|");
     for in_flight in IN_FLIGHT {
         let (mut rates, mut cpus, mut syncs) = (Vec::new(), Vec::new(), Vec::new());
@@ -95,7 +97,9 @@ fn latency(group: &Group, commands: &[Bytes], dir: &Path, rounds: usize, count: 
         ratios.push(proposed / (2.0 * raw));
     }
     let [client, disk, ratios] = [client, disk, ratios].map(Spread::from_samples);
-    println!("\none client, {rounds} rounds of {count}: p50 {client:.0} µs; one append of {COMMAND_BYTES} B and its fdatasync: p50 {disk:.0} µs; client ÷ two fsyncs: {ratios:.2}");
+    println!(
+        "\none client, {rounds} rounds of {count}: p50 {client:.0} µs; one append of {COMMAND_BYTES} B and its fdatasync: p50 {disk:.0} µs; client ÷ two fsyncs: {ratios:.2}"
+    );
 }
 
 fn option(name: &str, default: usize) -> usize {

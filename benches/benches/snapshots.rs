@@ -6,8 +6,8 @@
 //! Each number is a number of rows; the default is 100,000. 10⁷ rows need about 2 GiB of disk space
 //! below TMPDIR.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use raftgrid_base::SplitMix64;

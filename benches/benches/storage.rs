@@ -2,7 +2,7 @@
 
 use std::hint::black_box;
 
-use criterion::{criterion_group, criterion_main, BatchSize, Criterion, Throughput};
+use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use raftgrid_benches::{bootstrapped, entry, submit};
 use raftgrid_raft_driver::{DurableWatermark, LogBatch, LogReader, LogStore, Syncer};
 use raftgrid_state_machine::apply;

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use raftgrid_api::{AccessConfig, Anonymous};
 use raftgrid_client::AccessFile;
-use raftgrid_replica_settings::{local_address, AnonymousRule, StartupConfig, ADMIN_FILE};
+use raftgrid_replica_settings::{ADMIN_FILE, AnonymousRule, StartupConfig, local_address};
 use raftgrid_rpc::local_user::SameUser;
 use raftgrid_rpc::tls::Tls;
 use raftgrid_rpc::token::{Token, TokenKind};
-use raftgrid_telemetry::{file_logger, Format, Rotation};
-use slog::{warn, Level, Logger};
+use raftgrid_telemetry::{Format, Rotation, file_logger};
+use slog::{Level, Logger, warn};
 
 use crate::jwt;
 

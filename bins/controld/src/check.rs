@@ -3,9 +3,9 @@
 use std::collections::HashSet;
 use std::net::ToSocketAddrs;
 
-use anyhow::{ensure, Result};
+use anyhow::{Result, ensure};
 use raftgrid_client::ClientConfig;
-use raftgrid_config::{origin, paths, Settings};
+use raftgrid_config::{Settings, origin, paths};
 use raftgrid_replica_settings::{ControldSettings, EmbeddedWorker, StartupConfig};
 use raftgrid_store::{BootMode, Store};
 use raftgrid_store_rocks::RocksDisk;

@@ -14,18 +14,18 @@ mod worker;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::{anyhow, Context, Result};
-use crossbeam::channel::{bounded, RecvTimeoutError, Sender};
-use raftgrid_config::program::{arguments, checked, failed, open, wrong_usage, Invocation};
-use raftgrid_config::shared::LogSettings;
+use anyhow::{Context, Result, anyhow};
+use crossbeam::channel::{RecvTimeoutError, Sender, bounded};
 use raftgrid_config::Program;
-use raftgrid_crashpoint::{arm_from_environment, Owner};
+use raftgrid_config::program::{Invocation, arguments, checked, failed, open, wrong_usage};
+use raftgrid_config::shared::LogSettings;
+use raftgrid_crashpoint::{Owner, arm_from_environment};
 use raftgrid_http::Systemd;
 use raftgrid_replica_settings::{ControldSettings, EmbeddedWorker, StartupConfig};
-use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
-use slog::{info, warn, Logger};
+use slog::{Logger, info, warn};
 
 const NAME: &str = ControldSettings::NAME;
 

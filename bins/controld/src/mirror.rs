@@ -7,13 +7,13 @@ use raftgrid_base::BoxError;
 use raftgrid_mirror::{Artifact, ArtifactStatus, Body, Config, Mirror, Source};
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState};
 use raftgrid_raft_driver::Role;
-use raftgrid_replica::ports::{DataPlane, Download};
 use raftgrid_replica::Replica;
+use raftgrid_replica::ports::{DataPlane, Download};
 use raftgrid_replica_settings::MirrorTarget;
 use raftgrid_state_machine::rows::RowsError;
 use raftgrid_state_machine::views;
 use raftgrid_telemetry::Registry;
-use slog::{info, Logger};
+use slog::{Logger, info};
 
 pub(crate) fn start(
     target: &MirrorTarget,

@@ -16,23 +16,23 @@ use raftgrid_http::HttpServer;
 use raftgrid_mirror::Mirror;
 use raftgrid_os::clock::SystemClock;
 use raftgrid_peer_rpc::{
-    handshakes_failed, AddressBook, BootstrapCheck, Dialer, DurableStores, Hints, Identity, KnownStores, PeerClients,
-    PeerService, PeerTransport, RaftSlot, ReplacedPeers, StoredSnapshots, Superseded, TransportConfig,
+    AddressBook, BootstrapCheck, Dialer, DurableStores, Hints, Identity, KnownStores, PeerClients, PeerService,
+    PeerTransport, RaftSlot, ReplacedPeers, StoredSnapshots, Superseded, TransportConfig, handshakes_failed,
 };
 use raftgrid_replica::{DiskGauge, RecycleLimits, Replica, ReplicaCluster, ReplicaConfig};
-use raftgrid_replica_settings::{StartupConfig, SNAPSHOT_TIMEOUT_MS};
+use raftgrid_replica_settings::{SNAPSHOT_TIMEOUT_MS, StartupConfig};
 use raftgrid_rpc::grpcio::{Environment, Server};
-use raftgrid_rpc::serve::{listen_mutual, listen_with, BUFFER_BYTES_MAX};
+use raftgrid_rpc::serve::{BUFFER_BYTES_MAX, listen_mutual, listen_with};
 use raftgrid_rpc::tls::Tls;
 use raftgrid_store::limits::BALLAST_BYTES;
 use raftgrid_store::{BootMode, Booted, DiskSpaceMonitor, PeerStores, Store, StoreError};
 use raftgrid_store_rocks::RocksDisk;
-use slog::{error, info, warn, Logger};
+use slog::{Logger, error, info, warn};
 
 use crate::access::{self, anonymous, peer_rule};
 use crate::check::resolves;
 use crate::forwarding::ForwardingTarget;
-use crate::{gossip, http, mirror, tls, Shutdown};
+use crate::{Shutdown, gossip, http, mirror, tls};
 
 /// Index of the snapshot from which all bootstrap members start. Only a majority commits more.
 const BASE_INDEX: u64 = 1;

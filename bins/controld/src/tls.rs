@@ -3,10 +3,10 @@
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 
-use anyhow::{anyhow, Result};
+use anyhow::{Result, anyhow};
 use raftgrid_replica_settings::StartupConfig;
 use raftgrid_rpc::tls::{Tls, TlsFile};
-use slog::{warn, Logger};
+use slog::{Logger, warn};
 
 /// Reads and checks the files, if there are any.
 pub(crate) fn load(config: &StartupConfig, logger: &Logger) -> Result<Option<Arc<Tls>>> {

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use raftgrid_replica_settings::EmbeddedWorker;
 use raftgrid_worker::{look_at_gpus, look_at_python};
-use raftgrid_worker_rpc::{run_worker, Access, Handle};
+use raftgrid_worker_rpc::{Access, Handle, run_worker};
 use slog::Logger;
 
 /// Probes the Python interpreter and the GPUs of this machine.

@@ -5,8 +5,8 @@
 
 use raftgrid_config::usage::{self, Parsed};
 use raftgrid_terminal::failure::{Failure, Refusal, Result};
-use structopt::clap::AppSettings;
 use structopt::StructOpt;
+use structopt::clap::AppSettings;
 
 use crate::completions::{self, Completions};
 use raftgrid_commands::access::group::{self, Group};

@@ -1,10 +1,10 @@
 use std::collections::BTreeSet;
 
 use raftgrid_config::usage::Parsed;
-use structopt::clap::App;
 use structopt::StructOpt;
+use structopt::clap::App;
 
-use super::{parse, Cli, Command};
+use super::{Cli, Command, parse};
 
 fn words(line: &str) -> Vec<String> {
     line.split(' ').map(str::to_owned).collect()

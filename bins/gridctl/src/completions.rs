@@ -5,8 +5,8 @@
 
 use raftgrid_terminal::failure::Result;
 use raftgrid_terminal::output::line;
-use structopt::clap::{App, AppSettings, ArgSettings};
 use structopt::StructOpt;
+use structopt::clap::{App, AppSettings, ArgSettings};
 
 #[derive(Clone, Debug, StructOpt)]
 pub(crate) struct Completions {

@@ -13,7 +13,7 @@ use std::process::ExitCode;
 use cli::Cli;
 use raftgrid_commands::context::Context;
 use raftgrid_config::usage::Parsed;
-use raftgrid_terminal::failure::{exit_code, Failure, Result};
+use raftgrid_terminal::failure::{Failure, Result, exit_code};
 use raftgrid_terminal::output;
 
 fn main() -> ExitCode {

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use raftgrid_config::generated_docs;
-use structopt::clap::{App, AppSettings, ArgSettings};
 use structopt::StructOpt;
+use structopt::clap::{App, AppSettings, ArgSettings};
 
 use crate::cli::Cli;
 

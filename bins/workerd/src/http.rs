@@ -4,9 +4,9 @@ use std::sync::{Arc, OnceLock};
 
 use raftgrid_http::{HttpServer, HttpServerError, Site, Unhealthy};
 use raftgrid_os::clock::boottime_ms;
-use raftgrid_telemetry::{sample_process, Registry};
+use raftgrid_telemetry::{Registry, sample_process};
 use raftgrid_worker::Monitor;
-use slog::{info, Logger};
+use slog::{Logger, info};
 
 /// Any free port on the loopback.
 const FREE_PORT: &str = "127.0.0.1:0";

@@ -2,18 +2,18 @@
 
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use raftgrid_client::{AccessFile, ClientConfig};
-use raftgrid_config::program::{checked, failed, open, wrong_usage, Invocation};
+use raftgrid_config::program::{Invocation, checked, failed, open, wrong_usage};
 use raftgrid_config::values::{HostPort, Millis};
-use raftgrid_config::{origin, Program, Settings};
+use raftgrid_config::{Program, Settings, origin};
 use raftgrid_proto::v1::QuorumSettings;
 use raftgrid_telemetry::Format;
-use raftgrid_torchft_lighthouse::{run_command, Endpoint, EndpointConfig};
+use raftgrid_torchft_lighthouse::{Endpoint, EndpointConfig, run_command};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use structopt::StructOpt;
 

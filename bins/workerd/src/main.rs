@@ -7,24 +7,24 @@ mod run_task;
 mod settings;
 
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use raftgrid_config::program::{arguments, checked, failed, open, wrong_usage, Invocation};
-use raftgrid_config::{origin, paths, Program};
-use raftgrid_crashpoint::{arm_from_environment, Owner};
+use raftgrid_config::program::{Invocation, arguments, checked, failed, open, wrong_usage};
+use raftgrid_config::{Program, origin, paths};
+use raftgrid_crashpoint::{Owner, arm_from_environment};
 use raftgrid_gossip::{Gossip, Role};
 use raftgrid_http::{Site, Systemd};
 use raftgrid_worker::settings::chosen_python;
-use raftgrid_worker::{look_at_gpus, look_at_python, WorkerConfig, WorkerEnd};
-use raftgrid_worker_rpc::{check_worker, run_worker, Access, AccessOptions, DrainTriggers, Hints};
+use raftgrid_worker::{WorkerConfig, WorkerEnd, look_at_gpus, look_at_python};
+use raftgrid_worker_rpc::{Access, AccessOptions, DrainTriggers, Hints, check_worker, run_worker};
 use signal_hook::consts::{SIGINT, SIGTERM};
-use slog::{info, Logger};
+use slog::{Logger, info};
 
 use http::WorkerSite;
-use settings::{access_options, gossip_config, worker_config, Settings, WorkerdSettings};
+use settings::{Settings, WorkerdSettings, access_options, gossip_config, worker_config};
 
 const NAME: &str = WorkerdSettings::NAME;
 /// How often the main thread checks for signals while gossip looks for a replica.
@@ -34,7 +34,7 @@ fn main() -> ExitCode {
     let arguments = arguments();
     match arguments.first().map(String::as_str) {
         Some(run_task::COMMAND) => {
-            return ExitCode::from(u8::try_from(run_task::run(&arguments[1..])).unwrap_or(u8::MAX))
+            return ExitCode::from(u8::try_from(run_task::run(&arguments[1..])).unwrap_or(u8::MAX));
         }
         Some(lighthouse::COMMAND) => return lighthouse::run(&arguments[1..]),
         _ => {}

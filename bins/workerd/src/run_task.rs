@@ -6,7 +6,7 @@ use std::path::Path;
 use raftgrid_worker::process::confinement::Confinement;
 use raftgrid_worker::process::guard::run_guard;
 use raftgrid_worker::process::orphans::Tag;
-use raftgrid_worker::process::shim::{run_task, RunTask};
+use raftgrid_worker::process::shim::{RunTask, run_task};
 
 /// First argument that selects this command.
 pub(crate) const COMMAND: &str = "run-task";
@@ -18,10 +18,10 @@ const USAGE: &str = "usage: workerd run-task --parent PID --tag TAG [--cgroup DI
 /// Runs in the child process with the arguments after `run-task`. Returns its exit code, unless it
 /// became another program.
 pub(crate) fn run(words: &[String]) -> i32 {
-    if let [guard, generation, folder] = words {
-        if let (true, Ok(generation)) = (guard == "guard", generation.parse()) {
-            return run_guard(Path::new(folder), generation);
-        }
+    if let [guard, generation, folder] = words
+        && let (true, Ok(generation)) = (guard == "guard", generation.parse())
+    {
+        return run_guard(Path::new(folder), generation);
     }
     match parse(words) {
         Some((parent, tag, confinement, what)) => run_task(parent, tag, &confinement, &what),

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use raftgrid_config::shared::{GossipSettings, LogSettings};
 use raftgrid_config::values::{HostPortOrOff, Millis, Preset};
-use raftgrid_config::{origin, Program, SettingsError};
-use raftgrid_worker::settings::{SimulatedGpus, WorkerSettings};
+use raftgrid_config::{Program, SettingsError, origin};
 use raftgrid_worker::WorkerConfig;
+use raftgrid_worker::settings::{SimulatedGpus, WorkerSettings};
 use raftgrid_worker_rpc::{Access, AccessOptions};
 use structopt::StructOpt;
 
@@ -117,8 +117,7 @@ mod tests {
 
     #[test]
     fn flags_become_the_worker_s_configuration() {
-        let line =
-            "--node-id w1 --endpoints a:1,b:2 --dir /d --slots 3 --preset local --label zone=1 --label disk=ssd \
+        let line = "--node-id w1 --endpoints a:1,b:2 --dir /d --slots 3 --preset local --label zone=1 --label disk=ssd \
                     --stop-grace 250ms --gpus-simulated 2:H100:80GiB --pass-env A,B";
         let (config, settings) = configured(line).expect("complete");
         assert_eq!((config.node_id.as_str(), config.slots, config.stop_grace_ms), ("w1", 3, 250));

@@ -4,9 +4,9 @@ use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use raftgrid_config::{duration, size, InvalidValue};
-use structopt::clap::AppSettings;
+use raftgrid_config::{InvalidValue, duration, size};
 use structopt::StructOpt;
+use structopt::clap::AppSettings;
 
 /// Compare raftgrid with etcd, Ray, Flower and nginx on this machine
 #[derive(Debug, StructOpt)]

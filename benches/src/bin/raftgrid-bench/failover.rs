@@ -1,8 +1,8 @@
 //! `raftgrid-bench failover`: the time from a SIGKILL of the leader to the next acknowledged write,
 //! compared with etcd.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -11,14 +11,14 @@ use raftgrid_rpc::grpcio::Environment;
 use raftgrid_rpc::methods::ETCD_PUT;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::Interrupt;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::cli::FailoverArgs;
 use crate::limits::{CALL_TIMEOUT, SETTLE_PAUSE, WRITE_ATTEMPT_TIMEOUT};
 use crate::probe::Probe;
 use crate::requests::Requests;
 use crate::setup::Context;
-use crate::side::{etcd_program, sides, Side};
+use crate::side::{Side, etcd_program, sides};
 
 pub(crate) fn run(context: &Context, args: &FailoverArgs) -> Result<()> {
     let interrupt = Interrupt::install()?;

@@ -15,13 +15,13 @@ use raftgrid_client::{Client, ClientConfig, Upload};
 use raftgrid_local_cluster::process::Process;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::Interrupt;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::cli::FetchArgs;
 use crate::limits::{MIB_MAX, PARALLEL_MAX, TRANSFER_TIMEOUT};
 use crate::nginx::Nginx;
-use crate::setup::{load_average, numbers, program, Context};
+use crate::setup::{Context, load_average, numbers, program};
 use crate::side::Side;
 use crate::spread::Spread;
 

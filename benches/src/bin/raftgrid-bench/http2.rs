@@ -1,7 +1,7 @@
 //! A minimal gRPC client. The load shares its cores with the servers, and a call of gRPC's own client takes as
 //! much processor time as the server needs for it.
 
-use anyhow::{bail, Context, Result};
+use anyhow::{Context, Result, bail};
 use bytes::{Buf, Bytes, BytesMut};
 use h2::client::SendRequest;
 use h2::{RecvStream, SendStream};

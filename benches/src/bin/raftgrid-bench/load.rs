@@ -4,18 +4,18 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use protobuf::well_known_types::Empty;
 use protobuf::{CodedInputStream, Message};
 use raftgrid_proto::etcd::{RangeRequest, RangeResponse, WatchRequest};
 use raftgrid_proto::v1::SessionAnswers;
 use raftgrid_rpc::methods::{ETCD_PUT, ETCD_RANGE, ETCD_TXN, ETCD_WATCH, HEALTH_CHECK, SESSION, SUBMIT_TASK};
 use raftgrid_terminal::failure::Failure;
-use tokio::task::{spawn_local, LocalSet};
+use tokio::task::{LocalSet, spawn_local};
 
 use crate::http2::{Connection, Stream};
 use crate::limits::{CONNECTIONS_MAX, ROUND_TIMEOUT};
-use crate::requests::{self, Requests, BATCH};
+use crate::requests::{self, BATCH, Requests};
 
 /// What each client does.
 #[derive(Clone, Copy, Debug)]

@@ -33,7 +33,7 @@ use std::process::ExitCode;
 
 use cli::{Benchmark, Cli};
 use raftgrid_config::usage::{self, Parsed};
-use raftgrid_terminal::failure::{exit_code, Failure, Result};
+use raftgrid_terminal::failure::{Failure, Result, exit_code};
 use raftgrid_terminal::output::{self, Output};
 use setup::Context;
 

@@ -23,7 +23,7 @@ use raftgrid_rpc::grpcio::{CallOption, Environment, WriteFlags};
 use raftgrid_rpc::methods::{ETCD_PUT, ETCD_STATUS, GET_JOB, HEARTBEAT, LIST_JOBS, POLL_TASK, SESSION, SUBMIT_JOB};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::Interrupt;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::cli::ManyJobsArgs;
 use crate::failover::{caught_up, first_write};

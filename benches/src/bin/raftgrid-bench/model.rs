@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use raftgrid_local_cluster::launch;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::Interrupt;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::cli::{ModelArgs, SumArgs};
 use crate::flower::{Flower, FlowerRound};
 use crate::limits::{MIB_MAX, PARALLEL_MAX};
-use crate::setup::{load_average, numbers, Context};
+use crate::setup::{Context, load_average, numbers};
 use crate::spread::Spread;
 use crate::training::{Shape, TrainedRound, Training};
 

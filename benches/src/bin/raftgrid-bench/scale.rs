@@ -4,8 +4,8 @@
 //! worker has a connection of its own, sends a heartbeat when the leader asks for the next one, and
 //! waits in a long poll.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 

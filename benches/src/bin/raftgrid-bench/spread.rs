@@ -1,7 +1,7 @@
 //! Statistics of a benchmark's rounds.
 
 use raftgrid_terminal::output::thousands;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 /// Median with p10 and p90.
 #[derive(Clone, Copy, Debug)]

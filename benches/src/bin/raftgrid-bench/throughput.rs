@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 use raftgrid_terminal::failure::Result;
 use raftgrid_terminal::interrupt::Interrupt;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::cli::{KeysArgs, ManyKeysArgs, Rounds, TaskArgs};
 use crate::limits::{FILL_TIMEOUT, IDLE_CPU_SHARE, IDLE_PROBE, ROUND_TIMEOUT};
 use crate::load::{Load, Measured, Work};
-use crate::setup::{numbers, Context};
-use crate::side::{etcd_program, sides, Side};
+use crate::setup::{Context, numbers};
+use crate::side::{Side, etcd_program, sides};
 use crate::spread::Spread;
 
 /// Clients at the same time.

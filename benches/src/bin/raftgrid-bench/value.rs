@@ -21,12 +21,12 @@ use raftgrid_local_cluster::state::{DevState, Kind, Node};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::Interrupt;
 use raftgrid_terminal::output::line;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::cli::{ValueArgs, ValueClientArgs};
 use crate::limits::{TRANSFER_TIMEOUT, VALUE_PIECE_BYTES};
 use crate::links::Links;
-use crate::setup::{load_average, Context};
+use crate::setup::{Context, load_average};
 use crate::spread::Spread;
 
 /// The cluster survives the loss of two.

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use raftgrid_client::Upload;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
-use crate::harness::{program, spawn, wait_for, Child, Cluster, Signal};
+use crate::harness::{Child, Cluster, Signal, program, spawn, wait_for};
 
 const SECRET: &str = "the weights of a secret model";
 

@@ -6,9 +6,9 @@ use std::io::Cursor;
 use std::sync::Arc;
 use std::thread;
 
-use crate::harness::gradient::{frame, send, tensors, Case, Tensor};
-use crate::harness::trainer::{first_model, job, submit, train_correctly, Heartbeats, Nodes, Trainer, SHARDS};
-use crate::harness::{wait_for, Cluster};
+use crate::harness::gradient::{Case, Tensor, frame, send, tensors};
+use crate::harness::trainer::{Heartbeats, Nodes, SHARDS, Trainer, first_model, job, submit, train_correctly};
+use crate::harness::{Cluster, wait_for};
 use raftgrid_base::SplitMix64;
 use raftgrid_client::{Client, Upload};
 use raftgrid_proto::v1::*;

@@ -7,7 +7,7 @@ use raftgrid_rpc::answer::ask_now;
 use raftgrid_rpc::grpcio::{CallOption, Client as Stub};
 use raftgrid_rpc::methods::PEER_CHECK_BOOTSTRAP;
 
-use crate::harness::{wait_for, Cluster, WAIT_TIMEOUT};
+use crate::harness::{Cluster, WAIT_TIMEOUT, wait_for};
 use crate::replicas::{assert_all_exist, submit};
 
 const REFUSED: &str = "knows another data directory of replica";

@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::path::Path;
 
 use crate::command_line::run;
-use crate::harness::{certs, Cluster};
+use crate::harness::{Cluster, certs};
 
 const REPLICA: &str = "--node-id 1 --cluster-name test --bootstrap --preset local --data-dir new/data";
 const TLS: &str = "--tls-cert certs/node-1.pem --tls-key certs/node-1-key.pem --tls-ca certs/ca.pem";

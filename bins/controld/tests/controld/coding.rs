@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::io::Cursor;
 use std::path::PathBuf;
 
-use crate::harness::{wait_for, Cluster};
-use futures::executor::block_on;
+use crate::harness::{Cluster, wait_for};
 use futures::TryStreamExt;
+use futures::executor::block_on;
 use raftgrid_client::Upload;
 use raftgrid_proto::v1::GetArtifactRequest;
 use raftgrid_rpc::grpcio::{CallOption, Client as Stub, Error, RpcStatusCode};

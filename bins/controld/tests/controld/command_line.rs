@@ -3,7 +3,7 @@
 
 use std::process::{Command, Output};
 
-use crate::harness::{program, spawn, wait_for, Cluster};
+use crate::harness::{Cluster, program, spawn, wait_for};
 
 pub fn run(daemon: &str, folder: &std::path::Path, line: &str) -> Output {
     let mut command = Command::new(program(daemon));

@@ -5,7 +5,7 @@ use std::io::Cursor;
 use std::path::Path;
 use std::process::Command;
 
-use crate::harness::{checkout, program, wait_for, Cluster};
+use crate::harness::{Cluster, checkout, program, wait_for};
 use raftgrid_client::Upload;
 use serde_json::Value;
 

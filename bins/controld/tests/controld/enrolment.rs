@@ -7,7 +7,7 @@ use std::process::Command;
 use raftgrid_client::{AccessFile, Client, ClientConfig, ClientError, Upload};
 use raftgrid_proto::v1::{AccessRole, JobPhase, JobSpec, SubmitTaskRequest, Task, TaskStatus, TrainSpec};
 
-use crate::harness::{checkout, program, python, spawn, wait_for, Child, Cluster, Signal, WAIT_TIMEOUT};
+use crate::harness::{Child, Cluster, Signal, WAIT_TIMEOUT, checkout, program, python, spawn, wait_for};
 
 const HOUR_MS: u64 = 3_600_000;
 

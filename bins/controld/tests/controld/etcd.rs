@@ -10,7 +10,7 @@ use raftgrid_rpc::answer::{ask, ask_now};
 use raftgrid_rpc::grpcio::{CallOption, Client as Stub, Error, RpcStatusCode, WriteFlags};
 use raftgrid_rpc::methods::{self, Rpc};
 
-use crate::harness::{wait_for, Cluster, StopOnDrop, WAIT_TIMEOUT};
+use crate::harness::{Cluster, StopOnDrop, WAIT_TIMEOUT, wait_for};
 
 /// Longer than a replica waits for a leader. An abandoned write could take effect after later ones.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);

@@ -7,7 +7,7 @@ use raftgrid_rpc::grpcio::{CallOption, Client as Stub, Error, RpcStatusCode as C
 use raftgrid_rpc::methods::{self, Rpc};
 
 use crate::etcd::{put, retried};
-use crate::harness::{wait_for, Cluster, WAIT_TIMEOUT};
+use crate::harness::{Cluster, WAIT_TIMEOUT, wait_for};
 
 /// Returns the message with which a call fails. Repeats the call while the replica is busy.
 fn refusal<Req, Resp: Send + 'static>(client: &Stub, rpc: &Rpc<Req, Resp>, request: &Req, code: Code) -> String {

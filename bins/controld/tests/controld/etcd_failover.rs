@@ -8,7 +8,7 @@ use raftgrid_rpc::methods::{ETCD_DELETE_RANGE, ETCD_LEASE_GRANT, ETCD_PUT, ETCD_
 
 use crate::etcd::{put, retried};
 use crate::etcd_admin::move_leader;
-use crate::harness::{spawn, wait_for, Child, Cluster};
+use crate::harness::{Child, Cluster, spawn, wait_for};
 
 /// A command that doesn't end by itself.
 struct Etcdctl {

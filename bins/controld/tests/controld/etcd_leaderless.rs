@@ -7,7 +7,7 @@ use raftgrid_rpc::answer::ask_now;
 use raftgrid_rpc::grpcio::{
     self, CallOption, Client as Stub, ClientDuplexReceiver, Error, MetadataBuilder, RpcStatusCode, WriteFlags,
 };
-use raftgrid_rpc::methods::{Rpc, ETCD_LEASE_KEEP_ALIVE, ETCD_PUT, ETCD_RANGE, ETCD_WATCH};
+use raftgrid_rpc::methods::{ETCD_LEASE_KEEP_ALIVE, ETCD_PUT, ETCD_RANGE, ETCD_WATCH, Rpc};
 
 use crate::etcd::{put, retried};
 use crate::harness::{Cluster, WAIT_TIMEOUT};

@@ -8,10 +8,10 @@ use futures::{SinkExt, TryStreamExt};
 use raftgrid_proto::etcd::*;
 use raftgrid_rpc::answer::{ask, ask_now};
 use raftgrid_rpc::grpcio::{CallOption, ChannelBuilder, Client as Stub, Error, RpcStatusCode, WriteFlags};
-use raftgrid_rpc::methods::{Rpc, ETCD_DELETE_RANGE, ETCD_PUT, ETCD_RANGE, ETCD_TXN, ETCD_WATCH};
+use raftgrid_rpc::methods::{ETCD_DELETE_RANGE, ETCD_PUT, ETCD_RANGE, ETCD_TXN, ETCD_WATCH, Rpc};
 
 use crate::etcd::{call, put, retried};
-use crate::harness::{wait_for, Cluster, WAIT_TIMEOUT};
+use crate::harness::{Cluster, WAIT_TIMEOUT, wait_for};
 
 fn option() -> CallOption {
     CallOption::default().timeout(WAIT_TIMEOUT)

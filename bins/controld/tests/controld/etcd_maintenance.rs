@@ -6,7 +6,7 @@ use raftgrid_proto::etcd::*;
 use raftgrid_rpc::methods::{ETCD_HASH, ETCD_HASH_KV, ETCD_LEASE_GRANT, ETCD_PUT, ETCD_RANGE, ETCD_TXN};
 
 use crate::etcd::{put, retried};
-use crate::harness::{wait_for, Cluster};
+use crate::harness::{Cluster, wait_for};
 
 /// Returns what etcdctl prints, as an error if it fails.
 fn etcdctl(cluster: &Cluster, at: usize, args: &[&str]) -> Result<String, String> {

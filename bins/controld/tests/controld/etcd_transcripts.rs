@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use crate::harness::{checkout, free_port, program, python, wait_for, Child, Cluster};
+use crate::harness::{Child, Cluster, checkout, free_port, program, python, wait_for};
 
 /// Starts etcd in the cluster's directory. Returns it with its endpoint.
 fn start_etcd(cluster: &Cluster) -> (Child, String) {

@@ -15,7 +15,7 @@ use raftgrid_rpc::grpcio::{
 use raftgrid_rpc::methods::{ETCD_COMPACT, ETCD_DELETE_RANGE, ETCD_PUT, ETCD_RANGE, ETCD_TXN, ETCD_WATCH};
 
 use crate::etcd::{call, put, restart_leader, retried};
-use crate::harness::{wait_for, Cluster, WAIT_TIMEOUT};
+use crate::harness::{Cluster, WAIT_TIMEOUT, wait_for};
 
 const PUTS_PER_TXN: usize = 128;
 /// Each round has one compaction and one kill.

@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use crate::harness::{checkout, python, Cluster};
+use crate::harness::{Cluster, checkout, python};
 use raftgrid_base::hex;
 use sha2::{Digest, Sha256};
 

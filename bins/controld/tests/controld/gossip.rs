@@ -8,7 +8,7 @@ use raftgrid_base::SplitMix64;
 use raftgrid_client::AccessFile;
 use raftgrid_proto::v1::{SubmitTaskRequest, TaskStatus};
 
-use crate::harness::{certs, free_port, program, spawn, wait_for, Child, Cluster, Signal};
+use crate::harness::{Child, Cluster, Signal, certs, free_port, program, spawn, wait_for};
 
 const REPLICAS: &str = "raftgrid_gossip_members_count{kind=\"replica\"}";
 const WORKERS: &str = "raftgrid_gossip_members_count{kind=\"worker\"}";

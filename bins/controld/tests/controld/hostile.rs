@@ -19,7 +19,7 @@ use protobuf::CodedOutputStream;
 use raftgrid_base::SplitMix64;
 use raftgrid_proto::limits::MESSAGE_BYTES_MAX;
 use raftgrid_proto::v1::*;
-use raftgrid_rpc::channel::{channel_to, Proof};
+use raftgrid_rpc::channel::{Proof, channel_to};
 use raftgrid_rpc::grpcio::{CallOption, ChannelBuilder, Client, Error, RpcStatusCode, WriteFlags};
 use raftgrid_rpc::methods::{self, Rpc};
 use raftgrid_rpc::tls::Tls;

@@ -12,9 +12,9 @@ use raftgrid_rpc::methods::{RULES, WHOAMI};
 use raftgrid_rpc::relay;
 use raftgrid_rpc::rule::Need;
 use raftgrid_rpc::token::{Token, TokenKind};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
-use crate::harness::{certs, free_port, wait_for, Cluster, WAIT_TIMEOUT};
+use crate::harness::{Cluster, WAIT_TIMEOUT, certs, free_port, wait_for};
 
 const NOBODY: u32 = 65_534;
 

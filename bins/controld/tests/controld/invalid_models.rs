@@ -7,9 +7,9 @@ use raftgrid_base::SplitMix64;
 use raftgrid_client::Upload;
 use raftgrid_proto::v1::JobPhase;
 
-use crate::harness::gradient::{frame, send, tensors, Case};
-use crate::harness::trainer::{job, submit, Heartbeats, Nodes};
-use crate::harness::{wait_for, Cluster};
+use crate::harness::gradient::{Case, frame, send, tensors};
+use crate::harness::trainer::{Heartbeats, Nodes, job, submit};
+use crate::harness::{Cluster, wait_for};
 
 /// Returns a file without data. Each tensor is valid, and their offsets end just below 2^64.
 fn header_that_overflows() -> Vec<u8> {

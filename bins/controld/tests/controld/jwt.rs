@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
-use base64::prelude::{Engine, BASE64_URL_SAFE_NO_PAD};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use raftgrid_client::ClientError;
 use raftgrid_proto::v1::{AccessRole, ProofKind};
 use raftgrid_rpc::token::Token;
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::json;
 
-use crate::harness::{free_port, wait_for, Cluster};
+use crate::harness::{Cluster, free_port, wait_for};
 
 /// 1 January 2100, in Unix seconds.
 const EXPIRY_S: u64 = 4_102_444_800;

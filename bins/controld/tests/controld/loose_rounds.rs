@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::harness::{checkout, wait_for, Cluster};
+use crate::harness::{Cluster, checkout, wait_for};
 
 /// Starts three replicas and `count` workers.
 fn with_workers(count: usize) -> Cluster {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use raftgrid_client::Client;
 use raftgrid_proto::v1::{SubmitTaskRequest, TaskStatus};
 
-use crate::harness::{wait_for, Cluster};
+use crate::harness::{Cluster, wait_for};
 
 const SUBMITTERS: usize = 256;
 /// Several leases of the preset `local`.

@@ -4,7 +4,7 @@
 use std::io::Cursor;
 use std::path::Path;
 
-use crate::harness::{free_port, program, wait_for, Cluster, Signal};
+use crate::harness::{Cluster, Signal, free_port, program, wait_for};
 use raftgrid_client::Upload;
 
 const ARTIFACTS: usize = 12;
@@ -117,8 +117,8 @@ fn a_new_replica_replaces_a_voter_and_takes_over_its_data() {
     let (old_node, new_node) = (cluster.replicas[old].node, cluster.replicas[new].node);
     let (raft, client) = (cluster.replicas[new].raft.clone(), cluster.replicas[new].client.clone());
     let (code, _, errors) = cluster.gridctl(&[
-        "cluster",
-        "replace-server",
+        "member",
+        "replace",
         &old_node.to_string(),
         &new_node.to_string(),
         "--raft-address",

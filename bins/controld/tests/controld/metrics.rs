@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::TcpListener;
 
-use crate::harness::{spawn, wait_for, Cluster};
+use crate::harness::{Cluster, spawn, wait_for};
 use raftgrid_proto::v1::{SnapshotRequest, StatsRequest, SubmitTaskRequest};
 use raftgrid_rpc::methods::{CLUSTER_SNAPSHOT, CLUSTER_STATS};
 

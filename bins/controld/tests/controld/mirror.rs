@@ -6,7 +6,7 @@ use std::io::Cursor;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::harness::{checkout, free_port, python, spawn, wait_for, Child, Cluster, Signal};
+use crate::harness::{Child, Cluster, Signal, checkout, free_port, python, spawn, wait_for};
 use raftgrid_base::hex;
 use raftgrid_client::Upload;
 use sha2::{Digest, Sha256};

@@ -5,7 +5,7 @@ use std::process::Command;
 use raftgrid_rpc::grpcio::RpcStatusCode;
 use serde_json::Value;
 
-use crate::harness::{certs, checkout, program, wait_for, Cluster};
+use crate::harness::{Cluster, certs, checkout, program, wait_for};
 
 /// Labels that Prometheus adds to each series.
 const TARGET_LABELS: [&str; 3] = ["job", "instance", "cluster"];

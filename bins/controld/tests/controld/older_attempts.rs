@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use crate::harness::gradient::{frame, send, tensors, Case, Refusal};
-use crate::harness::trainer::{first_model, job, submit, train_correctly, Heartbeats, Nodes, Trainer, SHARDS};
-use crate::harness::{wait_for, Cluster};
-use futures::executor::block_on;
+use crate::harness::gradient::{Case, Refusal, frame, send, tensors};
+use crate::harness::trainer::{Heartbeats, Nodes, SHARDS, Trainer, first_model, job, submit, train_correctly};
+use crate::harness::{Cluster, wait_for};
 use futures::SinkExt;
+use futures::executor::block_on;
 use raftgrid_base::SplitMix64;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::grpcio::{CallOption, Client as Stub, Error, WriteFlags};

@@ -5,11 +5,11 @@ use std::process::Command;
 use raftgrid_proto::etcd::{PutRequest, RangeRequest};
 use raftgrid_proto::v1::{AddRequest, AddResponse, GetRequest, GetResponse};
 use raftgrid_rpc::grpcio::MethodType;
-use raftgrid_rpc::methods::{at, Rpc, ETCD_PUT, ETCD_RANGE};
+use raftgrid_rpc::methods::{ETCD_PUT, ETCD_RANGE, Rpc, at};
 use raftgrid_rpc::rule::{Need, Rule};
 
 use crate::etcd::retried;
-use crate::harness::{program, wait_for, Cluster};
+use crate::harness::{Cluster, program, wait_for};
 
 static EXAMPLE_ADD: Rpc<AddRequest, AddResponse> = Rpc {
     method: at(MethodType::Unary, "/Example/Add"),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
 
-use crate::harness::{checkout, python, spawn, wait_for, Child, Cluster, Signal};
+use crate::harness::{Child, Cluster, Signal, checkout, python, spawn, wait_for};
 use raftgrid_proto::v1::*;
 
 /// Each call of `note` appends a line.

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::harness::{wait_for, Cluster, Signal, StopOnDrop};
+use crate::harness::{Cluster, Signal, StopOnDrop, wait_for};
 use raftgrid_client::{Client, ClientConfig};
 use raftgrid_proto::v1::{Consistency, GetTaskRequest, GetTaskResponse, SubmitTaskRequest};
 use raftgrid_rpc::methods::GET_TASK;

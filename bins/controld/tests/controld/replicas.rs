@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::harness::{spawn, wait_for, Cluster, WAIT_TIMEOUT};
+use crate::harness::{Cluster, WAIT_TIMEOUT, spawn, wait_for};
 use raftgrid_client::{Client, ClientConfig};
 use raftgrid_proto::v1::{JobSpec, ListTasksRequest, SnapshotRequest, SubmitTaskRequest};
 use raftgrid_rpc::methods::CLUSTER_SNAPSHOT;

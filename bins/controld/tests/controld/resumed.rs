@@ -3,13 +3,13 @@
 
 use std::io::Cursor;
 use std::ops::ControlFlow;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::harness::gradient::{frame, Case, Tensor};
-use crate::harness::trainer::{job, submit, Heartbeats, Nodes, SHARDS};
-use crate::harness::{wait_for, Cluster};
+use crate::harness::gradient::{Case, Tensor, frame};
+use crate::harness::trainer::{Heartbeats, Nodes, SHARDS, job, submit};
+use crate::harness::{Cluster, wait_for};
 use raftgrid_client::{Client, ClientConfig, ClientError, Upload};
 use raftgrid_proto::v1::*;
 use raftgrid_tcp_proxy::Proxy;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::harness::{wait_for, Cluster};
+use crate::harness::{Cluster, wait_for};
 use raftgrid_client::{Client, ClientConfig, ClientError};
 use serde_json::Value;
 

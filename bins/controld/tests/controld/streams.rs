@@ -4,14 +4,14 @@
 use std::io::Cursor;
 use std::time::Duration;
 
-use crate::harness::{wait_for, Cluster};
-use futures::executor::block_on;
+use crate::harness::{Cluster, wait_for};
 use futures::TryStreamExt;
+use futures::executor::block_on;
 use protobuf::Message;
 use raftgrid_client::{Client, ClientError, Upload};
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::grpcio::{CallOption, Client as Stub};
-use raftgrid_rpc::methods::{Rpc, GET_ARTIFACT, GET_MODEL, STREAM_LOGS, WATCH_JOB, WATCH_TASK};
+use raftgrid_rpc::methods::{GET_ARTIFACT, GET_MODEL, Rpc, STREAM_LOGS, WATCH_JOB, WATCH_TASK};
 
 /// The api crate allows 256 concurrent downloads and 4,096 watches per replica.
 const DOWNLOADS: usize = 300;

@@ -3,7 +3,7 @@
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
-use crate::harness::{free_port, program, spawn, WAIT_TIMEOUT};
+use crate::harness::{WAIT_TIMEOUT, free_port, program, spawn};
 
 #[test]
 fn both_daemons_report_their_start_and_keep_resetting_the_watchdog() {

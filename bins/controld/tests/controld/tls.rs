@@ -4,13 +4,13 @@
 use std::path::Path;
 
 use crate::harness::certs::{
-    call_unknown_method, cluster_id, connect, create, files, flags, hello, pair, prepare, ClientIdentity, CLUSTER,
+    CLUSTER, ClientIdentity, call_unknown_method, cluster_id, connect, create, files, flags, hello, pair, prepare,
 };
-use crate::harness::{checkout, wait_for, Cluster};
+use crate::harness::{Cluster, checkout, wait_for};
 use raftgrid_proto::v1::{ListTasksRequest, SubmitTaskRequest};
 use raftgrid_rpc::grpcio::{CallOption, Client, RpcStatusCode};
 use raftgrid_rpc::methods::LIST_TASKS;
-use raftgrid_rpc::tls::{node_name, LOOK_EVERY};
+use raftgrid_rpc::tls::{LOOK_EVERY, node_name};
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
 use time::{Duration, OffsetDateTime};
 

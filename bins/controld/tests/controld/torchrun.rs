@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use crate::harness::{checkout, python, wait_for, Child, Cluster};
+use crate::harness::{Child, Cluster, checkout, python, wait_for};
 
 /// Entries that each node of the rendezvous adds.
 const ENTRIES: usize = 60;
@@ -35,11 +35,7 @@ fn a_rendezvous_loses_no_change_when_two_leaders_are_killed() {
     let mut peers = names.map(|name| peer(&cluster, name));
     let entries = |cluster: &Cluster| {
         let (code, out, _) = cluster.gridctl(&["kv", "get", "torchrun/run/state"]);
-        if code == 0 {
-            serde_json::from_str::<Vec<String>>(&out).expect("a list")
-        } else {
-            Vec::new()
-        }
+        if code == 0 { serde_json::from_str::<Vec<String>>(&out).expect("a list") } else { Vec::new() }
     };
     for wanted in [15, 60] {
         wait_for("some entries", || (entries(&cluster).len() >= wanted).then_some(()));

@@ -4,7 +4,7 @@
 use std::io::Cursor;
 use std::process::Command;
 
-use crate::harness::{checkout, python, wait_for, Cluster, Signal};
+use crate::harness::{Cluster, Signal, checkout, python, wait_for};
 use raftgrid_client::{Client, ClientConfig, Upload};
 use raftgrid_proto::v1::{Combine, JobSpec, Optimizer, TrainSpec};
 

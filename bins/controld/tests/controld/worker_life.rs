@@ -4,7 +4,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use crate::harness::{wait_for, Child, Cluster};
+use crate::harness::{Child, Cluster, wait_for};
 use serde_json::Value;
 
 fn json(cluster: &Cluster, line: &[&str]) -> Value {

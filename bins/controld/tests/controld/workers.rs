@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::harness::{checkout, program, python, wait_for, Child, Cluster};
+use crate::harness::{Child, Cluster, checkout, program, python, wait_for};
 use serde_json::Value;
 
 fn modules() -> String {

@@ -5,9 +5,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
-use crate::harness::{wait_for, Dev, GRIDCTL};
+use crate::harness::{Dev, GRIDCTL, wait_for};
 
 /// Hides the dev cluster from a command.
 const ELSEWHERE: &str = "--dir elsewhere";

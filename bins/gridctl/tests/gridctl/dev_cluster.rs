@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use crate::harness::{wait_for, Dev, GRIDCTL};
+use crate::harness::{Dev, GRIDCTL, wait_for};
 
 impl Dev {
     /// Ids of all processes that carry the mark of this cluster and run, children of workers too.

@@ -1,12 +1,12 @@
 //! `gridctl job` and `gridctl schedule` with the real binaries: a product by blocks under kills,
 //! graphs, arrays, schedules, and bad input.
 
-use std::os::unix::fs::{symlink, PermissionsExt};
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::harness::{checkout, wait_for, Dev};
+use crate::harness::{Dev, checkout, wait_for};
 
 impl Dev {
     fn job(&self, name: &str) -> Value {

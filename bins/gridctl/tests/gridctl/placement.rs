@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::harness::{wait_for, Dev};
+use crate::harness::{Dev, wait_for};
 
 impl Dev {
     fn submit(&self, id: &str, seconds: u32, flags: &str) {

@@ -5,8 +5,8 @@
 //!   `console.rs` runs those that one machine can run.
 //! - `python` blocks with a first line `# FILE` are written to that file before later commands run.
 
-use crate::markdown::{blocks, inline_code, pages, Block};
-use crate::sandbox::{check_usage, python, Sandbox};
+use crate::markdown::{Block, blocks, inline_code, pages};
+use crate::sandbox::{Sandbox, check_usage, python};
 
 /// A page with `sh` blocks.
 struct Page {

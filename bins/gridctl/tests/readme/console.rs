@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::commands::row;
 use crate::markdown::{blocks, pages};
-use crate::sandbox::{python, Sandbox};
+use crate::sandbox::{Sandbox, python};
 
 /// Longest time for a command, and for a condition to become true.
 const TIMEOUT: Duration = Duration::from_secs(180);

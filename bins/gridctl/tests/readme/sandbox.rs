@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::markdown::{checkout, Block};
+use crate::markdown::{Block, checkout};
 
 /// Marks a command that is entered while the one before it runs.
 const IN_ANOTHER_TERMINAL: &str = "# in another terminal";

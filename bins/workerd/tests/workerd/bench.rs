@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crossbeam::channel::{unbounded, Receiver};
+use crossbeam::channel::{Receiver, unbounded};
 use raftgrid_proto::v1::Task;
 use raftgrid_worker::executor::Exit;
 use raftgrid_worker::host::{Exited, Host, ProcessHost};

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use raftgrid_worker::{TaskTable, Worker, WorkerDir};
 
-use crate::harness::{config, control_plane, silent, task, WAIT_TIMEOUT};
+use crate::harness::{WAIT_TIMEOUT, config, control_plane, silent, task};
 
 fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + WAIT_TIMEOUT;

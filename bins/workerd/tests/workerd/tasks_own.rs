@@ -6,10 +6,10 @@ use std::path::Path;
 use crate::bench::*;
 use crate::harness::*;
 use raftgrid_proto::v1::{GangPlace, Task};
+use raftgrid_worker::TaskUser;
 use raftgrid_worker::executor::{StopReason, StopSignal};
 use raftgrid_worker::host::Host;
 use raftgrid_worker::machine::gpus::simulated;
-use raftgrid_worker::TaskUser;
 
 fn with_gpus(mut task: Task, gpus: u32) -> Task {
     task.mut_spec().mut_resources().set_gpus(gpus);

@@ -3,8 +3,8 @@
 
 use std::fmt::Write;
 
-use structopt::clap::ArgSettings;
 use structopt::StructOpt;
+use structopt::clap::ArgSettings;
 
 use crate::values::Malformed;
 

@@ -36,5 +36,5 @@ pub mod values;
 
 pub use error::SettingsError;
 pub use invalid_value::InvalidValue;
-pub use keys::{reference_table, Program};
+pub use keys::{Program, reference_table};
 pub use settings::{Origin, Settings};

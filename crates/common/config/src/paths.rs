@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::{fs, io};
 
-use rustix::fs::{access, Access};
+use rustix::fs::{Access, access};
 
 use crate::{Origin, SettingsError};
 

@@ -7,11 +7,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use raftgrid_base::exit_status::WRONG_USAGE;
-use structopt::clap::{App, AppSettings, Arg, ArgMatches};
 use structopt::StructOpt;
+use structopt::clap::{App, AppSettings, Arg, ArgMatches};
 
 use crate::error::SettingsError;
-use crate::keys::{keys, Program};
+use crate::keys::{Program, keys};
 use crate::settings::{Merged, Settings};
 use crate::usage::{self, Parsed};
 

@@ -9,7 +9,7 @@ use structopt::clap::ArgMatches;
 
 use crate::error::SettingsError;
 use crate::file;
-use crate::keys::{keys, Key, Program};
+use crate::keys::{Key, Program, keys};
 
 const VARIABLE_PREFIX: &str = "RAFTGRID_";
 /// Least similarity of two keys for one to be suggested instead of the other: 0 is none, 1 is

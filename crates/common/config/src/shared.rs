@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use raftgrid_telemetry::slog::{Level, Logger};
-use raftgrid_telemetry::{file_logger, logger, parse_level, Format, LogError, Rotation};
+use raftgrid_telemetry::{Format, LogError, Rotation, file_logger, logger, parse_level};
 use structopt::StructOpt;
 
 use crate::values::{Bytes, Malformed};

@@ -3,8 +3,8 @@
 
 use std::fmt;
 
-use structopt::clap::{App, ErrorKind};
 use structopt::StructOpt;
+use structopt::clap::{App, ErrorKind};
 
 /// The result of parsing a command line.
 pub enum Parsed<T> {

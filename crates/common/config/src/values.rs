@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::{duration, size, InvalidValue};
+use crate::{InvalidValue, duration, size};
 
 /// Why a text has the wrong form for its setting. The error of the setting adds key, text and source.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -14,9 +14,9 @@ mod points;
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use rustix::process::{getpid, kill_process, Signal};
+use rustix::process::{Signal, getpid, kill_process};
 
-pub use points::{Owner, Point, PointInfo, POINTS};
+pub use points::{Owner, POINTS, Point, PointInfo};
 
 /// The environment variable that arms a point.
 pub const VARIABLE: &str = "RAFTGRID_CRASH_AT";

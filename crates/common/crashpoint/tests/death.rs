@@ -5,7 +5,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use raftgrid_crashpoint::{arm_from_environment, last_words, reach, Owner, Point, VARIABLE};
+use raftgrid_crashpoint::{Owner, Point, VARIABLE, arm_from_environment, last_words, reach};
 
 /// Directory in which the victim writes files. Only victims have this variable.
 const MARKS: &str = "CRASHPOINT_TEST_MARKS";

@@ -25,10 +25,10 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use crate::application::{Application, Body, Io};
-use crate::connection::{first_to_close, Connection, Permits};
+use crate::connection::{Connection, Permits, first_to_close};
 use crate::limits;
 use crate::metrics::Metrics;
-use crate::site::{answer, Route, Site};
+use crate::site::{Route, Site, answer};
 
 /// Why the HTTP port couldn't be opened.
 #[derive(Debug, thiserror::Error)]

@@ -2,13 +2,13 @@
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hyper::body::Incoming;
 use hyper::{Request, Response};
-use raftgrid_http::{limits, Application, Body, Connection, HttpServer, HttpServerError, Io, Pending, Site, Unhealthy};
+use raftgrid_http::{Application, Body, Connection, HttpServer, HttpServerError, Io, Pending, Site, Unhealthy, limits};
 use raftgrid_telemetry::Registry;
 
 /// Timeout for everything that a test waits for.

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-use slog::{warn, Logger};
+use slog::{Logger, warn};
 
 const STICKY_BIT: u32 = 0o1000;
 

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::time::SystemTime;
 
 use serde_json::Value;
-use slog::{Drain, Key, OwnedKVList, Record, Serializer, KV};
+use slog::{Drain, KV, Key, OwnedKVList, Record, Serializer};
 
 pub(crate) struct JsonFormat<W>(RefCell<W>);
 

@@ -11,7 +11,7 @@ mod log_file;
 mod metrics;
 mod process;
 
-pub use log::{file_logger, logger, parse_level, silent, Format, LogError};
+pub use log::{Format, LogError, file_logger, logger, parse_level, silent};
 pub use log_file::Rotation;
 pub use metrics::{Counter, Gauge, Histogram, Registry};
 pub use process::sample_process;

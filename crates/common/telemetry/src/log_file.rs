@@ -70,11 +70,11 @@ impl Write for LogFile {
         if self.is_full(line.len() as u64) {
             let _ = self.rotate();
         }
-        if self.has_moved() {
-            if let Ok(file) = append_to(&self.path) {
-                self.file = file;
-                self.unwritten.clear();
-            }
+        if self.has_moved()
+            && let Ok(file) = append_to(&self.path)
+        {
+            self.file = file;
+            self.unwritten.clear();
         }
         write_line(&mut self.file, &mut self.unwritten, line)?;
         Ok(line.len())

@@ -14,9 +14,9 @@ use raftgrid_rpc::chunk::{ChunkError, Verifier};
 use raftgrid_rpc::methods::{DELETE_ARTIFACT, GET_ARTIFACT, NAME_ARTIFACT, PUT_ARTIFACT};
 use sha2::{Digest, Sha256};
 
-use crate::call::{request_id, Client};
+use crate::call::{Client, request_id};
 use crate::error::ClientError;
-use crate::stream::{read_chunk, ReadSeek};
+use crate::stream::{ReadSeek, read_chunk};
 
 #[derive(Clone, Debug, Default)]
 pub struct Upload {

@@ -3,7 +3,7 @@ use raftgrid_rpc::methods::{CREATE_TOKEN, JOIN, LIST_GROUPS, LIST_TOKENS, REVOKE
 use raftgrid_rpc::tls::Fingerprint;
 use raftgrid_rpc::token::{Token, TokenKind};
 
-use crate::call::{all_pages, request_id, Client};
+use crate::call::{Client, all_pages, request_id};
 use crate::error::ClientError;
 
 impl Client {

@@ -1,7 +1,7 @@
 //! Downloads a snapshot of the replicated state for a backup.
 
-use futures::executor::block_on;
 use futures::TryStreamExt;
+use futures::executor::block_on;
 use raftgrid_proto::v1::{BackupChunk, BackupHead, BackupRequest, BarrierRequest};
 use raftgrid_rpc::chunk::ChunkError;
 use raftgrid_rpc::methods::{CLUSTER_BACKUP, CLUSTER_BARRIER};

@@ -9,7 +9,7 @@ use std::time::Instant;
 use protobuf::Message;
 use raftgrid_proto::groups::{group_of, key_prefix};
 use raftgrid_proto::v1::{Consistency, GetRequest, MembersRequest, StateRequest, StateResponse, WhoamiRequest};
-use raftgrid_rpc::methods::{Rpc, CLUSTER_MEMBERS, CLUSTER_STATE, KV_GET, WHOAMI};
+use raftgrid_rpc::methods::{CLUSTER_MEMBERS, CLUSTER_STATE, KV_GET, Rpc, WHOAMI};
 
 use crate::call::Client;
 use crate::error::ClientError;

@@ -12,7 +12,7 @@ use raftgrid_rpc::channel::{api_channel, bulk_api_channel, is_loopback, slow_api
 use raftgrid_rpc::grpcio::{CallOption, Client as Stub, Environment, MetadataBuilder};
 use raftgrid_rpc::methods::Rpc;
 use raftgrid_rpc::tls::Trust;
-use raftgrid_rpc::token::{Token, METADATA_KEY};
+use raftgrid_rpc::token::{METADATA_KEY, Token};
 use uuid::Uuid;
 
 use crate::config::ClientConfig;

@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 use futures::channel::oneshot;
-use futures::future::{select, Either};
+use futures::future::{Either, select};
 use futures::{SinkExt, TryStreamExt};
 use parking_lot::Mutex;
 use protobuf::Message;
@@ -106,8 +106,8 @@ impl<Req: Message, Resp: Message> Stream<Req, Resp> {
 mod tests {
     use std::net::TcpListener;
 
-    use futures::executor::block_on;
     use futures::FutureExt;
+    use futures::executor::block_on;
     use raftgrid_proto::v1::PollQuorumRequest;
     use raftgrid_rpc::methods::QUORUM_POLL_STREAM;
 

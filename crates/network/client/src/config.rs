@@ -7,7 +7,7 @@ use raftgrid_rpc::token::Token;
 
 use crate::endpoints::Endpoints;
 use crate::error::ClientError;
-use crate::limits::{LinkLimits, ATTEMPT_TIMEOUT, CALL_TIMEOUT, FAST_LINK, SLOW_LINK, STREAM_TIMEOUT};
+use crate::limits::{ATTEMPT_TIMEOUT, CALL_TIMEOUT, FAST_LINK, LinkLimits, SLOW_LINK, STREAM_TIMEOUT};
 
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
@@ -39,11 +39,7 @@ impl ClientConfig {
     }
 
     pub(crate) fn link(&self) -> LinkLimits {
-        if self.slow_link {
-            SLOW_LINK
-        } else {
-            FAST_LINK
-        }
+        if self.slow_link { SLOW_LINK } else { FAST_LINK }
     }
 
     /// Returns the default settings for these endpoints.

@@ -14,9 +14,7 @@ pub enum ClientError {
     #[error("invalid endpoints: {0}; use --endpoints HOST:PORT[,HOST:PORT…] or RAFTGRID_ENDPOINTS")]
     Endpoints(String),
     /// No replica served the call before the deadline.
-    #[error(
-        "no replica at {endpoints} served the call within {waited_ms} ms: {cause}; check `gridctl cluster status`"
-    )]
+    #[error("no replica at {endpoints} served the call within {waited_ms} ms: {cause}; check `gridctl cluster status`")]
     Unavailable {
         /// The endpoints that were tried.
         endpoints: String,

@@ -5,7 +5,7 @@ use raftgrid_rpc::methods::{
     SUBMIT_JOB,
 };
 
-use crate::call::{all_pages, request_id, Client};
+use crate::call::{Client, all_pages, request_id};
 use crate::error::ClientError;
 use crate::watch::JobWatch;
 

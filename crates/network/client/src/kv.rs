@@ -1,12 +1,12 @@
 use raftgrid_proto::limits::PAGE_ROWS_MAX;
 use std::time::Duration;
 
-use futures::executor::block_on;
 use futures::TryStreamExt;
+use futures::executor::block_on;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{KV_ADD, KV_COMPARE_AND_SET, KV_DELETE, KV_GET, KV_LIST, KV_WATCH};
 
-use crate::call::{all_pages, request_id, Client};
+use crate::call::{Client, all_pages, request_id};
 use crate::error::ClientError;
 
 impl Client {

@@ -33,7 +33,7 @@ mod watch;
 pub use access_file::{AccessFile, AccessFileError, AccessProblem};
 pub use artifact::{ArtifactHead, Upload};
 pub use backup::BackupTarget;
-pub use call::{request_id, Client};
+pub use call::{Client, request_id};
 pub use call_streams::CallStreams;
 pub use config::ClientConfig;
 pub use error::ClientError;

@@ -1,7 +1,7 @@
 //! Logs of tasks.
 
-use futures::executor::block_on;
 use futures::TryStreamExt;
+use futures::executor::block_on;
 use raftgrid_proto::v1::{LogChunk, StreamLogsRequest};
 use raftgrid_rpc::methods::STREAM_LOGS;
 

@@ -9,7 +9,7 @@ use protobuf::Message;
 use raftgrid_base::codec::packed::pack;
 use raftgrid_proto::v1::{Ack, FailureReason, GradientChunk, InitModelChunk, ModelChunk, ModelRequest};
 use raftgrid_rpc::chunk::Sequence;
-use raftgrid_rpc::methods::{Rpc, GET_MODEL, INIT_MODEL, SEND_GRADIENTS};
+use raftgrid_rpc::methods::{GET_MODEL, INIT_MODEL, Rpc, SEND_GRADIENTS};
 
 use crate::call::Client;
 use crate::error::ClientError;
@@ -115,7 +115,7 @@ impl Client {
         loop {
             match self.send_head(endpoint, rpc, head.clone()) {
                 Ok(ack) if ack.failure != FailureReason::REASON_UPLOAD_RUNNING => {
-                    return (!ack.success).then_some(ack.resume_offset)
+                    return (!ack.success).then_some(ack.resume_offset);
                 }
                 // The replica hasn't noticed yet that the stream broke.
                 Ok(_) => last_answer = Instant::now(),

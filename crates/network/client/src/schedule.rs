@@ -4,7 +4,7 @@ use raftgrid_rpc::methods::{
     DELETE_SCHEDULE, GET_SCHEDULE, LIST_SCHEDULES, PAUSE_SCHEDULE, PUT_SCHEDULE, TRIGGER_SCHEDULE,
 };
 
-use crate::call::{all_pages, request_id, Client};
+use crate::call::{Client, all_pages, request_id};
 use crate::error::ClientError;
 
 impl Client {

@@ -4,7 +4,7 @@ use raftgrid_rpc::methods::{
     SUSPEND_TASK,
 };
 
-use crate::call::{request_id, Client};
+use crate::call::{Client, request_id};
 use crate::error::ClientError;
 
 impl Client {

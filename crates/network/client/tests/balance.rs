@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use raftgrid_client::{Client, ClientConfig};
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{CLUSTER_MEMBERS, CLUSTER_STATE, KV_ADD, KV_GET};
-use raftgrid_rpc::serve::{listen, Handlers};
+use raftgrid_rpc::serve::{Handlers, listen};
 
 /// Only ends a test that hangs.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);

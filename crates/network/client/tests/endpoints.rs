@@ -1,8 +1,8 @@
 //! Tests the client with two scripted servers. The first one fails in the middle of each call, and
 //! the second one completes it.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::executor::block_on;
@@ -13,7 +13,7 @@ use raftgrid_client::{Client, ClientConfig, ClientError, Upload};
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::chunk::chunks;
 use raftgrid_rpc::methods::*;
-use raftgrid_rpc::serve::{listen, Handlers};
+use raftgrid_rpc::serve::{Handlers, listen};
 use raftgrid_rpc::status::status;
 use sha2::{Digest, Sha256};
 

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use raftgrid_telemetry::{Counter, Gauge, Registry};
-use slog::{info, warn, Logger};
+use slog::{Logger, info, warn};
 
 use crate::config::{Config, GossipError};
 use crate::limits::{CLUSTER_POLL_INTERVAL, DATAGRAM_BYTES_MAX, REFUSAL_LOG_INTERVAL, TEXT_BYTES_MAX, TICK};

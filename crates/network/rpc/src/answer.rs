@@ -7,8 +7,8 @@
 
 use std::future::Future;
 
-use futures::executor::block_on;
 use futures::TryStreamExt;
+use futures::executor::block_on;
 use grpcio::{CallOption, Client, Error, Method, Result, RpcStatus, RpcStatusCode};
 
 /// Makes a call and returns a future with its response. Dropping the future cancels the call. The

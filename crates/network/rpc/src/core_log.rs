@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use log::{Level, LevelFilter, Log, Metadata, Record};
 use parking_lot::Mutex;
-use slog::{warn, Logger};
+use slog::{Logger, warn};
 
 /// Distinct lines that are logged, each once, so that a client can't fill the disk with them.
 const LOGGED_LINES_MAX: usize = 256;

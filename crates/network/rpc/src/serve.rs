@@ -11,7 +11,7 @@ use grpcio::{
 use protobuf::Message;
 
 use crate::channel::{option_name, options};
-use crate::methods::{at, open_paths, Rpc};
+use crate::methods::{Rpc, at, open_paths};
 use crate::tls::{Callers, Tls};
 
 /// Time for a new connection to finish its handshakes: TLS, and the settings of HTTP/2.

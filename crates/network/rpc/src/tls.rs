@@ -18,10 +18,10 @@ use grpcio::{
 };
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
-use slog::{info, warn, Logger};
+use slog::{Logger, info, warn};
 
 pub use crate::certificate::CertificateError;
-use crate::certificate::{certificates, check, check_authorities, CertificateInfo};
+use crate::certificate::{CertificateInfo, certificates, check, check_authorities};
 
 /// Shortest interval between checks of the files. They are checked when a connection is made.
 pub const LOOK_EVERY: Duration = Duration::from_secs(1);

@@ -5,7 +5,7 @@ use grpcio::{CallOption, Client, Error, RpcContext, RpcStatus, RpcStatusCode, Se
 use raftgrid_proto::v1::{LeaderRequest, LeaderResponse, StateRequest, StateResponse, StatsRequest, StatsResponse};
 use raftgrid_rpc::answer::ask_now;
 use raftgrid_rpc::methods::{CLUSTER_LEADER, CLUSTER_STATE, CLUSTER_STATS};
-use raftgrid_rpc::serve::{listen, Handlers};
+use raftgrid_rpc::serve::{Handlers, listen};
 use raftgrid_rpc::{channel, environment};
 
 #[test]

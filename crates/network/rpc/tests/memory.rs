@@ -10,7 +10,7 @@ use grpcio::{RpcContext, Service, UnarySink};
 use raftgrid_proto::v1::{StateRequest, StateResponse};
 use raftgrid_rpc::environment;
 use raftgrid_rpc::methods::CLUSTER_STATE;
-use raftgrid_rpc::serve::{listen_mutual, listen_with, Handlers, BUFFER_BYTES_MAX, STREAMS_PER_CONNECTION_MAX};
+use raftgrid_rpc::serve::{BUFFER_BYTES_MAX, Handlers, STREAMS_PER_CONNECTION_MAX, listen_mutual, listen_with};
 
 const SMALL_BUFFER_BYTES: usize = 16 << 20;
 /// What the client sends of each message, and the size that it announces.

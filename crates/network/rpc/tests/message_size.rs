@@ -6,7 +6,7 @@ use raftgrid_proto::limits::MESSAGE_BYTES_MAX;
 use raftgrid_proto::v1::{StateRequest, StateResponse};
 use raftgrid_rpc::answer::ask_now;
 use raftgrid_rpc::methods::CLUSTER_STATE;
-use raftgrid_rpc::serve::{listen, Handlers};
+use raftgrid_rpc::serve::{Handlers, listen};
 use raftgrid_rpc::{channel, environment};
 
 fn too_large<M: Message>() -> M {

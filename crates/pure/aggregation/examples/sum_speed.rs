@@ -9,8 +9,8 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use raftgrid_aggregation::{
-    aggregate, sum_streamed, Accumulator, Combiner, Contribution, Dtype, Frame, GuardLimits, Inputs, Layout, Mean,
-    OrderStatistic, Outputs, RoundRule, ServerOptimizer, Strategy, TensorSpec, WindowSizes,
+    Accumulator, Combiner, Contribution, Dtype, Frame, GuardLimits, Inputs, Layout, Mean, OrderStatistic, Outputs,
+    RoundRule, ServerOptimizer, Strategy, TensorSpec, WindowSizes, aggregate, sum_streamed,
 };
 use raftgrid_proto::v1::{Combine, Optimizer};
 

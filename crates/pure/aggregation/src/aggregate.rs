@@ -7,7 +7,7 @@ use crate::combine::{CombineError, Combiner};
 use crate::contribution::Contribution;
 use crate::frame::{Frame, FrameError};
 use crate::guard::GuardError;
-use crate::guard::{check_model, GuardLimits};
+use crate::guard::{GuardLimits, check_model};
 use crate::mean::{Mean, MeanError};
 use crate::norm::l2_norm;
 use crate::optimizer::{OptimizerError, ServerOptimizer};

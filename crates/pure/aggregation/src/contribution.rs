@@ -30,11 +30,11 @@ use std::sync::Arc;
 
 use crate::element::for_blocks;
 use crate::encoding::Values;
-use crate::frame::{f32s, slice_of, Dtype, Frame, Layout};
-use crate::guard::{check_layout, GuardError, GuardLimits};
+use crate::frame::{Dtype, Frame, Layout, f32s, slice_of};
+use crate::guard::{GuardError, GuardLimits, check_layout};
 use crate::limits::BLOCK_ELEMENTS;
 use crate::norm::TreeSum;
-use crate::placed::{check_norm, Encoding, PlacedContribution};
+use crate::placed::{Encoding, PlacedContribution, check_norm};
 
 /// Suffix that turns the name of an I8 tensor into the name of its scale.
 pub const SCALE_SUFFIX: &str = "/scale";

@@ -11,10 +11,10 @@
 
 use std::borrow::Cow;
 
-use raftgrid_proto::limits::{TENSORS_MAX, TENSOR_NAME_BYTES_MAX};
+use raftgrid_proto::limits::{TENSOR_NAME_BYTES_MAX, TENSORS_MAX};
 use safetensors::tensor::{SafeTensorError, View};
 
-use crate::header::{read_header, tensors_of, FileTensor};
+use crate::header::{FileTensor, read_header, tensors_of};
 use crate::limits::{ANY_FILE_BYTES_MAX, DIMENSIONS_MAX};
 use crate::source::{Source, SourceError};
 

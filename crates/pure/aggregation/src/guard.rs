@@ -5,7 +5,7 @@
 
 use raftgrid_proto::limits::MODEL_BYTES_MAX;
 
-use crate::frame::{f32s, f64s, Dtype, Frame, FrameError, Layout};
+use crate::frame::{Dtype, Frame, FrameError, Layout, f32s, f64s};
 use crate::limits::BLOCK_ELEMENTS;
 use crate::norm::l2_norm;
 use crate::placed::check_size;
@@ -56,7 +56,9 @@ pub enum GuardError {
         expected: &'static str,
     },
     /// A contribution cannot use this dtype for this tensor.
-    #[error("tensor `{tensor}` has dtype {found}, the model's has {expected}; F32 tensors may also be sent as F16, BF16 or I8 with a scale")]
+    #[error(
+        "tensor `{tensor}` has dtype {found}, the model's has {expected}; F32 tensors may also be sent as F16, BF16 or I8 with a scale"
+    )]
     Encoding {
         /// Tensor name.
         tensor: String,

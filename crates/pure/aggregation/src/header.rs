@@ -1,10 +1,10 @@
 //! Reads the header of a safetensors file: the names, dtypes and shapes of its tensors and the
 //! positions of their data.
 
-use raftgrid_proto::limits::{TENSORS_MAX, TENSOR_HEADER_BYTES_MAX};
+use raftgrid_proto::limits::{TENSOR_HEADER_BYTES_MAX, TENSORS_MAX};
 use safetensors::tensor::{Metadata, SafeTensorError, SafeTensors};
 
-use crate::frame::{check_spec, FrameError};
+use crate::frame::{FrameError, check_spec};
 use crate::limits::ANY_FILE_BYTES_MAX;
 use crate::source::Source;
 

@@ -43,11 +43,11 @@ pub mod source;
 pub mod streamed;
 mod window;
 
-pub use aggregate::{aggregate, next_model, Aggregated, Aggregator, TrainError};
+pub use aggregate::{Aggregated, Aggregator, TrainError, aggregate, next_model};
 pub use combine::{Combine, CombineError, Combiner, Strategy};
 pub use contribution::Contribution;
 pub use frame::{Dtype, Frame, FrameError, Layout, TensorSpec};
-pub use guard::{check_contribution, check_model, effective_weight, GuardError, GuardLimits};
+pub use guard::{GuardError, GuardLimits, check_contribution, check_model, effective_weight};
 pub use mean::{Accumulator, Mean, MeanError};
 pub use metrics::mean_metrics;
 pub use optimizer::{OptimizerError, ServerOptimizer};
@@ -57,7 +57,7 @@ pub use rule::RoundRule;
 pub use schedule::{Schedule, ScheduleError};
 pub use seed::shard_seed;
 pub use source::{Sink, Source, SourceError};
-pub use streamed::{sum_streamed, AggregationStats, Inputs, Outputs, WindowSizes};
+pub use streamed::{AggregationStats, Inputs, Outputs, WindowSizes, sum_streamed};
 
 /// Identifies the arithmetic of mean and optimizer. It must change with any change that can alter a
 /// bit of a result. Other algorithms, strategies and schedules are identified by their names and

@@ -21,9 +21,9 @@
 use std::ops::Range;
 
 use crate::contribution::Contribution;
-use crate::element::{self, for_blocks, Element};
+use crate::element::{self, Element, for_blocks};
 use crate::frame::{Dtype, Frame, Layout, TensorSpec};
-use crate::guard::{check_layout, effective_weight, GuardError};
+use crate::guard::{GuardError, check_layout, effective_weight};
 use crate::limits::BLOCK_ELEMENTS;
 
 /// Why a contribution was not added. The accumulator is unchanged.

@@ -5,7 +5,7 @@
 //! mod 16, in increasing order of i, in f64. Then the lanes are folded in halves: lane j += lane j
 //! + 8, then + 4, + 2, + 1. Blocks are added in order, and tensors in canonical order.
 
-use crate::element::{for_blocks, Element};
+use crate::element::{Element, for_blocks};
 use crate::frame::{Dtype, TensorSpec};
 use crate::limits::{BLOCK_ELEMENTS, NORM_BLOCK_ELEMENTS, NORM_LANES};
 

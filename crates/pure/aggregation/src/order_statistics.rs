@@ -28,7 +28,7 @@ use crate::element::{self, Element};
 use crate::frame::{Dtype, Layout};
 use crate::guard::{check_layout, effective_weight};
 use crate::limits::SORT_BLOCK_ELEMENTS;
-use crate::mean::{add_changes, check_range, check_shards, slices_of, Mean, MeanError};
+use crate::mean::{Mean, MeanError, add_changes, check_range, check_shards, slices_of};
 use crate::sorting_network::comparators;
 
 /// The statistic to compute from the sorted values.

@@ -7,15 +7,15 @@ use std::sync::Arc;
 
 use safetensors::Dtype as FileDtype;
 
-use crate::contribution::{Contribution, CHANGE_SUFFIX, SCALE_SUFFIX};
+use crate::contribution::{CHANGE_SUFFIX, Contribution, SCALE_SUFFIX};
 use crate::encoding::Values;
-use crate::frame::{f32s, Dtype, Layout, PlacedFrame, TensorSpec};
+use crate::frame::{Dtype, Layout, PlacedFrame, TensorSpec, f32s};
 use crate::guard::{GuardError, GuardLimits};
-use crate::header::{read_header, tensors_of, FileTensor};
+use crate::header::{FileTensor, read_header, tensors_of};
 use crate::limits::CHECK_WINDOW_BYTES;
 use crate::norm::RunningNorm;
 use crate::source::{Source, SourceError};
-use crate::window::{read_ranges, Piece, Window, Windows};
+use crate::window::{Piece, Window, Windows, read_ranges};
 
 /// How a tensor's values are stored in the file; see [`crate::encoding`].
 #[derive(Debug, Clone, PartialEq, Eq)]

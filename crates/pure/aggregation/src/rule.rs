@@ -5,7 +5,7 @@ use raftgrid_proto::v1::{Combine as CombineMessage, Optimizer};
 
 use crate::aggregate::TrainError;
 use crate::combine::Combine;
-use crate::optimizer::{rounding, ServerOptimizer, FEDAVG};
+use crate::optimizer::{FEDAVG, ServerOptimizer, rounding};
 use crate::schedule::Schedule;
 
 #[derive(Debug, Clone, Copy, PartialEq)]

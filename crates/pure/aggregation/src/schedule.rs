@@ -62,11 +62,7 @@ impl Schedule {
         let (decay_rounds, final_factor) = (message.get_decay_rounds(), message.get_final_factor());
         let (step_rounds, step_factor) = (message.get_step_rounds(), message.get_step_factor());
         let check = |name, value: f64, allowed: bool, range| {
-            if allowed {
-                Ok(())
-            } else {
-                Err(ScheduleError::Parameter { name, value, range })
-            }
+            if allowed { Ok(()) } else { Err(ScheduleError::Parameter { name, value, range }) }
         };
         let unused = "0: its kind does not have it";
         let kind = message.get_kind();

@@ -19,7 +19,7 @@ use raftgrid_proto::limits::MODEL_BYTES_MAX;
 
 use crate::aggregate::TrainError;
 use crate::combine::{Combiner, Strategy};
-use crate::contribution::{clipping_factor, Contribution};
+use crate::contribution::{Contribution, clipping_factor};
 use crate::element::Element;
 use crate::encoding::Values;
 use crate::frame::{Dtype, Layout, PlacedFrame, TensorSpec};
@@ -28,13 +28,13 @@ use crate::header::read_header;
 use crate::limits::{HEADERS_KEPT_MAX, ROUNDING_BLOCK_ELEMENTS};
 use crate::mean::Mean;
 use crate::norm::RunningNorm;
-use crate::optimizer::elementwise::{state_layout, step_number, step_tensor, Elementwise};
+use crate::optimizer::elementwise::{Elementwise, state_layout, step_number, step_tensor};
 use crate::optimizer::rounding::WithRounding;
-use crate::optimizer::{OptimizerError, Visitor, STEP_NAME};
-use crate::placed::{check_size, check_window_finite, read_model, PlacedContribution};
+use crate::optimizer::{OptimizerError, STEP_NAME, Visitor};
+use crate::placed::{PlacedContribution, check_size, check_window_finite, read_model};
 use crate::rule::RoundRule;
 use crate::source::{Sink, Source, SourceError};
-use crate::window::{read_ranges, write_ranges, Window, Windows};
+use crate::window::{Window, Windows, read_ranges, write_ranges};
 
 /// Opens the contribution with this index in the list.
 pub type Open<'a> = dyn FnMut(usize) -> Result<Rc<dyn Source + 'a>, SourceError> + 'a;

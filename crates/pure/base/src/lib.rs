@@ -13,4 +13,4 @@ mod splitmix;
 pub use backoff::Backoff;
 pub use error::{BoxError, Unhealthy};
 pub use loopback::is_loopback_host;
-pub use splitmix::{mix, SplitMix64};
+pub use splitmix::{SplitMix64, mix};

@@ -4,8 +4,8 @@
 //! All other panics end the process, because the replica's own state may be wrong then.
 
 use std::cell::Cell;
-use std::future::{poll_fn, Future};
-use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
+use std::future::{Future, poll_fn};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::task::Poll;
 
 thread_local! {

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_proto::v1::{JobRow, RetentionClass, TaskStatus};
-use raftgrid_state_machine::{keys, Change, Rows, RowsError, Table};
+use raftgrid_state_machine::{Change, Rows, RowsError, Table, keys};
 
 use crate::limits::{LOADED_PER_STEP_MAX, USUAL_ROUNDS};
 use crate::view::{decode, number};

@@ -38,7 +38,7 @@ use crate::schedules::Schedules;
 use crate::shards::{self, Shards};
 use crate::step_context::StepContext;
 use crate::types::{Action, Config, Input, Millis, Outage};
-use crate::view::{number, Touched, View};
+use crate::view::{Touched, View, number};
 use crate::{arrays, jobs};
 
 /// The leader's state. It is lost with the leadership and rebuilt from the rows.
@@ -157,10 +157,10 @@ impl Control {
     /// Applies one row change. Changes must arrive in log order. An error means that a row cannot
     /// be decoded; the replica must then stop.
     pub fn fold(&mut self, change: &Change) -> Result<(), RowsError> {
-        if let Some(backlog) = self.backlog.as_mut() {
-            if backlog.defers(change)? {
-                return Ok(());
-            }
+        if let Some(backlog) = self.backlog.as_mut()
+            && backlog.defers(change)?
+        {
+            return Ok(());
         }
         let controllers = &mut self.controllers;
         match self.view.apply(change)? {

@@ -13,8 +13,8 @@ use std::str::FromStr;
 
 use chrono::{DateTime, Duration, LocalResult, NaiveDateTime, Offset, TimeZone, Utc};
 use chrono_tz::Tz;
-use croner::parser::{CronParser, Seconds, Year};
 use croner::JobType;
+use croner::parser::{CronParser, Seconds, Year};
 
 /// Upper bound for the size of a clock change, and for how far around one the search looks.
 const CLOCK_CHANGE_MAX: Duration = Duration::hours(25);

@@ -49,13 +49,13 @@ impl Leases {
             Some(open) => self.open.insert(task, open),
             None => self.open.remove(&task),
         };
-        if let (Some(open), Some(before)) = (open, before) {
-            if open.epoch == before.epoch {
-                if open.started && !before.started {
-                    self.started.insert(task);
-                }
-                return;
+        if let (Some(open), Some(before)) = (open, before)
+            && open.epoch == before.epoch
+        {
+            if open.started && !before.started {
+                self.started.insert(task);
             }
+            return;
         }
         self.deadlines.clear(&task);
         self.expiring.remove(&task);

@@ -14,7 +14,7 @@ use raftgrid_state_machine::predicates::overtaken;
 
 use crate::leases::Leases;
 use crate::limits::{
-    IDLE_HEARTBEAT_MS_MAX, LOADS_PER_REPORT_MAX, LOAD_REPORT_EVERY_MS, LOAD_REPORT_IDLE_MS, LOAD_STEP, NODES_MAX,
+    IDLE_HEARTBEAT_MS_MAX, LOAD_REPORT_EVERY_MS, LOAD_REPORT_IDLE_MS, LOAD_STEP, LOADS_PER_REPORT_MAX, NODES_MAX,
     PENDING_HEARTBEATS_MAX, RETRY_PAUSE_MS, SMALL_FLEET,
 };
 use crate::outbox::{Outbox, Subject};
@@ -458,11 +458,7 @@ fn idle_interval(config: &Config, nodes: usize) -> Millis {
 /// Replaces invalid load values by 0. Some agents send percentages; that is harmless, because only
 /// the order of nodes matters.
 fn sanitize_load(value: f64) -> f64 {
-    if value.is_finite() {
-        value.max(0.0)
-    } else {
-        0.0
-    }
+    if value.is_finite() { value.max(0.0) } else { 0.0 }
 }
 
 /// Returns whether a load changed enough to be reported.

@@ -11,11 +11,11 @@
 use std::collections::BTreeMap;
 
 use protobuf::Message;
-use raftgrid_proto::v1::{Command, CommandReply, Command_oneof_kind, Outcome, Premise};
+use raftgrid_proto::v1::{Command, Command_oneof_kind, CommandReply, Outcome, Premise};
 use raftgrid_state_machine::{frees_space, premise};
 
 use crate::limits::{
-    BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, PROPOSALS_MAX, PROPOSAL_ANSWER_MS, RETRY_PAUSE_MS, SETTLE_MS,
+    BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, PROPOSAL_ANSWER_MS, PROPOSALS_MAX, RETRY_PAUSE_MS, SETTLE_MS,
 };
 use crate::timers::Timers;
 use crate::types::{Action, Millis};

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use raftgrid_proto::v1::{CatchUp, Command_oneof_kind, FireSchedule, ScheduleRow};
 
 use crate::cron::Cron;
-use crate::limits::{CATCH_UP_TICKS_MAX, RETRY_PAUSE_MS, SCHEDULES_PER_STEP_MAX, TICKS_COUNTED_MAX, TICK_LATE_MS};
+use crate::limits::{CATCH_UP_TICKS_MAX, RETRY_PAUSE_MS, SCHEDULES_PER_STEP_MAX, TICK_LATE_MS, TICKS_COUNTED_MAX};
 use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
 use crate::timers::Timers;

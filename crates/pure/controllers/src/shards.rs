@@ -15,13 +15,13 @@ use protobuf::RepeatedField;
 use raftgrid_proto::v1::{
     AssignShards, AssignmentRow, Command_oneof_kind, JobPhase, NodeStatus, Phase, RoundPhase, ShardAssignment, TaskRow,
 };
-use raftgrid_state_machine::{RoundPolicy, PLATFORM};
+use raftgrid_state_machine::{PLATFORM, RoundPolicy};
 
 use crate::limits::{ASSIGNMENTS_PER_COMMAND_MAX, FIRST_ROUND_WAIT_MS, REFUSED_WAIT_MS};
 use crate::liveness::Liveness;
 use crate::outbox::{Outbox, Subject};
 use crate::overdue::{
-    first_step_overdue_at, has_delayed, overdue_at, skips_round, with_several_steps, Arrivals, Progress,
+    Arrivals, Progress, first_step_overdue_at, has_delayed, overdue_at, skips_round, with_several_steps,
 };
 use crate::step_context::StepContext;
 use crate::stop_commands::fail;

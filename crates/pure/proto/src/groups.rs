@@ -17,11 +17,7 @@ pub fn group_of(principal: &str) -> &str {
 
 /// Returns `groups/GROUP/`, or "" for the shared group.
 pub fn key_prefix(group: &str) -> String {
-    if group == SHARED {
-        String::new()
-    } else {
-        format!("{KEYS_OF_GROUPS}{group}/")
-    }
+    if group == SHARED { String::new() } else { format!("{KEYS_OF_GROUPS}{group}/") }
 }
 
 /// Returns the group that owns a key. `None`: the key begins with `groups/`, but names no group.

@@ -90,11 +90,7 @@ fn apply_payloads(rows: &dyn Rows, entry_index: u64, payloads: &[impl AsRef<[u8]
 /// Returns how many positions a command takes. The second one is the id of an inline state. The
 /// mirror and the controllers rely on ids being positions.
 fn positions_of(command: &Command) -> u64 {
-    if command.get_commit_model().optimizer_state_inline.is_empty() {
-        1
-    } else {
-        2
-    }
+    if command.get_commit_model().optimizer_state_inline.is_empty() { 1 } else { 2 }
 }
 
 /// Refuses a command that gets no position, because the entry has too many. Leaders never propose

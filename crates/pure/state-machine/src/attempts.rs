@@ -3,7 +3,7 @@
 
 use raftgrid_proto::v1::{AttemptEnd, AttemptRecord, TaskRow};
 
-use crate::limits::{ATTEMPTS_KEPT_MAX, ATTEMPT_REASON_BYTES_MAX};
+use crate::limits::{ATTEMPT_REASON_BYTES_MAX, ATTEMPTS_KEPT_MAX};
 use crate::machine::Machine;
 use crate::text::cut_to;
 

@@ -41,11 +41,7 @@ pub(crate) fn check_constraint(node: &Node, constraint: &Constraint) -> Result<(
     if GPU_ATTRIBUTES.contains(&key) && !labelled() && !node.gpus.is_empty() {
         return node.gpus.iter().try_for_each(|gpu| {
             let found = if key == "gpu_model" { gpu.model.clone() } else { gpu.memory_bytes.to_string() };
-            if matches(constraint, Some(&found)) {
-                Ok(())
-            } else {
-                Err(Some(found))
-            }
+            if matches(constraint, Some(&found)) { Ok(()) } else { Err(Some(found)) }
         });
     }
     let found = attribute(node, key);

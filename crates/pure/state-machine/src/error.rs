@@ -36,7 +36,9 @@ pub enum ApplyError {
         index: u64,
     },
     /// This binary doesn't support the new cluster version.
-    #[error("failed to apply entry {index}: it sets cluster version {wanted}, this replica knows {known} at most; upgrade this replica")]
+    #[error(
+        "failed to apply entry {index}: it sets cluster version {wanted}, this replica knows {known} at most; upgrade this replica"
+    )]
     UnknownVersion {
         /// The log index of the entry.
         index: u64,

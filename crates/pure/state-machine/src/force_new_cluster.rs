@@ -16,7 +16,7 @@ use crate::make::{command, encode_batch};
 use crate::overlay::Layer;
 use crate::read;
 use crate::rows::{Change, Rows, RowsError, Table};
-use crate::tables::{count_all, GroupTable};
+use crate::tables::{GroupTable, count_all};
 use crate::text::encode;
 
 /// Commands in one payload of `end_leases`.

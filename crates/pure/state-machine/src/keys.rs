@@ -1,7 +1,7 @@
 //! Keys of the rows. Numbers are big-endian, so that they sort correctly. The keys are on disk, so
 //! their layout never changes.
 
-use raftgrid_proto::groups::{group_of, SHARED};
+use raftgrid_proto::groups::{SHARED, group_of};
 use raftgrid_proto::v1::{RetentionClass, ShardAssignment, TaskStatus};
 
 /// The key in tables with one row.

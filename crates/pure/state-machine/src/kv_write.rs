@@ -2,7 +2,7 @@
 
 use protobuf::Message;
 use raftgrid_proto::etcd::{Compare, Compare_CompareTarget, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
-use raftgrid_proto::v1::{CommandReply, Command_oneof_kind, KvStoredValue, KvTxn, KvTxnReply, KvWriter, Outcome};
+use raftgrid_proto::v1::{Command_oneof_kind, CommandReply, KvStoredValue, KvTxn, KvTxnReply, KvWriter, Outcome};
 
 /// A write of one key. The log has it as a `KvTxn`.
 #[derive(Clone, Debug, Default)]

@@ -47,20 +47,20 @@ mod usage;
 pub mod views;
 pub mod watched;
 
-pub use apply::{apply, read_kv_txn, Applied};
+pub use apply::{Applied, apply, read_kv_txn};
 pub use coding::Code;
 pub use commands::{
-    check_kv_txn, check_training, has_puts, minimum_version, report_digest, required_inputs_of_job,
-    required_inputs_of_task, InvalidTraining, InvalidTxn, BUNDLE_KIND, CLUSTER_VERSION, LOG_KIND, SHARD_STATE_KIND,
+    BUNDLE_KIND, CLUSTER_VERSION, InvalidTraining, InvalidTxn, LOG_KIND, SHARD_STATE_KIND, check_kv_txn,
+    check_training, has_puts, minimum_version, report_digest, required_inputs_of_job, required_inputs_of_task,
 };
 pub use disk_space::frees_space;
 pub use error::ApplyError;
 pub use invariants::check_invariants;
 pub use kv_write::KvWrite;
-pub use ledger::{chain_hash, round_inputs_hash, InputContribution, RoundInputs, ALGORITHM_ID, PLATFORM};
+pub use ledger::{ALGORITHM_ID, InputContribution, PLATFORM, RoundInputs, chain_hash, round_inputs_hash};
 pub use make::{batch, command, command_for, encode_batch};
 pub use next_version::NEWEST_KEY_BYTES_MAX;
 pub use position::Position;
-pub use quota::{within_quota, OverQuota};
+pub use quota::{OverQuota, within_quota};
 pub use round_policy::{Nondeterministic, RoundPolicy};
-pub use rows::{Change, MemRows, Rows, RowsError, Table, Visit, TABLES};
+pub use rows::{Change, MemRows, Rows, RowsError, TABLES, Table, Visit};

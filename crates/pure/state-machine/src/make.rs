@@ -1,7 +1,7 @@
 //! Creates commands and batches to propose.
 
 use protobuf::RepeatedField;
-use raftgrid_proto::v1::{Command, CommandBatch, Command_oneof_kind};
+use raftgrid_proto::v1::{Command, Command_oneof_kind, CommandBatch};
 
 use crate::text::encode;
 

@@ -21,9 +21,5 @@ pub(crate) fn is_long_key(key: &[u8]) -> bool {
 
 /// The longest key in bytes. Apply asks with the cluster's version, not with the binary's.
 pub(crate) fn key_bytes_max(cluster_version: u64) -> usize {
-    if cluster_version >= SINCE {
-        NEWEST_KEY_BYTES_MAX
-    } else {
-        KV_KEY_BYTES_MAX
-    }
+    if cluster_version >= SINCE { NEWEST_KEY_BYTES_MAX } else { KV_KEY_BYTES_MAX }
 }

@@ -217,11 +217,7 @@ pub fn supports_type(task: &Task, node: &Node) -> Result<(), Unfit> {
     } else {
         node.task_types.contains(task_type)
     };
-    if supported {
-        Ok(())
-    } else {
-        Err(Unfit::TaskType(task_type.clone()))
-    }
+    if supported { Ok(()) } else { Err(Unfit::TaskType(task_type.clone())) }
 }
 
 /// Summarizes why a task waits if none of the nodes runs its type.

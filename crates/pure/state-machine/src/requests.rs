@@ -6,12 +6,12 @@
 
 use raftgrid_proto::limits::ID_BYTES_MAX;
 use raftgrid_proto::v1::{
-    BeginArtifact, Command, CommandReply, Command_oneof_kind, CommitArtifact, MetaRow, Outcome, RequestRow,
+    BeginArtifact, Command, Command_oneof_kind, CommandReply, CommitArtifact, MetaRow, Outcome, RequestRow,
 };
 
 use crate::error::Fault;
 use crate::keys;
-use crate::limits::{REQUESTS_FORGOTTEN_PER_COMMAND, REQUESTS_MAX, REQUEST_AGE_MS_MAX, REQUEST_AHEAD_MS_MAX};
+use crate::limits::{REQUEST_AGE_MS_MAX, REQUEST_AHEAD_MS_MAX, REQUESTS_FORGOTTEN_PER_COMMAND, REQUESTS_MAX};
 use crate::machine::Machine;
 use crate::overlay::Layer;
 use crate::position::Position;

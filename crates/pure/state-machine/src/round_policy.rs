@@ -63,11 +63,7 @@ impl RoundPolicy {
     /// unless every shard has answered: otherwise the fast answer of empty shards would close the
     /// round before the gradients arrive.
     pub fn counted(&self, round: &RoundRow) -> u32 {
-        if round.accepted >= self.shards {
-            round.accepted
-        } else {
-            round.accepted.saturating_sub(round.without_data)
-        }
+        if round.accepted >= self.shards { round.accepted } else { round.accepted.saturating_sub(round.without_data) }
     }
 
     /// Returns whether a round can close without all shards.

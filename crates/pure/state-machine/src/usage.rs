@@ -1,7 +1,7 @@
 //! What each row counts towards the quota of its group.
 
-use protobuf::reflect::{ReflectFieldRef, ReflectValueRef};
 use protobuf::Message;
+use protobuf::reflect::{ReflectFieldRef, ReflectValueRef};
 use raftgrid_proto::groups::{group_of, group_of_key};
 use raftgrid_proto::v1::{
     ArtifactRow, ArtifactState, GroupResources, JobRow, KvLeaseRow, KvRow, ScheduleRow, TaskRow, TaskStatus,

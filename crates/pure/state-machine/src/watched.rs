@@ -66,7 +66,7 @@ mod tests {
     use super::*;
     use crate::commands::CLUSTER_VERSION;
     use crate::rows::MemRows;
-    use crate::{apply, command, encode_batch, views, KvWrite};
+    use crate::{KvWrite, apply, command, encode_batch, views};
 
     fn applied(rows: &mut MemRows, index: u64, kind: raftgrid_proto::v1::Command_oneof_kind) -> Vec<Change> {
         let payload = encode_batch(1, vec![command(kind)]);

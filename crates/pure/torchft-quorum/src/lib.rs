@@ -12,5 +12,5 @@ mod session;
 mod tests;
 
 pub use lighthouse::{Draft, Full, Lighthouse, Membership};
-pub use requests::{check_id, check_member, check_poll, InvalidRequest};
+pub use requests::{InvalidRequest, check_id, check_member, check_poll};
 pub use session::Session;

@@ -6,7 +6,7 @@ use raftgrid_proto::torchft::QuorumMember;
 use raftgrid_proto::v1::{FormedQuorum, PollQuorumRequest, QuorumRequest};
 
 use crate::limits::{
-    HEARTBEAT_TIMEOUT_MS_MIN, MEMBERS_MAX, MEMBER_BYTES_MAX, MEMBER_ID_BYTES_MAX, QUORUM_BYTES_MAX, REQUEST_BYTES_MAX,
+    HEARTBEAT_TIMEOUT_MS_MIN, MEMBER_BYTES_MAX, MEMBER_ID_BYTES_MAX, MEMBERS_MAX, QUORUM_BYTES_MAX, REQUEST_BYTES_MAX,
 };
 
 /// A request breaks a limit. The text names the field and the limit.

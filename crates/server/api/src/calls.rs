@@ -4,16 +4,16 @@ use raftgrid_proto::limits::COMMAND_BYTES_MAX;
 use std::future::Future;
 use std::time::{Duration, Instant};
 
-use futures::channel::oneshot;
 use futures::FutureExt;
+use futures::channel::oneshot;
 use protobuf::Message;
-use raftgrid_proto::v1::{Command, CommandReply, Command_oneof_kind, Consistency};
+use raftgrid_proto::v1::{Command, Command_oneof_kind, CommandReply, Consistency};
 use raftgrid_replica::ports::{CallError, Callback, CancelWait, Freshness, ReadView, Woken};
 use raftgrid_state_machine::minimum_version;
 use raftgrid_state_machine::watched::Watched;
 
 use crate::context::{Context, Core};
-use crate::failure::{accepted, invalid, Answer, Failure};
+use crate::failure::{Answer, Failure, accepted, invalid};
 use crate::limits;
 
 /// Starts a call that takes a callback, and returns its outcome. The outcome is unknown if the
@@ -105,7 +105,7 @@ pub(crate) fn wait_for_change(
     position: u64,
     watched: Option<Watched>,
     timeout: Duration,
-) -> impl Future<Output = Woken> + Send {
+) -> impl Future<Output = Woken> + Send + use<> {
     let (sender, receiver) = oneshot::channel();
     let cancel = core.ports.reads.wait_for_change(
         position,
@@ -132,7 +132,7 @@ impl Drop for OpenWait {
     }
 }
 
-pub(crate) fn sleep(core: &Core, time: Duration) -> impl Future<Output = ()> + Send {
+pub(crate) fn sleep(core: &Core, time: Duration) -> impl Future<Output = ()> + Send + use<> {
     wait_for_change(core, u64::MAX, Some(Watched::new()), time).map(drop)
 }
 

@@ -119,7 +119,7 @@ pub(crate) fn accepted(mut reply: CommandReply) -> Answer<CommandReply> {
         Outcome::NOT_FOUND => (Code::NOT_FOUND, Reason::REASON_UNSPECIFIED),
         Outcome::ALREADY_EXISTS => (Code::ALREADY_EXISTS, Reason::REASON_UNSPECIFIED),
         Outcome::PRECONDITION if reply.reason == Reason::REASON_IN_USE => {
-            return Err(in_use(reply.id, reply.message).into())
+            return Err(in_use(reply.id, reply.message).into());
         }
         Outcome::PRECONDITION | Outcome::REJECTED => (Code::FAILED_PRECONDITION, reply.reason),
         Outcome::INVALID => (Code::INVALID_ARGUMENT, Reason::REASON_UNSPECIFIED),

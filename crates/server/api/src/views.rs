@@ -1,14 +1,14 @@
 //! Reads the state machine's views, and turns their errors into statuses.
 
 use raftgrid_proto::v1::*;
+use raftgrid_state_machine::Rows;
 use raftgrid_state_machine::views::{self, EncodedTask, ListError, TaskFilter};
 pub(crate) use raftgrid_state_machine::views::{
     artifact_usage, artifact_versions, audit, element_counts, encoded_task, explain_task, get_node, job_curves,
     job_row, open_round, schedule_row, shown_tasks, task_row,
 };
-use raftgrid_state_machine::Rows;
 
-use crate::failure::{invalid, Answer, Failure};
+use crate::failure::{Answer, Failure, invalid};
 
 /// Which tasks a page contains.
 pub(crate) struct TaskPage<'a> {

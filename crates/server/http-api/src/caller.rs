@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use hyper::header::{AUTHORIZATION, HOST, ORIGIN};
 use hyper::HeaderMap;
+use hyper::header::{AUTHORIZATION, HOST, ORIGIN};
 use raftgrid_http::Connection;
 use raftgrid_proto::v1::{AccessRole, ProofKind};
 use raftgrid_rpc::grpcio::{CallOption, MetadataBuilder};

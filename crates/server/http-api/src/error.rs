@@ -8,7 +8,7 @@ use raftgrid_rpc::grpcio::{self, RpcStatus, RpcStatusCode};
 use raftgrid_rpc::status::{name, rate_limited, reason, retry_after_ms, status};
 use serde_json::json;
 
-use crate::body::{whole, JSON};
+use crate::body::{JSON, whole};
 
 const UNKNOWN: (&str, u16) = ("UNKNOWN", 500);
 

@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::{stream, StreamExt};
+use futures::{StreamExt, stream};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use hyper::{Response, StatusCode};
@@ -14,9 +14,9 @@ use prost_reflect::MessageDescriptor;
 use raftgrid_http::{Body, Connection, Unhealthy};
 use raftgrid_proto::ETCD_API_VERSION;
 use raftgrid_rpc::grpcio::ClientDuplexReceiver;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
-use crate::body::{response, whole, JSON};
+use crate::body::{JSON, response, whole};
 use crate::error::{Answer, ApiError};
 use crate::json;
 use crate::limits::MESSAGE_TIMEOUT;

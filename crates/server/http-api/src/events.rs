@@ -4,15 +4,15 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::{stream, StreamExt};
+use futures::{StreamExt, stream};
 use http_body_util::StreamBody;
-use hyper::body::Frame;
 use hyper::Response;
+use hyper::body::Frame;
 use prost_reflect::MessageDescriptor;
 use raftgrid_http::{Body, Connection};
 use raftgrid_rpc::grpcio::ClientSStreamReceiver;
 
-use crate::body::{response, EVENTS};
+use crate::body::{EVENTS, response};
 use crate::error::{Answer, ApiError};
 use crate::json;
 use crate::limits::{KEEP_ALIVE_INTERVAL, MESSAGE_TIMEOUT};

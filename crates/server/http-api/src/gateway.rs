@@ -8,20 +8,20 @@ use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{HeaderMap, Method as Verb, Request, Response, StatusCode};
 use raftgrid_http::{Application, Body, Connection, Io, Pending};
 use raftgrid_rpc::grpcio::{CallOption, Environment, MethodType, RpcStatusCode};
-use raftgrid_rpc::rule::{role_name, Need};
+use raftgrid_rpc::rule::{Need, role_name};
 use raftgrid_rpc::tls::{Fingerprint, Tls};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_rustls::TlsAcceptor;
 
-use crate::body::{whole, Reader, JSON, JSON_LINES};
-use crate::caller::{credentials, WithoutToken};
+use crate::body::{JSON, JSON_LINES, Reader, whole};
+use crate::caller::{WithoutToken, credentials};
 use crate::error::{Answer, ApiError};
 use crate::etcd::{self, EtcdSite, Lines};
 use crate::events::Events;
 use crate::limits::{CALL_TIMEOUT, LARGE_REQUESTS_MAX, MESSAGE_TIMEOUT, SMALL_BYTES_MAX};
-use crate::methods::{Method, ETCD_METHODS, METHODS};
-use crate::tls::{acceptor, PerCertificate};
+use crate::methods::{ETCD_METHODS, METHODS, Method};
+use crate::tls::{PerCertificate, acceptor};
 use crate::upstream::Upstream;
 use crate::{json, openapi};
 

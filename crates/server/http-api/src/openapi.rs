@@ -4,10 +4,10 @@ use std::sync::LazyLock;
 
 use prost_reflect::{EnumDescriptor, FieldDescriptor, FileDescriptor, Kind, MessageDescriptor};
 use raftgrid_rpc::rule::role_name;
-use serde_json::{json, Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::body::{EVENTS, JSON, JSON_LINES};
-use crate::methods::{Method, METHODS};
+use crate::methods::{METHODS, Method};
 
 const ERROR: &str = "Error";
 

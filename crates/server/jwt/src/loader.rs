@@ -1,14 +1,14 @@
 //! The thread that keeps the keys current.
 
 use std::collections::HashMap;
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use raftgrid_proto::v1::CallerIdentity;
 use raftgrid_telemetry::{Gauge, Registry};
-use slog::{info, warn, Logger};
+use slog::{Logger, info, warn};
 
 use crate::keys::Keys;
 use crate::source::KeySource;

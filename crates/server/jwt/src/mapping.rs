@@ -1,9 +1,9 @@
 //! Maps the claims of a token to a principal and a role.
 
 use raftgrid_base::hex;
-use raftgrid_proto::groups::{check_principal, SHARED};
+use raftgrid_proto::groups::{SHARED, check_principal};
 use raftgrid_proto::v1::AccessRole;
-use ring::digest::{digest, SHA256};
+use ring::digest::{SHA256, digest};
 use serde_json::Value;
 
 use crate::error::JwtError;

@@ -1,7 +1,7 @@
 //! Checks tokens. No error repeats text from a token.
 
-use std::sync::mpsc::{sync_channel, SyncSender};
 use std::sync::Arc;
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
 use jsonwebtoken::errors::ErrorKind;
@@ -9,7 +9,7 @@ use jsonwebtoken::{AlgorithmFamily, Validation};
 use parking_lot::RwLock;
 use raftgrid_proto::v1::CallerIdentity;
 use raftgrid_telemetry::Registry;
-use ring::digest::{digest, SHA256};
+use ring::digest::{SHA256, digest};
 use serde_json::Value;
 use slog::Logger;
 

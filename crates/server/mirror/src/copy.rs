@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use crate::failure::Failure;
 use crate::io::Io;
 use crate::keys::Keys;
-use crate::limits::{PARTS_MAX, PART_BYTES};
+use crate::limits::{PART_BYTES, PARTS_MAX};
 use crate::metrics::Metrics;
 use crate::source::{Artifact, Body, Source};
 use crate::store::Store;
@@ -129,11 +129,7 @@ impl Copier<'_> {
     }
 
     fn check_leader(&self) -> Result<(), Failure> {
-        if self.source.leads() {
-            Ok(())
-        } else {
-            Err(Failure::Stopped)
-        }
+        if self.source.leads() { Ok(()) } else { Err(Failure::Stopped) }
     }
 }
 
@@ -149,7 +145,7 @@ fn read(body: &mut dyn Body, offset: u64, length: u64) -> Result<Vec<u8>, Failur
                 return Err(Failure::Artifact(format!(
                     "the artifact ends unexpectedly at byte {}",
                     offset + got as u64
-                )))
+                )));
             }
             more => got += more,
         }

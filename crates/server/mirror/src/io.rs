@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{oneshot, watch};
 
-use crate::failure::{cause, Failure};
+use crate::failure::{Failure, cause};
 use crate::limits::{BLOCKING_THREADS, STOP_MS};
 
 /// The event loop and its thread. Dropping it ends them.

@@ -22,7 +22,7 @@ mod run;
 mod source;
 mod store;
 
-pub use address::{check_endpoint, Address, AddressError};
+pub use address::{Address, AddressError, check_endpoint};
 pub use run::{Config, Mirror, StartError};
 pub use source::{Artifact, ArtifactStatus, Body, Source};
 pub use store::S3Settings;

@@ -5,7 +5,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use raftgrid_telemetry::Registry;
-use slog::{info, warn, Logger};
+use slog::{Logger, info, warn};
 use tokio::sync::watch;
 
 use crate::address::Address;

@@ -19,10 +19,10 @@ use object_store::{BackoffConfig, ClientConfigKey, Error, MultipartId, Multipart
 use object_store::{ObjectStoreExt, PutPayload};
 
 use crate::address::Address;
-use crate::failure::{cause, Failure};
+use crate::failure::{Failure, cause};
 use crate::io::Io;
 use crate::keys::Keys;
-use crate::limits::{CONNECTION_IDLE_MS, CONNECT_MS, NOTE_BYTES_MAX, REQUEST_MS, REQUEST_RETRIES, REQUEST_RETRY_MS};
+use crate::limits::{CONNECT_MS, CONNECTION_IDLE_MS, NOTE_BYTES_MAX, REQUEST_MS, REQUEST_RETRIES, REQUEST_RETRY_MS};
 
 /// Connection settings of an S3-compatible store. `AWS_…` variables replace those that are `None`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -109,10 +109,10 @@ impl AddressBook {
     /// Call this when `node` can't be reached at `address`. The next connection tries another address,
     /// if one is known.
     pub fn failed(&self, node: NodeId, address: &str) {
-        if let Some(entry) = self.entries.lock().get_mut(&node) {
-            if entry.address().is_some_and(|current| current == address) {
-                entry.advance(&self.hints_for(node));
-            }
+        if let Some(entry) = self.entries.lock().get_mut(&node)
+            && entry.address().is_some_and(|current| current == address)
+        {
+            entry.advance(&self.hints_for(node));
         }
     }
 }

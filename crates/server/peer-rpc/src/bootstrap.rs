@@ -9,12 +9,12 @@
 //!
 //! A bootstrap member that has no others to ask listens for replicas that joined it earlier.
 
-use std::sync::mpsc::{channel, RecvTimeoutError};
+use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use futures::executor::block_on;
 use futures::FutureExt;
+use futures::executor::block_on;
 use grpcio::{CallOption, Client, ClientStreamingSink, Environment, RequestStream, RpcContext};
 use raftgrid_proto::v1::{CheckBootstrapRequest, CheckBootstrapResponse, RaftDone, RaftFrame};
 use raftgrid_raft_driver::NodeId;
@@ -23,9 +23,9 @@ use raftgrid_rpc::core_log::explained;
 use raftgrid_rpc::local_user::SameUser;
 use raftgrid_rpc::methods::{PEER_CHECK_BOOTSTRAP, PEER_RAFT};
 use raftgrid_rpc::request::answer_single;
-use raftgrid_rpc::serve::{listen_mutual, Handlers, ListenError};
+use raftgrid_rpc::serve::{Handlers, ListenError, listen_mutual};
 use raftgrid_rpc::tls::Tls;
-use slog::{info, warn, Logger};
+use slog::{Logger, info, warn};
 
 use crate::address_book::{AddressBook, Hints};
 use crate::dialer::Dialer;
@@ -100,9 +100,11 @@ pub struct BootstrapCheck {
 /// Why a replica must not create the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
-    #[error("replica {other} knows another data directory of replica {own}, so the cluster exists already; if a disk or \
+    #[error(
+        "replica {other} knows another data directory of replica {own}, so the cluster exists already; if a disk or \
          volume is missing, mount it; if the data are lost, start this replica with --join and a new --node-id, and run \
-         `gridctl member replace {own} NEW_ID`")]
+         `gridctl member replace {own} NEW_ID`"
+    )]
     ClusterExists { own: NodeId, other: NodeId },
     #[error(transparent)]
     Listen(#[from] ListenError),

@@ -17,7 +17,7 @@ use raftgrid_proto::v1::{
 use raftgrid_raft_driver::NodeId;
 use raftgrid_replica::ports::{Attempt, AttemptOutcome, CallError, Callback, FragmentSource, Peers};
 use raftgrid_rpc::answer::{ask, ask_now};
-use raftgrid_rpc::chunk::{chunk_buffer, Sequence};
+use raftgrid_rpc::chunk::{Sequence, chunk_buffer};
 use raftgrid_rpc::methods::{PEER_FORWARD, PEER_GET_FRAGMENT, PEER_PROPOSE, PEER_PUT_FRAGMENT, PEER_READ_INDEX};
 use raftgrid_rpc::wait::within;
 use raftgrid_telemetry::Registry;

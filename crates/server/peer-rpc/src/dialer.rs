@@ -5,7 +5,7 @@ use std::sync::Arc;
 use grpcio::{Channel, Environment};
 use raftgrid_proto::v1::PeerHello;
 use raftgrid_raft_driver::NodeId;
-use raftgrid_rpc::channel::{bulk_channel_to, channel_to, Proof};
+use raftgrid_rpc::channel::{Proof, bulk_channel_to, channel_to};
 use raftgrid_rpc::tls::Tls;
 
 use crate::handshake::{Identity, KnownStores};

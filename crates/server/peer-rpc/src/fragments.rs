@@ -7,7 +7,7 @@ use grpcio::{DuplexSink, RequestStream, RpcStatus, RpcStatusCode, WriteFlags};
 use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES_MAX};
 use raftgrid_proto::v1::{FragmentChunk, FragmentReceipt, GetFragmentRequest};
 use raftgrid_replica::ports::DataPlane;
-use raftgrid_rpc::chunk::{chunk_buffer, ChunkError};
+use raftgrid_rpc::chunk::{ChunkError, chunk_buffer};
 use raftgrid_rpc::status::status;
 use raftgrid_rpc::wait::within;
 

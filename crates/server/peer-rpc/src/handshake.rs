@@ -15,10 +15,10 @@ use raftgrid_raft_driver::NodeId;
 use raftgrid_replica::PeerVersions;
 use raftgrid_rpc::local_user::SameUser;
 use raftgrid_rpc::status::status;
-use raftgrid_rpc::tls::{proved_names, Tls};
+use raftgrid_rpc::tls::{Tls, proved_names};
 use raftgrid_store::StoreError;
 use raftgrid_telemetry::Counter;
-use slog::{error, warn, Logger};
+use slog::{Logger, error, warn};
 
 use crate::metrics::Metrics;
 
@@ -344,19 +344,11 @@ mod tests {
 
     impl KnownStores for OnlyTwo {
         fn check_store(&self, node: NodeId, store_uuid: &[u8]) -> Result<(), StoreRefused> {
-            if node == 2 && store_uuid == vec![2; 16] {
-                Ok(())
-            } else {
-                Err(StoreRefused::OtherStore(node))
-            }
+            if node == 2 && store_uuid == vec![2; 16] { Ok(()) } else { Err(StoreRefused::OtherStore(node)) }
         }
         fn learn(&self, _node: NodeId, _store_uuid: &[u8]) {}
         fn store_of(&self, node: NodeId) -> Vec<u8> {
-            if node == 2 {
-                vec![2; 16]
-            } else {
-                Vec::new()
-            }
+            if node == 2 { vec![2; 16] } else { Vec::new() }
         }
     }
 

@@ -3,9 +3,9 @@
 //!
 //! An attempt that is no longer needed ends at its next step, or when its transfer times out.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::{channel, RecvTimeoutError, Sender};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 use raftgrid_replica::ports::{Attempt, AttemptOutcome, AttemptProgress, CallError};
@@ -49,11 +49,11 @@ impl Hedge {
         let (mut running, mut outcomes, mut succeeded) = (Vec::<Running>::new(), Vec::new(), 0);
         while succeeded < wanted {
             let promising = succeeded + running.iter().filter(|it| !it.stalled).count();
-            if promising < wanted {
-                if let Some(node) = waiting.next() {
-                    running.push(self.begin(*node, attempt, &sender));
-                    continue;
-                }
+            if promising < wanted
+                && let Some(node) = waiting.next()
+            {
+                running.push(self.begin(*node, attempt, &sender));
+                continue;
             }
             if running.is_empty() {
                 break;

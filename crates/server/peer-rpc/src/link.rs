@@ -15,7 +15,7 @@ use raftgrid_proto::v1::{RaftDone, RaftFrame};
 use raftgrid_raft_driver::NodeId;
 use raftgrid_rpc::core_log::explained;
 use raftgrid_rpc::methods::PEER_RAFT;
-use slog::{info, warn, Logger};
+use slog::{Logger, info, warn};
 
 use crate::address_book::AddressBook;
 use crate::dialer::Dialer;

@@ -3,8 +3,8 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::channel::oneshot;
 use futures::executor::block_on;
@@ -12,8 +12,8 @@ use futures::{SinkExt, TryStreamExt};
 use grpcio::{ClientStreamingSink, DuplexSink, RequestStream, RpcContext, RpcStatus, RpcStatusCode};
 use raftgrid_proto::v1::*;
 use raftgrid_raft_driver::Message;
-use raftgrid_replica::ports::{CallError, Callback, DataPlane};
 use raftgrid_replica::PeerVersions;
+use raftgrid_replica::ports::{CallError, Callback, DataPlane};
 use raftgrid_rpc::local_user::SameUser;
 use raftgrid_rpc::methods;
 use raftgrid_rpc::request::{answer_single, read_single};
@@ -21,14 +21,14 @@ use raftgrid_rpc::serve::Handlers;
 use raftgrid_rpc::status::status;
 use raftgrid_rpc::tls::Tls;
 use raftgrid_telemetry::Registry;
-use slog::{debug, info, warn, Logger};
+use slog::{Logger, debug, info, warn};
 
 use crate::address_book::AddressBook;
 use crate::bootstrap::answer_check;
 use crate::handshake::{HandshakeValidator, Identity, KnownStores, PeerIdentity, ReplacedPeers, Superseded};
 use crate::metrics::Metrics;
 use crate::raft::RaftSlot;
-use crate::snapshot_receive::{receive, IncomingSnapshot};
+use crate::snapshot_receive::{IncomingSnapshot, receive};
 use crate::snapshots::SnapshotFiles;
 use crate::wire::{receive_error, to_message};
 use crate::{fragments, limits};

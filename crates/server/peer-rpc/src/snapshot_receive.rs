@@ -91,13 +91,13 @@ struct Running<'a>(&'a IncomingSnapshot);
 
 impl Running<'_> {
     fn keep(self, inbound: Inbound) {
-        *self.0 .0.lock() = State::Kept(inbound);
+        *self.0.0.lock() = State::Kept(inbound);
     }
 }
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
-        let mut state = self.0 .0.lock();
+        let mut state = self.0.0.lock();
         if matches!(*state, State::Running(_)) {
             *state = State::Empty;
         }
@@ -215,7 +215,7 @@ impl Inbound {
         let received = match &self.position {
             Some(position) if !position.done && position.file == name => position.bytes,
             Some(position) if !position.done => {
-                return refuse(&format!("{name:?} begins before {:?} is complete", position.file))
+                return refuse(&format!("{name:?} begins before {:?} is complete", position.file));
             }
             Some(_) | None => {
                 self.files += 1;

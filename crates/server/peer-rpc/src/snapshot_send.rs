@@ -5,12 +5,12 @@
 //! slow peer delays nothing else.
 
 use std::cell::Cell;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use futures::executor::block_on;
 use futures::SinkExt;
+use futures::executor::block_on;
 use grpcio::{CallOption, Client, ClientCStreamSender, RpcStatusCode, WriteFlags};
 use raftgrid_base::BoxError;
 use raftgrid_proto::limits::CHUNK_BYTES_MAX;
@@ -19,7 +19,7 @@ use raftgrid_raft_driver::{Message, NodeId, Snapshot};
 use raftgrid_rpc::answer::ask_now;
 use raftgrid_rpc::methods::{PEER_SNAPSHOT, PEER_SNAPSHOT_PROGRESS};
 use raftgrid_rpc::wait::within;
-use slog::{info, warn, Logger};
+use slog::{Logger, info, warn};
 
 use crate::address_book::AddressBook;
 use crate::dialer::Dialer;

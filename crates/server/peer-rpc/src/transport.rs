@@ -2,13 +2,13 @@
 //! threads. Never blocks.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use raftgrid_raft_driver::{Message, NodeId, Transport};
 use raftgrid_telemetry::Registry;
-use slog::{warn, Logger};
+use slog::{Logger, warn};
 
 use crate::address_book::AddressBook;
 use crate::dialer::Dialer;
@@ -18,7 +18,7 @@ use crate::limits;
 use crate::link::Link;
 use crate::metrics::{LinkMetrics, Metrics};
 use crate::raft::RaftSlot;
-use crate::snapshot_send::{send_snapshot, SnapshotReport};
+use crate::snapshot_send::{SnapshotReport, send_snapshot};
 use crate::snapshots::SnapshotFiles;
 
 #[derive(Clone)]

@@ -1,11 +1,11 @@
 //! Who may call this replica, and its certificates.
 
-use raftgrid_config::{origin, SettingsError};
+use raftgrid_config::{SettingsError, origin};
 use raftgrid_proto::v1::AccessRole;
 use raftgrid_rpc::channel::is_loopback;
-use raftgrid_rpc::tls::{can_be_certified, TlsFiles};
+use raftgrid_rpc::tls::{TlsFiles, can_be_certified};
 
-use crate::addresses::{is_as_reachable, Addresses};
+use crate::addresses::{Addresses, is_as_reachable};
 use crate::jwt;
 use crate::settings::Settings;
 use crate::values::AnonymousRule;
@@ -55,11 +55,7 @@ impl AccessRules {
 
     /// Returns the rule of the client port.
     pub fn client_rule(&self) -> AnonymousRule {
-        if self.client_tls {
-            AnonymousRule::Nothing
-        } else {
-            self.anonymous
-        }
+        if self.client_tls { AnonymousRule::Nothing } else { self.anonymous }
     }
 
     /// Returns the rule of an HTTP port without TLS. It admits callers without a token only if they can

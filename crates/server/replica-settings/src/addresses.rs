@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use raftgrid_config::values::HostPort;
-use raftgrid_config::{origin, SettingsError};
+use raftgrid_config::{SettingsError, origin};
 use raftgrid_proto::v1::MemberRow;
 use raftgrid_rpc::channel::is_loopback;
 
@@ -105,11 +105,7 @@ impl HttpPort {
 /// Returns the address, or "" if it stands for all interfaces, which others can't connect to.
 pub(crate) fn reachable(address: &str) -> &str {
     let bare = host(address).trim_start_matches('[').trim_end_matches(']');
-    if bare.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
-        ""
-    } else {
-        address
-    }
+    if bare.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) { "" } else { address }
 }
 
 /// Returns the address at which this machine reaches a port that listens on `address`.

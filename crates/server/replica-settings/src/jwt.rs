@@ -1,6 +1,6 @@
 //! The identity provider of this replica.
 
-use raftgrid_config::{origin, Origin, SettingsError};
+use raftgrid_config::{Origin, SettingsError, origin};
 use raftgrid_jwt::limits::{RELOAD_INTERVAL, RELOAD_INTERVAL_MIN};
 use raftgrid_jwt::{Config, KeySource, Mapping};
 

@@ -14,8 +14,8 @@ mod timing;
 mod values;
 mod worker;
 
-pub use access::{AccessRules, ADMIN_FILE};
-pub use addresses::{local_address, HttpPort};
+pub use access::{ADMIN_FILE, AccessRules};
+pub use addresses::{HttpPort, local_address};
 pub use members::Membership;
 pub use mirror::MirrorTarget;
 pub use settings::ControldSettings;

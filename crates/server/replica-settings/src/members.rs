@@ -1,14 +1,14 @@
 //! Derives who this replica is, which others it knows, and whether it bootstraps or joins a cluster.
 
-use raftgrid_config::{bootstrap, origin, SettingsError};
+use raftgrid_config::{SettingsError, bootstrap, origin};
 use raftgrid_proto::v1::MemberRow;
 use raftgrid_raft_driver::NodeId;
-use raftgrid_store::limits::MEMBERS_MAX;
 use raftgrid_store::BootMode;
+use raftgrid_store::limits::MEMBERS_MAX;
 
-use crate::addresses::{reachable, Addresses};
+use crate::addresses::{Addresses, reachable};
 use crate::settings::Settings;
-use crate::values::{Peer, CLIENT_PORT};
+use crate::values::{CLIENT_PORT, Peer};
 
 /// This replica and the others, as far as the settings know them.
 #[derive(Debug)]

@@ -1,7 +1,7 @@
 //! Where this replica copies artifacts.
 
-use raftgrid_config::{origin, SettingsError};
-use raftgrid_mirror::{check_endpoint, Address, S3Settings};
+use raftgrid_config::{SettingsError, origin};
+use raftgrid_mirror::{Address, S3Settings, check_endpoint};
 
 use crate::settings::Settings;
 

@@ -3,16 +3,16 @@
 
 use std::path::PathBuf;
 
+use raftgrid_config::Program;
 use raftgrid_config::shared::{GossipSettings, LogSettings};
 use raftgrid_config::values::{Bytes, HostPort, HostPortOrOff, Millis, Preset};
-use raftgrid_config::Program;
 use raftgrid_mirror::Address;
 use raftgrid_proto::v1::AccessRole;
 use raftgrid_rpc::rule::user_role;
 use raftgrid_worker::settings::WorkerSettings;
 use structopt::StructOpt;
 
-use crate::values::{claim_group, claim_role, client_address, raft_address, Advertised, AnonymousRule, NodeName, Peer};
+use crate::values::{Advertised, AnonymousRule, NodeName, Peer, claim_group, claim_role, client_address, raft_address};
 
 pub(crate) type Settings = raftgrid_config::Settings<ControldSettings>;
 

@@ -4,14 +4,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use raftgrid_config::values::Bytes;
-use raftgrid_config::{origin, Origin, SettingsError};
+use raftgrid_config::{Origin, SettingsError, origin};
 use raftgrid_mirror::limits::BYTES_PER_SECOND_MIN;
 use raftgrid_peer_rpc::limits::SNAPSHOT_BYTES_PER_SECOND_MIN;
 use raftgrid_replica::ArtifactSettings;
 use raftgrid_rpc::tls::TlsFiles;
 use raftgrid_state_machine::CLUSTER_VERSION;
 
-use crate::access::{tls_files, AccessRules};
+use crate::access::{AccessRules, tls_files};
 use crate::addresses::{Addresses, HttpPort};
 use crate::members::Membership;
 use crate::mirror::MirrorTarget;

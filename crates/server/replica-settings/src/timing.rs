@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raftgrid_config::values::{Millis, Preset};
-use raftgrid_config::{origin, SettingsError};
+use raftgrid_config::{SettingsError, origin};
 use raftgrid_controllers::Config as ControlConfig;
 use raftgrid_raft_driver::{Config as DriverConfig, NodeId};
 

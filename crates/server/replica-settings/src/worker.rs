@@ -3,10 +3,10 @@
 
 use std::path::Path;
 
-use raftgrid_config::{origin, SettingsError};
+use raftgrid_config::{SettingsError, origin};
 use raftgrid_proto::v1::AccessRole;
-use raftgrid_worker::settings::chosen_python;
 use raftgrid_worker::WorkerConfig;
+use raftgrid_worker::settings::chosen_python;
 use raftgrid_worker_rpc::{AccessOptions, IDENTITY_FILE};
 
 use crate::access::ADMIN_FILE;

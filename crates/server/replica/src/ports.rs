@@ -14,14 +14,14 @@
 //! exactly once, on any thread and possibly before it returns. The callback must not block. Methods
 //! that block on the disk or on other replicas say so; never call them on a gRPC thread.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 pub use raftgrid_controllers::KvLeaseTime;
 use raftgrid_fragments::FragmentError;
 use raftgrid_proto::v1::{
-    Ack, Combine, Command, CommandBatch, CommandProof, CommandReply, Command_oneof_kind, ExplainTaskResponse,
+    Ack, Combine, Command, Command_oneof_kind, CommandBatch, CommandProof, CommandReply, ExplainTaskResponse,
     ForwardRequest, ForwardResponse, GradientDescription, HeartbeatRequest, HeartbeatResponse, LeaderResponse,
     MembersResponse, NextShardsRequest, NextShardsResponse, Optimizer, PollTaskRequest, PollTaskResponse, Receipt,
     StateResponse, StatsResponse,

@@ -15,15 +15,15 @@ use raftgrid_fragments::medium::{Medium, MediumFile, SystemMedium};
 use raftgrid_fragments::{FragmentReader, FragmentStore, RecycleLimits};
 use raftgrid_os::clock::ManualClock;
 use raftgrid_proto::v1::{
-    ArtifactRow, ArtifactState, Command, CommandBatch, CommandReply, Command_oneof_kind, ForwardRequest,
+    ArtifactRow, ArtifactState, Command, Command_oneof_kind, CommandBatch, CommandReply, ForwardRequest,
     ForwardResponse,
 };
 use raftgrid_raft_driver::testing::MemoryDisk;
 use raftgrid_raft_driver::{Config, Message, Observer, RaftHandle, Status, SteppedRunner, Transport};
-use raftgrid_state_machine::{apply, encode_batch, keys, Change, MemRows, Rows, Table};
+use raftgrid_state_machine::{Change, MemRows, Rows, Table, apply, encode_batch, keys};
 use raftgrid_telemetry::Registry;
 
-use crate::artifacts::copies::{copy_receipt, ServedFragment, COPY};
+use crate::artifacts::copies::{COPY, ServedFragment, copy_receipt};
 use crate::artifacts::encode::fragment_receipt;
 use crate::artifacts::incoming::{AnnouncedFragment, IncomingFragment};
 use crate::artifacts::store::{ArtifactFiles, Artifacts};

@@ -8,6 +8,6 @@ mod archive;
 mod error;
 mod manifest;
 
-pub use archive::{open, pack, Opened};
+pub use archive::{Opened, open, pack};
 pub use error::BackupError;
-pub use manifest::{artifact, Kept, Manifest, StateFile, ARTIFACTS, MANIFEST, STATE};
+pub use manifest::{ARTIFACTS, Kept, MANIFEST, Manifest, STATE, StateFile, artifact};

@@ -9,7 +9,7 @@ use std::hint::black_box;
 use raftgrid_fragments::coding::{Coding, Decoder, Encoder, Layout, Rebuilder};
 use reed_solomon_simd::engine::DefaultEngine;
 use reed_solomon_simd::rate::{HighRateDecoder, HighRateEncoder, RateDecoder, RateEncoder};
-use rustix::time::{clock_gettime, ClockId};
+use rustix::time::{ClockId, clock_gettime};
 
 /// Larger than the caches.
 const ARTIFACT_BYTES: usize = 96 * 1024 * 1024;

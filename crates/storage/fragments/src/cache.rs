@@ -11,10 +11,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::error::{io, FragmentError};
+use crate::error::{FragmentError, io};
 use crate::limits::CACHE_BYTES_MAX;
-use crate::medium::{clear, Medium};
-use crate::reader::{open_file, FragmentReader};
+use crate::medium::{Medium, clear};
+use crate::reader::{FragmentReader, open_file};
 use crate::recycled_files::RecycledFiles;
 use crate::writer::FragmentWriter;
 

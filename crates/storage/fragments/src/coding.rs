@@ -114,11 +114,7 @@ impl Coding {
     /// because it would be less safe than a single copy.
     pub fn new(k: usize, m: usize) -> Result<Self, CodingError> {
         let coded = (2..=DATA_FRAGMENTS_MAX).contains(&k) && (1..=PARITY_FRAGMENTS_MAX).contains(&m);
-        if k == 1 || coded {
-            Ok(Self { k, m })
-        } else {
-            Err(CodingError::Unsupported { k, m })
-        }
+        if k == 1 || coded { Ok(Self { k, m }) } else { Err(CodingError::Unsupported { k, m }) }
     }
 
     /// Returns the code of an artifact from its row's `code_id` and number of fragments.
@@ -132,11 +128,7 @@ impl Coding {
         if k < 2 || Self::new(coding.k, coding.m).is_err() || coding.code_id() != code_id {
             return Err(CodingError::UnknownCode { code_id });
         }
-        if coding.fragments() == fragments {
-            Ok(coding)
-        } else {
-            Err(count)
-        }
+        if coding.fragments() == fragments { Ok(coding) } else { Err(count) }
     }
 
     /// Returns the id that is stored in the artifact's row: 0 for plain copies, otherwise one byte

@@ -28,5 +28,5 @@ pub use cache::Cache;
 pub use error::FragmentError;
 pub use reader::FragmentReader;
 pub use recycled_files::RecycleLimits;
-pub use store::{file_number, fragment_of, generation_of, FragmentStore};
+pub use store::{FragmentStore, file_number, fragment_of, generation_of};
 pub use writer::FragmentWriter;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use rustix::fs::{Mode, OFlags};
 
-use crate::error::{io, FragmentError};
+use crate::error::{FragmentError, io};
 
 /// A tree of files. Names and contents become durable only when they are synced, each with its own
 /// call.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use raftgrid_proto::limits::ARTIFACT_BYTES_MAX;
 
-use crate::error::{io, FragmentError};
-use crate::footer::{footer_bytes, Footer, FIXED_BYTES};
+use crate::error::{FragmentError, io};
+use crate::footer::{FIXED_BYTES, Footer, footer_bytes};
 use crate::limits::BLOCK_BYTES;
 use crate::medium::MediumFile;
 use crate::recycled_files::{OpenToken, RecycledFiles};

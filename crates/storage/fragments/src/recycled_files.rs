@@ -15,7 +15,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::error::{io, FragmentError};
+use crate::error::{FragmentError, io};
 use crate::limits::{RECYCLED_BYTES_MAX, RECYCLED_FILE_BYTES_MIN, RECYCLED_SHARE_OF_FREE};
 use crate::medium::clear;
 use crate::medium::{Medium, MediumFile};

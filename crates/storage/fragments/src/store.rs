@@ -8,19 +8,19 @@
 //! entries.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use raftgrid_base::mutant;
-use raftgrid_crashpoint::{reach, Point};
+use raftgrid_crashpoint::{Point, reach};
 
 use crate::cache::Cache;
-use crate::error::{io, FragmentError};
+use crate::error::{FragmentError, io};
 use crate::footer::footer_bytes;
 use crate::limits::DIRECT_FILE_BYTES_MIN;
-use crate::medium::{clear, Medium, SystemMedium};
+use crate::medium::{Medium, SystemMedium, clear};
 use crate::memory_file::MemoryFile;
-use crate::reader::{open_file, FragmentReader};
+use crate::reader::{FragmentReader, open_file};
 use crate::recycled_files::{RecycleLimits, RecycledFiles};
 use crate::writer::FragmentWriter;
 

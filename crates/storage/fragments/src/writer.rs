@@ -7,8 +7,8 @@ use raftgrid_proto::limits::ARTIFACT_BYTES_MAX;
 use sha2::{Digest, Sha256};
 
 use crate::direct_writer::DirectWriter;
-use crate::error::{io, FragmentError};
-use crate::footer::{footer_bytes, is_table_digest, table_digest, Footer};
+use crate::error::{FragmentError, io};
+use crate::footer::{Footer, footer_bytes, is_table_digest, table_digest};
 use crate::limits::{BLOCK_BYTES, HASH_PIECE_BYTES};
 use crate::medium::{Medium, MediumFile};
 use crate::reader::FragmentReader;

@@ -3,7 +3,7 @@
 //!
 //! `cargo run --release -p raftgrid-raft-driver --example counter`
 
-use std::{collections::BTreeMap, sync::mpsc, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, sync::mpsc};
 
 use bytes::Bytes;
 use parking_lot::Mutex;

@@ -4,7 +4,7 @@
 //! `cargo run --release -p raftgrid-store-rocks --example durable_counter` creates the folder
 //! `counter-data`.
 
-use std::{collections::BTreeMap, path::Path, sync::mpsc, sync::Arc};
+use std::{collections::BTreeMap, path::Path, sync::Arc, sync::mpsc};
 
 use bytes::Bytes;
 use parking_lot::Mutex;

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rocksdb::checkpoint::Checkpoint;
-use rocksdb::{DBRawIterator, FlushOptions, Options, ReadOptions, ReadTier, Snapshot, WriteBatch, WriteOptions, DB};
+use rocksdb::{DB, DBRawIterator, FlushOptions, Options, ReadOptions, ReadTier, Snapshot, WriteBatch, WriteOptions};
 
-use raftgrid_store::disk::{Batch, DbRead, Direction, LogDb, Op, StateDb, Visit};
 use raftgrid_store::DiskResult;
+use raftgrid_store::disk::{Batch, DbRead, Direction, LogDb, Op, StateDb, Visit};
 
 use crate::error::{file, rocks};
 use crate::flusher::Flusher;

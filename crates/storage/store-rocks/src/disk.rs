@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use rocksdb::{Cache, ReadOptions, DB};
+use rocksdb::{Cache, DB, ReadOptions};
 use rustix::io::Errno;
 use uuid::Uuid;
 

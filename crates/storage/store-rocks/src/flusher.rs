@@ -5,12 +5,12 @@
 //! level-0 file or full memtable would slow down writers. After a bulk load, this blocked the apply
 //! thread for ten seconds.
 
-use std::sync::mpsc::{sync_channel, Receiver, SyncSender};
 use std::sync::Arc;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
-use rocksdb::{FlushOptions, DB};
+use rocksdb::{DB, FlushOptions};
 
 /// Owns the thread. Dropping it ends the thread, once a requested flush has started.
 pub(crate) struct Flusher {

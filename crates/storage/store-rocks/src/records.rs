@@ -50,7 +50,7 @@ fn has_recycled_type(mut block: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use rocksdb::{Options, DB};
+    use rocksdb::{DB, Options};
 
     use super::*;
     use crate::database::RocksLog;

@@ -12,7 +12,7 @@
 
 use std::path::Path;
 
-use raftgrid_base::{mutant, BoxError};
+use raftgrid_base::{BoxError, mutant};
 use raftgrid_raft_driver::{ConfState, DurableWatermark, HardState, InitialState, NodeId, SnapshotMeta};
 use uuid::Uuid;
 
@@ -21,7 +21,7 @@ use crate::disk::{Disk, DiskError, DiskErrorKind, LogDb};
 use crate::durable_watermark::{self, WatermarkFile};
 use crate::error::StoreError;
 use crate::identity::{self, Identity};
-use crate::layout::{is_staging, parse_state, state_name, Layout};
+use crate::layout::{Layout, is_staging, parse_state, state_name};
 use crate::limits::{CLUSTER_ID_BYTES_MAX, MEMBERS_MAX};
 use crate::log::records::Base;
 use crate::log::{self, RaftLog, Window};

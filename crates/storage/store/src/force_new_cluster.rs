@@ -15,14 +15,14 @@ use std::sync::Arc;
 use raftgrid_raft_driver::{
     ConfState, DurableWatermark, HardState, Index, LogBatch, LogStore, Snapshot, SnapshotMeta, Syncer, Term,
 };
-use raftgrid_state_machine::{apply, Change, Rows, RowsError, Table};
+use raftgrid_state_machine::{Change, Rows, RowsError, Table, apply};
 
-use crate::applied_state::{put_applied, AppliedState};
+use crate::applied_state::{AppliedState, put_applied};
 use crate::boot::Booted;
 use crate::disk::Visit;
 use crate::disk::{Batch, Direction, Disk, StateDb};
 use crate::error::StoreError;
-use crate::layout::{staging_name, state_name, Layout};
+use crate::layout::{Layout, staging_name, state_name};
 use crate::limits::{BASE_EPOCH_UNIX_S, BASE_GAP, BASE_INDEX_MAX, BASE_STEP_PER_SECOND};
 use crate::rows::{get_row, put_changes, scan_rows};
 

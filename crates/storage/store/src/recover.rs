@@ -9,13 +9,13 @@
 
 use std::path::Path;
 
-use raftgrid_raft_driver::{pack::unpack, EntryKind, Index, LogReader, LogStore, NodeId, SnapshotMeta, Term};
-use raftgrid_state_machine::{force_new_cluster::close_members, views, Rows};
+use raftgrid_raft_driver::{EntryKind, Index, LogReader, LogStore, NodeId, SnapshotMeta, Term, pack::unpack};
+use raftgrid_state_machine::{Rows, force_new_cluster::close_members, views};
 
 use crate::boot::{BootMode, Booted, Store};
 use crate::disk::Disk;
 use crate::error::StoreError;
-use crate::force_new_cluster::{conf_with_voters, install, new_cluster_id, next_base_index, Draft};
+use crate::force_new_cluster::{Draft, conf_with_voters, install, new_cluster_id, next_base_index};
 use crate::identity;
 use crate::layout::Layout;
 

@@ -10,14 +10,14 @@ use std::path::Path;
 use raftgrid_base::BoxError;
 use raftgrid_raft_driver::{Index, NodeId, SnapshotMeta, Term};
 use raftgrid_state_machine::force_new_cluster::end_leases;
-use raftgrid_state_machine::{views, Change, Rows, RowsError};
+use raftgrid_state_machine::{Change, Rows, RowsError, views};
 
 use crate::boot::{BootMode, Store};
 use crate::disk::Disk;
 use crate::error::StoreError;
-use crate::force_new_cluster::{conf_with_voters, install, next_base_index, Draft};
+use crate::force_new_cluster::{Draft, conf_with_voters, install, next_base_index};
 use crate::identity::{self, Identity};
-use crate::layout::{is_plain_name, Layout};
+use crate::layout::{Layout, is_plain_name};
 use crate::limits::CHUNK_BYTES_MAX;
 
 pub struct RestoreFile<'a> {

@@ -17,7 +17,7 @@ use raftgrid_raft_driver::{Index, NodeId, Snapshot, Term};
 use crate::codec::{Reader, Writer};
 use crate::disk::{Disk, DiskErrorKind};
 use crate::error::StoreError;
-use crate::layout::{is_plain_name, parse_state, Layout, SNAPSHOT_META};
+use crate::layout::{Layout, SNAPSHOT_META, is_plain_name, parse_state};
 use crate::limits::CHUNK_BYTES_MAX;
 use crate::staging::Staging;
 

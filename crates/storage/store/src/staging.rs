@@ -9,7 +9,7 @@ use raftgrid_raft_driver::{Index, Snapshot, SnapshotMeta, Term};
 use crate::applied_state::AppliedState;
 use crate::disk::Disk;
 use crate::error::StoreError;
-use crate::layout::{is_plain_name, staging_name, state_name, Layout, SNAPSHOT_META};
+use crate::layout::{Layout, SNAPSHOT_META, is_plain_name, staging_name, state_name};
 use crate::limits::SNAPSHOT_FILES_MAX;
 
 /// A snapshot that is being received. If it is dropped before `finish`, its files are removed.

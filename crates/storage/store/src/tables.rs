@@ -19,13 +19,13 @@ use raftgrid_base::mutant;
 use raftgrid_raft_driver::{ConfState, Index, Snapshot, Term};
 use raftgrid_state_machine::{Change, Rows, RowsError, Table};
 
-use crate::applied_state::{put_applied, read_flushed, AppliedState};
+use crate::applied_state::{AppliedState, put_applied, read_flushed};
 use crate::checkpoint::Checkpointer;
 use crate::codec::normalized;
 use crate::current_state::CurrentState;
 use crate::disk::{Batch, Direction, Disk, StateDb, Visit};
 use crate::error::StoreError;
-use crate::layout::{parse_state, Layout};
+use crate::layout::{Layout, parse_state};
 use crate::limits::{UNFLUSHED_BYTES_MAX, UNFLUSHED_CHANGES_MAX};
 use crate::rows::{get_row, get_rows, put_changes, scan_rows};
 use crate::snapshot_store::SnapshotStore;

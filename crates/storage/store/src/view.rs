@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use raftgrid_raft_driver::{Index, Term};
-use raftgrid_state_machine::{keys, Rows, RowsError, Table};
+use raftgrid_state_machine::{Rows, RowsError, Table, keys};
 
 use crate::applied_state::{read_applied, read_flushed};
 use crate::current_state::{CurrentState, SharedView};

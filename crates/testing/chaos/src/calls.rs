@@ -11,7 +11,7 @@ use parking_lot::RwLock;
 use raftgrid_client::{Client, ClientConfig, ClientError};
 use raftgrid_proto::limits::PAGE_ROWS_MAX;
 use raftgrid_proto::v1::*;
-use raftgrid_rpc::methods::{Rpc, GET_TASK, LIST_TASKS};
+use raftgrid_rpc::methods::{GET_TASK, LIST_TASKS, Rpc};
 
 use crate::limits::{ATTEMPT_TIMEOUT, CHECK_PAUSE, READ_TIMEOUT, WAIT_TIMEOUT, WRITE_TIMEOUT};
 use crate::random::Rng;

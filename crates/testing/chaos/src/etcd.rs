@@ -12,11 +12,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{bail, Context, Result};
-use base64::prelude::{Engine, BASE64_STANDARD};
+use anyhow::{Context, Result, bail};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use raftgrid_proto::v1::StateResponse;
 use raftgrid_simulator::linearizability::{Answer, Done, Kind, Op, Outcome, Value};
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 
 use crate::limits::{KEYS_AT_ONCE, OPS_PER_KEY, READ_TIMEOUT, STATE_TIMEOUT};
 use crate::random::Rng;

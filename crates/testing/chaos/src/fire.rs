@@ -9,17 +9,17 @@ use anyhow::{Context, Result};
 use raftgrid_simulator::linearizability::{Answer, Op};
 
 use crate::clocks::Clocks;
-use crate::cluster::{pause_ms, wait_for, Cluster};
+use crate::cluster::{Cluster, pause_ms, wait_for};
 use crate::disks::Disks;
 use crate::limits::VIOLATIONS_SHOWN;
 use crate::load::{ClientCounts, Load};
-use crate::nemesis::{draw, Fault, Nemesis};
+use crate::nemesis::{Fault, Nemesis, draw};
 use crate::netns::Net;
-use crate::proxy::{has_socket, Proxies};
+use crate::proxy::{Proxies, has_socket};
 use crate::random::Rng;
 use crate::report::causes;
 use crate::shared::Shared;
-use crate::verdict::{audit, check, Verdict};
+use crate::verdict::{Verdict, audit, check};
 
 /// The parameters of a run.
 #[derive(Clone, Debug)]

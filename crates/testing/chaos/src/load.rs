@@ -7,8 +7,8 @@
 //! id, which is a compare-and-swap from nothing, and cancelling the task seals it. The task's id is
 //! the key, the tag in its payload is the value, and its revision is the version.
 
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{CANCEL_TASK, RETRY_TASK, SUBMIT_TASK};
 use raftgrid_simulator::linearizability::{Answer, Done, Kind, Op, Outcome, TaskEvent, TaskSnapshot, TaskState, Value};
 
-use crate::calls::{data_with_tag, tag_in, unplaceable_spec, Caller, WriteOutcome};
+use crate::calls::{Caller, WriteOutcome, data_with_tag, tag_in, unplaceable_spec};
 use crate::limits::{FREQUENT_RETRY_TIMEOUT, KEYS_AT_ONCE, OPS_PER_KEY};
 use crate::random::Rng;
 use crate::record::Submission;

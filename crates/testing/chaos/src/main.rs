@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use raftgrid_chaos::bits::{self, Campaign, Tools};
-use raftgrid_chaos::cluster::{program, Program};
+use raftgrid_chaos::cluster::{Program, program};
 use raftgrid_chaos::disks::{self, Disks};
-use raftgrid_chaos::fire::{fire, FireOptions, Outcome};
+use raftgrid_chaos::fire::{FireOptions, Outcome, fire};
 use raftgrid_chaos::load::ClientCounts;
-use raftgrid_chaos::members::{members, MembershipOptions};
+use raftgrid_chaos::members::{MembershipOptions, members};
 use raftgrid_chaos::nemesis::Fault;
 use raftgrid_chaos::power::{damage, rebuild, record};
 use raftgrid_chaos::report::{self, PartResult};
-use raftgrid_chaos::soak::{soak, Soak};
-use raftgrid_chaos::storm::{storm, Storm};
+use raftgrid_chaos::soak::{Soak, soak};
+use raftgrid_chaos::storm::{Storm, storm};
 use raftgrid_chaos::train::Train;
-use raftgrid_chaos::upgrade::{upgrade, Upgrade};
+use raftgrid_chaos::upgrade::{Upgrade, upgrade};
 use raftgrid_state_machine::CLUSTER_VERSION;
 use structopt::StructOpt;
 
@@ -246,11 +246,7 @@ impl<'a> Suite<'a> {
     }
 
     fn slowdown(&self) -> u32 {
-        if self.options.short {
-            1
-        } else {
-            5
-        }
+        if self.options.short { 1 } else { 5 }
     }
 
     fn members(&mut self) -> Result<()> {

@@ -9,19 +9,19 @@ use std::io::Cursor;
 use std::path::Path;
 use std::time::Instant;
 
-use anyhow::{bail, Context, Result};
-use raftgrid_client::{request_id, Client, ClientConfig, ClientError, Upload};
+use anyhow::{Context, Result, bail};
+use raftgrid_client::{Client, ClientConfig, ClientError, Upload, request_id};
 use raftgrid_proto::v1::{ChangeMemberRequest, LeadershipTransferRequest};
 use raftgrid_rpc::methods::{
     CLUSTER_ADD_LEARNER, CLUSTER_ADD_VOTER, CLUSTER_DEMOTE_VOTER, CLUSTER_REMOVE_SERVER, CLUSTER_REPLACE_SERVER,
     CLUSTER_TRANSFER,
 };
 
-use crate::cluster::{pause_ms, wait_for, Cluster, Program};
+use crate::cluster::{Cluster, Program, pause_ms, wait_for};
 use crate::fire::{FinalChecks, Outcome};
 use crate::limits::{CHANGE_TIMEOUT, CHECK_PAUSE, PROCESSES_MAX, TRANSFER_TIMEOUT, WAIT_TIMEOUT};
 use crate::load::{ClientCounts, Load};
-use crate::nemesis::{draw, Fault};
+use crate::nemesis::{Fault, draw};
 use crate::random::Rng;
 use crate::shared::Shared;
 

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use anyhow::{bail, Result};
+use anyhow::{Result, bail};
 use rustix::process::Signal;
 
 use crate::calls::{Caller, Endpoints};
 use crate::clocks::Clocks;
-use crate::cluster::{pause_ms, wait_for, Cluster};
+use crate::cluster::{Cluster, pause_ms, wait_for};
 use crate::disks::{Disks, LOW_WATER_BYTES};
 use crate::netns::Net;
 use crate::proxy::{Forwarding, Proxies, Rule};
@@ -261,11 +261,7 @@ impl Nemesis<'_> {
 
     /// Returns the leader, and with five replicas also one follower.
     fn minority(&self, leader: usize, other: usize) -> Vec<usize> {
-        if self.cluster.replicas.len() > 3 {
-            vec![leader, other]
-        } else {
-            vec![leader]
-        }
+        if self.cluster.replicas.len() > 3 { vec![leader, other] } else { vec![leader] }
     }
 
     fn kill(&mut self, victims: &[usize], killed: &mut impl FnMut()) -> Result<()> {

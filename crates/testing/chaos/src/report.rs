@@ -1,9 +1,9 @@
 //! Formats the tables that are printed at the end.
 
-use comfy_table::{presets::UTF8_HORIZONTAL_ONLY, Table};
+use comfy_table::{Table, presets::UTF8_HORIZONTAL_ONLY};
 
 use crate::fire::Outcome;
-use crate::limits::{SUMMARY_LINES, SUMMARY_LINE_CHARS_MAX, VIOLATIONS_SHOWN};
+use crate::limits::{SUMMARY_LINE_CHARS_MAX, SUMMARY_LINES, VIOLATIONS_SHOWN};
 use crate::power::BootResults;
 
 /// Returns the smallest value that is at least as large as this share of all values.

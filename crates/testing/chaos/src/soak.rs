@@ -9,12 +9,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{bail, Context, Result};
-use raftgrid_client::{request_id, Client, ClientError};
+use anyhow::{Context, Result, bail};
+use raftgrid_client::{Client, ClientError, request_id};
 use raftgrid_proto::v1::{ChangeMemberRequest, LeadershipTransferRequest};
 use raftgrid_rpc::methods::{CLUSTER_REPLACE_SERVER, CLUSTER_TRANSFER};
 
-use crate::cluster::{pause_ms, wait_for, Cluster, Program};
+use crate::cluster::{Cluster, Program, pause_ms, wait_for};
 use crate::fire::{FinalChecks, Outcome};
 use crate::limits::TRANSFER_TIMEOUT;
 use crate::load::{ClientCounts, Load};

@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{bail, Context, Result};
-use raftgrid_client::{request_id, Client, ClientConfig};
+use anyhow::{Context, Result, bail};
+use raftgrid_client::{Client, ClientConfig, request_id};
 use raftgrid_proto::v1::{AddRequest, JobPhase, JobSpec, Schedule};
 use raftgrid_rpc::methods::KV_ADD;
 

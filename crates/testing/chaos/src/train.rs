@@ -4,10 +4,10 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use anyhow::{bail, Context, Result};
+use anyhow::{Context, Result, bail};
 
 use raftgrid_local_cluster::child::Child;
-use raftgrid_local_cluster::spec::{worker_arguments, PRESET};
+use raftgrid_local_cluster::spec::{PRESET, worker_arguments};
 
 /// The job and the programs that it needs.
 #[derive(Clone, Debug)]

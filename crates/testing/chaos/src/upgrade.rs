@@ -11,14 +11,14 @@
 use std::path::Path;
 use std::time::Instant;
 
-use anyhow::{bail, Context, Result};
+use anyhow::{Context, Result, bail};
 use raftgrid_client::{Client, ClientConfig, ClientError};
 use raftgrid_proto::limits::KV_KEY_BYTES_MAX;
 use raftgrid_proto::v1::LeadershipTransferRequest;
 use raftgrid_rpc::methods::CLUSTER_TRANSFER;
 use raftgrid_state_machine::CLUSTER_VERSION;
 
-use crate::cluster::{pause_ms, wait_for, Cluster, Program};
+use crate::cluster::{Cluster, Program, pause_ms, wait_for};
 use crate::fire::{FinalChecks, Outcome};
 use crate::limits::{CHECK_PAUSE, MIXED_FOR, TRANSFER_TIMEOUT, WAIT_TIMEOUT};
 use crate::load::{ClientCounts, Load};

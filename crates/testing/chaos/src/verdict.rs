@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result};
 use raftgrid_proto::v1::Task;
 use raftgrid_simulator::linearizability::{
-    check_positions, check_tasks, search, Anomaly, Answer, Done, History, Kind, Op, Outcome,
+    Anomaly, Answer, Done, History, Kind, Op, Outcome, check_positions, check_tasks, search,
 };
 
-use crate::calls::{tag_in, Caller};
+use crate::calls::{Caller, tag_in};
 use crate::record::Record;
 
 /// Number of stale reads that the self-test adds to a history.

@@ -12,7 +12,7 @@ use raftgrid_api::{ApiConfig, Forwarded, Ports, Services};
 use raftgrid_proto::v1::*;
 use raftgrid_replica::ports::*;
 use raftgrid_rpc::grpcio::{self, CallOption, Client, Environment, Method, MethodType, RpcStatus, Server};
-use raftgrid_rpc::methods::{at, Rpc};
+use raftgrid_rpc::methods::{Rpc, at};
 pub use raftgrid_rpc::status::{leader, reason};
 use raftgrid_state_machine::watched::Watched;
 use raftgrid_state_machine::{Change, MemRows, Rows, RowsError, Table};
@@ -169,10 +169,10 @@ impl Rows for RecordedRows {
 
 impl Reads for Handle {
     fn read(&self, freshness: Freshness, done: Callback<ReadView>) {
-        if freshness != Freshness::Local {
-            if let Err(error) = self.0.leads() {
-                return done(Err(error));
-            }
+        if freshness != Freshness::Local
+            && let Err(error) = self.0.leads()
+        {
+            return done(Err(error));
         }
         let state = self.0.state();
         let rows = Arc::new(RecordedRows { rows: state.rows.clone(), replica: self.0.clone() });

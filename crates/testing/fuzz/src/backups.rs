@@ -1,6 +1,6 @@
 //! Backups as one file. A backup that passes its check has the files that its manifest names.
 
-use raftgrid_backup_format::{artifact, Kept, Manifest, StateFile, MANIFEST, STATE};
+use raftgrid_backup_format::{Kept, MANIFEST, Manifest, STATE, StateFile, artifact};
 use raftgrid_base::hex;
 use sha2::{Digest, Sha256};
 

@@ -3,14 +3,14 @@
 use std::rc::Rc;
 
 use raftgrid_aggregation::{
-    check_contribution_source, mean_metrics, model_layout, sum_streamed, Aggregator, Contribution, GuardLimits, Inputs,
-    Outputs, RoundRule, Source, WindowSizes,
+    Aggregator, Contribution, GuardLimits, Inputs, Outputs, RoundRule, Source, WindowSizes, check_contribution_source,
+    mean_metrics, model_layout, sum_streamed,
 };
 use raftgrid_proto::v1::{Combine, Optimizer};
 
 use crate::choices::Choices;
 use crate::messages::message;
-use crate::tensors::{any_tensor, file, Tensor};
+use crate::tensors::{Tensor, any_tensor, file};
 
 /// The bytes of a model and of its optimizer's state.
 type Step = (Vec<u8>, Vec<u8>);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use raftgrid_base::SplitMix64;
 use raftgrid_fragments::coding::{Coding, Layout};
-use raftgrid_fragments::footer::{footer_bytes, Footer};
+use raftgrid_fragments::footer::{Footer, footer_bytes};
 use raftgrid_fragments::limits::BLOCK_BYTES;
 use raftgrid_fragments::stripes::{self, EncodedFragment};
 use raftgrid_fragments::{FragmentReader, FragmentStore};

@@ -4,7 +4,7 @@
 
 use std::sync::LazyLock;
 
-use raftgrid_fuzz::{Choices, Target, TARGETS};
+use raftgrid_fuzz::{Choices, TARGETS, Target};
 
 static TARGET: LazyLock<Target> = LazyLock::new(|| {
     let wanted = std::env::var("RAFTGRID_FUZZ_TARGET").unwrap_or_default();

@@ -8,12 +8,12 @@ use futures::executor::block_on;
 use futures::{SinkExt, TryStreamExt};
 use protobuf::Message;
 use raftgrid_controllers::{Action, Config, Control};
-use raftgrid_fake_replica::{option, start, TestServer};
+use raftgrid_fake_replica::{TestServer, option, start};
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 use raftgrid_rpc::grpcio::{GrpcSlice, Marshaller, MetadataBuilder, Method, MethodType, WriteFlags};
 use raftgrid_rpc::methods::PATHS;
-use raftgrid_rpc::token::{Token, TokenKind, METADATA_KEY};
-use raftgrid_state_machine::{check_invariants, command_for, MemRows, Rows, Table};
+use raftgrid_rpc::token::{METADATA_KEY, Token, TokenKind};
+use raftgrid_state_machine::{MemRows, Rows, Table, check_invariants, command_for};
 
 use crate::choices::Choices;
 use crate::messages::{self, FILES};

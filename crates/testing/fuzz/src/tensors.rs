@@ -1,6 +1,6 @@
 //! Tensor files. The reader for bytes in memory and the reader for files must agree.
 
-use raftgrid_aggregation::{check_model, check_model_source, model_layout, Frame, GuardLimits};
+use raftgrid_aggregation::{Frame, GuardLimits, check_model, check_model_source, model_layout};
 use serde_json::json;
 
 use crate::choices::Choices;

@@ -1,7 +1,7 @@
 //! Says which rows of its data a job has used.
 
 use raftgrid_proto::v1::{EpochRows, RowAudit};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 /// Ranges of epochs that the table shows. If shards are far apart, there are many.
 const RANGES_SHOWN_MAX: usize = 4;

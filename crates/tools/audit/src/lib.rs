@@ -17,4 +17,4 @@ mod report;
 pub use acks::Acks;
 pub use flower::{FlowerReport, SERVER_TASK};
 pub use recompute::Recomputed;
-pub use report::{ended_by, Report};
+pub use report::{Report, ended_by};

@@ -7,7 +7,7 @@ use raftgrid_base::hex;
 use raftgrid_client::{Client, ClientError};
 use raftgrid_proto::v1::RecomputeRoundResponse;
 use raftgrid_terminal::failure::{Failure, Result};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 /// The results of one replica.
 #[derive(Clone, Debug, Default)]

@@ -7,9 +7,9 @@ use raftgrid_client::Client;
 use raftgrid_proto::v1::{AuditJobResponse, JobPhase};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::word;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
-use crate::acks::{check_files, Acks};
+use crate::acks::{Acks, check_files};
 use crate::epochs;
 
 /// For gradients that differ when they are computed again.

@@ -7,13 +7,13 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use age::Identity;
-use raftgrid_backup_format::{artifact, Kept, Manifest, STATE};
-use raftgrid_base::{hex, BoxError};
+use raftgrid_backup_format::{Kept, Manifest, STATE, artifact};
+use raftgrid_base::{BoxError, hex};
 use raftgrid_config::bootstrap;
-use raftgrid_fragments::{placement, FragmentStore};
+use raftgrid_fragments::{FragmentStore, placement};
 use raftgrid_proto::v1::{ArtifactRow, MemberRow};
-use raftgrid_state_machine::{force_new_cluster, CLUSTER_VERSION};
-use raftgrid_store::{new_cluster_id, restore, Disk, Restoration, RestoreFile, Restored, StoreError};
+use raftgrid_state_machine::{CLUSTER_VERSION, force_new_cluster};
+use raftgrid_store::{Disk, Restoration, RestoreFile, Restored, StoreError, new_cluster_id, restore};
 use raftgrid_store_rocks::RocksDisk;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::{Output, Progress};

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use age::Identity;
-use raftgrid_backup_format::{Manifest, MANIFEST, STATE};
+use raftgrid_backup_format::{MANIFEST, Manifest, STATE};
 use raftgrid_base::hex;
-use raftgrid_state_machine::{check_invariants, views, Rows, RowsError};
+use raftgrid_state_machine::{Rows, RowsError, check_invariants, views};
 use raftgrid_store::StateRows;
 use raftgrid_store_rocks::RocksDisk;
 use raftgrid_terminal::failure::{Failure, Result};

@@ -9,7 +9,7 @@ use raftgrid_proto::v1::{
 };
 use raftgrid_terminal::failure::{Failure, Result};
 use serde::Serialize;
-use serde_json::{json, Map, Value as Json};
+use serde_json::{Map, Value as Json, json};
 use toml::{Table, Value};
 
 use crate::{bundle, keys};
@@ -154,7 +154,7 @@ impl Scripts<'_> {
                     return Err(Failure::usage(
                         format!("{place}{name} is missing"),
                         format!("a section [{place}{name}]"),
-                    ))
+                    ));
                 }
                 _ => {
                     let cause = format!("{place}{name} is not for a job of type {job_type}");

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use raftgrid_config::{duration, size, InvalidValue};
+use raftgrid_config::{InvalidValue, duration, size};
 use raftgrid_proto::v1;
 use serde::de::{Deserializer, Error};
 use serde::{Deserialize, Serialize};

@@ -12,4 +12,4 @@ pub mod bundle;
 mod job_file;
 mod keys;
 
-pub use job_file::{parse, read, JobFile};
+pub use job_file::{JobFile, parse, read};

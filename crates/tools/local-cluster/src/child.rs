@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 
 pub use rustix::process::Signal;
-use rustix::process::{kill_process, Pid};
+use rustix::process::{Pid, kill_process};
 
 use crate::limits::LOG_LINES_SHOWN;
 

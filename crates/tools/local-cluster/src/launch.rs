@@ -17,9 +17,9 @@ use raftgrid_proto::v1::NodeStatus;
 
 use crate::child;
 use crate::limits::{PROBE_PAUSE, PROBE_TIMEOUT, READY_TIMEOUT, REPLICAS_MAX, WORKERS_MAX};
-use crate::process::{Process, MARK};
-use crate::spec::{self, ReplicaSpec, PRESET};
-use crate::state::{absolute, DevState, Kind, Node};
+use crate::process::{MARK, Process};
+use crate::spec::{self, PRESET, ReplicaSpec};
+use crate::state::{DevState, Kind, Node, absolute};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::Interrupt;
 

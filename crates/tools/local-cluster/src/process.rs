@@ -11,7 +11,7 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::process::{pidfd_open, pidfd_send_signal, waitpid, Pid, PidfdFlags, Signal, WaitOptions};
+use rustix::process::{Pid, PidfdFlags, Signal, WaitOptions, pidfd_open, pidfd_send_signal, waitpid};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::PROBE_PAUSE;
@@ -142,10 +142,10 @@ pub fn reap_children() {
 fn table() -> BTreeMap<i32, Stat> {
     let mut table = BTreeMap::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
-        if let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) {
-            if let Some(stat) = stat(pid) {
-                table.insert(pid, stat);
-            }
+        if let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok())
+            && let Some(stat) = stat(pid)
+        {
+            table.insert(pid, stat);
         }
     }
     table

@@ -10,7 +10,7 @@ use rustix::process::Signal;
 
 use crate::launch::{self, probe};
 use crate::limits::{ELECTION_TIMEOUT, KILL_TIMEOUT, PROBE_PAUSE, PROBE_TIMEOUT, READY_TIMEOUT, STOP_GRACE};
-use crate::process::{family, Process};
+use crate::process::{Process, family};
 use crate::state::{DevState, Kind, Lock};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::Interrupt;
@@ -125,10 +125,10 @@ fn wait_successor(
     let read = ListJobsRequest { consistency: Consistency::LINEARIZABLE, limit: 1, ..Default::default() };
     while begin.elapsed() < READY_TIMEOUT {
         interrupt.check()?;
-        if let Some(next) = leader(state, client).filter(|next| next.term > term) {
-            if client.call_on(&next.address, &LIST_JOBS, &read, PROBE_TIMEOUT).is_ok() {
-                return Ok((next, begin.elapsed().as_millis()));
-            }
+        if let Some(next) = leader(state, client).filter(|next| next.term > term)
+            && client.call_on(&next.address, &LIST_JOBS, &read, PROBE_TIMEOUT).is_ok()
+        {
+            return Ok((next, begin.elapsed().as_millis()));
         }
         std::thread::sleep(PROBE_PAUSE / 2);
     }
@@ -217,11 +217,7 @@ pub fn restart(directory: &Path, word: &str, interrupt: &Interrupt) -> Result<(S
         Kind::Replica { .. } | Kind::Worker => {
             // A process that can't start (a wrong flag, a locked directory) ends within this time.
             std::thread::sleep(Duration::from_millis(100));
-            if node.alive() {
-                Ok((name, begin.elapsed().as_millis()))
-            } else {
-                Err(launch::ended(node))
-            }
+            if node.alive() { Ok((name, begin.elapsed().as_millis())) } else { Err(launch::ended(node)) }
         }
     }
 }

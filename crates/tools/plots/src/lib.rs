@@ -10,5 +10,5 @@
 mod curve;
 mod picture;
 
-pub use curve::{numbers, sparkline, Curve, Curves};
-pub use picture::{draw, Form, PANELS_MAX};
+pub use curve::{Curve, Curves, numbers, sparkline};
+pub use picture::{Form, PANELS_MAX, draw};

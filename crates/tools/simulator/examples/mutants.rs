@@ -9,8 +9,8 @@
 
 use std::process::ExitCode;
 
-use raftgrid_simulator::mutants::{hunt, MUTANTS};
-use raftgrid_simulator::{run_many, Many};
+use raftgrid_simulator::mutants::{MUTANTS, hunt};
+use raftgrid_simulator::{Many, run_many};
 
 /// Default of `--seeds`.
 const SEEDS: u64 = 2_000;
@@ -71,9 +71,5 @@ fn sound(first: u64, seeds: u64) -> ExitCode {
         summary.virtual_us / 1_000_000,
         summary.counts
     );
-    if summary.failed.is_empty() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    if summary.failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -7,10 +7,10 @@ use raftgrid_proto::v1::{
     Ack, Command, CommandReply, HeartbeatRequest, HeartbeatResponse, NextShardsRequest, NextShardsResponse,
     PollTaskRequest, PollTaskResponse, TaskRow,
 };
+use raftgrid_replica::Replica;
 use raftgrid_replica::ports::{
     self, CallError, Commands, DataPlane, Freshness, Leader, ModelQuery, Purpose, Reads, Uploaded,
 };
-use raftgrid_replica::Replica;
 use raftgrid_state_machine::views;
 
 use crate::digest::sha256;

@@ -7,12 +7,12 @@ use raftgrid_proto::v1::{
     TaskSpec,
 };
 use raftgrid_replica::ports::CallError;
-use raftgrid_state_machine::{command, command_for, CLUSTER_VERSION};
+use raftgrid_state_machine::{CLUSTER_VERSION, command, command_for};
 
-use crate::ask::{request_id, OutgoingCall, Target};
+use crate::ask::{OutgoingCall, Target, request_id};
 use crate::calls::{Request, Response};
-use crate::check::taken::Accepted;
 use crate::check::Checks;
+use crate::check::taken::Accepted;
 use crate::linearizability::{Answer, Done, Kind as OpKind, Op, Outcome, TaskEvent, Value};
 use crate::orders::Orders;
 use crate::plan::RunSpec;

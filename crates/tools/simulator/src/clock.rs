@@ -1,7 +1,7 @@
 //! The clocks of a simulated machine. Each runs at its own rate, and the wall clock has an offset.
 
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use raftgrid_os::clock::{Clock, Condition};

@@ -42,8 +42,8 @@ mod worker;
 mod world;
 
 pub use disk::SimDisk;
-pub use many::{nodes_of, run_many, Many, Summary};
+pub use many::{Many, Summary, nodes_of, run_many};
 pub use plan::{Focus, RunSpec};
 pub use rng::Rng;
 pub use trace::Sink;
-pub use world::{run, run_plan, Options, Report};
+pub use world::{Options, Report, run, run_plan};

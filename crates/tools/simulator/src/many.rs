@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::world::{run, Options, Report};
+use crate::world::{Options, Report, run};
 
 /// The combined results of many runs.
 #[derive(Clone, Debug, Default)]
@@ -44,17 +44,19 @@ pub fn run_many(many: Many, on_failure: &(dyn Fn(&Report) + Sync)) -> Summary {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
         for _ in 0..threads {
-            scope.spawn(|| loop {
-                let seed = next.fetch_add(1, Ordering::Relaxed);
-                let enough = summary.lock().failed.len() >= failures_max;
-                if seed >= first + count || enough {
-                    break;
+            scope.spawn(|| {
+                loop {
+                    let seed = next.fetch_add(1, Ordering::Relaxed);
+                    let enough = summary.lock().failed.len() >= failures_max;
+                    if seed >= first + count || enough {
+                        break;
+                    }
+                    let report = run(Options { seed, nodes: nodes.unwrap_or(nodes_of(seed)), tasks, sink: None });
+                    if !report.violations.is_empty() {
+                        on_failure(&report);
+                    }
+                    add(&mut summary.lock(), report);
                 }
-                let report = run(Options { seed, nodes: nodes.unwrap_or(nodes_of(seed)), tasks, sink: None });
-                if !report.violations.is_empty() {
-                    on_failure(&report);
-                }
-                add(&mut summary.lock(), report);
             });
         }
     });

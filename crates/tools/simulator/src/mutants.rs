@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::many::{run_many, Many};
+use crate::many::{Many, run_many};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Mutant {

@@ -1,14 +1,14 @@
 //! The simulated machine of a replica. Its disk and clocks outlive the replica's process.
 
 use std::collections::BTreeMap;
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raftgrid_base::BoxError;
 use raftgrid_raft_driver::{LogStore, Message};
-use raftgrid_replica::ports::{CallError, Callback};
 use raftgrid_replica::ArtifactSettings;
+use raftgrid_replica::ports::{CallError, Callback};
 use raftgrid_replica::{RecentEvents, RecycleLimits, ReplicaConfig, SteppedReplica};
 use raftgrid_store::{BootMode, LogReaderImpl, PeerStores, SnapshotStore, Store};
 use slog::Logger;

@@ -180,21 +180,13 @@ impl Draw<'_> {
     fn interval(&mut self, mean_ms: (u64, u64)) -> MeanIntervalMs {
         let here = self.rng.chance(self.strength);
         let mean = self.rng.between(mean_ms.0, mean_ms.1);
-        if here {
-            mean
-        } else {
-            0
-        }
+        if here { mean } else { 0 }
     }
 
     fn share(&mut self, most: u64) -> u64 {
         let here = self.rng.chance(self.strength);
         let share = self.rng.below(most + 1);
-        if here {
-            share
-        } else {
-            0
-        }
+        if here { share } else { 0 }
     }
 }
 

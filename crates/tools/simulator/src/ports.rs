@@ -7,8 +7,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raftgrid_proto::v1::{CommandBatch, CommandReply, ForwardRequest, ForwardResponse};
 use raftgrid_raft_driver::{Message, Transport};
-use raftgrid_replica::ports::{CallError, Callback, DataPlane, Download, FragmentSource, Peers};
 use raftgrid_replica::Replica;
+use raftgrid_replica::ports::{CallError, Callback, DataPlane, Download, FragmentSource, Peers};
 
 use crate::executor;
 

@@ -1,7 +1,7 @@
 //! The random numbers of a run, and hashes of its events.
 
-pub use raftgrid_base::mix;
 use raftgrid_base::SplitMix64;
+pub use raftgrid_base::mix;
 
 /// A stream of random numbers. The same seed gives the same stream.
 #[derive(Clone, Debug)]

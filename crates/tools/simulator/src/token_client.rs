@@ -3,11 +3,11 @@
 //! It checks that no write is accepted that begins after the revocation was acknowledged.
 
 use raftgrid_proto::v1::{
-    AccessRole, Command, CommandReply, Command_oneof_kind as Kind, CreateToken, Outcome, RevokeToken,
+    AccessRole, Command, Command_oneof_kind as Kind, CommandReply, CreateToken, Outcome, RevokeToken,
 };
-use raftgrid_state_machine::{command_for, KvWrite};
+use raftgrid_state_machine::{KvWrite, command_for};
 
-use crate::ask::{request_id, OutgoingCall};
+use crate::ask::{OutgoingCall, request_id};
 use crate::calls::{Request, Response};
 use crate::check::violation::Violation;
 use crate::rng::Rng;

@@ -8,13 +8,13 @@
 //! one loop over rounds and shards, and no cluster.
 
 use raftgrid_aggregation::frame::f32s;
-use raftgrid_aggregation::{shard_seed, Aggregator, Dtype, Frame, Layout, RoundRule, TensorSpec, TrainError};
+use raftgrid_aggregation::{Aggregator, Dtype, Frame, Layout, RoundRule, TensorSpec, TrainError, shard_seed};
 use raftgrid_proto::v1::{
     Combine, Command_oneof_kind as Kind, JobSpec, LearningRateSchedule, Optimizer, SubmitJob, TrainSpec,
 };
 
 use crate::digest::sha256;
-use crate::rng::{hash_bytes, mix, Rng};
+use crate::rng::{Rng, hash_bytes, mix};
 
 /// Prefix of all train jobs' names.
 const PREFIX: &str = "train-";

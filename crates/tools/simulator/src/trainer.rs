@@ -93,11 +93,7 @@ impl Trainer {
 
     /// Returns when it must be woken next. `u64::MAX`: not before an answer arrives.
     pub fn due_ms(&self) -> u64 {
-        if self.call_pending || self.exit.is_some() {
-            u64::MAX
-        } else {
-            self.due_ms
-        }
+        if self.call_pending || self.exit.is_some() { u64::MAX } else { self.due_ms }
     }
 
     /// Returns its exit code once it has ended.

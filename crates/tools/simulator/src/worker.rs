@@ -7,7 +7,7 @@ mod trainers;
 use std::collections::BTreeMap;
 
 use raftgrid_proto::v1::{
-    Command, CommandReply, Command_oneof_kind as Kind, HeartbeatRequest, Node, Outcome as CommandOutcome,
+    Command, Command_oneof_kind as Kind, CommandReply, HeartbeatRequest, Node, Outcome as CommandOutcome,
     PollTaskRequest, ReportResult, Resources, Start, TaskStatus,
 };
 use raftgrid_replica::ports::CallError;

@@ -6,7 +6,7 @@
 
 mod common;
 
-use raftgrid_simulator::{run_plan, Focus, Options, Report, Rng, RunSpec};
+use raftgrid_simulator::{Focus, Options, Report, Rng, RunSpec, run_plan};
 
 /// Number of seeds for each plan.
 const SEEDS: u64 = 6;
@@ -228,7 +228,7 @@ fn run(case: &TestCase, seed: u64) -> Report {
 /// All cases take minutes, so three tests share them.
 #[cfg(not(feature = "mutants"))]
 mod cases_hold_without_planted_bugs {
-    use super::{common, run, CASES, SEEDS};
+    use super::{CASES, SEEDS, common, run};
 
     fn check_every_third_case_from(first: usize) {
         for case in CASES.iter().skip(first).step_by(3) {

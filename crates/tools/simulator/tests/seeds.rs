@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use raftgrid_simulator::{nodes_of, run, run_many, run_plan, Focus, Many, Options, Report, Rng, RunSpec};
+use raftgrid_simulator::{Focus, Many, Options, Report, Rng, RunSpec, nodes_of, run, run_many, run_plan};
 
 use crate::common::scaled;
 

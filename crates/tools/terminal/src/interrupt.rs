@@ -1,13 +1,13 @@
 //! Ctrl-C and SIGTERM.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use crate::failure::{Failure, Result, INTERRUPTED};
+use crate::failure::{Failure, INTERRUPTED, Result};
 
 /// A flag that Ctrl-C and SIGTERM set, for commands that must clean up.
 #[derive(Clone, Debug, Default)]
@@ -30,11 +30,7 @@ impl Interrupt {
 
     /// Fails if the command was interrupted.
     pub fn check(&self) -> Result<()> {
-        if self.raised() {
-            Err(Failure::interrupted())
-        } else {
-            Ok(())
-        }
+        if self.raised() { Err(Failure::interrupted()) } else { Ok(()) }
     }
 }
 

@@ -22,11 +22,7 @@ pub enum Output {
 impl Output {
     /// clap has checked the value.
     pub fn from_flag(word: Option<&str>) -> Self {
-        if word == Some("json") {
-            Self::Json
-        } else {
-            Self::Table
-        }
+        if word == Some("json") { Self::Json } else { Self::Table }
     }
 
     pub fn is_json(self) -> bool {

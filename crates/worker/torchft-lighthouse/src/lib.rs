@@ -13,9 +13,9 @@ use std::sync::Arc;
 use raftgrid_client::{Client, ClientConfig, ClientError};
 use raftgrid_proto::v1::{PollQuorumRequest, QuorumSettings};
 use raftgrid_rpc::grpcio::Server;
-use raftgrid_rpc::serve::{listen, ListenError};
+use raftgrid_rpc::serve::{ListenError, listen};
 use raftgrid_torchft_quorum::InvalidRequest;
-use slog::{info, Logger};
+use slog::{Logger, info};
 
 pub use command::run_command;
 use relay::Relay;

@@ -11,7 +11,7 @@ use raftgrid_proto::torchft::QuorumMember;
 use raftgrid_proto::v1::{FormedQuorum, PollQuorumRequest, PollQuorumResponse, QuorumRequest};
 use raftgrid_rpc::methods::{QUORUM_POLL, QUORUM_POLL_STREAM};
 use raftgrid_torchft_quorum::Session;
-use slog::{info, warn, Logger};
+use slog::{Logger, info, warn};
 
 use crate::heartbeats::Heartbeats;
 

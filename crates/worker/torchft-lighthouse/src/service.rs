@@ -15,8 +15,8 @@ use raftgrid_rpc::status::status;
 use raftgrid_torchft_quorum::{check_id, check_member};
 use slog::warn;
 
-use crate::relay::Relay;
 use crate::TESTED_TORCHFT;
+use crate::relay::Relay;
 
 /// A stream of one request is the same on the wire as a unary call. But only a stream notices that
 /// its caller has died or given up, and must no longer count as a member. A stream of responses

@@ -11,7 +11,7 @@ use raftgrid_rpc::tls::Trust;
 use raftgrid_rpc::token::{Token, TokenKind};
 use raftgrid_worker::WorkerConfig;
 use serde_json::Value;
-use slog::{warn, Logger};
+use slog::{Logger, warn};
 
 use crate::discovery::Hints;
 use crate::error::RunError;

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use raftgrid_os::pool::Pool;
 use raftgrid_worker::LeaseId;
 
-use crate::limits::{CALLS_PER_TASK_MAX, CALL_THREAD_IDLE};
+use crate::limits::{CALL_THREAD_IDLE, CALLS_PER_TASK_MAX};
 
 /// The number of running calls of each attempt. `None`: those of unknown callers.
 type Running = Arc<Mutex<BTreeMap<Option<LeaseId>, usize>>>;

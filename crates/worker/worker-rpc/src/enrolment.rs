@@ -9,10 +9,10 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use raftgrid_client::{Client, ClientError};
-use raftgrid_rpc::tls::{Trust, LOOK_EVERY};
+use raftgrid_rpc::tls::{LOOK_EVERY, Trust};
 use raftgrid_rpc::token::{Token, TokenKind};
 use raftgrid_worker::{ControlPlaneError, LeaseId};
-use slog::{info, warn, Logger};
+use slog::{Logger, info, warn};
 
 use crate::access::{Access, Invitation};
 use crate::control_plane::admission_error;

@@ -23,5 +23,5 @@ mod upload;
 pub use access::{Access, AccessOptions, IDENTITY_FILE};
 pub use discovery::Hints;
 pub use error::RunError;
-pub use run::{check_worker, run_worker, run_worker_in, DrainTriggers, Handle};
+pub use run::{DrainTriggers, Handle, check_worker, run_worker, run_worker_in};
 pub use service::{Parts, TaskApiServer};

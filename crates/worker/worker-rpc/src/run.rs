@@ -2,15 +2,15 @@
 //! `controld --with-worker`.
 
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use grpcio::Environment;
 use raftgrid_client::ClientConfig;
 use raftgrid_worker::files::model_cache::Models;
 use raftgrid_worker::{ControlPlane, HostError, Monitor, TaskTable, Worker, WorkerConfig, WorkerDir, WorkerEnd};
-use slog::{info, o, Logger};
+use slog::{Logger, info, o};
 
 use crate::access::{Access, IDENTITY_FILE};
 use crate::control_plane::GrpcControlPlane;

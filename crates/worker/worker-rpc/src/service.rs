@@ -14,23 +14,23 @@ use grpcio::{
     ClientStreamingSink, DuplexSink, Environment, MetadataBuilder, RequestStream, RpcContext, RpcStatus, RpcStatusCode,
     Server, WriteFlags,
 };
-use raftgrid_crashpoint::{reach, Point};
+use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::chunk::chunk_buffer;
 use raftgrid_rpc::methods::*;
 use raftgrid_rpc::request::{answer_single, read_single};
-use raftgrid_rpc::serve::{listen, Handlers, ListenError};
+use raftgrid_rpc::serve::{Handlers, ListenError, listen};
 use raftgrid_rpc::status::{invalid, status};
 use raftgrid_worker::files::model_cache::{CachedModel, Models};
-use raftgrid_worker::{control_plane_of, ControlPlane, LeaseId, TaskContext, TaskTable};
-use slog::{warn, Logger};
+use raftgrid_worker::{ControlPlane, LeaseId, TaskContext, TaskTable, control_plane_of};
+use slog::{Logger, warn};
 
 use crate::acks::Acks;
 use crate::calls::Calls;
 use crate::limits::{PLACE_BYTES_MAX, SHARD_WAIT_MS_MAX, TOKEN_BYTES_MAX};
-use crate::retry::{retry_until_fenced, stale, Caller};
+use crate::retry::{Caller, retry_until_fenced, stale};
 use crate::spool::Spools;
-use crate::upload::{receive_file, receive_stream, Body, UploadChunk};
+use crate::upload::{Body, UploadChunk, receive_file, receive_stream};
 
 /// The metadata key of a task's token.
 const TOKEN_KEY: &str = "raftgrid-token";
@@ -367,7 +367,7 @@ fn send_model(model: &CachedModel, offset: u64, mut sink: DuplexSink<ModelChunk>
                 return block_on(sink.fail(status(
                     RpcStatusCode::UNAVAILABLE,
                     "the worker's copy of the model is incomplete; try again",
-                )))
+                )));
             }
             Err(error) => return block_on(sink.fail(status(RpcStatusCode::UNAVAILABLE, error.to_string()))),
         }

@@ -6,11 +6,11 @@ use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::MetadataExt;
 
-use futures::executor::block_on;
 use futures::TryStreamExt;
+use futures::executor::block_on;
 use grpcio::{RequestStream, RpcStatus, RpcStatusCode};
 use protobuf::Message;
-use raftgrid_crashpoint::{reach, Point};
+use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::v1::{Ack, FailureReason, GradientChunk, InitModelChunk};
 use raftgrid_rpc::chunk::{ChunkError, Verifier};
 use raftgrid_rpc::status::{failure, invalid, status};

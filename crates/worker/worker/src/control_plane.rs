@@ -105,7 +105,7 @@ pub trait ControlPlane: Send + Sync {
     fn poll(&self, request: &PollTaskRequest) -> Result<PollTaskResponse, ControlPlaneError>;
     /// Tells the control plane that the task is about to run.
     fn start_task(&self, request: &StartTaskRequest, timeout: Duration)
-        -> Result<StartTaskResponse, ControlPlaneError>;
+    -> Result<StartTaskResponse, ControlPlaneError>;
     /// Reports the result of an attempt.
     fn report(
         &self,

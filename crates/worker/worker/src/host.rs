@@ -3,17 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use crossbeam::channel::{bounded, Sender};
+use crossbeam::channel::{Sender, bounded};
 use raftgrid_os::clock::unix_ms;
 use raftgrid_proto::exit_code;
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::{Limits, Task};
-use rustix::fs::{flock, FlockOperation};
-use slog::{info, warn, Logger};
+use rustix::fs::{FlockOperation, flock};
+use slog::{Logger, info, warn};
 
 use crate::config::WorkerConfig;
 use crate::control_plane::ControlPlane;
@@ -29,10 +29,10 @@ use crate::machine::gpus::GpuPool;
 use crate::machine::group_users::GroupUsers;
 use crate::machine::task_user::{self, TaskUser};
 use crate::process::attempt::{self, Control};
-use crate::process::environment::{inherited, Variables};
+use crate::process::environment::{Variables, inherited};
 use crate::process::guard::Guard;
 use crate::process::orphans;
-use crate::process::task_data::{os_error, SetupError};
+use crate::process::task_data::{SetupError, os_error};
 use crate::table::TaskTable;
 
 /// Runs tasks. Every `launch` is followed by exactly one `Exited`.

@@ -28,11 +28,11 @@ pub mod settings;
 pub mod table;
 
 pub use config::WorkerConfig;
-pub use control_plane::{control_plane_of, ControlPlane, ControlPlaneError, Fetch, ReadSeek};
+pub use control_plane::{ControlPlane, ControlPlaneError, Fetch, ReadSeek, control_plane_of};
 pub use executor::LeaseId;
 pub use host::{HostError, WorkerDir};
 pub use machine::health::look_at_gpus;
-pub use machine::interpreter::{look_at_python, Interpreter, UnusablePython};
+pub use machine::interpreter::{Interpreter, UnusablePython, look_at_python};
 pub use machine::task_user::{TaskUser, TaskUserError};
 pub use monitor::Monitor;
 pub use runtime::{Worker, WorkerEnd};

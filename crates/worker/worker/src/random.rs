@@ -1,7 +1,7 @@
 //! Random numbers from the kernel.
 
 use rustix::io::Errno;
-use rustix::rand::{getrandom, GetRandomFlags};
+use rustix::rand::{GetRandomFlags, getrandom};
 
 /// Returns 128 random bits as hexadecimal digits.
 pub(crate) fn random_token() -> String {

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crossbeam::channel::{bounded, select, unbounded, Receiver, Sender};
-use raftgrid_crashpoint::{reach, Point};
+use crossbeam::channel::{Receiver, Sender, bounded, select, unbounded};
+use raftgrid_crashpoint::{Point, reach};
 use raftgrid_os::clock::{boottime_ms, unix_ms};
 use raftgrid_proto::limits::LEASE_TTL_DEFAULT_MS;
 use raftgrid_proto::v1::*;
-use slog::{debug, error, info, o, warn, Logger};
+use slog::{Logger, debug, error, info, o, warn};
 
 use crate::config::WorkerConfig;
 use crate::control_plane::{ControlPlane, ControlPlaneError};
@@ -20,7 +20,7 @@ use crate::executor::{Answer, Executor, Input, LeaseId, Output, Report, Settings
 use crate::host::{Exited, Host, HostError, ProcessHost, WorkerDir};
 use crate::limits::{CALL_THREADS, CALL_TIMEOUT_MS, EVENTS_MAX};
 use crate::machine::health::Checks;
-use crate::machine::node::{describe, Usage};
+use crate::machine::node::{Usage, describe};
 use crate::monitor::Monitor;
 use crate::random::random_u64;
 use crate::table::TaskTable;
@@ -294,10 +294,10 @@ impl MainLoop {
             return WorkerEnd::Failed(format!("node {}: {reason}", self.config.node_id));
         }
         let request = DeregisterRequest { node_id: self.config.node_id.clone(), incarnation, ..Default::default() };
-        if incarnation != 0 {
-            if let Err(error) = self.control_plane.deregister(&request, Duration::from_millis(CALL_TIMEOUT_MS)) {
-                warn!(self.logger, "deregistration failed"; "error" => %error);
-            }
+        if incarnation != 0
+            && let Err(error) = self.control_plane.deregister(&request, Duration::from_millis(CALL_TIMEOUT_MS))
+        {
+            warn!(self.logger, "deregistration failed"; "error" => %error);
         }
         info!(self.logger, "worker drained");
         WorkerEnd::Drained

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use raftgrid_config::values::{Malformed, Millis, Preset};
-use raftgrid_config::{origin, size, Settings, SettingsError};
+use raftgrid_config::{Settings, SettingsError, origin, size};
 use raftgrid_proto::v1::Label;
 use structopt::StructOpt;
 
 use crate::config::WorkerConfig;
-use crate::machine::gpus::{simulated, Gpu};
+use crate::machine::gpus::{Gpu, simulated};
 use crate::machine::task_user::TaskUser;
 
 /// `workerd` omits the prefix `worker_` from keys and flags.

@@ -7,11 +7,11 @@ use raftgrid_proto::etcd;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{ETCD_TXN, KV_ADD, REVOKE_TOKEN};
 use raftgrid_rpc::token::{Token, TokenKind};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use super::caller::{Caller, DENIED, OK, UNAUTHENTICATED, UNAVAILABLE};
-use super::secured::{admin_file, put, Secured};
-use crate::harness::{wait_for, Cluster};
+use super::secured::{Secured, admin_file, put};
+use crate::harness::{Cluster, wait_for};
 
 /// Whether the bytes contain the beginning of a token. A prefix alone also occurs in random bytes.
 fn has_token(bytes: &[u8]) -> bool {

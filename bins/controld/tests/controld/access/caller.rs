@@ -12,8 +12,8 @@ use raftgrid_rpc::grpcio::{
     Error, MetadataBuilder, Method, RpcStatus, RpcStatusCode, WriteFlags,
 };
 use raftgrid_rpc::methods::{Rpc, WHOAMI};
-use raftgrid_rpc::tls::{api_name, TlsFiles, Trust};
-use raftgrid_rpc::token::{Token, METADATA_KEY};
+use raftgrid_rpc::tls::{TlsFiles, Trust, api_name};
+use raftgrid_rpc::token::{METADATA_KEY, Token};
 
 use crate::harness::WAIT_TIMEOUT;
 

@@ -1,20 +1,20 @@
 //! TLS on the client port: wrong clients, false servers, and files that change.
 
 use std::process::Command;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use raftgrid_client::AccessFile;
 use raftgrid_proto::v1::{StatsRequest, WhoamiRequest, WhoamiResponse};
 use raftgrid_rpc::grpcio::{RpcContext, UnarySink};
 use raftgrid_rpc::methods::{CLUSTER_STATS, WHOAMI};
-use raftgrid_rpc::serve::{listen_with, Handlers, BUFFER_BYTES_MAX};
+use raftgrid_rpc::serve::{BUFFER_BYTES_MAX, Handlers, listen_with};
 use raftgrid_rpc::tls::{Tls, Trust};
 
 use super::caller::{Caller, OK, UNAVAILABLE};
 use super::secured::Secured;
-use crate::harness::certs::{create_for_clients, files, CLUSTER};
-use crate::harness::{program, spawn, wait_for, WAIT_TIMEOUT};
+use crate::harness::certs::{CLUSTER, create_for_clients, files};
+use crate::harness::{WAIT_TIMEOUT, program, spawn, wait_for};
 
 #[test]
 fn a_client_needs_the_current_authority_and_the_name_of_the_cluster() {

@@ -6,9 +6,9 @@ use raftgrid_rpc::methods::{ETCD_ALARM, ETCD_MEMBER_LIST, ETCD_PUT, JOIN, PEER_F
 use raftgrid_rpc::tls::{Fingerprint, TlsFiles};
 
 use super::caller::{Caller, DENIED, OK, UNAUTHENTICATED, UNAVAILABLE};
-use super::secured::{admin_file, Secured};
+use super::secured::{Secured, admin_file};
 use crate::harness::certs::{create_clients, files};
-use crate::harness::{wait_for, Cluster};
+use crate::harness::{Cluster, wait_for};
 
 fn start_with_clients<const N: usize>(names: [&str; N]) -> (Secured, [TlsFiles; N]) {
     let mut cluster = Cluster::prepare(1, &[]);

@@ -6,8 +6,8 @@
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use raftgrid_proto::etcd::AuthenticateRequest;
@@ -19,12 +19,12 @@ use raftgrid_rpc::token::{Token, TokenKind};
 use rcgen::{CertificateParams, CustomExtension, DnType, Issuer, KeyPair};
 use rustix::net::{self, AddressFamily, SocketType};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
-use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
 
 use super::caller::{Caller, OK, UNAVAILABLE};
-use super::secured::{put, Secured};
-use crate::harness::{certs, wait_for, Cluster, StopOnDrop};
+use super::secured::{Secured, put};
+use crate::harness::{Cluster, StopOnDrop, certs, wait_for};
 
 const CONNECTIONS: u8 = 16;
 const GROWTH_MIB_MAX: u64 = 100;

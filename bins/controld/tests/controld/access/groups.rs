@@ -10,7 +10,7 @@ use raftgrid_rpc::grpcio::RpcStatusCode;
 use raftgrid_rpc::methods::*;
 
 use super::caller::{Caller, DENIED, OK};
-use super::secured::{batch, put, Secured};
+use super::secured::{Secured, batch, put};
 use crate::harness::gradient::{frame, tensors};
 use crate::harness::{trainer, wait_for};
 

@@ -11,9 +11,9 @@ use raftgrid_rpc::methods::{ETCD_PUT, ETCD_TXN, ETCD_WATCH, HEARTBEAT, PUT_ARTIF
 use raftgrid_rpc::status::{reason, retry_after_ms};
 
 use super::caller::{Caller, OK};
-use super::secured::{batch, put, Secured};
-use crate::harness::trainer::{heartbeat_request, NodeProcess};
-use crate::harness::{wait_for, Cluster};
+use super::secured::{Secured, batch, put};
+use crate::harness::trainer::{NodeProcess, heartbeat_request};
+use crate::harness::{Cluster, wait_for};
 
 /// All uploads that a replica serves at once.
 const UPLOADS: usize = 64;

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use raftgrid_proto::v1::{AccessRole, ListTasksRequest};
 use raftgrid_rpc::methods::LIST_TASKS;
-use rustix::net::{sockopt, AddressFamily, SocketFlags, SocketType};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use rustix::process::Uid;
 
 use super::caller::{Caller, OK, UNAUTHENTICATED};
 use super::relay::Relay;
 use crate::harness::certs::{call_unknown_method, cluster_id, hello};
-use crate::harness::{free_port, wait_for, Cluster};
+use crate::harness::{Cluster, free_port, wait_for};
 
 const ROOT: u32 = 0;
 const STRANGER: u32 = 65_534;

@@ -2,10 +2,10 @@
 
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::grpcio::{RpcStatus, RpcStatusCode};
-use raftgrid_rpc::methods::{at, PATHS, RULES, SESSION};
+use raftgrid_rpc::methods::{PATHS, RULES, SESSION, at};
 
 use super::caller::{Caller, DENIED, UNAUTHENTICATED};
-use super::secured::{batch, Secured};
+use super::secured::{Secured, batch};
 use crate::harness::Cluster;
 
 const ANYBODY: &str = "none invitation worker task reader submitter operator admin";

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::caller::{Caller, OK};
 use crate::harness::trainer::{Heartbeats, Nodes};
-use crate::harness::{certs, wait_for, Cluster, WAIT_TIMEOUT};
+use crate::harness::{Cluster, WAIT_TIMEOUT, certs, wait_for};
 
 pub const HOUR_MS: u64 = 3_600_000;
 

@@ -8,8 +8,8 @@ use raftgrid_rpc::methods::{CLUSTER_STATS, KV_ADD, REPORT_TASK_RESULT};
 
 use super::caller::{OK, PRECONDITION, UNAUTHENTICATED, UNAVAILABLE};
 use super::relay::Relay;
-use super::secured::{admin_file, host_token, put, Secured};
-use crate::harness::{wait_for, Cluster};
+use super::secured::{Secured, admin_file, host_token, put};
+use crate::harness::{Cluster, wait_for};
 
 #[test]
 fn old_tokens_change_nothing_at_a_replica_that_lags_or_has_restarted() {

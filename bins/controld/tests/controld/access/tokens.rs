@@ -6,8 +6,8 @@ use raftgrid_rpc::methods::*;
 use raftgrid_rpc::token::{Token, TokenKind};
 
 use super::caller::{DENIED, OK, PRECONDITION, UNAUTHENTICATED};
-use super::secured::{batch, put, Running, Secured};
-use crate::harness::trainer::{heartbeat_request, NodeProcess};
+use super::secured::{Running, Secured, batch, put};
+use crate::harness::trainer::{NodeProcess, heartbeat_request};
 use crate::harness::wait_for;
 
 #[test]

@@ -10,11 +10,11 @@ use raftgrid_rpc::grpcio::{
     CallOption, Channel, ChannelBuilder, ChannelCredentialsBuilder, Client, Environment, RpcStatus, RpcStatusCode,
 };
 use raftgrid_rpc::methods::PEER_FORWARD;
-use raftgrid_rpc::tls::{api_name, node_name, TlsFiles, Trust};
+use raftgrid_rpc::tls::{TlsFiles, Trust, api_name, node_name};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use time::{Duration, OffsetDateTime};
 
-use super::{program, Cluster, WAIT_TIMEOUT};
+use super::{Cluster, WAIT_TIMEOUT, program};
 
 /// Name of the harness's clusters.
 pub const CLUSTER: &str = "test";

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use futures::executor::block_on;
 use futures::SinkExt;
+use futures::executor::block_on;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::grpcio::{CallOption, Client as Stub, Error, WriteFlags};
 use raftgrid_rpc::methods::SEND_GRADIENTS;

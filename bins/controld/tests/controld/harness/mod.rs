@@ -17,7 +17,7 @@ use raftgrid_client::{Client, ClientConfig};
 use raftgrid_local_cluster::child::tail;
 pub use raftgrid_local_cluster::child::{Child, Signal};
 use raftgrid_local_cluster::replicas::Replicas;
-use raftgrid_local_cluster::spec::{worker_arguments, ReplicaSpec};
+use raftgrid_local_cluster::spec::{ReplicaSpec, worker_arguments};
 use raftgrid_proto::v1::StateResponse;
 use raftgrid_rpc::grpcio::Client as Stub;
 
@@ -340,10 +340,6 @@ impl Drop for Cluster {
 pub fn python() -> String {
     std::env::var("RAFTGRID_PYTHON").unwrap_or_else(|_| {
         let own = checkout().join(".venv/bin/python");
-        if own.is_file() {
-            own.display().to_string()
-        } else {
-            "python3".to_owned()
-        }
+        if own.is_file() { own.display().to_string() } else { "python3".to_owned() }
     })
 }

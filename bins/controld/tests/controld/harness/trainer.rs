@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Cursor;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -13,8 +13,8 @@ use raftgrid_proto::v1::*;
 use raftgrid_rpc::grpcio::Client as Stub;
 use raftgrid_rpc::methods::{HEARTBEAT, NEXT_SHARDS, POLL_TASK};
 
-use super::gradient::{frame, send, tensors, Case};
-use super::{wait_for, Cluster};
+use super::gradient::{Case, frame, send, tensors};
+use super::{Cluster, wait_for};
 use raftgrid_base::SplitMix64;
 
 const CALL: Duration = Duration::from_secs(20);

@@ -4,10 +4,10 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
 use raftgrid_rpc::tls::Fingerprint;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
-use super::{base64, start, Curl, Reply};
-use crate::harness::{certs, free_port, wait_for, Cluster, WAIT_TIMEOUT};
+use super::{Curl, Reply, base64, start};
+use crate::harness::{Cluster, WAIT_TIMEOUT, certs, free_port, wait_for};
 
 impl Curl {
     /// Like the examples of etcd, this names no type of content.

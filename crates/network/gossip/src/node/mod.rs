@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use bytes::BufMut;
 use foca::{Codec, Foca, Message, NoCustomBroadcast, Notification, PeriodicParams, Runtime, State, Timer};
-use rand::rngs::SmallRng;
 use rand::SeedableRng;
+use rand::rngs::SmallRng;
 
 use crate::key::{Key, TAG_BYTES};
 use crate::limits::{

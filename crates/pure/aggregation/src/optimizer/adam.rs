@@ -28,8 +28,8 @@ use raftgrid_proto::v1::Optimizer;
 use crate::element::Element;
 
 use super::elementwise::{Elementwise, Slot};
-use super::settings::{self, power, Moments};
-use super::{OptimizerError, FIRST_MOMENT_PREFIX, SECOND_MOMENT_PREFIX};
+use super::settings::{self, Moments, power};
+use super::{FIRST_MOMENT_PREFIX, OptimizerError, SECOND_MOMENT_PREFIX};
 
 /// Name in `Optimizer.algorithm`.
 pub const ADAM: &str = "adam";

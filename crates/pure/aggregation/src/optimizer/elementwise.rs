@@ -7,12 +7,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::element::{for_blocks, Element};
-use crate::frame::{f64s, Dtype, Frame, FrameError, Layout, TensorSpec};
+use crate::element::{Element, for_blocks};
+use crate::frame::{Dtype, Frame, FrameError, Layout, TensorSpec, f64s};
 use crate::limits::BLOCK_ELEMENTS;
 use crate::mean::Mean;
 
-use super::{OptimizerError, StepOutput, STEP_NAME};
+use super::{OptimizerError, STEP_NAME, StepOutput};
 
 /// First number that is too large for a step. f64 represents all smaller integers exactly.
 const STEPS_END: f64 = 9_007_199_254_740_992.0;

@@ -21,7 +21,7 @@ use crate::element::Element;
 
 use super::elementwise::{Elementwise, Slot};
 use super::settings::{self, Moments};
-use super::{OptimizerError, FIRST_MOMENT_PREFIX, SECOND_MOMENT_PREFIX};
+use super::{FIRST_MOMENT_PREFIX, OptimizerError, SECOND_MOMENT_PREFIX};
 
 /// Name of this algorithm in `Optimizer.algorithm`.
 pub const FEDADAM: &str = "fedadam";

@@ -36,10 +36,10 @@ use crate::mean::Mean;
 use elementwise::Elementwise;
 use rounding::WithRounding;
 
-pub use adam::{Adam, ADAM, ADAMW};
-pub use fedadam::{FedAdam, FEDADAM};
+pub use adam::{ADAM, ADAMW, Adam};
+pub use fedadam::{FEDADAM, FedAdam};
 pub use over_deltas::{DILOCO, FEDAVG, FEDAVGM};
-pub use sgd::{Sgd, MOMENTUM_PREFIX, SGD};
+pub use sgd::{MOMENTUM_PREFIX, SGD, Sgd};
 
 /// Prefix of state tensors with the decayed mean of gradients.
 pub const FIRST_MOMENT_PREFIX: &str = "first_moment/";

@@ -12,7 +12,7 @@
 use raftgrid_proto::v1::Optimizer;
 
 use super::sgd::Sgd;
-use super::{settings, OptimizerError};
+use super::{OptimizerError, settings};
 
 /// McMahan et al., "Communication-Efficient Learning of Deep Networks from Decentralized Data",
 /// AISTATS 2017, algorithm 1.

@@ -22,7 +22,7 @@ use raftgrid_proto::v1::Optimizer;
 use crate::element::Element;
 
 use super::elementwise::{Elementwise, Slot};
-use super::{settings, OptimizerError, Visitor};
+use super::{OptimizerError, Visitor, settings};
 
 /// Name of this algorithm in `Optimizer.algorithm`.
 pub const SGD: &str = "sgd";
@@ -62,11 +62,7 @@ impl Sgd {
 
     /// See [`super::ServerOptimizer::visit`].
     pub(super) fn visit<V: Visitor>(&self, visit: V) -> V::Output {
-        if self.momentum == 0.0 {
-            visit.visit(&Plain(*self))
-        } else {
-            visit.visit(&WithVelocity(*self))
-        }
+        if self.momentum == 0.0 { visit.visit(&Plain(*self)) } else { visit.visit(&WithVelocity(*self)) }
     }
 
     /// Returns the function that computes `d` of the module documentation.

@@ -1,7 +1,7 @@
 //! Compares the arithmetic with results from NumPy (`ml-code/tests/golden/make.py`). Rust and
 //! Python must agree bit for bit.
 
-use raftgrid_aggregation::{aggregate, mean_metrics, shard_seed, Accumulator, Frame, ALGORITHM_ID};
+use raftgrid_aggregation::{ALGORITHM_ID, Accumulator, Frame, aggregate, mean_metrics, shard_seed};
 use raftgrid_proto::v1::Optimizer;
 use serde_json::Value;
 

@@ -2,8 +2,8 @@
 
 use crate::common::{file, sgd, spec};
 use raftgrid_aggregation::{
-    aggregate, check_contribution, check_model, effective_weight, mean_metrics, Dtype, Frame, GuardLimits, Layout,
-    ServerOptimizer,
+    Dtype, Frame, GuardLimits, Layout, ServerOptimizer, aggregate, check_contribution, check_model, effective_weight,
+    mean_metrics,
 };
 use raftgrid_proto::limits::METRICS_BYTES_MAX;
 

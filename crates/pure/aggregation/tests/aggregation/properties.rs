@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use crate::common::{file, sgd};
 use proptest::prelude::*;
 use raftgrid_aggregation::frame::{f32s, f64s};
-use raftgrid_aggregation::mean::{sum_range, Mean};
+use raftgrid_aggregation::mean::{Mean, sum_range};
 use raftgrid_aggregation::norm::l2_norm;
-use raftgrid_aggregation::{aggregate, Accumulator, Frame, MeanError};
+use raftgrid_aggregation::{Accumulator, Frame, MeanError, aggregate};
 
 /// The contributions of a round: (weight, values of F32 tensor `a`, values of F64 tensor `b`).
 type Round = Vec<(f64, Vec<f32>, Vec<f64>)>;

@@ -1,9 +1,9 @@
 //! Steps that are rounded to `update_bits`.
 
 use raftgrid_aggregation::frame::f32s;
-use raftgrid_aggregation::{aggregate, Frame};
-use raftgrid_base::codec::patch;
+use raftgrid_aggregation::{Frame, aggregate};
 use raftgrid_base::SplitMix64;
+use raftgrid_base::codec::patch;
 use raftgrid_proto::v1::Optimizer;
 use sha2::{Digest, Sha256};
 

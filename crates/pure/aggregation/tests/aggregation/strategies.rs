@@ -4,7 +4,7 @@
 use raftgrid_aggregation::encoding::{bf16_to_f32, f16_to_f32};
 use raftgrid_aggregation::norm::l2_norm;
 use raftgrid_aggregation::{
-    aggregate, Aggregator, Combine, Combiner, Contribution, Frame, GuardLimits, RoundRule, Schedule, TrainError,
+    Aggregator, Combine, Combiner, Contribution, Frame, GuardLimits, RoundRule, Schedule, TrainError, aggregate,
 };
 use raftgrid_proto::v1::{Combine as CombineMessage, LearningRateSchedule, Optimizer};
 use serde_json::Value;

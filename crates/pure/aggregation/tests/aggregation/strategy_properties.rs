@@ -4,8 +4,8 @@
 use proptest::prelude::*;
 use raftgrid_aggregation::frame::f32s;
 use raftgrid_aggregation::{
-    next_model, Combine, Combiner, Contribution, Dtype, Frame, GuardLimits, Layout, Mean, RoundRule, Schedule,
-    ServerOptimizer, Strategy as CombineStrategy,
+    Combine, Combiner, Contribution, Dtype, Frame, GuardLimits, Layout, Mean, RoundRule, Schedule, ServerOptimizer,
+    Strategy as CombineStrategy, next_model,
 };
 use raftgrid_proto::v1::{Combine as CombineMessage, LearningRateSchedule, Optimizer};
 
@@ -225,8 +225,8 @@ proptest! {
                 (model, state) = (next.model, Some(next.state));
             }
             let frame = Frame::parse(&model).expect("a valid frame");
-            let data = frame.tensors().next().expect("one tensor").1.to_vec();
-            data
+
+            frame.tensors().next().expect("one tensor").1.to_vec()
         };
         let width = if wide { 8 } else { 4 };
         let (all, one) = (step(0, 1100), step(at, 1));
@@ -324,10 +324,12 @@ fn wrong_settings_are_refused_by_name() {
     assert!(Schedule::from_proto(&schedule).expect_err("unknown").to_string().contains("`steep` is unknown"));
     let mut message = CombineMessage::new();
     message.set_trim_fraction(0.1);
-    assert!(Combine::from_proto(&message)
-        .expect_err("the parameter belongs to another strategy")
-        .to_string()
-        .contains("trim_fraction"));
+    assert!(
+        Combine::from_proto(&message)
+            .expect_err("the parameter belongs to another strategy")
+            .to_string()
+            .contains("trim_fraction")
+    );
     message.set_strategy("trimmed_mean".to_owned());
     message.set_trim_fraction(0.5);
     assert!(Combine::from_proto(&message).expect_err("nothing would remain").to_string().contains("below 0.5"));

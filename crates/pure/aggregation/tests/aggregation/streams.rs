@@ -6,9 +6,9 @@ use std::rc::Rc;
 
 use proptest::prelude::*;
 use raftgrid_aggregation::{
-    check_contribution, check_contribution_source, check_model, check_model_source, model_layout, sum_streamed,
     Aggregated, AggregationStats, Aggregator, Contribution, Dtype, Frame, GuardLimits, Inputs, Layout, Outputs,
-    RoundRule, Source, SourceError, TrainError, WindowSizes,
+    RoundRule, Source, SourceError, TrainError, WindowSizes, check_contribution, check_contribution_source,
+    check_model, check_model_source, model_layout, sum_streamed,
 };
 use raftgrid_proto::v1::{Combine as CombineMessage, Optimizer};
 

@@ -2,7 +2,7 @@
 //!
 //! A block is a Rice code of 256 bytes, or `COPIED` and the bytes.
 
-use super::{rice, BLOCK_NUMBERS, COPIED};
+use super::{BLOCK_NUMBERS, COPIED, rice};
 
 /// Returns the packed bytes. They are longer than `data` by at most one byte for each block.
 pub fn pack(data: &[u8]) -> Vec<u8> {

@@ -8,7 +8,7 @@
 //! * the exponent field of the scale (1 to 254), and a Rice code of the integers;
 //! * `COPIED`, and the new bytes.
 
-use super::{rice, BLOCK_NUMBERS, COPIED};
+use super::{BLOCK_NUMBERS, COPIED, rice};
 
 const BLOCK_BYTES: usize = BLOCK_NUMBERS * 4;
 /// First byte of a block that has not changed.
@@ -68,11 +68,7 @@ fn scale_of(exponent: u8) -> f32 {
 
 fn moved(old: f32, step: i16, scale: f32) -> f32 {
     // Adding 0 would change the sign of -0.
-    if step == 0 {
-        old
-    } else {
-        old + f32::from(step) * scale
-    }
+    if step == 0 { old } else { old + f32::from(step) * scale }
 }
 
 /// Appends the block with the largest scale that reproduces it. Returns false if there is none.

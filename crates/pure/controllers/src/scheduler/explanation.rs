@@ -8,8 +8,8 @@ use raftgrid_state_machine::predicates;
 use super::affinity::Scorer;
 use super::hosts::HostId;
 use super::planner::Planner;
-use super::reservations::{free_members, Requester};
-use super::shapes::{rank, Shape};
+use super::reservations::{Requester, free_members};
+use super::shapes::{Shape, rank};
 use crate::limits::{EXPLAINED_POSITION_MAX, HOSTS_REINDEXED_MAX};
 use crate::types::Explanation;
 use crate::view::Avoided;
@@ -156,11 +156,7 @@ impl Planner {
 }
 
 fn display_name(queue: &str) -> &str {
-    if queue.is_empty() {
-        "(default)"
-    } else {
-        queue
-    }
+    if queue.is_empty() { "(default)" } else { queue }
 }
 
 fn summary(answer: &Explanation, nodes: usize, able: usize) -> String {

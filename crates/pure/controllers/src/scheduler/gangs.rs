@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_proto::v1::TaskRow;
 
-use super::shapes::{rank, Rank, ShapeId};
+use super::shapes::{Rank, ShapeId, rank};
 
 #[derive(Debug, Default)]
 struct Gang {

@@ -23,11 +23,11 @@ use std::sync::Arc;
 
 use raftgrid_proto::v1::{Node, Queue, TaskRow};
 
-use super::affinity::{tags, AffinityIndex, Tag};
+use super::affinity::{AffinityIndex, Tag, tags};
 use super::gangs::Gangs;
 use super::hosts::{HostId, Hosts, SearchResult, Undo, Usage};
 use super::reservations::Reservation;
-use super::shapes::{rank, Rank, Shape, ShapeId, Shapes};
+use super::shapes::{Rank, Shape, ShapeId, Shapes, rank};
 use super::share::{Queues, Share};
 use crate::limits::{HOLD_AFTER_MS, HOSTS_REINDEXED_MAX, PASS_PROBES_MAX};
 use crate::types::Millis;

@@ -17,7 +17,7 @@ use raftgrid_state_machine::predicates;
 
 use super::hosts::{HostId, Undo, Usage};
 use super::planner::{Gate, Plan, Planner};
-use super::reservations::{fits, Requester, Reservation};
+use super::reservations::{Requester, Reservation, fits};
 use super::shapes::ShapeId;
 use crate::limits::{PREEMPTION_HOLD_MS, VICTIMS_PER_PLAN_MAX};
 use crate::types::Millis;

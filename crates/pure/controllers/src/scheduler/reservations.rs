@@ -44,11 +44,7 @@ impl Requester {
     /// Returns whether this task comes before the other: by rank within a queue, by priority
     /// between queues.
     fn goes_before(&self, other: &Self) -> bool {
-        if self.queue == other.queue {
-            self.rank < other.rank
-        } else {
-            self.priority > other.priority
-        }
+        if self.queue == other.queue { self.rank < other.rank } else { self.priority > other.priority }
     }
 }
 
@@ -159,9 +155,5 @@ pub(super) fn free_members(task: &Task, node: &Node) -> u64 {
 /// Returns the free amount of a resource. A capacity of 0 means "not limited", so a limited
 /// resource with nothing free returns 1 instead.
 fn remaining(capacity: u64, allocated: u64) -> u64 {
-    if capacity == 0 {
-        0
-    } else {
-        capacity.saturating_sub(allocated).max(1)
-    }
+    if capacity == 0 { 0 } else { capacity.saturating_sub(allocated).max(1) }
 }

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_proto::v1::{Queue, Resources};
-use raftgrid_state_machine::{within_quota, OverQuota};
+use raftgrid_state_machine::{OverQuota, within_quota};
 
 use super::hosts::Usage;
 use super::shapes::{Rank, ShapeId};

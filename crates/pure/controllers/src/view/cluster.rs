@@ -7,7 +7,7 @@ use raftgrid_proto::v1::{
     ArtifactRow, ArtifactState, ContributionRow, Eligibility, GroupRow, JobPhase, JobRow, KvLeaseRow, KvStateRow,
     MetaRow, NodeRow, Phase, Queue, QueueRow, RetentionClass, RoundRow, ScheduleRow, TaskRow, TaskStatus,
 };
-use raftgrid_state_machine::{views, Change, RowsError, Table, BUNDLE_KIND, LOG_KIND, SHARD_STATE_KIND};
+use raftgrid_state_machine::{BUNDLE_KIND, Change, LOG_KIND, RowsError, SHARD_STATE_KIND, Table, views};
 
 use super::job::JobView;
 use super::touched::{Ended, Touched};

@@ -21,12 +21,12 @@ use crate::machine::Machine;
 
 pub(crate) use access::tokens::check_proof;
 pub use artifacts::artifact_deletion::{LOG_KIND, SHARD_STATE_KIND};
-pub use artifacts::artifact_use::{required_inputs_of_job, required_inputs_of_task, BUNDLE_KIND};
+pub use artifacts::artifact_use::{BUNDLE_KIND, required_inputs_of_job, required_inputs_of_task};
 pub use kv::txn::has_puts;
 pub(crate) use kv::txn::transact as read_txn;
-pub use kv::txn_check::{check_kv_txn, InvalidTxn};
+pub use kv::txn_check::{InvalidTxn, check_kv_txn};
 pub use tasks::task_results::report_digest;
-pub use training::hyperparameters::{check_training, InvalidTraining};
+pub use training::hyperparameters::{InvalidTraining, check_training};
 
 /// The newest cluster version that this binary knows. So far there is only one.
 ///

@@ -8,7 +8,7 @@ use super::keys_of;
 use crate::keys;
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
-use crate::tables::{is_over, JobTable, TaskTable};
+use crate::tables::{JobTable, TaskTable, is_over};
 
 /// Invariant 21: every row that belongs to a job, task or schedule belongs to one that exists, and
 /// the table `Retention` has all jobs and all ended tasks without a job.

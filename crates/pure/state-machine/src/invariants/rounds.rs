@@ -3,7 +3,7 @@
 use raftgrid_proto::v1::{JobRow, RoundPhase, RoundRow};
 
 use crate::keys;
-use crate::round_policy::{RoundPolicy, BY_DEADLINE};
+use crate::round_policy::{BY_DEADLINE, RoundPolicy};
 use crate::rows::{Rows, RowsError, Table};
 
 pub(super) fn check_rules(job_row: &JobRow, rounds: &[RoundRow], violations: &mut Vec<String>) {

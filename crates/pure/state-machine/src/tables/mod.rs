@@ -9,11 +9,11 @@ mod node;
 mod queue;
 mod task;
 
-pub(crate) use artifact::{count_all, fragment_bytes, put_usage, ArtifactTable};
+pub(crate) use artifact::{ArtifactTable, count_all, fragment_bytes, put_usage};
 pub(crate) use artifact_user::{ArtifactUsers, User};
 pub(crate) use group::GroupTable;
 pub(crate) use job::JobTable;
-pub(crate) use kv::{kv_bytes, KvTable};
+pub(crate) use kv::{KvTable, kv_bytes};
 pub(crate) use node::NodeTable;
 pub(crate) use queue::QueueTable;
-pub(crate) use task::{demand, is_over, TaskTable};
+pub(crate) use task::{TaskTable, demand, is_over};

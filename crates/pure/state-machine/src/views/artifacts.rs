@@ -7,7 +7,7 @@ use crate::keys;
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
 use crate::text::parse_number;
-use crate::views::{is_in_group, page_rows, page_start, ListError, PageSize};
+use crate::views::{ListError, PageSize, is_in_group, page_rows, page_start};
 
 /// A page of artifacts, oldest first.
 #[derive(Clone, Debug, Default, PartialEq)]

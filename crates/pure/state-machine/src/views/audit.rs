@@ -11,9 +11,9 @@ use raftgrid_proto::v1::{
 };
 
 use crate::keys;
-use crate::ledger::{chain_hash, round_inputs_hash, RoundInputs, MISMATCH};
+use crate::ledger::{MISMATCH, RoundInputs, chain_hash, round_inputs_hash};
 use crate::read;
-use crate::round_policy::{RoundPolicy, BY_DEADLINE};
+use crate::round_policy::{BY_DEADLINE, RoundPolicy};
 use crate::rows::{Rows, RowsError, Table};
 use crate::text::short_hex;
 use crate::views::data_rows;

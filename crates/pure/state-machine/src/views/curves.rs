@@ -3,7 +3,7 @@
 use protobuf::Message;
 use raftgrid_proto::v1::{CurvePointRow, JobCurvesResponse, RoundSummary};
 
-use super::{page_rows, PageSize};
+use super::{PageSize, page_rows};
 use crate::keys;
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};

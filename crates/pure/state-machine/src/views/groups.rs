@@ -1,12 +1,12 @@
 //! Groups.
 
-use raftgrid_proto::groups::{group_of, SHARED};
+use raftgrid_proto::groups::{SHARED, group_of};
 use raftgrid_proto::v1::{GroupInfo, GroupRow};
 
 use crate::keys;
 use crate::limits::{
-    GROUPS_LISTED_MAX, GROUP_BUDGET_DIVISOR, GROUP_KEY_BYTES_DEFAULT, GROUP_LEASES_DEFAULT, GROUP_OPEN_TASKS_DEFAULT,
-    GROUP_RECORD_BYTES_DEFAULT, GROUP_SCHEDULES_DEFAULT, GROUP_SPEC_BYTES_DEFAULT,
+    GROUP_BUDGET_DIVISOR, GROUP_KEY_BYTES_DEFAULT, GROUP_LEASES_DEFAULT, GROUP_OPEN_TASKS_DEFAULT,
+    GROUP_RECORD_BYTES_DEFAULT, GROUP_SCHEDULES_DEFAULT, GROUP_SPEC_BYTES_DEFAULT, GROUPS_LISTED_MAX,
 };
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};

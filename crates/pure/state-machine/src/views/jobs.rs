@@ -6,11 +6,11 @@ use raftgrid_proto::v1::{AssignmentRow, ContributionRow, ElementCounts, Job, Job
 use crate::commands::jobs::arrays;
 use crate::commands::training::init_role;
 use crate::keys;
-use crate::ledger::{round_inputs_hash, RoundInputs};
+use crate::ledger::{RoundInputs, round_inputs_hash};
 use crate::limits::{ELEMENTS_PER_COMMAND_MAX, LEDGER_ROUNDS};
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
-use crate::views::{is_in_group, page_rows, page_start, ListError, PageSize};
+use crate::views::{ListError, PageSize, is_in_group, page_rows, page_start};
 
 /// A page of jobs, oldest first.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -1,12 +1,12 @@
 //! Replicated keys.
 
-use raftgrid_proto::groups::{key_prefix, KEYS_OF_GROUPS, SHARED};
+use raftgrid_proto::groups::{KEYS_OF_GROUPS, SHARED, key_prefix};
 use raftgrid_proto::v1::{KeyValue, KvLeaseRow, KvRow, KvStateRow};
 
 use crate::keys;
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
-use crate::views::{job_row_by_sequence, page_rows, PageSize};
+use crate::views::{PageSize, job_row_by_sequence, page_rows};
 
 /// The row of the key, or `None` if it doesn't exist. An out-of-line value isn't in it.
 pub fn kv(rows: &dyn Rows, key: &str) -> Result<Option<KvRow>, RowsError> {

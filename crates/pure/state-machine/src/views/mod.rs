@@ -25,9 +25,9 @@ mod unrunnable;
 
 pub(crate) use artifacts::find_model;
 pub use artifacts::{
-    artifact_info, artifact_row, artifact_rows, artifact_rows_from, artifact_usage, artifact_versions,
+    ArtifactPage, artifact_info, artifact_row, artifact_rows, artifact_rows_from, artifact_usage, artifact_versions,
     artifact_with_names, explain_missing_artifact, find_artifact, inline_bytes, list_artifacts, model_version_of,
-    principal_bytes, replica_usage, ArtifactPage,
+    principal_bytes, replica_usage,
 };
 pub use audit::audit;
 pub use cluster::{digest, members, members_with_removed, meta};
@@ -38,23 +38,23 @@ pub use explain::explain_task;
 pub(crate) use groups::group_limit;
 pub use groups::{get_group, is_in_group, list_groups, tasks_left};
 pub use jobs::{
-    assignments, assignments_of_epoch, contribution_of, contributions, element_counts, expected_inputs_hash,
+    JobPage, assignments, assignments_of_epoch, contribution_of, contributions, element_counts, expected_inputs_hash,
     first_model_maker, get_job, get_round, job_row, job_row_by_sequence, job_rows, list_jobs, next_elements,
-    previous_contribution, round_of, shown_tasks, JobPage,
+    previous_contribution, round_of, shown_tasks,
 };
-pub use kv::{kv, kv_bytes, kv_lease, kv_leases, kv_of_lease, kv_rows, kv_state, list_kv, KvPage};
-pub use kv_events::{kv_change_after, kv_events, kv_version, KvEvent};
+pub use kv::{KvPage, kv, kv_bytes, kv_lease, kv_leases, kv_of_lease, kv_rows, kv_state, list_kv};
+pub use kv_events::{KvEvent, kv_change_after, kv_events, kv_version};
 pub(crate) use kv_range::bounds;
 pub(crate) use kv_range::kv_each;
-pub use kv_range::{key_value, kv_hash, kv_page, kv_range, KvBudget, KvCount, KvRange, KvRangeError};
-pub use nodes::{get_node, list_nodes, node_row, node_rows, NodePage};
+pub use kv_range::{KvBudget, KvCount, KvRange, KvRangeError, key_value, kv_hash, kv_page, kv_range};
+pub use nodes::{NodePage, get_node, list_nodes, node_row, node_rows};
 pub use open_round::open_round;
 pub use queues::{get_queue, list_queues};
 use raftgrid_proto::limits::PAGE_ROWS_MAX;
-pub use schedules::{list_schedules, schedule_row, SchedulePage};
+pub use schedules::{SchedulePage, list_schedules, schedule_row};
 pub use tasks::{
-    count_tasks, encoded_task, get_task, list_encoded_tasks, list_tasks, task_row, task_rows, tasks_of_job,
-    tasks_of_node, TaskFilter, TaskPage,
+    TaskFilter, TaskPage, count_tasks, encoded_task, get_task, list_encoded_tasks, list_tasks, task_row, task_rows,
+    tasks_of_job, tasks_of_node,
 };
 pub use tokens::{has_expired, list_tokens, token_row};
 pub use unrunnable::why_unrunnable;
@@ -75,11 +75,7 @@ fn page_start(token: &[u8]) -> Option<u64> {
 
 /// Returns the number of rows in a page. A limit of 0 means the maximum.
 fn page_rows(limit: usize) -> usize {
-    if limit == 0 {
-        PAGE_ROWS_MAX as usize
-    } else {
-        limit.min(PAGE_ROWS_MAX as usize)
-    }
+    if limit == 0 { PAGE_ROWS_MAX as usize } else { limit.min(PAGE_ROWS_MAX as usize) }
 }
 
 /// Counts the rows and bytes of a page.

@@ -6,7 +6,7 @@ use raftgrid_proto::v1::{Node, NodeRow};
 
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
-use crate::views::{page_rows, ListError, PageSize};
+use crate::views::{ListError, PageSize, page_rows};
 
 /// A page of nodes, by id.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -6,7 +6,7 @@ use raftgrid_proto::v1::{Schedule, ScheduleRow};
 use crate::limits::SCHEDULE_ID_BYTES_MAX;
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
-use crate::views::{is_in_group, page_rows, ListError, PageSize};
+use crate::views::{ListError, PageSize, is_in_group, page_rows};
 
 /// A page of schedules, by id.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -6,7 +6,7 @@ use crate::keys;
 use crate::limits::SCANNED_PER_WANTED;
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
-use crate::views::{is_in_group, page_rows, page_start, EncodedTask, ListError, PageSize};
+use crate::views::{EncodedTask, ListError, PageSize, is_in_group, page_rows, page_start};
 
 /// Which tasks a list includes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use crate::common::*;
 use protobuf::Message;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 use raftgrid_state_machine::limits::{ARRAY_WINDOW_DEFAULT, ELEMENTS_PER_COMMAND_MAX};
-use raftgrid_state_machine::{views, Rows, Table};
+use raftgrid_state_machine::{Rows, Table, views};
 
 use TaskStatus::{COMPLETED, FAILED};
 

@@ -2,7 +2,7 @@
 
 use crate::common::*;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
-use raftgrid_state_machine::{views, Table};
+use raftgrid_state_machine::{Table, views};
 
 fn versioned(name: &str, text: &str, keep: u32) -> Kind {
     let Kind::begin_artifact(mut begin) = begin("", "file", name, text) else { unreachable!() };

@@ -2,7 +2,7 @@
 
 use crate::common::*;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
-use raftgrid_state_machine::{apply, command, encode_batch, keys, views, ApplyError, Change, Table, CLUSTER_VERSION};
+use raftgrid_state_machine::{ApplyError, CLUSTER_VERSION, Change, Table, apply, command, encode_batch, keys, views};
 
 #[test]
 fn an_artifact_is_begun_committed_and_deleted_in_two_phases() {

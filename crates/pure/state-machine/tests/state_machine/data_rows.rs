@@ -4,7 +4,7 @@ use crate::common::*;
 use protobuf::Message;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 use raftgrid_state_machine::limits::LEDGER_ROUNDS;
-use raftgrid_state_machine::{keys, views, Change, Table};
+use raftgrid_state_machine::{Change, Table, keys, views};
 
 const JOB: &str = "digits";
 

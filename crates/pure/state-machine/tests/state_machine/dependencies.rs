@@ -3,7 +3,7 @@
 use crate::common::*;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, Condition::*, *};
 use raftgrid_state_machine::limits::{DEPENDENCIES_MAX, DEPENDENTS_PER_COMMAND};
-use raftgrid_state_machine::{keys, views, Rows, Table};
+use raftgrid_state_machine::{Rows, Table, keys, views};
 
 use TaskStatus::{COMPLETED, FAILED};
 

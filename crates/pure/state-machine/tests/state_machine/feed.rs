@@ -1,7 +1,7 @@
 //! The feed shows what each command of an entry did.
 
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, KvGrantLease, KvRevokeLease};
-use raftgrid_state_machine::{apply, command, encode_batch, KvWrite, Table};
+use raftgrid_state_machine::{KvWrite, Table, apply, command, encode_batch};
 
 use crate::common::World;
 

@@ -6,7 +6,7 @@ use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 use raftgrid_state_machine::limits::{
     GROUP_SCHEDULES_DEFAULT, KV_BYTES_MAX, KV_LEASES_MAX, LEDGER_ROUNDS, ROW_BYTES, SCHEDULES_MAX,
 };
-use raftgrid_state_machine::{command, command_for, encode_batch, views, Table};
+use raftgrid_state_machine::{Table, command, command_for, encode_batch, views};
 
 use Outcome::PRECONDITION;
 

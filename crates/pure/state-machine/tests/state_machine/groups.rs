@@ -4,7 +4,7 @@ use crate::common::*;
 use raftgrid_proto::etcd::{PutRequest, RequestOp};
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 use raftgrid_state_machine::limits::NAMES_CHECKED_MAX;
-use raftgrid_state_machine::{views, KvWrite};
+use raftgrid_state_machine::{KvWrite, views};
 
 use Outcome::OTHER_GROUP;
 

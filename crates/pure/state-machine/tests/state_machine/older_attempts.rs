@@ -2,7 +2,7 @@
 
 use crate::common::*;
 use proptest::prelude::*;
-use proptest::sample::{select, Index};
+use proptest::sample::{Index, select};
 use proptest::test_runner::{Config, TestRunner};
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 use raftgrid_state_machine::{KvWrite, Table};

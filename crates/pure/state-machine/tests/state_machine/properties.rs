@@ -4,7 +4,7 @@
 use crate::common::*;
 use proptest::prelude::*;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
-use raftgrid_state_machine::{command, command_for, encode_batch, views, KvWrite, MemRows, Rows};
+use raftgrid_state_machine::{KvWrite, MemRows, Rows, command, command_for, encode_batch, views};
 
 /// A random step. The numbers are small, so that steps often use the same tasks, shards and
 /// attempts.
@@ -93,7 +93,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => n().prop_map(Step::CancelJob),
         1 => (n(), any::<bool>()).prop_map(|(j, p)| Step::Fail(j, p)),
         1 => (n(), n()).prop_map(|(t, e)| Step::Ready(t, e)),
-        3 => (n(), n(), n(), any::<bool>()).prop_map(|(t, s, e, v)| Step::Lease(t, s, e, v)),
+        9 => (n(), n(), n(), any::<bool>()).prop_map(|(t, s, e, v)| Step::Lease(t, s, e, v)),
         28 => (n(), n(), n(), n()).prop_map(|(t, s, e, b)| Step::Gradient(t, s, e, b)),
         1 => (n(), n(), n()).prop_map(|(t, s, e)| Step::Reject(t, s, e)),
         18 => (n(), any::<bool>()).prop_map(|(j, w)| Step::Model(j, w)),
@@ -612,7 +612,7 @@ fn random_commands_reach_committed_rounds_mismatches_and_rejections() {
     let (mut gangs, mut taken_down) = (0, 0);
     let mut removed = 0;
     let (mut by_deadline, mut extended, mut paused) = (0, 0, 0);
-    for _ in 0..80 {
+    for _ in 0..120 {
         let world = run(&steps.new_tree(&mut runner).expect("a strategy without filters").current()).world;
         for n in 0..8 {
             let task = views::get_task(&world.rows, &task(n)).expect("memory");

@@ -2,7 +2,7 @@
 
 use crate::common::*;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
-use raftgrid_state_machine::{views, KvWrite, Table};
+use raftgrid_state_machine::{KvWrite, Table, views};
 
 const JOB: &str = "digits";
 

@@ -2,7 +2,7 @@
 
 use crate::common::*;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
-use raftgrid_state_machine::{views, MemRows};
+use raftgrid_state_machine::{MemRows, views};
 
 const JOB: &str = "digits";
 const DEADLINE_MS: u64 = 10_000;

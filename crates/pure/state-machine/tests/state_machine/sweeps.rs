@@ -3,7 +3,7 @@
 use crate::common::*;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 use raftgrid_state_machine::limits::LEDGER_ROUNDS;
-use raftgrid_state_machine::{keys, views, Change, KvWrite, Table};
+use raftgrid_state_machine::{Change, KvWrite, Table, keys, views};
 
 fn from_model(name: &str, initial_model: &str) -> Kind {
     let mut spec = train_spec(name);

@@ -3,7 +3,7 @@
 use crate::common::*;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 use raftgrid_state_machine::limits::{INVITATION_USES_MAX, JOIN_GRACE_MS, TOKENS_MAX};
-use raftgrid_state_machine::{views, Change, Table};
+use raftgrid_state_machine::{Change, Table, views};
 
 fn invitation(change: impl FnOnce(&mut CreateTokenRequest)) -> Kind {
     create_token("invitation", |request| {

@@ -3,7 +3,7 @@
 use crate::common::*;
 use raftgrid_proto::limits::{KV_INLINE_BYTES_MAX, KV_VALUE_BYTES_MAX};
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
-use raftgrid_state_machine::{views, KvWrite};
+use raftgrid_state_machine::{KvWrite, views};
 
 const SIZE: u64 = 300_000;
 

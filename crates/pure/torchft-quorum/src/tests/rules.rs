@@ -2,9 +2,9 @@
 
 use raftgrid_proto::v1::{FormedQuorum, PollQuorumRequest, PollQuorumResponse, QuorumRequest};
 
-use super::{empty_poll, request, HEARTBEAT_TIMEOUT_MS};
-use crate::limits::{MEMBERS_MAX, MEMBER_BYTES_MAX};
-use crate::{check_poll, Full, Lighthouse, Membership, Session};
+use super::{HEARTBEAT_TIMEOUT_MS, empty_poll, request};
+use crate::limits::{MEMBER_BYTES_MAX, MEMBERS_MAX};
+use crate::{Full, Lighthouse, Membership, Session, check_poll};
 
 const JOIN_TIMEOUT_MS: u64 = 1_000;
 

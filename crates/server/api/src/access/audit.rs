@@ -2,16 +2,16 @@
 
 use grpcio::RpcStatusCode;
 use raftgrid_proto::v1::ProofKind;
-use raftgrid_rpc::rule::{role_name, Need};
+use raftgrid_rpc::rule::{Need, role_name};
 use raftgrid_telemetry::Registry;
-use slog::{info, o, Logger};
+use slog::{Logger, info, o};
 
+use super::Method;
 use super::config::AccessConfig;
 use super::etcd::as_etcd;
 use super::rate_limiter::RateLimiter;
-use super::refusal::{Refusal, REASONS};
+use super::refusal::{REASONS, Refusal};
 use super::targets::Target;
-use super::Method;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::limits::{AUDITED_TARGETS_MAX, AUDITED_TEXT_CHARS_MAX, REFUSALS_BURST, REFUSALS_PER_SECOND};

@@ -7,8 +7,8 @@ use raftgrid_proto::v1::{AccessRole, CallerIdentity, Consistency, ProofKind, Tas
 use raftgrid_rpc::relay::{Admission, Relayed};
 use raftgrid_rpc::status::status;
 use raftgrid_rpc::tls::Fingerprint;
-use raftgrid_rpc::token::{TaskClaim, Token, TokenKind, METADATA_KEY};
-use raftgrid_state_machine::{views, Rows};
+use raftgrid_rpc::token::{METADATA_KEY, TaskClaim, Token, TokenKind};
+use raftgrid_state_machine::{Rows, views};
 
 use super::config::Anonymous;
 use super::lag::on_fresh_rows;

@@ -4,8 +4,8 @@ use grpcio::{MethodType, RpcStatusCode as Code};
 use raftgrid_rpc::methods::ETCD_AUTHENTICATE;
 use raftgrid_rpc::status::status;
 
-use super::refusal::Refusal;
 use super::Method;
+use super::refusal::Refusal;
 use crate::failure::Failure;
 
 const AUTH_FAILED: (Code, &str) =

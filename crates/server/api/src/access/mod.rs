@@ -27,16 +27,16 @@ use std::future::Future;
 use std::pin::pin;
 use std::time::Duration;
 
-use futures::future::{select, Either};
+use futures::future::{Either, select};
 use grpcio::{MethodType, RpcStatusCode};
 use raftgrid_proto::v1::{AccessRole, CallerIdentity, Consistency, ProofKind};
 use raftgrid_rpc::methods::{
-    Rpc, ETCD_CAMPAIGN, ETCD_LOCK, GET_ARTIFACT, GET_MODEL, HEARTBEAT, QUORUM_POLL_STREAM, STREAM_LOGS,
+    ETCD_CAMPAIGN, ETCD_LOCK, GET_ARTIFACT, GET_MODEL, HEARTBEAT, QUORUM_POLL_STREAM, Rpc, STREAM_LOGS,
 };
-use raftgrid_rpc::rule::{role_name, Need, Rule};
+use raftgrid_rpc::rule::{Need, Rule, role_name};
 use raftgrid_rpc::token::Token;
 
-pub(crate) use authenticate::{authenticate_token, Credentials};
+pub(crate) use authenticate::{Credentials, authenticate_token};
 pub use config::{AccessConfig, Anonymous, IdentityProvider};
 pub(crate) use shares::Share;
 pub(crate) use targets::Targeted;

@@ -1,6 +1,6 @@
 //! Decides whether a caller may touch the objects that its request names.
 
-use raftgrid_proto::groups::{group_of, group_of_key, key_prefix, owns_range, KEYS_OF_GROUPS, SHARED};
+use raftgrid_proto::groups::{KEYS_OF_GROUPS, SHARED, group_of, group_of_key, key_prefix, owns_range};
 use raftgrid_proto::v1::{AccessRole, CallerIdentity};
 use raftgrid_state_machine::Rows;
 

@@ -7,7 +7,7 @@ use raftgrid_proto::v1::FailureReason;
 use raftgrid_rpc::status::{failure, rate_limited, status};
 use raftgrid_state_machine::RowsError;
 
-use crate::failure::{not_found, Failure};
+use crate::failure::{Failure, not_found};
 
 /// Each text is one line for the caller.
 #[derive(Debug)]

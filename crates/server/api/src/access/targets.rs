@@ -7,7 +7,7 @@ use std::fmt;
 
 use raftgrid_proto::etcd;
 use raftgrid_proto::v1::*;
-use raftgrid_rpc::rule::{role_name, Need};
+use raftgrid_rpc::rule::{Need, role_name};
 
 pub(crate) enum Target {
     Task(String),

@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 
 use crate::access::etcd::{INVALID_AUTH_TOKEN, PERMISSION_DENIED};
 use crate::context::Core;
-use crate::failure::{accepted, Answer, Failure};
+use crate::failure::{Answer, Failure, accepted};
 
 /// Errors of etcd: status code and message.
 pub(super) type EtcdError = (Code, &'static str);

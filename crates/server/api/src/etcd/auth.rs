@@ -9,10 +9,10 @@ use raftgrid_proto::v1::{Consistency, TokenInfo};
 use raftgrid_rpc::methods;
 use raftgrid_rpc::rule::role_name;
 use raftgrid_rpc::token::Token;
-use raftgrid_state_machine::{views, Rows, RowsError};
+use raftgrid_state_machine::{Rows, RowsError, views};
 
-use super::answers::{as_etcd, header, refuse, EtcdError, AUTH_NOT_ENABLED};
-use crate::access::{check_password, Anonymous, Method};
+use super::answers::{AUTH_NOT_ENABLED, EtcdError, as_etcd, header, refuse};
+use crate::access::{Anonymous, Method, check_password};
 use crate::calls::read;
 use crate::context::{Context, Core};
 use crate::failure::Answer;

@@ -3,19 +3,19 @@
 
 use std::future::Future;
 use std::pin::pin;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use futures::future::{select, Either};
+use futures::future::{Either, select};
 use grpcio::Deadline;
 use protobuf::Message;
-use raftgrid_proto::v1::{CommandReply, Command_oneof_kind, Consistency};
+use raftgrid_proto::v1::{Command_oneof_kind, CommandReply, Consistency};
 use raftgrid_replica::ports::ReadView;
 use raftgrid_rpc::methods::Rpc;
 use raftgrid_state_machine::views;
 
-use super::answers::{as_etcd, is_busy, lacks_leader, refuse, try_again, NO_LEADER};
+use super::answers::{NO_LEADER, as_etcd, is_busy, lacks_leader, refuse, try_again};
 use crate::access::Targeted;
 use crate::calls::{propose_unchecked, read, read_at, sleep};
 use crate::context::{Context, Core};

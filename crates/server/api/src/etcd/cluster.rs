@@ -10,7 +10,7 @@ use raftgrid_rpc::status::reason;
 use raftgrid_state_machine::views;
 
 use super::answers::{
-    header, refuse, INVALID_PEER_URL, LEARNER_NOT_READY, MEMBER_NOT_FOUND, NOT_LEARNER, PEER_URL_EXISTS,
+    INVALID_PEER_URL, LEARNER_NOT_READY, MEMBER_NOT_FOUND, NOT_LEARNER, PEER_URL_EXISTS, header, refuse,
 };
 use crate::calls::{ask, propose, read, read_at};
 use crate::context::{Context, Core};

@@ -10,7 +10,7 @@ use raftgrid_rpc::methods;
 use raftgrid_state_machine::views;
 use raftgrid_state_machine::watched::kv_changes;
 
-use super::answers::{header, refuse, EtcdError};
+use super::answers::{EtcdError, header, refuse};
 use super::calls::{read_local, serve_stream};
 use super::kv::complete;
 use super::range::find_first;

@@ -7,14 +7,14 @@ use protobuf::{Message, SingularPtrField};
 use raftgrid_proto::etcd::*;
 use raftgrid_proto::limits::{ETCD_VALUES_BYTES_MAX, KV_INLINE_BYTES_MAX};
 use raftgrid_proto::v1::{
-    CommandReply, Command_oneof_kind, KvCompact, KvRow, KvStoredValue, KvTxn, KvTxnReply, KvValueRef, Outcome,
+    Command_oneof_kind, CommandReply, KvCompact, KvRow, KvStoredValue, KvTxn, KvTxnReply, KvValueRef, Outcome,
 };
 use raftgrid_rpc::methods;
 use raftgrid_rpc::status::status;
-use raftgrid_state_machine::{check_kv_txn, views, InvalidTxn};
+use raftgrid_state_machine::{InvalidTxn, check_kv_txn, views};
 
 use super::answers::*;
-use super::calls::{local_revision, propose, view, when_free, Waiting};
+use super::calls::{Waiting, local_revision, propose, view, when_free};
 use crate::calls::read_at;
 use crate::context::{Context, Core};
 use crate::failure::{Answer, Failure};

@@ -15,7 +15,7 @@ use raftgrid_state_machine::views;
 
 use super::answers::*;
 use super::calls::{local_revision, propose, serve, serve_stream};
-use crate::access::{authorize, Method};
+use crate::access::{Method, authorize};
 use crate::calls::{ask, read};
 use crate::context::{Context, Core};
 use crate::failure::{Answer, Failure};

@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
+use raftgrid_proto::ETCD_API_VERSION;
 use raftgrid_proto::etcd::*;
 use raftgrid_proto::v1::Consistency;
-use raftgrid_proto::ETCD_API_VERSION;
 use raftgrid_rpc::methods;
 use raftgrid_state_machine::limits::KV_BYTES_MAX;
 use raftgrid_state_machine::views;
 
-use super::answers::{header, range_failure, refuse, BAD_TRANSFEREE, NO_LEADER};
+use super::answers::{BAD_TRANSFEREE, NO_LEADER, header, range_failure, refuse};
 use super::calls::{local_revision, read_local};
 use super::cluster::is_voter;
 use crate::calls::{ask, read};
 use crate::context::{Context, Core};
-use crate::failure::{invalid, Answer};
+use crate::failure::{Answer, invalid};
 use crate::serving::router::Router;
 
 pub(super) fn register(router: Router) -> Router {

@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 use parking_lot::Mutex;
 use raftgrid_proto::etcd::RangeRequest;
 use raftgrid_proto::limits::KV_KEY_BYTES_MAX;
-use raftgrid_state_machine::views::{self, KvBudget, KvCount, KvRange, KvRangeError};
 use raftgrid_state_machine::Rows;
+use raftgrid_state_machine::views::{self, KvBudget, KvCount, KvRange, KvRangeError};
 
 use crate::limits;
 

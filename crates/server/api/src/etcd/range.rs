@@ -11,8 +11,8 @@ use raftgrid_rpc::methods;
 use raftgrid_rpc::status::status;
 use raftgrid_state_machine::views::{self, KvBudget, KvRange, KvRangeError};
 
-use super::answers::{header, range_failure, refuse, EMPTY_KEY, TIMED_OUT};
-use super::calls::{check_leader, view, when_free, with_leader, Waiting};
+use super::answers::{EMPTY_KEY, TIMED_OUT, header, range_failure, refuse};
+use super::calls::{Waiting, check_leader, view, when_free, with_leader};
 use crate::context::{Context, Core};
 use crate::failure::Answer;
 use crate::limits;

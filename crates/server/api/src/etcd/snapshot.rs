@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use protobuf::Message;
-use raftgrid_proto::etcd::SnapshotResponse;
 use raftgrid_proto::KV_SNAPSHOT_MAGIC;
+use raftgrid_proto::etcd::SnapshotResponse;
 use raftgrid_rpc::methods;
 use raftgrid_state_machine::views;
 use sha2::{Digest, Sha256};

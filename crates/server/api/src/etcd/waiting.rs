@@ -3,13 +3,13 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use futures::future::{select, Either};
+use futures::future::{Either, select};
 use raftgrid_proto::etcd::*;
 use raftgrid_proto::v1::{Command_oneof_kind, Consistency, KvGrantLease};
-use raftgrid_state_machine::{views, Table};
+use raftgrid_state_machine::{Table, views};
 
-use super::answers::{applied, refuse, LEASE_NOT_FOUND};
-use super::calls::{check_leader, propose, when_free, with_leader, Waiting};
+use super::answers::{LEASE_NOT_FOUND, applied, refuse};
+use super::calls::{Waiting, check_leader, propose, when_free, with_leader};
 use super::kv::{put, transact};
 use super::range::find_first;
 use crate::calls::{read, wait_for_change};

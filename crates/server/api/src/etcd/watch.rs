@@ -8,9 +8,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::future::{select, Either};
-use futures::stream::Fuse;
 use futures::StreamExt;
+use futures::future::{Either, select};
+use futures::stream::Fuse;
 use grpcio::{DuplexSink, RequestStream, RpcStatusCode};
 use protobuf::Message;
 use raftgrid_proto::etcd::*;
@@ -21,13 +21,13 @@ use raftgrid_replica::{Delivery, Pass, SharedEvent, Watch, WatchSet};
 use raftgrid_rpc::methods;
 use raftgrid_state_machine::views::{self, KvEvent};
 
-use super::answers::{header, try_again, COMPACTED};
+use super::answers::{COMPACTED, header, try_again};
 use super::calls::{read_local, serve_stream};
 use super::kv::complete;
-use crate::access::{authorize, Method};
+use crate::access::{Method, authorize};
 use crate::calls::{read, sleep, wait_for_change};
 use crate::context::{Context, Core};
-use crate::failure::{invalid, Answer};
+use crate::failure::{Answer, invalid};
 use crate::limits;
 use crate::resources::budget::Charge;
 use crate::serving::encoded;
@@ -227,7 +227,7 @@ impl Stream {
                 self.next_id - 1
             }
             id if self.set.watches.contains_key(&id) => {
-                return Err(CancelReason("mvcc: duplicate watch ID provided on the WatchStream"))
+                return Err(CancelReason("mvcc: duplicate watch ID provided on the WatchStream"));
             }
             id => id,
         };
@@ -351,10 +351,11 @@ async fn to_event(core: &Arc<Core>, view: &ReadView, event: &KvEvent, prev_kv: b
         }
     }
     // As in etcd, a compacted version is left out.
-    if prev_kv && event.previous != 0 {
-        if let Some(row) = views::kv_version(&*view.rows, &event.key, event.previous)? {
-            message.set_prev_kv(complete(core, row).await?);
-        }
+    if prev_kv
+        && event.previous != 0
+        && let Some(row) = views::kv_version(&*view.rows, &event.key, event.previous)?
+    {
+        message.set_prev_kv(complete(core, row).await?);
     }
     Ok(message)
 }

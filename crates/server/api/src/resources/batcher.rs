@@ -124,8 +124,8 @@ mod tests {
     use std::cell::{Cell, RefCell};
     use std::task::Poll;
 
-    use futures::future::{poll_fn, LocalBoxFuture};
     use futures::FutureExt;
+    use futures::future::{LocalBoxFuture, poll_fn};
 
     use super::*;
 

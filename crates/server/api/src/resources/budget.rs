@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::failure::{busy, Answer};
+use crate::failure::{Answer, busy};
 
 #[derive(Clone)]
 pub(crate) struct Budget {

@@ -32,10 +32,10 @@ impl Connections {
         if state.nodes.insert(connection.to_owned(), node_id.to_owned()).is_none() {
             state.order.push_back(connection.to_owned());
         }
-        if state.order.len() > limits::CONNECTIONS_MAX {
-            if let Some(oldest) = state.order.pop_front() {
-                state.nodes.remove(&oldest);
-            }
+        if state.order.len() > limits::CONNECTIONS_MAX
+            && let Some(oldest) = state.order.pop_front()
+        {
+            state.nodes.remove(&oldest);
         }
     }
 

@@ -13,8 +13,8 @@ use raftgrid_torchft_quorum::{Draft, Lighthouse, Membership};
 
 use super::pool::Gate;
 use super::waiters::Waiters;
-use crate::failure::{busy, Answer, Failure};
-use crate::limits::{GROUP_LIGHTHOUSES_MAX, LIGHTHOUSES_MAX, LIGHTHOUSE_IDLE, QUORUM_POLLS_MAX, QUORUM_STREAMS_MAX};
+use crate::failure::{Answer, Failure, busy};
+use crate::limits::{GROUP_LIGHTHOUSES_MAX, LIGHTHOUSE_IDLE, LIGHTHOUSES_MAX, QUORUM_POLLS_MAX, QUORUM_STREAMS_MAX};
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LighthouseId {

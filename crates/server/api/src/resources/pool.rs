@@ -4,13 +4,13 @@
 //! A caller is admitted once by a `Gate`, and then has at most one job in the queue. So a stream
 //! that was admitted is never refused in the middle.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::channel::oneshot;
 use raftgrid_os::pool::Pool;
 
-use crate::failure::{busy, Answer, Failure};
+use crate::failure::{Answer, Failure, busy};
 use crate::limits::THREAD_IDLE_TIMEOUT;
 
 /// A thread pool with jobs that a handler can await.

@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use raftgrid_replica::ports::{Callback, Upload, Uploaded};
 use raftgrid_rpc::chunk::Sequence;
-use slog::{warn, Logger};
+use slog::{Logger, warn};
 
-use crate::failure::{invalid, Answer};
+use crate::failure::{Answer, invalid};
 use crate::limits::RESUMABLE_UPLOADS_MAX;
 
 /// SHA-256 over the sender and everything that the first chunk says about the upload.
@@ -167,7 +167,7 @@ impl ResumableUploads {
 mod tests {
     use super::*;
     use raftgrid_replica::ports::CallError;
-    use std::sync::mpsc::{channel, Receiver, RecvTimeoutError, Sender};
+    use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 
     struct FakeUpload {
         _exists: Sender<()>,

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::poll_fn;
 use parking_lot::Mutex;
-use slog::{warn, Logger};
+use slog::{Logger, warn};
 
 /// When each waiting transfer must have moved something, and how to wake it. The number distinguishes
 /// transfers with the same deadline.

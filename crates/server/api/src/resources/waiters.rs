@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 use std::future::Future;
 use std::mem::take;
 
-use futures::channel::oneshot;
 use futures::FutureExt;
+use futures::channel::oneshot;
 
 /// Dropping the queue wakes its tasks.
 #[derive(Default)]

@@ -8,10 +8,10 @@ use raftgrid_rpc::methods;
 
 use crate::calls::{propose, read};
 use crate::context::{Context, Core};
-use crate::failure::{invalid, not_found, Answer, Failure};
+use crate::failure::{Answer, Failure, invalid, not_found};
 use crate::serving::router::Router;
 use crate::serving::streams::{Incoming, Outgoing};
-use crate::transfers::chunks::{receive, send, Opened, Received, UploadChunk, UploadHead};
+use crate::transfers::chunks::{Opened, Received, UploadChunk, UploadHead, receive, send};
 use crate::validation::validate;
 use crate::views;
 
@@ -93,10 +93,10 @@ async fn get(
         if views::artifact(&*read(&core, Consistency::LOCAL).await?.rows, &artifact)?.is_none() {
             // This replica may not have applied the artifact yet. Unless the leader confirms that
             // the rows are up to date, the answer must not be that the artifact doesn't exist.
-            if let Err(unavailable) = read(&core, Consistency::LINEARIZABLE).await {
-                if views::artifact(&*read(&core, Consistency::LOCAL).await?.rows, &artifact)?.is_none() {
-                    return Err(unavailable);
-                }
+            if let Err(unavailable) = read(&core, Consistency::LINEARIZABLE).await
+                && views::artifact(&*read(&core, Consistency::LOCAL).await?.rows, &artifact)?.is_none()
+            {
+                return Err(unavailable);
             }
         }
         let artifact = pin_to_group(&core, &context, artifact).await?;

@@ -9,7 +9,7 @@ use raftgrid_rpc::methods;
 
 use crate::calls::{ask, read, sleep};
 use crate::context::{Context, Core};
-use crate::failure::{busy, invalid, Answer, Failure};
+use crate::failure::{Answer, Failure, busy, invalid};
 use crate::limits;
 use crate::serving::router::Router;
 use crate::validation::validate;

@@ -6,9 +6,9 @@ use futures::SinkExt;
 use grpcio::{
     ClientStreamingSink, DuplexSink, MethodType, RequestStream, RpcContext, RpcStatusCode, ServiceBuilder, WriteFlags,
 };
-use grpcio_health::proto::{HealthCheckRequest, HealthCheckResponse};
 use grpcio_health::ServingStatus;
-use raftgrid_rpc::methods::{at, HEALTH_CHECK, HEALTH_WATCH, PATHS};
+use grpcio_health::proto::{HealthCheckRequest, HealthCheckResponse};
+use raftgrid_rpc::methods::{HEALTH_CHECK, HEALTH_WATCH, PATHS, at};
 use raftgrid_rpc::status::status;
 
 use crate::calls::sleep;

@@ -8,7 +8,7 @@ use raftgrid_rpc::methods;
 use super::watch;
 use crate::calls::{propose, read, read_at};
 use crate::context::{Context, Core};
-use crate::failure::{not_found, Answer};
+use crate::failure::{Answer, not_found};
 use crate::serving::router::Router;
 use crate::validation::{fail_fast, inputs, validate};
 use crate::views;

@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use raftgrid_proto::v1::*;
 use raftgrid_replica::ports::CallError;
 use raftgrid_rpc::methods;
-use raftgrid_state_machine::{views, watched, KvWrite, Position, Rows, RowsError, NEWEST_KEY_BYTES_MAX};
+use raftgrid_state_machine::{KvWrite, NEWEST_KEY_BYTES_MAX, Position, Rows, RowsError, views, watched};
 use serde_json::json;
 
 use crate::calls::{propose_unchecked, read, read_at, wait_for_change};
 use crate::context::{Context, Core};
-use crate::failure::{accepted, invalid, not_found, Answer};
+use crate::failure::{Answer, accepted, invalid, not_found};
 use crate::limits;
 use crate::serving::router::Router;
 use crate::serving::streams::Outgoing;
@@ -293,7 +293,7 @@ async fn watch_key(core: &Arc<Core>, request: &WatchRequest, sink: &mut Outgoing
 
 #[cfg(test)]
 mod tests {
-    use raftgrid_state_machine::{apply, command, encode_batch, MemRows};
+    use raftgrid_state_machine::{MemRows, apply, command, encode_batch};
 
     use super::*;
 

@@ -13,7 +13,7 @@ use raftgrid_rpc::status::{failure, status};
 
 use crate::calls::{read, sleep};
 use crate::context::{Context, Core};
-use crate::failure::{not_found, Answer, Failure};
+use crate::failure::{Answer, Failure, not_found};
 use crate::resources::log_files::{LogPart, LogStoreError};
 use crate::serving::forward;
 use crate::serving::forward::Dispatch;

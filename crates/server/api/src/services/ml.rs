@@ -10,12 +10,12 @@ use raftgrid_rpc::methods;
 
 use crate::calls::ask;
 use crate::context::{Context, Core};
-use crate::failure::{invalid, Answer, Failure};
+use crate::failure::{Answer, Failure, invalid};
 use crate::limits;
 use crate::resources::resumable_uploads::Progress;
 use crate::serving::router::Router;
 use crate::serving::streams::{Incoming, Outgoing};
-use crate::transfers::chunks::{receive, send, Opened, Received, UploadChunk, UploadHead};
+use crate::transfers::chunks::{Opened, Received, UploadChunk, UploadHead, receive, send};
 use crate::validation::validate;
 
 pub(crate) fn register(router: Router) -> Router {
@@ -32,11 +32,7 @@ pub(crate) fn register(router: Router) -> Router {
 
 /// Returns the field of the request, or the metadata if the field is empty.
 fn or_metadata(field: String, metadata: &str) -> String {
-    if field.is_empty() {
-        metadata.to_owned()
-    } else {
-        field
-    }
+    if field.is_empty() { metadata.to_owned() } else { field }
 }
 
 async fn get_model(

@@ -11,7 +11,7 @@ use raftgrid_state_machine::report_digest;
 use super::logs;
 use crate::calls::{ask, propose, read, read_at};
 use crate::context::{Context, Core};
-use crate::failure::{not_found, Answer};
+use crate::failure::{Answer, not_found};
 use crate::serving::router::Router;
 use crate::validation::validate;
 use crate::{limits, views};

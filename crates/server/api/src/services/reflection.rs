@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use futures::{SinkExt, TryStreamExt};
 use grpcio::{DuplexSink, MethodType, RequestStream, RpcContext, RpcStatusCode, ServiceBuilder, WriteFlags};
-use protobuf::descriptor::{FileDescriptorProto, FileDescriptorSet};
 use protobuf::Message;
+use protobuf::descriptor::{FileDescriptorProto, FileDescriptorSet};
 use raftgrid_proto::v1::{
     ErrorResponse, FileDescriptorResponse, ListServiceResponse, ServerReflectionRequest,
     ServerReflectionRequest_oneof_message_request as Asked, ServerReflectionResponse,
     ServerReflectionResponse_oneof_message_response as Answered, ServiceResponse,
 };
-use raftgrid_rpc::methods::{at, REFLECTION};
+use raftgrid_rpc::methods::{REFLECTION, at};
 
 use crate::access::{stranger_share, wait_for_reflection};
 use crate::context::{Context, Core};

@@ -7,13 +7,13 @@ use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
 use std::sync::Arc;
 
 use raftgrid_proto::v1::*;
-use raftgrid_replica::ports::CallError;
 use raftgrid_replica::Cron;
+use raftgrid_replica::ports::CallError;
 use raftgrid_rpc::methods;
 
 use crate::calls::{propose, read, read_at};
 use crate::context::{Context, Core};
-use crate::failure::{not_found, Answer};
+use crate::failure::{Answer, not_found};
 use crate::serving::router::Router;
 use crate::validation::validate;
 use crate::views;

@@ -7,18 +7,18 @@
 use raftgrid_proto::limits::{COMMAND_BYTES_MAX, SESSION_CALLS_MAX};
 use std::sync::Arc;
 
-use futures::future::poll_fn;
 use futures::FutureExt;
+use futures::future::poll_fn;
 use grpcio::{DuplexSink, RequestStream, RpcStatusCode};
 use protobuf::Message;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods;
 
 use super::{kv, node, task};
-use crate::access::{authorize, Grant, Method, Targeted};
+use crate::access::{Grant, Method, Targeted, authorize};
 use crate::calls::ask;
 use crate::context::{Context, Core};
-use crate::failure::{accepted, invalid, Answer, Failure};
+use crate::failure::{Answer, Failure, accepted, invalid};
 use crate::limits;
 use crate::serving::forward;
 use crate::serving::pipeline::Pipeline;

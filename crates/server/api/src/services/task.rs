@@ -9,7 +9,7 @@ use raftgrid_rpc::methods;
 use super::{logs, watch};
 use crate::calls::{ask, propose, read, read_at};
 use crate::context::{Context, Core};
-use crate::failure::{invalid, not_found, Answer};
+use crate::failure::{Answer, invalid, not_found};
 use crate::serving::encoded::{self, LIST_TASKS_RESPONSE_TASKS};
 use crate::serving::router::Router;
 use crate::validation::{fail_fast, inputs, validate};

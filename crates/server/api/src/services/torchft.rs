@@ -8,23 +8,23 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::future::{select, BoxFuture};
+use futures::future::{BoxFuture, select};
 use futures::{FutureExt, TryStreamExt};
 use grpcio::RequestStream;
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods;
 use raftgrid_rpc::status::status;
-use raftgrid_state_machine::{views, KvWrite};
+use raftgrid_state_machine::{KvWrite, views};
 use raftgrid_torchft_quorum::limits::MEMBERS_MAX;
-use raftgrid_torchft_quorum::{check_poll, Draft, Full, Membership};
+use raftgrid_torchft_quorum::{Draft, Full, Membership, check_poll};
 
-use crate::access::{authorize, Method};
+use crate::access::{Method, authorize};
 use crate::calls::{ask, propose, read, read_at, sleep};
 use crate::context::{Context, Core};
-use crate::failure::{busy, Answer, Failure};
+use crate::failure::{Answer, Failure, busy};
 use crate::limits::QUORUM_WAIT_MAX;
-use crate::resources::lighthouses::{leader_changed, DraftGuard, LighthouseId};
+use crate::resources::lighthouses::{DraftGuard, LighthouseId, leader_changed};
 use crate::serving::router::Router;
 use crate::serving::streams::Outgoing;
 

@@ -16,7 +16,7 @@ use raftgrid_state_machine::watched::{self, Watched};
 
 use crate::calls::{read, sleep, wait_for_change};
 use crate::context::{Context, Core};
-use crate::failure::{not_found, Answer};
+use crate::failure::{Answer, not_found};
 use crate::serving::encoded::{self, WATCH_TASK_RESPONSE_TASK};
 use crate::serving::streams::Outgoing;
 use crate::validation::validate;

@@ -1,6 +1,6 @@
 //! Serves several batches of a session at once, within limits for their bytes (decision 0047).
 
-use std::task::{ready, Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -75,7 +75,7 @@ impl<T: Send + 'static> Pipeline<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use futures::stream::{iter, BoxStream};
+    use futures::stream::{BoxStream, iter};
     use futures::task::noop_waker_ref;
     use grpcio::RpcStatusCode;
 

@@ -10,8 +10,8 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Instant;
 
-use futures::future::BoxFuture;
 use futures::TryFutureExt;
+use futures::future::BoxFuture;
 use grpcio::{ClientStreamingSink, DuplexSink, RequestStream, RpcContext, RpcStatusCode};
 use protobuf::Message;
 use raftgrid_base::panics::contained;
@@ -24,7 +24,7 @@ use slog::debug;
 use super::forward::{self, Dispatch};
 use super::single::Single;
 use super::streams::{Incoming, Outgoing};
-use crate::access::{authorize, check_still_valid, identify, Anonymous, Credentials, Grant, Method, Targeted};
+use crate::access::{Anonymous, Credentials, Grant, Method, Targeted, authorize, check_still_valid, identify};
 use crate::context::{Context, Core};
 use crate::failure::{Answer, Failure};
 use crate::limits::{RECHECK_INTERVAL, RESPONSE_BYTES_PER_TIMEOUT};

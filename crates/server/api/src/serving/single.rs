@@ -4,7 +4,7 @@ use futures::{FutureExt, TryStreamExt};
 use grpcio::RequestStream;
 use raftgrid_rpc::request::read_single;
 
-use crate::access::{stranger_share, Share};
+use crate::access::{Share, stranger_share};
 use crate::context::{Context, Core};
 use crate::failure::Answer;
 

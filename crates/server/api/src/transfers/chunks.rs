@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use raftgrid_base::codec::{packed, patch};
 use raftgrid_replica::ports::{CallError, Caller, Download, Purpose, Uploaded};
-use raftgrid_rpc::chunk::{chunk_buffer, ChunkError};
+use raftgrid_rpc::chunk::{ChunkError, chunk_buffer};
 use sha2::{Digest, Sha256};
 
 use crate::context::{Context, Core};
-use crate::failure::{invalid, Answer, Failure};
+use crate::failure::{Answer, Failure, invalid};
 use crate::resources::resumable_uploads::{Key, PartialUpload, Progress};
 use crate::serving::streams::{Incoming, Outgoing};
 

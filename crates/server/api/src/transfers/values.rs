@@ -10,7 +10,7 @@ use std::sync::Arc;
 use grpcio::RpcStatusCode;
 use raftgrid_proto::v1::{Consistency, KvRow, KvStoredValue};
 use raftgrid_replica::ports::{CallError, Purpose, ReadView, Uploaded};
-use raftgrid_state_machine::{views as rows, KvWrite};
+use raftgrid_state_machine::{KvWrite, views as rows};
 
 use crate::calls::read;
 use crate::context::{Context, Core};

@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftgrid_proto::v1::{Consistency, JobSpec, SubmitTaskRequest};
-use raftgrid_state_machine::{required_inputs_of_job, required_inputs_of_task, views, Rows, RowsError};
+use raftgrid_state_machine::{Rows, RowsError, required_inputs_of_job, required_inputs_of_task, views};
 
 use crate::calls::read;
 use crate::context::Core;
-use crate::failure::{not_found, Answer};
+use crate::failure::{Answer, not_found};
 
 pub(crate) async fn check_job(core: &Arc<Core>, spec: &JobSpec) -> Answer<()> {
     check(core, required_inputs_of_job(spec), |rows| Ok(views::job_row(rows, spec.get_name())?.is_some())).await

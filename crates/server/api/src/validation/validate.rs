@@ -7,7 +7,7 @@ use raftgrid_proto::limits::{ID_BYTES_MAX, TASK_DATA_BYTES_MAX};
 use raftgrid_proto::v1::{JobSpec, TaskSpec, TaskStatus};
 use raftgrid_state_machine::limits::NAMED_BYTES_MAX;
 
-use crate::failure::{invalid, Answer};
+use crate::failure::{Answer, invalid};
 use crate::{limits, views};
 
 /// Checks the size of a field.

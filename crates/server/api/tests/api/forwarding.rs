@@ -1,5 +1,5 @@
 use grpcio::RpcStatusCode;
-use raftgrid_api::limits::{FORWARDED_POLLS_PER_WORKER_MAX, FORWARD_THREADS, HEARTBEATS_PER_WORKER_MAX};
+use raftgrid_api::limits::{FORWARD_THREADS, FORWARDED_POLLS_PER_WORKER_MAX, HEARTBEATS_PER_WORKER_MAX};
 use raftgrid_proto::etcd::MemberPromoteRequest;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods;

@@ -1,12 +1,12 @@
 //! What a caller that is confined to one group sees.
 
-use futures::executor::block_on;
 use futures::TryStreamExt;
+use futures::executor::block_on;
 use grpcio::RpcStatusCode;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 use raftgrid_rpc::methods;
 
-use crate::users::{apply, User};
+use crate::users::{User, apply};
 use raftgrid_fake_replica::*;
 use raftgrid_state_machine::KvWrite;
 

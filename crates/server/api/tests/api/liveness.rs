@@ -1,8 +1,8 @@
 use futures::executor::block_on;
 use futures::{SinkExt, TryStreamExt};
 use grpcio::{MethodType, RpcStatusCode, WriteFlags};
-use grpcio_health::proto::{HealthCheckRequest, HealthCheckResponse};
 use grpcio_health::ServingStatus;
+use grpcio_health::proto::{HealthCheckRequest, HealthCheckResponse};
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{self, at};
 

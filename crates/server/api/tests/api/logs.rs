@@ -1,5 +1,5 @@
-use futures::executor::block_on;
 use futures::TryStreamExt;
+use futures::executor::block_on;
 use grpcio::RpcStatusCode;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods;

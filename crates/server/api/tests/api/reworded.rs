@@ -7,7 +7,7 @@ use protobuf::Message;
 use raftgrid_client::{Client, ClientConfig, ClientError};
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{self, Rpc};
-use raftgrid_rpc::serve::{listen, Handlers};
+use raftgrid_rpc::serve::{Handlers, listen};
 use raftgrid_state_machine::limits::REQUEST_AGE_MS_MAX;
 use uuid::{NoContext, Timestamp, Uuid};
 

@@ -3,7 +3,7 @@ use std::time::Duration;
 use futures::executor::block_on;
 use futures::{SinkExt, StreamExt, TryStreamExt};
 use grpcio::{RpcStatusCode, WriteFlags};
-use raftgrid_api::limits::{SESSIONS_BYTES_MAX, SESSION_CALL_OVERHEAD_BYTES};
+use raftgrid_api::limits::{SESSION_CALL_OVERHEAD_BYTES, SESSIONS_BYTES_MAX};
 use raftgrid_proto::limits::SESSION_CALLS_MAX;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods;

@@ -1,15 +1,15 @@
 //! Calls that begin and never send their request.
 
+use futures::TryStreamExt;
 use futures::executor::block_on;
 use futures::future::select_all;
-use futures::TryStreamExt;
 use grpcio::{Client, ClientDuplexReceiver, ClientDuplexSender, Method, MethodType, RpcStatusCode as Code, Server};
-use raftgrid_api::limits::STRANGER_CALLS_MAX;
 use raftgrid_api::Anonymous;
+use raftgrid_api::limits::STRANGER_CALLS_MAX;
 use raftgrid_proto::v1::{AccessRole, WhoamiRequest, WhoamiResponse};
 use raftgrid_rpc::methods::{self, at};
 
-use raftgrid_fake_replica::{call, option, start, status_of, TestServer};
+use raftgrid_fake_replica::{TestServer, call, option, start, status_of};
 
 type Call = (ClientDuplexSender<WhoamiRequest>, ClientDuplexReceiver<WhoamiResponse>);
 

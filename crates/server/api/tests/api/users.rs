@@ -4,10 +4,10 @@ use grpcio::{CallOption, Client, MetadataBuilder, RpcStatus};
 use protobuf::Message;
 use raftgrid_proto::v1::{AccessRole, Command_oneof_kind, CreateToken, JoinNode, Outcome};
 use raftgrid_rpc::methods::Rpc;
-use raftgrid_rpc::token::{Token, TokenKind, METADATA_KEY};
+use raftgrid_rpc::token::{METADATA_KEY, Token, TokenKind};
 use raftgrid_state_machine::command_for;
 
-use raftgrid_fake_replica::{option, status_of, TestServer};
+use raftgrid_fake_replica::{TestServer, option, status_of};
 
 pub struct User {
     pub client: Client,

@@ -1,12 +1,12 @@
-use futures::executor::block_on;
 use futures::TryStreamExt;
+use futures::executor::block_on;
 use grpcio::RpcStatusCode;
 use protobuf::Message;
 use raftgrid_api::limits::WATCH_JOB_PAUSE;
 use raftgrid_proto::v1::*;
 use raftgrid_replica::ports::Woken;
 use raftgrid_rpc::methods;
-use raftgrid_state_machine::{keys, Change, Table};
+use raftgrid_state_machine::{Change, Table, keys};
 
 use raftgrid_fake_replica::*;
 

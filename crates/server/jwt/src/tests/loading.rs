@@ -2,18 +2,18 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use raftgrid_telemetry::{silent, Registry};
+use raftgrid_telemetry::{Registry, silent};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::json;
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record};
 
-use super::{assert_refused, claims, config, jwks, Signer, NEVER, SOON};
+use super::{NEVER, SOON, Signer, assert_refused, claims, config, jwks};
 use crate::limits::JWKS_BYTES_MAX;
 use crate::{Config, KeySource, Verifier};
 

@@ -1,7 +1,7 @@
 //! From claims to principals and roles.
 
 use raftgrid_proto::v1::AccessRole::{ROLE_ADMIN, ROLE_READER, ROLE_SUBMITTER};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use super::default_mapping;
 use crate::Mapping;

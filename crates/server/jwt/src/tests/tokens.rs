@@ -1,11 +1,11 @@
 //! Valid and forged tokens.
 
 use raftgrid_proto::v1::AccessRole;
-use raftgrid_telemetry::{silent, Registry};
+use raftgrid_telemetry::{Registry, silent};
 use ring::hmac;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
-use super::{assert_refused, claims, config, encode, jwks, message, Signer, EXPIRY_S, NEVER};
+use super::{EXPIRY_S, NEVER, Signer, assert_refused, claims, config, encode, jwks, message};
 use crate::{Config, KeySource, Verifier};
 
 fn verifier_with(keys: &[Value]) -> Verifier {

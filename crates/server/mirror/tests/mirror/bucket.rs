@@ -5,14 +5,14 @@ use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use crate::world::{value, wait_for, Fake, Mood, World};
+use crate::world::{Fake, Mood, World, value, wait_for};
 use raftgrid_base::hex;
 use raftgrid_mirror::limits::PART_BYTES;
 use raftgrid_mirror::{Config, Mirror, S3Settings};
-use raftgrid_telemetry::{silent, Registry};
+use raftgrid_telemetry::{Registry, silent};
 use sha2::{Digest, Sha256};
 
 fn checkout() -> PathBuf {
@@ -25,11 +25,7 @@ fn checkout() -> PathBuf {
 fn python() -> String {
     std::env::var("RAFTGRID_PYTHON").unwrap_or_else(|_| {
         let own = checkout().join(".venv/bin/python");
-        if own.is_file() {
-            own.display().to_string()
-        } else {
-            "python3".to_owned()
-        }
+        if own.is_file() { own.display().to_string() } else { "python3".to_owned() }
     })
 }
 

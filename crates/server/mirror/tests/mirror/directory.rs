@@ -1,14 +1,14 @@
 //! A mirror in a directory.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use crate::world::{value, wait_for, Fake, Mood, World};
+use crate::world::{Fake, Mood, World, value, wait_for};
 use raftgrid_base::hex;
 use raftgrid_mirror::limits::{PART_BYTES, ROWS_AT_ONCE};
 use raftgrid_mirror::{Address, Artifact, ArtifactStatus, Config, Mirror, S3Settings};
-use raftgrid_telemetry::{silent, Registry};
+use raftgrid_telemetry::{Registry, silent};
 use sha2::{Digest, Sha256};
 
 fn config(folder: &Path) -> Config {

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use raftgrid_raft_driver::NodeId;
-use raftgrid_rpc::tls::{node_name, Tls, TlsFiles};
+use raftgrid_rpc::tls::{Tls, TlsFiles, node_name};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use time::{Duration, OffsetDateTime};
 

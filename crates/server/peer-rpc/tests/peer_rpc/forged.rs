@@ -1,8 +1,8 @@
 //! Sends a thousand generated streams of each invalid kind. Each is refused with a message that
 //! says why, and nothing is stored.
 
-use futures::executor::block_on;
 use futures::SinkExt;
+use futures::executor::block_on;
 use grpcio::{CallOption, Client, RpcStatus, RpcStatusCode, WriteFlags};
 use raftgrid_base::SplitMix64;
 use raftgrid_proto::limits::ARTIFACT_BYTES_MAX;

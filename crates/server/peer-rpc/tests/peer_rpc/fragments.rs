@@ -1,5 +1,5 @@
-use futures::executor::block_on;
 use futures::SinkExt;
+use futures::executor::block_on;
 use grpcio::{CallOption, Client, RpcStatusCode, WriteFlags};
 use raftgrid_peer_rpc::PeerClients;
 use raftgrid_proto::v1::{FragmentChunk, PeerHello};

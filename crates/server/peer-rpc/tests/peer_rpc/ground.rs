@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::mpsc::{channel, Receiver, Sender};
 use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
 use grpcio::{Environment, Server};
@@ -182,19 +182,19 @@ pub struct DiskStall(StallingDisk);
 impl StallingDisk {
     /// Stalls reads and writes at or after this offset.
     pub fn stall_at(&self, byte: u64) -> DiskStall {
-        *self.0 .0.lock() = Some(byte);
+        *self.0.0.lock() = Some(byte);
         DiskStall(self.clone())
     }
     fn wait_if_stalled(&self, offset: u64) {
-        let mut stops = self.0 .0.lock();
-        self.0 .1.wait_while(&mut stops, |from| from.is_some_and(|from| offset >= from));
+        let mut stops = self.0.0.lock();
+        self.0.1.wait_while(&mut stops, |from| from.is_some_and(|from| offset >= from));
     }
 }
 
 impl Drop for DiskStall {
     fn drop(&mut self) {
-        *self.0 .0 .0.lock() = None;
-        self.0 .0 .1.notify_all();
+        *self.0.0.0.lock() = None;
+        self.0.0.1.notify_all();
     }
 }
 
@@ -363,11 +363,7 @@ impl KnownStores for FirstStores {
     fn check_store(&self, node: NodeId, store_uuid: &[u8]) -> Result<(), StoreRefused> {
         let mut stores = self.0.lock();
         let known = stores.entry(node).or_insert_with(|| store_uuid.to_vec());
-        if known == store_uuid {
-            Ok(())
-        } else {
-            Err(StoreRefused::OtherStore(node))
-        }
+        if known == store_uuid { Ok(()) } else { Err(StoreRefused::OtherStore(node)) }
     }
 
     fn learn(&self, node: NodeId, store_uuid: &[u8]) {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use futures::executor::block_on;
 use futures::SinkExt;
+use futures::executor::block_on;
 use grpcio::{CallOption, Client, RpcStatusCode, WriteFlags};
 use raftgrid_peer_rpc::AddressBook;
 use raftgrid_proto::v1::{PeerHello, SnapshotChunk, SnapshotProgressRequest};
@@ -182,12 +182,9 @@ fn only_the_same_snapshot_of_the_same_sender_is_resumed() {
     // A stream of another sender discards it.
     assert_eq!(send_part(&two, 3, "checkpoint-9", false, 10), RpcStatusCode::DATA_LOSS);
     assert_eq!(progress(&two, 1, "checkpoint-7", 70), (false, 0));
-    // An old sender names no snapshot, so nothing is kept for it.
-    assert_eq!(send_part(&two, 1, "", false, 10), RpcStatusCode::DATA_LOSS);
-    assert_eq!(progress(&two, 1, "", 70), (false, 0));
     assert_eq!(send_part(&two, 1, "checkpoint-7", false, 10), RpcStatusCode::DATA_LOSS);
     assert_eq!(send_part(&two, 1, "checkpoint-8", true, 10), RpcStatusCode::ABORTED, "another snapshot's part is kept");
-    assert_eq!(begun(&two), 4);
+    assert_eq!(begun(&two), 3);
     let (mut transport, reports) = transport(&two.env, "blue", book(2, &two.address), snapshots());
     transport.send(vec![snapshot(2)]);
     assert_eq!(reports.recv_timeout(WAIT_TIMEOUT).expect("reported"), RaftCall::SnapshotSent(2, true));

@@ -1,8 +1,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures::executor::block_on;
 use futures::SinkExt;
+use futures::executor::block_on;
 use grpcio::{CallOption, Client, RpcStatusCode, WriteFlags};
 use raftgrid_proto::v1::{PeerHello, SnapshotChunk};
 use raftgrid_raft_driver::{Message, Snapshot, SnapshotMeta, Transport};

@@ -1,8 +1,8 @@
 //! Mutual TLS: every call works with certificates, and no replica can pass for another one.
 
 use std::path::Path;
-use std::sync::mpsc::channel;
 use std::sync::Arc;
+use std::sync::mpsc::channel;
 use std::time::Instant;
 
 use futures::executor::block_on;
@@ -12,9 +12,9 @@ use raftgrid_peer_rpc::{Dialer, PeerClients};
 use raftgrid_proto::v1::*;
 use raftgrid_raft_driver::{NodeId, Snapshot, SnapshotMeta, Transport};
 use raftgrid_replica::ports::{CallError, Peers};
-use raftgrid_rpc::channel::{channel_to, Proof};
+use raftgrid_rpc::channel::{Proof, channel_to};
 use raftgrid_rpc::methods::{self, Rpc};
-use raftgrid_rpc::tls::{node_name, Tls, TlsFile, LOOK_EVERY};
+use raftgrid_rpc::tls::{LOOK_EVERY, Tls, TlsFile, node_name};
 
 use crate::certs::*;
 use crate::ground::*;

@@ -9,7 +9,7 @@ use raftgrid_proto::v1::{ArtifactRow, Receipt};
 use slog::warn;
 
 use crate::artifacts::store::{
-    digest_of, hedge_delay, ArtifactFiles, Artifacts, BeginOutcome, Description, PlacedArtifact,
+    ArtifactFiles, Artifacts, BeginOutcome, Description, PlacedArtifact, digest_of, hedge_delay,
 };
 use crate::ports::{Attempt, AttemptProgress, CallError, Download, FragmentSource};
 

@@ -10,13 +10,13 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raftgrid_fragments::coding::{Coding, Layout};
-use raftgrid_fragments::stripes::{decode, rebuild, EncodedFragment, StripesError};
+use raftgrid_fragments::stripes::{EncodedFragment, StripesError, decode, rebuild};
 use raftgrid_fragments::{FragmentReader, FragmentWriter};
 use raftgrid_proto::v1::ArtifactRow;
 use slog::{info, warn};
 
 use crate::artifacts::encode::stripes_error;
-use crate::artifacts::store::{digest_of, hedge_delay, ArtifactFiles, Artifacts};
+use crate::artifacts::store::{ArtifactFiles, Artifacts, digest_of, hedge_delay};
 use crate::ports::{Attempt, CallError};
 
 /// Fragments as files, with their numbers.
@@ -186,10 +186,10 @@ impl Artifacts {
                 continue;
             }
             if let Ok(reader) = self.files.open_fragment(row.artifact_id, ArtifactFiles::from_row(row).number(fragment))
+                && reader.digest() == digest
+                && reader.total_bytes() == layout.fragment_bytes()
             {
-                if reader.digest() == digest && reader.total_bytes() == layout.fragment_bytes() {
-                    own.push((fragment as usize, reader));
-                }
+                own.push((fragment as usize, reader));
             }
         }
         own

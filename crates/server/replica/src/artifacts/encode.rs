@@ -14,8 +14,8 @@ use raftgrid_fragments::stripes::{EncodedFragment, StripesError};
 use raftgrid_fragments::{FragmentReader, FragmentStore};
 use raftgrid_proto::v1::Receipt;
 
-use crate::artifacts::copies::{copy_receipt, TrackedFragment, COPY};
-use crate::artifacts::store::{hedge_delay, ArtifactFiles, Artifacts};
+use crate::artifacts::copies::{COPY, TrackedFragment, copy_receipt};
+use crate::artifacts::store::{ArtifactFiles, Artifacts, hedge_delay};
 use crate::ports::{Attempt, AttemptProgress, CallError, FragmentSource, Peers};
 
 /// Result of sending the fragments.
@@ -163,7 +163,7 @@ mod tests {
     use sha2::{Digest, Sha256};
 
     use super::*;
-    use crate::test_fixture::{fragments, read_by, TestFixture};
+    use crate::test_fixture::{TestFixture, fragments, read_by};
 
     const FILES: ArtifactFiles = ArtifactFiles { artifact_id: 7, generation: 0 };
 

@@ -6,19 +6,19 @@
 //! wake the collector nor make it look at the disk.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 
-use crossbeam::channel::{bounded, Receiver, Sender};
+use crossbeam::channel::{Receiver, Sender, bounded};
 use protobuf::Message;
-use raftgrid_fragments::{generation_of, FragmentStore};
+use raftgrid_fragments::{FragmentStore, generation_of};
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState};
-use raftgrid_state_machine::{views, Change, Table};
-use slog::{warn, Logger};
+use raftgrid_state_machine::{Change, Table, views};
+use slog::{Logger, warn};
 
 use crate::limits::FEED_BYTES_MIN;
-use crate::log::change_feed::{feed_bytes, ChangeFeed, Cursor, Since};
+use crate::log::change_feed::{ChangeFeed, Cursor, Since, feed_bytes};
 use crate::log::views::Views;
 
 /// Deletes files of this replica.
@@ -187,7 +187,7 @@ mod tests {
     use raftgrid_state_machine::keys;
 
     use super::*;
-    use crate::test_fixture::{logger, TestRows};
+    use crate::test_fixture::{TestRows, logger};
     use crate::timer::Timer;
     use raftgrid_os::clock::ManualClock;
 

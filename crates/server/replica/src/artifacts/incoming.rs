@@ -8,15 +8,15 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use raftgrid_crashpoint::{reach, Point};
+use raftgrid_crashpoint::{Point, reach};
 use raftgrid_fragments::coding::SHARD_ALIGN_BYTES;
-use raftgrid_fragments::{fragment_of, generation_of, FragmentStore, FragmentWriter};
+use raftgrid_fragments::{FragmentStore, FragmentWriter, fragment_of, generation_of};
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState};
-use raftgrid_state_machine::{views, Rows};
+use raftgrid_state_machine::{Rows, views};
 
 use crate::artifacts::copies::COPY;
 use crate::artifacts::decode::fragment_digest;
-use crate::artifacts::store::{coding_of, digest_of, Artifacts};
+use crate::artifacts::store::{Artifacts, coding_of, digest_of};
 use crate::log::views::Views;
 use crate::ports::{CallError, FragmentSink};
 

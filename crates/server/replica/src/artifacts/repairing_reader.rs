@@ -9,7 +9,7 @@ use raftgrid_proto::v1::ArtifactRow;
 use slog::warn;
 
 use crate::artifacts::copies::COPY;
-use crate::artifacts::store::{coding_of, ArtifactFiles, Artifacts};
+use crate::artifacts::store::{ArtifactFiles, Artifacts, coding_of};
 use crate::ports::{CallError, Download};
 
 /// A committed artifact that is being read. It must not serve peers: a replica that repairs a file
@@ -35,13 +35,12 @@ impl RepairingReader {
             Some(_) => files.cache().get(id),
             None => files.open_fragment(id, ArtifactFiles::from_row(&self.row).number(COPY)).ok(),
         };
-        if let Some(reader) = again {
-            if reader.digest() == self.reader.digest() {
-                if let Ok(read) = reader.read_at(offset, buffer) {
-                    self.reader = reader;
-                    return Ok(read);
-                }
-            }
+        if let Some(reader) = again
+            && reader.digest() == self.reader.digest()
+            && let Ok(read) = reader.read_at(offset, buffer)
+        {
+            self.reader = reader;
+            return Ok(read);
         }
         // The new file has the SHA-256 that is in the row, so the reader can continue in the
         // middle.

@@ -14,12 +14,12 @@ use raftgrid_proto::v1::{
 };
 use raftgrid_state_machine::limits::{GENERATION_MAX, PLACEMENT_MAX};
 use raftgrid_state_machine::{premise, views};
-use slog::{info, Logger};
+use slog::{Logger, info};
 
-use crate::artifacts::copies::{copy_receipt, LocalFragment};
+use crate::artifacts::copies::{LocalFragment, copy_receipt};
 use crate::artifacts::decode::fragment_digest;
-use crate::artifacts::encode::{fragment_receipt, EncodeOutcome};
-use crate::artifacts::store::{coding_of, digest_of, ArtifactFiles, Artifacts};
+use crate::artifacts::encode::{EncodeOutcome, fragment_receipt};
+use crate::artifacts::store::{ArtifactFiles, Artifacts, coding_of, digest_of};
 use crate::ports::CallError;
 
 /// Number of artifacts that one scan returns. The next scan finds the others.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crossbeam::channel::{bounded, Receiver, RecvTimeoutError, Sender};
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use raftgrid_os::clock::Clock;
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState};
 use raftgrid_raft_driver::Role;
@@ -21,8 +21,8 @@ use slog::{info, warn};
 use self::retries::Retries;
 use crate::artifacts::copies::COPY;
 use crate::artifacts::decode::fragment_digest;
-use crate::artifacts::rereplicate::{shortage, Rereplication};
-use crate::artifacts::store::{coding_of, digest_of, ArtifactFiles, Artifacts};
+use crate::artifacts::rereplicate::{Rereplication, shortage};
+use crate::artifacts::store::{ArtifactFiles, Artifacts, coding_of, digest_of};
 use crate::limits::{
     RECYCLED_AGE_MS, REPAIR_BYTES_PER_MS, REPAIR_PAUSE_MS_MAX, REPAIR_ROWS_MAX, REPAIR_SCAN_AGAIN_MS, REPAIR_SCAN_MS,
     SCRUB_AGAIN_MS, SCRUB_BYTES_PER_LOOK, SCRUB_FIRST_MS,

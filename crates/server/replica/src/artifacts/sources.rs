@@ -155,7 +155,7 @@ mod tests {
     use std::rc::Rc;
 
     use raftgrid_aggregation::{
-        sum_streamed, Aggregator, Dtype, Inputs, Layout, Outputs, RoundRule, TensorSpec, WindowSizes,
+        Aggregator, Dtype, Inputs, Layout, Outputs, RoundRule, TensorSpec, WindowSizes, sum_streamed,
     };
     use raftgrid_fragments::FragmentStore;
     use raftgrid_proto::v1::{Combine, Optimizer};

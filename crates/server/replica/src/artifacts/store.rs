@@ -8,17 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftgrid_fragments::coding::{Coding, Layout, CODE_PLAIN_COPIES};
-use raftgrid_fragments::{file_number, placement, FragmentReader, FragmentStore, FragmentWriter};
+use raftgrid_fragments::coding::{CODE_PLAIN_COPIES, Coding, Layout};
+use raftgrid_fragments::{FragmentReader, FragmentStore, FragmentWriter, file_number, placement};
 use raftgrid_os::clock::Clock;
 use raftgrid_proto::v1::{
-    ArtifactRow, ArtifactState, BeginArtifact, Command, CommandProof, Command_oneof_kind, DeleteArtifact, Outcome,
+    ArtifactRow, ArtifactState, BeginArtifact, Command, Command_oneof_kind, CommandProof, DeleteArtifact, Outcome,
     Receipt,
 };
 use raftgrid_raft_driver::RaftHandle;
 use raftgrid_state_machine::limits::PLACEMENT_MAX;
-use raftgrid_state_machine::{premise, views, Code};
-use slog::{warn, Logger};
+use raftgrid_state_machine::{Code, premise, views};
+use slog::{Logger, warn};
 
 use crate::artifacts::corrupt::CorruptFiles;
 use crate::artifacts::decode_locks::DecodeLocks;

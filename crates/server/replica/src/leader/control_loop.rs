@@ -21,16 +21,16 @@ use raftgrid_controllers::limits::NODES_MAX;
 use raftgrid_controllers::{
     Action, AggregateError, Config, Control, Heartbeat, HeartbeatAnswer, Input, Outage, Refusal,
 };
-use raftgrid_crashpoint::{reach, Point};
+use raftgrid_crashpoint::{Point, reach};
 use raftgrid_os::clock::Clock;
 use raftgrid_proto::limits::REASON_BYTES_MAX;
 use raftgrid_proto::v1::{
-    Command, CommandBatch, Command_oneof_kind, HeartbeatRequest, HeartbeatResponse, Lease, MemberRow, MetaRow,
+    Command, Command_oneof_kind, CommandBatch, HeartbeatRequest, HeartbeatResponse, Lease, MemberRow, MetaRow,
     PutMember, SetClusterVersion,
 };
 use raftgrid_raft_driver::{RaftHandle, Role};
-use raftgrid_state_machine::{premise, views, Rows};
-use slog::{info, warn, Logger};
+use raftgrid_state_machine::{Rows, premise, views};
+use slog::{Logger, info, warn};
 
 use crate::leader::inbox::{Event, LeaderInbox};
 use crate::leader::questions::{Question, Questions};
@@ -38,7 +38,7 @@ use crate::limits::HEARTBEAT_BATCH_MS;
 use crate::log::change_feed::{ChangeFeed, Cursor, Since};
 use crate::log::peer_versions::{PeerVersions, VersionUpgrade};
 use crate::log::proposals::Proposals;
-use crate::log::views::{end_of_entry, Views};
+use crate::log::views::{Views, end_of_entry};
 use crate::metrics::seconds;
 use crate::ports::{CallError, Callback, Commands};
 use crate::training::aggregate::Aggregator;
@@ -429,7 +429,9 @@ impl ControlLoop {
                         if let Err(error) = control.fold(change) {
                             // The row is corrupt. Ending the process is safer than leading with a
                             // wrong state.
-                            panic!("failed to read a changed row: {error}; this replica stops, nothing acknowledged is lost");
+                            panic!(
+                                "failed to read a changed row: {error}; this replica stops, nothing acknowledged is lost"
+                            );
                         }
                     }
                 }
@@ -483,10 +485,10 @@ impl ControlLoop {
     /// Fails heartbeats that arrive before the state is loaded. The workers retry.
     fn refuse_early(&mut self, inputs: Vec<Input>) {
         for input in inputs {
-            if let Input::Heartbeat { ticket, .. } = input {
-                if let Some(PendingHeartbeat { done, .. }) = self.heartbeats.remove(&ticket) {
-                    done(Err(CallError::Unavailable("a new leader is taking over".to_owned())));
-                }
+            if let Input::Heartbeat { ticket, .. } = input
+                && let Some(PendingHeartbeat { done, .. }) = self.heartbeats.remove(&ticket)
+            {
+                done(Err(CallError::Unavailable("a new leader is taking over".to_owned())));
             }
         }
     }
@@ -561,11 +563,7 @@ impl ControlLoop {
 /// without leases isn't urgent.
 fn confirm_delay_ms(request: &HeartbeatRequest) -> u64 {
     let idle = request.held.is_empty() && request.incarnation != 0;
-    if idle {
-        HEARTBEAT_BATCH_MS
-    } else {
-        0
-    }
+    if idle { HEARTBEAT_BATCH_MS } else { 0 }
 }
 
 fn to_heartbeat(request: HeartbeatRequest) -> Heartbeat {

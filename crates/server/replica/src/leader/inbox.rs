@@ -1,10 +1,10 @@
 //! The queue of events for the control loop.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crossbeam::channel::{bounded, Receiver, Sender, TrySendError};
+use crossbeam::channel::{Receiver, Sender, TrySendError, bounded};
 use raftgrid_controllers::Input;
 use raftgrid_proto::v1::{AssignShards, ContributionRow, HeartbeatRequest, HeartbeatResponse};
 use raftgrid_state_machine::watched::changes_only_keys;

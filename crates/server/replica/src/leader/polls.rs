@@ -15,7 +15,7 @@ use raftgrid_proto::v1::{
 };
 use raftgrid_raft_driver::{RaftHandle, Role};
 use raftgrid_state_machine::watched::Watched;
-use raftgrid_state_machine::{keys, views, Rows, Table};
+use raftgrid_state_machine::{Rows, Table, keys, views};
 
 use crate::leader::in_flight::InFlight;
 use crate::limits::{POLL_BYTES_MAX, POLL_TASKS_MAX, POLL_WAIT_MS_MAX, TASK_RESEND_MS};
@@ -23,7 +23,7 @@ use crate::log::change_feed::ChangeFeed;
 use crate::log::proposals::Proposals;
 use crate::log::views::Views;
 use crate::ports::{CallError, Callback, Commands, ModelQuery};
-use crate::training::models::{job_of, Models};
+use crate::training::models::{Models, job_of};
 use crate::training::steps::next_steps;
 
 pub(crate) struct Polls {

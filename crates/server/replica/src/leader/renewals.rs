@@ -12,10 +12,10 @@ use raftgrid_raft_driver::testing::{MemoryDisk, MemoryLog, MemoryMachine};
 use raftgrid_raft_driver::{RaftHandle, Role, SteppedRunner};
 
 use crate::leader::control_loop::{ControlLoop, LeaderContext};
-use crate::leader::inbox::{inbox, LeaderInbox};
+use crate::leader::inbox::{LeaderInbox, inbox};
 use crate::log::change_feed::ChangeFeed;
 use crate::pool::Executor;
-use crate::test_fixture::{logger, proposals, FixedRows, NoGroup, TestFixture};
+use crate::test_fixture::{FixedRows, NoGroup, TestFixture, logger, proposals};
 use crate::timer::Timer;
 use crate::training::aggregate::Aggregator;
 use crate::training::models::Models;

@@ -11,8 +11,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftgrid_state_machine::watched::{kv_revision, touches, Watched};
 use raftgrid_state_machine::Change;
+use raftgrid_state_machine::watched::{Watched, kv_revision, touches};
 
 use crate::limits::{FEED_BYTES_MAX, FEED_BYTES_MIN, UNREAD_ENTRIES_MAX};
 use crate::log::watch_index::WatchIndex;

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crossbeam::channel::{bounded, RecvTimeoutError, Sender};
+use crossbeam::channel::{RecvTimeoutError, Sender, bounded};
 use raftgrid_base::BoxError;
 use raftgrid_fragments::Cache;
 use raftgrid_proto::v1::{Command, Command_oneof_kind, SetDiskQuota};
 use raftgrid_raft_driver::{RaftHandle, Role};
 use raftgrid_state_machine::views;
-use slog::{error, info, warn, Logger};
+use slog::{Logger, error, info, warn};
 
 use crate::limits::BUDGET_RETRY_CHECKS;
 use crate::log::disk_space::DiskSpace;

@@ -3,8 +3,8 @@
 //! A failed write ends the process, so a replica stops accepting data before the disk is full.
 //! Proposals and uploads then fail with `Full`. Commands that free space are still accepted.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use raftgrid_proto::v1::Command;
 use raftgrid_state_machine::frees_space;

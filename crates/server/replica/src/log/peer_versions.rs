@@ -9,8 +9,8 @@
 //! Nothing here is durable. The current version is part of the replicated state.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use raftgrid_raft_driver::{ConfState, NodeId};

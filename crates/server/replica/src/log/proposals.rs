@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crossbeam::channel::bounded;
 use parking_lot::Mutex;
 use protobuf::{CodedInputStream, Message};
-use raftgrid_os::clock::{receive, Clock};
+use raftgrid_os::clock::{Clock, receive};
 use raftgrid_os::pool::Pool;
 use raftgrid_proto::limits::COMMAND_BYTES_MAX;
 use raftgrid_proto::v1::{Command, CommandBatch, CommandReply};
@@ -57,11 +57,7 @@ impl Proposals {
         let stamp = {
             let mut time = self.cluster_time.lock();
             let stamp = time.stamp(self.clock.monotonic_ms(), self.clock.wall_ms());
-            if raftgrid_base::mutant::on("cluster_time_from_wall_clock") {
-                self.clock.wall_ms()
-            } else {
-                stamp
-            }
+            if raftgrid_base::mutant::on("cluster_time_from_wall_clock") { self.clock.wall_ms() } else { stamp }
         };
         batch.set_cluster_time_ms(stamp);
         batch.set_request_age_ms(self.request_age_ms);

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use raftgrid_state_machine::{views, Rows};
+use raftgrid_state_machine::{Rows, views};
 
 use crate::ports::CallError;
 

@@ -8,8 +8,8 @@
 //! it was sent: its index may miss what was acknowledged before a later read began.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -17,12 +17,12 @@ use raftgrid_os::clock::Clock;
 use raftgrid_raft_driver::{Index, RaftHandle, ReadError, Role, Status};
 
 use crate::limits::{
-    READS_WAITING_MAX, READ_APPLY_WAIT_MS, READ_INDEX_REQUESTS_MAX, READ_INDEX_TIMEOUT_MS, READ_WAIT_MS,
+    READ_APPLY_WAIT_MS, READ_INDEX_REQUESTS_MAX, READ_INDEX_TIMEOUT_MS, READ_WAIT_MS, READS_WAITING_MAX,
 };
 use crate::log::change_feed::ChangeFeed;
 use crate::log::read_lease::ReadLease;
 use crate::log::staleness::Staleness;
-use crate::log::views::{end_of_entry, Views};
+use crate::log::views::{Views, end_of_entry};
 use crate::metrics::Metrics;
 use crate::ports::{CallError, Callback, Freshness, Peers, ReadView};
 

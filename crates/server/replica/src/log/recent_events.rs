@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use raftgrid_state_machine::views::{kv_events, KvEvent};
+use raftgrid_state_machine::views::{KvEvent, kv_events};
 use raftgrid_state_machine::{Rows, RowsError};
 
 use crate::limits::{EVENTS_KEPT_BYTES_MAX, EVENTS_READ_BYTES_MAX, EVENTS_READ_MAX};
@@ -123,7 +123,7 @@ impl Recent {
 
 #[cfg(test)]
 mod tests {
-    use raftgrid_state_machine::{apply, command, encode_batch, views, KvWrite, MemRows};
+    use raftgrid_state_machine::{KvWrite, MemRows, apply, command, encode_batch, views};
 
     use super::*;
 

@@ -1,8 +1,8 @@
 //! How old the state of this replica may be: the time since it last heard from the leader, or as
 //! the leader from a quorum.
 
-use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 
 /// The time of the last contact. Clones share it. Times are those of `Clock::boottime_ms`; the last
 /// contact can be before the start of that clock.

@@ -10,19 +10,19 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use protobuf::Message as _;
 use raftgrid_base::BoxError;
-use raftgrid_crashpoint::{reach, Point};
+use raftgrid_crashpoint::{Point, reach};
 use raftgrid_os::clock::Clock;
 use raftgrid_os::pool::Pool;
 use raftgrid_proto::v1::MetaRow;
 use raftgrid_raft_driver::{Committed, ConfState, Index, Role, Snapshot, StateMachine, Term};
-use raftgrid_state_machine::{apply, views, Change, Rows, Table, CLUSTER_VERSION};
+use raftgrid_state_machine::{CLUSTER_VERSION, Change, Rows, Table, apply, views};
 use raftgrid_store::{Checkpointer, Disk, StateTables, TablesReader};
-use slog::{crit, Logger};
+use slog::{Logger, crit};
 
 use crate::log::change_feed::ChangeFeed;
 use crate::log::peer_versions::PeerVersions;
-use crate::log::proposals::{encode_replies, Proposals};
-use crate::log::views::{end_of_entry, Views};
+use crate::log::proposals::{Proposals, encode_replies};
+use crate::log::views::{Views, end_of_entry};
 
 thread_local! {
     static ENTRY: Cell<Option<Index>> = const { Cell::new(None) };

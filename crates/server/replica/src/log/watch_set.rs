@@ -3,12 +3,12 @@
 //! The `api` crate and the simulator run the same loop: a [`Pass`] over a view, a wait for
 //! [`WatchSet::watched`], then [`WatchSet::skip_unchanged`].
 
-use std::collections::{btree_map, BTreeMap};
+use std::collections::{BTreeMap, btree_map};
 use std::sync::Arc;
 
 use raftgrid_proto::v1::KvStateRow;
 use raftgrid_state_machine::views::{self, KvEvent};
-use raftgrid_state_machine::watched::{kv_changes, Watched};
+use raftgrid_state_machine::watched::{Watched, kv_changes};
 use raftgrid_state_machine::{Rows, RowsError};
 
 use crate::limits::WATCHED_APART_MAX;

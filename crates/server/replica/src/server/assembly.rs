@@ -1,12 +1,12 @@
 //! Assembles a replica from its parts. `Replica::start` runs the parts on threads; `SteppedReplica`
 //! runs them step by step.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use raftgrid_fragments::medium::Medium;
 use raftgrid_fragments::FragmentStore;
+use raftgrid_fragments::medium::Medium;
 use raftgrid_os::clock::Clock;
 use raftgrid_raft_driver::{Observer, RaftHandle, Role, Status};
 use raftgrid_state_machine::limits::{REQUEST_AGE_MS_MAX, REQUEST_AGE_MS_MIN};
@@ -23,10 +23,10 @@ use crate::artifacts::store::Artifacts;
 use crate::artifacts::unresponsive::UnresponsivePeers;
 use crate::leader::backoff::TaskBackoffs;
 use crate::leader::control_loop::{ControlLoop, LeaderContext};
-use crate::leader::inbox::{inbox, LeaderInbox};
+use crate::leader::inbox::{LeaderInbox, inbox};
 use crate::leader::polls::Polls;
 use crate::limits::{
-    AGGREGATE_THREADS, FORWARD_THREADS, MEMBER_CHANGES_WAITING_MAX, MEMBER_CHANGE_THREADS, POOL_WAITING_MAX,
+    AGGREGATE_THREADS, FORWARD_THREADS, MEMBER_CHANGE_THREADS, MEMBER_CHANGES_WAITING_MAX, POOL_WAITING_MAX,
     SNAPSHOTS_WAITING_MAX, UPLOAD_THREADS,
 };
 use crate::log::change_feed::ChangeFeed;
@@ -38,7 +38,7 @@ use crate::log::proposals::Proposals;
 use crate::log::reads::{FollowerReads, Reads};
 use crate::log::staleness::Staleness;
 use crate::log::state_machine::{TableStateMachine, TableViews};
-use crate::log::views::{end_of_entry, Views};
+use crate::log::views::{Views, end_of_entry};
 use crate::log::waits::Waits;
 use crate::metrics::Metrics;
 use crate::pool::Executor;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crossbeam::channel::bounded;
 use raftgrid_raft_driver::Role;
-use slog::{info, warn, Logger};
+use slog::{Logger, info, warn};
 
 use crate::server::replica::Replica;
 

@@ -14,7 +14,7 @@ use raftgrid_os::pool::Pool;
 use raftgrid_proto::v1::{Command, Command_oneof_kind, MemberLeaving, Outcome, PutMember};
 use raftgrid_raft_driver::{ChangeError, MembershipChange, RaftHandle, Role};
 use raftgrid_state_machine::views;
-use slog::{info, Logger};
+use slog::{Logger, info};
 
 use crate::artifacts::rereplicate::Rereplication;
 use crate::limits::{MEMBERSHIP_POLL_MS, PROPOSE_WAIT_MS, STANDBY_CATCH_UP_MS};

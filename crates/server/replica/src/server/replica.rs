@@ -7,18 +7,18 @@ use std::time::Duration;
 
 use crossbeam::channel::Sender;
 use parking_lot::Mutex;
-use raftgrid_fragments::medium::SystemMedium;
 use raftgrid_fragments::RecycleLimits;
+use raftgrid_fragments::medium::SystemMedium;
 use raftgrid_os::clock::Clock;
 use raftgrid_proto::v1::{
-    Command, CommandReply, Command_oneof_kind, ExplainTaskResponse, HeartbeatRequest, HeartbeatResponse, MemberRow,
+    Command, Command_oneof_kind, CommandReply, ExplainTaskResponse, HeartbeatRequest, HeartbeatResponse, MemberRow,
     NextShardsRequest, NextShardsResponse, PollTaskRequest, PollTaskResponse, PutMember,
 };
 use raftgrid_raft_driver::{RaftHandle, Runner, Transport};
 use raftgrid_state_machine::watched::Watched;
-use raftgrid_state_machine::{views, Table};
+use raftgrid_state_machine::{Table, views};
 use raftgrid_store::{Booted, Disk};
-use slog::{warn, Logger};
+use slog::{Logger, warn};
 
 use crate::artifacts::copies::ServedFragment;
 use crate::artifacts::gc::{self, GcStop};
@@ -43,7 +43,7 @@ use crate::ports::{
     CallError, Callback, Caller, CancelWait, Commands, DataPlane, Download, FragmentSink, Freshness, KvLeaseTime,
     Leader, ModelQuery, Peers, Purpose, ReadView, Reads, Recomputed, SnapshotDownload, Upload, WakeCallback,
 };
-use crate::server::assembly::{assemble, Assembly, Environment};
+use crate::server::assembly::{Assembly, Environment, assemble};
 use crate::server::backup::OpenSnapshot;
 use crate::server::membership::Membership;
 use crate::server::row_counts::RowCounts;
@@ -84,7 +84,9 @@ pub enum StartError {
     Artifacts(#[from] raftgrid_fragments::FragmentError),
     /// The replicated state has a newer cluster version than this replica may run. Nothing was
     /// changed.
-    #[error("failed to start: the state in this data directory is at cluster version {found}, which never falls, but this replica may run at most version {newest}; start a newer program, or raise raft.cluster_version_max")]
+    #[error(
+        "failed to start: the state in this data directory is at cluster version {found}, which never falls, but this replica may run at most version {newest}; start a newer program, or raise raft.cluster_version_max"
+    )]
     TooNew {
         /// Version of the state.
         found: u64,

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use protobuf::ProtobufEnum;
 use raftgrid_os::clock::Clock;
 use raftgrid_proto::v1::{JobPhase, NodeStatus, TaskStatus};
-use raftgrid_state_machine::{views, Rows, RowsError};
+use raftgrid_state_machine::{Rows, RowsError, views};
 use raftgrid_telemetry::Registry;
 
 use crate::limits::ROW_COUNTS_INTERVAL_MS;
@@ -121,7 +121,7 @@ fn job_phase(phase: JobPhase) -> &'static str {
 mod tests {
     use super::*;
     use raftgrid_proto::v1::{CancelTask, Command, Command_oneof_kind, SubmitTask};
-    use raftgrid_state_machine::{apply, encode_batch, MemRows};
+    use raftgrid_state_machine::{MemRows, apply, encode_batch};
 
     #[test]
     fn tasks_are_counted_in_the_state_they_are_in() {

@@ -15,7 +15,7 @@ use crate::leader::control_loop::{ControlLoop, Decision};
 use crate::log::disk_monitor::DiskMonitor;
 use crate::pool::{Executor, PoolJob, PoolQueue};
 use crate::ports::Peers;
-use crate::server::assembly::{assemble, Assembly, Environment};
+use crate::server::assembly::{Assembly, Environment, assemble};
 use crate::server::replica::{Replica, ReplicaConfig, StartError};
 
 /// The Raft group of a stepped replica, for any store and transport. See

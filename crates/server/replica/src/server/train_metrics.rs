@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use raftgrid_proto::task_types::TRAIN;
 use raftgrid_proto::v1::{JobPhase, JobRow};
-use raftgrid_state_machine::{views, Rows, RowsError};
+use raftgrid_state_machine::{Rows, RowsError, views};
 use raftgrid_telemetry::Registry;
 
 use crate::limits::{TRAIN_METRICS_JOBS_MAX, TRAIN_METRICS_NAMES_MAX};
@@ -113,7 +113,7 @@ mod tests {
 
     use protobuf::Message;
     use raftgrid_proto::v1::RoundRow;
-    use raftgrid_state_machine::{keys, Change, MemRows, Table};
+    use raftgrid_state_machine::{Change, MemRows, Table, keys};
 
     use super::*;
     use crate::server::row_counts::CountsByState;

@@ -11,17 +11,17 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raftgrid_aggregation::{
-    sum_streamed, Inputs, Outputs, RoundRule, Sink, Source, SourceError, TrainError, WindowSizes,
+    Inputs, Outputs, RoundRule, Sink, Source, SourceError, TrainError, WindowSizes, sum_streamed,
 };
-use raftgrid_base::panics::{contain, Panic};
+use raftgrid_base::panics::{Panic, contain};
 use raftgrid_controllers::AggregateError;
-use raftgrid_crashpoint::{reach, Point};
+use raftgrid_crashpoint::{Point, reach};
 use raftgrid_os::pool::Pool;
 use raftgrid_proto::v1::{CommitModel, ContributionRow, JobRow, RoundPhase, RoundRow};
-use raftgrid_state_machine::{round_inputs_hash, views, RoundInputs, RoundPolicy, Rows};
-use slog::{warn, Logger};
+use raftgrid_state_machine::{RoundInputs, RoundPolicy, Rows, round_inputs_hash, views};
+use slog::{Logger, warn};
 
-use crate::artifacts::sources::{call_error, ArtifactSource, FinishedFile, OutputFile, SpooledFile};
+use crate::artifacts::sources::{ArtifactSource, FinishedFile, OutputFile, SpooledFile, call_error};
 use crate::artifacts::store::{Artifacts, Description};
 use crate::limits::{OFFERED_MODEL_BYTES_MIN, SORT_WINDOW_BYTES, SUM_WINDOW_BYTES};
 use crate::ports::{CallError, Recomputed};
@@ -371,11 +371,7 @@ mod tests {
 
         /// Returns valid values more often than others, so that valid settings occur too.
         fn number(&mut self, usual: f64) -> f64 {
-            if self.below(4) == 0 {
-                NUMBERS[self.below(NUMBERS.len())]
-            } else {
-                usual
-            }
+            if self.below(4) == 0 { NUMBERS[self.below(NUMBERS.len())] } else { usual }
         }
 
         fn name(&mut self, names: &[&str]) -> String {

@@ -4,7 +4,7 @@
 //! the state machine accepts a model only with the hash of the inputs that the ledger really has.
 
 use raftgrid_proto::v1::{CommitGradient, ContributionRow, JobPhase, JobRow, RoundPhase, RoundRow};
-use raftgrid_state_machine::{views, RoundPolicy, Rows, RowsError};
+use raftgrid_state_machine::{RoundPolicy, Rows, RowsError, views};
 
 use crate::artifacts::sources::SpooledFile;
 

@@ -6,7 +6,7 @@
 //! got last, and the gradients that it has sent since.
 
 use raftgrid_proto::v1::{Ack, AckOutcome, ContributionRow, JobRow, RoundPhase, TaskRow};
-use raftgrid_state_machine::{views, Rows};
+use raftgrid_state_machine::{Rows, views};
 
 use crate::ports::{CallError, GradientMeta};
 use crate::training::acks::refusal;

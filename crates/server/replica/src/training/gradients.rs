@@ -3,21 +3,21 @@
 use std::sync::Arc;
 
 use raftgrid_aggregation::limits::NORM_LIMIT_DEFAULT;
-use raftgrid_aggregation::{check_contribution_source, effective_weight, GuardLimits, Layout};
-use raftgrid_crashpoint::{reach, Point};
+use raftgrid_aggregation::{GuardLimits, Layout, check_contribution_source, effective_weight};
+use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::v1::{
     Ack, AckOutcome, Command, Command_oneof_kind, CommitGradient, FailJob, JobPhase, JobRow, Outcome, RejectGradient,
 };
 use raftgrid_raft_driver::Role;
-use raftgrid_state_machine::{premise, views, RoundPolicy, Rows, RowsError, Table};
+use raftgrid_state_machine::{RoundPolicy, Rows, RowsError, Table, premise, views};
 
-use crate::artifacts::sources::{read_tensors, FinishedFile, SpooledFile};
+use crate::artifacts::sources::{FinishedFile, SpooledFile, read_tensors};
 use crate::artifacts::store::{Description, PlacedArtifact};
 use crate::limits::CATCH_UP_MS;
 use crate::ports::{CallError, Callback, Caller, Commands, GradientMeta, Uploaded};
 use crate::training::acks::{ack_of, refusal};
 use crate::training::expected_round::Arrival;
-use crate::training::gradient_target::{is_ahead, stale_lease, GradientTarget};
+use crate::training::gradient_target::{GradientTarget, is_ahead, stale_lease};
 use crate::training::small_rounds::InlineGradient;
 use crate::training::uploads::Uploads;
 

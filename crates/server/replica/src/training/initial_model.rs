@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
-use raftgrid_aggregation::{check_model_source, GuardLimits};
-use raftgrid_crashpoint::{reach, Point};
+use raftgrid_aggregation::{GuardLimits, check_model_source};
+use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::v1::{Ack, AckOutcome, Command_oneof_kind, CommitModel, FailureReason, JobPhase, JobRow, Outcome};
 use raftgrid_state_machine::watched::{self, Watched};
-use raftgrid_state_machine::{views, Rows};
+use raftgrid_state_machine::{Rows, views};
 
-use crate::artifacts::sources::{read_tensors, FinishedFile, SpooledFile};
+use crate::artifacts::sources::{FinishedFile, SpooledFile, read_tensors};
 use crate::artifacts::store::Description;
 use crate::limits::MODEL_WAIT_MS;
 use crate::ports::{CallError, Callback, Caller, InitModelMeta, Uploaded};

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use raftgrid_aggregation::{model_layout, Layout};
+use raftgrid_aggregation::{Layout, model_layout};
 use raftgrid_proto::v1::{JobPhase, JobRow};
-use raftgrid_state_machine::{views, Rows};
+use raftgrid_state_machine::{Rows, views};
 
 use crate::artifacts::repairing_reader::RepairingReader;
-use crate::artifacts::sources::{read_tensors, ArtifactSource, SpooledFile};
+use crate::artifacts::sources::{ArtifactSource, SpooledFile, read_tensors};
 use crate::artifacts::store::Artifacts;
 use crate::limits::LAYOUTS_KEPT_MAX;
 use crate::ports::{CallError, Download, ModelQuery};

@@ -12,14 +12,14 @@ use std::time::Duration;
 use crossbeam::channel::bounded;
 use parking_lot::Mutex;
 use protobuf::Message;
-use raftgrid_crashpoint::{reach, Point};
+use raftgrid_crashpoint::{Point, reach};
 use raftgrid_os::clock::receive;
 use raftgrid_os::pool::Pool;
 use raftgrid_proto::limits::COMMAND_BYTES_MAX;
 use raftgrid_proto::v1::{
     Ack, AssignShards, Command, Command_oneof_kind, ContributionRow, JobRow, NextShardsResponse, Outcome,
 };
-use raftgrid_state_machine::{views, RoundPolicy, Rows, RowsError};
+use raftgrid_state_machine::{RoundPolicy, Rows, RowsError, views};
 
 use crate::limits::{PLAN_WAIT_MS, SMALL_ROUND_SHARDS_MAX, SMALL_ROUND_WAIT_MS};
 use crate::log::proposals::Proposals;
@@ -28,7 +28,7 @@ use crate::ports::{Callback, Uploaded};
 use crate::timer::{Timer, TimerId};
 use crate::training::acks::ack_of;
 use crate::training::aggregate::Aggregator;
-use crate::training::expected_round::{foreseeable, Arrival, ExpectedRound};
+use crate::training::expected_round::{Arrival, ExpectedRound, foreseeable};
 use crate::training::steps::next_steps;
 
 /// The leader's controllers, which decide who computes a shard.

@@ -4,7 +4,7 @@
 use raftgrid_proto::v1::{
     AssignmentRow, JobPhase, JobRow, NextShardsResponse, RoundPhase, RoundRow, ShardAssignment, ShardStep, TaskRow,
 };
-use raftgrid_state_machine::{views, Rows, RowsError};
+use raftgrid_state_machine::{Rows, RowsError, views};
 
 /// Returns the state of the job, and the steps of the trainer with this lease epoch.
 pub(crate) fn next_steps(

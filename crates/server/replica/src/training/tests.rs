@@ -10,13 +10,13 @@ use raftgrid_proto::v1::{
     ArtifactRow, AssignmentRow, CommitGradient, ContributionRow, JobPhase, JobRow, RoundPhase, RoundRow,
     ShardAssignment,
 };
-use raftgrid_state_machine::{keys, Table};
+use raftgrid_state_machine::{Table, keys};
 
 use crate::artifacts::sources::SpooledFile;
 use crate::log::views::Views;
 use crate::pool::Executor;
 use crate::ports::{CallError, ModelQuery};
-use crate::test_fixture::{logger, TestFixture};
+use crate::test_fixture::{TestFixture, logger};
 use crate::timer::Timer;
 use crate::training::aggregate::{Aggregator, SumCallback};
 use crate::training::expected_round::{Arrival, ExpectedRound};

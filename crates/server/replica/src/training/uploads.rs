@@ -6,10 +6,10 @@
 
 use std::sync::Arc;
 
-use raftgrid_crashpoint::{reach, Point};
+use raftgrid_crashpoint::{Point, reach};
 use raftgrid_fragments::FragmentWriter;
 use raftgrid_proto::limits::MODEL_BYTES_MAX;
-use raftgrid_proto::v1::{CommandReply, Command_oneof_kind, CommitArtifact, Outcome};
+use raftgrid_proto::v1::{Command_oneof_kind, CommandReply, CommitArtifact, Outcome};
 
 use crate::artifacts::inline::create_round_file;
 use crate::artifacts::sources::FinishedFile;

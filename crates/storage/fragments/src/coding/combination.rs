@@ -9,7 +9,7 @@
 //! every call. That takes half a millisecond whatever the length of the shards, fifty times as long
 //! as the rest of the work on a stripe of 128 KiB. The tests compare the results with it.
 
-use reed_solomon_simd::engine::{tables, utils, DefaultEngine, Engine, GfElement, GF_MODULUS};
+use reed_solomon_simd::engine::{DefaultEngine, Engine, GF_MODULUS, GfElement, tables, utils};
 use reed_solomon_simd::rate::{HighRateEncoder, RateEncoder};
 
 use super::{Coding, SHARD_ALIGN_BYTES, UNIT_BYTES};

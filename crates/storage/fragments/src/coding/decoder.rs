@@ -3,7 +3,7 @@
 //! so a range can be read without the bytes before it.
 
 use super::combination::Combination;
-use super::layout::{shard_bytes, Layout};
+use super::layout::{Layout, shard_bytes};
 use super::{Coding, CodingError};
 
 /// Chooses the k fragments to read: data before parity, then by number.

@@ -1,9 +1,9 @@
 //! Encodes bytes, in pieces of any size, into stripes of k + m shards. One stripe and the library's
 //! copy of it are in memory.
 
+use reed_solomon_simd::EncoderResult;
 use reed_solomon_simd::engine::DefaultEngine;
 use reed_solomon_simd::rate::{HighRateEncoder, RateEncoder};
-use reed_solomon_simd::EncoderResult;
 
 use super::layout::shard_bytes;
 use super::{Coding, CodingError, UNIT_BYTES};

@@ -4,8 +4,8 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use raftgrid_base::hex;
 use raftgrid_fragments::coding::{
-    Coding, CodingError, Decoder, Encoder, Layout, Rebuilder, CODED_BYTES_MIN, CODE_PLAIN_COPIES, DATA_FRAGMENTS_MAX,
-    PARITY_FRAGMENTS_MAX, SHARD_ALIGN_BYTES, UNIT_BYTES,
+    CODE_PLAIN_COPIES, CODED_BYTES_MIN, Coding, CodingError, DATA_FRAGMENTS_MAX, Decoder, Encoder, Layout,
+    PARITY_FRAGMENTS_MAX, Rebuilder, SHARD_ALIGN_BYTES, UNIT_BYTES,
 };
 use raftgrid_fragments::placement::failures_survived;
 use reed_solomon_simd::engine::{DefaultEngine, Engine, Naive, NoSimd};

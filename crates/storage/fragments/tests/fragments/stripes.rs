@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use raftgrid_fragments::coding::{Coding, Layout, UNIT_BYTES};
-use raftgrid_fragments::stripes::{decode, rebuild, EncodedFragment, StripesError};
+use raftgrid_fragments::stripes::{EncodedFragment, StripesError, decode, rebuild};
 use raftgrid_fragments::{FragmentReader, FragmentStore, FragmentWriter};
 
 fn content(bytes: usize) -> Vec<u8> {

@@ -6,10 +6,10 @@
 
 use bytes::Bytes;
 
-use super::conf;
 use super::ApplyTask;
+use super::conf;
 use crate::error::InvalidMembership;
-use crate::pack::{unpack, UnpackError};
+use crate::pack::{UnpackError, unpack};
 use crate::traits::StateMachine;
 use crate::types::{ConfState, Entry, EntryKind, Index, InitialState, Snapshot, Term};
 use raftgrid_base::mutant;

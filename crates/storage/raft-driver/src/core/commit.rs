@@ -9,8 +9,8 @@
 //! A follower has readers unless a hint in its last message reported otherwise. A wrong or lost
 //! hint only delays the commit index.
 
-use raft::eraftpb::{Message, MessageType};
 use raft::StateRole;
+use raft::eraftpb::{Message, MessageType};
 
 use super::Core;
 use crate::traits::LogStore;

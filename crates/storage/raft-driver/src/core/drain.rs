@@ -5,12 +5,12 @@
 //! `ready`, `advance_append_async` and `on_persist_ready` are used, never `advance` or a
 //! `LightReady`. So a new commit index arrives with the next `Ready`.
 
-use raft::eraftpb::ConfChangeV2;
 use raft::Ready;
+use raft::eraftpb::ConfChangeV2;
 
 use super::applier::{AppliedChange, ApplyReport};
 use super::convert::{conf_from, entry_from, hard_state_from, snapshot_from, sorted};
-use super::{conf, ApplyTask, Core, Effects, Fatal, Unpersisted};
+use super::{ApplyTask, Core, Effects, Fatal, Unpersisted, conf};
 use crate::traits::{DurableWatermark, LogReader, LogStore};
 use crate::types::LogBatch;
 use raftgrid_base::mutant;

@@ -187,11 +187,7 @@ pub(super) fn check(
 }
 
 fn check_member(message: &RaftMessage, replica: &ReplicaState<'_>) -> Result<(), Dropped> {
-    if (replica.is_member)(message.from) {
-        Ok(())
-    } else {
-        Err(Dropped::Stranger)
-    }
+    if (replica.is_member)(message.from) { Ok(()) } else { Err(Dropped::Stranger) }
 }
 
 fn check_leader(message: &RaftMessage, replica: &ReplicaState<'_>) -> Result<(), Dropped> {

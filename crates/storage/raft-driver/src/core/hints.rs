@@ -10,9 +10,9 @@
 use protobuf::{CodedOutputStream, Message as _};
 use raft::eraftpb::{Message as RaftMessage, MessageType};
 
+use super::Core;
 use super::compaction::position;
 use super::convert::message_from;
-use super::Core;
 use crate::limits::LOW_DISK_SPACE_BACKLOG_BYTES_MAX;
 use crate::traits::LogStore;
 use crate::types::NodeId;

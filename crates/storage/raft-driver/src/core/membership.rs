@@ -7,7 +7,7 @@ use bytes::Bytes;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, EntryType};
 use raft::{Progress, ProgressState};
 
-use super::{conf, ChangeStart, Core, Ticket};
+use super::{ChangeStart, Core, Ticket, conf};
 use crate::error::{ChangeError, InvalidMembership};
 use crate::limits::CHANGE_CONTEXT_BYTES_MAX;
 use crate::traits::LogStore;
@@ -26,10 +26,10 @@ impl<L: LogStore> Core<L> {
             return Err(ChangeError::NotLeader { leader: self.leader() });
         }
         self.check_change(change).map_err(|reason| ChangeError::Refused { reason })?;
-        if let MembershipChange::Promote { node } | MembershipChange::Replace { new: node, .. } = change {
-            if !self.is_caught_up(*node) {
-                return Err(ChangeError::NotCaughtUp { node: *node });
-            }
+        if let MembershipChange::Promote { node } | MembershipChange::Replace { new: node, .. } = change
+            && !self.is_caught_up(*node)
+        {
+            return Err(ChangeError::NotCaughtUp { node: *node });
         }
         let steps = match change {
             MembershipChange::AddLearner { node }

@@ -25,7 +25,7 @@ use crate::error::StartError;
 use crate::limits;
 use crate::traits::{LogError, LogReader, LogStore};
 use crate::types::{ConfState, Index, InitialState, NodeId, Role, Snapshot, Status, Term};
-use raftgrid_base::{mutant, SplitMix64};
+use raftgrid_base::{SplitMix64, mutant};
 
 mod applier;
 mod commit;

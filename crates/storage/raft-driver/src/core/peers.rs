@@ -7,7 +7,7 @@ use raft::{ProgressState, SnapshotStatus, StateRole};
 
 use super::guard::{self, Dropped, ReplicaState};
 use super::hints::Hints;
-use super::{convert, Core};
+use super::{Core, convert};
 use crate::traits::LogStore;
 use crate::types::{ConfState, Message, NodeId};
 

@@ -10,7 +10,7 @@ use raft::eraftpb;
 use super::{Core, Proposed, Ticket};
 use crate::error::ProposeError;
 use crate::limits::{ENTRY_BYTES_MAX, PAYLOAD_BYTES_MAX, PROPOSALS_WAITING_BYTES_MAX};
-use crate::pack::{pack_front, FRAME_BYTES};
+use crate::pack::{FRAME_BYTES, pack_front};
 use crate::traits::LogStore;
 
 impl<L: LogStore> Core<L> {

@@ -10,7 +10,7 @@ use raft::ReadState;
 
 use super::{Core, Ticket};
 use crate::error::ReadError;
-use crate::limits::{READS_WAITING_MAX, READ_ROUNDS_MAX};
+use crate::limits::{READ_ROUNDS_MAX, READS_WAITING_MAX};
 use crate::traits::LogStore;
 use crate::types::{Index, NodeId, Term};
 use raftgrid_base::mutant;

@@ -5,15 +5,15 @@
 //! `SteppedRunner`.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crossbeam::channel::{Receiver, Sender};
 use parking_lot::Mutex;
 
+use super::Fatal;
 use super::apply_report::ApplyReports;
 use super::handle::{Completion, Waiter};
-use super::Fatal;
 use crate::core::{AppliedEntry, Applier, ApplyReport, Outcome};
 use crate::error::{ChangeError, ProposeDone, ProposeError};
 use crate::limits::APPLY_BATCH_BYTES_MAX;

@@ -63,10 +63,10 @@ impl<L: LogStore, T: Transport, O: Observer> RaftThread<L, T, O> {
                 self.inline.note_handed_off();
             }
             self.schedule_commit();
-            if let Some(watermark) = self.turn.inline_sync_due.take() {
-                if !self.sync_inline(watermark) {
-                    break;
-                }
+            if let Some(watermark) = self.turn.inline_sync_due.take()
+                && !self.sync_inline(watermark)
+            {
+                break;
             }
             self.turn.metrics.turn_seconds.observe(began.elapsed().as_secs_f64());
         }

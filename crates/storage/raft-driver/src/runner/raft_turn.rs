@@ -5,14 +5,14 @@
 //! `SteppedRunner`.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crossbeam::channel::{Receiver, Sender};
 use parking_lot::Mutex;
 
 use super::apply_report::ApplyReports;
-use super::apply_turn::{unknown, Job};
+use super::apply_turn::{Job, unknown};
 use super::handle::{
     ChangeReply, ClientInput, Completion, PeerInput, ProposeReply, ReadReply, Shared, SnapshotReply, TransferReply,
     Waiter,

@@ -11,7 +11,7 @@ use slog::Logger;
 
 use super::fsync_timer::FsyncTimer;
 use super::handle::Completion;
-use super::{die, Fatal};
+use super::{Fatal, die};
 use crate::traits::{DurableWatermark, Syncer};
 
 /// The sync side, without its thread.

@@ -133,11 +133,11 @@ impl MemoryDisk {
     pub fn open(&self) -> (MemoryLog, MemoryMachine) {
         let mut inner = self.lock();
         assert!(inner.unsynced.is_empty(), "a disk is opened after a crash or a sync");
-        if let Some(installed) = inner.durable.installed.clone() {
-            if inner.flushed.applied < installed.meta.index {
-                inner.flushed =
-                    inner.checkpoints.get(&installed.name).expect("a snapshot is staged before its install").clone();
-            }
+        if let Some(installed) = inner.durable.installed.clone()
+            && inner.flushed.applied < installed.meta.index
+        {
+            inner.flushed =
+                inner.checkpoints.get(&installed.name).expect("a snapshot is staged before its install").clone();
         }
         let tables = inner.flushed.clone();
         drop(inner);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeType, ConfChangeV2, Entry, EntryType, Message as RaftMessage, MessageType};
-use slog::{o, Discard, Logger};
+use slog::{Discard, Logger, o};
 
 use crate::core::conf::single;
 use crate::core::{Applier, ApplyReport, ApplyTask, Core, CoreConfig};

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{Message as RaftMessage, MessageType};
-use slog::{o, Discard, Logger};
+use slog::{Discard, Logger, o};
 
 use crate::core::{Core, CoreConfig};
 use crate::testing::{MemoryDisk, MemoryLog};

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use raft::eraftpb::{ConfChangeType, EntryType, Message as RaftMessage, MessageType};
 use raftgrid_base::SplitMix64;
 
-use super::alone::{append, change_entry, entry, message, wrap, SteppedCore};
+use super::alone::{SteppedCore, append, change_entry, entry, message, wrap};
 use crate::core::Dropped;
 use crate::testing::MemoryDisk;
 use crate::types::{Message, Role};

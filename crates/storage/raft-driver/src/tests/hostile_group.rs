@@ -19,8 +19,8 @@ use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{Message as RaftMessage, MessageType};
 
-use super::alone::{append, entry, message, wrap, SteppedCore};
-use super::hostile::{hostile, number, KINDS};
+use super::alone::{SteppedCore, append, entry, message, wrap};
+use super::hostile::{KINDS, hostile, number};
 use super::sim::{Options, Sim};
 use crate::core::Dropped;
 use crate::limits::{ENTRY_BYTES_MAX, INDEX_MAX, TERM_LEAP_MAX, TERM_MAX};

@@ -120,15 +120,16 @@ fn run(seed: u64, hold_votes: bool) -> Leases {
         if step == 1_000 {
             sim.add(JOINER, MemoryDisk::default());
         }
-        if step > 1_000 && sim.rng.below(200) == 0 {
-            if let Some(leader) = sim.leader() {
-                let change = match sim.rng.below(3) {
-                    0 => MembershipChange::AddLearner { node: JOINER },
-                    1 => MembershipChange::Remove { node: JOINER },
-                    _ => MembershipChange::Replace { old: node, new: JOINER },
-                };
-                sim.change(leader, change, b"");
-            }
+        if step > 1_000
+            && sim.rng.below(200) == 0
+            && let Some(leader) = sim.leader()
+        {
+            let change = match sim.rng.below(3) {
+                0 => MembershipChange::AddLearner { node: JOINER },
+                1 => MembershipChange::Remove { node: JOINER },
+                _ => MembershipChange::Replace { old: node, new: JOINER },
+            };
+            sim.change(leader, change, b"");
         }
     }
     leases

@@ -2,7 +2,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use crate::limits::{ENTRY_BYTES_MAX, ENTRY_PAYLOADS_MAX, PAYLOAD_BYTES_MAX};
-use crate::pack::{pack_front, unpack, UnpackError};
+use crate::pack::{UnpackError, pack_front, unpack};
 
 /// Packs all payloads, into as many entries as needed.
 fn pack_all(payloads: &[Bytes]) -> Vec<Bytes> {

@@ -38,11 +38,13 @@ fn run(seed: u64) -> Sim {
         if round == 100 {
             sim.add(4, MemoryDisk::default());
         }
-        if round > 100 && !joined && sim.rng.percent(10) {
-            if let Some(leader) = sim.leader() {
-                sim.change(leader, MembershipChange::AddLearner { node: 4 }, b"at four");
-                joined = sim.core(leader).status().conf.contains(4);
-            }
+        if round > 100
+            && !joined
+            && sim.rng.percent(10)
+            && let Some(leader) = sim.leader()
+        {
+            sim.change(leader, MembershipChange::AddLearner { node: 4 }, b"at four");
+            joined = sim.core(leader).status().conf.contains(4);
         }
     }
     let mut members = VOTERS.to_vec();

@@ -17,11 +17,7 @@ fn lead(sim: &mut Sim) -> NodeId {
 }
 
 fn another(than: NodeId) -> NodeId {
-    if than == 1 {
-        2
-    } else {
-        1
-    }
+    if than == 1 { 2 } else { 1 }
 }
 
 /// Lets a follower return when the log no longer has what it lacks, under a steady load of a

@@ -20,7 +20,7 @@ use parking_lot::{Mutex, MutexGuard};
 use protobuf::Message as _;
 use raft::eraftpb::{Message as RaftMessage, MessageType};
 use raftgrid_base::{BoxError, SplitMix64};
-use slog::{o, Discard, Logger};
+use slog::{Discard, Logger, o};
 
 use crate::core::{Applier, ApplyReport, ApplyTask, Core, CoreConfig, Effects, Outcome};
 use crate::limits::ENTRY_BYTES_MAX;
@@ -220,11 +220,7 @@ impl Sim {
 
     fn live(&mut self, node: NodeId, incarnation: u64) -> Option<&mut Live> {
         let host = self.nodes.get_mut(&node)?;
-        if host.incarnation == incarnation {
-            host.live.as_mut()
-        } else {
-            None
-        }
+        if host.incarnation == incarnation { host.live.as_mut() } else { None }
     }
 
     /// Passes an input to a core. The drain follows a little later, and handles other inputs that

@@ -2,12 +2,12 @@
 //! test depends on time.
 
 use std::collections::BTreeMap;
-use std::sync::{mpsc, Arc};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use slog::{o, Discard, Logger};
+use slog::{Discard, Logger, o};
 
 use crate::error::{ProposeDone, ProposeError, ReadError};
 use crate::runner::stepped::SteppedRunner;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use raft::eraftpb::{ConfChangeType, MessageType};
 
-use super::alone::{append, change_entry, entry, message, snapshot_message, voters, SteppedCore};
+use super::alone::{SteppedCore, append, change_entry, entry, message, snapshot_message, voters};
 use super::sim::{Options, Sim};
 use crate::core::conf::single;
 use crate::core::{Core, CoreConfig, Dropped};

@@ -15,12 +15,12 @@ pub(crate) mod records;
 mod window;
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use raftgrid_base::mutant;
-use raftgrid_crashpoint::{reach, Point};
+use raftgrid_crashpoint::{Point, reach};
 use raftgrid_raft_driver::{
     DurableWatermark, Entry, HardState, Index, InitialState, LogBatch, LogError, LogReadError, LogReader, LogStore,
     NodeId, Snapshot, SnapshotAnswer, SnapshotMeta, Syncer, Term,
@@ -28,7 +28,7 @@ use raftgrid_raft_driver::{
 
 use crate::disk::{DbRead, Direction, Disk, DiskError, LogDb};
 use crate::durable_watermark::OpenWatermark;
-use crate::layout::{parse_state, Layout};
+use crate::layout::{Layout, parse_state};
 use crate::log::records::{decode_entry, entry_key, key_index};
 use crate::log::window::{broken, entry_bytes};
 use crate::snapshot_store::SnapshotStore;

@@ -5,8 +5,8 @@ use raftgrid_raft_driver::{HardState, Index, Term};
 use crate::disk::{Batch, Direction, DiskResult, LogDb};
 use crate::layout::parse_state;
 use crate::log::records::{
-    decode_base, decode_entry, decode_hard_state, decode_position, decode_term, encode_base, encode_hard_state,
-    encode_position, entry_key, key_index, run_key, Base, BASE, ENTRY_END, HARD_STATE, RUN_END, TRUNCATED,
+    BASE, Base, ENTRY_END, HARD_STATE, RUN_END, TRUNCATED, decode_base, decode_entry, decode_hard_state,
+    decode_position, decode_term, encode_base, encode_hard_state, encode_position, entry_key, key_index, run_key,
 };
 use crate::log::window::Window;
 

@@ -14,8 +14,8 @@ use raftgrid_raft_driver::{Entry, HardState, Index, LogBatch, LogError, LogReadE
 use crate::disk::Batch;
 use crate::limits::{ENTRY_OVERHEAD_BYTES, LOG_CACHE_BYTES_MAX, LOG_CACHE_ENTRIES_MAX};
 use crate::log::records::{
-    encode_base, encode_entry, encode_hard_state, encode_position, encode_term, entry_key, run_key, Base, BASE,
-    ENTRY_END, HARD_STATE, RUN_END, TRUNCATED,
+    BASE, Base, ENTRY_END, HARD_STATE, RUN_END, TRUNCATED, encode_base, encode_entry, encode_hard_state,
+    encode_position, encode_term, entry_key, run_key,
 };
 
 /// Returns the bytes that an entry counts when a reply is limited in size.

@@ -4,12 +4,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::common::{
-    advance, append, apply_to, bootstrap, join, voters, watermark_of, Machine, RocksMachine, SimMachine,
+    Machine, RocksMachine, SimMachine, advance, append, apply_to, bootstrap, join, voters, watermark_of,
 };
 use raftgrid_raft_driver::{HardState, LogBatch, LogReader, LogStore, SnapshotAnswer, Syncer};
 use raftgrid_state_machine::{Rows, Table};
 use raftgrid_store::disk::{Batch, LogDb};
-use raftgrid_store::{recover, BootMode, Disk, PeerStoreStatus, Recovery, Store, StoreError, LOST_LOG};
+use raftgrid_store::{BootMode, Disk, LOST_LOG, PeerStoreStatus, Recovery, Store, StoreError, recover};
 
 fn bootstrap_writes_the_base<M: Machine>() {
     let machine = M::new();
@@ -176,8 +176,11 @@ fn tables_older_than_the_start_of_the_log_are_refused() {
     advance(&mut booted, 40, 2);
     // The driver compacts only after a flush.
     booted.log.compact(30).unwrap();
-    drop(booted);
-    assert!(matches!(machine.open(bootstrap(2, &[1, 2, 3])), Err(StoreError::Corrupt { .. })));
+    crate::common::sync(&booted, 41);
+    assert!(matches!(
+        machine.after_crash(crate::common::Crash::WorstPower).open(bootstrap(2, &[1, 2, 3])),
+        Err(StoreError::Corrupt { .. })
+    ));
 }
 
 /// Returns the newest write-ahead file of the log, which contains the entries.

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use crate::common::{bootstrap, Budget, FaultDisk, Machine, RocksMachine, SimMachine};
+use crate::common::{Budget, FaultDisk, Machine, RocksMachine, SimMachine, bootstrap};
 use bytes::Bytes;
 use raftgrid_proto::v1::{
     Assign, Assignment, Command, Command_oneof_kind as Kind, MemberRow, PutMember, RegisterNode, SubmitTask, TaskStatus,
@@ -14,7 +14,7 @@ use raftgrid_raft_driver::{Entry, EntryKind, HardState, LogBatch, LogReader, Log
 use raftgrid_state_machine::{apply, check_invariants, command, encode_batch, force_new_cluster, views};
 use raftgrid_store::limits::{BASE_EPOCH_UNIX_S, BASE_GAP};
 use raftgrid_store::{
-    new_cluster_id, recover, restore, BootMode, Booted, Disk, Recovery, Restoration, RestoreFile, Store, StoreError,
+    BootMode, Booted, Disk, Recovery, Restoration, RestoreFile, Store, StoreError, new_cluster_id, recover, restore,
 };
 
 const PLENTY: i64 = 1 << 40;

@@ -2,8 +2,8 @@
 //! next boot must find the old log with the old tables, or the new log with the new tables.
 
 use crate::common::{
-    advance, append, bootstrap, donor, join, transfer, watermark_of, Budget, Crash, FaultDisk, Machine, RocksMachine,
-    SimMachine,
+    Budget, Crash, FaultDisk, Machine, RocksMachine, SimMachine, advance, append, bootstrap, donor, join, transfer,
+    watermark_of,
 };
 use raftgrid_raft_driver::{HardState, LogBatch, LogReader, LogStore, Snapshot, Syncer};
 use raftgrid_state_machine::{Rows, Table};

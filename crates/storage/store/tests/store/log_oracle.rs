@@ -4,11 +4,11 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 use protobuf::Message;
+use raft::GetEntriesContext;
 use raft::eraftpb;
 use raft::storage::{MemStorage, Storage};
-use raft::GetEntriesContext;
 
-use crate::common::{bootstrap, donor, transfer, watermark_of, Machine, RocksMachine, SimMachine};
+use crate::common::{Machine, RocksMachine, SimMachine, bootstrap, donor, transfer, watermark_of};
 use raftgrid_raft_driver::{
     Entry, EntryKind, HardState, Index, LogBatch, LogReadError, LogReader, LogStore, Snapshot, Syncer, Term,
 };

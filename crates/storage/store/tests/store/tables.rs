@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use crate::common::{
-    advance, append, apply_to, bootstrap, donor, put, transfer, voters, Budget, FaultDisk, Machine, RocksMachine,
-    SimMachine,
+    Budget, FaultDisk, Machine, RocksMachine, SimMachine, advance, append, apply_to, bootstrap, donor, put, transfer,
+    voters,
 };
 use raftgrid_raft_driver::{HardState, LogBatch, LogReader, LogStore, Snapshot, SnapshotAnswer};
 use raftgrid_state_machine::keys::ONLY;

@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 
 use crate::common::{
-    advance, bootstrap, donor, put, sync, transfer, Budget, FaultDisk, Machine, RocksMachine, SimMachine,
+    Budget, FaultDisk, Machine, RocksMachine, SimMachine, advance, bootstrap, donor, put, sync, transfer,
 };
 use raftgrid_raft_driver::{HardState, LogBatch, LogStore};
 use raftgrid_state_machine::{Change, Rows, Table};

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use anyhow::{bail, Context, Result};
+use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
-use super::{Tools, JOB, SHARDS};
+use super::{JOB, SHARDS, Tools};
 use crate::cluster::Cluster;
 
 /// The audited result of a run.

@@ -17,8 +17,8 @@ mod table;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use anyhow::{bail, Context, Result};
-use raftgrid_crashpoint::{Point, POINTS};
+use anyhow::{Context, Result, bail};
+use raftgrid_crashpoint::{POINTS, Point};
 
 use plan::Kind;
 use python::PythonPoint;

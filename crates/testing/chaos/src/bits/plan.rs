@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use raftgrid_crashpoint::{Owner, Point, POINTS};
+use raftgrid_crashpoint::{Owner, POINTS, Point};
 
 use super::python::PythonPoint;
 use crate::random::Rng;

@@ -8,13 +8,13 @@ use std::process::{Command, ExitStatus};
 use std::time::Instant;
 
 use anyhow::{Context, Result};
-use raftgrid_crashpoint::{last_words, Point, VARIABLE};
+use raftgrid_crashpoint::{Point, VARIABLE, last_words};
 
-use super::python;
 use super::Tools;
+use super::python;
 use crate::cluster::Cluster;
-use raftgrid_local_cluster::child::{wrapped, Child};
-use raftgrid_local_cluster::spec::{worker_arguments, PRESET};
+use raftgrid_local_cluster::child::{Child, wrapped};
+use raftgrid_local_cluster::spec::{PRESET, worker_arguments};
 
 const SIGKILL: i32 = 9;
 

@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{anyhow, bail, Context, Result};
+use anyhow::{Context, Result, anyhow, bail};
 use parking_lot::Mutex;
 use raftgrid_client::{Client, ClientConfig};
 use raftgrid_crashpoint::Point;
@@ -19,10 +19,10 @@ use raftgrid_rpc::methods::GET_JOB;
 use raftgrid_state_machine::CLUSTER_VERSION;
 
 use super::account::{self, Account};
-use super::plan::{reached, CrashSchedule, Kind, ReachedWhen};
+use super::plan::{CrashSchedule, Kind, ReachedWhen, reached};
 use super::processes::{ArmedPoint, ExitCause, Processes, Target};
 use super::python::{self, KillOrders, PythonPoint};
-use super::{Tools, JOB, SETTINGS};
+use super::{JOB, SETTINGS, Tools};
 use crate::cluster::{Cluster, Program};
 use crate::limits::{CHECK_PAUSE, JOB_STATE_TIMEOUT, REARM_ROUNDS, RESTART_PAUSE_MS_MAX, RUN_TIMEOUT, STOPPED_ROUNDS};
 
@@ -280,10 +280,10 @@ impl Run<'_> {
 
     /// Kills a process. Counts the kill unless the process had just reached its crash point.
     fn kill(&mut self, target: Target, kind: Kind) -> Result<()> {
-        if let Some(end) = self.processes.kill(target) {
-            if self.record_exit(target, end)? {
-                *self.kills.entry(kind).or_default() += 1;
-            }
+        if let Some(end) = self.processes.kill(target)
+            && self.record_exit(target, end)?
+        {
+            *self.kills.entry(kind).or_default() += 1;
         }
         Ok(())
     }
@@ -355,11 +355,14 @@ impl Run<'_> {
             self.processes.runs(target)
                 && self.processes.armed(target).is_some_and(|arm| reached(arm.point).0 == ReachedWhen::AfterOutage)
         });
-        if wanted && !returned && committed >= 2 && committed + STOPPED_ROUNDS < self.rounds {
-            if let Some(at) = self.random_follower() {
-                self.kill(Target::Replica(at), Kind::Follower)?;
-                self.stopped_replica = Some((at, committed + STOPPED_ROUNDS));
-            }
+        if wanted
+            && !returned
+            && committed >= 2
+            && committed + STOPPED_ROUNDS < self.rounds
+            && let Some(at) = self.random_follower()
+        {
+            self.kill(Target::Replica(at), Kind::Follower)?;
+            self.stopped_replica = Some((at, committed + STOPPED_ROUNDS));
         }
         Ok(())
     }

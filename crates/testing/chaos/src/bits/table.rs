@@ -1,12 +1,12 @@
 //! Formats the tables that are printed at the end, and a line for each run.
 
-use comfy_table::{presets::UTF8_HORIZONTAL_ONLY, Table};
+use comfy_table::{Table, presets::UTF8_HORIZONTAL_ONLY};
 use raftgrid_crashpoint::POINTS;
 
+use super::Tally;
 use super::plan::{CrashSchedule, Kind};
 use super::python::PythonPoint;
 use super::run::Outcome;
-use super::Tally;
 
 /// Number of characters of a digest in the table.
 const DIGEST_SHOWN: usize = 16;

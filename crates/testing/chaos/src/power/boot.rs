@@ -5,8 +5,8 @@
 
 use std::path::Path;
 
-use anyhow::{bail, Context, Result};
-use raftgrid_proto::v1::{CommandBatch, Command_oneof_kind};
+use anyhow::{Context, Result, bail};
+use raftgrid_proto::v1::{Command_oneof_kind, CommandBatch};
 use raftgrid_raft_driver::pack::unpack;
 use raftgrid_raft_driver::{LogReader, LogStore};
 use raftgrid_state_machine::views;
@@ -14,7 +14,7 @@ use raftgrid_store::{BootMode, Store};
 use raftgrid_store_rocks::RocksDisk;
 
 use crate::calls::tag_in;
-use crate::power::files::{Image, BALLAST};
+use crate::power::files::{BALLAST, Image};
 
 /// Maximum size of the entries that are read at once.
 const READ_BYTES: u64 = 1 << 20;

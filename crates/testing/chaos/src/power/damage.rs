@@ -5,10 +5,10 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
+use crate::power::BootResults;
 use crate::power::boot::{boot, temporary_dir, write_image};
 use crate::power::files::Image;
 use crate::power::record::Recording;
-use crate::power::BootResults;
 use crate::random::Rng;
 
 /// Number of bytes by which the log's files are truncated, one after another.

@@ -5,11 +5,11 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use crate::power::boot::{boot, temporary_dir, write_image, Ack, BootOutcome};
+use crate::power::BootResults;
+use crate::power::boot::{Ack, BootOutcome, boot, temporary_dir, write_image};
 use crate::power::files::{Files, Survival};
 use crate::power::record::Recording;
 use crate::power::trace::Call;
-use crate::power::BootResults;
 use crate::random::Rng;
 
 /// Cuts the power at `points` random points, each with all kinds of surviving changes. Writes the

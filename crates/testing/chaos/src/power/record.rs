@@ -7,16 +7,16 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{bail, Context, Result};
+use anyhow::{Context, Result, bail};
 use parking_lot::Mutex;
 use raftgrid_client::request_id;
 use raftgrid_proto::v1::{SnapshotRequest, SubmitTaskRequest};
 use raftgrid_rpc::methods::{CLUSTER_SNAPSHOT, SUBMIT_TASK};
 use rustix::process::Signal;
 
-use crate::calls::{unplaceable_spec, Caller, Endpoints, WriteOutcome};
-use crate::cluster::{wait_for, Cluster};
-use crate::power::boot::{read_image, Ack};
+use crate::calls::{Caller, Endpoints, WriteOutcome, unplaceable_spec};
+use crate::cluster::{Cluster, wait_for};
+use crate::power::boot::{Ack, read_image};
 use crate::power::files::{Files, Image};
 use crate::power::trace::{self, Event};
 use crate::random::Rng;

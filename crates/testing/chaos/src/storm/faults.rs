@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use rustix::process::Signal;
 
+use super::Storm;
 use super::ledger::Ack;
 use super::schedule::{Fault, Kind, Schedule};
-use super::Storm;
 use crate::bits::processes::{Processes, Target};
 use crate::bits::python;
 use crate::cluster::Cluster;
@@ -103,12 +103,13 @@ impl<'a> Faults<'a> {
         if fault.at <= started.elapsed() && self.inject(fault, processes)? {
             self.schedule.advance();
         }
-        if self.next_leader_kill <= started.elapsed() && cluster.running().len() == cluster.replicas.len() {
-            if let Some(leader) = cluster.leader() {
-                restart(processes, Target::Replica(leader));
-                self.next_leader_kill += self.leader_interval;
-                self.record(Kind::KillLeader, leader, Duration::ZERO);
-            }
+        if self.next_leader_kill <= started.elapsed()
+            && cluster.running().len() == cluster.replicas.len()
+            && let Some(leader) = cluster.leader()
+        {
+            restart(processes, Target::Replica(leader));
+            self.next_leader_kill += self.leader_interval;
+            self.record(Kind::KillLeader, leader, Duration::ZERO);
         }
         Ok(())
     }

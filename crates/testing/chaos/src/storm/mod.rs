@@ -13,14 +13,14 @@ mod schedule;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use raftgrid_base::hex;
 
 use crate::bits::Tools;
 use crate::limits::{STORM_TRAINERS_MAX, VIOLATIONS_SHOWN};
 use crate::netns::Net;
 use faults::Faults;
-use run::{run, StormOptions};
+use run::{StormOptions, run};
 
 const JOB: &str = "storm";
 /// The model doesn't depend on the number of trainers, and few of them start faster.

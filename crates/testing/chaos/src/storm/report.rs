@@ -1,12 +1,12 @@
 //! Formats the figures of a storm beside their targets. They don't decide the verdict.
 
-use comfy_table::{presets::UTF8_HORIZONTAL_ONLY, Table};
+use comfy_table::{Table, presets::UTF8_HORIZONTAL_ONLY};
 use raftgrid_proto::v1::RoundSummary;
 
+use super::Storm;
 use super::faults::{Hit, Tally};
 use super::run::Outcome;
 use super::schedule::Kind;
-use super::Storm;
 use crate::limits::{STORM_AFTERMATH_MS, STORM_PAUSES_SHOWN};
 use crate::report::quantile;
 

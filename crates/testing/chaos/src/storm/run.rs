@@ -7,18 +7,18 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use anyhow::{anyhow, bail, ensure, Context, Result};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use raftgrid_client::{Client, ClientConfig};
 use raftgrid_proto::v1::{JobPhase, RoundSummary};
 use raftgrid_state_machine::CLUSTER_VERSION;
 
+use super::JOB;
 use super::faults::Faults;
 use super::ledger::{Ack, AcksFile, Ledger};
-use super::JOB;
+use crate::bits::Tools;
 use crate::bits::processes::{Processes, Target};
 use crate::bits::run::submit;
-use crate::bits::Tools;
-use crate::cluster::{wait_for, Cluster};
+use crate::cluster::{Cluster, wait_for};
 use crate::limits::{RUN_TIMEOUT, STORM_AUDIT_ROUNDS, STORM_CHECK_PAUSE, STORM_WATCH_PAUSE};
 use crate::netns::Net;
 
@@ -159,10 +159,10 @@ fn watch(client: &Client, stop: &AtomicBool) -> Result<Ledger> {
         if job.rounds_committed > committed {
             (committed, since) = (job.rounds_committed, Instant::now());
         }
-        if is_done || committed >= ledger.audit.rounds_committed + STORM_AUDIT_ROUNDS {
-            if let Ok(audit) = client.audit_job(JOB, true) {
-                ledger.add(audit);
-            }
+        if (is_done || committed >= ledger.audit.rounds_committed + STORM_AUDIT_ROUNDS)
+            && let Ok(audit) = client.audit_job(JOB, true)
+        {
+            ledger.add(audit);
         }
     }
     Ok(ledger)

@@ -110,6 +110,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "chaos",
         &[
+            "os",
             "proto",
             "rpc",
             "client",
@@ -122,7 +123,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "local-cluster",
         ],
     ),
-    ("terminal", &["client"]),
+    ("terminal", &["client", "os"]),
     (
         "commands",
         &[
@@ -162,7 +163,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "terminal",
         ],
     ),
-    ("fake-replica", &["proto", "rpc", "api", "replica", "state-machine"]),
+    ("fake-replica", &["os", "proto", "rpc", "api", "replica", "state-machine"]),
     // Calls each reader of outside bytes.
     (
         "fuzz",
@@ -262,10 +263,10 @@ fn breaches_of_crate(name: &str, dependencies: &[String], ours: &[&str]) -> Vec<
             }
             continue;
         }
-        if let Some((_, only)) = ONLY_HERE.iter().find(|(library, _)| library == dependency) {
-            if !only.contains(&krate) {
-                breaches.push(format!("{name} must not know {dependency}: only {only:?} may"));
-            }
+        if let Some((_, only)) = ONLY_HERE.iter().find(|(library, _)| library == dependency)
+            && !only.contains(&krate)
+        {
+            breaches.push(format!("{name} must not know {dependency}: only {only:?} may"));
         }
         let extra = PURE_EXTRA.iter().any(|(of, list)| *of == krate && list.contains(&dependency.as_str()));
         if pure && !extra && !PURE_LIBRARIES.contains(&dependency.as_str()) {

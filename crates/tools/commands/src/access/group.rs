@@ -5,7 +5,7 @@ use raftgrid_config::size;
 use raftgrid_proto::v1::{GroupInfo, GroupResources};
 use raftgrid_terminal::failure::Result;
 use raftgrid_terminal::interrupt::exit_on_interrupt;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use structopt::StructOpt;
 
 use crate::context::Context;

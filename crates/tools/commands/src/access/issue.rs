@@ -16,8 +16,8 @@ use raftgrid_rpc::tls::{CertificateError, Fingerprint};
 use raftgrid_rpc::token::Token;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
-use raftgrid_terminal::output::{line, Output};
-use serde_json::{json, Value};
+use raftgrid_terminal::output::{Output, line};
+use serde_json::{Value, json};
 use structopt::StructOpt;
 
 use super::token::{expiry, token_json};

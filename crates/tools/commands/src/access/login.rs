@@ -13,12 +13,12 @@ use raftgrid_rpc::rule::role_name;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
 use raftgrid_terminal::output::word;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use structopt::StructOpt;
 
 use super::lookup;
 use super::token::expiry;
-use crate::context::{connect, Context};
+use crate::context::{Context, connect};
 
 #[derive(Debug, StructOpt)]
 pub struct Login {

@@ -10,7 +10,7 @@ use raftgrid_rpc::rule::role_name;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
 use raftgrid_terminal::output::ago;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use structopt::StructOpt;
 
 use crate::context::Context;

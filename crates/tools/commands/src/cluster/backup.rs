@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use age::Identity;
-use raftgrid_backup::{keys, Manifest, NewCluster, RestoredCluster, Schedule, Scratch, Target};
+use raftgrid_backup::{Manifest, NewCluster, RestoredCluster, Schedule, Scratch, Target, keys};
 use raftgrid_base::hex;
 use raftgrid_config::duration;
 use raftgrid_proto::v1::MemberRow;

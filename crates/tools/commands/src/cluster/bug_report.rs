@@ -16,10 +16,10 @@ use raftgrid_rpc::methods as rpc;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
 use raftgrid_terminal::output::word;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use super::member::member_json;
-use super::survey::{self, read_pages, Answer, List, Reader};
+use super::survey::{self, Answer, List, Reader, read_pages};
 use super::{checks, state_json};
 use crate::context::Context;
 use raftgrid_backup::now_unix_s;

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use raftgrid_proto::v1::{Eligibility, Member, Node, NodeStatus, StateResponse};
 
-use super::{judge, Status};
+use super::{Status, judge};
 use crate::cluster::survey::{List, Metrics, NoAnswer, Replica, Survey};
 
 const METRICS: [(&str, f64); 6] = [

@@ -4,7 +4,7 @@ use raftgrid_proto::v1::{BarrierRequest, SetTimeRequest, StatsRequest, VerifyLea
 use raftgrid_rpc::methods as rpc;
 use raftgrid_terminal::failure::Result;
 use raftgrid_terminal::interrupt::exit_on_interrupt;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use structopt::StructOpt;
 
 use crate::context::Context;

@@ -18,7 +18,7 @@ use raftgrid_proto::v1::{LeaderRequest, LeadershipTransferRequest, SnapshotReque
 use raftgrid_rpc::methods as rpc;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use structopt::StructOpt;
 
 use crate::access::issue::{self, Destination};

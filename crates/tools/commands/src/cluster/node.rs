@@ -8,8 +8,8 @@ use raftgrid_config::duration;
 use raftgrid_proto::v1::{Eligibility, ListTasksRequest, Node as NodeMessage, TaskStatus};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
-use raftgrid_terminal::output::{ago, line, word, Output};
-use serde_json::{json, Value};
+use raftgrid_terminal::output::{Output, ago, line, word};
+use serde_json::{Value, json};
 use structopt::StructOpt;
 
 use crate::access::issue::{self, Invite};

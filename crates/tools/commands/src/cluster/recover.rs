@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 
 use raftgrid_fragments::coding::CODE_PLAIN_COPIES;
-use raftgrid_fragments::{file_number, FragmentStore};
-use raftgrid_store::{recover, CommittedArtifact, Recovered, Recovery, StoreError};
+use raftgrid_fragments::{FragmentStore, file_number};
+use raftgrid_store::{CommittedArtifact, Recovered, Recovery, StoreError, recover};
 use raftgrid_store_rocks::RocksDisk;
 use raftgrid_terminal::failure::{Failure, Result};
 use serde_json::json;

@@ -12,7 +12,7 @@ use raftgrid_proto::v1::{
     VerifyLeaderRequest, WhoamiRequest,
 };
 use raftgrid_rpc::methods::{self as rpc, Rpc};
-use raftgrid_rpc::rule::{role_name, Need};
+use raftgrid_rpc::rule::{Need, role_name};
 use raftgrid_terminal::failure::Failure;
 
 use crate::context::Context;

@@ -10,8 +10,8 @@ use raftgrid_proto::v1::{ArtifactInfo, ArtifactUsage, Job, ListArtifactsRequest,
 use raftgrid_rpc::methods::{LIST_ARTIFACTS, STAT_ARTIFACT};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
-use raftgrid_terminal::output::{thousands, Progress};
-use serde_json::{json, Value};
+use raftgrid_terminal::output::{Progress, thousands};
+use serde_json::{Value, json};
 use structopt::StructOpt;
 
 use crate::context::Context;

@@ -9,7 +9,7 @@ use raftgrid_proto::v1::KeyValue;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
 use raftgrid_terminal::output::{line, raw};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use structopt::StructOpt;
 
 use crate::context::Context;

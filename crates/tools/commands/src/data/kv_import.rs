@@ -6,9 +6,9 @@ use std::path::Path;
 
 use protobuf::CodedInputStream;
 use raftgrid_client::Client;
+use raftgrid_proto::KV_SNAPSHOT_MAGIC;
 use raftgrid_proto::etcd::{KeyValue, PutRequest, TxnRequest};
 use raftgrid_proto::limits::{ETCD_VALUES_BYTES_MAX, KV_INLINE_BYTES_MAX};
-use raftgrid_proto::KV_SNAPSHOT_MAGIC;
 use raftgrid_rpc::methods::ETCD_TXN;
 use raftgrid_state_machine::limits::KV_OPERATIONS_MAX;
 use raftgrid_terminal::failure::{Failure, Result};

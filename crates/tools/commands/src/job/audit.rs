@@ -7,8 +7,8 @@ use raftgrid_base::hex;
 use raftgrid_client::Client;
 use raftgrid_proto::v1::Contribution;
 use raftgrid_terminal::failure::{Failure, Result};
-use raftgrid_terminal::output::{line, Output};
-use serde_json::{json, Value};
+use raftgrid_terminal::output::{Output, line};
+use serde_json::{Value, json};
 use structopt::StructOpt;
 
 use crate::context::Context;

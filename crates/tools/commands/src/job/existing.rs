@@ -68,11 +68,7 @@ pub(super) fn named(mut names: Vec<String>) -> String {
     if more > 0 {
         names.push(format!("{more} more"));
     }
-    if names.is_empty() {
-        String::new()
-    } else {
-        format!(" ({})", names.join(", "))
-    }
+    if names.is_empty() { String::new() } else { format!(" ({})", names.join(", ")) }
 }
 
 /// Returns nothing if the old files can't be read, because they may be deleted.

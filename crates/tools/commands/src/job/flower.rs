@@ -8,7 +8,7 @@ use raftgrid_client::Client;
 use raftgrid_proto::v1::LogChunk;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
-use raftgrid_terminal::output::{raw, Output};
+use raftgrid_terminal::output::{Output, raw};
 use serde_json::json;
 use structopt::StructOpt;
 

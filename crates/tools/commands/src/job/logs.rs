@@ -7,7 +7,7 @@ use std::time::Duration;
 use raftgrid_client::Client;
 use raftgrid_proto::v1::{Job, JobPhase, ListTasksRequest, Task};
 use raftgrid_terminal::failure::{Failure, Result};
-use raftgrid_terminal::output::{line, Output};
+use raftgrid_terminal::output::{Output, line};
 use serde_json::json;
 
 use crate::context::Context;

@@ -21,8 +21,8 @@ use raftgrid_client::{Client, ClientError};
 use raftgrid_proto::v1::{GetJobResponse, Job as JobMessage};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
-use raftgrid_terminal::output::{ago, json_or_text, line, word, Output};
-use serde_json::{json, Value};
+use raftgrid_terminal::output::{Output, ago, json_or_text, line, word};
+use serde_json::{Value, json};
 use structopt::StructOpt;
 
 use crate::context::Context;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use raftgrid_plots::{draw, Curve, Curves, Form, PANELS_MAX};
+use raftgrid_plots::{Curve, Curves, Form, PANELS_MAX, draw};
 use raftgrid_terminal::failure::{Failure, Result};
 use serde_json::json;
 use structopt::StructOpt;

@@ -1,8 +1,8 @@
 //! Follows a job: one line for each committed round, with the leader and the time that the round
 //! took.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use raftgrid_client::Client;
 use raftgrid_proto::v1::{Job, JobPhase, RoundSummary, Task, TaskStatus, WatchJobResponse};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::{line, thousands, word};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use super::drawing::Drawing;
 use super::waiting::WaitingReasons;

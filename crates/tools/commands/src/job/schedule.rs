@@ -4,10 +4,10 @@ use raftgrid_proto::v1::Schedule as ScheduleMessage;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
 use raftgrid_terminal::output::{ago, word};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use structopt::StructOpt;
 
-use super::submit::{add_bundle, FileArgs};
+use super::submit::{FileArgs, add_bundle};
 use crate::context::Context;
 use raftgrid_job_files::JobFile;
 
@@ -135,11 +135,7 @@ fn next(schedule: &ScheduleMessage) -> String {
 }
 
 fn state(schedule: &ScheduleMessage) -> &'static str {
-    if schedule.get_paused() {
-        "paused"
-    } else {
-        "active"
-    }
+    if schedule.get_paused() { "paused" } else { "active" }
 }
 
 const HEADERS: &[&str] = &["schedule", "cron", "zone", "state", "next run", "fired", "skipped", "last run"];

@@ -12,8 +12,8 @@ use structopt::StructOpt;
 use super::existing;
 use super::upload::{describe, upload};
 use crate::context::Context;
-use raftgrid_job_files::bundle::{self, Bundle};
 use raftgrid_job_files::JobFile;
+use raftgrid_job_files::bundle::{self, Bundle};
 
 // Flattened into job submit, schedule apply and apply; see `context::Global`.
 #[derive(Clone, Debug, StructOpt)]
@@ -141,16 +141,16 @@ fn submit_or_explain(client: &Client, spec: JobSpec, bundle: Option<&Bundle>) ->
 fn read(args: &Submit) -> Result<JobFile> {
     let mut file = match (args.file.path(), &args.job_type) {
         (Some(_), Some(_)) => {
-            return Err(Failure::usage("a job file and --type exclude each other", "gridctl job submit FILE.toml"))
+            return Err(Failure::usage("a job file and --type exclude each other", "gridctl job submit FILE.toml"));
         }
         (Some(_), None) if !args.words.is_empty() => {
             return Err(Failure::usage(
                 "a job file and words after -- exclude each other",
                 "--set command.argv='[\"program\"]'",
-            ))
+            ));
         }
         (Some(_), None) if args.folder.is_some() => {
-            return Err(Failure::usage("a job file and --folder exclude each other", "folder = \"DIR\" in the file"))
+            return Err(Failure::usage("a job file and --folder exclude each other", "folder = \"DIR\" in the file"));
         }
         (Some(_), None) => args.file.read()?,
         (None, Some(job_type)) => {

@@ -13,7 +13,7 @@ use raftgrid_terminal::output::Output;
 use serde_json::json;
 use structopt::StructOpt;
 
-use super::round_rules::{put_rules, RoundRules};
+use super::round_rules::{RoundRules, put_rules};
 use super::rounds;
 use super::submit::submit_spec;
 use super::upload::{describe, upload};

@@ -1,14 +1,14 @@
 //! Says on standard error what a job or task waits for, while a command waits for it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use raftgrid_client::Client;
 use raftgrid_proto::v1::{GetJobResponse, JobPhase, NodeStatus, OpenRound, StateResponse, TaskStatus};
-use raftgrid_terminal::output::{ago, word, Output};
+use raftgrid_terminal::output::{Output, ago, word};
 
 /// Time between two looks. Most jobs start earlier than the first.
 const INTERVAL: Duration = Duration::from_secs(4);
@@ -38,10 +38,10 @@ impl WaitingReasons {
     pub(crate) fn for_task(client: Client, id: String, output: Output) -> Self {
         let mut told = String::new();
         Self::repeat(move || {
-            if client.get_task(&id).is_ok_and(|task| task.get_status() == TaskStatus::PENDING) {
-                if let Some(reason) = if_new(&mut told, task_reason(&client, &id)) {
-                    output.note(reason);
-                }
+            if client.get_task(&id).is_ok_and(|task| task.get_status() == TaskStatus::PENDING)
+                && let Some(reason) = if_new(&mut told, task_reason(&client, &id))
+            {
+                output.note(reason);
             }
         })
     }

@@ -8,10 +8,10 @@ use raftgrid_local_cluster::limits::PROBE_PAUSE;
 use raftgrid_local_cluster::process::{family, reap_children};
 use raftgrid_local_cluster::state::absolute;
 use raftgrid_local_cluster::state::{DevState, Kind, Lock, Node};
-use raftgrid_local_cluster::stop::{asker, kill, leader, restart, stop_all, Killed};
+use raftgrid_local_cluster::stop::{Killed, asker, kill, leader, restart, stop_all};
 use raftgrid_terminal::failure::{Failure, Result};
-use raftgrid_terminal::interrupt::{exit_on_interrupt, Interrupt};
-use raftgrid_terminal::output::{line, thousands, Output};
+use raftgrid_terminal::interrupt::{Interrupt, exit_on_interrupt};
+use raftgrid_terminal::output::{Output, line, thousands};
 use serde_json::json;
 use structopt::StructOpt;
 

@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use raftgrid_simulator::{nodes_of, run_many, Many, Options, Report};
+use raftgrid_simulator::{Many, Options, Report, nodes_of, run_many};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output;
 use structopt::StructOpt;

@@ -14,10 +14,10 @@ use raftgrid_proto::v1::{
 use raftgrid_rpc::methods::RETRY_TASK;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
-use raftgrid_terminal::output::{ago, line, raw, word, Output};
-use serde_json::{json, Value};
-use structopt::clap::AppSettings;
+use raftgrid_terminal::output::{Output, ago, line, raw, word};
+use serde_json::{Value, json};
 use structopt::StructOpt;
+use structopt::clap::AppSettings;
 
 use crate::context::Context;
 use crate::job::waiting;

@@ -6,10 +6,10 @@ use indicatif::HumanBytes;
 use raftgrid_proto::v1::Queue as QueueMessage;
 use raftgrid_terminal::failure::{Failure, Refusal, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use structopt::StructOpt;
 
-use super::resources::{cores, Resources};
+use super::resources::{Resources, cores};
 use crate::context::Context;
 
 #[derive(Debug, StructOpt)]

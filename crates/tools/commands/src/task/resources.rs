@@ -1,6 +1,6 @@
 //! The flags for cores, memory, GPUs and slots. A task reserves them; a queue limits them.
 
-use raftgrid_config::{size, InvalidValue};
+use raftgrid_config::{InvalidValue, size};
 use raftgrid_proto::v1::Resources as ResourcesMessage;
 use structopt::StructOpt;
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 use raftgrid_client::Client;
 use raftgrid_proto::v1::{GangSpec, JobSpec, SubmitJobRequest, SubmitTaskRequest, Task, TaskSpec, TaskStatus};
 use raftgrid_rpc::methods::SUBMIT_JOB;
-use raftgrid_terminal::failure::{Failure, Result, FAILED};
-use raftgrid_terminal::output::{ago, json_or_text, line, Output};
-use serde_json::{json, Value};
+use raftgrid_terminal::failure::{FAILED, Failure, Result};
+use raftgrid_terminal::output::{Output, ago, json_or_text, line};
+use serde_json::{Value, json};
 use structopt::StructOpt;
 
 use super::placement::Placement;

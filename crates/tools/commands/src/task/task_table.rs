@@ -4,7 +4,7 @@ use raftgrid_client::Client;
 use raftgrid_proto::v1::{ListTasksRequest, Task};
 use raftgrid_terminal::failure::Result;
 use raftgrid_terminal::output::{ago, json_or_text, word};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 /// Tasks in one answer of the cluster.
 const PAGE_TASKS: i32 = 1_000;

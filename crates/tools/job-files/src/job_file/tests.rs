@@ -133,7 +133,9 @@ fn scripts_are_found_beside_the_file_and_travel_from_one_folder() {
     let file = parsed("name = \"a\"\ntype = \"python\"\npython.script = \"code/a.py\"\npython.config.lr = 0.1\n");
     assert_eq!(file.scripts, [PathBuf::from("/jobs/code/a.py")]);
     assert_eq!(json_of(&file.spec.task_data), json!({"script": "a.py", "config": {"lr": 0.1}}));
-    let line = wrong("type = \"dag\"\n[dag.a]\ntype=\"python\"\npython.script=\"a.py\"\n[dag.b]\ntype=\"python\"\npython.script=\"x/b.py\"\n");
+    let line = wrong(
+        "type = \"dag\"\n[dag.a]\ntype=\"python\"\npython.script=\"a.py\"\n[dag.b]\ntype=\"python\"\npython.script=\"x/b.py\"\n",
+    );
     assert!(line.contains("dag.b.python.script is in another folder"), "{line}");
 }
 

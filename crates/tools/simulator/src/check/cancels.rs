@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use raftgrid_proto::v1::{Phase, TaskStatus};
-use raftgrid_state_machine::{views, Rows, RowsError};
+use raftgrid_state_machine::{Rows, RowsError, views};
 
 /// Returns a violation for each cancelled task that is not in `requested`. The tasks of a job are
 /// cancelled when it ends, and the next run of a schedule may replace a task. So those don't count.

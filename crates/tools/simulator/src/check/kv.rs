@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_controllers::limits::KV_HISTORY_MS_DEFAULT;
 use raftgrid_proto::etcd::KeyValue;
-use raftgrid_state_machine::{views, Rows, RowsError};
+use raftgrid_state_machine::{Rows, RowsError, views};
 
 use crate::check::violation::Violation;
-use crate::kv::{Change, Key, KeyRange, Txn, FIRST_REVISION};
+use crate::kv::{Change, FIRST_REVISION, Key, KeyRange, Txn};
 
 const MILLION: u64 = 1_000_000;
 /// Replicas round their clocks down to milliseconds.
@@ -270,16 +270,12 @@ fn holds(txn: &Txn, state: &State) -> bool {
 }
 
 fn require(condition: bool, violation: impl FnOnce() -> String) -> Result<(), Violation> {
-    if condition {
-        Ok(())
-    } else {
-        Err(Violation(violation()))
-    }
+    if condition { Ok(()) } else { Err(Violation(violation())) }
 }
 
 #[cfg(test)]
 mod tests {
-    use raftgrid_state_machine::{apply, command, encode_batch, KvWrite, MemRows};
+    use raftgrid_state_machine::{KvWrite, MemRows, apply, command, encode_batch};
 
     use super::*;
 

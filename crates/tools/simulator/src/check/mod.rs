@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftgrid_raft_driver::{NodeId, Role, Status, Term};
 use raftgrid_state_machine::RowsError;
 
-use crate::linearizability::{check_positions, check_tasks, search, History, TaskEvent};
+use crate::linearizability::{History, TaskEvent, check_positions, check_tasks, search};
 
 /// Turns rows that can't be read into a violation.
 pub fn violations_or_error(result: Result<Vec<String>, RowsError>) -> Vec<String> {

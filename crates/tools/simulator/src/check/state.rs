@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use raftgrid_controllers::START_TIMEOUT_PASSED;
 use raftgrid_proto::v1::TaskStatus;
 use raftgrid_raft_driver::{Index, NodeId};
-use raftgrid_state_machine::{check_invariants, views, Rows, RowsError};
+use raftgrid_state_machine::{Rows, RowsError, check_invariants, views};
 
 use crate::check::violation::Violation;
 

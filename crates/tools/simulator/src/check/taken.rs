@@ -1,7 +1,7 @@
 //! Checks that acknowledged jobs, schedules, dependent tasks and artifacts exist at the end of a run.
 
 use raftgrid_proto::v1::{Command, Command_oneof_kind as Kind};
-use raftgrid_state_machine::{views, Rows, RowsError};
+use raftgrid_state_machine::{Rows, RowsError, views};
 
 /// Something that the cluster accepted, by its id.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use raftgrid_proto::v1::{JobPhase, JobRow, Phase, TaskRow, TaskStatus};
-use raftgrid_state_machine::{views, Position, Rows, RowsError};
+use raftgrid_state_machine::{Position, Rows, RowsError, views};
 
 use crate::check::ticks;
 

@@ -5,7 +5,7 @@
 //! due every minute and never change.
 
 use raftgrid_proto::v1::Schedule;
-use raftgrid_state_machine::{views, Rows, RowsError};
+use raftgrid_state_machine::{Rows, RowsError, views};
 
 use crate::check::violations_or_error;
 

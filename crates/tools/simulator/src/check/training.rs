@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_proto::v1::{Ack, AuditJobResponse, JobPhase, JobRow};
-use raftgrid_state_machine::{views, Rows, RowsError};
+use raftgrid_state_machine::{Rows, RowsError, views};
 
 use crate::train_scenario::{Expected, TrainScenario};
 use crate::trainer::Push;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::medium::{read_rows, Medium, SimDisk, ROOT};
-use super::node::{apply_name, overwrite, Db, Dir, File, Ino, Inode, SECTOR_BYTES};
+use super::medium::{Medium, ROOT, SimDisk, read_rows};
+use super::node::{Db, Dir, File, Ino, Inode, SECTOR_BYTES, apply_name, overwrite};
 use crate::rng::Rng;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use raftgrid_fragments::medium::{Medium, MediumFile};
 use raftgrid_store::{DiskError, DiskErrorKind};
 
 use super::medium::SimDisk;
-use super::node::{failed, File, Ino, Inode};
+use super::node::{File, Ino, Inode, failed};
 
 fn io(error: DiskError) -> Error {
     let kind = match error.kind {

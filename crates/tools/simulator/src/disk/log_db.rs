@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use raftgrid_store::disk::{Batch, DbRead, Direction, DiskResult, LogDb, Visit};
 use raftgrid_store::DiskErrorKind;
+use raftgrid_store::disk::{Batch, DbRead, Direction, DiskResult, LogDb, Visit};
 
 use super::medium::{Medium, SimDisk};
-use super::node::{failed, Db, Ino, LogRows, Rows};
+use super::node::{Db, Ino, LogRows, Rows, failed};
 
 /// An open log database.
 pub struct SimLog {
@@ -30,10 +30,10 @@ impl SimLog {
 
 impl Drop for SimLog {
     fn drop(&mut self) {
-        if let Ok(mut medium) = self.disk.live("close", &self.path) {
-            if let Some(Db::Log(rows)) = medium.db(self.ino) {
-                rows.open = false;
-            }
+        if let Ok(mut medium) = self.disk.live("close", &self.path)
+            && let Some(Db::Log(rows)) = medium.db(self.ino)
+        {
+            rows.open = false;
         }
     }
 }

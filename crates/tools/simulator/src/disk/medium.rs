@@ -10,7 +10,7 @@ use raftgrid_store::{Disk, DiskErrorKind};
 
 use super::image::{self, CorruptImage};
 use super::log_db::SimLog;
-use super::node::{failed, Db, Dir, Ino, Inode, LogRows, Rows, StateRows};
+use super::node::{Db, Dir, Ino, Inode, LogRows, Rows, StateRows, failed};
 use super::state_db::SimState;
 use crate::rng::Rng;
 

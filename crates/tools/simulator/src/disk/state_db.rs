@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use raftgrid_store::disk::{Batch, DbRead, Direction, DiskResult, StateDb, Visit};
 use raftgrid_store::DiskErrorKind;
+use raftgrid_store::disk::{Batch, DbRead, Direction, DiskResult, StateDb, Visit};
 
 use super::image;
 use super::log_db::walk;
 use super::medium::{Medium, SimDisk};
-use super::node::{failed, Db, Ino, Rows, StateRows};
+use super::node::{Db, Ino, Rows, StateRows, failed};
 
 /// An open state-table database.
 pub struct SimState {
@@ -38,10 +38,10 @@ impl SimState {
 
 impl Drop for SimState {
     fn drop(&mut self) {
-        if let Ok(mut medium) = self.disk.live("close", &self.path) {
-            if let Some(Db::State(rows)) = medium.db(self.ino) {
-                rows.open = false;
-            }
+        if let Ok(mut medium) = self.disk.live("close", &self.path)
+            && let Some(Db::State(rows)) = medium.db(self.ino)
+        {
+            rows.open = false;
         }
     }
 }

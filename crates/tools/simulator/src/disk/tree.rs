@@ -7,7 +7,7 @@ use raftgrid_store::{DiskError, DiskErrorKind};
 
 use super::image::CURRENT;
 use super::medium::{Medium, ROOT};
-use super::node::{failed, Db, Dir, File, Ino, Inode, NameOp};
+use super::node::{Db, Dir, File, Ino, Inode, NameOp, failed};
 
 fn missing(action: &'static str, path: &Path) -> DiskError {
     failed(DiskErrorKind::Missing, action, path, "not found")

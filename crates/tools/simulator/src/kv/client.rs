@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use protobuf::Message;
 use raftgrid_proto::etcd::{KeyValue, ResponseOp_oneof_response};
 use raftgrid_proto::v1::{
-    Command, CommandReply, Command_oneof_kind as Kind, KvCompact, KvGrantLease, KvRefusal, KvRevokeLease, KvSweep,
+    Command, Command_oneof_kind as Kind, CommandReply, KvCompact, KvGrantLease, KvRefusal, KvRevokeLease, KvSweep,
     KvTxn, KvTxnReply, Outcome,
 };
 use raftgrid_state_machine::command_for;
 
 use super::queries::{KvAnswer, KvQuery};
-use super::{Key, KeyRange, Txn, FIRST_REVISION};
-use crate::ask::{request_id, OutgoingCall, Target};
+use super::{FIRST_REVISION, Key, KeyRange, Txn};
+use crate::ask::{OutgoingCall, Target, request_id};
 use crate::calls::{Request, Response};
 use crate::check::kv::KvChecks;
 use crate::check::violation::Violation;

@@ -11,7 +11,7 @@ use raftgrid_proto::etcd::{
     Compare, Compare_CompareResult, Compare_CompareTarget, Compare_oneof_target_union, DeleteRangeRequest, KeyValue,
     PutRequest, RangeRequest, RequestOp, RequestOp_oneof_request, TxnRequest,
 };
-use raftgrid_state_machine::views::{key_value, KvEvent};
+use raftgrid_state_machine::views::{KvEvent, key_value};
 
 pub type Key = Vec<u8>;
 

@@ -8,7 +8,7 @@ use raftgrid_replica::ports::{CallError, Callback, Commands, Freshness, KvLeaseT
 use raftgrid_replica::{RecentEvents, Replica};
 use raftgrid_state_machine::views::{self, KvBudget, KvRangeError};
 
-use super::{all_keys, watches, Change, KeyRange};
+use super::{Change, KeyRange, all_keys, watches};
 
 #[derive(Clone, Debug)]
 pub enum KvQuery {

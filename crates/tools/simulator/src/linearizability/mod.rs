@@ -23,10 +23,10 @@ mod task_life;
 mod tests;
 
 pub use history::{Answer, Done, History, Kind, Op, Outcome, Tag, Time, Value};
-pub use model::{step, State};
+pub use model::{State, step};
 pub use position::check_positions;
-pub use search::{search, search_key, SearchReport, Verdict};
-pub use task_life::{check_tasks, ReportAnswer, TaskEvent, TaskSnapshot, TaskState};
+pub use search::{SearchReport, Verdict, search, search_key};
+pub use task_life::{ReportAnswer, TaskEvent, TaskSnapshot, TaskState, check_tasks};
 
 /// Something that can't happen in a correct system, and the operations that show it.
 #[derive(Clone, Debug, PartialEq, Eq)]

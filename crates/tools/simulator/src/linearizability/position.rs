@@ -19,9 +19,9 @@
 
 use std::collections::BTreeMap;
 
+use crate::linearizability::Anomaly;
 use crate::linearizability::history::{Answer, History, Kind, Op, Tag, Value};
 use crate::linearizability::model::State;
-use crate::linearizability::Anomaly;
 
 /// Where a change is in the order: its log position, and a rank among the changes at that position.
 /// A change that is only known to have happened by a position comes after the change at that
@@ -277,10 +277,10 @@ impl<'h> KeyChecker<'_, 'h> {
                 self.wrong(&[index], cause);
             }
             (_, Answer::Found(_)) => {
-                if let (Some(reported), Some((at, EXACT))) = (done.version, version) {
-                    if reported != at {
-                        self.wrong(&[index], format!("it read version {reported}, but the log has {at}"));
-                    }
+                if let (Some(reported), Some((at, EXACT))) = (done.version, version)
+                    && reported != at
+                {
+                    self.wrong(&[index], format!("it read version {reported}, but the log has {at}"));
                 }
             }
             (Kind::Swap { expect, .. }, Answer::Refused)
@@ -363,20 +363,16 @@ impl<'h> KeyChecker<'_, 'h> {
                 format!("{tag} took effect at {at:?}, but it was requested after position {floor}"),
             );
         }
-        if let Kind::Swap { expect, .. } = op.kind {
-            if before != expect.map(Value::new) {
-                self.wrong(&[writer, by], format!("{tag} replaced {before:?}, but it expected {expect:?}"));
-            }
+        if let Kind::Swap { expect, .. } = op.kind
+            && before != expect.map(Value::new)
+        {
+            self.wrong(&[writer, by], format!("{tag} replaced {before:?}, but it expected {expect:?}"));
         }
     }
 }
 
 fn last_change(value: Value) -> Change {
-    if value.sealed {
-        Change::Seal
-    } else {
-        Change::Set(value.tag)
-    }
+    if value.sealed { Change::Seal } else { Change::Set(value.tag) }
 }
 
 fn set_tag(change: Change) -> Option<Tag> {

@@ -12,10 +12,10 @@
 
 use std::collections::BTreeSet;
 
+use crate::linearizability::Anomaly;
 use crate::linearizability::history::{Answer, Done, History, Kind, Op, Outcome, Tag, Time};
 use crate::linearizability::limits::{NAMED_OPS_MAX, SEARCH_STEPS_MAX};
-use crate::linearizability::model::{step, State};
-use crate::linearizability::Anomaly;
+use crate::linearizability::model::{State, step};
 
 /// The result for one key.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,9 +10,9 @@
 
 use std::collections::BTreeMap;
 
+use crate::linearizability::Anomaly;
 use crate::linearizability::history::Time;
 use crate::linearizability::limits::NAMED_OPS_MAX;
-use crate::linearizability::Anomaly;
 
 /// The state of a task, without its finer phases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -216,10 +216,8 @@ impl<'a> TaskChecker<'a> {
             if let Some(other) = accepted.insert(*epoch, index) {
                 self.wrong(&[other, index], format!("two reports of lease {epoch} were accepted"));
             }
-            if *completed {
-                if let Some(other) = success.replace(index) {
-                    self.wrong(&[other, index], "two successful results were accepted".to_owned());
-                }
+            if *completed && let Some(other) = success.replace(index) {
+                self.wrong(&[other, index], "two successful results were accepted".to_owned());
             }
         }
         self.repeats(&accepted);
@@ -243,10 +241,10 @@ impl<'a> TaskChecker<'a> {
                 continue;
             };
             let Some(first) = accepted.get(epoch).copied() else { continue };
-            if let TaskEvent::Reported { completed: counted, result: said, .. } = &events[first] {
-                if (completed, result) != (counted, said) {
-                    self.wrong(&[first, index], format!("{result:?} was answered as a repetition of {said:?}"));
-                }
+            if let TaskEvent::Reported { completed: counted, result: said, .. } = &events[first]
+                && (completed, result) != (counted, said)
+            {
+                self.wrong(&[first, index], format!("{result:?} was answered as a repetition of {said:?}"));
             }
         }
     }

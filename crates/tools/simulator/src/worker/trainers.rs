@@ -2,7 +2,7 @@
 
 use raftgrid_worker::executor::{Exit, LeaseId};
 
-use super::{Pending, Worker, CALL_MS};
+use super::{CALL_MS, Pending, Worker};
 use crate::ask::OutgoingCall;
 use crate::calls::{Request, Response};
 use crate::check::Checks;

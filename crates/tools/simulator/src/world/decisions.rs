@@ -4,8 +4,8 @@
 
 use raftgrid_replica::Decision;
 
-use super::event::Event;
 use super::World;
+use super::event::Event;
 use crate::node::LiveProcess;
 
 /// Mean time for which a decision is held back, in microseconds.

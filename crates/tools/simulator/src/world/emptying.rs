@@ -2,10 +2,10 @@
 //! again.
 
 use raftgrid_proto::v1::{
-    ArtifactState, CommandBatch, Command_oneof_kind as Kind, DeleteEnded, DeleteSchedule, RemoveArtifact, RemoveJob,
+    ArtifactState, Command_oneof_kind as Kind, CommandBatch, DeleteEnded, DeleteSchedule, RemoveArtifact, RemoveJob,
     TaskStatus,
 };
-use raftgrid_state_machine::{command, views, Rows, RowsError, Table};
+use raftgrid_state_machine::{Rows, RowsError, Table, command, views};
 
 use super::World;
 use crate::check::state::States;
@@ -137,7 +137,7 @@ fn deletions(rows: &dyn Rows) -> Result<Vec<Kind>, RowsError> {
 mod tests {
     use protobuf::Message as _;
     use raftgrid_proto::v1::ArtifactRow;
-    use raftgrid_state_machine::{keys, Change, MemRows};
+    use raftgrid_state_machine::{Change, MemRows, keys};
 
     use super::*;
 

@@ -1,8 +1,8 @@
 //! The events of a simulation.
 
 use raftgrid_raft_driver::Message;
-use raftgrid_replica::ports::CallError;
 use raftgrid_replica::Decision;
+use raftgrid_replica::ports::CallError;
 use raftgrid_store::SnapshotReader;
 
 use crate::calls::{Caller, Request, Response};

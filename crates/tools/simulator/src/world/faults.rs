@@ -1,7 +1,7 @@
 //! Injects the faults of the plan.
 
-use super::event::{Event, Fault};
 use super::World;
+use super::event::{Event, Fault};
 use crate::disk::{Crash, Damage};
 use crate::node::THREADS;
 

@@ -3,10 +3,10 @@
 use raftgrid_os::clock::Clock;
 use raftgrid_proto::v1::{JobPhase, TaskStatus};
 use raftgrid_raft_driver::{Role, Status};
-use raftgrid_state_machine::{views, Rows, RowsError};
+use raftgrid_state_machine::{Rows, RowsError, views};
 
-use super::event::Event;
 use super::World;
+use super::event::Event;
 use crate::calls::Caller;
 use crate::check::state::States;
 use crate::check::tally::tally;

@@ -6,7 +6,7 @@ use raftgrid_raft_driver::MembershipChange;
 use raftgrid_store::BootMode;
 
 use super::event::Event;
-use super::{World, CLUSTER};
+use super::{CLUSTER, World};
 use crate::node::ReplicaMachine;
 
 /// Maximum number of members that the simulation creates.

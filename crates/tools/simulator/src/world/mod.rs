@@ -34,8 +34,8 @@ use slog::Logger;
 
 use crate::ask::OutgoingCall;
 use crate::calls::Caller;
-use crate::check::kv::KvChecks;
 use crate::check::Checks;
+use crate::check::kv::KvChecks;
 use crate::client::{Client, ClientContext, ClientSettings};
 use crate::disk::Crash;
 use crate::kv::client::KvClient;

@@ -3,10 +3,10 @@
 
 use raftgrid_replica::ports::CallError;
 
+use super::World;
 use super::event::Event;
 use super::traffic::REFUSED_US;
-use super::World;
-use crate::ports::{read_fragment, store_fragment, PeerCall, PeerRequest, PeerResponse};
+use crate::ports::{PeerCall, PeerRequest, PeerResponse, read_fragment, store_fragment};
 
 impl World {
     /// Delivers the replica's calls to others, and its answers to others' calls.

@@ -6,10 +6,10 @@ use raftgrid_replica::ports::CallError;
 use raftgrid_state_machine::views;
 use raftgrid_store::{PeerStoreStatus, SnapshotReader, SnapshotStore};
 
-use super::event::{Event, Transfer, Turn};
 use super::World;
+use super::event::{Event, Transfer, Turn};
 use crate::ask::OutgoingCall;
-use crate::calls::{serve, Caller, Request, Response};
+use crate::calls::{Caller, Request, Response, serve};
 use crate::check::wire::{self, Kind};
 use crate::client::ClientContext;
 use crate::disk::SimDisk;
@@ -118,10 +118,12 @@ impl World {
         let takes = 500 + self.rng.around(5_000);
         if ok {
             self.count("snapshot received");
-            if self.plan.crash > 0 && !self.healing && self.rng.chance(300) {
-                if let Some(live) = self.nodes.get_mut(&to).and_then(|machine| machine.live.as_mut()) {
-                    live.doomed = true;
-                }
+            if self.plan.crash > 0
+                && !self.healing
+                && self.rng.chance(300)
+                && let Some(live) = self.nodes.get_mut(&to).and_then(|machine| machine.live.as_mut())
+            {
+                live.doomed = true;
             }
         }
         self.enqueue_after(takes, Event::SnapshotReport { node: from, generation: from_generation, to, ok });

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use raftgrid_fragments::footer::{Footer, FIXED_BYTES};
+use raftgrid_fragments::footer::{FIXED_BYTES, Footer};
 use raftgrid_fragments::placement;
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState};
 use raftgrid_replica::ports::DataPlane;

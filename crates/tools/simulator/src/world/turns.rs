@@ -3,13 +3,13 @@
 //! When a loop has work, its next turn is enqueued after a random wait for a processor. So any
 //! order that real threads could produce is possible.
 
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use raftgrid_raft_driver::limits::FLUSH_POLL_MS;
 use raftgrid_raft_driver::{Fatal, Role};
 
-use super::event::{Event, Turn};
 use super::World;
+use super::event::{Event, Turn};
 use crate::check::promise::durable_term;
 use crate::check::violation::Violation;
 use crate::check::violations_or_error;
@@ -36,11 +36,7 @@ impl World {
     fn processor_wait(&mut self) -> u64 {
         let processor_wait = 1 + self.rng.around(self.plan.turn_us);
         if !self.healing && self.rng.chance(self.plan.stalls) {
-            if self.rng.chance(250) {
-                processor_wait + self.rng.around(2_000_000)
-            } else {
-                processor_wait * 100
-            }
+            if self.rng.chance(250) { processor_wait + self.rng.around(2_000_000) } else { processor_wait * 100 }
         } else {
             processor_wait
         }
@@ -48,11 +44,7 @@ impl World {
 
     fn fsync_duration(&mut self) -> u64 {
         let takes = 20 + self.rng.around(self.plan.fsync_us);
-        if !self.healing && self.rng.chance(self.plan.slow_fsyncs) {
-            takes * 100
-        } else {
-            takes
-        }
+        if !self.healing && self.rng.chance(self.plan.slow_fsyncs) { takes * 100 } else { takes }
     }
 
     /// Runs a step of a replica's process. If it fails or panics, the process ends.

@@ -6,7 +6,7 @@ use super::World;
 use crate::ask::OutgoingCall;
 use crate::calls::Caller;
 use crate::rng::hash_bytes;
-use crate::worker::{Worker, KILL_TAKES_MS};
+use crate::worker::{KILL_TAKES_MS, Worker};
 
 impl World {
     pub(super) fn wake_worker(&mut self, number: usize) {

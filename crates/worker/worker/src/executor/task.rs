@@ -80,10 +80,11 @@ impl HeldTask {
             self.kill(lease, StopReason::Fenced, out);
         }
         let timeout_ms = self.task.get_spec().get_run_timeout_ms();
-        if let State::Running { since } = self.state {
-            if timeout_ms != 0 && now >= since.saturating_add(timeout_ms) {
-                self.stop(lease, now, stop_grace_ms, StopReason::TimedOut(timeout_ms), out);
-            }
+        if let State::Running { since } = self.state
+            && timeout_ms != 0
+            && now >= since.saturating_add(timeout_ms)
+        {
+            self.stop(lease, now, stop_grace_ms, StopReason::TimedOut(timeout_ms), out);
         }
         match &mut self.state {
             State::Starting { call } => advance_call(call, now, || Output::ConfirmStart { lease: lease.clone() }, out),

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
 use raftgrid_base::hex;
-use raftgrid_crashpoint::{reach, Point};
+use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::exit_code;
 use raftgrid_proto::limits::{BUNDLE_DEPTH_MAX, BUNDLE_ENTRIES_MAX, BUNDLE_UNPACKED_BYTES_MAX};
 
@@ -83,7 +83,7 @@ pub fn unpack(archive: impl Read, folder: &Path) -> Result<(), BundleError> {
             }
             tar::EntryType::XGlobalHeader => {}
             tar::EntryType::Symlink | tar::EntryType::Link => {
-                return Err(refused("is a link; put the file itself there"))
+                return Err(refused("is a link; put the file itself there"));
             }
             _ => return Err(refused("is neither a file nor a folder")),
         }

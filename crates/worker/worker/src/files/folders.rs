@@ -81,7 +81,7 @@ fn pin_writable(folder: &Path) -> io::Result<Pinned> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rustix::fs::{mkdirat, openat, Mode, OFlags, CWD};
+    use rustix::fs::{CWD, Mode, OFlags, mkdirat, openat};
 
     /// More levels than a thread's stack has room for.
     const DEPTH: usize = 20_000;

@@ -4,15 +4,15 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftgrid_os::clock::boottime_ms;
 use raftgrid_proto::limits::{KEPT_LOG_HEAD_BYTES, KEPT_LOG_TAIL_BYTES, LOG_APPEND_BYTES_MAX};
 use raftgrid_proto::v1::AppendLogRequest;
-use slog::{debug, o, Logger};
+use slog::{Logger, debug, o};
 
 use crate::control_plane::ControlPlane;
 use crate::executor::LeaseId;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftgrid_base::codec::patch;
-use raftgrid_crashpoint::{reach, Point};
+use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::limits::{CHUNK_BYTES_MAX, MODEL_BYTES_MAX};
 use raftgrid_proto::v1::{ModelChunk, ModelRequest};
 use sha2::{Digest, Sha256};
@@ -19,7 +19,7 @@ use super::folders;
 use super::sealed;
 use crate::control_plane::{ControlPlane, ControlPlaneError, Fetch};
 use crate::limits::{
-    FETCH_RETRIES_MAX, FETCH_RETRY_PAUSE_MS, MODELS_KEPT, MODEL_IN_MEMORY_BYTES_MAX, PATCHES_CHAINED_MAX,
+    FETCH_RETRIES_MAX, FETCH_RETRY_PAUSE_MS, MODEL_IN_MEMORY_BYTES_MAX, MODELS_KEPT, PATCHES_CHAINED_MAX,
 };
 use crate::table::TaskContext;
 

@@ -30,15 +30,15 @@ use parking_lot::Mutex;
 use raftgrid_base::hex;
 use raftgrid_proto::exit_code;
 use raftgrid_proto::limits::REQUIREMENTS_BYTES_MAX;
-use rustix::fs::{flock, FlockOperation};
+use rustix::fs::{FlockOperation, flock};
 use sha2::{Digest, Sha256};
 
 use super::folders;
-use crate::limits::{VENVS_KEPT, VENV_PROBE_MS};
+use crate::limits::{VENV_PROBE_MS, VENVS_KEPT};
 use crate::machine::probe;
 use crate::machine::task_user::{self, TaskUser};
 use crate::process::output::one_line;
-use crate::process::task_data::{os_error, SetupError};
+use crate::process::task_data::{SetupError, os_error};
 
 const MARKER: &str = "raftgrid-complete";
 /// Locked while an attempt reads or changes which job has an environment.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raftgrid_base::Unhealthy;
 use rustix::fs::statvfs;
-use slog::{info, warn, Logger};
+use slog::{Logger, info, warn};
 
 use super::gpus;
 use crate::config::WorkerConfig;
@@ -59,11 +59,13 @@ impl Checks {
         let checks = Arc::new(Self { state: Mutex::default() });
         checks.state.lock().machine = detect(config);
         let (weak, config) = (Arc::downgrade(&checks), config.clone());
-        std::thread::Builder::new().name("checks".to_owned()).spawn(move || loop {
-            std::thread::sleep(Duration::from_millis(CHECK_EVERY_MS));
-            let found = detect(&config);
-            let Some(checks) = weak.upgrade() else { return };
-            checks.state.lock().machine = found;
+        std::thread::Builder::new().name("checks".to_owned()).spawn(move || {
+            loop {
+                std::thread::sleep(Duration::from_millis(CHECK_EVERY_MS));
+                let found = detect(&config);
+                let Some(checks) = weak.upgrade() else { return };
+                checks.state.lock().machine = found;
+            }
         })?;
         Ok(checks)
     }

@@ -4,7 +4,7 @@
 use std::io::Read;
 use std::process::{Command, Stdio};
 
-use slog::{warn, Logger};
+use slog::{Logger, warn};
 
 use super::probe::{self, ProbeError};
 use super::task_user;

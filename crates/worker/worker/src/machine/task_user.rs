@@ -5,18 +5,18 @@
 
 use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::{chown, lchown, FileTypeExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, chown, lchown};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-use rustix::process::{geteuid, Gid, Uid};
+use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_no_new_privs, set_thread_gid, set_thread_groups, set_thread_uid};
 
 use super::probe;
 use crate::files::folders;
 use crate::limits::USER_PROBE_MS;
-use crate::process::environment::{inherited, Variables};
+use crate::process::environment::{Variables, inherited};
 
 const STICKY_BIT: u32 = 0o1000;
 

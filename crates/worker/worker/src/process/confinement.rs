@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use raftgrid_proto::v1::Limits;
-use rustix::process::{getrlimit, setrlimit, Resource, Rlimit, Signal};
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 
 use super::output::one_line;
 use crate::machine::task_user::{self, TaskUser};

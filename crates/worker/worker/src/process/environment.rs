@@ -84,11 +84,7 @@ pub(crate) fn linker_variables() -> Variables {
 pub(crate) fn for_shim(variables: &Variables) -> Variables {
     let rename = |key: &String, value: &String| {
         let is_inherited = !key.starts_with(LINKER) && std::env::var(key).is_ok_and(|own| own == *value);
-        if is_inherited || key.starts_with("RAFTGRID_") {
-            key.clone()
-        } else {
-            format!("{FOR_PROGRAM}{key}")
-        }
+        if is_inherited || key.starts_with("RAFTGRID_") { key.clone() } else { format!("{FOR_PROGRAM}{key}") }
     };
     let mut all = linker_variables();
     all.extend(variables.iter().map(|(key, value)| (rename(key, value), value.clone())));

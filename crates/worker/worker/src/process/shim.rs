@@ -8,7 +8,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use raftgrid_proto::exit_code;
-use rustix::process::{getppid, set_parent_process_death_signal, setrlimit, Resource, Rlimit, Signal};
+use rustix::process::{Resource, Rlimit, Signal, getppid, set_parent_process_death_signal, setrlimit};
 
 use super::confinement::Confinement;
 use super::environment;

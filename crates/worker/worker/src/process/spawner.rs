@@ -4,7 +4,7 @@
 use std::process::{Child, Command};
 use std::sync::OnceLock;
 
-use crossbeam::channel::{bounded, Sender};
+use crossbeam::channel::{Sender, bounded};
 
 type Order = (Command, Sender<std::io::Result<Child>>);
 

@@ -18,10 +18,10 @@ use raftgrid_proto::groups::{group_of, key_prefix};
 use raftgrid_proto::v1::{GangPlace, Job, Task};
 
 use super::attempt::Control;
-use super::environment::{add_element, add_python, add_reproducible, add_task_variables, Variables};
+use super::environment::{Variables, add_element, add_python, add_reproducible, add_task_variables};
 use super::gang::{self, Place};
-use super::task_data::{os_error, plan, script_path, PythonWorkload, SetupError, Workload, MODEL_FILE};
-use crate::control_plane::{control_plane_of, ControlPlane, ControlPlaneError};
+use super::task_data::{MODEL_FILE, PythonWorkload, SetupError, Workload, os_error, plan, script_path};
+use crate::control_plane::{ControlPlane, ControlPlaneError, control_plane_of};
 use crate::executor::LeaseId;
 use crate::files::folders;
 use crate::files::venvs::{self, Run, Venv, VenvRequest};
@@ -117,15 +117,15 @@ pub(crate) fn stage(
         }
         Workload::Matmul(matmul) => (Program::Matmul { n: matmul.n, seed: matmul.seed }, None),
     };
-    if let Workload::Python(python) = &plan {
-        if !python.inputs.is_empty() {
-            let inputs = folder.join(INPUTS_FOLDER);
-            fetch_inputs(control_plane.as_ref(), control, &inputs, &python.inputs)?;
-            variables.insert("RAFTGRID_INPUTS".to_owned(), inputs.to_string_lossy().into_owned());
-            if !python.model.is_empty() {
-                let model = inputs.join(MODEL_FILE).to_string_lossy().into_owned();
-                variables.insert("RAFTGRID_MODEL".to_owned(), model);
-            }
+    if let Workload::Python(python) = &plan
+        && !python.inputs.is_empty()
+    {
+        let inputs = folder.join(INPUTS_FOLDER);
+        fetch_inputs(control_plane.as_ref(), control, &inputs, &python.inputs)?;
+        variables.insert("RAFTGRID_INPUTS".to_owned(), inputs.to_string_lossy().into_owned());
+        if !python.model.is_empty() {
+            let model = inputs.join(MODEL_FILE).to_string_lossy().into_owned();
+            variables.insert("RAFTGRID_MODEL".to_owned(), model);
         }
     }
     add_element(&mut variables, task);

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use raftgrid_controllers::{Action, Config, Control, Explanation, Heartbeat, Input};
 use raftgrid_proto::v1::{
-    CancelTask, Command, CommandReply, Command_oneof_kind as Kind, Node, Outcome, Phase, ReportResult, Start, TaskRow,
+    CancelTask, Command, Command_oneof_kind as Kind, CommandReply, Node, Outcome, Phase, ReportResult, Start, TaskRow,
     TaskStatus,
 };
-use raftgrid_state_machine::{apply, check_invariants, command, encode_batch, views, MemRows};
+use raftgrid_state_machine::{MemRows, apply, check_invariants, command, encode_batch, views};
 
 use raftgrid_base::SplitMix64;
 

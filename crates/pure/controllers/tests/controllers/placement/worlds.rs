@@ -91,10 +91,10 @@ fn inject_fault(cluster: &mut Cluster) {
         }
         _ => {
             let open = cluster.open_tasks();
-            if let Some(row) = open.get(cluster.rng.below(open.len().max(1) as u64) as usize) {
-                if cluster.rng.one_in(4) {
-                    cluster.cancel(&row.get_task().task_id.clone());
-                }
+            if let Some(row) = open.get(cluster.rng.below(open.len().max(1) as u64) as usize)
+                && cluster.rng.one_in(4)
+            {
+                cluster.cancel(&row.get_task().task_id.clone());
             }
         }
     }

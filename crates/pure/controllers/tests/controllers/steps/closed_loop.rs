@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use protobuf::Message;
 use raftgrid_controllers::{Action, AggregateError, Config, Control, Heartbeat, Input};
 use raftgrid_proto::v1::{
-    BeginArtifact, Command, CommandReply, Command_oneof_kind as Kind, CommitGradient, CommitModel, ContributionRow,
+    BeginArtifact, Command, Command_oneof_kind as Kind, CommandReply, CommitGradient, CommitModel, ContributionRow,
     GradientDescription, JobPhase, JobRow, JobSpec, Node, Optimizer, Outcome, Receipt, ReportResult, RoundPhase,
     RoundRow, Start, SubmitJob, TaskRow, TaskSpec, TaskStatus, TrainSpec, TrainerReady,
 };
 use raftgrid_state_machine::{
-    apply, check_invariants, command, encode_batch, round_inputs_hash, views, MemRows, RoundInputs, Rows, Table,
+    MemRows, RoundInputs, Rows, Table, apply, check_invariants, command, encode_batch, round_inputs_hash, views,
 };
 
 const CLUSTER_MS: u64 = 1_700_000_000_000;

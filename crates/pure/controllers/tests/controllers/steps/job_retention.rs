@@ -3,12 +3,12 @@
 
 use std::ops::Range;
 
+use raftgrid_controllers::Action;
 use raftgrid_controllers::limits::{
     LOADED_PER_STEP_MAX, RETENTION_MAX_DEFAULT, RETENTION_MS_DEFAULT, RETENTION_MS_MIN,
 };
-use raftgrid_controllers::Action;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, RetentionClass, RoundPhase, TaskStatus};
-use raftgrid_state_machine::{keys, Change, Table};
+use raftgrid_state_machine::{Change, Table, keys};
 
 use crate::steps::world::*;
 

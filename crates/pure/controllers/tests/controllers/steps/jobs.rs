@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use raftgrid_controllers::{Action, Config, Control, Cron, Input};
 use raftgrid_proto::v1::{
-    ArraySpec, CatchUp, Command, CommandReply, Command_oneof_kind as Kind, Dependency, JobPhase, JobSpec, LoadReport,
+    ArraySpec, CatchUp, Command, Command_oneof_kind as Kind, CommandReply, Dependency, JobPhase, JobSpec, LoadReport,
     Overlap, PutSchedule, ReportResult, ResolveDependents, Schedule, SubmitJob, SubmitTask, TaskStatus,
 };
-use raftgrid_state_machine::{apply, check_invariants, command, encode_batch, views, MemRows};
+use raftgrid_state_machine::{MemRows, apply, check_invariants, command, encode_batch, views};
 
 /// 2026-03-29 00:00 UTC in Unix milliseconds. On this day, clocks in Vienna jump forward.
 const BEGIN_MS: u64 = 1_774_742_400_000;

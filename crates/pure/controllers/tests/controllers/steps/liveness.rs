@@ -2,7 +2,7 @@
 
 use raftgrid_controllers::limits::NODES_MAX;
 use raftgrid_controllers::{Action, Config, Heartbeat, Input, Refusal};
-use raftgrid_proto::v1::{CommandReply, Command_oneof_kind as Kind, Node, NodeStatus, Outcome};
+use raftgrid_proto::v1::{Command_oneof_kind as Kind, CommandReply, Node, NodeStatus, Outcome};
 use raftgrid_state_machine::{Change, Table};
 
 use crate::steps::world::*;

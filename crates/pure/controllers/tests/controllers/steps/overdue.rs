@@ -2,7 +2,7 @@
 
 use raftgrid_controllers::{Action, Input};
 use raftgrid_proto::v1::{AssignmentRow, CommitModel, JobRow, MetaRow, RoundPhase, RoundRow, ShardAssignment};
-use raftgrid_state_machine::{keys, Table};
+use raftgrid_state_machine::{Table, keys};
 
 use crate::steps::world::*;
 

@@ -4,7 +4,7 @@
 use raftgrid_controllers::limits::{BUNDLE_UNUSED_MS, DELETIONS_PER_STEP_MAX, LOG_KEPT_MS, RETENTION_MS_DEFAULT};
 use raftgrid_controllers::{Action, Config, Control, Heartbeat, Input};
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
-use raftgrid_state_machine::{apply, check_invariants, command, encode_batch, views, MemRows};
+use raftgrid_state_machine::{MemRows, apply, check_invariants, command, encode_batch, views};
 
 use crate::steps::world::CLUSTER_MS;
 

@@ -2,7 +2,7 @@
 
 use raftgrid_controllers::{Action, AggregateError, Explanation, Input};
 use raftgrid_proto::v1::{
-    CommandReply, Command_oneof_kind as Kind, CommitModel, FailJob, JobPhase, Outcome, RoundPhase,
+    Command_oneof_kind as Kind, CommandReply, CommitModel, FailJob, JobPhase, Outcome, RoundPhase,
 };
 
 use crate::steps::world::*;

@@ -2,7 +2,7 @@
 
 use raftgrid_controllers::limits::HOLD_AFTER_MS;
 use raftgrid_controllers::{Action, Heartbeat, Input};
-use raftgrid_proto::v1::{CommandReply, Command_oneof_kind as Kind, NodeStatus, Outcome, Phase, TaskStatus};
+use raftgrid_proto::v1::{Command_oneof_kind as Kind, CommandReply, NodeStatus, Outcome, Phase, TaskStatus};
 use raftgrid_state_machine::Table;
 
 use crate::steps::world::*;

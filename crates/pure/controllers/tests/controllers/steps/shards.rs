@@ -6,7 +6,7 @@ use raftgrid_controllers::{Action, Input};
 use raftgrid_proto::v1::{
     Command_oneof_kind as Kind, JobPhase, NodeStatus, Phase, RefusedResult, RoundPhase, ShardAssignment, TaskStatus,
 };
-use raftgrid_state_machine::{Table, PLATFORM};
+use raftgrid_state_machine::{PLATFORM, Table};
 
 use crate::steps::world::*;
 

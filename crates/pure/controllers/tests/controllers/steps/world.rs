@@ -4,11 +4,11 @@
 use protobuf::Message;
 use raftgrid_controllers::{Action, Config, Control, Heartbeat, HeartbeatAnswer, Input, Millis};
 use raftgrid_proto::v1::{
-    AssignmentRow, Command, CommandReply, Command_oneof_kind as Kind, ContributionRow, Job, JobPhase, JobRow, MetaRow,
+    AssignmentRow, Command, Command_oneof_kind as Kind, CommandReply, ContributionRow, Job, JobPhase, JobRow, MetaRow,
     Node, NodeRow, NodeStatus, Phase, RetentionClass, RoundPhase, RoundRow, ShardAssignment, Task, TaskRow, TaskSpec,
     TaskStatus, TrainSpec,
 };
-use raftgrid_state_machine::{keys, views, Change, MemRows, Table};
+use raftgrid_state_machine::{Change, MemRows, Table, keys, views};
 
 /// Cluster time at the world's start.
 pub(crate) const CLUSTER_MS: u64 = 1_700_000_000_000;

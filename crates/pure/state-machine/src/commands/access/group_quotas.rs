@@ -8,8 +8,8 @@
 //! Training goes on to the end of its round, because only that frees the round's gradients. Then the
 //! job pauses.
 
-use raftgrid_proto::groups::{check_group, group_of, SHARED};
-use raftgrid_proto::v1::{CommandReply, Command_oneof_kind as Kind, GroupInfo, Job, JobPhase, Outcome, SetGroupQuota};
+use raftgrid_proto::groups::{SHARED, check_group, group_of};
+use raftgrid_proto::v1::{Command_oneof_kind as Kind, CommandReply, GroupInfo, Job, JobPhase, Outcome, SetGroupQuota};
 
 use crate::commands::jobs::job_types::TRAIN;
 use crate::error::{Fault, Handled};

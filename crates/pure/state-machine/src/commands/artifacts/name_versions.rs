@@ -6,7 +6,7 @@ use raftgrid_proto::v1::{ArtifactName, ArtifactRow, CommandReply, NameArtifact, 
 use super::{artifact_deletion, names};
 use crate::commands::access::groups;
 use crate::error::{Fault, Handled};
-use crate::limits::{ARTIFACT_NAMES_MAX, NAMED_BYTES_MAX, NAME_VERSIONS_MAX};
+use crate::limits::{ARTIFACT_NAMES_MAX, NAME_VERSIONS_MAX, NAMED_BYTES_MAX};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::refuse;
@@ -24,11 +24,12 @@ pub(crate) fn name(machine: &mut Machine<'_>, command: &NameArtifact) -> Handled
         return Err(refuse(Outcome::NOT_FOUND, views::explain_missing_artifact(&machine.rows, &command.from)?));
     };
     groups::check_name(machine, group_of(&row.principal), &command.name)?;
-    if let Some((version, newest)) = names::newest(&machine.rows, &command.name)? {
-        if newest.digest == row.digest && newest.total_bytes == row.total_bytes {
-            let id = newest.artifact_id;
-            return Ok(CommandReply { id: id.to_string(), number: version, ..machine.existing(id) });
-        }
+    if let Some((version, newest)) = names::newest(&machine.rows, &command.name)?
+        && newest.digest == row.digest
+        && newest.total_bytes == row.total_bytes
+    {
+        let id = newest.artifact_id;
+        return Ok(CommandReply { id: id.to_string(), number: version, ..machine.existing(id) });
     }
     let id = row.artifact_id;
     let version = add_version(machine, &command.name, row, true, command.keep)?;

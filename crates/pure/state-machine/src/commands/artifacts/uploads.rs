@@ -22,7 +22,7 @@ use crate::limits::{PLACEMENT_MAX, RECEIPTS_MAX};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition, refuse};
-use crate::tables::{fragment_bytes, ArtifactTable};
+use crate::tables::{ArtifactTable, fragment_bytes};
 use crate::text::{check_bytes, check_digest};
 
 pub(crate) fn begin(machine: &mut Machine<'_>, command: &BeginArtifact) -> Handled {
@@ -78,10 +78,11 @@ fn find_owner(machine: &Machine<'_>, command: &BeginArtifact) -> Result<(u64, St
         return Ok((row.sequence, row.take_job().principal));
     }
     // A worker without a token stores the outputs of all groups.
-    if machine.is_trusted() && [OUTPUT_KIND, CHECKPOINT_KIND].contains(&command.kind.as_str()) {
-        if let Some((_, principal)) = groups::reserved_for(machine, &command.name)? {
-            return Ok((0, principal));
-        }
+    if machine.is_trusted()
+        && [OUTPUT_KIND, CHECKPOINT_KIND].contains(&command.kind.as_str())
+        && let Some((_, principal)) = groups::reserved_for(machine, &command.name)?
+    {
+        return Ok((0, principal));
     }
     Ok((0, machine.principal.to_owned()))
 }

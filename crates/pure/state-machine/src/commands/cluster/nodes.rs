@@ -9,7 +9,7 @@ use raftgrid_proto::v1::{
 };
 
 use crate::commands::lookup;
-use crate::commands::tasks::lifecycle::{interrupt, Interruption};
+use crate::commands::tasks::lifecycle::{Interruption, interrupt};
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::limits::{LABELS_MAX, LOADS_MAX, NOTE_BYTES_MAX, SLOTS_DEFAULT};

@@ -11,7 +11,7 @@ use raftgrid_proto::v1::{DagTask, JobRow, JobSpec, Phase, TaskRow, TaskSpec, Tas
 use serde_json::{Map, Value};
 
 use super::job_phase::JobEnd;
-use super::job_types::{check_task_type, DAG};
+use super::job_types::{DAG, check_task_type};
 use crate::commands::tasks::dependencies;
 use crate::error::Fault;
 use crate::limits::{DAG_EDGES_MAX, DAG_NAME_BYTES_MAX, DAG_TASKS_MAX, DEPENDENCIES_MAX};

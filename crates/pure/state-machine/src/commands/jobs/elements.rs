@@ -11,7 +11,7 @@ use super::job_end::end_job;
 use super::job_phase::{phase_name, require_running};
 use crate::commands::access::group_quotas;
 use crate::commands::lookup;
-use crate::commands::tasks::launch::{create, NewTask};
+use crate::commands::tasks::launch::{NewTask, create};
 use crate::commands::tasks::placement_spec::check_placement;
 use crate::error::{Fault, Handled};
 use crate::keys;

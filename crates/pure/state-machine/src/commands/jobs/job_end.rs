@@ -3,7 +3,7 @@
 use raftgrid_proto::limits::METRICS_BYTES_MAX;
 use raftgrid_proto::v1::{JobPhase, JobRow, Phase, RoundPhase, TaskRow, TaskStatus};
 
-use super::job_phase::{is_over, phase_name, JobEnd};
+use super::job_phase::{JobEnd, is_over, phase_name};
 use super::job_types::{EVAL, TRAIN};
 use super::{arrays, dag};
 use crate::commands::kv::writes;

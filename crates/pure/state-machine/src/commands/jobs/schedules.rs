@@ -22,13 +22,13 @@ use crate::commands::access::{group_quotas, groups};
 use crate::commands::artifacts::artifact_use;
 use crate::commands::tasks::{launch, lifecycle};
 use crate::error::{Fault, Handled};
-use crate::limits::{CRON_BYTES_MAX, EARLIER_RUNS_MAX, SCHEDULES_MAX, SCHEDULE_ID_BYTES_MAX, TICK_AHEAD_MS_MAX};
+use crate::limits::{CRON_BYTES_MAX, EARLIER_RUNS_MAX, SCHEDULE_ID_BYTES_MAX, SCHEDULES_MAX, TICK_AHEAD_MS_MAX};
 use crate::machine::Machine;
 use crate::overlay::Layer;
 use crate::read;
 use crate::reply::{invalid, not_found, precondition, refuse};
 use crate::rows::{Rows as _, Table};
-use crate::tables::{is_over, GroupTable, User};
+use crate::tables::{GroupTable, User, is_over};
 use crate::text::{check_bytes, check_name, check_spec, cut, parse_number};
 
 fn get(machine: &Machine<'_>, id: &str) -> Result<ScheduleRow, Fault> {

@@ -16,7 +16,7 @@ use super::{arrays, dag, job_end};
 use crate::commands::access::group_quotas;
 use crate::commands::artifacts::artifact_use;
 use crate::commands::lookup;
-use crate::commands::tasks::launch::{create, create_member, NewTask};
+use crate::commands::tasks::launch::{NewTask, create, create_member};
 use crate::commands::training::{deadlines, rounds};
 use crate::error::{Fault, Handled};
 use crate::keys;
@@ -26,7 +26,7 @@ use crate::reply::{invalid, precondition, refuse};
 use crate::rows::Table;
 use crate::tables::{JobTable, User};
 use crate::text::{cut, encode, hash_parts};
-use crate::usage::{row_bytes, Resource};
+use crate::usage::{Resource, row_bytes};
 
 pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitJob) -> Handled {
     let asked = command.get_spec();

@@ -7,7 +7,7 @@ use super::txn::refused;
 use crate::commands::access::groups;
 use crate::error::{Fault, Handled};
 use crate::keys;
-use crate::limits::{KV_BYTES_PER_COMMAND, KV_LEASES_MAX, KV_LEASE_KEYS_PER_COMMAND, KV_LEASE_S_MAX, KV_LEASE_S_MIN};
+use crate::limits::{KV_BYTES_PER_COMMAND, KV_LEASE_KEYS_PER_COMMAND, KV_LEASE_S_MAX, KV_LEASE_S_MIN, KV_LEASES_MAX};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::invalid;

@@ -30,7 +30,7 @@ use crate::reply::{invalid, refuse};
 use crate::rows::Rows;
 use crate::tables::KvTable;
 use crate::text::{check_bytes, encode, sha256};
-use crate::views::{key_value, kv_each, kv_range, KvBudget, KvRangeError};
+use crate::views::{KvBudget, KvRangeError, key_value, kv_each, kv_range};
 
 /// Runs the transaction. The reply has its revision, and the response if it says more than that.
 pub(crate) fn transact(machine: &mut Machine<'_>, command: &KvTxn) -> Handled {

@@ -13,7 +13,7 @@ use crate::machine::Machine;
 use crate::read;
 use crate::reply::invalid;
 use crate::rows::{Rows as _, Table};
-use crate::tables::{is_over, TaskTable};
+use crate::tables::{TaskTable, is_over};
 use crate::text::check_id;
 
 /// What the end of a task means for a task that depends on it.

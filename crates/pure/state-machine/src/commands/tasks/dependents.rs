@@ -11,7 +11,7 @@
 use raftgrid_base::mutant;
 use raftgrid_proto::v1::{CommandReply, Condition, Phase, ResolveDependents, TaskRow};
 
-use super::dependencies::{evaluate, pending_reason, Unsatisfiable, Verdict};
+use super::dependencies::{Unsatisfiable, Verdict, evaluate, pending_reason};
 use super::lifecycle;
 use crate::error::{Fault, Handled};
 use crate::keys;
@@ -19,7 +19,7 @@ use crate::limits::DEPENDENTS_PER_COMMAND;
 use crate::machine::Machine;
 use crate::read;
 use crate::rows::{Rows as _, RowsError, Table};
-use crate::tables::{is_over, TaskTable};
+use crate::tables::{TaskTable, is_over};
 
 /// The first number in the key of a marker; the second is the sequence of the task that ended. No
 /// task has the sequence 0.

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use protobuf::SingularPtrField;
 use raftgrid_proto::v1::{Assign, GangFailure, GangPlace, JobRow, Node, Phase, TaskRow, TaskStatus};
 
-use crate::commands::jobs::job_phase::{is_over, JobEnd};
+use crate::commands::jobs::job_phase::{JobEnd, is_over};
 use crate::commands::lookup;
 use crate::error::Fault;
 use crate::machine::Machine;
@@ -247,9 +247,5 @@ pub(crate) fn member_left(machine: &Machine<'_>, member: &TaskRow) -> Result<Opt
     }
     let rows = read::tasks_of_job(&machine.rows, job_row.sequence)?;
     let completed = rows.iter().any(|row| row.get_task().status == TaskStatus::COMPLETED);
-    if completed {
-        decide_end(machine, &job_row)
-    } else {
-        Ok(None)
-    }
+    if completed { decide_end(machine, &job_row) } else { Ok(None) }
 }

@@ -27,7 +27,7 @@ use crate::read;
 use crate::reply::{invalid, precondition, refuse};
 use crate::requests;
 use crate::rows::{Rows as _, Table};
-use crate::tables::{demand, TaskTable, User};
+use crate::tables::{TaskTable, User, demand};
 use crate::text::{check_bytes, check_id, check_name, check_spec, encode, hash_parts, short_hex};
 
 /// A task to be created.

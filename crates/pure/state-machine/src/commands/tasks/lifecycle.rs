@@ -14,7 +14,7 @@ use crate::error::Fault;
 use crate::limits::{BACKOFF_MS_MAX, MAX_RETRIES_DEFAULT, RETRIES_TOTAL_FACTOR, RETRY_WINDOW_MS};
 use crate::machine::Machine;
 use crate::read;
-use crate::tables::{is_over, JobTable, TaskTable};
+use crate::tables::{JobTable, TaskTable, is_over};
 use crate::text::cut;
 
 /// Why a lease ended without a result of the task.

@@ -50,11 +50,7 @@ fn check_constraint(field: &str, constraint: &Constraint) -> Result<(), Fault> {
         return Err(invalid(field, "a key must not be empty"));
     }
     let check_no_list = || {
-        if values.is_empty() {
-            Ok(())
-        } else {
-            Err(invalid(field, format!("{key}: only IN takes a list of values")))
-        }
+        if values.is_empty() { Ok(()) } else { Err(invalid(field, format!("{key}: only IN takes a list of values"))) }
     };
     match constraint.operator {
         Operator::OP_EQUAL | Operator::OP_NOT_EQUAL => check_no_list(),

@@ -10,7 +10,7 @@ use crate::commands::jobs::job_phase::is_over;
 use crate::commands::lookup;
 use crate::error::{Fault, Handled};
 use crate::keys;
-use crate::limits::{QUEUES_MAX, QUEUE_WEIGHT_MAX};
+use crate::limits::{QUEUE_WEIGHT_MAX, QUEUES_MAX};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition};

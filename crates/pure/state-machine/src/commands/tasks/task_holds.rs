@@ -11,7 +11,7 @@ use crate::commands::lookup;
 use crate::error::{Fault, Handled};
 use crate::machine::Machine;
 use crate::reply::{invalid, precondition};
-use crate::tables::{is_over, TaskTable};
+use crate::tables::{TaskTable, is_over};
 
 /// Returns the row of a task that hasn't ended.
 fn open_task(machine: &Machine<'_>, task_id: &str) -> Result<TaskRow, Fault> {

@@ -8,7 +8,7 @@ use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::{ID_BYTES_MAX, RESULT_BYTES_MAX};
 use raftgrid_proto::v1::{CommandReply, ExpireLease, LastReport, Outcome, Phase, ReportResult, TaskRow, TaskStatus};
 
-use super::lifecycle::{complete, interrupt, user_failure, Interruption};
+use super::lifecycle::{Interruption, complete, interrupt, user_failure};
 use crate::attempts;
 use crate::commands::access::groups;
 use crate::commands::lookup;

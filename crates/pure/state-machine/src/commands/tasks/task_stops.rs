@@ -4,7 +4,7 @@ use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::ID_BYTES_MAX;
 use raftgrid_proto::v1::{CancelTask, CommandReply, Outcome, Phase, RetryTask, StopFor, TaskSpec, TaskStatus};
 
-use super::launch::{create, NewTask};
+use super::launch::{NewTask, create};
 use super::lifecycle::{stop, stopped};
 use crate::commands::access::{group_quotas, groups};
 use crate::commands::lookup;
@@ -13,7 +13,7 @@ use crate::limits::MANUAL_RETRIES_MAX;
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{precondition, refuse};
-use crate::tables::{is_over, TaskTable};
+use crate::tables::{TaskTable, is_over};
 use crate::usage::Resource;
 
 /// Cancels a task. If it may have a process, it is STOPPING until a second command with `confirmed`

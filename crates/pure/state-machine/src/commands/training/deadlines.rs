@@ -17,7 +17,7 @@ use crate::limits::MISSING_SHARDS_NAMED;
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{precondition, refuse};
-use crate::round_policy::{RoundPolicy, BY_DEADLINE};
+use crate::round_policy::{BY_DEADLINE, RoundPolicy};
 use crate::tables::JobTable;
 use crate::text::cut;
 

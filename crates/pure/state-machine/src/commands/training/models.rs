@@ -20,7 +20,7 @@ use crate::commands::jobs::job_end;
 use crate::commands::jobs::job_phase::{phase_name, require_running};
 use crate::commands::lookup;
 use crate::error::{Fault, Handled};
-use crate::ledger::{chain_hash, round_inputs_hash, RoundInputs};
+use crate::ledger::{RoundInputs, chain_hash, round_inputs_hash};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition, refuse};
@@ -37,11 +37,7 @@ pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitModel) -> Handle
     if job.has_model && command.version <= job.model_version {
         return compare(machine, command, &job_row);
     }
-    if command.version == 0 {
-        commit_first(machine, command, job_row)
-    } else {
-        commit_next(machine, command, job_row)
-    }
+    if command.version == 0 { commit_first(machine, command, job_row) } else { commit_next(machine, command, job_row) }
 }
 
 /// Handles a version that exists: the same bytes get the same reply, and other bytes are refused.

@@ -7,7 +7,7 @@
 use raftgrid_proto::v1::{ContributionRow, JobRow, NodeRefusals};
 
 use crate::ledger::REJECTED;
-use crate::limits::{QUARANTINED_NODES_MAX, QUARANTINE_REFUSALS};
+use crate::limits::{QUARANTINE_REFUSALS, QUARANTINED_NODES_MAX};
 
 /// A contribution was accepted: counts a refusal for each other node from which it was refused
 /// before.

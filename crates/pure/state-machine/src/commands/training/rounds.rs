@@ -10,7 +10,7 @@ use crate::error::Fault;
 use crate::keys;
 use crate::machine::Machine;
 use crate::reply::precondition;
-use crate::round_policy::{RoundPolicy, BY_QUORUM};
+use crate::round_policy::{BY_QUORUM, RoundPolicy};
 use crate::rows::Table;
 use crate::tables::JobTable;
 use crate::text::short_hex;

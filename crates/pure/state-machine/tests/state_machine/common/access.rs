@@ -1,9 +1,9 @@
 //! Commands of users, workers and tasks.
 
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
-use raftgrid_state_machine::{command_for, views, KvWrite};
+use raftgrid_state_machine::{KvWrite, command_for, views};
 
-use super::{begin, commit_artifact, sha, World};
+use super::{World, begin, commit_artifact, sha};
 
 pub const ANNA: &str = "a/anna";
 pub const BEN: &str = "b/ben";

@@ -7,7 +7,7 @@ mod access;
 pub use access::*;
 use protobuf::{Message, RepeatedField};
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
-use raftgrid_state_machine::{apply, check_invariants, command, command_for, encode_batch, views, Change, MemRows};
+use raftgrid_state_machine::{Change, MemRows, apply, check_invariants, command, command_for, encode_batch, views};
 use sha2::{Digest, Sha256};
 
 pub const NODES: [&str; 3] = ["node-a", "node-b", "node-c"];

@@ -3,14 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use raftgrid_fragments::coding::{Coding, CODE_PLAIN_COPIES};
+use raftgrid_fragments::coding::{CODE_PLAIN_COPIES, Coding};
 use raftgrid_fragments::file_number;
 use raftgrid_fragments::footer::table_digest;
 use raftgrid_fragments::limits::BLOCK_BYTES;
 use sha2::{Digest, Sha256};
 
 use super::*;
-use crate::test_fixture::{file_of, fragments, holders, random_bytes, random_coding, StoredArtifact, TestFixture};
+use crate::test_fixture::{StoredArtifact, TestFixture, file_of, fragments, holders, random_bytes, random_coding};
 use raftgrid_base::SplitMix64;
 
 const CASES: u64 = 1_000;
@@ -115,11 +115,7 @@ fn other_artifact(rng: &mut SplitMix64, stored: &StoredArtifact, coding: Coding,
 /// Returns `forged`, or a fragment of twice its length if it equals `good`. At the end of a small
 /// artifact, all fragments are the same zeros.
 fn unlike(good: &[u8], forged: Vec<u8>) -> Vec<u8> {
-    if forged == good {
-        [&forged[..], &forged].concat()
-    } else {
-        forged
-    }
+    if forged == good { [&forged[..], &forged].concat() } else { forged }
 }
 
 /// Returns another fragment of the artifact. Plain copies are equal, so for them it returns the

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::*;
 use crate::test_fixture::{
-    file_of, fragments, holders, random_bytes, random_coding, read_by, sample, StoredArtifact, TestFixture, Unsynced,
+    StoredArtifact, TestFixture, Unsynced, file_of, fragments, holders, random_bytes, random_coding, read_by, sample,
 };
 use raftgrid_base::SplitMix64;
 

@@ -6,9 +6,9 @@ use raftgrid_raft_driver::testing::{MemoryDisk, MemoryMachine};
 use raftgrid_raft_driver::{Committed, ConfState, Config, Index, Runner, Snapshot, StateMachine, Term};
 
 use super::*;
-use crate::limits::{MEMBER_CHANGES_WAITING_MAX, MEMBER_CHANGE_THREADS};
+use crate::limits::{MEMBER_CHANGE_THREADS, MEMBER_CHANGES_WAITING_MAX};
 use crate::log::proposals::encode_replies;
-use crate::test_fixture::{artifacts, logger, FixedRows, NoGroup, TestFixture};
+use crate::test_fixture::{FixedRows, NoGroup, TestFixture, artifacts, logger};
 
 /// Ends a test that hangs. No result depends on it.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);

@@ -3,8 +3,8 @@
 //! inspect the disk.
 
 use std::path::Path;
-use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 
 use raftgrid_store::disk::{Batch, DbRead, DirEntry, Direction, LogDb, StateDb, Visit};
 use raftgrid_store::{Disk, DiskError, DiskErrorKind, DiskResult};

@@ -18,13 +18,13 @@ use raftgrid_local_cluster::state::absolute;
 use raftgrid_local_cluster::state::{DevState, Node};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::Interrupt;
-use raftgrid_terminal::output::{line, thousands, Output};
+use raftgrid_terminal::output::{Output, line, thousands};
 use structopt::StructOpt;
 
 use self::kills::steps;
-use self::run::{run as train_once, Record, Stage};
+use self::run::{Record, Stage, run as train_once};
 use super::dev::{self, Up};
-use crate::context::{connect, Context, Global};
+use crate::context::{Context, Global, connect};
 use crate::job::round_rules::RoundRules;
 use crate::job::train::Train;
 use crate::limits::DEMO_DIRECTORY;

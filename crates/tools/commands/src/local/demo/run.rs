@@ -2,9 +2,9 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
-use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -13,11 +13,11 @@ use raftgrid_client::Client;
 use raftgrid_proto::v1::{Job, WatchJobResponse};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::Interrupt;
-use raftgrid_terminal::output::{line, Output};
+use raftgrid_terminal::output::{Output, line};
 use serde_json::Value;
 
 use super::kills::{self, Kill, Step};
-use crate::job::rounds::{round_line, settled, verdict, LeaderView, Rounds};
+use crate::job::rounds::{LeaderView, Rounds, round_line, settled, verdict};
 use crate::job::train::{self, Train};
 use raftgrid_audit::Report;
 
@@ -76,7 +76,7 @@ pub(crate) fn run(stage: &Stage<'_>, args: &Train, steps: Vec<Step>) -> Result<R
             return Err(Failure::new(
                 "the thread that kills processes panicked",
                 "the same command again, and report it",
-            ))
+            ));
         }
     };
     let report = Report::get(stage.client, &args.name, &acks_files(stage.directory), false)?;

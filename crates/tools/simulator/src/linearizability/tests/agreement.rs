@@ -2,8 +2,8 @@
 
 use raftgrid_base::SplitMix64;
 
-use super::generator::{corrupt, register_history, set_positions, Shape};
-use crate::linearizability::{check_positions, search, search_key, step, Answer, History, Kind, Op, State, Verdict};
+use super::generator::{Shape, corrupt, register_history, set_positions};
+use crate::linearizability::{Answer, History, Kind, Op, State, Verdict, check_positions, search, search_key, step};
 
 const STEPS: u64 = 1 << 20;
 

@@ -2,7 +2,7 @@
 
 use raftgrid_base::SplitMix64;
 
-use crate::linearizability::{step, Answer, Done, History, Kind, Op, Outcome, State, Value};
+use crate::linearizability::{Answer, Done, History, Kind, Op, Outcome, State, Value, step};
 
 /// The parameters of a generated history.
 #[derive(Clone, Copy)]

@@ -1,7 +1,7 @@
 //! Incorrect histories that well-known bugs cause, and similar ones that are correct.
 
 use crate::linearizability::{
-    check_positions, search, Answer, Done, History, Kind, Op, Outcome, Tag, Time, Value, Verdict,
+    Answer, Done, History, Kind, Op, Outcome, Tag, Time, Value, Verdict, check_positions, search,
 };
 
 fn op(kind: Kind, invoked: Time, answer: Option<(Time, Answer, u64)>) -> Op {

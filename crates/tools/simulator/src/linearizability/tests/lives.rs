@@ -1,6 +1,6 @@
 //! Tests of the rules for tasks.
 
-use crate::linearizability::{check_tasks, ReportAnswer, TaskEvent, TaskSnapshot, TaskState};
+use crate::linearizability::{ReportAnswer, TaskEvent, TaskSnapshot, TaskState, check_tasks};
 
 fn submitted(at: u64) -> TaskEvent {
     TaskEvent::Submitted { task: "t".to_owned(), at }
