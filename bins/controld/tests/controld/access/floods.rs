@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use raftgrid_proto::etcd::AuthenticateRequest;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::grpcio::RpcStatusCode;
-use raftgrid_rpc::methods::{ETCD_AUTHENTICATE, GET_TASK, HEALTH_CHECK, HEALTH_WATCH, KV_ADD, REFLECTION};
+use raftgrid_rpc::methods::{ETCD_AUTHENTICATE, GET_TASK, HEALTH_CHECK, HEALTH_WATCH, HEARTBEAT, KV_ADD, REFLECTION};
 use raftgrid_rpc::tls::api_name;
 use raftgrid_rpc::token::{Token, TokenKind};
 use rcgen::{CertificateParams, CustomExtension, DnType, Issuer, KeyPair};
@@ -24,6 +24,7 @@ use rustls_pki_types::pem::PemObject;
 
 use super::caller::{Caller, OK, UNAVAILABLE};
 use super::secured::{Secured, put};
+use crate::harness::trainer::heartbeat_request;
 use crate::harness::{Cluster, StopOnDrop, certs, wait_for};
 
 const CONNECTIONS: u8 = 16;
@@ -235,6 +236,8 @@ fn a_flood_of_strangers_costs_little_memory_and_no_lease() {
         caller.call(&GET_TASK.method, request).expect("a user is served").expect("it answers").take_task()
     };
     let (caller, before) = (secured.caller(&anna), memory_mib(&secured, "VmRSS"));
+    // Unlike a real client, it waits for an answer however slow the machine is.
+    let worker = secured.caller(&running.worker_token);
 
     for flood in FLOODS {
         let (stop, connections) = (AtomicBool::new(false), AtomicUsize::new(0));
@@ -255,7 +258,7 @@ fn a_flood_of_strangers_costs_little_memory_and_no_lease() {
                 assert!(growth <= GROWTH_MIB_MAX, "{}: the replica grew by {growth} MiB", flood.name);
                 std::thread::sleep(PAUSE);
             }
-            wait_for("the answer to a heartbeat", || running.nodes.heartbeat("a"));
+            assert_eq!(worker.code(&HEARTBEAT, heartbeat_request("a", &running.nodes.newest("a"))), OK);
             // A new connection is a stranger's until its first call.
             let task = read(&secured.caller(&anna));
             assert_eq!((task.status, task.lease_epoch), (TaskStatus::RUNNING, running.epoch), "{}", flood.name);
