@@ -17,7 +17,7 @@ const ACKS_BYTES_MAX: u64 = 256 * 1024 * 1024;
 pub struct Acks {
     /// Acknowledgements for gradients of this job.
     pub acknowledged: u64,
-    /// Those whose gradient is in the ledger with the same digest.
+    /// Acknowledgements that the ledger has, with the same digest.
     pub in_ledger: u64,
     /// `round 7 shard 3: …` for each of the others.
     pub missing: Vec<String>,

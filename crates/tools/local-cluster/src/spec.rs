@@ -95,7 +95,7 @@ pub fn peers(replicas: &[ReplicaSpec]) -> String {
     members.map(|it| format!("{}={}/{}", it.node, it.advertised(), it.client)).collect::<Vec<_>>().join(",")
 }
 
-/// The arguments of workerd, for a worker whose directory is `name` in `dir`.
+/// The arguments of workerd. The worker keeps its files in `dir/name`.
 pub fn worker_arguments(dir: &Path, name: &str, endpoints: &[String], slots: u32, preset: &str) -> Vec<String> {
     words(&[
         ("--node-id", name),

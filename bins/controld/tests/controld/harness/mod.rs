@@ -289,7 +289,7 @@ impl Cluster {
         command
     }
 
-    /// Starts a process whose output goes to `NAME.log` in the cluster's folder.
+    /// Starts a process. Its output goes to `NAME.log` in the cluster's folder.
     pub fn spawn(&self, name: &str, command: &mut Command) -> Child {
         spawn(command, &self.dir.path().join(format!("{name}.log")))
     }
