@@ -27,9 +27,13 @@ BIN := $(CARGO_TARGET_DIR)/release
 # folder of their own, so that users and benchmarks never get them.
 TEST_TARGET := $(CARGO_TARGET_DIR)/tests
 TEST_BIN := $(TEST_TARGET)/release
-TEST_CARGO := CARGO_BUILD_BUILD_DIR='$(CARGO_TARGET_DIR)' CARGO_TARGET_DIR='$(TEST_TARGET)' cargo
+# Clippy compiles them. `cargo clippy` would check all crates and dependencies a second time.
+TEST_CARGO := CARGO_BUILD_BUILD_DIR='$(CARGO_TARGET_DIR)' CARGO_TARGET_DIR='$(TEST_TARGET)' \
+  RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings cargo
 # Another choice of packages would have other features, and compile crates again.
 TEST_FLAGS = --config .cargo/tests.toml --release $(LOCKED) --workspace
+# `cargo build` would choose other features than the tests do, and compile crates again.
+COMPILE_TESTS = $(TEST_CARGO) test $(TEST_FLAGS) --no-run --tests --examples --bench '*' --quiet
 # Tests compare raftgrid with etcd.
 ETCD := $(CARGO_TARGET_DIR)/etcd
 NEXTEST := $(CARGO_TARGET_DIR)/nextest
@@ -121,6 +125,10 @@ test: test-deps nextest ## What CI runs: quick, real processes, the browser, oth
 	@'$(PYTHON)' scripts/slowest.py '$(REPORTS)'/*.xml target/nextest/default/junit.xml
 	@printf '\n== all tests passed\n'
 
+# Runs the tests that match one filter, also ignored ones. Unlike `cargo test`, it fails if none matches.
+LONG_TEST := nextest run --profile campaign --run-ignored all --no-capture
+LONG_TEST_OF_CONTROLD = cargo $(LONG_TEST) --release $(LOCKED) --workspace --test controld
+
 # The shortest come first. Example: make campaigns PARTS='chaos storm'
 PARTS ?= floods kubernetes patroni hostile sim-tasks watches many-tasks sim-long sim-mutants upgrade test-torch frameworks chaos prove-bits storm fuzz soak
 .PHONY: campaigns
@@ -132,7 +140,7 @@ lint: lint-rust lint-python ## Formatting, clippy, ruff, mypy and import-linter;
 lint-rust: system-deps
 	$(call say,rustfmt and clippy)
 	cargo fmt --all -- --check
-	$(TEST_CARGO) clippy $(TEST_FLAGS) --all-targets -- -D warnings
+	$(COMPILE_TESTS)
 
 lint-python: venv
 	$(call say,ruff and mypy and import-linter)
@@ -156,9 +164,8 @@ etcd: venv
 	PROTOC='$(VENV)/bin/python-grpc-tools-protoc' $(TEST_CARGO) build $(LOCKED) --quiet --manifest-path bins/controld/tests/etcd-client/Cargo.toml
 
 .PHONY: test-programs
-# `cargo build` would choose other features than the tests do, and compile crates again.
 test-programs: system-deps venv
-	$(TEST_CARGO) test $(TEST_FLAGS) --no-run --tests --bench '*' --quiet
+	$(COMPILE_TESTS)
 	@# Tests start hundreds of interpreters, and tasks don't write bytecode.
 	@'$(PYTHON)' -m compileall -q ml-code/src
 
@@ -206,9 +213,9 @@ $(INTEGRATIONS_VENV)/.made: scripts/venv-integrations.sh $(wildcard ml-code/test
 	@touch '$@'
 
 .PHONY: frameworks
-frameworks: build $(INTEGRATIONS_VENV)/.made ## Run the long forms of the tests with Flower, torchft and PyTorch
+frameworks: build test-programs nextest $(INTEGRATIONS_VENV)/.made ## Run the long forms of the tests with Flower, torchft and PyTorch
 	cd ml-code && RAFTGRID_KILLS=100 RAFTGRID_FLOWER_KILLS=20 PYTORCH_MATRIX=1 RAFTGRID_BIN='$(BIN)' '$(INTEGRATIONS_VENV)/bin/python' -m pytest -rs --timeout 3600 tests/integrations
-	RAFTGRID_FLOWER_PYTHON='$(INTEGRATIONS_VENV)/bin/python' $(TEST_CARGO) test $(TEST_FLAGS) --test readme -- --ignored flower_tutorial
+	RAFTGRID_FLOWER_PYTHON='$(INTEGRATIONS_VENV)/bin/python' $(TEST_CARGO) $(LONG_TEST) $(TEST_FLAGS) --test readme flower_tutorial
 
 .PHONY: kubernetes patroni
 kubernetes: build ## Run kube-apiserver on a secured cluster, with kills and 200 MB of secrets; needs micromamba
@@ -223,9 +230,10 @@ etcd-e2e: build ## Run etcd's own end-to-end tests against controld; needs Go (d
 
 RAFTGRID_TORCH_PYTHON ?= $(INTEGRATIONS_VENV)/bin/python
 .PHONY: test-torch
-test-torch: test-programs venv $(INTEGRATIONS_VENV)/.made ## Run torchrun, the PyTorch tutorial and the examples that need PyTorch
+test-torch: test-programs nextest venv $(INTEGRATIONS_VENV)/.made ## Run torchrun, the PyTorch tutorial and the examples that need PyTorch
 	cd ml-code && PYTHONPATH=src '$(RAFTGRID_TORCH_PYTHON)' -m pytest -rs tests/tensors/test_modules.py tests/test_examples.py
-	RAFTGRID_TORCH_PYTHON='$(RAFTGRID_TORCH_PYTHON)' $(TEST_CARGO) test $(TEST_FLAGS) --test controld --test readme -- --ignored torchrun:: pytorch_tutorial
+	RAFTGRID_TORCH_PYTHON='$(RAFTGRID_TORCH_PYTHON)' $(TEST_CARGO) $(LONG_TEST) $(TEST_FLAGS) --test controld torchrun::
+	RAFTGRID_TORCH_PYTHON='$(RAFTGRID_TORCH_PYTHON)' $(TEST_CARGO) $(LONG_TEST) $(TEST_FLAGS) --test readme pytorch_tutorial
 
 # The seed determines the faults that raftgrid-chaos injects. Example: make chaos SEED=7
 SEED ?= 1
@@ -265,8 +273,8 @@ next: build ## Compile controld-next: controld with a synthetic cluster version,
 	install '$(NEXT_TARGET)/release/controld' '$(BIN)/controld-next'
 
 .PHONY: upgrade
-upgrade: next programs venv ## Upgrade a cluster to a synthetic next version while it trains
-	$(TEST_CARGO) test $(TEST_FLAGS) --features raftgrid-state-machine/next-version --test state_machine upgrade::
+upgrade: next programs nextest venv ## Upgrade a cluster to a synthetic next version while it trains
+	$(TEST_CARGO) $(LONG_TEST) $(TEST_FLAGS) --features raftgrid-state-machine/next-version --test state_machine upgrade::
 	'$(BIN)/raftgrid-chaos' --only upgrade --seed '$(SEED)' $(LINE)
 
 demo: build venv ## Train a model three times while replicas and workers are killed; the results must be equal
@@ -306,12 +314,13 @@ sim-mutants: system-deps ## Plant known bugs, one at a time; fails if the simula
 	cargo test --release $(LOCKED) -p raftgrid-simulator --features mutants --test regressions
 
 .PHONY: hostile
-hostile: test-programs ## Send a million invalid messages to replicas, without and with TLS (`make test` sends 50,000)
-	RAFTGRID_HOSTILE_MESSAGES=1000000 $(TEST_CARGO) test $(TEST_FLAGS) --tests --quiet -- --nocapture a_group_under_fire a_hostile_member
+hostile: test-programs nextest ## Send a million invalid messages to replicas, without and with TLS (`make test` sends 50,000)
+	RAFTGRID_HOSTILE_MESSAGES=1000000 $(TEST_CARGO) $(LONG_TEST) $(TEST_FLAGS) agrees_after_hostile_messages
+	RAFTGRID_HOSTILE_MESSAGES=1000000 $(TEST_CARGO) $(LONG_TEST) $(TEST_FLAGS) a_hostile_member
 
 .PHONY: floods
-floods: system-deps ## Flood a replica without a token, in many ways; prints its memory and a user's latency
-	RAFTGRID_FLOOD_SECONDS=20 cargo test --release $(LOCKED) --workspace --test controld a_flood_of_strangers -- --nocapture
+floods: nextest ## Flood a replica without a token, in many ways; prints its memory and a user's latency
+	RAFTGRID_FLOOD_SECONDS=20 $(LONG_TEST_OF_CONTROLD) a_flood_of_strangers
 
 FUZZ_TARGETS ?= requests http tensors encodings bundles fragments backups gossip
 FUZZ_SECONDS ?= 1200
@@ -320,12 +329,12 @@ fuzz: system-deps ## Fuzz each reader of outside bytes for 20 minutes. Example: 
 	CARGO_BUILD_BUILD_DIR='$(CARGO_TARGET_DIR)' CARGO_TARGET_DIR='$(TEST_TARGET)' sh scripts/fuzz.sh '$(CARGO_TARGET_DIR)/fuzz' '$(FUZZ_SECONDS)' $(FUZZ_TARGETS)
 
 .PHONY: many-tasks
-many-tasks: build venv ## Kill leaders while a million tasks wait; a running task must survive
-	cargo test --release $(LOCKED) --workspace --test controld many_tasks:: -- --ignored --nocapture
+many-tasks: build nextest venv ## Kill leaders while a million tasks wait; a running task must survive
+	$(LONG_TEST_OF_CONTROLD) many_tasks::
 
 .PHONY: watches
-watches: build ## Watch a million events across reconnects, kills and compactions (`make test` watches 100,000)
-	RAFTGRID_WATCH_EVENTS=1000000 cargo test --release $(LOCKED) --workspace --test controld events_come_once -- --nocapture
+watches: build nextest ## Watch a million events across reconnects, kills and compactions (`make test` watches 100,000)
+	RAFTGRID_WATCH_EVENTS=1000000 $(LONG_TEST_OF_CONTROLD) events_come_once
 
 deny: ## Check licenses and advisories of dependencies; installs cargo-deny if it is missing
 	@cargo deny --version >/dev/null 2>&1 || cargo install --locked cargo-deny
