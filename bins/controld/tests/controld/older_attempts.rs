@@ -231,6 +231,10 @@ fn a_thousand_calls_of_each_kind_by_older_attempts_are_refused_and_change_nothin
         assert_eq!(state(&cluster, "fenced", &newest.task), before, "{name}");
     }
     wait_for("nothing left of refused uploads", || (cluster.uploads_on_disks() == 0).then_some(()));
+    let (task_id, lease_epoch) = (newest.task.clone(), newest.epoch);
+    let delete = DeleteRequest { key: "kept".to_owned(), task_id, lease_epoch, ..Default::default() };
+    let deleted = || stubs[0].unary_call(&KV_DELETE.method, &delete, option()).expect("it may delete").deleted;
+    assert_eq!([deleted(), deleted()], [true, false], "a missing key is no error");
 
     let model_after = train_correctly(&stubs, &nodes, &newest, "fenced");
     submit(&client, "quiet", &model, 1);

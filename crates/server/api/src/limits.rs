@@ -103,8 +103,6 @@ pub const WATCH_JOB_PAUSE: Duration = Duration::from_millis(25);
 pub const VALUE_READS_MAX: usize = 8;
 /// Longest timeout of a key's watch, in seconds.
 pub const KV_WATCH_SECONDS_MAX: u64 = 24 * 60 * 60;
-/// Bytes of a key in an error message. Clients of gRPC accept a status of only 8 KiB.
-pub(crate) const KV_KEY_SHOWN_BYTES_MAX: usize = 256;
 /// Longest time between two reads of a watch. Between them it doesn't notice that its client has
 /// gone.
 pub const WATCH_IDLE: Duration = Duration::from_secs(1);

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use crate::calls::{propose_unchecked, read, read_at, wait_for_change};
 use crate::context::{Context, Core};
-use crate::failure::{Answer, accepted, invalid, not_found};
+use crate::failure::{Answer, accepted, invalid};
 use crate::limits;
 use crate::serving::router::Router;
 use crate::serving::streams::Outgoing;
@@ -150,8 +150,6 @@ async fn delete(core: Arc<Core>, context: Context, request: DeleteRequest) -> An
         // As above, the revision may be newer than the one that didn't match.
         let view = read_at(&core, reply.position).await?;
         response.revision = views::kv(&*view.rows, &key)?.map_or(0, |row| row.revision);
-    } else if !response.deleted && !task_id.is_empty() {
-        return Err(not_found("key", &key[..key.floor_char_boundary(limits::KV_KEY_SHOWN_BYTES_MAX)]));
     }
     Ok(response)
 }
