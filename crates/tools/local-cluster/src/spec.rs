@@ -41,14 +41,19 @@ impl ReplicaSpec {
 
     /// A replica on free ports of the loopback interface.
     pub fn on_loopback(dir: &Path, node: u64) -> Result<Self> {
-        let ports = ports::choose(3)?;
-        let [client, raft, http] = [0, 1, 2].map(|at| format!("127.0.0.1:{}", ports[at]));
-        Ok(Self { client, raft, http, ..Self::new(dir, node) })
+        Ok(Self::on_ports(dir, node, &ports::choose(3)?))
     }
 
     /// The replicas 1 to `count`, on the loopback interface.
     pub fn many(dir: &Path, count: usize) -> Result<Vec<Self>> {
-        (1..=count as u64).map(|node| Self::on_loopback(dir, node)).collect()
+        // Only the ports of one call are sure to differ.
+        let ports = ports::choose(3 * count)?;
+        Ok((1..).zip(ports.chunks(3)).map(|(node, ports)| Self::on_ports(dir, node, ports)).collect())
+    }
+
+    fn on_ports(dir: &Path, node: u64, ports: &[u16]) -> Self {
+        let [client, raft, http] = [0, 1, 2].map(|at| format!("127.0.0.1:{}", ports[at]));
+        Self { client, raft, http, ..Self::new(dir, node) }
     }
 
     /// The address that its peers use.
