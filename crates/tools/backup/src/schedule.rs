@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use age::x25519::{Identity, Recipient};
 use raftgrid_backup_format::{Manifest, pack};
+use raftgrid_base::Backoff;
 use raftgrid_client::Client;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::Output;
@@ -23,7 +24,7 @@ use crate::scratch::Scratch;
 use crate::verify::verify;
 
 /// Pause after a scheduled backup failed. It doubles with each failure, up to `--every`.
-const BACKUP_RETRY_FIRST: Duration = Duration::from_secs(10);
+const BACKUP_RETRY: Backoff = Backoff { first_ms: 10_000, max_ms: u64::MAX };
 
 /// The backup that is being made.
 const INCOMPLETE: &str = ".incomplete";
@@ -58,7 +59,7 @@ impl Schedule<'_> {
         self.write_metrics(newest)?;
         // A restart continues the schedule. Otherwise many restarts would replace all old backups.
         let mut pause = self.every.saturating_sub(newest.elapsed().unwrap_or_default());
-        let mut retry = BACKUP_RETRY_FIRST;
+        let mut failures = 0_u32;
         loop {
             sleep(pause);
             match self.add(output, scratch) {
@@ -69,13 +70,13 @@ impl Schedule<'_> {
                         output.note(format!("warning: {failure}"));
                     }
                     added(&path, &made);
-                    (pause, retry) = (self.every, BACKUP_RETRY_FIRST);
+                    (pause, failures) = (self.every, 0);
                 }
                 Err(failure) => {
                     // It may not exist. If it stays, the next attempt overwrites it.
                     let _ = fs::remove_file(self.folder.join(INCOMPLETE));
-                    pause = retry.min(self.every);
-                    retry = pause * 2;
+                    pause = BACKUP_RETRY.delay(failures).min(self.every);
+                    failures = failures.saturating_add(1);
                     output.note(format!("the backup failed, next attempt in {pause:?}: {failure}"));
                 }
             }
