@@ -256,6 +256,8 @@ class DiLoCo:
         v = momentum * v + g
         p = p - lr * (g + momentum * v)
 
+    To wrap a PyTorch loop, use `raftgrid.DiLoCo(model, optimizer, every=...)`.
+
     Source: Douillard et al., "DiLoCo: Distributed Low-Communication Training of Language Models",
     2023, arXiv:2311.08105.
     """

@@ -34,7 +34,7 @@ pub enum ArmError {
     #[error("RAFTGRID_CRASH_AT: `{0}` is no crash point; docs/reference/crash-points.md lists them")]
     Unknown(String),
     /// The point belongs to the other program.
-    #[error("RAFTGRID_CRASH_AT: {} is a crash point of {}", .0.name(), .0.place().owner)]
+    #[error("RAFTGRID_CRASH_AT: {} is a crash point of {}", .0.name(), .0.info().owner)]
     Elsewhere(Point),
     /// The text after the colon is not a valid count.
     #[error("RAFTGRID_CRASH_AT: `{0}` is no count of 1 or more")]
@@ -60,7 +60,7 @@ pub fn arm_from_environment(owner: Owner) -> Result<(), ArmError> {
 fn parse(value: &str, owner: Owner) -> Result<(Point, u64), ArmError> {
     let (name, count) = value.split_once(':').unwrap_or((value, "1"));
     let point = Point::named(name).ok_or_else(|| ArmError::Unknown(name.to_owned()))?;
-    if point.place().owner != owner {
+    if point.info().owner != owner {
         return Err(ArmError::Elsewhere(point));
     }
     match count.parse() {
@@ -121,6 +121,6 @@ mod tests {
 
     #[test]
     fn a_process_without_an_armed_point_passes_every_point() {
-        POINTS.iter().for_each(|place| reach(place.point));
+        POINTS.iter().for_each(|info| reach(info.point));
     }
 }

@@ -88,18 +88,18 @@ points! {
 
 impl Point {
     /// Returns the row of this point in [`POINTS`].
-    pub fn place(self) -> &'static PointInfo {
+    pub fn info(self) -> &'static PointInfo {
         &POINTS[self as usize]
     }
 
     /// Returns the name of this point in `RAFTGRID_CRASH_AT`.
     pub fn name(self) -> &'static str {
-        self.place().name
+        self.info().name
     }
 
     /// Returns the point with this name.
     pub fn named(name: &str) -> Option<Self> {
-        POINTS.iter().find(|place| place.name == name).map(|place| place.point)
+        POINTS.iter().find(|info| info.name == name).map(|info| info.point)
     }
 }
 
@@ -109,18 +109,18 @@ mod tests {
 
     #[test]
     fn every_point_finds_its_own_row_and_no_two_share_a_name() {
-        for place in POINTS {
-            assert_eq!(place.point.place().name, place.name);
-            assert_eq!(Point::named(place.name), Some(place.point), "{}", place.name);
+        for info in POINTS {
+            assert_eq!(info.point.info().name, info.name);
+            assert_eq!(Point::named(info.name), Some(info.point), "{}", info.name);
         }
     }
 
     #[test]
     fn the_manual_lists_every_point_with_what_is_true_there() {
         let manual = include_str!("../../../../docs/reference/crash-points.md");
-        for place in POINTS {
-            let row = manual.lines().find(|line| line.starts_with(&format!("| `{}` |", place.name)));
-            assert!(row.is_some_and(|row| row.ends_with(&format!("| {} |", place.state))), "{}: {row:?}", place.name);
+        for info in POINTS {
+            let row = manual.lines().find(|line| line.starts_with(&format!("| `{}` |", info.name)));
+            assert!(row.is_some_and(|row| row.ends_with(&format!("| {} |", info.state))), "{}: {row:?}", info.name);
         }
     }
 }

@@ -55,7 +55,7 @@ fn explain_blocked(rows: &dyn Rows, row: &TaskRow) -> Result<(String, Vec<String
         let other = other.get_task();
         if !is_over(other) && reasons.len() < EXPLAINED_NODES_MAX {
             let wanted = match dependency.condition {
-                Condition::WHEN_COMPLETED => "succeed",
+                Condition::WHEN_COMPLETED => "complete",
                 Condition::WHEN_FAILED => "fail",
                 Condition::WHEN_ENDED => "end",
             };

@@ -41,7 +41,7 @@ use crate::log::proposals::Proposals;
 use crate::log::views::{Views, end_of_entry};
 use crate::metrics::seconds;
 use crate::ports::{CallError, Callback, Commands};
-use crate::training::aggregate::Aggregator;
+use crate::training::aggregate::RoundAggregator;
 
 /// Delay until a quorum is asked again, if it did not answer, in milliseconds.
 const CONFIRM_RETRY_MS: u64 = 1_000;
@@ -60,7 +60,7 @@ pub(crate) struct LeaderContext {
     pub views: Arc<dyn Views>,
     pub change_feed: ChangeFeed,
     pub proposals: Arc<Proposals>,
-    pub aggregator: Arc<Aggregator>,
+    pub aggregator: Arc<RoundAggregator>,
     pub clock: Arc<dyn Clock>,
     pub versions: PeerVersions,
     /// Newest cluster version that this replica may run.

@@ -17,7 +17,7 @@ use crate::log::change_feed::ChangeFeed;
 use crate::pool::Executor;
 use crate::test_fixture::{FixedRows, NoGroup, TestFixture, logger, proposals};
 use crate::timer::Timer;
-use crate::training::aggregate::Aggregator;
+use crate::training::aggregate::RoundAggregator;
 use crate::training::models::Models;
 
 const CLIENT_INBOX: usize = 8;
@@ -78,7 +78,7 @@ fn control_loop(handle: &RaftHandle, rows: FixedRows) -> (LeaderInbox, ControlLo
         change_feed: ChangeFeed::new(0, Timer::new(clock.clone())),
         versions: proposals.versions.clone(),
         proposals,
-        aggregator: Arc::new(Aggregator::new(artifacts, models, pool, Timer::new(clock.clone()), logger())),
+        aggregator: Arc::new(RoundAggregator::new(artifacts, models, pool, Timer::new(clock.clone()), logger())),
         clock,
         cluster_version_max: 1,
         logger: logger(),

@@ -48,7 +48,7 @@ use crate::server::membership::Membership;
 use crate::server::replica::{Replica, ReplicaConfig, StartError};
 use crate::server::row_counts::RowCounts;
 use crate::timer::Timer;
-use crate::training::aggregate::Aggregator;
+use crate::training::aggregate::RoundAggregator;
 use crate::training::large_rounds::LargeRounds;
 use crate::training::models::Models;
 use crate::training::small_rounds::SmallRounds;
@@ -180,8 +180,13 @@ pub(crate) fn assemble<D: Disk, R>(
     });
     let models = Arc::new(Models::new(artifacts.clone()));
     let aggregate_pool = executor.blocking_pool("aggregate", AGGREGATE_THREADS, POOL_WAITING_MAX);
-    let aggregator =
-        Arc::new(Aggregator::new(artifacts.clone(), models.clone(), aggregate_pool, timer.clone(), logger.clone()));
+    let aggregator = Arc::new(RoundAggregator::new(
+        artifacts.clone(),
+        models.clone(),
+        aggregate_pool,
+        timer.clone(),
+        logger.clone(),
+    ));
     let backoff = TaskBackoffs::new(config.control.clone(), views.clone());
     // A new leader is woken by `StatusObserver`.
     change_feed.subscribe(leader.clone().subscriber(leads, timer.clone()));

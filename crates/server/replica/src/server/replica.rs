@@ -48,7 +48,7 @@ use crate::server::backup::OpenSnapshot;
 use crate::server::membership::Membership;
 use crate::server::row_counts::RowCounts;
 use crate::timer::Timer;
-use crate::training::aggregate::Aggregator;
+use crate::training::aggregate::RoundAggregator;
 use crate::training::models::Models;
 use crate::training::uploads::Uploads;
 
@@ -106,7 +106,7 @@ pub struct Replica {
     pub(crate) polls: Arc<Polls>,
     pub(crate) artifacts: Arc<Artifacts>,
     pub(crate) models: Arc<Models>,
-    pub(crate) aggregator: Arc<Aggregator>,
+    pub(crate) aggregator: Arc<RoundAggregator>,
     pub(crate) membership: Arc<Membership>,
     /// The members of the settings. The first leader records them.
     pub(crate) bootstrap_members: Vec<MemberRow>,

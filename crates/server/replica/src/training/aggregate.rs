@@ -33,7 +33,7 @@ use crate::training::models::Models;
 /// Called once with the result of a sum.
 pub(crate) type SumCallback = Box<dyn FnOnce(Result<Box<CommitModel>, AggregateError>) + Send>;
 
-pub(crate) struct Aggregator {
+pub(crate) struct RoundAggregator {
     artifacts: Arc<Artifacts>,
     models: Arc<Models>,
     /// Rounds that are being summed or wait for a thread, as (job, round).
@@ -80,7 +80,7 @@ impl<'a> Contributions<'a> {
     }
 }
 
-impl Aggregator {
+impl RoundAggregator {
     pub(crate) fn new(
         artifacts: Arc<Artifacts>,
         models: Arc<Models>,

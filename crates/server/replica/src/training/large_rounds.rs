@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use raftgrid_proto::v1::JobRow;
 
 use crate::log::views::Views;
-use crate::training::aggregate::Aggregator;
+use crate::training::aggregate::RoundAggregator;
 use crate::training::expected_round::{Arrival, ExpectedRound};
 
 /// The sequence of the job, the round, and a number for the order of arrival.
@@ -16,7 +16,7 @@ type Key = (u64, u64, u64);
 
 pub(crate) struct LargeRounds {
     views: Arc<dyn Views>,
-    aggregator: Arc<Aggregator>,
+    aggregator: Arc<RoundAggregator>,
     storing: Mutex<BTreeMap<Key, Arrival>>,
 }
 
@@ -27,7 +27,7 @@ pub(crate) struct Storing<'a> {
 }
 
 impl LargeRounds {
-    pub(crate) fn new(views: Arc<dyn Views>, aggregator: Arc<Aggregator>) -> Self {
+    pub(crate) fn new(views: Arc<dyn Views>, aggregator: Arc<RoundAggregator>) -> Self {
         Self { views, aggregator, storing: Mutex::default() }
     }
 

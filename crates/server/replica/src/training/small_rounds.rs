@@ -27,7 +27,7 @@ use crate::log::views::Views;
 use crate::ports::{Callback, Uploaded};
 use crate::timer::{Timer, TimerId};
 use crate::training::acks::ack_of;
-use crate::training::aggregate::Aggregator;
+use crate::training::aggregate::RoundAggregator;
 use crate::training::expected_round::{Arrival, ExpectedRound, foreseeable};
 use crate::training::steps::next_steps;
 
@@ -63,7 +63,7 @@ type Key = (u64, u64);
 pub(crate) struct SmallRounds {
     views: Arc<dyn Views>,
     proposals: Arc<Proposals>,
-    aggregator: Arc<Aggregator>,
+    aggregator: Arc<RoundAggregator>,
     planner: Box<dyn Planner>,
     timer: Timer,
     /// Proposes a batch after its timeout.
@@ -75,7 +75,7 @@ impl SmallRounds {
     pub(crate) fn new(
         views: Arc<dyn Views>,
         proposals: Arc<Proposals>,
-        aggregator: Arc<Aggregator>,
+        aggregator: Arc<RoundAggregator>,
         planner: Box<dyn Planner>,
         timer: Timer,
         pool: Pool,

@@ -18,7 +18,7 @@ use crate::pool::Executor;
 use crate::ports::{CallError, ModelQuery};
 use crate::test_fixture::{TestFixture, logger};
 use crate::timer::Timer;
-use crate::training::aggregate::{Aggregator, SumCallback};
+use crate::training::aggregate::{RoundAggregator, SumCallback};
 use crate::training::expected_round::{Arrival, ExpectedRound};
 use crate::training::models::Models;
 use crate::training::small_rounds::missing_shards;
@@ -179,7 +179,7 @@ fn an_early_sum_is_used_and_equals_the_sum_of_the_stored_gradients() {
     let (mut round, mut executor) = (Round::new(), Executor::Stepped(Vec::new()));
     let (artifacts, timer) = (round.fixture.nodes[&1].clone(), Timer::new(round.fixture.clock.clone()));
     let models = Arc::new(Models::new(artifacts.clone()));
-    let aggregator = Arc::new(Aggregator::new(artifacts, models, executor.pool("sum", 1, 2), timer, logger()));
+    let aggregator = Arc::new(RoundAggregator::new(artifacts, models, executor.pool("sum", 1, 2), timer, logger()));
     let Executor::Stepped(queues) = executor else { unreachable!("it has no threads") };
     let sum = || {
         let (sender, result) = unbounded();

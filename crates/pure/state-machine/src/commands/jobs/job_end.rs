@@ -45,7 +45,7 @@ pub(crate) fn done(machine: &mut Machine<'_>, mut row: JobRow) -> Result<(), Fau
     row.mut_job().finished_at_ms = now;
     JobTable::put_and_count(machine, row)?;
     writes::delete_keys_of_job(machine, sequence)?;
-    stop_tasks(machine, sequence, "the job was done before this trainer was placed", false)
+    stop_tasks(machine, sequence, "the job completed before this trainer was placed", false)
 }
 
 fn stop_tasks(machine: &mut Machine<'_>, job_sequence: u64, reason: &str, also_running: bool) -> Result<(), Fault> {
