@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::executor::block_on;
+use futures::future::join_all;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::answer::ask;
 use raftgrid_rpc::methods::{CLUSTER_MEMBERS, CLUSTER_STATE};
@@ -21,22 +22,13 @@ impl Client {
     /// from now on.
     pub fn cluster_states(&self) -> Vec<(String, Result<StateResponse, ClientError>)> {
         let request = StateRequest::new();
-        let option = |endpoint: &str| self.call_option(endpoint, self.state_timeout());
-        let calls: Vec<_> = self
-            .endpoints()
-            .into_iter()
-            .map(|endpoint| {
-                let call = ask(&self.stub(&endpoint), &CLUSTER_STATE.method, &request, option(&endpoint));
-                (endpoint, call.map(Box::pin))
-            })
-            .collect();
-        let states: Vec<_> = calls
-            .into_iter()
-            .map(|(endpoint, call)| {
-                let result = call.and_then(block_on).map_err(|error| ClientError::from_rpc(&endpoint, error));
-                (endpoint, result)
-            })
-            .collect();
+        let calls = self.endpoints().into_iter().map(|endpoint| async {
+            let option = self.call_option(&endpoint, self.state_timeout());
+            let call = async { ask(&self.stub(&endpoint), &CLUSTER_STATE.method, &request, option)?.await };
+            let result = call.await.map_err(|error| ClientError::from_rpc(&endpoint, error));
+            (endpoint, result)
+        });
+        let states = block_on(join_all(calls));
         let leader = states
             .iter()
             .filter_map(|(endpoint, state)| state.as_ref().ok().map(|state| (endpoint, state)))

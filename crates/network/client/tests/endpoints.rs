@@ -241,6 +241,23 @@ fn silent_server() -> (String, std::net::TcpListener) {
 }
 
 #[test]
+fn a_replica_that_never_answers_does_not_hide_the_states_of_the_others() {
+    let env = raftgrid_rpc::environment("test");
+    let answer = |_| {
+        let state = Handlers::new().unary(&CLUSTER_STATE, |ctx, _, sink| {
+            ctx.spawn(async move { drop(sink.success(StateResponse::new()).await) });
+        });
+        listen(&env, "127.0.0.1:0", vec![state.build()]).expect("a free port")
+    };
+    let servers: Vec<_> = (0..4).map(answer).collect();
+    let (silent, _listener) = silent_server();
+    let endpoints = [silent].into_iter().chain(servers.iter().map(|(_, port)| format!("127.0.0.1:{port}")));
+    let client = Client::new(ClientConfig::new(endpoints)).expect("well-formed");
+    let answered: Vec<_> = client.cluster_states().iter().map(|(_, state)| state.is_ok()).collect();
+    assert_eq!(answered, [false, true, true, true, true]);
+}
+
+#[test]
 fn a_transfer_without_any_progress_ends_after_the_timeout_of_a_call() {
     let config = ClientConfig { timeout: Duration::from_millis(200), ..ClientConfig::new(["127.0.0.1:1"]) };
     assert!(config.transfer_timeout > Duration::from_secs(600));

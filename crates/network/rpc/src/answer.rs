@@ -14,6 +14,8 @@ use grpcio::{CallOption, Client, Error, Method, Result, RpcStatus, RpcStatusCode
 /// Makes a call and returns a future with its response. Dropping the future cancels the call. The
 /// error UNAVAILABLE can mean that the call ended without a response; the request may have been
 /// executed.
+///
+/// Only the future reads the response. If it isn't polled before the deadline, the call fails.
 pub fn ask<Req, Resp>(
     client: &Client,
     method: &Method<Req, Resp>,

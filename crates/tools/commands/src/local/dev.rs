@@ -284,7 +284,9 @@ fn foreground(context: &Context, directory: &Path, interrupt: &Interrupt) -> Res
 fn status(context: &Context, directory: &Path) -> Result<()> {
     exit_on_interrupt();
     let state = DevState::expect(directory)?;
-    let leads = leader(&state, &asker(&state)?);
+    let client = asker(&state)?;
+    let leads = leader(&state, &client);
+    let answers = |node: &Node| node.client_address().is_some_and(|address| client.cluster_state(address).is_ok());
     let (mut rows, mut items) = (Vec::new(), Vec::new());
     for node in &state.nodes {
         let alive = node.alive();
@@ -292,7 +294,8 @@ fn status(context: &Context, directory: &Path) -> Result<()> {
         let role = match (&node.kind, alive) {
             (_, false) => "down",
             (Kind::Replica { .. }, true) if leader => "leader",
-            (Kind::Replica { .. }, true) => "follower",
+            (Kind::Replica { .. }, true) if answers(node) => "follower",
+            (Kind::Replica { .. }, true) => "no answer",
             (Kind::Worker, true) => "worker",
         };
         let pid = node.process.as_ref().filter(|_| alive).map(|process| process.pid);
