@@ -15,7 +15,7 @@ from typing import Any, Dict, NamedTuple, Optional, Tuple, Union
 import grpc
 
 from ._client import call_status
-from ._client.control_plane import Client, client_from_environment, request_id
+from ._client.control_plane import Client, RequestTooLarge, client_from_environment, request_id
 from ._common.limits import ATTEMPT_TIMEOUT_S, CALL_TIMEOUT_S, KEY_WATCH_S
 from ._common.services import Service
 from ._generated import kv_pb2
@@ -84,6 +84,8 @@ class Keys:
             return self._client.call_leader(_KV, method, request, self._timeout_s)
         except grpc.RpcError as error:
             raise WriteRefused(f"failed to write key {request.key!r}: {error.details()}") from error
+        except RequestTooLarge as error:
+            raise WriteRefused(f"failed to write key {request.key!r}: {error}; put large data in an artifact") from None
 
     def get(self, key: str) -> Optional[Value]:
         """Returns the current value, or None if the key doesn't exist."""

@@ -15,9 +15,9 @@ from raftgrid._client.access_file import parse_endpoints
 from raftgrid._client.control_plane import Client, request_id
 from raftgrid._common.services import Service
 from raftgrid._generated import kv_pb2
-from raftgrid._generated.wire_limits import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX
+from raftgrid._generated.wire_limits import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX, MESSAGE_BYTES_MAX
 from raftgrid.errors import Unavailable
-from raftgrid.kv import Keys
+from raftgrid.kv import Keys, WriteRefused
 
 with torch_stand_in.in_place():
     from torch.distributed.elastic.rendezvous import RendezvousParameters
@@ -64,6 +64,11 @@ def test_a_key_is_set_only_if_it_has_the_expected_revision(replicas):
     swapped, second = keys.compare_and_set("k", b"two", first.revision)
     assert swapped and second.revision > first.revision and keys.get("k") == second
     assert keys.delete("k") and not keys.delete("k") and keys.get("k") is None
+
+
+def test_a_value_that_fits_no_call_is_refused_and_not_retried(replicas):
+    with pytest.raises(WriteRefused, match=f"a call may have {MESSAGE_BYTES_MAX}"):
+        keys_of(replicas).put("k", bytes(MESSAGE_BYTES_MAX))
 
 
 def test_a_write_that_is_retried_at_another_replica_happens_once(replicas):

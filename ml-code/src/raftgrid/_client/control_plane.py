@@ -65,6 +65,10 @@ _PROBE_KEY = "raftgrid/probe"
 """The key that probes read, among those of the caller's group. It doesn't have to exist."""
 
 
+class RequestTooLarge(RaftgridError):
+    """A request has more bytes than a replica accepts. It wasn't sent."""
+
+
 def check_process() -> None:
     """Raises RaftgridError if this process was forked from one that had already used gRPC. Calls
     could hang in it, because a fork doesn't copy gRPC's threads."""
@@ -172,6 +176,9 @@ class Client:
         return self._call_on(self.preferred, service, method, request, timeout_s)
 
     def _call_on(self, endpoint: str, service: Service, method: str, request: Any, timeout_s: float) -> Any:
+        # gRPC would refuse it with the status of a busy replica, which is retried.
+        if request.ByteSize() > MESSAGE_BYTES_MAX:
+            raise RequestTooLarge(f"{method} has {request.ByteSize()} bytes, and a call may have {MESSAGE_BYTES_MAX}")
         try:
             return getattr(self.stub(service, endpoint), method)(request, timeout=timeout_s)
         except grpc.RpcError as error:
