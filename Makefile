@@ -118,9 +118,9 @@ quick: system-deps venv nextest ## Before each commit: formatting, lints, layers
 	RAFTGRID_SEEDS_PERCENT=15 $(TEST_CARGO) nextest run $(TEST_FLAGS) --test-threads $(TEST_THREADS) --profile quick
 	@printf '\n== the quick tests passed\n'
 
-test: test-deps nextest ## What CI runs: quick, real processes, the browser, other frameworks, short campaigns
+test: test-deps ## What CI runs: quick, real processes, the browser, other frameworks, short campaigns
 	@rm -rf '$(REPORTS)'
-	$(call together,compile-tests lint-python $(BROWSER_VENV)/.made $(INTEGRATIONS_VENV)/.made)
+	$(call together,compile-tests nextest lint-python $(BROWSER_VENV)/.made $(INTEGRATIONS_VENV)/.made)
 	$(call together,test-rust test-others)
 	@'$(PYTHON)' scripts/slowest.py '$(REPORTS)'/*.xml target/nextest/default/junit.xml
 	@printf '\n== all tests passed\n'
