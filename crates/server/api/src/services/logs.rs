@@ -134,8 +134,14 @@ async fn follow(
     validate::name("task_id", task_id)?;
     let _permit = core.watches.admit()?;
     let mut cursor = Cursor { epoch: 0, offset: request.get_offset() };
+    // This replica may not have applied the task yet. Only one that is up to date may deny it.
+    let caught_up = match visible_task(core, context, task_id).await? {
+        Some(_) => Ok(()),
+        None => read(core, Consistency::LINEARIZABLE).await.map(drop),
+    };
+    let missing = || caught_up.clone().err().unwrap_or_else(|| not_found("task", task_id));
     if request.get_attempt() != 0 {
-        let row = visible_task(core, context, task_id).await?.ok_or_else(|| not_found("task", task_id))?;
+        let row = visible_task(core, context, task_id).await?.ok_or_else(missing)?;
         if request.get_attempt() != row.get_task().get_attempt() {
             let saved = SavedLog::of_attempt(&row, request.get_attempt())?;
             return saved.send(core, &cursor, sink).await;
@@ -174,7 +180,7 @@ async fn follow(
             return Ok(());
         }
         match row {
-            None if cursor.epoch == 0 => return Err(not_found("task", task_id)),
+            None if cursor.epoch == 0 => return Err(missing()),
             // The worker sends the end of the log after its report, so look once more.
             Some(row) if !views::is_task_finished(row.get_task().get_status()) => {}
             None | Some(_) => ended = true,

@@ -60,7 +60,7 @@ async fn watch_task(
             if finished {
                 return Ok(());
             }
-        } else if absent.too_long() {
+        } else if absent.is_certain(core).await? {
             return Err(not_found("task", task_id));
         }
         wait(core, &view, watched, sink, absent.has_begun()).await?;
@@ -99,7 +99,7 @@ async fn watch_job(
         }
         let Some(row) = views::job_row(&*view.rows, job_id)?.filter(|row| context.sees(&row.get_job().principal))
         else {
-            if absent.too_long() {
+            if absent.is_certain(core).await? {
                 return Err(not_found("job", job_id));
             }
             wait(core, &view, watched::job(job_id, None), sink, absent.has_begun()).await?;
@@ -193,11 +193,21 @@ async fn wait<T>(core: &Core, view: &ReadView, watched: Watched, sink: &mut Outg
 #[derive(Default)]
 struct Absence {
     since: Option<Instant>,
+    /// This replica has applied all that was acknowledged before the watch began.
+    has_caught_up: bool,
 }
 
 impl Absence {
-    fn too_long(&mut self) -> bool {
-        self.since.get_or_insert_with(Instant::now).elapsed() >= limits::CATCH_UP_TIMEOUT
+    /// Whether the row doesn't exist. Fails if no leader confirms that this replica is up to date.
+    async fn is_certain(&mut self, core: &Core) -> Answer<bool> {
+        if self.has_caught_up {
+            return Ok(true);
+        }
+        if self.since.get_or_insert_with(Instant::now).elapsed() >= limits::CATCH_UP_TIMEOUT {
+            read(core, Consistency::LINEARIZABLE).await?;
+            self.has_caught_up = true;
+        }
+        Ok(false)
     }
 
     fn has_begun(&self) -> bool {

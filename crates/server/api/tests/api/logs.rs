@@ -41,6 +41,13 @@ fn a_log_is_appended_once_and_a_stale_attempt_is_refused() {
 }
 
 #[test]
+fn a_replica_that_may_lag_does_not_deny_a_task() {
+    let follower = start(2, 1);
+    let log = block_on(stream(&follower, "just-submitted", true).try_collect::<Vec<_>>()).map_err(status_of);
+    assert_eq!(log.expect_err("it can't know").code(), RpcStatusCode::UNAVAILABLE);
+}
+
+#[test]
 fn a_followed_log_continues_until_the_task_has_finished() {
     let node = start(1, 1);
     let task_id = node.call(&methods::SUBMIT_TASK, &submission(b"{}")).expect("accepted").take_task_id();

@@ -143,6 +143,13 @@ fn a_watch_of_a_task_ends_when_it_has_finished() {
 }
 
 #[test]
+fn a_replica_that_may_lag_does_not_deny_a_job() {
+    let follower = start(2, 1);
+    let status = block_on(watch(&follower, 0).try_collect::<Vec<_>>()).map_err(status_of).expect_err("it can't know");
+    assert_eq!(status.code(), RpcStatusCode::UNAVAILABLE);
+}
+
+#[test]
 fn a_watch_of_an_unknown_job_fails_with_not_found() {
     let node = start(1, 1);
     let status = block_on(watch(&node, 0).try_collect::<Vec<_>>()).map_err(status_of).expect_err("no such job");
