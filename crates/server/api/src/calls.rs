@@ -85,6 +85,24 @@ pub(crate) async fn read(core: &Core, consistency: Consistency) -> Answer<ReadVi
     ask(|done| core.ports.reads.read(freshness, done)).await
 }
 
+/// Looks for a row, and returns it with the rows that have it.
+///
+/// This replica may not have applied the row yet. So the result is `None` only if the leader confirms that
+/// the rows are up to date.
+pub(crate) async fn find<T>(
+    core: &Core,
+    look: impl Fn(&ReadView) -> Answer<Option<T>>,
+) -> Answer<Option<(ReadView, T)>> {
+    let look = |view| Answer::Ok(look(&view)?.map(|found| (view, found)));
+    if let Some(found) = look(read(core, Consistency::LOCAL).await?)? {
+        return Ok(Some(found));
+    }
+    match read(core, Consistency::LINEARIZABLE).await {
+        Ok(view) => look(view),
+        Err(unavailable) => look(read(core, Consistency::LOCAL).await?)?.map(Some).ok_or(unavailable),
+    }
+}
+
 async fn read_linearizable(core: &Core) -> Answer<ReadView> {
     let run = |reads: Vec<()>| async move {
         let view = ask(|done| core.ports.reads.read(Freshness::Linearizable, done)).await?;

@@ -6,7 +6,7 @@ use raftgrid_proto::v1::*;
 use raftgrid_replica::ports::{ArtifactMeta, Purpose, Uploaded};
 use raftgrid_rpc::methods;
 
-use crate::calls::{propose, read};
+use crate::calls::{find, propose, read};
 use crate::context::{Context, Core};
 use crate::failure::{Answer, Failure, invalid, not_found};
 use crate::serving::router::Router;
@@ -90,15 +90,7 @@ async fn get(
     let (artifact, offset, slow_link) = (request.take_artifact(), request.get_offset(), request.get_slow_link());
     let answer = async {
         validate::artifact_reference("artifact", &artifact)?;
-        if views::artifact(&*read(&core, Consistency::LOCAL).await?.rows, &artifact)?.is_none() {
-            // This replica may not have applied the artifact yet. Unless the leader confirms that
-            // the rows are up to date, the answer must not be that the artifact doesn't exist.
-            if let Err(unavailable) = read(&core, Consistency::LINEARIZABLE).await
-                && views::artifact(&*read(&core, Consistency::LOCAL).await?.rows, &artifact)?.is_none()
-            {
-                return Err(unavailable);
-            }
-        }
+        find(&core, |view| views::artifact(&*view.rows, &artifact)).await?;
         let artifact = pin_to_group(&core, &context, artifact).await?;
         let bytes = core.ports.bytes.clone();
         let open = move || Ok(Opened { version: 0, download: bytes.open_artifact(&artifact)?, base: None });

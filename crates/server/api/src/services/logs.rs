@@ -9,9 +9,10 @@ use std::sync::Arc;
 use grpcio::RpcStatusCode;
 use protobuf::Message;
 use raftgrid_proto::v1::*;
+use raftgrid_replica::ports::ReadView;
 use raftgrid_rpc::status::{failure, status};
 
-use crate::calls::{read, sleep};
+use crate::calls::{find, read, sleep};
 use crate::context::{Context, Core};
 use crate::failure::{Answer, Failure, not_found};
 use crate::resources::log_files::{LogPart, LogStoreError};
@@ -134,11 +135,8 @@ async fn follow(
     validate::name("task_id", task_id)?;
     let _permit = core.watches.admit()?;
     let mut cursor = Cursor { epoch: 0, offset: request.get_offset() };
-    // This replica may not have applied the task yet. Only one that is up to date may deny it.
-    let caught_up = match visible_task(core, context, task_id).await? {
-        Some(_) => Ok(()),
-        None => read(core, Consistency::LINEARIZABLE).await.map(drop),
-    };
+    // Without a leader, this replica still serves the log that it has.
+    let caught_up = find(core, |view| task_in(view, context, task_id)).await.map(drop);
     let missing = || caught_up.clone().err().unwrap_or_else(|| not_found("task", task_id));
     if request.get_attempt() != 0 {
         let row = visible_task(core, context, task_id).await?.ok_or_else(missing)?;
@@ -193,9 +191,12 @@ async fn follow(
     }
 }
 
-/// Returns `None` also if another group has taken the id.
 async fn visible_task(core: &Core, context: &Context, task_id: &str) -> Answer<Option<TaskRow>> {
-    let view = read(core, Consistency::LOCAL).await?;
+    task_in(&read(core, Consistency::LOCAL).await?, context, task_id)
+}
+
+/// Returns `None` also if another group has taken the id.
+fn task_in(view: &ReadView, context: &Context, task_id: &str) -> Answer<Option<TaskRow>> {
     Ok(views::task_row(&*view.rows, task_id)?.filter(|row| context.sees(&row.get_task().principal)))
 }
 

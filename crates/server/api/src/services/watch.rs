@@ -8,13 +8,12 @@
 //! Another group can take the id of a deleted task or job. So each read checks the owner.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use raftgrid_proto::v1::*;
 use raftgrid_replica::ports::ReadView;
 use raftgrid_state_machine::watched::{self, Watched};
 
-use crate::calls::{read, sleep, wait_for_change};
+use crate::calls::{find, sleep, wait_for_change};
 use crate::context::{Context, Core};
 use crate::failure::{Answer, not_found};
 use crate::serving::encoded::{self, WATCH_TASK_RESPONSE_TASK};
@@ -44,26 +43,22 @@ async fn watch_task(
     validate::name("task_id", task_id)?;
     let _permit = core.watches.admit()?;
     let mut sent = request.get_from_position();
-    let mut absent = Absence::default();
+    let look = |view: &ReadView| {
+        Ok(views::encoded_task(&*view.rows, task_id)?.filter(|(_, task)| context.sees(&task.principal)))
+    };
     loop {
-        let view = read(core, Consistency::LOCAL).await?;
-        let found = views::encoded_task(&*view.rows, task_id)?.filter(|(_, task)| context.sees(&task.principal));
-        let watched = watched::task(task_id, found.as_ref().map(|(sequence, _)| *sequence));
-        if let Some((_, task)) = found {
-            let finished = is_task_finished(task.status);
-            if task.revision > sent || sent == 0 {
-                sent = task.revision;
-                let mut message = WatchTaskResponse { position: sent, ..Default::default() };
-                encoded::push(&mut message, WATCH_TASK_RESPONSE_TASK, task.bytes);
-                sink.send(message).await?;
-            }
-            if finished {
-                return Ok(());
-            }
-        } else if absent.is_certain(core).await? {
-            return Err(not_found("task", task_id));
+        let (view, (sequence, task)) = find(core, look).await?.ok_or_else(|| not_found("task", task_id))?;
+        let finished = is_task_finished(task.status);
+        if task.revision > sent || sent == 0 {
+            sent = task.revision;
+            let mut message = WatchTaskResponse { position: sent, ..Default::default() };
+            encoded::push(&mut message, WATCH_TASK_RESPONSE_TASK, task.bytes);
+            sink.send(message).await?;
         }
-        wait(core, &view, watched, sink, absent.has_begun()).await?;
+        if finished {
+            return Ok(());
+        }
+        wait(core, &view, watched::task(task_id, Some(sequence)), sink).await?;
     }
 }
 
@@ -89,23 +84,15 @@ async fn watch_job(
     let _permit = core.watches.admit()?;
     let mut sent = request.get_from_position();
     let mut next_round = None;
-    let mut absent = Absence::default();
     let mut last_position = None;
+    let look =
+        |view: &ReadView| Ok(views::job_row(&*view.rows, job_id)?.filter(|row| context.sees(&row.get_job().principal)));
     loop {
-        let view = read(core, Consistency::LOCAL).await?;
+        let (view, row) = find(core, look).await?.ok_or_else(|| not_found("job", job_id))?;
         if last_position.replace(view.position) == Some(view.position) && is_full_follower(core) {
             // The client continues on another replica.
             return Ok(());
         }
-        let Some(row) = views::job_row(&*view.rows, job_id)?.filter(|row| context.sees(&row.get_job().principal))
-        else {
-            if absent.is_certain(core).await? {
-                return Err(not_found("job", job_id));
-            }
-            wait(core, &view, watched::job(job_id, None), sink, absent.has_begun()).await?;
-            continue;
-        };
-        absent = Absence::default();
         let first = match next_round {
             Some(round) => Some(round),
             None => views::first_round_after(&*view.rows, &row, sent)?,
@@ -135,7 +122,7 @@ async fn watch_job(
             return Ok(());
         }
         sleep(core, limits::WATCH_JOB_PAUSE).await;
-        wait(core, &view, watched::job(job_id, Some(row.sequence)), sink, false).await?;
+        wait(core, &view, watched::job(job_id, Some(row.sequence)), sink).await?;
     }
 }
 
@@ -181,38 +168,9 @@ fn messages(job: &Job, rounds: &[RoundRow], sent: u64, more: bool) -> Vec<WatchJ
 
 /// Waits until one of the rows changes, for `WATCH_IDLE` at most. Fails if the client has ended the
 /// call.
-async fn wait<T>(core: &Core, view: &ReadView, watched: Watched, sink: &mut Outgoing<T>, briefly: bool) -> Answer<()> {
-    let timeout = if briefly { limits::CATCH_UP_WAIT } else { limits::WATCH_IDLE };
-    wait_for_change(core, view.position, Some(watched), timeout).await;
+async fn wait<T>(core: &Core, view: &ReadView, watched: Watched, sink: &mut Outgoing<T>) -> Answer<()> {
+    wait_for_change(core, view.position, Some(watched), limits::WATCH_IDLE).await;
     sink.check_open().await
-}
-
-/// How long a task or job has been missing. A replica that is behind may not have applied it yet,
-/// so a watch waits a while before it fails. The limit is a time and not a number of reads: a
-/// replica that catches up reads again after each entry.
-#[derive(Default)]
-struct Absence {
-    since: Option<Instant>,
-    /// This replica has applied all that was acknowledged before the watch began.
-    has_caught_up: bool,
-}
-
-impl Absence {
-    /// Whether the row doesn't exist. Fails if no leader confirms that this replica is up to date.
-    async fn is_certain(&mut self, core: &Core) -> Answer<bool> {
-        if self.has_caught_up {
-            return Ok(true);
-        }
-        if self.since.get_or_insert_with(Instant::now).elapsed() >= limits::CATCH_UP_TIMEOUT {
-            read(core, Consistency::LINEARIZABLE).await?;
-            self.has_caught_up = true;
-        }
-        Ok(false)
-    }
-
-    fn has_begun(&self) -> bool {
-        self.since.is_some()
-    }
 }
 
 #[cfg(test)]
