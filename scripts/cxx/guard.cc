@@ -1,5 +1,7 @@
 #include "guard.h"
 
+#include <poll.h>
+
 #include <algorithm>
 #include <atomic>
 
@@ -9,6 +11,7 @@
 #include "src/core/ext/transport/chttp2/transport/internal.h"
 #include "src/core/lib/gprpp/status_helper.h"
 #include "src/core/lib/iomgr/combiner.h"
+#include "src/core/lib/iomgr/endpoint.h"
 #include "src/core/lib/iomgr/exec_ctx.h"
 
 namespace raftgrid {
@@ -38,6 +41,10 @@ constexpr milliseconds kBurst{250};
 // With more paused connections than this, all of them share the rate of this many.
 constexpr int kStrangersAtFullRate = 16;
 
+// While all strangers together hold this much, each may hold only enough for its first calls.
+constexpr size_t kAllStrangersHeldBytesMax = 16 << 20;
+constexpr size_t kFirstCallsBytes = 64 << 10;
+
 // Memory of a call without its headers and messages.
 constexpr size_t kStreamBytes = 16 << 10;
 // How often a paused connection looks whether it may continue, or was closed.
@@ -48,6 +55,7 @@ constexpr size_t kFrameHeadBytes = 9;
 constexpr size_t kPrefixBytes = 5;
 
 std::atomic<int> paused_connections{0};
+std::atomic<size_t> all_strangers_held_bytes{0};
 
 }  // namespace
 
@@ -83,7 +91,10 @@ bool Guard::Defers(grpc_iomgr_cb_func parse, ContinueReading continue_reading) {
   // On a closed connection, `parse` only releases the transport.
   const bool is_closed = !t_->closed_with_error.ok();
   const Clock::duration pause = is_closed ? Clock::duration::zero() : NeededPause();
-  if (pause > Clock::duration::zero()) {
+  const bool needs_pause = pause > Clock::duration::zero();
+  // A paused connection doesn't read, so it wouldn't notice the end of its peer.
+  if (needs_pause && is_stranger_ && PeerHasHungUp()) is_abandoned_ = true;
+  if (needs_pause && !is_abandoned_) {
     ++paused_connections;
     continue_reading_ = continue_reading;
     pause_ = t_->event_engine->RunAfter(std::min<Clock::duration>(pause, kPauseMax), [this] {
@@ -102,8 +113,14 @@ bool Guard::Defers(grpc_iomgr_cb_func parse, ContinueReading continue_reading) {
 Guard::Clock::duration Guard::NeededPause() const {
   if (streams_ >= kStreamsMax) return kPauseMax;
   if (!is_stranger_) return Clock::duration::zero();
-  if (held_bytes_ >= kStrangerHeldBytesMax) return kPauseMax;
+  const bool is_crowded = all_strangers_held_bytes >= kAllStrangersHeldBytesMax;
+  if (held_bytes_ >= (is_crowded ? kFirstCallsBytes : kStrangerHeldBytesMax)) return kPauseMax;
   return paid_at_ - Clock::now() - kBurst;
+}
+
+bool Guard::PeerHasHungUp() const {
+  pollfd socket{grpc_endpoint_get_fd(t_->ep), POLLRDHUP, 0};
+  return poll(&socket, 1, 0) > 0;
 }
 
 void Guard::Resume() {
@@ -123,10 +140,12 @@ void Guard::Charge(Clock::duration cost) {
 void Guard::Hold(grpc_chttp2_stream* s, size_t bytes) {
   s->guarded.held_bytes += bytes;
   held_bytes_ += bytes;
+  if (is_stranger_) all_strangers_held_bytes += bytes;
 }
 
 absl::Status Guard::OnFrame() {
   if (t_->is_client) return absl::OkStatus();
+  if (is_abandoned_) return GRPC_ERROR_CREATE("The client has hung up without an identity");
   Charge(kFrameCost);
   if (t_->incoming_frame_type != GRPC_CHTTP2_FRAME_CONTINUATION) header_block_bytes_ = 0;
   if (t_->incoming_frame_type == GRPC_CHTTP2_FRAME_HEADER || t_->incoming_frame_type == GRPC_CHTTP2_FRAME_CONTINUATION) {
@@ -186,6 +205,7 @@ absl::Status Guard::StoreData(grpc_chttp2_stream* s, const grpc_slice& slice) {
 void Guard::OnHandlerReads(grpc_chttp2_stream* s) {
   if (!is_stranger_ || !s->guarded.needs_identity) return;
   is_stranger_ = false;
+  all_strangers_held_bytes -= held_bytes_;
   if (pause_.has_value() && t_->event_engine->Cancel(*pause_)) Resume();
 }
 
@@ -193,6 +213,7 @@ void Guard::OnStreamFreed(grpc_chttp2_stream* s) {
   if (s->guarded.held_bytes == 0) return;
   --streams_;
   held_bytes_ -= s->guarded.held_bytes;
+  if (is_stranger_) all_strangers_held_bytes -= s->guarded.held_bytes;
 }
 
 }  // namespace raftgrid

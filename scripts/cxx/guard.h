@@ -64,10 +64,13 @@ class Guard {
   void Charge(Clock::duration cost);
   void Hold(grpc_chttp2_stream* s, size_t bytes);
   Clock::duration NeededPause() const;
+  bool PeerHasHungUp() const;
   void Resume();
 
   grpc_chttp2_transport* const t_;
   bool is_stranger_ = false;
+  // The stranger has hung up, so its remaining frames are not parsed.
+  bool is_abandoned_ = false;
   // Paths of the open methods, each with a space before and after it.
   std::string open_paths_;
   size_t message_bytes_max_ = SIZE_MAX;

@@ -270,6 +270,30 @@ fn a_flood_of_strangers_costs_little_memory_and_no_lease() {
 }
 
 #[test]
+fn many_strangers_hold_little_memory_and_only_until_they_hang_up() {
+    let secured = Secured::single();
+    let anna = secured.submitter("a/anna");
+    let folder = format!("/proc/{}/fd", secured.cluster.pid(0).expect("it runs"));
+    let open_files = || std::fs::read_dir(&folder).expect("it runs").count();
+    let (files_before, memory_before) = (open_files(), memory_mib(&secured, "VmRSS"));
+
+    // No message follows, so each call stays open.
+    let calls: Vec<u8> = (0..50).flat_map(|at| begin(2 * at + 1, HEALTH_CHECK, &[])).collect();
+    let connect = |_| {
+        let mut raw = Raw::connect(&secured, Ipv4Addr::LOCALHOST).expect("it listens");
+        raw.send(&calls, &AtomicBool::new(false)).expect("TCP buffers it");
+        raw
+    };
+    let strangers: Vec<Raw> = (0..500).map(connect).collect();
+    assert_eq!(secured.caller(&anna).whoami(), OK);
+    let growth = memory_mib(&secured, "VmRSS").saturating_sub(memory_before);
+    assert!(growth <= GROWTH_MIB_MAX, "the replica grew by {growth} MiB");
+
+    drop(strangers);
+    wait_for("the end of the connections", || (open_files() < files_before + 50).then_some(()));
+}
+
+#[test]
 fn endless_headers_close_the_connection() {
     let secured = Secured::single();
     let mut raw = Raw::connect(&secured, Ipv4Addr::LOCALHOST).expect("it listens");
