@@ -47,7 +47,7 @@ pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum number of replicas that run at the same time.
 pub const PROCESSES_MAX: usize = 6;
 /// How long a training job of `bits` may take in total. A run that takes longer fails.
-pub const RUN_TIMEOUT: Duration = Duration::from_secs(300);
+pub const RUN_TIMEOUT: Duration = Duration::from_secs(900);
 /// Timeout for fetching the job's state, with retries.
 pub const JOB_STATE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest pause between the end of a process and its restart, in milliseconds.

@@ -4,9 +4,22 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// Returns a command that runs in a network namespace of its own, if this user may create one.
+///
+/// Some parts create links. The browser of another test would cancel its requests if it saw them.
+fn in_own_network(program: &str) -> Command {
+    let unshared = |program| {
+        let mut command = Command::new("unshare");
+        command.args(["--net", "sh", "-c", r#"ip link set lo up && exec "$0" "$@""#, program]);
+        command
+    };
+    let is_allowed = unshared("true").output().is_ok_and(|output| output.status.success());
+    if is_allowed { unshared(program) } else { Command::new(program) }
+}
+
 /// Runs one part. `script` is the training script that it needs, relative to the checkout.
 fn run(part: &str, script: Option<&str>) {
-    let mut chaos = Command::new(env!("CARGO_BIN_EXE_raftgrid-chaos"));
+    let mut chaos = in_own_network(env!("CARGO_BIN_EXE_raftgrid-chaos"));
     chaos.args(["--short", "--only", part]);
     if let Some(script) = script {
         let package = std::env::var("CARGO_MANIFEST_DIR").expect("cargo runs the tests");
