@@ -12,13 +12,15 @@ use serde_json::Value;
 pub const GRIDCTL: &str = env!("CARGO_BIN_EXE_gridctl");
 
 /// What differs between two runs, and what a snapshot has in its place.
-const FILTERS: [(&str, &str); 8] = [
+const FILTERS: [(&str, &str); 9] = [
     (r"127\.0\.0\.1:\d{4,5}", "[ADDRESS]"),
     (r"\d[\d,.]* (ms|s|min)\b", "[TIME]"),
     (r"(?m)^ +\[TIME\]", "  [TIME]"),
     // The last error of a call, and the round that misses a deadline, depend on the load.
     (r"within \[TIME\] \(.*\); try:", "within [TIME] ([CAUSE]); try:"),
     (r"paused: round \d+", "paused: round [N]"),
+    // So does the order in which workers register.
+    ("worker-2, worker-1", "worker-1, worker-2"),
     (r"\b[0-9a-f]{16}\b", "[ID]"),
     (r"/[^ ]*/\.tmp\w+", "[FOLDER]"),
     (r"(?m) +$", ""),
