@@ -78,7 +78,7 @@ def main() -> None:
     parser.add_argument("--outer", choices=["diloco", "mean"], default="diloco")
     parser.add_argument("--steps", type=int, default=50, help="local steps in each round")
     parser.add_argument("--learning-rate", type=float, default=0.3, help="of the local steps")
-    parser.add_argument("--encoding", choices=["f16", "bf16", "i8"], default=None)
+    parser.add_argument("--encoding", choices=["f16", "bf16", "i8", "i4"], default=None)
     parser.add_argument("--rounds", type=int, default=20, help="without a cluster only")
     parser.add_argument("--shards", type=int, default=4, help="without a cluster only")
     args = parser.parse_args()

@@ -33,4 +33,4 @@ def rule_of(chunk):
     schedule = schedule_of(chunk.optimizer.schedule) if chunk.optimizer.HasField("schedule") else None
     c = chunk.combine
     combine = Combine(c.strategy, c.trim_fraction, c.clip_norm) if chunk.HasField("combine") else None
-    return RoundRule(optimizer_of(chunk.optimizer), schedule, combine)
+    return RoundRule(optimizer_of(chunk.optimizer), schedule, combine, chunk.optimizer.update_bits)

@@ -1,7 +1,7 @@
 """DiLoCo for slow links, with random numbers and a pause in place of real training.
 
-The changes are Gaussian, which is harder to compress than real ones. Half of their variance is the
-same in all shards. The inner state has the size of Adam's.
+The changes are Gaussian. Half of their variance is the same in all shards. The inner state has the
+size of Adam's.
 """
 
 import argparse
@@ -18,7 +18,7 @@ TENSOR_ROWS = 2048
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("--parameters", type=int, default=1_000_000)
 parser.add_argument("--compute", type=float, default=0.0, help="seconds of each step")
-parser.add_argument("--update-bits", type=int, default=6, help="0 also sends gradients in float32")
+parser.add_argument("--update-bits", type=int, choices=[0, 4, 8], default=4, help="also of gradients; 0 is float32")
 parser.add_argument("--stateless", action="store_true", help="no inner state, and no error feedback")
 parser.add_argument("--events", help="file to which the start and the end of each step are appended")
 args = parser.parse_args()
@@ -56,7 +56,7 @@ for step in job.rounds():
             state["second"][name] = 0.99 * state["second"].get(name, 0.0) + 0.01 * change * change
     time.sleep(max(0.0, end_s - time.monotonic()))
     note("end", step)
-    encoding = "i8" if args.update_bits else None
+    encoding = f"i{args.update_bits}" if args.update_bits else None
     if args.stateless:
         step.push_delta(None, params, encoding=encoding)
     else:

@@ -189,9 +189,8 @@ class Job:
             schedule: changes the learning rate over the rounds. The default is a constant one.
             combine: combines the gradients of a round into one. The default is that of the job,
                 usually `Mean()`.
-            update_bits: 4 to 8, for slow links. Each step of the optimizer is rounded to this many
-                bits per value, and the next step makes up for the error. Workers then download only
-                the steps. 0: no rounding.
+            update_bits: 4 or 8, for slow links. The combined gradient of each round is quantized to
+                this many bits per value, before the optimizer takes it. 0: it stays in float32.
 
         Returns:
             The outcome MISMATCH if this process made another model. Training continues with the
@@ -200,7 +199,7 @@ class Job:
         Raises:
             FrameError: a parameter is no array, or has another dtype.
             TypeError: the optimizer isn't one of `raftgrid.optimizer`.
-            ValueError: FedAvg has a schedule, or `update_bits` is out of range.
+            ValueError: FedAvg has a schedule, or `update_bits` isn't 0, 4 or 8.
             LeaseLost: the task has ended, or belongs to another attempt.
             RaftgridError: the model is empty or not finite.
         """

@@ -167,7 +167,7 @@ class Step:
                 the same as `skip`, and `grads` is not used.
             metrics: numbers, whose weighted mean is shown for each round. Numbers that aren't
                 finite are ignored. Above 256 numbers or 16 KiB of JSON, the last ones are left out.
-            encoding: "f16" and "bf16" round each float32 to 2 bytes, and "i8" to 1 byte.
+            encoding: "f16" and "bf16" round each float32 to 16 bits, "i8" to 8 and "i4" to 4.
             error_feedback: the shard keeps the rounding errors, 4 bytes per value, and adds them to
                 its next gradient. Source: Karimireddy et al., "Error Feedback Fixes SignSGD and
                 other Gradient Compression Schemes", 2019, arXiv:1901.09847.

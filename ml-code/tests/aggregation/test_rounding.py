@@ -1,8 +1,9 @@
-"""Steps that are rounded to `update_bits`. The crate `aggregation` uses the same golden file. Run this
-file to write it again."""
+"""Updates that are quantized to `update_bits`. The crate `aggregation` uses the same golden file. Run
+this file to write it again."""
 
 import hashlib
 import json
+import struct
 from pathlib import Path
 
 import numpy as np
@@ -11,7 +12,8 @@ import pytest
 import raftgrid
 from raftgrid import SGD, Adam
 from raftgrid._aggregation.round_rule import RoundRule
-from raftgrid._tensors import tensor_file
+from raftgrid._aggregation.weighted_mean import weighted_mean
+from raftgrid._tensors import gradient_encoding, tensor_file
 
 GOLDEN = Path(__file__).parents[1] / "golden" / "rounding.json"
 OPTIMIZERS = {"sgd": SGD(0.5), "nesterov": SGD(0.5, 0.9, True), "adam": Adam(0.5)}
@@ -36,42 +38,83 @@ def tensors(seed, size):
     }
 
 
-def train(optimizer, bits, rounds):
-    rule = RoundRule(optimizer, update_bits=bits)
-    model, state = tensor_file.to_bytes(tensors(0, 1.0)), None
-    for round in range(rounds):
-        model, state = rule.next_model(model, state, [(1.0, tensor_file.to_bytes(tensors(round + 1, 0.01)))], round)
-    return model, state
+def edges():
+    """Returns a model, and two contributions with their weights."""
+    noise = tensors(9, 1.0)["long"]
+    smallest = np.float32(1e-45)
+    gradient = {
+        # A block of zeros, a block of small values, and a short block.
+        "blocks": np.concatenate([np.zeros(256, np.float32), noise[:256] * np.float32(1e-3), noise[256:259]]),
+        "ties4": np.array([7, 0.5, 1.5, 2.5, -0.25, -3.5, -7], np.float32),
+        "ties8": np.array([127, 0.5, 1.5, 2.5, -0.25, -3.5, -127], np.float32),
+        # The scales are so coarse that the largest values are clamped, or they are 0.
+        "clamped4": np.array([10, -10, 3], np.float32) * smallest,
+        "clamped8": np.array([190, -190, 3], np.float32) * smallest,
+        "underflow": np.array([3, -2, 1], np.float32) * smallest,
+        "scalar": np.array(0.3, np.float32),
+        "none": np.zeros((0, 2), np.float32),
+        "wide": noise[300:303].astype(np.float64),
+        "buffer/change": noise[310:315],
+    }
+    first, second = {**gradient, "mixed": noise[320:325]}, {**gradient, "mixed/change": noise[330:335]}
+    # A parameter of -0 shows the sign of a zero in the update.
+    model = {name.split("/")[0]: np.full_like(array, -0.0) for name, array in first.items()}
+    return tensor_file.to_bytes(model), [(1.0, tensor_file.to_bytes(first)), (3.0, tensor_file.to_bytes(second))]
 
 
-def digests():
+def digest(rule, model, rounds):
+    """Returns the SHA-256 of the last model and state. `rounds` has the contributions of each."""
+    state = None
+    for round, contributions in enumerate(rounds):
+        model, state = rule.next_model(model, state, contributions, round)
+    return hashlib.sha256(model + state).hexdigest()
+
+
+def golden():
+    rules = {
+        f"{name} {bits}": RoundRule(each, update_bits=bits) for name, each in OPTIMIZERS.items() for bits in (4, 8)
+    }
+    first = tensor_file.to_bytes(tensors(0, 1.0))
+    rounds = [[(1.0, tensor_file.to_bytes(tensors(round + 1, 0.01)))] for round in range(3)]
+    model, contributions = edges()
+    files = [{"weight": struct.pack(">d", weight).hex(), "file": data.hex()} for weight, data in contributions]
     return {
-        f"{name} {bits}": hashlib.sha256(b"".join(train(optimizer, bits, 3))).hexdigest()
-        for name, optimizer in OPTIMIZERS.items()
-        for bits in (4, 8)
+        **{case: digest(rule, first, rounds) for case, rule in rules.items()},
+        **{f"edges {case}": digest(rule, model, 3 * [contributions]) for case, rule in rules.items()},
+        "edges": {"model": model.hex(), "contributions": files},
     }
 
 
-def test_rounded_steps_give_the_golden_bytes():
-    assert digests() == json.loads(GOLDEN.read_text(encoding="utf-8"))
+def test_quantized_updates_give_the_golden_bytes():
+    assert golden() == json.loads(GOLDEN.read_text(encoding="utf-8"))
 
 
-def test_rounding_errors_do_not_add_up():
-    exact, rounded = (tensor_file.from_bytes(train(SGD(1.0), bits, 50)[0])["long"] for bits in (0, 4))
-    # Half of the scale 2**-9, as after one round.
-    assert 0.0 < np.abs(exact - rounded).max() < 0.001
+@pytest.mark.parametrize("optimizer", OPTIMIZERS.values(), ids=OPTIMIZERS)
+@pytest.mark.parametrize("bits", [4, 8])
+def test_the_optimizer_takes_the_quantized_mean(optimizer, bits):
+    model, gradients = tensor_file.to_bytes(tensors(0, 1.0)), [(1.0, tensors(1, 0.01)), (2.0, tensors(2, 0.01))]
+    contributions = [(weight, tensor_file.to_bytes(gradient)) for weight, gradient in gradients]
+    found = RoundRule(optimizer, update_bits=bits).next_model(model, None, contributions, 0)
+    update = gradient_encoding.encode(weighted_mean(gradients), f"I{bits}")
+    assert found == RoundRule(optimizer).next_model(model, None, [(1.0, update)], 0)
+    assert found != RoundRule(optimizer).next_model(model, None, contributions, 0)
 
 
-def test_changes_and_float64_are_not_rounded():
-    values = np.array([1.0, 1e-3], np.float32)
-    model = {"buffer": values, "wide": values.astype(np.float64), "scalar": np.array(1.0, np.float32)}
-    step = {"buffer/change": values / 2, "wide": model["wide"] / 2, "scalar": np.array(0.3, np.float32)}
-    rule = RoundRule(SGD(1.0), update_bits=4)
-    after = tensor_file.from_bytes(
-        rule.next_model(tensor_file.to_bytes(model), None, [(1.0, tensor_file.to_bytes(step))], 0)[0]
+def test_only_float64_and_changes_of_all_shards_are_not_quantized():
+    model, contributions = edges()
+    exact, rounded = (
+        tensor_file.from_bytes(RoundRule(SGD(1.0), update_bits=bits).next_model(model, None, contributions, 0)[0])
+        for bits in (0, 4)
     )
-    assert after["buffer"].tolist() == after["wide"].tolist() == (values / 2).tolist()
-    assert after["scalar"].tolist() == 1.0 - 5 / 16
+    for name, is_exact in [("buffer", True), ("wide", True), ("mixed", False)]:
+        assert np.array_equal(exact[name], rounded[name]) == is_exact, name
+
+
+@pytest.mark.parametrize("weight, why", [(1.0, "too large for 4 bits"), (100.0, "not finite")])
+def test_an_update_without_a_valid_scale_fails_the_round(weight, why):
+    file = tensor_file.to_bytes({"w": np.array([1.0, 2e37], np.float32)})
+    with pytest.raises(raftgrid.RaftgridError, match=f"failed to aggregate: the next model: tensor `w` .*{why}"):
+        RoundRule(update_bits=4).next_model(file, None, [(weight, file)], 0)
 
 
 def test_training_converges_as_without_rounding():
@@ -93,11 +136,11 @@ def test_training_converges_as_without_rounding():
     assert final_loss(4) < 0.02
 
 
-@pytest.mark.parametrize("bits", [-1, 3, 9, 4.5, "8", None])
+@pytest.mark.parametrize("bits", [-1, 3, 6, 9, 4.5, "8", None])
 def test_other_numbers_of_bits_are_refused(bits):
     with pytest.raises(ValueError, match="update_bits"):
         RoundRule(update_bits=bits)
 
 
 if __name__ == "__main__":
-    GOLDEN.write_text(json.dumps(digests(), indent=1) + "\n", encoding="utf-8")
+    GOLDEN.write_text(json.dumps(golden(), indent=1) + "\n", encoding="utf-8")

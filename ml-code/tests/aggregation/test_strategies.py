@@ -247,22 +247,22 @@ def test_whole_rounds_give_the_golden_bytes(case):
 
 
 @pytest.mark.parametrize(
-    "dtype, per_row, bound",
-    [("F16", False, 2**-11), ("BF16", False, 2**-8), ("I8", False, 1 / 254), ("I8", True, 1 / 254)],
+    "encoding, bound",
+    [("F16", 2**-11), ("BF16", 2**-8), ("I8", 1 / 254), ("I4", 1 / 14)],
 )
-def test_encoding_has_a_small_error(dtype, per_row, bound):
+def test_encoding_has_a_small_error(encoding, bound):
     rng = np.random.default_rng(9)
     params = {
-        "w": rng.standard_normal((6, 9)).astype(np.float32),
+        "w": rng.standard_normal((6, 256)).astype(np.float32),
         "s": np.asarray(0.5, dtype=np.float32),
         "d": rng.standard_normal(3),
     }
     params["w"][3] *= 1e-3
     params["w"][4] = 0.0
-    found = gradient_encoding.decode(params, gradient_encoding.encode(params, dtype, per_row))
+    found = gradient_encoding.decode(params, gradient_encoding.encode(params, encoding))
     assert (found["d"] == params["d"]).all() and (found["w"][4] == 0.0).all()
     for row, expected in zip(found["w"], params["w"]):
-        largest = np.abs(expected if per_row or dtype != "I8" else params["w"]).max()
+        largest = np.abs(expected).max()
         assert np.abs(row - expected).max() <= bound * 1.0001 * largest
 
 

@@ -32,6 +32,8 @@ LAYOUT = {
     "wide": (F64, (2, 2)),
     "ä": (F64, ()),
 }
+BLOCKS = {"w1": (F32, (3, 173)), "b1": (F32, (5,)), "wide": (F64, (1,))}
+"""`w1` has two whole blocks of a quantized tensor, and 7 more elements."""
 
 
 def bits(value: float) -> str:
@@ -189,19 +191,40 @@ def with_changes(gradients: dict, shard: int) -> dict:
     return {**kept, **{f"{name}/change": array for name, array in changed.items()}}
 
 
+def as_another_writer(data: bytes) -> bytes:
+    """Returns a file that only a reader knows: `b1` is a quantized change, and has the lowest code.
+    With 4 bits, its unused nibble isn't 0."""
+    raw = gradient_encoding._raw_tensors(data)
+    kind, codes = raw.pop("b1")
+    codes = codes.copy()
+    codes[-1] = 0x58 if kind == "U8" else -128
+    raw["b1/change"], raw["b1/change/scale"] = (kind, codes), raw.pop("b1/scale")
+    return bytes(gradient_encoding._to_file(raw))
+
+
 def round_case(
-    name: str, dtype: str, per_row: bool, optimizer, schedule, rule: Combine, seed: int, has_changes: bool = False
+    name: str,
+    encoding: str,
+    optimizer,
+    schedule,
+    rule: Combine,
+    seed: int,
+    has_changes: bool = False,
+    layout: dict = LAYOUT,
+    shards: int = 4,
+    rounds: tuple = (4, 5),
+    rewrite=bytes,
 ) -> dict:
-    """Computes two rounds with encoded gradients."""
+    """Computes rounds with encoded gradients."""
     rng = np.random.default_rng(seed)
-    model, state = tensor_file.to_bytes(tensors(rng, LAYOUT, 1.0)), None
+    model, state = tensor_file.to_bytes(tensors(rng, layout, 1.0)), None
     kind = schedule.to_proto().kind
     steps = []
-    for number in (4, 5):
-        gradients = [tensors(rng, LAYOUT, 0.3) for _ in range(4)]
+    for number in rounds:
+        gradients = [tensors(rng, layout, 0.3) for _ in range(shards)]
         if has_changes:
             gradients = [with_changes(frame, shard) for shard, frame in enumerate(gradients)]
-        files = [gradient_encoding.encode(frame, dtype, per_row) for frame in gradients]
+        files = [rewrite(gradient_encoding.encode(frame, encoding)) for frame in gradients]
         decoded = [gradient_encoding.decode(tensor_file.from_bytes(model), data) for data in files]
         contributions = [(0.5 + index, data) for index, data in enumerate(files)]
         model_next, state_next = round_rule.next_model(model, state, contributions, optimizer, schedule, rule, number)
@@ -227,19 +250,22 @@ def round_case(
 
 
 def round_cases() -> list:
+    clipped, trimmed, median = Combine(clip_norm=1.0), Combine("trimmed_mean", 0.25), Combine("median")
+    blocks = dict(layout=BLOCKS, shards=2, rounds=(4,))
+    other = dict(layout={"w1": (F32, (3,)), "b1": (F32, (5,))}, shards=2, rounds=(4,), rewrite=as_another_writer)
     return [
-        round_case("f16, adam, cosine", "F16", False, Adam(0.1), Cosine(20, 0.1, 2), Combine(), 51),
-        round_case("bf16, diloco, warm-up, median", "BF16", False, DiLoCo(), Constant(10), Combine("median"), 52),
-        round_case(
-            "i8, sgd, steps, clipped", "I8", False, SGD(0.5, 0.9), StepDecay(2, 0.5), Combine(clip_norm=1.0), 53
-        ),
-        round_case(
-            "i8 by rows, fedadam, trimmed", "I8", True, FedAdam(), Constant(), Combine("trimmed_mean", 0.25), 54
-        ),
-        round_case("rate 0", "F16", False, AdamW(), Cosine(3), Combine(), 55),
-        round_case("changes, adamw, clipped", "F16", False, AdamW(), Constant(), Combine(clip_norm=0.5), 56, True),
-        round_case("changes, fedadam, median", "I8", True, FedAdam(), Constant(), Combine("median"), 57, True),
-        round_case("changes, sgd, clipped", "BF16", False, SGD(0.5, 0.9), Constant(), Combine(clip_norm=0.1), 58, True),
+        round_case("f16, adam, cosine", "F16", Adam(0.1), Cosine(20, 0.1, 2), Combine(), 51),
+        round_case("bf16, diloco, warm-up, median", "BF16", DiLoCo(), Constant(10), median, 52),
+        round_case("i8, sgd, steps, clipped", "I8", SGD(0.5, 0.9), StepDecay(2, 0.5), clipped, 53),
+        round_case("i4, fedadam, trimmed", "I4", FedAdam(), Constant(), trimmed, 54),
+        round_case("rate 0", "F16", AdamW(), Cosine(3), Combine(), 55),
+        round_case("changes, adamw, clipped", "F16", AdamW(), Constant(), Combine(clip_norm=0.5), 56, True),
+        round_case("changes, fedadam, median", "I8", FedAdam(), Constant(), median, 57, True),
+        round_case("changes, sgd, clipped", "BF16", SGD(0.5, 0.9), Constant(), Combine(clip_norm=0.1), 58, True),
+        round_case("i8, three blocks", "I8", SGD(0.5), Constant(), Combine(), 59, **blocks),
+        round_case("i4, three blocks, clipped", "I4", SGD(0.5), Constant(), clipped, 60, **blocks),
+        round_case("changes in i8, lowest code", "I8", DiLoCo(), Constant(), Combine(), 61, **other),
+        round_case("changes in i4, lowest code", "I4", DiLoCo(), Constant(), Combine(), 62, **other),
     ]
 
 

@@ -27,7 +27,7 @@ for step in job.rounds():
     if (step.round, step.shard) == (3, 1):
         die_once("before its push")
     after = {"w": weights - momentum / 8}
-    result = step.push_delta(None, after, encoding="i8", error_feedback=True, state=momentum, defer_state=defers)
+    result = step.push_delta(None, after, encoding="i4", error_feedback=True, state=momentum, defer_state=defers)
     if step.is_replay:
         (marks / f"replay {result.outcome.value}").touch()
     if (step.round, step.shard) == (8, 2):

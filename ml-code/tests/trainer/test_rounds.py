@@ -25,6 +25,7 @@ RULES = [
     dict(optimizer=raftgrid.FedAdam(), combine=raftgrid.TrimmedMean(0.34)),
     dict(optimizer=raftgrid.DiLoCo(), combine=raftgrid.Clipped(0.5)),
     dict(optimizer=raftgrid.SGD(0.1, 0.9, True), combine=raftgrid.Clipped(0.5, then=raftgrid.TrimmedMean(0.34))),
+    dict(optimizer=raftgrid.DiLoCo(0.5), update_bits=4),
     dict(schedule=raftgrid.schedule.Constant(3)),
 ]
 
@@ -91,7 +92,7 @@ def test_a_job_gives_the_golden_models_with_encoding_schedule_and_combination(ca
         golden = next(line for line in rounds if int(line["round"]) == step.round)
         contribution = golden["contributions"][step.shard]
         grads = gradient_encoding.decode(model, bytes.fromhex(contribution["file"]))
-        # Encoding again changes the scale of i8. It has no effect on f16 and bf16.
+        # Encoding again can change the scales of i8 and i4. It has no effect on f16 and bf16.
         again = encoding if encoding in ("f16", "bf16") else None
         assert step.push(grads, weight=from_bits(contribution["weight"]), encoding=again).ok
     assert tensor_file.to_bytes(job.load_final()).hex() == rounds[-1]["model_next"]
@@ -155,7 +156,8 @@ def test_each_part_of_a_rule_changes_the_model(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    "encoding, kinds", [("f16", {"F16", "F64"}), ("bf16", {"BF16", "F64"}), ("i8", {"I8", "F32", "F64"})]
+    "encoding, kinds",
+    [("f16", {"F16", "F64"}), ("bf16", {"BF16", "F64"}), ("i8", {"I8", "F32", "F64"}), ("i4", {"U8", "F32", "F64"})],
 )
 def test_a_cluster_makes_the_same_model_from_encoded_gradients(workerd, monkeypatch, encoding, kinds):
     seen = []
@@ -164,10 +166,10 @@ def test_a_cluster_makes_the_same_model_from_encoded_gradients(workerd, monkeypa
     assert train(raftgrid.init(), {}, encoding) == local(monkeypatch, {}, encoding)
     header = json.loads(seen[0][8 : 8 + int.from_bytes(seen[0][:8], "little")])
     assert {entry["dtype"] for entry in header.values()} == kinds
-    assert len({local(monkeypatch, {}, other) for other in (None, "f16", "bf16", "i8")}) == 4
+    assert len({local(monkeypatch, {}, other) for other in (None, "f16", "bf16", "i8", "i4")}) == 5
 
 
-@pytest.mark.parametrize("encoding", [None, "f16", "bf16", "i8"])
+@pytest.mark.parametrize("encoding", [None, "f16", "bf16", "i8", "i4"])
 def test_the_order_of_the_names_does_not_change_a_gradient(encoding):
     job = raftgrid.init(rounds=1)
     job.init_model(params())
@@ -186,7 +188,7 @@ def test_invalid_encodings_and_deltas_are_refused():
     job = raftgrid.init(rounds=1)
     job.init_model(params())
     step = next(job.rounds())
-    with pytest.raises(ValueError, match="encoding is 'f8': use f16, bf16, i8 or None"):
+    with pytest.raises(ValueError, match="encoding is 'f8': use f16, bf16, i8, i4 or None"):
         step.push(params(), encoding="f8")
     with pytest.raises(raftgrid.FrameError, match="tensor `w` does not fit float16"):
         step.push(dict(params(), w=np.full((5, 2), 1e6, np.float32)), encoding="f16")

@@ -11,7 +11,6 @@ from fake_workerd import TOKEN, FakeWorkerd, fail
 
 import raftgrid
 from raftgrid import Outcome
-from raftgrid._tensors import gradient_encoding
 from raftgrid._trainer import shard_state, workerd_backend
 
 ROUNDS, SHARDS = 5, 2
@@ -43,7 +42,7 @@ def train(job, defers=lambda step: True, until=None, noise=0.0):
         weights = step.load()["w"]
         momentum = np.zeros_like(weights) if step.state is None else step.state["momentum"]
         momentum += weights - DATA[step.rows(len(DATA), 5)].mean(axis=0) + np.random.rand() + step.epoch + noise
-        options = dict(encoding="i8", error_feedback=True, state={"momentum": momentum}, defer_state=defers(step))
+        options = dict(encoding="i4", error_feedback=True, state={"momentum": momentum}, defer_state=defers(step))
         is_empty = (step.round, step.shard) == (2, 1)
         result = step.skip() if is_empty else step.push_delta(None, {"w": weights - momentum / 8}, **options)
         momentum[:] = np.nan  # the push has made a copy
@@ -121,7 +120,7 @@ def test_the_copy_of_another_trainer_needs_no_download(workerd, monkeypatch):
     assert not train(raftgrid.init()) and not workerd.store.offsets
 
 
-@pytest.mark.parametrize("encoding", ["i8", "f16", "bf16"])
+@pytest.mark.parametrize("encoding", ["i4", "i8", "f16", "bf16"])
 def test_error_feedback_sends_what_rounding_would_lose(encoding):
     def total(error_feedback):
         job = raftgrid.init(rounds=200)
@@ -135,12 +134,6 @@ def test_error_feedback_sends_what_rounding_would_lose(encoding):
         return -job.load_final()["w"][1]
 
     assert abs(total(True) - 0.66) < abs(total(False) - 0.66) / 10
-
-
-def test_long_rows_have_their_own_scales():
-    grads = {"long": np.ones((2, 128), np.float32), "short": np.ones((2, 127), np.float32)}
-    raw = gradient_encoding._raw_tensors(bytes(gradient_encoding.encode_with_feedback(grads, "I8", {})[0]))
-    assert (raw["long/scale"][1].shape, raw["short/scale"][1].shape) == ((2,), ())
 
 
 def test_error_feedback_needs_an_encoding():

@@ -4,9 +4,10 @@
 use std::io::Cursor;
 use std::process::Command;
 
-use crate::harness::{Cluster, Signal, checkout, python, wait_for};
+use crate::harness::{Cluster, Signal, WAIT_TIMEOUT, checkout, python, wait_for};
 use raftgrid_client::{Client, ClientConfig, Upload};
-use raftgrid_proto::v1::{Combine, JobSpec, Optimizer, TrainSpec};
+use raftgrid_proto::v1::{Combine, JobSpec, Optimizer, StatArtifactRequest, TrainSpec};
+use raftgrid_rpc::methods::STAT_ARTIFACT;
 
 fn script(name: &str) -> String {
     checkout().join("bins/controld/tests/scripts").join(name).display().to_string()
@@ -67,7 +68,33 @@ fn one_and_three_workers_produce_exactly_the_same_model() {
     assert_plot_of_the_loss(&cluster, "three");
 }
 
-/// With 10 MiB, fragments bypass the page cache, and workers fetch models before their commit.
+#[test]
+fn replicas_store_updates_and_checkpoints_and_workers_download_only_updates() {
+    const ARGS: [&str; 2] = ["100000", "4"];
+    let cluster = with_workers(2);
+    train(&cluster, "wide", "wide.py", &["--shards", "2", "--workers", "2", "--rounds", "20"], &ARGS);
+    wait_done(&cluster, "wide");
+    assert_eq!(audit(&cluster, "wide")["model_sha256"], model_alone("wide.py", &ARGS));
+    let sent: f64 = (0..3).map(|at| cluster.metrics(at).value("raftgrid_download_bytes_total")).sum();
+    // An update has 52 kB. A worker that starts late also needs a model and a state.
+    assert!(sent < 2.0 * (20.0 * 52e3 + 4.0 * 400e3), "{sent} bytes; whole models would be 16 MB");
+    let stat = |version: u64| {
+        let request = StatArtifactRequest { artifact: format!("wide/model@{version}"), ..Default::default() };
+        cluster.client().call(&STAT_ARTIFACT, &request, WAIT_TIMEOUT).expect("an answer").take_artifact()
+    };
+    wait_for("a checkpoint", || (1..20).any(|version| !stat(version).derived).then_some(()));
+    assert!(stat(15).derived && !stat(20).derived);
+
+    // The leader has computed all models, and the others must derive them.
+    cluster.kill(cluster.leader());
+    for version in [15, 19] {
+        // This checks the SHA-256.
+        let head = cluster.client().get_artifact(&format!("wide/model@{version}"), &mut Vec::new(), &mut |_, _| ());
+        assert_eq!(head.expect("it can be derived").total_bytes, stat(20).total_bytes);
+    }
+}
+
+/// With 10 MiB, fragments bypass the page cache, and workers fetch updates before their commit.
 #[test]
 fn one_and_two_workers_produce_exactly_the_same_large_model() {
     let cluster = with_workers(2);
@@ -206,10 +233,11 @@ fn the_results_of_a_worker_with_an_expired_lease_are_refused() {
     assert_eq!(after["duplicated"], 0);
 }
 
-/// Runs `rules.py RULE` without a cluster, in NumPy, and returns the digest of its model.
-fn model_alone(rule: &str) -> String {
+/// Runs a script without a cluster, in NumPy, and returns the digest of its model.
+fn model_alone(file: &str, args: &[&str]) -> String {
     let output = Command::new(python())
-        .args([script("rules.py").as_str(), rule])
+        .arg(script(file))
+        .args(args)
         .env("PYTHONPATH", checkout().join("ml-code/src"))
         .output()
         .expect("python runs");
@@ -227,7 +255,7 @@ fn every_rule_produces_the_same_model_on_a_cluster_and_in_numpy() {
         let (code, out, errors) = cluster.gridctl(&["job", "audit", rule, "--recompute", "--output", "json"]);
         assert_eq!(code, 0, "{rule}: {errors}");
         let audit: serde_json::Value = serde_json::from_str(&out).expect("an audit is JSON");
-        assert_eq!(audit["model_sha256"], model_alone(rule), "{rule}: {audit}");
+        assert_eq!(audit["model_sha256"], model_alone("rules.py", &[rule]), "{rule}: {audit}");
         assert_eq!((&audit["accepted"], &audit["lost"], &audit["duplicated"]), (&18.into(), &0.into(), &0.into()));
     }
 }
@@ -378,9 +406,9 @@ fn decoded_artifacts_of_old_rounds_are_deleted_and_can_be_recomputed() {
     });
     let cache = cluster.data_dir(leader).join("blobs").join("cache");
     let decoded = std::fs::read_dir(cache).expect("the cache folder").count();
-    // The cache has the last round's artifacts, the new model and state, and possibly one that a
-    // trainer requested.
-    assert!((1..=8).contains(&decoded), "{decoded} decoded artifacts");
+    // The cache has the last round's artifacts, its update, the new model and state, and possibly
+    // some that a trainer or a checkpoint requested.
+    assert!((1..=12).contains(&decoded), "{decoded} decoded artifacts");
     let (code, out, errors) = cluster.gridctl(&["job", "audit", "wide", "--recompute", "--output", "json"]);
     assert_eq!(code, 0, "{errors}");
     let audit: serde_json::Value = serde_json::from_str(&out).expect("an audit is JSON");
@@ -407,10 +435,7 @@ fn a_read_continues_from_another_replica_when_a_copy_is_corrupt() {
     let holders: Vec<usize> = (0..3).filter(|at| copy(&cluster, *at).is_file()).collect();
     assert_eq!(holders.len(), 2, "as many copies as one failure needs");
     let only = |cluster: &Cluster, at: usize| {
-        let config = ClientConfig {
-            timeout: crate::harness::WAIT_TIMEOUT,
-            ..ClientConfig::new([cluster.replicas[at].client.clone()])
-        };
+        let config = ClientConfig { timeout: WAIT_TIMEOUT, ..ClientConfig::new([cluster.replicas[at].client.clone()]) };
         Client::new(config).expect("an endpoint")
     };
     let damage = |path: &std::path::Path| {

@@ -114,7 +114,6 @@ impl Client {
             // Later attempts use the id, because the name may refer to another version by then.
             request.set_artifact(head.as_ref().map_or(artifact, |head| head.artifact_id.as_str()).to_owned());
             request.set_offset(verifier.received());
-            request.set_slow_link(self.config().slow_link);
             let mut stream = self.open_download(endpoint, &GET_ARTIFACT, &request, timer.time_left())?;
             while let Some(chunk) = stream.next()? {
                 write_chunk(&chunk, &mut head, &mut verifier, target)?;
@@ -134,10 +133,10 @@ impl Client {
     }
 }
 
-/// Limits the time of a transfer: in total, and since it last made progress.
+/// Limits the time of a transfer: in total, and since the first failure after its last progress.
 struct TransferTimer {
     started: Instant,
-    last_progress: Cell<Instant>,
+    failing_since: Cell<Option<Instant>>,
     /// The largest number of bytes that any attempt transferred.
     furthest: Cell<u64>,
     total_timeout: Duration,
@@ -149,13 +148,15 @@ impl TransferTimer {
     fn note_progress(&self, done: u64) {
         if done > self.furthest.get() {
             self.furthest.set(done);
-            self.last_progress.set(Instant::now());
+            self.failing_since.set(None);
         }
     }
 
-    /// Returns how long further attempts may start.
+    /// Call it after a failure. Returns how long further attempts may start.
     fn retry_time_left(&self) -> Duration {
-        let idle = self.last_progress.get().elapsed();
+        let since = self.failing_since.get().unwrap_or_else(Instant::now);
+        self.failing_since.set(Some(since));
+        let idle = since.elapsed();
         self.total_timeout.saturating_sub(self.started.elapsed()).min(self.idle_timeout.saturating_sub(idle))
     }
 
@@ -170,10 +171,10 @@ impl Client {
         let (started, config) = (Instant::now(), self.config());
         TransferTimer {
             started,
-            last_progress: Cell::new(started),
+            failing_since: Cell::new(None),
             furthest: Cell::new(0),
             total_timeout: config.transfer_timeout,
-            idle_timeout: if config.slow_link { config.timeout + config.link().stall } else { config.timeout },
+            idle_timeout: config.timeout,
         }
     }
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 use protobuf::Message;
 use raftgrid_rpc::answer::ask_now;
-use raftgrid_rpc::channel::{api_channel, bulk_api_channel, is_loopback, slow_api_channel};
+use raftgrid_rpc::channel::{api_channel, bulk_api_channel, is_loopback};
 use raftgrid_rpc::grpcio::{CallOption, Client as Stub, Environment, MetadataBuilder};
 use raftgrid_rpc::methods::Rpc;
 use raftgrid_rpc::tls::Trust;
@@ -281,13 +281,17 @@ impl Client {
 
     /// Returns the connection for uploads and downloads.
     pub(crate) fn bulk_stub(&self, endpoint: &str) -> Stub {
-        let connect = if self.inner.config.slow_link { slow_api_channel } else { bulk_api_channel };
         self.inner
             .bulk_stubs
             .lock()
             .entry(endpoint.to_owned())
-            .or_insert_with(|| Stub::new(connect(&self.inner.env, endpoint, self.inner.trust.lock().as_ref())))
+            .or_insert_with(|| Stub::new(bulk_api_channel(&self.inner.env, endpoint, self.inner.trust.lock().as_ref())))
             .clone()
+    }
+
+    /// Makes the next transfer use a new connection. Running ones continue.
+    pub(crate) fn forget_bulk_stub(&self, endpoint: &str) {
+        self.inner.bulk_stubs.lock().remove(endpoint);
     }
 }
 

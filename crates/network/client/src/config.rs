@@ -7,7 +7,7 @@ use raftgrid_rpc::token::Token;
 
 use crate::endpoints::Endpoints;
 use crate::error::ClientError;
-use crate::limits::{ATTEMPT_TIMEOUT, CALL_TIMEOUT, FAST_LINK, LinkLimits, SLOW_LINK, STREAM_TIMEOUT};
+use crate::limits::{ATTEMPT_TIMEOUT, CALL_TIMEOUT, STREAM_TIMEOUT, TRANSFER_TIMEOUT};
 
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
@@ -19,11 +19,8 @@ pub struct ClientConfig {
     pub attempt_timeout: Duration,
     /// Timeout of a watch or a followed log.
     pub stream_timeout: Duration,
-    /// Timeout of an upload or download. It also ends if it makes no progress for `timeout`.
+    /// Timeout of an upload or download. It also ends if its attempts make no progress for `timeout`.
     pub transfer_timeout: Duration,
-    /// Transfers use small chunks and wait longer for them, gradients are packed, and a first model is
-    /// sent only if the job needs it. But it takes longer to notice a replica that hangs.
-    pub slow_link: bool,
     /// Name of the completion threads, if the client has its own environment.
     pub name: String,
     /// `None`: connections are not encrypted.
@@ -36,10 +33,6 @@ impl ClientConfig {
     /// Fails if a client would refuse the endpoints. Connects to nothing.
     pub fn check_endpoints(&self) -> Result<(), ClientError> {
         Endpoints::new(&self.endpoints).map(drop)
-    }
-
-    pub(crate) fn link(&self) -> LinkLimits {
-        if self.slow_link { SLOW_LINK } else { FAST_LINK }
     }
 
     /// Returns the default settings for these endpoints.
@@ -55,8 +48,7 @@ impl Default for ClientConfig {
             timeout: CALL_TIMEOUT,
             attempt_timeout: ATTEMPT_TIMEOUT,
             stream_timeout: STREAM_TIMEOUT,
-            transfer_timeout: STREAM_TIMEOUT,
-            slow_link: false,
+            transfer_timeout: TRANSFER_TIMEOUT,
             name: "client".to_owned(),
             trust: None,
             token: None,

@@ -29,6 +29,7 @@ mod schedule;
 mod stream;
 mod task;
 mod watch;
+mod watchdog;
 
 pub use access_file::{AccessFile, AccessFileError, AccessProblem};
 pub use artifact::{ArtifactHead, Upload};

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use raftgrid_base::Backoff;
-use raftgrid_proto::limits::{CHUNK_BYTES_MAX, SLOW_CHUNK_BYTES};
 
 /// Endpoints that are remembered. Further ones are ignored.
 pub const ENDPOINTS_MAX: usize = 32;
@@ -30,48 +29,25 @@ pub const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout of each call of a probe. A slower replica gets no share of the reads.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Limits of uploads and downloads that depend on the speed of the link.
-#[derive(Clone, Copy, Debug)]
-pub struct LinkLimits {
-    /// Bytes of data in a chunk of an upload.
-    pub chunk_bytes: usize,
-    /// A transfer without progress for this time continues on another endpoint.
-    pub stall: Duration,
-    /// Timeout of the question how much of an upload a replica has.
-    pub resume_ask: Duration,
-    /// How long to wait for a replica that doesn't answer this question. Another replica could take
-    /// the whole upload instead.
-    pub resume_reach: Duration,
-    /// Bytes per millisecond at which an upload could be sent again. While the replica answers that
-    /// the broken stream is still running, the client waits no longer than that would take.
-    pub resume_bytes_per_ms: u64,
-    /// Smaller uploads are sent again from the start.
-    pub resume_bytes_min: u64,
-}
-
-pub const FAST_LINK: LinkLimits = LinkLimits {
-    chunk_bytes: CHUNK_BYTES_MAX,
-    stall: Duration::from_secs(5),
-    resume_ask: Duration::from_secs(2),
-    resume_reach: Duration::from_secs(1),
-    resume_bytes_per_ms: 4 * 1024,
-    resume_bytes_min: 4 * 1024 * 1024,
-};
-
-/// For links of 20 kB/s and more.
-pub const SLOW_LINK: LinkLimits = LinkLimits {
-    chunk_bytes: SLOW_CHUNK_BYTES,
-    stall: Duration::from_secs(45),
-    // The offer of a first model has this timeout, too, and a replica may hold it for 5 s.
-    resume_ask: Duration::from_secs(15),
-    resume_reach: Duration::from_secs(5),
-    resume_bytes_per_ms: 20,
-    resume_bytes_min: 1024 * 1024,
-};
+/// Timeout of a transfer, unless the caller sets another. In effect, only a lack of progress ends it.
+pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3_600);
+/// A transfer without progress for this time continues on another endpoint. That is enough for links
+/// of 20 kB/s.
+pub const STALL: Duration = Duration::from_secs(45);
+/// Shortest time without progress after which the client checks whether the replica still answers.
+pub const SUSPECT_AFTER: Duration = Duration::from_secs(1);
+/// After the last chunk of an upload, the replica gets `STALL` and a second for so many bytes to store it.
+pub const STORED_BYTES_PER_S_MIN: u64 = 256 << 10;
+/// Smaller uploads are sent again from the start.
+pub const RESUME_BYTES_MIN: u64 = 1 << 20;
+/// After a stream broke, the client waits for the replica as long as the upload has taken, within
+/// these bounds. Another replica could take the whole upload instead.
+pub const RESUME_WAIT_MIN: Duration = Duration::from_secs(1);
+pub const RESUME_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Uploads up to this size are sent like a unary call. They fit into the first window of HTTP/2.
 pub(crate) const UNARY_UPLOAD_BYTES_MAX: u64 = 32 << 10;
 
 const _: () = assert!(ATTEMPT_TIMEOUT.as_millis() < CALL_TIMEOUT.as_millis());
-const _: () = assert!(SLOW_LINK.stall.as_millis() < FIRST_CHUNK.as_millis());
+const _: () = assert!(STALL.as_millis() < FIRST_CHUNK.as_millis());
 const _: () = assert!(FIRST_CHUNK.as_millis() < STREAM_TIMEOUT.as_millis());

@@ -6,30 +6,19 @@ use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use protobuf::Message;
-use raftgrid_base::codec::packed::pack;
 use raftgrid_proto::v1::{Ack, FailureReason, GradientChunk, InitModelChunk, ModelChunk, ModelRequest};
 use raftgrid_rpc::chunk::Sequence;
 use raftgrid_rpc::methods::{GET_MODEL, INIT_MODEL, Rpc, SEND_GRADIENTS};
 
 use crate::call::Client;
 use crate::error::ClientError;
-use crate::limits::RESUME_PAUSE;
+use crate::limits::{RESUME_BYTES_MIN, RESUME_PAUSE, RESUME_WAIT_MAX, RESUME_WAIT_MIN, STALL};
 use crate::stream::ReadSeek;
 
 fn fill_gradient(chunk: &mut GradientChunk, offset: u64, crc32c: u32, data: Vec<u8>) {
     chunk.set_offset(offset);
     chunk.set_crc32c(crc32c);
     chunk.set_data(data);
-}
-
-fn fill_packed_gradient(chunk: &mut GradientChunk, offset: u64, crc32c: u32, data: Vec<u8>) {
-    let packed = pack(&data);
-    if packed.len() < data.len() {
-        chunk.set_unpacked_bytes(data.len() as u32);
-        fill_gradient(chunk, offset, crc32c, packed);
-    } else {
-        fill_gradient(chunk, offset, crc32c, data);
-    }
 }
 
 fn fill_model(chunk: &mut InitModelChunk, offset: u64, crc32c: u32, data: Vec<u8>) {
@@ -47,23 +36,22 @@ impl Client {
         body: &mut dyn ReadSeek,
         timeout: Duration,
     ) -> Result<Ack, ClientError> {
-        let fill = if self.config().slow_link { fill_packed_gradient } else { fill_gradient };
-        self.send_once(&SEND_GRADIENTS, head, head.get_total_bytes(), fill, body, timeout)
+        self.send_once(&SEND_GRADIENTS, head, head.get_total_bytes(), fill_gradient, body, timeout)
     }
 
-    /// Sends the initial model. `head` contains everything but the data. If the stream breaks, the
-    /// upload is resumed if possible.
+    /// Offers the SHA-256 of the initial model, and sends the model if the job needs it. `head`
+    /// contains everything but the data. If the stream breaks, the upload is resumed if possible.
     pub fn init_model_once(
         &self,
         head: &InitModelChunk,
         body: &mut dyn ReadSeek,
         timeout: Duration,
     ) -> Result<Ack, ClientError> {
-        if self.config().slow_link {
+        if !head.digest.is_empty() {
             let mut offer = head.clone();
             offer.offered_digest = offer.take_digest();
             offer.clear_total_bytes();
-            let ack = self.call_preferred(|endpoint| self.send_head(endpoint, &INIT_MODEL, offer))?;
+            let ack = self.call_once(&INIT_MODEL, &offer, timeout.min(self.config().timeout))?;
             if ack.failure != FailureReason::REASON_UPLOAD_INCOMPLETE {
                 return Ok(ack);
             }
@@ -80,16 +68,16 @@ impl Client {
         body: &mut dyn ReadSeek,
         timeout: Duration,
     ) -> Result<Ack, ClientError> {
-        let is_resumed = total_bytes >= self.config().link().resume_bytes_min;
         self.call_preferred(|endpoint| {
-            let mut offset = 0;
+            let (started, mut offset, mut spent) = (Instant::now(), 0, Duration::ZERO);
             loop {
-                let sent = self.send_chunks(endpoint, rpc, head.clone(), fill, body, offset, timeout, &mut |_, _| {});
-                let broken = match sent {
-                    Err(error @ ClientError::Unavailable { .. }) if is_resumed => error,
+                let progress = &mut |_, _| spent = started.elapsed();
+                let broken = match self.send_chunks(endpoint, rpc, head.clone(), fill, body, offset, timeout, progress)
+                {
+                    Err(error @ ClientError::Unavailable { .. }) if total_bytes >= RESUME_BYTES_MIN => error,
                     other => return other,
                 };
-                match self.received_bytes(endpoint, rpc, head, total_bytes) {
+                match self.received_bytes(endpoint, rpc, head, spent) {
                     // Each retry sends more than the last, so the loop ends.
                     Some(received) if received > offset => offset = received,
                     _ => return Err(broken),
@@ -98,22 +86,21 @@ impl Client {
         })
     }
 
-    /// Asks the replica how much of an upload it has after its stream broke. Returns `None` if the
-    /// replica doesn't answer in time.
-    fn received_bytes<Chunk: Message + Clone>(
+    /// Asks the replica how much of an upload it has after its stream broke. Returns `None` if that
+    /// takes longer than the upload has so far, which is `spent`.
+    fn received_bytes<Chunk: Message>(
         &self,
         endpoint: &str,
         rpc: &Rpc<Chunk, Ack>,
         head: &Chunk,
-        total_bytes: u64,
+        spent: Duration,
     ) -> Option<u64> {
-        let link = self.config().link();
-        let timeout =
-            Duration::from_millis(total_bytes / link.resume_bytes_per_ms).clamp(link.resume_reach, link.stall);
+        let (timeout, silence_max) =
+            (spent.clamp(RESUME_WAIT_MIN, STALL), spent.clamp(RESUME_WAIT_MIN, RESUME_WAIT_MAX));
         let started = Instant::now();
         let mut last_answer = started;
         loop {
-            match self.send_head(endpoint, rpc, head.clone()) {
+            match self.call_on(endpoint, rpc, head, silence_max) {
                 Ok(ack) if ack.failure != FailureReason::REASON_UPLOAD_RUNNING => {
                     return (!ack.success).then_some(ack.resume_offset);
                 }
@@ -123,32 +110,27 @@ impl Client {
                 Err(ClientError::Unavailable { .. }) => {}
                 Err(_) => return None,
             }
-            if started.elapsed() >= timeout || last_answer.elapsed() >= link.resume_reach {
+            if started.elapsed() >= timeout || last_answer.elapsed() >= silence_max {
                 return None;
             }
             std::thread::sleep(RESUME_PAUSE);
         }
     }
 
-    /// Downloads a model from `request.offset` on. Verifies each chunk and passes it to `sink`,
-    /// which may end the download. `sink` must compare the digest of the whole model with that in
-    /// the first chunk, and apply patches if `request` names a base model.
+    /// Downloads a model or another part from `request.offset` on. Verifies each chunk and passes it
+    /// to `sink`, which may end the download. `sink` must compare the digest of the whole file with
+    /// that in the first chunk.
     pub fn get_model_once(
         &self,
         request: &ModelRequest,
         timeout: Duration,
         sink: &mut dyn FnMut(&ModelChunk) -> Result<ControlFlow<()>, ClientError>,
     ) -> Result<(), ClientError> {
-        let request = ModelRequest { slow_link: self.config().slow_link, ..request.clone() };
         self.call_preferred(|endpoint| {
-            let mut stream = self.open_download(endpoint, &GET_MODEL, &request, timeout)?;
+            let mut stream = self.open_download(endpoint, &GET_MODEL, request, timeout)?;
             let mut sequence = Sequence::rest(request.get_offset(), ARTIFACT_BYTES_MAX);
             while let Some(chunk) = stream.next()? {
                 sequence.chunk(chunk.get_offset(), chunk.get_data(), Some(chunk.get_crc32c()))?;
-                if chunk.patched_bytes > 0 {
-                    // Offsets count the bytes of the model.
-                    sequence = Sequence::rest(chunk.offset + u64::from(chunk.patched_bytes), ARTIFACT_BYTES_MAX);
-                }
                 if sink(&chunk)?.is_break() {
                     break;
                 }

@@ -1,20 +1,20 @@
 //! Uploads and downloads in chunks, one attempt at a time. The first chunk describes the whole, and
-//! each chunk has a timeout.
+//! a watchdog waits for each chunk.
 
 use std::io::{Read, Seek, SeekFrom};
 use std::time::Duration;
 
-use futures::executor::block_on;
 use futures::{SinkExt, TryStreamExt};
 use protobuf::Message;
+use raftgrid_proto::limits::CHUNK_BYTES;
 use raftgrid_rpc::answer::ask_now;
 use raftgrid_rpc::grpcio::{ClientSStreamReceiver, ConnectivityState, WriteFlags};
 use raftgrid_rpc::methods::Rpc;
-use raftgrid_rpc::wait::within;
 
 use crate::call::Client;
 use crate::error::ClientError;
-use crate::limits::{FIRST_CHUNK, UNARY_UPLOAD_BYTES_MAX};
+use crate::limits::{FIRST_CHUNK, STALL, STORED_BYTES_PER_S_MIN, UNARY_UPLOAD_BYTES_MAX};
+use crate::watchdog::Watchdog;
 
 /// The source of an upload. It can be read again for a retry.
 pub trait ReadSeek: Read + Seek {}
@@ -36,17 +36,17 @@ impl Client {
         timeout: Duration,
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<Resp, ClientError> {
-        let link = self.config().link();
         let total_bytes = source.seek(SeekFrom::End(0))?;
         source.seek(SeekFrom::Start(from))?;
-        let stub = self.bulk_stub(endpoint);
+        let is_small = total_bytes <= UNARY_UPLOAD_BYTES_MAX;
+        let stub = if is_small { self.stub(endpoint) } else { self.bulk_stub(endpoint) };
         // Only the stream below notices early that no connection comes up.
         let is_connected = || stub.channel().check_connectivity_state(false) == ConnectivityState::GRPC_CHANNEL_READY;
-        if from == 0 && total_bytes <= UNARY_UPLOAD_BYTES_MAX && is_connected() {
+        if from == 0 && is_small && is_connected() {
             // On the wire, a stream of one message is a unary call, which needs only one packet.
             let (mut chunk, data) = (head, read_chunk(source, total_bytes as usize)?);
             fill(&mut chunk, 0, crc32c::crc32c(&data), data);
-            let answer = ask_now(&stub, &rpc.method, &chunk, self.call_option(endpoint, timeout));
+            let answer = ask_now(&stub, &rpc.method, &chunk, self.call_option(endpoint, timeout.min(STALL)));
             let response = answer.map_err(|error| ClientError::from_rpc(endpoint, error))?;
             progress(total_bytes, total_bytes);
             return Ok(response);
@@ -55,15 +55,15 @@ impl Client {
             .client_streaming(&rpc.method, self.call_option(endpoint, timeout))
             .map_err(|error| ClientError::from_rpc(endpoint, error))?;
         let mut chunk = head;
-        let mut offset = from;
+        let (mut offset, mut watchdog) = (from, Watchdog::new(self, endpoint));
         loop {
-            let data = read_chunk(source, link.chunk_bytes)?;
+            let data = read_chunk(source, CHUNK_BYTES)?;
             let length = data.len() as u64;
             let crc32c = crc32c::crc32c(&data);
             fill(&mut chunk, offset, crc32c, data);
             let next = (std::mem::replace(&mut chunk, Chunk::new()), WriteFlags::default());
             // If this fails, dropping `sender` and `receiver` ends the call.
-            let sent = within(link.stall, sender.send(next)).ok_or_else(|| stalled(endpoint, link.stall))?;
+            let sent = watchdog.wait(STALL, sender.send(next))?;
             offset += length;
             progress(offset, total_bytes);
             // If sending fails, the server has ended the call, and the response contains the
@@ -72,58 +72,34 @@ impl Client {
                 break;
             }
         }
-        // The response also contains the reason of an error here. The call's deadline limits the
-        // wait for it.
-        let _ = within(link.stall, sender.close());
-        block_on(receiver).map_err(|error| ClientError::from_rpc(endpoint, error))
+        // The response also contains the reason of an error here.
+        let _ = watchdog.wait(STALL, sender.close())?;
+        let storing = STALL + Duration::from_secs(total_bytes / STORED_BYTES_PER_S_MIN);
+        watchdog.wait(storing, receiver)?.map_err(|error| ClientError::from_rpc(endpoint, error))
     }
-
-    /// Sends `head` without any data. The response says how much of the upload the server has.
-    pub(crate) fn send_head<Chunk: Message, Resp: Message + Unpin>(
-        &self,
-        endpoint: &str,
-        rpc: &Rpc<Chunk, Resp>,
-        head: Chunk,
-    ) -> Result<Resp, ClientError> {
-        let timeout = self.config().link().resume_ask;
-        let option = self.call_option(endpoint, timeout);
-        let stub = self.bulk_stub(endpoint);
-        let (mut sender, receiver) =
-            stub.client_streaming(&rpc.method, option).map_err(|error| ClientError::from_rpc(endpoint, error))?;
-        // The response contains the reason of any error here.
-        let _ = within(timeout, sender.send((head, WriteFlags::default())));
-        let _ = within(timeout, sender.close());
-        block_on(receiver).map_err(|error| ClientError::from_rpc(endpoint, error))
-    }
-}
-
-fn stalled(endpoint: &str, time: Duration) -> ClientError {
-    ClientError::unavailable(endpoint, format!("no progress for {} s", time.as_secs()))
 }
 
 /// A stream of chunks from the server. Dropping it ends the call.
 pub(crate) struct Download<'a, Chunk> {
     endpoint: &'a str,
     stream: ClientSStreamReceiver<Chunk>,
+    watchdog: Watchdog<'a>,
     /// Timeout of the next chunk.
     timeout: Duration,
-    /// Timeout of each chunk after the first.
-    stall: Duration,
 }
 
 impl<Chunk: Message + Unpin> Download<'_, Chunk> {
     /// Returns the next chunk, or `None` at the end. Fails with `Unavailable` if there is none in
     /// time.
     pub(crate) fn next(&mut self) -> Result<Option<Chunk>, ClientError> {
-        let next = within(self.timeout, self.stream.try_next()).ok_or_else(|| stalled(self.endpoint, self.timeout))?;
-        self.timeout = self.stall;
+        let next = self.watchdog.wait(std::mem::replace(&mut self.timeout, STALL), self.stream.try_next())?;
         next.map_err(|error| ClientError::from_rpc(self.endpoint, error))
     }
 }
 
 impl Client {
     pub(crate) fn open_download<'a, Req: Message, Chunk: Message>(
-        &self,
+        &'a self,
         endpoint: &'a str,
         rpc: &Rpc<Req, Chunk>,
         request: &Req,
@@ -132,7 +108,7 @@ impl Client {
         let option = self.call_option(endpoint, timeout);
         let stream = self.bulk_stub(endpoint).server_streaming(&rpc.method, request, option);
         let stream = stream.map_err(|error| ClientError::from_rpc(endpoint, error))?;
-        Ok(Download { endpoint, stream, timeout: FIRST_CHUNK, stall: self.config().link().stall })
+        Ok(Download { endpoint, stream, watchdog: Watchdog::new(self, endpoint), timeout: FIRST_CHUNK })
     }
 }
 

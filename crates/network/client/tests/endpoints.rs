@@ -280,6 +280,32 @@ fn a_transfer_with_a_server_that_never_answers_ends_after_its_timeout() {
     assert!(client.get_artifact("77", &mut Vec::new(), &mut |_, _| ()).is_err());
 }
 
+#[test]
+fn a_transfer_waits_for_a_replica_that_answers_and_leaves_one_that_does_not() {
+    let env = raftgrid_rpc::environment("test");
+    // The upload gets its answer only after the client has asked twice whether the server is there.
+    let (asked, questions) = std::sync::mpsc::channel();
+    let questions = Arc::new(Mutex::new(questions));
+    let service = Handlers::new()
+        .unary(&WHOAMI, move |ctx, _, sink| {
+            asked.send(()).expect("the server runs");
+            ctx.spawn(async move { drop(sink.success(WhoamiResponse::new()).await) });
+        })
+        .client_streaming(&PUT_ARTIFACT, move |_, mut stream, sink| {
+            let questions = questions.clone();
+            std::thread::spawn(move || {
+                while let Ok(Some(_)) = block_on(stream.try_next()) {}
+                assert_eq!(questions.lock().iter().take(2).count(), 2);
+                let _ = block_on(sink.success(PutArtifactResponse::new()));
+            });
+        });
+    let (_server, port) = listen(&env, "127.0.0.1:0", vec![service.build()]).expect("a free port");
+    let (silent, _listener) = silent_server();
+    let client = Client::new(ClientConfig::new([silent, format!("127.0.0.1:{port}")])).expect("well-formed");
+    let upload = client.put_artifact(&Upload::default(), &mut std::io::Cursor::new(content()), &mut |_, _| ());
+    upload.expect("the second server stores it");
+}
+
 /// A replica doesn't stop a computation when its caller gives up. So a second attempt would run at
 /// the same time.
 #[test]

@@ -36,7 +36,8 @@ pub fn options(env: &Arc<Environment>) -> ChannelBuilder {
     ChannelBuilder::new(env.clone())
         .max_receive_message_len(message_bytes_max)
         .max_send_message_len(message_bytes_max)
-        .http2_bdp_probe(false)
+        // Only bandwidth probes enlarge the windows of HTTP/2 (decision 0047).
+        .http2_bdp_probe(true)
         // Don't treat the pings of clients as an attack.
         .http2_min_recv_ping_interval_without_data(Duration::from_secs(1))
         .http2_max_ping_strikes(0)
@@ -49,6 +50,7 @@ pub fn options(env: &Arc<Environment>) -> ChannelBuilder {
 
 fn client_options(env: &Arc<Environment>) -> ChannelBuilder {
     options(env)
+        .http2_bdp_probe(false)
         .enable_retry(false)
         .enable_http_proxy(false)
         .use_local_subchannel_pool(true)
@@ -98,7 +100,7 @@ pub fn bulk_channel_to(env: &Arc<Environment>, address: &str, proof: Option<Proo
 }
 
 fn bulk_options(env: &Arc<Environment>) -> ChannelBuilder {
-    client_options(env).stream_initial_window_size(8 * 1024 * 1024)
+    client_options(env).http2_bdp_probe(true)
 }
 
 /// Like `channel`, to a client port. With `trust`, the other end must be a replica of that cluster.
@@ -106,14 +108,9 @@ pub fn api_channel(env: &Arc<Environment>, address: &str, trust: Option<&Trust>)
     trusted(client_options(env), trust).connect(address)
 }
 
-/// Like `bulk_channel`, with `trust` as in `api_channel`.
+/// Like `bulk_channel`, with `trust` as in `api_channel`. On a slow link, a ping waits long behind the
+/// data of a transfer. So this connection takes a minute to notice a server that hangs.
 pub fn bulk_api_channel(env: &Arc<Environment>, address: &str, trust: Option<&Trust>) -> Channel {
-    trusted(bulk_options(env), trust).connect(address)
-}
-
-/// Like `bulk_api_channel`, for a link on which a ping may wait long behind the data of a transfer.
-/// gRPC also closes a connection if TCP gets no acknowledgement for the timeout of a ping.
-pub fn slow_api_channel(env: &Arc<Environment>, address: &str, trust: Option<&Trust>) -> Channel {
     let options = bulk_options(env).keepalive_time(Duration::from_secs(10)).keepalive_timeout(Duration::from_secs(50));
     trusted(options, trust).connect(address)
 }

@@ -155,8 +155,7 @@ fn open(
         .http2_max_pings_without_data(0);
     let options = match buffer_bytes_max {
         Some(bytes) => options.set_resource_quota(ResourceQuota::new(None).resize_memory(bytes)),
-        // Only bandwidth probes enlarge the windows, which distant replicas need (decision 0047).
-        None => options.http2_bdp_probe(true),
+        None => options,
     };
     let mut builder = ServerBuilder::new(env.clone()).channel_args(options.build_args());
     for service in services {

@@ -171,7 +171,7 @@ fn whole_round(elements: usize, files: &[Vec<u8>]) {
             };
             let sizes = WindowSizes { sum_bytes: mebibytes << 20, sorted_bytes: 256 << 20 };
             let outputs = Outputs { model: &mut model, state: &mut state };
-            std::hint::black_box(sum_streamed(inputs, rule, sizes, outputs).expect("finite"));
+            std::hint::black_box(sum_streamed(inputs, rule, sizes, outputs, None).expect("finite"));
         });
         print(&format!("round of 8, windows of {mebibytes} MiB"), elements, elements * 4 * SHARDS, taken);
     }

@@ -11,9 +11,11 @@ use crate::guard::{GuardLimits, check_model};
 use crate::mean::{Mean, MeanError};
 use crate::norm::l2_norm;
 use crate::optimizer::{OptimizerError, ServerOptimizer};
+use crate::quantization::Bits;
 use crate::rule::RoundRule;
 use crate::schedule::ScheduleError;
 use crate::source::SourceError;
+use crate::update;
 
 /// Why a round has no next model. The same inputs always fail in the same way, except if bytes
 /// could not be read or written (see [`TrainError::source_error`]).
@@ -49,6 +51,20 @@ pub enum TrainError {
         what: &'static str,
         cause: GuardError,
     },
+    /// A tensor of the update can't be quantized: training diverged.
+    #[error(
+        "failed to aggregate: the next update: tensor `{0}` is not finite or too large; a smaller learning rate may help"
+    )]
+    UpdateTooLarge(String),
+    #[error(
+        "failed to aggregate: tensor `{0}` has the name of another tensor's scales; rename it, or set update_bits=0"
+    )]
+    NameOfScale(String),
+    #[error("failed to aggregate: the header of the update: {0}")]
+    UpdateHeader(FrameError),
+    /// The file is not an update of this model.
+    #[error("failed to apply the update: {0}")]
+    Update(GuardError),
     #[error(transparent)]
     Source(#[from] SourceError),
 }
@@ -58,7 +74,7 @@ impl TrainError {
     pub fn source_error(&self) -> Option<&SourceError> {
         match self {
             Self::Source(error) | Self::State(FrameError::Source(error)) => Some(error),
-            Self::Model(cause) | Self::Contribution { cause, .. } => cause.source_error(),
+            Self::Model(cause) | Self::Update(cause) | Self::Contribution { cause, .. } => cause.source_error(),
             Self::State(_)
             | Self::Mean(_)
             | Self::Optimizer(_)
@@ -66,6 +82,9 @@ impl TrainError {
             | Self::Schedule(_)
             | Self::ScheduleUnused(_)
             | Self::RoundNeeded
+            | Self::UpdateTooLarge(_)
+            | Self::NameOfScale(_)
+            | Self::UpdateHeader(_)
             | Self::NotFinite { .. } => None,
         }
     }
@@ -141,33 +160,24 @@ impl<'a> Aggregator<'a> {
     /// Returns the next model and state. Fails unless every sealed shard was added.
     pub fn finish(self) -> Result<Aggregated, TrainError> {
         let combined = self.combiner.finish()?;
-        next_rounded_model(&self.model, self.state.as_ref(), &combined, &self.rule.optimizer, self.rule.update_bits)
+        next_model(&self.model, self.state.as_ref(), combined, &self.rule.optimizer, self.rule.update_bits)
     }
 }
 
-/// Applies the optimizer to the combined contributions of all elements, from one [`Combiner`] or
-/// from concatenated windows. Fails if the state belongs to another model or if the result is not
-/// finite.
-pub fn next_model(
+/// Turns the combined contribution into the update, and applies the optimizer. Fails if the state
+/// belongs to another model or if the result is not finite.
+fn next_model(
     model: &Frame<'_>,
     state: Option<&Frame<'_>>,
-    combined: &Mean,
+    mut combined: Mean,
     optimizer: &ServerOptimizer,
-) -> Result<Aggregated, TrainError> {
-    next_rounded_model(model, state, combined, optimizer, 0)
-}
-
-/// Like [`next_model`], but the step is rounded to `update_bits` unless that is 0.
-pub(crate) fn next_rounded_model(
-    model: &Frame<'_>,
-    state: Option<&Frame<'_>>,
-    combined: &Mean,
-    optimizer: &ServerOptimizer,
-    update_bits: u32,
+    update_bits: Option<Bits>,
 ) -> Result<Aggregated, TrainError> {
     let tensors = model.layout().split(&combined.data).zip(&combined.changes);
     let gradient_norm = l2_norm(tensors.filter(|(_, is_change)| !**is_change).map(|(tensor, _)| tensor));
-    let output = optimizer.rounded_step(update_bits, model, combined, state)?;
+    update::check_names(model.layout(), update_bits)?;
+    update::round(model.layout(), &mut combined, update_bits)?;
+    let output = optimizer.step(model, &combined, state)?;
     check_next("model", &output.model)?;
     check_next("state", &output.state)?;
     Ok(Aggregated { model: output.model, state: output.state, weight_sum: combined.weight_sum, gradient_norm })

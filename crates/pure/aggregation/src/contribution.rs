@@ -28,15 +28,16 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::element::for_blocks;
+use crate::element::{Element, for_blocks};
 use crate::encoding::Values;
-use crate::frame::{Dtype, Frame, Layout, f32s, slice_of};
+use crate::frame::{Dtype, Frame, Layout, slice_of};
 use crate::guard::{GuardError, GuardLimits, check_layout};
 use crate::limits::BLOCK_ELEMENTS;
+use crate::mean::slices_of;
 use crate::norm::TreeSum;
-use crate::placed::{Encoding, PlacedContribution, check_norm};
+use crate::placed::{PlacedContribution, check_norm};
 
-/// Suffix that turns the name of an I8 tensor into the name of its scale.
+/// Suffix that turns the name of a quantized tensor into the name of its scales.
 pub const SCALE_SUFFIX: &str = "/scale";
 /// Suffix that turns the name of a tensor without gradient into the name of its change.
 pub const CHANGE_SUFFIX: &str = "/change";
@@ -54,26 +55,15 @@ pub struct Contribution<'a> {
 
 impl<'a> Contribution<'a> {
     /// Parses a file and checks it against the model's layout. Names and shapes must match. Each
-    /// tensor has the model's dtype; for F32 tensors, F16, BF16 and I8 with a scale are also
+    /// tensor has the model's dtype; for F32 tensors, F16, BF16 and quantized values are also
     /// allowed (see [`crate::encoding`]). All decoded values must be finite, and size and norm
     /// within the limits.
     pub fn parse(model: &Layout, bytes: &'a [u8], limits: &GuardLimits) -> Result<Self, GuardError> {
         let placed = PlacedContribution::read(model, &bytes, limits.bytes_max)?;
         let values = placed.places().iter().zip(model.tensors()).map(|(place, spec)| {
-            let data = |width: usize| slice_of(bytes, place.start, spec.elements() * width);
-            match &place.encoding {
-                Encoding::F64 => Values::F64(data(8)),
-                Encoding::F32 => Values::F32(data(4)),
-                Encoding::F16 => Values::F16(data(2)),
-                Encoding::Bf16 => Values::Bf16(data(2)),
-                Encoding::I8 { scales_start, scales, elements_per_scale } => Values::I8 {
-                    data: data(1),
-                    scales: f32s(slice_of(bytes, *scales_start, scales * 4)).collect(),
-                    before: 0,
-                    elements_per_scale: *elements_per_scale,
-                },
-                Encoding::Zeros => Values::Zeros,
-            }
+            let (all, data) =
+                (0..spec.elements(), |at: Range<u64>| slice_of(bytes, at.start, (at.end - at.start) as usize));
+            place.values(0, data(place.values_of(&all)), place.scales_of(&all).map(data).unwrap_or_default())
         });
         let (values, changes) = (values.collect(), placed.places().iter().map(|place| place.is_change).collect());
         let contribution = Self::from_window(Arc::new(model.clone()), values, changes);
@@ -114,7 +104,7 @@ impl<'a> Contribution<'a> {
     pub(crate) fn raw(&self, index: usize) -> &'a [u8] {
         match &self.values[index] {
             Values::F64(data) | Values::F32(data) => data,
-            Values::F16(_) | Values::Bf16(_) | Values::I8 { .. } | Values::Zeros => {
+            Values::F16(_) | Values::Bf16(_) | Values::Quantized { .. } | Values::Zeros => {
                 unreachable!("a model is never encoded")
             }
         }
@@ -160,28 +150,21 @@ impl<'a> Contribution<'a> {
     /// Returns the decoded and clipped elements of a range, each little-endian in its tensor's
     /// dtype. Elements are numbered through the model's tensors in canonical order.
     pub fn decode(&self, range: Range<usize>) -> Vec<u8> {
+        fn append<E: Element>(data: &mut Vec<u8>, elements: &Range<usize>, read: impl Fn(Range<usize>, &mut [E])) {
+            let mut block = [E::ZERO; BLOCK_ELEMENTS];
+            for_blocks(elements.len(), |part| {
+                let (block, end) = (&mut block[..part.len()], data.len());
+                read(elements.start + part.start..elements.start + part.end, block);
+                data.resize(end + part.len() * E::BYTES, 0);
+                E::write(block, &mut data[end..]);
+            });
+        }
         let mut data = Vec::new();
-        let mut first = 0;
-        for (index, spec) in self.layout.tensors().iter().enumerate() {
-            let end = first + spec.elements();
-            let (from, to) = (range.start.max(first), range.end.min(end));
-            if from < to {
-                for element in from - first..to - first {
-                    match spec.dtype {
-                        Dtype::F32 => {
-                            let mut value = [0.0_f32];
-                            self.read_f32(index, element..element + 1, &mut value);
-                            data.extend(value[0].to_le_bytes());
-                        }
-                        Dtype::F64 => {
-                            let mut value = [0.0_f64];
-                            self.read_f64(index, element..element + 1, &mut value);
-                            data.extend(value[0].to_le_bytes());
-                        }
-                    }
-                }
+        for (index, elements) in slices_of(range, &self.layout) {
+            match self.layout.tensors()[index].dtype {
+                Dtype::F32 => append(&mut data, &elements, |part, out| self.read_f32(index, part, out)),
+                Dtype::F64 => append(&mut data, &elements, |part, out| self.read_f64(index, part, out)),
             }
-            first = end;
         }
         data
     }

@@ -4,19 +4,22 @@
 //! |---|---|---|
 //! | `F16` | IEEE 754 binary16 | exact in f32 |
 //! | `BF16` | upper half of a binary32 | exact in f32 |
-//! | `I8` | `f32(q) · scale` | one product, rounded to f32 |
+//! | `I8` | 8 bits, [quantized](crate::quantization) | has the tensor's shape |
+//! | `U8` | twice 4 bits, quantized | has the shape `[⌈elements / 2⌉]` |
 //!
-//! The scale of an I8 tensor `NAME` is an F32 tensor `NAME/scale` in the same file. Its shape is
-//! `[]` (one scale for the whole tensor) or `[n]`, with n the first dimension of `NAME` (one scale
-//! for each row of a matrix or each output channel). Scales must be finite and not negative, and
-//! 128 times a scale must be finite. There is no zero point, because gradients are centred on 0.
+//! The scales of a quantized tensor `NAME` are an F32 tensor `NAME/scale` in the same file, with the
+//! shape `[blocks]`. They must be finite and not negative, and 128 times a scale must be finite.
+//! There is no zero point, because gradients are centred on 0.
 //!
-//! Models, states and sums are never encoded: [`crate::Dtype`] has only F32 and F64, and only F32
+//! Models and states are never encoded: [`crate::Dtype`] has only F32 and F64, and only F32
 //! tensors have encoded contributions.
 
 use std::ops::Range;
 
+use raftgrid_proto::limits::SCALE_BLOCK_ELEMENTS;
+
 use crate::element::Element;
+use crate::quantization::Bits;
 
 /// The data of one tensor of a contribution, or of some of its elements. The lengths were checked
 /// when the value was created.
@@ -30,15 +33,14 @@ pub(crate) enum Values<'a> {
     F16(&'a [u8]),
     /// Brain floating point.
     Bf16(&'a [u8]),
-    /// Quantised to 8 bits.
-    I8 {
+    Quantized {
+        bits: Bits,
+        /// Begins with the byte that has the first element.
         data: &'a [u8],
         /// The scales of these elements, in order.
         scales: Vec<f32>,
         /// Number of earlier elements that share the first scale.
         before: usize,
-        /// Number of elements for each scale; at least 1.
-        elements_per_scale: usize,
     },
     /// All elements are 0, and the file has no data for them.
     Zeros,
@@ -54,15 +56,14 @@ impl Values<'_> {
             Self::F32(data) => f32::read(&data[elements.start * 4..elements.end * 4], out),
             Self::F16(data) => widen(&data[elements.start * 2..elements.end * 2], out, f16_to_f32),
             Self::Bf16(data) => widen(&data[elements.start * 2..elements.end * 2], out, bf16_to_f32),
-            Self::I8 { data, scales, before, elements_per_scale } => {
+            Self::Quantized { bits, data, scales, before } => {
                 let (mut start, mut rest) = (elements.start, out);
+                let skipped = if *bits == Bits::Four { before % 2 } else { 0 };
                 while start < elements.end {
-                    let row = (before + start) / elements_per_scale;
-                    let end = elements.end.min((row + 1) * elements_per_scale - before);
+                    let block = (before + start) / SCALE_BLOCK_ELEMENTS;
+                    let end = elements.end.min((block + 1) * SCALE_BLOCK_ELEMENTS - before);
                     let (part, tail) = rest.split_at_mut(end - start);
-                    for (value, byte) in part.iter_mut().zip(&data[start..end]) {
-                        *value = f32::from(i8::from_le_bytes([*byte])) * scales[row];
-                    }
+                    bits.decode(data, skipped + start, scales[block], part);
                     (start, rest) = (end, tail);
                 }
             }
@@ -74,7 +75,7 @@ impl Values<'_> {
         match self {
             Self::Zeros => out.fill(0.0),
             Self::F64(data) => f64::read(&data[elements.start * 8..elements.end * 8], out),
-            Self::F32(_) | Self::F16(_) | Self::Bf16(_) | Self::I8 { .. } => {
+            Self::F32(_) | Self::F16(_) | Self::Bf16(_) | Self::Quantized { .. } => {
                 unreachable!("only an F64 tensor is read as f64")
             }
         }

@@ -5,16 +5,18 @@
 //! lists tensors in canonical order whatever their order in the file, and elements are numbered in
 //! it.
 //!
-//! A **canonical file** has its data in canonical order and no `__metadata__`. [`Layout::write`]
-//! writes the same bytes for the same tensors, and so does `tensor_file.py` in Python. Parsing
-//! accepts any valid file.
+//! A **canonical file** has its data in canonical order. [`Layout::write`] writes the same bytes
+//! for the same tensors, and so does `tensor_file.py` in Python. Parsing accepts any valid file.
+//!
+//! Of its `__metadata__`, a model passes only the entry `raftgrid` on to the next model. That entry
+//! describes the frozen tensors.
 
 use std::borrow::Cow;
 
 use raftgrid_proto::limits::{TENSOR_NAME_BYTES_MAX, TENSORS_MAX};
 use safetensors::tensor::{SafeTensorError, View};
 
-use crate::header::{FileTensor, read_header, tensors_of};
+use crate::header::{FileTensor, Header, HeaderWriter, parse_header, read_header};
 use crate::limits::{ANY_FILE_BYTES_MAX, DIMENSIONS_MAX};
 use crate::source::{Source, SourceError};
 
@@ -54,7 +56,7 @@ impl Dtype {
         }
     }
 
-    fn library(self) -> safetensors::Dtype {
+    pub(crate) fn library(self) -> safetensors::Dtype {
         match self {
             Dtype::F64 => safetensors::Dtype::F64,
             Dtype::F32 => safetensors::Dtype::F32,
@@ -225,19 +227,20 @@ impl Layout {
     /// Returns the canonical file with zeros as data, and the offset of the data. Callers compute
     /// the data in place, so that it is in memory only once. All tensors follow each other in
     /// canonical order.
-    pub(crate) fn blank(&self) -> Result<(Vec<u8>, usize), FrameError> {
-        let mut file = self.header()?;
+    pub(crate) fn blank(&self, metadata: Option<&str>) -> Result<(Vec<u8>, usize), FrameError> {
+        let mut file = self.header(metadata)?;
         let start = file.len();
         file.resize(start + self.data_bytes(), 0);
         Ok((file, start))
     }
 
     /// Returns the canonical file up to its data.
-    pub(crate) fn header(&self) -> Result<Vec<u8>, FrameError> {
-        // The library computes offsets from each view's length and appends the data of each view.
-        // These views have no data, so the result is only the header.
-        let views = self.tensors.iter().map(|spec| (spec.name.as_str(), HeaderOnly { spec }));
-        safetensors::serialize(views, None).map_err(FrameError::Malformed)
+    pub(crate) fn header(&self, metadata: Option<&str>) -> Result<Vec<u8>, FrameError> {
+        let mut header = HeaderWriter::new(metadata);
+        for spec in &self.tensors {
+            header.add(&spec.name, spec.dtype.library(), &spec.shape);
+        }
+        Ok(header.finish()?.0)
     }
 
     /// Returns the canonical file. `data` contains all tensors concatenated in canonical order.
@@ -267,41 +270,22 @@ impl View for Part<'_> {
     }
 }
 
-/// A tensor without data, used to write only the header.
-struct HeaderOnly<'a> {
-    spec: &'a TensorSpec,
-}
-
-impl View for HeaderOnly<'_> {
-    fn dtype(&self) -> safetensors::Dtype {
-        self.spec.dtype.library()
-    }
-    fn shape(&self) -> &[usize] {
-        &self.spec.shape
-    }
-    fn data(&self) -> Cow<'_, [u8]> {
-        Cow::Borrowed(&[])
-    }
-    fn data_len(&self) -> usize {
-        self.spec.bytes()
-    }
-}
-
 /// A parsed file: its layout and the data of each tensor as slices of the file. Nothing is copied.
 #[derive(Debug, Clone)]
 pub struct Frame<'a> {
     layout: Layout,
     data: Vec<&'a [u8]>,
+    pub(crate) metadata: Option<String>,
 }
 
 impl<'a> Frame<'a> {
     /// Parses a file. The header's length is checked before it is decoded, and shapes are checked
     /// against the file's size before anything is allocated.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, FrameError> {
-        let PlacedFrame { layout, starts } = PlacedFrame::read(&bytes)?;
+        let PlacedFrame { layout, starts, metadata } = PlacedFrame::read(&bytes)?;
         let data =
             layout.tensors.iter().zip(starts).map(|(spec, start)| slice_of(bytes, start, spec.bytes())).collect();
-        Ok(Self { layout, data })
+        Ok(Self { layout, data, metadata })
     }
 
     /// Returns the layout, in canonical order.
@@ -314,7 +298,7 @@ impl<'a> Frame<'a> {
         self.layout.tensors.iter().zip(self.data.iter().copied())
     }
 
-    /// Returns the canonical file with these tensors. It equals the input if that was canonical.
+    /// Returns the canonical file with these tensors, without metadata.
     pub fn to_bytes(&self) -> Result<Vec<u8>, FrameError> {
         self.layout.write(&self.data)
     }
@@ -327,12 +311,13 @@ pub(crate) struct PlacedFrame {
     pub layout: Layout,
     /// Offset of each tensor's data from the beginning of the file, in the layout's order.
     pub starts: Vec<u64>,
+    pub metadata: Option<String>,
 }
 
 impl PlacedFrame {
     /// Reads only the header, with the same checks as [`Frame::parse`].
     pub(crate) fn read(source: &dyn Source) -> Result<Self, FrameError> {
-        let file = tensors_of(&read_header(source)?, source.total_bytes())?;
+        let Header { tensors: file, metadata } = parse_header(&read_header(source)?, source.total_bytes())?;
         let mut tensors = Vec::with_capacity(file.len());
         for FileTensor { name, dtype, shape, start } in file {
             let dtype = match dtype {
@@ -344,7 +329,7 @@ impl PlacedFrame {
         }
         tensors.sort_by(|left, right| left.0.canonical_order(&right.0));
         let (tensors, starts) = tensors.into_iter().unzip();
-        Ok(Self { layout: Layout { tensors }, starts })
+        Ok(Self { layout: Layout { tensors }, starts, metadata })
     }
 }
 

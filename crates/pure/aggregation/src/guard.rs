@@ -57,7 +57,7 @@ pub enum GuardError {
     },
     /// A contribution cannot use this dtype for this tensor.
     #[error(
-        "tensor `{tensor}` has dtype {found}, the model's has {expected}; F32 tensors may also be sent as F16, BF16 or I8 with a scale"
+        "tensor `{tensor}` has dtype {found}, the model's has {expected}; F32 tensors may also be sent as F16 or BF16, or as I8 or U8 with scales"
     )]
     Encoding {
         /// Tensor name.
@@ -67,10 +67,10 @@ pub enum GuardError {
         /// Dtype in the model.
         expected: &'static str,
     },
-    /// The scale of an I8 tensor is missing or invalid.
+    /// The scale of a quantized tensor is missing or invalid.
     #[error("the scale of tensor `{tensor}` {cause}")]
     Scale {
-        /// Name of the I8 tensor.
+        /// Name of the quantized tensor.
         tensor: String,
         cause: &'static str,
     },

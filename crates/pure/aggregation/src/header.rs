@@ -1,5 +1,5 @@
-//! Reads the header of a safetensors file: the names, dtypes and shapes of its tensors and the
-//! positions of their data.
+//! The header of a safetensors file: the names, dtypes and shapes of its tensors and the positions
+//! of their data.
 
 use raftgrid_proto::limits::{TENSOR_HEADER_BYTES_MAX, TENSORS_MAX};
 use safetensors::tensor::{Metadata, SafeTensorError, SafeTensors};
@@ -9,6 +9,16 @@ use crate::limits::ANY_FILE_BYTES_MAX;
 use crate::source::Source;
 
 const LENGTH_BYTES: usize = 8;
+/// The only entry of `__metadata__` that a model passes on to the next one.
+const METADATA_KEY: &str = "raftgrid";
+
+#[derive(Debug)]
+pub(crate) struct Header {
+    /// Sorted by name.
+    pub tensors: Vec<FileTensor>,
+    /// The value of `METADATA_KEY`.
+    pub metadata: Option<String>,
+}
 
 /// A tensor in a file, with any dtype.
 #[derive(Debug, Clone)]
@@ -45,9 +55,8 @@ pub(crate) fn read_header(source: &dyn Source) -> Result<Vec<u8>, FrameError> {
     Ok(header)
 }
 
-/// Returns the tensors of a header, sorted by name, after checking the limits. Their data must end
-/// exactly at `total_bytes`.
-pub(crate) fn tensors_of(header: &[u8], total_bytes: u64) -> Result<Vec<FileTensor>, FrameError> {
+/// Parses a header and checks the limits. The data of its tensors must end exactly at `total_bytes`.
+pub(crate) fn parse_header(header: &[u8], total_bytes: u64) -> Result<Header, FrameError> {
     let metadata: Metadata = match serde_json::from_slice(&header[LENGTH_BYTES..]) {
         Ok(metadata) => metadata,
         // Use the error message of the library's own reader, which finds the same fault.
@@ -74,5 +83,41 @@ pub(crate) fn tensors_of(header: &[u8], total_bytes: u64) -> Result<Vec<FileTens
         let start = start + info.data_offsets.0 as u64;
         tensors.push(FileTensor { name, dtype: info.dtype, shape: info.shape.clone(), start });
     }
-    Ok(tensors)
+    Ok(Header { tensors, metadata: metadata.metadata().as_ref().and_then(|all| all.get(METADATA_KEY)).cloned() })
+}
+
+/// Writes the same header as the safetensors library, which would also allocate the data.
+pub(crate) struct HeaderWriter {
+    entries: Vec<String>,
+    data_bytes: u64,
+}
+
+impl HeaderWriter {
+    pub(crate) fn new(metadata: Option<&str>) -> Self {
+        let entry = |text: &str| format!(r#""__metadata__":{{"{METADATA_KEY}":{}}}"#, serde_json::Value::from(text));
+        Self { entries: metadata.map(entry).into_iter().collect(), data_bytes: 0 }
+    }
+
+    /// Adds a tensor after the others. Returns the offset of its data from the end of the header.
+    pub(crate) fn add(&mut self, name: &str, dtype: safetensors::Dtype, shape: &[usize]) -> u64 {
+        let start = self.data_bytes;
+        self.data_bytes += shape.iter().product::<usize>() as u64 * (dtype.bitsize() as u64 / 8);
+        let (name, shape, end) = (serde_json::Value::from(name), serde_json::Value::from(shape), self.data_bytes);
+        self.entries.push(format!(r#"{name}:{{"dtype":"{dtype}","shape":{shape},"data_offsets":[{start},{end}]}}"#));
+        start
+    }
+
+    /// Returns the file up to its data, and the size of the whole file. Fails if the header is
+    /// too long.
+    pub(crate) fn finish(self) -> Result<(Vec<u8>, u64), FrameError> {
+        let json = format!("{{{}}}", self.entries.join(","));
+        let announced = json.len().next_multiple_of(LENGTH_BYTES) as u64;
+        let bytes = LENGTH_BYTES as u64 + announced + self.data_bytes;
+        if announced > TENSOR_HEADER_BYTES_MAX {
+            return Err(FrameError::HeaderBounds { announced, bytes });
+        }
+        let mut header = [&announced.to_le_bytes(), json.as_bytes()].concat();
+        header.resize(LENGTH_BYTES + announced as usize, b' ');
+        Ok((header, bytes))
+    }
 }

@@ -35,15 +35,17 @@ pub mod norm;
 pub mod optimizer;
 pub mod order_statistics;
 mod placed;
+pub mod quantization;
 pub mod rule;
 pub mod schedule;
 pub mod seed;
 mod sorting_network;
 pub mod source;
 pub mod streamed;
+mod update;
 mod window;
 
-pub use aggregate::{Aggregated, Aggregator, TrainError, aggregate, next_model};
+pub use aggregate::{Aggregated, Aggregator, TrainError, aggregate};
 pub use combine::{Combine, CombineError, Combiner, Strategy};
 pub use contribution::Contribution;
 pub use frame::{Dtype, Frame, FrameError, Layout, TensorSpec};
@@ -53,11 +55,12 @@ pub use metrics::mean_metrics;
 pub use optimizer::{OptimizerError, ServerOptimizer};
 pub use order_statistics::{OrderStatistic, OrderStatistics};
 pub use placed::{check_contribution_source, check_model_source, model_layout};
+pub use quantization::Bits;
 pub use rule::RoundRule;
 pub use schedule::{Schedule, ScheduleError};
 pub use seed::shard_seed;
 pub use source::{Sink, Source, SourceError};
-pub use streamed::{AggregationStats, Inputs, Outputs, WindowSizes, sum_streamed};
+pub use streamed::{AggregationStats, Inputs, Outputs, WindowSizes, apply_update, sum_streamed};
 
 /// Identifies the arithmetic of mean and optimizer. It must change with any change that can alter a
 /// bit of a result. Other algorithms, strategies and schedules are identified by their names and

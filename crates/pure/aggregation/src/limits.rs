@@ -4,8 +4,8 @@
 use raftgrid_proto::limits::{MODEL_BYTES_MAX, TENSOR_HEADER_BYTES_MAX};
 
 /// Maximum number of state tensors that an optimizer keeps for each tensor of the model: two
-/// moments and the rounding error.
-pub const STATE_SLOTS_MAX: u64 = 3;
+/// moments.
+pub const STATE_SLOTS_MAX: u64 = 2;
 /// Maximum size of any frame, in bytes: the state of the largest model.
 pub const ANY_FILE_BYTES_MAX: u64 = STATE_SLOTS_MAX * MODEL_BYTES_MAX + TENSOR_HEADER_BYTES_MAX;
 /// Maximum number of dimensions of a tensor. NumPy 2 has the same limit.
@@ -19,6 +19,8 @@ pub const NORM_BLOCK_ELEMENTS: usize = 4096;
 pub const NORM_LANES: usize = 16;
 /// Number of bytes that are checked at a time, for elements of eight bytes; half as many for four.
 pub const CHECK_WINDOW_BYTES: usize = 1024 * 1024;
+/// Number of elements of an update that are applied at a time.
+pub const APPLY_WINDOW_ELEMENTS: usize = 128 * 1024;
 /// Maximum number of parsed headers kept during an aggregation. Contributions of one script usually
 /// have equal headers, except for their encoding.
 pub const HEADERS_KEPT_MAX: usize = 4;
@@ -27,8 +29,6 @@ pub const HEADERS_KEPT_MAX: usize = 4;
 pub const BLOCK_ELEMENTS: usize = 512;
 /// Number of elements that are sorted at a time. With 64 shards of f32, a block has 32 KiB.
 pub const SORT_BLOCK_ELEMENTS: usize = 128;
-/// Elements in a block. The steps of one block are rounded to one grid, so this affects the results.
-pub const ROUNDING_BLOCK_ELEMENTS: usize = 1024;
 
 const _: () = assert!(NORM_LANES.is_power_of_two());
 const _: () = assert!(NORM_BLOCK_ELEMENTS.is_multiple_of(NORM_LANES));

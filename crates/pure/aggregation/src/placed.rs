@@ -5,15 +5,17 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use raftgrid_proto::limits::SCALE_BLOCK_ELEMENTS;
 use safetensors::Dtype as FileDtype;
 
 use crate::contribution::{CHANGE_SUFFIX, Contribution, SCALE_SUFFIX};
 use crate::encoding::Values;
 use crate::frame::{Dtype, Layout, PlacedFrame, TensorSpec, f32s};
 use crate::guard::{GuardError, GuardLimits};
-use crate::header::{FileTensor, read_header, tensors_of};
+use crate::header::{FileTensor, parse_header, read_header};
 use crate::limits::CHECK_WINDOW_BYTES;
 use crate::norm::RunningNorm;
+use crate::quantization::{Bits, blocks_of, is_valid_scale};
 use crate::source::{Source, SourceError};
 use crate::window::{Piece, Window, Windows, read_ranges};
 
@@ -24,26 +26,19 @@ pub(crate) enum Encoding {
     F32,
     F16,
     Bf16,
-    I8 {
+    Quantized {
+        bits: Bits,
         /// Offset of the scales in the file.
         scales_start: u64,
-        /// Number of scales.
-        scales: usize,
-        /// Number of elements for each scale; at least 1.
-        elements_per_scale: usize,
     },
     Zeros,
 }
 
 impl Encoding {
-    /// Returns the size of one value in bytes.
-    fn bytes(&self) -> u64 {
-        match self {
-            Self::F64 => 8,
-            Self::F32 => 4,
-            Self::F16 | Self::Bf16 => 2,
-            Self::I8 { .. } => 1,
-            Self::Zeros => 0,
+    pub(crate) fn plain(dtype: Dtype) -> Self {
+        match dtype {
+            Dtype::F64 => Self::F64,
+            Dtype::F32 => Self::F32,
         }
     }
 }
@@ -56,6 +51,42 @@ pub(crate) struct Place {
     pub encoding: Encoding,
     /// Whether it is a change, and not a gradient; see [`crate::contribution`].
     pub is_change: bool,
+}
+
+impl Place {
+    /// Returns the bytes of the file that have the values of these elements.
+    pub(crate) fn values_of(&self, elements: &Range<usize>) -> Range<u64> {
+        let times = |width: usize| elements.start * width..elements.end * width;
+        let bytes = match self.encoding {
+            Encoding::F64 => times(8),
+            Encoding::F32 => times(4),
+            Encoding::F16 | Encoding::Bf16 => times(2),
+            Encoding::Quantized { bits, .. } => bits.bytes_of(elements),
+            Encoding::Zeros => 0..0,
+        };
+        self.start + bytes.start as u64..self.start + bytes.end as u64
+    }
+
+    /// The same for their scales, if they have any.
+    pub(crate) fn scales_of(&self, elements: &Range<usize>) -> Option<Range<u64>> {
+        let Encoding::Quantized { scales_start, .. } = self.encoding else { return None };
+        let blocks = blocks_of(elements);
+        Some(scales_start + blocks.start as u64 * 4..scales_start + blocks.end as u64 * 4)
+    }
+
+    /// Interprets the bytes at `values_of` and `scales_of`, for elements that begin with `first`.
+    pub(crate) fn values<'b>(&self, first: usize, data: &'b [u8], scales: &[u8]) -> Values<'b> {
+        match self.encoding {
+            Encoding::F64 => Values::F64(data),
+            Encoding::F32 => Values::F32(data),
+            Encoding::F16 => Values::F16(data),
+            Encoding::Bf16 => Values::Bf16(data),
+            Encoding::Quantized { bits, .. } => {
+                Values::Quantized { bits, data, scales: f32s(scales).collect(), before: first % SCALE_BLOCK_ELEMENTS }
+            }
+            Encoding::Zeros => Values::Zeros,
+        }
+    }
 }
 
 /// A contribution of which only the header was read.
@@ -75,7 +106,7 @@ impl PlacedContribution {
 
     /// Like `read`, with a header that was already read from `source`.
     pub(crate) fn from_header(model: &Layout, header: &[u8], source: &dyn Source) -> Result<Self, GuardError> {
-        let tensors = tensors_of(header, source.total_bytes())?;
+        let tensors = parse_header(header, source.total_bytes())?.tensors;
         Ok(Self { places: Arc::new(places(model, tensors, source)?) })
     }
 
@@ -91,10 +122,7 @@ impl PlacedContribution {
     pub(crate) fn from_frame(frame: &PlacedFrame) -> Self {
         let place = |(spec, start): (&TensorSpec, &u64)| Place {
             start: *start,
-            encoding: match spec.dtype {
-                Dtype::F64 => Encoding::F64,
-                Dtype::F32 => Encoding::F32,
-            },
+            encoding: Encoding::plain(spec.dtype),
             is_change: false,
         };
         Self { places: Arc::new(frame.layout.tensors().iter().zip(&frame.starts).map(place).collect()) }
@@ -114,33 +142,14 @@ impl PlacedContribution {
     ) -> Result<Contribution<'b>, SourceError> {
         let mut wanted = Vec::with_capacity(window.pieces.len());
         for Piece { tensor, elements } in &window.pieces {
-            let Place { start, encoding, .. } = &self.places[*tensor];
-            let width = encoding.bytes();
-            wanted.push(start + elements.start as u64 * width..start + elements.end as u64 * width);
-            if let Encoding::I8 { scales_start, elements_per_scale, .. } = encoding {
-                let rows = rows(elements, *elements_per_scale);
-                wanted.push(scales_start + rows.start as u64 * 4..scales_start + rows.end as u64 * 4);
-            }
+            let place = &self.places[*tensor];
+            wanted.extend([place.values_of(elements), place.scales_of(elements).unwrap_or(0..0)]);
         }
         let found = read_ranges(source, &wanted, buffer)?;
         let (mut found, buffer): (_, &'b [u8]) = (found.into_iter(), buffer);
         let mut next = move || &buffer[found.next().expect("there is a place for each range")];
-        let values = window.pieces.iter().map(|Piece { tensor, elements }| match &self.places[*tensor].encoding {
-            Encoding::F64 => Values::F64(next()),
-            Encoding::F32 => Values::F32(next()),
-            Encoding::F16 => Values::F16(next()),
-            Encoding::Bf16 => Values::Bf16(next()),
-            Encoding::I8 { elements_per_scale, .. } => Values::I8 {
-                data: next(),
-                scales: f32s(next()).collect(),
-                before: elements.start % elements_per_scale,
-                elements_per_scale: *elements_per_scale,
-            },
-            Encoding::Zeros => {
-                next();
-                Values::Zeros
-            }
-        });
+        let values =
+            window.pieces.iter().map(|piece| self.places[piece.tensor].values(piece.elements.start, next(), next()));
         let changes = window.pieces.iter().map(|piece| self.places[piece.tensor].is_change).collect();
         Ok(Contribution::from_window(window.layout.clone(), values.collect(), changes))
     }
@@ -235,14 +244,6 @@ pub(crate) fn check_size(source: &dyn Source, bytes_max: u64) -> Result<(), Guar
     Ok(())
 }
 
-/// Returns the indexes of the scales that the elements use.
-fn rows(elements: &Range<usize>, elements_per_scale: usize) -> Range<usize> {
-    if elements.is_empty() {
-        return 0..0;
-    }
-    elements.start / elements_per_scale..(elements.end - 1) / elements_per_scale + 1
-}
-
 /// Locates each tensor of the model in the file, in canonical order. Reports the first error by
 /// name.
 fn places(model: &Layout, tensors: Vec<FileTensor>, source: &dyn Source) -> Result<Vec<Place>, GuardError> {
@@ -260,16 +261,22 @@ fn places(model: &Layout, tensors: Vec<FileTensor>, source: &dyn Source) -> Resu
             }
         };
         let is_zero = is_change && tensor.shape == [0];
-        if tensor.shape != spec.shape && !is_zero {
-            return Err(GuardError::Shape { tensor: tensor.name, found: tensor.shape, expected: spec.shape.clone() });
+        let expected = match (spec.dtype, tensor.dtype) {
+            (Dtype::F32, FileDtype::U8) => Bits::Four.stored(&spec.shape).1,
+            _ => spec.shape.clone(),
+        };
+        if tensor.shape != expected && !is_zero {
+            return Err(GuardError::Shape { tensor: tensor.name, found: tensor.shape, expected });
         }
+        let mut scales = || file.remove(&format!("{}{SCALE_SUFFIX}", tensor.name));
         let encoding = match (spec.dtype, tensor.dtype) {
             _ if is_zero => Encoding::Zeros,
             (Dtype::F64, FileDtype::F64) => Encoding::F64,
             (Dtype::F32, FileDtype::F32) => Encoding::F32,
             (Dtype::F32, FileDtype::F16) => Encoding::F16,
             (Dtype::F32, FileDtype::BF16) => Encoding::Bf16,
-            (Dtype::F32, FileDtype::I8) => quantised(spec, file.remove(&format!("{}{SCALE_SUFFIX}", tensor.name)))?,
+            (Dtype::F32, FileDtype::I8) => quantized(spec, Bits::Eight, scales())?,
+            (Dtype::F32, FileDtype::U8) => quantized(spec, Bits::Four, scales())?,
             (expected, found) => {
                 let (tensor, found) = (tensor.name, found.to_string());
                 return Err(GuardError::Encoding { tensor, found, expected: expected.name() });
@@ -285,33 +292,27 @@ fn places(model: &Layout, tensors: Vec<FileTensor>, source: &dyn Source) -> Resu
     Ok(places.into_iter().map(|place| place.expect("every tensor was located")).collect())
 }
 
-fn quantised(spec: &TensorSpec, scale: Option<FileTensor>) -> Result<Encoding, GuardError> {
+fn quantized(spec: &TensorSpec, bits: Bits, scale: Option<FileTensor>) -> Result<Encoding, GuardError> {
     let refused = |cause| GuardError::Scale { tensor: spec.name.clone(), cause };
     let scale = scale.ok_or_else(|| refused("is missing"))?;
     if scale.dtype != FileDtype::F32 {
         return Err(refused("is not F32"));
     }
-    let per_first_axis = spec.shape.first().is_some_and(|first| scale.shape == [*first]);
-    if !scale.shape.is_empty() && !per_first_axis {
-        return Err(refused("has neither shape [] nor one for each index of the first axis"));
+    if scale.shape != [blocks_of(&(0..spec.elements())).len()] {
+        return Err(refused("does not have one value for each block of 256 elements"));
     }
-    let (elements, scales) = (spec.elements(), scale.shape.iter().product::<usize>());
-    // A tensor without elements may have no scales. A value of 1 keeps the division defined.
-    let elements_per_scale = if scale.shape.is_empty() { elements } else { elements / scales.max(1) }.max(1);
-    Ok(Encoding::I8 { scales_start: scale.start, scales, elements_per_scale })
+    Ok(Encoding::Quantized { bits, scales_start: scale.start })
 }
 
-/// Checks a tensor's scales, if it has any. Reads them in parts, because there may be as many as
-/// elements.
+/// Checks a tensor's scales, if it has any.
 fn check_scales(spec: &TensorSpec, place: &Place, source: &dyn Source) -> Result<(), GuardError> {
-    let Encoding::I8 { scales_start, scales, .. } = &place.encoding else { return Ok(()) };
+    let Some(Range { start: mut at, end }) = place.scales_of(&(0..spec.elements())) else { return Ok(()) };
     let mut buffer = Vec::new();
-    let (mut at, end) = (*scales_start, scales_start + *scales as u64 * 4);
     while at < end {
         let bytes = (end - at).min(CHECK_WINDOW_BYTES as u64);
         buffer.resize(bytes as usize, 0);
         source.read_at(at, &mut buffer)?;
-        if f32s(&buffer).any(|scale| !(scale >= 0.0 && (128.0 * scale).is_finite())) {
+        if !f32s(&buffer).all(is_valid_scale) {
             let cause = "is negative or not finite, or 128 times it is not";
             return Err(GuardError::Scale { tensor: spec.name.clone(), cause });
         }

@@ -5,7 +5,8 @@ use raftgrid_proto::v1::{Combine as CombineMessage, Optimizer};
 
 use crate::aggregate::TrainError;
 use crate::combine::Combine;
-use crate::optimizer::{FEDAVG, ServerOptimizer, rounding};
+use crate::optimizer::{FEDAVG, OptimizerError, ServerOptimizer};
+use crate::quantization::Bits;
 use crate::schedule::Schedule;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -13,8 +14,8 @@ pub struct RoundRule {
     /// The learning rate is that of the message times the schedule's factor, in f64.
     pub optimizer: ServerOptimizer,
     pub combine: Combine,
-    /// See [`rounding`]. 0: the step is not rounded.
-    pub update_bits: u32,
+    /// `None`: the update is not quantized.
+    pub update_bits: Option<Bits>,
 }
 
 impl RoundRule {
@@ -29,7 +30,12 @@ impl RoundRule {
             }
             server = server.with_learning_rate(server.learning_rate() * schedule.factor(round));
         }
-        let update_bits = rounding::update_bits(optimizer)?;
+        let update_bits = match optimizer.update_bits {
+            0 => None,
+            4 => Some(Bits::Four),
+            8 => Some(Bits::Eight),
+            bits => Err(OptimizerError::Parameter { name: "update_bits", value: f64::from(bits), range: "0, 4 or 8" })?,
+        };
         Ok(Self { optimizer: server, combine: Combine::from_proto(combine)?, update_bits })
     }
 }

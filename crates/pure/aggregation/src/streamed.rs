@@ -4,18 +4,20 @@
 //! For each window of the model's elements, in order:
 //!
 //! 1. A combiner takes the window of each contribution, in shard order.
-//! 2. The optimizer updates the window of model and state with the result.
-//! 3. Both are written.
+//! 2. The result becomes the window of the round's update, which may be quantized.
+//! 3. The optimizer applies it to the window of model and state.
+//!
+//! [`apply_update`] repeats only the last step, with the file of the update.
 //!
 //! Two values depend on all elements. The norm used for clipping a contribution has a separate pass
 //! over that contribution. The norm of the combined contribution continues from window to window,
-//! in its fixed tree. A window never splits a block of rounded steps. Everything else is
+//! in its fixed tree. A window never splits a block of quantized values. Everything else is
 //! computed separately for each element, so the choice of windows cannot affect the result.
 //! The bytes equal those of [`crate::aggregate`]; `tests/aggregation/streams.rs` compares the two.
 
 use std::rc::Rc;
 
-use raftgrid_proto::limits::MODEL_BYTES_MAX;
+use raftgrid_proto::limits::{MODEL_BYTES_MAX, SCALE_BLOCK_ELEMENTS};
 
 use crate::aggregate::TrainError;
 use crate::combine::{Combiner, Strategy};
@@ -25,15 +27,15 @@ use crate::encoding::Values;
 use crate::frame::{Dtype, Layout, PlacedFrame, TensorSpec};
 use crate::guard::{GuardError, GuardLimits};
 use crate::header::read_header;
-use crate::limits::{HEADERS_KEPT_MAX, ROUNDING_BLOCK_ELEMENTS};
+use crate::limits::{APPLY_WINDOW_ELEMENTS, HEADERS_KEPT_MAX};
 use crate::mean::Mean;
 use crate::norm::RunningNorm;
 use crate::optimizer::elementwise::{Elementwise, state_layout, step_number, step_tensor};
-use crate::optimizer::rounding::WithRounding;
-use crate::optimizer::{OptimizerError, STEP_NAME, Visitor};
+use crate::optimizer::{OptimizerError, STEP_NAME, ServerOptimizer, Visitor};
 use crate::placed::{PlacedContribution, check_size, check_window_finite, read_model};
 use crate::rule::RoundRule;
 use crate::source::{Sink, Source, SourceError};
+use crate::update::{self, Agreement, UpdateWriter};
 use crate::window::{Window, Windows, read_ranges, write_ranges};
 
 /// Opens the contribution with this index in the list.
@@ -78,54 +80,91 @@ pub struct AggregationStats {
     pub gradient_norm: f64,
 }
 
-/// Aggregates a round. After an error, the outputs are incomplete and must be discarded.
+/// Aggregates a round. `update_file` receives its update. After an error, all outputs are
+/// incomplete and must be discarded.
 pub fn sum_streamed(
     inputs: Inputs<'_>,
     rule: RoundRule,
     sizes: WindowSizes,
     outputs: Outputs<'_>,
+    update_file: Option<&mut dyn Sink>,
 ) -> Result<AggregationStats, TrainError> {
     let model = read_model(inputs.model, &GuardLimits::default()).map_err(TrainError::Model)?;
-    let visitor = StreamedRound { inputs, rule, sizes, outputs, model };
-    rule.optimizer.visit(WithRounding { bits: rule.update_bits, visitor })
-}
-
-struct StreamedRound<'a, 'o> {
-    inputs: Inputs<'a>,
-    rule: RoundRule,
-    sizes: WindowSizes,
-    outputs: Outputs<'o>,
-    model: PlacedFrame,
-}
-
-impl Visitor for StreamedRound<'_, '_> {
-    type Output = Result<AggregationStats, TrainError>;
-
-    fn visit<const N: usize>(self, algorithm: &impl Elementwise<N>) -> Self::Output {
-        let Self { inputs, rule, sizes, outputs, model } = self;
-        let layout = &model.layout;
-        let mut step = Step::begin(algorithm, inputs.model, inputs.state, &model, outputs)?;
-        let shards: Vec<u32> = inputs.contributions.iter().map(|(shard, _)| *shard).collect();
-        let mut cache = ContributionCache::new(layout, shards.len(), rule.combine.clip_norm);
-        let (mut norm, mut weight_sum, mut buffer) = (RunningNorm::default(), 0.0, Vec::new());
-        let windows = Windows::new(layout, window_elements(rule.combine.strategy, shards.len(), sizes));
-        for window in windows.with_whole_blocks(if rule.update_bits == 0 { 1 } else { ROUNDING_BLOCK_ELEMENTS }) {
-            let elements = window.layout.elements();
-            let mut combiner = Combiner::with_range(0..elements, &window.layout, &shards, rule.combine.strategy)?;
-            for (number, (shard, weight)) in inputs.contributions.iter().enumerate() {
-                let source = (inputs.open)(number)?;
-                let refused = |cause| TrainError::Contribution { shard: *shard, cause };
-                let (placed, factor) = cache.placed(number, source.as_ref()).map_err(refused)?;
-                let part = placed.window(&window, source.as_ref(), &mut buffer)?;
-                check_window_finite(&window, &part).map_err(refused)?;
-                combiner.add(*shard, &part.scaled(factor), *weight)?;
-            }
-            let combined = combiner.finish()?;
-            weight_sum = combined.weight_sum;
-            add_norm(&mut norm, &window, &combined);
-            step.window(&window, &combined)?;
+    let (layout, bits) = (&model.layout, rule.update_bits);
+    update::check_names(layout, bits)?;
+    let shards: Vec<u32> = inputs.contributions.iter().map(|(shard, _)| *shard).collect();
+    let mut cache = ContributionCache::new(layout, shards.len(), rule.combine.clip_norm);
+    let mut writer = None;
+    if let Some(sink) = update_file {
+        let mut agreements = Agreement::for_model(layout);
+        for (number, shard) in shards.iter().copied().enumerate() {
+            let placed = cache.placed(number, (inputs.open)(number)?.as_ref());
+            Agreement::add(&mut agreements, &placed.map_err(|cause| TrainError::Contribution { shard, cause })?.0);
         }
-        Ok(AggregationStats { weight_sum, gradient_norm: norm.norm() })
+        writer = Some(UpdateWriter::begin(layout, &agreements, bits, sink)?);
+    }
+    let (mut norm, mut weight_sum, mut buffer) = (RunningNorm::default(), 0.0, Vec::new());
+    let mut update_of = |window: &Window| {
+        let elements = window.layout.elements();
+        let mut combiner = Combiner::with_range(0..elements, &window.layout, &shards, rule.combine.strategy)?;
+        for (number, (shard, weight)) in inputs.contributions.iter().enumerate() {
+            let source = (inputs.open)(number)?;
+            let refused = |cause| TrainError::Contribution { shard: *shard, cause };
+            let (placed, factor) = cache.placed(number, source.as_ref()).map_err(refused)?;
+            let part = placed.window(window, source.as_ref(), &mut buffer)?;
+            check_window_finite(window, &part).map_err(refused)?;
+            combiner.add(*shard, &part.scaled(factor), *weight)?;
+        }
+        let mut combined = combiner.finish()?;
+        weight_sum = combined.weight_sum;
+        add_norm(&mut norm, window, &combined);
+        let quantized = update::round(&window.layout, &mut combined, bits)?;
+        writer.as_mut().map_or(Ok(()), |writer| writer.write(window, &combined, &quantized))?;
+        Ok(combined)
+    };
+    let windows = Windows::new(layout, window_elements(rule.combine.strategy, shards.len(), sizes))
+        .with_whole_blocks(if bits.is_some() { SCALE_BLOCK_ELEMENTS } else { 1 });
+    let (source, state) = (inputs.model, inputs.state);
+    rule.optimizer.visit(Pass { source, model: &model, state, windows, update_of: &mut update_of, outputs })?;
+    Ok(AggregationStats { weight_sum, gradient_norm: norm.norm() })
+}
+
+/// Computes the same model and state as [`sum_streamed`], from the update that it wrote. `state` is
+/// `None` before the first step. After an error, the outputs must be discarded.
+pub fn apply_update(
+    source: &dyn Source,
+    state: Option<&dyn Source>,
+    update: &dyn Source,
+    optimizer: &ServerOptimizer,
+    outputs: Outputs<'_>,
+) -> Result<(), TrainError> {
+    let model = read_model(source, &GuardLimits::default()).map_err(TrainError::Model)?;
+    let placed = PlacedContribution::read(&model.layout, update, MODEL_BYTES_MAX).map_err(TrainError::Update)?;
+    let mut buffer = Vec::new();
+    let mut update_of = |window: &Window| {
+        let part = placed.window(window, update, &mut buffer)?;
+        Ok(Mean { data: part.decode(0..window.layout.elements()), weight_sum: 1.0, changes: part.changes().to_vec() })
+    };
+    let windows = Windows::new(&model.layout, APPLY_WINDOW_ELEMENTS);
+    optimizer.visit(Pass { source, model: &model, state, windows, update_of: &mut update_of, outputs })
+}
+
+/// One pass of the optimizer over a model.
+struct Pass<'a, 'o> {
+    source: &'a dyn Source,
+    model: &'a PlacedFrame,
+    state: Option<&'a dyn Source>,
+    windows: Windows<'a>,
+    update_of: &'a mut dyn FnMut(&Window) -> Result<Mean, TrainError>,
+    outputs: Outputs<'o>,
+}
+
+impl Visitor for Pass<'_, '_> {
+    type Output = Result<(), TrainError>;
+
+    fn visit<const N: usize>(mut self, algorithm: &impl Elementwise<N>) -> Self::Output {
+        let mut step = Step::begin(algorithm, self.source, self.state, self.model, self.outputs)?;
+        self.windows.try_for_each(|window| step.window(&window, &(self.update_of)(&window)?))
     }
 }
 
@@ -244,8 +283,8 @@ impl<'m, 'a, 'o, A: Elementwise<N>, const N: usize> Step<'m, 'a, 'o, A, N> {
             }
             state = Some((source, slot_starts(algorithm, &model.layout, &found.layout, &found.starts)));
         }
-        let (model_header, state_header) =
-            (model.layout.header().map_err(OptimizerError::Frame)?, layout.header().map_err(OptimizerError::Frame)?);
+        let model_header = model.layout.header(model.metadata.as_deref()).map_err(OptimizerError::Frame)?;
+        let state_header = layout.header(None).map_err(OptimizerError::Frame)?;
         let (model_starts, state_starts) =
             (starts(&model.layout, model_header.len()), starts(&layout, state_header.len()));
         outputs.model.begin((model_header.len() + model.layout.data_bytes()) as u64)?;

@@ -1,7 +1,6 @@
 //! Small pure parts that any crate may use.
 
 mod backoff;
-pub mod codec;
 mod error;
 pub mod exit_status;
 pub mod hex;

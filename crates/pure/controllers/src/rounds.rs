@@ -1,5 +1,5 @@
 //! Aggregates sealed rounds and commits their models. Requests Aggregate; proposes CommitModel
-//! together with the assignments of the next round. After repeated failures it proposes FailJob,
+//! together with the assignments of the next round, and then requests Checkpoint. After repeated failures it proposes FailJob,
 //! which pauses the job, or fails it if its data are the cause.
 
 use std::collections::BTreeMap;
@@ -93,7 +93,14 @@ impl Rounds {
     ) {
         let (now, view) = (context.now, context.view);
         self.aggregations.retain(|job, aggregation| {
-            view.jobs.get(job).is_some_and(|view| sealed_round(view) == Some(aggregation.round))
+            let is_sealed = view.jobs.get(job).is_some_and(|view| sealed_round(view) == Some(aggregation.round));
+            if let Stage::Committing { commit, .. } = &aggregation.stage
+                && !is_sealed
+                && commit.update_artifact != 0
+            {
+                actions.push(Action::Checkpoint { model_artifact: commit.model_artifact });
+            }
+            is_sealed
         });
         for (sequence, job) in view.driven_jobs() {
             let Some(round) = sealed_round(job) else { continue };

@@ -245,6 +245,9 @@ pub enum Action {
     },
     /// Aggregate a sealed round in the background, and answer with `Input::Aggregated`.
     Aggregate { job_id: String, round: u64 },
+    /// A round with an update has ended. If this model is derived from many updates, store it in the
+    /// background. There is no answer: after a failure, the next model is stored.
+    Checkpoint { model_artifact: u64 },
     AnswerHeartbeat {
         /// The ticket of the heartbeat.
         ticket: u64,

@@ -11,8 +11,8 @@
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// Most bytes of data in one chunk of a stream.
 pub const CHUNK_BYTES_MAX: usize = 1 << 20;
-/// Bytes of data in one chunk on a slow link. At 20 kB/s it takes 13 s, and a replica waits for 30 s.
-pub const SLOW_CHUNK_BYTES: usize = 256 << 10;
+/// Bytes of data in a chunk that raftgrid sends. At 20 kB/s it takes 13 s, and a replica waits for 30 s.
+pub const CHUNK_BYTES: usize = 256 << 10;
 /// Largest proposal, in bytes: an encoded `CommandBatch`. Replicas refuse larger ones.
 pub const COMMAND_BYTES_MAX: usize = 256 << 10;
 /// Size of a gradient, model or optimizer state that a command may contain.
@@ -58,16 +58,14 @@ pub const METRICS_BYTES_MAX: usize = 16 << 10;
 pub const METRICS_MAX: usize = 256;
 /// Largest platform fingerprint, in bytes.
 pub const PLATFORM_FINGERPRINT_BYTES_MAX: usize = 4 << 10;
-/// Most bytes of tensors in a model or gradient.
-pub const TENSOR_BYTES_MAX: u64 = 4 << 30;
+/// Most bytes of tensors in a model or gradient: 68 billion parameters in float32.
+pub const TENSOR_BYTES_MAX: u64 = 256 << 30;
 /// Largest header of a tensor file, in bytes. Enough for `TENSORS_MAX` names of 100 bytes.
 pub const TENSOR_HEADER_BYTES_MAX: u64 = 16 << 20;
 /// Largest file of a model or gradient, in bytes: its length field, header and tensors.
 pub const MODEL_BYTES_MAX: u64 = 8 + TENSOR_HEADER_BYTES_MAX + TENSOR_BYTES_MAX;
-/// Fewest bits to which a job can round the steps of its optimizer.
-pub const UPDATE_BITS_MIN: u32 = 4;
-/// Most bits to which a job can round the steps of its optimizer.
-pub const UPDATE_BITS_MAX: u32 = 8;
+/// Elements of a quantized tensor that share a scale.
+pub const SCALE_BLOCK_ELEMENTS: usize = 256;
 /// Most tensors in a model or gradient.
 pub const TENSORS_MAX: usize = 65_536;
 /// Longest name of a tensor, in bytes of UTF-8.
@@ -81,7 +79,7 @@ pub const BUNDLE_DEPTH_MAX: usize = 64;
 pub const BUNDLE_UNPACKED_BYTES_MAX: u64 = 1 << 30;
 
 /// Largest artifact, in bytes.
-pub const ARTIFACT_BYTES_MAX: u64 = 16 << 30;
+pub const ARTIFACT_BYTES_MAX: u64 = 1 << 40;
 /// Longest replicated key, in bytes.
 pub const KV_KEY_BYTES_MAX: usize = 4 << 10;
 /// Largest value of a replicated key, in bytes. It must fit into a message.

@@ -75,7 +75,7 @@ pub fn replace_members(
     for mut row in moved {
         let key = keys::number(row.artifact_id);
         match row.state {
-            ArtifactState::ARTIFACT_COMMITTED if !row.inline.is_empty() => {}
+            ArtifactState::ARTIFACT_COMMITTED if !crate::has_files(&row) => {}
             ArtifactState::ARTIFACT_COMMITTED => {
                 row.placement = holders(&row);
                 // The files of plain copies have generation 0.

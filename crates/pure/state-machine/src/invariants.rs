@@ -45,6 +45,7 @@ pub fn check_invariants(rows: &dyn Rows) -> Result<Vec<String>, RowsError> {
     kv::check(rows, &mut violations)?;
     removal::check(rows, &tasks, &mut violations)?;
     artifacts::check_fragments(rows, &mut violations)?;
+    artifacts::check_recipes(rows, &mut violations)?;
     artifacts::check_names(rows, &mut violations)?;
     artifacts::check_usage(rows, &mut violations)?;
     artifacts::check_values(rows, &mut violations)?;

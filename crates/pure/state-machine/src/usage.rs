@@ -140,7 +140,10 @@ impl Counted for ArtifactRow {
         if self.state == ArtifactState::ARTIFACT_DELETING {
             return GroupResources::default();
         }
-        GroupResources { artifact_bytes: self.total_bytes, ..of_row(ROW_BYTES, false) }
+        GroupResources {
+            artifact_bytes: if self.has_recipe() { 0 } else { self.total_bytes },
+            ..of_row(ROW_BYTES, false)
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use futures::executor::block_on;
 use futures::{SinkExt, TryStreamExt};
 use grpcio::{CallOption, Client, ClientCStreamSender, RpcStatusCode, WriteFlags};
 use parking_lot::Mutex;
-use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES_MAX};
+use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES};
 use raftgrid_proto::v1::{
     CommandBatch, CommandReply, ForwardRequest, ForwardResponse, FragmentChunk, GetFragmentRequest, ProposeRequest,
     ReadIndexRequest,
@@ -112,8 +112,8 @@ impl PeerClients {
     }
 }
 
-/// Deadline of a transfer of this size.
-fn fragment_time(bytes: u64) -> Duration {
+/// Time from the last chunk of a fragment until its receipt.
+fn receipt_time(bytes: u64) -> Duration {
     limits::FRAGMENT_TIME_MIN + Duration::from_secs(bytes / limits::FRAGMENT_BYTES_PER_SECOND_MIN)
 }
 
@@ -126,9 +126,9 @@ impl Peers for PeerClients {
         data: &mut dyn FragmentSource,
     ) -> Result<[u8; 32], CallError> {
         let client = self.connected(node, ChannelKind::Bulk)?;
-        let option = CallOption::default().timeout(fragment_time(data.total_bytes()));
-        let (mut sender, receiver) =
-            client.client_streaming(&PEER_PUT_FRAGMENT.method, option).map_err(|error| from_grpc(error, false))?;
+        let (mut sender, receiver) = client
+            .client_streaming(&PEER_PUT_FRAGMENT.method, CallOption::default())
+            .map_err(|error| from_grpc(error, false))?;
         let mut first = FragmentChunk::new();
         first.set_hello(self.dialer.hello(&self.identity, node));
         first.set_artifact_id(artifact_id);
@@ -139,10 +139,10 @@ impl Peers for PeerClients {
             sender.cancel();
             return Err(error);
         }
-        // If the peer ended the call early, its status says why. The call's deadline limits the
-        // wait for the receipt.
+        // If the peer ended the call early, its status says why.
         let _ = within(limits::FRAGMENT_STALL, sender.close());
-        let receipt = block_on(receiver).map_err(|error| from_grpc(error, false))?;
+        let receipt = within(receipt_time(data.total_bytes()), receiver).unwrap_or_else(|| Err(stalled(node)));
+        let receipt = receipt.map_err(|error| from_grpc(error, false))?;
         let is_for_this = (receipt.node_id, receipt.artifact_id, receipt.fragment) == (node, artifact_id, fragment);
         match <[u8; 32]>::try_from(receipt.get_digest()) {
             Ok(digest) if is_for_this && data.digest().is_none_or(|known| known == digest) => {
@@ -268,7 +268,7 @@ fn send_fragment(
     let mut chunk = first;
     let mut at = 0;
     loop {
-        let mut buffer = chunk_buffer((total - at).min(CHUNK_BYTES_MAX as u64) as usize);
+        let mut buffer = chunk_buffer((total - at).min(CHUNK_BYTES as u64) as usize);
         let got = data.read_at(at, &mut buffer)?;
         if got == 0 && at < total {
             return Err(CallError::Internal(format!("the fragment ends at {at} instead of {total}")));

@@ -4,7 +4,7 @@
 use futures::executor::block_on;
 use futures::{SinkExt, TryStreamExt};
 use grpcio::{DuplexSink, RequestStream, RpcStatus, RpcStatusCode, WriteFlags};
-use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES_MAX};
+use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES, CHUNK_BYTES_MAX};
 use raftgrid_proto::v1::{FragmentChunk, FragmentReceipt, GetFragmentRequest};
 use raftgrid_replica::ports::DataPlane;
 use raftgrid_rpc::chunk::{ChunkError, chunk_buffer};
@@ -96,7 +96,7 @@ pub(crate) fn get(
     chunk.set_total_bytes(total);
     chunk.set_digest(download.digest().to_vec());
     loop {
-        let mut data = chunk_buffer((total - at).min(CHUNK_BYTES_MAX as u64) as usize);
+        let mut data = chunk_buffer((total - at).min(CHUNK_BYTES as u64) as usize);
         let got = download.read_at(at, &mut data).map_err(as_status)?;
         data.truncate(got);
         if got == 0 && at < total {

@@ -54,7 +54,7 @@ pub const SNAPSHOTS_RECEIVED_MAX: usize = 1;
 
 /// Fragment streams served at once, in both directions together.
 pub const FRAGMENT_STREAMS_MAX: usize = 64;
-/// Time that every fragment transfer gets, in addition to the time for its size.
+/// Time from the last chunk of a fragment until its receipt, in addition to the time for its size.
 pub const FRAGMENT_TIME_MIN: Duration = Duration::from_secs(3);
 /// Time without a chunk after which a fragment transfer is abandoned.
 pub const FRAGMENT_STALL: Duration = Duration::from_secs(2);
@@ -63,7 +63,7 @@ pub const FRAGMENT_STALL: Duration = Duration::from_secs(2);
 pub const FRAGMENT_RECEIVE_STALL: Duration = Duration::from_secs(600);
 /// Attempts that run at once, each on its own thread. Further ones run on the caller's thread.
 pub const ATTEMPTS_MAX: usize = 64;
-/// Slowest transfer for which a fragment's deadline leaves enough time, in bytes per second.
+/// Slowest disk for which the wait for a receipt leaves enough time, in bytes per second.
 pub const FRAGMENT_BYTES_PER_SECOND_MIN: u64 = 1024 * 1024;
 
 const _: () = assert!(FRAME_BYTES_MAX + MESSAGE_BYTES_MAX <= raftgrid_proto::limits::MESSAGE_BYTES_MAX);

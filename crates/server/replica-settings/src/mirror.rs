@@ -75,7 +75,7 @@ mod tests {
         let found = target(&[("mirror.url", "file:///srv/mirror")], &[]).unwrap().unwrap();
         assert_eq!(
             (found.bytes_per_second, found.without_kinds),
-            (32 << 20, ["gradient", "shard-state", "value"].map(str::to_owned).to_vec())
+            (32 << 20, ["gradient", "shard-state", "update", "value"].map(str::to_owned).to_vec())
         );
         let kinds = |list: &str| target(&[URL, ("mirror.without_kinds", list)], &[]).unwrap().unwrap().without_kinds;
         assert_eq!((kinds(""), kinds("gradient, state").len()), (vec![], 2));

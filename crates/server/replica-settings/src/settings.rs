@@ -249,7 +249,7 @@ pub struct ControldSettings {
         long,
         name = "mirror.without_kinds",
         value_name = "LIST",
-        default_value = "gradient,shard-state,value"
+        default_value = "gradient,shard-state,update,value"
     )]
     pub mirror_without_kinds: Vec<String>,
 

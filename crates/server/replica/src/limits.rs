@@ -104,7 +104,7 @@ pub const HEDGE_BYTES_PER_MS: u64 = 256 * 1024;
 /// An upload that is not committed is deleted after this much cluster time.
 pub const UPLOAD_EXPIRES_MS: u64 = 600_000;
 /// Bytes of an upload for each millisecond that is added to `UPLOAD_EXPIRES_MS`. This is the speed
-/// of the slowest stream that a worker accepts.
+/// of the slowest link between replicas.
 pub const UPLOAD_BYTES_PER_MS: u64 = 1024;
 
 // Scrubber.
@@ -150,7 +150,13 @@ pub const SORT_WINDOW_BYTES: usize = 256 * 1024 * 1024;
 pub(crate) const INLINE_ROUND_BYTES_MAX: u64 = 128 << 10;
 /// Size of all inline artifacts. They are part of every snapshot. Further ones become files.
 pub(crate) const INLINE_TOTAL_BYTES_MAX: u64 = 1 << 30;
-/// Workers download a model of at least this size while the leader stores it.
+/// The leader makes a checkpoint when the updates since the last one have this many times its size.
+pub const CHECKPOINT_AFTER_SIZES: u64 = 2;
+/// Or after this many updates. A replica that lacks the newest model applies each of them.
+pub const CHECKPOINT_AFTER_UPDATES: u64 = 16;
+/// If checkpoints fail or lag for so many updates, a round waits until its model is stored.
+pub const CHAINED_UPDATES_MAX: u64 = 64;
+/// Workers download the update of a model of at least this size while the leader stores it.
 pub const OFFERED_MODEL_BYTES_MIN: u64 = 4 << 20;
 /// How long an inline gradient waits for the others of its round, in milliseconds.
 pub const SMALL_ROUND_WAIT_MS: u64 = 5;

@@ -333,11 +333,20 @@ pub struct ModelQuery {
     pub lease_epoch: u64,
     /// `None`: the newest.
     pub version: Option<u64>,
+    pub part: raftgrid_proto::v1::ModelPart,
     /// The only group that the caller sees. `None`: it sees all.
     pub group: Option<String>,
     /// Whether the caller may send gradients. Only then, the log records which model a caller without
     /// a lease got.
     pub may_train: bool,
+}
+
+/// A model, or another part of its version.
+pub struct OpenedModel {
+    pub version: u64,
+    pub download: Box<dyn Download>,
+    /// For an update: the optimizer that applies it, and the SHA-256 of the resulting model.
+    pub update: Option<(Optimizer, Vec<u8>)>,
 }
 
 /// Uploads and downloads of models, gradients and artifacts, and their fragments on this replica.
@@ -354,7 +363,7 @@ pub trait DataPlane: Send + Sync {
     ) -> Result<Box<dyn Upload>, CallError>;
     /// Opens a model and returns its version with it. For a caller without leases, the replica also
     /// records which model it got, because its gradient doesn't say so.
-    fn open_model(&self, query: &ModelQuery) -> Result<(u64, Box<dyn Download>), CallError>;
+    fn open_model(&self, query: &ModelQuery) -> Result<OpenedModel, CallError>;
     /// Opens an artifact by its id or name (`JOB/model@latest`, `JOB/model@7`).
     fn open_artifact(&self, artifact: &str) -> Result<Box<dyn Download>, CallError>;
     /// Discards an uploaded value that no key will refer to. If this fails, the value expires

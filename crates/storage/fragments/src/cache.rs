@@ -1,9 +1,9 @@
-//! Cache of decoded artifacts, from which readers of erasure-coded artifacts are served. Each is a
+//! Cache of decoded and derived artifacts, from which their readers are served. Each is a
 //! whole, verified file `<root>/cache/<artifact id>`.
 //!
 //! These files are not fragments and don't count as copies. They aren't fsynced, and all of them
 //! are deleted when the store is opened. If they exceed `CACHE_BYTES_MAX`, the least recently used
-//! one is removed. Its readers can continue to the end.
+//! one is removed, but not the last few derived ones. Its readers can continue to the end.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::error::{FragmentError, io};
-use crate::limits::CACHE_BYTES_MAX;
+use crate::limits::{CACHE_BYTES_MAX, CACHED_DERIVED_MIN};
 use crate::medium::{Medium, clear};
 use crate::reader::{FragmentReader, open_file};
 use crate::recycled_files::RecycledFiles;
@@ -31,6 +31,8 @@ pub struct Cache {
 struct Entries {
     /// Artifact id → (bytes, last use).
     files: BTreeMap<u64, (u64, u64)>,
+    /// The derived artifacts that were added last, oldest first.
+    derived: Vec<u64>,
     /// Number of uses so far, which orders the entries by their last use.
     uses: u64,
 }
@@ -71,6 +73,17 @@ impl Cache {
         Ok(())
     }
 
+    /// Like `keep`, for a derived artifact. Computing it again could take many steps, so the size
+    /// of other files doesn't push it out.
+    pub fn keep_derived(&self, written: FragmentWriter, artifact_id: u64) -> Result<(), FragmentError> {
+        let mut entries = self.entries.lock();
+        entries.derived.push(artifact_id);
+        let excess = entries.derived.len().saturating_sub(CACHED_DERIVED_MIN);
+        entries.derived.drain(..excess);
+        drop(entries);
+        self.keep(written, artifact_id)
+    }
+
     /// Removes an artifact from the cache.
     pub fn forget(&self, artifact_id: u64) {
         self.drop_file(&mut self.entries.lock(), artifact_id);
@@ -96,13 +109,14 @@ impl Cache {
 
     fn shrink(&self, entries: &mut Entries, except: Option<u64>) {
         while entries.files.values().map(|(bytes, _)| bytes).sum::<u64>() > self.bytes_max {
-            let others = entries.files.iter().filter(|(id, _)| Some(**id) != except);
+            let others = entries.files.iter().filter(|(id, _)| Some(**id) != except && !entries.derived.contains(id));
             let Some(oldest) = others.min_by_key(|(_, (_, uses))| *uses).map(|(id, _)| *id) else { return };
             self.drop_file(entries, oldest);
         }
     }
 
     fn drop_file(&self, entries: &mut Entries, artifact_id: u64) {
+        entries.derived.retain(|other| *other != artifact_id);
         if entries.files.remove(&artifact_id).is_some() {
             // The next start deletes what remains, so the directory needs no sync.
             self.recycled.offer(self.recycled.set_aside(&self.path(artifact_id)).ok().flatten());
@@ -141,6 +155,18 @@ mod tests {
         assert_eq!((two.read_all().unwrap().len(), cache.bytes()), (100, 200));
         cache.keep(written(&store, 1_000), 4).unwrap();
         assert!(cache.get(1).is_none() && cache.get(3).is_none() && cache.get(4).is_some(), "kept alone");
+    }
+
+    #[test]
+    fn only_newer_derived_files_push_out_a_derived_one() {
+        let root = tempfile::tempdir().unwrap();
+        let store = FragmentStore::open(root.path()).unwrap();
+        let cache = Cache { bytes_max: 250, ..store.cache().clone() };
+        cache.keep_derived(written(&store, 300), 1).unwrap();
+        cache.keep(written(&store, 300), 2).unwrap();
+        assert!(cache.get(1).is_some());
+        (3..).take(CACHED_DERIVED_MIN).for_each(|id| cache.keep_derived(written(&store, 300), id).unwrap());
+        assert!(cache.get(1).is_none() && cache.get(3).is_some());
     }
 
     #[test]

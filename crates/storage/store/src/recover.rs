@@ -178,7 +178,7 @@ fn other_members(rows: &dyn Rows, conf: &[NodeId], own: NodeId) -> Result<Vec<No
 fn committed_artifacts(rows: &dyn Rows) -> Result<Vec<CommittedArtifact>, StoreError> {
     let mut found = Vec::new();
     views::artifact_rows(rows, |row| {
-        if views::artifact_info(&row).state == "committed" && row.inline.is_empty() {
+        if views::artifact_info(&row).state == "committed" && raftgrid_state_machine::has_files(&row) {
             let (id, code_id, generation) = (row.artifact_id, row.code_id, row.generation);
             found.push(CommittedArtifact { id, code_id, generation });
         }

@@ -311,12 +311,12 @@ impl DataPlane for Handle {
         Ok(Box::new(Collected { replica: self.0.clone(), what, data: Vec::new(), gradient }))
     }
 
-    fn open_model(&self, query: &ModelQuery) -> Result<(u64, Box<dyn Download>), CallError> {
+    fn open_model(&self, query: &ModelQuery) -> Result<OpenedModel, CallError> {
         let mut state = self.0.state();
         state.queries.push(query.clone());
-        let older = query.version.and_then(|version| state.models.get(&format!("{}@{version}", query.job_id)));
-        let model = older.or(state.models.get(&query.job_id)).cloned();
-        Ok((4, Box::new(Kept(model.ok_or_else(|| CallError::NotFound("no model".to_owned()))?))))
+        let model =
+            state.models.get(&query.job_id).cloned().ok_or_else(|| CallError::NotFound("no model".to_owned()))?;
+        Ok(OpenedModel { version: 4, download: Box::new(Kept(model)), update: None })
     }
 
     fn open_artifact(&self, artifact: &str) -> Result<Box<dyn Download>, CallError> {

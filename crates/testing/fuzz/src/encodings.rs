@@ -3,8 +3,8 @@
 use std::rc::Rc;
 
 use raftgrid_aggregation::{
-    Aggregator, Contribution, GuardLimits, Inputs, Outputs, RoundRule, Source, WindowSizes, check_contribution_source,
-    mean_metrics, model_layout, sum_streamed,
+    Aggregator, Contribution, GuardLimits, Inputs, Outputs, RoundRule, Source, WindowSizes, apply_update,
+    check_contribution_source, mean_metrics, model_layout, sum_streamed,
 };
 use raftgrid_proto::v1::{Combine, Optimizer};
 
@@ -41,9 +41,13 @@ fn contribution(choices: &mut Choices<'_>, model: &[Tensor]) -> Vec<u8> {
                 tensor.shape = vec![0];
             }
         }
-        tensor.dtype = choices.pick(&[tensor.dtype, tensor.dtype, "F16", "BF16", "I8"]);
-        if tensor.dtype == "I8" {
-            let shape = tensor.shape.iter().copied().take(choices.below(3)).collect();
+        tensor.dtype = choices.pick(&[tensor.dtype, tensor.dtype, "F16", "BF16", "I8", "U8"]);
+        if ["I8", "U8"].contains(&tensor.dtype) {
+            let elements: u64 = tensor.shape.iter().product();
+            if tensor.dtype == "U8" {
+                tensor.shape = vec![elements.div_ceil(2)];
+            }
+            let shape = vec![elements.div_ceil(256) + u64::from(choices.one_in(16))];
             tensors.push(Tensor { name: format!("{}/scale", tensor.name), dtype: "F32", shape });
         }
         tensors.push(if choices.one_in(32) { any_tensor(choices) } else { tensor });
@@ -73,7 +77,10 @@ fn streamed(
         open: &mut |at| Ok(Rc::new(files[at].1.as_slice())),
     };
     let (mut next, sizes) = (Step::default(), WindowSizes { sum_bytes: window, sorted_bytes: window });
-    sum_streamed(inputs, rule, sizes, Outputs { model: &mut next.0, state: &mut next.1 }).ok()?;
+    let (state, mut update, mut again) = (inputs.state, Vec::new(), Step::default());
+    sum_streamed(inputs, rule, sizes, Outputs { model: &mut next.0, state: &mut next.1 }, Some(&mut update)).ok()?;
+    let outputs = Outputs { model: &mut again.0, state: &mut again.1 };
+    assert!(apply_update(&model, state, &update.as_slice(), &rule.optimizer, outputs).is_ok() && again == next);
     Some(next)
 }
 

@@ -6,8 +6,8 @@ use serde_json::json;
 use crate::choices::Choices;
 
 /// With the bytes of an element.
-const DTYPES: [(&str, u64); 8] =
-    [("F32", 4), ("F64", 8), ("F16", 2), ("BF16", 2), ("I8", 1), ("I64", 8), ("BOOL", 1), ("F4", 1)];
+const DTYPES: [(&str, u64); 9] =
+    [("F32", 4), ("F64", 8), ("F16", 2), ("BF16", 2), ("I8", 1), ("U8", 1), ("I64", 8), ("BOOL", 1), ("F4", 1)];
 /// Larger tensors get no data.
 const DATA_BYTES_MAX: u64 = 1 << 14;
 

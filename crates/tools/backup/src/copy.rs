@@ -101,11 +101,11 @@ fn snapshot(output: Output, client: &Client, folder: &Path, manifest: &mut Manif
     committed_artifacts(&rows).map_err(failed)
 }
 
-/// Returns the committed artifacts that have files. Inline ones are part of the state.
+/// Returns the committed artifacts that have files. The state has the bytes or the recipe of the others.
 pub(crate) fn committed_artifacts(rows: &dyn Rows) -> std::result::Result<Vec<ArtifactRow>, RowsError> {
     let mut committed = Vec::new();
     let visit = |row: ArtifactRow| {
-        if row.state == ArtifactState::ARTIFACT_COMMITTED && row.inline.is_empty() {
+        if row.state == ArtifactState::ARTIFACT_COMMITTED && raftgrid_state_machine::has_files(&row) {
             committed.push(row);
         }
         true

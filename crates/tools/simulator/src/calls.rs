@@ -90,6 +90,7 @@ pub enum Response {
     Poll(Result<PollTaskResponse, CallError>),
     NextShards(Result<Box<NextShardsResponse>, CallError>),
     /// The model's version and bytes.
+    /// The version, and the bytes of the part that was asked for.
     Model(Result<(u64, Vec<u8>), CallError>),
     Upload(Result<Box<Ack>, CallError>),
     Kv(Result<KvAnswer, CallError>),
@@ -202,7 +203,7 @@ pub fn serve(live: &LiveProcess, caller: Caller, number: u64, request: Request) 
             return Some(Box::new(move || {
                 let model = replica
                     .open_model(&query)
-                    .and_then(|(version, mut download)| Ok((version, download_all(download.as_mut())?)));
+                    .and_then(|mut opened| Ok((opened.version, download_all(opened.download.as_mut())?)));
                 push_answer(&answers, caller, number, Response::Model(model));
             }));
         }

@@ -95,7 +95,8 @@ impl TrainScenario {
         Some(Self {
             name: name.to_owned(),
             shards,
-            rounds: rng.between(2, 5),
+            // Some jobs are long enough for a checkpoint.
+            rounds: if rng.chance(200) { rng.between(6, 9) } else { rng.between(2, 5) },
             is_unruly: rest.starts_with(UNRULY),
             optimizer,
             combine_of_spec: combine.clone().filter(|_| in_spec),
@@ -208,6 +209,7 @@ fn optimizer(rng: &mut Rng) -> Optimizer {
         }
         optimizer.set_schedule(schedule);
     }
+    optimizer.update_bits = *rng.pick(&[0, 0, 4, 8]).unwrap_or(&0);
     optimizer
 }
 

@@ -1,13 +1,16 @@
 //! A simulated trainer. It does what the SDK in a task's process and the worker on its machine do.
 //!
-//! A trainer uploads model 0. Then, for one shard after another, it downloads the model, computes
-//! the gradient and pushes it until it gets an Ack. If an answer is lost, it pushes again, to any
-//! replica. It also repeats some pushes needlessly, and trainers of unruly jobs sometimes send
+//! A trainer uploads model 0. Then, for one shard after another, it updates or downloads the model,
+//! computes the gradient and pushes it until it gets an Ack. If an answer is lost, it pushes again, to
+//! any replica. It also repeats some pushes needlessly, and trainers of unruly jobs sometimes send
 //! wrong gradients.
 
 use std::collections::VecDeque;
 
-use raftgrid_proto::v1::{Ack, AckOutcome, FailureReason, GradientDescription, NextShardsRequest, RowSpan, ShardStep};
+use raftgrid_aggregation::{Outputs, RoundRule, Source, TrainError, apply_update};
+use raftgrid_proto::v1::{
+    Ack, AckOutcome, Combine, FailureReason, GradientDescription, ModelPart, NextShardsRequest, RowSpan, ShardStep,
+};
 use raftgrid_replica::ports::{CallError, GradientMeta, InitModelMeta, ModelQuery, Purpose};
 use raftgrid_worker::executor::LeaseId;
 
@@ -68,6 +71,10 @@ pub struct Trainer {
     stage: Stage,
     steps: VecDeque<ShardStep>,
     model: Option<(u64, Vec<u8>)>,
+    /// The optimizer's state for `model`.
+    state: Option<Vec<u8>>,
+    /// What it has asked for last.
+    part: ModelPart,
     /// When it continues, unless a call is pending.
     due_ms: u64,
     call_pending: bool,
@@ -85,6 +92,8 @@ impl Trainer {
             stage: Stage::Init,
             steps: VecDeque::new(),
             model: None,
+            state: None,
+            part: ModelPart::PART_MODEL,
             due_ms: now_ms,
             call_pending: false,
             exit: None,
@@ -132,19 +141,58 @@ impl Trainer {
                     self.due_ms = now_ms + self.rng.around(compute_ms);
                     return None;
                 }
-                Some(step) => Request::Model(Box::new(ModelQuery {
-                    job_id: self.scenario.name.clone(),
-                    task_id: self.lease.task_id.clone(),
-                    node_id: self.node_id.clone(),
-                    lease_epoch: self.lease.epoch,
-                    version: Some(step.round),
-                    group: None,
-                    may_train: true,
-                })),
+                Some(step) => self.model_request(step.round),
             },
         };
         self.call_pending = true;
         Some(request)
+    }
+
+    /// Asks for the next file that it needs to get model `wanted`.
+    fn model_request(&mut self, wanted: u64) -> Request {
+        let (part, version) = match &self.model {
+            Some((version, _)) if version + 1 == wanted && (*version == 0 || self.state.is_some()) => {
+                (ModelPart::PART_UPDATE, wanted)
+            }
+            Some((version, _)) if version + 1 == wanted => (ModelPart::PART_OPTIMIZER_STATE, *version),
+            Some(_) | None => (ModelPart::PART_MODEL, wanted),
+        };
+        self.part = part;
+        Request::Model(Box::new(ModelQuery {
+            job_id: self.scenario.name.clone(),
+            task_id: self.lease.task_id.clone(),
+            node_id: self.node_id.clone(),
+            lease_epoch: self.lease.epoch,
+            version: Some(version),
+            part,
+            group: None,
+            may_train: true,
+        }))
+    }
+
+    fn receive_part(&mut self, version: u64, bytes: &[u8], checks: &mut Checks) {
+        let (model, state) = match self.part {
+            ModelPart::PART_OPTIMIZER_STATE => return self.state = Some(bytes.to_vec()),
+            ModelPart::PART_MODEL => (bytes.to_vec(), None),
+            // After an error, the empty model has the wrong digest.
+            ModelPart::PART_UPDATE => self.apply(bytes).map(|(model, state)| (model, Some(state))).unwrap_or_default(),
+        };
+        if self.steps.front().is_some_and(|step| step.round == version && step.model_digest != sha256(&model)) {
+            let (job, part) = (&self.scenario.name, self.part);
+            checks.add_violation(format!("model {version} of {job} was served with wrong bytes, as {part:?}"));
+            self.exit = Some(1);
+        }
+        (self.model, self.state) = (Some((version, model)), state);
+    }
+
+    /// Returns the next model and state.
+    fn apply(&self, update: &[u8]) -> Result<(Vec<u8>, Vec<u8>), TrainError> {
+        let (round, model) = self.model.clone().unwrap_or_default();
+        let rule = RoundRule::from_proto(&self.scenario.optimizer, &Combine::default(), round)?;
+        let (state, mut next) = (self.state.as_deref(), (Vec::new(), Vec::new()));
+        let outputs = Outputs { model: &mut next.0, state: &mut next.1 };
+        apply_update(&model.as_slice(), state.as_ref().map(|it| it as &dyn Source), &update, &rule.optimizer, outputs)?;
+        Ok(next)
     }
 
     fn init(&self) -> Request {
@@ -211,15 +259,10 @@ impl Trainer {
                     self.exit = Some(0);
                 }
             }
-            Some(Response::Model(Ok((version, bytes)))) => {
-                let step = self.steps.front();
-                if step.is_some_and(|step| step.round == *version && step.model_digest != sha256(bytes)) {
-                    checks.add_violation(format!(
-                        "model {version} of {} was served with wrong bytes",
-                        self.scenario.name
-                    ));
-                }
-                self.model = Some((*version, bytes.clone()));
+            Some(Response::Model(Ok((version, bytes)))) => self.receive_part(*version, bytes, checks),
+            // An inline model has no update, so the trainer downloads it.
+            Some(Response::Model(Err(CallError::NotFound(_)))) if self.part != ModelPart::PART_MODEL => {
+                self.model = None
             }
             Some(Response::Upload(Ok(ack))) => self.handle_ack(now_ms, ack, checks),
             Some(

@@ -104,6 +104,8 @@ fn train_jobs_give_the_same_models_with_and_without_faults() {
         "gradient compared",
         "gradient refused",
         "fragment asked",
+        "derived artifact",
+        "checkpoint",
         "crash",
         "crash-all",
         "partition",

@@ -16,18 +16,13 @@ use raftgrid_worker::{ControlPlane, ControlPlaneError, Fetch, LeaseId, ReadSeek}
 
 use crate::discovery::Discovery;
 use crate::enrolment::Enrolment;
-use crate::limits::{
-    ATTEMPT_EXTRA, SLOW_STREAM_ATTEMPT, SLOW_STREAM_BYTES_PER_S_MIN, SLOW_TRANSFER, STREAM_ATTEMPT,
-    STREAM_BYTES_PER_S_MIN,
-};
+use crate::limits::ATTEMPT_EXTRA;
 
 /// The control plane, reached through the endpoints of its replicas.
 pub(crate) struct GrpcControlPlane {
     heartbeats: Client,
     calls: Client,
     transfers: Client,
-    /// For the transfers of jobs that are made for slow links.
-    slow_transfers: Client,
     /// For logs, whose transfers have a short timeout.
     logs: Client,
     /// `None` if the worker has no token, and in the plane of an attempt.
@@ -45,24 +40,13 @@ impl GrpcControlPlane {
         env: &Arc<Environment>,
     ) -> Result<Self, ClientError> {
         let client = || Client::with_environment(config.clone(), env.clone());
-        let transfer_client = |slow_link, transfer_timeout| {
-            Client::with_environment(ClientConfig { slow_link, transfer_timeout, ..config.clone() }, env.clone())
-        };
-        let logs = transfer_client(false, Duration::from_millis(LOG_UPLOAD_MS))?;
-        let slow_transfers = transfer_client(true, SLOW_TRANSFER)?;
-        let transfers = if config.slow_link { slow_transfers.clone() } else { client()? };
-        Ok(Self { heartbeats: client()?, calls: client()?, transfers, slow_transfers, logs, enrolment, discovery })
+        let for_logs = ClientConfig { transfer_timeout: Duration::from_millis(LOG_UPLOAD_MS), ..config.clone() };
+        let logs = Client::with_environment(for_logs, env.clone())?;
+        Ok(Self { heartbeats: client()?, calls: client()?, transfers: client()?, logs, enrolment, discovery })
     }
 
-    fn clients(&self) -> [&Client; 5] {
-        [&self.heartbeats, &self.calls, &self.transfers, &self.slow_transfers, &self.logs]
-    }
-
-    fn upload_timeout(&self, total_bytes: u64) -> Duration {
-        if self.transfers.config().slow_link {
-            return SLOW_STREAM_ATTEMPT + Duration::from_secs(total_bytes / SLOW_STREAM_BYTES_PER_S_MIN);
-        }
-        STREAM_ATTEMPT + Duration::from_secs(total_bytes / STREAM_BYTES_PER_S_MIN)
+    fn clients(&self) -> [&Client; 4] {
+        [&self.heartbeats, &self.calls, &self.transfers, &self.logs]
     }
 
     /// Returns the client for the small calls that the worker makes in its own name.
@@ -137,15 +121,8 @@ impl ControlPlane for GrpcControlPlane {
 
     fn for_attempt(&self, lease: &LeaseId) -> Option<Arc<dyn ControlPlane>> {
         let token = self.enrolment.as_ref()?.task_token(lease);
-        let [heartbeats, calls, transfers, slow_transfers, logs] =
-            self.clients().map(|client| client.with_token(token.clone()));
-        Some(Arc::new(Self { heartbeats, calls, transfers, slow_transfers, logs, enrolment: None, discovery: None }))
-    }
-
-    fn for_slow_link(&self) -> Option<Arc<dyn ControlPlane>> {
-        let [heartbeats, calls, _, slow_transfers, logs] = self.clients().map(Client::clone);
-        let transfers = slow_transfers.clone();
-        Some(Arc::new(Self { heartbeats, calls, transfers, slow_transfers, logs, enrolment: None, discovery: None }))
+        let [heartbeats, calls, transfers, logs] = self.clients().map(|client| client.with_token(token.clone()));
+        Some(Arc::new(Self { heartbeats, calls, transfers, logs, enrolment: None, discovery: None }))
     }
 
     fn access_file(&self, lease: &LeaseId) -> Option<String> {
@@ -224,7 +201,7 @@ impl ControlPlane for GrpcControlPlane {
     fn fetch_model(&self, request: &ModelRequest, sink: ModelSink<'_>) -> Result<(), ControlPlaneError> {
         // Return the sink's own error unchanged.
         let mut sink_error = None;
-        let timeout = self.transfers.config().stream_timeout;
+        let timeout = self.transfers.config().transfer_timeout;
         let result = self.transfers.get_model_once(request, timeout, &mut |chunk| match sink(chunk) {
             Ok(Fetch::Continue) => Ok(ControlFlow::Continue(())),
             Ok(Fetch::Enough) => Ok(ControlFlow::Break(())),
@@ -240,12 +217,12 @@ impl ControlPlane for GrpcControlPlane {
     }
 
     fn send_gradients(&self, head: &GradientChunk, body: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError> {
-        let timeout = self.upload_timeout(head.get_total_bytes());
+        let timeout = self.transfers.config().transfer_timeout;
         self.transfers.send_gradients_once(head, &mut &mut *body, timeout).map_err(control_plane_error)
     }
 
     fn init_model(&self, head: &InitModelChunk, body: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError> {
-        let timeout = self.upload_timeout(head.get_total_bytes());
+        let timeout = self.transfers.config().transfer_timeout;
         self.transfers.init_model_once(head, &mut &mut *body, timeout).map_err(control_plane_error)
     }
 

@@ -26,18 +26,7 @@ pub const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub const RETRY: Backoff = Backoff { first_ms: 10, max_ms: 250 };
 /// Time that one attempt of a call may take in addition to its own wait.
 pub const ATTEMPT_EXTRA: Duration = Duration::from_secs(3);
-/// Time that one attempt of an upload may take, in addition to one second for each
-/// `STREAM_BYTES_PER_S_MIN` bytes. An upload of the initial model may wait that long for other
-/// trainers.
-pub const STREAM_ATTEMPT: Duration = Duration::from_secs(25);
 /// Time for a replica to answer at an address from gossip.
 pub const HINT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Slower uploads are cancelled and sent again.
-pub const STREAM_BYTES_PER_S_MIN: u64 = 1024 * 1024;
-/// The same two limits on a slow link.
-pub const SLOW_STREAM_ATTEMPT: Duration = Duration::from_secs(60);
-pub const SLOW_STREAM_BYTES_PER_S_MIN: u64 = 16 * 1024;
-/// Timeout of an artifact's transfer on a slow link. It ends much earlier if it makes no progress.
-pub const SLOW_TRANSFER: Duration = Duration::from_secs(10 * 24 * 60 * 60);
 
 const _: () = assert!(SHARD_WAIT_MS_MAX >= 1_000);

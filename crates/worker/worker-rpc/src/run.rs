@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use grpcio::Environment;
-use raftgrid_client::ClientConfig;
 use raftgrid_worker::files::model_cache::Models;
 use raftgrid_worker::{ControlPlane, HostError, Monitor, TaskTable, Worker, WorkerConfig, WorkerDir, WorkerEnd};
 use slog::{Logger, info, o};
@@ -105,7 +104,7 @@ pub fn run_worker_in(
     check_worker(&config)?;
     let dir = WorkerDir::take(&config.dir, logger)?;
     let io_error = |cause| HostError::Io { dir: config.dir.clone(), cause };
-    let client_config = ClientConfig { slow_link: config.slow_link, ..access.client_config() };
+    let client_config = access.client_config();
     let discovery = access.hints.clone().map(|hints| Discovery::new(hints, env.clone()));
     let enrolment = Enrolment::open(access, dir.join(IDENTITY_FILE), logger).map_err(io_error)?;
     let control_plane: Arc<dyn ControlPlane> =
@@ -113,7 +112,7 @@ pub fn run_worker_in(
     let parts = Parts {
         control_plane: control_plane.clone(),
         table: TaskTable::new(),
-        models: Arc::new(Models::new(dir.join("models")).map_err(io_error)?),
+        models: Arc::new(Models::new(dir.join("models"), logger.clone()).map_err(io_error)?),
         logger: logger.new(o!("part" => "task-api")),
     };
     let table = parts.table.clone();

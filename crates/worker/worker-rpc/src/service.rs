@@ -129,15 +129,12 @@ impl TaskApi {
         Ok(caller)
     }
 
-    /// Returns the plane for the models and gradients of a task.
-    fn transfer_client(&self, task: &TaskContext) -> Arc<dyn ControlPlane> {
-        let control_plane = control_plane_of(&self.parts.control_plane, &task.lease());
-        let slow = if task.has_rounded_updates() { control_plane.for_slow_link() } else { None };
-        slow.unwrap_or(control_plane)
+    fn control_plane(&self, task: &TaskContext) -> Arc<dyn ControlPlane> {
+        control_plane_of(&self.parts.control_plane, &task.lease())
     }
 
-    fn keep_first_model(&self, task: &TaskContext, total_bytes: u64, body: &mut Body) {
-        if let Err(error) = body.rewind().and_then(|()| self.parts.models.keep_first(task, total_bytes, body)) {
+    fn keep_first_model(&self, task: &TaskContext, (total_bytes, digest): (u64, &[u8]), body: &mut Body) {
+        if let Err(error) = body.rewind().and_then(|()| self.parts.models.keep_first(task, total_bytes, digest, body)) {
             warn!(self.parts.logger, "first model not cached; it will be downloaded"; "error" => %error);
         }
     }
@@ -187,10 +184,9 @@ impl TaskApi {
         });
     }
 
-    /// Fetches the next model in the meantime, if the leader has it early (decision 0061). Blocks.
+    /// Computes the next model in the meantime, if the leader offers its update (decision 0061). Blocks.
     fn wait_for_steps(&self, caller: &Caller, mut request: NextShardsRequest) -> Result<NextShardsResponse, RpcStatus> {
-        let (control_plane, started) =
-            (control_plane_of(&self.parts.control_plane, &caller.task.lease()), Instant::now());
+        let (control_plane, started) = (self.control_plane(&caller.task), Instant::now());
         let version = self.parts.models.next_version(&caller.task);
         request.set_wanted_model(version.unwrap_or(0));
         let response = retry_until_fenced(caller, &self.parts.table, || control_plane.next_shards(&request))?;
@@ -200,7 +196,7 @@ impl TaskApi {
         let (api, task) = (self.clone(), caller.task.clone());
         self.calls.spawn(Some(task.lease()), move || {
             // If this fails, the process fetches the model when it needs it.
-            let _ = api.parts.models.get(&task, version, api.transfer_client(&task).as_ref());
+            let _ = api.parts.models.get(&task, version, api.control_plane(&task).as_ref());
         });
         request.clear_wanted_model();
         request.wait_ms -= started.elapsed().as_millis().min(request.wait_ms.into()) as u32;
@@ -213,7 +209,7 @@ impl TaskApi {
             let model = caller.and_then(|caller| {
                 let request = block_on(read_single(&mut stream))?;
                 let version = request.get_version_given().then_some(request.get_version());
-                let (parts, control_plane) = (&api.parts, api.transfer_client(&caller.task));
+                let (parts, control_plane) = (&api.parts, api.control_plane(&caller.task));
                 retry_until_fenced(&caller, &parts.table, || {
                     parts.models.get(&caller.task, version, control_plane.as_ref())
                 })
@@ -245,14 +241,13 @@ impl TaskApi {
                     None => receive_stream(&mut stream, &caller.task, &api.spools)?,
                 };
                 let (parts, head) = (&api.parts, &received.head);
-                let control_plane = api.transfer_client(&caller.task);
+                let control_plane = api.control_plane(&caller.task);
                 let ack = retry_until_fenced(&caller, &parts.table, || {
                     head.send(control_plane.as_ref(), &mut received.body)
                 })?;
                 // A success with a reason means that the model was not compared with the job's.
-                let is_model_0 = Chunk::IS_MODEL && ack.success && ack.reason.is_empty();
-                if is_model_0 && caller.task.has_rounded_updates() {
-                    api.keep_first_model(&caller.task, head.announced().0, &mut received.body);
+                if Chunk::IS_MODEL && ack.success && ack.reason.is_empty() {
+                    api.keep_first_model(&caller.task, head.announced(), &mut received.body);
                 }
                 write_ack(&api.acks, head, &ack).map_err(|error| {
                     warn!(parts.logger, "acknowledgement not written"; "error" => %error);
@@ -348,7 +343,7 @@ fn send_model_location(model: &CachedModel, location: &str, mut sink: DuplexSink
 fn model_head(model: &CachedModel) -> ModelChunk {
     let mut chunk = ModelChunk::new();
     chunk.set_version(model.version);
-    chunk.set_total_bytes(model.total_bytes);
+    chunk.set_total_bytes(model.total_bytes());
     chunk.set_digest(model.digest.clone());
     chunk
 }
@@ -356,20 +351,13 @@ fn model_head(model: &CachedModel) -> ModelChunk {
 /// Streams a model from byte `offset` on. The first chunk also has version, size and digest, and is
 /// sent even if no bytes are left.
 fn send_model(model: &CachedModel, offset: u64, mut sink: DuplexSink<ModelChunk>) -> grpcio::Result<()> {
-    let mut offset = offset.min(model.total_bytes);
+    let mut offset = offset.min(model.total_bytes());
     let mut number = 0;
     loop {
-        let left = usize::try_from(model.total_bytes - offset).unwrap_or(usize::MAX);
+        let left = usize::try_from(model.total_bytes() - offset).unwrap_or(usize::MAX);
         let mut data = chunk_buffer(left);
-        match model.read_at(offset, &mut data) {
-            Ok(count) if count == data.len() => {}
-            Ok(_) => {
-                return block_on(sink.fail(status(
-                    RpcStatusCode::UNAVAILABLE,
-                    "the worker's copy of the model is incomplete; try again",
-                )));
-            }
-            Err(error) => return block_on(sink.fail(status(RpcStatusCode::UNAVAILABLE, error.to_string()))),
+        if let Err(error) = model.read_at(offset, &mut data) {
+            return block_on(sink.fail(status(RpcStatusCode::UNAVAILABLE, error.to_string())));
         }
         let length = data.len() as u64;
         let mut chunk = if number == 0 { model_head(model) } else { ModelChunk::new() };
@@ -380,7 +368,7 @@ fn send_model(model: &CachedModel, offset: u64, mut sink: DuplexSink<ModelChunk>
         block_on(sink.send((chunk, WriteFlags::default())))?;
         offset += length;
         number = number.saturating_add(1);
-        if offset >= model.total_bytes {
+        if offset >= model.total_bytes() {
             return block_on(sink.close());
         }
     }

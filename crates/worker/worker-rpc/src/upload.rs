@@ -77,15 +77,9 @@ upload_chunk!(
     send_gradients,
     Some(Point::GradientReceived),
     false,
-    |chunk: &mut GradientChunk, task: &TaskContext| {
-        chunk.set_worker_id(task.node_id.clone());
-        chunk.clear_unpacked_bytes();
-    }
+    |chunk: &mut GradientChunk, task: &TaskContext| chunk.set_worker_id(task.node_id.clone())
 );
-upload_chunk!(InitModelChunk, init_model, None, true, |chunk: &mut InitModelChunk, task: &TaskContext| {
-    chunk.clear_offered_digest();
-    task.note_optimizer(chunk.get_optimizer());
-});
+upload_chunk!(InitModelChunk, init_model, None, true, |chunk: &mut InitModelChunk, _| chunk.clear_offered_digest());
 
 /// An upload: its first chunk without data, and its content.
 pub(crate) struct Received<Chunk> {

@@ -1,6 +1,6 @@
 //! Tests the task API over real gRPC, as a Python process uses it, with a scripted control plane.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,6 @@ use futures::executor::block_on;
 use futures::{SinkExt, TryStreamExt};
 use grpcio::{CallOption, Client, Environment, MetadataBuilder, RpcStatus, RpcStatusCode, WriteFlags};
 use parking_lot::Mutex;
-use raftgrid_base::codec::patch;
 use raftgrid_base::hex;
 use raftgrid_proto::limits::RESULT_BYTES_MAX;
 use raftgrid_proto::v1::*;
@@ -22,6 +21,10 @@ use raftgrid_worker::files::sealed;
 use raftgrid_worker::{ControlPlane, ControlPlaneError, Fetch, LeaseId, ReadSeek, TaskContext, TaskFacts, TaskTable};
 use raftgrid_worker_rpc::{Parts, TaskApiServer};
 use sha2::{Digest, Sha256};
+
+const MODEL: ModelPart = ModelPart::PART_MODEL;
+const UPDATE: ModelPart = ModelPart::PART_UPDATE;
+const STATE: ModelPart = ModelPart::PART_OPTIMIZER_STATE;
 
 #[derive(Default)]
 struct Script {
@@ -38,12 +41,11 @@ struct Script {
     break_model_at: VecDeque<usize>,
     model_offsets: Vec<u64>,
     cut_model_at: Option<usize>,
-    /// Version and base version of each request for a model.
-    model_bases: Vec<(u64, Option<u64>)>,
-    /// What the patches make, if that isn't `model`.
-    patched_model: Option<Vec<u8>>,
-    /// The model that patches are for.
-    base: Vec<u8>,
+    /// Each request for a model or another part.
+    model_requests: Vec<(ModelPart, u64)>,
+    /// By version: the update, and the model that it should make.
+    updates: BTreeMap<u64, (Vec<u8>, Vec<u8>)>,
+    state: Vec<u8>,
 }
 
 #[derive(Default)]
@@ -92,24 +94,25 @@ impl ControlPlane for FakeControlPlane {
         })
     }
     fn fetch_model(&self, request: &ModelRequest, sink: ModelSink<'_>) -> Result<(), ControlPlaneError> {
-        let (model, cut, breaks) = self.change(|script| {
+        let (found, cut, breaks) = self.change(|script| {
             script.model_fetches += 1;
-            let base = (!request.base_digest.is_empty()).then_some(request.base_version);
-            script.model_bases.push((request.version, base));
+            script.model_requests.push((request.part, request.version));
             script.model_offsets.push(request.get_offset());
-            (script.model.clone(), script.cut_model_at.take(), script.break_model_at.pop_front())
+            let found = match request.part {
+                MODEL => Some((script.model.clone(), Vec::new())),
+                STATE => Some((script.state.clone(), Vec::new())),
+                UPDATE => script.updates.get(&request.version).cloned(),
+            };
+            let is_found = found.is_some();
+            (found, script.cut_model_at.take(), script.break_model_at.pop_front_if(|_| is_found))
         });
+        let (model, result) = found.ok_or_else(|| ControlPlaneError::NotFound("no update".to_owned()))?;
         let end = cut.or(breaks).unwrap_or(model.len());
         for (offset, data, crc32c) in chunks(&model[..end], request.get_offset()) {
             let mut chunk = ModelChunk { offset, crc32c, data: data.to_vec(), ..Default::default() };
-            self.change(|script| {
-                if request.get_base_digest() == Sha256::digest(&script.base).as_slice() {
-                    let part = offset as usize..offset as usize + data.len();
-                    let new = script.patched_model.as_ref().unwrap_or(&model);
-                    chunk.set_data(patch::diff(&script.base[part.clone()], &new[part]));
-                    chunk.set_patched_bytes(data.len() as u32);
-                }
-            });
+            let algorithm = "sgd".to_owned();
+            chunk.set_optimizer(Optimizer { algorithm, learning_rate: 1.0, momentum: 0.5, ..Optimizer::default() });
+            chunk.set_model_digest(Sha256::digest(&result).to_vec());
             chunk.set_version(request.get_version());
             chunk.set_total_bytes(model.len() as u64);
             chunk.set_digest(Sha256::digest(&model).to_vec());
@@ -177,11 +180,12 @@ fn fixture() -> Fixture {
     let seen = stale.clone();
     table.on_stale(Box::new(move |lease| seen.lock().push(lease)));
     let env = raftgrid_rpc::environment("test");
+    let logger = slog::Logger::root(slog::Discard, slog::o!());
     let parts = Parts {
         control_plane: control_plane.clone(),
         table: table.clone(),
-        models: Arc::new(Models::new(folder.path().join("models")).expect("writable")),
-        logger: slog::Logger::root(slog::Discard, slog::o!()),
+        models: Arc::new(Models::new(folder.path().join("models"), logger.clone()).expect("writable")),
+        logger,
     };
     let server = TaskApiServer::start(&env, folder.path(), parts).expect("a port");
     let client = Client::new(raftgrid_rpc::channel(&env, &server.address()));
@@ -399,11 +403,11 @@ fn a_broken_download_of_a_model_continues_at_the_last_byte() {
     assert_eq!(Sha256::digest(&got), Sha256::digest(&model));
     assert_eq!(fixture.control_plane.change(|script| std::mem::take(&mut script.model_offsets)), [0, 3 * MIB, 5 * MIB]);
 
-    // If an attempt to resume receives nothing new, the next attempt starts again.
+    // The received part also survives an attempt that gets nothing new.
     fixture.control_plane.change(|script| script.break_model_at = VecDeque::from([2 << 20, 2 << 20]));
-    let got: Vec<u8> = get_model(&fixture.client, 5, 0).expect("again").iter().flat_map(|it| it.data.clone()).collect();
+    let got: Vec<u8> = get_model(&fixture.client, 9, 0).expect("again").iter().flat_map(|it| it.data.clone()).collect();
     assert_eq!(Sha256::digest(&got), Sha256::digest(&model));
-    assert_eq!(fixture.control_plane.change(|script| std::mem::take(&mut script.model_offsets)), [0, 2 * MIB, 0]);
+    assert_eq!(fixture.control_plane.change(|script| std::mem::take(&mut script.model_offsets)), [0, 2 * MIB, 2 * MIB]);
 }
 
 #[test]
@@ -534,47 +538,52 @@ fn the_initial_model_is_sent_with_its_optimizer() {
     });
 }
 
-/// Returns a task API. Its process has offered the model `first` with `update_bits`.
-fn with_rounded_updates(first: &[u8]) -> Fixture {
-    offer_with_rounded_updates(fixture(), first)
+/// Returns the canonical file of a tensor with one value.
+fn tensor(name: &str, value: f32) -> Vec<u8> {
+    let json = format!(r#"{{"{name}":{{"dtype":"F32","shape":[1],"data_offsets":[0,4]}}}}"#);
+    let header = format!("{json:width$}", width = json.len().next_multiple_of(8));
+    [&(header.len() as u64).to_le_bytes(), header.as_bytes(), &value.to_le_bytes()].concat()
 }
 
-fn offer_with_rounded_updates(fixture: Fixture, first: &[u8]) -> Fixture {
+/// Returns a model of a job that starts with 0, if each update is 1. The velocity is 1, 1.5, 1.75, …
+fn model_after(updates: u64) -> Vec<u8> {
+    tensor("w", (1..=updates as i32).fold(0.0, |model, update| model - (2.0 - 0.5_f32.powi(update - 1))))
+}
+
+/// Lets the process of the task API offer the model `first`.
+fn offer_first(fixture: Fixture, first: &[u8]) -> Fixture {
     let (mut sender, receiver) =
         fixture.client.client_streaming(&INIT_MODEL.method, with_token("secret")).expect("open");
     for (offset, data, crc32c) in chunks(first, 0) {
-        let mut chunk = InitModelChunk { offset, data: data.to_vec(), crc32c, ..InitModelChunk::default() };
-        chunk.mut_optimizer().set_update_bits(8);
+        let chunk = InitModelChunk { offset, data: data.to_vec(), crc32c, ..InitModelChunk::default() };
         block_on(sender.send((chunk, WriteFlags::default()))).expect("open");
     }
     block_on(sender.close()).expect("open");
     assert!(block_on(receiver).expect("acknowledged").get_success());
-    fixture.control_plane.change(|script| script.base = first.to_vec());
+    let updates = (1..=12).map(|version| (version, (tensor("w", 1.0), model_after(version))));
+    fixture.control_plane.change(|script| script.updates = updates.collect());
     fixture
 }
 
 /// Gets a version that must have the bytes of `model`. Returns the requests that this caused.
-fn requests_for(fixture: &Fixture, version: u64, model: &[u8]) -> Vec<(u64, Option<u64>)> {
+fn requests_for(fixture: &Fixture, version: u64, model: &[u8]) -> Vec<(ModelPart, u64)> {
     let got: Vec<u8> = fixture.model(version, 0).expect("streamed").into_iter().flat_map(|it| it.data).collect();
     assert!(got == model, "version {version} has other bytes");
-    fixture.control_plane.change(|script| std::mem::take(&mut script.model_bases))
+    fixture.control_plane.change(|script| std::mem::take(&mut script.model_requests))
 }
 
 #[test]
-fn rounded_models_come_as_patches_that_can_be_resumed_and_chained() {
-    let first = bytes(3 << 20);
-    let fixture = with_rounded_updates(&first);
-    assert_eq!(requests_for(&fixture, 0, &first), [], "the worker has kept the first model");
-    let mut next = first;
-    next[2_500_000] ^= 1;
+fn a_worker_computes_models_from_updates_unless_it_is_far_behind() {
+    let fixture = offer_first(fixture(), &model_after(0));
+    assert_eq!(requests_for(&fixture, 0, &model_after(0)), [], "the worker has kept the first model");
+    assert_eq!(requests_for(&fixture, 1, &model_after(1)), [(UPDATE, 1)]);
+    assert_eq!(requests_for(&fixture, 4, &model_after(4)), [(UPDATE, 2), (UPDATE, 3), (UPDATE, 4)]);
     fixture.control_plane.change(|script| {
-        script.model = next.clone();
-        script.break_model_at = VecDeque::from([1 << 20, 1 << 20]);
+        (script.model, script.state) = (model_after(8), tensor("momentum/w", 2.0 - 0.5_f32.powi(7)));
     });
-    assert_eq!(requests_for(&fixture, 1, &next), [(1, Some(0)); 3]);
-    assert_eq!(fixture.control_plane.change(|script| script.model_offsets.clone()), [0, 1 << 20, 1 << 20]);
-    assert_eq!(requests_for(&fixture, 4, &next), [(2, Some(1)), (3, Some(2)), (4, Some(3))]);
-    assert_eq!(requests_for(&fixture, 8, &next), [(8, None)], "too far behind");
+    assert_eq!(requests_for(&fixture, 8, &model_after(8)), [(MODEL, 8)]);
+    assert_eq!(requests_for(&fixture, 9, &model_after(9)), [(UPDATE, 9), (STATE, 8)]);
+    assert_eq!(requests_for(&fixture, 10, &model_after(10)), [(UPDATE, 10)]);
 }
 
 #[test]
@@ -585,20 +594,20 @@ fn a_first_model_that_was_not_compared_is_not_kept() {
         script.answers.push_back(Ok(answer));
         script.model = of_job.clone();
     });
-    let fixture = offer_with_rounded_updates(fixture, &bytes(4_000));
-    assert_eq!(requests_for(&fixture, 0, &of_job), [(0, None)]);
+    let fixture = offer_first(fixture, &bytes(4_000));
+    assert_eq!(requests_for(&fixture, 0, &of_job), [(MODEL, 0)]);
 }
 
 #[test]
-fn after_a_wrong_patch_the_whole_model_is_fetched() {
-    let first = bytes(4_000);
-    let fixture = with_rounded_updates(&first);
-    let next = vec![1; 4_000];
-    fixture.control_plane.change(|script| {
-        script.model = next.clone();
-        script.patched_model = Some(vec![2; 4_000]);
-    });
-    assert_eq!(requests_for(&fixture, 1, &next), [(1, Some(0)), (1, None)]);
+fn the_whole_model_is_fetched_if_an_update_is_missing_or_gives_other_bytes() {
+    for update in [None, Some(tensor("w", 2.0)), Some(tensor("other", 1.0))] {
+        let fixture = offer_first(fixture(), &model_after(0));
+        fixture.control_plane.change(|script| {
+            script.model = model_after(1);
+            script.updates = update.map(|update| (1, (update, model_after(1)))).into_iter().collect();
+        });
+        assert_eq!(requests_for(&fixture, 1, &model_after(1)), [(UPDATE, 1), (MODEL, 1)]);
+    }
 }
 
 fn next_shards(fixture: &Fixture) -> NextShardsResponse {
@@ -615,56 +624,48 @@ fn wanted_models(fixture: &Fixture) -> Vec<u64> {
     fixture.control_plane.change(|script| script.asked_shards.iter().map(|asked| asked.wanted_model).collect())
 }
 
-/// Starts a task API. Its process has loaded model 3, and its worker has begun to fetch `offered`
-/// as model 4. After the offer, the plane answers with `then`.
-fn with_offered_model(offered: &[u8], then: &NextShardsResponse) -> Fixture {
-    let fixture = fixture();
-    fixture.control_plane.change(|script| script.model = bytes(4_000));
-    assert_eq!(requests_for(&fixture, 3, &bytes(4_000)), [(3, None)]);
+/// Starts a task API. Its worker has model 0, and has begun to fetch the update for model 1. After the
+/// offer, the plane answers with `then`.
+fn with_offered_update(then: &NextShardsResponse) -> Fixture {
+    let fixture = offer_first(fixture(), &model_after(0));
     let offer = NextShardsResponse { has_wanted_model: true, ..NextShardsResponse::default() };
-    fixture.control_plane.change(|script| {
-        script.model = offered.to_vec();
-        script.shards.extend([Ok(offer), Ok(then.clone())]);
-    });
+    fixture.control_plane.change(|script| script.shards.extend([Ok(offer), Ok(then.clone())]));
     assert_eq!(next_shards(&fixture), *then);
     let has_begun = (0..60_000).any(|_| {
         std::thread::sleep(Duration::from_millis(1));
-        fixture.control_plane.change(|script| !script.model_bases.is_empty())
+        fixture.control_plane.change(|script| !script.model_requests.is_empty())
     });
     assert!(has_begun, "the worker fetches the model before the process asks for it");
     fixture
 }
 
 #[test]
-fn an_offered_model_is_fetched_once_while_the_process_waits_for_its_step() {
-    let next = vec![1; 4_000];
-    let fixture = with_offered_model(&next, &step_with(4, &next));
-    assert_eq!(wanted_models(&fixture), [4, 0]);
-    assert_eq!(requests_for(&fixture, 4, &next), [(4, None)]);
+fn an_offered_update_is_fetched_once_while_the_process_waits_for_its_step() {
+    let fixture = with_offered_update(&step_with(1, &model_after(1)));
+    assert_eq!(wanted_models(&fixture), [1, 0]);
+    assert_eq!(requests_for(&fixture, 1, &model_after(1)), [(UPDATE, 1)]);
 }
 
 #[test]
-fn an_offered_model_is_fetched_again_if_the_step_names_another_digest() {
-    let (offered, committed) = (vec![1; 4_000], vec![2; 4_000]);
-    let fixture = with_offered_model(&offered, &NextShardsResponse::new());
-    // This waits until the cache has the offered model.
-    assert_eq!(requests_for(&fixture, 4, &offered), [(4, None)]);
+fn the_result_of_an_offered_update_is_dropped_if_the_step_names_another_digest() {
+    let (fixture, committed) = (with_offered_update(&NextShardsResponse::new()), tensor("w", 7.0));
+    // This waits until the cache has the result.
+    assert_eq!(requests_for(&fixture, 1, &model_after(1)), [(UPDATE, 1)]);
     fixture.control_plane.change(|script| {
         script.model = committed.clone();
-        script.shards.push_back(Ok(step_with(4, &committed)));
+        script.shards.push_back(Ok(step_with(1, &committed)));
     });
     next_shards(&fixture);
-    assert_eq!(requests_for(&fixture, 4, &committed), [(4, None)]);
+    assert_eq!(requests_for(&fixture, 1, &committed), [(UPDATE, 1), (MODEL, 1)]);
 }
 
 #[test]
-fn a_task_that_loads_no_models_or_gets_patches_wants_no_model_early() {
-    for fixture in [fixture(), with_rounded_updates(&bytes(4_000))] {
-        fixture.control_plane.change(|script| script.shards.push_back(Ok(step_with(1, b"next"))));
-        next_shards(&fixture);
-        next_shards(&fixture);
-        assert_eq!(wanted_models(&fixture), [0, 0]);
-    }
+fn a_task_that_loads_no_models_wants_no_model_early() {
+    let fixture = fixture();
+    fixture.control_plane.change(|script| script.shards.push_back(Ok(step_with(1, b"next"))));
+    next_shards(&fixture);
+    next_shards(&fixture);
+    assert_eq!(wanted_models(&fixture), [0, 0]);
 }
 
 #[test]

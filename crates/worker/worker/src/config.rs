@@ -36,8 +36,6 @@ pub struct WorkerConfig {
     pub stop_grace_ms: u64,
     /// How long a poll waits for a task, in milliseconds.
     pub poll_wait_ms: u64,
-    /// The link to the replicas may be slow, so all transfers get more time.
-    pub slow_link: bool,
     /// The version that this worker reports to the cluster.
     pub version: String,
     /// Addresses (host:port) of the replicas that tasks get as RAFTGRID_ENDPOINTS.
@@ -71,7 +69,6 @@ impl WorkerConfig {
             labels: Vec::new(),
             stop_grace_ms: 15_000,
             poll_wait_ms: 10_000,
-            slow_link: false,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             endpoints: Vec::new(),
             gpus: Vec::new(),

@@ -91,10 +91,6 @@ pub trait ControlPlane: Send + Sync {
     fn for_attempt(&self, _lease: &LeaseId) -> Option<Arc<dyn ControlPlane>> {
         None
     }
-    /// Returns a plane for transfers over a slow link, or `None` if there is no separate one.
-    fn for_slow_link(&self) -> Option<Arc<dyn ControlPlane>> {
-        None
-    }
     /// Returns the content of an access file with that token, for the attempt's process.
     fn access_file(&self, _lease: &LeaseId) -> Option<String> {
         None
@@ -124,7 +120,7 @@ pub trait ControlPlane: Send + Sync {
     fn job(&self, job_id: &str) -> Result<Job, ControlPlaneError>;
     /// Makes one attempt. It waits up to `wait_ms` for an assignment (round, shard).
     fn next_shards(&self, request: &NextShardsRequest) -> Result<NextShardsResponse, ControlPlaneError>;
-    /// Streams a model from `request.offset` and verifies each chunk. Makes one attempt.
+    /// Streams a part of a model from `request.offset` and verifies each chunk. Makes one attempt.
     fn fetch_model(&self, request: &ModelRequest, sink: ModelSink<'_>) -> Result<(), ControlPlaneError>;
     /// Sends a gradient. `head` has every field but the data; `body` has `head.total_bytes` bytes.
     /// Makes one attempt.

@@ -45,11 +45,12 @@ pub const TASK_DIRS_KEPT: usize = 64;
 /// stream. Larger ones are kept in a file.
 pub const MODEL_IN_MEMORY_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// Versions of a model that are cached for each job.
-pub const MODELS_KEPT: usize = 4;
-/// Patches that are applied one after the other. A worker that is further behind gets the whole model.
-pub const PATCHES_CHAINED_MAX: u64 = MODELS_KEPT as u64 - 1;
-/// Attempts in a row without progress after which the received part of a model is discarded, if its
-/// job is made for slow links.
+pub const MODELS_KEPT: usize = 2;
+/// Models that are cached in all. Those of other jobs are dropped first.
+pub const MODELS_OF_ALL_JOBS_KEPT: usize = 16;
+/// Updates that are applied one after the other. A worker that is further behind gets the whole model.
+pub const UPDATES_CHAINED_MAX: u64 = 3;
+/// Attempts in a row without progress after which the received part of a model is discarded.
 pub const FETCH_RETRIES_MAX: u32 = 40;
 /// Pause before each of these attempts, in milliseconds.
 pub const FETCH_RETRY_PAUSE_MS: u64 = 250;

@@ -67,7 +67,6 @@ impl WorkerConfig {
             pass_env: settings.worker_pass_env.clone(),
             stop_grace_ms: settings.worker_stop_grace.map_or(stop_grace_ms, |Millis(ms)| ms),
             poll_wait_ms,
-            slow_link: preset == Preset::Wan,
             labels: settings.worker_labels.clone(),
             cloud_provider: settings.cloud_provider.clone().unwrap_or_default(),
             region: settings.region.clone().unwrap_or_default(),

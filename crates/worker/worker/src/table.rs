@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use raftgrid_proto::v1::Optimizer;
 
 use crate::executor::LeaseId;
 
@@ -43,7 +42,6 @@ pub struct TaskFacts {
 pub struct TaskContext {
     facts: TaskFacts,
     fenced: AtomicBool,
-    rounded_updates: AtomicBool,
     stop: Mutex<Option<String>>,
     result: Mutex<Option<String>>,
     model_digests: Mutex<BTreeMap<u64, Vec<u8>>>,
@@ -77,16 +75,6 @@ impl TaskContext {
     /// Marks the lease as lost.
     pub fn fence(&self) {
         self.fenced.store(true, Ordering::SeqCst);
-    }
-
-    /// Whether the job has `update_bits`, and so is made for slow links.
-    pub fn has_rounded_updates(&self) -> bool {
-        self.rounded_updates.load(Ordering::SeqCst)
-    }
-
-    /// Notes the optimizer of the job, or the one that the process offers with the first model.
-    pub fn note_optimizer(&self, optimizer: &Optimizer) {
-        self.rounded_updates.fetch_or(optimizer.update_bits != 0, Ordering::SeqCst);
     }
 
     /// Returns why the process should stop, or `None` if it may continue.

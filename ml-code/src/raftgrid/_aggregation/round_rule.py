@@ -6,16 +6,16 @@ import copy
 from dataclasses import dataclass, field
 from typing import Optional, Sequence, Tuple, get_args
 
+import numpy as np
+
 from .._generated import ml_pb2
-from .._generated.wire_limits import UPDATE_BITS_MAX, UPDATE_BITS_MIN
-from .._tensors import gradient_encoding, tensor_file
+from .._tensors import gradient_encoding, quantization, tensor_file
 from ..combine import Combine
-from ..errors import RaftgridError
+from ..errors import FrameError, RaftgridError
 from ..optimizer import SGD, FedAvg, Optimizer
 from ..schedule import Schedule
 from .combinations import combine
 from .optimizer_step import server_step
-from .update_rounding import round_step
 
 
 def scheduled(optimizer: Optimizer, schedule: Optional[Schedule], round: int) -> Optimizer:
@@ -48,9 +48,8 @@ class RoundRule:
             kind = f"{type(self.optimizer).__module__}.{type(self.optimizer).__qualname__}"
             raise TypeError(f"the cluster updates the model, so it can't use {kind}; use raftgrid.SGD or raftgrid.Adam")
         scheduled(self.optimizer, self.schedule, 0)
-        if self.update_bits not in (0, *range(UPDATE_BITS_MIN, UPDATE_BITS_MAX + 1)):
-            allowed = f"0, or {UPDATE_BITS_MIN} to {UPDATE_BITS_MAX}"
-            raise ValueError(f"update_bits is {self.update_bits!r}, it must be {allowed}")
+        if self.update_bits not in (0, 4, 8):
+            raise ValueError(f"update_bits is {self.update_bits!r}, it must be 0, 4 or 8")
         object.__setattr__(self, "update_bits", int(self.update_bits))
 
     def optimizer_message(self) -> ml_pb2.Optimizer:
@@ -87,22 +86,30 @@ def next_model(
 
     model, state: files of this round. The state is None in round 0.
     contributions: weight and file of each gradient, in the order of the shards.
+    update_bits: 4 or 8 quantizes the combined gradient before the optimizer takes it.
 
-    Raises RaftgridError if a result is not finite.
+    Raises RaftgridError if a result is not finite, or the update is too large to quantize.
     """
     params = tensor_file.from_bytes(model)
     decoded = [(weight, gradient_encoding.decode(params, data)) for weight, data in contributions]
     changes = [gradient_encoding.changes(params, data) for _, data in contributions]
-    combined = combine(rule, decoded, changes)
+    update = combine(rule, decoded, changes)
     before = {} if state is None else tensor_file.from_bytes(state)
     without_gradient = set.intersection(*changes)
+    for name, array in update.items():
+        if update_bits and array.dtype == np.float32 and name not in without_gradient:
+            try:
+                update[name] = quantization.dequantize(quantization.quantize(name, array, update_bits))
+            except FrameError as error:
+                raise _diverged("model", str(error)) from error
     step = scheduled(optimizer, schedule, round)
-    params_next, state_next = server_step(step, params, combined, before, without_gradient)
-    if update_bits:
-        params_next, errors = round_step(update_bits, params, params_next, before, without_gradient)
-        state_next.update(errors)
+    params_next, state_next = server_step(step, params, update, before, without_gradient)
     for what, frame in (("model", params_next), ("state", state_next)):
         wrong = tensor_file.not_finite(frame)
         if wrong is not None:
-            raise RaftgridError(f"failed to aggregate: the next {what}: {wrong}; a smaller learning rate may help")
+            raise _diverged(what, wrong)
     return tensor_file.to_bytes(params_next), tensor_file.to_bytes(state_next)
+
+
+def _diverged(what: str, why: str) -> RaftgridError:
+    return RaftgridError(f"failed to aggregate: the next {what}: {why}; a smaller learning rate may help")

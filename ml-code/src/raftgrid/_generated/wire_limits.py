@@ -79,11 +79,8 @@ TENSOR_HEADER_BYTES_MAX = 16 << 20
 MODEL_BYTES_MAX = 8 + TENSOR_HEADER_BYTES_MAX + TENSOR_BYTES_MAX
 """Largest file of a model or gradient, in bytes: its length field, header and tensors."""
 
-UPDATE_BITS_MIN = 4
-"""Fewest bits to which a job can round the steps of its optimizer."""
-
-UPDATE_BITS_MAX = 8
-"""Most bits to which a job can round the steps of its optimizer."""
+SCALE_BLOCK_ELEMENTS = 256
+"""Elements of a quantized tensor that share a scale."""
 
 TENSORS_MAX = 65_536
 """Most tensors in a model or gradient."""

@@ -18,8 +18,8 @@ from .shard_state import Held, ShardState
 from .trainer import Trainer
 
 _log = logging.getLogger("raftgrid")
-ENCODINGS = {"f16": "F16", "bf16": "BF16", "i8": "I8"}
-"""Values of `encoding`, and the dtypes of the files that they produce."""
+ENCODINGS = {"f16": "F16", "bf16": "BF16", "i8": "I8", "i4": "I4"}
+"""Values of `encoding`, and their names in `gradient_encoding`."""
 
 
 class PushOptions(NamedTuple):
@@ -99,10 +99,10 @@ class Assignment:
         """Returns the file of a gradient, and the residual of error feedback."""
         if options.encoding is None:
             return tensor_file.to_file(contribution), None
-        arrays, dtype = tensor_file.canonical(contribution), ENCODINGS[options.encoding]
+        arrays, encoding = tensor_file.canonical(contribution), ENCODINGS[options.encoding]
         if options.error_feedback:
-            return gradient_encoding.encode_with_feedback(arrays, dtype, self.before.residual or {})
-        return gradient_encoding.encode_to_file(arrays, dtype), None
+            return gradient_encoding.encode_with_feedback(arrays, encoding, self.before.residual or {})
+        return gradient_encoding.encode_to_file(arrays, encoding), None
 
     def _send(
         self, frame: tensor_file.File, weight: float, metrics: str, after: ShardState, defers: bool

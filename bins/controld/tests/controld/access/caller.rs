@@ -6,7 +6,7 @@ use futures::executor::block_on;
 use futures::{SinkExt, TryStreamExt};
 use protobuf::Message;
 use raftgrid_proto::v1::WhoamiRequest;
-use raftgrid_rpc::channel::slow_api_channel;
+use raftgrid_rpc::channel::bulk_api_channel;
 use raftgrid_rpc::grpcio::{
     CallOption, ChannelBuilder, ChannelCredentialsBuilder, Client as Stub, ClientDuplexReceiver, ClientDuplexSender,
     Error, MetadataBuilder, Method, RpcStatus, RpcStatusCode, WriteFlags,
@@ -35,7 +35,7 @@ impl Caller {
     /// Returns a caller without a token. Without `trust`, it has no TLS.
     pub fn connect(address: &str, trust: Option<&Trust>) -> Self {
         // The usual channel fails its calls if a ping takes two seconds, as it can on a busy machine.
-        let channel = slow_api_channel(&raftgrid_rpc::environment_of("attack", 1), address, trust);
+        let channel = bulk_api_channel(&raftgrid_rpc::environment_of("attack", 1), address, trust);
         Self { stub: Stub::new(channel), header: None, timeout: WAIT_TIMEOUT }
     }
 

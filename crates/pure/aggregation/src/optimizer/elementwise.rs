@@ -36,9 +36,6 @@ pub(crate) trait Elementwise<const N: usize> {
     /// Returns the update of one element in step `step` (initially 1). It maps (parameter, combined
     /// contribution, slots) to (parameter, slots).
     fn rule<E: Element>(&self, step: u64) -> impl Fn(E, E, [E; N]) -> (E, [E; N]);
-    /// May change the results of the rule for a tensor, or for a part that begins at a multiple of
-    /// `ROUNDING_BLOCK_ELEMENTS`.
-    fn after_rule<E: Element>(&self, _before: &[u8], _after: &mut [u8], _slots: [&mut [u8]; N]) {}
 }
 
 /// Returns the layout of the state: the slots of each tensor, and the step number if the algorithm
@@ -75,8 +72,8 @@ pub(crate) fn step<const N: usize>(
     let before: BTreeMap<&str, &[u8]> =
         state.iter().flat_map(|state| state.tensors()).map(|(spec, data)| (spec.name.as_str(), data)).collect();
     let step = 1 + if algorithm.counts_steps() { steps_done(&before)? } else { 0 };
-    let (mut model_file, model_start) = model.layout().blank()?;
-    let (mut state_file, state_start) = state_layout.blank()?;
+    let (mut model_file, model_start) = model.layout().blank(model.metadata.as_deref())?;
+    let (mut state_file, state_start) = state_layout.blank(None)?;
     {
         let mut after = places(&state_layout, &mut state_file[state_start..]);
         let mut rest = &mut model_file[model_start..];
@@ -139,10 +136,7 @@ pub(crate) fn step_tensor<E: Element, const N: usize>(
 ) {
     let starts = algorithm.slots().map(|slot| E::from_f64(slot.start));
     match step {
-        Some(step) => {
-            update_tensor(algorithm.rule::<E>(step), starts, data, gradient, slots, data_out, &mut slots_out);
-            algorithm.after_rule::<E>(data, data_out, slots_out);
-        }
+        Some(step) => update_tensor(algorithm.rule::<E>(step), starts, data, gradient, slots, data_out, &mut slots_out),
         None => {
             let subtract = |parameter: E, change: E, slots: [E; N]| (parameter - change, slots);
             update_tensor(subtract, starts, data, gradient, slots, data_out, &mut slots_out);

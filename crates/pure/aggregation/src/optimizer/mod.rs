@@ -25,7 +25,6 @@ pub(crate) mod elementwise;
 pub mod adam;
 pub mod fedadam;
 pub mod over_deltas;
-pub mod rounding;
 pub mod settings;
 pub mod sgd;
 
@@ -34,7 +33,6 @@ use raftgrid_proto::v1::Optimizer;
 use crate::frame::{Frame, FrameError, Layout};
 use crate::mean::Mean;
 use elementwise::Elementwise;
-use rounding::WithRounding;
 
 pub use adam::{ADAM, ADAMW, Adam};
 pub use fedadam::{FEDADAM, FedAdam};
@@ -160,18 +158,7 @@ impl ServerOptimizer {
         combined: &Mean,
         state: Option<&Frame<'_>>,
     ) -> Result<StepOutput, OptimizerError> {
-        self.rounded_step(0, model, combined, state)
-    }
-
-    /// Like `step`, but rounded to `bits` unless that is 0.
-    pub(crate) fn rounded_step(
-        &self,
-        bits: u32,
-        model: &Frame<'_>,
-        combined: &Mean,
-        state: Option<&Frame<'_>>,
-    ) -> Result<StepOutput, OptimizerError> {
-        self.visit(WithRounding { bits, visitor: Step { model, combined, state } })
+        self.visit(Step { model, combined, state })
     }
 }
 

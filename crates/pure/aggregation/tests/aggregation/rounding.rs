@@ -1,13 +1,11 @@
-//! Steps that are rounded to `update_bits`.
+//! Updates that are quantized to `update_bits`.
 
-use raftgrid_aggregation::frame::f32s;
-use raftgrid_aggregation::{Frame, aggregate};
+use raftgrid_aggregation::{Inputs, Outputs, RoundRule, WindowSizes, aggregate, sum_streamed};
 use raftgrid_base::SplitMix64;
-use raftgrid_base::codec::patch;
-use raftgrid_proto::v1::Optimizer;
+use raftgrid_proto::v1::{Combine, Optimizer};
 use sha2::{Digest, Sha256};
 
-use crate::common::{file, golden_file, hex, sgd};
+use crate::common::{bits as float, file, golden_file, hex, sgd};
 
 /// Returns the same file as `tensors` in `ml-code/tests/aggregation/test_rounding.py`.
 fn tensors(seed: u64, size: f32) -> Vec<u8> {
@@ -23,59 +21,64 @@ fn rounded(update_bits: u32, optimizer: Optimizer) -> Optimizer {
     Optimizer { update_bits, ..optimizer }
 }
 
-/// Returns model and state after some rounds.
-fn train(optimizer: &Optimizer, rounds: u64) -> (Vec<u8>, Vec<u8>) {
-    let (mut model, mut state) = (tensors(0, 1.0), None::<Vec<u8>>);
-    for round in 0..rounds {
-        let next = aggregate(&model, state.as_deref(), [(1.0, tensors(round + 1, 0.01))], optimizer).expect("finite");
+/// Returns the SHA-256 of model and state after three rounds.
+fn train(optimizer: &Optimizer, mut model: Vec<u8>, contributions: impl Fn(u64) -> Vec<(f64, Vec<u8>)>) -> Vec<u8> {
+    let mut state = None::<Vec<u8>>;
+    for round in 0..3 {
+        let next = aggregate(&model, state.as_deref(), contributions(round), optimizer).expect("finite");
         (model, state) = (next.model, Some(next.state));
     }
-    (model, state.unwrap_or_default())
+    Sha256::digest([model, state.unwrap_or_default()].concat()).to_vec()
 }
 
 #[test]
-fn rounded_steps_give_the_bytes_that_numpy_gave() {
+fn quantized_updates_give_the_bytes_that_numpy_gave() {
     let golden = golden_file("rounding.json");
+    let edges = golden["edges"]["contributions"].as_array().expect("a list");
+    let edges: Vec<(f64, Vec<u8>)> = edges.iter().map(|it| (float(&it["weight"]), hex(&it["file"]))).collect();
     let plain = sgd(0.5, 0.0, false, 0.0);
     let adam = Optimizer { algorithm: "adam".into(), beta1: 0.9, beta2: 0.999, epsilon: 1e-8, ..plain.clone() };
     for (name, optimizer) in [("sgd", plain), ("nesterov", sgd(0.5, 0.9, true, 0.0)), ("adam", adam)] {
         for bits in [4, 8] {
-            let (model, state) = train(&rounded(bits, optimizer.clone()), 3);
-            let case = format!("{name} {bits}");
-            assert_eq!(Sha256::digest([model, state].concat()).to_vec(), hex(&golden[&case]), "{case}");
+            let (optimizer, case) = (rounded(bits, optimizer.clone()), format!("{name} {bits}"));
+            let found = train(&optimizer, tensors(0, 1.0), |round| vec![(1.0, tensors(round + 1, 0.01))]);
+            assert_eq!(found, hex(&golden[&case]), "{case}");
+            let found = train(&optimizer, hex(&golden["edges"]["model"]), |_| edges.clone());
+            assert_eq!(found, hex(&golden[&format!("edges {case}")]), "edges {case}");
         }
     }
 }
 
 #[test]
-fn rounding_errors_do_not_add_up() {
-    let values = |bits| -> Vec<f32> {
-        let (model, _) = train(&rounded(bits, sgd(1.0, 0.0, false, 0.0)), 50);
-        let frame = Frame::parse(&model).expect("a frame");
-        let (_, data) = frame.tensors().find(|(spec, _)| spec.name == "long").expect("the tensor");
-        f32s(data).collect()
-    };
-    let error = values(0).iter().zip(values(4)).map(|(exact, rounded)| (exact - rounded).abs()).fold(0.0, f32::max);
-    // Half of the scale 2^-9, as after one round.
-    assert!(error > 0.0 && error < 0.001, "{error}");
+fn the_file_of_an_update_has_its_bits_and_a_scale_for_each_block() {
+    let (model, gradient) = (tensors(0, 1.0), tensors(1, 0.01));
+    for (bits, data_bytes) in [(0, 80_000), (8, 20_000 + 79 * 4), (4, 10_000 + 79 * 4)] {
+        let rule = RoundRule::from_proto(&rounded(bits, sgd(1.0, 0.0, false, 0.0)), &Combine::new(), 0).expect("valid");
+        let open = &mut |_| Ok(std::rc::Rc::new(gradient.as_slice()) as _);
+        let inputs = Inputs { model: &model.as_slice(), state: None, contributions: &[(0, 1.0)], open };
+        let (sizes, mut update) = (WindowSizes { sum_bytes: 1 << 12, sorted_bytes: 0 }, Vec::new());
+        let outputs = Outputs { model: &mut Vec::new(), state: &mut Vec::new() };
+        sum_streamed(inputs, rule, sizes, outputs, Some(&mut update)).expect("finite");
+        assert!((data_bytes..data_bytes + 1_000).contains(&update.len()), "{} bytes for {bits} bits", update.len());
+    }
 }
 
 #[test]
-fn the_patch_of_a_rounded_step_has_about_its_bits() {
-    for bits in 4..=8 {
-        let optimizer = rounded(bits, sgd(0.7, 0.9, true, 0.0));
-        let (old, new) = (train(&optimizer, 2).0, train(&optimizer, 3).0);
-        let patch = patch::diff(&old, &new);
-        // The first and the last block may be copied.
-        assert!(patch.len() < 20_000 * (bits as usize + 1) / 8 + 2_048, "{} bytes for {bits} bits", patch.len());
-        assert_eq!(patch::apply(&old, &patch), Some(new));
-    }
+fn an_update_that_cannot_be_quantized_fails_the_round() {
+    let fails = |tensors: &[(&str, &[f32])]| {
+        let model = file(tensors, &[]);
+        aggregate(&model, None, [(1.0, &model)], &rounded(4, sgd(1.0, 0.0, false, 0.0)))
+            .expect_err("refused")
+            .to_string()
+    };
+    assert!(fails(&[("w", &[1.0, 2e37])]).contains("tensor `w` is not finite or too large"));
+    assert!(fails(&[("w", &[1.0]), ("w/scale", &[1.0])]).contains("tensor `w/scale` has the name"));
 }
 
 #[test]
 fn other_numbers_of_bits_are_refused() {
     let model = tensors(0, 1.0);
-    for bits in [1, 3, 9, u32::MAX] {
+    for bits in [1, 3, 6, 9, u32::MAX] {
         let refused = aggregate(&model, None, [(1.0, &model)], &rounded(bits, sgd(1.0, 0.0, false, 0.0)));
         assert!(refused.expect_err("out of range").to_string().contains("update_bits"));
     }

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use raftgrid_aggregation::frame::f32s;
 use raftgrid_aggregation::{
     Combine, Combiner, Contribution, Dtype, Frame, GuardLimits, Layout, Mean, RoundRule, Schedule, ServerOptimizer,
-    Strategy as CombineStrategy, next_model,
+    Strategy as CombineStrategy,
 };
 use raftgrid_proto::v1::{Combine as CombineMessage, LearningRateSchedule, Optimizer};
 
@@ -174,14 +174,18 @@ proptest! {
     /// window begins.
     #[test]
     fn an_encoded_contribution_equals_its_decoded_values(
-        halves in prop::collection::vec(0_u16..0x7c00, 1..1200), per_row in any::<bool>(), start in 0.0_f64..1.0, kind in 0..3
+        halves in prop::collection::vec(0_u16..0x7c00, 1..1200), is_narrow in any::<bool>(), start in 0.0_f64..1.0, kind in 0..3
     ) {
         let rows = if halves.len() % 3 == 0 { 3 } else { 1 };
         let shape = [rows, halves.len() / rows];
         let layout = Layout::new(vec![spec("w", Dtype::F32, &shape)]).expect("a valid layout");
         let bytes = match kind {
             0 | 1 => encoded(if kind == 0 { "F16" } else { "BF16" }, &shape, halves.iter().flat_map(|half| half.to_le_bytes()).collect(), None),
-            _ => encoded("I8", &shape, halves.iter().map(|half| *half as u8).collect(), Some(if per_row { rows } else { 0 })),
+            _ => {
+                let (dtype, shape) = if is_narrow { ("U8", vec![halves.len().div_ceil(2)]) } else { ("I8", shape.to_vec()) };
+                let data = halves.iter().take(shape.iter().product()).map(|half| *half as u8).collect();
+                encoded(dtype, &shape, data, Some(halves.len().div_ceil(256)))
+            }
         };
         let contribution = Contribution::parse(&layout, &bytes, &GuardLimits::default()).expect("valid");
         let count = halves.len();
@@ -220,7 +224,7 @@ proptest! {
                 let data = frame.tensors().next().expect("one tensor").1.to_vec();
                 let mean = Mean { data, weight_sum: 1.0, changes: vec![false] };
                 let old = state.as_deref().map(|bytes| Frame::parse(bytes).expect("a valid frame"));
-                let next = next_model(&parsed, old.as_ref(), &mean, &optimizer).expect("finite");
+                let next = optimizer.step(&parsed, &mean, old.as_ref()).expect("finite");
                 assert_eq!(Frame::parse(&next.state).expect("a frame").layout(), &optimizer.state_layout(parsed.layout()).expect("a layout"));
                 (model, state) = (next.model, Some(next.state));
             }
@@ -254,16 +258,14 @@ proptest! {
     }
 }
 
-/// Returns a file with one tensor `w`. For I8, `rows` is the number of scales, or 0 for a single
-/// scale with shape `[]`.
+/// Returns a file with one tensor `w`. `rows` is the number of scales.
 fn encoded(dtype: &str, shape: &[usize], data: Vec<u8>, rows: Option<usize>) -> Vec<u8> {
     let mut header = format!(r#"{{"w":{{"dtype":"{dtype}","shape":{shape:?},"data_offsets":[0,{}]}}"#, data.len());
     let mut body = data;
     if let Some(rows) = rows {
-        let scales: Vec<f32> = (0..rows.max(1)).map(|row| 0.01 + row as f32).collect();
-        let scale_shape = if rows == 0 { String::new() } else { rows.to_string() };
+        let scales: Vec<f32> = (0..rows).map(|row| 0.01 + row as f32).collect();
         let (start, end) = (body.len(), body.len() + scales.len() * 4);
-        header += &format!(r#","w/scale":{{"dtype":"F32","shape":[{scale_shape}],"data_offsets":[{start},{end}]}}"#);
+        header += &format!(r#","w/scale":{{"dtype":"F32","shape":[{rows}],"data_offsets":[{start},{end}]}}"#);
         body.extend(scales.iter().flat_map(|scale| scale.to_le_bytes()));
     }
     header += "}";
@@ -348,21 +350,22 @@ fn wrong_encodings_are_refused_by_name() {
     let halves = encoded("F16", &shape, vec![0; 8], None);
     let three = encoded("I8", &shape, vec![0; 4], Some(3));
     let infinite = encoded("F16", &shape, vec![0, 0, 0, 0x7c, 0, 0, 0, 0], None);
-    let mut negative = encoded("I8", &shape, vec![0; 4], Some(0));
+    let mut negative = encoded("I8", &shape, vec![0; 4], Some(1));
     let end = negative.len();
     negative[end - 4..].copy_from_slice(&(-1.0_f32).to_le_bytes());
     let mut huge = negative.clone();
     huge[end - 4..].copy_from_slice(&1e37_f32.to_le_bytes());
     for (error, expected) in [
         (parse(&wide, &halves), "tensor `w` has dtype F16, the model's has F64"),
-        (parse(&layout, &encoded("U8", &shape, vec![0; 4], None)), "tensor `w` has dtype U8"),
+        (parse(&layout, &encoded("I16", &shape, vec![0; 8], None)), "tensor `w` has dtype I16"),
+        (parse(&layout, &encoded("U8", &shape, vec![0; 4], Some(1))), "has shape [2, 2], the model's has [2]"),
         (parse(&layout, &encoded("I8", &shape, vec![0; 4], None)), "scale of tensor `w` is missing"),
-        (parse(&layout, &three), "neither shape [] nor one for each"),
+        (parse(&layout, &three), "one value for each block of 256"),
         (parse(&layout, &negative), "is negative or not finite"),
         (parse(&layout, &huge), "is negative or not finite"),
         (parse(&layout, &infinite), "tensor `w` is not finite: element 1 is inf"),
         (parse(&layout, &encoded("F16", &[4], vec![0; 8], None)), "has shape [4], the model's has [2, 2]"),
-        (parse(&layout, &encoded("F16", &shape, vec![0; 8], Some(0))), "tensor `w/scale` is unknown"),
+        (parse(&layout, &encoded("F16", &shape, vec![0; 8], Some(1))), "tensor `w/scale` is unknown"),
     ] {
         assert!(error.contains(expected), "{error}");
     }

@@ -6,9 +6,9 @@ use std::rc::Rc;
 
 use proptest::prelude::*;
 use raftgrid_aggregation::{
-    Aggregated, AggregationStats, Aggregator, Contribution, Dtype, Frame, GuardLimits, Inputs, Layout, Outputs,
-    RoundRule, Source, SourceError, TrainError, WindowSizes, check_contribution, check_contribution_source,
-    check_model, check_model_source, model_layout, sum_streamed,
+    Aggregated, AggregationStats, Aggregator, Bits, Contribution, Dtype, Frame, GuardLimits, Inputs, Layout, Outputs,
+    RoundRule, Source, SourceError, TrainError, WindowSizes, apply_update, check_contribution,
+    check_contribution_source, check_model, check_model_source, model_layout, sum_streamed,
 };
 use raftgrid_proto::v1::{Combine as CombineMessage, Optimizer};
 
@@ -103,10 +103,12 @@ fn contribution(layout: &Layout, random: &mut Random) -> Vec<u8> {
                 tensors.push((name, "BF16", shape, data));
             }
             (Dtype::F32, _) => {
-                let rows = shape.first().copied().filter(|_| random.below(2) == 0);
-                let scales = (0..rows.unwrap_or(1)).flat_map(|_| (random.value().abs() as f32).to_le_bytes()).collect();
-                tensors.push((format!("{name}/scale"), "F32", rows.into_iter().collect(), scales));
-                tensors.push((name, "I8", shape, (0..count).map(|_| random.below(256) as u8).collect()));
+                let blocks = count.div_ceil(256);
+                let scales = (0..blocks).flat_map(|_| (random.value().abs() as f32).to_le_bytes()).collect();
+                tensors.push((format!("{name}/scale"), "F32", vec![blocks], scales));
+                let (dtype, shape) = if random.below(2) == 0 { ("I8", shape) } else { ("U8", vec![count.div_ceil(2)]) };
+                let data = (0..shape.iter().product()).map(|_| random.below(256) as u8).collect();
+                tensors.push((name, dtype, shape, data));
             }
         }
     }
@@ -179,7 +181,7 @@ impl Source for Failing<'_> {
 }
 
 /// Aggregates with windows. The disk fails after `reads` reads. Returns model, state and
-/// statistics.
+/// statistics. Checks that the update gives the same model and state.
 fn streamed(
     model: &[u8],
     state: Option<&[u8]>,
@@ -190,9 +192,10 @@ fn streamed(
 ) -> Result<(Vec<u8>, Vec<u8>, AggregationStats), TrainError> {
     let left = Cell::new(reads);
     let source = |bytes| Failing { bytes, left: &left };
+    let (before, state_before) = (model, state);
     let (model, state) = (source(model), state.map(source));
     let list: Vec<(u32, f64)> = contributions.iter().map(|(shard, weight, _)| (*shard, *weight)).collect();
-    let (mut next_model, mut next_state) = (Vec::new(), Vec::new());
+    let (mut next_model, mut next_state, mut update) = (Vec::new(), Vec::new(), Vec::new());
     let stats = sum_streamed(
         Inputs {
             model: &model,
@@ -203,7 +206,12 @@ fn streamed(
         rule,
         sizes,
         Outputs { model: &mut next_model, state: &mut next_state },
+        Some(&mut update),
     )?;
+    let mut again = (Vec::new(), Vec::new());
+    let (state, outputs) = (state_before.as_ref(), Outputs { model: &mut again.0, state: &mut again.1 });
+    apply_update(&before, state.map(|it| it as &dyn Source), &update.as_slice(), &rule.optimizer, outputs)?;
+    assert!(again.0 == next_model && again.1 == next_state, "the update gives other bytes");
     Ok((next_model, next_state, stats))
 }
 
@@ -222,7 +230,7 @@ proptest! {
         let random = &mut Random(seed);
         let layout = layout(random);
         let (mut model, mut state) = (frame(&layout, random), None::<Vec<u8>>);
-        let rule = RoundRule { update_bits: [0, 0, 4, 8][random.below(4)], ..rule(random, algorithm, strategy) };
+        let rule = RoundRule { update_bits: [None, None, Some(Bits::Four), Some(Bits::Eight)][random.below(4)], ..rule(random, algorithm, strategy) };
         // Windows of one element are slow, so the window grows with the layout.
         let window = window.max(layout.elements() / 100);
         for _ in 0..2 {
@@ -287,6 +295,26 @@ proptest! {
         prop_assert!(model_layout(&source).expect_err("the disk failed").source_error().is_some());
         let refused = check_contribution_source(&layout, &source, &GuardLimits::default()).expect_err("the disk failed");
         prop_assert!(refused.source_error().is_some());
+    }
+}
+
+#[test]
+fn a_model_passes_on_only_its_own_entry_of_the_metadata() {
+    let tensor = r#""w":{"dtype":"F32","shape":[1],"data_offsets":[0,4]}"#;
+    let file = |metadata: &str| {
+        let json = format!("{{{metadata}{tensor}}}");
+        let header = format!("{json:width$}", width = json.len().next_multiple_of(8));
+        [&(header.len() as u64).to_le_bytes(), header.as_bytes(), &[0; 4]].concat()
+    };
+    let own = r#""raftgrid":"{\"frozen\":\"ab\"}""#;
+    let (rule, contributions) = (rule(&mut Random(1), "fedavg", "mean"), [(0, 1.0, file(""))]);
+    let sizes = WindowSizes { sum_bytes: 8, sorted_bytes: 8 };
+    for (model, next) in [
+        (file(&format!(r#""__metadata__":{{"format":"pt",{own}}},"#)), file(&format!(r#""__metadata__":{{{own}}},"#))),
+        (file(r#""__metadata__":{"format":"pt"},"#), file("")),
+    ] {
+        assert_eq!(in_memory(&model, None, &contributions, rule).expect("finite").model, next);
+        assert_eq!(streamed(&model, None, &contributions, rule, sizes, usize::MAX).expect("finite").0, next);
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState, KvRow, NameRow};
 
 use crate::coding::Code;
+use crate::commands::artifacts::derived_artifacts::inputs;
 use crate::keys;
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
@@ -23,6 +24,22 @@ pub(super) fn check_fragments(rows: &dyn Rows, violations: &mut Vec<String>) -> 
         }
         true
     })
+}
+
+/// Invariant 13 for derived artifacts: each input of a recipe is committed.
+pub(super) fn check_recipes(rows: &dyn Rows, violations: &mut Vec<String>) -> Result<(), RowsError> {
+    let (mut committed, mut needed) = (BTreeSet::new(), Vec::new());
+    read::each(rows, Table::Artifact, &[], &[], |row: ArtifactRow| {
+        if row.state == ArtifactState::ARTIFACT_COMMITTED {
+            committed.insert(row.artifact_id);
+            needed.extend(inputs(row.get_recipe()).map(|input| (row.artifact_id, input)));
+        }
+        true
+    })?;
+    for (derived, input) in needed.into_iter().filter(|(_, input)| !committed.contains(input)) {
+        violations.push(format!("13: artifact {derived} is derived from artifact {input}, which is not committed"));
+    }
+    Ok(())
 }
 
 /// Invariant 18: names and artifacts refer to each other, version numbers rise, and the index has

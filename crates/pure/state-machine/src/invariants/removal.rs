@@ -54,6 +54,8 @@ pub(super) fn check(rows: &dyn Rows, tasks: &[TaskRow], violations: &mut Vec<Str
         let exists = match kind {
             b'j' => keys::last_number(id).is_some_and(|job| jobs.contains(&job)),
             b't' => keys::last_number(id).is_some_and(|task| tasks.iter().any(|row| row.sequence == task)),
+            b'r' => crate::read::artifact(rows, keys::last_number(id).unwrap_or_default())?
+                .is_some_and(|row| row.has_recipe() && row.state == ArtifactState::ARTIFACT_COMMITTED),
             _ => rows.get(Table::Schedule, id)?.is_some(),
         };
         if !exists {

@@ -1,7 +1,7 @@
 //! Writes the rows of artifacts with their index by job, and counts what they take for each
 //! principal and replica. No other module writes `Artifact`, `ArtifactByJob` and `Usage`.
 //!
-//! An artifact counts until its deletion starts.
+//! An artifact counts until its deletion starts. A derived one takes nothing.
 
 use std::collections::BTreeMap;
 
@@ -45,6 +45,7 @@ pub(crate) fn fragment_bytes(row: &ArtifactRow) -> u64 {
 fn shares(row: &ArtifactRow) -> BTreeMap<Vec<u8>, u64> {
     match row.state {
         ArtifactState::ARTIFACT_DELETING => BTreeMap::new(),
+        ArtifactState::ARTIFACT_BEGUN | ArtifactState::ARTIFACT_COMMITTED if row.has_recipe() => BTreeMap::new(),
         ArtifactState::ARTIFACT_BEGUN | ArtifactState::ARTIFACT_COMMITTED => {
             let each = fragment_bytes(row);
             let mut shares: BTreeMap<Vec<u8>, u64> =

@@ -1,5 +1,5 @@
-//! Which jobs, tasks and schedules name an artifact in their spec. Their artifacts are kept until
-//! the last of these rows is deleted.
+//! Which jobs, tasks and schedules name an artifact in their spec, and which derived artifacts name
+//! it in their recipe. It is kept until the last of these rows is deleted.
 
 use crate::commands::jobs::job_phase;
 use crate::keys;
@@ -9,7 +9,7 @@ use crate::read;
 use crate::rows::{Rows, RowsError, Table};
 use crate::tables::is_over;
 
-/// What names an artifact in its spec.
+/// What names an artifact in its spec or recipe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum User<'a> {
     /// The sequence of a job.
@@ -18,11 +18,14 @@ pub(crate) enum User<'a> {
     Task(u64),
     /// The id of a schedule.
     Schedule(&'a str),
+    /// The id of a derived artifact.
+    Recipe(u64),
 }
 
 const JOB: u8 = b'j';
 const TASK: u8 = b't';
 const SCHEDULE: u8 = b's';
+const RECIPE: u8 = b'r';
 
 impl User<'_> {
     fn key(self, artifact_id: u64) -> Vec<u8> {
@@ -30,6 +33,7 @@ impl User<'_> {
             User::Job(sequence) => (JOB, keys::number(sequence)),
             User::Task(sequence) => (TASK, keys::number(sequence)),
             User::Schedule(id) => (SCHEDULE, id.as_bytes().to_vec()),
+            User::Recipe(id) => (RECIPE, keys::number(id)),
         };
         [&keys::number(artifact_id)[..], &[kind], &id].concat()
     }
@@ -66,6 +70,16 @@ impl ArtifactUsers {
         Ok(found)
     }
 
+    /// Returns a derived artifact that is computed from this one.
+    pub(crate) fn find_recipe(rows: &dyn Rows, artifact_id: u64) -> Result<Option<u64>, RowsError> {
+        let (prefix, mut found) = ([&keys::number(artifact_id)[..], &[RECIPE]].concat(), None);
+        rows.scan(Table::ArtifactUser, &prefix, &keys::after_prefix(&prefix), &mut |key, _| {
+            found = keys::last_number(key);
+            false
+        })?;
+        Ok(found)
+    }
+
     /// Describes a user that still needs the artifact: a schedule, or a job or task that hasn't
     /// ended.
     pub(crate) fn find_live(rows: &dyn Rows, artifact_id: u64) -> Result<Option<String>, RowsError> {
@@ -82,6 +96,7 @@ impl ArtifactUsers {
             let (kind, id) = user.split_at(1);
             let live = match kind[0] {
                 SCHEDULE => Some(format!("schedule {}", String::from_utf8_lossy(id))),
+                RECIPE => None,
                 JOB => match keys::last_number(id).map(|sequence| read::job(rows, sequence)).transpose()?.flatten() {
                     Some(row) if !job_phase::is_over(row.get_job().phase) => {
                         Some(format!("job {}", row.get_job().job_id))

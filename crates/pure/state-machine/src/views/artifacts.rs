@@ -141,6 +141,7 @@ pub fn artifact_info(row: &ArtifactRow) -> ArtifactInfo {
         total_bytes: row.total_bytes,
         digest: row.digest.clone(),
         holders: row.placement.clone(),
+        derived: row.has_recipe(),
         state: state.to_owned(),
         principal: row.principal.clone(),
         key: String::from_utf8_lossy(&row.key).into_owned(),

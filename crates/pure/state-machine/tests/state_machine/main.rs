@@ -11,6 +11,7 @@ mod curves;
 mod dags;
 mod data_rows;
 mod dependencies;
+mod derived_artifacts;
 mod feed;
 mod group_quotas;
 mod groups;

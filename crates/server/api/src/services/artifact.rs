@@ -11,7 +11,7 @@ use crate::context::{Context, Core};
 use crate::failure::{Answer, Failure, invalid, not_found};
 use crate::serving::router::Router;
 use crate::serving::streams::{Incoming, Outgoing};
-use crate::transfers::chunks::{Opened, Received, UploadChunk, UploadHead, receive, send};
+use crate::transfers::chunks::{DownloadChunk, Received, UploadChunk, UploadHead, receive, send};
 use crate::validation::validate;
 use crate::views;
 
@@ -87,24 +87,24 @@ async fn get(
     mut request: GetArtifactRequest,
     mut sink: Outgoing<ArtifactChunk>,
 ) -> (Outgoing<ArtifactChunk>, Answer<()>) {
-    let (artifact, offset, slow_link) = (request.take_artifact(), request.get_offset(), request.get_slow_link());
+    let (artifact, offset) = (request.take_artifact(), request.get_offset());
     let answer = async {
         validate::artifact_reference("artifact", &artifact)?;
         find(&core, |view| views::artifact(&*view.rows, &artifact)).await?;
         let artifact = pin_to_group(&core, &context, artifact).await?;
         let bytes = core.ports.bytes.clone();
-        let open = move || Ok(Opened { version: 0, download: bytes.open_artifact(&artifact)?, base: None });
-        send(&core, &mut sink, offset, slow_link, open, |piece| {
-            let mut chunk = ArtifactChunk { offset: piece.offset, crc32c: piece.crc32c, ..Default::default() };
-            if let Some(head) = piece.head {
-                chunk.set_total_bytes(head.total_bytes);
-                chunk.set_digest(head.digest.to_vec());
-                chunk.set_artifact_id(head.artifact_id.to_string());
-            }
-            chunk.set_data(piece.data);
-            chunk
-        })
-        .await
+        let open = move || {
+            let download = bytes.open_artifact(&artifact)?;
+            let head = ArtifactChunk {
+                total_bytes: download.total_bytes(),
+                digest: download.digest().to_vec(),
+                artifact_id: download.artifact_id().to_string(),
+                ..ArtifactChunk::default()
+            };
+            Ok((download, head))
+        };
+        let fill = |chunk, DownloadChunk { offset, data, crc32c }| ArtifactChunk { offset, data, crc32c, ..chunk };
+        send(&core, &mut sink, offset, open, fill).await
     }
     .await;
     (sink, answer)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use protobuf::Message;
 use raftgrid_proto::v1::*;
-use raftgrid_replica::ports::{CallError, DataPlane, GradientMeta, InitModelMeta, ModelQuery, Purpose, Uploaded};
+use raftgrid_replica::ports::{CallError, GradientMeta, InitModelMeta, ModelQuery, OpenedModel, Purpose, Uploaded};
 use raftgrid_rpc::methods;
 
 use crate::calls::ask;
@@ -15,7 +15,7 @@ use crate::limits;
 use crate::resources::resumable_uploads::Progress;
 use crate::serving::router::Router;
 use crate::serving::streams::{Incoming, Outgoing};
-use crate::transfers::chunks::{Opened, Received, UploadChunk, UploadHead, receive, send};
+use crate::transfers::chunks::{DownloadChunk, Received, UploadChunk, UploadHead, receive, send};
 use crate::validation::validate;
 
 pub(crate) fn register(router: Router) -> Router {
@@ -41,7 +41,10 @@ async fn get_model(
     mut request: ModelRequest,
     mut sink: Outgoing<ModelChunk>,
 ) -> (Outgoing<ModelChunk>, Answer<()>) {
-    let (offset, slow_link) = (request.get_offset(), request.get_slow_link());
+    // For a caller without a lease, the replica records the model that it got.
+    if request.part != ModelPart::PART_MODEL && (request.lease_epoch == 0 || !request.version_given) {
+        return (sink, Err(invalid("part", "needs `lease_epoch` and `version`")));
+    }
     let query = ModelQuery {
         group: context.group().map(str::to_owned),
         may_train: matches!(context.identity.role, AccessRole::ROLE_TASK | AccessRole::ROLE_ADMIN),
@@ -50,44 +53,32 @@ async fn get_model(
         node_id: context.node_id,
         lease_epoch: request.get_lease_epoch(),
         version: request.get_version_given().then_some(request.get_version()),
+        part: request.part,
     };
     let bytes = core.ports.bytes.clone();
-    let mut number = 0;
-    let answer = send(
-        &core,
-        &mut sink,
+    let open = move || {
+        let OpenedModel { version, download, update } = bytes.open_model(&query)?;
+        let (optimizer, model_digest) = update.unzip();
+        let head = ModelChunk {
+            version,
+            total_bytes: download.total_bytes(),
+            digest: download.digest().to_vec(),
+            optimizer: optimizer.into(),
+            model_digest: model_digest.unwrap_or_default(),
+            ..ModelChunk::default()
+        };
+        Ok((download, head))
+    };
+    let mut numbers = 0..=i32::MAX;
+    let fill = |chunk, DownloadChunk { offset, data, crc32c }| ModelChunk {
+        chunk_id: numbers.next().unwrap_or(i32::MAX),
         offset,
-        slow_link,
-        move || open_model(bytes.as_ref(), query, &request),
-        |piece| {
-            let mut chunk = ModelChunk { chunk_id: number, ..Default::default() };
-            number = number.saturating_add(1);
-            chunk.set_offset(piece.offset);
-            chunk.set_crc32c(piece.crc32c);
-            chunk.set_patched_bytes(piece.patched_bytes);
-            if let Some(head) = piece.head {
-                chunk.set_version(head.version);
-                chunk.set_total_bytes(head.total_bytes);
-                chunk.set_digest(head.digest.to_vec());
-            }
-            chunk.set_data(piece.data);
-            chunk
-        },
-    )
-    .await;
+        data,
+        crc32c,
+        ..chunk
+    };
+    let answer = send(&core, &mut sink, request.offset, open, fill).await;
     (sink, answer)
-}
-
-/// Opens a model, and the caller's base model if this replica has the same one. Blocks.
-fn open_model(bytes: &dyn DataPlane, query: ModelQuery, request: &ModelRequest) -> Result<Opened, CallError> {
-    let (version, download) = bytes.open_model(&query)?;
-    // For a caller without a lease, the replica would record the base as the model that it got.
-    if request.base_digest.is_empty() || query.lease_epoch == 0 {
-        return Ok(Opened { version, download, base: None });
-    }
-    let base = bytes.open_model(&ModelQuery { version: Some(request.base_version), ..query }).ok();
-    let base = base.map(|(_, base)| base).filter(|base| request.base_digest == base.digest());
-    Ok(Opened { version, download, base })
 }
 
 impl UploadChunk for GradientChunk {
@@ -142,7 +133,6 @@ impl UploadChunk for GradientChunk {
         head.clear_data();
         head.set_offset(0);
         head.set_crc32c(0);
-        head.set_unpacked_bytes(0);
         head.write_to_bytes().ok()
     }
     fn offset(&self) -> u64 {
@@ -153,9 +143,6 @@ impl UploadChunk for GradientChunk {
     }
     fn take(&mut self) -> Vec<u8> {
         self.take_data()
-    }
-    fn unpacked_bytes(&self) -> u32 {
-        self.get_unpacked_bytes()
     }
 }
 

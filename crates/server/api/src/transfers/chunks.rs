@@ -4,10 +4,9 @@
 //! messages. A stream holds one chunk at a time. So the number of streams bounds the memory, and a
 //! slow side slows down the other.
 
-use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES_MAX, SLOW_CHUNK_BYTES};
+use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES};
 use std::sync::Arc;
 
-use raftgrid_base::codec::{packed, patch};
 use raftgrid_replica::ports::{CallError, Caller, Download, Purpose, Uploaded};
 use raftgrid_rpc::chunk::{ChunkError, chunk_buffer};
 use sha2::{Digest, Sha256};
@@ -39,10 +38,6 @@ pub(crate) trait UploadChunk: Send + 'static {
     fn checksum(&self) -> u32;
     /// Takes the data out of the chunk.
     fn take(&mut self) -> Vec<u8>;
-    /// Returns the size of the data after unpacking, or 0 if it isn't packed.
-    fn unpacked_bytes(&self) -> u32 {
-        0
-    }
 }
 
 /// What each message of an upload has.
@@ -50,24 +45,11 @@ struct Part {
     offset: u64,
     checksum: u32,
     data: Vec<u8>,
-    unpacked_bytes: usize,
 }
 
 impl Part {
     fn take_from(chunk: &mut impl UploadChunk) -> Self {
-        let unpacked_bytes = chunk.unpacked_bytes() as usize;
-        Self { offset: chunk.offset(), checksum: chunk.checksum(), data: chunk.take(), unpacked_bytes }
-    }
-
-    /// Blocks.
-    fn write_to(self, upload: PartialUpload) -> Answer<PartialUpload> {
-        let data = match self.unpacked_bytes {
-            0 => Some(self.data),
-            1..=CHUNK_BYTES_MAX => packed::unpack(&self.data, self.unpacked_bytes),
-            _ => None,
-        };
-        let data = data.ok_or_else(|| invalid("unpacked_bytes", "is not the size of a packed chunk in `data`"))?;
-        upload.write(self.offset, self.checksum, &data)
+        Self { offset: chunk.offset(), checksum: chunk.checksum(), data: chunk.take() }
     }
 }
 
@@ -120,7 +102,7 @@ pub(crate) async fn receive<C: UploadChunk>(
             return Err(invalid("total_bytes", "the first chunk must have it, or `digest`"));
         }
         core.metrics.uploaded_bytes.add(chunk.data.len() as u64);
-        upload = core.data_pool.run(move || chunk.write_to(upload)).await??;
+        upload = core.data_pool.run(move || upload.write(chunk.offset, chunk.checksum, &chunk.data)).await??;
         match stream.next().await {
             Ok(Some(mut next)) => chunk = Part::take_from(&mut next),
             Ok(None) => break,
@@ -178,88 +160,51 @@ async fn keep(core: &Arc<Core>, key: Key, upload: PartialUpload) {
     let _ = core.data_pool.run(move || drop(dropped)).await;
 }
 
-/// Describes a download in its first chunk.
-pub(crate) struct DownloadHead {
-    pub(crate) version: u64,
-    pub(crate) total_bytes: u64,
-    pub(crate) digest: [u8; 32],
-    pub(crate) artifact_id: u64,
-}
-
 /// A chunk of a download.
 pub(crate) struct DownloadChunk {
     pub(crate) offset: u64,
     pub(crate) data: Vec<u8>,
     pub(crate) crc32c: u32,
-    /// Above 0: `data` is a patch for this many bytes.
-    pub(crate) patched_bytes: u32,
-    /// In the first chunk only.
-    pub(crate) head: Option<DownloadHead>,
 }
 
-/// What a download reads.
-pub(crate) struct Opened {
-    pub(crate) version: u64,
-    pub(crate) download: Box<dyn Download>,
-    /// Bytes that the client has. With them, chunks are sent as patches.
-    pub(crate) base: Option<Box<dyn Download>>,
-}
-
-/// Opens a download and streams it from `offset`. Sends at least one chunk, so that the client
-/// always gets the head.
-pub(crate) async fn send<T>(
+/// Streams a download from `offset`. `open` returns it, and the message that describes it. That
+/// becomes the first chunk, even if no bytes are left. `fill` puts the data into a message.
+pub(crate) async fn send<T: Default + Send + 'static>(
     core: &Arc<Core>,
     sink: &mut Outgoing<T>,
     offset: u64,
-    slow_link: bool,
-    open: impl FnOnce() -> Result<Opened, CallError> + Send + 'static,
-    mut message: impl FnMut(DownloadChunk) -> T,
+    open: impl FnOnce() -> Result<(Box<dyn Download>, T), CallError> + Send + 'static,
+    mut fill: impl FnMut(T, DownloadChunk) -> T,
 ) -> Answer<()> {
     let _permit = core.downloads.admit()?;
-    let mut opened = core.data_pool.run(open).await??;
-    let total_bytes = opened.download.total_bytes();
+    let (mut download, head) = core.data_pool.run(open).await??;
+    let total_bytes = download.total_bytes();
     if offset > total_bytes {
         return Err(invalid("offset", format!("{offset} is beyond the end at {total_bytes}")));
     }
-    let (digest, artifact_id) = (opened.download.digest(), opened.download.artifact_id());
-    let mut head = Some(DownloadHead { version: opened.version, total_bytes, digest, artifact_id });
-    let chunk_bytes = if slow_link { SLOW_CHUNK_BYTES } else { CHUNK_BYTES_MAX };
     sink.enable_batching();
-    let mut at = offset;
+    let (mut at, mut head) = (offset, Some(head));
     while at < total_bytes || head.is_some() {
-        let (back, chunk) = core.data_pool.run(move || read_chunk(opened, at, chunk_bytes)).await??;
-        opened = back;
+        let (back, chunk) = core.data_pool.run(move || read_chunk(download, at)).await??;
+        download = back;
         let length = chunk.data.len() as u64;
-        at += if chunk.patched_bytes > 0 { u64::from(chunk.patched_bytes) } else { length };
-        sink.feed(message(DownloadChunk { head: head.take(), ..chunk })).await?;
+        at += length;
+        sink.feed(fill(head.take().unwrap_or_default(), chunk)).await?;
         core.metrics.downloaded_bytes.add(length);
     }
     Ok(())
 }
 
-fn read_chunk(mut opened: Opened, at: u64, chunk_bytes: usize) -> Answer<(Opened, DownloadChunk)> {
-    let total_bytes = opened.download.total_bytes();
-    let wanted = (total_bytes - at).min(chunk_bytes as u64) as usize;
+fn read_chunk(mut download: Box<dyn Download>, at: u64) -> Answer<(Box<dyn Download>, DownloadChunk)> {
+    let total_bytes = download.total_bytes();
+    let wanted = (total_bytes - at).min(CHUNK_BYTES as u64) as usize;
     let mut data = chunk_buffer(wanted);
-    let got = opened.download.read_at(at, &mut data)?;
+    let got = download.read_at(at, &mut data)?;
     if got == 0 && wanted > 0 {
         let why = format!("the stored bytes end at {at} instead of {total_bytes}");
         return Err(Failure::from(CallError::Internal(why)));
     }
     data.truncate(got);
-    let mut patched_bytes = 0;
-    if let Some(base) = &mut opened.base {
-        let mut old = chunk_buffer(got);
-        if base.read_at(at, &mut old) == Ok(got) {
-            let patch = patch::diff(&old, &data);
-            if patch.len() < got {
-                (data, patched_bytes) = (patch, got as u32);
-            }
-        } else {
-            // The download can go on without it.
-            opened.base = None;
-        }
-    }
     let crc32c = crc32c::crc32c(&data);
-    Ok((opened, DownloadChunk { offset: at, data, crc32c, patched_bytes, head: None }))
+    Ok((download, DownloadChunk { offset: at, data, crc32c }))
 }

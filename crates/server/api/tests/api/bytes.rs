@@ -4,8 +4,6 @@ use futures::executor::block_on;
 use futures::{SinkExt, TryStreamExt};
 use grpcio::{RpcStatus, RpcStatusCode, WriteFlags};
 use raftgrid_api::limits;
-use raftgrid_base::codec::{packed, patch};
-use raftgrid_proto::limits::SLOW_CHUNK_BYTES;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::chunk::chunks;
 use raftgrid_rpc::methods;
@@ -77,52 +75,6 @@ fn a_corrupt_missing_or_surplus_chunk_ends_the_upload() {
     let empty = refused(Vec::clear);
     assert_eq!(empty.code(), RpcStatusCode::INVALID_ARGUMENT);
     assert_eq!(node.replica.state().finished.len(), 0, "none of them was stored");
-}
-
-#[test]
-fn a_packed_gradient_is_stored_unpacked_and_a_wrong_size_is_refused() {
-    let node = start(1, 1);
-    let data: Vec<u8> = (0..5_000_u32).map(|at| (at % 5) as u8).collect();
-    let send = |unpacked_bytes: u32| {
-        let mut all = gradient_chunks(&data);
-        all[0].set_data(packed::pack(&data));
-        all[0].set_unpacked_bytes(unpacked_bytes);
-        gradient(&node, all)
-    };
-    for wrong in [1, 6_000, u32::MAX] {
-        assert_eq!(send(wrong).expect_err("refused").code(), RpcStatusCode::INVALID_ARGUMENT);
-    }
-    assert!(send(5_000).expect("acknowledged").get_success());
-    assert!(node.replica.state().finished[0].1 == data, "the same bytes");
-}
-
-#[test]
-fn a_model_is_sent_as_patches_only_for_the_base_that_the_caller_has() {
-    let node = start(1, 1);
-    let old = content(2 * SLOW_CHUNK_BYTES + 8);
-    let mut new = old.clone();
-    new[SLOW_CHUNK_BYTES + 1] ^= 1;
-    node.replica.state().models.insert("digits@3".to_owned(), old.clone());
-    node.replica.state().models.insert("digits".to_owned(), new.clone());
-    let get = |base: &[u8]| -> Vec<ModelChunk> {
-        let mut request = ModelRequest::new();
-        request.set_job_id("digits".to_owned());
-        request.set_lease_epoch(65_536);
-        request.set_slow_link(true);
-        request.set_base_version(3);
-        request.set_base_digest(Sha256::digest(base).to_vec());
-        let stream = node.client.server_streaming(&methods::GET_MODEL.method, &request, option()).expect("started");
-        block_on(stream.try_collect()).expect("streamed")
-    };
-    let patches = get(&old);
-    assert_eq!(patches.len(), 3);
-    assert!(patches.iter().map(|chunk| chunk.data.len()).sum::<usize>() < 2_000);
-    for chunk in patches {
-        let part = chunk.offset as usize..chunk.offset as usize + chunk.patched_bytes as usize;
-        assert!(patch::apply(&old[part.clone()], &chunk.data).as_deref() == Some(&new[part]));
-    }
-    let whole: Vec<u8> = get(b"another model").into_iter().flat_map(|chunk| chunk.data).collect();
-    assert!(whole == new, "the bytes of the model");
 }
 
 #[test]

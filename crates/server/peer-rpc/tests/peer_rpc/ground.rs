@@ -302,7 +302,7 @@ impl DataPlane for Fragments {
     ) -> Result<Box<dyn Upload>, CallError> {
         Err(CallError::Internal("not used by peers".to_owned()))
     }
-    fn open_model(&self, _: &ModelQuery) -> Result<(u64, Box<dyn Download>), CallError> {
+    fn open_model(&self, _: &ModelQuery) -> Result<OpenedModel, CallError> {
         Err(CallError::Internal("not used by peers".to_owned()))
     }
     fn open_artifact(&self, _: &str) -> Result<Box<dyn Download>, CallError> {

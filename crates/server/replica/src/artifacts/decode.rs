@@ -41,14 +41,15 @@ impl Artifacts {
     /// Returns the whole artifact, from the cache or decoded into it. Blocks.
     pub(crate) fn open_decoded(&self, row: &ArtifactRow, coding: Coding) -> Result<FragmentReader, CallError> {
         let digest = digest_of(row)?;
-        let known = || self.files.cache().get(row.artifact_id).filter(|reader| reader.digest() == digest);
-        if let Some(reader) = known() {
+        if let Some(reader) = self.cached(row) {
             return Ok(reader);
         }
-        self.decode_locks.with_lock(row.artifact_id, || match known() {
-            Some(reader) => Ok(reader),
-            None => self.decode(row, Layout::new(coding, row.total_bytes), digest),
-        })
+        let _held = self.decode_locks.lock(&*self.clock, row.artifact_id);
+        self.cached(row).map_or_else(|| self.decode(row, Layout::new(coding, row.total_bytes), digest), Ok)
+    }
+
+    pub(super) fn cached(&self, row: &ArtifactRow) -> Option<FragmentReader> {
+        self.files.cache().get(row.artifact_id).filter(|reader| row.digest == reader.digest())
     }
 
     fn decode(&self, row: &ArtifactRow, layout: Layout, digest: [u8; 32]) -> Result<FragmentReader, CallError> {
@@ -103,7 +104,7 @@ impl Artifacts {
 
     /// If the disk is almost full, a large artifact is not decoded here. Another replica must serve
     /// it.
-    fn check_space_to_decode(&self, row: &ArtifactRow) -> Result<(), CallError> {
+    pub(super) fn check_space_to_decode(&self, row: &ArtifactRow) -> Result<(), CallError> {
         let (low, free_bytes) = self.proposals.disk_space.latest();
         if low && row.total_bytes > free_bytes / 4 {
             self.files.cache().clear();

@@ -6,6 +6,7 @@ use raftgrid_proto::limits::INLINE_BYTES_MAX;
 use raftgrid_proto::v1::ArtifactRow;
 use raftgrid_state_machine::views;
 
+use crate::artifacts::sources::FinishedFile;
 use crate::artifacts::store::{Artifacts, Description, PlacedArtifact};
 use crate::limits::{INLINE_ROUND_BYTES_MAX, INLINE_TOTAL_BYTES_MAX};
 use crate::ports::CallError;
@@ -31,8 +32,7 @@ impl Artifacts {
     pub(crate) fn place_result(
         &self,
         description: &Description,
-        written: FragmentWriter,
-        digest: [u8; 32],
+        FinishedFile { writer: written, digest }: FinishedFile,
     ) -> Result<PlacedArtifact, CallError> {
         if self.is_inline(written.total_bytes(), 1)? {
             return PlacedArtifact::inline(&written, digest);

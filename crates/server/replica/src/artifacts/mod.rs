@@ -1,9 +1,11 @@
 //! Artifacts of a replica: how their bytes are encoded, stored, repaired, moved and deleted.
 
+pub(crate) mod checkpoints;
 pub(crate) mod copies;
 pub(crate) mod corrupt;
 pub(crate) mod decode;
 pub(crate) mod decode_locks;
+pub(crate) mod derived;
 pub(crate) mod encode;
 pub(crate) mod gc;
 pub(crate) mod incoming;

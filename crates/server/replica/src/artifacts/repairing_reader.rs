@@ -32,8 +32,10 @@ impl RepairingReader {
     fn read_replacement(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize, CallError> {
         let (id, files) = (self.row.artifact_id, &self.artifacts.files);
         let again = match coding_of(&self.row)? {
-            Some(_) => files.cache().get(id),
-            None => files.open_fragment(id, ArtifactFiles::from_row(&self.row).number(COPY)).ok(),
+            None if !self.row.has_recipe() => {
+                files.open_fragment(id, ArtifactFiles::from_row(&self.row).number(COPY)).ok()
+            }
+            Some(_) | None => files.cache().get(id),
         };
         if let Some(reader) = again
             && reader.digest() == self.reader.digest()

@@ -13,7 +13,7 @@ use raftgrid_proto::v1::{
     AddReceipts, ArtifactRow, ArtifactState, Command, Command_oneof_kind, Outcome, Receipt, RecodeArtifact,
 };
 use raftgrid_state_machine::limits::{GENERATION_MAX, PLACEMENT_MAX};
-use raftgrid_state_machine::{premise, views};
+use raftgrid_state_machine::{has_files, premise, views};
 use slog::{Logger, info};
 
 use crate::artifacts::copies::{LocalFragment, copy_receipt};
@@ -189,7 +189,7 @@ impl Rereplication {
     /// Encodes the artifact again, into files of a new generation. Readers use the old files until
     /// the change is committed. If a replica does not accept its fragment, the artifact is encoded
     /// over fewer replicas.
-    fn recode(&self, row: &ArtifactRow, staying: &[u64]) -> Result<bool, CallError> {
+    pub(super) fn recode(&self, row: &ArtifactRow, staying: &[u64]) -> Result<bool, CallError> {
         let id = row.artifact_id;
         let term = self.artifacts.handle.status().term;
         let whole = Arc::new(self.artifacts.open(row)?);
@@ -202,7 +202,8 @@ impl Rereplication {
                     "artifact {id} would have too few fragments: only replicas {nodes:?} accept any"
                 )));
             }
-            let coding = choose_coding(row, nodes.len(), failures)?;
+            let is_plain = row.has_recipe() && !self.artifacts.settings.coded;
+            let coding = if is_plain { Coding::copies(failures) } else { choose_coding(row, nodes.len(), failures)? };
             // Each attempt has its own generation. Garbage collection deletes the files of failed
             // attempts.
             generation = next_generation(generation, term).ok_or_else(|| {
@@ -220,7 +221,7 @@ impl Rereplication {
         recode.set_generation(generation);
         recode.set_receipts(receipts.into());
         let recorded = self.propose(row, Command_oneof_kind::recode_artifact(recode))?;
-        if recorded {
+        if recorded && !row.has_recipe() {
             info!(self.logger, "artifact encoded again"; "artifact" => id, "k" => coding.k(), "m" => coding.m());
         }
         Ok(recorded)
@@ -267,7 +268,7 @@ fn choose_coding(row: &ArtifactRow, live: usize, failures: usize) -> Result<Codi
 /// Returns what the artifact lacks if only `staying` are left. Returns `None` if it lacks nothing
 /// or is not committed.
 pub(crate) fn shortage(row: &ArtifactRow, staying: &[u64]) -> Result<Option<Shortage>, CallError> {
-    if row.state != ArtifactState::ARTIFACT_COMMITTED || !row.inline.is_empty() {
+    if row.state != ArtifactState::ARTIFACT_COMMITTED || !has_files(row) {
         return Ok(None);
     }
     let failures = placement::failures_survived(staying.len());

@@ -112,6 +112,12 @@ pub(crate) struct FinishedFile {
     pub digest: [u8; 32],
 }
 
+impl FinishedFile {
+    pub(crate) fn spooled(&self) -> Result<SpooledFile, CallError> {
+        Ok(SpooledFile(Arc::new(self.writer.reader()?)))
+    }
+}
+
 /// A result of an aggregation. The file is created when its length is known.
 pub(crate) struct OutputFile {
     files: FragmentStore,
@@ -237,7 +243,7 @@ mod tests {
                 };
                 let sizes = WindowSizes { sum_bytes: 1_000 * 8, sorted_bytes: 3_333 * 8 };
                 let outputs = Outputs { model: &mut next_model, state: &mut next_state };
-                sum_streamed(inputs, rule, sizes, outputs).unwrap();
+                sum_streamed(inputs, rule, sizes, outputs, None).unwrap();
                 for (output, bytes) in [(next_model, &expected.model), (next_state, &expected.state)] {
                     let FinishedFile { writer, digest } = output.finish().unwrap();
                     assert_eq!(digest, <[u8; 32]>::from(Sha256::digest(bytes)), "{strategy}, round {round}");

@@ -93,7 +93,7 @@ pub(crate) struct Artifacts {
 pub(crate) struct Description {
     /// May be empty.
     pub name: String,
-    /// "bundle", "model", "state", "gradient", "checkpoint", "file" or "value".
+    /// "bundle", "model", "state", "gradient", "update", "checkpoint", "file" or "value".
     pub kind: String,
     /// Job that the artifact belongs to. May be empty.
     pub job_id: String,
@@ -230,6 +230,7 @@ impl Artifacts {
         let _ = self.proposals.propose_one(command);
     }
 
+    /// Without a `placement`, the artifact is a derived one. Blocks.
     pub(crate) fn begin(
         &self,
         description: &Description,
@@ -245,6 +246,7 @@ impl Artifacts {
         begin.set_total_bytes(total_bytes);
         begin.set_digest(digest.to_vec());
         begin.set_placement(placement.to_vec());
+        begin.set_derived(placement.is_empty());
         begin.set_code_id(coding.code_id());
         let (rows, _) = self.views.view();
         let cluster_time = views::meta(rows.as_ref())?.cluster_time_ms;
@@ -271,21 +273,26 @@ impl Artifacts {
         }
     }
 
-    /// Opens a committed artifact. Downloads or decodes it if it is not on this disk. Blocks.
-    pub(crate) fn open(&self, row: &ArtifactRow) -> Result<FragmentReader, CallError> {
+    /// Opens a committed artifact. Downloads, decodes or derives it if it is not on this disk. Blocks.
+    pub(crate) fn open(self: &Arc<Self>, row: &ArtifactRow) -> Result<FragmentReader, CallError> {
         self.with_current_row(row, &|row| match coding_of(row)? {
             Some(coding) => self.open_decoded(row, coding),
             None if !row.inline.is_empty() => self.open_inline(row),
+            None if row.has_recipe() => self.open_derived(row),
             None => self.open_copy(row),
         })
     }
 
     /// Downloads or decodes a committed artifact again, and replaces the file on this disk. Blocks.
-    pub(crate) fn fetch(&self, row: &ArtifactRow) -> Result<FragmentReader, CallError> {
+    pub(crate) fn fetch(self: &Arc<Self>, row: &ArtifactRow) -> Result<FragmentReader, CallError> {
         self.with_current_row(row, &|row| match coding_of(row)? {
             Some(coding) => {
                 self.files.cache().forget(row.artifact_id);
                 self.open_decoded(row, coding)
+            }
+            None if row.has_recipe() => {
+                self.files.cache().forget(row.artifact_id);
+                self.open_derived(row)
             }
             None => self.download_copy(row),
         })

@@ -32,6 +32,7 @@ use raftgrid_raft_driver::{RaftHandle, Role};
 use raftgrid_state_machine::{Rows, premise, views};
 use slog::{Logger, info, warn};
 
+use crate::artifacts::checkpoints::Checkpoints;
 use crate::leader::inbox::{Event, LeaderInbox};
 use crate::leader::questions::{Question, Questions};
 use crate::limits::HEARTBEAT_BATCH_MS;
@@ -61,6 +62,7 @@ pub(crate) struct LeaderContext {
     pub change_feed: ChangeFeed,
     pub proposals: Arc<Proposals>,
     pub aggregator: Arc<RoundAggregator>,
+    pub checkpoints: Checkpoints,
     pub clock: Arc<dyn Clock>,
     pub versions: PeerVersions,
     /// Newest cluster version that this replica may run.
@@ -533,6 +535,7 @@ impl ControlLoop {
                     self.inbox.try_input(Input::Aggregated { job_id, round, result });
                 }
             }
+            Action::Checkpoint { model_artifact } => self.context.checkpoints.start_if_due(model_artifact),
             Action::AnswerHeartbeat { ticket, answer } => {
                 if let Some(PendingHeartbeat { done, .. }) = self.heartbeats.remove(&ticket) {
                     done(answer.map_or_else(

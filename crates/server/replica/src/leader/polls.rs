@@ -165,7 +165,7 @@ impl Polls {
         if request.wanted_model > job.get_job().model_version {
             found.response.has_wanted_model = self.models.offered(&job, request.wanted_model).is_some();
             found.ready |= found.response.has_wanted_model;
-            // The leader offers a model just before it begins its artifact.
+            // The leader offers an update just before it begins its artifact.
             found.watched.push((Table::ArtifactByJob, keys::number(job.sequence)));
         }
         Ok(found)

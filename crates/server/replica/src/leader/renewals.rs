@@ -11,6 +11,7 @@ use raftgrid_proto::v1::{
 use raftgrid_raft_driver::testing::{MemoryDisk, MemoryLog, MemoryMachine};
 use raftgrid_raft_driver::{RaftHandle, Role, SteppedRunner};
 
+use crate::artifacts::checkpoints::Checkpoints;
 use crate::leader::control_loop::{ControlLoop, LeaderContext};
 use crate::leader::inbox::{LeaderInbox, inbox};
 use crate::log::change_feed::ChangeFeed;
@@ -78,6 +79,7 @@ fn control_loop(handle: &RaftHandle, rows: FixedRows) -> (LeaderInbox, ControlLo
         change_feed: ChangeFeed::new(0, Timer::new(clock.clone())),
         versions: proposals.versions.clone(),
         proposals,
+        checkpoints: Checkpoints { artifacts: artifacts.clone(), pool: pool.clone() },
         aggregator: Arc::new(RoundAggregator::new(artifacts, models, pool, Timer::new(clock.clone()), logger())),
         clock,
         cluster_version_max: 1,

@@ -14,6 +14,7 @@ use raftgrid_state_machine::views;
 use raftgrid_store::{Booted, Disk, RaftLog};
 use slog::Logger;
 
+use crate::artifacts::checkpoints::Checkpoints;
 use crate::artifacts::corrupt::CorruptFiles;
 use crate::artifacts::decode_locks::DecodeLocks;
 use crate::artifacts::gc::{ArtifactGc, GcLoop};
@@ -199,6 +200,10 @@ pub(crate) fn assemble<D: Disk, R>(
             change_feed: change_feed.clone(),
             proposals: proposals.clone(),
             aggregator: aggregator.clone(),
+            checkpoints: Checkpoints {
+                artifacts: artifacts.clone(),
+                pool: executor.blocking_pool("checkpoint", 1, POOL_WAITING_MAX),
+            },
             clock: clock.clone(),
             versions: versions.clone(),
             cluster_version_max: config.cluster_version_max,

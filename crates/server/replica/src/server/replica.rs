@@ -41,7 +41,8 @@ use crate::log::views::Views;
 use crate::pool::Executor;
 use crate::ports::{
     CallError, Callback, Caller, CancelWait, Commands, DataPlane, Download, FragmentSink, Freshness, KvLeaseTime,
-    Leader, ModelQuery, Peers, Purpose, ReadView, Reads, Recomputed, SnapshotDownload, Upload, WakeCallback,
+    Leader, ModelQuery, OpenedModel, Peers, Purpose, ReadView, Reads, Recomputed, SnapshotDownload, Upload,
+    WakeCallback,
 };
 use crate::server::assembly::{Assembly, Environment, assemble};
 use crate::server::backup::OpenSnapshot;
@@ -357,11 +358,11 @@ impl DataPlane for Replica {
         self.uploads.begin(caller, purpose, total_bytes, digest)
     }
 
-    fn open_model(&self, query: &ModelQuery) -> Result<(u64, Box<dyn Download>), CallError> {
+    fn open_model(&self, query: &ModelQuery) -> Result<OpenedModel, CallError> {
         self.change_feed.note_read();
         let model = self.models.open(query)?;
         if query.lease_epoch == 0 && query.may_train {
-            self.polls.remember_model(query, model.0)?;
+            self.polls.remember_model(query, model.version)?;
         }
         Ok(model)
     }

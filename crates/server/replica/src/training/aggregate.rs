@@ -1,9 +1,9 @@
 //! Sums a sealed round and makes the next model.
 //!
 //! The aggregator reads the model, the optimizer state and the gradients in windows, so memory does
-//! not grow with the model. It writes the next model and state to files, makes them durable, and
-//! returns the command that commits them. The result has the same bytes on every replica, so a new
-//! leader can repeat the sum.
+//! not grow with the model. It writes the update, the next model and the next state to files. It
+//! makes the update durable, from which the other two can be derived, and returns the command that
+//! commits them. The result has the same bytes on every replica, so a new leader can repeat the sum.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -18,17 +18,17 @@ use raftgrid_controllers::AggregateError;
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_os::pool::Pool;
 use raftgrid_proto::v1::{CommitModel, ContributionRow, JobRow, RoundPhase, RoundRow};
-use raftgrid_state_machine::{RoundInputs, RoundPolicy, Rows, round_inputs_hash, views};
+use raftgrid_state_machine::{RoundInputs, RoundPolicy, Rows, UPDATE_KIND, round_inputs_hash, views};
 use slog::{Logger, warn};
 
 use crate::artifacts::sources::{ArtifactSource, FinishedFile, OutputFile, SpooledFile, call_error};
 use crate::artifacts::store::{Artifacts, Description};
-use crate::limits::{OFFERED_MODEL_BYTES_MIN, SORT_WINDOW_BYTES, SUM_WINDOW_BYTES};
+use crate::limits::{CHAINED_UPDATES_MAX, OFFERED_MODEL_BYTES_MIN, SORT_WINDOW_BYTES, SUM_WINDOW_BYTES};
 use crate::ports::{CallError, Recomputed};
 use crate::timer::Timer;
 use crate::training::early_sums::{EarlySums, InputsHash};
 use crate::training::expected_round::ExpectedRound;
-use crate::training::models::Models;
+use crate::training::models::{Models, OfferedUpdate};
 
 /// Called once with the result of a sum.
 pub(crate) type SumCallback = Box<dyn FnOnce(Result<Box<CommitModel>, AggregateError>) + Send>;
@@ -47,6 +47,8 @@ pub(crate) struct RoundAggregator {
 struct RoundOutput {
     model: FinishedFile,
     state: FinishedFile,
+    /// `None` if the model is inline.
+    update: Option<FinishedFile>,
     /// Of the inputs that were summed. The state machine compares it with the ledger.
     inputs_hash: InputsHash,
 }
@@ -153,12 +155,13 @@ impl RoundAggregator {
             }
         };
         reach(Point::RoundSummed);
-        // No step names the last model, so a worker could not compare it with the log.
+        // Trainers wait for no step with the last model.
         let is_offered = sealed.phase == RoundPhase::ROUND_SEALED
             && output.model.writer.total_bytes() >= OFFERED_MODEL_BYTES_MIN
             && round + 1 < RoundPolicy::from_job(&job).rounds;
-        let file = SpooledFile(Arc::new(output.model.writer.reader()?));
-        let _offer = is_offered.then(|| self.models.offer(&job, round + 1, file));
+        let offered = output.update.as_ref().filter(|_| is_offered).map(FinishedFile::spooled).transpose()?;
+        let model_digest = output.model.digest;
+        let _offer = offered.map(|file| self.models.offer(&job, round + 1, OfferedUpdate { file, model_digest }));
         self.commit(&job, &sealed, &ledger, output)
     }
 
@@ -173,6 +176,7 @@ impl RoundAggregator {
         ledger.iter().for_each(|row| cache.forget(row.artifact_id));
         cache.forget(round.optimizer_state_artifact);
         cache.forget(round.model_artifact);
+        cache.forget(round.update_artifact);
     }
 
     /// Sums a committed round again and returns the digests, together with those in the ledger. The
@@ -242,8 +246,11 @@ impl RoundAggregator {
             open: &mut |number| contributions.open(number),
         };
         let outputs = Outputs { model: &mut next_model, state: &mut next_state };
-        contain(|| sum_streamed(inputs, rule, sizes, outputs)).map_err(panicked)?.map_err(failed)?;
-        Ok(RoundOutput { model: next_model.finish()?, state: next_state.finish()?, inputs_hash })
+        let mut update = (!self.artifacts.is_inline(model.total_bytes(), 1)?).then(|| self.output_file());
+        let update_file = update.as_mut().map(|file| file as &mut dyn Sink);
+        contain(|| sum_streamed(inputs, rule, sizes, outputs, update_file)).map_err(panicked)?.map_err(failed)?;
+        let update = update.map(OutputFile::finish).transpose()?;
+        Ok(RoundOutput { model: next_model.finish()?, state: next_state.finish()?, update, inputs_hash })
     }
 
     fn output_file(&self) -> OutputFile {
@@ -273,13 +280,20 @@ impl RoundAggregator {
             unbudgeted: true,
             ..Description::default()
         };
-        let model = self.artifacts.place_result(&describe("model"), output.model.writer, output.model.digest)?;
+        let place_update = |file: FinishedFile| self.artifacts.place(&describe(UPDATE_KIND), file.writer, file.digest);
+        let update = output.update.map(place_update).transpose()?;
+        // The last model outlives its job and this release, so it depends on no arithmetic.
+        let is_derived = update.is_some()
+            && sealed.round + 1 < RoundPolicy::from_job(job).rounds
+            && self.artifacts.chain_of(sealed.model_artifact)?.updates < CHAINED_UPDATES_MAX;
+        let place = if is_derived { Artifacts::place_derived } else { Artifacts::place_result };
+        let model = place(&self.artifacts, &describe("model"), output.model)?;
         reach(Point::RoundModelPlaced);
         let state = match sealed.optimizer_state_artifact {
             before if before != 0 && raftgrid_base::mutant::on("state_of_before") => self.copy_artifact(before)?,
             _ => output.state,
         };
-        let state = self.artifacts.place_result(&describe("state"), state.writer, state.digest)?;
+        let state = place(&self.artifacts, &describe("state"), state)?;
         reach(Point::RoundPlaced);
         let mut commit = CommitModel::new();
         commit.set_job_id(job.get_job().job_id.clone());
@@ -292,6 +306,10 @@ impl RoundAggregator {
         commit.set_optimizer_state_receipts(state.receipts.into());
         commit.set_optimizer_state_inline(state.inline);
         commit.set_optimizer_state_digest(state.digest.to_vec());
+        if let Some(update) = update {
+            commit.set_update_artifact(update.artifact_id);
+            commit.set_update_receipts(update.receipts.into());
+        }
         let weighed = ledger.iter().filter(|row| weight(row) > 0.0);
         let metrics: Vec<(f64, &str)> =
             weighed.map(|row| (weight(row), row.get_description().metrics_json.as_str())).collect();

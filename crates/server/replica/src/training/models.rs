@@ -6,24 +6,32 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raftgrid_aggregation::{Layout, model_layout};
-use raftgrid_proto::v1::{JobPhase, JobRow};
+use raftgrid_proto::v1::{JobPhase, JobRow, ModelPart};
 use raftgrid_state_machine::{Rows, views};
 
 use crate::artifacts::repairing_reader::RepairingReader;
 use crate::artifacts::sources::{ArtifactSource, SpooledFile, read_tensors};
 use crate::artifacts::store::Artifacts;
 use crate::limits::LAYOUTS_KEPT_MAX;
-use crate::ports::{CallError, Download, ModelQuery};
+use crate::ports::{CallError, ModelQuery, OpenedModel};
 
 pub(crate) struct Models {
     artifacts: Arc<Artifacts>,
     /// By artifact id. The highest ids are the newest models.
     layouts: Mutex<BTreeMap<u64, Arc<Layout>>>,
-    /// The models that this replica has summed and is storing, by job sequence and version.
-    offered: Mutex<BTreeMap<(u64, u64), SpooledFile>>,
+    /// The updates that this replica has summed and is storing, by job sequence and the version that
+    /// they make.
+    offered: Mutex<BTreeMap<(u64, u64), OfferedUpdate>>,
 }
 
-/// Workers can download a model before its commit, as long as this exists.
+#[derive(Clone)]
+pub(crate) struct OfferedUpdate {
+    pub file: SpooledFile,
+    /// SHA-256 of the model that it makes.
+    pub model_digest: [u8; 32],
+}
+
+/// Workers can download an update before its commit, as long as this exists.
 pub(crate) struct Offer<'a> {
     models: &'a Models,
     key: (u64, u64),
@@ -40,14 +48,14 @@ impl Models {
         Self { artifacts, layouts: Mutex::default(), offered: Mutex::default() }
     }
 
-    /// `file` must be the result of a sealed round, so that no other model can get this version.
-    pub(crate) fn offer(&self, job: &JobRow, version: u64, file: SpooledFile) -> Offer<'_> {
+    /// `update` must be the result of a sealed round, so that no other model can get this version.
+    pub(crate) fn offer(&self, job: &JobRow, version: u64, update: OfferedUpdate) -> Offer<'_> {
         let key = (job.sequence, version);
-        self.offered.lock().insert(key, file);
+        self.offered.lock().insert(key, update);
         Offer { models: self, key }
     }
 
-    pub(crate) fn offered(&self, job: &JobRow, version: u64) -> Option<SpooledFile> {
+    pub(crate) fn offered(&self, job: &JobRow, version: u64) -> Option<OfferedUpdate> {
         self.offered.lock().get(&(job.sequence, version)).cloned()
     }
 
@@ -67,8 +75,8 @@ impl Models {
         Ok(layout)
     }
 
-    /// Opens a model for streaming. Returns its version and bytes. Blocks.
-    pub(crate) fn open(&self, query: &ModelQuery) -> Result<(u64, Box<dyn Download>), CallError> {
+    /// Opens a model, its update or its optimizer state for streaming. Blocks.
+    pub(crate) fn open(&self, query: &ModelQuery) -> Result<OpenedModel, CallError> {
         let (rows, position) = self.artifacts.views.view();
         let behind = || CallError::Unavailable("this replica has not applied the model yet; try again".to_owned());
         if query.lease_epoch > position {
@@ -80,27 +88,42 @@ impl Models {
         }
         let newest = job.get_job().model_version;
         let version = query.version.unwrap_or(newest);
-        let artifact_id = if version == newest {
-            job.get_job().model_artifact.parse().unwrap_or(0)
-        } else {
-            views::round_of(rows.as_ref(), job.sequence, version)?.map_or(0, |round| round.model_artifact)
-        };
-        drop(rows);
-        if let Some(file) = self.offered(&job, version).filter(|_| artifact_id == 0 && query.lease_epoch != 0) {
-            return Ok((version, Box::new(file)));
+        let optimizer = || job.get_job().get_optimizer().clone();
+        let has_lease = query.lease_epoch != 0;
+        if has_lease
+            && query.part == ModelPart::PART_UPDATE
+            && let Some(OfferedUpdate { file, model_digest }) = self.offered(&job, version)
+        {
+            return Ok(OpenedModel {
+                version,
+                download: Box::new(file),
+                update: Some((optimizer(), model_digest.to_vec())),
+            });
         }
-        let named_by_step = query.lease_epoch != 0 && !raftgrid_base::mutant::on("behind_says_never");
-        if artifact_id == 0 && version > newest && named_by_step {
+        if version > newest && has_lease && !raftgrid_base::mutant::on("behind_says_never") {
             // The trainer got this version from another replica, in a step. This replica will have
             // it soon.
             return Err(behind());
         }
+        let round = |number: u64| views::round_of(rows.as_ref(), job.sequence, number).map(Option::unwrap_or_default);
+        let (what, artifact_id, update) = match query.part {
+            ModelPart::PART_MODEL if version == newest => {
+                ("model", job.get_job().model_artifact.parse().unwrap_or(0), None)
+            }
+            ModelPart::PART_MODEL => ("model", round(version)?.model_artifact, None),
+            ModelPart::PART_OPTIMIZER_STATE => ("optimizer state", round(version)?.optimizer_state_artifact, None),
+            ModelPart::PART_UPDATE => {
+                let before = version.checked_sub(1).map(round).transpose()?.unwrap_or_default();
+                ("update", before.update_artifact, Some((optimizer(), before.model_digest)))
+            }
+        };
+        drop(rows);
         if artifact_id == 0 {
             let id = &job.get_job().job_id;
-            return Err(CallError::NotFound(format!("job {id} has no model {version}; the newest is {newest}")));
+            return Err(CallError::NotFound(format!("job {id} has no {what} {version}; the newest is {newest}")));
         }
         let row = self.artifacts.committed(artifact_id)?;
-        Ok((version, Box::new(RepairingReader::new(self.artifacts.clone(), row)?)))
+        Ok(OpenedModel { version, download: Box::new(RepairingReader::new(self.artifacts.clone(), row)?), update })
     }
 }
 

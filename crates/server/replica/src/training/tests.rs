@@ -7,7 +7,7 @@ use protobuf::Message;
 use raftgrid_aggregation::{Dtype, Layout, TensorSpec};
 use raftgrid_fragments::coding::Coding;
 use raftgrid_proto::v1::{
-    ArtifactRow, AssignmentRow, CommitGradient, ContributionRow, JobPhase, JobRow, RoundPhase, RoundRow,
+    ArtifactRow, AssignmentRow, CommitGradient, ContributionRow, JobPhase, JobRow, ModelPart, RoundPhase, RoundRow,
     ShardAssignment,
 };
 use raftgrid_state_machine::{Table, keys};
@@ -20,7 +20,7 @@ use crate::test_fixture::{TestFixture, logger};
 use crate::timer::Timer;
 use crate::training::aggregate::{RoundAggregator, SumCallback};
 use crate::training::expected_round::{Arrival, ExpectedRound};
-use crate::training::models::Models;
+use crate::training::models::{Models, OfferedUpdate};
 use crate::training::small_rounds::missing_shards;
 
 const JOB: u64 = 1;
@@ -106,20 +106,22 @@ impl Round {
 }
 
 #[test]
-fn an_offered_model_is_served_only_during_the_offer_and_only_to_a_trainer() {
+fn an_offered_update_is_served_only_during_the_offer_and_only_to_a_trainer() {
     let round = Round::new();
     let (models, file) = (Models::new(round.fixture.nodes[&1].clone()), round.file(1.0));
-    let open = |version: u64, lease_epoch: u64| {
+    let open = |part: ModelPart, version: u64, lease_epoch: u64| {
         let (job_id, version) = ("digits".to_owned(), Some(version));
-        let opened = models.open(&ModelQuery { job_id, version, lease_epoch, ..ModelQuery::default() });
-        opened.map(|(version, download)| (version, download.digest()))
+        let opened = models.open(&ModelQuery { job_id, version, part, lease_epoch, ..ModelQuery::default() })?;
+        Ok((opened.download.digest(), opened.update.map(|(_, model_digest)| model_digest)))
     };
-    let offer = models.offer(&round.job, ROUND + 1, file.clone());
-    assert_eq!(open(ROUND + 1, 5), Ok((ROUND + 1, file.0.digest())));
-    assert_eq!(open(ROUND, 5), Ok((ROUND, round.file(0.0).0.digest())));
-    assert!(matches!(open(ROUND + 1, 0), Err(CallError::NotFound(_))), "the caller has no lease");
+    let (model, update) = (ModelPart::PART_MODEL, ModelPart::PART_UPDATE);
+    let offer = models.offer(&round.job, ROUND + 1, OfferedUpdate { file: file.clone(), model_digest: [9; 32] });
+    assert_eq!(open(update, ROUND + 1, 5), Ok((file.0.digest(), Some(vec![9; 32]))));
+    assert_eq!(open(model, ROUND, 5), Ok((round.file(0.0).0.digest(), None)));
+    assert!(matches!(open(update, ROUND + 1, 0), Err(CallError::NotFound(_))), "the caller has no lease");
+    assert!(matches!(open(model, ROUND + 1, 5), Err(CallError::Unavailable(_))));
     drop(offer);
-    assert!(matches!(open(ROUND + 1, 5), Err(CallError::Unavailable(_))));
+    assert!(matches!(open(update, ROUND + 1, 5), Err(CallError::Unavailable(_))));
 }
 
 #[test]

@@ -33,7 +33,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("store", &["raft-driver", "state-machine", "crashpoint"]),
     ("store-rocks", &["store"]),
     ("fragments", &["proto", "crashpoint"]),
-    ("worker", &["proto", "config", "crashpoint", "os"]),
+    ("worker", &["proto", "aggregation", "config", "crashpoint", "os"]),
     (
         "replica",
         &[

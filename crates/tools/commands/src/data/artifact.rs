@@ -19,7 +19,7 @@ use crate::context::Context;
 /// Artifacts of one call.
 const PAGE: i32 = 1_000;
 /// Kinds of artifacts that the cluster stores for itself.
-const OF_THE_CLUSTER: [&str; 6] = ["bundle", "gradient", "log", "model", "shard-state", "value"];
+const OF_THE_CLUSTER: [&str; 7] = ["bundle", "gradient", "log", "model", "shard-state", "update", "value"];
 
 #[derive(Debug, StructOpt)]
 pub enum Artifact {
@@ -383,9 +383,10 @@ fn info_json(info: &ArtifactInfo) -> Value {
     })
 }
 
-/// Names the replicas that store the artifact. An inline artifact has no holders of its own.
+/// Names the replicas that store the artifact. Inline and derived artifacts have no holders.
 fn holders(info: &ArtifactInfo) -> String {
     match info.get_holders() {
+        [] if info.derived => "derived".to_owned(),
         [] => "all".to_owned(),
         holders => holders.iter().map(u64::to_string).collect::<Vec<_>>().join(", "),
     }

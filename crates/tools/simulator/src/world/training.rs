@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raftgrid_fragments::footer::{FIXED_BYTES, Footer};
-use raftgrid_fragments::placement;
+use raftgrid_fragments::{file_number, placement};
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState};
 use raftgrid_replica::ports::DataPlane;
-use raftgrid_state_machine::views;
+use raftgrid_state_machine::{has_files, views};
 
 use super::World;
 use crate::check::training::AckedGradient;
@@ -73,8 +73,8 @@ impl World {
     /// Checks that the artifact is durable on more replicas than may fail. The membership never
     /// changes in runs with train jobs.
     fn check_copies(&self, row: &ArtifactRow) -> Result<(), Violation> {
-        if !row.inline.is_empty() {
-            // It is in the log, which other checks cover.
+        if !has_files(row) {
+            // Its bytes or its recipe are in the log, which other checks cover.
             return Ok(());
         }
         let durable = self.nodes.values().filter(|machine| is_durable(&machine.disk, row)).count();
@@ -112,6 +112,11 @@ impl World {
             return None;
         }
         for row in &committed {
+            if row.has_recipe() {
+                self.count("derived artifact");
+            } else if row.generation > 0 {
+                self.count("checkpoint");
+            }
             if let Err(why) = self.check_copies(row) {
                 self.checks.add_violation(format!("at the end of the run: {why}"));
             }
@@ -182,7 +187,7 @@ impl World {
 
 /// Returns whether the disk would have the whole artifact after a loss of power.
 fn is_durable(disk: &SimDisk, row: &ArtifactRow) -> bool {
-    let path = Path::new(BLOBS).join(row.artifact_id.to_string()).join("0");
+    let path = Path::new(BLOBS).join(row.artifact_id.to_string()).join(file_number(row.generation, 0).to_string());
     let Some(file) = disk.durable_file(&path).filter(|file| file.len() >= FIXED_BYTES) else { return false };
     let Ok(total) = Footer::total_bytes_of(&file) else { return false };
     let Some((data, footer)) = usize::try_from(total).ok().and_then(|total| file.split_at_checked(total)) else {

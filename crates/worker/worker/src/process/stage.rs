@@ -251,11 +251,7 @@ fn context(
         config_json: config.map_or_else(|| "{}".to_owned(), |config| config.to_string()),
         init_task: init || (first && !given),
     };
-    let context = TaskContext::from(facts);
-    if let Some(job) = job {
-        context.note_optimizer(job.get_optimizer());
-    }
-    context
+    TaskContext::from(facts)
 }
 
 /// Prepares the virtual environment that the task asks for. Returns `None` if it asks for none;

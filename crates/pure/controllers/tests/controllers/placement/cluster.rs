@@ -159,7 +159,9 @@ impl Cluster {
                 Action::Explained { explanation, .. } => {
                     self.explained = Some(explanation.map(|explanation| *explanation));
                 }
-                Action::Aggregate { .. } | Action::Planned { .. } => unreachable!("there are no train jobs"),
+                Action::Aggregate { .. } | Action::Checkpoint { .. } | Action::Planned { .. } => {
+                    unreachable!("there are no train jobs")
+                }
                 Action::KvLeaseTime { .. } => unreachable!("there are no keys"),
                 Action::WakeAt(at) => assert!(at > self.now, "a step must not wake itself immediately"),
             }

@@ -195,6 +195,7 @@ impl Cluster {
                     worker.trainers.remove(lease);
                 }
             }
+            Action::Checkpoint { .. } => unreachable!("no round has an update"),
             Action::WakeAt(at) => assert!(at > self.now, "a step must not wake itself immediately"),
             Action::Explained { .. } | Action::KvLeaseTime { .. } | Action::Planned { .. } => {
                 unreachable!("no test asks for an explanation")

@@ -67,6 +67,7 @@ impl Group {
         let proposal = |action: Action| match action {
             Action::Propose { tag, commands } => Some((is_old, tag, commands)),
             Action::Aggregate { .. }
+            | Action::Checkpoint { .. }
             | Action::AnswerHeartbeat { .. }
             | Action::Explained { .. }
             | Action::KvLeaseTime { .. }

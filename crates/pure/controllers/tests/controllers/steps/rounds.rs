@@ -24,6 +24,7 @@ fn requested_aggregations(actions: &[Action]) -> Vec<(String, u64)> {
         | Action::Explained { .. }
         | Action::KvLeaseTime { .. }
         | Action::Planned { .. }
+        | Action::Checkpoint { .. }
         | Action::WakeAt(_) => None,
     };
     actions.iter().filter_map(request).collect()

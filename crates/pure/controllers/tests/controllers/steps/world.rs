@@ -261,6 +261,7 @@ pub(crate) fn tags(actions: &[Action]) -> Vec<u64> {
         Action::Propose { tag, commands } if !matches!(commands[0].kind, Some(Kind::load_report(_))) => Some(*tag),
         Action::Propose { .. }
         | Action::Aggregate { .. }
+        | Action::Checkpoint { .. }
         | Action::AnswerHeartbeat { .. }
         | Action::Explained { .. }
         | Action::KvLeaseTime { .. }
@@ -281,6 +282,7 @@ pub(crate) fn answer(actions: &[Action], ticket: u64) -> Option<Option<Heartbeat
         Action::AnswerHeartbeat { .. }
         | Action::Propose { .. }
         | Action::Aggregate { .. }
+        | Action::Checkpoint { .. }
         | Action::Explained { .. }
         | Action::KvLeaseTime { .. }
         | Action::Planned { .. }
@@ -294,6 +296,7 @@ pub(crate) fn wake(actions: &[Action]) -> Option<Millis> {
         Action::AnswerHeartbeat { .. }
         | Action::Propose { .. }
         | Action::Aggregate { .. }
+        | Action::Checkpoint { .. }
         | Action::Explained { .. }
         | Action::KvLeaseTime { .. }
         | Action::Planned { .. } => None,

@@ -10,7 +10,7 @@
 
 use raftgrid_proto::v1::{ArtifactName, ArtifactRow, ArtifactState, CommandReply, DeleteArtifact, RemoveArtifact};
 
-use super::names;
+use super::{derived_artifacts, names};
 use crate::commands::jobs::job_phase;
 use crate::commands::lookup;
 use crate::error::{Fault, Handled};
@@ -27,6 +27,8 @@ use crate::views;
 pub const LOG_KIND: &str = "log";
 /// The kind of artifacts that are states of shards.
 pub const SHARD_STATE_KIND: &str = "shard-state";
+/// The kind of artifacts that are updates of rounds.
+pub const UPDATE_KIND: &str = "update";
 /// The kinds of artifacts that tasks store under their own ids.
 pub(crate) const CHECKPOINT_KIND: &str = "checkpoint";
 pub(crate) const OUTPUT_KIND: &str = "output";
@@ -47,6 +49,7 @@ pub(crate) fn delete(machine: &mut Machine<'_>, command: &DeleteArtifact) -> Han
         (ArtifactState::ARTIFACT_BEGUN | ArtifactState::ARTIFACT_COMMITTED, false) => {
             check_unused(machine, &row)?;
             check_not_needed(find_user(&machine.rows, number)?, &number.to_string())?;
+            check_no_recipe_needs(machine, number)?;
             start_deleting(machine, row)?;
             Ok(machine.ok())
         }
@@ -65,7 +68,7 @@ pub(crate) fn check_unused(machine: &Machine<'_>, row: &ArtifactRow) -> Result<(
     }
     let Some(job_row) = read::job_by_id(&machine.rows, &row.job_id)? else { return Ok(()) };
     let job = job_row.get_job();
-    let in_ledger = matches!(row.kind.as_str(), "gradient" | "model" | "state" | SHARD_STATE_KIND);
+    let in_ledger = matches!(row.kind.as_str(), "gradient" | "model" | "state" | UPDATE_KIND | SHARD_STATE_KIND);
     if in_ledger && row.state == ArtifactState::ARTIFACT_COMMITTED && !job_phase::is_over(job.phase) {
         let why = format!(
             "artifact {} belongs to the ledger of job {}; cancel the job or wait for its end",
@@ -76,20 +79,28 @@ pub(crate) fn check_unused(machine: &Machine<'_>, row: &ArtifactRow) -> Result<(
     Ok(())
 }
 
+fn check_no_recipe_needs(machine: &Machine<'_>, artifact_id: u64) -> Result<(), Fault> {
+    let Some(derived) = ArtifactUsers::find_recipe(&machine.rows, artifact_id)? else { return Ok(()) };
+    Err(precondition(format!("artifact {derived} is computed from artifact {artifact_id}; delete it or its job first")))
+}
+
 /// The first phase of a deletion. It records its time in `expires_ms`. An inline artifact has no
-/// files, so it needs no second phase.
+/// files, so it needs no second phase. An input of a recipe only loses its names for now.
 pub(crate) fn start_deleting(machine: &mut Machine<'_>, mut row: ArtifactRow) -> Result<(), Fault> {
     names::drop_all(machine, &mut row)?;
+    if ArtifactUsers::find_recipe(&machine.rows, row.artifact_id)?.is_some() {
+        return release(machine, row);
+    }
     if !row.inline.is_empty() {
         return Ok(ArtifactTable::delete(machine, row.artifact_id)?);
     }
     (row.state, row.expires_ms) = (ArtifactState::ARTIFACT_DELETING, machine.now_ms());
     ArtifactTable::put(machine, &row)?;
-    Ok(())
+    derived_artifacts::free_inputs(machine, row.artifact_id, row.get_recipe())
 }
 
 /// Deletes an artifact that its job, key or task doesn't need any more. If people gave it a name, or
-/// the spec of another job names it, it stays until the last of them is gone.
+/// a spec or a recipe names it, it stays until the last of them is gone.
 pub(crate) fn release(machine: &mut Machine<'_>, mut row: ArtifactRow) -> Result<(), Fault> {
     if !row.names.is_empty() || ArtifactUsers::exist(&machine.rows, row.artifact_id)? {
         row.released = true;
@@ -130,6 +141,7 @@ pub(crate) fn remove(machine: &mut Machine<'_>, command: &RemoveArtifact) -> Han
             }
             check_not_needed(find_user(&machine.rows, id)?, text)?;
             check_unused(machine, &row)?;
+            check_no_recipe_needs(machine, id)?;
             start_deleting(machine, row)?;
             (id, names.len().max(1))
         }

@@ -2,6 +2,7 @@
 
 pub(crate) mod artifact_deletion;
 pub(crate) mod artifact_use;
+pub(crate) mod derived_artifacts;
 pub(crate) mod disk_quota;
 pub(crate) mod inline_artifacts;
 pub(crate) mod name_versions;

@@ -1,5 +1,5 @@
-//! RecodeArtifact: a committed artifact has new files, for example because the number of replicas
-//! changed.
+//! RecodeArtifact: a committed artifact has new files, because the number of replicas changed, or
+//! because a derived artifact becomes a checkpoint.
 //!
 //! Each generation of an artifact's files has its own names, and its files are written before this
 //! command. So reads of the old files continue until those are deleted, and a refused command
@@ -8,6 +8,7 @@
 use raftgrid_proto::erasure_code::CODE_PLAIN_COPIES;
 use raftgrid_proto::v1::{ArtifactState, MemberRow, RecodeArtifact};
 
+use super::derived_artifacts;
 use super::uploads::{count_receipts, set_holders};
 use crate::coding::{self, Code};
 use crate::commands::lookup;
@@ -32,7 +33,9 @@ pub(crate) fn recode(machine: &mut Machine<'_>, command: &RecodeArtifact) -> Han
         return Err(precondition(format!("artifact {id} is at generation {newest}, so {asked} is too old")));
     }
     let members = read::members_with_removed(&machine.rows)?;
-    let copies = copies_needed(&members, row.code_id, row.receipts.len());
+    let recipe = row.recipe.take();
+    // A derived artifact is as durable as its inputs.
+    let copies = copies_needed(&members, row.code_id, if recipe.is_some() { usize::MAX } else { row.receipts.len() });
     row.code_id = command.code_id;
     row.generation = command.generation;
     let needed = if command.code_id == CODE_PLAIN_COPIES {
@@ -51,6 +54,7 @@ pub(crate) fn recode(machine: &mut Machine<'_>, command: &RecodeArtifact) -> Han
     }
     set_holders(&mut row, holders);
     ArtifactTable::put(machine, &row)?;
+    derived_artifacts::free_inputs(machine, id, &recipe.unwrap_or_default())?;
     Ok(machine.ok())
 }
 

@@ -9,10 +9,11 @@ use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, ID_BYTES_MAX};
 use raftgrid_proto::v1::{
     AddReceipts, ArtifactRow, ArtifactState, BeginArtifact, CommandReply, CommitArtifact, MemberRow, Outcome, Receipt,
+    Recipe,
 };
 
 use super::artifact_deletion::{CHECKPOINT_KIND, OUTPUT_KIND};
-use super::{artifact_deletion, name_versions, names};
+use super::{artifact_deletion, derived_artifacts, name_versions, names};
 use crate::coding::{self, Code};
 use crate::commands::access::groups;
 use crate::commands::lookup;
@@ -32,7 +33,11 @@ pub(crate) fn begin(machine: &mut Machine<'_>, command: &BeginArtifact) -> Handl
     check_bytes("kind", command.kind.len(), ID_BYTES_MAX)?;
     check_digest("digest", &command.digest)?;
     let coded = command.code_id != CODE_PLAIN_COPIES;
-    check_placement(&command.placement)?;
+    if !command.derived {
+        check_placement(&command.placement)?;
+    } else if coded || !command.placement.is_empty() || !command.name.is_empty() || command.job_id.is_empty() {
+        return Err(invalid("derived", "needs a job, and no name, code or placement"));
+    }
     if coded {
         coding::check(command.code_id, command.placement.len())?;
     }
@@ -63,6 +68,7 @@ pub(crate) fn begin(machine: &mut Machine<'_>, command: &BeginArtifact) -> Handl
         principal,
         versioned: command.versioned,
         keep: command.keep,
+        recipe: command.derived.then(Recipe::default).into(),
         ..ArtifactRow::default()
     };
     check_space(machine, &row, command.principal_bytes_max)?;
@@ -175,6 +181,7 @@ pub(crate) fn commit_by_receipts(
     receipts: &[Receipt],
 ) -> Result<ArtifactRow, Fault> {
     let id = row.artifact_id;
+    derived_artifacts::check_not_derived(&row)?;
     match row.state {
         ArtifactState::ARTIFACT_COMMITTED => return Ok(row),
         ArtifactState::ARTIFACT_DELETING => return Err(precondition(format!("artifact {id} is being deleted"))),
@@ -253,6 +260,7 @@ pub(crate) fn add_receipts(machine: &mut Machine<'_>, command: &AddReceipts) -> 
     if row.state != ArtifactState::ARTIFACT_COMMITTED {
         return Err(precondition(format!("artifact {} is not committed", row.artifact_id)));
     }
+    derived_artifacts::check_not_derived(&row)?;
     if let Some(code) = Code::from_id(row.code_id) {
         return add_fragments(machine, row, code, command.get_receipts());
     }

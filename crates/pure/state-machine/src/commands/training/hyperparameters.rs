@@ -4,7 +4,6 @@
 //! the step. So a job that is accepted here never fails a round. A test of `replica` compares the
 //! two.
 
-use raftgrid_proto::limits::{UPDATE_BITS_MAX, UPDATE_BITS_MIN};
 use raftgrid_proto::v1::{Combine, LearningRateSchedule, Optimizer};
 
 use crate::error::Fault;
@@ -75,8 +74,7 @@ pub(crate) fn check_optimizer(field: &str, optimizer: &Optimizer) -> Result<(), 
         check(field, name, value, (value as f32).is_finite(), "finite in f32 as well")?;
     }
     let bits = optimizer.update_bits;
-    let allowed = bits == 0 || (UPDATE_BITS_MIN..=UPDATE_BITS_MAX).contains(&bits);
-    check(field, "update_bits", f64::from(bits), allowed, "0, or 4 to 8")?;
+    check(field, "update_bits", f64::from(bits), matches!(bits, 0 | 4 | 8), "0, 4 or 8")?;
     match optimizer.schedule.as_ref() {
         Some(_) if optimizer.algorithm == "fedavg" => {
             Err(invalid(&format!("{field}.schedule"), "not for fedavg: its learning rate is 1"))

@@ -7,7 +7,8 @@
 use protobuf::Message;
 use raftgrid_proto::limits::{METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX};
 use raftgrid_proto::v1::{
-    ArtifactRow, CommandReply, CommitModel, ContributionRow, JobPhase, JobRow, Outcome, Receipt, RoundPhase, RoundRow,
+    ArtifactRow, CommandReply, CommitModel, ContributionRow, JobPhase, JobRow, Outcome, Receipt, Recipe, RoundPhase,
+    RoundRow,
 };
 
 use super::hyperparameters::{check_combine, check_optimizer};
@@ -15,7 +16,8 @@ use super::rounds::{record_fingerprint, train_job};
 use super::trainers::trainer_of;
 use super::{curves, round_retention, rounds};
 use crate::commands::access::group_quotas;
-use crate::commands::artifacts::{inline_artifacts, uploads};
+use crate::commands::artifacts::artifact_deletion::UPDATE_KIND;
+use crate::commands::artifacts::{derived_artifacts, inline_artifacts, uploads};
 use crate::commands::jobs::job_end;
 use crate::commands::jobs::job_phase::{phase_name, require_running};
 use crate::commands::lookup;
@@ -60,13 +62,15 @@ fn compare(machine: &Machine<'_>, command: &CommitModel, job_row: &JobRow) -> Ha
     Ok(CommandReply { id: job.model_artifact.clone(), ..machine.existing(job.revision) })
 }
 
-/// Commits an artifact after a check that it was begun for these bytes.
+/// Commits a model or state after a check that it was begun for these bytes. A derived one needs
+/// a `recipe`, and any other one receipts.
 fn commit_artifact(
     machine: &mut Machine<'_>,
     command: &CommitModel,
     artifact_id: u64,
     digest: &[u8],
     receipts: &[Receipt],
+    recipe: Option<&Recipe>,
 ) -> Result<ArtifactRow, Fault> {
     let row = lookup::artifact(machine, artifact_id)?;
     if row.digest != digest {
@@ -75,7 +79,39 @@ fn commit_artifact(
     if !row.job_id.is_empty() && row.job_id != command.job_id {
         return Err(precondition(format!("artifact {artifact_id} belongs to job {}", row.job_id)));
     }
-    uploads::commit_by_receipts(machine, row, receipts)
+    match recipe.filter(|_| row.has_recipe()) {
+        Some(recipe) => derived_artifacts::commit(machine, row, recipe),
+        None => uploads::commit_by_receipts(machine, row, receipts),
+    }
+}
+
+/// Commits the update of the round, if it has one. Returns how it makes the next model and state.
+fn commit_update(
+    machine: &mut Machine<'_>,
+    command: &CommitModel,
+    job_row: &JobRow,
+    round: &RoundRow,
+) -> Result<Option<Recipe>, Fault> {
+    if command.update_artifact == 0 {
+        return Ok(None);
+    }
+    let update = lookup::artifact(machine, command.update_artifact)?;
+    if update.kind != UPDATE_KIND || update.job_sequence != job_row.sequence {
+        return Err(precondition(format!(
+            "artifact {} is not an update of job {}",
+            update.artifact_id, command.job_id
+        )));
+    }
+    Ok(Some(Recipe {
+        model: round.model_artifact,
+        state: round.optimizer_state_artifact,
+        update: uploads::commit_by_receipts(machine, update, &command.update_receipts)?.artifact_id,
+        optimizer: job_row.get_job().optimizer.clone(),
+        round: round.round,
+        next_model: command.model_artifact,
+        next_state: command.optimizer_state_artifact,
+        ..Recipe::default()
+    }))
 }
 
 fn commit_first(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: JobRow) -> Handled {
@@ -95,7 +131,7 @@ fn commit_first(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: J
     check_combine("combine", command.get_combine())?;
     set_combine(&mut job_row, command)?;
     let receipts = command.get_model_receipts();
-    let model = commit_artifact(machine, command, command.model_artifact, &command.model_digest, receipts)?;
+    let model = commit_artifact(machine, command, command.model_artifact, &command.model_digest, receipts, None)?;
     record_fingerprint(&mut job_row, &command.platform_fingerprint, &format!("model 0 of {}", command.task_id));
     job_row.mut_job().optimizer = command.optimizer.clone();
     job_row.init_task = command.task_id.clone();
@@ -132,10 +168,16 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
     if command.model_inline.is_empty() && command.optimizer_state_artifact == command.model_artifact {
         return Err(invalid("optimizer_state_artifact", "must not be the artifact of the model"));
     }
+    let recipe = commit_update(machine, command, &job_row, &round)?;
     let model = match command.get_model_inline() {
-        [] => {
-            commit_artifact(machine, command, command.model_artifact, &command.model_digest, &command.model_receipts)?
-        }
+        [] => commit_artifact(
+            machine,
+            command,
+            command.model_artifact,
+            &command.model_digest,
+            &command.model_receipts,
+            recipe.as_ref(),
+        )?,
         bytes => inline_artifacts::commit(machine, &job_row, "model", bytes, &command.model_digest)?,
     };
     let state = match command.get_optimizer_state_inline() {
@@ -145,6 +187,7 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
             command.optimizer_state_artifact,
             &command.optimizer_state_digest,
             &command.optimizer_state_receipts,
+            recipe.as_ref(),
         )?,
         bytes => inline_artifacts::commit(machine, &job_row, "state", bytes, &command.optimizer_state_digest)?,
     };
@@ -153,6 +196,7 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
     round.inputs_hash = command.inputs_hash.clone();
     round.chain_hash = chain_hash(&job.ledger_hash, &command.inputs_hash, &command.model_digest).to_vec();
     round.model_digest = command.model_digest.clone();
+    round.update_artifact = command.update_artifact;
     round.metrics_json = command.metrics_json.clone();
     round.committed_at_ms = machine.now_ms();
     round.committed_position = machine.position.get();

@@ -73,8 +73,8 @@ fn models_kept(model_bytes: u64, rounds_kept: u64) -> u64 {
     by_size.max(MODELS_KEPT_MIN).max(rounds_kept + 1)
 }
 
-/// Deletes the gradients of the oldest round that is kept, and the optimizer state that is needed
-/// only to compute that round again.
+/// Deletes the gradients of the oldest round that is kept, its update, and the optimizer state that
+/// is needed only to compute that round again. The last two stay while a recipe needs them.
 fn release_round(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<(), Fault> {
     let round = job_row.retained_from_round;
     for contribution in read::contributions(&machine.rows, job_row.sequence, round)? {
@@ -89,6 +89,7 @@ fn release_round(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<(), 
     }
     if let Some(row) = read::round(&machine.rows, job_row.sequence, round)? {
         delete_artifact(machine, job_row, row.optimizer_state_artifact)?;
+        delete_artifact(machine, job_row, row.update_artifact)?;
     }
     job_row.retained_from_round += 1;
     Ok(())

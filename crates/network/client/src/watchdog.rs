@@ -1,0 +1,50 @@
+//! Tells a slow transfer from a replica that hangs, whatever the speed of the link.
+//!
+//! Pings can't do that, because they wait behind the data. So when a step of the transfer takes
+//! unusually long, the watchdog calls the replica over the connection for small calls.
+
+use std::time::{Duration, Instant};
+
+use raftgrid_proto::v1::WhoamiRequest;
+use raftgrid_rpc::methods::WHOAMI;
+use raftgrid_rpc::wait::within;
+
+use crate::call::Client;
+use crate::error::ClientError;
+use crate::limits::{ATTEMPT_TIMEOUT, SUSPECT_AFTER};
+
+/// Watches one stream.
+pub(crate) struct Watchdog<'a> {
+    client: &'a Client,
+    endpoint: &'a str,
+    /// Of the steps so far.
+    longest: Duration,
+}
+
+impl<'a> Watchdog<'a> {
+    pub(crate) fn new(client: &'a Client, endpoint: &'a str) -> Self {
+        Self { client, endpoint, longest: Duration::ZERO }
+    }
+
+    /// Waits for a step. Fails with `Unavailable` after `timeout`, or if the replica doesn't answer.
+    pub(crate) fn wait<F: Future + Unpin>(&mut self, timeout: Duration, mut step: F) -> Result<F::Output, ClientError> {
+        let started = Instant::now();
+        let mut is_silent = false;
+        loop {
+            let left = if is_silent { Duration::ZERO } else { timeout.saturating_sub(started.elapsed()) };
+            if let Some(output) = within(SUSPECT_AFTER.max(2 * self.longest).min(left), &mut step) {
+                self.longest = self.longest.max(started.elapsed());
+                return Ok(output);
+            }
+            if left.is_zero() {
+                // After an outage, TCP may wait long before it sends again on the old connection.
+                self.client.forget_bulk_stub(self.endpoint);
+                let cause = format!("no progress for {} s", started.elapsed().as_secs());
+                return Err(ClientError::unavailable(self.endpoint, cause));
+            }
+            // Any answer will do, also a refusal.
+            let answer = self.client.call_on(self.endpoint, &WHOAMI, &WhoamiRequest::new(), ATTEMPT_TIMEOUT);
+            is_silent = matches!(answer, Err(ClientError::Unavailable { .. } | ClientError::Deadline(_)));
+        }
+    }
+}

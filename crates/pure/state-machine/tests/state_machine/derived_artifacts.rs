@@ -1,0 +1,116 @@
+//! Models and states that have a recipe instead of files. After each command, `World` checks that the
+//! inputs of all recipes exist.
+
+use crate::common::*;
+use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
+use raftgrid_state_machine::views;
+
+const JOB: &str = "digits";
+
+fn begin_derived(world: &mut World, kind: &str, text: &str) -> u64 {
+    let Kind::begin_artifact(begin) = begin(JOB, kind, "", text) else { unreachable!("it begins an artifact") };
+    world.ok(Kind::begin_artifact(BeginArtifact { derived: true, placement: Vec::new(), ..begin })).number
+}
+
+/// Seals a round, and returns the command that commits its update.
+fn sealed(world: &mut World, round: u64, epoch: u64) -> CommitModel {
+    for shard in 0..2 {
+        assert_eq!(world.gradient(JOB, round, shard, 0, epoch, &format!("g{round}.{shard}")).outcome, Outcome::OK);
+    }
+    let [update, model, state] = ["u", "m", "s"].map(|letter| format!("{letter}{}", round + 1));
+    CommitModel {
+        job_id: JOB.into(),
+        version: round + 1,
+        update_artifact: world.begin(JOB, "update", &update),
+        update_receipts: receipts(&update),
+        model_artifact: begin_derived(world, "model", &model),
+        model_digest: sha(&model),
+        optimizer_state_artifact: begin_derived(world, "state", &state),
+        optimizer_state_digest: sha(&state),
+        inputs_hash: world.inputs_hash(JOB, round),
+        ..CommitModel::default()
+    }
+}
+
+/// Commits rounds of a job that keeps only two. Returns the trainers' epochs and the commits.
+fn train(world: &mut World, rounds: u64) -> (Vec<u64>, Vec<CommitModel>) {
+    let epochs = world.training(JOB, |train| (train.rounds, train.retain_rounds) = (100, 2));
+    let commit = |round| {
+        let commit = sealed(world, round, epochs[0]);
+        world.ok(Kind::commit_model(commit.clone()));
+        commit
+    };
+    let commits = (0..rounds).map(commit).collect();
+    (epochs, commits)
+}
+
+fn is_kept(world: &World, artifact_id: u64) -> bool {
+    views::find_artifact(&world.rows, &artifact_id.to_string()).expect("memory").is_some()
+}
+
+fn store(artifact_id: u64, receipts: &[Receipt]) -> Kind {
+    Kind::recode_artifact(RecodeArtifact {
+        artifact_id,
+        generation: 64,
+        receipts: receipts.into(),
+        ..Default::default()
+    })
+}
+
+#[test]
+fn old_updates_stay_until_a_checkpoint_replaces_them() {
+    let mut world = World::with_nodes();
+    let (_, commits) = train(&mut world, 6);
+    assert!(commits.iter().all(|commit| is_kept(&world, commit.update_artifact)));
+    // Small models are kept for long, and each needs its own update.
+    for (version, commit) in (1..).zip(&commits[..3]) {
+        world.ok(store(commit.optimizer_state_artifact, &receipts(&format!("s{version}"))));
+        assert!(is_kept(&world, commit.update_artifact), "the model needs it");
+        world.ok(store(commit.model_artifact, &receipts(&format!("m{version}"))));
+        assert!(!is_kept(&world, commit.update_artifact));
+    }
+    let states: Vec<bool> = commits.iter().map(|commit| is_kept(&world, commit.optimizer_state_artifact)).collect();
+    assert_eq!(states, [false, false, true, true, true, true]);
+}
+
+#[test]
+fn a_named_model_keeps_its_chain_after_its_job_and_frees_it_with_its_name() {
+    let mut world = World::with_nodes();
+    let (epochs, commits) = train(&mut world, 4);
+    let from = format!("{JOB}/model@2");
+    world.ok(Kind::name_artifact(NameArtifact { from, name: "best".into(), ..NameArtifact::default() }));
+    world.ok(Kind::cancel_job(CancelJob { job_id: JOB.into(), ..CancelJob::default() }));
+    for (at, epoch) in (0..).zip(epochs) {
+        world.run(report(&trainer(JOB, at), epoch, TaskStatus::FAILED, |_| ()));
+    }
+    let refused = world.must(delete_artifact(commits[0].update_artifact, false), Outcome::PRECONDITION);
+    assert!(refused.message.contains("is computed from"), "{}", refused.message);
+    world.ok(Kind::remove_job(RemoveJob { job_id: JOB.into(), ..RemoveJob::default() }));
+    let updates = |world: &World| commits.iter().map(|it| is_kept(world, it.update_artifact)).collect::<Vec<_>>();
+    assert_eq!(updates(&world), [true, true, false, false]);
+    world.ok(Kind::remove_artifact(RemoveArtifact { artifact: "best".into(), ..RemoveArtifact::default() }));
+    views::artifact_rows(&world.rows, |row| {
+        assert_eq!(row.state, ArtifactState::ARTIFACT_DELETING, "{row:?}");
+        true
+    })
+    .expect("memory");
+}
+
+#[test]
+fn a_derived_model_is_committed_only_with_a_durable_update() {
+    let mut world = World::with_nodes();
+    let (epochs, _) = train(&mut world, 0);
+    let commit = sealed(&mut world, 0, epochs[0]);
+    let other = world.begin(JOB, "gradient", "u1");
+    let one_receipt = vec![receipts("u1")[0].clone()].into();
+    for wrong in [
+        Kind::commit_model(CommitModel { update_artifact: 0, ..commit.clone() }),
+        Kind::commit_model(CommitModel { update_artifact: other, ..commit.clone() }),
+        Kind::commit_model(CommitModel { update_receipts: one_receipt, ..commit.clone() }),
+        commit_artifact(commit.model_artifact, "m1"),
+    ] {
+        world.must(wrong, Outcome::PRECONDITION);
+    }
+    world.ok(Kind::commit_model(commit.clone()));
+    world.must(store(commit.model_artifact, &[]), Outcome::PRECONDITION);
+}
