@@ -1,0 +1,192 @@
+"""Measures the held-out loss of DiLoCo with few bits, beside float32 and a single process.
+
+Each run trains a byte-level transformer from scratch, with AdamW and one thread. The jobs run
+without a cluster, which gives the same bits. The single process makes as many steps as a shard,
+with the batches of all shards at once. So all variants train on the same number of tokens.
+"""
+
+import argparse
+import contextlib
+import io
+import math
+import multiprocessing
+import os
+import statistics
+import sys
+import time
+from concurrent.futures import ProcessPoolExecutor
+from pathlib import Path
+from pydoc_data.topics import topics
+
+import numpy as np
+import torch
+from torch import nn
+from torch.nn import functional
+
+import raftgrid
+
+CONTEXT, WIDTH, HEADS, LAYERS = 64, 240, 5, 3
+HELD_OUT_ROWS_MAX = 384
+TEXT_ROWS_MIN = 16
+WARMUP_FRACTION = 0.1
+SINGLE = "single"
+JOBS = {
+    "float32": (0, False),
+    "i4": (4, False),
+    "i4-feedback": (4, True),
+    "i8": (8, False),
+    "i8-feedback": (8, True),
+}
+"""The bits in both directions, and whether the shards use error feedback."""
+
+
+class Layer(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.norm = nn.LayerNorm(WIDTH)
+        self.attention_in, self.attention_out = nn.Linear(WIDTH, 3 * WIDTH), nn.Linear(WIDTH, WIDTH)
+        self.mlp = nn.Sequential(
+            nn.LayerNorm(WIDTH), nn.Linear(WIDTH, 4 * WIDTH), nn.GELU(), nn.Linear(4 * WIDTH, WIDTH)
+        )
+
+    def forward(self, x):
+        query, key, value = self.attention_in(self.norm(x)).unflatten(2, (3, HEADS, -1)).permute(2, 0, 3, 1, 4)
+        attended = functional.scaled_dot_product_attention(query, key, value, is_causal=True)
+        x = x + self.attention_out(attended.transpose(1, 2).flatten(2))
+        return x + self.mlp(x)
+
+
+class Transformer(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.tokens, self.positions = nn.Embedding(256, WIDTH), nn.Embedding(CONTEXT, WIDTH)
+        self.layers = nn.Sequential(*(Layer() for _ in range(LAYERS)), nn.LayerNorm(WIDTH), nn.Linear(WIDTH, 256))
+        for parameter in self.parameters():
+            if parameter.ndim == 2:
+                nn.init.normal_(parameter, std=0.02)
+
+    def forward(self, rows):
+        """Returns the loss in nats per byte. `rows` is uint8[n, CONTEXT + 1]."""
+        text = torch.from_numpy(rows).long()
+        logits = self.layers(self.tokens(text[:, :-1]) + self.positions.weight)
+        return functional.cross_entropy(logits.flatten(0, 1), text[:, 1:].flatten())
+
+
+def load_text(path):
+    """Returns the rows for training and the held-out rows."""
+    if path is None:
+        # The topics repeat each other. Without this, held-out text would also be training text.
+        paragraphs = dict.fromkeys(part for topic in topics.values() for part in topic.split("\n\n"))
+        text = "\n\n".join(paragraphs).encode()
+    else:
+        text = path.read_bytes()
+    count = len(text) // (CONTEXT + 1)
+    if count < TEXT_ROWS_MIN:
+        sys.exit(f"{path} has {len(text)} bytes: --text needs at least {TEXT_ROWS_MIN * (CONTEXT + 1)}")
+    rows = np.frombuffer(text, np.uint8, count * (CONTEXT + 1)).reshape(count, -1)
+    rows = rows[np.random.default_rng(0).permutation(count)]
+    held_out = min(HELD_OUT_ROWS_MAX, count // 10)
+    return rows[held_out:], rows[:held_out]
+
+
+def inner_optimizer(model):
+    return torch.optim.AdamW(model.parameters(), betas=(0.9, 0.95), fused=True)
+
+
+def train_step(args, model, optimizer, number, rows):
+    """Makes the step `number` of a shard. The learning rate warms up, and then follows a cosine."""
+    steps = args.rounds * args.inner_steps
+    warmup = min(1.0, (number + 1) / (WARMUP_FRACTION * steps))
+    optimizer.param_groups[0]["lr"] = args.inner_lr * warmup * (1 + math.cos(math.pi * number / steps)) / 2
+    optimizer.zero_grad()
+    model(rows).backward()
+    nn.utils.clip_grad_norm_(model.parameters(), 1.0)
+    optimizer.step()
+
+
+def train_single(args, model, rows, seed):
+    optimizer, random = inner_optimizer(model), np.random.default_rng(seed)
+    steps, batch = args.rounds * args.inner_steps, args.shards * args.batch
+    epochs = [random.permutation(len(rows)) for _ in range(math.ceil(steps * batch / len(rows)))]
+    for number, chosen in enumerate(np.concatenate(epochs)[: steps * batch].reshape(steps, batch)):
+        train_step(args, model, optimizer, number, rows[chosen])
+
+
+def train_job(args, model, rows, seed, bits, error_feedback):
+    job = raftgrid.init(rounds=args.rounds, num_shards=args.shards, seed=seed)
+    job.init_model(model, outer_optimizer(args), update_bits=bits)
+    # This process computes all shards, so their optimizers need not go through `step.state`.
+    optimizers = [inner_optimizer(model) for _ in range(args.shards)]
+    for step in job.rounds():
+        step.load(model)
+        for number in range(step.round * args.inner_steps, (step.round + 1) * args.inner_steps):
+            train_step(args, model, optimizers[step.shard], number, rows[step.rows(len(rows), args.batch)])
+        step.push_delta(None, model, encoding=f"i{bits}" if bits else None, error_feedback=error_feedback)
+    job.load_final(model)
+
+
+def outer_optimizer(args):
+    return raftgrid.DiLoCo(args.outer_lr, args.outer_momentum) if args.outer_momentum else raftgrid.SGD(args.outer_lr)
+
+
+def run(args, variant, seed):
+    """Returns the held-out loss of one run."""
+    start_s = time.process_time()
+    torch.set_num_threads(1)
+    torch.manual_seed(seed)
+    model, (rows, held_out) = Transformer(), load_text(args.text)
+    if variant == SINGLE:
+        train_single(args, model, rows, seed)
+    else:
+        with contextlib.redirect_stdout(io.StringIO()):  # a job prints each round
+            train_job(args, model, rows, seed, *JOBS[variant])
+    with torch.no_grad():
+        parts = np.array_split(held_out, math.ceil(len(held_out) / 16))
+        loss = sum(model(part).item() * len(part) for part in parts) / len(held_out)
+    print(f"{variant}, seed {seed}: {loss:.4f} after {time.process_time() - start_s:.0f} s of one core", flush=True)
+    return loss
+
+
+def options():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
+    variants, outer = ["float32", "i4", "i4-feedback", SINGLE], raftgrid.DiLoCo()
+    parser.add_argument("--bin", help="ignored")
+    parser.add_argument("--text", type=Path, help="file with the text, instead of Python's help topics")
+    parser.add_argument("--variants", nargs="+", choices=[*JOBS, SINGLE], default=variants, help="rows of the table")
+    parser.add_argument("--seeds", nargs="+", type=int, default=[0, 1, 2], help="each variant runs with each")
+    parser.add_argument("--rounds", type=int, default=10, help="syncs of a job")
+    parser.add_argument("--inner-steps", type=int, default=20, help="steps of a shard in a round")
+    parser.add_argument("--shards", type=int, default=4, help="each has its own AdamW")
+    parser.add_argument("--batch", type=int, default=4, help=f"rows of {CONTEXT} tokens in a step of a shard")
+    parser.add_argument("--inner-lr", type=float, default=1e-3, help="highest learning rate of AdamW")
+    parser.add_argument("--outer-lr", type=float, default=outer.lr, help="learning rate of DiLoCo")
+    parser.add_argument("--outer-momentum", type=float, default=outer.momentum, help="0 means plain SGD")
+    parser.add_argument("--processes", type=int, default=os.cpu_count(), help="runs at the same time")
+    return parser.parse_args()
+
+
+def main():
+    args = options()
+    for name in ("RAFTGRID_TASK_API", "RAFTGRID_ROUNDS", "RAFTGRID_NUM_SHARDS", "RAFTGRID_SEED", "RAFTGRID_PRIVATE"):
+        os.environ.pop(name, None)  # it would override the flags
+    os.environ["OMP_NUM_THREADS"] = "1"
+    rows, held_out = load_text(args.text)
+    parameters = sum(parameter.numel() for parameter in Transformer().parameters())
+    trained = args.rounds * args.inner_steps * args.shards * args.batch
+    print(f"Python {sys.version.split()[0]}, torch {torch.__version__}, {parameters:,} parameters")
+    print(f"{trained * CONTEXT:,} tokens in {trained / len(rows):.2f} epochs, {len(held_out) * CONTEXT:,} held out")
+    print(
+        f"{args.shards} shards, {args.rounds} rounds of {args.inner_steps} steps, {outer_optimizer(args)}", flush=True
+    )
+    with ProcessPoolExecutor(args.processes, multiprocessing.get_context("spawn")) as pool:
+        runs = {variant: [pool.submit(run, args, variant, seed) for seed in args.seeds] for variant in args.variants}
+    losses = {variant: [future.result() for future in futures] for variant, futures in runs.items()}
+    print("\n| variant | held-out loss | ÷ float32 | loss of each seed |\n|---|---|---|---|")
+    for variant, found in losses.items():
+        mean = statistics.mean(found)
+        ratio = f"{mean / statistics.mean(losses['float32']):.4f}" if "float32" in losses else ""
+        print(f"| {variant} | {mean:.4f} | {ratio} | {', '.join(f'{loss:.4f}' for loss in found)} |")
+
+
+if __name__ == "__main__":
+    main()
