@@ -1,7 +1,8 @@
 """Measures the syncs of DiLoCo when each worker is behind a slow link. Needs root and iproute2.
 
 A sync lasts from the end of a worker's computing to its next start. The table shows the slowest
-worker. The first model travels before the links are limited, unless --cold is given.
+worker. The first model travels before the links are limited, unless --cold is given. The links of the
+replicas have no limit; sync.py limits them, too.
 """
 
 import argparse
@@ -12,13 +13,16 @@ import tempfile
 import time
 from pathlib import Path
 
-from slow_cluster import SlowCluster
+from network import Network
+from network_cluster import NetworkCluster
 
 ROOT = Path(__file__).resolve().parents[2]
 TRAINER = ROOT / "ml-code" / "examples" / "links" / "train.py"
 POLL_S = 0.05
 JOB_POLL_S = 10.0
 HALF_HOUR_S = 1800
+QUEUE_MS = 400
+"""Routers in homes have long queues."""
 
 
 def arguments():
@@ -37,7 +41,7 @@ def arguments():
     return parser.parse_args()
 
 
-def follow(cluster, path):
+def follow(network, cluster, path):
     """Yields the events of the trainers, each with the byte counters of its link."""
     checked_s = time.monotonic()
     with open(path, encoding="utf-8") as file:
@@ -45,7 +49,7 @@ def follow(cluster, path):
             line = file.readline()
             if line:
                 event = json.loads(line)
-                yield {**event, "bytes": cluster.link_bytes(event["node"])}
+                yield {**event, "bytes": network.link_bytes()[event["node"]]}
                 continue
             time.sleep(POLL_S)
             if time.monotonic() - checked_s > JOB_POLL_S:
@@ -62,13 +66,14 @@ def measure(args, folder, parameters, update_bits, compute_s):
     script = ["--parameters", parameters, "--update-bits", update_bits, "--compute", compute_s, "--events", path]
     job = ["--name", "links", "--shards", args.workers, "--trainers", args.workers, "--rounds", args.syncs + 1]
     print(f"{parameters:,} parameters, " + (f"int8 up, update_bits={update_bits}" if update_bits else "float32"))
-    with SlowCluster(args.bin, folder, args.workers, lossy=args.loss > 0) as cluster:
+    with Network(folder) as network:
+        cluster = NetworkCluster(network, args.bin, folder, args.workers, preset="wan", lossy=args.loss > 0)
         if args.cold:
-            cluster.throttle(args.rate)
+            network.limit(cluster.workers, args.rate, QUEUE_MS)
         submitted_s = time.time()
         cluster.gridctl("train", TRAINER, *job, "--verify", 0, "--", *script, *["--stateless"] * args.stateless)
         starts, ends, syncs = {}, {}, []
-        for event in follow(cluster, path):
+        for event in follow(network, cluster, path):
             round = event["round"]
             (starts if event["event"] == "start" else ends).setdefault(round, {}).setdefault(event["node"], event)
             if event["event"] != "start" or len(starts[round]) < args.workers:
@@ -76,8 +81,8 @@ def measure(args, folder, parameters, update_bits, compute_s):
             if round == 0:
                 how = "limited" if args.cold else "not limited"
                 print(f"  first model ({how}): {event['at'] - submitted_s:.1f} s", flush=True)
-                cluster.throttle(args.rate)
-                cluster.loss = args.loss
+                network.limit(cluster.workers, args.rate, QUEUE_MS)
+                network.loss = args.loss
                 continue
             pairs = [(end, starts[round][node]) for node, end in ends[round - 1].items()]
             syncs.append(max(start["at"] - end["at"] for end, start in pairs))
@@ -86,7 +91,7 @@ def measure(args, folder, parameters, update_bits, compute_s):
             if round == args.syncs:
                 break
         for worker in cluster.workers:
-            up, down = (now - then for now, then in zip(cluster.link_bytes(worker), starts[0][worker]["bytes"]))
+            up, down = (now - then for now, then in zip(network.link_bytes()[worker], starts[0][worker]["bytes"]))
             print(f"  {worker}, with its states: {up / 1e6:.1f} MB up, {down / 1e6:.1f} MB down")
     sync_s = statistics.mean(syncs)
     print(f"  computing: {compute_s / (compute_s + sync_s):.1%} with steps of {compute_s:g} s, which were measured;")

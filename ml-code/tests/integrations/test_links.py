@@ -87,18 +87,20 @@ def test_nothing_is_lost_on_links_that_drop_half_of_their_packets(local_sha256, 
     if os.geteuid() != 0 or not shutil.which("tc") or not os.path.exists("/dev/net/tun"):
         pytest.skip("slow links need root, iproute2 and /dev/net/tun")
     monkeypatch.syspath_prepend(ROOT / "benches" / "python")
-    from slow_cluster import SlowCluster
+    from network import Network
+    from network_cluster import NetworkCluster
 
     events = tmp_path / "events"
     # Leases of the preset `local` are shorter than the loss, so trainers may be replaced, too.
-    with SlowCluster(BIN, tmp_path / "cluster", SHARDS, preset="local", lossy=True) as grid:
+    with Network(tmp_path / "logs") as network:
+        grid = NetworkCluster(network, BIN, tmp_path / "cluster", SHARDS, preset="local", lossy=True)
         grid.gridctl("train", TRAINER, *JOB, "--", *SCRIPT, "--events", events)
-        grid.throttle("20mbit")
+        network.limit(grid.workers, "20mbit")
         wait_for_round(events, 2)
-        grid.loss = 0.5
+        network.loss = 0.5
         time.sleep(LOSS_S)
-        grid.loss = 0.0
+        network.loss = 0.0
         wait_for_round(events, ROUNDS - 1)
         grid.gridctl("job", "wait", "links")
-        assert grid.dropped > 0
+        assert network.dropped > 0
         check(grid.gridctl("job", "audit", "links"), local_sha256)
