@@ -1,0 +1,236 @@
+"""Measures the syncs of DiLoCo with gloo, torchft and raftgrid, in turns. Needs root and iproute2.
+
+Each trainer, replica and lighthouse has its own link, which is limited from the start. A sync lasts
+from the start of a round's last push to the end of the next round's last load. So it includes the
+outer optimizer. A round lasts from one last load to the next, so it also includes early pushes.
+"""
+
+import argparse
+import json
+import re
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from network import DEVICE, Network, ProcessFailed, bits_per_second
+from network_cluster import CLIENT, NetworkCluster
+
+ROOT = Path(__file__).resolve().parents[2]
+TRAINERS = Path(__file__).resolve().parent / "sync_trainers"
+LOGS = ROOT / "target" / "bench-sync"
+SYSTEMS = ("gloo", "torchft", "raftgrid")
+JOB = "sync"
+RENDEZVOUS_PORT = 29510
+POLL_S = 0.02
+LEGEND = """
+busiest link: bytes of a round in one direction.
+RSS: the peak of the largest process. Only the trainers of gloo and torchft import PyTorch.
+disk: all replicas after the last sync. SHA-256: the model after the last sync.
+*: one trainer computed several shards of this round, so its first push isn't in the sync."""
+
+
+@dataclass
+class Result:
+    syncs_s: list = field(default_factory=list)
+    cells: dict = field(default_factory=dict)
+    """Text for the table, by column."""
+
+
+def count(text):
+    """Parses 16000000, 16M or 1.2B."""
+    factor = {"K": 1e3, "M": 1e6, "B": 1e9}.get(text[-1:].upper())
+    return round(float(text[:-1]) * factor) if factor else int(text)
+
+
+def arguments():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
+    parser.add_argument("--bin", default=ROOT / "target" / "release", help="folder with the programs")
+    parser.add_argument("--parameters", type=count, default="16M", help="of the model")
+    parser.add_argument("--trainers", type=int, nargs="+", default=[4, 8], help="each has one shard")
+    parser.add_argument("--rate", default="100mbit", help="of each link in each direction, as for tc")
+    parser.add_argument("--syncs", type=int, default=3, help="syncs to measure")
+    parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=SYSTEMS, help="to measure")
+    parser.add_argument("--bits", type=int, nargs="+", choices=(32, 8, 4), default=[32], help="of raftgrid's values")
+    parser.add_argument("--stateless", action="store_true", help="no inner state; otherwise one like Adam's")
+    parser.add_argument("--preset", default="lan", help="of raftgrid's replicas and workers")
+    parser.add_argument("--timeout", type=float, default=3600.0, help="seconds for each row of the table")
+    return parser.parse_args()
+
+
+def megabytes(size_bytes):
+    return f"{size_bytes / 1e6:,.1f} MB"
+
+
+def peak_rss(pids):
+    """Returns the largest peak of the processes that still run."""
+    peaks_kib = [0]
+    for pid in pids:
+        try:
+            status = Path(f"/proc/{pid}/status").read_text(encoding="utf-8")
+        except OSError:
+            continue
+        peaks_kib += map(int, re.findall(r"^VmHWM:\s*(\d+)", status, re.M))
+    return f"{max(peaks_kib) / 1024:,.0f} MiB"
+
+
+class Run:
+    """One system with one number of trainers. The run ends with the load after its last sync."""
+
+    def __init__(self, args, network, folder, trainers):
+        self._args, self._network, self._folder, self._trainers = args, network, folder, trainers
+        self._rounds = args.syncs + 1
+        self._events_path = folder / "events"
+        self._events_path.touch()
+        self._events = {(kind, round): {} for kind in ("load", "push") for round in range(self._rounds)}
+        """The first event of each shard. A later one belongs to a step that was computed twice."""
+        self._flags = ["--parameters", args.parameters, "--events", self._events_path]
+        self._flags += ["--stateless"] * args.stateless
+
+    def gloo(self):
+        machines = self._add_machines([f"trainer-{shard}" for shard in range(self._trainers)])
+        self._start_peers("with_gloo.py", machines, rendezvous=machines[0])
+        return self._follow()
+
+    def torchft(self):
+        lighthouse, *machines = self._add_machines(["lighthouse", *(f"trainer-{n}" for n in range(self._trainers))])
+        program = Path(sys.executable).with_name("torchft_lighthouse")
+        flags = ("--min_replicas", self._trainers, "--bind", f"0.0.0.0:{RENDEZVOUS_PORT}")
+        self._network.start(lighthouse, [program, *flags])
+        self._start_peers("with_torchft.py", machines, rendezvous=lighthouse)
+        return self._follow()
+
+    def raftgrid(self, bits):
+        cluster = NetworkCluster(self._network, self._args.bin, self._folder, self._trainers, self._args.preset)
+        # After a fast round, the leader would take slow shards for overdue, and assign them twice.
+        self._network.limit(cluster.replicas + cluster.workers, self._args.rate)
+        job = ("--name", JOB, "--shards", self._trainers, "--trainers", self._trainers, "--rounds", self._rounds)
+        cluster.gridctl("train", TRAINERS / "with_raftgrid.py", *job, "--verify", 0, "--", *self._flags, "--bits", bits)
+        # This process fails if the job does.
+        self._network.start(CLIENT, cluster.gridctl_command("job", "wait", JOB), name="job")
+        result = self._follow()
+        result.cells["replica RSS"] = peak_rss(cluster.pids[replica] for replica in cluster.replicas)
+        result.cells["workerd RSS"] = peak_rss(cluster.pids[worker] for worker in cluster.workers)
+        result.cells["disk"] = megabytes(cluster.replica_disk_bytes())
+        described = cluster.gridctl("job", "describe", JOB)
+        # A second copy is stale if it arrives after the end of its round.
+        result.cells["gradients sent twice"] = str(described["duplicates"] + described["stale"])
+        result.cells["SHA-256"] = self._events["load", self._args.syncs][0]["sha256"]
+        return result
+
+    def _add_machines(self, machines):
+        for machine in machines:
+            self._network.add(machine)
+        self._network.limit(machines, self._args.rate)
+        return machines
+
+    def _start_peers(self, script, machines, rendezvous):
+        addresses = self._network.addresses
+        for shard, machine in enumerate(machines):
+            flags = f"--shard {shard} --shards {len(machines)} --rounds {self._rounds} --address {addresses[machine]}"
+            flags += f" --rendezvous {addresses[rendezvous]}:{RENDEZVOUS_PORT}"
+            command = [sys.executable, TRAINERS / script, *self._flags, *flags.split()]
+            # raftgrid's trainers have one thread, too.
+            self._network.start(machine, command, GLOO_SOCKET_IFNAME=DEVICE, OMP_NUM_THREADS="1")
+
+    def _follow(self):
+        """Waits for the syncs, and returns what all systems have in common."""
+        deadline_s = time.monotonic() + self._args.timeout
+        syncs_s, texts = [], []
+        with open(self._events_path, "rb") as file:
+            self._wait_for_loads(file, 0, deadline_s)
+            before = self._network.link_bytes()
+            for round in range(self._args.syncs):
+                self._wait_for_loads(file, round + 1, deadline_s)
+                syncs_s.append(self._last_s("load", round + 1) - self._last_s("push", round))
+                pushers = {event["pid"] for event in self._events["push", round].values()}
+                texts.append(f"{syncs_s[-1]:.2f}" + "*" * (len(pushers) < self._trainers))
+                print(f"  sync {round + 1}: {texts[-1]} s", file=sys.stderr)
+        size_bytes, machine, direction = max(
+            (now - then, machine, direction)
+            for machine, after in self._network.link_bytes().items()
+            for now, then, direction in zip(after, before[machine], ("out", "in"))
+        )
+        loads_s = [self._last_s("load", round) for round in range(self._rounds)]
+        cells = {
+            "each sync, s": ", ".join(texts),
+            "round, s": f"{statistics.median(end - start for start, end in zip(loads_s, loads_s[1:])):.2f}",
+            "busiest link": f"{megabytes(size_bytes / self._args.syncs)} ({machine} {direction})",
+            "trainer RSS": peak_rss(event["pid"] for event in self._events["load", self._args.syncs].values()),
+        }
+        return Result(syncs_s, cells)
+
+    def _wait_for_loads(self, file, round, deadline_s):
+        while len(self._events["load", round]) < self._trainers:
+            line = file.readline()
+            if line.endswith(b"\n"):
+                event = json.loads(line)
+                self._events[event["event"], event["round"]].setdefault(event["shard"], event)
+                continue
+            file.seek(-len(line), 1)
+            self._network.check_processes()
+            if time.monotonic() > deadline_s:
+                raise TimeoutError(f"round {round} didn't start within --timeout; see the logs in {LOGS}")
+            time.sleep(POLL_S)
+
+    def _last_s(self, kind, round):
+        return max(event["at_s"] for event in self._events[kind, round].values())
+
+
+def measure(args, system, trainers, bits):
+    """Returns None after a failure, so that the other rows are still measured."""
+    print(f"{system}, {trainers} trainers, {bits} bits", file=sys.stderr)
+    try:
+        with tempfile.TemporaryDirectory() as folder, Network(LOGS / f"{system}-{trainers}-{bits}") as network:
+            run = Run(args, network, Path(folder), trainers)
+            return run.raftgrid(bits) if system == "raftgrid" else getattr(run, system)()
+    except (ProcessFailed, TimeoutError, subprocess.CalledProcessError) as error:
+        print(f"  failed: {error}", file=sys.stderr)
+        return None
+
+
+def print_table(results):
+    medians_s = {key: statistics.median(result.syncs_s) for key, result in results.items() if result}
+    rows = []
+    for key, result in results.items():
+        system, trainers, bits = key
+        row = {"system": system, "trainers": str(trainers), "bits": str(bits), "median sync, s": "failed"}
+        if result:
+            row["median sync, s"] = f"{medians_s[key]:.2f}"
+            for peer in ("gloo", "torchft"):
+                if peer_s := medians_s.get((peer, trainers, 32)):
+                    row[f"÷ {peer}"] = f"{medians_s[key] / peer_s:.2f}"
+            row.update(result.cells)
+        rows.append(row)
+    columns = list(dict.fromkeys(column for row in rows for column in row))
+    lines = [columns, *([row.get(column, "") for column in columns] for row in rows)]
+    widths = [max(map(len, cells)) for cells in zip(*lines)]
+    lines.insert(1, ["-" * width for width in widths])
+    for line in lines:
+        print("| " + " | ".join(cell.ljust(width) for cell, width in zip(line, widths)) + " |")
+
+
+def main():
+    args = arguments()
+    transfer_s = 32 * args.parameters / bits_per_second(args.rate)
+    results = {
+        (system, trainers, bits): measure(args, system, trainers, bits)
+        for trainers in args.trainers
+        for system in args.systems
+        for bits in (args.bits if system == "raftgrid" else [32])
+    }
+    state = "no inner state" if args.stateless else "an inner state of Adam's size"
+    print(f"\n{args.parameters:,} parameters, {state}, links of {args.rate}")
+    for trainers in args.trainers:
+        print(f"an ideal ring of {trainers} trainers takes {2 * (trainers - 1) / trainers * transfer_s:.2f} s")
+    print()
+    print_table(results)
+    print(LEGEND)
+    sys.exit(0 if all(results.values()) else 1)
+
+
+if __name__ == "__main__":
+    main()
