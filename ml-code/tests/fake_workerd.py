@@ -48,6 +48,7 @@ class FakeWorkerd:
         self.location_of = lambda file: file.location
         self.streamed_bytes = 0
         self.offers_steps = False  # with each acknowledgement
+        self.is_init_task = False
         self.stop = False
         self.lock = threading.Lock()
         self.server = None
@@ -85,6 +86,7 @@ class FakeWorkerd:
             config_json='{"n": 3}',
             opens_files=self.says_it_opens_files,
             node_id="node-1",
+            init_task=self.is_init_task,
         )
 
     def SetResult(self, request, context):

@@ -1,5 +1,6 @@
-"""Sends the metrics of a train job to TensorBoard or MLflow.
+"""Writes the model of a train job to a folder, or its metrics to TensorBoard or MLflow.
 
+    python -m raftgrid.export JOB --model DIR
     python -m raftgrid.export JOB --tensorboard DIR
     python -m raftgrid.export JOB --mlflow URI --follow
 
@@ -16,10 +17,12 @@ import os
 import re
 import sys
 import time
+from pathlib import Path
 from typing import Any, Iterator, List, NamedTuple, Optional, Sequence
 
 import grpc
 
+from ._client import model_export
 from ._client.access_file import DEFAULT_ENDPOINT, find_access
 from ._client.control_plane import Client
 from ._common.services import Service
@@ -183,6 +186,7 @@ def main(argv: Optional[Sequence[str]] = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m raftgrid.export", description=__doc__.splitlines()[0])
     parser.add_argument("job", metavar="JOB", help="name of a train job")
     targets = parser.add_mutually_exclusive_group(required=True)
+    targets.add_argument("--model", metavar="DIR", help="write the newest model, or its adapter, into DIR")
     targets.add_argument("--tensorboard", metavar="DIR", help="write the run DIR/JOB")
     targets.add_argument("--mlflow", metavar="URI", help="tracking URI, for example http://localhost:5000")
     parser.add_argument(
@@ -201,6 +205,8 @@ def main(argv: Optional[Sequence[str]] = None) -> int:
         "--access", metavar="FILE", default="", help="access file (default: RAFTGRID_ACCESS, that of gridctl login)"
     )
     options = parser.parse_args(argv)
+    if options.model is not None and options.follow:
+        parser.error("--follow is only for metrics; to wait for the final model, run gridctl job wait first")
     try:
         access = find_access(options.access, options.endpoints, DEFAULT_ENDPOINT)
     except (ValueError, RaftgridError) as error:
@@ -208,6 +214,10 @@ def main(argv: Optional[Sequence[str]] = None) -> int:
     try:
         # Wrong endpoints fail here. Later, --follow waits for a cluster that is down.
         job = _get_job(Client(access), options.job)
+        if options.model is not None:
+            names = model_export.write(Client(access), job.job_id, Path(options.model))
+            print(f"wrote {', '.join(names)} of job {job.job_id} to {options.model}")
+            return 0
         if options.tensorboard is not None:
             target: Any = _TensorBoard(options.tensorboard, job)
         else:

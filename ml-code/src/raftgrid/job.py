@@ -175,6 +175,8 @@ class Job:
         schedule: Optional[Schedule] = None,
         combine: Optional[Combination] = None,
         update_bits: int = 0,
+        trained_later: Any = (),
+        store_frozen: Optional[bool] = None,
     ) -> PushResult:
         """Offers the first model. Call it in every process, before `rounds`.
 
@@ -183,14 +185,19 @@ class Job:
 
         Args:
             params: float32 or float64 arrays of any shape, at most 4 GiB, as a dict or a tree. Or a
-                `torch.nn.Module` with its frozen parameters and buffers. They must be the same in
-                every process, so make them from `job.seed`.
+                `torch.nn.Module` with its buffers. They must be the same in every process, so make
+                them from `job.seed`. Parameters with `requires_grad=False` are frozen: the model has
+                only their SHA-256, and they must not change.
             optimizer: makes the next model from the gradients of a round. The default is `SGD()`.
             schedule: changes the learning rate over the rounds. The default is a constant one.
             combine: combines the gradients of a round into one. The default is that of the job,
                 usually `Mean()`.
             update_bits: 4 or 8, for slow links. The combined gradient of each round is quantized to
                 this many bits per value, before the optimizer takes it. 0: it stays in float32.
+            trained_later: layers, parameters and buffers of the module that are frozen now, but that
+                the script unfreezes or changes later. They are in the model.
+            store_frozen: whether the cluster stores the frozen tensors once, for `raftgrid.export`.
+                The default is True, except for an adapter of PEFT.
 
         Returns:
             The outcome MISMATCH if this process made another model. Training continues with the
@@ -199,12 +206,13 @@ class Job:
         Raises:
             FrameError: a parameter is no array, or has another dtype.
             TypeError: the optimizer isn't one of `raftgrid.optimizer`.
-            ValueError: FedAvg has a schedule, or `update_bits` isn't 0, 4 or 8.
+            ValueError: FedAvg has a schedule, `update_bits` isn't 0, 4 or 8, or `trained_later` isn't
+                a part of the module.
             LeaseLost: the task has ended, or belongs to another attempt.
-            RaftgridError: the model is empty or not finite.
+            RaftgridError: the model is empty or not finite, or the job has other frozen tensors.
         """
         rule = RoundRule(optimizer or SGD(), schedule, None if combine is None else combine.rule(), update_bits)
-        result = self._trainer.init_model(params, rule)
+        result = self._trainer.init_model(params, rule, trained_later, store_frozen)
         if result.outcome is Outcome.MISMATCH:
             self.log("the first model differs from that of the job", reason=result.reason)
         return result

@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 import itertools
 import secrets
-from typing import Any, Iterator, Mapping, Optional, TypeVar, overload
+from typing import Any, Container, Iterator, Mapping, Optional, TypeVar, overload
 
 import numpy as np
 
@@ -133,12 +133,13 @@ class Step:
             params: has the names, shapes and dtypes of the first model.
                 * A dict of arrays: they are overwritten. An empty dict is filled.
                 * A `torch.nn.Module`: its parameters and buffers are overwritten, and the gradients
-                  cleared.
+                  cleared. Frozen tensors are only compared.
                 * A tree of arrays, as in JAX: it stays the same, and a new tree is returned.
                 * None: a new dict is returned.
 
         Raises:
             FrameError: names, shapes or dtypes differ. Then `params` is unchanged.
+            RaftgridError: the module has other frozen tensors than the job.
             TransferError: the download was corrupt several times.
             LeaseLost: the task has ended, or belongs to another attempt.
         """
@@ -183,17 +184,18 @@ class Step:
             ValueError: the weight is negative or not finite, the encoding is unknown, or
                 `error_feedback` has no encoding.
             LeaseLost: the task has ended, or belongs to another attempt.
-            RaftgridError: the step is rejected a second time, a private job gets a state, or the
-                script uses Opacus on a cluster and the job isn't private.
+            RaftgridError: the step is rejected a second time, a private job gets a state, a frozen
+                tensor was changed or unfrozen, or the script uses Opacus on a cluster and the job
+                isn't private.
         """
         options = PushOptions(encoding, error_feedback, state, defer_state)
         if float(weight) == 0.0:
             return self._assignment.push({}, 0.0, metrics, options)
         self._trainer.check_gradient_is_expected(self._info)
+        grads, updated = grads if isinstance(grads, torch_module.PartlyUpdated) else (grads, frozenset())
+        frozen = self._trainer.check_frozen(self._info, grads)
         if pytree.is_module(grads):
-            contribution = torch_module.gradients(grads, self._assignment.model())
-        elif isinstance(grads, torch_module.PartlyUpdated):
-            contribution = torch_module.gradients(grads.module, self._assignment.model(), grads.updated)
+            contribution = torch_module.gradients(grads, self._assignment.model(), frozen, updated)
         elif pytree.is_single(grads):
             raise FrameError("step.push got one value: pass a dict of gradients or the module, not the loss")
         else:
@@ -233,8 +235,10 @@ class Step:
         if float(weight) == 0.0:
             return self._assignment.push({}, 0.0, metrics, options)
         model = self._assignment.model()
-        start = model if before is None else {**model, **_values_of(before, model)}
-        end = _values_of(after, model)
+        frozen = self._trainer.check_frozen(self._info, after)
+        given = {} if before is None else _values_of(before, model, frozen)
+        start = {**model, **{name: array for name, array in given.items() if name not in frozen}}
+        end = _values_of(after, model, frozen)
         if pytree.is_module(after):
             untrained = torch_module.untrained(after)
         else:
@@ -265,6 +269,6 @@ class Step:
         return str(self._info)
 
 
-def _values_of(params: Any, model: Params) -> Params:
+def _values_of(params: Any, model: Params, frozen: Container[str]) -> Params:
     """Returns parameters in any form as a new dict, with the buffers that the model has."""
-    return torch_module.values(params, model) if pytree.is_module(params) else dict(pytree.values(params))
+    return torch_module.values(params, model, frozen) if pytree.is_module(params) else dict(pytree.values(params))

@@ -16,6 +16,7 @@ import subprocess
 import sys
 import time
 from pathlib import Path
+from pydoc_data.topics import topics
 
 import pytest
 
@@ -26,6 +27,9 @@ from pytorch_loops import ACCUMULATE, BATCH, EVERY, ROWS, Network, Points  # noq
 from torch.utils import data  # noqa: E402
 
 import raftgrid  # noqa: E402
+from raftgrid import export  # noqa: E402
+from raftgrid._client import artifacts  # noqa: E402
+from raftgrid._client.control_plane import Client  # noqa: E402
 from raftgrid._trainer.local_backend import LocalBackend  # noqa: E402
 from raftgrid.pytorch import Run  # noqa: E402
 
@@ -35,6 +39,29 @@ MATRIX = [(integration, mode) for integration in PACKAGES for mode in ("diloco",
 ON_CLUSTER = MATRIX if os.environ.get("PYTORCH_MATRIX") else MATRIX[:1]
 TASK_ENVIRONMENT = {"OMP_NUM_THREADS": "1", "MKL_NUM_THREADS": "1", "MKL_CBWR": "COMPATIBLE", "PYTHONHASHSEED": "0"}
 ROUNDS, SHARDS = 12, 4
+PRETRAINED, LORA_ROUNDS, LORA_SHARDS = "distilbert/distilgpt2", 3, 2
+GATED = """
+import os, runpy, time, raftgrid
+push = raftgrid.Step.push_delta
+def wait_and_push(step, *args, **options):
+    while step.round == 1 and not os.path.exists({gate!r}):
+        time.sleep(0.05)
+    return push(step, *args, **options)
+raftgrid.Step.push_delta = wait_and_push
+runpy.run_path({script!r}, run_name="__main__")
+"""
+"""Runs a script, which can't finish its second round before a file exists."""
+PARTLY_FROZEN = """
+import raftgrid, torch
+job, module = raftgrid.init(), torch.nn.Linear(2, 1)
+for parameter in module.parameters():
+    torch.nn.init.constant_(parameter, 3)
+module.weight.requires_grad_(False)
+job.init_model(module, raftgrid.SGD(0.1))
+for step in job.rounds():
+    step.load(module)(torch.ones(2)).backward()
+    step.push(module)
+"""
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
@@ -80,11 +107,11 @@ def wait_for(cluster, name, condition):
     return job
 
 
-def final_sha256(cluster, name):
+def final_sha256(cluster, name, gradients=ROUNDS * SHARDS):
     waited = cluster.run("job", "wait", name, check=False)
     assert waited.returncode == 0, waited.stderr + cluster.run("job", "logs", name).stdout
     audit = cluster.json("job", "audit", name)
-    assert (audit["accepted"], audit["lost"], audit["mismatches"]) == (ROUNDS * SHARDS, 0, 0)
+    assert (audit["accepted"], audit["lost"], audit["mismatches"]) == (gradients, 0, 0)
     return audit["model_sha256"]
 
 
@@ -147,6 +174,63 @@ def test_an_example_has_the_same_bits_alone_on_one_worker_and_on_four_that_fail(
 @pytest.mark.parametrize("integration", ["trainer", "lightning_module"])
 def test_the_example_of_a_framework_learns(integration):
     run_alone(integration, "diloco")
+
+
+def test_lora_on_a_pretrained_model_has_the_same_bits_after_kills_and_peft_loads_it(cluster, tmp_path):
+    peft, transformers = pytest.importorskip("peft"), pytest.importorskip("transformers")
+    try:
+        base = transformers.AutoModelForCausalLM.from_pretrained(PRETRAINED)
+        tokenizer = transformers.AutoTokenizer.from_pretrained(PRETRAINED)
+    except OSError as error:
+        pytest.skip(f"the hub can't be reached: {error}")
+    script = EXAMPLES / "finetune.py"
+    options = ["--lora", "4", "--length", "16", "--batch", "2", "--every", "2", "--held-out", "8"]
+    sizes = {"RAFTGRID_ROUNDS": str(LORA_ROUNDS), "RAFTGRID_NUM_SHARDS": str(LORA_SHARDS)}
+    environ = {**os.environ, **TASK_ENVIRONMENT, **sizes, "PYTHONPATH": str(Path(raftgrid.__file__).parents[1])}
+    alone = subprocess.run([sys.executable, "-B", script, *options], env=environ, capture_output=True, text=True)
+    assert alone.returncode == 0, alone.stderr
+    *_, model_line, result_line = alone.stdout.splitlines()
+    result = json.loads(result_line.removeprefix("result "))
+    assert result["loss_after"] < result["loss_before"] - 0.05
+
+    gated, gate = tmp_path / "script" / "gated.py", tmp_path / "gate"
+    gated.parent.mkdir()
+    gated.write_text(GATED.format(gate=str(gate), script=str(script)))
+    running = cluster(workers=2, slots=1)
+    sizes = ["--rounds", LORA_ROUNDS, "--shards", LORA_SHARDS, "--trainers", 2]
+    running.run("train", gated, "--name", "lora", *sizes, "--", *options)
+    wait_for(running, "lora", lambda job: job["rounds_committed"] >= 1)
+    kill_and_restart(running, "worker-1")
+    kill_and_restart(running, running.leader())
+    gate.touch()
+    assert final_sha256(running, "lora", LORA_ROUNDS * LORA_SHARDS) == model_line.removeprefix("model sha256=")
+
+    running.run("artifact", "get", "lora/model@latest", tmp_path / "model")
+    assert (tmp_path / "model").stat().st_size < 400_000, "the base has 328 MB"
+    assert export.main(["lora", "--model", "adapter", "--endpoints", running.endpoints()]) == 0
+    tokens = tokenizer(" ".join(topics["assignment"].split())[:500], return_tensors="pt")["input_ids"].view(1, -1)
+    with torch.no_grad():
+        before = base(tokens, labels=tokens).loss
+        assert peft.PeftModel.from_pretrained(base, "adapter")(tokens, labels=tokens).loss < before
+
+
+def test_a_cluster_stores_frozen_tensors_for_the_export_and_deletes_them_with_the_job(cluster, tmp_path):
+    script = tmp_path / "script" / "train.py"
+    script.parent.mkdir()
+    script.write_text(PARTLY_FROZEN)
+    running = cluster(workers=1, slots=1)
+    running.run("train", script, "--name", "head", "--rounds", 2, "--shards", 1, "--trainers", 1)
+    final_sha256(running, "head", 2)
+    assert export.main(["head", "--model", "whole", "--endpoints", running.endpoints()]) == 0
+    found = pytest.importorskip("safetensors.torch").load_file("whole/model.safetensors")
+    assert found["weight"].eq(3).all() and found["bias"].item() == pytest.approx(2.8)
+    client = Client(running.endpoints().split(","))
+    assert len(artifacts.names(client, "head/trainer-0/frozen/")) == 1
+    # A job can't be removed before its trainer has ended.
+    while (removed := running.run("job", "rm", "head", check=False)).returncode:
+        assert "still stopping" in removed.stderr
+        time.sleep(0.05)
+    assert not artifacts.names(client, "head/trainer-0/frozen/")
 
 
 class Shift(LocalBackend):
@@ -442,7 +526,7 @@ def test_each_shard_freezes_and_unfreezes_layers_at_the_same_update(block, shift
     for steps in shifts:
         loop = Loop()
         weight, norm = loop.network.layers[0].weight.requires_grad_(False), loop.network.layers[1]
-        with block(loop.network, loop.optimizer, job=raftgrid.Job(Shift(backend, steps))) as run:
+        with block(loop.network, loop.optimizer, trained_later=weight, job=raftgrid.Job(Shift(backend, steps))) as run:
             for batch in loop.loader:
                 assert (weight.requires_grad, norm.training) == (run.global_step > 1, run.global_step <= 1)
                 loop.train([batch])

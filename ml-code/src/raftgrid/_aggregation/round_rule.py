@@ -108,7 +108,7 @@ def next_model(
         wrong = tensor_file.not_finite(frame)
         if wrong is not None:
             raise _diverged(what, wrong)
-    return tensor_file.to_bytes(params_next), tensor_file.to_bytes(state_next)
+    return tensor_file.to_bytes(params_next, tensor_file.description(model)), tensor_file.to_bytes(state_next)
 
 
 def _diverged(what: str, why: str) -> RaftgridError:

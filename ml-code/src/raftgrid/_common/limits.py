@@ -65,6 +65,10 @@ ONE_CHUNK_BYTES_MAX = 64 << 10
 """Size of a gradient that is cheaper to send in one message than as a sealed file."""
 FRAME_HEADERS_KEPT = 8
 """Headers of models and gradients that a process remembers. They are the same in each round."""
+FROZEN_SAMPLES = 64
+"""About so many values of each frozen tensor are compared in each step."""
+FROZEN_COPY_BYTES_MAX = 64 << 20
+"""Bytes of a frozen tensor that are copied from a GPU at once."""
 ROWS_MAX = 1 << 62
 """Rows of an epoch."""
 HELD_STATES_BYTES_MAX = 4 << 30

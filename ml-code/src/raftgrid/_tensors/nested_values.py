@@ -22,7 +22,7 @@ from ..errors import FrameError
 from .tensor_file import Params
 
 FORMAT = "raftgrid.values"
-_DTYPES = {
+DTYPES = {
     "float64": "F64",
     "float32": "F32",
     "float16": "F16",
@@ -51,7 +51,7 @@ def pack(value: Any, metadata: Mapping[str, str]) -> bytes:
     header: Dict[str, Any] = {"__metadata__": {**metadata, "format": FORMAT, "value": text}}
     offset = 0
     for name, array in arrays.items():
-        kind = _DTYPES[array.dtype.newbyteorder("=").name]
+        kind = DTYPES[array.dtype.newbyteorder("=").name]
         header[name] = {"dtype": kind, "shape": list(array.shape), "data_offsets": [offset, offset + array.nbytes]}
         offset += array.nbytes
     head = json.dumps(header, separators=(",", ":")).encode()
@@ -129,7 +129,7 @@ def _add_array(array: np.ndarray, arrays: Params, path: Tuple[str, ...]) -> str:
         name = f"{base}#{len(arrays)}"
     if len(name.encode()) > TENSOR_NAME_BYTES_MAX:
         raise FrameError(f"tensor name {name[:60]!r}...: more than {TENSOR_NAME_BYTES_MAX} bytes")
-    if array.dtype.newbyteorder("=").name not in _DTYPES:
+    if array.dtype.newbyteorder("=").name not in DTYPES:
         raise FrameError(f"`{base}` has dtype {array.dtype}, which can't be stored")
     arrays[name] = array
     return name

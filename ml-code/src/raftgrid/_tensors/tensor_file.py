@@ -1,8 +1,9 @@
 """Frames: named arrays as a safetensors file.
 
 The files are canonical, so the same arrays give the same bytes on every machine: float64 tensors
-come before float32 ones, each sorted by name, in little-endian and row-major order, without
-metadata. The crate `aggregation` writes the same files, and `tests/golden` has examples for both.
+come before float32 ones, each sorted by name, in little-endian and row-major order. The only
+metadata is the description of a model with frozen tensors. The crate `aggregation` writes the same
+files, and `tests/golden` has examples for both.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ Params = Dict[str, np.ndarray]
 
 _NAMES = {np.dtype(np.float64): "F64", np.dtype(np.float32): "F32"}
 _DTYPES: Dict[str, np.dtype] = {"F64": np.dtype("<f8"), "F32": np.dtype("<f4")}
+_DESCRIPTION_KEY = "raftgrid"
 
 
 class _Tensor(NamedTuple):
@@ -64,12 +66,15 @@ class File:
         return self._total_bytes
 
     def __bytes__(self) -> bytes:
-        return b"".join(self.pieces)
+        return b"".join(self._views())
+
+    def _views(self) -> Iterator[memoryview]:
+        return iter(self.pieces)
 
     def sha256(self) -> bytes:
         """Returns the SHA-256 of the file."""
         found = hashlib.sha256()
-        for piece in self.pieces:
+        for piece in self._views():
             found.update(piece)
         return found.digest()
 
@@ -80,7 +85,7 @@ class File:
             return
         held: List[memoryview] = []
         length = 0
-        for piece in self.pieces:
+        for piece in self._views():
             at = 0
             while at < piece.nbytes:
                 part = piece[at : at + size - length]
@@ -93,14 +98,14 @@ class File:
             yield b"".join(held)
 
 
-def to_bytes(params: Mapping[str, np.ndarray]) -> bytes:
+def to_bytes(params: Mapping[str, np.ndarray], description: str = "") -> bytes:
     """Returns the canonical file of float32 and float64 arrays. Raises FrameError."""
-    return bytes(to_file(params))
+    return bytes(to_file(params, description))
 
 
-def to_file(params: Mapping[str, np.ndarray]) -> File:
+def to_file(params: Mapping[str, np.ndarray], description: str = "") -> File:
     """Like `to_bytes`, but copies only arrays that are not contiguous."""
-    head, tensors, arrays = _describe(params)
+    head, tensors, arrays = _describe(params, description)
     pieces: List[Buffer] = [head]
     for tensor in tensors:
         if tensor.size:
@@ -115,18 +120,20 @@ def canonical(params: Mapping[str, np.ndarray]) -> Params:
     return {each.name: np.asarray(arrays[each.name], each.dtype.newbyteorder("="), order="C") for each in tensors}
 
 
-def _describe(params: Mapping[str, np.ndarray]) -> Tuple[bytes, Tuple[_Tensor, ...], Params]:
+def _describe(params: Mapping[str, np.ndarray], description: str = "") -> Tuple[bytes, Tuple[_Tensor, ...], Params]:
     """Returns the result of `_write_header`, and the values as arrays."""
     arrays, forms = {}, []
     for name, value in params.items():
         arrays[name] = array = np.asarray(value)
         forms.append((name, array.dtype, array.shape))
-    head, tensors = _write_header(tuple(forms))
+    head, tensors = _write_header(tuple(forms), description)
     return head, tensors, arrays
 
 
 @lru_cache(maxsize=FRAME_HEADERS_KEPT)
-def _write_header(forms: Tuple[Tuple[str, np.dtype, Tuple[int, ...]], ...]) -> Tuple[bytes, Tuple[_Tensor, ...]]:
+def _write_header(
+    forms: Tuple[Tuple[str, np.dtype, Tuple[int, ...]], ...], description: str
+) -> Tuple[bytes, Tuple[_Tensor, ...]]:
     """Returns the bytes of a file before its first tensor, and the tensors in canonical order.
     Raises FrameError.
 
@@ -147,19 +154,41 @@ def _write_header(forms: Tuple[Tuple[str, np.dtype, Tuple[int, ...]], ...]) -> T
         tensors.append(_Tensor(name, _DTYPES[kind], shape, start, size))
     if end > TENSOR_BYTES_MAX:
         raise FrameError(f"{end} bytes of tensors, the limit is {TENSOR_BYTES_MAX}")
+    metadata = {"__metadata__": {_DESCRIPTION_KEY: description}} if description else {}
+    return header_bytes({**metadata, **header}), tuple(tensors)
+
+
+def header_bytes(header: Mapping[str, Any]) -> bytes:
+    """Returns the bytes of a safetensors file before its first tensor."""
     text = json.dumps(header, separators=(",", ":"), ensure_ascii=False).encode()
     text += b" " * (-len(text) % 8)
-    return len(text).to_bytes(8, "little") + text, tuple(tensors)
+    return len(text).to_bytes(8, "little") + text
+
+
+def split(data: Buffer) -> Tuple[bytes, memoryview]:
+    """Returns the JSON header of a safetensors file, and a read-only view of the rest. Raises
+    FrameError."""
+    announced = int.from_bytes(data[:8], "little")
+    if len(data) < 8 or announced > min(TENSOR_HEADER_BYTES_MAX, len(data) - 8):
+        raise FrameError(f"failed to read the frame: a header of {announced} bytes in a file of {len(data)}")
+    return bytes(data[8 : 8 + announced]), memoryview(data).toreadonly()[8 + announced :]
+
+
+def description(data: Buffer) -> str:
+    """Returns the description of a valid model, or ""."""
+    return _read_description(split(data)[0])
+
+
+@lru_cache(maxsize=FRAME_HEADERS_KEPT)
+def _read_description(header: bytes) -> str:
+    return (json.loads(header).get("__metadata__") or {}).get(_DESCRIPTION_KEY, "")
 
 
 def from_bytes(data: Buffer) -> Params:
     """Returns the arrays of a file in canonical order. They are read-only views of `data`. Raises
     FrameError."""
-    announced = int.from_bytes(data[:8], "little")
-    if len(data) < 8 or announced > min(TENSOR_HEADER_BYTES_MAX, len(data) - 8):
-        raise FrameError(f"failed to read the frame: a header of {announced} bytes in a file of {len(data)}")
-    body, params = memoryview(data).toreadonly()[8 + announced :], {}
-    for name, dtype, shape, start, size in _read_header(bytes(data[8 : 8 + announced]), len(body)):
+    (header, body), params = split(data), {}
+    for name, dtype, shape, start, size in _read_header(header, len(body)):
         params[name] = np.frombuffer(body, dtype, size, start).reshape(shape)
     return params
 

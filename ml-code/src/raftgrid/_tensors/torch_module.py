@@ -3,14 +3,15 @@
 A model has the tensors of the module's state_dict, with the same names: all parameters, and buffers
 such as the running means of a batch norm. Parameters are float32 or float64 arrays. Buffers are
 float64 arrays, which also represent counters exactly. A buffer that float64 can't represent, such
-as a mask with infinities, isn't in the model, and each module keeps its own.
+as a mask with infinities, isn't in the model, and each module keeps its own. Frozen tensors
+aren't in it either: the argument `frozen` has their names.
 
 The names have no traces of the wrappers of `torch.compile` and DistributedDataParallel.
 """
 
 from __future__ import annotations
 
-from typing import AbstractSet, Any, Dict, Mapping, NamedTuple, Optional, Set
+from typing import AbstractSet, Any, Container, Dict, Mapping, NamedTuple, Optional, Set
 
 import numpy as np
 
@@ -27,65 +28,68 @@ class PartlyUpdated(NamedTuple):
     updated: AbstractSet[Any]
 
 
-def values(module: Any, model: Optional[Mapping[str, np.ndarray]] = None) -> Params:
+def values(module: Any, model: Optional[Mapping[str, np.ndarray]] = None, frozen: Container[str] = ()) -> Params:
     """Returns the tensors of a model: views of those in memory, and copies of others.
 
     model: the buffers to return. None: all that float64 can represent.
     """
-    found = parameter_values(module)
-    for name, array in buffer_values(module).items():
+    found = parameter_values(module, frozen)
+    for name, array in buffer_values(module, frozen).items():
         if _is_exact(array) if model is None else name in model:
             found[name] = array.astype(np.float64)
     return found
 
 
-def parameter_values(module: Any) -> Params:
+def parameter_values(module: Any, frozen: Container[str] = ()) -> Params:
     """Returns only the parameters."""
-    return {name: _array(name, parameter) for name, parameter in _parameters(module).items()}
+    return {name: _array(name, parameter) for name, parameter in parameters(module, frozen).items()}
 
 
-def buffer_values(module: Any) -> Params:
+def buffer_values(module: Any, frozen: Container[str] = ()) -> Params:
     """Returns copies of the buffers, in their own dtypes."""
-    return {name: np.array(_array(name, buffer)) for name, buffer in _buffers(module).items()}
+    return {name: np.array(_array(name, buffer)) for name, buffer in buffers(module, frozen).items()}
 
 
 def untrained(module: Any) -> Set[str]:
-    """Returns the names of tensors without gradient: frozen parameters and buffers."""
-    frozen = {name for name, parameter in _parameters(module).items() if not parameter.requires_grad}
-    return frozen | set(_buffers(module))
+    """Returns the names of tensors without gradient: buffers, and parameters that don't require one."""
+    return {name for name, parameter in parameters(module).items() if not parameter.requires_grad} | set(
+        buffers(module)
+    )
 
 
-def gradients(module: Any, model: Mapping[str, np.ndarray], updated: AbstractSet[Any] = frozenset()) -> Params:
+def gradients(
+    module: Any, model: Mapping[str, np.ndarray], frozen: Container[str], updated: AbstractSet[Any] = frozenset()
+) -> Params:
     """Returns a contribution: the `.grad` of each parameter, and the changes of other tensors. A
     parameter without `.grad` hasn't changed. Raises FrameError if no parameter has one.
 
     updated: parameters to which an optimizer has applied their `.grad`. They have a change instead.
     """
-    parameters = _parameters(module)
-    if all(parameter.grad is None for parameter in parameters.values()):
+    own = parameters(module, frozen)
+    if all(parameter.grad is None for parameter in own.values()):
         raise FrameError("no parameter of the module has a gradient: call loss.backward() before step.push(module)")
     found: Params = {}
-    for name, parameter in parameters.items():
+    for name, parameter in own.items():
         if parameter.grad is None:
             found[name + CHANGE_SUFFIX] = change()
         elif parameter in updated:
             found[name + CHANGE_SUFFIX] = change(model[name], _array(name, parameter))
         else:
             found[name] = _array(name, parameter.grad.to_dense() if parameter.grad.is_sparse else parameter.grad)
-    for name, array in buffer_values(module).items():
+    for name, array in buffer_values(module, frozen).items():
         if name in model:
             found[name + CHANGE_SUFFIX] = change(model[name], array)
     return found
 
 
-def fill(module: Any, model: Mapping[str, np.ndarray]) -> None:
+def fill(module: Any, model: Mapping[str, np.ndarray], frozen: Container[str] = ()) -> None:
     """Copies the model into the module, and clears the gradients. Raises FrameError if names, shapes
     or dtypes differ, and then copies nothing."""
     import torch
 
-    parameters = _parameters(module)
-    tensors = {**parameters, **{name: buffer for name, buffer in _buffers(module).items() if name in model}}
-    wrong = tensor_file.difference(model, {name: _like(tensor, name in parameters) for name, tensor in tensors.items()})
+    own = parameters(module, frozen)
+    tensors = {**own, **{name: buffer for name, buffer in buffers(module).items() if name in model}}
+    wrong = tensor_file.difference(model, {name: _like(tensor, name in own) for name, tensor in tensors.items()})
     if wrong is not None:
         raise FrameError(f"the parameters of the module don't fit the model: {wrong}")
     with torch.no_grad():
@@ -94,15 +98,16 @@ def fill(module: Any, model: Mapping[str, np.ndarray]) -> None:
             if not tensor.is_floating_point():
                 array = np.asarray(np.rint(array))  # the mean of counters may be a fraction
             tensor.copy_(torch.from_numpy(array))
-            # Otherwise, backward() would add to the gradient of the last step.
-            tensor.grad = None
+    # Otherwise, backward() would add to the gradient of the last step.
+    for tensor in (*tensors.values(), *module.parameters()):
+        tensor.grad = None
 
 
 def set_buffers(module: Any, kept: Mapping[str, np.ndarray]) -> None:
     """Copies buffers into the module. Raises FrameError if they belong to another one."""
     import torch
 
-    own = _buffers(module)
+    own = buffers(module)
     with torch.no_grad():
         for name, array in kept.items():
             if name not in own or tuple(own[name].shape) != array.shape:
@@ -110,16 +115,25 @@ def set_buffers(module: Any, kept: Mapping[str, np.ndarray]) -> None:
             own[name].copy_(torch.from_numpy(np.array(array)))
 
 
-def _parameters(module: Any) -> Dict[str, Any]:
-    """Returns the parameters without frozen integers, such as those of a quantized base model."""
-    own = {name: each for name, each in module.named_parameters() if each.requires_grad or each.is_floating_point()}
-    return _without_wrappers(module, own)
+def all_parameters(module: Any) -> Dict[str, Any]:
+    """Returns a parameter that several layers share only under its first name."""
+    return _without_wrappers(module, dict(module.named_parameters()))
 
 
-def _buffers(module: Any) -> Dict[str, Any]:
+def parameters(module: Any, frozen: Container[str] = ()) -> Dict[str, Any]:
+    """Leaves out integers, such as those of a quantized base model."""
+    return {
+        name: each
+        for name, each in all_parameters(module).items()
+        if name not in frozen and (each.requires_grad or each.is_floating_point())
+    }
+
+
+def buffers(module: Any, frozen: Container[str] = ()) -> Dict[str, Any]:
     """Returns the buffers of the state_dict. Others are caches, which each module computes."""
     saved = set(module.state_dict(keep_vars=True))
-    return _without_wrappers(module, {name: buffer for name, buffer in module.named_buffers() if name in saved})
+    own = _without_wrappers(module, {name: buffer for name, buffer in module.named_buffers() if name in saved})
+    return {name: buffer for name, buffer in own.items() if name not in frozen}
 
 
 def _without_wrappers(module: Any, tensors: Dict[str, Any]) -> Dict[str, Any]:

@@ -54,6 +54,8 @@ class JobInfo:
     seed: int
     node_id: str = ""
     config: Dict[str, Any] = field(default_factory=dict)
+    is_init_task: bool = False
+    """The other trainers wait for this one's first model, as long as it has a lease."""
 
 
 class StepInfo(NamedTuple):
@@ -83,6 +85,9 @@ class Backend(Protocol):
 
     def init_model(self, frame: File, rule: RoundRule) -> PushResult:
         """Offers model 0, and the rule that makes the next model from the gradients of a round."""
+
+    def store_frozen(self, name: str, file: File) -> None:
+        """Stores the file of the frozen tensors, unless an artifact has this name."""
 
     def next_step(self) -> Optional[StepInfo]:
         """Waits for the next step. Returns None if the job needs no more steps of this process."""

@@ -60,6 +60,9 @@ class LocalBackend:
         self._rule = rule
         return PushResult(Outcome.ACCEPTED)
 
+    def store_frozen(self, name: str, file: tensor_file.File) -> None:
+        return None
+
     def next_step(self) -> Optional[StepInfo]:
         if not self._models:
             raise RaftgridError("there is no model: call job.init_model(params) before job.rounds()")

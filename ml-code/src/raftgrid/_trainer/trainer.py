@@ -6,12 +6,14 @@ import hashlib
 import logging
 import os
 import sys
+import weakref
 from collections import deque
-from typing import Any, Deque, Optional, Set, Tuple
+from typing import Any, Callable, Container, Deque, Optional, Set, Tuple
 
 from .._aggregation.round_rule import RoundRule
 from .._common.limits import REJECTED_STEPS_KEPT
-from .._tensors import pytree, tensor_file, torch_module
+from .._tensors import adapter, frozen, pytree, tensor_file, torch_module
+from .._tensors.frozen import Description, FrozenFile
 from .._tensors.tensor_file import Buffer, Params
 from ..errors import RaftgridError
 from ..optimizer import DiLoCo, FedAdam, FedAvg, FedAvgM
@@ -31,7 +33,14 @@ class Trainer:
         self.is_private = os.environ.get("RAFTGRID_PRIVATE", "") not in ("", "0")
         self.states = HeldStates(backend)
         self.untrained: Set[str] = set()
-        """Frozen parameters and buffers of the first model."""
+        """Tensors of the first module that had no gradient."""
+        self._first_module: Callable[[], Any] = lambda: None
+        self._has_offered_model = False
+        self._own_description: Optional[Description] = None
+        self._description: Optional[Description] = None
+        """That of the job's model. None: the model is complete, even if the script freezes layers."""
+        self._guard = frozen.Guard()
+        self._has_hashed_at_end = False
         self._model: Optional[Buffer] = None
         self._model_version = -1
         self._model_arrays: Optional[Params] = None
@@ -43,16 +52,40 @@ class Trainer:
         self._warned_of_old_model = False
         self._warned_of_public_noise = False
 
-    def init_model(self, params: Any, rule: RoundRule) -> PushResult:
+    def init_model(self, params: Any, rule: RoundRule, trained_later: Any, store_frozen: Optional[bool]) -> PushResult:
         """See `Job.init_model`."""
         self._expects_deltas = isinstance(rule.optimizer, (FedAvg, FedAvgM, FedAdam, DiLoCo))
+        tensors: frozen.Tensors = {}
         if pytree.is_module(params):
-            self.untrained = torch_module.untrained(params)
-        result = self.backend.init_model(tensor_file.to_file(pytree.values(params)), rule)
+            self.untrained, self._first_module = torch_module.untrained(params), weakref.ref(params)
+            tensors = frozen.select(params, trained_later)
+        own = self._describe(params, tensors) if tensors else None
+        self._has_offered_model, self._own_description = True, own
+        values = torch_module.values(params, frozen=tensors) if tensors else pytree.values(params)
+        file = tensor_file.to_file(values, own.to_json() if own else "")
+
+        def store() -> None:
+            if own is not None and (own.adapter_name is None if store_frozen is None else store_frozen):
+                self.backend.store_frozen(own.artifact(self.backend.info.job_id), FrozenFile(tensors))
+
+        if self.backend.info.is_init_task:
+            store()  # the other trainers wait for model 0, so they find the artifact
+        result = self.backend.init_model(file, rule)
         if result.outcome is Outcome.REJECTED:
             raise RaftgridError(f"the model was rejected: {result.reason}")
         self._script_version = None if result.outcome is Outcome.MISMATCH else 0
+        if own is not None and not result.ok:
+            self.model(None, b"")  # compares the descriptions
+        if result.ok or self._description is not None:
+            store()  # the init task may have died, and no step may begin without the artifact
         return result
+
+    def _describe(self, module: Any, tensors: frozen.Tensors) -> Description:
+        parameters = torch_module.parameters(module, tensors)
+        if not parameters:
+            raise RaftgridError("all parameters are frozen: unfreeze some, or pass them as trained_later")
+        trained = {**parameters, **torch_module.buffers(module, tensors)}
+        return Description(self._guard.sha256(module, tensors), *adapter.describe(module, trained))
 
     def model(self, version: Optional[int], digest: bytes) -> Params:
         """Returns a model as read-only arrays. The arguments are those of `Backend.get_model`."""
@@ -60,7 +93,10 @@ class Trainer:
             # Frees the last model first, so that memory never holds two large ones.
             self._model_version, self._model, self._model_arrays = -1, None, None
             self._model_version, self._model = self.backend.get_model(version, digest)
-            self._model_arrays = tensor_file.from_bytes(self._model)
+            arrays, self._description = tensor_file.from_bytes(self._model), Description.of_model(self._model)
+            if self._description is not None and self._has_offered_model:
+                self._description.check_equals(self._own_description)
+            self._model_arrays = arrays
         return dict(self._model_arrays)
 
     def model_sha256(self) -> str:
@@ -68,9 +104,32 @@ class Trainer:
 
     def load(self, version: Optional[int], digest: bytes, params: Any) -> Any:
         """See `Step.load`."""
-        filled = pytree.fill({} if params is None else params, self.model(version, digest))
+        model = self.model(version, digest)
+        if self._description is not None and pytree.is_module(params):
+            torch_module.fill(params, model, self._guard.check(params, model, self._description.frozen))
+        else:
+            params = pytree.fill({} if params is None else params, model)
         self._script_version = self._model_version
-        return filled
+        return params
+
+    def check_frozen(self, step: StepInfo, pushed: Any) -> Container[str]:
+        """Returns the names of the frozen tensors. Raises RaftgridError if the script has changed or
+        unfrozen one.
+
+        pushed: what the script pushes. If that is no module, the first module is checked.
+        """
+        module = pushed if pytree.is_module(pushed) else self._first_module()
+        if module is None:
+            return ()
+        model = self.model(step.model_version, step.model_digest)
+        if self._description is None:
+            return ()
+        # The marks can miss a write to a few values. The job must not complete with one.
+        reads_all = step.round + 1 == self.backend.info.rounds and not self._has_hashed_at_end
+        tensors = self._guard.check(module, model, self._description.frozen, reads_all)
+        self._has_hashed_at_end |= reads_all
+        frozen.check_not_trained(tensors)
+        return tensors
 
     def check_model_was_loaded(self, step: StepInfo) -> None:
         """Warns once if the script never got the model of a step that it pushes. It's no error,

@@ -131,6 +131,7 @@ class WorkerdBackend:
             seed=response.seed,
             node_id=response.node_id,
             config=parse_config(response.config_json),
+            is_init_task=response.init_task,
         )
 
     def init_model(self, frame: File, rule: RoundRule) -> PushResult:
@@ -144,6 +145,10 @@ class WorkerdBackend:
             return self._ml.InitModel(chunks, timeout=_stream_timeout(len(frame)), metadata=self._metadata)
 
         return _push_result(self._call("InitModel", send))
+
+    def store_frozen(self, name: str, file: File) -> None:
+        if not artifacts.digest_of(self._client(), name):
+            artifacts.put(self._client(), name, file, "checkpoint")
 
     def next_step(self) -> Optional[StepInfo]:
         while not self._steps:

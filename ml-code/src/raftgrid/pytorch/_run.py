@@ -31,7 +31,7 @@ class Run(ABC):
     Args:
         keep: objects with `state_dict` and `load_state_dict` that the loop changes, such as a
             learning-rate scheduler and a GradScaler. Each shard has its own state of them.
-        schedule, combine: those of `Job.init_model`.
+        schedule, combine, trained_later, store_frozen: those of `Job.init_model`.
         job: the default is `raftgrid.init()`.
 
     Raises:
@@ -53,6 +53,8 @@ class Run(ABC):
         keep: Sequence[Any] = (),
         schedule: Optional[Schedule] = None,
         combine: Optional[Combination] = None,
+        trained_later: Any = (),
+        store_frozen: Optional[bool] = None,
         job: Optional[Job] = None,
     ) -> None:
         if not isinstance(model, torch.nn.Module) or not isinstance(optimizer, torch.optim.Optimizer):
@@ -68,6 +70,7 @@ class Run(ABC):
         """True when the job has ended, or this task must stop."""
         self._kept = list(keep)
         self._schedule, self._combine = schedule, combine
+        self._frozen_settings = {"trained_later": trained_later, "store_frozen": store_frozen}
         self._hooks = ExitStack()
         self._has_started = False
         self._accumulation = _checks.Accumulation()
@@ -162,7 +165,8 @@ class Run(ABC):
 
     def _all_steps(self, batches: Batches) -> Iterator[Any]:
         # Until the first batch, the script may still load weights or move the model to a device.
-        self.job.init_model(self.model, schedule=self._schedule, combine=self._combine, **self._job_settings())
+        settings = {**self._frozen_settings, **self._job_settings()}
+        self.job.init_model(self.model, schedule=self._schedule, combine=self._combine, **settings)
         self._flags = Flags(self.model)
         self._write_checks = self._checks_after_update()
         self._holders = [*self._stateful(), self._flags, *map(Flags, _checks.modules(self._kept))]

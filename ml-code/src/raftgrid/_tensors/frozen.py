@@ -1,0 +1,198 @@
+"""Frozen tensors: the part of a torch module that isn't in the job's model.
+
+Each trainer has its own copy. The model has only their SHA-256, in its description. See
+docs/explanation/decisions/0066-frozen-tensors.md. This module can be imported without torch.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any, Container, Dict, Iterator, NamedTuple, Optional, Set, Tuple
+from weakref import WeakKeyDictionary
+
+from .._common.limits import FROZEN_COPY_BYTES_MAX, FROZEN_SAMPLES
+from ..errors import FrameError, RaftgridError
+from . import adapter, tensor_file, torch_module
+from .nested_values import DTYPES
+
+Tensors = Dict[str, Any]
+"""Tensors of torch, by their names in a model."""
+
+_DTYPES = {**DTYPES, "float8_e4m3fn": "F8_E4M3", "float8_e5m2": "F8_E5M2", "complex64": "C64"}
+_DECLARE = "pass trained_later=[layer] to init_model, to the `with` block or to the callback"
+
+
+class Description(NamedTuple):
+    """What a model says about the rest of its module."""
+
+    frozen: str
+    """SHA-256 of the file of the frozen tensors, in hexadecimal digits."""
+    adapter_name: Optional[str] = None
+    adapter_config: Optional[Dict[str, Any]] = None
+    """Only if the model is an adapter of PEFT."""
+
+    def to_json(self) -> str:
+        fields = {name: value for name, value in self._asdict().items() if value is not None}
+        return json.dumps(fields, sort_keys=True, separators=(",", ":"))
+
+    @classmethod
+    def of_model(cls, data: tensor_file.Buffer) -> Optional["Description"]:
+        """Returns None for a model without frozen tensors. Raises FrameError."""
+        text = tensor_file.description(data)
+        if not text:
+            return None
+        try:
+            return cls(**json.loads(text))
+        except (ValueError, TypeError) as error:
+            raise FrameError(f"failed to read the model's description: {error}; try a newer raftgrid") from error
+
+    def artifact(self, job_id: str) -> str:
+        """Returns the name under which a job stores the frozen tensors. It has the form of a
+        checkpoint of the first trainer, so the cluster deletes it with the job."""
+        return f"{job_id}/trainer-0/frozen/{self.frozen[:32]}"
+
+    def check_equals(self, own: Optional["Description"]) -> None:
+        """Raises RaftgridError unless this description of a job's model fits that of the script."""
+        if own is None or own.frozen != self.frozen:
+            raise RaftgridError(
+                f"the job's model needs frozen tensors with SHA-256 {self.frozen[:16]}, but this process has "
+                f"{own.frozen[:16] if own else 'none'}: freeze the same layers in every process, and load them "
+                "from the same file or make them from job.seed; to freeze other layers than an earlier job, "
+                "load its export in the script"
+            )
+        setting = adapter.difference(self.adapter_config or {}, own.adapter_config or {})
+        if setting is not None:
+            raise RaftgridError(f"the adapter's `{setting}` differs from that of the job's model: use the same config")
+
+
+def select(module: Any, trained_later: Any) -> Tensors:
+    """Returns the tensors that stay out of the first model.
+
+    trained_later: see `Job.init_model`. Raises ValueError if it isn't a part of the module.
+    """
+    candidates = _candidates(module)
+    stay = _ids(module, trained_later)
+    for layer in module.modules():
+        if getattr(layer, "track_running_stats", False):
+            stay.update(map(id, layer.buffers()))
+    possible = {**torch_module.parameters(module), **torch_module.buffers(module)}
+    return {
+        name: tensor
+        for name, tensor in candidates.items()
+        if not tensor.requires_grad and (id(tensor) not in stay or name not in possible)
+    }
+
+
+def _candidates(module: Any) -> Tensors:
+    """A buffer has no flag that says whether it changes. But the base of PEFT is meant to be
+    constant, and a quantized one may have all its weights in buffers."""
+    buffers = torch_module.buffers(module) if adapter.find(module) is not None else {}
+    return {**torch_module.all_parameters(module), **buffers}
+
+
+def _ids(module: Any, parts: Any) -> Set[int]:
+    import torch
+
+    found: Set[int] = set()
+    for part in [parts] if isinstance(parts, (torch.nn.Module, torch.Tensor)) else parts:
+        found.update(map(id, [*part.parameters(), *part.buffers()] if isinstance(part, torch.nn.Module) else [part]))
+    if not found <= set(map(id, [*module.parameters(), *module.buffers()])):
+        raise ValueError("trained_later has something that isn't in the model: pass its layers or parameters")
+    return found
+
+
+class FrozenFile(tensor_file.File):
+    """The safetensors file of tensors in their own dtypes. It reads them while it is used, and
+    copies at most one at a time. Raises FrameError."""
+
+    def __init__(self, tensors: Tensors) -> None:
+        # Wide elements come first, so that each tensor is aligned.
+        names = sorted(tensors, key=lambda name: (-tensors[name].element_size(), name.encode()))
+        self._tensors = [tensors[name] for name in names]
+        header, end = {}, 0
+        for name, tensor in zip(names, self._tensors):
+            kind = _DTYPES.get(str(tensor.dtype).removeprefix("torch."))
+            if kind is None or tensor.is_meta or tensor.is_sparse:
+                raise FrameError(
+                    f"failed to read frozen tensor `{name}`, {tensor.dtype} on {tensor.device}: "
+                    "it must be dense, be in memory, and have a dtype of safetensors"
+                )
+            start, end = end, end + tensor.numel() * tensor.element_size()
+            header[name] = {"dtype": kind, "shape": list(tensor.shape), "data_offsets": [start, end]}
+        super().__init__([tensor_file.header_bytes(header)])
+        self._total_bytes += end
+
+    def _views(self) -> Iterator[memoryview]:
+        import torch
+
+        yield from self.pieces
+        for tensor in self._tensors:
+            if tensor.numel():
+                flat = tensor.detach().contiguous().as_strided((tensor.numel(),), (1,))
+                for part in flat.view(torch.uint8).split(FROZEN_COPY_BYTES_MAX):
+                    yield memoryview(part.cpu().numpy())
+
+
+class Guard:
+    """Checks that modules have the frozen tensors of a model.
+
+    It hashes a module once, and again only if the mark of a tensor has changed. So a module may
+    move to another device.
+    """
+
+    def __init__(self) -> None:
+        self._hashed: "WeakKeyDictionary[Any, Tuple[str, Dict[str, Any]]]" = WeakKeyDictionary()
+
+    def sha256(self, module: Any, tensors: Tensors) -> str:
+        """Hashes frozen tensors of a module. Raises FrameError."""
+        digest = FrozenFile(tensors).sha256().hex()
+        self._hashed[module] = digest, _marks(tensors)
+        return digest
+
+    def check(self, module: Any, model: Container[str], expected: str, reads_all: bool = False) -> Tensors:
+        """Returns the frozen tensors of a module. Raises RaftgridError unless they have the expected
+        SHA-256.
+
+        model: the names of the model's tensors.
+        reads_all: hash them also if no mark has changed.
+        """
+        tensors = {name: tensor for name, tensor in _candidates(module).items() if name not in model}
+        digest, before = self._hashed.get(module, ("", {}))
+        changed = sorted({name for name, _ in _marks(tensors).items() ^ before.items()})
+        if digest == expected and not changed and not reads_all:
+            return tensors
+        if self.sha256(module, tensors) == expected:
+            return tensors
+        if digest != expected:
+            raise RaftgridError(
+                "the frozen tensors of the module aren't those of the job's model, and loading doesn't replace "
+                "them: use the module that init_model got, or one with the same frozen tensors"
+            )
+        which = f"frozen tensor `{changed[0]}`" if changed else "a frozen tensor"
+        raise RaftgridError(f"{which} has changed, but the job's model doesn't have it: {_DECLARE}")
+
+
+def check_not_trained(tensors: Tensors) -> None:
+    """Raises RaftgridError if the script has unfrozen one of them."""
+    for name, tensor in tensors.items():
+        if tensor.requires_grad or tensor.grad is not None:
+            raise RaftgridError(f"parameter `{name}` was frozen at the start, so the job can't train it: {_DECLARE}")
+
+
+def _marks(tensors: Tensors) -> Dict[str, Any]:
+    return {name: _mark(tensor) for name, tensor in tensors.items()}
+
+
+def _mark(tensor: Any) -> Tuple[Any, ...]:
+    """Returns something cheap that changes with most writes. The version counter misses those
+    through `.data` and NumPy, so it also has some of the values."""
+    import torch
+
+    sample = b""
+    if tensor.numel():
+        span = 1 + sum((size - 1) * stride for size, stride in zip(tensor.shape, tensor.stride()))
+        stride = span // FROZEN_SAMPLES | 1  # odd, or all samples may be in one column
+        values = tensor.detach().as_strided(((span - 1) // stride + 1,), (stride,))
+        sample = values.contiguous().view(torch.uint8).cpu().numpy().tobytes()
+    version = 0 if tensor.is_inference() else tensor._version
+    return tensor.data_ptr(), version, tensor.dtype, tensor.shape, sample
