@@ -33,7 +33,7 @@ def arguments():
     parser.add_argument("--loss", type=float, default=0.0, help="share of the packets that are dropped")
     parser.add_argument("--parameters", type=int, default=51_000_000, help="of the compressed job")
     parser.add_argument("--plain-parameters", type=int, default=5_100_000, help="of the job in float32; 0: none")
-    parser.add_argument("--update-bits", type=int, default=6, help="of the compressed job")
+    parser.add_argument("--update-bits", type=int, default=4, help="of the compressed job")
     parser.add_argument("--compute", type=float, default=600.0, help="seconds of a step; the state is sent in them")
     parser.add_argument("--syncs", type=int, default=2, help="syncs to measure")
     parser.add_argument("--stateless", action="store_true", help="no inner state, so --compute can be short")
@@ -65,7 +65,7 @@ def measure(args, folder, parameters, update_bits, compute_s):
     path.touch()
     script = ["--parameters", parameters, "--update-bits", update_bits, "--compute", compute_s, "--events", path]
     job = ["--name", "links", "--shards", args.workers, "--trainers", args.workers, "--rounds", args.syncs + 1]
-    print(f"{parameters:,} parameters, " + (f"int8 up, update_bits={update_bits}" if update_bits else "float32"))
+    print(f"{parameters:,} parameters, " + (f"{update_bits} bits" if update_bits else "float32"))
     with Network(folder) as network:
         cluster = NetworkCluster(network, args.bin, folder, args.workers, preset="wan", lossy=args.loss > 0)
         if args.cold:

@@ -78,7 +78,7 @@ class Checkpoints:
 
         Args:
             params: arrays of any shape and dtype as a dict or a tree, or a `torch.nn.Module` with
-                its buffers. With the state, they can have 4 GiB.
+                its buffers. With the state, they can have 256 GiB.
             state: nested dicts, lists and tuples of arrays, numbers and strings, such as
                 `{"epoch": 3, "optimizer": optimizer.state_dict()}`.
             name: keeps several series apart. 1 to 64 letters, digits, '.', '_' and '-'.

@@ -184,7 +184,7 @@ class Job:
         others, and after a restart, the model is only compared.
 
         Args:
-            params: float32 or float64 arrays of any shape, at most 4 GiB, as a dict or a tree. Or a
+            params: float32 or float64 arrays of any shape, at most 256 GiB, as a dict or a tree. Or a
                 `torch.nn.Module` with its buffers. They must be the same in every process, so make
                 them from `job.seed`. Parameters with `requires_grad=False` are frozen: the model has
                 only their SHA-256, and they must not change.

@@ -19,7 +19,7 @@ PARAMETERS = 512 * 1024
 SHARDS = 2
 ROUNDS = 8
 JOB = ("--name", "links", "--shards", SHARDS, "--trainers", SHARDS, "--rounds", ROUNDS, "--verify", 0)
-SCRIPT = ("--parameters", str(PARAMETERS), "--update-bits", "6", "--stateless")
+SCRIPT = ("--parameters", str(PARAMETERS), "--update-bits", "4", "--stateless")
 HANG_S = 600
 """Ends a test that hangs."""
 LOSS_S = 8
@@ -56,17 +56,17 @@ def check(audit, sha256):
     assert audit["model_sha256"] == sha256
 
 
-def test_a_sync_takes_less_than_a_quarter_of_the_bytes_of_float32(cluster, local_sha256):
+def test_a_sync_takes_about_4_bits_for_each_parameter(cluster, local_sha256):
     grid = cluster(workers=SHARDS, slots=1)
     grid.run("train", TRAINER, *JOB, "--watch", "--", *SCRIPT)
     model_bytes = 4 * PARAMETERS
     audit = grid.json("job", "audit", "links", "--recompute")
     check(audit, local_sha256)
     # On a busy machine, a second trainer may compute a shard, too.
-    quarter = (audit["accepted"] + audit["refused_duplicates"] + audit["stale"]) * model_bytes / 4
+    four_bits = (audit["accepted"] + audit["refused_duplicates"] + audit["stale"]) * model_bytes / 8
     # The first model goes up once, and never down.
-    assert 0.5 * quarter < counted_bytes(grid, "upload") - model_bytes < quarter
-    assert 0.2 * quarter < counted_bytes(grid, "download") < 0.75 * quarter
+    assert 0.9 * four_bits < counted_bytes(grid, "upload") - model_bytes < 1.2 * four_bits
+    assert 0.4 * four_bits < counted_bytes(grid, "download") < 1.5 * four_bits
 
 
 def test_the_bits_are_the_same_after_a_worker_and_the_leader_are_killed(cluster, local_sha256, tmp_path):

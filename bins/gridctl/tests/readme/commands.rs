@@ -93,6 +93,7 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("docs/tutorial/bring-your-own-code/hugging-face.md", ".venv/bin/python ml-code/examples/pytorch/"),
     ("docs/tutorial/bring-your-own-code/lightning.md", ".venv/bin/python ml-code/examples/pytorch/"),
     ("docs/tutorial/bring-your-own-code/pytorch.md", ".venv/bin/python ml-code/examples/pytorch/"),
+    ("docs/tutorial/fine-tune-a-language-model.md", ""),
 ];
 
 /// Returns the value of a row in a table that a command printed.

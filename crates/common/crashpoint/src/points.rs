@@ -67,7 +67,7 @@ points! {
         GradientCommitted "gradient.committed" "CommitGradient is applied; the Ack is not sent yet"
         RoundBeforeSum "round.before-sum" "a round has all gradients; its sum is not used yet"
         RoundSummed "round.summed" "the next model and optimizer state are in unnamed files"
-        RoundModelPlaced "round.model-placed" "the next model is durable; its optimizer state is not"
+        RoundModelPlaced "round.model-placed" "the next model is placed; its optimizer state is not"
         RoundPlaced "round.placed" "the next model and optimizer state are durable; CommitModel is not proposed yet"
         RoundCommitted "round.committed" "CommitModel is applied; the leader's loops do not know it yet"
     }

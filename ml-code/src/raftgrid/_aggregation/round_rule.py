@@ -97,6 +97,8 @@ def next_model(
     before = {} if state is None else tensor_file.from_bytes(state)
     without_gradient = set.intersection(*changes)
     for name, array in update.items():
+        if update_bits and name + gradient_encoding.SCALE_SUFFIX in params:
+            raise RaftgridError(f"tensor `{name}/scale` has the name of the scales of `{name}`; rename it")
         if update_bits and array.dtype == np.float32 and name not in without_gradient:
             try:
                 update[name] = quantization.dequantize(quantization.quantize(name, array, update_bits))

@@ -13,7 +13,7 @@ import grpc
 from .._common.limits import CORRUPT_ATTEMPTS_MAX, STREAM_BYTES_PER_S_MIN, STREAM_TIMEOUT_S
 from .._common.services import Service
 from .._generated import artifact_pb2
-from .._generated.wire_limits import PAGE_ROWS_MAX, SLOW_CHUNK_BYTES
+from .._generated.wire_limits import PAGE_ROWS_MAX, CHUNK_BYTES
 from .._tensors.tensor_file import File
 from ..errors import AccessDenied, RaftgridError, TransferError, Unavailable
 from .control_plane import Client, request_id
@@ -41,8 +41,8 @@ def put(client: Client, name: str, data: Union[bytes, File], kind: str) -> str:
     )
 
     def chunks() -> Iterator[Any]:
-        for number, part in enumerate(file.chunks(SLOW_CHUNK_BYTES) if len(file) else [b""]):
-            offset, more = number * SLOW_CHUNK_BYTES, {} if number else first
+        for number, part in enumerate(file.chunks(CHUNK_BYTES) if len(file) else [b""]):
+            offset, more = number * CHUNK_BYTES, {} if number else first
             yield artifact_pb2.PutArtifactChunk(data=part, offset=offset, crc32c=crc32c(part), **more)
 
     timeout_s = _timeout_s(len(file))
@@ -136,7 +136,7 @@ class _Download:
 
     def receive(self, get: Any, timeout_s: float) -> None:
         """Does one attempt, which starts after the last byte received."""
-        request = artifact_pb2.GetArtifactRequest(artifact=self._artifact, offset=len(self._data), slow_link=True)
+        request = artifact_pb2.GetArtifactRequest(artifact=self._artifact, offset=len(self._data))
         stream = get(request, timeout=timeout_s)
         try:
             for chunk in stream:

@@ -43,14 +43,12 @@ class PutArtifactResponse(_message.Message):
     def __init__(self, artifact_id: _Optional[str] = ..., digest: _Optional[bytes] = ..., existing: bool = ..., version: _Optional[int] = ...) -> None: ...
 
 class GetArtifactRequest(_message.Message):
-    __slots__ = ("artifact", "offset", "slow_link")
+    __slots__ = ("artifact", "offset")
     ARTIFACT_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
-    SLOW_LINK_FIELD_NUMBER: _ClassVar[int]
     artifact: str
     offset: int
-    slow_link: bool
-    def __init__(self, artifact: _Optional[str] = ..., offset: _Optional[int] = ..., slow_link: bool = ...) -> None: ...
+    def __init__(self, artifact: _Optional[str] = ..., offset: _Optional[int] = ...) -> None: ...
 
 class ArtifactChunk(_message.Message):
     __slots__ = ("data", "offset", "crc32c", "total_bytes", "digest", "artifact_id")
@@ -75,7 +73,7 @@ class StatArtifactRequest(_message.Message):
     def __init__(self, artifact: _Optional[str] = ...) -> None: ...
 
 class ArtifactInfo(_message.Message):
-    __slots__ = ("artifact_id", "name", "kind", "total_bytes", "digest", "holders", "state", "versions", "principal", "key")
+    __slots__ = ("artifact_id", "name", "kind", "total_bytes", "digest", "holders", "state", "versions", "principal", "key", "derived")
     ARTIFACT_ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
@@ -86,6 +84,7 @@ class ArtifactInfo(_message.Message):
     VERSIONS_FIELD_NUMBER: _ClassVar[int]
     PRINCIPAL_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
+    DERIVED_FIELD_NUMBER: _ClassVar[int]
     artifact_id: str
     name: str
     kind: str
@@ -96,7 +95,8 @@ class ArtifactInfo(_message.Message):
     versions: _containers.RepeatedCompositeFieldContainer[ArtifactVersion]
     principal: str
     key: str
-    def __init__(self, artifact_id: _Optional[str] = ..., name: _Optional[str] = ..., kind: _Optional[str] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., holders: _Optional[_Iterable[int]] = ..., state: _Optional[str] = ..., versions: _Optional[_Iterable[_Union[ArtifactVersion, _Mapping]]] = ..., principal: _Optional[str] = ..., key: _Optional[str] = ...) -> None: ...
+    derived: bool
+    def __init__(self, artifact_id: _Optional[str] = ..., name: _Optional[str] = ..., kind: _Optional[str] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., holders: _Optional[_Iterable[int]] = ..., state: _Optional[str] = ..., versions: _Optional[_Iterable[_Union[ArtifactVersion, _Mapping]]] = ..., principal: _Optional[str] = ..., key: _Optional[str] = ..., derived: bool = ...) -> None: ...
 
 class ArtifactVersion(_message.Message):
     __slots__ = ("name", "version", "created_ms")

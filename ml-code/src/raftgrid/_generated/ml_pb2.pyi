@@ -8,6 +8,12 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class ModelPart(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    PART_MODEL: _ClassVar[ModelPart]
+    PART_UPDATE: _ClassVar[ModelPart]
+    PART_OPTIMIZER_STATE: _ClassVar[ModelPart]
+
 class AckOutcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     ACK_ACCEPTED: _ClassVar[AckOutcome]
@@ -15,6 +21,9 @@ class AckOutcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     ACK_STALE: _ClassVar[AckOutcome]
     ACK_REJECTED: _ClassVar[AckOutcome]
     ACK_MISMATCH: _ClassVar[AckOutcome]
+PART_MODEL: ModelPart
+PART_UPDATE: ModelPart
+PART_OPTIMIZER_STATE: ModelPart
 ACK_ACCEPTED: AckOutcome
 ACK_DUPLICATE: AckOutcome
 ACK_STALE: AckOutcome
@@ -22,29 +31,25 @@ ACK_REJECTED: AckOutcome
 ACK_MISMATCH: AckOutcome
 
 class ModelRequest(_message.Message):
-    __slots__ = ("job_id", "task_id", "lease_epoch", "version", "offset", "version_given", "slow_link", "base_version", "base_digest")
+    __slots__ = ("job_id", "task_id", "lease_epoch", "version", "offset", "version_given", "part")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     LEASE_EPOCH_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     VERSION_GIVEN_FIELD_NUMBER: _ClassVar[int]
-    SLOW_LINK_FIELD_NUMBER: _ClassVar[int]
-    BASE_VERSION_FIELD_NUMBER: _ClassVar[int]
-    BASE_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    PART_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     task_id: str
     lease_epoch: int
     version: int
     offset: int
     version_given: bool
-    slow_link: bool
-    base_version: int
-    base_digest: bytes
-    def __init__(self, job_id: _Optional[str] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., version: _Optional[int] = ..., offset: _Optional[int] = ..., version_given: bool = ..., slow_link: bool = ..., base_version: _Optional[int] = ..., base_digest: _Optional[bytes] = ...) -> None: ...
+    part: ModelPart
+    def __init__(self, job_id: _Optional[str] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., version: _Optional[int] = ..., offset: _Optional[int] = ..., version_given: bool = ..., part: _Optional[_Union[ModelPart, str]] = ...) -> None: ...
 
 class ModelChunk(_message.Message):
-    __slots__ = ("chunk_id", "data", "offset", "crc32c", "version", "total_bytes", "digest", "patched_bytes")
+    __slots__ = ("chunk_id", "data", "offset", "crc32c", "version", "total_bytes", "digest", "optimizer", "model_digest")
     CHUNK_ID_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
@@ -52,7 +57,8 @@ class ModelChunk(_message.Message):
     VERSION_FIELD_NUMBER: _ClassVar[int]
     TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
-    PATCHED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    OPTIMIZER_FIELD_NUMBER: _ClassVar[int]
+    MODEL_DIGEST_FIELD_NUMBER: _ClassVar[int]
     chunk_id: int
     data: bytes
     offset: int
@@ -60,11 +66,12 @@ class ModelChunk(_message.Message):
     version: int
     total_bytes: int
     digest: bytes
-    patched_bytes: int
-    def __init__(self, chunk_id: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., version: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., patched_bytes: _Optional[int] = ...) -> None: ...
+    optimizer: Optimizer
+    model_digest: bytes
+    def __init__(self, chunk_id: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., version: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., optimizer: _Optional[_Union[Optimizer, _Mapping]] = ..., model_digest: _Optional[bytes] = ...) -> None: ...
 
 class GradientChunk(_message.Message):
-    __slots__ = ("job_id", "worker_id", "data", "round", "shard", "task_id", "lease_epoch", "offset", "crc32c", "total_bytes", "digest", "weight", "metrics_json", "shard_state_artifact", "platform_fingerprint", "no_data", "rows", "unpacked_bytes")
+    __slots__ = ("job_id", "worker_id", "data", "round", "shard", "task_id", "lease_epoch", "offset", "crc32c", "total_bytes", "digest", "weight", "metrics_json", "shard_state_artifact", "platform_fingerprint", "no_data", "rows")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     WORKER_ID_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
@@ -82,7 +89,6 @@ class GradientChunk(_message.Message):
     PLATFORM_FINGERPRINT_FIELD_NUMBER: _ClassVar[int]
     NO_DATA_FIELD_NUMBER: _ClassVar[int]
     ROWS_FIELD_NUMBER: _ClassVar[int]
-    UNPACKED_BYTES_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     worker_id: str
     data: bytes
@@ -100,8 +106,7 @@ class GradientChunk(_message.Message):
     platform_fingerprint: bytes
     no_data: bool
     rows: _types_pb2.RowSpan
-    unpacked_bytes: int
-    def __init__(self, job_id: _Optional[str] = ..., worker_id: _Optional[str] = ..., data: _Optional[bytes] = ..., round: _Optional[int] = ..., shard: _Optional[int] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., weight: _Optional[float] = ..., metrics_json: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ..., no_data: bool = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., unpacked_bytes: _Optional[int] = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., worker_id: _Optional[str] = ..., data: _Optional[bytes] = ..., round: _Optional[int] = ..., shard: _Optional[int] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., weight: _Optional[float] = ..., metrics_json: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ..., no_data: bool = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ...) -> None: ...
 
 class Ack(_message.Message):
     __slots__ = ("success", "outcome", "reason", "position", "resume_offset", "failure", "next")

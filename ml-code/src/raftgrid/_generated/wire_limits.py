@@ -6,8 +6,8 @@ MESSAGE_BYTES_MAX = 4 << 20
 CHUNK_BYTES_MAX = 1 << 20
 """Most bytes of data in one chunk of a stream."""
 
-SLOW_CHUNK_BYTES = 256 << 10
-"""Bytes of data in one chunk on a slow link. At 20 kB/s it takes 13 s, and a replica waits for 30 s."""
+CHUNK_BYTES = 256 << 10
+"""Bytes of data in a chunk that raftgrid sends. At 20 kB/s it takes 13 s, and a replica waits for 30 s."""
 
 COMMAND_BYTES_MAX = 256 << 10
 """Largest proposal, in bytes: an encoded `CommandBatch`. Replicas refuse larger ones."""
@@ -70,8 +70,8 @@ METRICS_MAX = 256
 PLATFORM_FINGERPRINT_BYTES_MAX = 4 << 10
 """Largest platform fingerprint, in bytes."""
 
-TENSOR_BYTES_MAX = 4 << 30
-"""Most bytes of tensors in a model or gradient."""
+TENSOR_BYTES_MAX = 256 << 30
+"""Most bytes of tensors in a model or gradient: 68 billion parameters in float32."""
 
 TENSOR_HEADER_BYTES_MAX = 16 << 20
 """Largest header of a tensor file, in bytes. Enough for `TENSORS_MAX` names of 100 bytes."""
@@ -97,7 +97,7 @@ BUNDLE_DEPTH_MAX = 64
 BUNDLE_UNPACKED_BYTES_MAX = 1 << 30
 """Most bytes that a worker unpacks from a bundle."""
 
-ARTIFACT_BYTES_MAX = 16 << 30
+ARTIFACT_BYTES_MAX = 1 << 40
 """Largest artifact, in bytes."""
 
 KV_KEY_BYTES_MAX = 4 << 10
