@@ -17,8 +17,9 @@ use sha2::{Digest, Sha256};
 
 const MIB: u64 = 1 << 20;
 const ELEMENTS: usize = 6 << 20;
-/// Bytes that may be sent twice for each break: a partial chunk, and data in flight.
-const AGAIN: u64 = 3 * MIB;
+/// Bytes that may be sent twice for each break: a window of HTTP/2, which grows from 4 MiB. Starting
+/// again would take more.
+const AGAIN: u64 = 8 * MIB;
 const CALL: Duration = Duration::from_secs(60);
 
 /// Returns a frame with 24 MiB of f32.
@@ -111,7 +112,8 @@ fn the_progress_of_an_upload_is_reported_only_for_the_same_gradient() {
         client.send_gradients_once(head, &mut nothing, CALL).expect("an answer")
     };
     let here = wait_for("the stream's end", || Some(ask(&case.head).resume_offset).filter(|here| *here > 0));
-    assert!(here % MIB == 0 && (5..=9).contains(&(here / MIB)), "{here}");
+    // gRPC drops the chunks that the replica hasn't read yet.
+    assert!(here % raftgrid_proto::limits::CHUNK_BYTES as u64 == 0 && here <= 9 * MIB, "{here}");
     for change in [
         (|head: &mut GradientChunk| head.set_weight(2.0)) as fn(&mut GradientChunk),
         |head| head.set_round(1),

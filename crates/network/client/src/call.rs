@@ -43,6 +43,8 @@ struct Inner {
     stubs: Mutex<BTreeMap<String, Stub>>,
     /// Connections for uploads and downloads, by endpoint.
     bulk_stubs: Mutex<BTreeMap<String, Stub>>,
+    /// The longest wait for a chunk of the last transfer.
+    longest_chunk: Mutex<Duration>,
 }
 
 impl Client {
@@ -63,6 +65,7 @@ impl Client {
             endpoints: Mutex::new(endpoints),
             stubs: Mutex::new(BTreeMap::new()),
             bulk_stubs: Mutex::new(BTreeMap::new()),
+            longest_chunk: Mutex::default(),
         };
         Ok(Self { inner: Arc::new(inner), token })
     }
@@ -287,6 +290,10 @@ impl Client {
             .entry(endpoint.to_owned())
             .or_insert_with(|| Stub::new(bulk_api_channel(&self.inner.env, endpoint, self.inner.trust.lock().as_ref())))
             .clone()
+    }
+
+    pub(crate) fn longest_chunk(&self) -> MutexGuard<'_, Duration> {
+        self.inner.longest_chunk.lock()
     }
 
     /// Makes the next transfer use a new connection. Running ones continue.

@@ -63,7 +63,7 @@ impl Client {
             fill(&mut chunk, offset, crc32c, data);
             let next = (std::mem::replace(&mut chunk, Chunk::new()), WriteFlags::default());
             // If this fails, dropping `sender` and `receiver` ends the call.
-            let sent = watchdog.wait(STALL, sender.send(next))?;
+            let sent = watchdog.wait_for_chunk(sender.send(next))?;
             offset += length;
             progress(offset, total_bytes);
             // If sending fails, the server has ended the call, and the response contains the
@@ -84,15 +84,17 @@ pub(crate) struct Download<'a, Chunk> {
     endpoint: &'a str,
     stream: ClientSStreamReceiver<Chunk>,
     watchdog: Watchdog<'a>,
-    /// Timeout of the next chunk.
-    timeout: Duration,
+    has_begun: bool,
 }
 
 impl<Chunk: Message + Unpin> Download<'_, Chunk> {
     /// Returns the next chunk, or `None` at the end. Fails with `Unavailable` if there is none in
     /// time.
     pub(crate) fn next(&mut self) -> Result<Option<Chunk>, ClientError> {
-        let next = self.watchdog.wait(std::mem::replace(&mut self.timeout, STALL), self.stream.try_next())?;
+        let next = match std::mem::replace(&mut self.has_begun, true) {
+            true => self.watchdog.wait_for_chunk(self.stream.try_next())?,
+            false => self.watchdog.wait(FIRST_CHUNK, self.stream.try_next())?,
+        };
         next.map_err(|error| ClientError::from_rpc(self.endpoint, error))
     }
 }
@@ -108,7 +110,7 @@ impl Client {
         let option = self.call_option(endpoint, timeout);
         let stream = self.bulk_stub(endpoint).server_streaming(&rpc.method, request, option);
         let stream = stream.map_err(|error| ClientError::from_rpc(endpoint, error))?;
-        Ok(Download { endpoint, stream, watchdog: Watchdog::new(self, endpoint), timeout: FIRST_CHUNK })
+        Ok(Download { endpoint, stream, watchdog: Watchdog::new(self, endpoint), has_begun: false })
     }
 }
 

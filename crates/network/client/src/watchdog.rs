@@ -11,29 +11,40 @@ use raftgrid_rpc::wait::within;
 
 use crate::call::Client;
 use crate::error::ClientError;
-use crate::limits::{ATTEMPT_TIMEOUT, SUSPECT_AFTER};
+use crate::limits::{ATTEMPT_TIMEOUT, STALL, SUSPECT_AFTER};
 
 /// Watches one stream.
 pub(crate) struct Watchdog<'a> {
     client: &'a Client,
     endpoint: &'a str,
-    /// Of the steps so far.
+    /// The longest wait for a chunk of the client's previous stream. On a link with long queues, the
+    /// call fails too. So the stream after a failure waits longer before it calls.
+    inherited: Duration,
+    /// The same for this stream.
     longest: Duration,
 }
 
 impl<'a> Watchdog<'a> {
     pub(crate) fn new(client: &'a Client, endpoint: &'a str) -> Self {
-        Self { client, endpoint, longest: Duration::ZERO }
+        Self { client, endpoint, inherited: *client.longest_chunk(), longest: Duration::ZERO }
+    }
+
+    /// Like `wait`, for a step that depends only on the link.
+    pub(crate) fn wait_for_chunk<F: Future + Unpin>(&mut self, step: F) -> Result<F::Output, ClientError> {
+        let started = Instant::now();
+        let output = self.wait(STALL, step);
+        self.longest = self.longest.max(started.elapsed());
+        *self.client.longest_chunk() = self.longest;
+        output
     }
 
     /// Waits for a step. Fails with `Unavailable` after `timeout`, or if the replica doesn't answer.
-    pub(crate) fn wait<F: Future + Unpin>(&mut self, timeout: Duration, mut step: F) -> Result<F::Output, ClientError> {
-        let started = Instant::now();
+    pub(crate) fn wait<F: Future + Unpin>(&self, timeout: Duration, mut step: F) -> Result<F::Output, ClientError> {
+        let (started, usual) = (Instant::now(), SUSPECT_AFTER.max(2 * self.longest.max(self.inherited)));
         let mut is_silent = false;
         loop {
             let left = if is_silent { Duration::ZERO } else { timeout.saturating_sub(started.elapsed()) };
-            if let Some(output) = within(SUSPECT_AFTER.max(2 * self.longest).min(left), &mut step) {
-                self.longest = self.longest.max(started.elapsed());
+            if let Some(output) = within(usual.max(started.elapsed() / 2).min(left), &mut step) {
                 return Ok(output);
             }
             if left.is_zero() {

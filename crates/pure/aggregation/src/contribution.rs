@@ -30,10 +30,9 @@ use std::sync::Arc;
 
 use crate::element::{Element, for_blocks};
 use crate::encoding::Values;
-use crate::frame::{Dtype, Frame, Layout, slice_of};
+use crate::frame::{Dtype, Frame, Layout, slice_of, slices_of};
 use crate::guard::{GuardError, GuardLimits, check_layout};
 use crate::limits::BLOCK_ELEMENTS;
-use crate::mean::slices_of;
 use crate::norm::TreeSum;
 use crate::placed::{PlacedContribution, check_norm};
 

@@ -12,6 +12,7 @@
 //! describes the frozen tensors.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 use raftgrid_proto::limits::{TENSOR_NAME_BYTES_MAX, TENSORS_MAX};
 use safetensors::tensor::{SafeTensorError, View};
@@ -338,6 +339,18 @@ impl PlacedFrame {
 pub(crate) fn slice_of(file: &[u8], start: u64, bytes: usize) -> &[u8] {
     let start = usize::try_from(start).unwrap_or(usize::MAX);
     &file[start..start + bytes]
+}
+
+/// Returns the tensors that have elements in the range: each tensor's index and the range of its
+/// elements.
+pub(crate) fn slices_of(range: Range<usize>, model: &Layout) -> impl Iterator<Item = (usize, Range<usize>)> + '_ {
+    let mut first = 0;
+    model.tensors().iter().enumerate().filter_map(move |(tensor, spec)| {
+        let (start, end) = (first, first + spec.elements());
+        first = end;
+        let (from, to) = (range.start.max(start), range.end.min(end));
+        (from < to).then(|| (tensor, from - start..to - start))
+    })
 }
 
 /// Returns the elements of F32 data.

@@ -83,6 +83,8 @@ pub enum GuardError {
         /// Shape in the model.
         expected: Vec<usize>,
     },
+    #[error("tensor `{tensor}` has dtype U8 and shape {found:?}, but its values of 4 bits need {expected:?}")]
+    PackedShape { tensor: String, found: Vec<usize>, expected: Vec<usize> },
     /// The tensor contains NaN or infinity.
     #[error("tensor `{tensor}` is not finite: element {element} is {value}")]
     NotFinite {

@@ -22,7 +22,7 @@ use std::ops::Range;
 
 use crate::contribution::Contribution;
 use crate::element::{self, Element, for_blocks};
-use crate::frame::{Dtype, Frame, Layout, TensorSpec};
+use crate::frame::{Dtype, Frame, Layout, TensorSpec, slices_of};
 use crate::guard::{GuardError, check_layout, effective_weight};
 use crate::limits::BLOCK_ELEMENTS;
 
@@ -220,18 +220,6 @@ pub(crate) fn check_range(range: &Range<usize>, model: &Layout) -> Result<(), Me
         return Err(MeanError::Range { start: range.start, end: range.end, elements });
     }
     Ok(())
-}
-
-/// Returns the tensors that have elements in the range: each tensor's index and the range of its
-/// elements.
-pub(crate) fn slices_of(range: Range<usize>, model: &Layout) -> impl Iterator<Item = (usize, Range<usize>)> + '_ {
-    let mut first = 0;
-    model.tensors().iter().enumerate().filter_map(move |(tensor, spec)| {
-        let (start, end) = (first, first + spec.elements());
-        first = end;
-        let (from, to) = (range.start.max(start), range.end.min(end));
-        (from < to).then(|| (tensor, from - start..to - start))
-    })
 }
 
 fn add_slice(slice: &mut Slice, dtype: Dtype, contribution: &Contribution<'_>, weight: f64) {

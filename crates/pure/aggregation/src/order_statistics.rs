@@ -25,10 +25,10 @@ use std::ops::Range;
 
 use crate::contribution::Contribution;
 use crate::element::{self, Element};
-use crate::frame::{Dtype, Layout};
+use crate::frame::{Dtype, Layout, slices_of};
 use crate::guard::{check_layout, effective_weight};
 use crate::limits::SORT_BLOCK_ELEMENTS;
-use crate::mean::{Mean, MeanError, add_changes, check_range, check_shards, slices_of};
+use crate::mean::{Mean, MeanError, add_changes, check_range, check_shards};
 use crate::sorting_network::comparators;
 
 /// The statistic to compute from the sorted values.

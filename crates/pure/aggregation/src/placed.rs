@@ -261,12 +261,15 @@ fn places(model: &Layout, tensors: Vec<FileTensor>, source: &dyn Source) -> Resu
             }
         };
         let is_zero = is_change && tensor.shape == [0];
-        let expected = match (spec.dtype, tensor.dtype) {
-            (Dtype::F32, FileDtype::U8) => Bits::Four.stored(&spec.shape).1,
-            _ => spec.shape.clone(),
-        };
+        let is_packed = (spec.dtype, tensor.dtype) == (Dtype::F32, FileDtype::U8);
+        let expected = if is_packed { Bits::Four.stored(&spec.shape).1 } else { spec.shape.clone() };
         if tensor.shape != expected && !is_zero {
-            return Err(GuardError::Shape { tensor: tensor.name, found: tensor.shape, expected });
+            let (tensor, found) = (tensor.name, tensor.shape);
+            return Err(if is_packed {
+                GuardError::PackedShape { tensor, found, expected }
+            } else {
+                GuardError::Shape { tensor, found, expected }
+            });
         }
         let mut scales = || file.remove(&format!("{}{SCALE_SUFFIX}", tensor.name));
         let encoding = match (spec.dtype, tensor.dtype) {

@@ -139,7 +139,7 @@ pub const CORRUPT_REMEMBERED_MAX: usize = 4_096;
 pub const MODEL_WAIT_MS: u64 = 5_000;
 /// How long an upload waits until this replica has applied the trainer's lease.
 pub const CATCH_UP_MS: u64 = 5_000;
-/// Models with their tensor names and shapes in memory, to check gradients against.
+/// Jobs with their tensor names and shapes in memory, to check gradients against.
 pub const LAYOUTS_KEPT_MAX: usize = 16;
 /// Size of a window with 8-byte elements. About ten buffers of this size are in memory.
 pub const SUM_WINDOW_BYTES: usize = 1024 * 1024;
@@ -156,6 +156,8 @@ pub const CHECKPOINT_AFTER_SIZES: u64 = 2;
 pub const CHECKPOINT_AFTER_UPDATES: u64 = 16;
 /// If checkpoints fail or lag for so many updates, a round waits until its model is stored.
 pub const CHAINED_UPDATES_MAX: u64 = 64;
+/// How long a download waits for an artifact that another thread derives.
+pub const DERIVATION_WAIT_MS: u64 = 5_000;
 /// Workers download the update of a model of at least this size while the leader stores it.
 pub const OFFERED_MODEL_BYTES_MIN: u64 = 4 << 20;
 /// How long an inline gradient waits for the others of its round, in milliseconds.

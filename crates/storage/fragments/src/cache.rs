@@ -3,7 +3,7 @@
 //!
 //! These files are not fragments and don't count as copies. They aren't fsynced, and all of them
 //! are deleted when the store is opened. If they exceed `CACHE_BYTES_MAX`, the least recently used
-//! one is removed, but not the last few derived ones. Its readers can continue to the end.
+//! one is removed. Its readers can continue to the end. The last few derived ones don't count.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -108,7 +108,10 @@ impl Cache {
     }
 
     fn shrink(&self, entries: &mut Entries, except: Option<u64>) {
-        while entries.files.values().map(|(bytes, _)| bytes).sum::<u64>() > self.bytes_max {
+        let counted = |entries: &Entries| -> u64 {
+            entries.files.iter().filter(|(id, _)| !entries.derived.contains(id)).map(|(_, (bytes, _))| bytes).sum()
+        };
+        while counted(entries) > self.bytes_max {
             let others = entries.files.iter().filter(|(id, _)| Some(**id) != except && !entries.derived.contains(id));
             let Some(oldest) = others.min_by_key(|(_, (_, uses))| *uses).map(|(id, _)| *id) else { return };
             self.drop_file(entries, oldest);

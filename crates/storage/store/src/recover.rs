@@ -57,13 +57,15 @@ pub struct Recovered {
 }
 
 /// A committed artifact, and which files a complete copy of it has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommittedArtifact {
     pub id: u64,
     /// Id of the erasure code, or 0 for plain copies.
     pub code_id: u32,
     /// Generation of the files.
     pub generation: u64,
+    /// The ids that it is derived from, which are lower than its own. Empty if it has files.
+    pub inputs: Vec<u64>,
 }
 
 /// Makes the replica in `dir` the only member of a new cluster. No process may have the directory
@@ -178,9 +180,14 @@ fn other_members(rows: &dyn Rows, conf: &[NodeId], own: NodeId) -> Result<Vec<No
 fn committed_artifacts(rows: &dyn Rows) -> Result<Vec<CommittedArtifact>, StoreError> {
     let mut found = Vec::new();
     views::artifact_rows(rows, |row| {
-        if views::artifact_info(&row).state == "committed" && raftgrid_state_machine::has_files(&row) {
+        if views::artifact_info(&row).state == "committed" && row.inline.is_empty() {
             let (id, code_id, generation) = (row.artifact_id, row.code_id, row.generation);
-            found.push(CommittedArtifact { id, code_id, generation });
+            found.push(CommittedArtifact {
+                id,
+                code_id,
+                generation,
+                inputs: raftgrid_state_machine::recipe_inputs(row.get_recipe()).collect(),
+            });
         }
         true
     })

@@ -46,8 +46,8 @@ pub const TASK_DIRS_KEPT: usize = 64;
 pub const MODEL_IN_MEMORY_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// Versions of a model that are cached for each job.
 pub const MODELS_KEPT: usize = 2;
-/// Models that are cached in all. Those of other jobs are dropped first.
-pub const MODELS_OF_ALL_JOBS_KEPT: usize = 16;
+/// Jobs with cached models. The least recently used one loses them.
+pub const JOBS_WITH_MODELS_MAX: usize = 8;
 /// Updates that are applied one after the other. A worker that is further behind gets the whole model.
 pub const UPDATES_CHAINED_MAX: u64 = 3;
 /// Attempts in a row without progress after which the received part of a model is discarded.

@@ -13,7 +13,7 @@ import grpc
 from .._common.limits import CORRUPT_ATTEMPTS_MAX, STREAM_BYTES_PER_S_MIN, STREAM_TIMEOUT_S
 from .._common.services import Service
 from .._generated import artifact_pb2
-from .._generated.wire_limits import PAGE_ROWS_MAX, CHUNK_BYTES
+from .._generated.wire_limits import CHUNK_BYTES, PAGE_ROWS_MAX
 from .._tensors.tensor_file import File
 from ..errors import AccessDenied, RaftgridError, TransferError, Unavailable
 from .control_plane import Client, request_id

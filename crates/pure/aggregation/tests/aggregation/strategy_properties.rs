@@ -358,7 +358,7 @@ fn wrong_encodings_are_refused_by_name() {
     for (error, expected) in [
         (parse(&wide, &halves), "tensor `w` has dtype F16, the model's has F64"),
         (parse(&layout, &encoded("I16", &shape, vec![0; 8], None)), "tensor `w` has dtype I16"),
-        (parse(&layout, &encoded("U8", &shape, vec![0; 4], Some(1))), "has shape [2, 2], the model's has [2]"),
+        (parse(&layout, &encoded("U8", &shape, vec![0; 4], Some(1))), "its values of 4 bits need [2]"),
         (parse(&layout, &encoded("I8", &shape, vec![0; 4], None)), "scale of tensor `w` is missing"),
         (parse(&layout, &three), "one value for each block of 256"),
         (parse(&layout, &negative), "is negative or not finite"),

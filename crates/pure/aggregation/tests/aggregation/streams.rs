@@ -89,7 +89,8 @@ fn contribution(layout: &Layout, random: &mut Random) -> Vec<u8> {
             (Dtype::F64, _) => {
                 tensors.push((name, "F64", shape, (0..count).flat_map(|_| random.value().to_le_bytes()).collect()));
             }
-            (Dtype::F32, 0) => {
+            // An empty change of 4 bits would have the shape [0], which has no scales.
+            (Dtype::F32, choice) if choice == 0 || count == 0 => {
                 let data = (0..count).flat_map(|_| (random.value() as f32).to_le_bytes()).collect();
                 tensors.push((name, "F32", shape, data));
             }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState, KvRow, NameRow};
 
 use crate::coding::Code;
-use crate::commands::artifacts::derived_artifacts::inputs;
+use crate::commands::artifacts::derived_artifacts::recipe_inputs;
 use crate::keys;
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
@@ -32,7 +32,7 @@ pub(super) fn check_recipes(rows: &dyn Rows, violations: &mut Vec<String>) -> Re
     read::each(rows, Table::Artifact, &[], &[], |row: ArtifactRow| {
         if row.state == ArtifactState::ARTIFACT_COMMITTED {
             committed.insert(row.artifact_id);
-            needed.extend(inputs(row.get_recipe()).map(|input| (row.artifact_id, input)));
+            needed.extend(recipe_inputs(row.get_recipe()).map(|input| (row.artifact_id, input)));
         }
         true
     })?;

@@ -13,7 +13,7 @@ const COLUMNS = [
   ['Artifact', name, 'name'],
   ['Kind', (it) => it.kind ?? NONE],
   ['State', (it) => badge(it.state === 'committed' ? 'good' : 'idle', it.state), 'wide'],
-  ['Replicas', (it) => it.holders?.join(', ') ?? NONE, 'wide'],
+  ['Replicas', (it) => it.holders?.join(', ') ?? (it.derived ? 'derived' : NONE), 'wide'],
   ['SHA-256', (it) => code(shortDigest(it.digest)), 'wide'],
   ['Size', (it) => bytes(it.totalBytes), 'right'],
 ];

@@ -104,7 +104,7 @@ fn a_transfer_with_a_stalled_peer_times_out() {
     // The call has no deadline, but each chunk has one.
     let outcome = clients.get_fragment(2, 5, 0, &mut take);
     assert!(matches!(&outcome, Err(CallError::Unavailable(why)) if why.contains("transferred nothing")), "{outcome:?}");
-    assert_eq!(got, 1024 * 1024, "the first chunk arrived");
+    assert_eq!(got, raftgrid_proto::limits::CHUNK_BYTES, "the first chunk arrived");
     let outcome = clients.put_fragment(2, 6, 0, &mut source);
     assert!(matches!(outcome, Err(CallError::Unavailable(_))), "{outcome:?}");
     drop(stall);

@@ -28,16 +28,19 @@ impl DecodeLocks {
     /// Blocks.
     pub(crate) fn lock(&self, clock: &dyn Clock, artifact_id: u64) -> Held<'_> {
         loop {
-            let (wake, woken) = bounded(1);
-            match self.waiting.lock().entry(artifact_id) {
-                Entry::Occupied(mut locked) => locked.get_mut().push(wake),
-                Entry::Vacant(free) => {
-                    free.insert(Vec::new());
-                    return Held { locks: self, artifact_id };
-                }
+            if let Entry::Vacant(free) = self.waiting.lock().entry(artifact_id) {
+                free.insert(Vec::new());
+                return Held { locks: self, artifact_id };
             }
-            receive(clock, &woken, WAIT);
+            self.wait_for_release(clock, artifact_id, WAIT);
         }
+    }
+
+    /// Returns false if the artifact is locked for all of `wait`. Blocks.
+    pub(crate) fn wait_for_release(&self, clock: &dyn Clock, artifact_id: u64, wait: Duration) -> bool {
+        let (wake, woken) = bounded(1);
+        let is_locked = self.waiting.lock().get_mut(&artifact_id).map(|waiting| waiting.push(wake)).is_some();
+        !is_locked || receive(clock, &woken, wait).is_some()
     }
 }
 

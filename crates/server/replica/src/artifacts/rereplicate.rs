@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftgrid_fragments::coding::{Coding, Layout};
-use raftgrid_fragments::placement;
+use raftgrid_fragments::{FragmentReader, placement};
 use raftgrid_proto::v1::{
     AddReceipts, ArtifactRow, ArtifactState, Command, Command_oneof_kind, Outcome, Receipt, RecodeArtifact,
 };
@@ -87,7 +87,7 @@ impl Rereplication {
             None => Ok(false),
             Some(Shortage::Copies) => self.add_copies(&row, staying),
             Some(Shortage::Fragments(missing)) => self.add_fragments(&row, &missing, staying),
-            Some(Shortage::Code(_)) => self.recode(&row, staying),
+            Some(Shortage::Code(_)) => self.recode(&row, self.artifacts.open(&row)?, staying),
         }
     }
 
@@ -189,10 +189,10 @@ impl Rereplication {
     /// Encodes the artifact again, into files of a new generation. Readers use the old files until
     /// the change is committed. If a replica does not accept its fragment, the artifact is encoded
     /// over fewer replicas.
-    pub(super) fn recode(&self, row: &ArtifactRow, staying: &[u64]) -> Result<bool, CallError> {
+    pub(super) fn recode(&self, row: &ArtifactRow, whole: FragmentReader, staying: &[u64]) -> Result<bool, CallError> {
         let id = row.artifact_id;
         let term = self.artifacts.handle.status().term;
-        let whole = Arc::new(self.artifacts.open(row)?);
+        let whole = Arc::new(whole);
         let mut generation = row.generation;
         let mut nodes = placement::candidates(self.artifacts.node, staying, id);
         let (coding, receipts) = loop {

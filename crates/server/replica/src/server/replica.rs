@@ -373,6 +373,7 @@ impl DataPlane for Replica {
             return Err(CallError::NotFound(views::explain_missing_artifact(rows.as_ref(), artifact)?));
         };
         drop(rows);
+        self.artifacts.wait_for_derivation(&row)?;
         Ok(Box::new(RepairingReader::new(self.artifacts.clone(), row)?))
     }
 

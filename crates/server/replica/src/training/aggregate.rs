@@ -281,11 +281,13 @@ impl RoundAggregator {
             ..Description::default()
         };
         let place_update = |file: FinishedFile| self.artifacts.place(&describe(UPDATE_KIND), file.writer, file.digest);
-        let update = output.update.map(place_update).transpose()?;
         // The last model outlives its job and this release, so it depends on no arithmetic.
-        let is_derived = update.is_some()
+        let is_derived = output.update.is_some()
             && sealed.round + 1 < RoundPolicy::from_job(job).rounds
             && self.artifacts.chain_of(sealed.model_artifact)?.updates < CHAINED_UPDATES_MAX;
+        // An artifact expires if its commit is late, so the one that takes longest to store is first.
+        let (early, late) = if is_derived { (output.update, None) } else { (None, output.update) };
+        let early = early.map(place_update).transpose()?;
         let place = if is_derived { Artifacts::place_derived } else { Artifacts::place_result };
         let model = place(&self.artifacts, &describe("model"), output.model)?;
         reach(Point::RoundModelPlaced);
@@ -294,6 +296,7 @@ impl RoundAggregator {
             _ => output.state,
         };
         let state = place(&self.artifacts, &describe("state"), state)?;
+        let update = early.or(late.map(place_update).transpose()?);
         reach(Point::RoundPlaced);
         let mut commit = CommitModel::new();
         commit.set_job_id(job.get_job().job_id.clone());

@@ -149,7 +149,7 @@ fn check(
     let Some(model) = views::round_of(rows, target.job.sequence, target.round)? else {
         return Ok(Some(gone()));
     };
-    let layout = match uploads.models.layout(model.model_artifact) {
+    let layout = match uploads.models.layout(&target.job, model.model_artifact) {
         Err(CallError::NotFound(_)) => return Ok(Some(gone())),
         Err(CallError::Invalid(why)) => return fail_job(uploads, target, model.model_artifact, &why).map(Some),
         layout => layout?,

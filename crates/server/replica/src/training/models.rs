@@ -1,4 +1,4 @@
-//! Finds and opens the models of jobs. Keeps the tensor names and shapes of the newest models in
+//! Finds and opens the models of jobs. Keeps the tensor names and shapes of the newest jobs in
 //! memory, because each gradient is checked against them.
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use crate::ports::{CallError, ModelQuery, OpenedModel};
 
 pub(crate) struct Models {
     artifacts: Arc<Artifacts>,
-    /// By artifact id. The highest ids are the newest models.
+    /// By job sequence. All models of a job have the same layout.
     layouts: Mutex<BTreeMap<u64, Arc<Layout>>>,
     /// The updates that this replica has summed and is storing, by job sequence and the version that
     /// they make.
@@ -59,16 +59,16 @@ impl Models {
         self.offered.lock().get(&(job.sequence, version)).cloned()
     }
 
-    /// Returns the names, types and shapes of a model's tensors. Fails with `Invalid` if the artifact
+    /// Returns the names, types and shapes of a job's tensors. Fails with `Invalid` if the artifact
     /// isn't a model. Blocks.
-    pub(crate) fn layout(&self, artifact_id: u64) -> Result<Arc<Layout>, CallError> {
-        if let Some(found) = self.layouts.lock().get(&artifact_id) {
+    pub(crate) fn layout(&self, job: &JobRow, artifact_id: u64) -> Result<Arc<Layout>, CallError> {
+        if let Some(found) = self.layouts.lock().get(&job.sequence) {
             return Ok(found.clone());
         }
         let model = ArtifactSource::open(&self.artifacts, artifact_id)?;
         let layout = Arc::new(read_tensors(|| model_layout(&model))?.map_err(|why| CallError::Invalid(why.0))?);
         let mut layouts = self.layouts.lock();
-        layouts.insert(artifact_id, layout.clone());
+        layouts.insert(job.sequence, layout.clone());
         while layouts.len() > LAYOUTS_KEPT_MAX {
             layouts.pop_first();
         }
@@ -123,6 +123,7 @@ impl Models {
             return Err(CallError::NotFound(format!("job {id} has no {what} {version}; the newest is {newest}")));
         }
         let row = self.artifacts.committed(artifact_id)?;
+        self.artifacts.wait_for_derivation(&row)?;
         Ok(OpenedModel { version, download: Box::new(RepairingReader::new(self.artifacts.clone(), row)?), update })
     }
 }

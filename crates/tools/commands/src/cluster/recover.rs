@@ -61,14 +61,21 @@ fn refused(error: StoreError) -> Failure {
 }
 
 /// The artifacts that this replica has no copy of. Of an erasure-coded artifact it has one
-/// fragment, which is not enough.
+/// fragment, which is not enough. A derived artifact is lost with any of its inputs.
 fn not_here(data_dir: &Path, artifacts: &[CommittedArtifact]) -> Result<Vec<u64>> {
     let unreadable =
         |error: raftgrid_fragments::FragmentError| Failure::new(error.to_string(), "the data directory of the replica");
     let store = FragmentStore::open(&data_dir.join("blobs")).map_err(unreadable)?;
     let copied = |it: &CommittedArtifact| it.code_id == CODE_PLAIN_COPIES;
     let here = |it: &CommittedArtifact| copied(it) && store.has(it.id, file_number(it.generation, COPY));
-    Ok(artifacts.iter().filter(|it| !here(it)).map(|it| it.id).collect())
+    // Both lists are sorted by id.
+    let mut lost = Vec::new();
+    for it in artifacts {
+        if (it.inputs.is_empty() && !here(it)) || it.inputs.iter().any(|input| lost.binary_search(input).is_ok()) {
+            lost.push(it.id);
+        }
+    }
+    Ok(lost)
 }
 
 /// Says what the command does and what gets lost.

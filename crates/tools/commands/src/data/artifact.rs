@@ -379,7 +379,7 @@ fn info_json(info: &ArtifactInfo) -> Value {
     json!({
         "artifact": info.get_artifact_id(), "name": info.get_name(), "kind": info.get_kind(),
         "bytes": info.get_total_bytes(), "sha256": hex::encode(info.get_digest()), "holders": info.get_holders(),
-        "state": info.get_state(), "names": names(info), "principal": info.get_principal(),
+        "derived": info.derived, "state": info.get_state(), "names": names(info), "principal": info.get_principal(),
     })
 }
 

@@ -18,7 +18,7 @@ use slog::{Logger, warn};
 use super::model_files::{Download, ModelFiles, TensorFile, newest_head};
 use super::sealed;
 use crate::control_plane::{ControlPlane, ControlPlaneError};
-use crate::limits::{MODELS_KEPT, MODELS_OF_ALL_JOBS_KEPT, UPDATES_CHAINED_MAX};
+use crate::limits::{JOBS_WITH_MODELS_MAX, MODELS_KEPT, UPDATES_CHAINED_MAX};
 use crate::table::TaskContext;
 
 /// A model whose content was verified.
@@ -76,13 +76,15 @@ pub struct Models {
     /// By (job, version). The lock of a slot makes concurrent requests for a model share the work.
     /// Slots are locked from newer to older ones only.
     slots: Mutex<BTreeMap<(JobKey, u64), Slot>>,
+    /// The jobs that have slots, the least recently used first. Locked after `slots`.
+    jobs: Mutex<Vec<JobKey>>,
     logger: Logger,
 }
 
 impl Models {
     /// Empties `folder`, which gets the large files.
     pub fn new(folder: PathBuf, logger: Logger) -> std::io::Result<Self> {
-        Ok(Self { files: ModelFiles::new(folder)?, slots: Mutex::default(), logger })
+        Ok(Self { files: ModelFiles::new(folder)?, slots: Mutex::default(), jobs: Mutex::default(), logger })
     }
 
     /// Returns a version of the task's job, or the newest one if `version` is `None`. Blocks.
@@ -187,9 +189,12 @@ impl Models {
         for old in of_job.iter().take(of_job.len().saturating_sub(MODELS_KEPT)).filter(|(_, old)| *old != version) {
             slots.remove(old);
         }
-        while slots.len() > MODELS_OF_ALL_JOBS_KEPT {
-            let Some(other) = slots.keys().find(|(other, _)| other != job).cloned() else { break };
-            slots.remove(&other);
+        let mut jobs = self.jobs.lock();
+        jobs.retain(|other| other != job);
+        jobs.push(job.clone());
+        if jobs.len() > JOBS_WITH_MODELS_MAX {
+            let oldest = jobs.remove(0);
+            slots.retain(|(other, _), _| *other != oldest);
         }
         slot
     }

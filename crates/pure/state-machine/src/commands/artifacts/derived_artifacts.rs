@@ -18,7 +18,8 @@ pub fn has_files(row: &ArtifactRow) -> bool {
     row.inline.is_empty() && !row.has_recipe()
 }
 
-pub(crate) fn inputs(recipe: &Recipe) -> impl Iterator<Item = u64> {
+/// Returns the ids of the artifacts that a recipe needs.
+pub fn recipe_inputs(recipe: &Recipe) -> impl Iterator<Item = u64> {
     [recipe.model, recipe.state, recipe.update].into_iter().filter(|artifact_id| *artifact_id != 0)
 }
 
@@ -27,7 +28,7 @@ pub(crate) fn commit(machine: &mut Machine<'_>, mut row: ArtifactRow, recipe: &R
     if row.state != ArtifactState::ARTIFACT_BEGUN {
         return Err(precondition(format!("artifact {} is {:?}, and was not only begun", row.artifact_id, row.state)));
     }
-    inputs(recipe).for_each(|input| ArtifactUsers::add(machine, input, User::Recipe(row.artifact_id)));
+    recipe_inputs(recipe).for_each(|input| ArtifactUsers::add(machine, input, User::Recipe(row.artifact_id)));
     row.state = ArtifactState::ARTIFACT_COMMITTED;
     row.set_recipe(recipe.clone());
     ArtifactTable::put(machine, &row)?;
@@ -36,7 +37,8 @@ pub(crate) fn commit(machine: &mut Machine<'_>, mut row: ArtifactRow, recipe: &R
 
 /// Deletes the inputs that only this recipe has kept.
 pub(crate) fn free_inputs(machine: &mut Machine<'_>, artifact_id: u64, recipe: &Recipe) -> Result<(), Fault> {
-    inputs(recipe).try_for_each(|input| artifact_use::end(machine, &input.to_string(), User::Recipe(artifact_id)))
+    recipe_inputs(recipe)
+        .try_for_each(|input| artifact_use::end(machine, &input.to_string(), User::Recipe(artifact_id)))
 }
 
 /// Refuses receipts for an artifact that has no files.

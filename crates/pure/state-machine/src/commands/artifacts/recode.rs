@@ -34,8 +34,9 @@ pub(crate) fn recode(machine: &mut Machine<'_>, command: &RecodeArtifact) -> Han
     }
     let members = read::members_with_removed(&machine.rows)?;
     let recipe = row.recipe.take();
-    // A derived artifact is as durable as its inputs.
-    let copies = copies_needed(&members, row.code_id, if recipe.is_some() { usize::MAX } else { row.receipts.len() });
+    // For a first placement, the leader decides, because only it knows which members vote.
+    let before = if recipe.is_some() { command.receipts.len() } else { row.receipts.len() };
+    let copies = copies_needed(&members, row.code_id, before);
     row.code_id = command.code_id;
     row.generation = command.generation;
     let needed = if command.code_id == CODE_PLAIN_COPIES {
