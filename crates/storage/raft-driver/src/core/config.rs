@@ -14,7 +14,8 @@ pub struct CoreConfig {
     /// A follower campaigns after this time without contact with a leader, plus a random time of up
     /// to the same length.
     pub election_ticks: u64,
-    /// A leader whose fsync takes longer gives up leadership, if others could go on without it.
+    /// A leader whose fsync takes longer gives up leadership, if others could go on without it. A
+    /// follower whose fsync takes longer stops responding to heartbeats.
     pub fsync_ticks_max: u64,
     /// Interval between heartbeats of a leader.
     pub heartbeat_ticks: u64,

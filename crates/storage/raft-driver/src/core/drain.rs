@@ -6,7 +6,7 @@
 //! `LightReady`. So a new commit index arrives with the next `Ready`.
 
 use raft::Ready;
-use raft::eraftpb::ConfChangeV2;
+use raft::eraftpb::{ConfChangeV2, MessageType};
 
 use super::applier::{AppliedChange, ApplyReport};
 use super::convert::{conf_from, entry_from, hard_state_from, snapshot_from, sorted};
@@ -41,6 +41,11 @@ impl<L: LogStore> Core<L> {
         let mut ready = self.node.ready();
         let mut immediate = ready.take_messages();
         let mut after = ready.take_persisted_messages();
+        if !self.disk_hangs() {
+            // The response to a heartbeat confirms the term and no entry. If it waited for the
+            // fsync of entries, a leader would lose its quorum whenever the disks are busy.
+            immediate.extend(after.extract_if(.., |sent| sent.get_msg_type() == MessageType::MsgHeartbeatResponse));
+        }
         if self.node.raft.term > self.durable_term && !mutant::on("immediate_before_durable_term") {
             // A single voter becomes leader before its vote is durable. Its messages must wait for
             // the vote, because after a crash it could send different ones in the same term.
@@ -85,6 +90,11 @@ impl<L: LogStore> Core<L> {
         }
         self.after_raft();
         Ok(())
+    }
+
+    /// Returns whether an fsync has taken longer than a busy disk needs.
+    fn disk_hangs(&self) -> bool {
+        self.unpersisted.front().is_some_and(|oldest| self.ticks - oldest.tick > self.config.fsync_ticks_max)
     }
 
     /// Converts a `Ready` into one atomic write.

@@ -3,12 +3,15 @@
 //! Passing an fsync to the thread `raft-sync` wakes two threads. On a fast disk, that takes longer
 //! than the fsync. So the raft thread runs it while no other input waits. But during that time the
 //! thread handles no input, and proposals are not packed. So after a slow fsync, or if inputs
-//! queued up during one, the next fsyncs go to `raft-sync`.
+//! queued up during one, the next fsyncs go to `raft-sync`. So does the first fsync after a quiet
+//! time: the disk may have become busy with other files since, and no heartbeat would leave.
 
 use std::time::Duration;
 
 /// An fsync that takes longer is slow. This is far below any election timeout.
 const SLOW: Duration = Duration::from_millis(20);
+/// After this time without an fsync, the speed of the disk is unknown.
+const QUIET: Duration = Duration::from_millis(20);
 /// Number of fsyncs that go to `raft-sync` after inputs queued up.
 const PAUSE_BUSY: u32 = 64;
 /// The same number after a slow fsync. Each further slow one doubles it.
@@ -31,9 +34,9 @@ impl InlineSync {
         Self { pause: 0, pause_slow: PAUSE_SLOW_MIN, fast: 0 }
     }
 
-    /// Returns whether the raft thread may run the next fsync.
-    pub(super) fn allows(&self) -> bool {
-        self.pause == 0
+    /// Returns whether the raft thread may run the next fsync, if the last one began `quiet` ago.
+    pub(super) fn allows(&self, quiet: Duration) -> bool {
+        self.pause == 0 && quiet <= QUIET
     }
 
     /// Records that `raft-sync` got an fsync.
@@ -65,11 +68,18 @@ mod tests {
 
     fn pause(inline: &mut InlineSync) -> u32 {
         let mut handed_off = 0;
-        while !inline.allows() {
+        while !inline.allows(Duration::ZERO) {
             inline.note_handed_off();
             handed_off += 1;
         }
         handed_off
+    }
+
+    #[test]
+    fn the_first_fsync_after_a_quiet_time_is_handed_off() {
+        let inline = InlineSync::new();
+        assert!(inline.allows(QUIET));
+        assert!(!inline.allows(QUIET * 2));
     }
 
     #[test]

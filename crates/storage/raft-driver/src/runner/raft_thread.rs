@@ -32,6 +32,7 @@ impl<L: LogStore, T: Transport, O: Observer> RaftThread<L, T, O> {
     pub(super) fn run(mut self) {
         let tick = Duration::from_millis(self.turn.config.tick_ms);
         let mut next_tick = Instant::now() + tick;
+        let mut last_fsync = Instant::now();
         loop {
             if self.wait(self.send_commit_at.map_or(next_tick, |at| at.min(next_tick))) {
                 break;
@@ -54,13 +55,16 @@ impl<L: LogStore, T: Transport, O: Observer> RaftThread<L, T, O> {
             if self.send_commit_at.is_some_and(|at| now >= at) {
                 self.turn.core.send_commit();
             }
-            self.turn.may_sync_inline = self.inline.allows();
+            self.turn.may_sync_inline = self.inline.allows(now - last_fsync);
             let handed_off = self.turn.handed_off;
             if let Err(error) = self.turn.turn() {
                 die(&self.logger, &error.to_string());
             }
             if self.turn.handed_off > handed_off {
                 self.inline.note_handed_off();
+            }
+            if self.turn.handed_off > handed_off || self.turn.inline_sync_due.is_some() {
+                last_fsync = now;
             }
             self.schedule_commit();
             if let Some(watermark) = self.turn.inline_sync_due.take()

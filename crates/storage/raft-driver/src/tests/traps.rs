@@ -386,3 +386,28 @@ fn a_group_with_full_disks_still_commits_small_entries() {
     sim.propose(leader);
     assert!(sim.run_until(10 * SECOND, |sim| sim.core(leader).status().commit > before), "a deletion must get through");
 }
+
+#[test]
+fn a_follower_responds_to_heartbeats_while_its_disk_is_busy_but_not_while_it_hangs() {
+    let mut follower = SteppedCore::open(2, MemoryDisk::bootstrapped(&[1, 2, 3]));
+    let responds = |follower: &mut SteppedCore| {
+        follower.sent.clear();
+        follower.step(&message(MessageType::MsgHeartbeat, 1, 2, 5));
+        follower.drain();
+        assert_eq!(follower.sent_of(MessageType::MsgAppendResponse), 0, "no entry is durable");
+        follower.sent_of(MessageType::MsgHeartbeatResponse) == 1
+    };
+    assert!(!responds(&mut follower), "the term is not durable");
+    follower.settle();
+
+    follower.step(&append(1, 2, 5, (1, 1), 1, vec![entry(2, 5)]));
+    follower.drain();
+    for _ in 0..=CoreConfig::new(2).fsync_ticks_max {
+        assert!(responds(&mut follower), "the disk is busy");
+        follower.core.tick();
+    }
+    assert!(!responds(&mut follower), "the disk hangs");
+    follower.synced();
+    assert_eq!(follower.sent_of(MessageType::MsgAppendResponse), 1);
+    assert!(responds(&mut follower));
+}
