@@ -47,7 +47,7 @@ impl World {
                 let power = self.rng.chance(500);
                 if power {
                     self.count("outage");
-                    self.nodes.values().for_each(|machine| machine.clock.jump(self.plan.outage_ms));
+                    self.skip_outage();
                 }
                 for node in self.running_replicas() {
                     if power {
@@ -123,6 +123,14 @@ impl World {
         let lasts = self.rng.around(mean);
         self.note("cut", [cut >> 32, cut & 0xFFFF_FFFF, 0, 0]);
         self.enqueue_after(10_000 + lasts, Event::EndPartition);
+    }
+
+    /// Lets the time of an outage pass on the wall clocks. No message is in flight for that long.
+    fn skip_outage(&mut self) {
+        self.nodes.values().for_each(|machine| machine.clock.jump(self.plan.outage_ms));
+        if self.plan.outage_ms > 0 {
+            self.heap.retain(|_, event| !matches!(**event, Event::Message { .. } | Event::Snapshot(_)));
+        }
     }
 
     /// Crashes a replica between two steps or in the middle of one.
