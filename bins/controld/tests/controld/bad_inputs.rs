@@ -263,7 +263,7 @@ fn files_with_the_mark(folder: &std::path::Path, deep: bool, found: &mut Vec<Str
 
 #[test]
 fn a_thousand_invalid_gradients_of_each_kind_are_refused_and_change_nothing() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start_steady(3, &[]);
     let client = cluster.client();
     let model = first_model(&cluster);
     submit(&client, "attacked", &model, 2);

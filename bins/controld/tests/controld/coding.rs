@@ -248,7 +248,7 @@ fn artifacts_are_re_encoded_when_the_number_of_voters_changes() {
 
 #[test]
 fn an_artifact_can_be_verified_downloaded_and_deleted_by_name() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start_steady(3, &[]);
     let folder = tempfile::tempdir().expect("a folder");
     let (source, target) = (folder.path().join("source"), folder.path().join("target"));
     std::fs::write(&source, content()).expect("room for it");

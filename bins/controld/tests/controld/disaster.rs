@@ -157,7 +157,7 @@ fn upload_more(cluster: &Cluster, have: &[String]) -> Vec<String> {
 fn a_backup_made_during_a_busy_job_is_complete_and_the_job_continues_from_it() {
     let backups = tempfile::tempdir().expect("a directory");
     let backup = backups.path().join("b");
-    let mut old = Cluster::start(3, &[]);
+    let mut old = Cluster::start_steady(3, &[]);
     for worker in ["worker-1", "worker-2"] {
         old.start_worker(worker);
     }

@@ -195,7 +195,7 @@ async fn renew(client: &Stub, lease: i64) -> raftgrid_rpc::grpcio::Result<LeaseK
 
 #[test]
 fn a_lock_has_one_owner_at_a_time_and_passes_on_in_order() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start_steady(3, &[]);
     let clients = cluster.stubs();
     let lock = |lease| LockRequest { name: b"mutex".to_vec(), lease, ..LockRequest::default() };
     let long = |client: &Stub, lease| queued(std::slice::from_ref(client), &methods::ETCD_LOCK, &lock(lease));
@@ -339,7 +339,7 @@ fn a_waiter_that_gives_up_leaves_the_queue_unless_it_has_called_again() {
 
 #[test]
 fn a_follower_shows_the_writes_that_it_has_acknowledged() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start_steady(3, &[]);
     let follower = [cluster.stub((cluster.leader() + 1) % 3)];
     let range = RangeRequest { key: b"k".to_vec(), serializable: true, ..RangeRequest::default() };
     for _ in 0..100 {

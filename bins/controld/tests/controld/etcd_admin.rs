@@ -36,7 +36,7 @@ pub fn move_leader(cluster: &Cluster, to: usize) {
 
 #[test]
 fn leadership_moves_to_each_voter() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start_steady(3, &[]);
     (0..3).for_each(|to| move_leader(&cluster, to));
 }
 
@@ -65,7 +65,7 @@ fn promotions_and_transfers_are_refused_as_in_etcd() {
 
 #[test]
 fn a_learner_that_has_caught_up_is_promoted() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start_steady(3, &[]);
     let option = || CallOption::default().timeout(WAIT_TIMEOUT);
     // The leader promotes a new learner by itself, but not a voter that it has demoted.
     let (node_id, promoted) = wait_for("a promotion", || {

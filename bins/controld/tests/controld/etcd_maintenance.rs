@@ -29,7 +29,7 @@ fn all_keys(cluster: &Cluster) -> Vec<(Vec<u8>, Vec<u8>)> {
 
 #[test]
 fn a_snapshot_brings_the_keys_into_another_cluster() {
-    let (old, new) = (Cluster::start(3, &[]), Cluster::start(1, &["--bootstrap"]));
+    let (old, new) = (Cluster::start_steady(3, &[]), Cluster::start(1, &["--bootstrap"]));
     let clients = old.stubs();
     // More than a page. The last transaction is larger than a command.
     for (number, (puts, bytes)) in [[(128, 10); 9].as_slice(), &[(8, 50_000)]].concat().into_iter().enumerate() {
@@ -61,7 +61,7 @@ fn a_snapshot_brings_the_keys_into_another_cluster() {
 
 #[test]
 fn all_replicas_have_one_hash_for_a_revision() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start_steady(3, &[]);
     let clients = cluster.stubs();
     let hash = |at: usize, revision| {
         retried(&clients[at..=at], &ETCD_HASH_KV, &HashKVRequest { revision, ..HashKVRequest::default() }).hash

@@ -137,7 +137,7 @@ fn a_new_replica_replaces_a_voter_and_takes_over_its_data() {
 
 #[test]
 fn a_newcomer_that_was_told_of_the_founders_only_answers_a_leader_that_is_none() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start_steady(3, &[]);
     let fourth = start_joiner(&mut cluster);
     cluster.add_learner(fourth);
     cluster.wait_for_voters(&[1, 2, 3, 4]);
@@ -221,7 +221,7 @@ fn a_leader_transfers_leadership_before_it_stops() {
 
 #[test]
 fn cluster_time_can_be_set_forward_and_never_back() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start_steady(3, &[]);
     cluster.leader();
     let far = 4_000_000_000_000_u64.to_string();
     let (code, out, errors) = cluster.gridctl(&["debug", "set-time", "--unix-ms", &far, "--output", "json"]);

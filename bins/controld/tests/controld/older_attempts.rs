@@ -197,7 +197,7 @@ fn state(cluster: &Cluster, name: &str, task: &str) -> String {
 
 #[test]
 fn a_thousand_calls_of_each_kind_by_older_attempts_are_refused_and_change_nothing() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start_steady(3, &[]);
     let client = cluster.client();
     let model = first_model(&cluster);
     submit(&client, "fenced", &model, 1);

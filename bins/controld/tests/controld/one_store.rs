@@ -33,7 +33,7 @@ fn gridctl_kv(cluster: &Cluster, args: &[&str]) -> Vec<u8> {
 
 #[test]
 fn each_api_reads_the_bytes_that_another_one_wrote() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start_steady(3, &[]);
     let (stubs, client) = (cluster.stubs(), cluster.client());
     let range = RangeRequest { key: b"k".to_vec(), ..RangeRequest::default() };
     let get = GetRequest { key: "k".to_owned(), linearizable: true, ..GetRequest::default() };

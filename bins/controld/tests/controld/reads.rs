@@ -31,7 +31,7 @@ fn get(cluster: &Cluster, client: &Client, at: usize, name: &str, how: Consisten
 
 #[test]
 fn a_follower_answers_linearizable_reads_from_its_own_tables() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start_steady(3, &[]);
     let writer = cluster.client();
     // On a busy machine another replica may become the leader, or a slow follower may send a read
     // to the leader. Neither counts as a read that the follower served.

@@ -36,7 +36,7 @@ fn json(cluster: &Cluster, line: &[&str]) -> Value {
 
 #[test]
 fn names_have_versions_that_can_be_read_listed_and_deleted() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start_steady(3, &[]);
     let (one, two) = (file(&cluster, "one", &bytes(200_000, 1)), file(&cluster, "two", &bytes(1_000, 2)));
     assert!(ok(&cluster, &["artifact", "push", &one, "net"]).contains("net@1"));
     assert!(ok(&cluster, &["artifact", "push", &two, "net"]).contains("net@2"));

@@ -324,7 +324,7 @@ fn final_model(client: &Client, name: &str) -> [f32; 2] {
 
 #[test]
 fn a_client_with_the_old_protocol_completes_a_task_and_a_round() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start_steady(3, &[]);
     let client = cluster.client();
     submit_for_legacy_clients(&client, "old", 1, 2);
     let text = legacy_client(&cluster, &["--job", "old"]);
@@ -340,7 +340,7 @@ fn a_client_with_the_old_protocol_completes_a_task_and_a_round() {
 
 #[test]
 fn a_shard_that_a_legacy_client_sends_again_does_not_count_as_the_next_one() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start_steady(3, &[]);
     let client = cluster.client();
     submit_for_legacy_clients(&client, "shards", 3, 1);
     let text = legacy_client(&cluster, &["--job", "shards", "--shards", "3", "--rounds", "1"]);
@@ -356,7 +356,7 @@ fn a_shard_that_a_legacy_client_sends_again_does_not_count_as_the_next_one() {
 
 #[test]
 fn clipping_and_median_give_the_same_result_on_every_replica() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start_steady(3, &[]);
     let client = cluster.client();
     submit_with(&client, "robust", 3, 2, |train| {
         let combine = Combine { strategy: "median".to_owned(), clip_norm: 2.0, ..Default::default() };
@@ -395,7 +395,7 @@ fn clipping_and_median_give_the_same_result_on_every_replica() {
 fn decoded_artifacts_of_old_rounds_are_deleted_and_can_be_recomputed() {
     // One leader must serve all rounds. Otherwise its cache has only some of them.
     let (cluster, leader) = wait_for("a job under one leader", || {
-        let mut cluster = Cluster::start(3, &[]);
+        let mut cluster = Cluster::start_steady(3, &[]);
         cluster.start_worker("worker-1");
         let term = |cluster: &Cluster, at| cluster.state(at).map(|state| state.term);
         let leader = cluster.leader();

@@ -55,7 +55,7 @@ fn healthy(cluster: &Cluster, name: &str) -> Value {
 fn a_training_runs_through_workers_inside_the_replicas() {
     let (python, modules) = (python(), modules());
     let flags = ["--with-worker", "--worker-python", &python, "--worker-python-path", &modules, "--worker-slots", "2"];
-    let cluster = Cluster::start(3, &flags);
+    let cluster = Cluster::start_steady(3, &flags);
     let node = healthy(&cluster, "controld-1");
     assert_eq!(node["slots"], 2, "{node}");
     train(&cluster, "inside", &["--shards", "3", "--workers", "3", "--rounds", "5"]);
