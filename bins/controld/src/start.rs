@@ -390,5 +390,6 @@ fn run(
         artifacts: config.artifacts,
         cluster_version_max: config.cluster_version,
     };
-    Ok(Replica::start(replica, booted, transport, peers, Arc::new(SystemClock::default()), logger)?)
+    let workers = Arc::new(raftgrid_rpc::slices::GrpcSliceClient::default());
+    Ok(Replica::start(replica, booted, transport, (peers, workers), Arc::new(SystemClock::default()), logger)?)
 }

@@ -81,6 +81,10 @@ points! {
         GradientReceived "gradient.received" "a gradient from Python is complete; no part of it is sent to a replica yet"
         GradientAcked "gradient.acked" "the control plane acknowledged the gradient; acks.jsonl does not have it yet"
         GradientNoted "gradient.noted" "acks.jsonl has the gradient; Python has no answer yet"
+        GradientHeld "gradient.held" "the worker serves the slices of a gradient; it has not offered the gradient yet"
+        SliceRequested "slice.requested" "an aggregator has asked for a slice of a gradient; it has no answer yet"
+        SliceSummed "slice.summed" "the worker has summed a slice; the leader has no answer yet"
+        SumRequested "sum.requested" "a worker has asked for a slice of an update; it has no answer yet"
         ResultBeforeReport "result.before-report" "a process has ended; its result is not reported yet"
         ResultReported "result.reported" "the result is committed; the worker has not recorded that yet"
     }

@@ -39,6 +39,11 @@ impl Client {
         self.send_once(&SEND_GRADIENTS, head, head.get_total_bytes(), fill_gradient, body, timeout)
     }
 
+    /// Sends only the description of a gradient, which has an `offered_digest`.
+    pub fn offer_gradient_once(&self, head: &GradientChunk) -> Result<Ack, ClientError> {
+        self.call_once(&SEND_GRADIENTS, head, self.config().timeout)
+    }
+
     /// Offers the SHA-256 of the initial model, and sends the model if the job needs it. `head`
     /// contains everything but the data. If the stream breaks, the upload is resumed if possible.
     pub fn init_model_once(

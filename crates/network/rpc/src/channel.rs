@@ -111,8 +111,11 @@ pub fn api_channel(env: &Arc<Environment>, address: &str, trust: Option<&Trust>)
 /// Like `bulk_channel`, with `trust` as in `api_channel`. On a slow link, a ping waits long behind the
 /// data of a transfer. So this connection takes a minute to notice a server that hangs.
 pub fn bulk_api_channel(env: &Arc<Environment>, address: &str, trust: Option<&Trust>) -> Channel {
-    let options = bulk_options(env).keepalive_time(Duration::from_secs(10)).keepalive_timeout(Duration::from_secs(50));
-    trusted(options, trust).connect(address)
+    trusted(slow_link_options(env), trust).connect(address)
+}
+
+pub(crate) fn slow_link_options(env: &Arc<Environment>) -> ChannelBuilder {
+    bulk_options(env).keepalive_time(Duration::from_secs(10)).keepalive_timeout(Duration::from_secs(50))
 }
 
 fn trusted(options: ChannelBuilder, trust: Option<&Trust>) -> ChannelBuilder {

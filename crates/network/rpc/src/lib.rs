@@ -15,6 +15,7 @@ pub mod relay;
 pub mod request;
 pub mod rule;
 pub mod serve;
+pub mod slices;
 pub mod status;
 pub mod tls;
 pub mod token;

@@ -97,6 +97,9 @@ methods! {
     SET_RESULT [OtherPort]: Unary "/raftgrid.v1.WorkerdService/SetResult" (SetResultRequest) -> SetResultResponse;
     SHOULD_STOP [OtherPort]: Unary "/raftgrid.v1.WorkerdService/ShouldStop" (ShouldStopRequest) -> ShouldStopResponse;
 
+    GET_SLICE [OtherPort]: Unary "/raftgrid.v1.SliceService/GetSlice" (GetSliceRequest) -> SliceResponse;
+    SUM_SLICE [OtherPort]: Unary "/raftgrid.v1.SliceService/SumSlice" (SumSliceRequest) -> SliceResponse;
+
     PUT_ARTIFACT [Write, audited]: ClientStreaming "/raftgrid.v1.ArtifactService/Put" (PutArtifactChunk) -> PutArtifactResponse;
     GET_ARTIFACT [Read]: ServerStreaming "/raftgrid.v1.ArtifactService/Get" (GetArtifactRequest) -> ArtifactChunk;
     STAT_ARTIFACT [Read]: Unary "/raftgrid.v1.ArtifactService/Stat" (StatArtifactRequest) -> StatArtifactResponse;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grpcio::{
-    ClientStreamingSink, DuplexSink, Environment, RequestStream, ResourceQuota, RpcContext, Server, ServerBuilder,
-    ServerCredentials, ServerStreamingSink, ServiceBuilder, UnarySink,
+    ChannelBuilder, ClientStreamingSink, DuplexSink, Environment, RequestStream, ResourceQuota, RpcContext, Server,
+    ServerBuilder, ServerCredentials, ServerStreamingSink, ServiceBuilder, UnarySink,
 };
 use protobuf::Message;
 
@@ -93,7 +93,7 @@ pub fn listen(
     address: &str,
     services: Vec<grpcio::Service>,
 ) -> Result<(Server, u16), ListenError> {
-    open(env, address, services, STREAMS_PER_CONNECTION_MAX, Some(BUFFER_BYTES_MAX), None)
+    open(env, options(env), address, services, STREAMS_PER_CONNECTION_MAX, Some(BUFFER_BYTES_MAX), None)
 }
 
 /// Like `listen`, for other replicas. They need a certificate of one of `tls`'s authorities. Without
@@ -105,7 +105,7 @@ pub fn listen_mutual(
     tls: Option<&Arc<Tls>>,
 ) -> Result<(Server, u16), ListenError> {
     let tls = tls.map(|tls| tls.server(Callers::Replicas));
-    open(env, address, services, STREAMS_PER_CONNECTION_MAX, None, tls)
+    open(env, options(env), address, services, STREAMS_PER_CONNECTION_MAX, None, tls)
 }
 
 /// Like `listen`, with another limit for the open streams of one connection. Further calls wait in
@@ -120,11 +120,12 @@ pub fn listen_with(
     tls: Option<&Arc<Tls>>,
 ) -> Result<(Server, u16), ListenError> {
     let tls = tls.map(|tls| tls.server(Callers::Clients));
-    open(env, address, services, streams_max, Some(buffer_bytes_max), tls)
+    open(env, options(env), address, services, streams_max, Some(buffer_bytes_max), tls)
 }
 
-fn open(
+pub(crate) fn open(
     env: &Arc<Environment>,
+    options: ChannelBuilder,
     address: &str,
     services: Vec<grpcio::Service>,
     streams_max: i32,
@@ -136,7 +137,7 @@ fn open(
     std::net::TcpListener::bind(address).map_err(|error| failed(error.to_string()))?;
     let open_paths = CString::new(open_paths().collect::<Vec<_>>().join(" ")).expect("paths have no zero byte");
     // Without `reuse_port(false)`, gRPC would share a busy port with the other process.
-    let options = options(env)
+    let options = options
         .max_concurrent_stream(streams_max)
         // A connection is slow until a handler of another method reads from it (scripts/cxx/guard.h).
         .raw_cfg_string(option_name("raftgrid.open_paths"), open_paths)

@@ -9,6 +9,7 @@
 //!
 //! - [`streamed`] reads each file through a [`Source`], one window at a time, with bounded memory.
 //!   Replicas use it.
+//!   [`slices`] spreads its sum over several machines.
 //! - [`aggregate`](mod@aggregate) works on bytes in memory. Tests compare the other one with it.
 //!
 //! **Equal inputs give equal bytes on every machine.** The arithmetic uses only `+ − × ÷ √` of IEEE
@@ -39,6 +40,7 @@ pub mod quantization;
 pub mod rule;
 pub mod schedule;
 pub mod seed;
+pub mod slices;
 mod sorting_network;
 pub mod source;
 pub mod streamed;

@@ -21,6 +21,13 @@ pub const NORM_LANES: usize = 16;
 pub const CHECK_WINDOW_BYTES: usize = 1024 * 1024;
 /// Number of elements of an update that are applied at a time.
 pub const APPLY_WINDOW_ELEMENTS: usize = 128 * 1024;
+/// Number of slices of a model, unless they would have more than `SLICE_ELEMENTS_MAX` elements, or
+/// less than a block of quantized values.
+pub const SLICES_MIN: usize = 64;
+/// Number of elements in a slice of a large model.
+pub const SLICE_ELEMENTS_MAX: usize = 128 * 1024;
+/// Bytes of slices that a machine requests ahead. They fill 1 Gbit/s at a round trip of 50 ms.
+pub const SLICE_BYTES_AHEAD: u64 = 6 << 20;
 /// Maximum number of parsed headers kept during an aggregation. Contributions of one script usually
 /// have equal headers, except for their encoding.
 pub const HEADERS_KEPT_MAX: usize = 4;

@@ -155,13 +155,13 @@ impl PlacedContribution {
     }
 
     /// Checks the data as [`Contribution::parse`] does: finite after decoding, and the norm within
-    /// its limit. Valid data is read once.
+    /// its limit. Returns the norm. Valid data is read once.
     pub(crate) fn check_data(
         &self,
         model: &Layout,
         source: &dyn Source,
         norm_max: Option<f64>,
-    ) -> Result<(), GuardError> {
+    ) -> Result<f64, GuardError> {
         let norm = self.l2_norm(model, source)?;
         // If the norm is not finite, either an element is not finite, or the squares of F64 elements
         // exceed the range of f64. A second pass finds out. The norm says nothing about changes.
@@ -171,7 +171,7 @@ impl PlacedContribution {
                 check_window_finite(&window, &self.window(&window, source, &mut buffer)?)?;
             }
         }
-        check_norm(norm, norm_max)
+        check_norm(norm, norm_max).map(|()| norm)
     }
 
     /// Returns the same bits as [`Contribution::l2_norm`] of the whole. Reads the whole file.
@@ -209,7 +209,7 @@ pub(crate) fn check_window_finite(window: &Window, contribution: &Contribution<'
 /// Checks a contribution like [`Contribution::parse`], but reads the file one window at a time.
 pub fn check_contribution_source(model: &Layout, source: &dyn Source, limits: &GuardLimits) -> Result<(), GuardError> {
     let placed = PlacedContribution::read(model, source, limits.bytes_max)?;
-    placed.check_data(model, source, limits.norm_max)
+    placed.check_data(model, source, limits.norm_max).map(drop)
 }
 
 /// Checks a model like [`crate::guard::check_model`], but reads the file one window at a time.

@@ -30,12 +30,16 @@ impl RoundRule {
             }
             server = server.with_learning_rate(server.learning_rate() * schedule.factor(round));
         }
-        let update_bits = match optimizer.update_bits {
-            0 => None,
-            4 => Some(Bits::Four),
-            8 => Some(Bits::Eight),
-            bits => Err(OptimizerError::Parameter { name: "update_bits", value: f64::from(bits), range: "0, 4 or 8" })?,
-        };
+        let update_bits = update_bits(optimizer.update_bits)?;
         Ok(Self { optimizer: server, combine: Combine::from_proto(combine)?, update_bits })
+    }
+}
+
+pub(crate) fn update_bits(bits: u32) -> Result<Option<Bits>, OptimizerError> {
+    match bits {
+        0 => Ok(None),
+        4 => Ok(Some(Bits::Four)),
+        8 => Ok(Some(Bits::Eight)),
+        bits => Err(OptimizerError::Parameter { name: "update_bits", value: f64::from(bits), range: "0, 4 or 8" }),
     }
 }

@@ -32,7 +32,7 @@ use crate::mean::Mean;
 use crate::norm::RunningNorm;
 use crate::optimizer::elementwise::{Elementwise, state_layout, step_number, step_tensor};
 use crate::optimizer::{OptimizerError, STEP_NAME, ServerOptimizer, Visitor};
-use crate::placed::{PlacedContribution, check_size, check_window_finite, read_model};
+use crate::placed::{Encoding, PlacedContribution, check_size, check_window_finite, read_model};
 use crate::rule::RoundRule;
 use crate::source::{Sink, Source, SourceError};
 use crate::update::{self, Agreement, UpdateWriter};
@@ -99,7 +99,10 @@ pub fn sum_streamed(
         let mut agreements = Agreement::for_model(layout);
         for (number, shard) in shards.iter().copied().enumerate() {
             let placed = cache.placed(number, (inputs.open)(number)?.as_ref());
-            Agreement::add(&mut agreements, &placed.map_err(|cause| TrainError::Contribution { shard, cause })?.0);
+            let (placed, _) = placed.map_err(|cause| TrainError::Contribution { shard, cause })?;
+            for (agreement, place) in agreements.iter_mut().zip(placed.places()) {
+                agreement.add(place.is_change, place.encoding == Encoding::Zeros);
+            }
         }
         writer = Some(UpdateWriter::begin(layout, &agreements, bits, sink)?);
     }
@@ -119,10 +122,11 @@ pub fn sum_streamed(
         weight_sum = combined.weight_sum;
         add_norm(&mut norm, window, &combined);
         let quantized = update::round(&window.layout, &mut combined, bits)?;
-        writer.as_mut().map_or(Ok(()), |writer| writer.write(window, &combined, &quantized))?;
+        let pieces = update::pieces(&window.layout, &combined, &quantized);
+        writer.as_mut().map_or(Ok(()), |writer| writer.write(window, pieces))?;
         Ok(combined)
     };
-    let windows = Windows::new(layout, window_elements(rule.combine.strategy, shards.len(), sizes))
+    let windows = &mut Windows::new(layout, window_elements(rule.combine.strategy, shards.len(), sizes))
         .with_whole_blocks(if bits.is_some() { SCALE_BLOCK_ELEMENTS } else { 1 });
     let (source, state) = (inputs.model, inputs.state);
     rule.optimizer.visit(Pass { source, model: &model, state, windows, update_of: &mut update_of, outputs })?;
@@ -141,30 +145,30 @@ pub fn apply_update(
     let model = read_model(source, &GuardLimits::default()).map_err(TrainError::Model)?;
     let placed = PlacedContribution::read(&model.layout, update, MODEL_BYTES_MAX).map_err(TrainError::Update)?;
     let mut buffer = Vec::new();
-    let mut update_of = |window: &Window| {
-        let part = placed.window(window, update, &mut buffer)?;
-        Ok(Mean { data: part.decode(0..window.layout.elements()), weight_sum: 1.0, changes: part.changes().to_vec() })
-    };
-    let windows = Windows::new(&model.layout, APPLY_WINDOW_ELEMENTS);
+    let mut update_of = |window: &Window| Ok(update::decode(&placed.window(window, update, &mut buffer)?));
+    let windows = &mut Windows::new(&model.layout, APPLY_WINDOW_ELEMENTS);
     optimizer.visit(Pass { source, model: &model, state, windows, update_of: &mut update_of, outputs })
 }
 
 /// One pass of the optimizer over a model.
-struct Pass<'a, 'o> {
-    source: &'a dyn Source,
-    model: &'a PlacedFrame,
-    state: Option<&'a dyn Source>,
-    windows: Windows<'a>,
-    update_of: &'a mut dyn FnMut(&Window) -> Result<Mean, TrainError>,
-    outputs: Outputs<'o>,
+pub(crate) struct Pass<'a, 'o> {
+    pub source: &'a dyn Source,
+    pub model: &'a PlacedFrame,
+    pub state: Option<&'a dyn Source>,
+    pub windows: &'a mut dyn Iterator<Item = Window>,
+    pub update_of: &'a mut dyn FnMut(&Window) -> Result<Mean, TrainError>,
+    pub outputs: Outputs<'o>,
 }
 
 impl Visitor for Pass<'_, '_> {
     type Output = Result<(), TrainError>;
 
-    fn visit<const N: usize>(mut self, algorithm: &impl Elementwise<N>) -> Self::Output {
+    fn visit<const N: usize>(self, algorithm: &impl Elementwise<N>) -> Self::Output {
         let mut step = Step::begin(algorithm, self.source, self.state, self.model, self.outputs)?;
-        self.windows.try_for_each(|window| step.window(&window, &(self.update_of)(&window)?))
+        for window in self.windows {
+            step.window(&window, &(self.update_of)(&window)?)?;
+        }
+        Ok(())
     }
 }
 

@@ -9,11 +9,11 @@ use std::collections::BTreeSet;
 use safetensors::Dtype as FileDtype;
 
 use crate::aggregate::TrainError;
-use crate::contribution::{CHANGE_SUFFIX, SCALE_SUFFIX};
+use crate::contribution::{CHANGE_SUFFIX, Contribution, SCALE_SUFFIX};
 use crate::frame::{Dtype, Layout, TensorSpec};
 use crate::header::{HeaderWriter, parse_header};
 use crate::mean::Mean;
-use crate::placed::{Encoding, Place, PlacedContribution};
+use crate::placed::{Encoding, Place};
 use crate::quantization::{Bits, Quantized, blocks_of, quantize};
 use crate::source::Sink;
 use crate::window::Window;
@@ -48,10 +48,27 @@ pub(crate) fn round(
     layout.tensors().iter().zip(&combined.changes).map(round_tensor).collect()
 }
 
+/// Returns (values, scales) of each tensor, from the results of [`round`].
+pub(crate) fn pieces<'a>(
+    layout: &'a Layout,
+    update: &'a Mean,
+    quantized: &'a [Option<Quantized>],
+) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+    layout.split(&update.data).zip(quantized).map(|((_, plain), quantized)| match quantized {
+        Some(Quantized { integers, scales }) => (integers.as_slice(), scales.as_slice()),
+        None => (plain, &[][..]),
+    })
+}
+
+/// Returns a window of an update as the optimizer takes it.
+pub(crate) fn decode(update: &Contribution<'_>) -> Mean {
+    Mean { data: update.decode(0..update.layout().elements()), weight_sum: 1.0, changes: update.changes().to_vec() }
+}
+
 /// What all contributions of a round have in common for one tensor.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Agreement {
-    is_change: bool,
+    pub is_change: bool,
     is_unchanged: bool,
 }
 
@@ -61,10 +78,17 @@ impl Agreement {
         vec![Self { is_change: true, is_unchanged: true }; model.tensors().len()]
     }
 
-    pub(crate) fn add(all: &mut [Self], contribution: &PlacedContribution) {
-        for (agreement, place) in all.iter_mut().zip(contribution.places()) {
-            agreement.is_change &= place.is_change;
-            agreement.is_unchanged &= place.encoding == Encoding::Zeros;
+    pub(crate) fn add(&mut self, is_change: bool, is_unchanged: bool) {
+        self.is_change &= is_change;
+        self.is_unchanged &= is_unchanged;
+    }
+
+    /// Returns how the update stores the tensor. Scales have no offset yet.
+    pub(crate) fn encoding(self, spec: &TensorSpec, bits: Option<Bits>) -> Encoding {
+        match bits_of(spec, self.is_change, bits) {
+            Some(bits) => Encoding::Quantized { bits, scales_start: 0 },
+            None if self.is_unchanged => Encoding::Zeros,
+            None => Encoding::plain(spec.dtype),
         }
     }
 }
@@ -86,11 +110,14 @@ impl<'s> UpdateWriter<'s> {
         sink: &'s mut dyn Sink,
     ) -> Result<Self, TrainError> {
         let (mut header, mut places) = (HeaderWriter::new(None), Vec::new());
-        for (spec, Agreement { is_change, is_unchanged }) in model.tensors().iter().zip(agreements.iter().copied()) {
-            let (encoding, (dtype, shape)) = match bits_of(spec, is_change, bits) {
-                Some(bits) => (Encoding::Quantized { bits, scales_start: 0 }, bits.stored(&spec.shape)),
-                None if is_unchanged => (Encoding::Zeros, (FileDtype::F32, vec![0])),
-                None => (Encoding::plain(spec.dtype), (spec.dtype.library(), spec.shape.clone())),
+        for (spec, agreement) in model.tensors().iter().zip(agreements) {
+            let (encoding, is_change) = (agreement.encoding(spec, bits), agreement.is_change);
+            let (dtype, shape) = match encoding {
+                Encoding::Quantized { bits, .. } => bits.stored(&spec.shape),
+                Encoding::Zeros => (FileDtype::F32, vec![0]),
+                Encoding::F64 | Encoding::F32 | Encoding::F16 | Encoding::Bf16 => {
+                    (spec.dtype.library(), spec.shape.clone())
+                }
             };
             let name = format!("{}{}", spec.name, if is_change { CHANGE_SUFFIX } else { "" });
             places.push(Place { start: header.add(&name, dtype, &shape), encoding, is_change });
@@ -110,24 +137,20 @@ impl<'s> UpdateWriter<'s> {
         Ok(Self { sink, data_start: header.len() as u64, places })
     }
 
-    /// `update` and `quantized` are the results of [`round`] for this window.
-    pub(crate) fn write(
+    /// `pieces` has (values, scales) for each piece of the window.
+    pub(crate) fn write<'a>(
         &mut self,
         window: &Window,
-        update: &Mean,
-        quantized: &[Option<Quantized>],
+        pieces: impl Iterator<Item = (&'a [u8], &'a [u8])>,
     ) -> Result<(), TrainError> {
-        for ((piece, (_, plain)), quantized) in
-            window.pieces.iter().zip(window.layout.split(&update.data)).zip(quantized)
-        {
+        for (piece, (values, scales)) in window.pieces.iter().zip(pieces) {
             let place = &self.places[piece.tensor];
-            let values = place.values_of(&piece.elements);
-            if !values.is_empty() {
-                let data = quantized.as_ref().map_or(plain, |quantized| quantized.integers.as_slice());
-                self.sink.write_at(self.data_start + values.start, data)?;
+            let at = place.values_of(&piece.elements);
+            if !at.is_empty() {
+                self.sink.write_at(self.data_start + at.start, values)?;
             }
-            if let Some((scales, quantized)) = place.scales_of(&piece.elements).zip(quantized.as_ref()) {
-                self.sink.write_at(self.data_start + scales.start, &quantized.scales)?;
+            if let Some(at) = place.scales_of(&piece.elements) {
+                self.sink.write_at(self.data_start + at.start, scales)?;
             }
         }
         Ok(())

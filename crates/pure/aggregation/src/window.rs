@@ -38,13 +38,7 @@ impl<'a> Windows<'a> {
     /// All windows have `elements_max` elements, except the last one. A model without elements has
     /// one window without pieces.
     pub(crate) fn new(model: &'a Layout, elements_max: usize) -> Self {
-        let mut firsts = Vec::with_capacity(model.tensors().len() + 1);
-        let mut first = 0;
-        for spec in model.tensors() {
-            firsts.push(first);
-            first += spec.elements();
-        }
-        firsts.push(first);
+        let firsts = first_elements(model);
         Self { model, firsts, at: 0, elements_max: elements_max.max(1), block_elements: 1 }
     }
 
@@ -60,21 +54,33 @@ impl<'a> Windows<'a> {
         let first = self.firsts[next - 1];
         end.min(first + (element - first).next_multiple_of(self.block_elements))
     }
+}
 
-    fn window(&self, range: Range<usize>) -> Window {
+/// Returns the index of each tensor's first element, followed by the total number of elements.
+pub(crate) fn first_elements(model: &Layout) -> Vec<usize> {
+    let ends = model.tensors().iter().scan(0, |end, spec| {
+        *end += spec.elements();
+        Some(*end)
+    });
+    std::iter::once(0).chain(ends).collect()
+}
+
+impl Window {
+    /// `firsts` are the model's [`first_elements`].
+    pub(crate) fn new(model: &Layout, firsts: &[usize], range: Range<usize>) -> Self {
         let (mut pieces, mut tensors) = (Vec::new(), Vec::new());
-        let mut tensor = self.firsts.partition_point(|first| *first <= range.start).saturating_sub(1);
-        while tensor < self.model.tensors().len() && self.firsts[tensor] < range.end {
-            let (first, end) = (self.firsts[tensor], self.firsts[tensor + 1]);
+        let mut tensor = firsts.partition_point(|first| *first <= range.start).saturating_sub(1);
+        while tensor < model.tensors().len() && firsts[tensor] < range.end {
+            let (first, end) = (firsts[tensor], firsts[tensor + 1]);
             let (from, to) = (range.start.max(first), range.end.min(end));
             if from < to {
-                let spec = &self.model.tensors()[tensor];
+                let spec = &model.tensors()[tensor];
                 pieces.push(Piece { tensor, elements: from - first..to - first });
                 tensors.push(TensorSpec { name: spec.name.clone(), dtype: spec.dtype, shape: vec![to - from] });
             }
             tensor += 1;
         }
-        Window { pieces, layout: Arc::new(Layout::from_parts(tensors)) }
+        Self { pieces, layout: Arc::new(Layout::from_parts(tensors)) }
     }
 }
 
@@ -88,7 +94,7 @@ impl Iterator for Windows<'_> {
             return None;
         }
         let end = self.border_from(elements.min(self.at.saturating_add(self.elements_max)));
-        let window = self.window(self.at..end);
+        let window = Window::new(self.model, &self.firsts, self.at..end);
         self.at = if elements == 0 { 1 } else { end };
         Some(window)
     }

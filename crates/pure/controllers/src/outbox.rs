@@ -307,13 +307,14 @@ fn allows_progress(kind: &Command_oneof_kind) -> bool {
             | Command_oneof_kind::commit_model(_)
             | Command_oneof_kind::seal_round(_)
             | Command_oneof_kind::extend_round(_)
+            | Command_oneof_kind::withdraw_gradient(_)
             | Command_oneof_kind::materialize_elements(_)
     )
 }
 
 fn verdict_from(reply: &CommandReply) -> Verdict {
     match reply.outcome {
-        Outcome::OK | Outcome::EXISTING | Outcome::DUPLICATE => Verdict::Accepted,
+        Outcome::OK | Outcome::EXISTING | Outcome::DUPLICATE | Outcome::OFFERED => Verdict::Accepted,
         Outcome::NOT_FOUND
         | Outcome::ALREADY_EXISTS
         | Outcome::STALE_LEASE

@@ -7,13 +7,15 @@
 //! A shard stays with its trainer of the round before, as far as an even load allows (`keep`). The
 //! other shards are assigned in order, each to the trainer with the least unfinished work.
 //!
-//! A shard gets a further trainer if its node is lost, or if it is `overdue`.
+//! A shard gets a further trainer if its node is lost, or if it is `overdue`. An offered gradient is
+//! withdrawn when the lease of its holder ends. In a sealed round, the sum notices that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use protobuf::RepeatedField;
 use raftgrid_proto::v1::{
     AssignShards, AssignmentRow, Command_oneof_kind, JobPhase, NodeStatus, Phase, RoundPhase, ShardAssignment, TaskRow,
+    WithdrawGradient,
 };
 use raftgrid_state_machine::{PLATFORM, RoundPolicy};
 
@@ -93,6 +95,10 @@ impl Shards {
             }
             let subject = Subject::Job(sequence);
             if !outbox.is_free(&subject) {
+                continue;
+            }
+            if let Some(withdrawal) = withdraw_lost(view, job, head) {
+                outbox.put(subject, Command_oneof_kind::withdraw_gradient(withdrawal));
                 continue;
             }
             let mut trainers = trainers(context, liveness, sequence);
@@ -189,6 +195,18 @@ pub(crate) fn plan_next(
         assignments.extend(assign_elsewhere(&empty, &mut trainers, shard, &owner));
     }
     assign_shards(job, round, assignments)
+}
+
+fn withdraw_lost(view: &View, job: &JobView, head: &RoundView) -> Option<WithdrawGradient> {
+    let lost = head.submitted.values().find(|row| row.has_holder() && !view.lease_is_open(&row.task_id, row.epoch))?;
+    Some(WithdrawGradient {
+        job_id: job.row.get_job().job_id.clone(),
+        round: lost.round,
+        shard: lost.shard,
+        position: lost.position,
+        reason: "the attempt has ended".to_owned(),
+        ..WithdrawGradient::default()
+    })
 }
 
 fn assign_shards(job: &JobView, round: u64, mut assignments: Vec<ShardAssignment>) -> Option<AssignShards> {

@@ -7,14 +7,17 @@ use crate::view::JobView;
 
 /// Returns whether the shard is computed twice in this round. A hash selects the fraction `verify`
 /// of all (round, shard) pairs. Shard 0 is also selected in round 0 and until the first comparison
-/// was made, so that every job with `verify` compares at least one result.
+/// was made, so that every job with `verify` compares at least one result. A second trainer
+/// must replay the steps since the shard's state was stored, so such shards are selected less often.
 pub(crate) fn wants_verify(train: &TrainSpec, job: &JobView, round: u64, shard: u32) -> bool {
     // A second gradient would differ, and reveal more of the data.
     if train.verify <= 0.0 || train.private {
         return false;
     }
     let first = shard == 0 && (round == 0 || job.row.get_job().compared == 0);
-    first || sample(train.seed, round, shard) < train.verify
+    let before = job.head().filter(|head| head.row.round < round).unwrap_or(&job.before);
+    let replayed = before.submitted.get(&shard).map_or(0, |row| row.get_description().replayed_rounds);
+    first || sample(train.seed, round, shard) * f64::from(1 + replayed) < train.verify
 }
 
 /// Returns a number from 0 to 1, uniformly distributed, from the SHA-256 of (seed, round, shard).

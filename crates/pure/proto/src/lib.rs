@@ -1,10 +1,12 @@
 //! Messages of raftgrid: the wire contract, the replicated commands and the rows. `build.rs`
 //! generates them from `proto/`. Their parsers skip unknown fields, so none enters the log.
 
+pub mod aggregators;
 pub mod erasure_code;
 pub mod exit_code;
 pub mod groups;
 pub mod limits;
+pub mod round_times;
 pub mod task_types;
 
 #[allow(warnings, clippy::all, reason = "generated")]

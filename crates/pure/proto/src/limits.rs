@@ -66,6 +66,14 @@ pub const TENSOR_HEADER_BYTES_MAX: u64 = 16 << 20;
 pub const MODEL_BYTES_MAX: u64 = 8 + TENSOR_HEADER_BYTES_MAX + TENSOR_BYTES_MAX;
 /// Elements of a quantized tensor that share a scale.
 pub const SCALE_BLOCK_ELEMENTS: usize = 256;
+/// Most rounds whose steps a trainer replays to get the state of a shard.
+pub const REPLAYED_ROUNDS_MAX: u32 = 16;
+/// Largest gRPC message at the slice port of a worker, in bytes.
+pub const SLICE_MESSAGE_BYTES_MAX: usize = 64 << 20;
+/// Largest encoded `SlicePort`, in bytes.
+pub const SLICE_PORT_BYTES_MAX: usize = 2 << 10;
+/// Most processes of one trainer.
+pub const PROCESSES_MAX: u32 = 64;
 /// Most tensors in a model or gradient.
 pub const TENSORS_MAX: usize = 65_536;
 /// Longest name of a tensor, in bytes of UTF-8.

@@ -309,8 +309,12 @@ fn check_round(
     if accepted.len() != round.accepted as usize {
         violations.push(format!("5: {name} counts {} contributions and has {}", round.accepted, accepted.len()));
     }
-    let artifacts: BTreeSet<u64> = accepted.iter().map(|row| row.artifact_id).collect();
-    if artifacts.len() != accepted.len() {
+    let (stored, offered): (Vec<&ContributionRow>, Vec<_>) = accepted.iter().partition(|row| row.artifact_id != 0);
+    if offered.iter().any(|row| row.has_holder() == committed) || stored.iter().any(|row| row.has_holder()) {
+        violations.push(format!("7: {name} lacks a holder, or has one that it doesn't need"));
+    }
+    let artifacts: BTreeSet<u64> = stored.iter().map(|row| row.artifact_id).collect();
+    if artifacts.len() != stored.len() {
         violations.push(format!("5: {name} counts the same bytes for two shards"));
     }
     if round.round >= job_row.retained_from_round {

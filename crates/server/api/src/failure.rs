@@ -115,7 +115,7 @@ pub(crate) fn accepted(mut reply: CommandReply) -> Answer<CommandReply> {
     use FailureReason as Reason;
     use RpcStatusCode as Code;
     let (code, reason) = match reply.get_outcome() {
-        Outcome::OK | Outcome::EXISTING | Outcome::DUPLICATE => return Ok(reply),
+        Outcome::OK | Outcome::EXISTING | Outcome::DUPLICATE | Outcome::OFFERED => return Ok(reply),
         Outcome::NOT_FOUND => (Code::NOT_FOUND, Reason::REASON_UNSPECIFIED),
         Outcome::ALREADY_EXISTS => (Code::ALREADY_EXISTS, Reason::REASON_UNSPECIFIED),
         Outcome::PRECONDITION if reply.reason == Reason::REASON_IN_USE => {

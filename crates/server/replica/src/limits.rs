@@ -158,6 +158,17 @@ pub const CHECKPOINT_AFTER_UPDATES: u64 = 16;
 pub const CHAINED_UPDATES_MAX: u64 = 64;
 /// How long a download waits for an artifact that another thread derives.
 pub const DERIVATION_WAIT_MS: u64 = 5_000;
+/// A train job that needs less disk space always starts, and waits if the space is missing.
+pub const DISK_NEED_BYTES_MIN: u64 = 64 << 20;
+/// How long a worker that offers a gradient may take to answer at its slice port. Otherwise the
+/// replicas store the gradient.
+pub const HOLDER_PROBE_MS: u64 = 5_000;
+/// Failed calls in a row after which the gradient of a worker is withdrawn.
+pub const HOLDER_ATTEMPTS_MAX: u32 = 4;
+/// Pause between these calls.
+pub const HOLDER_PAUSE_MS: u64 = 750;
+/// How often a sum that waits for a slice checks that its holders still have their leases.
+pub const SLICE_CHECK_EVERY_MS: u64 = 250;
 /// Workers download the update of a model of at least this size while the leader stores it.
 pub const OFFERED_MODEL_BYTES_MIN: u64 = 4 << 20;
 /// How long an inline gradient waits for the others of its round, in milliseconds.

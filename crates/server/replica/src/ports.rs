@@ -7,8 +7,9 @@
 //! | [`DataPlane`] | `Replica` | uploads, downloads and fragments |
 //! | [`Cluster`] | `ReplicaCluster` | membership, snapshots, status |
 //! | [`Peers`] | the crate `peer-rpc` | calling other replicas |
+//! | [`SliceClient`] | the crate `rpc` | calling the workers that hold gradients |
 //!
-//! The crates `api` and `peer-rpc` call the first five. The replica calls [`Peers`].
+//! The crates `api` and `peer-rpc` call the first five. The replica calls the last two.
 //!
 //! A method with a [`Callback`] doesn't block, unless its comment says so. It calls the callback
 //! exactly once, on any thread and possibly before it returns. The callback must not block. Methods
@@ -18,13 +19,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+pub use raftgrid_aggregation::slices::SliceClient;
 pub use raftgrid_controllers::KvLeaseTime;
 use raftgrid_fragments::FragmentError;
 use raftgrid_proto::v1::{
     Ack, Combine, Command, Command_oneof_kind, CommandBatch, CommandProof, CommandReply, ExplainTaskResponse,
     ForwardRequest, ForwardResponse, GradientDescription, HeartbeatRequest, HeartbeatResponse, LeaderResponse,
     MembersResponse, NextShardsRequest, NextShardsResponse, Optimizer, PollTaskRequest, PollTaskResponse, Receipt,
-    StateResponse, StatsResponse,
+    SlicePort, StateResponse, StatsResponse,
 };
 use raftgrid_state_machine::watched::Watched;
 use raftgrid_state_machine::{Rows, RowsError};
@@ -253,6 +255,10 @@ pub struct GradientMeta {
     /// The epoch of the trainer's lease, or 0.
     pub lease_epoch: u64,
     pub description: GradientDescription,
+    /// The SHA-256 of a gradient that the trainer doesn't send.
+    pub offered_digest: Option<[u8; 32]>,
+    /// The worker that keeps this gradient. `None`: the ledger must have it already.
+    pub holder: Option<SlicePort>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -392,7 +398,7 @@ pub trait DataPlane: Send + Sync {
 pub struct Recomputed {
     /// The replica that computed it.
     pub node_id: u64,
-    /// The number of gradients.
+    /// The number of gradients. 0: the replicas have only their sum.
     pub contributions: u32,
     /// SHA-256 of the computed model.
     pub model_digest: [u8; 32],

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use protobuf::Message as _;
+use raftgrid_aggregation::slices::{SliceCall, SliceCallback, SliceClient};
 use raftgrid_base::SplitMix64;
 use raftgrid_fragments::coding::{Coding, Layout};
 use raftgrid_fragments::medium::{Medium, MediumFile, SystemMedium};
@@ -452,4 +453,13 @@ pub(crate) fn read_by(artifacts: &Arc<Artifacts>, row: &ArtifactRow) -> Result<V
 /// Returns the nodes with a receipt.
 pub(crate) fn holders(row: &ArtifactRow) -> BTreeSet<u64> {
     row.receipts.iter().map(|receipt| receipt.node_id).collect()
+}
+
+/// For tests in which the replicas store all gradients.
+pub(crate) struct NoWorkers;
+
+impl SliceClient for NoWorkers {
+    fn call(&self, _: &raftgrid_proto::v1::SlicePort, _: SliceCall, _: SliceCallback) {
+        unreachable!("no worker holds a gradient");
+    }
 }

@@ -21,6 +21,8 @@ pub struct Acks {
     pub in_ledger: u64,
     /// `round 7 shard 3: …` for each of the others.
     pub missing: Vec<String>,
+    /// Gradients that a worker has kept. They are acknowledged only by the commit of their round.
+    pub offered: u64,
 }
 
 /// A line of a worker's acks.jsonl. Other keys are ignored.
@@ -62,6 +64,7 @@ pub(crate) fn check_files(files: &[PathBuf], job: &str, answer: &AuditJobRespons
         let found = check_acks(&text, job, ledger, answer.get_verified_from_round())
             .map_err(|line| failed(format!("line {}: {}", line.number, line.error)))?;
         total.acknowledged += found.acknowledged;
+        total.offered += found.offered;
         total.in_ledger += found.in_ledger;
         total.missing.extend(found.missing);
     }
@@ -91,6 +94,7 @@ fn check_acks(
             Err(_) if !whole && number + 1 == count => continue,
             Err(error) => return Err(InvalidLine { number: number + 1, error }),
         };
+        acks.offered += u64::from(ack.job == job && ack.outcome == "OFFERED");
         if ack.job != job || !ack.acknowledged() || ack.round < first_round {
             continue;
         }

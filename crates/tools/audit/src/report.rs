@@ -88,6 +88,7 @@ impl Report {
         if let Some(acks) = &self.acks {
             json["acks"] = json!({
                 "acknowledged": acks.acknowledged, "in_ledger": acks.in_ledger, "missing": acks.missing,
+                "offered": acks.offered,
             });
         }
         json
@@ -228,7 +229,8 @@ mod tests {
             (&json!(360), &json!(0), &json!(0), &json!("yes"))
         );
         assert_eq!(json["model_sha256"], json!("ab".repeat(32)));
-        report.acks = Some(Acks { acknowledged: 1, in_ledger: 0, missing: vec!["round 0 shard 0: x".to_owned()] });
+        report.acks =
+            Some(Acks { acknowledged: 1, in_ledger: 0, missing: vec!["round 0 shard 0: x".to_owned()], offered: 0 });
         assert!(report.broken().expect("broken").contains("round 0 shard 0"));
         let hints = |report: &Report| report.pairs().iter().filter(|(_, value)| value.contains("step.seed")).count();
         assert_eq!(hints(&report), 0);

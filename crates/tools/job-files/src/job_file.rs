@@ -251,6 +251,8 @@ fn train(train: keys::Train) -> TrainSpec {
         openblas_coretype: train.openblas_coretype,
         native_environment: train.native_environment,
         private: train.private,
+        aggregators: train.aggregators,
+        processes: train.processes,
         ..TrainSpec::default()
     }
 }

@@ -147,6 +147,10 @@ pub(crate) struct Train {
     pub(crate) native_environment: bool,
     #[serde(default)]
     pub(crate) private: bool,
+    #[serde(default)]
+    pub(crate) aggregators: String,
+    #[serde(default)]
+    pub(crate) processes: u32,
 }
 
 #[derive(Debug, Deserialize)]

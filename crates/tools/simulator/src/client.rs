@@ -432,6 +432,7 @@ fn record_submission(
         | CommandOutcome::OTHER_GROUP
         | CommandOutcome::STALE
         | CommandOutcome::EXHAUSTED
+        | CommandOutcome::OFFERED
         | CommandOutcome::REJECTED => {
             context.checks.add_violation(format!("unexpected answer {outcome:?} to the submission of {task}"));
             return true;

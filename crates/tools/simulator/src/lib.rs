@@ -31,6 +31,7 @@ mod panics;
 mod plan;
 mod ports;
 mod rng;
+mod slice_ports;
 mod tasks;
 mod token_client;
 mod trace;

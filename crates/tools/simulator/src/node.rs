@@ -180,7 +180,7 @@ impl ReplicaMachine {
             booted,
             Arc::new(self.disk.reopened()),
             transport.clone(),
-            Arc::new(peers.clone()),
+            (Arc::new(peers.clone()), Arc::new(peers.clone())),
             self.clock.clone(),
             logger,
         )?;

@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftgrid_proto::v1::{CommandBatch, CommandReply, ForwardRequest, ForwardResponse};
+use raftgrid_aggregation::slices::{SliceCall, SliceCallback, SliceClient, SliceError};
+use raftgrid_proto::v1::{CommandBatch, CommandReply, ForwardRequest, ForwardResponse, SlicePort, SliceResponse};
 use raftgrid_raft_driver::{Message, Transport};
 use raftgrid_replica::Replica;
 use raftgrid_replica::ports::{CallError, Callback, DataPlane, Download, FragmentSource, Peers};
 
 use crate::executor;
+use crate::network::OUTSIDE;
 
 /// Messages that a replica's process has sent and the network hasn't collected yet, in order.
 pub struct Outbox<T>(Arc<Mutex<Vec<T>>>);
@@ -81,7 +83,7 @@ pub fn read_fragment(replica: &Replica, artifact_id: u64, fragment: u64) -> Resu
     download_all(replica.open_fragment(artifact_id, fragment)?.as_mut()).map(PeerResponse::GetFragment)
 }
 
-/// A request to another replica.
+/// A request to another replica, or to the slice port of a worker.
 #[derive(Clone, Debug)]
 pub enum PeerRequest {
     /// Asks for a read index.
@@ -97,7 +99,11 @@ pub enum PeerRequest {
         bytes: Vec<u8>,
     },
     /// Reads a fragment.
-    GetFragment { artifact_id: u64, fragment: u64 },
+    GetFragment {
+        artifact_id: u64,
+        fragment: u64,
+    },
+    Slice(Box<(SlicePort, SliceCall)>),
 }
 
 /// The answer to a [`PeerRequest`].
@@ -110,6 +116,7 @@ pub enum PeerResponse {
     PutFragment([u8; 32]),
     /// The bytes of a fragment.
     GetFragment(Vec<u8>),
+    Slice(Box<SliceResponse>),
 }
 
 /// A call to another replica.
@@ -150,6 +157,20 @@ impl SimPeers {
             CallError::Unknown => CallError::Unavailable("the peer did not answer".to_owned()),
             other => other,
         })
+    }
+}
+
+impl SliceClient for SimPeers {
+    fn call(&self, port: &SlicePort, call: SliceCall, done: SliceCallback) {
+        let done: Callback<PeerResponse> = Box::new(move |answer| {
+            done(match answer {
+                Ok(PeerResponse::Slice(response)) => Ok(*response),
+                Ok(other) => unreachable!("the answer fits the request, but is {other:?}"),
+                Err(error) => Err(SliceError::Unavailable(error.to_string())),
+            });
+        });
+        let request = PeerRequest::Slice(Box::new((port.clone(), call)));
+        self.0.push([PeerCall { node: OUTSIDE, request, timeout: FRAGMENT_WAIT, done }]);
     }
 }
 

@@ -9,6 +9,7 @@
 
 use raftgrid_aggregation::frame::f32s;
 use raftgrid_aggregation::{Aggregator, Dtype, Frame, Layout, RoundRule, TensorSpec, TrainError, shard_seed};
+use raftgrid_proto::aggregators;
 use raftgrid_proto::v1::{
     Combine, Command_oneof_kind as Kind, JobSpec, LearningRateSchedule, Optimizer, SubmitJob, TrainSpec,
 };
@@ -32,6 +33,8 @@ pub struct TrainScenario {
     pub rounds: u64,
     /// Its trainers sometimes send different gradients, or gradients with NaN.
     pub is_unruly: bool,
+    /// The workers are its aggregators.
+    pub sums_on_workers: bool,
     pub optimizer: Optimizer,
     /// How contributions are combined, if the job's specification says so.
     combine_of_spec: Option<Combine>,
@@ -39,7 +42,7 @@ pub struct TrainScenario {
     pub combine: Option<Combine>,
     workers: u32,
     seed: u64,
-    verify: f64,
+    pub verify: f64,
     shapes: Vec<(&'static str, Vec<usize>)>,
 }
 
@@ -84,10 +87,13 @@ impl TrainScenario {
         let rest = name.strip_prefix(PREFIX)?;
         let mut rng = Rng::new(hash_bytes(name.as_bytes()));
         let shards = u32::try_from(rng.between(1, 6)).unwrap_or(1);
-        let shapes = match rng.below(3) {
+        let sums_on_workers = rng.chance(400);
+        let shapes = match rng.below(if sums_on_workers { 6 } else { 3 }) {
             0 => vec![("w", vec![2, 3])],
             1 => vec![("w", vec![3]), ("b", vec![])],
-            _ => vec![("layer/w", vec![2, 2]), ("layer/b", vec![2]), ("scale", vec![1])],
+            2 => vec![("layer/w", vec![2, 2]), ("layer/b", vec![2]), ("scale", vec![1])],
+            // Four slices.
+            _ => vec![("w", vec![3, 200]), ("b", vec![3]), ("v", vec![257])],
         };
         let optimizer = optimizer(&mut rng);
         let combine = rng.chance(400).then(|| combine(&mut rng));
@@ -98,6 +104,7 @@ impl TrainScenario {
             // Some jobs are long enough for a checkpoint.
             rounds: if rng.chance(200) { rng.between(6, 9) } else { rng.between(2, 5) },
             is_unruly: rest.starts_with(UNRULY),
+            sums_on_workers,
             optimizer,
             combine_of_spec: combine.clone().filter(|_| in_spec),
             combine: combine.filter(|_| !in_spec),
@@ -112,6 +119,7 @@ impl TrainScenario {
     pub fn submit(&self) -> Kind {
         let mut train = TrainSpec { shards: self.shards, trainers: self.workers, ..TrainSpec::default() };
         (train.rounds, train.seed, train.verify) = (self.rounds, self.seed, self.verify);
+        train.aggregators = if self.sums_on_workers { aggregators::WORKERS } else { aggregators::REPLICAS }.to_owned();
         train.combine = self.combine_of_spec.clone().into();
         let mut spec = JobSpec { name: self.name.clone(), field_type: "train".to_owned(), ..JobSpec::default() };
         spec.task_data = b"{\"script\":\"simulated.py\"}".to_vec();

@@ -3,21 +3,28 @@
 //! A trainer uploads model 0. Then, for one shard after another, it updates or downloads the model,
 //! computes the gradient and pushes it until it gets an Ack. If an answer is lost, it pushes again, to
 //! any replica. It also repeats some pushes needlessly, and trainers of unruly jobs sometimes send
-//! wrong gradients.
+//! wrong gradients. If the workers are the job's aggregators, it offers its gradients, and takes
+//! updates from the slice ports of the others.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
-use raftgrid_aggregation::{Outputs, RoundRule, Source, TrainError, apply_update};
+use protobuf::Message;
+use raftgrid_aggregation::{Outputs, RoundRule, Source, SourceError, TrainError, apply_update, model_layout};
 use raftgrid_proto::v1::{
     Ack, AckOutcome, Combine, FailureReason, GradientDescription, ModelPart, NextShardsRequest, RowSpan, ShardStep,
+    SlicePort, UpdateSlices,
 };
 use raftgrid_replica::ports::{CallError, GradientMeta, InitModelMeta, ModelQuery, Purpose};
 use raftgrid_worker::executor::LeaseId;
+use raftgrid_worker::holder::Holder;
+use raftgrid_worker::update_slices;
 
 use crate::calls::{Request, Response};
 use crate::check::Checks;
 use crate::digest::sha256;
 use crate::rng::Rng;
+use crate::slice_ports::{Bytes, PortFault, SlicePorts};
 use crate::train_scenario::{Payload, TrainScenario};
 
 /// How long the replica may hold a poll for shards.
@@ -29,6 +36,9 @@ const REPEAT_SHARE: u64 = 80;
 /// Share of an unruly job's pushes that are followed by different bytes, and share of its shards
 /// for which a gradient with NaN is sent first. Both per mille.
 const UNRULY_SHARE: u64 = 200;
+
+/// Share of the slice ports that have a fault, per mille.
+const FAULTY_PORT_SHARE: u64 = 300;
 
 /// Rows of an epoch. The shards' parts of it differ in length.
 const DATA_ROWS: u64 = 101;
@@ -50,6 +60,8 @@ pub struct Push {
     payload: Payload,
     /// An earlier push for this shard was acknowledged.
     is_repeat: bool,
+    /// The trainer holds the bytes, and sends only the digest.
+    is_offer: bool,
     bytes: Vec<u8>,
     weight: f64,
 }
@@ -73,6 +85,11 @@ pub struct Trainer {
     model: Option<(u64, Vec<u8>)>,
     /// The optimizer's state for `model`.
     state: Option<Vec<u8>>,
+    /// `None` if the replicas are the job's aggregators.
+    holder: Option<(Arc<Holder>, SlicePort)>,
+    ports: SlicePorts,
+    /// The version whose update it didn't get in slices.
+    unsliced_version: u64,
     /// What it has asked for last.
     part: ModelPart,
     /// When it continues, unless a call is pending.
@@ -83,8 +100,22 @@ pub struct Trainer {
 
 impl Trainer {
     /// Creates the process of a lease. It starts at `now_ms`.
-    pub fn new(lease: LeaseId, node_id: String, scenario: TrainScenario, now_ms: u64, rng: Rng) -> Self {
+    pub fn new(
+        lease: LeaseId,
+        node_id: String,
+        scenario: TrainScenario,
+        ports: SlicePorts,
+        now_ms: u64,
+        mut rng: Rng,
+    ) -> Self {
+        let faults = [PortFault::BehindNat, PortFault::HiddenFromWorkers, PortFault::WrongSlices, PortFault::WrongSums];
+        // A wrong sum is noticed only if every slice is summed twice.
+        let faults = &faults[..if scenario.verify < 1.0 { 3 } else { 4 }];
+        let fault = rng.pick(faults).copied().filter(|_| rng.chance(FAULTY_PORT_SHARE)).unwrap_or(PortFault::None);
         Self {
+            holder: scenario.sums_on_workers.then(|| ports.open(fault)),
+            ports,
+            unsliced_version: 0,
             lease,
             node_id,
             scenario,
@@ -152,7 +183,9 @@ impl Trainer {
     fn model_request(&mut self, wanted: u64) -> Request {
         let (part, version) = match &self.model {
             Some((version, _)) if version + 1 == wanted && (*version == 0 || self.state.is_some()) => {
-                (ModelPart::PART_UPDATE, wanted)
+                let is_sliced = self.holder.is_some() && self.unsliced_version != wanted;
+                self.unsliced_version = wanted;
+                (if is_sliced { ModelPart::PART_UPDATE_SLICES } else { ModelPart::PART_UPDATE }, wanted)
             }
             Some((version, _)) if version + 1 == wanted => (ModelPart::PART_OPTIMIZER_STATE, *version),
             Some(_) | None => (ModelPart::PART_MODEL, wanted),
@@ -176,6 +209,10 @@ impl Trainer {
             ModelPart::PART_MODEL => (bytes.to_vec(), None),
             // After an error, the empty model has the wrong digest.
             ModelPart::PART_UPDATE => self.apply(bytes).map(|(model, state)| (model, Some(state))).unwrap_or_default(),
+            ModelPart::PART_UPDATE_SLICES => match self.apply(bytes) {
+                Ok((model, state)) => (model, Some(state)),
+                Err(_) => return,
+            },
         };
         if self.steps.front().is_some_and(|step| step.round == version && step.model_digest != sha256(&model)) {
             let (job, part) = (&self.scenario.name, self.part);
@@ -191,7 +228,13 @@ impl Trainer {
         let rule = RoundRule::from_proto(&self.scenario.optimizer, &Combine::default(), round)?;
         let (state, mut next) = (self.state.as_deref(), (Vec::new(), Vec::new()));
         let outputs = Outputs { model: &mut next.0, state: &mut next.1 };
-        apply_update(&model.as_slice(), state.as_ref().map(|it| it as &dyn Source), &update, &rule.optimizer, outputs)?;
+        let (model, state) = (&model.as_slice(), state.as_ref().map(|it| it as &dyn Source));
+        if self.part == ModelPart::PART_UPDATE_SLICES {
+            let slices = UpdateSlices::parse_from_bytes(update).map_err(SourceError::new)?;
+            update_slices::apply((model, state), &rule, &slices, &self.ports, outputs)?;
+        } else {
+            apply_update(model, state, &update, &rule.optimizer, outputs)?;
+        }
         Ok(next)
     }
 
@@ -223,8 +266,11 @@ impl Trainer {
                 rows: Some(rows_of(push.round, push.shard)).into(),
                 ..GradientDescription::default()
             },
+            offered_digest: push.is_offer.then_some(push.digest),
+            holder: self.holder.as_ref().filter(|_| push.is_offer).map(|(_, port)| port.clone()),
         };
-        Request::Upload(Box::new((Purpose::Gradient(meta), push.bytes.clone())))
+        let bytes = if push.is_offer { Vec::new() } else { push.bytes.clone() };
+        Request::Upload(Box::new((Purpose::Gradient(meta), bytes)))
     }
 
     fn compute(&mut self, step: &ShardStep, checks: &mut Checks) {
@@ -245,7 +291,12 @@ impl Trainer {
         let bytes = self.scenario.gradient(model, round, shard, payload);
         let (job, weight) = (self.scenario.name.clone(), self.scenario.weight(round, shard));
         let digest = sha256(&bytes);
-        self.stage = Stage::Push(Box::new(Push { job, round, shard, digest, payload, is_repeat, bytes, weight }));
+        let layout = model_layout(&model.as_slice()).expect("a verified model has a layout");
+        let holder = self.holder.as_ref().filter(|(holder, _)| holder.takes_next());
+        let is_offer =
+            holder.is_some_and(|(it, _)| it.hold(round, &digest, layout, Arc::new(Bytes(bytes.clone()))).is_ok());
+        let push = Push { job, round, shard, digest, payload, is_repeat, is_offer, bytes, weight };
+        self.stage = Stage::Push(Box::new(push));
     }
 
     /// Handles an answer, or `None` if there was none in time.
@@ -255,11 +306,13 @@ impl Trainer {
         match response {
             Some(Response::NextShards(Ok(answer))) => {
                 self.steps = answer.steps.iter().cloned().collect();
+                self.holder.iter().for_each(|(holder, _)| holder.release(answer.rounds_committed));
                 if answer.finished {
                     self.exit = Some(0);
                 }
             }
             Some(Response::Model(Ok((version, bytes)))) => self.receive_part(*version, bytes, checks),
+            Some(Response::Model(Err(CallError::NotFound(_)))) if self.part == ModelPart::PART_UPDATE_SLICES => {}
             // An inline model has no update, so the trainer downloads it.
             Some(Response::Model(Err(CallError::NotFound(_)))) if self.part != ModelPart::PART_MODEL => {
                 self.model = None
@@ -326,13 +379,21 @@ impl Trainer {
     }
 
     fn push_acked(&mut self, now_ms: u64, push: &Push, ack: &Ack, checks: &mut Checks) {
+        if let Some((holder, _)) = self.holder.as_ref().filter(|_| push.is_offer) {
+            let needs_bytes = ack.failure == FailureReason::REASON_UPLOAD_INCOMPLETE;
+            holder.note_offer(!needs_bytes);
+            if needs_bytes {
+                return self.stage = Stage::Push(Box::new(Push { is_offer: false, ..push.clone() }));
+            }
+        }
         checks.training.handle_ack(push, ack);
         let what = || format!("round {} shard {} of {}", push.round, push.shard, push.job);
         if self.steps.len() == 1 {
             self.steps.extend(ack.get_next().steps.iter().cloned());
         }
         match (push.payload, ack.outcome) {
-            (Payload::Correct, _) if ack.success => return self.after_success(push),
+            (Payload::Correct, _) if ack.success => return self.after_success(push, true),
+            (Payload::Correct, AckOutcome::ACK_OFFERED) => return self.after_success(push, false),
             (Payload::Different | Payload::NotFinite, _) if ack.success => {
                 checks.add_violation(format!(
                     "{} already had a gradient, and different bytes were acknowledged: {ack:?}",
@@ -353,8 +414,9 @@ impl Trainer {
         self.steps.pop_front();
     }
 
-    fn after_success(&mut self, push: &Push) {
-        if self.scenario.is_unruly && !push.is_repeat && self.rng.chance(UNRULY_SHARE) {
+    /// Different bytes would count if they followed an offer that is withdrawn.
+    fn after_success(&mut self, push: &Push, is_durable: bool) {
+        if is_durable && self.scenario.is_unruly && !push.is_repeat && self.rng.chance(UNRULY_SHARE) {
             return self.prepare(push.round, push.shard, Payload::Different, true);
         }
         if !push.is_repeat && self.rng.chance(REPEAT_SHARE) {

@@ -21,6 +21,7 @@ use crate::linearizability::{ReportAnswer, TaskEvent};
 use crate::orders::node_of;
 use crate::plan::RunSpec;
 use crate::rng::Rng;
+use crate::slice_ports::SlicePorts;
 use crate::train_scenario::TrainScenario;
 use crate::trainer::{Push, Trainer};
 
@@ -45,6 +46,7 @@ enum Pending {
 pub struct Worker {
     /// Index of the worker.
     pub number: usize,
+    slice_ports: SlicePorts,
     rng: Rng,
     target: Target,
     executor: Option<Executor>,
@@ -71,9 +73,10 @@ pub struct Worker {
 
 impl Worker {
     /// Creates a worker. It starts when it is first woken.
-    pub fn new(number: usize, plan: &RunSpec, rng: Rng) -> Self {
+    pub fn new(number: usize, plan: &RunSpec, slice_ports: SlicePorts, rng: Rng) -> Self {
         Self {
             number,
+            slice_ports,
             rng,
             target: Target::default(),
             executor: None,
@@ -365,6 +368,7 @@ fn answer_of(response: Option<&Response>) -> Answer {
             | CommandOutcome::STALE
             | CommandOutcome::TOKEN_INVALID
             | CommandOutcome::OTHER_GROUP
+            | CommandOutcome::OFFERED
             | CommandOutcome::REJECTED => Answer::Refused(reply.message.clone()),
         },
         Some(Response::Command(Err(CallError::Invalid(why) | CallError::Precondition(why)))) => {
@@ -388,6 +392,7 @@ fn report_event(at: u64, lease: &LeaseId, report: &Report, reply: &CommandReply)
         | CommandOutcome::MISMATCH
         | CommandOutcome::STALE
         | CommandOutcome::EXHAUSTED
+        | CommandOutcome::OFFERED
         | CommandOutcome::REJECTED => return None,
     };
     Some(TaskEvent::Reported {

@@ -105,6 +105,8 @@ fn train_jobs_give_the_same_models_with_and_without_faults() {
         "gradient refused",
         "fragment asked",
         "derived artifact",
+        "sum asked",
+        "gradient withdrawn",
         "checkpoint",
         "crash",
         "crash-all",

@@ -59,6 +59,7 @@ fn outcome_name(outcome: AckOutcome) -> &'static str {
         AckOutcome::ACK_STALE => "STALE",
         AckOutcome::ACK_REJECTED => "REJECTED",
         AckOutcome::ACK_MISMATCH => "MISMATCH",
+        AckOutcome::ACK_OFFERED => "OFFERED",
     }
 }
 

@@ -217,6 +217,9 @@ impl ControlPlane for GrpcControlPlane {
     }
 
     fn send_gradients(&self, head: &GradientChunk, body: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError> {
+        if !head.offered_digest.is_empty() {
+            return self.calls.offer_gradient_once(head).map_err(control_plane_error);
+        }
         let timeout = self.transfers.config().transfer_timeout;
         self.transfers.send_gradients_once(head, &mut &mut *body, timeout).map_err(control_plane_error)
     }

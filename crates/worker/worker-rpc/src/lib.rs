@@ -17,6 +17,7 @@ pub mod limits;
 mod retry;
 mod run;
 mod service;
+mod slice_port;
 mod spool;
 mod upload;
 
@@ -25,3 +26,4 @@ pub use discovery::Hints;
 pub use error::RunError;
 pub use run::{DrainTriggers, Handle, check_worker, run_worker, run_worker_in};
 pub use service::{Parts, TaskApiServer};
+pub use slice_port::SliceServer;

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use grpcio::Environment;
+use raftgrid_rpc::slices::GrpcSliceClient;
 use raftgrid_worker::files::model_cache::Models;
 use raftgrid_worker::{ControlPlane, HostError, Monitor, TaskTable, Worker, WorkerConfig, WorkerDir, WorkerEnd};
 use slog::{Logger, info, o};
@@ -18,6 +19,7 @@ use crate::enrolment::Enrolment;
 use crate::error::RunError;
 use crate::limits::DRAIN_POLL_INTERVAL;
 use crate::service::{Parts, TaskApiServer};
+use crate::slice_port::SliceServer;
 
 /// What drains a worker.
 pub struct DrainTriggers<'a> {
@@ -109,13 +111,14 @@ pub fn run_worker_in(
     let enrolment = Enrolment::open(access, dir.join(IDENTITY_FILE), logger).map_err(io_error)?;
     let control_plane: Arc<dyn ControlPlane> =
         Arc::new(GrpcControlPlane::new(&client_config, enrolment, discovery, env)?);
+    let (table, others) = (TaskTable::new(), Arc::new(GrpcSliceClient::default()));
     let parts = Parts {
         control_plane: control_plane.clone(),
-        table: TaskTable::new(),
-        models: Arc::new(Models::new(dir.join("models"), logger.clone()).map_err(io_error)?),
+        table: table.clone(),
+        models: Arc::new(Models::new(dir.join("models"), others.clone(), logger.clone()).map_err(io_error)?),
+        slices: Arc::new(SliceServer::new(config.slice_address, config.endpoints.clone(), table.clone(), others)),
         logger: logger.new(o!("part" => "task-api")),
     };
-    let table = parts.table.clone();
     let task_api = TaskApiServer::start(env, &dir.join(""), parts)?;
     let worker = Worker::start(config, dir, task_api.address(), control_plane, table, logger)?;
     Ok(Handle { worker, _task_api: task_api })

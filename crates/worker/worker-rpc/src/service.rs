@@ -2,7 +2,7 @@
 //!
 //! The token of a call identifies its task. Handlers that may block run on their own threads.
 
-use raftgrid_proto::limits::RESULT_BYTES_MAX;
+use raftgrid_proto::limits::{INLINE_BYTES_MAX, RESULT_BYTES_MAX};
 use std::io::Seek;
 use std::path::Path;
 use std::sync::Arc;
@@ -14,12 +14,14 @@ use grpcio::{
     ClientStreamingSink, DuplexSink, Environment, MetadataBuilder, RequestStream, RpcContext, RpcStatus, RpcStatusCode,
     Server, WriteFlags,
 };
+use parking_lot::Mutex;
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::chunk::chunk_buffer;
 use raftgrid_rpc::methods::*;
 use raftgrid_rpc::request::{answer_single, read_single};
 use raftgrid_rpc::serve::{Handlers, ListenError, listen};
+use raftgrid_rpc::slices::TOKEN_KEY;
 use raftgrid_rpc::status::{invalid, status};
 use raftgrid_worker::files::model_cache::{CachedModel, Models};
 use raftgrid_worker::{ControlPlane, LeaseId, TaskContext, TaskTable, control_plane_of};
@@ -29,11 +31,10 @@ use crate::acks::Acks;
 use crate::calls::Calls;
 use crate::limits::{PLACE_BYTES_MAX, SHARD_WAIT_MS_MAX, TOKEN_BYTES_MAX};
 use crate::retry::{Caller, retry_until_fenced, stale};
+use crate::slice_port::SliceServer;
 use crate::spool::Spools;
-use crate::upload::{Body, UploadChunk, receive_file, receive_stream};
+use crate::upload::{Body, Received, SharedBody, UploadChunk, receive_file, receive_stream};
 
-/// The metadata key of a task's token.
-const TOKEN_KEY: &str = "raftgrid-token";
 /// The metadata key for sealed files, which replace the bytes of a stream (see
 /// `raftgrid_worker::files::sealed`). In a request for a model, it says that the process can open such a
 /// file, and the response may name one. With a gradient, it names the file that contains the
@@ -48,6 +49,7 @@ pub struct Parts {
     pub table: Arc<TaskTable>,
     /// The models that this worker has.
     pub models: Arc<Models>,
+    pub slices: Arc<SliceServer>,
     pub logger: Logger,
 }
 
@@ -98,10 +100,10 @@ impl TaskApi {
             .client_streaming(&NEXT_SHARDS, move |ctx, stream, sink| shards.next_shards(ctx, stream, sink))
             .duplex(&GET_MODEL, move |ctx, stream, sink| model.get_model(ctx, stream, sink))
             .client_streaming(&SEND_GRADIENTS, move |ctx, stream, sink| {
-                gradients.receive_upload(ctx, stream, sink, write_ack)
+                gradients.receive_upload(ctx, stream, sink, Self::send_gradient)
             })
             .client_streaming(&INIT_MODEL, move |ctx, stream, sink| {
-                init.receive_upload(ctx, stream, sink, |_, _, _| Ok(()))
+                init.receive_upload(ctx, stream, sink, Self::send_first_model)
             })
             .build()
     }
@@ -231,31 +233,16 @@ impl TaskApi {
         ctx: RpcContext<'_>,
         mut stream: RequestStream<Chunk>,
         sink: ClientStreamingSink<Ack>,
-        write_ack: fn(&Acks, &Chunk, &Ack) -> std::io::Result<()>,
+        send: fn(&Self, &Caller, Received<Chunk>) -> Result<Ack, RpcStatus>,
     ) {
         let (api, caller, file) = (self.clone(), self.live_caller(&ctx), Self::sealed_file(&ctx));
         self.calls.spawn(lease_of(&caller), move || {
             let answer = caller.and_then(|caller| {
-                let mut received = match file {
+                let received = match file {
                     Some(location) => receive_file(&mut stream, &caller.task, &location)?,
                     None => receive_stream(&mut stream, &caller.task, &api.spools)?,
                 };
-                let (parts, head) = (&api.parts, &received.head);
-                let control_plane = api.control_plane(&caller.task);
-                let ack = retry_until_fenced(&caller, &parts.table, || {
-                    head.send(control_plane.as_ref(), &mut received.body)
-                })?;
-                // A success with a reason means that the model was not compared with the job's.
-                if Chunk::IS_MODEL && ack.success && ack.reason.is_empty() {
-                    api.keep_first_model(&caller.task, head.announced(), &mut received.body);
-                }
-                write_ack(&api.acks, head, &ack).map_err(|error| {
-                    warn!(parts.logger, "acknowledgement not written"; "error" => %error);
-                    status(
-                        RpcStatusCode::UNAVAILABLE,
-                        format!("failed to write the acknowledgement to a file: {error}"),
-                    )
-                })?;
+                let ack = send(&api, &caller, received)?;
                 note_steps(&caller.task, ack.get_next());
                 Ok(ack)
             });
@@ -268,6 +255,74 @@ impl TaskApi {
             let _ = block_on(sent);
         });
     }
+
+    fn send_first_model(&self, caller: &Caller, received: Received<InitModelChunk>) -> Result<Ack, RpcStatus> {
+        let (Received { head, mut body }, control_plane) = (received, self.control_plane(&caller.task));
+        let ack = retry_until_fenced(caller, &self.parts.table, || control_plane.init_model(&head, &mut body))?;
+        // A success with a reason means that the model was not compared with the job's.
+        if ack.success && ack.reason.is_empty() {
+            self.keep_first_model(&caller.task, head.announced(), &mut body);
+        }
+        Ok(ack)
+    }
+
+    fn send_gradient(&self, caller: &Caller, received: Received<GradientChunk>) -> Result<Ack, RpcStatus> {
+        let (Received { mut head, body }, control_plane) = (received, self.control_plane(&caller.task));
+        let file = Arc::new(SharedBody { body: Mutex::new(body), total_bytes: head.total_bytes });
+        let send = |head: &GradientChunk| {
+            retry_until_fenced(caller, &self.parts.table, || control_plane.send_gradients(head, &mut *file.body.lock()))
+        };
+        if !head.offered_digest.is_empty() {
+            // The process adds the state of its shard to an earlier gradient.
+            head.clear_digest();
+            return send(&head);
+        }
+        let mut ack = match self.offer(caller, &head, &file)? {
+            Some(ack) => ack,
+            None => send(&head)?,
+        };
+        reach(Point::GradientAcked);
+        self.acks.append(&head, &ack).map_err(|error| {
+            warn!(self.parts.logger, "acknowledgement not written"; "error" => %error);
+            status(RpcStatusCode::UNAVAILABLE, format!("failed to write the acknowledgement to a file: {error}"))
+        })?;
+        reach(Point::GradientNoted);
+        ack.digest = head.take_digest();
+        Ok(ack)
+    }
+
+    /// Keeps a gradient at the slice port, and enters it into the ledger. Returns `None` if the
+    /// replicas must get its bytes. Blocks.
+    fn offer(&self, caller: &Caller, head: &GradientChunk, file: &Arc<SharedBody>) -> Result<Option<Ack>, RpcStatus> {
+        let (task, parts, control_plane) = (&caller.task, &self.parts, self.control_plane(&caller.task));
+        let is_large = head.total_bytes > INLINE_BYTES_MAX as u64;
+        let Some(holder) = task.holder.as_ref().filter(|holder| is_large && holder.takes_next()) else {
+            return Ok(None);
+        };
+        let layout = parts.models.get(task, Some(head.round), control_plane.as_ref()).ok().and_then(|it| it.layout());
+        if layout.is_none_or(|layout| holder.hold(head.round, &head.digest, layout, file.clone()).is_err()) {
+            return Ok(None);
+        }
+        reach(Point::GradientHeld);
+        let cause = match parts.slices.port_of(holder) {
+            Ok(port) => {
+                let mut offer = GradientChunk { holder: Some(port).into(), total_bytes: 0, ..head.clone() };
+                offer.offered_digest = offer.take_digest();
+                let send = || control_plane.send_gradients(&offer, &mut std::io::empty());
+                let ack = retry_until_fenced(caller, &parts.table, send)?;
+                if ack.failure != FailureReason::REASON_UPLOAD_INCOMPLETE {
+                    holder.note_offer(true);
+                    return Ok(Some(ack));
+                }
+                ack.reason
+            }
+            Err(error) => error.to_string(),
+        };
+        holder.note_offer(false);
+        warn!(parts.logger, "the replicas store this gradient, which is slower; see --slice-addr";
+            "job" => &task.job_id, "cause" => cause);
+        Ok(None)
+    }
 }
 
 fn lease_of(caller: &Result<Caller, RpcStatus>) -> Option<LeaseId> {
@@ -276,19 +331,15 @@ fn lease_of(caller: &Result<Caller, RpcStatus>) -> Option<LeaseId> {
 
 /// Call it before the process gets these steps.
 fn note_steps(task: &TaskContext, response: &NextShardsResponse) {
-    for step in response.get_steps() {
+    for step in response.get_steps().iter().flat_map(|step| step.replay.iter().chain([step])) {
         task.remember_model(step.get_round(), step.get_model_digest());
+    }
+    if let Some(holder) = &task.holder {
+        holder.release(response.rounds_committed);
     }
     if !response.get_steps().is_empty() {
         reach(Point::ShardsTaken);
     }
-}
-
-fn write_ack(acks: &Acks, head: &GradientChunk, ack: &Ack) -> std::io::Result<()> {
-    reach(Point::GradientAcked);
-    acks.append(head, ack)?;
-    reach(Point::GradientNoted);
-    Ok(())
 }
 
 fn describe_task(task: &TaskContext, _: HelloRequest) -> Result<HelloResponse, RpcStatus> {

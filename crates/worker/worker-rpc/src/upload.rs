@@ -9,13 +9,15 @@ use std::os::unix::fs::MetadataExt;
 use futures::TryStreamExt;
 use futures::executor::block_on;
 use grpcio::{RequestStream, RpcStatus, RpcStatusCode};
+use parking_lot::Mutex;
 use protobuf::Message;
+use raftgrid_aggregation::{Source, SourceError};
 use raftgrid_crashpoint::{Point, reach};
-use raftgrid_proto::v1::{Ack, FailureReason, GradientChunk, InitModelChunk};
+use raftgrid_proto::v1::{FailureReason, GradientChunk, InitModelChunk};
 use raftgrid_rpc::chunk::{ChunkError, Verifier};
 use raftgrid_rpc::status::{failure, invalid, status};
+use raftgrid_worker::TaskContext;
 use raftgrid_worker::files::sealed;
-use raftgrid_worker::{ControlPlane, ControlPlaneError, ReadSeek, TaskContext};
 use sha2::{Digest, Sha256};
 
 use crate::limits::FILE_PIECE_BYTES;
@@ -25,7 +27,6 @@ use crate::spool::{Spool, Spools};
 pub(crate) trait UploadChunk: Message {
     /// The crash point after an upload is complete.
     const RECEIVED: Option<Point>;
-    const IS_MODEL: bool;
     /// Takes (offset, crc32c, data) out of the chunk.
     fn take_parts(&mut self) -> (u64, u32, Vec<u8>);
     /// Returns the announced size and SHA-256, or 0 and "".
@@ -35,15 +36,12 @@ pub(crate) trait UploadChunk: Message {
     fn describe(&mut self, task: &TaskContext, total_bytes: u64, digest: [u8; 32]);
     /// Returns the job and task that the process has set.
     fn claimed_task(&self) -> (&str, &str);
-    /// Sends the upload to the control plane, in one attempt.
-    fn send(&self, control_plane: &dyn ControlPlane, body: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError>;
 }
 
 macro_rules! upload_chunk {
-    ($type:ty, $send:ident, $received:expr, $is_model:expr, $own:expr) => {
+    ($type:ty, $received:expr, $own:expr) => {
         impl UploadChunk for $type {
             const RECEIVED: Option<Point> = $received;
-            const IS_MODEL: bool = $is_model;
             fn take_parts(&mut self) -> (u64, u32, Vec<u8>) {
                 (std::mem::take(&mut self.offset), std::mem::take(&mut self.crc32c), self.take_data())
             }
@@ -61,25 +59,15 @@ macro_rules! upload_chunk {
             fn claimed_task(&self) -> (&str, &str) {
                 (self.get_job_id(), self.get_task_id())
             }
-            fn send(
-                &self,
-                control_plane: &dyn ControlPlane,
-                body: &mut dyn ReadSeek,
-            ) -> Result<Ack, ControlPlaneError> {
-                control_plane.$send(self, body)
-            }
         }
     };
 }
 
-upload_chunk!(
-    GradientChunk,
-    send_gradients,
-    Some(Point::GradientReceived),
-    false,
-    |chunk: &mut GradientChunk, task: &TaskContext| chunk.set_worker_id(task.node_id.clone())
-);
-upload_chunk!(InitModelChunk, init_model, None, true, |chunk: &mut InitModelChunk, _| chunk.clear_offered_digest());
+upload_chunk!(GradientChunk, Some(Point::GradientReceived), |chunk: &mut GradientChunk, task: &TaskContext| {
+    chunk.set_worker_id(task.node_id.clone());
+    chunk.clear_holder();
+});
+upload_chunk!(InitModelChunk, None, |chunk: &mut InitModelChunk, _| chunk.clear_offered_digest());
 
 /// An upload: its first chunk without data, and its content.
 pub(crate) struct Received<Chunk> {
@@ -110,6 +98,23 @@ impl Seek for Body {
             Self::Spool(spool) => spool.seek(position),
             Self::File(file) => file.seek(position),
         }
+    }
+}
+
+/// The content of a gradient that the slice port serves.
+pub(crate) struct SharedBody {
+    pub(crate) body: Mutex<Body>,
+    pub(crate) total_bytes: u64,
+}
+
+impl Source for SharedBody {
+    fn total_bytes(&self) -> u64 {
+        self.total_bytes
+    }
+
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<(), SourceError> {
+        let mut body = self.body.lock();
+        body.seek(SeekFrom::Start(offset)).and_then(|_| body.read_exact(buffer)).map_err(SourceError::new)
     }
 }
 

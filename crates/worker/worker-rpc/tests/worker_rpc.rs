@@ -102,6 +102,7 @@ impl ControlPlane for FakeControlPlane {
                 MODEL => Some((script.model.clone(), Vec::new())),
                 STATE => Some((script.state.clone(), Vec::new())),
                 UPDATE => script.updates.get(&request.version).cloned(),
+                ModelPart::PART_UPDATE_SLICES => None,
             };
             let is_found = found.is_some();
             (found, script.cut_model_at.take(), script.break_model_at.pop_front_if(|_| is_found))
@@ -181,10 +182,17 @@ fn fixture() -> Fixture {
     table.on_stale(Box::new(move |lease| seen.lock().push(lease)));
     let env = raftgrid_rpc::environment("test");
     let logger = slog::Logger::root(slog::Discard, slog::o!());
+    let others = Arc::new(raftgrid_rpc::slices::GrpcSliceClient::default());
     let parts = Parts {
         control_plane: control_plane.clone(),
         table: table.clone(),
-        models: Arc::new(Models::new(folder.path().join("models"), logger.clone()).expect("writable")),
+        models: Arc::new(Models::new(folder.path().join("models"), others.clone(), logger.clone()).expect("writable")),
+        slices: Arc::new(raftgrid_worker_rpc::SliceServer::new(
+            ([127, 0, 0, 1], 0).into(),
+            Vec::new(),
+            table.clone(),
+            others,
+        )),
         logger,
     };
     let server = TaskApiServer::start(&env, folder.path(), parts).expect("a port");
@@ -673,7 +681,8 @@ fn steps_in_an_ack_tell_the_worker_the_digest_of_their_model() {
     let fixture = fixture();
     let answer = Ack { next: Some(step_with(5, b"next")).into(), ..ack(AckOutcome::ACK_ACCEPTED, true) };
     fixture.control_plane.change(|script| script.answers.push_back(Ok(answer.clone())));
-    assert_eq!(fixture.send(gradient(&bytes(1000))).expect("acknowledged"), answer);
+    let digest = Sha256::digest(bytes(1000)).to_vec();
+    assert_eq!(fixture.send(gradient(&bytes(1000))).expect("acknowledged"), Ack { digest, ..answer });
     assert_eq!(fixture.task.model_digest(5), Some(Sha256::digest(b"next").to_vec()));
 }
 

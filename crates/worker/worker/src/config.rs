@@ -23,6 +23,8 @@ pub struct WorkerConfig {
     pub unable: Vec<String>,
     /// Added to the PYTHONPATH of tasks, after the bundle; may be empty.
     pub python_path: String,
+    /// Where the slice port listens. An unspecified IP: the one that leads to the replicas.
+    pub slice_address: std::net::SocketAddr,
     /// The binary with the subcommand `run-task`, which is workerd.
     pub shim: PathBuf,
     /// Matched by placement constraints.
@@ -63,6 +65,7 @@ impl WorkerConfig {
             python: "python3".to_owned(),
             unable: Vec::new(),
             python_path: String::new(),
+            slice_address: ([0, 0, 0, 0], 0).into(),
             shim: shim.into(),
             cloud_provider: String::new(),
             region: String::new(),

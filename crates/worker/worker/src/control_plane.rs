@@ -123,7 +123,7 @@ pub trait ControlPlane: Send + Sync {
     /// Streams a part of a model from `request.offset` and verifies each chunk. Makes one attempt.
     fn fetch_model(&self, request: &ModelRequest, sink: ModelSink<'_>) -> Result<(), ControlPlaneError>;
     /// Sends a gradient. `head` has every field but the data; `body` has `head.total_bytes` bytes.
-    /// Makes one attempt.
+    /// With `head.offered_digest`, it sends no bytes. Makes one attempt.
     fn send_gradients(&self, head: &GradientChunk, body: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError>;
     /// Sends model 0 in the same way.
     fn init_model(&self, head: &InitModelChunk, body: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError>;

@@ -16,6 +16,7 @@ pub mod control_plane;
 pub mod executor;
 pub mod files;
 mod generation;
+pub mod holder;
 pub mod host;
 pub mod limits;
 pub mod machine;
@@ -26,6 +27,7 @@ mod random;
 pub mod runtime;
 pub mod settings;
 pub mod table;
+pub mod update_slices;
 
 pub use config::WorkerConfig;
 pub use control_plane::{ControlPlane, ControlPlaneError, Fetch, ReadSeek, control_plane_of};

@@ -41,9 +41,13 @@ pub const OUTPUT_LINGER_MS: u64 = 1_000;
 /// Folders of finished attempts that are kept.
 pub const TASK_DIRS_KEPT: usize = 64;
 
-/// Models up to this many bytes are kept in sealed memory and shared with processes without a
-/// stream. Larger ones are kept in a file.
+/// Models up to this many bytes are kept in sealed memory, and larger ones in a read-only file.
+/// Processes map both.
 pub const MODEL_IN_MEMORY_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// Bytes of summed slices that an attempt keeps in memory. More go into a file.
+pub const SUMS_IN_MEMORY_BYTES_MAX: usize = 64 << 20;
+/// Most gradients that an attempt stores, after the replicas have refused its offers many times.
+pub const OFFERS_SKIPPED_MAX: u32 = 64;
 /// Versions of a model that are cached for each job.
 pub const MODELS_KEPT: usize = 2;
 /// Jobs with cached models. The least recently used one loses them.

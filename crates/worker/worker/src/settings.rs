@@ -25,6 +25,10 @@ pub struct WorkerSettings {
     /// Folders in which Python tasks find modules, after their bundle. Separated by colons.
     #[structopt(long, value_name = "PATH")]
     pub worker_python_path: Option<String>,
+    /// Where other workers and the replicas fetch slices, in jobs with `aggregators = "workers"`. It
+    /// opens with the first such job. IP 0.0.0.0: the one that leads to the replicas. Port 0: any.
+    #[structopt(long, value_name = "IP:PORT", default_value = "0.0.0.0:0")]
+    pub worker_slice_addr: std::net::SocketAddr,
     /// Folder for the virtual environments of jobs. Workers of one machine can share it. Default:
     /// `venvs` in the worker's directory.
     #[structopt(long, value_name = "DIR")]
@@ -62,6 +66,7 @@ impl WorkerConfig {
             slots: settings.worker_slots,
             python: settings.worker_python.clone(),
             python_path: settings.worker_python_path.clone().unwrap_or_default(),
+            slice_address: settings.worker_slice_addr,
             venvs: settings.worker_venvs.clone(),
             task_user: task_user.map_err(|why| origin!(settings.worker_task_user).invalid(why))?,
             pass_env: settings.worker_pass_env.clone(),

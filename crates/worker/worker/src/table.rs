@@ -6,8 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use raftgrid_proto::limits::REPLAYED_ROUNDS_MAX;
+use sha2::{Digest, Sha256};
 
 use crate::executor::LeaseId;
+use crate::holder::Holder;
 
 /// Properties of an attempt that never change.
 #[derive(Clone, Debug, Default)]
@@ -35,6 +38,8 @@ pub struct TaskFacts {
     pub config_json: String,
     /// Whether this trainer creates model 0.
     pub init_task: bool,
+    /// `None` unless the workers are the aggregators of its job.
+    pub holder: Option<Arc<Holder>>,
 }
 
 /// A running attempt, as its process sees it.
@@ -102,12 +107,12 @@ impl TaskContext {
         self.model_digests.lock().get(&version).cloned()
     }
 
-    /// Remembers the digest that an assignment announced for a model version. Only the two newest
-    /// versions are kept.
+    /// Remembers the digest that an assignment announced for a model version. Only the newest
+    /// versions are kept, which are enough for a replay.
     pub fn remember_model(&self, version: u64, digest: &[u8]) {
         let mut digests = self.model_digests.lock();
         digests.insert(version, digest.to_vec());
-        while digests.len() > 2 {
+        while digests.len() > 2 + REPLAYED_ROUNDS_MAX as usize {
             digests.pop_first();
         }
     }
@@ -131,6 +136,15 @@ impl TaskTable {
     /// Returns the attempt to which a token belongs.
     pub fn by_token(&self, token: &str) -> Option<Arc<TaskContext>> {
         self.by_token.lock().get(token).cloned()
+    }
+
+    /// Returns the holder to which the token of a slice port belongs.
+    pub fn holder(&self, token: &[u8]) -> Option<Arc<Holder>> {
+        // Digests are compared, so that the time says nothing about a token.
+        let wanted = Sha256::digest(token);
+        let tasks = self.by_token.lock();
+        let mut holders = tasks.values().filter(|task| !task.is_fenced()).filter_map(|task| task.holder.as_ref());
+        holders.find(|holder| Sha256::digest(&holder.token) == wanted).cloned()
     }
 
     /// Accepts calls with this token from now on.

@@ -13,6 +13,7 @@ class ModelPart(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     PART_MODEL: _ClassVar[ModelPart]
     PART_UPDATE: _ClassVar[ModelPart]
     PART_OPTIMIZER_STATE: _ClassVar[ModelPart]
+    PART_UPDATE_SLICES: _ClassVar[ModelPart]
 
 class AckOutcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -21,14 +22,17 @@ class AckOutcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     ACK_STALE: _ClassVar[AckOutcome]
     ACK_REJECTED: _ClassVar[AckOutcome]
     ACK_MISMATCH: _ClassVar[AckOutcome]
+    ACK_OFFERED: _ClassVar[AckOutcome]
 PART_MODEL: ModelPart
 PART_UPDATE: ModelPart
 PART_OPTIMIZER_STATE: ModelPart
+PART_UPDATE_SLICES: ModelPart
 ACK_ACCEPTED: AckOutcome
 ACK_DUPLICATE: AckOutcome
 ACK_STALE: AckOutcome
 ACK_REJECTED: AckOutcome
 ACK_MISMATCH: AckOutcome
+ACK_OFFERED: AckOutcome
 
 class ModelRequest(_message.Message):
     __slots__ = ("job_id", "task_id", "lease_epoch", "version", "offset", "version_given", "part")
@@ -71,7 +75,7 @@ class ModelChunk(_message.Message):
     def __init__(self, chunk_id: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., version: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., optimizer: _Optional[_Union[Optimizer, _Mapping]] = ..., model_digest: _Optional[bytes] = ...) -> None: ...
 
 class GradientChunk(_message.Message):
-    __slots__ = ("job_id", "worker_id", "data", "round", "shard", "task_id", "lease_epoch", "offset", "crc32c", "total_bytes", "digest", "weight", "metrics_json", "shard_state_artifact", "platform_fingerprint", "no_data", "rows")
+    __slots__ = ("job_id", "worker_id", "data", "round", "shard", "task_id", "lease_epoch", "offset", "crc32c", "total_bytes", "digest", "weight", "metrics_json", "shard_state_artifact", "platform_fingerprint", "no_data", "rows", "replayed_rounds", "compute_ms", "offered_digest", "holder")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     WORKER_ID_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
@@ -89,6 +93,10 @@ class GradientChunk(_message.Message):
     PLATFORM_FINGERPRINT_FIELD_NUMBER: _ClassVar[int]
     NO_DATA_FIELD_NUMBER: _ClassVar[int]
     ROWS_FIELD_NUMBER: _ClassVar[int]
+    REPLAYED_ROUNDS_FIELD_NUMBER: _ClassVar[int]
+    COMPUTE_MS_FIELD_NUMBER: _ClassVar[int]
+    OFFERED_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    HOLDER_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     worker_id: str
     data: bytes
@@ -106,10 +114,24 @@ class GradientChunk(_message.Message):
     platform_fingerprint: bytes
     no_data: bool
     rows: _types_pb2.RowSpan
-    def __init__(self, job_id: _Optional[str] = ..., worker_id: _Optional[str] = ..., data: _Optional[bytes] = ..., round: _Optional[int] = ..., shard: _Optional[int] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., weight: _Optional[float] = ..., metrics_json: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ..., no_data: bool = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ...) -> None: ...
+    replayed_rounds: int
+    compute_ms: int
+    offered_digest: bytes
+    holder: SlicePort
+    def __init__(self, job_id: _Optional[str] = ..., worker_id: _Optional[str] = ..., data: _Optional[bytes] = ..., round: _Optional[int] = ..., shard: _Optional[int] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., weight: _Optional[float] = ..., metrics_json: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ..., no_data: bool = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., replayed_rounds: _Optional[int] = ..., compute_ms: _Optional[int] = ..., offered_digest: _Optional[bytes] = ..., holder: _Optional[_Union[SlicePort, _Mapping]] = ...) -> None: ...
+
+class SlicePort(_message.Message):
+    __slots__ = ("address", "certificate", "token")
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    CERTIFICATE_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    address: str
+    certificate: str
+    token: str
+    def __init__(self, address: _Optional[str] = ..., certificate: _Optional[str] = ..., token: _Optional[str] = ...) -> None: ...
 
 class Ack(_message.Message):
-    __slots__ = ("success", "outcome", "reason", "position", "resume_offset", "failure", "next")
+    __slots__ = ("success", "outcome", "reason", "position", "resume_offset", "failure", "next", "digest")
     SUCCESS_FIELD_NUMBER: _ClassVar[int]
     OUTCOME_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
@@ -117,6 +139,7 @@ class Ack(_message.Message):
     RESUME_OFFSET_FIELD_NUMBER: _ClassVar[int]
     FAILURE_FIELD_NUMBER: _ClassVar[int]
     NEXT_FIELD_NUMBER: _ClassVar[int]
+    DIGEST_FIELD_NUMBER: _ClassVar[int]
     success: bool
     outcome: AckOutcome
     reason: str
@@ -124,7 +147,8 @@ class Ack(_message.Message):
     resume_offset: int
     failure: _types_pb2.FailureReason
     next: NextShardsResponse
-    def __init__(self, success: bool = ..., outcome: _Optional[_Union[AckOutcome, str]] = ..., reason: _Optional[str] = ..., position: _Optional[int] = ..., resume_offset: _Optional[int] = ..., failure: _Optional[_Union[_types_pb2.FailureReason, str]] = ..., next: _Optional[_Union[NextShardsResponse, _Mapping]] = ...) -> None: ...
+    digest: bytes
+    def __init__(self, success: bool = ..., outcome: _Optional[_Union[AckOutcome, str]] = ..., reason: _Optional[str] = ..., position: _Optional[int] = ..., resume_offset: _Optional[int] = ..., failure: _Optional[_Union[_types_pb2.FailureReason, str]] = ..., next: _Optional[_Union[NextShardsResponse, _Mapping]] = ..., digest: _Optional[bytes] = ...) -> None: ...
 
 class Optimizer(_message.Message):
     __slots__ = ("algorithm", "learning_rate", "momentum", "nesterov", "weight_decay", "beta1", "beta2", "epsilon", "schedule", "update_bits")
@@ -205,7 +229,7 @@ class InitModelChunk(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., optimizer: _Optional[_Union[Optimizer, _Mapping]] = ..., platform_fingerprint: _Optional[bytes] = ..., combine: _Optional[_Union[Combine, _Mapping]] = ..., offered_digest: _Optional[bytes] = ...) -> None: ...
 
 class ShardStep(_message.Message):
-    __slots__ = ("round", "shard", "num_shards", "seed", "model_digest", "shard_state_artifact", "rows", "previous_digest")
+    __slots__ = ("round", "shard", "num_shards", "seed", "model_digest", "shard_state_artifact", "rows", "previous_digest", "previous_round", "replay", "gradient_digest")
     ROUND_FIELD_NUMBER: _ClassVar[int]
     SHARD_FIELD_NUMBER: _ClassVar[int]
     NUM_SHARDS_FIELD_NUMBER: _ClassVar[int]
@@ -214,6 +238,9 @@ class ShardStep(_message.Message):
     SHARD_STATE_ARTIFACT_FIELD_NUMBER: _ClassVar[int]
     ROWS_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    PREVIOUS_ROUND_FIELD_NUMBER: _ClassVar[int]
+    REPLAY_FIELD_NUMBER: _ClassVar[int]
+    GRADIENT_DIGEST_FIELD_NUMBER: _ClassVar[int]
     round: int
     shard: int
     num_shards: int
@@ -222,7 +249,10 @@ class ShardStep(_message.Message):
     shard_state_artifact: str
     rows: _types_pb2.RowSpan
     previous_digest: bytes
-    def __init__(self, round: _Optional[int] = ..., shard: _Optional[int] = ..., num_shards: _Optional[int] = ..., seed: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., previous_digest: _Optional[bytes] = ...) -> None: ...
+    previous_round: int
+    replay: _containers.RepeatedCompositeFieldContainer[ShardStep]
+    gradient_digest: bytes
+    def __init__(self, round: _Optional[int] = ..., shard: _Optional[int] = ..., num_shards: _Optional[int] = ..., seed: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., previous_digest: _Optional[bytes] = ..., previous_round: _Optional[int] = ..., replay: _Optional[_Iterable[_Union[ShardStep, _Mapping]]] = ..., gradient_digest: _Optional[bytes] = ...) -> None: ...
 
 class NextShardsRequest(_message.Message):
     __slots__ = ("job_id", "task_id", "lease_epoch", "wait_ms", "wanted_model")

@@ -82,6 +82,18 @@ MODEL_BYTES_MAX = 8 + TENSOR_HEADER_BYTES_MAX + TENSOR_BYTES_MAX
 SCALE_BLOCK_ELEMENTS = 256
 """Elements of a quantized tensor that share a scale."""
 
+REPLAYED_ROUNDS_MAX = 16
+"""Most rounds whose steps a trainer replays to get the state of a shard."""
+
+SLICE_MESSAGE_BYTES_MAX = 64 << 20
+"""Largest gRPC message at the slice port of a worker, in bytes."""
+
+SLICE_PORT_BYTES_MAX = 2 << 10
+"""Largest encoded `SlicePort`, in bytes."""
+
+PROCESSES_MAX = 64
+"""Most processes of one trainer."""
+
 TENSORS_MAX = 65_536
 """Most tensors in a model or gradient."""
 

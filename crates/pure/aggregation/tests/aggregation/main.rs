@@ -5,6 +5,7 @@ mod golden;
 mod guards;
 mod properties;
 mod rounding;
+mod slices;
 mod strategies;
 mod strategy_properties;
 mod streams;

@@ -15,7 +15,7 @@ use raftgrid_proto::v1::{Combine as CombineMessage, Optimizer};
 use crate::common::spec;
 
 /// A small random number generator. It selects test cases and needs no statistical quality.
-struct Random(u64);
+pub(crate) struct Random(pub u64);
 
 impl Random {
     fn next(&mut self) -> u64 {
@@ -23,7 +23,7 @@ impl Random {
         self.0 >> 33
     }
 
-    fn below(&mut self, end: usize) -> usize {
+    pub(crate) fn below(&mut self, end: usize) -> usize {
         self.next() as usize % end
     }
 
@@ -50,7 +50,7 @@ fn write_file(tensors: &[Tensor]) -> Vec<u8> {
 
 /// Returns a layout with tensors of both dtypes, including empty ones and a scalar. One tensor may
 /// be longer than a block of the summation tree.
-fn layout(random: &mut Random) -> Layout {
+pub(crate) fn layout(random: &mut Random) -> Layout {
     let mut tensors = vec![spec("long", Dtype::F32, &[random.below(5_000)]), spec("scalar", Dtype::F64, &[])];
     for number in 0..random.below(6) {
         let dtype = [Dtype::F32, Dtype::F64][random.below(2)];
@@ -60,7 +60,7 @@ fn layout(random: &mut Random) -> Layout {
     Layout::new(tensors).expect("a valid layout")
 }
 
-fn frame(layout: &Layout, random: &mut Random) -> Vec<u8> {
+pub(crate) fn frame(layout: &Layout, random: &mut Random) -> Vec<u8> {
     let parts: Vec<Vec<u8>> = layout
         .tensors()
         .iter()
@@ -74,7 +74,7 @@ fn frame(layout: &Layout, random: &mut Random) -> Vec<u8> {
 
 /// Returns a contribution with a random encoding for each F32 tensor and a random order of tensors.
 /// Tensor `t0` always has a change instead of a gradient, and the others sometimes.
-fn contribution(layout: &Layout, random: &mut Random) -> Vec<u8> {
+pub(crate) fn contribution(layout: &Layout, random: &mut Random) -> Vec<u8> {
     let mut tensors: Vec<Tensor> = Vec::new();
     for spec in layout.tensors() {
         let (mut name, shape, count) = (spec.name.clone(), spec.shape.clone(), spec.elements());
@@ -119,7 +119,7 @@ fn contribution(layout: &Layout, random: &mut Random) -> Vec<u8> {
     write_file(&tensors)
 }
 
-fn optimizer(algorithm: &str, random: &mut Random) -> Optimizer {
+pub(crate) fn optimizer(algorithm: &str, random: &mut Random) -> Optimizer {
     let mut message = Optimizer::new();
     message.set_algorithm(algorithm.to_owned());
     message.set_learning_rate(if algorithm == "fedavg" { 1.0 } else { 0.05 });
@@ -147,7 +147,7 @@ fn rule(random: &mut Random, algorithm: &str, strategy: &str) -> RoundRule {
     RoundRule::from_proto(&optimizer(algorithm, random), &combine, 0).expect("valid")
 }
 
-fn in_memory(
+pub(crate) fn in_memory(
     model: &[u8],
     state: Option<&[u8]>,
     contributions: &[(u32, f64, Vec<u8>)],

@@ -28,6 +28,7 @@ pub(crate) use kv::txn::transact as read_txn;
 pub use kv::txn_check::{InvalidTxn, check_kv_txn};
 pub use tasks::task_results::report_digest;
 pub use training::hyperparameters::{InvalidTraining, check_training};
+pub use training::offers::may_offer;
 
 /// The newest cluster version that this binary knows. So far there is only one.
 ///
@@ -82,6 +83,7 @@ pub fn minimum_version(kind: &Kind) -> u64 {
         | Kind::assign_shards(_)
         | Kind::commit_gradient(_)
         | Kind::reject_gradient(_)
+        | Kind::withdraw_gradient(_)
         | Kind::commit_model(_)
         | Kind::seal_round(_)
         | Kind::extend_round(_)
@@ -149,6 +151,7 @@ fn handle(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
         Kind::assign_shards(command) => training::trainers::assign_shards(machine, command),
         Kind::commit_gradient(command) => training::gradients::commit(machine, command),
         Kind::reject_gradient(command) => training::gradients::reject(machine, command),
+        Kind::withdraw_gradient(command) => training::offers::withdraw(machine, command),
         Kind::commit_model(command) => training::models::commit(machine, command),
         Kind::seal_round(command) => training::deadlines::seal(machine, command),
         Kind::extend_round(command) => training::deadlines::extend(machine, command),

@@ -110,6 +110,10 @@ fn scan_ledger(rows: &dyn Rows, job_row: &JobRow, with_contributions: bool) -> R
             if let Some(rounds) = scan.shard_rounds.get_mut(row.shard as usize) {
                 *rounds += 1;
             }
+            if row.artifact_id == 0 {
+                // A worker has held the bytes. They are a part of the round's update.
+                continue;
+            }
             // A shard can't have two rows, but the same artifact could count for two shards.
             scan.duplicated += u64::from(!artifacts.insert(row.artifact_id));
             if number >= job_row.retained_from_round {
@@ -249,8 +253,8 @@ fn accepted(row: &ContributionRow) -> Contribution {
         attempt: row.attempt,
         digest: row.digest.clone(),
         weight: f64::from_bits(row.get_description().weight_bits),
-        artifact: row.artifact_id.to_string(),
-        outcome: "ACCEPTED".to_owned(),
+        artifact: if row.artifact_id == 0 { String::new() } else { row.artifact_id.to_string() },
+        outcome: if row.has_holder() { "OFFERED" } else { "ACCEPTED" }.to_owned(),
         platform_fingerprint: row.get_description().platform_fingerprint.clone(),
         ..Contribution::default()
     }

@@ -102,7 +102,11 @@ targets! {
         => |it| [attempt(&it.task_id, it.lease_epoch)];
     DrainNodeRequest, SetMaintenanceRequest, JoinRequest => |it| [named("node", &it.node_id)];
 
-    ModelRequest => |it| [given(&it.job_id).map(Target::Job), given(&it.task_id).map(Target::Task)];
+    ModelRequest => |it| [
+        given(&it.job_id).map(Target::Job),
+        given(&it.task_id).map(Target::Task),
+        (it.part == ModelPart::PART_UPDATE_SLICES).then(|| attempt(&it.task_id, it.lease_epoch))
+    ];
     GradientChunk, InitModelChunk => |it| [attempt(&it.task_id, it.lease_epoch), given(&it.job_id).map(Target::Job)];
 
     PutArtifactChunk => |it| [named("artifact", &it.name)];

@@ -1,6 +1,6 @@
 //! MLWorkerService: sends models, receives gradients and assigns shards.
 
-use raftgrid_proto::limits::{METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX};
+use raftgrid_proto::limits::{METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX, SLICE_PORT_BYTES_MAX};
 use std::sync::Arc;
 
 use protobuf::Message;
@@ -33,6 +33,11 @@ pub(crate) fn register(router: Router) -> Router {
 /// Returns the field of the request, or the metadata if the field is empty.
 fn or_metadata(field: String, metadata: &str) -> String {
     if field.is_empty() { metadata.to_owned() } else { field }
+}
+
+fn offered_digest(field: &[u8]) -> Answer<Option<[u8; 32]>> {
+    let digest = (!field.is_empty()).then(|| field.try_into());
+    digest.transpose().map_err(|_| invalid("offered_digest", "a SHA-256 has 32 bytes"))
 }
 
 async fn get_model(
@@ -88,6 +93,7 @@ impl UploadChunk for GradientChunk {
         validate::optional_name("task_id", self.get_task_id())?;
         validate::json("metrics_json", self.get_metrics_json(), METRICS_BYTES_MAX)?;
         validate::size("platform_fingerprint", self.get_platform_fingerprint().len(), PLATFORM_FINGERPRINT_BYTES_MAX)?;
+        validate::size("holder", self.get_holder().compute_size() as usize, SLICE_PORT_BYTES_MAX)?;
         let weight = self.get_weight();
         if !weight.is_finite() || weight < 0.0 {
             return Err(invalid("weight", "must be a finite number and not negative"));
@@ -110,6 +116,8 @@ impl UploadChunk for GradientChunk {
                 .take()
                 .map(|RowSpan { total, first, count, .. }| RowSpan { total, first, count, ..RowSpan::default() })
                 .into(),
+            replayed_rounds: self.replayed_rounds,
+            compute_ms: self.compute_ms,
             ..GradientDescription::default()
         };
         let meta = GradientMeta {
@@ -120,6 +128,8 @@ impl UploadChunk for GradientChunk {
             task_id: or_metadata(self.take_task_id(), &context.task_id),
             lease_epoch: self.get_lease_epoch(),
             description,
+            offered_digest: offered_digest(self.get_offered_digest())?,
+            holder: self.holder.take(),
         };
         Ok(UploadHead {
             purpose: Purpose::Gradient(meta),
@@ -151,17 +161,13 @@ impl UploadChunk for InitModelChunk {
         validate::optional_name("job_id", self.get_job_id())?;
         validate::optional_name("task_id", self.get_task_id())?;
         validate::size("platform_fingerprint", self.get_platform_fingerprint().len(), PLATFORM_FINGERPRINT_BYTES_MAX)?;
-        let offered_digest = <[u8; 32]>::try_from(self.get_offered_digest()).ok();
-        if offered_digest.is_none() && !self.get_offered_digest().is_empty() {
-            return Err(invalid("offered_digest", "a SHA-256 has 32 bytes"));
-        }
         let meta = InitModelMeta {
             job_id: self.take_job_id(),
             task_id: or_metadata(self.take_task_id(), &context.task_id),
             lease_epoch: self.get_lease_epoch(),
             optimizer: self.take_optimizer(),
             combine: self.combine.take(),
-            offered_digest,
+            offered_digest: offered_digest(self.get_offered_digest())?,
             platform_fingerprint: self.take_platform_fingerprint(),
         };
         Ok(UploadHead {

@@ -10,6 +10,7 @@ import { training } from './training.js';
 const SLOW_ROUND_MS = 10_000;
 const MISSING_SHARDS_SHOWN = 5;
 const METRICS_SHOWN = 4;
+const ROUND_PARTS = ['computing', 'sending', 'waiting', 'summing', 'storing'];
 
 export function jobPage(live, { id }) {
   const [summary, details] = [loading(), slot()];
@@ -70,6 +71,15 @@ function problem(job, round) {
   return notice('warn', title, round.missing.slice(0, MISSING_SHARDS_SHOWN).map(shard));
 }
 
+/** Says where the time of the newest committed round went. */
+function lastRound({ lastRoundTimes }) {
+  if (!lastRoundTimes) return ['Last round', NONE];
+  const times = ROUND_PARTS.map((part) => number(lastRoundTimes[`${part}Ms`]));
+  const total = times.reduce((sum, ms) => sum + ms);
+  const shares = ROUND_PARTS.map((part, at) => `${part}\u00a0${Math.round((100 * times[at]) / (total || 1))}%`);
+  return ['Last round', duration(total), shares.join(', ')];
+}
+
 function numbers(job) {
   const { train } = job.spec;
   const elapsed = ['Duration', jobDuration(job), hasJobEnded(job) ? 'from submission to end' : 'since submission'];
@@ -78,6 +88,7 @@ function numbers(job) {
       ['Rounds', count(job.roundsCommitted), `of ${count(train.rounds)}`],
       ['Gradients', count(job.accepted), `${plural(train.shards, 'shard')}, ${plural(train.trainers, 'trainer')}`],
       elapsed,
+      lastRound(job),
       job.hasModel
         ? ['Model', `v${number(job.modelVersion)}`, ['SHA-256 ', code(shortDigest(job.modelDigest))]]
         : ['Model', NONE],

@@ -103,7 +103,7 @@ impl Artifacts {
 
     /// Goes back to the newest model and state that need no computation, and applies the updates
     /// since then. The results in between are not kept.
-    fn derive(self: &Arc<Self>, last: &Recipe) -> Result<Results, CallError> {
+    pub(crate) fn derive(self: &Arc<Self>, last: &Recipe) -> Result<Results, CallError> {
         let (mut first, mut later) = (last.clone(), Vec::new());
         while let Some(earlier) = self.recipe_of_missing_input(&first)? {
             later.push(std::mem::replace(&mut first, earlier));

@@ -43,7 +43,7 @@ use crate::log::views::{Views, end_of_entry};
 use crate::log::waits::Waits;
 use crate::metrics::Metrics;
 use crate::pool::Executor;
-use crate::ports::Peers;
+use crate::ports::{Peers, SliceClient};
 use crate::server::backup;
 use crate::server::membership::Membership;
 use crate::server::replica::{Replica, ReplicaConfig, StartError};
@@ -58,6 +58,7 @@ use crate::training::uploads::Uploads;
 /// What a replica needs from its surroundings.
 pub(crate) struct Environment {
     pub peers: Arc<dyn Peers>,
+    pub workers: Arc<dyn SliceClient>,
     pub clock: Arc<dyn Clock>,
     /// The file system for fragments.
     pub medium: Arc<dyn Medium>,
@@ -105,7 +106,7 @@ pub(crate) fn assemble<D: Disk, R>(
     executor: &mut Executor,
     start: impl FnOnce(raftgrid_raft_driver::Config, RaftLog<D>, TableStateMachine<D>, StatusObserver) -> StartedGroup<R>,
 ) -> Result<Assembly<R>, StartError> {
-    let Environment { peers, clock, medium, logger } = environment;
+    let Environment { peers, workers, clock, medium, logger } = environment;
     let node = config.driver.node;
     let files = FragmentStore::open_on(medium, &config.artifacts_dir, config.recycle_limits)?;
     let timer = Timer::new(clock.clone());
@@ -184,6 +185,7 @@ pub(crate) fn assemble<D: Disk, R>(
     let aggregator = Arc::new(RoundAggregator::new(
         artifacts.clone(),
         models.clone(),
+        workers.clone(),
         aggregate_pool,
         timer.clone(),
         logger.clone(),
@@ -244,6 +246,7 @@ pub(crate) fn assemble<D: Disk, R>(
         proposals: proposals.clone(),
         small_rounds: Arc::new(small_rounds),
         large_rounds: Arc::new(LargeRounds::new(views.clone(), aggregator.clone())),
+        workers,
         waits: Waits { change_feed: change_feed.clone(), pool: upload_pool, clock: clock.clone() },
     };
     let membership = Arc::new(Membership {

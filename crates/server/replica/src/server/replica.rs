@@ -41,8 +41,8 @@ use crate::log::views::Views;
 use crate::pool::Executor;
 use crate::ports::{
     CallError, Callback, Caller, CancelWait, Commands, DataPlane, Download, FragmentSink, Freshness, KvLeaseTime,
-    Leader, ModelQuery, OpenedModel, Peers, Purpose, ReadView, Reads, Recomputed, SnapshotDownload, Upload,
-    WakeCallback,
+    Leader, ModelQuery, OpenedModel, Peers, Purpose, ReadView, Reads, Recomputed, SliceClient, SnapshotDownload,
+    Upload, WakeCallback,
 };
 use crate::server::assembly::{Assembly, Environment, assemble};
 use crate::server::backup::OpenSnapshot;
@@ -140,12 +140,12 @@ impl Replica {
         config: ReplicaConfig,
         booted: Booted<D>,
         transport: impl Transport,
-        peers: Arc<dyn Peers>,
+        (peers, workers): (Arc<dyn Peers>, Arc<dyn SliceClient>),
         clock: Arc<dyn Clock>,
         logger: &Logger,
     ) -> Result<Arc<Self>, StartError> {
         let mut executor = Executor::Threads;
-        let environment = Environment { peers, clock, medium: Arc::new(SystemMedium), logger: logger.clone() };
+        let environment = Environment { peers, workers, clock, medium: Arc::new(SystemMedium), logger: logger.clone() };
         let Assembly { replica, runner, leader, gc, scrubber, disk_monitor } =
             assemble(config, booted, environment, &mut executor, |config, log, machine, observer| {
                 Runner::start(config, log, machine, transport, observer, logger.clone())

@@ -14,7 +14,7 @@ use crate::artifacts::gc::GcLoop;
 use crate::leader::control_loop::{ControlLoop, Decision};
 use crate::log::disk_monitor::DiskMonitor;
 use crate::pool::{Executor, PoolJob, PoolQueue};
-use crate::ports::Peers;
+use crate::ports::{Peers, SliceClient};
 use crate::server::assembly::{Assembly, Environment, assemble};
 use crate::server::replica::{Replica, ReplicaConfig, StartError};
 
@@ -89,12 +89,12 @@ impl SteppedReplica {
         booted: Booted<D>,
         medium: Arc<dyn Medium>,
         transport: impl Transport,
-        peers: Arc<dyn Peers>,
+        (peers, workers): (Arc<dyn Peers>, Arc<dyn SliceClient>),
         clock: Arc<dyn Clock>,
         logger: &Logger,
     ) -> Result<Self, StartError> {
         let mut executor = Executor::Stepped(Vec::new());
-        let environment = Environment { peers, clock, medium, logger: logger.clone() };
+        let environment = Environment { peers, workers, clock, medium, logger: logger.clone() };
         // The scrubber does not run here: the simulator never loses single files.
         let Assembly { replica, runner, leader, mut gc, scrubber: _, disk_monitor } =
             assemble(config, booted, environment, &mut executor, |config, log, machine, observer| {

@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use raftgrid_proto::round_times::parts;
 use raftgrid_proto::task_types::TRAIN;
-use raftgrid_proto::v1::{JobPhase, JobRow};
+use raftgrid_proto::v1::{JobPhase, JobRow, RoundTimes};
 use raftgrid_state_machine::{Rows, RowsError, views};
 use raftgrid_telemetry::Registry;
 
@@ -27,6 +28,7 @@ struct TrainJob {
     metrics_json: String,
     /// Duration of the newest committed round.
     round_ms: Option<u64>,
+    times: Option<RoundTimes>,
 }
 
 impl TrainMetrics {
@@ -48,6 +50,7 @@ impl TrainMetrics {
             rounds_planned: job.get_spec().get_train().rounds,
             metrics_json: job.metrics_json.clone(),
             round_ms: None,
+            times: job.last_round_times.clone().into_option(),
         });
     }
 
@@ -76,6 +79,13 @@ impl TrainMetrics {
         self.export_by_job(registry, "raftgrid_train_round_seconds", help, |job| {
             job.round_ms.map(|ms| ms as f64 / 1000.0)
         });
+        let mut series = Vec::new();
+        for job in &self.jobs {
+            for (part, ms) in job.times.iter().flat_map(parts) {
+                series.push(([("job_id", job.id.as_str()), ("part", part)], ms as f64 / 1000.0));
+            }
+        }
+        replace(registry, "raftgrid_train_round_part_seconds", "where the time of the newest round went", &series);
 
         let reported: Vec<Vec<(String, f64)>> = self.jobs.iter().map(|job| reported(&job.metrics_json)).collect();
         let mut series = Vec::new();

@@ -9,6 +9,11 @@ pub(crate) fn refusal(outcome: AckOutcome, reason: String) -> Ack {
     Ack { outcome, reason, ..Default::default() }
 }
 
+/// The answer to a digest, if the job needs the bytes.
+pub(crate) fn needs_bytes(reason: String) -> Ack {
+    Ack { failure: FailureReason::REASON_UPLOAD_INCOMPLETE, ..refusal(AckOutcome::ACK_STALE, reason) }
+}
+
 /// The state machine's reply as an answer.
 ///
 /// A command that the state machine calls invalid is an error: the ledger doesn't record it, so a
@@ -17,6 +22,7 @@ pub(crate) fn ack_of(reply: CommandReply) -> Result<Ack, CallError> {
     let (success, outcome) = match reply.outcome {
         Outcome::OK => (true, AckOutcome::ACK_ACCEPTED),
         Outcome::DUPLICATE | Outcome::EXISTING => (true, AckOutcome::ACK_DUPLICATE),
+        Outcome::OFFERED => (false, AckOutcome::ACK_OFFERED),
         Outcome::MISMATCH => (false, AckOutcome::ACK_MISMATCH),
         Outcome::REJECTED => (false, AckOutcome::ACK_REJECTED),
         Outcome::INVALID => return Err(CallError::Invalid(reply.message)),

@@ -4,12 +4,15 @@
 //! not grow with the model. It writes the update, the next model and the next state to files. It
 //! makes the update durable, from which the other two can be derived, and returns the command that
 //! commits them. The result has the same bytes on every replica, so a new leader can repeat the sum.
+//! If workers hold gradients, `sliced_sum` provides the windows of the update.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use protobuf::Message;
+use raftgrid_aggregation::slices::{Check, SliceClient, Slicing, UpdateFile, apply_slices};
 use raftgrid_aggregation::{
     Inputs, Outputs, RoundRule, Sink, Source, SourceError, TrainError, WindowSizes, sum_streamed,
 };
@@ -17,7 +20,7 @@ use raftgrid_base::panics::{Panic, contain};
 use raftgrid_controllers::AggregateError;
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_os::pool::Pool;
-use raftgrid_proto::v1::{CommitModel, ContributionRow, JobRow, RoundPhase, RoundRow};
+use raftgrid_proto::v1::{CommitModel, ContributionRow, JobRow, Recipe, RoundPhase, RoundRow, UpdateSlices};
 use raftgrid_state_machine::{RoundInputs, RoundPolicy, Rows, UPDATE_KIND, round_inputs_hash, views};
 use slog::{Logger, warn};
 
@@ -29,6 +32,7 @@ use crate::timer::Timer;
 use crate::training::early_sums::{EarlySums, InputsHash};
 use crate::training::expected_round::ExpectedRound;
 use crate::training::models::{Models, OfferedUpdate};
+use crate::training::sliced_sum::{SealedRound, SlicedSum};
 
 /// Called once with the result of a sum.
 pub(crate) type SumCallback = Box<dyn FnOnce(Result<Box<CommitModel>, AggregateError>) + Send>;
@@ -36,6 +40,7 @@ pub(crate) type SumCallback = Box<dyn FnOnce(Result<Box<CommitModel>, AggregateE
 pub(crate) struct RoundAggregator {
     artifacts: Arc<Artifacts>,
     models: Arc<Models>,
+    workers: Arc<dyn SliceClient>,
     /// Rounds that are being summed or wait for a thread, as (job, round).
     running: Mutex<BTreeSet<(String, u64)>>,
     early: EarlySums<RoundOutput>,
@@ -51,6 +56,9 @@ struct RoundOutput {
     update: Option<FinishedFile>,
     /// Of the inputs that were summed. The state machine compares it with the ledger.
     inputs_hash: InputsHash,
+    /// Where workers find the slices of the update, if they have summed all.
+    slices: Option<UpdateSlices>,
+    sum_ms: u64,
 }
 
 /// The gradients of a round, at most `SHARDS_MAX`. Each stays open until the sum is done, even if
@@ -86,11 +94,12 @@ impl RoundAggregator {
     pub(crate) fn new(
         artifacts: Arc<Artifacts>,
         models: Arc<Models>,
+        workers: Arc<dyn SliceClient>,
         pool: Pool,
         timer: Timer,
         logger: Logger,
     ) -> Self {
-        Self { artifacts, models, running: Mutex::default(), early: EarlySums::new(timer), pool, logger }
+        Self { artifacts, models, workers, running: Mutex::default(), early: EarlySums::new(timer), pool, logger }
     }
 
     /// Starts summing a round on the pool and calls `done` with the command that commits it, or
@@ -161,6 +170,11 @@ impl RoundAggregator {
             && round + 1 < RoundPolicy::from_job(&job).rounds;
         let offered = output.update.as_ref().filter(|_| is_offered).map(FinishedFile::spooled).transpose()?;
         let model_digest = output.model.digest;
+        if let Some(slices) = &output.slices {
+            let bytes = slices.write_to_bytes().map_err(|error| CallError::Internal(error.to_string()))?;
+            let file = self.file_of(&bytes)?.spooled()?;
+            self.models.keep_slices(&job, round + 1, OfferedUpdate { file, model_digest });
+        }
         let _offer = offered.map(|file| self.models.offer(&job, round + 1, OfferedUpdate { file, model_digest }));
         self.commit(&job, &sealed, &ledger, output)
     }
@@ -180,8 +194,8 @@ impl RoundAggregator {
     }
 
     /// Sums a committed round again and returns the digests, together with those in the ledger. The
-    /// results are not stored. Fails if the round is not committed or its gradients are no longer
-    /// kept.
+    /// results are not stored. If workers have held gradients, it only applies the update again. Fails
+    /// if the round is not committed or its gradients are no longer kept.
     pub(crate) fn recompute(&self, job_id: &str, round: u64) -> Result<Recomputed, CallError> {
         let (rows, _) = self.artifacts.views.view();
         let (job, row, ledger) = round_rows(rows.as_ref(), job_id, round)?;
@@ -198,12 +212,21 @@ impl RoundAggregator {
         // row has it.
         let ledger_optimizer_state_digest =
             next.map_or_else(|| job.optimizer_state_digest.clone(), |next| next.input_optimizer_state_digest);
-        let output = self.compute(&job, &row, &ledger, &[])?;
+        let (model, state, contributions) = if ledger.iter().all(|row| row.artifact_id != 0) {
+            let output = self.compute(&job, &row, &ledger, &[])?;
+            (output.model, output.state, ledger.len())
+        } else {
+            let (model, state, update) = (row.model_artifact, row.optimizer_state_artifact, row.update_artifact);
+            let optimizer = job.get_job().optimizer.clone();
+            let results =
+                self.artifacts.derive(&Recipe { model, state, update, optimizer, round, ..Recipe::default() })?;
+            (results.model, results.state, 0)
+        };
         Ok(Recomputed {
             node_id: self.artifacts.node,
-            contributions: u32::try_from(ledger.len()).unwrap_or(u32::MAX),
-            model_digest: output.model.digest,
-            optimizer_state_digest: output.state.digest,
+            contributions: u32::try_from(contributions).unwrap_or(u32::MAX),
+            model_digest: model.digest,
+            optimizer_state_digest: state.digest,
             ledger_model_digest: row.model_digest,
             ledger_optimizer_state_digest,
         })
@@ -218,10 +241,7 @@ impl RoundAggregator {
         files: &[SpooledFile],
     ) -> Result<RoundOutput, CallError> {
         let inputs_hash = round_inputs_hash(&RoundInputs::from_rows(job, sealed, ledger));
-        let failed = |error: TrainError| match error.source_error() {
-            Some(error) => call_error(error),
-            None => CallError::Invalid(error.to_string()),
-        };
+        let started_ms = self.artifacts.clock.monotonic_ms();
         let rule = round_rule(job, sealed.round).map_err(failed)?;
         let model = ArtifactSource::open(&self.artifacts, sealed.model_artifact)?;
         let state = match sealed.optimizer_state_artifact {
@@ -232,25 +252,65 @@ impl RoundAggregator {
         if weighed.is_empty() {
             return Err(CallError::Invalid("no shard had data in this round".to_owned()));
         }
-        let ledger = &weighed[..];
+        let (mut next_model, mut next_state) = (self.output_file(), self.output_file());
+        let outputs = Outputs { model: &mut next_model, state: &mut next_state };
+        let mut update = (!self.artifacts.is_inline(model.total_bytes(), 1)?).then(|| self.output_file());
+        let update_file = update.as_mut().map(|file| file as &mut dyn Sink);
+        let before = (&model as &dyn Source, state.as_ref().map(|state| state as &dyn Source));
+        let sliced = if weighed.iter().any(ContributionRow::has_holder) {
+            let round = SealedRound { job, row: sealed, ledger: &weighed, inputs_hash };
+            Some(self.sum_in_slices(round, before, rule, outputs, update_file)?)
+        } else {
+            self.sum_stored(&weighed, files, before, rule, outputs, update_file)?;
+            None
+        };
+        let update = update.map(OutputFile::finish).transpose()?;
+        let slices = sliced.zip(update.as_ref()).and_then(|(sum, update)| sum.places(update.writer.total_bytes()));
+        let (model, state) = (next_model.finish()?, next_state.finish()?);
+        let sum_ms = self.artifacts.clock.monotonic_ms() - started_ms;
+        Ok(RoundOutput { model, state, update, inputs_hash, slices, sum_ms })
+    }
+
+    fn sum_stored(
+        &self,
+        ledger: &[ContributionRow],
+        files: &[SpooledFile],
+        (model, state): (&dyn Source, Option<&dyn Source>),
+        rule: RoundRule,
+        outputs: Outputs<'_>,
+        update_file: Option<&mut dyn Sink>,
+    ) -> Result<(), CallError> {
         let by_arrival = if raftgrid_base::mutant::on("sum_by_arrival") { by_arrival(ledger) } else { Vec::new() };
         let summed = if by_arrival.is_empty() { ledger } else { &by_arrival[..] };
         let list: Vec<(u32, f64)> = summed.iter().map(|row| (row.shard, weight(row))).collect();
         let mut contributions = Contributions::new(&self.artifacts, summed, files);
         let sizes = WindowSizes { sum_bytes: SUM_WINDOW_BYTES, sorted_bytes: SORT_WINDOW_BYTES };
-        let (mut next_model, mut next_state) = (self.output_file(), self.output_file());
-        let inputs = Inputs {
-            model: &model,
-            state: state.as_ref().map(|state| state as &dyn Source),
-            contributions: &list,
-            open: &mut |number| contributions.open(number),
-        };
-        let outputs = Outputs { model: &mut next_model, state: &mut next_state };
-        let mut update = (!self.artifacts.is_inline(model.total_bytes(), 1)?).then(|| self.output_file());
-        let update_file = update.as_mut().map(|file| file as &mut dyn Sink);
-        contain(|| sum_streamed(inputs, rule, sizes, outputs, update_file)).map_err(panicked)?.map_err(failed)?;
-        let update = update.map(OutputFile::finish).transpose()?;
-        Ok(RoundOutput { model: next_model.finish()?, state: next_state.finish()?, update, inputs_hash })
+        let inputs = Inputs { model, state, contributions: &list, open: &mut |number| contributions.open(number) };
+        contain(|| sum_streamed(inputs, rule, sizes, outputs, update_file)).map_err(panicked)?.map(drop).map_err(failed)
+    }
+
+    fn sum_in_slices<'a>(
+        &'a self,
+        round: SealedRound<'a>,
+        before: (&dyn Source, Option<&dyn Source>),
+        rule: RoundRule,
+        outputs: Outputs<'_>,
+        update_file: Option<&mut dyn Sink>,
+    ) -> Result<SlicedSum<'a>, CallError> {
+        let layout = self.models.layout(round.job, round.row.model_artifact)?;
+        let slicing = Arc::new(Slicing::new(layout.as_ref().clone()));
+        let mut sum = SlicedSum::begin(&self.artifacts, self.workers.as_ref(), round, slicing.clone())?;
+        let manifests = sum.manifests().to_vec();
+        let update_file = update_file.map(|sink| UpdateFile { manifests: &manifests, sink });
+        let next = &mut |index, check: Check<'_>| sum.next(index, check).map_err(SourceError::new);
+        apply_slices(before, &rule, &slicing, next, outputs, update_file).map_err(failed)?;
+        Ok(sum)
+    }
+
+    fn file_of(&self, data: &[u8]) -> Result<FinishedFile, CallError> {
+        let mut output = self.output_file();
+        output.begin(data.len() as u64).and_then(|()| output.write_at(0, data)).map_err(|error| call_error(&error))?;
+        output.finish()
     }
 
     fn output_file(&self) -> OutputFile {
@@ -259,11 +319,10 @@ impl RoundAggregator {
 
     /// For the mutant `state_of_before`: returns the old state instead of the new one.
     fn copy_artifact(&self, artifact_id: u64) -> Result<FinishedFile, CallError> {
-        let (source, mut output) = (ArtifactSource::open(&self.artifacts, artifact_id)?, self.output_file());
+        let source = ArtifactSource::open(&self.artifacts, artifact_id)?;
         let mut data = vec![0; usize::try_from(source.total_bytes()).unwrap_or(usize::MAX)];
-        let read = source.read_at(0, &mut data).and_then(|()| output.begin(source.total_bytes()));
-        read.and_then(|()| output.write_at(0, &data)).map_err(|error| call_error(&error))?;
-        output.finish()
+        source.read_at(0, &mut data).map_err(|error| call_error(&error))?;
+        self.file_of(&data)
     }
 
     fn commit(
@@ -317,6 +376,7 @@ impl RoundAggregator {
         let metrics: Vec<(f64, &str)> =
             weighed.map(|row| (weight(row), row.get_description().metrics_json.as_str())).collect();
         commit.set_metrics_json(contain(|| raftgrid_aggregation::mean_metrics(&metrics)).map_err(panicked)?);
+        commit.set_sum_ms(output.sum_ms);
         commit.set_inputs_hash(output.inputs_hash.to_vec());
         Ok(commit)
     }
@@ -325,6 +385,10 @@ impl RoundAggregator {
 /// A shard without data has weight 0, and isn't part of the mean.
 fn weight(row: &ContributionRow) -> f64 {
     f64::from_bits(row.get_description().weight_bits)
+}
+
+fn failed(error: TrainError) -> CallError {
+    error.source_error().map_or_else(|| CallError::Invalid(error.to_string()), call_error)
 }
 
 /// The same data would panic on every replica, so the round fails as with invalid data.

@@ -51,8 +51,8 @@ pub(crate) struct ExpectedRound {
 }
 
 impl ExpectedRound {
-    /// Returns `None` if a shard is neither in the ledger nor among the `arrivals`. Of two arrivals
-    /// for one shard, the first counts.
+    /// Returns `None` if a shard is neither in the ledger nor among the `arrivals`, or if a worker
+    /// holds one. Of two arrivals for one shard, the first counts.
     pub(crate) fn new(
         rows: &dyn Rows,
         job: &JobRow,
@@ -67,6 +67,9 @@ impl ExpectedRound {
             _ => views::contributions(rows, &job.get_job().job_id, round.round)?,
         };
         ledger.retain(|row| !row.digest.is_empty());
+        if ledger.iter().any(ContributionRow::has_holder) {
+            return Ok(None);
+        }
         let mut files = Vec::new();
         let mut position = ledger.iter().map(|row| row.position).max().unwrap_or(0);
         for arrival in arrivals {

@@ -1,23 +1,26 @@
 //! Checks an uploaded gradient, makes it durable and commits it into the ledger.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use raftgrid_aggregation::limits::NORM_LIMIT_DEFAULT;
 use raftgrid_aggregation::{GuardLimits, Layout, check_contribution_source, effective_weight};
 use raftgrid_crashpoint::{Point, reach};
+use raftgrid_os::clock::receive;
 use raftgrid_proto::v1::{
-    Ack, AckOutcome, Command, Command_oneof_kind, CommitGradient, FailJob, JobPhase, JobRow, Outcome, RejectGradient,
+    Ack, AckOutcome, Command, Command_oneof_kind, CommitGradient, JobRow, Outcome, RejectGradient,
 };
 use raftgrid_raft_driver::Role;
-use raftgrid_state_machine::{RoundPolicy, Rows, RowsError, Table, premise, views};
+use raftgrid_state_machine::{RoundPolicy, Rows, RowsError, Table, may_offer, views};
 
 use crate::artifacts::sources::{FinishedFile, SpooledFile, read_tensors};
 use crate::artifacts::store::{Description, PlacedArtifact};
-use crate::limits::CATCH_UP_MS;
+use crate::limits::{CATCH_UP_MS, HOLDER_PROBE_MS};
 use crate::ports::{CallError, Callback, Caller, Commands, GradientMeta, Uploaded};
-use crate::training::acks::{ack_of, refusal};
+use crate::training::acks::{ack_of, needs_bytes, refusal};
 use crate::training::expected_round::Arrival;
 use crate::training::gradient_target::{GradientTarget, is_ahead, stale_lease};
+use crate::training::sliced_sum::{call, manifest_request};
 use crate::training::small_rounds::InlineGradient;
 use crate::training::uploads::Uploads;
 
@@ -94,7 +97,7 @@ fn commit(
     rows: &SharedRows,
     file: FinishedFile,
 ) -> Result<Next, CallError> {
-    let FinishedFile { writer, digest } = file;
+    let (writer, digest) = (file.writer, meta.offered_digest.unwrap_or(file.digest));
     let target = match GradientTarget::find(rows.as_ref(), meta, digest)? {
         Ok(target) => target,
         Err(refused) => return Ok(Next::Answer(*refused)),
@@ -107,6 +110,13 @@ fn commit(
     }
     let mut command = commit_gradient(&target, meta, digest);
     if in_ledger {
+        return propose(uploads, caller, command).map(Next::Answer);
+    }
+    if meta.offered_digest.is_some() {
+        if let Some(why) = refusal_of_offer(uploads, rows.as_ref(), &target, meta, &digest)? {
+            return Ok(Next::Answer(needs_bytes(why)));
+        }
+        command.holder = meta.holder.clone().into();
         return propose(uploads, caller, command).map(Next::Answer);
     }
     let spooled = SpooledFile(Arc::new(writer.reader()?));
@@ -137,6 +147,27 @@ fn commit(
     propose(uploads, caller, command).map(Next::Answer)
 }
 
+/// Returns why the replicas must store a gradient that its worker wants to keep. Blocks.
+fn refusal_of_offer(
+    uploads: &Uploads,
+    rows: &dyn Rows,
+    target: &GradientTarget,
+    meta: &GradientMeta,
+    digest: &[u8],
+) -> Result<Option<String>, CallError> {
+    let shard = views::contribution_of(rows, target.job.sequence, target.round, target.shard)?.unwrap_or_default();
+    let Some(holder) = meta.holder.as_ref().filter(|_| may_offer(&target.job, &target.task, &shard)) else {
+        return Ok(Some("the job needs the bytes of this gradient".to_owned()));
+    };
+    let answer = call(uploads.workers.as_ref(), holder, manifest_request(digest));
+    let cause = match receive(&*uploads.artifacts.clock, &answer, Duration::from_millis(HOLDER_PROBE_MS)) {
+        Some(Ok(_)) => return Ok(None),
+        Some(Err(cause)) => cause.to_string(),
+        None => format!("no answer within {HOLDER_PROBE_MS} ms"),
+    };
+    Ok(Some(format!("replica {} can't reach {}: {cause}", uploads.artifacts.node, holder.address)))
+}
+
 /// Returns a refusal if the gradient is invalid, or if its model is gone. Blocks.
 fn check(
     uploads: &Uploads,
@@ -151,22 +182,16 @@ fn check(
     };
     let layout = match uploads.models.layout(&target.job, model.model_artifact) {
         Err(CallError::NotFound(_)) => return Ok(Some(gone())),
-        Err(CallError::Invalid(why)) => return fail_job(uploads, target, model.model_artifact, &why).map(Some),
+        Err(CallError::Invalid(why)) => {
+            // No gradient can ever fit the model with which the job was submitted.
+            let id = model.model_artifact;
+            let reason = format!("artifact {id} is not a valid model: {why}; submit the job with a safetensors file");
+            return uploads.fail_job(&target.job, reason).map(Some);
+        }
         layout => layout?,
     };
     let reason = check_gradient(&layout, gradient, weight, &guard_limits(&target.job))?;
     reason.map(|reason| reject(uploads, target, &reason, gradient.0.digest())).transpose()
-}
-
-/// Fails a job that was submitted with an invalid model. No gradient can ever fit it. Blocks.
-fn fail_job(uploads: &Uploads, target: &GradientTarget, model: u64, why: &str) -> Result<Ack, CallError> {
-    let reason = format!("artifact {model} is not a valid model: {why}; submit the job with a safetensors file");
-    let job_id = target.job.get_job().job_id.clone();
-    let fail = FailJob { job_id, phase: JobPhase::JOB_FAILED, reason: reason.clone(), ..FailJob::default() };
-    let mut command = Caller::default().command("", Command_oneof_kind::fail_job(fail));
-    command.premises.push(premise::job_phase(target.job.sequence, Some(&target.job)));
-    uploads.proposals.propose_one(command)?;
-    Ok(refusal(AckOutcome::ACK_REJECTED, reason))
 }
 
 /// Blocks.

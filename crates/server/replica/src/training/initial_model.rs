@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use raftgrid_aggregation::{GuardLimits, check_model_source};
 use raftgrid_crashpoint::{Point, reach};
-use raftgrid_proto::v1::{Ack, AckOutcome, Command_oneof_kind, CommitModel, FailureReason, JobPhase, JobRow, Outcome};
+use raftgrid_proto::v1::{Ack, AckOutcome, Command_oneof_kind, CommitModel, JobPhase, JobRow, Outcome};
 use raftgrid_state_machine::watched::{self, Watched};
 use raftgrid_state_machine::{Rows, views};
 
@@ -15,7 +15,8 @@ use crate::artifacts::sources::{FinishedFile, SpooledFile, read_tensors};
 use crate::artifacts::store::Description;
 use crate::limits::MODEL_WAIT_MS;
 use crate::ports::{CallError, Callback, Caller, InitModelMeta, Uploaded};
-use crate::training::acks::{ack_of, refusal};
+use crate::training::acks::{ack_of, needs_bytes, refusal};
+use crate::training::disk_need;
 use crate::training::uploads::Uploads;
 
 /// A call of `InitModel`. Its bytes are on this disk.
@@ -109,13 +110,16 @@ fn commit(
         return compare_with_model_0(rows.as_ref(), job, meta.offered_digest.unwrap_or(digest));
     }
     if meta.offered_digest.is_some() {
-        let mut ack = refusal(AckOutcome::ACK_STALE, "the job needs the model itself".to_owned());
-        ack.set_failure(FailureReason::REASON_UPLOAD_INCOMPLETE);
-        return Ok(ack);
+        return Ok(needs_bytes("the job needs the model itself".to_owned()));
     }
     let spooled = SpooledFile(Arc::new(writer.reader()?));
-    if let Err(reason) = read_tensors(|| check_model_source(&spooled, &GuardLimits::default()))? {
-        return Ok(refusal(AckOutcome::ACK_REJECTED, reason.0));
+    let layout = match read_tensors(|| check_model_source(&spooled, &GuardLimits::default()))? {
+        Ok(layout) => layout,
+        Err(reason) => return Ok(refusal(AckOutcome::ACK_REJECTED, reason.0)),
+    };
+    let train = job.get_job().get_spec().get_train();
+    if let Some(reason) = disk_need::shortage(&uploads.artifacts, train, &layout, &meta.optimizer)? {
+        return uploads.fail_job(job, reason);
     }
     let description = Description {
         kind: "model".to_owned(),

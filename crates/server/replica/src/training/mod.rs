@@ -2,6 +2,7 @@
 
 pub(crate) mod acks;
 pub(crate) mod aggregate;
+mod disk_need;
 pub(crate) mod early_sums;
 pub(crate) mod expected_round;
 pub(crate) mod gradient_target;
@@ -9,6 +10,7 @@ pub(crate) mod gradients;
 pub(crate) mod initial_model;
 pub(crate) mod large_rounds;
 pub(crate) mod models;
+mod sliced_sum;
 pub(crate) mod small_rounds;
 pub(crate) mod steps;
 #[cfg(test)]

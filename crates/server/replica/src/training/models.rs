@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raftgrid_aggregation::{Layout, model_layout};
-use raftgrid_proto::v1::{JobPhase, JobRow, ModelPart};
+use raftgrid_proto::v1::{JobPhase, JobRow, ModelPart, TaskRow};
 use raftgrid_state_machine::{Rows, views};
 
 use crate::artifacts::repairing_reader::RepairingReader;
@@ -22,6 +22,8 @@ pub(crate) struct Models {
     /// The updates that this replica has summed and is storing, by job sequence and the version that
     /// they make.
     offered: Mutex<BTreeMap<(u64, u64), OfferedUpdate>>,
+    /// By job sequence: the newest version that workers have summed, and its `UpdateSlices`.
+    slices: Mutex<BTreeMap<u64, (u64, OfferedUpdate)>>,
 }
 
 #[derive(Clone)]
@@ -45,10 +47,11 @@ impl Drop for Offer<'_> {
 
 impl Models {
     pub(crate) fn new(artifacts: Arc<Artifacts>) -> Self {
-        Self { artifacts, layouts: Mutex::default(), offered: Mutex::default() }
+        Self { artifacts, layouts: Mutex::default(), offered: Mutex::default(), slices: Mutex::default() }
     }
 
-    /// `update` must be the result of a sealed round, so that no other model can get this version.
+    /// `update` must be the result of a sealed round. Another model gets this version only after a
+    /// withdrawal, and workers notice that by the digest in their step.
     pub(crate) fn offer(&self, job: &JobRow, version: u64, update: OfferedUpdate) -> Offer<'_> {
         let key = (job.sequence, version);
         self.offered.lock().insert(key, update);
@@ -57,6 +60,38 @@ impl Models {
 
     pub(crate) fn offered(&self, job: &JobRow, version: u64) -> Option<OfferedUpdate> {
         self.offered.lock().get(&(job.sequence, version)).cloned()
+    }
+
+    pub(crate) fn keep_slices(&self, job: &JobRow, version: u64, slices: OfferedUpdate) {
+        let mut by_job = self.slices.lock();
+        by_job.insert(job.sequence, (version, slices));
+        while by_job.len() > LAYOUTS_KEPT_MAX {
+            by_job.pop_first();
+        }
+    }
+
+    /// Only a trainer of the job gets the file, because it has the tokens of the aggregators.
+    fn open_slices(
+        &self,
+        rows: &dyn Rows,
+        job: &JobRow,
+        query: &ModelQuery,
+        version: u64,
+    ) -> Result<OpenedModel, CallError> {
+        let is_trainer = |task: TaskRow| task.job_sequence == job.sequence && task.open_epoch == query.lease_epoch;
+        let is_member =
+            query.may_train && query.lease_epoch != 0 && views::task_row(rows, &query.task_id)?.is_some_and(is_trainer);
+        let model_digest = match self.offered(job, version) {
+            Some(offered) => offered.model_digest.to_vec(),
+            None => views::round_of(rows, job.sequence, version.saturating_sub(1))?.unwrap_or_default().model_digest,
+        };
+        match self.slices.lock().get(&job.sequence) {
+            Some((kept, slices)) if is_member && *kept == version && model_digest == slices.model_digest => {
+                let update = Some((job.get_job().get_optimizer().clone(), model_digest));
+                Ok(OpenedModel { version, download: Box::new(slices.file.clone()), update })
+            }
+            Some(_) | None => Err(CallError::NotFound(format!("this replica knows no slices of update {version}"))),
+        }
     }
 
     /// Returns the names, types and shapes of a job's tensors. Fails with `Invalid` if the artifact
@@ -100,7 +135,8 @@ impl Models {
                 update: Some((optimizer(), model_digest.to_vec())),
             });
         }
-        if version > newest && has_lease && !raftgrid_base::mutant::on("behind_says_never") {
+        let is_offered = query.part == ModelPart::PART_UPDATE_SLICES && self.offered(&job, version).is_some();
+        if version > newest && has_lease && !is_offered && !raftgrid_base::mutant::on("behind_says_never") {
             // The trainer got this version from another replica, in a step. This replica will have
             // it soon.
             return Err(behind());
@@ -112,6 +148,7 @@ impl Models {
             }
             ModelPart::PART_MODEL => ("model", round(version)?.model_artifact, None),
             ModelPart::PART_OPTIMIZER_STATE => ("optimizer state", round(version)?.optimizer_state_artifact, None),
+            ModelPart::PART_UPDATE_SLICES => return self.open_slices(rows.as_ref(), &job, query, version),
             ModelPart::PART_UPDATE => {
                 let before = version.checked_sub(1).map(round).transpose()?.unwrap_or_default();
                 ("update", before.update_artifact, Some((optimizer(), before.model_digest)))

@@ -2,7 +2,8 @@
 //! model to compute over, a seed, and the state and cursor of the shard.
 
 use raftgrid_proto::v1::{
-    AssignmentRow, JobPhase, JobRow, NextShardsResponse, RoundPhase, RoundRow, ShardAssignment, ShardStep, TaskRow,
+    AssignmentRow, ContributionRow, JobPhase, JobRow, NextShardsResponse, RoundPhase, RoundRow, ShardAssignment,
+    ShardStep, TaskRow,
 };
 use raftgrid_state_machine::{Rows, RowsError, views};
 
@@ -60,16 +61,43 @@ fn open_leases<'row>(
 }
 
 fn step(rows: &dyn Rows, job: &JobRow, round: &RoundRow, shard: u32) -> Result<ShardStep, RowsError> {
+    let mut previous = views::previous_contribution(rows, job, round.round, shard)?;
+    let (state, replay) = match previous.take_later_state_artifact() {
+        later if later.is_empty() => {
+            (previous.get_description().shard_state_artifact.clone(), replay(rows, job, &previous)?)
+        }
+        later => (later, Vec::new()),
+    };
+    Ok(ShardStep {
+        shard_state_artifact: state,
+        replay: replay.into(),
+        previous_digest: previous.digest,
+        previous_round: previous.round,
+        ..step_without_state(rows, job, round, shard)?
+    })
+}
+
+/// Returns the steps between the state that a contribution names, and the state after it.
+fn replay(rows: &dyn Rows, job: &JobRow, last: &ContributionRow) -> Result<Vec<ShardStep>, RowsError> {
+    let mut steps = Vec::new();
+    for number in (last.round + 1).saturating_sub(last.get_description().replayed_rounds.into())..=last.round {
+        let contribution = views::contribution_of(rows, job.sequence, number, last.shard)?;
+        let accepted = contribution.filter(|row| !row.digest.is_empty());
+        if let Some((row, round)) = accepted.zip(views::round_of(rows, job.sequence, number)?) {
+            steps.push(ShardStep { gradient_digest: row.digest, ..step_without_state(rows, job, &round, last.shard)? });
+        }
+    }
+    Ok(steps)
+}
+
+fn step_without_state(rows: &dyn Rows, job: &JobRow, round: &RoundRow, shard: u32) -> Result<ShardStep, RowsError> {
     let train = job.get_job().get_spec().get_train();
-    let previous = views::previous_contribution(rows, job, round.round, shard)?;
     Ok(ShardStep {
         round: round.round,
         shard,
         num_shards: train.shards,
         seed: raftgrid_aggregation::seed::shard_seed(train.seed, round.round, shard),
         model_digest: round.input_model_digest.clone(),
-        shard_state_artifact: previous.get_description().shard_state_artifact.clone(),
-        previous_digest: previous.digest,
         rows: Some(views::row_cursor(rows, job, round.round, shard)?).into(),
         ..ShardStep::default()
     })

@@ -181,7 +181,14 @@ fn an_early_sum_is_used_and_equals_the_sum_of_the_stored_gradients() {
     let (mut round, mut executor) = (Round::new(), Executor::Stepped(Vec::new()));
     let (artifacts, timer) = (round.fixture.nodes[&1].clone(), Timer::new(round.fixture.clock.clone()));
     let models = Arc::new(Models::new(artifacts.clone()));
-    let aggregator = Arc::new(RoundAggregator::new(artifacts, models, executor.pool("sum", 1, 2), timer, logger()));
+    let aggregator = Arc::new(RoundAggregator::new(
+        artifacts,
+        models,
+        Arc::new(crate::test_fixture::NoWorkers),
+        executor.pool("sum", 1, 2),
+        timer,
+        logger(),
+    ));
     let Executor::Stepped(queues) = executor else { unreachable!("it has no threads") };
     let sum = || {
         let (sender, result) = unbounded();

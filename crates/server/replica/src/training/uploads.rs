@@ -9,14 +9,18 @@ use std::sync::Arc;
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_fragments::FragmentWriter;
 use raftgrid_proto::limits::MODEL_BYTES_MAX;
-use raftgrid_proto::v1::{Command_oneof_kind, CommandReply, CommitArtifact, Outcome};
+use raftgrid_proto::v1::{
+    Ack, AckOutcome, Command_oneof_kind, CommandReply, CommitArtifact, FailJob, JobPhase, JobRow, Outcome,
+};
+use raftgrid_state_machine::premise;
 
 use crate::artifacts::inline::create_round_file;
 use crate::artifacts::sources::FinishedFile;
 use crate::artifacts::store::{Artifacts, Description};
 use crate::log::proposals::Proposals;
 use crate::log::waits::Waits;
-use crate::ports::{ArtifactMeta, CallError, Callback, Caller, Purpose, Upload, Uploaded};
+use crate::ports::{ArtifactMeta, CallError, Callback, Caller, Purpose, SliceClient, Upload, Uploaded};
+use crate::training::acks::refusal;
 use crate::training::gradients::Gradient;
 use crate::training::initial_model::InitialModel;
 use crate::training::large_rounds::LargeRounds;
@@ -31,6 +35,7 @@ pub(crate) struct Uploads {
     pub proposals: Arc<Proposals>,
     pub small_rounds: Arc<SmallRounds>,
     pub large_rounds: Arc<LargeRounds>,
+    pub workers: Arc<dyn SliceClient>,
     pub waits: Waits,
 }
 
@@ -71,6 +76,16 @@ impl Uploads {
     /// Proposes one command and returns its reply. Blocks.
     pub(crate) fn propose(&self, caller: &Caller, kind: Command_oneof_kind) -> Result<CommandReply, CallError> {
         self.proposals.propose_one(caller.command("", kind))
+    }
+
+    /// Fails a job because of its model, and returns the answer to the upload. Blocks.
+    pub(crate) fn fail_job(&self, job: &JobRow, reason: String) -> Result<Ack, CallError> {
+        let job_id = job.get_job().job_id.clone();
+        let fail = FailJob { job_id, phase: JobPhase::JOB_FAILED, reason: reason.clone(), ..FailJob::default() };
+        let mut command = Caller::default().command("", Command_oneof_kind::fail_job(fail));
+        command.premises.push(premise::job_phase(job.sequence, Some(job)));
+        self.proposals.propose_one(command)?;
+        Ok(refusal(AckOutcome::ACK_REJECTED, reason))
     }
 
     fn finish_value(&self, caller: Caller, file: FinishedFile) -> Result<Uploaded, CallError> {

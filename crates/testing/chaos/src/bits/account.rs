@@ -67,6 +67,7 @@ pub fn account(tools: &Tools, cluster: &Cluster, acks: &[PathBuf], dir: &Path) -
 /// Checks the audit: nothing is lost or duplicated, the ledger contains every acknowledged
 /// gradient, and each replica can recompute every round.
 fn check_audit(audit: &Value, rounds: u64, replicas: usize) -> Result<Account> {
+    let has_offers = audit["acks"]["offered"].as_u64().is_some_and(|offered| offered > 0);
     let figure = |name: &str| audit[name].as_u64().with_context(|| format!("the audit has no field {name}: {audit}"));
     let text = |name: &str| {
         audit[name].as_str().map(str::to_owned).with_context(|| format!("the audit has no field {name}: {audit}"))
@@ -95,7 +96,8 @@ fn check_audit(audit: &Value, rounds: u64, replicas: usize) -> Result<Account> {
     }
     let acknowledged = audit["acks"]["acknowledged"].as_u64().unwrap_or(0);
     let missing = audit["acks"]["missing"].as_array().is_none_or(|missing| !missing.is_empty());
-    if acknowledged == 0 || missing || audit["acks"]["in_ledger"].as_u64() != Some(acknowledged) {
+    // An offered gradient is acknowledged with its round, which the counters above show.
+    if (acknowledged == 0 && !has_offers) || missing || audit["acks"]["in_ledger"].as_u64() != Some(acknowledged) {
         bail!("acknowledged gradients are missing in the ledger, or the workers recorded none: {audit}");
     }
     let model = text("model_sha256")?;

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use raftgrid_crashpoint::{Owner, POINTS, Point};
+use raftgrid_proto::aggregators;
 
 use super::python::PythonPoint;
 use crate::random::Rng;
@@ -85,7 +86,11 @@ pub fn reached(point: Point) -> (ReachedWhen, u64) {
         | Point::ModelCached
         | Point::GradientReceived
         | Point::GradientAcked
-        | Point::GradientNoted => (ReachedWhen::EveryRound, 4),
+        | Point::GradientNoted
+        | Point::GradientHeld
+        | Point::SliceRequested
+        | Point::SliceSummed
+        | Point::SumRequested => (ReachedWhen::EveryRound, 4),
         Point::ProcessNoted
         | Point::ProcessStarted
         | Point::BundleUnpacked
@@ -112,6 +117,18 @@ pub struct CrashSchedule {
     pub python: Vec<(u64, PythonPoint)>,
     /// Makes the random choices during the run.
     pub rng: Rng,
+}
+
+impl CrashSchedule {
+    /// Returns who sums the gradients. Some crash points need the workers for that.
+    pub fn aggregators(&self) -> &'static str {
+        let of_slices = [Point::GradientHeld, Point::SliceRequested, Point::SliceSummed, Point::SumRequested];
+        if self.worker_points.iter().any(|point| of_slices.contains(point)) {
+            aggregators::WORKERS
+        } else {
+            aggregators::REPLICAS
+        }
+    }
 }
 
 /// Deals crash points in random order, and starts again when all have been dealt.

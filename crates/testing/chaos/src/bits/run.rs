@@ -115,7 +115,7 @@ impl Run<'_> {
             self.start(target, 0)?;
         }
         let (progress, stop) = (Mutex::new(Progress::default()), AtomicBool::new(false));
-        let (cluster, workers) = (self.cluster, self.plan.workers);
+        let (cluster, workers) = (self.cluster, (self.plan.workers, self.plan.aggregators()));
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 if let Err(error) = run_client(tools, cluster, job, workers, &progress, &stop) {
@@ -378,7 +378,7 @@ fn run_client(
     tools: &Tools,
     cluster: &Cluster,
     job: &Path,
-    workers: usize,
+    workers: (usize, &str),
     progress: &Mutex<Progress>,
     stop: &AtomicBool,
 ) -> Result<()> {
@@ -418,9 +418,10 @@ fn run_client(
 
 /// Submits the job. Returns false if the caller must retry. The job's name makes retries
 /// idempotent.
-pub fn submit(tools: &Tools, endpoints: &[String], job: &Path, workers: usize) -> Result<bool> {
+pub fn submit(tools: &Tools, endpoints: &[String], job: &Path, (workers, aggregators): (usize, &str)) -> Result<bool> {
     let mut command = Command::new(&tools.gridctl);
     command.args(["job", "submit"]).arg(job).args(["--set", &format!("train.trainers={workers}")]);
+    command.args(["--set", &format!("train.aggregators=\"{aggregators}\"")]);
     command.args(["--timeout", "5s", "--endpoints", &endpoints.join(",")]).stdin(Stdio::null());
     let output = command.output().with_context(|| format!("failed to start {}", tools.gridctl.display()))?;
     match output.status.code() {

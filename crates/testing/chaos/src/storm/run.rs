@@ -76,7 +76,10 @@ fn train(
     let is_newest = |at| cluster.state(at).is_some_and(|state| state.cluster_version == CLUSTER_VERSION);
     wait_for("the newest cluster version", || (0..REPLICAS).all(is_newest).then_some(()))?;
     let endpoints = cluster.running_endpoints();
-    let submitted = || submit(plan.tools, &endpoints, plan.job, plan.workers).map(|done| done.then_some(()));
+    let submitted = || {
+        submit(plan.tools, &endpoints, plan.job, (plan.workers, raftgrid_proto::aggregators::REPLICAS))
+            .map(|done| done.then_some(()))
+    };
     wait_for("the cluster to accept the job", || submitted().transpose())??;
     let client = Client::new(ClientConfig::new(endpoints)).context("failed to make a client")?;
     let stop = AtomicBool::new(false);

@@ -48,7 +48,8 @@ const ARROWS: &[(&str, &[&str])] = &[
             "os",
         ],
     ),
-    ("rpc", &["proto"]),
+    // Implements the trait through which `aggregation` fetches slices.
+    ("rpc", &["proto", "aggregation"]),
     ("client", &["proto", "rpc"]),
     // Starts and stops compiled programs, and calls them to get their state.
     ("local-cluster", &["client", "os", "proto", "rpc", "terminal"]),
@@ -69,7 +70,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     // Its results are only hints. The programs pass them to `peer-rpc` and `worker-rpc`.
     ("gossip", &["os"]),
     // Forwards calls of Python programs, with the retries of `client`.
-    ("worker-rpc", &["proto", "rpc", "client", "worker", "crashpoint", "os"]),
+    ("worker-rpc", &["proto", "aggregation", "rpc", "client", "worker", "crashpoint", "os"]),
     // Derives the configuration of each part of `controld`, and starts none.
     (
         "replica-settings",
@@ -222,7 +223,8 @@ const PURE_LIBRARIES: &[&str] =
 
 /// Further libraries of one pure crate. Calendars and time zones are data. `purity.rs` forbids the
 /// clock of `chrono`.
-const PURE_EXTRA: &[(&str, &[&str])] = &[("controllers", &["chrono", "chrono-tz", "croner"])];
+const PURE_EXTRA: &[(&str, &[&str])] =
+    &[("controllers", &["chrono", "chrono-tz", "croner"]), ("aggregation", &["crc32c"])];
 
 /// Removes the prefix `raftgrid-`.
 fn short(name: &str) -> &str {

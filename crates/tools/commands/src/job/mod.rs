@@ -9,6 +9,7 @@ pub(crate) mod logs;
 pub mod plot;
 pub mod rerun;
 pub mod round_rules;
+mod round_times;
 pub(crate) mod rounds;
 pub mod schedule;
 pub mod submit;
@@ -209,6 +210,8 @@ pub(crate) fn job_json(job: &JobMessage) -> Value {
         "quarantined_nodes": job.get_quarantined_nodes(),
         "rounds_by_deadline": job.get_rounds_by_deadline(),
         "extensions": job.get_extensions(),
+        "last_round_ms": round_times::json(job.last_round_times.as_ref()),
+        "all_rounds_ms": round_times::json(job.total_round_times.as_ref()),
         "elements": elements_json(job),
     })
 }
@@ -251,6 +254,8 @@ fn show(context: &Context, response: &GetJobResponse, waits: String) {
             ("shards", train.get_shards().to_string()),
             ("rules", round_rules::text(train)),
             ("ended by", ended_by(job)),
+            ("last round", round_times::text(job.last_round_times.as_ref(), 1)),
+            ("mean round", round_times::text(job.total_round_times.as_ref(), job.get_rounds_committed())),
             ("metrics", rounds::metrics_text(job.get_metrics_json())),
             ("quarantined", job.get_quarantined_nodes().join(", ")),
             ("model", format!("version {}, SHA-256 {}", job.get_model_version(), hex::encode(job.get_model_digest()))),

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use raftgrid_base::hex;
 use raftgrid_client::Client;
+use raftgrid_proto::aggregators;
 use raftgrid_proto::limits::{JOB_NAME_BYTES_MAX, TASK_DATA_BYTES_MAX};
 use raftgrid_proto::v1::{JobSpec, TrainSpec};
 use raftgrid_terminal::failure::{Failure, Result};
@@ -54,6 +55,12 @@ pub struct Train {
     /// Use secret random numbers, as differential privacy needs; turns --verify off
     #[structopt(long)]
     pub private: bool,
+    /// Who sums the gradients; workers are faster if they can reach each other [default: replicas]
+    #[structopt(long, value_name = "WHO", possible_values = &[aggregators::REPLICAS, aggregators::WORKERS])]
+    pub aggregators: Option<String>,
+    /// Processes of each trainer, for DDP or FSDP2 on one machine [default: 1]
+    #[structopt(long, value_name = "N")]
+    pub processes: Option<u32>,
     /// Store this file or folder of each trainer when it ends; repeatable
     #[structopt(long, value_name = "PATH", number_of_values = 1)]
     pub outputs: Vec<String>,
@@ -142,6 +149,8 @@ pub(crate) fn submit(client: &Client, args: &Train, output: Output) -> Result<Su
     train.set_seed(args.seed);
     train.set_verify(args.verify);
     train.set_private(args.private);
+    train.set_aggregators(args.aggregators.clone().unwrap_or_default());
+    train.set_processes(args.processes.unwrap_or(0));
     put_rules(&args.rules, args.quorum.unwrap_or(args.shards), &mut train)?;
     let mut spec = JobSpec::new();
     spec.set_name(args.name.clone());

@@ -37,6 +37,9 @@ pub fn tally(rows: &dyn Rows) -> Result<BTreeMap<&'static str, u64>, RowsError> 
     })?;
     for job in &jobs {
         for round in 0..job.get_job().rounds_committed {
+            let ledger = views::contributions(rows, &job.get_job().job_id, round)?;
+            let refused = ledger.iter().flat_map(|row| &row.refused);
+            add("gradient withdrawn", refused.filter(|one| one.outcome == "WITHDRAWN").count() as u64);
             let in_last_entry = gradients_in_last_entry(rows, job, round)?;
             add("round committed with a gradient", u64::from(in_last_entry > 0));
             add("round committed with several gradients", u64::from(in_last_entry > 1));

@@ -83,7 +83,7 @@ impl Worker {
     pub(super) fn launch_trainer(&mut self, now: u64, lease: LeaseId, scenario: TrainScenario) {
         self.launched.push(lease.clone());
         self.processes.insert(lease.clone(), (u64::MAX, Exit::default()));
-        let trainer = Trainer::new(lease.clone(), self.id(), scenario, now, self.rng.split());
+        let trainer = Trainer::new(lease.clone(), self.id(), scenario, self.slice_ports.clone(), now, self.rng.split());
         self.trainers.insert(lease, trainer);
     }
 }

@@ -174,6 +174,7 @@ impl Event {
             | Self::Decision { node, generation, .. }
             | Self::SnapshotReport { node, generation, .. } => Some((*node, Some(*generation))),
             Self::PeerReply { to, generation, .. } => Some((*to, Some(*generation))),
+            Self::PeerCall { to: crate::network::OUTSIDE, .. } => None,
             Self::Message { to, .. } | Self::PeerCall { to, .. } => Some((*to, None)),
             Self::Snapshot(transfer) => Some((transfer.to, None)),
             Self::Start { node } | Self::Call { node, .. } => Some((*node, None)),

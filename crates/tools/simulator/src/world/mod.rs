@@ -45,6 +45,7 @@ use crate::node::ReplicaMachine;
 use crate::plan::RunSpec;
 use crate::ports::Outbox;
 use crate::rng::Rng;
+use crate::slice_ports::SlicePorts;
 use crate::token_client::TokenClient;
 use crate::trace::{Sink, Trace};
 use crate::worker::Worker;
@@ -127,6 +128,7 @@ pub struct World {
     ended_when_sent: BTreeMap<(Caller, u64), Vec<Lease>>,
     keys: Vec<String>,
     checks: Checks,
+    slice_ports: SlicePorts,
     changes: Changes,
     healing: bool,
     /// When the faults ended.
@@ -187,7 +189,10 @@ impl World {
         let clients = (0..plan.clients as usize)
             .map(|number| Client::new(number, ClientSettings::new(&plan), rng.split()))
             .collect();
-        let workers = (0..plan.workers as usize).map(|number| Worker::new(number, &plan, rng.split())).collect();
+        let slice_ports = SlicePorts::default();
+        let workers = (0..plan.workers as usize)
+            .map(|number| Worker::new(number, &plan, slice_ports.clone(), rng.split()))
+            .collect();
         let mut kv_rng = Rng::new(options.seed ^ KV_STREAM);
         Self {
             rng,
@@ -212,6 +217,7 @@ impl World {
             ended_when_sent: BTreeMap::new(),
             keys: Vec::new(),
             checks: Checks::default(),
+            slice_ports,
             changes: Changes::default(),
             healing: false,
             healed_us: 0,

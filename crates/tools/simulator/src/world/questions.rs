@@ -1,6 +1,7 @@
-//! Calls between replicas: read indexes, forwarded proposals and fragments. Each call gets exactly
+//! Calls of replicas: read indexes, forwarded proposals, fragments and slices. Each call gets exactly
 //! one answer, at the latest when it times out.
 
+use raftgrid_aggregation::slices::SliceCall;
 use raftgrid_replica::ports::CallError;
 
 use super::World;
@@ -27,6 +28,8 @@ impl World {
                 PeerRequest::Propose(_) => "forwarded",
                 PeerRequest::PutFragment { .. } => "fragment sent",
                 PeerRequest::GetFragment { .. } => "fragment asked",
+                PeerRequest::Slice(ref call) if matches!(call.1, SliceCall::Sum(_)) => "sum asked",
+                PeerRequest::Slice(_) => "slice asked",
             });
             for at in self.network.arrivals(self.now_us, node, to) {
                 self.enqueue(at, Event::PeerCall { to, from: node, generation, number, request: request.clone() });
@@ -49,6 +52,14 @@ impl World {
     pub(super) fn deliver_peer_call(&mut self, to: u64, caller: (u64, u64, u64), request: PeerRequest) {
         let (from, generation, number) = caller;
         self.note("question", [to, from, number, 0]);
+        if let PeerRequest::Slice(call) = request {
+            let answer = self.slice_ports.answer(&call.0, call.1, true).map(|it| PeerResponse::Slice(Box::new(it)));
+            let answer = answer.map_err(|cause| CallError::Unavailable(cause.to_string()));
+            for at in self.network.arrivals(self.now_us, to, from).into_iter().take(1) {
+                self.enqueue(at, Event::PeerReply { to: from, generation, number, answer: answer.clone() });
+            }
+            return;
+        }
         if self.nodes.get(&to).is_none_or(|machine| machine.live.is_none()) {
             let answer = Err(CallError::Unavailable("connection refused".to_owned()));
             return self.enqueue_after(REFUSED_US, Event::PeerReply { to: from, generation, number, answer });
@@ -71,6 +82,7 @@ impl World {
                 PeerRequest::GetFragment { artifact_id, fragment } => {
                     reply(read_fragment(&live.stepped.replica, artifact_id, fragment));
                 }
+                PeerRequest::Slice(_) => unreachable!("it goes to a worker"),
             }
             Ok(())
         });

@@ -63,7 +63,15 @@ impl World {
                 acked.position
             )));
         };
-        let row = views::artifact_row(rows, given.artifact_id)?;
+        // A gradient that a worker has held is durable as a part of its round's result.
+        let sequence = views::job_row(rows, job)?.map_or(0, |row| row.sequence);
+        let update = views::round_of(rows, sequence, *round)?.unwrap_or_default();
+        let artifact_id = match (given.artifact_id, update.update_artifact) {
+            (0, 0) if update.committed_position != 0 => return Ok(()),
+            (0, update) => update,
+            (gradient, _) => gradient,
+        };
+        let row = views::artifact_row(rows, artifact_id)?;
         match row.filter(|row| row.state == ArtifactState::ARTIFACT_COMMITTED) {
             Some(row) => self.check_copies(&row).map_err(|why| Violation(format!("{what} was acknowledged: {why}"))),
             None => Err(Violation(format!("13: {what} was acknowledged, and its artifact is not committed"))),

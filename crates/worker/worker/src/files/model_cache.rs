@@ -5,12 +5,15 @@
 //! It downloads a whole model only if that isn't possible.
 
 use std::collections::BTreeMap;
+use std::fs::Permissions;
 use std::io::Read;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use raftgrid_aggregation::slices::SliceClient;
+use raftgrid_aggregation::{Layout, model_layout};
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::v1::ModelPart;
 use slog::{Logger, warn};
@@ -28,24 +31,31 @@ pub struct CachedModel {
     /// SHA-256.
     pub digest: Vec<u8>,
     tensors: TensorFile,
+    /// Whether processes may open the file, because it is sealed or read-only.
+    is_shared: bool,
 }
 
 impl CachedModel {
     fn new(version: u64, digest: Vec<u8>, tensors: TensorFile) -> Self {
-        // Fails for a file on disk, which is streamed instead.
-        let _is_a_file = sealed::seal(&tensors.file);
-        Self { version, digest, tensors }
+        // A file on disk can't be sealed.
+        let is_shared =
+            sealed::seal(&tensors.file).is_ok() || tensors.file.set_permissions(Permissions::from_mode(0o400)).is_ok();
+        Self { version, digest, tensors, is_shared }
     }
 
     pub fn total_bytes(&self) -> u64 {
         self.tensors.total_bytes
     }
 
-    /// Returns the location at which other processes can open the sealed file, or `None` if the model
-    /// has to be streamed.
+    /// Returns the names, types and shapes of the tensors, or `None` if the file is no model.
+    pub fn layout(&self) -> Option<Layout> {
+        model_layout(&self.tensors).ok()
+    }
+
+    /// Returns the location at which other processes can open the file, or `None` if the model has
+    /// to be streamed.
     pub fn location(&self) -> Option<String> {
-        let file = &self.tensors.file;
-        sealed::is_sealed(file).then(|| sealed::location_of(file).ok()).flatten()
+        sealed::location_of(&self.tensors.file).ok().filter(|_| self.is_shared)
     }
 
     /// Fills `buffer` with the bytes at `offset`. This works even after the cache has dropped the model.
@@ -73,6 +83,7 @@ fn key_of(task: &TaskContext) -> JobKey {
 /// The cache.
 pub struct Models {
     files: ModelFiles,
+    aggregators: Arc<dyn SliceClient>,
     /// By (job, version). The lock of a slot makes concurrent requests for a model share the work.
     /// Slots are locked from newer to older ones only.
     slots: Mutex<BTreeMap<(JobKey, u64), Slot>>,
@@ -83,8 +94,14 @@ pub struct Models {
 
 impl Models {
     /// Empties `folder`, which gets the large files.
-    pub fn new(folder: PathBuf, logger: Logger) -> std::io::Result<Self> {
-        Ok(Self { files: ModelFiles::new(folder)?, slots: Mutex::default(), jobs: Mutex::default(), logger })
+    pub fn new(folder: PathBuf, aggregators: Arc<dyn SliceClient>, logger: Logger) -> std::io::Result<Self> {
+        Ok(Self {
+            files: ModelFiles::new(folder)?,
+            aggregators,
+            slots: Mutex::default(),
+            jobs: Mutex::default(),
+            logger,
+        })
     }
 
     /// Returns a version of the task's job, or the newest one if `version` is `None`. Blocks.
@@ -162,13 +179,26 @@ impl Models {
     ) -> Result<Entry, ControlPlaneError> {
         let download = |part, version| self.files.download(task, part, version, control_plane);
         (base.model.version..version).try_fold(base, |Entry { model, state }, before| {
-            let update = download(ModelPart::PART_UPDATE, before + 1)?;
+            // Before the state, which is of no use if the job has no updates.
+            let slices = task.holder.as_ref().and_then(|_| download(ModelPart::PART_UPDATE_SLICES, before + 1).ok());
+            let is_sliced = slices.is_some();
+            let update = slices.map_or_else(|| download(ModelPart::PART_UPDATE, before + 1), Ok)?;
             let state = match state {
                 None if before > 0 => Some(download(ModelPart::PART_OPTIMIZER_STATE, before)?.file),
                 state => state,
             };
-            let (next, state) = self.files.apply(&model.tensors, state.as_ref(), &update)?;
-            Ok(Entry { model: CachedModel::new(before + 1, update.head.model_digest, next), state: Some(state) })
+            let apply = |update: Download, aggregators| -> Result<Entry, ControlPlaneError> {
+                let (next, state) = self.files.apply(&model.tensors, state.as_ref(), &update, aggregators)?;
+                Ok(Entry { model: CachedModel::new(before + 1, update.head.model_digest, next), state: Some(state) })
+            };
+            match apply(update, is_sliced.then_some(self.aggregators.as_ref())) {
+                Err(error) if is_sliced => {
+                    warn!(self.logger, "failed to get an update from other workers; downloading it";
+                        "job" => &task.job_id, "cause" => %error);
+                    apply(download(ModelPart::PART_UPDATE, before + 1)?, None)
+                }
+                applied => applied,
+            }
         })
     }
 

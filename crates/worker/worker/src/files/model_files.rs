@@ -7,16 +7,19 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use protobuf::Message;
+use raftgrid_aggregation::slices::SliceClient;
 use raftgrid_aggregation::{Outputs, RoundRule, Sink, Source, SourceError, apply_update};
 use raftgrid_base::panics::contain;
 use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES_MAX};
-use raftgrid_proto::v1::{Combine, ModelChunk, ModelPart, ModelRequest};
+use raftgrid_proto::v1::{Combine, ModelChunk, ModelPart, ModelRequest, UpdateSlices};
 use sha2::{Digest, Sha256};
 
 use super::{folders, sealed};
 use crate::control_plane::{ControlPlane, ControlPlaneError, Fetch};
 use crate::limits::{FETCH_RETRIES_MAX, FETCH_RETRY_PAUSE_MS, MODEL_IN_MEMORY_BYTES_MAX};
 use crate::table::TaskContext;
+use crate::update_slices;
 
 /// A complete model, update or optimizer state. It has no name, so a crash leaves nothing behind.
 #[derive(Clone, Debug)]
@@ -175,18 +178,26 @@ impl ModelFiles {
     }
 
     /// Returns the next model and state. Fails unless the model has the digest that `update` names.
+    /// With `aggregators`, the download only says where the slices of the update are. Blocks.
     pub(super) fn apply(
         &self,
         model: &TensorFile,
         state: Option<&TensorFile>,
         update: &Download,
+        aggregators: Option<&dyn SliceClient>,
     ) -> Result<(TensorFile, TensorFile), ControlPlaneError> {
         let (head, state) = (&update.head, state.map(|state| state as &dyn Source));
         let (mut next_model, mut next_state) = (self.writer(Some(Sha256::new())), self.writer(None));
         let applied = contain(|| {
             let rule = RoundRule::from_proto(head.get_optimizer(), &Combine::default(), head.version - 1)?;
             let outputs = Outputs { model: &mut next_model, state: &mut next_state };
-            apply_update(model, state, &update.file, &rule.optimizer, outputs)
+            let Some(aggregators) = aggregators else {
+                return apply_update(model, state, &update.file, &rule.optimizer, outputs);
+            };
+            let mut bytes = vec![0; update.file.total_bytes as usize];
+            update.file.read_at(0, &mut bytes)?;
+            let slices = UpdateSlices::parse_from_bytes(&bytes).map_err(SourceError::new)?;
+            update_slices::apply((model, state), &rule, &slices, aggregators, outputs)
         });
         let failed = ControlPlaneError::Internal;
         applied.map_err(|panic| failed(panic.to_string()))?.map_err(|error| failed(error.to_string()))?;

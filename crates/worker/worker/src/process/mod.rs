@@ -6,6 +6,7 @@ pub(crate) mod environment;
 pub(crate) mod failure_reason;
 pub(crate) mod gang;
 pub mod guard;
+mod island;
 pub mod orphans;
 pub(crate) mod output;
 pub(crate) mod program;

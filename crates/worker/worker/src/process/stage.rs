@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftgrid_os::clock::boottime_ms;
+use raftgrid_proto::aggregators;
 use raftgrid_proto::exit_code;
 use raftgrid_proto::groups::{group_of, key_prefix};
 use raftgrid_proto::v1::{GangPlace, Job, Task};
@@ -20,11 +21,13 @@ use raftgrid_proto::v1::{GangPlace, Job, Task};
 use super::attempt::Control;
 use super::environment::{Variables, add_element, add_python, add_reproducible, add_task_variables};
 use super::gang::{self, Place};
+use super::island;
 use super::task_data::{MODEL_FILE, PythonWorkload, SetupError, Workload, os_error, plan, script_path};
 use crate::control_plane::{ControlPlane, ControlPlaneError, control_plane_of};
 use crate::executor::LeaseId;
 use crate::files::folders;
 use crate::files::venvs::{self, Run, Venv, VenvRequest};
+use crate::holder::Holder;
 use crate::host::Shared;
 use crate::limits::INPUT_MISSING_MS;
 use crate::machine::task_user::TaskUser;
@@ -103,7 +106,9 @@ pub(crate) fn stage(
             add_task_variables(&mut variables, task.get_spec(), &python.env);
             let bundle_text = bundle.as_ref().map(|path| path.to_string_lossy().into_owned());
             add_python(&mut variables, bundle_text.as_deref(), &shared.config.python_path);
-            (Program::Exec(python_argv(python_program, python, bundle.as_deref(), folder)?), python.stdin.clone())
+            let argv = python_argv(python_program, python, bundle.as_deref(), folder)?;
+            let processes = job.as_ref().map_or(0, |job| job.get_spec().get_train().processes);
+            (Program::Exec(island::prepare(argv, &mut variables, processes)), python.stdin.clone())
         }
         Workload::Torchrun(torchrun) => {
             let python = &torchrun.python;
@@ -250,6 +255,9 @@ fn context(
         seed: train.map_or(0, |train| train.get_seed()),
         config_json: config.map_or_else(|| "{}".to_owned(), |config| config.to_string()),
         init_task: init || (first && !given),
+        holder: train.filter(|train| train.aggregators == aggregators::WORKERS).map(|train| {
+            Arc::new(Holder::new(crate::random::random_token(), shared.config.dir.clone(), train.norm_limit))
+        }),
     };
     TaskContext::from(facts)
 }

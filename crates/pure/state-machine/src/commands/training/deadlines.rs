@@ -42,7 +42,7 @@ pub(crate) fn seal(machine: &mut Machine<'_>, command: &SealRound) -> Handled {
         let why = format!("round {} has {counted} of {needed} contributions", round.round);
         return Err(precondition(why));
     }
-    rounds::seal(&mut round, BY_DEADLINE);
+    rounds::seal(&mut round, BY_DEADLINE, machine.now_ms());
     rounds::put(machine, job_row.sequence, &round);
     Ok(machine.ok())
 }

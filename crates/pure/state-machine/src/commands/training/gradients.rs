@@ -3,7 +3,7 @@
 //! Each shard enters the ledger once in a round. Later results for the same shard are compared with
 //! the first one and counted. If they differ, the row of the contribution records them.
 
-use raftgrid_proto::limits::{ID_BYTES_MAX, METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX};
+use raftgrid_proto::limits::{ID_BYTES_MAX, METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX, REPLAYED_ROUNDS_MAX};
 use raftgrid_proto::v1::{
     ArtifactRow, ArtifactState, CommandReply, CommitGradient, ContributionRow, JobPhase, JobRow, Outcome,
     RefusedResult, RejectGradient, RoundPhase, RoundRow, ShardAssignment, TaskRow,
@@ -11,7 +11,7 @@ use raftgrid_proto::v1::{
 
 use super::rounds::{record_fingerprint, train_job};
 use super::trainers::trainer_of;
-use super::{assignment_holder, assignments, quarantine, rounds, row_cursors, shard_states};
+use super::{assignment_holder, assignments, offers, quarantine, rounds, row_cursors, shard_states};
 use crate::commands::artifacts::{inline_artifacts, uploads};
 use crate::commands::jobs::job_end::end_job;
 use crate::commands::jobs::job_phase;
@@ -117,27 +117,34 @@ fn check(command: &CommitGradient) -> Result<(), Fault> {
     }
     check_bytes("metrics_json", description.metrics_json.len(), METRICS_BYTES_MAX)?;
     check_bytes("platform_fingerprint", description.platform_fingerprint.len(), PLATFORM_FINGERPRINT_BYTES_MAX)?;
+    if description.replayed_rounds > REPLAYED_ROUNDS_MAX {
+        return Err(invalid("replayed_rounds", format!("must be at most {REPLAYED_ROUNDS_MAX}")));
+    }
     check_bytes("shard_state_artifact", description.shard_state_artifact.len(), ID_BYTES_MAX)
 }
 
 pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitGradient) -> Handled {
     check(command)?;
-    let (mut job_row, round, contribution) = match find_place(machine, &command.job_id, command.round, command.shard)? {
-        Place::Open(job_row, round, contribution) => (job_row, round, contribution),
-        Place::Closed(job_row, why) => return stale(machine, job_row, why),
-    };
+    let (mut job_row, round, mut contribution) =
+        match find_place(machine, &command.job_id, command.round, command.shard)? {
+            Place::Open(job_row, round, contribution) => (job_row, round, contribution),
+            Place::Closed(job_row, why) => return stale(machine, job_row, why),
+        };
     let accepted = !contribution.digest.is_empty();
     let by_winner = accepted && contribution.task_id == command.task_id && contribution.epoch == command.epoch;
+    let adds_state = contribution.digest == command.digest
+        && trainer_of(machine, &job_row, &command.task_id, command.epoch).is_ok()
+        && shard_states::add_later(machine, &job_row, &mut contribution, command.get_description())?;
     if by_winner && contribution.digest == command.digest {
-        // A retry after a lost reply. It is valid even if the lease has ended since.
-        job_row.mut_job().duplicates += 1;
+        // Usually a retry after a lost reply. It is valid even if the lease has ended since.
+        job_row.mut_job().duplicates += u64::from(!adds_state);
         if raftgrid_base::mutant::on("retry_skips_rows") {
             row_cursors::advance(&mut job_row, &contribution);
         }
         if raftgrid_base::mutant::on("retry_counted_twice") {
             let mut round = round;
             round.accepted += 1;
-            rounds::seal_at_quorum(&job_row, &mut round);
+            rounds::seal_at_quorum(&job_row, &mut round, machine.now_ms());
             rounds::put(machine, job_row.sequence, &round);
         }
         JobTable::put(machine, job_row);
@@ -180,10 +187,11 @@ fn late(machine: &mut Machine<'_>, mut ledger: Ledger, why: String) -> Handled {
 }
 
 fn duplicate(contribution: &ContributionRow) -> CommandReply {
+    let is_durable = !contribution.has_holder() || raftgrid_base::mutant::on("offer_acknowledged");
     CommandReply {
         message: "the ledger has this contribution already".to_owned(),
         number: contribution.artifact_id,
-        ..reply(Outcome::DUPLICATE, contribution.position.into())
+        ..reply(if is_durable { Outcome::DUPLICATE } else { Outcome::OFFERED }, contribution.position.into())
     }
 }
 
@@ -209,7 +217,11 @@ fn begun_artifact(machine: &Machine<'_>, command: &CommitGradient) -> Result<Art
 /// Enters the first valid result of a shard into the ledger.
 fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledger) -> Handled {
     let description = command.get_description();
-    let begun = command.inline.is_empty().then(|| begun_artifact(machine, command)).transpose()?;
+    let is_offer = command.has_holder();
+    if is_offer {
+        offers::check(command, &ledger.job_row, &ledger.task_row, &ledger.contribution)?;
+    }
+    let begun = (command.inline.is_empty() && !is_offer).then(|| begun_artifact(machine, command)).transpose()?;
     let job = ledger.job_row.get_job();
     let pinned = job.get_spec().get_train().pin_platform_fingerprint && !ledger.job_row.platform_fingerprint.is_empty();
     if pinned && ledger.job_row.platform_fingerprint != description.platform_fingerprint {
@@ -218,6 +230,7 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
     shard_states::keep(machine, &ledger.job_row, &description.shard_state_artifact)?;
     let artifact = match begun {
         Some(begun) => uploads::commit_by_receipts(machine, begun, command.get_receipts())?,
+        None if is_offer => ArtifactRow::default(),
         None => inline_artifacts::commit(machine, &ledger.job_row, "gradient", &command.inline, &command.digest)?,
     };
     let id = artifact.artifact_id;
@@ -231,6 +244,8 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
     row.epoch = command.epoch;
     row.digest = command.digest.clone();
     row.artifact_id = id;
+    row.holder = command.holder.clone();
+    row.accepted_at_ms = machine.now_ms();
     row.set_description(description.clone());
     row.position = machine.position.get();
     row_cursors::advance(&mut ledger.job_row, &ledger.contribution);
@@ -243,7 +258,7 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
     ledger.record_answer(machine)?;
     ledger.round.accepted += 1;
     ledger.round.without_data += u32::from(f64::from_bits(description.weight_bits) == 0.0);
-    rounds::seal_at_quorum(&ledger.job_row, &mut ledger.round);
+    rounds::seal_at_quorum(&ledger.job_row, &mut ledger.round, machine.now_ms());
     let trainer = &ledger.task_row;
     if trainer.user_failures > 0 || trainer.node_faults > 0 || trainer.infrastructure_failures > 0 {
         // The trainer makes progress again, so it gets all its retries back. The leader no longer
@@ -252,7 +267,7 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
         TaskTable::put(machine, cleared)?;
     }
     ledger.write(machine);
-    Ok(CommandReply { number: id, ..machine.ok() })
+    Ok(CommandReply { number: id, ..reply(if is_offer { Outcome::OFFERED } else { Outcome::OK }, machine.position) })
 }
 
 /// Refuses a result from another kind of machine than the job's. Its node gets no more shards while

@@ -14,7 +14,7 @@ use raftgrid_proto::v1::{
 use super::hyperparameters::{check_combine, check_optimizer};
 use super::rounds::{record_fingerprint, train_job};
 use super::trainers::trainer_of;
-use super::{curves, round_retention, rounds};
+use super::{curves, offers, round_retention, round_times, rounds};
 use crate::commands::access::group_quotas;
 use crate::commands::artifacts::artifact_deletion::UPDATE_KIND;
 use crate::commands::artifacts::{derived_artifacts, inline_artifacts, uploads};
@@ -162,7 +162,7 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
     let mut round = read::round(&machine.rows, job_row.sequence, command.version - 1)?
         .filter(|round| round.phase == RoundPhase::ROUND_SEALED)
         .ok_or_else(|| precondition(format!("round {} is not sealed", command.version - 1)))?;
-    let contributions = read::contributions(&machine.rows, job_row.sequence, round.round)?;
+    let mut contributions = read::contributions(&machine.rows, job_row.sequence, round.round)?;
     check_inputs(command, &job_row, &round, &contributions)?;
     check_digest("optimizer_state_digest", &command.optimizer_state_digest)?;
     if command.model_inline.is_empty() && command.optimizer_state_artifact == command.model_artifact {
@@ -200,6 +200,9 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
     round.metrics_json = command.metrics_json.clone();
     round.committed_at_ms = machine.now_ms();
     round.committed_position = machine.position.get();
+    round.replayed_rounds = contributions.iter().map(|row| row.get_description().replayed_rounds).max().unwrap_or(0);
+    offers::release_holders(machine, job_row.sequence, &mut contributions);
+    round_times::record(job_row.mut_job(), &round, &contributions, command.sum_ms);
     let contribution_bytes: u64 = contributions.iter().map(|row| u64::from(row.compute_size())).sum();
     round.ledger_bytes = contribution_bytes + round.metrics_json.len() as u64;
     job_row.ledger_bytes += round.ledger_bytes;

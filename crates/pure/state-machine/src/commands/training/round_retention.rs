@@ -6,7 +6,7 @@
 
 use raftgrid_proto::v1::{ArtifactState, ContributionRow, JobRow};
 
-use super::row_cursors;
+use super::{row_cursors, shard_states};
 use crate::commands::artifacts::artifact_deletion::{self, SHARD_STATE_KIND};
 use crate::error::Fault;
 use crate::keys;
@@ -35,8 +35,9 @@ pub(crate) fn after_commit(
         }
         release_round(machine, job_row)?;
     }
+    let models_kept = models_kept(model_bytes, rounds_kept).max(models_of_replays(machine, job_row)?);
     for _ in 0..RELEASED_ROUNDS_PER_COMMIT {
-        if job_row.models_from_round + models_kept(model_bytes, rounds_kept) > version {
+        if job_row.models_from_round + models_kept > version {
             break;
         }
         if let Some(row) = read::round(&machine.rows, job_row.sequence, job_row.models_from_round)? {
@@ -73,6 +74,17 @@ fn models_kept(model_bytes: u64, rounds_kept: u64) -> u64 {
     by_size.max(MODELS_KEPT_MIN).max(rounds_kept + 1)
 }
 
+/// Returns how many of the newest models a trainer needs to replay a shard's steps. Its next step
+/// is in the open round, or is a second computation for the round before.
+fn models_of_replays(machine: &Machine<'_>, job_row: &JobRow) -> Result<u64, Fault> {
+    let mut needed = 0;
+    for age in 1..=job_row.get_job().rounds_committed.min(2) {
+        let round = read::round(&machine.rows, job_row.sequence, job_row.get_job().rounds_committed - age)?;
+        needed = needed.max(age + u64::from(round.map_or(0, |round| round.replayed_rounds)));
+    }
+    Ok(needed)
+}
+
 /// Deletes the gradients of the oldest round that is kept, its update, and the optimizer state that
 /// is needed only to compute that round again. The last two stay while a recipe needs them.
 fn release_round(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<(), Fault> {
@@ -83,8 +95,8 @@ fn release_round(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<(), 
             job_row.retained_bytes = job_row.retained_bytes.saturating_sub(bytes);
         }
         // A shard that missed the rounds since then continues from this state.
-        if has_later_contribution(machine, job_row, &contribution)? {
-            release_state(machine, job_row, &contribution.get_description().shard_state_artifact)?;
+        if let Some(next) = next_contribution(machine, job_row, &contribution)? {
+            release_states(machine, job_row, &contribution, &next)?;
         }
     }
     if let Some(row) = read::round(&machine.rows, job_row.sequence, round)? {
@@ -95,28 +107,35 @@ fn release_round(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<(), 
     Ok(())
 }
 
-fn has_later_contribution(
+/// Returns the shard's next contribution to a committed round.
+fn next_contribution(
     machine: &Machine<'_>,
     job_row: &JobRow,
     contribution: &ContributionRow,
-) -> Result<bool, Fault> {
+) -> Result<Option<ContributionRow>, Fault> {
     for round in contribution.round + 1..job_row.get_job().rounds_committed {
         let later = read::contribution(&machine.rows, job_row.sequence, round, contribution.shard)?;
-        if later.is_some_and(|later| !later.digest.is_empty()) {
-            return Ok(true);
+        if let Some(later) = later.filter(|later| !later.digest.is_empty()) {
+            return Ok(Some(later));
         }
     }
-    Ok(false)
+    Ok(None)
 }
 
-/// Deletes the state of a shard that a contribution names. Only artifacts of the right kind are
-/// deleted, because the name comes from a trainer.
-fn release_state(machine: &mut Machine<'_>, job_row: &JobRow, shard_state_artifact: &str) -> Result<(), Fault> {
-    let Some(artifact_id) = parse_number(shard_state_artifact) else { return Ok(()) };
-    match read::artifact(&machine.rows, artifact_id)? {
-        Some(row) if row.kind == SHARD_STATE_KIND => delete_artifact(machine, job_row, artifact_id).map(|_| ()),
-        Some(_) | None => Ok(()),
+/// Deletes the states that a contribution names, unless the `next` one of its shard names them too.
+/// Only artifacts of the right kind are deleted, because the names come from a trainer.
+fn release_states(
+    machine: &mut Machine<'_>,
+    job_row: &JobRow,
+    contribution: &ContributionRow,
+    next: &ContributionRow,
+) -> Result<(), Fault> {
+    for artifact_id in shard_states::only_of(contribution, next).into_iter().filter_map(parse_number) {
+        if read::artifact(&machine.rows, artifact_id)?.is_some_and(|row| row.kind == SHARD_STATE_KIND) {
+            delete_artifact(machine, job_row, artifact_id)?;
+        }
     }
+    Ok(())
 }
 
 /// Deletes an artifact if the job made it and no longer needs it. Returns its size.
@@ -167,20 +186,18 @@ fn prune_state(machine: &mut Machine<'_>, job_row: &mut JobRow, contribution: &C
         return Ok(());
     }
     let ContributionRow { shard, round, digest, .. } = contribution;
-    let state = &contribution.get_description().shard_state_artifact;
     if let Some(at) = job_row.idle_shards.iter().position(|idle| idle.shard == *shard) {
         let older = job_row.idle_shards.remove(at);
-        let older_state = &older.get_description().shard_state_artifact;
-        if older_state != state {
-            release_state(machine, job_row, older_state)?;
-        }
+        release_states(machine, job_row, &older, contribution)?;
     }
-    if state.is_empty() || has_later_contribution(machine, job_row, contribution)? {
-        return release_state(machine, job_row, state);
+    if let Some(next) = next_contribution(machine, job_row, contribution)? {
+        return release_states(machine, job_row, contribution, &next);
     }
+    let Some(newest) = shard_states::only_of(contribution, &ContributionRow::default()).pop() else { return Ok(()) };
     let mut idle =
         ContributionRow { shard: *shard, round: *round, digest: digest.clone(), ..ContributionRow::default() };
-    idle.mut_description().shard_state_artifact.clone_from(state);
+    newest.clone_into(&mut idle.mut_description().shard_state_artifact);
+    release_states(machine, job_row, contribution, &idle)?;
     job_row.idle_shards.push(idle);
     Ok(())
 }

@@ -1,6 +1,8 @@
 //! Checks the settings of a train job's rounds: minimum, deadline, extensions and shortfall. Each
 //! refusal names the field.
 
+use raftgrid_proto::aggregators::{REPLICAS, WORKERS};
+use raftgrid_proto::limits::PROCESSES_MAX;
 use raftgrid_proto::v1::TrainSpec;
 
 use crate::error::Fault;
@@ -18,6 +20,20 @@ pub(crate) fn check(train: &TrainSpec) -> Result<(), Fault> {
     if !["", PAUSE, FAIL].contains(&train.on_shortfall.as_str()) {
         let why = format!("must be {PAUSE} or {FAIL}, is \"{}\"", train.on_shortfall);
         return Err(invalid("spec.train.on_shortfall", why));
+    }
+    if !["", REPLICAS, WORKERS].contains(&train.aggregators.as_str()) {
+        let why = format!("must be {REPLICAS} or {WORKERS}, is \"{}\"", train.aggregators);
+        return Err(invalid("spec.train.aggregators", why));
+    }
+    if train.private && train.aggregators == WORKERS {
+        let why = format!("must be {REPLICAS} in a private job, because aggregators see the gradients of all trainers");
+        return Err(invalid("spec.train.aggregators", why));
+    }
+    if train.processes > PROCESSES_MAX {
+        return Err(invalid(
+            "spec.train.processes",
+            format!("must be at most {PROCESSES_MAX}, is {}", train.processes),
+        ));
     }
     if train.extensions_max > EXTENSIONS_MAX {
         let why = format!("must be at most {EXTENSIONS_MAX}, is {}", train.extensions_max);

@@ -1,6 +1,6 @@
 //! Rounds of a train job. A round is OPEN while it collects contributions, SEALED when its list of
 //! contributions is final, and COMMITTED when the new model is stored. `deadlines` handles rounds
-//! that take too long.
+//! that take too long. Only `offers` opens a sealed round again.
 
 use raftgrid_proto::v1::{ArtifactRow, JobPhase, JobRow, RoundPhase, RoundRow};
 
@@ -62,15 +62,16 @@ pub(crate) fn open(
 }
 
 /// Seals an open round if it has its quorum.
-pub(crate) fn seal_at_quorum(job_row: &JobRow, round: &mut RoundRow) {
+pub(crate) fn seal_at_quorum(job_row: &JobRow, round: &mut RoundRow, now_ms: u64) {
     let policy = RoundPolicy::from_job(job_row);
     if round.phase == RoundPhase::ROUND_OPEN && policy.counted(round) >= policy.quorum {
-        seal(round, BY_QUORUM);
+        seal(round, BY_QUORUM, now_ms);
     }
 }
 
 /// Makes the round's list of contributions final.
-pub(crate) fn seal(round: &mut RoundRow, how: &str) {
+pub(crate) fn seal(round: &mut RoundRow, how: &str, now_ms: u64) {
+    round.sealed_at_ms = now_ms;
     round.phase = RoundPhase::ROUND_SEALED;
     round.sealed_by = how.to_owned();
 }

@@ -50,6 +50,14 @@ pub(crate) fn advance(job_row: &mut JobRow, contribution: &ContributionRow) {
     }
 }
 
+/// Undoes `advance` for the newest contribution of a shard.
+pub(crate) fn rewind(job_row: &mut JobRow, contribution: &ContributionRow) {
+    let cursor = job_row.row_cursors.get_mut(contribution.shard as usize);
+    if let Some((cursor, span)) = cursor.zip(contribution.get_description().rows.as_ref()) {
+        *cursor = span.first;
+    }
+}
+
 /// Counts the rows of a contribution that leaves the ledger. The audit begins at these sums.
 pub(crate) fn count_pruned(job_row: &mut JobRow, contribution: &ContributionRow) {
     if let Some(span) = contribution.get_description().rows.as_ref() {

@@ -1,11 +1,11 @@
-//! The states that shards keep between rounds. A trainer commits its shard's state as an artifact,
-//! and then names it in its contribution.
+//! The states that shards keep between rounds (decision 0069). A trainer commits its shard's state
+//! as an artifact, and then names it in one or several contributions.
 //!
 //! If no accepted contribution names a state, for example because the trainer died, the artifact
 //! expires.
 
 use raftgrid_proto::groups::group_of;
-use raftgrid_proto::v1::JobRow;
+use raftgrid_proto::v1::{ContributionRow, GradientDescription, JobRow};
 
 use crate::commands::access::groups;
 use crate::commands::artifacts::artifact_deletion::SHARD_STATE_KIND;
@@ -13,7 +13,50 @@ use crate::commands::lookup;
 use crate::error::Fault;
 use crate::machine::Machine;
 use crate::reply::{invalid, precondition};
+use crate::rows::Table;
 use crate::tables::ArtifactTable;
+use crate::text::parse_number;
+use crate::{keys, read, views};
+
+/// Returns the states of a contribution that `other`, of the same shard, doesn't name.
+pub(super) fn only_of<'a>(row: &'a ContributionRow, other: &ContributionRow) -> Vec<&'a str> {
+    fn named(row: &ContributionRow) -> [&str; 2] {
+        [&row.get_description().shard_state_artifact, &row.later_state_artifact]
+    }
+    named(row).into_iter().filter(|state| !state.is_empty() && !named(other).contains(state)).collect()
+}
+
+/// Records the state after the step of a contribution, if that names an older one. A trainer that
+/// must stop sends its last gradient again for this. Returns whether the row has changed.
+pub(super) fn add_later(
+    machine: &mut Machine<'_>,
+    job_row: &JobRow,
+    row: &mut ContributionRow,
+    again: &GradientDescription,
+) -> Result<bool, Fault> {
+    let is_needed = row.get_description().replayed_rounds > 0
+        && row.later_state_artifact.is_empty()
+        && row.round + 1 >= job_row.get_job().rounds_committed;
+    if !is_needed || again.replayed_rounds > 0 || again.shard_state_artifact.is_empty() {
+        return Ok(false);
+    }
+    keep(machine, job_row, &again.shard_state_artifact)?;
+    row.later_state_artifact.clone_from(&again.shard_state_artifact);
+    machine.put(Table::Contribution, keys::contribution(job_row.sequence, row.round, row.shard), &*row);
+    Ok(true)
+}
+
+/// Undoes `keep` for a contribution that is withdrawn.
+pub(super) fn let_expire(machine: &mut Machine<'_>, job_row: &JobRow, row: &ContributionRow) -> Result<(), Fault> {
+    let previous = views::previous_contribution(&machine.rows, job_row, row.round, row.shard)?;
+    for artifact_id in only_of(row, &previous).into_iter().filter_map(parse_number) {
+        if let Some(mut state) = read::artifact(&machine.rows, artifact_id)? {
+            (state.job_id, state.job_sequence, state.expires_ms) = (String::new(), 0, machine.now_ms());
+            ArtifactTable::put(machine, &state)?;
+        }
+    }
+    Ok(())
+}
 
 /// Keeps the state that a contribution names, and makes it belong to the job.
 ///

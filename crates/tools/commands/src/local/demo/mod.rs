@@ -140,6 +140,8 @@ fn training(args: &Demo, name: &str, workers: u32) -> Train {
         seed: 0,
         verify: 0.01,
         private: false,
+        aggregators: None,
+        processes: None,
         outputs: Vec::new(),
         watch: true,
         args: Vec::new(),
@@ -266,7 +268,10 @@ mod tests {
             first_round_ms: 900,
             longest_pause_ms: 700,
             test_accuracy: Some(0.97),
-            report: Report { answer, acks: Some(Acks { acknowledged: 360, in_ledger: 360, missing: Vec::new() }) },
+            report: Report {
+                answer,
+                acks: Some(Acks { offered: 0, acknowledged: 360, in_ledger: 360, missing: Vec::new() }),
+            },
         }
     }
 

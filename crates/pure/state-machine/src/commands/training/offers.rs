@@ -1,0 +1,100 @@
+//! Offered gradients, and WithdrawGradient (decision 0068).
+//!
+//! An offered gradient is in the ledger, but only its worker has the bytes. It is acknowledged with
+//! its round, because the round's update is durable. If the worker is lost before, the gradient is
+//! withdrawn, and the shard is computed again.
+
+use protobuf::Message;
+use raftgrid_proto::aggregators::WORKERS;
+use raftgrid_proto::limits::SLICE_PORT_BYTES_MAX;
+use raftgrid_proto::v1::{
+    CommitGradient, ContributionRow, JobRow, Outcome, RefusedResult, RoundPhase, RoundRow, TaskRow, WithdrawGradient,
+};
+
+use super::rounds::{self, train_job};
+use super::{assignments, row_cursors, shard_states};
+use crate::error::{Fault, Handled};
+use crate::keys;
+use crate::ledger::WITHDRAWN;
+use crate::limits::REFUSED_MAX;
+use crate::machine::Machine;
+use crate::read;
+use crate::reply::{precondition, refuse};
+use crate::rows::Table;
+use crate::tables::JobTable;
+use crate::text::{check_bytes, cut};
+
+/// Returns whether the attempt may keep its gradient for this shard, instead of storing it. After
+/// a withdrawal it may not, so that the round ends even if its worker always fails.
+pub fn may_offer(job_row: &JobRow, task_row: &TaskRow, shard: &ContributionRow) -> bool {
+    let task = task_row.get_task();
+    let is_own = |one: &RefusedResult| one.task_id == task.task_id && one.attempt == task.attempt;
+    job_row.get_job().get_spec().get_train().aggregators == WORKERS
+        && shard.refused.len() < REFUSED_MAX
+        && !shard.refused.iter().any(|one| one.outcome == WITHDRAWN && is_own(one))
+}
+
+pub(super) fn check(
+    command: &CommitGradient,
+    job_row: &JobRow,
+    task_row: &TaskRow,
+    shard: &ContributionRow,
+) -> Result<(), Fault> {
+    check_bytes("holder", command.get_holder().compute_size() as usize, SLICE_PORT_BYTES_MAX)?;
+    if may_offer(job_row, task_row, shard) {
+        return Ok(());
+    }
+    Err(precondition(format!("round {} shard {} needs a stored gradient", command.round, command.shard)))
+}
+
+/// Forgets the holders of a round that is committed.
+pub(super) fn release_holders(machine: &mut Machine<'_>, job_sequence: u64, contributions: &mut [ContributionRow]) {
+    for row in contributions.iter_mut().filter(|row| row.has_holder()) {
+        row.holder = None.into();
+        machine.put(Table::Contribution, keys::contribution(job_sequence, row.round, row.shard), &*row);
+    }
+}
+
+/// Undoes the acceptance of an offered gradient.
+pub(crate) fn withdraw(machine: &mut Machine<'_>, command: &WithdrawGradient) -> Handled {
+    let mut job_row = train_job(machine, &command.job_id)?;
+    let (sequence, number, shard) = (job_row.sequence, command.round, command.shard);
+    let offered = read::contribution(&machine.rows, sequence, number, shard)?
+        .filter(|row| row.has_holder() && row.position == command.position);
+    let (Some(offered), Some(mut round)) = (offered, read::round(&machine.rows, sequence, number)?) else {
+        return Err(refuse(Outcome::STALE, format!("round {number} shard {shard} no longer has this offer")));
+    };
+    if !raftgrid_base::mutant::on("withdrawal_keeps_rows") {
+        row_cursors::rewind(&mut job_row, &offered);
+    }
+    shard_states::let_expire(machine, &job_row, &offered)?;
+    job_row.mut_job().accepted -= 1;
+    round.accepted -= 1;
+    round.without_data -= u32::from(f64::from_bits(offered.get_description().weight_bits) == 0.0);
+    (round.phase, round.sealed_by, round.sealed_at_ms) = (RoundPhase::ROUND_OPEN, String::new(), 0);
+    rounds::seal_at_quorum(&job_row, &mut round, machine.now_ms());
+
+    let ContributionRow { node_id, task_id, attempt, digest, mut refused, .. } = offered;
+    if refused.len() < REFUSED_MAX {
+        let (outcome, reason) = (WITHDRAWN.to_owned(), cut(&command.reason));
+        refused.push(RefusedResult { node_id, task_id, attempt, digest, outcome, reason, ..Default::default() });
+    }
+    let row = ContributionRow { shard, round: number, refused, ..ContributionRow::default() };
+    machine.put(Table::Contribution, keys::contribution(sequence, number, shard), &row);
+    free_missing_shards(machine, sequence, &mut round)?;
+    rounds::put(machine, sequence, &round);
+    JobTable::put(machine, job_row);
+    Ok(machine.ok())
+}
+
+/// Forgets the answers for shards without a gradient, so that the same trainers can get them again.
+/// Some of them came too late for a round that is now open again.
+fn free_missing_shards(machine: &mut Machine<'_>, job_sequence: u64, round: &mut RoundRow) -> Result<(), Fault> {
+    for held in assignments::take(machine, job_sequence, round)? {
+        let row = read::contribution(&machine.rows, job_sequence, round.round, held.get_assignment().shard)?;
+        if !held.answered || row.is_some_and(|row| !row.digest.is_empty()) {
+            assignments::add(machine, job_sequence, round, held);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,87 @@
+//! Gradients that workers hold, and their withdrawal.
+
+use crate::common::*;
+use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
+use raftgrid_state_machine::views;
+
+const JOB: &str = "digits";
+
+/// Returns a job with two shards, and the lease epochs of its two trainers.
+fn training(change: impl FnOnce(&mut TrainSpec)) -> (World, Vec<u64>) {
+    let mut world = World::with_nodes();
+    let epochs = world.training(JOB, |train| {
+        (train.shards, train.rounds, train.aggregators) = (2, 3, "workers".to_owned());
+        change(train);
+    });
+    (world, epochs)
+}
+
+fn offer(shard: u32, worker: u32, epochs: &[u64]) -> Kind {
+    let stored = gradient(JOB, 0, shard, &trainer(JOB, worker), epochs[worker as usize], 0, &format!("g{shard}"));
+    let Kind::commit_gradient(mut commit) = stored else { unreachable!() };
+    commit.mut_holder().set_token("secret".to_owned());
+    commit.mut_description().set_rows(RowSpan { total: 10, count: 3, ..RowSpan::default() });
+    Kind::commit_gradient(commit)
+}
+
+fn withdraw(shard: u32, position: u64) -> Kind {
+    let reason = "it is gone".to_owned();
+    Kind::withdraw_gradient(WithdrawGradient { job_id: JOB.to_owned(), shard, position, reason, ..Default::default() })
+}
+
+#[test]
+fn an_offer_is_acknowledged_only_with_its_round_and_then_stays() {
+    let (mut world, epochs) = training(|_| ());
+    let position = world.must(offer(0, 0, &epochs), Outcome::OFFERED).position;
+    world.must(offer(1, 1, &epochs), Outcome::OFFERED);
+    world.must(offer(0, 0, &epochs), Outcome::OFFERED);
+    let model = world.next_model(JOB, 0);
+    world.ok(Kind::commit_model(model));
+    world.must(offer(0, 0, &epochs), Outcome::DUPLICATE);
+    world.must(withdraw(0, position), Outcome::STALE);
+    let ledger = views::contributions(&world.rows, JOB, 0).expect("memory");
+    assert!(ledger.iter().all(|row| !row.has_holder()), "no token stays in the ledger");
+    let audit = world.audit(JOB);
+    assert_eq!((audit.accepted, audit.lost, audit.duplicated), (2, 0, 0));
+}
+
+#[test]
+fn a_withdrawal_opens_the_round_and_returns_the_rows() {
+    let (mut world, epochs) = training(|_| ());
+    let position = world.must(offer(0, 0, &epochs), Outcome::OFFERED).position;
+    world.must(offer(1, 1, &epochs), Outcome::OFFERED);
+    let summed = world.next_model(JOB, 0);
+    world.ok(withdraw(0, position));
+    assert_eq!((world.round(JOB, 0).phase, world.job(JOB).accepted), (RoundPhase::ROUND_OPEN, 1));
+    world.must(Kind::commit_model(summed), Outcome::PRECONDITION);
+    assert_eq!(views::job_row(&world.rows, JOB).expect("memory").expect("submitted").row_cursors, [0, 3]);
+
+    assert!(world.must(offer(0, 0, &epochs), Outcome::PRECONDITION).message.contains("needs a stored gradient"));
+    world.must(offer(0, 1, &epochs), Outcome::OFFERED);
+    world.must(withdraw(0, position), Outcome::STALE);
+    let model = world.next_model(JOB, 0);
+    world.ok(Kind::commit_model(model));
+    assert_eq!(world.audit(JOB).get_rows().fault, "");
+}
+
+#[test]
+fn a_trainer_that_was_too_late_can_get_its_shard_again_after_a_withdrawal() {
+    let (mut world, epochs) = training(|train| train.quorum = 1);
+    let position = world.must(offer(0, 0, &epochs), Outcome::OFFERED).position;
+    world.must(offer(1, 1, &epochs), Outcome::STALE);
+    assert_eq!(world.assignments(JOB, 0).len(), 2);
+    world.ok(withdraw(0, position));
+    assert_eq!(world.assignments(JOB, 0), []);
+}
+
+#[test]
+fn only_a_job_that_asks_for_it_takes_offers_and_a_private_one_cannot_ask() {
+    let (mut world, epochs) = training(|train| train.aggregators.clear());
+    world.must(offer(0, 0, &epochs), Outcome::PRECONDITION);
+    for (aggregators, private) in [("workers", true), ("anyone", false)] {
+        let mut spec = train_spec("other");
+        (spec.mut_train().aggregators, spec.mut_train().private) = (aggregators.to_owned(), private);
+        spec.mut_train().verify = 0.0;
+        assert!(world.must(submit_job(spec), Outcome::INVALID).message.contains("aggregators"));
+    }
+}

@@ -1,0 +1,70 @@
+//! States of shards that several contributions name, because trainers replay the steps since.
+
+use crate::common::*;
+use raftgrid_proto::limits::REPLAYED_ROUNDS_MAX;
+use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
+use raftgrid_state_machine::views;
+
+const JOB: &str = "digits";
+
+struct Training {
+    world: World,
+    epoch: u64,
+}
+
+impl Training {
+    fn new() -> Self {
+        let mut world = World::with_nodes();
+        let epochs = world.training(JOB, |it| (it.shards, it.trainers, it.rounds, it.retain_rounds) = (1, 1, 99, 2));
+        Self { world, epoch: epochs[0] }
+    }
+
+    fn store(&mut self, text: &str) -> u64 {
+        let state = self.world.begin("", "shard-state", text);
+        self.world.ok(commit_artifact(state, text));
+        state
+    }
+
+    fn send(&mut self, round: u64, state: u64, replayed_rounds: u32) -> Outcome {
+        let text = format!("g{round}");
+        let artifact = self.world.begin(JOB, "gradient", &text);
+        let kind = gradient(JOB, round, 0, &trainer(JOB, 0), self.epoch, artifact, &text);
+        let Kind::commit_gradient(mut commit) = kind else { unreachable!() };
+        let description = commit.mut_description();
+        (description.shard_state_artifact, description.replayed_rounds) = (state.to_string(), replayed_rounds);
+        self.world.run(Kind::commit_gradient(commit)).outcome
+    }
+
+    fn whole_round(&mut self, round: u64, state: u64, replayed_rounds: u32) {
+        assert_eq!(self.send(round, state, replayed_rounds), Outcome::OK);
+        let model = self.world.next_model(JOB, round);
+        self.world.ok(Kind::commit_model(model));
+    }
+
+    fn is_kept(&self, state: u64) -> bool {
+        views::find_artifact(&self.world.rows, &state.to_string()).expect("memory").is_some()
+    }
+}
+
+#[test]
+fn a_state_stays_until_no_kept_contribution_names_it() {
+    let mut training = Training::new();
+    let (old, new) = (training.store("old"), training.store("new"));
+    (0..8).for_each(|round| training.whole_round(round, old, round as u32));
+    assert!(training.is_kept(old));
+    (8..11).for_each(|round| training.whole_round(round, new, round as u32 - 6));
+    assert_eq!((training.is_kept(old), training.is_kept(new)), (false, true));
+    assert_eq!(training.send(11, new, REPLAYED_ROUNDS_MAX + 1), Outcome::INVALID);
+}
+
+#[test]
+fn a_trainer_that_stops_adds_its_newest_state_to_its_last_gradient() {
+    let mut training = Training::new();
+    let (old, newest, next) = (training.store("old"), training.store("newest"), training.store("next"));
+    (0..3).for_each(|round| training.whole_round(round, old, round as u32));
+    assert_eq!(training.send(2, newest, 0), Outcome::DUPLICATE);
+    let ledger = views::contributions(&training.world.rows, JOB, 2).expect("memory");
+    assert_eq!((&ledger[0].later_state_artifact, training.world.job(JOB).duplicates), (&newest.to_string(), 0));
+    (3..6).for_each(|round| training.whole_round(round, next, 0));
+    assert_eq!([old, newest, next].map(|state| training.is_kept(state)), [false, false, true]);
+}

@@ -1,0 +1,369 @@
+//! The leader's side of a round whose gradients workers hold (decision 0068).
+//!
+//! The leader asks the holders in turn to sum one slice each, and takes the results in order. If an
+//! aggregator fails, the others get its slices, and in the end the leader sums them. If the leader
+//! can't get a slice from its holder either, it withdraws that gradient.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crossbeam::channel::{Receiver, bounded, never};
+use raftgrid_aggregation::GuardLimits;
+use raftgrid_aggregation::slices::{
+    Check, SliceCall, SliceClient, SliceError, SlicedGradient, Slicing, SumError, checksum, fetch_request,
+    requests_ahead, sum_slice,
+};
+use raftgrid_base::SplitMix64;
+use raftgrid_os::clock::receive;
+use raftgrid_proto::limits::SLICE_MESSAGE_BYTES_MAX;
+use raftgrid_proto::v1::{
+    Command_oneof_kind, ContributionRow, GetSliceRequest, JobPhase, JobRow, RoundRow, Slice, SliceInput, SliceManifest,
+    SlicePort, SliceResponse, SumSliceRequest, UpdateSlices, WithdrawGradient,
+};
+use raftgrid_raft_driver::Role;
+use raftgrid_state_machine::views;
+use slog::warn;
+
+use crate::artifacts::sources::{ArtifactSource, call_error, read_tensors};
+use crate::artifacts::store::Artifacts;
+use crate::limits::{HOLDER_ATTEMPTS_MAX, HOLDER_PAUSE_MS, SLICE_CHECK_EVERY_MS};
+use crate::ports::{CallError, Caller};
+
+/// The answer of a worker, once it has arrived.
+type Answer = Receiver<Result<SliceResponse, SliceError>>;
+
+pub(super) fn call(workers: &dyn SliceClient, port: &SlicePort, call: SliceCall) -> Answer {
+    let (sender, answer) = bounded(1);
+    workers.call(port, call, Box::new(move |response| drop(sender.send(response))));
+    answer
+}
+
+pub(super) fn manifest_request(digest: &[u8]) -> SliceCall {
+    SliceCall::Get(GetSliceRequest { digest: digest.to_vec(), manifest: true, ..GetSliceRequest::default() })
+}
+
+/// A sealed round.
+#[derive(Clone, Copy)]
+pub(super) struct SealedRound<'a> {
+    pub job: &'a JobRow,
+    pub row: &'a RoundRow,
+    /// The contributions that have a weight, sorted by shard.
+    pub ledger: &'a [ContributionRow],
+    pub inputs_hash: [u8; 32],
+}
+
+/// Who sums a slice.
+enum Summing {
+    /// The holder at this position of the ledger.
+    Worker(usize, Answer),
+    /// With one call for each gradient that a worker holds.
+    Leader(Vec<Option<Answer>>),
+}
+
+pub(super) struct SlicedSum<'a> {
+    artifacts: &'a Arc<Artifacts>,
+    workers: &'a dyn SliceClient,
+    round: SealedRound<'a>,
+    slicing: Arc<Slicing>,
+    /// One for each gradient.
+    manifests: Vec<SliceManifest>,
+    /// The gradients that the replicas have stored, by their position in the ledger.
+    stored: BTreeMap<usize, (SlicedGradient, ArtifactSource)>,
+    /// Positions in the ledger, one for each worker that hasn't failed.
+    aggregators: Vec<usize>,
+    /// The next slices, each with its second sum if it is compared.
+    started: VecDeque<(Summing, Option<Summing>)>,
+    /// For each finished slice: its aggregator, and its checksum.
+    finished: Vec<(Option<usize>, u32)>,
+}
+
+impl<'a> SlicedSum<'a> {
+    /// Gets the manifests of all gradients. Blocks.
+    pub(super) fn begin(
+        artifacts: &'a Arc<Artifacts>,
+        workers: &'a dyn SliceClient,
+        round: SealedRound<'a>,
+        slicing: Arc<Slicing>,
+    ) -> Result<Self, CallError> {
+        let mut sum = Self {
+            artifacts,
+            workers,
+            round,
+            slicing,
+            manifests: Vec::new(),
+            stored: BTreeMap::new(),
+            aggregators: Vec::new(),
+            started: VecDeque::new(),
+            finished: Vec::new(),
+        };
+        for (at, answer) in sum.ask_holders(|at| manifest_request(&round.ledger[at].digest)).into_iter().enumerate() {
+            let manifest = match answer {
+                Some(answer) => sum.held_manifest(at, answer)?,
+                None => sum.open_stored(at)?,
+            };
+            sum.manifests.push(manifest);
+        }
+        sum.choose_aggregators();
+        Ok(sum)
+    }
+
+    pub(super) fn manifests(&self) -> &[SliceManifest] {
+        &self.manifests
+    }
+
+    fn held_manifest(&self, at: usize, answer: Answer) -> Result<SliceManifest, CallError> {
+        let response = self.wait_for_holder(at, answer, manifest_request(&self.round.ledger[at].digest))?;
+        let manifest = response.map(|mut response| response.take_manifest());
+        let checked = manifest.and_then(|manifest| self.slicing.check_manifest(&manifest).map(|()| manifest));
+        checked.map_err(|cause| self.withdraw(at, &cause.to_string()))
+    }
+
+    fn open_stored(&mut self, at: usize) -> Result<SliceManifest, CallError> {
+        let file = ArtifactSource::open(self.artifacts, self.round.ledger[at].artifact_id)?;
+        let gradient = read_tensors(|| SlicedGradient::new(self.slicing.clone(), &file, &GuardLimits::default()))?;
+        let gradient = gradient.map_err(|why| CallError::Invalid(why.0))?;
+        let manifest = gradient.manifest().clone();
+        self.stored.insert(at, (gradient, file));
+        Ok(manifest)
+    }
+
+    /// The leader must send each stored gradient to the aggregators, and fetch the update. If that is
+    /// no less than the gradients of the workers, it sums all slices itself.
+    fn choose_aggregators(&mut self) {
+        let (ledger, stored) = (self.round.ledger, self.stored.len());
+        let stored_bytes: u64 = self.stored.keys().map(|at| self.manifests[*at].total_bytes).sum();
+        let fits = stored_bytes / (self.slicing.count() as u64) < SLICE_MESSAGE_BYTES_MAX as u64 / 4;
+        if fits && ledger.len() - stored > stored + 1 {
+            let holders = ledger.iter().enumerate().filter(|(_, row)| row.has_holder());
+            let by_worker: BTreeMap<&str, usize> = holders.map(|(at, row)| (&*row.node_id, at)).collect();
+            self.aggregators = by_worker.into_values().collect();
+        }
+    }
+
+    /// Returns a slice of the update. The indices must come in order. Blocks.
+    pub(super) fn next(&mut self, index: usize, check: Check<'_>) -> Result<Slice, CallError> {
+        let (count, gradient_bytes) = (self.slicing.count(), self.manifests.iter().map(|it| it.total_bytes));
+        let ahead = match self.aggregators.len() {
+            0 => requests_ahead(gradient_bytes.sum(), count, 1),
+            workers => requests_ahead(gradient_bytes.max().unwrap_or(0), count, workers),
+        };
+        for later in index + self.started.len()..count.min(index + ahead) {
+            let first = self.start(later, None)?;
+            let second = match first {
+                Summing::Worker(at, _) if self.is_compared(later) => Some(self.start(later, Some(at))?),
+                Summing::Worker(..) | Summing::Leader(_) => None,
+            };
+            self.started.push_back((first, second));
+        }
+        let (first, second) = self.started.pop_front().expect("the slice was started");
+        let (slice, aggregator) = self.finish(index, first, None, check)?;
+        if let (Some(second), Some(first)) = (second, aggregator) {
+            self.compare(index, (&slice, first), second, check)?;
+        }
+        self.finished.push((aggregator, checksum(&slice)));
+        Ok(slice)
+    }
+
+    /// Returns where workers find the slices, unless the leader has summed some.
+    pub(super) fn places(&self, total_bytes: u64) -> Option<UpdateSlices> {
+        let mut used: Vec<usize> = self.finished.iter().map(|(at, _)| *at).collect::<Option<_>>()?;
+        let places = used.clone();
+        used.sort_unstable();
+        used.dedup();
+        Some(UpdateSlices {
+            inputs_hash: self.round.inputs_hash.to_vec(),
+            aggregators: used.iter().map(|at| self.round.ledger[*at].get_holder().clone()).collect(),
+            places: places.iter().map(|at| used.partition_point(|other| other < at) as u32).collect(),
+            checksums: self.finished.iter().map(|(_, checksum)| *checksum).collect(),
+            total_bytes,
+            ..UpdateSlices::default()
+        })
+    }
+
+    /// The job's `verify` is also the share of slices that are summed twice.
+    fn is_compared(&self, index: usize) -> bool {
+        let salt = u64::from_le_bytes(std::array::from_fn(|byte| self.round.inputs_hash[byte]));
+        let draw = SplitMix64::new(salt ^ index as u64).next_u64() >> 11;
+        (draw as f64) < self.round.job.get_job().get_spec().get_train().verify * (1_u64 << 53) as f64
+    }
+
+    /// Fails if the two sums of a slice differ. The worker whose sum differs from the leader's loses
+    /// its gradient, so that it is no aggregator in the next attempt.
+    fn compare(
+        &mut self,
+        index: usize,
+        (slice, first): (&Slice, usize),
+        second: Summing,
+        check: Check<'_>,
+    ) -> Result<(), CallError> {
+        let second = match second {
+            // The first aggregator has failed, and this one has taken over its slice.
+            Summing::Worker(at, _) if at == first => self.start(index, Some(first))?,
+            other => other,
+        };
+        let (other, second) = self.finish(index, second, Some(first), check)?;
+        if other == *slice || raftgrid_base::mutant::on("sums_not_compared") {
+            return Ok(());
+        }
+        let own = self.sum_here(index, self.fetch_inputs(index))?;
+        let wrong = second.filter(|_| own == *slice).unwrap_or(first);
+        Err(self.withdraw(wrong, &format!("its worker sums slice {index} wrongly")))
+    }
+
+    fn start(&self, index: usize, except: Option<usize>) -> Result<Summing, CallError> {
+        let candidates: Vec<usize> = self.aggregators.iter().copied().filter(|at| Some(*at) != except).collect();
+        let Some(at) = index.checked_rem(candidates.len()).map(|turn| candidates[turn]) else {
+            return Ok(Summing::Leader(self.fetch_inputs(index)));
+        };
+        let request = SliceCall::Sum(Box::new(self.request(index)?));
+        Ok(Summing::Worker(at, call(self.workers, self.round.ledger[at].get_holder(), request)))
+    }
+
+    /// Returns the slice, and the worker that has summed it. Blocks.
+    fn finish(
+        &mut self,
+        index: usize,
+        mut summing: Summing,
+        except: Option<usize>,
+        check: Check<'_>,
+    ) -> Result<(Slice, Option<usize>), CallError> {
+        // Each turn removes an aggregator, or follows a call that began before its removal.
+        loop {
+            let (at, answer) = match summing {
+                Summing::Worker(at, answer) => (at, answer),
+                Summing::Leader(answers) => {
+                    let slice = self.sum_here(index, answers)?;
+                    check(&slice)
+                        .map_err(|cause| CallError::Invalid(format!("slice {index} of the update: {cause}")))?;
+                    return Ok((slice, None));
+                }
+            };
+            if let Some(place) = self.aggregators.iter().position(|usable| *usable == at) {
+                let slice = self.wait(&answer)?.map(|mut response| response.take_slice());
+                match slice.and_then(|slice| check(&slice).map(|()| slice)) {
+                    Ok(slice) => return Ok((slice, Some(at))),
+                    Err(cause) => warn!(self.artifacts.logger, "an aggregator has failed; others get its slices";
+                        "job" => &self.round.job.get_job().job_id, "node" => &self.round.ledger[at].node_id,
+                        "slice" => index, "cause" => %cause),
+                }
+                self.aggregators.remove(place);
+            }
+            summing = self.start(index, except)?;
+        }
+    }
+
+    fn request(&self, index: usize) -> Result<SumSliceRequest, CallError> {
+        let mut request = self.slicing.sum_request(index);
+        for (at, (row, manifest)) in self.round.ledger.iter().zip(&self.manifests).enumerate() {
+            let stored = self.stored.get(&at).map(|(gradient, file)| gradient.read(index, file)).transpose();
+            request.inputs.push(SliceInput {
+                shard: row.shard,
+                weight: f64::from_bits(row.get_description().weight_bits),
+                norm: manifest.norm,
+                checksum: manifest.checksums[index],
+                digest: row.digest.clone(),
+                holder: row.holder.clone(),
+                slice: stored.map_err(|error| call_error(&error))?.into(),
+                ..SliceInput::default()
+            });
+        }
+        let job = self.round.job.get_job();
+        request.inputs_hash = self.round.inputs_hash.to_vec();
+        (request.combine, request.update_bits) = (job.combine.clone(), job.get_optimizer().update_bits);
+        Ok(request)
+    }
+
+    fn ask_holders(&self, request: impl Fn(usize) -> SliceCall) -> Vec<Option<Answer>> {
+        let holders = self.round.ledger.iter().map(|row| row.holder.as_ref()).enumerate();
+        holders.map(|(at, holder)| holder.map(|holder| call(self.workers, holder, request(at)))).collect()
+    }
+
+    fn fetch_inputs(&self, index: usize) -> Vec<Option<Answer>> {
+        self.ask_holders(|at| fetch_request(&self.round.ledger[at].digest, index as u32))
+    }
+
+    /// Sums a slice on this replica. Blocks.
+    fn sum_here(&self, index: usize, answers: Vec<Option<Answer>>) -> Result<Slice, CallError> {
+        let (mut request, mut slices) = (self.request(index)?, Vec::new());
+        for (at, (input, answer)) in request.inputs.iter_mut().zip(answers).enumerate() {
+            let Some(answer) = answer else {
+                slices.push(Ok(input.take_slice()));
+                continue;
+            };
+            let response = self.wait_for_holder(at, answer, fetch_request(&input.digest, index as u32))?;
+            let slice = response.map_err(|cause| self.withdraw(at, &format!("slice {index}: {cause}")))?.take_slice();
+            slices.push(Ok(slice));
+        }
+        sum_slice(&request, &slices).map_err(|error| match error {
+            SumError::Input { shard, cause } => {
+                let at = self.round.ledger.partition_point(|row| row.shard < shard);
+                self.withdraw(at, &format!("slice {index}: {cause}"))
+            }
+            SumError::Request | SumError::Train(_) => CallError::Invalid(error.to_string()),
+        })
+    }
+
+    /// Repeats a call that fails, because a withdrawal costs a whole step. Blocks.
+    fn wait_for_holder(
+        &self,
+        at: usize,
+        answer: Answer,
+        request: SliceCall,
+    ) -> Result<Result<SliceResponse, SliceError>, CallError> {
+        let mut response = self.wait(&answer)?;
+        for _ in 1..HOLDER_ATTEMPTS_MAX {
+            if response.is_ok() {
+                break;
+            }
+            self.check_wanted()?;
+            receive::<()>(&*self.artifacts.clock, &never(), Duration::from_millis(HOLDER_PAUSE_MS));
+            response = self.wait(&call(self.workers, self.round.ledger[at].get_holder(), request.clone()))?;
+        }
+        Ok(response)
+    }
+
+    /// Waits as long as the sum is wanted. The client ends a call whose worker is silent. Blocks.
+    fn wait(&self, answer: &Answer) -> Result<Result<SliceResponse, SliceError>, CallError> {
+        loop {
+            match receive(&*self.artifacts.clock, answer, Duration::from_millis(SLICE_CHECK_EVERY_MS)) {
+                Some(response) => return Ok(response),
+                None => self.check_wanted()?,
+            }
+        }
+    }
+
+    /// Fails if this sum can no longer be committed, or if the lease of a holder has ended.
+    fn check_wanted(&self) -> Result<(), CallError> {
+        let (rows, _) = self.artifacts.views.view();
+        let job = views::job_row_by_sequence(rows.as_ref(), self.round.job.sequence)?.unwrap_or_default();
+        let round = views::round_of(rows.as_ref(), job.sequence, self.round.row.round)?.unwrap_or_default();
+        let is_same = (round.phase, round.sealed_at_ms) == (self.round.row.phase, self.round.row.sealed_at_ms);
+        if !is_same
+            || job.get_job().phase != JobPhase::JOB_RUNNING
+            || self.artifacts.handle.status().role != Role::Leader
+        {
+            return Err(CallError::Unavailable("the round or the leader has changed during the sum".to_owned()));
+        }
+        for (at, row) in self.round.ledger.iter().enumerate().filter(|(_, row)| row.has_holder()) {
+            if views::task_row(rows.as_ref(), &row.task_id)?.is_none_or(|task| task.open_epoch != row.epoch) {
+                return Err(self.withdraw(at, "the attempt has ended"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes a gradient out of the round, and returns the error that ends this sum. Blocks.
+    fn withdraw(&self, at: usize, reason: &str) -> CallError {
+        let ContributionRow { round, shard, position, ref node_id, .. } = self.round.ledger[at];
+        let job_id = self.round.job.get_job().job_id.clone();
+        let command =
+            WithdrawGradient { job_id, round, shard, position, reason: reason.to_owned(), ..Default::default() };
+        // If the command is lost, the next sum fails in the same way.
+        let _ = self
+            .artifacts
+            .proposals
+            .propose_one(Caller::default().command("", Command_oneof_kind::withdraw_gradient(command)));
+        CallError::Unavailable(format!("the gradient of shard {shard} on node {node_id} is withdrawn: {reason}"))
+    }
+}

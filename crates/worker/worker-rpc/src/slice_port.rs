@@ -1,0 +1,159 @@
+//! The port at which other workers and the leader fetch slices and ask for sums (decision 0068). It
+//! opens when a trainer first offers a gradient.
+//!
+//! The token of a call names an attempt. The handlers read no request without one.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::sync::Arc;
+
+use futures::FutureExt;
+use futures::channel::oneshot;
+use grpcio::{ClientStreamingSink, RequestStream, RpcContext, RpcStatusCode, Server};
+use parking_lot::Mutex;
+use raftgrid_aggregation::slices::{SliceCall, SliceClient};
+use raftgrid_proto::v1::{SlicePort, SliceResponse};
+use raftgrid_rpc::methods::{GET_SLICE, SUM_SLICE};
+use raftgrid_rpc::request::answer_single;
+use raftgrid_rpc::serve::{Handlers, ListenError};
+use raftgrid_rpc::slices::{TOKEN_KEY, listen};
+use raftgrid_rpc::status::status;
+use raftgrid_worker::TaskTable;
+use raftgrid_worker::holder::Holder;
+
+#[derive(Clone)]
+struct SliceService {
+    table: Arc<TaskTable>,
+    others: Arc<dyn SliceClient>,
+}
+
+impl SliceService {
+    fn serve<Req: Send + 'static>(
+        &self,
+        ctx: RpcContext<'_>,
+        call: (RequestStream<Req>, ClientStreamingSink<SliceResponse>),
+        to_call: fn(Req) -> SliceCall,
+    ) {
+        let token = ctx.request_headers().iter().find(|(key, _)| *key == TOKEN_KEY).map(|(_, token)| token);
+        let holder = token.and_then(|token| self.table.holder(token));
+        let holder = holder.ok_or_else(|| status(RpcStatusCode::UNAUTHENTICATED, "no running attempt has this token"));
+        let others = self.others.clone();
+        let serve = move |holder: Arc<Holder>, request| {
+            let (sender, answer) = oneshot::channel();
+            holder.serve(to_call(request), others.as_ref(), Box::new(move |response| drop(sender.send(response))));
+            answer.map(|answer| match answer {
+                Ok(response) => response.map_err(|cause| status(RpcStatusCode::UNAVAILABLE, cause.to_string())),
+                Err(_) => Err(status(RpcStatusCode::UNAVAILABLE, "the worker stops")),
+            })
+        };
+        ctx.spawn(answer_single(holder, call, serve).map(drop));
+    }
+}
+
+pub struct SliceServer {
+    service: SliceService,
+    address: SocketAddr,
+    /// Of the replicas.
+    endpoints: Vec<String>,
+    /// The server, and its port without a token.
+    open: Mutex<Option<(Server, SlicePort)>>,
+}
+
+impl SliceServer {
+    /// With an unspecified IP in `address`, it listens on the one that leads to the `endpoints`.
+    pub fn new(
+        address: SocketAddr,
+        endpoints: Vec<String>,
+        table: Arc<TaskTable>,
+        others: Arc<dyn SliceClient>,
+    ) -> Self {
+        Self { service: SliceService { table, others }, address, endpoints, open: Mutex::default() }
+    }
+
+    /// Returns how others reach this holder. Opens the port if it is closed.
+    pub(crate) fn port_of(&self, holder: &Holder) -> Result<SlicePort, ListenError> {
+        let mut open = self.open.lock();
+        let (_, port) = match &*open {
+            Some(open) => open,
+            None => open.insert(self.listen()?),
+        };
+        Ok(SlicePort { token: holder.token.clone(), ..port.clone() })
+    }
+
+    fn listen(&self) -> Result<(Server, SlicePort), ListenError> {
+        let mut address = self.address;
+        if address.ip().is_unspecified() {
+            let found =
+                self.endpoints.iter().filter_map(|endpoint| local_ip(endpoint).ok()).min_by_key(IpAddr::is_loopback);
+            let cause = "no interface leads to a replica".to_owned();
+            address.set_ip(found.ok_or_else(|| ListenError { address: address.to_string(), cause })?);
+        }
+        let (get, sum) = (self.service.clone(), self.service.clone());
+        let handlers = Handlers::new()
+            .client_streaming(&GET_SLICE, move |ctx, stream, sink| get.serve(ctx, (stream, sink), SliceCall::Get))
+            .client_streaming(&SUM_SLICE, move |ctx, stream, sink| {
+                sum.serve(ctx, (stream, sink), |request| SliceCall::Sum(Box::new(request)))
+            });
+        let (server, port, certificate) = listen(&address.to_string(), handlers.build())?;
+        address.set_port(port);
+        Ok((server, SlicePort { address: address.to_string(), certificate, ..SlicePort::default() }))
+    }
+}
+
+/// Returns the IP from which this machine sends to `endpoint` (host:port). It sends nothing.
+fn local_ip(endpoint: &str) -> io::Result<IpAddr> {
+    let remote = endpoint.to_socket_addrs()?.next().ok_or(io::ErrorKind::NotFound)?;
+    let any: IpAddr = if remote.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(remote)?;
+    Ok(socket.local_addr()?.ip())
+}
+
+#[cfg(test)]
+mod tests {
+    use raftgrid_aggregation::slices::{SliceError, fetch_request};
+    use raftgrid_aggregation::{Dtype, Layout, TensorSpec};
+    use raftgrid_rpc::slices::GrpcSliceClient;
+    use raftgrid_worker::{TaskContext, TaskFacts};
+
+    use super::*;
+    use crate::spool::Spools;
+    use crate::upload::{Body, SharedBody};
+
+    #[test]
+    fn only_a_caller_with_the_certificate_and_the_token_of_a_running_attempt_gets_slices() {
+        let (folder, table) = (tempfile::tempdir().expect("a folder"), TaskTable::new());
+        let holder = Arc::new(Holder::new("secret".to_owned(), folder.path().to_owned(), 0.0));
+        let task = Arc::new(TaskContext::from(TaskFacts { holder: Some(holder.clone()), ..TaskFacts::default() }));
+        table.insert("of the process".to_owned(), task.clone());
+        let layout = Layout::new(vec![TensorSpec { name: "w".to_owned(), dtype: Dtype::F32, shape: vec![1] }]).unwrap();
+        let bytes = layout.write_concatenated(&[0, 0, 128, 63]).unwrap();
+        let mut spool = Spools::new(folder.path().to_owned()).unwrap().begin(bytes.len() as u64);
+        io::Write::write_all(&mut spool, &bytes).unwrap();
+        let file = SharedBody { body: Mutex::new(Body::Spool(spool)), total_bytes: bytes.len() as u64 };
+        holder.hold(0, b"digest", layout, Arc::new(file)).expect("it is valid");
+
+        let client = Arc::new(GrpcSliceClient::default());
+        let server = || {
+            SliceServer::new(([0, 0, 0, 0], 0).into(), vec!["127.0.0.1:9".to_owned()], table.clone(), client.clone())
+        };
+        let (server, other) = (server(), server());
+        let port = server.port_of(&holder).expect("a port is free");
+        assert!(port.address.starts_with("127.0.0.1:"), "{}", port.address);
+        let fetch = |port: SlicePort| -> Result<Vec<u8>, SliceError> {
+            let (sender, answer) = std::sync::mpsc::channel();
+            client.call(&port, fetch_request(b"digest", 0), Box::new(move |response| drop(sender.send(response))));
+            Ok(answer.recv().expect("each call ends")?.get_slice().pieces[0].values.clone())
+        };
+        assert_eq!(fetch(port.clone()), Ok(vec![0, 0, 128, 63]));
+        let refused = Err(SliceError::Unavailable("no running attempt has this token".to_owned()));
+        for token in ["", "secre", "of the process"] {
+            assert_eq!(fetch(SlicePort { token: token.to_owned(), ..port.clone() }), refused);
+        }
+        let certificate = other.port_of(&holder).expect("a port is free").certificate;
+        assert!(fetch(SlicePort { certificate, ..port.clone() }).is_err());
+        assert!(fetch(SlicePort { address: "unix:/run/x".to_owned(), ..port.clone() }).is_err());
+        table.remove(&task.lease());
+        assert_eq!(fetch(port), refused);
+    }
+}
