@@ -38,6 +38,10 @@ JOBS = {
     "i8-feedback": (8, True),
 }
 """The bits in both directions, and whether the shards use error feedback."""
+SHARED = ("shared-factors", "shared-moments")
+"""Experiments in float32, in which all shards begin a round with the same state of AdamW. The first
+shares only the row and column means of the second moment, and begins the first moment at zero. The
+second shares the means of both moments."""
 
 
 class Layer(nn.Module):
@@ -112,13 +116,28 @@ def train_single(args, model, rows, seed):
         train_step(args, model, optimizer, number, rows[chosen])
 
 
-def train_job(args, model, rows, seed, bits, error_feedback):
+def share_states(optimizers, variant):
+    for states in zip(*(optimizer.state.values() for optimizer in optimizers)):
+        first, second = (torch.stack([state[name] for state in states]).mean(0) for name in ("exp_avg", "exp_avg_sq"))
+        if variant == "shared-factors":
+            first.zero_()
+            if second.ndim == 2:
+                second = torch.outer(second.mean(1), second.mean(0)) / second.mean().clamp(min=1e-30)
+        for state in states:
+            state["exp_avg"].copy_(first)
+            state["exp_avg_sq"].copy_(second)
+
+
+def train_job(args, model, rows, seed, variant):
+    bits, error_feedback = JOBS.get(variant, JOBS["float32"])
     job = raftgrid.init(rounds=args.rounds, num_shards=args.shards, seed=seed)
     job.init_model(model, outer_optimizer(args), update_bits=bits)
     # This process computes all shards, so their optimizers need not go through `step.state`.
     optimizers = [inner_optimizer(model) for _ in range(args.shards)]
     for step in job.rounds():
         step.load(model)
+        if variant in SHARED and step.shard == 0:
+            share_states(optimizers, variant)
         for number in range(step.round * args.inner_steps, (step.round + 1) * args.inner_steps):
             train_step(args, model, optimizers[step.shard], number, rows[step.rows(len(rows), args.batch)])
         step.push_delta(None, model, encoding=f"i{bits}" if bits else None, error_feedback=error_feedback)
@@ -139,7 +158,7 @@ def run(args, variant, seed):
         train_single(args, model, rows, seed)
     else:
         with contextlib.redirect_stdout(io.StringIO()):  # a job prints each round
-            train_job(args, model, rows, seed, *JOBS[variant])
+            train_job(args, model, rows, seed, variant)
     with torch.no_grad():
         parts = np.array_split(held_out, math.ceil(len(held_out) / 16))
         loss = sum(model(part).item() * len(part) for part in parts) / len(held_out)
@@ -152,7 +171,7 @@ def options():
     variants, outer = ["float32", "i4", "i4-feedback", SINGLE], raftgrid.DiLoCo()
     parser.add_argument("--bin", help="ignored")
     parser.add_argument("--text", type=Path, help="file with the text, instead of Python's help topics")
-    parser.add_argument("--variants", nargs="+", choices=[*JOBS, SINGLE], default=variants, help="rows of the table")
+    parser.add_argument("--variants", nargs="+", choices=[*JOBS, *SHARED, SINGLE], default=variants, help="to run")
     parser.add_argument("--seeds", nargs="+", type=int, default=[0, 1, 2], help="each variant runs with each")
     parser.add_argument("--rounds", type=int, default=10, help="syncs of a job")
     parser.add_argument("--inner-steps", type=int, default=20, help="steps of a shard in a round")

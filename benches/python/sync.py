@@ -55,6 +55,7 @@ def arguments():
     parser.add_argument("--syncs", type=int, default=3, help="syncs to measure")
     parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=SYSTEMS, help="to measure")
     parser.add_argument("--bits", type=int, nargs="+", choices=(32, 8, 4), default=[32], help="of raftgrid's values")
+    parser.add_argument("--aggregators", choices=("workers", "replicas"), default="workers", help="of raftgrid")
     parser.add_argument("--stateless", action="store_true", help="no inner state; otherwise one like Adam's")
     parser.add_argument("--preset", default="lan", help="of raftgrid's replicas and workers")
     parser.add_argument("--timeout", type=float, default=3600.0, help="seconds for each row of the table")
@@ -108,7 +109,19 @@ class Run:
         # After a fast round, the leader would take slow shards for overdue, and assign them twice.
         self._network.limit(cluster.replicas + cluster.workers, self._args.rate)
         job = ("--name", JOB, "--shards", self._trainers, "--trainers", self._trainers, "--rounds", self._rounds)
-        cluster.gridctl("train", TRAINERS / "with_raftgrid.py", *job, "--verify", 0, "--", *self._flags, "--bits", bits)
+        cluster.gridctl(
+            "train",
+            TRAINERS / "with_raftgrid.py",
+            *job,
+            "--verify",
+            0,
+            "--aggregators",
+            self._args.aggregators,
+            "--",
+            *self._flags,
+            "--bits",
+            bits,
+        )
         # This process fails if the job does.
         self._network.start(CLIENT, cluster.gridctl_command("job", "wait", JOB), name="job")
         result = self._follow()

@@ -109,7 +109,7 @@ class FakeWorkerd:
             first = first or chunk
             data += chunk.data
         assert first.total_bytes == len(data)
-        assert first.digest == hashlib.sha256(data).digest()
+        assert first.offered_digest or first.digest == hashlib.sha256(data).digest()
         return first, bytes(data)
 
     def InitModel(self, request_iterator, context):
@@ -142,21 +142,26 @@ class FakeWorkerd:
             if version >= self.rounds:
                 answer.finished, answer.phase = True, self.last_phase
                 return answer
-            digest = hashlib.sha256(self.models[version]).digest()
             for shard in range(self.num_shards):
                 if shard not in self.ledger:
-                    seed = shard_seed(self.seed, version, shard)
-                    answer.steps.add(
-                        round=version,
-                        shard=shard,
-                        num_shards=self.num_shards,
-                        seed=seed,
-                        model_digest=digest,
-                        shard_state_artifact=self.states.get((version - 1, shard), ""),
-                        previous_digest=self.digests.get((version - 1, shard), b""),
-                        rows=types_pb2.RowSpan(total=self.row_total, first=self.cursors.get(shard, 0)),
-                    )
+                    artifact, replayed = self.states.get((version - 1, shard), ("", 0))
+                    step = self._step(version, shard)
+                    step.shard_state_artifact, step.previous_round = artifact, max(version - 1, 0)
+                    step.previous_digest = self.digests.get((version - 1, shard), b"")
+                    step.replay.extend(self._step(earlier, shard) for earlier in range(version - replayed, version))
+                    answer.steps.append(step)
             return answer
+
+    def _step(self, round, shard):
+        return ml_pb2.ShardStep(
+            round=round,
+            shard=shard,
+            num_shards=self.num_shards,
+            seed=shard_seed(self.seed, round, shard),
+            model_digest=hashlib.sha256(self.models[round]).digest(),
+            rows=types_pb2.RowSpan(total=self.row_total, first=self.cursors.get((round, shard), 0)),
+            gradient_digest=self.digests.get((round, shard), b""),
+        )
 
     def GetModel(self, request, context):
         self._enter("GetModel", context)
@@ -192,8 +197,13 @@ class FakeWorkerd:
             data = bytes(sealed_files.read(location, first.total_bytes))
         else:
             refuse(context, grpc.StatusCode.UNIMPLEMENTED, types_pb2.REASON_FILE_NOT_READABLE, "another namespace")
+        if first.offered_digest:
+            assert first.offered_digest == self.digests[first.round, first.shard]
+            self.states[first.round, first.shard] = (first.shard_state_artifact, 0)
+            return ml_pb2.Ack(success=True, outcome=ml_pb2.ACK_DUPLICATE)
         self.first_chunks.append(first)
         ack = self._accept(first, data)
+        ack.digest = hashlib.sha256(data).digest()
         if self.offers_steps:
             ack.next.CopyFrom(self._next_shards())
         queue = self.faults.get("after SendGradients")
@@ -214,11 +224,13 @@ class FakeWorkerd:
             except raftgrid.FrameError as error:
                 return ml_pb2.Ack(outcome=ml_pb2.ACK_REJECTED, reason=str(error))
             self.ledger[first.shard] = (first.weight, data)
-            self.states[first.round, first.shard] = first.shard_state_artifact
+            self.states[first.round, first.shard] = (first.shard_state_artifact, first.replayed_rounds)
             self.digests[first.round, first.shard] = hashlib.sha256(data).digest()
+            cursor = self.cursors.get((first.round, first.shard), 0)
+            self.cursors[first.round + 1, first.shard] = cursor + first.rows.count
             if first.HasField("rows"):
-                assert first.rows.first == self.cursors.get(first.shard, 0)
-                self.row_total, self.cursors[first.shard] = first.rows.total, first.rows.first + first.rows.count
+                assert first.rows.first == cursor
+                self.row_total = first.rows.total
             self.accepted += 1
             if len(self.ledger) == self.num_shards:
                 in_order = [self.ledger[shard] for shard in sorted(self.ledger) if self.ledger[shard][0] > 0.0]

@@ -60,7 +60,7 @@ for step in job.rounds():
     if args.stateless:
         step.push_delta(None, params, encoding=encoding)
     else:
-        step.push_delta(None, params, encoding=encoding, error_feedback=bool(encoding), state=state, defer_state=True)
+        step.push_delta(None, params, encoding=encoding, error_feedback=bool(encoding), state=state)
 if job.is_local:
     job.load_final(params)
     print("model", job.model_sha256)

@@ -2,24 +2,21 @@
 
 from __future__ import annotations
 
-import logging
 import math
 import os
 import time
 from pathlib import Path
-from typing import Any, Dict, Generator, Iterator, Mapping, Optional, TypeVar, overload
+from typing import Any, Dict, Iterator, Mapping, Optional, TypeVar, overload
 
 from ._aggregation.round_rule import RoundRule
-from ._client import artifacts, call_status
+from ._client import artifacts
 from ._client.control_plane import client_from_environment
 from ._common.limits import SHOULD_STOP_CACHE_S
 from ._tensors.tensor_file import Params
-from ._trainer import shard_state
-from ._trainer.assignment import Assignment
-from ._trainer.backend import Backend, JobInfo, Outcome, PushResult, StepInfo
+from ._trainer.assignments import assignments
+from ._trainer.backend import Backend, JobInfo, Outcome, PushResult
 from ._trainer.local_backend import LocalBackend
 from ._trainer.reports import result_json
-from ._trainer.shard_state import Held
 from ._trainer.trainer import Trainer
 from ._trainer.workerd_backend import WorkerdBackend, parse_config
 from .checkpoint import Checkpoints, ClusterStore, FolderStore
@@ -35,7 +32,6 @@ __all__ = ["Job", "Outcome", "PushResult", "Step", "init"]
 
 DEFAULT_ROUNDS = 20
 P = TypeVar("P")
-_log = logging.getLogger("raftgrid")
 
 
 class Job:
@@ -92,8 +88,14 @@ class Job:
 
     @property
     def rank(self) -> int:
-        """The variable RANK, or 0. A gradient must not depend on it."""
+        """The variable RANK, or 0. In a train job, it is the place of this process in its island."""
         return int(os.environ.get("RANK", "0") or 0)
+
+    @property
+    def num_ranks(self) -> int:
+        """Number of processes of this trainer: the `processes` of a train job, or those that torchrun
+        has started. 1 for other tasks."""
+        return self._trainer.island.size
 
     @property
     def config(self) -> Dict[str, Any]:
@@ -118,6 +120,10 @@ class Job:
             self._should_stop = self._backend.should_stop()
             self._should_stop_asked_s = now_s
         return self._should_stop
+
+    def should_all_stop(self) -> bool:
+        """Like `should_stop`, but with the same answer on all ranks of this trainer. All must call it."""
+        return any(self._trainer.island.gather(self.should_stop))
 
     @property
     def model_sha256(self) -> str:
@@ -221,8 +227,8 @@ class Job:
         """Yields the steps of this process, from the current round on.
 
         It waits for work. It ends when the job needs no more steps of this process, or when the
-        task must stop. If another process pushed a shard's last step with `defer_state`, it yields
-        that step first.
+        task must stop. If it takes over a shard with a large state, it first yields the steps since
+        that state was stored: see `Step.is_replay`.
 
         Each step begins with `seed_generators(step.seed)`. So code without seeds of its own, such
         as a `DataLoader` that shuffles, does the same when the step is repeated. In a private job,
@@ -232,44 +238,17 @@ class Job:
             LeaseLost: the task has ended, or belongs to another attempt.
             RaftgridError: the job has failed, or a step was neither pushed nor skipped.
         """
-        while True:
-            info = self._backend.next_step()
-            if info is None:
-                return
-            held = self._trainer.states.find(info) or (yield from self._restore_state(info))
-            if held is None:
-                return
-            assignment = Assignment(self._trainer, info, held.state)
-            if held.is_deferred:
-                assignment.model()  # first, so that the upload doesn't slow down the download
-                assignment.upload_state_before()
-            yield from self._run(assignment)
-
-    def _run(self, assignment: Assignment) -> Iterator[Step]:
-        step = Step(assignment)
-        seed_generators(new_secret() if self.is_private else step.seed)
-        yield step
-        if not assignment.is_answered and not self.should_stop:
-            # The cluster would wait for this shard forever.
-            raise RaftgridError(f"{step!r} was not pushed: call step.push, or step.skip if the shard has no data")
-
-    def _restore_state(self, info: StepInfo) -> Generator[Step, None, Optional[Held]]:
-        """Downloads the state before a step, and yields the replay that a deferred state needs.
-        Returns None if the script left the replay because the task must stop."""
-        state, previous = shard_state.from_bytes(self._backend.get_state(info), info)
-        if previous is None:
-            return Held(state)
-        replay = Assignment(self._trainer, previous, state, is_replay=True)
         try:
-            replay.model()
-        except RaftgridError as error:
-            if not call_status.is_not_found(error):
-                raise
-            # The shard has missed several rounds, so the job isn't reproducible anyway.
-            _log.warning("%s can't be replayed, so its shard continues with the state before it: %s", previous, error)
-            return Held(state, is_deferred=True)
-        yield from self._run(replay)
-        return self._trainer.states.find(info)
+            for assignment in assignments(self._trainer):
+                step = Step(assignment)
+                seed_generators(new_secret() if self.is_private else step.seed)
+                yield step
+                if not assignment.is_answered and not self.should_stop:
+                    # The cluster would wait for this shard forever.
+                    hint = "call step.push, or step.skip if the shard has no data"
+                    raise RaftgridError(f"{step!r} was not pushed: {hint}")
+        finally:
+            self._trainer.drain.close()
 
     @overload
     def load_final(self, params: None = None) -> Params: ...
@@ -294,7 +273,9 @@ class Job:
         Raises:
             TypeError: a value has another type.
         """
-        self._backend.set_result(result_json(values))
+        text = result_json(values)
+        if self._trainer.island.rank == 0:
+            self._backend.set_result(text)
 
     def log(self, message: str, **fields: Any) -> None:
         """Prints a line into the task's log: the message, and NAME=VALUE for each field."""

@@ -14,8 +14,11 @@ from ._tensors.tensor_file import Params
 from ._trainer.assignment import Assignment, PushOptions
 from ._trainer.backend import PushResult
 from .errors import FrameError
+from .seeds import shard_seed
 
 P = TypeVar("P")
+_OF_RANKS = 2
+"""Separates the seeds of ranks from those of batches, in `raftgrid.pytorch`."""
 
 
 class Step:
@@ -23,13 +26,18 @@ class Step:
 
     A gradient must depend only on the model, `round`, `shard`, `num_shards`, `seed`, `rows` and
     `state`. Then the job is reproducible.
+
+    In a job with several `processes`, all ranks of a trainer get the same steps, and must make the
+    same calls. Each has its own seed, rows and state. Their weights are added.
     """
 
     def __init__(self, assignment: Assignment) -> None:
         self._assignment = assignment
         self._trainer = assignment.trainer
         self._info = assignment.info
-        self._seed = secrets.randbits(63) if self._trainer.is_private else self._info.seed
+        self._island = self._trainer.island
+        seed = shard_seed(self._info.seed, self._island.rank, _OF_RANKS) if self._island.rank else self._info.seed
+        self._seed = secrets.randbits(63) if self._trainer.is_private else seed
         self._state: Any = None
         self._has_state = False
 
@@ -50,8 +58,8 @@ class Step:
 
     @property
     def seed(self) -> int:
-        """Seed from 0 to 2**63 - 1. It depends on the job's seed, `round` and `shard` only. In a
-        private job, it is a secret of this process."""
+        """Seed from 0 to 2**63 - 1. It depends on the job's seed, `round`, `shard` and the rank
+        only. In a private job, it is a secret of this process."""
         return self._seed
 
     @property
@@ -66,9 +74,15 @@ class Step:
 
     @property
     def is_replay(self) -> bool:
-        """True if the job has this step's gradient already. The step is repeated to get the state
-        that it pushed with `defer_state`. Compute and push it like any other step."""
+        """True if the job has this step's gradient already. Another trainer has computed the step,
+        and ended before it stored the shard's state. Compute and push it like any other step."""
         return self._assignment.is_replay
+
+    @property
+    def is_continued(self) -> bool:
+        """True if the last step of this process has pushed this step's `state`. If your objects
+        still have that state, you needn't load it."""
+        return self._assignment.is_continued
 
     @property
     def state(self) -> Any:
@@ -80,8 +94,8 @@ class Step:
         keeps that one.
         """
         if not self._has_state:
-            file = self._assignment.before.script
-            self._state = nested_values.unpack(file)[0] if file else None
+            file = self._island.own_state(self._assignment.before.state.script)
+            self._state = nested_values.unpack(bytes(file))[0] if file else None
             self._has_state = True
         return self._state
 
@@ -154,10 +168,10 @@ class Step:
         encoding: Optional[str] = None,
         error_feedback: bool = False,
         state: Any = None,
-        defer_state: bool = False,
     ) -> PushResult:
         """Sends the gradient of this step. Returns when it is durable, or when it is certain that
-        it doesn't count. It is safe to push the same gradient again.
+        it doesn't count. If the workers are the job's aggregators, it returns OFFERED, and the
+        gradient becomes durable with its round. It is safe to push the same gradient again.
 
         Args:
             grads: an array for each parameter, with the same shape and dtype, as a dict or a tree.
@@ -173,10 +187,8 @@ class Step:
                 its next gradient. Source: Karimireddy et al., "Error Feedback Fixes SignSGD and
                 other Gradient Compression Schemes", 2019, arXiv:1901.09847.
             state: nested dicts, lists and tuples of arrays, numbers and strings. The next step of
-                this shard gets it as `step.state`.
-            defer_state: the push doesn't wait for the upload of `state`, which runs during the
-                shard's next step. If another process gets that step, it first repeats this one: see
-                `is_replay`.
+                this shard gets it as `step.state`. The push copies it, but doesn't wait for the upload
+                of more than 1 MiB: see `is_replay`.
 
         Raises:
             FrameError: an array or the state can't be sent.
@@ -188,8 +200,8 @@ class Step:
                 tensor was changed or unfrozen, or the script uses Opacus on a cluster and the job
                 isn't private.
         """
-        options = PushOptions(encoding, error_feedback, state, defer_state)
-        if float(weight) == 0.0:
+        options = PushOptions(encoding, error_feedback, state)
+        if not self._assignment.has_data(weight):
             return self._assignment.push({}, 0.0, metrics, options)
         self._trainer.check_gradient_is_expected(self._info)
         grads, updated = grads if isinstance(grads, torch_module.PartlyUpdated) else (grads, frozenset())
@@ -203,6 +215,11 @@ class Step:
             untrained = self._trainer.untrained.intersection(self._assignment.model())
             if untrained:
                 contribution.update(gradient_encoding.unchanged(untrained.difference(contribution)))
+        if self._island.size > 1 and not _is_sharded(grads):
+            own = {
+                name: each for name, each in contribution.items() if not name.endswith(gradient_encoding.CHANGE_SUFFIX)
+            }
+            self._island.check_equal("gradients", own)
         return self._assignment.push(contribution, weight, metrics, options)
 
     def push_delta(
@@ -215,7 +232,6 @@ class Step:
         encoding: Optional[str] = None,
         error_feedback: bool = False,
         state: Any = None,
-        defer_state: bool = False,
     ) -> PushResult:
         """Sends the change of the parameters by local steps, for FedAvg, FedAvgM, FedAdam, DiLoCo
         and SGD. The other arguments and exceptions are those of `push`.
@@ -231,8 +247,8 @@ class Step:
         Raises:
             FrameError: names, shapes or dtypes of `before` and `after` differ.
         """
-        options = PushOptions(encoding, error_feedback, state, defer_state)
-        if float(weight) == 0.0:
+        options = PushOptions(encoding, error_feedback, state)
+        if not self._assignment.has_data(weight):
             return self._assignment.push({}, 0.0, metrics, options)
         model = self._assignment.model()
         frozen = self._trainer.check_frozen(self._info, after)
@@ -247,6 +263,10 @@ class Step:
         wrong = tensor_file.difference(start, end)
         if wrong is not None:
             raise FrameError(f"the parameters after the local steps differ from those before: {wrong}")
+        if self._island.size > 1 and not _is_sharded(after):
+            self._island.check_equal("values", {name: each for name, each in end.items() if name not in untrained})
+        if self._island.rank > 0:
+            return self._assignment.push({}, weight, metrics, options)
         delta: Params = {}
         with np.errstate(all="ignore"):  # a delta that isn't finite is rejected later, with the tensor's name
             for name, array in start.items():
@@ -267,6 +287,10 @@ class Step:
 
     def __repr__(self) -> str:
         return str(self._info)
+
+
+def _is_sharded(params: Any) -> bool:
+    return pytree.is_module(params) and any(map(torch_module.is_sharded, params.parameters()))
 
 
 def _values_of(params: Any, model: Params, frozen: Container[str]) -> Params:

@@ -56,7 +56,7 @@ def test_a_private_job_samples_its_rows_and_counts_epochs(monkeypatch):
 def test_a_private_job_uploads_no_state(monkeypatch):
     monkeypatch.setenv("RAFTGRID_PRIVATE", "1")
     step = next(steps())
-    for options in ({"state": {"generator": 7}}, {"defer_state": True}):
+    for options in ({"state": {"generator": 7}}, {"state": 0}):
         with pytest.raises(raftgrid.RaftgridError, match="this job is private: push without state"):
             step.push(MODEL, **options)
     with pytest.raises(raftgrid.RaftgridError, match="this job is private"):

@@ -1,5 +1,8 @@
-"""Error feedback and deferred states, with a fake workerd."""
+"""The states of shards and error feedback, with a fake workerd."""
 
+import os
+import pickle
+import signal
 import threading
 
 import grpc
@@ -11,7 +14,11 @@ from fake_workerd import TOKEN, FakeWorkerd, fail
 
 import raftgrid
 from raftgrid import Outcome
-from raftgrid._trainer import shard_state, workerd_backend
+from raftgrid._common import limits
+from raftgrid._generated.wire_limits import REPLAYED_ROUNDS_MAX
+from raftgrid._tensors.tensor_file import File
+from raftgrid._trainer import memory, workerd_backend
+from raftgrid._trainer.snapshot import Snapshot
 
 ROUNDS, SHARDS = 5, 2
 DATA = np.random.default_rng(0).standard_normal((23, 2, 128)).astype(np.float32)
@@ -31,18 +38,26 @@ def workerd(monkeypatch):
     replica.server.stop(None)
 
 
-def train(job, defers=lambda step: True, until=None, noise=0.0):
+@pytest.fixture
+def large(monkeypatch):
+    """All states are large, and no measured time starts an upload."""
+    monkeypatch.setattr(limits, "SMALL_STATE_BYTES_MAX", 0)
+    monkeypatch.setattr(limits, "STATE_UPLOAD_SHARE", 0.0)
+
+
+def train(job, until=None, noise=0.0, at_the_end=lambda: None):
     """Trains with a state, rows and random numbers, and leaves before the step `until`. Returns the
     round, shard and outcome of each replay."""
     replays = []
     job.init_model({"w": np.zeros((2, 128), np.float32)}, raftgrid.DiLoCo())
     for step in job.rounds():
         if (step.round, step.shard) == until:
+            at_the_end()
             break
         weights = step.load()["w"]
         momentum = np.zeros_like(weights) if step.state is None else step.state["momentum"]
         momentum += weights - DATA[step.rows(len(DATA), 5)].mean(axis=0) + np.random.rand() + step.epoch + noise
-        options = dict(encoding="i4", error_feedback=True, state={"momentum": momentum}, defer_state=defers(step))
+        options = dict(encoding="i4", error_feedback=True, state={"momentum": momentum})
         is_empty = (step.round, step.shard) == (2, 1)
         result = step.skip() if is_empty else step.push_delta(None, {"w": weights - momentum / 8}, **options)
         momentum[:] = np.nan  # the push has made a copy
@@ -50,74 +65,116 @@ def train(job, defers=lambda step: True, until=None, noise=0.0):
     return replays
 
 
-def local_model(monkeypatch):
+def local_model(monkeypatch, rounds=ROUNDS):
     monkeypatch.delenv("RAFTGRID_TASK_API")
-    job = raftgrid.init(rounds=ROUNDS, num_shards=SHARDS, seed=7)
+    job = raftgrid.init(rounds=rounds, num_shards=SHARDS, seed=7)
     train(job)
     job.load_final()
     return job._trainer._model
 
 
-@pytest.mark.parametrize("defers", [lambda _: False, lambda _: True, lambda step: step.round % 2 == 1])
-@pytest.mark.parametrize("deaths", [[], [(1, 0)], [(2, 1), (3, 0), (3, 1), (4, 1)]])
-def test_deferred_states_and_new_processes_change_no_bit(workerd, monkeypatch, defers, deaths):
-    replays = [replay for until in [*deaths, None] for replay in train(raftgrid.init(), defers, until)]
+@pytest.mark.parametrize("is_large", [False, True])
+@pytest.mark.parametrize("deaths", [[], [(1, 0)], [(2, 1), (3, 0), (3, 1), (4, 1)], [(4, 0), (1, 1)]])
+def test_new_processes_change_no_bit(workerd, monkeypatch, request, is_large, deaths):
+    if is_large:
+        request.getfixturevalue("large")
+    replays = [replay for until in [*deaths, None] for replay in train(raftgrid.init(), until)]
     assert all(outcome is Outcome.DUPLICATE for *_, outcome in replays)
+    assert bool(replays) == (is_large and bool(deaths))
     assert len(workerd.first_chunks) == ROUNDS * SHARDS, "a replay sends nothing"
     if not deaths:
-        assert not replays and not workerd.store.offsets, "no state is downloaded"
+        assert not workerd.store.offsets, "no state is downloaded"
     assert workerd.models[-1] == local_model(monkeypatch)
 
 
-def test_the_state_is_uploaded_after_the_model_came_and_before_the_push(workerd, monkeypatch):
-    uploads, put_state = [], workerd_backend.WorkerdBackend.put_state
-    started = threading.Semaphore(0)
+def test_a_large_state_is_stored_rarely_and_delays_a_gradient_only_at_the_limit(workerd, large, monkeypatch):
+    workerd.rounds, put_state = 2 * REPLAYED_ROUNDS_MAX, workerd_backend.WorkerdBackend.put_state
+    uploads, push = [], workerd_backend.WorkerdBackend.push
+    may_upload = threading.Event()
 
-    def record(backend, file):
-        uploads.append((len(file) > 4000, workerd.model_requests[-1][0]))
-        started.release()
-        return put_state(backend, file)
+    def slowly(backend, file, shard):
+        uploads.append(shard)
+        assert may_upload.wait(60)
+        return put_state(backend, file, shard)
 
-    monkeypatch.setattr(workerd_backend.WorkerdBackend, "put_state", record)
-    workerd.num_shards = 1
+    def push_and_note(backend, step, *rest):
+        result = push(backend, step, *rest)
+        if (step.round + 1, step.shard) == (REPLAYED_ROUNDS_MAX, 1):
+            may_upload.set()
+        return result
+
+    monkeypatch.setattr(limits, "STATE_CHUNK_PAUSE_S", 0.0)
+    monkeypatch.setattr(workerd_backend.WorkerdBackend, "put_state", slowly)
+    monkeypatch.setattr(workerd_backend.WorkerdBackend, "push", push_and_note)
+    assert not train(raftgrid.init(), until=(REPLAYED_ROUNDS_MAX + 1, 0))
+    replayed = [first.replayed_rounds for first in workerd.first_chunks if first.shard == 0]
+    assert replayed == [*range(1, REPLAYED_ROUNDS_MAX + 1), REPLAYED_ROUNDS_MAX // 2 + 1]
+    assert uploads[:2] in ([0, 1], [1, 0]) and len(uploads) <= 3
+    assert len(train(raftgrid.init())) == SHARDS * replayed[-1]
+    assert workerd.models[-1] == local_model(monkeypatch, workerd.rounds)
+
+
+def test_at_sigterm_the_states_are_stored_and_the_handler_of_the_script_runs(workerd, large, monkeypatch):
+    signals = []
+    before = signal.signal(signal.SIGTERM, lambda *_: signals.append("the script's"))
+    try:
+        train(raftgrid.init(), until=(3, 1), at_the_end=lambda: os.kill(os.getpid(), signal.SIGTERM))
+    finally:
+        signal.signal(signal.SIGTERM, before)
+    assert signals == ["the script's"] and not train(raftgrid.init())
+    assert workerd.models[-1] == local_model(monkeypatch)
+
+
+@pytest.mark.parametrize("shards, expected", [(1, [False, True, True]), (2, [False] * 6)])
+def test_a_step_is_continued_only_after_the_last_step_of_its_own_shard(workerd, large, shards, expected):
+    workerd.num_shards, workerd.rounds = shards, 3
     job = raftgrid.init()
     job.init_model({"w": np.zeros(1)})
-    for step in job.rounds():
-        assert step.round == 0 or started.acquire(timeout=60)
-        step.push(step.load(), state=np.zeros(1000), defer_state=True)
-        assert step.round > 0 or started.acquire(timeout=60)
-    assert uploads == [(version > 0, version) for version in range(ROUNDS)]
+    assert [step.is_continued for step in job.rounds() if step.push(step.load(), state=1).ok] == expected
 
 
-def test_a_replay_that_differs_is_logged(workerd, caplog):
+def test_a_replay_that_differs_is_logged(workerd, large, caplog):
     train(raftgrid.init(), until=(1, 0))
     assert train(raftgrid.init(), noise=1.0) == [(0, shard, Outcome.MISMATCH) for shard in range(SHARDS)]
     assert "the replay differs" in caplog.text and len(workerd.models) == ROUNDS + 1
 
 
-def test_without_the_old_model_a_shard_continues_with_its_older_state(workerd, caplog):
-    train(raftgrid.init(), until=(2, 0))
-    workerd.faults["GetModel"] = [fail(grpc.StatusCode.NOT_FOUND, "model 1 is no longer kept")]
-    assert train(raftgrid.init()) == [(1, 1, Outcome.DUPLICATE)]
+def test_without_an_old_model_its_step_is_left_out(workerd, large, caplog):
+    train(raftgrid.init(), until=(1, 0))
+    workerd.faults["GetModel"] = [fail(grpc.StatusCode.NOT_FOUND, "model 0 is no longer kept")]
+    assert train(raftgrid.init()) == [(0, 1, Outcome.DUPLICATE)]
     assert "can't be replayed" in caplog.text and len(workerd.models) == ROUNDS + 1
 
 
-def test_states_that_do_not_fit_into_memory_are_replayed(workerd, monkeypatch):
-    monkeypatch.setattr(shard_state, "HELD_STATES_BYTES_MAX", 1)
-    assert len(train(raftgrid.init())) == (ROUNDS - 1) * SHARDS
+def test_states_that_do_not_fit_are_stored_at_once_and_never_replayed(workerd, large, monkeypatch):
+    monkeypatch.setattr(limits, "HELD_STATES_BYTES_MAX", 1)
+    assert not train(raftgrid.init()) and workerd.store.offsets
     assert workerd.models[-1] == local_model(monkeypatch)
 
 
-def test_the_copy_of_another_trainer_needs_no_download(workerd, monkeypatch):
-    accept = workerd._accept
+def test_snapshots_in_memory_and_in_files_can_be_joined_cut_and_pickled():
+    parts = [b"abc", os.urandom(limits.SMALL_STATE_BYTES_MAX + 1), b"", b"xyz"]
+    joined, whole = Snapshot.join([Snapshot.copy_of(File([part])) for part in parts]), b"".join(parts)
+    pickled = pickle.dumps(joined)
+    assert len(pickled) < 1000
+    for start, end in [(0, len(whole)), (1, 2), (2, 9), (7, len(whole) - 1), (5, 5), (len(whole) - 2, 2**40)]:
+        assert bytes(pickle.loads(pickled).cut(start, end)) == whole[start:end]
 
-    def accept_a_copy(first, data):
-        workerd.store.by_id[first.shard_state_artifact + "0"] = workerd.store.by_id[first.shard_state_artifact]
-        first.shard_state_artifact += "0"
-        return accept(first, data)
 
-    monkeypatch.setattr(workerd, "_accept", accept_a_copy)
-    assert not train(raftgrid.init()) and not workerd.store.offsets
+def test_a_model_that_cannot_fit_the_memory_is_refused_with_the_numbers(tmp_path):
+    files = {
+        "proc/meminfo": "MemTotal: 8000000 kB\nSwapTotal: 0 kB",
+        "proc/self/status": "Name: python\nRssAnon: 1000000 kB",
+        "proc/self/cgroup": "0::/jobs/task",
+        "sys/fs/cgroup/jobs/task/memory.max": "max",
+        "sys/fs/cgroup/jobs/memory.max": "3000000000",
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    memory.check(900_000_000, tmp_path)
+    with pytest.raises(raftgrid.RaftgridError, match=r"uses 1\.02 GB.* 2\.00 GB more.* limit is 3\.00 GB"):
+        memory.check(1_000_000_000, tmp_path)
 
 
 @pytest.mark.parametrize("encoding", ["i4", "i8", "f16", "bf16"])

@@ -6,11 +6,13 @@ Chunks are small, because the link may be slow and a replica waits only so long 
 from __future__ import annotations
 
 import hashlib
-from typing import Any, Dict, Iterator, List, Optional, Tuple, Union
+import io
+from typing import IO, Any, Dict, Iterator, List, Optional, Tuple, Union
 
 import grpc
 
 from .._common.limits import CORRUPT_ATTEMPTS_MAX, STREAM_BYTES_PER_S_MIN, STREAM_TIMEOUT_S
+from .._common.progress import Progress
 from .._common.services import Service
 from .._generated import artifact_pb2
 from .._generated.wire_limits import CHUNK_BYTES, PAGE_ROWS_MAX
@@ -41,9 +43,11 @@ def put(client: Client, name: str, data: Union[bytes, File], kind: str) -> str:
     )
 
     def chunks() -> Iterator[Any]:
+        progress = Progress(f"uploading {name or kind}")
         for number, part in enumerate(file.chunks(CHUNK_BYTES) if len(file) else [b""]):
             offset, more = number * CHUNK_BYTES, {} if number else first
             yield artifact_pb2.PutArtifactChunk(data=part, offset=offset, crc32c=crc32c(part), **more)
+            progress.set(offset + len(part), len(file))
 
     timeout_s = _timeout_s(len(file))
     try:
@@ -105,38 +109,48 @@ def get(client: Client, artifact: str, digest: bytes = b"") -> Optional[bytes]:
 
     Raises TransferError, Unavailable, and RaftgridError if a replica refuses the call.
     """
-    corrupt, download = 0, _Download(artifact, digest)
+    target = io.BytesIO()
+    return target.getvalue() if get_into(client, artifact, target, digest) else None
+
+
+def get_into(client: Client, artifact: str, target: IO[bytes], digest: bytes = b"") -> bool:
+    """Like `get`, but replaces the content of a file. Returns False if the artifact doesn't exist."""
+    corrupt, download = 0, _Download(artifact, digest, target)
     while True:
         left_bytes = download.left_bytes()
         try:
             client.stream(_ARTIFACTS, "Get", download.receive, _timeout_s(left_bytes or 0))
-            return download.finish()
+            download.finish()
+            return True
         except _Corrupt as error:
             corrupt += 1
             if corrupt >= CORRUPT_ATTEMPTS_MAX:
                 raise TransferError(f"failed to get artifact {artifact!r} {corrupt} times: {error}") from error
-            download = _Download(artifact, digest)
+            download = _Download(artifact, digest, target)
         except Unavailable:
             if download.left_bytes() == left_bytes:
                 raise  # nothing was received before the timeout
         except grpc.RpcError as error:
             if error.code() == grpc.StatusCode.NOT_FOUND:
-                return None
+                return False
             raise _failed("get", artifact, error) from error
 
 
 class _Download:
     """The received part of an artifact. Several attempts continue it."""
 
-    def __init__(self, artifact: str, digest: bytes) -> None:
+    def __init__(self, artifact: str, digest: bytes, target: IO[bytes]) -> None:
         self._artifact = artifact
         self._digest = digest
         self._announced: Optional[Tuple[int, bytes]] = None
-        self._data = bytearray()
+        self._target, self._received, self._hash = target, 0, hashlib.sha256()
+        self._progress = Progress(f"downloading artifact {artifact}")
+        target.seek(0)
+        target.truncate()
 
     def receive(self, get: Any, timeout_s: float) -> None:
         """Does one attempt, which starts after the last byte received."""
-        request = artifact_pb2.GetArtifactRequest(artifact=self._artifact, offset=len(self._data))
+        request = artifact_pb2.GetArtifactRequest(artifact=self._artifact, offset=self._received)
         stream = get(request, timeout=timeout_s)
         try:
             for chunk in stream:
@@ -146,7 +160,7 @@ class _Download:
 
     def left_bytes(self) -> Optional[int]:
         """Returns how many bytes are missing, or None before the first chunk."""
-        return None if self._announced is None else self._announced[0] - len(self._data)
+        return None if self._announced is None else self._announced[0] - self._received
 
     def _take(self, chunk: Any) -> None:
         if self._announced is None:
@@ -154,22 +168,24 @@ class _Download:
             # The next attempt asks for the id, because the name may then belong to another
             # artifact.
             self._artifact = chunk.artifact_id or self._artifact
-        if chunk.offset != len(self._data) or crc32c(chunk.data) != chunk.crc32c:
-            raise _Corrupt(f"the chunk at offset {chunk.offset} is corrupt, or {len(self._data)} was expected")
-        if len(self._data) + len(chunk.data) > self._announced[0]:
+        if chunk.offset != self._received or crc32c(chunk.data) != chunk.crc32c:
+            raise _Corrupt(f"the chunk at offset {chunk.offset} is corrupt, or {self._received} was expected")
+        if self._received + len(chunk.data) > self._announced[0]:
             raise _Corrupt(f"more than the announced {self._announced[0]} bytes")
-        self._data += chunk.data
+        self._target.write(chunk.data)
+        self._hash.update(chunk.data)
+        self._received += len(chunk.data)
+        self._progress.set(self._received, self._announced[0])
 
-    def finish(self) -> bytes:
-        """Returns the whole artifact. Raises _Corrupt."""
+    def finish(self) -> None:
+        """Raises _Corrupt unless the target has the whole artifact."""
         total_bytes, announced = self._announced or (0, b"")
-        if self._announced is None or len(self._data) != total_bytes:
-            raise _Corrupt(f"{len(self._data)} bytes instead of {total_bytes}")
-        data = bytes(self._data)
+        if self._announced is None or self._received != total_bytes:
+            raise _Corrupt(f"{self._received} bytes instead of {total_bytes}")
         for expected in (announced, self._digest):
-            if expected and hashlib.sha256(data).digest() != expected:
+            if expected and self._hash.digest() != expected:
                 raise _Corrupt("SHA-256 differs from the one announced")
-        return data
+        self._target.flush()
 
 
 def _failed(verb: str, artifact: str, error: grpc.RpcError) -> RaftgridError:

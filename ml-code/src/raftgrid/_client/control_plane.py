@@ -146,6 +146,11 @@ class Client:
         with self._lock:
             return self._endpoints[self._preferred]
 
+    def prefer(self, number: int) -> None:
+        """Makes the next call go to the replica with this number, modulo those that it knows."""
+        with self._lock:
+            self._preferred = number % len(self._endpoints)
+
     def learn(self, endpoints: Sequence[str], leader: str = "") -> None:
         """Adds replicas that another replica has named, and prefers the leader."""
         with self._lock:

@@ -71,8 +71,22 @@ FROZEN_COPY_BYTES_MAX = 64 << 20
 """Bytes of a frozen tensor that are copied from a GPU at once."""
 ROWS_MAX = 1 << 62
 """Rows of an epoch."""
-HELD_STATES_BYTES_MAX = 4 << 30
-"""Bytes of shard states that a trainer keeps in memory. The newest state may be larger."""
+HELD_STATES_BYTES_MAX = 64 << 30
+"""Bytes of shard states that a trainer keeps in temporary files. The newest state may be larger."""
+SMALL_STATE_BYTES_MAX = 1 << 20
+"""A shard's state up to this size stays in memory, and is stored before each of its gradients."""
+STATE_UPLOAD_SHARE = 0.1
+"""Share of the time of a shard's steps during which its state may be uploaded."""
+STATE_BYTES_PER_S_GUESS = 10e6
+"""Speed of the upload of a state, until one was measured."""
+STATE_CHUNK_PAUSE_S = 5.0
+"""How long each chunk of a state waits during a sync. A replica ends an upload that is silent for 30 s."""
+COMMIT_POLL_S = 0.1
+"""How often a trainer that must stop asks whether the round of its last gradient is committed."""
+PROGRESS_AFTER_S = 3.0
+"""A shorter transfer shows no progress."""
+PROGRESS_LINE_EVERY_S = 30.0
+"""Time between two lines about a transfer, if they go into a log."""
 OFFERED_STEPS_S = 0.1
 """How long the steps that come with an acknowledgement are used. Later, other trainers may have
 them."""

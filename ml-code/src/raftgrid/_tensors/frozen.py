@@ -66,7 +66,7 @@ class Description(NamedTuple):
 
 
 def select(module: Any, trained_later: Any) -> Tensors:
-    """Returns the tensors that stay out of the first model.
+    """Returns the tensors that stay out of the first model. Those that FSDP2 shards stay in it.
 
     trained_later: see `Job.init_model`. Raises ValueError if it isn't a part of the module.
     """
@@ -79,7 +79,9 @@ def select(module: Any, trained_later: Any) -> Tensors:
     return {
         name: tensor
         for name, tensor in candidates.items()
-        if not tensor.requires_grad and (id(tensor) not in stay or name not in possible)
+        if not tensor.requires_grad
+        and (id(tensor) not in stay or name not in possible)
+        and not torch_module.is_sharded(tensor)
     }
 
 
@@ -122,7 +124,7 @@ class FrozenFile(tensor_file.File):
         super().__init__([tensor_file.header_bytes(header)])
         self._total_bytes += end
 
-    def _views(self) -> Iterator[memoryview]:
+    def views(self) -> Iterator[memoryview]:
         import torch
 
         yield from self.pieces

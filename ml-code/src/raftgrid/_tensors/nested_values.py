@@ -19,7 +19,7 @@ import safetensors.numpy
 
 from .._generated.wire_limits import TENSOR_BYTES_MAX, TENSOR_HEADER_BYTES_MAX, TENSOR_NAME_BYTES_MAX
 from ..errors import FrameError
-from .tensor_file import Params
+from .tensor_file import File, Params
 
 FORMAT = "raftgrid.values"
 DTYPES = {
@@ -43,6 +43,11 @@ _TYPE_KEY = "$"
 
 def pack(value: Any, metadata: Mapping[str, str]) -> bytes:
     """Returns the file of a value. Raises FrameError for a type that can't be stored."""
+    return bytes(to_file(value, metadata))
+
+
+def to_file(value: Any, metadata: Mapping[str, str]) -> File:
+    """Like `pack`, but the file refers to the arrays."""
     arrays: Params = {}
     text = json.dumps(_to_json(value, arrays, ()), separators=(",", ":"))
     total = sum(array.nbytes for array in arrays.values())
@@ -61,9 +66,8 @@ def pack(value: Any, metadata: Mapping[str, str]) -> bytes:
             "put large data into arrays"
         )
     head += b" " * (-len(head) % 8)
-    return b"".join(
-        [len(head).to_bytes(8, "little"), head, *(_little_endian(array).tobytes() for array in arrays.values())]
-    )
+    data = [_little_endian(array).reshape(-1).view(np.uint8).data for array in arrays.values()]
+    return File([len(head).to_bytes(8, "little"), head, *data])
 
 
 def unpack(data: bytes) -> Tuple[Any, Dict[str, str]]:

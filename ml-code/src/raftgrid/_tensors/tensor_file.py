@@ -66,15 +66,16 @@ class File:
         return self._total_bytes
 
     def __bytes__(self) -> bytes:
-        return b"".join(self._views())
+        return b"".join(self.views())
 
-    def _views(self) -> Iterator[memoryview]:
+    def views(self) -> Iterator[memoryview]:
+        """Yields the file in pieces of any size."""
         return iter(self.pieces)
 
     def sha256(self) -> bytes:
         """Returns the SHA-256 of the file."""
         found = hashlib.sha256()
-        for piece in self._views():
+        for piece in self.views():
             found.update(piece)
         return found.digest()
 
@@ -85,7 +86,7 @@ class File:
             return
         held: List[memoryview] = []
         length = 0
-        for piece in self._views():
+        for piece in self.views():
             at = 0
             while at < piece.nbytes:
                 part = piece[at : at + size - length]

@@ -7,6 +7,9 @@ as a mask with infinities, isn't in the model, and each module keeps its own. Fr
 aren't in it either: the argument `frozen` has their names.
 
 The names have no traces of the wrappers of `torch.compile` and DistributedDataParallel.
+
+FSDP2 shards tensors over the ranks of an island. All ranks must then convert a module together, and
+only rank 0 gets the values of these tensors.
 """
 
 from __future__ import annotations
@@ -95,12 +98,26 @@ def fill(module: Any, model: Mapping[str, np.ndarray], frozen: Container[str] = 
     with torch.no_grad():
         for name, tensor in tensors.items():
             array = np.array(model[name])
+            if is_sharded(tensor):
+                tensor.copy_(_own_part(torch.from_numpy(array), tensor))
+                continue
             if not tensor.is_floating_point():
                 array = np.asarray(np.rint(array))  # the mean of counters may be a fraction
             tensor.copy_(torch.from_numpy(array))
     # Otherwise, backward() would add to the gradient of the last step.
     for tensor in (*tensors.values(), *module.parameters()):
         tensor.grad = None
+
+
+def is_sharded(tensor: Any) -> bool:
+    """Returns whether it is a DTensor."""
+    return hasattr(tensor, "device_mesh")
+
+
+def _own_part(whole: Any, like: Any) -> Any:
+    from torch.distributed.tensor import distribute_tensor
+
+    return distribute_tensor(whole, like.device_mesh, like.placements, src_data_rank=None)
 
 
 def set_buffers(module: Any, kept: Mapping[str, np.ndarray]) -> None:
@@ -174,6 +191,10 @@ def _is_exact(array: np.ndarray) -> bool:
 def _array(name: str, tensor: Any) -> np.ndarray:
     """Returns a tensor as an array. float16 and bfloat16 become float32, which has all their values."""
     tensor = tensor.detach()
+    if is_sharded(tensor):
+        is_first, tensor = tensor.device_mesh.get_rank() == 0, tensor.full_tensor()
+        if not is_first:
+            return _like(tensor, is_parameter=True)
     if tensor.is_floating_point() and tensor.element_size() < 4:
         tensor = tensor.float()
     try:

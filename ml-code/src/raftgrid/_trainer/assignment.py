@@ -1,20 +1,23 @@
-"""Encodes the gradient of a step, stores the state of its shard, and sends both."""
+"""Encodes the gradient of a step and sends it, and keeps the state of its shard."""
 
 from __future__ import annotations
 
+import json
 import logging
 import math
-from concurrent.futures import Future
+import time
 from typing import Any, Mapping, NamedTuple, Optional, Tuple
 
+from .._aggregation.weighted_mean import mean_metrics
 from .._tensors import gradient_encoding, nested_values, tensor_file
 from .._tensors.tensor_file import Params
 from ..errors import RaftgridError
-from . import shard_state
-from .backend import Outcome, PushResult, StepInfo
+from .backend import GradientInfo, Outcome, PushResult, StepInfo
 from .data_rows import RowReader
+from .held_states import Held
 from .reports import metrics_json
-from .shard_state import Held, ShardState
+from .shard_state import ShardState
+from .snapshot import Snapshot
 from .trainer import Trainer
 
 _log = logging.getLogger("raftgrid")
@@ -28,7 +31,6 @@ class PushOptions(NamedTuple):
     encoding: Optional[str] = None
     error_feedback: bool = False
     state: Any = None
-    defer_state: bool = False
 
     def check(self) -> None:
         """Raises ValueError."""
@@ -39,18 +41,30 @@ class PushOptions(NamedTuple):
 
 
 class Assignment:
-    """One shard of one round, which this trainer must answer. The script gets it as a `Step`."""
+    """One shard of one round, which this trainer must answer. The script gets it as a `Step`.
 
-    def __init__(self, trainer: Trainer, info: StepInfo, before: ShardState, is_replay: bool = False) -> None:
-        self.trainer = trainer
-        self.info = info
-        self.before = before
-        """The state of the shard before this step."""
-        self.is_replay = is_replay
+    is_continued: the last step of this process made the state `before`.
+    """
+
+    def __init__(self, trainer: Trainer, info: StepInfo, before: Held, is_continued: bool) -> None:
+        self.trainer, self.info, self.before, self.is_continued = trainer, info, before, is_continued
+        self.is_replay = bool(info.gradient_digest)
         self.is_answered = False
-        seed = None if trainer.is_private else trainer.backend.info.seed
-        self.rows = RowReader(seed, info.shard, info.num_shards, info.rows)
-        self._upload: "Optional[Future[str]]" = None
+        self.after: Optional[Held] = None
+        """The state after this step, once its gradient counts."""
+        seed, island = None if trainer.is_private else trainer.backend.info.seed, trainer.island
+        self.rows = RowReader(seed, info.shard, info.num_shards, info.rows, island.rank, island.size)
+        self._started_s = time.monotonic() - trainer.fetch_s
+
+    def has_data(self, weight: float) -> bool:
+        """Returns whether any rank pushes a weight above 0. Raises ValueError."""
+        weight = float(weight)
+        if not math.isfinite(weight) or weight < 0.0:
+            raise ValueError(f"the weight is {weight}: it must be finite and at least 0")
+        found = set(self.trainer.island.gather(weight > 0.0))
+        if len(found) > 1:
+            raise RaftgridError("some ranks of this trainer skip the step, and others push: all must do the same")
+        return weight > 0.0
 
     def push(
         self,
@@ -59,41 +73,71 @@ class Assignment:
         metrics: Optional[Mapping[str, float]],
         options: PushOptions,
     ) -> PushResult:
-        """See `Step.push`. With the weight 0, `contribution` is not used."""
-        weight = float(weight)
-        if not math.isfinite(weight) or weight < 0.0:
-            raise ValueError(f"the weight is {weight}: it must be finite and at least 0")
+        """See `Step.push`. Call `has_data` first. Only rank 0 uses `contribution`, and only if it has
+        a weight."""
+        compute_s = time.monotonic() - self.trainer.fetch_s - self._started_s
         options.check()
         self.trainer.check_noise_is_secret()
-        if self.trainer.is_private and (options.state is not None or options.defer_state):
+        if self.trainer.is_private and options.state is not None:
             raise RaftgridError(
-                "the state of a shard goes through the cluster, and this job is private: push without state and "
-                "defer_state; a PyTorch loop needs DataParallel with SGD, Adam or AdamW, and no GradScaler"
+                "the state of a shard goes through the cluster, and this job is private: push without state; "
+                "a PyTorch loop needs DataParallel with SGD, Adam or AdamW, and no GradScaler"
             )
-        reported = "{}" if metrics is None else metrics_json(metrics)
-        script = b"" if options.state is None else nested_values.pack(options.state, {})
+        own = Snapshot() if options.state is None else Snapshot.copy_of(nested_values.to_file(options.state, {}))
+        total, reported, script = self._with_other_ranks(
+            float(weight), metrics_json({} if metrics is None else metrics), own
+        )
+        result = self.trainer.island.from_first(
+            lambda: self._answer(contribution, total, reported, script, options, compute_s)
+        )
+        self.is_answered = True
+        return result
+
+    def skip(self, metrics: Optional[Mapping[str, float]]) -> PushResult:
+        """See `Step.skip`."""
+        self.has_data(0.0)
+        return self.push({}, 0.0, metrics, PushOptions())
+
+    def _with_other_ranks(self, weight: float, metrics: str, state: Snapshot) -> Tuple[float, str, Snapshot]:
+        """Returns the weight, the metrics and the state of the whole island."""
+        island = self.trainer.island
+        if island.size == 1:
+            return weight, metrics, state
+        weights, reports, states, spans = zip(*island.gather((weight, metrics, state, self.rows.span)))
+        if len(set(spans)) > 1:
+            raise RaftgridError(
+                "the ranks of this trainer took different numbers of rows: all must call step.rows alike"
+            )
+        mean = mean_metrics([(each or 1.0, report) for each, report in zip(weights, reports)])
+        return sum(weights), json.dumps(mean), island.join_states(states)
+
+    def _answer(
+        self,
+        contribution: Params,
+        weight: float,
+        metrics: str,
+        script: Snapshot,
+        options: PushOptions,
+        compute_s: float,
+    ) -> PushResult:
+        before = self.before.state
         if weight == 0.0:
             # It doesn't count, but the file must fit the model.
             frame = tensor_file.to_file(gradient_encoding.unchanged(self.model()))
-            after = ShardState(script or self.before.script, self.before.residual)
+            state = ShardState(script or before.script, before.residual)
         else:
             self.trainer.check_model_was_loaded(self.info)
             frame, residual = self._encode(contribution, options)
-            after = ShardState(script, residual)
+            state = ShardState(script, residual)
         if self.is_replay:
-            result = self._finish_replay(frame, after)
+            result = self._finish_replay(frame, state)
         else:
-            result = self._send(frame, weight, reported, after, options.defer_state and not self.trainer.is_local)
-        self.is_answered = True
+            result = self._send(frame, weight, metrics, state, compute_s)
         if not result.ok:
             _log.warning("%s: the gradient doesn't count (%s): %s", self.info, result.outcome.value, result.reason)
         if result.outcome is Outcome.REJECTED:
             self.trainer.count_rejection(self.info, result.reason)
         return result
-
-    def skip(self, metrics: Optional[Mapping[str, float]]) -> PushResult:
-        """See `Step.skip`. A deferred state stays deferred."""
-        return self.push({}, 0.0, metrics, PushOptions(defer_state=self.is_replay or self._upload is not None))
 
     def _encode(self, contribution: Params, options: PushOptions) -> Tuple[tensor_file.File, Optional[Params]]:
         """Returns the file of a gradient, and the residual of error feedback."""
@@ -101,34 +145,34 @@ class Assignment:
             return tensor_file.to_file(contribution), None
         arrays, encoding = tensor_file.canonical(contribution), ENCODINGS[options.encoding]
         if options.error_feedback:
-            return gradient_encoding.encode_with_feedback(arrays, encoding, self.before.residual or {})
+            return gradient_encoding.encode_with_feedback(arrays, encoding, self.before.state.residual or {})
         return gradient_encoding.encode_to_file(arrays, encoding), None
 
     def _send(
-        self, frame: tensor_file.File, weight: float, metrics: str, after: ShardState, defers: bool
+        self, frame: tensor_file.File, weight: float, metrics: str, state: ShardState, compute_s: float
     ) -> PushResult:
-        backend = self.trainer.backend
-        if defers:
-            artifact = self.upload_state_before().result()
-        elif after.script or after.residual:
-            artifact = backend.put_state(shard_state.to_file(after))
-        else:
-            artifact = ""
+        trainer, info, before = self.trainer, self.info, self.before
+        stored = trainer.states.end_step(info, before, state)
         rows = self.rows.span if weight > 0.0 and self.rows.span.length else None
-        result = backend.push(self.info, frame, weight, metrics, artifact, rows)
-        if result.ok:
-            self.trainer.states.keep(self.info.shard, Held(after, artifact, defers))
+        result = trainer.backend.push(info, frame, GradientInfo(weight, metrics, stored, rows, compute_s))
+        if result.ok and self.after is None:
+            self.after = Held(
+                state,
+                info.round,
+                result.digest,
+                is_stored=not stored.replayed_rounds,
+                gradient_bytes=len(frame),
+                unstored_s=before.unstored_s + compute_s,
+                upload=before.upload,
+            )
+            trainer.states.keep(info.shard, self.after)
+        if result.outcome is Outcome.OFFERED or stored.replayed_rounds:
+            trainer.drain.watch()
         return result
 
-    def upload_state_before(self) -> "Future[str]":
-        """Starts the upload that a push with `defer_state` names, unless it was started before."""
-        if self._upload is None:
-            self._upload = shard_state.start_upload(self.trainer.backend, shard_state.to_file(self.before, self.info))
-        return self._upload
-
-    def _finish_replay(self, frame: tensor_file.File, after: ShardState) -> PushResult:
-        self.trainer.states.keep(self.info.shard, Held(after, self.info.shard_state_artifact, is_deferred=True))
-        if self.info.previous_digest and self.info.previous_digest != frame.sha256():
+    def _finish_replay(self, frame: tensor_file.File, state: ShardState) -> PushResult:
+        self.after = Held(state, self.info.round, self.info.gradient_digest, was_restored=True)
+        if self.info.gradient_digest != frame.sha256():
             return PushResult(Outcome.MISMATCH, "the replay differs from the accepted gradient, so its state may, too")
         return PushResult(Outcome.DUPLICATE, "the step was replayed")
 

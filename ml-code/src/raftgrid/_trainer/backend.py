@@ -9,6 +9,7 @@ from typing import Any, Dict, NamedTuple, Optional, Protocol, Tuple
 from .._aggregation.round_rule import RoundRule
 from .._tensors.tensor_file import Buffer, File
 from .data_rows import RowSpan
+from .snapshot import Snapshot
 
 
 class Outcome(enum.Enum):
@@ -16,6 +17,9 @@ class Outcome(enum.Enum):
 
     ACCEPTED = "ACCEPTED"
     """It is durable and counts."""
+    OFFERED = "OFFERED"
+    """The worker holds it, because the workers are the job's aggregators. It becomes durable with its
+    round. If this task ends before, another one computes the step again."""
     DUPLICATE = "DUPLICATE"
     """The same bytes were already accepted for this shard, from this worker or another one."""
     STALE = "STALE"
@@ -35,11 +39,13 @@ class PushResult:
     """Why the outcome isn't ACCEPTED."""
     position: int = 0
     """Position in the log at which the gradient was committed. 0 without a cluster."""
+    digest: bytes = field(default=b"", repr=False, compare=False)
+    """SHA-256 of the gradient. Empty without a cluster."""
 
     @property
     def ok(self) -> bool:
-        """True if these bytes count: ACCEPTED or DUPLICATE."""
-        return self.outcome in (Outcome.ACCEPTED, Outcome.DUPLICATE)
+        """True if these bytes count: ACCEPTED, OFFERED or DUPLICATE."""
+        return self.outcome in (Outcome.ACCEPTED, Outcome.OFFERED, Outcome.DUPLICATE)
 
 
 @dataclass(frozen=True)
@@ -68,13 +74,39 @@ class StepInfo(NamedTuple):
     model_version: int
     model_digest: bytes = b""
     shard_state_artifact: str = ""
+    """The shard's state before this step, or before `replay`."""
     rows: RowSpan = RowSpan()
     """The cursor of the shard."""
     previous_digest: bytes = b""
-    """SHA-256 of the gradient that named `shard_state_artifact`. Empty if it isn't known."""
+    """SHA-256 of the shard's last gradient. Empty without a cluster."""
+    previous_round: Optional[int] = None
+    """Of that gradient. None: the shard has had none."""
+    replay: Tuple["StepInfo", ...] = ()
+    """The shard's steps since its state was stored, the oldest first."""
+    gradient_digest: bytes = b""
+    """For a step of `replay`: SHA-256 of its accepted gradient."""
 
     def __str__(self) -> str:
         return f"Step(round={self.round}, shard={self.shard}/{self.num_shards})"
+
+
+class StoredState(NamedTuple):
+    """How another trainer gets the state of a shard after a step."""
+
+    artifact: str = ""
+    """A state. "": the empty one."""
+    replayed_rounds: int = 0
+    """It must then replay the shard's steps of this many rounds."""
+
+
+class GradientInfo(NamedTuple):
+    """What the ledger records about a gradient."""
+
+    weight: float
+    metrics_json: str
+    state: StoredState
+    rows: Optional[RowSpan]
+    compute_s: float
 
 
 class Backend(Protocol):
@@ -96,26 +128,24 @@ class Backend(Protocol):
         """Returns the version and file of a model; the newest one if `version` is None. `digest` is
         the expected SHA-256, or empty."""
 
-    def get_state(self, step: StepInfo) -> bytes:
+    def get_state(self, step: StepInfo) -> Snapshot:
         """Returns the bytes of the step's `shard_state_artifact`."""
 
-    def put_state(self, file: File) -> str:
+    def put_state(self, file: File, shard: int) -> str:
         """Stores the state of a shard, and returns its id. Any thread can call it."""
 
-    def is_same_state(self, one: str, other: str) -> bool:
-        """Returns whether two stored states exist and have the same bytes."""
+    def add_state(self, round: int, shard: int, digest: bytes, artifact: str) -> None:
+        """Records the state after the step whose gradient has this SHA-256. Any thread can call it."""
 
-    def push(
-        self,
-        step: StepInfo,
-        frame: File,
-        weight: float,
-        metrics_json: str,
-        shard_state_artifact: str,
-        rows: Optional[RowSpan],
-    ) -> PushResult:
-        """Sends a gradient, with the id of its shard's state or "", and the rows that it used. Doesn't
-        use `frame` after it returns."""
+    def push(self, step: StepInfo, frame: File, gradient: GradientInfo) -> PushResult:
+        """Sends a gradient. Doesn't use `frame` after it returns."""
+
+    def has_ended(self) -> bool:
+        """Returns whether the job has ended. Any thread can call it."""
+
+    def wait_for_offers(self) -> None:
+        """Waits until the round of the last offered gradient is committed, unless that needs another
+        step of this process. Any thread can call it."""
 
     def final_version(self) -> Optional[int]:
         """Returns the version of the last model, or None for the newest."""

@@ -37,11 +37,14 @@ class RowReader:
     """Hands out the rows of one step. `span` is what it has handed out so far.
 
     Without a seed, it samples instead of shuffling. The trainers can't share a permutation that the
-    cluster doesn't know.
+    cluster doesn't know. The `ranks` of an island share the rows of their shard.
     """
 
-    def __init__(self, seed: Optional[int], shard: int, num_shards: int, start: RowSpan) -> None:
+    def __init__(
+        self, seed: Optional[int], shard: int, num_shards: int, start: RowSpan, rank: int = 0, ranks: int = 1
+    ) -> None:
         self._seed, self._shard, self._num_shards = seed, shard, num_shards
+        self._rank, self._ranks = rank, ranks
         self.span = start
 
     def epoch(self) -> int:
@@ -50,13 +53,17 @@ class RowReader:
 
     def take(self, total: int, count: Optional[int], shuffle: bool) -> np.ndarray:
         """See `Step.rows`."""
+        if count is not None and operator.index(count) < 0:
+            raise ValueError(f"count is {count}: it must be at least 0")
+        rows = self._take_for_all(total, None if count is None else count * self._ranks, shuffle)
+        return np.ascontiguousarray(rows[self._rank :: self._ranks])
+
+    def _take_for_all(self, total: int, count: Optional[int], shuffle: bool) -> np.ndarray:
         total = operator.index(total)
         if not 0 < total <= ROWS_MAX:
             raise ValueError(f"total is {total}: it must be from 1 to {ROWS_MAX}")
         if self.span.total not in (0, total):
             raise ValueError(f"total is {total}, but an epoch of this job has {self.span.total} rows: start a new job")
-        if count is not None and operator.index(count) < 0:
-            raise ValueError(f"count is {count}: it must be at least 0")
         part = self._part(total)
         if not part:
             self.span = self.span._replace(total=total)

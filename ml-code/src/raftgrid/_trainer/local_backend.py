@@ -7,7 +7,6 @@ cluster. It stores nothing on disk.
 from __future__ import annotations
 
 import hashlib
-import itertools
 from typing import Dict, List, NamedTuple, Optional, Tuple
 
 from .._aggregation import weighted_mean
@@ -15,8 +14,9 @@ from .._aggregation.round_rule import RoundRule
 from .._tensors import gradient_encoding, tensor_file
 from ..errors import FrameError, RaftgridError
 from ..seeds import shard_seed
-from .backend import JobInfo, Outcome, PushResult, StepInfo
+from .backend import GradientInfo, JobInfo, Outcome, PushResult, StepInfo
 from .data_rows import RowSpan
+from .snapshot import Snapshot
 
 
 class _Accepted(NamedTuple):
@@ -40,9 +40,6 @@ class LocalBackend:
         self._rule = RoundRule()
         self._step: Optional[StepInfo] = None
         self._accepted: Dict[int, _Accepted] = {}
-        self._states: Dict[str, bytes] = {}
-        self._state_ids = itertools.count(1)
-        self._state_of_shard: Dict[int, str] = {}
         self._row_total = 0
         self._cursors = [0] * info.num_shards
         self._rejection = ""
@@ -79,8 +76,8 @@ class LocalBackend:
         shard = len(self._accepted)
         seed = shard_seed(self.info.seed, round_now, shard)
         digest = self._step.model_digest if shard and self._step else hashlib.sha256(self._models[-1]).digest()
-        state, rows = self._state_of_shard.get(shard, ""), RowSpan(self._row_total, self._cursors[shard])
-        self._step = StepInfo(round_now, shard, self.info.num_shards, seed, round_now, digest, state, rows)
+        rows, previous = RowSpan(self._row_total, self._cursors[shard]), round_now - 1 if round_now else None
+        self._step = StepInfo(round_now, shard, self.info.num_shards, seed, round_now, digest, "", rows, b"", previous)
         return self._step
 
     def _commit_round(self) -> None:
@@ -91,7 +88,6 @@ class LocalBackend:
         contributions = [(accepted.weight, accepted.data) for accepted in with_data]
         model, self._state = self._rule.next_model(self._models[-1], self._state, contributions, len(self._models) - 1)
         metrics = weighted_mean.mean_metrics([(accepted.weight, accepted.metrics_json) for accepted in with_data])
-        self._states = {state: self._states[state] for state in self._state_of_shard.values() if state}
         self.metrics.append(metrics)
         self._models[-1] = b""  # frees the last model
         self._models.append(model)
@@ -108,26 +104,30 @@ class LocalBackend:
             )
         return wanted, self._models[wanted]
 
-    def get_state(self, step: StepInfo) -> bytes:
-        return self._states[step.shard_state_artifact]
+    def newest_model(self) -> Tuple[int, bytes]:
+        """Returns the version and the file. They are -1 and empty before the first model."""
+        return len(self._models) - 1, self._models[-1] if self._models else b""
 
-    def put_state(self, file: tensor_file.File) -> str:
-        state = str(next(self._state_ids))
-        self._states[state] = bytes(file)
-        return state
+    def follow(self, version: int, model: bytes) -> None:
+        """Takes the newest model of rank 0, whose backend runs the job."""
+        self._models = [b""] * version + [model]
 
-    def is_same_state(self, one: str, other: str) -> bool:
-        return one in self._states and self._states[one] == self._states.get(other)
+    def get_state(self, step: StepInfo) -> Snapshot:
+        raise AssertionError("without a cluster, the trainer holds all states")
 
-    def push(
-        self,
-        step: StepInfo,
-        frame: tensor_file.File,
-        weight: float,
-        metrics_json: str,
-        shard_state_artifact: str,
-        rows: Optional[RowSpan],
-    ) -> PushResult:
+    def put_state(self, file: tensor_file.File, shard: int) -> str:
+        raise AssertionError("without a cluster, the trainer holds all states")
+
+    def add_state(self, round: int, shard: int, digest: bytes, artifact: str) -> None:
+        raise AssertionError("without a cluster, the trainer holds all states")
+
+    def has_ended(self) -> bool:
+        return len(self._models) > self.info.rounds
+
+    def wait_for_offers(self) -> None:
+        return None
+
+    def push(self, step: StepInfo, frame: tensor_file.File, gradient: GradientInfo) -> PushResult:
         data = bytes(frame)
         if step.round != len(self._models) - 1:
             return PushResult(Outcome.STALE, f"round {step.round} is closed")
@@ -140,9 +140,8 @@ class LocalBackend:
         except FrameError as error:
             self._rejection = str(error)
             return PushResult(Outcome.REJECTED, self._rejection)
-        self._accepted[step.shard] = _Accepted(weight, data, metrics_json)
-        self._state_of_shard[step.shard] = shard_state_artifact
-        if rows is not None:
+        self._accepted[step.shard] = _Accepted(gradient.weight, data, gradient.metrics_json)
+        if (rows := gradient.rows) is not None:
             self._row_total, self._cursors[step.shard] = rows.total, rows.first + rows.length
         self._rejection = ""
         return PushResult(Outcome.ACCEPTED)

@@ -12,6 +12,7 @@ import ctypes
 import fcntl
 import mmap
 import os
+import stat
 from typing import Sequence
 
 from .._tensors.tensor_file import Buffer
@@ -38,13 +39,14 @@ def available() -> bool:
 
 
 def read(location: str, total_bytes: int) -> mmap.mmap:
-    """Maps the sealed file of another process. Raises OSError or ValueError if there is none of
-    this size."""
+    """Maps the sealed file of another process, or its read-only file without a name. Raises OSError
+    or ValueError if there is none of this size."""
     pid, descriptor, inode = (int(word) for word in location.split(" "))
     file = os.open(f"/proc/{pid}/fd/{descriptor}", os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
     try:
         status = os.fstat(file)
-        is_sealed = fcntl.fcntl(file, _GET_SEALS) & _ALL_SEALS == _ALL_SEALS
+        is_read_only = status.st_mode == stat.S_IFREG | stat.S_IRUSR and not status.st_nlink
+        is_sealed = is_read_only or fcntl.fcntl(file, _GET_SEALS) & _ALL_SEALS == _ALL_SEALS
         if status.st_ino != inode or status.st_size != total_bytes or not is_sealed:
             raise ValueError(f"there is no sealed file of {total_bytes} bytes at {location!r}")
         return mmap.mmap(file, total_bytes, flags=mmap.MAP_SHARED, prot=mmap.PROT_READ)

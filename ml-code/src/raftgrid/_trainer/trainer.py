@@ -6,6 +6,7 @@ import hashlib
 import logging
 import os
 import sys
+import time
 import weakref
 from collections import deque
 from typing import Any, Callable, Container, Deque, Optional, Set, Tuple
@@ -17,9 +18,13 @@ from .._tensors.frozen import Description, FrozenFile
 from .._tensors.tensor_file import Buffer, Params
 from ..errors import RaftgridError
 from ..optimizer import DiLoCo, FedAdam, FedAvg, FedAvgM
+from . import memory
 from .backend import Backend, Outcome, PushResult, StepInfo
+from .drain import Drain
+from .held_states import HeldStates
+from .island import Island
 from .local_backend import LocalBackend
-from .shard_state import HeldStates
+from .snapshot import Snapshot
 
 _log = logging.getLogger("raftgrid")
 
@@ -31,7 +36,11 @@ class Trainer:
         self.backend = backend
         self.is_local = isinstance(backend, LocalBackend)
         self.is_private = os.environ.get("RAFTGRID_PRIVATE", "") not in ("", "0")
-        self.states = HeldStates(backend)
+        self.island = Island(trains=backend.info.num_shards > 0)
+        self.states = HeldStates(backend, stores=not self.is_local)
+        self.drain = Drain(self._save_for_next_trainer)
+        self.fetch_s = 0.0
+        """How long this process has waited for models."""
         self.untrained: Set[str] = set()
         """Tensors of the first module that had no gradient."""
         self._first_module: Callable[[], Any] = lambda: None
@@ -62,7 +71,17 @@ class Trainer:
         own = self._describe(params, tensors) if tensors else None
         self._has_offered_model, self._own_description = True, own
         values = torch_module.values(params, frozen=tensors) if tensors else pytree.values(params)
+        result = self.island.from_first(lambda: self._offer_model(values, rule, tensors, store_frozen))
+        self.share_local_model()
+        self._script_version = None if result.outcome is Outcome.MISMATCH else 0
+        return result
+
+    def _offer_model(
+        self, values: Params, rule: RoundRule, tensors: frozen.Tensors, store_frozen: Optional[bool]
+    ) -> PushResult:
+        own = self._own_description
         file = tensor_file.to_file(values, own.to_json() if own else "")
+        memory.check(len(file))
 
         def store() -> None:
             if own is not None and (own.adapter_name is None if store_frozen is None else store_frozen):
@@ -73,12 +92,27 @@ class Trainer:
         result = self.backend.init_model(file, rule)
         if result.outcome is Outcome.REJECTED:
             raise RaftgridError(f"the model was rejected: {result.reason}")
-        self._script_version = None if result.outcome is Outcome.MISMATCH else 0
         if own is not None and not result.ok:
             self.model(None, b"")  # compares the descriptions
         if result.ok or self._description is not None:
             store()  # the init task may have died, and no step may begin without the artifact
         return result
+
+    def share_local_model(self) -> None:
+        """Without a cluster, the other ranks of an island get the newest model from rank 0."""
+        backend = self.backend
+        if self.island.size == 1 or not isinstance(backend, LocalBackend):
+            return
+        version, model = backend.newest_model()
+        if len(set(self.island.gather(version))) > 1:
+            version, file = self.island.from_first(lambda: (version, Snapshot.copy_of(tensor_file.File([model]))))
+            if self.island.rank > 0:
+                backend.follow(version, bytes(file))
+
+    def _save_for_next_trainer(self) -> None:
+        if not self.backend.has_ended():
+            self.states.store_all()
+            self.backend.wait_for_offers()
 
     def _describe(self, module: Any, tensors: frozen.Tensors) -> Description:
         parameters = torch_module.parameters(module, tensors)
@@ -92,7 +126,9 @@ class Trainer:
         if version is None or version != self._model_version or self._model_arrays is None:
             # Frees the last model first, so that memory never holds two large ones.
             self._model_version, self._model, self._model_arrays = -1, None, None
+            started_s = time.monotonic()
             self._model_version, self._model = self.backend.get_model(version, digest)
+            self.fetch_s += time.monotonic() - started_s
             arrays, self._description = tensor_file.from_bytes(self._model), Description.of_model(self._model)
             if self._description is not None and self._has_offered_model:
                 self._description.check_equals(self._own_description)

@@ -13,6 +13,7 @@ import json
 import logging
 import os
 import random
+import tempfile
 import time
 from collections import deque
 from functools import partial
@@ -27,6 +28,7 @@ from .._client.crc32c import crc32c
 from .._client.tokens import Hidden
 from .._common.backoff import backoff_s
 from .._common.limits import (
+    COMMIT_POLL_S,
     CORRUPT_ATTEMPTS_MAX,
     NEXT_SHARDS_WAIT_MS,
     OFFERED_STEPS_S,
@@ -43,9 +45,10 @@ from .._generated.wire_limits import CHUNK_BYTES_MAX, MESSAGE_BYTES_MAX, MODEL_B
 from .._tensors.tensor_file import Buffer, File
 from ..errors import LeaseLost, RaftgridError, TransferError
 from . import sealed_files
-from .backend import JobInfo, Outcome, PushResult, StepInfo
+from .backend import GradientInfo, JobInfo, Outcome, PushResult, StepInfo
 from .data_rows import RowSpan
 from .fingerprint import platform_fingerprint
+from .snapshot import Snapshot
 
 T = TypeVar("T")
 _log = logging.getLogger("raftgrid")
@@ -58,6 +61,7 @@ _RETRIED = {
 }
 _OUTCOMES = {
     ml_pb2.ACK_ACCEPTED: Outcome.ACCEPTED,
+    ml_pb2.ACK_OFFERED: Outcome.OFFERED,
     ml_pb2.ACK_DUPLICATE: Outcome.DUPLICATE,
     ml_pb2.ACK_STALE: Outcome.STALE,
     ml_pb2.ACK_REJECTED: Outcome.REJECTED,
@@ -105,8 +109,10 @@ class WorkerdBackend:
         self._steps: Deque[StepInfo] = deque()
         self._small_model = b""
         """The model that came with the last steps."""
-        self._offered: Optional[Tuple[float, ml_pb2.NextShardsResponse]] = None
+        self._early_steps: Optional[Tuple[float, ml_pb2.NextShardsResponse]] = None
         """The steps that came with the last acknowledgement, and when they came."""
+        self._offered_round: Optional[int] = None
+        """Of the last gradient, if the worker holds it."""
         self._final_version: Optional[int] = None
         self._should_stop = False
         self._replicas: Optional[Client] = None
@@ -169,13 +175,14 @@ class WorkerdBackend:
         return self._steps.popleft()
 
     def _next_shards(self) -> ml_pb2.NextShardsResponse:
-        offered, self._offered = self._offered, None
-        if offered is not None and time.monotonic() - offered[0] < OFFERED_STEPS_S:
-            return offered[1]
-        request = ml_pb2.NextShardsRequest(
-            job_id=self.info.job_id, task_id=self.info.task_id, wait_ms=NEXT_SHARDS_WAIT_MS
-        )
-        timeout = NEXT_SHARDS_WAIT_MS / 1000 + UNARY_TIMEOUT_S
+        early, self._early_steps = self._early_steps, None
+        if early is not None and time.monotonic() - early[0] < OFFERED_STEPS_S:
+            return early[1]
+        return self._ask_for_steps(NEXT_SHARDS_WAIT_MS)
+
+    def _ask_for_steps(self, wait_ms: int) -> ml_pb2.NextShardsResponse:
+        request = ml_pb2.NextShardsRequest(job_id=self.info.job_id, task_id=self.info.task_id, wait_ms=wait_ms)
+        timeout = wait_ms / 1000 + UNARY_TIMEOUT_S
         return self._call("NextShards", lambda: self._ml.NextShards(request, timeout=timeout, metadata=self._metadata))
 
     def get_model(self, version: Optional[int], digest: bytes) -> Tuple[int, Buffer]:
@@ -222,49 +229,59 @@ class WorkerdBackend:
         finally:
             stream.cancel()
 
-    def get_state(self, step: StepInfo) -> bytes:
-        state = artifacts.get(self._client(), step.shard_state_artifact)
-        if state is None:
-            where = f"round {step.round}, shard {step.shard}"
-            raise RaftgridError(f"the state of {where} is missing: artifact {step.shard_state_artifact} does not exist")
-        return state
+    def get_state(self, step: StepInfo) -> Snapshot:
+        with tempfile.TemporaryFile() as file:
+            if artifacts.get_into(self._client(step.shard), step.shard_state_artifact, file):
+                return Snapshot.of_file(file)
+        where = f"round {step.round}, shard {step.shard}"
+        raise RaftgridError(f"the state of {where} is missing: artifact {step.shard_state_artifact} does not exist")
 
-    def put_state(self, file: File) -> str:
-        return artifacts.put(self._client(), "", file, "shard-state")
+    def put_state(self, file: File, shard: int) -> str:
+        return artifacts.put(self._client(shard), "", file, "shard-state")
 
-    def is_same_state(self, one: str, other: str) -> bool:
-        digest = artifacts.digest_of(self._client(), one)
-        return bool(digest) and digest == artifacts.digest_of(self._client(), other)
+    def add_state(self, round: int, shard: int, digest: bytes, artifact: str) -> None:
+        chunk = ml_pb2.GradientChunk(round=round, shard=shard, offered_digest=digest, shard_state_artifact=artifact)
+        self._call(
+            "SendGradients", lambda: self._send_one_chunk(chunk, timeout=UNARY_TIMEOUT_S, metadata=self._metadata)
+        )
 
-    def _client(self) -> Client:
-        """Returns the client for artifacts, which don't go through workerd."""
+    def _client(self, shard: int = 0) -> Client:
+        """Returns the client for artifacts, which don't go through workerd. The first shard that needs
+        it chooses its replica, so that the trainers spread their states over all of them."""
         if self._replicas is None:
             self._replicas = client_from_environment(waits=True)
+            self._replicas.prefer(shard)
         return self._replicas
 
-    def push(
-        self,
-        step: StepInfo,
-        frame: File,
-        weight: float,
-        metrics_json: str,
-        shard_state_artifact: str,
-        rows: Optional[RowSpan],
-    ) -> PushResult:
+    def has_ended(self) -> bool:
+        return bool(self._ask_for_steps(0).finished)
+
+    def wait_for_offers(self) -> None:
+        while self._offered_round is not None:
+            response = self._ask_for_steps(0)
+            if response.finished or response.steps or response.rounds_committed > self._offered_round:
+                return
+            time.sleep(COMMIT_POLL_S)
+
+    def push(self, step: StepInfo, frame: File, gradient: GradientInfo) -> PushResult:
         first: Dict[str, Any] = dict(
             round=step.round,
             shard=step.shard,
-            weight=weight,
-            no_data=weight == 0.0,
-            metrics_json=metrics_json.encode(),
+            weight=gradient.weight,
+            no_data=gradient.weight == 0.0,
+            metrics_json=gradient.metrics_json.encode(),
             platform_fingerprint=platform_fingerprint(),
-            shard_state_artifact=shard_state_artifact,
+            shard_state_artifact=gradient.state.artifact,
+            replayed_rounds=gradient.state.replayed_rounds,
+            compute_ms=min(round(gradient.compute_s * 1000), 2**32 - 1),
         )
-        if rows is not None:
+        if (rows := gradient.rows) is not None:
             first["rows"] = types_pb2.RowSpan(total=rows.total, first=rows.first, count=rows.length)
         ack = self._send_gradient(frame, first)
-        # An offer may list steps that this process has already.
-        self._offered = (time.monotonic(), ack.next) if ack.next.steps and not self._steps else None
+        # The answer may list steps that this process has already.
+        self._early_steps = (time.monotonic(), ack.next) if ack.next.steps and not self._steps else None
+        if ack.outcome == ml_pb2.ACK_OFFERED:
+            self._offered_round = step.round
         return _push_result(ack)
 
     def _send_gradient(self, frame: File, first: Dict[str, Any]) -> ml_pb2.Ack:
@@ -445,6 +462,9 @@ def _step_info(step: ml_pb2.ShardStep) -> StepInfo:
         step.shard_state_artifact,
         RowSpan(step.rows.total, step.rows.first),
         step.previous_digest,
+        step.previous_round if step.previous_digest else None,
+        tuple(map(_step_info, step.replay)),
+        step.gradient_digest,
     )
 
 
@@ -474,7 +494,7 @@ def _push_result(ack: ml_pb2.Ack) -> PushResult:
     if outcome is Outcome.ACCEPTED and not ack.success:
         # ACCEPTED is also the value of a missing field. Only `success` says that it is durable.
         outcome = Outcome.REJECTED
-    return PushResult(outcome, ack.reason, ack.position)
+    return PushResult(outcome, ack.reason, ack.position, ack.digest)
 
 
 def _stream_timeout(size_bytes: int) -> float:

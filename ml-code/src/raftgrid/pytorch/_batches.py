@@ -23,7 +23,7 @@ class Batches:
     place of its sampler. Raises RaftgridError if that would change what the loader means."""
 
     def __init__(self, loader: Any, job: Job, uses_workers: bool) -> None:
-        self._shuffles = _shuffles(loader)
+        self._shuffles = _shuffles(loader, ranks=job.num_ranks)
         self._loader = loader
         self._is_private = job.is_private
         self._total = len(loader.dataset)
@@ -106,7 +106,7 @@ def _unchanged(batch: Any) -> Any:
     return batch
 
 
-def _shuffles(loader: Any) -> bool:
+def _shuffles(loader: Any, ranks: int) -> bool:
     """Returns whether the loader shuffles. Raises RaftgridError unless it takes each row once."""
     if not isinstance(loader, data.DataLoader):
         raise RaftgridError(f"the training data are a {type(loader).__name__}: raftgrid needs one DataLoader")
@@ -118,6 +118,8 @@ def _shuffles(loader: Any) -> bool:
     if type(loader.batch_sampler) is not data.BatchSampler:
         raise RaftgridError("raftgrid makes the batches: give the DataLoader a batch_size, and no batch_sampler")
     sampler = loader.batch_sampler.sampler
+    if isinstance(sampler, data.DistributedSampler) and sampler.num_replicas == ranks:
+        return bool(sampler.shuffle)
     if isinstance(sampler, data.SequentialSampler):
         return False
     if isinstance(sampler, data.RandomSampler) and not sampler.replacement and len(sampler) == len(loader.dataset):

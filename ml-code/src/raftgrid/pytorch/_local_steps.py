@@ -12,7 +12,7 @@ from ._run import Run
 
 EVERY_DEFAULT = 500
 _SLOW_DOWNLOADS = {"update_bits": 4}
-_SLOW_UPLOADS: Dict[str, Any] = {"encoding": "i4", "error_feedback": True, "defer_state": True}
+_SLOW_UPLOADS: Dict[str, Any] = {"encoding": "i4", "error_feedback": True}
 
 
 class LocalSteps(Run):
@@ -26,8 +26,7 @@ class LocalSteps(Run):
         every: calls of `optimizer.step()` in a round.
         outer: makes the next model from the changes. The default is `DiLoCo(lr=0.7, momentum=0.9)`.
             `schedule` changes its rate.
-        slow_links: sends 4 bits for each parameter in both directions, and uploads the shard's
-            state during its next step.
+        slow_links: sends 4 bits for each parameter in both directions.
     """
 
     def __init__(

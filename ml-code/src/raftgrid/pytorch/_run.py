@@ -14,7 +14,7 @@ from ..combine import Combination
 from ..errors import RaftgridError
 from ..job import Job, Step, init
 from ..schedule import Schedule
-from . import _checks
+from . import _checks, _states, _wrappers
 from ._batches import Batches
 from ._flags import Flags
 from ._loader_hook import LoaderHook
@@ -166,6 +166,8 @@ class Run(ABC):
     def _all_steps(self, batches: Batches) -> Iterator[Any]:
         # Until the first batch, the script may still load weights or move the model to a device.
         settings = {**self._frozen_settings, **self._job_settings()}
+        _wrappers.fix_buckets(self.model, self.job.num_ranks)
+        _wrappers.reshard(self.model)
         self.job.init_model(self.model, schedule=self._schedule, combine=self._combine, **settings)
         self._flags = Flags(self.model)
         self._write_checks = self._checks_after_update()
@@ -173,12 +175,15 @@ class Run(ABC):
         first_state = copy.deepcopy(self._state())
         for step in self.job.rounds():
             step.load(self.model)
-            for holder, state in zip(self._holders, step.state or copy.deepcopy(first_state)):
-                holder.load_state_dict(state)
+            # Loading the own state copies no tensor, but converts it as a restore would.
+            states = self._state() if step.is_continued else step.state or copy.deepcopy(first_state)
+            for holder, state in zip(self._holders, states):
+                holder.load_state_dict(_states.loadable(state, self.model))
             self.step, self._updates, self._logged = step, 0, {}
             if not (yield from self._one_step(step, batches)):
                 break
         self.step = None
+        _wrappers.reshard(self.model)
         self.job.load_final(self.model)
         self.has_ended = True
         Run._blocks.note_end(self.model, self.job)
@@ -201,7 +206,7 @@ class Run(ABC):
             self._updates += self._batch_has_update or overflowed
             if self._is_complete():
                 break
-            if self.job.should_stop:
+            if self.job.should_all_stop():
                 return False
         if len(self.optimizer.param_groups) != len(rates):
             raise RaftgridError(
@@ -211,6 +216,7 @@ class Run(ABC):
             self._check_learning_rate(rates, positions)
         metrics = {name: float(total) / count for name, (total, count) in self._logged.items()}
         state = self._state()
+        _wrappers.reshard(self.model)
         self._push(step, rows, metrics, state if any(state) else None)
         return True
 
@@ -270,7 +276,7 @@ class Run(ABC):
         return sum(each.get_scale() for each in self._kept if _checks.is_scaler(each))
 
     def _state(self) -> List[Any]:
-        return [_storable(holder.state_dict()) for holder in self._holders]
+        return [_states.storable(holder.state_dict()) for holder in self._holders]
 
     @abstractmethod
     def _job_settings(self) -> Dict[str, Any]:
@@ -291,12 +297,3 @@ class Run(ABC):
     @abstractmethod
     def _push(self, step: Step, rows: int, metrics: Dict[str, float], state: Any) -> None:
         """Sends the result of a step."""
-
-
-def _storable(state: Any) -> Any:
-    """Widens bfloat16, which NumPy lacks. `load_state_dict` casts it back."""
-    if isinstance(state, dict):
-        return {key: _storable(value) for key, value in state.items()}
-    if isinstance(state, list):
-        return [_storable(value) for value in state]
-    return state.float() if torch.is_tensor(state) and state.dtype == torch.bfloat16 else state

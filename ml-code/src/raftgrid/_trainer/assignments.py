@@ -1,0 +1,81 @@
+"""Yields the assignments of a trainer: the steps of the job, and before them the replays that the
+states of their shards need."""
+
+from __future__ import annotations
+
+import logging
+from typing import Generator, Iterator, Optional, Tuple
+
+from .._client import call_status
+from ..errors import RaftgridError
+from . import shard_state
+from .assignment import Assignment
+from .backend import StepInfo
+from .held_states import Held
+from .shard_state import ShardState
+from .trainer import Trainer
+
+_log = logging.getLogger("raftgrid")
+
+
+def assignments(trainer: Trainer) -> Iterator[Assignment]:
+    """Ends when the job needs no more steps of this trainer, or when it must stop. All ranks of an
+    island get the same steps."""
+    own = _of_first_rank(trainer)
+    if trainer.island.size == 1:
+        yield from own
+        return
+    current: Optional[Assignment] = None
+
+    def describe_next() -> Optional[Tuple[StepInfo, Held, bool]]:
+        nonlocal current
+        current = next(own, None)
+        if current is None:
+            return None
+        return (current.info, Held(ShardState(current.before.state.script)), current.is_continued)
+
+    while True:
+        described = trainer.island.from_first(describe_next)
+        trainer.share_local_model()
+        if described is None:
+            return
+        yield current or Assignment(trainer, *described)
+
+
+def _of_first_rank(trainer: Trainer) -> Iterator[Assignment]:
+    last: Optional[Held] = None
+    while (info := trainer.backend.next_step()) is not None:
+        before = trainer.states.find(info)
+        if before is None:
+            restored = yield from _restore(trainer, info)
+            if restored is None:
+                return
+            before, last = restored
+        if trainer.states.has_upload(info, before):
+            trainer.model(info.model_version, info.model_digest)  # first, so that it has the link to itself
+        trainer.states.begin_step(info, before)
+        assignment = Assignment(trainer, info, before, is_continued=before is last)
+        yield assignment
+        last = assignment.after
+
+
+def _restore(trainer: Trainer, info: StepInfo) -> Generator[Assignment, None, Optional[Tuple[Held, Optional[Held]]]]:
+    """Downloads the stored state of a shard, and yields the replays since. Returns the state before
+    the step, and that of the last replay. Returns None if the script left one because it must stop."""
+    state = shard_state.from_file(trainer.backend.get_state(info)) if info.shard_state_artifact else ShardState()
+    held, last = Held(state, was_restored=True), None
+    for earlier in info.replay:
+        replay = Assignment(trainer, earlier, held, is_continued=held is last)
+        try:
+            replay.model()
+        except RaftgridError as error:
+            if not call_status.is_not_found(error):
+                raise
+            # The shard has missed several rounds, so the job isn't reproducible anyway.
+            _log.warning("%s can't be replayed, so its shard continues with the state before it: %s", earlier, error)
+            continue
+        yield replay
+        if replay.after is None:
+            return None
+        held = last = replay.after
+    return held, last

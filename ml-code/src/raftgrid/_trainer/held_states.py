@@ -1,0 +1,174 @@
+"""Keeps the states of a trainer's shards, and decides when the cluster stores them (decision 0069).
+
+A small state is stored before each gradient. A large one is uploaded in the background, once in
+several rounds. A gradient names the newest stored state, and the rounds since. A trainer that takes
+over the shard replays these.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from concurrent.futures import Future
+from dataclasses import dataclass
+from typing import Dict, Iterator, NamedTuple, Optional
+
+from .._common import limits
+from .._generated.wire_limits import REPLAYED_ROUNDS_MAX
+from .._tensors.tensor_file import File
+from . import shard_state
+from .backend import Backend, StepInfo, StoredState
+from .shard_state import ShardState
+
+
+class _Upload(NamedTuple):
+    after_round: int
+    artifact: "Future[str]"
+
+
+@dataclass
+class Held:
+    """The state of a shard after a step."""
+
+    state: ShardState
+    round: Optional[int] = None
+    """Of that step. None: the shard has had none."""
+    digest: bytes = b""
+    """SHA-256 of its gradient."""
+    is_stored: bool = True
+    was_restored: bool = False
+    """True if another trainer has computed that step."""
+    gradient_bytes: int = 0
+    unstored_s: float = 0.0
+    """How long the steps took since the last upload began."""
+    upload: Optional[_Upload] = None
+    """Of this state or an earlier one. No gradient has named it yet."""
+
+
+class _Paced(File):
+    """A file whose chunks almost stop while the link is needed for a sync."""
+
+    def __init__(self, file: File, link_is_free: threading.Event) -> None:
+        super().__init__([])
+        self._file, self._total_bytes, self._link_is_free = file, len(file), link_is_free
+        self.paused_s = 0.0
+
+    def views(self) -> Iterator[memoryview]:
+        return self._file.views()
+
+    def chunks(self, size: int) -> Iterator[bytes]:
+        for chunk in super().chunks(size):
+            started_s = time.monotonic()
+            self._link_is_free.wait(limits.STATE_CHUNK_PAUSE_S)
+            self.paused_s += time.monotonic() - started_s
+            yield chunk
+
+
+class HeldStates:
+    """The newest state of each shard that this process has computed lately.
+
+    stores: False without a cluster, where no other trainer can take over.
+    """
+
+    def __init__(self, backend: Backend, stores: bool) -> None:
+        self._backend, self._stores = backend, stores
+        self._held: Dict[int, Held] = {}  # the oldest first
+        self._link_is_free = threading.Event()
+        self._is_stopping = False
+        self._bytes_per_s = limits.STATE_BYTES_PER_S_GUESS
+
+    def find(self, step: StepInfo) -> Optional[Held]:
+        """Returns the state before a step, or None if it must be restored."""
+        held = self._held.get(step.shard)
+        if held is not None and (held.round, held.digest) == (step.previous_round, step.previous_digest):
+            return held
+        self._held.pop(step.shard, None)
+        return None if step.shard_state_artifact or step.replay else Held(ShardState())
+
+    def has_upload(self, step: StepInfo, before: Held) -> bool:
+        """Returns whether an upload runs during this step, or begins with it."""
+        return self._is_due(step, before) or any(held.upload for held in self._held.values())
+
+    def begin_step(self, step: StepInfo, before: Held) -> None:
+        """Lets uploads use the link until `end_step`."""
+        self._link_is_free.set()
+        if self._is_due(step, before) and before.round is not None:
+            before.upload, before.unstored_s = _Upload(before.round, self._start_upload(before.state, step.shard)), 0.0
+
+    def _is_due(self, step: StepInfo, before: Held) -> bool:
+        if before.upload is not None or before.was_restored or not step.replay:
+            return False
+        size_bytes = before.state.size_bytes()
+        return (
+            before.unstored_s * limits.STATE_UPLOAD_SHARE >= size_bytes / self._bytes_per_s
+            # The replicas keep an update for each round of a replay.
+            or len(step.replay) * before.gradient_bytes >= step.num_shards * size_bytes
+            or step.round - step.replay[0].round >= REPLAYED_ROUNDS_MAX // 2
+        )
+
+    def end_step(self, step: StepInfo, before: Held, after: ShardState) -> StoredState:
+        """Returns what the gradient of a step names. It waits for an upload only if it must."""
+        try:
+            return self._stored_state(step, before, after)
+        finally:
+            if not self._is_stopping:
+                self._link_is_free.clear()
+
+    def _stored_state(self, step: StepInfo, before: Held, after: ShardState) -> StoredState:
+        size_bytes = after.size_bytes()
+        if not size_bytes or not self._stores:
+            return StoredState()
+        artifact, first = step.shard_state_artifact, step.replay[0].round if step.replay else step.round
+        upload = before.upload
+        if upload is not None and (upload.artifact.done() or step.round - first >= REPLAYED_ROUNDS_MAX):
+            artifact, first, before.upload = upload.artifact.result(), upload.after_round + 1, None
+        others_bytes = sum(held.state.size_bytes() for shard, held in self._held.items() if shard != step.shard)
+        # A shard that has just moved may move again: in a job with a quorum, it does in each round.
+        may_be_lost = before.was_restored or (others_bytes and others_bytes + size_bytes > limits.HELD_STATES_BYTES_MAX)
+        if size_bytes <= limits.SMALL_STATE_BYTES_MAX or may_be_lost or step.round - first >= REPLAYED_ROUNDS_MAX:
+            before.upload = None
+            return StoredState(self._backend.put_state(shard_state.to_file(after), step.shard))
+        return StoredState(artifact, step.round + 1 - first)
+
+    def keep(self, shard: int, held: Held) -> None:
+        """Replaces the state of a shard. Forgets those of shards that have moved away, and stored
+        ones if there are too many."""
+        kept = {other: it for other, it in self._held.items() if other != shard}
+        size_bytes = held.state.size_bytes() + sum(it.state.size_bytes() for it in kept.values())
+        for other, it in list(kept.items()) if self._stores else ():
+            is_too_much = size_bytes > limits.HELD_STATES_BYTES_MAX and it.is_stored
+            if is_too_much or (it.round or 0) + 1 < (held.round or 0):
+                size_bytes -= kept.pop(other).state.size_bytes()
+        self._held = {**kept, shard: held}
+
+    def store_all(self) -> None:
+        """Stores the newest states, so that the next trainer replays nothing. It may run on another
+        thread during a step."""
+        self._is_stopping = True
+        self._link_is_free.set()
+        while unstored := [(shard, held) for shard, held in self._held.items() if not held.is_stored]:
+            shard, held = unstored[0]
+            upload = held.upload
+            if upload is not None and upload.after_round == held.round:
+                artifact = upload.artifact.result()
+            else:
+                artifact = self._backend.put_state(shard_state.to_file(held.state), shard)
+            self._backend.add_state(held.round or 0, shard, held.digest, artifact)
+            held.is_stored = True
+
+    def _start_upload(self, state: ShardState, shard: int) -> "Future[str]":
+        """Its thread doesn't delay the end of the process."""
+        artifact: "Future[str]" = Future()
+
+        def upload() -> None:
+            file, started_s = _Paced(shard_state.to_file(state), self._link_is_free), time.monotonic()
+            try:
+                stored = self._backend.put_state(file, shard)
+            except Exception as error:  # a push raises it
+                artifact.set_exception(error)
+                return
+            self._bytes_per_s = len(file) / max(time.monotonic() - started_s - file.paused_s, 1e-3)
+            artifact.set_result(stored)
+
+        threading.Thread(target=upload, name="raftgrid-state", daemon=True).start()
+        return artifact

@@ -1,0 +1,90 @@
+"""The ranks of one trainer, which torchrun starts on one machine (decision 0070).
+
+Rank 0 talks to the job. The others get each step from it, and hand it their weights, metrics and
+states. DDP or FSDP2 keeps their parameters together. A trainer with one process is an island too.
+"""
+
+from __future__ import annotations
+
+import os
+import zlib
+from datetime import timedelta
+from typing import Any, Callable, List, Mapping, Sequence, TypeVar
+
+import numpy as np
+
+from ..errors import RaftgridError
+from .snapshot import Snapshot
+
+T = TypeVar("T")
+_WAIT_MAX = timedelta(days=365)
+"""The ranks wait for rounds, which have no deadline. torchrun ends them all if one fails."""
+_COMPARED_VALUES = 256
+
+
+class Island:
+    """All ranks must call its methods in the same order."""
+
+    def __init__(self, trains: bool) -> None:
+        self.size = int(os.environ.get("LOCAL_WORLD_SIZE", "") or 1) if trains else 1
+        self.rank = int(os.environ["LOCAL_RANK"]) if self.size > 1 else 0
+        self._group: Any = None
+
+    def from_first(self, compute: Callable[[], T]) -> T:
+        """Calls `compute` on rank 0, and returns its result on all ranks."""
+        if self.size == 1:
+            return compute()
+        self._connect()  # before rank 0 may wait for long
+        found: T = self.gather(compute() if self.rank == 0 else None)[0]
+        return found
+
+    def gather(self, value: Any) -> List[Any]:
+        """Returns the values of all ranks."""
+        if self.size == 1:
+            return [value]
+        import torch.distributed
+
+        values: List[Any] = [None] * self.size
+        torch.distributed.all_gather_object(values, value, group=self._connect())
+        # The files of snapshots must stay open until all ranks have opened them.
+        torch.distributed.barrier(group=self._group)
+        return values
+
+    def _connect(self) -> Any:
+        import torch.distributed
+
+        if self._group is None:
+            if int(os.environ.get("WORLD_SIZE", self.size)) != self.size:
+                raise RaftgridError("the ranks of a trainer must run on one machine: start one trainer on each")
+            if not torch.distributed.is_initialized():
+                torch.distributed.init_process_group("gloo")
+            self._group = torch.distributed.new_group(backend="gloo", timeout=_WAIT_MAX)
+        return self._group
+
+    def check_equal(self, what: str, arrays: Mapping[str, np.ndarray]) -> None:
+        """Raises RaftgridError if the ranks have other values, because only those of rank 0 count.
+        It compares a sample of each array."""
+        if self.size == 1:
+            return
+        every = {name: max(array.size // _COMPARED_VALUES, 1) for name, array in arrays.items()}
+        samples = self.gather({name: zlib.crc32(arrays[name].flat[::step].tobytes()) for name, step in every.items()})
+        for name in sorted(set().union(*samples)):
+            if len({sample.get(name) for sample in samples}) > 1:
+                raise RaftgridError(
+                    f"the ranks of this trainer have different {what} for `{name}`: wrap the model in "
+                    "DistributedDataParallel, or shard it with fully_shard"
+                )
+
+    def join_states(self, own: Sequence[Snapshot]) -> Snapshot:
+        """Returns one file with the state of each rank. Needs no other rank."""
+        if self.size == 1 or not any(own):
+            return own[0]
+        return Snapshot.join([Snapshot([np.array([len(each) for each in own], "<u8").tobytes()]), *own])
+
+    def own_state(self, joined: Snapshot) -> Snapshot:
+        """Undoes `join_states` for this rank."""
+        if self.size == 1 or not joined:
+            return joined
+        lengths = np.frombuffer(bytes(joined.cut(0, 8 * self.size)), "<u8").tolist()
+        start = 8 * self.size + sum(lengths[: self.rank])
+        return joined.cut(start, start + lengths[self.rank])

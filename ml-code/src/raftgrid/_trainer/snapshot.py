@@ -1,0 +1,93 @@
+"""Bytes that never change, such as the state of a shard after a step. Large ones are in temporary
+files, so that they take no memory."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+import weakref
+from typing import IO, Any, Iterable, Iterator, NamedTuple, Tuple, Union
+
+from .._common.limits import SMALL_STATE_BYTES_MAX
+from .._tensors.tensor_file import File
+
+_READ_BYTES = 4 << 20
+
+
+class _OpenFile:
+    """Owns a descriptor. Another process of this machine can unpickle it as long as it is open here."""
+
+    def __init__(self, descriptor: int) -> None:
+        self.descriptor = descriptor
+        weakref.finalize(self, os.close, descriptor).atexit = False
+
+    def __reduce__(self) -> Tuple[Any, ...]:
+        return _open, (f"/proc/{os.getpid()}/fd/{self.descriptor}",)
+
+
+def _open(path: str) -> _OpenFile:
+    return _OpenFile(os.open(path, os.O_RDONLY))
+
+
+class _Range(NamedTuple):
+    file: _OpenFile
+    start: int
+    end: int
+
+
+_Segment = Union[bytes, _Range]
+
+
+def _length(segment: _Segment) -> int:
+    return len(segment) if isinstance(segment, bytes) else segment.end - segment.start
+
+
+class Snapshot(File):
+    """Cutting, joining and pickling it copies no file."""
+
+    def __init__(self, segments: Iterable[_Segment] = ()) -> None:
+        super().__init__([])
+        self.segments = [segment for segment in segments if _length(segment)]
+        self._total_bytes = sum(map(_length, self.segments))
+
+    @classmethod
+    def copy_of(cls, file: File) -> "Snapshot":
+        """If the temporary folder is full, even a large copy is in memory."""
+        if len(file) > SMALL_STATE_BYTES_MAX:
+            try:
+                with tempfile.TemporaryFile() as copy:
+                    copy.writelines(file.views())
+                    return cls.of_file(copy)
+            except OSError:
+                pass
+        return cls([bytes(file)])
+
+    @classmethod
+    def of_file(cls, file: IO[bytes]) -> "Snapshot":
+        """Takes a file that nothing writes to any more. The caller may close it."""
+        file.flush()
+        return cls([_Range(_OpenFile(os.dup(file.fileno())), 0, os.fstat(file.fileno()).st_size)])
+
+    @classmethod
+    def join(cls, parts: Iterable["Snapshot"]) -> "Snapshot":
+        return cls(segment for part in parts for segment in part.segments)
+
+    def cut(self, start: int, end: int) -> "Snapshot":
+        """Returns the bytes from `start` up to `end`."""
+        parts: list[_Segment] = []
+        for segment in self.segments:
+            first, last = (min(max(at, 0), _length(segment)) for at in (start, end))
+            if isinstance(segment, bytes):
+                parts.append(segment[first:last])
+            else:
+                parts.append(_Range(segment.file, segment.start + first, segment.start + last))
+            start, end = start - _length(segment), end - _length(segment)
+        return Snapshot(parts)
+
+    def views(self) -> Iterator[memoryview]:
+        for segment in self.segments:
+            if isinstance(segment, bytes):
+                yield memoryview(segment)
+                continue
+            for at in range(segment.start, segment.end, _READ_BYTES):
+                yield memoryview(os.pread(segment.file.descriptor, min(_READ_BYTES, segment.end - at), at))
