@@ -129,6 +129,8 @@ class Run:
         result.cells["workerd RSS"] = peak_rss(cluster.pids[worker] for worker in cluster.workers)
         result.cells["disk"] = megabytes(cluster.replica_disk_bytes())
         described = cluster.gridctl("job", "describe", JOB)
+        times = described["last_round_ms"]
+        result.cells["summing, storing"] = f"{times['summing'] / 1e3:.1f} s, {times['storing'] / 1e3:.1f} s"
         # A second copy is stale if it arrives after the end of its round.
         result.cells["gradients sent twice"] = str(described["duplicates"] + described["stale"])
         result.cells["SHA-256"] = self._events["load", self._args.syncs][0]["sha256"]

@@ -176,7 +176,8 @@ def test_the_example_of_a_framework_learns(integration):
     run_alone(integration, "diloco")
 
 
-def test_lora_on_a_pretrained_model_has_the_same_bits_after_kills_and_peft_loads_it(cluster, tmp_path):
+@pytest.mark.parametrize("lora", [True, False] if os.environ.get("PYTORCH_MATRIX") else [True])
+def test_a_pretrained_model_has_the_same_bits_after_kills_and_from_pretrained_loads_it(cluster, tmp_path, lora):
     peft, transformers = pytest.importorskip("peft"), pytest.importorskip("transformers")
     try:
         base = transformers.AutoModelForCausalLM.from_pretrained(PRETRAINED)
@@ -184,7 +185,7 @@ def test_lora_on_a_pretrained_model_has_the_same_bits_after_kills_and_peft_loads
     except OSError as error:
         pytest.skip(f"the hub can't be reached: {error}")
     script = EXAMPLES / "finetune.py"
-    options = ["--lora", "4", "--length", "16", "--batch", "2", "--every", "2", "--held-out", "8"]
+    options = ["--lora", "4"] * lora + ["--length", "16", "--batch", "2", "--every", "2", "--held-out", "8"]
     sizes = {"RAFTGRID_ROUNDS": str(LORA_ROUNDS), "RAFTGRID_NUM_SHARDS": str(LORA_SHARDS)}
     environ = {**os.environ, **TASK_ENVIRONMENT, **sizes, "PYTHONPATH": str(Path(raftgrid.__file__).parents[1])}
     alone = subprocess.run([sys.executable, "-B", script, *options], env=environ, capture_output=True, text=True)
@@ -197,21 +198,25 @@ def test_lora_on_a_pretrained_model_has_the_same_bits_after_kills_and_peft_loads
     gated.parent.mkdir()
     gated.write_text(GATED.format(gate=str(gate), script=str(script)))
     running = cluster(workers=2, slots=1)
-    sizes = ["--rounds", LORA_ROUNDS, "--shards", LORA_SHARDS, "--trainers", 2]
-    running.run("train", gated, "--name", "lora", *sizes, "--", *options)
-    wait_for(running, "lora", lambda job: job["rounds_committed"] >= 1)
+    sizes = ["--rounds", LORA_ROUNDS, "--shards", LORA_SHARDS, "--trainers", 2, "--aggregators", "workers"]
+    running.run("train", gated, "--name", "tuned", *sizes, "--", *options)
+    wait_for(running, "tuned", lambda job: job["rounds_committed"] >= 1)
     kill_and_restart(running, "worker-1")
     kill_and_restart(running, running.leader())
     gate.touch()
-    assert final_sha256(running, "lora", LORA_ROUNDS * LORA_SHARDS) == model_line.removeprefix("model sha256=")
+    assert final_sha256(running, "tuned", LORA_ROUNDS * LORA_SHARDS) == model_line.removeprefix("model sha256=")
 
-    running.run("artifact", "get", "lora/model@latest", tmp_path / "model")
-    assert (tmp_path / "model").stat().st_size < 400_000, "the base has 328 MB"
-    assert export.main(["lora", "--model", "adapter", "--endpoints", running.endpoints()]) == 0
+    if lora:
+        running.run("artifact", "get", "tuned/model@latest", tmp_path / "model")
+        assert (tmp_path / "model").stat().st_size < 400_000, "the base has 328 MB"
+    else:
+        base.config.save_pretrained("tuned")
+    assert export.main(["tuned", "--model", "tuned", "--endpoints", running.endpoints()]) == 0
     tokens = tokenizer(" ".join(topics["assignment"].split())[:500], return_tensors="pt")["input_ids"].view(1, -1)
     with torch.no_grad():
         before = base(tokens, labels=tokens).loss
-        assert peft.PeftModel.from_pretrained(base, "adapter")(tokens, labels=tokens).loss < before
+        tuned = peft.PeftModel.from_pretrained(base, "tuned") if lora else type(base).from_pretrained("tuned")
+        assert tuned(tokens, labels=tokens).loss < before
 
 
 def test_a_cluster_stores_frozen_tensors_for_the_export_and_deletes_them_with_the_job(cluster, tmp_path):

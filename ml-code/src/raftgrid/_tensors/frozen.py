@@ -89,6 +89,7 @@ def _candidates(module: Any) -> Tensors:
     """A buffer has no flag that says whether it changes. But the base of PEFT is meant to be
     constant, and a quantized one may have all its weights in buffers."""
     buffers = torch_module.buffers(module) if adapter.find(module) is not None else {}
+    buffers = {name: buffer for name, buffer in buffers.items() if not name.startswith(torch_module.SHARED_PREFIX)}
     return {**torch_module.all_parameters(module), **buffers}
 
 

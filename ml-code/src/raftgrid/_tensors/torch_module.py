@@ -23,6 +23,9 @@ from . import tensor_file
 from .gradient_encoding import CHANGE_SUFFIX, change
 from .tensor_file import Params
 
+SHARED_PREFIX = "raftgrid_shared_"
+"""Begins the names of the buffers that `shared_state` adds to a model. A module may lack them."""
+
 
 class PartlyUpdated(NamedTuple):
     """A module for `Step.push`. An optimizer has already changed the parameters in `updated`."""
@@ -92,6 +95,7 @@ def fill(module: Any, model: Mapping[str, np.ndarray], frozen: Container[str] = 
 
     own = parameters(module, frozen)
     tensors = {**own, **{name: buffer for name, buffer in buffers(module).items() if name in model}}
+    model = {name: array for name, array in model.items() if name in tensors or not name.startswith(SHARED_PREFIX)}
     wrong = tensor_file.difference(model, {name: _like(tensor, name in own) for name, tensor in tensors.items()})
     if wrong is not None:
         raise FrameError(f"the parameters of the module don't fit the model: {wrong}")

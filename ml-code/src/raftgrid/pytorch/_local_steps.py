@@ -7,12 +7,11 @@ from typing import Any, Dict, List, Optional
 from ..errors import RaftgridError
 from ..job import Step
 from ..optimizer import DiLoCo, Optimizer
-from . import _checks
+from . import _checks, _shared_moments
 from ._run import Run
 
 EVERY_DEFAULT = 500
 _SLOW_DOWNLOADS = {"update_bits": 4}
-_SLOW_UPLOADS: Dict[str, Any] = {"encoding": "i4", "error_feedback": True}
 
 
 class LocalSteps(Run):
@@ -27,6 +26,8 @@ class LocalSteps(Run):
         outer: makes the next model from the changes. The default is `DiLoCo(lr=0.7, momentum=0.9)`.
             `schedule` changes its rate.
         slow_links: sends 4 bits for each parameter in both directions.
+        shared_state: for Adam and AdamW. All shards begin a round with the same, simplified state. None
+            is stored or replayed, so a crash costs one step. The model differs from that without it.
     """
 
     def __init__(
@@ -37,12 +38,29 @@ class LocalSteps(Run):
         *,
         outer: Optional[Optimizer] = None,
         slow_links: bool = False,
+        shared_state: bool = False,
         **options: Any,
     ) -> None:
         super().__init__(model, optimizer, every, **options)
         _checks.check_scheduler_is_kept(optimizer, self._kept)
         self._outer = outer or DiLoCo()
-        self._slow_links = slow_links
+        self._slow_links, self._shares_state = slow_links, shared_state
+        self._shared: Optional[_shared_moments.SharedMoments] = None
+        if shared_state:
+            _shared_moments.check(optimizer)
+
+    def _begin_job(self) -> None:
+        if self._shares_state:
+            self._shared = _shared_moments.SharedMoments(self.model, self.optimizer)
+            self._hooks.callback(self._shared.remove)
+
+    def _begin_step(self, step: Step) -> None:
+        if self._shared is not None:
+            self._shared.begin_step(step.round * self.every)
+
+    def _end_step(self) -> None:
+        if self._shared is not None:
+            self._shared.end_step()
 
     def _job_settings(self) -> Dict[str, Any]:
         return {"optimizer": self._outer, **(_SLOW_DOWNLOADS if self._slow_links else {})}
@@ -61,4 +79,6 @@ class LocalSteps(Run):
             )
 
     def _push(self, step: Step, rows: int, metrics: Dict[str, float], state: Any) -> None:
-        step.push_delta(None, self.model, rows, metrics, state=state, **(_SLOW_UPLOADS if self._slow_links else {}))
+        # The rounding errors of error feedback would be a large state again.
+        options: Dict[str, Any] = {"encoding": "i4", "error_feedback": not self._shares_state}
+        step.push_delta(None, self.model, rows, metrics, state=state, **(options if self._slow_links else {}))

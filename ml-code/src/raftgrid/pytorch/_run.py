@@ -166,6 +166,7 @@ class Run(ABC):
     def _all_steps(self, batches: Batches) -> Iterator[Any]:
         # Until the first batch, the script may still load weights or move the model to a device.
         settings = {**self._frozen_settings, **self._job_settings()}
+        self._begin_job()
         _wrappers.fix_buckets(self.model, self.job.num_ranks)
         _wrappers.reshard(self.model)
         self.job.init_model(self.model, schedule=self._schedule, combine=self._combine, **settings)
@@ -179,6 +180,7 @@ class Run(ABC):
             states = self._state() if step.is_continued else step.state or copy.deepcopy(first_state)
             for holder, state in zip(self._holders, states):
                 holder.load_state_dict(_states.loadable(state, self.model))
+            self._begin_step(step)
             self.step, self._updates, self._logged = step, 0, {}
             if not (yield from self._one_step(step, batches)):
                 break
@@ -215,6 +217,7 @@ class Run(ABC):
         if not overflowed:
             self._check_learning_rate(rates, positions)
         metrics = {name: float(total) / count for name, (total, count) in self._logged.items()}
+        self._end_step()
         state = self._state()
         _wrappers.reshard(self.model)
         self._push(step, rows, metrics, state if any(state) else None)
@@ -277,6 +280,15 @@ class Run(ABC):
 
     def _state(self) -> List[Any]:
         return [_states.storable(holder.state_dict()) for holder in self._holders]
+
+    def _begin_job(self) -> None:  # noqa: B027
+        """Called before the first model is made."""
+
+    def _begin_step(self, step: Step) -> None:  # noqa: B027
+        """Called after the model and the state of a step are loaded."""
+
+    def _end_step(self) -> None:  # noqa: B027
+        """Called before the state is read for the push."""
 
     @abstractmethod
     def _job_settings(self) -> Dict[str, Any]:

@@ -113,6 +113,7 @@ impl Artifacts {
         let results = self.apply(&first, &model, state.as_ref().map(|state| state as &dyn Source))?;
         // A replica that follows a job keeps only its newest model.
         [first.model, first.state].into_iter().for_each(|input| self.files.cache().forget(input));
+        later.extend(raftgrid_base::mutant::on("update_applied_twice").then_some(first));
         later.iter().rev().try_fold(results, |before, recipe| {
             self.apply(recipe, &before.model.spooled()?, Some(&before.state.spooled()?))
         })

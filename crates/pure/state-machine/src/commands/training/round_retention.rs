@@ -102,6 +102,9 @@ fn release_round(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<(), 
     if let Some(row) = read::round(&machine.rows, job_row.sequence, round)? {
         delete_artifact(machine, job_row, row.optimizer_state_artifact)?;
         delete_artifact(machine, job_row, row.update_artifact)?;
+        if raftgrid_base::mutant::on("update_deleted_early") && row.update_artifact != 0 {
+            crate::tables::ArtifactTable::delete(machine, row.update_artifact)?;
+        }
     }
     job_row.retained_from_round += 1;
     Ok(())
