@@ -138,6 +138,7 @@ mod tests {
         job.set_metrics_json(metrics_json.to_owned());
         job.mut_spec().set_field_type(TRAIN.to_owned());
         job.mut_spec().mut_train().set_rounds(60);
+        job.mut_last_round_times().set_summing_ms(250);
         let round = RoundRow { round: 2, opened_at_ms: 1_000, committed_at_ms: 2_500, ..RoundRow::default() };
         rows.write(&[
             Change { table: Table::Job, key: keys::number(sequence), value: row.write_to_bytes().ok() },
@@ -162,6 +163,7 @@ mod tests {
         let text = exported(&rows, &registry);
         for line in [
             "raftgrid_train_metric_value{job_id=\"job-1\",name=\"loss\"} 0.25\n",
+            "raftgrid_train_round_part_seconds{job_id=\"job-1\",part=\"summing\"} 0.25\n",
             "raftgrid_train_round_seconds{job_id=\"job-1\"} 1.5\n",
             "raftgrid_train_rounds_committed_count{job_id=\"job-1\"} 3\n",
             "raftgrid_train_rounds_planned_count{job_id=\"job-1\"} 60\n",
