@@ -250,13 +250,20 @@ class Shift(LocalBackend):
         return super().next_step() if self._steps >= 0 else None
 
 
+def shift_of(whole, steps):
+    """Returns the job of such a process. It gets the states of the shards as bytes, as from a cluster."""
+    job = raftgrid.Job(Shift(whole._backend, steps))
+    job._trainer.states = whole._trainer.states
+    return job
+
+
 def train_in_shifts(integration, mode, shifts, **options):
     """Trains 4 rounds of 3 shards. Each shift has new objects, as a new process has."""
-    backend = raftgrid.init(rounds=4, num_shards=3)._backend
+    whole = raftgrid.init(rounds=4, num_shards=3)
     for steps in shifts:
-        job, network = raftgrid.Job(Shift(backend, steps)), Network(dropout=0.2)
+        job, network = shift_of(whole, steps), Network(dropout=0.2)
         getattr(loops, integration)(job, mode, network, Points(noise=0.1), ramp=0.1, **options)
-    assert len(backend.metrics) == 4 and all("loss" in metrics for metrics in backend.metrics)
+    assert ["loss" in metrics for metrics in whole._backend.metrics] == [True] * 4
     assert torch.equal(network.layers[0].weight, torch.from_numpy(final_weight(job)))
     return job.model_sha256
 
@@ -527,25 +534,25 @@ def test_the_job_starts_from_weights_that_the_script_loads_inside_the_block():
 @pytest.mark.parametrize("shifts", [[99], [1, 3, 1, 2, 99]])
 @pytest.mark.parametrize("block", [functools.partial(raftgrid.DiLoCo, every=2), raftgrid.DataParallel])
 def test_each_shard_freezes_and_unfreezes_layers_at_the_same_update(block, shifts):
-    backend = raftgrid.init(rounds=4, num_shards=3)._backend
+    whole = raftgrid.init(rounds=4, num_shards=3)
     for steps in shifts:
         loop = Loop()
         weight, norm = loop.network.layers[0].weight.requires_grad_(False), loop.network.layers[1]
-        with block(loop.network, loop.optimizer, trained_later=weight, job=raftgrid.Job(Shift(backend, steps))) as run:
+        with block(loop.network, loop.optimizer, trained_later=weight, job=shift_of(whole, steps)) as run:
             for batch in loop.loader:
                 assert (weight.requires_grad, norm.training) == (run.global_step > 1, run.global_step <= 1)
                 loop.train([batch])
                 if run.global_step == 1:
                     weight.requires_grad_(True)
                     norm.eval()
-    assert len(backend.metrics) == 4
+    assert len(whole._backend.metrics) == 4
 
 
 def test_other_optimizers_keep_the_bits_if_they_are_kept_or_exist_for_one_batch():
     def train(shifts):
-        backend = raftgrid.init(rounds=3, num_shards=2)._backend
+        whole = raftgrid.init(rounds=3, num_shards=2)
         for steps in shifts:
-            loop, job = Loop(), raftgrid.Job(Shift(backend, steps))
+            loop, job = Loop(), shift_of(whole, steps)
             loop.optimizer, second = loops.adamw(loop.network.layers[:2]), loops.adamw(loop.network.layers[2:])
             with loop.block(keep=[second], job=job):
                 for batch in loop.loader:
