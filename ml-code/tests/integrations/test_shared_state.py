@@ -48,6 +48,19 @@ def test_a_round_begins_with_the_factors_of_the_mean_second_moment_and_no_state_
     job.load_final(model)
 
 
+def test_a_factor_that_was_rounded_below_zero_gives_no_negative_moment():
+    lowest = []
+
+    def spoil(run):
+        if state := run.optimizer.state.get(run.model[0].bias):
+            lowest.append((run.step.round, int(state["step"]), float(state["exp_avg_sq"].min())))
+            if run.step.round == 0 and state["step"] == EVERY:
+                state["exp_avg_sq"][0] = -1e-20
+
+    train(spoil)
+    assert {value for round, step, value in lowest if (round, step) == (1, EVERY)} == {0.0}
+
+
 def test_another_optimizer_is_refused():
     with pytest.raises(raftgrid.RaftgridError, match="needs torch.optim.Adam or AdamW"):
         train(optimizer=torch.optim.RMSprop)

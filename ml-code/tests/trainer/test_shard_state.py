@@ -4,6 +4,8 @@ import os
 import pickle
 import signal
 import threading
+from concurrent.futures import Future
+from types import SimpleNamespace
 
 import grpc
 import numpy as np
@@ -18,9 +20,13 @@ from raftgrid._common import limits
 from raftgrid._generated.wire_limits import REPLAYED_ROUNDS_MAX
 from raftgrid._tensors.tensor_file import File
 from raftgrid._trainer import memory, workerd_backend
+from raftgrid._trainer.backend import StoredState
+from raftgrid._trainer.held_states import Held, HeldStates, _Upload
+from raftgrid._trainer.shard_state import ShardState
 from raftgrid._trainer.snapshot import Snapshot
 
 ROUNDS, SHARDS = 5, 2
+GONE = fail(grpc.StatusCode.NOT_FOUND, "model 0 is no longer kept")
 DATA = np.random.default_rng(0).standard_normal((23, 2, 128)).astype(np.float32)
 
 
@@ -139,11 +145,52 @@ def test_a_replay_that_differs_is_logged(workerd, large, caplog):
     assert "the replay differs" in caplog.text and len(workerd.models) == ROUNDS + 1
 
 
-def test_without_an_old_model_its_step_is_left_out(workerd, large, caplog):
+def change_steps(monkeypatch, change):
+    step_info = workerd_backend.WorkerdBackend.next_step
+    monkeypatch.setattr(
+        workerd_backend.WorkerdBackend, "next_step", lambda backend: (step := step_info(backend)) and change(step)
+    )
+
+
+def test_without_an_old_model_no_gradient_comes_from_a_wrong_state(workerd, large, monkeypatch):
+    workerd.num_shards = 1
     train(raftgrid.init(), until=(1, 0))
-    workerd.faults["GetModel"] = [fail(grpc.StatusCode.NOT_FOUND, "model 0 is no longer kept")]
+    workerd.faults["GetModel"] = [GONE, GONE]
+    with pytest.raises(raftgrid.RaftgridError, match="needs a replay.*no longer kept"):
+        train(raftgrid.init())
+    assert len(workerd.first_chunks) == 1
+    workerd.faults["GetModel"] = [GONE]
+    assert train(raftgrid.init()) == [(0, 0, Outcome.DUPLICATE)]
+
+
+def test_a_shard_that_has_missed_rounds_continues_without_an_old_model(workerd, large, caplog, monkeypatch):
+    train(raftgrid.init(), until=(2, 0))
+    change_steps(monkeypatch, lambda step: step._replace(replay=step.replay[:1]) if step.round == 2 else step)
+    workerd.faults["GetModel"] = [GONE]
     assert train(raftgrid.init()) == [(0, 1, Outcome.DUPLICATE)]
     assert "can't be replayed" in caplog.text and len(workerd.models) == ROUNDS + 1
+
+
+def named_state(first_replayed, is_stopping=False):
+    """Returns what the gradient of round 9 names, if the state after round 4 has just been uploaded."""
+    states = HeldStates(SimpleNamespace(put_state=lambda *_: "after 9"), stores=True)
+    if is_stopping:
+        states.store_all()
+    uploaded = Future()
+    uploaded.set_result("after 4")
+    replay = [SimpleNamespace(round=round) for round in range(first_replayed, 9)]
+    step = SimpleNamespace(round=9, shard=0, shard_state_artifact=f"after {first_replayed - 1}", replay=replay)
+    state = ShardState(Snapshot([b"state"]))
+    return states.end_step(step, Held(state, upload=_Upload(4, uploaded)), state)
+
+
+def test_a_gradient_names_no_older_state_than_the_ledger_does(large):
+    assert named_state(first_replayed=2) == StoredState("after 4", 5)
+    assert named_state(first_replayed=7) == StoredState("after 6", 3)
+
+
+def test_a_step_after_sigterm_leaves_nothing_to_store(large):
+    assert named_state(first_replayed=2, is_stopping=True) == StoredState("after 9")
 
 
 def test_states_that_do_not_fit_are_stored_at_once_and_never_replayed(workerd, large, monkeypatch):

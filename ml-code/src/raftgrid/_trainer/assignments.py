@@ -18,6 +18,10 @@ from .trainer import Trainer
 _log = logging.getLogger("raftgrid")
 
 
+class _ReplayIsGone(RaftgridError):
+    """The replicas keep the models of a replay as long as they need its step."""
+
+
 def assignments(trainer: Trainer) -> Iterator[Assignment]:
     """Ends when the job needs no more steps of this trainer, or when it must stop. All ranks of an
     island get the same steps."""
@@ -44,10 +48,18 @@ def assignments(trainer: Trainer) -> Iterator[Assignment]:
 
 def _of_first_rank(trainer: Trainer) -> Iterator[Assignment]:
     last: Optional[Held] = None
+    dropped: Optional[Tuple[int, int]] = None
     while (info := trainer.backend.next_step()) is not None:
         before = trainer.states.find(info)
         if before is None:
-            restored = yield from _restore(trainer, info)
+            try:
+                restored = yield from _restore(trainer, info)
+            except _ReplayIsGone:
+                # A slow second computation isn't assigned again.
+                if dropped == (info.round, info.shard):
+                    raise
+                dropped, last = (info.round, info.shard), None
+                continue
             if restored is None:
                 return
             before, last = restored
@@ -71,7 +83,9 @@ def _restore(trainer: Trainer, info: StepInfo) -> Generator[Assignment, None, Op
         except RaftgridError as error:
             if not call_status.is_not_found(error):
                 raise
-            # The shard has missed several rounds, so the job isn't reproducible anyway.
+            if info.replay[0].round + len(info.replay) == info.round:
+                raise _ReplayIsGone(f"{info} needs a replay of {earlier}: {error}") from error
+            # The shard has missed rounds, so the job isn't reproducible anyway.
             _log.warning("%s can't be replayed, so its shard continues with the state before it: %s", earlier, error)
             continue
         yield replay

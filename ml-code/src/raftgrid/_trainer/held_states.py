@@ -121,10 +121,14 @@ class HeldStates:
         artifact, first = step.shard_state_artifact, step.replay[0].round if step.replay else step.round
         upload = before.upload
         if upload is not None and (upload.artifact.done() or step.round - first >= REPLAYED_ROUNDS_MAX):
-            artifact, first, before.upload = upload.artifact.result(), upload.after_round + 1, None
+            before.upload = None
+            # A second computation may have stored a newer state. The models before it aren't kept.
+            if upload.after_round >= first:
+                artifact, first = upload.artifact.result(), upload.after_round + 1
         others_bytes = sum(held.state.size_bytes() for shard, held in self._held.items() if shard != step.shard)
         # A shard that has just moved may move again: in a job with a quorum, it does in each round.
-        may_be_lost = before.was_restored or (others_bytes and others_bytes + size_bytes > limits.HELD_STATES_BYTES_MAX)
+        is_too_much = others_bytes and others_bytes + size_bytes > limits.HELD_STATES_BYTES_MAX
+        may_be_lost = before.was_restored or self._is_stopping or is_too_much
         if size_bytes <= limits.SMALL_STATE_BYTES_MAX or may_be_lost or step.round - first >= REPLAYED_ROUNDS_MAX:
             before.upload = None
             return StoredState(self._backend.put_state(shard_state.to_file(after), step.shard))

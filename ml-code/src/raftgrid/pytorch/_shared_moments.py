@@ -56,9 +56,10 @@ class SharedMoments:
         """Gives the optimizer the state that the model has."""
         states: Dict[int, Any] = {}
         for number, (parameter, names) in enumerate(zip(self._parameters, self._names)):
-            rows, *columns = map(self._model.get_buffer, names)
+            # The mean of the changes can round a factor that has decayed to below zero.
+            rows, *columns = (self._model.get_buffer(name).clamp(min=0) for name in names)
             if updates_before and rows.any():
-                second = torch.outer(rows, *columns) / rows.mean().clamp(min=_MEAN_MIN) if columns else rows.clone()
+                second = torch.outer(rows, *columns) / rows.mean().clamp(min=_MEAN_MIN) if columns else rows
                 first, step = torch.zeros_like(parameter), torch.tensor(float(updates_before))
                 states[number] = {"step": step, "exp_avg": first, "exp_avg_sq": second.view(parameter.shape)}
         self._optimizer.load_state_dict({**self._optimizer.state_dict(), "state": states})
