@@ -17,7 +17,7 @@ use raftgrid_proto::v1::{
     AssignShards, AssignmentRow, Command_oneof_kind, JobPhase, NodeStatus, Phase, RoundPhase, ShardAssignment, TaskRow,
     WithdrawGradient,
 };
-use raftgrid_state_machine::{PLATFORM, RoundPolicy};
+use raftgrid_state_machine::{PLATFORM, RoundPolicy, WITHDRAWN};
 
 use crate::limits::{ASSIGNMENTS_PER_COMMAND_MAX, FIRST_ROUND_WAIT_MS, REFUSED_WAIT_MS};
 use crate::liveness::Liveness;
@@ -465,7 +465,9 @@ fn assign_first(
     let refused = round.submitted.get(&shard).map(|submitted| submitted.get_refused()).unwrap_or_default();
     let fresh = |trainer: &Trainer<'_>| !was_assigned(round, trainer, shard);
     let elsewhere = |trainer: &Trainer<'_>| !refused.iter().any(|one| one.node_id == trainer.node_id);
-    let not_refused = |trainer: &Trainer<'_>| !refused.iter().any(|one| one.task_id == trainer.task_id);
+    // A withdrawal says nothing against the script.
+    let not_refused =
+        |trainer: &Trainer<'_>| !refused.iter().any(|one| one.task_id == trainer.task_id && one.outcome != WITHDRAWN);
     let comes_back = policy.deadline_ms > 0;
     assign(trainers, shard, false, |trainer| fresh(trainer) && elsewhere(trainer))
         .or_else(|| assign(trainers, shard, false, fresh))

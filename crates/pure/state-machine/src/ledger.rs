@@ -15,7 +15,7 @@ pub(crate) const REJECTED: &str = "REJECTED";
 /// Outcome of a refused result that comes from another kind of machine than the job's.
 pub const PLATFORM: &str = "PLATFORM";
 /// Outcome of a result whose holder was lost before the round was committed.
-pub(crate) const WITHDRAWN: &str = "WITHDRAWN";
+pub const WITHDRAWN: &str = "WITHDRAWN";
 
 /// What the hash includes of an accepted contribution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

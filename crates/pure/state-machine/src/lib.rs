@@ -58,7 +58,7 @@ pub use disk_space::frees_space;
 pub use error::ApplyError;
 pub use invariants::check_invariants;
 pub use kv_write::KvWrite;
-pub use ledger::{ALGORITHM_ID, InputContribution, PLATFORM, RoundInputs, chain_hash, round_inputs_hash};
+pub use ledger::{ALGORITHM_ID, InputContribution, PLATFORM, RoundInputs, WITHDRAWN, chain_hash, round_inputs_hash};
 pub use make::{batch, command, command_for, encode_batch};
 pub use next_version::NEWEST_KEY_BYTES_MAX;
 pub use position::Position;

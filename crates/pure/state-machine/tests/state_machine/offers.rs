@@ -51,7 +51,9 @@ fn a_withdrawal_opens_the_round_and_returns_the_rows() {
     let position = world.must(offer(0, 0, &epochs), Outcome::OFFERED).position;
     world.must(offer(1, 1, &epochs), Outcome::OFFERED);
     let summed = world.next_model(JOB, 0);
+    world.now_ms += 60_000;
     world.ok(withdraw(0, position));
+    assert_eq!(world.round(JOB, 0).deadline_from_ms, world.now_ms);
     assert_eq!((world.round(JOB, 0).phase, world.job(JOB).accepted), (RoundPhase::ROUND_OPEN, 1));
     world.must(Kind::commit_model(summed), Outcome::PRECONDITION);
     assert_eq!(views::job_row(&world.rows, JOB).expect("memory").expect("submitted").row_cursors, [0, 3]);

@@ -295,6 +295,22 @@ fn a_refused_shard_is_tried_on_another_node() {
     );
 }
 
+#[test]
+fn with_deadlines_a_withdrawn_shard_can_return_to_the_only_trainer() {
+    for (outcome, expected) in [("WITHDRAWN", 1), ("REJECTED", 0)] {
+        let mut world = open_round(1, 5, 0.0);
+        let actions = world.step(vec![]);
+        let mut job = train_job(0.0);
+        job.mut_job().mut_spec().mut_train().round_deadline_ms = 2 * CLUSTER_MS;
+        world.job(&job);
+        let mut row = refused_on(0, "node-0");
+        (row.refused[0].outcome, row.refused[0].task_id) = (outcome.into(), trainer_id(0));
+        world.contribution(1, &row);
+        let again = shard_assignments(&grant(&mut world, 5, &actions, |shard| shard == 0));
+        assert_eq!(again.len(), expected, "{outcome}");
+    }
+}
+
 /// Shard 0 of the only trainer is refused with `outcome`. Returns after how many milliseconds the
 /// leader stops the job, with its phase and the reason.
 fn stop_after_refusal(outcome: &str) -> (u64, JobPhase, String) {

@@ -72,6 +72,7 @@ pub(crate) fn withdraw(machine: &mut Machine<'_>, command: &WithdrawGradient) ->
     round.accepted -= 1;
     round.without_data -= u32::from(f64::from_bits(offered.get_description().weight_bits) == 0.0);
     (round.phase, round.sealed_by, round.sealed_at_ms) = (RoundPhase::ROUND_OPEN, String::new(), 0);
+    round.deadline_from_ms = machine.now_ms(); // the shard's next trainer needs time too
     rounds::seal_at_quorum(&job_row, &mut round, machine.now_ms());
 
     let ContributionRow { node_id, task_id, attempt, digest, mut refused, .. } = offered;
