@@ -263,7 +263,10 @@ fn files_with_the_mark(folder: &std::path::Path, deep: bool, found: &mut Vec<Str
 
 #[test]
 fn a_thousand_invalid_gradients_of_each_kind_are_refused_and_change_nothing() {
-    let cluster = Cluster::start_steady(3, &[]);
+    let mut cluster = Cluster::prepare(3, &[]);
+    // With `local`, a late heartbeat of the good node gives its shard to the bad one too.
+    cluster.preset = "wan";
+    cluster.start_all();
     let client = cluster.client();
     let model = first_model(&cluster);
     submit(&client, "attacked", &model, 2);

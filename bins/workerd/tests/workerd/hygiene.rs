@@ -71,7 +71,9 @@ fn a_task_s_libraries_are_for_its_program_only() {
 fn a_suspended_task_can_be_killed() {
     let mut bench = bench();
     let pids = bench.folder.path().join("pids");
-    let lease = bench.launch(shell(7, &format!("echo $$ > {}; kill -STOP $$; sleep 600", pids.display())));
+    // SIGTERM may come before the shell has stopped itself.
+    let lease =
+        bench.launch(shell(7, &format!("trap '' TERM; echo $$ > {}; kill -STOP $$; sleep 600", pids.display())));
     let pid = numbers_in(&pids, 1)[0];
     bench.host.stop(&lease, StopSignal::Terminate, &StopReason::Cancelled);
     bench.host.stop(&lease, StopSignal::Kill, &StopReason::Cancelled);

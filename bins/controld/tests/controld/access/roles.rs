@@ -65,7 +65,7 @@ const ALLOWED: &[(&str, &str, &str)] = &[
     ("Election", WRITERS, "Campaign Proclaim Resign"),
 ];
 
-const OF_OTHER_PORTS: [&str; 3] = ["WorkerdService", "LighthouseService", "PeerService"];
+const OF_OTHER_PORTS: [&str; 4] = ["WorkerdService", "LighthouseService", "PeerService", "SliceService"];
 /// Even an empty request would disturb the cluster, so only their refusals are tested.
 const DISTURBING: [&str; 3] = ["/Shutdown", "/SetTime", "/LeadershipTransfer"];
 

@@ -55,7 +55,7 @@ pub struct Train {
     /// Use secret random numbers, as differential privacy needs; turns --verify off
     #[structopt(long)]
     pub private: bool,
-    /// Who sums the gradients; workers are faster if they can reach each other [default: replicas]
+    /// Who sums the gradients [default: replicas]
     #[structopt(long, value_name = "WHO", possible_values = &[aggregators::REPLICAS, aggregators::WORKERS])]
     pub aggregators: Option<String>,
     /// Processes of each trainer, for DDP or FSDP2 on one machine [default: 1]
