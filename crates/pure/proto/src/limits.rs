@@ -66,7 +66,7 @@ pub const TENSOR_HEADER_BYTES_MAX: u64 = 16 << 20;
 pub const MODEL_BYTES_MAX: u64 = 8 + TENSOR_HEADER_BYTES_MAX + TENSOR_BYTES_MAX;
 /// Elements of a quantized tensor that share a scale.
 pub const SCALE_BLOCK_ELEMENTS: usize = 256;
-/// Most rounds whose steps a trainer replays to get the state of a shard.
+/// A trainer replays at most this many rounds to restore the state of a shard.
 pub const REPLAYED_ROUNDS_MAX: u32 = 16;
 /// Largest gRPC message at the slice port of a worker, in bytes.
 pub const SLICE_MESSAGE_BYTES_MAX: usize = 64 << 20;

@@ -14,7 +14,7 @@ pub(crate) const MISMATCH: &str = "MISMATCH";
 pub(crate) const REJECTED: &str = "REJECTED";
 /// Outcome of a refused result that comes from another kind of machine than the job's.
 pub const PLATFORM: &str = "PLATFORM";
-/// Outcome of a result whose holder was lost before the round was committed.
+/// Outcome of an offered gradient that was lost before its round was committed.
 pub const WITHDRAWN: &str = "WITHDRAWN";
 
 /// What the hash includes of an accepted contribution.

@@ -88,7 +88,7 @@ pub struct Trainer {
     /// `None` if the replicas are the job's aggregators.
     holder: Option<(Arc<Holder>, SlicePort)>,
     ports: SlicePorts,
-    /// The version whose update it didn't get in slices.
+    /// It failed to get the update of this version in slices.
     unsliced_version: u64,
     /// What it has asked for last.
     part: ModelPart,

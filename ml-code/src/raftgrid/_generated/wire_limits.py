@@ -83,7 +83,7 @@ SCALE_BLOCK_ELEMENTS = 256
 """Elements of a quantized tensor that share a scale."""
 
 REPLAYED_ROUNDS_MAX = 16
-"""Most rounds whose steps a trainer replays to get the state of a shard."""
+"""A trainer replays at most this many rounds to restore the state of a shard."""
 
 SLICE_MESSAGE_BYTES_MAX = 64 << 20
 """Largest gRPC message at the slice port of a worker, in bytes."""

@@ -135,7 +135,7 @@ class Backend(Protocol):
         """Stores the state of a shard, and returns its id. Any thread can call it."""
 
     def add_state(self, round: int, shard: int, digest: bytes, artifact: str) -> None:
-        """Records the state after the step whose gradient has this SHA-256. Any thread can call it."""
+        """Records the state after a step. `digest` is that of its gradient. Any thread can call it."""
 
     def push(self, step: StepInfo, frame: File, gradient: GradientInfo) -> PushResult:
         """Sends a gradient. Doesn't use `frame` after it returns."""

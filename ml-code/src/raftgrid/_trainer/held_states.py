@@ -46,7 +46,7 @@ class Held:
 
 
 class _Paced(File):
-    """A file whose chunks almost stop while the link is needed for a sync."""
+    """Slows the upload of a file while a sync needs the link."""
 
     def __init__(self, file: File, link_is_free: threading.Event) -> None:
         super().__init__([])

@@ -109,7 +109,7 @@ class LocalBackend:
         return len(self._models) - 1, self._models[-1] if self._models else b""
 
     def follow(self, version: int, model: bytes) -> None:
-        """Takes the newest model of rank 0, whose backend runs the job."""
+        """Takes the newest model from rank 0, which runs the job."""
         self._models = [b""] * version + [model]
 
     def get_state(self, step: StepInfo) -> Snapshot:

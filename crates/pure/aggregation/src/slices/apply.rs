@@ -1,4 +1,4 @@
-//! Applies an update whose slices arrive one after the other.
+//! Applies an update slice by slice.
 
 use raftgrid_proto::v1::{PieceEncoding, Slice, SliceManifest};
 

@@ -1,4 +1,4 @@
-//! The leader's side of a round whose gradients workers hold (decision 0068).
+//! The leader's side of a round in which workers hold the gradients (decision 0068).
 //!
 //! The leader asks the holders in turn to sum one slice each, and takes the results in order. If an
 //! aggregator fails, the others get its slices, and in the end the leader sums them. If the leader
@@ -188,8 +188,8 @@ impl<'a> SlicedSum<'a> {
         (draw as f64) < self.round.job.get_job().get_spec().get_train().verify * (1_u64 << 53) as f64
     }
 
-    /// Fails if the two sums of a slice differ. The worker whose sum differs from the leader's loses
-    /// its gradient, so that it is no aggregator in the next attempt.
+    /// Fails if the two sums of a slice differ. If a worker's sum differs from the leader's, its gradient
+    /// is withdrawn. It is then no aggregator in the next attempt.
     fn compare(
         &mut self,
         index: usize,
@@ -323,7 +323,7 @@ impl<'a> SlicedSum<'a> {
         Ok(response)
     }
 
-    /// Waits as long as the sum is wanted. The client ends a call whose worker is silent. Blocks.
+    /// Blocks as long as the sum is wanted. The client ends the call if the worker is silent.
     fn wait(&self, answer: &Answer) -> Result<Result<SliceResponse, SliceError>, CallError> {
         loop {
             match receive(&*self.artifacts.clock, answer, Duration::from_millis(SLICE_CHECK_EVERY_MS)) {
