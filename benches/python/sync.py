@@ -3,6 +3,8 @@
 Each trainer, replica and lighthouse has its own link, which is limited from the start. A sync lasts
 from the start of a round's last push to the end of the next round's last load. So it includes the
 outer optimizer. A round lasts from one last load to the next, so it also includes early pushes.
+
+With --model, the trainers fine-tune a language model, and gloo's side flushes a checkpoint in each sync.
 """
 
 import argparse
@@ -24,12 +26,13 @@ TRAINERS = Path(__file__).resolve().parent / "sync_trainers"
 LOGS = ROOT / "target" / "bench-sync"
 SYSTEMS = ("gloo", "torchft", "raftgrid")
 JOB = "sync"
+RANDOM_3B = "random-3b"
 RENDEZVOUS_PORT = 29510
 POLL_S = 0.02
 LEGEND = """
 busiest link: bytes of a round in one direction.
-RSS: the peak of the largest process. Only the trainers of gloo and torchft import PyTorch.
-disk: all replicas after the last sync. SHA-256: the model after the last sync.
+RSS: the peak of the largest process. With the synthetic model, raftgrid's trainers don't import PyTorch.
+disk: all replicas after each sync. SHA-256: the model after the last sync.
 *: one trainer computed several shards of this round, so its first push isn't in the sync."""
 
 
@@ -49,9 +52,11 @@ def count(text):
 def arguments():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     parser.add_argument("--bin", default=ROOT / "target" / "release", help="folder with the programs")
-    parser.add_argument("--parameters", type=count, default="16M", help="of the model")
+    parser.add_argument("--parameters", type=count, default="16M", help="of the synthetic model")
+    parser.add_argument("--model", help=f"a language model of Hugging Face's hub, or {RANDOM_3B}")
+    parser.add_argument("--lora", type=int, default=0, help="rank of its adapters; 0: all parameters train")
     parser.add_argument("--trainers", type=int, nargs="+", default=[4, 8], help="each has one shard")
-    parser.add_argument("--rate", default="100mbit", help="of each link in each direction, as for tc")
+    parser.add_argument("--rate", default="100mbit", help="of each link in each direction, as for tc, or `none`")
     parser.add_argument("--syncs", type=int, default=3, help="syncs to measure")
     parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=SYSTEMS, help="to measure")
     parser.add_argument("--bits", type=int, nargs="+", choices=(32, 8, 4), default=[32], help="of raftgrid's values")
@@ -59,7 +64,17 @@ def arguments():
     parser.add_argument("--stateless", action="store_true", help="no inner state; otherwise one like Adam's")
     parser.add_argument("--preset", default="lan", help="of raftgrid's replicas and workers")
     parser.add_argument("--timeout", type=float, default=3600.0, help="seconds for each row of the table")
-    return parser.parse_args()
+    args = parser.parse_args()
+    if args.model:
+        args.systems = [system for system in args.systems if system != "torchft"]
+    return args
+
+
+def model_folder(name):
+    """Downloads a model, because the trainers reach no hub."""
+    from huggingface_hub import snapshot_download
+
+    return name if name == RANDOM_3B else snapshot_download(name, allow_patterns=["config.json", "*.safetensors"])
 
 
 def megabytes(size_bytes):
@@ -90,6 +105,8 @@ class Run:
         """The first event of each shard. A later one belongs to a step that was computed twice."""
         self._flags = ["--parameters", args.parameters, "--events", self._events_path]
         self._flags += ["--stateless"] * args.stateless
+        self._flags += ["--model", model_folder(args.model), "--lora", args.lora] if args.model else []
+        self._prefix = "language_model_" if args.model else ""
 
     def gloo(self):
         machines = self._add_machines([f"trainer-{shard}" for shard in range(self._trainers)])
@@ -107,11 +124,11 @@ class Run:
     def raftgrid(self, bits):
         cluster = NetworkCluster(self._network, self._args.bin, self._folder, self._trainers, self._args.preset)
         # After a fast round, the leader would take slow shards for overdue, and assign them twice.
-        self._network.limit(cluster.replicas + cluster.workers, self._args.rate)
+        self._limit(cluster.replicas + cluster.workers)
         job = ("--name", JOB, "--shards", self._trainers, "--trainers", self._trainers, "--rounds", self._rounds)
         cluster.gridctl(
             "train",
-            TRAINERS / "with_raftgrid.py",
+            TRAINERS / f"{self._prefix}with_raftgrid.py",
             *job,
             "--verify",
             0,
@@ -124,10 +141,11 @@ class Run:
         )
         # This process fails if the job does.
         self._network.start(CLIENT, cluster.gridctl_command("job", "wait", JOB), name="job")
-        result = self._follow()
+        disk_bytes = []
+        result = self._follow(after_sync=lambda: disk_bytes.append(cluster.replica_disk_bytes()))
         result.cells["replica RSS"] = peak_rss(cluster.pids[replica] for replica in cluster.replicas)
         result.cells["workerd RSS"] = peak_rss(cluster.pids[worker] for worker in cluster.workers)
-        result.cells["disk"] = megabytes(cluster.replica_disk_bytes())
+        result.cells["disk, GB"] = ", ".join(f"{size / 1e9:.2f}" for size in disk_bytes)
         described = cluster.gridctl("job", "describe", JOB)
         times = described["last_round_ms"]
         result.cells["summing, storing"] = f"{times['summing'] / 1e3:.1f} s, {times['storing'] / 1e3:.1f} s"
@@ -139,19 +157,23 @@ class Run:
     def _add_machines(self, machines):
         for machine in machines:
             self._network.add(machine)
-        self._network.limit(machines, self._args.rate)
+        self._limit(machines)
         return machines
+
+    def _limit(self, machines):
+        if self._args.rate != "none":
+            self._network.limit(machines, self._args.rate)
 
     def _start_peers(self, script, machines, rendezvous):
         addresses = self._network.addresses
         for shard, machine in enumerate(machines):
             flags = f"--shard {shard} --shards {len(machines)} --rounds {self._rounds} --address {addresses[machine]}"
             flags += f" --rendezvous {addresses[rendezvous]}:{RENDEZVOUS_PORT}"
-            command = [sys.executable, TRAINERS / script, *self._flags, *flags.split()]
+            command = [sys.executable, TRAINERS / (self._prefix + script), *self._flags, *flags.split()]
             # raftgrid's trainers have one thread, too.
             self._network.start(machine, command, GLOO_SOCKET_IFNAME=DEVICE, OMP_NUM_THREADS="1")
 
-    def _follow(self):
+    def _follow(self, after_sync=lambda: None):
         """Waits for the syncs, and returns what all systems have in common."""
         deadline_s = time.monotonic() + self._args.timeout
         syncs_s, texts = [], []
@@ -164,6 +186,7 @@ class Run:
                 pushers = {event["pid"] for event in self._events["push", round].values()}
                 texts.append(f"{syncs_s[-1]:.2f}" + "*" * (len(pushers) < self._trainers))
                 print(f"  sync {round + 1}: {texts[-1]} s", file=sys.stderr)
+                after_sync()
         size_bytes, machine, direction = max(
             (now - then, machine, direction)
             for machine, after in self._network.link_bytes().items()
@@ -228,19 +251,26 @@ def print_table(results):
         print("| " + " | ".join(cell.ljust(width) for cell, width in zip(line, widths)) + " |")
 
 
+def describe(args):
+    if args.model:
+        print(f"\n{args.model}, {f'LoRA of rank {args.lora}' if args.lora else 'all parameters'}, rate {args.rate}")
+        return
+    state = "no inner state" if args.stateless else "an inner state of Adam's size"
+    print(f"\n{args.parameters:,} parameters, {state}, rate {args.rate}")
+    for trainers in args.trainers if args.rate != "none" else ():
+        ring_s = 2 * (trainers - 1) / trainers * 32 * args.parameters / bits_per_second(args.rate)
+        print(f"an ideal ring of {trainers} trainers takes {ring_s:.2f} s")
+
+
 def main():
     args = arguments()
-    transfer_s = 32 * args.parameters / bits_per_second(args.rate)
     results = {
         (system, trainers, bits): measure(args, system, trainers, bits)
         for trainers in args.trainers
         for system in args.systems
         for bits in (args.bits if system == "raftgrid" else [32])
     }
-    state = "no inner state" if args.stateless else "an inner state of Adam's size"
-    print(f"\n{args.parameters:,} parameters, {state}, links of {args.rate}")
-    for trainers in args.trainers:
-        print(f"an ideal ring of {trainers} trainers takes {2 * (trainers - 1) / trainers * transfer_s:.2f} s")
+    describe(args)
     print()
     print_table(results)
     print(LEGEND)

@@ -1,36 +1,9 @@
 """The model and the local steps that all systems train. A step adds Gaussian noise, which is harder
 to compress than real changes. It depends only on the round, the shard and the inner state."""
 
-import argparse
-import json
-import os
-import time
-
 import numpy as np
 
 TENSOR_VALUES = 1 << 21
-OUTER_LR, OUTER_MOMENTUM = 0.7, 0.9
-"""The defaults of `raftgrid.DiLoCo`."""
-
-
-def argument_parser():
-    """Returns a parser with the flags that all trainers have."""
-    parser = argparse.ArgumentParser()
-    parser.add_argument("--parameters", type=int, required=True)
-    parser.add_argument("--events", required=True, help="file to which each load and push is appended")
-    parser.add_argument("--stateless", action="store_true", help="no inner state")
-    return parser
-
-
-def peer_arguments():
-    """Parses the flags of a trainer that runs without raftgrid."""
-    parser = argument_parser()
-    parser.add_argument("--shard", type=int, required=True)
-    parser.add_argument("--shards", type=int, required=True)
-    parser.add_argument("--rounds", type=int, required=True)
-    parser.add_argument("--address", required=True, help="of this machine")
-    parser.add_argument("--rendezvous", required=True, help="HOST:PORT of gloo's store or torchft's lighthouse")
-    return parser.parse_args()
 
 
 class Trainer:
@@ -63,12 +36,6 @@ class Trainer:
             first += noise
             second += noise * noise
             tensor -= first
-
-    def note(self, event, round, shard, at_s=None, **fields):
-        """Records "load" when a step has its model, and "push" before it sends its change."""
-        fields.update(event=event, round=round, shard=shard, pid=os.getpid(), at_s=at_s or time.monotonic())
-        with open(self._args.events, "a", encoding="utf-8") as file:
-            file.write(json.dumps(fields) + "\n")
 
     def _with_noise(self, seed):
         offsets = np.random.default_rng(seed).integers(TENSOR_VALUES, size=len(self.params))

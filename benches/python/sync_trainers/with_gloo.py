@@ -2,7 +2,8 @@
 
 import torch
 import torch.distributed as dist
-from synthetic import OUTER_LR, OUTER_MOMENTUM, Trainer, peer_arguments
+from events import OUTER_LR, OUTER_MOMENTUM, note, peer_arguments
+from synthetic import Trainer
 
 args = peer_arguments()
 trainer = Trainer(args)
@@ -11,9 +12,9 @@ local = torch.from_numpy(trainer.values)
 model, momentum = local.clone(), torch.zeros_like(local)
 dist.init_process_group("gloo", init_method=f"tcp://{args.rendezvous}", rank=args.shard, world_size=args.shards)
 for round in range(args.rounds):
-    trainer.note("load", round, args.shard)
+    note(args, "load", round, args.shard)
     trainer.local_steps(round, args.shard, state)
-    trainer.note("push", round, args.shard)
+    note(args, "push", round, args.shard)
     delta = torch.sub(model, local, out=local)
     dist.all_reduce(delta)
     delta /= args.shards

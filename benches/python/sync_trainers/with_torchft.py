@@ -5,7 +5,8 @@ from datetime import timedelta
 
 import torch
 import torchft
-from synthetic import OUTER_LR, OUTER_MOMENTUM, Trainer, peer_arguments
+from events import OUTER_LR, OUTER_MOMENTUM, note, peer_arguments
+from synthetic import Trainer
 from torchft.local_sgd import DiLoCo
 
 TIMEOUT = timedelta(minutes=30)
@@ -40,9 +41,9 @@ manager = torchft.Manager(
 )
 with DiLoCo(manager, [model], inner, outer, sync_every=1):
     for round in range(args.rounds):
-        trainer.note("load", round, args.shard)
+        note(args, "load", round, args.shard)
         trainer.local_steps(round, args.shard, state)
-        trainer.note("push", round, args.shard)
+        note(args, "push", round, args.shard)
         inner.step()
         if manager.current_step() != round + 1:
             sys.exit(f"torchft dropped the sync of round {round}")
