@@ -244,11 +244,15 @@ chaos: test-deps next programs venv ## Inject faults into real processes for hal
 	'$(BIN)/raftgrid-chaos' --seed '$(SEED)' $(LINE)
 
 # Options of raftgrid-chaos for its part `bits`: the training script and its interpreter.
-BITS = --only bits --seed '$(SEED)' --python '$(PYTHON)' --python-path '$(CURDIR)/ml-code/src' --train '$(CURDIR)/ml-code/examples/digits_mlp.py'
+BITS = --only bits --seed '$(SEED)' --python-path '$(CURDIR)/ml-code/src'
+DIGITS = --python '$(PYTHON)' --train '$(CURDIR)/ml-code/examples/digits_mlp.py'
+ISLANDS = --python '$(INTEGRATIONS_VENV)/bin/python' --train '$(CURDIR)/crates/testing/chaos/scripts/island.py' --processes 2 --short
 RUNS ?= 40
+ISLAND_RUNS ?= 7
 .PHONY: prove-bits
-prove-bits: programs venv ## Train a model RUNS times while processes crash; all models must be equal (half an hour)
-	'$(BIN)/raftgrid-chaos' $(BITS) --runs '$(RUNS)'
+prove-bits: programs venv $(INTEGRATIONS_VENV)/.made ## Train two models many times while processes crash; each must always be equal (an hour)
+	'$(BIN)/raftgrid-chaos' $(BITS) $(DIGITS) --runs '$(RUNS)'
+	'$(BIN)/raftgrid-chaos' $(BITS) $(ISLANDS) --runs '$(ISLAND_RUNS)'
 
 # Options of raftgrid-chaos for its part `storm`. Example: make storm STORM_FLAGS='--trainers 8'
 STORM_PYTHON ?= $(PYTHON)

@@ -71,6 +71,9 @@ struct Options {
     /// Run only this one of the bits runs.
     #[structopt(long)]
     run: Option<u64>,
+    /// Ranks of each trainer in the bits runs. With several, the script must push a large state.
+    #[structopt(long, default_value = "1")]
+    processes: u32,
     /// Number of rounds of the storm. It decides how long the storm lasts.
     #[structopt(long)]
     rounds: Option<u64>,
@@ -318,7 +321,8 @@ impl<'a> Suite<'a> {
         let options = self.options;
         let tools = self.tools(if options.short { 20 } else { 40 })?;
         let runs = options.runs.unwrap_or(if options.short { 3 } else { 40 });
-        let campaign = Campaign { seed: options.seed, runs, short: options.short, only: options.run };
+        let Options { seed, short, processes, run: only, .. } = *options;
+        let campaign = Campaign { seed, runs, short, processes, only };
         bits::prove(&tools, &campaign, &self.dir.join("bits"))
     }
 

@@ -53,6 +53,8 @@ pub struct Campaign {
     pub runs: u64,
     /// The runs are few and short, so they have other crash points per run.
     pub short: bool,
+    /// Ranks of each trainer. The script of an island has a large state, which is replayed.
+    pub processes: u32,
     /// Runs only the run with this number, for example to repeat a failure. Skips the checks that
     /// need a whole campaign.
     pub only: Option<u64>,
@@ -61,16 +63,19 @@ pub struct Campaign {
 /// Runs a campaign, with all files in `dir`. Returns a line for each failed run, and for the
 /// crash points and kinds of kills that never occurred. Only the files of failed runs are kept.
 pub fn prove(tools: &Tools, campaign: &Campaign, dir: &Path) -> Result<Vec<String>> {
-    let job = processes::lay_out_job(&dir.join("job"), &tools.script, tools.rounds, campaign.seed)?;
+    let job = processes::lay_out_job(&dir.join("job"), &tools.script, tools.rounds, campaign)?;
     let first = dir.join("undisturbed");
     let undisturbed = run::undisturbed(tools, &first, &job, campaign.seed).context("the run without faults")?;
     remove_dir(&first)?;
     println!("without faults, 1 worker, {} s: model {}", undisturbed.seconds, undisturbed.account.model);
     let mut tally = Tally::default();
     let mut rows = Vec::new();
-    for plan in plan::campaign(campaign.seed, campaign.runs, tools.rounds, campaign.short) {
+    for mut plan in plan::campaign(campaign.seed, campaign.runs, tools.rounds, campaign.short) {
         if campaign.only.is_some_and(|only| only != plan.number) {
             continue;
+        }
+        if campaign.processes > 1 {
+            plan.python.extend(PythonPoint::OF_STATES.map(|point| (1, point)));
         }
         let folder = dir.join(format!("run-{}", plan.number));
         let outcome = run::run(tools, &plan, &folder, &job).and_then(|outcome| {

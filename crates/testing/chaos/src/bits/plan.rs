@@ -26,12 +26,14 @@ pub enum Kind {
     /// A worker together with its Python process.
     Worker,
     Python,
+    /// All workers at once, with every gradient, sum and state that only they have.
+    Workers,
     /// All replicas and workers at once.
     All,
 }
 
 impl Kind {
-    pub const ALL: [Kind; 5] = [Kind::Leader, Kind::Follower, Kind::Worker, Kind::Python, Kind::All];
+    pub const ALL: [Kind; 6] = [Kind::Leader, Kind::Follower, Kind::Worker, Kind::Python, Kind::Workers, Kind::All];
 }
 
 impl fmt::Display for Kind {
@@ -41,6 +43,7 @@ impl fmt::Display for Kind {
             Kind::Follower => "follower",
             Kind::Worker => "worker",
             Kind::Python => "python",
+            Kind::Workers => "all workers",
             Kind::All => "all at once",
         })
     }
@@ -184,11 +187,14 @@ pub fn campaign(seed: u64, runs: u64, rounds: u64, short: bool) -> Vec<CrashSche
         if rng.one_in(3) {
             kills.push((early_round(&mut rng), Kind::All));
         }
+        if number % 2 == 0 {
+            kills.push((rounds / 2, Kind::Workers));
+        }
         kills.sort();
-        let first = (number - 1) as usize % PythonPoint::ALL.len();
-        let mut python: Vec<(u64, PythonPoint)> = [first, (first + 1) % PythonPoint::ALL.len()]
+        let first = (number - 1) as usize % PythonPoint::OF_STEPS.len();
+        let mut python: Vec<(u64, PythonPoint)> = [first, (first + 1) % PythonPoint::OF_STEPS.len()]
             .into_iter()
-            .map(|at| (early_round(&mut rng), PythonPoint::ALL[at]))
+            .map(|at| (early_round(&mut rng), PythonPoint::OF_STEPS[at]))
             .collect();
         python.sort();
         plans.push(CrashSchedule {

@@ -232,7 +232,8 @@ impl<'a> Processes<'a> {
     /// Returns the process ids of the workers' Python processes.
     pub fn python_processes(&self) -> Vec<i32> {
         let pids = self.instances.iter().filter_map(|instance| instance.process.as_ref().map(Child::id));
-        pids.flat_map(python::tasks_of).collect()
+        let with_ranks = |task: i32| [vec![task], python::tasks_of(task.cast_unsigned())].concat();
+        pids.flat_map(python::tasks_of).flat_map(with_ranks).collect()
     }
 
     /// Returns the file in which a worker records its acknowledged gradients. It may not exist yet.
@@ -265,7 +266,8 @@ impl Drop for Processes<'_> {
 
 /// Writes the job file. Copies the script to a directory of its own, because the job's bundle
 /// contains the script's whole directory.
-pub fn lay_out_job(dir: &Path, script: &Path, rounds: u64, seed: u64) -> Result<PathBuf> {
+pub fn lay_out_job(dir: &Path, script: &Path, rounds: u64, campaign: &super::Campaign) -> Result<PathBuf> {
+    let super::Campaign { seed, processes, .. } = campaign;
     let code = dir.join("code");
     std::fs::create_dir_all(&code).with_context(|| format!("failed to make {}", code.display()))?;
     let name = script.file_name().context("the script has no name")?;
@@ -277,7 +279,7 @@ pub fn lay_out_job(dir: &Path, script: &Path, rounds: u64, seed: u64) -> Result<
     // erasure-coded.
     let text = format!(
         "name = \"{}\"\ntype = \"train\"\n\n[task]\nmax_retries = 1000\n\n[train]\nscript = \"code/{}\"\nargs = [\"--batch\", \"64\", \"--hidden\", \"512\"]\nshards = {}\n\
-         trainers = 1\nrounds = {rounds}\nseed = {seed}\nverify = 0.05\n",
+         trainers = 1\nprocesses = {processes}\nrounds = {rounds}\nseed = {seed}\nverify = 0.05\n",
         super::JOB,
         name.to_string_lossy(),
         super::SHARDS,

@@ -27,10 +27,19 @@ pub enum PythonPoint {
     Uploading,
     /// It has received the Ack.
     Pushed,
+    /// It has loaded the model of a step that it replays.
+    Replaying,
+    /// It has uploaded the state of a shard, and no gradient names it yet.
+    StateStored,
 }
 
 impl PythonPoint {
-    pub const ALL: [PythonPoint; 4] = [Self::Loaded, Self::BeforePush, Self::Uploading, Self::Pushed];
+    /// Every script reaches these.
+    pub const OF_STEPS: [PythonPoint; 4] = [Self::Loaded, Self::BeforePush, Self::Uploading, Self::Pushed];
+    /// These need a script with a large state.
+    pub const OF_STATES: [PythonPoint; 2] = [Self::Replaying, Self::StateStored];
+    pub const ALL: [PythonPoint; 6] =
+        [Self::Loaded, Self::BeforePush, Self::Uploading, Self::Pushed, Self::Replaying, Self::StateStored];
 }
 
 impl fmt::Display for PythonPoint {
@@ -40,6 +49,8 @@ impl fmt::Display for PythonPoint {
             Self::BeforePush => "python.before-push",
             Self::Uploading => "python.uploading",
             Self::Pushed => "python.pushed",
+            Self::Replaying => "python.replaying",
+            Self::StateStored => "python.state-stored",
         })
     }
 }
@@ -86,7 +97,7 @@ fn parent(pid: i32) -> Option<i32> {
     stat.rsplit_once(')')?.1.split_ascii_whitespace().nth(1)?.parse().ok()
 }
 
-/// Returns the process ids of the tasks that `worker` started.
+/// Returns the process ids of the tasks that `worker` started, or of the ranks of a task.
 pub fn tasks_of(worker: u32) -> Vec<i32> {
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
     let pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<i32>().ok());

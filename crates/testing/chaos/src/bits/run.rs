@@ -262,6 +262,13 @@ impl Run<'_> {
                 *self.kills.entry(kind).or_default() += u64::from(killed);
                 return Ok(killed);
             }
+            Kind::Workers => {
+                for target in (0..self.plan.workers).map(Target::Worker) {
+                    self.kill(target, kind)?;
+                    self.restart_later(target);
+                }
+                return Ok(true);
+            }
             Kind::All => {
                 self.kill_all();
                 for target in self.processes.all_targets() {

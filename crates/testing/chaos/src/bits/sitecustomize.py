@@ -24,15 +24,23 @@ def reach(point: str, pause_s: float = 0.0) -> None:
 
 
 def install() -> None:
+    from raftgrid._trainer.assignment import Assignment
     from raftgrid._trainer.workerd_backend import WorkerdBackend
     from raftgrid.step import Step
 
-    load, push, send_up = Step.load, Step.push, WorkerdBackend.push
+    load, push, send_up, put_state = Step.load, Assignment.push, WorkerdBackend.push, WorkerdBackend.put_state
 
     def load_then(self, *args, **kwargs):
         loaded = load(self, *args, **kwargs)
         reach("python.loaded")
+        if self.is_replay:
+            reach("python.replaying")
         return loaded
+
+    def put_state_then(self, *args, **kwargs):
+        artifact = put_state(self, *args, **kwargs)
+        reach("python.state-stored")
+        return artifact
 
     def push_between(self, *args, **kwargs):
         reach("python.before-push")
@@ -53,7 +61,8 @@ def install() -> None:
             self.sends_slowly = True
         return send_up(self, *args, **kwargs)
 
-    Step.load, Step.push, WorkerdBackend.push = load_then, push_between, send_slowly
+    Step.load, Assignment.push = load_then, push_between
+    WorkerdBackend.push, WorkerdBackend.put_state = send_slowly, put_state_then
 
 
 # A worker also starts Python to check the interpreter. Those processes don't train.

@@ -48,6 +48,7 @@ pub(super) fn runs(rows: &[(CrashSchedule, Option<Outcome>)]) -> String {
         "follower",
         "worker",
         "python",
+        "all workers",
         "all",
         "at points",
         "python at points",
