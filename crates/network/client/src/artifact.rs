@@ -1,6 +1,7 @@
 //! Uploads and downloads of artifacts. They are verified, and continue on another endpoint if one
 //! fails.
 
+use raftgrid_digest::Hasher;
 use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES_MAX};
 use std::cell::Cell;
 use std::io::{SeekFrom, Write};
@@ -12,7 +13,6 @@ use raftgrid_proto::v1::{
 };
 use raftgrid_rpc::chunk::{ChunkError, Verifier};
 use raftgrid_rpc::methods::{DELETE_ARTIFACT, GET_ARTIFACT, NAME_ARTIFACT, PUT_ARTIFACT};
-use sha2::{Digest, Sha256};
 
 use crate::call::{Client, request_id};
 use crate::error::ClientError;
@@ -207,12 +207,12 @@ fn write_chunk(
 /// Returns the size and SHA-256 of a source, from its start.
 fn measure(source: &mut dyn ReadSeek) -> Result<(u64, [u8; 32]), ClientError> {
     source.seek(SeekFrom::Start(0))?;
-    let mut hash = Sha256::new();
+    let mut hash = Hasher::sha256();
     let mut total_bytes = 0;
     loop {
         let data = read_chunk(source, CHUNK_BYTES_MAX)?;
         if data.is_empty() {
-            return Ok((total_bytes, hash.finalize().into()));
+            return Ok((total_bytes, hash.digest()));
         }
         total_bytes += data.len() as u64;
         hash.update(&data);
@@ -251,6 +251,6 @@ mod tests {
         source.set_position(3);
         let (total, digest) = measure(&mut source).expect("memory");
         assert_eq!(total, 5);
-        assert_eq!(digest, <[u8; 32]>::from(Sha256::digest(b"hello")));
+        assert_eq!(digest, Hasher::sha256().digest_with(b"hello"));
     }
 }

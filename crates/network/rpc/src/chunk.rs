@@ -1,7 +1,7 @@
 //! Splits bytes into chunks, and verifies received chunks.
 
+use raftgrid_digest::Hasher;
 use raftgrid_proto::limits::CHUNK_BYTES_MAX;
-use sha2::{Digest, Sha256};
 
 /// Returns a buffer for the data of a chunk, with at most `CHUNK_BYTES_MAX` bytes that the caller
 /// overwrites. It isn't filled with zeros, because jemalloc (in `controld`) gets zeroed memory of
@@ -99,13 +99,13 @@ impl Sequence {
 /// Like `Sequence`, but also computes and verifies the SHA-256.
 pub struct Verifier {
     sequence: Sequence,
-    hash: Sha256,
+    hash: Hasher,
 }
 
 impl Verifier {
     /// Starts a stream of at most `bytes_max` bytes.
     pub fn new(bytes_max: u64) -> Self {
-        Self { sequence: Sequence::new(bytes_max), hash: Sha256::new() }
+        Self { sequence: Sequence::new(bytes_max), hash: Hasher::sha256() }
     }
 
     pub fn received(&self) -> u64 {
@@ -123,7 +123,7 @@ impl Verifier {
     /// any.
     pub fn finish(self, total: Option<u64>, digest: Option<&[u8]>) -> Result<[u8; 32], ChunkError> {
         self.sequence.finish(total)?;
-        let found: [u8; 32] = self.hash.finalize().into();
+        let found = self.hash.digest();
         match digest {
             Some(announced) if announced != found => Err(ChunkError::Digest),
             _ => Ok(found),

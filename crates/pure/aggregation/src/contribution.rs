@@ -158,7 +158,7 @@ impl<'a> Contribution<'a> {
                 E::write(block, &mut data[end..]);
             });
         }
-        let mut data = Vec::new();
+        let mut data = Vec::with_capacity(range.len() * f32::BYTES);
         for (index, elements) in slices_of(range, &self.layout) {
             match self.layout.tensors()[index].dtype {
                 Dtype::F32 => append(&mut data, &elements, |part, out| self.read_f32(index, part, out)),
@@ -213,6 +213,10 @@ impl<'a> Contribution<'a> {
     /// tensor that precede those of this window; the error message needs it.
     pub(crate) fn check_finite(&self, before: impl Fn(usize) -> usize) -> Result<(), GuardError> {
         for (index, spec) in self.layout.tensors().iter().enumerate() {
+            // Their scales were checked, and a valid scale makes every integer finite.
+            if matches!(self.values[index], Values::Quantized { .. }) {
+                continue;
+            }
             let mut bad: Option<(usize, f64)> = None;
             let mut note = |element: usize, value: f64| bad = bad.or(Some((element, value)));
             // Almost all blocks are fine, so the first pass has no branches. The second pass finds

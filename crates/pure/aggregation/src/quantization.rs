@@ -54,9 +54,15 @@ impl Bits {
     pub(crate) fn decode(self, data: &[u8], first: usize, scale: f32, out: &mut [f32]) {
         match self {
             Self::Four => {
-                for (value, at) in out.iter_mut().zip(first..) {
-                    let high = if at % 2 == 0 { data[at / 2] << 4 } else { data[at / 2] };
-                    *value = f32::from(high.cast_signed() >> 4) * scale;
+                let low = |byte: &u8| ((i32::from(*byte) << 28) >> 28) as f32 * scale;
+                let high = |byte: &u8| (i32::from(byte.cast_signed()) >> 4) as f32 * scale;
+                let (odd, rest) = out.split_at_mut((first % 2).min(out.len()));
+                odd.iter_mut().for_each(|value| *value = high(&data[first / 2]));
+                let ((pairs, last), bytes) = (rest.as_chunks_mut::<2>(), &data[first.div_ceil(2)..]);
+                last.iter_mut().for_each(|value| *value = low(&bytes[pairs.len()]));
+                // Whole bytes, so that the compiler vectorises the loop.
+                for (pair, byte) in pairs.iter_mut().zip(bytes) {
+                    *pair = [low(byte), high(byte)];
                 }
             }
             Self::Eight => {

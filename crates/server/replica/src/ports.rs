@@ -351,8 +351,14 @@ pub struct ModelQuery {
 pub struct OpenedModel {
     pub version: u64,
     pub download: Box<dyn Download>,
-    /// For an update: the optimizer that applies it, and the SHA-256 of the resulting model.
-    pub update: Option<(Optimizer, Vec<u8>)>,
+    /// For an update: the optimizer that applies it, and the resulting model.
+    pub update: Option<(Optimizer, ModelDigests)>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ModelDigests {
+    pub sha256: Vec<u8>,
+    pub blake3: Vec<u8>,
 }
 
 /// Uploads and downloads of models, gradients and artifacts, and their fragments on this replica.

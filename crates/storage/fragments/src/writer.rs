@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use raftgrid_digest::Hasher;
 use raftgrid_proto::limits::ARTIFACT_BYTES_MAX;
-use sha2::{Digest, Sha256};
 
 use crate::direct_writer::DirectWriter;
 use crate::error::{FragmentError, io};
@@ -25,7 +25,7 @@ pub struct FragmentWriter {
     /// Length of the recycled file that is overwritten; 0 for a new file.
     recycled_bytes: u64,
     /// `None`: the file gets a table digest.
-    hash: Option<Sha256>,
+    hash: Option<Hasher>,
     /// Bytes that have been written and hashed without a gap from the start.
     total_bytes: u64,
     /// Bytes written beyond that, which `finish` hashes, and the end of the last of them.
@@ -50,7 +50,7 @@ impl FragmentWriter {
             path,
             file,
             recycled_bytes,
-            hash: Some(Sha256::new()),
+            hash: Some(Hasher::sha256()),
             total_bytes: 0,
             unhashed_bytes: 0,
             unhashed_end: 0,
@@ -161,8 +161,8 @@ impl FragmentWriter {
         if self.block_bytes > 0 {
             self.end_block();
         }
-        let found = match &mut self.hash {
-            Some(hash) => hash.finalize_reset().into(),
+        let found = match &self.hash {
+            Some(hash) => hash.digest(),
             None => table_digest(self.total_bytes, &self.blocks),
         };
         if digest.is_some_and(|announced| announced != found) {
@@ -238,7 +238,7 @@ mod tests {
         };
         let fragment = |bytes: &[u8], known| finish(store.create().unwrap().for_fragment(known), bytes, known);
         let mut bytes = vec![7; BLOCK_BYTES + 1];
-        let (table, sha256) = (fragment(&bytes, None).unwrap(), Sha256::digest(&bytes).into());
+        let (table, sha256) = (fragment(&bytes, None).unwrap(), Hasher::sha256().digest_with(&bytes));
         assert_eq!(table, table_digest(bytes.len() as u64, &[crc32c::crc32c(&bytes[1..]), crc32c::crc32c(&[7])]));
         assert_eq!([fragment(&bytes, Some(&table)), fragment(&bytes, Some(&sha256))], [Some(table), Some(sha256)]);
         assert_eq!(finish(store.create().unwrap(), &bytes, Some(&table)), None, "an upload needs its SHA-256");

@@ -1,7 +1,11 @@
-//! SHA-256 digests, as the gradient ledger stores them.
+//! Digests of simulated files.
 
-use sha2::{Digest, Sha256};
+use raftgrid_digest::Hasher;
 
 pub fn sha256(bytes: &[u8]) -> [u8; 32] {
-    Sha256::digest(bytes).into()
+    Hasher::sha256().digest_with(bytes)
+}
+
+pub fn blake3(bytes: &[u8]) -> [u8; 32] {
+    Hasher::blake3().digest_with(bytes)
 }

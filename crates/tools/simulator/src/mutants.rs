@@ -77,6 +77,8 @@ pub const MUTANTS: &[Mutant] = &[
     mutant("withdrawal_keeps_rows", "the rows of a withdrawn gradient stay used"),
     mutant("slice_not_verified", "an aggregator sums a slice that differs from its manifest"),
     mutant("sums_not_compared", "two sums of a slice may differ"),
+    mutant("slice_survives_withdrawal", "an aggregator keeps a sum although one of its gradients was replaced"),
+    mutant("update_committed_early", "a round is committed before another replica has its update"),
     mutant("update_applied_twice", "a replica applies an update twice when it derives a model"),
     mutant("update_deleted_early", "an update is deleted although no checkpoint follows it"),
     mutant("behind_says_never", "a replica that is behind says that a model doesn't exist"),

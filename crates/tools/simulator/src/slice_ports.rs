@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use raftgrid_aggregation::slices::{SliceCall, SliceCallback, SliceClient, SliceError};
 use raftgrid_aggregation::{Source, SourceError};
-use raftgrid_proto::v1::{SlicePort, SliceResponse};
+use raftgrid_proto::v1::{SlicePort, SliceResponse, TrainSpec};
 use raftgrid_worker::holder::Holder;
 
 /// What is wrong with a port, for as long as it exists.
@@ -46,10 +46,11 @@ impl Source for Bytes {
 
 impl SlicePorts {
     /// The port closes when the holder is dropped.
-    pub fn open(&self, fault: PortFault) -> (Arc<Holder>, SlicePort) {
+    pub fn open(&self, shards: u32, fault: PortFault) -> (Arc<Holder>, SlicePort) {
         let mut ports = self.0.lock();
         let address = ports.len().to_string();
-        let holder = Arc::new(Holder::new(address.clone(), Default::default(), 0.0));
+        let holder =
+            Arc::new(Holder::new(address.clone(), Default::default(), &TrainSpec { shards, ..TrainSpec::new() }));
         ports.insert(address.clone(), (Arc::downgrade(&holder), fault));
         (holder, SlicePort { token: address.clone(), address, ..SlicePort::default() })
     }

@@ -7,14 +7,17 @@
 //! `expected` computes the result of a run without faults. It uses only `raftgrid-aggregation`, in
 //! one loop over rounds and shards, and no cluster.
 
+use std::collections::BTreeMap;
+
 use raftgrid_aggregation::frame::f32s;
 use raftgrid_aggregation::{Aggregator, Dtype, Frame, Layout, RoundRule, TensorSpec, TrainError, shard_seed};
 use raftgrid_proto::aggregators;
 use raftgrid_proto::v1::{
     Combine, Command_oneof_kind as Kind, JobSpec, LearningRateSchedule, Optimizer, SubmitJob, TrainSpec,
 };
+use raftgrid_state_machine::limits::RETAIN_ROUNDS_MIN;
 
-use crate::digest::sha256;
+use crate::digest::{blake3, sha256};
 use crate::rng::{Rng, hash_bytes, mix};
 
 /// Prefix of all train jobs' names.
@@ -33,6 +36,8 @@ pub struct TrainScenario {
     pub rounds: u64,
     /// Its trainers sometimes send different gradients, or gradients with NaN.
     pub is_unruly: bool,
+    /// Otherwise each attempt computes other gradients.
+    pub is_deterministic: bool,
     /// The workers are its aggregators.
     pub sums_on_workers: bool,
     pub optimizer: Optimizer,
@@ -41,6 +46,7 @@ pub struct TrainScenario {
     /// How contributions are combined, if the upload of model 0 says so.
     pub combine: Option<Combine>,
     workers: u32,
+    retain_rounds: u64,
     seed: u64,
     pub verify: f64,
     shapes: Vec<(&'static str, Vec<usize>)>,
@@ -51,6 +57,8 @@ pub struct TrainScenario {
 pub struct Expected {
     /// The models, beginning with model 0.
     pub models: Vec<[u8; 32]>,
+    /// The BLAKE3 of the model after each round.
+    pub blake3s: Vec<[u8; 32]>,
     /// The optimizer's state after each round.
     pub states: Vec<[u8; 32]>,
     /// The gradients by round and shard.
@@ -111,6 +119,8 @@ impl TrainScenario {
             workers: u32::try_from(rng.between(1, 4)).unwrap_or(1),
             seed: rng.next() >> 8,
             verify: *rng.pick(&[0.0, 0.0, 0.2, 1.0]).unwrap_or(&0.0),
+            is_deterministic: !rng.chance(if sums_on_workers { 500 } else { 200 }),
+            retain_rounds: if rng.chance(500) { RETAIN_ROUNDS_MIN } else { 0 },
             shapes,
         })
     }
@@ -120,6 +130,7 @@ impl TrainScenario {
         let mut train = TrainSpec { shards: self.shards, trainers: self.workers, ..TrainSpec::default() };
         (train.rounds, train.seed, train.verify) = (self.rounds, self.seed, self.verify);
         train.aggregators = if self.sums_on_workers { aggregators::WORKERS } else { aggregators::REPLICAS }.to_owned();
+        train.retain_rounds = self.retain_rounds;
         train.combine = self.combine_of_spec.clone().into();
         let mut spec = JobSpec { name: self.name.clone(), field_type: "train".to_owned(), ..JobSpec::default() };
         spec.task_data = b"{\"script\":\"simulated.py\"}".to_vec();
@@ -138,9 +149,9 @@ impl TrainScenario {
     }
 
     /// Returns the gradient of a shard. It depends only on the model, the job's seed, the round and
-    /// the shard.
-    pub fn gradient(&self, model: &[u8], round: u64, shard: u32, payload: Payload) -> Vec<u8> {
-        let seed = shard_seed(self.seed, round, shard);
+    /// the shard. Unless the job is deterministic, it also depends on the `epoch` of the attempt.
+    pub fn gradient(&self, model: &[u8], (round, shard): (u64, u32), epoch: u64, payload: Payload) -> Vec<u8> {
+        let seed = shard_seed(if self.is_deterministic { self.seed } else { self.seed ^ epoch }, round, shard);
         let mut rng = Rng::new(mix(if payload == Payload::Different { !seed } else { seed }));
         let frame = Frame::parse(model).expect("a verified model must be a valid frame");
         let values: Vec<f32> = frame.tensors().flat_map(|(_, data)| f32s(data)).collect();
@@ -167,8 +178,9 @@ impl TrainScenario {
         layout.write_concatenated(&data).expect("each element must have four bytes")
     }
 
-    /// Returns the result of a run without faults. Fails if the scenario is invalid.
-    pub fn expected(&self) -> Result<Expected, TrainError> {
+    /// Returns the result of a run without faults. `epochs` has the attempt of each round and shard.
+    /// Fails if the scenario is invalid.
+    pub fn expected(&self, epochs: &BTreeMap<(u64, u32), u64>) -> Result<Expected, TrainError> {
         let combine = self.combine_of_spec.as_ref().or(self.combine.as_ref()).cloned().unwrap_or_default();
         let shards: Vec<u32> = (0..self.shards).collect();
         let (mut model, mut state) = (self.first_model(), None);
@@ -178,13 +190,15 @@ impl TrainScenario {
             let mut sum = Aggregator::with_rule(&model, state.as_deref(), &shards, rule)?;
             let mut digests = Vec::new();
             for shard in &shards {
-                let gradient = self.gradient(&model, round, *shard, Payload::Correct);
+                let epoch = epochs.get(&(round, *shard)).copied().unwrap_or(0);
+                let gradient = self.gradient(&model, (round, *shard), epoch, Payload::Correct);
                 sum.add(*shard, self.weight(round, *shard), &gradient)?;
                 digests.push(sha256(&gradient));
             }
             let next = sum.finish()?;
             expected.gradients.push(digests);
             expected.models.push(sha256(&next.model));
+            expected.blake3s.push(blake3(&next.model));
             expected.states.push(sha256(&next.state));
             (model, state) = (next.model, Some(next.state));
         }
@@ -251,9 +265,12 @@ mod tests {
             let scenario = TrainScenario::new(&name).expect("a train job's name");
             let combine = scenario.combine_of_spec.clone().or(scenario.combine.clone()).unwrap_or_default();
             check_training(&scenario.optimizer, &combine).unwrap_or_else(|why| panic!("{name}: {why}"));
-            let expected = scenario.expected().unwrap_or_else(|why| panic!("{name}: {why}"));
+            let expected = scenario.expected(&BTreeMap::new()).unwrap_or_else(|why| panic!("{name}: {why}"));
             assert_eq!(expected.models.len() as u64, scenario.rounds + 1);
-            assert_eq!(TrainScenario::new(&name).expect("again").expected().expect("again").models, expected.models);
+            assert_eq!(
+                TrainScenario::new(&name).expect("again").expected(&BTreeMap::new()).expect("again").models,
+                expected.models
+            );
             algorithms.insert(scenario.optimizer.algorithm.clone());
             models.extend(expected.models.last().copied());
         }
@@ -267,8 +284,8 @@ mod tests {
         let scenario = TrainScenario::new(&TrainScenario::name(0, 1, true, &mut rng)).expect("a train job's name");
         let model = scenario.first_model();
         let all = [Payload::Correct, Payload::Different, Payload::NotFinite]
-            .map(|payload| scenario.gradient(&model, 1, 0, payload));
+            .map(|payload| scenario.gradient(&model, (1, 0), 7, payload));
         assert!(scenario.is_unruly && all[0] != all[1] && all[0] != all[2] && all[1] != all[2]);
-        assert_eq!(all[0], scenario.gradient(&model, 1, 0, Payload::Correct));
+        assert_eq!(all[0], scenario.gradient(&model, (1, 0), 7, Payload::Correct));
     }
 }

@@ -113,7 +113,7 @@ impl Trainer {
         let faults = &faults[..if scenario.verify < 1.0 { 3 } else { 4 }];
         let fault = rng.pick(faults).copied().filter(|_| rng.chance(FAULTY_PORT_SHARE)).unwrap_or(PortFault::None);
         Self {
-            holder: scenario.sums_on_workers.then(|| ports.open(fault)),
+            holder: scenario.sums_on_workers.then(|| ports.open(scenario.shards, fault)),
             ports,
             unsliced_version: 0,
             lease,
@@ -288,7 +288,7 @@ impl Trainer {
 
     fn prepare(&mut self, round: u64, shard: u32, payload: Payload, is_repeat: bool) {
         let Some((_, model)) = &self.model else { return };
-        let bytes = self.scenario.gradient(model, round, shard, payload);
+        let bytes = self.scenario.gradient(model, (round, shard), self.lease.epoch, payload);
         let (job, weight) = (self.scenario.name.clone(), self.scenario.weight(round, shard));
         let digest = sha256(&bytes);
         let layout = model_layout(&model.as_slice()).expect("a verified model has a layout");
@@ -402,6 +402,7 @@ impl Trainer {
             }
             (_, AckOutcome::ACK_STALE) => self.due_ms = now_ms + RETRY_PAUSE_MS,
             (Payload::Different | Payload::NotFinite, AckOutcome::ACK_MISMATCH) => {}
+            (Payload::Correct, AckOutcome::ACK_MISMATCH) if !self.scenario.is_deterministic => {}
             (Payload::NotFinite, AckOutcome::ACK_REJECTED) if self.rng.chance(500) => {
                 // The script continues and sends the correct gradient.
                 return self.prepare(push.round, push.shard, Payload::Correct, false);

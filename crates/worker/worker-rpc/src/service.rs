@@ -273,7 +273,7 @@ impl TaskApi {
             retry_until_fenced(caller, &self.parts.table, || control_plane.send_gradients(head, &mut *file.body.lock()))
         };
         if !head.offered_digest.is_empty() {
-            // The process adds the state of its shard to an earlier gradient.
+            // The process adds the state of its shard to an earlier gradient, or has replayed one.
             head.clear_digest();
             return send(&head);
         }

@@ -123,7 +123,7 @@ mod tests {
     #[test]
     fn only_a_caller_with_the_certificate_and_the_token_of_a_running_attempt_gets_slices() {
         let (folder, table) = (tempfile::tempdir().expect("a folder"), TaskTable::new());
-        let holder = Arc::new(Holder::new("secret".to_owned(), folder.path().to_owned(), 0.0));
+        let holder = Arc::new(Holder::new("secret".to_owned(), folder.path().to_owned(), &Default::default()));
         let task = Arc::new(TaskContext::from(TaskFacts { holder: Some(holder.clone()), ..TaskFacts::default() }));
         table.insert("of the process".to_owned(), task.clone());
         let layout = Layout::new(vec![TensorSpec { name: "w".to_owned(), dtype: Dtype::F32, shape: vec![1] }]).unwrap();

@@ -1,6 +1,7 @@
 //! Receives uploads from Python processes. An upload is sent to the control plane only after it is
 //! complete and verified, so the control plane never sees a part of one.
 
+use raftgrid_digest::Hasher;
 use raftgrid_proto::limits::MODEL_BYTES_MAX;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -18,7 +19,6 @@ use raftgrid_rpc::chunk::{ChunkError, Verifier};
 use raftgrid_rpc::status::{failure, invalid, status};
 use raftgrid_worker::TaskContext;
 use raftgrid_worker::files::sealed;
-use sha2::{Digest, Sha256};
 
 use crate::limits::FILE_PIECE_BYTES;
 use crate::spool::{Spool, Spools};
@@ -169,7 +169,7 @@ pub(crate) fn receive_file<Chunk: UploadChunk>(
     if !head.take_parts().2.is_empty() || block_on(stream.try_next()).map_err(broken)?.is_some() {
         return Err(invalid("data", "must be empty if the bytes are in a file"));
     }
-    let mut hash = Sha256::new();
+    let mut hash = Hasher::sha256();
     let mut buffer = vec![0; FILE_PIECE_BYTES];
     loop {
         let got = file.read(&mut buffer).map_err(unreadable)?;
@@ -178,7 +178,7 @@ pub(crate) fn receive_file<Chunk: UploadChunk>(
         }
         hash.update(&buffer[..got]);
     }
-    let found: [u8; 32] = hash.finalize().into();
+    let found = hash.digest();
     let announced = head.announced().1;
     if !announced.is_empty() && announced != found {
         return Err(chunk_status(&ChunkError::Digest));

@@ -15,7 +15,7 @@ use raftgrid_aggregation::slices::{
 use raftgrid_aggregation::{GuardError, GuardLimits, Layout, Source};
 use raftgrid_base::panics::contain;
 use raftgrid_crashpoint::{Point, reach};
-use raftgrid_proto::v1::{GetSliceRequest, Slice, SliceResponse, SumSliceRequest};
+use raftgrid_proto::v1::{GetSliceRequest, Slice, SliceResponse, SumSliceRequest, TrainSpec};
 use tempfile::SpooledTempFile;
 
 use crate::limits::{OFFERS_SKIPPED_MAX, SUMS_IN_MEMORY_BYTES_MAX};
@@ -54,6 +54,7 @@ pub struct Holder {
     /// For sums that are too large for the memory.
     folder: PathBuf,
     limits: GuardLimits,
+    shards: usize,
     /// By SHA-256 and round.
     gradients: Mutex<BTreeMap<(Vec<u8>, u64), Held>>,
     sums: Mutex<Option<Sums>>,
@@ -75,11 +76,17 @@ fn response_with(slice: Slice) -> SliceResponse {
 }
 
 impl Holder {
-    /// `norm_limit` is that of the job's spec.
-    pub fn new(token: String, folder: PathBuf, norm_limit: f64) -> Self {
-        let norm_max = Some(if norm_limit > 0.0 { norm_limit } else { NORM_LIMIT_DEFAULT });
-        let limits = GuardLimits { norm_max, ..GuardLimits::default() };
-        Self { token, folder, limits, gradients: Mutex::default(), sums: Mutex::default(), refusals: Mutex::default() }
+    pub fn new(token: String, folder: PathBuf, train: &TrainSpec) -> Self {
+        let norm_max = Some(if train.norm_limit > 0.0 { train.norm_limit } else { NORM_LIMIT_DEFAULT });
+        Self {
+            token,
+            folder,
+            limits: GuardLimits { norm_max, ..GuardLimits::default() },
+            shards: train.shards as usize,
+            gradients: Mutex::default(),
+            sums: Mutex::default(),
+            refusals: Mutex::default(),
+        }
     }
 
     /// Returns whether to offer the next gradient. Otherwise it is stored.
@@ -92,6 +99,7 @@ impl Holder {
     /// record why it is rejected.
     pub fn hold(&self, round: u64, digest: &[u8], model: Layout, file: GradientFile) -> Result<(), GuardError> {
         let gradient = SlicedGradient::new(Arc::new(Slicing::new(model)), file.as_ref(), &self.limits)?;
+        self.sums.lock().take_if(|_| raftgrid_base::mutant::on("slice_survives_withdrawal"));
         self.gradients.lock().insert((digest.to_vec(), round), Arc::new((gradient, file)));
         Ok(())
     }
@@ -146,11 +154,20 @@ impl Holder {
     }
 
     fn gather(self: &Arc<Self>, mut request: SumSliceRequest, others: &dyn SliceClient, done: SliceCallback) {
+        // So the job's model limits the memory of a call, and the size of the kept sums.
+        let held = self.gradients.lock().values().next().cloned();
+        let is_slice = held.is_some_and(|held| held.0.slicing().has_slice(&request));
+        if !is_slice || !(1..=self.shards).contains(&request.inputs.len()) {
+            return done(Err(unavailable("the sum doesn't fit the gradients of this worker")));
+        }
+        if raftgrid_base::mutant::on("slice_survives_withdrawal") {
+            let digest = self.sums.lock().as_ref().map(|sums| sums.inputs_hash.clone()).unwrap_or_default();
+            if let Ok(kept) = self.summed(&GetSliceRequest { digest, index: request.index, ..Default::default() }) {
+                return done(Ok(response_with(kept)));
+            }
+        }
         let (index, inputs) = (request.index, request.inputs.iter_mut());
         let inputs: Vec<_> = inputs.map(|it| (it.holder.take(), it.digest.clone(), it.take_slice())).collect();
-        if inputs.is_empty() {
-            return done(Err(unavailable("the sum has no inputs")));
-        }
         let (slices, missing) = (vec![Ok(Slice::new()); inputs.len()], inputs.len());
         let gathering = Arc::new(Mutex::new(Some(Gathering { request, slices, missing, done })));
         for (at, (holder, digest, stored)) in inputs.into_iter().enumerate() {
@@ -195,5 +212,58 @@ impl Holder {
             sums.places.insert(request.index, (offset, bytes.len()));
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftgrid_aggregation::slices::checksum;
+    use raftgrid_aggregation::{Dtype, SourceError, TensorSpec};
+    use raftgrid_proto::v1::{SliceInput, SlicePort};
+
+    use super::*;
+
+    struct InMemory(Vec<u8>);
+
+    impl Source for InMemory {
+        fn total_bytes(&self) -> u64 {
+            self.0.len() as u64
+        }
+
+        fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<(), SourceError> {
+            self.0.as_slice().read_at(offset, buffer)
+        }
+    }
+
+    struct NoOthers;
+
+    impl SliceClient for NoOthers {
+        fn call(&self, _: &SlicePort, _: SliceCall, _: SliceCallback) {
+            unreachable!("the requests have all their slices");
+        }
+    }
+
+    #[test]
+    fn a_holder_sums_only_slices_of_its_model_and_no_more_inputs_than_shards() {
+        let layout = Layout::new(vec![TensorSpec { name: "w".to_owned(), dtype: Dtype::F32, shape: vec![1] }]).unwrap();
+        let holder = Arc::new(Holder::new(String::new(), PathBuf::new(), &TrainSpec { shards: 2, ..TrainSpec::new() }));
+        let file = InMemory(layout.write_concatenated(&1_f32.to_le_bytes()).unwrap());
+        holder.hold(0, b"digest", layout, Arc::new(file)).unwrap();
+        let own =
+            holder.get(&GetSliceRequest { digest: b"digest".to_vec(), ..Default::default() }).unwrap().take_slice();
+        let is_summed = |index: u32, elements: u32, shards: u32| {
+            let mut slice = own.clone();
+            slice.pieces[0].values = slice.pieces[0].values.repeat(elements as usize);
+            let first = SliceInput { checksum: checksum(&slice), slice: Some(slice).into(), ..SliceInput::new() };
+            let inputs = (0..shards).map(|shard| SliceInput { shard, weight: 1.0, ..first.clone() }).collect();
+            let request = SumSliceRequest { index, elements: vec![elements], inputs, ..SumSliceRequest::new() };
+            let (sender, answer) = std::sync::mpsc::channel();
+            holder.serve(SliceCall::Sum(Box::new(request)), &NoOthers, Box::new(move |sum| drop(sender.send(sum))));
+            answer.recv().unwrap().is_ok()
+        };
+        assert!(is_summed(0, 1, 2));
+        assert_eq!([is_summed(1, 1, 2), is_summed(0, 9, 2), is_summed(0, 1, 3), is_summed(0, 1, 0)], [false; 4]);
+        holder.release(1);
+        assert!(!is_summed(0, 1, 2), "it has no gradient in an open round");
     }
 }

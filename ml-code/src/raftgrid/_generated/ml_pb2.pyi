@@ -53,7 +53,7 @@ class ModelRequest(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., version: _Optional[int] = ..., offset: _Optional[int] = ..., version_given: bool = ..., part: _Optional[_Union[ModelPart, str]] = ...) -> None: ...
 
 class ModelChunk(_message.Message):
-    __slots__ = ("chunk_id", "data", "offset", "crc32c", "version", "total_bytes", "digest", "optimizer", "model_digest")
+    __slots__ = ("chunk_id", "data", "offset", "crc32c", "version", "total_bytes", "digest", "optimizer", "model_digest", "model_blake3")
     CHUNK_ID_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
@@ -63,6 +63,7 @@ class ModelChunk(_message.Message):
     DIGEST_FIELD_NUMBER: _ClassVar[int]
     OPTIMIZER_FIELD_NUMBER: _ClassVar[int]
     MODEL_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    MODEL_BLAKE3_FIELD_NUMBER: _ClassVar[int]
     chunk_id: int
     data: bytes
     offset: int
@@ -72,7 +73,8 @@ class ModelChunk(_message.Message):
     digest: bytes
     optimizer: Optimizer
     model_digest: bytes
-    def __init__(self, chunk_id: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., version: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., optimizer: _Optional[_Union[Optimizer, _Mapping]] = ..., model_digest: _Optional[bytes] = ...) -> None: ...
+    model_blake3: bytes
+    def __init__(self, chunk_id: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., version: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., optimizer: _Optional[_Union[Optimizer, _Mapping]] = ..., model_digest: _Optional[bytes] = ..., model_blake3: _Optional[bytes] = ...) -> None: ...
 
 class GradientChunk(_message.Message):
     __slots__ = ("job_id", "worker_id", "data", "round", "shard", "task_id", "lease_epoch", "offset", "crc32c", "total_bytes", "digest", "weight", "metrics_json", "shard_state_artifact", "platform_fingerprint", "no_data", "rows", "replayed_rounds", "compute_ms", "offered_digest", "holder")

@@ -35,6 +35,10 @@ impl SlicedGradient {
         Ok(gradient)
     }
 
+    pub fn slicing(&self) -> &Slicing {
+        &self.slicing
+    }
+
     pub fn manifest(&self) -> &SliceManifest {
         &self.manifest
     }

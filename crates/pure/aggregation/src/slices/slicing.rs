@@ -51,6 +51,12 @@ impl Slicing {
         }
     }
 
+    /// Returns whether the request describes a slice of this model.
+    pub fn has_slice(&self, request: &SumSliceRequest) -> bool {
+        let expected = ((request.index as usize) < self.count()).then(|| self.sum_request(request.index as usize));
+        expected.is_some_and(|it| it.elements == request.elements && it.f64_pieces == request.f64_pieces)
+    }
+
     /// Fails unless the manifest can belong to a gradient of this model.
     pub fn check_manifest(&self, manifest: &SliceManifest) -> Result<(), SliceError> {
         let fits = manifest.tensors.len() == self.model.tensors().len() && manifest.checksums.len() == self.count();

@@ -10,13 +10,15 @@ const JOB: &str = "digits";
 struct Training {
     world: World,
     epoch: u64,
+    /// Of a second trainer.
+    other_epoch: u64,
 }
 
 impl Training {
     fn new() -> Self {
         let mut world = World::with_nodes();
-        let epochs = world.training(JOB, |it| (it.shards, it.trainers, it.rounds, it.retain_rounds) = (1, 1, 99, 2));
-        Self { world, epoch: epochs[0] }
+        let epochs = world.training(JOB, |it| (it.shards, it.trainers, it.rounds, it.retain_rounds) = (1, 2, 99, 2));
+        Self { world, epoch: epochs[0], other_epoch: epochs[1] }
     }
 
     fn store(&mut self, text: &str) -> u64 {
@@ -67,4 +69,17 @@ fn a_trainer_that_stops_adds_its_newest_state_to_its_last_gradient() {
     assert_eq!((&ledger[0].later_state_artifact, training.world.job(JOB).duplicates), (&newest.to_string(), 0));
     (3..6).for_each(|round| training.whole_round(round, next, 0));
     assert_eq!([old, newest, next].map(|state| training.is_kept(state)), [false, false, true]);
+}
+
+#[test]
+fn the_audit_counts_a_replay_that_differs() {
+    let mut training = Training::new();
+    let (state, epoch) = (training.store("old"), training.other_epoch);
+    (0..3).for_each(|round| training.whole_round(round, state, round as u32));
+    let world = &mut training.world;
+    assert_eq!(world.gradient(JOB, 1, 0, 1, epoch, "other").outcome, Outcome::STALE, "it doesn't have the shard");
+    world.ok(assign_shards(JOB, 3, vec![lease(0, &trainer(JOB, 1), epoch, false)]));
+    let outcomes = [0, 1, 2].map(|round| world.gradient(JOB, round, 0, 1, epoch, "other").outcome);
+    assert_eq!(outcomes, [Outcome::STALE, Outcome::MISMATCH, Outcome::MISMATCH], "the state is that after round 0");
+    assert_eq!(world.audit(JOB).mismatches, 2);
 }

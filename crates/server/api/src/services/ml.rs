@@ -63,13 +63,15 @@ async fn get_model(
     let bytes = core.ports.bytes.clone();
     let open = move || {
         let OpenedModel { version, download, update } = bytes.open_model(&query)?;
-        let (optimizer, model_digest) = update.unzip();
+        let (optimizer, model) = update.unzip();
+        let model = model.unwrap_or_default();
         let head = ModelChunk {
             version,
             total_bytes: download.total_bytes(),
             digest: download.digest().to_vec(),
             optimizer: optimizer.into(),
-            model_digest: model_digest.unwrap_or_default(),
+            model_digest: model.sha256,
+            model_blake3: model.blake3,
             ..ModelChunk::default()
         };
         Ok((download, head))

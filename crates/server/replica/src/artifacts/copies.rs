@@ -6,6 +6,7 @@ use std::sync::Arc;
 use raftgrid_fragments::coding::Coding;
 use raftgrid_fragments::{FragmentError, FragmentReader, FragmentWriter};
 use raftgrid_proto::v1::{ArtifactRow, Receipt};
+use raftgrid_state_machine::UPDATE_KIND;
 use slog::warn;
 
 use crate::artifacts::store::{
@@ -41,6 +42,9 @@ impl Artifacts {
             peers.put_fragment(node, artifact_id, number, &mut TrackedFragment { data: copy, steps }).map(drop)
         });
         let mut last_error = None;
+        if description.kind == UPDATE_KIND && raftgrid_base::mutant::on("update_committed_early") {
+            holders = placement.to_vec();
+        }
         let wanted = copies.saturating_sub(holders.len());
         for (node, outcome) in self.peers.run_hedged(&others, wanted, hedge_delay(total_bytes), attempt) {
             match self.note_outcome(node, artifact_id, outcome) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use raftgrid_aggregation::{GuardError, Sink, Source, SourceError};
 use raftgrid_base::panics::contain;
+use raftgrid_digest::Hasher;
 use raftgrid_fragments::{FragmentReader, FragmentStore, FragmentWriter};
 
 use crate::artifacts::inline::create_round_file;
@@ -153,6 +154,23 @@ impl Sink for OutputFile {
     fn write_at(&mut self, offset: u64, data: &[u8]) -> Result<(), SourceError> {
         let (writer, _) = self.begun.as_mut().ok_or_else(|| SourceError::new(not_begun()))?;
         writer.write_at(offset, data).map_err(|error| SourceError::new(CallError::from(error)))
+    }
+}
+
+/// Computes a second digest of a file that is written in order.
+pub(crate) struct HashedSink<'a> {
+    pub sink: &'a mut dyn Sink,
+    pub hasher: Hasher,
+}
+
+impl Sink for HashedSink<'_> {
+    fn begin(&mut self, total_bytes: u64) -> Result<(), SourceError> {
+        self.sink.begin(total_bytes)
+    }
+
+    fn write_at(&mut self, offset: u64, data: &[u8]) -> Result<(), SourceError> {
+        self.hasher.update(data);
+        self.sink.write_at(offset, data)
     }
 }
 

@@ -19,15 +19,16 @@ use raftgrid_aggregation::{
 use raftgrid_base::panics::{Panic, contain};
 use raftgrid_controllers::AggregateError;
 use raftgrid_crashpoint::{Point, reach};
+use raftgrid_digest::Hasher;
 use raftgrid_os::pool::Pool;
 use raftgrid_proto::v1::{CommitModel, ContributionRow, JobRow, Recipe, RoundPhase, RoundRow, UpdateSlices};
 use raftgrid_state_machine::{RoundInputs, RoundPolicy, Rows, UPDATE_KIND, round_inputs_hash, views};
 use slog::{Logger, warn};
 
-use crate::artifacts::sources::{ArtifactSource, FinishedFile, OutputFile, SpooledFile, call_error};
+use crate::artifacts::sources::{ArtifactSource, FinishedFile, HashedSink, OutputFile, SpooledFile, call_error};
 use crate::artifacts::store::{Artifacts, Description};
 use crate::limits::{CHAINED_UPDATES_MAX, OFFERED_MODEL_BYTES_MIN, SORT_WINDOW_BYTES, SUM_WINDOW_BYTES};
-use crate::ports::{CallError, Recomputed};
+use crate::ports::{CallError, ModelDigests, Recomputed};
 use crate::timer::Timer;
 use crate::training::early_sums::{EarlySums, InputsHash};
 use crate::training::expected_round::ExpectedRound;
@@ -51,6 +52,7 @@ pub(crate) struct RoundAggregator {
 /// Results of a round. Their files are not stored as artifacts yet.
 struct RoundOutput {
     model: FinishedFile,
+    model_blake3: [u8; 32],
     state: FinishedFile,
     /// `None` if the model is inline.
     update: Option<FinishedFile>,
@@ -169,13 +171,13 @@ impl RoundAggregator {
             && output.model.writer.total_bytes() >= OFFERED_MODEL_BYTES_MIN
             && round + 1 < RoundPolicy::from_job(&job).rounds;
         let offered = output.update.as_ref().filter(|_| is_offered).map(FinishedFile::spooled).transpose()?;
-        let model_digest = output.model.digest;
+        let model = ModelDigests { sha256: output.model.digest.to_vec(), blake3: output.model_blake3.to_vec() };
         if let Some(slices) = &output.slices {
             let bytes = slices.write_to_bytes().map_err(|error| CallError::Internal(error.to_string()))?;
             let file = self.file_of(&bytes)?.spooled()?;
-            self.models.keep_slices(&job, round + 1, OfferedUpdate { file, model_digest });
+            self.models.keep_slices(&job, round + 1, OfferedUpdate { file, model: model.clone() });
         }
-        let _offer = offered.map(|file| self.models.offer(&job, round + 1, OfferedUpdate { file, model_digest }));
+        let _offer = offered.map(|file| self.models.offer(&job, round + 1, OfferedUpdate { file, model }));
         self.commit(&job, &sealed, &ledger, output)
     }
 
@@ -253,7 +255,8 @@ impl RoundAggregator {
             return Err(CallError::Invalid("no shard had data in this round".to_owned()));
         }
         let (mut next_model, mut next_state) = (self.output_file(), self.output_file());
-        let outputs = Outputs { model: &mut next_model, state: &mut next_state };
+        let mut hashed = HashedSink { sink: &mut next_model, hasher: Hasher::blake3() };
+        let outputs = Outputs { model: &mut hashed, state: &mut next_state };
         let mut update = (!self.artifacts.is_inline(model.total_bytes(), 1)?).then(|| self.output_file());
         let update_file = update.as_mut().map(|file| file as &mut dyn Sink);
         let before = (&model as &dyn Source, state.as_ref().map(|state| state as &dyn Source));
@@ -264,11 +267,11 @@ impl RoundAggregator {
             self.sum_stored(&weighed, files, before, rule, outputs, update_file)?;
             None
         };
-        let update = update.map(OutputFile::finish).transpose()?;
+        let (model_blake3, update) = (hashed.hasher.digest(), update.map(OutputFile::finish).transpose()?);
         let slices = sliced.zip(update.as_ref()).and_then(|(sum, update)| sum.places(update.writer.total_bytes()));
         let (model, state) = (next_model.finish()?, next_state.finish()?);
         let sum_ms = self.artifacts.clock.monotonic_ms() - started_ms;
-        Ok(RoundOutput { model, state, update, inputs_hash, slices, sum_ms })
+        Ok(RoundOutput { model, model_blake3, state, update, inputs_hash, slices, sum_ms })
     }
 
     fn sum_stored(
@@ -369,6 +372,7 @@ impl RoundAggregator {
         commit.set_optimizer_state_inline(state.inline);
         commit.set_optimizer_state_digest(state.digest.to_vec());
         if let Some(update) = update {
+            commit.set_model_blake3(output.model_blake3.to_vec());
             commit.set_update_artifact(update.artifact_id);
             commit.set_update_receipts(update.receipts.into());
         }

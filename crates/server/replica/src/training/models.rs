@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raftgrid_aggregation::{Layout, model_layout};
-use raftgrid_proto::v1::{JobPhase, JobRow, ModelPart, TaskRow};
+use raftgrid_proto::v1::{JobPhase, JobRow, ModelPart, RoundRow, TaskRow};
 use raftgrid_state_machine::{Rows, views};
 
 use crate::artifacts::repairing_reader::RepairingReader;
 use crate::artifacts::sources::{ArtifactSource, SpooledFile, read_tensors};
 use crate::artifacts::store::Artifacts;
 use crate::limits::LAYOUTS_KEPT_MAX;
-use crate::ports::{CallError, ModelQuery, OpenedModel};
+use crate::ports::{CallError, ModelDigests, ModelQuery, OpenedModel};
 
 pub(crate) struct Models {
     artifacts: Arc<Artifacts>,
@@ -29,8 +29,8 @@ pub(crate) struct Models {
 #[derive(Clone)]
 pub(crate) struct OfferedUpdate {
     pub file: SpooledFile,
-    /// SHA-256 of the model that it makes.
-    pub model_digest: [u8; 32],
+    /// Of the model that it makes.
+    pub model: ModelDigests,
 }
 
 /// Workers can download an update before its commit, as long as this exists.
@@ -81,13 +81,13 @@ impl Models {
         let is_trainer = |task: TaskRow| task.job_sequence == job.sequence && task.open_epoch == query.lease_epoch;
         let is_member =
             query.may_train && query.lease_epoch != 0 && views::task_row(rows, &query.task_id)?.is_some_and(is_trainer);
-        let model_digest = match self.offered(job, version) {
-            Some(offered) => offered.model_digest.to_vec(),
-            None => views::round_of(rows, job.sequence, version.saturating_sub(1))?.unwrap_or_default().model_digest,
+        let model = match self.offered(job, version) {
+            Some(offered) => offered.model,
+            None => result_of(views::round_of(rows, job.sequence, version.saturating_sub(1))?.unwrap_or_default()),
         };
         match self.slices.lock().get(&job.sequence) {
-            Some((kept, slices)) if is_member && *kept == version && model_digest == slices.model_digest => {
-                let update = Some((job.get_job().get_optimizer().clone(), model_digest));
+            Some((kept, slices)) if is_member && *kept == version && model == slices.model => {
+                let update = Some((job.get_job().get_optimizer().clone(), model));
                 Ok(OpenedModel { version, download: Box::new(slices.file.clone()), update })
             }
             Some(_) | None => Err(CallError::NotFound(format!("this replica knows no slices of update {version}"))),
@@ -127,13 +127,9 @@ impl Models {
         let has_lease = query.lease_epoch != 0;
         if has_lease
             && query.part == ModelPart::PART_UPDATE
-            && let Some(OfferedUpdate { file, model_digest }) = self.offered(&job, version)
+            && let Some(OfferedUpdate { file, model }) = self.offered(&job, version)
         {
-            return Ok(OpenedModel {
-                version,
-                download: Box::new(file),
-                update: Some((optimizer(), model_digest.to_vec())),
-            });
+            return Ok(OpenedModel { version, download: Box::new(file), update: Some((optimizer(), model)) });
         }
         let is_offered = query.part == ModelPart::PART_UPDATE_SLICES && self.offered(&job, version).is_some();
         if version > newest && has_lease && !is_offered && !raftgrid_base::mutant::on("behind_says_never") {
@@ -151,7 +147,7 @@ impl Models {
             ModelPart::PART_UPDATE_SLICES => return self.open_slices(rows.as_ref(), &job, query, version),
             ModelPart::PART_UPDATE => {
                 let before = version.checked_sub(1).map(round).transpose()?.unwrap_or_default();
-                ("update", before.update_artifact, Some((optimizer(), before.model_digest)))
+                ("update", before.update_artifact, Some((optimizer(), result_of(before))))
             }
         };
         drop(rows);
@@ -163,6 +159,10 @@ impl Models {
         self.artifacts.wait_for_derivation(&row)?;
         Ok(OpenedModel { version, download: Box::new(RepairingReader::new(self.artifacts.clone(), row)?), update })
     }
+}
+
+fn result_of(round: RoundRow) -> ModelDigests {
+    ModelDigests { sha256: round.model_digest, blake3: round.model_blake3 }
 }
 
 /// Returns the job of the query: by its id, by the caller's task, or the only running train job.

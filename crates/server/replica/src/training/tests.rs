@@ -112,11 +112,12 @@ fn an_offered_update_is_served_only_during_the_offer_and_only_to_a_trainer() {
     let open = |part: ModelPart, version: u64, lease_epoch: u64| {
         let (job_id, version) = ("digits".to_owned(), Some(version));
         let opened = models.open(&ModelQuery { job_id, version, part, lease_epoch, ..ModelQuery::default() })?;
-        Ok((opened.download.digest(), opened.update.map(|(_, model_digest)| model_digest)))
+        Ok((opened.download.digest(), opened.update.map(|(_, model)| model)))
     };
     let (model, update) = (ModelPart::PART_MODEL, ModelPart::PART_UPDATE);
-    let offer = models.offer(&round.job, ROUND + 1, OfferedUpdate { file: file.clone(), model_digest: [9; 32] });
-    assert_eq!(open(update, ROUND + 1, 5), Ok((file.0.digest(), Some(vec![9; 32]))));
+    let next = crate::ports::ModelDigests { sha256: vec![9; 32], blake3: vec![8; 32] };
+    let offer = models.offer(&round.job, ROUND + 1, OfferedUpdate { file: file.clone(), model: next.clone() });
+    assert_eq!(open(update, ROUND + 1, 5), Ok((file.0.digest(), Some(next))));
     assert_eq!(open(model, ROUND, 5), Ok((round.file(0.0).0.digest(), None)));
     assert!(matches!(open(update, ROUND + 1, 0), Err(CallError::NotFound(_))), "the caller has no lease");
     assert!(matches!(open(model, ROUND + 1, 5), Err(CallError::Unavailable(_))));

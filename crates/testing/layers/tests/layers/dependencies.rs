@@ -23,6 +23,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     // A crash point ends the process, so pure crates must not use it.
     ("crashpoint", &[]),
     ("os", &[]),
+    ("digest", &[]),
     ("dashboard", &[]),
     ("backup-format", &[]),
     ("state-machine", &["proto"]),
@@ -32,8 +33,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("raft-driver", &[]),
     ("store", &["raft-driver", "state-machine", "crashpoint"]),
     ("store-rocks", &["store"]),
-    ("fragments", &["proto", "crashpoint"]),
-    ("worker", &["proto", "aggregation", "config", "crashpoint", "os"]),
+    ("fragments", &["proto", "crashpoint", "digest"]),
+    ("worker", &["proto", "aggregation", "config", "crashpoint", "digest", "os"]),
     (
         "replica",
         &[
@@ -45,12 +46,13 @@ const ARROWS: &[(&str, &[&str])] = &[
             "store",
             "proto",
             "crashpoint",
+            "digest",
             "os",
         ],
     ),
     // Implements the trait through which `aggregation` fetches slices.
-    ("rpc", &["proto", "aggregation"]),
-    ("client", &["proto", "rpc"]),
+    ("rpc", &["proto", "aggregation", "digest"]),
+    ("client", &["proto", "rpc", "digest"]),
     // Starts and stops compiled programs, and calls them to get their state.
     ("local-cluster", &["client", "os", "proto", "rpc", "terminal"]),
     // Implements traits of driver, store and replica.
@@ -70,7 +72,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     // Its results are only hints. The programs pass them to `peer-rpc` and `worker-rpc`.
     ("gossip", &["os"]),
     // Forwards calls of Python programs, with the retries of `client`.
-    ("worker-rpc", &["proto", "aggregation", "rpc", "client", "worker", "crashpoint", "os"]),
+    ("worker-rpc", &["proto", "aggregation", "rpc", "client", "worker", "crashpoint", "digest", "os"]),
     // Derives the configuration of each part of `controld`, and starts none.
     (
         "replica-settings",
@@ -103,6 +105,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "worker",
             "fragments",
             "proto",
+            "digest",
             "os",
         ],
     ),
@@ -200,8 +203,9 @@ const ONLY_HERE: &[(&str, &[&str])] = &[
     ("grpcio", &["rpc", "client", "peer-rpc", "api", "worker-rpc"]),
     ("grpcio-sys", &[]),
     ("grpcio-health", &["api"]),
-    // One crate checks certificates, one checks JWTs, and one checks datagrams.
-    ("ring", &["rpc", "jwt", "gossip"]),
+    // One crate checks certificates, one checks JWTs, one checks datagrams, and one hashes files.
+    ("ring", &["rpc", "jwt", "gossip", "digest"]),
+    ("blake3", &["digest"]),
     ("foca", &["gossip"]),
     ("jsonwebtoken", &["jwt"]),
     ("rustls-webpki", &["rpc"]),

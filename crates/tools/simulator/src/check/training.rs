@@ -2,8 +2,8 @@
 //! uses no cluster.
 //!
 //! Every acknowledged gradient must be in the ledger, and every shard must be there exactly once.
-//! All models must be equal to the expected ones, bit for bit. The cluster's own audit must find no
-//! error.
+//! All models must be equal to the expected ones, bit for bit. If the trainers aren't deterministic,
+//! the ledger says which attempts count. The cluster's own audit must find no error.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -76,7 +76,12 @@ impl Training {
     fn check_job(&self, rows: &dyn Rows, row: &JobRow, scenario: &TrainScenario) -> Result<Vec<String>, RowsError> {
         let job = row.get_job();
         let mut broken = self.lost(rows, scenario)?;
-        let expected = match scenario.expected() {
+        let mut epochs = BTreeMap::new();
+        for round in 0..job.rounds_committed {
+            let ledger = views::contributions(rows, &scenario.name, round)?;
+            epochs.extend(ledger.iter().map(|row| ((round, row.shard), row.epoch)));
+        }
+        let expected = match scenario.expected(&epochs) {
             Ok(expected) => expected,
             Err(error) => return Ok(vec![format!("its scenario is invalid: {error}")]),
         };
@@ -98,7 +103,7 @@ impl Training {
             phase => broken.push(format!("it ended in phase {phase:?}: {}", job.reason)),
         }
         match views::audit(rows, &job.job_id, false)? {
-            Some(audit) => broken.extend(check_audit(&audit, scenario.is_unruly)),
+            Some(audit) => broken.extend(check_audit(&audit, scenario)),
             None => broken.push("there is no audit".to_owned()),
         }
         Ok(broken)
@@ -151,6 +156,7 @@ fn check_round(
     }
     require(round.input_model_digest == expected.models[at], "it began with another model");
     require(round.model_digest == expected.models[at + 1], "its model is not that of the undisturbed run");
+    require(round.update_artifact == 0 || round.model_blake3 == expected.blake3s[at], "its model has another BLAKE3");
     let state = at.checked_sub(1).map(|before| expected.states[before].to_vec()).unwrap_or_default();
     require(round.input_optimizer_state_digest == state, "it began with the state of another round");
     let inputs = views::expected_inputs_hash(rows, &scenario.name, number)?;
@@ -158,13 +164,13 @@ fn check_round(
     Ok(broken)
 }
 
-fn check_audit(audit: &AuditJobResponse, is_unruly: bool) -> Vec<String> {
+fn check_audit(audit: &AuditJobResponse, scenario: &TrainScenario) -> Vec<String> {
     let counts = (audit.lost, audit.duplicated, audit.accepted);
     let mut broken = Vec::new();
     if counts != (0, 0, audit.expected) || !audit.ledger_hash_verified {
         broken.push(format!("the audit says (lost, duplicated, accepted) {counts:?} of {}", audit.expected));
     }
-    if !is_unruly && (audit.mismatches, audit.rejected) != (0, 0) {
+    if !scenario.is_unruly && (audit.rejected != 0 || (audit.mismatches != 0 && scenario.is_deterministic)) {
         broken.push(format!("{} results differ, {} were rejected", audit.mismatches, audit.rejected));
     }
     broken

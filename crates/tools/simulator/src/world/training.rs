@@ -63,9 +63,12 @@ impl World {
                 acked.position
             )));
         };
+        let job = views::job_row(rows, job)?.unwrap_or_default();
+        if *round < job.retained_from_round {
+            return Ok(()); // the final reads check the models that contain it
+        }
         // A gradient that a worker has held is durable as a part of its round's result.
-        let sequence = views::job_row(rows, job)?.map_or(0, |row| row.sequence);
-        let update = views::round_of(rows, sequence, *round)?.unwrap_or_default();
+        let update = views::round_of(rows, job.sequence, *round)?.unwrap_or_default();
         let artifact_id = match (given.artifact_id, update.update_artifact) {
             (0, 0) if update.committed_position != 0 => return Ok(()),
             (0, update) => update,

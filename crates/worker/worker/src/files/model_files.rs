@@ -11,9 +11,9 @@ use protobuf::Message;
 use raftgrid_aggregation::slices::SliceClient;
 use raftgrid_aggregation::{Outputs, RoundRule, Sink, Source, SourceError, apply_update};
 use raftgrid_base::panics::contain;
+use raftgrid_digest::Hasher;
 use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES_MAX};
 use raftgrid_proto::v1::{Combine, ModelChunk, ModelPart, ModelRequest, UpdateSlices};
-use sha2::{Digest, Sha256};
 
 use super::{folders, sealed};
 use crate::control_plane::{ControlPlane, ControlPlaneError, Fetch};
@@ -55,7 +55,7 @@ struct Writer<'a> {
     files: &'a ModelFiles,
     file: Option<TensorFile>,
     /// For a file that is written in order.
-    hash: Option<Sha256>,
+    hash: Option<Hasher>,
 }
 
 impl Writer<'_> {
@@ -71,9 +71,9 @@ impl Writer<'_> {
         self.file.as_ref().ok_or(io::ErrorKind::NotFound)?.file.write_all_at(data, offset)
     }
 
-    /// Returns `None` if the file was never created, or was hashed and has another SHA-256.
+    /// Returns `None` if the file was never created, or was hashed and has another digest.
     fn finish(self, digest: &[u8]) -> Option<TensorFile> {
-        self.file.filter(|_| self.hash.is_none_or(|hash| hash.finalize().as_slice() == digest))
+        self.file.filter(|_| self.hash.is_none_or(|hash| hash.digest() == digest))
     }
 }
 
@@ -125,7 +125,7 @@ impl ModelFiles {
         Ok(Self { folder })
     }
 
-    fn writer(&self, hash: Option<Sha256>) -> Writer<'_> {
+    fn writer(&self, hash: Option<Hasher>) -> Writer<'_> {
         Writer { files: self, file: None, hash }
     }
 
@@ -152,7 +152,7 @@ impl ModelFiles {
     ) -> Result<Download, ControlPlaneError> {
         let mut request = request_of(task, part, Some(version));
         let mut transfer =
-            Transfer { writer: self.writer(Some(Sha256::new())), head: None, received: 0, is_spoiled: false };
+            Transfer { writer: self.writer(Some(Hasher::sha256())), head: None, received: 0, is_spoiled: false };
         let mut retries = 0;
         loop {
             let mut begins = true;
@@ -177,7 +177,7 @@ impl ModelFiles {
         Ok(Download { file: transfer.writer.finish(&head.digest).ok_or_else(wrong)?, head })
     }
 
-    /// Returns the next model and state. Fails unless the model has the digest that `update` names.
+    /// Returns the next model and state. Fails unless the model has the BLAKE3 that `update` names.
     /// With `aggregators`, the download only says where the slices of the update are. Blocks.
     pub(super) fn apply(
         &self,
@@ -187,7 +187,7 @@ impl ModelFiles {
         aggregators: Option<&dyn SliceClient>,
     ) -> Result<(TensorFile, TensorFile), ControlPlaneError> {
         let (head, state) = (&update.head, state.map(|state| state as &dyn Source));
-        let (mut next_model, mut next_state) = (self.writer(Some(Sha256::new())), self.writer(None));
+        let (mut next_model, mut next_state) = (self.writer(Some(Hasher::blake3())), self.writer(None));
         let applied = contain(|| {
             let rule = RoundRule::from_proto(head.get_optimizer(), &Combine::default(), head.version - 1)?;
             let outputs = Outputs { model: &mut next_model, state: &mut next_state };
@@ -201,7 +201,7 @@ impl ModelFiles {
         });
         let failed = ControlPlaneError::Internal;
         applied.map_err(|panic| failed(panic.to_string()))?.map_err(|error| failed(error.to_string()))?;
-        let next = next_model.finish(&head.model_digest).zip(next_state.finish(&[]));
+        let next = next_model.finish(&head.model_blake3).zip(next_state.finish(&[]));
         next.ok_or_else(|| failed(format!("this machine computes other bytes for model {}", head.version)))
     }
 }

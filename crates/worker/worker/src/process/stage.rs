@@ -255,9 +255,9 @@ fn context(
         seed: train.map_or(0, |train| train.get_seed()),
         config_json: config.map_or_else(|| "{}".to_owned(), |config| config.to_string()),
         init_task: init || (first && !given),
-        holder: train.filter(|train| train.aggregators == aggregators::WORKERS).map(|train| {
-            Arc::new(Holder::new(crate::random::random_token(), shared.config.dir.clone(), train.norm_limit))
-        }),
+        holder: train
+            .filter(|train| train.aggregators == aggregators::WORKERS)
+            .map(|train| Arc::new(Holder::new(crate::random::random_token(), shared.config.dir.clone(), train))),
     };
     TaskContext::from(facts)
 }

@@ -32,6 +32,7 @@ use crate::text::{check_bytes, check_digest, short_hex};
 
 pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitModel) -> Handled {
     check_digest("model_digest", &command.model_digest)?;
+    check_bytes("model_blake3", command.model_blake3.len(), 32)?;
     check_bytes("metrics_json", command.metrics_json.len(), METRICS_BYTES_MAX)?;
     check_bytes("platform_fingerprint", command.platform_fingerprint.len(), PLATFORM_FINGERPRINT_BYTES_MAX)?;
     let job_row = train_job(machine, &command.job_id)?;
@@ -196,6 +197,7 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
     round.inputs_hash = command.inputs_hash.clone();
     round.chain_hash = chain_hash(&job.ledger_hash, &command.inputs_hash, &command.model_digest).to_vec();
     round.model_digest = command.model_digest.clone();
+    round.model_blake3 = command.model_blake3.clone();
     round.update_artifact = command.update_artifact;
     round.metrics_json = command.metrics_json.clone();
     round.committed_at_ms = machine.now_ms();

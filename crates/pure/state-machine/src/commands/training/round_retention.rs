@@ -28,11 +28,6 @@ pub(crate) fn after_commit(
     (model_bytes, state_bytes): (u64, u64),
 ) -> Result<(), Fault> {
     let version = job_row.get_job().rounds_committed;
-    if raftgrid_base::mutant::on("update_deleted_early")
-        && let Some(row) = read::round(&machine.rows, job_row.sequence, version - 1)?
-    {
-        crate::tables::ArtifactTable::delete(machine, row.update_artifact)?;
-    }
     let rounds_kept = rounds_kept(job_row, model_bytes + state_bytes);
     for _ in 0..RELEASED_ROUNDS_PER_COMMIT {
         if job_row.retained_from_round >= version.saturating_sub(rounds_kept) {
@@ -107,6 +102,9 @@ fn release_round(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<(), 
     if let Some(row) = read::round(&machine.rows, job_row.sequence, round)? {
         delete_artifact(machine, job_row, row.optimizer_state_artifact)?;
         delete_artifact(machine, job_row, row.update_artifact)?;
+        if raftgrid_base::mutant::on("update_deleted_early") {
+            crate::tables::ArtifactTable::delete(machine, row.update_artifact)?;
+        }
     }
     job_row.retained_from_round += 1;
     Ok(())
