@@ -3,10 +3,13 @@
 Each run trains a byte-level transformer from scratch, with AdamW and one thread. The jobs run
 without a cluster, which gives the same bits. The single process makes as many steps as a shard,
 with the batches of all shards at once. So all variants train on the same number of tokens.
+
+With --pretrain, all runs fine-tune one model that was trained on other text: Python's source code.
 """
 
 import argparse
 import contextlib
+import inspect
 import io
 import math
 import multiprocessing
@@ -84,9 +87,13 @@ def load_text(path):
         text = "\n\n".join(paragraphs).encode()
     else:
         text = path.read_bytes()
+    return split(text)
+
+
+def split(text):
     count = len(text) // (CONTEXT + 1)
     if count < TEXT_ROWS_MIN:
-        sys.exit(f"{path} has {len(text)} bytes: --text needs at least {TEXT_ROWS_MIN * (CONTEXT + 1)}")
+        sys.exit(f"the text has {len(text)} bytes: --text needs at least {TEXT_ROWS_MIN * (CONTEXT + 1)}")
     rows = np.frombuffer(text, np.uint8, count * (CONTEXT + 1)).reshape(count, -1)
     rows = rows[np.random.default_rng(0).permutation(count)]
     held_out = min(HELD_OUT_ROWS_MAX, count // 10)
@@ -116,6 +123,15 @@ def train_single(args, model, rows, seed):
         train_step(args, model, optimizer, number, rows[chosen])
 
 
+def pretrained(args):
+    """Returns the weights after --pretrain steps of a single process."""
+    torch.manual_seed(0)
+    model, sources = Transformer(), (inspect.getsource(module) for module in (argparse, inspect, statistics, os))
+    settings = argparse.Namespace(**vars(args) | dict(rounds=1, inner_steps=args.pretrain, inner_lr=1e-3))
+    train_single(settings, model, split("".join(sources).encode())[0], seed=0)
+    return model.state_dict()
+
+
 def share_states(optimizers, variant):
     for states in zip(*(optimizer.state.values() for optimizer in optimizers)):
         first, second = (torch.stack([state[name] for state in states]).mean(0) for name in ("exp_avg", "exp_avg_sq"))
@@ -128,10 +144,10 @@ def share_states(optimizers, variant):
             state["exp_avg_sq"].copy_(second)
 
 
-def train_job(args, model, rows, seed, variant):
+def train_job(args, model, rows, seed, variant, outer):
     bits, error_feedback = JOBS.get(variant, JOBS["float32"])
     job = raftgrid.init(rounds=args.rounds, num_shards=args.shards, seed=seed)
-    job.init_model(model, outer_optimizer(args), update_bits=bits)
+    job.init_model(model, outer, update_bits=bits)
     # This process computes all shards, so their optimizers need not go through `step.state`.
     optimizers = [inner_optimizer(model) for _ in range(args.shards)]
     for step in job.rounds():
@@ -144,25 +160,29 @@ def train_job(args, model, rows, seed, variant):
     job.load_final(model)
 
 
-def outer_optimizer(args):
-    return raftgrid.DiLoCo(args.outer_lr, args.outer_momentum) if args.outer_momentum else raftgrid.SGD(args.outer_lr)
+def outer_optimizer(text):
+    """Parses LR,MOMENTUM."""
+    lr, momentum = map(float, text.split(","))
+    return raftgrid.DiLoCo(lr, momentum) if momentum else raftgrid.SGD(lr)
 
 
-def run(args, variant, seed):
+def run(args, variant, outer, seed, weights):
     """Returns the held-out loss of one run."""
     start_s = time.process_time()
     torch.set_num_threads(1)
     torch.manual_seed(seed)
     model, (rows, held_out) = Transformer(), load_text(args.text)
+    if weights:
+        model.load_state_dict(weights)
     if variant == SINGLE:
         train_single(args, model, rows, seed)
     else:
         with contextlib.redirect_stdout(io.StringIO()):  # a job prints each round
-            train_job(args, model, rows, seed, variant)
+            train_job(args, model, rows, seed, variant, outer_optimizer(outer))
     with torch.no_grad():
         parts = np.array_split(held_out, math.ceil(len(held_out) / 16))
         loss = sum(model(part).item() * len(part) for part in parts) / len(held_out)
-    print(f"{variant}, seed {seed}: {loss:.4f} after {time.process_time() - start_s:.0f} s of one core", flush=True)
+    print(f"{variant} {outer}, seed {seed}: {loss:.4f} after {time.process_time() - start_s:.0f} s", flush=True)
     return loss
 
 
@@ -178,8 +198,8 @@ def options():
     parser.add_argument("--shards", type=int, default=4, help="each has its own AdamW")
     parser.add_argument("--batch", type=int, default=4, help=f"rows of {CONTEXT} tokens in a step of a shard")
     parser.add_argument("--inner-lr", type=float, default=1e-3, help="highest learning rate of AdamW")
-    parser.add_argument("--outer-lr", type=float, default=outer.lr, help="learning rate of DiLoCo")
-    parser.add_argument("--outer-momentum", type=float, default=outer.momentum, help="0 means plain SGD")
+    parser.add_argument("--outer", nargs="+", default=[f"{outer.lr},{outer.momentum}"], help="LR,MOMENTUM of DiLoCo")
+    parser.add_argument("--pretrain", type=int, default=0, help="steps before the runs")
     parser.add_argument("--processes", type=int, default=os.cpu_count(), help="runs at the same time")
     return parser.parse_args()
 
@@ -194,17 +214,16 @@ def main():
     trained = args.rounds * args.inner_steps * args.shards * args.batch
     print(f"Python {sys.version.split()[0]}, torch {torch.__version__}, {parameters:,} parameters")
     print(f"{trained * CONTEXT:,} tokens in {trained / len(rows):.2f} epochs, {len(held_out) * CONTEXT:,} held out")
-    print(
-        f"{args.shards} shards, {args.rounds} rounds of {args.inner_steps} steps, {outer_optimizer(args)}", flush=True
-    )
+    print(f"{args.shards} shards, {args.rounds} rounds of {args.inner_steps} steps", flush=True)
+    weights = pretrained(args) if args.pretrain else None
+    cases = [(variant, outer) for variant in args.variants for outer in ([""] if variant == SINGLE else args.outer)]
     with ProcessPoolExecutor(args.processes, multiprocessing.get_context("spawn")) as pool:
-        runs = {variant: [pool.submit(run, args, variant, seed) for seed in args.seeds] for variant in args.variants}
-    losses = {variant: [future.result() for future in futures] for variant, futures in runs.items()}
-    print("\n| variant | held-out loss | ÷ float32 | loss of each seed |\n|---|---|---|---|")
-    for variant, found in losses.items():
-        mean = statistics.mean(found)
-        ratio = f"{mean / statistics.mean(losses['float32']):.4f}" if "float32" in losses else ""
-        print(f"| {variant} | {mean:.4f} | {ratio} | {', '.join(f'{loss:.4f}' for loss in found)} |")
+        runs = {case: [pool.submit(run, args, *case, seed, weights) for seed in args.seeds] for case in cases}
+    losses = {case: [future.result() for future in futures] for case, futures in runs.items()}
+    print("\n| variant | outer optimizer | held-out loss | ÷ first row | loss of each seed |\n|---|---|---|---|---|")
+    for (variant, outer), found in losses.items():
+        mean, each = statistics.mean(found), ", ".join(f"{loss:.4f}" for loss in found)
+        print(f"| {variant} | {outer} | {mean:.4f} | {mean / statistics.mean(losses[cases[0]]):.4f} | {each} |")
 
 
 if __name__ == "__main__":

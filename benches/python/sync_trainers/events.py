@@ -6,7 +6,7 @@ import os
 import time
 
 OUTER_LR, OUTER_MOMENTUM = 0.7, 0.9
-"""The outer optimizer of DiLoCo."""
+"""Those of the paper on DiLoCo."""
 
 
 def argument_parser():

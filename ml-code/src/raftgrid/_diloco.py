@@ -8,7 +8,7 @@ from . import optimizer
 
 
 class DiLoCo(optimizer.DiLoCo):
-    """`DiLoCo(lr=0.7, momentum=0.9)` is the outer optimizer `raftgrid.optimizer.DiLoCo`.
+    """`DiLoCo(lr=1.0, momentum=0.5)` is the outer optimizer `raftgrid.optimizer.DiLoCo`.
 
     `DiLoCo(model, optimizer, every=500)` returns a `raftgrid.pytorch.LocalSteps` instead: the block
     around a PyTorch loop, which uses this outer optimizer.

@@ -256,15 +256,18 @@ class DiLoCo:
         v = momentum * v + g
         p = p - lr * (g + momentum * v)
 
+    The defaults gave lower losses than the paper's in all our runs, which are short and small
+    (docs/reference/benchmarks.md). The paper pretrains large models with lr=0.7 and momentum=0.9.
+
     To wrap a PyTorch loop, use `raftgrid.DiLoCo(model, optimizer, every=...)`.
 
     Source: Douillard et al., "DiLoCo: Distributed Low-Communication Training of Language Models",
     2023, arXiv:2311.08105.
     """
 
-    lr: float = 0.7
+    lr: float = 1.0
     """Learning rate; above 0."""
-    momentum: float = 0.9
+    momentum: float = 0.5
     """Above 0 and below 1."""
 
     def __post_init__(self) -> None:

@@ -93,7 +93,7 @@ def optimizer_cases() -> list:
         optimizer_case("fedavg", FedAvg(), 2, 16),
         optimizer_case("fedavgm", FedAvgM(0.8, 0.7), 3, 17),
         optimizer_case("fedadam", FedAdam(0.05), 3, 18),
-        optimizer_case("diloco", DiLoCo(), 3, 19),
+        optimizer_case("diloco", DiLoCo(0.7, 0.9), 3, 19),
         optimizer_case("sgd", SGD(0.1, 0.9, True, 0.01), 2, 20),
     ]
 
@@ -255,7 +255,7 @@ def round_cases() -> list:
     other = dict(layout={"w1": (F32, (3,)), "b1": (F32, (5,))}, shards=2, rounds=(4,), rewrite=as_another_writer)
     return [
         round_case("f16, adam, cosine", "F16", Adam(0.1), Cosine(20, 0.1, 2), Combine(), 51),
-        round_case("bf16, diloco, warm-up, median", "BF16", DiLoCo(), Constant(10), median, 52),
+        round_case("bf16, diloco, warm-up, median", "BF16", DiLoCo(0.7, 0.9), Constant(10), median, 52),
         round_case("i8, sgd, steps, clipped", "I8", SGD(0.5, 0.9), StepDecay(2, 0.5), clipped, 53),
         round_case("i4, fedadam, trimmed", "I4", FedAdam(), Constant(), trimmed, 54),
         round_case("rate 0", "F16", AdamW(), Cosine(3), Combine(), 55),
@@ -264,8 +264,8 @@ def round_cases() -> list:
         round_case("changes, sgd, clipped", "BF16", SGD(0.5, 0.9), Constant(), Combine(clip_norm=0.1), 58, True),
         round_case("i8, three blocks", "I8", SGD(0.5), Constant(), Combine(), 59, **blocks),
         round_case("i4, three blocks, clipped", "I4", SGD(0.5), Constant(), clipped, 60, **blocks),
-        round_case("changes in i8, lowest code", "I8", DiLoCo(), Constant(), Combine(), 61, **other),
-        round_case("changes in i4, lowest code", "I4", DiLoCo(), Constant(), Combine(), 62, **other),
+        round_case("changes in i8, lowest code", "I8", DiLoCo(0.7, 0.9), Constant(), Combine(), 61, **other),
+        round_case("changes in i4, lowest code", "I4", DiLoCo(0.7, 0.9), Constant(), Combine(), 62, **other),
     ]
 
 

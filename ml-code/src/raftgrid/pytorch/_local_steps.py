@@ -23,7 +23,7 @@ class LocalSteps(Run):
 
     Args:
         every: calls of `optimizer.step()` in a round.
-        outer: makes the next model from the changes. The default is `DiLoCo(lr=0.7, momentum=0.9)`.
+        outer: makes the next model from the changes. The default is `DiLoCo(lr=1.0, momentum=0.5)`.
             `schedule` changes its rate.
         slow_links: sends 4 bits for each parameter in both directions.
         shared_state: for Adam and AdamW. All shards begin a round with the same, simplified state. None
