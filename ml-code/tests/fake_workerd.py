@@ -38,6 +38,7 @@ class FakeWorkerd:
         self.results = []
         self.calls = []
         self.first_chunks = []
+        self.mismatches = []
         self.model_requests = []
         self.faults = {}
         self.damage_chunk = None  # function(chunk) run over each model chunk that is sent
@@ -169,7 +170,7 @@ class FakeWorkerd:
         version = request.version if request.version_given else len(self.models) - 1
         data = self.models[version]
         if self.names_files and "raftgrid-file" in dict(context.invocation_metadata()):
-            file = sealed_files.Sealed([data])
+            file = sealed_files.Sealed(tensor_file.File([data]))
             self.kept_files.append(file)
             context.send_initial_metadata((("raftgrid-file", self.location_of(file)),))
             chunk = ml_pb2.ModelChunk(version=version, total_bytes=len(data), digest=hashlib.sha256(data).digest())
@@ -198,7 +199,9 @@ class FakeWorkerd:
         else:
             refuse(context, grpc.StatusCode.UNIMPLEMENTED, types_pb2.REASON_FILE_NOT_READABLE, "another namespace")
         if first.offered_digest:
-            assert first.offered_digest == self.digests[first.round, first.shard]
+            if first.offered_digest != self.digests[first.round, first.shard]:
+                self.mismatches.append((first.round, first.shard))
+                return ml_pb2.Ack(outcome=ml_pb2.ACK_MISMATCH)
             self.states[first.round, first.shard] = (first.shard_state_artifact, 0)
             return ml_pb2.Ack(success=True, outcome=ml_pb2.ACK_DUPLICATE)
         self.first_chunks.append(first)

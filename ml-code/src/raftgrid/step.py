@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 import itertools
 import secrets
-from typing import Any, Container, Iterator, Mapping, Optional, TypeVar, overload
+from typing import Any, Container, Dict, Iterator, Mapping, Optional, TypeVar, overload
 
 import numpy as np
 
@@ -267,13 +267,12 @@ class Step:
             self._island.check_equal("values", {name: each for name, each in end.items() if name not in untrained})
         if self._island.rank > 0:
             return self._assignment.push({}, weight, metrics, options)
-        delta: Params = {}
-        with np.errstate(all="ignore"):  # a delta that isn't finite is rejected later, with the tensor's name
-            for name, array in start.items():
-                if name in untrained:
-                    delta[name + gradient_encoding.CHANGE_SUFFIX] = gradient_encoding.change(array, end[name])
-                else:
-                    delta[name] = np.asarray(array - end[name])
+        delta: Dict[str, Any] = {}
+        for name, array in start.items():
+            if name in untrained:
+                delta[name + gradient_encoding.CHANGE_SUFFIX] = gradient_encoding.change(array, end[name])
+            else:
+                delta[name] = tensor_file.Delta(array, end[name])
         return self._assignment.push(delta, weight, metrics, options)
 
     def skip(self, metrics: Optional[Mapping[str, float]] = None) -> PushResult:

@@ -66,7 +66,7 @@ def test_changes_and_float64_keep_their_dtype(encoding):
     params = {"b/change": np.array([1.0, 1e-3], F32), "wide": np.array([1.0, 1e-3])}
     file, errors = gradient_encoding.encode_with_feedback(params, encoding, {})
     assert bytes(file) == gradient_encoding.encode(params, encoding) and not errors
-    assert bytes(file) == file_of({"b/change": ("F32", [1.0, 1e-3]), "wide": ("F64", [1.0, 1e-3])})
+    assert bytes(file) == file_of({"wide": ("F64", [1.0, 1e-3]), "b/change": ("F32", [1.0, 1e-3])})
 
 
 @pytest.mark.parametrize("codes", [("U8", [1, 2]), ("I8", [1, 2, 3])])

@@ -6,6 +6,7 @@ import subprocess
 import sys
 
 import pytest
+import safetensors.numpy
 from dev_cluster import SOURCES
 
 ROUNDS, SHARDS, EVERY, BATCH = 4, 2, 3, 4
@@ -22,6 +23,8 @@ dist.init_process_group("gloo")
 job = raftgrid.init(rounds={ROUNDS}, num_shards={SHARDS})
 torch.manual_seed(0)
 layers = [torch.nn.Linear(8, 401), torch.nn.Dropout(0.1), torch.nn.Linear(401, 400), torch.nn.Linear(400, 1)]
+layers.append(torch.nn.Linear(1, 1).requires_grad_(False))
+torch.nn.init.ones_(layers[-1].weight)
 model, inputs = torch.nn.Sequential(*layers), torch.randn(1000, 8)
 if wrapper == "ddp":
     model = torch.nn.parallel.DistributedDataParallel(model)
@@ -46,6 +49,8 @@ with raftgrid.DiLoCo(model, optimizer, every={EVERY}, job=job) as run:
             if (run.step.round, run.step.shard, job.rank) == place and not (marks / str(place)).exists():
                 (marks / str(place)).touch()
                 os.kill(os.getpid(), signal.SIGKILL)
+        if "write" in sys.argv:
+            layers[-1].weight.to_local().add_(1)  # only rank 0 has a part
         if run.step.is_replay:
             (marks / "replay").touch()
 if job.rank == 0:
@@ -55,13 +60,13 @@ dist.destroy_process_group()
 """
 
 
-def torchrun(marks, wrapper):
+def torchrun(marks, *words):
     """Runs the script with two ranks, without a cluster."""
     marks.mkdir()
     script = marks / "train.py"
     script.write_text(SCRIPT)
     flags = ["--nnodes=1", "--nproc-per-node=2", "--rdzv-backend=c10d", "--rdzv-endpoint=127.0.0.1:0"]
-    command = [sys.executable, "-m", "torch.distributed.run", *flags, "--local-addr=127.0.0.1", script, marks, wrapper]
+    command = [sys.executable, "-m", "torch.distributed.run", *flags, "--local-addr=127.0.0.1", script, marks, *words]
     environ = {**os.environ, "PYTHONPATH": str(SOURCES), "GLOO_SOCKET_IFNAME": "lo"}
     return subprocess.run(command, env=environ, capture_output=True, text=True)
 
@@ -81,6 +86,8 @@ def test_each_rank_gets_its_own_rows_and_kills_of_ranks_change_no_bit(cluster, t
 
     assert train("calm") == train("killed", "die")
     assert {"(2, 0, 1)", "(3, 0, 0)", "replay"} <= {mark.name for mark in (marks / "killed").iterdir()}
+    grid.run("artifact", "get", "killed/model@latest", tmp_path / "model")
+    assert "3.weight" in (names := safetensors.numpy.load_file(tmp_path / "model")) and "4.weight" not in names
     notes = [json.loads(file.read_text()) for file in (marks / "calm").glob("*.json")]
     rows = [row for note in notes for row in note["rows"]]
     assert len(rows) == len(set(rows)) == ROUNDS * SHARDS * EVERY * ranks * BATCH
@@ -101,3 +108,8 @@ def test_without_a_cluster_fsdp_trains_the_model_that_ddp_trains(tmp_path):
     sharded = losses("fsdp")
     assert len(sharded) == ROUNDS and min(sharded) < sharded[0] / 2
     assert sharded == pytest.approx(losses("ddp"), rel=1e-3)
+
+
+def test_a_rank_notices_alone_that_its_part_of_a_frozen_tensor_has_changed(tmp_path):
+    done = torchrun(tmp_path / "marks", "fsdp", "write")
+    assert done.returncode != 0 and "frozen tensor `4.weight` has changed" in done.stderr

@@ -58,7 +58,7 @@ def test_the_safetensors_library_writes_the_same_file():
         shapes = [(), (0,), (3,), (2, 5), (1, 0, 4)]
         values = {n: np.ones(draw.choice(shapes), draw.choice([np.float32, np.float64])) * draw.random() for n in names}
         data = tensor_file.to_bytes(values)
-        assert data == safetensors.numpy.save(tensor_file.canonical(values))
+        assert data == safetensors.numpy.save(dict(tensor_file.canonical(values)))
         again = safetensors.numpy.load(data)
         assert {n: a.tobytes() for n, a in tensor_file.from_bytes(data).items()} == {
             n: again[n].tobytes() for n in again
@@ -151,14 +151,14 @@ def test_invalid_files_are_refused(data):
 
 
 def sealed(data):
-    with sealed_files.Sealed([data]) as file:
+    with sealed_files.Sealed(tensor_file.File([data])) as file:
         return sealed_files.read(file.location, file.total_bytes)
 
 
 @pytest.mark.parametrize("size", [(2 << 20) - 1, 2 << 20, (2 << 20) + 1, (5 << 20) + 3])
 def test_a_sealed_file_has_its_bytes_whatever_its_pages(size):
     data = random.Random(size).randbytes(size)
-    with sealed_files.Sealed([data[:72], data[72:]]) as file:
+    with sealed_files.Sealed(tensor_file.File([data[:72], data[72:]])) as file:
         assert sealed_files.read(file.location, size)[:] == data
 
 
@@ -172,7 +172,7 @@ def test_a_sealed_file_is_read_without_a_copy():
             name = "".join(chr(rng.integers(1, 0x250)) for _ in range(1 + number)) + str(number)
             params[name] = np.asarray(rng.standard_normal(shape), rng.choice([np.float32, np.float64]))
         whole = tensor_file.to_bytes(params)
-        assert b"".join(tensor_file.to_file(params).pieces) == whole
+        assert b"".join(tensor_file.to_file(params).views()) == whole
         found, again = tensor_file.from_bytes(sealed(whole)), tensor_file.from_bytes(whole)
         assert list(found) == list(again)
         for name, array in again.items():

@@ -139,10 +139,11 @@ def test_a_step_is_continued_only_after_the_last_step_of_its_own_shard(workerd, 
     assert [step.is_continued for step in job.rounds() if step.push(step.load(), state=1).ok] == expected
 
 
-def test_a_replay_that_differs_is_logged(workerd, large, caplog):
+def test_a_replay_that_differs_is_logged_and_reported(workerd, large, caplog):
     train(raftgrid.init(), until=(1, 0))
     assert train(raftgrid.init(), noise=1.0) == [(0, shard, Outcome.MISMATCH) for shard in range(SHARDS)]
     assert "the replay differs" in caplog.text and len(workerd.models) == ROUNDS + 1
+    assert workerd.mismatches == [(0, shard) for shard in range(SHARDS)]
 
 
 def change_steps(monkeypatch, change):

@@ -66,7 +66,7 @@ class Description(NamedTuple):
 
 
 def select(module: Any, trained_later: Any) -> Tensors:
-    """Returns the tensors that stay out of the first model. Those that FSDP2 shards stay in it.
+    """Returns the tensors that stay out of the first model.
 
     trained_later: see `Job.init_model`. Raises ValueError if it isn't a part of the module.
     """
@@ -79,9 +79,7 @@ def select(module: Any, trained_later: Any) -> Tensors:
     return {
         name: tensor
         for name, tensor in candidates.items()
-        if not tensor.requires_grad
-        and (id(tensor) not in stay or name not in possible)
-        and not torch_module.is_sharded(tensor)
+        if not tensor.requires_grad and (id(tensor) not in stay or name not in possible)
     }
 
 
@@ -106,12 +104,14 @@ def _ids(module: Any, parts: Any) -> Set[int]:
 
 class FrozenFile(tensor_file.File):
     """The safetensors file of tensors in their own dtypes. It reads them while it is used, and
-    copies at most one at a time. Raises FrameError."""
+    copies at most one at a time. If FSDP2 shards some, all ranks must read it together. Raises
+    FrameError."""
 
     def __init__(self, tensors: Tensors) -> None:
         # Wide elements come first, so that each tensor is aligned.
         names = sorted(tensors, key=lambda name: (-tensors[name].element_size(), name.encode()))
         self._tensors = [tensors[name] for name in names]
+        self.is_sharded = any(map(torch_module.is_sharded, self._tensors))
         header, end = {}, 0
         for name, tensor in zip(names, self._tensors):
             kind = _DTYPES.get(str(tensor.dtype).removeprefix("torch."))
@@ -131,9 +131,17 @@ class FrozenFile(tensor_file.File):
         yield from self.pieces
         for tensor in self._tensors:
             if tensor.numel():
-                flat = tensor.detach().contiguous().as_strided((tensor.numel(),), (1,))
+                whole = tensor.detach().full_tensor() if torch_module.is_sharded(tensor) else tensor.detach()
+                flat = whole.contiguous().as_strided((tensor.numel(),), (1,))
                 for part in flat.view(torch.uint8).split(FROZEN_COPY_BYTES_MAX):
                     yield memoryview(part.cpu().numpy())
+
+
+class _Hashed(NamedTuple):
+    sha256: str
+    own_sha256: bytes
+    """Of this rank's parts, so that a rank can check them alone."""
+    marks: Dict[str, Any]
 
 
 class Guard:
@@ -144,13 +152,16 @@ class Guard:
     """
 
     def __init__(self) -> None:
-        self._hashed: "WeakKeyDictionary[Any, Tuple[str, Dict[str, Any]]]" = WeakKeyDictionary()
+        self._hashed: "WeakKeyDictionary[Any, _Hashed]" = WeakKeyDictionary()
 
     def sha256(self, module: Any, tensors: Tensors) -> str:
-        """Hashes frozen tensors of a module. Raises FrameError."""
-        digest = FrozenFile(tensors).sha256().hex()
-        self._hashed[module] = digest, _marks(tensors)
-        return digest
+        """Hashes frozen tensors of a module. All ranks must call it together. Raises FrameError."""
+        file, own = FrozenFile(tensors), _own_parts(tensors)
+        digest = file.sha256()
+        self._hashed[module] = _Hashed(
+            digest.hex(), FrozenFile(own).sha256() if file.is_sharded else digest, _marks(own)
+        )
+        return digest.hex()
 
     def check(self, module: Any, model: Container[str], expected: str, reads_all: bool = False) -> Tensors:
         """Returns the frozen tensors of a module. Raises RaftgridError unless they have the expected
@@ -160,17 +171,20 @@ class Guard:
         reads_all: hash them also if no mark has changed.
         """
         tensors = {name: tensor for name, tensor in _candidates(module).items() if name not in model}
-        digest, before = self._hashed.get(module, ("", {}))
-        changed = sorted({name for name, _ in _marks(tensors).items() ^ before.items()})
-        if digest == expected and not changed and not reads_all:
-            return tensors
-        if self.sha256(module, tensors) == expected:
-            return tensors
-        if digest != expected:
+        known = self._hashed.get(module)
+        if known is None or known.sha256 != expected:
+            if self.sha256(module, tensors) == expected:
+                return tensors
             raise RaftgridError(
                 "the frozen tensors of the module aren't those of the job's model, and loading doesn't replace "
                 "them: use the module that init_model got, or one with the same frozen tensors"
             )
+        own = _own_parts(tensors)
+        marks = _marks(own)
+        changed = sorted({name for name, _ in marks.items() ^ known.marks.items()})
+        if not (changed or reads_all) or FrozenFile(own).sha256() == known.own_sha256:
+            self._hashed[module] = known._replace(marks=marks)
+            return tensors
         which = f"frozen tensor `{changed[0]}`" if changed else "a frozen tensor"
         raise RaftgridError(f"{which} has changed, but the job's model doesn't have it: {_DECLARE}")
 
@@ -180,6 +194,10 @@ def check_not_trained(tensors: Tensors) -> None:
     for name, tensor in tensors.items():
         if tensor.requires_grad or tensor.grad is not None:
             raise RaftgridError(f"parameter `{name}` was frozen at the start, so the job can't train it: {_DECLARE}")
+
+
+def _own_parts(tensors: Tensors) -> Tensors:
+    return {name: each.to_local() if torch_module.is_sharded(each) else each for name, each in tensors.items()}
 
 
 def _marks(tensors: Tensors) -> Dict[str, Any]:

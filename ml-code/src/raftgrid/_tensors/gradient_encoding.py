@@ -21,7 +21,7 @@ import numpy as np
 from .._generated.wire_limits import TENSOR_HEADER_BYTES_MAX
 from ..errors import FrameError
 from . import quantization, tensor_file
-from .tensor_file import Params
+from .tensor_file import Params, Values
 
 SCALE_SUFFIX = "/scale"
 CHANGE_SUFFIX = "/change"
@@ -59,15 +59,15 @@ def encode(params: Mapping[str, np.ndarray], encoding: str) -> bytes:
     return bytes(encode_to_file(params, encoding))
 
 
-def encode_to_file(params: Mapping[str, np.ndarray], encoding: str) -> tensor_file.File:
+def encode_to_file(params: Values, encoding: str) -> tensor_file.File:
     """Like `encode`, but doesn't join the tensors."""
     raw: _Raw = {}
-    for name, array in params.items():
-        raw.update(_encoded(name, np.asarray(array), encoding, params))
+    for name, array in tensor_file.canonical(params):
+        raw.update(_encoded(name, array, encoding, params))
     return _to_file(raw)
 
 
-def encode_with_feedback(params: Params, encoding: str, residual: Params) -> Tuple[tensor_file.File, Params]:
+def encode_with_feedback(params: Values, encoding: str, residual: Params) -> Tuple[tensor_file.File, Params]:
     """Like `encode`, but first adds the rounding errors of the last time. Returns the file and the
     new errors, and changes no argument.
 
@@ -75,7 +75,7 @@ def encode_with_feedback(params: Params, encoding: str, residual: Params) -> Tup
     """
     raw: _Raw = {}
     errors = dict(residual)
-    for name, array in params.items():
+    for name, array in tensor_file.canonical(params):
         if array.dtype != np.float32 or name.endswith(CHANGE_SUFFIX):
             raw.update(_encoded(name, array, encoding, params))
             continue

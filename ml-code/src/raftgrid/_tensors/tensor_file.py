@@ -39,6 +39,22 @@ class _Tensor(NamedTuple):
     size: int
 
 
+class Delta:
+    """`before - after`, computed whenever NumPy converts it. So a push needs memory for one tensor,
+    and not for a second model."""
+
+    def __init__(self, before: np.ndarray, after: np.ndarray) -> None:
+        self._before, self._after = before, after
+        self.dtype, self.shape = before.dtype.newbyteorder("="), before.shape
+
+    def __array__(self, dtype: Any = None, copy: Optional[bool] = None) -> np.ndarray:
+        with np.errstate(all="ignore"):  # a delta that isn't finite is rejected later, with the tensor's name
+            return np.asarray(self._before - self._after, dtype)
+
+
+Values = Mapping[str, Union[np.ndarray, Delta]]
+
+
 def dtype_name(dtype: np.dtype) -> str:
     """Returns "F64" or "F32", or the name that NumPy has for another dtype."""
     return _NAMES.get(dtype.newbyteorder("=")) or dtype.name
@@ -99,36 +115,46 @@ class File:
             yield b"".join(held)
 
 
+class _TensorFile(File):
+    """Converts one tensor at a time, while it is read."""
+
+    def __init__(self, head: bytes, tensors: Tuple[_Tensor, ...], values: Values) -> None:
+        super().__init__([head])
+        self._tensors, self._values = [tensor for tensor in tensors if tensor.size], values
+        self._total_bytes += sum([tensor.size * tensor.dtype.itemsize for tensor in tensors])
+
+    def views(self) -> Iterator[memoryview]:
+        yield from self.pieces
+        for tensor in self._tensors:
+            yield np.ascontiguousarray(self._values[tensor.name], tensor.dtype).data.cast("B")
+
+
 def to_bytes(params: Mapping[str, np.ndarray], description: str = "") -> bytes:
     """Returns the canonical file of float32 and float64 arrays. Raises FrameError."""
     return bytes(to_file(params, description))
 
 
-def to_file(params: Mapping[str, np.ndarray], description: str = "") -> File:
+def to_file(params: Values, description: str = "") -> File:
     """Like `to_bytes`, but copies only arrays that are not contiguous."""
-    head, tensors, arrays = _describe(params, description)
-    pieces: List[Buffer] = [head]
-    for tensor in tensors:
-        if tensor.size:
-            pieces.append(np.ascontiguousarray(arrays[tensor.name], tensor.dtype).data.cast("B"))
-    return File(pieces)
+    return _TensorFile(*_describe(params, description))
 
 
-def canonical(params: Mapping[str, np.ndarray]) -> Params:
-    """Returns the arrays in canonical order, contiguous and in the byte order of this machine.
-    Raises FrameError."""
-    _, tensors, arrays = _describe(params)
-    return {each.name: np.asarray(arrays[each.name], each.dtype.newbyteorder("="), order="C") for each in tensors}
+def canonical(params: Values) -> Iterator[Tuple[str, np.ndarray]]:
+    """Yields the arrays with their names in canonical order, contiguous and in the byte order of this
+    machine. Raises FrameError."""
+    _, tensors, values = _describe(params)
+    for each in tensors:
+        yield each.name, np.asarray(values[each.name], each.dtype.newbyteorder("="), order="C")
 
 
-def _describe(params: Mapping[str, np.ndarray], description: str = "") -> Tuple[bytes, Tuple[_Tensor, ...], Params]:
-    """Returns the result of `_write_header`, and the values as arrays."""
-    arrays, forms = {}, []
-    for name, value in params.items():
-        arrays[name] = array = np.asarray(value)
-        forms.append((name, array.dtype, array.shape))
+def _describe(params: Values, description: str = "") -> Tuple[bytes, Tuple[_Tensor, ...], Values]:
+    """Returns the result of `_write_header`, and the values as arrays or deltas."""
+    values, forms = {}, []
+    for name, given in params.items():
+        values[name] = value = given if isinstance(given, Delta) else np.asarray(given)
+        forms.append((name, value.dtype, value.shape))
     head, tensors = _write_header(tuple(forms), description)
-    return head, tensors, arrays
+    return head, tensors, values
 
 
 @lru_cache(maxsize=FRAME_HEADERS_KEPT)

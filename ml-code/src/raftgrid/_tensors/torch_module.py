@@ -14,6 +14,7 @@ only rank 0 gets the values of these tensors.
 
 from __future__ import annotations
 
+import warnings
 from typing import AbstractSet, Any, Container, Dict, Mapping, NamedTuple, Optional, Set
 
 import numpy as np
@@ -99,9 +100,10 @@ def fill(module: Any, model: Mapping[str, np.ndarray], frozen: Container[str] = 
     wrong = tensor_file.difference(model, {name: _like(tensor, name in own) for name, tensor in tensors.items()})
     if wrong is not None:
         raise FrameError(f"the parameters of the module don't fit the model: {wrong}")
-    with torch.no_grad():
+    with torch.no_grad(), warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "The given NumPy array is not writable")  # it is only read
         for name, tensor in tensors.items():
-            array = np.array(model[name])
+            array = np.asarray(model[name])
             if is_sharded(tensor):
                 tensor.copy_(_own_part(torch.from_numpy(array), tensor))
                 continue

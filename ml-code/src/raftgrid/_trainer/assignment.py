@@ -10,7 +10,7 @@ from typing import Any, Mapping, NamedTuple, Optional, Tuple
 
 from .._aggregation.weighted_mean import mean_metrics
 from .._tensors import gradient_encoding, nested_values, tensor_file
-from .._tensors.tensor_file import Params
+from .._tensors.tensor_file import Params, Values
 from ..errors import RaftgridError
 from .backend import GradientInfo, Outcome, PushResult, StepInfo
 from .data_rows import RowReader
@@ -68,7 +68,7 @@ class Assignment:
 
     def push(
         self,
-        contribution: Params,
+        contribution: Values,
         weight: float,
         metrics: Optional[Mapping[str, float]],
         options: PushOptions,
@@ -83,7 +83,8 @@ class Assignment:
                 "the state of a shard goes through the cluster, and this job is private: push without state; "
                 "a PyTorch loop needs DataParallel with SGD, Adam or AdamW, and no GradScaler"
             )
-        own = Snapshot() if options.state is None else Snapshot.copy_of(nested_values.to_file(options.state, {}))
+        # The state is copied after the gradient is sent, while the round is summed.
+        own = Snapshot(() if options.state is None else nested_values.to_file(options.state, {}).views())
         total, reported, script = self._with_other_ranks(
             float(weight), metrics_json({} if metrics is None else metrics), own
         )
@@ -103,7 +104,7 @@ class Assignment:
         island = self.trainer.island
         if island.size == 1:
             return weight, metrics, state
-        weights, reports, states, spans = zip(*island.gather((weight, metrics, state, self.rows.span)))
+        weights, reports, states, spans = zip(*island.gather((weight, metrics, state.detached(), self.rows.span)))
         if len(set(spans)) > 1:
             raise RaftgridError(
                 "the ranks of this trainer took different numbers of rows: all must call step.rows alike"
@@ -113,7 +114,7 @@ class Assignment:
 
     def _answer(
         self,
-        contribution: Params,
+        contribution: Values,
         weight: float,
         metrics: str,
         script: Snapshot,
@@ -139,14 +140,14 @@ class Assignment:
             self.trainer.count_rejection(self.info, result.reason)
         return result
 
-    def _encode(self, contribution: Params, options: PushOptions) -> Tuple[tensor_file.File, Optional[Params]]:
+    def _encode(self, contribution: Values, options: PushOptions) -> Tuple[tensor_file.File, Optional[Params]]:
         """Returns the file of a gradient, and the residual of error feedback."""
         if options.encoding is None:
             return tensor_file.to_file(contribution), None
-        arrays, encoding = tensor_file.canonical(contribution), ENCODINGS[options.encoding]
+        encoding = ENCODINGS[options.encoding]
         if options.error_feedback:
-            return gradient_encoding.encode_with_feedback(arrays, encoding, self.before.state.residual or {})
-        return gradient_encoding.encode_to_file(arrays, encoding), None
+            return gradient_encoding.encode_with_feedback(contribution, encoding, self.before.state.residual or {})
+        return gradient_encoding.encode_to_file(contribution, encoding), None
 
     def _send(
         self, frame: tensor_file.File, weight: float, metrics: str, state: ShardState, compute_s: float
@@ -155,9 +156,11 @@ class Assignment:
         stored = trainer.states.end_step(info, before, state)
         rows = self.rows.span if weight > 0.0 and self.rows.span.length else None
         result = trainer.backend.push(info, frame, GradientInfo(weight, metrics, stored, rows, compute_s))
+        if result.outcome is Outcome.OFFERED or stored.replayed_rounds:
+            trainer.drain.watch()
         if result.ok and self.after is None:
             self.after = Held(
-                state,
+                state.detached(),
                 info.round,
                 result.digest,
                 is_stored=not stored.replayed_rounds,
@@ -166,13 +169,12 @@ class Assignment:
                 upload=before.upload,
             )
             trainer.states.keep(info.shard, self.after)
-        if result.outcome is Outcome.OFFERED or stored.replayed_rounds:
-            trainer.drain.watch()
         return result
 
     def _finish_replay(self, frame: tensor_file.File, state: ShardState) -> PushResult:
-        self.after = Held(state, self.info.round, self.info.gradient_digest, was_restored=True)
-        if self.info.gradient_digest != frame.sha256():
+        self.after = Held(state.detached(), self.info.round, self.info.gradient_digest, was_restored=True)
+        if self.info.gradient_digest != (digest := frame.sha256()):
+            self.trainer.backend.send_digest(self.info.round, self.info.shard, digest)  # for the audit
             return PushResult(Outcome.MISMATCH, "the replay differs from the accepted gradient, so its state may, too")
         return PushResult(Outcome.DUPLICATE, "the step was replayed")
 

@@ -134,8 +134,9 @@ class Backend(Protocol):
     def put_state(self, file: File, shard: int) -> str:
         """Stores the state of a shard, and returns its id. Any thread can call it."""
 
-    def add_state(self, round: int, shard: int, digest: bytes, artifact: str) -> None:
-        """Records the state after a step. `digest` is that of its gradient. Any thread can call it."""
+    def send_digest(self, round: int, shard: int, digest: bytes, state: str = "") -> None:
+        """Sends the digest of an earlier step's gradient. The ledger records a difference, or else `state`,
+        the artifact with the state after that step. Any thread can call it."""
 
     def push(self, step: StepInfo, frame: File, gradient: GradientInfo) -> PushResult:
         """Sends a gradient. Doesn't use `frame` after it returns."""

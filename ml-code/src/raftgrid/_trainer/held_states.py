@@ -157,7 +157,7 @@ class HeldStates:
                 artifact = upload.artifact.result()
             else:
                 artifact = self._backend.put_state(shard_state.to_file(held.state), shard)
-            self._backend.add_state(held.round or 0, shard, held.digest, artifact)
+            self._backend.send_digest(held.round or 0, shard, held.digest, artifact)
             held.is_stored = True
 
     def _start_upload(self, state: ShardState, shard: int) -> "Future[str]":

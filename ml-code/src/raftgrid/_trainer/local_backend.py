@@ -118,7 +118,7 @@ class LocalBackend:
     def put_state(self, file: tensor_file.File, shard: int) -> str:
         raise AssertionError("without a cluster, the trainer holds all states")
 
-    def add_state(self, round: int, shard: int, digest: bytes, artifact: str) -> None:
+    def send_digest(self, round: int, shard: int, digest: bytes, state: str = "") -> None:
         raise AssertionError("without a cluster, the trainer holds all states")
 
     def has_ended(self) -> bool:

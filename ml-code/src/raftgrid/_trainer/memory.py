@@ -8,7 +8,7 @@ from typing import Dict, Optional
 from ..errors import RaftgridError
 
 _COPIES = 2
-"""A push needs the gradient or the delta, and its file."""
+"""A push needs the model before the step, and the file of the gradient."""
 
 
 def check(model_bytes: int, root: Path = Path("/")) -> None:

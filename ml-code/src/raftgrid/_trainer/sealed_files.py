@@ -13,9 +13,8 @@ import fcntl
 import mmap
 import os
 import stat
-from typing import Sequence
 
-from .._tensors.tensor_file import Buffer
+from .._tensors.tensor_file import File
 
 # Constants of <linux/fcntl.h> and <linux/memfd.h>. Some builds of Python don't have them, nor
 # os.memfd_create, such as conda's.
@@ -57,15 +56,14 @@ def read(location: str, total_bytes: int) -> mmap.mmap:
 class Sealed:
     """A sealed file. It is deleted when it is closed, and no other process has it open."""
 
-    def __init__(self, pieces: Sequence[Buffer]) -> None:
+    def __init__(self, file: File) -> None:
         self._file = _libc.memfd_create(b"raftgrid-gradient", _CLOEXEC | _ALLOW_SEALING)
         if self._file < 0:
             raise OSError(ctypes.get_errno(), "failed to create a file in memory")
         try:
-            self.total_bytes = sum(memoryview(piece).nbytes for piece in pieces)
+            self.total_bytes = len(file)
             _allocate_huge_pages(self._file, self.total_bytes)
-            for piece in pieces:
-                rest = memoryview(piece)
+            for rest in file.views():
                 while rest.nbytes:
                     rest = rest[os.write(self._file, rest) :]
             fcntl.fcntl(self._file, _ADD_SEALS, _ALL_SEALS)

@@ -21,6 +21,10 @@ class ShardState(NamedTuple):
     residual: Optional[Params] = None
     """The rounding errors that error feedback adds to the next gradient."""
 
+    def detached(self) -> ShardState:
+        """See `Snapshot.detached`."""
+        return self._replace(script=self.script.detached())
+
     def size_bytes(self) -> int:
         return len(self.script) + sum(array.nbytes for array in (self.residual or {}).values())
 

@@ -35,11 +35,11 @@ class _Range(NamedTuple):
     end: int
 
 
-_Segment = Union[bytes, _Range]
+_Segment = Union[bytes, memoryview, _Range]
 
 
 def _length(segment: _Segment) -> int:
-    return len(segment) if isinstance(segment, bytes) else segment.end - segment.start
+    return segment.end - segment.start if isinstance(segment, _Range) else len(segment)
 
 
 class Snapshot(File):
@@ -72,12 +72,16 @@ class Snapshot(File):
     def join(cls, parts: Iterable["Snapshot"]) -> "Snapshot":
         return cls(segment for part in parts for segment in part.segments)
 
+    def detached(self) -> "Snapshot":
+        """Returns a copy if it has views of a script's arrays, which the next step changes."""
+        return self.copy_of(self) if any(isinstance(segment, memoryview) for segment in self.segments) else self
+
     def cut(self, start: int, end: int) -> "Snapshot":
         """Returns the bytes from `start` up to `end`."""
         parts: list[_Segment] = []
         for segment in self.segments:
             first, last = (min(max(at, 0), _length(segment)) for at in (start, end))
-            if isinstance(segment, bytes):
+            if not isinstance(segment, _Range):
                 parts.append(segment[first:last])
             else:
                 parts.append(_Range(segment.file, segment.start + first, segment.start + last))
@@ -86,7 +90,7 @@ class Snapshot(File):
 
     def views(self) -> Iterator[memoryview]:
         for segment in self.segments:
-            if isinstance(segment, bytes):
+            if not isinstance(segment, _Range):
                 yield memoryview(segment)
                 continue
             for at in range(segment.start, segment.end, _READ_BYTES):

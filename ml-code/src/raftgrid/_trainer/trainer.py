@@ -6,6 +6,7 @@ import hashlib
 import logging
 import os
 import sys
+import tempfile
 import time
 import weakref
 from collections import deque
@@ -15,7 +16,7 @@ from .._aggregation.round_rule import RoundRule
 from .._common.limits import REJECTED_STEPS_KEPT
 from .._tensors import adapter, frozen, pytree, tensor_file, torch_module
 from .._tensors.frozen import Description, FrozenFile
-from .._tensors.tensor_file import Buffer, Params
+from .._tensors.tensor_file import Buffer, File, Params
 from ..errors import RaftgridError
 from ..optimizer import DiLoCo, FedAdam, FedAvg, FedAvgM
 from . import memory
@@ -71,21 +72,29 @@ class Trainer:
         own = self._describe(params, tensors) if tensors else None
         self._has_offered_model, self._own_description = True, own
         values = torch_module.values(params, frozen=tensors) if tensors else pytree.values(params)
-        result = self.island.from_first(lambda: self._offer_model(values, rule, tensors, store_frozen))
+        is_stored = own is not None and (own.adapter_name is None if store_frozen is None else store_frozen)
+        stored = self._for_first_rank(FrozenFile(tensors)) if is_stored else None
+        result = self.island.from_first(lambda: self._offer_model(values, rule, stored))
         self.share_local_model()
         self._script_version = None if result.outcome is Outcome.MISMATCH else 0
         return result
 
-    def _offer_model(
-        self, values: Params, rule: RoundRule, tensors: frozen.Tensors, store_frozen: Optional[bool]
-    ) -> PushResult:
+    def _for_first_rank(self, file: FrozenFile) -> File:
+        """Returns a file that rank 0 can read without the others."""
+        if not file.is_sharded:
+            return file
+        with tempfile.TemporaryFile() as copy:
+            copy.writelines(view for view in file.views() if self.island.rank == 0)
+            return Snapshot.of_file(copy)
+
+    def _offer_model(self, values: Params, rule: RoundRule, frozen_file: Optional[File]) -> PushResult:
         own = self._own_description
         file = tensor_file.to_file(values, own.to_json() if own else "")
         memory.check(len(file))
 
         def store() -> None:
-            if own is not None and (own.adapter_name is None if store_frozen is None else store_frozen):
-                self.backend.store_frozen(own.artifact(self.backend.info.job_id), FrozenFile(tensors))
+            if own is not None and frozen_file is not None:
+                self.backend.store_frozen(own.artifact(self.backend.info.job_id), frozen_file)
 
         if self.backend.info.is_init_task:
             store()  # the other trainers wait for model 0, so they find the artifact

@@ -239,8 +239,8 @@ class WorkerdBackend:
     def put_state(self, file: File, shard: int) -> str:
         return artifacts.put(self._client(shard), "", file, "shard-state")
 
-    def add_state(self, round: int, shard: int, digest: bytes, artifact: str) -> None:
-        chunk = ml_pb2.GradientChunk(round=round, shard=shard, offered_digest=digest, shard_state_artifact=artifact)
+    def send_digest(self, round: int, shard: int, digest: bytes, state: str = "") -> None:
+        chunk = ml_pb2.GradientChunk(round=round, shard=shard, offered_digest=digest, shard_state_artifact=state)
         self._call(
             "SendGradients", lambda: self._send_one_chunk(chunk, timeout=UNARY_TIMEOUT_S, metadata=self._metadata)
         )
@@ -306,7 +306,7 @@ class WorkerdBackend:
     def _send_file(self, frame: File, first: Dict[str, Any]) -> ml_pb2.Ack:
         """Sends a gradient as a sealed file. Raises _FileUnavailable if workerd can't open it, and
         OSError if there isn't enough memory."""
-        with sealed_files.Sealed(frame.pieces) as file:
+        with sealed_files.Sealed(frame) as file:
             chunk = ml_pb2.GradientChunk(
                 job_id=self.info.job_id, task_id=self.info.task_id, total_bytes=file.total_bytes, **first
             )
