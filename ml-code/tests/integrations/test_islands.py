@@ -45,12 +45,14 @@ with raftgrid.DiLoCo(model, optimizer, every={EVERY}, job=job) as run:
         own = sum((each.to_local() if wrapper == "fsdp" else each).numel() for each in moments)
         note = dict(rows=rows.tolist(), share=own / sum(each.numel() for each in moments))
         (marks / f"{{run.global_step}} {{run.step.shard}} {{job.rank}}.json").write_text(json.dumps(note))
-        for place in [(2, 0, 1), (3, 0, 0)] if dies else []:
+        for place in [(2, 0, 0), (3, 0, 1)] if dies else []:
             if (run.step.round, run.step.shard, job.rank) == place and not (marks / str(place)).exists():
                 (marks / str(place)).touch()
                 os.kill(os.getpid(), signal.SIGKILL)
         if "write" in sys.argv:
             layers[-1].weight.to_local().add_(1)  # only rank 0 has a part
+        with torch.no_grad():
+            model(features)  # leaves whole tensors in FSDP2's root
         if run.step.is_replay:
             (marks / "replay").touch()
 if job.rank == 0:
@@ -85,7 +87,7 @@ def test_each_rank_gets_its_own_rows_and_kills_of_ranks_change_no_bit(cluster, t
         return grid.json("job", "audit", name)["model_sha256"]
 
     assert train("calm") == train("killed", "die")
-    assert {"(2, 0, 1)", "(3, 0, 0)", "replay"} <= {mark.name for mark in (marks / "killed").iterdir()}
+    assert {"(2, 0, 0)", "(3, 0, 1)", "replay"} <= {mark.name for mark in (marks / "killed").iterdir()}
     grid.run("artifact", "get", "killed/model@latest", tmp_path / "model")
     assert "3.weight" in (names := safetensors.numpy.load_file(tmp_path / "model")) and "4.weight" not in names
     notes = [json.loads(file.read_text()) for file in (marks / "calm").glob("*.json")]

@@ -108,19 +108,50 @@ fn an_upload_beyond_a_storage_limit_is_refused_until_something_is_deleted() {
     assert_eq!(usage("").0, 300_000);
 }
 
-#[test]
-fn a_training_waits_for_space_and_finishes_after_something_is_deleted() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let config = folder.path().join("controld.toml");
-    std::fs::write(&config, "[artifacts]\nbytes_max = 4000000\n").expect("writable");
-    let mut cluster = Cluster::start_steady(1, &["--config", config.to_str().expect("UTF-8")]);
+/// Returns a replica with 4 MB for artifacts, and a worker.
+fn with_little_space() -> Cluster {
+    let mut cluster = Cluster::start_steady(1, &["--artifacts-bytes-max", "4000000"]);
     cluster.start_worker("w1");
     wait_for("the replica has reported its limit", || {
         let list = json(&cluster, &["artifact", "ls", "--usage"]);
         list.as_array().expect("a list").iter().any(|row| row["bytes_max"] == 4_000_000).then_some(())
     });
-    // The rest holds the first model and the gradient, 400 kB each, but not the next model.
-    ok(&cluster, &["artifact", "push", &file(&cluster, "filler", &bytes(3_000_000, 1)), "filler"]);
+    cluster
+}
+
+#[test]
+fn a_training_that_cannot_fit_fails_before_its_first_step_with_the_numbers() {
+    let (cluster, script) =
+        (with_little_space(), crate::harness::checkout().join("bins/controld/tests/scripts/wide.py"));
+    let options = ["--name", "large", "--shards", "1", "--trainers", "1", "--rounds", "3", "--", "5000000"];
+    ok(&cluster, &[&["train", script.to_str().expect("UTF-8")][..], &options[..]].concat());
+    let job =
+        wait_for("the end", || Some(json(&cluster, &["job", "get", "large"])).filter(|job| job["phase"] == "failed"));
+    let reason = job["reason"].as_str().expect("a reason");
+    assert!(reason.contains("a model of 0.02 GB") && reason.contains("bytes_max leaves 0.00 GB"), "{job}");
+}
+
+// The first model and the gradient have 400 kB each.
+
+#[test]
+fn a_training_waits_for_space_for_its_gradient() {
+    assert_waits_for_space(3_400_000, "replicas", "space for");
+}
+
+#[test]
+fn a_training_waits_for_space_for_its_next_model() {
+    assert_waits_for_space(3_000_000, "replicas", "the leader");
+}
+
+#[test]
+fn a_training_waits_for_space_for_the_parts_of_its_update() {
+    assert_waits_for_space(3_500_000, "workers", "the leader");
+}
+
+/// The job must finish after the filler is deleted.
+fn assert_waits_for_space(filler_bytes: usize, aggregators: &str, awaited: &str) {
+    let (cluster, folder) = (with_little_space(), tempfile::tempdir().expect("a folder"));
+    ok(&cluster, &["artifact", "push", &file(&cluster, "filler", &bytes(filler_bytes, 1)), "filler"]);
     let script = folder.path().join("train.py");
     let code = "\
 import numpy as np, raftgrid
@@ -133,12 +164,17 @@ for step in job.rounds():
 ";
     std::fs::write(&script, code).expect("writable");
     let script = script.to_str().expect("UTF-8");
-    let options = ["--shards", "1", "--trainers", "1", "--rounds", "1", "--verify", "0"];
+    let rounds = if aggregators == "workers" { "2" } else { "1" }; // the last update has one part
+    let options =
+        ["--shards", "1", "--trainers", "1", "--rounds", rounds, "--verify", "0", "--aggregators", aggregators];
     ok(&cluster, &[&["train", script, "--name", "full"][..], &options[..]].concat());
     wait_for("the reason", || {
         let job = json(&cluster, &["job", "get", "full"]);
         assert!(job["phase"] != "failed" && job["phase"] != "paused" && job["rounds_committed"] == 0, "{job}");
-        job["waits"].as_str().is_some_and(|waits| waits.contains("artifacts.bytes_max")).then_some(())
+        job["waits"]
+            .as_str()
+            .is_some_and(|waits| waits.contains("artifacts.bytes_max") && waits.contains(awaited))
+            .then_some(())
     });
     ok(&cluster, &["artifact", "rm", "filler"]);
     wait_for("the end of the job", || (json(&cluster, &["job", "get", "full"])["phase"] == "completed").then_some(()));

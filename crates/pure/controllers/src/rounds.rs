@@ -96,7 +96,7 @@ impl Rounds {
             let is_sealed = view.jobs.get(job).is_some_and(|view| sealed_round(view) == Some(aggregation.round));
             if let Stage::Committing { commit, .. } = &aggregation.stage
                 && !is_sealed
-                && commit.update_artifact != 0
+                && !commit.update_parts.is_empty()
             {
                 actions.push(Action::Checkpoint { model_artifact: commit.model_artifact });
             }

@@ -170,6 +170,8 @@ pub const RETAIN_ROUNDS_DEFAULT: u64 = 3;
 /// Gradients of one job that are kept regardless of their age, in bytes, if the job doesn't set a
 /// number of rounds.
 pub const RETAIN_BYTES_DEFAULT: u64 = 1 << 30;
+/// Artifacts that make up the update of one round.
+pub const UPDATE_PARTS_MAX: usize = 16;
 /// Models of one job that are kept in any case.
 pub const MODELS_KEPT_MIN: u64 = 3;
 /// Bytes of older models that a job keeps.

@@ -75,8 +75,12 @@ pub const TASK_RESEND_MS: u64 = 2_000;
 pub const SNAPSHOTS_WAITING_MAX: usize = 4;
 /// Jobs that may wait in each of the other pools.
 pub const POOL_WAITING_MAX: usize = 1_024;
-/// Threads that aggregate gradients.
+/// Threads that aggregate gradients. As many store the parts of updates.
 pub const AGGREGATE_THREADS: usize = 2;
+/// Workers fetch one in this many sums of each aggregator only when they apply the update.
+pub const UNANNOUNCED_TURNS_EVERY: usize = 3;
+/// An update is cut into parts of at least this size, unless that leaves only one.
+pub const UPDATE_PART_BYTES_MIN: u64 = 1 << 20;
 /// Threads that finish uploads. An upload that waits for another replica or for model 0 needs none.
 pub const UPLOAD_THREADS: usize = 8;
 
@@ -158,6 +162,8 @@ pub const CHECKPOINT_AFTER_UPDATES: u64 = 16;
 pub const CHAINED_UPDATES_MAX: u64 = 64;
 /// How long a download waits for an artifact that another thread derives.
 pub const DERIVATION_WAIT_MS: u64 = 5_000;
+/// How long a replica remembers that it had no space for the gradient of a trainer that is gone.
+pub const SPACE_REFUSAL_KEPT_MS: u64 = 3_600_000;
 /// A train job that needs less disk space always starts, and waits if the space is missing.
 pub const DISK_NEED_BYTES_MIN: u64 = 64 << 20;
 /// How long a worker that offers a gradient may take to answer at its slice port. Otherwise the

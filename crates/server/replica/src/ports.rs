@@ -316,7 +316,7 @@ pub trait Upload: Send {
 /// The source of a download.
 pub trait Download: Send {
     fn total_bytes(&self) -> u64;
-    /// SHA-256 of all bytes.
+    /// SHA-256 of all bytes, except for an update in several parts.
     fn digest(&self) -> [u8; 32];
     fn artifact_id(&self) -> u64;
     /// Reads verified bytes from `offset` into `buffer` and returns their number, which is smaller

@@ -17,7 +17,7 @@ use raftgrid_proto::v1::{
 };
 use raftgrid_replica::ports::{CallError, GradientMeta, InitModelMeta, ModelQuery, Purpose};
 use raftgrid_worker::executor::LeaseId;
-use raftgrid_worker::holder::Holder;
+use raftgrid_worker::holder::{CachedSums, Holder};
 use raftgrid_worker::update_slices;
 
 use crate::calls::{Request, Response};
@@ -229,9 +229,9 @@ impl Trainer {
         let (state, mut next) = (self.state.as_deref(), (Vec::new(), Vec::new()));
         let outputs = Outputs { model: &mut next.0, state: &mut next.1 };
         let (model, state) = (&model.as_slice(), state.as_ref().map(|it| it as &dyn Source));
-        if self.part == ModelPart::PART_UPDATE_SLICES {
+        if let Some((holder, _)) = self.holder.as_ref().filter(|_| self.part == ModelPart::PART_UPDATE_SLICES) {
             let slices = UpdateSlices::parse_from_bytes(update).map_err(SourceError::new)?;
-            update_slices::apply((model, state), &rule, &slices, &self.ports, outputs)?;
+            update_slices::apply((model, state), &rule, &slices, &CachedSums { holder, others: &self.ports }, outputs)?;
         } else {
             apply_update(model, state, &update, &rule.optimizer, outputs)?;
         }

@@ -1,10 +1,12 @@
 //! What an attempt serves at the worker's slice port: its gradients, until their round is committed,
-//! and the slices that it has summed (decision 0068). The simulator runs this code too.
+//! and the slices that it has summed (decision 0068). It fetches the sums of other workers while the
+//! round is still being summed. The simulator runs this code too.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use protobuf::Message;
@@ -15,10 +17,10 @@ use raftgrid_aggregation::slices::{
 use raftgrid_aggregation::{GuardError, GuardLimits, Layout, Source};
 use raftgrid_base::panics::contain;
 use raftgrid_crashpoint::{Point, reach};
-use raftgrid_proto::v1::{GetSliceRequest, Slice, SliceResponse, SumSliceRequest, TrainSpec};
+use raftgrid_proto::v1::{GetSliceRequest, Slice, SlicePort, SliceResponse, SumSliceRequest, SummedSlice, TrainSpec};
 use tempfile::SpooledTempFile;
 
-use crate::limits::{OFFERS_SKIPPED_MAX, SUMS_IN_MEMORY_BYTES_MAX};
+use crate::limits::{OFFERS_SKIPPED_MAX, PREFETCHES_MAX, SUMS_IN_MEMORY_BYTES_MAX};
 
 /// The file of a gradient.
 pub type GradientFile = Arc<dyn Source + Send + Sync>;
@@ -31,6 +33,38 @@ struct Sums {
     file: SpooledTempFile,
     /// By index: offset and length in the file.
     places: BTreeMap<u32, (u64, usize)>,
+}
+
+impl Sums {
+    /// A slice replaces one of the same length, so the file never outgrows the update.
+    fn put(&mut self, index: u32, slice: &Slice) -> io::Result<()> {
+        let bytes = slice.write_to_bytes()?;
+        let offset = match self.places.get(&index) {
+            Some((offset, length)) if *length == bytes.len() => self.file.seek(SeekFrom::Start(*offset))?,
+            Some(_) => return Ok(()),
+            None => self.file.seek(SeekFrom::End(0))?,
+        };
+        self.file.write_all(&bytes)?;
+        self.places.insert(index, (offset, bytes.len()));
+        Ok(())
+    }
+}
+
+/// Fetches the slices of an update, unless the holder has them already.
+pub struct CachedSums<'a> {
+    pub holder: &'a Holder,
+    pub others: &'a dyn SliceClient,
+}
+
+impl SliceClient for CachedSums<'_> {
+    fn call(&self, port: &SlicePort, call: SliceCall, done: SliceCallback) {
+        if let SliceCall::Get(request) = &call
+            && let Ok(slice) = self.holder.summed(request)
+        {
+            return done(Ok(response_with(slice)));
+        }
+        self.others.call(port, call, done);
+    }
 }
 
 /// A sum that waits for its inputs.
@@ -58,6 +92,7 @@ pub struct Holder {
     /// By SHA-256 and round.
     gradients: Mutex<BTreeMap<(Vec<u8>, u64), Held>>,
     sums: Mutex<Option<Sums>>,
+    prefetches: AtomicUsize,
     refusals: Mutex<Refusals>,
 }
 
@@ -85,6 +120,7 @@ impl Holder {
             shards: train.shards as usize,
             gradients: Mutex::default(),
             sums: Mutex::default(),
+            prefetches: AtomicUsize::default(),
             refusals: Mutex::default(),
         }
     }
@@ -128,7 +164,9 @@ impl Holder {
     fn get(&self, request: &GetSliceRequest) -> Result<SliceResponse, SliceError> {
         let rounds = (request.digest.clone(), 0)..=(request.digest.clone(), u64::MAX);
         let held = self.gradients.lock().range(rounds).next().map(|(_, held)| held.clone());
-        let Some((gradient, file)) = held.as_deref() else { return self.summed(request).map(response_with) };
+        let Some((gradient, file)) = held.as_deref() else {
+            return self.summed(request).inspect(|_| reach(Point::SumRequested)).map(response_with);
+        };
         if request.manifest {
             return Ok(SliceResponse {
                 manifest: Some(gradient.manifest().clone()).into(),
@@ -149,17 +187,18 @@ impl Holder {
         let ((offset, length), file) = found.ok_or_else(|| unavailable("the worker doesn't have this slice"))?;
         let mut bytes = vec![0; length];
         file.seek(SeekFrom::Start(offset)).and_then(|_| file.read_exact(&mut bytes)).map_err(unavailable)?;
-        reach(Point::SumRequested);
         Slice::parse_from_bytes(&bytes).map_err(unavailable)
     }
 
     fn gather(self: &Arc<Self>, mut request: SumSliceRequest, others: &dyn SliceClient, done: SliceCallback) {
         // So the job's model limits the memory of a call, and the size of the kept sums.
         let held = self.gradients.lock().values().next().cloned();
-        let is_slice = held.is_some_and(|held| held.0.slicing().has_slice(&request));
-        if !is_slice || !(1..=self.shards).contains(&request.inputs.len()) {
+        let fits =
+            |held: &Held| held.0.slicing().has_slice(&request) && (1..=self.shards).contains(&request.inputs.len());
+        let Some(held) = held.filter(fits) else {
             return done(Err(unavailable("the sum doesn't fit the gradients of this worker")));
-        }
+        };
+        request.summed.iter().for_each(|summed| self.prefetch(&request, summed, &held, others));
         if raftgrid_base::mutant::on("slice_survives_withdrawal") {
             let digest = self.sums.lock().as_ref().map(|sums| sums.inputs_hash.clone()).unwrap_or_default();
             if let Ok(kept) = self.summed(&GetSliceRequest { digest, index: request.index, ..Default::default() }) {
@@ -181,6 +220,34 @@ impl Holder {
         }
     }
 
+    /// Fetches the sum of another worker. If that fails, the worker fetches it when it needs it.
+    fn prefetch(
+        self: &Arc<Self>,
+        request: &SumSliceRequest,
+        summed: &SummedSlice,
+        held: &Held,
+        others: &dyn SliceClient,
+    ) {
+        let Some(port) = request.inputs.get(summed.input as usize).and_then(|input| input.holder.as_ref()) else {
+            return;
+        };
+        let has_room = |running: usize| (running < PREFETCHES_MAX).then_some(running + 1);
+        if self.prefetches.fetch_update(Ordering::Relaxed, Ordering::Relaxed, has_room).is_err() {
+            return;
+        }
+        let (this, held, index, inputs_hash) = (self.clone(), held.clone(), summed.index, request.inputs_hash.clone());
+        let keep = move |response: Result<SliceResponse, SliceError>| {
+            this.prefetches.fetch_sub(1, Ordering::Relaxed);
+            if let Ok(response) = response
+                && held.0.slicing().fits(index as usize, response.get_slice())
+                && let Some(sums) = this.sums.lock().as_mut().filter(|sums| sums.inputs_hash == inputs_hash)
+            {
+                let _ = sums.put(index, response.get_slice());
+            }
+        };
+        others.call(port, fetch_request(&request.inputs_hash, index), Box::new(keep));
+    }
+
     /// The last input makes the sum.
     fn add(&self, gathering: &Mutex<Option<Gathering>>, at: usize, response: Result<SliceResponse, SliceError>) {
         let complete = gathering.lock().take_if(|gathering| {
@@ -199,19 +266,14 @@ impl Holder {
 
     /// Replaces the slices of an earlier update.
     fn keep(&self, request: &SumSliceRequest, slice: &Slice) -> io::Result<()> {
-        let (bytes, mut sums) = (slice.write_to_bytes()?, self.sums.lock());
+        let mut sums = self.sums.lock();
         sums.take_if(|sums| sums.inputs_hash != request.inputs_hash);
         let sums = sums.get_or_insert_with(|| Sums {
             inputs_hash: request.inputs_hash.clone(),
             file: tempfile::spooled_tempfile_in(SUMS_IN_MEMORY_BYTES_MAX, &self.folder),
             places: BTreeMap::new(),
         });
-        if !sums.places.contains_key(&request.index) {
-            let offset = sums.file.seek(SeekFrom::End(0))?;
-            sums.file.write_all(&bytes)?;
-            sums.places.insert(request.index, (offset, bytes.len()));
-        }
-        Ok(())
+        sums.put(request.index, slice)
     }
 }
 
@@ -219,7 +281,7 @@ impl Holder {
 mod tests {
     use raftgrid_aggregation::slices::checksum;
     use raftgrid_aggregation::{Dtype, SourceError, TensorSpec};
-    use raftgrid_proto::v1::{SliceInput, SlicePort};
+    use raftgrid_proto::v1::SliceInput;
 
     use super::*;
 

@@ -135,7 +135,7 @@ def to_bytes(params: Mapping[str, np.ndarray], description: str = "") -> bytes:
 
 
 def to_file(params: Values, description: str = "") -> File:
-    """Like `to_bytes`, but copies only arrays that are not contiguous."""
+    """Like `to_bytes`, but the file refers to the arrays. Each read computes the deltas again."""
     return _TensorFile(*_describe(params, description))
 
 

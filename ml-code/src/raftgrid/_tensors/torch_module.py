@@ -27,6 +27,9 @@ from .tensor_file import Params
 SHARED_PREFIX = "raftgrid_shared_"
 """Begins the names of the buffers that `shared_state` adds to a model. A module may lack them."""
 
+# `fill` only reads the arrays of a model.
+warnings.filterwarnings("ignore", "The given NumPy array is not writable", module=__name__)
+
 
 class PartlyUpdated(NamedTuple):
     """A module for `Step.push`. An optimizer has already changed the parameters in `updated`."""
@@ -100,8 +103,7 @@ def fill(module: Any, model: Mapping[str, np.ndarray], frozen: Container[str] = 
     wrong = tensor_file.difference(model, {name: _like(tensor, name in own) for name, tensor in tensors.items()})
     if wrong is not None:
         raise FrameError(f"the parameters of the module don't fit the model: {wrong}")
-    with torch.no_grad(), warnings.catch_warnings():
-        warnings.filterwarnings("ignore", "The given NumPy array is not writable")  # it is only read
+    with torch.no_grad():
         for name, tensor in tensors.items():
             array = np.asarray(model[name])
             if is_sharded(tensor):
@@ -118,6 +120,14 @@ def fill(module: Any, model: Mapping[str, np.ndarray], frozen: Container[str] = 
 def is_sharded(tensor: Any) -> bool:
     """Returns whether it is a DTensor."""
     return hasattr(tensor, "device_mesh")
+
+
+def reshard(module: Any) -> None:
+    """After a forward pass without a backward pass, FSDP2 keeps whole copies in the place of some
+    parameters. A new model would be loaded into these, and get lost."""
+    for each in module.modules():
+        if hasattr(each, "reshard") and hasattr(each, "unshard"):
+            each.reshard()
 
 
 def _own_part(whole: Any, like: Any) -> Any:

@@ -83,7 +83,7 @@ class Assignment:
                 "the state of a shard goes through the cluster, and this job is private: push without state; "
                 "a PyTorch loop needs DataParallel with SGD, Adam or AdamW, and no GradScaler"
             )
-        # The state is copied after the gradient is sent, while the round is summed.
+        # A single rank copies its state after it has sent the gradient, while the round is summed.
         own = Snapshot(() if options.state is None else nested_values.to_file(options.state, {}).views())
         total, reported, script = self._with_other_ranks(
             float(weight), metrics_json({} if metrics is None else metrics), own
@@ -156,19 +156,20 @@ class Assignment:
         stored = trainer.states.end_step(info, before, state)
         rows = self.rows.span if weight > 0.0 and self.rows.span.length else None
         result = trainer.backend.push(info, frame, GradientInfo(weight, metrics, stored, rows, compute_s))
-        if result.outcome is Outcome.OFFERED or stored.replayed_rounds:
-            trainer.drain.watch()
-        if result.ok and self.after is None:
-            self.after = Held(
-                state.detached(),
-                info.round,
-                result.digest,
-                is_stored=not stored.replayed_rounds,
-                gradient_bytes=len(frame),
-                unstored_s=before.unstored_s + compute_s,
-                upload=before.upload,
-            )
-            trainer.states.keep(info.shard, self.after)
+        with trainer.states.keeping:
+            if result.outcome is Outcome.OFFERED or stored.replayed_rounds:
+                trainer.drain.watch()
+            if result.ok and self.after is None:
+                self.after = Held(
+                    state.detached(),
+                    info.round,
+                    result.digest,
+                    is_stored=not stored.replayed_rounds,
+                    gradient_bytes=len(frame),
+                    unstored_s=before.unstored_s + compute_s,
+                    upload=before.upload,
+                )
+                trainer.states.keep(info.shard, self.after)
         return result
 
     def _finish_replay(self, frame: tensor_file.File, state: ShardState) -> PushResult:

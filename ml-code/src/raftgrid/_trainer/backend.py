@@ -118,6 +118,9 @@ class Backend(Protocol):
     def init_model(self, frame: File, rule: RoundRule) -> PushResult:
         """Offers model 0, and the rule that makes the next model from the gradients of a round."""
 
+    def needs_frozen(self, name: str) -> bool:
+        """Returns whether `store_frozen` would read its file."""
+
     def store_frozen(self, name: str, file: File) -> None:
         """Stores the file of the frozen tensors, unless an artifact has this name."""
 

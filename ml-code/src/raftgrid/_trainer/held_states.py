@@ -11,7 +11,7 @@ import threading
 import time
 from concurrent.futures import Future
 from dataclasses import dataclass
-from typing import Dict, Iterator, NamedTuple, Optional
+from typing import Dict, Iterator, List, NamedTuple, Optional, Tuple
 
 from .._common import limits
 from .._generated.wire_limits import REPLAYED_ROUNDS_MAX
@@ -74,6 +74,8 @@ class HeldStates:
         self._backend, self._stores = backend, stores
         self._held: Dict[int, Held] = {}  # the oldest first
         self._link_is_free = threading.Event()
+        self.keeping = threading.Lock()
+        """Held while the newest state is copied for `keep`."""
         self._is_stopping = False
         self._bytes_per_s = limits.STATE_BYTES_PER_S_GUESS
 
@@ -150,7 +152,7 @@ class HeldStates:
         thread during a step."""
         self._is_stopping = True
         self._link_is_free.set()
-        while unstored := [(shard, held) for shard, held in self._held.items() if not held.is_stored]:
+        while unstored := self._unstored():
             shard, held = unstored[0]
             upload = held.upload
             if upload is not None and upload.after_round == held.round:
@@ -159,6 +161,10 @@ class HeldStates:
                 artifact = self._backend.put_state(shard_state.to_file(held.state), shard)
             self._backend.send_digest(held.round or 0, shard, held.digest, artifact)
             held.is_stored = True
+
+    def _unstored(self) -> List[Tuple[int, Held]]:
+        with self.keeping:
+            return [(shard, held) for shard, held in self._held.items() if not held.is_stored]
 
     def _start_upload(self, state: ShardState, shard: int) -> "Future[str]":
         """Its thread doesn't delay the end of the process."""

@@ -57,6 +57,9 @@ class LocalBackend:
         self._rule = rule
         return PushResult(Outcome.ACCEPTED)
 
+    def needs_frozen(self, name: str) -> bool:
+        return False
+
     def store_frozen(self, name: str, file: tensor_file.File) -> None:
         return None
 

@@ -14,7 +14,7 @@ residual and the script's state."""
 
 
 class ShardState(NamedTuple):
-    """The state of a shard. Its bytes and arrays never change."""
+    """The state of a shard. After `detached`, its bytes and arrays never change."""
 
     script: Snapshot = Snapshot()
     """`step.state` as a file of `nested_values`, or one for each rank of an island. Empty for None."""

@@ -1,5 +1,5 @@
-"""Bytes that never change, such as the state of a shard after a step. Large ones are in temporary
-files, so that they take no memory."""
+"""Bytes such as the state of a shard after a step. Once they are detached from the script's arrays,
+they never change. Large ones are then in temporary files, so that they take no memory."""
 
 from __future__ import annotations
 

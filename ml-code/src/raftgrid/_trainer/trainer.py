@@ -67,22 +67,26 @@ class Trainer:
         self._expects_deltas = isinstance(rule.optimizer, (FedAvg, FedAvgM, FedAdam, DiLoCo))
         tensors: frozen.Tensors = {}
         if pytree.is_module(params):
+            self._reshard(params)
             self.untrained, self._first_module = torch_module.untrained(params), weakref.ref(params)
             tensors = frozen.select(params, trained_later)
         own = self._describe(params, tensors) if tensors else None
         self._has_offered_model, self._own_description = True, own
         values = torch_module.values(params, frozen=tensors) if tensors else pytree.values(params)
-        is_stored = own is not None and (own.adapter_name is None if store_frozen is None else store_frozen)
-        stored = self._for_first_rank(FrozenFile(tensors)) if is_stored else None
+        stored: Optional[File] = None
+        if own is not None and (own.adapter_name is None if store_frozen is None else store_frozen):
+            stored = self._for_first_rank(FrozenFile(tensors), own.artifact(self.backend.info.job_id))
         result = self.island.from_first(lambda: self._offer_model(values, rule, stored))
         self.share_local_model()
         self._script_version = None if result.outcome is Outcome.MISMATCH else 0
         return result
 
-    def _for_first_rank(self, file: FrozenFile) -> File:
-        """Returns a file that rank 0 can read without the others."""
+    def _for_first_rank(self, file: FrozenFile, artifact: str) -> Optional[File]:
+        """Returns a file that rank 0 can read without the others. It may return None if the artifact exists."""
         if not file.is_sharded:
             return file
+        if not self.island.from_first(lambda: self.backend.needs_frozen(artifact)):
+            return None
         with tempfile.TemporaryFile() as copy:
             copy.writelines(view for view in file.views() if self.island.rank == 0)
             return Snapshot.of_file(copy)
@@ -150,12 +154,17 @@ class Trainer:
     def load(self, version: Optional[int], digest: bytes, params: Any) -> Any:
         """See `Step.load`."""
         model = self.model(version, digest)
+        self._reshard(params)
         if self._description is not None and pytree.is_module(params):
             torch_module.fill(params, model, self._guard.check(params, model, self._description.frozen))
         else:
             params = pytree.fill({} if params is None else params, model)
         self._script_version = self._model_version
         return params
+
+    def _reshard(self, params: Any) -> None:
+        if "torch.distributed.fsdp" in sys.modules and pytree.is_module(params):
+            torch_module.reshard(params)
 
     def check_frozen(self, step: StepInfo, pushed: Any) -> Container[str]:
         """Returns the names of the frozen tensors. Raises RaftgridError if the script has changed or
@@ -166,6 +175,7 @@ class Trainer:
         module = pushed if pytree.is_module(pushed) else self._first_module()
         if module is None:
             return ()
+        self._reshard(module)
         model = self.model(step.model_version, step.model_digest)
         if self._description is None:
             return ()

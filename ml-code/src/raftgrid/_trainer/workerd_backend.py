@@ -152,8 +152,11 @@ class WorkerdBackend:
 
         return _push_result(self._call("InitModel", send))
 
+    def needs_frozen(self, name: str) -> bool:
+        return not artifacts.digest_of(self._client(), name)
+
     def store_frozen(self, name: str, file: File) -> None:
-        if not artifacts.digest_of(self._client(), name):
+        if self.needs_frozen(name):
             artifacts.put(self._client(), name, file, "checkpoint")
 
     def next_step(self) -> Optional[StepInfo]:

@@ -168,7 +168,6 @@ class Run(ABC):
         settings = {**self._frozen_settings, **self._job_settings()}
         self._begin_job()
         _wrappers.fix_buckets(self.model, self.job.num_ranks)
-        _wrappers.reshard(self.model)
         self.job.init_model(self.model, schedule=self._schedule, combine=self._combine, **settings)
         self._flags = Flags(self.model)
         self._write_checks = self._checks_after_update()
@@ -185,7 +184,6 @@ class Run(ABC):
             if not (yield from self._one_step(step, batches)):
                 break
         self.step = None
-        _wrappers.reshard(self.model)
         self.job.load_final(self.model)
         self.has_ended = True
         Run._blocks.note_end(self.model, self.job)
@@ -219,7 +217,6 @@ class Run(ABC):
         metrics = {name: float(total) / count for name, (total, count) in self._logged.items()}
         self._end_step()
         state = self._state()
-        _wrappers.reshard(self.model)
         self._push(step, rows, metrics, state if any(state) else None)
         return True
 

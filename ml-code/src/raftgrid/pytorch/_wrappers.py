@@ -1,4 +1,4 @@
-"""What DistributedDataParallel and FSDP2 need, so that a step has the same bits in any process."""
+"""What DistributedDataParallel needs, so that a step has the same bits in any process."""
 
 from __future__ import annotations
 
@@ -26,11 +26,3 @@ def fix_buckets(model: Any, ranks: int) -> None:
     for module in model.modules() if ranks > 2 else ():
         if isinstance(module, torch.nn.parallel.DistributedDataParallel):
             module.reducer = _FixedBuckets(module.reducer)
-
-
-def reshard(model: Any) -> None:
-    """After a forward pass without a backward pass, FSDP2 keeps whole copies in the place of some
-    parameters. A new model would be loaded into these, and get lost."""
-    for module in model.modules():
-        if hasattr(module, "reshard") and hasattr(module, "unshard"):
-            module.reshard()

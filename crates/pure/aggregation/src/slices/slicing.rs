@@ -1,9 +1,9 @@
 //! The borders of a model's slices. They depend only on its layout.
 
 use raftgrid_proto::limits::SCALE_BLOCK_ELEMENTS;
-use raftgrid_proto::v1::{SliceManifest, SumSliceRequest};
+use raftgrid_proto::v1::{Slice, SliceManifest, SumSliceRequest};
 
-use super::pieces::SliceError;
+use super::pieces::{SliceError, parse};
 use crate::frame::{Dtype, Layout};
 use crate::limits::{SLICE_ELEMENTS_MAX, SLICES_MIN};
 use crate::window::{Window, Windows, first_elements};
@@ -55,6 +55,11 @@ impl Slicing {
     pub fn has_slice(&self, request: &SumSliceRequest) -> bool {
         let expected = ((request.index as usize) < self.count()).then(|| self.sum_request(request.index as usize));
         expected.is_some_and(|it| it.elements == request.elements && it.f64_pieces == request.f64_pieces)
+    }
+
+    /// Returns whether `slice` has the shape of the slice with this index.
+    pub fn fits(&self, index: usize, slice: &Slice) -> bool {
+        index < self.count() && parse(&self.window(index).layout, slice).is_ok()
     }
 
     /// Fails unless the manifest can belong to a gradient of this model.

@@ -12,6 +12,10 @@ fn begin_derived(world: &mut World, kind: &str, text: &str) -> u64 {
     world.ok(Kind::begin_artifact(BeginArtifact { derived: true, placement: Vec::new(), ..begin })).number
 }
 
+fn part(artifact_id: u64, receipts: &[Receipt]) -> CommitArtifact {
+    CommitArtifact { artifact_id, receipts: receipts.into(), ..CommitArtifact::default() }
+}
+
 /// Seals a round, and returns the command that commits its update.
 fn sealed(world: &mut World, round: u64, epoch: u64) -> CommitModel {
     for shard in 0..2 {
@@ -21,8 +25,10 @@ fn sealed(world: &mut World, round: u64, epoch: u64) -> CommitModel {
     CommitModel {
         job_id: JOB.into(),
         version: round + 1,
-        update_artifact: world.begin(JOB, "update", &update),
-        update_receipts: receipts(&update),
+        update_parts: ["head", &update]
+            .map(|text| part(world.begin(JOB, "update", text), &receipts(text)))
+            .to_vec()
+            .into(),
         model_artifact: begin_derived(world, "model", &model),
         model_digest: sha(&model),
         optimizer_state_artifact: begin_derived(world, "state", &state),
@@ -48,6 +54,12 @@ fn is_kept(world: &World, artifact_id: u64) -> bool {
     views::find_artifact(&world.rows, &artifact_id.to_string()).expect("memory").is_some()
 }
 
+fn has_update(world: &World, commit: &CommitModel) -> bool {
+    let [first, second] = [0, 1].map(|at| is_kept(world, commit.update_parts[at].artifact_id));
+    assert_eq!(first, second, "the parts stay together");
+    first
+}
+
 fn store(artifact_id: u64, receipts: &[Receipt]) -> Kind {
     Kind::recode_artifact(RecodeArtifact {
         artifact_id,
@@ -61,13 +73,13 @@ fn store(artifact_id: u64, receipts: &[Receipt]) -> Kind {
 fn old_updates_stay_until_a_checkpoint_replaces_them() {
     let mut world = World::with_nodes();
     let (_, commits) = train(&mut world, 6);
-    assert!(commits.iter().all(|commit| is_kept(&world, commit.update_artifact)));
+    assert!(commits.iter().all(|commit| has_update(&world, commit)));
     // Small models are kept for long, and each needs its own update.
     for (version, commit) in (1..).zip(&commits[..3]) {
         world.ok(store(commit.optimizer_state_artifact, &receipts(&format!("s{version}"))));
-        assert!(is_kept(&world, commit.update_artifact), "the model needs it");
+        assert!(has_update(&world, commit), "the model needs it");
         world.ok(store(commit.model_artifact, &receipts(&format!("m{version}"))));
-        assert!(!is_kept(&world, commit.update_artifact));
+        assert!(!has_update(&world, commit));
     }
     let states: Vec<bool> = commits.iter().map(|commit| is_kept(&world, commit.optimizer_state_artifact)).collect();
     assert_eq!(states, [false, false, true, true, true, true]);
@@ -83,10 +95,10 @@ fn a_named_model_keeps_its_chain_after_its_job_and_frees_it_with_its_name() {
     for (at, epoch) in (0..).zip(epochs) {
         world.run(report(&trainer(JOB, at), epoch, TaskStatus::FAILED, |_| ()));
     }
-    let refused = world.must(delete_artifact(commits[0].update_artifact, false), Outcome::PRECONDITION);
+    let refused = world.must(delete_artifact(commits[0].update_parts[1].artifact_id, false), Outcome::PRECONDITION);
     assert!(refused.message.contains("is computed from"), "{}", refused.message);
     world.ok(Kind::remove_job(RemoveJob { job_id: JOB.into(), ..RemoveJob::default() }));
-    let updates = |world: &World| commits.iter().map(|it| is_kept(world, it.update_artifact)).collect::<Vec<_>>();
+    let updates = |world: &World| commits.iter().map(|it| has_update(world, it)).collect::<Vec<_>>();
     assert_eq!(updates(&world), [true, true, false, false]);
     world.ok(Kind::remove_artifact(RemoveArtifact { artifact: "best".into(), ..RemoveArtifact::default() }));
     views::artifact_rows(&world.rows, |row| {
@@ -102,11 +114,14 @@ fn a_derived_model_is_committed_only_with_a_durable_update() {
     let (epochs, _) = train(&mut world, 0);
     let commit = sealed(&mut world, 0, epochs[0]);
     let other = world.begin(JOB, "gradient", "u1");
-    let one_receipt = vec![receipts("u1")[0].clone()].into();
+    let (first, second) = (&commit.update_parts[0], &commit.update_parts[1]);
+    let with =
+        |parts: &[CommitArtifact]| Kind::commit_model(CommitModel { update_parts: parts.into(), ..commit.clone() });
     for wrong in [
-        Kind::commit_model(CommitModel { update_artifact: 0, ..commit.clone() }),
-        Kind::commit_model(CommitModel { update_artifact: other, ..commit.clone() }),
-        Kind::commit_model(CommitModel { update_receipts: one_receipt, ..commit.clone() }),
+        with(&[]),
+        with(&[first.clone(), first.clone()]),
+        with(&[first.clone(), part(other, &second.receipts)]),
+        with(&[first.clone(), part(second.artifact_id, &second.get_receipts()[..1])]),
         commit_artifact(commit.model_artifact, "m1"),
     ] {
         world.must(wrong, Outcome::PRECONDITION);

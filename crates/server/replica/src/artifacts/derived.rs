@@ -52,8 +52,9 @@ impl Artifacts {
         let (mut chain, mut model) = (Chain::default(), self.committed(model_artifact)?);
         while let Some(recipe) = model.recipe.take() {
             // A checkpoint that ends at this moment deletes the older artifacts.
-            let (Ok(update), Ok(before)) = (self.committed(recipe.update), self.committed(recipe.model)) else { break };
-            chain = Chain { updates: chain.updates + 1, bytes: chain.bytes + update.total_bytes };
+            let parts = recipe.update_parts.iter().map(|part| self.committed(*part).map(|row| row.total_bytes));
+            let (Ok(bytes), Ok(before)) = (parts.sum::<Result<u64, _>>(), self.committed(recipe.model)) else { break };
+            chain = Chain { updates: chain.updates + 1, bytes: chain.bytes + bytes };
             model = before;
         }
         Ok(chain)
@@ -136,7 +137,7 @@ impl Artifacts {
         model: &dyn Source,
         state: Option<&dyn Source>,
     ) -> Result<Results, CallError> {
-        let update = ArtifactSource::open(self, recipe.update)?;
+        let update = ArtifactSource::joined(self, &recipe.update_parts)?;
         let (mut next_model, mut next_state) =
             (OutputFile::new(self.files.clone()), OutputFile::new(self.files.clone()));
         let outputs = Outputs { model: &mut next_model, state: &mut next_state };

@@ -10,6 +10,7 @@ pub(crate) mod encode;
 pub(crate) mod gc;
 pub(crate) mod incoming;
 pub(crate) mod inline;
+pub(crate) mod joined;
 pub(crate) mod repairing_reader;
 pub(crate) mod rereplicate;
 pub(crate) mod scrubber;

@@ -9,6 +9,7 @@ use raftgrid_proto::v1::ArtifactRow;
 use slog::warn;
 
 use crate::artifacts::copies::COPY;
+use crate::artifacts::joined::Joined;
 use crate::artifacts::store::{ArtifactFiles, Artifacts, coding_of};
 use crate::ports::{CallError, Download};
 
@@ -25,6 +26,18 @@ impl RepairingReader {
     pub(crate) fn new(artifacts: Arc<Artifacts>, row: ArtifactRow) -> Result<Self, CallError> {
         let reader = artifacts.open(&row)?;
         Ok(Self { artifacts, row, reader })
+    }
+
+    /// Opens committed artifacts as one file. Blocks.
+    pub(crate) fn joined(artifacts: &Arc<Artifacts>, parts: &[u64]) -> Result<Joined<Self>, CallError> {
+        let rows: Vec<ArtifactRow> = parts.iter().map(|part| artifacts.committed(*part)).collect::<Result<_, _>>()?;
+        // First, because decoding one part may remove others from the cache.
+        let cached: Vec<_> = rows.iter().map(|row| artifacts.cached(row)).collect();
+        let open = |(row, cached): (ArtifactRow, Option<FragmentReader>)| {
+            let reader = cached.map_or_else(|| artifacts.open(&row), Ok)?;
+            Ok(Self { artifacts: artifacts.clone(), row, reader })
+        };
+        rows.into_iter().zip(cached).map(open).collect::<Result<_, _>>().map(Joined)
     }
 
     /// Reads from another file with the same content: one that another reader has repaired since,

@@ -10,6 +10,7 @@ use raftgrid_digest::Hasher;
 use raftgrid_fragments::{FragmentReader, FragmentStore, FragmentWriter};
 
 use crate::artifacts::inline::create_round_file;
+use crate::artifacts::joined::Joined;
 use crate::artifacts::repairing_reader::RepairingReader;
 use crate::artifacts::store::Artifacts;
 use crate::ports::{CallError, Download};
@@ -85,13 +86,18 @@ impl Download for SpooledFile {
 /// A committed artifact. It stays readable when the cache drops it.
 pub(crate) struct ArtifactSource {
     total_bytes: u64,
-    download: RefCell<RepairingReader>,
+    download: RefCell<Joined<RepairingReader>>,
 }
 
 impl ArtifactSource {
     /// Downloads or decodes the artifact if it is not on this disk. Blocks.
     pub(crate) fn open(artifacts: &Arc<Artifacts>, artifact_id: u64) -> Result<Self, CallError> {
-        let download = RepairingReader::new(artifacts.clone(), artifacts.committed(artifact_id)?)?;
+        Self::joined(artifacts, &[artifact_id])
+    }
+
+    /// Like `open`, for a file in several parts.
+    pub(crate) fn joined(artifacts: &Arc<Artifacts>, parts: &[u64]) -> Result<Self, CallError> {
+        let download = RepairingReader::joined(artifacts, parts)?;
         Ok(Self { total_bytes: download.total_bytes(), download: RefCell::new(download) })
     }
 }

@@ -108,6 +108,8 @@ pub(crate) struct Description {
     /// Whether the principal's limit does not apply. Results of a round are exempt, because only
     /// the commit of the round frees its inputs.
     pub unbudgeted: bool,
+    /// Bytes of other artifacts that travel before this one is committed. It expires that much later.
+    pub waits_for_bytes: u64,
 }
 
 /// An artifact whose bytes are durable. The command that commits it carries these fields.
@@ -250,7 +252,7 @@ impl Artifacts {
         begin.set_code_id(coding.code_id());
         let (rows, _) = self.views.view();
         let cluster_time = views::meta(rows.as_ref())?.cluster_time_ms;
-        begin.set_expires_ms(expires_ms(cluster_time, self.clock.wall_ms(), total_bytes));
+        begin.set_expires_ms(expires_ms(cluster_time, self.clock.wall_ms(), total_bytes + description.waits_for_bytes));
         begin.set_versioned(description.versioned);
         begin.set_keep(description.keep);
         if !description.unbudgeted {

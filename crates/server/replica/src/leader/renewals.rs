@@ -84,7 +84,7 @@ fn control_loop(handle: &RaftHandle, rows: FixedRows) -> (LeaderInbox, ControlLo
             artifacts,
             models,
             Arc::new(crate::test_fixture::NoWorkers),
-            pool,
+            (pool.clone(), pool),
             Timer::new(clock.clone()),
             logger(),
         )),

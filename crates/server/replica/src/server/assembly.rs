@@ -181,12 +181,13 @@ pub(crate) fn assemble<D: Disk, R>(
         logger: logger.clone(),
     });
     let models = Arc::new(Models::new(artifacts.clone()));
-    let aggregate_pool = executor.blocking_pool("aggregate", AGGREGATE_THREADS, POOL_WAITING_MAX);
+    let mut pool = |name| executor.blocking_pool(name, AGGREGATE_THREADS, POOL_WAITING_MAX);
+    let aggregate_pools = (pool("aggregate"), pool("updates"));
     let aggregator = Arc::new(RoundAggregator::new(
         artifacts.clone(),
         models.clone(),
         workers.clone(),
-        aggregate_pool,
+        aggregate_pools,
         timer.clone(),
         logger.clone(),
     ));
@@ -241,6 +242,7 @@ pub(crate) fn assemble<D: Disk, R>(
         upload_pool.clone(),
     );
     let uploads = Uploads {
+        space_refusals: Arc::default(),
         artifacts: artifacts.clone(),
         models: models.clone(),
         proposals: proposals.clone(),

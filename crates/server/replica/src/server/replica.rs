@@ -339,7 +339,9 @@ impl Leader for Replica {
     }
 
     fn explain(&self, task_id: String, done: Callback<Option<ExplainTaskResponse>>) {
-        self.leader.ask(Question::Explain(task_id, done));
+        let refusal = self.uploads.space_refusals.reason(&task_id);
+        let refusal = refusal.map(|summary| ExplainTaskResponse { summary, ..ExplainTaskResponse::default() });
+        self.leader.ask(Question::Explain(task_id, Box::new(move |found| done(found.map(|it| it.or(refusal))))));
     }
 
     fn kv_lease(&self, lease: i64, renew: bool, done: Callback<Option<KvLeaseTime>>) {

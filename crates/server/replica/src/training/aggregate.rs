@@ -25,6 +25,7 @@ use raftgrid_proto::v1::{CommitModel, ContributionRow, JobRow, Recipe, RoundPhas
 use raftgrid_state_machine::{RoundInputs, RoundPolicy, Rows, UPDATE_KIND, round_inputs_hash, views};
 use slog::{Logger, warn};
 
+use crate::artifacts::joined::Joined;
 use crate::artifacts::sources::{ArtifactSource, FinishedFile, HashedSink, OutputFile, SpooledFile, call_error};
 use crate::artifacts::store::{Artifacts, Description};
 use crate::limits::{CHAINED_UPDATES_MAX, OFFERED_MODEL_BYTES_MIN, SORT_WINDOW_BYTES, SUM_WINDOW_BYTES};
@@ -34,6 +35,7 @@ use crate::training::early_sums::{EarlySums, InputsHash};
 use crate::training::expected_round::ExpectedRound;
 use crate::training::models::{Models, OfferedUpdate};
 use crate::training::sliced_sum::{SealedRound, SlicedSum};
+use crate::training::update_parts::UpdateParts;
 
 /// Called once with the result of a sum.
 pub(crate) type SumCallback = Box<dyn FnOnce(Result<Box<CommitModel>, AggregateError>) + Send>;
@@ -46,16 +48,18 @@ pub(crate) struct RoundAggregator {
     running: Mutex<BTreeSet<(String, u64)>>,
     early: EarlySums<RoundOutput>,
     pub pool: Pool,
+    /// Stores the parts of updates.
+    storing_pool: Pool,
     logger: Logger,
 }
 
-/// Results of a round. Their files are not stored as artifacts yet.
+/// Results of a round. Their files are not committed yet.
 struct RoundOutput {
     model: FinishedFile,
     model_blake3: [u8; 32],
     state: FinishedFile,
     /// `None` if the model is inline.
-    update: Option<FinishedFile>,
+    update: Option<UpdateParts>,
     /// Of the inputs that were summed. The state machine compares it with the ledger.
     inputs_hash: InputsHash,
     /// Where workers find the slices of the update, if they have summed all.
@@ -97,11 +101,20 @@ impl RoundAggregator {
         artifacts: Arc<Artifacts>,
         models: Arc<Models>,
         workers: Arc<dyn SliceClient>,
-        pool: Pool,
+        (pool, storing_pool): (Pool, Pool),
         timer: Timer,
         logger: Logger,
     ) -> Self {
-        Self { artifacts, models, workers, running: Mutex::default(), early: EarlySums::new(timer), pool, logger }
+        Self {
+            artifacts,
+            models,
+            workers,
+            running: Mutex::default(),
+            early: EarlySums::new(timer),
+            pool,
+            storing_pool,
+            logger,
+        }
     }
 
     /// Starts summing a round on the pool and calls `done` with the command that commits it, or
@@ -170,11 +183,11 @@ impl RoundAggregator {
         let is_offered = sealed.phase == RoundPhase::ROUND_SEALED
             && output.model.writer.total_bytes() >= OFFERED_MODEL_BYTES_MIN
             && round + 1 < RoundPolicy::from_job(&job).rounds;
-        let offered = output.update.as_ref().filter(|_| is_offered).map(FinishedFile::spooled).transpose()?;
+        let offered = output.update.as_ref().filter(|_| is_offered).map(UpdateParts::spooled).transpose()?;
         let model = ModelDigests { sha256: output.model.digest.to_vec(), blake3: output.model_blake3.to_vec() };
         if let Some(slices) = &output.slices {
             let bytes = slices.write_to_bytes().map_err(|error| CallError::Internal(error.to_string()))?;
-            let file = self.file_of(&bytes)?.spooled()?;
+            let file = Joined(vec![self.file_of(&bytes)?.spooled()?]);
             self.models.keep_slices(&job, round + 1, OfferedUpdate { file, model: model.clone() });
         }
         let _offer = offered.map(|file| self.models.offer(&job, round + 1, OfferedUpdate { file, model }));
@@ -192,7 +205,7 @@ impl RoundAggregator {
         ledger.iter().for_each(|row| cache.forget(row.artifact_id));
         cache.forget(round.optimizer_state_artifact);
         cache.forget(round.model_artifact);
-        cache.forget(round.update_artifact);
+        round.update_parts.iter().for_each(|part| cache.forget(*part));
     }
 
     /// Sums a committed round again and returns the digests, together with those in the ledger. The
@@ -218,10 +231,10 @@ impl RoundAggregator {
             let output = self.compute(&job, &row, &ledger, &[])?;
             (output.model, output.state, ledger.len())
         } else {
-            let (model, state, update) = (row.model_artifact, row.optimizer_state_artifact, row.update_artifact);
+            let (model, state, update_parts) = (row.model_artifact, row.optimizer_state_artifact, row.update_parts);
             let optimizer = job.get_job().optimizer.clone();
             let results =
-                self.artifacts.derive(&Recipe { model, state, update, optimizer, round, ..Recipe::default() })?;
+                self.artifacts.derive(&Recipe { model, state, update_parts, optimizer, round, ..Recipe::default() })?;
             (results.model, results.state, 0)
         };
         Ok(Recomputed {
@@ -257,18 +270,30 @@ impl RoundAggregator {
         let (mut next_model, mut next_state) = (self.output_file(), self.output_file());
         let mut hashed = HashedSink { sink: &mut next_model, hasher: Hasher::blake3() };
         let outputs = Outputs { model: &mut hashed, state: &mut next_state };
-        let mut update = (!self.artifacts.is_inline(model.total_bytes(), 1)?).then(|| self.output_file());
+        let is_sliced = weighed.iter().any(ContributionRow::has_holder);
+        // The parts would expire after an early sum that isn't used, or while a whole model is stored.
+        let is_stored_early = is_sliced && sealed.phase == RoundPhase::ROUND_SEALED && self.may_derive(job, sealed)?;
+        if is_sliced && sealed.phase == RoundPhase::ROUND_SEALED {
+            UpdateParts::delete_leftovers(&self.artifacts, job, sealed)?;
+        }
+        let pool = is_stored_early.then(|| self.storing_pool.clone());
+        // At worst, the leader fetches all gradients before the last part is stored.
+        let waits_for_bytes = if is_stored_early { (weighed.len() as u64 + 1) * model.total_bytes() } else { 0 };
+        let description = Description { waits_for_bytes, ..describe(job, UPDATE_KIND) };
+        let mut update = (!self.artifacts.is_inline(model.total_bytes(), 1)?)
+            .then(|| UpdateParts::new(self.artifacts.clone(), description, pool));
         let update_file = update.as_mut().map(|file| file as &mut dyn Sink);
         let before = (&model as &dyn Source, state.as_ref().map(|state| state as &dyn Source));
-        let sliced = if weighed.iter().any(ContributionRow::has_holder) {
+        let sliced = if is_sliced {
             let round = SealedRound { job, row: sealed, ledger: &weighed, inputs_hash };
             Some(self.sum_in_slices(round, before, rule, outputs, update_file)?)
         } else {
             self.sum_stored(&weighed, files, before, rule, outputs, update_file)?;
             None
         };
-        let (model_blake3, update) = (hashed.hasher.digest(), update.map(OutputFile::finish).transpose()?);
-        let slices = sliced.zip(update.as_ref()).and_then(|(sum, update)| sum.places(update.writer.total_bytes()));
+        let (model_blake3, whole) = (hashed.hasher.digest(), update.as_ref().map(UpdateParts::spooled).transpose()?);
+        let slices =
+            sliced.zip(whole).and_then(|(sum, update)| sum.places(update.0.iter().map(Source::total_bytes).sum()));
         let (model, state) = (next_model.finish()?, next_state.finish()?);
         let sum_ms = self.artifacts.clock.monotonic_ms() - started_ms;
         Ok(RoundOutput { model, model_blake3, state, update, inputs_hash, slices, sum_ms })
@@ -328,6 +353,13 @@ impl RoundAggregator {
         self.file_of(&data)
     }
 
+    /// Returns whether the next model needs no files. The last one outlives its job and this release,
+    /// so it depends on no arithmetic.
+    fn may_derive(&self, job: &JobRow, sealed: &RoundRow) -> Result<bool, CallError> {
+        Ok(sealed.round + 1 < RoundPolicy::from_job(job).rounds
+            && self.artifacts.chain_of(sealed.model_artifact)?.updates < CHAINED_UPDATES_MAX)
+    }
+
     fn commit(
         &self,
         job: &JobRow,
@@ -335,30 +367,19 @@ impl RoundAggregator {
         ledger: &[ContributionRow],
         output: RoundOutput,
     ) -> Result<CommitModel, CallError> {
-        let describe = |kind: &str| Description {
-            kind: kind.to_owned(),
-            job_id: job.get_job().job_id.clone(),
-            principal: job.get_job().principal.clone(),
-            unbudgeted: true,
-            ..Description::default()
-        };
-        let place_update = |file: FinishedFile| self.artifacts.place(&describe(UPDATE_KIND), file.writer, file.digest);
-        // The last model outlives its job and this release, so it depends on no arithmetic.
-        let is_derived = output.update.is_some()
-            && sealed.round + 1 < RoundPolicy::from_job(job).rounds
-            && self.artifacts.chain_of(sealed.model_artifact)?.updates < CHAINED_UPDATES_MAX;
+        let is_derived = output.update.is_some() && self.may_derive(job, sealed)?;
         // An artifact expires if its commit is late, so the one that takes longest to store is first.
         let (early, late) = if is_derived { (output.update, None) } else { (None, output.update) };
-        let early = early.map(place_update).transpose()?;
+        let early = early.map(UpdateParts::store).transpose()?;
         let place = if is_derived { Artifacts::place_derived } else { Artifacts::place_result };
-        let model = place(&self.artifacts, &describe("model"), output.model)?;
+        let model = place(&self.artifacts, &describe(job, "model"), output.model)?;
         reach(Point::RoundModelPlaced);
         let state = match sealed.optimizer_state_artifact {
             before if before != 0 && raftgrid_base::mutant::on("state_of_before") => self.copy_artifact(before)?,
             _ => output.state,
         };
-        let state = place(&self.artifacts, &describe("state"), state)?;
-        let update = early.or(late.map(place_update).transpose()?);
+        let state = place(&self.artifacts, &describe(job, "state"), state)?;
+        let update = early.or(late.map(UpdateParts::store).transpose()?);
         reach(Point::RoundPlaced);
         let mut commit = CommitModel::new();
         commit.set_job_id(job.get_job().job_id.clone());
@@ -373,8 +394,7 @@ impl RoundAggregator {
         commit.set_optimizer_state_digest(state.digest.to_vec());
         if let Some(update) = update {
             commit.set_model_blake3(output.model_blake3.to_vec());
-            commit.set_update_artifact(update.artifact_id);
-            commit.set_update_receipts(update.receipts.into());
+            commit.set_update_parts(update.into());
         }
         let weighed = ledger.iter().filter(|row| weight(row) > 0.0);
         let metrics: Vec<(f64, &str)> =
@@ -383,6 +403,17 @@ impl RoundAggregator {
         commit.set_sum_ms(output.sum_ms);
         commit.set_inputs_hash(output.inputs_hash.to_vec());
         Ok(commit)
+    }
+}
+
+/// Describes a result of a round.
+fn describe(job: &JobRow, kind: &str) -> Description {
+    Description {
+        kind: kind.to_owned(),
+        job_id: job.get_job().job_id.clone(),
+        principal: job.get_job().principal.clone(),
+        unbudgeted: true,
+        ..Description::default()
     }
 }
 

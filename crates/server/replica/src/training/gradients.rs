@@ -77,7 +77,9 @@ impl Gradient {
             }
         }
         let Self { uploads, caller, meta, file, done, .. } = self;
-        match commit(&uploads, &caller, &meta, &rows, file) {
+        let next = commit(&uploads, &caller, &meta, &rows, file);
+        uploads.space_refusals.note(&meta.task_id, uploads.waits.now_ms(), next.as_ref().err());
+        match next {
             Ok(Next::Answer(ack)) => done(Ok(Uploaded::Ack(ack))),
             Ok(Next::SmallRound(job, commit, arrival)) => {
                 let command = caller.command("", Command_oneof_kind::commit_gradient(commit));

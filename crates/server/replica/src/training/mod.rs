@@ -12,7 +12,9 @@ pub(crate) mod large_rounds;
 pub(crate) mod models;
 mod sliced_sum;
 pub(crate) mod small_rounds;
+pub(crate) mod space_refusals;
 pub(crate) mod steps;
 #[cfg(test)]
 mod tests;
+mod update_parts;
 pub(crate) mod uploads;

@@ -9,6 +9,7 @@ use raftgrid_aggregation::{Layout, model_layout};
 use raftgrid_proto::v1::{JobPhase, JobRow, ModelPart, RoundRow, TaskRow};
 use raftgrid_state_machine::{Rows, views};
 
+use crate::artifacts::joined::Joined;
 use crate::artifacts::repairing_reader::RepairingReader;
 use crate::artifacts::sources::{ArtifactSource, SpooledFile, read_tensors};
 use crate::artifacts::store::Artifacts;
@@ -28,7 +29,7 @@ pub(crate) struct Models {
 
 #[derive(Clone)]
 pub(crate) struct OfferedUpdate {
-    pub file: SpooledFile,
+    pub file: Joined<SpooledFile>,
     /// Of the model that it makes.
     pub model: ModelDigests,
 }
@@ -138,26 +139,27 @@ impl Models {
             return Err(behind());
         }
         let round = |number: u64| views::round_of(rows.as_ref(), job.sequence, number).map(Option::unwrap_or_default);
-        let (what, artifact_id, update) = match query.part {
+        let (what, parts, update) = match query.part {
             ModelPart::PART_MODEL if version == newest => {
-                ("model", job.get_job().model_artifact.parse().unwrap_or(0), None)
+                ("model", vec![job.get_job().model_artifact.parse().unwrap_or(0)], None)
             }
-            ModelPart::PART_MODEL => ("model", round(version)?.model_artifact, None),
-            ModelPart::PART_OPTIMIZER_STATE => ("optimizer state", round(version)?.optimizer_state_artifact, None),
+            ModelPart::PART_MODEL => ("model", vec![round(version)?.model_artifact], None),
+            ModelPart::PART_OPTIMIZER_STATE => {
+                ("optimizer state", vec![round(version)?.optimizer_state_artifact], None)
+            }
             ModelPart::PART_UPDATE_SLICES => return self.open_slices(rows.as_ref(), &job, query, version),
             ModelPart::PART_UPDATE => {
                 let before = version.checked_sub(1).map(round).transpose()?.unwrap_or_default();
-                ("update", before.update_artifact, Some((optimizer(), result_of(before))))
+                ("update", before.update_parts.clone(), Some((optimizer(), result_of(before))))
             }
         };
         drop(rows);
-        if artifact_id == 0 {
+        let Some(first) = parts.first().filter(|artifact_id| **artifact_id != 0) else {
             let id = &job.get_job().job_id;
             return Err(CallError::NotFound(format!("job {id} has no {what} {version}; the newest is {newest}")));
-        }
-        let row = self.artifacts.committed(artifact_id)?;
-        self.artifacts.wait_for_derivation(&row)?;
-        Ok(OpenedModel { version, download: Box::new(RepairingReader::new(self.artifacts.clone(), row)?), update })
+        };
+        self.artifacts.wait_for_derivation(&self.artifacts.committed(*first)?)?;
+        Ok(OpenedModel { version, download: Box::new(RepairingReader::joined(&self.artifacts, &parts)?), update })
     }
 }
 

@@ -19,7 +19,7 @@ use raftgrid_os::clock::receive;
 use raftgrid_proto::limits::SLICE_MESSAGE_BYTES_MAX;
 use raftgrid_proto::v1::{
     Command_oneof_kind, ContributionRow, GetSliceRequest, JobPhase, JobRow, RoundRow, Slice, SliceInput, SliceManifest,
-    SlicePort, SliceResponse, SumSliceRequest, UpdateSlices, WithdrawGradient,
+    SlicePort, SliceResponse, SumSliceRequest, SummedSlice, UpdateSlices, WithdrawGradient,
 };
 use raftgrid_raft_driver::Role;
 use raftgrid_state_machine::views;
@@ -27,7 +27,7 @@ use slog::warn;
 
 use crate::artifacts::sources::{ArtifactSource, call_error, read_tensors};
 use crate::artifacts::store::Artifacts;
-use crate::limits::{HOLDER_ATTEMPTS_MAX, HOLDER_PAUSE_MS, SLICE_CHECK_EVERY_MS};
+use crate::limits::{HOLDER_ATTEMPTS_MAX, HOLDER_PAUSE_MS, SLICE_CHECK_EVERY_MS, UNANNOUNCED_TURNS_EVERY};
 use crate::ports::{CallError, Caller};
 
 /// The answer of a worker, once it has arrived.
@@ -76,6 +76,8 @@ pub(super) struct SlicedSum<'a> {
     started: VecDeque<(Summing, Option<Summing>)>,
     /// For each finished slice: its aggregator, and its checksum.
     finished: Vec<(Option<usize>, u32)>,
+    /// For each position in the ledger: how many finished slices its worker knows of.
+    announced: Vec<usize>,
 }
 
 impl<'a> SlicedSum<'a> {
@@ -96,6 +98,7 @@ impl<'a> SlicedSum<'a> {
             aggregators: Vec::new(),
             started: VecDeque::new(),
             finished: Vec::new(),
+            announced: vec![0; round.ledger.len()],
         };
         for (at, answer) in sum.ask_holders(|at| manifest_request(&round.ledger[at].digest)).into_iter().enumerate() {
             let manifest = match answer {
@@ -211,13 +214,28 @@ impl<'a> SlicedSum<'a> {
         Err(self.withdraw(wrong, &format!("its worker sums slice {index} wrongly")))
     }
 
-    fn start(&self, index: usize, except: Option<usize>) -> Result<Summing, CallError> {
+    fn start(&mut self, index: usize, except: Option<usize>) -> Result<Summing, CallError> {
         let candidates: Vec<usize> = self.aggregators.iter().copied().filter(|at| Some(*at) != except).collect();
         let Some(at) = index.checked_rem(candidates.len()).map(|turn| candidates[turn]) else {
             return Ok(Summing::Leader(self.fetch_inputs(index)));
         };
-        let request = SliceCall::Sum(Box::new(self.request(index)?));
-        Ok(Summing::Worker(at, call(self.workers, self.round.ledger[at].get_holder(), request)))
+        let request = SumSliceRequest { summed: self.announce(at).into(), ..self.request(index)? };
+        Ok(Summing::Worker(
+            at,
+            call(self.workers, self.round.ledger[at].get_holder(), SliceCall::Sum(Box::new(request))),
+        ))
+    }
+
+    /// Returns slices that other workers have finished since the last call for this one. It leaves
+    /// some out, so that the worker's link isn't idle while it applies the update.
+    fn announce(&mut self, at: usize) -> Vec<SummedSlice> {
+        let known = std::mem::replace(&mut self.announced[at], self.finished.len());
+        let summed = |(index, (aggregator, _)): (usize, &(Option<usize>, u32))| {
+            let is_left_out = (index / self.aggregators.len() + 1).is_multiple_of(UNANNOUNCED_TURNS_EVERY);
+            let input = aggregator.filter(|other| *other != at && !is_left_out)? as u32;
+            Some(SummedSlice { index: index as u32, input, ..SummedSlice::default() })
+        };
+        self.finished.iter().enumerate().skip(known).filter_map(summed).collect()
     }
 
     /// Returns the slice, and the worker that has summed it. Blocks.

@@ -12,10 +12,11 @@ use raftgrid_proto::v1::{
 };
 use raftgrid_state_machine::{Table, keys};
 
+use crate::artifacts::joined::Joined;
 use crate::artifacts::sources::SpooledFile;
 use crate::log::views::Views;
 use crate::pool::Executor;
-use crate::ports::{CallError, ModelQuery};
+use crate::ports::{CallError, ModelDigests, ModelQuery};
 use crate::test_fixture::{TestFixture, logger};
 use crate::timer::Timer;
 use crate::training::aggregate::{RoundAggregator, SumCallback};
@@ -115,8 +116,9 @@ fn an_offered_update_is_served_only_during_the_offer_and_only_to_a_trainer() {
         Ok((opened.download.digest(), opened.update.map(|(_, model)| model)))
     };
     let (model, update) = (ModelPart::PART_MODEL, ModelPart::PART_UPDATE);
-    let next = crate::ports::ModelDigests { sha256: vec![9; 32], blake3: vec![8; 32] };
-    let offer = models.offer(&round.job, ROUND + 1, OfferedUpdate { file: file.clone(), model: next.clone() });
+    let next = ModelDigests { sha256: vec![9; 32], blake3: vec![8; 32] };
+    let offer =
+        models.offer(&round.job, ROUND + 1, OfferedUpdate { file: Joined(vec![file.clone()]), model: next.clone() });
     assert_eq!(open(update, ROUND + 1, 5), Ok((file.0.digest(), Some(next))));
     assert_eq!(open(model, ROUND, 5), Ok((round.file(0.0).0.digest(), None)));
     assert!(matches!(open(update, ROUND + 1, 0), Err(CallError::NotFound(_))), "the caller has no lease");
@@ -186,7 +188,7 @@ fn an_early_sum_is_used_and_equals_the_sum_of_the_stored_gradients() {
         artifacts,
         models,
         Arc::new(crate::test_fixture::NoWorkers),
-        executor.pool("sum", 1, 2),
+        (executor.pool("sum", 1, 2), executor.pool("updates", 1, 2)),
         timer,
         logger(),
     ));

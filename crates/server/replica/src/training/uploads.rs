@@ -26,6 +26,7 @@ use crate::training::initial_model::InitialModel;
 use crate::training::large_rounds::LargeRounds;
 use crate::training::models::Models;
 use crate::training::small_rounds::SmallRounds;
+use crate::training::space_refusals::SpaceRefusals;
 
 #[derive(Clone)]
 pub(crate) struct Uploads {
@@ -35,6 +36,7 @@ pub(crate) struct Uploads {
     pub proposals: Arc<Proposals>,
     pub small_rounds: Arc<SmallRounds>,
     pub large_rounds: Arc<LargeRounds>,
+    pub space_refusals: Arc<SpaceRefusals>,
     pub workers: Arc<dyn SliceClient>,
     pub waits: Waits,
 }

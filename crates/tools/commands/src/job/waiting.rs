@@ -162,9 +162,10 @@ fn disk_text(states: &[StateResponse]) -> String {
 /// Returns what the open round waits for, or `None` if the job has none.
 pub(crate) fn round_reason(client: &Client, answer: &GetJobResponse) -> Option<String> {
     let round = answer.round.as_ref()?;
-    let trainer = answer.get_tasks().iter().find(|task| task.get_status() == TaskStatus::RUNNING);
-    let trainer = trainer.filter(|_| round.get_missing().is_empty());
-    let why = trainer.and_then(|task| client.explain_task(task.get_task_id()).ok()).unwrap_or_default();
+    let running = answer.get_tasks().iter().find(|task| task.get_status() == TaskStatus::RUNNING);
+    let awaited = round.get_missing().iter().map(|missing| missing.get_task_id()).find(|id| !id.is_empty());
+    let trainer = if round.get_missing().is_empty() { running.map(|task| task.get_task_id()) } else { awaited };
+    let why = trainer.and_then(|id| client.explain_task(id).ok()).unwrap_or_default();
     Some(round_text(answer, round, why.get_round_problem()) + &disk_reason(client))
 }
 
@@ -194,6 +195,9 @@ fn round_text(answer: &GetJobResponse, round: &OpenRound, problem: &str) -> Stri
         "round {}/{rounds} began {began} and has {accepted} of {quorum} gradients; it waits for",
         round.get_round() + 1
     );
+    if !problem.is_empty() && !by_trainer.is_empty() {
+        return format!("{head} space for the missing ones: {problem}");
+    }
     if !problem.is_empty() {
         return format!("{head} the leader, which failed to commit the model and tries again: {problem}");
     }

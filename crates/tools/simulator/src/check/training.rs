@@ -156,7 +156,10 @@ fn check_round(
     }
     require(round.input_model_digest == expected.models[at], "it began with another model");
     require(round.model_digest == expected.models[at + 1], "its model is not that of the undisturbed run");
-    require(round.update_artifact == 0 || round.model_blake3 == expected.blake3s[at], "its model has another BLAKE3");
+    require(
+        round.update_parts.is_empty() || round.model_blake3 == expected.blake3s[at],
+        "its model has another BLAKE3",
+    );
     let state = at.checked_sub(1).map(|before| expected.states[before].to_vec()).unwrap_or_default();
     require(round.input_optimizer_state_digest == state, "it began with the state of another round");
     let inputs = views::expected_inputs_hash(rows, &scenario.name, number)?;

@@ -69,16 +69,15 @@ impl World {
         }
         // A gradient that a worker has held is durable as a part of its round's result.
         let update = views::round_of(rows, job.sequence, *round)?.unwrap_or_default();
-        let artifact_id = match (given.artifact_id, update.update_artifact) {
-            (0, 0) if update.committed_position != 0 => return Ok(()),
-            (0, update) => update,
-            (gradient, _) => gradient,
-        };
-        let row = views::artifact_row(rows, artifact_id)?;
-        match row.filter(|row| row.state == ArtifactState::ARTIFACT_COMMITTED) {
-            Some(row) => self.check_copies(&row).map_err(|why| Violation(format!("{what} was acknowledged: {why}"))),
-            None => Err(Violation(format!("13: {what} was acknowledged, and its artifact is not committed"))),
+        let is_in_update = given.artifact_id == 0 && update.committed_position != 0;
+        for artifact_id in if is_in_update { update.update_parts } else { vec![given.artifact_id] } {
+            let row = views::artifact_row(rows, artifact_id)?;
+            let row = row.filter(|row| row.state == ArtifactState::ARTIFACT_COMMITTED);
+            let row = row
+                .ok_or_else(|| Violation(format!("13: {what} was acknowledged, and its artifact is not committed")))?;
+            self.check_copies(&row).map_err(|why| Violation(format!("{what} was acknowledged: {why}")))?;
         }
+        Ok(())
     }
 
     /// Checks that the artifact is durable on more replicas than may fail. The membership never

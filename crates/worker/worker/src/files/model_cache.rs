@@ -21,6 +21,7 @@ use slog::{Logger, warn};
 use super::model_files::{Download, ModelFiles, TensorFile, newest_head};
 use super::sealed;
 use crate::control_plane::{ControlPlane, ControlPlaneError};
+use crate::holder::CachedSums;
 use crate::limits::{JOBS_WITH_MODELS_MAX, MODELS_KEPT, UPDATES_CHAINED_MAX};
 use crate::table::TaskContext;
 
@@ -182,6 +183,7 @@ impl Models {
             // Before the state, which is of no use if the job has no updates.
             let slices = task.holder.as_ref().and_then(|_| download(ModelPart::PART_UPDATE_SLICES, before + 1).ok());
             let is_sliced = slices.is_some();
+            let sums = task.holder.as_ref().map(|holder| CachedSums { holder, others: self.aggregators.as_ref() });
             let update = slices.map_or_else(|| download(ModelPart::PART_UPDATE, before + 1), Ok)?;
             let state = match state {
                 None if before > 0 => Some(download(ModelPart::PART_OPTIMIZER_STATE, before)?.file),
@@ -191,7 +193,7 @@ impl Models {
                 let (next, state) = self.files.apply(&model.tensors, state.as_ref(), &update, aggregators)?;
                 Ok(Entry { model: CachedModel::new(before + 1, update.head.model_digest, next), state: Some(state) })
             };
-            match apply(update, is_sliced.then_some(self.aggregators.as_ref())) {
+            match apply(update, sums.as_ref().filter(|_| is_sliced).map(|sums| sums as &dyn SliceClient)) {
                 Err(error) if is_sliced => {
                     warn!(self.logger, "failed to get an update from other workers; downloading it";
                         "job" => &task.job_id, "cause" => %error);

@@ -38,7 +38,7 @@ impl Source for TensorFile {
     }
 }
 
-/// A file that has the digest in its `head`.
+/// A complete file. It has the digest in its `head`, unless it is an update.
 pub(super) struct Download {
     /// The first chunk, without its data.
     pub head: ModelChunk,
@@ -151,8 +151,9 @@ impl ModelFiles {
         control_plane: &dyn ControlPlane,
     ) -> Result<Download, ControlPlaneError> {
         let mut request = request_of(task, part, Some(version));
-        let mut transfer =
-            Transfer { writer: self.writer(Some(Hasher::sha256())), head: None, received: 0, is_spoiled: false };
+        // The model that an update makes is checked instead.
+        let hash = (part != ModelPart::PART_UPDATE).then(Hasher::sha256);
+        let mut transfer = Transfer { writer: self.writer(hash), head: None, received: 0, is_spoiled: false };
         let mut retries = 0;
         loop {
             let mut begins = true;

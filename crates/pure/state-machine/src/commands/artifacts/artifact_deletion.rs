@@ -27,7 +27,7 @@ use crate::views;
 pub const LOG_KIND: &str = "log";
 /// The kind of artifacts that are states of shards.
 pub const SHARD_STATE_KIND: &str = "shard-state";
-/// The kind of artifacts that are updates of rounds.
+/// The kind of artifacts that are parts of the update of a round.
 pub const UPDATE_KIND: &str = "update";
 /// The kinds of artifacts that tasks store under their own ids.
 pub(crate) const CHECKPOINT_KIND: &str = "checkpoint";

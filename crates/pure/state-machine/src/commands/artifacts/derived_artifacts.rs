@@ -20,7 +20,7 @@ pub fn has_files(row: &ArtifactRow) -> bool {
 
 /// Returns the ids of the artifacts that a recipe needs.
 pub fn recipe_inputs(recipe: &Recipe) -> impl Iterator<Item = u64> {
-    [recipe.model, recipe.state, recipe.update].into_iter().filter(|artifact_id| *artifact_id != 0)
+    [recipe.model, recipe.state].into_iter().filter(|artifact_id| *artifact_id != 0).chain(recipe.update_parts.clone())
 }
 
 /// Commits an artifact that was begun as a derived one.

@@ -7,8 +7,8 @@
 use protobuf::Message;
 use raftgrid_proto::limits::{METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX};
 use raftgrid_proto::v1::{
-    ArtifactRow, CommandReply, CommitModel, ContributionRow, JobPhase, JobRow, Outcome, Receipt, Recipe, RoundPhase,
-    RoundRow,
+    ArtifactRow, CommandReply, CommitArtifact, CommitModel, ContributionRow, JobPhase, JobRow, Outcome, Receipt,
+    Recipe, RoundPhase, RoundRow,
 };
 
 use super::hyperparameters::{check_combine, check_optimizer};
@@ -23,6 +23,7 @@ use crate::commands::jobs::job_phase::{phase_name, require_running};
 use crate::commands::lookup;
 use crate::error::{Fault, Handled};
 use crate::ledger::{RoundInputs, chain_hash, round_inputs_hash};
+use crate::limits::UPDATE_PARTS_MAX;
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition, refuse};
@@ -93,20 +94,24 @@ fn commit_update(
     job_row: &JobRow,
     round: &RoundRow,
 ) -> Result<Option<Recipe>, Fault> {
-    if command.update_artifact == 0 {
+    if command.update_parts.is_empty() {
         return Ok(None);
     }
-    let update = lookup::artifact(machine, command.update_artifact)?;
-    if update.kind != UPDATE_KIND || update.job_sequence != job_row.sequence {
-        return Err(precondition(format!(
-            "artifact {} is not an update of job {}",
-            update.artifact_id, command.job_id
-        )));
+    if command.update_parts.len() > UPDATE_PARTS_MAX {
+        return Err(invalid("update_parts", format!("must be at most {UPDATE_PARTS_MAX}")));
+    }
+    let mut update_parts = Vec::new();
+    for CommitArtifact { artifact_id, receipts, .. } in command.get_update_parts() {
+        let part = lookup::artifact(machine, *artifact_id)?;
+        if part.kind != UPDATE_KIND || part.job_sequence != job_row.sequence || update_parts.contains(artifact_id) {
+            return Err(precondition(format!("artifact {artifact_id} is not an update of job {}", command.job_id)));
+        }
+        update_parts.push(uploads::commit_by_receipts(machine, part, receipts)?.artifact_id);
     }
     Ok(Some(Recipe {
         model: round.model_artifact,
         state: round.optimizer_state_artifact,
-        update: uploads::commit_by_receipts(machine, update, &command.update_receipts)?.artifact_id,
+        update_parts,
         optimizer: job_row.get_job().optimizer.clone(),
         round: round.round,
         next_model: command.model_artifact,
@@ -198,7 +203,7 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
     round.chain_hash = chain_hash(&job.ledger_hash, &command.inputs_hash, &command.model_digest).to_vec();
     round.model_digest = command.model_digest.clone();
     round.model_blake3 = command.model_blake3.clone();
-    round.update_artifact = command.update_artifact;
+    round.update_parts = recipe.map(|recipe| recipe.update_parts).unwrap_or_default();
     round.metrics_json = command.metrics_json.clone();
     round.committed_at_ms = machine.now_ms();
     round.committed_position = machine.position.get();

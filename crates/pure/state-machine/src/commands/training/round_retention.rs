@@ -101,9 +101,11 @@ fn release_round(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<(), 
     }
     if let Some(row) = read::round(&machine.rows, job_row.sequence, round)? {
         delete_artifact(machine, job_row, row.optimizer_state_artifact)?;
-        delete_artifact(machine, job_row, row.update_artifact)?;
-        if raftgrid_base::mutant::on("update_deleted_early") {
-            crate::tables::ArtifactTable::delete(machine, row.update_artifact)?;
+        for part in row.update_parts {
+            delete_artifact(machine, job_row, part)?;
+            if raftgrid_base::mutant::on("update_deleted_early") {
+                crate::tables::ArtifactTable::delete(machine, part)?;
+            }
         }
     }
     job_row.retained_from_round += 1;

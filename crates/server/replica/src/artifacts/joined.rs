@@ -1,0 +1,38 @@
+//! Reads several files as one, such as the parts of an update.
+
+use raftgrid_digest::Hasher;
+
+use crate::ports::{CallError, Download};
+
+#[derive(Clone)]
+pub(crate) struct Joined<D>(pub Vec<D>);
+
+impl<D: Download> Download for Joined<D> {
+    fn total_bytes(&self) -> u64 {
+        self.0.iter().map(D::total_bytes).sum()
+    }
+
+    /// For several files, it is the SHA-256 of their digests.
+    fn digest(&self) -> [u8; 32] {
+        match &self.0[..] {
+            [only] => only.digest(),
+            parts => Hasher::sha256().digest_with(parts.iter().map(D::digest).collect::<Vec<_>>().as_flattened()),
+        }
+    }
+
+    fn artifact_id(&self) -> u64 {
+        self.0.first().map_or(0, D::artifact_id)
+    }
+
+    fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize, CallError> {
+        let (mut start, mut done) = (0, 0);
+        for part in &mut self.0 {
+            let (at, end) = (offset + done as u64, start + part.total_bytes());
+            if (start..end).contains(&at) && done < buffer.len() {
+                done += part.read_at(at - start, &mut buffer[done..])?;
+            }
+            start = end;
+        }
+        Ok(done)
+    }
+}
