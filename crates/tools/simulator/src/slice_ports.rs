@@ -21,6 +21,8 @@ pub enum PortFault {
     HiddenFromWorkers,
     /// It changes a byte of each slice that is fetched.
     WrongSlices,
+    /// Its trainer dies when the fourth slice of a gradient is fetched.
+    DiesDuringSum,
     /// It changes a byte of each sum.
     WrongSums,
 }
@@ -55,7 +57,17 @@ impl SlicePorts {
         (holder, SlicePort { token: address.clone(), address, ..SlicePort::default() })
     }
 
+    pub fn has_died(&self, port: &SlicePort) -> bool {
+        self.0.lock().get(&port.address).is_some_and(|(holder, _)| holder.strong_count() == 0)
+    }
+
     pub fn answer(&self, port: &SlicePort, call: SliceCall, from_replica: bool) -> Result<SliceResponse, SliceError> {
+        if let (SliceCall::Get(request), Some((holder, PortFault::DiesDuringSum))) =
+            (&call, self.0.lock().get_mut(&port.address))
+            && request.index > 2
+        {
+            *holder = Weak::new();
+        }
         let is_open = |fault| fault != PortFault::BehindNat && (from_replica || fault != PortFault::HiddenFromWorkers);
         let found = self.0.lock().get(&port.address).and_then(|(holder, fault)| Some((holder.upgrade()?, *fault)));
         let found = found.filter(|(_, fault)| is_open(*fault));

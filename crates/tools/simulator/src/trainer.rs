@@ -108,10 +108,19 @@ impl Trainer {
         now_ms: u64,
         mut rng: Rng,
     ) -> Self {
-        let faults = [PortFault::BehindNat, PortFault::HiddenFromWorkers, PortFault::WrongSlices, PortFault::WrongSums];
+        let faults = [
+            PortFault::BehindNat,
+            PortFault::HiddenFromWorkers,
+            PortFault::WrongSlices,
+            PortFault::DiesDuringSum,
+            PortFault::WrongSums,
+        ];
         // A wrong sum is noticed only if every slice is summed twice.
-        let faults = &faults[..if scenario.verify < 1.0 { 3 } else { 4 }];
+        let faults = &faults[..faults.len() - usize::from(scenario.verify < 1.0)];
         let fault = rng.pick(faults).copied().filter(|_| rng.chance(FAULTY_PORT_SHARE)).unwrap_or(PortFault::None);
+        // Only these jobs can show a sum that outlives one of its gradients.
+        let dies = !scenario.is_deterministic && rng.chance(FAULTY_PORT_SHARE);
+        let fault = if dies { PortFault::DiesDuringSum } else { fault };
         Self {
             holder: scenario.sums_on_workers.then(|| ports.open(scenario.shards, fault)),
             ports,
@@ -303,6 +312,9 @@ impl Trainer {
     pub fn handle_response(&mut self, now_ms: u64, response: Option<&Response>, checks: &mut Checks) {
         self.call_pending = false;
         self.due_ms = now_ms;
+        if self.holder.as_ref().is_some_and(|(_, port)| self.ports.has_died(port)) {
+            return self.exit = Some(1);
+        }
         match response {
             Some(Response::NextShards(Ok(answer))) => {
                 self.steps = answer.steps.iter().cloned().collect();

@@ -135,7 +135,11 @@ impl Holder {
     /// record why it is rejected.
     pub fn hold(&self, round: u64, digest: &[u8], model: Layout, file: GradientFile) -> Result<(), GuardError> {
         let gradient = SlicedGradient::new(Arc::new(Slicing::new(model)), file.as_ref(), &self.limits)?;
-        self.sums.lock().take_if(|_| raftgrid_base::mutant::on("slice_survives_withdrawal"));
+        if raftgrid_base::mutant::on("slice_survives_withdrawal")
+            && self.gradients.lock().keys().all(|it| it.1 != round)
+        {
+            *self.sums.lock() = None;
+        }
         self.gradients.lock().insert((digest.to_vec(), round), Arc::new((gradient, file)));
         Ok(())
     }
