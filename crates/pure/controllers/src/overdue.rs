@@ -47,6 +47,14 @@ pub(crate) fn overdue_at(
     Some(open_for(context, round, usual_ms * (computations as u64 + 1)))
 }
 
+/// Returns until when a shard waits for its trainer because another one must replay its state. The
+/// first one may be replaying it too. Returns `None` if the state is stored.
+pub(crate) fn replayed_at(context: &StepContext<'_>, job: &JobView, round: &RoundView, shard: u32) -> Option<Millis> {
+    let last = job.before.submitted.get(&shard).filter(|row| row.later_state_artifact.is_empty())?;
+    let replayed = u64::from(last.get_description().replayed_rounds);
+    usual_ms(context, job).filter(|_| replayed > 0).map(|usual_ms| open_for(context, round, usual_ms * (2 + replayed)))
+}
+
 /// Returns when the first step of a trainer is overdue: after twice the time in which a quarter of
 /// the gradients arrived. A trainer may always be slower than the others, so it gets at least a
 /// usual round and a quarter. The result is never later than that of `overdue_at`.

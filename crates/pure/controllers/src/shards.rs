@@ -23,7 +23,7 @@ use crate::limits::{ASSIGNMENTS_PER_COMMAND_MAX, FIRST_ROUND_WAIT_MS, REFUSED_WA
 use crate::liveness::Liveness;
 use crate::outbox::{Outbox, Subject};
 use crate::overdue::{
-    Arrivals, Progress, first_step_overdue_at, has_delayed, overdue_at, skips_round, with_several_steps,
+    Arrivals, Progress, first_step_overdue_at, has_delayed, overdue_at, replayed_at, skips_round, with_several_steps,
 };
 use crate::step_context::StepContext;
 use crate::stop_commands::fail;
@@ -373,6 +373,7 @@ fn plan_overdue(
             _ => overdue_at(context, job, head, computations.len()),
         };
         let Some(at) = overdue.filter(|_| !head.has_contribution(shard)) else { continue };
+        let at = replayed_at(context, job, head, shard).map_or(at, |replayed_at| at.max(replayed_at));
         if context.now < at {
             plan.next_check = Some(plan.next_check.map_or(at, |next| next.min(at)));
             continue;

@@ -14,7 +14,8 @@ pub(crate) fn wants_verify(train: &TrainSpec, job: &JobView, round: u64, shard: 
     if train.verify <= 0.0 || train.private {
         return false;
     }
-    let first = shard == 0 && (round == 0 || job.row.get_job().compared == 0);
+    let has_compared = job.row.get_job().compared > 0 || job.row.get_job().mismatches > 0;
+    let first = shard == 0 && (round == 0 || !has_compared);
     let before = job.head().filter(|head| head.row.round < round).unwrap_or(&job.before);
     let replayed = before.submitted.get(&shard).map_or(0, |row| row.get_description().replayed_rounds);
     first || sample(train.seed, round, shard) * f64::from(1 + replayed) < train.verify

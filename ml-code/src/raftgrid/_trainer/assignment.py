@@ -11,7 +11,7 @@ from typing import Any, Mapping, NamedTuple, Optional, Tuple
 from .._aggregation.weighted_mean import mean_metrics
 from .._tensors import gradient_encoding, nested_values, tensor_file
 from .._tensors.tensor_file import Params, Values
-from ..errors import RaftgridError
+from ..errors import FrameError, RaftgridError
 from .backend import GradientInfo, Outcome, PushResult, StepInfo
 from .data_rows import RowReader
 from .held_states import Held
@@ -128,7 +128,10 @@ class Assignment:
             state = ShardState(script or before.script, before.residual)
         else:
             self.trainer.check_model_was_loaded(self.info)
-            frame, residual = self._encode(contribution, options)
+            try:
+                frame, residual = self._encode(contribution, options)
+            except FrameError as error:
+                raise FrameError(f"{self.info}: {error}") from None
             state = ShardState(script, residual)
         if self.is_replay:
             result = self._finish_replay(frame, state)

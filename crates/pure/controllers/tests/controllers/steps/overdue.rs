@@ -177,6 +177,22 @@ fn a_first_step_is_overdue_after_twice_the_time_of_the_others() {
 }
 
 #[test]
+fn a_shard_whose_state_needs_a_replay_gets_the_time_for_it() {
+    let mut world = waiting_for(&job(), RoundPhase::ROUND_OPEN, TRAINERS);
+    let mut last = contribution_row(ROUND, 0, 0, "node-0");
+    last.mut_description().replayed_rounds = 5;
+    world.contribution(1, &last);
+    world.step(vec![]);
+    world.assigned_round(1, &round_row(ROUND, RoundPhase::ROUND_COMMITTED), Vec::new());
+    let mut job = job();
+    job.mut_job().rounds_committed = ROUND + 1;
+    world.job(&job);
+    write_shards(&mut world, ROUND + 1, &ONE_MISSING);
+    world.step(vec![]);
+    assert_eq!(next_assigned(&mut world), (14_000, vec![(0, 1, true)]));
+}
+
+#[test]
 fn a_second_step_gets_two_usual_rounds() {
     let mut shards = ONE_MISSING;
     shards[0] = (1, false);

@@ -193,10 +193,10 @@ fn on_one_node_another_trainer_verifies_and_a_lone_trainer_never_verifies_itself
 
 #[test]
 fn the_first_shard_is_verified_until_one_comparison_was_made() {
-    let verified = |round, compared| {
+    let verified = |round, (compared, mismatches)| {
         let mut world = open_round(3, round, 1e-12);
         let mut job = train_job(1e-12);
-        job.mut_job().compared = compared;
+        (job.mut_job().compared, job.mut_job().mismatches) = (compared, mismatches);
         world.job(&job);
         shard_assignments(&world.step(vec![]))
             .into_iter()
@@ -204,10 +204,11 @@ fn the_first_shard_is_verified_until_one_comparison_was_made() {
             .map(|(_, lease)| lease.shard)
             .collect::<Vec<_>>()
     };
-    assert_eq!(verified(0, 0), [0]);
-    assert_eq!(verified(0, 1), [0]);
-    assert_eq!(verified(5, 0), [0]);
-    assert_eq!(verified(5, 1), Vec::<u32>::new());
+    assert_eq!(verified(0, (0, 0)), [0]);
+    assert_eq!(verified(0, (1, 0)), [0]);
+    assert_eq!(verified(5, (0, 0)), [0]);
+    assert_eq!(verified(5, (1, 0)), Vec::<u32>::new());
+    assert_eq!(verified(5, (0, 1)), Vec::<u32>::new(), "the results differed");
 }
 
 #[test]
