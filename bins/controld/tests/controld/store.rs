@@ -119,14 +119,33 @@ fn with_little_space() -> Cluster {
     cluster
 }
 
+/// Submits the job `full`, with one shard. The model has `values` floats.
+fn submit_training(cluster: &Cluster, values: usize, rounds: &str, aggregators: &str) {
+    let folder = tempfile::tempdir().expect("a folder");
+    let script = folder.path().join("train.py");
+    let code = format!(
+        "\
+import numpy as np, raftgrid
+job = raftgrid.init()
+params = dict(w=np.ones({values}, np.float32))
+job.init_model(params, optimizer=raftgrid.SGD(lr=0.5))
+for step in job.rounds():
+    step.load(params)
+    step.push(dict(w=np.full({values}, 3, np.float32)))
+"
+    );
+    std::fs::write(&script, code).expect("writable");
+    let options =
+        ["--shards", "1", "--trainers", "1", "--rounds", rounds, "--verify", "0", "--aggregators", aggregators];
+    ok(cluster, &[&["train", script.to_str().expect("UTF-8"), "--name", "full"][..], &options[..]].concat());
+}
+
 #[test]
 fn a_training_that_cannot_fit_fails_before_its_first_step_with_the_numbers() {
-    let (cluster, script) =
-        (with_little_space(), crate::harness::checkout().join("bins/controld/tests/scripts/wide.py"));
-    let options = ["--name", "large", "--shards", "1", "--trainers", "1", "--rounds", "3", "--", "5000000"];
-    ok(&cluster, &[&["train", script.to_str().expect("UTF-8")][..], &options[..]].concat());
+    let cluster = with_little_space();
+    submit_training(&cluster, 5_000_000, "3", "replicas");
     let job =
-        wait_for("the end", || Some(json(&cluster, &["job", "get", "large"])).filter(|job| job["phase"] == "failed"));
+        wait_for("the end", || Some(json(&cluster, &["job", "get", "full"])).filter(|job| job["phase"] == "failed"));
     let reason = job["reason"].as_str().expect("a reason");
     assert!(reason.contains("a model of 0.02 GB") && reason.contains("bytes_max leaves 0.00 GB"), "{job}");
 }
@@ -150,24 +169,10 @@ fn a_training_waits_for_space_for_the_parts_of_its_update() {
 
 /// The job must finish after the filler is deleted.
 fn assert_waits_for_space(filler_bytes: usize, aggregators: &str, awaited: &str) {
-    let (cluster, folder) = (with_little_space(), tempfile::tempdir().expect("a folder"));
+    let cluster = with_little_space();
     ok(&cluster, &["artifact", "push", &file(&cluster, "filler", &bytes(filler_bytes, 1)), "filler"]);
-    let script = folder.path().join("train.py");
-    let code = "\
-import numpy as np, raftgrid
-job = raftgrid.init()
-params = dict(w=np.ones(100_000, np.float32))
-job.init_model(params, optimizer=raftgrid.SGD(lr=0.5))
-for step in job.rounds():
-    step.load(params)
-    step.push(dict(w=np.full(100_000, 3, np.float32)))
-";
-    std::fs::write(&script, code).expect("writable");
-    let script = script.to_str().expect("UTF-8");
     let rounds = if aggregators == "workers" { "2" } else { "1" }; // the last update has one part
-    let options =
-        ["--shards", "1", "--trainers", "1", "--rounds", rounds, "--verify", "0", "--aggregators", aggregators];
-    ok(&cluster, &[&["train", script, "--name", "full"][..], &options[..]].concat());
+    submit_training(&cluster, 100_000, rounds, aggregators);
     wait_for("the reason", || {
         let job = json(&cluster, &["job", "get", "full"]);
         assert!(job["phase"] != "failed" && job["phase"] != "paused" && job["rounds_committed"] == 0, "{job}");
