@@ -11,7 +11,7 @@ import raftgrid
 CHARACTERS, CONTEXT, WIDTH, BATCH = 128, 32, 32, 16
 RATE = 0.01
 OUTER = raftgrid.DiLoCo(lr=0.7, momentum=0.5)
-"""The default momentum of 0.9 is too much for so few rounds."""
+"""The momentum of the paper, 0.9, is too much for so few rounds."""
 
 
 def options() -> argparse.Namespace:

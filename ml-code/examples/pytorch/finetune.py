@@ -49,7 +49,7 @@ settings = TrainingArguments(
     report_to="none",
 )
 trainer = Trainer(model, settings, train_dataset=rows[args.held_out :], eval_dataset=rows[: args.held_out])
-# The default momentum of 0.9 is too much for so few rounds.
+# The momentum of the paper, 0.9, is too much for so few rounds.
 trainer.add_callback(DiLoCoCallback(trainer, every=args.every, outer=raftgrid.DiLoCo(lr=0.7, momentum=0.5), job=job))
 
 before = trainer.evaluate()["eval_loss"]

@@ -212,7 +212,8 @@ def test_a_pretrained_model_has_the_same_bits_after_kills_and_from_pretrained_lo
     else:
         base.config.save_pretrained("tuned")
     assert export.main(["tuned", "--model", "tuned", "--endpoints", running.endpoints()]) == 0
-    tokens = tokenizer(" ".join(topics["assignment"].split())[:500], return_tensors="pt")["input_ids"].view(1, -1)
+    tokens = tokenizer(" ".join(topics["assignment"].split())[:500], return_tensors="pt")["input_ids"][0]
+    tokens = tokens[: len(tokens) // 16 * 16].view(-1, 16)  # the model has only seen rows of this length
     with torch.no_grad():
         before = base(tokens, labels=tokens).loss
         tuned = peft.PeftModel.from_pretrained(base, "tuned") if lora else type(base).from_pretrained("tuned")
