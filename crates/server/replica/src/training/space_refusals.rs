@@ -1,5 +1,5 @@
-//! Remembers the trainers whose gradients found no space, so that `gridctl job describe` can say why
-//! a round waits. Their workers try again until there is space.
+//! Records which gradients this replica refused for lack of space. `gridctl job describe` shows the
+//! reason. A worker sends such a gradient again until it fits.
 
 use std::collections::BTreeMap;
 
