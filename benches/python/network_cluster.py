@@ -47,9 +47,10 @@ class NetworkCluster:
         """Runs gridctl, and returns its output as JSON."""
         return json.loads(self._network.output(CLIENT, self.gridctl_command("-o", "json", *args)))
 
-    def replica_disk_bytes(self):
-        """Returns the disk space of all replicas together."""
-        command = ["du", "--summarize", "--block-size=1", *(self._folder / replica for replica in self.replicas)]
+    def replica_disk_bytes(self, without=()):
+        """Returns the disk space of all replicas together, except that of folders with the given names."""
+        command = ["du", "--summarize", "--block-size=1", *(f"--exclude={name}" for name in without)]
+        command += [self._folder / replica for replica in self.replicas]
         # du reports an error if a replica deletes a file during the count.
         lines = subprocess.run(command, check=False, capture_output=True, text=True).stdout.splitlines()
         return sum(int(line.split()[0]) for line in lines)

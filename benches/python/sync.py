@@ -29,10 +29,13 @@ JOB = "sync"
 RANDOM_3B = "random-3b"
 RENDEZVOUS_PORT = 29510
 POLL_S = 0.02
+NOT_STORED = ("cache", "incoming", "recycled")
+"""Folders that a replica empties when it starts."""
 LEGEND = """
 busiest link: bytes of a round in one direction.
 RSS: the peak of the largest process. With the synthetic model, raftgrid's trainers don't import PyTorch.
-disk: all replicas after each sync. SHA-256: the model after the last sync.
+disk: all replicas after each sync. stored: the same without caches and temporary files.
+SHA-256: the model after the last sync.
 *: one trainer computed several shards of this round, so its first push isn't in the sync."""
 
 
@@ -141,11 +144,14 @@ class Run:
         )
         # This process fails if the job does.
         self._network.start(CLIENT, cluster.gridctl_command("job", "wait", JOB), name="job")
-        disk_bytes = []
-        result = self._follow(after_sync=lambda: disk_bytes.append(cluster.replica_disk_bytes()))
+        disks = []
+        result = self._follow(
+            after_sync=lambda: disks.append((cluster.replica_disk_bytes(), cluster.replica_disk_bytes(NOT_STORED)))
+        )
         result.cells["replica RSS"] = peak_rss(cluster.pids[replica] for replica in cluster.replicas)
         result.cells["workerd RSS"] = peak_rss(cluster.pids[worker] for worker in cluster.workers)
-        result.cells["disk, GB"] = ", ".join(f"{size / 1e9:.2f}" for size in disk_bytes)
+        for column, sizes in zip(("disk, GB", "stored, GB"), zip(*disks)):
+            result.cells[column] = ", ".join(f"{size / 1e9:.2f}" for size in sizes)
         described = cluster.gridctl("job", "describe", JOB)
         times = described["last_round_ms"]
         result.cells["summing, storing"] = f"{times['summing'] / 1e3:.1f} s, {times['storing'] / 1e3:.1f} s"

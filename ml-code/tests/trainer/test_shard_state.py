@@ -20,7 +20,7 @@ from raftgrid._common import limits
 from raftgrid._generated.wire_limits import REPLAYED_ROUNDS_MAX
 from raftgrid._tensors.tensor_file import File
 from raftgrid._trainer import memory, workerd_backend
-from raftgrid._trainer.backend import StoredState
+from raftgrid._trainer.backend import StepInfo, StoredState
 from raftgrid._trainer.held_states import Held, HeldStates, _Upload
 from raftgrid._trainer.shard_state import ShardState
 from raftgrid._trainer.snapshot import Snapshot
@@ -131,6 +131,33 @@ def test_at_sigterm_the_states_are_stored_and_the_handler_of_the_script_runs(wor
     assert workerd.models[-1] == local_model(monkeypatch)
 
 
+def test_a_sigterm_during_the_copy_of_a_state_stores_that_state(workerd, large, monkeypatch):
+    workerd.num_shards, detached, store_all = 1, ShardState.detached, HeldStates.store_all
+    may_copy = threading.Event()
+
+    def note_and_store(states):
+        if states.keeping.locked():
+            may_copy.set()
+        store_all(states)
+        may_copy.set()
+
+    def stop_and_copy(state):
+        if len(workerd.first_chunks) == 2:
+            os.kill(os.getpid(), signal.SIGTERM)
+            assert may_copy.wait(60)
+        return detached(state)
+
+    before = signal.signal(signal.SIGTERM, lambda *_: None)
+    try:
+        with monkeypatch.context() as patches:
+            patches.setattr(HeldStates, "store_all", note_and_store)
+            patches.setattr(ShardState, "detached", stop_and_copy)
+            train(raftgrid.init(), until=(2, 0))
+    finally:
+        signal.signal(signal.SIGTERM, before)
+    assert may_copy.is_set() and not train(raftgrid.init())
+
+
 @pytest.mark.parametrize("shards, expected", [(1, [False, True, True]), (2, [False] * 6)])
 def test_a_step_is_continued_only_after_the_last_step_of_its_own_shard(workerd, large, shards, expected):
     workerd.num_shards, workerd.rounds = shards, 3
@@ -180,7 +207,7 @@ def named_state(first_replayed, is_stopping=False):
     uploaded = Future()
     uploaded.set_result("after 4")
     replay = [SimpleNamespace(round=round) for round in range(first_replayed, 9)]
-    step = SimpleNamespace(round=9, shard=0, shard_state_artifact=f"after {first_replayed - 1}", replay=replay)
+    step = StepInfo(9, 0, 1, 0, 9, shard_state_artifact=f"after {first_replayed - 1}", replay=replay)
     state = ShardState(Snapshot([b"state"]))
     return states.end_step(step, Held(state, upload=_Upload(4, uploaded)), state)
 
@@ -192,6 +219,17 @@ def test_a_gradient_names_no_older_state_than_the_ledger_does(large):
 
 def test_a_step_after_sigterm_leaves_nothing_to_store(large):
     assert named_state(first_replayed=2, is_stopping=True) == StoredState("after 9")
+
+
+@pytest.mark.parametrize("gradient_bytes, waits", [(2, True), (3, False)])
+def test_an_upload_waits_for_a_sync_unless_the_updates_are_larger_than_the_states(large, gradient_bytes, waits):
+    states, state = HeldStates(SimpleNamespace(), stores=True), ShardState(Snapshot([b"state"]))
+    replay = [SimpleNamespace(round=round) for round in range(4)]
+    step = StepInfo(round=4, shard=0, num_shards=2, seed=0, model_version=4, replay=replay)
+    before = Held(state, gradient_bytes=gradient_bytes, upload=_Upload(1, Future()))
+    states.begin_step(step, before)
+    states.end_step(step, before, state)
+    assert states._link_is_free.is_set() != waits
 
 
 def test_states_that_do_not_fit_are_stored_at_once_and_never_replayed(workerd, large, monkeypatch):

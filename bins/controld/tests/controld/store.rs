@@ -185,6 +185,21 @@ fn assert_waits_for_space(filler_bytes: usize, aggregators: &str, awaited: &str)
     wait_for("the end of the job", || (json(&cluster, &["job", "get", "full"])["phase"] == "completed").then_some(()));
 }
 
+#[test]
+fn the_parts_of_an_update_that_a_crash_has_left_are_deleted() {
+    let mut cluster = Cluster::prepare(1, &[]);
+    cluster.start_command(0, cluster.command(0).env("RAFTGRID_CRASH_AT", "round.placed")).expect("it starts");
+    cluster.leader();
+    cluster.start_worker("w1");
+    submit_training(&cluster, 100_000, "2", "workers");
+    wait_for("the crash", || cluster.exit_status(0));
+    cluster.start_replica(0);
+    wait_for("the end of the job", || (json(&cluster, &["job", "get", "full"])["phase"] == "completed").then_some(()));
+    let list = json(&cluster, &["artifact", "ls"]);
+    let updates: Vec<&Value> = list.as_array().expect("a list").iter().filter(|row| row["kind"] == "update").collect();
+    assert!(!updates.is_empty() && updates.iter().all(|row| row["state"] != "begun"), "{list}");
+}
+
 /// Returns a client that calls only this replica.
 fn client_of(cluster: &Cluster, at: usize) -> Client {
     let config = ClientConfig::new([cluster.replicas[at].client.clone()]);

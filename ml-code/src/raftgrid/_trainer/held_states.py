@@ -64,6 +64,12 @@ class _Paced(File):
             yield chunk
 
 
+def _is_urgent(step: StepInfo, before: Held) -> bool:
+    """The replicas keep an update for each round of a replay. Returns whether these are as large as the
+    states of all shards."""
+    return len(step.replay) * before.gradient_bytes >= step.num_shards * before.state.size_bytes()
+
+
 class HeldStates:
     """The newest state of each shard that this process has computed lately.
 
@@ -92,7 +98,7 @@ class HeldStates:
         return self._is_due(step, before) or any(held.upload for held in self._held.values())
 
     def begin_step(self, step: StepInfo, before: Held) -> None:
-        """Lets uploads use the link until `end_step`."""
+        """Lets uploads use the link until `end_step`. An urgent one also uses it during the sync."""
         self._link_is_free.set()
         if self._is_due(step, before) and before.round is not None:
             before.upload, before.unstored_s = _Upload(before.round, self._start_upload(before.state, step.shard)), 0.0
@@ -100,11 +106,9 @@ class HeldStates:
     def _is_due(self, step: StepInfo, before: Held) -> bool:
         if before.upload is not None or before.was_restored or not step.replay:
             return False
-        size_bytes = before.state.size_bytes()
         return (
-            before.unstored_s * limits.STATE_UPLOAD_SHARE >= size_bytes / self._bytes_per_s
-            # The replicas keep an update for each round of a replay.
-            or len(step.replay) * before.gradient_bytes >= step.num_shards * size_bytes
+            before.unstored_s * limits.STATE_UPLOAD_SHARE >= before.state.size_bytes() / self._bytes_per_s
+            or _is_urgent(step, before)
             or step.round - step.replay[0].round >= REPLAYED_ROUNDS_MAX // 2
         )
 
@@ -113,7 +117,7 @@ class HeldStates:
         try:
             return self._stored_state(step, before, after)
         finally:
-            if not self._is_stopping:
+            if not self._is_stopping and not _is_urgent(step, before):
                 self._link_is_free.clear()
 
     def _stored_state(self, step: StepInfo, before: Held, after: ShardState) -> StoredState:

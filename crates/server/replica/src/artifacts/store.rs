@@ -17,7 +17,7 @@ use raftgrid_proto::v1::{
 };
 use raftgrid_raft_driver::RaftHandle;
 use raftgrid_state_machine::limits::PLACEMENT_MAX;
-use raftgrid_state_machine::{Code, premise, views};
+use raftgrid_state_machine::{Code, SHARD_STATE_KIND, premise, views};
 use slog::{Logger, warn};
 
 use crate::artifacts::corrupt::CorruptFiles;
@@ -182,8 +182,11 @@ impl Artifacts {
             let whole = Arc::new(written.reader()?);
             match self.encode(&whole, layout, ArtifactFiles { artifact_id, generation: 0 }, &candidates[..live])? {
                 EncodeOutcome::Complete(receipts) => {
-                    // A reader on this replica then needs no fragments of other replicas.
-                    self.files.cache().keep(written, artifact_id)?;
+                    // A reader on this replica then needs no fragments of other replicas. The state
+                    // of a shard is read only if its trainer is lost.
+                    if description.kind != SHARD_STATE_KIND {
+                        self.files.cache().keep(written, artifact_id)?;
+                    }
                     return Ok(PlacedArtifact { artifact_id, digest, total_bytes, receipts, inline: Vec::new() });
                 }
                 EncodeOutcome::Incomplete(refused) => {

@@ -21,6 +21,7 @@ use raftgrid_controllers::AggregateError;
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_digest::Hasher;
 use raftgrid_os::pool::Pool;
+use raftgrid_proto::aggregators;
 use raftgrid_proto::v1::{CommitModel, ContributionRow, JobRow, Recipe, RoundPhase, RoundRow, UpdateSlices};
 use raftgrid_state_machine::{RoundInputs, RoundPolicy, Rows, UPDATE_KIND, round_inputs_hash, views};
 use slog::{Logger, warn};
@@ -169,6 +170,11 @@ impl RoundAggregator {
 
     fn sum(&self, job_id: &str, round: u64) -> Result<CommitModel, CallError> {
         let (job, sealed, ledger) = round_rows(self.artifacts.views.view().0.as_ref(), job_id, round)?;
+        if sealed.phase == RoundPhase::ROUND_SEALED
+            && job.get_job().get_spec().get_train().aggregators == aggregators::WORKERS
+        {
+            UpdateParts::delete_leftovers(&self.artifacts, &job, &sealed)?;
+        }
         reach(Point::RoundBeforeSum);
         let output = match self.early.take(job_id, &round_inputs_hash(&RoundInputs::from_rows(&job, &sealed, &ledger)))
         {
@@ -273,9 +279,6 @@ impl RoundAggregator {
         let is_sliced = weighed.iter().any(ContributionRow::has_holder);
         // The parts would expire after an early sum that isn't used, or while a whole model is stored.
         let is_stored_early = is_sliced && sealed.phase == RoundPhase::ROUND_SEALED && self.may_derive(job, sealed)?;
-        if is_sliced && sealed.phase == RoundPhase::ROUND_SEALED {
-            UpdateParts::delete_leftovers(&self.artifacts, job, sealed)?;
-        }
         let pool = is_stored_early.then(|| self.storing_pool.clone());
         // At worst, the leader fetches all gradients before the last part is stored.
         let waits_for_bytes = if is_stored_early { (weighed.len() as u64 + 1) * model.total_bytes() } else { 0 };
