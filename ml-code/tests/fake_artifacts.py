@@ -20,6 +20,7 @@ class Store:
         self.cuts = []  # offsets at which a download breaks once
         self.offsets = []  # first offsets of all downloads
         self.damage = 0  # number of downloads with a corrupt chunk
+        self.timeouts_s = []  # of all downloads
 
 
 class Service:
@@ -69,7 +70,8 @@ class Service:
         data = self.store.by_id.get(self.store.names.get(request.artifact, request.artifact))
         if data is None:
             return artifact_pb2.StatArtifactResponse()
-        return artifact_pb2.StatArtifactResponse(found=True, artifact={"digest": hashlib.sha256(data).digest()})
+        info = {"digest": hashlib.sha256(data).digest(), "total_bytes": len(data)}
+        return artifact_pb2.StatArtifactResponse(found=True, artifact=info)
 
     def Get(self, request, context):
         self.replica.check(context)
@@ -79,6 +81,7 @@ class Service:
             context.abort(grpc.StatusCode.NOT_FOUND, f"no artifact {request.artifact}")
         data = store.by_id[known]
         store.offsets.append(request.offset)
+        store.timeouts_s.append(context.time_remaining())
         for offset in range(request.offset, max(1, len(data)), CHUNK_BYTES_MAX):
             if store.cuts and offset >= store.cuts[0]:
                 store.cuts.pop(0)

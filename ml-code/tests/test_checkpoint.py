@@ -317,6 +317,14 @@ def test_a_lost_answer_does_not_save_a_version_twice(cluster, monkeypatch):
         artifacts.get(checkpoints._store._client, "101")
 
 
+def test_the_first_attempt_of_a_download_has_time_for_its_size(cluster, monkeypatch):
+    _, store, _ = cluster
+    client = checkpoints_of(cluster, monkeypatch)._store._client
+    monkeypatch.setattr(artifacts, "STREAM_BYTES_PER_S_MIN", 0.001)
+    assert artifacts.get(client, artifacts.put(client, "", b"data", "file")) == b"data"
+    assert store.timeouts_s[0] > 2000
+
+
 def test_old_versions_are_deleted_even_if_an_earlier_save_failed(cluster, monkeypatch):
     table, store, _ = cluster
     checkpoints = checkpoints_of(cluster, monkeypatch)

@@ -51,7 +51,7 @@ def test_each_kind_of_call_has_the_token_over_tls(user):
     keys.watch("k", 60.0)
     assert keys.get("k").data == b"v"
     assert artifacts.get(client, artifacts.put(client, "a", b"data", "file")) == b"data"
-    assert user.calls == [(method, f"Bearer {SECRET}") for method in ("Add", "Watch", "Get", "Put", "Get")]
+    assert user.calls == [(method, f"Bearer {SECRET}") for method in ("Add", "Watch", "Get", "Put", "Stat", "Get")]
 
 
 @pytest.mark.parametrize("wrong", ["cluster", "ca"])

@@ -114,7 +114,8 @@ impl Client {
             // Later attempts use the id, because the name may refer to another version by then.
             request.set_artifact(head.as_ref().map_or(artifact, |head| head.artifact_id.as_str()).to_owned());
             request.set_offset(verifier.received());
-            let mut stream = self.open_download(endpoint, &GET_ARTIFACT, &request, timer.time_left())?;
+            let mut stream =
+                self.open_download(endpoint, &GET_ARTIFACT, &request, request.artifact.clone(), timer.time_left())?;
             while let Some(chunk) = stream.next()? {
                 write_chunk(&chunk, &mut head, &mut verifier, target)?;
                 timer.note_progress(verifier.received());

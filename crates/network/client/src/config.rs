@@ -7,7 +7,7 @@ use raftgrid_rpc::token::Token;
 
 use crate::endpoints::Endpoints;
 use crate::error::ClientError;
-use crate::limits::{ATTEMPT_TIMEOUT, CALL_TIMEOUT, STREAM_TIMEOUT, TRANSFER_TIMEOUT};
+use crate::limits::{ATTEMPT_TIMEOUT, CALL_TIMEOUT, FIRST_CHUNK, STREAM_TIMEOUT, TRANSFER_TIMEOUT};
 
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
@@ -21,6 +21,8 @@ pub struct ClientConfig {
     pub stream_timeout: Duration,
     /// Timeout of an upload or download. It also ends if its attempts make no progress for `timeout`.
     pub transfer_timeout: Duration,
+    /// Timeout of the first chunk of a download. A large artifact then gets more time.
+    pub first_chunk_timeout: Duration,
     /// Name of the completion threads, if the client has its own environment.
     pub name: String,
     /// `None`: connections are not encrypted.
@@ -49,6 +51,7 @@ impl Default for ClientConfig {
             attempt_timeout: ATTEMPT_TIMEOUT,
             stream_timeout: STREAM_TIMEOUT,
             transfer_timeout: TRANSFER_TIMEOUT,
+            first_chunk_timeout: FIRST_CHUNK,
             name: "client".to_owned(),
             trust: None,
             token: None,

@@ -18,7 +18,7 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Pause between two questions how much of an upload a replica has.
 pub const RESUME_PAUSE: Duration = Duration::from_millis(50);
-/// Timeout of the first chunk of a download. The replica may have to fetch the bytes first.
+/// Timeout of the first chunk of a download, unless the caller sets another.
 pub const FIRST_CHUNK: Duration = Duration::from_secs(60);
 /// Timeout of a stream, unless the caller sets another.
 pub const STREAM_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -36,7 +36,7 @@ pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3_600);
 pub const STALL: Duration = Duration::from_secs(45);
 /// Shortest time without progress after which the client checks whether the replica still answers.
 pub const SUSPECT_AFTER: Duration = Duration::from_secs(1);
-/// After the last chunk of an upload, the replica gets `STALL` and a second for so many bytes to store it.
+/// A replica gets `STALL` and a second for so many bytes to store an upload, or to prepare a download.
 pub const STORED_BYTES_PER_S_MIN: u64 = 256 << 10;
 /// Smaller uploads are sent again from the start.
 pub const RESUME_BYTES_MIN: u64 = 1 << 20;

@@ -131,8 +131,10 @@ impl Client {
         timeout: Duration,
         sink: &mut dyn FnMut(&ModelChunk) -> Result<ControlFlow<()>, ClientError>,
     ) -> Result<(), ClientError> {
+        let version = if request.version_given { request.version.to_string() } else { "latest".to_owned() };
+        let model = format!("{}/model@{version}", request.job_id);
         self.call_preferred(|endpoint| {
-            let mut stream = self.open_download(endpoint, &GET_MODEL, request, timeout)?;
+            let mut stream = self.open_download(endpoint, &GET_MODEL, request, model, timeout)?;
             let mut sequence = Sequence::rest(request.get_offset(), ARTIFACT_BYTES_MAX);
             while let Some(chunk) = stream.next()? {
                 sequence.chunk(chunk.get_offset(), chunk.get_data(), Some(chunk.get_crc32c()))?;

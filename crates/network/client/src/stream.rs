@@ -2,18 +2,19 @@
 //! a watchdog waits for each chunk.
 
 use std::io::{Read, Seek, SeekFrom};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::{SinkExt, TryStreamExt};
 use protobuf::Message;
 use raftgrid_proto::limits::CHUNK_BYTES;
+use raftgrid_proto::v1::StatArtifactRequest;
 use raftgrid_rpc::answer::ask_now;
-use raftgrid_rpc::grpcio::{ClientSStreamReceiver, ConnectivityState, WriteFlags};
-use raftgrid_rpc::methods::Rpc;
+use raftgrid_rpc::grpcio::{self, ClientSStreamReceiver, ConnectivityState, WriteFlags};
+use raftgrid_rpc::methods::{Rpc, STAT_ARTIFACT};
 
 use crate::call::Client;
 use crate::error::ClientError;
-use crate::limits::{FIRST_CHUNK, STALL, STORED_BYTES_PER_S_MIN, UNARY_UPLOAD_BYTES_MAX};
+use crate::limits::{STALL, STORED_BYTES_PER_S_MIN, UNARY_UPLOAD_BYTES_MAX};
 use crate::watchdog::Watchdog;
 
 /// The source of an upload. It can be read again for a retry.
@@ -74,43 +75,73 @@ impl Client {
         }
         // The response also contains the reason of an error here.
         let _ = watchdog.wait(STALL, sender.close())?;
-        let storing = STALL + Duration::from_secs(total_bytes / STORED_BYTES_PER_S_MIN);
-        watchdog.wait(storing, receiver)?.map_err(|error| ClientError::from_rpc(endpoint, error))
+        watchdog.wait(replica_time(total_bytes), receiver)?.map_err(|error| ClientError::from_rpc(endpoint, error))
     }
+}
+
+/// Returns how long a replica may take to store a file, or to decode or derive it.
+fn replica_time(total_bytes: u64) -> Duration {
+    STALL + Duration::from_secs(total_bytes / STORED_BYTES_PER_S_MIN)
 }
 
 /// A stream of chunks from the server. Dropping it ends the call.
 pub(crate) struct Download<'a, Chunk> {
+    client: &'a Client,
     endpoint: &'a str,
     stream: ClientSStreamReceiver<Chunk>,
     watchdog: Watchdog<'a>,
-    has_begun: bool,
+    /// The artifact, until the first chunk is awaited.
+    artifact: Option<String>,
 }
 
 impl<Chunk: Message + Unpin> Download<'_, Chunk> {
     /// Returns the next chunk, or `None` at the end. Fails with `Unavailable` if there is none in
     /// time.
     pub(crate) fn next(&mut self) -> Result<Option<Chunk>, ClientError> {
-        let next = match std::mem::replace(&mut self.has_begun, true) {
-            true => self.watchdog.wait_for_chunk(self.stream.try_next())?,
-            false => self.watchdog.wait(FIRST_CHUNK, self.stream.try_next())?,
+        let next = match self.artifact.take() {
+            None => self.watchdog.wait_for_chunk(self.stream.try_next())?,
+            Some(artifact) => self.wait_for_first(artifact)?,
         };
         next.map_err(|error| ClientError::from_rpc(self.endpoint, error))
+    }
+
+    /// The replica first decodes or derives the whole artifact. If that takes long, its size says
+    /// how much longer to wait.
+    fn wait_for_first(&mut self, artifact: String) -> Result<grpcio::Result<Option<Chunk>>, ClientError> {
+        let (started, config, mut first) = (Instant::now(), self.client.config(), self.stream.try_next());
+        match self.watchdog.wait(config.first_chunk_timeout, &mut first) {
+            Err(late) if started.elapsed() >= config.first_chunk_timeout => {
+                let request = StatArtifactRequest { artifact, ..StatArtifactRequest::default() };
+                match self.client.call_on(self.endpoint, &STAT_ARTIFACT, &request, config.attempt_timeout) {
+                    Ok(stat) if stat.found => self.watchdog.wait(replica_time(stat.get_artifact().total_bytes), first),
+                    _ => Err(late),
+                }
+            }
+            result => result,
+        }
     }
 }
 
 impl Client {
+    /// `artifact` is the name or id of what `request` asks for.
     pub(crate) fn open_download<'a, Req: Message, Chunk: Message>(
         &'a self,
         endpoint: &'a str,
         rpc: &Rpc<Req, Chunk>,
         request: &Req,
+        artifact: String,
         timeout: Duration,
     ) -> Result<Download<'a, Chunk>, ClientError> {
         let option = self.call_option(endpoint, timeout);
         let stream = self.bulk_stub(endpoint).server_streaming(&rpc.method, request, option);
         let stream = stream.map_err(|error| ClientError::from_rpc(endpoint, error))?;
-        Ok(Download { endpoint, stream, watchdog: Watchdog::new(self, endpoint), has_begun: false })
+        Ok(Download {
+            client: self,
+            endpoint,
+            stream,
+            watchdog: Watchdog::new(self, endpoint),
+            artifact: Some(artifact),
+        })
     }
 }
 

@@ -306,6 +306,36 @@ fn a_transfer_waits_for_a_replica_that_answers_and_leaves_one_that_does_not() {
     upload.expect("the second server stores it");
 }
 
+#[test]
+fn a_download_waits_while_the_replica_prepares_a_large_artifact() {
+    let env = raftgrid_rpc::environment("test");
+    // The first chunk comes only after the first timeout, when the client has asked for the size.
+    let (asked, questions) = std::sync::mpsc::channel();
+    let questions = Arc::new(Mutex::new(questions));
+    let service = Handlers::new()
+        .unary(&STAT_ARTIFACT, move |ctx, _, sink| {
+            asked.send(()).expect("the server runs");
+            let mut response = StatArtifactResponse { found: true, ..Default::default() };
+            response.mut_artifact().total_bytes = 1 << 40;
+            ctx.spawn(async move { drop(sink.success(response).await) });
+        })
+        .server_streaming(&GET_ARTIFACT, move |_, _, mut sink| {
+            let questions = questions.clone();
+            std::thread::spawn(move || {
+                if questions.lock().recv().is_ok() {
+                    let _ = block_on(sink.send((ArtifactChunk::new(), WriteFlags::default())));
+                    let _ = block_on(sink.close());
+                }
+            });
+        });
+    let (_server, port) = listen(&env, "127.0.0.1:0", vec![service.build()]).expect("a free port");
+    let mut config = ClientConfig::new([format!("127.0.0.1:{port}")]);
+    (config.first_chunk_timeout, config.timeout) = (Duration::from_millis(50), Duration::ZERO);
+    config.attempt_timeout = Duration::from_secs(60);
+    let download = Client::new(config).expect("well-formed").get_artifact("77", &mut Vec::new(), &mut |_, _| ());
+    download.expect("the only attempt succeeds");
+}
+
 /// A replica doesn't stop a computation when its caller gives up. So a second attempt would run at
 /// the same time.
 #[test]

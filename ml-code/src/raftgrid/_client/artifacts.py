@@ -63,7 +63,7 @@ def put(client: Client, name: str, data: Union[bytes, File], kind: str) -> str:
 def is_taken(client: Client, name: str) -> bool:
     """Returns whether an artifact of any group has this name. Raises Unavailable."""
     try:
-        return bool(client.call(_ARTIFACTS, "Stat", artifact_pb2.StatArtifactRequest(artifact=name)).found)
+        return bool(_stat(client, name).found)
     except AccessDenied as denied:
         cause = denied.__cause__
         if isinstance(cause, grpc.RpcError) and cause.code() == grpc.StatusCode.PERMISSION_DENIED:
@@ -73,8 +73,7 @@ def is_taken(client: Client, name: str) -> bool:
 
 def digest_of(client: Client, artifact: str) -> bytes:
     """Returns the SHA-256 of an artifact, or b"" if it doesn't exist. Raises Unavailable."""
-    response = client.call(_ARTIFACTS, "Stat", artifact_pb2.StatArtifactRequest(artifact=artifact))
-    return bytes(response.artifact.digest)
+    return bytes(_stat(client, artifact).artifact.digest)
 
 
 def names(client: Client, prefix: str) -> List[str]:
@@ -119,7 +118,9 @@ def get_into(client: Client, artifact: str, target: IO[bytes], digest: bytes = b
     while True:
         left_bytes = download.left_bytes()
         try:
-            client.stream(_ARTIFACTS, "Get", download.receive, _timeout_s(left_bytes or 0))
+            # The first chunk can take long too, because the replica decodes or derives all bytes first.
+            size_bytes = _stat(client, artifact).artifact.total_bytes if left_bytes is None else left_bytes
+            client.stream(_ARTIFACTS, "Get", download.receive, _timeout_s(size_bytes))
             download.finish()
             return True
         except _Corrupt as error:
@@ -186,6 +187,10 @@ class _Download:
             if expected and self._hash.digest() != expected:
                 raise _Corrupt("SHA-256 differs from the one announced")
         self._target.flush()
+
+
+def _stat(client: Client, artifact: str) -> Any:
+    return client.call(_ARTIFACTS, "Stat", artifact_pb2.StatArtifactRequest(artifact=artifact))
 
 
 def _failed(verb: str, artifact: str, error: grpc.RpcError) -> RaftgridError:
