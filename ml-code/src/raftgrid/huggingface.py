@@ -34,7 +34,7 @@ class _Callback(TrainerCallback):
     def __init__(self, trainer: Any, every: int, job: Optional[Job], options: Any) -> None:
         args = trainer.args
         if args.world_size > 1 or trainer.is_deepspeed_enabled or trainer.is_fsdp_enabled:
-            raise RaftgridError("a trainer of raftgrid is one process: start it without torchrun, DeepSpeed and FSDP")
+            raise RaftgridError("this callback needs one process: remove `processes`, torchrun, DeepSpeed and FSDP")
         if args.load_best_model_at_end or args.auto_find_batch_size:
             raise RaftgridError("load_best_model_at_end and auto_find_batch_size differ between processes: unset them")
         self.job = job or init()

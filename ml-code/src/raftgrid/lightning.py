@@ -43,7 +43,7 @@ class _Callback(Callback):
         if stage != "fit":
             return
         if trainer.world_size > 1:
-            raise RaftgridError("a trainer of raftgrid is one process with one device: set devices=1")
+            raise RaftgridError("this callback needs one process with one device: set devices=1")
         if not pl_module.automatic_optimization:
             raise RaftgridError("raftgrid's callback needs automatic optimization with one optimizer")
         if trainer.fast_dev_run or trainer.overfit_batches:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 import itertools
 import secrets
-from typing import Any, Container, Dict, Iterator, Mapping, Optional, TypeVar, overload
+from typing import Any, Container, Dict, Iterator, Mapping, Optional, Set, TypeVar, overload
 
 import numpy as np
 
@@ -215,11 +215,9 @@ class Step:
             untrained = self._trainer.untrained.intersection(self._assignment.model())
             if untrained:
                 contribution.update(gradient_encoding.unchanged(untrained.difference(contribution)))
-        if self._island.size > 1 and not _is_sharded(grads):
-            own = {
-                name: each for name, each in contribution.items() if not name.endswith(gradient_encoding.CHANGE_SUFFIX)
-            }
-            self._island.check_equal("gradients", own)
+        if self._island.size > 1:
+            changes = {name for name in contribution if name.endswith(gradient_encoding.CHANGE_SUFFIX)}
+            self._island.check_equal("gradients", _without(contribution, changes | _sharded(grads)))
         return self._assignment.push(contribution, weight, metrics, options)
 
     def push_delta(
@@ -263,8 +261,8 @@ class Step:
         wrong = tensor_file.difference(start, end)
         if wrong is not None:
             raise FrameError(f"the parameters after the local steps differ from those before: {wrong}")
-        if self._island.size > 1 and not _is_sharded(after):
-            self._island.check_equal("values", {name: each for name, each in end.items() if name not in untrained})
+        if self._island.size > 1:
+            self._island.check_equal("values", _without(end, untrained | _sharded(after)))
         if self._island.rank > 0:
             return self._assignment.push({}, weight, metrics, options)
         delta: Dict[str, Any] = {}
@@ -288,8 +286,14 @@ class Step:
         return str(self._info)
 
 
-def _is_sharded(params: Any) -> bool:
-    return pytree.is_module(params) and any(map(torch_module.is_sharded, params.parameters()))
+def _sharded(params: Any) -> Set[str]:
+    """Returns the names of the parameters of which each rank has only a part."""
+    named = torch_module.all_parameters(params) if pytree.is_module(params) else {}
+    return {name for name, parameter in named.items() if torch_module.is_sharded(parameter)}
+
+
+def _without(arrays: Params, names: Container[str]) -> Params:
+    return {name: array for name, array in arrays.items() if name not in names}
 
 
 def _values_of(params: Any, model: Params, frozen: Container[str]) -> Params:

@@ -251,6 +251,30 @@ def test_peft_loads_the_adapter_of_a_plain_loop_with_its_running_means(fake, set
     assert not torch.allclose(loaded(INPUTS), base().eval()(INPUTS))
 
 
+@pytest.mark.parametrize("targets", [["q_proj"], ["q_proj", "embed_tokens"]])
+def test_an_adapter_has_the_new_rows_of_resized_embeddings(fake, tmp_path, targets):
+    peft, transformers = pytest.importorskip("peft"), pytest.importorskip("transformers")
+    sizes = dict(vocab_size=32, hidden_size=16, intermediate_size=16, num_hidden_layers=1, num_attention_heads=2)
+    config = transformers.LlamaConfig(**sizes, tie_word_embeddings=len(targets) == 1)
+    transformers.LlamaForCausalLM(config).save_pretrained(tmp_path / "base")
+
+    def resized(seed):
+        torch.manual_seed(seed)
+        module = transformers.AutoModelForCausalLM.from_pretrained(tmp_path / "base")
+        module.resize_token_embeddings(36, mean_resizing=False)
+        return module
+
+    module, tokens = lora(module=resized(1), target_modules=targets), torch.arange(36).view(4, 9)
+    optimizer = torch.optim.AdamW(module.parameters(), 0.01)
+    with raftgrid.DiLoCo(module, optimizer, every=1) as run:
+        for batch in run.batches(DataLoader(tokens, 2)):
+            module(batch, labels=batch).loss.backward()
+            optimizer.step()
+    assert fake.export() == 0
+    loaded = peft.PeftModel.from_pretrained(resized(2), fake.folder)
+    assert torch.equal(loaded.eval()(tokens).logits, module.eval()(tokens).logits)
+
+
 def test_a_buffer_of_the_base_may_change_only_if_it_is_declared():
     module = lora()
     declared = copy.deepcopy(module)

@@ -28,13 +28,15 @@ torch.nn.init.ones_(layers[-1].weight)
 model, inputs = torch.nn.Sequential(*layers), torch.randn(1000, 8)
 if wrapper == "ddp":
     model = torch.nn.parallel.DistributedDataParallel(model)
-elif wrapper == "fsdp":
-    fully_shard(layers[2])
-    fully_shard(model)
+elif wrapper != "none":
+    for part in [layers[2], model] if wrapper == "fsdp" else [layers[2]]:
+        fully_shard(part)
 data = TensorDataset(torch.arange(1000), inputs, inputs.sum(dim=1, keepdim=True))
 loader = DataLoader(data, batch_size={BATCH}, sampler=DistributedSampler(data))
 optimizer = torch.optim.AdamW(model.parameters(), lr=1e-3)
-with raftgrid.DiLoCo(model, optimizer, every={EVERY}, job=job) as run:
+with torch.no_grad():
+    model(inputs[:1])  # an evaluation before the training
+with raftgrid.DiLoCo(getattr(model, "module", model), optimizer, every={EVERY}, job=job) as run:
     for rows, features, targets in run.batches(loader):
         loss = torch.nn.functional.mse_loss(model(features), targets)
         optimizer.zero_grad()
@@ -42,7 +44,7 @@ with raftgrid.DiLoCo(model, optimizer, every={EVERY}, job=job) as run:
         optimizer.step()
         run.log(loss=loss)
         moments = [state["exp_avg"] for state in optimizer.state.values()]
-        own = sum((each.to_local() if wrapper == "fsdp" else each).numel() for each in moments)
+        own = sum((each.to_local() if hasattr(each, "to_local") else each).numel() for each in moments)
         note = dict(rows=rows.tolist(), share=own / sum(each.numel() for each in moments))
         (marks / f"{{run.global_step}} {{run.step.shard}} {{job.rank}}.json").write_text(json.dumps(note))
         for place in [(2, 0, 0), (3, 0, 1)] if dies else []:
@@ -96,8 +98,9 @@ def test_each_rank_gets_its_own_rows_and_kills_of_ranks_change_no_bit(cluster, t
     assert wrapper == "ddp" or max(note["share"] for note in notes) < 0.51
 
 
-def test_ranks_that_do_not_share_their_gradients_are_refused(tmp_path):
-    done = torchrun(tmp_path / "marks", "none")
+@pytest.mark.parametrize("wrapper", ["none", "one-layer"])
+def test_ranks_that_do_not_share_their_gradients_are_refused(tmp_path, wrapper):
+    done = torchrun(tmp_path / "marks", wrapper)
     assert done.returncode != 0 and "wrap the model in DistributedDataParallel" in done.stderr
 
 

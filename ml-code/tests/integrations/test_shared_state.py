@@ -10,7 +10,7 @@ torch = pytest.importorskip("torch")
 SHARDS, ROUNDS, EVERY = 2, 3, 4
 
 
-def train(on_batch=lambda run: None, optimizer=torch.optim.AdamW):
+def train(on_batch=lambda run: None, optimizer=torch.optim.AdamW, wrap=lambda model: model):
     torch.manual_seed(0)
     model, inputs = (
         torch.nn.Sequential(torch.nn.Linear(6, 5), torch.nn.Tanh(), torch.nn.Linear(5, 1)),
@@ -18,7 +18,7 @@ def train(on_batch=lambda run: None, optimizer=torch.optim.AdamW):
     )
     loader = torch.utils.data.DataLoader(torch.utils.data.TensorDataset(inputs, inputs[:, :1]), batch_size=4)
     job, optimizer = raftgrid.init(rounds=ROUNDS, num_shards=SHARDS), optimizer(model.parameters(), lr=0.01)
-    with raftgrid.DiLoCo(model, optimizer, every=EVERY, shared_state=True, job=job) as run:
+    with raftgrid.DiLoCo(wrap(model), optimizer, every=EVERY, shared_state=True, job=job) as run:
         for features, targets in run.batches(loader):
             on_batch(run)
             optimizer.zero_grad()
@@ -46,6 +46,11 @@ def test_a_round_begins_with_the_factors_of_the_mean_second_moment_and_no_state_
             torch.testing.assert_close(first["exp_avg_sq"], expected, rtol=1e-5, atol=0)
     assert list(model.state_dict()) == ["0.weight", "0.bias", "2.weight", "2.bias"]
     job.load_final(model)
+
+
+def test_a_compiled_model_gets_the_same_bits():
+    compiled, _ = train(wrap=lambda model: torch.compile(model, backend="eager"))
+    assert compiled.model_sha256 == train()[0].model_sha256
 
 
 def test_a_factor_that_was_rounded_below_zero_gives_no_negative_moment():

@@ -319,6 +319,17 @@ def test_gradients_by_name_need_no_buffers(torch):
     assert run(deltas) != expected  # other roundings
 
 
+def test_activation_checkpointing_changes_no_name_and_hides_no_buffer(torch):
+    from torch.distributed.algorithms._checkpoint.checkpoint_wrapper import checkpoint_wrapper
+
+    def build(wrap):
+        return torch.nn.Sequential(wrap(torch.nn.Sequential(torch.nn.BatchNorm1d(2))))
+
+    names = set(build(lambda block: block).state_dict())
+    assert set(pytree.values(build(checkpoint_wrapper))) == names
+    assert set(pytree.values(build(lambda block: checkpoint_wrapper(torch.nn.DataParallel(block))))) == names
+
+
 def test_the_names_do_not_depend_on_wrappers(torch):
     module = network(torch)
     names = set(pytree.values(module))

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 import math
+import mmap
 import os
+import tempfile
 from pathlib import Path
-from typing import Any, Dict, Iterable, List, NamedTuple
+from typing import Any, Dict, Iterable, List, NamedTuple, Optional
 
 from .._tensors import adapter, tensor_file
 from .._tensors.frozen import Description
@@ -30,7 +32,7 @@ def write(client: Client, job_id: str, folder: Path) -> List[str]:
         # A loader could combine it with the new files.
         if (folder / name).exists():
             raise RaftgridError(f"{folder / name} exists: remove it, or choose another folder")
-    model = artifacts.get(client, f"{job_id}/model@latest")
+    model = _download(client, f"{job_id}/model@latest", folder)
     if model is None:
         raise RaftgridError(f"job {job_id} has no model yet; try: gridctl job describe {job_id}")
     tensors, description = _read(model), Description.of_model(model)
@@ -38,7 +40,7 @@ def write(client: Client, job_id: str, folder: Path) -> List[str]:
     if description is None:
         files[_MODEL] = _pieces(tensors)
     else:
-        frozen = artifacts.get(client, description.artifact(job_id), bytes.fromhex(description.frozen))
+        frozen = _download(client, description.artifact(job_id), folder, bytes.fromhex(description.frozen))
         if frozen is not None:
             files[_MODEL] = _pieces({**_read(frozen), **tensors})
         if description.adapter_name is not None:
@@ -59,7 +61,17 @@ def write(client: Client, job_id: str, folder: Path) -> List[str]:
     return list(files)
 
 
-def _read(data: bytes) -> Dict[str, _Tensor]:
+def _download(client: Client, artifact: str, folder: Path, digest: bytes = b"") -> Optional[mmap.mmap]:
+    """Returns None if the artifact doesn't exist. It may be larger than the memory, so its file is on the
+    disk of `folder`."""
+    existing = next(each for each in (folder, *folder.absolute().parents) if each.is_dir())
+    with tempfile.TemporaryFile(dir=existing) as file:
+        if not artifacts.get_into(client, artifact, file, digest):
+            return None
+        return mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)
+
+
+def _read(data: tensor_file.Buffer) -> Dict[str, _Tensor]:
     header, body = tensor_file.split(data)
     return {
         name: _Tensor(entry["dtype"], entry["shape"], body[slice(*entry["data_offsets"])])

@@ -6,7 +6,7 @@ import json
 import logging
 import os
 import sys
-from typing import Any, Dict, Mapping, Optional, Tuple
+from typing import Any, Dict, List, Mapping, Optional, Tuple
 
 _log = logging.getLogger("raftgrid")
 _WITHOUT_EFFECT = {"base_model_name_or_path", "peft_version", "revision"}
@@ -38,8 +38,27 @@ def describe(module: Any, trained: Mapping[str, Any]) -> Tuple[Optional[str], Op
         # PEFT also loads tensors of the base, such as running means, if they have their own names.
         if is_complete and all(key in saved or key in state for key in renamed):
             return name, _portable(config.to_dict())
-    _log.warning("raftgrid: the export of this PEFT model will be a complete model, and no adapter")
+    _log.warning(
+        "raftgrid: the export of this PEFT model will be no adapter, and from_pretrained can't load it: "
+        "load it into the same module with safetensors.torch.load_model"
+    )
     return None, None
+
+
+def resized_embeddings(module: Any) -> List[Any]:
+    """Returns the embedding layers of a PEFT model whose script has changed the size of the vocabulary.
+    The base's files lack their new rows, so they belong to the adapter."""
+    model = find(module)
+    base: Any = None if model is None else model.get_base_model()
+    if not (source := getattr(getattr(base, "config", None), "name_or_path", "")):
+        return []
+    try:
+        original = type(base.config).from_pretrained(source, local_files_only=True)
+        if original.get_text_config().vocab_size == base.config.get_text_config().vocab_size:
+            return []
+    except (AttributeError, OSError, ValueError):  # the base isn't a pretrained language model
+        return []
+    return [layer for layer in (base.get_input_embeddings(), base.get_output_embeddings()) if layer is not None]
 
 
 def saved_name(name: str, adapter_name: str) -> str:

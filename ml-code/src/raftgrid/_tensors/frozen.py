@@ -71,7 +71,7 @@ def select(module: Any, trained_later: Any) -> Tensors:
     trained_later: see `Job.init_model`. Raises ValueError if it isn't a part of the module.
     """
     candidates = _candidates(module)
-    stay = _ids(module, trained_later)
+    stay = _ids(module, trained_later) | _ids(module, adapter.resized_embeddings(module))
     for layer in module.modules():
         if getattr(layer, "track_running_stats", False):
             stay.update(map(id, layer.buffers()))

@@ -6,7 +6,8 @@ float64 arrays, which also represent counters exactly. A buffer that float64 can
 as a mask with infinities, isn't in the model, and each module keeps its own. Frozen tensors
 aren't in it either: the argument `frozen` has their names.
 
-The names have no traces of the wrappers of `torch.compile` and DistributedDataParallel.
+The names have no traces of the wrappers of `torch.compile`, DistributedDataParallel and activation
+checkpointing.
 
 FSDP2 shards tensors over the ranks of an island. All ranks must then convert a module together, and
 only rank 0 gets the values of these tensors.
@@ -26,6 +27,8 @@ from .tensor_file import Params
 
 SHARED_PREFIX = "raftgrid_shared_"
 """Begins the names of the buffers that `shared_state` adds to a model. A module may lack them."""
+_CHECKPOINTED = "_checkpoint_wrapped_module."
+"""Activation checkpointing adds it to names, and removes it again in the state_dict."""
 
 # `fill` only reads the arrays of a model.
 warnings.filterwarnings("ignore", "The given NumPy array is not writable", module=__name__)
@@ -150,7 +153,8 @@ def set_buffers(module: Any, kept: Mapping[str, np.ndarray]) -> None:
 
 def all_parameters(module: Any) -> Dict[str, Any]:
     """Returns a parameter that several layers share only under its first name."""
-    return _without_wrappers(module, dict(module.named_parameters()))
+    named = {name.replace(_CHECKPOINTED, ""): parameter for name, parameter in module.named_parameters()}
+    return _without_wrappers(module, named)
 
 
 def parameters(module: Any, frozen: Container[str] = ()) -> Dict[str, Any]:
@@ -165,20 +169,31 @@ def parameters(module: Any, frozen: Container[str] = ()) -> Dict[str, Any]:
 def buffers(module: Any, frozen: Container[str] = ()) -> Dict[str, Any]:
     """Returns the buffers of the state_dict. Others are caches, which each module computes."""
     saved = set(module.state_dict(keep_vars=True))
-    own = _without_wrappers(module, {name: buffer for name, buffer in module.named_buffers() if name in saved})
+    named = {name.replace(_CHECKPOINTED, ""): buffer for name, buffer in module.named_buffers()}
+    own = _without_wrappers(module, {name: buffer for name, buffer in named.items() if name in saved})
     return {name: buffer for name, buffer in own.items() if name not in frozen}
+
+
+def unwrapped(module: Any) -> Any:
+    """Returns the module inside of `torch.compile` and DistributedDataParallel."""
+    word = _wrapped_name(module)
+    return unwrapped(module._modules[word]) if word else module
+
+
+def _wrapped_name(module: Any) -> str:
+    """Returns "" if the module is no wrapper."""
+    import torch
+
+    parallel = (torch.nn.DataParallel, torch.nn.parallel.DistributedDataParallel)
+    return "module" if isinstance(module, parallel) else "_orig_mod" if "_orig_mod" in module._modules else ""
 
 
 def _without_wrappers(module: Any, tensors: Dict[str, Any]) -> Dict[str, Any]:
     """Leaves out the parts of names that wrappers add, such as "module" and "_orig_mod"."""
-    import torch
-
-    parallel = (torch.nn.DataParallel, torch.nn.parallel.DistributedDataParallel)
     inner: Set[str] = set()
     for path, child in module.named_modules():
-        word = "module" if isinstance(child, parallel) else "_orig_mod" if "_orig_mod" in child._modules else ""
-        if word:
-            inner.add(f"{path}.{word}" if path else word)
+        if word := _wrapped_name(child):
+            inner.add((f"{path}.{word}" if path else word).replace(_CHECKPOINTED, ""))
     if not inner:
         return tensors
 

@@ -59,6 +59,10 @@ class Island:
             if not torch.distributed.is_initialized():
                 torch.distributed.init_process_group("gloo")
             self._group = torch.distributed.new_group(backend="gloo", timeout=_WAIT_MAX)
+            if self.size > 2:
+                # DDP makes new buckets after the first iteration of a process. The place of a value in its
+                # bucket decides the order in which the ranks are summed. The sum of two has no order.
+                torch.distributed.Reducer._rebuild_buckets = lambda _: False  # noqa: SLF001
         return self._group
 
     def check_equal(self, what: str, arrays: Mapping[str, np.ndarray]) -> None:
@@ -72,7 +76,7 @@ class Island:
             if len({sample.get(name) for sample in samples}) > 1:
                 raise RaftgridError(
                     f"the ranks of this trainer have different {what} for `{name}`: wrap the model in "
-                    "DistributedDataParallel, or shard it with fully_shard"
+                    "DistributedDataParallel, or shard its root with fully_shard"
                 )
 
     def join_states(self, own: Sequence[Snapshot]) -> Snapshot:

@@ -10,11 +10,12 @@ from typing import Any, ClassVar, Dict, Generator, Iterator, List, Optional, Seq
 import torch
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
+from .._tensors import torch_module
 from ..combine import Combination
 from ..errors import RaftgridError
 from ..job import Job, Step, init
 from ..schedule import Schedule
-from . import _checks, _states, _wrappers
+from . import _checks, _states
 from ._batches import Batches
 from ._flags import Flags
 from ._loader_hook import LoaderHook
@@ -61,6 +62,7 @@ class Run(ABC):
             raise TypeError("the first arguments must be a torch.nn.Module and a torch.optim.Optimizer")
         if not isinstance(every, int) or every < 1:
             raise ValueError(f"every is {every!r}: it must be a whole number, at least 1")
+        torch_module.reshard(model)
         _checks.check_parameters(model, optimizer)
         self.model, self.optimizer, self.every = model, optimizer, every
         self.job = job or init()
@@ -167,7 +169,6 @@ class Run(ABC):
         # Until the first batch, the script may still load weights or move the model to a device.
         settings = {**self._frozen_settings, **self._job_settings()}
         self._begin_job()
-        _wrappers.fix_buckets(self.model, self.job.num_ranks)
         self.job.init_model(self.model, schedule=self._schedule, combine=self._combine, **settings)
         self._flags = Flags(self.model)
         self._write_checks = self._checks_after_update()

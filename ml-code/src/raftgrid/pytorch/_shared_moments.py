@@ -12,7 +12,7 @@ from typing import Any, Dict, List
 
 import torch
 
-from .._tensors.torch_module import SHARED_PREFIX, is_sharded
+from .._tensors.torch_module import SHARED_PREFIX, is_sharded, unwrapped
 from ..errors import RaftgridError
 from . import _checks
 
@@ -38,14 +38,14 @@ class SharedMoments:
     """Adds its buffers to the model, until `remove`."""
 
     def __init__(self, model: Any, optimizer: Any) -> None:
-        self._model, self._optimizer = model, optimizer
+        self._model, self._optimizer = unwrapped(model), optimizer
         self._parameters = _checks.parameters(optimizer)
         self._names: List[List[str]] = []
         for number, parameter in enumerate(self._parameters):
             factors = _factors(torch.zeros_like(parameter, dtype=torch.float32))
             self._names.append([f"{SHARED_PREFIX}{number}_{axis}" for axis in range(len(factors))])
             for name, factor in zip(self._names[-1], factors):
-                model.register_buffer(name, factor)
+                self._model.register_buffer(name, factor)
 
     def remove(self) -> None:
         for names in self._names:
