@@ -116,7 +116,7 @@ impl Client {
             request.set_offset(verifier.received());
             let mut stream =
                 self.open_download(endpoint, &GET_ARTIFACT, &request, request.artifact.clone(), timer.time_left())?;
-            while let Some(chunk) = stream.next()? {
+            while let Some(chunk) = stream.next().inspect_err(|error| timer.note_refusal(error))? {
                 write_chunk(&chunk, &mut head, &mut verifier, target)?;
                 timer.note_progress(verifier.received());
                 progress(verifier.received(), head.as_ref().map_or(0, |head| head.total_bytes));
@@ -149,6 +149,13 @@ impl TransferTimer {
     fn note_progress(&self, done: u64) {
         if done > self.furthest.get() {
             self.furthest.set(done);
+            self.failing_since.set(None);
+        }
+    }
+
+    /// A busy replica may be preparing the artifact for another reader, which is progress too.
+    fn note_refusal(&self, error: &ClientError) {
+        if matches!(error, ClientError::Busy(_)) {
             self.failing_since.set(None);
         }
     }

@@ -11,7 +11,7 @@ use raftgrid_rpc::wait::within;
 
 use crate::call::Client;
 use crate::error::ClientError;
-use crate::limits::{ATTEMPT_TIMEOUT, STALL, SUSPECT_AFTER};
+use crate::limits::{AGE_PER_PATIENCE, ATTEMPT_TIMEOUT, STALL, SUSPECT_AFTER};
 
 /// Watches one stream.
 pub(crate) struct Watchdog<'a> {
@@ -22,11 +22,12 @@ pub(crate) struct Watchdog<'a> {
     inherited: Duration,
     /// The same for this stream.
     longest: Duration,
+    began: Instant,
 }
 
 impl<'a> Watchdog<'a> {
     pub(crate) fn new(client: &'a Client, endpoint: &'a str) -> Self {
-        Self { client, endpoint, inherited: *client.longest_chunk(), longest: Duration::ZERO }
+        Self { client, endpoint, inherited: *client.longest_chunk(), longest: Duration::ZERO, began: Instant::now() }
     }
 
     /// Like `wait`, for a step that depends only on the link.
@@ -41,7 +42,7 @@ impl<'a> Watchdog<'a> {
     /// Waits for a step. Fails with `Unavailable` after `timeout`, or if the replica doesn't answer.
     pub(crate) fn wait<F: Future + Unpin>(&self, timeout: Duration, mut step: F) -> Result<F::Output, ClientError> {
         let (started, usual) = (Instant::now(), SUSPECT_AFTER.max(2 * self.longest.max(self.inherited)));
-        let mut is_silent = false;
+        let (mut is_silent, mut silent_since) = (false, None);
         loop {
             let left = if is_silent { Duration::ZERO } else { timeout.saturating_sub(started.elapsed()) };
             if let Some(output) = within(usual.max(started.elapsed() / 2).min(left), &mut step) {
@@ -53,9 +54,17 @@ impl<'a> Watchdog<'a> {
                 let cause = format!("no progress for {} s", started.elapsed().as_secs());
                 return Err(ClientError::unavailable(self.endpoint, cause));
             }
+            let asked = Instant::now();
             // Any answer will do, also a refusal.
             let answer = self.client.call_on(self.endpoint, &WHOAMI, &WhoamiRequest::new(), ATTEMPT_TIMEOUT);
-            is_silent = matches!(answer, Err(ClientError::Unavailable { .. } | ClientError::Deadline(_)));
+            let has_failed = matches!(answer, Err(ClientError::Unavailable { .. } | ClientError::Deadline(_)));
+            silent_since = has_failed.then(|| silent_since.unwrap_or(asked));
+            is_silent = silent_since.is_some_and(|since| since.elapsed() >= patience(self.began.elapsed()));
         }
     }
+}
+
+/// Returns how long a replica may be silent. The older a transfer is, the more its end would waste.
+fn patience(age: Duration) -> Duration {
+    (age.saturating_sub(STALL) / AGE_PER_PATIENCE).min(STALL)
 }

@@ -336,6 +336,25 @@ fn a_download_waits_while_the_replica_prepares_a_large_artifact() {
     download.expect("the only attempt succeeds");
 }
 
+#[test]
+fn a_download_outlasts_its_timeout_while_the_replica_is_busy() {
+    let (env, calls) = (raftgrid_rpc::environment("test"), Progress::default());
+    let service = Handlers::new().server_streaming(&GET_ARTIFACT, move |ctx, _, mut sink| {
+        // The pauses between so many attempts are longer than the timeout.
+        let is_busy = calls.fetch_add(1, Ordering::SeqCst) < 9;
+        ctx.spawn(async move {
+            if is_busy {
+                return drop(sink.fail(raftgrid_rpc::status::busy("another reader is first")).await);
+            }
+            let _ = sink.send((ArtifactChunk::new(), WriteFlags::default())).await;
+            let _ = sink.close().await;
+        });
+    });
+    let (_server, port) = listen(&env, "127.0.0.1:0", vec![service.build()]).expect("a free port");
+    let config = ClientConfig { timeout: Duration::from_secs(1), ..ClientConfig::new([format!("127.0.0.1:{port}")]) };
+    Client::new(config).expect("well-formed").get_artifact("77", &mut Vec::new(), &mut |_, _| ()).expect("it waits");
+}
+
 /// A replica doesn't stop a computation when its caller gives up. So a second attempt would run at
 /// the same time.
 #[test]

@@ -99,6 +99,12 @@ pub fn bulk_channel_to(env: &Arc<Environment>, address: &str, proof: Option<Proo
     proved(bulk_options(env), proof).connect(address)
 }
 
+/// Like `bulk_channel_to`, but it takes a minute to notice a replica that hangs. So a short outage
+/// doesn't end a long transfer.
+pub fn patient_channel_to(env: &Arc<Environment>, address: &str, proof: Option<Proof<'_>>) -> Channel {
+    proved(slow_link_options(env), proof).connect(address)
+}
+
 fn bulk_options(env: &Arc<Environment>) -> ChannelBuilder {
     client_options(env).http2_bdp_probe(true)
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
 use futures::{SinkExt, TryStreamExt};
-use grpcio::{CallOption, Client, ClientCStreamSender, RpcStatusCode, WriteFlags};
+use grpcio::{CallOption, Client, ClientCStreamSender, WriteFlags};
 use parking_lot::Mutex;
 use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES};
 use raftgrid_proto::v1::{
@@ -34,6 +34,8 @@ use crate::wire::{from_grpc, from_message};
 enum ChannelKind {
     Control,
     Bulk,
+    /// Fragments that may be large.
+    Patient,
 }
 
 struct Connection {
@@ -86,6 +88,7 @@ impl PeerClients {
             let channel = match kind {
                 ChannelKind::Control => self.dialer.channel(node, &key.0),
                 ChannelKind::Bulk => self.dialer.bulk_channel(node, &key.0),
+                ChannelKind::Patient => self.dialer.patient_channel(node, &key.0),
             };
             let client = Client::new(channel);
             let connection = Connection { key, client: client.clone(), since: Instant::now() };
@@ -110,6 +113,19 @@ impl PeerClients {
         }
         Err(unavailable("cannot be reached"))
     }
+
+    /// Returns the error of a transfer in which no chunk moved in time. The next one connects again,
+    /// because after an outage, TCP may wait long before it sends on the old connection.
+    fn stalled(&self, node: NodeId, waited: Duration) -> CallError {
+        self.clients.lock().remove(&(node, ChannelKind::Patient));
+        CallError::Unavailable(format!("replica {node} transferred nothing for {} s", waited.as_secs()))
+    }
+}
+
+/// Time without a chunk after which the transfer of a fragment is abandoned.
+fn stall_time(bytes: u64) -> Duration {
+    let more = Duration::from_secs(bytes / limits::FRAGMENT_BYTES_PER_STALL_SECOND);
+    (limits::FRAGMENT_STALL + more).min(limits::FRAGMENT_STALL_MAX)
 }
 
 /// Time from the last chunk of a fragment until its receipt.
@@ -125,7 +141,8 @@ impl Peers for PeerClients {
         fragment: u64,
         data: &mut dyn FragmentSource,
     ) -> Result<[u8; 32], CallError> {
-        let client = self.connected(node, ChannelKind::Bulk)?;
+        let is_large = data.total_bytes() >= limits::LARGE_FRAGMENT_BYTES;
+        let client = self.connected(node, if is_large { ChannelKind::Patient } else { ChannelKind::Bulk })?;
         let (mut sender, receiver) = client
             .client_streaming(&PEER_PUT_FRAGMENT.method, CallOption::default())
             .map_err(|error| from_grpc(error, false))?;
@@ -135,13 +152,14 @@ impl Peers for PeerClients {
         first.set_fragment(fragment);
         first.set_total_bytes(data.total_bytes());
         first.set_digest(data.digest().map(Vec::from).unwrap_or_default());
-        if let Err(error) = send_fragment(&mut sender, data, first, node) {
+        if let Err(error) = send_fragment(&mut sender, data, first, &|waited| self.stalled(node, waited)) {
             sender.cancel();
             return Err(error);
         }
         // If the peer ended the call early, its status says why.
-        let _ = within(limits::FRAGMENT_STALL, sender.close());
-        let receipt = within(receipt_time(data.total_bytes()), receiver).unwrap_or_else(|| Err(stalled(node)));
+        let _ = within(stall_time(data.total_bytes()), sender.close());
+        let wait = receipt_time(data.total_bytes());
+        let receipt = within(wait, receiver).ok_or_else(|| self.stalled(node, wait))?;
         let receipt = receipt.map_err(|error| from_grpc(error, false))?;
         let is_for_this = (receipt.node_id, receipt.artifact_id, receipt.fragment) == (node, artifact_id, fragment);
         match <[u8; 32]>::try_from(receipt.get_digest()) {
@@ -160,7 +178,7 @@ impl Peers for PeerClients {
         fragment: u64,
         sink: &mut dyn FnMut(&[u8]) -> Result<(), CallError>,
     ) -> Result<(), CallError> {
-        let client = self.connected(node, ChannelKind::Bulk)?;
+        let client = self.connected(node, ChannelKind::Patient)?;
         let mut request = GetFragmentRequest::new();
         request.set_hello(self.dialer.hello(&self.identity, node));
         request.set_artifact_id(artifact_id);
@@ -174,13 +192,13 @@ impl Peers for PeerClients {
             |error| CallError::Unavailable(format!("fragment {artifact_id}/{fragment} of replica {node}: {error}"));
         // The caller checks the digest of the whole fragment.
         let mut sequence = Sequence::new(ARTIFACT_BYTES_MAX);
-        let mut total = None;
-        while let Some(chunk) = within(limits::FRAGMENT_STALL, stream.try_next())
-            .unwrap_or_else(|| Err(stalled(node)))
+        let (mut total, mut wait) = (None, limits::FRAGMENT_STALL);
+        while let Some(chunk) = within(wait, stream.try_next())
+            .ok_or_else(|| self.stalled(node, wait))?
             .map_err(|error| from_grpc(error, false))?
         {
             sequence.chunk(chunk.get_offset(), chunk.get_data(), Some(chunk.get_crc32c())).map_err(corrupt)?;
-            total.get_or_insert(chunk.get_total_bytes());
+            wait = stall_time(*total.get_or_insert(chunk.get_total_bytes()));
             self.metrics.fragment_bytes_in.add(chunk.get_data().len() as u64);
             sink(chunk.get_data())?;
         }
@@ -250,19 +268,13 @@ impl Peers for PeerClients {
     }
 }
 
-/// The error of a transfer in which no chunk moved in time.
-fn stalled(node: NodeId) -> grpcio::Error {
-    let why = format!("replica {node} transferred nothing for {} s", limits::FRAGMENT_STALL.as_secs());
-    grpcio::Error::RpcFailure(grpcio::RpcStatus::with_message(RpcStatusCode::UNAVAILABLE, why))
-}
-
 /// Sends the fragment in chunks. Returns `Ok` early if the peer ends the call; the receipt or the
 /// status then says why.
 fn send_fragment(
     sender: &mut ClientCStreamSender<FragmentChunk>,
     data: &mut dyn FragmentSource,
     first: FragmentChunk,
-    node: NodeId,
+    stalled: &dyn Fn(Duration) -> CallError,
 ) -> Result<(), CallError> {
     let total = data.total_bytes();
     let mut chunk = first;
@@ -279,8 +291,8 @@ fn send_fragment(
         chunk.set_data(buffer);
         at += got as u64;
         let message = std::mem::take(&mut chunk);
-        let sent = within(limits::FRAGMENT_STALL, sender.send((message, WriteFlags::default())));
-        let sent = sent.ok_or_else(|| from_grpc(stalled(node), false))?;
+        let sent = within(stall_time(total), sender.send((message, WriteFlags::default())));
+        let sent = sent.ok_or_else(|| stalled(stall_time(total)))?;
         if sent.is_err() || at >= total {
             return Ok(());
         }

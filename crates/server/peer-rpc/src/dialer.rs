@@ -5,7 +5,7 @@ use std::sync::Arc;
 use grpcio::{Channel, Environment};
 use raftgrid_proto::v1::PeerHello;
 use raftgrid_raft_driver::NodeId;
-use raftgrid_rpc::channel::{Proof, bulk_channel_to, channel_to};
+use raftgrid_rpc::channel::{Proof, bulk_channel_to, channel_to, patient_channel_to};
 use raftgrid_rpc::tls::Tls;
 
 use crate::handshake::{Identity, KnownStores};
@@ -58,6 +58,11 @@ impl Dialer {
     /// Opens a connection for bulk data.
     pub(crate) fn bulk_channel(&self, to: NodeId, address: &str) -> Channel {
         bulk_channel_to(&self.env, address, self.proof(to))
+    }
+
+    /// Opens a connection that outlasts a short outage.
+    pub(crate) fn patient_channel(&self, to: NodeId, address: &str) -> Channel {
+        patient_channel_to(&self.env, address, self.proof(to))
     }
 
     /// Changes when the certificates are replaced, so that callers can replace their connections.

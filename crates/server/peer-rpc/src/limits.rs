@@ -56,8 +56,14 @@ pub const SNAPSHOTS_RECEIVED_MAX: usize = 1;
 pub const FRAGMENT_STREAMS_MAX: usize = 64;
 /// Time from the last chunk of a fragment until its receipt, in addition to the time for its size.
 pub const FRAGMENT_TIME_MIN: Duration = Duration::from_secs(3);
-/// Time without a chunk after which a fragment transfer is abandoned.
+/// Time without a chunk after which a fragment transfer is abandoned. A large one gets more, because
+/// it would begin again.
 pub const FRAGMENT_STALL: Duration = Duration::from_secs(2);
+pub const FRAGMENT_STALL_MAX: Duration = Duration::from_secs(45);
+/// Bytes of a fragment for each second that is added to `FRAGMENT_STALL`.
+pub const FRAGMENT_BYTES_PER_STALL_SECOND: u64 = 16 << 20;
+/// A fragment of this size is sent over the connection that outlasts a short outage.
+pub const LARGE_FRAGMENT_BYTES: u64 = 128 << 20;
 /// Time without a chunk after which a replica stops to receive a fragment. It is long, because the
 /// sender may wait for a slow worker that uploads the artifact.
 pub const FRAGMENT_RECEIVE_STALL: Duration = Duration::from_secs(600);

@@ -107,9 +107,9 @@ pub const HEDGE_AFTER_MS: u64 = 300;
 pub const HEDGE_BYTES_PER_MS: u64 = 256 * 1024;
 /// An upload that is not committed is deleted after this much cluster time.
 pub const UPLOAD_EXPIRES_MS: u64 = 600_000;
-/// Bytes of an upload for each millisecond that is added to `UPLOAD_EXPIRES_MS`. This is the speed
-/// of the slowest link between replicas.
-pub const UPLOAD_BYTES_PER_MS: u64 = 1024;
+/// Bytes of an upload for each millisecond that is added to `UPLOAD_EXPIRES_MS`. This is a fifth
+/// of a link of 10 Mbit/s, which other artifacts use too.
+pub const UPLOAD_BYTES_PER_MS: u64 = 256;
 
 // Scrubber.
 
@@ -160,8 +160,8 @@ pub const CHECKPOINT_AFTER_SIZES: u64 = 2;
 pub const CHECKPOINT_AFTER_UPDATES: u64 = 16;
 /// If checkpoints fail or lag for so many updates, a round waits until its model is stored.
 pub const CHAINED_UPDATES_MAX: u64 = 64;
-/// How long a download waits for an artifact that another thread derives.
-pub const DERIVATION_WAIT_MS: u64 = 5_000;
+/// How long a download waits for an artifact that another thread decodes or derives.
+pub const PREPARATION_WAIT_MS: u64 = 5_000;
 /// How long a replica remembers that it had no space for the gradient of a trainer that is gone.
 pub const SPACE_REFUSAL_KEPT_MS: u64 = 3_600_000;
 /// A train job that needs less disk space always starts, and waits if the space is missing.

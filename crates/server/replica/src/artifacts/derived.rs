@@ -2,7 +2,6 @@
 //! the updates since then (decision 0067). The results are only in its cache.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use raftgrid_aggregation::{Outputs, RoundRule, Source, apply_update};
 use raftgrid_base::panics::contain;
@@ -12,7 +11,6 @@ use raftgrid_proto::v1::{ArtifactRow, Combine, Recipe};
 
 use crate::artifacts::sources::{ArtifactSource, FinishedFile, OutputFile, call_error};
 use crate::artifacts::store::{Artifacts, BeginOutcome, Description, PlacedArtifact};
-use crate::limits::DERIVATION_WAIT_MS;
 use crate::ports::CallError;
 
 /// A model and its optimizer state.
@@ -58,19 +56,6 @@ impl Artifacts {
             model = before;
         }
         Ok(chain)
-    }
-
-    /// Fails if another thread derives the artifact, and takes long. Call it before opening one for
-    /// a client: otherwise its retries would occupy all threads for transfers. Blocks.
-    pub(crate) fn wait_for_derivation(&self, row: &ArtifactRow) -> Result<(), CallError> {
-        let wait = Duration::from_millis(DERIVATION_WAIT_MS);
-        if self.decode_locks.wait_for_release(&*self.clock, row.get_recipe().next_model, wait) {
-            return Ok(());
-        }
-        Err(CallError::Unavailable(format!(
-            "artifact {} is being computed from its updates; try again",
-            row.artifact_id
-        )))
     }
 
     /// Returns a derived artifact from the cache, or computes it. Blocks.

@@ -24,7 +24,7 @@ use crate::artifacts::corrupt::CorruptFiles;
 use crate::artifacts::decode_locks::DecodeLocks;
 use crate::artifacts::encode::EncodeOutcome;
 use crate::artifacts::unresponsive::UnresponsivePeers;
-use crate::limits::{HEDGE_AFTER_MS, HEDGE_BYTES_PER_MS, UPLOAD_BYTES_PER_MS, UPLOAD_EXPIRES_MS};
+use crate::limits::{HEDGE_AFTER_MS, HEDGE_BYTES_PER_MS, PREPARATION_WAIT_MS, UPLOAD_BYTES_PER_MS, UPLOAD_EXPIRES_MS};
 use crate::log::proposals::Proposals;
 use crate::log::quota::{self, ArtifactSettings};
 use crate::log::views::Views;
@@ -278,6 +278,16 @@ impl Artifacts {
         }
     }
 
+    /// Fails with `Busy` if another thread decodes or derives the artifact, and takes long. Call it before
+    /// opening one for a client: otherwise its readers would occupy all threads for transfers. Blocks.
+    pub(crate) fn wait_for_preparation(&self, row: &ArtifactRow) -> Result<(), CallError> {
+        let locked = if row.has_recipe() { row.get_recipe().next_model } else { row.artifact_id };
+        if self.decode_locks.wait_for_release(&*self.clock, locked, Duration::from_millis(PREPARATION_WAIT_MS)) {
+            return Ok(());
+        }
+        Err(CallError::Busy(format!("artifact {} is being prepared for another reader; try again", row.artifact_id)))
+    }
+
     /// Opens a committed artifact. Downloads, decodes or derives it if it is not on this disk. Blocks.
     pub(crate) fn open(self: &Arc<Self>, row: &ArtifactRow) -> Result<FragmentReader, CallError> {
         self.with_current_row(row, &|row| match coding_of(row)? {
@@ -384,7 +394,7 @@ mod tests {
     fn an_upload_does_not_expire_at_once_on_a_replica_without_cluster_time() {
         let wall = 1_700_000_000_000;
         assert_eq!(expires_ms(0, wall, 100), wall + UPLOAD_EXPIRES_MS);
-        assert!(expires_ms(0, wall, 4 << 30) >= wall + UPLOAD_EXPIRES_MS + 4_096_000, "at 1 MiB/s");
+        assert!(expires_ms(0, wall, 4 << 30) >= wall + UPLOAD_EXPIRES_MS + 16_384_000, "at 256 KiB/s");
         assert_eq!(
             expires_ms(wall + 5, wall, 100),
             wall + 5 + UPLOAD_EXPIRES_MS,

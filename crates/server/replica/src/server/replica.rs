@@ -375,7 +375,7 @@ impl DataPlane for Replica {
             return Err(CallError::NotFound(views::explain_missing_artifact(rows.as_ref(), artifact)?));
         };
         drop(rows);
-        self.artifacts.wait_for_derivation(&row)?;
+        self.artifacts.wait_for_preparation(&row)?;
         Ok(Box::new(RepairingReader::new(self.artifacts.clone(), row)?))
     }
 

@@ -375,13 +375,17 @@ impl RoundAggregator {
         let (early, late) = if is_derived { (output.update, None) } else { (None, output.update) };
         let early = early.map(UpdateParts::store).transpose()?;
         let place = if is_derived { Artifacts::place_derived } else { Artifacts::place_result };
-        let model = place(&self.artifacts, &describe(job, "model"), output.model)?;
+        // The update is at most as large as the model.
+        let later_bytes = output.state.writer.total_bytes() + output.model.writer.total_bytes();
+        let waits_for_bytes = if is_derived { 0 } else { later_bytes };
+        let description = |kind| Description { waits_for_bytes, ..describe(job, kind) };
+        let model = place(&self.artifacts, &description("model"), output.model)?;
         reach(Point::RoundModelPlaced);
         let state = match sealed.optimizer_state_artifact {
             before if before != 0 && raftgrid_base::mutant::on("state_of_before") => self.copy_artifact(before)?,
             _ => output.state,
         };
-        let state = place(&self.artifacts, &describe(job, "state"), state)?;
+        let state = place(&self.artifacts, &description("state"), state)?;
         let update = early.or(late.map(UpdateParts::store).transpose()?);
         reach(Point::RoundPlaced);
         let mut commit = CommitModel::new();

@@ -15,7 +15,7 @@ use raftgrid_state_machine::{RoundPolicy, Rows, RowsError, Table, may_offer, vie
 
 use crate::artifacts::sources::{FinishedFile, SpooledFile, read_tensors};
 use crate::artifacts::store::{Description, PlacedArtifact};
-use crate::limits::{CATCH_UP_MS, HOLDER_PROBE_MS};
+use crate::limits::{CATCH_UP_MS, HOLDER_PROBE_MS, UPLOAD_THREADS};
 use crate::ports::{CallError, Callback, Caller, Commands, GradientMeta, Uploaded};
 use crate::training::acks::{ack_of, needs_bytes, refusal};
 use crate::training::expected_round::Arrival;
@@ -143,6 +143,8 @@ fn commit(
         kind: "gradient".to_owned(),
         job_id: target.job.get_job().job_id.clone(),
         principal: caller.principal.clone(),
+        // The gradients of the other shards share the link.
+        waits_for_bytes: (u64::from(shards).clamp(1, UPLOAD_THREADS as u64) - 1) * writer.total_bytes(),
         ..Description::default()
     };
     set_artifact(&mut command, artifacts.place(&description, writer, digest)?);

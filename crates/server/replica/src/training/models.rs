@@ -158,7 +158,7 @@ impl Models {
             let id = &job.get_job().job_id;
             return Err(CallError::NotFound(format!("job {id} has no {what} {version}; the newest is {newest}")));
         };
-        self.artifacts.wait_for_derivation(&self.artifacts.committed(*first)?)?;
+        self.artifacts.wait_for_preparation(&self.artifacts.committed(*first)?)?;
         Ok(OpenedModel { version, download: Box::new(RepairingReader::joined(&self.artifacts, &parts)?), update })
     }
 }

@@ -108,7 +108,8 @@ pub(crate) fn stage(
             add_python(&mut variables, bundle_text.as_deref(), &shared.config.python_path);
             let argv = python_argv(python_program, python, bundle.as_deref(), folder)?;
             let processes = job.as_ref().map_or(0, |job| job.get_spec().get_train().processes);
-            (Program::Exec(island::prepare(argv, &mut variables, processes)), python.stdin.clone())
+            let argv = island::prepare(argv, &mut variables, processes, shared.config.stop_grace_ms);
+            (Program::Exec(argv), python.stdin.clone())
         }
         Workload::Torchrun(torchrun) => {
             let python = &torchrun.python;
