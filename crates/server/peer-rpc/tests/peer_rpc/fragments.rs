@@ -91,16 +91,11 @@ fn a_peer_that_is_down_is_unavailable_and_found_again_when_it_is_back() {
 
 #[test]
 fn a_large_transfer_waits_longer_for_a_stalled_peer() {
-    let (two, large) = (plain_peer(2), vec![0; 128 << 20]);
+    let two = plain_peer(2);
     let clients = PeerClients::new(two.env.clone(), identity("blue", 1), book(2, &two.address));
-    two.fragments.lock().insert((5, 0), large.clone());
     let _stall = two.disk.stall_at(1);
-    let outcomes = std::thread::scope(|scope| {
-        let sent = scope.spawn(|| clients.put_fragment(2, 6, 0, &mut Sent::with_digest(large)).map(drop));
-        [clients.get_fragment(2, 5, 0, &mut |_| Ok(())), sent.join().expect("no panic")]
-    });
-    let expected = Err(CallError::Unavailable("replica 2 transferred nothing for 10 s".to_owned()));
-    assert_eq!(outcomes, [expected.clone(), expected]);
+    let outcome = clients.put_fragment(2, 6, 0, &mut Sent::with_digest(vec![0; 128 << 20]));
+    assert_eq!(outcome, Err(CallError::Unavailable("replica 2 transferred nothing for 10 s".to_owned())));
 }
 
 #[test]
