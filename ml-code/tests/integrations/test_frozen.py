@@ -20,7 +20,7 @@ from torch.utils.data import DataLoader  # noqa: E402
 import raftgrid  # noqa: E402
 from raftgrid import export  # noqa: E402
 from raftgrid._generated import job_pb2  # noqa: E402
-from raftgrid._tensors import pytree, tensor_file  # noqa: E402
+from raftgrid._tensors import adapter, pytree, tensor_file  # noqa: E402
 from raftgrid._tensors.frozen import Description  # noqa: E402
 from raftgrid.pytorch import Run  # noqa: E402
 
@@ -252,7 +252,7 @@ def test_peft_loads_the_adapter_of_a_plain_loop_with_its_running_means(fake, set
 
 
 @pytest.mark.parametrize("targets", [["q_proj"], ["q_proj", "embed_tokens"]])
-def test_an_adapter_has_the_new_rows_of_resized_embeddings(fake, tmp_path, targets):
+def test_an_adapter_has_the_new_rows_of_resized_embeddings(fake, tmp_path, caplog, targets):
     peft, transformers = pytest.importorskip("peft"), pytest.importorskip("transformers")
     sizes = dict(vocab_size=32, hidden_size=16, intermediate_size=16, num_hidden_layers=1, num_attention_heads=2)
     config = transformers.LlamaConfig(**sizes, tie_word_embeddings=len(targets) == 1)
@@ -273,6 +273,10 @@ def test_an_adapter_has_the_new_rows_of_resized_embeddings(fake, tmp_path, targe
     assert fake.export() == 0
     loaded = peft.PeftModel.from_pretrained(resized(2), fake.folder)
     assert torch.equal(loaded.eval()(tokens).logits, module.eval()(tokens).logits)
+
+    assert "failed to read the config" not in caplog.text
+    (tmp_path / "base").rename(tmp_path / "moved")
+    assert not adapter.resized_embeddings(module) and "pass them as trained_later" in caplog.text
 
 
 def test_a_buffer_of_the_base_may_change_only_if_it_is_declared():

@@ -36,7 +36,7 @@ pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3_600);
 pub const STALL: Duration = Duration::from_secs(45);
 /// Shortest time without progress after which the client checks whether the replica still answers.
 pub const SUSPECT_AFTER: Duration = Duration::from_secs(1);
-/// For so many seconds that a transfer has lasted beyond `STALL`, its replica may be silent for one.
+/// Divides the age of a transfer beyond `STALL`. The result is how long its replica may be silent.
 pub const AGE_PER_PATIENCE: u32 = 10;
 /// A replica gets `STALL` and a second for so many bytes to store an upload, or to prepare a download.
 pub const STORED_BYTES_PER_S_MIN: u64 = 256 << 10;

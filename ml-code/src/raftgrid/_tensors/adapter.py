@@ -46,8 +46,8 @@ def describe(module: Any, trained: Mapping[str, Any]) -> Tuple[Optional[str], Op
 
 
 def resized_embeddings(module: Any) -> List[Any]:
-    """Returns the embedding layers of a PEFT model whose script has changed the size of the vocabulary.
-    The base's files lack their new rows, so they belong to the adapter."""
+    """Returns the embedding layers of a PEFT model if the script has resized them. The files of the base
+    lack the new rows, so the adapter must have them."""
     model = find(module)
     base: Any = None if model is None else model.get_base_model()
     if not (source := getattr(getattr(base, "config", None), "name_or_path", "")):
@@ -56,7 +56,14 @@ def resized_embeddings(module: Any) -> List[Any]:
         original = type(base.config).from_pretrained(source, local_files_only=True)
         if original.get_text_config().vocab_size == base.config.get_text_config().vocab_size:
             return []
-    except (AttributeError, OSError, ValueError):  # the base isn't a pretrained language model
+    except AttributeError:  # the base is no language model
+        return []
+    except (OSError, ValueError):  # for example, the script has its own `cache_dir`
+        _log.warning(
+            "raftgrid: failed to read the config of %s, so the adapter won't have the embeddings: "
+            "if the script resizes them, pass them as trained_later",
+            source,
+        )
         return []
     return [layer for layer in (base.get_input_embeddings(), base.get_output_embeddings()) if layer is not None]
 
