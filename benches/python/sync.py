@@ -133,6 +133,7 @@ class Run:
             "train",
             TRAINERS / f"{self._prefix}with_raftgrid.py",
             *job,
+            *("--set", "task.env.OMP_NUM_THREADS=1"),
             "--verify",
             0,
             "--aggregators",

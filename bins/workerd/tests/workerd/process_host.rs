@@ -178,6 +178,7 @@ fn a_train_task_gets_the_reproducible_environment_and_its_job_s_numbers() {
     let mut job = Job::new();
     job.mut_task_ids().push("task-7".to_owned());
     job.mut_spec().mut_train().set_shards(6);
+    job.mut_spec().mut_train().set_platform("portable".to_owned());
     job.mut_spec().mut_train().set_openblas_coretype("Haswell".to_owned());
     bench.control_plane.change(|plan| {
         plan.artifact = tar_of(&[("train.py", script), ("helper.py", "X = 5")]);

@@ -2,7 +2,7 @@ use raftgrid_proto::limits::PAGE_ROWS_MAX;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{
     AUDIT_JOB, CANCEL_JOB, GET_JOB, JOB_CURVES, LIST_JOBS, RECOMPUTE_ROUND, REMOVE_JOB, RESUME_JOB, RETRY_ELEMENTS,
-    SUBMIT_JOB,
+    STOP_JOB, SUBMIT_JOB,
 };
 
 use crate::call::{Client, all_pages, request_id};
@@ -49,9 +49,16 @@ impl Client {
         Ok(self.call(&RETRY_ELEMENTS, &request, self.config().timeout)?.take_job())
     }
 
-    /// Resumes a paused job.
-    pub fn resume_job(&self, job_id: &str) -> Result<Job, ClientError> {
-        let request = ResumeJobRequest { job_id: job_id.to_owned(), request_id: request_id(), ..Default::default() };
+    /// Completes a train job with its newest model. Its trainers may still run when this returns.
+    pub fn stop_job(&self, job_id: &str) -> Result<Job, ClientError> {
+        let request = StopJobRequest { job_id: job_id.to_owned(), request_id: request_id(), ..Default::default() };
+        Ok(self.call(&STOP_JOB, &request, self.config().timeout)?.take_job())
+    }
+
+    /// Continues a paused job, a training that has ended, or a pipeline at its failed steps.
+    pub fn resume_job(&self, job_id: &str, changes: JobChanges) -> Result<Job, ClientError> {
+        let (job_id, changes) = (job_id.to_owned(), Some(changes).into());
+        let request = ResumeJobRequest { job_id, request_id: request_id(), changes, ..Default::default() };
         Ok(self.call(&RESUME_JOB, &request, self.config().timeout)?.take_job())
     }
 

@@ -112,6 +112,7 @@ methods! {
     LIST_JOBS [Read]: Unary "/raftgrid.v1.JobService/List" (ListJobsRequest) -> ListJobsResponse;
     CANCEL_JOB [Submit, audited]: Unary "/raftgrid.v1.JobService/Cancel" (CancelJobRequest) -> CancelJobResponse;
     RESUME_JOB [Submit, audited]: Unary "/raftgrid.v1.JobService/Resume" (ResumeJobRequest) -> ResumeJobResponse;
+    STOP_JOB [Submit, audited]: Unary "/raftgrid.v1.JobService/Stop" (StopJobRequest) -> StopJobResponse;
     REMOVE_JOB [Submit, audited]: Unary "/raftgrid.v1.JobService/Remove" (RemoveJobRequest) -> RemoveJobResponse;
     WATCH_JOB [Read]: ServerStreaming "/raftgrid.v1.JobService/Watch" (WatchJobRequest) -> WatchJobResponse;
     RETRY_ELEMENTS [Submit, audited]: Unary "/raftgrid.v1.JobService/RetryElements" (RetryElementsRequest) -> RetryElementsResponse;

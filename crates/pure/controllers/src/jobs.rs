@@ -1,4 +1,4 @@
-//! Cleans up after jobs that ended, and fails train jobs that have no tasks left. Proposes
+//! Cleans up after jobs that ended, and pauses train jobs that have no tasks left. Proposes
 //! CancelTask and FailJob.
 //!
 //! The command that ends a job already cancels its waiting tasks and stops its running ones. The
@@ -51,7 +51,7 @@ fn cancel_tasks(view: &View, job: u64, reason: &str, ends: impl Fn(&TaskRow) -> 
     }
 }
 
-/// Fails a train job whose tasks are all over before its last round.
+/// Pauses a train job if its tasks are all over before its last round. Fails one that has trained nothing.
 fn fail_without_tasks(view: &View, sequence: u64, job: &JobView, outbox: &mut Outbox) {
     let row = &job.row;
     if !row.get_job().get_spec().has_train() || row.open_tasks > 0 || view.tasks_of_job(sequence).next().is_some() {
@@ -65,6 +65,7 @@ fn fail_without_tasks(view: &View, sequence: u64, job: &JobView, outbox: &mut Ou
     let subject = Subject::Job(sequence);
     if outbox.is_free(&subject) {
         let reason = "no trainer is left: all tasks of the job are over";
-        outbox.put(subject, fail(row.get_job().get_job_id(), JobPhase::JOB_FAILED, reason));
+        let phase = if row.get_job().rounds_committed == 0 { JobPhase::JOB_FAILED } else { JobPhase::JOB_PAUSED };
+        outbox.put(subject, fail(row.get_job().get_job_id(), phase, reason));
     }
 }

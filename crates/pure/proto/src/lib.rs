@@ -6,6 +6,7 @@ pub mod erasure_code;
 pub mod exit_code;
 pub mod groups;
 pub mod limits;
+pub mod platforms;
 pub mod round_times;
 pub mod task_types;
 

@@ -68,6 +68,12 @@ pub const MODEL_BYTES_MAX: u64 = 8 + TENSOR_HEADER_BYTES_MAX + TENSOR_BYTES_MAX;
 pub const SCALE_BLOCK_ELEMENTS: usize = 256;
 /// A trainer replays at most this many rounds to restore the state of a shard.
 pub const REPLAYED_ROUNDS_MAX: u32 = 16;
+
+/// Bytes of the state of a loop that are in the ledger. Larger values are in artifacts.
+pub const LOOP_STATE_BYTES_MAX: usize = 16 << 10;
+
+/// Artifacts of the state of a loop.
+pub const LOOP_ARTIFACTS_MAX: usize = 64;
 /// Largest gRPC message at the slice port of a worker, in bytes.
 pub const SLICE_MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Largest encoded `SlicePort`, in bytes.

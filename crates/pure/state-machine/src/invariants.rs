@@ -256,7 +256,8 @@ fn check_job(rows: &dyn Rows, row: &JobRow, tasks: &[TaskRow], violations: &mut 
         violations.push(format!("6: job {id} has model {} after {} rounds", job.model_version, job.rounds_committed));
     }
     let rounds = job.get_spec().get_train().rounds;
-    if job.get_spec().train.is_some() && (job.phase == JobPhase::JOB_COMPLETED) != (job.rounds_committed == rounds) {
+    let is_done = job.rounds_committed == rounds || job.stopped;
+    if job.get_spec().train.is_some() && (job.phase == JobPhase::JOB_COMPLETED) != is_done {
         violations.push(format!("6: job {id} is {:?} after {} of {rounds} rounds", job.phase, job.rounds_committed));
     }
     if arrays::is_array(job.get_spec()) {

@@ -1,6 +1,6 @@
 //! The hashes and outcomes of the gradient ledger. The leader, the commands and the audit use them.
 
-use raftgrid_proto::v1::{Combine, ContributionRow, JobRow, Optimizer, RoundRow};
+use raftgrid_proto::v1::{Combine, ContributionRow, JobRow, Optimizer, RoundPhase, RoundRow};
 use sha2::{Digest as _, Sha256};
 
 /// Identifies the arithmetic: a weighted mean in shard order with an f32 accumulator and f64
@@ -70,7 +70,10 @@ impl<'a> RoundInputs<'a> {
             optimizer: job.get_job().get_optimizer(),
             combine: job.get_job().get_combine(),
             round: round.round,
-            bundle_digest: &job.get_job().get_spec().bundle_digest,
+            bundle_digest: match round.phase {
+                RoundPhase::ROUND_COMMITTED => &round.bundle_digest,
+                RoundPhase::ROUND_OPEN | RoundPhase::ROUND_SEALED => &job.get_job().get_spec().bundle_digest,
+            },
             algorithm_id: ALGORITHM_ID,
         }
     }

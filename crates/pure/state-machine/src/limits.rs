@@ -158,6 +158,9 @@ pub const ROUND_DEADLINE_MS_MAX: u64 = 30 * 24 * 60 * 60 * 1_000;
 pub const EXTENSIONS_MAX: u32 = 1_000;
 /// Missing shards that the reason of a paused or failed job lists.
 pub const MISSING_SHARDS_NAMED: usize = 8;
+
+/// Lines of the lineage of a job. Each command that changes the job writes them.
+pub(crate) const LINEAGE_MAX: usize = 16;
 /// Missing shards that are listed for an open round.
 pub const MISSING_SHARDS_SHOWN: usize = 64;
 /// Rounds that the ledger keeps completely. Of older ones, the hash chain and the counters remain.

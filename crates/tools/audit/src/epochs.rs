@@ -11,12 +11,13 @@ pub(crate) fn text(rows: &RowAudit, has_ended: bool) -> String {
     if !rows.fault.is_empty() {
         return format!("NOT each used once: {}", rows.fault);
     }
-    let suffix = if has_ended { "rows used" } else { "so far" };
+    let unit = if rows.counts_batches { "batches of the sampler" } else { "rows" };
+    let suffix = if has_ended { format!("{unit} used") } else { "so far".to_owned() };
     let describe = |range: &EpochRows| {
         let (first, last, used) = (range.first, range.last, range.used);
         let name = if first == last { format!("epoch {first}") } else { format!("epochs {first}-{last}") };
         if used == rows.total {
-            format!("{name}: each of {used} rows used once")
+            format!("{name}: each of {used} {unit} used once")
         } else {
             format!("{name}: {used} of {} {suffix}", rows.total)
         }
@@ -32,6 +33,7 @@ pub(crate) fn json(rows: &RowAudit) -> Value {
     let range = |range: &EpochRows| json!({ "first": range.first, "last": range.last, "used": range.used });
     json!({
         "total": rows.total,
+        "unit": if rows.counts_batches { "batches" } else { "rows" },
         "epochs": rows.epochs.iter().map(range).collect::<Vec<Value>>(),
         "verified": rows.fault.is_empty(),
         "fault": rows.fault,

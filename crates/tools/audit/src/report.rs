@@ -83,6 +83,7 @@ impl Report {
             "rounds_by_deadline": answer.get_rounds_by_deadline(),
             "extensions": answer.get_extensions(),
             "shard_rounds": answer.get_shard_rounds(),
+            "lineage": answer.get_lineage(),
             "rows": answer.rows.as_ref().map(epochs::json),
         });
         if let Some(acks) = &self.acks {
@@ -115,6 +116,7 @@ impl Report {
                 "ended by",
                 ended_by(answer.get_rounds_committed(), answer.get_rounds_by_deadline(), answer.get_extensions()),
             ),
+            ("lineage", answer.get_lineage().join("; ")),
             ("shards", shares(answer)),
             ("expected", format!("{} gradients", answer.get_expected())),
             ("accepted", answer.get_accepted().to_string()),

@@ -74,7 +74,7 @@ pub fn parse(text: &str, folder: &Path, settings: &[String]) -> Result<JobFile> 
         ("eval", section(&file.eval)),
         ("torchrun", section(&file.torchrun)),
         ("matmul", section(&file.matmul)),
-        ("train", file.train.as_ref().map_or(Json::Null, |train| json!({"script": train.script, "args": train.args}))),
+        ("train", file.train.as_ref().map_or(Json::Null, trainer_data)),
         ("dag", file.dag.as_ref().map_or(Json::Null, |_| json!({}))),
     ];
     let work = scripts.work("", &spec.field_type, sections)?;
@@ -233,6 +233,10 @@ fn task_spec(task: keys::Task) -> TaskSpec {
     spec
 }
 
+fn trainer_data(train: &keys::Train) -> Json {
+    json!({"script": train.script, "args": train.args, "config": train.config, "inputs": train.inputs})
+}
+
 fn train(train: keys::Train) -> TrainSpec {
     TrainSpec {
         shards: train.shards,
@@ -247,9 +251,8 @@ fn train(train: keys::Train) -> TrainSpec {
         min_contributions: train.min_contributions,
         extensions_max: train.extensions_max,
         on_shortfall: train.on_shortfall,
-        pin_platform_fingerprint: train.pin_platform_fingerprint,
+        platform: train.platform,
         openblas_coretype: train.openblas_coretype,
-        native_environment: train.native_environment,
         private: train.private,
         aggregators: train.aggregators,
         processes: train.processes,

@@ -122,6 +122,8 @@ pub(crate) struct Train {
     pub(crate) rounds: u64,
     #[serde(default)]
     pub(crate) args: Vec<String>,
+    pub(crate) config: Option<AnyValue>,
+    pub(crate) inputs: Option<BTreeMap<String, String>>,
     #[serde(default)]
     pub(crate) seed: u64,
     pub(crate) verify: Option<f64>,
@@ -140,11 +142,9 @@ pub(crate) struct Train {
     #[serde(default)]
     pub(crate) on_shortfall: String,
     #[serde(default)]
-    pub(crate) pin_platform_fingerprint: bool,
+    pub(crate) platform: String,
     #[serde(default)]
     pub(crate) openblas_coretype: String,
-    #[serde(default)]
-    pub(crate) native_environment: bool,
     #[serde(default)]
     pub(crate) private: bool,
     #[serde(default)]

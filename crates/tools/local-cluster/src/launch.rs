@@ -166,6 +166,10 @@ pub fn start(directory: &Path, node: &mut Node) -> Result<()> {
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"RAFTGRID_")) {
         command.env_remove(name);
     }
+    // The trainers share this machine's cores, so their idle threads must not spin.
+    for (name, value) in [("OMP_WAIT_POLICY", "PASSIVE"), ("OPENBLAS_THREAD_TIMEOUT", "4")] {
+        command.env(name, std::env::var_os(name).unwrap_or_else(|| value.into()));
+    }
     command.args(&node.arguments).env(MARK, directory).process_group(0);
     let child = child::spawn(&mut command, &node.log).map_err(|error| failed(error.to_string()))?;
     node.process = Process::from_pid(child.id().cast_signed());

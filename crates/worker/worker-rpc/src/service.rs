@@ -354,6 +354,8 @@ fn describe_task(task: &TaskContext, _: HelloRequest) -> Result<HelloResponse, R
     response.set_init_task(task.init_task);
     response.set_node_id(task.node_id.clone());
     response.set_opens_files(true);
+    response.optimizer = task.optimizer.clone().into();
+    response.set_outputs(task.outputs.clone().into());
     Ok(response)
 }
 

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use raftgrid_proto::limits::REPLAYED_ROUNDS_MAX;
+use raftgrid_proto::v1::Optimizer;
 use sha2::{Digest, Sha256};
 
 use crate::executor::LeaseId;
@@ -38,6 +39,10 @@ pub struct TaskFacts {
     pub config_json: String,
     /// Whether this trainer creates model 0.
     pub init_task: bool,
+    /// `None` unless its train job had a model when the attempt began.
+    pub optimizer: Option<Optimizer>,
+    /// Paths that are stored when the task ends.
+    pub outputs: Vec<String>,
     /// `None` unless the workers are the aggregators of its job.
     pub holder: Option<Arc<Holder>>,
 }

@@ -27,16 +27,15 @@ JOB_PAUSED: JobPhase
 JOB_REJECTED: JobPhase
 
 class TrainSpec(_message.Message):
-    __slots__ = ("shards", "trainers", "rounds", "quorum", "seed", "verify", "pin_platform_fingerprint", "openblas_coretype", "native_environment", "retain_rounds", "initial_model", "optimizer", "combine", "norm_limit", "private", "aggregators", "processes", "min_contributions", "round_deadline_ms", "extensions_max", "on_shortfall")
+    __slots__ = ("shards", "trainers", "rounds", "quorum", "seed", "verify", "platform", "openblas_coretype", "retain_rounds", "initial_model", "optimizer", "combine", "norm_limit", "private", "aggregators", "processes", "min_contributions", "round_deadline_ms", "extensions_max", "on_shortfall")
     SHARDS_FIELD_NUMBER: _ClassVar[int]
     TRAINERS_FIELD_NUMBER: _ClassVar[int]
     ROUNDS_FIELD_NUMBER: _ClassVar[int]
     QUORUM_FIELD_NUMBER: _ClassVar[int]
     SEED_FIELD_NUMBER: _ClassVar[int]
     VERIFY_FIELD_NUMBER: _ClassVar[int]
-    PIN_PLATFORM_FINGERPRINT_FIELD_NUMBER: _ClassVar[int]
+    PLATFORM_FIELD_NUMBER: _ClassVar[int]
     OPENBLAS_CORETYPE_FIELD_NUMBER: _ClassVar[int]
-    NATIVE_ENVIRONMENT_FIELD_NUMBER: _ClassVar[int]
     RETAIN_ROUNDS_FIELD_NUMBER: _ClassVar[int]
     INITIAL_MODEL_FIELD_NUMBER: _ClassVar[int]
     OPTIMIZER_FIELD_NUMBER: _ClassVar[int]
@@ -55,9 +54,8 @@ class TrainSpec(_message.Message):
     quorum: int
     seed: int
     verify: float
-    pin_platform_fingerprint: bool
+    platform: str
     openblas_coretype: str
-    native_environment: bool
     retain_rounds: int
     initial_model: str
     optimizer: _ml_pb2.Optimizer
@@ -70,7 +68,7 @@ class TrainSpec(_message.Message):
     round_deadline_ms: int
     extensions_max: int
     on_shortfall: str
-    def __init__(self, shards: _Optional[int] = ..., trainers: _Optional[int] = ..., rounds: _Optional[int] = ..., quorum: _Optional[int] = ..., seed: _Optional[int] = ..., verify: _Optional[float] = ..., pin_platform_fingerprint: bool = ..., openblas_coretype: _Optional[str] = ..., native_environment: bool = ..., retain_rounds: _Optional[int] = ..., initial_model: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., norm_limit: _Optional[float] = ..., private: bool = ..., aggregators: _Optional[str] = ..., processes: _Optional[int] = ..., min_contributions: _Optional[int] = ..., round_deadline_ms: _Optional[int] = ..., extensions_max: _Optional[int] = ..., on_shortfall: _Optional[str] = ...) -> None: ...
+    def __init__(self, shards: _Optional[int] = ..., trainers: _Optional[int] = ..., rounds: _Optional[int] = ..., quorum: _Optional[int] = ..., seed: _Optional[int] = ..., verify: _Optional[float] = ..., platform: _Optional[str] = ..., openblas_coretype: _Optional[str] = ..., retain_rounds: _Optional[int] = ..., initial_model: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., norm_limit: _Optional[float] = ..., private: bool = ..., aggregators: _Optional[str] = ..., processes: _Optional[int] = ..., min_contributions: _Optional[int] = ..., round_deadline_ms: _Optional[int] = ..., extensions_max: _Optional[int] = ..., on_shortfall: _Optional[str] = ...) -> None: ...
 
 class JobSpec(_message.Message):
     __slots__ = ("name", "type", "task_data", "task", "train", "bundle_digest", "gang", "dag", "array", "sweep")
@@ -135,7 +133,7 @@ class SweepParameter(_message.Message):
     def __init__(self, name: _Optional[str] = ..., values: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Job(_message.Message):
-    __slots__ = ("job_id", "spec", "phase", "reason", "created_at_ms", "finished_at_ms", "rounds_committed", "model_version", "model_digest", "model_artifact", "optimizer_state_artifact", "optimizer", "result_json", "metrics_json", "accepted", "duplicates", "stale", "rejected", "mismatches", "compared", "task_ids", "revision", "ledger_hash", "has_model", "principal", "gang_generation", "gang_user_failures", "gang_infrastructure_failures", "elements", "combine", "quarantined_nodes", "rounds_by_deadline", "extensions", "last_round_times", "total_round_times")
+    __slots__ = ("job_id", "spec", "phase", "reason", "created_at_ms", "finished_at_ms", "rounds_committed", "model_version", "model_digest", "model_artifact", "optimizer_state_artifact", "optimizer", "result_json", "metrics_json", "accepted", "duplicates", "stale", "rejected", "mismatches", "compared", "task_ids", "revision", "ledger_hash", "has_model", "principal", "gang_generation", "gang_user_failures", "gang_infrastructure_failures", "elements", "combine", "quarantined_nodes", "rounds_by_deadline", "extensions", "last_round_times", "total_round_times", "stopped", "lineage")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     SPEC_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
@@ -171,6 +169,8 @@ class Job(_message.Message):
     EXTENSIONS_FIELD_NUMBER: _ClassVar[int]
     LAST_ROUND_TIMES_FIELD_NUMBER: _ClassVar[int]
     TOTAL_ROUND_TIMES_FIELD_NUMBER: _ClassVar[int]
+    STOPPED_FIELD_NUMBER: _ClassVar[int]
+    LINEAGE_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     spec: JobSpec
     phase: JobPhase
@@ -206,7 +206,9 @@ class Job(_message.Message):
     extensions: int
     last_round_times: RoundTimes
     total_round_times: RoundTimes
-    def __init__(self, job_id: _Optional[str] = ..., spec: _Optional[_Union[JobSpec, _Mapping]] = ..., phase: _Optional[_Union[JobPhase, str]] = ..., reason: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., rounds_committed: _Optional[int] = ..., model_version: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., model_artifact: _Optional[str] = ..., optimizer_state_artifact: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., result_json: _Optional[str] = ..., metrics_json: _Optional[str] = ..., accepted: _Optional[int] = ..., duplicates: _Optional[int] = ..., stale: _Optional[int] = ..., rejected: _Optional[int] = ..., mismatches: _Optional[int] = ..., compared: _Optional[int] = ..., task_ids: _Optional[_Iterable[str]] = ..., revision: _Optional[int] = ..., ledger_hash: _Optional[bytes] = ..., has_model: bool = ..., principal: _Optional[str] = ..., gang_generation: _Optional[int] = ..., gang_user_failures: _Optional[int] = ..., gang_infrastructure_failures: _Optional[int] = ..., elements: _Optional[_Union[ElementCounts, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., quarantined_nodes: _Optional[_Iterable[str]] = ..., rounds_by_deadline: _Optional[int] = ..., extensions: _Optional[int] = ..., last_round_times: _Optional[_Union[RoundTimes, _Mapping]] = ..., total_round_times: _Optional[_Union[RoundTimes, _Mapping]] = ...) -> None: ...
+    stopped: bool
+    lineage: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, job_id: _Optional[str] = ..., spec: _Optional[_Union[JobSpec, _Mapping]] = ..., phase: _Optional[_Union[JobPhase, str]] = ..., reason: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., rounds_committed: _Optional[int] = ..., model_version: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., model_artifact: _Optional[str] = ..., optimizer_state_artifact: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., result_json: _Optional[str] = ..., metrics_json: _Optional[str] = ..., accepted: _Optional[int] = ..., duplicates: _Optional[int] = ..., stale: _Optional[int] = ..., rejected: _Optional[int] = ..., mismatches: _Optional[int] = ..., compared: _Optional[int] = ..., task_ids: _Optional[_Iterable[str]] = ..., revision: _Optional[int] = ..., ledger_hash: _Optional[bytes] = ..., has_model: bool = ..., principal: _Optional[str] = ..., gang_generation: _Optional[int] = ..., gang_user_failures: _Optional[int] = ..., gang_infrastructure_failures: _Optional[int] = ..., elements: _Optional[_Union[ElementCounts, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., quarantined_nodes: _Optional[_Iterable[str]] = ..., rounds_by_deadline: _Optional[int] = ..., extensions: _Optional[int] = ..., last_round_times: _Optional[_Union[RoundTimes, _Mapping]] = ..., total_round_times: _Optional[_Union[RoundTimes, _Mapping]] = ..., stopped: bool = ..., lineage: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RoundTimes(_message.Message):
     __slots__ = ("computing_ms", "sending_ms", "waiting_ms", "summing_ms", "storing_ms")
@@ -346,13 +348,41 @@ class CancelJobResponse(_message.Message):
     job: Job
     def __init__(self, job: _Optional[_Union[Job, _Mapping]] = ...) -> None: ...
 
-class ResumeJobRequest(_message.Message):
+class StopJobRequest(_message.Message):
     __slots__ = ("job_id", "request_id")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     request_id: str
     def __init__(self, job_id: _Optional[str] = ..., request_id: _Optional[str] = ...) -> None: ...
+
+class StopJobResponse(_message.Message):
+    __slots__ = ("job",)
+    JOB_FIELD_NUMBER: _ClassVar[int]
+    job: Job
+    def __init__(self, job: _Optional[_Union[Job, _Mapping]] = ...) -> None: ...
+
+class ResumeJobRequest(_message.Message):
+    __slots__ = ("job_id", "request_id", "changes")
+    JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    CHANGES_FIELD_NUMBER: _ClassVar[int]
+    job_id: str
+    request_id: str
+    changes: JobChanges
+    def __init__(self, job_id: _Optional[str] = ..., request_id: _Optional[str] = ..., changes: _Optional[_Union[JobChanges, _Mapping]] = ...) -> None: ...
+
+class JobChanges(_message.Message):
+    __slots__ = ("rounds", "task_data", "task", "platform")
+    ROUNDS_FIELD_NUMBER: _ClassVar[int]
+    TASK_DATA_FIELD_NUMBER: _ClassVar[int]
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    PLATFORM_FIELD_NUMBER: _ClassVar[int]
+    rounds: int
+    task_data: bytes
+    task: _types_pb2.TaskSpec
+    platform: str
+    def __init__(self, rounds: _Optional[int] = ..., task_data: _Optional[bytes] = ..., task: _Optional[_Union[_types_pb2.TaskSpec, _Mapping]] = ..., platform: _Optional[str] = ...) -> None: ...
 
 class ResumeJobResponse(_message.Message):
     __slots__ = ("job",)
@@ -475,7 +505,7 @@ class Contribution(_message.Message):
     def __init__(self, round: _Optional[int] = ..., shard: _Optional[int] = ..., node_id: _Optional[str] = ..., task_id: _Optional[str] = ..., attempt: _Optional[int] = ..., digest: _Optional[bytes] = ..., weight: _Optional[float] = ..., artifact: _Optional[str] = ..., outcome: _Optional[str] = ..., reason: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ...) -> None: ...
 
 class AuditJobResponse(_message.Message):
-    __slots__ = ("job_id", "phase", "rounds_committed", "expected", "accepted", "lost", "duplicated", "refused_duplicates", "stale", "rejected", "mismatches", "compared", "reproducible", "reproducible_reason", "model_digest", "model_version", "ledger_hash", "ledger_hash_verified", "verified_from_round", "contributions", "retained_from_round", "is_train_job", "rounds_by_deadline", "extensions", "shard_rounds", "rows")
+    __slots__ = ("job_id", "phase", "rounds_committed", "expected", "accepted", "lost", "duplicated", "refused_duplicates", "stale", "rejected", "mismatches", "compared", "reproducible", "reproducible_reason", "model_digest", "model_version", "ledger_hash", "ledger_hash_verified", "verified_from_round", "contributions", "retained_from_round", "is_train_job", "rounds_by_deadline", "extensions", "shard_rounds", "rows", "lineage")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
     ROUNDS_COMMITTED_FIELD_NUMBER: _ClassVar[int]
@@ -502,6 +532,7 @@ class AuditJobResponse(_message.Message):
     EXTENSIONS_FIELD_NUMBER: _ClassVar[int]
     SHARD_ROUNDS_FIELD_NUMBER: _ClassVar[int]
     ROWS_FIELD_NUMBER: _ClassVar[int]
+    LINEAGE_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     phase: JobPhase
     rounds_committed: int
@@ -528,17 +559,20 @@ class AuditJobResponse(_message.Message):
     extensions: int
     shard_rounds: _containers.RepeatedScalarFieldContainer[int]
     rows: RowAudit
-    def __init__(self, job_id: _Optional[str] = ..., phase: _Optional[_Union[JobPhase, str]] = ..., rounds_committed: _Optional[int] = ..., expected: _Optional[int] = ..., accepted: _Optional[int] = ..., lost: _Optional[int] = ..., duplicated: _Optional[int] = ..., refused_duplicates: _Optional[int] = ..., stale: _Optional[int] = ..., rejected: _Optional[int] = ..., mismatches: _Optional[int] = ..., compared: _Optional[int] = ..., reproducible: _Optional[str] = ..., reproducible_reason: _Optional[str] = ..., model_digest: _Optional[bytes] = ..., model_version: _Optional[int] = ..., ledger_hash: _Optional[bytes] = ..., ledger_hash_verified: bool = ..., verified_from_round: _Optional[int] = ..., contributions: _Optional[_Iterable[_Union[Contribution, _Mapping]]] = ..., retained_from_round: _Optional[int] = ..., is_train_job: bool = ..., rounds_by_deadline: _Optional[int] = ..., extensions: _Optional[int] = ..., shard_rounds: _Optional[_Iterable[int]] = ..., rows: _Optional[_Union[RowAudit, _Mapping]] = ...) -> None: ...
+    lineage: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, job_id: _Optional[str] = ..., phase: _Optional[_Union[JobPhase, str]] = ..., rounds_committed: _Optional[int] = ..., expected: _Optional[int] = ..., accepted: _Optional[int] = ..., lost: _Optional[int] = ..., duplicated: _Optional[int] = ..., refused_duplicates: _Optional[int] = ..., stale: _Optional[int] = ..., rejected: _Optional[int] = ..., mismatches: _Optional[int] = ..., compared: _Optional[int] = ..., reproducible: _Optional[str] = ..., reproducible_reason: _Optional[str] = ..., model_digest: _Optional[bytes] = ..., model_version: _Optional[int] = ..., ledger_hash: _Optional[bytes] = ..., ledger_hash_verified: bool = ..., verified_from_round: _Optional[int] = ..., contributions: _Optional[_Iterable[_Union[Contribution, _Mapping]]] = ..., retained_from_round: _Optional[int] = ..., is_train_job: bool = ..., rounds_by_deadline: _Optional[int] = ..., extensions: _Optional[int] = ..., shard_rounds: _Optional[_Iterable[int]] = ..., rows: _Optional[_Union[RowAudit, _Mapping]] = ..., lineage: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RowAudit(_message.Message):
-    __slots__ = ("total", "epochs", "fault")
+    __slots__ = ("total", "epochs", "fault", "counts_batches")
     TOTAL_FIELD_NUMBER: _ClassVar[int]
     EPOCHS_FIELD_NUMBER: _ClassVar[int]
     FAULT_FIELD_NUMBER: _ClassVar[int]
+    COUNTS_BATCHES_FIELD_NUMBER: _ClassVar[int]
     total: int
     epochs: _containers.RepeatedCompositeFieldContainer[EpochRows]
     fault: str
-    def __init__(self, total: _Optional[int] = ..., epochs: _Optional[_Iterable[_Union[EpochRows, _Mapping]]] = ..., fault: _Optional[str] = ...) -> None: ...
+    counts_batches: bool
+    def __init__(self, total: _Optional[int] = ..., epochs: _Optional[_Iterable[_Union[EpochRows, _Mapping]]] = ..., fault: _Optional[str] = ..., counts_batches: bool = ...) -> None: ...
 
 class EpochRows(_message.Message):
     __slots__ = ("first", "last", "used")

@@ -77,7 +77,7 @@ class ModelChunk(_message.Message):
     def __init__(self, chunk_id: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., version: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., optimizer: _Optional[_Union[Optimizer, _Mapping]] = ..., model_digest: _Optional[bytes] = ..., model_blake3: _Optional[bytes] = ...) -> None: ...
 
 class GradientChunk(_message.Message):
-    __slots__ = ("job_id", "worker_id", "data", "round", "shard", "task_id", "lease_epoch", "offset", "crc32c", "total_bytes", "digest", "weight", "metrics_json", "shard_state_artifact", "platform_fingerprint", "no_data", "rows", "replayed_rounds", "compute_ms", "offered_digest", "holder")
+    __slots__ = ("job_id", "worker_id", "data", "round", "shard", "task_id", "lease_epoch", "offset", "crc32c", "total_bytes", "digest", "weight", "metrics_json", "shard_state_artifact", "platform_fingerprint", "no_data", "rows", "replayed_rounds", "compute_ms", "offered_digest", "holder", "loop_state")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     WORKER_ID_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
@@ -99,6 +99,7 @@ class GradientChunk(_message.Message):
     COMPUTE_MS_FIELD_NUMBER: _ClassVar[int]
     OFFERED_DIGEST_FIELD_NUMBER: _ClassVar[int]
     HOLDER_FIELD_NUMBER: _ClassVar[int]
+    LOOP_STATE_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     worker_id: str
     data: bytes
@@ -120,7 +121,16 @@ class GradientChunk(_message.Message):
     compute_ms: int
     offered_digest: bytes
     holder: SlicePort
-    def __init__(self, job_id: _Optional[str] = ..., worker_id: _Optional[str] = ..., data: _Optional[bytes] = ..., round: _Optional[int] = ..., shard: _Optional[int] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., weight: _Optional[float] = ..., metrics_json: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ..., no_data: bool = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., replayed_rounds: _Optional[int] = ..., compute_ms: _Optional[int] = ..., offered_digest: _Optional[bytes] = ..., holder: _Optional[_Union[SlicePort, _Mapping]] = ...) -> None: ...
+    loop_state: LoopState
+    def __init__(self, job_id: _Optional[str] = ..., worker_id: _Optional[str] = ..., data: _Optional[bytes] = ..., round: _Optional[int] = ..., shard: _Optional[int] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., weight: _Optional[float] = ..., metrics_json: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ..., no_data: bool = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., replayed_rounds: _Optional[int] = ..., compute_ms: _Optional[int] = ..., offered_digest: _Optional[bytes] = ..., holder: _Optional[_Union[SlicePort, _Mapping]] = ..., loop_state: _Optional[_Union[LoopState, _Mapping]] = ...) -> None: ...
+
+class LoopState(_message.Message):
+    __slots__ = ("data", "artifacts")
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    ARTIFACTS_FIELD_NUMBER: _ClassVar[int]
+    data: bytes
+    artifacts: str
+    def __init__(self, data: _Optional[bytes] = ..., artifacts: _Optional[str] = ...) -> None: ...
 
 class SlicePort(_message.Message):
     __slots__ = ("address", "certificate", "token")
@@ -231,7 +241,7 @@ class InitModelChunk(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., crc32c: _Optional[int] = ..., total_bytes: _Optional[int] = ..., digest: _Optional[bytes] = ..., optimizer: _Optional[_Union[Optimizer, _Mapping]] = ..., platform_fingerprint: _Optional[bytes] = ..., combine: _Optional[_Union[Combine, _Mapping]] = ..., offered_digest: _Optional[bytes] = ...) -> None: ...
 
 class ShardStep(_message.Message):
-    __slots__ = ("round", "shard", "num_shards", "seed", "model_digest", "shard_state_artifact", "rows", "previous_digest", "previous_round", "replay", "gradient_digest")
+    __slots__ = ("round", "shard", "num_shards", "seed", "model_digest", "shard_state_artifact", "rows", "previous_digest", "previous_round", "replay", "gradient_digest", "loop_state")
     ROUND_FIELD_NUMBER: _ClassVar[int]
     SHARD_FIELD_NUMBER: _ClassVar[int]
     NUM_SHARDS_FIELD_NUMBER: _ClassVar[int]
@@ -243,6 +253,7 @@ class ShardStep(_message.Message):
     PREVIOUS_ROUND_FIELD_NUMBER: _ClassVar[int]
     REPLAY_FIELD_NUMBER: _ClassVar[int]
     GRADIENT_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    LOOP_STATE_FIELD_NUMBER: _ClassVar[int]
     round: int
     shard: int
     num_shards: int
@@ -254,24 +265,27 @@ class ShardStep(_message.Message):
     previous_round: int
     replay: _containers.RepeatedCompositeFieldContainer[ShardStep]
     gradient_digest: bytes
-    def __init__(self, round: _Optional[int] = ..., shard: _Optional[int] = ..., num_shards: _Optional[int] = ..., seed: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., previous_digest: _Optional[bytes] = ..., previous_round: _Optional[int] = ..., replay: _Optional[_Iterable[_Union[ShardStep, _Mapping]]] = ..., gradient_digest: _Optional[bytes] = ...) -> None: ...
+    loop_state: bytes
+    def __init__(self, round: _Optional[int] = ..., shard: _Optional[int] = ..., num_shards: _Optional[int] = ..., seed: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., shard_state_artifact: _Optional[str] = ..., rows: _Optional[_Union[_types_pb2.RowSpan, _Mapping]] = ..., previous_digest: _Optional[bytes] = ..., previous_round: _Optional[int] = ..., replay: _Optional[_Iterable[_Union[ShardStep, _Mapping]]] = ..., gradient_digest: _Optional[bytes] = ..., loop_state: _Optional[bytes] = ...) -> None: ...
 
 class NextShardsRequest(_message.Message):
-    __slots__ = ("job_id", "task_id", "lease_epoch", "wait_ms", "wanted_model")
+    __slots__ = ("job_id", "task_id", "lease_epoch", "wait_ms", "wanted_model", "stop")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     LEASE_EPOCH_FIELD_NUMBER: _ClassVar[int]
     WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     WANTED_MODEL_FIELD_NUMBER: _ClassVar[int]
+    STOP_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     task_id: str
     lease_epoch: int
     wait_ms: int
     wanted_model: int
-    def __init__(self, job_id: _Optional[str] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., wait_ms: _Optional[int] = ..., wanted_model: _Optional[int] = ...) -> None: ...
+    stop: bool
+    def __init__(self, job_id: _Optional[str] = ..., task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., wait_ms: _Optional[int] = ..., wanted_model: _Optional[int] = ..., stop: bool = ...) -> None: ...
 
 class NextShardsResponse(_message.Message):
-    __slots__ = ("steps", "finished", "phase", "rounds", "rounds_committed", "model_version", "has_model", "model", "has_wanted_model")
+    __slots__ = ("steps", "finished", "phase", "rounds", "rounds_committed", "model_version", "has_model", "model", "has_wanted_model", "loop_state")
     STEPS_FIELD_NUMBER: _ClassVar[int]
     FINISHED_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
@@ -281,6 +295,7 @@ class NextShardsResponse(_message.Message):
     HAS_MODEL_FIELD_NUMBER: _ClassVar[int]
     MODEL_FIELD_NUMBER: _ClassVar[int]
     HAS_WANTED_MODEL_FIELD_NUMBER: _ClassVar[int]
+    LOOP_STATE_FIELD_NUMBER: _ClassVar[int]
     steps: _containers.RepeatedCompositeFieldContainer[ShardStep]
     finished: bool
     phase: str
@@ -290,4 +305,5 @@ class NextShardsResponse(_message.Message):
     has_model: bool
     model: bytes
     has_wanted_model: bool
-    def __init__(self, steps: _Optional[_Iterable[_Union[ShardStep, _Mapping]]] = ..., finished: bool = ..., phase: _Optional[str] = ..., rounds: _Optional[int] = ..., rounds_committed: _Optional[int] = ..., model_version: _Optional[int] = ..., has_model: bool = ..., model: _Optional[bytes] = ..., has_wanted_model: bool = ...) -> None: ...
+    loop_state: bytes
+    def __init__(self, steps: _Optional[_Iterable[_Union[ShardStep, _Mapping]]] = ..., finished: bool = ..., phase: _Optional[str] = ..., rounds: _Optional[int] = ..., rounds_committed: _Optional[int] = ..., model_version: _Optional[int] = ..., has_model: bool = ..., model: _Optional[bytes] = ..., has_wanted_model: bool = ..., loop_state: _Optional[bytes] = ...) -> None: ...

@@ -85,6 +85,12 @@ SCALE_BLOCK_ELEMENTS = 256
 REPLAYED_ROUNDS_MAX = 16
 """A trainer replays at most this many rounds to restore the state of a shard."""
 
+LOOP_STATE_BYTES_MAX = 16 << 10
+"""Bytes of the state of a loop that are in the ledger. Larger values are in artifacts."""
+
+LOOP_ARTIFACTS_MAX = 64
+"""Artifacts of the state of a loop."""
+
 SLICE_MESSAGE_BYTES_MAX = 64 << 20
 """Largest gRPC message at the slice port of a worker, in bytes."""
 

@@ -22,27 +22,28 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from raftgrid._generated import ml_pb2 as raftgrid_dot___generated_dot_ml__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!raftgrid/_generated/workerd.proto\x12\x0braftgrid.v1\"\x0e\n\x0cHelloRequest\"\xc1\x01\n\rHelloResponse\x12\x0e\n\x06job_id\x18\x01 \x01(\t\x12\x0f\n\x07task_id\x18\x02 \x01(\t\x12\x0f\n\x07\x61ttempt\x18\x03 \x01(\r\x12\x12\n\nnum_shards\x18\x04 \x01(\r\x12\x0e\n\x06rounds\x18\x05 \x01(\x04\x12\x0c\n\x04seed\x18\x06 \x01(\x04\x12\x13\n\x0b\x63onfig_json\x18\x07 \x01(\t\x12\x11\n\tinit_task\x18\x08 \x01(\x08\x12\x0f\n\x07node_id\x18\t \x01(\t\x12\x13\n\x0bopens_files\x18\n \x01(\x08\"\'\n\x10SetResultRequest\x12\x13\n\x0bresult_json\x18\x01 \x01(\t\"\x13\n\x11SetResultResponse\"\x13\n\x11ShouldStopRequest\"2\n\x12ShouldStopResponse\x12\x0c\n\x04stop\x18\x01 \x01(\x08\x12\x0e\n\x06reason\x18\x02 \x01(\t2\xeb\x01\n\x0eWorkerdService\x12>\n\x05Hello\x12\x19.raftgrid.v1.HelloRequest\x1a\x1a.raftgrid.v1.HelloResponse\x12J\n\tSetResult\x12\x1d.raftgrid.v1.SetResultRequest\x1a\x1e.raftgrid.v1.SetResultResponse\x12M\n\nShouldStop\x12\x1e.raftgrid.v1.ShouldStopRequest\x1a\x1f.raftgrid.v1.ShouldStopResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!raftgrid/_generated/workerd.proto\x12\x0braftgrid.v1\x1a\x1craftgrid/_generated/ml.proto\"\x0e\n\x0cHelloRequest\"\xfd\x01\n\rHelloResponse\x12\x0e\n\x06job_id\x18\x01 \x01(\t\x12\x0f\n\x07task_id\x18\x02 \x01(\t\x12\x0f\n\x07\x61ttempt\x18\x03 \x01(\r\x12\x12\n\nnum_shards\x18\x04 \x01(\r\x12\x0e\n\x06rounds\x18\x05 \x01(\x04\x12\x0c\n\x04seed\x18\x06 \x01(\x04\x12\x13\n\x0b\x63onfig_json\x18\x07 \x01(\t\x12\x11\n\tinit_task\x18\x08 \x01(\x08\x12\x0f\n\x07node_id\x18\t \x01(\t\x12\x13\n\x0bopens_files\x18\n \x01(\x08\x12)\n\toptimizer\x18\x0b \x01(\x0b\x32\x16.raftgrid.v1.Optimizer\x12\x0f\n\x07outputs\x18\x0c \x03(\t\"\'\n\x10SetResultRequest\x12\x13\n\x0bresult_json\x18\x01 \x01(\t\"\x13\n\x11SetResultResponse\"\x13\n\x11ShouldStopRequest\"2\n\x12ShouldStopResponse\x12\x0c\n\x04stop\x18\x01 \x01(\x08\x12\x0e\n\x06reason\x18\x02 \x01(\t2\xeb\x01\n\x0eWorkerdService\x12>\n\x05Hello\x12\x19.raftgrid.v1.HelloRequest\x1a\x1a.raftgrid.v1.HelloResponse\x12J\n\tSetResult\x12\x1d.raftgrid.v1.SetResultRequest\x1a\x1e.raftgrid.v1.SetResultResponse\x12M\n\nShouldStop\x12\x1e.raftgrid.v1.ShouldStopRequest\x1a\x1f.raftgrid.v1.ShouldStopResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'raftgrid._generated.workerd_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_HELLOREQUEST']._serialized_start=50
-  _globals['_HELLOREQUEST']._serialized_end=64
-  _globals['_HELLORESPONSE']._serialized_start=67
-  _globals['_HELLORESPONSE']._serialized_end=260
-  _globals['_SETRESULTREQUEST']._serialized_start=262
-  _globals['_SETRESULTREQUEST']._serialized_end=301
-  _globals['_SETRESULTRESPONSE']._serialized_start=303
-  _globals['_SETRESULTRESPONSE']._serialized_end=322
-  _globals['_SHOULDSTOPREQUEST']._serialized_start=324
-  _globals['_SHOULDSTOPREQUEST']._serialized_end=343
-  _globals['_SHOULDSTOPRESPONSE']._serialized_start=345
-  _globals['_SHOULDSTOPRESPONSE']._serialized_end=395
-  _globals['_WORKERDSERVICE']._serialized_start=398
-  _globals['_WORKERDSERVICE']._serialized_end=633
+  _globals['_HELLOREQUEST']._serialized_start=80
+  _globals['_HELLOREQUEST']._serialized_end=94
+  _globals['_HELLORESPONSE']._serialized_start=97
+  _globals['_HELLORESPONSE']._serialized_end=350
+  _globals['_SETRESULTREQUEST']._serialized_start=352
+  _globals['_SETRESULTREQUEST']._serialized_end=391
+  _globals['_SETRESULTRESPONSE']._serialized_start=393
+  _globals['_SETRESULTRESPONSE']._serialized_end=412
+  _globals['_SHOULDSTOPREQUEST']._serialized_start=414
+  _globals['_SHOULDSTOPREQUEST']._serialized_end=433
+  _globals['_SHOULDSTOPRESPONSE']._serialized_start=435
+  _globals['_SHOULDSTOPRESPONSE']._serialized_end=485
+  _globals['_WORKERDSERVICE']._serialized_start=488
+  _globals['_WORKERDSERVICE']._serialized_end=723
 # @@protoc_insertion_point(module_scope)

@@ -75,6 +75,7 @@ pub fn minimum_version(kind: &Kind) -> u64 {
         | Kind::cancel_job(_)
         | Kind::fail_job(_)
         | Kind::resume_job(_)
+        | Kind::stop_job(_)
         | Kind::remove_job(_)
         | Kind::delete_ended(_)
         | Kind::materialize_elements(_)
@@ -155,7 +156,8 @@ fn handle(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
         Kind::commit_model(command) => training::models::commit(machine, command),
         Kind::seal_round(command) => training::deadlines::seal(machine, command),
         Kind::extend_round(command) => training::deadlines::extend(machine, command),
-        Kind::resume_job(command) => jobs::submission::resume(machine, command),
+        Kind::resume_job(command) => jobs::resumption::resume(machine, command),
+        Kind::stop_job(command) => jobs::job_end::stop(machine, command),
         Kind::remove_job(command) => jobs::removal::remove_job(machine, command),
         Kind::delete_ended(command) => jobs::removal::delete_ended(machine, command),
         Kind::begin_artifact(command) => artifacts::uploads::begin(machine, command),

@@ -45,7 +45,7 @@ pub fn find_artifact(rows: &dyn Rows, artifact: &str) -> Result<Option<ArtifactR
         Some(id) => Some(id),
         None => match find_model(rows, artifact)? {
             Some(id) => Some(id),
-            None => named(rows, artifact)?,
+            None => named(rows, artifact)?.map_or_else(|| job_output(rows, artifact), |id| Ok(Some(id)))?,
         },
     };
     let Some(id) = id else { return Ok(None) };
@@ -79,6 +79,19 @@ fn named(rows: &dyn Rows, artifact: &str) -> Result<Option<u64>, RowsError> {
         (_, None) => None,
     };
     Ok(found.map(|it| it.artifact_id))
+}
+
+/// The artifact id of `JOB/outputs/NAME`: the newest output with this name of any trainer of the job.
+fn job_output(rows: &dyn Rows, artifact: &str) -> Result<Option<u64>, RowsError> {
+    let Some((job_id, output)) = artifact.split_once("/outputs/") else { return Ok(None) };
+    let Some(row) = read::job_by_id(rows, job_id)?.filter(|row| row.get_job().get_spec().has_train()) else {
+        return Ok(None);
+    };
+    let mut newest = None;
+    for task_id in row.get_job().get_task_ids() {
+        newest = newest.max(named(rows, &format!("{task_id}/outputs/{output}"))?);
+    }
+    Ok(newest)
 }
 
 /// The artifact id of `JOB/model`, `JOB/model@latest` or `JOB/model@7`.

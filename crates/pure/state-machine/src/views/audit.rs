@@ -79,6 +79,7 @@ pub fn audit(rows: &dyn Rows, job_id: &str, with_contributions: bool) -> Result<
         extensions: job.extensions,
         shard_rounds: scan.shard_rounds,
         rows: used_rows.into(),
+        lineage: job.lineage.clone(),
         ..AuditJobResponse::default()
     }))
 }
@@ -232,10 +233,6 @@ fn reproducible(job_row: &JobRow, scan: &LedgerScan) -> (&'static str, String) {
     }
     if let Err(why) = RoundPolicy::from_job(job_row).check_deterministic() {
         return ("no", why.0);
-    }
-    let train = job.get_spec().get_train();
-    if train.native_environment {
-        return ("unverified", "the job opted out of the reproducible environment".to_owned());
     }
     if job.compared == 0 {
         return ("unverified", "no (round, shard) was computed twice; see the job's `verify`".to_owned());

@@ -202,3 +202,25 @@ fn the_result_of_an_eval_job_is_its_metrics() {
     world.end("e", COMPLETED);
     assert_eq!(world.job("e").metrics_json, "{\"by\":\"e\"}");
 }
+
+#[test]
+fn a_failed_dag_continues_at_its_failed_step() {
+    let mut world = World::with_nodes();
+    let resume = || Command_oneof_kind::resume_job(ResumeJob { job_id: "d".into(), ..ResumeJob::default() });
+    world.ok(submit_job(diamond()));
+    for (task_id, end) in [("d/begin", COMPLETED), ("d/right", COMPLETED), ("d/left", FAILED)] {
+        world.end(task_id, end);
+    }
+    assert_eq!(world.job("d").phase, JobPhase::JOB_FAILED);
+
+    world.ok(resume());
+    let phases = ["begin", "left", "right", "end"].map(|name| world.task(&format!("d/{name}")).phase);
+    assert_eq!(phases, [Phase::PHASE_COMPLETED, Phase::PHASE_QUEUED, Phase::PHASE_COMPLETED, Phase::PHASE_BLOCKED]);
+    world.end("d/left", COMPLETED);
+    world.end("d/end", COMPLETED);
+    let job = world.job("d");
+    assert_eq!((job.phase, job.result_json.as_str()), (JobPhase::JOB_COMPLETED, "{\"by\":\"d/end\"}"));
+    assert_eq!(world.row("d/left").attempts.len(), 2, "the failed attempt keeps its log");
+    world.must(resume(), Outcome::PRECONDITION);
+    world.check();
+}

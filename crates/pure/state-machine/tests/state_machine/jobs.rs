@@ -166,7 +166,7 @@ fn a_job_outlives_a_trainer_that_used_up_its_retries() {
     world.whole_round("digits", 0, epochs[0]);
     fail(&mut world, 0, epochs[0]);
     let job = world.job("digits");
-    assert_eq!(job.phase, JobPhase::JOB_FAILED);
+    assert_eq!(job.phase, JobPhase::JOB_PAUSED);
     assert!(job.reason.contains("no trainer is left after 1 of 3 rounds"), "{}", job.reason);
     assert!(job.reason.contains("digits/trainer-0, failed: ValueError: x"), "{}", job.reason);
 }

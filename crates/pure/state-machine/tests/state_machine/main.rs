@@ -32,6 +32,7 @@ mod properties;
 mod quarantine;
 mod removal;
 mod requests;
+mod resumption;
 mod round_deadlines;
 mod rounds;
 mod schedules;

@@ -36,6 +36,7 @@ enum Step {
     Unused(bool),
     Deadline(u8, u8),
     ResumeJob(u8),
+    StopJob(u8),
     Later(u16),
     After(u8, u8, u8),
     Graph(u8),
@@ -100,6 +101,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => any::<bool>().prop_map(Step::Unused),
         6 => (n(), n()).prop_map(|(j, how)| Step::Deadline(j, how)),
         3 => n().prop_map(Step::ResumeJob),
+        1 => n().prop_map(Step::StopJob),
         2 => (0_u16..2_000).prop_map(Step::Later),
         3 => (n(), n(), n()).prop_map(|(t, a, b)| Step::After(t, a, b)),
         2 => n().prop_map(Step::Graph),
@@ -296,8 +298,11 @@ impl Runner {
             Step::Model(n, wrong) => self.model(job(*n), *wrong && *n == 0),
             Step::Deadline(j, how) => self.deadline(job(*j), *how),
             Step::ResumeJob(j) => {
-                vec![Kind::resume_job(ResumeJob { job_id: job(*j).into(), ..ResumeJob::default() })]
+                // Some get more rounds than a job has at first.
+                let changes = Some(JobChanges { rounds: 9 * u64::from(*j % 3 == 0), ..JobChanges::default() }).into();
+                vec![Kind::resume_job(ResumeJob { job_id: job(*j).into(), changes, ..ResumeJob::default() })]
             }
+            Step::StopJob(j) => vec![Kind::stop_job(StopJob { job_id: job(*j).into(), ..StopJob::default() })],
             Step::Unused(confirmed) => {
                 let begun = self.world.begin("", "file", &format!("file {}", self.names));
                 vec![delete_artifact(begun, false), delete_artifact(begun, *confirmed)]

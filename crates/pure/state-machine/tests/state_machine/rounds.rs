@@ -428,7 +428,7 @@ fn a_rejection_does_not_end_the_job_if_the_shard_was_accepted() {
 fn different_platform_fingerprints_are_noted_or_refused() {
     for pinned in [false, true] {
         let mut world = World::with_nodes();
-        let epochs = world.training(JOB, |train| train.pin_platform_fingerprint = pinned);
+        let epochs = world.training(JOB, |train| train.platform = if pinned { "" } else { "any" }.to_owned());
         world.gradient(JOB, 0, 0, 0, epochs[0], "g");
         assign_shard(&mut world, 1, 1, epochs[1], false);
         let artifact = world.begin(JOB, "gradient", "h");

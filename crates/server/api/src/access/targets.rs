@@ -115,7 +115,7 @@ targets! {
 
     SubmitJobRequest => |it| [named("job", &it.get_spec().name)];
     GetJobRequest, CancelJobRequest, ResumeJobRequest, RemoveJobRequest, WatchJobRequest, RetryElementsRequest,
-    RecomputeRoundRequest, JobCurvesRequest, AuditJobRequest => |it| [Target::Job(it.job_id.clone())];
+    StopJobRequest, RecomputeRoundRequest, JobCurvesRequest, AuditJobRequest => |it| [Target::Job(it.job_id.clone())];
 
     PutScheduleRequest => |it| [named("schedule", &it.get_schedule().schedule_id)];
     GetScheduleRequest, PauseScheduleRequest, DeleteScheduleRequest, TriggerScheduleRequest

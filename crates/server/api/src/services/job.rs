@@ -22,6 +22,7 @@ pub(crate) fn register(router: Router) -> Router {
         .unary(&methods::RETRY_ELEMENTS, retry_elements)
         .unary(&methods::JOB_CURVES, curves)
         .unary(&methods::RESUME_JOB, resume)
+        .unary(&methods::STOP_JOB, stop)
         .unary(&methods::REMOVE_JOB, remove)
         .unary(&methods::AUDIT_JOB, audit)
         .unary(&methods::RECOMPUTE_ROUND, recompute_round)
@@ -76,30 +77,39 @@ async fn list(core: Arc<Core>, context: Context, request: ListJobsRequest) -> An
 }
 
 async fn cancel(core: Arc<Core>, context: Context, request: CancelJobRequest) -> Answer<CancelJobResponse> {
-    validate::name("job_id", request.get_job_id())?;
-    validate::optional_name("request_id", request.get_request_id())?;
-    let kind = Command_oneof_kind::cancel_job(CancelJob {
-        job_id: request.get_job_id().to_owned(),
-        reason: "cancelled by request".to_owned(),
-        ..CancelJob::default()
-    });
-    let reply = propose(&core, &context, request.get_request_id(), kind).await?;
-    let view = read_at(&core, reply.get_position()).await?;
-    let row =
-        views::job_row(&*view.rows, request.get_job_id())?.ok_or_else(|| not_found("job", request.get_job_id()))?;
-    Ok(CancelJobResponse { job: row.job, ..Default::default() })
+    let (job_id, reason) = (request.job_id.clone(), "cancelled by request".to_owned());
+    let kind = Command_oneof_kind::cancel_job(CancelJob { job_id, reason, ..CancelJob::default() });
+    let job = change(&core, &context, &request.job_id, &request.request_id, kind).await?;
+    Ok(CancelJobResponse { job: Some(job).into(), ..Default::default() })
+}
+
+async fn stop(core: Arc<Core>, context: Context, request: StopJobRequest) -> Answer<StopJobResponse> {
+    let kind = Command_oneof_kind::stop_job(StopJob { job_id: request.job_id.clone(), ..StopJob::default() });
+    let job = change(&core, &context, &request.job_id, &request.request_id, kind).await?;
+    Ok(StopJobResponse { job: Some(job).into(), ..Default::default() })
 }
 
 async fn resume(core: Arc<Core>, context: Context, request: ResumeJobRequest) -> Answer<ResumeJobResponse> {
-    validate::name("job_id", request.get_job_id())?;
-    validate::optional_name("request_id", request.get_request_id())?;
-    let resume = ResumeJob { job_id: request.get_job_id().to_owned(), ..ResumeJob::default() };
+    validate::changes(request.get_changes())?;
+    let resume = ResumeJob { job_id: request.job_id.clone(), changes: request.changes, ..ResumeJob::default() };
     let kind = Command_oneof_kind::resume_job(resume);
-    let reply = propose(&core, &context, request.get_request_id(), kind).await?;
-    let view = read_at(&core, reply.get_position()).await?;
-    let row =
-        views::job_row(&*view.rows, request.get_job_id())?.ok_or_else(|| not_found("job", request.get_job_id()))?;
-    Ok(ResumeJobResponse { job: row.job, ..Default::default() })
+    let job = change(&core, &context, &request.job_id, &request.request_id, kind).await?;
+    Ok(ResumeJobResponse { job: Some(job).into(), ..Default::default() })
+}
+
+/// Proposes a command, and returns the job after it.
+async fn change(
+    core: &Arc<Core>,
+    context: &Context,
+    job_id: &str,
+    request_id: &str,
+    kind: Command_oneof_kind,
+) -> Answer<Job> {
+    validate::name("job_id", job_id)?;
+    validate::optional_name("request_id", request_id)?;
+    let reply = propose(core, context, request_id, kind).await?;
+    let view = read_at(core, reply.get_position()).await?;
+    Ok(views::job_row(&*view.rows, job_id)?.ok_or_else(|| not_found("job", job_id))?.take_job())
 }
 
 async fn remove(core: Arc<Core>, context: Context, request: RemoveJobRequest) -> Answer<RemoveJobResponse> {

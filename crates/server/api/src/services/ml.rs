@@ -1,6 +1,8 @@
 //! MLWorkerService: sends models, receives gradients and assigns shards.
 
-use raftgrid_proto::limits::{METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX, SLICE_PORT_BYTES_MAX};
+use raftgrid_proto::limits::{
+    LOOP_STATE_BYTES_MAX, METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX, SLICE_PORT_BYTES_MAX,
+};
 use std::sync::Arc;
 
 use protobuf::Message;
@@ -8,7 +10,7 @@ use raftgrid_proto::v1::*;
 use raftgrid_replica::ports::{CallError, GradientMeta, InitModelMeta, ModelQuery, OpenedModel, Purpose, Uploaded};
 use raftgrid_rpc::methods;
 
-use crate::calls::ask;
+use crate::calls::{ask, propose, read_at};
 use crate::context::{Context, Core};
 use crate::failure::{Answer, Failure, invalid};
 use crate::limits;
@@ -96,6 +98,8 @@ impl UploadChunk for GradientChunk {
         validate::json("metrics_json", self.get_metrics_json(), METRICS_BYTES_MAX)?;
         validate::size("platform_fingerprint", self.get_platform_fingerprint().len(), PLATFORM_FINGERPRINT_BYTES_MAX)?;
         validate::size("holder", self.get_holder().compute_size() as usize, SLICE_PORT_BYTES_MAX)?;
+        validate::size("loop_state.data", self.get_loop_state().data.len(), LOOP_STATE_BYTES_MAX)?;
+        validate::size("loop_state", self.get_loop_state().compute_size() as usize, 2 * LOOP_STATE_BYTES_MAX)?;
         let weight = self.get_weight();
         if !weight.is_finite() || weight < 0.0 {
             return Err(invalid("weight", "must be a finite number and not negative"));
@@ -113,11 +117,8 @@ impl UploadChunk for GradientChunk {
             shard_state_artifact: self.take_shard_state_artifact(),
             platform_fingerprint: self.take_platform_fingerprint(),
             // Without its unknown fields, which would stay in the ledger.
-            rows: self
-                .rows
-                .take()
-                .map(|RowSpan { total, first, count, .. }| RowSpan { total, first, count, ..RowSpan::default() })
-                .into(),
+            rows: self.rows.take().map(|span| RowSpan { unknown_fields: Default::default(), ..span }).into(),
+            loop_state: self.loop_state.take().map(|it| LoopState { unknown_fields: Default::default(), ..it }).into(),
             replayed_rounds: self.replayed_rounds,
             compute_ms: self.compute_ms,
             ..GradientDescription::default()
@@ -247,6 +248,10 @@ async fn init_model(
 async fn next_shards(core: Arc<Core>, context: Context, mut request: NextShardsRequest) -> Answer<NextShardsResponse> {
     let task_id = or_metadata(request.take_task_id(), &context.task_id);
     validate::name("task_id", &task_id)?;
+    if request.stop {
+        let stop = StopJob { task_id: task_id.clone(), epoch: request.lease_epoch, ..StopJob::default() };
+        read_at(&core, propose(&core, &context, "", Command_oneof_kind::stop_job(stop)).await?.position).await?;
+    }
     request.set_task_id(task_id);
     ask(|done| core.ports.leader.next_shards(request, done)).await
 }

@@ -123,6 +123,12 @@ pub(crate) fn job(spec: &JobSpec) -> Answer<()> {
     Ok(())
 }
 
+/// Checks what a job is resumed with.
+pub(crate) fn changes(changes: &raftgrid_proto::v1::JobChanges) -> Answer<()> {
+    json("changes.task_data", changes.get_task_data(), TASK_DATA_BYTES_MAX)?;
+    outputs("changes.task.outputs", changes.get_task())
+}
+
 /// Checks the outputs of a task: paths in its folder, whose last parts become names of artifacts.
 pub(crate) fn outputs(field: &str, spec: &TaskSpec) -> Answer<()> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');

@@ -23,6 +23,9 @@ pub(crate) fn next_steps(
     response.set_has_model(job.has_model);
     response.set_finished(!matches!(job.phase, JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED));
     response.set_steps(steps_of(rows, task, row, epoch)?.into());
+    if response.finished {
+        response.set_loop_state(loop_state(rows, row, job.rounds_committed)?);
+    }
     if let Some(step) = response.steps.first() {
         response.set_model(inline_model(rows, row, step.round)?);
     }
@@ -33,6 +36,9 @@ pub(crate) fn next_steps(
 fn steps_of(rows: &dyn Rows, task: &TaskRow, job: &JobRow, epoch: u64) -> Result<Vec<ShardStep>, RowsError> {
     let newest = job.get_job().rounds_committed;
     let mut steps = Vec::new();
+    if job.get_job().stopped {
+        return Ok(steps);
+    }
     for number in newest.saturating_sub(1)..=newest {
         let Some(round) = views::round_of(rows, job.sequence, number)? else { continue };
         // A trainer that missed a closed round gets newer work instead.
@@ -98,7 +104,13 @@ fn step_without_state(rows: &dyn Rows, job: &JobRow, round: &RoundRow, shard: u3
         num_shards: train.shards,
         seed: raftgrid_aggregation::seed::shard_seed(train.seed, round.round, shard),
         model_digest: round.input_model_digest.clone(),
+        loop_state: loop_state(rows, job, round.round)?,
         rows: Some(views::row_cursor(rows, job, round.round, shard)?).into(),
         ..ShardStep::default()
     })
+}
+
+/// Returns the state of the script's loop before a round.
+fn loop_state(rows: &dyn Rows, job: &JobRow, round: u64) -> Result<Vec<u8>, RowsError> {
+    Ok(views::previous_contribution(rows, job, round, 0)?.take_description().take_loop_state().data)
 }

@@ -79,7 +79,7 @@ pub fn run(context: &Context, command: Flower) -> Result<()> {
     let mut spec = job_file(&args)?.spec;
     let (client, output) = (context.client()?, context.output);
     let bundle = add_bundle(&client, &[], Some(args.app.as_path()), &mut spec, output)?;
-    let answer = submit_spec(&client, spec, bundle.as_ref())?;
+    let answer = submit_spec(&client, spec, bundle.as_ref(), false)?;
     let name = answer.get_job_id();
     if args.reproducible {
         output.note(EXPOSED);

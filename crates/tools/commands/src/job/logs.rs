@@ -5,11 +5,12 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use raftgrid_client::Client;
-use raftgrid_proto::v1::{Job, JobPhase, ListTasksRequest, Task};
+use raftgrid_proto::v1::{ListTasksRequest, Task};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::{Output, line};
 use serde_json::json;
 
+use super::rounds::{is_idle, is_over};
 use crate::context::Context;
 use crate::task::task_table;
 
@@ -22,7 +23,7 @@ pub(crate) fn run(context: &Context, client: &Client, name: &str, follow: bool) 
     let mut readers: BTreeMap<String, JoinHandle<Result<()>>> = BTreeMap::new();
     loop {
         // Ask for the job before its tasks, so that no task is missing when the job has ended.
-        let job = client.get_job(name)?.take_job();
+        let answer = client.get_job(name)?;
         // `get_job` has only the open tasks of an array.
         let request = ListTasksRequest { job_id: name.to_owned(), ..ListTasksRequest::default() };
         let (tasks, _) = task_table::list(client, request, usize::MAX)?;
@@ -36,7 +37,7 @@ pub(crate) fn run(context: &Context, client: &Client, name: &str, follow: bool) 
             }
             readers.insert(id.clone(), start(client.clone(), context.output, id, follow)?);
         }
-        if !follow || is_over(&job) {
+        if !follow || is_over(answer.get_job().get_phase()) || is_idle(&answer) {
             break;
         }
         thread::sleep(POLL_INTERVAL);
@@ -58,13 +59,6 @@ fn start(client: Client, output: Output, task: String, follow: bool) -> Result<J
 
 fn has_run(task: &Task) -> bool {
     task.get_attempt() > 0
-}
-
-fn is_over(job: &Job) -> bool {
-    match job.get_phase() {
-        JobPhase::JOB_COMPLETED | JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => true,
-        JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED => false,
-    }
 }
 
 fn read(client: &Client, output: Output, task: &str, follow: bool) -> Result<()> {

@@ -8,6 +8,7 @@ pub mod flower;
 pub(crate) mod logs;
 pub mod plot;
 pub mod rerun;
+pub mod resume;
 pub mod round_rules;
 mod round_times;
 pub(crate) mod rounds;
@@ -57,10 +58,11 @@ pub enum Job {
     Retry(Name),
     /// Run an ended job again, as a new job with the same files
     Rerun(rerun::Rerun),
-    /// Continue a paused job; its round gets a new deadline
-    Resume(Name),
-    /// Stop a job and its tasks
-    #[structopt(alias = "stop")]
+    /// Continue a paused job, a training that has ended, or a pipeline at its failed steps
+    Resume(resume::Resume),
+    /// Complete a training now, with its newest model
+    Stop(Name),
+    /// End a job and its tasks
     Cancel(Name),
     /// Delete jobs that have ended, with their tasks, logs and models; named artifacts stay
     #[structopt(aliases = &["remove", "delete"])]
@@ -92,8 +94,9 @@ impl Job {
             | Self::Watch(job)
             | Self::Wait(job)
             | Self::Retry(job)
-            | Self::Resume(job)
+            | Self::Stop(job)
             | Self::Cancel(job) => Some(&job.name),
+            Self::Resume(args) => Some(&args.name),
             Self::Rerun(args) => Some(&args.job),
             Self::Plot(args) => Some(&args.name),
             Self::Audit(args) => Some(&args.name),
@@ -134,7 +137,15 @@ pub fn run(context: &Context, command: Job) -> Result<()> {
             Ok(())
         }
         Job::Rerun(args) => rerun::run(context, &args),
-        Job::Resume(Name { name }) => changed(&context.client()?.resume_job(&name)?),
+        Job::Resume(args) => resume::run(context, &args),
+        Job::Stop(Name { name }) => {
+            let client = context.client()?;
+            if !client.get_job(&name)?.get_job().get_spec().has_train() {
+                let cause = format!("job {name} is no training, so it has no result before its end");
+                return Err(Failure::new(cause, format!("gridctl job cancel {name}")));
+            }
+            changed(&client.stop_job(&name)?)
+        }
         Job::Cancel(Name { name }) => changed(&context.client()?.cancel_job(&name)?),
         Job::Rm { names } => {
             let client = context.client()?;
@@ -191,6 +202,7 @@ pub(crate) fn job_json(job: &JobMessage) -> Value {
         "type": job.get_spec().get_field_type(),
         "phase": word(job.get_phase(), "JOB_"),
         "reason": job.get_reason(),
+        "stopped": job.get_stopped(),
         "created_at_ms": job.get_created_at_ms(),
         "finished_at_ms": job.get_finished_at_ms(),
         "rounds": train.get_rounds(),
@@ -249,8 +261,9 @@ fn show(context: &Context, response: &GetJobResponse, waits: String) {
         ("finished", ago(job.get_finished_at_ms() / 1_000)),
     ];
     if job.get_spec().has_train() {
+        let stopped = if job.get_stopped() { ", then stopped" } else { "" };
         pairs.extend([
-            ("rounds", format!("{} of {}", job.get_rounds_committed(), train.get_rounds())),
+            ("rounds", format!("{} of {}{stopped}", job.get_rounds_committed(), train.get_rounds())),
             ("shards", train.get_shards().to_string()),
             ("rules", round_rules::text(train)),
             ("ended by", ended_by(job)),

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use raftgrid_client::Client;
-use raftgrid_proto::v1::{Job, JobPhase, RoundSummary, Task, TaskStatus, WatchJobResponse};
+use raftgrid_proto::v1::{GetJobResponse, Job, JobPhase, RoundSummary, Task, TaskStatus, WatchJobResponse};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::{line, thousands, word};
 use serde_json::{Value, json};
@@ -172,7 +172,9 @@ pub(crate) fn verdict(job: &Job) -> Result<()> {
     }
     let reason = if job.get_reason().is_empty() { "no reason is recorded" } else { job.get_reason() };
     let mut hint = format!("gridctl job describe {name}, and gridctl job logs {name}");
-    if is_over(job.get_phase()) {
+    if job.get_rounds_committed() > 0 || job.get_spec().get_field_type() == "dag" {
+        hint += &format!("; to continue it: gridctl job resume {name}");
+    } else if is_over(job.get_phase()) {
         hint += &format!("; to run it again: gridctl job rerun {name}");
     }
     Err(Failure::new(format!("job {name} {how}: {reason}"), hint))
@@ -186,7 +188,18 @@ pub(crate) fn is_over(phase: JobPhase) -> bool {
     }
 }
 
-/// Waits until a job ends, and returns it. Prints its rounds if `lines`.
+/// Whether a job is paused and has no tasks left. It does nothing until a user resumes it.
+pub(crate) fn is_idle(answer: &GetJobResponse) -> bool {
+    let job = answer.get_job();
+    job.get_phase() == JobPhase::JOB_PAUSED && job.get_spec().has_train() && answer.get_tasks().iter().all(has_ended)
+}
+
+/// Whether a task has ended.
+pub(crate) fn has_ended(task: &Task) -> bool {
+    matches!(task.get_status(), TaskStatus::COMPLETED | TaskStatus::FAILED)
+}
+
+/// Waits until a job ends or is idle, and returns it. Prints its rounds if `lines`.
 pub(crate) fn follow(context: &Context, client: &Client, name: &str, lines: bool) -> Result<Job> {
     // A watch would not fail at once for an unknown name.
     let mut job = client.get_job(name)?.take_job();
@@ -215,6 +228,9 @@ pub(crate) fn follow(context: &Context, client: &Client, name: &str, lines: bool
         if job.get_mismatches() > 0 && !has_warned {
             has_warned = true;
             drawing.above(|| warn_of_mismatches(context, name));
+        }
+        if job.get_phase() == JobPhase::JOB_PAUSED && is_idle(&client.get_job(name)?) {
+            break;
         }
     }
     let job = settled(client, &job)?;
@@ -254,8 +270,7 @@ pub(crate) fn settled(client: &Client, job: &Job) -> Result<Job> {
     };
     loop {
         let mut answer = client.get_job(job.get_job_id())?;
-        let over = |task: &Task| matches!(task.get_status(), TaskStatus::COMPLETED | TaskStatus::FAILED);
-        let all_over = answer.get_tasks().iter().all(over);
+        let all_over = answer.get_tasks().iter().all(has_ended);
         let done = answer.get_job().get_phase() == JobPhase::JOB_COMPLETED;
         // Only jobs that succeed have a result.
         if all_over || !done || begin.elapsed() > timeout {

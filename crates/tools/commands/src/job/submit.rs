@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use raftgrid_client::{Client, ClientError};
-use raftgrid_proto::v1::{JobSpec, SubmitJobResponse};
+use raftgrid_proto::v1::{JobSpec, SubmitJobRequest, SubmitJobResponse};
+use raftgrid_rpc::methods::SUBMIT_JOB;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::Output;
 use serde_json::json;
@@ -89,7 +90,8 @@ pub(crate) fn submit(context: &Context, file: JobFile, wait: bool) -> Result<()>
     let client = context.client()?;
     let mut spec = file.spec;
     let bundle = add_bundle(&client, &file.scripts, file.folder.as_deref(), &mut spec, context.output)?;
-    let answer = submit_spec(&client, spec, bundle.as_ref())?;
+    note_unused_gpus(&client, &spec, context.output);
+    let answer = submit_spec(&client, spec, bundle.as_ref(), false)?;
     let name = answer.get_job_id().to_owned();
     let known = if answer.get_existing() { " (it exists already)" } else { "" };
     if wait {
@@ -107,7 +109,7 @@ pub(crate) fn apply(context: &Context, file: JobFile) -> Result<()> {
     let client = context.client()?;
     let mut spec = file.spec;
     let bundle = add_bundle(&client, &file.scripts, file.folder.as_deref(), &mut spec, context.output)?;
-    let answer = submit_or_explain(&client, spec, bundle.as_ref())?;
+    let answer = submit_or_explain(&client, spec, bundle.as_ref(), false)?;
     let (name, existing) = (answer.get_job_id(), answer.get_existing());
     let what = if existing { "exists already" } else { "submitted" };
     let json = json!({"job": name, "existing": existing, "position": answer.get_position()});
@@ -117,8 +119,13 @@ pub(crate) fn apply(context: &Context, file: JobFile) -> Result<()> {
 
 /// Submits a job. Fails if a job with its name has ended, is paused, or has other settings or
 /// files. `bundle` has the files of the new one.
-pub(crate) fn submit_spec(client: &Client, spec: JobSpec, bundle: Option<&Bundle>) -> Result<SubmitJobResponse> {
-    let answer = submit_or_explain(client, spec, bundle)?;
+pub(crate) fn submit_spec(
+    client: &Client,
+    spec: JobSpec,
+    bundle: Option<&Bundle>,
+    fail_fast: bool,
+) -> Result<SubmitJobResponse> {
+    let answer = submit_or_explain(client, spec, bundle, fail_fast)?;
     if answer.get_existing() {
         existing::check_runs(client, answer.get_job_id())?;
     }
@@ -126,8 +133,15 @@ pub(crate) fn submit_spec(client: &Client, spec: JobSpec, bundle: Option<&Bundle
 }
 
 /// Submits a job. If another one has its name, the error says how they differ.
-fn submit_or_explain(client: &Client, spec: JobSpec, bundle: Option<&Bundle>) -> Result<SubmitJobResponse> {
-    match client.submit_job(spec.clone()) {
+fn submit_or_explain(
+    client: &Client,
+    spec: JobSpec,
+    bundle: Option<&Bundle>,
+    fail_fast: bool,
+) -> Result<SubmitJobResponse> {
+    let (spec_field, request_id) = (Some(spec.clone()).into(), raftgrid_client::request_id());
+    let request = SubmitJobRequest { spec: spec_field, request_id, fail_fast, ..SubmitJobRequest::default() };
+    match client.call(&SUBMIT_JOB, &request, client.config().timeout) {
         Ok(answer) => Ok(answer),
         Err(error @ ClientError::AlreadyExists(_)) => match client.get_job(spec.get_name()) {
             Ok(old) => Err(existing::other_spec(client, old.get_job(), &spec, bundle)?),
@@ -135,6 +149,17 @@ fn submit_or_explain(client: &Client, spec: JobSpec, bundle: Option<&Bundle>) ->
             Err(_) => Err(error.into()),
         },
         Err(error) => Err(error.into()),
+    }
+}
+
+/// Tells the user if a training won't see the GPUs of the cluster.
+pub(crate) fn note_unused_gpus(client: &Client, spec: &JobSpec, output: Output) {
+    if !spec.has_train() || spec.get_task().get_resources().gpus > 0 {
+        return;
+    }
+    // The job runs without this note, too.
+    if client.list_nodes().is_ok_and(|nodes| nodes.iter().any(|node| node.get_capacity().gpus > 0)) {
+        output.note(format_args!("the trainers get no GPU; to give each one, use --gpus 1, or gpus = 1 in [task]"));
     }
 }
 

@@ -1,13 +1,14 @@
 //! `gridctl train`: packs a script with its folder and submits a job that trains a model in rounds.
 
-use std::path::PathBuf;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use raftgrid_base::hex;
 use raftgrid_client::Client;
-use raftgrid_proto::aggregators;
-use raftgrid_proto::limits::{JOB_NAME_BYTES_MAX, TASK_DATA_BYTES_MAX};
+use raftgrid_proto::limits::JOB_NAME_BYTES_MAX;
 use raftgrid_proto::v1::{JobSpec, TrainSpec};
+use raftgrid_proto::{aggregators, platforms};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
 use raftgrid_terminal::output::Output;
@@ -16,9 +17,10 @@ use structopt::StructOpt;
 
 use super::round_rules::{RoundRules, put_rules};
 use super::rounds;
-use super::submit::submit_spec;
+use super::submit::{note_unused_gpus, submit_spec};
 use super::upload::{describe, upload};
 use crate::context::Context;
+use crate::task::submit::SpecFlags;
 use raftgrid_job_files::bundle::{self, Bundle};
 
 #[derive(Clone, Debug, StructOpt)]
@@ -58,12 +60,23 @@ pub struct Train {
     /// Who sums the gradients [default: replicas]
     #[structopt(long, value_name = "WHO", possible_values = &[aggregators::REPLICAS, aggregators::WORKERS])]
     pub aggregators: Option<String>,
+    /// Which machines train [default: same]
+    #[structopt(long, value_name = "KIND", possible_values = &[platforms::SAME, platforms::PORTABLE, platforms::ANY])]
+    pub platform: Option<String>,
     /// Processes of each trainer, for DDP or FSDP2 on one machine [default: 1]
     #[structopt(long, value_name = "N")]
     pub processes: Option<u32>,
-    /// Store this file or folder of each trainer when it ends; repeatable
-    #[structopt(long, value_name = "PATH", number_of_values = 1)]
-    pub outputs: Vec<String>,
+    /// Fetch an artifact into the folder RAFTGRID_INPUTS of each trainer; repeatable
+    #[structopt(long = "input", value_name = "FILE=ARTIFACT", number_of_values = 1)]
+    pub inputs: Vec<String>,
+    /// How often to run a trainer again if it fails without progress [default: 3]
+    #[structopt(long, value_name = "N")]
+    pub retries: Option<u32>,
+    #[structopt(flatten)]
+    pub task: SpecFlags,
+    /// Set a key of a job file, such as train.config.lr=0.1 or task.env.A=b; repeatable
+    #[structopt(long = "set", value_name = "KEY=VALUE", number_of_values = 1)]
+    pub settings: Vec<String>,
     /// Print a line for each round until the job ends
     #[structopt(long)]
     pub watch: bool,
@@ -134,35 +147,49 @@ pub(crate) fn check(args: &Train) -> Result<()> {
 pub(crate) fn submit(client: &Client, args: &Train, output: Output) -> Result<Submitted> {
     let folder = args.folder.as_deref().unwrap_or_else(|| bundle::folder_of(&args.script));
     let bundle = bundle::pack(&args.script, folder)?;
-    let task_data = json!({"script": bundle.script, "args": args.args}).to_string().into_bytes();
-    if task_data.len() > TASK_DATA_BYTES_MAX {
-        let cause = format!("the script's arguments are longer than {} KiB", TASK_DATA_BYTES_MAX >> 10);
-        return Err(Failure::usage(cause, "a file beside the script"));
-    }
-    let artifact = upload(client, &bundle, output)?;
+    let mut spec = spec(args, folder)?;
+    spec.mut_task().set_bundle_artifact(upload(client, &bundle, output)?);
     describe(&bundle, folder, output);
-    let mut train = TrainSpec::new();
-    train.set_shards(args.shards);
-    train.set_trainers(args.trainers);
-    train.set_rounds(args.rounds);
-    train.set_quorum(args.quorum.unwrap_or(0));
-    train.set_seed(args.seed);
-    train.set_verify(args.verify);
-    train.set_private(args.private);
-    train.set_aggregators(args.aggregators.clone().unwrap_or_default());
-    train.set_processes(args.processes.unwrap_or(0));
-    put_rules(&args.rules, args.quorum.unwrap_or(args.shards), &mut train)?;
-    let mut spec = JobSpec::new();
-    spec.set_name(args.name.clone());
-    spec.set_field_type("train".to_owned());
-    spec.set_task_data(task_data);
-    spec.mut_task().set_bundle_artifact(artifact);
-    spec.mut_task().set_outputs(args.outputs.clone().into());
-    spec.set_train(train);
     spec.set_bundle_digest(bundle.digest.to_vec());
+    note_unused_gpus(client, &spec, output);
     let at = Instant::now();
-    let answer = submit_spec(client, spec, Some(&bundle))?;
+    let answer = submit_spec(client, spec, Some(&bundle), args.task.placement.fail_fast)?;
     Ok(Submitted { job_id: answer.get_job_id().to_owned(), at, bundle, existing: answer.get_existing() })
+}
+
+/// Turns the flags into a job file, so that `--set` has the same keys.
+fn spec(args: &Train, folder: &Path) -> Result<JobSpec> {
+    let mut inputs = BTreeMap::new();
+    for text in &args.inputs {
+        let invalid = || Failure::usage(format!("invalid input \"{text}\" for --input"), "--input tokens.bin=tokens");
+        let (file, artifact) = text.split_once('=').ok_or_else(invalid)?;
+        inputs.insert(file, artifact);
+    }
+    let mut file = json!({"type": "train", "folder": folder.display().to_string(), "train": {
+        "script": args.script.display().to_string(), "args": args.args, "shards": args.shards,
+        "trainers": args.trainers, "rounds": args.rounds, "quorum": args.quorum.unwrap_or(0), "verify": args.verify,
+        "private": args.private, "aggregators": args.aggregators.clone().unwrap_or_default(),
+        "processes": args.processes.unwrap_or(0), "platform": args.platform.clone().unwrap_or_default(),
+    }});
+    if !inputs.is_empty() {
+        file["train"]["inputs"] = json!(inputs);
+    }
+    let text = toml::to_string(&file).map_err(|error| Failure::usage(error.to_string(), "smaller numbers"))?;
+    let mut spec = raftgrid_job_files::parse(&text, Path::new(""), &args.settings)?.spec;
+    spec.set_name(args.name.clone());
+    // TOML has no numbers above 2^63.
+    if args.seed != 0 {
+        spec.mut_train().set_seed(args.seed);
+    }
+    if args.rules.round_deadline.is_some() {
+        put_rules(&args.rules, args.quorum.unwrap_or(args.shards), spec.mut_train())?;
+    }
+    let mut task = args.task.put(spec.take_task())?;
+    if let Some(retries) = args.retries {
+        (task.max_retries, task.retries_given) = (retries, true);
+    }
+    spec.set_task(task);
+    Ok(spec)
 }
 
 #[cfg(test)]
@@ -172,6 +199,20 @@ mod tests {
     fn args(more: &str) -> Train {
         let line = format!("train a.py {more}");
         Train::from_iter_safe(line.split_whitespace()).expect("it is well formed")
+    }
+
+    #[test]
+    fn trainers_get_the_flags_of_a_task_and_the_keys_of_a_job_file() {
+        let line = "train src/lib.rs --name a --shards 2 --trainers 2 --rounds 3 --gpus 1 --require zone=a --retries 0 \
+                    --input data.bin=tokens --set task.cpu=2 --set train.config.lr=0.5 -- --fast";
+        let args = Train::from_iter_safe(line.split_whitespace()).expect("it is well formed");
+        let spec = spec(&args, Path::new("src")).expect("it is complete");
+        let task = spec.get_task();
+        assert_eq!((task.get_resources().gpus, task.get_resources().cpu_milli), (1, 2_000));
+        assert_eq!((task.constraints[0].get_value(), task.retries_given), ("a", true));
+        let data =
+            json!({"script": "lib.rs", "args": ["--fast"], "config": {"lr": 0.5}, "inputs": {"data.bin": "tokens"}});
+        assert_eq!(serde_json::from_slice::<serde_json::Value>(&spec.task_data).ok(), Some(data));
     }
 
     #[test]

@@ -35,25 +35,16 @@ pub struct Placement {
     /// Refuse the task if no registered node could ever run it
     #[structopt(long)]
     pub fail_fast: bool,
-    /// Run N members together or not at all; MIN:MAX allows fewer; needs --id
-    #[structopt(long, value_name = "N")]
-    pub gang: Option<String>,
 }
 
 impl Placement {
-    pub(crate) fn spec(&self) -> Result<TaskSpec> {
-        let mut spec = TaskSpec::new();
-        spec.set_queue(self.queue.clone().unwrap_or_default());
-        spec.set_priority(self.priority.unwrap_or_default());
-        spec.set_spread_over(self.spread.clone().unwrap_or_default());
-        spec.set_preemptible(self.preemptible);
-        if let Some(resources) = self.resources.message() {
-            spec.set_resources(resources);
-        }
-        // The memory that a task reserves is also the most that it may take.
-        if let Some(bytes) = self.resources.memory.filter(|bytes| *bytes > 0) {
-            spec.mut_limits().set_memory_bytes(bytes);
-        }
+    /// Adds the flags that were given to a spec.
+    pub(crate) fn put(&self, mut spec: TaskSpec) -> Result<TaskSpec> {
+        spec.queue = self.queue.clone().unwrap_or(spec.queue);
+        spec.priority = self.priority.unwrap_or(spec.priority);
+        spec.spread_over = self.spread.clone().unwrap_or(spec.spread_over);
+        spec.preemptible |= self.preemptible;
+        self.resources.put(&mut spec);
         for text in &self.require {
             spec.mut_constraints().push(constraint("--require", text)?);
         }
@@ -70,21 +61,17 @@ impl Placement {
         }
         Ok(spec)
     }
+}
 
-    /// Returns `None` without `--gang`.
-    pub(crate) fn gang(&self) -> Result<Option<GangSpec>> {
-        let Some(text) = &self.gang else { return Ok(None) };
-        let number = |text: &str| {
-            text.parse::<u32>().map_err(|_| {
-                Failure::usage(format!("invalid number \"{text}\" for --gang (example: 4)"), "--gang 4, or --gang 2:4")
-            })
-        };
-        let (min, max) = match text.split_once(':') {
-            Some((min, max)) => (number(min)?, number(max)?),
-            None => (number(text)?, number(text)?),
-        };
-        Ok(Some(GangSpec { min_members: min, max_members: max, ..GangSpec::default() }))
-    }
+/// Reads the value of `--gang`.
+pub(crate) fn gang(text: &str) -> Result<GangSpec> {
+    let number = |text: &str| {
+        text.parse::<u32>().map_err(|_| {
+            Failure::usage(format!("invalid number \"{text}\" for --gang (example: 4)"), "--gang 4, or --gang 2:4")
+        })
+    };
+    let (min, max) = text.split_once(':').unwrap_or((text, text));
+    Ok(GangSpec { min_members: number(min)?, max_members: number(max)?, ..GangSpec::default() })
 }
 
 /// Reads `KEY`, `!KEY`, `KEY=VALUE`, `KEY=A|B`, `KEY!=VALUE`, `KEY>=N` or `KEY<=N`.
@@ -141,11 +128,10 @@ mod tests {
 
     #[test]
     fn a_gang_has_a_least_and_a_greatest_number_of_members() {
-        let gang = |text: &str| Placement { gang: Some(text.to_owned()), ..Placement::default() }.gang();
-        let members = |text: &str| gang(text).expect("well formed").map(|gang| (gang.min_members, gang.max_members));
+        let members = |text: &str| gang(text).ok().map(|gang| (gang.min_members, gang.max_members));
         assert_eq!(members("4"), Some((4, 4)));
         assert_eq!(members("2:4"), Some((2, 4)));
         assert!(gang("four").is_err());
-        assert_eq!(Placement::default().spec().expect("no flags"), TaskSpec::new());
+        assert_eq!(Placement::default().put(TaskSpec::new()).expect("no flags"), TaskSpec::new());
     }
 }

@@ -1,7 +1,7 @@
 //! The flags for cores, memory, GPUs and slots. A task reserves them; a queue limits them.
 
 use raftgrid_config::{InvalidValue, size};
-use raftgrid_proto::v1::Resources as ResourcesMessage;
+use raftgrid_proto::v1::{Resources as ResourcesMessage, TaskSpec};
 use structopt::StructOpt;
 
 /// The most cores that a task or queue can have.
@@ -33,6 +33,22 @@ impl Resources {
         message.set_gpus(self.gpus.unwrap_or_default());
         message.set_slots(self.slots.unwrap_or_default());
         (message != ResourcesMessage::new()).then_some(message)
+    }
+
+    /// Replaces the resources of a task for which a flag was given.
+    pub(crate) fn put(&self, spec: &mut TaskSpec) {
+        if self.message().is_none() {
+            return;
+        }
+        let old = spec.mut_resources();
+        old.cpu_milli = self.cpu_milli.unwrap_or(old.cpu_milli);
+        old.memory_bytes = self.memory.unwrap_or(old.memory_bytes);
+        old.gpus = self.gpus.unwrap_or(old.gpus);
+        old.slots = self.slots.unwrap_or(old.slots);
+        // The memory that a task reserves is also the most that it may take.
+        if let Some(bytes) = self.memory.filter(|bytes| *bytes > 0) {
+            spec.mut_limits().set_memory_bytes(bytes);
+        }
     }
 }
 

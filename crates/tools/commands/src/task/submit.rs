@@ -13,7 +13,7 @@ use raftgrid_terminal::output::{Output, ago, json_or_text, line};
 use serde_json::{Value, json};
 use structopt::StructOpt;
 
-use super::placement::Placement;
+use super::placement::{self, Placement};
 use super::task_table;
 use super::{print_log, show};
 use crate::context::Context;
@@ -32,6 +32,16 @@ pub struct TaskFlags {
     /// Id of the task [default: a new one]
     #[structopt(long, value_name = "ID")]
     pub id: Option<String>,
+    /// Run N members together or not at all; MIN:MAX allows fewer; needs --id
+    #[structopt(long, value_name = "N")]
+    pub gang: Option<String>,
+    #[structopt(flatten)]
+    pub spec: SpecFlags,
+}
+
+// Flattened into commands; see `context::Global`.
+#[derive(Clone, Debug, Default, StructOpt)]
+pub struct SpecFlags {
     /// Install the Python packages of this requirements file for the task
     #[structopt(long, parse(from_os_str), value_name = "FILE")]
     pub requirements: Option<PathBuf>,
@@ -149,9 +159,10 @@ fn python_script(words: &[String]) -> Option<&Path> {
     Some(Path::new(script)).filter(|script| is_python && script.is_file())
 }
 
-impl TaskFlags {
-    fn spec(&self) -> Result<TaskSpec> {
-        let mut spec = self.placement.spec()?;
+impl SpecFlags {
+    /// Adds the flags that were given to a spec.
+    pub(crate) fn put(&self, spec: TaskSpec) -> Result<TaskSpec> {
+        let mut spec = self.placement.put(spec)?;
         if let Some(path) = &self.requirements {
             let text = fs::read_to_string(path).map_err(|error| {
                 let cause = format!("failed to read {}: {error}", path.display());
@@ -159,8 +170,14 @@ impl TaskFlags {
             })?;
             spec.set_requirements(text);
         }
-        spec.set_outputs(self.outputs.clone().into());
+        spec.outputs.extend(self.outputs.iter().cloned());
         Ok(spec)
+    }
+}
+
+impl TaskFlags {
+    fn spec(&self) -> Result<TaskSpec> {
+        self.spec.put(TaskSpec::new())
     }
 
     fn submit(
@@ -171,14 +188,14 @@ impl TaskFlags {
         data: Vec<u8>,
         spec: TaskSpec,
     ) -> Result<Submitted> {
-        if let Some(gang) = self.placement.gang()? {
+        if let Some(gang) = self.gang.as_deref().map(placement::gang).transpose()? {
             return self.submit_gang(context, client, task_type, data, spec, gang);
         }
         let mut request = SubmitTaskRequest::new();
         request.set_task_type(task_type.to_owned());
         request.set_task_data(data);
         request.set_task_id(self.id.clone().unwrap_or_default());
-        request.set_fail_fast(self.placement.fail_fast);
+        request.set_fail_fast(self.spec.placement.fail_fast);
         if spec != TaskSpec::new() {
             request.set_spec(spec);
         }
@@ -208,7 +225,7 @@ impl TaskFlags {
         let mut request = SubmitJobRequest::new();
         request.set_spec(spec);
         request.set_request_id(raftgrid_client::request_id());
-        request.set_fail_fast(self.placement.fail_fast);
+        request.set_fail_fast(self.spec.placement.fail_fast);
         let answer = client.call(&SUBMIT_JOB, &request, context.global.timeout())?;
         if answer.get_existing() {
             job::existing::check_runs(client, &name)?;

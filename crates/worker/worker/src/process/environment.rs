@@ -7,19 +7,14 @@
 use std::collections::BTreeMap;
 use std::process::Command;
 
-use raftgrid_proto::v1::{Task, TaskSpec};
+use raftgrid_proto::platforms::PORTABLE;
+use raftgrid_proto::v1::{Task, TaskSpec, TrainSpec};
 
-/// Settings that make the same script produce the same bytes: one BLAS thread, fixed kernels, a
-/// fixed hash seed.
-const REPRODUCIBLE: [(&str, &str); 7] = [
-    ("OMP_NUM_THREADS", "1"),
-    ("OPENBLAS_NUM_THREADS", "1"),
-    ("MKL_NUM_THREADS", "1"),
-    ("NUMEXPR_NUM_THREADS", "1"),
-    ("MKL_CBWR", "COMPATIBLE"),
-    ("PYTHONHASHSEED", "0"),
-    ("CUBLAS_WORKSPACE_CONFIG", ":4096:8"),
-];
+/// Settings for equal bytes that cost no speed.
+const REPRODUCIBLE: [(&str, &str); 2] = [("PYTHONHASHSEED", "0"), ("CUBLAS_WORKSPACE_CONFIG", ":4096:8")];
+
+/// These limit the threads of numerical libraries.
+const THREADS: [&str; 4] = ["OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS"];
 
 /// Credentials that a worker may have for its own use, such as for the mirror of `controld`. Tasks
 /// don't inherit them. docs/reference/workerd.md lists them.
@@ -134,12 +129,24 @@ pub(crate) fn add_element(variables: &mut Variables, task: &Task) {
     }
 }
 
-/// Adds the reproducible settings of `train` tasks. If the job sets no `openblas_coretype`,
-/// OpenBLAS detects the machine's.
-pub(crate) fn add_reproducible(variables: &mut Variables, openblas_coretype: &str) {
-    for (key, value) in REPRODUCIBLE {
-        variables.insert(key.to_owned(), value.to_owned());
+/// Adds the settings of `train` tasks. A trainer that reserves cores gets as many threads, unless its
+/// spec chooses a number. If the job sets no `openblas_coretype`, OpenBLAS detects the machine's.
+pub(crate) fn add_training(variables: &mut Variables, train: &TrainSpec, spec: &TaskSpec) {
+    let is_portable = train.platform == PORTABLE;
+    let cores = spec.get_resources().cpu_milli.div_ceil(1_000 * u64::from(train.processes.max(1)));
+    let has_threads = spec.env.iter().any(|label| THREADS.contains(&label.get_key()));
+    if is_portable || (cores > 0 && !has_threads) {
+        let threads = if is_portable { 1 } else { cores };
+        variables.extend(THREADS.map(|key| (key.to_owned(), threads.to_string())));
     }
+    if is_portable {
+        variables.insert("MKL_CBWR".to_owned(), "COMPATIBLE".to_owned());
+    }
+    variables.extend(REPRODUCIBLE.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    if !train.platform.is_empty() {
+        variables.insert("RAFTGRID_PLATFORM".to_owned(), train.platform.clone());
+    }
+    let openblas_coretype = train.get_openblas_coretype();
     if openblas_coretype.is_empty() {
         variables.remove("OPENBLAS_CORETYPE");
     } else {
@@ -201,19 +208,25 @@ mod tests {
     }
 
     #[test]
-    fn a_job_cannot_undo_reproducibility_by_its_environment() {
-        let mut variables = Variables::new();
-        add_task_variables(&mut variables, &spec(&[("OMP_NUM_THREADS", "8"), ("A", "1")]), &BTreeMap::new());
-        add_reproducible(&mut variables, "Haswell");
-        assert_eq!(variables["OMP_NUM_THREADS"], "1");
-        assert_eq!(variables["OPENBLAS_CORETYPE"], "Haswell");
-        assert_eq!(variables["A"], "1");
+    fn only_a_portable_job_gives_up_speed() {
+        let settings = |platform: &str, cpu_milli: u64, env: &[(&str, &str)]| {
+            let (mut variables, mut spec) = (Variables::new(), spec(env));
+            spec.mut_resources().cpu_milli = cpu_milli;
+            add_task_variables(&mut variables, &spec, &BTreeMap::new());
+            add_training(&mut variables, &TrainSpec { platform: platform.to_owned(), ..TrainSpec::default() }, &spec);
+            ["OMP_NUM_THREADS", "MKL_CBWR"].map(|key| variables.remove(key).unwrap_or_default())
+        };
+        let own = [("OMP_NUM_THREADS", "8")];
+        assert_eq!(settings("", 0, &[]), ["", ""]);
+        assert_eq!(settings("", 2_500, &[]), ["3", ""]);
+        assert_eq!(settings("", 2_500, &own), ["8", ""]);
+        assert_eq!(settings(PORTABLE, 2_500, &own), ["1", "COMPATIBLE"]);
     }
 
     #[test]
     fn the_core_type_of_the_worker_s_shell_does_not_leak_into_a_job() {
         let mut variables = Variables::from([("OPENBLAS_CORETYPE".to_owned(), "Zen".to_owned())]);
-        add_reproducible(&mut variables, "");
+        add_training(&mut variables, &TrainSpec::new(), &TaskSpec::new());
         assert!(!variables.contains_key("OPENBLAS_CORETYPE"));
     }
 

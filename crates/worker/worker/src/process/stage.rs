@@ -19,7 +19,7 @@ use raftgrid_proto::groups::{group_of, key_prefix};
 use raftgrid_proto::v1::{GangPlace, Job, Task};
 
 use super::attempt::Control;
-use super::environment::{Variables, add_element, add_python, add_reproducible, add_task_variables};
+use super::environment::{Variables, add_element, add_python, add_task_variables, add_training};
 use super::gang::{self, Place};
 use super::island;
 use super::task_data::{MODEL_FILE, PythonWorkload, SetupError, Workload, os_error, plan, script_path};
@@ -123,7 +123,7 @@ pub(crate) fn stage(
         }
         Workload::Matmul(matmul) => (Program::Matmul { n: matmul.n, seed: matmul.seed }, None),
     };
-    if let Workload::Python(python) = &plan
+    if let Workload::Python(python) | Workload::Train(python) = &plan
         && !python.inputs.is_empty()
     {
         let inputs = folder.join(INPUTS_FOLDER);
@@ -136,9 +136,7 @@ pub(crate) fn stage(
     }
     add_element(&mut variables, task);
     if let Some(train) = job.as_ref().map(|job| job.get_spec().get_train()) {
-        if !train.get_native_environment() {
-            add_reproducible(&mut variables, train.get_openblas_coretype());
-        }
+        add_training(&mut variables, train, task.get_spec());
         if train.get_private() {
             variables.insert("RAFTGRID_PRIVATE".to_owned(), "1".to_owned());
         }
@@ -255,6 +253,8 @@ fn context(
         rounds: train.map_or(0, |train| train.get_rounds()),
         seed: train.map_or(0, |train| train.get_seed()),
         config_json: config.map_or_else(|| "{}".to_owned(), |config| config.to_string()),
+        optimizer: job.and_then(|job| job.optimizer.clone().into_option()),
+        outputs: task.get_spec().outputs.to_vec(),
         init_task: init || (first && !given),
         holder: train
             .filter(|train| train.aggregators == aggregators::WORKERS)

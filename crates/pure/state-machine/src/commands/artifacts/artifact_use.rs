@@ -48,7 +48,7 @@ struct ScriptData {
 /// Returns the ids and names of the artifacts that a worker fetches for a task. Invalid data have
 /// none: the worker refuses them.
 pub(crate) fn inputs_of_task(task_type: &str, task_data: &[u8]) -> Vec<String> {
-    if ![PYTHON, EVAL, TORCHRUN].contains(&task_type) {
+    if ![PYTHON, EVAL, TORCHRUN, TRAIN].contains(&task_type) {
         return Vec::new();
     }
     let Ok(data) = serde_json::from_slice::<ScriptData>(task_data) else { return Vec::new() };

@@ -116,6 +116,7 @@ fn make_element(machine: &mut Machine<'_>, row: &JobRow, index: u32, task_id: St
         principal: row.get_job().principal.clone(),
         job: (row.get_job().job_id.clone(), row.sequence),
         element: Some(element),
+        predecessor: None,
     };
     create(machine, new)?;
     Ok(true)

@@ -1,16 +1,19 @@
-//! Ends jobs, and decides whether a job ends with one of its tasks.
+//! StopJob, and the other ends of jobs. It also decides whether a job ends with one of its tasks.
 
 use raftgrid_proto::limits::METRICS_BYTES_MAX;
-use raftgrid_proto::v1::{JobPhase, JobRow, Phase, RoundPhase, TaskRow, TaskStatus};
+use raftgrid_proto::v1::{CommandReply, JobPhase, JobRow, Phase, RoundPhase, StopJob, TaskRow, TaskStatus};
 
 use super::job_phase::{JobEnd, is_over, phase_name};
 use super::job_types::{EVAL, TRAIN};
 use super::{arrays, dag};
 use crate::commands::kv::writes;
+use crate::commands::lookup;
 use crate::commands::tasks::{gangs, lifecycle};
-use crate::error::Fault;
+use crate::commands::training::rounds;
+use crate::error::{Fault, Handled};
 use crate::machine::Machine;
 use crate::read;
+use crate::reply::precondition;
 use crate::round_policy::RoundPolicy;
 use crate::tables::{self, JobTable};
 use crate::text::cut;
@@ -46,6 +49,31 @@ pub(crate) fn done(machine: &mut Machine<'_>, mut row: JobRow) -> Result<(), Fau
     JobTable::put_and_count(machine, row)?;
     writes::delete_keys_of_job(machine, sequence)?;
     stop_tasks(machine, sequence, "the job completed before this trainer was placed", false)
+}
+
+/// Completes a train job with its newest model. The gradients of its open round stay in the ledger,
+/// and count if the job is resumed.
+pub(crate) fn stop(machine: &mut Machine<'_>, command: &StopJob) -> Handled {
+    let job_id = match command.task_id.as_str() {
+        "" => command.job_id.clone(),
+        task_id => lookup::leased_task(machine, task_id, command.epoch)?.take_task().job_id,
+    };
+    let mut row = rounds::train_job(machine, &job_id)?;
+    let job = row.mut_job();
+    // A trainer learns from its next steps how the job has ended.
+    if job.phase == JobPhase::JOB_COMPLETED || (is_over(job.phase) && !command.task_id.is_empty()) {
+        return Ok(CommandReply { id: job_id, ..machine.existing(job.revision) });
+    }
+    if is_over(job.phase) {
+        return Err(precondition(format!("job {job_id} has ended already: it is {}", phase_name(job.phase))));
+    }
+    if !job.has_model {
+        return Err(precondition(format!("job {job_id} has no model yet; cancel it instead")));
+    }
+    job.stopped = true;
+    job.reason.clear();
+    done(machine, row)?;
+    Ok(CommandReply { id: job_id, ..machine.ok() })
 }
 
 fn stop_tasks(machine: &mut Machine<'_>, job_sequence: u64, reason: &str, also_running: bool) -> Result<(), Fault> {
@@ -143,8 +171,9 @@ fn late_failure(row: &TaskRow) -> Option<String> {
 }
 
 /// Fails the job if the init task ended without an error and without a model, because the script
-/// makes none. Also fails it if this was the last trainer and contributions are missing. Otherwise
-/// the other trainers take over: the shards, and the first model too.
+/// makes none. If this was the last trainer and contributions are missing, it pauses the job, or fails
+/// one that has trained nothing. Otherwise the other trainers take over: the shards, and the first
+/// model too.
 fn trainer_ended(machine: &mut Machine<'_>, task_row: &TaskRow, mut job_row: JobRow) -> Result<Option<JobEnd>, Fault> {
     let (task, job) = (task_row.get_task(), job_row.get_job());
     let completed = task.status == TaskStatus::COMPLETED;
@@ -171,5 +200,10 @@ fn trainer_ended(machine: &mut Machine<'_>, task_row: &TaskRow, mut job_row: Job
     } else {
         return Ok(None);
     };
-    Ok(Some(JobEnd::Failed(reason)))
+    if job.rounds_committed == 0 || task.phase == Phase::PHASE_CANCELLED {
+        return Ok(Some(JobEnd::Failed(reason)));
+    }
+    (job_row.mut_job().phase, job_row.mut_job().reason) = (JobPhase::JOB_PAUSED, cut(&reason));
+    JobTable::put(machine, job_row);
+    Ok(None)
 }

@@ -1,8 +1,11 @@
 //! Checks the spec of a submitted job. Each refusal names the field.
 
+use std::collections::BTreeMap;
+
 use raftgrid_proto::limits::{JOB_NAME_BYTES_MAX, TASK_DATA_BYTES_MAX};
 use raftgrid_proto::v1::{JobSpec, Outcome, TrainSpec};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::job_types::{DAG, TASK_TYPES, TRAIN};
 use super::{arrays, dag};
@@ -25,6 +28,9 @@ struct TrainData {
     script: String,
     #[serde(default)]
     args: Vec<String>,
+    config: Option<Value>,
+    #[serde(default)]
+    inputs: BTreeMap<String, String>,
 }
 
 /// `task_data` of a trainer. The order of the fields decides the bytes.
@@ -33,6 +39,10 @@ struct TrainerData<'a> {
     job: &'a str,
     script: &'a str,
     args: &'a [String],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    config: Option<Value>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    inputs: BTreeMap<String, String>,
 }
 
 /// Checks a spec, and returns it with the digest of its bundle filled in.
@@ -109,7 +119,7 @@ pub(crate) fn check_ids_unused(machine: &Machine<'_>, ids: impl Iterator<Item = 
     Ok(())
 }
 
-fn fill_bundle_digest(machine: &Machine<'_>, spec: &mut JobSpec) -> Result<(), Fault> {
+pub(super) fn fill_bundle_digest(machine: &Machine<'_>, spec: &mut JobSpec) -> Result<(), Fault> {
     let bundle = spec.get_task().bundle_artifact.clone();
     if bundle.is_empty() {
         return check_bytes("spec.bundle_digest", spec.bundle_digest.len(), 32);
@@ -123,17 +133,24 @@ fn fill_bundle_digest(machine: &Machine<'_>, spec: &mut JobSpec) -> Result<(), F
     Ok(())
 }
 
+pub(super) fn check_rounds(rounds: u64) -> Result<(), Fault> {
+    if (1..=ROUNDS_MAX).contains(&rounds) {
+        return Ok(());
+    }
+    Err(invalid("spec.train.rounds", format!("must be 1 to {ROUNDS_MAX}, is {rounds}")))
+}
+
 fn check_train(machine: &Machine<'_>, train: &TrainSpec) -> Result<(), Fault> {
     let numbers = [
         ("shards", u64::from(train.shards), u64::from(SHARDS_MAX)),
         ("trainers", u64::from(train.trainers), u64::from(TRAINERS_MAX)),
-        ("rounds", train.rounds, ROUNDS_MAX),
     ];
     for (name, value, most) in numbers {
         if value == 0 || value > most {
             return Err(invalid(&format!("spec.train.{name}"), format!("must be 1 to {most}, is {value}")));
         }
     }
+    check_rounds(train.rounds)?;
     if train.quorum > train.shards {
         let why = format!("must be 0 (all shards) or at most {}, is {}", train.shards, train.quorum);
         return Err(invalid("spec.train.quorum", why));
@@ -164,6 +181,12 @@ pub(crate) fn trainer_data(spec: &JobSpec) -> Result<Vec<u8>, Fault> {
     if data.script.is_empty() {
         return Err(invalid("spec.task_data", "script must not be empty"));
     }
-    let trainer = TrainerData { job: &spec.name, script: &data.script, args: &data.args };
+    let trainer = TrainerData {
+        job: &spec.name,
+        script: &data.script,
+        args: &data.args,
+        config: data.config,
+        inputs: data.inputs,
+    };
     serde_json::to_vec(&trainer).map_err(|cause| invalid("spec.task_data", cause))
 }

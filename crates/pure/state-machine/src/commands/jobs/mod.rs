@@ -8,5 +8,6 @@ pub(crate) mod job_phase;
 pub(crate) mod job_spec;
 pub(crate) mod job_types;
 pub(crate) mod removal;
+pub(crate) mod resumption;
 pub(crate) mod schedules;
 pub(crate) mod submission;

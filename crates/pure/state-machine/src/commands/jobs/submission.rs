@@ -1,11 +1,11 @@
-//! SubmitJob, CancelJob, FailJob and ResumeJob. The command that submits a job also makes its
+//! SubmitJob, CancelJob and FailJob. The command that submits a job also makes its
 //! tasks, except for arrays.
 
 use protobuf::{RepeatedField, SingularPtrField};
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::{
     ArtifactRow, CancelJob, CommandReply, Condition, DagTask, Dependency, FailJob, GangMember, Job, JobPhase, JobRow,
-    JobSpec, Outcome, ResumeJob, SubmitJob,
+    JobSpec, Outcome, SubmitJob,
 };
 
 use super::job_end::end_job;
@@ -17,7 +17,7 @@ use crate::commands::access::group_quotas;
 use crate::commands::artifacts::artifact_use;
 use crate::commands::lookup;
 use crate::commands::tasks::launch::{NewTask, create, create_member};
-use crate::commands::training::{deadlines, rounds};
+use crate::commands::training::rounds;
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::machine::Machine;
@@ -170,6 +170,7 @@ fn make_tasks(machine: &mut Machine<'_>, spec: &JobSpec, sequence: u64, ids: Vec
             principal: machine.principal.to_owned(),
             job: (spec.name.clone(), sequence),
             element: None,
+            predecessor: None,
         };
         create_member(machine, new, member)?;
     }
@@ -193,6 +194,7 @@ fn make_dag_tasks(machine: &mut Machine<'_>, spec: &JobSpec, sequence: u64) -> R
             principal: machine.principal.to_owned(),
             job: (spec.name.clone(), sequence),
             element: None,
+            predecessor: None,
         };
         create(machine, new)?;
     }
@@ -258,31 +260,6 @@ pub(crate) fn fail(machine: &mut Machine<'_>, command: &FailJob) -> Handled {
         JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_COMPLETED | JobPhase::JOB_CANCELLED => {
             return Err(invalid("phase", format!("must be FAILED, PAUSED or REJECTED, is {}", phase_name(phase))));
         }
-    }
-    Ok(CommandReply { id: command.job_id.clone(), ..machine.ok() })
-}
-
-/// Continues a paused job.
-pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled {
-    let mut row = lookup::job(machine, &command.job_id)?;
-    let job = row.get_job();
-    match job.phase {
-        JobPhase::JOB_PAUSED => {}
-        JobPhase::JOB_INIT | JobPhase::JOB_RUNNING => {
-            return Ok(CommandReply { id: job.job_id.clone(), ..machine.existing(job.revision) });
-        }
-        JobPhase::JOB_COMPLETED | JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => {
-            return Err(precondition(format!("job {} has ended already: it is {}", job.job_id, phase_name(job.phase))));
-        }
-    }
-    let trains = job.get_spec().field_type == TRAIN;
-    let waits_for_model = trains && !job.has_model;
-    let job = row.mut_job();
-    job.phase = if waits_for_model { JobPhase::JOB_INIT } else { JobPhase::JOB_RUNNING };
-    job.reason.clear();
-    let row = JobTable::put(machine, row);
-    if trains && !waits_for_model {
-        deadlines::resumed(machine, &row)?;
     }
     Ok(CommandReply { id: command.job_id.clone(), ..machine.ok() })
 }

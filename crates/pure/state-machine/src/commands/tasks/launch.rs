@@ -5,8 +5,8 @@ use raftgrid_base::mutant;
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::{ID_BYTES_MAX, TASK_DATA_BYTES_MAX};
 use raftgrid_proto::v1::{
-    Assign, Assignment, CommandReply, GangMember, GangPlace, Outcome, Phase, Start, SubmitTask, Task, TaskRow,
-    TaskSpec, TaskStatus,
+    Assign, Assignment, AttemptRecord, CommandReply, GangMember, GangPlace, Outcome, Phase, Start, SubmitTask, Task,
+    TaskRow, TaskSpec, TaskStatus,
 };
 
 use super::placement_spec::check_placement;
@@ -43,6 +43,16 @@ pub(crate) struct NewTask {
     pub(crate) job: (String, u64),
     /// Set for elements of an array or a sweep.
     pub(crate) element: Option<Element>,
+    /// Set if its job is resumed.
+    pub(crate) predecessor: Option<Predecessor>,
+}
+
+/// What a new task takes over from the ended one that had its id.
+#[derive(Default)]
+pub(crate) struct Predecessor {
+    pub(crate) attempt: u32,
+    pub(crate) attempts: Vec<AttemptRecord>,
+    pub(crate) dependents: u32,
 }
 
 /// Creates a task. The caller has checked that the id is unused, and that the tasks in `depends_on`
@@ -66,7 +76,9 @@ pub(crate) fn create_member(
         }
         None => String::new(),
     };
+    let Predecessor { attempt, attempts, dependents } = new.predecessor.unwrap_or_default();
     let mut task = Task {
+        attempt,
         task_id: new.task_id,
         task_type: new.task_type,
         task_data: new.task_data,
@@ -90,6 +102,8 @@ pub(crate) fn create_member(
         submitted_at_ms: machine.now_ms(),
         spec_digest,
         gang: gang.into(),
+        attempts: attempts.into(),
+        dependents,
         task: SingularPtrField::some(task),
         ..TaskRow::default()
     };
@@ -175,6 +189,7 @@ pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitTask) -> Handled
         principal: machine.principal.to_owned(),
         job: (String::new(), 0),
         element: None,
+        predecessor: None,
     };
     let row = create(machine, new)?;
     Ok(CommandReply { id: task_id, number: row.sequence, ..machine.ok() })

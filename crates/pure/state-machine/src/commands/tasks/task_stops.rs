@@ -100,6 +100,7 @@ fn retry_failed(machine: &mut Machine<'_>, task_id: &str) -> Handled {
             principal: task.principal.clone(),
             job: (String::new(), 0),
             element: None,
+            predecessor: None,
         };
         create(machine, new)?;
         return Ok(CommandReply { id: copy, ..machine.ok() });

@@ -4,6 +4,7 @@
 //! the first one and counted. If they differ, the row of the contribution records them.
 
 use raftgrid_proto::limits::{ID_BYTES_MAX, METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX, REPLAYED_ROUNDS_MAX};
+use raftgrid_proto::platforms;
 use raftgrid_proto::v1::{
     ArtifactRow, ArtifactState, CommandReply, CommitGradient, ContributionRow, JobPhase, JobRow, Outcome,
     RefusedResult, RejectGradient, RoundPhase, RoundRow, ShardAssignment, TaskRow,
@@ -11,7 +12,7 @@ use raftgrid_proto::v1::{
 
 use super::rounds::{record_fingerprint, train_job};
 use super::trainers::trainer_of;
-use super::{assignment_holder, assignments, offers, quarantine, rounds, row_cursors, shard_states};
+use super::{assignment_holder, assignments, loop_states, offers, quarantine, rounds, row_cursors, shard_states};
 use crate::commands::artifacts::{inline_artifacts, uploads};
 use crate::commands::jobs::job_end::end_job;
 use crate::commands::jobs::job_phase;
@@ -23,6 +24,7 @@ use crate::limits::{REFUSED_MAX, REJECTING_NODES_MAX};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition, reply};
+use crate::round_policy::RoundPolicy;
 use crate::rows::Table;
 use crate::tables::{JobTable, TaskTable};
 use crate::text::{check_bytes, check_digest, cut, short_hex};
@@ -120,6 +122,7 @@ fn check(command: &CommitGradient) -> Result<(), Fault> {
     if description.replayed_rounds > REPLAYED_ROUNDS_MAX {
         return Err(invalid("replayed_rounds", format!("must be at most {REPLAYED_ROUNDS_MAX}")));
     }
+    loop_states::check(command)?;
     check_bytes("shard_state_artifact", description.shard_state_artifact.len(), ID_BYTES_MAX)
 }
 
@@ -222,12 +225,12 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
         offers::check(command, &ledger.job_row, &ledger.task_row, &ledger.contribution)?;
     }
     let begun = (command.inline.is_empty() && !is_offer).then(|| begun_artifact(machine, command)).transpose()?;
-    let job = ledger.job_row.get_job();
-    let pinned = job.get_spec().get_train().pin_platform_fingerprint && !ledger.job_row.platform_fingerprint.is_empty();
-    if pinned && ledger.job_row.platform_fingerprint != description.platform_fingerprint {
+    if is_other_platform(&ledger.job_row, &description.platform_fingerprint) {
         return refuse_platform(machine, command, ledger);
     }
-    shard_states::keep(machine, &ledger.job_row, &description.shard_state_artifact)?;
+    for state in loop_states::artifacts(description).chain([description.get_shard_state_artifact()]) {
+        shard_states::keep(machine, &ledger.job_row, state)?;
+    }
     let artifact = match begun {
         Some(begun) => uploads::commit_by_receipts(machine, begun, command.get_receipts())?,
         None if is_offer => ArtifactRow::default(),
@@ -270,12 +273,24 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
     Ok(CommandReply { number: id, ..reply(if is_offer { Outcome::OFFERED } else { Outcome::OK }, machine.position) })
 }
 
+/// Whether a job that promises equal bits has had another fingerprint. Legacy clients send none.
+fn is_other_platform(job_row: &JobRow, fingerprint: &[u8]) -> bool {
+    let (train, first) = (job_row.get_job().get_spec().get_train(), &job_row.platform_fingerprint);
+    let is_reproducible = !train.private && RoundPolicy::from_job(job_row).check_deterministic().is_ok();
+    let is_pinned = is_reproducible && ["", platforms::SAME].contains(&train.platform.as_str());
+    is_pinned && !first.is_empty() && !fingerprint.is_empty() && first != fingerprint
+}
+
 /// Refuses a result from another kind of machine than the job's. Its node gets no more shards while
 /// there are others.
 fn refuse_platform(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledger) -> Handled {
-    let why = "the job accepts only results with the platform fingerprint of its first one; \
-               run this trainer on the same kind of machine";
-    let refused = ledger.refused(PLATFORM, why, &command.digest);
+    let own = &command.get_description().platform_fingerprint;
+    let why = format!(
+        "this trainer differs from the job's first one in {}, so its bits may differ; use equal machines, or \
+         --platform any",
+        rounds::fingerprint_difference(&ledger.job_row.platform_fingerprint, own),
+    );
+    let refused = ledger.refused(PLATFORM, &why, &command.digest);
     quarantine::exclude(&mut ledger.job_row, &refused.node_id);
     if !ledger.has_recorded(&refused) && ledger.contribution.refused.len() < REFUSED_MAX {
         ledger.contribution.refused.push(refused);
@@ -283,7 +298,7 @@ fn refuse_platform(machine: &mut Machine<'_>, command: &CommitGradient, mut ledg
     ledger.record_answer(machine)?;
     ledger.job_row.mut_job().rejected += 1;
     ledger.write(machine);
-    Ok(CommandReply { message: why.to_owned(), ..reply(Outcome::REJECTED, machine.position) })
+    Ok(CommandReply { message: cut(&why), ..reply(Outcome::REJECTED, machine.position) })
 }
 
 /// Names the result for people.

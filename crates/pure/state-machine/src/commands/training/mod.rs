@@ -7,6 +7,7 @@ pub(crate) mod deadlines;
 pub(crate) mod gradients;
 pub(crate) mod hyperparameters;
 pub(crate) mod init_role;
+mod loop_states;
 pub(crate) mod models;
 pub(crate) mod offers;
 pub(crate) mod quarantine;

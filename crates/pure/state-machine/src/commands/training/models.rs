@@ -200,6 +200,7 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
 
     round.phase = RoundPhase::ROUND_COMMITTED;
     round.inputs_hash = command.inputs_hash.clone();
+    round.bundle_digest = job.get_spec().bundle_digest.clone();
     round.chain_hash = chain_hash(&job.ledger_hash, &command.inputs_hash, &command.model_digest).to_vec();
     round.model_digest = command.model_digest.clone();
     round.model_blake3 = command.model_blake3.clone();

@@ -50,3 +50,9 @@ pub(crate) fn exclude(job_row: &mut JobRow, node_id: &str) {
         nodes.push(node_id.to_owned());
     }
 }
+
+/// Trusts all nodes again, because the job has changed.
+pub(crate) fn clear(job_row: &mut JobRow) {
+    job_row.refusals.clear();
+    job_row.mut_job().quarantined_nodes.clear();
+}

@@ -6,7 +6,7 @@
 
 use raftgrid_proto::v1::{ArtifactState, ContributionRow, JobRow};
 
-use super::{row_cursors, shard_states};
+use super::{loop_states, row_cursors, shard_states};
 use crate::commands::artifacts::artifact_deletion::{self, SHARD_STATE_KIND};
 use crate::error::Fault;
 use crate::keys;
@@ -42,6 +42,9 @@ pub(crate) fn after_commit(
         }
         if let Some(row) = read::round(&machine.rows, job_row.sequence, job_row.models_from_round)? {
             delete_artifact(machine, job_row, row.model_artifact)?;
+        }
+        if let Some(before) = job_row.models_from_round.checked_sub(1) {
+            release_loop_state(machine, job_row, before)?;
         }
         job_row.models_from_round += 1;
     }
@@ -128,14 +131,28 @@ fn next_contribution(
 }
 
 /// Deletes the states that a contribution names, unless the `next` one of its shard names them too.
-/// Only artifacts of the right kind are deleted, because the names come from a trainer.
 fn release_states(
     machine: &mut Machine<'_>,
     job_row: &JobRow,
     contribution: &ContributionRow,
     next: &ContributionRow,
 ) -> Result<(), Fault> {
-    for artifact_id in shard_states::only_of(contribution, next).into_iter().filter_map(parse_number) {
+    delete_states(machine, job_row, &shard_states::only_of(contribution, next))
+}
+
+/// Deletes the artifacts of the loop's state after a round, unless the next state has them too.
+fn release_loop_state(machine: &mut Machine<'_>, job_row: &JobRow, round: u64) -> Result<(), Fault> {
+    let row = read::contribution(&machine.rows, job_row.sequence, round, 0)?.unwrap_or_default();
+    if row.get_description().get_loop_state().artifacts.is_empty() {
+        return Ok(());
+    }
+    let Some(next) = next_contribution(machine, job_row, &row)? else { return Ok(()) };
+    delete_states(machine, job_row, &loop_states::only_of(&row, &next))
+}
+
+/// Only artifacts of the right kind are deleted, because the names come from a trainer.
+fn delete_states(machine: &mut Machine<'_>, job_row: &JobRow, states: &[&str]) -> Result<(), Fault> {
+    for artifact_id in states.iter().copied().filter_map(parse_number) {
         if read::artifact(&machine.rows, artifact_id)?.is_some_and(|row| row.kind == SHARD_STATE_KIND) {
             delete_artifact(machine, job_row, artifact_id)?;
         }
@@ -162,6 +179,7 @@ fn delete_artifact(machine: &mut Machine<'_>, job_row: &JobRow, artifact_id: u64
 /// name it.
 fn prune(machine: &mut Machine<'_>, job_row: &mut JobRow, round: u64) -> Result<(), Fault> {
     let sequence = job_row.sequence;
+    release_loop_state(machine, job_row, round)?;
     for contribution in read::contributions(&machine.rows, sequence, round)? {
         prune_state(machine, job_row, &contribution)?;
         row_cursors::count_pruned(job_row, &contribution);

@@ -2,13 +2,18 @@
 //! contributions is final, and COMMITTED when the new model is stored. `deadlines` handles rounds
 //! that take too long. Only `offers` opens a sealed round again.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use raftgrid_proto::v1::{ArtifactRow, JobPhase, JobRow, RoundPhase, RoundRow};
 
+use super::assignments;
 use crate::commands::jobs::job_types::TRAIN;
 use crate::commands::lookup;
 use crate::error::Fault;
 use crate::keys;
+use crate::ledger::MISMATCH;
 use crate::machine::Machine;
+use crate::read;
 use crate::reply::precondition;
 use crate::round_policy::{BY_QUORUM, RoundPolicy};
 use crate::rows::Table;
@@ -61,6 +66,27 @@ pub(crate) fn open(
     put(machine, job_sequence, &row);
 }
 
+/// Prepares the next round of a job that had ended. Its accepted gradients stay. Its assignments and
+/// rejections were those of trainers that are gone.
+pub(crate) fn reopen(machine: &mut Machine<'_>, job_row: &JobRow) -> Result<(), Fault> {
+    let (job, sequence) = (job_row.get_job(), job_row.sequence);
+    let Some(mut round) = read::round(&machine.rows, sequence, job.rounds_committed)? else {
+        let model = lookup::committed_artifact(machine, "model_artifact", &job.model_artifact)?;
+        let state = lookup::committed_artifact(machine, "optimizer_state_artifact", &job.optimizer_state_artifact)?;
+        open(machine, sequence, job.rounds_committed, &model, Some(&state));
+        return Ok(());
+    };
+    assignments::take(machine, sequence, &mut round)?;
+    (round.opened_at_ms, round.resumed_position) = (machine.now_ms(), machine.position.get());
+    for mut row in read::contributions(&machine.rows, sequence, round.round)? {
+        row.refused.retain(|refused| refused.outcome == MISMATCH);
+        row.resumed_position = round.resumed_position;
+        machine.put(Table::Contribution, keys::contribution(sequence, row.round, row.shard), &row);
+    }
+    put(machine, sequence, &round);
+    Ok(())
+}
+
 /// Seals an open round if it has its quorum.
 pub(crate) fn seal_at_quorum(job_row: &JobRow, round: &mut RoundRow, now_ms: u64) {
     let policy = RoundPolicy::from_job(job_row);
@@ -88,6 +114,15 @@ pub(crate) fn record_fingerprint(job_row: &mut JobRow, fingerprint: &[u8], resul
         let (first, other) = (readable(&job_row.platform_fingerprint), readable(fingerprint));
         job_row.platform_fingerprint_note = format!("{result} has platform fingerprint {other}, the first had {first}");
     }
+}
+
+/// Names the keys in which two fingerprints differ.
+pub(crate) fn fingerprint_difference(one: &[u8], other: &[u8]) -> String {
+    let parse = |bytes| serde_json::from_slice::<BTreeMap<String, serde_json::Value>>(bytes).unwrap_or_default();
+    let (one, other) = (parse(one), parse(other));
+    let keys: BTreeSet<&str> =
+        one.keys().chain(other.keys()).filter(|key| one.get(*key) != other.get(*key)).map(String::as_str).collect();
+    if keys.is_empty() { "its fingerprint".to_owned() } else { Vec::from_iter(keys).join(", ") }
 }
 
 fn readable(fingerprint: &[u8]) -> String {

@@ -7,6 +7,7 @@
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::{ContributionRow, GradientDescription, JobRow};
 
+use super::loop_states;
 use crate::commands::access::groups;
 use crate::commands::artifacts::artifact_deletion::SHARD_STATE_KIND;
 use crate::commands::lookup;
@@ -49,7 +50,8 @@ pub(super) fn add_later(
 /// Undoes `keep` for a contribution that is withdrawn.
 pub(super) fn let_expire(machine: &mut Machine<'_>, job_row: &JobRow, row: &ContributionRow) -> Result<(), Fault> {
     let previous = views::previous_contribution(&machine.rows, job_row, row.round, row.shard)?;
-    for artifact_id in only_of(row, &previous).into_iter().filter_map(parse_number) {
+    let states = only_of(row, &previous).into_iter().chain(loop_states::only_of(row, &previous));
+    for artifact_id in states.filter_map(parse_number) {
         if let Some(mut state) = read::artifact(&machine.rows, artifact_id)? {
             (state.job_id, state.job_sequence, state.expires_ms) = (String::new(), 0, machine.now_ms());
             ArtifactTable::put(machine, &state)?;

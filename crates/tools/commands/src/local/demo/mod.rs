@@ -141,8 +141,12 @@ fn training(args: &Demo, name: &str, workers: u32) -> Train {
         verify: 0.01,
         private: false,
         aggregators: None,
+        platform: None,
         processes: None,
-        outputs: Vec::new(),
+        inputs: Vec::new(),
+        retries: None,
+        task: Default::default(),
+        settings: Vec::new(),
         watch: true,
         args: Vec::new(),
     }

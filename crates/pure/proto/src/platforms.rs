@@ -1,0 +1,9 @@
+//! Values of `TrainSpec.platform`.
+
+/// The machine's own kernels and threads. If the job's rounds are reproducible, all gradients must
+/// have the fingerprint of the first one. An empty value means the same.
+pub const SAME: &str = "same";
+/// One thread, and kernels that different processors have in common. Any machine may train.
+pub const PORTABLE: &str = "portable";
+/// The fastest kernels, also if they aren't deterministic. Any machine may train.
+pub const ANY: &str = "any";

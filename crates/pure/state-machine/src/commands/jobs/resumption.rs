@@ -1,0 +1,214 @@
+//! ResumeJob: continues a paused job, a training that has ended, or a pipeline at its failed steps.
+//!
+//! A task that has ended never changes. So a new task takes its place, with its id and the records
+//! of its attempts. Then the names of its outputs stay the same.
+
+use raftgrid_proto::groups::group_of;
+use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
+use raftgrid_proto::v1::{CommandReply, JobChanges, JobPhase, JobRow, JobSpec, ResumeJob, TaskRow, TaskStatus};
+
+use super::job_phase::{is_over, phase_name};
+use super::job_spec::{fill_bundle_digest, trainer_data};
+use super::job_types::TRAIN;
+use super::{dag, job_spec};
+use crate::commands::access::groups;
+use crate::commands::artifacts::artifact_use;
+use crate::commands::lookup;
+use crate::commands::tasks::dependents;
+use crate::commands::tasks::launch::{NewTask, Predecessor, create};
+use crate::commands::training::{deadlines, quarantine, round_settings, rounds};
+use crate::error::{Fault, Handled};
+use crate::limits::LINEAGE_MAX;
+use crate::machine::Machine;
+use crate::read;
+use crate::reply::{invalid, precondition};
+use crate::tables::{self, JobTable, TaskTable, User};
+use crate::text::{check_bytes, check_spec, short_hex};
+
+pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled {
+    let mut row = lookup::job(machine, &command.job_id)?;
+    let (changes, old) = (command.get_changes(), row.get_job().clone());
+    let has_changes = *changes != JobChanges::default();
+    if matches!(old.phase, JobPhase::JOB_INIT | JobPhase::JOB_RUNNING) && !has_changes {
+        return Ok(CommandReply { id: old.job_id, ..machine.existing(old.revision) });
+    }
+    let (trains, has_ended) = (old.get_spec().field_type == TRAIN, is_over(old.phase));
+    if has_ended || has_changes {
+        check_may_restart(&row)?;
+        change_spec(machine, &mut row, changes)?;
+    }
+    let job = row.mut_job();
+    let rounds = job.get_spec().get_train().rounds;
+    if trains && rounds <= old.rounds_committed {
+        let why = format!("job {} has trained {} rounds; resume it with more", old.job_id, old.rounds_committed);
+        return Err(precondition(why));
+    }
+    job.phase = if trains && !job.has_model { JobPhase::JOB_INIT } else { JobPhase::JOB_RUNNING };
+    (job.finished_at_ms, job.stopped) = (0, false);
+    job.reason.clear();
+    job.result_json.clear();
+    if has_ended {
+        (row.failed_tasks, row.first_failure) = (0, String::new());
+    }
+    if trains && (has_ended || has_changes) {
+        add_to_lineage(&mut row, old.phase, old.get_spec());
+    }
+    let row = JobTable::put_and_count(machine, row)?;
+    if trains && old.has_model {
+        if has_ended {
+            rounds::reopen(machine, &row)?;
+        }
+        deadlines::resumed(machine, &row)?;
+    }
+    if trains || has_ended {
+        restart_tasks(machine, &row, &old.get_spec().get_task().bundle_artifact)?;
+    }
+    Ok(CommandReply { id: old.job_id, ..machine.ok() })
+}
+
+/// Refuses a job whose tasks can't all be replaced now.
+fn check_may_restart(row: &JobRow) -> Result<(), Fault> {
+    let job = row.get_job();
+    let (id, phase, spec) = (&job.job_id, phase_name(job.phase), job.get_spec());
+    let why = if spec.field_type != TRAIN && !dag::is_graph(spec) {
+        format!("job {id} is {phase}, and only trainings and pipelines can begin in the middle; run it again")
+    } else if dag::is_graph(spec) && job.phase == JobPhase::JOB_COMPLETED {
+        format!("job {id} is {phase}, so it has no failed step")
+    } else if !is_over(job.phase) && (row.open_tasks > 0 || dag::is_graph(spec)) {
+        format!("job {id} is {phase}; to change it, cancel it first")
+    } else if row.open_tasks > 0 {
+        format!("{} tasks of job {id} are still stopping; try again in a moment", row.open_tasks)
+    } else {
+        return Ok(());
+    };
+    Err(precondition(why))
+}
+
+/// Applies the changes to the job's spec. The caller writes the row.
+fn change_spec(machine: &mut Machine<'_>, row: &mut JobRow, changes: &JobChanges) -> Result<(), Fault> {
+    let old = row.get_job().get_spec();
+    let mut spec = old.clone();
+    check_bytes("changes.task_data", changes.task_data.len(), TASK_DATA_BYTES_MAX)?;
+    if let Some(task) = changes.task.as_ref() {
+        check_spec("changes.task", task)?;
+        dag::check_task_defaults(task)?;
+        spec.set_task(task.clone());
+        spec.bundle_digest.clear();
+        fill_bundle_digest(machine, &mut spec)?;
+    }
+    if spec.field_type == TRAIN {
+        if !changes.task_data.is_empty() {
+            spec.task_data.clone_from(&changes.task_data);
+        }
+        if changes.rounds > 0 {
+            job_spec::check_rounds(changes.rounds)?;
+            spec.mut_train().rounds = changes.rounds;
+        }
+        if !changes.platform.is_empty() {
+            spec.mut_train().platform.clone_from(&changes.platform);
+            round_settings::check(spec.get_train())?;
+        }
+        trainer_data(&spec)?;
+    } else if changes.rounds > 0 || !changes.task_data.is_empty() || !changes.platform.is_empty() {
+        return Err(invalid("changes", "a pipeline can get only new code"));
+    }
+    let (group, user) = (group_of(&row.get_job().principal), User::Job(row.sequence));
+    groups::check_task_spec(machine, group, &spec.field_type, &spec.task_data, spec.get_task())?;
+    artifact_use::begin(machine, &spec.get_task().bundle_artifact, user)?;
+    if spec.task_data != old.task_data || spec.get_task() != old.get_task() || !changes.platform.is_empty() {
+        let inputs = artifact_use::begin_inputs(machine, &artifact_use::inputs_of_job(&spec), user)?;
+        row.inputs.extend(inputs);
+        row.inputs.sort_unstable();
+        row.inputs.dedup();
+        // The code and the packages are a part of the fingerprint.
+        row.platform_fingerprint.clear();
+        quarantine::clear(row);
+    }
+    row.mut_job().set_spec(spec);
+    Ok(())
+}
+
+fn add_to_lineage(row: &mut JobRow, phase: JobPhase, old: &JobSpec) {
+    let job = row.mut_job();
+    let (spec, phase) = (job.get_spec(), phase_name(phase).to_lowercase());
+    let mut line = format!("{phase} after {} rounds, and resumed", job.rounds_committed);
+    if spec.get_train().rounds != old.get_train().rounds {
+        line += &format!(", up to round {}", spec.get_train().rounds);
+    }
+    if spec.bundle_digest != old.bundle_digest {
+        line +=
+            &format!(", with the code {} instead of {}", short_hex(&spec.bundle_digest), short_hex(&old.bundle_digest));
+    }
+    if spec.task_data != old.task_data {
+        line += ", with other arguments";
+    }
+    if spec.get_train().platform != old.get_train().platform {
+        line += &format!(", on the platform {}", spec.get_train().platform);
+    }
+    if job.lineage.len() >= LINEAGE_MAX {
+        job.lineage.remove(0);
+    }
+    job.lineage.push(line);
+}
+
+/// Replaces the trainers that have ended, or the steps of a pipeline that have failed.
+fn restart_tasks(machine: &mut Machine<'_>, job_row: &JobRow, old_bundle: &str) -> Result<(), Fault> {
+    let spec = job_row.get_job().get_spec();
+    let is_due = |row: &TaskRow| match dag::is_graph(spec) {
+        true => row.get_task().status == TaskStatus::FAILED && !row.unneeded,
+        false => tables::is_over(row.get_task()),
+    };
+    // The oldest come first, so each step comes after those that it depends on.
+    let (due, kept): (Vec<_>, Vec<_>) =
+        read::tasks_of_job(&machine.rows, job_row.sequence)?.into_iter().partition(is_due);
+    if due.is_empty() && kept.iter().all(|row| tables::is_over(row.get_task())) {
+        return Err(precondition(format!("job {} has no failed step", spec.name)));
+    }
+    for row in &due {
+        if dependents::are_unresolved(machine, row.sequence)? {
+            return Err(precondition(format!("tasks of job {} are still stopping; try again in a moment", spec.name)));
+        }
+        dependents::stop_waiting(machine, row)?;
+    }
+    for row in due {
+        TaskTable::delete(machine, &row)?;
+        restart(machine, spec, old_bundle, row)?;
+    }
+    let is_used = kept.iter().any(|row| row.get_task().get_spec().bundle_artifact == old_bundle);
+    if old_bundle != spec.get_task().bundle_artifact && !is_used {
+        artifact_use::end(machine, old_bundle, User::Job(job_row.sequence))?;
+    }
+    Ok(())
+}
+
+/// Creates the successor of a task that was deleted.
+fn restart(machine: &mut Machine<'_>, job: &JobSpec, old_bundle: &str, mut old: TaskRow) -> Result<(), Fault> {
+    let mut task = old.take_task();
+    let (mut spec, task_data) = match job.field_type == TRAIN {
+        true => (job.get_task().clone(), trainer_data(job)?),
+        false => (task.take_spec(), task.task_data),
+    };
+    if spec.bundle_artifact == old_bundle {
+        spec.bundle_artifact.clone_from(&job.get_task().bundle_artifact);
+    }
+    if spec.deadline_unix_ms <= machine.now_ms() {
+        spec.deadline_unix_ms = 0;
+    }
+    let new = NewTask {
+        task_id: task.task_id,
+        task_type: task.task_type,
+        task_data,
+        spec: Some(spec).into(),
+        parent_task_id: String::new(),
+        principal: task.principal,
+        job: (task.job_id, old.job_sequence),
+        element: None,
+        predecessor: Some(Predecessor {
+            attempt: task.attempt,
+            attempts: old.attempts.into_vec(),
+            dependents: old.dependents,
+        }),
+    };
+    create(machine, new)?;
+    Ok(())
+}

@@ -1,0 +1,129 @@
+//! Trainings that are stopped, and that continue after they have ended.
+
+use crate::common::*;
+use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
+use raftgrid_state_machine::views;
+
+const JOB: &str = "digits";
+
+/// Returns a job with two shards and one trainer, after the first of its two rounds, and the trainer's epoch.
+fn after_one_round() -> (World, u64) {
+    let mut world = World::with_nodes();
+    let epoch = world.training(JOB, |it| (it.shards, it.trainers, it.rounds) = (2, 1, 2))[0];
+    world.whole_round(JOB, 0, epoch);
+    (world, epoch)
+}
+
+fn resume_job(change: impl FnOnce(&mut JobChanges)) -> Kind {
+    let mut resume = ResumeJob { job_id: JOB.into(), ..ResumeJob::default() };
+    change(resume.mut_changes());
+    Kind::resume_job(resume)
+}
+
+fn stop_by(epoch: u64) -> Kind {
+    Kind::stop_job(StopJob { task_id: trainer(JOB, 0), epoch, ..StopJob::default() })
+}
+
+fn end_trainer(world: &mut World, epoch: u64) {
+    world.ok(report(&trainer(JOB, 0), epoch, TaskStatus::COMPLETED, |_| ()));
+}
+
+fn bundle(world: &mut World, text: &str) -> String {
+    let artifact = world.begin("", "bundle", text);
+    world.ok(commit_artifact(artifact, text));
+    artifact.to_string()
+}
+
+#[test]
+fn a_completed_job_continues_with_more_rounds_and_the_same_ledger() {
+    let (mut world, epoch) = after_one_round();
+    world.whole_round(JOB, 1, epoch);
+    let reply = world.must(resume_job(|it| it.rounds = 3), Outcome::PRECONDITION);
+    assert!(reply.message.contains("still stopping"), "{}", reply.message);
+    end_trainer(&mut world, epoch);
+    world.must(resume_job(|_| ()), Outcome::PRECONDITION);
+    world.must(resume_job(|it| it.rounds = 2), Outcome::PRECONDITION);
+
+    world.ok(resume_job(|it| it.rounds = 3));
+    world.must(resume_job(|_| ()), Outcome::EXISTING);
+    world.must(resume_job(|it| it.rounds = 4), Outcome::PRECONDITION);
+    assert_eq!(world.gradient(JOB, 2, 0, 0, epoch, "of the old trainer").outcome, Outcome::STALE_LEASE);
+    let epoch = world.assign(&trainer(JOB, 0), NODES[0]);
+    world.whole_round(JOB, 2, epoch);
+    assert_eq!((world.job(JOB).phase, world.task(&trainer(JOB, 0)).attempt), (JobPhase::JOB_COMPLETED, 2));
+    assert_eq!(world.audit(JOB).get_lineage(), ["completed after 2 rounds, and resumed, up to round 3"]);
+    world.check();
+
+    let mut whole = World::with_nodes();
+    let epoch = whole.training(JOB, |it| (it.shards, it.trainers, it.rounds) = (2, 1, 3))[0];
+    (0..3).for_each(|round| whole.whole_round(JOB, round, epoch));
+    assert_eq!(world.job(JOB).ledger_hash, whole.job(JOB).ledger_hash);
+}
+
+#[test]
+fn a_job_without_trainers_pauses_and_keeps_the_gradients_of_its_round() {
+    let (mut world, epoch) = after_one_round();
+    world.gradient(JOB, 1, 0, 0, epoch, "first");
+    end_trainer(&mut world, epoch);
+    assert_eq!(world.job(JOB).phase, JobPhase::JOB_PAUSED);
+    world.ok(resume_job(|_| ()));
+    let epoch = world.assign(&trainer(JOB, 0), NODES[0]);
+    world.gradient(JOB, 1, 1, 0, epoch, "second");
+    assert_eq!(world.round(JOB, 1).phase, RoundPhase::ROUND_SEALED);
+    world.check();
+}
+
+#[test]
+fn a_trainer_with_a_lease_stops_its_job_as_a_success() {
+    let (mut world, epoch) = after_one_round();
+    world.gradient(JOB, 1, 0, 0, epoch, "first");
+    world.must(stop_by(epoch + 1), Outcome::STALE_LEASE);
+    world.ok(stop_by(epoch));
+    world.must(stop_by(epoch), Outcome::EXISTING);
+    let job = world.job(JOB);
+    assert_eq!((job.phase, job.stopped, job.model_version), (JobPhase::JOB_COMPLETED, true, 1));
+    assert_eq!(world.gradient(JOB, 1, 1, 0, epoch, "second").outcome, Outcome::STALE);
+    assert_eq!(world.task(&trainer(JOB, 0)).status, TaskStatus::ASSIGNED, "it finishes its script");
+    world.check();
+
+    end_trainer(&mut world, epoch);
+    let before = views::contributions(&world.rows, JOB, 1).expect("memory");
+    world.ok(resume_job(|_| ()));
+    let after = views::contributions(&world.rows, JOB, 1).expect("memory");
+    assert!(after[0] != before[0] && after[0].digest == before[0].digest, "the leader learns only of changed rows");
+    assert!(!world.job(JOB).stopped);
+    world.check();
+}
+
+#[test]
+fn corrected_code_replaces_the_old_bundle() {
+    let mut world = World::with_nodes();
+    let (old, new) = (bundle(&mut world, "old"), bundle(&mut world, "new"));
+    let mut spec = train_spec(JOB);
+    (spec.mut_train().trainers, spec.mut_task().bundle_artifact) = (1, old.clone());
+    let epoch = world.training_of(spec)[0];
+    world.whole_round(JOB, 0, epoch);
+    end_trainer(&mut world, epoch);
+    world.must(resume_job(|it| it.task_data = b"{}".to_vec()), Outcome::INVALID);
+    world.ok(resume_job(|it| it.mut_task().bundle_artifact.clone_from(&new)));
+    assert_eq!(world.task(&trainer(JOB, 0)).get_spec().bundle_artifact, new);
+    assert_eq!(world.job(JOB).get_spec().bundle_digest, sha("new"));
+    assert_eq!(views::find_artifact(&world.rows, &old).expect("memory"), None);
+    assert!(world.audit(JOB).lineage[0].contains("with the code"));
+    world.check();
+}
+
+#[test]
+fn the_newest_output_of_any_trainer_is_that_of_the_job() {
+    let mut world = World::with_nodes();
+    world.training(JOB, |it| it.trainers = 3);
+    let mut store = |worker: u32, text: &str| {
+        let name = format!("{}/outputs/best.pt", trainer(JOB, worker));
+        let artifact = world.ok(begin("", "output", &name, text)).number;
+        world.ok(commit_artifact(artifact, text));
+    };
+    store(2, "older");
+    store(1, "newer");
+    let found = views::find_artifact(&world.rows, "digits/outputs/best.pt").expect("memory");
+    assert_eq!(found.map(|row| row.digest), Some(sha("newer")));
+}

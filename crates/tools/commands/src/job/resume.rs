@@ -1,0 +1,101 @@
+//! `gridctl job resume`: continues a job, also with more rounds or with corrected code.
+
+use std::path::PathBuf;
+use std::thread;
+use std::time::Duration;
+
+use raftgrid_client::Client;
+use raftgrid_proto::platforms;
+use raftgrid_proto::v1::{GetJobResponse, JobChanges, JobSpec};
+use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_terminal::output::{Output, json_or_text, word};
+use structopt::StructOpt;
+
+use super::submit::add_bundle;
+use super::{job_json, rounds};
+use crate::context::Context;
+use crate::task::resources::Resources;
+
+/// Time between two requests while the old tasks end.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Debug, StructOpt)]
+pub struct Resume {
+    /// Name of the job
+    #[structopt(value_name = "NAME")]
+    pub name: String,
+    /// Rounds of the training, with those that it has trained [default: as before]
+    #[structopt(long, value_name = "N")]
+    pub rounds: Option<u64>,
+    /// Folder with corrected code, which replaces that of the job
+    #[structopt(long, parse(from_os_str), value_name = "DIR")]
+    pub folder: Option<PathBuf>,
+    /// Which machines train from now on
+    #[structopt(long, value_name = "KIND", possible_values = &[platforms::SAME, platforms::PORTABLE, platforms::ANY])]
+    pub platform: Option<String>,
+    #[structopt(flatten)]
+    pub resources: Resources,
+    /// Print a line for each round until the job ends
+    #[structopt(long)]
+    pub watch: bool,
+    /// Arguments of the training's script [default: as before]
+    #[structopt(last = true, value_name = "ARGUMENTS")]
+    pub args: Vec<String>,
+}
+
+pub fn run(context: &Context, args: &Resume) -> Result<()> {
+    let (client, name) = (context.client()?, &args.name);
+    let mut old = ended_tasks(context, &client, name)?.take_job();
+    let trained = old.get_rounds_committed();
+    if old.get_spec().has_train() && args.rounds.unwrap_or(old.get_spec().get_train().rounds) <= trained {
+        let hint = format!("gridctl job resume {name} --rounds {}, which counts these too", (2 * trained).max(1));
+        return Err(Failure::new(format!("job {name} has trained {trained} rounds"), hint));
+    }
+    let changes = changes(&client, args, old.take_spec(), context.output)?;
+    let job = client.resume_job(name, changes)?;
+    context.output.done(format!("job {name} is {}", word(job.get_phase(), "JOB_")), &job_json(&job));
+    if args.watch { rounds::verdict(&rounds::follow(context, &client, name, true)?) } else { Ok(()) }
+}
+
+/// Returns the job. If it has ended, it first waits until its tasks have, too.
+fn ended_tasks(context: &Context, client: &Client, name: &str) -> Result<GetJobResponse> {
+    let mut has_noted = false;
+    loop {
+        let answer = client.get_job(name)?;
+        if !rounds::is_over(answer.get_job().get_phase()) || answer.get_tasks().iter().all(rounds::has_ended) {
+            return Ok(answer);
+        }
+        if !std::mem::replace(&mut has_noted, true) {
+            context.output.note(format_args!("waiting until the old tasks of job {name} have ended"));
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Uploads the new code, if there is any.
+fn changes(client: &Client, args: &Resume, mut spec: JobSpec, output: Output) -> Result<JobChanges> {
+    let (rounds, platform) = (args.rounds.unwrap_or(0), args.platform.clone().unwrap_or_default());
+    let mut changes = JobChanges { rounds, platform, ..JobChanges::default() };
+    let (old_task, mut data) = (spec.get_task().clone(), json_or_text(&String::from_utf8_lossy(&spec.task_data)));
+    let resources = args.resources.message();
+    if !spec.has_train() && (args.rounds.is_some() || !args.args.is_empty() || resources.is_some()) {
+        return Err(Failure::usage(format!("job {} is no training", args.name), "only --folder"));
+    }
+    if let Some(folder) = &args.folder {
+        let script = data["script"].as_str().map(|script| folder.join(script));
+        if let Some(script) = script.as_ref().filter(|script| !script.is_file()) {
+            let cause = format!("the job runs {}, and {} does not exist", data["script"], script.display());
+            return Err(Failure::new(cause, "--folder DIR, with the script at its old place"));
+        }
+        add_bundle(client, script.as_slice(), Some(folder), &mut spec, output)?;
+    }
+    args.resources.put(spec.mut_task());
+    if *spec.get_task() != old_task && (args.folder.is_some() || resources.is_some()) {
+        changes.set_task(spec.take_task());
+    }
+    if let Some(object) = data.as_object_mut().filter(|_| !args.args.is_empty()) {
+        object.insert("args".to_owned(), args.args.clone().into());
+        changes.set_task_data(data.to_string().into_bytes());
+    }
+    Ok(changes)
+}
