@@ -27,7 +27,7 @@ else:
     run = raftgrid.DataParallel(model, optimizer, keep=[scheduler], job=job)
 
 with run:
-    for text in loader:  # the batches of this process, until the job ends
+    for text in run.batches(loader):  # until the job ends
         loss = model(text.to(device))
         optimizer.zero_grad()
         loss.backward()

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from .job import Job, Outcome, PushResult, Step, init
     from .optimizer import SGD, Adam, AdamW, FedAdam, FedAvg, FedAvgM
     from .pytorch import DataParallel as DataParallel
+    from .pytorch import split as split
     from .seeds import shard_seed
 
 # Names are imported on first use, because `raftgrid.serve` and `raftgrid.torchrun` also run without
@@ -56,6 +57,7 @@ _MODULES = {
     "init": "job",
     "schedule": "schedule",
     "shard_seed": "seeds",
+    "split": "pytorch",
 }
 
 
@@ -70,7 +72,7 @@ def __getattr__(name: str) -> Any:
     return value
 
 
-# Without DataParallel, so that `import *` doesn't need PyTorch.
+# Without DataParallel and split, so that `import *` doesn't need PyTorch.
 __all__ = [
     "SGD",
     "AccessDenied",

@@ -21,8 +21,8 @@ from transformers.trainer_utils import SaveStrategy, SchedulerType
 from .errors import RaftgridError
 from .job import Job, init
 from .pytorch import DataParallel, LocalSteps, Run
-from .pytorch._batches import OneEpoch
 from .pytorch._local_steps import EVERY_DEFAULT
+from .pytorch._one_epoch import OneEpoch
 from .schedule import Constant, Cosine, Linear, Schedule
 
 __all__ = ["DataParallelCallback", "DiLoCoCallback"]

@@ -13,6 +13,7 @@ from ._client import artifacts
 from ._client.control_plane import client_from_environment
 from ._common.limits import SHOULD_STOP_CACHE_S
 from ._tensors.tensor_file import Params
+from ._trainer.assignment import Assignment
 from ._trainer.assignments import assignments
 from ._trainer.backend import Backend, JobInfo, Outcome, PushResult
 from ._trainer.local_backend import LocalBackend
@@ -39,11 +40,18 @@ class Job:
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._info = backend.info
         self._trainer = Trainer(backend)
         self._should_stop_asked_s = -math.inf
         self._should_stop = False
         self._checkpoints: Optional[Checkpoints] = None
+        self._assignment: Optional[Assignment] = None
+        """The step that `rounds` has yielded last, until it ends."""
+        self._last_round: Optional[int] = None
+        """Set by `stop`."""
+
+    @property
+    def _info(self) -> JobInfo:
+        return self._backend.info
 
     @property
     def job_id(self) -> str:
@@ -240,15 +248,43 @@ class Job:
         """
         try:
             for assignment in assignments(self._trainer):
-                step = Step(assignment)
+                if self._last_round is not None and assignment.info.round > self._last_round:
+                    self._stop_now()
+                    continue
+                step, self._assignment = Step(assignment), assignment
                 seed_generators(new_secret() if self.is_private else step.seed)
                 yield step
-                if not assignment.is_answered and not self.should_stop:
+                if not assignment.is_answered and self._last_round is None and not self.should_stop:
                     # The cluster would wait for this shard forever.
                     hint = "call step.push, or step.skip if the shard has no data"
                     raise RaftgridError(f"{step!r} was not pushed: {hint}")
+        except GeneratorExit:
+            if self._last_round is not None:
+                self._stop_now()
+            raise
         finally:
+            self._assignment = None
             self._trainer.drain.close()
+
+    def stop(self) -> None:
+        """Completes the job as a success, before its last round. `rounds` then ends in all trainers,
+        and their scripts go on.
+
+        Call it in a step, in the place of `push`. The step's model is then the final one. After a
+        push, the job ends with that round, but a crash in between loses the decision.
+
+        Raises:
+            LeaseLost: the task has ended, or belongs to another attempt.
+            RaftgridError: the job has no model.
+        """
+        if self._assignment is not None and self._assignment.is_answered:
+            self._last_round = self._assignment.info.round
+        else:
+            self._last_round = -1
+            self._stop_now()
+
+    def _stop_now(self) -> None:
+        self._trainer.island.from_first(self._backend.stop)
 
     @overload
     def load_final(self, params: None = None) -> Params: ...
@@ -303,11 +339,10 @@ def init(*, rounds: Optional[int] = None, num_shards: Optional[int] = None, seed
     address = os.environ.get("RAFTGRID_TASK_API", "")
     if address:
         job = Job(WorkerdBackend(address, os.environ.get("RAFTGRID_TOKEN", "")))
-        if job.num_shards and os.environ.get("OMP_NUM_THREADS") == "1":
-            job.log(
-                "train tasks use one thread, so that equal machines compute equal bits; to use more, set "
-                "native_environment = true in the job file"
-            )
+        if job.num_shards and os.environ.get("RAFTGRID_PLATFORM") == "portable":
+            job.log("the job is portable, so it uses one thread and slower kernels: PyTorch may take 3 times as long")
+        if job.num_shards and os.environ.get("CUDA_VISIBLE_DEVICES") == "":
+            job.log("this trainer has asked for no GPU, so it sees none: use --gpus 1, or gpus = 1 in [task]")
         return job
     info = JobInfo(
         job_id="local",
@@ -319,7 +354,7 @@ def init(*, rounds: Optional[int] = None, num_shards: Optional[int] = None, seed
         node_id="local",
         config=parse_config(os.environ.get("RAFTGRID_CONFIG", "")),
     )
-    return Job(LocalBackend(info))
+    return Job(LocalBackend(info, has_default_rounds=rounds is None and not os.environ.get("RAFTGRID_ROUNDS")))
 
 
 def _setting(name: str, argument: Optional[int], default: int, minimum: int) -> int:

@@ -21,8 +21,8 @@ from lightning.pytorch import Callback
 from .errors import RaftgridError
 from .job import Job, init
 from .pytorch import DataParallel, LocalSteps, Run
-from .pytorch._batches import OneEpoch
 from .pytorch._local_steps import EVERY_DEFAULT
+from .pytorch._one_epoch import OneEpoch
 
 __all__ = ["DataParallelCallback", "DiLoCoCallback"]
 

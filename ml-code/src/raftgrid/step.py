@@ -204,10 +204,11 @@ class Step:
         if not self._assignment.has_data(weight):
             return self._assignment.push({}, 0.0, metrics, options)
         self._trainer.check_gradient_is_expected(self._info)
-        grads, updated = grads if isinstance(grads, torch_module.PartlyUpdated) else (grads, frozenset())
+        pushed = grads if isinstance(grads, torch_module.PartlyUpdated) else torch_module.PartlyUpdated(grads, set())
+        grads = pushed.module
         frozen = self._trainer.check_frozen(self._info, grads)
         if pytree.is_module(grads):
-            contribution = torch_module.gradients(grads, self._assignment.model(), frozen, updated)
+            contribution = torch_module.gradients(pushed, self._assignment.model(), frozen)
         elif pytree.is_single(grads):
             raise FrameError("step.push got one value: pass a dict of gradients or the module, not the loss")
         else:
@@ -239,7 +240,7 @@ class Step:
 
         Args:
             before: parameters before the local steps, in any form that `load` takes. None: the
-                model of this step.
+                model of this step, rounded to the dtypes of a module as by `load`.
             after: parameters after the local steps, in any such form.
 
         Raises:
@@ -252,6 +253,8 @@ class Step:
         frozen = self._trainer.check_frozen(self._info, after)
         given = {} if before is None else _values_of(before, model, frozen)
         start = {**model, **{name: array for name, array in given.items() if name not in frozen}}
+        if before is None and pytree.is_module(after):
+            start.update(torch_module.as_loaded(after, model))
         end = _values_of(after, model, frozen)
         if pytree.is_module(after):
             untrained = torch_module.untrained(after)

@@ -10,8 +10,28 @@ from torch import nn
 from torch.utils.data import DataLoader, Dataset
 
 import raftgrid
+from raftgrid._trainer.local_backend import LocalBackend
 
 ROWS, BATCH, ACCUMULATE, EVERY, RATE = 50, 4, 2, 3, 0.02
+
+
+class Shift(LocalBackend):
+    """The backend of a process that gets only some steps of a job without a cluster."""
+
+    def __init__(self, backend, steps):
+        self.__dict__ = vars(backend)
+        self._steps = steps
+
+    def next_step(self):
+        self._steps -= 1
+        return super().next_step() if self._steps >= 0 else None
+
+
+def shift_of(whole, steps):
+    """Returns the job of such a process. It gets the states of the shards as bytes, as from a cluster."""
+    job = raftgrid.Job(Shift(whole._backend, steps))
+    job._trainer.states = whole._trainer.states
+    return job
 
 
 class Points(Dataset):
@@ -58,20 +78,19 @@ def plain(job, mode, network, data, ramp, workers=0, **options):
         run = raftgrid.DataParallel(network, optimizer, **options)
     loader = DataLoader(data, BATCH, shuffle=True, num_workers=workers)
     with run:
-        for _ in range(3):
-            for number, batch in enumerate(loader, 1):
-                loss = network(**batch)["loss"] * (1 + ramp * run.global_step)
-                scaler.scale(loss / ACCUMULATE).backward()
-                run.log(loss=loss)
-                if number % ACCUMULATE == 0:
-                    scaler.step(optimizer)
-                    scaler.update()
-                    optimizer.zero_grad()
-                    scheduler.step()
-                if number % 5 == 0:
-                    network.eval()
-                    assert len([network(**each) for each in DataLoader(data, 25)]) == 2
-                    network.train()
+        for number, batch in enumerate(run.batches(loader), 1):
+            loss = network(**batch)["loss"] * (1 + ramp * run.global_step)
+            scaler.scale(loss / ACCUMULATE).backward()
+            run.log(loss=loss)
+            if number % ACCUMULATE == 0:
+                scaler.step(optimizer)
+                scaler.update()
+                optimizer.zero_grad()
+                scheduler.step()
+            if number % 5 == 0:
+                network.eval()
+                assert len([network(**each) for each in DataLoader(data, 25)]) == 2
+                network.train()
 
 
 def trainer(job, mode, network, data, ramp, callbacks=(), settings=None, **options):

@@ -7,10 +7,10 @@ cluster, unless PYTORCH_MATRIX=1.
 import contextlib
 import copy
 import functools
-import itertools
 import json
 import os
 import pickle
+import queue
 import signal
 import subprocess
 import sys
@@ -23,21 +23,20 @@ import pytest
 torch = pytest.importorskip("torch")
 
 import pytorch_loops as loops  # noqa: E402
-from pytorch_loops import ACCUMULATE, BATCH, EVERY, ROWS, Network, Points  # noqa: E402
+from pytorch_loops import ACCUMULATE, BATCH, EVERY, Network, Points, shift_of  # noqa: E402
 from torch.utils import data  # noqa: E402
 
 import raftgrid  # noqa: E402
 from raftgrid import export  # noqa: E402
 from raftgrid._client import artifacts  # noqa: E402
 from raftgrid._client.control_plane import Client  # noqa: E402
-from raftgrid._trainer.local_backend import LocalBackend  # noqa: E402
 from raftgrid.pytorch import Run  # noqa: E402
 
 EXAMPLES = Path(__file__).parents[2] / "examples" / "pytorch"
 PACKAGES = {"plain": "torch", "trainer": "transformers", "lightning_module": "lightning"}
 MATRIX = [(integration, mode) for integration in PACKAGES for mode in ("diloco", "gradients")]
 ON_CLUSTER = MATRIX if os.environ.get("PYTORCH_MATRIX") else MATRIX[:1]
-TASK_ENVIRONMENT = {"OMP_NUM_THREADS": "1", "MKL_NUM_THREADS": "1", "MKL_CBWR": "COMPATIBLE", "PYTHONHASHSEED": "0"}
+TASK_ENVIRONMENT = {"PYTHONHASHSEED": "0"}
 ROUNDS, SHARDS = 12, 4
 PRETRAINED, LORA_ROUNDS, LORA_SHARDS = "distilbert/distilgpt2", 3, 2
 GATED = """
@@ -239,25 +238,6 @@ def test_a_cluster_stores_frozen_tensors_for_the_export_and_deletes_them_with_th
     assert not artifacts.names(client, "head/trainer-0/frozen/")
 
 
-class Shift(LocalBackend):
-    """The backend of a process that gets only some steps of a job without a cluster."""
-
-    def __init__(self, backend, steps):
-        self.__dict__ = vars(backend)
-        self._steps = steps
-
-    def next_step(self):
-        self._steps -= 1
-        return super().next_step() if self._steps >= 0 else None
-
-
-def shift_of(whole, steps):
-    """Returns the job of such a process. It gets the states of the shards as bytes, as from a cluster."""
-    job = raftgrid.Job(Shift(whole._backend, steps))
-    job._trainer.states = whole._trainer.states
-    return job
-
-
 def train_in_shifts(integration, mode, shifts, **options):
     """Trains 4 rounds of 3 shards. Each shift has new objects, as a new process has."""
     whole = raftgrid.init(rounds=4, num_shards=3)
@@ -289,29 +269,26 @@ def test_slow_links_change_the_bits_in_the_same_way_in_each_process():
     assert slow == train_in_shifts("plain", "diloco", [4, 99], slow_links=True)
 
 
-def rows_of_one_shard(count):
-    job = raftgrid.init(rounds=1)
-    job.init_model(Network())
-    return next(job.rounds()).rows(ROWS, count).reshape(-1, ACCUMULATE, BATCH)
-
-
 @pytest.mark.parametrize("integration, mode", MATRIX)
 def test_one_shard_computes_what_pytorch_alone_computes(integration, mode):
     rounds, points = 5, Points()
     updates, options = (rounds * EVERY, {"outer": raftgrid.FedAvg()}) if mode == "diloco" else (rounds, {})
+    job, network, batches = raftgrid.init(rounds=rounds), Network(), []
+    network.register_forward_pre_hook(
+        lambda module, _, batch: batches.append(batch) if module.training else None, with_kwargs=True
+    )
+    getattr(loops, integration)(job, mode, network, points, ramp=0, **options)
+
     expected, losses = Network(), []
     optimizer = loops.adamw(expected)
     scheduler = loops.cosine(optimizer, updates)
-    for update in rows_of_one_shard(updates * ACCUMULATE * BATCH):
-        for rows in update:
-            losses.append(expected(**data.default_collate([points[row] for row in rows]))["loss"])
+    for update in range(updates):
+        for batch in batches[update * ACCUMULATE :][:ACCUMULATE]:
+            losses.append(expected(**batch)["loss"])
             (losses[-1] / ACCUMULATE).backward()
         optimizer.step()
         optimizer.zero_grad()
         scheduler.step()
-
-    job, network = raftgrid.init(rounds=rounds), Network()
-    getattr(loops, integration)(job, mode, network, points, ramp=0, **options)
     torch.testing.assert_close(network.state_dict(), expected.state_dict())
     reported = torch.tensor([metrics["loss"] for metrics in job._backend.metrics])
     torch.testing.assert_close(reported, torch.stack(losses).view(rounds, -1).mean(1))
@@ -365,16 +342,16 @@ def test_the_job_has_the_settings_of_the_optimizer(make, has_own_rates):
 
 
 def test_the_largest_group_gets_the_mean_gradient_and_the_others_get_the_mean_update(caplog):
-    network, gradients = Network(), []
+    network, gradients = Network(), queue.SimpleQueue()  # the block would restore a list
     large, small = network.layers[0].weight, network.layers[4].weight
     before = large.detach().clone(), small.detach().clone()
     optimizer = torch.optim.Adam(in_two_groups([large, small], lr=0.2), lr=0.1, eps=1e-12)
     with raftgrid.DataParallel(network, optimizer, job=raftgrid.init(rounds=1, num_shards=3)) as run:
         for batch in run.batches(data.DataLoader(Points(), BATCH)):
             network(**batch)["loss"].backward()
-            gradients.append((large.grad.clone(), small.grad.clone()))
+            gradients.put((large.grad.clone(), small.grad.clone()))
             optimizer.step()
-    of_large, of_small = map(torch.stack, zip(*gradients))
+    of_large, of_small = map(torch.stack, zip(*(gradients.get() for _ in range(3))))
     # Adam's first update is the sign of the gradient.
     torch.testing.assert_close(large.detach(), before[0] - 0.1 * of_large.mean(0).sign())
     torch.testing.assert_close(small.detach(), before[1] - 0.2 * of_small.sign().mean(0))
@@ -399,16 +376,14 @@ def test_the_job_has_the_default_scheduler_of_the_trainer(caplog):
     assert "can't follow" not in caplog.text
 
 
-def test_the_shards_use_each_row_once_and_the_block_leaves_no_hook():
-    network, original, rows = Network().bfloat16(), data.DataLoader.__iter__, []
+def test_a_model_in_bfloat16_trains_and_the_block_leaves_no_hook():
+    network, original = Network().bfloat16(), data.DataLoader.__iter__
     optimizer, loader = loops.adamw(network), data.DataLoader(Points(), 5, shuffle=True, collate_fn=lambda rows: rows)
     with raftgrid.DiLoCo(network, optimizer, every=1, job=raftgrid.init(rounds=5, num_shards=2)):
         for batch in loader:
-            rows += [point["row"] for point in batch]
             network.layers(torch.stack([point["x"] for point in batch]).bfloat16()).sum().backward()
             optimizer.step()
-        assert list(loader) == []
-    assert rows != sorted(rows) == list(range(ROWS))
+    assert not torch.equal(network.layers[0].weight, Network().bfloat16().layers[0].weight)
     assert data.DataLoader.__iter__ is original and len(list(loader)) == 10
     optimizer.step()
 
@@ -443,60 +418,18 @@ class Loop:
         self.network(**next(iter(self.loader)))
 
 
-def fetch_ahead(loader):
-    batches = iter(loader)
-    current = next(batches)
-    for following in batches:
-        yield current
-        current = following
-
-
-def scale_without_keep(loop):
-    scaler = torch.amp.GradScaler("cpu")
-    for batch in loop.loader:
-        scaler.scale(loop.network(**batch)["loss"]).backward()
-        scaler.step(loop.optimizer)
-
-
-def loop_forever(loop):
-    while True:
-        loop.train(loop.loader)
-
-
-class Stream(data.IterableDataset):
-    def __iter__(self):
-        return iter(Points())
-
-
 WRONG_LOOPS = {
-    "data that raftgrid doesn't control": lambda loop: loop.train([data.default_collate([Points()[0]] * 2)]),
     "after model.train": lambda loop: (loop.network.eval(), loop.train(loop.loader)),
-    "trained nothing": lambda loop: None,
-    "ended before the job": lambda loop: loop.train([next(iter(loop.loader))]),
-    "twice for one batch": lambda loop: loop.train([next(iter(loop.loader))] * 2),
-    "a second loop": lambda loop: (next(iter(loop.loader)), loop.train(loop.loader)),
-    "don't leave it with `break`": lambda loop: [loop.train([next(iter(loop.loader))]) for _ in range(2)],
-    "don't fetch batches ahead": lambda loop: loop.train(fetch_ahead(loop.loader)),
-    "without optimizer.step": lambda loop: list(loop.loader),
-    "the loop goes on": loop_forever,
-    "the learning rate changes": lambda loop: loop.train(loop.loader, loop.lower_rate),
-    "the scale of a GradScaler": scale_without_keep,
-    "IterableDataset": lambda loop: iter(data.DataLoader(Stream())),
-    "SubsetRandomSampler": lambda loop: iter(data.DataLoader(Points(), sampler=data.SubsetRandomSampler([1]))),
-    "no batch_sampler": lambda loop: iter(data.DataLoader(Points(), batch_sampler=[[0, 1]])),
+    "doesn't know the training data": lambda loop: None,
+    "has trained nothing": lambda loop: loop.train([next(iter(loop.loader))]),
     "one `with` block": lambda loop: loop.block().__enter__(),
-    "after the job's last round": lambda loop: loop.train(itertools.cycle(loop.loader)),
-    "evaluation mode for only some": lambda loop: loop.train(loop.loader, loop.network.eval),
-    "freezes or unfreezes": lambda loop: loop.train(loop.loader, lambda: loop.network.layers[0].requires_grad_(False)),
-    "a second optimizer": lambda loop: loop.train(loop.loader, loops.adamw(loop.network).step),
+    "second optimizer": lambda loop: loop.train(loop.loader, loops.adamw(loop.network).step),
     "parameter group": lambda loop: loop.train(loop.loader, lambda: loop.optimizer.add_param_group({"params": []})),
 }
 
 
 @pytest.mark.parametrize("message", WRONG_LOOPS)
-def test_a_wrong_loop_gets_an_error(message, monkeypatch):
-    monkeypatch.setattr("raftgrid.pytorch._loader_hook.EMPTY_EPOCHS_MAX", 10)
-    monkeypatch.setattr("raftgrid.pytorch._checks.BATCHES_PER_UPDATE_MAX", 10)
+def test_a_wrong_loop_gets_an_error(message):
     loop, original = Loop(), data.DataLoader.__iter__
     with pytest.raises(raftgrid.RaftgridError, match=message), loop.block():
         WRONG_LOOPS[message](loop)
@@ -540,7 +473,7 @@ def test_each_shard_freezes_and_unfreezes_layers_at_the_same_update(block, shift
         loop = Loop()
         weight, norm = loop.network.layers[0].weight.requires_grad_(False), loop.network.layers[1]
         with block(loop.network, loop.optimizer, trained_later=weight, job=shift_of(whole, steps)) as run:
-            for batch in loop.loader:
+            for batch in run.batches(loop.loader):
                 assert (weight.requires_grad, norm.training) == (run.global_step > 1, run.global_step <= 1)
                 loop.train([batch])
                 if run.global_step == 1:
@@ -567,15 +500,6 @@ def test_other_optimizers_keep_the_bits_if_they_are_kept_or_exist_for_one_batch(
     assert train([99]) == train([1, 2, 99])
 
 
-def test_a_layer_that_only_one_shard_freezes_is_refused():
-    loop, job = Loop(), raftgrid.init(num_shards=2)
-    with pytest.raises(raftgrid.RaftgridError, match="same update in all shards"), loop.block(job=job) as run:
-        for number, batch in enumerate(loop.loader):
-            if number == 0:
-                loop.network.layers[0].requires_grad_(False)
-            loop.train([batch], lambda: run.log(step=run.global_step))
-
-
 def test_a_process_may_validate_a_kept_module_at_any_batch():
     loop, average = Loop(), Network()
     with loop.block(keep=[average], job=raftgrid.init(rounds=2, num_shards=2)) as run:
@@ -586,20 +510,7 @@ def test_a_process_may_validate_a_kept_module_at_any_batch():
     assert run.has_ended
 
 
-def test_a_step_that_ends_in_evaluation_mode_keeps_the_modes_of_its_last_update():
-    loop = Loop()
-    norm = loop.network.layers[1]
-    with loop.block(job=raftgrid.init(rounds=2)) as run:
-        for batch in loop.loader:
-            if run.global_step == 0:
-                norm.eval()
-            assert loop.network.training and not norm.training
-            loop.train([batch])
-            if run.global_step == EVERY - 1:
-                loop.network.eval()
-
-
-def test_a_kept_module_has_the_flags_of_its_shard():
+def test_each_shard_begins_with_the_flags_of_the_round():
     loop, teacher = Loop(), Network()
     with loop.block(keep=[teacher], job=raftgrid.init(rounds=2, num_shards=2)) as run:
         for batch in loop.loader:
@@ -619,54 +530,31 @@ def test_torchscript_does_not_change_the_bits():
     assert train(torch.jit.script) == train(lambda layers: layers)
 
 
-def test_a_second_optimizer_needs_its_module_and_its_scheduler_and_diloco():
-    def train(block, make_parameters, has_scheduler=False):
+def test_a_second_optimizer_needs_its_module_and_diloco():
+    def train(block, make_parameters):
         loop = Loop()
         loop.optimizer, second = loops.adamw(loop.network.layers[:2]), torch.optim.SGD(make_parameters(loop.network))
-        if has_scheduler:
-            loops.cosine(second, 10)
-        with block(loop.network, loop.optimizer, keep=[second], job=raftgrid.init(rounds=1)):
+        with block(loop.network, loop.optimizer, job=raftgrid.init(rounds=1)):
             loop.train(loop.loader, second.step)
 
     with pytest.raises(raftgrid.RaftgridError, match="aren't in the model"):
         train(raftgrid.DiLoCo, lambda _: Network().parameters())
-    with pytest.raises(raftgrid.RaftgridError, match="has a scheduler"):
-        train(raftgrid.DiLoCo, Network.parameters, has_scheduler=True)
     with pytest.raises(raftgrid.RaftgridError, match="takes one optimizer"):
         train(raftgrid.DataParallel, Network.parameters)
 
 
-@pytest.mark.parametrize(
-    "message, write",
-    [
-        ("sends only gradients", lambda loop: loop.network.layers[0].weight.detach().clamp_(-0.1, 0.1)),
-        ("a batch norm changed", Loop.validate),
-    ],
-)
-def test_a_write_after_the_update_gets_one_warning(message, write, caplog):
+def test_a_write_after_the_update_gets_one_warning(caplog):
     loop = Loop()
     with raftgrid.DataParallel(loop.network, loop.optimizer):
-        loop.train(loop.loader, lambda: write(loop))
-    assert [message in warning for warning in caplog.messages] == [True]
+        loop.train(loop.loader, lambda: loop.network.layers[0].weight.detach().clamp_(-0.1, 0.1))
+    assert ["sends only gradients" in warning for warning in caplog.messages] == [True]
 
 
-def test_the_first_empty_epoch_gets_a_warning(caplog):
-    loop, warnings = Loop(), []
-    with loop.block():
-        for _ in range(3):
-            loop.train(loop.loader)
-            warnings.append(caplog.text.count("have no batches"))
-    assert warnings == [0, 1, 1]
-
-
-def test_a_scheduler_must_be_kept_and_must_advance_with_the_updates():
+def test_a_scheduler_that_no_variable_has_must_be_kept():
     loop = Loop()
-    scheduler = loops.cosine(loop.optimizer, 10)
-    for block in (raftgrid.DiLoCo, raftgrid.DataParallel):
-        with pytest.raises(raftgrid.RaftgridError, match=r"keep=\[scheduler\]"):
-            block(loop.network, loop.optimizer)
-    with pytest.raises(raftgrid.RaftgridError, match="didn't advance"), loop.block(keep=[scheduler]):
-        loop.train(loop.loader)
+    advance = loops.cosine(loop.optimizer, 10).step
+    with pytest.raises(raftgrid.RaftgridError, match=r"keep=\[scheduler\]"), loop.block():
+        loop.train(loop.loader, advance)
 
 
 def test_an_optimizer_with_parameters_outside_of_the_model_is_refused():
@@ -683,9 +571,11 @@ def test_a_learning_rate_that_the_job_can_not_follow_is_refused():
             loop.train(loop.loader, loop.lower_rate)
     optimizer = torch.optim.RMSprop(loop.network.parameters())
     with pytest.raises(raftgrid.RaftgridError, match="schedule needs SGD, Adam or AdamW"):
-        raftgrid.DataParallel(loop.network, optimizer, schedule=raftgrid.schedule.Cosine(5))
+        with raftgrid.DataParallel(loop.network, optimizer, schedule=raftgrid.schedule.Cosine(5)):
+            loop.train(loop.loader)
     with pytest.raises(raftgrid.RaftgridError, match="Clipped needs SGD, Adam or AdamW"):
-        raftgrid.DataParallel(loop.network, optimizer, combine=raftgrid.combine.Clipped(1.0))
+        with raftgrid.DataParallel(loop.network, optimizer, combine=raftgrid.combine.Clipped(1.0)):
+            loop.train(loop.loader)
 
 
 def test_the_trainer_logs_the_progress_of_the_job_as_its_epoch():

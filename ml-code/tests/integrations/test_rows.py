@@ -73,7 +73,7 @@ def test_each_row_is_used_once_in_each_epoch_whoever_dies_or_joins(cluster, tmp_
     assert uses.tolist() == [33] * 40 and not (tmp_path / "uneven").exists()
     assert audit["verified_from_round"] > 0 and audit["compared"] > 0 and audit["mismatches"] == 0
     epochs = [{"first": 0, "last": 32, "used": 40}]
-    assert audit["rows"] == {"total": 40, "epochs": epochs, "verified": True, "fault": ""}
+    assert audit["rows"] == {"total": 40, "unit": "rows", "epochs": epochs, "verified": True, "fault": ""}
     assert "epochs 0-32: each of 40 rows used once" in grid.run("job", "audit", "count").stdout
 
 

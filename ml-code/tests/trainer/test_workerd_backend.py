@@ -476,11 +476,15 @@ def test_a_step_without_a_push_is_an_error(workerd):
         next(steps)
 
 
-@pytest.mark.parametrize("threads", ["1", "8"])
-def test_the_log_says_when_a_trainer_has_one_thread(workerd, monkeypatch, capsys, threads):
-    monkeypatch.setenv("OMP_NUM_THREADS", threads)
+@pytest.mark.parametrize(
+    "name, value, words", [("RAFTGRID_PLATFORM", "portable", "3 times"), ("CUDA_VISIBLE_DEVICES", "", "--gpus 1")]
+)
+def test_the_log_says_what_makes_a_trainer_slow(workerd, monkeypatch, capsys, name, value, words):
+    monkeypatch.setenv(name, "other")
     raftgrid.init()
-    assert ("native_environment = true" in capsys.readouterr().out) == (threads == "1")
+    monkeypatch.setenv(name, value)
+    raftgrid.init()
+    assert capsys.readouterr().out.count(words) == 1
 
 
 def test_the_code_after_the_loop_does_not_run_in_a_failed_job(workerd):

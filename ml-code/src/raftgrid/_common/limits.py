@@ -48,8 +48,18 @@ replica."""
 
 BATCHES_PER_UPDATE_MAX = 4096
 """Batches that a PyTorch loop may take without a call of `optimizer.step()`."""
-EMPTY_EPOCHS_MAX = 1_000_000
-"""Epochs that a PyTorch loop may begin after the end of its job. More mean that it never ends."""
+SKIPPED_UPDATES_MAX = 20
+"""Updates in a row that a shard may skip because their gradients aren't finite."""
+VARIABLE_DEPTH_MAX = 8
+"""Levels of containers and objects below a variable of a loop."""
+COMPARED_ITEMS_MAX = 4096
+"""Items of a container that are compared in each step. A longer one has changed if its length has."""
+FIRST_COPY_BYTES_MAX = 256 << 20
+"""Bytes of a variable that is copied before the loop, in case the loop changes it."""
+LOOP_FILES_MAX = 48
+"""Files of a job's outputs that a new trainer gets: the newest ones."""
+WORKER_POOLS_MAX = 8
+"""Shards for which one process keeps the workers of a DataLoader. It loads further ones itself."""
 
 SESSION_BYTES_MAX = 1024 * 1024
 """Most bytes in one batch of a session. A batch with one call may be larger."""
@@ -69,6 +79,8 @@ FROZEN_SAMPLES = 64
 """About so many values of each frozen tensor are compared in each step."""
 FROZEN_COPY_BYTES_MAX = 64 << 20
 """Bytes of a frozen tensor that are copied from a GPU at once."""
+ROUNDS_UNLIMITED = 1 << 62
+"""Rounds of a job without a cluster that lasts until its loop ends."""
 ROWS_MAX = 1 << 62
 """Rows of an epoch."""
 HELD_STATES_BYTES_MAX = 64 << 30

@@ -39,6 +39,8 @@ class PartlyUpdated(NamedTuple):
 
     module: Any
     updated: AbstractSet[Any]
+    may_be_empty: bool = False
+    """True if it is no mistake that no parameter has a gradient."""
 
 
 def values(module: Any, model: Optional[Mapping[str, np.ndarray]] = None, frozen: Container[str] = ()) -> Params:
@@ -58,6 +60,23 @@ def parameter_values(module: Any, frozen: Container[str] = ()) -> Params:
     return {name: _array(name, parameter) for name, parameter in parameters(module, frozen).items()}
 
 
+def as_loaded(module: Any, model: Mapping[str, np.ndarray]) -> Params:
+    """Returns the values that `fill` gives to the parameters with 16 bits. A change must start from
+    these. Otherwise it contains their rounding errors, which cancel the progress of small steps."""
+    return {
+        name: _rounded(model[name], parameter)
+        for name, parameter in parameters(module).items()
+        if name in model and parameter.element_size() < 4
+    }
+
+
+def _rounded(array: np.ndarray, like: Any) -> np.ndarray:
+    import torch
+
+    found: np.ndarray = torch.from_numpy(np.asarray(array)).to(like.dtype).float().numpy()
+    return found
+
+
 def buffer_values(module: Any, frozen: Container[str] = ()) -> Params:
     """Returns copies of the buffers, in their own dtypes."""
     return {name: np.array(_array(name, buffer)) for name, buffer in buffers(module, frozen).items()}
@@ -70,23 +89,20 @@ def untrained(module: Any) -> Set[str]:
     )
 
 
-def gradients(
-    module: Any, model: Mapping[str, np.ndarray], frozen: Container[str], updated: AbstractSet[Any] = frozenset()
-) -> Params:
+def gradients(pushed: PartlyUpdated, model: Mapping[str, np.ndarray], frozen: Container[str]) -> Params:
     """Returns a contribution: the `.grad` of each parameter, and the changes of other tensors. A
-    parameter without `.grad` hasn't changed. Raises FrameError if no parameter has one.
-
-    updated: parameters to which an optimizer has applied their `.grad`. They have a change instead.
-    """
+    parameter without `.grad` hasn't changed. Raises FrameError if no parameter has one."""
+    module, updated, may_be_empty = pushed
     own = parameters(module, frozen)
-    if all(parameter.grad is None for parameter in own.values()):
+    if not may_be_empty and all(parameter.grad is None for parameter in own.values()):
         raise FrameError("no parameter of the module has a gradient: call loss.backward() before step.push(module)")
     found: Params = {}
     for name, parameter in own.items():
         if parameter.grad is None:
             found[name + CHANGE_SUFFIX] = change()
         elif parameter in updated:
-            found[name + CHANGE_SUFFIX] = change(model[name], _array(name, parameter))
+            loaded = _rounded(model[name], parameter) if parameter.element_size() < 4 else model[name]
+            found[name + CHANGE_SUFFIX] = change(loaded, _array(name, parameter))
         else:
             found[name] = _array(name, parameter.grad.to_dense() if parameter.grad.is_sparse else parameter.grad)
     for name, array in buffer_values(module, frozen).items():

@@ -15,6 +15,7 @@ from ..errors import FrameError, RaftgridError
 from .backend import GradientInfo, Outcome, PushResult, StepInfo
 from .data_rows import RowReader
 from .held_states import Held
+from .loop_states import Files
 from .reports import metrics_json
 from .shard_state import ShardState
 from .snapshot import Snapshot
@@ -52,6 +53,8 @@ class Assignment:
         self.is_answered = False
         self.after: Optional[Held] = None
         """The state after this step, once its gradient counts."""
+        self.loop_files: Optional[Files] = None
+        """The state of the loop after this step. Only that of shard 0 is sent."""
         seed, island = None if trainer.is_private else trainer.backend.info.seed, trainer.island
         self.rows = RowReader(seed, info.shard, info.num_shards, info.rows, island.rank, island.size)
         self._started_s = time.monotonic() - trainer.fetch_s
@@ -158,7 +161,8 @@ class Assignment:
         trainer, info, before = self.trainer, self.info, self.before
         stored = trainer.states.end_step(info, before, state)
         rows = self.rows.span if weight > 0.0 and self.rows.span.length else None
-        result = trainer.backend.push(info, frame, GradientInfo(weight, metrics, stored, rows, compute_s))
+        loop = trainer.loop_states.write(self.loop_files) if self.loop_files and info.shard == 0 else None
+        result = trainer.backend.push(info, frame, GradientInfo(weight, metrics, stored, rows, compute_s, loop))
         with trainer.states.keeping:
             if result.outcome is Outcome.OFFERED or stored.replayed_rounds:
                 trainer.drain.watch()

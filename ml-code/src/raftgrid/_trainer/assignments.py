@@ -74,7 +74,8 @@ def _of_first_rank(trainer: Trainer) -> Iterator[Assignment]:
 def _restore(trainer: Trainer, info: StepInfo) -> Generator[Assignment, None, Optional[Tuple[Held, Optional[Held]]]]:
     """Downloads the stored state of a shard, and yields the replays since. Returns the state before
     the step, and that of the last replay. Returns None if the script left one because it must stop."""
-    state = shard_state.from_file(trainer.backend.get_state(info)) if info.shard_state_artifact else ShardState()
+    stored = info.shard_state_artifact
+    state = shard_state.from_file(trainer.backend.get_state(stored, info.shard)) if stored else ShardState()
     held, last = Held(state, was_restored=True), None
     for earlier in info.replay:
         replay = Assignment(trainer, earlier, held, is_continued=held is last)

@@ -62,6 +62,8 @@ class JobInfo:
     config: Dict[str, Any] = field(default_factory=dict)
     is_init_task: bool = False
     """The other trainers wait for this one's first model, as long as it has a lease."""
+    outputs: Tuple[str, ...] = ()
+    """Files and folders that the worker stores when the task ends."""
 
 
 class StepInfo(NamedTuple):
@@ -85,6 +87,8 @@ class StepInfo(NamedTuple):
     """The shard's steps since its state was stored, the oldest first."""
     gradient_digest: bytes = b""
     """For a step of `replay`: SHA-256 of its accepted gradient."""
+    loop_state: bytes = b""
+    """`LoopState.data` before this round."""
 
     def __str__(self) -> str:
         return f"Step(round={self.round}, shard={self.shard}/{self.num_shards})"
@@ -99,6 +103,13 @@ class StoredState(NamedTuple):
     """It must then replay the shard's steps of this many rounds."""
 
 
+class LoopState(NamedTuple):
+    """What shard 0 hands to all steps of the next round. See `loop_states`."""
+
+    data: bytes
+    artifacts: Tuple[str, ...]
+
+
 class GradientInfo(NamedTuple):
     """What the ledger records about a gradient."""
 
@@ -107,6 +118,7 @@ class GradientInfo(NamedTuple):
     state: StoredState
     rows: Optional[RowSpan]
     compute_s: float
+    loop_state: Optional[LoopState] = None
 
 
 class Backend(Protocol):
@@ -131,8 +143,8 @@ class Backend(Protocol):
         """Returns the version and file of a model; the newest one if `version` is None. `digest` is
         the expected SHA-256, or empty."""
 
-    def get_state(self, step: StepInfo) -> Snapshot:
-        """Returns the bytes of the step's `shard_state_artifact`."""
+    def get_state(self, artifact: str, shard: int) -> Snapshot:
+        """Returns the bytes of a state."""
 
     def put_state(self, file: File, shard: int) -> str:
         """Stores the state of a shard, and returns its id. Any thread can call it."""
@@ -153,6 +165,15 @@ class Backend(Protocol):
 
     def final_version(self) -> Optional[int]:
         """Returns the version of the last model, or None for the newest."""
+
+    def final_loop_state(self) -> Optional[bytes]:
+        """Returns `LoopState.data` after the last round. None until `next_step` has seen the job's end."""
+
+    def has_trained(self) -> bool:
+        """Returns whether the job has committed a round."""
+
+    def stop(self) -> None:
+        """Completes the job with its newest model."""
 
     def should_stop(self) -> bool:
         """Returns whether the task is cancelled or its worker drains."""

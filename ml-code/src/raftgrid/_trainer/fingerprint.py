@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import platform
+import re
 import sys
 from functools import lru_cache
 from typing import Any, Dict
@@ -17,8 +18,8 @@ _SWITCHES = ("OPENBLAS_CORETYPE", "MKL_CBWR", "PYTHONHASHSEED", "CUBLAS_WORKSPAC
 
 @lru_cache(maxsize=None)
 def platform_fingerprint() -> bytes:
-    """Returns a JSON object with sorted keys: architecture, BLAS, threads, variables, versions, and
-    the processor features that NumPy uses."""
+    """Returns a JSON object with sorted keys: architecture, BLAS, threads, variables, versions, the
+    processor features that NumPy uses, and the GPU if PyTorch uses one."""
     config = _config()
     found: Dict[str, Any] = {
         "arch": platform.machine(),
@@ -28,13 +29,53 @@ def platform_fingerprint() -> bytes:
         "python": platform.python_version(),
         "simd": sorted(config.get("SIMD Extensions", {}).get("found", [])),
         "switches": {name: os.environ[name] for name in _SWITCHES if name in os.environ},
-        "threads": {name: os.environ[name] for name in _THREADS if name in os.environ},
+        "threads": {name: os.environ[name] for name in _THREADS if name in os.environ} or {"cores": _cores()},
+        # MKL chooses other kernels for processors of other makers.
+        "vendor": _first_match("/proc/cpuinfo", r"vendor_id\s*: (\S+)"),
+        **_gpu(sys.modules.get("torch")),
     }
     # The version of a package matters only if the script uses it.
     for name in ("torch", "jax", "jaxlib"):
         if name in sys.modules:
             found[name] = str(getattr(sys.modules[name], "__version__", ""))
     return json.dumps(found, sort_keys=True, separators=(",", ":")).encode()
+
+
+def use_deterministic_kernels() -> None:
+    """Makes PyTorch choose kernels with a fixed order of their sums, if the script uses it. It warns of
+    an operation that has none."""
+    torch = sys.modules.get("torch")
+    if not hasattr(torch, "set_deterministic_debug_mode") or os.environ.get("RAFTGRID_PLATFORM") == "any":
+        return
+    assert torch is not None
+    torch.backends.cudnn.benchmark = False  # it chooses by time
+    if not torch.are_deterministic_algorithms_enabled():
+        torch.set_deterministic_debug_mode("warn")
+        torch.utils.deterministic.fill_uninitialized_memory = False
+
+
+def _gpu(torch: Any) -> Dict[str, str]:
+    if not hasattr(torch, "cuda") or not torch.cuda.is_initialized():
+        return {}
+    return {
+        "gpu": torch.cuda.get_device_name(),
+        "driver": _first_match("/proc/driver/nvidia/version", r"\s(\d+\.[\d.]+)\s"),
+        "cuda": str(torch.version.cuda or torch.version.hip),
+        "cudnn": str(torch.backends.cudnn.version()),
+    }
+
+
+def _cores() -> int:
+    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+
+
+def _first_match(path: str, pattern: str) -> str:
+    try:
+        with open(path, encoding="utf-8", errors="replace") as file:
+            found = re.search(pattern, file.read(4096))
+    except OSError:
+        return ""
+    return found[1] if found else ""
 
 
 def _config() -> Dict[str, Any]:

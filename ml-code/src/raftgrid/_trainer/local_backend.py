@@ -6,15 +6,18 @@ cluster. It stores nothing on disk.
 
 from __future__ import annotations
 
+import dataclasses
 import hashlib
+import itertools
 from typing import Dict, List, NamedTuple, Optional, Tuple
 
 from .._aggregation import weighted_mean
 from .._aggregation.round_rule import RoundRule
+from .._common.limits import ROUNDS_UNLIMITED
 from .._tensors import gradient_encoding, tensor_file
 from ..errors import FrameError, RaftgridError
 from ..seeds import shard_seed
-from .backend import GradientInfo, JobInfo, Outcome, PushResult, StepInfo
+from .backend import GradientInfo, JobInfo, LoopState, Outcome, PushResult, StepInfo
 from .data_rows import RowSpan
 from .snapshot import Snapshot
 
@@ -31,8 +34,9 @@ class LocalBackend:
     """Yields the shards of a round in order. The next model is made when the first step of the next
     round is requested."""
 
-    def __init__(self, info: JobInfo) -> None:
+    def __init__(self, info: JobInfo, has_default_rounds: bool = False) -> None:
         self.info = info
+        self._has_default_rounds = has_default_rounds
         self.metrics: List[Dict[str, float]] = []
         """Mean metrics of each committed round."""
         self._models: List[bytes] = []
@@ -43,6 +47,15 @@ class LocalBackend:
         self._row_total = 0
         self._cursors = [0] * info.num_shards
         self._rejection = ""
+        self._is_stopped = False
+        self._loop_state = self._next_loop_state = LoopState(b"", ())
+        self._loop_artifacts: Dict[str, Snapshot] = {}
+        self._artifact_ids = map(str, itertools.count(1))
+
+    def lift_default_rounds(self) -> None:
+        """Lets the job run until it is stopped, unless the user has chosen its rounds."""
+        if self._has_default_rounds:
+            self.info = dataclasses.replace(self.info, rounds=ROUNDS_UNLIMITED)
 
     def init_model(self, frame: tensor_file.File, rule: RoundRule) -> PushResult:
         data = bytes(frame)
@@ -66,6 +79,8 @@ class LocalBackend:
     def next_step(self) -> Optional[StepInfo]:
         if not self._models:
             raise RaftgridError("there is no model: call job.init_model(params) before job.rounds()")
+        if self._is_stopped:
+            return None
         if self._step is not None and self._step.shard not in self._accepted:
             # A cluster would give this step to another worker.
             why = f"was rejected: {self._rejection}" if self._rejection else "was not pushed"
@@ -81,6 +96,7 @@ class LocalBackend:
         digest = self._step.model_digest if shard and self._step else hashlib.sha256(self._models[-1]).digest()
         rows, previous = RowSpan(self._row_total, self._cursors[shard]), round_now - 1 if round_now else None
         self._step = StepInfo(round_now, shard, self.info.num_shards, seed, round_now, digest, "", rows, b"", previous)
+        self._step = self._step._replace(loop_state=self._loop_state.data)
         return self._step
 
     def _commit_round(self) -> None:
@@ -95,8 +111,11 @@ class LocalBackend:
         self._models[-1] = b""  # frees the last model
         self._models.append(model)
         self._accepted = {}
+        self._loop_state = self._next_loop_state
+        self._loop_artifacts = {artifact: self._loop_artifacts[artifact] for artifact in self._loop_state.artifacts}
+        of_all = "" if self.info.rounds == ROUNDS_UNLIMITED else f"/{self.info.rounds}"
         shown = "".join(f" {name}={value:.4f}" for name, value in metrics.items())
-        print(f"round {len(self._models) - 1}/{self.info.rounds}{shown}", flush=True)
+        print(f"round {len(self._models) - 1}{of_all}{shown}", flush=True)
 
     def get_model(self, version: Optional[int], digest: bytes) -> Tuple[int, bytes]:
         newest = len(self._models) - 1
@@ -115,24 +134,27 @@ class LocalBackend:
         """Takes the newest model from rank 0, which runs the job."""
         self._models = [b""] * version + [model]
 
-    def get_state(self, step: StepInfo) -> Snapshot:
-        raise AssertionError("without a cluster, the trainer holds all states")
+    def get_state(self, artifact: str, shard: int) -> Snapshot:
+        """Only for the state of a loop. The trainer holds those of the shards."""
+        return self._loop_artifacts[artifact]
 
     def put_state(self, file: tensor_file.File, shard: int) -> str:
-        raise AssertionError("without a cluster, the trainer holds all states")
+        artifact = next(self._artifact_ids)
+        self._loop_artifacts[artifact] = file if isinstance(file, Snapshot) else Snapshot.copy_of(file)
+        return artifact
 
     def send_digest(self, round: int, shard: int, digest: bytes, state: str = "") -> None:
         raise AssertionError("without a cluster, the trainer holds all states")
 
     def has_ended(self) -> bool:
-        return len(self._models) > self.info.rounds
+        return self._is_stopped or len(self._models) > self.info.rounds
 
     def wait_for_offers(self) -> None:
         return None
 
     def push(self, step: StepInfo, frame: tensor_file.File, gradient: GradientInfo) -> PushResult:
         data = bytes(frame)
-        if step.round != len(self._models) - 1:
+        if self._is_stopped or step.round != len(self._models) - 1:
             return PushResult(Outcome.STALE, f"round {step.round} is closed")
         before = self._accepted.get(step.shard)
         if before is not None:
@@ -146,11 +168,21 @@ class LocalBackend:
         self._accepted[step.shard] = _Accepted(gradient.weight, data, gradient.metrics_json)
         if (rows := gradient.rows) is not None:
             self._row_total, self._cursors[step.shard] = rows.total, rows.first + rows.length
+        self._next_loop_state = gradient.loop_state or self._next_loop_state
         self._rejection = ""
         return PushResult(Outcome.ACCEPTED)
 
     def final_version(self) -> Optional[int]:
         return None
+
+    def final_loop_state(self) -> Optional[bytes]:
+        return self._loop_state.data if self.has_ended() else None
+
+    def has_trained(self) -> bool:
+        return len(self._models) > 1
+
+    def stop(self) -> None:
+        self._is_stopped = True
 
     def should_stop(self) -> bool:
         return False

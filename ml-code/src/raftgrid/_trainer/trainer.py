@@ -22,9 +22,11 @@ from ..optimizer import DiLoCo, FedAdam, FedAvg, FedAvgM
 from . import memory
 from .backend import Backend, Outcome, PushResult, StepInfo
 from .drain import Drain
+from .fingerprint import use_deterministic_kernels
 from .held_states import HeldStates
 from .island import Island
 from .local_backend import LocalBackend
+from .loop_states import LoopStates
 from .snapshot import Snapshot
 
 _log = logging.getLogger("raftgrid")
@@ -39,6 +41,7 @@ class Trainer:
         self.is_private = os.environ.get("RAFTGRID_PRIVATE", "") not in ("", "0")
         self.island = Island(trains=backend.info.num_shards > 0)
         self.states = HeldStates(backend, stores=not self.is_local)
+        self.loop_states = LoopStates(backend)
         self.drain = Drain(self._save_for_next_trainer)
         self.fetch_s = 0.0
         """How long this process has waited for models."""
@@ -64,6 +67,8 @@ class Trainer:
 
     def init_model(self, params: Any, rule: RoundRule, trained_later: Any, store_frozen: Optional[bool]) -> PushResult:
         """See `Job.init_model`."""
+        if not self.is_private:
+            use_deterministic_kernels()
         self._expects_deltas = isinstance(rule.optimizer, (FedAvg, FedAvgM, FedAdam, DiLoCo))
         tensors: frozen.Tensors = {}
         if pytree.is_module(params):

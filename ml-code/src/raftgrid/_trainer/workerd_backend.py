@@ -114,6 +114,9 @@ class WorkerdBackend:
         self._offered_round: Optional[int] = None
         """Of the last gradient, if the worker holds it."""
         self._final_version: Optional[int] = None
+        self._final_loop_state: Optional[bytes] = None
+        self._optimizer: Optional[ml_pb2.Optimizer] = None
+        """That of the job, if it had one when this attempt began."""
         self._should_stop = False
         self._replicas: Optional[Client] = None
         # Whether models can arrive as sealed files, and whether gradients can be sent as such.
@@ -128,6 +131,7 @@ class WorkerdBackend:
             "Hello", lambda: self._task.Hello(request, timeout=UNARY_TIMEOUT_S, metadata=self._metadata)
         )
         self._workerd_opens_files = response.opens_files and self._opens_files
+        self._optimizer = response.optimizer if response.HasField("optimizer") else None
         return JobInfo(
             job_id=response.job_id,
             task_id=response.task_id,
@@ -138,10 +142,17 @@ class WorkerdBackend:
             node_id=response.node_id,
             config=parse_config(response.config_json),
             is_init_task=response.init_task,
+            outputs=tuple(response.outputs),
         )
 
     def init_model(self, frame: File, rule: RoundRule) -> PushResult:
         first: Dict[str, Any] = dict(optimizer=rule.optimizer_message(), platform_fingerprint=platform_fingerprint())
+        if self._optimizer is not None and self._optimizer != first["optimizer"]:
+            # The script of a resumed job may have changed.
+            _log.warning(
+                "the job keeps its optimizer and schedule (%s), and ignores those of the script (%s)",
+                *(" ".join(str(each).split()) for each in (self._optimizer, first["optimizer"])),
+            )
         combine = rule.combine_message()
         if combine is not None:
             first["combine"] = combine
@@ -171,6 +182,7 @@ class WorkerdBackend:
                 raise RaftgridError("the job failed before its last round: gridctl job describe says why")
             if response.finished:
                 self._final_version = response.model_version if response.has_model else None
+                self._final_loop_state = response.loop_state
                 return None
             if self.should_stop():
                 return None
@@ -183,8 +195,9 @@ class WorkerdBackend:
             return early[1]
         return self._ask_for_steps(NEXT_SHARDS_WAIT_MS)
 
-    def _ask_for_steps(self, wait_ms: int) -> ml_pb2.NextShardsResponse:
-        request = ml_pb2.NextShardsRequest(job_id=self.info.job_id, task_id=self.info.task_id, wait_ms=wait_ms)
+    def _ask_for_steps(self, wait_ms: int, stop: bool = False) -> ml_pb2.NextShardsResponse:
+        job_id, task_id = self.info.job_id, self.info.task_id
+        request = ml_pb2.NextShardsRequest(job_id=job_id, task_id=task_id, wait_ms=wait_ms, stop=stop)
         timeout = wait_ms / 1000 + UNARY_TIMEOUT_S
         return self._call("NextShards", lambda: self._ml.NextShards(request, timeout=timeout, metadata=self._metadata))
 
@@ -232,12 +245,11 @@ class WorkerdBackend:
         finally:
             stream.cancel()
 
-    def get_state(self, step: StepInfo) -> Snapshot:
+    def get_state(self, artifact: str, shard: int) -> Snapshot:
         with tempfile.TemporaryFile() as file:
-            if artifacts.get_into(self._client(step.shard), step.shard_state_artifact, file):
+            if artifacts.get_into(self._client(shard), artifact, file):
                 return Snapshot.of_file(file)
-        where = f"round {step.round}, shard {step.shard}"
-        raise RaftgridError(f"the state of {where} is missing: artifact {step.shard_state_artifact} does not exist")
+        raise RaftgridError(f"a state of shard {shard} is missing: artifact {artifact} does not exist")
 
     def put_state(self, file: File, shard: int) -> str:
         return artifacts.put(self._client(shard), "", file, "shard-state")
@@ -279,7 +291,11 @@ class WorkerdBackend:
             compute_ms=min(round(gradient.compute_s * 1000), 2**32 - 1),
         )
         if (rows := gradient.rows) is not None:
-            first["rows"] = types_pb2.RowSpan(total=rows.total, first=rows.first, count=rows.length)
+            first["rows"] = types_pb2.RowSpan(
+                total=rows.total, first=rows.first, count=rows.length, counts_batches=rows.counts_batches
+            )
+        if (loop := gradient.loop_state) is not None:
+            first["loop_state"] = ml_pb2.LoopState(data=loop.data, artifacts=" ".join(loop.artifacts))
         ack = self._send_gradient(frame, first)
         # The answer may list steps that this process has already.
         self._early_steps = (time.monotonic(), ack.next) if ack.next.steps and not self._steps else None
@@ -343,6 +359,17 @@ class WorkerdBackend:
 
     def final_version(self) -> Optional[int]:
         return self._final_version
+
+    def final_loop_state(self) -> Optional[bytes]:
+        return self._final_loop_state
+
+    def has_trained(self) -> bool:
+        return bool(self._ask_for_steps(0).rounds_committed)
+
+    def stop(self) -> None:
+        self._steps.clear()
+        self._early_steps = None
+        self._ask_for_steps(0, stop=True)
 
     def should_stop(self) -> bool:
         if self._should_stop:
@@ -468,6 +495,7 @@ def _step_info(step: ml_pb2.ShardStep) -> StepInfo:
         step.previous_round if step.previous_digest else None,
         tuple(map(_step_info, step.replay)),
         step.gradient_digest,
+        step.loop_state,
     )
 
 

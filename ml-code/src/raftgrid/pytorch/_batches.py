@@ -1,97 +1,153 @@
-"""Makes the batches of a step. A batch depends only on the step and on its number in the step."""
+"""Splits the batches of a DataLoader whose dataset has an index. Its sampler decides the order."""
 
 from __future__ import annotations
 
+import copy
 import itertools
-from typing import Any, Iterator, List, Tuple
+from typing import Any, Dict, Iterator, List, NamedTuple, Optional, Sequence, Tuple
 
+import numpy as np
 from torch.utils import data
 
+from .._common.limits import WORKER_POOLS_MAX
+from .._trainer.data_rows import RowSpan
 from ..errors import RaftgridError
-from ..job import Job, Step
-from ..seeds import Seed, new_secret, seed_generators, shard_seed
+from ..job import Job
+from ..seeds import Seed, seed_generators
+from ._proxy import original
+from ._slots import GENERATORS
+from ._source import LOADING, ORDER, Batch, Position, Source, reseed, seed_of
 
-_LOADING, _COMPUTING = 0, 1
-"""Each batch has two seeds: one for the dataset's transforms, and one for the loop."""
-
-_Order = Tuple[List[int], Seed]
+_Order = Tuple[Any, Seed]
 """The rows of a batch, and the seed for loading them."""
 
 
-class Batches:
-    """Takes the dataset, batch size, `collate_fn` and workers of a DataLoader, and `Step.rows` in the
-    place of its sampler. Raises RaftgridError if that would change what the loader means."""
+class _Pool(NamedTuple):
+    """Loads the batches of a shard from `position` on."""
 
-    def __init__(self, loader: Any, job: Job, uses_workers: bool) -> None:
-        self._shuffles = _shuffles(loader, ranks=job.num_ranks)
-        self._loader = loader
-        self._is_private = job.is_private
-        self._total = len(loader.dataset)
-        self._workers = loader.num_workers if uses_workers else 0
-        self.size: int = loader.batch_sampler.batch_size
-        if self._total < job.num_shards:
-            raise RaftgridError(f"the dataset has {self._total} rows for {job.num_shards} shards: use fewer shards")
+    position: Position
+    batches: Iterator[Any]
 
-    def iterate(self, step: Step) -> Iterator[Any]:
-        """Yields full batches without end. Only the rows of yielded batches count as used."""
-        loaded = self._load(self._orders(step))
-        for number in itertools.count():
-            batch = next(loaded)
-            step.rows(self._total, self.size, shuffle=self._shuffles)
-            # An evaluation between two batches draws random numbers, too, and not in every process.
-            seed_generators(self._seed(step, number, _COMPUTING))
-            yield batch
 
-    def _orders(self, step: Step) -> Iterator[_Order]:
-        for number, rows in enumerate(step.peek_rows(self._total, self.size, shuffle=self._shuffles)):
-            yield rows.tolist(), self._seed(step, number, _LOADING)
+class Batches(Source):
+    """With `shuffle` or without a sampler, the shards take the rows in turns. So their batches together
+    are those of one process with larger ones. The batches of other samplers stay whole, and the shards
+    take these in turns.
 
-    def _seed(self, step: Step, number: int, purpose: int) -> Seed:
-        return new_secret() if self._is_private else shard_seed(step.seed, number, purpose)
+    is_endless: the next epoch follows at once, so the workers stay alive.
+    """
 
-    def _load(self, orders: Iterator[_Order]) -> Iterator[Any]:
+    def __init__(self, job: Job, loader: Any, is_endless: bool) -> None:
+        super().__init__(job, loader.dataset)
+        self._loader, self._keeps_workers = loader, is_endless or loader.persistent_workers
+        self._shards, self._ranks, self._rank = job.num_shards, job.num_ranks, job.rank if job.num_ranks > 1 else 0
+        self._sampler = loader.sampler if loader.batch_sampler is None else loader.batch_sampler
+        if type(self._sampler).__name__ == "BatchSamplerShard":  # Accelerate has split it among the ranks
+            self._sampler = self._sampler.batch_sampler
+        self._sampler = original(self._sampler)
+        rows = _permutation(self._sampler, loader.dataset, self._ranks)
+        self._splits_rows = rows is not None
+        if rows is None and job.is_private:
+            raise RaftgridError("each shard of a private job draws its own rows: use shuffle=True, and no sampler")
+        if rows is None and any(getattr(each, "num_replicas", 1) == self._ranks for each in _nested(self._sampler)):
+            self._ranks, self._rank = 1, 0  # it splits its batches among the ranks itself
+        self._size = self._ranks * (1 if rows is None else self._sampler.batch_size)
+        """What a shard takes for one batch: rows, or batches of the sampler."""
+        drops_last = rows is not None and self._sampler.drop_last
+        self._sampler = self._sampler if rows is None else rows
+        self._total = len(self._sampler)
+        self._total -= self._total % (self._size * self._shards) if drops_last else 0
+        if self._total < self._shards * self._ranks:
+            unit = "rows" if self._splits_rows else "batches"
+            raise RaftgridError(f"an epoch has {self._total} {unit} for {self._shards} shards: use fewer shards")
+        self.length = self._length = -(-self._total // (self._size * self._shards))
+        self._least = self._ranks
+        """What a shard takes for its last batch, even if it repeats some."""
+        self._orders: Dict[int, Sequence[Any]] = {}
+        self._pools: Dict[int, _Pool] = {}
+
+    def epoch(self, start: Position) -> Iterator[Batch]:
+        shard, epoch, first = start
+        pool = self._pools.pop(shard, None)
+        is_continued = pool is not None and pool.position == start and (first > 0 or self._keeps_workers)
+        loaded = pool.batches if pool is not None and is_continued else self._load(start)
+        part = self._part(shard)
+        for number in range(first, self._length):
+            value, is_last = next(loaded), number + 1 == self._length
+            following = Position(shard, epoch + 1, 0) if is_last else Position(shard, epoch, number + 1)
+            self._pools[shard] = _Pool(following, loaded)
+            count = len(range(part)[number * self._size :][: self._size])
+            span = RowSpan(self._total, epoch * part + number * self._size, count, not self._splits_rows)
+            yield Batch(value, count, is_last, span if count else None)
+
+    def position_of(self, shard: int, cursor: int) -> Position:
+        epoch, used = divmod(cursor, self._part(shard))
+        return Position(shard, epoch, used // self._size)
+
+    def avoid_single_rows(self) -> None:
+        self._least = min(2 * self._ranks, self._size)
+
+    def close(self) -> None:
+        pools, self._pools = self._pools, {}
+        for pool in pools.values():
+            getattr(pool.batches, "_shutdown_workers", lambda: None)()
+
+    def _part(self, shard: int) -> int:
+        return len(range(shard, self._total, self._shards))
+
+    def _load(self, start: Position) -> Iterator[Any]:
         loader = self._loader
-        batches = _BatchDataset(loader.dataset, loader.collate_fn)
-        if not self._workers:
-            return map(batches.__getitem__, orders)
-        workers = _UnhookedLoader(
-            batches,
+        has_pool = loader.num_workers and len(self._pools) < WORKER_POOLS_MAX
+        names = "num_workers", "timeout", "worker_init_fn", "multiprocessing_context", "prefetch_factor"
+        own = _UnhookedLoader(
+            _BatchDataset(loader.dataset, loader.collate_fn, is_batched=loader.batch_sampler is not None),
             batch_size=None,
-            sampler=orders,
+            sampler=self._plan(start),
             collate_fn=_unchanged,
-            num_workers=self._workers,
             pin_memory=loader.pin_memory,
-            timeout=loader.timeout,
-            worker_init_fn=loader.worker_init_fn,
-            multiprocessing_context=loader.multiprocessing_context,
-            prefetch_factor=loader.prefetch_factor,
+            **{name: getattr(loader, name) for name in names if has_pool},
         )
-        return iter(workers)
+        return iter(own)
 
+    def _plan(self, start: Position) -> Iterator[_Order]:
+        """Yields the rows of a shard's batches without end."""
+        for epoch in itertools.count(start.epoch):
+            own = self._order(epoch)[start.shard : self._total : self._shards]
+            for number in range(start.number if epoch == start.epoch else 0, self._length):
+                taken = own[number * self._size :][: self._size]
+                taken = taken if len(taken) >= self._least else own[-self._least :]
+                rows = np.asarray(taken[self._rank :: self._ranks]).tolist() if self._splits_rows else taken[self._rank]
+                yield rows, seed_of(self.job, LOADING, epoch, start.shard, number, self.job.rank)
 
-class OneEpoch:
-    """The batches of a run as a loader for a framework. No process reaches its length. Without a
-    length, Lightning would fetch ahead, and so begin the next step too early."""
-
-    def __init__(self, batches: Iterator[Any]) -> None:
-        self._batches = batches
-
-    def __iter__(self) -> Iterator[Any]:
-        return self._batches
-
-    def __len__(self) -> int:
-        return 2**48
+    def _order(self, epoch: int) -> Sequence[Any]:
+        """Returns what the sampler yields in an epoch."""
+        if epoch not in self._orders:
+            samplers = _nested(self._sampler)
+            for each in (*samplers, self._loader.dataset):
+                if hasattr(each, "set_epoch"):
+                    each.set_epoch(epoch)
+            members = [member for each in samplers for member in getattr(each, "__dict__", {}).values()]
+            reseed(seed_of(self.job, ORDER, epoch), [each for each in members if isinstance(each, GENERATORS)])
+            order: Any = np.fromiter(self._sampler, np.int64) if self._splits_rows else list(self._sampler)
+            if len(order) < self._total:
+                raise RaftgridError(
+                    f"the sampler gave {len(order)} batches, but its length is {self._total}: fix `__len__`"
+                )
+            self._orders = {**{key: it for key, it in self._orders.items() if abs(key - epoch) == 1}, epoch: order}
+        return self._orders[epoch]
 
 
 class _BatchDataset(data.Dataset):
     """Loads a whole batch, with the same result in any process."""
 
-    def __init__(self, dataset: Any, collate: Any) -> None:
-        self._dataset, self._collate = dataset, collate
+    def __init__(self, dataset: Any, collate: Any, is_batched: bool) -> None:
+        self._dataset, self._collate, self._is_batched = dataset, collate, is_batched
 
     def __getitem__(self, order: _Order) -> Any:
         rows, seed = order
         seed_generators(seed)
+        if not self._is_batched:
+            return self._collate(self._dataset[rows])
         get_all = getattr(self._dataset, "__getitems__", None)
         return self._collate(get_all(rows) if get_all else [self._dataset[row] for row in rows])
 
@@ -102,29 +158,30 @@ class _UnhookedLoader(data.DataLoader):
     __iter__ = data.DataLoader.__iter__
 
 
+def of_sequence(job: Job, batches: Sequence[Any], is_endless: bool) -> Batches:
+    """Splits a list of finished batches."""
+    return Batches(job, _UnhookedLoader(batches, batch_size=None, collate_fn=_unchanged), is_endless)
+
+
 def _unchanged(batch: Any) -> Any:
     return batch
 
 
-def _shuffles(loader: Any, ranks: int) -> bool:
-    """Returns whether the loader shuffles. Raises RaftgridError unless it takes each row once."""
-    if not isinstance(loader, data.DataLoader):
-        raise RaftgridError(f"the training data are a {type(loader).__name__}: raftgrid needs one DataLoader")
-    if isinstance(loader.dataset, data.IterableDataset):
-        raise RaftgridError(
-            "raftgrid can't split an IterableDataset into shards: use a dataset with __len__ and __getitem__, "
-            "or write the loop with job.rounds()"
-        )
-    if type(loader.batch_sampler) is not data.BatchSampler:
-        raise RaftgridError("raftgrid makes the batches: give the DataLoader a batch_size, and no batch_sampler")
-    sampler = loader.batch_sampler.sampler
-    if isinstance(sampler, data.DistributedSampler) and sampler.num_replicas == ranks:
-        return bool(sampler.shuffle)
-    if isinstance(sampler, data.SequentialSampler):
-        return False
-    if isinstance(sampler, data.RandomSampler) and not sampler.replacement and len(sampler) == len(loader.dataset):
-        return True
-    raise RaftgridError(
-        f"raftgrid uses each row once in an epoch, so it can't follow this {type(sampler).__name__}: "
-        "use shuffle=True, and torch.utils.data.Subset for a part of the data"
-    )
+def _nested(sampler: Any) -> List[Any]:
+    """Returns a sampler and those inside it."""
+    inner = [getattr(sampler, name, None) for name in ("sampler", "batch_sampler")]
+    return [sampler, *(each for one in inner if one is not None for each in _nested(one))]
+
+
+def _permutation(batch_sampler: Any, dataset: Any, ranks: int) -> Optional[Any]:
+    """Returns a sampler of all rows for all ranks, if the batches have each row once. Otherwise None."""
+    if type(batch_sampler).__name__ != "BatchSampler" or not isinstance(batch_sampler, data.BatchSampler):
+        return None
+    sampler = batch_sampler.sampler
+    if type(sampler) is data.DistributedSampler and sampler.num_replicas == ranks:
+        sampler = copy.copy(sampler)
+        sampler.num_replicas, sampler.rank, sampler.num_samples, sampler.total_size = 1, 0, len(dataset), len(dataset)
+        return sampler
+    is_shuffled = type(sampler).__name__.endswith("RandomSampler") and getattr(sampler, "replacement", True) is False
+    is_plain = type(sampler) is data.SequentialSampler or (is_shuffled and hasattr(sampler, "data_source"))
+    return sampler if is_plain and len(sampler) == len(dataset) else None

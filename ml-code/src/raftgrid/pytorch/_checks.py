@@ -1,4 +1,4 @@
-"""Checks that a step of the loop gives the same result in every process."""
+"""Checks for what a loop keeps outside of its variables, where no other process can restore it."""
 
 from __future__ import annotations
 
@@ -14,34 +14,35 @@ from ..errors import RaftgridError
 from ..job import Job
 
 _log = logging.getLogger("raftgrid")
+NO_BATCHES = (
+    "the block doesn't know the training data: loop over a DataLoader after model.train(), "
+    "over raftgrid.split(data), or over run.steps()"
+)
+NO_UPDATES = (
+    "this loop doesn't call optimizer.step() of the block's optimizer: if it validates, call model.eval() before it"
+)
 
 
 class Accumulation:
-    """Counts the batches of each update.
-
-    A loop counts its batches across the steps of its process. That is harmless only if all updates
-    have the same number of them.
-    """
+    """Counts the batches of each update in an epoch."""
 
     def __init__(self) -> None:
-        self._usual: Optional[int] = None
+        self._counts: List[int] = []
         self._batches = 0
 
-    def count_batch(self, ends_update: bool) -> None:
+    def count_batch(self, ends_update: bool, place: Optional[str], is_early: bool) -> None:
+        """is_early: the job has had at most one update, and the epoch goes on."""
         self._batches += 1
         if self._batches > BATCHES_PER_UPDATE_MAX:
-            raise RaftgridError(
-                f"the loop took {BATCHES_PER_UPDATE_MAX} batches without optimizer.step(): "
-                "call it on the optimizer that raftgrid got, or call model.eval() first if this loop validates"
-            )
+            raise RaftgridError(f"{place}: {NO_UPDATES}")
         if not ends_update:
             return
-        if self._usual not in (None, self._batches):
+        if is_early and len(self._counts) == 1 and self._counts[0] == self._batches + 1:
             raise RaftgridError(
-                f"optimizer.step() came after {self._batches} batches, and before that after {self._usual}: "
-                "accumulate the same number each time, and don't fetch batches ahead"
+                f"{place}: this loop fetches a batch ahead, which may be that of another shard: "
+                "loop over raftgrid.split(…) of the object that fetches ahead"
             )
-        self._usual, self._batches = self._batches, 0
+        self._counts, self._batches = [*self._counts[:1], self._batches], 0
 
 
 class Blocks:
@@ -82,10 +83,13 @@ class WriteCheck:
 
 
 class OtherOptimizers:
-    """Refuses a second optimizer if its state or its parameters would stay in this process."""
+    """Refuses a second optimizer if its state or its parameters would stay in this process.
 
-    def __init__(self, model: Any, optimizer: Any, kept: Sequence[Any]) -> None:
-        self._model, self._optimizer, self._kept = model, optimizer, kept
+    known: those that are in the state of a shard.
+    """
+
+    def __init__(self, model: Any, optimizer: Any, known: Sequence[Any]) -> None:
+        self._model, self._optimizer, self._known = model, optimizer, known
         self._first_batch: "WeakKeyDictionary[Any, int]" = WeakKeyDictionary()
         self._batch = 0
 
@@ -94,26 +98,15 @@ class OtherOptimizers:
 
     def check_step(self, other: Any) -> None:
         # An optimizer that exists for only one batch carries nothing to the next shard.
-        if self._first_batch.setdefault(other, self._batch) == self._batch:
-            return
+        is_new = self._first_batch.setdefault(other, self._batch) == self._batch and other not in self._known
         # A wrapper may share its state with the optimizer inside it.
-        if other.state is self._optimizer.state:
+        if is_new or other.state is self._optimizer.state:
             return
-        if other not in self._kept:
+        if other not in self._known:
             raise RaftgridError(
-                "the state of a second optimizer must move with its shard: add the optimizer to keep, "
-                "and also its module if that isn't a part of the model"
+                "raftgrid can't find the loop's second optimizer: make it before the block, and pass it in keep"
             )
-        check_scheduler_is_kept(other, [each for each in self._kept if getattr(each, "optimizer", None) is other])
-        check_parameters(torch.nn.ModuleList([self._model, *modules(self._kept)]), other)
-
-
-def batch_norm_check(model: Any) -> WriteCheck:
-    return WriteCheck(
-        (buffer for name, buffer in model.named_buffers() if name.endswith("num_batches_tracked")),
-        "a batch norm changed its statistics after optimizer.step(), so the model may differ between runs: "
-        "if the loop validates, call model.eval() before that, and model.train() afterwards",
-    )
+        check_parameters(self._model, other)
 
 
 def check_parameters(model: Any, optimizer: Any) -> None:
@@ -126,34 +119,26 @@ def check_parameters(model: Any, optimizer: Any) -> None:
         )
 
 
-def check_scheduler_is_kept(optimizer: Any, kept: Sequence[Any]) -> None:
-    """Raises RaftgridError if the optimizer has a scheduler that isn't kept."""
+def check_scheduler_is_known(optimizer: Any, schedulers: Sequence[Any]) -> None:
     # Each scheduler of PyTorch leaves this key. It may change the rate only after many rounds.
-    if "initial_lr" in optimizer.param_groups[0] and not any(map(is_scheduler, kept)):
-        raise RaftgridError("the optimizer has a scheduler that raftgrid doesn't know: pass keep=[scheduler]")
+    if "initial_lr" in optimizer.param_groups[0] and not schedulers:
+        raise RaftgridError(
+            "raftgrid can't find the optimizer's scheduler among the loop's variables: pass keep=[scheduler]"
+        )
 
 
-def check_scaler_is_kept(kept: Sequence[Any]) -> None:
-    """Raises RaftgridError if the caller of `optimizer.step()` is a GradScaler that isn't kept."""
+def check_scaler_is_known(scalers: Sequence[Any]) -> None:
+    """Raises RaftgridError if the caller of `optimizer.step()` is another GradScaler."""
     frame = inspect.currentframe()
     while frame is not None:
         caller = frame.f_locals.get("self") if frame.f_code.co_name == "step" else None
-        if is_scaler(caller) and caller not in kept:
-            raise RaftgridError("the scale of a GradScaler must move with its shard: pass keep=[scaler]")
+        if is_scaler(caller) and caller not in scalers:
+            raise RaftgridError("raftgrid can't find the GradScaler among the loop's variables: pass keep=[scaler]")
         frame = frame.f_back
 
 
 def is_scaler(value: Any) -> bool:
     return isinstance(value, torch.amp.GradScaler) and value.is_enabled()
-
-
-def is_scheduler(value: Any) -> bool:
-    """Schedulers of other libraries have no common base class."""
-    return hasattr(value, "optimizer") and hasattr(value, "step")
-
-
-def modules(kept: Sequence[Any]) -> List[Any]:
-    return [each for each in kept if isinstance(each, torch.nn.Module)]
 
 
 def parameters(optimizer: Any) -> List[Any]:

@@ -14,6 +14,8 @@ from . import _checks, _translate
 from ._run import Run
 
 _log = logging.getLogger("raftgrid")
+_WEIGHT_WITHOUT_GRADIENT = 1e-30
+"""Such a step doesn't count beside another one. With 0, the job would fail if no shard has a gradient."""
 
 
 class DataParallel(Run):
@@ -34,14 +36,21 @@ class DataParallel(Run):
         self, model: Any, optimizer: Any, *, _known_schedule: Optional[Schedule] = None, **options: Any
     ) -> None:
         super().__init__(model, optimizer, 1, **options)
-        self._schedulers = list(filter(_checks.is_scheduler, self._kept))
-        self._settings, in_job = _translate.optimizer(optimizer)
+        self._known_schedule = _known_schedule
+        self._gradients: List[Tuple[Any, Any]] = []
+        """Parameters with their gradients, from `optimizer.step()` until the push."""
+        self._positions: List[int] = []
+
+    def _job_settings(self) -> Dict[str, Any]:
+        optimizer = self.optimizer
+        settings, in_job = _translate.optimizer(optimizer)
         has_own_schedule = self._schedule is not None
         if not has_own_schedule:
-            _checks.check_scheduler_is_kept(optimizer, self._kept)
-            self._schedule = _known_schedule or _translate.schedule(self._schedulers)
+            # Only a scheduler in `keep` is known to advance with each update.
+            kept = [each for each in self._schedulers if any(each is other for other in self._kept)]
+            self._schedule = self._known_schedule or _translate.schedule(kept if kept == self._schedulers else [])
             if self._schedulers and self._schedule is None:
-                self._settings, in_job = None, []
+                settings, in_job = None, []
         self._local = set(_checks.parameters(optimizer)) - set(in_job)
         local_values = _translate.count_values(list(self._local))
         if local_values and has_own_schedule:
@@ -60,27 +69,36 @@ class DataParallel(Run):
                 f"{local_values:,}",
                 f"{_translate.count_values(_checks.parameters(optimizer)):,}",
             )
-        self._gradients: List[Tuple[Any, Any]] = []
-        """Parameters with their gradients, from `optimizer.step()` until the push."""
+        self._write_check = _checks.WriteCheck(
+            set(self.model.parameters()) - self._local,
+            "the loop changes a parameter after optimizer.step(), but DataParallel sends only gradients: "
+            "to keep the change, use DiLoCo",
+        )
+        self._follows_rates, self._first_rates = (
+            bool(in_job) and not has_own_schedule,
+            _checks.learning_rates(optimizer),
+        )
+        return {"optimizer": settings}
 
-    def _job_settings(self) -> Dict[str, Any]:
-        return {"optimizer": self._settings}
+    def _has_local_state(self) -> bool:
+        return bool(self._local)
 
-    def _stateful(self) -> List[Any]:
-        if self._local:
-            return [self.optimizer, *self._kept]
-        # A step without state saves an upload.
-        return [each for each in self._kept if each not in self._schedulers]
+    def _begin_step(self, step: Step) -> None:
+        self._positions = self._scheduler_positions()
 
-    def _is_complete(self) -> bool:
-        return bool(self._gradients)
+    def _scheduler_positions(self) -> List[int]:
+        return [each.last_epoch for each in self._schedulers if hasattr(each, "last_epoch")]
 
-    def _check_rate_may_change(self) -> None:
-        if self._schedule is None and not self._schedulers:
+    def _end_step(self) -> None:
+        """Raises RaftgridError if the job's learning rate isn't that of the loop."""
+        if not self._follows_rates or not self._gradients:
+            return
+        if self._schedule is None and _checks.learning_rates(self.optimizer) != self._first_rates:
             raise RaftgridError(
-                "the loop changes the learning rate, but the job applies it: use a scheduler, such as LambdaLR, "
-                "and pass keep=[scheduler]"
+                "the loop changes the learning rate, but the job applies it: use a scheduler, or DiLoCo"
             )
+        if any(a == b for a, b in zip(self._positions, self._scheduler_positions())):
+            raise RaftgridError("a scheduler in `keep` must advance with each update: leave it out of `keep`")
 
     def _check_other_optimizer(self, other: Any) -> None:
         own = set(_checks.parameters(self.optimizer))
@@ -88,30 +106,20 @@ class DataParallel(Run):
             raise RaftgridError("DataParallel takes one optimizer for the model: use parameter groups, or DiLoCo")
         super()._check_other_optimizer(other)
 
-    def _checks_after_update(self) -> List[_checks.WriteCheck]:
-        in_job = _checks.WriteCheck(
-            set(self.model.parameters()) - self._local,
-            "the loop changes a parameter after optimizer.step(), but DataParallel sends only gradients: "
-            "to keep the change, use DiLoCo",
-        )
-        return [*super()._checks_after_update(), in_job]
+    def _after_any_optimizer_step(self, optimizer: Any, *args: Any) -> None:
+        super()._after_any_optimizer_step(optimizer, *args)
+        if self._batch_has_update:
+            self._write_check.begin()
 
-    def _before_optimizer_step(self, optimizer: Any, args: Any, kwargs: Any) -> Any:
-        super()._before_optimizer_step(optimizer, args, kwargs)
-        closure = args[1] if len(args) > 1 else kwargs.get("closure")
-        if closure is None:
-            self._take_gradients()
-            return None
+    def _end_batch(self) -> None:
+        self._write_check.end()
+        super()._end_batch()
 
-        def compute_and_take() -> Any:
-            loss = closure()
-            self._take_gradients()
-            return loss
-
-        return args[:1], {"closure": compute_and_take}
-
-    def _take_gradients(self) -> None:
+    def _update(self) -> None:
         """Leaves only the gradients of local parameters to the optimizer."""
+        if self._batch_has_update:
+            raise RaftgridError("DataParallel takes one optimizer.step() for a batch: use DiLoCo")
+        super()._update()
         found = [(each, each.grad) for each in _checks.parameters(self.optimizer) if each.grad is not None]
         self.model.zero_grad(set_to_none=True)
         # A GradScaler leaves it to a fused optimizer to skip an overflow, and to unscale.
@@ -123,8 +131,17 @@ class DataParallel(Run):
             if parameter in self._local:
                 parameter.grad = gradient
 
-    def _push(self, step: Step, rows: int, metrics: Dict[str, float], state: Any) -> None:
-        for parameter, gradient in self._gradients:
+    def _push(self, step: Step, weight: int, metrics: Dict[str, float], state: Any) -> None:
+        gradients, self._gradients = self._gradients, []
+        self.model.zero_grad(set_to_none=True)
+        for parameter, gradient in gradients:
             parameter.grad = gradient
-        self._gradients = []
-        step.push(PartlyUpdated(self.model, self._local), rows, metrics, state=state)
+        if gradients:
+            step.push(PartlyUpdated(self.model, self._local), weight, metrics, state=state)
+        else:
+            step.push(
+                PartlyUpdated(self.model, frozenset(), may_be_empty=True),
+                _WEIGHT_WITHOUT_GRADIENT,
+                metrics,
+                state=state,
+            )

@@ -1,52 +1,47 @@
-"""Lets a loop say `for batch in loader` where it means `for batch in run.batches(loader)`."""
+"""Lets the unchanged `for batch in loader` of a script take the batches of its shard."""
 
 from __future__ import annotations
 
-import logging
-from typing import Any, Callable, Iterator
+import sys
+from typing import Any, Callable, Dict, Iterator, Optional
 
-import torch
 from torch.utils.data import DataLoader
-
-from .._common.limits import EMPTY_EPOCHS_MAX
-from ..errors import RaftgridError
-
-_log = logging.getLogger("raftgrid")
 
 
 class LoaderHook:
-    """Replaces `DataLoader.__iter__` until `remove`.
+    """Replaces `__iter__` and `__len__` of the loaders of PyTorch, Accelerate and torchdata until `remove`.
 
-    The training loader is the first one that is iterated with gradients enabled and the model in
-    training mode. Its first epoch is the whole job, and later epochs are empty. `start` takes that
-    loader, and returns the batches of the job.
+    iterate: returns the batches of a training loader, and None for other loaders. So does `length`.
     """
 
-    def __init__(self, model: Any, start: Callable[[Any], Iterator[Any]], has_ended: Callable[[], bool]) -> None:
-        self._model, self._start, self._has_ended = model, start, has_ended
-        self._original = DataLoader.__iter__
-        self._training_loader: Any = None
-        self._empty_epochs = 0
-        DataLoader.__iter__ = lambda loader: self._iterate(loader)
+    def __init__(
+        self, iterate: Callable[[Any], Optional[Iterator[Any]]], length: Callable[[Any], Optional[int]]
+    ) -> None:
+        others = [
+            getattr(sys.modules.get(module), name, None)
+            for module, name in [
+                ("accelerate.data_loader", "DataLoaderShard"),
+                ("accelerate.data_loader", "DataLoaderDispatcher"),
+                ("torchdata.stateful_dataloader", "StatefulDataLoader"),
+            ]
+        ]
+        self._originals: Dict[Any, Dict[str, Any]] = {
+            kind: {name: getattr(kind, name) for name in ("__iter__", "__len__")}
+            for kind in (DataLoader, *filter(None, others))
+        }
+        for kind, originals in self._originals.items():
+            kind.__iter__ = _hooked(iterate, originals["__iter__"])
+            kind.__len__ = _hooked(length, originals["__len__"])
 
     def remove(self) -> None:
-        DataLoader.__iter__ = self._original
+        for kind, originals in self._originals.items():
+            for name, original in originals.items():
+                setattr(kind, name, original)
 
-    def _iterate(self, loader: Any) -> Iterator[Any]:
-        if not (torch.is_grad_enabled() and self._model.training):
-            return self._original(loader)
-        if not self._has_ended():
-            self._training_loader = loader
-            return self._start(loader)
-        # A script may make a new loader for each epoch.
-        if loader.dataset is not self._training_loader.dataset:
-            return self._original(loader)
-        self._empty_epochs += 1
-        if self._empty_epochs == 1:
-            _log.warning(
-                "raftgrid: the first epoch ran through the whole job, so this epoch and later ones have no batches: "
-                "remove the loop over epochs, and report means with run.log(loss=loss)"
-            )
-        if self._empty_epochs > EMPTY_EPOCHS_MAX:
-            raise RaftgridError("the job has ended, but the loop goes on: use `for batch in run.batches(loader)` once")
-        return iter(())
+
+def _hooked(hook: Callable[[Any], Any], original: Any) -> Any:
+    def method(loader: Any) -> Any:
+        found = hook(loader)
+        return original(loader) if found is None else found
+
+    return method

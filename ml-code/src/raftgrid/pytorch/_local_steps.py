@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any, Dict, List, Optional
+from typing import Any, Dict, Optional
 
-from ..errors import RaftgridError
 from ..job import Step
 from ..optimizer import DiLoCo, Optimizer
-from . import _checks, _shared_moments
+from . import _shared_moments
 from ._run import Run
 
 EVERY_DEFAULT = 500
@@ -22,7 +21,7 @@ class LocalSteps(Run):
     exceptions, and `raftgrid.optimizer.DiLoCo` names the paper.
 
     Args:
-        every: calls of `optimizer.step()` in a round.
+        every: updates in a round. The last round of an epoch may have fewer.
         outer: makes the next model from the changes. The default is `DiLoCo(lr=1.0, momentum=0.5)`.
             `schedule` changes its rate.
         slow_links: sends 4 bits for each parameter in both directions.
@@ -42,43 +41,30 @@ class LocalSteps(Run):
         **options: Any,
     ) -> None:
         super().__init__(model, optimizer, every, **options)
-        _checks.check_scheduler_is_kept(optimizer, self._kept)
         self._outer = outer or DiLoCo()
         self._slow_links, self._shares_state = slow_links, shared_state
         self._shared: Optional[_shared_moments.SharedMoments] = None
         if shared_state:
-            _shared_moments.check(optimizer)
-
-    def _begin_job(self) -> None:
-        if self._shares_state:
-            self._shared = _shared_moments.SharedMoments(self.model, self.optimizer)
-            self._hooks.callback(self._shared.remove)
+            _shared_moments.check(self.optimizer)
 
     def _begin_step(self, step: Step) -> None:
         if self._shared is not None:
-            self._shared.begin_step(step.round * self.every)
+            self._shared.begin_step(self.global_step)
 
     def _end_step(self) -> None:
         if self._shared is not None:
             self._shared.end_step()
 
     def _job_settings(self) -> Dict[str, Any]:
+        if self._shares_state:
+            self._shared = _shared_moments.SharedMoments(self.model, self.optimizer)
+            self._hooks.callback(self._shared.remove)
         return {"optimizer": self._outer, **(_SLOW_DOWNLOADS if self._slow_links else {})}
 
-    def _stateful(self) -> List[Any]:
-        return [self.optimizer, *self._kept]
+    def _has_local_state(self) -> bool:
+        return True
 
-    def _is_complete(self) -> bool:
-        return self._updates == self.every
-
-    def _check_rate_may_change(self) -> None:
-        if not self._global_step_was_read and not any(map(_checks.is_scheduler, self._kept)):
-            raise RaftgridError(
-                "the learning rate changes, and would differ between processes: "
-                "pass keep=[scheduler], or compute it from run.global_step"
-            )
-
-    def _push(self, step: Step, rows: int, metrics: Dict[str, float], state: Any) -> None:
+    def _push(self, step: Step, weight: int, metrics: Dict[str, float], state: Any) -> None:
         # The rounding errors of error feedback would be a large state again.
         options: Dict[str, Any] = {"encoding": "i4", "error_feedback": not self._shares_state}
-        step.push_delta(None, self.model, rows, metrics, state=state, **(options if self._slow_links else {}))
+        step.push_delta(None, self.model, weight, metrics, state=state, **(options if self._slow_links else {}))

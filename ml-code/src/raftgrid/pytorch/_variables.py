@@ -1,0 +1,260 @@
+"""Saves the variables of a running loop between two batches, and restores them (decision 0071)."""
+
+from __future__ import annotations
+
+import copy
+import inspect
+import json
+from functools import partial
+from types import FrameType
+from typing import Any, Callable, Dict, FrozenSet, List, Mapping, NamedTuple, Optional, Sequence, Set, Tuple
+
+from .._common.limits import FIRST_COPY_BYTES_MAX, SMALL_STATE_BYTES_MAX
+from .._tensors.torch_module import unwrapped
+from .._trainer.loop_states import Files
+from .._trainer.snapshot import Snapshot
+from ..errors import FrameError, RaftgridError
+from . import _bytecode, _frames, _values
+from ._slots import TENSORS, Slot, Slots
+
+_SCALARS = "scalars"
+"""The file with all values that JSON has."""
+_REPLACED, _CHANGED = "new ", "changed "
+"""Begin the names of the other files: the loop has assigned a new object, or changed the first one."""
+_IS_COPY = ":is_copy"
+"""Ends the path of a variable to which the loop has assigned a copy of the model."""
+
+Carried = Dict[str, Any]
+"""Arrays that a shard takes from one batch to the next, such as a hidden state or a prefetched batch."""
+
+
+class _Scope(NamedTuple):
+    """The variables of a function or a module."""
+
+    path: str
+    values: Mapping[str, Any]
+    assign: Callable[[str, Any], None]
+    live: FrozenSet[str]
+
+
+class Variables:
+    """The variables of the frames from a block down to its loop. A state has those that the script
+    may still read, and that differ from their values before the loop.
+
+    block: the frame of the `with` statement.
+    searches: False leaves out the frames, so that only the model and `kept` are saved.
+    """
+
+    def __init__(self, block: FrameType, model: Any, kept: Sequence[Any], searches: bool) -> None:
+        self._block, self._model, self._kept, self._searches = block, model, list(kept), searches
+        self._shared_names = _names_that_functions_read(block.f_globals)
+        self._objects: Dict[str, Any] = {}
+        """The objects before the loop. They are searched first, so that their paths never change."""
+        self.slots = self.search()
+        """The result of the last search."""
+        self._objects = {
+            f"{scope.path}.{name}": value
+            for scope in self._scopes(in_loop=False)
+            for name, value in scope.values.items()
+            if name in scope.live and _values.mark(value) is None
+        }
+        self._first = dict(self.search().found)
+        self._first_modules = set(self.slots.modules)
+        self._copies = {path: _first_copy(path, slot.value) for path, slot in self._first.items()}
+        self._packed: Dict[str, Tuple[Any, Snapshot]] = {}
+        """For each path, the mark and the file of the value that it had last."""
+        self._at_start: Dict[str, Any] = {}
+        self._carried: Set[str] = set()
+
+    def save(self, is_complete: bool) -> Tuple[Files, Carried]:
+        """Returns the state of the job, and that of this shard.
+
+        is_complete: the state of the job gets all variables, because no further batch follows.
+        """
+        slots = self.search()
+        in_loop = slots.found if is_complete else self.search(in_loop=True).found
+        self.slots, files, carried = slots, {}, {}
+        scalars = {path + _IS_COPY: True for path in slots.modules.keys() - self._first_modules}
+        # The arguments of a function are the same objects under other paths.
+        first_marks = {id(it.value): it.mark for it in self._first.values() if type(it.value) not in _values.SCALARS}
+        for path, slot in slots.found.items():
+            first = self._first.get(path)
+            is_constant = slot.mark == first_marks.get(id(slot.value)) and _values.arrays(slot.value)
+            if slot.mark == first.mark if first else is_constant:
+                continue
+            if type(slot.value) in _values.SCALARS:
+                scalars[path] = slot.value
+            elif is_complete or not self._is_data(path, slot):
+                is_first = slot.value is first.value if first else id(slot.value) in first_marks
+                files[(_CHANGED if is_first else _REPLACED) + path] = self._pack(path, slot)
+            elif path in in_loop:
+                carried[path] = _values.storable(slot.value)
+        files[_SCALARS] = Snapshot([json.dumps(scalars, separators=(",", ":")).encode()])
+        return files, carried
+
+    def _is_data(self, path: str, slot: Slot) -> bool:
+        """Returns whether the steps of this shard have assigned arrays, other than weights of the model."""
+        value = slot.value
+        if path.endswith(TENSORS) or (path not in self._carried and value is self._at_start.get(path)):
+            return False
+        is_weights = isinstance(value, dict) and any(map(self._is_weights, (value, *value.values())))
+        return bool(_values.arrays(value)) and not is_weights
+
+    def _is_weights(self, value: Any) -> bool:
+        names = [name for name in value if isinstance(name, str)] if isinstance(value, dict) else []
+        return any(name.endswith(own) for own, _ in unwrapped(self._model).named_parameters() for name in names[:1])
+
+    def _pack(self, path: str, slot: Slot) -> Snapshot:
+        if path not in self._packed or self._packed[path][0] != slot.mark:
+            try:
+                self._packed[path] = slot.mark, _values.pack(slot.value)
+            except FrameError as error:
+                raise RaftgridError(f"failed to save the loop's variable {_name(path)}: {error}") from error
+        return self._packed[path][1]
+
+    def restore(self, files: Files, carried: Carried, is_in_loop: bool = True) -> None:
+        """Undoes `save`. Raises RaftgridError if this process lacks an object of the state.
+
+        is_in_loop: False if the loop hasn't begun, so that some of its frames and objects don't exist.
+        """
+        scalars = json.loads(bytes(files[_SCALARS])) if _SCALARS in files else {}
+        slots = self._with_copies({path[: -len(_IS_COPY)] for path in scalars if path.endswith(_IS_COPY)})
+        stored = {name.split(" ", 1)[1]: name for name in files if name.startswith((_REPLACED, _CHANGED))}
+        wanted = {*stored, *carried, *(path for path in scalars if not path.endswith(_IS_COPY))}
+        reset = [
+            path for path, it in slots.found.items() if path not in wanted and it.mark != self._first.get(path, it).mark
+        ]
+        for path in reset:
+            self._reset(path, slots.found[path])
+        for path in wanted:
+            assign = slots.setter(path)
+            if assign is None and is_in_loop:
+                raise RaftgridError(
+                    f"the loop has created {_name(path)}, which a new process lacks: create it before the loop"
+                )
+            if assign is None:
+                continue
+            old = slots.found.get(path)
+            if path in carried:
+                assign(_values.like(old and old.value, _values.restored(carried[path])))
+            elif path in scalars:
+                assign(scalars[path])
+            elif not self._has(path, old, files[stored[path]]):
+                self._assign(path, old, assign, _values.unpack(files[stored[path]]), stored[path].startswith(_CHANGED))
+        found = (self.search() if reset or stored or carried else slots).found
+        self._first.update({path: found[path] for path in reset if path in found})
+        self._packed = {
+            path: (found[path].mark, files[name])
+            for path, name in stored.items()
+            if path in found and path not in carried
+        }
+        self._at_start, self._carried = {path: slot.value for path, slot in found.items()}, set(carried)
+
+    def _has(self, path: str, slot: Optional[Slot], file: Snapshot) -> bool:
+        mark, known = self._packed.get(path, (None, file))
+        is_same = known is file or (len(known) == len(file) <= SMALL_STATE_BYTES_MAX and bytes(known) == bytes(file))
+        return slot is not None and slot.mark == mark and is_same
+
+    def _assign(
+        self, path: str, old: Optional[Slot], assign: Callable[[Any], None], value: Any, in_place: bool
+    ) -> None:
+        """Keeps a container, because other variables may refer to it. But it never writes into an object
+        from before the loop that the loop has only replaced."""
+        first = self._first.get(path)
+        target = first if in_place and first else old
+        is_replaced = (
+            not in_place and old is not None and (_values.is_array(old.value) or (first and old.value is first.value))
+        )
+        if target is not None and not is_replaced and not path.endswith(TENSORS) and _values.fill(target.value, value):
+            assign(target.value)
+        else:
+            assign(_values.like(old and old.value, value))
+
+    def _reset(self, path: str, slot: Slot) -> None:
+        """Gives a slot the value that it had before the loop."""
+        first, file = self._first[path], self._copies[path]
+        if not path.endswith(TENSORS) and _values.mark(first.value) == first.mark:
+            slot.assign(first.value)
+        elif file is not None:
+            self._assign(path, slot, slot.assign, _values.unpack(file), in_place=True)
+        else:
+            raise RaftgridError(f"the loop changes the large variable {_name(path)}: pass it in keep=[…]")
+
+    def _with_copies(self, wanted: Set[str]) -> Slots:
+        """Makes or drops the variables with a copy of the model, and searches."""
+        slots = self.search()
+        missing = [assign for path in wanted - slots.modules.keys() if (assign := slots.setter(path))]
+        for assign in missing:
+            assign(copy.deepcopy(unwrapped(self._model)))
+        surplus = (slots.modules.keys() & self._first.keys()) - wanted
+        for path in surplus:
+            if assign := slots.setter(path):
+                assign(self._first[path].value)
+        return self.search() if missing or surplus else slots
+
+    def search(self, in_loop: bool = False) -> Slots:
+        """Finds the slots of the loop.
+
+        in_loop: leaves out the variables that only the code after the loop reads.
+        """
+        slots = Slots(self._model, self._kept)
+        for number, each in enumerate(self._kept):
+            slots.add(f"keep{number}", each, partial(_fill, each))
+        scopes = self._scopes(in_loop)
+        for are_objects in (True, False):
+            for scope in scopes:
+                slots.owners[scope.path] = scope.assign
+                for name, value in sorted(scope.values.items()):
+                    path = f"{scope.path}.{name}"
+                    is_object = path in self._objects and self._objects[path] is value
+                    if is_object if are_objects else name in scope.live and not is_object:
+                        slots.add(path, value, partial(scope.assign, name))
+        self.slots = slots
+        return slots
+
+    def _scopes(self, in_loop: bool) -> List[_Scope]:
+        if not self._searches:
+            return []
+        frames, module = _frames.of_loop(self._block), self._block.f_globals
+        shared = self._shared_names.union(
+            *(_bytecode.global_reads(it.f_code) for it in frames if it.f_globals is module)
+        )
+        scopes = []
+        for depth, frame in enumerate(frames):
+            live = _bytecode.live_names(frame, in_next_iteration=in_loop)
+            if frame.f_locals is module:
+                shared |= live
+            else:
+                path = f"{depth}{frame.f_code.co_name}"
+                scopes.append(_Scope(path, dict(frame.f_locals), partial(_frames.assign, frame), live))
+        own = {name: value for name, value in module.items() if not name.startswith("__")}
+        return [_Scope("module", own, module.__setitem__, shared), *scopes]
+
+
+def _names_that_functions_read(module: Mapping[str, Any]) -> FrozenSet[str]:
+    classes = [each for each in module.values() if type(each) is type and each.__module__ == module.get("__name__")]
+    members = [*module.values(), *(member for each in classes for member in vars(each).values())]
+    functions = [inspect.unwrap(each) for each in members if inspect.isfunction(each)]
+    return frozenset().union(
+        *(_bytecode.global_reads(it.__code__) for it in functions if getattr(it, "__globals__", None) is module)
+    )
+
+
+def _first_copy(path: str, value: Any) -> Optional[Snapshot]:
+    """Returns None for a value that can't change, and for a large one, which is usually the data."""
+    size_bytes = sum(each.nbytes for each in _values.arrays(value))
+    if type(value) in _values.SCALARS or (size_bytes > FIRST_COPY_BYTES_MAX and not path.startswith("keep")):
+        return None
+    try:
+        return _values.pack(value)
+    except FrameError:
+        return None
+
+
+def _fill(kept: Any, value: Any) -> None:
+    if value is not kept:
+        _values.fill(kept, value)
+
+
+def _name(path: str) -> str:
+    return f"`{path.split('.', 1)[-1].split(':')[0]}`"
