@@ -239,6 +239,88 @@ def test_end_epoch_keeps_the_round_and_break_loses_it(caplog):
     assert "after 1 updates of a round, which are lost" in caplog.text
 
 
+class Meter:
+    def __init__(self):
+        self.count = 0
+
+
+Score = collections.namedtuple("Score", "epoch loss")
+
+
+def with_phases(model, optimizer, loaders, block):
+    best, scores = None, []
+    with block:
+        for epoch in range(4):
+            for phase in ["train", "valid"]:
+                model.train(phase == "train")
+                for x, y in loaders[phase]:
+                    if phase == "train":
+                        update(model, optimizer, x, y)
+            scores.append(Score(epoch, validate(model)))
+            best = model.state_dict() if epoch == 0 else best
+    return best, [each.loss for each in scores]
+
+
+def with_lazy_meters_and_late_training_mode(model, optimizer, loaders, block):
+    meters, uses = collections.defaultdict(Meter), np.zeros(20_000)
+    with block:
+        for _ in pytest.importorskip("tqdm").tqdm(range(4)):
+            for x, y in loaders["train"]:
+                model.train()
+                update(model, optimizer, x, y)
+                meters["loss"].count += 1
+                uses[7] += 1
+            validate(model)
+    assert not meters or meters["loss"].count == uses[7]
+    return uses[7]
+
+
+def with_decisions_before_the_batches(model, optimizer, loaders, block):
+    rates, count = [0.1, 0.05, 0.02, 0.01, 0.005], 0
+    with block:
+        for _ in range(9):
+            if count >= 23:
+                break
+            optimizer.param_groups[0]["lr"] = rates.pop(0)
+            rows = []
+            for _ in range(50):
+                rows.append(random.randrange(50))
+            assert len(set(rows)) > 20
+            for x, y in data.DataLoader(data.Subset(ROWS, rows), 4):
+                update(model, optimizer, x, y)
+                count += 1
+    return count, rates
+
+
+@pytest.mark.parametrize(
+    "loop", [with_phases, with_lazy_meters_and_late_training_mode, with_decisions_before_the_batches]
+)
+def test_the_shapes_of_public_scripts(loop):
+    def script(job):
+        model, optimizer = network()
+        loaders = {"train": data.DataLoader(ROWS, 4, shuffle=True), "valid": data.DataLoader(ROWS, 25)}
+        return loop(model, optimizer, loaders, raftgrid.DiLoCo(model, optimizer, every=3, job=job))
+
+    same_in_all_processes(script)
+
+
+def test_a_new_process_refuses_an_object_that_an_earlier_epoch_has_made(caplog):
+    def script(job):
+        (model, optimizer), criterion = network(), nn.MSELoss()
+        with raftgrid.DiLoCo(model, optimizer, every=9, job=job):
+            for epoch in range(4):
+                if epoch == 1:
+                    criterion = nn.L1Loss()
+                    nn.init.zeros_(model[0].bias)
+                for x, y in data.DataLoader(ROWS, 4):
+                    criterion(model(x), y).backward()
+                    optimizer.step()
+
+    with pytest.raises(raftgrid.RaftgridError, match="has created `criterion`"):
+        in_shifts(script, [6, 999])
+    assert "changes weights between two epochs" in caplog.text
+
+
 class Stream(data.IterableDataset):
     """Shuffles with the global generator."""
 

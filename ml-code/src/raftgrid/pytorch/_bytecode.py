@@ -15,6 +15,8 @@ from typing import FrozenSet, Iterator, List, NamedTuple, Set, Tuple
 _ACCESS = re.compile(r"(LOAD|STORE|DELETE)_(?:FAST|NAME|GLOBAL|DEREF)")
 _WITHOUT_NEXT = ("JUMP_FORWARD", "JUMP_BACKWARD", "JUMP_ABSOLUTE", "RETURN_VALUE", "RETURN_CONST", "RAISE_", "RERAISE")
 _CODES_KEPT = 256
+_HEAD_MAX = 12
+"""Instructions of the head of a `for` statement that are searched on each side of a call."""
 
 
 class ForLoop(NamedTuple):
@@ -31,7 +33,7 @@ def live_names(frame: FrameType, in_next_iteration: bool = False) -> FrozenSet[s
     in_next_iteration: if the frame waits for the iterator of a `for` loop, the loop continues.
     """
     code, at = frame.f_code, _position(frame)
-    is_loop = _instructions(code)[at].opname == "FOR_ITER"
+    is_loop = waits_for_item(frame)
     # Inner functions may read a cell at any time.
     return _liveness(code)[at + 1 if in_next_iteration and is_loop else at] | {*code.co_cellvars, *code.co_freevars}
 
@@ -50,13 +52,21 @@ def running_loops(frame: FrameType) -> List[ForLoop]:
 
 
 def target_of_call(frame: FrameType) -> str:
-    """Returns `x` if the frame is in the call of `for x in call()`, and "" otherwise."""
-    following = [
-        each for each in _instructions(frame.f_code)[_position(frame) + 1 :][:6] if each.opname != "EXTENDED_ARG"
-    ]
-    if [each.opname for each in following[:2]] != ["GET_ITER", "FOR_ITER"]:
+    """Returns `x` if the frame is in the call of `for x in call()` or `for x in tqdm(call(), …)`. Otherwise ""."""
+    instructions, at = _instructions(frame.f_code), _position(frame)
+    following = [each for each in instructions[at + 1 :][:_HEAD_MAX] if each.opname != "EXTENDED_ARG"]
+    names = [each.opname for each in following]
+    if "FOR_ITER" not in names[:-1]:
         return ""
-    return next((name for _, name in _accesses(following[2])), "")
+    loop = names.index("FOR_ITER")
+    has_bar = any(each.argval == "tqdm" for each in instructions[max(at - _HEAD_MAX, 0) : at])
+    is_in_bar = has_bar and sum(name.startswith("CALL") for name in names[:loop]) == 1
+    return next((name for _, name in _accesses(following[loop + 1])), "") if loop == 1 or is_in_bar else ""
+
+
+def waits_for_item(frame: FrameType) -> bool:
+    """Returns whether a `for` statement of the frame has asked for its next item."""
+    return _instructions(frame.f_code)[_position(frame)].opname == "FOR_ITER"
 
 
 def _position(frame: FrameType) -> int:

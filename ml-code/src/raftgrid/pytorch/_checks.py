@@ -26,7 +26,8 @@ NO_UPDATES = (
 class Accumulation:
     """Counts the batches of each update in an epoch."""
 
-    def __init__(self) -> None:
+    def __init__(self, may_fetch_ahead: bool) -> None:
+        self._may_fetch_ahead = may_fetch_ahead
         self._counts: List[int] = []
         self._batches = 0
 
@@ -37,7 +38,7 @@ class Accumulation:
             raise RaftgridError(f"{place}: {NO_UPDATES}")
         if not ends_update:
             return
-        if is_early and len(self._counts) == 1 and self._counts[0] == self._batches + 1:
+        if self._may_fetch_ahead and is_early and len(self._counts) == 1 and self._counts[0] == self._batches + 1:
             raise RaftgridError(
                 f"{place}: this loop fetches a batch ahead, which may be that of another shard: "
                 "loop over raftgrid.split(…) of the object that fetches ahead"

@@ -13,12 +13,14 @@ from . import _bytecode
 class Epochs:
     """An iterator whose position can be set.
 
-    name: tells it from the other loops of the block, also after the script was edited.
+    target, number: its variable, and how many loops of the block came before it.
     before_item: returns whether the loop continues. It may set `position`.
     """
 
-    def __init__(self, items: Iterable[Any], name: str, before_item: Callable[["Epochs"], bool]) -> None:
-        self.name, self._before_item = name, before_item
+    def __init__(self, items: Iterable[Any], target: str, number: int, before_item: Callable[["Epochs"], bool]) -> None:
+        self.number, self._before_item = number, before_item
+        self.name = f"{target} {number}"
+        """Tells it from the other loops of the block, also after the script was edited."""
         self.position = 0
         """Items that the loop has taken."""
         self.place: Any = None
@@ -29,6 +31,14 @@ class Epochs:
 
     def __iter__(self) -> "Epochs":
         return self
+
+    def __len__(self) -> int:
+        if self._range is None:
+            raise TypeError("these epochs have no length")
+        return len(self._range)
+
+    def __bool__(self) -> bool:
+        return True
 
     def __next__(self) -> Any:
         if not self._before_item(self):
@@ -44,7 +54,7 @@ class Epochs:
 class RangeHook:
     """Until `remove`, `for name in range(…)` in a module iterates what `make` returns."""
 
-    def __init__(self, block: FrameType, make: Callable[[range, str], Epochs]) -> None:
+    def __init__(self, block: FrameType, make: Callable[[range, str], Any]) -> None:
         self._module, self._make = block.f_globals, make
         self._module.setdefault("range", self)
 

@@ -31,6 +31,10 @@ class Feed:
         """Returns whether the frame is at the loop over the batches, or there is none yet."""
         return self._site in (None, (frame.f_code, frame.f_lineno))
 
+    def has(self, data: Any) -> bool:
+        """Returns whether these were the data of the last epoch."""
+        return data is self._data
+
     def length_of(self, loader: Any) -> Optional[int]:
         """Returns the batches of a shard in an epoch, if this is the training loader."""
         return self._source.length if loader is self._data and not self._is_endless else None

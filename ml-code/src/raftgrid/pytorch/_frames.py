@@ -42,6 +42,12 @@ def _is_iterator(frame: FrameType) -> bool:
     return bool(frame.f_code.co_flags & inspect.CO_GENERATOR) or frame.f_code.co_name in ("__iter__", "__next__")
 
 
+def may_fetch_ahead(block: FrameType) -> bool:
+    """Returns False if a `for` statement takes the items, with at most a progress bar in between."""
+    wrappers = [each for each in stack(block) if _is_iterator(each) and "tqdm" not in each.f_code.co_filename]
+    return bool(wrappers) or not all(map(_bytecode.waits_for_item, of_loop(block)[-1:]))
+
+
 def place(frame: FrameType, line: Optional[int] = None) -> str:
     """Returns FILE:LINE for a message. The default line is the current one."""
     return f"{os.path.basename(frame.f_code.co_filename)}:{line or frame.f_lineno}"

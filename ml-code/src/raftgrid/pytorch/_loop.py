@@ -19,6 +19,8 @@ _ROUNDS_KEPT = REPLAYED_ROUNDS_MAX + 2
 """A step can be so much older than the newest round, as a replay for a second computation."""
 _FIRST = "first "
 """Begins the names of the files of the state before round 0. Early states have them, for its replay."""
+_ENTRY = "entry "
+"""The same for the variables with which the current epoch's code began."""
 
 
 class Loop:
@@ -37,6 +39,9 @@ class Loop:
         self.outer: Optional[Epochs] = None
         self.starts: Dict[int, Files] = {}
         """For recent rounds that begin an epoch: the state after the script's code between the epochs."""
+        self.repeats_in_epoch = False
+        """True if the batches have begun twice for one item of `outer`."""
+        self._entry: Files = {}
         self._files = OutputFiles(Path.cwd(), outputs)
         self._around_block = _bytecode.running_loops(block)
         self._around_batches: List[Tuple[FrameType, _bytecode.ForLoop]] = []
@@ -49,15 +54,29 @@ class Loop:
         for frame, loop in self._around_batches[:1]:
             self.outer = next((each for each in candidates if each.place == (frame, loop.start)), self.outer)
 
+    def is_in_for_loop(self) -> bool:
+        return bool(_frames.running_loops(self.block, self._around_block))
+
     def check_update(self) -> None:
-        """Raises RaftgridError if the update is in a `for` loop whose position can't be restored."""
+        """Raises RaftgridError if the update is in a `for` loop whose position can't be restored. Inside
+        the loop over the epochs, a new process can repeat one that trains only once, such as over phases."""
         around, self._around_batches = self._around_batches, []
         for frame, loop in around and _frames.running_loops(self.block, self._around_block):
-            if (frame, loop) in around and (self.outer is None or self.outer.place != (frame, loop.start)):
-                change = "put the block inside this loop" if self.outer else "write `for … in run.epochs(…)`"
+            is_safe = self.outer is not None and (self.outer.place == (frame, loop.start) or not self.repeats_in_epoch)
+            if (frame, loop) in around and not is_safe:
+                change = "make it one loop with the one around it" if self.outer else "write `for … in run.epochs(…)`"
                 raise RaftgridError(
                     f"{_frames.place(frame, loop.line)}: a new process can't continue this loop: {change}"
                 )
+
+    def save_entry(self) -> None:
+        """Call it when the loop over the epochs takes its next item."""
+        self._entry = {_ENTRY + name: file for name, file in self.variables.save(is_complete=True)[0].items()}
+
+    def restore_entry(self, files: Files) -> None:
+        """Lets a new process repeat the code before the batches of the current epoch."""
+        self.variables.restore(_below(_ENTRY, files), {}, is_in_loop=False)
+        self._files.restore(files)
 
     def save(self, is_complete: bool) -> Tuple[Files, Carried]:
         """See `Variables.save`."""
@@ -65,7 +84,7 @@ class Loop:
         if self.outer is not None:
             self.progress.outer_name, self.progress.outer_position = self.outer.name, self.outer.position
         files, carried = self.variables.save(is_complete)
-        return {**files, **self._files.save(), **self.progress.files()}, carried
+        return {**files, **self._entry, **self._files.save(), **self.progress.files()}, carried
 
     def save_start(self, round: int) -> None:
         """Saves the state before a round that begins an epoch."""
@@ -79,15 +98,20 @@ class Loop:
 
     def note_first_start(self, files: Files) -> None:
         """Undoes `with_first_start`."""
-        if first := {name[len(_FIRST) :]: file for name, file in files.items() if name.startswith(_FIRST)}:
+        if first := _below(_FIRST, files):
             self.starts[0] = first
 
-    def restore(self, files: Files, carried: Carried, is_in_loop: bool = True) -> None:
+    def restore(self, files: Files, carried: Carried) -> None:
         """See `Variables.restore`."""
         self.progress = Progress.of(files)
-        self.variables.restore(files, carried, is_in_loop)
+        self._entry = {name: file for name, file in files.items() if name.startswith(_ENTRY)}
+        self.variables.restore(files, carried)
         self._files.restore(files)
         for counter, count in zip(self._counters, self.progress.counters):
             counter.set(count)
         if self.outer is not None:
             self.outer.position = self.progress.outer_position
+
+
+def _below(prefix: str, files: Files) -> Files:
+    return {name[len(prefix) :]: file for name, file in files.items() if name.startswith(prefix)}

@@ -18,6 +18,7 @@ class Progress:
     """Rounds that have ended."""
     updates: int = 0
     epoch: int = 0
+    updates_before_epoch: int = 0
     batches: int = 0
     """Of each shard in this epoch."""
     pass_number: int = 0

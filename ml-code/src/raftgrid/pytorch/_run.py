@@ -92,7 +92,7 @@ class Run(ABC):
         self._frozen_settings = {"trained_later": trained_later, "store_frozen": store_frozen}
         self._hooks = ExitStack()
         self._rounds, self._feed = Rounds(self.job), Feed()
-        self._accumulation, self._bad_batches = _checks.Accumulation(), BadBatches(model, self.optimizer)
+        self._accumulation, self._bad_batches = _checks.Accumulation(False), BadBatches(model, self.optimizer)
         self._holders: Optional[List[Any]] = None
         """The objects in the state of a shard. None until the job has begun."""
         self._own: Dict[str, Any] = {}
@@ -135,7 +135,7 @@ class Run(ABC):
     def epochs(self, epochs: Iterable[Any]) -> Iterator[Any]:
         """Yields the items of the loop over the epochs. A new process begins at the job's current one.
         `for epoch in range(…)` in the file of the block doesn't need it."""
-        return self._new_epoch_loop(epochs, "")
+        return iter(self._new_epoch_loop(epochs, ""))
 
     def end_epoch(self) -> None:
         """Ends the loop over the batches after the current one. Unlike `break`, it keeps the updates of
@@ -183,7 +183,7 @@ class Run(ABC):
         return error_type is _Ended
 
     def _stop_job(self) -> None:
-        if self._holders is None:
+        if self._feed.place is None:
             raise RaftgridError(_checks.NO_BATCHES)
         if self.step is not None and (lost := self._updates + self._batch_has_update):
             why = f"{self._feed.place}: the script has left this loop after {lost} updates of a round, which are lost"
@@ -205,11 +205,19 @@ class Run(ABC):
         Run._blocks.note_end(self.model, self.job)
 
     def _hooked_batches(self, loader: Any) -> Optional[Iterator[Any]]:
-        """One line iterates the training loader, with gradients and with the model in training mode."""
-        if self._is_loading or not (torch.is_grad_enabled() and self.model.training):
-            return None
-        is_training = self._feed.is_at(_frames.of_loop(self._loop.block)[-1])
-        return self._begin_epoch(loader, is_endless=False) if is_training else None
+        return self._begin_epoch(loader, is_endless=False) if self._trains_on(loader) else None
+
+    def _trains_on(self, data: Any, is_declared: bool = False) -> bool:
+        """Returns whether the script begins an epoch. It needs gradients, and two of three signs: the
+        training mode, the line of the last epoch, and its data.
+
+        is_declared: the data are those of `split`.
+        """
+        if self._is_loading or not torch.is_grad_enabled():
+            return False
+        is_at_line = self._feed.is_at(_frames.of_loop(self._loop.block)[-1])
+        has_data = (is_declared or self._feed.has(data)) and self.step is None
+        return self.model.training + is_at_line + has_data >= 2
 
     def _hooked_length(self, loader: Any) -> Optional[int]:
         return None if self._is_loading else self._feed.length_of(loader)
@@ -243,22 +251,25 @@ class Run(ABC):
         finally:
             self._is_loading = False
 
-    def _new_epoch_loop(self, items: Iterable[Any], name: str) -> Epochs:
-        self._epoch_loops.append(Epochs(items, name, self._before_epoch))
+    def _new_epoch_loop(self, items: Iterable[Any], name: str) -> Any:
+        """Only an outermost loop can be that over the epochs."""
+        if self._loop.is_in_for_loop():
+            return items
+        self._epoch_loops.append(Epochs(items, name, len(self._epoch_loops), self._before_epoch))
         return self._epoch_loops[-1]
 
     def _before_epoch(self, epochs: Epochs) -> bool:
         """Returns whether the loop continues. In a new process, the loop over the epochs begins at the job's."""
-        if self._loop.outer not in (None, epochs):
-            return True
-        if self._loop.outer is None and epochs.position == 0:
+        if epochs.place is None and self._feed.place is None:
             frame = _frames.of_loop(self._loop.block)[-1]
             epochs.place = frame, frame.f_lasti
-            if self._feed.place is None and self._rounds.has_trained():
+            if self._rounds.has_trained():
                 self._skip_epochs(epochs)
-        if self.step is None:
-            self._reseed(BETWEEN_EPOCHS, 1, epochs.position)
-        return not self.has_ended
+            self._reseed(BETWEEN_EPOCHS, 1 + epochs.number, epochs.position)
+        elif epochs is self._loop.outer and self.step is None and not self.has_ended:
+            self._loop.save_entry()
+            self._reseed(BETWEEN_EPOCHS, 1 + epochs.number, epochs.position)
+        return epochs is not self._loop.outer or not self.has_ended
 
     def _skip_epochs(self, epochs: Epochs) -> None:
         self._begin_job()
@@ -266,7 +277,10 @@ class Run(ABC):
         progress = Progress.of(files)
         if progress.outer_position and progress.outer_name == epochs.name:
             self._load_model(step)
-            self._loop.restore(files, {}, is_in_loop=False)
+            # The mode tells the training loader from others, and this process doesn't know its line yet.
+            is_training = self.model.training
+            self._loop.restore_entry(files)
+            self.model.training = is_training
             epochs.position = progress.outer_position - 1
 
     def _begin_job(self) -> None:
@@ -282,6 +296,10 @@ class Run(ABC):
         settings = {**self._frozen_settings, **self._job_settings()}
         self.job.init_model(self.model, schedule=self._schedule, combine=self._combine, **settings)
         self._holders = [self.optimizer] * self._has_local_state() + others
+        self._weights_check = _checks.WriteCheck(
+            self.model.parameters(),
+            "the script changes weights between two epochs, but each round begins with the job's",
+        )
         self._first_state = copy.deepcopy(self._state())
 
     def _next_step(self) -> Tuple[Optional[Step], Files]:
@@ -309,7 +327,7 @@ class Run(ABC):
         if hasattr(self, "_range_hook"):
             self._range_hook.remove()
         loop.begin_batches(own_iterator(), self._epoch_loops)
-        self._epoch_loops, self._accumulation = [], _checks.Accumulation()
+        self._epoch_loops, self._accumulation = [], _checks.Accumulation(_frames.may_fetch_ahead(loop.block))
         self._begin_job()
         is_first = True
         while True:
@@ -331,6 +349,7 @@ class Run(ABC):
             if has_run:
                 raise _Ended  # the code after the epoch has seen this model
             self._between_epochs = before.rounds
+            self._weights_check.begin()
             self._reseed(BETWEEN_EPOCHS, 0, before.rounds)
             return
 
@@ -341,8 +360,15 @@ class Run(ABC):
             epoch = before.epoch + (self._between_epochs is not None)
             has_new_data = before.has_new_data or self._feed.has_new_data
             loop.progress = dataclasses.replace(
-                before, epoch=epoch, batches=0, has_ended_early=False, has_new_data=has_new_data
+                before,
+                epoch=epoch,
+                updates_before_epoch=before.updates,
+                batches=0,
+                has_ended_early=False,
+                has_new_data=has_new_data,
             )
+            loop.repeats_in_epoch = loop.outer is not None and loop.outer.position == before.outer_position
+            self._weights_check.end()
             loop.save_start(round)
             self._feed.belongs_to(epoch)
         elif loop.outer is not None and loop.outer.position == before.outer_position:
@@ -377,7 +403,7 @@ class Run(ABC):
             if not is_over and self._updates < self.every and self.job.should_all_stop():
                 self._leave()
         batches.close()
-        if is_over and not progress.updates:
+        if is_over and progress.updates == progress.updates_before_epoch:
             raise RaftgridError(f"{self._feed.place}: {_checks.NO_UPDATES}")
         progress.rounds = step.round + 1
         progress.has_ended_early = self._ends_epoch or (is_over and source.length is None)
@@ -483,7 +509,7 @@ def split(loader: Any, job: Optional[Job] = None) -> Any:
 
     def iterate() -> Iterator[Any]:
         run = Run._open  # noqa: SLF001
-        is_training = run is not None and torch.is_grad_enabled()
+        is_training = run is not None and run._trains_on(source, is_declared=True)  # noqa: SLF001
         return run._begin_epoch(source, False) if run and is_training else iter(loader)  # noqa: SLF001
 
     kind = LoaderProxy if type(loader) is torch.utils.data.DataLoader else Proxy

@@ -49,18 +49,27 @@ class Slots:
         self.of_shard: Dict[str, Any] = {}
         """Optimizers and gradient scalers."""
         self.schedulers: Dict[str, Any] = {}
+        self.objects: Dict[str, Any] = {}
+        """Containers that aren't plain, and the other objects that were searched."""
+        self.views: Set[str] = set()
+        """Variables with the `state_dict` of the model, without a copy."""
         self.generators: List[Any] = []
         self._kept = {id(each) for each in kept}
         self._seen: Set[int] = set()
         self._borrowed: Set[int] = set()
         self._add_module("model", model, is_model=True)
+        self._of_model = set(self._borrowed)
 
     def add(self, path: str, value: Any, assign: Callable[[Any], None], depth: int = 0) -> None:
         """Adds a variable. An object gets the path under which it is found first."""
         if (mark := _values.mark(value, self._borrowed)) is not None:
             self.found[path] = Slot(value, mark, assign)
             return
-        if id(value) in self._seen or depth == VARIABLE_DEPTH_MAX or isinstance(value, _DATA):
+        if id(value) in self._seen or depth == VARIABLE_DEPTH_MAX:
+            return
+        self.objects[path] = value
+        if isinstance(value, _DATA):
+            self._add_settings(f"{path}.dataset", getattr(value, "dataset", value))
             return
         if isinstance(value, torch.nn.Module):
             self._add_module(path, value, is_model=False)
@@ -73,6 +82,9 @@ class Slots:
         elif isinstance(value, torch.optim.Optimizer):
             self._add_optimizer(path, value, depth)
         elif isinstance(value, (dict, list)) and len(value) <= COMPARED_ITEMS_MAX:
+            first = next(iter(value.values())) if isinstance(value, dict) and value else None
+            if type(first) is torch.Tensor and _values.is_dense(first) and _values.address(first) in self._of_model:
+                self.views.add(path)
             items = value.items() if isinstance(value, dict) else enumerate(value)
             self._add_all(path, items, partial(operator.setitem, value), depth)
         elif isinstance(value, tuple):
@@ -83,6 +95,22 @@ class Slots:
                 self.schedulers[path] = value
             attributes = getattr(value, "__dict__", {})
             self._add_all(path, attributes.items(), attributes.__setitem__, depth)
+        else:
+            del self.objects[path]
+
+    def _add_settings(self, path: str, owner: Any) -> None:
+        """Adds the public attributes of a layer or a dataset that are scalars, or tensors of a layer."""
+        if id(owner) in self._seen or isinstance(owner, (data.IterableDataset, data.Sampler)):
+            return
+        self._seen.add(id(owner))
+        attributes, is_layer = getattr(owner, "__dict__", {}), isinstance(owner, torch.nn.Module)
+        self.owners[path] = attributes.__setitem__
+        for key, value in attributes.items():
+            is_setting = type(value) in _values.SCALARS or (
+                is_layer and type(value) is torch.Tensor and value.grad_fn is None
+            )
+            if is_setting and key[0] != "_" and (mark := _values.mark(value, self._borrowed)) is not None:
+                self.found[f"{path}.{key}"] = Slot(value, mark, partial(attributes.__setitem__, key))
 
     def _add_all(self, path: str, items: Iterable[Tuple[Any, Any]], put: Callable[..., None], depth: int) -> None:
         self.owners[path] = put
@@ -113,15 +141,7 @@ class Slots:
         self._seen.update(map(id, (*parameters, *tensors.values())))
         self._borrowed.update(map(_values.address, tensors.values()))
         for name, layer in module.named_modules(prefix=path):
-            if id(layer) not in self._seen:
-                self._seen.add(id(layer))
-                attributes = vars(layer)
-                self.owners[name] = attributes.__setitem__
-                for key, value in attributes.items():
-                    if type(value) in _values.SCALARS and key[0] != "_":
-                        self.found[f"{name}.{key}"] = Slot(
-                            value, _values.mark(value), partial(attributes.__setitem__, key)
-                        )
+            self._add_settings(name, layer)
         if parameters:
             flags = "".join("01"[each.requires_grad] for each in parameters)
             self.found[f"{path}:requires_grad"] = Slot(flags, _values.mark(flags), partial(_set_flags, parameters))

@@ -5,12 +5,13 @@ from __future__ import annotations
 import collections
 import copy
 import itertools
+import zlib
 from typing import AbstractSet, Any, List, Optional, Tuple
 
 import numpy as np
 import torch
 
-from .._common.limits import COMPARED_ITEMS_MAX, VARIABLE_DEPTH_MAX
+from .._common.limits import COMPARED_ITEMS_MAX, SMALL_STATE_BYTES_MAX, VARIABLE_DEPTH_MAX
 from .._tensors import nested_values
 from .._tensors.torch_module import is_sharded
 from .._trainer.snapshot import Snapshot
@@ -56,7 +57,8 @@ def _mark(value: Any, borrowed: AbstractSet[int], depth: int) -> Any:
             raise _NotPlain
         return tensor_mark(value)
     if isinstance(value, np.ndarray) and value.dtype.name in nested_values.DTYPES:
-        return _Same(value), value.flat[:: max(value.size // COMPARED_ITEMS_MAX, 1)].tobytes()
+        sample = value if value.nbytes <= SMALL_STATE_BYTES_MAX else value.flat[:: value.size // COMPARED_ITEMS_MAX]
+        return _Same(value), zlib.crc32(sample.tobytes())
     if depth == VARIABLE_DEPTH_MAX or not isinstance(value, (dict, *_CONTAINERS.values())):
         raise _NotPlain
     items: Any = value.items() if isinstance(value, dict) else value
@@ -112,6 +114,8 @@ def storable(value: Any) -> Any:
         return "tensor", wide, str(value.dtype).split(".")[1], value.device.type
     if isinstance(value, dict):
         return "dict", {key: storable(item) for key, item in value.items()}
+    if isinstance(value, tuple) and hasattr(value, "_fields"):
+        return "namedtuple", [storable(item) for item in value], type(value).__name__, list(value._fields)
     kind = next((name for name, each in _CONTAINERS.items() if isinstance(value, each)), None)
     return value if kind is None else (kind, [storable(item) for item in value])
 
@@ -125,6 +129,8 @@ def restored(stored: Any) -> Any:
         return content.to(rest[1], getattr(torch, rest[0]))
     if kind == "dict":
         return {key: restored(item) for key, item in content.items()}
+    if kind == "namedtuple":
+        return collections.namedtuple(*rest)(*map(restored, content))
     return _CONTAINERS[kind](map(restored, content))
 
 

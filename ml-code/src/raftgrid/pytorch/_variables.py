@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import copy
 import inspect
 import json
@@ -21,8 +22,10 @@ _SCALARS = "scalars"
 """The file with all values that JSON has."""
 _REPLACED, _CHANGED = "new ", "changed "
 """Begin the names of the other files: the loop has assigned a new object, or changed the first one."""
-_IS_COPY = ":is_copy"
-"""Ends the path of a variable to which the loop has assigned a copy of the model."""
+_KIND = ":kind"
+"""Ends the name of a scalar that says which kind of object the loop has assigned to a variable."""
+_COPY, _VIEW, _OTHER = "copy", "view", "other"
+"""A copy of the model, its `state_dict` without a copy, or an object that only the script can make."""
 
 Carried = Dict[str, Any]
 """Arrays that a shard takes from one batch to the next, such as a hidden state or a prefetched batch."""
@@ -59,7 +62,7 @@ class Variables:
             if name in scope.live and _values.mark(value) is None
         }
         self._first = dict(self.search().found)
-        self._first_modules = set(self.slots.modules)
+        self._first_objects = self.slots.objects
         self._copies = {path: _first_copy(path, slot.value) for path, slot in self._first.items()}
         self._packed: Dict[str, Tuple[Any, Snapshot]] = {}
         """For each path, the mark and the file of the value that it had last."""
@@ -74,7 +77,7 @@ class Variables:
         slots = self.search()
         in_loop = slots.found if is_complete else self.search(in_loop=True).found
         self.slots, files, carried = slots, {}, {}
-        scalars = {path + _IS_COPY: True for path in slots.modules.keys() - self._first_modules}
+        scalars: Dict[str, Any] = {path + _KIND: kind for path, kind in self._kinds(slots).items()}
         # The arguments of a function are the same objects under other paths.
         first_marks = {id(it.value): it.mark for it in self._first.values() if type(it.value) not in _values.SCALARS}
         for path, slot in slots.found.items():
@@ -91,6 +94,20 @@ class Variables:
                 carried[path] = _values.storable(slot.value)
         files[_SCALARS] = Snapshot([json.dumps(scalars, separators=(",", ":")).encode()])
         return files, carried
+
+    def _kinds(self, slots: Slots) -> Dict[str, str]:
+        """Returns the kinds of the objects that the loop has assigned to variables from before it."""
+        kinds = {}
+        for path, value in slots.objects.items():
+            if value is self._first_objects.get(path):
+                continue
+            if path in slots.views:
+                kinds[path] = _VIEW
+            elif path in slots.modules and type(value) is type(unwrapped(self._model)):
+                kinds[path] = _COPY
+            elif path in self._first_objects and not isinstance(value, (dict, list, tuple)):
+                kinds[path] = _OTHER
+        return kinds
 
     def _is_data(self, path: str, slot: Slot) -> bool:
         """Returns whether the steps of this shard have assigned arrays, other than weights of the model."""
@@ -118,20 +135,19 @@ class Variables:
         is_in_loop: False if the loop hasn't begun, so that some of its frames and objects don't exist.
         """
         scalars = json.loads(bytes(files[_SCALARS])) if _SCALARS in files else {}
-        slots = self._with_copies({path[: -len(_IS_COPY)] for path in scalars if path.endswith(_IS_COPY)})
+        kinds = {path[: -len(_KIND)]: scalars.pop(path) for path in list(scalars) if path.endswith(_KIND)}
         stored = {name.split(" ", 1)[1]: name for name in files if name.startswith((_REPLACED, _CHANGED))}
-        wanted = {*stored, *carried, *(path for path in scalars if not path.endswith(_IS_COPY))}
+        wanted = {*stored, *carried, *scalars}
+        slots = self._with_objects(kinds, wanted, is_in_loop)
         reset = [
             path for path, it in slots.found.items() if path not in wanted and it.mark != self._first.get(path, it).mark
         ]
         for path in reset:
             self._reset(path, slots.found[path])
-        for path in wanted:
+        for path in sorted(wanted):
             assign = slots.setter(path)
             if assign is None and is_in_loop:
-                raise RaftgridError(
-                    f"the loop has created {_name(path)}, which a new process lacks: create it before the loop"
-                )
+                raise _lacks(path)
             if assign is None:
                 continue
             old = slots.found.get(path)
@@ -180,17 +196,35 @@ class Variables:
         else:
             raise RaftgridError(f"the loop changes the large variable {_name(path)}: pass it in keep=[…]")
 
-    def _with_copies(self, wanted: Set[str]) -> Slots:
-        """Makes or drops the variables with a copy of the model, and searches."""
-        slots = self.search()
-        missing = [assign for path in wanted - slots.modules.keys() if (assign := slots.setter(path))]
-        for assign in missing:
-            assign(copy.deepcopy(unwrapped(self._model)))
-        surplus = (slots.modules.keys() & self._first.keys()) - wanted
-        for path in surplus:
-            if assign := slots.setter(path):
-                assign(self._first[path].value)
-        return self.search() if missing or surplus else slots
+    def _with_objects(self, kinds: Dict[str, str], wanted: Set[str], is_in_loop: bool) -> Slots:
+        """Makes and drops objects, so that the variables have those of a state. Returns the search after it."""
+        slots, has_changed = self.search(), False
+        own = self._kinds(slots)
+        for path, kind in kinds.items():
+            assign = slots.setter(path)
+            if own.get(path) == kind or assign is None:
+                continue
+            if kind == _OTHER and is_in_loop:
+                raise _lacks(path)
+            if kind != _OTHER:
+                model, has_changed = unwrapped(self._model), True
+                assign(copy.deepcopy(model) if kind == _COPY else model.state_dict())
+        for path, value in slots.objects.items():
+            # The variable was plain in the state: None, or an empty container.
+            is_surplus = path in wanted or (
+                path in self._first and not any(each.startswith(path + ".") for each in wanted)
+            )
+            if is_surplus and path not in kinds and _has_only_meters(value, slots, path):
+                value.clear()
+                has_changed = True
+            elif is_surplus and path not in kinds and path in own and (assign := slots.setter(path)):
+                assign(self._first[path].value if path in self._first else None)
+                has_changed = True
+        for path, value in [*slots.objects.items(), *((path, slot.value) for path, slot in slots.found.items())]:
+            if isinstance(value, collections.defaultdict):  # such as one with a meter for each metric
+                keys = {each[len(path) + 1 :].split(".")[0] for each in wanted if each.startswith(path + ".")}
+                has_changed |= bool([value[key] for key in sorted(keys - set(map(str, value)))])
+        return self.search() if has_changed else slots
 
     def search(self, in_loop: bool = False) -> Slots:
         """Finds the slots of the loop.
@@ -254,6 +288,18 @@ def _first_copy(path: str, value: Any) -> Optional[Snapshot]:
 def _fill(kept: Any, value: Any) -> None:
     if value is not kept:
         _values.fill(kept, value)
+
+
+def _has_only_meters(value: Any, slots: Slots, path: str) -> bool:
+    """Returns whether a container has objects whose values are saved, and so can be made again."""
+    is_container = isinstance(value, (dict, list)) and path not in slots.views
+    return is_container and any(each.startswith(path + ".") for each in slots.objects)
+
+
+def _lacks(path: str) -> RaftgridError:
+    return RaftgridError(
+        f"the loop has created {_name(path)}, which a new process lacks: create it before the block, or in each epoch"
+    )
 
 
 def _name(path: str) -> str:
