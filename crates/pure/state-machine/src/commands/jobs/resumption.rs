@@ -55,7 +55,7 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
     }
     let row = JobTable::put_and_count(machine, row)?;
     if trains && old.has_model {
-        if has_ended {
+        if has_ended || has_changes {
             rounds::reopen(machine, &row)?;
         }
         deadlines::resumed(machine, &row)?;
