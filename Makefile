@@ -109,7 +109,10 @@ together = @$(MAKE) --no-print-directory --jobs --keep-going --output-sync=targe
 REPORTS := $(CURDIR)/target/reports
 PYTEST = -m pytest -rs --timeout 600 --junit-xml '$(REPORTS)/$@.xml'
 # Many tests wait, so more of them run than there are processors.
-TEST_THREADS ?= $(shell echo $$((2 * $$(nproc))))
+TEST_THREADS ?= $(shell echo $$((2 * $$(OMP_NUM_THREADS= nproc))))
+# Tests and campaigns run many trainers on one machine, so each gets one thread.
+MANY_TRAINERS := test-rust test-python test-browser test-integrations test-torch frameworks chaos prove-bits storm soak upgrade
+$(MANY_TRAINERS): export OMP_NUM_THREADS = 1
 
 .PHONY: quick test lint lint-rust lint-python layers nextest compile-tests
 quick: system-deps venv nextest ## Before each commit: formatting, lints, layers, and the tests that start no process
@@ -301,6 +304,7 @@ bench: system-deps ## Run the benchmarks (docs/reference/benchmarks.md)
 	cargo bench $(LOCKED) -p raftgrid-benches
 
 # Runs a script of benches/python. Example: make bench-links BENCH_FLAGS=--stateless
+bench-%: export OMP_NUM_THREADS = 1
 bench-%: build $(INTEGRATIONS_VENV)/.made
 	'$(INTEGRATIONS_VENV)/bin/python' 'benches/python/$*.py' --bin '$(BIN)' $(BENCH_FLAGS)
 

@@ -79,7 +79,6 @@ impl Example {
             .args([self.path().as_str(), "--rounds", self.rounds, "--shards", self.shards])
             .args(self.arguments)
             .env("PYTHONPATH", checkout().join("ml-code/src"))
-            // workerd sets them too.
             .envs([("OPENBLAS_NUM_THREADS", "1"), ("OMP_NUM_THREADS", "1")])
             .output()
             .expect("Python runs");
@@ -92,6 +91,8 @@ impl Example {
     fn submit(&self, cluster: &Cluster) {
         let path = self.path();
         let mut line = vec!["train", path.as_str(), "--name", self.name, "--rounds", self.rounds];
+        // The bits depend on the number of threads.
+        line.extend(["--set", "task.env.OPENBLAS_NUM_THREADS=1", "--set", "task.env.OMP_NUM_THREADS=1"]);
         let endpoints = cluster.endpoints().join(",");
         line.extend_from_slice(&["--shards", self.shards, "--workers", "2", "--endpoints", &endpoints, "--"]);
         line.extend_from_slice(self.arguments);
