@@ -16,14 +16,13 @@ import sys
 from typing import Any, List, Optional
 
 from transformers import TrainerCallback
-from transformers.trainer_utils import SaveStrategy, SchedulerType
+from transformers.trainer_utils import SaveStrategy
 
 from .errors import RaftgridError
 from .job import Job, init
 from .pytorch import DataParallel, LocalSteps, Run
 from .pytorch._local_steps import EVERY_DEFAULT
 from .pytorch._one_epoch import OneEpoch
-from .schedule import Constant, Cosine, Linear, Schedule
 
 __all__ = ["DataParallelCallback", "DiLoCoCallback"]
 
@@ -118,24 +117,9 @@ class DataParallelCallback(_Callback):
     """One gradient of each shard in a round. It takes the options of `raftgrid.DataParallel`."""
 
     def __init__(self, trainer: Any, *, job: Optional[Job] = None, **options: Any) -> None:
-        self._has_own_scheduler = trainer.lr_scheduler is not None
         super().__init__(trainer, 1, job, options)
 
     def _make_run(self, optimizer: Any, keep: List[Any], options: Any) -> Run:
         trainer = self._trainer
-        known = None if self._has_own_scheduler else _schedule(trainer.args)
         keep = [*keep, trainer.lr_scheduler]
-        return DataParallel(trainer.model, optimizer, keep=keep, _known_schedule=known, **options)
-
-
-def _schedule(args: Any) -> Optional[Schedule]:
-    """Returns None if the job has no such schedule."""
-    kind, warmup = SchedulerType(args.lr_scheduler_type), args.get_warmup_steps(args.max_steps)
-    if kind is SchedulerType.CONSTANT:
-        return Constant()
-    if kind is SchedulerType.CONSTANT_WITH_WARMUP:
-        return Constant(warmup)
-    if kind in (SchedulerType.COSINE, SchedulerType.LINEAR) and not args.lr_scheduler_kwargs:
-        decay = Cosine if kind is SchedulerType.COSINE else Linear
-        return decay(max(args.max_steps - warmup, 1), warmup_rounds=warmup)
-    return None
+        return DataParallel(trainer.model, optimizer, keep=keep, **options)

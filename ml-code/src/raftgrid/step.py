@@ -204,8 +204,7 @@ class Step:
         if not self._assignment.has_data(weight):
             return self._assignment.push({}, 0.0, metrics, options)
         self._trainer.check_gradient_is_expected(self._info)
-        pushed = grads if isinstance(grads, torch_module.PartlyUpdated) else torch_module.PartlyUpdated(grads, set())
-        grads = pushed.module
+        pushed, grads = grads, grads.module if isinstance(grads, torch_module.WithSettings) else grads
         frozen = self._trainer.check_frozen(self._info, grads)
         if pytree.is_module(grads):
             contribution = torch_module.gradients(pushed, self._assignment.model(), frozen)

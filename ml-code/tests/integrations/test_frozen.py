@@ -235,14 +235,20 @@ def lora(name="default", module=None, **settings):
     return peft.get_peft_model(module or base(), peft.LoraConfig(**{"target_modules": ["0"], **settings}), name)
 
 
+def train_in_block(module, rows, loss_of):
+    """In the test's own frame, the block would restore the fake cluster before each step."""
+    optimizer = torch.optim.AdamW(module.parameters(), 0.01)
+    with raftgrid.DiLoCo(module, optimizer, every=2) as run:
+        for batch in run.batches(DataLoader(rows, 4)):
+            loss_of(batch).backward()
+            optimizer.step()
+    return run
+
+
 @pytest.mark.parametrize("settings", [{}, {"use_dora": True, "name": "own"}, {"modules_to_save": ["2"]}])
 def test_peft_loads_the_adapter_of_a_plain_loop_with_its_running_means(fake, settings):
     module = lora(**settings)
-    optimizer = torch.optim.AdamW(module.parameters(), 0.01)
-    with raftgrid.DiLoCo(module, optimizer, every=2) as run:
-        for batch in run.batches(DataLoader(INPUTS, 4)):
-            module(batch).square().mean().backward()
-            optimizer.step()
+    run = train_in_block(module, INPUTS, lambda batch: module(batch).square().mean())
     assert "checkpoint" not in fake.store.kinds and fake.export() == 0
     assert not any("base_layer" in name or "quantized" in name for name in run.job.load_final())
     assert {path.name for path in fake.folder.iterdir()} == {"adapter_model.safetensors", "adapter_config.json"}
@@ -265,11 +271,7 @@ def test_an_adapter_has_the_new_rows_of_resized_embeddings(fake, tmp_path, caplo
         return module
 
     module, tokens = lora(module=resized(1), target_modules=targets), torch.arange(36).view(4, 9)
-    optimizer = torch.optim.AdamW(module.parameters(), 0.01)
-    with raftgrid.DiLoCo(module, optimizer, every=1) as run:
-        for batch in run.batches(DataLoader(tokens, 2)):
-            module(batch, labels=batch).loss.backward()
-            optimizer.step()
+    train_in_block(module, tokens, lambda batch: module(batch, labels=batch).loss)
     assert fake.export() == 0
     loaded = peft.PeftModel.from_pretrained(resized(2), fake.folder)
     assert torch.equal(loaded.eval()(tokens).logits, module.eval()(tokens).logits)

@@ -10,7 +10,6 @@ import functools
 import json
 import os
 import pickle
-import queue
 import signal
 import subprocess
 import sys
@@ -295,7 +294,6 @@ def test_one_shard_computes_what_pytorch_alone_computes(integration, mode):
 
 
 def in_two_groups(parameters, **settings):
-    """The first layer has most of the values."""
     first, *others = parameters
     return [{"params": others, **settings}, {"params": [first]}]
 
@@ -307,12 +305,8 @@ def in_two_groups(parameters, **settings):
         lambda p: torch.optim.SGD(p, 0.05, momentum=0.8, nesterov=True, weight_decay=0.1, foreach=True),
         lambda p: torch.optim.Adam(p, 0.05, betas=(0.7, 0.8), eps=0.01, weight_decay=0.1),
         lambda p: torch.optim.AdamW(p, 0.05, eps=0.01, weight_decay=0.5, fused=True),
-        # These have local parameters.
         lambda p: torch.optim.AdamW(in_two_groups(p, weight_decay=0), 0.05, eps=0.01, weight_decay=0.5, fused=True),
         lambda p: torch.optim.SGD(in_two_groups(p, lr=0.2), 0.05, momentum=0.8),
-        lambda p: torch.optim.SGD(p, 0.05, momentum=0.9, dampening=0.1),
-        lambda p: torch.optim.Adam(p, 0.05, eps=0.01, amsgrad=True),
-        lambda p: torch.optim.RMSprop(p, eps=0.01),
     ],
 )
 def test_the_job_has_the_settings_of_the_optimizer(make, has_own_rates):
@@ -339,23 +333,6 @@ def test_the_job_has_the_settings_of_the_optimizer(make, has_own_rates):
         reference.step()
         steps.step()
     torch.testing.assert_close(network.state_dict(), expected.state_dict())
-
-
-def test_the_largest_group_gets_the_mean_gradient_and_the_others_get_the_mean_update(caplog):
-    network, gradients = Network(), queue.SimpleQueue()  # the block would restore a list
-    large, small = network.layers[0].weight, network.layers[4].weight
-    before = large.detach().clone(), small.detach().clone()
-    optimizer = torch.optim.Adam(in_two_groups([large, small], lr=0.2), lr=0.1, eps=1e-12)
-    with raftgrid.DataParallel(network, optimizer, job=raftgrid.init(rounds=1, num_shards=3)) as run:
-        for batch in run.batches(data.DataLoader(Points(), BATCH)):
-            network(**batch)["loss"].backward()
-            gradients.put((large.grad.clone(), small.grad.clone()))
-            optimizer.step()
-    of_large, of_small = map(torch.stack, zip(*(gradients.get() for _ in range(3))))
-    # Adam's first update is the sign of the gradient.
-    torch.testing.assert_close(large.detach(), before[0] - 0.1 * of_large.mean(0).sign())
-    torch.testing.assert_close(small.detach(), before[1] - 0.2 * of_small.sign().mean(0))
-    assert "for 8 of 32 values" in caplog.text
 
 
 @pytest.mark.parametrize("kind", ["linear", "inverse_sqrt"])
@@ -562,20 +539,6 @@ def test_an_optimizer_with_parameters_outside_of_the_model_is_refused():
     optimizer = torch.optim.SGD([*network.parameters(), torch.nn.Parameter(torch.zeros(1))])
     with pytest.raises(raftgrid.RaftgridError, match="aren't in the model"):
         raftgrid.DataParallel(network, optimizer)
-
-
-def test_a_learning_rate_that_the_job_can_not_follow_is_refused():
-    loop = Loop()
-    with pytest.raises(raftgrid.RaftgridError, match="the job applies it"):
-        with raftgrid.DataParallel(loop.network, loop.optimizer):
-            loop.train(loop.loader, loop.lower_rate)
-    optimizer = torch.optim.RMSprop(loop.network.parameters())
-    with pytest.raises(raftgrid.RaftgridError, match="schedule needs SGD, Adam or AdamW"):
-        with raftgrid.DataParallel(loop.network, optimizer, schedule=raftgrid.schedule.Cosine(5)):
-            loop.train(loop.loader)
-    with pytest.raises(raftgrid.RaftgridError, match="Clipped needs SGD, Adam or AdamW"):
-        with raftgrid.DataParallel(loop.network, optimizer, combine=raftgrid.combine.Clipped(1.0)):
-            loop.train(loop.loader)
 
 
 def test_the_trainer_logs_the_progress_of_the_job_as_its_epoch():

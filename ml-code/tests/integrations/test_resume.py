@@ -139,3 +139,162 @@ def test_a_loop_with_epochs_keeps_its_variables_and_its_files_when_its_only_trai
         0,
         [{"first": 0, "last": 3, "used": 60}],
     )
+
+
+LARGE_STATES = """
+import sys
+import torch, raftgrid
+torch.manual_seed(0)
+x = torch.randn(120, 8)
+model = torch.nn.Sequential(torch.nn.Linear(8, 400), torch.nn.Linear(400, 400), torch.nn.Linear(400, 1))
+loader = torch.utils.data.DataLoader(torch.utils.data.TensorDataset(x), 4, shuffle=True)
+optimizer = torch.optim.AdamW(model.parameters(), lr=float(sys.argv[1]))
+scheduler = torch.optim.lr_scheduler.StepLR(optimizer, 1, 0.5)
+first, rates = None, []
+with raftgrid.DiLoCo(model, optimizer, every=3) as run:
+    for epoch in range(9):
+        model.train()
+        for inputs, in loader:
+            optimizer.zero_grad()
+            (model(inputs) - inputs.sum(1, keepdim=True)).square().mean().backward()
+            optimizer.step()
+        first = first or {name: each.clone() for name, each in model.state_dict().items()}
+        rates.append(optimizer.param_groups[0]["lr"])
+        scheduler.step()
+run.job.result({"rates": rates, "first": first["2.bias"].item()})
+"""
+
+
+def ended(grid, name):
+    """Waits for the job and its tasks."""
+    grid.run("job", "wait", name, check=False)
+    while any(task["status"] not in ("completed", "failed") for task in grid.json("job", "describe", name)["tasks"]):
+        time.sleep(0.05)
+    return grid.json("job", "describe", name)
+
+
+def test_a_job_branches_and_returns_with_its_states_its_variables_and_its_rows(cluster, tmp_path):
+    pytest.importorskip("torch")
+    grid, script = cluster(workers=1, slots=1), write(tmp_path / "code", LARGE_STATES)
+
+    def train(name, rounds, *flags, rate=0.001):
+        grid.run(
+            "train", script, "--name", name, "--shards", 2, "--trainers", 1, "--rounds", rounds, *flags, "--", rate
+        )
+        return ended(grid, name)
+
+    whole, short = train("whole", 20), train("short", 13)
+    assert short["kept_rounds"][-1] == 13 and short["kept_rounds"][:-1], "the last states are stored"
+    earlier = short["kept_rounds"][-2]
+    grid.run("job", "resume", "short", "--from-round", earlier, "--rounds", 20)
+    back = ended(grid, "short")
+    branch = train("branch", 20, "--from", f"short@{earlier}")
+    grid.run("job", "rm", "short")
+    grid.run("dev", "kill", "leader")
+    slower = train("slower", 20, "--from", f"branch@{earlier}", rate=0.00025)
+
+    for job in (back, branch):
+        assert (job["model_sha256"], job["result"]) == (whole["model_sha256"], whole["result"])
+    assert slower["result"]["rates"][0] == 0.001 and slower["result"]["rates"][-1] == whole["result"]["rates"][-1] / 4
+    audit, of_whole = (grid.json("job", "audit", name) for name in ("branch", "whole"))
+    assert (audit["ledger_sha256"], audit["rows"], audit["mismatches"]) == (
+        of_whole["ledger_sha256"],
+        of_whole["rows"],
+        0,
+    )
+    returned, branched = audit["lineage"]
+    assert f"from round 13 to round {earlier}" in returned and f"from job short at round {earlier}" in branched
+
+
+SMALL = """
+import os
+import numpy as np, raftgrid
+job = raftgrid.init()
+params = {"w": np.zeros(3, np.float32)}
+job.init_model(params, raftgrid.SGD(lr=job.config["lr"]))
+for step in job.rounds():
+    step.load(params)
+    assert step.round != FAIL, "a fault of the script"
+    step.push({"w": np.ones(3, np.float32)})
+job.result({"w": job.load_final()["w"][0]})
+"""
+TRAIN = 'script = "train.py"\nshards = 2\ntrainers = 2\n'
+PIPELINE = f"""
+name = "pipe"
+type = "dag"
+[task]
+max_retries = 0
+[dag.first]
+type = "train"
+[dag.first.train]
+{TRAIN}rounds = 4
+config = {{ lr = 1.0 }}
+[dag.second]
+type = "train"
+depends_on = ["first"]
+[dag.second.train]
+{TRAIN}rounds = 8
+from = "pipe/first"
+config = {{ lr = 0.25 }}
+[dag.check]
+type = "eval"
+depends_on = ["second"]
+[dag.check.eval]
+model = "pipe/second/model"
+code = "import os, raftgrid, safetensors.numpy as s; raftgrid.init().result(s.load_file(os.environ['RAFTGRID_MODEL']))"
+"""
+SWEEP = f"""
+name = "sweep"
+type = "train"
+[train]
+{TRAIN}rounds = 6
+from = "pipe/first@2"
+[sweep]
+lr = [0.5, 2.0]
+"""
+
+
+def test_trainings_are_steps_of_a_pipeline_and_elements_of_a_sweep(cluster, tmp_path):
+    grid, code = cluster(workers=2, slots=2), write(tmp_path / "code", "FAIL = 6" + SMALL).parent
+    (code / "pipe.toml").write_text(PIPELINE)
+    (code / "sweep.toml").write_text(SWEEP)
+    grid.run("job", "submit", code / "pipe.toml")
+    failed = ended(grid, "pipe")
+    assert failed["phase"] == "failed" and "pipe/second" in failed["reason"] and "a fault" in failed["reason"]
+    write(code, "FAIL = None" + SMALL)
+    grid.run("job", "resume", "pipe", "--folder", code)
+    assert ended(grid, "pipe")["result"] == {"w": [-5.0] * 3}
+    assert grid.json("job", "audit", "pipe/second")["accepted"] == 8
+
+    grid.run("job", "submit", code / "sweep.toml", "--wait")
+    assert [grid.json("job", "describe", f"sweep/{index}")["result"]["w"] for index in (0, 1)] == [-4.0, -10.0]
+    refused = grid.run("job", "resume", "sweep/0", "--from-round", 1, check=False)
+    assert "doesn't keep round 1; the nearest kept one is 2" in refused.stderr
+    grid.run("job", "rm", "sweep")
+    assert grid.run("job", "describe", "sweep/0", check=False).returncode
+
+
+NOISY = """
+import sys
+import numpy as np, raftgrid
+values = np.random.default_rng(0).standard_normal((1000, 3000), np.float32)
+
+def gradient(params, step):
+    rng = np.random.default_rng()
+    return {"w": values[rng.permutation(1000)].sum(axis=0) * np.float32(1 + float(sys.argv[1]) * rng.random())}, 1, {}
+
+raftgrid.run(gradient, init=lambda seed: {"w": np.zeros(3000, np.float32)})
+"""
+
+
+def test_the_audit_tells_another_order_of_a_sum_from_another_gradient(cluster, tmp_path):
+    grid, script = cluster(workers=2, slots=1), write(tmp_path / "code", NOISY)
+    found = {}
+    for name, noise in (("order", 0), ("other", 1)):
+        flags = f"--name {name} --shards 1 --trainers 2 --rounds 1000000 --verify 1 --tolerance 1e-5 -- {noise}"
+        grid.run("train", script, *flags.split())
+        while (audit := grid.json("job", "audit", name))["within_tolerance"] + audit["mismatches"] < 3:
+            time.sleep(0.05)
+        grid.run("job", "cancel", name)
+        found[name] = audit["reproducible"], audit["mismatches"] > 0
+    assert found == {"order": ("within tolerance", False), "other": ("no", True)}

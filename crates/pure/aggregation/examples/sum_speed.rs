@@ -181,10 +181,12 @@ fn step(algorithm: &str, elements: usize, frames: &[Frame<'_>]) {
     let optimizer = ServerOptimizer::from_proto(&optimizer(algorithm)).expect("valid");
     let (_, data) = frames[1].tensors().next().expect("one tensor");
     let gradient = Mean { data: data.to_vec(), weight_sum: 1.0, changes: vec![false] };
-    let state = optimizer.step(&frames[0], &gradient, None).expect("a valid step").state;
+    let state = optimizer.step(&frames[0], (&gradient, &Default::default()), None).expect("a valid step").state;
     let state = Frame::parse(&state).expect("a valid frame");
     let taken = best(|| {
-        std::hint::black_box(optimizer.step(&frames[0], &gradient, Some(&state)).expect("a valid step"));
+        std::hint::black_box(
+            optimizer.step(&frames[0], (&gradient, &Default::default()), Some(&state)).expect("a valid step"),
+        );
     });
     print(&format!("{algorithm}'s step"), elements, elements * 4, taken);
 }

@@ -8,14 +8,17 @@ use crate::contribution::Contribution;
 use crate::frame::{Frame, FrameError};
 use crate::guard::GuardError;
 use crate::guard::{GuardLimits, check_model};
+use crate::hyperparameters::Hyperparameters;
 use crate::mean::{Mean, MeanError};
 use crate::norm::l2_norm;
 use crate::optimizer::{OptimizerError, ServerOptimizer};
+use crate::placed::PlacedContribution;
 use crate::quantization::Bits;
 use crate::rule::RoundRule;
 use crate::schedule::ScheduleError;
 use crate::source::SourceError;
 use crate::update;
+use crate::window::Window;
 
 /// Why a round has no next model. The same inputs always fail in the same way, except if bytes
 /// could not be read or written (see [`TrainError::source_error`]).
@@ -111,6 +114,8 @@ pub struct Aggregator<'a> {
     state: Option<Frame<'a>>,
     rule: RoundRule,
     combiner: Combiner,
+    /// Those of the first contribution.
+    hyperparameters: Option<Hyperparameters>,
 }
 
 impl<'a> Aggregator<'a> {
@@ -141,7 +146,7 @@ impl<'a> Aggregator<'a> {
         let state = state.map(Frame::parse).transpose().map_err(TrainError::State)?;
         let layout = model.layout();
         let combiner = Combiner::with_range(0..layout.elements(), layout, shards, rule.combine.strategy)?;
-        Ok(Self { model, state, rule, combiner })
+        Ok(Self { model, state, rule, combiner, hyperparameters: None })
     }
 
     /// Returns the shard that [`Aggregator::add`] expects next, or `None` if all were added.
@@ -152,14 +157,20 @@ impl<'a> Aggregator<'a> {
     /// Adds the next shard's contribution, encoded or not. Weight 0 counts as 1. An error changes
     /// nothing.
     pub fn add(&mut self, shard: u32, weight: f64, bytes: &[u8]) -> Result<(), TrainError> {
-        let contribution = Contribution::parse(self.model.layout(), bytes, &GuardLimits::default())
-            .map_err(|cause| TrainError::Contribution { shard, cause })?;
-        Ok(self.combiner.add(shard, &self.rule.combine.prepare(contribution), weight)?)
+        let (layout, limits) = (self.model.layout(), GuardLimits::default());
+        let refused = |cause| TrainError::Contribution { shard, cause };
+        let contribution = Contribution::parse(layout, bytes, &limits).map_err(refused)?;
+        self.combiner.add(shard, &self.rule.combine.prepare(contribution), weight)?;
+        if self.hyperparameters.is_none() {
+            let placed = PlacedContribution::read(layout, &bytes, limits.bytes_max).map_err(refused)?;
+            self.hyperparameters = Some(placed.hyperparameters(layout, &bytes).map_err(refused)?);
+        }
+        Ok(())
     }
 
     /// Returns the next model and state. Fails unless every sealed shard was added.
     pub fn finish(self) -> Result<Aggregated, TrainError> {
-        let combined = self.combiner.finish()?;
+        let combined = (self.combiner.finish()?, self.hyperparameters.unwrap_or_default());
         next_model(&self.model, self.state.as_ref(), combined, &self.rule.optimizer, self.rule.update_bits)
     }
 }
@@ -169,7 +180,7 @@ impl<'a> Aggregator<'a> {
 fn next_model(
     model: &Frame<'_>,
     state: Option<&Frame<'_>>,
-    mut combined: Mean,
+    (mut combined, hyperparameters): (Mean, Hyperparameters),
     optimizer: &ServerOptimizer,
     update_bits: Option<Bits>,
 ) -> Result<Aggregated, TrainError> {
@@ -177,7 +188,9 @@ fn next_model(
     let gradient_norm = l2_norm(tensors.filter(|(_, is_change)| !**is_change).map(|(tensor, _)| tensor));
     update::check_names(model.layout(), update_bits)?;
     update::round(model.layout(), &mut combined, update_bits)?;
-    let output = optimizer.step(model, &combined, state)?;
+    let whole = Window::whole(model.layout());
+    let hyperparameters = update::hyperparameters(hyperparameters, [whole].into_iter(), |_| Ok(combined.clone()))?;
+    let output = optimizer.step(model, (&combined, &hyperparameters), state)?;
     check_next("model", &output.model)?;
     check_next("state", &output.state)?;
     Ok(Aggregated { model: output.model, state: output.state, weight_sum: combined.weight_sum, gradient_norm })

@@ -6,6 +6,7 @@
 use raftgrid_proto::limits::MODEL_BYTES_MAX;
 
 use crate::frame::{Dtype, Frame, FrameError, Layout, f32s, f64s};
+use crate::hyperparameters::HyperparametersError;
 use crate::limits::BLOCK_ELEMENTS;
 use crate::norm::l2_norm;
 use crate::placed::check_size;
@@ -85,6 +86,8 @@ pub enum GuardError {
     },
     #[error("tensor `{tensor}` has dtype U8 and shape {found:?}, but its values of 4 bits need {expected:?}")]
     PackedShape { tensor: String, found: Vec<usize>, expected: Vec<usize> },
+    #[error(transparent)]
+    Hyperparameters(#[from] HyperparametersError),
     /// The tensor contains NaN or infinity.
     #[error("tensor `{tensor}` is not finite: element {element} is {value}")]
     NotFinite {

@@ -29,6 +29,7 @@ pub mod encoding;
 pub mod frame;
 pub mod guard;
 mod header;
+pub mod hyperparameters;
 pub mod limits;
 pub mod mean;
 pub mod metrics;
@@ -52,6 +53,7 @@ pub use combine::{Combine, CombineError, Combiner, Strategy};
 pub use contribution::Contribution;
 pub use frame::{Dtype, Frame, FrameError, Layout, TensorSpec};
 pub use guard::{GuardError, GuardLimits, check_contribution, check_model, effective_weight};
+pub use hyperparameters::Hyperparameters;
 pub use mean::{Accumulator, Mean, MeanError};
 pub use metrics::mean_metrics;
 pub use optimizer::{OptimizerError, ServerOptimizer};
@@ -68,4 +70,4 @@ pub use streamed::{AggregationStats, Inputs, Outputs, WindowSizes, apply_update,
 /// bit of a result. Other algorithms, strategies and schedules are identified by their names and
 /// settings, which are hashed separately. Equal to `raftgrid_state_machine::ALGORITHM_ID`, which is part
 /// of every inputs hash; a test compares the two.
-pub const ALGORITHM_ID: &str = "raftgrid/weighted-mean-f32-shard-order/1";
+pub const ALGORITHM_ID: &str = "raftgrid/weighted-mean-f32-shard-order/2";

@@ -13,6 +13,7 @@ use crate::encoding::Values;
 use crate::frame::{Dtype, Layout, PlacedFrame, TensorSpec, f32s};
 use crate::guard::{GuardError, GuardLimits};
 use crate::header::{FileTensor, parse_header, read_header};
+use crate::hyperparameters::{COLUMNS, HYPERPARAMETERS_NAME, Hyperparameters, HyperparametersError};
 use crate::limits::CHECK_WINDOW_BYTES;
 use crate::norm::RunningNorm;
 use crate::quantization::{Bits, blocks_of, is_valid_scale};
@@ -94,6 +95,8 @@ impl Place {
 pub(crate) struct PlacedContribution {
     /// One for each tensor of the model, in canonical order. Files with equal headers share them.
     places: Arc<Vec<Place>>,
+    /// The bytes of the file that have its hyperparameters, which may be none.
+    hyperparameters: Range<u64>,
 }
 
 impl PlacedContribution {
@@ -107,15 +110,27 @@ impl PlacedContribution {
     /// Like `read`, with a header that was already read from `source`.
     pub(crate) fn from_header(model: &Layout, header: &[u8], source: &dyn Source) -> Result<Self, GuardError> {
         let tensors = parse_header(header, source.total_bytes())?.tensors;
-        Ok(Self { places: Arc::new(places(model, tensors, source)?) })
+        let (places, hyperparameters) = places(model, tensors, source)?;
+        let placed = Self { places: Arc::new(places), hyperparameters };
+        placed.hyperparameters(model, source)?;
+        Ok(placed)
     }
 
-    /// Uses the locations of another file with an equal header. Only the scales are read.
+    /// Uses the locations of another file with an equal header. Only scales and hyperparameters are read.
     pub(crate) fn matching(model: &Layout, other: &Self, source: &dyn Source) -> Result<Self, GuardError> {
         for (spec, place) in model.tensors().iter().zip(other.places.iter()) {
             check_scales(spec, place, source)?;
         }
-        Ok(Self { places: other.places.clone() })
+        other.hyperparameters(model, source)?;
+        Ok(other.clone())
+    }
+
+    pub(crate) fn hyperparameters(&self, model: &Layout, source: &dyn Source) -> Result<Hyperparameters, GuardError> {
+        let mut bytes = vec![0; (self.hyperparameters.end - self.hyperparameters.start) as usize];
+        if !bytes.is_empty() {
+            source.read_at(self.hyperparameters.start, &mut bytes)?;
+        }
+        Ok(Hyperparameters::from_bytes(model, &bytes)?)
     }
 
     /// For a frame that has exactly the model's layout.
@@ -125,7 +140,8 @@ impl PlacedContribution {
             encoding: Encoding::plain(spec.dtype),
             is_change: false,
         };
-        Self { places: Arc::new(frame.layout.tensors().iter().zip(&frame.starts).map(place).collect()) }
+        let places = frame.layout.tensors().iter().zip(&frame.starts).map(place).collect();
+        Self { places: Arc::new(places), hyperparameters: 0..0 }
     }
 
     /// Returns one location for each tensor of the model, in canonical order.
@@ -244,9 +260,13 @@ pub(crate) fn check_size(source: &dyn Source, bytes_max: u64) -> Result<(), Guar
     Ok(())
 }
 
-/// Locates each tensor of the model in the file, in canonical order. Reports the first error by
-/// name.
-fn places(model: &Layout, tensors: Vec<FileTensor>, source: &dyn Source) -> Result<Vec<Place>, GuardError> {
+/// Locates each tensor of the model in the file, in canonical order, and the hyperparameters. Reports
+/// the first error by name.
+fn places(
+    model: &Layout,
+    tensors: Vec<FileTensor>,
+    source: &dyn Source,
+) -> Result<(Vec<Place>, Range<u64>), GuardError> {
     let mut file: BTreeMap<String, FileTensor> =
         tensors.into_iter().map(|tensor| (tensor.name.clone(), tensor)).collect();
     let mut by_name: Vec<(usize, &TensorSpec)> = model.tensors().iter().enumerate().collect();
@@ -289,10 +309,17 @@ fn places(model: &Layout, tensors: Vec<FileTensor>, source: &dyn Source) -> Resu
         check_scales(spec, &place, source)?;
         places[index] = Some(place);
     }
+    let hyperparameters = match file.remove(HYPERPARAMETERS_NAME) {
+        None => 0..0,
+        Some(table) if table.dtype == FileDtype::F64 && table.shape == [places.len(), COLUMNS] => {
+            table.start..table.start + (places.len() * COLUMNS * size_of::<f64>()) as u64
+        }
+        Some(_) => return Err(HyperparametersError::Shape.into()),
+    };
     if let Some(name) = file.into_keys().next() {
         return Err(GuardError::Unknown(name));
     }
-    Ok(places.into_iter().map(|place| place.expect("every tensor was located")).collect())
+    Ok((places.into_iter().map(|place| place.expect("every tensor was located")).collect(), hyperparameters))
 }
 
 fn quantized(spec: &TensorSpec, bits: Bits, scale: Option<FileTensor>) -> Result<Encoding, GuardError> {

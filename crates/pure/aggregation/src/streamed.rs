@@ -9,8 +9,8 @@
 //!
 //! [`apply_update`] repeats only the last step, with the file of the update.
 //!
-//! Two values depend on all elements. The norm used for clipping a contribution has a separate pass
-//! over that contribution. The norm of the combined contribution continues from window to window,
+//! Three values depend on all elements. The norm used for clipping a contribution has a separate pass
+//! over that contribution, and that for clipping the update one over all of them. The norm of the combined contribution continues from window to window,
 //! in its fixed tree. A window never splits a block of quantized values. Everything else is
 //! computed separately for each element, so the choice of windows cannot affect the result.
 //! The bytes equal those of [`crate::aggregate`]; `tests/aggregation/streams.rs` compares the two.
@@ -22,15 +22,15 @@ use raftgrid_proto::limits::{MODEL_BYTES_MAX, SCALE_BLOCK_ELEMENTS};
 use crate::aggregate::TrainError;
 use crate::combine::{Combiner, Strategy};
 use crate::contribution::{Contribution, clipping_factor};
-use crate::element::Element;
 use crate::encoding::Values;
 use crate::frame::{Dtype, Layout, PlacedFrame, TensorSpec};
 use crate::guard::{GuardError, GuardLimits};
 use crate::header::read_header;
+use crate::hyperparameters::Hyperparameters;
 use crate::limits::{APPLY_WINDOW_ELEMENTS, HEADERS_KEPT_MAX};
 use crate::mean::Mean;
 use crate::norm::RunningNorm;
-use crate::optimizer::elementwise::{Elementwise, state_layout, step_number, step_tensor};
+use crate::optimizer::elementwise::{Elementwise, Steps, state_layout, step_tensor};
 use crate::optimizer::{OptimizerError, STEP_NAME, ServerOptimizer, Visitor};
 use crate::placed::{Encoding, PlacedContribution, check_size, check_window_finite, read_model};
 use crate::rule::RoundRule;
@@ -49,7 +49,7 @@ pub struct Inputs<'a> {
     pub state: Option<&'a dyn Source>,
     /// The sealed list of (shard, weight), with shards strictly increasing. Weight 0 counts as 1.
     pub contributions: &'a [(u32, f64)],
-    /// Called once for each contribution and window. It must return the same bytes each time.
+    /// Called for each contribution and window. It must return the same bytes each time.
     pub open: &'a mut Open<'a>,
 }
 
@@ -94,20 +94,19 @@ pub fn sum_streamed(
     update::check_names(layout, bits)?;
     let shards: Vec<u32> = inputs.contributions.iter().map(|(shard, _)| *shard).collect();
     let mut cache = ContributionCache::new(layout, shards.len(), rule.combine.clip_norm);
-    let mut writer = None;
-    if let Some(sink) = update_file {
-        let mut agreements = Agreement::for_model(layout);
-        for (number, shard) in shards.iter().copied().enumerate() {
-            let placed = cache.placed(number, (inputs.open)(number)?.as_ref());
-            let (placed, _) = placed.map_err(|cause| TrainError::Contribution { shard, cause })?;
-            for (agreement, place) in agreements.iter_mut().zip(placed.places()) {
-                agreement.add(place.is_change, place.encoding == Encoding::Zeros);
-            }
+    let (mut agreements, mut hyperparameters) = (Agreement::for_model(layout), Hyperparameters::default());
+    for (number, shard) in shards.iter().copied().enumerate().take(if update_file.is_some() { usize::MAX } else { 1 }) {
+        let (file, refused) = ((inputs.open)(number)?, |cause| TrainError::Contribution { shard, cause });
+        let (placed, _) = cache.placed(number, file.as_ref()).map_err(refused)?;
+        for (agreement, place) in agreements.iter_mut().zip(placed.places()) {
+            agreement.add(place.is_change, place.encoding == Encoding::Zeros);
         }
-        writer = Some(UpdateWriter::begin(layout, &agreements, bits, sink)?);
+        if number == 0 {
+            hyperparameters = placed.hyperparameters(layout, file.as_ref()).map_err(refused)?;
+        }
     }
-    let (mut norm, mut weight_sum, mut buffer) = (RunningNorm::default(), 0.0, Vec::new());
-    let mut update_of = |window: &Window| {
+    let mut buffer = Vec::new();
+    let mut combine = |window: &Window| {
         let elements = window.layout.elements();
         let mut combiner = Combiner::with_range(0..elements, &window.layout, &shards, rule.combine.strategy)?;
         for (number, (shard, weight)) in inputs.contributions.iter().enumerate() {
@@ -118,18 +117,29 @@ pub fn sum_streamed(
             check_window_finite(window, &part).map_err(refused)?;
             combiner.add(*shard, &part.scaled(factor), *weight)?;
         }
-        let mut combined = combiner.finish()?;
+        Ok::<_, TrainError>(combiner.finish()?)
+    };
+    let windows = || {
+        Windows::new(layout, window_elements(rule.combine.strategy, shards.len(), sizes))
+            .with_whole_blocks(if bits.is_some() { SCALE_BLOCK_ELEMENTS } else { 1 })
+    };
+    let hyperparameters = &update::hyperparameters(hyperparameters, windows(), |window| {
+        let mut combined = combine(window)?;
+        update::round(&window.layout, &mut combined, bits).map(|_| combined)
+    })?;
+    let writer = update_file.map(|sink| UpdateWriter::begin(layout, &agreements, hyperparameters, bits, sink));
+    let (mut writer, mut norm, mut weight_sum) = (writer.transpose()?, RunningNorm::default(), 0.0);
+    let update_of = &mut |window: &Window| {
+        let mut combined = combine(window)?;
         weight_sum = combined.weight_sum;
-        add_norm(&mut norm, window, &combined);
+        update::add_to_norm(&mut norm, window, &combined, |_| true);
         let quantized = update::round(&window.layout, &mut combined, bits)?;
         let pieces = update::pieces(&window.layout, &combined, &quantized);
         writer.as_mut().map_or(Ok(()), |writer| writer.write(window, pieces))?;
         Ok(combined)
     };
-    let windows = &mut Windows::new(layout, window_elements(rule.combine.strategy, shards.len(), sizes))
-        .with_whole_blocks(if bits.is_some() { SCALE_BLOCK_ELEMENTS } else { 1 });
-    let (source, state) = (inputs.model, inputs.state);
-    rule.optimizer.visit(Pass { source, model: &model, state, windows, update_of: &mut update_of, outputs })?;
+    let (source, state, windows) = (inputs.model, inputs.state, &mut windows());
+    rule.optimizer.visit(Pass { source, model: &model, state, hyperparameters, windows, update_of, outputs })?;
     Ok(AggregationStats { weight_sum, gradient_norm: norm.norm() })
 }
 
@@ -144,10 +154,11 @@ pub fn apply_update(
 ) -> Result<(), TrainError> {
     let model = read_model(source, &GuardLimits::default()).map_err(TrainError::Model)?;
     let placed = PlacedContribution::read(&model.layout, update, MODEL_BYTES_MAX).map_err(TrainError::Update)?;
+    let hyperparameters = &placed.hyperparameters(&model.layout, update).map_err(TrainError::Update)?;
     let mut buffer = Vec::new();
-    let mut update_of = |window: &Window| Ok(update::decode(&placed.window(window, update, &mut buffer)?));
+    let update_of = &mut |window: &Window| Ok(update::decode(&placed.window(window, update, &mut buffer)?));
     let windows = &mut Windows::new(&model.layout, APPLY_WINDOW_ELEMENTS);
-    optimizer.visit(Pass { source, model: &model, state, windows, update_of: &mut update_of, outputs })
+    optimizer.visit(Pass { source, model: &model, state, hyperparameters, windows, update_of, outputs })
 }
 
 /// One pass of the optimizer over a model.
@@ -155,6 +166,7 @@ pub(crate) struct Pass<'a, 'o> {
     pub source: &'a dyn Source,
     pub model: &'a PlacedFrame,
     pub state: Option<&'a dyn Source>,
+    pub hyperparameters: &'a Hyperparameters,
     pub windows: &'a mut dyn Iterator<Item = Window>,
     pub update_of: &'a mut dyn FnMut(&Window) -> Result<Mean, TrainError>,
     pub outputs: Outputs<'o>,
@@ -166,9 +178,9 @@ impl Visitor for Pass<'_, '_> {
     fn visit<const N: usize>(self, algorithm: &impl Elementwise<N>) -> Self::Output {
         let mut step = Step::begin(algorithm, self.source, self.state, self.model, self.outputs)?;
         for window in self.windows {
-            step.window(&window, &(self.update_of)(&window)?)?;
+            step.window(&window, &(self.update_of)(&window)?, self.hyperparameters)?;
         }
-        Ok(())
+        step.finish()
     }
 }
 
@@ -177,25 +189,6 @@ fn window_elements(strategy: Strategy, shards: usize, sizes: WindowSizes) -> usi
     match strategy {
         Strategy::Mean => held,
         Strategy::Order(_) => held.min(sizes.sorted_bytes / (shards.max(1) * size_of::<f64>())),
-    }
-}
-
-fn add_norm(norm: &mut RunningNorm, window: &Window, combined: &Mean) {
-    fn add<E: Element>(norm: &mut RunningNorm, tensor: usize, data: &[u8]) {
-        let mut block = [E::ZERO; crate::limits::BLOCK_ELEMENTS];
-        for bytes in data.chunks(block.len() * E::BYTES) {
-            let block = &mut block[..bytes.len() / E::BYTES];
-            E::read(bytes, block);
-            norm.add(tensor, block);
-        }
-    }
-    let tensors = window.layout.split(&combined.data).zip(&combined.changes);
-    for (piece, ((spec, data), is_change)) in window.pieces.iter().zip(tensors) {
-        match spec.dtype {
-            _ if *is_change => {}
-            Dtype::F32 => add::<f32>(norm, piece.tensor, data),
-            Dtype::F64 => add::<f64>(norm, piece.tensor, data),
-        }
     }
 }
 
@@ -249,7 +242,9 @@ impl<'a> ContributionCache<'a> {
 /// The optimizer's step, executed window by window.
 struct Step<'m, 'a, 'o, A, const N: usize> {
     algorithm: &'m A,
-    number: u64,
+    steps: Steps,
+    /// Offset of the step numbers in the next state, if it has them.
+    steps_start: Option<u64>,
     model: (&'a dyn Source, PlacedContribution),
     /// The state file with the offsets of each tensor's slots.
     state: Option<(&'a dyn Source, Vec<[u64; N]>)>,
@@ -265,7 +260,7 @@ struct Step<'m, 'a, 'o, A, const N: usize> {
 }
 
 impl<'m, 'a, 'o, A: Elementwise<N>, const N: usize> Step<'m, 'a, 'o, A, N> {
-    /// Checks the state. Writes both headers and the step number.
+    /// Checks the state. Writes both headers.
     fn begin(
         algorithm: &'m A,
         model_source: &'a dyn Source,
@@ -274,16 +269,15 @@ impl<'m, 'a, 'o, A: Elementwise<N>, const N: usize> Step<'m, 'a, 'o, A, N> {
         outputs: Outputs<'o>,
     ) -> Result<Self, TrainError> {
         let layout = state_layout(algorithm, &model.layout).map_err(OptimizerError::Frame)?;
-        let (mut number, mut state) = (1, None);
+        let (mut steps, mut state) = (None, None);
         if let Some(source) = state_source {
             let found = PlacedFrame::read(source).map_err(TrainError::State)?;
             if found.layout != layout {
                 return Err(OptimizerError::State.into());
             }
             if algorithm.counts_steps() {
-                let mut data = [0; size_of::<f64>()];
-                source.read_at(start_of(&found.layout, &found.starts, STEP_NAME), &mut data)?;
-                number = 1 + step_number(&data)?;
+                let data = steps.insert(vec![0; model.layout.tensors().len() * size_of::<f64>()]);
+                source.read_at(start_of(&found.layout, &found.starts, STEP_NAME), data)?;
             }
             state = Some((source, slot_starts(algorithm, &model.layout, &found.layout, &found.starts)));
         }
@@ -295,13 +289,11 @@ impl<'m, 'a, 'o, A: Elementwise<N>, const N: usize> Step<'m, 'a, 'o, A, N> {
         outputs.model.write_at(0, &model_header)?;
         outputs.state.begin((state_header.len() + layout.data_bytes()) as u64)?;
         outputs.state.write_at(0, &state_header)?;
-        if algorithm.counts_steps() {
-            outputs.state.write_at(start_of(&layout, &state_starts, STEP_NAME), &(number as f64).to_le_bytes())?;
-        }
         let slot_starts = slot_starts(algorithm, &model.layout, &layout, &state_starts);
         Ok(Self {
             algorithm,
-            number,
+            steps: Steps::read(&model.layout, steps.as_deref())?,
+            steps_start: algorithm.counts_steps().then(|| start_of(&layout, &state_starts, STEP_NAME)),
             model: (model_source, PlacedContribution::from_frame(model)),
             state,
             outputs,
@@ -314,8 +306,18 @@ impl<'m, 'a, 'o, A: Elementwise<N>, const N: usize> Step<'m, 'a, 'o, A, N> {
         })
     }
 
+    /// Writes the step numbers.
+    fn finish(self) -> Result<(), TrainError> {
+        Ok(self.steps_start.map_or(Ok(()), |start| self.outputs.state.write_at(start, &self.steps.to_bytes()))?)
+    }
+
     /// Reads, updates and writes the elements of a window.
-    fn window(&mut self, window: &Window, combined: &Mean) -> Result<(), TrainError> {
+    fn window(
+        &mut self,
+        window: &Window,
+        combined: &Mean,
+        hyperparameters: &Hyperparameters,
+    ) -> Result<(), TrainError> {
         let (source, placed) = &self.model;
         let checked = placed.window(window, *source, &mut self.before)?;
         check_window_finite(window, &checked).map_err(TrainError::Model)?;
@@ -338,7 +340,8 @@ impl<'m, 'a, 'o, A: Elementwise<N>, const N: usize> Step<'m, 'a, 'o, A, N> {
             at = place.end;
             let out = &mut self.after[place.clone()];
             let slots_out = self.slots_after.each_mut().map(|slot| &mut slot[place.clone()]);
-            let step = (!combined.changes[index]).then_some(self.number);
+            let tensor = window.pieces[index].tensor;
+            let step = (!combined.changes[index]).then(|| self.steps.next_of(tensor, spec, hyperparameters));
             match spec.dtype {
                 Dtype::F32 => step_tensor::<f32, N>(self.algorithm, step, data, gradient, slots, out, slots_out),
                 Dtype::F64 => step_tensor::<f64, N>(self.algorithm, step, data, gradient, slots, out, slots_out),

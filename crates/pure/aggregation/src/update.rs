@@ -12,7 +12,9 @@ use crate::aggregate::TrainError;
 use crate::contribution::{CHANGE_SUFFIX, Contribution, SCALE_SUFFIX};
 use crate::frame::{Dtype, Layout, TensorSpec};
 use crate::header::{HeaderWriter, parse_header};
+use crate::hyperparameters::{COLUMNS, HYPERPARAMETERS_NAME, Hyperparameters};
 use crate::mean::Mean;
+use crate::norm::RunningNorm;
 use crate::placed::{Encoding, Place};
 use crate::quantization::{Bits, Quantized, blocks_of, quantize};
 use crate::source::Sink;
@@ -65,6 +67,34 @@ pub(crate) fn decode(update: &Contribution<'_>) -> Mean {
     Mean { data: update.decode(0..update.layout().elements()), weight_sum: 1.0, changes: update.changes().to_vec() }
 }
 
+/// Adds the gradients of the next window to a norm, of the tensors for which `counts` is true.
+pub(crate) fn add_to_norm(norm: &mut RunningNorm, window: &Window, combined: &Mean, counts: impl Fn(usize) -> bool) {
+    let tensors = window.layout.split(&combined.data).zip(&combined.changes);
+    for (piece, ((spec, data), is_change)) in window.pieces.iter().zip(tensors) {
+        match spec.dtype {
+            _ if *is_change || !counts(piece.tensor) => {}
+            Dtype::F32 => norm.add_bytes::<f32>(piece.tensor, data),
+            Dtype::F64 => norm.add_bytes::<f64>(piece.tensor, data),
+        }
+    }
+}
+
+/// Returns the hyperparameters of the update, from those of the first contribution. It calls `update_of`
+/// for all windows, but only if a tensor is clipped.
+pub(crate) fn hyperparameters(
+    given: Hyperparameters,
+    windows: impl Iterator<Item = Window>,
+    mut update_of: impl FnMut(&Window) -> Result<Mean, TrainError>,
+) -> Result<Hyperparameters, TrainError> {
+    let mut norm = RunningNorm::default();
+    if given.needs_norm() {
+        for window in windows {
+            add_to_norm(&mut norm, &window, &update_of(&window)?, |tensor| given.clips(tensor));
+        }
+    }
+    Ok(given.with_norm(norm.norm()))
+}
+
 /// What all contributions of a round have in common for one tensor.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Agreement {
@@ -102,14 +132,19 @@ pub(crate) struct UpdateWriter<'s> {
 }
 
 impl<'s> UpdateWriter<'s> {
-    /// Writes the header.
+    /// Writes the header and the hyperparameters.
     pub(crate) fn begin(
         model: &Layout,
         agreements: &[Agreement],
+        hyperparameters: &Hyperparameters,
         bits: Option<Bits>,
         sink: &'s mut dyn Sink,
     ) -> Result<Self, TrainError> {
         let (mut header, mut places) = (HeaderWriter::new(None), Vec::new());
+        let table = hyperparameters.to_bytes();
+        if !table.is_empty() {
+            header.add(HYPERPARAMETERS_NAME, FileDtype::F64, &[agreements.len(), COLUMNS]);
+        }
         for (spec, agreement) in model.tensors().iter().zip(agreements) {
             let (encoding, is_change) = (agreement.encoding(spec, bits), agreement.is_change);
             let (dtype, shape) = match encoding {
@@ -133,7 +168,7 @@ impl<'s> UpdateWriter<'s> {
         // With their scales, the tensors may be too many for a reader.
         parse_header(&header, total_bytes).map_err(TrainError::UpdateHeader)?;
         sink.begin(total_bytes)?;
-        sink.write_at(0, &header)?;
+        sink.write_at(0, &[&header[..], &table].concat())?;
         Ok(Self { sink, data_start: header.len() as u64, places })
     }
 

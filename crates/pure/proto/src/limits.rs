@@ -74,6 +74,9 @@ pub const LOOP_STATE_BYTES_MAX: usize = 16 << 10;
 
 /// Artifacts of the state of a loop.
 pub const LOOP_ARTIFACTS_MAX: usize = 64;
+
+/// Bytes of the sketch of a gradient.
+pub const SKETCH_BYTES_MAX: usize = 256;
 /// Largest gRPC message at the slice port of a worker, in bytes.
 pub const SLICE_MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Largest encoded `SlicePort`, in bytes.

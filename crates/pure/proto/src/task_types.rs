@@ -2,5 +2,7 @@
 
 /// A trainer of a job.
 pub const TRAIN: &str = "train";
+/// A task that no worker runs. It stands for a train job, in a pipeline or a sweep.
+pub const TRAINING: &str = "training";
 /// The types that `workerd` runs.
 pub const TASK_TYPES: [&str; 6] = ["command", "python", "matmul", "eval", TRAIN, "torchrun"];

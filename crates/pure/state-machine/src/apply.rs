@@ -121,6 +121,7 @@ fn execute(
         request_id: &command.request_id,
         kv_events: 0,
         ended: Vec::new(),
+        training_events: Vec::new(),
     };
     // A saved reply comes first. The retry of a command that took effect must not get a refusal.
     let checked = requests::find_reply(&machine, command).and_then(|saved| match (saved, command.proof.as_ref()) {
@@ -165,6 +166,7 @@ pub fn read_kv_txn(rows: &dyn Rows, request: TxnRequest) -> Result<CommandReply,
         request_id: "",
         kv_events: 0,
         ended: Vec::new(),
+        training_events: Vec::new(),
     };
     let txn = KvTxn { request: Some(request).into(), ..KvTxn::default() };
     match commands::read_txn(&mut machine, &txn) {

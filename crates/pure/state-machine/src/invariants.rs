@@ -156,7 +156,8 @@ fn check_dependencies(rows: &dyn Rows, tasks: &[TaskRow], violations: &mut Vec<S
     }
     for row in tasks.iter().filter(|row| !is_over(row.get_task())) {
         let (task, counted) = (row.get_task(), unmet.get(&row.sequence).copied().unwrap_or_default());
-        if row.unmet != counted {
+        // A task that stands for a train job waits for that, too.
+        if row.unmet != counted + u32::from(!task.train.is_empty()) {
             violations.push(format!("16: task {} counts {} dependencies, {counted} are open", task.task_id, row.unmet));
         }
         let may_wait = matches!(task.phase, Phase::PHASE_BLOCKED | Phase::PHASE_SUSPENDED);
@@ -274,6 +275,7 @@ fn check_job(rows: &dyn Rows, row: &JobRow, tasks: &[TaskRow], violations: &mut 
     }
     rounds::check_assignments(rows, row, &list, violations)?;
     rounds::check_rules(row, &list, violations);
+    rounds::check_kept(rows, row, violations)?;
     if let Some(audit) = views::audit(rows, id, false)? {
         if audit.lost != 0 || audit.duplicated != 0 {
             violations

@@ -6,7 +6,7 @@ use sha2::{Digest as _, Sha256};
 /// Identifies the arithmetic: a weighted mean in shard order with an f32 accumulator and f64
 /// weights, then the optimizer. It is part of every inputs hash. A change of the arithmetic needs a
 /// new id and a new cluster version.
-pub const ALGORITHM_ID: &str = "raftgrid/weighted-mean-f32-shard-order/1";
+pub const ALGORITHM_ID: &str = "raftgrid/weighted-mean-f32-shard-order/2";
 
 /// Outcome of a refused result that differs from the accepted one.
 pub(crate) const MISMATCH: &str = "MISMATCH";
@@ -189,7 +189,7 @@ mod tests {
     /// Ledgers are verified with this hash, so it must not change after a release.
     #[test]
     fn the_hash_is_that_of_format_1() {
-        assert_eq!(crate::text::short_hex(&hash(|_, _, _| ())), "3e3083d31b8e");
+        assert_eq!(crate::text::short_hex(&hash(|_, _, _| ())), "8d350796c056");
     }
 
     #[test]

@@ -179,6 +179,14 @@ pub const UPDATE_PARTS_MAX: usize = 16;
 pub const MODELS_KEPT_MIN: u64 = 3;
 /// Bytes of older models that a job keeps.
 pub const MODELS_BYTES_MAX: u64 = 1 << 30;
+/// Rounds of a job from which another one can begin.
+pub const KEPT_ROUNDS_MAX: usize = 64;
+/// A job with many shards keeps fewer rounds, so that they have at most this many states.
+pub(crate) const KEPT_STATES_MAX: usize = 4_096;
+/// Bytes of these rounds, if the job doesn't set a budget.
+pub(crate) const KEEP_BYTES_DEFAULT: u64 = 8 << 30;
+/// Points of its curve that a job takes over from its origin.
+pub(crate) const COPIED_POINTS_MAX: u64 = 1_024;
 /// Rounds whose gradients one commit deletes.
 pub const RELEASED_ROUNDS_PER_COMMIT: u64 = 4;
 /// Newest rounds whose metrics are all kept, a power of two. Of older ones, fewer and fewer are

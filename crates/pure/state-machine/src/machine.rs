@@ -3,6 +3,7 @@
 use protobuf::Message;
 use raftgrid_proto::v1::{CommandReply, MetaRow, Outcome};
 
+use crate::error::{Fault, Handled};
 use crate::overlay::Layer;
 use crate::position::Position;
 use crate::reply::reply;
@@ -32,6 +33,18 @@ pub(crate) struct Machine<'a> {
     /// Sequences of tasks that this command ended and that other tasks wait for. The waiting tasks
     /// are handled after the command.
     pub(crate) ended: Vec<u64>,
+    /// Also handled after the command.
+    pub(crate) training_events: Vec<TrainingEvent>,
+}
+
+/// What has happened to a task that stands for a train job, or to that job. Each has its sequence.
+#[derive(Clone, Copy)]
+pub(crate) enum TrainingEvent {
+    /// Its other dependencies are met.
+    TaskReady(u64),
+    TaskEnded(u64),
+    /// The job or one of its trainers has ended.
+    JobChanged(u64),
 }
 
 impl Machine<'_> {
@@ -48,6 +61,41 @@ impl Machine<'_> {
     /// Whether the command comes from the cluster itself, or from the admin of a replica's machine.
     pub(crate) fn is_trusted(&self) -> bool {
         self.principal.is_empty() && self.token_id.is_empty()
+    }
+
+    /// Runs a part of the command as another principal. If that part is refused, only its changes are
+    /// dropped, and the inner result has the refusal.
+    pub(crate) fn try_as(
+        &mut self,
+        principal: &str,
+        part: impl FnOnce(&mut Machine<'_>) -> Handled,
+    ) -> Result<Result<CommandReply, CommandReply>, Fault> {
+        let mut inner = Machine {
+            rows: Layer::new(&self.rows),
+            meta: self.meta.clone(),
+            position: self.position,
+            principal,
+            token_id: "",
+            task_id: "",
+            confined: false,
+            request_id: "",
+            kv_events: self.kv_events,
+            ended: Vec::new(),
+            training_events: Vec::new(),
+        };
+        match part(&mut inner) {
+            Ok(reply) => {
+                let Machine { rows, meta, kv_events, ended, training_events, .. } = inner;
+                let changes = rows.into_changes();
+                self.rows.absorb(changes);
+                (self.meta, self.kv_events) = (meta, kv_events);
+                self.ended.extend(ended);
+                self.training_events.extend(training_events);
+                Ok(Ok(reply))
+            }
+            Err(Fault::Refused(refusal)) => Ok(Err(refusal)),
+            Err(stop) => Err(stop),
+        }
     }
 
     pub(crate) fn ok(&self) -> CommandReply {

@@ -2,9 +2,9 @@
 
 use protobuf::Message;
 use raftgrid_proto::v1::{
-    ArrayChunkRow, ArtifactRow, AssignmentRow, ContributionRow, GroupInfo, GroupRow, JobRow, KvLeaseRow, KvRow,
-    KvStateRow, MemberRow, MetaRow, NameRow, NodeRow, QueueRow, RequestRow, RoundRow, ScheduleRow, ShardAssignment,
-    TaskRow, TaskStatus, TokenRow, UsageRow,
+    ArrayChunkRow, ArtifactRow, AssignmentRow, ContributionRow, GroupInfo, GroupRow, JobRow, KeptRoundRow, KvLeaseRow,
+    KvRow, KvStateRow, MemberRow, MetaRow, NameRow, NodeRow, QueueRow, RequestRow, RoundRow, ScheduleRow,
+    ShardAssignment, TaskRow, TaskStatus, TokenRow, UsageRow,
 };
 
 use crate::keys;
@@ -121,6 +121,18 @@ pub(crate) fn job_of_name(rows: &dyn Rows, job_id: &str) -> Result<Option<JobRow
     match sequence(rows, Table::JobById, job_id.as_bytes())? {
         Some(number) => job(rows, number),
         None => Ok(None),
+    }
+}
+
+pub(crate) fn kept_round(rows: &dyn Rows, job_sequence: u64, round: u64) -> Result<Option<KeptRoundRow>, RowsError> {
+    row(rows, Table::KeptRound, &keys::pair(job_sequence, round))
+}
+
+/// The kept round at which a job begins, unless that is round 0.
+pub(crate) fn origin(rows: &dyn Rows, job: &JobRow) -> Result<Option<KeptRoundRow>, RowsError> {
+    match job.get_job().first_round {
+        0 => Ok(None),
+        round => kept_round(rows, job.sequence, round),
     }
 }
 

@@ -93,10 +93,12 @@ pub enum Table {
     /// Task sequence → the number of a table, one byte, and a key in it. The deletion of the task
     /// continues to look for its outputs there.
     RemovalCursor = 42,
+    /// (job sequence, round): `KeptRoundRow`.
+    KeptRound = 43,
 }
 
 /// All tables, by number.
-pub const TABLES: [Table; 41] = [
+pub const TABLES: [Table; 42] = [
     Table::Meta,
     Table::Task,
     Table::TaskById,
@@ -138,6 +140,7 @@ pub const TABLES: [Table; 41] = [
     Table::TokenByNode,
     Table::Group,
     Table::RemovalCursor,
+    Table::KeptRound,
 ];
 
 /// The tables can't be read: the disk failed or a row is corrupt. The replica must stop.

@@ -97,8 +97,9 @@ pub(crate) fn artifacts(
 /// Returns the first round that was committed after `position`, or `None` if rounds after
 /// `position` may have been deleted. Position 0 means the first round that is kept.
 pub(crate) fn first_round_after(rows: &dyn Rows, job: &JobRow, position: u64) -> Answer<Option<u64>> {
-    let mut next = job.get_job().get_rounds_committed();
-    while let Some(before) = next.checked_sub(1) {
+    let first = job.get_job().get_first_round();
+    let mut next = job.get_job().get_rounds_committed().max(first);
+    while let Some(before) = next.checked_sub(1).filter(|before| *before >= first) {
         match views::round_of(rows, job.get_sequence(), before)? {
             Some(round) if round.get_committed_position() > position => next = before,
             Some(_) => break,

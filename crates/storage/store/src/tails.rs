@@ -13,7 +13,7 @@ use crate::limits::{ARTIFACT_TAIL_BYTES_MAX, TAIL_BYTES_MAX, TAIL_ROW_OVERHEAD_B
 use crate::rows::scan_rows;
 
 /// The tables that a round of training reads, and those with one row.
-const TABLES_WITH_TAILS: [Table; 16] = [
+const TABLES_WITH_TAILS: [Table; 17] = [
     Table::Meta,
     Table::Task,
     Table::TaskById,
@@ -30,6 +30,7 @@ const TABLES_WITH_TAILS: [Table; 16] = [
     Table::ArtifactUser,
     Table::Assignment,
     Table::Group,
+    Table::KeptRound,
 ];
 
 /// The tails of one database. They must get each change that it gets.

@@ -14,7 +14,8 @@ use crate::epochs;
 
 /// For gradients that differ when they are computed again.
 const REPRODUCIBLE_HINT: &str = "start each DataLoader's iterator in the step that uses it, seed your own random \
-                                 generators with step.seed, and keep nothing else from step to step";
+                                 generators with step.seed, and keep nothing else from step to step; \
+                                 if only the kernels of a GPU differ, set --tolerance";
 
 /// What the cluster says about a ledger, and how the files of workers compare with it.
 #[derive(Clone, Debug)]
@@ -73,6 +74,7 @@ impl Report {
             "rejected": answer.get_rejected(),
             "mismatches": answer.get_mismatches(),
             "compared": answer.get_compared(),
+            "within_tolerance": answer.get_within_tolerance(),
             "reproducible": answer.get_reproducible(),
             "reproducible_reason": answer.get_reproducible_reason(),
             "model_version": answer.get_model_version(),
@@ -126,7 +128,7 @@ impl Report {
             ("sent again", format!("{} times, not counted", answer.get_refused_duplicates())),
             ("stale", answer.get_stale().to_string()),
             ("rejected", answer.get_rejected().to_string()),
-            ("compared", compared(answer.get_compared(), answer.get_mismatches())),
+            ("compared", compared(answer.get_compared(), answer.get_within_tolerance(), answer.get_mismatches())),
             (
                 "acks",
                 acks.map_or(String::new(), |acks| format!("{} of {} in the ledger", acks.in_ledger, acks.acknowledged)),
@@ -149,9 +151,12 @@ pub fn ended_by(rounds: u64, by_deadline: u64, extensions: u64) -> String {
 }
 
 /// Says how many gradients were computed twice, and with what outcome.
-fn compared(equal: u64, different: u64) -> String {
-    match equal + different {
+fn compared(equal: u64, close: u64, different: u64) -> String {
+    match equal + close + different {
         0 => "no gradient was computed twice".to_owned(),
+        all if close > 0 => format!(
+            "{all} computed twice: {equal} with equal bytes, {close} within the tolerance, {different} beyond it"
+        ),
         all => format!("{all} computed twice: {equal} with equal bytes, {different} with different ones"),
     }
 }
@@ -186,8 +191,8 @@ mod tests {
 
     #[test]
     fn compared_gradients_are_equal_or_different() {
-        assert_eq!(compared(0, 62), "62 computed twice: 0 with equal bytes, 62 with different ones");
-        assert_eq!(compared(0, 0), "no gradient was computed twice");
+        assert_eq!(compared(0, 0, 62), "62 computed twice: 0 with equal bytes, 62 with different ones");
+        assert_eq!(compared(0, 0, 0), "no gradient was computed twice");
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
+use raftgrid_proto::task_types::TRAINING;
 use raftgrid_proto::v1::{
     ArraySpec, Constraint, DagEdge, DagTask, Dependency, GangSpec, JobSpec, Label, Schedule, SweepParameter, TaskSpec,
     TrainSpec,
@@ -79,6 +80,10 @@ pub fn parse(text: &str, folder: &Path, settings: &[String]) -> Result<JobFile> 
     ];
     let work = scripts.work("", &spec.field_type, sections)?;
     spec.train = file.train.map(train).into();
+    if spec.has_train() && (spec.has_array() || !spec.sweep.is_empty()) {
+        TRAINING.clone_into(&mut spec.field_type);
+        spec.mut_array().train = spec.train.take().into();
+    }
     match file.dag {
         Some(dag) => {
             let tasks = dag.into_iter().map(|(name, task)| dag_task(name, task, &mut scripts));
@@ -256,6 +261,9 @@ fn train(train: keys::Train) -> TrainSpec {
         private: train.private,
         aggregators: train.aggregators,
         processes: train.processes,
+        origin: train.from,
+        keep_bytes: train.keep_bytes.0,
+        tolerance: train.tolerance,
         ..TrainSpec::default()
     }
 }
@@ -267,12 +275,14 @@ fn dag_task(name: String, task: keys::DagTask, scripts: &mut Scripts<'_>) -> Res
         ("python", section(&task.python)),
         ("eval", section(&task.eval)),
         ("matmul", section(&task.matmul)),
+        ("train", task.train.as_ref().map_or(Json::Null, trainer_data)),
     ];
     let work = scripts.work(&format!("{place}."), &task.job_type, sections)?;
     let edge = |(name, condition)| DagEdge { name, condition, ..DagEdge::default() };
     Ok(DagTask {
         name,
-        field_type: task.job_type,
+        field_type: if task.train.is_some() { TRAINING.to_owned() } else { task.job_type },
+        train: task.train.map(train).into(),
         task_data: task_data(work, &place)?,
         spec: task.task.map(task_spec).into(),
         depends_on: task.depends_on.into_iter().map(keys::Dependency::into_parts).map(edge).collect(),

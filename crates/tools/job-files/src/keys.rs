@@ -151,6 +151,12 @@ pub(crate) struct Train {
     pub(crate) aggregators: String,
     #[serde(default)]
     pub(crate) processes: u32,
+    #[serde(default)]
+    pub(crate) from: String,
+    #[serde(default)]
+    pub(crate) keep_bytes: Bytes,
+    #[serde(default)]
+    pub(crate) tolerance: f64,
 }
 
 #[derive(Debug, Deserialize)]
@@ -165,6 +171,7 @@ pub(crate) struct DagTask {
     pub(crate) python: Option<Python>,
     pub(crate) eval: Option<Eval>,
     pub(crate) matmul: Option<Matmul>,
+    pub(crate) train: Option<Train>,
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -13,6 +13,7 @@ from ..combine import Combine
 from . import weighted_mean
 
 _LANES, _BLOCK = 16, 4096
+_BLOCKS_AT_ONCE = 256
 
 
 def combine(
@@ -77,22 +78,23 @@ def l2_norm(params: Mapping[str, np.ndarray]) -> float:
     """
     total = 0.0
     for array in params.values():
-        squares = np.square(np.ravel(array).astype(np.float64))
-        tensor = 0.0
-        for start in range(0, squares.size, _BLOCK):
-            block = squares[start : start + _BLOCK]
-            rows = np.zeros((-(-block.size // _LANES), _LANES))
-            rows.ravel()[: block.size] = block  # the zeros at the end change no sum, since squares are not negative
-            lanes = np.zeros(_LANES)
-            for row in rows:
-                lanes = lanes + row
-            width = _LANES // 2
-            while width:
-                lanes = lanes[:width] + lanes[width:]
-                width //= 2
-            tensor += float(lanes[0])
+        values, tensor = np.ravel(array), 0.0
+        for start in range(0, values.size, _BLOCKS_AT_ONCE * _BLOCK):
+            for block in _block_sums(values[start : start + _BLOCKS_AT_ONCE * _BLOCK]):
+                tensor += block
         total += tensor
     return math.sqrt(total)
+
+
+def _block_sums(values: np.ndarray) -> List[float]:
+    width = min(-(-values.size // _LANES) * _LANES, _BLOCK)
+    squares = np.zeros((-(-values.size // width), width // _LANES, _LANES))
+    # The zeros at the end change no sum, since squares are not negative.
+    squares.ravel()[: values.size] = np.square(values.astype(np.float64))
+    lanes = np.cumsum(squares, axis=1)[:, -1]  # unlike `sum`, it adds in order
+    while (half := lanes.shape[1] // 2) > 0:
+        lanes = lanes[:, :half] + lanes[:, half:]
+    return list(lanes[:, 0].tolist())
 
 
 def clip(params: Params, norm_max: float, changed: AbstractSet[str] = frozenset()) -> Params:

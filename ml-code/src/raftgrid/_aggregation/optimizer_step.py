@@ -9,122 +9,123 @@ dtype.
 from __future__ import annotations
 
 import math
-from typing import AbstractSet, Tuple, Union
+from typing import AbstractSet, Dict, List, Mapping, Optional, Tuple
 
 import numpy as np
 
 from .._common.portable_math import power
-from .._tensors.tensor_file import Params
+from .._tensors.hyperparameters import TensorSettings
+from .._tensors.tensor_file import Params, canonical_names
 from ..errors import RaftgridError
-from ..optimizer import SGD, Adam, AdamW, DiLoCo, FedAdam, FedAvg, FedAvgM, Optimizer
+from ..optimizer import SGD, Adam, AdamW, DiLoCo, FedAdam, FedAvg, Optimizer
+from .combinations import l2_norm
 
 MOMENTUM_PREFIX = "momentum/"
 FIRST_MOMENT_PREFIX = "first_moment/"
 SECOND_MOMENT_PREFIX = "second_moment/"
 STEP_NAME = "step"
+_NORM_OFFSET = 1e-6
 
-Step = Tuple[Params, Params]
+_Result = Tuple[np.ndarray, List[np.ndarray]]
+"""A tensor and its slots after a step."""
 
 
 def server_step(
-    optimizer: Optimizer, params: Params, combined: Params, state: Params, changes: AbstractSet[str] = frozenset()
-) -> Step:
+    optimizer: Optimizer,
+    params: Params,
+    combined: Params,
+    state: Params,
+    changes: AbstractSet[str] = frozenset(),
+    settings: Optional[Mapping[str, TensorSettings]] = None,
+) -> Tuple[Params, Params]:
     """Returns the parameters and the optimizer's state after a step.
 
     combined: the combined gradients of the round.
     state: tensors with the names of their parameters and a prefix. Empty before the first step.
     changes: names for which `combined` has a change. It is subtracted, and the state stays the same.
+    settings: for each tensor. They replace those of `optimizer`.
     """
+    names, own, is_adam = canonical_names(params), _settings_of(optimizer), isinstance(optimizer, (Adam, AdamW))
+    settings = _clipped(settings, {name: combined[name] for name in names if name not in changes}) if settings else {}
+    starts = _slots_of(optimizer, own)
+    steps = np.array(state[STEP_NAME]) if is_adam and state else np.zeros(len(names))
+    params_next: Params = {}
+    state_next: Params = {STEP_NAME: steps} if is_adam else {}
+    with np.errstate(all="ignore"):
+        for number, name in enumerate(names):
+            p, row = params[name], settings.get(name, own)
+            slots = [state[prefix + name] if state else np.full_like(p, start) for prefix, start in starts.items()]
+            if any(slot.shape != p.shape for slot in slots):
+                raise RaftgridError(f"the optimizer's state belongs to another model: tensor `{name}`")
+            g = p.dtype.type(row.scale) * combined[name]
+            if name in changes:
+                p = p - combined[name]
+            elif is_adam:
+                p, slots = _adam(row, p, g, slots, int(steps[number]) + 1, is_decoupled=isinstance(optimizer, AdamW))
+                steps[number] += p.size > 0
+            else:
+                p, slots = (_fedadam if isinstance(optimizer, FedAdam) else _sgd)(row, p, g, slots)
+            params_next[name] = np.asarray(p)
+            state_next.update({prefix + name: np.asarray(slot) for prefix, slot in zip(starts, slots)})
+    return params_next, state_next
+
+
+def _settings_of(optimizer: Optimizer) -> TensorSettings:
     if isinstance(optimizer, (Adam, AdamW)):
-        params_next, state_next = adam_step(optimizer, params, combined, state)
-    elif isinstance(optimizer, FedAdam):
-        params_next, state_next = fedadam_step(optimizer, params, combined, state)
-    else:
-        params_next, state_next = sgd_step(_as_sgd(optimizer), params, combined, state)
-    for name in changes:
-        with np.errstate(all="ignore"):
-            params_next[name] = np.asarray(params[name] - combined[name])
-        for prefix in (MOMENTUM_PREFIX, FIRST_MOMENT_PREFIX, SECOND_MOMENT_PREFIX):
-            if prefix + name in state_next:
-                start = 0.0
-                if isinstance(optimizer, FedAdam) and prefix == SECOND_MOMENT_PREFIX:
-                    start = optimizer.tau * optimizer.tau
-                state_next[prefix + name] = state[prefix + name] if state else np.full_like(params[name], start)
-    return params_next, state_next
-
-
-def _as_sgd(optimizer: Union[SGD, FedAvg, FedAvgM, DiLoCo]) -> SGD:
+        return TensorSettings(optimizer.lr, optimizer.weight_decay, optimizer.beta1, optimizer.beta2, optimizer.eps)
+    if isinstance(optimizer, FedAdam):
+        return TensorSettings(optimizer.lr, 0.0, optimizer.beta1, optimizer.beta2, optimizer.tau)
     if isinstance(optimizer, SGD):
-        return optimizer
+        return TensorSettings(optimizer.lr, optimizer.weight_decay, optimizer.momentum, nesterov=optimizer.nesterov)
     if isinstance(optimizer, FedAvg):
-        return SGD(1.0)
-    return SGD(optimizer.lr, optimizer.momentum, nesterov=isinstance(optimizer, DiLoCo))
+        return TensorSettings(1.0)
+    return TensorSettings(optimizer.lr, beta1=optimizer.momentum, nesterov=isinstance(optimizer, DiLoCo))
 
 
-def sgd_step(sgd: SGD, params: Params, mean: Params, state: Params) -> Step:
-    params_next: Params = {}
-    state_next: Params = {}
-    with np.errstate(all="ignore"):
-        for name, p in params.items():
-            scalar = p.dtype.type
-            lr, momentum, decay = scalar(sgd.lr), scalar(sgd.momentum), scalar(sgd.weight_decay)
-            d = mean[name]
-            if sgd.weight_decay != 0.0:
-                d = d + decay * p
-            update = d
-            if sgd.momentum != 0.0:
-                before = state.get(MOMENTUM_PREFIX + name)
-                velocity = momentum * (np.zeros_like(p) if before is None else before) + d
-                state_next[MOMENTUM_PREFIX + name] = np.asarray(velocity, dtype=p.dtype)
-                update = d + momentum * velocity if sgd.nesterov else velocity
-            params_next[name] = np.asarray(p - lr * update, dtype=p.dtype)
-    return params_next, state_next
+def _slots_of(optimizer: Optimizer, own: TensorSettings) -> Dict[str, float]:
+    """Returns the prefixes of the state's tensors, with their first values."""
+    if isinstance(optimizer, (Adam, AdamW, FedAdam)):
+        second = own.eps * own.eps if isinstance(optimizer, FedAdam) else 0.0
+        return {FIRST_MOMENT_PREFIX: 0.0, SECOND_MOMENT_PREFIX: second}
+    return {MOMENTUM_PREFIX: 0.0} if own.beta1 else {}
 
 
-def adam_step(adam: Union[Adam, AdamW], params: Params, mean: Params, state: Params) -> Step:
-    # The state has both moments, and the number of steps.
-    step = 1 + (int(state[STEP_NAME]) if state else 0)
-    rate = adam.lr / (1.0 - power(adam.beta1, step))
-    correction = math.sqrt(1.0 - power(adam.beta2, step))
-    params_next: Params = {}
-    state_next: Params = {STEP_NAME: np.asarray(float(step))}
-    with np.errstate(all="ignore"):
-        for name, p in params.items():
-            T = p.dtype.type
-            g = mean[name]
-            if adam.weight_decay != 0.0:
-                if isinstance(adam, AdamW):
-                    p = p * T(1.0 - adam.lr * adam.weight_decay)
-                else:
-                    g = g + T(adam.weight_decay) * p
-            m, v = _moments(adam.beta1, adam.beta2, name, g, state, 0.0)
-            root = np.sqrt(v) / T(correction) + T(adam.eps)
-            params_next[name] = np.asarray(p - T(rate) * (m / root))
-            state_next[FIRST_MOMENT_PREFIX + name], state_next[SECOND_MOMENT_PREFIX + name] = m, v
-    return params_next, state_next
+def _clipped(settings: Mapping[str, TensorSettings], gradients: Params) -> Dict[str, TensorSettings]:
+    divisor = l2_norm({name: g for name, g in gradients.items() if settings[name].clip_norm}) + _NORM_OFFSET
+    return {
+        name: row._replace(scale=row.scale * min(row.clip_norm / divisor, 1.0)) if row.clip_norm else row
+        for name, row in settings.items()
+    }
 
 
-def fedadam_step(fedadam: FedAdam, params: Params, delta: Params, state: Params) -> Step:
-    # The state has both moments. The second one starts at tau squared.
-    params_next: Params = {}
-    state_next: Params = {}
-    with np.errstate(all="ignore"):
-        for name, p in params.items():
-            T = p.dtype.type
-            m, v = _moments(fedadam.beta1, fedadam.beta2, name, delta[name], state, fedadam.tau * fedadam.tau)
-            params_next[name] = np.asarray(p - T(fedadam.lr) * (m / (np.sqrt(v) + T(fedadam.tau))))
-            state_next[FIRST_MOMENT_PREFIX + name], state_next[SECOND_MOMENT_PREFIX + name] = m, v
-    return params_next, state_next
+def _sgd(row: TensorSettings, p: np.ndarray, g: np.ndarray, slots: List[np.ndarray]) -> _Result:
+    T = p.dtype.type
+    update = d = g + T(row.weight_decay) * p if row.weight_decay else g
+    if slots:
+        slots = [T(row.beta1) * slots[0] + d]
+        update = d + T(row.beta1) * slots[0] if row.nesterov else slots[0]
+    return p - T(row.lr) * update, slots
 
 
-def _moments(
-    beta1: float, beta2: float, name: str, g: np.ndarray, state: Params, second_start: float
-) -> Tuple[np.ndarray, np.ndarray]:
-    T = g.dtype.type
-    m = state[FIRST_MOMENT_PREFIX + name] if state else np.zeros_like(g)
-    v = state[SECOND_MOMENT_PREFIX + name] if state else np.full_like(g, T(second_start))
-    if m.shape != g.shape or v.shape != g.shape:
-        raise RaftgridError(f"the optimizer's state belongs to another model: tensor `{name}`")
-    m = T(beta1) * m + T(1.0 - beta1) * g
-    v = T(beta2) * v + T(1.0 - beta2) * (g * g)
-    return np.asarray(m), np.asarray(v)
+def _adam(
+    row: TensorSettings, p: np.ndarray, g: np.ndarray, slots: List[np.ndarray], step: int, is_decoupled: bool
+) -> _Result:
+    T = p.dtype.type
+    if row.weight_decay and is_decoupled:
+        p = p * T(1.0 - row.lr * row.weight_decay)
+    elif row.weight_decay:
+        g = g + T(row.weight_decay) * p
+    m, v = _moments(row, g, slots)
+    root = np.sqrt(v) / T(math.sqrt(1.0 - power(row.beta2, step))) + T(row.eps)
+    return p - T(row.lr / (1.0 - power(row.beta1, step))) * (m / root), [m, v]
+
+
+def _fedadam(row: TensorSettings, p: np.ndarray, delta: np.ndarray, slots: List[np.ndarray]) -> _Result:
+    T = p.dtype.type
+    m, v = _moments(row, delta, slots)
+    return p - T(row.lr) * (m / (np.sqrt(v) + T(row.eps))), [m, v]
+
+
+def _moments(row: TensorSettings, g: np.ndarray, slots: List[np.ndarray]) -> Tuple[np.ndarray, np.ndarray]:
+    T, (m, v) = g.dtype.type, slots
+    return T(row.beta1) * m + T(1.0 - row.beta1) * g, T(row.beta2) * v + T(1.0 - row.beta2) * (g * g)

@@ -105,7 +105,8 @@ def next_model(
             except FrameError as error:
                 raise _diverged("model", str(error)) from error
     step = scheduled(optimizer, schedule, round)
-    params_next, state_next = server_step(step, params, update, before, without_gradient)
+    settings = gradient_encoding.settings(params, contributions[0][1])
+    params_next, state_next = server_step(step, params, update, before, without_gradient, settings)
     for what, frame in (("model", params_next), ("state", state_next)):
         wrong = tensor_file.not_finite(frame)
         if wrong is not None:

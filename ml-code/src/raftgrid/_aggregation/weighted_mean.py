@@ -21,7 +21,7 @@ import numpy as np
 from .._generated.wire_limits import METRICS_BYTES_MAX, METRICS_MAX
 from .._tensors.tensor_file import Params
 
-ALGORITHM_ID = "raftgrid/weighted-mean-f32-shard-order/1"
+ALGORITHM_ID = "raftgrid/weighted-mean-f32-shard-order/2"
 
 
 def weighted_mean(contributions: Iterable[Tuple[float, Params]]) -> Params:

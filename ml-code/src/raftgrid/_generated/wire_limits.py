@@ -91,6 +91,9 @@ LOOP_STATE_BYTES_MAX = 16 << 10
 LOOP_ARTIFACTS_MAX = 64
 """Artifacts of the state of a loop."""
 
+SKETCH_BYTES_MAX = 256
+"""Bytes of the sketch of a gradient."""
+
 SLICE_MESSAGE_BYTES_MAX = 64 << 20
 """Largest gRPC message at the slice port of a worker, in bytes."""
 

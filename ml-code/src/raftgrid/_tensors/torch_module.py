@@ -16,12 +16,12 @@ only rank 0 gets the values of these tensors.
 from __future__ import annotations
 
 import warnings
-from typing import AbstractSet, Any, Container, Dict, Mapping, NamedTuple, Optional, Set
+from typing import Any, Container, Dict, Mapping, NamedTuple, Optional, Set
 
 import numpy as np
 
 from ..errors import FrameError
-from . import tensor_file
+from . import hyperparameters, tensor_file
 from .gradient_encoding import CHANGE_SUFFIX, change
 from .tensor_file import Params
 
@@ -34,13 +34,12 @@ _CHECKPOINTED = "_checkpoint_wrapped_module."
 warnings.filterwarnings("ignore", "The given NumPy array is not writable", module=__name__)
 
 
-class PartlyUpdated(NamedTuple):
-    """A module for `Step.push`. An optimizer has already changed the parameters in `updated`."""
+class WithSettings(NamedTuple):
+    """A module for `Step.push`, with the optimizer's settings of this step. It may have no gradient."""
 
     module: Any
-    updated: AbstractSet[Any]
-    may_be_empty: bool = False
-    """True if it is no mistake that no parameter has a gradient."""
+    settings: Mapping[Any, hyperparameters.TensorSettings]
+    """For each parameter."""
 
 
 def values(module: Any, model: Optional[Mapping[str, np.ndarray]] = None, frozen: Container[str] = ()) -> Params:
@@ -89,20 +88,23 @@ def untrained(module: Any) -> Set[str]:
     )
 
 
-def gradients(pushed: PartlyUpdated, model: Mapping[str, np.ndarray], frozen: Container[str]) -> Params:
+def gradients(pushed: Any, model: Mapping[str, np.ndarray], frozen: Container[str]) -> Params:
     """Returns a contribution: the `.grad` of each parameter, and the changes of other tensors. A
-    parameter without `.grad` hasn't changed. Raises FrameError if no parameter has one."""
-    module, updated, may_be_empty = pushed
+    parameter without `.grad` hasn't changed. Raises FrameError if no parameter has one.
+
+    pushed: a module, or `WithSettings`.
+    """
+    module, settings = pushed if isinstance(pushed, WithSettings) else (pushed, None)
     own = parameters(module, frozen)
-    if not may_be_empty and all(parameter.grad is None for parameter in own.values()):
+    if settings is None and all(parameter.grad is None for parameter in own.values()):
         raise FrameError("no parameter of the module has a gradient: call loss.backward() before step.push(module)")
     found: Params = {}
+    if settings is not None:
+        by_name = {name: settings[parameter] for name, parameter in own.items() if parameter in settings}
+        found[hyperparameters.NAME] = hyperparameters.to_array(model, by_name)
     for name, parameter in own.items():
         if parameter.grad is None:
             found[name + CHANGE_SUFFIX] = change()
-        elif parameter in updated:
-            loaded = _rounded(model[name], parameter) if parameter.element_size() < 4 else model[name]
-            found[name + CHANGE_SUFFIX] = change(loaded, _array(name, parameter))
         else:
             found[name] = _array(name, parameter.grad.to_dense() if parameter.grad.is_sparse else parameter.grad)
     for name, array in buffer_values(module, frozen).items():

@@ -9,7 +9,7 @@ import time
 from typing import Any, Mapping, NamedTuple, Optional, Tuple
 
 from .._aggregation.weighted_mean import mean_metrics
-from .._tensors import gradient_encoding, nested_values, tensor_file
+from .._tensors import gradient_encoding, nested_values, sketch, tensor_file
 from .._tensors.tensor_file import Params, Values
 from ..errors import FrameError, RaftgridError
 from .backend import GradientInfo, Outcome, PushResult, StepInfo
@@ -57,6 +57,7 @@ class Assignment:
         """The state of the loop after this step. Only that of shard 0 is sent."""
         seed, island = None if trainer.is_private else trainer.backend.info.seed, trainer.island
         self.rows = RowReader(seed, info.shard, info.num_shards, info.rows, island.rank, island.size)
+        self._sketch = b""
         self._started_s = time.monotonic() - trainer.fetch_s
 
     def has_data(self, weight: float) -> bool:
@@ -84,7 +85,7 @@ class Assignment:
         if self.trainer.is_private and options.state is not None:
             raise RaftgridError(
                 "the state of a shard goes through the cluster, and this job is private: push without state; "
-                "a PyTorch loop needs DataParallel with SGD, Adam or AdamW, and no GradScaler"
+                "a PyTorch loop needs DataParallel, and no GradScaler"
             )
         # A single rank copies its state after it has sent the gradient, while the round is summed.
         own = Snapshot(() if options.state is None else nested_values.to_file(options.state, {}).views())
@@ -136,11 +137,12 @@ class Assignment:
             except FrameError as error:
                 raise FrameError(f"{self.info}: {error}") from None
             state = ShardState(script, residual)
+            self._sketch = sketch.sketch(contribution) if self.trainer.has_tolerance else b""
         if self.is_replay:
             result = self._finish_replay(frame, state)
         else:
             result = self._send(frame, weight, metrics, state, compute_s)
-        if not result.ok:
+        if not result.ok and not (result.outcome is Outcome.MISMATCH and self.trainer.has_tolerance):
             _log.warning("%s: the gradient doesn't count (%s): %s", self.info, result.outcome.value, result.reason)
         if result.outcome is Outcome.REJECTED:
             self.trainer.count_rejection(self.info, result.reason)
@@ -162,7 +164,9 @@ class Assignment:
         stored = trainer.states.end_step(info, before, state)
         rows = self.rows.span if weight > 0.0 and self.rows.span.length else None
         loop = trainer.loop_states.write(self.loop_files) if self.loop_files and info.shard == 0 else None
-        result = trainer.backend.push(info, frame, GradientInfo(weight, metrics, stored, rows, compute_s, loop))
+        result = trainer.backend.push(
+            info, frame, GradientInfo(weight, metrics, stored, rows, compute_s, loop, self._sketch)
+        )
         with trainer.states.keeping:
             if result.outcome is Outcome.OFFERED or stored.replayed_rounds:
                 trainer.drain.watch()
@@ -182,7 +186,9 @@ class Assignment:
     def _finish_replay(self, frame: tensor_file.File, state: ShardState) -> PushResult:
         self.after = Held(state.detached(), self.info.round, self.info.gradient_digest, was_restored=True)
         if self.info.gradient_digest != (digest := frame.sha256()):
-            self.trainer.backend.send_digest(self.info.round, self.info.shard, digest)  # for the audit
+            self.trainer.backend.send_digest(
+                self.info.round, self.info.shard, digest, sketch=self._sketch
+            )  # for the audit
             return PushResult(Outcome.MISMATCH, "the replay differs from the accepted gradient, so its state may, too")
         return PushResult(Outcome.DUPLICATE, "the step was replayed")
 

@@ -69,6 +69,7 @@ def _of_first_rank(trainer: Trainer) -> Iterator[Assignment]:
         assignment = Assignment(trainer, info, before, is_continued=before is last)
         yield assignment
         last = assignment.after
+    trainer.keep_last_round()
 
 
 def _restore(trainer: Trainer, info: StepInfo) -> Generator[Assignment, None, Optional[Tuple[Held, Optional[Held]]]]:

@@ -119,6 +119,7 @@ class GradientInfo(NamedTuple):
     rows: Optional[RowSpan]
     compute_s: float
     loop_state: Optional[LoopState] = None
+    sketch: bytes = b""
 
 
 class Backend(Protocol):
@@ -149,7 +150,7 @@ class Backend(Protocol):
     def put_state(self, file: File, shard: int) -> str:
         """Stores the state of a shard, and returns its id. Any thread can call it."""
 
-    def send_digest(self, round: int, shard: int, digest: bytes, state: str = "") -> None:
+    def send_digest(self, round: int, shard: int, digest: bytes, state: str = "", sketch: bytes = b"") -> None:
         """Sends the digest of an earlier step's gradient. The ledger records a difference, or else `state`,
         the artifact with the state after that step. Any thread can call it."""
 

@@ -110,6 +110,7 @@ class HeldStates:
             before.unstored_s * limits.STATE_UPLOAD_SHARE >= before.state.size_bytes() / self._bytes_per_s
             or _is_urgent(step, before)
             or step.round - step.replay[0].round >= REPLAYED_ROUNDS_MAX // 2
+            or step.round % (REPLAYED_ROUNDS_MAX // 2) == 0  # a job can keep a round only with all its states
         )
 
     def end_step(self, step: StepInfo, before: Held, after: ShardState) -> StoredState:

@@ -143,7 +143,7 @@ class LocalBackend:
         self._loop_artifacts[artifact] = file if isinstance(file, Snapshot) else Snapshot.copy_of(file)
         return artifact
 
-    def send_digest(self, round: int, shard: int, digest: bytes, state: str = "") -> None:
+    def send_digest(self, round: int, shard: int, digest: bytes, state: str = "", sketch: bytes = b"") -> None:
         raise AssertionError("without a cluster, the trainer holds all states")
 
     def has_ended(self) -> bool:

@@ -39,6 +39,7 @@ class Trainer:
         self.backend = backend
         self.is_local = isinstance(backend, LocalBackend)
         self.is_private = os.environ.get("RAFTGRID_PRIVATE", "") not in ("", "0")
+        self.has_tolerance = "RAFTGRID_TOLERANCE" in os.environ
         self.island = Island(trains=backend.info.num_shards > 0)
         self.states = HeldStates(backend, stores=not self.is_local)
         self.loop_states = LoopStates(backend)
@@ -126,6 +127,15 @@ class Trainer:
             version, file = self.island.from_first(lambda: (version, Snapshot.copy_of(tensor_file.File([model]))))
             if self.island.rank > 0:
                 backend.follow(version, bytes(file))
+
+    def keep_last_round(self) -> None:
+        """Stores the states of a job that has ended, so that another job can begin there."""
+        if self.backend.final_version() is None:
+            return
+        try:
+            self.states.store_all()
+        except RaftgridError as error:
+            _log.warning("no job can branch from the last round, because a state wasn't stored: %s", error)
 
     def _save_for_next_trainer(self) -> None:
         if not self.backend.has_ended():

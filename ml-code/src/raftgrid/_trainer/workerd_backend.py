@@ -254,8 +254,10 @@ class WorkerdBackend:
     def put_state(self, file: File, shard: int) -> str:
         return artifacts.put(self._client(shard), "", file, "shard-state")
 
-    def send_digest(self, round: int, shard: int, digest: bytes, state: str = "") -> None:
-        chunk = ml_pb2.GradientChunk(round=round, shard=shard, offered_digest=digest, shard_state_artifact=state)
+    def send_digest(self, round: int, shard: int, digest: bytes, state: str = "", sketch: bytes = b"") -> None:
+        chunk = ml_pb2.GradientChunk(
+            round=round, shard=shard, offered_digest=digest, shard_state_artifact=state, sketch=sketch
+        )
         self._call(
             "SendGradients", lambda: self._send_one_chunk(chunk, timeout=UNARY_TIMEOUT_S, metadata=self._metadata)
         )
@@ -289,6 +291,7 @@ class WorkerdBackend:
             shard_state_artifact=gradient.state.artifact,
             replayed_rounds=gradient.state.replayed_rounds,
             compute_ms=min(round(gradient.compute_s * 1000), 2**32 - 1),
+            sketch=gradient.sketch,
         )
         if (rows := gradient.rows) is not None:
             first["rows"] = types_pb2.RowSpan(

@@ -144,7 +144,3 @@ def is_scaler(value: Any) -> bool:
 
 def parameters(optimizer: Any) -> List[Any]:
     return [parameter for group in optimizer.param_groups for parameter in group["params"]]
-
-
-def learning_rates(optimizer: Any) -> List[float]:
-    return [float(group.get("lr") or 0.0) for group in optimizer.param_groups]

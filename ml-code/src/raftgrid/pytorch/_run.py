@@ -288,8 +288,7 @@ class Run(ABC):
             return
         # Until now, the script may still load weights or move the model to a device.
         found = self._loop.variables.search()
-        self._schedulers = list(found.schedulers.values())
-        _checks.check_scheduler_is_known(self.optimizer, self._schedulers)
+        _checks.check_scheduler_is_known(self.optimizer, list(found.schedulers.values()))
         others = [each for each in found.of_shard.values() if each is not self.optimizer]
         self._scalers = list(filter(_checks.is_scaler, others))
         self._other_optimizers = _checks.OtherOptimizers(self.model, self.optimizer, others)

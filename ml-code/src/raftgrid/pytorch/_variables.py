@@ -24,6 +24,8 @@ _REPLACED, _CHANGED = "new ", "changed "
 """Begin the names of the other files: the loop has assigned a new object, or changed the first one."""
 _KIND = ":kind"
 """Ends the name of a scalar that says which kind of object the loop has assigned to a variable."""
+_BASE = ":base"
+"""Ends the name of a scalar with the first value of a learning rate."""
 _COPY, _VIEW, _OTHER = "copy", "view", "other"
 """A copy of the model, its `state_dict` without a copy, or an object that only the script can make."""
 
@@ -92,8 +94,17 @@ class Variables:
                 files[(_CHANGED if is_first else _REPLACED) + path] = self._pack(path, slot)
             elif path in in_loop:
                 carried[path] = _values.storable(slot.value)
+        scalars.update({path + _BASE: base for path in scalars if (base := self._base_rate(path))})
         files[_SCALARS] = Snapshot([json.dumps(scalars, separators=(",", ":")).encode()])
         return files, carried
+
+    def _base_rate(self, path: str) -> Any:
+        """Returns the script's own learning rate, if the path is that of a parameter group."""
+        group, _, key = path.rpartition(".")
+        if key != "lr" or group.rpartition(".")[0] not in self.slots.of_shard:
+            return None
+        first = self._first.get(f"{group}.initial_lr") or self._first.get(path)
+        return first.value if first and isinstance(first.value, float) else None
 
     def _kinds(self, slots: Slots) -> Dict[str, str]:
         """Returns the kinds of the objects that the loop has assigned to variables from before it."""
@@ -136,6 +147,10 @@ class Variables:
         """
         scalars = json.loads(bytes(files[_SCALARS])) if _SCALARS in files else {}
         kinds = {path[: -len(_KIND)]: scalars.pop(path) for path in list(scalars) if path.endswith(_KIND)}
+        # Many schedulers multiply the last rate. A job that continues with another one would ignore it.
+        for path in [path[: -len(_BASE)] for path in scalars if path.endswith(_BASE)]:
+            base = scalars.pop(path + _BASE)
+            scalars[path] *= (self._base_rate(path) or base) / base
         stored = {name.split(" ", 1)[1]: name for name in files if name.startswith((_REPLACED, _CHANGED))}
         wanted = {*stored, *carried, *scalars}
         slots = self._with_objects(kinds, wanted, is_in_loop)

@@ -19,13 +19,14 @@
 //! begins with `p := p·(1 − η·λ)` instead of the first line, so the decay doesn't affect the moments.
 //! 1 − η·λ is computed in f64 and rounded once. A schedule scales it, because it changes η.
 //!
-//! The state has `first_moment/NAME`, `second_moment/NAME`, and `step` (F64, shape []), the number
-//! of completed steps. Only committed rounds count as steps, so t does not depend on repeated
-//! aggregations.
+//! The state has `first_moment/NAME`, `second_moment/NAME`, and `step` (F64), the number of
+//! completed steps of each tensor. Only committed rounds with its gradient count, so t does not
+//! depend on repeated aggregations.
 
 use raftgrid_proto::v1::Optimizer;
 
 use crate::element::Element;
+use crate::hyperparameters::TensorSettings;
 
 use super::elementwise::{Elementwise, Slot};
 use super::settings::{self, Moments, power};
@@ -62,6 +63,11 @@ impl Adam {
 }
 
 impl Elementwise<2> for Adam {
+    fn with_settings(self, settings: &TensorSettings) -> Self {
+        let TensorSettings { learning_rate, weight_decay, .. } = *settings;
+        Self { learning_rate, weight_decay, moments: Moments::from_settings(settings), ..self }
+    }
+
     fn slots(&self) -> [Slot; 2] {
         [Slot { prefix: FIRST_MOMENT_PREFIX, start: 0.0 }, Slot { prefix: SECOND_MOMENT_PREFIX, start: 0.0 }]
     }

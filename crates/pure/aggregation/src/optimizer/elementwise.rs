@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use crate::element::{Element, for_blocks};
 use crate::frame::{Dtype, Frame, FrameError, Layout, TensorSpec, f64s};
+use crate::hyperparameters::{Hyperparameters, TensorSettings};
 use crate::limits::BLOCK_ELEMENTS;
 use crate::mean::Mean;
 
@@ -28,18 +29,20 @@ pub(crate) struct Slot {
 }
 
 /// An algorithm with `N` state tensors for each model tensor.
-pub(crate) trait Elementwise<const N: usize> {
+pub(crate) trait Elementwise<const N: usize>: Copy {
+    /// Returns the algorithm with other settings, and the same slots.
+    fn with_settings(self, settings: &TensorSettings) -> Self;
     /// Returns the slots. No prefix may be the beginning of another.
     fn slots(&self) -> [Slot; N];
-    /// Returns whether the state contains the number of completed steps.
+    /// Returns whether the state contains the number of completed steps of each tensor.
     fn counts_steps(&self) -> bool;
     /// Returns the update of one element in step `step` (initially 1). It maps (parameter, combined
     /// contribution, slots) to (parameter, slots).
     fn rule<E: Element>(&self, step: u64) -> impl Fn(E, E, [E; N]) -> (E, [E; N]);
 }
 
-/// Returns the layout of the state: the slots of each tensor, and the step number if the algorithm
-/// needs it.
+/// Returns the layout of the state: the slots of each tensor, and the step numbers if the algorithm
+/// needs them.
 pub(crate) fn state_layout<const N: usize>(
     algorithm: &impl Elementwise<N>,
     model: &Layout,
@@ -53,7 +56,7 @@ pub(crate) fn state_layout<const N: usize>(
         }));
     }
     if algorithm.counts_steps() {
-        tensors.push(TensorSpec { name: STEP_NAME.to_owned(), dtype: Dtype::F64, shape: Vec::new() });
+        tensors.push(TensorSpec { name: STEP_NAME.to_owned(), dtype: Dtype::F64, shape: vec![model.tensors().len()] });
     }
     Layout::new(tensors)
 }
@@ -62,7 +65,7 @@ pub(crate) fn state_layout<const N: usize>(
 pub(crate) fn step<const N: usize>(
     algorithm: &impl Elementwise<N>,
     model: &Frame<'_>,
-    combined: &Mean,
+    (combined, hyperparameters): (&Mean, &Hyperparameters),
     state: Option<&Frame<'_>>,
 ) -> Result<StepOutput, OptimizerError> {
     let state_layout = state_layout(algorithm, model.layout())?;
@@ -71,27 +74,27 @@ pub(crate) fn step<const N: usize>(
     }
     let before: BTreeMap<&str, &[u8]> =
         state.iter().flat_map(|state| state.tensors()).map(|(spec, data)| (spec.name.as_str(), data)).collect();
-    let step = 1 + if algorithm.counts_steps() { steps_done(&before)? } else { 0 };
+    let mut steps = Steps::read(model.layout(), before.get(STEP_NAME).copied())?;
     let (mut model_file, model_start) = model.layout().blank(model.metadata.as_deref())?;
     let (mut state_file, state_start) = state_layout.blank(None)?;
     {
         let mut after = places(&state_layout, &mut state_file[state_start..]);
         let mut rest = &mut model_file[model_start..];
         let gradients = model.layout().split(&combined.data).zip(&combined.changes);
-        for ((spec, data), ((_, gradient), is_change)) in model.tensors().zip(gradients) {
+        for (tensor, ((spec, data), ((_, gradient), is_change))) in model.tensors().zip(gradients).enumerate() {
             let (parameters, tail) = rest.split_at_mut(data.len());
             rest = tail;
             let names = algorithm.slots().map(|slot| format!("{}{}", slot.prefix, spec.name));
             let slots = names.each_ref().map(|name| before.get(name.as_str()).copied());
             let slots_out = names.map(|name| after.remove(&name).expect("the layout has every slot"));
-            let step = (!is_change).then_some(step);
+            let step = (!is_change).then(|| steps.next_of(tensor, spec, hyperparameters));
             match spec.dtype {
                 Dtype::F32 => step_tensor::<f32, N>(algorithm, step, data, gradient, slots, parameters, slots_out),
                 Dtype::F64 => step_tensor::<f64, N>(algorithm, step, data, gradient, slots, parameters, slots_out),
             }
         }
         if let Some(place) = after.remove(STEP_NAME) {
-            place.copy_from_slice(&(step as f64).to_le_bytes());
+            place.copy_from_slice(&steps.to_bytes());
         }
         assert!(after.is_empty(), "every tensor of the state was written");
     }
@@ -110,24 +113,46 @@ fn places<'a>(layout: &Layout, data: &'a mut [u8]) -> BTreeMap<String, &'a mut [
     places
 }
 
-fn steps_done(before: &BTreeMap<&str, &[u8]>) -> Result<u64, OptimizerError> {
-    before.get(STEP_NAME).map_or(Ok(0), |data| step_number(data))
+/// What distinguishes the step of one tensor.
+#[derive(Clone, Copy)]
+pub(crate) struct TensorStep<'a> {
+    /// From 1.
+    number: u64,
+    settings: Option<&'a TensorSettings>,
 }
 
-/// Reads the number of completed steps from the data of [`STEP_NAME`]. Fails unless it is an
-/// integer in range.
-pub(crate) fn step_number(data: &[u8]) -> Result<u64, OptimizerError> {
-    match f64s(data).next() {
-        Some(steps) if steps >= 0.0 && steps.fract() == 0.0 && steps + 1.0 < STEPS_END => Ok(steps as u64),
-        _ => Err(OptimizerError::State),
+/// The completed steps of each tensor. As in PyTorch, a round without its gradient doesn't count.
+pub(crate) struct Steps {
+    before: Vec<u64>,
+    after: Vec<u64>,
+}
+
+impl Steps {
+    /// Reads the data of [`STEP_NAME`], if the state has it. Fails unless all are integers in range.
+    pub(crate) fn read(model: &Layout, data: Option<&[u8]>) -> Result<Self, OptimizerError> {
+        let whole =
+            |steps: f64| (steps >= 0.0 && steps.fract() == 0.0 && steps + 1.0 < STEPS_END).then_some(steps as u64);
+        let before = data.map_or(Some(vec![0; model.tensors().len()]), |data| f64s(data).map(whole).collect());
+        before.map(|before| Self { after: before.clone(), before }).ok_or(OptimizerError::State)
+    }
+
+    /// Counts one step, however often it is called for a tensor. `part` is the tensor or a piece of it.
+    pub(crate) fn next_of<'a>(&mut self, tensor: usize, part: &TensorSpec, all: &'a Hyperparameters) -> TensorStep<'a> {
+        // No window has a piece of an empty tensor.
+        self.after[tensor] = self.before[tensor] + u64::from(part.elements() > 0);
+        TensorStep { number: self.before[tensor] + 1, settings: all.of_tensor(tensor) }
+    }
+
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        self.after.iter().flat_map(|steps| (*steps as f64).to_le_bytes()).collect()
     }
 }
 
-/// Updates one tensor, or a part of it. Without a step number, `gradient` is a change: it is
+/// Updates one tensor, or a part of it. Without a step, `gradient` is a change: it is
 /// subtracted, and the slots stay the same.
 pub(crate) fn step_tensor<E: Element, const N: usize>(
     algorithm: &impl Elementwise<N>,
-    step: Option<u64>,
+    step: Option<TensorStep<'_>>,
     data: &[u8],
     gradient: &[u8],
     slots: [Option<&[u8]>; N],
@@ -136,7 +161,12 @@ pub(crate) fn step_tensor<E: Element, const N: usize>(
 ) {
     let starts = algorithm.slots().map(|slot| E::from_f64(slot.start));
     match step {
-        Some(step) => update_tensor(algorithm.rule::<E>(step), starts, data, gradient, slots, data_out, &mut slots_out),
+        Some(TensorStep { number, settings }) => {
+            let algorithm = settings.map_or(*algorithm, |settings| algorithm.with_settings(settings));
+            let (rule, scale) = (algorithm.rule::<E>(number), E::from_f64(settings.map_or(1.0, |it| it.scale)));
+            let scaled = |parameter: E, gradient: E, slots: [E; N]| rule(parameter, scale * gradient, slots);
+            update_tensor(scaled, starts, data, gradient, slots, data_out, &mut slots_out);
+        }
         None => {
             let subtract = |parameter: E, change: E, slots: [E; N]| (parameter - change, slots);
             update_tensor(subtract, starts, data, gradient, slots, data_out, &mut slots_out);

@@ -31,6 +31,7 @@ pub mod sgd;
 use raftgrid_proto::v1::Optimizer;
 
 use crate::frame::{Frame, FrameError, Layout};
+use crate::hyperparameters::Hyperparameters;
 use crate::mean::Mean;
 use elementwise::Elementwise;
 
@@ -43,7 +44,7 @@ pub use sgd::{MOMENTUM_PREFIX, SGD, Sgd};
 pub const FIRST_MOMENT_PREFIX: &str = "first_moment/";
 /// Prefix of state tensors with the decayed mean of squared gradients.
 pub const SECOND_MOMENT_PREFIX: &str = "second_moment/";
-/// Name of the state tensor with the number of completed steps: F64, shape [].
+/// Name of the state tensor with the number of completed steps: F64, one for each tensor of the model.
 pub const STEP_NAME: &str = "step";
 
 /// Why an optimizer cannot be used. Retrying does not help.
@@ -155,7 +156,7 @@ impl ServerOptimizer {
     pub fn step(
         &self,
         model: &Frame<'_>,
-        combined: &Mean,
+        combined: (&Mean, &Hyperparameters),
         state: Option<&Frame<'_>>,
     ) -> Result<StepOutput, OptimizerError> {
         self.visit(Step { model, combined, state })
@@ -176,7 +177,7 @@ impl Visitor for StateLayout<'_> {
 
 struct Step<'a> {
     model: &'a Frame<'a>,
-    combined: &'a Mean,
+    combined: (&'a Mean, &'a Hyperparameters),
     state: Option<&'a Frame<'a>>,
 }
 

@@ -5,6 +5,7 @@ use raftgrid_proto::v1::{Slice, SliceManifest, SumSliceRequest};
 
 use super::pieces::{SliceError, parse};
 use crate::frame::{Dtype, Layout};
+use crate::hyperparameters::Hyperparameters;
 use crate::limits::{SLICE_ELEMENTS_MAX, SLICES_MIN};
 use crate::window::{Window, Windows, first_elements};
 
@@ -65,6 +66,8 @@ impl Slicing {
     /// Fails unless the manifest can belong to a gradient of this model.
     pub fn check_manifest(&self, manifest: &SliceManifest) -> Result<(), SliceError> {
         let fits = manifest.tensors.len() == self.model.tensors().len() && manifest.checksums.len() == self.count();
-        if fits && manifest.norm >= 0.0 { Ok(()) } else { Err(SliceError::Manifest) }
+        let is_valid =
+            manifest.norm >= 0.0 && Hyperparameters::from_bytes(&self.model, &manifest.hyperparameters).is_ok();
+        if fits && is_valid { Ok(()) } else { Err(SliceError::Manifest) }
     }
 }

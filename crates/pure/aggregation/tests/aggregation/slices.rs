@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use raftgrid_aggregation::slices::{
-    Check, SliceError, SlicedGradient, Slicing, SumError, UpdateFile, apply_slices, checksum, sum_slice,
+    Check, SliceError, SlicedGradient, Slicing, SumError, UpdateFile, apply_slices, checksum, hyperparameters_of,
+    sum_slice,
 };
 use raftgrid_aggregation::{Dtype, GuardLimits, Layout, Outputs, RoundRule, Source, SourceError, apply_update};
 use raftgrid_proto::v1::{Combine, PieceEncoding, Slice, SliceInput, SliceManifest, SumSliceRequest};
@@ -70,7 +71,8 @@ proptest! {
             let before = (model.as_slice(), state.as_deref());
             let before = (&before.0 as &dyn Source, before.1.as_ref().map(|it| it as &dyn Source));
             let (outputs, file) = (Outputs { model: &mut sliced.0, state: &mut sliced.1 }, UpdateFile { manifests: &manifests, sink: &mut update });
-            apply_slices(before, &rule, &round.slicing, next, outputs, Some(file)).expect("it is finite");
+            let hyperparameters = hyperparameters_of(&round.slicing, &manifests[0], next).expect("they are valid");
+            apply_slices(before, (&rule, &hyperparameters), &round.slicing, next, outputs, Some(file)).expect("it is finite");
             let outputs = Outputs { model: &mut derived.0, state: &mut derived.1 };
             apply_update(before.0, before.1, &update.as_slice(), &rule.optimizer, outputs).expect("it is an update");
             prop_assert!(sliced == (expected.model, expected.state) && sliced == derived);

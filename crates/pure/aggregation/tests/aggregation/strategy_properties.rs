@@ -224,7 +224,7 @@ proptest! {
                 let data = frame.tensors().next().expect("one tensor").1.to_vec();
                 let mean = Mean { data, weight_sum: 1.0, changes: vec![false] };
                 let old = state.as_deref().map(|bytes| Frame::parse(bytes).expect("a valid frame"));
-                let next = optimizer.step(&parsed, &mean, old.as_ref()).expect("finite");
+                let next = optimizer.step(&parsed, (&mean, &Default::default()), old.as_ref()).expect("finite");
                 assert_eq!(Frame::parse(&next.state).expect("a frame").layout(), &optimizer.state_layout(parsed.layout()).expect("a layout"));
                 (model, state) = (next.model, Some(next.state));
             }

@@ -148,6 +148,7 @@ impl View {
             | Table::KvEvent
             | Table::KvByLease
             | Table::CurvePoint
+            | Table::KeptRound
             | Table::ArtifactByJob
             | Table::ArtifactUser
             | Table::RemovalCursor

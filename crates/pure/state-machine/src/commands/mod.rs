@@ -116,7 +116,8 @@ pub fn minimum_version(kind: &Kind) -> u64 {
     }
 }
 
-/// Runs one command, then releases the tasks that waited for a task that it ended.
+/// Runs one command. Then it releases the tasks that waited for a task that it ended, and starts and ends
+/// the train jobs that tasks stand for.
 pub(crate) fn dispatch(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
     access::groups::check_target(machine, kind)?;
     let reply = match access::group_quotas::finishes_work(kind) {
@@ -124,6 +125,11 @@ pub(crate) fn dispatch(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
         false => access::group_quotas::enforce(machine, |machine| handle(machine, kind))?,
     };
     tasks::dependents::release_waiting(machine)?;
+    while !machine.training_events.is_empty() {
+        let event = machine.training_events.remove(0);
+        jobs::trainings::handle(machine, event)?;
+        tasks::dependents::release_waiting(machine)?;
+    }
     Ok(reply)
 }
 

@@ -28,9 +28,15 @@ pub(super) fn check(rows: &dyn Rows, tasks: &[TaskRow], violations: &mut Vec<Str
     if names != keys_of(rows, Table::JobById)? {
         violations.push("21: JobById doesn't match the jobs".to_owned());
     }
-    for table in
-        [Table::TaskByJob, Table::Round, Table::Assignment, Table::Contribution, Table::CurvePoint, Table::ArrayChunk]
-    {
+    for table in [
+        Table::TaskByJob,
+        Table::Round,
+        Table::Assignment,
+        Table::Contribution,
+        Table::CurvePoint,
+        Table::ArrayChunk,
+        Table::KeptRound,
+    ] {
         let owners = keys_of(rows, table)?.into_iter().filter_map(|key| keys::first_number(&key));
         if let Some(job) = owners.into_iter().find(|job| !jobs.contains(job)) {
             violations.push(format!("21: {table:?} has rows of job {job}, which doesn't exist"));
@@ -54,6 +60,7 @@ pub(super) fn check(rows: &dyn Rows, tasks: &[TaskRow], violations: &mut Vec<Str
         let exists = match kind {
             b'j' => keys::last_number(id).is_some_and(|job| jobs.contains(&job)),
             b't' => keys::last_number(id).is_some_and(|task| tasks.iter().any(|row| row.sequence == task)),
+            b'k' => rows.get(Table::KeptRound, id)?.is_some(),
             b'r' => crate::read::artifact(rows, keys::last_number(id).unwrap_or_default())?
                 .is_some_and(|row| row.has_recipe() && row.state == ArtifactState::ARTIFACT_COMMITTED),
             _ => rows.get(Table::Schedule, id)?.is_some(),

@@ -1,8 +1,11 @@
 //! Checks invariants 6 and 21: how rounds were sealed, and their assignments.
 
-use raftgrid_proto::v1::{JobRow, RoundPhase, RoundRow};
+use raftgrid_proto::v1::{JobRow, KeptRoundRow, RoundPhase, RoundRow};
 
+use crate::commands::jobs::job_phase::is_over;
+use crate::commands::training::kept_rounds;
 use crate::keys;
+use crate::read;
 use crate::round_policy::{BY_DEADLINE, RoundPolicy};
 use crate::rows::{Rows, RowsError, Table};
 
@@ -34,6 +37,27 @@ pub(super) fn check_assignments(
     if found != counted && !job_row.deleting {
         let id = &job_row.get_job().job_id;
         violations.push(format!("21: job {id} has {found} assignments, but its rounds count {counted}"));
+    }
+    Ok(())
+}
+
+/// The job lists the rounds that it keeps. While it runs, all their artifacts exist.
+pub(super) fn check_kept(rows: &dyn Rows, job_row: &JobRow, violations: &mut Vec<String>) -> Result<(), RowsError> {
+    let (job, prefix, mut kept) = (job_row.get_job(), keys::number(job_row.sequence), Vec::new());
+    read::each(rows, Table::KeptRound, &prefix, &keys::after_prefix(&prefix), |row: KeptRoundRow| {
+        kept.push(row);
+        true
+    })?;
+    let rounds =
+        |is_complete| kept.iter().filter(move |row| kept_rounds::is_complete(row) == is_complete).map(|row| row.round);
+    if !rounds(true).eq(job.kept_rounds.iter().copied()) || !rounds(false).eq(job_row.incomplete_rounds.iter().copied())
+    {
+        violations.push(format!("21: job {} lists other kept rounds than it has", job.job_id));
+    }
+    for row in kept.iter().filter(|row| !is_over(job.phase) && row.round > job.first_round) {
+        if !kept_rounds::has_artifacts(rows, row)? {
+            violations.push(format!("7: job {} keeps round {} without its artifacts", job.job_id, row.round));
+        }
     }
     Ok(())
 }

@@ -20,12 +20,15 @@ pub(crate) enum User<'a> {
     Schedule(&'a str),
     /// The id of a derived artifact.
     Recipe(u64),
+    /// The sequence of a job, and a round that it keeps.
+    KeptRound(u64, u64),
 }
 
 const JOB: u8 = b'j';
 const TASK: u8 = b't';
 const SCHEDULE: u8 = b's';
 const RECIPE: u8 = b'r';
+const KEPT_ROUND: u8 = b'k';
 
 impl User<'_> {
     fn key(self, artifact_id: u64) -> Vec<u8> {
@@ -34,6 +37,7 @@ impl User<'_> {
             User::Task(sequence) => (TASK, keys::number(sequence)),
             User::Schedule(id) => (SCHEDULE, id.as_bytes().to_vec()),
             User::Recipe(id) => (RECIPE, keys::number(id)),
+            User::KeptRound(sequence, round) => (KEPT_ROUND, keys::pair(sequence, round)),
         };
         [&keys::number(artifact_id)[..], &[kind], &id].concat()
     }
@@ -53,12 +57,15 @@ impl ArtifactUsers {
 
     /// Returns whether the user was there.
     pub(crate) fn remove(machine: &mut Machine<'_>, artifact_id: u64, user: User<'_>) -> Result<bool, RowsError> {
-        let key = user.key(artifact_id);
-        let existed = machine.rows.get(Table::ArtifactUser, &key)?.is_some();
+        let existed = Self::has(&machine.rows, artifact_id, user)?;
         if existed {
-            machine.delete(Table::ArtifactUser, key);
+            machine.delete(Table::ArtifactUser, user.key(artifact_id));
         }
         Ok(existed)
+    }
+
+    pub(crate) fn has(rows: &dyn Rows, artifact_id: u64, user: User<'_>) -> Result<bool, RowsError> {
+        Ok(rows.get(Table::ArtifactUser, &user.key(artifact_id))?.is_some())
     }
 
     pub(crate) fn exist(rows: &dyn Rows, artifact_id: u64) -> Result<bool, RowsError> {
@@ -96,7 +103,7 @@ impl ArtifactUsers {
             let (kind, id) = user.split_at(1);
             let live = match kind[0] {
                 SCHEDULE => Some(format!("schedule {}", String::from_utf8_lossy(id))),
-                RECIPE => None,
+                RECIPE | KEPT_ROUND => None,
                 JOB => match keys::last_number(id).map(|sequence| read::job(rows, sequence)).transpose()?.flatten() {
                     Some(row) if !job_phase::is_over(row.get_job().phase) => {
                         Some(format!("job {}", row.get_job().job_id))

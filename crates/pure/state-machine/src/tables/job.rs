@@ -79,7 +79,7 @@ fn retention_class(row: &JobRow) -> RetentionClass {
         RetentionClass::RETENTION_LIVE
     } else if row.deleting {
         RetentionClass::RETENTION_DELETING
-    } else if has_made_model(row.get_job()) {
+    } else if has_made_model(row.get_job()) || row.has_trainings || row.get_job().first_round > 0 {
         RetentionClass::RETENTION_TRAINING
     } else {
         RetentionClass::RETENTION_JOB

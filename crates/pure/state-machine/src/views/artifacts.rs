@@ -64,7 +64,7 @@ pub fn explain_missing_artifact(rows: &dyn Rows, artifact: &str) -> Result<Strin
         return Ok(missing);
     }
     Ok(format!(
-        "{missing} any more: job {job_id} is at model {newest}, and keeps only its newest models; to keep a model, \
+        "{missing} any more: job {job_id} is at model {newest}, and keeps only some older ones (`gridctl job describe {job_id}`); to keep a model, \
          give it a name in time with `gridctl artifact tag {job_id}/model@latest NAME`"
     ))
 }
@@ -113,7 +113,10 @@ fn model_id(rows: &dyn Rows, job_id: &str, version: &str) -> Result<Option<u64>,
     match (version, parse_number(version)) {
         ("latest", _) => Ok(newest),
         (_, Some(version)) if version == job.model_version => Ok(newest),
-        (_, Some(version)) => Ok(read::round(rows, job_row.sequence, version)?.map(|round| round.model_artifact)),
+        (_, Some(version)) => match read::kept_round(rows, job_row.sequence, version)? {
+            Some(kept) => Ok(Some(kept.model_artifact)),
+            None => Ok(read::round(rows, job_row.sequence, version)?.map(|round| round.model_artifact)),
+        },
         (_, None) => Ok(None),
     }
 }

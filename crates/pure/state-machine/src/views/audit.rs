@@ -80,6 +80,7 @@ pub fn audit(rows: &dyn Rows, job_id: &str, with_contributions: bool) -> Result<
         shard_rounds: scan.shard_rounds,
         rows: used_rows.into(),
         lineage: job.lineage.clone(),
+        within_tolerance: job.within_tolerance,
         ..AuditJobResponse::default()
     }))
 }
@@ -100,6 +101,7 @@ fn scan_ledger(rows: &dyn Rows, job_row: &JobRow, with_contributions: bool) -> R
     scan.verified_from_round = first;
     let mut chain = match first.checked_sub(1) {
         None => Vec::new(),
+        Some(_) if first == job.first_round => read::origin(rows, job_row)?.unwrap_or_default().ledger_hash,
         Some(before) => read::round(rows, job_row.sequence, before)?.map(|row| row.chain_hash).unwrap_or_default(),
     };
     let mut artifacts = BTreeSet::new();
@@ -145,11 +147,10 @@ fn first_whole_round(rows: &dyn Rows, job_row: &JobRow) -> Result<u64, RowsError
         first = Some(row.round);
         false
     })?;
-    Ok(match first {
-        None | Some(0) => {
-            let pruned = job_row.get_job().rounds_committed > crate::limits::LEDGER_ROUNDS;
-            u64::from(pruned)
-        }
+    let job = job_row.get_job();
+    let start = job.first_round.min(job.rounds_committed);
+    Ok(match first.filter(|first| *first > start) {
+        None => start + u64::from(job.rounds_committed > start + crate::limits::LEDGER_ROUNDS),
         Some(anchor) => anchor + 1,
     })
 }
@@ -213,7 +214,7 @@ fn describe_mismatch(row: &ContributionRow) -> Option<String> {
     ))
 }
 
-/// Returns yes, no or unverified, and the reason.
+/// Returns yes, within tolerance, no or unverified, and the reason.
 fn reproducible(job_row: &JobRow, scan: &LedgerScan) -> (&'static str, String) {
     let job = job_row.get_job();
     if job.get_spec().train.is_none() {
@@ -222,11 +223,17 @@ fn reproducible(job_row: &JobRow, scan: &LedgerScan) -> (&'static str, String) {
     if job.get_spec().get_train().private {
         return ("no", "the job is private, so its random numbers are secret".to_owned());
     }
+    let (tolerance, largest) = (job.get_spec().get_train().tolerance, job.largest_distance);
     if let Some(mismatch) = &scan.mismatch {
-        return ("no", mismatch.clone());
+        let beyond = format!("; the largest relative distance is {largest:.1e}, and the tolerance {tolerance:e}");
+        return ("no", mismatch.clone() + if largest > tolerance { &beyond } else { "" });
     }
     if job.mismatches > 0 {
         return ("no", format!("{} results differed; their rows are no longer kept", job.mismatches));
+    }
+    if job.within_tolerance > 0 {
+        let why = format!("{} results differed in their bits", job.within_tolerance);
+        return ("within tolerance", format!("{why}, by at most {largest:.1e}; the tolerance is {tolerance:e}"));
     }
     if !job_row.platform_fingerprint_note.is_empty() {
         return ("no", format!("platform fingerprints differ: {}", job_row.platform_fingerprint_note));

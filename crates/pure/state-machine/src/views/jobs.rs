@@ -142,8 +142,8 @@ pub fn assignments_of_epoch(
     read::assignments_with_prefix(rows, &keys::epoch_assignments(job_sequence, round, epoch))
 }
 
-/// The last accepted contribution of a shard before `round`, which names the shard's state. Empty
-/// if there is none.
+/// The last accepted contribution of a shard before `round`, which names the shard's state. If
+/// there is none, the row has only the states of the job's origin.
 pub fn previous_contribution(
     rows: &dyn Rows,
     job: &JobRow,
@@ -157,7 +157,17 @@ pub fn previous_contribution(
             return Ok(row);
         }
     }
-    Ok(job.idle_shards.iter().find(|idle| idle.shard == shard).cloned().unwrap_or_default())
+    if let Some(idle) = job.idle_shards.iter().find(|idle| idle.shard == shard) {
+        return Ok(idle.clone());
+    }
+    let mut row = ContributionRow::default();
+    if let Some(mut origin) = read::origin(rows, job)? {
+        let description = row.mut_description();
+        description.shard_state_artifact =
+            origin.shards.get(shard as usize).map(|it| it.state_artifact.clone()).unwrap_or_default();
+        description.loop_state = origin.loop_state.take().filter(|_| shard == 0).into();
+    }
+    Ok(row)
 }
 
 /// The row of a shard in a round.

@@ -169,7 +169,7 @@ fn a_named_model_outlives_its_ledger() {
     world.unchecked = false;
     assert_eq!(found(&world, "digits/model@0"), None, "beyond the rounds that the ledger keeps");
     let why = world.must(name_it("digits/model@0", "late", 0), Outcome::NOT_FOUND).message;
-    assert!(why.contains("keeps only its newest models") && why.contains("artifact tag digits/model@latest"), "{why}");
+    assert!(why.contains("keeps only some older ones") && why.contains("artifact tag digits/model@latest"), "{why}");
     let why = world.must(name_it("digits/model@150", "early", 0), Outcome::NOT_FOUND).message;
     assert_eq!(why, "artifact digits/model@150 does not exist");
     assert_eq!(found(&world, "best"), Some(model), "its name holds it");

@@ -156,7 +156,10 @@ fn invalid_dags_are_refused() {
         ),
         (vec![task("a", &[]), task("b", &[("a", ok), ("a", WHEN_ENDED)])], "spec.dag.b.depends_on: names a twice"),
         (vec![task("../a", &[])], "spec.dag.name: letters"),
-        (vec![typed], "spec.dag.a.type: must be one of command, python, matmul, eval, torchrun, is \"train\""),
+        (
+            vec![typed],
+            "spec.dag.a.type: must be one of command, python, matmul, eval, torchrun, training, is \"train\"",
+        ),
         (vec![tied], "spec.dag.a.spec.depends_on"),
         (vec![greedy], "spec.dag.a.spec.resources.gpus"),
         (vec![heavy], "spec.dag.a.task_data: at most"),

@@ -19,6 +19,7 @@ mod holds;
 mod hyperparameters;
 mod inline_artifacts;
 mod jobs;
+mod kept_rounds;
 mod kv;
 mod kv_txn;
 mod lease_holder;
@@ -41,6 +42,7 @@ mod sweeps;
 mod tasks;
 mod timeline;
 mod tokens;
+mod trainings;
 #[cfg(feature = "next-version")]
 mod upgrade;
 mod values;

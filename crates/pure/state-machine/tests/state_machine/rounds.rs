@@ -698,3 +698,23 @@ fn assignments_keep_their_order() {
     let shards: Vec<u32> = world.assignments(JOB, 0).iter().map(|held| held.get_assignment().shard).collect();
     assert_eq!(shards, [2, 0, 1]);
 }
+
+#[test]
+fn a_second_computation_counts_as_a_mismatch_only_beyond_the_tolerance() {
+    let mut world = World::with_nodes();
+    let epoch = world.training("noisy", |it| (it.shards, it.trainers, it.tolerance) = (2, 1, 0.01))[0];
+    let mut send = |text: &str, sketch: &[f32]| {
+        let artifact = world.begin("noisy", "gradient", text);
+        let kind = gradient("noisy", 0, 0, &trainer("noisy", 0), epoch, artifact, text);
+        let Kind::commit_gradient(mut commit) = kind else { unreachable!() };
+        commit.mut_description().sketch = sketch.iter().flat_map(|value| value.to_le_bytes()).collect();
+        world.run(Kind::commit_gradient(commit));
+        let audit = world.audit("noisy");
+        (audit.reproducible, audit.within_tolerance, audit.mismatches)
+    };
+    send("first", &[3.0, 4.0]);
+    assert_eq!(send("close", &[3.0, 4.04]), ("within tolerance".into(), 1, 0));
+    for (mismatches, sketch) in (1..).zip([&[3.0, 4.06][..], &[3.0, f32::NAN], &[3.0], &[]]) {
+        assert_eq!(send(&format!("{sketch:?}"), sketch), ("no".into(), 1, mismatches));
+    }
+}

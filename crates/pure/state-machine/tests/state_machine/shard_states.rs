@@ -17,7 +17,9 @@ struct Training {
 impl Training {
     fn new() -> Self {
         let mut world = World::with_nodes();
-        let epochs = world.training(JOB, |it| (it.shards, it.trainers, it.rounds, it.retain_rounds) = (1, 2, 99, 2));
+        let epochs = world.training(JOB, |it| {
+            (it.shards, it.trainers, it.rounds, it.retain_rounds) = (1, 2, 99, 2);
+        });
         Self { world, epoch: epochs[0], other_epoch: epochs[1] }
     }
 
@@ -69,6 +71,19 @@ fn a_trainer_that_stops_adds_its_newest_state_to_its_last_gradient() {
     assert_eq!((&ledger[0].later_state_artifact, training.world.job(JOB).duplicates), (&newest.to_string(), 0));
     (3..6).for_each(|round| training.whole_round(round, next, 0));
     assert_eq!([old, newest, next].map(|state| training.is_kept(state)), [false, false, true]);
+}
+
+#[test]
+fn a_round_is_kept_only_when_its_state_is_stored() {
+    let mut training = Training::new();
+    let (first, third, fifth) = (training.store("first"), training.store("third"), training.store("fifth"));
+    (0..4).for_each(|round| training.whole_round(round, first, round as u32));
+    assert_eq!(training.world.job(JOB).kept_rounds, [1]);
+    training.whole_round(4, third, 2);
+    assert_eq!(training.world.job(JOB).kept_rounds, [3]);
+    assert_eq!(training.send(4, fifth, 0), Outcome::DUPLICATE);
+    assert_eq!(training.world.job(JOB).kept_rounds.last(), Some(&5));
+    training.world.check();
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! MLWorkerService: sends models, receives gradients and assigns shards.
 
 use raftgrid_proto::limits::{
-    LOOP_STATE_BYTES_MAX, METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX, SLICE_PORT_BYTES_MAX,
+    LOOP_STATE_BYTES_MAX, METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX, SKETCH_BYTES_MAX, SLICE_PORT_BYTES_MAX,
 };
 use std::sync::Arc;
 
@@ -100,6 +100,7 @@ impl UploadChunk for GradientChunk {
         validate::size("holder", self.get_holder().compute_size() as usize, SLICE_PORT_BYTES_MAX)?;
         validate::size("loop_state.data", self.get_loop_state().data.len(), LOOP_STATE_BYTES_MAX)?;
         validate::size("loop_state", self.get_loop_state().compute_size() as usize, 2 * LOOP_STATE_BYTES_MAX)?;
+        validate::size("sketch", self.get_sketch().len(), SKETCH_BYTES_MAX)?;
         let weight = self.get_weight();
         if !weight.is_finite() || weight < 0.0 {
             return Err(invalid("weight", "must be a finite number and not negative"));
@@ -121,6 +122,7 @@ impl UploadChunk for GradientChunk {
             loop_state: self.loop_state.take().map(|it| LoopState { unknown_fields: Default::default(), ..it }).into(),
             replayed_rounds: self.replayed_rounds,
             compute_ms: self.compute_ms,
+            sketch: self.take_sketch(),
             ..GradientDescription::default()
         };
         let meta = GradientMeta {

@@ -331,10 +331,10 @@ impl RoundAggregator {
         let layout = self.models.layout(round.job, round.row.model_artifact)?;
         let slicing = Arc::new(Slicing::new(layout.as_ref().clone()));
         let mut sum = SlicedSum::begin(&self.artifacts, self.workers.as_ref(), round, slicing.clone())?;
-        let manifests = sum.manifests().to_vec();
+        let (manifests, hyperparameters) = (sum.manifests().to_vec(), sum.find_hyperparameters().map_err(failed)?);
         let update_file = update_file.map(|sink| UpdateFile { manifests: &manifests, sink });
         let next = &mut |index, check: Check<'_>| sum.next(index, check).map_err(SourceError::new);
-        apply_slices(before, &rule, &slicing, next, outputs, update_file).map_err(failed)?;
+        apply_slices(before, (&rule, &hyperparameters), &slicing, next, outputs, update_file).map_err(failed)?;
         Ok(sum)
     }
 

@@ -18,7 +18,8 @@ pub(crate) fn next_steps(
     let mut response = NextShardsResponse::new();
     response.set_phase(format!("{:?}", job.phase));
     response.set_rounds(job.get_spec().get_train().rounds);
-    response.set_rounds_committed(job.rounds_committed);
+    // A trainer must know before it offers its first model that the job begins at a later round.
+    response.set_rounds_committed(job.rounds_committed.max(job.first_round));
     response.set_model_version(job.model_version);
     response.set_has_model(job.has_model);
     response.set_finished(!matches!(job.phase, JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED));

@@ -207,6 +207,8 @@ pub(crate) fn job_json(job: &JobMessage) -> Value {
         "finished_at_ms": job.get_finished_at_ms(),
         "rounds": train.get_rounds(),
         "rounds_committed": job.get_rounds_committed(),
+        "first_round": job.get_first_round(),
+        "kept_rounds": job.get_kept_rounds(),
         "shards": train.get_shards(),
         "trainers": train.get_trainers(),
         "seed": train.get_seed(),
@@ -237,12 +239,26 @@ fn elements_json(job: &JobMessage) -> Value {
     })
 }
 
+/// Returns the rounds since the job's origin.
+fn own_rounds(job: &JobMessage) -> u64 {
+    job.get_rounds_committed().saturating_sub(job.get_first_round())
+}
+
+/// Formats ascending numbers as `1, 4, 7-9`.
+fn ranges(numbers: &[u64]) -> String {
+    let text = |run: &[u64]| match run {
+        [first, .., last] => format!("{first}-{last}"),
+        _ => run[0].to_string(),
+    };
+    numbers.chunk_by(|a, b| a + 1 == *b).map(text).collect::<Vec<_>>().join(", ")
+}
+
 /// Says how the rounds ended. Empty if every round waits for all shards.
 fn ended_by(job: &JobMessage) -> String {
     if round_rules::text(job.get_spec().get_train()).is_empty() {
         return String::new();
     }
-    raftgrid_audit::ended_by(job.get_rounds_committed(), job.get_rounds_by_deadline(), job.get_extensions())
+    raftgrid_audit::ended_by(own_rounds(job), job.get_rounds_by_deadline(), job.get_extensions())
 }
 
 fn show(context: &Context, response: &GetJobResponse, waits: String) {
@@ -264,11 +280,12 @@ fn show(context: &Context, response: &GetJobResponse, waits: String) {
         let stopped = if job.get_stopped() { ", then stopped" } else { "" };
         pairs.extend([
             ("rounds", format!("{} of {}{stopped}", job.get_rounds_committed(), train.get_rounds())),
+            ("kept rounds", ranges(job.get_kept_rounds())),
             ("shards", train.get_shards().to_string()),
             ("rules", round_rules::text(train)),
             ("ended by", ended_by(job)),
             ("last round", round_times::text(job.last_round_times.as_ref(), 1)),
-            ("mean round", round_times::text(job.total_round_times.as_ref(), job.get_rounds_committed())),
+            ("mean round", round_times::text(job.total_round_times.as_ref(), own_rounds(job))),
             ("metrics", rounds::metrics_text(job.get_metrics_json())),
             ("quarantined", job.get_quarantined_nodes().join(", ")),
             ("model", format!("version {}, SHA-256 {}", job.get_model_version(), hex::encode(job.get_model_digest()))),

@@ -1,7 +1,8 @@
 //! `gridctl job rerun`: submits an ended job again under a new name, with the files that it had.
 
+use protobuf::Message;
 use raftgrid_client::{Client, ClientError};
-use raftgrid_proto::v1::{DagEdge, DagTask, GetJobResponse, JobSpec, Task};
+use raftgrid_proto::v1::{DagEdge, DagTask, GetJobResponse, JobSpec, Task, TrainSpec};
 use raftgrid_terminal::failure::{Failure, Result};
 use serde_json::json;
 use structopt::StructOpt;
@@ -114,6 +115,7 @@ fn dag_task(job_id: &str, mut task: Task) -> DagTask {
         field_type: task.take_task_type(),
         task_data: task.take_task_data(),
         spec: Some(spec).into(),
+        train: TrainSpec::parse_from_bytes(&task.train).ok().filter(|_| !task.train.is_empty()).into(),
         depends_on,
         ..DagTask::default()
     }

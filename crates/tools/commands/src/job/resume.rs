@@ -1,5 +1,6 @@
 //! `gridctl job resume`: continues a job, also with more rounds or with corrected code.
 
+use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
@@ -27,6 +28,9 @@ pub struct Resume {
     /// Rounds of the training, with those that it has trained [default: as before]
     #[structopt(long, value_name = "N")]
     pub rounds: Option<u64>,
+    /// Return to this kept round first, and discard the later ones
+    #[structopt(long, value_name = "N")]
+    pub from_round: Option<NonZeroU64>,
     /// Folder with corrected code, which replaces that of the job
     #[structopt(long, parse(from_os_str), value_name = "DIR")]
     pub folder: Option<PathBuf>,
@@ -47,7 +51,8 @@ pub fn run(context: &Context, args: &Resume) -> Result<()> {
     let (client, name) = (context.client()?, &args.name);
     let mut old = ended_tasks(context, &client, name)?.take_job();
     let trained = old.get_rounds_committed();
-    if old.get_spec().has_train() && args.rounds.unwrap_or(old.get_spec().get_train().rounds) <= trained {
+    let may_be_over = old.get_spec().has_train() && args.from_round.is_none();
+    if may_be_over && args.rounds.unwrap_or(old.get_spec().get_train().rounds) <= trained {
         let hint = format!("gridctl job resume {name} --rounds {}, which counts these too", (2 * trained).max(1));
         return Err(Failure::new(format!("job {name} has trained {trained} rounds"), hint));
     }
@@ -75,10 +80,17 @@ fn ended_tasks(context: &Context, client: &Client, name: &str) -> Result<GetJobR
 /// Uploads the new code, if there is any.
 fn changes(client: &Client, args: &Resume, mut spec: JobSpec, output: Output) -> Result<JobChanges> {
     let (rounds, platform) = (args.rounds.unwrap_or(0), args.platform.clone().unwrap_or_default());
-    let mut changes = JobChanges { rounds, platform, ..JobChanges::default() };
+    let mut changes = JobChanges {
+        rounds,
+        platform,
+        from_round: args.from_round.map_or(0, NonZeroU64::get),
+        ..JobChanges::default()
+    };
     let (old_task, mut data) = (spec.get_task().clone(), json_or_text(&String::from_utf8_lossy(&spec.task_data)));
     let resources = args.resources.message();
-    if !spec.has_train() && (args.rounds.is_some() || !args.args.is_empty() || resources.is_some()) {
+    if !spec.has_train()
+        && (args.rounds.is_some() || args.from_round.is_some() || !args.args.is_empty() || resources.is_some())
+    {
         return Err(Failure::usage(format!("job {} is no training", args.name), "only --folder"));
     }
     if let Some(folder) = &args.folder {

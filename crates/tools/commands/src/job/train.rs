@@ -43,6 +43,9 @@ pub struct Train {
     /// Rounds to train
     #[structopt(long, value_name = "N")]
     pub rounds: u64,
+    /// Begin at a kept round of another job, with all its states
+    #[structopt(long, value_name = "JOB@ROUND")]
+    pub from: Option<String>,
     /// Gradients that close a round [default: all shards]
     #[structopt(long, value_name = "K")]
     pub quorum: Option<u32>,
@@ -54,6 +57,9 @@ pub struct Train {
     /// Share of the gradients to compute twice and compare, 0 to 1
     #[structopt(long, default_value = "0.01", value_name = "SHARE")]
     pub verify: f64,
+    /// Relative distance up to which two gradients agree
+    #[structopt(long, default_value = "0", value_name = "DISTANCE")]
+    pub tolerance: f64,
     /// Use secret random numbers, as differential privacy needs; turns --verify off
     #[structopt(long)]
     pub private: bool,
@@ -170,6 +176,7 @@ fn spec(args: &Train, folder: &Path) -> Result<JobSpec> {
         "trainers": args.trainers, "rounds": args.rounds, "quorum": args.quorum.unwrap_or(0), "verify": args.verify,
         "private": args.private, "aggregators": args.aggregators.clone().unwrap_or_default(),
         "processes": args.processes.unwrap_or(0), "platform": args.platform.clone().unwrap_or_default(),
+        "from": args.from.clone().unwrap_or_default(), "tolerance": args.tolerance,
     }});
     if !inputs.is_empty() {
         file["train"]["inputs"] = json!(inputs);
@@ -177,12 +184,13 @@ fn spec(args: &Train, folder: &Path) -> Result<JobSpec> {
     let text = toml::to_string(&file).map_err(|error| Failure::usage(error.to_string(), "smaller numbers"))?;
     let mut spec = raftgrid_job_files::parse(&text, Path::new(""), &args.settings)?.spec;
     spec.set_name(args.name.clone());
+    let train = if spec.has_train() { spec.mut_train() } else { spec.mut_array().mut_train() };
     // TOML has no numbers above 2^63.
     if args.seed != 0 {
-        spec.mut_train().set_seed(args.seed);
+        train.set_seed(args.seed);
     }
     if args.rules.round_deadline.is_some() {
-        put_rules(&args.rules, args.quorum.unwrap_or(args.shards), spec.mut_train())?;
+        put_rules(&args.rules, args.quorum.unwrap_or(args.shards), train)?;
     }
     let mut task = args.task.put(spec.take_task())?;
     if let Some(retries) = args.retries {

@@ -14,7 +14,7 @@ use crate::check::state::States;
 const EMPTYING_US: u64 = 120_000_000;
 
 /// Tables that have rows only for jobs, tasks and schedules.
-const TABLES: [Table; 18] = [
+const TABLES: [Table; 19] = [
     Table::Task,
     Table::TaskById,
     Table::TaskByStatus,
@@ -30,6 +30,7 @@ const TABLES: [Table; 18] = [
     Table::Assignment,
     Table::Contribution,
     Table::CurvePoint,
+    Table::KeptRound,
     Table::Retention,
     Table::ArtifactByJob,
     Table::ArtifactUser,

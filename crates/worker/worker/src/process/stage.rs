@@ -140,6 +140,9 @@ pub(crate) fn stage(
         if train.get_private() {
             variables.insert("RAFTGRID_PRIVATE".to_owned(), "1".to_owned());
         }
+        if train.get_tolerance() > 0.0 {
+            variables.insert("RAFTGRID_TOLERANCE".to_owned(), train.get_tolerance().to_string());
+        }
     }
     if let Some(venv) = &venv {
         add_venv(&mut variables, venv);

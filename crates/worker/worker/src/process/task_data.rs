@@ -169,7 +169,7 @@ pub fn plan(task_type: &str, task_data: &[u8]) -> Result<Workload, SetupError> {
         "python" => Workload::Python(python(task_data)?),
         "eval" => Workload::Python(eval(task_data)?),
         "matmul" => Workload::Matmul(parse(task_data)?),
-        "train" => Workload::Train(parse(task_data)?),
+        "train" => Workload::Train(with_parameters(parse(task_data)?)),
         "torchrun" => Workload::Torchrun(parse(task_data)?),
         other => {
             let reason = format!("unknown task type `{other}`; this worker knows {}", TASK_TYPES.join(", "));

@@ -40,9 +40,11 @@ pub(crate) fn element_count(spec: &JobSpec) -> u32 {
 
 /// Returns how many elements may be open tasks at a time.
 pub(crate) fn window(spec: &JobSpec) -> u32 {
+    // An element that stands for a train job has all its trainers.
+    let tasks = spec.get_array().get_train().trainers.max(1);
     match spec.get_array().max_parallel {
-        0 => ARRAY_WINDOW_DEFAULT,
-        most => most.min(ARRAY_WINDOW_MAX),
+        0 => (ARRAY_WINDOW_DEFAULT / tasks).max(1),
+        most => most.min(ARRAY_WINDOW_MAX / tasks),
     }
 }
 

@@ -13,6 +13,7 @@ use crate::commands::access::group_quotas;
 use crate::commands::lookup;
 use crate::commands::tasks::launch::{NewTask, create};
 use crate::commands::tasks::placement_spec::check_placement;
+use crate::commands::tasks::stand_ins;
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::limits::{ARRAY_CHUNK, ARRAY_RETRIES_MAX, CHUNKS_PER_COMMAND_MAX, ELEMENTS_PER_COMMAND_MAX};
@@ -21,6 +22,7 @@ use crate::read;
 use crate::reply::{invalid, precondition, refuse};
 use crate::rows::Table;
 use crate::tables::JobTable;
+use crate::text::encode;
 
 /// Creates the tasks of the next elements: as many as the command requests and the window allows.
 pub(crate) fn materialize(machine: &mut Machine<'_>, command: &MaterializeElements) -> Handled {
@@ -118,7 +120,8 @@ fn make_element(machine: &mut Machine<'_>, row: &JobRow, index: u32, task_id: St
         element: Some(element),
         predecessor: None,
     };
-    create(machine, new)?;
+    let task_row = create(machine, new)?;
+    stand_ins::attach(machine, task_row, spec.get_array().train.as_ref().map(encode).unwrap_or_default())?;
     Ok(true)
 }
 

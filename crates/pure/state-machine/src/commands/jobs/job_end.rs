@@ -11,7 +11,7 @@ use crate::commands::lookup;
 use crate::commands::tasks::{gangs, lifecycle};
 use crate::commands::training::rounds;
 use crate::error::{Fault, Handled};
-use crate::machine::Machine;
+use crate::machine::{Machine, TrainingEvent};
 use crate::read;
 use crate::reply::precondition;
 use crate::round_policy::RoundPolicy;
@@ -77,8 +77,9 @@ pub(crate) fn stop(machine: &mut Machine<'_>, command: &StopJob) -> Handled {
 }
 
 fn stop_tasks(machine: &mut Machine<'_>, job_sequence: u64, reason: &str, also_running: bool) -> Result<(), Fault> {
-    let array = arrays::is_array(JobTable::get(machine, job_sequence)?.get_job().get_spec());
-    let rows = if array {
+    let job_row = JobTable::get(machine, job_sequence)?;
+    note_for_parent(machine, &job_row);
+    let rows = if arrays::is_array(job_row.get_job().get_spec()) {
         read::open_elements(&machine.rows, job_sequence)?
     } else {
         read::tasks_of_job(&machine.rows, job_sequence)?
@@ -90,6 +91,10 @@ fn stop_tasks(machine: &mut Machine<'_>, job_sequence: u64, reason: &str, also_r
         }
     }
     Ok(())
+}
+
+fn note_for_parent(machine: &mut Machine<'_>, row: &JobRow) {
+    machine.training_events.extend((row.parent_sequence != 0).then_some(TrainingEvent::JobChanged(row.sequence)));
 }
 
 /// Ends the job as its task has decided. The job's row must be written before.
@@ -108,6 +113,10 @@ pub(crate) fn end_by_task(machine: &mut Machine<'_>, job_sequence: u64, end: Opt
 /// Ends the job if the end of this task means that.
 pub(crate) fn task_ended(machine: &mut Machine<'_>, task_row: &TaskRow) -> Result<(), Fault> {
     let job_row = JobTable::get(machine, task_row.job_sequence)?;
+    note_for_parent(machine, &job_row);
+    if !task_row.get_task().train.is_empty() {
+        machine.training_events.push(TrainingEvent::TaskEnded(task_row.sequence));
+    }
     let spec = job_row.get_job().get_spec();
     let end = if spec.field_type == TRAIN {
         trainer_ended(machine, task_row, job_row)?
@@ -200,7 +209,8 @@ fn trainer_ended(machine: &mut Machine<'_>, task_row: &TaskRow, mut job_row: Job
     } else {
         return Ok(None);
     };
-    if job.rounds_committed == 0 || task.phase == Phase::PHASE_CANCELLED {
+    // A pipeline or sweep would wait for a paused job without a word.
+    if job.rounds_committed == 0 || task.phase == Phase::PHASE_CANCELLED || job_row.parent_sequence != 0 {
         return Ok(Some(JobEnd::Failed(reason)));
     }
     (job_row.mut_job().phase, job_row.mut_job().reason) = (JobPhase::JOB_PAUSED, cut(&reason));

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use raftgrid_proto::limits::{JOB_NAME_BYTES_MAX, TASK_DATA_BYTES_MAX};
+use raftgrid_proto::limits::{ID_BYTES_MAX, TASK_DATA_BYTES_MAX};
 use raftgrid_proto::v1::{JobSpec, Outcome, TrainSpec};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::job_types::{DAG, TASK_TYPES, TRAIN};
+use super::job_types::{DAG, TASK_TYPES, TRAIN, TRAINING};
 use super::{arrays, dag};
 use crate::commands::access::groups;
 use crate::commands::lookup;
@@ -16,11 +16,11 @@ use crate::commands::tasks::placement_spec::check_gang;
 use crate::commands::training::hyperparameters::{check_combine, check_optimizer};
 use crate::commands::training::round_settings;
 use crate::error::Fault;
-use crate::limits::{NOTE_BYTES_MAX, ROUNDS_MAX, SHARDS_MAX, TRAINERS_MAX};
+use crate::limits::{DAG_TASKS_MAX, NOTE_BYTES_MAX, ROUNDS_MAX, SHARDS_MAX, TRAINERS_MAX};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, refuse};
-use crate::text::{check_bytes, check_name, check_spec};
+use crate::text::{check_bytes, check_spec};
 
 /// `task_data` of a train job, as users submit it.
 #[derive(Deserialize)]
@@ -31,6 +31,8 @@ struct TrainData {
     config: Option<Value>,
     #[serde(default)]
     inputs: BTreeMap<String, String>,
+    /// Of an element of a sweep.
+    parameters: Option<Value>,
 }
 
 /// `task_data` of a trainer. The order of the fields decides the bytes.
@@ -43,11 +45,12 @@ struct TrainerData<'a> {
     config: Option<Value>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     inputs: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    parameters: Option<Value>,
 }
 
-/// Checks a spec, and returns it with the digest of its bundle filled in.
+/// Checks a spec except its name, and returns it with the digest of its bundle filled in.
 pub(crate) fn checked(machine: &Machine<'_>, spec: &JobSpec) -> Result<JobSpec, Fault> {
-    check_name("spec.name", &spec.name, JOB_NAME_BYTES_MAX, b"")?;
     check_bytes("spec.task_data", spec.task_data.len(), TASK_DATA_BYTES_MAX)?;
     check_spec("spec.task", spec.get_task())?;
     check_gang(spec)?;
@@ -71,6 +74,7 @@ pub(crate) fn checked(machine: &Machine<'_>, spec: &JobSpec) -> Result<JobSpec, 
         ));
     }
     check_shape(machine, &spec)?;
+    check_trainings(machine, &spec)?;
     Ok(spec)
 }
 
@@ -105,6 +109,29 @@ fn check_shape(machine: &Machine<'_>, spec: &JobSpec) -> Result<(), Fault> {
         return dag::check_task_defaults(spec.get_task());
     }
     dependencies::check(machine, "spec.task.depends_on", spec.get_task())
+}
+
+/// Checks the tasks that stand for train jobs.
+fn check_trainings(machine: &Machine<'_>, spec: &JobSpec) -> Result<(), Fault> {
+    let own = ("spec.array.train".to_owned(), &spec.field_type, spec.get_array().train.as_ref(), &spec.task_data);
+    let steps = spec
+        .dag
+        .iter()
+        .map(|it| (format!("spec.dag.{}.train", it.name), &it.field_type, it.train.as_ref(), &it.task_data));
+    let mut trainers = 0;
+    for (field, task_type, train, task_data) in steps.chain([own]) {
+        if task_type == TRAINING {
+            check_train(machine, train.ok_or_else(|| invalid(&field, format!("is missing for the type {TRAINING}")))?)?;
+            trainer_data(&JobSpec { task_data: task_data.clone(), ..JobSpec::default() })?;
+        } else if train.is_some() {
+            return Err(invalid(&field, format!("is only for the type {TRAINING}")));
+        }
+        trainers += train.map_or(0, |train| train.trainers as usize);
+    }
+    if trainers > DAG_TASKS_MAX {
+        return Err(invalid("spec.dag", format!("has {trainers} trainers, at most {DAG_TASKS_MAX} are allowed")));
+    }
+    Ok(())
 }
 
 pub(crate) fn check_ids_unused(machine: &Machine<'_>, ids: impl Iterator<Item = String>) -> Result<(), Fault> {
@@ -158,6 +185,13 @@ fn check_train(machine: &Machine<'_>, train: &TrainSpec) -> Result<(), Fault> {
     if !(0.0..=1.0).contains(&train.verify) {
         return Err(invalid("spec.train.verify", format!("must be 0 to 1, is {}", train.verify)));
     }
+    if !(0.0..1.0).contains(&train.tolerance) {
+        return Err(invalid("spec.train.tolerance", format!("must be 0 to below 1, is {}", train.tolerance)));
+    }
+    check_bytes("spec.train.origin", train.origin.len(), ID_BYTES_MAX)?;
+    if !train.origin.is_empty() && !train.initial_model.is_empty() {
+        return Err(invalid("spec.train.origin", "excludes spec.train.initial_model"));
+    }
     if !(train.norm_limit.is_finite() && train.norm_limit >= 0.0) {
         return Err(invalid(
             "spec.train.norm_limit",
@@ -187,6 +221,7 @@ pub(crate) fn trainer_data(spec: &JobSpec) -> Result<Vec<u8>, Fault> {
         args: &data.args,
         config: data.config,
         inputs: data.inputs,
+        parameters: data.parameters,
     };
     serde_json::to_vec(&trainer).map_err(|cause| invalid("spec.task_data", cause))
 }

@@ -15,6 +15,8 @@ use crate::commands::artifacts::{artifact_deletion, names};
 use crate::commands::kv::writes;
 use crate::commands::lookup;
 use crate::commands::tasks::dependents;
+use crate::commands::tasks::stand_ins;
+use crate::commands::training::kept_rounds;
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::limits::{ENDED_PER_COMMAND_MAX, OUTPUTS_READ_MAX, ROWS_REMOVED_PER_COMMAND};
@@ -90,6 +92,15 @@ pub(crate) fn delete_ended(machine: &mut Machine<'_>, command: &DeleteEnded) -> 
 /// Its outputs may need several commands. The task stays until the last one, so no new task can
 /// take its id and lose its own outputs.
 fn remove_task(machine: &mut Machine<'_>, row: &TaskRow, user: User<'_>, left: &mut usize) -> Result<bool, Fault> {
+    // The job that it stands for stays only if it runs again, or if its model is needed.
+    if let Some(job) = stand_ins::job_of(machine, row)?
+        && is_over(job.get_job().phase)
+        && job.open_tasks == 0
+        && find_model_user(machine, &job)?.is_none()
+        && !remove_part(machine, job, left)?
+    {
+        return Ok(false);
+    }
     if dependents::are_unresolved(machine, row.sequence)? || !remove_outputs(machine, row, left)? {
         return Ok(false);
     }
@@ -107,7 +118,8 @@ fn remove_task(machine: &mut Machine<'_>, row: &TaskRow, user: User<'_>, left: &
 fn remove_part(machine: &mut Machine<'_>, mut row: JobRow, left: &mut usize) -> Result<bool, Fault> {
     let sequence = row.sequence;
     row.deleting = true;
-    let emptied = remove_artifacts(machine, sequence, left)?
+    let emptied = kept_rounds::remove(machine, &mut row, left)?
+        && remove_artifacts(machine, sequence, left)?
         && remove_tasks(machine, &mut row, left)?
         && remove_rows(machine, Table::Contribution, sequence, left)?
         && remove_rows(machine, Table::Assignment, sequence, left)?

@@ -10,24 +10,30 @@ use raftgrid_proto::v1::{CommandReply, JobChanges, JobPhase, JobRow, JobSpec, Re
 use super::job_phase::{is_over, phase_name};
 use super::job_spec::{fill_bundle_digest, trainer_data};
 use super::job_types::TRAIN;
-use super::{dag, job_spec};
+use super::{dag, job_end, job_spec, lineage, submission};
 use crate::commands::access::groups;
 use crate::commands::artifacts::artifact_use;
 use crate::commands::lookup;
 use crate::commands::tasks::dependents;
 use crate::commands::tasks::launch::{NewTask, Predecessor, create};
+use crate::commands::tasks::stand_ins;
+use crate::commands::training::origins::Origin;
 use crate::commands::training::{deadlines, quarantine, round_settings, rounds};
 use crate::error::{Fault, Handled};
-use crate::limits::LINEAGE_MAX;
+use crate::keys;
 use crate::machine::Machine;
 use crate::read;
-use crate::reply::{invalid, precondition};
-use crate::tables::{self, JobTable, TaskTable, User};
-use crate::text::{check_bytes, check_spec, short_hex};
+use crate::reply::{in_use, invalid, precondition};
+use crate::rows::Table;
+use crate::tables::{self, ArtifactUsers, JobTable, TaskTable, User};
+use crate::text::{check_bytes, check_spec};
 
 pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled {
     let mut row = lookup::job(machine, &command.job_id)?;
     let (changes, old) = (command.get_changes(), row.get_job().clone());
+    if changes.from_round > 0 {
+        return rewind(machine, &row, changes);
+    }
     let has_changes = *changes != JobChanges::default();
     if matches!(old.phase, JobPhase::JOB_INIT | JobPhase::JOB_RUNNING) && !has_changes {
         return Ok(CommandReply { id: old.job_id, ..machine.existing(old.revision) });
@@ -39,7 +45,7 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
     }
     let job = row.mut_job();
     let rounds = job.get_spec().get_train().rounds;
-    if trains && rounds <= old.rounds_committed {
+    if trains && rounds <= old.rounds_committed.max(old.first_round) {
         let why = format!("job {} has trained {} rounds; resume it with more", old.job_id, old.rounds_committed);
         return Err(precondition(why));
     }
@@ -51,7 +57,9 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
         (row.failed_tasks, row.first_failure) = (0, String::new());
     }
     if trains && (has_ended || has_changes) {
-        add_to_lineage(&mut row, old.phase, old.get_spec());
+        let event =
+            format!("{} after {} rounds, and resumed", phase_name(old.phase).to_lowercase(), old.rounds_committed);
+        lineage::add(row.mut_job(), event, old.get_spec());
     }
     let row = JobTable::put_and_count(machine, row)?;
     if trains && old.has_model {
@@ -128,27 +136,45 @@ fn change_spec(machine: &mut Machine<'_>, row: &mut JobRow, changes: &JobChanges
     Ok(())
 }
 
-fn add_to_lineage(row: &mut JobRow, phase: JobPhase, old: &JobSpec) {
-    let job = row.mut_job();
-    let (spec, phase) = (job.get_spec(), phase_name(phase).to_lowercase());
-    let mut line = format!("{phase} after {} rounds, and resumed", job.rounds_committed);
-    if spec.get_train().rounds != old.get_train().rounds {
-        line += &format!(", up to round {}", spec.get_train().rounds);
+/// Replaces a job by a new one with its name and its tasks, which begins at a kept round. So nothing
+/// of the later rounds is left in any cache. The leader deletes their rows, like those of any job.
+fn rewind(machine: &mut Machine<'_>, old: &JobRow, changes: &JobChanges) -> Handled {
+    let (job, mut changed) = (old.get_job(), old.clone());
+    check_may_restart(old)?;
+    change_spec(machine, &mut changed, changes)?;
+    let mut origin = Origin::of_own_past(machine, &changed, changes.from_round)?;
+    origin.job_row.mut_job().set_spec(job.get_spec().clone());
+    if let Some(user) = ArtifactUsers::find_live(&machine.rows, ArtifactUsers::models_of(old.sequence))? {
+        return Err(in_use(user.clone(), format!("{user} needs a model of job {}; cancel it first", job.job_id)));
     }
-    if spec.bundle_digest != old.bundle_digest {
-        line +=
-            &format!(", with the code {} instead of {}", short_hex(&spec.bundle_digest), short_hex(&old.bundle_digest));
+    let mut spec = changed.get_job().get_spec().clone();
+    spec.mut_train().initial_model.clear();
+    JobTable::put_and_count(machine, changed)?;
+    if !is_over(job.phase) {
+        job_end::end_job(machine, old.sequence, JobPhase::JOB_CANCELLED, "")?;
     }
-    if spec.task_data != old.task_data {
-        line += ", with other arguments";
+    let mut replaced = JobTable::get(machine, old.sequence)?;
+    // No user can choose this name.
+    (replaced.mut_job().job_id, replaced.deleting) = (format!("{}#{}", job.job_id, old.sequence), true);
+    machine.put_bytes(Table::JobById, replaced.get_job().job_id.clone().into_bytes(), keys::number(old.sequence));
+    JobTable::put(machine, JobRow { parent_sequence: 0, ..replaced });
+    let new = submission::make_job(machine, &spec, &job.principal, Some(&origin))?;
+    JobTable::put(machine, JobRow { parent_sequence: old.parent_sequence, ..new.clone() });
+    for task in read::tasks_of_job(&machine.rows, old.sequence)? {
+        check_is_resolved(machine, &task)?;
+        TaskTable::delete(machine, &task)?;
+        restart(machine, &spec, "", TaskRow { job_sequence: new.sequence, ..task })?;
     }
-    if spec.get_train().platform != old.get_train().platform {
-        line += &format!(", on the platform {}", spec.get_train().platform);
+    artifact_use::end(machine, &job.get_spec().get_task().bundle_artifact, User::Job(old.sequence))?;
+    Ok(CommandReply { id: job.job_id.clone(), ..machine.ok() })
+}
+
+fn check_is_resolved(machine: &Machine<'_>, row: &TaskRow) -> Result<(), Fault> {
+    if dependents::are_unresolved(machine, row.sequence)? {
+        let job_id = &row.get_task().job_id;
+        return Err(precondition(format!("tasks of job {job_id} are still stopping; try again in a moment")));
     }
-    if job.lineage.len() >= LINEAGE_MAX {
-        job.lineage.remove(0);
-    }
-    job.lineage.push(line);
+    Ok(())
 }
 
 /// Replaces the trainers that have ended, or the steps of a pipeline that have failed.
@@ -165,9 +191,7 @@ fn restart_tasks(machine: &mut Machine<'_>, job_row: &JobRow, old_bundle: &str) 
         return Err(precondition(format!("job {} has no failed step", spec.name)));
     }
     for row in &due {
-        if dependents::are_unresolved(machine, row.sequence)? {
-            return Err(precondition(format!("tasks of job {} are still stopping; try again in a moment", spec.name)));
-        }
+        check_is_resolved(machine, row)?;
         dependents::stop_waiting(machine, row)?;
     }
     for row in due {
@@ -188,7 +212,7 @@ fn restart(machine: &mut Machine<'_>, job: &JobSpec, old_bundle: &str, mut old: 
         true => (job.get_task().clone(), trainer_data(job)?),
         false => (task.take_spec(), task.task_data),
     };
-    if spec.bundle_artifact == old_bundle {
+    if job.field_type != TRAIN && spec.bundle_artifact == old_bundle {
         spec.bundle_artifact.clone_from(&job.get_task().bundle_artifact);
     }
     if spec.deadline_unix_ms <= machine.now_ms() {
@@ -209,6 +233,6 @@ fn restart(machine: &mut Machine<'_>, job: &JobSpec, old_bundle: &str, mut old: 
             dependents: old.dependents,
         }),
     };
-    create(machine, new)?;
-    Ok(())
+    let row = create(machine, new)?;
+    stand_ins::attach(machine, row, task.train)
 }

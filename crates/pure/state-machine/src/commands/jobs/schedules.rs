@@ -24,7 +24,6 @@ use crate::commands::tasks::{launch, lifecycle};
 use crate::error::{Fault, Handled};
 use crate::limits::{CRON_BYTES_MAX, EARLIER_RUNS_MAX, SCHEDULE_ID_BYTES_MAX, SCHEDULES_MAX, TICK_AHEAD_MS_MAX};
 use crate::machine::Machine;
-use crate::overlay::Layer;
 use crate::read;
 use crate::reply::{invalid, not_found, precondition, refuse};
 use crate::rows::{Rows as _, Table};
@@ -289,33 +288,12 @@ fn cancel_run(machine: &mut Machine<'_>, run: &str, reason: &str) -> Result<(), 
 /// Submits the run as the principal that put the schedule. If it is refused, its changes are
 /// dropped, and the inner result has the refusal.
 fn start(machine: &mut Machine<'_>, row: &ScheduleRow, run: Run) -> Result<Result<CommandReply, CommandReply>, Fault> {
-    let mut inner = Machine {
-        rows: Layer::new(&machine.rows),
-        meta: machine.meta.clone(),
-        position: machine.position,
-        principal: &row.get_schedule().principal,
-        token_id: "",
-        task_id: "",
-        confined: false,
-        request_id: "",
-        kv_events: machine.kv_events,
-        ended: Vec::new(),
-    };
-    let handled = group_quotas::enforce(&mut inner, |inner| match run {
-        Run::Job(spec) => submission::submit(inner, &SubmitJob { spec: Some(*spec).into(), ..SubmitJob::default() }),
-        Run::Task(task) => launch::submit(inner, &task),
-    });
-    match handled {
-        Ok(reply) => {
-            let Machine { rows, meta, kv_events, ended, .. } = inner;
-            let changes = rows.into_changes();
-            machine.rows.absorb(changes);
-            machine.meta = meta;
-            machine.kv_events = kv_events;
-            machine.ended.extend(ended);
-            Ok(Ok(reply))
-        }
-        Err(Fault::Refused(refusal)) => Ok(Err(refusal)),
-        Err(stop) => Err(stop),
-    }
+    machine.try_as(&row.get_schedule().principal, |inner| {
+        group_quotas::enforce(inner, |inner| match run {
+            Run::Job(spec) => {
+                submission::submit(inner, &SubmitJob { spec: Some(*spec).into(), ..SubmitJob::default() })
+            }
+            Run::Task(task) => launch::submit(inner, &task),
+        })
+    })
 }

@@ -3,6 +3,7 @@
 
 use protobuf::{RepeatedField, SingularPtrField};
 use raftgrid_proto::groups::group_of;
+use raftgrid_proto::limits::JOB_NAME_BYTES_MAX;
 use raftgrid_proto::v1::{
     ArtifactRow, CancelJob, CommandReply, Condition, DagTask, Dependency, FailJob, GangMember, Job, JobPhase, JobRow,
     JobSpec, Outcome, SubmitJob,
@@ -12,11 +13,13 @@ use super::job_end::end_job;
 use super::job_phase::{is_over, phase_name};
 use super::job_spec::{check_ids_unused, checked, trainer_data};
 use super::job_types::TRAIN;
-use super::{arrays, dag, job_end};
+use super::{arrays, dag, job_end, lineage};
 use crate::commands::access::group_quotas;
 use crate::commands::artifacts::artifact_use;
 use crate::commands::lookup;
-use crate::commands::tasks::launch::{NewTask, create, create_member};
+use crate::commands::tasks::launch::{self, NewTask, create_member};
+use crate::commands::tasks::stand_ins;
+use crate::commands::training::origins::Origin;
 use crate::commands::training::rounds;
 use crate::error::{Fault, Handled};
 use crate::keys;
@@ -25,11 +28,12 @@ use crate::read;
 use crate::reply::{invalid, precondition, refuse};
 use crate::rows::Table;
 use crate::tables::{JobTable, User};
-use crate::text::{cut, encode, hash_parts};
+use crate::text::{check_name, cut, encode, hash_parts};
 use crate::usage::{Resource, row_bytes};
 
 pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitJob) -> Handled {
     let asked = command.get_spec();
+    check_name("spec.name", &asked.name, JOB_NAME_BYTES_MAX, b"")?;
     match read::job_of_name(&machine.rows, &asked.name)? {
         Some(row) if row.deleting => {
             return Err(precondition(format!("job {} is being deleted; try again in a moment", asked.name)));
@@ -37,7 +41,14 @@ pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitJob) -> Handled 
         Some(row) => return submitted_before(machine, asked, &row),
         None => {}
     }
+    let row = create(machine, asked)?;
+    Ok(CommandReply { id: asked.name.clone(), number: row.sequence, ..machine.ok() })
+}
+
+/// Makes a job whose name is unused, and returns its row.
+pub(super) fn create(machine: &mut Machine<'_>, asked: &JobSpec) -> Result<JobRow, Fault> {
     let spec = checked(machine, asked)?;
+    let origin = Origin::of_spec(machine, spec.get_train())?;
     let ids = task_ids(&spec);
     check_ids_unused(machine, ids.iter().cloned())?;
     if arrays::is_array(&spec) {
@@ -53,12 +64,7 @@ pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitJob) -> Handled 
     let first_model = (!first_model.is_empty())
         .then(|| lookup::committed_artifact(machine, "spec.train.initial_model", first_model))
         .transpose()?;
-    let user = User::Job(machine.meta.next_job_sequence);
-    let inputs = artifact_use::begin_inputs(machine, &artifact_use::inputs_of_job(&spec), user)?;
-    let row = make_job(machine, &spec, &ids, inputs)?;
-    for artifact in artifact_use::named_by_job(&spec) {
-        artifact_use::begin(machine, artifact, user)?;
-    }
+    let row = make_job(machine, &spec, machine.principal, origin.as_ref())?;
     if dag::is_graph(&spec) {
         make_dag_tasks(machine, &spec, row.sequence)?;
     } else {
@@ -67,7 +73,7 @@ pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitJob) -> Handled 
     if let Some(model) = first_model {
         start_from_model(machine, row.sequence, &spec, &model)?;
     }
-    Ok(CommandReply { id: spec.name, number: row.sequence, ..machine.ok() })
+    JobTable::get(machine, row.sequence)
 }
 
 /// Refuses a job if the least that its tasks need exceeds the quota. `listed` is the number of `task_ids`.
@@ -128,10 +134,20 @@ fn task_ids(spec: &JobSpec) -> Vec<String> {
     }
 }
 
-fn make_job(machine: &mut Machine<'_>, spec: &JobSpec, ids: &[String], inputs: Vec<u64>) -> Result<JobRow, Fault> {
-    let train = spec.field_type == TRAIN;
+/// Writes the row of a job without tasks, and keeps the artifacts that it needs.
+pub(super) fn make_job(
+    machine: &mut Machine<'_>,
+    spec: &JobSpec,
+    principal: &str,
+    origin: Option<&Origin>,
+) -> Result<JobRow, Fault> {
+    let (train, ids) = (spec.field_type == TRAIN, task_ids(spec));
     let sequence = machine.meta.next_job_sequence;
     machine.meta.next_job_sequence += 1;
+    let inputs = artifact_use::begin_inputs(machine, &artifact_use::inputs_of_job(spec), User::Job(sequence))?;
+    for artifact in artifact_use::named_by_job(spec) {
+        artifact_use::begin(machine, artifact, User::Job(sequence))?;
+    }
     let mut kept = spec.clone();
     let spec_digest = if spec.dag.is_empty() { Vec::new() } else { digest(spec) };
     kept.dag.clear();
@@ -141,13 +157,17 @@ fn make_job(machine: &mut Machine<'_>, spec: &JobSpec, ids: &[String], inputs: V
         phase: if train { JobPhase::JOB_INIT } else { JobPhase::JOB_RUNNING },
         created_at_ms: machine.now_ms() as i64,
         task_ids: RepeatedField::from_vec(ids.to_vec()),
-        principal: machine.principal.to_owned(),
+        principal: principal.to_owned(),
         combine: spec.get_train().combine.clone(),
         ..Job::default()
     };
     let init_task = if train && spec.get_train().initial_model.is_empty() { ids[0].clone() } else { String::new() };
     let job = SingularPtrField::some(job);
-    let row = JobRow { sequence, init_task, spec_digest, job, inputs, ..JobRow::default() };
+    let mut row = JobRow { sequence, init_task, spec_digest, job, inputs, ..JobRow::default() };
+    if let Some(origin) = origin {
+        let start = origin.hand_over(machine, &mut row)?;
+        lineage::add(row.mut_job(), start, origin.job_row.get_job().get_spec());
+    }
     machine.put_bytes(Table::JobById, spec.name.clone().into_bytes(), keys::number(sequence));
     Ok(JobTable::put_and_count(machine, row)?)
 }
@@ -196,7 +216,8 @@ fn make_dag_tasks(machine: &mut Machine<'_>, spec: &JobSpec, sequence: u64) -> R
             element: None,
             predecessor: None,
         };
-        create(machine, new)?;
+        let row = launch::create(machine, new)?;
+        stand_ins::attach(machine, row, task.train.as_ref().map(encode).unwrap_or_default())?;
     }
     Ok(())
 }

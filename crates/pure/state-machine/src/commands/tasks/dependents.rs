@@ -12,7 +12,7 @@ use raftgrid_base::mutant;
 use raftgrid_proto::v1::{CommandReply, Condition, Phase, ResolveDependents, TaskRow};
 
 use super::dependencies::{Unsatisfiable, Verdict, evaluate, pending_reason};
-use super::lifecycle;
+use super::{lifecycle, stand_ins};
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::limits::DEPENDENTS_PER_COMMAND;
@@ -72,6 +72,9 @@ fn resolve_one(machine: &mut Machine<'_>, sequence: u64, verdict: Verdict) -> Re
         }
         Verdict::Met => {
             row.unmet = row.unmet.checked_sub(1).expect("`unmet` counts every dependency");
+            if !row.get_task().train.is_empty() {
+                return stand_ins::put(machine, row);
+            }
             if row.get_task().phase == Phase::PHASE_BLOCKED {
                 let now = machine.now_ms();
                 if row.unmet == 0 {

@@ -8,6 +8,7 @@ pub(crate) mod lifecycle;
 pub(crate) mod placement_spec;
 pub(crate) mod preemption;
 pub(crate) mod queues;
+pub(crate) mod stand_ins;
 pub(crate) mod task_holds;
 pub(crate) mod task_results;
 pub(crate) mod task_stops;

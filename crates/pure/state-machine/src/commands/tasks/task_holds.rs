@@ -20,6 +20,9 @@ fn open_task(machine: &Machine<'_>, task_id: &str) -> Result<TaskRow, Fault> {
     if is_over(task) {
         return Err(precondition(format!("task {task_id} has ended already: it is {:?}", task.status)));
     }
+    if !task.train.is_empty() {
+        return Err(precondition(format!("task {task_id} stands for a train job, and no node runs it")));
+    }
     Ok(row)
 }
 

@@ -8,8 +8,9 @@ use protobuf::Message;
 use raftgrid_proto::v1::{CurvePointRow, JobRow, RoundRow};
 
 use crate::keys;
-use crate::limits::CURVE_ROUNDS;
+use crate::limits::{COPIED_POINTS_MAX, CURVE_ROUNDS};
 use crate::machine::Machine;
+use crate::read;
 use crate::rows::{Rows as _, RowsError, Table};
 
 /// Adds a round that was committed. The caller writes the job.
@@ -27,6 +28,21 @@ pub(crate) fn add_round(machine: &mut Machine<'_>, job_row: &mut JobRow, round: 
         let bytes = machine.rows.get(Table::CurvePoint, &key)?.map_or(0, |row| row.len() as u64);
         job_row.ledger_bytes = job_row.ledger_bytes.saturating_sub(bytes);
         machine.delete(Table::CurvePoint, key);
+    }
+    Ok(())
+}
+
+/// Gives a job points of another one's curve before `round`, evenly spaced. The caller writes the job.
+pub(super) fn copy(machine: &mut Machine<'_>, from_job: u64, round: u64, to: &mut JobRow) -> Result<(), RowsError> {
+    let (spacing, mut points) = (round.div_ceil(COPIED_POINTS_MAX).next_power_of_two(), Vec::new());
+    let (first, end) = (keys::pair(from_job, 0), keys::pair(from_job, round));
+    read::each(&machine.rows, Table::CurvePoint, &first, &end, |point: CurvePointRow| {
+        points.extend(point.round.is_multiple_of(spacing).then_some(point));
+        true
+    })?;
+    for point in points {
+        machine.put(Table::CurvePoint, keys::pair(to.sequence, point.round), &point);
+        to.ledger_bytes += u64::from(point.compute_size());
     }
     Ok(())
 }

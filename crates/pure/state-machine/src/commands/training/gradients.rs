@@ -3,7 +3,9 @@
 //! Each shard enters the ledger once in a round. Later results for the same shard are compared with
 //! the first one and counted. If they differ, the row of the contribution records them.
 
-use raftgrid_proto::limits::{ID_BYTES_MAX, METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX, REPLAYED_ROUNDS_MAX};
+use raftgrid_proto::limits::{
+    ID_BYTES_MAX, METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX, REPLAYED_ROUNDS_MAX, SKETCH_BYTES_MAX,
+};
 use raftgrid_proto::platforms;
 use raftgrid_proto::v1::{
     ArtifactRow, ArtifactState, CommandReply, CommitGradient, ContributionRow, JobPhase, JobRow, Outcome,
@@ -12,7 +14,9 @@ use raftgrid_proto::v1::{
 
 use super::rounds::{record_fingerprint, train_job};
 use super::trainers::trainer_of;
-use super::{assignment_holder, assignments, loop_states, offers, quarantine, rounds, row_cursors, shard_states};
+use super::{
+    assignment_holder, assignments, loop_states, offers, quarantine, rounds, row_cursors, shard_states, sketches,
+};
 use crate::commands::artifacts::{inline_artifacts, uploads};
 use crate::commands::jobs::job_end::end_job;
 use crate::commands::jobs::job_phase;
@@ -122,6 +126,7 @@ fn check(command: &CommitGradient) -> Result<(), Fault> {
     if description.replayed_rounds > REPLAYED_ROUNDS_MAX {
         return Err(invalid("replayed_rounds", format!("must be at most {REPLAYED_ROUNDS_MAX}")));
     }
+    check_bytes("sketch", description.sketch.len(), SKETCH_BYTES_MAX)?;
     loop_states::check(command)?;
     check_bytes("shard_state_artifact", description.shard_state_artifact.len(), ID_BYTES_MAX)
 }
@@ -137,7 +142,10 @@ pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitGradient) -> Han
     let by_winner = accepted && contribution.task_id == command.task_id && contribution.epoch == command.epoch;
     let adds_state = contribution.digest == command.digest
         && trainer_of(machine, &job_row, &command.task_id, command.epoch).is_ok()
-        && shard_states::add_later(machine, &job_row, &mut contribution, command.get_description())?;
+        && shard_states::add_later(machine, &mut job_row, &mut contribution, command.get_description())?;
+    if adds_state {
+        job_row = JobTable::put(machine, job_row);
+    }
     if by_winner && contribution.digest == command.digest {
         // Usually a retry after a lost reply. It is valid even if the lease has ended since.
         job_row.mut_job().duplicates += u64::from(!adds_state);
@@ -323,9 +331,19 @@ fn compare(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledg
         ledger.write(machine);
         return Ok(reply);
     }
-    let row = &ledger.contribution;
+    let (row, job) = (&ledger.contribution, ledger.job_row.mut_job());
+    let distance = sketches::relative_distance(&row.get_description().sketch, &command.get_description().sketch);
+    job.largest_distance = job.largest_distance.max(distance.unwrap_or(0.0));
+    let tolerance = job.get_spec().get_train().tolerance;
+    if tolerance > 0.0 && distance.is_some_and(|distance| distance <= tolerance) {
+        job.within_tolerance += 1;
+        let (message, position) = (format!("{result}: the bytes differ within the tolerance"), row.position);
+        ledger.write(machine);
+        return Ok(CommandReply { message, ..reply(Outcome::MISMATCH, position.into()) });
+    }
+    let by = distance.map_or(String::new(), |distance| format!(" by {distance:.1e}"));
     let why = format!(
-        "{result}: bytes {} differ from {}, accepted from attempt {} of {} on node {}",
+        "{result}: bytes {} differ{by} from {}, accepted from attempt {} of {} on node {}",
         short_hex(&command.digest),
         short_hex(&row.digest),
         row.attempt,

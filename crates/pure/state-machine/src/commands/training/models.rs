@@ -14,9 +14,9 @@ use raftgrid_proto::v1::{
 use super::hyperparameters::{check_combine, check_optimizer};
 use super::rounds::{record_fingerprint, train_job};
 use super::trainers::trainer_of;
-use super::{curves, offers, round_retention, round_times, rounds};
+use super::{curves, kept_rounds, offers, origins, round_retention, round_times, rounds};
 use crate::commands::access::group_quotas;
-use crate::commands::artifacts::artifact_deletion::UPDATE_KIND;
+use crate::commands::artifacts::artifact_deletion::{self, UPDATE_KIND};
 use crate::commands::artifacts::{derived_artifacts, inline_artifacts, uploads};
 use crate::commands::jobs::job_end;
 use crate::commands::jobs::job_phase::{phase_name, require_running};
@@ -141,6 +141,13 @@ fn commit_first(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: J
     record_fingerprint(&mut job_row, &command.platform_fingerprint, &format!("model 0 of {}", command.task_id));
     job_row.mut_job().optimizer = command.optimizer.clone();
     job_row.init_task = command.task_id.clone();
+    if let Some(origin) = read::origin(&machine.rows, &job_row)? {
+        artifact_deletion::release(machine, model)?;
+        origins::begin_training(machine, job_row, &origin)?;
+        // A worker caches its own model only if the reply has no message.
+        let message = format!("the job begins with model {}", origin.round);
+        return Ok(CommandReply { message, ..machine.ok() });
+    }
     rounds::begin_training(machine, job_row, &model);
     Ok(CommandReply { id: model.artifact_id.to_string(), number: model.artifact_id, ..machine.ok() })
 }
@@ -216,7 +223,7 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
     job_row.ledger_bytes += round.ledger_bytes;
     rounds::put(machine, job_row.sequence, &round);
     curves::add_round(machine, &mut job_row, &round)?;
-    advance(machine, command, job_row, &round, (&model, &state))?;
+    advance(machine, command, job_row, (&round, &contributions), (&model, &state))?;
     Ok(CommandReply { id: model.artifact_id.to_string(), number: model.artifact_id, ..machine.ok() })
 }
 
@@ -240,7 +247,7 @@ fn advance(
     machine: &mut Machine<'_>,
     command: &CommitModel,
     mut job_row: JobRow,
-    round: &RoundRow,
+    (round, contributions): (&RoundRow, &[ContributionRow]),
     (model, state): (&ArtifactRow, &ArtifactRow),
 ) -> Result<(), Fault> {
     job_row.optimizer_state_digest = state.digest.clone();
@@ -254,6 +261,7 @@ fn advance(
     job.ledger_hash = round.chain_hash.clone();
     job.metrics_json = command.metrics_json.clone();
     let is_last = command.version == job.get_spec().get_train().rounds;
+    kept_rounds::add(machine, &mut job_row, contributions)?;
     round_retention::after_commit(machine, &mut job_row, (model.total_bytes, state.total_bytes))?;
     if is_last {
         return job_end::done(machine, job_row);

@@ -7,7 +7,7 @@
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::{ContributionRow, GradientDescription, JobRow};
 
-use super::loop_states;
+use super::{kept_rounds, loop_states};
 use crate::commands::access::groups;
 use crate::commands::artifacts::artifact_deletion::SHARD_STATE_KIND;
 use crate::commands::lookup;
@@ -15,7 +15,7 @@ use crate::error::Fault;
 use crate::machine::Machine;
 use crate::reply::{invalid, precondition};
 use crate::rows::Table;
-use crate::tables::ArtifactTable;
+use crate::tables::{ArtifactTable, ArtifactUsers, User};
 use crate::text::parse_number;
 use crate::{keys, read, views};
 
@@ -28,10 +28,11 @@ pub(super) fn only_of<'a>(row: &'a ContributionRow, other: &ContributionRow) -> 
 }
 
 /// Records the state after the step of a contribution, if that names an older one. A trainer that
-/// must stop sends its last gradient again for this. Returns whether the row has changed.
+/// must stop sends its last gradient again for this. Returns whether the row has changed. The
+/// caller writes the job.
 pub(super) fn add_later(
     machine: &mut Machine<'_>,
-    job_row: &JobRow,
+    job_row: &mut JobRow,
     row: &mut ContributionRow,
     again: &GradientDescription,
 ) -> Result<bool, Fault> {
@@ -44,6 +45,7 @@ pub(super) fn add_later(
     keep(machine, job_row, &again.shard_state_artifact)?;
     row.later_state_artifact.clone_from(&again.shard_state_artifact);
     machine.put(Table::Contribution, keys::contribution(job_row.sequence, row.round, row.shard), &*row);
+    kept_rounds::add_states(machine, job_row, std::slice::from_ref(row))?;
     Ok(true)
 }
 
@@ -73,6 +75,10 @@ pub(crate) fn keep(machine: &mut Machine<'_>, job_row: &JobRow, shard_state_arti
     groups::check_artifact(machine, group_of(principal), shard_state_artifact)?;
     let mut state = lookup::committed_artifact(machine, "shard_state_artifact", shard_state_artifact)?;
     let id = state.artifact_id;
+    if ArtifactUsers::has(&machine.rows, id, User::KeptRound(job_row.sequence, job_row.get_job().first_round))? {
+        // The job has it from its origin.
+        return Ok(());
+    }
     if state.kind != SHARD_STATE_KIND {
         return Err(invalid(
             "shard_state_artifact",

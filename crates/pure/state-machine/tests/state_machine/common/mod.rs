@@ -330,6 +330,8 @@ pub fn train_spec(name: &str) -> JobSpec {
     };
     let train = spec.mut_train();
     (train.shards, train.trainers, train.rounds) = (2, 2, 3);
+    // Older kept rounds would hide what else keeps an artifact.
+    train.keep_bytes = 1;
     spec
 }
 

@@ -129,6 +129,8 @@ fn act(global: &Global, args: &Demo, directory: &Path, interrupt: &Interrupt) ->
 
 fn training(args: &Demo, name: &str, workers: u32) -> Train {
     Train {
+        from: None,
+        tolerance: 0.0,
         script: args.script.clone(),
         folder: None,
         name: name.to_owned(),

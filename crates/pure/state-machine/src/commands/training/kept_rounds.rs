@@ -1,0 +1,231 @@
+//! The rounds from which a job can begin (decision 0073). Each has a model, the states of the optimizer,
+//! the shards and the loop, and the position in the data.
+//!
+//! Each commit adds one. A large state of a shard is stored later or never, so a round may be
+//! incomplete for a while. The older the rounds, the fewer of them are kept.
+
+use std::collections::BTreeSet;
+
+use protobuf::Message;
+use raftgrid_proto::limits::REPLAYED_ROUNDS_MAX;
+use raftgrid_proto::v1::{ArtifactState, ContributionRow, JobRow, KeptRoundRow, KeptShard};
+
+use crate::commands::artifacts::artifact_use;
+use crate::commands::artifacts::derived_artifacts::recipe_inputs;
+use crate::error::Fault;
+use crate::limits::{KEEP_BYTES_DEFAULT, KEPT_ROUNDS_MAX, KEPT_STATES_MAX};
+use crate::machine::Machine;
+use crate::rows::{Rows, RowsError, Table};
+use crate::tables::{ArtifactUsers, User};
+use crate::text::parse_number;
+use crate::{keys, read, views};
+
+/// Keeps the round that follows a commit. `contributions` are those of the committed one. The caller
+/// writes the job.
+pub(super) fn add(
+    machine: &mut Machine<'_>,
+    job_row: &mut JobRow,
+    contributions: &[ContributionRow],
+) -> Result<(), Fault> {
+    add_states(machine, job_row, contributions)?;
+    let job = job_row.get_job();
+    let mut row = KeptRoundRow {
+        round: job.rounds_committed,
+        model_artifact: parse_number(&job.model_artifact).unwrap_or_default(),
+        optimizer_state_artifact: parse_number(&job.optimizer_state_artifact).unwrap_or_default(),
+        optimizer: job.optimizer.clone(),
+        ledger_hash: job.ledger_hash.clone(),
+        row_total: job_row.row_total,
+        counts_batches: job_row.counts_batches,
+        row_cursors: job_row.row_cursors.clone(),
+        ..KeptRoundRow::default()
+    };
+    for shard in 0..job.get_spec().get_train().shards {
+        let earlier;
+        let last = match of_shard(contributions, shard) {
+            Some(last) => last,
+            None => {
+                earlier = views::previous_contribution(&machine.rows, job_row, row.round, shard)?;
+                &earlier
+            }
+        };
+        let state = newest_state(last).filter(|(after_round, _)| *after_round == last.round);
+        let (is_missing, state_artifact) = (state.is_none(), state.unwrap_or_default().1.to_owned());
+        row.shards.push(KeptShard { state_artifact, is_missing, after_round: last.round, ..KeptShard::default() });
+        if shard == 0 {
+            row.loop_state = last.get_description().loop_state.clone();
+        }
+    }
+    put(machine, job_row, &row);
+    thin_out(machine, job_row)
+}
+
+/// Gives the incomplete rounds the states that these contributions name, and deletes those that will
+/// never get theirs. The caller writes the job.
+pub(super) fn add_states(
+    machine: &mut Machine<'_>,
+    job_row: &mut JobRow,
+    contributions: &[ContributionRow],
+) -> Result<(), Fault> {
+    for round in job_row.incomplete_rounds.clone() {
+        let old = get(machine, job_row, round)?;
+        let mut is_lost = round + u64::from(REPLAYED_ROUNDS_MAX) < job_row.get_job().rounds_committed;
+        let mut new = old.clone();
+        for (shard, kept) in (0..).zip(new.shards.iter_mut()).filter(|(_, kept)| kept.is_missing) {
+            match of_shard(contributions, shard).and_then(newest_state) {
+                Some((after_round, state)) if after_round == kept.after_round => {
+                    (kept.state_artifact, kept.is_missing) = (state.to_owned(), false);
+                }
+                Some((after_round, _)) => is_lost |= after_round > kept.after_round,
+                None => {}
+            }
+        }
+        if is_lost {
+            delete(machine, job_row, &old)?;
+        } else if new != old {
+            forget(job_row, &old);
+            put(machine, job_row, &new);
+        }
+    }
+    Ok(())
+}
+
+/// `contributions` are sorted by shard.
+fn of_shard(contributions: &[ContributionRow], shard: u32) -> Option<&ContributionRow> {
+    let at = contributions.binary_search_by_key(&shard, |row| row.shard).ok()?;
+    Some(&contributions[at]).filter(|row| !row.digest.is_empty())
+}
+
+/// Returns the newest stored state that a contribution names, and the round of the step that made it.
+fn newest_state(row: &ContributionRow) -> Option<(u64, &str)> {
+    let description = row.get_description();
+    match row.later_state_artifact.as_str() {
+        "" => Some((row.round.checked_sub(description.replayed_rounds.into())?, &description.shard_state_artifact)),
+        later => Some((row.round, later)),
+    }
+}
+
+pub(crate) fn is_complete(row: &KeptRoundRow) -> bool {
+    row.shards.iter().all(|shard| !shard.is_missing)
+}
+
+fn artifacts(row: &KeptRoundRow) -> impl Iterator<Item = u64> {
+    let states = row.shards.iter().map(|shard| shard.state_artifact.as_str());
+    let states = states.chain(row.get_loop_state().artifacts.split_whitespace()).filter_map(parse_number);
+    [row.model_artifact, row.optimizer_state_artifact].into_iter().chain(states)
+}
+
+/// People may delete the artifacts of a job that has ended.
+pub(crate) fn has_artifacts(rows: &dyn Rows, row: &KeptRoundRow) -> Result<bool, RowsError> {
+    for id in artifacts(row) {
+        if read::artifact(rows, id)?.is_none_or(|artifact| artifact.state != ArtifactState::ARTIFACT_COMMITTED) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// The job must list the round.
+pub(super) fn get(machine: &Machine<'_>, job_row: &JobRow, round: u64) -> Result<KeptRoundRow, RowsError> {
+    let row = read::kept_round(&machine.rows, job_row.sequence, round)?;
+    row.ok_or_else(|| RowsError(format!("job {} lists the kept round {round}, which has no row", job_row.sequence)))
+}
+
+/// Writes a round that the job doesn't list. The caller writes the job.
+pub(super) fn put(machine: &mut Machine<'_>, job_row: &mut JobRow, row: &KeptRoundRow) {
+    artifacts(row).for_each(|id| ArtifactUsers::add(machine, id, User::KeptRound(job_row.sequence, row.round)));
+    machine.put(Table::KeptRound, keys::pair(job_row.sequence, row.round), row);
+    job_row.ledger_bytes += u64::from(row.compute_size());
+    let list = if is_complete(row) { &mut job_row.mut_job().kept_rounds } else { &mut job_row.incomplete_rounds };
+    list.insert(list.partition_point(|other| *other < row.round), row.round);
+}
+
+fn forget(job_row: &mut JobRow, row: &KeptRoundRow) {
+    job_row.ledger_bytes = job_row.ledger_bytes.saturating_sub(row.compute_size().into());
+    job_row.incomplete_rounds.retain(|round| *round != row.round);
+    job_row.mut_job().kept_rounds.retain(|round| *round != row.round);
+}
+
+fn delete(machine: &mut Machine<'_>, job_row: &mut JobRow, row: &KeptRoundRow) -> Result<(), Fault> {
+    forget(job_row, row);
+    machine.delete(Table::KeptRound, keys::pair(job_row.sequence, row.round));
+    let user = User::KeptRound(job_row.sequence, row.round);
+    artifacts(row).try_for_each(|id| artifact_use::end(machine, &id.to_string(), user))
+}
+
+/// Deletes rounds of a job until they had `left` artifacts. Returns whether all are gone.
+pub(crate) fn remove(machine: &mut Machine<'_>, job_row: &mut JobRow, left: &mut usize) -> Result<bool, Fault> {
+    while let Some(round) = job_row.get_job().kept_rounds.iter().chain(&job_row.incomplete_rounds).next().copied() {
+        if *left == 0 {
+            return Ok(false);
+        }
+        let row = get(machine, job_row, round)?;
+        *left = left.saturating_sub(artifacts(&row).count());
+        delete(machine, job_row, &row)?;
+    }
+    Ok(true)
+}
+
+/// Deletes complete rounds until they fit their number and their budget. The newest one stays, and so
+/// does the job's origin.
+fn thin_out(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<(), Fault> {
+    let train = job_row.get_job().get_spec().get_train();
+    let budget = if train.keep_bytes == 0 { KEEP_BYTES_DEFAULT } else { train.keep_bytes };
+    let rounds_max = KEPT_ROUNDS_MAX.min(KEPT_STATES_MAX / train.shards.max(1) as usize);
+    loop {
+        let job = job_row.get_job();
+        let kept: Vec<u64> = job.kept_rounds.iter().copied().filter(|round| *round != job.first_round).collect();
+        let Some(round) = least_useful(&kept) else { return Ok(()) };
+        let bytes_of = |rounds| stored_bytes(machine, job_row, rounds);
+        // Small rounds follow each other fast, so only the newest one is measured.
+        let are_small = || Ok::<_, RowsError>(bytes_of(&kept[kept.len() - 1..])? <= budget / KEPT_ROUNDS_MAX as u64);
+        if kept.len() <= rounds_max && (are_small()? || bytes_of(&kept)? <= budget) {
+            return Ok(());
+        }
+        let row = get(machine, job_row, round)?;
+        delete(machine, job_row, &row)?;
+    }
+}
+
+/// Returns the round whose deletion leaves the smallest gap, relative to its age. Never the newest.
+fn least_useful(kept: &[u64]) -> Option<u64> {
+    let newest = *kept.last()?;
+    let gap = |at: usize| u128::from(kept[at + 1] - at.checked_sub(1).map_or(0, |before| kept[before]));
+    let age = |at: usize| u128::from(newest - kept[at]);
+    (0..kept.len() - 1).min_by(|a, b| (gap(*a) * age(*b)).cmp(&(gap(*b) * age(*a)))).map(|at| kept[at])
+}
+
+/// Returns the size of the artifacts that these rounds need. A derived one counts with its inputs.
+fn stored_bytes(machine: &Machine<'_>, job_row: &JobRow, rounds: &[u64]) -> Result<u64, RowsError> {
+    let (mut open, mut seen, mut bytes) = (Vec::new(), BTreeSet::new(), 0_u64);
+    for round in rounds {
+        open.extend(artifacts(&get(machine, job_row, *round)?));
+    }
+    while let Some(id) = open.pop() {
+        match seen.insert(id).then(|| read::artifact(&machine.rows, id)).transpose()?.flatten() {
+            Some(row) if row.has_recipe() => open.extend(recipe_inputs(row.get_recipe())),
+            Some(row) => bytes = bytes.saturating_add(row.total_bytes),
+            None => {}
+        }
+    }
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kept_round_is_near_each_round_relative_to_its_age() {
+        let (mut kept, newest) = (Vec::new(), 100_000);
+        for round in 1..=newest {
+            kept.push(round);
+            let deleted = least_useful(&kept).filter(|_| kept.len() > KEPT_ROUNDS_MAX);
+            kept.retain(|round| Some(*round) != deleted);
+        }
+        assert_eq!(kept[KEPT_ROUNDS_MAX - 4..], [newest - 3, newest - 2, newest - 1, newest]);
+        for pair in kept.windows(2) {
+            assert!(pair[1] - pair[0] <= 1 + (newest - pair[1]) / 2, "{kept:?}");
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Tasks of pipelines and sweeps that stand for train jobs.
+
+use crate::common::*;
+use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
+use raftgrid_state_machine::views;
+
+const FIT: &str = "pipe/fit";
+
+/// Submits `prepare`, `fit` and `check`, and completes the first.
+fn pipeline(change: impl FnOnce(&mut TrainSpec)) -> World {
+    let step = |name: &str, after: Option<&str>| {
+        let depends_on = after.map(|name| DagEdge { name: name.into(), ..DagEdge::default() }).into_iter().collect();
+        DagTask { name: name.into(), field_type: "command".into(), depends_on, ..DagTask::default() }
+    };
+    let (mut own, mut fit) = (train_spec(""), step("fit", Some("prepare")));
+    let train = own.mut_train();
+    (train.shards, train.trainers, train.rounds) = (2, 1, 2);
+    change(train);
+    (fit.field_type, fit.task_data, fit.train) = ("training".into(), own.task_data, own.train);
+    let dag = vec![step("prepare", None), fit, step("check", Some("fit"))].into();
+    let mut world = World::with_nodes();
+    world.ok(submit_job(JobSpec { name: "pipe".into(), field_type: "dag".into(), dag, ..JobSpec::default() }));
+    assert_eq!(views::job_row(&world.rows, FIT).expect("memory"), None);
+    world.end("pipe/prepare", TaskStatus::COMPLETED);
+    world.check();
+    world
+}
+
+fn first_round(world: &mut World, job: &str) -> u64 {
+    let (epoch, model) = (world.assign(&trainer(job, 0), NODES[0]), world.begin(job, "model", "m0"));
+    world.ok(model_0(job, epoch, model, "m0"));
+    world.whole_round(job, 0, epoch);
+    epoch
+}
+
+fn end_trainer(world: &mut World, job: &str, epoch: u64) {
+    world.ok(report(&trainer(job, 0), epoch, TaskStatus::COMPLETED, |_| ()));
+    world.check();
+}
+
+#[test]
+fn a_pipeline_continues_its_failed_training_and_waits_for_the_trainers() {
+    let mut world = pipeline(|_| ());
+    let epoch = first_round(&mut world, FIT);
+    world.must(suspend(FIT), Outcome::PRECONDITION);
+    end_trainer(&mut world, FIT, epoch);
+    assert_eq!([FIT, "pipe"].map(|job| world.job(job).phase), [JobPhase::JOB_FAILED; 2]);
+
+    world.ok(Kind::resume_job(ResumeJob { job_id: "pipe".into(), ..ResumeJob::default() }));
+    let epoch = world.assign(&trainer(FIT, 0), NODES[0]);
+    world.whole_round(FIT, 1, epoch);
+    assert_eq!((world.job(FIT).phase, world.task("pipe/check").phase), (JobPhase::JOB_COMPLETED, Phase::PHASE_BLOCKED));
+    end_trainer(&mut world, FIT, epoch);
+    world.end("pipe/check", TaskStatus::COMPLETED);
+    assert_eq!(world.job("pipe").phase, JobPhase::JOB_COMPLETED);
+
+    world.ok(Kind::remove_job(RemoveJob { job_id: "pipe".into(), ..RemoveJob::default() }));
+    assert_eq!(views::job_row(&world.rows, FIT).expect("memory"), None);
+    world.check();
+}
+
+#[test]
+fn a_cancel_of_the_pipeline_or_of_its_training_ends_the_other() {
+    for (cancelled, phases) in [("pipe", JobPhase::JOB_CANCELLED), (FIT, JobPhase::JOB_FAILED)] {
+        let mut world = pipeline(|_| ());
+        world.ok(Kind::cancel_job(CancelJob { job_id: cancelled.into(), ..CancelJob::default() }));
+        assert_eq!((world.job("pipe").phase, world.job(FIT).phase), (phases, JobPhase::JOB_CANCELLED));
+        world.check();
+    }
+}
+
+#[test]
+fn a_training_that_can_not_start_fails_only_its_step() {
+    let world = pipeline(|it| it.origin = "gone@3".into());
+    assert_eq!(world.task("pipe/prepare").status, TaskStatus::COMPLETED);
+    assert!(world.job("pipe").reason.contains("gone"), "{}", world.job("pipe").reason);
+}
+
+#[test]
+fn each_element_of_a_sweep_trains_with_its_parameters() {
+    let (mut world, mut spec) = (World::with_nodes(), train_spec("sweep"));
+    let train = TrainSpec { shards: 2, trainers: 1, rounds: 1, ..spec.take_train() };
+    spec.mut_array().set_train(train);
+    spec.field_type = "training".into();
+    spec.sweep.push(SweepParameter {
+        name: "lr".into(),
+        values: vec!["1".into(), "2".into()].into(),
+        ..Default::default()
+    });
+    world.ok(submit_job(spec));
+    world.ok(next_elements("sweep", 0, 2));
+    for (job, parameters) in [("sweep/0", r#"{"lr":1}"#), ("sweep/1", r#"{"lr":2}"#)] {
+        assert!(String::from_utf8_lossy(&world.task(&trainer(job, 0)).task_data).contains(parameters));
+        let epoch = first_round(&mut world, job);
+        end_trainer(&mut world, job, epoch);
+    }
+    assert_eq!(world.job("sweep").phase, JobPhase::JOB_COMPLETED);
+}
