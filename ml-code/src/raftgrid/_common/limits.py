@@ -79,6 +79,8 @@ FROZEN_SAMPLES = 64
 """About so many values of each frozen tensor are compared in each step."""
 FROZEN_COPY_BYTES_MAX = 64 << 20
 """Bytes of a frozen tensor that are copied from a GPU at once."""
+STAGING_BYTES = 64 << 20
+"""Pinned memory for copies between a GPU and the host. A multiple of 64."""
 ROUNDS_UNLIMITED = 1 << 62
 """Rounds of a job without a cluster that lasts until its loop ends."""
 ROWS_MAX = 1 << 62

@@ -12,7 +12,7 @@ from weakref import WeakKeyDictionary
 
 from .._common.limits import FROZEN_COPY_BYTES_MAX, FROZEN_SAMPLES
 from ..errors import FrameError, RaftgridError
-from . import adapter, tensor_file, torch_module
+from . import adapter, tensor_file, torch_module, transfer
 from .nested_values import DTYPES
 
 Tensors = Dict[str, Any]
@@ -134,7 +134,9 @@ class FrozenFile(tensor_file.File):
                 whole = tensor.detach().full_tensor() if torch_module.is_sharded(tensor) else tensor.detach()
                 flat = whole.contiguous().as_strided((tensor.numel(),), (1,))
                 for part in flat.view(torch.uint8).split(FROZEN_COPY_BYTES_MAX):
-                    yield memoryview(part.cpu().numpy())
+                    with transfer.Batch() as batch:
+                        on_host = batch.to_host(part)
+                    yield memoryview(on_host.numpy())
 
 
 class _Hashed(NamedTuple):
@@ -201,19 +203,21 @@ def _own_parts(tensors: Tensors) -> Tensors:
 
 
 def _marks(tensors: Tensors) -> Dict[str, Any]:
-    return {name: _mark(tensor) for name, tensor in tensors.items()}
-
-
-def _mark(tensor: Any) -> Tuple[Any, ...]:
     """Returns something cheap that changes with most writes. The version counter misses those
     through `.data` and NumPy, so it also has some of the values."""
+    with transfer.Batch() as batch:
+        samples = {name: batch.to_host(_sample(tensor)) for name, tensor in tensors.items() if tensor.numel()}
+    return {name: _mark(tensor, samples.get(name)) for name, tensor in tensors.items()}
+
+
+def _sample(tensor: Any) -> Any:
     import torch
 
-    sample = b""
-    if tensor.numel():
-        span = 1 + sum((size - 1) * stride for size, stride in zip(tensor.shape, tensor.stride()))
-        stride = span // FROZEN_SAMPLES | 1  # odd, or all samples may be in one column
-        values = tensor.detach().as_strided(((span - 1) // stride + 1,), (stride,))
-        sample = values.contiguous().view(torch.uint8).cpu().numpy().tobytes()
+    span = 1 + sum((size - 1) * stride for size, stride in zip(tensor.shape, tensor.stride()))
+    stride = span // FROZEN_SAMPLES | 1  # odd, or all samples may be in one column
+    return tensor.detach().as_strided(((span - 1) // stride + 1,), (stride,)).contiguous().view(torch.uint8)
+
+
+def _mark(tensor: Any, sample: Any) -> Tuple[Any, ...]:
     version = 0 if tensor.is_inference() else tensor._version
-    return tensor.data_ptr(), version, tensor.dtype, tensor.shape, sample
+    return tensor.data_ptr(), version, tensor.dtype, tensor.shape, b"" if sample is None else sample.numpy().tobytes()

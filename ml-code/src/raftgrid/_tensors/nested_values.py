@@ -20,6 +20,7 @@ import safetensors.numpy
 from .._generated.wire_limits import TENSOR_BYTES_MAX, TENSOR_HEADER_BYTES_MAX, TENSOR_NAME_BYTES_MAX
 from ..errors import FrameError
 from .tensor_file import File, Params
+from .transfer import Batch
 
 FORMAT = "raftgrid.values"
 DTYPES = {
@@ -49,7 +50,8 @@ def pack(value: Any, metadata: Mapping[str, str]) -> bytes:
 def to_file(value: Any, metadata: Mapping[str, str]) -> File:
     """Like `pack`, but the file refers to the arrays."""
     arrays: Params = {}
-    text = json.dumps(_to_json(value, arrays, ()), separators=(",", ":"))
+    with Batch() as batch:
+        text = json.dumps(_to_json(value, arrays, (), batch), separators=(",", ":"))
     total = sum(array.nbytes for array in arrays.values())
     if total > TENSOR_BYTES_MAX:
         raise FrameError(f"{total} bytes of arrays, the limit is {TENSOR_BYTES_MAX}")
@@ -104,22 +106,23 @@ def _read_tensors(data: bytes, start: int) -> Params:
     return {name: array.view(ml_dtypes.bfloat16) if name in bfloat16 else array for name, array in tensors.items()}
 
 
-def _to_json(value: Any, arrays: Params, path: Tuple[str, ...]) -> Any:
+def _to_json(value: Any, arrays: Params, path: Tuple[str, ...], batch: Batch) -> Any:
     """Returns `value` as JSON, and adds its arrays to `arrays`."""
     kind = _array_kind(value)
     if kind:
-        return {_TYPE_KEY: kind, "tensor": _add_array(_as_array(value, kind), arrays, path)}
+        return {_TYPE_KEY: kind, "tensor": _add_array(_as_array(value, kind, batch), arrays, path)}
     if value is None or isinstance(value, (bool, str)):
         return value
     if isinstance(value, (int, float)):
         return int(value) if isinstance(value, int) else float(value)
     if isinstance(value, Mapping):
-        pairs = [(key, _to_json(item, arrays, (*path, str(key)))) for key, item in value.items()]
+        pairs = [(key, _to_json(item, arrays, (*path, str(key)), batch)) for key, item in value.items()]
         if all(isinstance(key, str) for key, _ in pairs) and _TYPE_KEY not in value:
             return dict(pairs)
-        return {_TYPE_KEY: "dict", "items": [[_to_json(key, arrays, (*path, "a key")), item] for key, item in pairs]}
+        items = [[_to_json(key, arrays, (*path, "a key"), batch), item] for key, item in pairs]
+        return {_TYPE_KEY: "dict", "items": items}
     if isinstance(value, (list, tuple)):
-        items = [_to_json(item, arrays, (*path, str(index))) for index, item in enumerate(value)]
+        items = [_to_json(item, arrays, (*path, str(index)), batch) for index, item in enumerate(value)]
         return items if isinstance(value, list) else {_TYPE_KEY: "tuple", "items": items}
     if isinstance(value, bytes):
         return {_TYPE_KEY: "bytes", "tensor": _add_array(np.frombuffer(value, dtype=np.uint8), arrays, path)}
@@ -182,11 +185,11 @@ def _array_kind(value: Any) -> str:
     return ""
 
 
-def _as_array(value: Any, kind: str) -> np.ndarray:
+def _as_array(value: Any, kind: str, batch: Batch) -> np.ndarray:
     if kind != "torch":
         return np.asarray(value)
     try:
-        found: np.ndarray = value.detach().cpu().numpy()
+        found: np.ndarray = batch.to_host(value).numpy()
     except TypeError as error:  # bfloat16 and the like
         raise FrameError(f"a tensor of dtype {value.dtype} can't be stored: {error}") from error
     return found

@@ -21,7 +21,7 @@ from typing import Any, Container, Dict, Mapping, NamedTuple, Optional, Set
 import numpy as np
 
 from ..errors import FrameError
-from . import hyperparameters, tensor_file
+from . import hyperparameters, tensor_file, transfer
 from .gradient_encoding import CHANGE_SUFFIX, change
 from .tensor_file import Params
 
@@ -56,7 +56,7 @@ def values(module: Any, model: Optional[Mapping[str, np.ndarray]] = None, frozen
 
 def parameter_values(module: Any, frozen: Container[str] = ()) -> Params:
     """Returns only the parameters."""
-    return {name: _array(name, parameter) for name, parameter in parameters(module, frozen).items()}
+    return arrays(parameters(module, frozen))
 
 
 def as_loaded(module: Any, model: Mapping[str, np.ndarray]) -> Params:
@@ -78,7 +78,7 @@ def _rounded(array: np.ndarray, like: Any) -> np.ndarray:
 
 def buffer_values(module: Any, frozen: Container[str] = ()) -> Params:
     """Returns copies of the buffers, in their own dtypes."""
-    return {name: np.array(_array(name, buffer)) for name, buffer in buffers(module, frozen).items()}
+    return {name: np.array(array) for name, array in arrays(buffers(module, frozen)).items()}
 
 
 def untrained(module: Any) -> Set[str]:
@@ -98,15 +98,11 @@ def gradients(pushed: Any, model: Mapping[str, np.ndarray], frozen: Container[st
     own = parameters(module, frozen)
     if settings is None and all(parameter.grad is None for parameter in own.values()):
         raise FrameError("no parameter of the module has a gradient: call loss.backward() before step.push(module)")
-    found: Params = {}
+    found = arrays({name: it.grad for name, it in own.items() if it.grad is not None})
+    found.update({name + CHANGE_SUFFIX: change() for name, it in own.items() if it.grad is None})
     if settings is not None:
         by_name = {name: settings[parameter] for name, parameter in own.items() if parameter in settings}
         found[hyperparameters.NAME] = hyperparameters.to_array(model, by_name)
-    for name, parameter in own.items():
-        if parameter.grad is None:
-            found[name + CHANGE_SUFFIX] = change()
-        else:
-            found[name] = _array(name, parameter.grad.to_dense() if parameter.grad.is_sparse else parameter.grad)
     for name, array in buffer_values(module, frozen).items():
         if name in model:
             found[name + CHANGE_SUFFIX] = change(model[name], array)
@@ -124,15 +120,15 @@ def fill(module: Any, model: Mapping[str, np.ndarray], frozen: Container[str] = 
     wrong = tensor_file.difference(model, {name: _like(tensor, name in own) for name, tensor in tensors.items()})
     if wrong is not None:
         raise FrameError(f"the parameters of the module don't fit the model: {wrong}")
-    with torch.no_grad():
+    with torch.no_grad(), transfer.Batch() as batch:
         for name, tensor in tensors.items():
             array = np.asarray(model[name])
             if is_sharded(tensor):
-                tensor.copy_(_own_part(torch.from_numpy(array), tensor))
+                tensor.copy_(_own_part(batch.to_device(torch.from_numpy(array), tensor.to_local()), tensor))
                 continue
             if not tensor.is_floating_point():
                 array = np.asarray(np.rint(array))  # the mean of counters may be a fraction
-            tensor.copy_(torch.from_numpy(array))
+            batch.copy(tensor, torch.from_numpy(array))
     # Otherwise, backward() would add to the gradient of the last step.
     for tensor in (*tensors.values(), *module.parameters()):
         tensor.grad = None
@@ -162,11 +158,11 @@ def set_buffers(module: Any, kept: Mapping[str, np.ndarray]) -> None:
     import torch
 
     own = buffers(module)
-    with torch.no_grad():
+    with torch.no_grad(), transfer.Batch() as batch:
         for name, array in kept.items():
             if name not in own or tuple(own[name].shape) != array.shape:
                 raise FrameError(f"the module has no buffer `{name}` of this shape")
-            own[name].copy_(torch.from_numpy(np.array(array)))
+            batch.copy(own[name], torch.from_numpy(np.array(array)))
 
 
 def all_parameters(module: Any) -> Dict[str, Any]:
@@ -237,17 +233,24 @@ def _is_exact(array: np.ndarray) -> bool:
         return bool(np.isfinite(wide).all() and np.array_equal(wide.astype(array.dtype), array))
 
 
-def _array(name: str, tensor: Any) -> np.ndarray:
-    """Returns a tensor as an array. float16 and bfloat16 become float32, which has all their values."""
-    tensor = tensor.detach()
+def arrays(tensors: Mapping[str, Any]) -> Params:
+    """Returns tensors as dense arrays. float16 and bfloat16 become float32, which has all their values."""
+    with transfer.Batch() as batch:
+        return {name: _array(name, tensor, batch) for name, tensor in tensors.items()}
+
+
+def _array(name: str, tensor: Any, batch: transfer.Batch) -> np.ndarray:
+    import torch
+
+    tensor = tensor.detach().to_dense() if tensor.is_sparse else tensor.detach()
     if is_sharded(tensor):
         is_first, tensor = tensor.device_mesh.get_rank() == 0, tensor.full_tensor()
         if not is_first:
             return _like(tensor, is_parameter=True)
-    if tensor.is_floating_point() and tensor.element_size() < 4:
-        tensor = tensor.float()
+    is_narrow = tensor.is_floating_point() and tensor.element_size() < 4
+    on_host = batch.to_host(tensor, torch.float32 if is_narrow else None)
     try:
-        found: np.ndarray = tensor.cpu().numpy()
+        found: np.ndarray = on_host.numpy()
     except (TypeError, RuntimeError) as error:
         raise FrameError(f"tensor `{name}` has dtype {tensor.dtype}, which NumPy doesn't have") from error
     return found

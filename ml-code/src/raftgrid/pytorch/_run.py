@@ -412,9 +412,11 @@ class Run(ABC):
         assert self._holders is not None
         step.load(self.model)
         # Loading the own state copies no tensor, but converts it as a restore would.
-        *states, self._own = self._state() if step.is_continued else step.state or copy.deepcopy(self._first_state)
+        *states, self._own = (
+            self._state(stays=True) if step.is_continued else step.state or copy.deepcopy(self._first_state)
+        )
         for holder, state in zip(self._holders, states):
-            holder.load_state_dict(_states.loadable(state, self.model))
+            _states.load(holder, state, self.model)
         self._loop.restore(files, self._own.get("carried", {}))
         self._bad_batches.begin_step(self._own.get("skipped", 0))
         self.step, self._updates, self._logged, self._ends_epoch = step, 0, {}, False
@@ -474,8 +476,8 @@ class Run(ABC):
     def _scale(self) -> float:
         return sum(each.get_scale() for each in self._scalers)
 
-    def _state(self) -> List[Any]:
-        return [*(_states.storable(holder.state_dict()) for holder in self._holders or ()), self._own]
+    def _state(self, stays: bool = False) -> List[Any]:
+        return [*(_states.storable(holder, stays) for holder in self._holders or ()), self._own]
 
     def _begin_step(self, step: Step) -> None:  # noqa: B027
         """Called after the model and the state of a step are loaded."""

@@ -6,35 +6,74 @@ from typing import Any
 
 import torch
 
+from .._tensors import transfer
 from .._tensors.torch_module import is_sharded
+from . import _checks
 
 _SHARDED = "raftgrid.sharded"
 """Key of a dict that stands for this rank's part of a DTensor."""
 
 
-def storable(state: Any) -> Any:
-    """Widens bfloat16, which NumPy lacks, and `load_state_dict` casts back. Tensors become
-    contiguous, as they are after a restore, because other strides can give other bits."""
+def storable(holder: Any, stays: bool = False) -> Any:
+    """Widens bfloat16 on the host, because NumPy lacks it, and `load_state_dict` casts back. Tensors
+    become contiguous, as they are after a restore, because other strides can give other bits.
+
+    stays: the result is only for `load` in this process.
+    """
+    with transfer.Batch() as batch:
+        return _storable(holder.state_dict(), batch, widens=not (stays and _casts_to_parameters(holder)))
+
+
+def _storable(state: Any, batch: transfer.Batch, widens: bool) -> Any:
     if isinstance(state, dict):
-        return {key: storable(value) for key, value in state.items()}
+        return {key: _storable(value, batch, widens) for key, value in state.items()}
     if isinstance(state, list):
-        return [storable(value) for value in state]
+        return [_storable(value, batch, widens) for value in state]
     if not torch.is_tensor(state):
         return state
     if is_sharded(state):
         dims = [getattr(placement, "dim", None) for placement in state.placements]
-        return {_SHARDED: storable(state.to_local()), "shape": list(state.shape), "dims": dims}
-    return (state.float() if state.dtype == torch.bfloat16 else state).contiguous()
+        return {_SHARDED: _storable(state.to_local(), batch, widens), "shape": list(state.shape), "dims": dims}
+    return (batch.to_host(state, torch.float32) if widens and state.dtype == torch.bfloat16 else state).contiguous()
 
 
-def loadable(state: Any, model: Any) -> Any:
+def load(holder: Any, state: Any, model: Any) -> None:
+    """Undoes `storable`."""
+    if _casts_to_parameters(holder):
+        numbers = (number for group in state["param_groups"] for number in group["params"])
+        parameters = dict(zip(numbers, _checks.parameters(holder)))
+        with transfer.Batch() as batch:
+            moved = {key: _beside(parameters.get(key), own, batch) for key, own in state["state"].items()}
+        state = {**state, "state": moved}
+    holder.load_state_dict(_loadable(state, model))
+
+
+def _casts_to_parameters(holder: Any) -> bool:
+    """Returns whether `load_state_dict` gives each tensor the device and the dtype of its parameter. An
+    optimizer with its own method or a hook may keep more bits."""
+    is_standard = type(holder).load_state_dict is torch.optim.Optimizer.load_state_dict
+    return is_standard and not getattr(holder, "_optimizer_load_state_dict_pre_hooks", True)
+
+
+def _beside(parameter: Any, state: Any, batch: transfer.Batch) -> Any:
+    """Moves the state of a parameter to its GPU. `load_state_dict` would wait for each tensor."""
+    if parameter is None or not parameter.is_floating_point():
+        return state
+    if isinstance(state, dict):
+        return {key: value if key == "step" else _beside(parameter, value, batch) for key, value in state.items()}
+    if not torch.is_tensor(state):
+        return state
+    return batch.to_device(state, parameter.detach().to_local() if is_sharded(parameter) else parameter)
+
+
+def _loadable(state: Any, model: Any) -> Any:
     """Makes DTensors again, on the device mesh of the model."""
     if isinstance(state, list):
-        return [loadable(value, model) for value in state]
+        return [_loadable(value, model) for value in state]
     if not isinstance(state, dict):
         return state
     if _SHARDED not in state:
-        return {key: loadable(value, model) for key, value in state.items()}
+        return {key: _loadable(value, model) for key, value in state.items()}
     from torch.distributed.tensor import DTensor, Replicate, Shard
 
     mesh = next(filter(is_sharded, model.parameters())).device_mesh

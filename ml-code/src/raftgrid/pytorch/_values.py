@@ -12,7 +12,7 @@ import numpy as np
 import torch
 
 from .._common.limits import COMPARED_ITEMS_MAX, SMALL_STATE_BYTES_MAX, VARIABLE_DEPTH_MAX
-from .._tensors import nested_values
+from .._tensors import nested_values, transfer
 from .._tensors.torch_module import is_sharded
 from .._trainer.snapshot import Snapshot
 
@@ -109,15 +109,20 @@ def unpack(file: Snapshot) -> Any:
 
 def storable(value: Any) -> Any:
     """Returns a form for `nested_values`, which keeps the devices of tensors and the kinds of containers."""
+    with transfer.Batch() as batch:
+        return _storable(value, batch)
+
+
+def _storable(value: Any, batch: transfer.Batch) -> Any:
     if torch.is_tensor(value):
-        wide = value.detach().float() if value.dtype == torch.bfloat16 else value
+        wide = batch.to_host(value, torch.float32) if value.dtype == torch.bfloat16 else value
         return "tensor", wide, str(value.dtype).split(".")[1], value.device.type
     if isinstance(value, dict):
-        return "dict", {key: storable(item) for key, item in value.items()}
+        return "dict", {key: _storable(item, batch) for key, item in value.items()}
     if isinstance(value, tuple) and hasattr(value, "_fields"):
-        return "namedtuple", [storable(item) for item in value], type(value).__name__, list(value._fields)
+        return "namedtuple", [_storable(item, batch) for item in value], type(value).__name__, list(value._fields)
     kind = next((name for name, each in _CONTAINERS.items() if isinstance(value, each)), None)
-    return value if kind is None else (kind, [storable(item) for item in value])
+    return value if kind is None else (kind, [_storable(item, batch) for item in value])
 
 
 def restored(stored: Any) -> Any:
