@@ -59,3 +59,17 @@ def spawn():
     for process in started:
         process.kill()
         process.wait()
+
+
+@pytest.fixture
+def run_selftest(monkeypatch, capfd):
+    """Returns a function that gives the exit code of the self-test, and its lines on stdout and stderr."""
+    from raftgrid.selftest.__main__ import main
+
+    monkeypatch.setenv("PYTHONPATH", os.pathsep.join([str(SOURCES), str(SOURCES.parent / "tests/integrations")]))
+
+    def run(*args):
+        code = main(["--seconds", "inf", *map(str, args)])
+        return code, *(text.splitlines() for text in capfd.readouterr())
+
+    return run

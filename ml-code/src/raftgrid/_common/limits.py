@@ -104,3 +104,10 @@ PROGRESS_LINE_EVERY_S = 30.0
 OFFERED_STEPS_S = 0.1
 """How long the steps that come with an acknowledgement are used. Later, other trainers may have
 them."""
+
+SELFTEST_RECORDS_BYTES_MAX = 128 << 20
+"""The first run of the self-test ends when its records have this size."""
+SELFTEST_FOLDER_BYTES_MAX = 1 << 30
+"""Bytes of the folder that the self-test copies for each run."""
+SELFTEST_FOLDER_FILES_MAX = 20_000
+"""Files and folders in it."""

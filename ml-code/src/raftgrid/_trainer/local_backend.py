@@ -91,13 +91,17 @@ class LocalBackend:
         if round_now >= self.info.rounds:
             self._step = None
             return None
-        shard = len(self._accepted)
+        shard = self._next_shard(round_now)
         seed = shard_seed(self.info.seed, round_now, shard)
-        digest = self._step.model_digest if shard and self._step else hashlib.sha256(self._models[-1]).digest()
+        last = self._step if self._accepted else None
+        digest = last.model_digest if last else hashlib.sha256(self._models[-1]).digest()
         rows, previous = RowSpan(self._row_total, self._cursors[shard]), round_now - 1 if round_now else None
         self._step = StepInfo(round_now, shard, self.info.num_shards, seed, round_now, digest, "", rows, b"", previous)
         self._step = self._step._replace(loop_state=self._loop_state.data)
         return self._step
+
+    def _next_shard(self, round: int) -> int:
+        return len(self._accepted)
 
     def _commit_round(self) -> None:
         in_order = [self._accepted[shard] for shard in range(self.info.num_shards)]
