@@ -99,7 +99,7 @@ def module(put=lambda tensor: tensor, seed=0):
 def test_models_and_gradients_have_the_bits_of_the_cpu(gpu):
     def files(made):
         model = torch_module.values(made)
-        gradients = torch_module.gradients(torch_module.PartlyUpdated(made, set()), model, ())
+        gradients = torch_module.gradients(made, model, ())
         return tensor_file.to_bytes(model), tensor_file.to_bytes(gradients)
 
     assert files(module(gpu.put)) == files(module())

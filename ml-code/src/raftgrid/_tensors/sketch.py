@@ -1,36 +1,46 @@
-"""Random projections of a gradient. With them, the ledger estimates how much two computations of it differ.
+"""Count sketches: a few sums of a tensor's values with random signs.
 
-Each tensor is cut into rows. A projection multiplies an element by the sign of its column, and by that
-of its row. Source: Sun et al., "Tensor Random Projection for Low Memory Dimension Reduction", 2021,
-arXiv:2105.00105.
+A sketch is linear and keeps lengths, so two of them give the distance of their tensors to about 10 %.
+Source: Charikar et al., "Finding Frequent Items in Data Streams", 2002.
 """
 
 from __future__ import annotations
 
 import hashlib
+import zlib
+from functools import lru_cache
 
 import numpy as np
 
+from .._generated.wire_limits import SKETCH_BYTES_MAX
 from . import hyperparameters, tensor_file
 
-_PROJECTIONS = 32
-"""The standard deviation of an estimated distance is then about a fifth of it."""
-_COLUMNS = 1024
+BUCKETS = SKETCH_BYTES_MAX // 4
+_BLOCK_VALUES = 1 << 18
 
 
-def sketch(contribution: tensor_file.Values) -> bytes:
-    """Returns float32 values. The signs depend only on the names of the tensors."""
-    columns, total = _signs("", _COLUMNS), np.zeros(_PROJECTIONS)
+def of_array(array: np.ndarray, name: str = "") -> np.ndarray:
+    """Returns `BUCKETS` float64 values. The signs depend only on the name."""
+    flat, found = np.ravel(array), np.zeros(BUCKETS)
+    with np.errstate(all="ignore"):
+        for number, start in enumerate(range(0, flat.size, _BLOCK_VALUES), zlib.crc32(name.encode())):
+            block = flat[start : start + _BLOCK_VALUES]
+            signed = np.zeros(block.size + -block.size % BUCKETS)
+            signed[: block.size] = block * _signs()[number % _BLOCK_VALUES :][: block.size]
+            found += signed.reshape(-1, BUCKETS).sum(axis=0)
+    return found
+
+
+def of_contribution(contribution: tensor_file.Values) -> bytes:
+    """Returns one sketch of all tensors in float32, as the ledger keeps it."""
+    found = np.zeros(BUCKETS)
     for name, array in tensor_file.canonical(contribution):
-        if name == hyperparameters.NAME:
-            continue
-        whole, rest = np.split(np.ravel(array), [array.size // _COLUMNS * _COLUMNS])
-        with np.errstate(all="ignore"):
-            rows = np.vstack([whole.reshape(-1, _COLUMNS) @ columns, rest @ columns[: rest.size]])
-            total += (rows * _signs(name, len(rows))).sum(axis=0, dtype=np.float64)
-    return total.astype("<f4").tobytes()
+        if name != hyperparameters.NAME:
+            found += of_array(array, name)
+    return found.astype("<f4").tobytes()
 
 
-def _signs(name: str, count: int) -> np.ndarray:
-    bits = np.unpackbits(np.frombuffer(hashlib.shake_128(name.encode()).digest(count * _PROJECTIONS // 8), np.uint8))
-    return np.asarray(bits.astype(np.float32) * 2 - 1).reshape(count, _PROJECTIONS)
+@lru_cache(maxsize=1)
+def _signs() -> np.ndarray:
+    bits = np.unpackbits(np.frombuffer(hashlib.shake_128(b"").digest(2 * _BLOCK_VALUES // 8), np.uint8))
+    return np.asarray(bits.astype(np.float32) * 2 - 1)

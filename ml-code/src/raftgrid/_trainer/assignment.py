@@ -137,7 +137,7 @@ class Assignment:
             except FrameError as error:
                 raise FrameError(f"{self.info}: {error}") from None
             state = ShardState(script, residual)
-            self._sketch = sketch.sketch(contribution) if self.trainer.has_tolerance else b""
+            self._sketch = sketch.of_contribution(contribution) if self.trainer.has_tolerance else b""
         if self.is_replay:
             result = self._finish_replay(frame, state)
         else:

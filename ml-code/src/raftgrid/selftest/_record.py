@@ -1,22 +1,17 @@
-"""What a run computes at one place, in about 1 KiB for each tensor.
-
-A count sketch is linear and keeps lengths, so two of them give the distance of their tensors to about 10%.
-Source: Charikar et al., "Finding Frequent Items in Data Streams", 2002.
-"""
+"""What a run computes at one place, in less than 1 KiB for each tensor."""
 
 from __future__ import annotations
 
 import hashlib
 import math
 import sys
-from functools import lru_cache
 from typing import Dict, NamedTuple, Sequence, Tuple
 
 import numpy as np
 
+from .._tensors import sketch
+
 PUSH = sys.maxsize
-_BUCKETS = 128
-_BLOCK_VALUES = 1 << 18
 
 
 class Place(NamedTuple):
@@ -62,26 +57,16 @@ class Record(NamedTuple):
         return _distance(list(self._pairs(other).values()))
 
     def _pairs(self, other: Record) -> Dict[str, Tuple[Summary, Summary]]:
-        absent = Summary(b"", 0.0, np.zeros(_BUCKETS))
+        absent = Summary(b"", 0.0, np.zeros(sketch.BUCKETS))
         names = {**self.tensors, **other.tensors}
         return {name: (self.tensors.get(name, absent), other.tensors.get(name, absent)) for name in names}
 
 
 def summary(array: np.ndarray) -> Summary:
-    flat, sketch, squares = np.ravel(array), np.zeros(_BUCKETS), 0.0
+    flat = np.ravel(array)
     with np.errstate(all="ignore"):
-        for number, start in enumerate(range(0, flat.size, _BLOCK_VALUES)):
-            block = flat[start : start + _BLOCK_VALUES]
-            signed = np.zeros(block.size + -block.size % _BUCKETS)
-            signed[: block.size] = block * _signs()[number % _BLOCK_VALUES :][: block.size]
-            sketch += signed.reshape(-1, _BUCKETS).sum(axis=0)
-            squares += float(signed @ signed)
-    return Summary(hashlib.sha256(flat.data).digest(), math.sqrt(squares), sketch)
-
-
-@lru_cache(maxsize=1)
-def _signs() -> np.ndarray:
-    return np.random.default_rng(0).choice(np.array([-1, 1], np.float32), 2 * _BLOCK_VALUES)
+        norm = math.sqrt(np.einsum("i,i", flat, flat, dtype=np.float64, casting="unsafe"))
+    return Summary(hashlib.sha256(flat.data).digest(), norm, sketch.of_array(flat))
 
 
 def _distance(pairs: Sequence[Tuple[Summary, Summary]]) -> float:
