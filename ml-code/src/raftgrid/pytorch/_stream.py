@@ -46,7 +46,10 @@ class Stream(Source):
         self._stream = stream
         dataset = stream.dataset if isinstance(stream, data.DataLoader) and not stream.num_workers else None
         self._stateful = next((each for each in (stream, dataset) if hasattr(each, "load_state_dict")), None)
-        self._first_state = copy.deepcopy(self._stateful.state_dict()) if self._stateful is not None else None
+        # The `state_dict` of torchdata's loader would start its workers, before they have their epoch and seed.
+        self._is_torchdata = isinstance(stream, data.DataLoader) and type(stream).__module__.startswith("torchdata.")
+        self._rewound: Any = dataset if self._is_torchdata else self._stateful
+        self._first_state = copy.deepcopy(getattr(self._rewound, "state_dict", lambda: None)())
         self._iterator: Optional[Iterator[Any]] = None
         self._epoch, self._unread = -1, 0
         self._turns: Dict[int, _Turn] = {}
@@ -92,7 +95,9 @@ class Stream(Source):
                 _log.warning(
                     "raftgrid: this process reads the stream from its start up to batch %d of its shards", number
                 )
-            self._open(epoch, self._first_state if number or epoch == 0 else None, 0)
+            if self._first_state is not None and (number or epoch <= max(self._epoch, 0)):
+                self._rewound.load_state_dict(copy.deepcopy(self._first_state))
+            self._open(epoch, {} if self._is_torchdata else None, 0)
         while self._unread < number:
             self._turns = {self._unread: self._read()}
         self._turns = {at: turn for at, turn in self._turns.items() if at >= number}
