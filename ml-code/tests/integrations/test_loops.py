@@ -304,6 +304,21 @@ def test_the_shapes_of_public_scripts(loop):
     same_in_all_processes(script)
 
 
+def test_a_counter_may_begin_as_an_attribute_of_its_class():
+    class Counter:
+        batches = 0
+
+    def script(job):
+        (model, optimizer), counter = network(), Counter()
+        with raftgrid.DiLoCo(model, optimizer, every=3, job=job):
+            for x, y in data.DataLoader(ROWS, 4):
+                counter.batches += 1
+                update(model, optimizer, x * counter.batches, y)
+        return counter.batches
+
+    assert same_in_all_processes(script) == 7
+
+
 def test_a_new_process_refuses_an_object_that_an_earlier_epoch_has_made(caplog):
     def script(job):
         (model, optimizer), criterion = network(), nn.MSELoss()

@@ -94,7 +94,7 @@ class Slots:
             if hasattr(value, "optimizer") and hasattr(value, "step"):  # they have no common base class
                 self.schedulers[path] = value
             attributes = getattr(value, "__dict__", {})
-            self._add_all(path, attributes.items(), attributes.__setitem__, depth)
+            self._add_all(path, with_defaults(value).items(), attributes.__setitem__, depth)
         else:
             del self.objects[path]
 
@@ -156,6 +156,13 @@ class Slots:
             return self.found[path].assign
         owner, _, key = path.rpartition(".")
         return partial(self.owners[owner], key) if owner in self.owners and ":" not in key else None
+
+
+def with_defaults(owner: Any) -> Dict[str, Any]:
+    """Returns the attributes of an object. A counter may begin as an attribute of its class."""
+    of_classes = {name: value for kind in reversed(type(owner).__mro__) for name, value in vars(kind).items()}
+    defaults = {name: it for name, it in of_classes.items() if type(it) in _values.SCALARS and name[:2] != "__"}
+    return {**defaults, **dict(getattr(owner, "__dict__", {}).items())}
 
 
 def unwrapped(optimizer: Any) -> Any:
