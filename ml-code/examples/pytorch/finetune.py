@@ -42,6 +42,7 @@ rows = [{"input_ids": piece, "labels": piece} for piece in pieces[torch.randperm
 
 settings = TrainingArguments(
     per_device_train_batch_size=args.batch,
+    max_steps=job.num_rounds * args.every,
     learning_rate=2e-3 if args.lora else 1e-4,
     lr_scheduler_type="constant",
     dataloader_pin_memory=torch.cuda.is_available(),

@@ -40,8 +40,14 @@ else:
     callback = DataParallelCallback(job=job)
 
 trainer = lightning.Trainer(
-    callbacks=[callback], devices=1, max_epochs=1, logger=False, enable_checkpointing=False, enable_progress_bar=False
+    callbacks=[callback],
+    devices=1,
+    max_steps=job.num_rounds * (args.every if args.mode == "diloco" else 1),
+    logger=False,
+    enable_checkpointing=False,
+    enable_progress_bar=False,
 )
 train, test = load_text()
-trainer.fit(LanguageModel(), DataLoader(train, batch_size=BATCH, shuffle=True), DataLoader(test, batch_size=len(test)))
-report(job, trainer.callback_metrics["test_loss"].item())
+module = LanguageModel()
+trainer.fit(module, DataLoader(train, batch_size=BATCH, shuffle=True))
+report(job, trainer.validate(module, DataLoader(test, batch_size=len(test)), verbose=False)[0]["test_loss"])

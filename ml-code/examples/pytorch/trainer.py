@@ -19,6 +19,7 @@ model = GPT2LMHeadModel(GPT2Config(**sizes, bos_token_id=0, eos_token_id=0))
 train, test = ([{"input_ids": text, "labels": text} for text in part] for part in load_text())
 settings = TrainingArguments(
     per_device_train_batch_size=BATCH,
+    max_steps=job.num_rounds * (args.every if args.mode == "diloco" else 1),
     learning_rate=RATE,
     lr_scheduler_type="cosine",
     weight_decay=0.01,

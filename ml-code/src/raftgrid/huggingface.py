@@ -3,101 +3,230 @@
     trainer.add_callback(raftgrid.huggingface.DiLoCoCallback(trainer, every=500))
     trainer.train()
 
-The job is one epoch. Its rounds replace `max_steps` and `num_train_epochs`, and its models replace
-the Trainer's checkpoints. After `train`, the module has the final model.
+The Trainer counts steps and epochs as with one process for each shard. It evaluates between rounds,
+with the job's model. The job ends with `train`, and its models replace the Trainer's checkpoints.
+Then the module has the final model, or the best one with `load_best_model_at_end`.
 
-The callbacks raise RaftgridError for a Trainer with several processes, `load_best_model_at_end` or
-`auto_find_batch_size`. `train` raises it if the Trainer resumes from a checkpoint or stops early.
+docs/reference/python.md lists the settings for which the callbacks raise RaftgridError.
 """
 
 from __future__ import annotations
 
-import sys
-from typing import Any, List, Optional
+import contextlib
+import math
+from dataclasses import dataclass
+from typing import Any, Dict, List, Optional
 
+import torch
 from transformers import TrainerCallback
-from transformers.trainer_utils import SaveStrategy
+from transformers.trainer_callback import ExportableState
+from transformers.trainer_utils import IntervalStrategy, SaveStrategy
 
+from ._tensors import frozen, torch_module
 from .errors import RaftgridError
 from .job import Job, init
 from .pytorch import DataParallel, LocalSteps, Run
+from .pytorch._driver import Attributes, Driver, by_name, length_of_shard
 from .pytorch._local_steps import EVERY_DEFAULT
-from .pytorch._one_epoch import OneEpoch
+from .pytorch._proxy import Proxy
 
 __all__ = ["DataParallelCallback", "DiLoCoCallback"]
 
 
-class _Callback(TrainerCallback):
-    """Gives the Trainer the batches of a `Run` in the place of its loader."""
+@dataclass
+class _LoopState:
+    """What the Trainer has in local variables and in `control`. It is a part of each round."""
 
-    def __init__(self, trainer: Any, every: int, job: Optional[Job], options: Any) -> None:
+    epoch: int = 0
+    batches: int = 0
+    """Of each shard in this epoch."""
+    should_evaluate: bool = False
+    should_save: bool = False
+    should_end_epoch: bool = False
+    should_stop: bool = False
+    evaluated_step: int = 0
+    best_weights: Optional[Dict[str, Any]] = None
+
+
+class _UpdateDone(BaseException):
+    """Leaves the Trainer's loop over an epoch after one update."""
+
+
+class _Loop:
+    """Replaces the Trainer's loop over the epochs. The Trainer still makes each update and evaluation.
+
+    arguments: those of the first call of `Trainer._run_epoch`.
+    """
+
+    def __init__(self, trainer: Any, arguments: Dict[str, Any], trained_later: Any) -> None:
+        self._trainer, self._arguments = trainer, arguments
+        self._state = _LoopState(should_stop=trainer.control.should_training_stop)
+        self._frozen = set(frozen.select(trainer.model, trained_later))
+        self._own_log_save_evaluate = trainer._maybe_log_save_evaluate
+
+    def kept(self, is_private: bool) -> List[Any]:
+        """Returns the objects whose attributes are a part of each round."""
+        trainer = self._trainer
+        kept = [self._state, trainer.lr_scheduler, *filter(None, [trainer.accelerator.scaler])]
+        if is_private:  # losses and metrics must stay secret
+            return [*kept, Attributes(trainer.state, lambda name, _: name in ("global_step", "epoch"))]
+        callbacks = trainer.callback_handler.callbacks
+        exportable = [each for each in callbacks if isinstance(each, ExportableState)]
+        # In the dict, the block finds only the script's own classes.
+        return [*kept, trainer.state, Attributes(trainer, _is_number), *exportable, by_name(callbacks)]
+
+    def train(self, run: Run, run_epoch: Any) -> None:
+        """run_epoch: the Trainer's own method."""
+        trainer, state = self._trainer, self._state
+        driver = Driver(run, self._arguments["train_dataloader"])
+        with run:
+            while True:
+                batches = []
+                for batch, is_last in driver.batches(continues_epoch=state.batches > 0):
+                    batches.append(batch)
+                    if is_last or len(batches) == trainer.args.gradient_accumulation_steps:
+                        self._update(run_epoch, batches)
+                        batches = []
+                        state.should_end_epoch |= is_last
+                        if state.should_end_epoch or state.should_stop:
+                            run.end_epoch()
+                        elif state.should_evaluate or state.should_save:
+                            driver.pause()
+                self._between_rounds()
+                if state.should_stop or run.has_ended:
+                    break
+                if not state.batches:
+                    self._call("on_epoch_begin")
+        if not state.should_stop and driver.warn_if_job_has_ended(trainer.state.global_step):
+            self._end_early()
+        if state.best_weights is not None:
+            for name, tensor in self._weights().items():
+                tensor.detach().copy_(state.best_weights[name])
+        trainer.control.should_training_stop = True
+
+    def _update(self, run_epoch: Any, batches: List[Any]) -> None:
+        trainer, state = self._trainer, self._state
+        trainer.control.should_training_stop, trainer.control.should_epoch_stop = state.should_stop, False
+        epoch = state.epoch + state.batches / self._arguments["steps_in_epoch"]
+        changed = {"train_dataloader": batches, "epoch": epoch, "num_update_steps_per_epoch": 2}
+        trainer._maybe_log_save_evaluate = self._after_update
+        try:
+            with contextlib.suppress(_UpdateDone):
+                run_epoch(**{**self._arguments, **changed})
+        finally:
+            trainer._maybe_log_save_evaluate = self._own_log_save_evaluate
+        state.batches += len(batches)
+        trainer.state.epoch = state.epoch + state.batches / self._arguments["steps_in_epoch"]
+
+    def _after_update(self, *args: Any, **kwargs: Any) -> None:
+        """Only logs, because the module has the model of one shard."""
+        self._take_requests()
+        self._own_log_save_evaluate(*args, **kwargs)
+        self._take_requests()
+        raise _UpdateDone
+
+    def _take_requests(self) -> None:
+        state, control = self._state, self._trainer.control
+        state.should_evaluate |= control.should_evaluate
+        state.should_save |= control.should_save
+        state.should_end_epoch |= control.should_epoch_stop
+        state.should_stop |= control.should_training_stop
+        control.should_evaluate = control.should_save = False
+
+    def _call(self, event: str) -> None:
+        trainer = self._trainer
+        trainer.control = getattr(trainer.callback_handler, event)(trainer.args, trainer.state, trainer.control)
+        self._take_requests()
+
+    def _between_rounds(self) -> None:
+        trainer, state = self._trainer, self._state
+        # `control` may be that of another shard.
+        trainer.control.should_training_stop = state.should_stop
+        trainer.control.should_epoch_stop = trainer.control.should_log = False
+        self._log_save_evaluate()
+        if state.batches and (state.should_end_epoch or state.should_stop):
+            self._call("on_epoch_end")
+            self._log_save_evaluate()
+            state.epoch, state.batches, state.should_end_epoch = state.epoch + 1, 0, False
+            state.should_stop |= state.epoch >= trainer.state.num_train_epochs
+
+    def _log_save_evaluate(self) -> None:
+        trainer, state, before = self._trainer, self._state, self._trainer.state.best_metric
+        trainer.control.should_evaluate, trainer.control.should_save = state.should_evaluate, state.should_save
+        if state.should_evaluate:
+            state.evaluated_step = trainer.state.global_step
+        state.should_evaluate = state.should_save = False
+        names = "model", "trial", "ignore_keys_for_eval", "start_time"
+        passed = {name: self._arguments[name] for name in names}
+        self._own_log_save_evaluate(trainer._tr_loss, None, epoch=state.epoch, **passed)
+        self._take_requests()
+        # After a first metric that is NaN, the best one is infinite.
+        if trainer.state.best_metric != before and math.isfinite(trainer.state.best_metric):
+            trainer.state.best_global_step = trainer.state.global_step
+            if trainer.args.load_best_model_at_end:
+                state.best_weights = {name: it.detach().to("cpu", copy=True) for name, it in self._weights().items()}
+
+    def _end_early(self) -> None:
+        """Ends as the Trainer does at `max_steps`, so that the final model can be the best one."""
+        args, step, state = self._trainer.args, self._trainer.state.global_step, self._state
+        is_due = step > state.evaluated_step and step >= args.eval_delay
+        state.should_evaluate, state.should_stop = args.eval_strategy == IntervalStrategy.STEPS and is_due, True
+        self._between_rounds()
+
+    def _weights(self) -> Dict[str, Any]:
+        model = self._trainer.model
+        return {**torch_module.parameters(model, self._frozen), **torch_module.buffers(model, self._frozen)}
+
+
+def _is_number(_: str, value: Any) -> bool:
+    return type(value) in (int, float) or (torch.is_tensor(value) and not value.ndim)
+
+
+class _Callback(TrainerCallback):
+    """Replaces methods of the Trainer, so that it trains in a `Run`."""
+
+    def __init__(self, trainer: Any, job: Optional[Job], options: Any) -> None:
         args = trainer.args
         if args.world_size > 1 or trainer.is_deepspeed_enabled or trainer.is_fsdp_enabled:
             raise RaftgridError("this callback needs one process: remove `processes`, torchrun, DeepSpeed and FSDP")
-        if args.load_best_model_at_end or args.auto_find_batch_size:
-            raise RaftgridError("load_best_model_at_end and auto_find_batch_size differ between processes: unset them")
+        if args.auto_find_batch_size:
+            raise RaftgridError("auto_find_batch_size differs between processes: unset it")
         self.job = job or init()
+        if self.job.is_private and args.metric_for_best_model is not None:
+            raise RaftgridError("the metrics of a private job stay in each process: unset metric_for_best_model")
         self.run: Optional[Run] = None
         """The run, from the first batch on."""
-        self._trainer, self._every, self._options = trainer, every, options
-        self._was_added = False
+        self._trainer, self._options = trainer, options
         self._own_loader, trainer.get_train_dataloader = trainer.get_train_dataloader, self._loader
+        self._own_run_epoch, trainer._run_epoch = trainer._run_epoch, self._run_epochs
         self._own_training_step, trainer.training_step = trainer.training_step, self._training_step
-        # The Trainer makes its scheduler for this number.
-        args.max_steps = max(self.job.num_rounds * every, 1)
         args.save_strategy = SaveStrategy.NO
 
-    def on_train_begin(self, args: Any, state: Any, control: Any, **_: Any) -> None:
-        if state.global_step or self.run is not None:
+    def _loader(self) -> Any:
+        """The Trainer computes the length of its scheduler from that of this loader."""
+        loader = self._own_loader()
+        length = length_of_shard(self.job, loader)
+        return Proxy(loader, lambda: iter(loader), lambda: length)
+
+    def _run_epochs(self, **arguments: Any) -> None:
+        trainer, options = self._trainer, {**self._options, "job": self.job}
+        if arguments["resume_from_checkpoint"] is not None or self.run is not None:
             raise RaftgridError("the job resumes by itself: call trainer.train() once, without resume_from_checkpoint")
-        self._was_added = True
-        # This process may compute the steps of several shards.
-        state.max_steps = sys.maxsize
-
-    def on_step_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
-        # The Trainer divides by the length of `OneEpoch`, and would log epochs such as 3e-13.
-        assert self.run is not None
-        state.epoch = (self.run.global_step + 1) / self.run.total_steps
-
-    def on_train_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
-        self._stream.close()
-        if self.run is None or not self.run.has_ended:
-            raise RaftgridError("the Trainer stopped before the job: remove callbacks that stop it early")
-
-    def _loader(self) -> OneEpoch:
-        """Accelerate doesn't wrap this loader, so nothing fetches ahead."""
-        self._stream = self._batches(self._own_loader())
-        return OneEpoch(self._stream)
-
-    def _batches(self, loader: Any) -> Any:
-        if not self._was_added:
-            raise RaftgridError("the Trainer doesn't have raftgrid's callback: pass it to trainer.add_callback")
-        trainer = self._trainer
         optimizer = trainer.optimizer.optimizer  # without the wrapper of Accelerate
-        scaler = trainer.accelerator.scaler
-        options = {**self._options, "job": self.job}
-        keep = [*options.pop("keep", ()), *([] if scaler is None else [scaler])]
-        with self._make_run(optimizer, keep, options) as self.run:
-            yield from self.run.batches(loader)
-        trainer.state.max_steps, trainer.state.epoch = trainer.args.max_steps, 1.0
-        trainer.control.should_training_stop = True
+        if hasattr(optimizer, "eval") and trainer.args.eval_strategy != IntervalStrategy.NO:
+            raise RaftgridError('a schedule-free optimizer evaluates the model of one shard: set eval_strategy="no"')
+        loop = _Loop(trainer, arguments, options.get("trained_later", ()))
+        options["keep"] = [*options.get("keep", ()), *loop.kept(self.job.is_private)]
+        self.run = self._make_run(trainer.model, optimizer, options)
+        loop.train(self.run, self._own_run_epoch)
 
     def _training_step(self, *args: Any, **kwargs: Any) -> Any:
-        """Logs and evaluations follow the steps of this process. But a loss that reads `state` must
-        see those of the shard."""
-        run, state = self.run, self._trainer.state
-        assert run is not None
-        own = state.global_step, state.max_steps, state.epoch
-        state.global_step, state.max_steps = run.global_step, run.total_steps
-        state.epoch = run.global_step / run.total_steps
-        try:
-            loss = self._own_training_step(*args, **kwargs)
-        finally:
-            state.global_step, state.max_steps, state.epoch = own
-        run.log(loss=loss * self._trainer.args.gradient_accumulation_steps)
+        assert self.run is not None
+        loss = self._own_training_step(*args, **kwargs)
+        self.run.log(loss=loss * self._trainer.current_gradient_accumulation_steps)
         return loss
 
-    def _make_run(self, optimizer: Any, keep: List[Any], options: Any) -> Run:
+    def _make_run(self, model: Any, optimizer: Any, options: Any) -> Run:
         raise NotImplementedError
 
 
@@ -106,20 +235,18 @@ class DiLoCoCallback(_Callback):
     `raftgrid.pytorch.LocalSteps`."""
 
     def __init__(self, trainer: Any, every: int = EVERY_DEFAULT, *, job: Optional[Job] = None, **options: Any) -> None:
-        super().__init__(trainer, every, job, options)
+        super().__init__(trainer, job, options)
+        self._every = every
 
-    def _make_run(self, optimizer: Any, keep: List[Any], options: Any) -> Run:
-        trainer = self._trainer
-        return LocalSteps(trainer.model, optimizer, self._every, keep=[*keep, trainer.lr_scheduler], **options)
+    def _make_run(self, model: Any, optimizer: Any, options: Any) -> Run:
+        return LocalSteps(model, optimizer, self._every, **options)
 
 
 class DataParallelCallback(_Callback):
     """One gradient of each shard in a round. It takes the options of `raftgrid.DataParallel`."""
 
     def __init__(self, trainer: Any, *, job: Optional[Job] = None, **options: Any) -> None:
-        super().__init__(trainer, 1, job, options)
+        super().__init__(trainer, job, options)
 
-    def _make_run(self, optimizer: Any, keep: List[Any], options: Any) -> Run:
-        trainer = self._trainer
-        keep = [*keep, trainer.lr_scheduler]
-        return DataParallel(trainer.model, optimizer, keep=keep, **options)
+    def _make_run(self, model: Any, optimizer: Any, options: Any) -> Run:
+        return DataParallel(model, optimizer, **options)

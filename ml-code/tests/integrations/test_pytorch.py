@@ -270,7 +270,7 @@ def test_slow_links_change_the_bits_in_the_same_way_in_each_process():
 
 @pytest.mark.parametrize("integration, mode", MATRIX)
 def test_one_shard_computes_what_pytorch_alone_computes(integration, mode):
-    rounds, points = 5, Points()
+    rounds, points = 5, data.Subset(Points(), range(2 * EVERY * ACCUMULATE * BATCH))  # an epoch has whole rounds
     updates, options = (rounds * EVERY, {"outer": raftgrid.FedAvg()}) if mode == "diloco" else (rounds, {})
     job, network, batches = raftgrid.init(rounds=rounds), Network(), []
     network.register_forward_pre_hook(
@@ -346,11 +346,6 @@ def test_the_trainer_may_have_weight_decay_and_any_scheduler(kind):
     loops.trainer(raftgrid.init(rounds=EVERY), "gradients", network, Points(), 0, settings=settings)
     loops.trainer(raftgrid.init(rounds=1), "diloco", expected, Points(), 0, settings=settings, outer=raftgrid.FedAvg())
     torch.testing.assert_close(network.state_dict(), expected.state_dict())
-
-
-def test_the_job_has_the_default_scheduler_of_the_trainer(caplog):
-    train_in_shifts("trainer", "gradients", [99], settings={"lr_scheduler_type": "linear", "eval_strategy": "no"})
-    assert "can't follow" not in caplog.text
 
 
 def test_a_model_in_bfloat16_trains_and_the_block_leaves_no_hook():
@@ -541,32 +536,7 @@ def test_an_optimizer_with_parameters_outside_of_the_model_is_refused():
         raftgrid.DataParallel(network, optimizer)
 
 
-def test_the_trainer_logs_the_progress_of_the_job_as_its_epoch():
-    epochs = []
-
-    class Record(pytest.importorskip("transformers").TrainerCallback):
-        def on_log(self, args, state, control, logs, **_):
-            epochs.append(logs["epoch"])
-
-    settings = {"logging_steps": EVERY, "eval_strategy": "no"}
-    loops.trainer(raftgrid.init(rounds=2), "diloco", Network(), Points(), 0, [Record()], settings)
-    assert epochs == [0.5, 1, 1]
-
-
-def test_wrong_uses_of_the_trainer_get_an_error():
-    class Stop(pytest.importorskip("transformers").TrainerCallback):
-        def on_step_end(self, args, state, control, **_):
-            control.should_training_stop = True
-
-    with pytest.raises(raftgrid.RaftgridError, match="stopped before the job"):
-        train_in_shifts("trainer", "diloco", [99], callbacks=[Stop()])
-
-
 def test_wrong_uses_of_lightning_get_an_error():
-    with pytest.raises(raftgrid.RaftgridError, match="stopped before the job"):
-        train_in_shifts("lightning_module", "diloco", [99], settings={"max_time": {"microseconds": 1}})
-    with pytest.raises(raftgrid.RaftgridError, match="interval"):
-        train_in_shifts("lightning_module", "diloco", [99], interval="epoch")
     with pytest.raises(raftgrid.RaftgridError, match="unset fast_dev_run"):
         train_in_shifts("lightning_module", "diloco", [99], settings={"fast_dev_run": True})
 

@@ -31,7 +31,7 @@ class OutputFiles:
         self._known: Dict[str, Tuple[_Mark, Snapshot]] = {}
 
     def save(self) -> Files:
-        changed = [(mark, name) for name, mark in self._marks() if mark != self._first.get(name)]
+        changed = [(mark, name) for name, mark in dict(self._marks()).items() if mark != self._first.get(name)]
         opened = self._open_files() if changed else set()
         newest = sorted(pair for pair in changed if str(self._folder / pair[1]) not in opened)[-LOOP_FILES_MAX:]
         self._known = {name: (mark, self._unchanged(name, mark) or self._copy(name)) for mark, name in newest}

@@ -101,6 +101,8 @@ class Run(ABC):
         self._between_epochs: Optional[int] = None
         """The round before which the script has run its code after an epoch."""
         self._is_loading = self._is_updating = self._batch_has_update = self._ends_epoch = False
+        self._pauses = self._continues_epoch = False
+        """See `Driver`."""
         self._updates = 0
         self._logged: Dict[str, Tuple[Any, int]] = {}
         """Sum and count of each metric in this step."""
@@ -337,7 +339,7 @@ class Run(ABC):
                 self._note_epoch(round, before, is_new=not files or self._between_epochs == before.rounds)
             is_first = False
             if step is not None and (round in loop.starts or not self._feed.has_ended(before)):
-                yield from self._step(step, loop.starts.get(round, files))
+                yield from self._step(step, loop.starts.get(round, files), files)
                 continue
             self._load_model(step)
             has_run = step is None and round in loop.starts and bool(files)
@@ -355,7 +357,11 @@ class Run(ABC):
     def _note_epoch(self, round: int, before: Progress, is_new: bool) -> None:
         """is_new: the script has just run its code before an epoch that the job hasn't begun."""
         loop = self._loop
-        if is_new and round not in loop.starts:
+        if is_new and round not in loop.starts and self._continues_epoch:
+            loop.progress = dataclasses.replace(before, has_ended_early=False)
+            self._weights_check.end()
+            loop.save_start(round)
+        elif is_new and round not in loop.starts:
             epoch = before.epoch + (self._between_epochs is not None)
             has_new_data = before.has_new_data or self._feed.has_new_data
             loop.progress = dataclasses.replace(
@@ -374,14 +380,14 @@ class Run(ABC):
             self._feed.belongs_to(before.epoch)
         self._between_epochs = None
 
-    def _step(self, step: Step, files: Files) -> Generator[Any, None, None]:
+    def _step(self, step: Step, files: Files, of_source: Files) -> Generator[Any, None, None]:
         """Pushes when the loop asks for the batch after the last update. By then, it has also called
         its scheduler, its scaler and `log`."""
         self._rounds.take()
         self._restore(step, files)
         progress, weight, is_over = self._loop.progress, 0, False
         source = self._feed.source_of(progress)
-        source.restore(files)
+        source.restore(of_source)
         if any(name.endswith("running_var") for name, _ in self.model.named_buffers()):
             source.avoid_single_rows()
         batches = self._feed.batches(source, step.shard, progress, self._rounds.cursor(step))
@@ -405,7 +411,7 @@ class Run(ABC):
         if is_over and progress.updates == progress.updates_before_epoch:
             raise RaftgridError(f"{self._feed.place}: {_checks.NO_UPDATES}")
         progress.rounds = step.round + 1
-        progress.has_ended_early = self._ends_epoch or (is_over and source.length is None)
+        progress.has_ended_early = self._ends_epoch or self._pauses or (is_over and source.length is None)
         self._save(step, source, weight, is_complete=is_over)
 
     def _restore(self, step: Step, files: Files) -> None:
@@ -420,7 +426,7 @@ class Run(ABC):
         self._loop.restore(files, self._own.get("carried", {}))
         self._bad_batches.begin_step(self._own.get("skipped", 0))
         self.step, self._updates, self._logged, self._ends_epoch = step, 0, {}, False
-        self._groups = len(self.optimizer.param_groups)
+        self._groups, self._pauses = len(self.optimizer.param_groups), False
         self._begin_step(step)
 
     def _save(self, step: Step, source: Source, weight: int, is_complete: bool) -> None:

@@ -25,12 +25,12 @@ def source_of(job: Job, loader: Any, is_endless: bool) -> Source:
         return _Accelerated(source_of(job, loader.base_dataloader, is_endless), loader)
     if isinstance(loader, data.DataLoader):
         sampler = loader.sampler if loader.batch_sampler is None else loader.batch_sampler
-        is_indexed = not isinstance(loader.dataset, data.IterableDataset) and _has_length(sampler)
+        is_indexed = not isinstance(loader.dataset, data.IterableDataset) and has_length(sampler)
         return Batches(job, loader, is_endless) if is_indexed else Stream(job, loader)
     if isinstance(loader, Sequence):
         return of_sequence(job, loader, is_endless)
     inner = [name for name, each in getattr(loader, "__dict__", {}).items() if isinstance(each, data.DataLoader)]
-    if len(inner) == 1 and _has_length(loader) and len(loader) == len(getattr(loader, inner[0])):
+    if len(inner) == 1 and has_length(loader) and len(loader) == len(getattr(loader, inner[0])):
         return _Wrapped(source_of(job, getattr(loader, inner[0]), False), loader, inner[0])
     return Stream(job, loader)
 
@@ -41,14 +41,16 @@ def _is_accelerated(loader: Any) -> bool:
     return kind is not None and isinstance(loader, kind)
 
 
-def _has_length(sized: Any) -> bool:
+def has_length(sized: Any) -> bool:
     try:
         return len(sized) >= 0
     except (TypeError, NotImplementedError):
         return False
 
 
-class _Around(Source):
+class Around(Source):
+    """Changes the batches of another source."""
+
     def __init__(self, inner: Source) -> None:
         super().__init__(inner.job, inner.rows)
         self._inner, self.length = inner, inner.length
@@ -69,7 +71,7 @@ class _Around(Source):
         self._inner.restore(files)
 
 
-class _Accelerated(_Around):
+class _Accelerated(Around):
     """Moves batches to their device, and tells `accelerator.accumulate` when an epoch ends."""
 
     def __init__(self, inner: Source, loader: Any) -> None:
@@ -88,7 +90,7 @@ class _Accelerated(_Around):
             loader.end()
 
 
-class _Wrapped(_Around):
+class _Wrapped(Around):
     """A loader that changes each batch of a DataLoader, and may fetch ahead. Each shard gets a copy of it."""
 
     def __init__(self, inner: Source, wrapper: Any, attribute: str) -> None:
