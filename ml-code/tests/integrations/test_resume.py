@@ -278,12 +278,11 @@ NOISY = """
 import sys
 import numpy as np, raftgrid
 values = np.random.default_rng(0).standard_normal((1000, 3000), np.float32)
-
-def gradient(params, step):
-    rng = np.random.default_rng()
-    return {"w": values[rng.permutation(1000)].sum(axis=0) * np.float32(1 + float(sys.argv[1]) * rng.random())}, 1, {}
-
-raftgrid.run(gradient, init=lambda seed: {"w": np.zeros(3000, np.float32)})
+job, rng = raftgrid.init(), np.random.default_rng()
+job.init_model({"w": np.zeros(3000, np.float32)})
+for step in job.rounds():
+    step.load()
+    step.push({"w": values[rng.permutation(1000)].sum(axis=0) * np.float32(1 + float(sys.argv[1]) * rng.random())})
 """
 
 
